@@ -25,7 +25,7 @@ const MAGIC: &[u8; 8] = b"cardume1";
 const BOOT_ID: usize = 36;
 
 /// Offset of the checksum, which covers everything before it.
-const SUM_AT: usize = 8 + 8 + BOOT_ID;
+const CHECKSUM_OFFSET: usize = 8 + 8 + BOOT_ID;
 
 /// An open journal, which is the only writer of its file.
 pub struct Journal {
@@ -171,7 +171,7 @@ fn encode(number: u64, boot_id: &str) -> Vec<u8> {
 
 fn decode(block: &[u8]) -> Option<(u64, String)> {
     let number = u64::from_le_bytes(block.get(8..16)?.try_into().ok()?);
-    let boot_id = std::str::from_utf8(block.get(16..SUM_AT)?).ok()?;
+    let boot_id = std::str::from_utf8(block.get(16..CHECKSUM_OFFSET)?).ok()?;
     (block == encode(number, boot_id)).then(|| (number, boot_id.to_owned()))
 }
 
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn goes_on_after_a_reboot() {
+    fn continues_after_a_reboot() {
         let scratch = Scratch::new("reboot");
         let mut journal = Journal::open(&scratch.journal(), BOOT).unwrap();
         assert_eq!((journal.append().unwrap(), journal.append().unwrap()), (1, 2));
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_half_made_journal_is_made_anew() {
+    fn a_partial_journal_is_recreated() {
         let scratch = Scratch::new("half");
         fs::create_dir_all(scratch.journal().parent().unwrap()).unwrap();
         fs::write(scratch.journal().with_extension("new"), b"half").unwrap();

@@ -63,7 +63,7 @@ pub fn run(path: &Path, listen: &str) -> Result<(), String> {
 struct WorkFile {
     file: File,
     /// A buffer large enough to hold one block aligned for direct I/O.
-    room: Vec<u8>,
+    buffer: Vec<u8>,
     numbers: Vec<u64>,
     random: u64,
 }
@@ -76,7 +76,7 @@ impl WorkFile {
         file.write_all_at(&[0; BLOCK * BLOCKS], 0)?;
         file.sync_all()?;
         let file = OpenOptions::new().read(true).write(true).custom_flags(DIRECT).open(path)?;
-        Ok(Self { file, room: vec![0; 2 * BLOCK], numbers: vec![0; BLOCKS], random: 1 })
+        Ok(Self { file, buffer: vec![0; 2 * BLOCK], numbers: vec![0; BLOCKS], random: 1 })
     }
 
     /// Verifies one block and overwrites it.
@@ -85,15 +85,15 @@ impl WorkFile {
         self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let place = (self.random >> 33) as usize % BLOCKS;
         let at = (place * BLOCK) as u64;
-        let start = self.room.as_ptr().align_offset(BLOCK);
-        let room = &mut self.room[start..start + BLOCK];
-        self.file.read_exact_at(room, at).map_err(|e| format!("block {place} can't be read: {e}"))?;
+        let start = self.buffer.as_ptr().align_offset(BLOCK);
+        let buffer = &mut self.buffer[start..start + BLOCK];
+        self.file.read_exact_at(buffer, at).map_err(|e| format!("block {place} can't be read: {e}"))?;
         let before = self.numbers[place];
-        if let Some(byte) = (0..BLOCK).find(|byte| room[*byte] != content(place, before, *byte)) {
-            return Err(format!("block {place} is not as write {before} left it: byte {byte} is {}", room[byte]));
+        if let Some(byte) = (0..BLOCK).find(|byte| buffer[*byte] != content(place, before, *byte)) {
+            return Err(format!("block {place} is not as write {before} left it: byte {byte} is {}", buffer[byte]));
         }
-        (0..BLOCK).for_each(|byte| room[byte] = content(place, number, byte));
-        self.file.write_all_at(room, at).map_err(|e| format!("block {place} can't be written: {e}"))?;
+        (0..BLOCK).for_each(|byte| buffer[byte] = content(place, number, byte));
+        self.file.write_all_at(buffer, at).map_err(|e| format!("block {place} can't be written: {e}"))?;
         self.numbers[place] = number;
         if number.is_multiple_of(SYNC) {
             self.file.sync_data().map_err(|e| format!("write {number} can't be synced: {e}"))?;

@@ -10,19 +10,19 @@ use model::{Cluster, Timestamp, Uuid};
 use parking_lot::Mutex;
 use protocol::Failure;
 use protocol::agent::{FilePart, Problem};
-use rpc::{Identity, IdentityError, NodeKey, Papers};
+use rpc::{CertResolver, Identity, IdentityError, NodeKey};
 use tokio::sync::watch;
 
-use crate::home::Home;
+use crate::state_dir::StateDir;
 
 /// The certificates that this node presents.
 pub struct Certificates {
-    home: Arc<Home>,
+    state_dir: Arc<StateDir>,
     identity: Arc<Identity>,
     /// The key of the latest signing request.
     key: Mutex<Option<NodeKey>>,
     /// The remote API's certificate, if it differs from the node's.
-    pub api: Papers,
+    pub api: CertResolver,
     /// Changes whenever the identity on disk does, so that the guard reloads it.
     pub changed: watch::Sender<Option<Uuid>>,
 }
@@ -33,28 +33,28 @@ fn failed(error: &dyn std::error::Error) -> Failure {
 
 impl Certificates {
     /// Loads the certificate of the remote API, if one is configured.
-    pub fn new(home: Arc<Home>, identity: Arc<Identity>) -> Self {
-        let api = match std::fs::read_to_string(home.api_certificate()) {
-            Ok(pem) => Papers::from_pem(&pem).unwrap_or_else(|error| {
-                let (path, error) = (home.api_certificate(), crate::chain(&error));
+    pub fn new(state_dir: Arc<StateDir>, identity: Arc<Identity>) -> Self {
+        let api = match std::fs::read_to_string(state_dir.api_certificate()) {
+            Ok(pem) => CertResolver::from_pem(&pem).unwrap_or_else(|error| {
+                let (path, error) = (state_dir.api_certificate(), crate::chain(&error));
                 tracing::error!(path = %path.display(), error, "the remote API presents the node's certificate instead");
-                Papers::default()
+                CertResolver::default()
             }),
             Err(error) => {
                 if error.kind() != ErrorKind::NotFound {
-                    tracing::error!(path = %home.api_certificate().display(), %error, "cannot read the remote API's certificate");
+                    tracing::error!(path = %state_dir.api_certificate().display(), %error, "cannot read the remote API's certificate");
                 }
-                Papers::default()
+                CertResolver::default()
             }
         };
-        Self { home, identity, key: Mutex::default(), api, changed: watch::Sender::default() }
+        Self { state_dir, identity, key: Mutex::default(), api, changed: watch::Sender::default() }
     }
 
     /// Reports certificates that expire soon: as in Ganeti, a warning 30 days before and an error 7 days before.
     pub fn problems(&self, now: Timestamp) -> Vec<Problem> {
-        let all = [(self.identity.papers(), "the node"), (&self.api, "the remote API")];
-        let problem = |(papers, of): (&Papers, &str)| {
-            let days = (papers.expiry()? - (now.0 / 1_000_000).cast_signed()).div_euclid(86_400);
+        let all = [(self.identity.cert_resolver(), "the node"), (&self.api, "the remote API")];
+        let problem = |(resolver, of): (&CertResolver, &str)| {
+            let days = (resolver.expiry()? - (now.0 / 1_000_000).cast_signed()).div_euclid(86_400);
             let when = if days < 0 { "has expired".to_owned() } else { format!("expires in {days} day(s)") };
             let text = format!("the certificate of {of}, or its authority's, {when}; see 'gnt-cluster renew-crypto'");
             (days < 30).then(|| Problem {
@@ -80,7 +80,7 @@ impl Certificates {
     }
 
     /// Installs the certificate issued for the latest request. New connections use it.
-    pub fn take(&self, certificate: &str) -> Result<(), Failure> {
+    pub fn install_signed(&self, certificate: &str) -> Result<(), Failure> {
         let key = self.key.lock();
         let Some(key) = &*key else {
             return Err(Failure::failed("the daemon was restarted since it asked for a certificate"));
@@ -95,7 +95,7 @@ impl Certificates {
     pub fn trust(&self, authority: &str, only: bool) -> Result<(), Failure> {
         // The lock also keeps `install_signed` from changing the files meanwhile.
         let _key = self.key.lock();
-        let current = self.home.identity().map_err(|error| failed(&error))?.ok_or_else(Failure::not_a_cluster)?;
+        let current = self.state_dir.identity().map_err(|error| failed(&error))?.ok_or_else(Failure::not_a_cluster)?;
         let kept = if only { String::new() } else { current.ca_pem() };
         self.install(&current.trusting(&(kept + authority)).map_err(|error| failed(&error))?)?;
         tracing::info!(target: "audit", only, "this node trusts a new CA");
@@ -103,23 +103,23 @@ impl Certificates {
     }
 
     fn install(&self, fresh: &Identity) -> Result<(), Failure> {
-        self.home.renew(fresh).map_err(|error| failed(&error))?;
+        self.state_dir.renew_identity(fresh).map_err(|error| failed(&error))?;
         self.identity.renew(fresh);
         self.changed.send_replace(Some(Uuid::new_v4()));
         Ok(())
     }
 
     /// Sets the remote API's certificate from a PEM file; `None` reverts to the node's own.
-    pub fn take_api(&self, file: Option<&FilePart>) -> Result<(), Failure> {
+    pub fn set_api_certificate(&self, file: Option<&FilePart>) -> Result<(), Failure> {
         let pem = file.map(|file| {
             let bytes = STANDARD.decode(&file.data).map_err(|error| failed(&error))?;
             String::from_utf8(bytes).map_err(|error| failed(&error))
         });
         let pem = pem.transpose()?;
-        let papers = pem.as_deref().map_or_else(|| Ok(Papers::default()), Papers::from_pem);
-        let papers = papers.map_err(|error| failed(&error))?;
-        self.home.keep_api_certificate(pem.as_deref()).map_err(|error| failed(&error))?;
-        self.api.exchange(&papers);
+        let resolver = pem.as_deref().map_or_else(|| Ok(CertResolver::default()), CertResolver::from_pem);
+        let resolver = resolver.map_err(|error| failed(&error))?;
+        self.state_dir.save_api_certificate(pem.as_deref()).map_err(|error| failed(&error))?;
+        self.api.replace_with(&resolver);
         tracing::info!(target: "audit", own = pem.is_some(), "the remote API has another certificate");
         Ok(())
     }

@@ -55,7 +55,7 @@ pub const OS_SEARCH_PATH: [&str; 5] = [
 pub const QEMU_USER: (u32, u32) = (64_777, 64_777);
 
 /// Returns how long the master IP may stay up without contact to a majority: one lease duration (protocol, 8).
-pub fn address_lease(state: &model::State) -> Duration {
+pub fn master_ip_lease(state: &model::State) -> Duration {
     Duration::from_millis(u64::from(state.lease_ms().max(model::LEASE_MS)))
 }
 

@@ -20,7 +20,7 @@ const ENABLED: bool = cfg!(feature = "fault-points");
 const VARIABLE: &str = "CARDUME_FAULT_POINTS";
 
 /// Interval for polling the file while a task is blocked.
-const LOOK: Duration = Duration::from_millis(10);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns the directory named in the environment, and creates it, which tells the lab that this build has fault
 /// points.
@@ -31,22 +31,22 @@ pub(crate) fn directory() -> std::io::Result<Option<PathBuf>> {
 }
 
 /// Blocks while a test has enabled the named fault point.
-pub async fn point(folder: Option<&PathBuf>, name: impl FnOnce() -> String) {
-    if ENABLED && let Some(folder) = folder {
-        hold(folder, &name()).await;
+pub async fn point(dir: Option<&PathBuf>, name: impl FnOnce() -> String) {
+    if ENABLED && let Some(dir) = dir {
+        hold(dir, &name()).await;
     }
 }
 
-async fn hold(folder: &Path, name: &str) {
-    let asked = folder.join(name);
+async fn hold(dir: &Path, name: &str) {
+    let asked = dir.join(name);
     if !asked.exists() {
         return;
     }
-    if let Err(error) = std::fs::write(folder.join(format!("{name}.reached")), "") {
+    if let Err(error) = std::fs::write(dir.join(format!("{name}.reached")), "") {
         tracing::error!(%error, name, "a fault point could not be reported");
     }
     tracing::info!(name, "held at a fault point");
     while asked.exists() {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(RELEASE_POLL_INTERVAL).await;
     }
 }

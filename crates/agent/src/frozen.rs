@@ -5,23 +5,23 @@ use protocol::agent::Hardware;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::home::Home;
 use crate::migration::{Record, Records};
+use crate::state_dir::StateDir;
 
 #[test]
 fn the_files_of_a_state_directory_are_found() {
     let directory = tempfile::tempdir().unwrap();
     frozen::copy(&frozen::path(1, "node/state"), directory.path());
-    let home = Home::open(directory.path()).unwrap();
-    assert_eq!((home.lease_ms(), home.is_witness()), (5000, true));
+    let state_dir = StateDir::open(directory.path()).unwrap();
+    assert_eq!((state_dir.lease_ms(), state_dir.is_witness()), (5000, true));
     let config = crate::Config::new(directory.path().to_owned()).unwrap();
     let relative = |path: std::path::PathBuf| path.strip_prefix(directory.path()).unwrap().to_owned();
     let current = serde_json::json!({
         "identity": relative(guard::files::identity_dir(directory.path())),
-        "store": relative(home.log_dir().join(consensus::FILE_NAME)),
+        "store": relative(state_dir.log_dir().join(consensus::FILE_NAME)),
         "replicas": relative(config.replicas()),
-        "API certificate": relative(home.api_certificate()),
-        "saved log": relative(home.saved_log(7)),
+        "API certificate": relative(state_dir.api_certificate()),
+        "saved log": relative(state_dir.saved_log(7)),
         "lock": relative(guard::files::lock_file(directory.path())),
     });
     frozen::assert_listing_is_kept("node/state-paths.json", &current);

@@ -8,7 +8,7 @@ use protocol::wire::Request;
 use protocol::{ErrorCode, Failure};
 use serde_json::{Value, json};
 
-use crate::refusal::Refusal;
+use crate::error_response::ErrorResponse;
 
 /// The authenticated sender of a request. The authenticating layer stores it in the request's extensions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub struct Caller {
 
 impl Caller {
     /// Fails with status 403 if the request `changes` something and the caller is read-only.
-    pub(crate) fn permit(&self, what: &str, changes: bool) -> Result<(), Refusal> {
+    pub(crate) fn authorize(&self, what: &str, changes: bool) -> Result<(), ErrorResponse> {
         if self.may_change || !changes {
             return Ok(());
         }
@@ -29,17 +29,17 @@ impl Caller {
             "User '{}' has read-only access, which does not allow this request ({what}). Run it as root",
             self.name
         );
-        Err(Refusal::new(StatusCode::FORBIDDEN, Failure::refused(ErrorCode::WrongState, text)))
+        Err(ErrorResponse::new(StatusCode::FORBIDDEN, Failure::refused(ErrorCode::WrongState, text)))
     }
 }
 
 impl<S: Send + Sync> FromRequestParts<S> for Caller {
-    type Rejection = Refusal;
+    type Rejection = ErrorResponse;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Refusal> {
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ErrorResponse> {
         parts.extensions.get::<Caller>().cloned().ok_or_else(|| {
             let text = "The request is not authenticated";
-            Refusal::new(StatusCode::UNAUTHORIZED, Failure::refused(ErrorCode::WrongState, text))
+            ErrorResponse::new(StatusCode::UNAUTHORIZED, Failure::refused(ErrorCode::WrongState, text))
         })
     }
 }
@@ -94,11 +94,11 @@ pub(crate) fn describe(request: &Request) -> String {
 /// Takes out of a reply what only those may see who may change things: the steps and lines of a job that adds a node have the
 /// token in them, with which a machine could be joined. From version 0.4.0 on the master has done that, and more
 /// (`jobs::visibility`); this is for an older one.
-pub(crate) fn conceal(request: &Request, reply: Answer) -> Result<Answer, Failure> {
+pub(crate) fn redact_reply(request: &Request, reply: Answer) -> Result<Answer, Failure> {
     if !matches!(request, Request::Job { .. }) {
         return Ok(reply);
     }
-    let mut job: Value = read(&reply)?;
+    let mut job: Value = parse_reply(&reply)?;
     let ops = job.get_mut("ops").and_then(Value::as_array_mut).into_iter().flatten();
     for op in ops.filter(|op| op["input"]["OP_ID"] == "OP_NODE_ADD") {
         op["log"] = json!([]);
@@ -108,7 +108,7 @@ pub(crate) fn conceal(request: &Request, reply: Answer) -> Result<Answer, Failur
 }
 
 /// Deserializes the daemon's reply.
-pub(crate) fn read<'a, T: serde::Deserialize<'a>>(reply: &'a Answer) -> Result<T, Failure> {
+pub(crate) fn parse_reply<'a, T: serde::Deserialize<'a>>(reply: &'a Answer) -> Result<T, Failure> {
     serde_json::from_str(reply.get()).map_err(|why| Failure::failed(format!("Cannot parse the daemon's reply: {why}")))
 }
 
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_look_may_do_nothing_else() {
+    fn read_only_callers_cannot_change_anything() {
         let id = JobId(1);
         let join = Join { address: "10.0.0.5".into(), token: "secret".into() };
         let query = Query { what: Resource::Instance, fields: Vec::new(), names: None };
@@ -148,14 +148,14 @@ mod tests {
         ] {
             assert_eq!(request.changes(), changing, "{request:?}");
             let reader = Caller { name: "uid:1000".into(), may_change: false };
-            assert_eq!(reader.permit("it", request.changes()).is_ok(), !changing, "{request:?}");
+            assert_eq!(reader.authorize("it", request.changes()).is_ok(), !changing, "{request:?}");
             let root = Caller { name: "root".into(), may_change: true };
-            assert!(root.permit("it", request.changes()).is_ok());
+            assert!(root.authorize("it", request.changes()).is_ok());
         }
     }
 
     #[test]
-    fn the_log_says_what_was_asked_and_keeps_secrets() {
+    fn request_descriptions_omit_secrets() {
         let join = Request::Join(Join { address: "10.0.0.5".into(), token: "secret".into() });
         assert_eq!(describe(&join), "join 10.0.0.5");
         let op = Opcode::NodeRemove(protocol::op::NodeRemove { node_name: "node02".into() });
@@ -167,7 +167,7 @@ mod tests {
         let request = Request::Job { id: JobId(1), after: 0, status: None, wait: 0 };
         let op = |id| json!({"input": {"OP_ID": id}, "log": ["word"], "steps": {"plan": "word"}, "status": "running"});
         let reply = to_answer(&json!({"ops": [op("OP_NODE_ADD"), op("OP_TEST_DELAY")]})).unwrap();
-        let reply: Value = read(&conceal(&request, reply).unwrap()).unwrap();
+        let reply: Value = parse_reply(&redact_reply(&request, reply).unwrap()).unwrap();
         assert_eq!(reply["ops"][1], op("OP_TEST_DELAY"));
         assert_eq!(
             reply["ops"][0],

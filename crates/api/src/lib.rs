@@ -13,8 +13,8 @@
 //! [`rapi`] implements Ganeti's remote API on port 5080, where callers authenticate with a password or an API token.
 
 mod access;
+mod error_response;
 pub mod rapi;
-mod refusal;
 mod routes;
 mod socket;
 mod throttle;

@@ -18,9 +18,9 @@ use protocol::Failure;
 use protocol::handle::{Answer, Console, Handle};
 use protocol::wire::{CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, Request};
 
-use crate::access::{Caller, conceal, describe};
-use crate::refusal::Refusal;
-use crate::throttle::{Pass, Throttle, respond, too_many};
+use crate::access::{Caller, describe, redact_reply};
+use crate::error_response::ErrorResponse;
+use crate::throttle::{RequestPermit, Throttle, rate_limit_message, respond};
 
 /// The path of this node's status.
 pub const STATUS_PATH: &str = "/cardume/1/status";
@@ -48,16 +48,17 @@ async fn call(
     Extension(throttle): Extension<Arc<Throttle>>,
     caller: Caller,
     body: Body,
-) -> Result<Response, Refusal> {
-    let mut pass = admit(&throttle, &caller)?;
+) -> Result<Response, ErrorResponse> {
+    let mut permit = admit(&throttle, &caller)?;
     let work = async move {
         let body = read_body(body, if caller.may_change { REQUEST_SIZE } else { READ_REQUEST_SIZE }).await?;
-        let request: Request = serde_json::from_slice(&body)
-            .map_err(|error| Refusal::not_understood(StatusCode::BAD_REQUEST, format!("Invalid request: {error}")))?;
-        if let Some(pass) = pass.as_mut().filter(|_| !matches!(request, Request::Job { .. } | Request::Status)) {
-            pass.begin_listing().await;
+        let request: Request = serde_json::from_slice(&body).map_err(|error| {
+            ErrorResponse::invalid_request(StatusCode::BAD_REQUEST, format!("Invalid request: {error}"))
+        })?;
+        if let Some(permit) = permit.as_mut().filter(|_| !matches!(request, Request::Job { .. } | Request::Status)) {
+            permit.begin_listing().await;
         }
-        Ok(respond(answer(handle, caller, request).await?, pass))
+        Ok(respond(handle_request(handle, caller, request).await?, permit))
     };
     rpc::pool::REQUESTS.run(work).await
 }
@@ -66,43 +67,49 @@ async fn status(
     State(handle): State<Arc<dyn Handle>>,
     Extension(throttle): Extension<Arc<Throttle>>,
     caller: Caller,
-) -> Result<Response, Refusal> {
-    let pass = admit(&throttle, &caller)?;
-    Ok(respond(answer(handle, caller, Request::Status).await?, pass))
+) -> Result<Response, ErrorResponse> {
+    let permit = admit(&throttle, &caller)?;
+    Ok(respond(handle_request(handle, caller, Request::Status).await?, permit))
 }
 
 /// Applies the rate limits to a read-only caller. Callers with write access are exempt.
-fn admit(throttle: &Throttle, caller: &Caller) -> Result<Option<Pass>, Refusal> {
-    let pass = (!caller.may_change).then(|| throttle.admit(&caller.name, Instant::now())).transpose();
-    pass.map_err(|limit| Refusal::not_understood(StatusCode::TOO_MANY_REQUESTS, too_many(&caller.name, limit)))
+fn admit(throttle: &Throttle, caller: &Caller) -> Result<Option<RequestPermit>, ErrorResponse> {
+    let permit = (!caller.may_change).then(|| throttle.admit(&caller.name, Instant::now())).transpose();
+    permit.map_err(|limit| {
+        ErrorResponse::invalid_request(StatusCode::TOO_MANY_REQUESTS, rate_limit_message(&caller.name, limit))
+    })
 }
 
 /// Reads a request body and checks it against the size and JSON limits.
-pub(crate) async fn read_body(body: Body, limit: Limit) -> Result<Bytes, Refusal> {
+pub(crate) async fn read_body(body: Body, limit: Limit) -> Result<Bytes, ErrorResponse> {
     let bytes = to_bytes(body, limit.value).await.map_err(|_| {
         let text = format!("The request is incomplete, or {}", Exceeded(limit));
-        Refusal::not_understood(StatusCode::PAYLOAD_TOO_LARGE, text)
+        ErrorResponse::invalid_request(StatusCode::PAYLOAD_TOO_LARGE, text)
     })?;
     limits::check_json(&bytes)
-        .map_err(|limit| Refusal::not_understood(StatusCode::BAD_REQUEST, format!("The request {limit}")))?;
+        .map_err(|limit| ErrorResponse::invalid_request(StatusCode::BAD_REQUEST, format!("The request {limit}")))?;
     Ok(bytes)
 }
 
 /// Authorizes a request, records it in the audit log and executes it.
-pub(crate) async fn answer(handle: Arc<dyn Handle>, caller: Caller, request: Request) -> Result<Answer, Refusal> {
+pub(crate) async fn handle_request(
+    handle: Arc<dyn Handle>,
+    caller: Caller,
+    request: Request,
+) -> Result<Answer, ErrorResponse> {
     let what = format!("{:.LOGGED$}", describe(&request));
     let changing = request.changes();
-    record(&caller, &what, changing);
-    let result = match caller.permit(&what, changing).and_then(|()| Ok(request.check_limits()?)) {
+    audit(&caller, &what, changing);
+    let result = match caller.authorize(&what, changing).and_then(|()| Ok(request.check_limits()?)) {
         Err(refusal) => Err(refusal),
         Ok(()) if changing => {
             // Run it in its own task, so that a client that disconnects does not cancel a change halfway.
             let name = caller.name.clone();
             match rpc::pool::REQUESTS.spawn(async move { handle.call(request, &name).await }).await {
-                Ok(result) => result.map_err(Refusal::from),
+                Ok(result) => result.map_err(ErrorResponse::from),
                 Err(error) => {
                     tracing::error!(%error, request = what, "the request handler panicked");
-                    Err(Refusal::from(Failure::failed(
+                    Err(ErrorResponse::from(Failure::failed(
                         "Internal error while handling the request. See the daemon log for details",
                     )))
                 }
@@ -110,8 +117,8 @@ pub(crate) async fn answer(handle: Arc<dyn Handle>, caller: Caller, request: Req
         }
         Ok(()) => match handle.call(request.clone(), &caller.name).await {
             Ok(reply) if caller.may_change => Ok(reply),
-            Ok(reply) => conceal(&request, reply).map_err(Refusal::from),
-            Err(failure) => Err(Refusal::from(failure)),
+            Ok(reply) => redact_reply(&request, reply).map_err(ErrorResponse::from),
+            Err(failure) => Err(ErrorResponse::from(failure)),
         },
     };
     if let Err(refusal) = &result {
@@ -122,7 +129,7 @@ pub(crate) async fn answer(handle: Arc<dyn Handle>, caller: Caller, request: Req
 }
 
 /// Logs a request before it is executed, so that one that crashes the daemon is in the log too.
-fn record(caller: &Caller, what: &str, changing: bool) {
+fn audit(caller: &Caller, what: &str, changing: bool) {
     if changing {
         tracing::info!(target: "audit", user = caller.name, request = what, "asked");
     } else {
@@ -135,36 +142,36 @@ async fn console(
     caller: Caller,
     instance: Result<Path<String>, PathRejection>,
     mut request: HttpRequest,
-) -> Result<Response, Refusal> {
-    let Path(instance) = instance.map_err(|error| Refusal::not_understood(error.status(), error.body_text()))?;
+) -> Result<Response, ErrorResponse> {
+    let Path(instance) = instance.map_err(|error| ErrorResponse::invalid_request(error.status(), error.body_text()))?;
     let what = format!("console {instance}");
     // Console input can change the guest, so it requires write access.
-    record(&caller, &what, true);
-    caller.permit(&what, true)?;
+    audit(&caller, &what, true);
+    caller.authorize(&what, true)?;
     let upgrade =
-        if asks_for_console(request.headers()) { request.extensions_mut().remove::<OnUpgrade>() } else { None };
+        if is_console_upgrade(request.headers()) { request.extensions_mut().remove::<OnUpgrade>() } else { None };
     let Some(upgrade) = upgrade else {
         let text = format!("A console requires a connection upgrade to '{CONSOLE_PROTOCOL}'");
-        return Err(Refusal::not_understood(StatusCode::UPGRADE_REQUIRED, text));
+        return Err(ErrorResponse::invalid_request(StatusCode::UPGRADE_REQUIRED, text));
     };
     let console = handle.console(&instance, &caller.name).await.inspect_err(|failure| {
         tracing::info!(target: "audit", user = caller.name, request = what, failure = failure.text, "refused");
     })?;
     tokio::spawn(async move {
-        let ended = connect(upgrade, console).await;
+        let ended = relay_console(upgrade, console).await;
         tracing::debug!(target: "audit", user = caller.name, request = what, ?ended, "ended");
     });
     let headers = [(CONNECTION, "upgrade"), (UPGRADE, CONSOLE_PROTOCOL)];
     Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response())
 }
 
-fn asks_for_console(headers: &HeaderMap) -> bool {
+fn is_console_upgrade(headers: &HeaderMap) -> bool {
     headers.get(UPGRADE).is_some_and(|wanted| wanted.as_bytes().eq_ignore_ascii_case(CONSOLE_PROTOCOL.as_bytes()))
 }
 
 /// Copies bytes in both directions until either side closes. End of input from the client must close the console:
 /// otherwise the console of a disconnected client would stay open until the guest next prints something.
-async fn connect(upgrade: OnUpgrade, console: Box<dyn Console>) -> std::io::Result<u64> {
+async fn relay_console(upgrade: OnUpgrade, console: Box<dyn Console>) -> std::io::Result<u64> {
     let client = TokioIo::new(upgrade.await.map_err(std::io::Error::other)?);
     let (mut from_client, mut to_client) = tokio::io::split(client);
     let (mut from_guest, mut to_guest) = tokio::io::split(console);
@@ -174,11 +181,11 @@ async fn connect(upgrade: OnUpgrade, console: Box<dyn Console>) -> std::io::Resu
     }
 }
 
-async fn no_such_path(request: HttpRequest) -> Refusal {
-    Refusal::not_understood(StatusCode::NOT_FOUND, format!("No such path: '{}'", request.uri().path()))
+async fn no_such_path(request: HttpRequest) -> ErrorResponse {
+    ErrorResponse::invalid_request(StatusCode::NOT_FOUND, format!("No such path: '{}'", request.uri().path()))
 }
 
-async fn wrong_method(request: HttpRequest) -> Refusal {
+async fn wrong_method(request: HttpRequest) -> ErrorResponse {
     let text = format!("'{}' does not support the method {}", request.uri().path(), request.method());
-    Refusal::not_understood(StatusCode::METHOD_NOT_ALLOWED, text)
+    ErrorResponse::invalid_request(StatusCode::METHOD_NOT_ALLOWED, text)
 }

@@ -36,7 +36,7 @@ const BACKLOG: u32 = 128;
 pub enum ApiError {
     /// Another process is listening on the socket.
     #[error("another daemon is already listening on {}; stop it first", path.display())]
-    Taken {
+    InUse {
         /// The socket's path.
         path: PathBuf,
     },
@@ -93,8 +93,8 @@ impl Drop for Server {
 /// # Errors
 /// See [`ApiError`].
 pub async fn serve_socket(handle: Arc<dyn Handle>, path: &Path) -> Result<Server, ApiError> {
-    let lock = lock_folder(path)?;
-    make_room(path).await?;
+    let lock = lock_socket_dir(path)?;
+    remove_stale_socket(path).await?;
     let listener = listen(path).map_err(cannot("listen on", path))?;
     drop(lock);
     let found = std::fs::symlink_metadata(path).map_err(cannot("stat", path))?;
@@ -116,19 +116,19 @@ pub async fn serve_socket(handle: Arc<dyn Handle>, path: &Path) -> Result<Server
 
 /// Creates the socket's directory if needed, and locks it while the socket is set up. Otherwise, of two daemons that
 /// start at once, one could mistake the other's new socket for a stale one.
-fn lock_folder(path: &Path) -> Result<Flock<File>, ApiError> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let made = DirBuilder::new().recursive(true).mode(0o755).create(folder);
-    made.map_err(cannot("create the directory", folder))?;
-    let opened = File::open(folder).map_err(cannot("open the directory", folder))?;
+fn lock_socket_dir(path: &Path) -> Result<Flock<File>, ApiError> {
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let made = DirBuilder::new().recursive(true).mode(0o755).create(dir);
+    made.map_err(cannot("create the directory", dir))?;
+    let opened = File::open(dir).map_err(cannot("open the directory", dir))?;
     Flock::lock(opened, FlockArg::LockExclusiveNonblock).map_err(|(_, error)| match error {
-        Errno::EWOULDBLOCK => ApiError::Taken { path: path.to_owned() },
-        error => cannot("lock the directory", folder)(error.into()),
+        Errno::EWOULDBLOCK => ApiError::InUse { path: path.to_owned() },
+        error => cannot("lock the directory", dir)(error.into()),
     })
 }
 
 /// Removes a socket on which no daemon is listening.
-async fn make_room(path: &Path) -> Result<(), ApiError> {
+async fn remove_stale_socket(path: &Path) -> Result<(), ApiError> {
     match std::fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(cannot("stat", path)(error)),
@@ -136,7 +136,7 @@ async fn make_room(path: &Path) -> Result<(), ApiError> {
         Ok(_) => {}
     }
     match UnixStream::connect(path).await {
-        Ok(_) => Err(ApiError::Taken { path: path.to_owned() }),
+        Ok(_) => Err(ApiError::InUse { path: path.to_owned() }),
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
             std::fs::remove_file(path).map_err(cannot("remove the stale socket", path))
         }

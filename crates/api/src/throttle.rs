@@ -14,9 +14,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The maximum number of listings per user that are being built or sent. Each can occupy tens of MiB until the client
 /// has read it, so further ones wait.
-const LISTINGS: usize = 8;
+const MAX_LISTINGS: usize = 8;
 /// A burst may contain this period's allowance of requests.
-const BURST: Duration = Duration::from_secs(1);
+const BURST_WINDOW: Duration = Duration::from_secs(1);
 
 /// The rate limiter, with each user's recent usage.
 #[derive(Default)]
@@ -40,32 +40,32 @@ struct Usage {
 struct Listings(Arc<Semaphore>);
 
 /// The permit of an admitted request. The request counts as in progress until this is dropped.
-pub(crate) struct Pass {
+pub(crate) struct RequestPermit {
     listings: Arc<Listings>,
     listing: Option<OwnedSemaphorePermit>,
 }
 
 impl Throttle {
     /// Admits a request from `user`, or returns the limit that it exceeds.
-    pub(crate) fn admit(&self, user: &str, now: Instant) -> Result<Pass, Exceeded> {
+    pub(crate) fn admit(&self, user: &str, now: Instant) -> Result<RequestPermit, Exceeded> {
         let mut users = self.0.lock();
         if users.by_name.len() >= users.prune_at {
             users.by_name.retain(|_, usage| usage.busy_until > now || Arc::strong_count(&usage.listings) > 1);
             users.prune_at = 2 * users.by_name.len() + 64;
         }
-        let new = || Usage { busy_until: now, listings: Arc::new(Listings(Arc::new(Semaphore::new(LISTINGS)))) };
+        let new = || Usage { busy_until: now, listings: Arc::new(Listings(Arc::new(Semaphore::new(MAX_LISTINGS)))) };
         let usage = users.by_name.entry(user.to_owned()).or_insert_with(new);
         CONCURRENT_REQUESTS.check(Arc::strong_count(&usage.listings))?;
         let busy_until = usage.busy_until.max(now) + Duration::from_secs(1) / REQUEST_RATE.value as u32;
-        if busy_until > now + BURST {
+        if busy_until > now + BURST_WINDOW {
             return Err(Exceeded(REQUEST_RATE));
         }
         usage.busy_until = busy_until;
-        Ok(Pass { listings: Arc::clone(&usage.listings), listing: None })
+        Ok(RequestPermit { listings: Arc::clone(&usage.listings), listing: None })
     }
 }
 
-impl Pass {
+impl RequestPermit {
     /// Waits for one of the user's listing slots.
     pub(crate) async fn begin_listing(&mut self) {
         self.listing = Arc::clone(&self.listings.0).acquire_owned().await.ok();
@@ -73,22 +73,22 @@ impl Pass {
 }
 
 /// Returns the message for status 429.
-pub(crate) fn too_many(user: &str, limit: Exceeded) -> String {
+pub(crate) fn rate_limit_message(user: &str, limit: Exceeded) -> String {
     format!("User '{user}' {limit}. Nothing was done; try again in a second")
 }
 
 /// Builds the response for a reply. The permit is held until the last byte has been sent.
-pub(crate) fn respond(answer: Answer, pass: Option<Pass>) -> Response {
+pub(crate) fn respond(answer: Answer, permit: Option<RequestPermit>) -> Response {
     struct Counted {
         answer: Answer,
-        _pass: Option<Pass>,
+        _permit: Option<RequestPermit>,
     }
     impl AsRef<[u8]> for Counted {
         fn as_ref(&self) -> &[u8] {
             self.answer.get().as_bytes()
         }
     }
-    let body = Body::from(Bytes::from_owner(Counted { answer, _pass: pass }));
+    let body = Body::from(Bytes::from_owner(Counted { answer, _permit: permit }));
     ([(CONTENT_TYPE, "application/json")], body).into_response()
 }
 

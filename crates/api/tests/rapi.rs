@@ -34,8 +34,8 @@ const RESTART: JobId = JobId(18);
 
 /// A fake daemon with one instance, one node and one job. It records the changes requested of it.
 #[derive(Default)]
-struct Script {
-    asked: Mutex<Vec<(Request, String)>>,
+struct FakeDaemon {
+    requests: Mutex<Vec<(Request, String)>>,
 }
 
 fn cell(what: Resource, field: &str) -> Cell {
@@ -94,7 +94,7 @@ fn job(id: JobId) -> Job {
 }
 
 #[async_trait]
-impl Handle for Script {
+impl Handle for FakeDaemon {
     async fn call(&self, request: Request, user: &str) -> Result<Answer, Failure> {
         let reply = match &request {
             Request::Query(query) => return to_answer(&table(query)?),
@@ -105,7 +105,7 @@ impl Handle for Script {
             Request::CancelJob { .. } => Value::Null,
             other => panic!("the remote API must not ask for {other:?}"),
         };
-        self.asked.lock().unwrap().push((request, user.to_owned()));
+        self.requests.lock().unwrap().push((request, user.to_owned()));
         to_answer(&reply)
     }
 
@@ -115,18 +115,18 @@ impl Handle for Script {
 }
 
 struct Server {
-    script: Arc<Script>,
+    script: Arc<FakeDaemon>,
     router: Router,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 fn serve(open_reads: bool) -> Server {
-    let folder = TempDir::new().unwrap();
-    let users = folder.path().join("users");
+    let dir = TempDir::new().unwrap();
+    let users = dir.path().join("users");
     std::fs::write(&users, "reader pw read\noperator pw operate\nadmin {CLEARTEXT}pw write\n").unwrap();
-    let script = Arc::new(Script::default());
+    let script = Arc::new(FakeDaemon::default());
     let router = router(Arc::clone(&script) as Arc<dyn Handle>, Settings { users, open_reads });
-    Server { script, router, folder }
+    Server { script, router, dir }
 }
 
 impl Server {
@@ -149,7 +149,7 @@ impl Server {
 
     /// Returns the jobs submitted since the last call.
     fn submitted(&self) -> Vec<(Vec<Opcode>, String)> {
-        let asked = std::mem::take(&mut *self.script.asked.lock().unwrap());
+        let asked = std::mem::take(&mut *self.script.requests.lock().unwrap());
         let submits = asked.into_iter().filter_map(|(request, user)| match request {
             Request::Submit(submit) => Some((submit.ops, user)),
             _ => None,
@@ -192,7 +192,7 @@ async fn a_change_becomes_a_job_in_the_users_name() {
 }
 
 #[tokio::test]
-async fn a_body_gives_nobody_more_than_the_role() {
+async fn privileged_parameters_require_the_admin_role() {
     let server = serve(false);
     for (path, body) in [
         ("/2/instances/vm1/failover", json!({"ignore_consistency": true})),
@@ -213,7 +213,7 @@ async fn only_an_admin_cancels_the_clusters_own_restart() {
     let server = serve(false);
     for (user, job, status) in [("operator", 17, 200), ("operator", RESTART.0, 403), ("admin", RESTART.0, 200)] {
         assert_eq!(server.ask(user, "DELETE", &format!("/2/jobs/{job}"), Value::Null).await.0, status);
-        assert_eq!(server.script.asked.lock().unwrap().drain(..).count(), usize::from(status == 200));
+        assert_eq!(server.script.requests.lock().unwrap().drain(..).count(), usize::from(status == 200));
     }
 }
 
@@ -226,7 +226,7 @@ async fn a_dry_run_is_never_the_real_one() {
     {
         let path = format!("/2/instances/vm1/startup{path}");
         assert_eq!(server.ask("admin", "PUT", &path, body).await, (200, json!(17)));
-        let asked = std::mem::take(&mut *server.script.asked.lock().unwrap());
+        let asked = std::mem::take(&mut *server.script.requests.lock().unwrap());
         assert!(matches!(&asked[..], [(Request::Try(_), _)]), "{asked:?}");
     }
     assert_eq!(server.ask("admin", "PUT", "/2/instances/vm1/startup?dry-run=0", no).await.0, 200);
@@ -265,7 +265,7 @@ async fn answers_have_ganetis_shapes() {
 }
 
 #[tokio::test]
-async fn who_may_not_is_refused_before_anything_is_done() {
+async fn unauthorized_requests_never_reach_the_daemon() {
     let server = serve(false);
     for (user, method, path, wanted) in [
         ("", "GET", "/version", 200),
@@ -298,7 +298,7 @@ async fn who_may_not_is_refused_before_anything_is_done() {
 }
 
 #[tokio::test]
-async fn pages_of_other_sites_can_do_nothing_with_a_browsers_login() {
+async fn cross_site_requests_are_refused() {
     let server = serve(false);
     for (origin, status) in [("https://evil.example", 403), ("null", 403), ("https://node01:5080", 200)] {
         let request =
@@ -310,9 +310,9 @@ async fn pages_of_other_sites_can_do_nothing_with_a_browsers_login() {
 }
 
 #[tokio::test]
-async fn a_user_who_is_made_can_log_in_at_once() {
+async fn a_new_user_can_log_in_at_once() {
     let server = serve(false);
-    let file = server.folder.path().join("users");
+    let file = server.dir.path().join("users");
     let text = with_user(&std::fs::read_to_string(&file).unwrap(), "new", Some(("pw", Role::Operate))).unwrap();
     std::fs::write(&file, text).unwrap();
     assert_eq!(server.ask("new", "PUT", "/2/instances/vm1/shutdown", json!({"timeout": 5})).await.0, 200);
@@ -320,7 +320,7 @@ async fn a_user_who_is_made_can_log_in_at_once() {
 }
 
 #[tokio::test]
-async fn bad_input_is_refused_with_a_sentence_and_changes_nothing() {
+async fn bad_input_is_explained_and_changes_nothing() {
     let server = serve(false);
     for (method, path, body, status, words) in [
         ("POST", "/2/instances/vm1/disk/0/grow", json!({}), 400, "'amount'"),
@@ -524,7 +524,7 @@ async fn attempt(((method, path), body, kind, login): Attempt) -> Result<(u16, b
     let status = response.status().as_u16();
     let answer = response.into_body().collect().await.unwrap().to_bytes();
     prop_assert!(status < 500 || status == 501, "{status} {answer:?}");
-    let asked = std::mem::take(&mut *server.script.asked.lock().unwrap());
+    let asked = std::mem::take(&mut *server.script.requests.lock().unwrap());
     if status != 200 {
         prop_assert!(asked.is_empty(), "{status}, but {asked:?}");
         if method != Method::HEAD {

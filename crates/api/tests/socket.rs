@@ -29,7 +29,7 @@ use tokio::sync::{Notify, mpsc};
 struct Script {
     done: mpsc::UnboundedSender<String>,
     /// A change blocks until this is notified.
-    go_on: Arc<Notify>,
+    resume: Arc<Notify>,
     guests: mpsc::UnboundedSender<DuplexStream>,
 }
 
@@ -40,7 +40,7 @@ impl Handle for Script {
             Request::Status => to_answer(&json!({ "user": user })),
             Request::CancelJob { id } => {
                 let _ = self.done.send("begun".into());
-                self.go_on.notified().await;
+                self.resume.notified().await;
                 let _ = self.done.send(format!("cancelled {id} for {user}"));
                 to_answer(&())
             }
@@ -63,35 +63,35 @@ impl Handle for Script {
 
 /// The fake daemon, served on a socket in a temporary directory.
 struct Daemon {
-    folder: TempDir,
+    dir: TempDir,
     server: Server,
-    did: mpsc::UnboundedReceiver<String>,
-    go_on: Arc<Notify>,
+    actions: mpsc::UnboundedReceiver<String>,
+    resume: Arc<Notify>,
     guests: mpsc::UnboundedReceiver<DuplexStream>,
 }
 
-fn socket(folder: &TempDir) -> PathBuf {
-    folder.path().join("run/cardume/api.sock")
+fn socket(dir: &TempDir) -> PathBuf {
+    dir.path().join("run/cardume/api.sock")
 }
 
-async fn serve(folder: TempDir, path: &Path) -> Result<Daemon, ApiError> {
-    let (script, did, guests) = script();
-    let go_on = Arc::clone(&script.go_on);
+async fn serve(dir: TempDir, path: &Path) -> Result<Daemon, ApiError> {
+    let (script, actions, guests) = script();
+    let resume = Arc::clone(&script.resume);
     let server = serve_socket(Arc::new(script), path).await?;
-    Ok(Daemon { folder, server, did, go_on, guests })
+    Ok(Daemon { dir, server, actions, resume, guests })
 }
 
 /// Returns the fake daemon, and the receivers of its actions and of the guest ends of its consoles.
 fn script() -> (Script, mpsc::UnboundedReceiver<String>, mpsc::UnboundedReceiver<DuplexStream>) {
-    let (done, did) = mpsc::unbounded_channel();
+    let (done, actions) = mpsc::unbounded_channel();
     let (guest, guests) = mpsc::unbounded_channel();
-    (Script { done, go_on: Arc::new(Notify::new()), guests: guest }, did, guests)
+    (Script { done, resume: Arc::new(Notify::new()), guests: guest }, actions, guests)
 }
 
 async fn start() -> Daemon {
-    let folder = TempDir::new().unwrap();
-    let path = socket(&folder);
-    serve(folder, &path).await.unwrap()
+    let dir = TempDir::new().unwrap();
+    let path = socket(&dir);
+    serve(dir, &path).await.unwrap()
 }
 
 /// Serves on a path in a directory that the caller owns.
@@ -101,8 +101,8 @@ async fn serve_also(path: &Path) -> Result<Daemon, ApiError> {
 
 type Answer = hyper::Response<hyper::body::Incoming>;
 
-async fn send(folder: &TempDir, request: HttpRequest<Full<Bytes>>) -> Answer {
-    let stream = UnixStream::connect(socket(folder)).await.unwrap();
+async fn send(dir: &TempDir, request: HttpRequest<Full<Bytes>>) -> Answer {
+    let stream = UnixStream::connect(socket(dir)).await.unwrap();
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
     tokio::spawn(connection.with_upgrades());
     sender.send_request(request).await.unwrap()
@@ -119,12 +119,12 @@ async fn read(answer: Answer) -> (u16, Value) {
     (status, serde_json::from_slice(&body).unwrap())
 }
 
-async fn call(folder: &TempDir, request: &Request) -> (u16, Value) {
-    read(send(folder, post(CALL_PATH, serde_json::to_vec(request).unwrap())).await).await
+async fn call(dir: &TempDir, request: &Request) -> (u16, Value) {
+    read(send(dir, post(CALL_PATH, serde_json::to_vec(request).unwrap())).await).await
 }
 
 /// Returns the API's name for the current user.
-fn me() -> String {
+fn current_user() -> String {
     match nix::unistd::geteuid().as_raw() {
         0 => "root".into(),
         uid => format!("uid:{uid}"),
@@ -132,32 +132,32 @@ fn me() -> String {
 }
 
 #[tokio::test]
-async fn a_call_is_answered_and_the_kernel_says_who_asks() {
+async fn callers_are_identified_by_peer_credentials() {
     let daemon = start().await;
-    assert_eq!(call(&daemon.folder, &Request::Status).await, (200, json!({ "user": me() })));
+    assert_eq!(call(&daemon.dir, &Request::Status).await, (200, json!({ "user": current_user() })));
     let status = HttpRequest::builder().uri(STATUS_PATH).body(Full::default()).unwrap();
-    assert_eq!(read(send(&daemon.folder, status).await).await, (200, json!({ "user": me() })));
+    assert_eq!(read(send(&daemon.dir, status).await).await, (200, json!({ "user": current_user() })));
 }
 
 #[tokio::test]
-async fn a_failure_comes_as_it_is_with_a_status_that_fits() {
+async fn failures_are_passed_on_with_a_matching_status() {
     let daemon = start().await;
     let failure = |failure: Failure| serde_json::to_value(failure).unwrap();
     let names = vec!["node09".to_owned()];
     let wanted = (404, failure(Failure::unknown("Node", "node09")));
-    assert_eq!(call(&daemon.folder, &Request::NodeInfo { names }).await, wanted);
-    assert_eq!(call(&daemon.folder, &Request::ClusterInfo).await, (503, failure(Failure::no_master("no quorum"))));
+    assert_eq!(call(&daemon.dir, &Request::NodeInfo { names }).await, wanted);
+    assert_eq!(call(&daemon.dir, &Request::ClusterInfo).await, (503, failure(Failure::no_master("no quorum"))));
     // A panic in a handler fails one request, not the daemon.
-    let (status, body) = call(&daemon.folder, &Request::ArchiveJob { id: JobId(1) }).await;
+    let (status, body) = call(&daemon.dir, &Request::ArchiveJob { id: JobId(1) }).await;
     assert_eq!((status, &body["kind"]), (500, &json!("OpExecError")));
-    assert_eq!(call(&daemon.folder, &Request::Status).await.0, 200);
+    assert_eq!(call(&daemon.dir, &Request::Status).await.0, 200);
 }
 
 #[tokio::test]
-async fn what_is_not_understood_is_refused() {
+async fn invalid_requests_are_refused() {
     let daemon = start().await;
     let refused = async |request, status: u16, part: &str| {
-        let (found, body) = read(send(&daemon.folder, request).await).await;
+        let (found, body) = read(send(&daemon.dir, request).await).await;
         let failure: Failure = serde_json::from_value(body).unwrap();
         assert_eq!((found, failure.code), (status, Some(ErrorCode::WrongInput)));
         assert!(failure.text.contains(part), "{}", failure.text);
@@ -174,7 +174,7 @@ async fn what_is_not_understood_is_refused() {
 #[tokio::test]
 async fn a_body_that_is_too_large_is_refused() {
     let daemon = start().await;
-    let (mut from, mut to) = UnixStream::connect(socket(&daemon.folder)).await.unwrap().into_split();
+    let (mut from, mut to) = UnixStream::connect(socket(&daemon.dir)).await.unwrap().into_split();
     let writer = tokio::spawn(async move {
         let head = format!("POST {CALL_PATH} HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n", BODY_LIMIT * 2);
         to.write_all(head.as_bytes()).await?;
@@ -191,23 +191,23 @@ async fn a_body_that_is_too_large_is_refused() {
     assert!(answer.starts_with("HTTP/1.1 413 ") && answer.contains("'request-size' of 4 MiB"), "{answer}");
     drop(from);
     let _ = writer.await.unwrap();
-    assert_eq!(call(&daemon.folder, &Request::Status).await.0, 200);
+    assert_eq!(call(&daemon.dir, &Request::Status).await.0, 200);
 }
 
 #[tokio::test]
 async fn a_change_is_finished_although_its_caller_goes_away() {
     let mut daemon = start().await;
     let body = serde_json::to_vec(&Request::CancelJob { id: JobId(7) }).unwrap();
-    let mut stream = UnixStream::connect(socket(&daemon.folder)).await.unwrap();
+    let mut stream = UnixStream::connect(socket(&daemon.dir)).await.unwrap();
     let head = format!("POST {CALL_PATH} HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n", body.len());
     stream.write_all(head.as_bytes()).await.unwrap();
     stream.write_all(&body).await.unwrap();
-    assert_eq!(daemon.did.recv().await.unwrap(), "begun");
+    assert_eq!(daemon.actions.recv().await.unwrap(), "begun");
     drop(stream);
     // After serving another request, the daemon has had time to notice the disconnect.
-    assert_eq!(call(&daemon.folder, &Request::Status).await.0, 200);
-    daemon.go_on.notify_one();
-    assert_eq!(daemon.did.recv().await.unwrap(), format!("cancelled 7 for {}", me()));
+    assert_eq!(call(&daemon.dir, &Request::Status).await.0, 200);
+    daemon.resume.notify_one();
+    assert_eq!(daemon.actions.recv().await.unwrap(), format!("cancelled 7 for {}", current_user()));
 }
 
 fn console(instance: &str) -> HttpRequest<Full<Bytes>> {
@@ -222,10 +222,10 @@ fn console(instance: &str) -> HttpRequest<Full<Bytes>> {
 }
 
 async fn open(daemon: &mut Daemon) -> (TokioIo<hyper::upgrade::Upgraded>, DuplexStream) {
-    let answer = send(&daemon.folder, console("vm%201")).await;
+    let answer = send(&daemon.dir, console("vm%201")).await;
     assert_eq!(answer.status(), StatusCode::SWITCHING_PROTOCOLS);
     assert_eq!(answer.headers()[UPGRADE], CONSOLE_PROTOCOL);
-    assert_eq!(daemon.did.recv().await.unwrap(), format!("console for {}", me()));
+    assert_eq!(daemon.actions.recv().await.unwrap(), format!("console for {}", current_user()));
     let guest = daemon.guests.recv().await.unwrap();
     (TokioIo::new(hyper::upgrade::on(answer).await.unwrap()), guest)
 }
@@ -255,17 +255,17 @@ async fn a_console_carries_bytes_both_ways_until_either_side_ends_it() {
 }
 
 #[tokio::test]
-async fn a_console_that_cannot_be_had_is_refused_before_the_connection_changes() {
+async fn an_unavailable_console_is_refused_before_the_upgrade() {
     let daemon = start().await;
-    let answer = send(&daemon.folder, console("vm9")).await;
+    let answer = send(&daemon.dir, console("vm9")).await;
     let failure = serde_json::to_value(Failure::unknown("Instance", "vm9")).unwrap();
     assert_eq!(read(answer).await, (404, failure));
 }
 
 #[tokio::test]
-async fn the_socket_is_for_root_and_the_group_alone_and_goes_with_its_server() {
+async fn the_socket_has_mode_660_and_is_removed_with_its_server() {
     let daemon = start().await;
-    let path = socket(&daemon.folder);
+    let path = socket(&daemon.dir);
     let found = std::fs::metadata(&path).unwrap();
     assert!(found.file_type().is_socket());
     assert_eq!(found.permissions().mode() & 0o777, 0o660);
@@ -276,7 +276,7 @@ async fn the_socket_is_for_root_and_the_group_alone_and_goes_with_its_server() {
 #[tokio::test]
 async fn a_connection_that_was_open_gets_no_new_answers_when_the_server_is_gone() {
     let daemon = start().await;
-    let stream = UnixStream::connect(socket(&daemon.folder)).await.unwrap();
+    let stream = UnixStream::connect(socket(&daemon.dir)).await.unwrap();
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
     let connection = tokio::spawn(connection);
     let request = HttpRequest::builder().uri(STATUS_PATH).body(Full::<Bytes>::default()).unwrap();
@@ -288,39 +288,39 @@ async fn a_connection_that_was_open_gets_no_new_answers_when_the_server_is_gone(
 
 #[tokio::test]
 async fn the_socket_of_a_dead_daemon_is_replaced() {
-    let folder = TempDir::new().unwrap();
-    let path = socket(&folder);
+    let dir = TempDir::new().unwrap();
+    let path = socket(&dir);
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
     drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
     assert_eq!(UnixStream::connect(&path).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
     let _server = serve_also(&path).await.unwrap();
-    assert_eq!(call(&folder, &Request::Status).await.0, 200);
+    assert_eq!(call(&dir, &Request::Status).await.0, 200);
 }
 
 #[tokio::test]
 async fn a_second_daemon_is_refused_and_does_no_harm() {
     let daemon = start().await;
-    let path = socket(&daemon.folder);
+    let path = socket(&daemon.dir);
     let error = serve_also(&path).await.err().unwrap();
-    assert!(matches!(error, ApiError::Taken { .. }));
+    assert!(matches!(error, ApiError::InUse { .. }));
     assert_eq!(error.to_string(), format!("another daemon is already listening on {}; stop it first", path.display()));
-    assert_eq!(call(&daemon.folder, &Request::Status).await.0, 200);
+    assert_eq!(call(&daemon.dir, &Request::Status).await.0, 200);
 }
 
 #[tokio::test]
 async fn a_server_leaves_the_socket_of_its_successor_alone() {
     let daemon = start().await;
-    let path = socket(&daemon.folder);
+    let path = socket(&daemon.dir);
     std::fs::remove_file(&path).unwrap();
     let _successor = serve_also(&path).await.unwrap();
     drop(daemon.server);
-    assert_eq!(call(&daemon.folder, &Request::Status).await.0, 200);
+    assert_eq!(call(&daemon.dir, &Request::Status).await.0, 200);
 }
 
 #[tokio::test]
 async fn something_else_in_the_sockets_place_is_left_alone() {
-    let folder = TempDir::new().unwrap();
-    let path = folder.path().join("api.sock");
+    let dir = TempDir::new().unwrap();
+    let path = dir.path().join("api.sock");
     std::fs::write(&path, "precious").unwrap();
     assert!(matches!(serve_also(&path).await.err().unwrap(), ApiError::NotASocket { .. }));
     assert_eq!(std::fs::read(&path).unwrap(), b"precious");
@@ -331,35 +331,35 @@ async fn something_else_in_the_sockets_place_is_left_alone() {
 
 /// Serves only the routes, with a fixed caller or none.
 async fn serve_routes(caller: Option<Caller>) -> (TempDir, mpsc::UnboundedReceiver<String>) {
-    let folder = TempDir::new().unwrap();
-    let path = socket(&folder);
+    let dir = TempDir::new().unwrap();
+    let path = socket(&dir);
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-    let (script, did, _) = script();
+    let (script, actions, _) = script();
     let mut routes = router(Arc::new(script));
     if let Some(caller) = caller {
         routes = routes.layer(axum::Extension(caller));
     }
     tokio::spawn(axum::serve(UnixListener::bind(path).unwrap(), routes).into_future());
-    (folder, did)
+    (dir, actions)
 }
 
 #[tokio::test]
-async fn who_may_look_is_kept_from_everything_else() {
-    let (folder, mut did) = serve_routes(Some(Caller { name: "uid:1000".into(), may_change: false })).await;
-    assert_eq!(call(&folder, &Request::Status).await, (200, json!({ "user": "uid:1000" })));
-    let change = call(&folder, &Request::CancelJob { id: JobId(7) }).await;
-    let console = read(send(&folder, console("vm%201")).await).await;
+async fn read_only_callers_get_no_changes_or_consoles() {
+    let (dir, mut actions) = serve_routes(Some(Caller { name: "uid:1000".into(), may_change: false })).await;
+    assert_eq!(call(&dir, &Request::Status).await, (200, json!({ "user": "uid:1000" })));
+    let change = call(&dir, &Request::CancelJob { id: JobId(7) }).await;
+    let console = read(send(&dir, console("vm%201")).await).await;
     for (status, body) in [change, console] {
         let failure: Failure = serde_json::from_value(body).unwrap();
         assert_eq!((status, failure.code), (403, Some(ErrorCode::WrongState)));
         assert!(failure.text.starts_with("User 'uid:1000' has read-only access"), "{}", failure.text);
     }
     // Neither request reached the daemon.
-    assert!(did.try_recv().is_err());
+    assert!(actions.try_recv().is_err());
 }
 
 #[tokio::test]
-async fn nobody_is_answered_before_it_is_known_who_they_are() {
-    let (folder, _) = serve_routes(None).await;
-    assert_eq!(call(&folder, &Request::Status).await.0, 401);
+async fn unauthenticated_requests_are_refused() {
+    let (dir, _) = serve_routes(None).await;
+    assert_eq!(call(&dir, &Request::Status).await.0, 401);
 }

@@ -57,7 +57,7 @@ pub struct DaemonArgs {
 
 /// Runs the daemon.
 pub fn run(args: DaemonArgs) -> anyhow::Result<ExitCode> {
-    log::begin(args.log_format, std::io::stderr);
+    log::init(args.log_format, std::io::stderr);
     raise_file_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(THREADS)
@@ -76,7 +76,7 @@ async fn serve(args: DaemonArgs) -> anyhow::Result<ExitCode> {
     let socket = args.run_dir.join("api.sock");
     let rapi =
         api::rapi::Settings { users: api::rapi::users_file(&config.state_dir), open_reads: args.rapi_open_reads };
-    let last_words = args.run_dir.join(protocol::wire::LAST_WORDS);
+    let exit_reason_file = args.run_dir.join(protocol::wire::FATAL_ERROR_FILE);
     config.run_dir = args.run_dir;
     config.log_dir = args.log_dir;
     config.hooks_dir = args.hooks_dir;
@@ -98,16 +98,16 @@ async fn serve(args: DaemonArgs) -> anyhow::Result<ExitCode> {
         daemon.serve_pages(move || api::rapi::router(handle, rapi));
         anyhow::Ok((daemon, api))
     };
-    let (daemon, api) = start.await.inspect_err(|error| leave(&last_words, &format!("{error:#}")))?;
+    let (daemon, api) = start.await.inspect_err(|error| write_exit_reason(&exit_reason_file, &format!("{error:#}")))?;
     // Remove the exit reason of an earlier daemon.
-    let _ = std::fs::remove_file(&last_words);
+    let _ = std::fs::remove_file(&exit_reason_file);
     tracing::info!(version = protocol::VERSION, socket = %socket.display(), "ready");
     let code = tokio::select! {
         _ = terminate.recv() => ExitCode::SUCCESS,
         _ = interrupt.recv() => ExitCode::SUCCESS,
         reason = daemon.failed() => {
             tracing::error!(reason, "the daemon has failed and exits");
-            leave(&last_words, &reason);
+            write_exit_reason(&exit_reason_file, &reason);
             ExitCode::FAILURE
         }
     };
@@ -118,7 +118,7 @@ async fn serve(args: DaemonArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Saves the reason why this daemon exits, for clients that then fail to connect.
-fn leave(file: &Path, reason: &str) {
+fn write_exit_reason(file: &Path, reason: &str) {
     if let Err(error) = std::fs::write(file, format!("{reason}\n")) {
         tracing::warn!(file = %file.display(), %error, "can't save the reason for exiting");
     }
@@ -127,8 +127,8 @@ fn leave(file: &Path, reason: &str) {
 /// Raises the limit of open files to the hard limit: each connection and each guest needs some, and the usual 1,024 are
 /// too few.
 fn raise_file_limit() {
-    if let Ok((_, most)) = getrlimit(Resource::RLIMIT_NOFILE)
-        && let Err(error) = setrlimit(Resource::RLIMIT_NOFILE, most, most)
+    if let Ok((_, hard_limit)) = getrlimit(Resource::RLIMIT_NOFILE)
+        && let Err(error) = setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit)
     {
         tracing::warn!(%error, "can't raise the limit of open files");
     }

@@ -10,7 +10,7 @@ use clap::Args;
 use guard::GuardConfig;
 
 use crate::daemon::DaemonArgs;
-use crate::log::{self, Aside};
+use crate::log::{self, BackgroundWriter};
 
 /// Options of `cardume guard`. It passes them on to the daemon.
 #[derive(Args)]
@@ -25,8 +25,8 @@ pub struct GuardArgs {
 
 /// Runs the guard.
 pub fn run(args: GuardArgs) -> anyhow::Result<ExitCode> {
-    let writer = Aside::new();
-    log::begin(args.daemon.log_format, writer.clone());
+    let writer = BackgroundWriter::new();
+    log::init(args.daemon.log_format, writer.clone());
     guard::priority::guard();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -43,7 +43,7 @@ async fn watch(args: GuardArgs) -> anyhow::Result<()> {
     let GuardArgs { daemon, lookout } = args;
     if let Some([until, guard]) = lookout.as_deref() {
         let guard = i32::try_from(*guard).context("the guard's process ID is invalid")?;
-        return guard::lookout(&daemon.run_dir, Duration::from_millis(*until), guard)
+        return guard::enforce_lease(&daemon.run_dir, Duration::from_millis(*until), guard)
             .await
             .context("can't watch guests until their lease expires");
     }

@@ -8,7 +8,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
 /// Maximum number of lines queued in a [`BackgroundWriter`]; further lines are dropped.
-const WAITING: usize = 1024;
+const MAX_QUEUED_LINES: usize = 1024;
 
 /// The format of the log.
 #[derive(Clone, Copy, ValueEnum)]
@@ -20,7 +20,7 @@ pub enum LogFormat {
 }
 
 /// Initializes logging.
-pub fn begin<W>(format: LogFormat, writer: W)
+pub fn init<W>(format: LogFormat, writer: W)
 where
     W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
 {
@@ -34,46 +34,46 @@ where
 
 /// Writes to standard error from its own thread, so that logging never blocks on a disk or a full pipe.
 #[derive(Clone)]
-pub struct Aside(SyncSender<Order>);
+pub struct BackgroundWriter(SyncSender<WriterRequest>);
 
-enum Order {
+enum WriterRequest {
     Write(Vec<u8>),
     /// Acknowledge once all earlier lines are written.
-    Answer(SyncSender<()>),
+    Flush(SyncSender<()>),
 }
 
-impl Aside {
+impl BackgroundWriter {
     /// Starts the thread.
     pub fn new() -> Self {
-        let (sender, orders) = sync_channel(WAITING);
-        std::thread::spawn(|| write(orders));
+        let (sender, requests) = sync_channel(MAX_QUEUED_LINES);
+        std::thread::spawn(|| write(requests));
         Self(sender)
     }
 
     /// Waits up to one second for the queued lines to be written.
     pub fn flush(&self) {
         let (answer, written) = sync_channel(1);
-        if self.0.try_send(Order::Answer(answer)).is_ok() {
+        if self.0.try_send(WriterRequest::Flush(answer)).is_ok() {
             // The log's reader may be stuck.
             let _ = written.recv_timeout(std::time::Duration::from_secs(1));
         }
     }
 }
 
-fn write(orders: Receiver<Order>) {
-    for order in orders {
-        match order {
+fn write(requests: Receiver<WriterRequest>) {
+    for request in requests {
+        match request {
             // A failure to log cannot be reported anywhere.
-            Order::Write(line) => drop(io::stderr().write_all(&line)),
-            Order::Answer(answer) => drop(answer.send(())),
+            WriterRequest::Write(line) => drop(io::stderr().write_all(&line)),
+            WriterRequest::Flush(answer) => drop(answer.send(())),
         }
     }
 }
 
-impl Write for Aside {
+impl Write for BackgroundWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         // The line is dropped if the queue is full.
-        let _ = self.0.try_send(Order::Write(line.to_vec()));
+        let _ = self.0.try_send(WriterRequest::Write(line.to_vec()));
         Ok(line.len())
     }
 
@@ -82,7 +82,7 @@ impl Write for Aside {
     }
 }
 
-impl<'a> MakeWriter<'a> for Aside {
+impl<'a> MakeWriter<'a> for BackgroundWriter {
     type Writer = Self;
 
     fn make_writer(&'a self) -> Self {

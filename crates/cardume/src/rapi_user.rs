@@ -67,7 +67,7 @@ pub fn run(args: RapiUserArgs) -> anyhow::Result<ExitCode> {
     let password = cli::read_password(&mut cli::Session::standard(), name)?;
     let text = with_user(&read()?, name, Some((&password, role))).map_err(anyhow::Error::msg)?;
     write(&file, &text).with_context(|| format!("can't write {}", file.display()))?;
-    println!("'{name}' can log in on port 5080 of this node, with the role '{}'", role.word());
+    println!("'{name}' can log in on port 5080 of this node, with the role '{}'", role.as_str());
     println!(
         "Each node has its own users file. 'cardume user add' creates a user for all nodes, which takes precedence"
     );
@@ -76,7 +76,7 @@ pub fn run(args: RapiUserArgs) -> anyhow::Result<ExitCode> {
 
 /// Replaces the file atomically, readable only by its owner.
 fn write(file: &Path, text: &str) -> io::Result<()> {
-    let folder = file.parent().unwrap_or(Path::new("."));
-    DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    let dir = file.parent().unwrap_or(Path::new("."));
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     atomic_write(file, text, 0o600, Durability::Durable)
 }

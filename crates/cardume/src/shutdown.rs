@@ -42,7 +42,7 @@ fn seconds(name: &str, text: &str, limit: u32) -> u32 {
 /// Evacuates the node.
 pub fn run(args: ShutdownArgs) -> anyhow::Result<ExitCode> {
     let ShutdownArgs { daemon, evacuation_timeout, shutdown_timeout } = args;
-    log::begin(daemon.log_format, std::io::stderr);
+    log::init(daemon.log_format, std::io::stderr);
     let evacuation_timeout = seconds("evacuation timeout", &evacuation_timeout, 1200);
     let shutdown_timeout = seconds("shutdown timeout", &shutdown_timeout, 300);
     let mut config = agent::Config::new(daemon.state_dir).context("can't determine this machine's boot ID")?;

@@ -2,8 +2,8 @@
 //! need this file.
 
 #[test]
-fn it_names_its_version() {
+fn the_binary_prints_its_version() {
     let output = std::process::Command::new(env!("CARGO_BIN_EXE_cardume")).arg("--version").output().unwrap();
-    let said = String::from_utf8(output.stdout).unwrap();
-    assert!(output.status.success() && said.contains(env!("CARGO_PKG_VERSION")), "{said}");
+    let stdout = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.success() && stdout.contains(env!("CARGO_PKG_VERSION")), "{stdout}");
 }

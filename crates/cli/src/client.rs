@@ -19,7 +19,7 @@ use hyper::{Method, StatusCode};
 use hyper_util::rt::TokioIo;
 use model::{Job, JobId, JobStatus};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use protocol::wire::{CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, LAST_WORDS, Request, SOCKET, Submit};
+use protocol::wire::{CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, FATAL_ERROR_FILE, Request, SOCKET, Submit};
 use protocol::{Failure, FailureKind};
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
@@ -67,7 +67,7 @@ pub enum CallError {
 
 impl CallError {
     /// Returns whether a retry may succeed: the daemon is restarting, or the cluster temporarily has no master.
-    pub fn is_passing(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             CallError::NoDaemon { .. } | CallError::Lost(_) => true,
             CallError::Refused(failure) => matches!(failure.kind, FailureKind::NoMaster | FailureKind::InDoubt),
@@ -168,7 +168,7 @@ impl Client {
             match source.kind() {
                 io::ErrorKind::PermissionDenied => CallError::Permission { socket, source },
                 _ => {
-                    let words = std::fs::read_to_string(socket.with_file_name(LAST_WORDS)).ok();
+                    let words = std::fs::read_to_string(socket.with_file_name(FATAL_ERROR_FILE)).ok();
                     CallError::NoDaemon { socket, source, why: words.map(|words| words.trim().to_owned()) }
                 }
             }
@@ -223,7 +223,7 @@ mod tests {
         assert!(matches!(reply::<u64>(StatusCode::OK, b"null"), Err(CallError::Reply(_))));
         let body = serde_json::to_vec(&Failure::no_master("no quorum")).unwrap();
         let error = reply::<u64>(StatusCode::SERVICE_UNAVAILABLE, &body).unwrap_err();
-        assert!(error.is_passing() && error.to_string() == "no quorum");
-        assert!(!reply::<u64>(StatusCode::NOT_FOUND, b"<html>").unwrap_err().is_passing());
+        assert!(error.is_transient() && error.to_string() == "no quorum");
+        assert!(!reply::<u64>(StatusCode::NOT_FOUND, b"<html>").unwrap_err().is_transient());
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use crate::{absent, definition, foreign};
+use crate::{definition, unsupported_commands, unsupported_options};
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
@@ -18,7 +18,7 @@ fn rows() -> Vec<Vec<String>> {
 }
 
 #[test]
-fn the_page_has_every_subcommand_and_says_what_is_so() {
+fn the_page_lists_every_subcommand_with_its_true_status() {
     let mut listed: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for row in rows().iter().filter(|row| row.len() == 4) {
         let [tool, command, state, remark] = &row[..] else { unreachable!() };
@@ -28,7 +28,7 @@ fn the_page_has_every_subcommand_and_says_what_is_so() {
             "works" | "partly" => assert!(exists, "{tool} {command} does not exist, and the page says '{state}'"),
             "not" => {
                 assert!(!exists, "{tool} {command} exists, and the page says that it does not");
-                assert_eq!(absent::why(tool, command), Some(remark.as_str()), "{tool} {command}");
+                assert_eq!(unsupported_commands::explanation(tool, command), Some(remark.as_str()), "{tool} {command}");
             }
             other => panic!("{tool} {command}: '{other}' is no state"),
         }
@@ -48,7 +48,7 @@ fn the_page_has_every_subcommand_and_says_what_is_so() {
 }
 
 #[test]
-fn other_names_are_what_the_page_says() {
+fn aliases_match_the_page() {
     let rows = rows();
     let aliases: Vec<_> = rows.iter().filter(|row| row.len() == 3).collect();
     assert_eq!(aliases.len(), 9);
@@ -58,7 +58,11 @@ fn other_names_are_what_the_page_says() {
         match stands_for {
             Some(name) => assert_eq!(&name, command),
             None => {
-                assert!(absent::why(tool, alias).is_some_and(|why| absent::why(tool, command) == Some(why)), "{alias}")
+                assert!(
+                    unsupported_commands::explanation(tool, alias)
+                        .is_some_and(|why| unsupported_commands::explanation(tool, command) == Some(why)),
+                    "{alias}"
+                )
             }
         }
     }
@@ -74,11 +78,12 @@ fn every_tool_has_a_definition() {
 #[test]
 fn every_option_is_ours_or_has_an_answer_that_is_on_the_page() {
     let mut unanswered = Vec::new();
-    for line in foreign::GANETI.lines() {
+    for line in unsupported_options::GANETI.lines() {
         let [tool, name, options @ ..] = &line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
         let Some(ours) = definition(tool).unwrap().find_subcommand(name).cloned() else { continue };
-        let lacking = foreign::lacking(tool, &ours);
-        let silent = lacking.iter().map(|it| it.get_id().as_str()).filter(|it| foreign::answer(name, it).is_none());
+        let lacking = unsupported_options::lacking(tool, &ours);
+        let silent =
+            lacking.iter().map(|it| it.get_id().as_str()).filter(|it| unsupported_options::answer(name, it).is_none());
         unanswered.extend(silent.map(|option| format!("{tool} {name} --{option}")));
         let whole = ours.args(lacking);
         for (short, long) in options.iter().filter_map(|it| it.trim_end_matches('=').split_once("/--")) {
@@ -90,7 +95,7 @@ fn every_option_is_ours_or_has_an_answer_that_is_on_the_page() {
     }
     assert!(unanswered.is_empty(), "{unanswered:#?}");
     let page = std::fs::read_to_string(root().join("docs/reference/ganeti-compatibility.md")).unwrap();
-    for answer in foreign::ANSWERS {
+    for answer in unsupported_options::ANSWERS {
         assert!(page.contains(answer.why), "{}", answer.why);
     }
 }

@@ -17,7 +17,7 @@ use crate::terminal::RawMode;
 const ESCAPE: u8 = 0x1d;
 
 /// Size of the copy buffer in bytes.
-const PIECE: usize = 4096;
+const BUFFER_SIZE: usize = 4096;
 
 /// Why the console ended.
 enum End {
@@ -71,12 +71,12 @@ async fn copy(
     idle: Option<Duration>,
 ) -> Result<End, Error> {
     let (mut from_guest, mut to_guest) = tokio::io::split(console);
-    let mut piece = vec![0; PIECE];
-    let mut last_heard = Instant::now();
+    let mut buffer = vec![0; BUFFER_SIZE];
+    let mut last_output = Instant::now();
     loop {
         let has_input = input.is_some();
         // The idle timeout starts only at the end of the input, so an interactive user may pause indefinitely.
-        let silent = idle.filter(|_| !has_input).map(|idle| last_heard + idle);
+        let silent = idle.filter(|_| !has_input).map(|idle| last_output + idle);
         let silence = pin!(async {
             match silent {
                 Some(at) => sleep_until(at).await,
@@ -84,11 +84,11 @@ async fn copy(
             }
         });
         tokio::select! {
-            length = from_guest.read(&mut piece) => match length.map_err(Error::Console)? {
+            length = from_guest.read(&mut buffer) => match length.map_err(Error::Console)? {
                 0 => return Ok(End::Closed),
                 length => {
-                    last_heard = Instant::now();
-                    session.out.write_all(&piece[..length]).map_err(Error::Output)?;
+                    last_output = Instant::now();
+                    session.out.write_all(&buffer[..length]).map_err(Error::Output)?;
                     session.flush()?;
                 }
             },
@@ -103,7 +103,7 @@ async fn copy(
                 }
                 None => {
                     input = None;
-                    last_heard = Instant::now();
+                    last_output = Instant::now();
                 }
             },
             () = silence => return Ok(End::Idle),
@@ -124,16 +124,16 @@ async fn next(input: &mut Option<mpsc::Receiver<Vec<u8>>>) -> Option<Vec<u8>> {
 fn read_in_background(mut input: Box<dyn Read + Send>, interactive: bool) -> mpsc::Receiver<Vec<u8>> {
     let (sender, receiver) = mpsc::channel(16);
     std::thread::spawn(move || {
-        let mut piece = [0; PIECE];
+        let mut buffer = [0; BUFFER_SIZE];
         loop {
-            match input.read(&mut piece) {
+            match input.read(&mut buffer) {
                 Ok(0) => return,
                 Ok(length) => {
-                    if sender.blocking_send(piece[..length].to_vec()).is_err() {
+                    if sender.blocking_send(buffer[..length].to_vec()).is_err() {
                         return;
                     }
                     // What is typed after ^] is for the shell.
-                    if interactive && piece[..length].contains(&ESCAPE) {
+                    if interactive && buffer[..length].contains(&ESCAPE) {
                         return;
                     }
                 }
@@ -182,7 +182,7 @@ mod tests {
 
     /// Types `text` on a terminal. Returns what the guest received and why the console ended.
     async fn typed(text: &'static [u8]) -> (Vec<u8>, End) {
-        let (ours, mut guest) = tokio::io::duplex(PIECE);
+        let (ours, mut guest) = tokio::io::duplex(BUFFER_SIZE);
         let mut session = Session::standard();
         session.out = Box::new(Vec::new());
         session.interactive = true;
@@ -206,7 +206,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_end_of_the_stream_ends_the_console() {
-        let (ours, guest) = tokio::io::duplex(PIECE);
+        let (ours, guest) = tokio::io::duplex(BUFFER_SIZE);
         drop(guest);
         let mut session = Session::standard();
         let end = copy(&mut session, ours, None, Signals::new().unwrap(), None).await.unwrap();

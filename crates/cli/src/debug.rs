@@ -164,7 +164,7 @@ async fn expect(session: &mut Session, what: &str, id: JobId, wanted: JobStatus)
     let job = follow::follow(session, id, true).await?;
     let good = job.status == wanted;
     let mark = if good { "ok" } else { "FAILED" };
-    session.say(format_args!("{mark}: {what} (job {id}: {})", job.status.word()))?;
+    session.say(format_args!("{mark}: {what} (job {id}: {})", job.status.as_str()))?;
     Ok(good)
 }
 

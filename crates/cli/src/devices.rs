@@ -10,7 +10,7 @@ use crate::parameters::{Named, Setting, Settings};
 /// Above any hypervisor's limit. Keeps a mistyped index from exhausting memory.
 const MAX_DEVICES: usize = 64;
 
-fn wrong(text: String) -> Failure {
+fn invalid_input(text: String) -> Failure {
     Failure::refused(ErrorCode::WrongInput, text)
 }
 
@@ -19,13 +19,13 @@ fn by_index<'a>(kind: &str, given: &'a [Named]) -> Result<Vec<Option<&'a Setting
     let mut list: Vec<Option<&Settings>> = Vec::new();
     for Named { name, settings } in given {
         let index = name.parse::<usize>().ok().filter(|index| *index < MAX_DEVICES).ok_or_else(|| {
-            wrong(format!("Invalid {kind} index '{name}': write a number from 0, as in 0:parameter=value"))
+            invalid_input(format!("Invalid {kind} index '{name}': write a number from 0, as in 0:parameter=value"))
         })?;
         if list.len() <= index {
             list.resize(index + 1, None);
         }
         if list[index].replace(settings).is_some() {
-            return Err(wrong(format!("The {kind} with index {index} is given twice")));
+            return Err(invalid_input(format!("The {kind} with index {index} is given twice")));
         }
     }
     Ok(list)
@@ -40,7 +40,7 @@ pub(crate) fn disks(given: &[Named]) -> Result<Vec<DiskRequest>, Failure> {
         .into_iter()
         .enumerate()
         .map(|(index, settings)| {
-            let missing = || wrong(format!("Missing size for disk {index}"));
+            let missing = || invalid_input(format!("Missing size for disk {index}"));
             let settings = settings.ok_or_else(missing)?;
             let mut disk = DiskRequest::default();
             for (key, setting) in &settings.0 {
@@ -48,17 +48,17 @@ pub(crate) fn disks(given: &[Named]) -> Result<Vec<DiskRequest>, Failure> {
                 match (key.as_str(), value) {
                     ("size", Some(value)) => {
                         disk.size = options::size(value)
-                            .map_err(|why| wrong(format!("Invalid size '{value}' for disk {index}: {why}")))?;
+                            .map_err(|why| invalid_input(format!("Invalid size '{value}' for disk {index}: {why}")))?;
                     }
                     ("mode", Some("rw")) => disk.mode = DiskAccess::Rw,
                     ("mode", Some("ro")) => disk.mode = DiskAccess::Ro,
-                    ("mode", _) => return Err(wrong(format!("Invalid mode for disk {index}: write rw or ro"))),
+                    ("mode", _) => return Err(invalid_input(format!("Invalid mode for disk {index}: write rw or ro"))),
                     ("name", Some("none")) => {}
                     ("name", Some(value)) => disk.name = Some(value.into()),
                     ("vg", Some(value)) => disk.vg = Some(value.into()),
                     ("adopt", Some(value)) => disk.adopt = Some(value.into()),
                     ("size" | "name" | "vg" | "adopt", None) => {
-                        return Err(wrong(format!("Missing {key} for disk {index}")));
+                        return Err(invalid_input(format!("Missing {key} for disk {index}")));
                     }
                     _ => return Err(unsupported("Disk", key)),
                 }
@@ -66,7 +66,9 @@ pub(crate) fn disks(given: &[Named]) -> Result<Vec<DiskRequest>, Failure> {
             match (disk.size, &disk.adopt) {
                 (0, None) => Err(missing()),
                 (0, Some(_)) | (_, None) => Ok(disk),
-                (_, Some(_)) => Err(wrong(format!("Disk {index} adopts a volume that has its own size: omit 'size'"))),
+                (_, Some(_)) => {
+                    Err(invalid_input(format!("Disk {index} adopts a volume that has its own size: omit 'size'")))
+                }
             }
         })
         .collect()
@@ -116,20 +118,20 @@ pub(crate) fn disk_changes(given: &[Named]) -> Result<Vec<DiskChange>, Failure> 
             match (key.as_str(), text(setting)) {
                 ("size", Some(value)) => {
                     let size = options::size(value)
-                        .map_err(|why| wrong(format!("Invalid size '{value}' for a disk: {why}")))?;
+                        .map_err(|why| invalid_input(format!("Invalid size '{value}' for a disk: {why}")))?;
                     disk.size = Some(size);
                 }
                 ("mode", Some("rw")) => disk.mode = Some(DiskAccess::Rw),
                 ("mode", Some("ro")) => disk.mode = Some(DiskAccess::Ro),
-                ("mode", _) => return Err(wrong("Invalid mode for a disk: write rw or ro".into())),
+                ("mode", _) => return Err(invalid_input("Invalid mode for a disk: write rw or ro".into())),
                 ("name", Some(value)) => disk.name = Some(value.into()),
                 ("vg", Some(value)) => disk.vg = Some(value.into()),
-                ("size" | "name" | "vg", None) => return Err(wrong(format!("Missing {key} for a disk"))),
+                ("size" | "name" | "vg", None) => return Err(invalid_input(format!("Missing {key} for a disk"))),
                 _ => return Err(unsupported("Disk", key)),
             }
         }
         if action == ListAction::Add && disk.size.is_none() {
-            return Err(wrong("Missing size for a disk that is added".into()));
+            return Err(invalid_input("Missing size for a disk that is added".into()));
         }
         Ok(DiskChange { action, index, disk })
     };
@@ -145,21 +147,25 @@ fn list_change(kind: &str, given: &Named) -> Result<(ListAction, i32, Settings),
         "remove" => (ListAction::Remove, -1),
         number => {
             let index = number.parse::<i32>().ok().filter(|index| *index >= -1).ok_or_else(|| {
-                wrong(format!("Invalid {kind} index '{number}': write a number from 0, or -1 for the last"))
+                invalid_input(format!("Invalid {kind} index '{number}': write a number from 0, or -1 for the last"))
             })?;
             match (word("add"), word("remove"), word("modify")) {
                 (true, false, false) => (ListAction::Add, index),
                 (false, true, false) => (ListAction::Remove, index),
                 (false, false, _) => (ListAction::Modify, index),
-                _ => return Err(wrong(format!("Only one of add, remove and modify can be done to {kind} {index}"))),
+                _ => {
+                    return Err(invalid_input(format!(
+                        "Only one of add, remove and modify can be done to {kind} {index}"
+                    )));
+                }
             }
         }
     };
     if action == ListAction::Remove && !settings.0.is_empty() {
-        return Err(wrong(format!("A {kind} that is removed takes no parameters")));
+        return Err(invalid_input(format!("A {kind} that is removed takes no parameters")));
     }
     if action == ListAction::Modify && settings.0.is_empty() {
-        return Err(wrong(format!("No change is given for {kind} {index}")));
+        return Err(invalid_input(format!("No change is given for {kind} {index}")));
     }
     Ok((action, index, settings))
 }
@@ -180,7 +186,7 @@ fn nic(settings: &Settings) -> Result<NicRequest, Failure> {
         match setting {
             Setting::Value(value) if !value.is_empty() => *place = Some(value.clone()),
             Setting::Default => {}
-            _ => return Err(wrong(format!("Missing value for '{key}' of a network interface"))),
+            _ => return Err(invalid_input(format!("Missing value for '{key}' of a network interface"))),
         }
     }
     Ok(nic)
@@ -194,7 +200,7 @@ fn text(setting: &Setting) -> Option<&str> {
 }
 
 fn unsupported(kind: &str, key: &str) -> Failure {
-    wrong(format!("{kind} parameter '{key}' is not supported by this version of Cardume"))
+    invalid_input(format!("{kind} parameter '{key}' is not supported by this version of Cardume"))
 }
 
 #[cfg(test)]
@@ -217,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn disks_that_make_no_sense_are_refused() {
+    fn invalid_disks_are_refused() {
         for (text, part) in [
             ("x:size=1g", "Invalid disk index 'x'"),
             ("-1:size=1g", "Invalid disk index '-1'"),

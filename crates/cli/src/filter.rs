@@ -89,7 +89,7 @@ fn predicates(text: &str) -> Result<Value, String> {
     }
 }
 
-fn identity(text: &str) -> Result<Uuid, Error> {
+fn parse_uuid(text: &str) -> Result<Uuid, Error> {
     Uuid::parse_str(text)
         .map_err(|_| Error::message(format!("'{text}' is not a filter UUID; 'gnt-filter list' shows them")))
 }
@@ -103,11 +103,11 @@ impl Command {
             }
             Command::Replace(mut args) => {
                 let [uuid] = usage::exactly("replace", std::mem::take(&mut args.args))?;
-                set(session, Some(identity(&uuid)?), args).await
+                set(session, Some(parse_uuid(&uuid)?), args).await
             }
             Command::Delete(args) => {
                 let [uuid] = usage::exactly("delete", args.args)?;
-                let op = Opcode::QueueDeleteFilter(QueueDeleteFilter { uuid: identity(&uuid)? });
+                let op = Opcode::QueueDeleteFilter(QueueDeleteFilter { uuid: parse_uuid(&uuid)? });
                 follow::one(session, op, &JobOptions::default()).await?;
                 Ok(0)
             }

@@ -16,10 +16,10 @@ use crate::options::JobOptions;
 use crate::session::Session;
 
 /// Maximum duration of one long poll of a job, in seconds.
-const POLL: u32 = 20;
+const LONG_POLL_SECONDS: u32 = 20;
 
 /// Delay between attempts to reconnect to the daemon.
-const RETRY: Duration = Duration::from_millis(250);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long to wait for a daemon that exited with a fatal error. By then its guard has already restarted it without
 /// success.
@@ -36,18 +36,18 @@ pub(crate) async fn follow(session: &mut Session, id: JobId, quiet: bool) -> Res
     let mut after = 0;
     // A new job is queued, so the first poll returns when something changes.
     let mut known = Some(JobStatus::Queued);
-    let mut whole: Option<Job> = None;
-    let mut said_idle = [false; 2];
+    let mut accumulated: Option<Job> = None;
+    let mut reported_idle = [false; 2];
     let mut lost_since: Option<Instant> = None;
     // The daemon may come back briefly, so keep the error that explains its failure.
-    let mut telling: Option<(CallError, Instant)> = None;
+    let mut fatal_error: Option<(CallError, Instant)> = None;
     loop {
-        let job = match session.client.job(id, after, known, POLL).await {
+        let job = match session.client.job(id, after, known, LONG_POLL_SECONDS).await {
             Ok(job) => {
-                (lost_since, telling) = (None, None);
+                (lost_since, fatal_error) = (None, None);
                 job
             }
-            Err(error) if error.is_passing() => {
+            Err(error) if error.is_transient() => {
                 let since = match lost_since {
                     Some(since) => since,
                     None => {
@@ -56,47 +56,46 @@ pub(crate) async fn follow(session: &mut Session, id: JobId, quiet: bool) -> Res
                     }
                 };
                 let has_failed = matches!(&error, CallError::NoDaemon { why: Some(_), .. });
-                let failed_since = telling.as_ref().map_or_else(Instant::now, |(_, since)| *since);
-                if since.elapsed() >= session.patience || has_failed && failed_since.elapsed() >= FAILED_DAEMON_TIMEOUT
-                {
+                let failed_since = fatal_error.as_ref().map_or_else(Instant::now, |(_, since)| *since);
+                if since.elapsed() >= session.timeout || has_failed && failed_since.elapsed() >= FAILED_DAEMON_TIMEOUT {
                     session.warn(format_args!(
                         "Job {id} keeps running without this command; follow it with 'gnt-job watch {id}'"
                     ));
-                    return Err(telling.map_or(error, |(error, _)| error).into());
+                    return Err(fatal_error.map_or(error, |(error, _)| error).into());
                 }
                 if has_failed {
-                    telling = Some((error, failed_since));
+                    fatal_error = Some((error, failed_since));
                 }
-                sleep(RETRY).await;
+                sleep(RECONNECT_INTERVAL).await;
                 continue;
             }
             Err(error) => return Err(error.into()),
         };
         let idle = known == Some(job.status) && job.log_serial <= after;
         if idle && !quiet {
-            say_idle(session, &job, &mut said_idle);
+            report_waiting(session, &job, &mut reported_idle);
         }
         known = Some(job.status);
         after = write_log(session, &job, after, quiet)?;
-        let job = match whole.take() {
+        let job = match accumulated.take() {
             Some(before) => merged(before, job),
             None => job,
         };
         if job.status.is_final() {
             return Ok(job);
         }
-        whole = Some(job);
+        accumulated = Some(job);
     }
 }
 
 /// Reports once what a job is waiting for.
-fn say_idle(session: &mut Session, job: &Job, said: &mut [bool; 2]) {
+fn report_waiting(session: &mut Session, job: &Job, reported: &mut [bool; 2]) {
     let (index, text) = match job.status {
         JobStatus::Queued => (0, "is waiting in queue"),
         JobStatus::Waiting => (1, "is trying to acquire all necessary locks"),
         _ => return,
     };
-    if !std::mem::replace(&mut said[index], true) {
+    if !std::mem::replace(&mut reported[index], true) {
         session.warn(format_args!("Job {} {text}", job.id));
     }
 }
@@ -136,7 +135,7 @@ pub(crate) fn result(job: &Job) -> Result<Vec<Value>, Failure> {
         _ => {
             let failed = job.ops.iter().find(|op| op.status == JobStatus::Error);
             Err(failed.map_or_else(
-                || Failure::failed(format!("Job {} ended as '{}'", job.id, job.status.word())),
+                || Failure::failed(format!("Job {} ended as '{}'", job.id, job.status.as_str())),
                 |op| Failure::from_result(&op.result),
             ))
         }

@@ -80,7 +80,7 @@ fn command_lines(fuzzer: Fuzzer) {
             input: Some(Box::new(io::empty())),
             interactive: false,
             answers: Box::new(Nobody),
-            patience: Duration::ZERO,
+            timeout: Duration::ZERO,
             ..Session::standard()
         };
         let (tool, words) = line.split_once('\t').unwrap();

@@ -196,7 +196,7 @@ impl Command {
             }
             Command::Fence(args) => {
                 let FenceArgs { node, agent, options, .. } = args;
-                let options = options.iter().map(|option| named(option)).collect::<Result<_, _>>()?;
+                let options = options.iter().map(|option| parse_agent_option(option)).collect::<Result<_, _>>()?;
                 let fence = agent.map(|agent| Fence { agent, options });
                 let gone = fence.is_none();
                 session.client.call::<()>(&Request::HaFence { node: node.clone(), fence }).await?;
@@ -253,7 +253,7 @@ impl Command {
 }
 
 /// Parses a fence agent option; `@FILE` reads the value from a file.
-fn named(option: &str) -> Result<(String, String), Error> {
+fn parse_agent_option(option: &str) -> Result<(String, String), Error> {
     let Some((name, value)) = option.split_once('=').filter(|(name, _)| !name.is_empty()) else {
         return Err(Error::message(format!("'{option}' is not a valid fence agent option: expected NAME=VALUE")));
     };
@@ -367,7 +367,7 @@ fn table(leases: &[NodeLease]) -> String {
         let proof = lease.proof.clone().unwrap_or_else(|| "-".into());
         [
             lease.node.clone(),
-            lease.life.to_string(),
+            lease.generation.to_string(),
             newest,
             armed.into(),
             proof,
@@ -378,9 +378,9 @@ fn table(leases: &[NodeLease]) -> String {
     let rows: Vec<[String; 6]> = std::iter::once(head).chain(leases.iter().map(row)).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let widths = [width(0), width(1), width(2), width(3), width(4)];
-    let line = |[node, life, newest, armed, proof, why]: &[String; 6]| {
+    let line = |[node, generation, newest, armed, proof, why]: &[String; 6]| {
         let [a, b, c, d, e] = widths;
-        format!("{node:a$}  {life:>b$}  {newest:c$}  {armed:d$}  {proof:e$}  {why}").trim_end().to_owned() + "\n"
+        format!("{node:a$}  {generation:>b$}  {newest:c$}  {armed:d$}  {proof:e$}  {why}").trim_end().to_owned() + "\n"
     };
     rows.iter().map(line).collect()
 }

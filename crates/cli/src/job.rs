@@ -112,7 +112,7 @@ pub(crate) struct AgeArgs {
 #[derive(Args)]
 pub(crate) struct CancelArgs {
     #[command(flatten)]
-    jobs: Chosen,
+    jobs: JobSelection,
     /// Also kill running jobs
     #[arg(long)]
     kill: bool,
@@ -124,7 +124,7 @@ pub(crate) struct CancelArgs {
 #[derive(Args)]
 pub(crate) struct PriorityArgs {
     #[command(flatten)]
-    jobs: Chosen,
+    jobs: JobSelection,
     /// low, normal, high, or a number from -20 (highest) to 19 (lowest)
     #[arg(long, value_name = "PRIORITY", value_parser = priority, allow_hyphen_values = true, required = true)]
     priority: Option<i8>,
@@ -132,7 +132,7 @@ pub(crate) struct PriorityArgs {
 
 /// A selection of unfinished jobs, by ID or by status.
 #[derive(Args)]
-pub(crate) struct Chosen {
+pub(crate) struct JobSelection {
     /// Job ID
     #[arg(value_name = "JOB")]
     ids: Vec<String>,
@@ -147,10 +147,10 @@ pub(crate) struct Chosen {
     waiting: bool,
 }
 
-impl Chosen {
+impl JobSelection {
     async fn find(self, session: &Session, command: &str) -> Result<Vec<JobId>, Error> {
         let states: &[&str] = match (self.pending, self.queued, self.waiting) {
-            (false, false, false) => return numbers(command, self.ids),
+            (false, false, false) => return parse_job_ids(command, self.ids),
             (false, true, false) => &["queued"],
             (false, false, true) => &["waiting"],
             _ => &["queued", "waiting"],
@@ -179,15 +179,15 @@ impl Command {
             Command::Info(args) => info(session, args).await,
             Command::Watch(args) => {
                 let [id] = usage::exactly("watch", args.ids)?;
-                let id = number(&id)?;
+                let id = parse_job_id(&id)?;
                 let heading = format!("Output from job {id} follows");
                 session.say(format_args!("{heading}\n{}", "-".repeat(heading.len())))?;
-                end(session, id, false).await
+                follow_to_end(session, id, false).await
             }
             Command::Wait(args) => {
                 let [id] = usage::exactly("wait", args.ids)?;
-                let id = number(&id)?;
-                end(session, id, true).await
+                let id = parse_job_id(&id)?;
+                follow_to_end(session, id, true).await
             }
             Command::Cancel(args) => {
                 let _ = args.force;
@@ -198,7 +198,7 @@ impl Command {
                 }
             }
             Command::Archive(args) => {
-                let ids = numbers("archive", args.ids)?;
+                let ids = parse_job_ids("archive", args.ids)?;
                 change(session, "archived", ids, |id| Request::ArchiveJob { id }).await
             }
             Command::Autoarchive(args) => autoarchive(session, args).await,
@@ -208,7 +208,7 @@ impl Command {
 }
 
 /// Parses a job ID.
-fn number(text: &str) -> Result<JobId, Error> {
+fn parse_job_id(text: &str) -> Result<JobId, Error> {
     match text.parse::<u64>() {
         Ok(id) if id > 0 => Ok(JobId(id)),
         _ => Err(Failure::refused(ErrorCode::WrongInput, format!("Invalid job ID '{text}'")).into()),
@@ -216,8 +216,8 @@ fn number(text: &str) -> Result<JobId, Error> {
 }
 
 /// Parses at least one job ID.
-fn numbers(command: &str, ids: Vec<String>) -> Result<Vec<JobId>, Error> {
-    usage::some(command, ids)?.iter().map(|id| number(id)).collect()
+fn parse_job_ids(command: &str, ids: Vec<String>) -> Result<Vec<JobId>, Error> {
+    usage::some(command, ids)?.iter().map(|id| parse_job_id(id)).collect()
 }
 
 impl ListArgs {
@@ -284,11 +284,12 @@ async fn change_priority(session: &mut Session, args: PriorityArgs) -> Result<u8
 async fn list(session: &mut Session, args: ListArgs) -> Result<u8, Error> {
     // A single argument that is not a number may be a filter.
     if args.ids.len() > 1 || !args.options.filter && args.ids.iter().all(|id| !id.contains(' ')) {
-        args.ids.iter().try_for_each(|id| number(id).map(drop))?;
+        args.ids.iter().try_for_each(|id| parse_job_id(id).map(drop))?;
     }
     let mut columns = listing::columns(Resource::Job, args.options.output.as_deref());
     columns.push("status".into());
-    let mut table = listing::chosen(session, Resource::Job, columns, args.ids.clone(), args.options.filter).await?;
+    let mut table =
+        listing::query_filtered(session, Resource::Job, columns, args.ids.clone(), args.options.filter).await?;
     // The last column was added only for filtering.
     table.data.retain(|row| args.shows(listing::text(row.last()).unwrap_or_default()));
     table.fields.pop();
@@ -299,7 +300,7 @@ async fn list(session: &mut Session, args: ListArgs) -> Result<u8, Error> {
 }
 
 /// Follows a job to its end.
-async fn end(session: &mut Session, id: JobId, quiet: bool) -> Result<u8, Error> {
+async fn follow_to_end(session: &mut Session, id: JobId, quiet: bool) -> Result<u8, Error> {
     let outcome = match follow::follow(session, id, quiet).await {
         Ok(job) => follow::result(&job),
         Err(error) if is_unknown(&error) => Err(Failure::failed(format!("Job {id} not found"))),
@@ -342,7 +343,7 @@ async fn change(
 }
 
 async fn info(session: &mut Session, args: InfoArgs) -> Result<u8, Error> {
-    let ids = numbers("info", args.ids)?;
+    let ids = parse_job_ids("info", args.ids)?;
     let zone = session.zone();
     let mut shown = Vec::new();
     let mut as_json = Vec::new();
@@ -385,7 +386,7 @@ fn describe(job: &Job, zone: &TimeZone) -> Tree {
     let total = job.end.map_or_else(|| "N/A".into(), |end| format!("{:.6} seconds", elapsed(job.received, end)));
     Tree::map([
         ("Job ID", Tree::text(job.id)),
-        ("Status", Tree::text(job.status.word())),
+        ("Status", Tree::text(job.status.as_str())),
         ("Received", Tree::text(format_args!("        {}", time(job.received)))),
         ("Processing start", Tree::text(since(job.start, Some(job.received)))),
         ("Processing end", Tree::text(format_args!("  {}", since(job.end, job.start)))),
@@ -397,7 +398,7 @@ fn describe(job: &Job, zone: &TimeZone) -> Tree {
 fn describe_op(op: &Op, zone: &TimeZone) -> Tree {
     let time = |at: Option<Timestamp>| at.map_or_else(|| "N/A".into(), |at| date_time_micros(at, zone));
     let id = op.input.get("OP_ID").and_then(Value::as_str).unwrap_or(&op.summary);
-    let mut entries = vec![("Opcode", Tree::text(id)), ("Status", Tree::text(op.status.word()))];
+    let mut entries = vec![("Opcode", Tree::text(id)), ("Status", Tree::text(op.status.as_str()))];
     if op.status != JobStatus::Queued {
         entries.push(("Processing start", Tree::text(time(op.start))));
         entries.push(("Execution start", Tree::text(format_args!(" {}", time(op.exec)))));

@@ -10,7 +10,6 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-mod absent;
 mod allowed_paths;
 mod backup;
 pub mod client;
@@ -25,7 +24,6 @@ mod disk;
 mod error;
 mod filter;
 mod follow;
-mod foreign;
 #[cfg(test)]
 mod fuzz;
 mod group;
@@ -46,6 +44,8 @@ mod session;
 mod tags;
 mod terminal;
 mod token;
+mod unsupported_commands;
+mod unsupported_options;
 mod usage;
 mod user;
 mod why;
@@ -133,7 +133,7 @@ pub fn definition(name: &str) -> Option<clap::Command> {
 /// The tool is one that [`tool`] knows.
 pub fn run(tool: &str, args: Vec<OsString>) -> ExitCode {
     let mut session = Session::standard();
-    ExitCode::from(match usage::with_habits(tool, args, |name| std::env::var(name).ok()) {
+    ExitCode::from(match usage::with_env_defaults(tool, args, |name| std::env::var(name).ok()) {
         Ok(args) => run_in(&mut session, tool, args),
         Err(error) => session.fail(&error),
     })
@@ -171,7 +171,7 @@ async fn dispatch(session: &mut Session, tool: &str, args: Vec<OsString>) -> Res
         "gnt-network" => Box::pin(usage::parse::<network::Tool>(tool, args)?.command.run(session)).await,
         "gnt-filter" => Box::pin(usage::parse::<filter::Tool>(tool, args)?.command.run(session)).await,
         "gnt-backup" => Box::pin(usage::parse::<backup::Tool>(tool, args)?.command.run(session)).await,
-        "gnt-storage" => Err(usage::only_absent(tool, &args)),
+        "gnt-storage" => Err(usage::unsupported_tool(tool, &args)),
         "gnt-debug" => Box::pin(usage::parse::<debug::Tool>(tool, args)?.command.run(session)).await,
         "disk" => Box::pin(usage::parse::<disk::Tool>("cardume disk", args)?.command.run(session)).await,
         "ha" => Box::pin(usage::parse::<ha::Tool>("cardume ha", args)?.command.run(session)).await,

@@ -73,7 +73,7 @@ fn condition(given: &[String], forced: bool) -> Result<Option<Filter>, Error> {
 }
 
 /// Queries the named objects, or those that match the filter given instead of names.
-pub(crate) async fn chosen(
+pub(crate) async fn query_filtered(
     session: &Session,
     what: Resource,
     mut fields: Vec<String>,
@@ -131,7 +131,7 @@ pub(crate) async fn list(
     options: &ListOptions,
 ) -> Result<u8, Error> {
     let columns = columns(what, options.output.as_deref());
-    let table = chosen(session, what, columns, given, options.filter).await?;
+    let table = query_filtered(session, what, columns, given, options.filter).await?;
     show(session, &table, options)
 }
 

@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn values_may_hold_signs_that_divide() {
+    fn values_may_contain_separators() {
         let given = named(r"kvm:kernel_args=console=ttyS0\ ip=10.0.0.10\,ro,root_path=/dev/vda").unwrap();
         assert_eq!(given.name, "kvm");
         assert_eq!(value_of(&given.settings, "kernel_args"), Setting::Value("console=ttyS0 ip=10.0.0.10,ro".into()));
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn malformed_lists_are_refused() {
         for text in ["=5", "a=1,,b=2", "a=1,a=2", ","] {
             assert!(settings(text).is_err(), "{text:?}");
         }
@@ -230,7 +230,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_written_with_backslashes_is_read_as_it_was(value in "[a-z,=: \\\\]{1,20}") {
+        fn escaped_values_round_trip(value in "[a-z,=: \\\\]{1,20}") {
             proptest::prop_assume!(value != "default");
             let escaped = value.replace('\\', "\\\\").replace(',', "\\,");
             let given = settings(&format!("key={escaped}")).unwrap();

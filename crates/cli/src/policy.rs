@@ -58,7 +58,7 @@ pub(crate) struct SplitArgs {
     specs_nic_count: Option<String>,
 }
 
-fn wrong(text: String) -> Failure {
+fn invalid_input(text: String) -> Failure {
     Failure::refused(ErrorCode::WrongInput, text)
 }
 
@@ -69,7 +69,7 @@ impl PolicyArgs {
             minmax: part(self.ipolicy_bounds_specs.as_deref(), bounds)?,
             std: None,
             disk_templates: part(self.ipolicy_disk_templates.as_deref(), |names| {
-                names.split(',').map(|name| name.parse().map_err(wrong)).collect()
+                names.split(',').map(|name| name.parse().map_err(invalid_input)).collect()
             })?,
             vcpu_ratio: part(self.ipolicy_vcpu_ratio.as_deref(), ratio)?,
             spindle_ratio: part(self.ipolicy_spindle_ratio.as_deref(), ratio)?,
@@ -105,7 +105,7 @@ impl SplitArgs {
                     "min" => &mut bounds.min,
                     "max" => &mut bounds.max,
                     "std" => &mut std,
-                    _ => return Err(wrong(format!("'{end}' is not one of min, max and std"))),
+                    _ => return Err(invalid_input(format!("'{end}' is not one of min, max and std"))),
                 };
                 specs.insert(spec, amount(spec, value)?);
                 changed = true;
@@ -134,17 +134,17 @@ fn part<T>(text: Option<&str>, read: impl Fn(&str) -> Result<T, Failure>) -> Res
 fn ratio(text: &str) -> Result<Ratio, Failure> {
     let number = text
         .parse::<f64>()
-        .map_err(|_| wrong(format!("'{text}' is not a valid ratio: expected a number, as in 4.0")))?;
-    Ratio::try_from(number).map_err(wrong)
+        .map_err(|_| invalid_input(format!("'{text}' is not a valid ratio: expected a number, as in 4.0")))?;
+    Ratio::try_from(number).map_err(invalid_input)
 }
 
 fn pairs(text: &str) -> Result<BTreeMap<&str, &str>, Failure> {
     let mut all = BTreeMap::new();
     for pair in text.split(',') {
-        let no_pair = || wrong(format!("'{pair}' is not a valid size; expected name=value,name=value"));
+        let no_pair = || invalid_input(format!("'{pair}' is not a valid size; expected name=value,name=value"));
         let (name, value) = pair.split_once('=').ok_or_else(no_pair)?;
         if all.insert(name, value).is_some() {
-            return Err(wrong(format!("'{name}' is given twice")));
+            return Err(invalid_input(format!("'{name}' is given twice")));
         }
     }
     Ok(all)
@@ -155,7 +155,7 @@ fn amount(spec: Spec, text: &str) -> Result<u64, Failure> {
         Spec::DiskSize | Spec::MemorySize => parse_mib(text),
         Spec::CpuCount | Spec::DiskCount | Spec::NicCount | Spec::SpindleUse => text.parse().ok(),
     };
-    amount.ok_or_else(|| wrong(format!("Invalid value '{text}' for {spec}")))
+    amount.ok_or_else(|| invalid_input(format!("Invalid value '{text}' for {spec}")))
 }
 
 /// Reads `memory-size=128,cpu-count=1`.
@@ -163,7 +163,7 @@ fn specs(text: &str) -> Result<Specs, Failure> {
     let names = || Spec::ALL.map(Spec::name).join(", ");
     let one = |(name, value): (&str, &str)| {
         let spec = Spec::ALL.into_iter().find(|spec| spec.name() == name);
-        let spec = spec.ok_or_else(|| wrong(format!("'{name}' is not one of {}", names())))?;
+        let spec = spec.ok_or_else(|| invalid_input(format!("'{name}' is not one of {}", names())))?;
         Ok((spec, amount(spec, value)?))
     };
     pairs(text)?.into_iter().map(one).collect()
@@ -176,14 +176,14 @@ fn bounds(text: &str) -> Result<Vec<Bounds>, Failure> {
         for part in pair.split('/') {
             let (end, given) = part.split_once(':').unwrap_or((part, ""));
             if !["min", "max"].contains(&end) || ends.insert(end, specs(given)?).is_some() {
-                return Err(wrong(format!(
+                return Err(invalid_input(format!(
                     "'{pair}' are not valid bounds; expected min:name=value,…/max:name=value,…"
                 )));
             }
         }
         match (ends.remove("min"), ends.remove("max")) {
             (Some(min), Some(max)) => Ok(Bounds { min, max }),
-            _ => Err(wrong(format!("'{pair}' lacks min or max; expected min:name=value,…/max:name=value,…"))),
+            _ => Err(invalid_input(format!("'{pair}' lacks min or max; expected min:name=value,…/max:name=value,…"))),
         }
     };
     text.split("//").map(one).collect()
@@ -224,7 +224,7 @@ mod tests {
         max:cpu-count=8,disk-count=16,disk-size=1048576,memory-size=32768,nic-count=8,spindle-use=12";
 
     #[test]
-    fn what_is_shown_can_be_typed() {
+    fn printed_bounds_round_trip() {
         let read = bounds(BOUNDS).unwrap();
         assert_eq!(read[0].max[&Spec::DiskSize], 1 << 20);
         assert_eq!(bounds_text(&read), BOUNDS);
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_bounds_are_refused() {
         for text in
             ["", "min:cpu-count=1", "min:cpu-count=x/max:cpu-count=1", "min:cpus=1/max:cpus=2", "mid:nic-count=1"]
         {

@@ -12,7 +12,7 @@ use crate::session::Session;
 /// nodes that are off; if it is `None`, the user is prompted.
 pub(crate) async fn without_voting(session: &mut Session, off: Option<Vec<String>>, force: bool) -> Result<u8, Error> {
     let found: Recovery = session.client.call(&Request::Recover { off: Vec::new(), commit: false }).await?;
-    say(session, &found)?;
+    print_findings(session, &found)?;
     if !found.answering.is_empty() {
         return Err(Error::message(format!(
             "Nothing was changed: --no-voting requires all other nodes to be off, but these answer: {}. To give up \
@@ -39,19 +39,19 @@ pub(crate) async fn without_voting(session: &mut Session, off: Option<Vec<String
     Ok(0)
 }
 
-fn say(session: &mut Session, found: &Recovery) -> Result<(), Error> {
+fn print_findings(session: &mut Session, found: &Recovery) -> Result<(), Error> {
     match &found.master {
         Some(master) => session.say(format_args!("The last master that this node knows of is {master}."))?,
         None => session.say("This node knows of no master.")?,
     }
-    let silent: Vec<&str> = found
+    let unreachable_nodes: Vec<&str> = found
         .others
         .iter()
         .filter(|name| !found.answering.iter().any(|answering| answering.starts_with(&format!("{name} "))))
         .map(String::as_str)
         .collect();
-    if !silent.is_empty() {
-        session.say(format_args!("No answer, on any network, from: {}", silent.join(", ")))?;
+    if !unreachable_nodes.is_empty() {
+        session.say(format_args!("No answer, on any network, from: {}", unreachable_nodes.join(", ")))?;
     }
     for risk in &found.risks {
         session.say(format_args!(" - {risk}"))?;

@@ -17,7 +17,7 @@ pub struct Session {
     /// Standard output.
     pub out: Box<dyn Write + Send>,
     /// Whether standard output is a terminal, which allows colours and redrawing in place.
-    pub screen: bool,
+    pub stdout_is_terminal: bool,
     /// Standard error.
     pub err: Box<dyn Write + Send>,
     /// Standard input, for consoles; it is taken by the first one.
@@ -29,7 +29,7 @@ pub struct Session {
     /// Time zone for output; `None` means the system's.
     pub zone: Option<TimeZone>,
     /// How long a command that follows a job tries to reconnect to the daemon.
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 impl Session {
@@ -39,13 +39,13 @@ impl Session {
             client: Client::local(),
             // Job log lines are flushed individually; long tables are written in large blocks.
             out: Box::new(BufWriter::new(io::stdout())),
-            screen: io::stdout().is_terminal(),
+            stdout_is_terminal: io::stdout().is_terminal(),
             err: Box::new(io::stderr()),
             input: Some(Box::new(io::stdin())),
             interactive: io::stdin().is_terminal(),
             answers: Box::new(Terminal),
             zone: None,
-            patience: Duration::from_secs(60),
+            timeout: Duration::from_secs(60),
         }
     }
 

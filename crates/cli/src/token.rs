@@ -68,7 +68,7 @@ impl Command {
             Command::List(args) => list(session, &args).await,
             Command::Revoke(Target { args, json }) => {
                 let [user, name] = usage::exactly("revoke", args)?;
-                user::change_and_tell(session, &user, UserChange::RevokeToken { name }, json).await
+                user::change_and_print(session, &user, UserChange::RevokeToken { name }, json).await
             }
         }
     }

@@ -10,7 +10,7 @@ use clap::{Command, CommandFactory, Parser};
 use protocol::format::wrap;
 
 use crate::error::Error;
-use crate::{absent, foreign};
+use crate::{unsupported_commands, unsupported_options};
 
 /// Returns a tool's clap definition under the given name.
 pub(crate) fn definition<T: CommandFactory>(tool: &str) -> Command {
@@ -22,7 +22,7 @@ pub(crate) fn definition<T: CommandFactory>(tool: &str) -> Command {
 ///
 /// # Errors
 /// The variable has an unterminated quote.
-pub(crate) fn with_habits(
+pub(crate) fn with_env_defaults(
     tool: &str,
     mut args: Vec<OsString>,
     variable: impl Fn(&str) -> Option<String>,
@@ -55,7 +55,7 @@ pub(crate) fn parse<T: Parser>(tool: &str, args: Vec<OsString>) -> Result<T, Err
                 return Err(usage(text, true, 0));
             }
             Some(word) => {
-                if let Some(why) = absent::why(tool, word) {
+                if let Some(why) = unsupported_commands::explanation(tool, word) {
                     return Err(usage(format!("Error: Command {word} does not exist in Cardume: {why}"), false, 1));
                 }
             }
@@ -63,7 +63,7 @@ pub(crate) fn parse<T: Parser>(tool: &str, args: Vec<OsString>) -> Result<T, Err
     }
     let mut lacking = Vec::new();
     if let Some(typed) = first.and_then(|name| command.find_subcommand_mut(name)) {
-        lacking = foreign::lacking(tool, typed);
+        lacking = unsupported_options::lacking(tool, typed);
         // Explicit options override the defaults from the environment.
         *typed = std::mem::take(typed).args(&lacking).args_override_self(first == Some("list"));
     }
@@ -75,7 +75,9 @@ pub(crate) fn parse<T: Parser>(tool: &str, args: Vec<OsString>) -> Result<T, Err
         }
         _ => usage(option_error(&mut command, tool, &args, &error), false, 2),
     })?;
-    if let Some(why) = matches.subcommand().and_then(|(name, typed)| foreign::refusal(&lacking, name, typed)) {
+    if let Some(why) =
+        matches.subcommand().and_then(|(name, typed)| unsupported_options::refusal(&lacking, name, typed))
+    {
         return Err(usage(format!("{tool}: error: {why}"), false, 2));
     }
     T::from_arg_matches(&matches).map_err(|error| usage(error.render().to_string(), false, 2))
@@ -86,12 +88,12 @@ fn usage(text: String, stdout: bool, code: u8) -> Error {
 }
 
 /// Returns the error for a tool that has no supported commands.
-pub(crate) fn only_absent(tool: &str, args: &[OsString]) -> Error {
+pub(crate) fn unsupported_tool(tool: &str, args: &[OsString]) -> Error {
     let word = args.first().and_then(|word| word.to_str()).unwrap_or_default();
-    match absent::why(tool, word) {
+    match unsupported_commands::explanation(tool, word) {
         Some(why) => usage(format!("Error: Command {word} does not exist in Cardume: {why}"), false, 1),
         None => {
-            let words = absent::ABSENT.iter().filter(|(of, ..)| *of == tool);
+            let words = unsupported_commands::UNSUPPORTED.iter().filter(|(of, ..)| *of == tool);
             let lines: Vec<String> = words.map(|(_, word, why)| format!(" {word} - {why}")).collect();
             let text = format!("No command of {tool} exists in Cardume:\n{}", lines.join("\n"));
             usage(text, false, u8::from(!["-h", "--help"].contains(&word)))

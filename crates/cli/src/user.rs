@@ -161,7 +161,7 @@ impl Command {
             Command::Modify(args) => modify(session, args).await,
             Command::Remove(Target { args, json }) => {
                 let [user] = usage::exactly("remove", args)?;
-                change_and_tell(session, &user, UserChange::Remove, json).await?;
+                change_and_print(session, &user, UserChange::Remove, json).await?;
                 session.warn(format_args!(
                     "Note: if a node's users file also has '{user}', that entry applies again; 'cardume rapi-user \
                      --remove {user}' on that node deletes it."
@@ -182,7 +182,7 @@ async fn add(session: &mut Session, args: AddArgs) -> Result<u8, Error> {
         return Err(Failure::from(Rejection::Exists { kind: "User".into(), name: user }).into());
     }
     let password_hash = (!args.no_password).then(|| new_password(session, &user)).transpose()?;
-    change_and_tell(session, &user, UserChange::Add { role, password_hash }, args.target.json).await
+    change_and_print(session, &user, UserChange::Add { role, password_hash }, args.target.json).await
 }
 
 async fn modify(session: &mut Session, args: ModifyArgs) -> Result<u8, Error> {
@@ -193,7 +193,7 @@ async fn modify(session: &mut Session, args: ModifyArgs) -> Result<u8, Error> {
     let password_hash = args.password.then(|| new_password(session, &user)).transpose()?;
     let change =
         UserChange::Modify { role: args.role.map(Into::into), password_hash, remove_password: args.no_password };
-    change_and_tell(session, &user, change, args.target.json).await
+    change_and_print(session, &user, change, args.target.json).await
 }
 
 async fn list(session: &mut Session, args: &ListArgs) -> Result<u8, Error> {
@@ -249,7 +249,7 @@ pub(crate) async fn change(session: &Session, user: &str, change: UserChange) ->
 }
 
 /// Like [`change`], and prints the result.
-pub(crate) async fn change_and_tell(
+pub(crate) async fn change_and_print(
     session: &mut Session,
     user: &str,
     what: UserChange,

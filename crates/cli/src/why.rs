@@ -44,12 +44,12 @@ impl Tool {
             return Ok(0);
         }
         let zone = session.zone();
-        session.print(&story(&why, &zone))?;
+        session.print(&format_report(&why, &zone))?;
         Ok(0)
     }
 }
 
-fn story(why: &Why, zone: &TimeZone) -> String {
+fn format_report(why: &Why, zone: &TimeZone) -> String {
     let mut text = format!("{} {} now:\n", if why.kind == "node" { "Node" } else { "Instance" }, why.name);
     for sentence in &why.now {
         text += &format!("  {sentence}\n");
@@ -60,12 +60,12 @@ fn story(why: &Why, zone: &TimeZone) -> String {
     }
     text += "What happened:\n";
     for event in &why.events {
-        text += &format!("  {}  {}\n", moment(event.at, zone), event.text);
+        text += &format!("  {}  {}\n", format_time(event.at, zone), event.text);
     }
     text
 }
 
 /// Formats a time with milliseconds, because a takeover lasts only seconds.
-fn moment(at: Timestamp, zone: &TimeZone) -> String {
+fn format_time(at: Timestamp, zone: &TimeZone) -> String {
     format!("{}.{:03}", date_time(at, zone), at.subsec_micros() / 1000)
 }

@@ -12,7 +12,7 @@ use protocol::{ErrorCode, Failure, Opcode};
 use query::fields;
 use serde_json::{Value, json};
 
-use common::{FakeDaemon, Person, Reply, alone, run, session};
+use common::{FakeDaemon, Reply, ScriptedAnswers, run, run_without_daemon, session};
 
 fn table(what: Resource, names: &[&str], data: Vec<Vec<Cell>>) -> Reply {
     let table = Table { fields: names.iter().map(|name| fields::column(what, name)).collect(), data };
@@ -61,13 +61,15 @@ fn instances_are_listed() {
     daemon.run(&["cluster", "getmaster", "extra"]).is(1, "", "Error: Command getmaster expects no arguments\n");
     let done = daemon.run(&["gnt-instance", "list", "--no-headers", "--separator=:", "vm1", "vm2"]);
     assert_eq!(done.out, "vm1:kvm:noop:node1:running:256\nvm2:kvm:noop:node1:ADMIN_down:-\n");
-    assert!(matches!(daemon.asked().last(), Some(Request::Query(query)) if query.names.as_ref().unwrap().len() == 2));
+    assert!(
+        matches!(daemon.requests().last(), Some(Request::Query(query)) if query.names.as_ref().unwrap().len() == 2)
+    );
     let shown: Value = serde_json::from_str(&daemon.run(&["gnt-instance", "list", "--json"]).out).unwrap();
     assert_eq!((&shown[0]["oper_ram"], &shown[1]["oper_ram"]), (&json!(256), &Value::Null));
 }
 
 #[test]
-fn a_condition_chooses_what_is_listed() {
+fn a_filter_selects_what_is_listed() {
     let row = |name: &str, role: &str, free: Cell| {
         vec![Cell::value(name), Cell::value(free.1.clone()), Cell::value(role), free]
     };
@@ -87,7 +89,7 @@ fn a_condition_chooses_what_is_listed() {
     });
     let list = |args: &[&str]| daemon.run(&[&["gnt-node", "list", "--no-headers", "-o", "name,mfree"], args].concat());
     list(&["role == \"C\" and mfree > 60"]).is(0, "n2 900M\n", "");
-    let Some(Request::Query(query)) = daemon.asked().pop() else { panic!() };
+    let Some(Request::Query(query)) = daemon.requests().pop() else { panic!() };
     assert_eq!((query.fields, query.names), (["name", "mfree", "mfree", "role"].map(str::to_owned).into(), None));
     list(&["-F", "mfree"]).is(0, "n1 100M\nn2 900M\nn3  50M\n", "");
     for (args, said) in [
@@ -112,14 +114,14 @@ fn tags_come_from_words_and_files() {
     let mut session = session(daemon.socket());
     session.input = Some(Box::new(Cursor::new("x\n\n y \n")));
     run(session, &["gnt-node", "add-tags", "--from", "-", "n1", "z"]).is(0, "", "");
-    let submitted = daemon.asked().into_iter().find_map(|request| match request {
+    let submitted = daemon.requests().into_iter().find_map(|request| match request {
         Request::Submit(submit) => submit.ops.into_iter().next(),
         _ => None,
     });
     let Some(Opcode::TagsSet(op)) = submitted else { panic!("{submitted:?}") };
     assert_eq!((op.name.as_deref(), op.tags), (Some("n1"), ["x", "y", "z"].map(str::to_owned).into()));
-    alone(&["gnt-cluster", "add-tags"]).is(1, "", "No tags to be added\n");
-    alone(&["gnt-node", "remove-tags", "n1"]).is(1, "", "No tags to be removed\n");
+    run_without_daemon(&["gnt-cluster", "add-tags"]).is(1, "", "No tags to be added\n");
+    run_without_daemon(&["gnt-node", "remove-tags", "n1"]).is(1, "", "No tags to be removed\n");
 }
 
 #[test]
@@ -133,15 +135,15 @@ fn an_unknown_column_is_warned_of() {
         "Warning: Queried for unknown fields nosuchfield\n",
     );
     daemon.run(&["gnt-instance", "list", "-o", "+nosuchfield"]);
-    let asked = daemon.asked();
+    let asked = daemon.requests();
     let Some(Request::Query(query)) = asked.last() else { panic!("{asked:?}") };
     assert_eq!((query.fields.len(), query.fields[6].as_str()), (7, "nosuchfield"));
-    assert_eq!(alone(&["gnt-node", "list-fields", "nosuchfield"]).code, 14);
+    assert_eq!(run_without_daemon(&["gnt-node", "list-fields", "nosuchfield"]).code, 14);
 }
 
 #[test]
 fn columns_are_listed_without_a_daemon() {
-    let done = alone(&["gnt-job", "list-fields", "id", "received_ts"]);
+    let done = run_without_daemon(&["gnt-job", "list-fields", "id", "received_ts"]);
     done.is(
         0,
         "Name        Type      Title    Description\n\
@@ -196,7 +198,7 @@ fn information_is_shown() {
         "",
     );
     daemon.run(&["gnt-instance", "info", "-s", "vm1"]);
-    let last = daemon.asked().pop();
+    let last = daemon.requests().pop();
     assert_eq!(last, Some(Request::InstanceInfo { names: vec!["vm1".into()], is_static: true }));
     assert_eq!(daemon.run(&["gnt-instance", "info"]).code, 1);
 }
@@ -214,7 +216,7 @@ fn the_master_is_named_also_when_it_is_dead() {
 
 #[test]
 fn versions_have_six_lines() {
-    let done = alone(&["gnt-cluster", "version"]);
+    let done = run_without_daemon(&["gnt-cluster", "version"]);
     assert_eq!(done.out.lines().count(), 6);
     assert!(done.out.contains("\nOS api version: 20\nExport interface: 0\n"), "{}", done.out);
 }
@@ -223,8 +225,8 @@ fn versions_have_six_lines() {
 fn the_master_role_moves() {
     let daemon = FakeDaemon::start(|_| Reply::Ok(Value::Null));
     daemon.run(&["gnt-cluster", "masterfailover"]).is(0, "", "");
-    assert_eq!(daemon.asked(), [Request::MasterFailover]);
-    let done = alone(&["gnt-cluster", "master-failover", "--off=node02"]);
+    assert_eq!(daemon.requests(), [Request::MasterFailover]);
+    let done = run_without_daemon(&["gnt-cluster", "master-failover", "--off=node02"]);
     assert_eq!(done.code, 2, "--off is for --no-voting: {}", done.err);
     let failure = Failure::refused(
         ErrorCode::WrongInput,
@@ -239,17 +241,17 @@ fn the_master_role_moves() {
 }
 
 #[test]
-fn a_cluster_is_made_and_ended() {
+fn a_cluster_is_initialized_and_destroyed() {
     let daemon = FakeDaemon::start(|_| Reply::Ok(Value::Null));
     let line = "gnt-cluster init --master-netdev=br0 --master-netmask 24 --enabled-hypervisors=kvm,fake \
                 --lease 3000 --enabled-disk-templates=file,diskless -B memory=64 -H kvm:acpi=no -N link=br0 -C 3 cluster01";
     daemon.run(&line.split_whitespace().collect::<Vec<_>>()).is(0, "", "");
-    let asked = daemon.asked();
+    let asked = daemon.requests();
     let Request::Init(init) = &asked[0] else { panic!("{asked:?}") };
     assert_eq!((init.cluster_name.as_str(), init.master_netmask), ("cluster01", Some(24)));
     assert_eq!(init.lease_ms, Some(3000));
     for wrong in ["499", "60001"] {
-        let done = alone(&["gnt-cluster", "init", "--lease", wrong, "cluster01"]);
+        let done = run_without_daemon(&["gnt-cluster", "init", "--lease", wrong, "cluster01"]);
         assert!(done.code == 2 && done.err.contains("500..=60000"), "{}", done.err);
     }
     assert_eq!(init.enabled_disk_templates.as_ref().unwrap().len(), 2);
@@ -261,18 +263,18 @@ fn a_cluster_is_made_and_ended() {
         "Destroying a cluster is irreversible. If you really want destroy this cluster, supply the --yes-do-it option.\n",
     );
     daemon.run(&["gnt-cluster", "destroy", "--yes-do-it"]).is(0, "", "");
-    assert_eq!(daemon.asked()[1..], [Request::Destroy]);
+    assert_eq!(daemon.requests()[1..], [Request::Destroy]);
 }
 
 #[test]
 fn a_witness_is_added_with_both_flags_off() {
-    let daemon = FakeDaemon::script(vec![Reply::Ok(Value::from(7)), Reply::Dies]);
+    let daemon = FakeDaemon::script(vec![Reply::Ok(Value::from(7)), Reply::Disconnect]);
     daemon.run(&["gnt-node", "add", "--master-capable=no", "--vm-capable=no", "--submit", "witness"]).is(
         0,
         "JobID: 7\n",
         "",
     );
-    let asked = daemon.asked();
+    let asked = daemon.requests();
     let Request::Submit(submit) = &asked[0] else { panic!("{asked:?}") };
     let Opcode::NodeAdd(op) = &submit.ops[0] else { panic!("{:?}", submit.ops) };
     assert_eq!((op.master_capable, op.vm_capable), (false, false));
@@ -282,13 +284,15 @@ fn a_witness_is_added_with_both_flags_off() {
 fn a_node_joins() {
     let daemon = FakeDaemon::script(vec![Reply::Ok(Value::Null), status(true, true)]);
     daemon.run(&["join", "--token", "t0k3n", "10.0.0.5"]).is(0, "node2 is now a member of cluster01\n", "");
-    assert!(matches!(&daemon.asked()[0], Request::Join(join) if join.token == "t0k3n" && join.address == "10.0.0.5"));
-    assert_eq!(alone(&["join", "10.0.0.5"]).code, 2);
+    assert!(
+        matches!(&daemon.requests()[0], Request::Join(join) if join.token == "t0k3n" && join.address == "10.0.0.5")
+    );
+    assert_eq!(run_without_daemon(&["join", "10.0.0.5"]).code, 2);
 }
 
 #[test]
 fn without_a_daemon_the_command_says_what_to_do() {
-    let done = alone(&["gnt-instance", "list"]);
+    let done = run_without_daemon(&["gnt-instance", "list"]);
     assert_eq!(done.code, 1);
     assert!(done.err.contains("/nonexistent/api.sock") && done.err.contains("systemctl start cardume"), "{}", done.err);
     assert_eq!(done.err.lines().count(), 1);
@@ -302,9 +306,9 @@ fn a_question_is_asked_before_data_is_lost() {
         let daemon = FakeDaemon::script(vec![Reply::Ok(json!(3)), common::success(3)]);
         let asked = Arc::new(Mutex::new(String::new()));
         let mut session = session(daemon.socket());
-        session.answers = Box::new(Person { answers, asked: asked.clone() });
+        session.answers = Box::new(ScriptedAnswers { answers, prompts: asked.clone() });
         let done = run(session, &["gnt-instance", "remove", "vm1"]);
-        (done.code, daemon.asked().len(), asked.lock().unwrap().clone())
+        (done.code, daemon.requests().len(), asked.lock().unwrap().clone())
     };
     let question = "Instance vm1 will be removed, and all data on its disks will be lost.\nContinue?\ny/[n]/?: ";
     assert_eq!(remove(vec!["y"]), (0, 2, question.into()));
@@ -313,7 +317,7 @@ fn a_question_is_asked_before_data_is_lost() {
     let (code, requests, asked) = remove(vec!["?", "maybe", "y"]);
     assert_eq!((code, requests), (0, 2));
     assert!(asked.matches("y/[n]/?: ").count() == 3 && asked.contains("y - yes"));
-    let done = alone(&["gnt-instance", "remove", "vm1"]);
+    let done = run_without_daemon(&["gnt-instance", "remove", "vm1"]);
     assert_eq!(done.code, 13);
     assert!(done.err.contains("no terminal") && done.err.contains("--force"), "{}", done.err);
 }
@@ -337,39 +341,42 @@ fn a_console_works_through_pipes() {
         "login: you typed a\x1db\r\nyou typed poweroff\r\n",
         "",
     );
-    alone(&["gnt-instance", "console", "--show-cmd", "vm1"]).is(0, "cardume instance console vm1\n", "");
+    run_without_daemon(&["gnt-instance", "console", "--show-cmd", "vm1"]).is(0, "cardume instance console vm1\n", "");
 }
 
 #[test]
-fn lines_that_make_no_command_end_as_in_ganeti() {
-    let list = alone(&["gnt-instance", "frobnicate"]);
+fn usage_errors_match_ganeti() {
+    let list = run_without_daemon(&["gnt-instance", "frobnicate"]);
     assert_eq!((list.code, list.err.as_str()), (1, ""));
     assert!(list.out.starts_with(
         "Usage: gnt-instance {command} [options...] [argument...]\ngnt-instance <command> --help to see details, or \
          man gnt-instance\n\nCommands:\n activate-disks   - Expose the disks"
     ));
     assert!(list.out.contains("\n shutdown         - Shut down instances") && list.out.ends_with("\n\n"));
-    assert_eq!(alone(&["gnt-instance"]).out, list.out);
-    assert_eq!((alone(&["gnt-instance", "--help"]).code, alone(&["gnt-instance", "--help"]).out), (0, list.out));
-    alone(&["gnt-debug", "allocator"]).is(
+    assert_eq!(run_without_daemon(&["gnt-instance"]).out, list.out);
+    assert_eq!(
+        (run_without_daemon(&["gnt-instance", "--help"]).code, run_without_daemon(&["gnt-instance", "--help"]).out),
+        (0, list.out)
+    );
+    run_without_daemon(&["gnt-debug", "allocator"]).is(
         1,
         "",
         "Error: Command allocator does not exist in Cardume: There are no external allocators: the cluster chooses the \
          nodes if 'gnt-instance add' names none\n",
     );
-    let storage = alone(&["gnt-storage"]);
+    let storage = run_without_daemon(&["gnt-storage"]);
     assert!(storage.code == 1 && storage.err.contains("\n diagnose - There are no external"), "{storage:?}");
-    assert!(alone(&["disk"]).out.starts_with(
+    assert!(run_without_daemon(&["disk"]).out.starts_with(
         "Usage: cardume disk {command} [options...] [argument...]\ncardume disk <command> --help to see details, or man cardume-disk\n\n"
     ));
-    alone(&["gnt-instance", "add", "-H", "fake"]).is(1, "", "Error: Command add expects 1 argument(s)\n");
-    alone(&["gnt-job", "info"]).is(1, "", "Error: Command info expects at least 1 argument(s)\n");
-    alone(&["gnt-instance", "add", "-B", "nosuchparam=1", "vm"]).is(
+    run_without_daemon(&["gnt-instance", "add", "-H", "fake"]).is(1, "", "Error: Command add expects 1 argument(s)\n");
+    run_without_daemon(&["gnt-job", "info"]).is(1, "", "Error: Command info expects at least 1 argument(s)\n");
+    run_without_daemon(&["gnt-instance", "add", "-B", "nosuchparam=1", "vm"]).is(
         1,
         "",
         "Parameter Error: Unknown parameter 'nosuchparam'\n",
     );
-    alone(&["gnt-node", "add"]).is(1, "", "Error: Command add expects 1 argument(s)\n");
+    run_without_daemon(&["gnt-node", "add"]).is(1, "", "Error: Command add expects 1 argument(s)\n");
     for (line, what) in [
         (
             &["gnt-instance", "add", "-t", "nosuchtemplate", "vm"][..],
@@ -399,7 +406,7 @@ fn lines_that_make_no_command_end_as_in_ganeti() {
         (&["gnt-instance", "add", "-s", "1g", "--disk", "0:size=1g", "vm"], "can't be given together with"),
         (&["gnt-cluster", "init", "--master-netmask=33", "c"], "option --master-netmask: invalid value: '33'"),
     ] {
-        let done = alone(line);
+        let done = run_without_daemon(line);
         assert!(done.code == 2 && done.out.is_empty() && done.err.contains(what), "{line:?}: {done:?}");
         let usage = format!("Usage\n=====\n  {} {} ", line[0], line[1]);
         assert!(done.err.starts_with(&usage), "{line:?}: {}", done.err);
@@ -407,7 +414,7 @@ fn lines_that_make_no_command_end_as_in_ganeti() {
 }
 
 #[test]
-fn help_teaches() {
+fn help_has_examples() {
     for line in [
         &["gnt-instance", "add", "--help"][..],
         &["gnt-instance", "console", "-h"],
@@ -424,11 +431,11 @@ fn help_teaches() {
         &["gnt-cluster", "init", "--help"],
         &["join", "--help"],
     ] {
-        let done = alone(line);
+        let done = run_without_daemon(line);
         assert!(done.code == 0 && done.out.contains("EXAMPLES") && done.err.is_empty(), "{line:?}: {done:?}");
     }
     assert_eq!(
-        alone(&["gnt-instance", "--version"]).out,
+        run_without_daemon(&["gnt-instance", "--version"]).out,
         concat!("gnt-instance (cardume) ", env!("CARGO_PKG_VERSION"), "\n")
     );
 }

@@ -95,7 +95,7 @@ vm1 disk/0  4.0 GiB  node01 Primary/UpToDate <-> node02 Secondary/UpToDate  Conn
 fn the_status_of_disks_is_shown() {
     let daemon = FakeDaemon::script(vec![disks(&[healthy()])]);
     daemon.run(&["disk", "status", "vm1"]).is(0, HEALTHY, "");
-    assert_eq!(daemon.asked(), [Request::Disks { names: vec!["vm1".into()] }]);
+    assert_eq!(daemon.requests(), [Request::Disks { names: vec!["vm1".into()] }]);
     let daemon = FakeDaemon::script(vec![disks(&[healthy(), healthy()])]);
     daemon.run(&["disk", "status"]).is(0, &format!("{HEALTHY}\n{HEALTHY}"), "");
     FakeDaemon::script(vec![disks(&[])]).run(&["disk", "status"]).is(0, "There are no mirrored disks.\n", "");
@@ -113,9 +113,14 @@ fn the_status_as_json_is_what_the_daemon_said() {
 }
 
 #[test]
-fn a_watch_goes_on_over_a_daemon_that_restarts_and_ends_at_a_refusal() {
+fn watch_survives_a_daemon_restart_and_ends_on_a_permanent_error() {
     let script = || {
-        vec![disks(&[syncing()]), Reply::Dies, disks(&[healthy()]), Reply::Refused(Failure::unknown("Instance", "vm1"))]
+        vec![
+            disks(&[syncing()]),
+            Reply::Disconnect,
+            disks(&[healthy()]),
+            Reply::Refused(Failure::unknown("Instance", "vm1")),
+        ]
     };
     let line = ["disk", "status", "--watch", "--interval=0.001", "vm1"];
     let done = FakeDaemon::script(script()).run(&line);
@@ -131,11 +136,11 @@ fn a_watch_goes_on_over_a_daemon_that_restarts_and_ends_at_a_refusal() {
 
     let daemon = FakeDaemon::script(script());
     let mut session = session(daemon.socket());
-    session.screen = true;
+    session.stdout_is_terminal = true;
     let done = run(session, &line);
     assert!(done.out.starts_with("\x1b[2J\x1b[H") && done.out.ends_with("\x1b[J"), "{:?}", done.out);
-    assert_eq!(common::alone(&["disk", "status", "--watch", "--json"]).code, 2);
-    assert_eq!(common::alone(&["disk", "status", "--watch", "--interval=0"]).code, 2);
+    assert_eq!(common::run_without_daemon(&["disk", "status", "--watch", "--json"]).code, 2);
+    assert_eq!(common::run_without_daemon(&["disk", "status", "--watch", "--interval=0"]).code, 2);
 }
 
 #[test]

@@ -4,8 +4,8 @@
 
 mod common;
 
-use common::{FakeDaemon, Reply, alone};
-use model::{Evidence, Fence, Happening, Life, NodeId, Record, Timestamp};
+use common::{FakeDaemon, Reply, run_without_daemon};
+use model::{Evidence, Fence, Generation, HistoryEvent, NodeId, Record, Timestamp};
 use protocol::Failure;
 use protocol::wire::{FenceTest, InstanceBound, NodeLease, NodePlan, PlannedMove, Request, Why, WhyEvent};
 use serde::Serialize;
@@ -17,7 +17,7 @@ fn answers<T: Serialize>(value: &T) -> Reply {
 
 fn story() -> Why {
     let at = Timestamp(1_795_410_454_123_456);
-    let what = Happening::NodeDead { node: NodeId(2), life: Life(5), evidence: Evidence::AssertedOff };
+    let what = HistoryEvent::NodeDead { node: NodeId(2), generation: Generation(5), evidence: Evidence::AssertedOff };
     Why {
         kind: "instance".into(),
         name: "vm1".into(),
@@ -31,7 +31,7 @@ fn story() -> Why {
 }
 
 #[test]
-fn why_tells_how_it_is_and_what_happened() {
+fn why_prints_the_current_state_and_the_events() {
     let daemon = FakeDaemon::script(vec![answers(&story())]);
     daemon.run(&["why", "vm1"]).is(
         0,
@@ -42,7 +42,7 @@ fn why_tells_how_it_is_and_what_happened() {
            2026-11-23 05:07:34.123  node02 was declared dead: an operator asserted that it is off.\n",
         "",
     );
-    assert_eq!(daemon.asked(), [Request::Why { name: "vm1".into() }]);
+    assert_eq!(daemon.requests(), [Request::Why { name: "vm1".into() }]);
 
     let quiet = Why { kind: "node".into(), name: "node01".into(), events: Vec::new(), ..story() };
     let done = FakeDaemon::script(vec![answers(&quiet)]).run(&["why", "node01"]);
@@ -58,8 +58,8 @@ fn why_as_json_is_what_the_daemon_said() {
 
 #[test]
 fn why_wants_one_name_that_is_known() {
-    assert_eq!(alone(&["why"]).code, 1);
-    assert_eq!(alone(&["why", "vm1", "vm2"]).code, 1);
+    assert_eq!(run_without_daemon(&["why"]).code, 1);
+    assert_eq!(run_without_daemon(&["why", "vm1", "vm2"]).code, 1);
     let unknown = Failure::unknown("Instance or node", "vm9");
     let done = FakeDaemon::script(vec![Reply::Refused(unknown)]).run(&["why", "vm9"]);
     assert!(done.code == 1 && done.err.contains("Instance or node 'vm9' not known"), "{done:?}");
@@ -135,16 +135,16 @@ fn the_plan_has_a_line_for_each_instance() {
          there is no automatic failover: it is not armed: it is marked offline\n  it has no instances to run\n",
         "",
     );
-    assert_eq!(daemon.asked(), [Request::HaPlan { names: vec!["node01".into(), "node02".into()] }]);
+    assert_eq!(daemon.requests(), [Request::HaPlan { names: vec!["node01".into(), "node02".into()] }]);
     let done = FakeDaemon::script(vec![answers(&plans)]).run(&["ha", "plan", "--json"]);
     assert_eq!(serde_json::from_str::<Vec<NodePlan>>(&done.out).unwrap(), plans);
 }
 
 fn leases() -> Vec<NodeLease> {
-    let lease = |node: &str, life, dead, armed, age_ms, note: Option<&str>| NodeLease {
+    let lease = |node: &str, generation, dead, armed, age_ms, note: Option<&str>| NodeLease {
         left: false,
         node: node.into(),
-        life,
+        generation,
         dead,
         armed,
         age_ms,
@@ -180,10 +180,10 @@ fn leases_are_shown_also_after_a_switch() {
         let script = || vec![Reply::Ok(Value::Null), answers(&leases())];
         let daemon = FakeDaemon::script(script());
         daemon.run(&["ha", word]).is(0, &format!("{said}{LEASES}"), "");
-        assert_eq!(daemon.asked(), [Request::HaSwitch { on }, Request::HaStatus]);
+        assert_eq!(daemon.requests(), [Request::HaSwitch { on }, Request::HaStatus]);
         let done = FakeDaemon::script(script()).run(&["ha", word, "--json"]);
         assert_eq!(serde_json::from_str::<Vec<NodeLease>>(&done.out).unwrap(), leases());
-        assert_eq!(alone(&["ha", word, "node01"]).code, 1, "it is for the whole cluster");
+        assert_eq!(run_without_daemon(&["ha", word, "node01"]).code, 1, "it is for the whole cluster");
     }
 }
 
@@ -197,13 +197,13 @@ fn a_node_gets_a_fence_agent_and_it_is_tried() {
     daemon.run(&line).is(0, "Fence agent set. Test it with 'cardume ha fence-test node01'.\n", "");
     let options = [("ip", "10.0.9.1"), ("password", "s3cret")].map(|(name, value)| (name.into(), value.into()));
     let fence = Some(Fence { agent: "fence_ipmilan".into(), options: options.into() });
-    assert_eq!(daemon.asked(), [Request::HaFence { node: "node01".into(), fence }]);
+    assert_eq!(daemon.requests(), [Request::HaFence { node: "node01".into(), fence }]);
 
     let daemon = FakeDaemon::script(vec![Reply::Ok(Value::Null)]);
     daemon.run(&["ha", "fence", "node01", "--none"]).is(0, "Node node01 has no fence agent now.\n", "");
-    assert_eq!(daemon.asked(), [Request::HaFence { node: "node01".into(), fence: None }]);
+    assert_eq!(daemon.requests(), [Request::HaFence { node: "node01".into(), fence: None }]);
     for line in [&["ha", "fence", "node01"][..], &["ha", "fence", "node01", "fence_x", "ip"]] {
-        assert_ne!(alone(line).code, 0, "{line:?}");
+        assert_ne!(run_without_daemon(line).code, 0, "{line:?}");
     }
 
     let test = |from: &str, on| FenceTest { node: "node01".into(), agent: "fence_x".into(), from: from.into(), on };
@@ -216,7 +216,7 @@ fn a_node_gets_a_fence_agent_and_it_is_tried() {
 }
 
 #[test]
-fn the_help_teaches() {
+fn help_explains_the_concepts() {
     for (line, parts) in [
         (&["why", "--help"][..], &["with its evidence", "cardume why node02"][..]),
         (&["ha", "bound", "--help"], &["max(election, wait)", "lease has surely ended"]),
@@ -226,7 +226,7 @@ fn the_help_teaches() {
         (&["ha", "arm", "--help"], &["a witness is"]),
         (&["ha", "disarm", "--help"], &["gnt-node failover"]),
     ] {
-        let done = alone(line);
+        let done = run_without_daemon(line);
         let words: String = done.out.split_whitespace().collect::<Vec<_>>().join(" ");
         assert_eq!(done.code, 0, "{done:?}");
         for part in parts {

@@ -47,7 +47,7 @@ fn the_log_of_a_job_is_written_as_it_comes() {
          Mon Nov 23 05:02:51 2026  - INFO: done\n",
         "",
     );
-    let asked = daemon.asked();
+    let asked = daemon.requests();
     let Request::Submit(Submit { ops, priority: 0, depends, .. }) = &asked[0] else { panic!("{:?}", asked[0]) };
     assert!(depends.is_empty());
     let [Opcode::InstanceCreate(create)] = &ops[..] else { panic!("{ops:?}") };
@@ -76,10 +76,10 @@ fn a_failed_job_says_why() {
 }
 
 #[test]
-fn a_job_can_be_left_alone() {
+fn a_job_can_be_submitted_without_waiting() {
     let daemon = FakeDaemon::script(vec![ok(json!(10))]);
     daemon.run(&["gnt-debug", "delay", "--submit", "--priority=high", "0"]).is(0, "JobID: 10\n", "");
-    assert!(matches!(&daemon.asked()[0], Request::Submit(Submit { priority: -10, .. })));
+    assert!(matches!(&daemon.requests()[0], Request::Submit(Submit { priority: -10, .. })));
     let daemon = FakeDaemon::script(vec![ok(json!(11)), success(11)]);
     daemon.run(&["gnt-debug", "delay", "--print-jobid", "0"]).is(0, "11\n", "");
 }
@@ -96,7 +96,7 @@ fn startup_and_shutdown_name_their_jobs() {
         "Job 97 for fake1 has failed: Failure: prerequisites not met for this operation:\n\
          error type: wrong_state, error details:\nInstance 'fake1' is marked as offline\n",
     );
-    let asked = daemon.asked();
+    let asked = daemon.requests();
     let Request::Submit(submit) = &asked[1] else { panic!("{:?}", asked[1]) };
     assert!(matches!(&submit.ops[0], Opcode::InstanceShutdown(op) if op.timeout == 0 && op.instance_name == "fake1"));
 }
@@ -119,11 +119,11 @@ fn several_instances_are_asked_for_and_followed_in_turn() {
     let done = daemon.run(&["gnt-instance", "startup", "--all"]);
     assert_eq!(done.code, 13);
     assert!(done.err.contains("will operate on 2 instances") && done.err.contains("--force-multiple"), "{}", done.err);
-    assert_eq!(daemon.asked().len(), 1);
+    assert_eq!(daemon.requests().len(), 1);
 }
 
 #[test]
-fn nothing_that_fits_is_an_error() {
+fn an_empty_selection_is_an_error() {
     let daemon = FakeDaemon::script(vec![Reply::Refused(Failure::unknown("Instance", "nosuch"))]);
     daemon.run(&["gnt-instance", "startup", "nosuch"]).is(
         1,
@@ -157,14 +157,14 @@ fn a_verification_follows_the_jobs_that_it_submitted() {
 }
 
 #[test]
-fn a_daemon_that_goes_away_is_found_again() {
+fn the_client_reconnects_to_a_restarted_daemon() {
     let daemon = FakeDaemon::script(vec![
         ok(json!(10)),
         job(10, JobStatus::Running, &[(1, "* one")], Value::Null),
-        Reply::Dies,
+        Reply::Disconnect,
         Reply::Refused(Failure::no_master("there is no master just now")),
         job(10, JobStatus::Running, &[(2, "* two")], Value::Null),
-        Reply::Dies,
+        Reply::Disconnect,
         job(10, JobStatus::Success, &[(3, "* three")], Value::Null),
     ]);
     daemon.run(&["gnt-debug", "delay", "0"]).is(
@@ -176,9 +176,9 @@ fn a_daemon_that_goes_away_is_found_again() {
 
 #[test]
 fn a_daemon_that_stays_away_ends_the_command_and_not_the_job() {
-    let daemon = FakeDaemon::script(vec![ok(json!(10)), Reply::Dies]);
+    let daemon = FakeDaemon::script(vec![ok(json!(10)), Reply::Disconnect]);
     let mut session = session(daemon.socket());
-    session.patience = Duration::ZERO;
+    session.timeout = Duration::ZERO;
     let done = run(session, &["gnt-debug", "delay", "0"]);
     assert_eq!(done.code, 1);
     assert!(done.err.contains("Lost connection") && done.err.contains("gnt-job watch 10"), "{}", done.err);
@@ -186,9 +186,9 @@ fn a_daemon_that_stays_away_ends_the_command_and_not_the_job() {
 
 #[test]
 fn a_request_whose_answer_is_lost_is_not_repeated() {
-    let daemon = FakeDaemon::script(vec![Reply::Dies]);
+    let daemon = FakeDaemon::script(vec![Reply::Disconnect]);
     let done = daemon.run(&["gnt-debug", "delay", "0"]);
-    assert_eq!((done.code, daemon.asked().len()), (1, 1));
+    assert_eq!((done.code, daemon.requests().len()), (1, 1));
     assert!(done.err.contains("may have been executed"), "{}", done.err);
 }
 
@@ -243,5 +243,5 @@ fn jobs_are_watched_waited_for_and_cancelled() {
         "Output from job 7 follows\n-------------------------\n",
         "Job 7 failed: Failure: command execution error:\nJob 7 not found\n",
     );
-    assert_eq!(common::alone(&["gnt-job", "watch", "seven"]).code, 1);
+    assert_eq!(common::run_without_daemon(&["gnt-job", "watch", "seven"]).code, 1);
 }

@@ -6,7 +6,7 @@ mod common;
 
 use std::sync::{Arc, Mutex};
 
-use common::{FakeDaemon, Person, Reply, alone, failed, job, run, session, success};
+use common::{FakeDaemon, Reply, ScriptedAnswers, failed, job, run, run_without_daemon, session, success};
 use model::{DiskTemplate, JobStatus};
 use protocol::op::{EvacuationMode, MigrationMode, ReplaceMode};
 use protocol::wire::{Request, Resource};
@@ -19,7 +19,7 @@ fn ok(value: Value) -> Reply {
 
 /// Returns the first opcode of each submitted job.
 fn submitted(daemon: &FakeDaemon) -> Vec<Opcode> {
-    let ops = daemon.asked().into_iter().filter_map(|request| match request {
+    let ops = daemon.requests().into_iter().filter_map(|request| match request {
         Request::Submit(mut submit) => Some(submit.ops.remove(0)),
         _ => None,
     });
@@ -40,10 +40,10 @@ fn node(primary: &[&str], secondary: &[&str]) -> Reply {
 }
 
 /// Runs a command, answering its prompts. Returns its output and the prompts.
-fn answered(daemon: &FakeDaemon, answers: Vec<&'static str>, line: &[&str]) -> (common::Done, String) {
+fn run_with_answers(daemon: &FakeDaemon, answers: Vec<&'static str>, line: &[&str]) -> (common::CommandOutput, String) {
     let asked = Arc::new(Mutex::new(String::new()));
     let mut session = session(daemon.socket());
-    session.answers = Box::new(Person { answers, asked: asked.clone() });
+    session.answers = Box::new(ScriptedAnswers { answers, prompts: asked.clone() });
     let done = run(session, line);
     let asked = asked.lock().unwrap().clone();
     (done, asked)
@@ -83,7 +83,7 @@ fn an_instance_is_migrated() {
 }
 
 #[test]
-fn a_move_is_asked_about_in_ganetis_words() {
+fn migrate_and_failover_prompt_with_ganetis_text() {
     for (line, question) in [
         (
             &["gnt-instance", "migrate", "vm2"][..],
@@ -102,12 +102,12 @@ fn a_move_is_asked_about_in_ganetis_words() {
         ),
     ] {
         let daemon = FakeDaemon::script(vec![]);
-        let (done, asked) = answered(&daemon, vec!["n"], line);
-        assert_eq!((done.code, asked.as_str(), daemon.asked().len()), (13, question, 0));
+        let (done, asked) = run_with_answers(&daemon, vec!["n"], line);
+        assert_eq!((done.code, asked.as_str(), daemon.requests().len()), (13, question, 0));
         let daemon = FakeDaemon::script(vec![ok(json!(9)), success(9)]);
-        assert_eq!(answered(&daemon, vec!["y"], line).0.code, 0);
+        assert_eq!(run_with_answers(&daemon, vec!["y"], line).0.code, 0);
     }
-    assert_eq!(alone(&["gnt-instance", "migrate", "vm2"]).code, 13);
+    assert_eq!(run_without_daemon(&["gnt-instance", "migrate", "vm2"]).code, 13);
 }
 
 #[test]
@@ -138,8 +138,8 @@ fn replicas_are_added_and_removed_by_node() {
     let Opcode::InstanceRemoveReplica(op) = opcode(&line) else { panic!() };
     assert_eq!((op.instance_name.as_str(), op.node_name.as_str()), ("vm2", "node03"));
     // Reducing redundancy requires confirmation.
-    assert_eq!(alone(&["disk", "remove-replica", "vm2", "node03"]).code, 13);
-    alone(&["disk", "add-replica", "vm2"]).is(1, "", "Error: Command add-replica expects 2 argument(s)\n");
+    assert_eq!(run_without_daemon(&["disk", "remove-replica", "vm2", "node03"]).code, 13);
+    run_without_daemon(&["disk", "add-replica", "vm2"]).is(1, "", "Error: Command add-replica expects 2 argument(s)\n");
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn disks_get_another_secondary_node() {
     for line in
         [&["vm2"][..], &["-s", "-n", "node03", "vm2"], &["-s", "-p", "vm2"], &["-I", "hail", "-n", "node03", "vm2"]]
     {
-        alone(&[&["gnt-instance", "replace-disks"], line].concat()).is(1, "", &one);
+        run_without_daemon(&[&["gnt-instance", "replace-disks"], line].concat()).is(1, "", &one);
     }
 }
 
@@ -170,7 +170,7 @@ fn a_disk_grows() {
     let line = ["gnt-instance", "grow-disk", "--absolute", "vm2", "disk/1", "512"];
     let Opcode::InstanceGrowDisk(op) = opcode(&line) else { panic!() };
     assert_eq!((op.disk, op.amount, op.absolute), (1, 512, true));
-    let grow = |args: &[&str]| alone(&[&["gnt-instance", "grow-disk"], args].concat());
+    let grow = |args: &[&str]| run_without_daemon(&[&["gnt-instance", "grow-disk"], args].concat());
     grow(&["vm2", "first", "1g"]).is(1, "", &refused("Invalid disk index 'first': write a number from 0"));
     grow(&["vm2", "0", "lots"]).is(
         1,
@@ -181,7 +181,7 @@ fn a_disk_grows() {
 }
 
 #[test]
-fn disks_are_shown_on_the_node_and_taken_away() {
+fn disks_are_activated_and_deactivated() {
     let result = json!([["node01", "disk/0", "/run/cardume/disks/a/disk"], ["node01", "disk/1", "/run/b"]]);
     let daemon = FakeDaemon::script(vec![ok(json!(9)), job(9, JobStatus::Success, &[], result)]);
     daemon.run(&["gnt-instance", "activate-disks", "--wait-for-sync", "vm2"]).is(
@@ -207,12 +207,12 @@ fn disks_are_converted() {
     assert!(done.code == 0 && done.out.starts_with("Modified instance vm3\n - disk_template -> drbd\n"), "{done:?}");
     let Opcode::InstanceSetParams(op) = submitted(&daemon).remove(0) else { panic!() };
     assert_eq!((op.disk_template, op.remote_node.as_deref()), (Some(DiskTemplate::Drbd), Some("node02")));
-    alone(&["gnt-instance", "modify", "-t", "drbd", "vm3"]).is(
+    run_without_daemon(&["gnt-instance", "modify", "-t", "drbd", "vm3"]).is(
         1,
         "",
         "Changing the disk template to a mirrored one requires specifying a secondary node\n",
     );
-    assert_eq!(alone(&["gnt-instance", "modify", "-n", "node02", "vm3"]).code, 2);
+    assert_eq!(run_without_daemon(&["gnt-instance", "modify", "-n", "node02", "vm3"]).code, 2);
 }
 
 #[test]
@@ -231,7 +231,7 @@ fn all_instances_of_a_node_fail_over_at_once() {
         "",
     );
     // Both jobs are submitted before either is followed.
-    assert!(matches!(&daemon.asked()[1..3], [Request::Submit(_), Request::Submit(_)]));
+    assert!(matches!(&daemon.requests()[1..3], [Request::Submit(_), Request::Submit(_)]));
     let names: Vec<_> = submitted(&daemon)
         .into_iter()
         .map(|op| if let Opcode::InstanceFailover(op) = op { op.instance_name } else { panic!("{op:?}") })
@@ -240,7 +240,7 @@ fn all_instances_of_a_node_fail_over_at_once() {
 }
 
 #[test]
-fn a_failover_of_a_node_that_fails_in_part_does_not_end_with_success() {
+fn a_partly_failed_node_failover_exits_with_an_error() {
     let daemon = FakeDaemon::script(vec![
         node(&["vm1", "vm2"], &[]),
         ok(json!(20)),
@@ -268,11 +268,11 @@ fn a_node_without_instances_has_nothing_to_move() {
     let unknown = || Reply::Refused(Failure::unknown("Node", "node09"));
     let done = FakeDaemon::script(vec![unknown()]).run(&["gnt-node", "failover", "-f", "node09"]);
     assert!(done.code == 1 && done.err.contains("Node 'node09' not known"), "{done:?}");
-    alone(&["gnt-node", "failover"]).is(1, "", "Error: Command failover expects 1 argument(s)\n");
+    run_without_daemon(&["gnt-node", "failover"]).is(1, "", "Error: Command failover expects 1 argument(s)\n");
 }
 
 #[test]
-fn what_is_moved_off_a_node_is_asked_about() {
+fn moving_instances_off_a_node_needs_confirmation() {
     for (line, question) in [
         (&["gnt-node", "failover", "node01"][..], "Fail over instance(s) 'vm1','vm2'?\ny/[n]/?: "),
         (&["gnt-node", "migrate", "node01"], "Migrate instance(s) vm1, vm2?\ny/[n]/?: "),
@@ -280,8 +280,8 @@ fn what_is_moved_off_a_node_is_asked_about() {
         (&["gnt-node", "evacuate", "-s", "node01"], "Relocate instance(s) vm9 from node node01?\ny/[n]/?: "),
     ] {
         let daemon = FakeDaemon::script(vec![node(&["vm1", "vm2"], &["vm9"])]);
-        let (done, asked) = answered(&daemon, vec!["n"], line);
-        assert_eq!((done.code, asked.as_str(), daemon.asked().len()), (13, question, 1));
+        let (done, asked) = run_with_answers(&daemon, vec!["n"], line);
+        assert_eq!((done.code, asked.as_str(), daemon.requests().len()), (13, question, 1));
     }
 }
 
@@ -314,5 +314,5 @@ fn a_node_is_migrated_and_evacuated_by_jobs_that_are_followed() {
     );
     let Opcode::NodeEvacuate(op) = submitted(&daemon).remove(0) else { panic!() };
     assert_eq!((op.mode, op.remote_node.as_deref()), (EvacuationMode::SecondaryOnly, Some("node03")));
-    assert_eq!(alone(&["gnt-node", "evacuate", "-p", "-s", "node01"]).code, 2);
+    assert_eq!(run_without_daemon(&["gnt-node", "evacuate", "-p", "-s", "node01"]).code, 2);
 }

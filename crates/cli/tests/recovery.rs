@@ -6,10 +6,10 @@ mod common;
 
 use std::sync::{Arc, Mutex};
 
-use common::{Done, FakeDaemon, Person, Reply, run, session};
+use common::{CommandOutput, FakeDaemon, Reply, ScriptedAnswers, run, session};
 use protocol::wire::{Recovery, Request};
 
-fn found(answering: &[&str]) -> Recovery {
+fn situation(answering: &[&str]) -> Recovery {
     Recovery {
         master: Some("node02".into()),
         others: vec!["node02".into(), "node03".into()],
@@ -21,7 +21,7 @@ fn found(answering: &[&str]) -> Recovery {
 
 /// Starts a daemon that reports the situation, and recovers if the request has `commit` set.
 fn daemon(answering: &[&str]) -> FakeDaemon {
-    let found = found(answering);
+    let found = situation(answering);
     FakeDaemon::start(move |request| {
         let incarnation = matches!(request, Request::Recover { commit: true, .. }).then_some(2);
         Reply::Ok(serde_json::to_value(Recovery { incarnation, ..found.clone() }).unwrap())
@@ -32,26 +32,26 @@ fn recover(off: &[&str], commit: bool) -> Request {
     Request::Recover { off: off.iter().map(|name| (*name).to_owned()).collect(), commit }
 }
 
-const SAID: &str = "The last master that this node knows of is node02.\n\
+const SITUATION_TEXT: &str = "The last master that this node knows of is node02.\n\
                     No answer, on any network, from: node02, node03\n \
                     - Disk 0 of instance 'vm1' was in sync here as far as this node knows.\n";
-const DONE: &str = "This node is the master now, in incarnation 2 of the cluster.\n";
+const RECOVERED_TEXT: &str = "This node is the master now, in incarnation 2 of the cluster.\n";
 
 /// Runs the command, answering its prompts. Returns its output and the prompts.
-fn answered(daemon: &FakeDaemon, answers: &[&'static str]) -> (Done, String) {
+fn run_with_answers(daemon: &FakeDaemon, answers: &[&'static str]) -> (CommandOutput, String) {
     let asked = Arc::new(Mutex::new(String::new()));
     let mut session = session(daemon.socket());
-    session.answers = Box::new(Person { answers: answers.to_vec(), asked: asked.clone() });
+    session.answers = Box::new(ScriptedAnswers { answers: answers.to_vec(), prompts: asked.clone() });
     let done = run(session, &["gnt-cluster", "masterfailover", "--no-voting"]);
     let asked = asked.lock().unwrap().replace('\n', " ");
     (done, asked)
 }
 
 #[test]
-fn the_operator_is_told_and_types_the_names() {
+fn the_operator_is_warned_and_types_the_node_names() {
     let daemon = daemon(&[]);
-    let (done, asked) = answered(&daemon, &["y", "node02", "node03, node02"]);
-    done.is(0, &format!("{SAID}{DONE}"), "");
+    let (done, asked) = run_with_answers(&daemon, &["y", "node02", "node03, node02"]);
+    done.is(0, &format!("{SITUATION_TEXT}{RECOVERED_TEXT}"), "");
     for text in [
         "This node will continue alone, discarding whatever the other nodes",
         "y/[n]/?: Type the names of the nodes that are off, separated by commas: ",
@@ -59,37 +59,37 @@ fn the_operator_is_told_and_types_the_names() {
     ] {
         assert!(asked.contains(text), "{asked}");
     }
-    assert_eq!(daemon.asked(), [recover(&[], false), recover(&["node02", "node03"], true)]);
+    assert_eq!(daemon.requests(), [recover(&[], false), recover(&["node02", "node03"], true)]);
 }
 
 #[test]
-fn no_changes_nothing() {
+fn declining_changes_nothing() {
     for answers in [&["n"][..], &["y", ""]] {
         let daemon = daemon(&[]);
-        let (done, _) = answered(&daemon, answers);
-        done.is(13, SAID, "Nothing was changed.\n");
-        assert_eq!(daemon.asked(), [recover(&[], false)]);
+        let (done, _) = run_with_answers(&daemon, answers);
+        done.is(13, SITUATION_TEXT, "Nothing was changed.\n");
+        assert_eq!(daemon.requests(), [recover(&[], false)]);
     }
 }
 
 #[test]
-fn a_script_names_them() {
+fn a_script_passes_the_nodes_with_off() {
     let daemon = daemon(&[]);
     daemon.run(&["gnt-cluster", "master-failover", "--no-voting", "--off=node02,node03", "--yes-do-it"]).is(
         0,
-        &format!("{SAID}{DONE}"),
+        &format!("{SITUATION_TEXT}{RECOVERED_TEXT}"),
         "",
     );
-    assert_eq!(daemon.asked()[1..], [recover(&["node02", "node03"], true)]);
+    assert_eq!(daemon.requests()[1..], [recover(&["node02", "node03"], true)]);
 }
 
 #[test]
-fn without_a_terminal_it_says_what_to_type() {
+fn without_a_terminal_the_full_command_is_printed() {
     let daemon = daemon(&[]);
     let done = run(session(daemon.socket()), &["gnt-cluster", "master-failover", "--no-voting", "--yes-do-it"]);
     let typed = "gnt-cluster master-failover --no-voting --off=node02,node03 --yes-do-it\n";
     assert!(done.code == 1 && done.err.ends_with(typed), "{}", done.err);
-    assert_eq!(daemon.asked(), [recover(&[], false)]);
+    assert_eq!(daemon.requests(), [recover(&[], false)]);
 }
 
 #[test]
@@ -99,5 +99,5 @@ fn it_is_refused_while_another_node_answers() {
     assert_eq!(done.code, 1);
     assert!(done.out.contains("from: node02\n"), "{}", done.out);
     assert!(done.err.contains("these answer: node03 at its secondary address 10.1.0.7"), "{}", done.err);
-    assert_eq!(daemon.asked(), [recover(&[], false)]);
+    assert_eq!(daemon.requests(), [recover(&[], false)]);
 }

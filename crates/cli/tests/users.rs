@@ -4,7 +4,7 @@
 
 mod common;
 
-use common::{Done, FakeDaemon, Reply, at};
+use common::{CommandOutput, FakeDaemon, Reply, at};
 use model::user::{UserChange, UserRole};
 use protocol::users::{PASSWORD_HASH_PREFIX, TokenInfo, UserInfo, UserReport};
 use protocol::wire::Request;
@@ -21,7 +21,7 @@ fn daemon() -> FakeDaemon {
     FakeDaemon::start(move |request| Reply::Ok(if *request == Request::Users { json!(report) } else { Value::Null }))
 }
 
-fn with_input(daemon: &FakeDaemon, line: &[&str], input: &str) -> Done {
+fn with_input(daemon: &FakeDaemon, line: &[&str], input: &str) -> CommandOutput {
     let mut session = common::session(daemon.socket());
     session.input = Some(Box::new(std::io::Cursor::new(input.to_owned())));
     common::run(session, line)
@@ -29,7 +29,7 @@ fn with_input(daemon: &FakeDaemon, line: &[&str], input: &str) -> Done {
 
 fn changes(daemon: &FakeDaemon) -> Vec<UserChange> {
     let change = |request| if let Request::ChangeUser { change, .. } = request { Some(change) } else { None };
-    daemon.asked().into_iter().filter_map(change).collect()
+    daemon.requests().into_iter().filter_map(change).collect()
 }
 
 #[test]

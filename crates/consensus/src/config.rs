@@ -34,7 +34,7 @@ pub struct Config {
     pub keep_entries: u64,
     /// Whether this member is a witness, which stands for election only after three times the usual timeout (protocol,
     /// 8.7). It must be electable because it may have the longest log, but any other member is preferable.
-    pub caretaker: bool,
+    pub is_witness: bool,
     /// A rule to disable, for mutation testing.
     #[cfg(feature = "testing")]
     pub mutant: Option<Mutant>,
@@ -50,7 +50,7 @@ impl Default for Config {
             snapshot_every: 5000,
             snapshot_bytes: 64 << 20,
             keep_entries: 1000,
-            caretaker: false,
+            is_witness: false,
             #[cfg(feature = "testing")]
             mutant: None,
         }
@@ -64,7 +64,7 @@ impl Config {
     }
 
     /// Whether a mutant disables this rule.
-    pub(crate) fn lacks(&self, rule: Mutant) -> bool {
+    pub(crate) fn is_mutant(&self, rule: Mutant) -> bool {
         #[cfg(feature = "testing")]
         return self.mutant == Some(rule);
         #[cfg(not(feature = "testing"))]
@@ -76,7 +76,7 @@ impl Config {
 
     /// Returns these settings with the timings for another lease duration.
     pub(crate) fn with_lease(&self, lease_ms: u32) -> Self {
-        let stretched = |usual: Duration| usual.mul_f64(model::stretch(lease_ms));
+        let stretched = |usual: Duration| usual.mul_f64(model::timeout_scale(lease_ms));
         let usual = Self::default();
         Self {
             heartbeat: stretched(usual.heartbeat),

@@ -47,7 +47,7 @@ pub enum StartError {
 }
 
 /// How long [`Log::bootstrap`] waits for the first voter to become leader.
-const BOOTSTRAP: Duration = Duration::from_secs(5);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Delay before a signed snapshot is requested again.
 const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -100,7 +100,7 @@ impl<Rt: AsyncRuntime> Consensus<Rt> {
             .await
             .map_err(|error| failed(error.to_string()))?;
         publish.send_replace(status_of::<Rt>(&raft.metrics().borrow_watched()));
-        drop(Rt::spawn(follow_status::<Rt>(raft.clone(), publish)));
+        drop(Rt::spawn(publish_status::<Rt>(raft.clone(), publish)));
         let raft = Arc::new(raft);
         drop(Rt::spawn(election::send_heartbeats::<Rt>(Arc::downgrade(&raft), Arc::clone(&timers))));
         drop(Rt::spawn(election::hold_elections::<Rt>(Arc::downgrade(&raft), network())));
@@ -190,9 +190,9 @@ impl<Rt: AsyncRuntime> Consensus<Rt> {
     }
 
     /// Waits until the metrics satisfy `condition`. Returns false after `within`, or if consensus has stopped.
-    async fn wait(&self, within: Duration, so: impl Fn(&RaftMetrics<Types<Rt>>) -> bool + Send + Sync) -> bool {
+    async fn wait(&self, within: Duration, condition: impl Fn(&RaftMetrics<Types<Rt>>) -> bool + Send + Sync) -> bool {
         let mut metrics = self.raft.metrics();
-        matches!(Rt::timeout(within, metrics.wait_until(so)).await, Ok(Ok(_)))
+        matches!(Rt::timeout(within, metrics.wait_until(condition)).await, Ok(Ok(_)))
     }
 }
 
@@ -213,7 +213,7 @@ async fn write_signed_snapshots<Rt: AsyncRuntime>(
 }
 
 /// Keeps the published status current until the member is stopped.
-async fn follow_status<Rt: AsyncRuntime>(raft: RaftOf<Rt>, publish: watch::Sender<Status>) {
+async fn publish_status<Rt: AsyncRuntime>(raft: RaftOf<Rt>, publish: watch::Sender<Status>) {
     let mut metrics = raft.metrics();
     // This task must not keep the member alive.
     drop(raft);
@@ -286,10 +286,10 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
             Err(RaftError::APIError(error)) => return Err(MembershipError::Invalid(error.to_string())),
             Err(RaftError::Fatal(fatal)) => return Err(MembershipError::Stopped(fatal.to_string())),
         }
-        let leads_or_follows = self.wait(BOOTSTRAP, |metrics| metrics.current_leader.is_some()).await;
+        let leads_or_follows = self.wait(BOOTSTRAP_TIMEOUT, |metrics| metrics.current_leader.is_some()).await;
         leads_or_follows
             .then_some(())
-            .ok_or_else(|| MembershipError::Unknown(format!("no leader was elected within {BOOTSTRAP:?}")))
+            .ok_or_else(|| MembershipError::Unknown(format!("no leader was elected within {BOOTSTRAP_TIMEOUT:?}")))
     }
 
     async fn propose(&self, proposal: Proposal) -> Result<Committed, ProposeError> {
@@ -495,9 +495,16 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
     async fn handle(&self, from: NodeId, request: RaftRequest) -> RaftReply {
         let is_candidate = self.state().nodes.get(&from).is_some_and(|node| node.master_candidate);
         let (incoming, transport) = (&self.incoming, &*self.network.transport);
-        let body =
-            handler::answer(&self.raft, &self.store, (from, is_candidate), request, &self.timers, incoming, transport)
-                .await;
+        let body = handler::handle_request(
+            &self.raft,
+            &self.store,
+            (from, is_candidate),
+            request,
+            &self.timers,
+            incoming,
+            transport,
+        )
+        .await;
         self.compact().await;
         RaftReply { incarnation: self.store.incarnation(), body, levels: Some(self.store.levels()) }
     }

@@ -23,7 +23,7 @@ use crate::network::Network;
 use crate::types::{LogId, Types, Vote};
 
 /// The longest sleep of a timer, so that a shorter lease takes effect within this time.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const TIMER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A member's timing settings and the reference times of its timers.
 pub(crate) struct Timers<Rt: AsyncRuntime>(Mutex<Inner<Rt>>);
@@ -64,7 +64,7 @@ impl<Rt: AsyncRuntime> Timers<Rt> {
 
     /// Records that a leader's message has arrived. The reply may have to wait for the disk, but the election timer is
     /// reset at once.
-    pub(crate) fn heard_leader(&self) {
+    pub(crate) fn record_leader_contact(&self) {
         let (mut inner, now) = (self.lock(), Some(Rt::Instant::now()));
         (inner.leader, inner.contact) = (now, now);
     }
@@ -109,7 +109,7 @@ impl<Rt: AsyncRuntime> Timers<Rt> {
     pub(crate) fn is_electing(&self) -> bool {
         let inner = self.lock();
         let is_voting = inner.saving || inner.contact.is_some_and(|at| at.elapsed() < inner.config.lease);
-        is_voting && !inner.config.lacks(Mutant::PreVoteWhileVoting)
+        is_voting && !inner.config.is_mutant(Mutant::PreVoteWhileVoting)
     }
 
     /// Returns the time until this member stands for election. `chance` is a random number from 0 to 1.
@@ -117,10 +117,10 @@ impl<Rt: AsyncRuntime> Timers<Rt> {
         let inner = self.lock();
         let config = &inner.config;
         if inner.saving {
-            return POLL_INTERVAL;
+            return TIMER_POLL_INTERVAL;
         }
         let spread = config.election_spread + config.lease.saturating_sub(config.election_spread).mul_f64(chance);
-        let (after_contact, after_campaign) = match config.caretaker {
+        let (after_contact, after_campaign) = match config.is_witness {
             true => (3 * config.election_max(), 3 * config.election_max()),
             false => (config.lease + spread, spread),
         };
@@ -147,7 +147,7 @@ pub(crate) async fn send_heartbeats<Rt: AsyncRuntime>(raft: Weak<RaftOf<Rt>>, ti
     loop {
         let left = timers.config().heartbeat.saturating_sub(last.elapsed());
         if !left.is_zero() {
-            Rt::sleep(left.min(POLL_INTERVAL)).await;
+            Rt::sleep(left.min(TIMER_POLL_INTERVAL)).await;
             continue;
         }
         last = Rt::Instant::now();
@@ -192,7 +192,7 @@ pub(crate) async fn hold_elections<Rt: AsyncRuntime>(raft: Weak<RaftOf<Rt>>, net
         let left = if at_once { Duration::ZERO } else { timers.until_election(chance) };
         if !votes || !left.is_zero() {
             drop(raft);
-            Rt::sleep(if votes { left.min(POLL_INTERVAL) } else { POLL_INTERVAL }).await;
+            Rt::sleep(if votes { left.min(TIMER_POLL_INTERVAL) } else { TIMER_POLL_INTERVAL }).await;
             continue;
         }
         chance = Rt::thread_rng().random_range(0.0..1.0);

@@ -19,7 +19,7 @@ use crate::types::{Types, Vote};
 use crate::wire::{AppendReply, RaftRequest, Refusal, ReplyBody, RequestBody};
 use crate::{machine, signing};
 
-pub(crate) async fn answer<Rt: AsyncRuntime>(
+pub(crate) async fn handle_request<Rt: AsyncRuntime>(
     raft: &RaftOf<Rt>,
     store: &Store,
     (from, is_candidate): (NodeId, bool),
@@ -47,8 +47,8 @@ pub(crate) async fn answer<Rt: AsyncRuntime>(
         && let Some(signer) = store.signer().filter(|_| !is_candidate && store.stamped() >= Level::FOURTH).cloned()
     {
         let snapshot = machine::view(meta.0.last_log_id, Arc::clone(state));
-        let [accepts_all, refuses_all] =
-            [Mutant::UnsignedSnapshotInstalled, Mutant::SignedSnapshotRefused].map(|rule| timers.config().lacks(rule));
+        let [accepts_all, refuses_all] = [Mutant::UnsignedSnapshotInstalled, Mutant::SignedSnapshotRefused]
+            .map(|rule| timers.config().is_mutant(rule));
         let check = move || match accepts_all || (!refuses_all && signing::is_signed(&*signer, &snapshot)) {
             true => Ok(()),
             false => Err("the snapshot is not signed by a master candidate".to_owned()),
@@ -91,17 +91,17 @@ async fn deliver<Rt: AsyncRuntime>(
     body: RequestBody,
     timers: &Timers<Rt>,
 ) -> Result<ReplyBody, String> {
-    let hear = |leader: Vote| {
+    let note_leader = |leader: Vote| {
         if store.vote().is_none_or(|own| own.leader_id.term <= leader.leader_id.term) {
-            timers.heard_leader();
+            timers.record_leader_contact();
         }
     };
     let has_leader = || timers.has_leader(&raft.metrics().borrow_watched());
     let own_vote = || store.vote().unwrap_or_else(|| Vote::new(0, store.owner().0));
-    let say = |granted| ReplyBody::Vote { vote: Own(own_vote()), last: Own(store.last()), granted };
+    let vote_reply = |granted| ReplyBody::Vote { vote: Own(own_vote()), last: Own(store.last()), granted };
     match body {
         RequestBody::Append { vote: Own(vote), prev: Own(prev), entries: Own(entries), commit: Own(commit) } => {
-            hear(vote);
+            note_leader(vote);
             let (is_heartbeat, last) = (entries.is_empty(), entries.last().map(|entry| entry.log_id).or(prev));
             let request = AppendEntriesRequest::<Types<Rt>> { vote, prev_log_id: prev, entries, leader_commit: commit };
             let mut answer = std::pin::pin!(raft.append_entries(request));
@@ -111,7 +111,7 @@ async fn deliver<Rt: AsyncRuntime>(
                 // that no later vote was given, and the entries acknowledged before.
                 Err(_)
                     if is_heartbeat
-                        && !timers.config().lacks(Mutant::HeartbeatWaitsForFlush)
+                        && !timers.config().is_mutant(Mutant::HeartbeatWaitsForFlush)
                         && own_vote().leader_id == vote.leader_id
                         && timers.has_acknowledged(vote, prev) =>
                 {
@@ -129,7 +129,7 @@ async fn deliver<Rt: AsyncRuntime>(
                 AppendEntriesResponse::HigherVote(vote) => AppendReply::HigherVote(Own(vote)),
             }))
         }
-        RequestBody::Vote { transfer: false, .. } if has_leader() => Ok(say(false)),
+        RequestBody::Vote { transfer: false, .. } if has_leader() => Ok(vote_reply(false)),
         RequestBody::Vote { vote, last, .. } => {
             let mut request = VoteRequest::<Types<Rt>>::new(vote.0, last.0);
             // This makes openraft ignore its own leader lease; ours was checked above.
@@ -139,13 +139,13 @@ async fn deliver<Rt: AsyncRuntime>(
         }
         RequestBody::PreVote { vote: Own(vote), last: Own(last) } => {
             raft.metrics().borrow_watched().running_state.clone().map_err(|error| error.to_string())?;
-            Ok(say(!has_leader() && !timers.is_electing() && last >= store.last() && vote >= own_vote()))
+            Ok(vote_reply(!has_leader() && !timers.is_electing() && last >= store.last() && vote >= own_vote()))
         }
         RequestBody::Snapshot { vote: Own(vote), meta: Own(meta), state } => {
-            hear(vote);
+            note_leader(vote);
             let snapshot = Snapshot { meta, snapshot: state };
             let reply = raft.install_full_snapshot(vote, snapshot).await.map_err(|error| error.to_string())?;
-            hear(vote);
+            note_leader(vote);
             Ok(ReplyBody::Snapshot { vote: Own(reply.vote) })
         }
         RequestBody::SnapshotPiece(_) => Err("a piece of a snapshot can't be installed".into()),

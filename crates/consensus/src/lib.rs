@@ -6,7 +6,7 @@
 //! ([`Log::handle`]).
 //!
 //! # Rules
-//! - Raft leadership alone gives no right to act; a leader acts only as the recorded master (`State::office`).
+//! - Raft leadership alone gives no right to act; a leader acts only as the recorded master (`State::master_term`).
 //! - Every message carries the cluster's incarnation, and members of different incarnations reject each other.
 //! - A proposal without a reply has an unknown outcome; it must never be assumed to have failed.
 //! - Nothing is proposed that needs a higher [feature level](model::Level) than the cluster's.
@@ -47,7 +47,7 @@ pub use consensus::{Consensus, StartError};
 pub use log::{Committed, Log, MembershipError, NodeInfo, ProposeError, ReadError, Status, TransferError, View};
 #[cfg(feature = "testing")]
 pub use mutant::Mutant;
-pub use recover::{Held, RecoverError, Recovered, Surplus, discard, held, recover};
+pub use recover::{RecoverError, Recovered, StoreContents, Surplus, discard, read_contents, recover};
 pub use signing::{Signer, sign_snapshot, verifying_key};
 pub use store::{Executor, FILE_NAME, Store, StoreError, Task};
 pub use transport::{Transport, TransportError};

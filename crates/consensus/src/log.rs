@@ -50,7 +50,7 @@ pub struct Status {
     pub term: u64,
     /// The leader, as far as it knows. `None` during an election or after a detected loss of contact.
     pub leader: Option<NodeId>,
-    /// Whether it is the Raft leader. That alone is no permission to act: see `State::office`.
+    /// Whether it is the Raft leader. That alone is no permission to act: see `State::master_term`.
     pub is_leader: bool,
     /// The voters; during a joint change, those of both configurations.
     pub voters: BTreeSet<NodeId>,
@@ -181,7 +181,7 @@ pub trait Log: Send + Sync {
     /// work.
     fn watch(&self) -> watch::Receiver<View>;
 
-    /// Like [`Self::watch`], but skips entries that are [only about jobs](model::Proposal::is_only_about_jobs). A
+    /// Like [`Self::watch`], but skips entries that are [only about jobs](model::Proposal::affects_only_jobs). A
     /// member that has reached this view's index has the whole configuration.
     fn watch_configuration(&self) -> watch::Receiver<View>;
 

@@ -23,7 +23,7 @@ use crate::mutant::Mutant;
 use crate::recover::replay;
 use crate::store::{SavedSnapshot, Store};
 use crate::transport::{Transport, offload};
-use crate::types::{Entry, LogId, Request, Response, SnapshotMeta, StoredMembership, Types, configures};
+use crate::types::{Entry, LogId, Request, Response, SnapshotMeta, StoredMembership, Types, changes_configuration};
 
 /// The state and its position in the log. Only the last snapshot is on disk; the log is replayed at startup.
 pub(crate) struct Machine<Rt> {
@@ -31,7 +31,7 @@ pub(crate) struct Machine<Rt> {
     transport: Arc<dyn Transport>,
     applier: Arc<Applier>,
     position: Position,
-    kept: Kept,
+    cached_snapshot: SnapshotCache,
     runtime: PhantomData<fn() -> Rt>,
 }
 
@@ -63,9 +63,9 @@ struct Position {
 
 /// A cache of the snapshot on disk. A leader requests it repeatedly while a member that needs it is unreachable.
 #[derive(Clone)]
-struct Kept(Arc<Mutex<Option<SavedSnapshot>>>);
+struct SnapshotCache(Arc<Mutex<Option<SavedSnapshot>>>);
 
-impl Kept {
+impl SnapshotCache {
     fn get(&self) -> Option<SavedSnapshot> {
         self.0.lock().clone()
     }
@@ -78,11 +78,11 @@ impl Kept {
         store: &Store,
         transport: &dyn Transport,
         snapshot: &SavedSnapshot,
-        stays: fn(Ordering) -> bool,
+        keep_current: fn(Ordering) -> bool,
     ) -> io::Result<()> {
         let (old, written) = {
             let mut kept = self.0.lock();
-            if kept.as_ref().is_some_and(|kept| stays(kept.last.cmp(&snapshot.last))) {
+            if kept.as_ref().is_some_and(|kept| keep_current(kept.last.cmp(&snapshot.last))) {
                 return Ok(());
             }
             (kept.replace(snapshot.clone()), store.write_snapshot(snapshot.clone()))
@@ -97,7 +97,7 @@ pub(crate) struct Builder<Rt> {
     store: Store,
     transport: Arc<dyn Transport>,
     snapshot: SavedSnapshot,
-    kept: Kept,
+    cached_snapshot: SnapshotCache,
     runtime: PhantomData<fn() -> Rt>,
 }
 
@@ -116,7 +116,7 @@ impl Applier {
 
     /// Applies a batch to a copy of the state, and publishes the result. Returns a response for each entry.
     fn apply(&self, position: &mut Position, entries: Vec<Entry>) -> Vec<Response> {
-        let configured = entries.iter().any(configures);
+        let configured = entries.iter().any(changes_configuration);
         let mut view = self.view.borrow().clone();
         let mut checkpoint = self.checkpoint.borrow().clone();
         let mut has_new_checkpoint = false;
@@ -182,9 +182,9 @@ impl<Rt: AsyncRuntime> Machine<Rt> {
             checkpoint: watch::Sender::new(None),
             signed: watch::Sender::new(None),
         });
-        let (mut position, kept) = (Position::default(), Kept(Arc::new(Mutex::new(saved.clone()))));
+        let (mut position, kept) = (Position::default(), SnapshotCache(Arc::new(Mutex::new(saved.clone()))));
         applier.replace(&mut position, saved.unwrap_or_default());
-        Ok(Self { store, transport, applier, position, kept, runtime: PhantomData })
+        Ok(Self { store, transport, applier, position, cached_snapshot: kept, runtime: PhantomData })
     }
 
     /// Runs `work` off the threads that carry heartbeats. If it panics, this member applies no further entry.
@@ -243,9 +243,9 @@ impl<Rt: AsyncRuntime> Machine<Rt> {
 
     async fn install(&mut self, saved: SavedSnapshot) -> io::Result<()> {
         self.store.stamp(saved.state.level).await?;
-        self.kept.save(&self.store, &*self.transport, &saved, |_| false).await?;
+        self.cached_snapshot.save(&self.store, &*self.transport, &saved, |_| false).await?;
         self.with_applier(|applier, position| applier.replace(position, saved)).await?;
-        self.follow_incarnation().await
+        self.adopt_incarnation().await
     }
 
     fn saved(&self) -> SavedSnapshot {
@@ -258,7 +258,7 @@ impl<Rt: AsyncRuntime> Machine<Rt> {
 
     /// Adopts the state's incarnation if that is newer (`init`, forced recovery). It is durable before the entry is
     /// acknowledged, so this node never uses an older one again.
-    async fn follow_incarnation(&self) -> io::Result<()> {
+    async fn adopt_incarnation(&self) -> io::Result<()> {
         let incarnation = self.applier.view.borrow().state.incarnation;
         if incarnation.n > self.store.incarnation().n {
             self.store.set_incarnation(incarnation).await?;
@@ -326,7 +326,7 @@ impl<Rt: AsyncRuntime> RaftStateMachine<Types<Rt>> for Machine<Rt> {
         let level = self.applier.view.borrow().state.level;
         self.store.stamp(level).await?;
         self.store.saw_level(level);
-        self.follow_incarnation().await?;
+        self.adopt_incarnation().await?;
         // Reply after publishing, so that proposers read their own writes.
         for (responder, response) in responders.into_iter().zip(responses) {
             if let Some(responder) = responder {
@@ -337,7 +337,7 @@ impl<Rt: AsyncRuntime> RaftStateMachine<Types<Rt>> for Machine<Rt> {
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder<Rt>> {
-        let needs_signature = !force && !self.applier.config.lacks(Mutant::SnapshotMadeUnsigned);
+        let needs_signature = !force && !self.applier.config.is_mutant(Mutant::SnapshotMadeUnsigned);
         if needs_signature && self.applier.view.borrow().state.is_authenticated() {
             let snapshot = self.applier.signed.send_replace(None)?;
             return Some(Builder { snapshot, ..self.get_snapshot_builder().await });
@@ -351,7 +351,7 @@ impl<Rt: AsyncRuntime> RaftStateMachine<Types<Rt>> for Machine<Rt> {
             store: self.store.clone(),
             transport: Arc::clone(&self.transport),
             snapshot: self.saved(),
-            kept: self.kept.clone(),
+            cached_snapshot: self.cached_snapshot.clone(),
             runtime: PhantomData,
         }
     }
@@ -361,7 +361,7 @@ impl<Rt: AsyncRuntime> RaftStateMachine<Types<Rt>> for Machine<Rt> {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types<Rt>, Arc<State>>>> {
-        Ok(self.kept.get().map(snapshot::<Rt>))
+        Ok(self.cached_snapshot.get().map(snapshot::<Rt>))
     }
 }
 
@@ -369,7 +369,7 @@ impl<Rt: AsyncRuntime> RaftSnapshotBuilder<Types<Rt>> for Builder<Rt> {
     type SnapshotData = Arc<State>;
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types<Rt>, Arc<State>>> {
-        self.kept.save(&self.store, &*self.transport, &self.snapshot, Ordering::is_ge).await?;
+        self.cached_snapshot.save(&self.store, &*self.transport, &self.snapshot, Ordering::is_ge).await?;
         Ok(snapshot::<Rt>(self.snapshot.clone()))
     }
 }

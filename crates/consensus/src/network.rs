@@ -29,8 +29,8 @@ use crate::wire::{AppendReply, RaftRequest, ReplyBody, RequestBody};
 /// Entries and vote requests are resent after this long without a reply.
 const RESEND_INTERVAL: Duration = Duration::from_millis(400);
 /// How long job-only entries are batched for a learner. `MAX_LEARNER_BATCH` limits their number.
-const GATHER: Duration = Duration::from_millis(100);
-const GATHERED: usize = 128;
+const LEARNER_BATCH_DELAY: Duration = Duration::from_millis(100);
+const MAX_LEARNER_BATCH: usize = 128;
 
 /// Returns the extra time allowed for a message of this size: enough for a 1 Mbit/s link.
 fn transfer_time(bytes: usize) -> Duration {
@@ -53,7 +53,7 @@ pub(crate) struct Peer<Rt: AsyncRuntime> {
     transport: Arc<dyn Transport>,
     status: watch::Receiver<Status>,
     /// The index up to which the peer is known to have the log and to know that it is committed.
-    told: u64,
+    known_committed: u64,
     /// The last refusal logged, to avoid repeating it.
     refused: Mutex<Option<String>>,
     timers: Arc<Timers<Rt>>,
@@ -75,7 +75,7 @@ impl<Rt: AsyncRuntime> Network<Rt> {
             store: self.store.clone(),
             transport: Arc::clone(&self.transport),
             status: self.status.clone(),
-            told: 0,
+            known_committed: 0,
             refused: Mutex::new(None),
             timers: Arc::clone(&self.timers),
         }
@@ -88,7 +88,7 @@ fn unreachable<Rt: AsyncRuntime>(reason: impl ToString) -> Failure<Rt> {
     RPCError::Unreachable(Unreachable::from_string(reason))
 }
 
-fn odd_reply<Rt: AsyncRuntime>() -> Failure<Rt> {
+fn mismatched_reply<Rt: AsyncRuntime>() -> Failure<Rt> {
     RPCError::Network(NetworkError::from_string("the reply does not match the request"))
 }
 
@@ -138,7 +138,7 @@ impl<Rt: AsyncRuntime> Peer<Rt> {
             _ => 0,
         };
         let within = within + transfer_time(bytes);
-        let waits = !self.timers.config().lacks(Mutant::VoteTimesOut);
+        let waits = !self.timers.config().is_mutant(Mutant::VoteTimesOut);
         loop {
             match self.call(body.clone(), within).await {
                 Err(RPCError::Network(_)) if waits && begun.elapsed() < WRITE_TIMEOUT => {}
@@ -156,7 +156,7 @@ impl<Rt: AsyncRuntime> Peer<Rt> {
         let whole = offload(&*self.transport, move || Outgoing::new(&body)).await.map_err(|why| self.refused(why))?;
         let mut offset = 0;
         loop {
-            let piece = whole.piece(vote, offset).ok_or_else(odd_reply)?;
+            let piece = whole.piece(vote, offset).ok_or_else(mismatched_reply)?;
             // The reply to the last piece waits until the snapshot is parsed and on disk.
             let is_last = offset + piece.size() == whole.size();
             let within = if is_last { within + transfer_time(whole.size()) / 16 } else { within };
@@ -176,21 +176,24 @@ impl<Rt: AsyncRuntime> Peer<Rt> {
         let body = RequestBody::PreVote { vote: Own(vote), last: Own(last) };
         match self.call(body, self.timers.config().election_spread).await? {
             ReplyBody::Vote { vote, last, granted } => Ok(VoteResponse::new(vote.0, last.0, granted)),
-            _ => Err(odd_reply()),
+            _ => Err(mismatched_reply()),
         }
     }
 
     /// Delays job-only entries for a learner, to batch them; otherwise each job log line would cost the leader two
     /// calls per node. Entries that a node acts on are never delayed, and nothing is delayed with fewer than three
     /// voters, where a learner may hold the only other copy.
-    async fn gather(&self, entries: usize) {
-        let is_spare = {
+    async fn batch_for_learner(&self, entries: usize) {
+        let can_batch = {
             let status = self.status.borrow();
             status.voters.len() >= 3 && status.learners.contains(&self.to)
         };
-        if is_spare && (1..GATHERED).contains(&entries) {
-            let (mut configured, told) = (self.store.watch_configured(), self.told);
-            let _ = Rt::timeout(GATHER, async { configured.wait_for(|index| *index > told).await.map(drop) }).await;
+        if can_batch && (1..MAX_LEARNER_BATCH).contains(&entries) {
+            let (mut configured, known_committed) = (self.store.watch_configured(), self.known_committed);
+            let _ = Rt::timeout(LEARNER_BATCH_DELAY, async {
+                configured.wait_for(|index| *index > known_committed).await.map(drop)
+            })
+            .await;
         }
     }
 
@@ -213,7 +216,7 @@ impl<Rt: AsyncRuntime> RaftNetworkV2<Types<Rt>> for Peer<Rt> {
         request: AppendEntriesRequest<Types<Rt>>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types<Rt>>, Failure<Rt>> {
-        self.gather(request.entries.len()).await;
+        self.batch_for_learner(request.entries.len()).await;
         let empty = request.entries.is_empty();
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         let [last, commit] = [last, request.leader_commit].map(|id| id.map_or(0, |id| id.index));
@@ -231,13 +234,13 @@ impl<Rt: AsyncRuntime> RaftNetworkV2<Types<Rt>> for Peer<Rt> {
         };
         match reply? {
             ReplyBody::Append(AppendReply::Success) => {
-                self.told = last.min(commit);
+                self.known_committed = last.min(commit);
                 Ok(AppendEntriesResponse::Success)
             }
             ReplyBody::Append(AppendReply::Partial(last)) => Ok(AppendEntriesResponse::PartialSuccess(last.0)),
             ReplyBody::Append(AppendReply::Conflict) => Ok(AppendEntriesResponse::Conflict),
             ReplyBody::Append(AppendReply::HigherVote(vote)) => Ok(AppendEntriesResponse::HigherVote(vote.0)),
-            _ => Err(odd_reply()),
+            _ => Err(mismatched_reply()),
         }
     }
 
@@ -253,7 +256,7 @@ impl<Rt: AsyncRuntime> RaftNetworkV2<Types<Rt>> for Peer<Rt> {
         };
         match self.call_to_write(body).await? {
             ReplyBody::Vote { vote, last, granted } => Ok(VoteResponse::new(vote.0, last.0, granted)),
-            _ => Err(odd_reply()),
+            _ => Err(mismatched_reply()),
         }
     }
 
@@ -277,7 +280,7 @@ impl<Rt: AsyncRuntime> RaftNetworkV2<Types<Rt>> for Peer<Rt> {
             openraft_rt::Select2::First(closed) => Err(closed.into()),
             openraft_rt::Select2::Second(reply) => match reply? {
                 ReplyBody::Snapshot { vote } => Ok(SnapshotResponse::new(vote.0)),
-                _ => Err(odd_reply().into()),
+                _ => Err(mismatched_reply().into()),
             },
         }
     }
@@ -295,7 +298,7 @@ impl<Rt: AsyncRuntime> RaftNetworkV2<Types<Rt>> for Peer<Rt> {
         match self.call_to_write(body).await? {
             ReplyBody::Transfer(Ok(())) => Ok(Ok(())),
             ReplyBody::Transfer(Err(reason)) => Err(unreachable(reason)),
-            _ => Err(odd_reply()),
+            _ => Err(mismatched_reply()),
         }
     }
 }

@@ -35,7 +35,7 @@ pub struct Recovered {
 
 /// The contents of a store.
 #[derive(Clone, Debug)]
-pub struct Held {
+pub struct StoreContents {
     /// The incarnation that this node belongs to.
     pub incarnation: Incarnation,
     /// The highest incarnation number that it has seen.
@@ -121,15 +121,15 @@ async fn recover_store(store: &Store, id: Uuid, off: Vec<NodeId>, at: Timestamp)
 ///
 /// # Errors
 /// [`RecoverError::Io`].
-pub fn held(store: &Store) -> Result<Held, RecoverError> {
-    let read = || -> io::Result<Held> {
+pub fn read_contents(store: &Store) -> Result<StoreContents, RecoverError> {
+    let read = || -> io::Result<StoreContents> {
         let saved = store.read_snapshot()?.unwrap_or_default();
         let entries = store.entries(saved.last.map_or(0, |last| last.index + 1)..)?;
         // Ignore the fault: a member with entries from a newer version still starts and serves its disks.
         let (state, membership, _) = replay(saved.state, saved.membership, &entries);
         let voters = membership.membership().voter_ids().map(NodeId).collect();
         let (incarnation, highest_seen) = (store.incarnation(), store.highest_incarnation());
-        Ok(Held { incarnation, highest_seen, state, voters })
+        Ok(StoreContents { incarnation, highest_seen, state, voters })
     };
     read().map_err(failed_at(store))
 }
@@ -212,9 +212,13 @@ fn plan(store: &Store, id: Uuid, off: Vec<NodeId>, at: Timestamp) -> Result<(Rec
         fork_point: ForkPoint { term: last.committed_leader_id().term, index: last.index },
         others,
     };
-    let found =
-        Command::Found { incarnation: recovered.incarnation, fork_point: recovered.fork_point, node: Some(me), off };
-    let proposal = Proposal { incarnation: state.incarnation, office: None, at, commands: vec![found] };
+    let found = Command::ForceRecovery {
+        incarnation: recovered.incarnation,
+        fork_point: recovered.fork_point,
+        node: Some(me),
+        off,
+    };
+    let proposal = Proposal { incarnation: state.incarnation, master_term: None, at, commands: vec![found] };
 
     // Act as if this node had elected itself in a new term and appended these two entries.
     let term = last.committed_leader_id().term.max(store.vote().map_or(0, |vote| vote.leader_id.term)) + 1;

@@ -65,13 +65,13 @@ impl<'a> Envelope<'a> {
 pub(crate) fn admit(state: &mut State, entry: &str, config: &Config) -> Result<(), Rejection> {
     let Some(keys) = state.keys.as_ref().filter(|_| state.is_authenticated()) else { return Ok(()) };
     let Some(envelope) = Envelope::parse(entry) else {
-        return if config.lacks(Mutant::UnsignedEntryApplied) { Ok(()) } else { Err(Rejection::Unsigned) };
+        return if config.is_mutant(Mutant::UnsignedEntryApplied) { Ok(()) } else { Err(Rejection::Unsigned) };
     };
     let position = (envelope.term, envelope.serial);
     let keys = keys.verifying.iter().filter_map(|key| STANDARD.decode(key).ok());
-    let is_new = position > state.signed.last || config.lacks(Mutant::ReplayedEntryApplied);
+    let is_new = position > state.signed.last || config.is_mutant(Mutant::ReplayedEntryApplied);
     let is_authentic =
-        || verify(keys, &envelope.message(), &envelope.signature) || config.lacks(Mutant::SignatureNotVerified);
+        || verify(keys, &envelope.message(), &envelope.signature) || config.is_mutant(Mutant::SignatureNotVerified);
     if !is_new || !is_authentic() {
         return Err(Rejection::Unsigned);
     }

@@ -151,8 +151,8 @@ impl<Rt> Ord for Types<Rt> {
 }
 
 /// Whether an entry may change the configuration or the membership, rather than only jobs.
-pub(crate) fn configures(entry: &Entry) -> bool {
-    !matches!(&entry.payload, Payload::Normal(request) if request.proposal().is_ok_and(Proposal::is_only_about_jobs))
+pub(crate) fn changes_configuration(entry: &Entry) -> bool {
+    !matches!(&entry.payload, Payload::Normal(request) if request.proposal().is_ok_and(Proposal::affects_only_jobs))
 }
 
 /// Returns an entry's approximate size in bytes.

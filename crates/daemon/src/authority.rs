@@ -21,13 +21,13 @@ pub(crate) const PROPOSE_PATH: &str = "/propose";
 pub(crate) const READ_PATH: &str = "/read";
 
 /// Timeout for a proposal or read barrier; long enough to span an election.
-const PATIENCE: Duration = Duration::from_millis(2500);
+const PROPOSE_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Delay before retrying after the addressed node was not the leader.
-const RETRY: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A command that a disk's primary asks the leader to propose.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Asked {
+pub(crate) struct ProposeRequest {
     /// The incarnation in which the command was made, not that of the forwarding node.
     incarnation: Incarnation,
     command: Command,
@@ -70,21 +70,21 @@ impl DiskAuthority {
 impl Authority for DiskAuthority {
     async fn propose(&self, incarnation: Incarnation, command: Command) -> Outcome {
         let Some(member) = self.member.upgrade() else { return Outcome::Unknown };
-        let asked = Asked { incarnation, command };
-        let deadline = Instant::now() + PATIENCE;
+        let request = ProposeRequest { incarnation, command };
+        let deadline = Instant::now() + PROPOSE_TIMEOUT;
         while let Some(leader) = leader(&member, deadline).await {
             let answer = if leader == member.id {
-                propose(&member, &asked).await
+                propose(&member, &request).await
             } else {
                 let within = deadline.saturating_duration_since(Instant::now());
-                ask_to_propose(&member, leader, &asked, within).await
+                ask_to_propose(&member, leader, &request, within).await
             };
             match answer {
                 Answer::Accepted => return Outcome::Accepted,
                 Answer::Rejected(why) => return outcome_of(&Err(why)),
                 // Never resend: the first attempt could still arrive after the second.
                 Answer::Unknown => return Outcome::Unknown,
-                Answer::NotLeader => sleep(RETRY).await,
+                Answer::NotLeader => sleep(RETRY_DELAY).await,
             }
         }
         Outcome::Unknown
@@ -92,7 +92,7 @@ impl Authority for DiskAuthority {
 
     async fn barrier(&self) -> Option<Arc<State>> {
         let member = self.member.upgrade()?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + PROPOSE_TIMEOUT;
         while let Some(leader) = leader(&member, deadline).await {
             let within = deadline.saturating_duration_since(Instant::now());
             let index = if leader == member.id {
@@ -105,7 +105,7 @@ impl Authority for DiskAuthority {
                 let reached = timeout_at(deadline, views.wait_for(|view| view.index >= index)).await;
                 return Some(Arc::clone(&reached.ok()?.ok()?.state));
             }
-            sleep(RETRY).await;
+            sleep(RETRY_DELAY).await;
         }
         None
     }
@@ -115,15 +115,17 @@ impl Authority for DiskAuthority {
     }
 
     fn drbd_secret(&self, state: &State, kernel: &KernelDrbd) -> Option<Uuid> {
-        self.member.upgrade()?.home.keyring.keys().drbd_secret(state, kernel)
+        self.member.upgrade()?.state_dir.keyring.keys().drbd_secret(state, kernel)
     }
 }
 
 /// Asks the leader to propose a command of a disk's primary.
-async fn ask_to_propose(member: &Member, leader: NodeId, asked: &Asked, within: Duration) -> Answer {
+async fn ask_to_propose(member: &Member, leader: NodeId, request: &ProposeRequest, within: Duration) -> Answer {
     let Some(address) = member.address_of(leader) else { return Answer::NotLeader };
-    let answer: Result<Answer, CallError> =
-        member.client.call_json(leader.0, address, Lane::Control, PROPOSE_PATH, &member.letter(asked), within).await;
+    let answer: Result<Answer, CallError> = member
+        .client
+        .call_json(leader.0, address, Lane::Control, PROPOSE_PATH, &member.envelope(request), within)
+        .await;
     match answer {
         Ok(answer) => answer,
         Err(error) if error.never_sent() => Answer::NotLeader,
@@ -139,7 +141,7 @@ async fn ask_for_read_index(member: &Member, leader: NodeId, within: Duration) -
     let address = member.address_of(leader)?;
     let millis = within.as_millis() as u64;
     let answer: Result<Option<u64>, CallError> =
-        member.client.call_json(leader.0, address, Lane::Control, READ_PATH, &member.letter(millis), within).await;
+        member.client.call_json(leader.0, address, Lane::Control, READ_PATH, &member.envelope(millis), within).await;
     answer.ok().flatten()
 }
 
@@ -154,9 +156,13 @@ async fn leader(member: &Member, deadline: Instant) -> Option<NodeId> {
 }
 
 /// Proposes on this node. These commands need no master term (protocol, section 3).
-async fn propose(member: &Member, asked: &Asked) -> Answer {
-    let proposal =
-        Proposal { incarnation: asked.incarnation, office: None, at: now(), commands: vec![asked.command.clone()] };
+async fn propose(member: &Member, request: &ProposeRequest) -> Answer {
+    let proposal = Proposal {
+        incarnation: request.incarnation,
+        master_term: None,
+        at: now(),
+        commands: vec![request.command.clone()],
+    };
     match member.log.propose(proposal).await {
         Ok(Committed { .. }) => Answer::Accepted,
         Err(ProposeError::Rejected(why)) => Answer::Rejected(why),
@@ -166,9 +172,9 @@ async fn propose(member: &Member, asked: &Asked) -> Answer {
 }
 
 /// Proposes, on a peer's behalf, a command that needs no master.
-pub(crate) async fn propose_for(member: &Member, peer: NodeId, asked: Asked) -> Result<Answer, Fault> {
-    check(peer, &asked.command)?;
-    Ok(propose(member, &asked).await)
+pub(crate) async fn propose_for(member: &Member, peer: NodeId, request: ProposeRequest) -> Result<Answer, Fault> {
+    check(peer, &request.command)?;
+    Ok(propose(member, &request).await)
 }
 
 /// Checks that the command is one of a disk's primary or a node's shutdown, and in the peer's own name.
@@ -188,13 +194,13 @@ fn check(peer: NodeId, command: &Command) -> Result<(), Fault> {
 /// Returns a Raft log index that covers all configuration committed before the call. Returns `None` unless a quorum
 /// confirms this node as leader.
 pub(crate) async fn read_index(member: &Member, within: Duration) -> Option<u64> {
-    member.log.read_barrier(within.min(PATIENCE)).await.ok()?;
+    member.log.read_barrier(within.min(PROPOSE_TIMEOUT)).await.ok()?;
     Some(member.log.watch_configuration().borrow().index)
 }
 
 #[cfg(test)]
 mod tests {
-    use model::{DiskId, Epoch, Life, NodeLife, Version};
+    use model::{DiskId, Epoch, Generation, NodeGeneration, Version};
 
     use super::*;
 
@@ -202,7 +208,7 @@ mod tests {
     fn a_peer_proposes_only_what_is_its_own_to_propose() {
         let outdate = |node| Command::Outdate {
             disk: DiskId(Uuid::nil()),
-            by: NodeLife { node: NodeId(node), life: Life(1) },
+            by: NodeGeneration { node: NodeId(node), generation: Generation(1) },
             epoch: Epoch::default(),
             ver: Version::default(),
             replicas: Vec::new(),

@@ -11,7 +11,7 @@ use rpc::{CallError, Fault, Lane};
 pub(crate) const CONSOLE_PATH: &str = "/console";
 
 /// Timeout for opening a console.
-const OPEN: Duration = Duration::from_secs(5);
+const CONSOLE_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Opens a console on the node that runs the instance.
 pub async fn console(member: &Member, instance: &str) -> Result<Box<dyn protocol::handle::Console>, Failure> {
@@ -25,7 +25,11 @@ pub async fn console(member: &Member, instance: &str) -> Result<Box<dyn protocol
     }
     let address = member.address_of(found.primary).ok_or_else(not_running)?;
     let path = format!("{CONSOLE_PATH}/{instance}");
-    match member.client.open_stream(found.primary.0, address, Lane::Bulk, &path, Bytes::new(), OPEN).await {
+    match member
+        .client
+        .open_stream(found.primary.0, address, Lane::Bulk, &path, Bytes::new(), CONSOLE_OPEN_TIMEOUT)
+        .await
+    {
         Ok(stream) => Ok(Box::new(stream)),
         Err(CallError::Refused { fault, .. }) => Err(from_fault(fault)),
         Err(error) => Err(Failure::failed(format!(

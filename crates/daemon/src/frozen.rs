@@ -1,33 +1,33 @@
 //! What the daemons of released builds sent to each other (`frozen/README.md`). Raft messages and the master's calls are
 //! tested in their own crates.
 
-use agent::{migration, tolerance};
+use agent::{migration, remus};
 use ha_rules::message;
 use master::{leases, upgrade};
 
-use crate::{authority, lives, requests, transport};
+use crate::{authority, generations, requests, transport};
 
 #[test]
 fn lease_messages_are_read_and_written_as_they_were() {
     frozen::assert_messages::<message::Renew>("lease-renew", &[]);
     frozen::assert_messages::<message::Answer>("lease-answer", &[]);
     frozen::assert_messages::<message::Confirm>("lease-confirm", &[]);
-    frozen::assert_messages::<message::Fence>("lease-fence", &[]);
-    frozen::assert_messages::<message::Fenced>("lease-fenced", &[]);
+    frozen::assert_messages::<message::TermBarrier>("lease-fence", &[]);
+    frozen::assert_messages::<message::TermBarrierAck>("lease-fenced", &[]);
 }
 
 #[test]
 fn other_messages_are_read_and_written_as_they_were() {
     frozen::assert_messages::<requests::Forwarded>("peer-request", &["request"]);
-    frozen::assert_messages::<lives::Booted>("peer-life", &[]);
-    frozen::assert_messages::<authority::Asked>("peer-propose", &["command"]);
+    frozen::assert_messages::<generations::Booted>("peer-life", &[]);
+    frozen::assert_messages::<authority::ProposeRequest>("peer-propose", &["command"]);
     frozen::assert_messages::<authority::Answer>("peer-propose-answer", &["Rejected"]);
-    frozen::assert_messages::<ha_controller::Ended>("peer-ended", &[]);
-    frozen::assert_messages::<ha_controller::Heard>("peer-ended-answer", &[]);
+    frozen::assert_messages::<ha_controller::RunEnded>("peer-ended", &[]);
+    frozen::assert_messages::<ha_controller::RunEndedAck>("peer-ended-answer", &[]);
     frozen::assert_messages::<agent::greeting::Greeting>("peer-greet", &[]);
     frozen::assert_messages::<migration::Arrival>("peer-migrate", &[]);
     frozen::assert_messages::<migration::Frames>("peer-migrate-frames", &[]);
-    frozen::assert_messages::<tolerance::Origin>("peer-checkpoints", &[]);
+    frozen::assert_messages::<remus::Origin>("peer-checkpoints", &[]);
     frozen::assert_messages::<agent::report::Report>("peer-report", &[]);
 }
 
@@ -37,22 +37,22 @@ fn the_paths_of_calls_are_kept() {
         "raft": transport::RAFT_PATH,
         "agent": agent::AGENT_PATH,
         "request": requests::REQUEST_PATH,
-        "life": lives::LIFE_PATH,
-        "ended": lives::ENDED_PATH,
+        "life": generations::GENERATION_PATH,
+        "ended": generations::ENDED_PATH,
         "handover": requests::HANDOVER_PATH,
         "console": crate::console::CONSOLE_PATH,
         "propose": authority::PROPOSE_PATH,
         "read": authority::READ_PATH,
         "lease": guard::LEASE_PATH,
         "confirm": leases::CONFIRM_PATH,
-        "fence": leases::FENCE_PATH,
+        "fence": leases::TERM_BARRIER_PATH,
         "ping": rpc::PING_PATH,
         "fsync": leases::FSYNC_PATH,
         "uplink": master::uplinks::UPLINK_PATH,
         "greet": agent::greeting::PATH,
         "migrate": migration::PATH,
         "migrate frames": migration::FRAMES_PATH,
-        "checkpoints": tolerance::PATH,
+        "checkpoints": remus::PATH,
         "report": agent::report::PATH,
         "keys": master::KEYS_PATH,
         "stamp": upgrade::finish::STAMP_PATH,

@@ -23,18 +23,18 @@ use tower_service::Service as _;
 
 /// Timeout for reading a join request. The port is unauthenticated, so a slow sender must not be able to hold a
 /// connection.
-const REQUEST_TIME: Duration = Duration::from_secs(10);
+const REQUEST_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Details that a joining machine sends with its name. The first release sends none.
 #[derive(Default, Serialize, Deserialize)]
-struct Applicant {
+struct JoinRequestExtra {
     /// The highest feature level that its build supports.
     supported: Level,
 }
 
 /// Details that the cluster returns with the certificate.
 #[derive(Default, Serialize, Deserialize)]
-struct Extra {
+struct JoinReplyExtra {
     is_witness: bool,
     /// The cluster's lease duration in milliseconds.
     #[serde(default)]
@@ -45,16 +45,16 @@ struct Extra {
 }
 
 /// The result of a successful join.
-pub struct LetIn {
+pub struct JoinGrant {
     pub identity: Identity,
     pub is_witness: bool,
     pub lease_ms: u32,
-    /// See [`agent::home::Home::bootstrap_peers`].
+    /// See [`agent::state_dir::StateDir::bootstrap_peers`].
     pub candidates: Option<BTreeSet<NodeId>>,
 }
 
 /// Presents the token to the cluster and obtains an identity.
-pub async fn join(config: &Config, join: &Join) -> Result<LetIn, Failure> {
+pub async fn join(config: &Config, join: &Join) -> Result<JoinGrant, Failure> {
     let token = JoinToken::parse(&join.token)
         .map_err(|error| Failure::refused(ErrorCode::WrongInput, format!("The join token is not valid: {error}")))?;
     let address = address(&join.address).await?;
@@ -64,13 +64,13 @@ pub async fn join(config: &Config, join: &Join) -> Result<LetIn, Failure> {
         secret: token.secret.clone(),
         node_name: config.host_name.clone(),
         csr_pem: key.csr_pem(&config.host_name).map_err(|error| failed(&error))?,
-        extra: serde_json::json!(Applicant { supported: Level::MAX }),
+        extra: serde_json::json!(JoinRequestExtra { supported: Level::MAX }),
     };
     let reply = rpc::join(address, &token, &request).await.map_err(|error| failed(&error))?;
-    let extra: Extra = serde_json::from_value(reply.extra).unwrap_or_default();
+    let extra: JoinReplyExtra = serde_json::from_value(reply.extra).unwrap_or_default();
     let identity = key.into_identity(&reply.cert_pem, &reply.ca_pem).map_err(|error| failed(&error))?;
-    let Extra { is_witness, lease_ms, candidates } = extra;
-    Ok(LetIn { identity, is_witness, lease_ms: lease_ms.unwrap_or(model::LEASE_MS), candidates })
+    let JoinReplyExtra { is_witness, lease_ms, candidates } = extra;
+    Ok(JoinGrant { identity, is_witness, lease_ms: lease_ms.unwrap_or(model::LEASE_MS), candidates })
 }
 
 async fn address(text: &str) -> Result<SocketAddr, Failure> {
@@ -119,7 +119,7 @@ async fn serve_pages(member: &Member, pages: &Pages, request: Request) -> Respon
         (status, Json(body)).into_response()
     };
     if state.nodes.get(&member.id).is_some_and(model::Node::is_witness) {
-        let master = state.office.map(|office| state.node_name(office.node)).unwrap_or_default();
+        let master = state.master_term.map(|master_term| state.node_name(master_term.node)).unwrap_or_default();
         let text =
             format!("'{}' is a witness and has no remote API; ask another node, such as '{master}'", member.name());
         return refused(StatusCode::MISDIRECTED_REQUEST, text);
@@ -153,7 +153,7 @@ async fn endpoint(
 }
 
 async fn read(body: Body) -> Result<JoinRequest, Fault> {
-    match tokio::time::timeout(REQUEST_TIME, axum::body::to_bytes(body, JOIN_REQUEST_SIZE.value)).await {
+    match tokio::time::timeout(REQUEST_READ_TIMEOUT, axum::body::to_bytes(body, JOIN_REQUEST_SIZE.value)).await {
         Ok(Ok(bytes)) => rpc::server::from_json(&bytes),
         Ok(Err(_)) => Err(Fault::new(
             FaultKind::BadRequest,
@@ -166,9 +166,9 @@ async fn read(body: Body) -> Result<JoinRequest, Fault> {
 /// Handles a join request on the master: checks the secret, adds the node and issues its certificate.
 async fn admit(control: &ControlPlane, request: JoinRequest) -> Result<JoinReply, Fault> {
     let member = &control.member;
-    let Some(office) = control.office.borrow().clone() else {
+    let Some(master_term) = control.master_term.borrow().clone() else {
         let state = member.state();
-        let master = state.office.map(|office| state.node_name(office.node)).unwrap_or_default();
+        let master = state.master_term.map(|master_term| state.node_name(master_term.node)).unwrap_or_default();
         return Err(Fault::new(
             FaultKind::Unavailable,
             format!("'{}' is not the master; join at '{master}'", member.name()),
@@ -187,7 +187,7 @@ async fn admit(control: &ControlPlane, request: JoinRequest) -> Result<JoinReply
             format!("the join token is for the machine '{}', this one is called '{}'", new.name, request.node_name),
         ));
     }
-    let Applicant { supported } = Applicant::deserialize(&request.extra).unwrap_or_default();
+    let JoinRequestExtra { supported } = JoinRequestExtra::deserialize(&request.extra).unwrap_or_default();
     if supported < state.level {
         let text = format!(
             "the cluster is at feature level {}, and this machine's version supports level {supported} only. The token is \
@@ -204,7 +204,7 @@ async fn admit(control: &ControlPlane, request: JoinRequest) -> Result<JoinReply
     let hosts = hosts(&new.name, new.primary_ip, cluster);
     ca.sign_csr_for(&request.csr_pem, cluster.uuid, 0, &hosts)
         .map_err(|error| Fault::new(FaultKind::BadRequest, crate::chain(&error)))?;
-    let applied = office
+    let applied = master_term
         .submit(vec![Command::AddNode { token }])
         .await
         .map_err(|failure| Fault::new(FaultKind::Conflict, failure.text))?;
@@ -216,7 +216,7 @@ async fn admit(control: &ControlPlane, request: JoinRequest) -> Result<JoinReply
         .map_err(|error| internal(crate::chain(&error)))?;
     let candidates = state.is_authenticated().then(|| state.candidates().collect());
     let is_witness = !new.master_capable && !new.vm_capable;
-    let extra = Extra { is_witness, lease_ms: Some(cluster.lease_ms), candidates };
+    let extra = JoinReplyExtra { is_witness, lease_ms: Some(cluster.lease_ms), candidates };
     let extra = serde_json::to_value(extra).map_err(|error| internal(error.to_string()))?;
     // Includes the old CA while that is being replaced.
     Ok(JoinReply { cert_pem, ca_pem: member.identity.ca_pem(), extra })
@@ -233,7 +233,7 @@ fn find_token<'a>(state: &'a State, request: &JoinRequest) -> Option<(Uuid, &'a 
 mod tests {
     #[test]
     fn frozen_join_details_are_read_and_written_as_they_were() {
-        frozen::assert_messages::<super::Extra>("join-reply-extra", &[]);
-        frozen::assert_messages::<super::Applicant>("join-request-extra", &[]);
+        frozen::assert_messages::<super::JoinReplyExtra>("join-reply-extra", &[]);
+        frozen::assert_messages::<super::JoinRequestExtra>("join-request-extra", &[]);
     }
 }

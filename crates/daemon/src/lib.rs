@@ -5,15 +5,15 @@
 //! master. The API reaches all of this through one [`Handle`](protocol::handle::Handle), see [`Daemon::handle`].
 
 mod authority;
+mod bootstrap;
 mod console;
 mod daemon;
-mod founding;
 #[cfg(test)]
 mod frozen;
 #[cfg(test)]
 mod fuzz;
+mod generations;
 mod joining;
-mod lives;
 mod recovery;
 mod requests;
 mod service;

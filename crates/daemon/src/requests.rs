@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use agent::{Member, names, report};
 use consensus::StateFault;
-use master::{ControlPlane, as_master, has_master, no_candidate, no_master, patience, upgrade};
+use master::{ControlPlane, as_master, has_master, job_wait_timeout, no_candidate, no_master, upgrade};
 use model::NodeId;
 use protocol::handle::{Answer, to_answer};
 use protocol::wire::{NodeStatus, Request};
@@ -19,11 +19,11 @@ pub(crate) const REQUEST_PATH: &str = "/request";
 pub(crate) const HANDOVER_PATH: &str = "/handover";
 
 /// How long a request waits for a master before it is refused: longer than an election.
-const MASTER_PATIENCE: Duration = Duration::from_secs(5);
+const MASTER_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before a master that could not be reached is tried again.
 const FORWARD_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Overall timeout of a master failover.
-const FAILOVER: Duration = Duration::from_secs(15);
+const MASTER_FAILOVER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A request that another node forwards to the master.
 #[derive(Debug, Serialize, Deserialize)]
@@ -60,10 +60,10 @@ pub async fn answer(control: &ControlPlane, request: Request, user: &str) -> Res
 async fn ask_master(control: &ControlPlane, request: &Request, user: &str) -> Result<Answer, Failure> {
     let member = &control.member;
     let within = match request {
-        Request::Job { wait, .. } => MASTER_PATIENCE + patience(*wait),
-        _ => MASTER_PATIENCE * 6,
+        Request::Job { wait, .. } => MASTER_WAIT_TIMEOUT + job_wait_timeout(*wait),
+        _ => MASTER_WAIT_TIMEOUT * 6,
     };
-    let deadline = Instant::now() + MASTER_PATIENCE;
+    let deadline = Instant::now() + MASTER_WAIT_TIMEOUT;
     loop {
         let leader = find_master(control, deadline).await?;
         if leader == member.id {
@@ -83,7 +83,7 @@ async fn ask_master(control: &ControlPlane, request: &Request, user: &str) -> Re
 async fn find_master(control: &ControlPlane, deadline: Instant) -> Result<NodeId, Failure> {
     let member = &control.member;
     let mut statuses = member.log.watch_status();
-    let mut offices = control.office.subscribe();
+    let mut offices = control.master_term.subscribe();
     // The Raft leader can be known before the state says whether that node may be master.
     let mut views = member.log.watch_configuration();
     loop {
@@ -129,10 +129,10 @@ fn status(member: &Member) -> NodeStatus {
         version: protocol::VERSION.into(),
         node: Some(member.name()),
         cluster: state.cluster.as_ref().map(|cluster| cluster.name.clone()),
-        master: state.office.map(|office| state.node_name(office.node)),
+        master: state.master_term.map(|master_term| state.node_name(master_term.node)),
         has_master: has_master(member, &state),
         incarnation: state.incarnation.n,
-        term: state.office.map_or(0, |office| office.term),
+        term: state.master_term.map_or(0, |master_term| master_term.term),
         voters: names(&state, &log.voters),
     }
 }
@@ -154,9 +154,9 @@ async fn master_failover(control: &ControlPlane) -> Result<(), Failure> {
     if let Some(fault) = &*member.log.watch_fault().borrow() {
         return Err(Failure::refused(ErrorCode::WrongState, format!("The master was not changed: {fault}")));
     }
-    let leader = find_master(control, Instant::now() + MASTER_PATIENCE).await?;
+    let leader = find_master(control, Instant::now() + MASTER_WAIT_TIMEOUT).await?;
     if leader == member.id {
-        master::confirmed(member).await?;
+        master::confirmed_state(member).await?;
         return Err(Failure::refused(
             ErrorCode::WrongInput,
             format!(
@@ -164,15 +164,15 @@ async fn master_failover(control: &ControlPlane) -> Result<(), Failure> {
             ),
         ));
     }
-    let deadline = Instant::now() + FAILOVER;
-    let mut offices = control.office.subscribe();
-    ask_for_handover(member, leader, FAILOVER).await.unwrap_or_else(|| Err(no_master(member)))?;
+    let deadline = Instant::now() + MASTER_FAILOVER_TIMEOUT;
+    let mut offices = control.master_term.subscribe();
+    ask_for_handover(member, leader, MASTER_FAILOVER_TIMEOUT).await.unwrap_or_else(|| Err(no_master(member)))?;
     match tokio::time::timeout_at(deadline, offices.wait_for(Option::is_some)).await {
         Ok(Ok(_)) => Ok(()),
         _ => Err(Failure::failed(format!(
             "'{}' stepped down, but this node did not become master within {} s; check 'gnt-cluster getmaster'",
             state.node_name(leader),
-            FAILOVER.as_secs()
+            MASTER_FAILOVER_TIMEOUT.as_secs()
         ))),
     }
 }
@@ -186,7 +186,7 @@ async fn forward(
     within: Duration,
 ) -> Option<Result<Answer, Failure>> {
     let address = member.address_of(leader)?;
-    let forwarded = member.letter(Forwarded { request: request.clone(), user: user.to_owned() });
+    let forwarded = member.envelope(Forwarded { request: request.clone(), user: user.to_owned() });
     let answer: Result<Result<Answer, Failure>, CallError> =
         member.client.call_json(leader.0, address, Lane::Control, REQUEST_PATH, &forwarded, within).await;
     match answer {
@@ -205,7 +205,7 @@ async fn forward(
 async fn ask_for_handover(member: &Member, leader: NodeId, within: Duration) -> Option<Result<(), Failure>> {
     let address = member.address_of(leader)?;
     let answer: Result<Result<(), Failure>, CallError> =
-        member.client.call_json(leader.0, address, Lane::Control, HANDOVER_PATH, &member.letter(()), within).await;
+        member.client.call_json(leader.0, address, Lane::Control, HANDOVER_PATH, &member.envelope(()), within).await;
     match answer {
         Ok(outcome) => Some(outcome),
         Err(error) if error.never_sent() => None,

@@ -8,9 +8,9 @@ use agent::{AGENT_PATH, KeySet, migration, report, to_fault};
 use async_trait::async_trait;
 use bytes::Bytes;
 use guard::{LEASE_PATH, boottime};
-use ha_controller::Ended;
-use ha_rules::message::{Confirm, Fence, Renew};
-use master::leases::{CONFIRM_PATH, FENCE_PATH, FSYNC_PATH, time_fsync};
+use ha_controller::RunEnded;
+use ha_rules::message::{Confirm, Renew, TermBarrier};
+use master::leases::{CONFIRM_PATH, FSYNC_PATH, TERM_BARRIER_PATH, time_fsync};
 use master::upgrade::{compare, finish};
 use master::uplinks::{self, UPLINK_PATH};
 use master::{ControlPlane, KEYS_PATH, archive};
@@ -21,7 +21,7 @@ use rpc::{Envelope, Fault, FaultKind, PeerIdentity, Upgrade};
 use crate::authority;
 use crate::authority::{PROPOSE_PATH, READ_PATH};
 use crate::console::CONSOLE_PATH;
-use crate::lives::{ENDED_PATH, LIFE_PATH, give_life};
+use crate::generations::{ENDED_PATH, GENERATION_PATH, give_life};
 use crate::requests::{Forwarded, HANDOVER_PATH, REQUEST_PATH};
 use crate::transport::RAFT_PATH;
 
@@ -44,17 +44,17 @@ impl rpc::Service for PeerService {
                 let order: Envelope<Call> = rpc::server::from_json(&body)?;
                 // Any member may probe another.
                 if order.payload != Call::Ping || order.job.is_some() {
-                    member.check_order(from, &order).await?;
+                    member.check_master_rpc(from, &order).await?;
                 }
-                rpc::server::to_json(&member.carry_out_for(order.job, order.payload).await)
+                rpc::server::to_json(&member.execute_for_job(order.job, order.payload).await)
             }
             KEYS_PATH => {
                 let order: Envelope<KeySet> = rpc::server::from_json(&body)?;
-                member.check_order(from, &order).await?;
+                member.check_master_rpc(from, &order).await?;
                 rpc::server::to_json(&member.store_keys(order.payload).await.map_err(to_fault)?)
             }
             REQUEST_PATH => {
-                let Forwarded { request, user } = member.open_letter(&body)?;
+                let Forwarded { request, user } = member.open_envelope(&body)?;
                 let user = match member.forwarded_user(from, &request, user) {
                     Ok(user) => user,
                     Err(refusal) => return rpc::server::to_json(&Err::<(), _>(refusal)),
@@ -63,20 +63,20 @@ impl rpc::Service for PeerService {
                 let work = async move { rpc::server::to_json(&master::as_master(&control, request, &user).await) };
                 rpc::pool::REQUESTS.run(work).await
             }
-            LIFE_PATH => {
-                let booted = member.open_letter(&body)?;
+            GENERATION_PATH => {
+                let booted = member.open_envelope(&body)?;
                 rpc::server::to_json(&give_life(member, from, booted).await)
             }
             HANDOVER_PATH => {
-                let () = member.open_letter(&body)?;
+                let () = member.open_envelope(&body)?;
                 rpc::server::to_json(&control.hand_over(from).await)
             }
             PROPOSE_PATH => {
-                let asked = member.open_letter(&body)?;
+                let asked = member.open_envelope(&body)?;
                 rpc::server::to_json(&authority::propose_for(member, from, asked).await?)
             }
             greeting::PATH => {
-                member.meet(from, rpc::server::from_json(&body)?);
+                member.on_greeting(from, rpc::server::from_json(&body)?);
                 rpc::server::to_json(&Greeting::of(member))
             }
             LEASE_PATH => {
@@ -88,34 +88,34 @@ impl rpc::Service for PeerService {
                 let (own, status) = (member.incarnation(), member.log.status());
                 rpc::server::to_json(&control.voting.confirm(own, &status, &asked, boottime()))
             }
-            FENCE_PATH => {
-                let asked: Fence = rpc::server::from_json(&body)?;
+            TERM_BARRIER_PATH => {
+                let asked: TermBarrier = rpc::server::from_json(&body)?;
                 let (own, status) = (member.incarnation(), member.log.status());
-                rpc::server::to_json(&control.voting.fence(own, &status, &asked, boottime()))
+                rpc::server::to_json(&control.voting.term_barrier(own, &status, &asked, boottime()))
             }
             rpc::PING_PATH => rpc::server::to_json(&()),
             FSYNC_PATH => rpc::server::to_json(&time_fsync(member).await),
-            UPLINK_PATH => rpc::server::to_json(&uplinks::reached(member, member.open_letter(&body)?).await),
+            UPLINK_PATH => rpc::server::to_json(&uplinks::reachable_nodes(member, member.open_envelope(&body)?).await),
             ENDED_PATH => {
-                let ended: Ended = member.open_letter(&body)?;
-                let office = control.office.borrow().clone();
-                let heard = match office {
-                    Some(office) => Some(office.failover().hear_of_end(from, &ended).await),
+                let ended: RunEnded = member.open_envelope(&body)?;
+                let master_term = control.master_term.borrow().clone();
+                let heard = match master_term {
+                    Some(master_term) => Some(master_term.failover().on_run_ended(from, &ended).await),
                     None => None,
                 };
                 rpc::server::to_json(&heard)
             }
             READ_PATH => {
-                let millis = member.open_letter(&body)?;
+                let millis = member.open_envelope(&body)?;
                 rpc::server::to_json(&authority::read_index(member, Duration::from_millis(millis)).await)
             }
-            report::PATH => rpc::server::to_json(&report::own(member, member.open_letter(&body)?).await),
-            compare::STATE_PATH => compare::supply(member, member.open_letter(&body)?).await,
-            compare::STATE_PIECE_PATH => compare::supply_piece(member, member.open_letter(&body)?).await,
-            archive::PATH => rpc::server::to_json(&control.archive.find(member.open_letter(&body)?).await),
+            report::PATH => rpc::server::to_json(&report::own(member, member.open_envelope(&body)?).await),
+            compare::STATE_PATH => compare::supply(member, member.open_envelope(&body)?).await,
+            compare::STATE_PIECE_PATH => compare::supply_piece(member, member.open_envelope(&body)?).await,
+            archive::PATH => rpc::server::to_json(&control.archive.find(member.open_envelope(&body)?).await),
             finish::STAMP_PATH => {
                 member.check_candidate(from).await?;
-                rpc::server::to_json(&finish::stamp(member, member.open_letter(&body)?).await?)
+                rpc::server::to_json(&finish::stamp(member, member.open_envelope(&body)?).await?)
             }
             other => Err(Fault::new(FaultKind::NotFound, format!("there is no call {other}"))),
         }
@@ -128,13 +128,13 @@ impl rpc::Service for PeerService {
             false => member.check_server(from)?,
         }
         if path == migration::PATH {
-            return member.arrive(member.open_letter(&body)?, upgrade).await;
+            return member.receive_memory(member.open_envelope(&body)?, upgrade).await;
         }
-        if path == agent::tolerance::PATH {
-            return member.back_up(member.open_letter(&body)?, upgrade).await;
+        if path == agent::remus::PATH {
+            return member.back_up(member.open_envelope(&body)?, upgrade).await;
         }
         if path == migration::FRAMES_PATH {
-            return member.await_frames(member.open_letter(&body)?, upgrade).await;
+            return member.await_frames(member.open_envelope(&body)?, upgrade).await;
         }
         let Some(instance) = path.strip_prefix(CONSOLE_PATH).and_then(|rest| rest.strip_prefix('/')) else {
             return Err(Fault::new(FaultKind::NotFound, format!("there is no stream {path}")));

@@ -10,7 +10,7 @@ use agent::{Agent, Member};
 use futures::future::join_all;
 use master::ControlPlane;
 use mirror::driver::Authority as _;
-use model::{Command, JobId, JobStatus, Level, NodeId, NodeLife, State};
+use model::{Command, JobId, JobStatus, Level, NodeGeneration, NodeId, State};
 use protocol::Failure;
 use protocol::agent::Call;
 use protocol::reason::Reason;
@@ -47,7 +47,7 @@ pub(crate) async fn prepare(
     let guest_timeout = Duration::from_secs(timeouts.guest.into());
     let Some(control) = control else { return agent.stop_guests(guest_timeout).await };
     let member = &control.member;
-    let _turn = member.shutdown.turn.lock().await;
+    let _turn = member.shutdown.lock.lock().await;
     member.shutdown.begin();
     let deadline = Instant::now() + Duration::from_secs(timeouts.cluster.into());
     let shutdown = Shutdown { control: &control, member, deadline };
@@ -62,14 +62,14 @@ pub(crate) async fn prepare(
     member.shutdown.refuse_guests();
     agent.abort_starts(&member.state(), member.id);
     warnings.extend(agent.stop_guests(guest_timeout).await?);
-    if let Ok(life) = announced {
-        warnings.extend(shutdown.leave(life).await.err());
+    if let Ok(generation) = announced {
+        warnings.extend(shutdown.leave(generation).await.err());
     }
     Ok(warnings)
 }
 
 fn has_guests(state: &State, node: NodeId) -> bool {
-    state.instances.values().any(|it| it.owner.is_some_and(|owner| owner.node == node && !state.is_void(owner)))
+    state.instances.values().any(|it| it.owner.is_some_and(|owner| owner.node == node && !state.has_ended(owner)))
 }
 
 struct Shutdown<'a> {
@@ -82,9 +82,9 @@ struct Shutdown<'a> {
 impl Shutdown<'_> {
     /// Commits that this node is stopping. Returns the generation that will end, or `None` below the feature level that
     /// records it.
-    async fn announce(&self) -> Result<Option<NodeLife>, String> {
+    async fn announce(&self) -> Result<Option<NodeGeneration>, String> {
         let member = self.member;
-        let Some(by) = member.life().filter(|_| member.state().level >= Level::THIRD) else {
+        let Some(by) = member.generation().filter(|_| member.state().level >= Level::THIRD) else {
             return self.poll(STEP_TIMEOUT, || ready(master::has_master(member, &member.state()))).await.map(|()| None);
         };
         self.commit(Command::NodeStopping { by }, |own| own.stopping).await.map(|()| Some(by))
@@ -128,7 +128,7 @@ impl Shutdown<'_> {
     }
 
     /// Performs the steps that follow the exit of the last guest.
-    async fn leave(&self, life: Option<NodeLife>) -> Result<(), String> {
+    async fn leave(&self, generation: Option<NodeGeneration>) -> Result<(), String> {
         let member = self.member;
         // Guests that are still shutting down elsewhere need this node's vote and replicas. Two nodes whose evacuations
         // failed must not wait for each other.
@@ -136,7 +136,7 @@ impl Shutdown<'_> {
             self.wait_for_stopping_nodes(has_guests).await;
         }
         let handed_over = self.hand_over().await;
-        if let Some(by) = life {
+        if let Some(by) = generation {
             let left = self.commit(Command::NodeLeft { by }, |own| own.left).await;
             left.map_err(|why| format!("This node's planned shutdown could not be recorded: {why}"))?;
             tracing::info!("this node has left as planned");
@@ -157,13 +157,14 @@ impl Shutdown<'_> {
 
     async fn hand_over(&self) -> Result<(), String> {
         let member = self.member;
-        let Some(next) = self.control.office.borrow().as_ref().and_then(|office| office.successor(&member.state()))
+        let Some(next) =
+            self.control.master_term.borrow().as_ref().and_then(|master_term| master_term.successor(&member.state()))
         else {
             return Ok(());
         };
         let failed = |why: String| format!("The master role was not handed over: {why}");
         self.control.hand_over(next).await.map_err(|failure| failed(failure.text))?;
-        let has_changed = || ready(member.state().office.is_some_and(|office| office.node != member.id));
+        let has_changed = || ready(member.state().master_term.is_some_and(|master_term| master_term.node != member.id));
         self.poll(STEP_TIMEOUT, has_changed).await.map_err(failed)
     }
 
@@ -176,7 +177,7 @@ impl Shutdown<'_> {
             let busy: Vec<NodeId> = stopping.map(|(id, _)| *id).filter(|id| is_busy(&state, *id)).collect();
             for id in busy {
                 let Some(address) = member.address_of(id) else { continue };
-                if member.ask(id, address, member.letter(Call::Ping), PING_TIMEOUT).await.is_ok() {
+                if member.ask(id, address, member.envelope(Call::Ping), PING_TIMEOUT).await.is_ok() {
                     return false;
                 }
             }
@@ -216,7 +217,7 @@ impl Shutdown<'_> {
             // No election is possible once a majority of the voters has left.
             let master_timeout = match absent * 2 > voters.len() {
                 true => Duration::ZERO,
-                false => MASTER_TIMEOUT.max(2 * agent::tolerance::lease(&state)),
+                false => MASTER_TIMEOUT.max(2 * agent::remus::lease(&state)),
             };
             if holds().await {
                 return Ok(());

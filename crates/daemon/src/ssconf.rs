@@ -12,12 +12,12 @@ use fsutil::{Durability, atomic_write};
 use model::{Node, State};
 
 /// Minimum interval between updates of the files.
-const LOOK: Duration = Duration::from_millis(500);
+const MIN_UPDATE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The ssconf directory. It is removed on drop, so that stale files are never left.
-struct Folder(PathBuf);
+struct SsconfDir(PathBuf);
 
-impl Drop for Folder {
+impl Drop for SsconfDir {
     fn drop(&mut self) {
         // It may never have been created.
         let _ = fs::remove_dir_all(&self.0);
@@ -25,30 +25,30 @@ impl Drop for Folder {
 }
 
 /// Keeps the files up to date with the state while this node is a member.
-pub async fn keep(member: Arc<Member>) {
-    let (folder, mut views) = (Folder(member.config.run_dir.join("ssconf")), member.log.watch_configuration());
+pub async fn run_writer(member: Arc<Member>) {
+    let (dir, mut views) = (SsconfDir(member.config.run_dir.join("ssconf")), member.log.watch_configuration());
     let mut written = BTreeMap::new();
     loop {
         let state = Arc::clone(&views.borrow_and_update().state);
         for (key, text) in files(&state) {
             if written.get(&key) != Some(&text) {
-                match write(&folder.0, &key, &text) {
+                match write(&dir.0, &key, &text) {
                     Ok(()) => drop(written.insert(key, text)),
                     Err(error) => tracing::warn!(key, %error, "an ssconf file can't be written"),
                 }
             }
         }
         drop(state);
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(MIN_UPDATE_INTERVAL).await;
         if views.changed().await.is_err() {
             return;
         }
     }
 }
 
-fn write(folder: &Path, key: &str, text: &str) -> io::Result<()> {
-    fs::create_dir_all(folder)?;
-    atomic_write(&folder.join(format!("ssconf_{key}")), text, 0o644, Durability::Volatile)
+fn write(dir: &Path, key: &str, text: &str) -> io::Result<()> {
+    fs::create_dir_all(dir)?;
+    atomic_write(&dir.join(format!("ssconf_{key}")), text, 0o644, Durability::Volatile)
 }
 
 fn lines<T: std::fmt::Display>(items: impl IntoIterator<Item = T>) -> String {
@@ -73,7 +73,7 @@ fn files(state: &State) -> Vec<(String, String)> {
         ("master_ip", lines([cluster.address])),
         ("master_netdev", lines([&cluster.netdev])),
         ("master_netmask", lines([cluster.netmask])),
-        ("master_node", lines(state.office.iter().map(|office| state.node_name(office.node)))),
+        ("master_node", lines(state.master_term.iter().map(|master_term| state.node_name(master_term.node)))),
         ("networks", lines(state.networks.iter().map(|(id, network)| format!("{id} {}", network.name)))),
         ("node_list", names(|_| true)),
         ("node_primary_ips", lines(nodes().map(|node| format!("{} {}", node.name, node.primary_ip)))),

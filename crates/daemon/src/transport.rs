@@ -14,7 +14,7 @@ use rpc::{CallError, Client, Lane};
 pub const RAFT_PATH: &str = "/raft";
 
 /// Sends through the mutually authenticated connections between nodes.
-pub struct Wire {
+pub struct RaftTransport {
     pub client: Client,
     /// The state, once Raft has started. Used for current addresses, since Raft's membership keeps a node's original
     /// one.
@@ -22,7 +22,7 @@ pub struct Wire {
 }
 
 #[async_trait]
-impl Transport for Wire {
+impl Transport for RaftTransport {
     async fn send(
         &self,
         to: NodeId,

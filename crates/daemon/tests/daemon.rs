@@ -39,15 +39,15 @@ impl Machine {
     }
 
     fn config(&self) -> Config {
-        let folder = |name: &str| self.dir.path().join(name);
+        let dir = |name: &str| self.dir.path().join(name);
         Config {
-            run_dir: folder("run"),
-            log_dir: folder("log"),
+            run_dir: dir("run"),
+            log_dir: dir("log"),
             os_search_path: Vec::new(),
             qemu: PathBuf::from("/nonexistent/qemu"),
             // An IP address serves as a host name that resolves to itself.
             host_name: NODE.to_string(),
-            ..Config::new(folder("state")).unwrap()
+            ..Config::new(dir("state")).unwrap()
         }
     }
 
@@ -73,7 +73,7 @@ impl Machine {
     }
 
     /// Returns whether the master IP is on this machine.
-    fn has_address(&self) -> bool {
+    fn has_master_ip(&self) -> bool {
         self.net.configure(|net: Netlink| async move { address::has(&net, BRIDGE, CLUSTER).await }).unwrap()
     }
 }
@@ -98,7 +98,7 @@ async fn cluster(daemon: &Arc<Daemon>) -> Option<String> {
 }
 
 #[test]
-fn of_two_that_found_a_cluster_at_once_one_does() {
+fn only_one_of_two_concurrent_inits_succeeds() {
     Machine::new().run(async |daemon| {
         let (one, other) = tokio::join!(init(&daemon), init(&daemon));
         let refusals: Vec<_> = [one, other].into_iter().filter_map(Result::err).collect();
@@ -121,12 +121,12 @@ fn a_cluster_can_be_destroyed_and_made_again_at_once() {
         assert_eq!(cluster(&daemon).await, Some(CLUSTER.to_string()));
         destroy(&daemon).await.unwrap();
     });
-    assert!(!machine.has_address());
+    assert!(!machine.has_master_ip());
     machine.run(async |daemon| assert_eq!(cluster(&daemon).await, None));
 }
 
 #[test]
-fn a_daemon_that_dies_while_it_founds_or_destroys_goes_on_or_begins_anew() {
+fn a_crash_during_init_or_destroy_is_recoverable() {
     let machine = Machine::new();
     for millis in [0, 10, 30, 90] {
         let moment = Duration::from_millis(millis);
@@ -146,12 +146,12 @@ fn a_daemon_that_dies_while_it_founds_or_destroys_goes_on_or_begins_anew() {
             }
             assert_eq!(cluster(&daemon).await, None);
         });
-        assert!(!machine.has_address(), "left behind by a destruction that died after {moment:?}");
+        assert!(!machine.has_master_ip(), "left behind by a destruction that died after {moment:?}");
     }
 }
 
 #[test]
-fn the_address_goes_with_a_daemon_that_is_stopped() {
+fn stopping_the_daemon_removes_the_master_ip() {
     let machine = Machine::new();
     machine.run(async |daemon| {
         init(&daemon).await.unwrap();
@@ -161,11 +161,11 @@ fn the_address_goes_with_a_daemon_that_is_stopped() {
         }
         daemon.shutdown().await;
     });
-    assert!(!machine.has_address());
+    assert!(!machine.has_master_ip());
 }
 
 #[test]
-fn a_stop_does_not_wait_for_a_join_that_waits() {
+fn a_stop_does_not_wait_for_a_pending_join() {
     Machine::new().run(async |daemon| {
         let silent = tokio::net::TcpListener::bind((NODE, 0)).await.unwrap();
         let token = rpc::JoinToken::generate(rpc::Fingerprint([7; 32])).unwrap().to_string();
@@ -180,7 +180,7 @@ fn a_stop_does_not_wait_for_a_join_that_waits() {
 }
 
 #[test]
-fn a_bad_token_costs_a_member_nothing() {
+fn a_bad_token_does_not_affect_a_member() {
     let machine = Machine::new();
     machine.run(async |daemon| {
         init(&daemon).await.unwrap();
@@ -197,10 +197,10 @@ fn a_listing_waits_for_its_turn_and_nothing_waits_for_a_listing() {
     Machine::new().run(async |daemon| {
         init(&daemon).await.unwrap();
         let mut others = Vec::new();
-        for _ in 0..rpc::aside::TURNS {
+        for _ in 0..rpc::offload::MAX_CONCURRENT {
             let (begin, begun) = tokio::sync::oneshot::channel();
             let (end, ended) = std::sync::mpsc::channel::<()>();
-            tokio::spawn(rpc::aside(move || begin.send(()).map(|()| ended.recv())));
+            tokio::spawn(rpc::offload(move || begin.send(()).map(|()| ended.recv())));
             begun.await.unwrap();
             others.push(end);
         }

@@ -7,38 +7,38 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use model::{Command, DiskId, Instance, KernelDrbd, Mirror, MirrorMode, NodeLife, ReplicaId, RunId, State};
+use model::{Command, DiskId, Instance, KernelDrbd, Mirror, MirrorMode, NodeGeneration, ReplicaId, RunId, State};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::fence::Fenced;
-use super::marks::{self, ALONE, LAST, MADE, SERVED, SPLIT, device_of, noted_version, write};
+use super::fence::FencePeerReply;
+use super::marks::{self, ALONE, LAST, MADE, SERVED, SPLIT, device_of, recorded_version, write};
+use super::procfs::{self, DeviceStatus};
 use super::resource::{Config, Resource};
-use super::rules::{self, Known, Step};
-use super::seen::{self, Seen};
-use super::{Part, Place, SOCKET, content};
+use super::rules::{self, Facts, Step};
+use super::{DrbdContext, RunRole, SOCKET, content};
 use mirror::engine::Outcome;
-use mirror::keeper::{Connection, DiskState, KeeperError, KernelDisk, PeerStatus, ReplicaStatus, Role, views};
+use mirror::manager::{Connection, DiskState, KernelDisk, PeerStatus, ReplicaManagerError, ReplicaStatus, Role, views};
 
 /// How often `/proc/drbd` is polled; it sends no notifications.
-const LOOK: Duration = Duration::from_millis(300);
+const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Upper bound on the polling interval, which grows with the lease duration.
-const RAREST_LOOK: Duration = Duration::from_secs(1);
+const MAX_STATUS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Initial delay after a failed step. It doubles up to `MAX_RETRY_DELAY`.
-const AGAIN: Duration = Duration::from_millis(500);
-const AGAIN_LATER: Duration = Duration::from_secs(8);
+const STEP_RETRY_DELAY: Duration = Duration::from_millis(500);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(8);
 /// How long stopping a disk waits for the step in progress.
-const STEP: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Where drbdadm records the configuration file that each device was created from.
-const DRBDADM: &str = "/run/drbd";
+const DRBDADM_RUN_DIR: &str = "/run/drbd";
 
 /// The current status of a disk.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Progress {
-    seen: Option<Seen>,
+    seen: Option<DeviceStatus>,
     /// The run that may use the device on this node.
-    part: Option<Part>,
+    run_role: Option<RunRole>,
     /// Why the last step failed.
     failed: Option<String>,
     alone: bool,
@@ -54,7 +54,7 @@ pub(crate) struct Disk {
     device: PathBuf,
     progress: watch::Sender<Progress>,
     /// The last run known to have ended. The device is released even before the replicated state reflects that.
-    over: watch::Sender<Option<RunId>>,
+    ended_run: watch::Sender<Option<RunId>>,
     stop: watch::Sender<bool>,
     task: tokio::sync::Mutex<JoinSet<()>>,
 }
@@ -65,37 +65,38 @@ struct View {
     kernel: KernelDrbd,
     own: ReplicaId,
     /// The peer replica, with its node and that node's generation.
-    peer: (ReplicaId, NodeLife),
+    peer: (ReplicaId, NodeGeneration),
     config: Config,
     /// The identity under which this node proposes; `None` until it has joined in this boot.
-    me: Option<NodeLife>,
-    part: Option<Part>,
-    known: Known,
+    me: Option<NodeGeneration>,
+    run_role: Option<RunRole>,
+    facts: Facts,
     incarnation: model::Incarnation,
 }
 
 impl View {
-    fn of(state: &State, place: &Place, disk: DiskId, over: Option<RunId>) -> Option<Self> {
+    fn of(state: &State, place: &DrbdContext, disk: DiskId, ended_run: Option<RunId>) -> Option<Self> {
         let (instance, mirror) = views::find(state, disk)?;
         let size_mib = instance.disks.iter().find(|it| it.id == disk)?.size_mib;
         let kernel = mirror.kernel?;
         let (own, _) = mirror.replica_on(place.node)?;
         let (peer, other) = mirror.replicas.iter().find(|(rid, _)| **rid != own)?;
         let peer_node = state.nodes.get(&other.node)?;
-        let me = views::life(state, place.node, &place.boot).map(|life| NodeLife { node: place.node, life });
-        let own_part = me.and_then(|me| part(instance, mirror, me));
+        let me = views::current_generation(state, place.node, &place.boot)
+            .map(|generation| NodeGeneration { node: place.node, generation });
+        let own_part = me.and_then(|me| run_role_of(instance, mirror, me));
         let part = own_part.filter(|part| match part {
-            Part::Serving(run) | Part::Coming(run) => over.is_none_or(|over| *run > over),
+            RunRole::Serving(run) | RunRole::Incoming(run) => ended_run.is_none_or(|ended_run| *run > ended_run),
         });
-        let last = noted_version(place, disk, own);
-        let known = Known {
-            owns: matches!(own_part, Some(Part::Serving(_))),
-            serves: matches!(part, Some(Part::Serving(_))),
-            comes: matches!(part, Some(Part::Coming(_))),
-            moves: instance.migration.is_some(),
+        let last = recorded_version(place, disk, own);
+        let facts = Facts {
+            owns: matches!(own_part, Some(RunRole::Serving(_))),
+            serves: matches!(part, Some(RunRole::Serving(_))),
+            migration_target: matches!(part, Some(RunRole::Incoming(_))),
+            migrating: instance.migration.is_some(),
             own_in_sync: mirror.is_member(own),
             peer_in_sync: other.member.is_some(),
-            peer_shaken: other.member.as_ref().is_some_and(|boot| *boot != peer_node.boot),
+            peer_rebooted: other.member.as_ref().is_some_and(|boot| *boot != peer_node.boot),
             alone: place.file(disk, own, ALONE).exists(),
             forked: last.is_some_and(|last| mirror.forces.iter().any(|force| force.base < last && last < force.at)),
             served: place.file(disk, own, SERVED).exists(),
@@ -107,7 +108,7 @@ impl View {
             device: device_of(place, disk, own)?,
             size_mib,
             nodes: [state.nodes.get(&place.node)?.secondary_ip, peer_node.secondary_ip],
-            two: known.moves,
+            allow_two_primaries: facts.migrating,
             rates: views::rates(state, place.node),
             stretch: views::stretch(state),
             fence: fence_command(place, disk),
@@ -117,17 +118,22 @@ impl View {
             mirror: mirror.clone(),
             kernel,
             own,
-            peer: (*peer, NodeLife { node: other.node, life: peer_node.life }),
+            peer: (*peer, NodeGeneration { node: other.node, generation: peer_node.generation }),
             config,
             me,
-            part,
-            known,
+            run_role: part,
+            facts,
             incarnation: state.incarnation,
         })
     }
 
     /// Commits a command as the disk's primary, conditional on this view's epoch and version.
-    async fn commit(&self, place: &Place, disk: DiskId, make: impl FnOnce(Proposer) -> Command) -> Result<(), String> {
+    async fn commit(
+        &self,
+        place: &DrbdContext,
+        disk: DiskId,
+        make: impl FnOnce(Proposer) -> Command,
+    ) -> Result<(), String> {
         let by = self.me.ok_or("this node has not joined the cluster since it booted")?;
         let (epoch, ver) = (self.mirror.epoch, self.mirror.ver);
         match place.authority.propose(self.incarnation, make((disk, by, epoch, ver))).await {
@@ -140,7 +146,7 @@ impl View {
 
     /// Commits that the peer is outdated and records the version from which this replica continues alone. Both must
     /// precede any write acknowledged without the peer.
-    async fn outdate_peer(&self, place: &Place, disk: DiskId) -> Result<(), String> {
+    async fn outdate_peer(&self, place: &DrbdContext, disk: DiskId) -> Result<(), String> {
         let replicas = vec![self.peer.0];
         self.commit(place, disk, |(disk, by, epoch, ver)| Command::Outdate { disk, by, epoch, ver, replicas }).await?;
         let (path, last) = (place.file(disk, self.own, LAST), self.mirror.ver.next());
@@ -148,12 +154,13 @@ impl View {
     }
 }
 
-type Proposer = (DiskId, NodeLife, model::Epoch, model::Version);
+type Proposer = (DiskId, NodeGeneration, model::Epoch, model::Version);
 
 /// Returns the role that this node generation has for a disk.
-fn part(instance: &Instance, mirror: &Mirror, me: NodeLife) -> Option<Part> {
-    let coming = instance.migration.filter(|migration| migration.to == me).map(|migration| Part::Coming(migration.run));
-    views::run_of(mirror, me).map(Part::Serving).or(coming)
+fn run_role_of(instance: &Instance, mirror: &Mirror, me: NodeGeneration) -> Option<RunRole> {
+    let coming =
+        instance.migration.filter(|migration| migration.to == me).map(|migration| RunRole::Incoming(migration.run));
+    views::run_of(mirror, me).map(RunRole::Serving).or(coming)
 }
 
 /// Returns a DRBD device's size in bytes, or 0 if it does not exist.
@@ -164,47 +171,47 @@ fn device_size(minor: u32) -> u64 {
 
 /// Returns the fence-peer handler's command line. The executable's path is cached, because it changes when an upgrade
 /// replaces the file.
-fn fence_command(place: &Place, disk: DiskId) -> String {
+fn fence_command(place: &DrbdContext, disk: DiskId) -> String {
     static PROGRAM: std::sync::LazyLock<PathBuf> =
         std::sync::LazyLock::new(|| std::env::current_exe().unwrap_or_else(|_| "cardume".into()));
     format!("{} drbd-fence {} {disk}", PROGRAM.display(), place.run_dir.join(SOCKET).display())
 }
 
-impl Place {
+impl DrbdContext {
     /// Commits that a disk's peer replica is outdated. Commits even if it already is, to invalidate any delayed
     /// `InSync` (protocol, J5). Returns only when the outcome is known, however long that takes.
-    pub async fn fence(&self, disk: DiskId) -> Fenced {
+    pub async fn fence(&self, disk: DiskId) -> FencePeerReply {
         let begun = Instant::now();
         loop {
             let Some(state) = self.authority.barrier().await else {
-                if self.alone_after.is_some_and(|time| begun.elapsed() >= time) && self.goes_on_alone(disk) {
-                    return Fenced::Outdated;
+                if self.solo_delay.is_some_and(|time| begun.elapsed() >= time) && self.continue_alone(disk) {
+                    return FencePeerReply::Outdated;
                 }
                 continue;
             };
-            let Some(view) = View::of(&state, self, disk, None) else { return Fenced::Deposed };
-            match view.part {
+            let Some(view) = View::of(&state, self, disk, None) else { return FencePeerReply::Deposed };
+            match view.run_role {
                 // A primary whose backing device has failed cannot continue alone.
-                Some(Part::Serving(_)) if !has_data(view.kernel.minor) => {}
-                Some(Part::Serving(_)) => match view.outdate_peer(self, disk).await {
-                    Ok(()) => return Fenced::Outdated,
+                Some(RunRole::Serving(_)) if !has_data(view.kernel.minor) => {}
+                Some(RunRole::Serving(_)) => match view.outdate_peer(self, disk).await {
+                    Ok(()) => return FencePeerReply::Outdated,
                     Err(why) => tracing::debug!(%disk, why, "cannot yet commit that the peer is outdated"),
                 },
                 // A live migration is still deciding who owns the disk.
-                Some(Part::Coming(_)) => {}
-                None => return Fenced::Deposed,
+                Some(RunRole::Incoming(_)) => {}
+                None => return FencePeerReply::Deposed,
             }
-            sleep(AGAIN).await;
+            sleep(STEP_RETRY_DELAY).await;
         }
     }
 
     /// Continues without the Raft log if the mode allows it (protocol, 7.2), recording that durably. Returns whether it
     /// did.
-    fn goes_on_alone(&self, disk: DiskId) -> bool {
+    fn continue_alone(&self, disk: DiskId) -> bool {
         let state = self.authority.watch().borrow().clone();
         let Some(view) = View::of(&state, self, disk, None) else { return false };
         let strict = *self.strict.borrow() || view.mirror.mode == MirrorMode::Strict;
-        if strict && !*self.exempt.borrow() || !view.known.serves {
+        if strict && !*self.exempt.borrow() || !view.facts.serves {
             return false;
         }
         match write(&self.file(disk, view.own, ALONE), "") {
@@ -222,31 +229,31 @@ impl Place {
 
 /// Whether the kernel can read the local replica.
 fn has_data(minor: u32) -> bool {
-    let text = fs::read_to_string(seen::PROC).unwrap_or_default();
-    seen::find(&text, minor).is_some_and(|seen| !matches!(seen.disk, DiskState::Diskless | DiskState::Failed))
+    let text = fs::read_to_string(procfs::PROC).unwrap_or_default();
+    procfs::find(&text, minor).is_some_and(|seen| !matches!(seen.disk, DiskState::Diskless | DiskState::Failed))
 }
 
 impl Disk {
     /// Starts the control task of a replica.
-    pub fn start(place: Arc<Place>, id: DiskId, replica: ReplicaId, minor: u32) -> Arc<Self> {
-        let (progress, over) = (watch::Sender::default(), watch::Sender::default());
+    pub fn start(place: Arc<DrbdContext>, id: DiskId, replica: ReplicaId, minor: u32) -> Arc<Self> {
+        let (progress, ended_run) = (watch::Sender::default(), watch::Sender::default());
         let device = place.file(id, replica, "data");
         let (stop, stopped) = watch::channel(false);
-        let minder = Minder {
+        let disk_task = DiskTask {
             resource: Resource::new(&place.run_dir, id),
             place,
             id,
             progress: progress.clone(),
-            over: over.subscribe(),
-            two: None,
+            ended_run: ended_run.subscribe(),
+            allow_two_primaries: None,
             secret: None,
             last: None,
             stopped,
             is_own: false,
         };
         let mut task = JoinSet::new();
-        task.spawn(minder.mind());
-        Arc::new(Self { id, replica, minor, device, progress, over, stop, task: task.into() })
+        task.spawn(disk_task.run());
+        Arc::new(Self { id, replica, minor, device, progress, ended_run, stop, task: task.into() })
     }
 
     /// Stops the control task and waits for its current step. The device keeps running.
@@ -254,13 +261,13 @@ impl Disk {
         self.stop.send_replace(true);
         let mut task = self.task.lock().await;
         let ended = async { while task.join_next().await.is_some() {} };
-        if tokio::time::timeout(STEP, ended).await.is_err() {
+        if tokio::time::timeout(STOP_TIMEOUT, ended).await.is_err() {
             task.shutdown().await;
         }
     }
 
     /// Stops the control task and takes the device down, once the disk is gone from the replicated state.
-    pub async fn end(&self, place: &Place) {
+    pub async fn take_down(&self, place: &DrbdContext) {
         self.stop().await;
         if let Err(why) = Resource::new(&place.run_dir, self.id).down().await {
             tracing::warn!(disk = %self.id, why, "cannot take down the DRBD device of a removed disk");
@@ -272,13 +279,13 @@ impl Disk {
         what: &'static str,
         within: Duration,
         done: impl Fn(&Progress) -> bool,
-    ) -> Result<(), KeeperError> {
+    ) -> Result<(), ReplicaManagerError> {
         let mut progress = self.progress.subscribe();
         if let Ok(Ok(_)) = tokio::time::timeout(within, progress.wait_for(|progress| done(progress))).await {
             return Ok(());
         }
         let why = self.progress.borrow().failed.clone();
-        Err(KeeperError::Late { disk: self.id, what, within, why })
+        Err(ReplicaManagerError::TimedOut { disk: self.id, what, within, why })
     }
 }
 
@@ -288,31 +295,31 @@ impl KernelDisk for Disk {
         self.id
     }
 
-    async fn usable(&self, part: Part, within: Duration) -> Result<PathBuf, KeeperError> {
+    async fn wait_usable(&self, part: RunRole, within: Duration) -> Result<PathBuf, ReplicaManagerError> {
         self.wait("served", within, |progress| progress.is_usable(part)).await?;
         Ok(PathBuf::from(format!("/dev/drbd{}", self.minor)))
     }
 
-    async fn release(&self, run: Option<RunId>, within: Duration) -> Result<(), KeeperError> {
-        self.over.send_replace(run);
+    async fn release(&self, run: Option<RunId>, within: Duration) -> Result<(), ReplicaManagerError> {
+        self.ended_run.send_replace(run);
         // Writes acknowledged alone must be recorded in the Raft log before the disk is disowned.
         let is_primary = |progress: &Progress| progress.seen.as_ref().is_some_and(|seen| seen.role == Role::Primary);
         self.wait("released", within, |progress| !is_primary(progress) && !progress.alone).await
     }
 
-    async fn accounted_for(&self, what: &'static str, within: Duration) -> Result<(), KeeperError> {
+    async fn wait_solo_recorded(&self, what: &'static str, within: Duration) -> Result<(), ReplicaManagerError> {
         self.wait(what, within, |progress| progress.seen.is_some() && !progress.alone).await
     }
 
-    async fn digests(&self, chunk: u64) -> Result<Vec<String>, KeeperError> {
+    async fn digests(&self, chunk: u64) -> Result<Vec<String>, ReplicaManagerError> {
         let (path, size) = (self.device.clone(), device_size(self.minor));
         let read = tokio::task::spawn_blocking(move || content::digests(&path, size, chunk));
         let read = read.await.unwrap_or_else(|error| Err(std::io::Error::other(error)));
-        read.map_err(|source| KeeperError::Folder { attempt: "read", path: self.device.clone(), source })
+        read.map_err(|source| ReplicaManagerError::Io { attempt: "read", path: self.device.clone(), source })
     }
 
     fn status(&self, mirror: &Mirror) -> ReplicaStatus {
-        let Progress { seen, part, failed, alone, forked } = self.progress.borrow().clone();
+        let Progress { seen, run_role: part, failed, alone, forked } = self.progress.borrow().clone();
         let others = mirror.replicas.iter().filter(|(rid, _)| **rid != self.replica);
         let peers = others.map(|(rid, other)| PeerStatus {
             replica: *rid,
@@ -330,8 +337,9 @@ impl KernelDisk for Disk {
             Some(own) if own.member.is_none() => own.left,
             _ => mirror.ver,
         };
-        let whole =
-            |seen: &Seen| !matches!(seen.disk, DiskState::Inconsistent | DiskState::Failed | DiskState::Diskless);
+        let is_consistent = |seen: &DeviceStatus| {
+            !matches!(seen.disk, DiskState::Inconsistent | DiskState::Failed | DiskState::Diskless)
+        };
         ReplicaStatus {
             disk: self.id,
             replica: self.replica,
@@ -343,7 +351,7 @@ impl KernelDisk for Disk {
             mode: mirror.mode,
             in_sync: mirror.in_sync().into_iter().collect(),
             serving: match part {
-                Some(Part::Serving(run)) => Some(run),
+                Some(RunRole::Serving(run)) => Some(run),
                 _ => None,
             },
             counters: seen.as_ref().map(|seen| seen.counters).unwrap_or_default(),
@@ -362,26 +370,26 @@ impl KernelDisk for Disk {
                 None => Some(failed.unwrap_or_else(|| "its DRBD device is not configured yet".to_owned())),
             },
             generations: fs::read_to_string(self.device.with_extension(SPLIT)).ok().map(|it| it.trim().to_owned()).filter(|it| !it.is_empty()),
-            held: seen.as_ref().filter(|seen| whole(seen)).map(|_| held),
+            held: seen.as_ref().filter(|seen| is_consistent(seen)).map(|_| held),
         }
     }
 }
 
 impl Progress {
-    fn is_usable(&self, part: Part) -> bool {
-        self.part == Some(part) && self.seen.as_ref().is_some_and(|seen| seen.role == Role::Primary)
+    fn is_usable(&self, part: RunRole) -> bool {
+        self.run_role == Some(part) && self.seen.as_ref().is_some_and(|seen| seen.role == Role::Primary)
     }
 }
 
 /// The control task of one disk.
-struct Minder {
-    place: Arc<Place>,
+struct DiskTask {
+    place: Arc<DrbdContext>,
     resource: Resource,
     id: DiskId,
     progress: watch::Sender<Progress>,
-    over: watch::Receiver<Option<RunId>>,
+    ended_run: watch::Receiver<Option<RunId>>,
     /// The `allow-two-primaries` setting last given to the kernel.
-    two: Option<bool>,
+    allow_two_primaries: Option<bool>,
     /// The shared secret last given to the kernel.
     secret: Option<model::Uuid>,
     /// The last step executed.
@@ -391,38 +399,38 @@ struct Minder {
     is_own: bool,
 }
 
-impl Minder {
-    async fn mind(mut self) {
+impl DiskTask {
+    async fn run(mut self) {
         let mut states = self.place.authority.watch();
-        let mut again = AGAIN;
+        let mut retry_delay = STEP_RETRY_DELAY;
         while !*self.stopped.borrow_and_update() {
             // Read the state before the kernel's status: if the peer is lost in between, the version has moved and a
             // commit based on that status is rejected.
             let state = states.borrow_and_update().clone();
-            let over = *self.over.borrow_and_update();
-            let view = View::of(&state, &self.place, self.id, over);
+            let ended_run = *self.ended_run.borrow_and_update();
+            let view = View::of(&state, &self.place, self.id, ended_run);
             let outcome = match &view {
-                Some(view) => self.go_on(view).await,
+                Some(view) => self.step(view).await,
                 // The replica is not recorded yet, or the key for its shared secret has not arrived.
                 None => Ok(false),
             };
             let pause = match outcome {
                 Ok(true) => {
-                    again = AGAIN;
+                    retry_delay = STEP_RETRY_DELAY;
                     continue;
                 }
-                Ok(false) => LOOK.mul_f64(views::stretch(&state)).min(RAREST_LOOK),
+                Ok(false) => STATUS_POLL_INTERVAL.mul_f64(views::stretch(&state)).min(MAX_STATUS_POLL_INTERVAL),
                 Err(why) => {
                     tracing::debug!(disk = %self.id, why, "a kernel DRBD step failed");
                     self.progress.send_modify(|progress| progress.failed = Some(why));
-                    let pause = again;
-                    again = AGAIN_LATER.min(again * 2);
+                    let pause = retry_delay;
+                    retry_delay = MAX_RETRY_DELAY.min(retry_delay * 2);
                     pause
                 }
             };
             tokio::select! {
-                _ = states.changed() => again = AGAIN,
-                _ = self.over.changed() => again = AGAIN,
+                _ = states.changed() => retry_delay = STEP_RETRY_DELAY,
+                _ = self.ended_run.changed() => retry_delay = STEP_RETRY_DELAY,
                 _ = self.stopped.changed() => {}
                 () = sleep(pause) => {}
             }
@@ -430,13 +438,20 @@ impl Minder {
     }
 
     /// Executes the next step. Returns whether there was one.
-    async fn go_on(&mut self, view: &View) -> Result<bool, String> {
-        let text = tokio::fs::read_to_string(seen::PROC).await.map_err(|_| seen::ModuleError::Missing.to_string())?;
-        seen::check(&text).map_err(|error| error.to_string())?;
-        let seen = seen::find(&text, view.kernel.minor);
-        let (alone, forked) = (view.known.alone, view.known.forked || view.known.is_strange());
+    async fn step(&mut self, view: &View) -> Result<bool, String> {
+        let text =
+            tokio::fs::read_to_string(procfs::PROC).await.map_err(|_| procfs::ModuleError::Missing.to_string())?;
+        procfs::check(&text).map_err(|error| error.to_string())?;
+        let seen = procfs::find(&text, view.kernel.minor);
+        let (alone, forked) = (view.facts.alone, view.facts.forked || view.facts.has_unexplained_writes());
         self.progress.send_if_modified(|progress| {
-            let now = Progress { seen: seen.clone(), part: view.part, failed: progress.failed.clone(), alone, forked };
+            let now = Progress {
+                seen: seen.clone(),
+                run_role: view.run_role,
+                failed: progress.failed.clone(),
+                alone,
+                forked,
+            };
             let changed = *progress != now;
             *progress = now;
             changed
@@ -450,17 +465,17 @@ impl Minder {
             self.is_own = true;
         }
         let split = self.place.file(self.id, view.own, SPLIT);
-        if view.known.split
+        if view.facts.split
             && fs::metadata(&split).is_ok_and(|it| it.len() == 0)
-            && let Ok(generations) = self.resource.ask(&["get-gi"]).await
+            && let Ok(generations) = self.resource.output(&["get-gi"]).await
         {
             write(&split, &generations).map_err(|error| format!("{}: {error}", split.display()))?;
         }
         if self.secret.replace(view.config.kernel.secret) != Some(view.config.kernel.secret) {
             // Force an `AllowTwo` step, which also sets the secret. An open connection stays up.
-            self.two = None;
+            self.allow_two_primaries = None;
         }
-        let step = rules::next(view.known, &seen, self.two);
+        let step = rules::next(view.facts, &seen, self.allow_two_primaries);
         if step.is_none() || std::mem::replace(&mut self.last, step) == step {
             // Give the kernel time to act. A step that had no effect is repeated after the next poll.
             self.last = None;
@@ -468,7 +483,7 @@ impl Minder {
         }
         let Some(step) = step else { return Ok(false) };
         tracing::debug!(disk = %self.id, ?step, ?seen.connection, ?seen.role, "executing a kernel DRBD step");
-        self.carry_out(step, view, &seen).await?;
+        self.execute(step, view, &seen).await?;
         self.progress.send_modify(|progress| progress.failed = None);
         Ok(true)
     }
@@ -479,7 +494,7 @@ impl Minder {
 
     /// Fails if the device belongs to another disk. A device left by one of our removed disks is taken down.
     async fn claim(&self, minor: u32) -> Result<(), String> {
-        let Ok(file) = fs::read_link(format!("{DRBDADM}/drbd-minor-{minor}.conf")) else { return Ok(()) };
+        let Ok(file) = fs::read_link(format!("{DRBDADM_RUN_DIR}/drbd-minor-{minor}.conf")) else { return Ok(()) };
         let name = file.file_stem().and_then(|name| name.to_str()).unwrap_or_default();
         if name == self.id.to_string() {
             return Ok(());
@@ -502,14 +517,15 @@ impl Minder {
             write(&mark, MADE).map_err(|error| format!("{}: {error}", mark.display()))?;
         }
         self.resource.run(&["up"]).await?;
-        (self.two, self.secret) = (Some(view.config.two), Some(view.config.kernel.secret));
+        (self.allow_two_primaries, self.secret) =
+            (Some(view.config.allow_two_primaries), Some(view.config.kernel.secret));
         Ok(())
     }
 
-    async fn carry_out(&mut self, step: Step, view: &View, seen: &Seen) -> Result<(), String> {
+    async fn execute(&mut self, step: Step, view: &View, seen: &DeviceStatus) -> Result<(), String> {
         self.configure(view)?;
-        let (place, disk, (peer, peer_life)) = (self.place.clone(), self.id, view.peer);
-        if matches!(step, Step::Promote | Step::PromoteOutdated) && !view.known.served {
+        let (place, disk, (peer, peer_generation)) = (self.place.clone(), self.id, view.peer);
+        if matches!(step, Step::Promote | Step::PromoteOutdated) && !view.facts.served {
             let mark = place.file(disk, view.own, SERVED);
             write(&mark, "").map_err(|error| format!("{}: {error}", mark.display()))?;
         }
@@ -523,15 +539,15 @@ impl Minder {
                     let set = self.resource.run(&["net-options", &option, &format!("--shared-secret={secret}")]).await;
                     set.map_err(|why| why.replace(&secret, "<redacted>"))?;
                 }
-                self.two = Some(two);
+                self.allow_two_primaries = Some(two);
                 Ok(())
             }
             Step::Begin => self.resource.run(&["new-current-uuid", "--clear-bitmap"]).await,
             Step::Promote => self.resource.run(&["primary"]).await,
             Step::Demote => self.resource.run(&["secondary"]).await,
             Step::PromoteOutdated => match place.fence(disk).await {
-                Fenced::Outdated => self.resource.run(&["primary", "--force"]).await,
-                Fenced::Deposed => Ok(()),
+                FencePeerReply::Outdated => self.resource.run(&["primary", "--force"]).await,
+                FencePeerReply::Deposed => Ok(()),
             },
             Step::Attach => self.resource.run(&["attach"]).await,
             // Without `--force`, a live primary would first have this node outdated.
@@ -539,8 +555,8 @@ impl Minder {
             Step::Connect { discard: false } => self.resource.run(&["connect"]).await,
             Step::Connect { discard: true } => self.resource.run(&["connect", "--discard-my-data"]).await,
             Step::Fence => match place.fence(disk).await {
-                Fenced::Outdated if seen.suspended => self.resource.run(&["resume-io"]).await,
-                Fenced::Outdated | Fenced::Deposed => Ok(()),
+                FencePeerReply::Outdated if seen.suspended => self.resource.run(&["resume-io"]).await,
+                FencePeerReply::Outdated | FencePeerReply::Deposed => Ok(()),
             },
             // DRBD resyncs the new area, and does not call the fence-peer handler for a sync target.
             Step::Grow => {
@@ -555,10 +571,10 @@ impl Minder {
                     epoch,
                     ver,
                     replica: peer,
-                    life: peer_life.life,
+                    generation: peer_generation.generation,
                 };
                 view.commit(&place, disk, in_sync).await?;
-                self.forget(&[LAST], view)
+                self.remove_markers(&[LAST], view)
             }
             Step::CommitFailed => {
                 let outdated =
@@ -567,15 +583,15 @@ impl Minder {
             }
             Step::CommitAlone => {
                 view.outdate_peer(&place, disk).await?;
-                self.forget(&[ALONE], view)
+                self.remove_markers(&[ALONE], view)
             }
-            Step::ForgetAlone => self.forget(&[ALONE, LAST], view),
-            Step::ForgetSplit => self.forget(&[SPLIT], view),
-            Step::ForgetServed => self.forget(&[SERVED], view),
+            Step::ForgetAlone => self.remove_markers(&[ALONE, LAST], view),
+            Step::ForgetSplit => self.remove_markers(&[SPLIT], view),
+            Step::ForgetServed => self.remove_markers(&[SERVED], view),
         }
     }
 
-    fn forget(&self, kinds: &[&str], view: &View) -> Result<(), String> {
+    fn remove_markers(&self, kinds: &[&str], view: &View) -> Result<(), String> {
         marks::remove(&self.place, self.id, view.own, kinds).map_err(|error| error.to_string())
     }
 }

@@ -11,20 +11,20 @@ const OUTDATED: u8 = 4;
 /// An exit code that DRBD does not recognize: I/O stays suspended.
 const UNKNOWN: u8 = 1;
 /// Delay before retrying when the daemon is not running.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+const DAEMON_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The daemon's reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fenced {
+pub enum FencePeerReply {
     /// The Raft log has committed that the peer is outdated.
     Outdated,
     /// This node is no longer the primary.
     Deposed,
 }
 
-impl Fenced {
+impl FencePeerReply {
     /// Returns the reply as it is sent on the socket.
-    pub(super) fn word(self) -> &'static str {
+    pub(super) fn as_line(self) -> &'static str {
         match self {
             Self::Outdated => "outdated\n",
             Self::Deposed => "deposed\n",
@@ -43,10 +43,10 @@ pub fn ask(socket: &Path, disk: &str) -> u8 {
             Ok(line)
         });
         match answer {
-            Ok(line) if line == Fenced::Outdated.word() => return OUTDATED,
-            Ok(line) if line == Fenced::Deposed.word() => return UNKNOWN,
+            Ok(line) if line == FencePeerReply::Outdated.as_line() => return OUTDATED,
+            Ok(line) if line == FencePeerReply::Deposed.as_line() => return UNKNOWN,
             // The daemon is restarting.
-            _ => std::thread::sleep(ASK_AGAIN),
+            _ => std::thread::sleep(DAEMON_RETRY_DELAY),
         }
     }
 }

@@ -17,9 +17,9 @@ mod content;
 mod disk;
 mod fence;
 mod marks;
+mod procfs;
 mod resource;
 mod rules;
-mod seen;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -35,11 +35,11 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 pub use fence::ask;
-pub use seen::{ModuleError, minors_in_use};
+pub use procfs::{ModuleError, minors_in_use};
 
 use disk::Disk;
 use mirror::driver::Authority;
-use mirror::keeper::{KeeperConfig, KeeperError, KernelDisk, KernelDriver, Part};
+use mirror::manager::{KernelDisk, KernelDriver, ReplicaManagerConfig, ReplicaManagerError, RunRole};
 
 /// Name of the socket, in the run directory, on which the fence-peer handler reaches the daemon.
 const SOCKET: &str = "drbd.sock";
@@ -49,8 +49,8 @@ const SOCKET: &str = "drbd.sock";
 /// # Errors
 /// [`ModuleError`] if the module is missing or of another version.
 pub fn check() -> Result<(), ModuleError> {
-    let text = std::fs::read_to_string(seen::PROC).map_err(|_| ModuleError::Missing)?;
-    seen::check(&text)
+    let text = std::fs::read_to_string(procfs::PROC).map_err(|_| ModuleError::Missing)?;
+    procfs::check(&text)
 }
 
 /// Returns the backing device size in MiB for a disk of `size_mib`. DRBD keeps its internal metadata after the data:
@@ -60,12 +60,12 @@ pub fn with_metadata(size_mib: u64) -> u64 {
 }
 
 /// The context shared by all kernel DRBD disks of a node.
-pub(crate) struct Place {
+pub(crate) struct DrbdContext {
     pub node: NodeId,
     /// The node's boot ID, as recorded in the replicated state.
     pub boot: String,
     /// Directory in which replicas are recorded, as `<disk>/<replica>.drbd`.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// Directory for files that do not survive a reboot.
     pub run_dir: PathBuf,
     pub authority: Arc<dyn Authority>,
@@ -74,12 +74,12 @@ pub(crate) struct Place {
     /// Whether the node is exempt from its lease (protocol, 7.5).
     pub exempt: watch::Receiver<bool>,
     /// How long a primary in manual mode waits for the Raft log before continuing alone; `None` waits forever.
-    pub alone_after: Option<Duration>,
+    pub solo_delay: Option<Duration>,
     /// Replicas that were or are being removed. They are ignored even if a stale state still lists them.
     pub removed: Mutex<BTreeSet<ReplicaId>>,
 }
 
-impl Place {
+impl DrbdContext {
     fn removed(&self) -> MutexGuard<'_, BTreeSet<ReplicaId>> {
         self.removed.lock()
     }
@@ -87,29 +87,32 @@ impl Place {
 
 /// The manager of a node's kernel DRBD disks. Dropping it stops the control tasks; the devices keep running.
 pub(crate) struct Drbd {
-    place: Arc<Place>,
+    place: Arc<DrbdContext>,
     disks: watch::Sender<BTreeMap<DiskId, Arc<Disk>>>,
     tasks: Mutex<JoinSet<()>>,
 }
 
-/// Starts the driver for this node's kernel DRBD disks. It is a [`mirror::keeper::StartKernelDriver`].
+/// Starts the driver for this node's kernel DRBD disks. It is a [`mirror::manager::StartKernelDriver`].
 ///
 /// # Errors
 /// Fails if the socket of the fence-peer handler cannot be bound.
-pub fn start(config: &KeeperConfig, authority: Arc<dyn Authority>) -> Result<Arc<dyn KernelDriver>, KeeperError> {
-    let place = Place {
+pub fn start(
+    config: &ReplicaManagerConfig,
+    authority: Arc<dyn Authority>,
+) -> Result<Arc<dyn KernelDriver>, ReplicaManagerError> {
+    let place = DrbdContext {
         node: config.node,
         boot: config.boot.clone(),
-        folder: config.folder.clone(),
+        dir: config.dir.clone(),
         run_dir: config.run_dir.clone(),
         authority,
         strict: config.strict.clone(),
         exempt: config.exempt.clone(),
-        alone_after: config.engine.continue_alone.then(|| Duration::from_millis(config.engine.t_out_manual_ms)),
+        solo_delay: config.engine.continue_alone.then(|| Duration::from_millis(config.engine.t_out_manual_ms)),
         removed: Mutex::default(),
     };
     let path = place.run_dir.join(SOCKET);
-    let failed = |source| KeeperError::Folder { attempt: "listen on", path: path.clone(), source };
+    let failed = |source| ReplicaManagerError::Io { attempt: "listen on", path: path.clone(), source };
     match std::fs::remove_file(&path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(error)),
         _ => {}
@@ -117,8 +120,8 @@ pub fn start(config: &KeeperConfig, authority: Arc<dyn Authority>) -> Result<Arc
     let listener = UnixListener::bind(&path).map_err(failed)?;
     let drbd = Arc::new(Drbd { place: Arc::new(place), disks: watch::Sender::default(), tasks: Mutex::default() });
     let mut tasks = JoinSet::new();
-    tasks.spawn(follow(drbd.place.clone(), drbd.disks.clone()));
-    tasks.spawn(answer(listener, drbd.place.clone()));
+    tasks.spawn(reconcile_disks(drbd.place.clone(), drbd.disks.clone()));
+    tasks.spawn(serve_fence_requests(listener, drbd.place.clone()));
     *drbd.tasks.lock() = tasks;
     Ok(drbd)
 }
@@ -129,24 +132,24 @@ impl KernelDriver for Drbd {
         Some(self.disks.borrow().get(&disk)?.clone())
     }
 
-    async fn wait_for(&self, disk: DiskId, within: Duration) -> Result<Arc<dyn KernelDisk>, KeeperError> {
+    async fn wait_for(&self, disk: DiskId, within: Duration) -> Result<Arc<dyn KernelDisk>, ReplicaManagerError> {
         let mut disks = self.disks.subscribe();
         let found = tokio::time::timeout(within, disks.wait_for(|disks| disks.contains_key(&disk))).await;
         let found = found.ok().and_then(|disks| disks.ok()?.get(&disk).cloned());
-        Ok(found.ok_or(KeeperError::NotOpen { disk, why: None })?)
+        Ok(found.ok_or(ReplicaManagerError::NotOpen { disk, why: None })?)
     }
 
     fn has(&self, disk: DiskId, replica: ReplicaId) -> bool {
-        marks::is_noted(&self.place, disk, replica)
+        marks::is_recorded(&self.place, disk, replica)
     }
 
-    fn create(&self, disk: DiskId, replica: ReplicaId, device: &std::path::Path) -> Result<(), KeeperError> {
-        marks::note_new(&self.place, disk, replica, device)?;
+    fn create(&self, disk: DiskId, replica: ReplicaId, device: &std::path::Path) -> Result<(), ReplicaManagerError> {
+        marks::record_new(&self.place, disk, replica, device)?;
         self.place.removed().remove(&replica);
         Ok(())
     }
 
-    async fn remove(&self, disk: DiskId, replica: ReplicaId) -> Result<(), KeeperError> {
+    async fn remove(&self, disk: DiskId, replica: ReplicaId) -> Result<(), ReplicaManagerError> {
         self.place.removed().insert(replica);
         let mut removed = None;
         self.disks.send_if_modified(|disks| {
@@ -159,10 +162,10 @@ impl KernelDriver for Drbd {
         marks::forget(&self.place, disk, replica).await
     }
 
-    fn give_up(&self, disk: DiskId) -> Result<(), KeeperError> {
-        let missing = || KeeperError::Drbd { disk, why: "this node has no replica of the disk".to_owned() };
+    fn discard_diverged(&self, disk: DiskId) -> Result<(), ReplicaManagerError> {
+        let missing = || ReplicaManagerError::Drbd { disk, why: "this node has no replica of the disk".to_owned() };
         let replica = self.disks.borrow().get(&disk).ok_or_else(missing)?.replica;
-        marks::give_up(&self.place, disk, replica)
+        marks::discard_diverged(&self.place, disk, replica)
     }
 
     fn all(&self) -> Vec<Arc<dyn KernelDisk>> {
@@ -187,9 +190,9 @@ fn replicas_on(state: &State, node: NodeId) -> BTreeMap<DiskId, (ReplicaId, u32)
 }
 
 /// Starts and stops disk tasks to match the replicated state.
-async fn follow(place: Arc<Place>, disks: watch::Sender<BTreeMap<DiskId, Arc<Disk>>>) {
+async fn reconcile_disks(place: Arc<DrbdContext>, disks: watch::Sender<BTreeMap<DiskId, Arc<Disk>>>) {
     let mut states = place.authority.watch();
-    let mut ending = JoinSet::new();
+    let mut stopping = JoinSet::new();
     loop {
         let mut wanted = replicas_on(&states.borrow_and_update(), place.node);
         wanted.retain(|_, (replica, _)| !place.removed().contains(replica));
@@ -201,7 +204,7 @@ async fn follow(place: Arc<Place>, disks: watch::Sender<BTreeMap<DiskId, Arc<Dis
             let mut changed = !gone.is_empty();
             for it in gone.into_values() {
                 let place = place.clone();
-                ending.spawn(async move { it.end(&place).await });
+                stopping.spawn(async move { it.take_down(&place).await });
             }
             for (disk, (replica, minor)) in wanted {
                 disks.entry(disk).or_insert_with(|| {
@@ -211,7 +214,7 @@ async fn follow(place: Arc<Place>, disks: watch::Sender<BTreeMap<DiskId, Arc<Dis
             }
             changed
         });
-        while ending.try_join_next().is_some() {}
+        while stopping.try_join_next().is_some() {}
         if states.changed().await.is_err() {
             // Consensus has stopped, so the daemon is shutting down.
             std::future::pending::<()>().await;
@@ -220,8 +223,8 @@ async fn follow(place: Arc<Place>, disks: watch::Sender<BTreeMap<DiskId, Arc<Dis
 }
 
 /// Serves requests from the fence-peer handler.
-async fn answer(listener: UnixListener, place: Arc<Place>) {
-    let mut asked = JoinSet::new();
+async fn serve_fence_requests(listener: UnixListener, place: Arc<DrbdContext>) {
+    let mut requests = JoinSet::new();
     loop {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
@@ -231,22 +234,22 @@ async fn answer(listener: UnixListener, place: Arc<Place>) {
                 continue;
             }
         };
-        while asked.try_join_next().is_some() {}
+        while requests.try_join_next().is_some() {}
         let place = place.clone();
-        asked.spawn(async move {
+        requests.spawn(async move {
             // The handler retries if it gets no reply.
-            if let Err(error) = answer_one(stream, &place).await {
+            if let Err(error) = handle_fence_request(stream, &place).await {
                 tracing::debug!(%error, "cannot reply to DRBD's fence-peer handler");
             }
         });
     }
 }
 
-async fn answer_one(mut stream: UnixStream, place: &Place) -> std::io::Result<()> {
+async fn handle_fence_request(mut stream: UnixStream, place: &DrbdContext) -> std::io::Result<()> {
     let mut line = String::new();
     BufReader::new(&mut stream).read_line(&mut line).await?;
     let disk = line.trim().parse().map(DiskId).map_err(std::io::Error::other)?;
     let fenced = place.fence(disk).await;
     tracing::info!(%disk, ?fenced, "kernel DRBD lost its peer");
-    stream.write_all(fenced.word().as_bytes()).await
+    stream.write_all(fenced.as_line().as_bytes()).await
 }

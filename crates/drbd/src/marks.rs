@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use fsutil::{Durability, atomic_write};
 use model::{DiskId, ReplicaId, Version};
 
-use super::Place;
+use super::DrbdContext;
 use super::resource::Resource;
-use mirror::keeper::KeeperError;
+use mirror::manager::ReplicaManagerError;
 
 /// Content of the `.drbd` file before and after DRBD's metadata is created.
 pub(super) const NEW: &str = "new\n";
@@ -24,15 +24,15 @@ pub(super) const SERVED: &str = "served";
 /// Marks that DRBD detected a split brain, and holds this replica's generation identifiers at that time.
 pub(super) const SPLIT: &str = "split";
 
-pub(super) fn noted_version(place: &Place, disk: DiskId, replica: ReplicaId) -> Option<Version> {
+pub(super) fn recorded_version(place: &DrbdContext, disk: DiskId, replica: ReplicaId) -> Option<Version> {
     let text = fs::read_to_string(place.file(disk, replica, LAST)).ok()?;
     let (n, v) = text.trim().split_once('.')?;
     Some(Version { n: n.parse().ok()?, v: v.parse().ok()? })
 }
 
-impl Place {
+impl DrbdContext {
     pub(super) fn file(&self, disk: DiskId, replica: ReplicaId, kind: &str) -> PathBuf {
-        self.folder.join(disk.to_string()).join(format!("{replica}.{kind}"))
+        self.dir.join(disk.to_string()).join(format!("{replica}.{kind}"))
     }
 }
 
@@ -42,12 +42,17 @@ pub(super) fn write(path: &Path, text: &str) -> std::io::Result<()> {
 }
 
 /// Records a new replica and its backing device.
-pub(super) fn note_new(place: &Place, disk: DiskId, replica: ReplicaId, device: &Path) -> Result<(), KeeperError> {
+pub(super) fn record_new(
+    place: &DrbdContext,
+    disk: DiskId,
+    replica: ReplicaId,
+    device: &Path,
+) -> Result<(), ReplicaManagerError> {
     let mark = place.file(disk, replica, "drbd");
-    let failed = |source| KeeperError::Folder { attempt: "write", path: mark.clone(), source };
+    let failed = |source| ReplicaManagerError::Io { attempt: "write", path: mark.clone(), source };
     let link = place.file(disk, replica, "data");
     let make = || {
-        fs::create_dir_all(link.parent().unwrap_or(&place.folder))?;
+        fs::create_dir_all(link.parent().unwrap_or(&place.dir))?;
         if link.is_symlink() {
             fs::remove_file(&link)?;
         }
@@ -58,33 +63,38 @@ pub(super) fn note_new(place: &Place, disk: DiskId, replica: ReplicaId, device: 
 }
 
 /// Whether the replica is recorded on this node.
-pub(super) fn is_noted(place: &Place, disk: DiskId, replica: ReplicaId) -> bool {
+pub(super) fn is_recorded(place: &DrbdContext, disk: DiskId, replica: ReplicaId) -> bool {
     place.file(disk, replica, "drbd").exists()
 }
 
 /// Returns the backing device of a replica.
-pub(super) fn device_of(place: &Place, disk: DiskId, replica: ReplicaId) -> Option<PathBuf> {
+pub(super) fn device_of(place: &DrbdContext, disk: DiskId, replica: ReplicaId) -> Option<PathBuf> {
     fs::read_link(place.file(disk, replica, "data")).ok()
 }
 
 /// Takes a disk's DRBD resource down and removes its marker files.
-pub(super) async fn forget(place: &Place, disk: DiskId, replica: ReplicaId) -> Result<(), KeeperError> {
+pub(super) async fn forget(place: &DrbdContext, disk: DiskId, replica: ReplicaId) -> Result<(), ReplicaManagerError> {
     let resource = Resource::new(&place.run_dir, disk);
-    resource.down().await.map_err(|why| KeeperError::Drbd { disk, why })?;
-    resource.forget();
+    resource.down().await.map_err(|why| ReplicaManagerError::Drbd { disk, why })?;
+    resource.remove_config();
     remove(place, disk, replica, &["drbd", ALONE, LAST, SERVED, SPLIT, "data"])?;
     // The directory may still hold a user-space replica.
-    let _ = fs::remove_dir(place.folder.join(disk.to_string()));
+    let _ = fs::remove_dir(place.dir.join(disk.to_string()));
     Ok(())
 }
 
 /// Removes those of the given marker files that exist.
-pub(super) fn remove(place: &Place, disk: DiskId, replica: ReplicaId, kinds: &[&str]) -> Result<(), KeeperError> {
+pub(super) fn remove(
+    place: &DrbdContext,
+    disk: DiskId,
+    replica: ReplicaId,
+    kinds: &[&str],
+) -> Result<(), ReplicaManagerError> {
     for kind in kinds {
         let path = place.file(disk, replica, kind);
         match fs::remove_file(&path) {
             Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
-                return Err(KeeperError::Folder { attempt: "remove", path, source });
+                return Err(ReplicaManagerError::Io { attempt: "remove", path, source });
             }
             _ => {}
         }
@@ -93,9 +103,13 @@ pub(super) fn remove(place: &Place, disk: DiskId, replica: ReplicaId, kinds: &[&
 }
 
 /// Declares the writes that only this replica has as never acknowledged, so that they are discarded.
-pub(super) fn give_up(place: &Place, disk: DiskId, replica: ReplicaId) -> Result<(), KeeperError> {
+pub(super) fn discard_diverged(
+    place: &DrbdContext,
+    disk: DiskId,
+    replica: ReplicaId,
+) -> Result<(), ReplicaManagerError> {
     let path = place.file(disk, replica, SERVED);
-    write(&path, "").map_err(|source| KeeperError::Folder { attempt: "write", path, source })?;
+    write(&path, "").map_err(|source| ReplicaManagerError::Io { attempt: "write", path, source })?;
     remove(place, disk, replica, &[ALONE, LAST])
 }
 

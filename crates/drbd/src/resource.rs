@@ -8,7 +8,7 @@ use model::{DiskId, KernelDrbd};
 use tokio::process::Command;
 
 /// The highest rate that DRBD accepts, in KiB/s.
-const FASTEST: u64 = 4 << 20;
+const MAX_RATE_KIB: u64 = 4 << 20;
 
 /// The DRBD resource of a disk, named after the disk's ID.
 #[derive(Clone, Debug)]
@@ -29,7 +29,7 @@ pub(super) struct Config {
     /// The nodes' addresses, this node's first.
     pub nodes: [Ipv4Addr; 2],
     /// DRBD's `allow-two-primaries`.
-    pub two: bool,
+    pub allow_two_primaries: bool,
     /// Resync rates in bytes per second: during guest I/O, and the maximum. 0 means unlimited.
     pub rates: (u64, u64),
     /// The factor by which the cluster's timeouts are scaled ([`model::stretch`]).
@@ -42,22 +42,22 @@ pub(super) struct Config {
 
 impl Config {
     fn text(&self, name: DiskId) -> String {
-        let Self { kernel, device, size_mib, nodes, two, rates, stretch, fence, split } = self;
+        let Self { kernel, device, size_mib, nodes, allow_two_primaries: two, rates, stretch, fence, split } = self;
         let KernelDrbd { minor, port, secret } = kernel;
         let (two, device, split) = (if *two { "yes" } else { "no" }, device.display(), split.display());
-        let rate = |bytes: u64| if bytes == 0 { FASTEST } else { (bytes / 1024).clamp(1, FASTEST) };
-        let (least, most) = (rate(rates.0), rate(rates.1));
+        let rate = |bytes: u64| if bytes == 0 { MAX_RATE_KIB } else { (bytes / 1024).clamp(1, MAX_RATE_KIB) };
+        let (min_rate, max_rate) = (rate(rates.0), rate(rates.1));
         // DRBD pings after three idle seconds. The timeout is in tenths of a second: 1 s, scaled, up to DRBD's maximum
         // of 30 s.
-        let answer = (10.0 * stretch).clamp(10.0, 300.0) as u32;
+        let ping_timeout = (10.0 * stretch).clamp(10.0, 300.0) as u32;
         let mut text = format!(
             "# Made by Cardume; changes are lost.\n\
              global {{ usage-count no; }}\n\
              resource \"{name}\" {{\n\
              \tnet {{\n\t\tprotocol C;\n\t\tcram-hmac-alg sha256;\n\t\tshared-secret \"{secret}\";\n\
-             \t\tallow-two-primaries {two};\n\t\tping-int 3;\n\t\tconnect-int 3;\n\t\ttimeout 20;\n\t\tping-timeout {answer};\n\t}}\n\
+             \t\tallow-two-primaries {two};\n\t\tping-int 3;\n\t\tconnect-int 3;\n\t\ttimeout 20;\n\t\tping-timeout {ping_timeout};\n\t}}\n\
              \tdisk {{\n\t\tsize {size_mib}M;\n\t\tfencing resource-and-stonith;\n\t\ton-io-error detach;\n\
-             \t\tc-min-rate {least}k;\n\t\tc-max-rate {most}k;\n\t}}\n\
+             \t\tc-min-rate {min_rate}k;\n\t\tc-max-rate {max_rate}k;\n\t}}\n\
              \toptions {{ on-no-data-accessible suspend-io; }}\n\
              \thandlers {{\n\t\tfence-peer \"{fence}\";\n\t\tsplit-brain \"touch {split}\";\n\t}}\n"
         );
@@ -72,8 +72,8 @@ impl Config {
 
 impl Resource {
     /// Returns the resource of a disk whose configuration file is in `dir`.
-    pub fn new(folder: &Path, disk: DiskId) -> Self {
-        Self { disk, file: folder.join(format!("{disk}.res")) }
+    pub fn new(dir: &Path, disk: DiskId) -> Self {
+        Self { disk, file: dir.join(format!("{disk}.res")) }
     }
 
     /// Replaces the configuration file atomically.
@@ -85,16 +85,16 @@ impl Resource {
     ///
     /// # Errors
     /// Returns drbdadm's error output.
-    pub async fn run(&self, words: &[&str]) -> Result<(), String> {
-        self.ask(words).await.map(drop)
+    pub async fn run(&self, args: &[&str]) -> Result<(), String> {
+        self.output(args).await.map(drop)
     }
 
     /// Like [`Self::run`], but returns the standard output.
-    pub async fn ask(&self, words: &[&str]) -> Result<String, String> {
+    pub async fn output(&self, args: &[&str]) -> Result<String, String> {
         let mut command = Command::new("drbdadm");
-        command.arg("-c").arg(&self.file).args(words).arg(self.disk.to_string());
+        command.arg("-c").arg(&self.file).args(args).arg(self.disk.to_string());
         command.env("LC_ALL", "C").stdin(std::process::Stdio::null());
-        let failed = |why: &str| format!("drbdadm {}: {}", words.join(" "), why.trim());
+        let failed = |why: &str| format!("drbdadm {}: {}", args.join(" "), why.trim());
         let output = command.output().await.map_err(|error| match error.kind() {
             std::io::ErrorKind::NotFound => failed("not installed (Debian package drbd-utils)"),
             _ => failed(&error.to_string()),
@@ -102,8 +102,8 @@ impl Resource {
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
-        let said = String::from_utf8_lossy(&output.stderr);
-        Err(failed(&said.lines().map(str::trim).collect::<Vec<_>>().join("; ")))
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        Err(failed(&stderr.lines().map(str::trim).collect::<Vec<_>>().join("; ")))
     }
 
     /// Takes the resource down; no configuration file is needed. An unknown resource is not an error.
@@ -116,16 +116,16 @@ impl Resource {
         match command.output().await {
             Ok(output) if output.status.success() => Ok(()),
             Ok(output) => {
-                let said = String::from_utf8_lossy(&output.stderr);
-                let unknown = said.contains("No such resource") || said.contains("Unknown resource");
-                if unknown { Ok(()) } else { Err(format!("drbdsetup down: {}", said.trim())) }
+                let stderr = String::from_utf8_lossy(&output.stderr);
+                let unknown = stderr.contains("No such resource") || stderr.contains("Unknown resource");
+                if unknown { Ok(()) } else { Err(format!("drbdsetup down: {}", stderr.trim())) }
             }
             Err(error) => Err(format!("drbdsetup down: {error}")),
         }
     }
 
     /// Removes the configuration file.
-    pub fn forget(&self) {
+    pub fn remove_config(&self) {
         // The file is on a tmpfs and is regenerated when needed.
         let _ = std::fs::remove_file(&self.file);
     }

@@ -10,27 +10,27 @@
 //! - Any other diverged replica is preserved until an operator discards it.
 //! - The peer is committed as in sync again after it has been seen connected and up to date.
 
-use mirror::keeper::{Connection, DiskState, Role};
+use mirror::manager::{Connection, DiskState, Role};
 
-use super::seen::Seen;
+use super::procfs::DeviceStatus;
 
 /// What the replicated state and the marker files say about this node's replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Known {
+pub struct Facts {
     /// This node generation is the disk's primary.
     pub owns: bool,
     /// It is the primary, and its run has not ended.
     pub serves: bool,
     /// This node is the target of a live migration.
-    pub comes: bool,
+    pub migration_target: bool,
     /// A live migration between the two nodes is undecided.
-    pub moves: bool,
+    pub migrating: bool,
     /// This node's replica is in sync.
     pub own_in_sync: bool,
     /// The peer replica is in sync.
     pub peer_in_sync: bool,
     /// The peer node has rebooted since it was committed as in sync.
-    pub peer_shaken: bool,
+    pub peer_rebooted: bool,
     /// Writes were acknowledged here without the peer, and the Raft log does not record that.
     pub alone: bool,
     /// Such writes are not part of the disk's history, because the peer was force-promoted without them.
@@ -43,9 +43,9 @@ pub struct Known {
     pub split: bool,
 }
 
-impl Known {
+impl Facts {
     /// Whether this replica has writes that the Raft log does not account for.
-    pub fn is_strange(self) -> bool {
+    pub fn has_unexplained_writes(self) -> bool {
         self.split && !self.served && !self.own_in_sync
     }
 }
@@ -93,97 +93,97 @@ pub enum Step {
 }
 
 /// Returns the next step, if any. `two` is the kernel's `allow-two-primaries` setting, if known.
-pub fn next(known: Known, seen: &Seen, two: Option<bool>) -> Option<Step> {
+pub fn next(facts: Facts, seen: &DeviceStatus, two: Option<bool>) -> Option<Step> {
     let primary = seen.role == Role::Primary;
-    if known.owns && known.alone {
+    if facts.owns && facts.alone {
         return Some(Step::CommitAlone);
     }
     let both = primary && seen.peer_role == Role::Primary;
-    if two != Some(known.moves) && (known.moves || !both) {
-        return Some(Step::AllowTwo(known.moves));
+    if two != Some(facts.migrating) && (facts.migrating || !both) {
+        return Some(Step::AllowTwo(facts.migrating));
     }
-    if (known.serves || known.comes) && !primary {
+    if (facts.serves || facts.migration_target) && !primary {
         let empty = [seen.disk, seen.peer_disk] == [DiskState::Inconsistent; 2] && seen.is_connected();
         // DRBD has not yet noticed that the previous primary is gone.
-        let stale = seen.is_connected() && seen.peer_role == Role::Primary && !known.moves;
-        let outdated = seen.disk == DiskState::Outdated && !seen.is_connected() && known.own_in_sync;
-        return Some(match (empty && known.own_in_sync && known.peer_in_sync, stale) {
+        let stale = seen.is_connected() && seen.peer_role == Role::Primary && !facts.migrating;
+        let outdated = seen.disk == DiskState::Outdated && !seen.is_connected() && facts.own_in_sync;
+        return Some(match (empty && facts.own_in_sync && facts.peer_in_sync, stale) {
             (true, _) => Step::Begin,
             (_, true) => Step::Disconnect,
             _ if seen.disk == DiskState::Diskless => Step::Attach,
-            _ if outdated && known.serves => Step::PromoteOutdated,
+            _ if outdated && facts.serves => Step::PromoteOutdated,
             _ => Step::Promote,
         });
     }
-    if primary && !known.serves && !known.comes {
+    if primary && !facts.serves && !facts.migration_target {
         return Some(match (seen.suspended, seen.connection) {
             (true, Connection::StandAlone) => Step::LetGo,
             (true, _) => Step::Disconnect,
             (false, _) => Step::Demote,
         });
     }
-    if known.serves {
-        if both && !known.moves && !known.peer_in_sync {
+    if facts.serves {
+        if both && !facts.migrating && !facts.peer_in_sync {
             // The peer died or was deposed during a migration. Writes that its kernel still sends must not reach the
             // disk.
             return Some(Step::Disconnect);
         }
         // Without local data this node cannot continue alone.
-        if !seen.is_connected() && seen.disk == DiskState::UpToDate && (seen.suspended || known.peer_in_sync) {
+        if !seen.is_connected() && seen.disk == DiskState::UpToDate && (seen.suspended || facts.peer_in_sync) {
             return Some(Step::Fence);
         }
         let peer_has_all = seen.is_connected() && seen.peer_disk == DiskState::UpToDate;
-        if peer_has_all && (!known.peer_in_sync || known.peer_shaken) {
+        if peer_has_all && (!facts.peer_in_sync || facts.peer_rebooted) {
             return Some(Step::CommitInSync);
         }
-        if peer_has_all && known.grown && seen.disk == DiskState::UpToDate {
+        if peer_has_all && facts.grown && seen.disk == DiskState::UpToDate {
             return Some(Step::Grow);
         }
-        if peer_has_all && known.own_in_sync && matches!(seen.disk, DiskState::Diskless | DiskState::Failed) {
+        if peer_has_all && facts.own_in_sync && matches!(seen.disk, DiskState::Diskless | DiskState::Failed) {
             return Some(Step::CommitFailed);
         }
     }
     let equal = [seen.disk, seen.peer_disk] == [DiskState::UpToDate; 2] && seen.is_connected();
-    if (known.alone || known.forked) && equal {
+    if (facts.alone || facts.forked) && equal {
         return Some(Step::ForgetAlone);
     }
-    if known.split && equal {
+    if facts.split && equal {
         return Some(Step::ForgetSplit);
     }
-    if known.served && equal && !primary {
+    if facts.served && equal && !primary {
         return Some(Step::ForgetServed);
     }
     // Writes that only this node has are preserved until an operator discards them.
-    let is_fork = (known.alone || known.forked || known.is_strange()) && !known.owns;
+    let is_fork = (facts.alone || facts.forked || facts.has_unexplained_writes()) && !facts.owns;
     // A device that failed while in use is reattached only after the failure is committed.
-    if seen.disk == DiskState::Diskless && !(primary && known.own_in_sync) {
+    if seen.disk == DiskState::Diskless && !(primary && facts.own_in_sync) {
         return Some(Step::Attach);
     }
-    let discard = known.served && !known.serves && !known.own_in_sync;
+    let discard = facts.served && !facts.serves && !facts.own_in_sync;
     (seen.connection == Connection::StandAlone && !is_fork).then_some(Step::Connect { discard })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::seen;
+    use crate::procfs;
 
     /// Checks a table. Each row has the [`Facts`] that are true, the `allow-two-primaries` setting, a line of
     /// `/proc/drbd` and the expected step. The next row usually shows the effect of that step.
     fn check(table: &str) {
         for row in table.lines().filter(|line| !line.trim().is_empty()) {
-            let [known, two, state, step] = row.split('|').map(str::trim).collect::<Vec<_>>()[..] else {
+            let [facts, two, state, step] = row.split('|').map(str::trim).collect::<Vec<_>>()[..] else {
                 panic!("{row}")
             };
-            let has = |word: &str| known.split(' ').any(|it| it == word);
-            let known = Known {
+            let has = |word: &str| facts.split(' ').any(|it| it == word);
+            let facts = Facts {
                 owns: has("serves") || has("owns"),
                 serves: has("serves"),
-                comes: has("comes"),
-                moves: has("moves"),
+                migration_target: has("comes"),
+                migrating: has("moves"),
                 own_in_sync: has("own"),
                 peer_in_sync: has("peer") || has("shaken"),
-                peer_shaken: has("shaken"),
+                peer_rebooted: has("shaken"),
                 alone: has("alone"),
                 forked: has("forked"),
                 grown: has("grown"),
@@ -195,14 +195,14 @@ mod tests {
                 "one" => Some(false),
                 _ => None,
             };
-            let seen = seen::find(&format!(" 0: cs:{state}\n"), 0).unwrap();
-            let next = next(known, &seen, two).map_or("-".to_owned(), |step| format!("{step:?}"));
+            let seen = procfs::find(&format!(" 0: cs:{state}\n"), 0).unwrap();
+            let next = next(facts, &seen, two).map_or("-".to_owned(), |step| format!("{step:?}"));
             assert_eq!(next, step, "{row}");
         }
     }
 
     #[test]
-    fn new_disks_need_no_copy() {
+    fn new_disks_skip_the_initial_sync() {
         check(
             "
             serves own peer | ?   | Connected ro:Secondary/Secondary ds:Inconsistent/Inconsistent C r----- | AllowTwo(false)
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn who_loses_the_other_goes_on_when_that_is_outdated_and_takes_it_back_when_it_has_everything() {
+    fn a_primary_outdates_a_lost_peer_and_readmits_it_after_resync() {
         check(
             "
             serves own peer | one | WFConnection ro:Primary/Unknown ds:UpToDate/DUnknown C s-----      | Fence
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deposed_primary_gives_up_what_it_never_answered() {
+    fn a_deposed_primary_discards_unacknowledged_writes() {
         check(
             "
             peer | one | WFConnection ro:Primary/Unknown ds:UpToDate/DUnknown C s----- | Disconnect
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_has_failed_is_asked_for_again_and_outdates_nobody() {
+    fn a_failed_disk_is_reattached_and_outdates_no_peer() {
         check(
             "
             own peer        | one | Connected ro:Secondary/Primary ds:Diskless/UpToDate C r-----   | Attach
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_answered_alone_is_told_or_kept() {
+    fn solo_writes_are_committed_or_preserved() {
         check(
             "
             serves own peer alone | one | WFConnection ro:Primary/Unknown ds:UpToDate/Outdated C r-----    | CommitAlone

@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_goes_on_and_counts_from_the_boot() {
+    fn it_is_monotonic_and_counts_from_boot() {
         let first = boottime();
         assert!(first > Now::ZERO);
         assert!(boottime() >= first);

@@ -15,7 +15,7 @@ pub fn lease_mark(state_dir: &Path) -> PathBuf {
 }
 
 /// Returns the lease duration recorded in a state directory, in milliseconds.
-pub fn noted_lease(state_dir: &Path) -> u32 {
+pub fn saved_lease_ms(state_dir: &Path) -> u32 {
     let noted = std::fs::read_to_string(lease_mark(state_dir)).ok().and_then(|text| text.trim().parse().ok());
     noted.unwrap_or(model::LEASE_MS)
 }
@@ -39,7 +39,7 @@ pub fn try_lock(path: &Path) -> io::Result<Option<File>> {
 }
 
 /// Returns `Some` if a file is [locked](try_lock), with the holder's process id if that has been written yet.
-pub(crate) fn holder(path: &Path) -> io::Result<Option<Option<i32>>> {
+pub(crate) fn lock_holder(path: &Path) -> io::Result<Option<Option<i32>>> {
     let file = match File::options().read(true).write(true).open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened?,
@@ -56,14 +56,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_a_lock_is_known() {
+    fn the_lock_holder_is_known() {
         let dir = tempfile::tempdir().unwrap();
         let path = lock_file(dir.path());
-        assert_eq!(holder(&path).unwrap(), None);
+        assert_eq!(lock_holder(&path).unwrap(), None);
         let file = try_lock(&path).unwrap().unwrap();
-        assert_eq!(holder(&path).unwrap(), Some(Some(std::process::id() as i32)));
+        assert_eq!(lock_holder(&path).unwrap(), Some(Some(std::process::id() as i32)));
         assert!(try_lock(&path).unwrap().is_none());
         drop(file);
-        assert_eq!(holder(&path).unwrap(), None, "a former holder does not count");
+        assert_eq!(lock_holder(&path).unwrap(), None, "a former holder does not count");
     }
 }

@@ -1,7 +1,7 @@
 //! Compatibility with the guard's file and messages in released builds (`frozen/README.md`). After an upgrade, an old
 //! guard supervises the new daemon.
 
-use super::guests::LeftBehind;
+use super::guests::SavedState;
 use super::wire::{ToDaemon, ToGuard};
 
 #[test]
@@ -12,9 +12,9 @@ fn lines_are_read_and_written_as_they_were() {
 
 #[test]
 fn the_file_of_the_previous_guard_is_read_and_written_as_it_was() {
-    for path in frozen::paths(&format!("node/run/{}", super::RUNS)) {
+    for path in frozen::paths(&format!("node/run/{}", super::RUNS_FILE)) {
         let sample = frozen::json(&path);
-        let left = LeftBehind::read(&path, sample["boot"].as_str().unwrap());
+        let left = SavedState::read(&path, sample["boot"].as_str().unwrap());
         assert_eq!(serde_json::json!(left), sample);
     }
 }

@@ -2,7 +2,7 @@
 
 use fuzzer::{Corpus, Fuzzer};
 
-use super::guests::LeftBehind;
+use super::guests::SavedState;
 use super::wire::{ToDaemon, ToGuard};
 
 fuzzer::tests!(guard_messages);
@@ -10,6 +10,6 @@ fuzzer::tests!(guard_messages);
 fn guard_messages(fuzzer: Fuzzer) {
     fuzzer.messages::<ToGuard>("to-guard");
     fuzzer.messages::<ToDaemon>("to-daemon");
-    let files = frozen::paths(&format!("node/run/{}", super::RUNS));
-    fuzzer.round_trip::<LeftBehind>(&Corpus::new(files.iter().map(|path| frozen::json(path)).collect()));
+    let files = frozen::paths(&format!("node/run/{}", super::RUNS_FILE));
+    fuzzer.round_trip::<SavedState>(&Corpus::new(files.iter().map(|path| frozen::json(path)).collect()));
 }

@@ -6,21 +6,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use fsutil::{Durability, atomic_write};
-use hypervisor::{Carrier, Grip};
+use hypervisor::{VmHandle, VmId};
 use model::RunId;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use super::process::Input;
-use super::wire::{As, Standing, Surroundings, Watched};
+use super::wire::{NodeMembership, Peers, Watched, WireIdentity};
 
 /// The watched guests, with handles to their VMs.
 pub(super) struct Guests {
     /// The file from which the next guard adopts them, before any daemon connects.
     path: PathBuf,
     boot: String,
-    identity: Option<As>,
-    around: Surroundings,
+    identity: Option<WireIdentity>,
+    around: Peers,
     watchdog: Option<PathBuf>,
     guests: BTreeMap<RunId, Guest>,
     inbox: mpsc::UnboundedSender<Input>,
@@ -28,13 +28,13 @@ pub(super) struct Guests {
 
 /// The state that a guard saves for its successor.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct LeftBehind {
+pub(super) struct SavedState {
     /// The boot in which it was saved.
     boot: String,
     /// The identity under which the guard renewed.
-    pub identity: Option<As>,
+    pub identity: Option<WireIdentity>,
     /// The possible masters and the master IP.
-    pub around: Surroundings,
+    pub around: Peers,
     /// The watched runs, some of which may have exited since.
     pub runs: Vec<Watched>,
     /// The watchdog that it fed.
@@ -42,7 +42,7 @@ pub(super) struct LeftBehind {
     pub watchdog: Option<PathBuf>,
 }
 
-impl LeftBehind {
+impl SavedState {
     /// Reads the file. The state of an earlier boot is ignored.
     pub fn read(path: &Path, boot: &str) -> Self {
         let read = std::fs::read(path).and_then(|text| Ok(serde_json::from_slice::<Self>(&text)?));
@@ -61,24 +61,24 @@ impl LeftBehind {
 struct Guest {
     watched: Watched,
     /// `None` if the run has no VM.
-    grip: Option<Arc<Grip>>,
+    handle: Option<Arc<VmHandle>>,
     /// The guest may have been paused by a predecessor, so the next lease that lists it resumes it.
-    may_be_stopped: bool,
+    may_be_paused: bool,
 }
 
 impl Guests {
     /// Creates an empty set.
     pub fn new(path: PathBuf, boot: String, watchdog: Option<PathBuf>, inbox: mpsc::UnboundedSender<Input>) -> Self {
-        let around = Surroundings::default();
+        let around = Peers::default();
         Self { path, boot, identity: None, around, watchdog, guests: BTreeMap::new(), inbox }
     }
 
     /// Records the node's membership, and returns the identity under which to renew.
-    pub fn identify(&mut self, standing: Standing) -> Option<As> {
+    pub fn identify(&mut self, standing: NodeMembership) -> Option<WireIdentity> {
         let identity = match standing {
-            Standing::Unknown => self.identity,
-            Standing::Outside => None,
-            Standing::Inside(identity) => Some(identity),
+            NodeMembership::Unknown => self.identity,
+            NodeMembership::Outside => None,
+            NodeMembership::Inside(identity) => Some(identity),
         };
         if self.identity != identity {
             self.identity = identity;
@@ -88,12 +88,12 @@ impl Guests {
     }
 
     /// Returns the possible masters, and the master IP that may have to be removed.
-    pub fn around(&self) -> &Surroundings {
+    pub fn peers(&self) -> &Peers {
         &self.around
     }
 
     /// Updates the possible masters and the master IP.
-    pub fn surround(&mut self, around: Surroundings) {
+    pub fn set_peers(&mut self, around: Peers) {
         if self.around != around {
             self.around = around;
             self.save();
@@ -101,24 +101,24 @@ impl Guests {
     }
 
     /// Returns whether the run is already watched in a different process or domain.
-    pub fn is_another(&self, watched: &Watched) -> bool {
-        self.guests.get(&watched.run).is_some_and(|guest| guest.watched.carrier != watched.carrier)
+    pub fn has_other_vm(&self, watched: &Watched) -> bool {
+        self.guests.get(&watched.run).is_some_and(|guest| guest.watched.vm_id != watched.vm_id)
     }
 
     /// Starts watching a run.
     pub fn add(&mut self, watched: Watched) -> Result<(), String> {
-        let known = self.guests.get(&watched.run).filter(|guest| guest.watched.carrier == watched.carrier);
-        let grip = match (known, &watched.carrier) {
-            (Some(guest), _) => guest.grip.clone(),
+        let known = self.guests.get(&watched.run).filter(|guest| guest.watched.vm_id == watched.vm_id);
+        let handle = match (known, &watched.vm_id) {
+            (Some(guest), _) => guest.handle.clone(),
             (None, None) => None,
-            (None, Some(carrier)) => match carrier.open() {
-                Ok(Some(grip)) => Some(self.follow(watched.run, grip)),
-                Ok(None) => return Err(format!("{carrier} has exited")),
-                Err(error) => return Err(format!("{carrier} can't be watched: {error}")),
+            (None, Some(vm_id)) => match vm_id.open() {
+                Ok(Some(handle)) => Some(self.watch_exit(watched.run, handle)),
+                Ok(None) => return Err(format!("{vm_id} has exited")),
+                Err(error) => return Err(format!("{vm_id} can't be watched: {error}")),
             },
         };
-        let was_protected = known.is_some_and(|guest| guest.watched.protected || guest.may_be_stopped);
-        let guest = Guest { may_be_stopped: watched.protected || was_protected, watched: watched.clone(), grip };
+        let was_protected = known.is_some_and(|guest| guest.watched.protected || guest.may_be_paused);
+        let guest = Guest { may_be_paused: watched.protected || was_protected, watched: watched.clone(), handle };
         let before = self.guests.insert(watched.run, guest);
         if before.is_none_or(|before| before.watched != watched) {
             self.save();
@@ -126,29 +126,29 @@ impl Guests {
         Ok(())
     }
 
-    fn follow(&self, run: RunId, grip: Grip) -> Arc<Grip> {
-        let grip = Arc::new(grip);
-        let (watched, inbox) = (Arc::clone(&grip), self.inbox.clone());
+    fn watch_exit(&self, run: RunId, handle: VmHandle) -> Arc<VmHandle> {
+        let handle = Arc::new(handle);
+        let (watched, inbox) = (Arc::clone(&handle), self.inbox.clone());
         tokio::spawn(async move {
             // A VM whose exit can't be observed is assumed to be alive.
             if let Some(process) = watched.process()
                 && process.exited().await.is_ok()
             {
-                let _ = inbox.send(Input::Gone(run, watched));
+                let _ = inbox.send(Input::Exited(run, watched));
             }
         });
-        grip
+        handle
     }
 
     /// Handles the exit of a process. Returns whether it was the run's current one.
-    pub fn gone(&mut self, run: RunId, process: &Arc<Grip>) -> bool {
-        let is_it = |guest: &Guest| guest.grip.as_ref().is_some_and(|it| Arc::ptr_eq(it, process));
+    pub fn on_exit(&mut self, run: RunId, process: &Arc<VmHandle>) -> bool {
+        let is_it = |guest: &Guest| guest.handle.as_ref().is_some_and(|it| Arc::ptr_eq(it, process));
         self.guests.get(&run).is_some_and(is_it) && self.remove(run)
     }
 
     /// Handles the daemon's report that a run without a process has ended. Returns whether it was watched.
-    pub fn ended(&mut self, run: RunId) -> bool {
-        let without = |guest: &Guest| guest.grip.as_ref().is_none_or(|grip| grip.process().is_none());
+    pub fn on_ended(&mut self, run: RunId) -> bool {
+        let without = |guest: &Guest| guest.handle.as_ref().is_none_or(|handle| handle.process().is_none());
         self.guests.get(&run).is_some_and(without) && self.remove(run)
     }
 
@@ -160,32 +160,32 @@ impl Guests {
         there
     }
 
-    pub fn stop(&mut self, runs: &BTreeSet<RunId>) {
-        self.tell(runs, "stopped", Grip::stop);
+    pub fn pause(&mut self, runs: &BTreeSet<RunId>) {
+        self.apply_to(runs, "stopped", VmHandle::stop);
     }
 
-    pub fn go_on(&mut self, runs: &BTreeSet<RunId>) {
-        self.tell(runs, "resumed", Grip::go_on);
+    pub fn resume(&mut self, runs: &BTreeSet<RunId>) {
+        self.apply_to(runs, "resumed", VmHandle::resume);
     }
 
     pub fn kill(&mut self, runs: &BTreeSet<RunId>) {
-        self.tell(runs, "killed", Grip::kill);
+        self.apply_to(runs, "killed", VmHandle::kill);
     }
 
     /// Resumes those of `runs` that an earlier guard, or the daemon in its absence, may have paused.
-    pub fn go_on_if_stopped(&mut self, runs: &BTreeSet<RunId>) {
-        let may_be = |run: &&RunId| self.guests.get(run).is_some_and(|guest| guest.may_be_stopped);
+    pub fn resume_if_paused(&mut self, runs: &BTreeSet<RunId>) {
+        let may_be = |run: &&RunId| self.guests.get(run).is_some_and(|guest| guest.may_be_paused);
         let runs: BTreeSet<RunId> = runs.iter().filter(may_be).copied().collect();
-        self.tell(&runs, "resumed", Grip::go_on);
+        self.apply_to(&runs, "resumed", VmHandle::resume);
     }
 
-    fn tell(&mut self, runs: &BTreeSet<RunId>, what: &str, order: fn(&Grip) -> io::Result<()>) {
+    fn apply_to(&mut self, runs: &BTreeSet<RunId>, what: &str, action: fn(&VmHandle) -> io::Result<()>) {
         for run in runs {
             let Some(guest) = self.guests.get_mut(run) else { continue };
             // From now on, this guard's last action determines the guest's state.
-            guest.may_be_stopped = false;
-            if let Some(grip) = &guest.grip
-                && let Err(error) = order(grip)
+            guest.may_be_paused = false;
+            if let Some(handle) = &guest.handle
+                && let Err(error) = action(handle)
             {
                 tracing::error!(%run, %error, "a guest can't be {what}");
             }
@@ -198,15 +198,15 @@ impl Guests {
     }
 
     /// Returns whether all protected guests are paused or gone.
-    pub fn stand_still(&self) -> bool {
+    pub fn are_all_paused(&self) -> bool {
         let protected = self.guests.values().filter(|guest| guest.watched.protected);
-        protected.filter_map(|guest| guest.watched.carrier.as_ref()).all(Carrier::is_still)
+        protected.filter_map(|guest| guest.watched.vm_id.as_ref()).all(VmId::is_stopped_or_gone)
     }
 
     fn save(&self) {
         let runs = self.guests.values().map(|guest| guest.watched.clone()).collect();
         let (boot, around) = (self.boot.clone(), self.around.clone());
-        let left = LeftBehind { boot, identity: self.identity, around, runs, watchdog: self.watchdog.clone() };
+        let left = SavedState { boot, identity: self.identity, around, runs, watchdog: self.watchdog.clone() };
         let saved = serde_json::to_vec(&left)
             .map_err(io::Error::from)
             .and_then(|text| atomic_write(&self.path, text, 0o644, Durability::Volatile));

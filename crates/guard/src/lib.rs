@@ -20,8 +20,8 @@ mod frozen;
 #[cfg(test)]
 mod fuzz;
 mod guests;
+mod lease_enforcer;
 mod link;
-mod lookout;
 pub mod priority;
 mod process;
 mod renewals;
@@ -39,21 +39,21 @@ use protocol::chain;
 
 pub use clock::{boot_id, boottime};
 pub use ha_rules::Times;
+pub use lease_enforcer::enforce_lease;
 pub use link::{GuardError, GuardLink};
-pub use lookout::lookout;
 pub use process::{GuardConfig, GuardStartError, run};
 pub use renewals::LEASE_PATH;
 pub use shutdown::{kill_paused, kill_protected};
-pub use wire::{ClusterAddress, Surroundings};
+pub use wire::{MasterIp, Peers};
 
 /// The guard's socket in the run directory.
 const SOCKET: &str = "guard.sock";
 /// The file, in the run directory, in which the guard saves its runs for its successor.
-const RUNS: &str = "guard.runs";
+const RUNS_FILE: &str = "guard.runs";
 /// The file, in the run directory, that the active guard locks.
-const LOCK: &str = "guard.lock";
+const LOCK_FILE: &str = "guard.lock";
 
 /// Returns the guard's initial times, from the lease duration that the daemon last recorded.
 pub fn times(state_dir: &std::path::Path) -> Times {
-    Times::for_lease(std::time::Duration::from_millis(crate::files::noted_lease(state_dir).into()))
+    Times::for_lease(std::time::Duration::from_millis(crate::files::saved_lease_ms(state_dir).into()))
 }

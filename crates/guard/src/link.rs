@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ha_rules::guard::Protection;
 use ha_rules::{Now, Times};
-use hypervisor::{Carrier, Grip, Pidfd};
+use hypervisor::{Pidfd, VmHandle, VmId};
 use model::RunId;
 use nix::sys::signal::Signal;
 use parking_lot::{Mutex, MutexGuard};
@@ -19,21 +19,21 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
 use super::SOCKET;
-use super::wire::{ClusterAddress, Standing, Surroundings, ToDaemon, ToGuard, VERSION, Watched, line};
+use super::wire::{MasterIp, NodeMembership, Peers, ToDaemon, ToGuard, VERSION, Watched, line};
 use crate::clock::boottime;
 
 /// Interval between the daemon's heartbeats.
-const TICK: Duration = Duration::from_millis(100);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// With longer leases the interval grows, to keep this many heartbeats per lease.
-const TICKS_A_LEASE: u32 = 13;
-const RAREST_TICK: Duration = Duration::from_millis(500);
+const HEARTBEATS_PER_LEASE: u32 = 13;
+const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// A guard that stays silent this long after the lease expired has not paused the guests either. It answers every
 /// heartbeat.
-const SILENCE: Duration = Duration::from_millis(150);
+const ENFORCEMENT_DELAY: Duration = Duration::from_millis(150);
 /// Delay before reconnecting to the guard.
-const CONNECT_AGAIN: Duration = Duration::from_millis(50);
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 /// Timeout for the guard's answer to a request.
-const ANSWER: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a request to the guard failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -45,7 +45,7 @@ pub enum GuardError {
     NotConnected,
     /// The guard did not answer in time.
     #[error("this node's guard did not answer in time")]
-    Late,
+    Timeout,
     /// The guard refused the request.
     #[error("this node's guard refuses: {0}")]
     Refused(String),
@@ -61,14 +61,14 @@ pub struct GuardLink {
     /// The lease's expiry time as last reported by the guard; zero before the first report.
     until: watch::Sender<Now>,
     connected: watch::Sender<bool>,
-    standing: watch::Sender<Standing>,
-    around: watch::Sender<Surroundings>,
-    known: Mutex<Known>,
+    standing: watch::Sender<NodeMembership>,
+    around: watch::Sender<Peers>,
+    known: Mutex<LinkState>,
     numbers: AtomicU64,
 }
 
 #[derive(Default)]
-struct Known {
+struct LinkState {
     /// The runs that the guard watches, or must watch once it connects.
     runs: BTreeMap<RunId, Run>,
     /// The channel to the connected guard.
@@ -76,16 +76,16 @@ struct Known {
     /// Outstanding requests.
     waiting: BTreeMap<u64, oneshot::Sender<Result<(), String>>>,
     /// Time of the guard's last message.
-    heard: Now,
+    last_heard: Now,
     /// The guard's protocol version, if it has stated one.
     version: Option<u32>,
 }
 
 struct Run {
     watched: Watched,
-    grip: Option<Arc<Grip>>,
+    handle: Option<Arc<VmHandle>>,
     /// Paused by this daemon because no guard responded.
-    stopped: bool,
+    paused: bool,
 }
 
 impl GuardLink {
@@ -96,13 +96,13 @@ impl GuardLink {
             times,
             until: watch::Sender::new(Now::ZERO),
             connected: watch::Sender::new(false),
-            standing: watch::Sender::new(Standing::Unknown),
-            around: watch::Sender::new(Surroundings::default()),
-            known: Mutex::new(Known { heard: boottime(), ..Known::default() }),
+            standing: watch::Sender::new(NodeMembership::Unknown),
+            around: watch::Sender::new(Peers::default()),
+            known: Mutex::new(LinkState { last_heard: boottime(), ..LinkState::default() }),
             numbers: AtomicU64::new(0),
         });
         tokio::spawn(connect(Arc::downgrade(&link)));
-        tokio::spawn(look_after(Arc::downgrade(&link)));
+        tokio::spawn(run_fallback_enforcer(Arc::downgrade(&link)));
         link
     }
 
@@ -128,7 +128,7 @@ impl GuardLink {
     }
 
     /// Waits for a valid lease. Returns false on timeout.
-    pub async fn gets_lease(&self, within: Duration) -> bool {
+    pub async fn wait_for_lease(&self, within: Duration) -> bool {
         let mut until = self.until.subscribe();
         tokio::time::timeout(within, until.wait_for(|until| boottime() < *until)).await.is_ok()
     }
@@ -136,15 +136,15 @@ impl GuardLink {
     /// Sets the identity under which the guard renews; `None` outside a cluster. Until the first call, the guard keeps
     /// the identity from the previous daemon.
     pub fn identify(&self, identity: Option<ha_rules::guard::Identity>) {
-        let standing = identity.map_or(Standing::Outside, |identity| Standing::Inside(identity.into()));
-        self.standing.send_if_modified(|told| std::mem::replace(told, standing) != standing);
+        let standing = identity.map_or(NodeMembership::Outside, |identity| NodeMembership::Inside(identity.into()));
+        self.standing.send_if_modified(|current| std::mem::replace(current, standing) != standing);
     }
 
     /// Sends the guard the addresses of the possible masters.
-    pub fn surround(&self, around: Surroundings) {
-        self.around.send_if_modified(|told| {
-            let changed = *told != around;
-            *told = around;
+    pub fn set_peers(&self, around: Peers) {
+        self.around.send_if_modified(|current| {
+            let changed = *current != around;
+            *current = around;
             changed
         });
     }
@@ -159,24 +159,24 @@ impl GuardLink {
     pub async fn register(
         self: &Arc<Self>,
         run: RunId,
-        carrier: Option<Carrier>,
+        vm_id: Option<VmId>,
         protection: Protection,
     ) -> Result<(), GuardError> {
-        answered(self.send(Watched::new(run, carrier, protection))?).await
+        await_answer(self.send(Watched::new(run, vm_id, protection))?).await
     }
 
     /// Asks the guard to add the master IP for the master of `term`.
     ///
     /// # Errors
     /// See [`GuardError`]. The address must then not be added.
-    pub async fn put_address_on(&self, term: u64, address: ClusterAddress) -> Result<(), GuardError> {
+    pub async fn add_master_ip(&self, term: u64, address: MasterIp) -> Result<(), GuardError> {
         let answer = self.request(&mut self.lock(), |number| ToGuard::PutAddressOn { number, term, address })?;
-        answered(answer).await
+        await_answer(answer).await
     }
 
     fn request(
         &self,
-        known: &mut Known,
+        known: &mut LinkState,
         message: impl FnOnce(u64) -> ToGuard,
     ) -> Result<oneshot::Receiver<Result<(), String>>, GuardError> {
         let out = known.out.clone().ok_or(GuardError::NotConnected)?;
@@ -189,10 +189,10 @@ impl GuardLink {
 
     /// Registers a run without waiting, if anything about it has changed. For runs that continue regardless of the
     /// guard's answer.
-    pub fn know(self: &Arc<Self>, run: RunId, carrier: Option<Carrier>, protection: Protection) {
-        let watched = Watched::new(run, carrier, protection);
-        let is_news = self.lock().runs.get(&run).is_none_or(|known| known.watched != watched);
-        if is_news {
+    pub fn register_async(self: &Arc<Self>, run: RunId, vm_id: Option<VmId>, protection: Protection) {
+        let watched = Watched::new(run, vm_id, protection);
+        let has_changed = self.lock().runs.get(&run).is_none_or(|known| known.watched != watched);
+        if has_changed {
             // Without a guard, the run is registered with the next one.
             let _ = self.send(watched);
         }
@@ -206,7 +206,7 @@ impl GuardLink {
     /// Forgets the runs that are not in `here` and have no process. The exit of a process is detected directly.
     pub fn retain(&self, here: &BTreeSet<RunId>) {
         let mut known = self.lock();
-        let without = |it: &Run| it.grip.as_ref().is_none_or(|grip| grip.process().is_none());
+        let without = |it: &Run| it.handle.as_ref().is_none_or(|handle| handle.process().is_none());
         let is_over = |(run, it): &(&RunId, &Run)| without(it) && !here.contains(run);
         let over: Vec<RunId> = known.runs.iter().filter(is_over).map(|(run, _)| *run).collect();
         for run in over {
@@ -220,47 +220,47 @@ impl GuardLink {
     fn send(self: &Arc<Self>, watched: Watched) -> Result<oneshot::Receiver<Result<(), String>>, GuardError> {
         let mut known = self.lock();
         let run = watched.run;
-        let same = known.runs.get(&run).filter(|it| it.watched.carrier == watched.carrier);
-        let (grip, stopped) = match (same, &watched.carrier) {
-            (Some(same), _) => (same.grip.clone(), same.stopped),
+        let same = known.runs.get(&run).filter(|it| it.watched.vm_id == watched.vm_id);
+        let (handle, stopped) = match (same, &watched.vm_id) {
+            (Some(same), _) => (same.handle.clone(), same.paused),
             (None, None) => (None, false),
-            (None, Some(carrier)) => match carrier.open() {
-                Ok(Some(grip)) => (Some(self.follow(run, grip)), false),
-                Ok(None) => return Err(GuardError::Refused(format!("{carrier} has exited"))),
-                Err(error) => return Err(GuardError::Refused(format!("{carrier} can't be watched: {error}"))),
+            (None, Some(vm_id)) => match vm_id.open() {
+                Ok(Some(handle)) => (Some(self.watch_exit(run, handle)), false),
+                Ok(None) => return Err(GuardError::Refused(format!("{vm_id} has exited"))),
+                Err(error) => return Err(GuardError::Refused(format!("{vm_id} can't be watched: {error}"))),
             },
         };
-        known.runs.insert(run, Run { watched: watched.clone(), grip, stopped });
+        known.runs.insert(run, Run { watched: watched.clone(), handle, paused: stopped });
         self.request(&mut known, |number| ToGuard::Register { number, watched })
     }
 
     /// Forgets the run when its process exits. The guard detects that independently.
-    fn follow(self: &Arc<Self>, run: RunId, grip: Grip) -> Arc<Grip> {
-        let grip = Arc::new(grip);
-        let (watched, link) = (Arc::clone(&grip), Arc::downgrade(self));
+    fn watch_exit(self: &Arc<Self>, run: RunId, handle: VmHandle) -> Arc<VmHandle> {
+        let handle = Arc::new(handle);
+        let (watched, link) = (Arc::clone(&handle), Arc::downgrade(self));
         tokio::spawn(async move {
             if let Some(process) = watched.process()
                 && process.exited().await.is_ok()
                 && let Some(link) = link.upgrade()
             {
                 let mut known = link.lock();
-                let is_it = |it: &Run| it.grip.as_ref().is_some_and(|it| Arc::ptr_eq(it, &watched));
+                let is_it = |it: &Run| it.handle.as_ref().is_some_and(|it| Arc::ptr_eq(it, &watched));
                 if known.runs.get(&run).is_some_and(is_it) {
                     known.runs.remove(&run);
                 }
             }
         });
-        grip
+        handle
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
+    fn lock(&self) -> MutexGuard<'_, LinkState> {
         self.known.lock()
     }
 
     /// Sends the full state to a newly connected guard.
-    fn greet(&self, out: mpsc::UnboundedSender<ToGuard>) {
+    fn on_connected(&self, out: mpsc::UnboundedSender<ToGuard>) {
         let mut known = self.lock();
-        known.heard = boottime();
+        known.last_heard = boottime();
         known.version = None;
         let _ = out.send(ToGuard::Hello(VERSION));
         // Before the runs, so that the guard can request a lease while it processes them.
@@ -270,28 +270,28 @@ impl GuardLink {
         self.register_again(&mut known, |_| true);
     }
 
-    fn register_again(&self, known: &mut Known, which: impl Fn(&Run) -> bool) {
+    fn register_again(&self, known: &mut LinkState, which: impl Fn(&Run) -> bool) {
         let Some(out) = known.out.clone() else { return };
         for run in known.runs.values_mut().filter(|run| which(run)) {
-            run.stopped = false;
+            run.paused = false;
             let number = self.numbers.fetch_add(1, Ordering::Relaxed);
             let _ = out.send(ToGuard::Register { number, watched: run.watched.clone() });
         }
     }
 
-    fn hear(&self, message: ToDaemon) {
+    fn on_message(&self, message: ToDaemon) {
         let mut known = self.lock();
-        known.heard = boottime();
+        known.last_heard = boottime();
         match message {
             ToDaemon::Hello(version) => known.version = Some(version),
             ToDaemon::Lease(until) => {
                 if boottime() < until {
                     // The guard was only late. Hand back the guests paused in its place; they resume with the next
                     // lease.
-                    self.register_again(&mut known, |run| run.stopped);
+                    self.register_again(&mut known, |run| run.paused);
                 }
                 drop(known);
-                self.until.send_if_modified(|told| std::mem::replace(told, until) != until);
+                self.until.send_if_modified(|current| std::mem::replace(current, until) != until);
                 self.connected.send_if_modified(|connected| !std::mem::replace(connected, true));
             }
             ToDaemon::Answered { number, outcome } => {
@@ -303,7 +303,7 @@ impl GuardLink {
         }
     }
 
-    fn lose(&self) {
+    fn on_disconnected(&self) {
         let mut known = self.lock();
         known.out = None;
         known.waiting.clear();
@@ -312,21 +312,21 @@ impl GuardLink {
     }
 
     /// Pauses the protected guests in the guard's place if the lease has expired and the guard is silent (L9).
-    fn stop_if_nobody_does(&self, now: Now) {
+    fn enforce_without_guard(&self, now: Now) {
         let mut known = self.lock();
-        if now < *self.until.borrow() || now < known.heard + SILENCE {
+        if now < *self.until.borrow() || now < known.last_heard + ENFORCEMENT_DELAY {
             return;
         }
         let mut stopped = Vec::new();
         for (number, run) in &mut known.runs {
-            let Some(grip) = run.grip.as_ref().filter(|_| run.watched.protected && !run.stopped) else {
+            let Some(handle) = run.handle.as_ref().filter(|_| run.watched.protected && !run.paused) else {
                 continue;
             };
-            match grip.stop() {
+            match handle.stop() {
                 Ok(()) => stopped.push(number.to_string()),
                 Err(error) => tracing::error!(run = %number, %error, "cannot pause a guest"),
             }
-            run.stopped = true;
+            run.paused = true;
         }
         if !stopped.is_empty() {
             tracing::warn!(
@@ -337,11 +337,11 @@ impl GuardLink {
     }
 }
 
-async fn answered(answer: oneshot::Receiver<Result<(), String>>) -> Result<(), GuardError> {
-    match tokio::time::timeout(ANSWER, answer).await {
+async fn await_answer(answer: oneshot::Receiver<Result<(), String>>) -> Result<(), GuardError> {
+    match tokio::time::timeout(REQUEST_TIMEOUT, answer).await {
         Ok(Ok(outcome)) => outcome.map_err(GuardError::Refused),
         Ok(Err(_)) => Err(GuardError::NotConnected),
-        Err(_) => Err(GuardError::Late),
+        Err(_) => Err(GuardError::Timeout),
     }
 }
 
@@ -353,10 +353,10 @@ async fn connect(link: Weak<GuardLink>) {
                 Ok(()) => tracing::warn!("the guard has exited"),
                 Err(error) => tracing::warn!(%error, "the connection to the guard was lost"),
             }
-            link.lose();
+            link.on_disconnected();
         }
         drop(link);
-        tokio::time::sleep(CONNECT_AGAIN).await;
+        tokio::time::sleep(RECONNECT_DELAY).await;
     }
 }
 
@@ -369,13 +369,13 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
     };
     let (reader, mut writer) = stream.into_split();
     let (out, mut messages) = mpsc::unbounded_channel();
-    link.greet(out);
+    link.on_connected(out);
     let (mut standing, mut around) = (link.standing.subscribe(), link.around.subscribe());
-    let mut ticks = tokio::time::interval(TICK);
+    let mut ticks = tokio::time::interval(HEARTBEAT_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut lines = BufReader::new(reader).lines();
     // Time of this daemon's last tick, and since when it has ticked without a stall.
-    let (mut looked, mut awake) = (boottime(), boottime());
+    let (mut last_tick, mut awake) = (boottime(), boottime());
     loop {
         let message = tokio::select! {
             biased;
@@ -383,7 +383,7 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
             said = lines.next_line() => {
                 let Some(text) = said? else { return Ok(()) };
                 match serde_json::from_str(&text) {
-                    Ok(message) => link.hear(message),
+                    Ok(message) => link.on_message(message),
                     Err(error) => tracing::error!(%error, "cannot parse a message from the guard"),
                 }
                 continue;
@@ -394,15 +394,15 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
             _ = ticks.tick() => {
                 let now = boottime();
                 // After a stall of its own, the daemon has not yet read the messages sent meanwhile.
-                if now.saturating_sub(looked) > link.times.guard_silence / 2 {
+                if now.saturating_sub(last_tick) > link.times.guard_silence / 2 {
                     awake = now;
                 }
                 // Long leases indicate slow machines, so send fewer heartbeats to a responsive guard.
-                if link.lock().heard >= looked {
-                    ticks.reset_after((link.until.borrow().saturating_sub(now) / TICKS_A_LEASE).clamp(TICK, RAREST_TICK));
+                if link.lock().last_heard >= last_tick {
+                    ticks.reset_after((link.until.borrow().saturating_sub(now) / HEARTBEATS_PER_LEASE).clamp(HEARTBEAT_INTERVAL, MAX_HEARTBEAT_INTERVAL));
                 }
-                looked = now;
-                if now.saturating_sub(link.lock().heard.max(awake)) > link.times.guard_silence {
+                last_tick = now;
+                if now.saturating_sub(link.lock().last_heard.max(awake)) > link.times.guard_silence {
                     tracing::error!("the guard is not responding; killing it so that it is restarted");
                     if let Some(guard) = &guard {
                         guard.signal(Signal::SIGKILL)?;
@@ -424,13 +424,13 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
 }
 
 /// Pauses protected guests whenever the guard fails to.
-async fn look_after(link: Weak<GuardLink>) {
+async fn run_fallback_enforcer(link: Weak<GuardLink>) {
     while let Some(link) = link.upgrade() {
         let (mut until, now) = (link.lease(), boottime());
-        link.stop_if_nobody_does(now);
+        link.enforce_without_guard(now);
         // Nothing to do while the lease is valid. The upper bound covers a suspend, which timers do not count.
-        let due = (link.lock().heard + SILENCE).max(*until.borrow());
-        let left = due.saturating_sub(now).clamp(TICK / 4, link.times.guard_silence);
+        let due = (link.lock().last_heard + ENFORCEMENT_DELAY).max(*until.borrow());
+        let left = due.saturating_sub(now).clamp(HEARTBEAT_INTERVAL / 4, link.times.guard_silence);
         drop(link);
         let _ = tokio::time::timeout(left, until.changed()).await;
     }

@@ -11,31 +11,31 @@ use std::time::Duration;
 use ha_rules::guard::{Effect, Event, Guard, Protection};
 use ha_rules::message::{Answer, Renew};
 use ha_rules::{Now, Times};
-use hypervisor::Grip;
+use hypervisor::VmHandle;
 use model::RunId;
 use rpc::Client;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::guests::{Guests, LeftBehind};
-use super::renewals::{Renewals, Whose};
+use super::guests::{Guests, SavedState};
+use super::renewals::{IdentityKey, Renewals};
 use super::supervisor::Supervisor;
 use super::timer::Alarm;
 use super::watchdog::Watchdog;
-use super::wire::{ClusterAddress, Standing, ToDaemon, ToGuard, Watched};
-use super::{LOCK, RUNS, SOCKET, lookout, server};
+use super::wire::{MasterIp, NodeMembership, ToDaemon, ToGuard, Watched};
+use super::{LOCK_FILE, RUNS_FILE, SOCKET, lease_enforcer, server};
 use crate::clock::boottime;
 use crate::files;
 
 /// Timeout for the daemon's clean shutdown.
-const LAST_WORDS: Duration = Duration::from_secs(8);
+const DAEMON_STOP_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout for the previous guard to exit.
-const PREDECESSOR: Duration = Duration::from_secs(3);
+const PREDECESSOR_EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Minimum distance of the alarm; anything due sooner is handled by that tick.
-const SHORTEST: Duration = Duration::from_micros(500);
+const MIN_ALARM_DELAY: Duration = Duration::from_micros(500);
 /// Maximum distance of the alarm.
-const LONGEST: Duration = Duration::from_secs(1);
+const MAX_ALARM_DELAY: Duration = Duration::from_secs(1);
 
 /// The guard's configuration.
 #[derive(Clone, Debug)]
@@ -79,15 +79,15 @@ pub(super) enum Input {
     /// A daemon connected; carries the connection number.
     Connected(u64, mpsc::UnboundedSender<ToDaemon>),
     /// A message from a daemon.
-    Said(u64, ToGuard),
+    Message(u64, ToGuard),
     /// The connection was closed.
     Disconnected(u64),
     /// An answer to a renewal request.
     Answer(u64, Answer),
     /// The node's identity was loaded.
-    Identity(Whose, Result<Client, String>),
+    Identity(IdentityKey, Result<Client, String>),
     /// A guest's process has exited.
-    Gone(RunId, Arc<Grip>),
+    Exited(RunId, Arc<VmHandle>),
 }
 
 /// Runs this node's guard until a signal stops it. Call it on a single-threaded runtime; see
@@ -106,10 +106,10 @@ pub async fn run(config: GuardConfig) -> Result<(), GuardStartError> {
     let alarm = Alarm::new()?;
     let signals = [signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?];
     let (sender, inbox) = mpsc::unbounded_channel();
-    rehearse(config.times);
-    let runs = config.run_dir.join(RUNS);
+    prefault(config.times);
+    let runs = config.run_dir.join(RUNS_FILE);
     let boot = crate::clock::boot_id()?;
-    let left = LeftBehind::read(&runs, &boot);
+    let left = SavedState::read(&runs, &boot);
     let mut process = Process {
         machine: Guard::new(config.times, boottime()),
         guests: Guests::new(runs, boot, config.watchdog.clone(), sender.clone()),
@@ -119,29 +119,29 @@ pub async fn run(config: GuardConfig) -> Result<(), GuardStartError> {
         connection: None,
         until: Now::ZERO,
         address_is_gone: true,
-        ending: None,
+        stop_deadline: None,
         out: Vec::new(),
         config,
     };
-    process.guests.surround(left.around);
+    process.guests.set_peers(left.around);
     for watched in left.runs {
         // A guest that has exited meanwhile is simply dropped.
         let _ = process.watch(watched).await;
     }
     // After the guests, so that the first request follows their pause and its grant resumes them. This also starts the
     // heartbeat timeout, since the daemon may be hung.
-    process.hear(ToGuard::Tick(left.identity.map_or(Standing::Outside, Standing::Inside))).await;
+    process.on_message(ToGuard::Tick(left.identity.map_or(NodeMembership::Outside, NodeMembership::Inside))).await;
     tokio::spawn(server::accept(listener, sender));
-    process.work(inbox, &alarm, signals).await?;
-    process.end();
+    process.run_loop(inbox, &alarm, signals).await?;
+    process.finish();
     Ok(())
 }
 
 /// Takes the guard's lock, waiting briefly for a predecessor that is exiting.
 async fn lock(config: &GuardConfig) -> Result<File, GuardStartError> {
-    let give_up = Instant::now() + PREDECESSOR;
+    let give_up = Instant::now() + PREDECESSOR_EXIT_TIMEOUT;
     loop {
-        match files::try_lock(&config.run_dir.join(LOCK)) {
+        match files::try_lock(&config.run_dir.join(LOCK_FILE)) {
             Ok(Some(lock)) => return Ok(lock),
             Ok(None) if Instant::now() >= give_up => return Err(GuardStartError::InUse(config.run_dir.clone())),
             Ok(None) => tokio::time::sleep(Duration::from_millis(20)).await,
@@ -151,7 +151,7 @@ async fn lock(config: &GuardConfig) -> Result<File, GuardStartError> {
 }
 
 /// Runs the lease expiry code once on dummy data, so that its pages are resident when the node is under pressure.
-fn rehearse(times: Times) {
+fn prefault(times: Times) {
     let (now, mut out) = (boottime(), Vec::new());
     let mut machine = Guard::new(times, now);
     machine.step(now, Event::Register { run: RunId(1), protection: Protection::Unfenced }, &mut out);
@@ -177,22 +177,22 @@ struct Process {
     /// Whether the last removal of the master IP succeeded. Until it does, renewals do not report the IP as gone.
     address_is_gone: bool,
     /// Set during shutdown: when the daemon will be killed.
-    ending: Option<Instant>,
+    stop_deadline: Option<Instant>,
     out: Vec<Effect>,
 }
 
 impl Process {
-    async fn work(
+    async fn run_loop(
         &mut self,
         mut inbox: mpsc::UnboundedReceiver<Input>,
         alarm: &Alarm,
         [mut terminate, mut interrupt]: [Signal; 2],
     ) -> io::Result<()> {
-        while self.ending.is_none() || !self.daemon.is_gone() {
+        while self.stop_deadline.is_none() || !self.daemon.is_gone() {
             let now = boottime();
             self.feed_watchdog(now);
-            let due = self.machine.next().clamp(now + SHORTEST, now + LONGEST);
-            let patience = self.ending;
+            let due = self.machine.next().clamp(now + MIN_ALARM_DELAY, now + MAX_ALARM_DELAY);
+            let timeout = self.stop_deadline;
             tokio::select! {
                 biased;
                 rang = alarm.at(due) => {
@@ -200,14 +200,14 @@ impl Process {
                     self.step(Event::Tick).await;
                 }
                 // The channel never closes, since the accept task holds a sender.
-                Some(input) = inbox.recv() => self.take(input).await,
+                Some(input) = inbox.recv() => self.on_input(input).await,
                 () = self.daemon.step() => {}
-                _ = terminate.recv() => self.begin_end(),
-                _ = interrupt.recv() => self.begin_end(),
-                () = at(patience) => {
+                _ = terminate.recv() => self.begin_shutdown(),
+                _ = interrupt.recv() => self.begin_shutdown(),
+                () = sleep_until_some(timeout) => {
                     tracing::warn!("the daemon did not exit in time; killing it");
                     self.daemon.kill();
-                    self.ending = Some(Instant::now() + LAST_WORDS);
+                    self.stop_deadline = Some(Instant::now() + DAEMON_STOP_TIMEOUT);
                 }
             }
         }
@@ -218,13 +218,13 @@ impl Process {
     /// not reset.
     fn feed_watchdog(&mut self, now: Now) {
         if let Some(watchdog) = &mut self.watchdog
-            && (self.machine.holds(now) || self.guests.stand_still())
+            && (self.machine.holds(now) || self.guests.are_all_paused())
         {
             watchdog.feed(now);
         }
     }
 
-    async fn take(&mut self, input: Input) {
+    async fn on_input(&mut self, input: Input) {
         let current = |number| self.connection.as_ref().is_some_and(|(current, _)| *current == number);
         match input {
             Input::Connected(number, out) => {
@@ -235,11 +235,11 @@ impl Process {
                 }
             }
             Input::Disconnected(number) if current(number) => self.connection = None,
-            Input::Said(number, said) if current(number) => {
-                self.daemon.lives();
-                self.hear(said).await;
+            Input::Message(number, message) if current(number) => {
+                self.daemon.mark_responsive();
+                self.on_message(message).await;
             }
-            Input::Disconnected(_) | Input::Said(..) => {}
+            Input::Disconnected(_) | Input::Message(..) => {}
             Input::Answer(q, answer) => {
                 let granted = match &answer {
                     Answer::Granted(grant) => grant.runs.clone(),
@@ -248,47 +248,47 @@ impl Process {
                 self.step(Event::Answer { q, answer }).await;
                 // A grant that was rejected leaves the lease unchanged, and possibly expired.
                 if self.machine.holds(boottime()) {
-                    self.guests.go_on_if_stopped(&granted);
+                    self.guests.resume_if_paused(&granted);
                 }
             }
             Input::Identity(whose, loaded) => {
-                self.renewals.loaded(whose, loaded, self.guests.around(), self.machine.lease());
+                self.renewals.on_loaded(whose, loaded, self.guests.peers(), self.machine.lease());
             }
-            Input::Gone(run, process) => {
-                if self.guests.gone(run, &process) {
+            Input::Exited(run, process) => {
+                if self.guests.on_exit(run, &process) {
                     self.step(Event::Ended(run)).await;
                 }
             }
         }
     }
 
-    async fn hear(&mut self, said: ToGuard) {
-        match said {
-            ToGuard::Hello(_) => self.tell(ToDaemon::Hello(super::wire::VERSION)),
+    async fn on_message(&mut self, message: ToGuard) {
+        match message {
+            ToGuard::Hello(_) => self.send_to_daemon(ToDaemon::Hello(super::wire::VERSION)),
             ToGuard::Tick(standing) => {
                 let identity = self.guests.identify(standing).map(ha_rules::guard::Identity::from);
                 if let Some(identity) = identity {
                     self.renewals.prepare((identity.inc, identity.node));
                 }
                 self.step(Event::Daemon(identity)).await;
-                self.tell(ToDaemon::Lease(self.machine.until()));
+                self.send_to_daemon(ToDaemon::Lease(self.machine.until()));
             }
             ToGuard::Surroundings(around) => {
-                if around.certificates != self.guests.around().certificates {
+                if around.certificates != self.guests.peers().certificates {
                     self.renewals.reload();
                 }
-                self.guests.surround(around);
+                self.guests.set_peers(around);
             }
             ToGuard::Register { number, watched } => {
                 let outcome = self.watch(watched).await;
-                self.tell(ToDaemon::Answered { number, outcome });
+                self.send_to_daemon(ToDaemon::Answered { number, outcome });
             }
             ToGuard::PutAddressOn { number, term, address } => {
-                let outcome = self.put_address_on(term, &address).await;
-                self.tell(ToDaemon::Answered { number, outcome });
+                let outcome = self.add_master_ip(term, &address).await;
+                self.send_to_daemon(ToDaemon::Answered { number, outcome });
             }
             ToGuard::Ended(run) => {
-                if self.guests.ended(run) {
+                if self.guests.on_ended(run) {
                     self.step(Event::Ended(run)).await;
                 }
             }
@@ -298,7 +298,7 @@ impl Process {
     /// Starts watching a run. If it must not execute, it is paused on return.
     async fn watch(&mut self, watched: Watched) -> Result<(), String> {
         let (run, protection) = (watched.run, watched.protection());
-        if self.guests.is_another(&watched) {
+        if self.guests.has_other_vm(&watched) {
             // The exit of the run's previous VM has not been seen yet.
             self.step(Event::Ended(run)).await;
         }
@@ -307,7 +307,7 @@ impl Process {
         Ok(())
     }
 
-    fn tell(&self, message: ToDaemon) {
+    fn send_to_daemon(&self, message: ToDaemon) {
         if let Some((_, out)) = &self.connection {
             // If the connection has closed, the daemon reconnects.
             let _ = out.send(message);
@@ -323,7 +323,7 @@ impl Process {
                         self.drop_address().await;
                     }
                     let without_address = if self.address_is_gone { without_address } else { 0 };
-                    let ha_rules::guard::Identity { inc, node, life } = identity;
+                    let ha_rules::guard::Identity { inc, node, generation } = identity;
                     // Protected guests without a lease have been paused, so the watchdog may start.
                     if let Some(watchdog) = &mut self.watchdog
                         && !watchdog.start(boottime).await
@@ -331,27 +331,27 @@ impl Process {
                         continue;
                     }
                     let watchdog_s = self.watchdog.as_ref().and_then(Watchdog::seconds);
-                    let renew = Renew { inc, node, life, q, without_address, watchdog_s };
-                    self.renewals.ask(&renew, master, self.guests.around(), self.machine.lease());
+                    let renew = Renew { inc, node, generation, q, without_address, watchdog_s };
+                    self.renewals.send_renewal(&renew, master, self.guests.peers(), self.machine.lease());
                 }
                 Effect::Lease(until) => {
-                    self.note(until);
-                    self.tell(ToDaemon::Lease(until));
+                    self.log_lease_change(until);
+                    self.send_to_daemon(ToDaemon::Lease(until));
                 }
-                Effect::Stop(runs) => {
-                    self.guests.stop(&runs);
-                    tracing::warn!(runs = %list(&runs), "there is no lease: guests are paused");
+                Effect::Pause(runs) => {
+                    self.guests.pause(&runs);
+                    tracing::warn!(runs = %format_runs(&runs), "there is no lease: guests are paused");
                 }
-                Effect::Continue(runs) => {
-                    self.guests.go_on(&runs);
-                    tracing::info!(runs = %list(&runs), "there is a lease again: guests are resumed");
+                Effect::Resume(runs) => {
+                    self.guests.resume(&runs);
+                    tracing::info!(runs = %format_runs(&runs), "there is a lease again: guests are resumed");
                 }
                 Effect::Kill(runs) => {
                     self.guests.kill(&runs);
-                    tracing::warn!(runs = %list(&runs), "killed guests that this node no longer owns");
+                    tracing::warn!(runs = %format_runs(&runs), "killed guests that this node no longer owns");
                 }
                 Effect::DropAddress => self.drop_address().await,
-                Effect::ReplaceDaemon if self.ending.is_none() => {
+                Effect::ReplaceDaemon if self.stop_deadline.is_none() => {
                     self.daemon.replace(Times::for_lease(self.machine.lease()).daemon_hung)
                 }
                 Effect::ReplaceDaemon => {}
@@ -360,7 +360,7 @@ impl Process {
     }
 
     /// Logs when the lease is acquired or lost.
-    fn note(&mut self, until: Now) {
+    fn log_lease_change(&mut self, until: Now) {
         let (now, before) = (boottime(), std::mem::replace(&mut self.until, until));
         match (before > now, until > now) {
             (false, true) => tracing::info!("this node has a lease"),
@@ -369,7 +369,7 @@ impl Process {
         }
     }
 
-    async fn put_address_on(&self, term: u64, it: &ClusterAddress) -> Result<(), String> {
+    async fn add_master_ip(&self, term: u64, it: &MasterIp) -> Result<(), String> {
         if !self.machine.may_have_address(term, boottime()) {
             return Err("it has no lease now, or knows a later master".into());
         }
@@ -380,10 +380,10 @@ impl Process {
 
     /// Removes the master IP from this node.
     async fn drop_address(&mut self) {
-        self.address_is_gone = match &self.guests.around().address {
+        self.address_is_gone = match &self.guests.peers().address {
             // No daemon has reported the address, so none has added it under this guard.
             None => true,
-            Some(it) => match take_off(it).await {
+            Some(it) => match remove_master_ip(it).await {
                 Ok(()) => true,
                 Err(error) => {
                     let error = crate::chain(&error);
@@ -394,16 +394,16 @@ impl Process {
         };
     }
 
-    fn begin_end(&mut self) {
-        if self.ending.is_none() {
+    fn begin_shutdown(&mut self) {
+        if self.stop_deadline.is_none() {
             tracing::info!("shutting down, together with the daemon");
-            self.ending = Some(Instant::now() + LAST_WORDS);
-            self.daemon.end();
+            self.stop_deadline = Some(Instant::now() + DAEMON_STOP_TIMEOUT);
+            self.daemon.terminate();
         }
     }
 
     /// Hands the protected guests to the lease enforcer before exiting.
-    fn end(mut self) {
+    fn finish(mut self) {
         let protected = self.guests.protected();
         let watchdog = self.watchdog.take();
         if protected.is_empty() {
@@ -412,19 +412,19 @@ impl Process {
         }
         // Only one process can have it open, and it keeps running when closed.
         drop(watchdog);
-        match lookout::start(&self.config.lookout, self.machine.until()) {
+        match lease_enforcer::start(&self.config.lookout, self.machine.until()) {
             Ok(pid) => {
                 tracing::info!(pid, "protected guests keep running until their lease expires or the next guard starts")
             }
             Err(error) => {
                 tracing::error!(%error, "cannot start the lease enforcer: protected guests are paused");
-                self.guests.stop(&protected);
+                self.guests.pause(&protected);
             }
         }
     }
 }
 
-async fn take_off(it: &ClusterAddress) -> Result<(), network::Error> {
+async fn remove_master_ip(it: &MasterIp) -> Result<(), network::Error> {
     let net = network::Netlink::open()?;
     match network::address::remove(&net, &it.netdev, it.address, it.netmask).await {
         // Without the interface there is no address on it.
@@ -433,7 +433,7 @@ async fn take_off(it: &ClusterAddress) -> Result<(), network::Error> {
     }
 }
 
-async fn at(when: Option<Instant>) {
+async fn sleep_until_some(when: Option<Instant>) {
     match when {
         Some(when) => tokio::time::sleep_until(when).await,
         None => std::future::pending().await,
@@ -441,6 +441,6 @@ async fn at(when: Option<Instant>) {
 }
 
 /// Formats run ids for the log.
-fn list(runs: &BTreeSet<RunId>) -> String {
+fn format_runs(runs: &BTreeSet<RunId>) -> String {
     runs.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }

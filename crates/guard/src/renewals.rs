@@ -10,7 +10,7 @@ use rpc::{CallError, Client, Lane};
 use tokio::sync::mpsc;
 
 use super::process::Input;
-use super::wire::Surroundings;
+use super::wire::Peers;
 
 /// Path of [`Renew`] requests on the node port.
 pub const LEASE_PATH: &str = "/lease";
@@ -18,9 +18,9 @@ pub const LEASE_PATH: &str = "/lease";
 /// The client for renewal requests, which uses the identity in the state directory.
 pub(super) struct Renewals {
     identity_dir: PathBuf,
-    client: Option<(Whose, Client)>,
+    client: Option<(IdentityKey, Client)>,
     /// The identity that is being loaded in the background.
-    loading: Option<Whose>,
+    loading: Option<IdentityKey>,
     /// The files have changed since they were loaded. The old client is used until the new one is ready.
     is_stale: bool,
     /// A request to send once the identity is loaded.
@@ -29,7 +29,7 @@ pub(super) struct Renewals {
 }
 
 /// The incarnation and node that an identity belongs to.
-pub(super) type Whose = (Incarnation, NodeId);
+pub(super) type IdentityKey = (Incarnation, NodeId);
 
 impl Renewals {
     pub fn new(identity_dir: PathBuf, inbox: mpsc::UnboundedSender<Input>) -> Self {
@@ -42,32 +42,32 @@ impl Renewals {
     }
 
     /// Starts loading the identity for `key`, unless it is current.
-    pub fn prepare(&mut self, whose: Whose) {
-        let is_loaded = !self.is_stale && self.client.as_ref().is_some_and(|(loaded, _)| *loaded == whose);
-        if self.loading == Some(whose) || is_loaded {
+    pub fn prepare(&mut self, key: IdentityKey) {
+        let is_loaded = !self.is_stale && self.client.as_ref().is_some_and(|(loaded, _)| *loaded == key);
+        if self.loading == Some(key) || is_loaded {
             return;
         }
-        (self.loading, self.is_stale) = (Some(whose), false);
-        let (folder, inbox) = (self.identity_dir.clone(), self.inbox.clone());
+        (self.loading, self.is_stale) = (Some(key), false);
+        let (dir, inbox) = (self.identity_dir.clone(), self.inbox.clone());
         tokio::task::spawn_blocking(move || {
-            let loaded = match rpc::Identity::load(&folder) {
-                Ok(Some(identity)) if identity.node_id() == whose.1.0 => Ok(Client::new(Arc::new(identity))),
+            let loaded = match rpc::Identity::load(&dir) {
+                Ok(Some(identity)) if identity.node_id() == key.1.0 => Ok(Client::new(Arc::new(identity))),
                 Ok(_) => Err("it belongs to another node".to_owned()),
                 Err(error) => Err(crate::chain(&error)),
             };
             // The guard may have exited.
-            let _ = inbox.send(Input::Identity(whose, loaded));
+            let _ = inbox.send(Input::Identity(key, loaded));
         });
     }
 
     /// Handles the result of [`Self::prepare`], and sends any request that was waiting for it.
-    pub fn loaded(&mut self, whose: Whose, loaded: Result<Client, String>, around: &Surroundings, within: Duration) {
-        self.loading = self.loading.filter(|loading| *loading != whose);
+    pub fn on_loaded(&mut self, key: IdentityKey, loaded: Result<Client, String>, around: &Peers, within: Duration) {
+        self.loading = self.loading.filter(|loading| *loading != key);
         match loaded {
             Ok(client) => {
-                self.client = Some((whose, client));
+                self.client = Some((key, client));
                 if let Some((renew, master)) = self.waiting.take() {
-                    self.ask(&renew, master, around, within);
+                    self.send_renewal(&renew, master, around, within);
                 }
             }
             Err(why) => {
@@ -80,10 +80,10 @@ impl Renewals {
     /// Sends a request to the master or, if it is unknown, to every possible master, on both networks. Each call has
     /// its own task, so a hung peer delays nothing. The timeout is one lease duration, since a later grant would
     /// already have expired.
-    pub fn ask(&mut self, renew: &Renew, master: Option<NodeId>, around: &Surroundings, within: Duration) {
-        let whose = (renew.inc, renew.node);
-        self.prepare(whose);
-        let Some((_, client)) = self.client.as_ref().filter(|(loaded, _)| *loaded == whose) else {
+    pub fn send_renewal(&mut self, renew: &Renew, master: Option<NodeId>, around: &Peers, within: Duration) {
+        let key = (renew.inc, renew.node);
+        self.prepare(key);
+        let Some((_, client)) = self.client.as_ref().filter(|(loaded, _)| *loaded == key) else {
             self.waiting = Some((renew.clone(), master));
             return;
         };

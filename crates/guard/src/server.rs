@@ -54,10 +54,10 @@ async fn serve(stream: UnixStream, number: u64, inbox: mpsc::UnboundedSender<Inp
     let mut lines = BufReader::new(reader).lines();
     loop {
         tokio::select! {
-            said = lines.next_line() => {
-                let Ok(Some(text)) = said else { break };
+            received = lines.next_line() => {
+                let Ok(Some(text)) = received else { break };
                 match serde_json::from_str::<ToGuard>(&text) {
-                    Ok(said) => drop(inbox.send(Input::Said(number, said))),
+                    Ok(received) => drop(inbox.send(Input::Message(number, received))),
                     Err(error) => tracing::error!(%error, "cannot parse a message from the daemon"),
                 }
             }

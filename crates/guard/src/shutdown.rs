@@ -5,14 +5,14 @@
 
 use std::path::Path;
 
-use hypervisor::Carrier;
+use hypervisor::VmId;
 
-use super::RUNS;
-use super::guests::LeftBehind;
+use super::RUNS_FILE;
+use super::guests::SavedState;
 
 /// Kills the protected guests that are paused. Works without guard and daemon.
 pub fn kill_paused(run_dir: &Path, boot: &str) {
-    kill(run_dir, boot, Carrier::is_still);
+    kill(run_dir, boot, VmId::is_stopped_or_gone);
 }
 
 /// Kills all protected guests, since those still running would be paused once the guard exits.
@@ -20,10 +20,10 @@ pub fn kill_protected(run_dir: &Path, boot: &str) {
     kill(run_dir, boot, |_| true);
 }
 
-fn kill(run_dir: &Path, boot: &str, chosen: fn(&Carrier) -> bool) {
-    for watched in LeftBehind::read(&run_dir.join(RUNS), boot).runs.into_iter().filter(|it| it.protected) {
-        let Some(carrier) = watched.carrier.filter(chosen) else { continue };
-        match carrier.open().and_then(|grip| grip.map(|grip| grip.kill()).transpose()) {
+fn kill(run_dir: &Path, boot: &str, chosen: fn(&VmId) -> bool) {
+    for watched in SavedState::read(&run_dir.join(RUNS_FILE), boot).runs.into_iter().filter(|it| it.protected) {
+        let Some(vm_id) = watched.vm_id.filter(chosen) else { continue };
+        match vm_id.open().and_then(|handle| handle.map(|handle| handle.kill()).transpose()) {
             Ok(Some(())) => tracing::warn!(run = %watched.run, "the machine is shutting down: the guest is killed"),
             Ok(None) => {}
             Err(error) => tracing::error!(run = %watched.run, %error, "a guest can't be killed"),

@@ -16,13 +16,13 @@ use tokio::time::Instant;
 use crate::files;
 
 /// A daemon that ran this long was healthy, and is restarted without delay.
-const WELL: Duration = Duration::from_secs(10);
-const FIRST_DELAY: Duration = Duration::from_millis(100);
-const LONGEST_DELAY: Duration = Duration::from_secs(3);
+const HEALTHY_UPTIME_THRESHOLD: Duration = Duration::from_secs(10);
+const MIN_RESTART_DELAY: Duration = Duration::from_millis(100);
+const MAX_RESTART_DELAY: Duration = Duration::from_secs(3);
 /// Timeout for a new daemon's first message.
-const FIRST_WORD: Duration = Duration::from_secs(10);
+const FIRST_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval for polling the run directory's lock while its holder can't be watched.
-const LOOK: Duration = Duration::from_millis(100);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The supervisor of this node's daemon, whether started by this guard or an earlier one.
 pub(super) struct Supervisor {
@@ -33,9 +33,9 @@ pub(super) struct Supervisor {
     /// Delay before the next start if this daemon exits early.
     delay: Duration,
     /// Whether the current daemon has sent a message.
-    lives: bool,
+    has_responded: bool,
     /// Set during shutdown, when no new daemon is started.
-    ending: bool,
+    stopping: bool,
 }
 
 enum Daemon {
@@ -58,14 +58,14 @@ enum Daemon {
 impl Supervisor {
     pub fn new(command: Vec<OsString>, run_dir: PathBuf) -> Self {
         let daemon = Daemon::None { start: Instant::now() };
-        Self { command, run_dir, daemon, delay: Duration::ZERO, lives: false, ending: false }
+        Self { command, run_dir, daemon, delay: Duration::ZERO, has_responded: false, stopping: false }
     }
 
     /// Advances supervision by one event: starts a daemon when due, or waits for it to exit. Call it in a loop.
     /// Cancel-safe.
     pub async fn step(&mut self) {
         match &mut self.daemon {
-            Daemon::None { .. } if self.ending => std::future::pending().await,
+            Daemon::None { .. } if self.stopping => std::future::pending().await,
             Daemon::None { start } => {
                 tokio::time::sleep_until(*start).await;
                 self.start();
@@ -78,54 +78,54 @@ impl Supervisor {
                 let since = *since;
                 let ended = tokio::select! {
                     ended = child.wait() => ended,
-                    () = tokio::time::sleep_until(since + FIRST_WORD), if !self.lives => return self.give_up(),
+                    () = tokio::time::sleep_until(since + FIRST_HEARTBEAT_TIMEOUT), if !self.has_responded => return self.kill_unresponsive(),
                 };
                 match ended {
                     Ok(status) => tracing::warn!(%status, "the daemon has exited"),
                     Err(error) => tracing::error!(%error, "the daemon can't be waited for"),
                 }
-                self.ended(since);
+                self.on_exit(since);
             }
             Daemon::Adopted { process, since } => {
                 let since = *since;
                 let ended = tokio::select! {
                     ended = process.exited() => ended,
-                    () = tokio::time::sleep_until(since + FIRST_WORD), if !self.lives => return self.give_up(),
+                    () = tokio::time::sleep_until(since + FIRST_HEARTBEAT_TIMEOUT), if !self.has_responded => return self.kill_unresponsive(),
                 };
                 match ended {
                     Ok(()) => tracing::warn!("the daemon has exited"),
                     Err(error) => tracing::error!(%error, "the daemon can't be waited for"),
                 }
-                self.ended(since);
+                self.on_exit(since);
             }
         }
     }
 
     /// Records that the daemon has sent a message.
-    pub fn lives(&mut self) {
-        self.lives = true;
+    pub fn mark_responsive(&mut self) {
+        self.has_responded = true;
     }
 
-    fn give_up(&mut self) {
+    fn kill_unresponsive(&mut self) {
         // Signal only once: a dying process can't be hurried.
-        self.lives = true;
+        self.has_responded = true;
         tracing::error!("the daemon has not responded since it was started; killing and restarting it");
         self.signal(Signal::SIGKILL);
     }
 
     fn start(&mut self) {
-        self.lives = false;
-        self.daemon = match self.living() {
+        self.has_responded = false;
+        self.daemon = match self.find_running() {
             Some(daemon) => daemon,
             None => self.spawn(),
         };
     }
 
     /// Returns the daemon that holds the run directory's lock, if any.
-    fn living(&self) -> Option<Daemon> {
+    fn find_running(&self) -> Option<Daemon> {
         let lock = files::lock_file(&self.run_dir);
-        let again = || Daemon::None { start: Instant::now() + LOOK };
-        let holder = match files::holder(&lock) {
+        let again = || Daemon::None { start: Instant::now() + LOCK_POLL_INTERVAL };
+        let holder = match files::lock_holder(&lock) {
             Ok(holder) => holder?,
             Err(error) => {
                 tracing::error!(error = crate::chain(&error), "cannot tell whether a daemon is running");
@@ -134,7 +134,7 @@ impl Supervisor {
         };
         // The lock is still held after opening the pidfd, so the pid was not reused.
         match holder.map(Pidfd::open) {
-            Some(Ok(process)) if matches!(files::holder(&lock), Ok(Some(still)) if still == holder) => {
+            Some(Ok(process)) if matches!(files::lock_holder(&lock), Ok(Some(still)) if still == holder) => {
                 tracing::info!(pid = holder, "adopted a running daemon");
                 Some(Daemon::Adopted { process, since: Instant::now() })
             }
@@ -153,23 +153,23 @@ impl Supervisor {
             Ok(child) => {
                 tracing::info!(pid = child.id(), "started the daemon");
                 self.daemon = Daemon::Child { child: Box::new(child), since: Instant::now() };
-                if self.ending {
+                if self.stopping {
                     self.signal(Signal::SIGTERM);
                 }
             }
             Err(error) => {
                 tracing::error!(%error, program = ?self.command[0], "the daemon can't be started");
-                self.ended(Instant::now());
+                self.on_exit(Instant::now());
             }
         }
     }
 
-    fn ended(&mut self, since: Instant) {
-        if since.elapsed() >= WELL {
+    fn on_exit(&mut self, since: Instant) {
+        if since.elapsed() >= HEALTHY_UPTIME_THRESHOLD {
             self.delay = Duration::ZERO;
         }
         self.daemon = Daemon::None { start: Instant::now() + self.delay };
-        self.delay = (self.delay * 2).clamp(FIRST_DELAY, LONGEST_DELAY);
+        self.delay = (self.delay * 2).clamp(MIN_RESTART_DELAY, MAX_RESTART_DELAY);
     }
 
     /// Kills a hung daemon, unless it was started less than `age` ago. [`Self::step`] then starts another.
@@ -187,8 +187,8 @@ impl Supervisor {
     }
 
     /// Asks the daemon to shut down cleanly, and starts no other.
-    pub fn end(&mut self) {
-        self.ending = true;
+    pub fn terminate(&mut self) {
+        self.stopping = true;
         self.signal(Signal::SIGTERM);
     }
 

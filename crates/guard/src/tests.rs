@@ -15,19 +15,19 @@ use bytes::Bytes;
 use ha_rules::Times;
 use ha_rules::message::{Answer, Grant, Renew};
 use hypervisor::ProcessId;
-use model::{Incarnation, Life, NodeId, RunId};
+use model::{Generation, Incarnation, NodeId, RunId};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rpc::{ClusterCa, Fault, Identity, NodeKey, PeerIdentity, Server, Upgrade};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::wire::Surroundings;
-use super::{GuardConfig, GuardLink, LOCK, RUNS};
+use super::wire::Peers;
+use super::{GuardConfig, GuardLink, LOCK_FILE, RUNS_FILE};
 use crate::files;
 
 /// Timeout for events that should be immediate; only a failing test reaches it.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Environment variable with this process's role.
 const ROLE: &str = "CARDUME_TEST_GUARD_ROLE";
 /// Environment variable with the test's directory.
@@ -35,13 +35,13 @@ const DIR: &str = "CARDUME_TEST_GUARD_DIR";
 
 const NODE: NodeId = NodeId(1);
 const MASTER: NodeId = NodeId(2);
-const LIFE: Life = Life(3);
+const GENERATION: Generation = Generation(3);
 const PROTECTED: RunId = RunId(7);
 const UNPROTECTED: RunId = RunId(8);
 
 /// What the test's daemon reports to its guard.
 #[derive(Serialize, Deserialize)]
-struct Orders {
+struct DaemonScript {
     master: SocketAddr,
     runs: Vec<(RunId, ProcessId, bool)>,
 }
@@ -68,7 +68,7 @@ fn another_process() {
         "lookout" => {
             let numbers: Vec<u64> = std::env::args().filter_map(|word| word.parse().ok()).collect();
             let (until, guard) = (Duration::from_millis(numbers[0]), numbers[1] as i32);
-            runtime.block_on(super::lookout(&dir.join("run"), until, guard)).unwrap();
+            runtime.block_on(super::enforce_lease(&dir.join("run"), until, guard)).unwrap();
         }
         other => panic!("there is no role {other}"),
     }
@@ -89,27 +89,27 @@ fn command(role: &str, dir: &Path) -> Vec<std::ffi::OsString> {
 async fn daemon(dir: &Path) {
     let run_dir = dir.join("run");
     let _lock = files::try_lock(&files::lock_file(&run_dir)).unwrap().unwrap();
-    let orders: Orders = serde_json::from_slice(&std::fs::read(dir.join("orders")).unwrap()).unwrap();
+    let script: DaemonScript = serde_json::from_slice(&std::fs::read(dir.join("orders")).unwrap()).unwrap();
     let link = GuardLink::start(&run_dir, Times::default());
-    link.surround(Surroundings { nodes: BTreeMap::from([(MASTER, orders.master)]), ..Surroundings::default() });
-    link.identify(Some(ha_rules::guard::Identity { inc: Incarnation::default(), node: NODE, life: LIFE }));
-    for (run, process, protected) in orders.runs {
+    link.set_peers(Peers { nodes: BTreeMap::from([(MASTER, script.master)]), ..Peers::default() });
+    link.identify(Some(ha_rules::guard::Identity { inc: Incarnation::default(), node: NODE, generation: GENERATION }));
+    for (run, process, protected) in script.runs {
         let protection =
             if protected { ha_rules::guard::Protection::Mirrored } else { ha_rules::guard::Protection::None };
-        link.know(run, Some(process.into()), protection);
+        link.register_async(run, Some(process.into()), protection);
     }
     std::future::pending::<()>().await;
 }
 
 /// Whether the master grants leases, and for which runs.
 #[derive(Clone, Debug)]
-enum Mood {
+enum MasterMode {
     Grants(BTreeSet<RunId>),
     Silent,
 }
 
 struct Master {
-    mood: watch::Sender<Mood>,
+    mode: watch::Sender<MasterMode>,
     granted: watch::Sender<u64>,
     asked: Mutex<Vec<Renew>>,
 }
@@ -122,11 +122,11 @@ impl rpc::Service for MasterService {
         assert_eq!((peer.node, path), (NODE.0, super::LEASE_PATH));
         let renew: Renew = rpc::server::from_json(&body)?;
         self.0.asked.lock().unwrap().push(renew.clone());
-        let mood = self.0.mood.borrow().clone();
-        let Mood::Grants(runs) = mood else { return std::future::pending().await };
+        let mode = self.0.mode.borrow().clone();
+        let MasterMode::Grants(runs) = mode else { return std::future::pending().await };
         let (term, master) = (5, MASTER);
         let lease_ms = model::LEASE_MS;
-        let grant = Grant { inc: renew.inc, term, life: renew.life, q: renew.q, lease_ms, master, runs };
+        let grant = Grant { inc: renew.inc, term, generation: renew.generation, q: renew.q, lease_ms, master, runs };
         self.0.granted.send_modify(|granted| *granted += 1);
         rpc::server::to_json(&Answer::Granted(grant))
     }
@@ -175,7 +175,7 @@ impl Node {
         };
         identity(NODE).save(&files::identity_dir(&dir.path().join("state"))).unwrap();
         let master = Arc::new(Master {
-            mood: watch::Sender::new(Mood::Grants(BTreeSet::from([PROTECTED]))),
+            mode: watch::Sender::new(MasterMode::Grants(BTreeSet::from([PROTECTED]))),
             granted: watch::Sender::new(0),
             asked: Mutex::default(),
         });
@@ -186,9 +186,11 @@ impl Node {
         let sleep = |_| Command::new("sleep").arg("1000").stdin(Stdio::null()).spawn().unwrap();
         let guests: BTreeMap<RunId, Child> = [PROTECTED, UNPROTECTED].map(|run| (run, sleep(run))).into();
         let id = |run: &RunId, guest: &Child| (*run, ProcessId::of(guest.id() as i32).unwrap(), *run == PROTECTED);
-        let orders =
-            Orders { master: server.local_addr(), runs: guests.iter().map(|(run, guest)| id(run, guest)).collect() };
-        std::fs::write(dir.path().join("orders"), serde_json::to_vec(&orders).unwrap()).unwrap();
+        let script = DaemonScript {
+            master: server.local_addr(),
+            runs: guests.iter().map(|(run, guest)| id(run, guest)).collect(),
+        };
+        std::fs::write(dir.path().join("orders"), serde_json::to_vec(&script).unwrap()).unwrap();
         let mut node = Self { dir, guard: None, guests, master, _server: server };
         node.start_guard();
         node.settles().await;
@@ -207,7 +209,7 @@ impl Node {
     /// Waits until both guests are watched and running under a lease.
     async fn settles(&self) {
         until("both guests are watched", || {
-            let watched = std::fs::read_to_string(self.run_dir().join(RUNS)).unwrap_or_default();
+            let watched = std::fs::read_to_string(self.run_dir().join(RUNS_FILE)).unwrap_or_default();
             self.guests.values().all(|guest| watched.contains(&format!("\"pid\":{},", guest.id())))
         })
         .await;
@@ -216,8 +218,8 @@ impl Node {
         self.runs(UNPROTECTED).await;
     }
 
-    fn mood(&self, mood: Mood) {
-        self.master.mood.send_replace(mood);
+    fn set_mode(&self, mode: MasterMode) {
+        self.master.mode.send_replace(mode);
     }
 
     /// Waits for the grant of a request sent after this call.
@@ -226,7 +228,7 @@ impl Node {
         let before = *granted.borrow_and_update();
         // The second grant must answer a request sent after this point.
         let granted = granted.wait_for(|granted| *granted >= before + 2);
-        tokio::time::timeout(PATIENCE, granted).await.expect("no lease is asked for").unwrap();
+        tokio::time::timeout(TEST_TIMEOUT, granted).await.expect("no lease is asked for").unwrap();
     }
 
     /// Returns the guest's process state, or `None` if it has exited.
@@ -248,7 +250,7 @@ impl Node {
         let lock = files::lock_file(&self.run_dir());
         let mut found = None;
         until("there is another daemon", || {
-            found = files::holder(&lock).unwrap().flatten();
+            found = files::lock_holder(&lock).unwrap().flatten();
             found.is_some() && found != before
         })
         .await;
@@ -284,7 +286,7 @@ impl Drop for Node {
             let _ = child.kill();
             let _ = child.wait();
         }
-        if let Ok(Some(Some(daemon))) = files::holder(&files::lock_file(&self.run_dir())) {
+        if let Ok(Some(Some(daemon))) = files::lock_holder(&files::lock_file(&self.run_dir())) {
             signal(daemon, Signal::SIGKILL);
         }
     }
@@ -295,40 +297,40 @@ fn signal(pid: i32, signal: Signal) {
 }
 
 async fn until(what: &str, mut is: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while !is() {
         assert!(Instant::now() < deadline, "timed out: {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-fn listing(runs: &[RunId]) -> Mood {
-    Mood::Grants(runs.iter().copied().collect())
+fn listing(runs: &[RunId]) -> MasterMode {
+    MasterMode::Grants(runs.iter().copied().collect())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn guests_are_stopped_when_the_lease_ends_whatever_the_daemon_does_and_go_on_with_a_lease_that_lists_them() {
+async fn guests_are_paused_on_expiry_despite_a_hung_daemon_and_resume_with_a_lease_that_lists_them() {
     let node = Node::start().await;
     signal(node.daemon().await, Signal::SIGSTOP);
-    node.mood(Mood::Silent);
+    node.set_mode(MasterMode::Silent);
     node.stops(PROTECTED).await;
     assert_eq!(node.state(UNPROTECTED), Some('S'), "no other node takes that one over");
-    node.mood(listing(&[PROTECTED]));
+    node.set_mode(listing(&[PROTECTED]));
     node.runs(PROTECTED).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_guest_that_is_another_nodes_by_the_next_lease_is_killed() {
     let node = Node::start().await;
-    node.mood(Mood::Silent);
+    node.set_mode(MasterMode::Silent);
     node.stops(PROTECTED).await;
-    node.mood(listing(&[]));
+    node.set_mode(listing(&[]));
     until("the guest is killed", || node.state(PROTECTED).is_none()).await;
     assert_eq!(node.state(UNPROTECTED), Some('S'));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_daemon_that_dies_or_hangs_is_started_anew_under_the_same_lease() {
+async fn a_dead_or_hung_daemon_is_restarted_under_the_same_lease() {
     let node = Node::start().await;
     let first = node.daemon().await;
     signal(first, Signal::SIGKILL);
@@ -338,8 +340,9 @@ async fn a_daemon_that_dies_or_hangs_is_started_anew_under_the_same_lease() {
     let third = node.daemon_other_than(Some(second)).await;
     node.settles().await;
     assert_ne!(third, first);
-    let lives: BTreeSet<Life> = node.master.asked.lock().unwrap().iter().map(|renew| renew.life).collect();
-    assert_eq!(lives, BTreeSet::from([LIFE]), "nobody asked as somebody else meanwhile");
+    let generations: BTreeSet<Generation> =
+        node.master.asked.lock().unwrap().iter().map(|renew| renew.generation).collect();
+    assert_eq!(generations, BTreeSet::from([GENERATION]), "nobody asked as somebody else meanwhile");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -352,7 +355,7 @@ async fn the_next_guard_takes_the_daemon_and_the_guests_over() {
     node.is_granted().await;
     node.settles().await;
     assert_eq!(node.daemon().await, daemon, "it has noticed nothing");
-    node.mood(Mood::Silent);
+    node.set_mode(MasterMode::Silent);
     node.stops(PROTECTED).await;
 }
 
@@ -363,12 +366,12 @@ async fn the_next_guard_stops_guests_also_if_the_daemon_says_nothing() {
     signal(daemon, Signal::SIGSTOP);
     signal(node.guard(), Signal::SIGKILL);
     node.guard_ends().await;
-    node.mood(Mood::Silent);
+    node.set_mode(MasterMode::Silent);
     node.start_guard();
     node.stops(PROTECTED).await;
     // It replaces the daemon, too.
     node.daemon_other_than(Some(daemon)).await;
-    node.mood(listing(&[PROTECTED]));
+    node.set_mode(listing(&[PROTECTED]));
     node.settles().await;
 }
 
@@ -384,7 +387,7 @@ async fn a_guard_that_hangs_is_killed_by_the_daemon_for_the_service_manager_to_s
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_guard_the_daemon_stops_guests_when_the_lease_ends_and_the_next_guard_lets_them_go_on() {
+async fn without_a_guard_the_daemon_pauses_guests_on_expiry_and_the_next_guard_resumes_them() {
     let mut node = Node::start().await;
     signal(node.guard(), Signal::SIGKILL);
     node.guard_ends().await;
@@ -399,7 +402,7 @@ async fn a_guard_that_is_ended_on_purpose_leaves_guests_to_the_end_of_their_leas
     let mut node = Node::start().await;
     signal(node.guard(), Signal::SIGTERM);
     assert!(node.guard_ends().await.success());
-    assert_eq!(files::holder(&files::lock_file(&node.run_dir())).unwrap(), None, "the daemon has ended, too");
+    assert_eq!(files::lock_holder(&files::lock_file(&node.run_dir())).unwrap(), None, "the daemon has ended, too");
     node.stops(PROTECTED).await;
     node.start_guard();
     node.settles().await;
@@ -411,7 +414,7 @@ async fn two_guards_do_not_watch_the_same_node() {
     let first = node.guard.take().unwrap();
     node.start_guard();
     assert!(!node.guard_ends().await.success());
-    let holder = files::holder(&node.run_dir().join(LOCK)).unwrap();
+    let holder = files::lock_holder(&node.run_dir().join(LOCK_FILE)).unwrap();
     assert_eq!(holder, Some(Some(first.id() as i32)));
     node.guard = Some(first);
 }
@@ -421,7 +424,7 @@ async fn the_watchdog_is_fed_while_nothing_runs_that_must_not() {
     let mut node = Node::with_watchdog().await;
     let claimed = || node.master.asked.lock().unwrap().last().and_then(|renew| renew.watchdog_s);
     until("the master hears of it", || claimed() == Some(10)).await;
-    node.mood(Mood::Silent);
+    node.set_mode(MasterMode::Silent);
     node.stops(PROTECTED).await;
     // Cut off from the master, but nothing runs there: no reason for a reset.
     let fed = node.fed().len();

@@ -11,7 +11,7 @@ use ha_rules::Now;
 use nix::errno::Errno;
 
 /// Interval between feeds.
-const EVERY: Duration = Duration::from_secs(1);
+const FEED_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for the previous process to close the device, which only one process can have open.
 const HANDOVER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval between attempts to open it meanwhile.
@@ -19,7 +19,7 @@ const HANDOVER_INTERVAL: Duration = Duration::from_millis(2);
 /// Attempts per call, bounded because the guard must remain able to pause guests.
 const HANDOVER_ATTEMPTS: u32 = 25;
 /// Timeout assumed if the device reports none, which happens only with the plain file used in tests.
-const SILENT_DEVICE_S: u32 = 10;
+const FALLBACK_TIMEOUT_S: u32 = 10;
 
 nix::ioctl_read!(
     /// `WDIOC_GETTIMEOUT`, in seconds.
@@ -75,7 +75,7 @@ impl Watchdog {
         if now < self.due {
             return;
         }
-        self.due = now + EVERY;
+        self.due = now + FEED_INTERVAL;
         let outcome = match &mut self.open {
             Some((device, _)) => device.write_all(b"\n"),
             None => open(&self.path).map(|(device, seconds)| {
@@ -110,9 +110,9 @@ fn open(path: &Path) -> io::Result<(File, u32)> {
     let mut seconds = 0;
     // SAFETY: the descriptor is open, and the kernel writes one int to where the pointer points.
     match unsafe { get_timeout(device.as_raw_fd(), &raw mut seconds) } {
-        Ok(_) => Ok((device, u32::try_from(seconds).unwrap_or(SILENT_DEVICE_S))),
+        Ok(_) => Ok((device, u32::try_from(seconds).unwrap_or(FALLBACK_TIMEOUT_S))),
         // Like a device, the file may be open only once.
-        Err(Errno::ENOTTY) => device.try_lock().map(|()| (device, SILENT_DEVICE_S)).map_err(|_| Errno::EBUSY.into()),
+        Err(Errno::ENOTTY) => device.try_lock().map(|()| (device, FALLBACK_TIMEOUT_S)).map_err(|_| Errno::EBUSY.into()),
         Err(error) => Err(error.into()),
     }
 }
@@ -126,29 +126,29 @@ mod tests {
     }
 
     #[test]
-    fn it_is_fed_once_a_second_and_stopped_by_a_letter() {
+    fn it_is_fed_once_a_second_and_stopped_by_the_magic_close() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let mut watchdog = Watchdog::new(file.path().into());
         assert_eq!(watchdog.seconds(), None);
         for ms in [0, 10, 999, 1000, 1500, 2100] {
             watchdog.feed(at(ms));
         }
-        assert_eq!(watchdog.seconds(), Some(SILENT_DEVICE_S));
+        assert_eq!(watchdog.seconds(), Some(FALLBACK_TIMEOUT_S));
         watchdog.stop();
         assert_eq!(std::fs::read_to_string(file.path()).unwrap(), "\n\nV");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_lease_is_asked_for_while_the_lookout_still_has_it() {
+    async fn no_lease_is_requested_while_the_lease_enforcer_has_the_device() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let new = || Watchdog::new(file.path().into());
-        let (mut lookout, mut guard, mut third) = (new(), new(), new());
-        lookout.feed(at(0));
+        let (mut enforcer, mut guard, mut third) = (new(), new(), new());
+        enforcer.feed(at(0));
         guard.feed(at(0));
         assert!(!guard.start(|| at(10)).await);
-        drop(lookout);
+        drop(enforcer);
         assert!(guard.start(|| at(20)).await);
-        assert_eq!(guard.seconds(), Some(SILENT_DEVICE_S));
+        assert_eq!(guard.seconds(), Some(FALLBACK_TIMEOUT_S));
 
         // A watchdog held by another program does not cost the node its lease.
         assert!(!third.start(|| at(30)).await);
@@ -158,13 +158,13 @@ mod tests {
 
     #[test]
     fn one_that_is_not_there_yet_is_tried_again() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("watchdog");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("watchdog");
         let mut watchdog = Watchdog::new(path.clone());
         watchdog.feed(at(0));
         assert_eq!(watchdog.seconds(), None);
         std::fs::write(&path, "").unwrap();
         watchdog.feed(at(1000));
-        assert_eq!(watchdog.seconds(), Some(SILENT_DEVICE_S));
+        assert_eq!(watchdog.seconds(), Some(FALLBACK_TIMEOUT_S));
     }
 }

@@ -5,8 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use ha_rules::Now;
 use ha_rules::guard::Protection;
-use hypervisor::Carrier;
-use model::{Incarnation, Life, NodeId, RunId};
+use hypervisor::VmId;
+use model::{Generation, Incarnation, NodeId, RunId};
 use serde::{Deserialize, Serialize};
 
 /// The protocol version. A guard starts whichever daemon is installed, so the two may differ, and each must work with
@@ -25,9 +25,9 @@ pub(super) enum ToGuard {
     /// The first line, with the daemon's [`VERSION`]; answered by [`ToDaemon::Hello`].
     Hello(u32),
     /// A heartbeat with the node's membership; answered by [`ToDaemon::Lease`].
-    Tick(Standing),
+    Tick(NodeMembership),
     /// The possible masters and the master IP.
-    Surroundings(Surroundings),
+    Surroundings(Peers),
     /// Add the master IP for the master of `term`; answered by [`ToDaemon::Answered`]. The guard does this because a
     /// stalled daemon could add it after another node has taken it.
     PutAddressOn {
@@ -36,7 +36,7 @@ pub(super) enum ToGuard {
         /// The term.
         term: u64,
         /// The address.
-        address: ClusterAddress,
+        address: MasterIp,
     },
     /// Watch a run; answered by [`ToDaemon::Answered`].
     Register {
@@ -69,35 +69,36 @@ pub(super) enum ToDaemon {
 /// The node's membership, as far as its daemon knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Standing {
+pub(super) enum NodeMembership {
     /// The daemon has just started; keep the previous value.
     #[default]
     Unknown,
     /// In no cluster.
     Outside,
     /// In a cluster.
-    Inside(As),
+    Inside(WireIdentity),
 }
 
 /// The serialized form of [`ha_rules::guard::Identity`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct As {
+pub(super) struct WireIdentity {
     pub inc: Incarnation,
     pub node: NodeId,
-    pub life: Life,
+    #[serde(rename = "life")]
+    pub generation: Generation,
 }
 
-impl From<ha_rules::guard::Identity> for As {
+impl From<ha_rules::guard::Identity> for WireIdentity {
     fn from(identity: ha_rules::guard::Identity) -> Self {
-        let ha_rules::guard::Identity { inc, node, life } = identity;
-        Self { inc, node, life }
+        let ha_rules::guard::Identity { inc, node, generation } = identity;
+        Self { inc, node, generation }
     }
 }
 
-impl From<As> for ha_rules::guard::Identity {
-    fn from(identity: As) -> Self {
-        let As { inc, node, life } = identity;
-        Self { inc, node, life }
+impl From<WireIdentity> for ha_rules::guard::Identity {
+    fn from(identity: WireIdentity) -> Self {
+        let WireIdentity { inc, node, generation } = identity;
+        Self { inc, node, generation }
     }
 }
 
@@ -107,7 +108,7 @@ pub(super) struct Watched {
     pub run: RunId,
     /// The VM; `None` for a fake run. Serialized as `process` for compatibility.
     #[serde(rename = "process")]
-    pub carrier: Option<Carrier>,
+    pub vm_id: Option<VmId>,
     /// Whether the run must be paused when the lease expires.
     pub protected: bool,
     /// Whether it may stay paused indefinitely.
@@ -116,8 +117,8 @@ pub(super) struct Watched {
 }
 
 impl Watched {
-    pub fn new(run: RunId, carrier: Option<Carrier>, protection: Protection) -> Self {
-        Self { run, carrier, protected: protection.needs_lease(), mirrored: protection == Protection::Mirrored }
+    pub fn new(run: RunId, vm_id: Option<VmId>, protection: Protection) -> Self {
+        Self { run, vm_id, protected: protection.needs_lease(), mirrored: protection == Protection::Mirrored }
     }
 
     pub fn protection(&self) -> Protection {
@@ -131,14 +132,14 @@ impl Watched {
 
 /// The addresses of the possible masters, and the master IP that the guard may have to remove.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Surroundings {
+pub struct Peers {
     /// The nodes that may be master, with their node port addresses.
     pub nodes: BTreeMap<NodeId, SocketAddr>,
     /// The same on the secondary network, for those that have one. Guards before version 0.3.0 ignore it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secondary: BTreeMap<NodeId, SocketAddr>,
     /// The master IP, as it would be configured on this node.
-    pub address: Option<ClusterAddress>,
+    pub address: Option<MasterIp>,
     /// Changes whenever the node's certificate or trusted CAs do. Guards before version 0.4.0 ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificates: Option<model::Uuid>,
@@ -146,7 +147,7 @@ pub struct Surroundings {
 
 /// The master IP.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClusterAddress {
+pub struct MasterIp {
     /// The master IP.
     pub address: Ipv4Addr,
     /// The prefix length.
@@ -168,17 +169,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_is_understood() {
-        let around = Surroundings {
+    fn messages_round_trip() {
+        let around = Peers {
             nodes: BTreeMap::from([(NodeId(1), ([10, 0, 0, 5], 5081).into())]),
             secondary: BTreeMap::from([(NodeId(1), ([10, 1, 0, 5], 5081).into())]),
-            address: Some(ClusterAddress { address: [10, 0, 0, 1].into(), netmask: 32, netdev: "br0".into() }),
+            address: Some(MasterIp { address: [10, 0, 0, 1].into(), netmask: 32, netdev: "br0".into() }),
             certificates: Some(model::Uuid::nil()),
         };
         let watched = Watched::new(RunId(7), None, Protection::Mirrored);
         for message in [
-            ToGuard::Tick(Standing::Inside(As { inc: Incarnation::default(), node: NodeId(1), life: Life(3) })),
-            ToGuard::Tick(Standing::Unknown),
+            ToGuard::Tick(NodeMembership::Inside(WireIdentity {
+                inc: Incarnation::default(),
+                node: NodeId(1),
+                generation: Generation(3),
+            })),
+            ToGuard::Tick(NodeMembership::Unknown),
             ToGuard::Surroundings(around),
             ToGuard::Register { number: 1, watched },
             ToGuard::Ended(RunId(7)),
@@ -195,9 +200,9 @@ mod tests {
 
     #[test]
     fn a_daemon_and_a_guard_of_different_versions_know_the_same_process() {
-        let said = r#"{"run":7,"process":{"pid":12,"start_time":345,"boot_id":"b"},"protected":true}"#;
-        let watched: Watched = serde_json::from_str(said).unwrap();
-        assert!(matches!(&watched.carrier, Some(Carrier::Process(process)) if process.pid == 12));
-        assert_eq!(serde_json::to_string(&watched).unwrap(), said);
+        let json = r#"{"run":7,"process":{"pid":12,"start_time":345,"boot_id":"b"},"protected":true}"#;
+        let watched: Watched = serde_json::from_str(json).unwrap();
+        assert!(matches!(&watched.vm_id, Some(VmId::Process(process)) if process.pid == 12));
+        assert_eq!(serde_json::to_string(&watched).unwrap(), json);
     }
 }

@@ -12,25 +12,25 @@ use protocol::agent::calls;
 use crate::{Failover, lock};
 
 /// Interval between checks for nodes to arm or disarm.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for a node to prepare for being armed, which its replicas must persist.
-const GET_READY: Duration = Duration::from_secs(10);
+const ARM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for notifying a node that it is disarmed.
-const HEAR: Duration = Duration::from_secs(2);
+const DISARM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before retrying a node that could not be armed.
-const AGAIN: Duration = Duration::from_secs(2);
+const ARM_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 impl Failover<'_> {
     /// Arms and disarms nodes as the configuration requires, until dropped.
-    pub(crate) async fn keep_armed(&self) {
-        let mut again = BTreeMap::new();
+    pub(crate) async fn run_arming(&self) {
+        let mut retry_at = BTreeMap::new();
         loop {
-            self.arrange_arms(&mut again).await;
-            self.master.sleep(LOOK).await;
+            self.reconcile_arming(&mut retry_at).await;
+            self.master.sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn arrange_arms(&self, again: &mut BTreeMap<NodeId, Now>) {
+    async fn reconcile_arming(&self, retry_at: &mut BTreeMap<NodeId, Now>) {
         let state = self.master.state();
         let Some(cluster) = &state.cluster else { return };
         let votes = self.master.votes();
@@ -56,19 +56,19 @@ impl Failover<'_> {
         }
         let due = self.master.uptime();
         let asked = state.nodes.iter().filter(|(_, node)| node.vm_capable).map(|(id, _)| *id);
-        let asked = asked.filter(|id| again.get(id).is_none_or(|at| *at <= due)).map(|id| {
+        let asked = asked.filter(|id| retry_at.get(id).is_none_or(|at| *at <= due)).map(|id| {
             let state = &state;
             async move { (id, self.arm(state, id).await) }
         });
         for (id, outcome) in futures::future::join_all(asked).await {
-            again.remove(&id);
+            retry_at.remove(&id);
             match outcome {
                 Ok(()) => {
                     lock(&self.memory.unarmed).remove(&id);
                 }
                 Err(why) => {
                     lock(&self.memory.unarmed).insert(id, why.text);
-                    again.extend(why.asked.then(|| (id, self.master.uptime() + AGAIN)));
+                    retry_at.extend(why.asked.then(|| (id, self.master.uptime() + ARM_RETRY_DELAY)));
                 }
             }
         }
@@ -87,10 +87,10 @@ impl Failover<'_> {
         if node.offline {
             return Err(not_asked("it is marked offline"));
         }
-        if !self.master.is_served(id) {
+        if !self.master.has_lease(id) {
             return Err(not_asked("its guard does not ask for the node's lease; 'cardume guard' has to run there"));
         }
-        match self.master.request(id, calls::Arm, GET_READY).await {
+        match self.master.request(id, calls::Arm, ARM_TIMEOUT).await {
             Ok(_) => {}
             Err(CallError::Failed(failure)) => return Err(Unarmed { text: failure.text, asked: true }),
             Err(CallError::Unreachable(why)) => {
@@ -100,7 +100,7 @@ impl Failover<'_> {
         }
         let command = match revoked {
             Some(serial) => Command::EndExemption { by: at, serial },
-            None => Command::Arm { node: id, life: at.life },
+            None => Command::Arm { node: id, generation: at.generation },
         };
         self.submit(vec![command]).await.map_err(|failure| Unarmed { text: failure.text, asked: true })?;
         tracing::info!(node = node.name, "armed: the node may be declared dead when its lease expires");
@@ -119,11 +119,11 @@ impl Failover<'_> {
         }
         self.submit(armed.iter().map(|node| Command::Disarm { node: *node }).collect()).await?;
         tracing::info!(nodes = armed.len(), "disarmed: only an administrator can declare a node dead now");
-        let told = armed
+        let notifications = armed
             .into_iter()
             .filter(|id| state.live(*id).is_some())
-            .map(|id| self.master.request(id, calls::Disarm, HEAR));
-        for outcome in futures::future::join_all(told).await {
+            .map(|id| self.master.request(id, calls::Disarm, DISARM_TIMEOUT));
+        for outcome in futures::future::join_all(notifications).await {
             if let Err(error) = outcome {
                 // The node will see it in the state; until then its disks are merely stricter than necessary.
                 tracing::info!(?error, "could not notify a node that it is disarmed");

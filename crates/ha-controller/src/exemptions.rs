@@ -41,7 +41,7 @@ impl Failover<'_> {
         let answers = join_all(voters.iter().map(|id| self.master.request(*id, calls::Ping, timeout))).await;
         let is_silent = |(_, answer): &(NodeId, _)| matches!(answer, Err(CallError::Unreachable(_)));
         let (silent, reached): (Vec<_>, Vec<_>) = voters.into_iter().zip(answers).partition(is_silent);
-        let master = self.master.state().office.map(|office| office.node);
+        let master = self.master.state().master_term.map(|master_term| master_term.node);
         let others: Vec<NodeId> = reached.into_iter().map(|(id, _)| id).filter(|id| Some(*id) != master).collect();
         let confirm = |(node, _): (NodeId, _)| {
             let asked = others.iter().map(move |by| self.master.request(*by, calls::Probe { node }, timeout * 2));
@@ -69,14 +69,14 @@ impl Failover<'_> {
             let next = self.master.sleep(DECIDE_INTERVAL);
             tokio::select! {
                 biased;
-                () = self.a_node_leaves() => {}
+                () = self.wait_for_node_to_leave() => {}
                 () = next => {}
             }
         }
     }
 
     /// Returns when another node has begun an orderly stop, during which it waits for the exemptions.
-    async fn a_node_leaves(&self) {
+    async fn wait_for_node_to_leave(&self) {
         let left = |state: &model::State| state.nodes.values().filter(|node| node.left).count();
         let mut state = self.master.state();
         let before = left(&state);

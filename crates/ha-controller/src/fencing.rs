@@ -8,76 +8,80 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use ha_rules::Now;
 use jobs::CallError;
-use model::{Command, Evidence, Fence, Instance, Life, Node, NodeId, State};
+use model::{Command, Evidence, Fence, Generation, Instance, Node, NodeId, State};
 use protocol::agent::{FenceAction, calls};
 
-use crate::starting::Starts;
-use crate::{Failover, Sentence, should_run};
+use crate::starting::StartQueue;
+use crate::{Failover, LeaseExpiry, should_run};
 
 /// Timeout for a fence agent. BMCs are slow, and `reboot` waits until the machine is off.
-pub const FENCE_PATIENCE: Duration = Duration::from_secs(90);
+pub const FENCE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Upper bound on the interval at which a guard feeds its watchdog, including signal and clock delays.
-const FED: Duration = Duration::from_secs(2);
+const WATCHDOG_MARGIN: Duration = Duration::from_secs(2);
 /// Delay before a failed attempt is repeated.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Interval between checks while a dead node is unfenced.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A node that is declared dead but not known to be off.
-struct Doubtful {
+struct Unfenced {
     /// When this master first saw the node dead. Its last lease had expired by then.
     since: Now,
     /// When its fence agent runs next; `None` while it is running.
     due: Option<Now>,
     /// When this master last proposed that the watchdog has reset the node.
-    counted: Option<Now>,
+    watchdog_reported: Option<Now>,
 }
 
 impl<'a> Failover<'a> {
     /// Fences dead nodes, by watchdog timeout or fence agent, until dropped.
-    pub(crate) async fn keep_off(&self) {
-        let mut doubtful: BTreeMap<(NodeId, Life), Doubtful> = BTreeMap::new();
+    pub(crate) async fn run_fencing(&self) {
+        let mut unfenced: BTreeMap<(NodeId, Generation), Unfenced> = BTreeMap::new();
         let mut asked = FuturesUnordered::new();
         loop {
             let state = self.master.state();
             let now = self.master.uptime();
-            let dead: BTreeMap<(NodeId, Life), &Node> = state
+            let dead: BTreeMap<(NodeId, Generation), &Node> = state
                 .nodes
                 .iter()
                 .filter(|(_, node)| node.dead && !node.off)
-                .map(|(id, node)| ((*id, node.life), node))
+                .map(|(id, node)| ((*id, node.generation), node))
                 .collect();
-            doubtful.retain(|key, _| dead.contains_key(key));
-            for (&(id, life), node) in &dead {
-                let it = doubtful.entry((id, life)).or_insert(Doubtful { since: now, due: Some(now), counted: None });
+            unfenced.retain(|key, _| dead.contains_key(key));
+            for (&(id, generation), node) in &dead {
+                let it = unfenced.entry((id, generation)).or_insert(Unfenced {
+                    since: now,
+                    due: Some(now),
+                    watchdog_reported: None,
+                });
                 if let Some((seconds, reset_s)) = node.watchdog_s.zip(node.watchdog_reset_s())
-                    && now >= it.since + Duration::from_secs(reset_s) + FED
-                    && it.counted.is_none_or(|last| now >= last + AGAIN)
+                    && now >= it.since + Duration::from_secs(reset_s) + WATCHDOG_MARGIN
+                    && it.watchdog_reported.is_none_or(|last| now >= last + RETRY_DELAY)
                 {
-                    it.counted = Some(now);
-                    self.is_off(id, life, Evidence::Watchdog { seconds }).await;
-                } else if let Some(fence) = node.sound_fence()
+                    it.watchdog_reported = Some(now);
+                    self.commit_node_off(id, generation, Evidence::Watchdog { seconds }).await;
+                } else if let Some(fence) = node.usable_fence()
                     && it.due.is_some_and(|due| now >= due)
-                    && is_waited_for(&state, id)
+                    && blocks_a_takeover(&state, id)
                 {
                     it.due = None;
-                    asked.push(self.switch_off(id, life, fence.clone()));
+                    asked.push(self.power_off(id, generation, fence.clone()));
                 }
             }
             tokio::select! {
                 biased;
                 Some(key) = asked.next() => {
-                    if let Some(it) = doubtful.get_mut(&key) {
-                        it.due = Some(self.master.uptime() + AGAIN);
+                    if let Some(it) = unfenced.get_mut(&key) {
+                        it.due = Some(self.master.uptime() + RETRY_DELAY);
                     }
                 }
                 _ = self.master.changed(&state) => {}
-                () = self.master.sleep(LOOK), if !doubtful.is_empty() => {}
+                () = self.master.sleep(POLL_INTERVAL), if !unfenced.is_empty() => {}
             }
         }
     }
 
-    async fn switch_off(&self, id: NodeId, life: Life, fence: Fence) -> (NodeId, Life) {
+    async fn power_off(&self, id: NodeId, generation: Generation, fence: Fence) -> (NodeId, Generation) {
         let name = self.master.state().node_name(id);
         tracing::warn!(
             node = name,
@@ -86,42 +90,44 @@ impl<'a> Failover<'a> {
         );
         // Another node may reach a fence device that this one cannot.
         let state = self.master.state();
-        let own = state.office.map(|office| office.node);
+        let own = state.master_term.map(|master_term| master_term.node);
         let others = state.nodes.keys().copied().filter(|by| Some(*by) != own && state.live(*by).is_some());
         let others = others.filter(|by| state.trusts(*by));
         for by in own.into_iter().chain(others) {
             let now = self.master.state();
-            if now.nodes.get(&id).is_none_or(|node| node.life != life || !node.dead || node.off) {
+            if now.nodes.get(&id).is_none_or(|node| node.generation != generation || !node.dead || node.off) {
                 // Agents can be slow: the node has rejoined or is off by now, and must not be powered off.
                 break;
             }
-            match self.fence(by, fence.clone(), FenceAction::Off).await {
+            match self.run_fence_agent(by, fence.clone(), FenceAction::Off).await {
                 Ok(_) => {
-                    self.is_off(id, life, Evidence::Fenced { agent: fence.agent }).await;
+                    self.commit_node_off(id, generation, Evidence::Fenced { agent: fence.agent }).await;
                     break;
                 }
                 Err(why) => tracing::error!(node = name, by = state.node_name(by), why, "could not power the node off"),
             }
         }
-        (id, life)
+        (id, generation)
     }
 
     /// Queries the power status of a silent node. If it has lost power, it is declared dead without waiting for its
     /// lease (L7). No node is ever powered off on suspicion.
-    pub(crate) async fn look_at_power(&self, node: NodeId, starts: &Starts<'a>) {
+    pub(crate) async fn check_power(&self, node: NodeId, starts: &StartQueue<'a>) {
         // Read the generation first: a machine found off afterwards has ended that generation, however late the answer.
         let state = self.master.state();
-        let fence = state.nodes.get(&node).and_then(|it| it.sound_fence().cloned());
-        let (Some(fence), Some(silent), Some(office)) = (fence, state.live(node), state.office) else { return };
+        let fence = state.nodes.get(&node).and_then(|it| it.usable_fence().cloned());
+        let (Some(fence), Some(silent), Some(master_term)) = (fence, state.live(node), state.master_term) else {
+            return;
+        };
         let evidence = Evidence::FoundOff { agent: fence.agent.clone() };
-        if self.fence(office.node, fence, FenceAction::Status).await == Ok(false) {
+        if self.run_fence_agent(master_term.node, fence, FenceAction::Status).await == Ok(false) {
             // If this fails, the lease still expires.
-            self.carry_out(&Sentence { node, life: silent.life, evidence }, starts).await;
+            self.declare_dead(&LeaseExpiry { node, generation: silent.generation, evidence }, starts).await;
         }
     }
 
-    async fn is_off(&self, node: NodeId, life: Life, evidence: Evidence) {
-        if let Err(failure) = self.submit(vec![Command::NodeOff { node, life, evidence }]).await {
+    async fn commit_node_off(&self, node: NodeId, generation: Generation, evidence: Evidence) {
+        if let Err(failure) = self.submit(vec![Command::NodeOff { node, generation, evidence }]).await {
             tracing::info!(failure = failure.text, "could not record yet that a node is off");
         }
     }
@@ -130,8 +136,8 @@ impl<'a> Failover<'a> {
     ///
     /// # Errors
     /// The reason why the power status is unknown.
-    pub async fn fence(&self, by: NodeId, fence: Fence, action: FenceAction) -> Result<bool, String> {
-        match self.master.request(by, calls::Fence { fence, action }, FENCE_PATIENCE + Duration::from_secs(5)).await {
+    pub async fn run_fence_agent(&self, by: NodeId, fence: Fence, action: FenceAction) -> Result<bool, String> {
+        match self.master.request(by, calls::Fence { fence, action }, FENCE_TIMEOUT + Duration::from_secs(5)).await {
             Ok(on) => Ok(on),
             Err(CallError::Failed(failure)) => Err(failure.text),
             Err(CallError::Unreachable(why)) => {
@@ -144,10 +150,10 @@ impl<'a> Failover<'a> {
 
 /// Returns whether an instance cannot be taken over until this dead node is fenced. Otherwise a node that may only be
 /// partitioned is left running.
-fn is_waited_for(state: &State, node: NodeId) -> bool {
+fn blocks_a_takeover(state: &State, node: NodeId) -> bool {
     let waits = |it: &Instance| {
-        let there = it.owner.is_some_and(|owner| owner.node == node && !state.is_over(owner));
-        there && should_run(it) && it.disk_template.is_anywhere() && state.unprotected(it).is_some()
+        let there = it.owner.is_some_and(|owner| owner.node == node && !state.is_fenced(owner));
+        there && should_run(it) && it.disk_template.runs_on_any_node() && state.why_unprotected(it).is_some()
     };
     state.instances.values().any(waits)
 }

@@ -6,33 +6,35 @@
 //! The Raft log, the nodes and the clock are reached only through [`Master`], so the simulator runs this same code.
 
 mod arming;
+mod capacity;
+mod cleanup;
 mod exemptions;
 mod fencing;
-mod leftovers;
-mod lives;
 mod master;
-mod ready;
 mod resuming;
-mod rooms;
+mod standby;
 mod starting;
+mod takeover;
 #[cfg(test)]
 mod tests;
-mod watching;
+mod watcher;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use jobs::ProposeError;
 use jobs::locks::Lock;
-use model::{AdminState, Applied, Command, Happening, Instance, InstanceId, NodeId, NodeLife, Provision, RunId, State};
+use model::{
+    AdminState, Applied, Command, HistoryEvent, Instance, InstanceId, NodeGeneration, NodeId, Provision, RunId, State,
+};
 use parking_lot::{Mutex, MutexGuard};
 use placement::Host;
 use protocol::{Failure, Opcode};
 use tokio::sync::mpsc::UnboundedReceiver;
 
-pub use fencing::FENCE_PATIENCE;
-pub use lives::Sentence;
+pub use fencing::FENCE_TIMEOUT;
 pub use master::{Master, Votes};
-pub use watching::{Ended, Heard};
+pub use takeover::LeaseExpiry;
+pub use watcher::{RunEnded, RunEndedAck};
 
 /// The failover controller of one master term.
 #[derive(Clone, Copy)]
@@ -40,7 +42,7 @@ pub struct Failover<'a> {
     /// Access to the cluster.
     pub master: &'a dyn Master,
     /// In-memory state, shared for the whole term.
-    pub memory: &'a Memory,
+    pub memory: &'a FailoverState,
 }
 
 impl Failover<'_> {
@@ -48,21 +50,21 @@ impl Failover<'_> {
     /// detector nodes that have been silent for unusually long (`suspicions`).
     pub async fn run(
         self,
-        sentences: UnboundedReceiver<Sentence>,
-        doubts: UnboundedReceiver<ha_rules::suspicion::Effect>,
+        expiries: UnboundedReceiver<LeaseExpiry>,
+        suspicions: UnboundedReceiver<ha_rules::suspicion::Effect>,
     ) {
         let (starts, queued) = futures::channel::mpsc::unbounded();
         futures::join!(
-            self.mind_lives(sentences, starts.clone()),
-            self.mind_starts(queued),
-            self.mind_doubts(doubts, starts),
-            self.keep_off(),
-            self.keep_watch(),
-            self.keep_settled(),
-            self.keep_armed(),
+            self.run_takeovers(expiries, starts.clone()),
+            self.run_starts(queued),
+            self.run_standbys(suspicions, starts),
+            self.run_fencing(),
+            self.run_watcher(),
+            self.run_cleanup(),
+            self.run_arming(),
             self.probe_voters(),
             self.update_exemptions(),
-            self.keep_rooms(),
+            self.poll_capacity(),
         );
     }
 
@@ -85,8 +87,8 @@ impl Failover<'_> {
 
 /// The failover controller's in-memory state for one master term.
 #[derive(Default)]
-pub struct Memory {
-    rooms: Mutex<BTreeMap<NodeId, Host>>,
+pub struct FailoverState {
+    hosts: Mutex<BTreeMap<NodeId, Host>>,
     /// Signalled when a node gains something that it lacked, so that an instance that fitted nowhere may fit now.
     need_met: tokio::sync::Notify,
     /// Instances that are being started without a job, each with its newest run.
@@ -94,17 +96,17 @@ pub struct Memory {
     /// Instances that were shut down as planned and whose start has been queued.
     resumed: Mutex<BTreeSet<InstanceId>>,
     /// Held while deciding about a guest that has exited, so that it is not handled twice.
-    judging: tokio::sync::Mutex<()>,
+    watcher_lock: tokio::sync::Mutex<()>,
     /// The reason why each unarmed node is not armed.
     unarmed: Mutex<BTreeMap<NodeId, String>>,
     /// The voters that no voter reaches, and since when. `None` until they have been probed.
     unreachable: Mutex<Option<BTreeMap<NodeId, ha_rules::Now>>>,
 }
 
-impl Memory {
+impl FailoverState {
     /// Returns the capacity of each node, as last reported.
-    pub fn rooms(&self) -> BTreeMap<NodeId, Host> {
-        lock(&self.rooms).clone()
+    pub fn hosts(&self) -> BTreeMap<NodeId, Host> {
+        lock(&self.hosts).clone()
     }
 
     /// Returns why a node is not armed, if known.
@@ -127,7 +129,7 @@ fn should_run(instance: &Instance) -> bool {
 }
 
 /// Returns the names of the instances that unfinished jobs work on, or will.
-fn worked_on(state: &State) -> BTreeSet<String> {
+fn busy_instances(state: &State) -> BTreeSet<String> {
     let jobs = state.jobs.values().filter(|job| !job.status.is_final());
     let ops = jobs.flat_map(|job| &job.ops).filter(|op| !op.status.is_final());
     // An opcode that this version does not know is skipped: its job will be refused.
@@ -140,29 +142,29 @@ fn worked_on(state: &State) -> BTreeSet<String> {
 }
 
 /// Returns the latest history event about an instance.
-fn newest_of(state: &State, id: InstanceId) -> Option<&Happening> {
-    let about = |what: &Happening| match what {
-        Happening::TakenOver { instance, .. }
-        | Happening::NotTakenOver { instance, .. }
-        | Happening::Started { instance, .. }
-        | Happening::NotStarted { instance, .. }
-        | Happening::Crashed { instance, .. }
-        | Happening::ShutDown { instance, .. }
-        | Happening::Moved { instance, .. }
-        | Happening::Forced { instance, .. } => *instance == id,
+fn latest_event(state: &State, id: InstanceId) -> Option<&HistoryEvent> {
+    let about = |event: &HistoryEvent| match event {
+        HistoryEvent::TakenOver { instance, .. }
+        | HistoryEvent::NotTakenOver { instance, .. }
+        | HistoryEvent::Started { instance, .. }
+        | HistoryEvent::NotStarted { instance, .. }
+        | HistoryEvent::Crashed { instance, .. }
+        | HistoryEvent::ShutDown { instance, .. }
+        | HistoryEvent::Moved { instance, .. }
+        | HistoryEvent::Forced { instance, .. } => *instance == id,
         _ => false,
     };
-    state.history.iter().rev().map(|record| &record.what).find(|what| about(what))
+    state.history.iter().rev().map(|record| &record.what).find(|event| about(event))
 }
 
 /// Returns the runs that a node generation is entitled to: those that it owns, and those prepared on it for migrations
 /// and takeovers.
-pub fn runs_of(state: &State, at: NodeLife) -> BTreeSet<RunId> {
+pub fn runs_of(state: &State, at: NodeGeneration) -> BTreeSet<RunId> {
     let runs = state.instances.values().flat_map(|instance| {
         let own = instance.run.filter(|_| instance.owner == Some(at));
-        let coming = instance.migration.filter(|migration| migration.to == at).map(|migration| migration.run);
+        let incoming = instance.migration.filter(|migration| migration.to == at).map(|migration| migration.run);
         let ready = instance.standby.filter(|standby| standby.to == at).map(|standby| standby.run);
-        own.into_iter().chain(coming).chain(ready)
+        own.into_iter().chain(incoming).chain(ready)
     });
     runs.collect()
 }

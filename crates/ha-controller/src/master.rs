@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use ha_rules::Now;
 use jobs::CallError;
-use model::{Life, NodeId};
+use model::{Generation, NodeId};
 use protocol::agent::{Call, NodeRpc, Reply};
 
 /// One master term: the jobs' view of it, plus its leases.
@@ -19,10 +19,10 @@ pub trait Master: jobs::World {
 
     /// Reports that a [`LeaseExpiry`](crate::LeaseExpiry) was not committed and never will be, so the generation may
     /// get leases again.
-    async fn pardon(&self, node: NodeId, life: Life);
+    async fn cancel_expiry(&self, node: NodeId, generation: Generation);
 
     /// Returns whether the node's guard is being granted leases.
-    fn is_served(&self, node: NodeId) -> bool;
+    fn has_lease(&self, node: NodeId) -> bool;
 
     /// Returns whether the node has been silent since the majority formed, and is still within its grace period (L11).
     fn is_awaited(&self, node: NodeId) -> bool;

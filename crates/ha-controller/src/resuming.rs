@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ha_rules::Now;
-use model::{Command, Happening, Instance, NodeId, State};
+use model::{Command, HistoryEvent, Instance, NodeId, State};
 use protocol::Opcode;
 use protocol::op::InstanceRestart;
 
-use crate::watching::job;
-use crate::{Failover, lock, newest_of, should_run};
+use crate::watcher::job;
+use crate::{Failover, latest_event, lock, should_run};
 
 /// One master's record of planned absences.
 #[derive(Default)]
@@ -41,7 +41,7 @@ fn was_shut_down(state: &State, instance: &Instance) -> bool {
         && instance.owner.is_none()
         && state.live(instance.primary).is_some()
         && !waits_for_its_node(state, instance)
-        && matches!(newest_of(state, instance.id), Some(Happening::ShutDown { .. }))
+        && matches!(latest_event(state, instance.id), Some(HistoryEvent::ShutDown { .. }))
 }
 
 impl Failover<'_> {
@@ -80,10 +80,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_guest_waits_for_its_own_node_but_not_for_ever() {
+    fn a_guest_waits_for_its_node_only_during_the_grace_period() {
         let (mut state, node) = (mirrored("ccw", 2), NodeId(1));
         let vm = |state: &State| state.instances.values().next().unwrap().clone();
-        let note = Happening::ShutDown { instance: vm(&state).id, name: "vm1".into(), node };
+        let note = HistoryEvent::ShutDown { instance: vm(&state).id, name: "vm1".into(), node };
         let by = state.live(node).unwrap();
         run(&mut state, vec![Command::Halt(true), Command::Note(Box::new(note))]).unwrap();
         assert!(waits_for_its_node(&state, &vm(&state)) && !was_shut_down(&state, &vm(&state)));

@@ -8,27 +8,27 @@ use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender};
 use futures::future::BoxFuture;
 use jobs::CallError;
 use jobs::ops::cdroms;
-use model::{Applied, Command, DiskTemplate, Happening, Instance, InstanceId, NodeId, Params, RunId, State};
+use model::{Applied, Command, DiskTemplate, HistoryEvent, Instance, InstanceId, NodeId, Params, RunId, State};
 use protocol::agent::calls;
 
-use crate::{Failover, Memory, lock};
+use crate::{Failover, FailoverState, lock};
 
 /// Maximum number of guests that start concurrently on one node.
-pub(crate) const AT_ONCE: usize = 4;
+pub(crate) const MAX_PARALLEL_STARTS: usize = 4;
 /// Timeout for a start.
-const START: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a start from a checkpoint, including a boot if that fails.
-const REVIVE: Duration = Duration::from_secs(300);
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Timeout for stopping a run that failed to start.
-const STOP: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of attempts to start a run on one node.
-const TRIES: usize = 2;
+const MAX_ATTEMPTS: usize = 2;
 /// How long an unreachable node is retried. A dead node is declared dead sooner.
-const PATIENCE: Duration = Duration::from_secs(20);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay before a failed stop is retried.
-const STOP_AGAIN: Duration = Duration::from_secs(1);
+const STOP_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Delay before an unreachable node is called again.
-const RETRY: Duration = Duration::from_millis(100);
+const CALL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// How long a start waits for the dead node's lock on a shared file. NFSv4 releases it when that node's NFS lease
 /// expires, usually after 90 s; NFSv3 when that node has rebooted.
@@ -38,7 +38,7 @@ const LOCK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A run that a takeover has assigned to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Given {
+pub(crate) struct AssignedRun {
     pub instance: InstanceId,
     pub node: NodeId,
     pub run: RunId,
@@ -48,25 +48,25 @@ pub(crate) struct Given {
 enum Outcome {
     Started,
     /// The run should no longer be started: the state has changed, or another node is master.
-    Over,
+    Obsolete,
     Failed(String),
 }
 
 /// Hides an instance from the watcher while one of its runs is being started.
-pub(crate) struct Starting<'a>(&'a Memory, Given);
+pub(crate) struct StartGuard<'a>(&'a FailoverState, AssignedRun);
 
 /// The queue of starts. Each item is the ordered list of runs for one node.
-pub(crate) type Starts<'a> = UnboundedSender<Vec<Starting<'a>>>;
+pub(crate) type StartQueue<'a> = UnboundedSender<Vec<StartGuard<'a>>>;
 
-impl<'a> Starting<'a> {
+impl<'a> StartGuard<'a> {
     /// Marks the run as starting; `None` if it is starting already.
-    fn begin(memory: &'a Memory, given: Given) -> Option<Self> {
-        let before = lock(&memory.starting).insert(given.instance, given.run);
-        (before != Some(given.run)).then(|| Self(memory, given))
+    fn begin(memory: &'a FailoverState, assigned: AssignedRun) -> Option<Self> {
+        let before = lock(&memory.starting).insert(assigned.instance, assigned.run);
+        (before != Some(assigned.run)).then(|| Self(memory, assigned))
     }
 }
 
-impl Drop for Starting<'_> {
+impl Drop for StartGuard<'_> {
     fn drop(&mut self) {
         let mut starting = lock(&self.0.starting);
         // Keep the entry if a later run has replaced it, because this run's node has died too.
@@ -78,9 +78,9 @@ impl Drop for Starting<'_> {
 
 impl<'a> Failover<'a> {
     /// Queues the runs to be started in this order, several at a time on each node.
-    pub(crate) fn start_all(&self, runs: Vec<Given>, starts: &Starts<'a>) {
-        let mut by_node: BTreeMap<NodeId, Vec<Starting<'a>>> = BTreeMap::new();
-        for starting in runs.into_iter().filter_map(|given| Starting::begin(self.memory, given)) {
+    pub(crate) fn start_all(&self, runs: Vec<AssignedRun>, starts: &StartQueue<'a>) {
+        let mut by_node: BTreeMap<NodeId, Vec<StartGuard<'a>>> = BTreeMap::new();
+        for starting in runs.into_iter().filter_map(|assigned| StartGuard::begin(self.memory, assigned)) {
             by_node.entry(starting.1.node).or_default().push(starting);
         }
         for runs in by_node.into_values() {
@@ -90,47 +90,49 @@ impl<'a> Failover<'a> {
     }
 
     /// Executes the starts that [`Self::start_all`] queues, until dropped.
-    pub(crate) fn mind_starts(self, queued: UnboundedReceiver<Vec<Starting<'a>>>) -> BoxFuture<'a, ()> {
-        let on_node = move |runs: Vec<Starting<'a>>| {
-            let starts = futures::stream::iter(runs).map(move |run| self.see_to_start(run, true));
+    pub(crate) fn run_starts(self, queued: UnboundedReceiver<Vec<StartGuard<'a>>>) -> BoxFuture<'a, ()> {
+        let on_node = move |runs: Vec<StartGuard<'a>>| {
+            let starts = futures::stream::iter(runs).map(move |run| self.start_or_reassign(run, true));
             // Starts that wait for a lock don't hold up the others.
-            starts.buffer_unordered(AT_ONCE).for_each_concurrent(None, move |locked| self.wait_for_lock(locked))
+            starts
+                .buffer_unordered(MAX_PARALLEL_STARTS)
+                .for_each_concurrent(None, move |locked| self.wait_for_lock(locked))
         };
         Box::pin(queued.for_each_concurrent(None, on_node))
     }
 
     /// Retries a start while a disk is locked. That is not a crash, and another node would meet the same lock.
-    async fn wait_for_lock(self, mut locked: Option<Starting<'a>>) {
+    async fn wait_for_lock(self, mut locked: Option<StartGuard<'a>>) {
         let deadline = self.master.uptime() + LOCK_TIMEOUT;
         while let Some(starting) = locked {
             self.master.sleep(LOCK_INTERVAL).await;
-            locked = self.see_to_start(starting, self.master.uptime() < deadline).await;
+            locked = self.start_or_reassign(starting, self.master.uptime() < deadline).await;
         }
     }
 
     /// Starts a run; if that keeps failing, moves on to another node that has the data. With `may_wait`, returns a run
     /// whose shared disk is still locked.
-    async fn see_to_start(self, first: Starting<'a>, may_wait: bool) -> Option<Starting<'a>> {
+    async fn start_or_reassign(self, first: StartGuard<'a>, may_wait: bool) -> Option<StartGuard<'a>> {
         let mut starting = first;
         let mut tried = BTreeSet::new();
         loop {
-            let given = starting.1;
-            tried.insert(given.node);
+            let assigned = starting.1;
+            tried.insert(assigned.node);
             let state = self.master.state();
-            let instance = state.instances.get(&given.instance)?;
-            let (name, node) = (instance.name.clone(), state.node_name(given.node));
+            let instance = state.instances.get(&assigned.instance)?;
+            let (name, node) = (instance.name.clone(), state.node_name(assigned.node));
             let begun = self.master.uptime();
-            let reason = match self.start_run(given).await {
-                Outcome::Over => {
-                    tracing::info!(instance = name, node, run = %given.run, "the run no longer needs to be started");
+            let reason = match self.start_run(assigned).await {
+                Outcome::Obsolete => {
+                    tracing::info!(instance = name, node, run = %assigned.run, "the run no longer needs to be started");
                     return None;
                 }
                 Outcome::Started => {
                     let ms = (self.master.uptime() - begun).as_millis() as u64;
-                    tracing::info!(instance = name, node, run = %given.run, ms, "started");
-                    let Given { instance, node, run } = given;
-                    self.note(vec![Happening::Started { instance, name, node, run }]).await;
-                    self.note_missing_cdroms(given).await;
+                    tracing::info!(instance = name, node, run = %assigned.run, ms, "started");
+                    let AssignedRun { instance, node, run } = assigned;
+                    self.note(vec![HistoryEvent::Started { instance, name, node, run }]).await;
+                    self.note_missing_cdroms(assigned).await;
                     return None;
                 }
                 Outcome::Failed(reason) if may_wait && is_locked(instance, &reason) => {
@@ -139,106 +141,106 @@ impl<'a> Failover<'a> {
                 }
                 Outcome::Failed(reason) => reason,
             };
-            tracing::warn!(instance = name, node, run = %given.run, reason, "did not start");
+            tracing::warn!(instance = name, node, run = %assigned.run, reason, "did not start");
             // Stop it before recording the failure: the next master ignores runs whose outcome is recorded.
-            if !self.end_rest(given).await {
+            if !self.stop_failed_run(assigned).await {
                 return None;
             }
-            let (id, at, run) = (given.instance, given.node, given.run);
-            self.note(vec![Happening::NotStarted { instance: id, name, node: at, run, reason }]).await;
+            let (id, at, run) = (assigned.instance, assigned.node, assigned.run);
+            self.note(vec![HistoryEvent::NotStarted { instance: id, name, node: at, run, reason }]).await;
             // If no other node fits, the instance stays here and is left to the watcher.
-            starting = Starting::begin(self.memory, self.give_elsewhere(given, &tried).await?)?;
+            starting = StartGuard::begin(self.memory, self.reassign(assigned, &tried).await?)?;
         }
     }
 
-    async fn start_run(&self, given: Given) -> Outcome {
+    async fn start_run(&self, assigned: AssignedRun) -> Outcome {
         let since = self.master.uptime();
         let mut tries = 0;
         loop {
             let state = self.master.state();
-            let Some(instance) = still(&state, given) else { return Outcome::Over };
+            let Some(instance) = assigned_instance(&state, assigned) else { return Outcome::Obsolete };
             let spec = Box::new(jobs::ops::spec(&state, instance, &Params::new(), &Params::new()));
-            let call = calls::Start { spec, run: given.run, paused: false };
-            let within = if state.tolerance(instance).is_some() { REVIVE } else { START };
+            let call = calls::Start { spec, run: assigned.run, paused: false };
+            let within = if state.fault_tolerance(instance).is_some() { RESTORE_TIMEOUT } else { START_TIMEOUT };
             let answer = tokio::select! {
                 biased;
-                answer = self.master.request(given.node, call, within) => answer,
+                answer = self.master.request(assigned.node, call, within) => answer,
                 // This node has died too, so no answer will come.
-                () = self.no_longer(given) => return Outcome::Over,
+                () = self.wait_until_unassigned(assigned) => return Outcome::Obsolete,
             };
             match answer {
                 Ok(_) => return Outcome::Started,
-                Err(CallError::Deposed) => return Outcome::Over,
+                Err(CallError::Deposed) => return Outcome::Obsolete,
                 Err(CallError::Failed(failure)) => {
                     tries += 1;
-                    if tries >= TRIES {
+                    if tries >= MAX_ATTEMPTS {
                         return Outcome::Failed(failure.text);
                     }
-                    tracing::info!(run = %given.run, failure = failure.text, "did not start, trying again");
+                    tracing::info!(run = %assigned.run, failure = failure.text, "did not start, trying again");
                 }
-                Err(CallError::Unreachable(why)) if self.master.uptime() >= since + PATIENCE => {
+                Err(CallError::Unreachable(why)) if self.master.uptime() >= since + UNREACHABLE_TIMEOUT => {
                     return Outcome::Failed(format!("the node does not answer: {why}"));
                 }
-                Err(CallError::Unreachable(_)) => self.master.sleep(RETRY).await,
+                Err(CallError::Unreachable(_)) => self.master.sleep(CALL_RETRY_DELAY).await,
             }
         }
     }
 
     /// Records in the history which CD-ROMs the node has omitted from a run.
-    async fn note_missing_cdroms(&self, given: Given) {
+    async fn note_missing_cdroms(&self, assigned: AssignedRun) {
         let state = self.master.state();
-        let Some(instance) = still(&state, given) else { return };
+        let Some(instance) = assigned_instance(&state, assigned) else { return };
         let spec = jobs::ops::spec(&state, instance, &Params::new(), &Params::new());
-        let Some(question) = cdroms::question(&spec, given.run) else { return };
-        let Ok(answer) = self.master.request(given.node, question, cdroms::HARDWARE_TIMEOUT).await else { return };
-        let mut missing = cdroms::left_out(&spec, given.node, given.run, &answer);
+        let Some(question) = cdroms::hardware_query(&spec, assigned.run) else { return };
+        let Ok(answer) = self.master.request(assigned.node, question, cdroms::HARDWARE_TIMEOUT).await else { return };
+        let mut missing = cdroms::missing_images(&spec, assigned.node, assigned.run, &answer);
         missing.retain(|what| what.since() <= state.level);
         self.note(missing).await;
     }
 
     /// Resolves when the state no longer assigns the run to its node.
-    async fn no_longer(&self, given: Given) {
+    async fn wait_until_unassigned(&self, assigned: AssignedRun) {
         let mut state = self.master.state();
-        while still(&state, given).is_some() {
+        while assigned_instance(&state, assigned).is_some() {
             state = self.master.changed(&state).await;
         }
     }
 
     /// Stops the remains of a run that failed to start: a process that was created but never resumed looks like a
     /// running one. Returns `false` if the run is no longer this master's concern.
-    async fn end_rest(&self, given: Given) -> bool {
+    async fn stop_failed_run(&self, assigned: AssignedRun) -> bool {
         loop {
             let state = self.master.state();
-            let Some(instance) = still(&state, given) else { return false };
-            let stop = jobs::ops::stop_call(instance, given.run, 0, true);
+            let Some(instance) = assigned_instance(&state, assigned) else { return false };
+            let stop = jobs::ops::stop_call(instance, assigned.run, 0, true);
             let answer = tokio::select! {
                 biased;
-                answer = self.master.request(given.node, stop, STOP) => answer,
-                () = self.no_longer(given) => return false,
+                answer = self.master.request(assigned.node, stop, STOP_TIMEOUT) => answer,
+                () = self.wait_until_unassigned(assigned) => return false,
             };
             match answer {
                 Ok(_) => return true,
                 Err(CallError::Deposed) => return false,
                 Err(error) => {
-                    tracing::warn!(run = %given.run, ?error, "could not yet stop the remains of a run that failed to start");
-                    self.master.sleep(STOP_AGAIN).await;
+                    tracing::warn!(run = %assigned.run, ?error, "could not yet stop the remains of a run that failed to start");
+                    self.master.sleep(STOP_RETRY_DELAY).await;
                 }
             }
         }
     }
 
     /// Reassigns the instance of a run that failed to start to another node, if one fits.
-    async fn give_elsewhere(&self, given: Given, tried: &BTreeSet<NodeId>) -> Option<Given> {
+    async fn reassign(&self, assigned: AssignedRun, tried: &BTreeSet<NodeId>) -> Option<AssignedRun> {
         let state = self.master.state();
-        let instance = still(&state, given)?;
-        let to = next_node(&state, instance, tried, &self.memory.rooms())?;
-        let reason = format!("it did not start on node '{}'", state.node_name(given.node));
+        let instance = assigned_instance(&state, assigned)?;
+        let to = next_node(&state, instance, tried, &self.memory.hosts())?;
+        let reason = format!("it did not start on node '{}'", state.node_name(assigned.node));
         let commands = vec![
-            Command::Disown { instance: given.instance, run: given.run, want: None },
-            Command::Takeover { instance: given.instance, to, reason },
+            Command::Disown { instance: assigned.instance, run: assigned.run, want: None },
+            Command::Takeover { instance: assigned.instance, to, reason },
         ];
         match self.submit(commands).await.as_deref() {
-            Ok([_, Applied::Run(run)]) => Some(Given { node: to, run: *run, ..given }),
+            Ok([_, Applied::Run(run)]) => Some(AssignedRun { node: to, run: *run, ..assigned }),
             Ok(applied) => {
                 tracing::warn!(instance = instance.name, ?applied, "could not reassign the instance to another node");
                 None
@@ -255,7 +257,7 @@ impl<'a> Failover<'a> {
     }
 
     /// Appends events to the history, best effort: nothing depends on them.
-    pub(crate) async fn note(&self, what: Vec<Happening>) {
+    pub(crate) async fn note(&self, what: Vec<HistoryEvent>) {
         if what.is_empty() {
             return;
         }
@@ -273,10 +275,10 @@ fn is_locked(instance: &Instance, reason: &str) -> bool {
 }
 
 /// Returns the instance, if the run is still its current one and the node still owns it.
-fn still(state: &State, given: Given) -> Option<&Instance> {
-    let instance = state.instances.get(&given.instance)?;
-    let owner = instance.owner.filter(|owner| owner.node == given.node && !state.is_void(*owner));
-    (instance.run == Some(given.run) && owner.is_some()).then_some(instance)
+fn assigned_instance(state: &State, assigned: AssignedRun) -> Option<&Instance> {
+    let instance = state.instances.get(&assigned.instance)?;
+    let owner = instance.owner.filter(|owner| owner.node == assigned.node && !state.has_ended(*owner));
+    (instance.run == Some(assigned.run) && owner.is_some()).then_some(instance)
 }
 
 /// Returns a node that can run the instance and has not been tried.
@@ -284,8 +286,8 @@ pub(crate) fn next_node(
     state: &State,
     instance: &Instance,
     tried: &BTreeSet<NodeId>,
-    rooms: &BTreeMap<NodeId, placement::Host>,
+    hosts: &BTreeMap<NodeId, placement::Host>,
 ) -> Option<NodeId> {
     let mut candidates = ha_rules::takeover::candidates(state, instance).into_iter().map(|candidate| candidate.node);
-    candidates.find(|id| !tried.contains(id) && ha_rules::takeover::fits(state, instance, *id, rooms))
+    candidates.find(|id| !tried.contains(id) && ha_rules::takeover::fits(state, instance, *id, hosts))
 }

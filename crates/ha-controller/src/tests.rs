@@ -2,16 +2,16 @@
 
 use ha_rules::takeover::Choice;
 use model::{
-    AdminState, Applied, Command, DiskId, DiskTemplate, Happening, Instance, InstanceId, NewJob, NodeId, RunId, State,
-    Uuid, testing,
+    AdminState, Applied, Command, DiskId, DiskTemplate, HistoryEvent, Instance, InstanceId, NewJob, NodeId, RunId,
+    State, Uuid, testing,
 };
 use protocol::Opcode;
 use protocol::op::InstanceStartup;
 
-use super::lives::{takeovers, unreported};
-use super::ready::preparations;
-use super::starting::{Given, next_node};
-use super::{newest_of, worked_on};
+use super::standby::preparations;
+use super::starting::{AssignedRun, next_node};
+use super::takeover::{takeovers, unreported};
+use super::{busy_instances, latest_event};
 
 /// Builds two servers and a witness. vm1 is mirrored on both servers, and vm3 has a file on the first. Neither has an
 /// owner.
@@ -29,7 +29,7 @@ fn run(state: &mut State, command: Command) -> Applied {
     testing::run(state, vec![command]).unwrap().remove(0)
 }
 
-fn note(state: &mut State, what: Happening) {
+fn note(state: &mut State, what: HistoryEvent) {
     run(state, Command::Note(Box::new(what)));
 }
 
@@ -37,26 +37,26 @@ fn find<'a>(state: &'a State, name: &str) -> &'a Instance {
     state.instance_by_name(name).unwrap()
 }
 
-fn taken_over(of: &Instance, run: u64) -> Happening {
+fn taken_over(of: &Instance, run: u64) -> HistoryEvent {
     let (instance, name, from, to, reason) = (of.id, of.name.clone(), NodeId(1), NodeId(2), String::new());
-    Happening::TakenOver { instance, name, from, to, run: RunId(run), reason }
+    HistoryEvent::TakenOver { instance, name, from, to, run: RunId(run), reason }
 }
 
 /// A master that dies between the takeover and the start leaves the start to the next one.
 #[test]
-fn what_was_taken_over_and_not_reported_is_started() {
+fn an_unreported_takeover_is_started() {
     let mut state = cluster();
     let (vm1, vm3) = (find(&state, "vm1").clone(), find(&state, "vm3").clone());
     note(&mut state, taken_over(&vm1, 21));
     note(&mut state, taken_over(&vm3, 22));
-    let given = |of: &Instance, run| Given { instance: of.id, node: NodeId(2), run: RunId(run) };
+    let given = |of: &Instance, run| AssignedRun { instance: of.id, node: NodeId(2), run: RunId(run) };
     assert_eq!(unreported(&state), [given(&vm1, 21), given(&vm3, 22)]);
     let (node, reason) = (NodeId(2), String::new());
-    let started = Happening::Started { instance: vm1.id, name: vm1.name.clone(), node, run: RunId(21) };
+    let started = HistoryEvent::Started { instance: vm1.id, name: vm1.name.clone(), node, run: RunId(21) };
     note(&mut state, started);
     assert_eq!(unreported(&state), [given(&vm3, 22)]);
     // A failed start is left to the watcher.
-    let failed = Happening::NotStarted { instance: vm3.id, name: vm3.name.clone(), node, run: RunId(22), reason };
+    let failed = HistoryEvent::NotStarted { instance: vm3.id, name: vm3.name.clone(), node, run: RunId(22), reason };
     note(&mut state, failed);
     assert_eq!(unreported(&state), []);
     // A later run is tracked separately.
@@ -65,12 +65,12 @@ fn what_was_taken_over_and_not_reported_is_started() {
 }
 
 #[test]
-fn why_an_instance_is_not_taken_over_is_told_once() {
+fn a_refused_takeover_is_recorded_once() {
     let mut state = cluster();
     let vm1 = find(&state, "vm1").clone();
     let stays = |why: &str| Choice { instance: vm1.id, to: Err(why.to_owned()) };
     let [Command::Note(what)] = &takeovers(&state, &[stays("no room")])[..] else { panic!("it is not told") };
-    note(&mut state, Happening::clone(what));
+    note(&mut state, HistoryEvent::clone(what));
     assert_eq!(takeovers(&state, &[stays("no room")]), []);
     assert_eq!(takeovers(&state, &[stays("no data")]).len(), 1, "another reason is news");
     note(&mut state, taken_over(&vm1, 5));
@@ -81,20 +81,20 @@ fn why_an_instance_is_not_taken_over_is_told_once() {
 }
 
 #[test]
-fn an_instance_is_a_jobs_from_when_it_is_queued_until_it_has_ended() {
+fn an_instance_is_busy_while_its_job_is_unfinished() {
     let mut state = cluster();
-    let before = worked_on(&state);
+    let before = busy_instances(&state);
     let op = Opcode::InstanceStartup(InstanceStartup { instance_name: "vm3".into(), ..InstanceStartup::default() });
     let ops = vec![(serde_json::to_value(&op).unwrap(), op.summary())];
     let job = NewJob { ops, priority: 0, depends: Vec::new(), user: "root".into() };
     let Applied::Job(job) = run(&mut state, Command::SubmitJob(job)) else { panic!("it has no number") };
-    assert!(!before.contains("vm3") && worked_on(&state).contains("vm3"));
+    assert!(!before.contains("vm3") && busy_instances(&state).contains("vm3"));
     run(&mut state, Command::CancelJob { job });
-    assert_eq!(worked_on(&state), before);
+    assert_eq!(busy_instances(&state), before);
 }
 
 #[test]
-fn a_run_that_does_not_start_goes_where_all_of_its_data_are() {
+fn a_failed_start_moves_to_a_node_with_all_the_data() {
     let state = cluster();
     let vm1 = find(&state, "vm1");
     assert_eq!(next_node(&state, vm1, &[NodeId(1)].into(), &Default::default()), Some(NodeId(2)));
@@ -110,16 +110,16 @@ fn a_run_that_does_not_start_goes_where_all_of_its_data_are() {
 }
 
 #[test]
-fn the_newest_record_is_the_instances_own() {
+fn the_latest_event_is_per_instance() {
     let mut state = cluster();
     let (vm1, vm3) = (find(&state, "vm1").clone(), find(&state, "vm3").clone());
     note(&mut state, taken_over(&vm1, 1));
     note(&mut state, taken_over(&vm3, 2));
-    assert_eq!(newest_of(&state, vm1.id), Some(&taken_over(&vm1, 1)));
+    assert_eq!(latest_event(&state, vm1.id), Some(&taken_over(&vm1, 1)));
 }
 
 #[test]
-fn only_what_would_be_taken_over_is_prepared() {
+fn only_instances_that_would_be_taken_over_get_a_standby() {
     let mut state = cluster();
     let (vm1, vm3) = (find(&state, "vm1").id, find(&state, "vm3").id);
     let prepared = |state: &State| preparations(state, NodeId(1), &Default::default());

@@ -14,7 +14,7 @@ use crate::Now;
 /// A node's view of its own exemption, ordered from old to new. It is persisted, because the node's copy of the state
 /// may be older after a restart (E3).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Mark {
+pub struct ExemptionMark {
     /// Number of the cluster's incarnation.
     pub incarnation: u64,
     /// See [`Exemptions::serial`].
@@ -23,7 +23,7 @@ pub struct Mark {
     pub exempt: bool,
 }
 
-impl Mark {
+impl ExemptionMark {
     /// Returns a node's mark according to the committed exemptions.
     pub fn of(incarnation: u64, exemptions: &Exemptions, node: NodeId) -> Self {
         let exempt = matches!(exemptions.get(node), Some(Exemption::Active { .. }));
@@ -85,7 +85,10 @@ mod tests {
     fn armed(kinds: &str) -> State {
         let mut state = cluster_of(kinds);
         state.level = Level::THIRD;
-        state.nodes.values_mut().for_each(|node| (node.armed, node.life) = (node.vm_capable, model::Life(1)));
+        state
+            .nodes
+            .values_mut()
+            .for_each(|node| (node.armed, node.generation) = (node.vm_capable, model::Generation(1)));
         state
     }
 

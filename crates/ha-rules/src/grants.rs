@@ -4,18 +4,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use model::{Evidence, Incarnation, Life, NodeId};
+use model::{Evidence, Generation, Incarnation, NodeId};
 
 use crate::grace::{Grace, is_outage};
 use crate::message::Renew;
-use crate::mutant::{Broken, Mutant};
+use crate::mutant::{ActiveMutant, Mutant};
 use crate::{Now, Times};
 
 /// A node's status in the master's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Standing {
+pub struct NodeStanding {
     /// Its generation; zero if it has not joined.
-    pub life: Life,
+    pub generation: Generation,
     /// Whether that generation was declared dead.
     pub dead: bool,
     /// Whether it may be declared dead without an operator. Always false for the master.
@@ -26,7 +26,7 @@ pub struct Standing {
 #[derive(Clone, Debug)]
 pub enum Event {
     /// The nodes in the latest applied state. First sent after the entry that begins the master term is applied.
-    Nodes(BTreeMap<NodeId, Standing>),
+    Nodes(BTreeMap<NodeId, NodeStanding>),
     /// The voters; two sets during joint consensus.
     Voters(Vec<BTreeSet<NodeId>>),
     /// The duration of the grace period (L11), which is zero until this event arrives.
@@ -50,18 +50,18 @@ pub enum Event {
         round: u64,
     },
     /// A voter's answer to [`Effect::TermBarrier`].
-    Fenced {
+    TermBarrierAck {
         /// The voter.
         voter: NodeId,
         /// Age of its last confirmation of a lower term.
         age: Duration,
     },
     /// The proposal for an [`Effect::Expire`] was rejected: the generation continues, or has ended in another way.
-    Pardoned {
+    ExpiryCancelled {
         /// The node.
         node: NodeId,
         /// Its generation.
-        life: Life,
+        generation: Generation,
     },
     /// A timer tick, due no later than [`Grants::next`].
     Tick,
@@ -78,7 +78,7 @@ pub enum Effect {
     },
     /// Ask these voters, including the master's own [`Voter`](crate::voter::Voter), how long ago they confirmed a lower
     /// term. Repeated for those that do not answer. Answers arrive as [`Event::TermBarrierAck`].
-    Fence {
+    TermBarrier {
         /// The voters that have not answered.
         voters: BTreeSet<NodeId>,
     },
@@ -87,7 +87,7 @@ pub enum Effect {
         /// The node.
         node: NodeId,
         /// Its generation.
-        life: Life,
+        generation: Generation,
         /// The request.
         q: u64,
     },
@@ -98,15 +98,15 @@ pub enum Effect {
         /// The request.
         q: u64,
         /// The node's current generation.
-        now: Life,
+        now: Generation,
     },
     /// Propose [`model::Command::NodeDead`] and the takeovers. The generation gets no further leases. Emitted once, and
     /// again only after [`Event::ExpiryCancelled`].
-    Condemn {
+    Expire {
         /// The node.
         node: NodeId,
         /// Its generation.
-        life: Life,
+        generation: Generation,
         /// Evidence that this is safe.
         evidence: Evidence,
     },
@@ -116,10 +116,10 @@ pub enum Effect {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Request {
     node: NodeId,
-    life: Life,
+    generation: Generation,
     q: u64,
     /// Arrival time.
-    came: Now,
+    received: Now,
 }
 
 /// A confirmation round, which proves that a majority still followed this master after the round began.
@@ -134,7 +134,7 @@ struct Round {
 
 /// The term barrier, which bounds what earlier masters may have granted (L6).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Fence {
+enum Barrier {
     /// Collecting answers: when each voter last confirmed an earlier master, by this node's clock.
     Asking { answers: BTreeMap<NodeId, Now>, again: Now },
     /// `H`: no earlier master began a confirmed round after this time.
@@ -143,7 +143,7 @@ enum Fence {
 
 /// A node's renewal history in this term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-struct Heard {
+struct Renewals {
     /// Start of the latest round that granted it a lease.
     granted: Option<Now>,
     /// Start of failure detection: when its current generation or armed flag was first seen.
@@ -161,21 +161,21 @@ pub struct Grants {
     inc: Incarnation,
     voters: Vec<BTreeSet<NodeId>>,
     /// The nodes; `None` until the master term has begun, at `master_since`.
-    nodes: Option<BTreeMap<NodeId, Standing>>,
-    office: Now,
-    heard: BTreeMap<NodeId, Heard>,
+    nodes: Option<BTreeMap<NodeId, NodeStanding>>,
+    master_since: Now,
+    renewals: BTreeMap<NodeId, Renewals>,
     waiting: Vec<Request>,
     round: Option<Round>,
     rounds: u64,
     /// Start of the latest confirmed round, and the voters that confirmed it.
     proof: Option<(Now, BTreeSet<NodeId>)>,
-    fence: Fence,
+    barrier: Barrier,
     grace: Grace,
     /// Generations whose lease has expired, and that are about to be declared dead.
-    condemned: BTreeMap<NodeId, Life>,
+    expired: BTreeMap<NodeId, Generation>,
     /// Time of the latest step.
     now: Now,
-    broken: Broken,
+    broken: ActiveMutant,
 }
 
 impl Grants {
@@ -188,17 +188,17 @@ impl Grants {
             inc,
             voters: Vec::new(),
             nodes: None,
-            office: now,
-            heard: BTreeMap::new(),
+            master_since: now,
+            renewals: BTreeMap::new(),
             waiting: Vec::new(),
             round: None,
             rounds: 0,
             proof: None,
-            fence: Fence::Asking { answers: BTreeMap::new(), again: now },
+            barrier: Barrier::Asking { answers: BTreeMap::new(), again: now },
             grace: Grace::default(),
-            condemned: BTreeMap::new(),
+            expired: BTreeMap::new(),
             now,
-            broken: Broken::default(),
+            broken: ActiveMutant::default(),
         }
     }
 
@@ -207,7 +207,7 @@ impl Grants {
     pub fn with(mut self, mutant: Option<Mutant>) -> Self {
         self.broken = mutant.into();
         if self.broken.is(Mutant::NoFenceWait) {
-            self.fence = Fence::Done(Now::ZERO);
+            self.barrier = Barrier::Done(Now::ZERO);
         }
         self
     }
@@ -216,30 +216,30 @@ impl Grants {
     pub fn step(&mut self, now: Now, event: Event, out: &mut Vec<Effect>) {
         self.now = now;
         match event {
-            Event::Nodes(nodes) => self.know(now, nodes),
+            Event::Nodes(nodes) => self.update_nodes(now, nodes),
             Event::Voters(voters) => self.voters = voters,
             Event::Grace(_) if self.broken.is(Mutant::NoGrace) => {}
             Event::Grace(length) => self.grace.length = length,
-            Event::ColdVoter if self.fenced().is_none() => self.grace.begin(now, Now::ZERO),
+            Event::ColdVoter if self.barrier_time().is_none() => self.grace.begin(now, Now::ZERO),
             Event::ColdVoter => {}
             Event::Lease { times, change } => (self.times, self.shortened) = (times, change.map(|it| (it, now))),
-            Event::Renew(renew) => self.asked(now, &renew, out),
+            Event::Renew(renew) => self.on_renew(now, &renew, out),
             Event::Confirmed { voter, round } => {
                 if let Some(current) = self.round.as_mut().filter(|current| current.number == round) {
                     current.confirmed.insert(voter);
                 }
             }
-            Event::Fenced { voter, age } => {
-                if let Fence::Asking { answers, .. } = &mut self.fence {
+            Event::TermBarrierAck { voter, age } => {
+                if let Barrier::Asking { answers, .. } = &mut self.barrier {
                     let last = answers.entry(voter).or_insert(Now::MAX);
                     *last = now.saturating_sub(age).min(*last);
                 }
             }
-            Event::Pardoned { node, life } => {
-                if self.condemned.get(&node) == Some(&life) {
-                    self.condemned.remove(&node);
+            Event::ExpiryCancelled { node, generation } => {
+                if self.expired.get(&node) == Some(&generation) {
+                    self.expired.remove(&node);
                     // Delay the next attempt, in case it is rejected too.
-                    self.heard.entry(node).or_default().since =
+                    self.renewals.entry(node).or_default().since =
                         (now + self.times.renew).saturating_sub(self.times.wait());
                 }
             }
@@ -247,35 +247,36 @@ impl Grants {
         }
         self.ask_voters(now, out);
         self.end_round(out);
-        let unproved = self.judge(now, out);
+        let unproved = self.expire_leases(now, out);
         self.begin_round(now, unproved, out);
     }
 
     /// Returns the deadline for the next [`Event::Tick`].
     pub fn next(&self) -> Option<Now> {
-        let round = self.round.as_ref().map(|round| round.begun + self.patience());
-        let fence = match &self.fence {
-            Fence::Asking { again, .. } => Some(*again).filter(|_| !self.voters.is_empty()),
-            Fence::Done(_) => None,
+        let round = self.round.as_ref().map(|round| round.begun + self.voter_timeout());
+        let barrier = match &self.barrier {
+            Barrier::Asking { again, .. } => Some(*again).filter(|_| !self.voters.is_empty()),
+            Barrier::Done(_) => None,
         };
         // A node that is already overdue waits for a round.
-        let lapses = self.candidates().map(|(node, _)| self.lapse(node)).map(|lapse| match lapse > self.now {
-            true => Some(lapse),
+        let lapses = self.candidates().map(|(node, _)| self.expiry_time(node)).map(|expiry| match expiry > self.now {
+            true => Some(expiry),
             false if self.round.is_none() => Some(self.now + self.times.renew),
             false => None,
         });
-        [round, fence, lapses.flatten().min()].into_iter().flatten().min()
+        [round, barrier, lapses.flatten().min()].into_iter().flatten().min()
     }
 
     /// Returns the term up to which a node has reported that it does not hold the master IP
     /// ([`Renew::without_address`]).
     pub fn without_address(&self, node: NodeId) -> u64 {
-        self.heard.get(&node).map_or(0, |heard| heard.without_address)
+        self.renewals.get(&node).map_or(0, |renewals| renewals.without_address)
     }
 
     /// Returns whether a node is certain to hold no lease from any master at `now` (L7).
-    pub fn has_lapsed(&self, node: NodeId, now: Now) -> bool {
-        self.fenced().is_some() && self.last(node).is_some_and(|last| now >= last + self.times.wait())
+    pub fn has_expired(&self, node: NodeId, now: Now) -> bool {
+        self.barrier_time().is_some()
+            && self.last_possible_grant(node).is_some_and(|last| now >= last + self.times.wait())
     }
 
     /// Returns the times in effect.
@@ -287,56 +288,56 @@ impl Grants {
     /// and earlier masters have expired (L12).
     pub fn old_leases_ended(&self, now: Now) -> Option<u64> {
         let (change, since) = self.shortened?;
-        (now >= since.max(self.fenced()?) + self.times.wait()).then_some(change)
+        (now >= since.max(self.barrier_time()?) + self.times.wait()).then_some(change)
     }
 
     /// Returns the age of the latest round that could have granted the node a lease. For reports.
     pub fn age(&self, node: NodeId, now: Now) -> Option<Duration> {
-        self.last(node).map(|last| now.saturating_sub(last))
+        self.last_possible_grant(node).map(|last| now.saturating_sub(last))
     }
 
     /// Returns whether a node is within its grace period, or may be because the voters have not answered yet (L11).
     pub fn is_awaited(&self, node: NodeId, now: Now) -> bool {
-        self.last(node).is_none() || !self.grace_left(node, now).is_zero()
+        self.last_possible_grant(node).is_none() || !self.grace_left(node, now).is_zero()
     }
 
     /// Returns the remaining grace period of a node that has not renewed since the majority formed (L11).
     pub fn grace_left(&self, node: NodeId, now: Now) -> Duration {
-        self.grace.until(self.heard.get(&node).and_then(|heard| heard.granted)).saturating_sub(now)
+        self.grace.until(self.renewals.get(&node).and_then(|renewals| renewals.granted)).saturating_sub(now)
     }
 
     /// Returns how long to wait for the voters' answers.
-    fn patience(&self) -> Duration {
+    fn voter_timeout(&self) -> Duration {
         self.times.renew * 2
     }
 
-    fn fenced(&self) -> Option<Now> {
-        match self.fence {
-            Fence::Done(last) => Some(last),
-            Fence::Asking { .. } => None,
+    fn barrier_time(&self) -> Option<Now> {
+        match self.barrier {
+            Barrier::Done(last) => Some(last),
+            Barrier::Asking { .. } => None,
         }
     }
 
-    fn last(&self, node: NodeId) -> Option<Now> {
-        self.fenced().max(self.heard.get(&node).and_then(|heard| heard.granted))
+    fn last_possible_grant(&self, node: NodeId) -> Option<Now> {
+        self.barrier_time().max(self.renewals.get(&node).and_then(|renewals| renewals.granted))
     }
 
     /// Returns when a node that stays silent may be declared dead. Every live guard first gets time to find this
     /// master, because a long election lets all leases expire.
-    fn lapse(&self, node: NodeId) -> Now {
-        let heard = self.heard.get(&node).copied().unwrap_or_default();
-        let last = self.last(node).unwrap_or_default().max(heard.since);
-        (last + self.times.wait()).max(self.office + self.times.renew * 3).max(self.grace.until(heard.granted))
+    fn expiry_time(&self, node: NodeId) -> Now {
+        let renewals = self.renewals.get(&node).copied().unwrap_or_default();
+        let last = self.last_possible_grant(node).unwrap_or_default().max(renewals.since);
+        (last + self.times.wait()).max(self.master_since + self.times.renew * 3).max(self.grace.until(renewals.granted))
     }
 
     /// Returns the nodes that can be declared dead.
-    fn candidates(&self) -> impl Iterator<Item = (NodeId, Life)> {
-        let fenced = self.fenced().is_some();
-        let nodes = self.nodes.iter().flatten().filter(move |_| fenced);
-        let may = |(node, it): &(&NodeId, &Standing)| {
-            it.armed && !it.dead && it.life != Life(0) && self.condemned.get(node) != Some(&it.life)
+    fn candidates(&self) -> impl Iterator<Item = (NodeId, Generation)> {
+        let barrier_passed = self.barrier_time().is_some();
+        let nodes = self.nodes.iter().flatten().filter(move |_| barrier_passed);
+        let may = |(node, it): &(&NodeId, &NodeStanding)| {
+            it.armed && !it.dead && it.generation != Generation(0) && self.expired.get(node) != Some(&it.generation)
         };
-        nodes.filter(may).map(|(node, it)| (*node, it.life))
+        nodes.filter(may).map(|(node, it)| (*node, it.generation))
     }
 
     fn is_majority(&self, of: impl Fn(&NodeId) -> bool) -> bool {
@@ -344,29 +345,30 @@ impl Grants {
         !self.voters.is_empty() && self.voters.iter().all(has)
     }
 
-    fn know(&mut self, now: Now, nodes: BTreeMap<NodeId, Standing>) {
+    fn update_nodes(&mut self, now: Now, nodes: BTreeMap<NodeId, NodeStanding>) {
         let Some(known) = &self.nodes else {
-            self.office = now;
+            self.master_since = now;
             self.nodes = Some(nodes);
             return;
         };
         for (node, new) in &nodes {
-            let same = known.get(node).is_some_and(|old| old.life == new.life && old.armed == new.armed);
+            let same = known.get(node).is_some_and(|old| old.generation == new.generation && old.armed == new.armed);
             if !same {
-                self.heard.entry(*node).or_default().since = now;
+                self.renewals.entry(*node).or_default().since = now;
             }
         }
-        self.condemned.retain(|node, life| nodes.get(node).is_some_and(|it| it.life == *life && !it.dead));
+        self.expired
+            .retain(|node, generation| nodes.get(node).is_some_and(|it| it.generation == *generation && !it.dead));
         self.nodes = Some(nodes);
     }
 
-    fn asked(&mut self, now: Now, renew: &Renew, out: &mut Vec<Effect>) {
+    fn on_renew(&mut self, now: Now, renew: &Renew, out: &mut Vec<Effect>) {
         if renew.inc != self.inc {
             return;
         }
-        let heard = self.heard.entry(renew.node).or_default();
-        heard.without_address = heard.without_address.max(renew.without_address);
-        let request = Request { node: renew.node, life: renew.life, q: renew.q, came: now };
+        let renewals = self.renewals.entry(renew.node).or_default();
+        renewals.without_address = renewals.without_address.max(renew.without_address);
+        let request = Request { node: renew.node, generation: renew.generation, q: renew.q, received: now };
         if self.broken.is(Mutant::GrantWithoutRound) {
             return self.grant(now, request, out);
         }
@@ -377,24 +379,24 @@ impl Grants {
     }
 
     fn ask_voters(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let patience = self.patience();
-        let Fence::Asking { answers, .. } = &self.fence else { return };
+        let timeout = self.voter_timeout();
+        let Barrier::Asking { answers, .. } = &self.barrier else { return };
         if self.is_majority(|voter| answers.contains_key(voter)) {
             let absence = now.saturating_sub(answers.values().copied().min().unwrap_or(now));
             if is_outage(&self.times, absence) || self.broken.is(Mutant::GraceAfterEveryElection) {
                 self.grace.begin(now, Now::ZERO);
             }
-            self.fence = Fence::Done(answers.values().copied().max().unwrap_or(now));
+            self.barrier = Barrier::Done(answers.values().copied().max().unwrap_or(now));
             return;
         }
         let all = self.voters.iter().flatten();
         let voters: BTreeSet<NodeId> = all.filter(|voter| !answers.contains_key(voter)).copied().collect();
-        if let Fence::Asking { again, .. } = &mut self.fence
+        if let Barrier::Asking { again, .. } = &mut self.barrier
             && now >= *again
             && !voters.is_empty()
         {
-            *again = now + patience;
-            out.push(Effect::Fence { voters });
+            *again = now + timeout;
+            out.push(Effect::TermBarrier { voters });
         }
     }
 
@@ -405,7 +407,7 @@ impl Grants {
             return;
         }
         let Some(round) = self.round.take() else { return };
-        let previous = self.proof.as_ref().map_or(self.office, |(begun, _)| *begun);
+        let previous = self.proof.as_ref().map_or(self.master_since, |(begun, _)| *begun);
         if is_outage(&self.times, round.begun.saturating_sub(previous)) {
             self.grace.begin(self.now, round.begun);
         }
@@ -417,25 +419,25 @@ impl Grants {
 
     /// Answers one request. `begun` is the start of the round that authorizes it.
     fn grant(&mut self, begun: Now, request: Request, out: &mut Vec<Effect>) {
-        let Request { node, life, q, .. } = request;
+        let Request { node, generation, q, .. } = request;
         let known = self.nodes.as_ref().and_then(|nodes| nodes.get(&node)).copied();
         let unknown_is_fine = self.broken.is(Mutant::GrantBeforeOffice) && self.nodes.is_none();
         let standing = match known {
             Some(standing) => standing,
-            None if unknown_is_fine => Standing { life, dead: false, armed: false },
+            None if unknown_is_fine => NodeStanding { generation, dead: false, armed: false },
             None => return,
         };
-        if life < standing.life || life == standing.life && standing.dead {
-            out.push(Effect::Refuse { node, q, now: standing.life });
+        if generation < standing.generation || generation == standing.generation && standing.dead {
+            out.push(Effect::Refuse { node, q, now: standing.generation });
             return;
         }
         // A generation that is not yet in the state will retry. One that is about to be declared dead gets nothing
         // (L7).
-        let condemned = self.condemned.get(&node) == Some(&life) && !self.broken.is(Mutant::GrantToCondemned);
-        if life == standing.life && !condemned {
-            let heard = self.heard.entry(node).or_default();
-            heard.granted = heard.granted.max(Some(begun));
-            out.push(Effect::Grant { node, life, q });
+        let is_expired = self.expired.get(&node) == Some(&generation) && !self.broken.is(Mutant::GrantToCondemned);
+        if generation == standing.generation && !is_expired {
+            let renewals = self.renewals.entry(node).or_default();
+            renewals.granted = renewals.granted.max(Some(begun));
+            out.push(Effect::Grant { node, generation, q });
         }
     }
 
@@ -443,50 +445,50 @@ impl Grants {
     ///
     /// The proof is a confirmed round that began after the deadline. It shows that this master was not itself cut off
     /// or suspended, and that all earlier requests were processed.
-    fn judge(&mut self, now: Now, out: &mut Vec<Effect>) -> bool {
+    fn expire_leases(&mut self, now: Now, out: &mut Vec<Effect>) -> bool {
         let mut unproved = false;
-        let mut lapsed = Vec::new();
-        for (node, life) in self.candidates() {
-            let lapse = self.lapse(node);
-            if now < lapse || self.is_heard(node, life) {
+        let mut due = Vec::new();
+        for (node, generation) in self.candidates() {
+            let expiry = self.expiry_time(node);
+            if now < expiry || self.has_pending_request(node, generation) {
                 continue;
             }
             match &self.proof {
-                Some((begun, voters)) if *begun >= lapse || self.broken.is(Mutant::CondemnUnproved) => {
-                    lapsed.push((node, life, voters.iter().copied().collect()));
+                Some((begun, voters)) if *begun >= expiry || self.broken.is(Mutant::CondemnUnproved) => {
+                    due.push((node, generation, voters.iter().copied().collect()));
                 }
                 _ => unproved = true,
             }
         }
-        for (node, life, voters) in lapsed {
-            let last = self.last(node).unwrap_or_default();
+        for (node, generation, voters) in due {
+            let last = self.last_possible_grant(node).unwrap_or_default();
             let evidence = Evidence::LeaseEnded {
                 silent_ms: millis(now.saturating_sub(last)),
                 wait_ms: millis(self.times.wait()),
-                of_older_master: self.heard.get(&node).and_then(|heard| heard.granted) != Some(last),
+                of_older_master: self.renewals.get(&node).and_then(|renewals| renewals.granted) != Some(last),
                 voters,
             };
-            self.condemned.insert(node, life);
-            out.push(Effect::Condemn { node, life, evidence });
+            self.expired.insert(node, generation);
+            out.push(Effect::Expire { node, generation, evidence });
         }
         unproved
     }
 
     /// Returns whether a request of this generation is waiting to be granted.
-    fn is_heard(&self, node: NodeId, life: Life) -> bool {
+    fn has_pending_request(&self, node: NodeId, generation: Generation) -> bool {
         let collected = self.round.iter().flat_map(|round| &round.requests);
-        self.waiting.iter().chain(collected).any(|request| request.node == node && request.life == life)
+        self.waiting.iter().chain(collected).any(|request| request.node == node && request.generation == generation)
     }
 
     /// Starts a round if requests are waiting, or if `needed` for an expiry.
     fn begin_round(&mut self, now: Now, needed: bool, out: &mut Vec<Effect>) {
         if self.nodes.is_none() && !self.broken.is(Mutant::GrantBeforeOffice) {
-            return self.forget(now);
+            return self.drop_stale_requests(now);
         }
         if let Some(round) = self.round.take_if(|round| now >= round.begun + self.times.renew * 2) {
             self.waiting.extend(round.requests);
         }
-        self.forget(now);
+        self.drop_stale_requests(now);
         if self.round.is_some() || self.waiting.is_empty() && !needed {
             return;
         }
@@ -497,8 +499,8 @@ impl Grants {
     }
 
     /// Drops requests so old that the resulting lease would already have expired.
-    fn forget(&mut self, now: Now) {
-        self.waiting.retain(|request| now < request.came + self.times.lease);
+    fn drop_stale_requests(&mut self, now: Now) {
+        self.waiting.retain(|request| now < request.received + self.times.lease);
     }
 }
 

@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use model::{Incarnation, Life, NodeId, RunId};
+use model::{Generation, Incarnation, NodeId, RunId};
 
 use crate::message::{Answer, Grant};
-use crate::mutant::{Broken, Mutant};
+use crate::mutant::{ActiveMutant, Mutant};
 use crate::{Now, Times};
 
 /// Maximum number of outstanding requests; older ones could no longer yield a lease.
-const MAX_ASKED: usize = 64;
+const MAX_PENDING_REQUESTS: usize = 64;
 
 /// Maximum interval between ticks.
-const IDLE: Duration = Duration::from_secs(1);
+const IDLE_TICK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The identity under which the guard renews, as last reported by its daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -23,7 +23,7 @@ pub struct Identity {
     /// The node.
     pub node: NodeId,
     /// Its generation. Zero means that it has not joined, and no lease is requested.
-    pub life: Life,
+    pub generation: Generation,
 }
 
 /// What happens to a run when the lease expires (L8).
@@ -90,9 +90,9 @@ pub enum Effect {
     /// Notify the daemon of the lease's expiry time, which may be in the past.
     Lease(Now),
     /// Pause these runs.
-    Stop(BTreeSet<RunId>),
+    Pause(BTreeSet<RunId>),
     /// Resume these paused runs.
-    Continue(BTreeSet<RunId>),
+    Resume(BTreeSet<RunId>),
     /// Kill these runs, which the node no longer owns.
     Kill(BTreeSet<RunId>),
     /// Remove the master IP from this node. Must complete before the next [`Self::Renew`] is sent, which reports it.
@@ -111,11 +111,11 @@ struct Run {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Phase {
     /// Not paused by the guard.
-    Free,
+    Running,
     /// Paused at `since`. Requests numbered `before` and higher were sent afterwards.
-    Stopped { since: Now, before: u64 },
+    Paused { since: Now, before: u64 },
     /// Being killed; its exit has not been seen yet.
-    Ending,
+    Killing,
 }
 
 /// The guard of one node.
@@ -125,14 +125,14 @@ pub struct Guard {
     /// The node's identity. While `None`, no lease is requested or enforced.
     identity: Option<Identity>,
     /// Time of the daemon's last heartbeat.
-    heard: Option<Now>,
+    last_heartbeat: Option<Now>,
     /// When the current daemon connected.
     began: Now,
     /// Time of the last heartbeat from a daemon that had settled; see [`Times::daemon_settles`].
     settled: Now,
     /// The daemon counts as hung without a heartbeat by this time. One that is starting, or predates the guard, gets
     /// twice as long.
-    hangs: Now,
+    hang_deadline: Now,
     /// The daemon is being replaced, and has sent no heartbeat since.
     replacing: bool,
     until: Now,
@@ -151,14 +151,14 @@ pub struct Guard {
     /// The last request that was granted.
     granted_q: Option<u64>,
     /// Send times, by request number.
-    asked: BTreeMap<u64, Now>,
+    sent_at: BTreeMap<u64, Now>,
     next_renew: Now,
     /// This interval's request has already been redirected once.
     redirected: bool,
     runs: BTreeMap<RunId, Run>,
     /// Time of the latest step.
     now: Now,
-    broken: Broken,
+    broken: ActiveMutant,
 }
 
 impl Guard {
@@ -167,11 +167,11 @@ impl Guard {
         Self {
             times,
             identity: None,
-            heard: None,
+            last_heartbeat: None,
             began: now,
             // The daemon's history before this guard started is unknown.
             settled: now,
-            hangs: now + times.daemon_hung * 2,
+            hang_deadline: now + times.daemon_hung * 2,
             replacing: false,
             until: Now::ZERO,
             held: false,
@@ -181,12 +181,12 @@ impl Guard {
             granted: None,
             q: 1,
             granted_q: None,
-            asked: BTreeMap::new(),
+            sent_at: BTreeMap::new(),
             next_renew: now,
             redirected: false,
             runs: BTreeMap::new(),
             now,
-            broken: Broken::default(),
+            broken: ActiveMutant::default(),
         }
     }
 
@@ -203,26 +203,26 @@ impl Guard {
         match event {
             Event::DaemonBegins => self.began = now,
             Event::Daemon(identity) => {
-                self.heard = Some(now);
+                self.last_heartbeat = Some(now);
                 if now >= self.began + self.times.daemon_settles {
                     self.settled = now;
                 }
-                self.hangs = now + self.times.daemon_hung;
+                self.hang_deadline = now + self.times.daemon_hung;
                 self.replacing = false;
                 self.identify(identity, out);
             }
             Event::Register { run, protection } => {
-                self.runs.entry(run).or_insert(Run { protection, phase: Phase::Free }).protection = protection;
+                self.runs.entry(run).or_insert(Run { protection, phase: Phase::Running }).protection = protection;
             }
             Event::Ended(run) => {
                 self.runs.remove(&run);
             }
-            Event::Answer { q, answer } => self.answered(q, answer, out),
+            Event::Answer { q, answer } => self.on_answer(q, answer, out),
             Event::Tick => {}
         }
         self.enforce(out);
-        self.park(out);
-        self.look_after_daemon(out);
+        self.kill_parked_runs(out);
+        self.check_daemon(out);
         self.renew(out);
     }
 
@@ -251,14 +251,14 @@ impl Guard {
     pub fn next(&self) -> Now {
         let parked = self.runs.values().filter_map(|run| self.parked_until(run));
         [
-            self.may_ask().then_some(self.next_renew),
+            self.may_renew().then_some(self.next_renew),
             self.held.then_some(self.until),
-            (!self.replacing).then_some(self.hangs),
+            (!self.replacing).then_some(self.hang_deadline),
         ]
         .into_iter()
         .flatten()
         .chain(parked)
-        .fold(self.now + IDLE, Now::min)
+        .fold(self.now + IDLE_TICK_INTERVAL, Now::min)
     }
 
     /// Sets the node's identity. A new generation or incarnation starts without a lease. So does a new guard, whose
@@ -274,7 +274,7 @@ impl Guard {
         }
         self.identity = identity;
         self.until = Now::ZERO;
-        self.asked.clear();
+        self.sent_at.clear();
         self.granted = None;
         self.next_renew = self.now;
         if identity.is_some() {
@@ -282,25 +282,27 @@ impl Guard {
         }
     }
 
-    fn answered(&mut self, q: u64, answer: Answer, out: &mut Vec<Effect>) {
-        let (Some(identity), Some(sent)) = (self.identity, self.asked.get(&q).copied()) else { return };
+    fn on_answer(&mut self, q: u64, answer: Answer, out: &mut Vec<Effect>) {
+        let (Some(identity), Some(sent)) = (self.identity, self.sent_at.get(&q).copied()) else { return };
         match answer {
-            Answer::Granted(grant) if grant.inc == identity.inc && grant.life == identity.life && grant.q == q => {
+            Answer::Granted(grant)
+                if grant.inc == identity.inc && grant.generation == identity.generation && grant.q == q =>
+            {
                 self.grant(identity, sent, &grant, out);
             }
-            Answer::Ended { now, term } if now >= identity.life && term >= self.term => {
+            Answer::Ended { now, term } if now >= identity.generation && term >= self.term => {
                 self.term = term;
                 self.until = Now::ZERO;
-                let over = |run: &Run| run.protection.needs_lease() || run.phase != Phase::Free;
-                let over = self.runs.iter().filter(|(_, run)| over(run)).map(|(id, _)| *id).collect();
-                self.end(over, out);
+                let to_kill = |run: &Run| run.protection.needs_lease() || run.phase != Phase::Running;
+                let to_kill = self.runs.iter().filter(|(_, run)| to_kill(run)).map(|(id, _)| *id).collect();
+                self.kill_runs(to_kill, out);
             }
             // Ignore redirects for requests older than the last granted one: their sender may be out of date.
             Answer::NotMaster(hint) if self.granted_q.is_none_or(|granted| granted < q) && hint.is_some() => {
                 if hint != self.master && !self.redirected {
                     self.redirected = true;
                     self.master = hint;
-                    self.ask(out);
+                    self.send_renewal(out);
                 }
             }
             Answer::Granted(_) | Answer::Ended { .. } | Answer::NotMaster(_) | Answer::NotYet => {}
@@ -336,33 +338,33 @@ impl Guard {
         // A paused guest resumes only if the grant answers a request sent after the pause, and still lists the run.
         let unasked = self.broken.is(Mutant::ContinuedWithoutAsking);
         let asked_after = |run: &Run| match run.phase {
-            Phase::Stopped { before, .. } => grant.q >= before || unasked,
-            Phase::Free | Phase::Ending => false,
+            Phase::Paused { before, .. } => grant.q >= before || unasked,
+            Phase::Running | Phase::Killing => false,
         };
         let known = self.runs.iter().filter(|(_, run)| asked_after(run)).map(|(id, _)| *id);
         let (mine, lost) = known.partition(|id| grant.runs.contains(id) || unasked);
-        self.end(lost, out);
+        self.kill_runs(lost, out);
         if self.holds(self.now) {
-            self.free(mine, out);
+            self.resume_runs(mine, out);
         }
     }
 
-    fn end(&mut self, over: BTreeSet<RunId>, out: &mut Vec<Effect>) {
-        let over = self.change(over, Phase::Ending);
-        if !over.is_empty() {
-            out.push(Effect::Kill(over));
+    fn kill_runs(&mut self, to_kill: BTreeSet<RunId>, out: &mut Vec<Effect>) {
+        let to_kill = self.set_phase(to_kill, Phase::Killing);
+        if !to_kill.is_empty() {
+            out.push(Effect::Kill(to_kill));
         }
     }
 
-    fn free(&mut self, mine: BTreeSet<RunId>, out: &mut Vec<Effect>) {
-        let mine = self.change(mine, Phase::Free);
+    fn resume_runs(&mut self, mine: BTreeSet<RunId>, out: &mut Vec<Effect>) {
+        let mine = self.set_phase(mine, Phase::Running);
         if !mine.is_empty() {
-            out.push(Effect::Continue(mine));
+            out.push(Effect::Resume(mine));
         }
     }
 
     /// Moves runs to `phase`, and returns those whose phase changed.
-    fn change(&mut self, runs: BTreeSet<RunId>, phase: Phase) -> BTreeSet<RunId> {
+    fn set_phase(&mut self, runs: BTreeSet<RunId>, phase: Phase) -> BTreeSet<RunId> {
         let mut change = |id: &RunId| {
             let run = self.runs.get_mut(id)?;
             (std::mem::replace(&mut run.phase, phase) != phase).then_some(*id)
@@ -375,12 +377,12 @@ impl Guard {
         let holds = self.holds(self.now);
         let lapsed = std::mem::replace(&mut self.held, holds) && !holds;
         if self.identity.is_some() && !holds && (lapsed || !self.broken.is(Mutant::RunSlipsIn)) {
-            let phase = Phase::Stopped { since: self.now, before: self.q };
-            let free = |run: &Run| run.protection.needs_lease() && run.phase == Phase::Free;
+            let phase = Phase::Paused { since: self.now, before: self.q };
+            let free = |run: &Run| run.protection.needs_lease() && run.phase == Phase::Running;
             let free = self.runs.iter().filter(|(_, run)| free(run)).map(|(id, _)| *id).collect();
-            let stopped = self.change(free, phase);
+            let stopped = self.set_phase(free, phase);
             if !stopped.is_empty() {
-                out.push(Effect::Stop(stopped));
+                out.push(Effect::Pause(stopped));
             }
             if lapsed {
                 out.push(Effect::DropAddress);
@@ -392,13 +394,13 @@ impl Guard {
     }
 
     /// Kills the runs that have been paused for too long.
-    fn park(&mut self, out: &mut Vec<Effect>) {
+    fn kill_parked_runs(&mut self, out: &mut Vec<Effect>) {
         let now = self.now;
-        let over = |run: &Run| self.parked_until(run).is_some_and(|until| now >= until);
-        let parked = self.runs.iter().filter(|(_, run)| over(run)).map(|(id, _)| *id).collect();
+        let to_kill = |run: &Run| self.parked_until(run).is_some_and(|until| now >= until);
+        let parked = self.runs.iter().filter(|(_, run)| to_kill(run)).map(|(id, _)| *id).collect();
         match self.broken.is(Mutant::ContinuedOnTimeout) {
-            true => self.free(parked, out),
-            false => self.end(parked, out),
+            true => self.resume_runs(parked, out),
+            false => self.kill_runs(parked, out),
         }
     }
 
@@ -413,28 +415,28 @@ impl Guard {
             Protection::Unfenced => true,
         };
         match run.phase {
-            Phase::Stopped { since, .. } if is_limited && self.identity.is_some() => Some(since + park),
+            Phase::Paused { since, .. } if is_limited && self.identity.is_some() => Some(since + park),
             _ => None,
         }
     }
 
     /// Replaces the daemon if it hangs.
-    fn look_after_daemon(&mut self, out: &mut Vec<Effect>) {
-        if self.now >= self.hangs && !self.replacing {
+    fn check_daemon(&mut self, out: &mut Vec<Effect>) {
+        if self.now >= self.hang_deadline && !self.replacing {
             self.replacing = true;
             out.push(Effect::ReplaceDaemon);
         }
     }
 
     /// Returns whether the guard may request leases (L9).
-    fn may_ask(&self) -> bool {
-        let lives = self.identity.is_some_and(|identity| identity.life != Life(0));
+    fn may_renew(&self) -> bool {
+        let generations = self.identity.is_some_and(|identity| identity.generation != Generation(0));
         let works = self.now < self.settled + self.times.daemon_unsettled;
-        lives && works && self.heard.is_some_and(|heard| self.now < heard + self.times.daemon_silence)
+        generations && works && self.last_heartbeat.is_some_and(|heard| self.now < heard + self.times.daemon_silence)
     }
 
     fn renew(&mut self, out: &mut Vec<Effect>) {
-        if !self.may_ask() || self.now < self.next_renew {
+        if !self.may_renew() || self.now < self.next_renew {
             return;
         }
         // A master that has not granted the last requests may have been replaced.
@@ -443,16 +445,16 @@ impl Guard {
         }
         self.next_renew = self.now + self.times.renew;
         self.redirected = false;
-        self.ask(out);
+        self.send_renewal(out);
     }
 
-    fn ask(&mut self, out: &mut Vec<Effect>) {
-        let Some(identity) = self.identity.filter(|_| self.may_ask()) else { return };
+    fn send_renewal(&mut self, out: &mut Vec<Effect>) {
+        let Some(identity) = self.identity.filter(|_| self.may_renew()) else { return };
         let q = self.q;
         self.q += 1;
-        self.asked.insert(q, self.now);
-        while self.asked.len() > MAX_ASKED {
-            self.asked.pop_first();
+        self.sent_at.insert(q, self.now);
+        while self.sent_at.len() > MAX_PENDING_REQUESTS {
+            self.sent_at.pop_first();
         }
         out.push(Effect::Renew { q, identity, without_address: self.without_address, master: self.master });
     }

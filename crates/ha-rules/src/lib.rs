@@ -10,10 +10,10 @@ pub mod exemption;
 mod grace;
 pub mod grants;
 pub mod guard;
+mod ha_warning;
 pub mod message;
 mod mutant;
 pub mod restart;
-mod standing;
 pub mod suspicion;
 pub mod takeover;
 #[cfg(test)]
@@ -28,7 +28,7 @@ pub const STRICT_VOTERS: usize = 3;
 /// Time since this node booted, including suspend.
 pub type Now = std::time::Duration;
 
+pub use ha_warning::failover_warning;
 #[cfg(feature = "mutants")]
 pub use mutant::Mutant;
-pub use standing::standing_warning;
 pub use times::Times;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use model::{Incarnation, Life, NodeId, RunId};
+use model::{Generation, Incarnation, NodeId, RunId};
 use serde::{Deserialize, Serialize};
 
 /// A guard asks for its node's lease (L1).
@@ -13,7 +13,8 @@ pub struct Renew {
     /// The node.
     pub node: NodeId,
     /// Its generation.
-    pub life: Life,
+    #[serde(rename = "life")]
+    pub generation: Generation,
     /// Increasing request number. Only the guard needs to know when it was sent.
     pub q: u64,
     /// The Raft term up to which this node is certain not to hold the master IP: it removed the IP, or never configured
@@ -32,7 +33,8 @@ pub struct Grant {
     /// Term of the master that grants it.
     pub term: u64,
     /// The node's generation.
-    pub life: Life,
+    #[serde(rename = "life")]
+    pub generation: Generation,
     /// The request that is answered.
     pub q: u64,
     /// Lease duration in milliseconds.
@@ -55,7 +57,7 @@ pub enum Answer {
     /// The generation has ended and gets no further leases. The node must rejoin.
     Ended {
         /// The node's current generation.
-        now: Life,
+        now: Generation,
         /// Term of the answering master.
         term: u64,
     },
@@ -76,7 +78,7 @@ pub struct Confirm {
 
 /// A new master asks a voter how long ago it confirmed an earlier master (L6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fence {
+pub struct TermBarrier {
     /// Incarnation of the cluster.
     pub inc: Incarnation,
     /// The master's term.
@@ -85,7 +87,7 @@ pub struct Fence {
 
 /// The answer to a [`TermBarrier`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fenced {
+pub struct TermBarrierAck {
     /// Milliseconds, rounded down, since the voter last confirmed a lower term; at most the age of its process.
     pub age_ms: u64,
     /// It has confirmed none since its process started (L11).

@@ -41,12 +41,12 @@ pub enum Mutant {
 
 /// The injected mutant, if any.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Broken {
+pub(crate) struct ActiveMutant {
     #[cfg(feature = "mutants")]
     mutant: Option<Mutant>,
 }
 
-impl Broken {
+impl ActiveMutant {
     /// Returns whether `mutant` is injected.
     pub fn is(self, mutant: Mutant) -> bool {
         #[cfg(feature = "mutants")]
@@ -60,7 +60,7 @@ impl Broken {
 }
 
 #[cfg(feature = "mutants")]
-impl From<Option<Mutant>> for Broken {
+impl From<Option<Mutant>> for ActiveMutant {
     fn from(mutant: Option<Mutant>) -> Self {
         Self { mutant }
     }

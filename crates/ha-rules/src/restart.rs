@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use model::{Happening, InstanceId, NodeId, State, Timestamp};
+use model::{HistoryEvent, InstanceId, NodeId, State, Timestamp};
 use placement::Host;
 
 use crate::takeover::{candidates, fits};
 
 /// Older crashes are not counted.
-const WINDOW: u64 = 10 * 60 * 1_000_000;
+const CRASH_WINDOW_US: u64 = 10 * 60 * 1_000_000;
 /// Restarts on one node before the instance is moved.
-const RESTARTS: usize = 2;
+const RESTARTS_PER_NODE: usize = 2;
 /// Number of crashes at which restarts stop.
-const LAST: usize = 6;
+const MAX_CRASHES: usize = 6;
 
 /// The action for a guest that stopped unexpectedly.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,19 +29,19 @@ pub enum Verdict {
 
 /// Decides from the instance's recorded crashes: two restarts on a node within ten minutes, then a move to another
 /// node, and no restart after six crashes in ten minutes. The current crash is not in the history yet.
-pub fn judge(state: &State, instance: InstanceId, now: Timestamp, rooms: &BTreeMap<NodeId, Host>) -> Verdict {
+pub fn decide(state: &State, instance: InstanceId, now: Timestamp, hosts: &BTreeMap<NodeId, Host>) -> Verdict {
     let Some(instance) = state.instances.get(&instance) else {
         return Verdict::GiveUp("it is not in the cluster any more".into());
     };
-    let recent = state.history.iter().filter(|record| record.at.0.saturating_add(WINDOW) > now.0);
+    let recent = state.history.iter().filter(|record| record.at.0.saturating_add(CRASH_WINDOW_US) > now.0);
     let crashes: Vec<NodeId> = recent
         .filter_map(|record| match &record.what {
-            Happening::Crashed { instance: crashed, node, .. } if *crashed == instance.id => Some(*node),
+            HistoryEvent::Crashed { instance: crashed, node, .. } if *crashed == instance.id => Some(*node),
             _ => None,
         })
         .collect();
     let here = instance.owner.map_or(instance.primary, |owner| owner.node);
-    if crashes.len() + 1 >= LAST {
+    if crashes.len() + 1 >= MAX_CRASHES {
         return Verdict::GiveUp(format!(
             "it crashed {} times within ten minutes, the last time on {}; 'gnt-instance startup {}' starts it again",
             crashes.len() + 1,
@@ -54,14 +54,14 @@ pub fn judge(state: &State, instance: InstanceId, now: Timestamp, rooms: &BTreeM
         return Verdict::Restart;
     }
     let mut others = candidates(state, instance);
-    others.retain(|it| it.node == here || fits(state, instance, it.node, rooms));
+    others.retain(|it| it.node == here || fits(state, instance, it.node, hosts));
     if others.iter().all(|it| it.node != here)
         && let Some(other) = others.iter().min_by_key(|it| (it.drained, it.shaken, it.node))
     {
         return Verdict::Leave(other.node);
     }
-    let bound = instance.owner.is_some_and(|owner| state.is_void(owner)) && state.unprotected(instance).is_some();
-    if bound || crashes.iter().rev().take_while(|node| **node == here).count() < RESTARTS {
+    let bound = instance.owner.is_some_and(|owner| state.has_ended(owner)) && state.why_unprotected(instance).is_some();
+    if bound || crashes.iter().rev().take_while(|node| **node == here).count() < RESTARTS_PER_NODE {
         return Verdict::Restart;
     }
     let other = others.iter().filter(|it| it.node != here && !it.drained).min_by_key(|it| (it.shaken, it.node));

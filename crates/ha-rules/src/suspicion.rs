@@ -19,13 +19,13 @@ use crate::Now;
 pub const LEVEL: f64 = 8.0;
 
 /// Heartbeat intervals remembered per node.
-const GAPS: usize = 64;
+const MAX_SAMPLES: usize = 64;
 /// Samples needed before they replace the nominal interval.
-const ENOUGH: usize = 8;
+const MIN_SAMPLES: usize = 8;
 /// Initial backoff after a false positive; doubled after each further one.
-const CALM: Duration = Duration::from_secs(10);
+const BACKOFF_DELAY: Duration = Duration::from_secs(10);
 /// Caps the backoff at about ten minutes.
-const DOUBLINGS: u32 = 6;
+const MAX_BACKOFF_DOUBLINGS: u32 = 6;
 
 /// An input to [`Suspicion`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub enum Event {
     /// The nodes that may be declared dead. No others are suspected.
     Nodes(BTreeSet<NodeId>),
     /// A heartbeat from a node.
-    Heard(NodeId),
+    Heartbeat(NodeId),
     /// Percentage of the last seconds in which some local process waited for a CPU (Linux pressure stall information).
     Pressure(u8),
     /// A timer tick, due no later than [`Suspicion::next`].
@@ -44,22 +44,22 @@ pub enum Event {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Prepare to take over from this node.
-    GetReady(NodeId),
+    Prepare(NodeId),
     /// The node is alive or was declared dead: discard unused preparations.
     StandDown(NodeId),
 }
 
 /// Heartbeat statistics of one node.
 #[derive(Clone, Debug)]
-struct Known {
+struct NodeStats {
     /// Time of the last heartbeat, advanced if this machine itself was stalled.
-    heard: Now,
+    last_heartbeat: Now,
     gaps: VecDeque<Duration>,
     suspected: bool,
     /// Consecutive false positives.
-    useless: u32,
+    false_positives: u32,
     /// The node is not suspected before this time.
-    calm: Now,
+    backoff_until: Now,
 }
 
 /// One master's failure detector.
@@ -67,8 +67,8 @@ struct Known {
 pub struct Suspicion {
     level: f64,
     /// The nominal heartbeat interval.
-    usual: Duration,
-    nodes: BTreeMap<NodeId, Known>,
+    interval: Duration,
+    nodes: BTreeMap<NodeId, NodeStats>,
     pressure: u8,
     /// When the next tick was due.
     due: Option<Now>,
@@ -76,31 +76,32 @@ pub struct Suspicion {
 
 impl Suspicion {
     /// Creates the detector of a new master, for the nominal heartbeat `interval`. For `level`, see [`LEVEL`].
-    pub fn new(usual: Duration, level: f64) -> Self {
-        Self { level, usual, nodes: BTreeMap::new(), pressure: 0, due: None }
+    pub fn new(interval: Duration, level: f64) -> Self {
+        Self { level, interval, nodes: BTreeMap::new(), pressure: 0, due: None }
     }
 
     /// Sets the nominal heartbeat interval. A change discards the samples.
-    pub fn set_usual(&mut self, usual: Duration) {
-        if std::mem::replace(&mut self.usual, usual) != usual {
-            self.nodes.values_mut().for_each(|known| known.gaps.clear());
+    pub fn set_interval(&mut self, interval: Duration) {
+        if std::mem::replace(&mut self.interval, interval) != interval {
+            self.nodes.values_mut().for_each(|stats| stats.gaps.clear());
         }
     }
 
     /// Handles an event and appends the resulting effects to `out`.
     pub fn step(&mut self, now: Now, event: Event, out: &mut Vec<Effect>) {
-        self.excuse(now);
+        self.discount_own_delay(now);
         match event {
-            Event::Nodes(nodes) => self.know(now, &nodes, out),
-            Event::Heard(node) => self.heard(now, node, out),
+            Event::Nodes(nodes) => self.update_nodes(now, &nodes, out),
+            Event::Heartbeat(node) => self.on_heartbeat(now, node, out),
             Event::Pressure(percent) => self.pressure = percent.min(100),
             Event::Tick => {}
         }
-        for (node, known) in &mut self.nodes {
-            let silent = now >= known.heard + patience(known, self.usual, self.level, self.pressure);
-            if silent && !known.suspected && now >= known.calm {
-                known.suspected = true;
-                out.push(Effect::GetReady(*node));
+        for (node, stats) in &mut self.nodes {
+            let silent =
+                now >= stats.last_heartbeat + silence_threshold(stats, self.interval, self.level, self.pressure);
+            if silent && !stats.suspected && now >= stats.backoff_until {
+                stats.suspected = true;
+                out.push(Effect::Prepare(*node));
             }
         }
         self.due = self.next();
@@ -108,59 +109,69 @@ impl Suspicion {
 
     /// Returns the deadline for the next [`Event::Tick`], or `None` if no node is left to suspect.
     pub fn next(&self) -> Option<Now> {
-        let open = self.nodes.values().filter(|known| !known.suspected);
-        open.map(|known| (known.heard + patience(known, self.usual, self.level, self.pressure)).max(known.calm)).min()
+        let open = self.nodes.values().filter(|stats| !stats.suspected);
+        open.map(|stats| {
+            (stats.last_heartbeat + silence_threshold(stats, self.interval, self.level, self.pressure))
+                .max(stats.backoff_until)
+        })
+        .min()
     }
 
     /// Compensates for a local stall, during which heartbeats may have queued up unprocessed.
-    fn excuse(&mut self, now: Now) {
+    fn discount_own_delay(&mut self, now: Now) {
         let late = self.due.map_or(Duration::ZERO, |due| now.saturating_sub(due));
-        if late > self.usual / 4 {
-            let silent_since = now.saturating_sub(self.usual);
-            self.nodes.values_mut().for_each(|known| known.heard = known.heard.max(silent_since));
+        if late > self.interval / 4 {
+            let silent_since = now.saturating_sub(self.interval);
+            self.nodes.values_mut().for_each(|stats| stats.last_heartbeat = stats.last_heartbeat.max(silent_since));
         }
     }
 
-    fn know(&mut self, now: Now, nodes: &BTreeSet<NodeId>, out: &mut Vec<Effect>) {
-        for (node, known) in self.nodes.extract_if(.., |node, _| !nodes.contains(node)) {
-            if known.suspected {
+    fn update_nodes(&mut self, now: Now, nodes: &BTreeSet<NodeId>, out: &mut Vec<Effect>) {
+        for (node, stats) in self.nodes.extract_if(.., |node, _| !nodes.contains(node)) {
+            if stats.suspected {
                 out.push(Effect::StandDown(node));
             }
         }
         for node in nodes {
-            let new = || Known { heard: now, gaps: VecDeque::new(), suspected: false, useless: 0, calm: Now::ZERO };
+            let new = || NodeStats {
+                last_heartbeat: now,
+                gaps: VecDeque::new(),
+                suspected: false,
+                false_positives: 0,
+                backoff_until: Now::ZERO,
+            };
             self.nodes.entry(*node).or_insert_with(new);
         }
     }
 
-    fn heard(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
-        let Some(known) = self.nodes.get_mut(&node) else { return };
-        known.gaps.push_back(now.saturating_sub(known.heard));
-        if known.gaps.len() > GAPS {
-            known.gaps.pop_front();
+    fn on_heartbeat(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
+        let Some(stats) = self.nodes.get_mut(&node) else { return };
+        stats.gaps.push_back(now.saturating_sub(stats.last_heartbeat));
+        if stats.gaps.len() > MAX_SAMPLES {
+            stats.gaps.pop_front();
         }
-        known.heard = now;
-        if std::mem::take(&mut known.suspected) {
-            known.calm = now + CALM * 2_u32.pow(known.useless);
-            known.useless = (known.useless + 1).min(DOUBLINGS);
+        stats.last_heartbeat = now;
+        if std::mem::take(&mut stats.suspected) {
+            stats.backoff_until = now + BACKOFF_DELAY * 2_u32.pow(stats.false_positives);
+            stats.false_positives = (stats.false_positives + 1).min(MAX_BACKOFF_DOUBLINGS);
             out.push(Effect::StandDown(node));
-        } else if now >= known.calm + CALM * 2_u32.pow(DOUBLINGS) {
-            known.useless = 0;
+        } else if now >= stats.backoff_until + BACKOFF_DELAY * 2_u32.pow(MAX_BACKOFF_DOUBLINGS) {
+            stats.false_positives = 0;
         }
     }
 }
 
 /// Returns the longest unsuspicious silence: the mean interval plus `level` standard deviations, increased under local
 /// CPU pressure.
-fn patience(known: &Known, usual: Duration, level: f64, pressure: u8) -> Duration {
-    let least = usual.as_secs_f64() / 4.0;
-    let (mean, deviation) = if known.gaps.len() < ENOUGH {
-        (usual.as_secs_f64(), least)
+fn silence_threshold(stats: &NodeStats, interval: Duration, level: f64, pressure: u8) -> Duration {
+    let least = interval.as_secs_f64() / 4.0;
+    let (mean, deviation) = if stats.gaps.len() < MIN_SAMPLES {
+        (interval.as_secs_f64(), least)
     } else {
-        let count = known.gaps.len() as f64;
-        let mean = known.gaps.iter().map(Duration::as_secs_f64).sum::<f64>() / count;
+        let count = stats.gaps.len() as f64;
+        let mean = stats.gaps.iter().map(Duration::as_secs_f64).sum::<f64>() / count;
         let square = |gap: &Duration| (gap.as_secs_f64() - mean).powi(2);
-        (mean, (known.gaps.iter().map(square).sum::<f64>() / count).sqrt())
+        (mean, (stats.gaps.iter().map(square).sum::<f64>() / count).sqrt())
     };
     let level = level * (1.0 + f64::from(pressure) / 100.0);
     Duration::from_secs_f64(mean + level * deviation.max(least))
@@ -196,13 +207,13 @@ mod tests {
         fn hears(&mut self, mut at: u64, gaps: &[u64]) -> u64 {
             for gap in gaps {
                 at += gap;
-                assert_eq!(self.at(at, Event::Heard(NODE)), []);
+                assert_eq!(self.at(at, Event::Heartbeat(NODE)), []);
             }
             at
         }
 
         /// Returns the silence after which the node is suspected.
-        fn patience(&self, since: u64) -> u64 {
+        fn silence_threshold(&self, since: u64) -> u64 {
             self.0.next().unwrap().as_millis() as u64 - since
         }
     }
@@ -211,41 +222,41 @@ mod tests {
     fn a_silence_that_is_unusual_is_a_reason_to_get_ready() {
         let mut master = Master::new();
         let at = master.hears(0, &[150; 100]);
-        assert_eq!(master.patience(at), 300);
+        assert_eq!(master.silence_threshold(at), 300);
         assert_eq!(master.at(at + 299, Event::Tick), []);
-        assert_eq!(master.at(at + 300, Event::Tick), [Effect::GetReady(NODE)]);
+        assert_eq!(master.at(at + 300, Event::Tick), [Effect::Prepare(NODE)]);
         assert_eq!(master.at(at + 400, Event::Tick), []);
         assert_eq!(master.0.next(), None);
-        assert_eq!(master.at(at + 500, Event::Heard(NODE)), [Effect::StandDown(NODE)]);
+        assert_eq!(master.at(at + 500, Event::Heartbeat(NODE)), [Effect::StandDown(NODE)]);
     }
 
     #[test]
-    fn gaps_that_differ_need_more_patience() {
+    fn jitter_raises_the_threshold() {
         let mut master = Master::new();
         let at = master.hears(0, &[100, 200, 150, 250].repeat(20));
         // Mean 175 ms, deviation 56 ms.
-        assert_eq!(master.patience(at), 398);
+        assert_eq!(master.silence_threshold(at), 398);
     }
 
     #[test]
-    fn what_this_machine_misses_itself_is_nobodys_silence() {
+    fn a_local_stall_causes_no_suspicion() {
         let mut master = Master::new();
         let at = master.hears(0, &[150; 20]);
         // The tick was due after 300 ms, but ran only after 2000.
         assert_eq!(master.at(at + 2000, Event::Tick), []);
-        assert_eq!(master.at(at + 2010, Event::Heard(NODE)), []);
-        let due = master.patience(0);
+        assert_eq!(master.at(at + 2010, Event::Heartbeat(NODE)), []);
+        let due = master.silence_threshold(0);
         assert!(due > at + 2010 + 250, "{due}");
         assert_eq!(master.at(due - 1, Event::Tick), []);
-        assert_eq!(master.at(due + 1, Event::Tick), [Effect::GetReady(NODE)]);
+        assert_eq!(master.at(due + 1, Event::Tick), [Effect::Prepare(NODE)]);
     }
 
     #[test]
-    fn waiting_processes_need_more_patience() {
+    fn cpu_pressure_raises_the_threshold() {
         let mut master = Master::new();
         let at = master.hears(0, &[150; 20]);
         master.at(at, Event::Pressure(50));
-        assert_eq!(master.patience(at), 375);
+        assert_eq!(master.silence_threshold(at), 375);
     }
 
     #[test]
@@ -256,24 +267,24 @@ mod tests {
         // Once a second it is silent for 600 ms, for an hour.
         for _ in 0..3600 {
             at = [100, 100, 100, 100].iter().fold(at, |at, gap| {
-                master.at(at + gap, Event::Heard(NODE));
+                master.at(at + gap, Event::Heartbeat(NODE));
                 at + gap
             });
             useless += master.at(at + 550, Event::Tick).len();
             at += 600;
-            master.at(at, Event::Heard(NODE));
+            master.at(at, Event::Heartbeat(NODE));
         }
         assert!(useless <= 12, "{useless}");
     }
 
     #[test]
-    fn who_can_not_be_declared_dead_is_not_suspected() {
+    fn a_node_that_cannot_be_declared_dead_is_not_suspected() {
         let mut master = Master::new();
         assert_eq!(master.at(100, Event::Nodes(BTreeSet::new())), []);
         assert_eq!(master.at(100, Event::Nodes(BTreeSet::from([NODE]))), []);
-        assert_eq!(master.at(400, Event::Tick), [Effect::GetReady(NODE)]);
+        assert_eq!(master.at(400, Event::Tick), [Effect::Prepare(NODE)]);
         assert_eq!(master.at(1500, Event::Nodes(BTreeSet::new())), [Effect::StandDown(NODE)], "it was declared dead");
-        assert_eq!(master.at(9000, Event::Heard(NODE)), []);
+        assert_eq!(master.at(9000, Event::Heartbeat(NODE)), []);
         assert_eq!(master.at(99_000, Event::Tick), []);
     }
 }

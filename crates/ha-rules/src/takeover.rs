@@ -18,15 +18,15 @@ pub struct Choice {
 /// Places every instance that should run and whose owner's generation has ended, by descending `ha_priority` and then
 /// by name. `state` must already include the node's death. Dead, offline and non-`vm_capable` nodes are never chosen,
 /// and drained ones only as a last resort.
-pub fn plan(state: &State, rooms: &BTreeMap<NodeId, Host>) -> Vec<Choice> {
-    plan_without(state, rooms, &BTreeSet::new())
+pub fn plan(state: &State, hosts: &BTreeMap<NodeId, Host>) -> Vec<Choice> {
+    plan_without(state, hosts, &BTreeSet::new())
 }
 
 /// Like [`plan`], but also excludes the `silent` nodes, which the master cannot reach.
-pub fn plan_without(state: &State, rooms: &BTreeMap<NodeId, Host>, silent: &BTreeSet<NodeId>) -> Vec<Choice> {
+pub fn plan_without(state: &State, hosts: &BTreeMap<NodeId, Host>, silent: &BTreeSet<NodeId>) -> Vec<Choice> {
     let mut orphans: Vec<&Instance> = state.instances.values().filter(|instance| is_orphan(state, instance)).collect();
     orphans.sort_by_key(|instance| (Reverse(priority(state, instance)), &instance.name));
-    let target = |node: &NodeId| (*node, Target::new(state, *node, rooms.get(node), None));
+    let target = |node: &NodeId| (*node, Target::new(state, *node, hosts.get(node), None));
     let mut targets: BTreeMap<NodeId, Target<'_>> = state.nodes.keys().map(target).collect();
     let place = |instance: &Instance| {
         let to = place(state, instance, &targets, silent);
@@ -41,22 +41,22 @@ pub fn plan_without(state: &State, rooms: &BTreeMap<NodeId, Host>, silent: &BTre
 }
 
 /// Returns what [`plan`] would do if `node` died now. Empty if the node is already dead or owns nothing.
-pub fn rehearse(state: &State, node: NodeId, rooms: &BTreeMap<NodeId, Host>) -> Vec<Choice> {
-    rehearse_without(state, node, rooms, &BTreeSet::new())
+pub fn rehearse(state: &State, node: NodeId, hosts: &BTreeMap<NodeId, Host>) -> Vec<Choice> {
+    rehearse_without(state, node, hosts, &BTreeSet::new())
 }
 
 /// Like [`rehearse`], using [`plan_without`].
 pub fn rehearse_without(
     state: &State,
     node: NodeId,
-    rooms: &BTreeMap<NodeId, Host>,
+    hosts: &BTreeMap<NodeId, Host>,
     silent: &BTreeSet<NodeId>,
 ) -> Vec<Choice> {
     let owned = |choice: &Choice| {
         let owner = state.instances.get(&choice.instance).and_then(|instance| instance.owner);
-        owner.is_some_and(|owner| owner.node == node && !state.is_void(owner))
+        owner.is_some_and(|owner| owner.node == node && !state.has_ended(owner))
     };
-    let mut choices = plan_without(&state.after_death(node), rooms, silent);
+    let mut choices = plan_without(&state.after_death(node), hosts, silent);
     choices.retain(owned);
     choices
 }
@@ -76,7 +76,7 @@ pub struct Candidate {
 /// on shared storage.
 pub fn candidates(state: &State, instance: &Instance) -> Vec<Candidate> {
     let suits = |(id, node): (&NodeId, &model::Node)| {
-        let anywhere = instance.disk_template.is_anywhere();
+        let anywhere = instance.disk_template.runs_on_any_node();
         let mirrors = instance.disks.iter().filter(|_| !anywhere).map(|disk| disk.mirror.as_ref());
         let boots: Option<Vec<&String>> = mirrors.map(|mirror| mirror?.replica_on(*id)?.1.member.as_ref()).collect();
         let boots = boots.filter(|boots| anywhere || !boots.is_empty())?;
@@ -88,15 +88,15 @@ pub fn candidates(state: &State, instance: &Instance) -> Vec<Candidate> {
 }
 
 /// Returns whether the instance could boot on a node now, according to the node's report.
-pub fn fits(state: &State, instance: &Instance, node: NodeId, rooms: &BTreeMap<NodeId, Host>) -> bool {
-    let target = Target::new(state, node, rooms.get(&node), Some(&instance.name));
+pub fn fits(state: &State, instance: &Instance, node: NodeId, hosts: &BTreeMap<NodeId, Host>) -> bool {
+    let target = Target::new(state, node, hosts.get(&node), Some(&instance.name));
     placement::check(state, &Demand::new(state, instance, Purpose::Takeover), &target).is_ok()
 }
 
 fn is_orphan(state: &State, instance: &Instance) -> bool {
     instance.want == AdminState::Up
         && instance.provision == Provision::Ready
-        && instance.owner.is_some_and(|owner| state.is_void(owner))
+        && instance.owner.is_some_and(|owner| state.has_ended(owner))
 }
 
 fn priority(state: &State, instance: &Instance) -> i64 {
@@ -110,7 +110,7 @@ fn place(
     targets: &BTreeMap<NodeId, Target<'_>>,
     silent: &BTreeSet<NodeId>,
 ) -> Result<(NodeId, String), String> {
-    if let Some(why) = state.unprotected(instance) {
+    if let Some(why) = state.why_unprotected(instance) {
         return Err(why);
     }
     let demand = Demand::new(state, instance, Purpose::Takeover);
@@ -122,7 +122,7 @@ fn place(
             Err(obstacle) => unable.push((candidate.node, obstacle)),
         }
     }
-    let backup = state.tolerance(instance).and_then(|it| it.backup);
+    let backup = state.fault_tolerance(instance).and_then(|it| it.backup);
     let emulates = |node: NodeId| Some(!targets.get(&node)?.inventory?.qemu.as_ref()?.kvm);
     let is_slower = |node: NodeId| {
         instance.hypervisor == "kvm" && emulates(node) == Some(true) && emulates(instance.primary) == Some(false)
@@ -137,7 +137,7 @@ fn place(
     let Some((best, losses)) = best else {
         return Err(why_nowhere(state, instance, &unable, silent));
     };
-    let has_it = if instance.disk_template.is_anywhere() { "can run it" } else { "has in-sync replicas" };
+    let has_it = if instance.disk_template.runs_on_any_node() { "can run it" } else { "has in-sync replicas" };
     let mut reason = format!("{} {has_it}", state.node_name(best.node));
     if let Some(memory) = has(best) {
         reason += &format!(" and {memory} MiB free");
@@ -171,7 +171,7 @@ fn why_nowhere(state: &State, instance: &Instance, unable: &[(NodeId, Obstacle)]
         }
         return format!("no node that has its data can run it: {}", each.join("; "));
     }
-    if instance.disk_template.is_anywhere() {
+    if instance.disk_template.runs_on_any_node() {
         return match candidates(state, instance).is_empty() {
             true => "no other node that can run instances is alive".into(),
             false => "the master cannot reach any other node that can run instances".into(),
@@ -179,7 +179,7 @@ fn why_nowhere(state: &State, instance: &Instance, unable: &[(NodeId, Obstacle)]
     }
     let owner = instance.owner.map(|owner| owner.node);
     let others: Vec<String> =
-        other_nodes(instance, owner).into_iter().map(|node| lacks(state, instance, node, silent)).collect();
+        other_nodes(instance, owner).into_iter().map(|node| why_not_on(state, instance, node, silent)).collect();
     match &others[..] {
         [] => "no other node has a replica of its disks".into(),
         others => format!("no other node can run it with its data: {}", others.join("; ")),
@@ -198,7 +198,7 @@ fn other_nodes(instance: &Instance, owner: Option<NodeId>) -> Vec<NodeId> {
 }
 
 /// Explains in one clause why a node with a replica cannot run an instance.
-fn lacks(state: &State, instance: &Instance, id: NodeId, silent: &BTreeSet<NodeId>) -> String {
+fn why_not_on(state: &State, instance: &Instance, id: NodeId, silent: &BTreeSet<NodeId>) -> String {
     let name = state.node_name(id);
     let Some(node) = state.nodes.get(&id) else { return format!("{name} was removed") };
     let missing = instance.disks.iter().enumerate().find_map(|(index, disk)| {

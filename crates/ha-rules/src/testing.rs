@@ -3,8 +3,8 @@
 
 use model::testing;
 use model::{
-    AdminState, Applied, Cluster, Command, Disk, DiskAccess, DiskId, DiskTemplate, Instance, InstanceId, Life, Mirror,
-    MirrorMode, NewNode, NodeId, ParamValue, Proposal, Provision, ReplicaId, State, Timestamp, Uuid,
+    AdminState, Applied, Cluster, Command, Disk, DiskAccess, DiskId, DiskTemplate, Generation, Instance, InstanceId,
+    Mirror, MirrorMode, NewNode, NodeId, ParamValue, Proposal, Provision, ReplicaId, State, Timestamp, Uuid,
 };
 
 pub fn run(state: &mut State, command: Command) -> Applied {
@@ -12,8 +12,8 @@ pub fn run(state: &mut State, command: Command) -> Applied {
 }
 
 pub fn run_at(state: &mut State, at: Timestamp, command: Command) -> Applied {
-    let office = Some(state.office.map_or(0, |office| office.term));
-    let proposal = Proposal { incarnation: state.incarnation, office, at, commands: vec![command] };
+    let master_term = Some(state.master_term.map_or(0, |master_term| master_term.term));
+    let proposal = Proposal { incarnation: state.incarnation, master_term, at, commands: vec![command] };
     state.apply(&proposal).unwrap().remove(0)
 }
 
@@ -30,24 +30,24 @@ pub fn cluster() -> State {
     };
     let mut state = State::default();
     run(&mut state, testing::init(cluster, new_node(1)));
-    run(&mut state, Command::TakeOffice { node: NodeId(1), term: 1 });
+    run(&mut state, Command::BeginMasterTerm { node: NodeId(1), term: 1 });
     for number in 2..=4 {
         testing::run(&mut state, testing::add_node(new_node(number))).unwrap();
     }
     for number in 1..=4 {
         boot(&mut state, number, "first");
         let node = NodeId(number);
-        let life = state.nodes[&node].life;
-        run(&mut state, Command::Arm { node, life });
+        let generation = state.nodes[&node].generation;
+        run(&mut state, Command::Arm { node, generation });
     }
-    run(&mut state, Command::TakeOffice { node: NodeId(3), term: 2 });
+    run(&mut state, Command::BeginMasterTerm { node: NodeId(3), term: 2 });
     state
 }
 
 /// Reboots a node, which loses its guests.
 pub fn boot(state: &mut State, number: u64, boot: &str) {
     let node = NodeId(number);
-    let previous: Life = state.nodes[&node].life;
+    let previous: Generation = state.nodes[&node].generation;
     run(state, Command::JoinNode { node, boot: boot.into(), previous, runs: Vec::new() });
 }
 

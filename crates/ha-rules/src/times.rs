@@ -37,7 +37,7 @@ pub struct Times {
 impl Times {
     /// Returns the times for a lease duration. The default, [`model::LEASE_MS`], gives the protocol's figures.
     pub fn for_lease(lease: Duration) -> Self {
-        let stretch = model::stretch(u32::try_from(lease.as_millis()).unwrap_or(u32::MAX));
+        let stretch = model::timeout_scale(u32::try_from(lease.as_millis()).unwrap_or(u32::MAX));
         Self {
             renew: Duration::from_millis(150).mul_f64(stretch),
             lease,
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_surely_stopped_a_little_after_its_lease() {
+    fn the_wait_is_slightly_longer_than_the_lease() {
         // 1300 ms * 1.0005 / 0.9995 + 150 ms
         assert_eq!(Times::default().wait().as_micros(), 1_451_300);
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use model::{AdminState, Instance, InstanceId, NodeId, ParamValue, Provision, State};
 
 use crate::Now;
-use crate::mutant::{Broken, Mutant};
+use crate::mutant::{ActiveMutant, Mutant};
 
 /// How long one server must have been without its uplink, and another with one, before anything moves.
 pub const MOVE_DELAY: Duration = Duration::from_secs(10);
@@ -32,7 +32,7 @@ pub struct Uplinks {
     known: BTreeMap<NodeId, (bool, Now)>,
     /// Time of the last evacuation attempt, for each node that is still without an uplink.
     tried: BTreeMap<NodeId, Now>,
-    broken: Broken,
+    broken: ActiveMutant,
 }
 
 impl Uplinks {
@@ -69,7 +69,7 @@ impl Uplinks {
                 let to = destination(state, instance, &connected, &moves);
                 moves.instances.extend(to.map(|to| (instance.id, to)));
             }
-            if state.office.is_some_and(|office| office.node == from) {
+            if state.master_term.is_some_and(|master_term| master_term.node == from) {
                 let able =
                     |id: &NodeId| state.nodes.get(id).is_some_and(|node| is_available(node) && node.may_be_master());
                 moves.master = connected.iter().copied().find(able);
@@ -97,7 +97,7 @@ fn can_migrate(state: &State, instance: &Instance) -> bool {
 fn destination(state: &State, instance: &Instance, connected: &BTreeSet<NodeId>, moves: &Moves) -> Option<NodeId> {
     let suits = |id: &NodeId| {
         let usable = state.nodes.get(id).is_some_and(|it| is_available(it) && it.vm_capable && !it.drained);
-        let has_disks = match instance.disk_template.is_anywhere() {
+        let has_disks = match instance.disk_template.runs_on_any_node() {
             true => state.group_of(*id) == state.group_of(instance.primary),
             false => instance.secondaries.contains(id),
         };
@@ -114,7 +114,7 @@ mod tests {
     /// Node 1 is master and runs vm1, node 2 runs vm2; 4 is the witness.
     fn two_servers() -> State {
         let mut state = cluster();
-        state.office = Some(model::Office { node: NodeId(1), term: 1 });
+        state.master_term = Some(model::MasterTerm { node: NodeId(1), term: 1 });
         add(&mut state, 1, 128, 0, &[1, 2]);
         add(&mut state, 2, 128, 0, &[2, 1]);
         state

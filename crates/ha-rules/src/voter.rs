@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::Now;
-use crate::mutant::{Broken, Mutant};
+use crate::mutant::{ActiveMutant, Mutant};
 
 /// A voter's record of the masters that it has confirmed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -16,13 +16,13 @@ pub struct Voter {
     before: Now,
     /// Whether [`Self::before`] is the time of a confirmation rather than of the start.
     has_older: bool,
-    broken: Broken,
+    broken: ActiveMutant,
 }
 
 impl Voter {
     /// Creates the voter of a process that started at `started`.
     pub fn new(started: Now) -> Self {
-        Self { newest: None, before: started, has_older: false, broken: Broken::default() }
+        Self { newest: None, before: started, has_older: false, broken: ActiveMutant::default() }
     }
 
     /// Injects a mutant.
@@ -57,7 +57,7 @@ impl Voter {
 
     /// Returns how long ago the voter last confirmed a term below `term`, or the age of its process if it remembers
     /// none. Returns `None` while its durable term is lower, since it could still confirm such a term (L6).
-    pub fn fence(&self, term: u64, durable: u64, now: Now) -> Option<Duration> {
+    pub fn term_barrier(&self, term: u64, durable: u64, now: Now) -> Option<Duration> {
         let last = match self.newest {
             Some((newest, last)) if newest < term => last,
             _ => self.before,
@@ -97,15 +97,15 @@ mod tests {
             (7, 7, Some(2000 - 1300)),
             (8, 8, Some(2000 - 1500)),
         ] {
-            assert_eq!(voter.fence(term, durable, at(2000)), age.map(at), "term {term} in {durable}");
+            assert_eq!(voter.term_barrier(term, durable, at(2000)), age.map(at), "term {term} in {durable}");
         }
     }
 
     #[test]
     fn what_its_process_forgot_may_have_been_just_before_it_started() {
         let mut voter = Voter::new(at(500));
-        assert_eq!(voter.fence(3, 3, at(800)), Some(at(300)));
+        assert_eq!(voter.term_barrier(3, 3, at(800)), Some(at(300)));
         assert!(voter.confirm(3, 3, at(900)));
-        assert_eq!(voter.fence(3, 3, at(1000)), Some(at(500)), "its own confirmations do not count");
+        assert_eq!(voter.term_barrier(3, 3, at(1000)), Some(at(500)), "its own confirmations do not count");
     }
 }

@@ -14,9 +14,9 @@ use tokio::task::AbortHandle;
 /// Bytes of recent output that a new client sees: a few screens.
 pub(crate) const BACKLOG: usize = 16 * 1024;
 /// Number of chunks that a slow reader may fall behind before it loses output. The guest never waits for readers.
-const LAG: usize = 1024;
+const MAX_LAG_CHUNKS: usize = 1024;
 /// Buffer size per client and direction, in bytes.
-const PIPE: usize = 64 * 1024;
+const CLIENT_BUFFER_SIZE: usize = 64 * 1024;
 
 /// A client's connection to a serial console. Reading yields the recent and then the live output, and ends when the run
 /// ends. Writing sends input. Dropping it detaches.
@@ -70,8 +70,10 @@ impl Hub {
     /// Creates a hub and the receiver for its clients' input.
     pub fn new(backlog: &[u8]) -> (Arc<Hub>, mpsc::Receiver<Vec<u8>>) {
         let (input, typed) = mpsc::channel(16);
-        let output =
-            Mutex::new(Output { backlog: backlog.iter().copied().collect(), readers: Some(broadcast::channel(LAG).0) });
+        let output = Mutex::new(Output {
+            backlog: backlog.iter().copied().collect(),
+            readers: Some(broadcast::channel(MAX_LAG_CHUNKS).0),
+        });
         (Arc::new(Hub { output, input }), typed)
     }
 
@@ -98,7 +100,7 @@ impl Hub {
 
     /// Attaches a reader.
     pub fn attach(&self) -> ConsoleStream {
-        let (near, far) = tokio::io::duplex(PIPE);
+        let (near, far) = tokio::io::duplex(CLIENT_BUFFER_SIZE);
         // Take both under one lock, so that no byte is duplicated or lost between backlog and live output.
         let (backlog, live) = {
             let output = self.output();
@@ -178,7 +180,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_end_comes_after_the_last_output_also_for_who_no_longer_types() {
+    async fn eof_follows_the_last_output_even_after_input_is_closed() {
         let (hub, _typed) = Hub::new(b"old ");
         let mut reader = hub.attach();
         reader.shutdown().await.unwrap();
@@ -197,7 +199,7 @@ mod tests {
         let (hub, _typed) = Hub::new(b"");
         let _asleep = hub.attach();
         let chunk = [b'x'; 1024];
-        for _ in 0..4 * LAG {
+        for _ in 0..4 * MAX_LAG_CHUNKS {
             hub.publish(&chunk);
         }
         assert_eq!(read(&mut hub.attach(), BACKLOG).await, vec![b'x'; BACKLOG]);

@@ -197,8 +197,8 @@ impl Error {
 }
 
 /// Formats a program's output as the suffix of an error message.
-fn quoted(words: &str) -> String {
-    if words.is_empty() { String::new() } else { format!("; its last output:\n{words}") }
+fn quoted(output: &str) -> String {
+    if output.is_empty() { String::new() } else { format!("; its last output:\n{output}") }
 }
 
 /// Formats an error and its causes on one line.

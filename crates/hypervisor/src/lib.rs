@@ -8,7 +8,6 @@
 //! run's directory has everything that a later daemon needs to [adopt](Hypervisor::adopt) them.
 
 pub mod accel;
-mod carrier;
 mod console;
 mod error;
 mod fake;
@@ -21,6 +20,7 @@ mod qemu;
 mod rundir;
 mod state;
 mod table;
+mod vm;
 mod xen;
 
 use std::os::fd::OwnedFd;
@@ -30,7 +30,6 @@ use async_trait::async_trait;
 use tokio::sync::{broadcast, watch};
 
 pub use accel::{Accelerator, AcceleratorKind};
-pub use carrier::{Carrier, Grip};
 pub use console::ConsoleStream;
 pub use error::{Error, QmpError, Result};
 pub use fake::{Fake, FakeConfig};
@@ -43,6 +42,7 @@ pub use migration::{CheckpointOptions, MigrateOptions, Migrated, MigrationPhase,
 pub use process::{Pidfd, ProcessId};
 pub use qemu::{Offer, Qemu, QemuConfig, run_of_process};
 pub use state::{Adopted, Event, EventKind, Gone, LiveState, NodeInfo, Running, Shutdown, StopReason};
+pub use vm::{VmHandle, VmId};
 pub use xen::{Backup, Checkpoint, Domain, Xen, XenConfig};
 
 /// A driver that runs virtual machines on this node.

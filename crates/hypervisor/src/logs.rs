@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 /// Number of log lines included in an error.
 const LOG_LINES: usize = 10;
 /// The size in bytes above which a log is rotated.
-const LONG_LOG: u64 = 1024 * 1024;
+const MAX_LOG_SIZE: u64 = 1024 * 1024;
 
 /// The part of the hypervisor's log written after some point.
 #[derive(Debug, Clone)]
@@ -57,7 +57,7 @@ pub(crate) fn make_dir(path: &Path) -> Result<()> {
 
 /// Renames a log that is too large to `.1`, replacing the previous one.
 pub(crate) fn rotate(path: &Path) -> Result<()> {
-    if path.metadata().is_ok_and(|metadata| metadata.len() > LONG_LOG) {
+    if path.metadata().is_ok_and(|metadata| metadata.len() > MAX_LOG_SIZE) {
         let mut old = path.as_os_str().to_owned();
         old.push(".1");
         std::fs::rename(path, &old).map_err(Error::io(format!("rename {}", path.display())))?;
@@ -72,7 +72,7 @@ pub fn cap_logs(dir: &Path) {
         let path = entry.path();
         let is_log = path.extension().is_some_and(|it| it == "log" || it == "console");
         if is_log
-            && entry.metadata().is_ok_and(|metadata| metadata.len() > LONG_LOG)
+            && entry.metadata().is_ok_and(|metadata| metadata.len() > MAX_LOG_SIZE)
             && let Err(error) = copy_and_truncate(&path)
         {
             tracing::warn!("can't rotate {}: {error}", path.display());
@@ -81,7 +81,7 @@ pub fn cap_logs(dir: &Path) {
 }
 
 fn copy_and_truncate(path: &Path) -> io::Result<()> {
-    let last = tail(path, 0, LONG_LOG)?;
+    let last = tail(path, 0, MAX_LOG_SIZE)?;
     // Truncate first, to free space if the log has filled the file system.
     OpenOptions::new().write(true).open(path)?.set_len(0)?;
     let mut old = path.as_os_str().to_owned();
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_log_is_put_aside_and_one_old_one_is_kept() {
+    fn a_large_log_is_rotated_and_one_old_one_is_kept() {
         let dir = tempfile::tempdir().unwrap();
         let (path, old) = (dir.path().join("vm1.log"), dir.path().join("vm1.log.1"));
         rotate(&path).unwrap();
@@ -112,7 +112,7 @@ mod tests {
         rotate(&path).unwrap();
         assert!(path.exists() && !old.exists());
         for byte in [b'a', b'b'] {
-            std::fs::write(&path, vec![byte; LONG_LOG as usize + 1]).unwrap();
+            std::fs::write(&path, vec![byte; MAX_LOG_SIZE as usize + 1]).unwrap();
             rotate(&path).unwrap();
             assert!(!path.exists());
             assert_eq!(std::fs::read(&old).unwrap()[0], byte);
@@ -125,14 +125,14 @@ mod tests {
         let [path, old, short] = ["vm1.console", "vm1.console.1", "vm1.log"].map(|name| dir.path().join(name));
         std::fs::write(&short, "short").unwrap();
         let mut log = append(&path).unwrap();
-        log.write_all(&vec![b'a'; 3 * LONG_LOG as usize]).unwrap();
+        log.write_all(&vec![b'a'; 3 * MAX_LOG_SIZE as usize]).unwrap();
         log.write_all(b"end").unwrap();
         let since = StartLog::from_now(path.clone());
         cap_logs(dir.path());
         log.write_all(b"more").unwrap();
         cap_logs(dir.path());
         let kept = std::fs::read(old).unwrap();
-        assert!(kept.len() as u64 == LONG_LOG && kept.ends_with(b"end"));
+        assert!(kept.len() as u64 == MAX_LOG_SIZE && kept.ends_with(b"end"));
         assert_eq!(std::fs::read(path).unwrap(), b"more");
         assert_eq!(since.last_lines(), "more");
         assert_eq!(std::fs::read(short).unwrap(), b"short");

@@ -81,7 +81,7 @@ pub enum VncTls {
     /// With certificates.
     X509 {
         /// The certificate directory, readable by QEMU's user.
-        folder: PathBuf,
+        dir: PathBuf,
         /// Whether viewers must present a client certificate.
         verify: bool,
     },
@@ -322,11 +322,11 @@ pub enum RebootBehavior {
 }
 
 /// Rejects a balloon target above the memory that the guest was started with.
-pub(crate) fn check_balloon(instance: &str, mib: u64, most: u64) -> Result<()> {
-    if mib <= most {
+pub(crate) fn check_balloon(instance: &str, mib: u64, max_mib: u64) -> Result<()> {
+    if mib <= max_mib {
         return Ok(());
     }
-    let problem = format!("it was started with {most} MiB, and can have {mib} MiB only after its next start");
+    let problem = format!("it was started with {max_mib} MiB, and can have {mib} MiB only after its next start");
     Err(Error::BadSpec { instance: instance.to_owned(), problem })
 }
 

@@ -29,7 +29,7 @@ pub struct CheckpointOptions {
     /// How long the guest runs between checkpoints.
     pub interval: Duration,
     /// A backup that is silent for this long is abandoned. The guest may be paused in the meantime.
-    pub silence: Duration,
+    pub backup_timeout: Duration,
 }
 
 /// The progress of an outgoing migration.

@@ -67,7 +67,7 @@ impl ProcessId {
     }
 
     /// Whether the process is stopped or gone, and so executes nothing until it is resumed.
-    pub fn is_still(&self) -> bool {
+    pub fn is_stopped_or_gone(&self) -> bool {
         self.state().is_none_or(|state| matches!(state, 'T' | 't' | 'Z' | 'X'))
     }
 

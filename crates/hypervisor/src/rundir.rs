@@ -74,14 +74,14 @@ impl RunDir {
     /// Reads a JSON file in the directory; `None` if it does not exist.
     pub fn read_back<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
         let path = self.path.join(name);
-        optional(&path)
+        read_optional(&path)
             .and_then(|text| Ok(text.map(|text| serde_json::from_str(&text)).transpose()?))
             .map_err(Error::io(format!("read {}", path.display())))
     }
 }
 
 /// Reads a text file; `None` if it does not exist.
-pub(crate) fn optional(path: &Path) -> io::Result<Option<String>> {
+pub(crate) fn read_optional(path: &Path) -> io::Result<Option<String>> {
     match fs::read_to_string(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         other => other.map(Some),

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use serde::{Deserialize, Serialize};
 
 use crate::accel::Accelerator;
-use crate::carrier::Carrier;
+use crate::vm::VmId;
 
 /// A run that is on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +25,8 @@ pub struct Running {
     /// Virtual CPUs.
     pub vcpus: u32,
     /// Its process or domain; `None` for a fake run.
-    pub carrier: Option<Carrier>,
+    #[serde(rename = "carrier")]
+    pub vm_id: Option<VmId>,
     /// The versioned machine type, such as `pc-i440fx-10.0`, or the Xen domain type. A migration's destination needs
     /// the same.
     pub machine: String,

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::{Applied, Command, Job, JobChange, JobId, Life, NodeId, Op, State, Timestamp, Uuid};
+use model::{Applied, Command, Generation, Job, JobChange, JobId, NodeId, Op, State, Timestamp, Uuid};
 use parking_lot::Mutex;
 use protocol::agent::{Call, CallError, KILL_DELAY, NodeRpc, Reply, killed};
 use protocol::reason::{Reason, TRAIL};
@@ -19,13 +19,13 @@ use crate::reservations::{Locked, Reservation, Reservations};
 use crate::world::{ProposeError, World, decode_reply};
 
 /// How long an operation retries an RPC to an unreachable node. A restarting daemon is back within a second.
-const PATIENCE: Duration = Duration::from_secs(20);
+const RPC_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// The retry period while something is paused for the reply, or when the reply is optional. Long enough for a daemon
 /// restart.
-const BRIEFLY: Duration = Duration::from_secs(5);
+const BRIEF_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Default timeout of a single RPC. Longer work must honour `gnt-job cancel --kill`: see [`Context::unless_killed`] and
 /// [`Context::call_to_completion`].
-const CALL_DEADLINE: Duration = Duration::from_secs(30);
+const DEFAULT_RPC_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Name of the step that records that an operation was killed.
 const KILLED: &str = "killed";
@@ -56,12 +56,12 @@ pub struct Context {
     part: String,
     /// Whether only warnings are written to the job log.
     quiet: bool,
-    earlier: Arc<Mutex<Option<Earlier>>>,
+    earlier: Arc<Mutex<Option<EarlierLog>>>,
     reservations: Arc<Reservations>,
 }
 
 /// The job log lines written by earlier attempts.
-struct Earlier {
+struct EarlierLog {
     lines: Vec<String>,
     /// How many of them this attempt has passed.
     passed: usize,
@@ -118,7 +118,7 @@ impl Context {
 
     /// Builds the command that submits a child job with this job's user, priority and reason trail. The child runs
     /// after the jobs in `depends`.
-    pub fn offspring(&self, opcodes: Vec<Opcode>, depends: &[JobId]) -> Command {
+    pub fn child_job(&self, opcodes: Vec<Opcode>, depends: &[JobId]) -> Command {
         let (mut trail, name) = self
             .with_op(|op| (Reason::trail(&op.input), op.input["OP_ID"].as_str().unwrap_or_default().to_lowercase()))
             .unwrap_or_default();
@@ -246,7 +246,7 @@ impl Context {
     pub async fn propose(&self, commands: Vec<Command>) -> Result<Vec<Applied>, Halt> {
         match self.world.propose(commands).await {
             Ok(applied) => Ok(applied),
-            Err(ProposeError::Rejected(model::Rejection::Office { .. } | model::Rejection::Incarnation { .. })) => {
+            Err(ProposeError::Rejected(model::Rejection::StaleTerm { .. } | model::Rejection::Incarnation { .. })) => {
                 Err(Halt::Interrupted)
             }
             Err(ProposeError::Rejected(rejection)) => Err(Halt::Failed(rejection.into())),
@@ -273,8 +273,8 @@ impl Context {
     ///
     /// # Errors
     /// [`Halt::Interrupted`].
-    pub async fn say(&self, message: impl Into<String>) -> Result<(), Halt> {
-        if self.quiet { Ok(()) } else { self.tell(message.into()).await }
+    pub async fn log(&self, message: impl Into<String>) -> Result<(), Halt> {
+        if self.quiet { Ok(()) } else { self.append_log(message.into()).await }
     }
 
     /// Returns whether this context logs only warnings.
@@ -282,8 +282,8 @@ impl Context {
         self.quiet
     }
 
-    async fn tell(&self, message: String) -> Result<(), Halt> {
-        if self.was_said(&message) {
+    async fn append_log(&self, message: String) -> Result<(), Halt> {
+        if self.was_logged(&message) {
             return Ok(());
         }
         self.record(vec![JobChange::Log { op: self.op, message }]).await
@@ -291,11 +291,11 @@ impl Context {
 
     /// Searches the lines of earlier attempts, starting after the previous match. A replay skips completed steps and
     /// their lines, so matches need not be adjacent.
-    fn was_said(&self, message: &str) -> bool {
+    fn was_logged(&self, message: &str) -> bool {
         let mut earlier = self.earlier.lock();
         let earlier = earlier.get_or_insert_with(|| {
             let lines = self.with_op(|op| op.log.iter().map(|line| line.message.clone()).collect());
-            Earlier { lines: lines.unwrap_or_default(), passed: 0 }
+            EarlierLog { lines: lines.unwrap_or_default(), passed: 0 }
         });
         match earlier.lines[earlier.passed..].iter().position(|line| line == message) {
             Some(place) => {
@@ -311,7 +311,7 @@ impl Context {
     /// # Errors
     /// [`Halt::Interrupted`].
     pub async fn warn(&self, message: impl std::fmt::Display) -> Result<(), Halt> {
-        self.tell(format!(" - WARNING: {message}")).await
+        self.append_log(format!(" - WARNING: {message}")).await
     }
 
     /// Sends an RPC to a node, and retries for a while if the node is unreachable.
@@ -319,7 +319,7 @@ impl Context {
     /// # Errors
     /// [`Halt::Failed`] with the node's error, or because the node is unreachable.
     pub async fn call<R: NodeRpc>(&self, node: NodeId, call: R) -> Result<R::Response, Halt> {
-        self.call_within(node, call, CALL_DEADLINE).await
+        self.call_within(node, call, DEFAULT_RPC_TIMEOUT).await
     }
 
     /// As [`Self::call`], for what may take up to `deadline`.
@@ -333,8 +333,8 @@ impl Context {
         deadline: Duration,
     ) -> Result<R::Response, Halt> {
         match self.ask(node, call, deadline).await {
-            Err(CallError::Failed(failure)) if failure == killed(self.job) => Err(self.end_by_request().await),
-            answer => self.answered(node, answer),
+            Err(CallError::Failed(failure)) if failure == killed(self.job) => Err(self.record_kill().await),
+            answer => self.map_reply(node, answer),
         }
     }
 
@@ -352,7 +352,7 @@ impl Context {
     ///
     /// # Errors
     /// As [`Self::unless_killed`].
-    pub async fn unless_killed_and_slow<T>(&self, work: impl Future<Output = T>) -> Result<T, Halt> {
+    pub async fn unless_killed_after_delay<T>(&self, work: impl Future<Output = T>) -> Result<T, Halt> {
         let killed = async {
             self.wait_for_kill().await;
             self.world.sleep(KILL_DELAY).await;
@@ -362,7 +362,7 @@ impl Context {
 
     async fn wait_for_kill(&self) {
         let mut state = self.state();
-        while !self.is_to_end(&state) {
+        while !self.is_kill_pending(&state) {
             state = self.world.changed(&state).await;
         }
     }
@@ -371,7 +371,7 @@ impl Context {
         tokio::select! {
             biased;
             done = work => Ok(done),
-            () = killed => Err(self.end_by_request().await),
+            () = killed => Err(self.record_kill().await),
         }
     }
 
@@ -381,15 +381,15 @@ impl Context {
     ///
     /// # Errors
     /// As [`Self::call`] and [`Self::unless_killed`].
-    pub async fn call_to_its_end<R: NodeRpc>(
+    pub async fn call_to_completion<R: NodeRpc>(
         &self,
         node: NodeId,
         call: R,
         deadline: Duration,
     ) -> Result<R::Response, Halt> {
         let answer = self.call_within(node, call, deadline).await?;
-        match self.is_to_end(&self.state()) {
-            true => Err(self.end_by_request().await),
+        match self.is_kill_pending(&self.state()) {
+            true => Err(self.record_kill().await),
             false => Ok(answer),
         }
     }
@@ -400,12 +400,12 @@ impl Context {
     }
 
     /// Returns whether a kill was requested and has not yet been acted on.
-    fn is_to_end(&self, state: &State) -> bool {
+    fn is_kill_pending(&self, state: &State) -> bool {
         let is_wanted = |job: &Job| job.cancel && !job.ops[self.op].steps.contains_key(KILLED);
         state.jobs.get(&self.job).is_some_and(is_wanted)
     }
 
-    async fn end_by_request(&self) -> Halt {
+    async fn record_kill(&self) -> Halt {
         let (op, step) = (self.op, KILLED.to_owned());
         let changes = vec![
             JobChange::StepBegun { op, step: step.clone() },
@@ -429,10 +429,10 @@ impl Context {
         deadline: Duration,
     ) -> Result<R::Response, Halt> {
         let answer = self.ask_briefly(node, call, deadline).await;
-        self.answered(node, answer)
+        self.map_reply(node, answer)
     }
 
-    fn answered<T>(&self, node: NodeId, answer: Result<T, CallError>) -> Result<T, Halt> {
+    fn map_reply<T>(&self, node: NodeId, answer: Result<T, CallError>) -> Result<T, Halt> {
         match answer {
             Ok(reply) => Ok(reply),
             Err(CallError::Failed(failure)) => Err(Halt::Failed(failure)),
@@ -452,7 +452,7 @@ impl Context {
     /// # Errors
     /// As [`World::call`]. The node counts as unreachable only after retries.
     pub async fn ask<R: NodeRpc>(&self, node: NodeId, call: R, deadline: Duration) -> Result<R::Response, CallError> {
-        self.ask_for(node, call, deadline, PATIENCE).await
+        self.ask_for(node, call, deadline, RPC_RETRY_TIMEOUT).await
     }
 
     /// As [`Self::ask`], but a node that does not answer is given up after some seconds.
@@ -465,7 +465,7 @@ impl Context {
         call: R,
         deadline: Duration,
     ) -> Result<R::Response, CallError> {
-        self.ask_for(node, call, deadline, BRIEFLY).await
+        self.ask_for(node, call, deadline, BRIEF_RETRY_TIMEOUT).await
     }
 
     /// Like [`Self::ask`], with an explicit retry period.
@@ -474,9 +474,9 @@ impl Context {
         node: NodeId,
         call: R,
         deadline: Duration,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<R::Response, CallError> {
-        decode_reply::<R>(self.call_with_retries(node, call.into(), deadline, patience).await)
+        decode_reply::<R>(self.call_with_retries(node, call.into(), deadline, timeout).await)
     }
 
     async fn call_with_retries(
@@ -484,7 +484,7 @@ impl Context {
         node: NodeId,
         call: Call,
         deadline: Duration,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Reply, CallError> {
         let mut lost_at = None;
         let mut waited = Duration::ZERO;
@@ -494,7 +494,7 @@ impl Context {
                 biased;
                 outcome = self.world.call(node, call.clone(), self.job, deadline) => outcome,
                 // The node's generation has ended, and any work in progress with it.
-                why = self.ended(node) => Err(CallError::Unreachable(why)),
+                why = self.generation_ended(node) => Err(CallError::Unreachable(why)),
             };
             if self.is_dead(node) {
                 // A dead node answers nothing until it has rejoined, so don't retry.
@@ -506,7 +506,7 @@ impl Context {
             let since = now.0.saturating_sub(lost_at.get_or_insert(now).0);
             let elapsed = Duration::from_micros(since).max(waited);
             match outcome {
-                Err(CallError::Unreachable(why)) if elapsed < patience => {
+                Err(CallError::Unreachable(why)) if elapsed < timeout => {
                     tracing::info!(%node, why, "node unreachable, retrying");
                     self.world.sleep(pause).await;
                     waited += pause;
@@ -522,14 +522,14 @@ impl Context {
     }
 
     /// Resolves, with the reason, when the node's current generation ends; immediately if the node is dead.
-    async fn ended(&self, node: NodeId) -> String {
-        let first = self.state().nodes.get(&node).map(|node| node.life);
+    async fn generation_ended(&self, node: NodeId) -> String {
+        let first = self.state().nodes.get(&node).map(|node| node.generation);
         loop {
             let state = self.state();
             match state.nodes.get(&node) {
                 Some(now) if now.left => return "it was shut down".into(),
                 Some(now) if now.dead => return "it was declared dead".into(),
-                Some(now) if first.is_some_and(|first| first != Life(0) && first != now.life) => {
+                Some(now) if first.is_some_and(|first| first != Generation(0) && first != now.generation) => {
                     return "it was restarted meanwhile".into();
                 }
                 _ => {}

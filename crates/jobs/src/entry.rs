@@ -36,7 +36,7 @@ impl<'a> Entry<'a> {
     }
 
     /// Adds a line to the job log.
-    pub fn say(mut self, message: impl Into<String>) -> Self {
+    pub fn log(mut self, message: impl Into<String>) -> Self {
         if !self.ctx.is_quiet() {
             self.changes.push(JobChange::Log { op: self.ctx.op(), message: message.into() });
         }

@@ -84,7 +84,7 @@ impl Rules {
     }
 
     /// Applies the filters to a job, given the jobs that are `running`.
-    pub fn judge(&self, state: &State, job: &Job, running: &BTreeSet<JobId>) -> Verdict {
+    pub fn evaluate(&self, state: &State, job: &Job, running: &BTreeSet<JobId>) -> Verdict {
         for (id, action, predicates) in &self.read {
             if !applies(predicates, job) {
                 continue;

@@ -68,7 +68,7 @@ pub(crate) async fn report(ctx: &Context, also: Option<NodeId>) -> Result<(), Ha
     let latencies = ctx.world().measure_voters(also).await;
     let state = ctx.state();
     for line in latencies.lines(&state) {
-        ctx.say(format!(" - INFO: {line}")).await?;
+        ctx.log(format!(" - INFO: {line}")).await?;
     }
     match latencies.warning(&state) {
         Some(text) => ctx.warn(text).await,

@@ -40,7 +40,7 @@ impl fmt::Display for Lock {
 }
 
 /// A set of locks that an opcode needs.
-pub type Wants = BTreeMap<Lock, Mode>;
+pub type LockSet = BTreeMap<Lock, Mode>;
 
 #[derive(Clone, Debug)]
 struct Waiting {
@@ -48,19 +48,19 @@ struct Waiting {
     priority: i8,
     /// Arrival order.
     ticket: u64,
-    wants: Wants,
+    wants: LockSet,
 }
 
 /// The table of locks.
 #[derive(Clone, Debug, Default)]
 pub struct LockTable {
-    held: BTreeMap<JobId, Wants>,
+    held: BTreeMap<JobId, LockSet>,
     /// In the order in which they are served: by priority, then by arrival.
     waiting: Vec<Waiting>,
     tickets: u64,
 }
 
-fn conflict(one: &Wants, other: &Wants) -> bool {
+fn conflict(one: &LockSet, other: &LockSet) -> bool {
     one.iter()
         .any(|(lock, mode)| other.get(lock).is_some_and(|held| *mode == Mode::Exclusive || *held == Mode::Exclusive))
 }
@@ -69,7 +69,7 @@ impl LockTable {
     /// Requests locks, and returns `true` if they are granted immediately. Otherwise the job waits until a later
     /// [`Self::release`] returns its ID. A job must [release](Self::release) what it holds or waits for before it
     /// requests again.
-    pub fn request(&mut self, job: JobId, priority: i8, wants: Wants) -> bool {
+    pub fn request(&mut self, job: JobId, priority: i8, wants: LockSet) -> bool {
         self.tickets += 1;
         self.waiting.push(Waiting { job, priority, ticket: self.tickets, wants });
         self.waiting.sort_by_key(|waiting| (waiting.priority, waiting.ticket));
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn wants(locks: &[(&str, Mode)]) -> Wants {
+    fn wants(locks: &[(&str, Mode)]) -> LockSet {
         locks.iter().map(|(name, mode)| (Lock::Instance((*name).to_owned()), *mode)).collect()
     }
 
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_is_not_overtaken_by_who_conflicts_with_it() {
+    fn a_waiter_is_not_overtaken_by_a_conflicting_request() {
         let mut table = LockTable::default();
         assert!(table.request(JobId(1), 0, wants(&[("a", S)])));
         assert!(!table.request(JobId(2), 0, wants(&[("a", X)])));
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn another_priority_is_another_place_in_the_line() {
+    fn changing_the_priority_reorders_waiters() {
         let mut table = LockTable::default();
         assert!(table.request(JobId(1), 0, wants(&[("a", X)])));
         assert!(!table.request(JobId(2), 0, wants(&[("a", X)])));

@@ -25,7 +25,7 @@ pub fn decide(state: &State, rules: &Rules, running: &BTreeSet<JobId>) -> Vec<De
     // Automatic restarts have a separate pool of slots of the same size, so that they don't wait behind long user jobs.
     let is_restart = |job: &Job| job.user == model::WATCHER;
     let restarts = running.iter().filter_map(|id| state.jobs.get(id)).filter(|job| is_restart(job)).count();
-    let mut rooms = [running.len() - restarts, restarts].map(|taken| limit.saturating_sub(taken));
+    let mut free_slots = [running.len() - restarts, restarts].map(|taken| limit.saturating_sub(taken));
     let mut candidates: Vec<&Job> =
         state.jobs.values().filter(|job| !job.status.is_final() && !running.contains(&job.id)).collect();
     candidates.sort_by_key(|job| (job.status != JobStatus::Running, job.priority, job.id));
@@ -33,18 +33,18 @@ pub fn decide(state: &State, rules: &Rules, running: &BTreeSet<JobId>) -> Vec<De
     let mut decisions = Vec::new();
     for job in candidates {
         // Filters apply neither to resumed jobs nor to jobs that manage the queue itself.
-        let free = job.status == JobStatus::Running || job.is_about_queue();
-        let verdict = if free { Verdict::Begin } else { rules.judge(state, job, &running) };
-        let room = &mut rooms[usize::from(is_restart(job))];
+        let free = job.status == JobStatus::Running || job.is_queue_control();
+        let verdict = if free { Verdict::Begin } else { rules.evaluate(state, job, &running) };
+        let slots = &mut free_slots[usize::from(is_restart(job))];
         match dependency(state, job) {
-            Dependency::Met if job.is_about_queue() => decisions.push(Decision::Start(job.id)),
+            Dependency::Met if job.is_queue_control() => decisions.push(Decision::Start(job.id)),
             Dependency::Met | Dependency::Pending if verdict != Verdict::Begin => {
                 if let Verdict::Refuse(why) = verdict {
                     decisions.push(Decision::Refuse(job.id, why));
                 }
             }
-            Dependency::Met if *room > 0 => {
-                *room -= 1;
+            Dependency::Met if *slots > 0 => {
+                *slots -= 1;
                 running.insert(job.id);
                 decisions.push(Decision::Start(job.id));
             }
@@ -69,7 +69,7 @@ fn dependency(state: &State, job: &Job) -> Dependency {
             return Dependency::Pending;
         }
         if !wanted.is_empty() && !wanted.contains(&status) {
-            return Dependency::Failed(format!("job {id}, which it depends on, ended with status {}", status.word()));
+            return Dependency::Failed(format!("job {id}, which it depends on, ended with status {}", status.as_str()));
         }
     }
     Dependency::Met

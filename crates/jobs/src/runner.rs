@@ -26,15 +26,15 @@ use tokio::sync::oneshot;
 
 use crate::context::{Context, Halt};
 use crate::filters::Rules;
-use crate::locks::{LockRow, LockTable, Wants};
+use crate::locks::{LockRow, LockSet, LockTable};
 use crate::ops;
+use crate::preflight::{DRY_RUN, PreflightGate};
 use crate::queue::{self, Decision};
 use crate::reservations::Reservations;
-use crate::threshold::{DRY_RUN, Threshold};
 use crate::world::World;
 
 /// How long an interrupted job waits before it is replayed.
-const AGAIN: Duration = Duration::from_secs(1);
+const REPLAY_DELAY: Duration = Duration::from_secs(1);
 
 /// The job runner. Dropping the future of [`run`](Self::run) stops every job where it is; the next master resumes it
 /// from there.
@@ -51,12 +51,12 @@ struct Locks {
 }
 
 /// Guard for the locks that a job holds or waits for; releases them on drop.
-struct Holding {
+struct LockGuard {
     runner: Arc<Runner>,
     job: JobId,
 }
 
-impl Drop for Holding {
+impl Drop for LockGuard {
     fn drop(&mut self) {
         let mut locks = self.runner.locks();
         locks.waiting.remove(&self.job);
@@ -70,7 +70,7 @@ impl Drop for Holding {
 }
 
 /// An opcode that is scheduled for execution.
-struct Turn {
+struct ScheduledOp {
     job: JobId,
     op: usize,
     /// The opcode, or why it is refused.
@@ -80,7 +80,7 @@ struct Turn {
     /// Whether an earlier master had already started it.
     resumed: bool,
     /// Its locks.
-    _holding: Holding,
+    _locks: LockGuard,
 }
 
 impl Runner {
@@ -112,15 +112,15 @@ impl Runner {
                 };
                 // Request the first locks here, so that they follow the order of the decisions and not the order of
                 // polling.
-                if let Some(turn) = self.turn(&state, id, refusal) {
+                if let Some(scheduled) = self.schedule_op(&state, id, refusal) {
                     running.insert(id);
-                    let job = AssertUnwindSafe(Arc::clone(&self).job(turn)).catch_unwind();
+                    let job = AssertUnwindSafe(Arc::clone(&self).run_job(scheduled)).catch_unwind();
                     tasks.push(job.map(move |ended| (id, ended.is_ok())));
                 }
             }
             tokio::select! {
                 biased;
-                Some((id, in_order)) = tasks.next() => match in_order {
+                Some((id, no_panic)) = tasks.next() => match no_panic {
                     true => drop(running.remove(&id)),
                     false => tracing::error!(job = %id, "a job panicked; the next master will resume it"),
                 },
@@ -152,7 +152,7 @@ impl Runner {
     }
 
     /// Requests the locks for a job's first unfinished opcode and returns it, or `None` if there is none.
-    fn turn(self: &Arc<Self>, state: &State, id: JobId, refusal: Option<Failure>) -> Option<Turn> {
+    fn schedule_op(self: &Arc<Self>, state: &State, id: JobId, refusal: Option<Failure>) -> Option<ScheduledOp> {
         let job = state.jobs.get(&id)?;
         let op = job.ops.iter().position(|op| !op.status.is_final())?;
         let opcode: Result<Opcode, Failure> = match refusal {
@@ -160,8 +160,8 @@ impl Runner {
             None => serde_json::from_value(job.ops[op].input.clone())
                 .map_err(|error| Failure::failed(format!("this version does not know the opcode: {error}"))),
         };
-        let wants = opcode.as_ref().map_or_else(|_| Wants::new(), |opcode| ops::locks(opcode, state));
-        let holding = Holding { runner: Arc::clone(self), job: id };
+        let wants = opcode.as_ref().map_or_else(|_| LockSet::new(), |opcode| ops::locks(opcode, state));
+        let guard = LockGuard { runner: Arc::clone(self), job: id };
         let mut locks = self.locks();
         let granted = if locks.table.request(id, job.priority, wants) {
             None
@@ -172,57 +172,57 @@ impl Runner {
         };
         drop(locks);
         let resumed = job.ops[op].status == JobStatus::Running;
-        Some(Turn { job: id, op, opcode, granted, resumed, _holding: holding })
+        Some(ScheduledOp { job: id, op, opcode, granted, resumed, _locks: guard })
     }
 
-    async fn job(self: Arc<Self>, mut turn: Turn) {
+    async fn run_job(self: Arc<Self>, mut scheduled: ScheduledOp) {
         loop {
-            while self.op(&mut turn).await.is_err() {
-                if self.is_over(&turn) {
+            while self.run_op(&mut scheduled).await.is_err() {
+                if self.has_ended(&scheduled) {
                     return;
                 }
                 // Either the master term has ended and this future is about to be dropped, or a proposal's outcome is
                 // unknown. In that case replay the job from its records, as a new master would, but keep its locks: any
                 // entry committed now is ordered after all earlier proposals.
-                tracing::info!(job = %turn.job, op = turn.op, "a job was interrupted");
-                self.world.sleep(AGAIN).await;
+                tracing::info!(job = %scheduled.job, op = scheduled.op, "a job was interrupted");
+                self.world.sleep(REPLAY_DELAY).await;
             }
-            let id = turn.job;
-            drop(turn);
-            match self.turn(&self.world.state(), id, None) {
-                Some(next) => turn = next,
+            let id = scheduled.job;
+            drop(scheduled);
+            match self.schedule_op(&self.world.state(), id, None) {
+                Some(next) => scheduled = next,
                 None => return,
             }
         }
     }
 
     /// Returns whether the opcode has been ended, or its job removed, elsewhere.
-    fn is_over(&self, turn: &Turn) -> bool {
+    fn has_ended(&self, scheduled: &ScheduledOp) -> bool {
         let state = self.world.state();
-        let op = state.jobs.get(&turn.job).and_then(|job| job.ops.get(turn.op));
+        let op = state.jobs.get(&scheduled.job).and_then(|job| job.ops.get(scheduled.op));
         op.is_none_or(|op| op.status.is_final())
     }
 
     /// Executes one opcode and records its result.
-    async fn op(&self, turn: &mut Turn) -> Result<(), Halt> {
-        let op = turn.op;
-        let context = Context::new(Arc::clone(&self.world), turn.job, op, Arc::clone(&self.reservations));
-        let opcode = match &turn.opcode {
+    async fn run_op(&self, scheduled: &mut ScheduledOp) -> Result<(), Halt> {
+        let op = scheduled.op;
+        let context = Context::new(Arc::clone(&self.world), scheduled.job, op, Arc::clone(&self.reservations));
+        let opcode = match &scheduled.opcode {
             Ok(opcode) => opcode.clone(),
             Err(failure) => {
                 let end = JobEnd::Error(failure.to_result());
                 return context.record(vec![JobChange::Ended { op, end }]).await;
             }
         };
-        if !self.wait_for_locks(&context, turn).await? {
+        if !self.wait_for_locks(&context, scheduled).await? {
             return Ok(());
         }
         if let Err(halt) = context.record(vec![JobChange::Running { op }]).await {
             return record_refusal(&context, halt).await;
         }
-        let threshold = Threshold::new(&context, &opcode, self.is_dry(turn));
-        let outcome = ops::execute(&context.in_world(threshold.clone()), opcode).await;
-        let end = match threshold.leave(outcome).await {
+        let gate = PreflightGate::new(&context, &opcode, self.is_dry_run(scheduled));
+        let outcome = ops::execute(&context.in_world(gate.clone()), opcode).await;
+        let end = match gate.finish(outcome).await {
             Ok(result) => JobEnd::Success(result),
             Err(Halt::Failed(failure)) => JobEnd::Error(failure.to_result()),
             Err(Halt::Interrupted) => return Err(Halt::Interrupted),
@@ -234,25 +234,25 @@ impl Runner {
     }
 
     /// Returns whether the opcode is a dry run.
-    fn is_dry(&self, turn: &Turn) -> bool {
+    fn is_dry_run(&self, scheduled: &ScheduledOp) -> bool {
         let state = self.world.state();
-        let op = state.jobs.get(&turn.job).and_then(|job| job.ops.get(turn.op));
+        let op = state.jobs.get(&scheduled.job).and_then(|job| job.ops.get(scheduled.op));
         op.is_some_and(|op| op.input[DRY_RUN] == true)
     }
 
     /// Waits for the locks of an opcode. `false`: the job was cancelled meanwhile.
-    async fn wait_for_locks(&self, context: &Context, turn: &mut Turn) -> Result<bool, Halt> {
-        if turn.granted.is_some() && !turn.resumed {
-            context.record(vec![JobChange::Waiting { op: turn.op }]).await?;
+    async fn wait_for_locks(&self, context: &Context, scheduled: &mut ScheduledOp) -> Result<bool, Halt> {
+        if scheduled.granted.is_some() && !scheduled.resumed {
+            context.record(vec![JobChange::Waiting { op: scheduled.op }]).await?;
         }
-        while let Some(granted) = &mut turn.granted {
+        while let Some(granted) = &mut scheduled.granted {
             let state = self.world.state();
-            if state.jobs.get(&turn.job).is_none_or(|job| job.status.is_final()) {
+            if state.jobs.get(&scheduled.job).is_none_or(|job| job.status.is_final()) {
                 return Ok(false);
             }
             tokio::select! {
                 biased;
-                _ = granted => turn.granted = None,
+                _ = granted => scheduled.granted = None,
                 _ = self.world.changed(&state) => {}
             }
         }

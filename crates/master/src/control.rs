@@ -12,14 +12,14 @@ use tokio::sync::watch;
 
 use crate::archive::Archive;
 use crate::leases::Voting;
-use crate::office::Office;
+use crate::office::MasterTerm;
 
 /// A [`Member`] together with what it keeps for the master role. Every member has one, a witness too.
 pub struct ControlPlane {
     /// The handles of this node.
     pub member: Arc<Member>,
     /// The master's services, while this node is master.
-    pub office: watch::Sender<Option<Arc<Office>>>,
+    pub master_term: watch::Sender<Option<Arc<MasterTerm>>>,
     /// This process's voter state in the lease protocol.
     pub voting: Arc<Voting>,
     /// This node's archive of finished jobs.
@@ -29,16 +29,21 @@ pub struct ControlPlane {
 impl ControlPlane {
     /// Starts as a follower; [`lead`](crate::lead) makes the node master when it wins an election.
     pub fn new(member: Arc<Member>) -> Arc<Self> {
-        let archive = Archive::new(&member.home.job_archive_dir());
-        Arc::new(Self { member, office: watch::Sender::new(None), voting: Arc::new(Voting::new(boottime())), archive })
+        let archive = Archive::new(&member.state_dir.job_archive_dir());
+        Arc::new(Self {
+            member,
+            master_term: watch::Sender::new(None),
+            voting: Arc::new(Voting::new(boottime())),
+            archive,
+        })
     }
 
     /// Transfers the master role to another node.
     pub async fn hand_over(&self, to: NodeId) -> Result<(), Failure> {
-        let Some(office) = self.office.borrow().clone() else {
+        let Some(master_term) = self.master_term.borrow().clone() else {
             return Err(Failure::no_master("this node is not the master any more; try again"));
         };
-        office.hand_over(to).await
+        master_term.hand_over(to).await
     }
 
     /// Answers a guard's renewal request.
@@ -51,13 +56,13 @@ impl ControlPlane {
             let text = "the lease was requested in another incarnation of the cluster";
             return Err(Fault::new(FaultKind::Stale, text));
         }
-        let office = self.office.borrow().clone();
-        Ok(match (office, self.member.log.status().leader) {
-            (Some(office), _) => {
-                if !office.heed_watchdog(&renew).await {
+        let master_term = self.master_term.borrow().clone();
+        Ok(match (master_term, self.member.log.status().leader) {
+            (Some(master_term), _) => {
+                if !master_term.record_watchdog(&renew).await {
                     return Ok(ha_rules::message::Answer::NotYet);
                 }
-                office.desk.renew(renew).await
+                master_term.lease_server.renew(renew).await
             }
             (None, leader) if leader == Some(self.member.id) => ha_rules::message::Answer::NotYet,
             (None, leader) => ha_rules::message::Answer::NotMaster(leader),
@@ -68,7 +73,7 @@ impl ControlPlane {
     pub async fn watch_vote(self: Arc<Self>) {
         let mut statuses = self.member.log.watch_status();
         loop {
-            self.voting.look(&statuses.borrow_and_update(), boottime());
+            self.voting.observe(&statuses.borrow_and_update(), boottime());
             if statuses.changed().await.is_err() {
                 return;
             }

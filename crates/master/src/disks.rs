@@ -8,15 +8,15 @@ use model::{Disk, DiskId, Instance, Mirror, NodeId, State};
 use protocol::Failure;
 use protocol::agent::calls;
 use protocol::disks::DiskReport;
-use query::disks::{Said, report};
+use query::disks::{NodeAnswer, report};
 
-use crate::office::Office;
+use crate::office::MasterTerm;
 
 /// Timeout for a node's replica status, after which the report omits it.
-const LOOK: Duration = Duration::from_millis(1500);
+const NODE_QUERY_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Reports on the mirrored disks of the named instances, or of all if `names` is empty.
-pub async fn reports(office: &Office, state: &State, names: &[String]) -> Result<Vec<DiskReport>, Failure> {
+pub async fn reports(master_term: &MasterTerm, state: &State, names: &[String]) -> Result<Vec<DiskReport>, Failure> {
     let mut instances: Vec<&Instance> = if names.is_empty() {
         state.instances.values().collect()
     } else {
@@ -36,23 +36,23 @@ pub async fn reports(office: &Office, state: &State, names: &[String]) -> Result
     let nodes: BTreeSet<NodeId> = nodes.collect();
     let asked = nodes.into_iter().map(|node| {
         let call = calls::Replicas { disks: disks.clone() };
-        async move { (node, ask(office, state, node, call).await) }
+        async move { (node, query_node(master_term, state, node, call).await) }
     });
-    let said: BTreeMap<NodeId, Said> = futures::future::join_all(asked).await.into_iter().collect();
+    let said: BTreeMap<NodeId, NodeAnswer> = futures::future::join_all(asked).await.into_iter().collect();
     let report = |(instance, index, disk, mirror): (&Instance, usize, &Disk, &Mirror)| {
         report(state, &said, instance, index, disk, mirror)
     };
     Ok(mirrors.into_iter().map(report).collect())
 }
 
-async fn ask(office: &Office, state: &State, node: NodeId, call: calls::Replicas) -> Said {
+async fn query_node(master_term: &MasterTerm, state: &State, node: NodeId, call: calls::Replicas) -> NodeAnswer {
     if state.nodes.get(&node).is_some_and(|node| node.offline) {
         return Err("the node is marked offline".into());
     }
     if state.nodes.get(&node).is_some_and(|node| node.dead) {
         return Err("the node was declared dead".into());
     }
-    match office.ask(node, call, LOOK).await {
+    match master_term.ask(node, call, NODE_QUERY_TIMEOUT).await {
         Ok(replicas) => Ok(replicas),
         Err(CallError::Failed(failure)) => Err(failure.text),
         Err(CallError::Deposed) => Err("this node is no longer the master".into()),

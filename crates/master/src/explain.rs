@@ -4,29 +4,29 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use model::State;
-use query::explain::Known;
+use query::explain::Observations;
 
-use crate::office::Office;
+use crate::office::MasterTerm;
 
 /// Timeout after which a node counts as not answering.
-const LOOK: Duration = Duration::from_millis(900);
+const NODE_QUERY_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// Returns the observations that are available without querying any node.
-pub fn at_hand(office: &Office, state: &State) -> Known {
+pub fn at_hand(master_term: &MasterTerm, state: &State) -> Observations {
     let nodes = || state.nodes.keys().copied();
-    Known {
+    Observations {
         facts: BTreeMap::new(),
-        rooms: office.failover().memory.rooms(),
-        ages: nodes().filter_map(|id| Some((id, office.desk.age(id)?))).collect(),
-        grace: nodes().map(|id| (id, office.desk.grace_left(id))).collect(),
-        unarmed: nodes().filter_map(|id| Some((id, office.failover().memory.why_unarmed(id)?))).collect(),
-        voters: office.log().status().voters,
-        times: office.desk.times(),
+        hosts: master_term.failover().memory.hosts(),
+        ages: nodes().filter_map(|id| Some((id, master_term.lease_server.age(id)?))).collect(),
+        grace: nodes().map(|id| (id, master_term.lease_server.grace_left(id))).collect(),
+        unarmed: nodes().filter_map(|id| Some((id, master_term.failover().memory.why_unarmed(id)?))).collect(),
+        voters: master_term.log().status().voters,
+        times: master_term.lease_server.times(),
     }
 }
 
 /// Also queries the nodes' current resources and guests. An unresponsive node costs [`NODE_QUERY_TIMEOUT`].
-pub async fn asked(office: &Office, state: &State) -> Known {
-    let facts = office.failover().refresh_rooms(state, LOOK).await.into_iter().collect();
-    Known { facts, ..at_hand(office, state) }
+pub async fn asked(master_term: &MasterTerm, state: &State) -> Observations {
+    let facts = master_term.failover().refresh_capacity(state, NODE_QUERY_TIMEOUT).await.into_iter().collect();
+    Observations { facts, ..at_hand(master_term, state) }
 }

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 /// Timeout for probing an address on the local network. An unused address stays silent for longer.
-pub const PROBE: Duration = Duration::from_millis(300);
+pub const ADDRESS_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Looks up the IPv4 address of a name.
 pub async fn resolve(name: &str) -> Result<Ipv4Addr, String> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent::{Member, address_lease, names};
+use agent::{Member, master_ip_lease, names};
 use consensus::ReadError;
 use ha_rules::STRICT_VOTERS;
 use model::limits::JOB_OPCODES;
@@ -18,31 +18,31 @@ use tokio::time::Instant;
 
 use crate::ControlPlane;
 use crate::explain::{asked, at_hand};
-use crate::office::Office;
+use crate::office::MasterTerm;
 
 /// Timeout for a node's live data, after which a listing omits it.
-const LOOK: Duration = Duration::from_millis(900);
+const NODE_QUERY_TIMEOUT: Duration = Duration::from_millis(900);
 /// Timeout for a quorum to confirm the master before it answers from its state.
-const CONFIRM: Duration = Duration::from_secs(3);
+const READ_BARRIER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay before retrying after a transient failure.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Maximum time that one request may wait for a job to change.
-const LONGEST_WAIT: Duration = Duration::from_secs(60);
+const MAX_JOB_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long `ha arm` waits for the nodes to be armed before it returns anyway.
-const FOLLOW: Duration = Duration::from_secs(5);
+const ARMING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Converts a client's wait in seconds to a bounded timeout.
-pub fn patience(seconds: u32) -> Duration {
-    Duration::from_secs(u64::from(seconds)).min(LONGEST_WAIT)
+pub fn job_wait_timeout(seconds: u32) -> Duration {
+    Duration::from_secs(u64::from(seconds)).min(MAX_JOB_WAIT_TIMEOUT)
 }
 
 /// Returns the error for a cluster without a master that a majority follows.
 pub fn no_master(member: &Member) -> Failure {
     let state = member.state();
     let status = member.log.status();
-    let last = match state.office {
-        Some(office) if office.node == member.id => "this node was the last one, but".to_owned(),
-        Some(office) => format!("the last one, '{}', does not answer, and", state.node_name(office.node)),
+    let last = match state.master_term {
+        Some(master_term) if master_term.node == member.id => "this node was the last one, but".to_owned(),
+        Some(master_term) => format!("the last one, '{}', does not answer, and", state.node_name(master_term.node)),
         None => "there has been none yet, and".into(),
     };
     let voters: Vec<String> = names(&state, &status.voters).into_iter().collect();
@@ -83,41 +83,41 @@ pub fn is_master(member: &Member) -> bool {
 /// itself leader, so the master itself also checks that a majority has answered recently.
 pub fn has_master(member: &Member, state: &State) -> bool {
     let leader = member.log.status().leader;
-    let in_office = leader.is_some() && leader == state.office.map(|office| office.node);
-    let followed = leader != Some(member.id) || member.log.quorum_age().is_some_and(|age| age < address_lease(state));
-    in_office && followed
+    let is_master_now = leader.is_some() && leader == state.master_term.map(|master_term| master_term.node);
+    let followed = leader != Some(member.id) || member.log.quorum_age().is_some_and(|age| age < master_ip_lease(state));
+    is_master_now && followed
 }
 
 /// Handles a request as the master.
 pub async fn as_master(control: &ControlPlane, request: Request, user: &str) -> Result<Answer, Failure> {
     let member = &control.member;
-    let Some(office) = control.office.borrow().clone() else {
+    let Some(master_term) = control.master_term.borrow().clone() else {
         return Err(Failure::no_master(format!("'{}' is not the master any more; try again", member.name())));
     };
     // Check again, since the forwarding node may run an older version.
     request.check_limits()?;
     match request {
-        Request::Submit(submit) => to_answer(&queue(&office, submit, user, false).await?),
-        Request::Try(submit) => to_answer(&queue(&office, submit, user, true).await?),
+        Request::Submit(submit) => to_answer(&queue(&master_term, submit, user, false).await?),
+        Request::Try(submit) => to_answer(&queue(&master_term, submit, user, true).await?),
         Request::Job { id, after, status, wait } => {
-            let mut job = follow(control, id, after, status, patience(wait)).await?;
+            let mut job = wait_for_job(control, id, after, status, job_wait_timeout(wait)).await?;
             jobs::visibility::conceal(&mut job, user);
             jobs::visibility::decrypt_join_token(&mut job, &|text| member.decrypt(text).ok());
             to_answer(&job)
         }
         Request::CancelJob { id } => {
-            office.submit_for_client(Command::CancelJob { job: id }).await.map(|_| Answer::default())
+            master_term.submit_for_client(Command::CancelJob { job: id }).await.map(|_| Answer::default())
         }
         Request::KillJob { id } => {
-            office.submit_for_client(Command::KillJob { job: id }).await.map(|_| Answer::default())
+            master_term.submit_for_client(Command::KillJob { job: id }).await.map(|_| Answer::default())
         }
-        Request::ArchiveJob { id } => office.archive(id).await.map(|()| Answer::default()),
-        Request::Destroy => office.destroy().await.map(|()| Answer::default()),
+        Request::ArchiveJob { id } => master_term.archive(id).await.map(|()| Answer::default()),
+        Request::Destroy => master_term.destroy().await.map(|()| Answer::default()),
         Request::Query(query) => {
-            let state = confirmed(member).await?;
-            let live = look(&office, &state, &query).await;
-            let (user, keys) = (user.to_owned(), member.home.keyring.keys());
-            rpc::aside(move || {
+            let state = confirmed_state(member).await?;
+            let live = query_nodes(&master_term, &state, &query).await;
+            let (user, keys) = (user.to_owned(), member.state_dir.keyring.keys());
+            rpc::offload(move || {
                 let seen = (query.what == Resource::Job)
                     .then(|| jobs::visibility::for_job_table(&state, &user, &|text| keys.decrypt(text).ok()));
                 to_answer(&tables::table(seen.as_ref().unwrap_or(&state), &live, &query)?)
@@ -125,72 +125,72 @@ pub async fn as_master(control: &ControlPlane, request: Request, user: &str) -> 
             .await
         }
         Request::ClusterInfo => {
-            let state = confirmed(member).await?;
+            let state = confirmed_state(member).await?;
             let status = member.log.status();
             to_answer(&trees::cluster_info(&state, &status.voters, &member.config.os_search_path))
         }
-        Request::ClusterSettings => to_answer(&query::settings::of_cluster(&*confirmed(member).await?)),
+        Request::ClusterSettings => to_answer(&query::settings::of_cluster(&*confirmed_state(member).await?)),
         Request::NodeInfo { names } => {
-            let state = confirmed(member).await?;
+            let state = confirmed_state(member).await?;
             let named = (!names.is_empty()).then(|| names.clone());
             let query = Query { what: Resource::Node, fields: vec!["mtotal".into()], names: named };
-            to_answer(&trees::node_info(&state, &look(&office, &state, &query).await, &names)?)
+            to_answer(&trees::node_info(&state, &query_nodes(&master_term, &state, &query).await, &names)?)
         }
         Request::InstanceInfo { names, is_static } => {
-            let state = confirmed(member).await?;
+            let state = confirmed_state(member).await?;
             let query = Query {
                 what: Resource::Instance,
                 fields: if is_static { vec!["name".into()] } else { vec!["status".into()] },
                 names: (!names.is_empty()).then(|| names.clone()),
             };
-            let live = look(&office, &state, &query).await;
-            rpc::aside(move || to_answer(&trees::instance_info(&state, &live, &names, is_static)?)).await
+            let live = query_nodes(&master_term, &state, &query).await;
+            rpc::offload(move || to_answer(&trees::instance_info(&state, &live, &names, is_static)?)).await
         }
         Request::Disks { names } => {
-            let state = confirmed(member).await?;
-            to_answer(&crate::disks::reports(&office, &state, &names).await?)
+            let state = confirmed_state(member).await?;
+            to_answer(&crate::disks::reports(&master_term, &state, &names).await?)
         }
         Request::Why { name } => {
-            let state = confirmed(member).await?;
-            to_answer(&explain::why(&state, &asked(&office, &state).await, &name)?)
+            let state = confirmed_state(member).await?;
+            to_answer(&explain::why(&state, &asked(&master_term, &state).await, &name)?)
         }
         Request::HaBound => {
-            let state = confirmed(member).await?;
-            let known = asked(&office, &state).await;
-            rpc::aside(move || to_answer(&explain::bounds(&state, &known))).await
+            let state = confirmed_state(member).await?;
+            let known = asked(&master_term, &state).await;
+            rpc::offload(move || to_answer(&explain::bounds(&state, &known))).await
         }
         Request::HaPlan { names } => {
-            let state = confirmed(member).await?;
-            let known = asked(&office, &state).await;
-            rpc::aside(move || to_answer(&explain::plans(&state, &known, &names)?)).await
+            let state = confirmed_state(member).await?;
+            let known = asked(&master_term, &state).await;
+            rpc::offload(move || to_answer(&explain::plans(&state, &known, &names)?)).await
         }
         Request::HaStatus => {
-            let state = confirmed(member).await?;
-            to_answer(&explain::status(&state, &at_hand(&office, &state)))
+            let state = confirmed_state(member).await?;
+            to_answer(&explain::status(&state, &at_hand(&master_term, &state)))
         }
-        Request::HaFence { node, fence } => office.set_fence(&node, fence).await.map(|_| Answer::default()),
+        Request::HaFence { node, fence } => master_term.set_fence(&node, fence).await.map(|_| Answer::default()),
         Request::Users => {
-            let (state, now) = (confirmed(member).await?, jobs::World::now(&*office));
-            rpc::aside(move || to_answer(&crate::users::report(&state, now))).await
+            let (state, now) = (confirmed_state(member).await?, jobs::World::now(&*master_term));
+            rpc::offload(move || to_answer(&crate::users::report(&state, now))).await
         }
         Request::ChangeUser { user: name, change } => {
-            office.submit_for_client(crate::users::command(name, change, user)?).await.map(|_| Answer::default())
+            master_term.submit_for_client(crate::users::command(name, change, user)?).await.map(|_| Answer::default())
         }
         Request::Credential { claim } => {
-            let state = confirmed(member).await?;
-            let mut credential = crate::users::credential(&state, &claim, jobs::World::now(&*office));
+            let state = confirmed_state(member).await?;
+            let mut credential = crate::users::credential(&state, &claim, jobs::World::now(&*master_term));
             if let Some(hash) = credential.as_mut().and_then(|it| it.password_hash.as_mut()) {
                 hash.0 = member.decrypt(&hash.0)?;
             }
             to_answer(&credential)
         }
-        Request::HaFenceTest { names } => to_answer(&office.test_fences(&names).await?),
+        Request::HaFenceTest { names } => to_answer(&master_term.test_fences(&names).await?),
         Request::HaSet { grace_s, exempt_after } => {
-            confirmed(member).await?;
-            to_answer(&office.set_ha(grace_s, exempt_after).await?)
+            confirmed_state(member).await?;
+            to_answer(&master_term.set_ha(grace_s, exempt_after).await?)
         }
-        Request::HaSwitch { on } => switch_ha(member, &office, on).await.map(|()| Answer::default()),
-        Request::UpgradeFinish => to_answer(&office.finish_upgrade().await?),
+        Request::HaSwitch { on } => switch_ha(member, &master_term, on).await.map(|()| Answer::default()),
+        Request::UpgradeFinish => to_answer(&master_term.finish_upgrade().await?),
         // These are handled by the receiving node.
         Request::Status
         | Request::UpgradeStatus
@@ -205,50 +205,54 @@ pub async fn as_master(control: &ControlPlane, request: Request, user: &str) -> 
 }
 
 /// Switches automatic failover on or off. When switching on, waits briefly for the reachable nodes to be armed.
-async fn switch_ha(member: &Arc<Member>, office: &Office, on: bool) -> Result<(), Failure> {
-    office.switch_ha(on).await?;
+async fn switch_ha(member: &Arc<Member>, master_term: &MasterTerm, on: bool) -> Result<(), Failure> {
+    master_term.switch_ha(on).await?;
     if !on || member.log.status().voters.len() < STRICT_VOTERS {
         return Ok(());
     }
     let mut views = member.log.watch();
-    let deadline = Instant::now() + FOLLOW;
+    let deadline = Instant::now() + ARMING_TIMEOUT;
     loop {
         let state = Arc::clone(&views.borrow_and_update().state);
         let follows = |(id, node): (&NodeId, &model::Node)| {
-            let can = node.vm_capable && !node.offline && state.live(*id).is_some() && office.desk.is_served(*id);
+            let can = node.vm_capable
+                && !node.offline
+                && state.live(*id).is_some()
+                && master_term.lease_server.has_lease(*id);
             node.armed || !can
         };
-        let news = tokio::time::timeout_at(deadline, views.changed());
-        if state.nodes.iter().all(follows) || !matches!(news.await, Ok(Ok(()))) {
+        let changed = tokio::time::timeout_at(deadline, views.changed());
+        if state.nodes.iter().all(follows) || !matches!(changed.await, Ok(Ok(()))) {
             return Ok(());
         }
     }
 }
 
 /// Returns the state after a quorum has confirmed that it is current.
-pub async fn confirmed(member: &Arc<Member>) -> Result<Arc<State>, Failure> {
-    let deadline = Instant::now() + CONFIRM;
+pub async fn confirmed_state(member: &Arc<Member>) -> Result<Arc<State>, Failure> {
+    let deadline = Instant::now() + READ_BARRIER_TIMEOUT;
     loop {
         match member.log.read_barrier(deadline.saturating_duration_since(Instant::now())).await {
             Ok(_) => return Ok(member.state()),
-            Err(ReadError::NoQuorum(_)) if Instant::now() < deadline => tokio::time::sleep(RETRY).await,
+            Err(ReadError::NoQuorum(_)) if Instant::now() < deadline => tokio::time::sleep(RETRY_DELAY).await,
             Err(_) => return Err(no_master(member)),
         }
     }
 }
 
-/// Queues a job; with `is_dry`, as a dry run.
-async fn queue(office: &Arc<Office>, submit: Submit, user: &str, is_dry: bool) -> Result<JobId, Failure> {
+/// Queues a job; with `is_dry_run`, as a dry run.
+async fn queue(master_term: &Arc<MasterTerm>, submit: Submit, user: &str, is_dry: bool) -> Result<JobId, Failure> {
     protocol::reason::Reason::check(&submit.reason)?;
     // Check this before the reason trail is copied into each opcode.
     JOB_OPCODES
         .check(submit.ops.len())
         .map_err(|limit| Failure::refused(ErrorCode::WrongInput, format!("The job {limit}")))?;
-    let trail: Vec<_> = submit.reason.into_iter().map(|reason| reason.dated(jobs::World::now(&**office))).collect();
+    let trail: Vec<_> =
+        submit.reason.into_iter().map(|reason| reason.dated(jobs::World::now(&**master_term))).collect();
     let mut ops = Vec::new();
-    let state = office.member.state();
-    let spelled = submit.ops.into_iter().map(|op| jobs::ops::spelled_out(&state, op, is_dry));
-    for op in spelled.collect::<Result<Vec<_>, _>>()?.iter().flatten() {
+    let state = master_term.member.state();
+    let expanded = submit.ops.into_iter().map(|op| jobs::ops::expand_opcode(&state, op, is_dry));
+    for op in expanded.collect::<Result<Vec<_>, _>>()?.iter().flatten() {
         state.require(op.since(), op.id())?;
         let mut input = serde_json::to_value(op)
             .map_err(|error| Failure::failed(format!("the opcode can't be serialized: {error}")))?;
@@ -264,14 +268,14 @@ async fn queue(office: &Arc<Office>, submit: Submit, user: &str, is_dry: bool) -
     let job = NewJob { ops, priority: submit.priority, depends: submit.depends, user: user.to_owned() };
     let mut command = Command::SubmitJob(job);
     crate::secrets::refuse_ciphertext(&mut command)?;
-    match office.submit_for_client(command).await?.as_slice() {
+    match master_term.submit_for_client(command).await?.as_slice() {
         [Applied::Job(id)] => Ok(*id),
         _ => Err(Failure::failed("the job was queued, but got no number; see 'gnt-job list'")),
     }
 }
 
 /// Waits until a job has new log entries or another status, and returns it.
-async fn follow(
+async fn wait_for_job(
     control: &ControlPlane,
     id: JobId,
     after: u64,
@@ -289,8 +293,8 @@ async fn follow(
         let Some(job) = state.jobs.get(&id) else {
             return crate::archive::find(control, id).await.map(cut).ok_or_else(|| Failure::unknown("Job", id));
         };
-        let news = job.log_serial > after || known != Some(job.status) || job.status.is_final();
-        if news || tokio::time::timeout_at(deadline, views.changed()).await.is_err() {
+        let changed = job.log_serial > after || known != Some(job.status) || job.status.is_final();
+        if changed || tokio::time::timeout_at(deadline, views.changed()).await.is_err() {
             return Ok(cut(job.clone()));
         }
     }
@@ -298,39 +302,39 @@ async fn follow(
 
 /// Queries the nodes in parallel for the live data that a table needs. An unresponsive node costs
 /// [`NODE_QUERY_TIMEOUT`].
-async fn look(office: &Office, state: &State, query: &Query) -> Live {
+async fn query_nodes(master_term: &MasterTerm, state: &State, query: &Query) -> Live {
     let needs = tables::needs(query);
     let nodes: Vec<NodeId> = tables::nodes_to_ask(state, query).into_iter().collect();
     let online = |id: &NodeId| state.nodes.get(id).is_some_and(|node| !node.offline);
-    let locks = if query.what == Resource::Lock { office.lock_rows() } else { Vec::new() };
+    let locks = if query.what == Resource::Lock { master_term.lock_rows() } else { Vec::new() };
     let mut live = Live { locks, ..Live::default() };
     if needs.facts {
         let asked = nodes.iter().map(|id| async move {
             if !online(id) {
                 return (*id, Asked::Offline);
             }
-            match office.ask(*id, calls::Facts::quick(state), LOOK).await {
+            match master_term.ask(*id, calls::Facts::quick(state), NODE_QUERY_TIMEOUT).await {
                 Ok(facts) => (*id, Asked::Answer(*facts)),
                 _ => (*id, Asked::NoAnswer),
             }
         });
         live.facts = futures::future::join_all(asked).await.into_iter().collect();
     }
-    if needs.systems {
+    if needs.oses {
         let asked = nodes.iter().map(|id| async move {
             if !online(id) {
                 return (*id, Asked::Offline);
             }
-            match office.ask(*id, calls::Systems, LOOK).await {
+            match master_term.ask(*id, calls::Systems, NODE_QUERY_TIMEOUT).await {
                 Ok(systems) => (*id, Asked::Answer(systems)),
                 _ => (*id, Asked::NoAnswer),
             }
         });
-        live.systems = futures::future::join_all(asked).await.into_iter().collect();
+        live.oses = futures::future::join_all(asked).await.into_iter().collect();
     }
     if needs.exports {
         let asked = nodes.iter().map(|id| async move {
-            match office.ask(*id, calls::Exports, LOOK).await {
+            match master_term.ask(*id, calls::Exports, NODE_QUERY_TIMEOUT).await {
                 Ok(names) => Some((*id, names)),
                 _ => None,
             }

@@ -1,7 +1,7 @@
 //! The master's handling of requests about users and API tokens.
 
 use model::user::UserChange;
-use model::{Command, Happening, State, Timestamp};
+use model::{Command, HistoryEvent, State, Timestamp};
 use protocol::users::{Claim, Credential, PASSWORD_HASH_PREFIX, TokenInfo, UserEvent, UserInfo, UserReport};
 use protocol::{ErrorCode, Failure};
 
@@ -70,7 +70,7 @@ pub fn report(state: &State, now: Timestamp) -> UserReport {
     let mut tokens: Vec<TokenInfo> = tokens.collect();
     tokens.sort_by(|a, b| (&a.user, &a.name).cmp(&(&b.user, &b.name)));
     let history = state.history.iter().filter_map(|record| match &record.what {
-        Happening::UserChanged { user, change, by } => {
+        HistoryEvent::UserChanged { user, change, by } => {
             Some(UserEvent { at: record.at, by: by.clone(), user: user.clone(), change: change.clone() })
         }
         _ => None,

@@ -21,5 +21,5 @@ pub mod engine;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)]
 pub mod fuse;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)]
-pub mod keeper;
+pub mod manager;
 pub mod wire;

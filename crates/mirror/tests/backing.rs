@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use common::{noise, run};
-use mirror::backing::{Backing, BackingError, BootPlace, Limits, Opened, Paths};
+use mirror::backing::{Backing, BackingError, BootLocation, Limits, Opened, Paths};
 use mirror::engine::{Activity, BLOCK, Bitmap, BootChange, BootRecord, MarkRecord, Session, Superblock, WindowEntry};
 use mirror::wire::{Content, Range};
 use model::{DiskId, Epoch, Incarnation, MirrorMode, ReplicaId, Uuid, Version};
@@ -28,12 +28,12 @@ use tempfile::TempDir;
 
 const MIB: u64 = 1 << 20;
 const SLOT: u64 = 256 << 10;
-const LIMITS: Limits = Limits { concurrency: 4, lock: Duration::ZERO };
+const LIMITS: Limits = Limits { concurrency: 4, lock_timeout: Duration::ZERO };
 
 struct Lab {
     directory: TempDir,
     paths: Paths,
-    boot: BootPlace,
+    boot: BootLocation,
 }
 
 impl Lab {
@@ -41,13 +41,13 @@ impl Lab {
         // Use the build directory: the system's temporary directory may be a tmpfs.
         let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let paths = Paths::beside(directory.path().join("disk0.raw"));
-        let boot = BootPlace { directory: directory.path().to_owned(), boot: Uuid::from_u128(1) };
+        let boot = BootLocation { directory: directory.path().to_owned(), boot: Uuid::from_u128(1) };
         Self { directory, paths, boot }
     }
 
     async fn created(size: u64) -> Self {
         let lab = Self::new();
-        Backing::create(&lab.paths, &newborn(size)).await.unwrap();
+        Backing::create(&lab.paths, &new_superblock(size)).await.unwrap();
         lab
     }
 
@@ -56,9 +56,9 @@ impl Lab {
     }
 }
 
-fn newborn(size: u64) -> Superblock {
+fn new_superblock(size: u64) -> Superblock {
     let id = |n| Uuid::from_u128(n);
-    Superblock::newborn(DiskId(id(7)), ReplicaId(id(8)), size, Incarnation::first(id(9)), MirrorMode::Strict)
+    Superblock::new_in_sync(DiskId(id(7)), ReplicaId(id(8)), size, Incarnation::first(id(9)), MirrorMode::Strict)
 }
 
 fn data(len: u64, seed: u64) -> Content {
@@ -86,7 +86,7 @@ async fn the_data_file_is_a_plain_sparse_image() {
     assert_eq!(fs::metadata(&lab.paths.data).unwrap().len(), 64 * MIB);
     assert_eq!(allocated(&lab.paths.data), 0);
     let Opened { backing, stored, .. } = lab.open().await.unwrap();
-    assert_eq!((stored.superblock, stored.saved_marks.len(), backing.size()), (newborn(64 * MIB), 0, 64 * MIB));
+    assert_eq!((stored.superblock, stored.saved_marks.len(), backing.size()), (new_superblock(64 * MIB), 0, 64 * MIB));
     assert_eq!(backing.read(range(0, 64 * MIB)).await.unwrap(), Content::Zeroes);
     backing.write(range(5 * MIB, MIB), data(MIB, 1), false).await.unwrap();
     backing.write(range(10 * MIB, MIB), Content::Zeroes, false).await.unwrap();
@@ -100,7 +100,7 @@ async fn the_data_file_is_a_plain_sparse_image() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn parts_of_blocks_are_written_beside_each_other() {
+async fn concurrent_partial_block_writes_do_not_interfere() {
     let lab = Lab::created(MIB).await;
     let Opened { backing, .. } = lab.open().await.unwrap();
     let mut plain = noise(MIB as usize, 3);
@@ -155,7 +155,7 @@ async fn one_opener_at_a_time_and_the_next_waits() {
     assert!(matches!(second, Err(BackingError::Locked { .. })), "{second:?}");
     let removed = Backing::remove(&lab.paths, false).await;
     assert!(matches!(removed, Err(BackingError::Locked { .. })), "{removed:?}");
-    let patient = Limits { lock: Duration::from_secs(60), ..LIMITS };
+    let patient = Limits { lock_timeout: Duration::from_secs(60), ..LIMITS };
     let (paths, boot) = (lab.paths.clone(), lab.boot.clone());
     let waiting = tokio::spawn(async move { Backing::open(&paths, &boot, patient).await });
     drop(first);
@@ -163,7 +163,7 @@ async fn one_opener_at_a_time_and_the_next_waits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_lock_lasts_until_the_end_of_io_whose_future_is_gone() {
+async fn the_lock_is_held_until_abandoned_io_completes() {
     let lab = Lab::created(256 * MIB).await;
     let Opened { backing, .. } = lab.open().await.unwrap();
     let content = noise(32 * MIB as usize, 1);
@@ -179,7 +179,7 @@ async fn the_lock_lasts_until_the_end_of_io_whose_future_is_gone() {
     }
     drop(backing);
     // The next lock holder sees data that no longer changes.
-    let patient = Limits { lock: Duration::from_secs(60), ..LIMITS };
+    let patient = Limits { lock_timeout: Duration::from_secs(60), ..LIMITS };
     let Opened { backing, .. } = Backing::open(&lab.paths, &lab.boot, patient).await.unwrap();
     let seen = bytes(&backing, range(0, 128 * MIB)).await;
     backing.drained().await;
@@ -192,7 +192,7 @@ async fn the_lock_lasts_until_the_end_of_io_whose_future_is_gone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_cannot_be_a_disk_is_refused_with_the_reason() {
     let lab = Lab::created(MIB).await;
-    let twice = Backing::create(&lab.paths, &newborn(MIB)).await;
+    let twice = Backing::create(&lab.paths, &new_superblock(MIB)).await;
     assert!(matches!(twice, Err(BackingError::Exists { .. })), "{twice:?}");
     fs::OpenOptions::new().write(true).open(&lab.paths.data).unwrap().set_len(MIB - 512).unwrap();
     let short = lab.open().await;
@@ -204,7 +204,7 @@ async fn what_cannot_be_a_disk_is_refused_with_the_reason() {
 
     // After a creation that was interrupted before the meta file, the data is neither overwritten nor opened.
     fs::write(&lab.paths.data, "somebody's").unwrap();
-    assert!(matches!(Backing::create(&lab.paths, &newborn(MIB)).await, Err(BackingError::Exists { .. })));
+    assert!(matches!(Backing::create(&lab.paths, &new_superblock(MIB)).await, Err(BackingError::Exists { .. })));
     assert_eq!(fs::read(&lab.paths.data).unwrap(), b"somebody's");
     assert!(!lab.paths.meta.exists());
 }
@@ -214,9 +214,9 @@ async fn data_that_exists_is_adopted_and_left_behind() {
     let lab = Lab::new();
     let image = noise(MIB as usize, 9);
     fs::write(&lab.paths.data, &image).unwrap();
-    let large = Backing::adopt(&lab.paths, &newborn(2 * MIB)).await;
+    let large = Backing::adopt(&lab.paths, &new_superblock(2 * MIB)).await;
     assert!(matches!(large, Err(BackingError::Short { .. })), "{large:?}");
-    Backing::adopt(&lab.paths, &newborn(MIB)).await.unwrap();
+    Backing::adopt(&lab.paths, &new_superblock(MIB)).await.unwrap();
     let Opened { backing, .. } = lab.open().await.unwrap();
     assert!(bytes(&backing, range(0, MIB)).await == image);
     drop(backing);
@@ -233,7 +233,7 @@ async fn it_grows_and_does_not_shrink() {
     assert!(matches!(backing.read(range(u64::MAX, 2)).await, Err(BackingError::Range { .. })));
     assert!(matches!(backing.grow(4096).await, Err(BackingError::Shrink { .. })));
     backing.grow(3 * MIB).await.unwrap();
-    backing.store_superblock(&newborn(3 * MIB)).await.unwrap();
+    backing.store_superblock(&new_superblock(3 * MIB)).await.unwrap();
     assert_eq!(backing.read(range(MIB, 2 * MIB)).await.unwrap(), Content::Zeroes);
     drop(backing);
     assert_eq!(lab.open().await.unwrap().backing.size(), 3 * MIB);
@@ -241,9 +241,9 @@ async fn it_grows_and_does_not_shrink() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn superblocks_alternate_and_the_newest_whole_one_counts() {
+async fn superblocks_alternate_and_the_newest_valid_one_is_loaded() {
     let lab = Lab::created(MIB).await;
-    let stored = |start| Superblock { start, ..newborn(MIB) };
+    let stored = |start| Superblock { start, ..new_superblock(MIB) };
     let Opened { backing, .. } = lab.open().await.unwrap();
     for start in 1..=5 {
         backing.store_superblock(&stored(start)).await.unwrap();
@@ -302,7 +302,7 @@ proptest! {
             let lab = Lab::created(MIB).await;
             let nth = |n: u64| {
                 let window = windows[n as usize % windows.len()] as u64;
-                Superblock { start: n, left_window: (0..window).map(|w| (w, n)).collect(), ..newborn(MIB) }
+                Superblock { start: n, left_window: (0..window).map(|w| (w, n)).collect(), ..new_superblock(MIB) }
             };
             let Opened { backing, .. } = lab.open().await.unwrap();
             for n in 1..stores {
@@ -327,7 +327,7 @@ proptest! {
             match lab.open().await {
                 Ok(found) => {
                     let start = found.stored.superblock.start;
-                    let written = if start == 0 { newborn(MIB) } else { nth(start) };
+                    let written = if start == 0 { new_superblock(MIB) } else { nth(start) };
                     assert_eq!(found.stored.superblock, written);
                     assert!(expected.contains(&start), "{start} is older than it may be");
                     assert!(flip.is_some() || start == stores || lost.contains(&true));
@@ -373,7 +373,7 @@ async fn stored_bitmaps_come_back_and_damaged_ones_are_all_dirty() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_activity_log_comes_back_and_one_that_was_interrupted_is_the_one_before() {
+async fn a_torn_activity_log_falls_back_to_the_previous_one() {
     let lab = Lab::created(64 * MIB).await;
     let Opened { backing, stored, .. } = lab.open().await.unwrap();
     assert_eq!(stored.activity.ranges(64 * MIB), []);
@@ -444,16 +444,16 @@ async fn the_boot_scoped_record_outlives_the_process_but_not_the_boot() {
     drop(damaged);
     assert!(lab.open().await.unwrap().stored.boot.unwrap().valid);
 
-    let next = BootPlace { boot: Uuid::from_u128(2), ..lab.boot.clone() };
+    let next = BootLocation { boot: Uuid::from_u128(2), ..lab.boot.clone() };
     assert!(Backing::open(&lab.paths, &next, LIMITS).await.unwrap().stored.boot.is_none());
     next.remove(ReplicaId(Uuid::from_u128(8))).unwrap();
-    assert!(BootPlace::of_this_boot(lab.directory.path()).unwrap().boot != Uuid::nil());
+    assert!(BootLocation::of_this_boot(lab.directory.path()).unwrap().boot != Uuid::nil());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reserved_space_is_there_from_the_beginning_and_stays() {
     let lab = Lab::new();
-    Backing::create_reserved(&lab.paths, &newborn(16 * MIB)).await.unwrap();
+    Backing::create_reserved(&lab.paths, &new_superblock(16 * MIB)).await.unwrap();
     let has = |mib: u64| fs::metadata(&lab.paths.data).unwrap().blocks() * 512 >= mib * MIB;
     assert!(has(16), "space is missing from the beginning");
     let Opened { backing, .. } = lab.open().await.unwrap();
@@ -490,8 +490,8 @@ struct Loop {
 
 impl Loop {
     async fn new(file: &Path, sector: &str) -> Self {
-        let told = run("losetup", &["--find", "--show", "--sector-size", sector, file.to_str().unwrap()]).await;
-        Self { device: told.trim().into() }
+        let output = run("losetup", &["--find", "--show", "--sector-size", sector, file.to_str().unwrap()]).await;
+        Self { device: output.trim().into() }
     }
 }
 
@@ -502,16 +502,16 @@ impl Drop for Loop {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_block_device_is_a_medium_too_also_one_of_large_sectors() {
+async fn block_devices_work_with_small_and_large_sectors() {
     for sector in ["512", "4096"] {
         let mut lab = Lab::new();
         let file = lab.directory.path().join("medium");
         fs::write(&file, noise(16 * MIB as usize, 4)).unwrap();
         let device = Loop::new(&file, sector).await;
         lab.paths.data = device.device.clone();
-        let large = Backing::adopt(&lab.paths, &newborn(17 * MIB)).await;
+        let large = Backing::adopt(&lab.paths, &new_superblock(17 * MIB)).await;
         assert!(matches!(large, Err(BackingError::Short { .. })), "{large:?}");
-        Backing::adopt(&lab.paths, &newborn(16 * MIB)).await.unwrap();
+        Backing::adopt(&lab.paths, &new_superblock(16 * MIB)).await.unwrap();
         let Opened { backing, .. } = lab.open().await.unwrap();
         assert!(!backing.punches_holes());
         let mut plain = noise(16 * MIB as usize, 4);

@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use common::{MemoryDisk, noise, outcome, run};
-use mirror::backing::{Backing, BackingError, BootPlace, Limits, Opened, Paths};
+use mirror::backing::{Backing, BackingError, BootLocation, Limits, Opened, Paths};
 use mirror::engine::Superblock;
 use mirror::fuse::{Mount, MountError};
 use mirror::wire::{Content, Range};
@@ -30,7 +30,7 @@ use tempfile::TempDir;
 
 const MIB: usize = 1 << 20;
 /// A timeout that only a hang can reach.
-const PATIENCE: Duration = Duration::from_secs(60);
+const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A mounted disk. Dropping it cleans up everything, even if the test fails.
 struct Lab {
@@ -66,8 +66,8 @@ impl Lab {
     }
 
     async fn mount_by_loop(&mut self) -> PathBuf {
-        let told = run("losetup", &["--find", "--show", &self.text()]).await;
-        let device = told.trim().to_owned();
+        let output = run("losetup", &["--find", "--show", &self.text()]).await;
+        let device = output.trim().to_owned();
         self.loops.push(device.clone().into());
         let root = self.directory.path().join("root");
         run("mount", &["-t", "ext4", &device, root.to_str().unwrap()]).await;
@@ -127,7 +127,7 @@ async fn the_directory_has_one_file_of_the_disks_size() {
     let file = lab.file();
     blocking(move || assert_eq!(fs::metadata(file).unwrap().len(), 9 * MIB as u64, "it doesn't see the disk grow"))
         .await;
-    lab.mount.as_mut().unwrap().unmount(PATIENCE).await.unwrap();
+    lab.mount.as_mut().unwrap().unmount(HANG_TIMEOUT).await.unwrap();
     assert!(!lab.is_mounted());
 }
 
@@ -184,7 +184,7 @@ async fn a_sync_and_a_close_are_flushes() {
         assert_eq!(flushes(), 2);
         drop(file);
         assert_eq!(flushes(), 3);
-        *disk.refusal.lock().unwrap() = Some(IoRefusal::Medium);
+        *disk.refusal.lock().unwrap() = Some(IoRefusal::BackingFailed);
         let file = read_write(&path);
         assert_eq!(file.sync_all().unwrap_err().raw_os_error(), Some(libc::EIO));
         assert_eq!(file.read_at(&mut [0; 512], 0).unwrap_err().raw_os_error(), Some(libc::EIO));
@@ -253,12 +253,12 @@ async fn a_loop_device_on_it_carries_a_mounted_file_system() {
     let root = lab.mount_by_loop().await;
     blocking(move || assert!(fs::read(root.join("file")).unwrap() == content)).await;
     lab.unmount_loop().await;
-    lab.mount.as_mut().unwrap().unmount(PATIENCE).await.unwrap();
+    lab.mount.as_mut().unwrap().unmount(HANG_TIMEOUT).await.unwrap();
     assert!(!lab.is_mounted());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_still_has_the_file_is_cut_off() {
+async fn open_files_are_cut_off_when_the_mount_is_dropped() {
     let mut lab = Lab::new(MIB).await;
     let path = lab.file();
     let file = blocking(move || {
@@ -284,7 +284,7 @@ async fn who_still_has_the_file_is_cut_off() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_name_is_a_name_and_a_live_mount_is_left_alone() {
+async fn invalid_names_and_active_mount_points_are_refused() {
     let lab = Lab::new(MIB).await;
     for name in ["", ".", "..", "a/b", "/"] {
         let refused = Mount::new(lab.directory.path().join("root"), name, lab.disk.clone()).await;
@@ -308,7 +308,7 @@ async fn what_a_killed_daemon_left_is_cleared_away() {
         drop(mount);
     }
     let mut lab = Lab::new(MIB).await;
-    lab.mount.as_mut().unwrap().unmount(PATIENCE).await.unwrap();
+    lab.mount.as_mut().unwrap().unmount(HANG_TIMEOUT).await.unwrap();
     lab.mount = None;
     for _ in 0..2 {
         let mut daemon = Command::new(std::env::current_exe().unwrap())
@@ -317,10 +317,10 @@ async fn what_a_killed_daemon_left_is_cleared_away() {
             .stdout(std::process::Stdio::piped())
             .spawn()
             .unwrap();
-        let mut said = std::io::BufReader::new(daemon.stdout.take().unwrap());
+        let mut stdout = std::io::BufReader::new(daemon.stdout.take().unwrap());
         let ready = blocking(move || {
             let mut line = String::new();
-            while std::io::BufRead::read_line(&mut said, &mut line).unwrap() > 0 {
+            while std::io::BufRead::read_line(&mut stdout, &mut line).unwrap() > 0 {
                 if line.contains("mounted") {
                     return true;
                 }
@@ -339,19 +339,19 @@ async fn what_a_killed_daemon_left_is_cleared_away() {
     lab.mount = Some(Mount::new(lab.mountpoint(), "disk0", lab.disk.clone()).await.unwrap());
     let path = lab.file();
     blocking(move || fs::read(path).unwrap()).await;
-    lab.mount.as_mut().unwrap().unmount(PATIENCE).await.unwrap();
+    lab.mount.as_mut().unwrap().unmount(HANG_TIMEOUT).await.unwrap();
     assert!(!lab.is_mounted());
 }
 
 /// Opens a backing on the FUSE file, so that the test can make its I/O hang or fail.
-async fn failing_medium(lab: &Lab) -> Opened {
+async fn failing_backing(lab: &Lab) -> Opened {
     let id = |n| Uuid::from_u128(n);
     let size = MIB as u64;
     let superblock =
-        Superblock::newborn(DiskId(id(1)), ReplicaId(id(2)), size, Incarnation::first(id(3)), MirrorMode::Strict);
+        Superblock::new_in_sync(DiskId(id(1)), ReplicaId(id(2)), size, Incarnation::first(id(3)), MirrorMode::Strict);
     let paths = Paths { data: lab.file(), meta: Path::new(env!("CARGO_TARGET_TMPDIR")).join(unique("meta", lab)) };
-    let boot = BootPlace { directory: lab.directory.path().to_owned(), boot: id(4) };
-    let limits = Limits { concurrency: 2, lock: Duration::ZERO };
+    let boot = BootLocation { directory: lab.directory.path().to_owned(), boot: id(4) };
+    let limits = Limits { concurrency: 2, lock_timeout: Duration::ZERO };
     Backing::adopt(&paths, &superblock).await.unwrap();
     let opened = Backing::open(&paths, &boot, limits).await.unwrap();
     // The open descriptor is enough from here on.
@@ -375,9 +375,9 @@ fn data() -> Content {
 async fn a_failed_write_or_sync_fails_the_replica_for_good() {
     for sync in [false, true] {
         let lab = Lab::new(MIB).await;
-        let Opened { backing, .. } = failing_medium(&lab).await;
+        let Opened { backing, .. } = failing_backing(&lab).await;
         backing.write(page(0), data(), true).await.unwrap();
-        *lab.disk.refusal.lock().unwrap() = Some(IoRefusal::Medium);
+        *lab.disk.refusal.lock().unwrap() = Some(IoRefusal::BackingFailed);
         let read = backing.read(page(0)).await;
         assert!(matches!(read, Err(BackingError::Io { .. })), "{read:?}");
         assert!(backing.failure().borrow().is_none(), "a read error does not fail the backing");
@@ -398,9 +398,9 @@ async fn a_failed_write_or_sync_fails_the_replica_for_good() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_write_ends_only_at_its_end_and_leaves_the_medium_usable() {
+async fn a_slow_write_is_awaited_and_leaves_the_backing_usable() {
     let lab = Lab::new(MIB).await;
-    let Opened { backing, .. } = failing_medium(&lab).await;
+    let Opened { backing, .. } = failing_backing(&lab).await;
     lab.disk.hold(true);
     let writes: Vec<_> = (0..3)
         .map(|number| {

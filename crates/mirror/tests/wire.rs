@@ -8,7 +8,7 @@ use mirror::wire::{
     Channel, Content, DecodeError, Frame, HEADER_LEN, Hello, HighWater, Link, MAX_BODY, MAX_DATA, Mark,
     PROTOCOL_VERSION, Range, RefuseReason, ReplicaState, decode, encode,
 };
-use model::{DiskId, Epoch, Incarnation, Life, MirrorMode, ReplicaId, Uuid, Version};
+use model::{DiskId, Epoch, Generation, Incarnation, MirrorMode, ReplicaId, Uuid, Version};
 use proptest::prelude::*;
 
 fn bytes_of(frame: &Frame) -> BytesMut {
@@ -82,11 +82,21 @@ fn state() -> impl Strategy<Value = ReplicaState> {
         any::<Option<(u64, u64)>>(),
     )
         .prop_map(
-            |(rid, (size, life), boot, epoch, ver, (solo, clean, consistent), mode, (window, active), applied)| {
+            |(
+                rid,
+                (size, generation),
+                boot,
+                epoch,
+                ver,
+                (solo, clean, consistent),
+                mode,
+                (window, active),
+                applied,
+            )| {
                 ReplicaState {
                     rid,
                     size,
-                    life: Life(life),
+                    generation: Generation(generation),
                     boot,
                     epoch,
                     hw: HighWater { ver, solo },

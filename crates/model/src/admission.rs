@@ -172,8 +172,9 @@ mod tests {
     use crate::{AdminState, FilterAction, InstanceChange, JobEnd, JobFilter, NodeId, Timestamp, Uuid};
 
     fn check(state: &State, command: Command, pending: usize) -> Result<(), String> {
-        let office = Some(state.office.map_or(0, |office| office.term));
-        let proposal = Proposal { incarnation: state.incarnation, office, at: Timestamp(0), commands: vec![command] };
+        let master_term = Some(state.master_term.map_or(0, |master_term| master_term.term));
+        let proposal =
+            Proposal { incarnation: state.incarnation, master_term, at: Timestamp(0), commands: vec![command] };
         let json = serde_json::to_string(&proposal).unwrap();
         proposal.check_limits(&json, state, pending).map_err(|rejection| rejection.to_string())
     }

@@ -18,7 +18,7 @@ pub const LEASE_MS: u32 = 1300;
 /// Returns the factor, at least 1, by which peer timeouts are scaled for leases of `lease_ms`.
 ///
 /// Longer leases are chosen where nodes or networks stall for longer, so election timeouts must grow with them.
-pub fn stretch(lease_ms: u32) -> f64 {
+pub fn timeout_scale(lease_ms: u32) -> f64 {
     f64::from(lease_ms.max(LEASE_MS)) / f64::from(LEASE_MS)
 }
 
@@ -90,7 +90,7 @@ pub struct Cluster {
     #[serde(default = "yes")]
     pub ha: bool,
     /// Lease duration in milliseconds. See also [`crate::State::old_lease`].
-    #[serde(default = "usual_lease")]
+    #[serde(default = "default_lease_ms")]
     pub lease_ms: u32,
     /// The cluster's certificate authority, PEM. Every node's certificate is signed by it.
     pub ca_certificate: String,
@@ -101,7 +101,7 @@ pub struct Cluster {
 impl Cluster {
     /// Returns the directory that holds a template's disks (`/dev/<volume group>` for volumes), or an empty string if
     /// there is none.
-    pub fn folder(&self, template: DiskTemplate) -> String {
+    pub fn storage_dir(&self, template: DiskTemplate) -> String {
         match template {
             DiskTemplate::SharedFile => self.shared_file_storage_dir.clone(),
             DiskTemplate::File | DiskTemplate::Diskless => self.file_storage_dir.clone(),
@@ -116,7 +116,7 @@ fn yes() -> bool {
     true
 }
 
-fn usual_lease() -> u32 {
+fn default_lease_ms() -> u32 {
     LEASE_MS
 }
 

@@ -8,10 +8,12 @@ use crate::cluster::{Cluster, ClusterChange};
 use crate::disk::{Epoch, Version};
 use crate::filter::JobFilter;
 use crate::group::{Group, GroupChange};
-use crate::history::{Evidence, Happening};
-use crate::ids::{DiskId, GroupId, InstanceId, JobId, Life, NetworkId, NodeId, ReplicaId, RunId, Timestamp, Uuid};
+use crate::history::{Evidence, HistoryEvent};
+use crate::ids::{
+    DiskId, Generation, GroupId, InstanceId, JobId, NetworkId, NodeId, ReplicaId, RunId, Timestamp, Uuid,
+};
 use crate::incarnation::{ForkPoint, Incarnation};
-use crate::instance::{AdminState, Instance, InstanceChange, NodeLife};
+use crate::instance::{AdminState, Instance, InstanceChange, NodeGeneration};
 use crate::job::{JobChange, NewJob};
 use crate::level::Level;
 use crate::network::{Network, NetworkChange};
@@ -52,7 +54,8 @@ pub enum Command {
         change: u64,
     },
     /// Makes `node` the master for Raft term `term`, which allows it to run jobs and act on nodes.
-    TakeOffice {
+    #[serde(rename = "take_office")]
+    BeginMasterTerm {
         /// The Raft leader.
         node: NodeId,
         /// The Raft term.
@@ -61,7 +64,8 @@ pub enum Command {
     /// Sets the holder of the master IP; `None` once the last holder has released it.
     SetAddressOwner(Option<NodeId>),
     /// Starts a new incarnation of the cluster after forced recovery (protocol, section 11).
-    Found {
+    #[serde(rename = "found")]
+    ForceRecovery {
         /// The new incarnation; its `n` is higher than any seen before.
         incarnation: Incarnation,
         /// End of the old incarnation's Raft log.
@@ -134,7 +138,7 @@ pub enum Command {
         boot: String,
         /// The generation that the node last saw, so that a delayed join from an older boot cannot end a newer
         /// generation.
-        previous: Life,
+        previous: Generation,
         /// The runs still present in its hypervisors. The node loses ownership of all other runs.
         runs: Vec<RunId>,
     },
@@ -145,7 +149,8 @@ pub enum Command {
         /// The node.
         node: NodeId,
         /// The generation that ends.
-        life: Life,
+        #[serde(rename = "life")]
+        generation: Generation,
         /// Evidence that this is safe.
         evidence: Evidence,
     },
@@ -154,7 +159,8 @@ pub enum Command {
         /// The node.
         node: NodeId,
         /// The generation that was declared dead.
-        life: Life,
+        #[serde(rename = "life")]
+        generation: Generation,
         /// Evidence of the fencing.
         evidence: Evidence,
     },
@@ -162,12 +168,12 @@ pub enum Command {
     /// Migrations to it are cancelled.
     NodeStopping {
         /// The node, which proposes this itself.
-        by: NodeLife,
+        by: NodeGeneration,
     },
     /// Ends the generation of a stopping node that has no guests left: see [`Node::left`](crate::Node::left).
     NodeLeft {
         /// The node, which proposes this itself.
-        by: NodeLife,
+        by: NodeGeneration,
     },
     /// Begins or ends a node's maintenance: see [`Node::maintenance`](crate::Node::maintenance).
     SetMaintenance {
@@ -199,7 +205,8 @@ pub enum Command {
         /// The node.
         node: NodeId,
         /// The generation in which enforcement was confirmed.
-        life: Life,
+        #[serde(rename = "life")]
+        generation: Generation,
     },
     /// Reverses [`Self::Arm`]. Committed before the node is notified.
     Disarm {
@@ -222,7 +229,7 @@ pub enum Command {
     /// Records the node's confirmation that it enforces its lease and that all its solo writes are in the Raft log.
     EndExemption {
         /// The node and generation that confirmed.
-        by: NodeLife,
+        by: NodeGeneration,
         /// The revocation that it confirmed.
         serial: u64,
     },
@@ -324,7 +331,7 @@ pub enum Command {
         /// The disk.
         disk: DiskId,
         /// The primary.
-        by: NodeLife,
+        by: NodeGeneration,
         /// Its epoch.
         epoch: Epoch,
         /// The expected version.
@@ -337,7 +344,7 @@ pub enum Command {
         /// The disk.
         disk: DiskId,
         /// The primary.
-        by: NodeLife,
+        by: NodeGeneration,
         /// Its epoch.
         epoch: Epoch,
         /// The expected version.
@@ -345,7 +352,8 @@ pub enum Command {
         /// The replica.
         replica: ReplicaId,
         /// The generation of the replica's node during the resync.
-        life: Life,
+        #[serde(rename = "life")]
+        generation: Generation,
     },
     /// Like [`Self::Outdate`], but after the fact: the primary of a disk in manual mode has already continued alone
     /// (protocol, 7.2).
@@ -353,7 +361,7 @@ pub enum Command {
         /// The disk.
         disk: DiskId,
         /// The primary.
-        by: NodeLife,
+        by: NodeGeneration,
         /// Its epoch.
         epoch: Epoch,
         /// The expected version.
@@ -446,7 +454,7 @@ pub enum Command {
     },
 
     /// Adds an event to the history without changing anything else.
-    Note(Box<Happening>),
+    Note(Box<HistoryEvent>),
 
     /// Queues a job.
     SubmitJob(NewJob),
@@ -518,7 +526,8 @@ pub struct Proposal {
     pub incarnation: Incarnation,
     /// The proposer's master term, for commands that only the master may issue. Any other term is rejected, so that a
     /// former master's in-flight proposals cannot take effect under its successor.
-    pub office: Option<u64>,
+    #[serde(rename = "office")]
+    pub master_term: Option<u64>,
     /// The proposer's wall-clock time.
     pub at: Timestamp,
     /// The commands, in order.
@@ -527,7 +536,7 @@ pub struct Proposal {
 
 impl Proposal {
     /// Returns whether the proposal changes nothing but jobs, as most Raft log entries do.
-    pub fn is_only_about_jobs(&self) -> bool {
+    pub fn affects_only_jobs(&self) -> bool {
         use Command::{ArchiveJob, RecordJob, SubmitJob};
         self.commands.iter().all(|command| matches!(command, SubmitJob(_) | RecordJob { .. } | ArchiveJob { .. }))
     }

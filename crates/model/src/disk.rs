@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{NodeId, ReplicaId, RunId, Timestamp, Uuid};
-use crate::instance::NodeLife;
+use crate::instance::NodeGeneration;
 
 /// Maximum number of replicas of a disk, which is the number of slots.
 pub const MAX_REPLICAS: usize = 3;
@@ -110,11 +110,11 @@ impl KernelDrbd {
     /// The port of minor 0, as in Ganeti.
     const FIRST_PORT: u16 = 11_000;
     /// Size of the port range, and hence the maximum number of such disks.
-    const MOST: u16 = 4_000;
+    const MAX_MINORS: u16 = 4_000;
 
     /// Assigns the lowest free minor number and its port. Returns `None` if none is free.
-    pub(crate) fn numbered(self, used: &BTreeSet<u32>) -> Option<Self> {
-        let number = (0..Self::MOST).find(|number| !used.contains(&u32::from(*number)))?;
+    pub(crate) fn with_free_minor(self, used: &BTreeSet<u32>) -> Option<Self> {
+        let number = (0..Self::MAX_MINORS).find(|number| !used.contains(&u32::from(*number)))?;
         Some(Self { minor: number.into(), port: Self::FIRST_PORT + number, ..self })
     }
 }
@@ -129,12 +129,13 @@ pub struct Mirror {
     /// Version of this record.
     pub ver: Version,
     /// The node and generation that serve the guest.
-    pub primary: Option<NodeLife>,
+    pub primary: Option<NodeGeneration>,
     /// The run that may write.
     pub run: Option<RunId>,
     /// Set after forced recovery: the in-sync set cannot be trusted, and only [`Force`](crate::Command::Force) promotes
     /// a replica.
-    pub doubtful: bool,
+    #[serde(rename = "doubtful")]
+    pub unverified: bool,
     /// The replicas.
     pub replicas: BTreeMap<ReplicaId, MirrorReplica>,
     /// Forced promotions, in order.
@@ -161,7 +162,7 @@ impl Mirror {
             ver: Version::default(),
             primary: None,
             run: None,
-            doubtful: false,
+            unverified: false,
             replicas: replicas.collect(),
             forces: Vec::new(),
             compared: None,
@@ -197,7 +198,7 @@ pub struct Migration {
     /// Its identity.
     pub id: Uuid,
     /// The target node.
-    pub to: NodeLife,
+    pub to: NodeGeneration,
     /// The instance's run on the target node.
     pub run: RunId,
 }
@@ -223,6 +224,7 @@ pub enum DiskRejection {
         then: Epoch,
     },
     /// The proposer's generation has ended.
-    #[error("node {} made this request in generation {}, which has ended", .0.node, .0.life)]
-    LifeEnded(NodeLife),
+    #[error("node {} made this request in generation {}, which has ended", .0.node, .0.generation)]
+    #[serde(rename = "life_ended")]
+    GenerationEnded(NodeGeneration),
 }

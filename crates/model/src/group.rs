@@ -25,7 +25,7 @@ pub enum AllocPolicy {
 
 impl AllocPolicy {
     /// Returns Ganeti's name for the policy.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             AllocPolicy::Preferred => "preferred",
             AllocPolicy::LastResort => "last_resort",

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{InstanceId, Life, NodeId, RunId, Timestamp};
+use crate::ids::{Generation, InstanceId, NodeId, RunId, Timestamp};
 
 /// Maximum number of records; the oldest are dropped first.
 pub const MAX_RECORDS: usize = 1000;
@@ -42,15 +42,16 @@ pub struct Record {
     /// The master.
     pub master: Option<NodeId>,
     /// The event.
-    pub what: Happening,
+    pub what: HistoryEvent,
 }
 
 /// An event in the history. Names are stored with ids because the object may be gone when the history is read.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Happening {
+pub enum HistoryEvent {
     /// A node became master.
-    Office {
+    #[serde(rename = "office")]
+    NewMaster {
         /// The new master.
         node: NodeId,
     },
@@ -59,7 +60,8 @@ pub enum Happening {
         /// The node.
         node: NodeId,
         /// The generation that ended.
-        life: Life,
+        #[serde(rename = "life")]
+        generation: Generation,
         /// Evidence that this was safe.
         evidence: Evidence,
     },
@@ -101,7 +103,8 @@ pub enum Happening {
         /// The node.
         node: NodeId,
         /// The new generation.
-        life: Life,
+        #[serde(rename = "life")]
+        generation: Generation,
         /// Whether the previous generation had been declared dead.
         was_dead: bool,
     },
@@ -257,7 +260,8 @@ pub enum Happening {
         by: String,
     },
     /// Forced recovery: one node continues alone, in a new incarnation of the cluster.
-    Founded {
+    #[serde(rename = "founded")]
+    ForcedRecovery {
         /// The node.
         node: NodeId,
         /// Nodes that an operator asserted to be off.

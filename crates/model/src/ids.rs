@@ -51,7 +51,7 @@ numbered! {
 numbered! {
     /// Generation of a node: assigned when it joins, and ended by a reboot or by being declared dead. Never reused;
     /// zero before the first join.
-    Life
+    Generation
 }
 numbered! {
     /// One start of one instance. Never reused; part of the names of the instance's sockets and exports.

@@ -8,16 +8,17 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{Migration, Mirror};
-use crate::ids::{DiskId, InstanceId, JobId, Life, NetworkId, NodeId, RunId, Timestamp, Uuid};
+use crate::ids::{DiskId, Generation, InstanceId, JobId, NetworkId, NodeId, RunId, Timestamp, Uuid};
 use crate::params::Params;
 
 /// A node in a specific generation. Instances are owned by these, so ownership lapses when the generation ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeLife {
+pub struct NodeGeneration {
     /// The node.
     pub node: NodeId,
     /// The node's generation.
-    pub life: Life,
+    #[serde(rename = "life")]
+    pub generation: Generation,
 }
 
 /// The state that the administrator has requested for an instance.
@@ -34,7 +35,7 @@ pub enum AdminState {
 
 impl AdminState {
     /// Returns Ganeti's name for the state.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             AdminState::Up => "up",
             AdminState::Down => "down",
@@ -66,7 +67,7 @@ impl DiskTemplate {
 
     /// Returns whether any node can run an instance of this template. Only the owner's lease then prevents two nodes
     /// from running it at once (class C; protocol, 8.5).
-    pub fn is_anywhere(self) -> bool {
+    pub fn runs_on_any_node(self) -> bool {
         matches!(self, DiskTemplate::Diskless | DiskTemplate::SharedFile)
     }
 
@@ -133,7 +134,7 @@ pub struct Disk {
 
 impl Disk {
     /// Whether the kernel's DRBD mirrors it.
-    pub fn is_in_kernel(&self) -> bool {
+    pub fn uses_kernel_drbd(&self) -> bool {
         self.mirror.as_ref().is_some_and(|mirror| mirror.kernel.is_some())
     }
 }
@@ -190,7 +191,7 @@ pub struct Instance {
     /// The requested state.
     pub want: AdminState,
     /// The node and generation allowed to run the instance. Committed *before* the hypervisor is started.
-    pub owner: Option<NodeLife>,
+    pub owner: Option<NodeGeneration>,
     /// The run for which [`Self::owner`] was granted.
     pub run: Option<RunId>,
     /// The live migration in progress.
@@ -237,7 +238,7 @@ pub struct Instance {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standby {
     /// The standby node.
-    pub to: NodeLife,
+    pub to: NodeGeneration,
     /// The run that the instance will have there.
     pub run: RunId,
 }

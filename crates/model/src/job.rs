@@ -42,7 +42,7 @@ pub type OpStatus = JobStatus;
 
 impl JobStatus {
     /// Returns Ganeti's name for the status.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             JobStatus::Queued => "queued",
             JobStatus::Waiting => "waiting",

@@ -48,7 +48,7 @@ impl State {
     }
 
     /// Records the longer leases that may still be valid when the duration becomes `lease_ms`.
-    pub(crate) fn keep_old_lease(&mut self, lease_ms: u32, change: u64) {
+    pub(crate) fn record_old_lease(&mut self, lease_ms: u32, change: u64) {
         let longest = self.longest_lease_ms();
         self.old_lease = (longest > lease_ms).then_some(OldLease { lease_ms: longest, change });
     }
@@ -93,7 +93,8 @@ mod tests {
             assert!(run(&mut state, set(lease)).unwrap_err().to_string().contains("not in range"));
         }
         assert_eq!((state.lease_ms(), state.old_lease), (LEASE_MS, None));
-        let proposal = Proposal { incarnation: state.incarnation, office: None, at: Timestamp(0), commands: set(2000) };
+        let proposal =
+            Proposal { incarnation: state.incarnation, master_term: None, at: Timestamp(0), commands: set(2000) };
         state.level = Level(2);
         proposal.check_level(&state).unwrap_err();
         state.level = Level::THIRD;

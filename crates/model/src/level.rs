@@ -9,7 +9,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Command, Proposal, Rejection};
-use crate::history::Happening;
+use crate::history::HistoryEvent;
 use crate::state::State;
 
 /// A feature level.
@@ -17,7 +17,7 @@ use crate::state::State;
 /// | level | adds |
 /// |---|---|
 /// | 1 | the first release |
-/// | 2 | [`State::level`]; members must state their level; store format 2; [`Happening::StateRepaired`] |
+/// | 2 | [`State::level`]; members must state their level; store format 2; [`HistoryEvent::StateRepaired`] |
 /// | 3 | exemptions; planned leaves and maintenance; changes of the lease and of addresses; promised memory; see `docs/operating/upgrade.md` |
 /// | 4 | encrypted secrets; authenticated entries; users and API tokens; a state that is bounded in bytes |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -113,9 +113,9 @@ impl Command {
             Command::Init { .. }
             | Command::Destroy
             | Command::ModifyCluster(_)
-            | Command::TakeOffice { .. }
+            | Command::BeginMasterTerm { .. }
             | Command::SetAddressOwner(_)
-            | Command::Found { .. }
+            | Command::ForceRecovery { .. }
             | Command::AddToken { .. }
             | Command::DropToken { .. }
             | Command::AddNode { .. }
@@ -166,33 +166,33 @@ impl Command {
     }
 }
 
-impl Happening {
+impl HistoryEvent {
     /// The level that a record of this event needs.
     pub fn since(&self) -> Level {
         match self {
-            Happening::CdromMissing { .. } => Level::THIRD,
-            Happening::UserChanged { .. } => Level::FOURTH,
-            Happening::StateRepaired { .. } => Level(2),
-            Happening::NodeLeft { .. }
-            | Happening::Maintenance { .. }
-            | Happening::Halted { .. }
-            | Happening::ShutDown { .. } => Level::THIRD,
-            Happening::Exempted { .. } | Happening::ExemptionEnded { .. } => Level::THIRD,
-            Happening::Office { .. }
-            | Happening::NodeDead { .. }
-            | Happening::NodeOff { .. }
-            | Happening::NodeJoined { .. }
-            | Happening::Armed { .. }
-            | Happening::TakenOver { .. }
-            | Happening::NotTakenOver { .. }
-            | Happening::Started { .. }
-            | Happening::NotStarted { .. }
-            | Happening::Crashed { .. }
-            | Happening::Moved { .. }
-            | Happening::Forced { .. }
-            | Happening::Outdated { .. }
-            | Happening::InSync { .. }
-            | Happening::Founded { .. } => Level::FIRST,
+            HistoryEvent::CdromMissing { .. } => Level::THIRD,
+            HistoryEvent::UserChanged { .. } => Level::FOURTH,
+            HistoryEvent::StateRepaired { .. } => Level(2),
+            HistoryEvent::NodeLeft { .. }
+            | HistoryEvent::Maintenance { .. }
+            | HistoryEvent::Halted { .. }
+            | HistoryEvent::ShutDown { .. } => Level::THIRD,
+            HistoryEvent::Exempted { .. } | HistoryEvent::ExemptionEnded { .. } => Level::THIRD,
+            HistoryEvent::NewMaster { .. }
+            | HistoryEvent::NodeDead { .. }
+            | HistoryEvent::NodeOff { .. }
+            | HistoryEvent::NodeJoined { .. }
+            | HistoryEvent::Armed { .. }
+            | HistoryEvent::TakenOver { .. }
+            | HistoryEvent::NotTakenOver { .. }
+            | HistoryEvent::Started { .. }
+            | HistoryEvent::NotStarted { .. }
+            | HistoryEvent::Crashed { .. }
+            | HistoryEvent::Moved { .. }
+            | HistoryEvent::Forced { .. }
+            | HistoryEvent::Outdated { .. }
+            | HistoryEvent::InSync { .. }
+            | HistoryEvent::ForcedRecovery { .. } => Level::FIRST,
         }
     }
 }
@@ -253,9 +253,9 @@ mod tests {
     #[test]
     fn a_feature_of_a_later_level_is_refused_until_the_upgrade_is_finished() {
         let mut state = cluster_of("c");
-        let repaired = Command::Note(Box::new(Happening::StateRepaired { node: NodeId(1), index: 7 }));
+        let repaired = Command::Note(Box::new(HistoryEvent::StateRepaired { node: NodeId(1), index: 7 }));
         let commands = vec![Command::PauseWatcher(None), repaired];
-        let proposal = Proposal { incarnation: state.incarnation, office: None, at: Timestamp(0), commands };
+        let proposal = Proposal { incarnation: state.incarnation, master_term: None, at: Timestamp(0), commands };
         let refusal = proposal.check_level(&state).unwrap_err().to_string();
         assert!(refusal.contains("needs feature level 2") && refusal.contains("finish the upgrade first"), "{refusal}");
         run(&mut state, set_level(2, &[1])).unwrap();

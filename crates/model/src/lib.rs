@@ -15,6 +15,7 @@ mod cluster;
 mod command;
 mod disk;
 mod exemption;
+mod fault_tolerance;
 mod filter;
 mod group;
 pub mod history;
@@ -35,7 +36,6 @@ pub mod secret;
 pub mod shared;
 mod state;
 pub mod tags;
-mod tolerance;
 mod uid_pool;
 pub mod user;
 mod voters;
@@ -43,20 +43,22 @@ mod voters;
 pub use allowed_paths::AllowedPaths;
 #[cfg(feature = "testing")]
 pub use apply::testing;
-pub use cluster::{Cluster, ClusterChange, JoinToken, LEASE_MS, OsSettings, stretch};
+pub use cluster::{Cluster, ClusterChange, JoinToken, LEASE_MS, OsSettings, timeout_scale};
 pub use command::{Applied, Command, Proposal, Rejection};
 pub use disk::{
     Comparison, DiskRejection, Epoch, Forced, KernelDrbd, MAX_REPLICAS, Migration, Mirror, MirrorMode, MirrorReplica,
     Version,
 };
 pub use exemption::{Exemption, Exemptions, HaSettings};
+pub use fault_tolerance::FaultTolerance;
 pub use filter::{FilterAction, JobFilter};
 pub use group::{AllocPolicy, Group, GroupChange};
-pub use history::{Evidence, Happening, History, Record};
-pub use ids::{DiskId, GroupId, InstanceId, JobId, Life, NetworkId, NodeId, ReplicaId, RunId, Timestamp, Uuid};
+pub use history::{Evidence, History, HistoryEvent, Record};
+pub use ids::{DiskId, Generation, GroupId, InstanceId, JobId, NetworkId, NodeId, ReplicaId, RunId, Timestamp, Uuid};
 pub use incarnation::{ForkPoint, Incarnation};
 pub use instance::{
-    AdminState, Disk, DiskAccess, DiskTemplate, Instance, InstanceChange, NewStorage, Nic, NodeLife, Provision, Standby,
+    AdminState, Disk, DiskAccess, DiskTemplate, Instance, InstanceChange, NewStorage, Nic, NodeGeneration, Provision,
+    Standby,
 };
 pub use job::{
     Job, JobChange, JobEnd, JobStatus, LogEntry, LogKind, MAX_QUEUED_JOBS, NewJob, Op, OpStatus, Step, StepDone,
@@ -67,7 +69,6 @@ pub use level::Level;
 pub use node::{Fence, NewNode, Node, NodeChange, NodeRole};
 pub use params::{ParamValue, Params};
 pub use secret::{Keys, Secret};
-pub use state::{Office, State};
-pub use tolerance::Tolerance;
+pub use state::{MasterTerm, State};
 pub use uid_pool::UidPool;
 pub use voters::voters;

@@ -35,18 +35,18 @@ impl Subnet {
     }
 
     /// Returns the address at a zero-based offset.
-    pub fn address(self, place: u32) -> Ipv4Addr {
-        Ipv4Addr::from(u32::from(self.first).wrapping_add(place))
+    pub fn address(self, offset: u32) -> Ipv4Addr {
+        Ipv4Addr::from(u32::from(self.first).wrapping_add(offset))
     }
 
     /// Returns the offset of an address, or `None` if it is outside the range.
-    pub fn place(self, address: Ipv4Addr) -> Option<u32> {
-        u32::from(address).checked_sub(u32::from(self.first)).filter(|place| *place < self.size())
+    pub fn offset_of(self, address: Ipv4Addr) -> Option<u32> {
+        u32::from(address).checked_sub(u32::from(self.first)).filter(|offset| *offset < self.size())
     }
 
     /// Whether two ranges have addresses in common.
     pub fn overlaps(self, other: Subnet) -> bool {
-        self.place(other.first).is_some() || other.place(self.first).is_some()
+        self.offset_of(other.first).is_some() || other.offset_of(self.first).is_some()
     }
 }
 
@@ -93,7 +93,7 @@ impl FromStr for Subnet {
 ///
 /// # Errors
 /// A message if the text is not an IPv6 network.
-pub fn subnet6(text: &str) -> Result<String, String> {
+pub fn parse_subnet6(text: &str) -> Result<String, String> {
     let (first, prefix) = parts6(text)
         .ok_or_else(|| format!("'{text}' is not an IPv6 network; expected a form such as 2001:db8::/64"))?;
     Ok(format!("{first}/{prefix}"))
@@ -150,12 +150,12 @@ pub struct Network {
 impl Network {
     /// Its IPv4 addresses, in order.
     pub fn addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
-        self.subnet.into_iter().flat_map(|subnet| (0..subnet.size()).map(move |place| subnet.address(place)))
+        self.subnet.into_iter().flat_map(|subnet| (0..subnet.size()).map(move |offset| subnet.address(offset)))
     }
 
     /// Returns whether an IPv4 address is in the network.
-    pub fn has(&self, address: Ipv4Addr) -> bool {
-        self.subnet.is_some_and(|subnet| subnet.place(address).is_some())
+    pub fn contains_address(&self, address: Ipv4Addr) -> bool {
+        self.subnet.is_some_and(|subnet| subnet.offset_of(address).is_some())
     }
 
     /// Returns the EUI-64 address of a NIC in this network (RFC 4291, appendix A); `None` if the prefix is longer than
@@ -167,8 +167,8 @@ impl Network {
     }
 
     /// Like [`Self::unusable_reason_v4`], for a NIC's address of either family.
-    pub fn refuses(&self, ip: &str) -> Option<String> {
-        let Ok(address) = ip.parse::<Ipv6Addr>() else { return self.reason_against(ip.parse().ok()?) };
+    pub fn unusable_reason(&self, ip: &str) -> Option<String> {
+        let Ok(address) = ip.parse::<Ipv6Addr>() else { return self.unusable_reason_v4(ip.parse().ok()?) };
         let is_in = |(first, prefix): (Ipv6Addr, u32)| (first.to_bits() ^ address.to_bits()).leading_zeros() >= prefix;
         if !self.settings.network6.as_deref().and_then(parts6).is_some_and(is_in) {
             return Some(format!("Address {address} is not in network '{}'", self.name));
@@ -178,15 +178,15 @@ impl Network {
     }
 
     /// Returns why an address cannot be assigned to any instance. Does not check whether it is already in use.
-    pub fn reason_against(&self, address: Ipv4Addr) -> Option<String> {
+    pub fn unusable_reason_v4(&self, address: Ipv4Addr) -> Option<String> {
         let name = &self.name;
         let Some(subnet) = self.subnet else {
             return Some(format!("Address {address} is not in network '{name}', which has only IPv6"));
         };
-        let Some(place) = subnet.place(address) else {
+        let Some(offset) = subnet.offset_of(address) else {
             return Some(format!("Address {address} is not in network '{name}' ({subnet})"));
         };
-        if place == 0 || place == subnet.size() - 1 {
+        if offset == 0 || offset == subnet.size() - 1 {
             return Some(format!("Address {address} is the first or the last one of network '{name}' ({subnet})"));
         }
         if self.settings.gateway == Some(address) {
@@ -232,9 +232,9 @@ mod tests {
     fn a_network_is_written_as_one_types_it() {
         let subnet: Subnet = "10.0.0.0/29".parse().unwrap();
         assert_eq!((subnet.size(), subnet.to_string()), (8, "10.0.0.0/29".to_owned()));
-        assert_eq!(subnet.place("10.0.0.7".parse().unwrap()), Some(7));
-        assert_eq!(subnet.place("10.0.0.8".parse().unwrap()), None);
-        assert_eq!(subnet.place("9.255.255.255".parse().unwrap()), None);
+        assert_eq!(subnet.offset_of("10.0.0.7".parse().unwrap()), Some(7));
+        assert_eq!(subnet.offset_of("10.0.0.8".parse().unwrap()), None);
+        assert_eq!(subnet.offset_of("9.255.255.255".parse().unwrap()), None);
         assert_eq!(subnet.address(3), Ipv4Addr::new(10, 0, 0, 3));
         for bad in ["10.0.0.0", "10.0.0.0/8", "10.0.0.0/31", "10.0.0.1/24", "10.0.0/24", "10.0.0.0/x", ""] {
             assert!(bad.parse::<Subnet>().is_err(), "{bad}");
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn an_ipv6_network_is_checked() {
-        assert_eq!(subnet6("2001:DB8:0::/64").unwrap(), "2001:db8::/64");
-        assert!(subnet6("2001:db8::").is_err() && subnet6("2001:db8::/129").is_err());
+        assert_eq!(parse_subnet6("2001:DB8:0::/64").unwrap(), "2001:db8::/64");
+        assert!(parse_subnet6("2001:db8::").is_err() && parse_subnet6("2001:db8::/129").is_err());
     }
 }

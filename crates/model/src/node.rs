@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{GroupId, InstanceId, Life, RunId, Timestamp, Uuid};
+use crate::ids::{Generation, GroupId, InstanceId, RunId, Timestamp, Uuid};
 use crate::params::{ParamValue, Params};
 
 /// A node's configuration, and the status of its current generation.
@@ -46,7 +46,8 @@ pub struct Node {
     #[serde(default)]
     pub tags: BTreeSet<String>,
     /// Its current generation (protocol, section 2); zero until its daemon has joined.
-    pub life: Life,
+    #[serde(rename = "life")]
+    pub generation: Generation,
     /// Kernel boot id of the current generation.
     pub boot: String,
     /// The current generation was declared dead, so its instances may be taken over. Cleared by a new generation.
@@ -101,7 +102,7 @@ pub struct Fence {
 impl Fence {
     /// Returns why this agent could report success while the machine is still running, as a sentence without a full
     /// stop.
-    pub fn flaw(&self) -> Option<String> {
+    pub fn unsafe_option(&self) -> Option<String> {
         self.options.iter().find_map(|(name, value)| {
             // Normalize as the fence-agents library does.
             let (key, word) = (name.trim().replace('-', "_"), value.trim().trim_matches('"').to_lowercase());
@@ -123,8 +124,8 @@ impl Fence {
 
 impl Node {
     /// Returns the fence agent, unless its options are unsafe. Older versions stored options that are now refused.
-    pub fn sound_fence(&self) -> Option<&Fence> {
-        self.fence.as_ref().filter(|fence| fence.flaw().is_none())
+    pub fn usable_fence(&self) -> Option<&Fence> {
+        self.fence.as_ref().filter(|fence| fence.unsafe_option().is_none())
     }
 
     /// Returns the seconds after which the watchdog is certain to have reset the node: twice the timeout, as some
@@ -216,7 +217,7 @@ impl NodeRole {
     }
 
     /// Returns the role's name for messages.
-    pub fn words(self) -> &'static str {
+    pub fn description(self) -> &'static str {
         match self {
             NodeRole::Master => "master",
             NodeRole::MasterCandidate => "master candidate",

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::disk::DiskRejection;
-use crate::ids::{JobId, Life, NodeId, RunId};
+use crate::ids::{Generation, JobId, NodeId, RunId};
 
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -14,7 +14,8 @@ pub enum Applied {
     /// The id of a new node.
     Node(NodeId),
     /// A node's new generation.
-    Life(Life),
+    #[serde(rename = "life")]
+    Generation(Generation),
     /// The id of a new job.
     Job(JobId),
     /// An instance's new run.
@@ -37,7 +38,8 @@ pub enum Rejection {
     },
     /// It was proposed by the master of an earlier Raft term.
     #[error("the request came from the master of term {then}, which has been replaced (the current term is {now})")]
-    Office {
+    #[serde(rename = "office")]
+    StaleTerm {
         /// The Raft term of the current master.
         now: u64,
         /// The proposal's term.

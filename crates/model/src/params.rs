@@ -3,10 +3,10 @@
 //! An unset instance parameter inherits the cluster's value, which in turn defaults to the built-in one. Only
 //! parameters that have an effect are defined; other names are rejected, not ignored.
 
-mod absent;
 mod kvm;
 mod named;
 mod typed;
+mod unsupported;
 mod vlan;
 mod xen;
 
@@ -212,7 +212,7 @@ pub fn hypervisor(name: &str) -> Option<&'static [ParamDef]> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParamError {
     /// No parameter of that name.
-    #[error("Unknown parameter '{0}'{why}", why = absent::why(.0).map(|why| format!(": {why}")).unwrap_or_default())]
+    #[error("Unknown parameter '{0}'{why}", why = unsupported::why(.0).map(|why| format!(": {why}")).unwrap_or_default())]
     Unknown(String),
     /// The value is not of its kind.
     #[error("Invalid value '{value}' for parameter '{name}': {wanted}")]

@@ -195,12 +195,12 @@ pub struct Size {
 }
 
 /// Returns the built-in bounds: Ganeti's maxima, and the smallest workable instance.
-fn usual_bounds() -> Bounds {
+fn default_bounds() -> Bounds {
     let specs = |amounts: [u64; 6]| Spec::ALL.into_iter().zip(amounts).collect();
     Bounds { min: specs([1, 0, 1, 1, 0, 1]), max: specs([8, 16, 1 << 20, 32 << 10, 8, 12]) }
 }
 
-const USUAL_SPECS: [u64; 6] = [1, 1, 1024, 128, 1, 1];
+const DEFAULT_SPECS: [u64; 6] = [1, 1, 1024, 128, 1, 1];
 const VCPU_RATIO: Ratio = Ratio::whole(4);
 const SPINDLE_RATIO: Ratio = Ratio::whole(32);
 
@@ -221,7 +221,7 @@ impl Bounds {
     }
 
     /// Returns a message if `value` is out of bounds. `which` is appended to the dimension's name.
-    fn outside(&self, spec: Spec, which: &str, value: u64) -> Option<String> {
+    fn range_violation(&self, spec: Spec, which: &str, value: u64) -> Option<String> {
         let (min, max) = (*self.min.get(&spec)?, *self.max.get(&spec)?);
         let is_inside = (min..=max).contains(&value);
         (!is_inside).then(|| format!("{spec}{which} value {value} is not in range [{min}, {max}]"))
@@ -238,10 +238,10 @@ impl Bounds {
         if size.template != DiskTemplate::Diskless {
             checked.push((Spec::DiskCount, size.disks_mib.len() as u64));
         }
-        let checked = checked.into_iter().filter_map(|(spec, value)| self.outside(spec, "", value));
+        let checked = checked.into_iter().filter_map(|(spec, value)| self.range_violation(spec, "", value));
         let disks = size.disks_mib.iter().enumerate();
         checked
-            .chain(disks.filter_map(|(index, mib)| self.outside(Spec::DiskSize, &format!("/{index}"), *mib)))
+            .chain(disks.filter_map(|(index, mib)| self.range_violation(Spec::DiskSize, &format!("/{index}"), *mib)))
             .collect()
     }
 }
@@ -278,14 +278,14 @@ fn set<T: Clone>(own: &mut Option<T>, change: &Option<Option<T>>) {
 impl Policy {
     /// Returns the effective policy of a group, given the cluster's policy and enabled disk templates.
     pub fn fill(enabled: &[DiskTemplate], cluster: &OwnPolicy, group: &OwnPolicy) -> Self {
-        let of_cluster = cluster.minmax.clone().unwrap_or_else(|| vec![usual_bounds()]);
+        let of_cluster = cluster.minmax.clone().unwrap_or_else(|| vec![default_bounds()]);
         // Clamp the default standard size to the first bounds.
-        let usual = Spec::ALL.into_iter().zip(USUAL_SPECS).map(|(spec, value)| {
+        let defaults = Spec::ALL.into_iter().zip(DEFAULT_SPECS).map(|(spec, value)| {
             let bound = |end: fn(&Bounds) -> &Specs| of_cluster.first().and_then(|it| end(it).get(&spec)).copied();
             let (min, max) = (bound(|it| &it.min), bound(|it| &it.max));
             (spec, value.min(max.unwrap_or(value)).max(min.unwrap_or(value)))
         });
-        let mut std: Specs = usual.collect();
+        let mut std: Specs = defaults.collect();
         std.extend(cluster.std.clone().unwrap_or_default());
         let templates = group.disk_templates.as_ref().or(cluster.disk_templates.as_ref());
         Self {
@@ -317,7 +317,8 @@ impl Policy {
     /// A message for the administrator.
     pub fn check_cluster(&self) -> Result<(), String> {
         self.check()?;
-        let outside = |bounds: &Bounds| self.std.iter().find_map(|(spec, value)| bounds.outside(*spec, "", *value));
+        let outside =
+            |bounds: &Bounds| self.std.iter().find_map(|(spec, value)| bounds.range_violation(*spec, "", *value));
         match self.minmax.iter().map(outside).min() {
             Some(Some(why)) => Err(format!("The policy's standard size is outside of its bounds: {why}")),
             _ => Ok(()),
@@ -374,7 +375,7 @@ mod tests {
     use super::*;
 
     fn bounds(change: &[(Spec, u64, u64)]) -> Bounds {
-        let mut bounds = usual_bounds();
+        let mut bounds = default_bounds();
         for (spec, min, max) in change {
             bounds.min.insert(*spec, *min);
             bounds.max.insert(*spec, *max);
@@ -417,13 +418,13 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_has_to_make_sense() {
-        let mut gap = usual_bounds();
+    fn an_inconsistent_policy_is_refused() {
+        let mut gap = default_bounds();
         gap.max.remove(&Spec::NicCount);
         for (minmax, words) in [
             (vec![], "no bounds"),
             (vec![gap], "lack nic-count in 'max'"),
-            (vec![usual_bounds(), bounds(&[(Spec::CpuCount, 5, 4)])], "min/max values for cpu-count: 5/4"),
+            (vec![default_bounds(), bounds(&[(Spec::CpuCount, 5, 4)])], "min/max values for cpu-count: 5/4"),
         ] {
             let why = policy(minmax).check().unwrap_err();
             assert!(why.contains(words), "{why}");
@@ -439,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_set_and_given_back() {
+    fn parts_are_set_and_reset() {
         let read = |text: &str| serde_json::from_str::<PolicyChange>(text);
         let mut own = OwnPolicy::default();
         let mut change = |text: &str| own.change(&read(text).unwrap(), &[DiskTemplate::Drbd]);

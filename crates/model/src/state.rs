@@ -24,7 +24,7 @@ use crate::user::Accounts;
 
 /// The current master and its term. Only this record, not Raft leadership, authorizes a node to act as master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Office {
+pub struct MasterTerm {
     /// The master.
     pub node: NodeId,
     /// The Raft term in which it became master.
@@ -42,7 +42,8 @@ pub struct State {
     /// Configuration; `None` before `init` and after `destroy`.
     pub cluster: Option<Cluster>,
     /// The current master.
-    pub office: Option<Office>,
+    #[serde(rename = "office")]
+    pub master_term: Option<MasterTerm>,
     /// Set from the time the lease duration is shortened until all longer leases have expired.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub old_lease: Option<crate::OldLease>,
@@ -75,7 +76,8 @@ pub struct State {
     /// Highest job id assigned so far.
     pub last_job: u64,
     /// Highest node generation assigned so far.
-    pub last_life: u64,
+    #[serde(rename = "last_life")]
+    pub last_generation: u64,
     /// Highest run id assigned so far.
     pub last_run: u64,
     /// Users of the remote API and their tokens.
@@ -139,7 +141,7 @@ impl State {
     /// Returns a node's role.
     pub fn role(&self, id: NodeId) -> Option<NodeRole> {
         let node = self.nodes.get(&id)?;
-        Some(if self.office.is_some_and(|office| office.node == id) {
+        Some(if self.master_term.is_some_and(|master_term| master_term.node == id) {
             NodeRole::Master
         } else if node.offline {
             NodeRole::Offline

@@ -95,7 +95,7 @@ pub enum IoRefusal {
     NoSpace,
     /// The backing device failed, and there is no other replica.
     #[error("the backing device failed and there is no other replica of the data")]
-    Medium,
+    BackingFailed,
     /// The device is being closed; the request was not started.
     #[error("the disk is being closed")]
     Closing,
@@ -108,7 +108,7 @@ impl IoRefusal {
             IoRefusal::ReadOnly => libc::EPERM,
             IoRefusal::Range => libc::EINVAL,
             IoRefusal::NoSpace => libc::ENOSPC,
-            IoRefusal::Medium => libc::EIO,
+            IoRefusal::BackingFailed => libc::EIO,
             IoRefusal::Closing => libc::ESHUTDOWN,
         }
     }

@@ -157,13 +157,13 @@ impl Removed {
     /// long as the device holds a request, so apply a timeout and then call [`Removed::end`].
     pub async fn drain(&self) {
         self.export.end(Ending::Drain);
-        self.export.gone().await;
+        self.export.wait_unused().await;
     }
 
     /// Closes the connections without answering pending requests, and waits until those have been dropped.
     pub async fn end(self) {
         self.export.end(Ending::AtOnce);
-        self.export.gone().await;
+        self.export.wait_unused().await;
     }
 }
 
@@ -228,7 +228,7 @@ impl Export {
         });
     }
 
-    async fn gone(&self) {
+    async fn wait_unused(&self) {
         let mut clients = self.clients.subscribe();
         // The sender lives as long as `self`, so this can't fail.
         let _ = clients.wait_for(|clients| clients.connected == 0 && clients.settling == 0).await;

@@ -11,12 +11,12 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
 use super::server::connection;
-use super::transmission::IN_FLIGHT;
+use super::transmission::MAX_IN_FLIGHT_BYTES;
 use super::{Clients, ExportOptions, ExportTable};
 use crate::device::{Device, Extent, IoRefusal};
 
 /// A timeout that only a hang can reach.
-const FOREVER: Duration = Duration::from_secs(60);
+const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A disk with alternating stripes of zeroes and ones that discards writes and asserts that every request is valid.
 struct Stripes;
@@ -78,7 +78,7 @@ fn exports() -> ExportTable {
 }
 
 /// Waits until no export has any client left.
-async fn left_alone(exports: &ExportTable) {
+async fn wait_for_no_clients(exports: &ExportTable) {
     for name in exports.names() {
         let mut clients = exports.watch_clients(&name).unwrap();
         clients.wait_for(|clients| *clients == Clients::default()).await.unwrap();
@@ -89,11 +89,11 @@ async fn left_alone(exports: &ExportTable) {
 fn conversation(mutator: &mut fuzzer::Mutator, samples: &[Vec<Vec<u8>>; 3]) -> Vec<u8> {
     let [options, entrances, requests] = samples;
     let (asked, wanted) = (mutator.below(4), mutator.below(12));
-    let mut said = b"\0\0\0\x03".to_vec();
+    let mut input = b"\0\0\0\x03".to_vec();
     for (samples, count) in [(options, asked), (entrances, 1), (requests, wanted)] {
-        said.extend(mutator.messages(samples, count));
+        input.extend(mutator.messages(samples, count));
     }
-    said
+    input
 }
 
 fuzzer::tests!(no_conversation_does_harm);
@@ -104,14 +104,14 @@ fn no_conversation_does_harm(fuzzer: fuzzer::Fuzzer) {
     let (runtime, exports) = (runtime(), &exports());
     let samples = ["nbd-options", "nbd-entrances", "nbd-requests"].map(|directory| fuzzer::corpus!(directory));
     fuzzer.times(8).cases(|mutator| {
-        let (listens, said) = (mutator.once_in(2), conversation(mutator, &samples));
+        let (listens, input) = (mutator.once_in(2), conversation(mutator, &samples));
         let held = fuzzer::most_held(|| {
             runtime.block_on(async {
                 let (client, server) = UnixStream::pair().unwrap();
                 let (mut answers, mut client) = client.into_split();
                 let talk = async {
                     // The server may close before it has read everything.
-                    let _ = client.write_all(&said).await;
+                    let _ = client.write_all(&input).await;
                     drop(client);
                 };
                 let listen = async {
@@ -121,13 +121,13 @@ fn no_conversation_does_harm(fuzzer: fuzzer::Fuzzer) {
                     drop(answers);
                 };
                 let all = async {
-                    tokio::join!(connection(server, exports.clone(), FOREVER), talk, listen);
-                    left_alone(exports).await;
+                    tokio::join!(connection(server, exports.clone(), HANG_TIMEOUT), talk, listen);
+                    wait_for_no_clients(exports).await;
                 };
-                timeout(FOREVER, all).await.expect("it does not end");
+                timeout(HANG_TIMEOUT, all).await.expect("it does not end");
             });
         });
-        assert!(held < IN_FLIGHT + (1 << 20), "{held} bytes of memory");
+        assert!(held < MAX_IN_FLIGHT_BYTES + (1 << 20), "{held} bytes of memory");
     });
 }
 
@@ -137,17 +137,17 @@ fn a_client_that_stops_in_the_middle_is_dropped() {
     let (runtime, exports) = (runtime(), exports());
     let go = [b"\0\0\0\x03IHAVEOPT\0\0\0\x07\0\0\0\x0b\0\0\0\x05", &b"disk0\0\0"[..]].concat();
     let write = [&b"\x25\x60\x95\x13\0\0\0\x01"[..], &[0; 16], b"\0\0\x10\0", &[1; 100]].concat();
-    for said in [b"\0\0", &go[..20], &[&go[..], &write[..7]].concat(), &[&go[..], &write].concat()] {
+    for input in [b"\0\0", &go[..20], &[&go[..], &write[..7]].concat(), &[&go[..], &write].concat()] {
         runtime.block_on(async {
             let (mut client, server) = UnixStream::pair().unwrap();
-            client.write_all(said).await.unwrap();
+            client.write_all(input).await.unwrap();
             let end = async {
                 connection(server, exports.clone(), Duration::from_millis(20)).await;
                 client.read_to_end(&mut Vec::new()).await
             };
-            let ended = timeout(FOREVER, end).await.expect("it does not end");
-            assert!(ended.is_ok_and(|told| told >= 18), "not even a greeting");
-            left_alone(&exports).await;
+            let ended = timeout(HANG_TIMEOUT, end).await.expect("it does not end");
+            assert!(ended.is_ok_and(|received| received >= 18), "not even a greeting");
+            wait_for_no_clients(&exports).await;
         });
     }
 }

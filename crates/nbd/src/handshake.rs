@@ -12,11 +12,11 @@ use tokio::time::{Instant, timeout_at};
 use super::export::{Admission, Export, ExportTable};
 use super::peer::Peer;
 use super::wire::options::{
-    ALLOCATION, ALLOCATION_ID, ClientOption, INFO_BLOCK_SIZE, INFO_EXPORT, OptionHead, client_flags, greeting,
+    ALLOCATION, ALLOCATION_ID, ClientOption, INFO_BLOCK_SIZE, INFO_EXPORT, OptionHeader, client_flags, greeting,
     option_reply, reply,
 };
 use super::wire::requests::ReplyForm;
-use super::wire::{MAX_PAYLOAD, Misbehaviour};
+use super::wire::{MAX_PAYLOAD, ProtocolViolation};
 
 /// The preferred block size advertised to clients, in bytes.
 const PREFERRED_BLOCK: u32 = 4096;
@@ -27,7 +27,7 @@ const NO_EXPORT: &[u8] = b"there is no export of this name";
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectionError {
     #[error("the client breaks the protocol: {0}")]
-    Misbehaviour(#[from] Misbehaviour),
+    Misbehaviour(#[from] ProtocolViolation),
     #[error("the connection failed")]
     Io(#[from] io::Error),
 }
@@ -45,13 +45,13 @@ pub(super) struct Negotiated {
 pub(super) async fn negotiate(
     stream: &mut UnixStream,
     exports: &ExportTable,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Option<Negotiated>, ConnectionError> {
     let mut handshake = Handshake {
         peer: Peer::of(stream, &exports.runs).await,
         stream,
-        patience,
-        deadline: Instant::now() + patience,
+        timeout,
+        deadline: Instant::now() + timeout,
         form: ReplyForm::Simple,
         mapped: None,
         no_zeroes: false,
@@ -81,7 +81,7 @@ enum Next {
 struct Handshake<'a> {
     peer: Peer,
     stream: &'a mut UnixStream,
-    patience: Duration,
+    timeout: Duration,
     deadline: Instant,
     form: ReplyForm,
     /// The export for which the client selected `base:allocation`.
@@ -91,9 +91,9 @@ struct Handshake<'a> {
 
 impl Handshake<'_> {
     async fn option(&mut self, exports: &ExportTable) -> Result<Next, ConnectionError> {
-        let mut head = [0; OptionHead::LEN];
+        let mut head = [0; OptionHeader::LEN];
         self.receive(&mut head).await?;
-        let head = OptionHead::parse(&head)?;
+        let head = OptionHeader::parse(&head)?;
         let mut data = vec![0; head.len as usize];
         self.receive(&mut data).await?;
         let mut out = Vec::new();
@@ -179,8 +179,8 @@ impl Handshake<'_> {
     }
 
     async fn export_name(&mut self, exports: &ExportTable, name: &str) -> Result<Next, ConnectionError> {
-        let export = self.find(exports, name).ok_or(Misbehaviour::NoExport)?;
-        let admission = self.admit(export).await?.ok_or(Misbehaviour::NoExport)?;
+        let export = self.find(exports, name).ok_or(ProtocolViolation::NoExport)?;
+        let admission = self.admit(export).await?.ok_or(ProtocolViolation::NoExport)?;
         let mut out = Vec::with_capacity(10 + 124);
         out.put_u64(admission.export().device.size());
         out.put_u16(admission.export().flags(self.structured()));
@@ -197,7 +197,7 @@ impl Handshake<'_> {
             admission = export.admit() => admission,
             () = closed(self.stream) => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
         };
-        self.deadline = Instant::now() + self.patience;
+        self.deadline = Instant::now() + self.timeout;
         Ok(admission)
     }
 
@@ -225,14 +225,14 @@ impl Handshake<'_> {
     async fn receive(&mut self, into: &mut [u8]) -> Result<(), ConnectionError> {
         match timeout_at(self.deadline, self.stream.read_exact(into)).await {
             Ok(result) => Ok(result.map(drop)?),
-            Err(_) => Err(Misbehaviour::Slow.into()),
+            Err(_) => Err(ProtocolViolation::Slow.into()),
         }
     }
 
     async fn send(&mut self, data: &[u8]) -> Result<(), ConnectionError> {
         match timeout_at(self.deadline, self.stream.write_all(data)).await {
             Ok(result) => Ok(result?),
-            Err(_) => Err(Misbehaviour::Slow.into()),
+            Err(_) => Err(ProtocolViolation::Slow.into()),
         }
     }
 }

@@ -24,9 +24,9 @@ use super::transmission::serve;
 const MAX_CLIENTS: usize = 512;
 /// Maximum number of connections per process, so that none can use them all. Further ones are closed at once. A
 /// hypervisor needs one per disk, a copy tool about a dozen.
-const MAX_OF_PROCESS: usize = model::limits::NBD_CONNECTIONS_PER_PROCESS.value;
+const MAX_CLIENTS_PER_PROCESS: usize = model::limits::NBD_CONNECTIONS_PER_PROCESS.value;
 /// How long a client may take for its handshake, or stall in the middle of a request.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Throttles the warnings that a client can trigger.
 static LOG: LogThrottle = LogThrottle::new();
@@ -89,17 +89,17 @@ impl Server {
     /// Must be called within a tokio runtime.
     pub fn bind(options: &SocketOptions, exports: ExportTable) -> Result<Server, BindError> {
         let path = options.directory.join(&options.name);
-        replaceable(&path)?;
-        let fresh = options.directory.join(format!(".{}.{}", options.name, std::process::id()));
-        let listener = listening(&fresh, options.owner).and_then(|listener| {
-            let identity = identity(&fresh).map_err(|source| failed("inspect", &fresh, source))?;
-            fs::rename(&fresh, &path).map_err(|source| failed("put in place", &path, source))?;
+        check_replaceable(&path)?;
+        let temp_path = options.directory.join(format!(".{}.{}", options.name, std::process::id()));
+        let listener = listening(&temp_path, options.owner).and_then(|listener| {
+            let identity = identity(&temp_path).map_err(|source| failed("inspect", &temp_path, source))?;
+            fs::rename(&temp_path, &path).map_err(|source| failed("put in place", &path, source))?;
             Ok((listener, identity))
         });
         let (listener, identity) = match listener {
             Ok(listener) => listener,
             Err(error) => {
-                let _ = fs::remove_file(&fresh);
+                let _ = fs::remove_file(&temp_path);
                 return Err(error);
             }
         };
@@ -139,14 +139,14 @@ impl Drop for Server {
 }
 
 /// Fails unless `path` is absent or a stale socket.
-fn replaceable(path: &Path) -> Result<(), BindError> {
+fn check_replaceable(path: &Path) -> Result<(), BindError> {
     use std::os::unix::fs::FileTypeExt;
-    let there = match fs::symlink_metadata(path) {
-        Ok(there) => there,
+    let metadata = match fs::symlink_metadata(path) {
+        Ok(metadata) => metadata,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(source) => return Err(failed("inspect", path, source)),
     };
-    if !there.file_type().is_socket() {
+    if !metadata.file_type().is_socket() {
         return Err(BindError::NotASocket { path: path.to_owned() });
     }
     match StdUnixStream::connect(path) {
@@ -185,20 +185,21 @@ fn failed(attempt: &'static str, path: &Path, source: io::Error) -> BindError {
 }
 
 async fn accept(listener: UnixListener, exports: ExportTable) {
-    let places = Arc::new(Semaphore::new(MAX_CLIENTS));
+    let permits = Arc::new(Semaphore::new(MAX_CLIENTS));
     let mut clients = JoinSet::new();
     let mut processes: BTreeMap<Option<i32>, Arc<Semaphore>> = BTreeMap::new();
     loop {
         while let Some(ended) = clients.try_join_next() {
             log_panic(ended);
         }
-        let Ok(place) = places.clone().acquire_owned().await else { return };
+        let Ok(permit) = permits.clone().acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, _)) => {
                 let process = stream.peer_cred().ok().and_then(|peer| peer.pid());
-                processes.retain(|_, free| free.available_permits() < MAX_OF_PROCESS);
-                let free = processes.entry(process).or_insert_with(|| Arc::new(Semaphore::new(MAX_OF_PROCESS)));
-                let Ok(place_of_process) = free.clone().try_acquire_owned() else {
+                processes.retain(|_, free| free.available_permits() < MAX_CLIENTS_PER_PROCESS);
+                let free =
+                    processes.entry(process).or_insert_with(|| Arc::new(Semaphore::new(MAX_CLIENTS_PER_PROCESS)));
+                let Ok(process_permit) = free.clone().try_acquire_owned() else {
                     if let Some(suppressed) = LOG.pass() {
                         let limit = model::limits::Exceeded(model::limits::NBD_CONNECTIONS_PER_PROCESS);
                         tracing::warn!(process, suppressed, "an NBD client {limit}: refused another");
@@ -207,8 +208,8 @@ async fn accept(listener: UnixListener, exports: ExportTable) {
                 };
                 let exports = exports.clone();
                 clients.spawn(async move {
-                    connection(stream, exports, PATIENCE).await;
-                    drop((place, place_of_process));
+                    connection(stream, exports, CLIENT_TIMEOUT).await;
+                    drop((permit, process_permit));
                 });
             }
             Err(error) => {
@@ -221,10 +222,10 @@ async fn accept(listener: UnixListener, exports: ExportTable) {
 }
 
 /// Serves one client until it disconnects.
-pub(super) async fn connection(mut stream: UnixStream, exports: ExportTable, patience: Duration) {
-    let result = match negotiate(&mut stream, &exports, patience).await {
+pub(super) async fn connection(mut stream: UnixStream, exports: ExportTable, timeout: Duration) {
+    let result = match negotiate(&mut stream, &exports, timeout).await {
         Ok(None) => return,
-        Ok(Some(client)) => serve(stream, client, patience).await,
+        Ok(Some(client)) => serve(stream, client, timeout).await,
         Err(error) => Err(error),
     };
     match result {

@@ -17,19 +17,19 @@ use tokio::time::timeout;
 use super::export::{Admission, Ending, Export};
 use super::handshake::{ConnectionError, Negotiated};
 use super::wire::requests::{
-    Command, EINVAL, ENOTSUP, MAX_EXTENTS, ReplyForm, Request, hole, map, refusal_of_device, sentence, told,
+    Command, EINVAL, ENOTSUP, MAX_EXTENTS, ReplyForm, Request, device_error, error_message, hole, map, reply_extents,
 };
-use super::wire::{MAX_PAYLOAD, Misbehaviour};
+use super::wire::{MAX_PAYLOAD, ProtocolViolation};
 use crate::device::{Extent, IoRefusal};
 
 /// Maximum bytes in flight per client, including replies that it has not read.
-pub(super) const IN_FLIGHT: usize = 2 * MAX_PAYLOAD as usize;
+pub(super) const MAX_IN_FLIGHT_BYTES: usize = 2 * MAX_PAYLOAD as usize;
 /// Minimum cost of a request in bytes, which also bounds their number. A block status reply is smaller than this.
-const LEAST_COST: u32 = 16 << 10;
+const MIN_REQUEST_COST: u32 = 16 << 10;
 /// Replies are coalesced into writes of up to this many bytes.
-const GATHERED: usize = 64 << 10;
+const COALESCE_BYTES: usize = 64 << 10;
 /// How long a disconnecting client may take to read its last replies.
-const LAST_REPLIES: Duration = Duration::from_secs(10);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves a client's requests until it disconnects, violates the protocol, or its export is removed. A client that
 /// stalls for longer than `timeout` in the middle of a request is dropped; it will repeat the request.
@@ -44,18 +44,18 @@ pub(super) async fn serve(stream: UnixStream, client: Negotiated, patience: Dura
         admission: Arc::new(admission),
         form,
         maps,
-        patience,
+        timeout: patience,
         replies,
-        budget: Arc::new(Semaphore::new(IN_FLIGHT)),
+        budget: Arc::new(Semaphore::new(MAX_IN_FLIGHT_BYTES)),
         running: JoinSet::new(),
     };
 
-    let left = tokio::select! {
+    let end = tokio::select! {
         biased;
-        () = export.ending(Ending::Drain) => Ok(Left::ExportEnds),
-        left = session.take_requests(BufReader::with_capacity(GATHERED, read)) => left,
+        () = export.ending(Ending::Drain) => Ok(SessionEnd::ExportRemoved),
+        end = session.take_requests(BufReader::with_capacity(COALESCE_BYTES, read)) => end,
     };
-    let drains = matches!(left, Ok(Left::ExportEnds));
+    let drains = matches!(end, Ok(SessionEnd::ExportRemoved));
     if !drains {
         session.admission.settle();
     }
@@ -65,9 +65,9 @@ pub(super) async fn serve(stream: UnixStream, client: Negotiated, patience: Dura
     let place = drains.then_some(admission);
     let answer = async {
         while running.join_next().await.is_some() {}
-        match &left {
-            Ok(Left::ExportEnds) => drop(writer.join_next().await),
-            Ok(Left::Client) => drop(timeout(LAST_REPLIES, writer.join_next()).await),
+        match &end {
+            Ok(SessionEnd::ExportRemoved) => drop(writer.join_next().await),
+            Ok(SessionEnd::Client) => drop(timeout(LINGER_TIMEOUT, writer.join_next()).await),
             Err(_) => {}
         }
     };
@@ -78,43 +78,43 @@ pub(super) async fn serve(stream: UnixStream, client: Negotiated, patience: Dura
     }
     // Abort the remaining tasks. Each request holds the admission until its future is dropped.
     drop((running, writer, place));
-    left.map(drop)
+    end.map(drop)
 }
 
 /// Why a session ended without an error.
-enum Left {
+enum SessionEnd {
     /// The client sent a disconnect, or closed the socket between requests.
     Client,
-    ExportEnds,
+    ExportRemoved,
 }
 
 struct Session {
     admission: Arc<Admission>,
     form: ReplyForm,
     maps: bool,
-    patience: Duration,
+    timeout: Duration,
     replies: mpsc::UnboundedSender<Reply>,
     budget: Arc<Semaphore>,
     running: JoinSet<()>,
 }
 
 impl Session {
-    async fn take_requests(&mut self, reader: BufReader<OwnedReadHalf>) -> Result<Left, ConnectionError> {
-        let (budget, patience) = (self.budget.clone(), self.patience);
-        let mut next = pin!(receive(reader, &budget, patience));
+    async fn take_requests(&mut self, reader: BufReader<OwnedReadHalf>) -> Result<SessionEnd, ConnectionError> {
+        let (budget, timeout) = (self.budget.clone(), self.timeout);
+        let mut next = pin!(receive(reader, &budget, timeout));
         loop {
             tokio::select! {
                 Some(ended) = self.running.join_next(), if !self.running.is_empty() => no_panic(ended)?,
                 received = &mut next => {
                     let (reader, received) = received;
                     match received? {
-                        None => return Ok(Left::Client),
+                        None => return Ok(SessionEnd::Client),
                         Some(Received { request: Request { command: Some(Command::Disconnect), .. }, .. }) => {
-                            return Ok(Left::Client);
+                            return Ok(SessionEnd::Client);
                         }
                         Some(received) => self.start(received),
                     }
-                    next.set(receive(reader, &budget, patience));
+                    next.set(receive(reader, &budget, timeout));
                 }
             }
         }
@@ -123,9 +123,9 @@ impl Session {
     fn start(&mut self, received: Received) {
         let Received { request, payload, permit } = received;
         let cookie = request.cookie;
-        match self.allowed(&request) {
+        match self.validate(&request) {
             Err(number) => {
-                let content = Content::Error(number, sentence(number));
+                let content = Content::Error(number, error_message(number));
                 // If the writer is gone the connection is broken, which the reader notices by itself.
                 let _ = self.replies.send(Reply { cookie, content, permit });
             }
@@ -138,8 +138,8 @@ impl Session {
                         }
                         Ok(content) => content,
                         Err(refusal) => {
-                            let (number, sentence) = refusal_of_device(refusal);
-                            Content::Error(number, sentence)
+                            let (number, message) = device_error(refusal);
+                            Content::Error(number, message)
                         }
                     };
                     let _ = replies.send(Reply { cookie, content, permit });
@@ -149,7 +149,7 @@ impl Session {
     }
 
     /// Validates a request. Returns its command, or the NBD error code.
-    fn allowed(&self, request: &Request) -> Result<Command, u32> {
+    fn validate(&self, request: &Request) -> Result<Command, u32> {
         let export = self.admission.export();
         let device = &export.device;
         let command = request.command.ok_or(EINVAL)?;
@@ -169,13 +169,13 @@ async fn run(export: &Export, command: Command, request: Request, payload: Bytes
             let data = device.read(offset, request.len).await?;
             if data.len() as u64 != len {
                 tracing::error!(export = export.name, offset, len, got = data.len(), "a read has the wrong length");
-                return Err(IoRefusal::Medium);
+                return Err(IoRefusal::BackingFailed);
             }
             return Ok(Content::Data { offset, data });
         }
         Command::Map { one } => {
             let map = device.map(offset, len).await?;
-            return Ok(Content::Map(told(&map, request.len, if one { 1 } else { MAX_EXTENTS })));
+            return Ok(Content::Map(reply_extents(&map, request.len, if one { 1 } else { MAX_EXTENTS })));
         }
         Command::Write { fua } => device.write(offset, payload, fua).await?,
         Command::Flush => device.flush().await?,
@@ -208,9 +208,9 @@ struct Received {
 async fn receive(
     mut reader: BufReader<OwnedReadHalf>,
     budget: &Arc<Semaphore>,
-    patience: Duration,
+    timeout: Duration,
 ) -> (BufReader<OwnedReadHalf>, Result<Option<Received>, ConnectionError>) {
-    let result = receive_from(&mut reader, budget, patience).await;
+    let result = receive_from(&mut reader, budget, timeout).await;
     (reader, result)
 }
 
@@ -225,11 +225,11 @@ async fn receive_from(
         return Ok(None);
     }
     let rest = timeout(patience, reader.read_exact(&mut head[first..])).await;
-    rest.map_err(|_| Misbehaviour::Stalled)??;
+    rest.map_err(|_| ProtocolViolation::Stalled)??;
     let request = Request::parse(&head)?;
 
     let answer = if request.command == Some(Command::Read) { request.len.min(MAX_PAYLOAD) } else { 0 };
-    let cost = request.payload.max(answer).max(LEAST_COST);
+    let cost = request.payload.max(answer).max(MIN_REQUEST_COST);
     let permit = tokio::select! {
         permit = budget.clone().acquire_many_owned(cost) => permit.map_err(io::Error::other)?,
         // The budget may be held by the requests of a client that has already disconnected.
@@ -243,7 +243,7 @@ async fn receive_from(
     while payload.len() < len {
         let missing = len - payload.len();
         let read = timeout(patience, reader.read_buf(&mut (&mut payload).limit(missing))).await;
-        if read.map_err(|_| Misbehaviour::Stalled)?? == 0 {
+        if read.map_err(|_| ProtocolViolation::Stalled)?? == 0 {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
     }
@@ -291,7 +291,7 @@ async fn write_replies(
     mut outbox: mpsc::UnboundedReceiver<Reply>,
     form: ReplyForm,
 ) -> io::Result<()> {
-    let mut gathered = Vec::with_capacity(GATHERED + 64);
+    let mut gathered = Vec::with_capacity(COALESCE_BYTES + 64);
     let mut permits = Vec::new();
     while let Some(first) = outbox.recv().await {
         let mut next = Some(first);
@@ -299,12 +299,12 @@ async fn write_replies(
             permits.push(permit);
             match content {
                 Content::Done => form.done(&mut gathered, cookie),
-                Content::Error(number, sentence) => form.error(&mut gathered, cookie, number, sentence),
+                Content::Error(number, message) => form.error(&mut gathered, cookie, number, message),
                 Content::Hole { offset, len } => hole(&mut gathered, cookie, offset, len),
                 Content::Map(extents) => map(&mut gathered, cookie, &extents),
                 Content::Data { offset, data } => {
                     form.data(&mut gathered, cookie, offset, data.len() as u32);
-                    if gathered.len() + data.len() <= GATHERED {
+                    if gathered.len() + data.len() <= COALESCE_BYTES {
                         gathered.extend_from_slice(&data);
                     } else {
                         stream.write_all(&gathered).await?;
@@ -313,7 +313,7 @@ async fn write_replies(
                     }
                 }
             }
-            next = if gathered.len() < GATHERED { outbox.try_recv().ok() } else { None };
+            next = if gathered.len() < COALESCE_BYTES { outbox.try_recv().ok() } else { None };
         }
         stream.write_all(&gathered).await?;
         gathered.clear();

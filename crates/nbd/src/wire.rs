@@ -12,7 +12,7 @@ pub const MAX_NAME: usize = 4096;
 
 /// A protocol violation by the client, which closes its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Misbehaviour {
+pub(super) enum ProtocolViolation {
     #[error("its handshake flags are {0:#x}: it lacks fixed newstyle, or sets unknown flags")]
     Flags(u32),
     #[error("invalid option magic {0:#x}")]

@@ -6,14 +6,14 @@ use futures::TryStreamExt;
 use rtnetlink::AddressMessageBuilder;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
 
-use crate::netlink::{io_error, unless};
+use crate::netlink::{ignore_errno, io_error};
 use crate::{Error, Netlink, link};
 
 /// Adds `address/prefix` to an interface. Idempotent.
 pub async fn add(net: &Netlink, interface: &str, address: Ipv4Addr, prefix: u8) -> Result<(), Error> {
     let link = link::get(net, interface).await?;
     let answer = net.handle().address().add(link.index, IpAddr::V4(address), prefix).execute().await;
-    unless(answer, libc::EEXIST).map_err(Error::address("add", address, interface))
+    ignore_errno(answer, libc::EEXIST).map_err(Error::address("add", address, interface))
 }
 
 /// Removes `address/prefix` from an interface. Idempotent.
@@ -21,7 +21,7 @@ pub async fn remove(net: &Netlink, interface: &str, address: Ipv4Addr, prefix: u
     let link = link::get(net, interface).await?;
     let message = AddressMessageBuilder::<Ipv4Addr>::new().index(link.index).address(address, prefix).build();
     let answer = net.handle().address().del(message).execute().await;
-    unless(answer, libc::EADDRNOTAVAIL).map_err(Error::address("remove", address, interface))
+    ignore_errno(answer, libc::EADDRNOTAVAIL).map_err(Error::address("remove", address, interface))
 }
 
 /// Returns whether the interface has this address, with any prefix length.

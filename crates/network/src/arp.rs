@@ -13,7 +13,7 @@ use crate::{Error, Netlink, link};
 pub const REPEATS: u32 = 5;
 
 /// The time between two frames. A whole announcement takes two seconds.
-pub const INTERVAL: Duration = Duration::from_millis(500);
+pub const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Length of an ARP frame for IPv4 over Ethernet, in bytes.
 const FRAME_LEN: usize = 42;
@@ -59,13 +59,13 @@ pub async fn announce(net: &Netlink, interface: &str, address: Ipv4Addr) -> Resu
         .as_slice()
         .try_into()
         .map_err(|_| failed(std::io::Error::other("the interface has no Ethernet address")))?;
-    let frame = gratuitous(mac, address);
+    let frame = gratuitous_arp(mac, address);
     let socket = FrameSocket::open().map_err(&failed)?;
     socket.send(link.index, &frame).map_err(&failed)?;
     Ok(Announcement(tokio::spawn(async move {
         let mut result = Ok(());
         for _ in 1..REPEATS {
-            tokio::time::sleep(INTERVAL).await;
+            tokio::time::sleep(REPEAT_INTERVAL).await;
             if let Err(error) = socket.send(link.index, &frame) {
                 tracing::warn!(interface = link.name, %address, %error, "gratuitous ARP not sent");
                 result = Err(failed(error));
@@ -77,7 +77,7 @@ pub async fn announce(net: &Netlink, interface: &str, address: Ipv4Addr) -> Resu
 
 /// Builds a broadcast ARP request for the sender's own address (an ARP announcement, RFC 5227). Peers update their ARP
 /// caches, and switches learn the port.
-fn gratuitous(mac: [u8; 6], address: Ipv4Addr) -> [u8; FRAME_LEN] {
+fn gratuitous_arp(mac: [u8; 6], address: Ipv4Addr) -> [u8; FRAME_LEN] {
     let mut frame = [0; FRAME_LEN];
     frame[0..6].fill(0xff);
     frame[6..12].copy_from_slice(&mac);
@@ -93,13 +93,13 @@ fn gratuitous(mac: [u8; 6], address: Ipv4Addr) -> [u8; FRAME_LEN] {
 
 #[cfg(test)]
 mod tests {
-    use super::gratuitous;
+    use super::gratuitous_arp;
     use std::net::Ipv4Addr;
 
     #[test]
     fn frame_is_an_arp_request_to_all_for_the_senders_own_address() {
         let mac = [2, 0, 0, 0, 0, 1];
-        let frame = gratuitous(mac, Ipv4Addr::new(10, 0, 0, 20));
+        let frame = gratuitous_arp(mac, Ipv4Addr::new(10, 0, 0, 20));
         assert_eq!(frame[..6], [0xff; 6]);
         assert_eq!(frame[6..12], mac);
         assert_eq!(frame[12..14], [0x08, 0x06]);

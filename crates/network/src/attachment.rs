@@ -14,7 +14,7 @@ pub const MAIN_TABLE: u32 = libc::RT_TABLE_MAIN as u32;
 
 /// The MAC address of a routed guest's gateway. It is the same on every node, so the guest's ARP cache survives a
 /// migration.
-const ROUTER: [u8; 6] = [0xfe, 0xff, 0xff, 0xff, 0xff, 0xff];
+const ROUTER_MAC: [u8; 6] = [0xfe, 0xff, 0xff, 0xff, 0xff, 0xff];
 
 /// How a tap is connected.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,8 +80,8 @@ impl Attachment {
                 }
             }
             Self::Routed { table, .. } => {
-                link::set_mac(net, tap, ROUTER).await?;
-                be_router(tap, *table).map_err(Error::link("route for", tap))?;
+                link::set_mac(net, tap, ROUTER_MAC).await?;
+                enable_routing(tap, *table).map_err(Error::link("route for", tap))?;
             }
         }
         link::set_up(net, tap).await
@@ -100,7 +100,7 @@ impl Attachment {
 
 /// Enables forwarding and proxy ARP on a tap. The guest is untrusted: it cannot give the node routes and, if its route
 /// is in the main table, cannot spoof its source address.
-fn be_router(tap: &str, table: u32) -> std::io::Result<()> {
+fn enable_routing(tap: &str, table: u32) -> std::io::Result<()> {
     let set = |family, name, on| {
         std::fs::write(format!("/proc/sys/net/{family}/conf/{tap}/{name}"), if on { "1" } else { "0" })
     };
@@ -122,8 +122,8 @@ async fn set_vlans(
     let (links, plain) = (net.handle().link(), BridgeVlanInfoFlags::empty());
     for setting in bridge {
         // Leave the default VLAN, which contains every new port and usually the node itself.
-        if let InfoBridge::VlanDefaultPvid(usual @ 1..) = setting {
-            links.del_with_message(LinkBridgeVlan::new(port).vlan(*usual, plain).build()).execute().await?;
+        if let InfoBridge::VlanDefaultPvid(default_vlan @ 1..) = setting {
+            links.del_with_message(LinkBridgeVlan::new(port).vlan(*default_vlan, plain).build()).execute().await?;
         }
     }
     let untagged = untagged.map(|id| (id, BridgeVlanInfoFlags::Pvid | BridgeVlanInfoFlags::Untagged));

@@ -7,7 +7,7 @@ use rtnetlink::packet_route::link::{
 };
 use rtnetlink::{LinkMessageBuilder, LinkUnspec};
 
-use crate::netlink::{io_error, unless};
+use crate::netlink::{ignore_errno, io_error};
 use crate::{Error, Netlink};
 
 /// The maximum length of an interface name, in bytes.
@@ -158,7 +158,7 @@ pub async fn delete(net: &Netlink, name: &str) -> Result<(), Error> {
         return Ok(());
     };
     let answer = net.handle().link().del(link.index).execute().await;
-    unless(answer, libc::ENODEV).map_err(Error::link("delete", name))
+    ignore_errno(answer, libc::ENODEV).map_err(Error::link("delete", name))
 }
 
 /// Returns the sorted names of all interfaces in the namespace.

@@ -42,7 +42,7 @@ pub(crate) fn io_error(error: rtnetlink::Error) -> io::Error {
 }
 
 /// Treats `errno` ("already exists" or "already gone") as success, which makes an operation idempotent.
-pub(crate) fn unless(result: Result<(), rtnetlink::Error>, errno: i32) -> Result<(), io::Error> {
+pub(crate) fn ignore_errno(result: Result<(), rtnetlink::Error>, errno: i32) -> Result<(), io::Error> {
     match result.map_err(io_error) {
         Err(error) if error.raw_os_error() == Some(errno) => Ok(()),
         other => other,

@@ -16,8 +16,8 @@ use crate::{Error, Netlink};
 const FRAME_LEN: usize = 60;
 
 /// Stops the bridge from flooding frames to a tap. Idempotent.
-pub async fn hold(net: &Netlink, tap: &str) -> Result<(), Error> {
-    flood(net, &port(net, tap).await?, false).await
+pub async fn exclude_from_flooding(net: &Netlink, tap: &str) -> Result<(), Error> {
+    set_flooding(net, &port(net, tap).await?, false).await
 }
 
 /// Redirects a guest's traffic to its tap, which is a bridge port. Undoes [`exclude_from_flooding`]. Idempotent.
@@ -27,7 +27,7 @@ pub async fn hold(net: &Netlink, tap: &str) -> Result<(), Error> {
 ///
 /// The tap must be [forwarding](crate::bridge::wait_until_forwarding). Any frame that the guest still sends from
 /// elsewhere would undo the redirection.
-pub async fn take(net: &Netlink, tap: &str, mac: [u8; 6], vlan: Option<u16>) -> Result<(), Error> {
+pub async fn redirect(net: &Netlink, tap: &str, mac: [u8; 6], vlan: Option<u16>) -> Result<(), Error> {
     let port = port(net, tap).await?;
     // Add the entry as if the bridge had learnt it. The bridge still has the guest behind another port, and would drop
     // frames that arrive on that port. The entry is dynamic, so it moves if the guest appears elsewhere later.
@@ -35,15 +35,15 @@ pub async fn take(net: &Netlink, tap: &str, mac: [u8; 6], vlan: Option<u16>) -> 
     let entry = entry.state(NeighbourState::Reachable).flags(NeighbourFlags::Controller);
     let failed = Error::link("direct a guest's frames to", tap);
     entry.execute().await.map_err(|error| failed(io_error(error)))?;
-    flood(net, &port, true).await?;
+    set_flooding(net, &port, true).await?;
     let socket = FrameSocket::open().map_err(Error::link("announce a guest on", tap))?;
     let mut frame = announcement(mac).to_vec();
     // The IEEE 802.1Q tag follows the two MAC addresses.
     frame.splice(12..12, vlan.into_iter().flat_map(|id| [0x8100, id]).flat_map(u16::to_be_bytes));
     for other in link::all(net).await? {
         // This frame bypasses the bridge's VLAN filter, and other guests may be in other VLANs.
-        let is_stranger = vlan.is_some() && other.name.starts_with(crate::tap::PREFIX);
-        if is_stranger || other.controller != port.controller || other.index == port.index || !other.up {
+        let is_other_guest = vlan.is_some() && other.name.starts_with(crate::tap::PREFIX);
+        if is_other_guest || other.controller != port.controller || other.index == port.index || !other.up {
             continue;
         }
         // It also bypasses STP: switches would learn a path on which the guest's frames are dropped.
@@ -70,7 +70,7 @@ async fn port(net: &Netlink, tap: &str) -> Result<Link, Error> {
     Ok(found)
 }
 
-async fn flood(net: &Netlink, port: &Link, on: bool) -> Result<(), Error> {
+async fn set_flooding(net: &Netlink, port: &Link, on: bool) -> Result<(), Error> {
     let message: LinkMessageBuilder<LinkBridgePort> = LinkBridgePort::new(port.index);
     let message = message.flood(on).bcast_flood(on).mcast_flood(on).build();
     let answer = net.handle().link().set_port(message).execute().await;

@@ -14,7 +14,7 @@ use crate::{Error, Netlink, link, tun};
 pub const PREFIX: &str = "gnt";
 
 /// The length of a tap's queue, in frames. It buffers a guest's traffic during the switchover of a migration.
-const QUEUE: u32 = 2048;
+const QUEUE_LENGTH: u32 = 2048;
 
 /// A tap device that Cardume created.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub fn name(instance: &str, nic: u8) -> String {
 /// Idempotent: an existing tap that no process has open is reopened and reconfigured. One that a running QEMU has open
 /// is refused (`EBUSY`). A failure leaves no new tap behind.
 pub async fn create(net: &Netlink, name: &str, to: &Attachment, instance: &str) -> Result<OwnedFd, Error> {
-    make(net, name, to, instance, false).await
+    create_first_queue(net, name, to, instance, false).await
 }
 
 /// Like [`create`], but returns one descriptor per queue, and at least one. An existing multiqueue tap is recreated
@@ -50,22 +50,28 @@ pub async fn with_queues(
     instance: &str,
     count: u64,
 ) -> Result<Vec<OwnedFd>, Error> {
-    let first = make(net, name, to, instance, count > 1).await;
+    let first = create_first_queue(net, name, to, instance, count > 1).await;
     std::iter::once(first)
         .chain((1..count).map(|_| tun::open(name, true).map_err(Error::link("add a queue to", name))))
         .collect()
 }
 
-async fn make(net: &Netlink, name: &str, to: &Attachment, instance: &str, several: bool) -> Result<OwnedFd, Error> {
+async fn create_first_queue(
+    net: &Netlink,
+    name: &str,
+    to: &Attachment,
+    instance: &str,
+    multiqueue: bool,
+) -> Result<OwnedFd, Error> {
     link::check_name(name)?;
     to.check(net).await?;
     let mut tap = tun::open(name, false);
     // A multiqueue tap would be shared with any process that still has it open, and a tap cannot change between single
     // queue and multiqueue. Recreate it.
-    if tap.as_ref().map_or_else(|error| error.raw_os_error() == Some(libc::EINVAL), |_| several) {
+    if tap.as_ref().map_or_else(|error| error.raw_os_error() == Some(libc::EINVAL), |_| multiqueue) {
         drop(tap);
         delete(net, name).await?;
-        tap = tun::open(name, several);
+        tap = tun::open(name, multiqueue);
     }
     let tap = tap.map_err(Error::link("create", name))?;
     let created = link::get(net, name).await?;
@@ -75,7 +81,8 @@ async fn make(net: &Netlink, name: &str, to: &Attachment, instance: &str, severa
         *first = 0xfe;
     }
     link::change(net, "set the MAC address of", &created, |l| l.address(mac)).await?;
-    link::change(net, "set the alias and queue length of", &created, |l| l.alias(instance).txqueuelen(QUEUE)).await?;
+    link::change(net, "set the alias and queue length of", &created, |l| l.alias(instance).txqueuelen(QUEUE_LENGTH))
+        .await?;
     to.connect(net, name).await?;
     tun::persist(&tap).map_err(Error::link("keep", name))?;
     Ok(tap)

@@ -12,9 +12,9 @@ use crate::error::{Error, Result};
 pub const API_VERSIONS: [u32; 3] = [10, 15, 20];
 
 /// The first API version with variants.
-const WITH_VARIANTS: u32 = 15;
+const FIRST_VERSION_WITH_VARIANTS: u32 = 15;
 /// The first API version with parameters and a `verify` script.
-const WITH_PARAMETERS: u32 = 20;
+const FIRST_VERSION_WITH_PARAMETERS: u32 = 20;
 
 /// An OS definition, which may be invalid.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub struct Definition {
 
 /// An installable operating system: a valid definition and one of its variants.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct System {
+pub struct OsVariant {
     /// The definition's name.
     pub name: String,
     /// The variant; empty if the definition has none.
@@ -50,7 +50,7 @@ pub struct System {
     pub parameters: Vec<(String, String)>,
 }
 
-impl System {
+impl OsVariant {
     /// Returns the full name, such as `busybox+default`.
     pub fn full_name(&self) -> String {
         if self.variant.is_empty() { self.name.clone() } else { format!("{}+{}", self.name, self.variant) }
@@ -58,7 +58,7 @@ impl System {
 
     /// Returns whether its API version has parameters and a `verify` script.
     pub(crate) fn has_parameters(&self) -> bool {
-        self.api_version >= WITH_PARAMETERS
+        self.api_version >= FIRST_VERSION_WITH_PARAMETERS
     }
 }
 
@@ -66,20 +66,20 @@ impl System {
 /// Blocks on file I/O.
 pub fn discover(search_path: &[PathBuf]) -> Vec<Definition> {
     let mut found = BTreeMap::new();
-    for folder in search_path {
-        let entries = match fs::read_dir(folder) {
+    for dir in search_path {
+        let entries = match fs::read_dir(dir) {
             Ok(entries) => entries,
             Err(error) => {
                 // Some directories of the default search path usually do not exist.
                 if error.kind() != ErrorKind::NotFound {
-                    tracing::warn!(folder = %folder.display(), %error, "can't look for OS definitions");
+                    tracing::warn!(folder = %dir.display(), %error, "can't look for OS definitions");
                 }
                 continue;
             }
         };
         for entry in entries.flatten() {
             let (path, name) = (entry.path(), entry.file_name());
-            if let Some(name) = name.to_str().filter(|name| usable(name))
+            if let Some(name) = name.to_str().filter(|name| is_valid_name(name))
                 && path.is_dir()
             {
                 found.entry(name.to_owned()).or_insert_with(|| read(name, &path));
@@ -93,7 +93,7 @@ pub fn discover(search_path: &[PathBuf]) -> Vec<Definition> {
 ///
 /// # Errors
 /// [`Error::NotFound`], [`Error::Invalid`], [`Error::NoVariant`], [`Error::UnknownVariant`].
-pub fn find(search_path: &[PathBuf], os: &str) -> Result<System> {
+pub fn find(search_path: &[PathBuf], os: &str) -> Result<OsVariant> {
     look_up(search_path, os, false)
 }
 
@@ -101,13 +101,13 @@ pub fn find(search_path: &[PathBuf], os: &str) -> Result<System> {
 ///
 /// # Errors
 /// As [`find`]; [`Error::UnknownVariant`] only if the definition has no variants or the name is malformed.
-pub fn find_with_any_variant(search_path: &[PathBuf], os: &str) -> Result<System> {
+pub fn find_with_any_variant(search_path: &[PathBuf], os: &str) -> Result<OsVariant> {
     look_up(search_path, os, true)
 }
 
-fn look_up(search_path: &[PathBuf], os: &str, any_variant: bool) -> Result<System> {
+fn look_up(search_path: &[PathBuf], os: &str, any_variant: bool) -> Result<OsVariant> {
     let (name, variant) = os.split_once('+').map_or((os, None), |(name, variant)| (name, Some(variant)));
-    let path = search_path.iter().map(|folder| folder.join(name)).find(|path| usable(name) && path.is_dir());
+    let path = search_path.iter().map(|dir| dir.join(name)).find(|path| is_valid_name(name) && path.is_dir());
     let path = path.ok_or_else(|| Error::NotFound { name: name.to_owned() })?;
     let definition = read(name, &path);
     if !definition.valid {
@@ -116,21 +116,27 @@ fn look_up(search_path: &[PathBuf], os: &str, any_variant: bool) -> Result<Syste
     let Definition { name, path, variants, parameters, api_versions, .. } = definition;
     let variant = match variant {
         Some(variant) if variants.iter().any(|known| known == variant) => variant.to_owned(),
-        Some(variant) if any_variant && !variants.is_empty() && usable(variant) => variant.to_owned(),
+        Some(variant) if any_variant && !variants.is_empty() && is_valid_name(variant) => variant.to_owned(),
         Some(variant) => return Err(Error::UnknownVariant { name, variant: variant.to_owned(), variants }),
         None if variants.is_empty() => String::new(),
         None => return Err(Error::NoVariant { name, variants }),
     };
-    Ok(System { name, variant, path, api_version: spoken(&api_versions).unwrap_or_default(), parameters })
+    Ok(OsVariant {
+        name,
+        variant,
+        path,
+        api_version: common_api_version(&api_versions).unwrap_or_default(),
+        parameters,
+    })
 }
 
 /// Returns whether `name` is a single visible path component without the variant separator `+`.
-fn usable(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '+', '\0'])
 }
 
 /// Returns the highest API version that both sides support.
-fn spoken(theirs: &[u32]) -> Option<u32> {
+fn common_api_version(theirs: &[u32]) -> Option<u32> {
     API_VERSIONS.into_iter().rev().find(|version| theirs.contains(version))
 }
 
@@ -144,7 +150,7 @@ fn read(name: &str, path: &Path) -> Definition {
         api_versions: Vec::new(),
         parameters: Vec::new(),
     };
-    match examine(&mut definition) {
+    match load_and_validate(&mut definition) {
         Ok(()) => definition.valid = true,
         Err(diagnosis) => definition.diagnosis = diagnosis,
     }
@@ -152,16 +158,16 @@ fn read(name: &str, path: &Path) -> Definition {
 }
 
 /// Reads and validates a definition's files. The error is the diagnosis.
-fn examine(definition: &mut Definition) -> Result<(), String> {
-    let folder = &definition.path;
-    let file = folder.join("ganeti_api_version");
+fn load_and_validate(definition: &mut Definition) -> Result<(), String> {
+    let dir = &definition.path;
+    let file = dir.join("ganeti_api_version");
     for line in lines(&file)?.ok_or_else(|| format!("{} is missing", file.display()))? {
         let version = line
             .parse()
             .map_err(|_| format!("{} must have a version number on each line, but has '{line}'", file.display()))?;
         definition.api_versions.push(version);
     }
-    let Some(api_version) = spoken(&definition.api_versions) else {
+    let Some(api_version) = common_api_version(&definition.api_versions) else {
         return Err(format!(
             "{} lists the OS API versions {}, but Cardume supports {}",
             file.display(),
@@ -169,11 +175,11 @@ fn examine(definition: &mut Definition) -> Result<(), String> {
             list(&API_VERSIONS)
         ));
     };
-    if api_version >= WITH_VARIANTS {
-        definition.variants = lines(&folder.join("variants.list"))?.unwrap_or_default();
+    if api_version >= FIRST_VERSION_WITH_VARIANTS {
+        definition.variants = lines(&dir.join("variants.list"))?.unwrap_or_default();
     }
-    if api_version >= WITH_PARAMETERS {
-        let file = folder.join("parameters.list");
+    if api_version >= FIRST_VERSION_WITH_PARAMETERS {
+        let file = dir.join("parameters.list");
         let parameters = lines(&file)?.ok_or_else(|| format!("{} is missing", file.display()))?;
         definition.parameters = parameters
             .iter()
@@ -184,10 +190,10 @@ fn examine(definition: &mut Definition) -> Result<(), String> {
             .collect();
     }
     let scripts: &[&str] = match api_version {
-        ..WITH_PARAMETERS => &["create", "import", "export", "rename"],
-        WITH_PARAMETERS.. => &["create", "import", "export", "rename", "verify"],
+        ..FIRST_VERSION_WITH_PARAMETERS => &["create", "import", "export", "rename"],
+        FIRST_VERSION_WITH_PARAMETERS.. => &["create", "import", "export", "rename", "verify"],
     };
-    scripts.iter().try_for_each(|script| executable(&folder.join(script)))
+    scripts.iter().try_for_each(|script| check_executable(&dir.join(script)))
 }
 
 fn list(versions: &[u32]) -> String {
@@ -212,7 +218,7 @@ fn lines(file: &Path) -> Result<Option<Vec<String>>, String> {
     }
 }
 
-fn executable(script: &Path) -> Result<(), String> {
+fn check_executable(script: &Path) -> Result<(), String> {
     let shown = script.display();
     match fs::metadata(script) {
         Ok(meta) if !meta.is_file() => Err(format!("{shown} is not a file")),

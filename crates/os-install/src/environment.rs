@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use model::{DiskAccess, Params};
 
-use crate::definition::System;
+use crate::definition::OsVariant;
 use crate::error::{Error, Result};
 
 /// The `PATH` of scripts. The daemon's own could contain anything.
@@ -89,7 +89,7 @@ impl Environment {
     ///
     /// # Errors
     /// [`Error::UnknownParameters`] if `osparams` has a parameter that the OS does not define.
-    pub fn variables(&self, system: &System) -> Result<BTreeMap<String, String>> {
+    pub fn variables(&self, system: &OsVariant) -> Result<BTreeMap<String, String>> {
         self.check_parameters(system)?;
         let mut all = BTreeMap::new();
         let mut set = |name: String, value: String| {
@@ -162,7 +162,7 @@ impl Environment {
     }
 
     /// Rejects unknown parameters, because a misspelt one would be silently ignored.
-    fn check_parameters(&self, system: &System) -> Result<()> {
+    fn check_parameters(&self, system: &OsVariant) -> Result<()> {
         let known = || system.parameters.iter().map(|(name, _)| name);
         let unknown: Vec<_> =
             self.osparams.keys().filter(|name| !known().any(|known| known == *name)).cloned().collect();

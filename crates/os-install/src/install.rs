@@ -12,7 +12,7 @@ use std::thread;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use tokio::sync::oneshot;
 
-use crate::definition::System;
+use crate::definition::OsVariant;
 use crate::environment::Environment;
 use crate::error::{Error, Result, io};
 use crate::script::{self, Control, Script};
@@ -36,8 +36,8 @@ const QUOTED_BYTES: u64 = 16 << 10;
 /// # Errors
 /// [`Error::UnknownParameters`]; [`Error::Busy`]; [`Error::Mounted`]; [`Error::Script`] if the script fails;
 /// [`Error::Io`].
-pub async fn create(system: &System, environment: &Environment, log_file: &Path, lock_file: &Path) -> Result<()> {
-    change("create", system, environment, log_file, lock_file).await
+pub async fn create(system: &OsVariant, environment: &Environment, log_file: &Path, lock_file: &Path) -> Result<()> {
+    run_with_lock("create", system, environment, log_file, lock_file).await
 }
 
 /// Sets the instance's new name in the installed operating system by running the `rename` script, in the same way as
@@ -45,8 +45,8 @@ pub async fn create(system: &System, environment: &Environment, log_file: &Path,
 ///
 /// # Errors
 /// As [`create`].
-pub async fn rename(system: &System, environment: &Environment, log_file: &Path, lock_file: &Path) -> Result<()> {
-    change("rename", system, environment, log_file, lock_file).await
+pub async fn rename(system: &OsVariant, environment: &Environment, log_file: &Path, lock_file: &Path) -> Result<()> {
+    run_with_lock("rename", system, environment, log_file, lock_file).await
 }
 
 /// Waits until a [`create`] or [`rename`] whose future was dropped has no process and no loop device left.
@@ -55,40 +55,34 @@ pub async fn rename(system: &System, environment: &Environment, log_file: &Path,
 /// [`Error::Busy`]; [`Error::Io`].
 pub async fn wait_until_idle(lock_file: &Path) -> Result<()> {
     let file = lock_file.to_owned();
-    on_a_thread(lock_file.to_owned(), move |control| lock::take(&file, || control.cancelled()).map(drop)).await
+    run_on_thread(lock_file.to_owned(), move |control| lock::acquire(&file, || control.is_cancelled()).map(drop)).await
 }
 
 /// Runs a script that writes to the instance's disks.
-async fn change(
+async fn run_with_lock(
     name: &'static str,
-    system: &System,
+    system: &OsVariant,
     environment: &Environment,
     log_file: &Path,
     lock_file: &Path,
 ) -> Result<()> {
     let variables = environment.variables(system)?;
-    let folder = system.path.clone();
+    let dir = system.path.clone();
     let disks: Vec<PathBuf> = environment.disks.iter().map(|disk| disk.path.clone()).collect();
     let (log_file, lock_file) = (log_file.to_owned(), lock_file.to_owned());
-    on_a_thread(folder.clone(), move |control| {
-        let lock = lock::take(&lock_file, || control.cancelled())?.ok_or_else(|| cancelled(&folder))?;
+    run_on_thread(dir.clone(), move |control| {
+        let lock = lock::acquire(&lock_file, || control.is_cancelled())?.ok_or_else(|| cancelled(&dir))?;
         // Detach loop devices left by a run that was killed with its daemon.
         loops::detach(disks.iter().map(PathBuf::as_path))?;
         let log = open_log(&log_file)?;
         let begin = log.metadata().map_err(io("stat", &log_file))?.len();
-        let path = folder.join(name);
-        let script = Script {
-            path: &path,
-            arguments: &[],
-            folder: &folder,
-            variables: &variables,
-            output: log,
-            inherit: Some(&lock),
-        };
+        let path = dir.join(name);
+        let script =
+            Script { path: &path, arguments: &[], dir: &dir, variables: &variables, output: log, inherit: Some(&lock) };
         let status = script::run(script, control).map_err(io("run", &path))?;
-        lock::clear(&lock, &lock_file)?;
+        lock::kill_other_holders(&lock, &lock_file)?;
         loops::detach(disks.iter().map(PathBuf::as_path))?;
-        judge(name, status, Some(&log_file), || File::open(&log_file).map(|log| (log, begin)))
+        check_exit_status(name, status, Some(&log_file), || File::open(&log_file).map(|log| (log, begin)))
     })
     .await
 }
@@ -100,39 +94,39 @@ async fn change(
 ///
 /// # Errors
 /// [`Error::UnknownParameters`]; [`Error::Script`] if the script rejects the parameters; [`Error::Io`].
-pub async fn verify(system: &System, environment: &Environment) -> Result<()> {
+pub async fn verify(system: &OsVariant, environment: &Environment) -> Result<()> {
     let variables = environment.variables(system)?;
     if !system.has_parameters() {
         return Ok(());
     }
-    let folder = system.path.clone();
-    on_a_thread(folder.clone(), move |control| {
-        let path = folder.join("verify");
+    let dir = system.path.clone();
+    run_on_thread(dir.clone(), move |control| {
+        let path = dir.join("verify");
         let output: File =
             memfd_create(c"verify", MFdFlags::MFD_CLOEXEC).map_err(io("capture the output of", &path))?.into();
         let script = Script {
             path: &path,
             arguments: &["parameters"],
-            folder: &folder,
+            dir: &dir,
             variables: &variables,
             output: output.try_clone().map_err(io("capture the output of", &path))?,
             inherit: None,
         };
         let status = script::run(script, control).map_err(io("run", &path))?;
-        judge("verify", status, None, || Ok((output, 0)))
+        check_exit_status("verify", status, None, || Ok((output, 0)))
     })
     .await
 }
 
 /// Returns the error of a cancelled run. Nobody receives it, since the future was dropped.
-fn cancelled(folder: &Path) -> Error {
-    io("finish the script in", folder)(io::Error::from(io::ErrorKind::Interrupted))
+fn cancelled(dir: &Path) -> Error {
+    io("finish the script in", dir)(io::Error::from(io::ErrorKind::Interrupted))
 }
 
 /// Cancels a script's run when its future is dropped.
-struct Cancel(Arc<Control>);
+struct CancelOnDrop(Arc<Control>);
 
-impl Drop for Cancel {
+impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         self.0.cancel();
     }
@@ -140,12 +134,12 @@ impl Drop for Cancel {
 
 /// Runs `work` on a dedicated thread. A script is killed when the thread that started it exits, and a pool's threads
 /// may exit at any time.
-async fn on_a_thread<F>(folder: PathBuf, work: F) -> Result<()>
+async fn run_on_thread<F>(dir: PathBuf, work: F) -> Result<()>
 where
     F: FnOnce(&Control) -> Result<()> + Send + 'static,
 {
     let control = Arc::new(Control::default());
-    let cancel = Cancel(Arc::clone(&control));
+    let cancel = CancelOnDrop(Arc::clone(&control));
     let (done, ended) = oneshot::channel::<()>();
     let thread = thread::Builder::new()
         .name("os-script".to_owned())
@@ -153,7 +147,7 @@ where
             let _done = done;
             work(&control)
         })
-        .map_err(io("start a thread for the scripts of", folder))?;
+        .map_err(io("start a thread for the scripts of", dir))?;
     // Nothing is sent: the channel closes when the thread exits.
     let _ = ended.await;
     drop(cancel);
@@ -161,13 +155,13 @@ where
 }
 
 fn open_log(log_file: &Path) -> Result<File> {
-    if let Some(folder) = log_file.parent() {
-        fs::create_dir_all(folder).map_err(io("create the directory", folder))?;
+    if let Some(dir) = log_file.parent() {
+        fs::create_dir_all(dir).map_err(io("create the directory", dir))?;
     }
     OpenOptions::new().append(true).create(true).mode(0o640).open(log_file).map_err(io("open the log", log_file))
 }
 
-fn judge(
+fn check_exit_status(
     name: &'static str,
     status: ExitStatus,
     log_file: Option<&Path>,

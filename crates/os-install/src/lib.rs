@@ -12,7 +12,7 @@ mod lock;
 mod loops;
 mod script;
 
-pub use definition::{API_VERSIONS, Definition, System, discover, find, find_with_any_variant};
+pub use definition::{API_VERSIONS, Definition, OsVariant, discover, find, find_with_any_variant};
 pub use environment::{DiskEnv, Environment, NicEnv};
 pub use error::{Error, Result};
 pub use install::{create, rename, verify, wait_until_idle};

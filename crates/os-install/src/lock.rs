@@ -16,15 +16,15 @@ use nix::unistd::{Pid, getpgid, getpgrp, getpid};
 use crate::error::{Error, Result, io};
 
 /// How long a killed process may take to exit. It first has to finish any I/O on a slow disk.
-const PATIENCE: Duration = Duration::from_secs(30);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often the lock is polled.
-const INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Acquires the lock. Scripts that hold it are left over from a dead daemon or an abandoned run, and are killed with
 /// their process groups. Returns `None` if `give_up` returns true first.
-pub(crate) fn take(lock_file: &Path, give_up: impl Fn() -> bool) -> Result<Option<File>> {
-    if let Some(folder) = lock_file.parent() {
-        fs::create_dir_all(folder).map_err(io("create the directory", folder))?;
+pub(crate) fn acquire(lock_file: &Path, give_up: impl Fn() -> bool) -> Result<Option<File>> {
+    if let Some(dir) = lock_file.parent() {
+        fs::create_dir_all(dir).map_err(io("create the directory", dir))?;
     }
     let file = OpenOptions::new()
         .write(true)
@@ -33,7 +33,7 @@ pub(crate) fn take(lock_file: &Path, give_up: impl Fn() -> bool) -> Result<Optio
         .mode(0o600)
         .open(lock_file)
         .map_err(io("open", lock_file))?;
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + EXIT_TIMEOUT;
     loop {
         match file.try_lock() {
             Ok(()) => return Ok(Some(file)),
@@ -44,36 +44,36 @@ pub(crate) fn take(lock_file: &Path, give_up: impl Fn() -> bool) -> Result<Optio
             return Ok(None);
         }
         // The lock can be held even if no script holds it: a run whose script has exited may not have released it yet.
-        end_holders(&file, lock_file, until)?;
-        thread::sleep(INTERVAL);
+        kill_holders(&file, lock_file, deadline)?;
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Kills every other process that holds the lock, and waits until they have exited. The caller keeps the lock
 /// meanwhile, so this cannot kill a new run that has just acquired it.
-pub(crate) fn clear(file: &File, lock_file: &Path) -> Result<()> {
-    let until = Instant::now() + PATIENCE;
-    while end_holders(file, lock_file, until)? {
-        thread::sleep(INTERVAL);
+pub(crate) fn kill_other_holders(file: &File, lock_file: &Path) -> Result<()> {
+    let deadline = Instant::now() + EXIT_TIMEOUT;
+    while kill_holders(file, lock_file, deadline)? {
+        thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }
 
 /// Kills the scripts that hold the lock, and returns whether there were any. The caller must repeat it, because one may
 /// have forked during the scan.
-fn end_holders(file: &File, lock_file: &Path, until: Instant) -> Result<bool> {
+fn kill_holders(file: &File, lock_file: &Path, deadline: Instant) -> Result<bool> {
     let holders = holders(file).map_err(io("look for the holders of", lock_file))?;
     for pid in &holders {
-        end(*pid);
+        kill_holder(*pid);
     }
-    if Instant::now() >= until {
+    if Instant::now() >= deadline {
         let pids = holders.into_iter().map(Pid::as_raw).collect();
-        return Err(Error::Busy { lock_file: lock_file.to_owned(), seconds: PATIENCE.as_secs(), pids });
+        return Err(Error::Busy { lock_file: lock_file.to_owned(), seconds: EXIT_TIMEOUT.as_secs(), pids });
     }
     Ok(!holders.is_empty())
 }
 
-fn end(pid: Pid) {
+fn kill_holder(pid: Pid) {
     tracing::warn!(pid = pid.as_raw(), "killing a leftover process of an OS script");
     // The group or the process may have exited already.
     let _ = match getpgid(Some(pid)) {

@@ -11,8 +11,8 @@ use crate::environment::PATH;
 use crate::error::{Error, Result, io};
 
 /// How long a device may stay open in a process that only probes it, such as udev.
-const PATIENCE: Duration = Duration::from_secs(5);
-const INTERVAL: Duration = Duration::from_millis(20);
+const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Detaches every loop device from these disks. No script may still have them open.
 ///
@@ -20,11 +20,11 @@ const INTERVAL: Duration = Duration::from_millis(20);
 /// [`Error::Mounted`] if another process uses one, since its writes would corrupt the next script's work.
 pub(crate) fn detach<'a>(disks: impl IntoIterator<Item = &'a Path>) -> Result<()> {
     for disk in disks {
-        let until = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + DETACH_TIMEOUT;
         loop {
-            let devices = on(disk)?;
+            let devices = devices_on(disk)?;
             let Some(device) = devices.first() else { break };
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 return Err(Error::Mounted { disk: disk.to_owned(), device: device.into() });
             }
             for device in &devices {
@@ -32,17 +32,17 @@ pub(crate) fn detach<'a>(disks: impl IntoIterator<Item = &'a Path>) -> Result<()
                 // This also succeeds if the device is in use; the kernel then detaches it on the last close.
                 losetup(&["--detach", device])?;
             }
-            thread::sleep(INTERVAL);
+            thread::sleep(POLL_INTERVAL);
         }
     }
     Ok(())
 }
 
 /// Returns the loop devices backed by a file, whichever path they were attached with.
-fn on(file: &Path) -> Result<Vec<String>> {
+fn devices_on(file: &Path) -> Result<Vec<String>> {
     let Some(file) = file.to_str() else { return Ok(Vec::new()) };
-    let told = losetup(&["--noheadings", "--output", "NAME", "--associated", file])?;
-    Ok(told.lines().map(|line| line.trim().to_owned()).filter(|line| !line.is_empty()).collect())
+    let output = losetup(&["--noheadings", "--output", "NAME", "--associated", file])?;
+    Ok(output.lines().map(|line| line.trim().to_owned()).filter(|line| !line.is_empty()).collect())
 }
 
 fn losetup(arguments: &[&str]) -> Result<String> {

@@ -26,7 +26,7 @@ enum Phase {
     #[default]
     Waiting,
     Running(Pid),
-    Over,
+    Finished,
     Cancelled,
 }
 
@@ -44,14 +44,14 @@ impl Control {
         let mut phase = self.phase();
         match *phase {
             Phase::Running(pid) => kill_group(pid),
-            Phase::Over => return,
+            Phase::Finished => return,
             Phase::Waiting | Phase::Cancelled => {}
         }
         *phase = Phase::Cancelled;
     }
 
     /// Returns whether the run was cancelled.
-    pub(crate) fn cancelled(&self) -> bool {
+    pub(crate) fn is_cancelled(&self) -> bool {
         matches!(*self.phase(), Phase::Cancelled)
     }
 }
@@ -64,7 +64,7 @@ pub(crate) struct Script<'a> {
     /// Its arguments.
     pub arguments: &'a [&'a str],
     /// Its working directory.
-    pub folder: &'a Path,
+    pub dir: &'a Path,
     /// Its complete environment.
     pub variables: &'a BTreeMap<String, String>,
     /// The file for its stdout and stderr.
@@ -82,7 +82,7 @@ pub(crate) fn run(script: Script<'_>, control: &Control) -> io::Result<ExitStatu
         .args(script.arguments)
         .env_clear()
         .envs(script.variables)
-        .current_dir(script.folder)
+        .current_dir(script.dir)
         .process_group(0)
         .stdin(Stdio::null())
         .stdout(script.output.try_clone()?)
@@ -96,7 +96,7 @@ pub(crate) fn run(script: Script<'_>, control: &Control) -> io::Result<ExitStatu
             if let Some(fd) = &inherit {
                 fcntl(fd, FcntlArg::F_SETFD(FdFlag::empty()))?;
             }
-            keep_mounts_apart()?;
+            unshare_mounts()?;
             set_pdeathsig(Signal::SIGKILL)?;
             // The daemon may have died before the parent-death signal was set.
             if getppid() != parent { Err(Errno::ECANCELED.into()) } else { Ok(()) }
@@ -117,13 +117,13 @@ pub(crate) fn run(script: Script<'_>, control: &Control) -> io::Result<ExitStatu
     let mut phase = control.phase();
     kill_group(pid);
     let status = child.wait();
-    *phase = Phase::Over;
+    *phase = Phase::Finished;
     status
 }
 
 /// Moves the calling process into its own mount namespace, so that a script's mounts disappear with its last process,
 /// even if it is killed. Otherwise a mounted file system could keep writing to a disk under its next user.
-fn keep_mounts_apart() -> io::Result<()> {
+fn unshare_mounts() -> io::Result<()> {
     match unshare(CloneFlags::CLONE_NEWNS) {
         // Mount events propagate from the host to the script, but not back.
         Ok(()) => Ok(mount(None::<&CStr>, c"/", None::<&CStr>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&CStr>)?),

@@ -14,18 +14,18 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use model::DiskAccess;
-use os_install::{DiskEnv, Environment, NicEnv, System};
+use os_install::{DiskEnv, Environment, NicEnv, OsVariant};
 
 const CACHE: &str = "/var/cache/cardume";
 
 /// A boot timeout that only a hang can reach, even on the slowest machine.
-const BOOT_PATIENCE: Duration = Duration::from_secs(180);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A disk with the operating system on it.
 struct Installed {
     dir: tempfile::TempDir,
     disk: PathBuf,
-    system: System,
+    system: OsVariant,
 }
 
 impl Installed {
@@ -119,7 +119,7 @@ async fn the_root_file_system_knows_its_name_and_its_network() {
 }
 
 #[tokio::test]
-async fn a_second_create_begins_anew() {
+async fn a_second_create_starts_from_scratch() {
     let installed = Installed::new(64).await;
     let add = Command::new("debugfs").args(["-w", "-R", "mkdir /precious"]).arg(&installed.disk).status().unwrap();
     assert!(add.success() && installed.debugfs("stat /precious").contains("Type: directory"));
@@ -140,7 +140,7 @@ async fn a_name_that_would_break_the_configuration_is_refused() {
 }
 
 #[tokio::test]
-async fn the_scripts_rename_export_and_import_carry_the_system_over() {
+async fn the_rename_export_and_import_scripts_work() {
     let installed = Installed::new(64).await;
     let script = |name: &str| {
         let mut script = Command::new(installed.system.path.join(name));
@@ -193,15 +193,15 @@ impl Guest {
             .stdin(Stdio::null())
             .spawn()
             .unwrap();
-        let until = Instant::now() + BOOT_PATIENCE;
+        let deadline = Instant::now() + BOOT_TIMEOUT;
         let stream = loop {
             match UnixStream::connect(&socket) {
                 Ok(stream) => break stream,
-                Err(error) if Instant::now() > until => panic!("QEMU opens no QMP socket: {error}"),
+                Err(error) if Instant::now() > deadline => panic!("QEMU opens no QMP socket: {error}"),
                 Err(_) => thread::sleep(Duration::from_millis(20)),
             }
         };
-        stream.set_read_timeout(Some(BOOT_PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(BOOT_TIMEOUT)).unwrap();
         let mut guest = Self { qemu, qmp: BufReader::new(stream), console, port: 0 };
         guest.command("qmp_capabilities", "");
         let forwards = guest.command("human-monitor-command", r#","arguments":{"command-line":"info usernet"}"#);
@@ -229,19 +229,19 @@ impl Guest {
     }
 
     /// Waits for the guest's continuity service, and returns its boot id and counter.
-    fn ask(&self) -> (String, u64) {
-        let until = Instant::now() + BOOT_PATIENCE;
+    fn query(&self) -> (String, u64) {
+        let deadline = Instant::now() + BOOT_TIMEOUT;
         loop {
-            match self.try_ask() {
+            match self.try_query() {
                 Ok(answer) => return answer,
-                Err(error) if Instant::now() > until => panic!("no answer: {error}\n{}", self.output()),
+                Err(error) if Instant::now() > deadline => panic!("no answer: {error}\n{}", self.output()),
                 // QEMU accepts the connection, and closes it if nothing listens in the guest yet.
                 Err(_) => thread::sleep(Duration::from_millis(100)),
             }
         }
     }
 
-    fn try_ask(&self) -> std::io::Result<(String, u64)> {
+    fn try_query(&self) -> std::io::Result<(String, u64)> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port))?;
         stream.set_read_timeout(Some(Duration::from_secs(2)))?;
         stream.write_all(b"?\n")?;
@@ -270,15 +270,15 @@ impl Drop for Guest {
 async fn a_guest_boots_counts_across_a_reset_and_obeys_the_power_button() {
     let installed = Installed::new(256).await;
     let mut guest = Guest::boot(&installed);
-    let (boot, first) = guest.ask();
-    let (again, second) = guest.ask();
+    let (boot, first) = guest.query();
+    let (again, second) = guest.query();
     assert_eq!(boot, again);
     assert!(second > first, "{second} after {first}");
 
     // Reset without warning, like a power failure.
     guest.command("system_reset", "");
     let (after, third) = loop {
-        let (after, third) = guest.ask();
+        let (after, third) = guest.query();
         if after != boot {
             break (after, third);
         }

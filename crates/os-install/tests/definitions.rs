@@ -10,18 +10,18 @@ use std::path::{Path, PathBuf};
 
 use common::{define, script};
 use model::{DiskAccess, ParamValue};
-use os_install::{DiskEnv, Environment, Error, NicEnv, System, discover, find, find_with_any_variant};
+use os_install::{DiskEnv, Environment, Error, NicEnv, OsVariant, discover, find, find_with_any_variant};
 
 fn search(dir: &tempfile::TempDir) -> Vec<PathBuf> {
     vec![dir.path().join("first"), dir.path().join("missing"), dir.path().join("second")]
 }
 
-fn system(dir: &tempfile::TempDir, os: &str) -> System {
+fn system(dir: &tempfile::TempDir, os: &str) -> OsVariant {
     find(&search(dir), os).unwrap()
 }
 
 #[test]
-fn all_are_found_by_name_and_the_first_folder_wins() {
+fn all_are_found_by_name_and_the_first_directory_wins() {
     let dir = tempfile::tempdir().unwrap();
     let [first, _, second] = search(&dir).try_into().unwrap();
     define(&second, "alpha", "exit 0");
@@ -59,7 +59,7 @@ fn an_unknown_one_is_refused_in_ganetis_words() {
 }
 
 #[test]
-fn a_variant_is_named_where_there_are_some_and_only_there() {
+fn a_variant_is_required_exactly_if_the_definition_has_variants() {
     let dir = tempfile::tempdir().unwrap();
     let first = dir.path().join("first");
     define(&first, "busybox", "exit 0");
@@ -80,12 +80,12 @@ fn a_variant_is_named_where_there_are_some_and_only_there() {
 }
 
 #[test]
-fn what_is_wrong_is_said() {
+fn an_invalid_definition_has_a_diagnosis() {
     let dir = tempfile::tempdir().unwrap();
     let first = dir.path().join("first");
-    let diagnosis = |spoil: &dyn Fn(&Path)| {
+    let diagnosis = |damage: &dyn Fn(&Path)| {
         let folder = define(&first, "os", "exit 0");
-        spoil(&folder);
+        damage(&folder);
         let error = find(&search(&dir), "os+default").unwrap_err();
         let [found] = <[_; 1]>::try_from(discover(&search(&dir))).unwrap();
         assert!(!found.valid);
@@ -125,7 +125,7 @@ fn what_is_wrong_is_said() {
 }
 
 #[test]
-fn an_old_definition_needs_no_more_than_it_knew() {
+fn a_version_10_definition_needs_no_newer_files() {
     let dir = tempfile::tempdir().unwrap();
     let folder = dir.path().join("first/noop");
     fs::create_dir_all(&folder).unwrap();
@@ -140,7 +140,7 @@ fn an_old_definition_needs_no_more_than_it_knew() {
 }
 
 #[test]
-fn a_script_is_told_everything_about_its_instance() {
+fn the_environment_describes_the_whole_instance() {
     let dir = tempfile::tempdir().unwrap();
     define(&dir.path().join("first"), "busybox", "exit 0");
     let disk = DiskEnv {

@@ -16,7 +16,7 @@ use model::{DiskAccess, ParamValue};
 use nix::libc::ENXIO;
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
-use os_install::{DiskEnv, Environment, Error, System, create, find, verify};
+use os_install::{DiskEnv, Environment, Error, OsVariant, create, find, verify};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::net::unix::pipe;
 use tokio::sync::oneshot;
@@ -26,7 +26,7 @@ use tokio::time::timeout;
 /// which it reports that it runs; `never`, which is never written; and `leader`.
 struct Case {
     dir: tempfile::TempDir,
-    system: System,
+    system: OsVariant,
 }
 
 impl Case {
@@ -68,18 +68,18 @@ impl Drop for Case {
 }
 
 /// A timeout that only a hang can reach.
-const PATIENCE: Duration = Duration::from_secs(60);
+const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits for a line on a FIFO.
 async fn line(pipe: PathBuf) -> String {
     let pipe = pipe::OpenOptions::new().read_write(true).open_receiver(pipe).unwrap();
     let mut text = String::new();
-    timeout(PATIENCE, BufReader::new(pipe).read_line(&mut text)).await.expect("nothing was written").unwrap();
+    timeout(HANG_TIMEOUT, BufReader::new(pipe).read_line(&mut text)).await.expect("nothing was written").unwrap();
     text.trim().to_owned()
 }
 
 /// Waits until a FIFO has no reader.
-async fn nobody_reads(pipe: &Path) {
+async fn wait_for_no_reader(pipe: &Path) {
     let left = async {
         while pipe::OpenOptions::new().open_sender(pipe).map_err(|error| error.raw_os_error()).err()
             != Some(Some(ENXIO))
@@ -87,7 +87,7 @@ async fn nobody_reads(pipe: &Path) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, left).await.expect("somebody still reads");
+    timeout(HANG_TIMEOUT, left).await.expect("somebody still reads");
 }
 
 #[tokio::test]
@@ -147,7 +147,7 @@ async fn what_a_script_leaves_running_ends_with_it() {
     let case = Case::new("cat ../../never & setsid cat ../../never & exit 0");
     case.create().await.unwrap();
     assert!(case.lock_is_free(), "a process still has the lock");
-    nobody_reads(&case.path("never")).await;
+    wait_for_no_reader(&case.path("never")).await;
 
     // `verify` holds no lock, so its child is found only by its process group.
     script(
@@ -156,7 +156,7 @@ async fn what_a_script_leaves_running_ends_with_it() {
         "(exec 7<>../../never; echo there > ../../started; read nothing <&7) & read there < ../../started",
     );
     verify(&case.system, &case.environment()).await.unwrap();
-    nobody_reads(&case.path("never")).await;
+    wait_for_no_reader(&case.path("never")).await;
 }
 
 /// Runs a program that must succeed, and returns its output.
@@ -225,7 +225,7 @@ async fn dropping_the_future_kills_the_script_and_its_children() {
     let lock = File::open(case.path("run/disk.lock")).unwrap();
     let (got, free) = oneshot::channel();
     std::thread::spawn(move || got.send(lock.lock()));
-    timeout(PATIENCE, free).await.expect("one of them lives").unwrap().unwrap();
+    timeout(HANG_TIMEOUT, free).await.expect("one of them lives").unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -239,16 +239,16 @@ async fn a_second_run_ends_the_first_and_does_not_overlap_it() {
         line(case.path("started")).await;
         case.create().await
     };
-    let (first, second) = timeout(PATIENCE, async { tokio::join!(first, second) }).await.expect("the first lives");
+    let (first, second) = timeout(HANG_TIMEOUT, async { tokio::join!(first, second) }).await.expect("the first lives");
     let error = first.unwrap_err();
     assert!(error.to_string().contains("terminated by signal 9"), "{error}");
     second.unwrap();
 }
 
 /// A child process that is killed on drop.
-struct Ended(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Ended {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -280,18 +280,18 @@ async fn what_an_earlier_daemon_left_is_killed_before_the_step_is_repeated() {
         .process_group(0)
         .spawn()
         .unwrap();
-    let mut daemon = Ended(daemon);
+    let mut daemon = KillOnDrop(daemon);
     assert_eq!(line(case.path("started")).await, "started");
     daemon.0.kill().unwrap();
     daemon.0.wait().unwrap();
-    let nothing = timeout(PATIENCE, leader.read_u8()).await.expect("the script outlived its daemon");
+    let nothing = timeout(HANG_TIMEOUT, leader.read_u8()).await.expect("the script outlived its daemon");
     assert_eq!(nothing.unwrap_err().kind(), ErrorKind::UnexpectedEof);
     assert!(!case.lock_is_free(), "nothing was left over: the test shows nothing");
 
     script(&case.system.path, "create", "echo anew");
     case.create().await.unwrap();
     assert!(case.lock_is_free());
-    nobody_reads(&case.path("never")).await;
+    wait_for_no_reader(&case.path("never")).await;
 }
 
 #[tokio::test]

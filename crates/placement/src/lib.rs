@@ -111,7 +111,7 @@ pub enum Obstacle {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stale {
     /// After forced recovery, the newest replica is unknown.
-    Doubtful,
+    Unverified,
     /// This other node may have written alone.
     Behind(NodeId),
     /// It is not in the in-sync set.
@@ -164,8 +164,8 @@ pub fn check(state: &State, demand: &Demand<'_>, target: &Target<'_>) -> Result<
 pub fn check_replicas(state: &State, instance: &Instance, node: NodeId) -> Result<(), (usize, Stale)> {
     for (index, disk) in instance.disks.iter().enumerate() {
         let Some(mirror) = &disk.mirror else { continue };
-        if mirror.doubtful {
-            return Err((index, Stale::Doubtful));
+        if mirror.unverified {
+            return Err((index, Stale::Unverified));
         }
         if let Some(ahead) = state.may_be_ahead(mirror).filter(|ahead| *ahead != node) {
             return Err((index, Stale::Behind(ahead)));

@@ -41,7 +41,7 @@ pub fn promised_mib(state: &State, node: NodeId, memory: &Memory, except: Option
         let (run, is_due) = match instance.migration.filter(|migration| migration.to.node == node) {
             Some(migration) => (Some(migration.run), true),
             // Instances of an ended generation have not been placed yet.
-            None if instance.primary == node && instance.owner.is_none_or(|owner| !state.is_void(owner)) => {
+            None if instance.primary == node && instance.owner.is_none_or(|owner| !state.has_ended(owner)) => {
                 (instance.run, instance.want == AdminState::Up)
             }
             None => continue,

@@ -66,7 +66,7 @@ pub fn needs<'a>(
     let is_qemu = hypervisor == "kvm";
     let hv = HvParams::decode(hv);
     let mut needs = vec![Need::Hypervisor(hypervisor.to_owned())];
-    needs.extend(disks.into_iter().any(Disk::is_in_kernel).then_some(Need::KernelDrbd));
+    needs.extend(disks.into_iter().any(Disk::uses_kernel_drbd).then_some(Need::KernelDrbd));
     for nic in nics.into_iter().filter(|nic| text(nic, "mode") != Some("routed")) {
         let vlans = text(nic, "vlan").and_then(Vlans::parse);
         let vlans = vlans.is_some_and(|it| it.untagged.is_some() || !it.tagged.is_empty());

@@ -195,7 +195,7 @@ impl From<model::Rejection> for Failure {
             R::Invalid(_) => Failure::refused(ErrorCode::WrongInput, text),
             R::Queue(_) => Self { kind: FailureKind::Queue, code: None, text },
             R::NoCluster => Failure::not_a_cluster(),
-            R::Incarnation { .. } | R::Office { .. } | R::Unsigned => Failure::no_master(text),
+            R::Incarnation { .. } | R::StaleTerm { .. } | R::Unsigned => Failure::no_master(text),
         }
     }
 }
@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_survives_the_way_through_a_result() {
+    fn failure_round_trips_through_an_opcode_result() {
         for failure in
             [Failure::unknown("Instance", "vm9"), Failure::failed("the disk is full"), Failure::no_master("no quorum")]
         {

@@ -93,7 +93,7 @@ impl Filter {
         let field = parts.get(1).and_then(Value::as_str).ok_or_else(wrong)?.to_owned();
         match (word, &parts[2..]) {
             ("?", []) => Ok(Filter::Is(field)),
-            ("=~", [Value::String(pattern)]) => Ok(Filter::Matches(field, expression(pattern)?)),
+            ("=~", [Value::String(pattern)]) => Ok(Filter::Matches(field, compile_regex(pattern)?)),
             ("=[]", [value]) => Ok(Filter::Has(field, value.clone())),
             ("?" | "=~" | "=[]", _) => Err(wrong()),
             (_, [value]) => Ok(Filter::Compared(comparison, field, value.clone())),
@@ -139,7 +139,7 @@ impl Filter {
     }
 }
 
-fn expression(pattern: &str) -> Result<Regex, String> {
+fn compile_regex(pattern: &str) -> Result<Regex, String> {
     PATTERN_LENGTH.check(pattern.len()).map_err(|limit| format!("a pattern {limit}"))?;
     RegexBuilder::new(pattern).size_limit(PATTERN_MEMORY.value).build().map_err(|error| match error {
         regex::Error::CompiledTooBig(_) => format!("'{pattern}' {}", Exceeded(PATTERN_MEMORY)),
@@ -174,7 +174,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn conditions_hold_or_not() {
+    fn operators_evaluate_correctly() {
         let node = json!({"name": "node1", "mfree": 512, "offline": false, "tags": ["web"], "empty": null});
         let holds = |filter: Value| {
             let field = |name: &str| node.get(name).filter(|value| !value.is_null()).cloned();
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_condition_is_refused() {
+    fn malformed_filters_are_rejected() {
         for bad in
             [json!("x"), json!([]), json!(["="]), json!(["=", "a"]), json!(["~", "a", 1]), json!(["=~", "a", "("])]
         {

@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_job_may_depend_on_those_before_it_by_their_places() {
+    fn relative_dependencies_refer_to_earlier_jobs() {
         let depends = |on: Value| {
             let mut job = Submit::default();
             let mut parameters = Map::from_iter([("depends".to_owned(), on)]);

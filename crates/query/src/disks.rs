@@ -6,12 +6,12 @@ use model::{Disk, Instance, Mirror, NodeId, State};
 use protocol::disks::{DiskReport, NodeReplica, ReplicaReport};
 
 /// A node's replica reports, or the reason why there are none.
-pub type Said = Result<Vec<ReplicaReport>, String>;
+pub type NodeAnswer = Result<Vec<ReplicaReport>, String>;
 
 /// The report on one mirrored disk of an instance.
 pub fn report(
     state: &State,
-    said: &BTreeMap<NodeId, Said>,
+    answers: &BTreeMap<NodeId, NodeAnswer>,
     instance: &Instance,
     index: usize,
     disk: &Disk,
@@ -24,7 +24,7 @@ pub fn report(
     let mut replicas: Vec<_> = mirror.replicas.iter().collect();
     replicas.sort_by_key(|(_, replica)| (replica.node != first, replica.slot));
     let replicas = replicas.into_iter().map(|(rid, replica)| {
-        let (report, why) = match said.get(&replica.node) {
+        let (report, why) = match answers.get(&replica.node) {
             None => (None, None),
             Some(Err(why)) => (None, Some(why.clone())),
             Some(Ok(reports)) => match reports.iter().find(|it| it.disk == disk.id && it.replica == *rid) {
@@ -79,21 +79,21 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_reported_with_every_replica_and_why_one_says_nothing() {
+    fn a_report_lists_every_replica_and_explains_missing_ones() {
         let mut state = testing::cluster();
         let id = state.instance_by_name("vm5").unwrap().id;
         let mirror = state.instances.get_mut(&id).unwrap().disks[0].mirror.as_mut().unwrap();
-        mirror.primary = Some(model::NodeLife { node: NodeId(2), life: model::Life(1) });
+        mirror.primary = Some(model::NodeGeneration { node: NodeId(2), generation: model::Generation(1) });
         let instance = &state.instances[&id];
         let (disk, mirror) = (&instance.disks[0], instance.disks[0].mirror.as_ref().unwrap());
         let (own, _) = mirror.replica_on(NodeId(1)).unwrap();
         let gone = model::ReplicaId(model::Uuid::from_u128(99));
 
-        let said = BTreeMap::from([
+        let answers = BTreeMap::from([
             (NodeId(1), Ok(vec![secondary(disk.id, own)])),
             (NodeId(2), Err("the node does not answer".to_owned())),
         ]);
-        let found = report(&state, &said, instance, 0, disk, mirror);
+        let found = report(&state, &answers, instance, 0, disk, mirror);
         let shown: Vec<_> =
             found.replicas.iter().map(|it| (it.node.as_str(), it.report.is_some(), it.why.as_deref())).collect();
         assert_eq!(shown, [("node02", false, Some("the node does not answer")), ("node01", true, None)]);
@@ -101,8 +101,8 @@ mod tests {
         assert_eq!(found.in_sync, ["node01", "node02"]);
 
         // A leftover of an earlier replica does not count.
-        let said = BTreeMap::from([(NodeId(1), Ok(vec![secondary(disk.id, gone)]))]);
-        let found = report(&state, &said, instance, 0, disk, mirror);
+        let answers = BTreeMap::from([(NodeId(1), Ok(vec![secondary(disk.id, gone)]))]);
+        let found = report(&state, &answers, instance, 0, disk, mirror);
         assert_eq!(found.replicas[1].why.as_deref(), Some("the node has no such replica"));
     }
 }

@@ -32,7 +32,7 @@ pub fn of_cluster(state: &State) -> Value {
         "ctime": timestamp(cluster.ctime),
         "mtime": timestamp(cluster.mtime),
         "serial_no": cluster.serial_no,
-        "master": state.office.map(|office| state.node_name(office.node)),
+        "master": state.master_term.map(|master_term| state.node_name(master_term.node)),
         "software_version": protocol::VERSION,
         "os_api_version": OS_API,
         "architecture": [format!("{}bit", usize::BITS), std::env::consts::ARCH],

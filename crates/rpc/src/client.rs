@@ -40,10 +40,10 @@ use crate::tls::{WrongNode, client_config};
 
 /// Timeout for the TCP and TLS handshakes. A live node answers in milliseconds, and failing early is cheap: nothing has
 /// been sent, so the caller can try another node.
-const CONNECT_TIME: Duration = Duration::from_millis(1500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Idle connections kept for one node, address and lane.
-const IDLE_CONNECTIONS: usize = 4;
+const MAX_IDLE_CONNECTIONS: usize = 4;
 
 /// The traffic class of a call. Lanes never share a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -68,7 +68,7 @@ struct Inner {
     configs: Mutex<HashMap<u64, Arc<ClientConfig>>>,
     idle: Mutex<HashMap<Target, Vec<Connection>>>,
     /// Connection attempts that outlived their call, at most one per target.
-    coming: Mutex<HashMap<Target, AbortHandle>>,
+    background_connects: Mutex<HashMap<Target, AbortHandle>>,
     routes: Mutex<Routes>,
 }
 
@@ -105,7 +105,7 @@ impl Client {
             identity,
             configs: Mutex::default(),
             idle: Mutex::default(),
-            coming: Mutex::default(),
+            background_connects: Mutex::default(),
             routes: Mutex::default(),
         }))
     }
@@ -133,7 +133,7 @@ impl Client {
         let deadline = Instant::now() + within;
         let (connection, response) = call.send(deadline).await?;
         let (status, body) = call.receive(response, deadline).await?;
-        call.client.keep(call.target, connection);
+        call.client.return_to_pool(call.target, connection);
         self.routes().answered(node, addr);
         match status {
             StatusCode::OK => Ok(body),
@@ -179,7 +179,7 @@ impl Client {
             return Err(call.refused(status, &body));
         }
         match timeout_at(deadline, hyper::upgrade::on(response)).await {
-            Err(_) => Err(call.late(true)),
+            Err(_) => Err(call.deadline_error(true)),
             Ok(Err(e)) => Err(call.lost(Box::new(e))),
             Ok(Ok(upgraded)) => {
                 // The connection's driver finished when it handed over the stream.
@@ -204,15 +204,15 @@ impl Client {
         Ok(config)
     }
 
-    fn idle(&self, target: Target) -> Option<Connection> {
+    fn take_idle(&self, target: Target) -> Option<Connection> {
         lock(&self.0.idle).get_mut(&target)?.pop()
     }
 
-    fn keep(&self, target: Target, connection: Connection) {
+    fn return_to_pool(&self, target: Target, connection: Connection) {
         let mut idle = lock(&self.0.idle);
         let kept = idle.entry(target).or_default();
         kept.retain(|c| !c.sender.is_closed());
-        if kept.len() < IDLE_CONNECTIONS && !connection.sender.is_closed() {
+        if kept.len() < MAX_IDLE_CONNECTIONS && !connection.sender.is_closed() {
             kept.push(connection);
         }
     }
@@ -224,10 +224,10 @@ impl Client {
     }
 
     /// Registers a background connection attempt. Returns false if the target already has one.
-    fn is_first(&self, target: Target, connecting: AbortHandle) -> bool {
-        let mut coming = lock(&self.0.coming);
-        coming.retain(|_, task| !task.is_finished());
-        match coming.entry(target) {
+    fn register_background_connect(&self, target: Target, connecting: AbortHandle) -> bool {
+        let mut connects = lock(&self.0.background_connects);
+        connects.retain(|_, task| !task.is_finished());
+        match connects.entry(target) {
             Entry::Occupied(_) => false,
             Entry::Vacant(place) => {
                 place.insert(connecting);
@@ -270,7 +270,7 @@ impl Call<'_> {
     async fn send(&self, deadline: Instant) -> Result<(Connection, Response<Incoming>), CallError> {
         let mut request = self.request()?;
         loop {
-            let (mut connection, fresh) = match self.client.idle(self.target) {
+            let (mut connection, fresh) = match self.client.take_idle(self.target) {
                 Some(connection) => (connection, false),
                 None => (self.connect(deadline).await?, true),
             };
@@ -281,7 +281,7 @@ impl Call<'_> {
                 Ok(Err(e)) => {
                     return Err(self.not_sent(identity_or_network(std::io::Error::other(e))));
                 }
-                Err(_) => return Err(self.late(false)),
+                Err(_) => return Err(self.deadline_error(false)),
             }
             let mut exchange = Box::pin(async move {
                 let answered = connection.sender.try_send_request(request).await;
@@ -307,13 +307,13 @@ impl Call<'_> {
                         // spare the next call that cost.
                         let (client, target) = (self.client.clone(), self.target);
                         tokio::spawn(async move {
-                            let (connection, answered) = timeout(CONNECT_TIME, exchange).await.ok()?;
+                            let (connection, answered) = timeout(CONNECT_TIMEOUT, exchange).await.ok()?;
                             Limited::new(answered.ok()?.into_body(), MAX_BODY).collect().await.ok()?;
-                            client.keep(target, connection);
+                            client.return_to_pool(target, connection);
                             Some(())
                         });
                     }
-                    return Err(self.late(true));
+                    return Err(self.deadline_error(true));
                 }
             }
         }
@@ -323,25 +323,25 @@ impl Call<'_> {
     /// the handshake takes longer than a heartbeat's deadline, so no heartbeat would otherwise get through.
     async fn connect(&self, deadline: Instant) -> Result<Connection, CallError> {
         let (client, target) = (self.client.clone(), self.target);
-        let (give, take) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let connecting = tokio::spawn(async move {
-            let connected = match timeout(CONNECT_TIME, client.connect(target)).await {
+            let connected = match timeout(CONNECT_TIMEOUT, client.connect(target)).await {
                 Ok(connected) => connected,
-                Err(_) => Err(ConnectError::Timeout(CONNECT_TIME)),
+                Err(_) => Err(ConnectError::Timeout(CONNECT_TIMEOUT)),
             };
-            if let Err(Ok(unwanted)) = give.send(connected) {
-                client.keep(target, unwanted);
+            if let Err(Ok(unwanted)) = sender.send(connected) {
+                client.return_to_pool(target, unwanted);
             }
         });
-        match timeout_at(deadline, take).await {
+        match timeout_at(deadline, receiver).await {
             Ok(Ok(connected)) => connected.map_err(|e| self.not_sent(e)),
             Ok(Err(_)) => Err(self.not_sent(ConnectError::Network(std::io::ErrorKind::ConnectionAborted.into()))),
             Err(_) => {
                 // One background attempt per target is enough.
-                if !self.client.is_first(target, connecting.abort_handle()) {
+                if !self.client.register_background_connect(target, connecting.abort_handle()) {
                     connecting.abort();
                 }
-                Err(self.late(false))
+                Err(self.deadline_error(false))
             }
         }
     }
@@ -352,7 +352,7 @@ impl Call<'_> {
         let error = match timeout_at(deadline, Limited::new(response.into_body(), MAX_BODY).collect()).await {
             Ok(Ok(body)) => return Ok((status, body.to_bytes())),
             Ok(Err(e)) => self.lost(e),
-            Err(_) => self.late(true),
+            Err(_) => self.deadline_error(true),
         };
         self.client.discard(self.target);
         Err(error)
@@ -386,7 +386,7 @@ impl Call<'_> {
         CallError::Lost { node: self.target.node, addr: self.target.addr, path: self.path.to_owned(), source }
     }
 
-    fn late(&self, sent: bool) -> CallError {
+    fn deadline_error(&self, sent: bool) -> CallError {
         CallError::Deadline {
             node: self.target.node,
             addr: self.target.addr,

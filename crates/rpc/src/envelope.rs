@@ -124,8 +124,8 @@ mod tests {
         3b/1   pass        3b/1
     ";
 
-    fn read(order: &str) -> (Incarnation, u64) {
-        let (inc_text, term) = order.split_once('/').unwrap();
+    fn read(request: &str) -> (Incarnation, u64) {
+        let (inc_text, term) = request.split_once('/').unwrap();
         let (n, id) = inc_text.split_at(1);
         (inc(n.parse().unwrap(), u128::from_str_radix(id, 16).unwrap()), term.parse().unwrap())
     }
@@ -133,16 +133,16 @@ mod tests {
     #[test]
     fn only_the_newest_master_passes() {
         for line in TABLE.trim().lines() {
-            let [order, verdict, after]: [&str; 3] = line.split_whitespace().collect::<Vec<_>>().try_into().unwrap();
+            let [request, verdict, after]: [&str; 3] = line.split_whitespace().collect::<Vec<_>>().try_into().unwrap();
             let mut gate = Gate::new(Some(read("2a/5")));
-            let (inc, term) = read(order);
-            let said = match gate.check(&inc, term) {
+            let (inc, term) = read(request);
+            let outcome = match gate.check(&inc, term) {
                 Ok(()) => "pass",
                 Err(Stale::Overtaken { .. }) => "overtaken",
                 Err(Stale::Fork { .. }) => "fork",
             };
-            assert_eq!(said, verdict, "{order}");
-            assert_eq!(gate.highest(), Some(read(after)), "{order}");
+            assert_eq!(outcome, verdict, "{request}");
+            assert_eq!(gate.highest(), Some(read(after)), "{request}");
         }
     }
 
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sender_of_a_stale_order_learns_by_whom_it_was_succeeded() {
+    fn a_stale_rpc_is_answered_with_the_current_term() {
         let mut gate = Gate::new(Some((inc(2, 1), 5)));
         let fault = Fault::from(gate.check(&inc(2, 1), 4).unwrap_err());
         assert_eq!(fault.kind, FaultKind::Stale);

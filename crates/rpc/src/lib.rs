@@ -17,13 +17,13 @@
 //!
 //! All cryptography comes from one explicitly passed provider. Nothing uses or sets the process-wide default.
 
-pub mod aside;
 pub mod client;
 pub mod envelope;
 pub mod fault;
 pub mod identity;
 pub mod join;
 mod listen;
+pub mod offload;
 pub mod pool;
 mod quota;
 mod routes;
@@ -32,13 +32,13 @@ pub mod server;
 mod stream;
 pub mod tls;
 
-pub use aside::aside;
 pub use client::{Client, Lane};
 pub use envelope::{Envelope, Gate, Stale};
 pub use fault::{CallError, ConnectError, Fault, FaultKind};
-pub use identity::{ClusterCa, Fingerprint, Identity, IdentityError, NodeKey, Papers, PeerIdentity};
+pub use identity::{CertResolver, ClusterCa, Fingerprint, Identity, IdentityError, NodeKey, PeerIdentity};
 pub use join::{JoinError, JoinReply, JoinRequest, JoinSecret, JoinToken, SecretDigest, TokenError, join};
 pub use listen::ListenError;
+pub use offload::offload;
 pub use quota::{LogThrottle, Permit, Quota};
 pub use routes::PING_PATH;
 pub use serve::{PeerAddr, TlsServer, serve_tls};

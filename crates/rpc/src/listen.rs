@@ -19,9 +19,9 @@ use crate::quota::Quota;
 use crate::tls::{Socket, socket};
 
 /// Timeout for the TCP and TLS handshakes together.
-pub(crate) const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay after `accept` fails for lack of file descriptors or memory.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Failure to listen on an address.
 #[derive(Debug, thiserror::Error)]
@@ -57,14 +57,14 @@ pub(crate) async fn listen(addr: SocketAddr) -> Result<TcpListener, ListenError>
 
 /// How long sent data may stay unacknowledged before the connection fails. A machine without power sends no reset, so a
 /// call to it would otherwise wait for its whole deadline.
-const UNACKNOWLEDGED: Duration = Duration::from_secs(3);
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Sets the socket options for all connections: no Nagle delay, and detection of a dead peer within seconds if data is
 /// outstanding, or within half a minute if the connection is idle.
 pub(crate) fn tune(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
-    socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED))?;
+    socket.set_tcp_user_timeout(Some(TCP_USER_TIMEOUT))?;
     let probes =
         TcpKeepalive::new().with_time(Duration::from_secs(10)).with_interval(Duration::from_secs(5)).with_retries(3);
     socket.set_tcp_keepalive(&probes)
@@ -104,7 +104,7 @@ where
                 // Per-connection errors are transient; resource exhaustion lasts until something is freed.
                 if !matches!(e.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset) {
                     tracing::warn!(error = %e, "cannot accept connections; retrying");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
                 continue;
             }
@@ -113,9 +113,9 @@ where
         let Some(permit) = handshakes.admit(from.ip()) else { continue };
         let (acceptor, serve) = (acceptor.clone(), serve.clone());
         connections.spawn(async move {
-            let shaken = tokio::time::timeout(HANDSHAKE_TIME, handshake(acceptor, stream)).await;
+            let outcome = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(acceptor, stream)).await;
             drop(permit);
-            match shaken {
+            match outcome {
                 Ok(Ok(stream)) => serve(stream, from).await,
                 Ok(Err(error)) => tracing::debug!(%from, %error, "TLS handshake failed"),
                 Err(_) => tracing::debug!(%from, "TLS handshake took too long"),
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_connection_too_many_is_dropped_and_there_is_room_again_when_one_ends() {
+    async fn a_connection_over_the_quota_is_dropped_until_another_ends() {
         let identity = crate::identity::tests::cluster().node(1);
         let listener = listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
         let addr = listener.local_addr().unwrap();

@@ -47,7 +47,7 @@ impl Pool {
 
     /// Runs a future to completion, even if the handle is dropped.
     pub fn spawn<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-        self.handle().spawn(within(Handle::current(), future))
+        self.handle().spawn(in_runtime(Handle::current(), future))
     }
 
     /// Runs a future as one of `tasks`.
@@ -56,7 +56,7 @@ impl Pool {
         tasks: &mut JoinSet<T>,
         future: impl Future<Output = T> + Send + 'static,
     ) {
-        tasks.spawn_on(within(Handle::current(), future), &self.handle());
+        tasks.spawn_on(in_runtime(Handle::current(), future), &self.handle());
     }
 
     /// Runs blocking work on a further thread of this pool. It waits neither for the pool's futures nor for the blocking
@@ -81,10 +81,10 @@ impl Pool {
     }
 }
 
-async fn within<T>(home: Handle, future: impl Future<Output = T>) -> T {
+async fn in_runtime<T>(caller_runtime: Handle, future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
     std::future::poll_fn(|context| {
-        let _entered = home.enter();
+        let _entered = caller_runtime.enter();
         future.as_mut().poll(context)
     })
     .await

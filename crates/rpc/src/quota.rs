@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_address_leaves_room_for_others_and_nothing_is_kept_of_closed_connections() {
+    fn one_address_cannot_exhaust_the_quota_and_closed_connections_are_forgotten() {
         let quota = Quota::new(Limit { value: 3, ..API_CONNECTIONS }, Limit { value: 2, ..API_CONNECTIONS });
         let admit = |last: u8| quota.admit([10, 0, 0, last].into());
         let mut open = vec![admit(1).unwrap(), admit(1).unwrap()];

@@ -23,7 +23,7 @@ const HEDGE_DELAY: Duration = Duration::from_millis(50);
 /// The hedge delay for long transfers, which should not switch networks because of one late response.
 const BULK_HEDGE_DELAY: Duration = Duration::from_millis(500);
 /// How long an answer counts as proof that its network works.
-const PROOF_TIMEOUT: Duration = Duration::from_millis(200);
+const PROOF_TTL: Duration = Duration::from_millis(200);
 /// Interval for preferring an overtaken network again, and for probing the network of a long call.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of such a probe.
@@ -47,7 +47,7 @@ impl Route {
     }
 
     fn is_proven(&self) -> bool {
-        self.overtaken.is_none() && self.answered.is_some_and(|at| at.elapsed() < PROOF_TIMEOUT)
+        self.overtaken.is_none() && self.answered.is_some_and(|at| at.elapsed() < PROOF_TTL)
     }
 }
 

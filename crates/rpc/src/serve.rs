@@ -20,7 +20,7 @@ use crate::listen::{ListenError, accept_loop};
 use crate::quota::Quota;
 
 /// How long a client may be idle between requests, or take to send a request head.
-const HEAD_TIME: Duration = Duration::from_secs(60);
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The client's address, stored in the request's extensions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +82,7 @@ where
             });
             let connection = http1::Builder::new()
                 .timer(TokioTimer::new())
-                .header_read_timeout(HEAD_TIME)
+                .header_read_timeout(HEADER_READ_TIMEOUT)
                 .serve_connection(TokioIo::new(stream), handler)
                 .with_upgrades();
             if let Err(error) = connection.await {

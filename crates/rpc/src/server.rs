@@ -33,7 +33,7 @@ use crate::stream::{ByteStream, PROTOCOL};
 use crate::tls::{TlsError, server_config};
 
 /// How long a caller may take to send a body.
-const BODY_TIME: Duration = Duration::from_secs(60);
+const BODY_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Checks that a peer is still a cluster member. Called for every request, because certificates are not revoked.
 pub type Admit = Arc<dyn Fn(&PeerIdentity) -> bool + Send + Sync>;
@@ -103,7 +103,7 @@ struct Shared {
 
 impl Shared {
     /// Returns once the peer is no longer a member, or the server has stopped.
-    async fn expelled(&self, peer: &PeerIdentity) {
+    async fn wait_until_removed(&self, peer: &PeerIdentity) {
         let mut recheck = self.recheck.clone();
         loop {
             // Before the check, so that a concurrent change is not missed.
@@ -184,12 +184,12 @@ async fn serve_connection(shared: Arc<Shared>, stream: TlsStream<crate::tls::Soc
     // No idle timeout: callers pool connections, and TCP keepalive detects dead peers.
     let connection =
         http1::Builder::new().header_read_timeout(None).serve_connection(TokioIo::new(stream), handler).with_upgrades();
-    let expelled = async {
+    let removed = async {
         // A peer that is already removed when it connects gets an error response instead, so wait for a change first.
         let mut recheck = watching.recheck.clone();
         recheck.mark_unchanged();
         if recheck.changed().await.is_ok() {
-            watching.expelled(&peer).await;
+            watching.wait_until_removed(&peer).await;
         }
     };
     tokio::select! {
@@ -198,7 +198,7 @@ async fn serve_connection(shared: Arc<Shared>, stream: TlsStream<crate::tls::Soc
                 tracing::debug!(node = peer.node, %from, %error, "connection ended");
             }
         }
-        () = expelled => {
+        () = removed => {
             tracing::info!(node = peer.node, %from, "closed the connection: the peer was removed, or this node is shutting down");
         }
     }
@@ -223,14 +223,15 @@ async fn answer(shared: Arc<Shared>, peer: PeerIdentity, request: Request<Incomi
     let wants_stream = request.headers().get(UPGRADE).is_some_and(|wanted| wanted == PROTOCOL);
     let mut request = request;
     let upgraded = wants_stream.then(|| hyper::upgrade::on(&mut request));
-    let body = match tokio::time::timeout(BODY_TIME, Limited::new(request.into_body(), MAX_BODY).collect()).await {
-        Ok(Ok(body)) => body.to_bytes(),
-        Ok(Err(e)) if e.is::<LengthLimitError>() => return too_large(),
-        Ok(Err(e)) => return closing(refusal(&Fault::new(FaultKind::BadRequest, e.to_string()))),
-        Err(_) => {
-            return closing(refusal(&Fault::new(FaultKind::BadRequest, "timed out reading the request body")));
-        }
-    };
+    let body =
+        match tokio::time::timeout(BODY_READ_TIMEOUT, Limited::new(request.into_body(), MAX_BODY).collect()).await {
+            Ok(Ok(body)) => body.to_bytes(),
+            Ok(Err(e)) if e.is::<LengthLimitError>() => return too_large(),
+            Ok(Err(e)) => return closing(refusal(&Fault::new(FaultKind::BadRequest, e.to_string()))),
+            Err(_) => {
+                return closing(refusal(&Fault::new(FaultKind::BadRequest, "timed out reading the request body")));
+            }
+        };
     match upgraded {
         None => call(shared, peer, path, body).await,
         Some(upgraded) => stream(shared, peer, path, body, upgraded).await,
@@ -260,7 +261,7 @@ async fn stream(
     let task = tokio::spawn(async move {
         let ended = tokio::select! {
             ended = shared.service.stream(peer, &path, body, Upgrade { accept, upgraded }) => ended,
-            () = shared.expelled(&peer) => Err(Fault::new(FaultKind::Forbidden, "the peer was removed, or this node is shutting down")),
+            () = shared.wait_until_removed(&peer) => Err(Fault::new(FaultKind::Forbidden, "the peer was removed, or this node is shutting down")),
         };
         if let Err(fault) = &ended {
             tracing::debug!(node = peer.node, path, %fault, "stream ended");

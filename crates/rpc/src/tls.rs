@@ -64,7 +64,7 @@ pub fn server_config(identity: &Identity) -> Result<Arc<ServerConfig>, TlsError>
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(Arc::new(identity.trust().clone()))
-        .with_cert_resolver(Arc::new(identity.papers().clone()));
+        .with_cert_resolver(Arc::new(identity.cert_resolver().clone()));
     // Resumption would skip certificate verification, and gains nothing with long-lived connections.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
@@ -83,7 +83,7 @@ pub fn client_config(identity: &Identity, expect: u64) -> Result<Arc<ClientConfi
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_client_cert_resolver(Arc::new(identity.papers().clone()));
+        .with_client_cert_resolver(Arc::new(identity.cert_resolver().clone()));
     config.resumption = Resumption::disabled();
     Ok(Arc::new(config))
 }

@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 
 /// Serialises changes. Work continues after its future is dropped, and a retry must find it either not started or
 /// complete.
-static CHANGES: Mutex<()> = Mutex::new(());
+static CHANGE_LOCK: Mutex<()> = Mutex::new(());
 
 /// Runs `work` on a blocking thread. `path` is used in the error if the runtime is shutting down.
 pub(crate) async fn blocking<T, F>(path: &Path, work: F) -> Result<T>
@@ -32,7 +32,7 @@ where
     F: FnOnce() -> Result<T> + Send + 'static,
 {
     blocking(path, move || {
-        let _one = CHANGES.lock();
+        let _guard = CHANGE_LOCK.lock();
         work()
     })
     .await

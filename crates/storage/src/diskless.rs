@@ -12,7 +12,7 @@ use crate::{Attachment, DiskSpec, Health, Template};
 #[derive(Clone, Copy, Debug)]
 pub struct Diskless;
 
-fn none<T>(disk: &DiskSpec) -> Result<T> {
+fn no_disk<T>(disk: &DiskSpec) -> Result<T> {
     Err(Error::Diskless { instance: disk.instance.clone() })
 }
 
@@ -27,7 +27,7 @@ impl Template for Diskless {
     }
 
     async fn create(&self, disk: &DiskSpec) -> Result<()> {
-        none(disk)
+        no_disk(disk)
     }
 
     async fn remove(&self, _disk: &DiskSpec) -> Result<()> {
@@ -39,11 +39,11 @@ impl Template for Diskless {
     }
 
     async fn grow(&self, disk: &DiskSpec, _size_mib: u64) -> Result<()> {
-        none(disk)
+        no_disk(disk)
     }
 
     async fn activate(&self, disk: &DiskSpec) -> Result<Attachment> {
-        none(disk)
+        no_disk(disk)
     }
 
     async fn deactivate(&self, _disk: &DiskSpec) -> Result<()> {
@@ -51,10 +51,10 @@ impl Template for Diskless {
     }
 
     async fn check(&self, disk: &DiskSpec) -> Result<Health> {
-        none(disk)
+        no_disk(disk)
     }
 
-    async fn orphans(&self, _folder: &Path, _known: &[DiskSpec]) -> Result<Vec<PathBuf>> {
+    async fn orphans(&self, _dir: &Path, _known: &[DiskSpec]) -> Result<Vec<PathBuf>> {
         Ok(Vec::new())
     }
 }

@@ -18,10 +18,10 @@ pub enum Error {
         instance: String,
     },
     /// The storage directory is relative, so it would depend on the daemon's working directory.
-    #[error("the storage directory '{folder}' is not an absolute path: set another file storage directory")]
-    RelativeFolder {
+    #[error("the storage directory '{dir}' is not an absolute path: set another file storage directory")]
+    RelativeDirectory {
         /// The directory.
-        folder: PathBuf,
+        dir: PathBuf,
     },
     /// There is too little space.
     #[error("not enough space for {path}: needed {needed_mib} MiB, available {available_mib} MiB")]

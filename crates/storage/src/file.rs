@@ -29,7 +29,7 @@ where
     F: FnOnce(&DiskSpec) -> Result<()> + Send + 'static,
 {
     let owned = disk.clone();
-    change(&disk.folder, move || work(&owned)).await
+    change(&disk.dir, move || work(&owned)).await
 }
 
 #[async_trait]
@@ -61,7 +61,7 @@ impl Template for File {
 
     async fn activate(&self, disk: &DiskSpec) -> Result<Attachment> {
         let owned = disk.clone();
-        blocking(&disk.folder, move || work::activate(&owned)).await
+        blocking(&disk.dir, move || work::activate(&owned)).await
     }
 
     async fn deactivate(&self, _disk: &DiskSpec) -> Result<()> {
@@ -70,11 +70,11 @@ impl Template for File {
 
     async fn check(&self, disk: &DiskSpec) -> Result<Health> {
         let owned = disk.clone();
-        blocking(&disk.folder, move || work::check(&owned)).await
+        blocking(&disk.dir, move || work::check(&owned)).await
     }
 
-    async fn orphans(&self, folder: &Path, known: &[DiskSpec]) -> Result<Vec<PathBuf>> {
-        let (owned, known) = (folder.to_owned(), known.to_vec());
-        blocking(folder, move || work::orphans(&owned, &known)).await
+    async fn orphans(&self, dir: &Path, known: &[DiskSpec]) -> Result<Vec<PathBuf>> {
+        let (owned, known) = (dir.to_owned(), known.to_vec());
+        blocking(dir, move || work::orphans(&owned, &known)).await
     }
 }

@@ -36,7 +36,7 @@ pub struct DiskSpec {
     /// Its size, MiB.
     pub size_mib: u64,
     /// The absolute storage directory of a file disk, or `/dev/<volume group>` for a logical volume.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// The number of physical volumes across which it is striped.
     pub stripes: u32,
     /// The name of an existing logical volume to adopt as this disk. If the job fails, the volume is released instead
@@ -160,7 +160,7 @@ pub trait Template: Send + Sync {
     ///
     /// # Errors
     /// [`Error::Io`] if the directory exists but cannot be read.
-    async fn orphans(&self, folder: &Path, known: &[DiskSpec]) -> Result<Vec<PathBuf>>;
+    async fn orphans(&self, dir: &Path, known: &[DiskSpec]) -> Result<Vec<PathBuf>>;
 }
 
 /// Returns the implementation of a disk template, or `None` if this crate does not implement it.

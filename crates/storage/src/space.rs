@@ -24,8 +24,8 @@ pub struct Space {
 ///
 /// # Errors
 /// [`Error::Io`] if the file system cannot be queried.
-pub fn space(folder: &Path) -> Result<Space> {
-    let mut at: PathBuf = folder.to_owned();
+pub fn space(dir: &Path) -> Result<Space> {
+    let mut at: PathBuf = dir.to_owned();
     loop {
         match statvfs(&at) {
             Ok(stat) => {
@@ -45,7 +45,7 @@ pub fn space(folder: &Path) -> Result<Space> {
             Err(errno) => {
                 return Err(Error::Io {
                     action: "read the free space of",
-                    path: folder.to_owned(),
+                    path: dir.to_owned(),
                     source: io::Error::from(errno),
                 });
             }
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_that_is_not_there_counts_as_its_parent() {
+    fn a_missing_directory_counts_as_its_parent() {
         let dir = tempfile::tempdir().unwrap();
         let here = space(dir.path()).unwrap();
         let there = space(&dir.path().join("a/b/c")).unwrap();
@@ -72,12 +72,12 @@ mod tests {
     }
 
     #[test]
-    fn a_relative_folder_counts_from_here() {
+    fn a_relative_path_starts_at_the_working_directory() {
         assert_eq!(space(Path::new("no/such")).unwrap().total_mib, space(Path::new(".")).unwrap().total_mib);
     }
 
     #[test]
-    fn what_is_under_a_file_has_no_space() {
+    fn a_path_below_a_file_is_an_error() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let error = space(&file.path().join("x")).unwrap_err();
         assert!(error.to_string().starts_with("can't read the free space of /"), "{error}");

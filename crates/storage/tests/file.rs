@@ -13,7 +13,7 @@ fn file() -> &'static dyn Template {
     &storage::File::LOCAL
 }
 
-fn disk(folder: &Path, number: u128) -> DiskSpec {
+fn disk(dir: &Path, number: u128) -> DiskSpec {
     DiskSpec {
         instance: "vm1".to_owned(),
         index: 0,
@@ -21,12 +21,12 @@ fn disk(folder: &Path, number: u128) -> DiskSpec {
         size_mib: 8,
         stripes: 1,
         adopt: None,
-        folder: folder.join("file-storage"),
+        dir: dir.join("file-storage"),
     }
 }
 
 fn path(disk: &DiskSpec) -> PathBuf {
-    disk.folder.join(&disk.instance).join(format!("{}.file.disk{}", disk.id, disk.index))
+    disk.dir.join(&disk.instance).join(format!("{}.file.disk{}", disk.id, disk.index))
 }
 
 #[tokio::test]
@@ -42,8 +42,7 @@ async fn a_disk_is_a_sparse_file_of_its_size_that_only_we_can_read() {
     let attachment = file().activate(&disk).await.unwrap();
     assert_eq!(attachment.path, path(&disk));
     file().deactivate(&disk).await.unwrap();
-    let names: Vec<_> =
-        fs::read_dir(disk.folder.join("vm1")).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    let names: Vec<_> = fs::read_dir(disk.dir.join("vm1")).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(names.len(), 1, "something else was left: {names:?}");
 }
 
@@ -64,7 +63,7 @@ async fn disks_follow_their_instance_to_its_new_name() {
     }
     let renamed = DiskSpec { instance: "www".to_owned(), ..disks[0].clone() };
     assert_eq!(fs::read(path(&renamed)).unwrap()[0], 7);
-    assert!(!disks[0].folder.join("vm1").exists());
+    assert!(!disks[0].dir.join("vm1").exists());
     assert!(matches!(file().rename(&disk(dir.path(), 3), "www").await, Err(Error::Missing { .. })));
     assert!(matches!(file().rename(&renamed, "../x").await, Err(Error::BadInstanceName { .. })));
 }
@@ -84,7 +83,7 @@ async fn creating_again_keeps_what_is_on_it_and_refuses_another_size() {
 }
 
 #[tokio::test]
-async fn an_attempt_that_was_cut_off_is_no_disk_and_is_begun_anew() {
+async fn an_interrupted_creation_leaves_no_disk_and_is_redone() {
     let dir = tempfile::tempdir().unwrap();
     let disk = disk(dir.path(), 1);
     let unfinished = PathBuf::from(format!("{}.new", path(&disk).display()));
@@ -92,7 +91,7 @@ async fn an_attempt_that_was_cut_off_is_no_disk_and_is_begun_anew() {
     fs::write(&unfinished, "half-made").unwrap();
     assert_eq!(file().check(&disk).await.unwrap(), Health::Missing { path: path(&disk) });
     assert!(matches!(file().activate(&disk).await, Err(Error::Missing { .. })));
-    assert_eq!(file().orphans(&disk.folder, &[]).await.unwrap(), std::slice::from_ref(&unfinished));
+    assert_eq!(file().orphans(&disk.dir, &[]).await.unwrap(), std::slice::from_ref(&unfinished));
     file().create(&disk).await.unwrap();
     assert!(!unfinished.exists());
     assert!(fs::read(path(&disk)).unwrap().iter().all(|byte| *byte == 0), "it reads zeroes");
@@ -102,7 +101,7 @@ async fn an_attempt_that_was_cut_off_is_no_disk_and_is_begun_anew() {
 }
 
 #[tokio::test]
-async fn many_at_once_make_one_disk() {
+async fn concurrent_creations_make_one_disk() {
     let dir = tempfile::tempdir().unwrap();
     let disk = disk(dir.path(), 1);
     let all: Vec<_> = (0..16)
@@ -120,7 +119,7 @@ async fn many_at_once_make_one_disk() {
 }
 
 #[tokio::test]
-async fn removing_leaves_nothing_of_it_and_everything_else() {
+async fn removing_a_disk_deletes_only_that_disk() {
     let dir = tempfile::tempdir().unwrap();
     let (one, two) = (disk(dir.path(), 1), DiskSpec { index: 1, ..disk(dir.path(), 2) });
     file().create(&one).await.unwrap();
@@ -129,14 +128,14 @@ async fn removing_leaves_nothing_of_it_and_everything_else() {
     assert!(!path(&one).exists() && path(&two).exists());
     file().remove(&one).await.unwrap();
     file().remove(&two).await.unwrap();
-    assert!(!one.folder.join("vm1").exists(), "the instance's directory is removed with its last disk");
-    assert!(one.folder.exists());
-    fs::remove_dir(&one.folder).unwrap();
+    assert!(!one.dir.join("vm1").exists(), "the instance's directory is removed with its last disk");
+    assert!(one.dir.exists());
+    fs::remove_dir(&one.dir).unwrap();
     file().remove(&one).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_disk_is_known_by_its_id_when_its_place_has_changed() {
+async fn a_disk_is_found_by_its_id_after_its_index_changes() {
     let dir = tempfile::tempdir().unwrap();
     let second = DiskSpec { index: 1, ..disk(dir.path(), 2) };
     file().create(&second).await.unwrap();
@@ -144,7 +143,7 @@ async fn a_disk_is_known_by_its_id_when_its_place_has_changed() {
     assert_eq!(file().check(&now_first).await.unwrap(), Health::Good);
     assert_eq!(file().activate(&now_first).await.unwrap().path, path(&second));
     let known = std::slice::from_ref(&now_first);
-    assert!(file().orphans(&second.folder, known).await.unwrap().is_empty());
+    assert!(file().orphans(&second.dir, known).await.unwrap().is_empty());
     file().remove(&now_first).await.unwrap();
     assert!(!path(&second).exists());
 }
@@ -166,7 +165,7 @@ async fn a_disk_grows_and_never_shrinks() {
 }
 
 #[tokio::test]
-async fn a_disk_that_is_too_small_is_not_handed_out() {
+async fn a_disk_that_is_too_small_is_not_activated() {
     let dir = tempfile::tempdir().unwrap();
     let disk = disk(dir.path(), 1);
     file().create(&disk).await.unwrap();
@@ -178,7 +177,7 @@ async fn a_disk_that_is_too_small_is_not_handed_out() {
 }
 
 #[tokio::test]
-async fn too_little_space_is_said_before_anything_is_made() {
+async fn lack_of_space_is_reported_before_anything_is_created() {
     let dir = tempfile::tempdir().unwrap();
     let mut disk = disk(dir.path(), 1);
     file().create(&disk).await.unwrap();
@@ -190,11 +189,11 @@ async fn too_little_space_is_said_before_anything_is_made() {
     let error = file().create(&disk).await.unwrap_err();
     assert!(matches!(&error, Error::NoSpace { needed_mib, .. } if *needed_mib == too_much));
     assert!(error.to_string().contains(&format!("needed {too_much} MiB, available ")), "{error}");
-    assert!(!disk.folder.join("vm2").exists());
+    assert!(!disk.dir.join("vm2").exists());
 }
 
 #[tokio::test]
-async fn no_name_leads_out_of_the_folder() {
+async fn no_instance_name_escapes_the_storage_directory() {
     let dir = tempfile::tempdir().unwrap();
     for name in ["", ".", "..", "../x", "a/b", "/etc", "a/", "./a", "a/..", "a\0b"] {
         let disk = DiskSpec { instance: name.to_owned(), ..disk(dir.path(), 1) };
@@ -205,17 +204,17 @@ async fn no_name_leads_out_of_the_folder() {
         assert!(matches!(file().check(&disk).await, Err(Error::BadInstanceName { .. })), "{name:?}");
     }
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
-    let relative = DiskSpec { folder: PathBuf::from("disks"), ..disk(dir.path(), 1) };
-    assert!(matches!(file().create(&relative).await, Err(Error::RelativeFolder { .. })));
+    let relative = DiskSpec { dir: PathBuf::from("disks"), ..disk(dir.path(), 1) };
+    assert!(matches!(file().create(&relative).await, Err(Error::RelativeDirectory { .. })));
 }
 
 #[tokio::test]
-async fn what_is_no_regular_file_is_left_alone() {
+async fn a_symlink_at_the_disks_path_is_left_alone() {
     let dir = tempfile::tempdir().unwrap();
     let disk = disk(dir.path(), 1);
     let target = dir.path().join("precious");
     fs::write(&target, "precious").unwrap();
-    fs::create_dir_all(disk.folder.join("vm1")).unwrap();
+    fs::create_dir_all(disk.dir.join("vm1")).unwrap();
     std::os::unix::fs::symlink(&target, path(&disk)).unwrap();
     assert!(matches!(file().create(&disk).await, Err(Error::NotADisk { .. })));
     assert!(matches!(file().activate(&disk).await, Err(Error::NotADisk { .. })));
@@ -231,7 +230,7 @@ async fn a_link_in_the_place_of_an_unfinished_disk_is_not_followed() {
     let disk = disk(dir.path(), 1);
     let target = dir.path().join("precious");
     fs::write(&target, "precious").unwrap();
-    fs::create_dir_all(disk.folder.join("vm1")).unwrap();
+    fs::create_dir_all(disk.dir.join("vm1")).unwrap();
     std::os::unix::fs::symlink(&target, format!("{}.new", path(&disk).display())).unwrap();
     assert!(matches!(file().create(&disk).await, Err(Error::Io { action: "create", .. })));
     assert_eq!(fs::read(&target).unwrap(), b"precious");
@@ -242,19 +241,19 @@ async fn a_link_in_the_place_of_an_unfinished_disk_is_not_followed() {
 async fn orphans_are_our_files_of_no_known_disk() {
     let dir = tempfile::tempdir().unwrap();
     let (known, unknown) = (disk(dir.path(), 1), disk(dir.path(), 2));
-    assert!(file().orphans(&known.folder, &[]).await.unwrap().is_empty(), "a missing directory has no orphans");
+    assert!(file().orphans(&known.dir, &[]).await.unwrap().is_empty(), "a missing directory has no orphans");
     file().create(&known).await.unwrap();
     file().create(&unknown).await.unwrap();
-    fs::write(known.folder.join("README"), "not ours").unwrap();
-    fs::write(known.folder.join("vm1/notes.file.disk0"), "not ours").unwrap();
-    fs::write(known.folder.join("vm1").join(format!("{}.file.diskette", known.id)), "not ours").unwrap();
+    fs::write(known.dir.join("README"), "not ours").unwrap();
+    fs::write(known.dir.join("vm1/notes.file.disk0"), "not ours").unwrap();
+    fs::write(known.dir.join("vm1").join(format!("{}.file.diskette", known.id)), "not ours").unwrap();
     let specs = [known.clone()];
-    assert_eq!(file().orphans(&known.folder, &specs).await.unwrap(), [path(&unknown)]);
+    assert_eq!(file().orphans(&known.dir, &specs).await.unwrap(), [path(&unknown)]);
     // A copy in another instance's directory is an orphan.
-    fs::create_dir(known.folder.join("vm2")).unwrap();
-    let copy = known.folder.join("vm2").join(path(&known).file_name().unwrap());
+    fs::create_dir(known.dir.join("vm2")).unwrap();
+    let copy = known.dir.join("vm2").join(path(&known).file_name().unwrap());
     fs::copy(path(&known), &copy).unwrap();
-    assert_eq!(file().orphans(&known.folder, &specs).await.unwrap(), [path(&unknown), copy]);
+    assert_eq!(file().orphans(&known.dir, &specs).await.unwrap(), [path(&unknown), copy]);
 }
 
 #[tokio::test]

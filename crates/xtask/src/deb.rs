@@ -39,12 +39,12 @@ pub struct DebArgs {
 }
 
 /// The time of the last change to the sources. Using it instead of the current time makes the package reproducible.
-struct Date {
+struct SourceDate {
     /// Seconds since the Unix epoch.
     epoch: String,
 }
 
-impl Date {
+impl SourceDate {
     /// Uses `SOURCE_DATE_EPOCH` if it is set, otherwise the time of the last commit, otherwise the current time.
     fn find(root: &Path) -> anyhow::Result<Self> {
         if let Ok(epoch) = std::env::var("SOURCE_DATE_EPOCH") {
@@ -52,7 +52,7 @@ impl Date {
         }
         let commit = Command::new("git").current_dir(root).args(["log", "-1", "--format=%ct"]).output();
         let epoch = match commit {
-            Ok(said) if said.status.success() => String::from_utf8(said.stdout)?,
+            Ok(git) if git.status.success() => String::from_utf8(git.stdout)?,
             _ => tools::output(Command::new("date").arg("+%s"), "coreutils")?,
         };
         Ok(Self { epoch: epoch.trim().to_owned() })
@@ -94,7 +94,7 @@ pub fn run(args: &DebArgs) -> anyhow::Result<()> {
         std::env::var("DEBFULLNAME").unwrap_or_else(|_| MAINTAINER.0.into()),
         std::env::var("DEBEMAIL").unwrap_or_else(|_| MAINTAINER.1.into())
     );
-    let date = Date::find(&root)?;
+    let date = SourceDate::find(&root)?;
 
     let work = tempfile::Builder::new()
         .prefix(".cardume-deb")
@@ -133,8 +133,8 @@ fn build(root: &Path) -> anyhow::Result<PathBuf> {
             cargo.env_remove(name);
         }
     }
-    let told = tools::output(cargo.arg("--message-format=json-render-diagnostics"), "cargo")?;
-    let messages = told.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
+    let stdout = tools::output(cargo.arg("--message-format=json-render-diagnostics"), "cargo")?;
+    let messages = stdout.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
     let mut programs = messages.filter_map(|message| message["executable"].as_str().map(PathBuf::from));
     programs.find(|program| program.ends_with("cardume")).context("cargo did not report the path of the cardume binary")
 }
@@ -143,7 +143,7 @@ fn build(root: &Path) -> anyhow::Result<PathBuf> {
 fn programs(tree: &Tree, program: &Path) -> anyhow::Result<()> {
     for (program, place) in [program, &program.with_file_name("cardume-lab")].into_iter().zip(PROGRAMS) {
         ensure!(program.is_file(), "{} does not exist; build it with 'make build'", program.display());
-        strip(program, &tree.place(place)?)?;
+        strip(program, &tree.prepare_path(place)?)?;
     }
     // Ganeti installs its tools there, and existing scripts expect that.
     for name in commands::links() {
@@ -161,23 +161,23 @@ fn strip(program: &Path, to: &Path) -> anyhow::Result<()> {
 
 /// Installs the bundled OS definition.
 fn os_definition(tree: &Tree, root: &Path) -> anyhow::Result<()> {
-    let folder = tree.place(BUSYBOX)?;
-    tools::output(Command::new(root.join("scripts/os-busybox.sh")).arg(&folder), "cargo")?;
-    let (guest, link) = (folder.join("cardume-guest"), format!("{BUSYBOX}/cardume-guest"));
-    strip(&guest, &tree.place(GUEST)?)?;
+    let dir = tree.prepare_path(BUSYBOX)?;
+    tools::output(Command::new(root.join("scripts/os-busybox.sh")).arg(&dir), "cargo")?;
+    let (guest, link) = (dir.join("cardume-guest"), format!("{BUSYBOX}/cardume-guest"));
+    strip(&guest, &tree.prepare_path(GUEST)?)?;
     fs::remove_file(&guest).with_context(|| format!("cannot remove {}", guest.display()))?;
     tree.link("../../../../lib/cardume/cardume-guest", &link)
 }
 
 /// Installs the documentation that Debian policy requires.
-fn documents(tree: &Tree, root: &Path, version: &str, maintainer: &str, date: &Date) -> anyhow::Result<()> {
-    let folder = "usr/share/doc/cardume";
-    tree.file(&format!("{folder}/copyright"), 0o644, include_str!("../debian/copyright"))?;
+fn documents(tree: &Tree, root: &Path, version: &str, maintainer: &str, date: &SourceDate) -> anyhow::Result<()> {
+    let dir = "usr/share/doc/cardume";
+    tree.file(&format!("{dir}/copyright"), 0o644, include_str!("../debian/copyright"))?;
     let change = format!(
         "cardume ({version}) unstable; urgency=medium\n\n  * Version {version}.\n\n -- {maintainer}  {}\n",
         date.show("+%a, %d %b %Y %H:%M:%S +0000")?
     );
-    let (changelog, notices) = (format!("{folder}/changelog"), format!("{folder}/libraries"));
+    let (changelog, notices) = (format!("{dir}/changelog"), format!("{dir}/libraries"));
     tree.file(&changelog, 0o644, change)?;
     tree.file(&notices, 0o644, libraries::notices(root)?)?;
     tree.compress(&[changelog, notices])
@@ -227,8 +227,8 @@ Description: high-availability cluster of virtual machines
 fn shared_libraries(work: &Path, programs: &[PathBuf]) -> anyhow::Result<String> {
     // dpkg-shlibdeps must run in a Debian source tree.
     Tree::new(work).file("debian/control", 0o644, "Source: cardume\n\nPackage: cardume\nArchitecture: amd64\n")?;
-    let mut ask = Command::new("dpkg-shlibdeps");
-    let told = tools::output(ask.current_dir(work).arg("-O").args(programs), "dpkg-dev")?;
-    let list = told.lines().find_map(|line| line.strip_prefix("shlibs:Depends="));
+    let mut shlibdeps = Command::new("dpkg-shlibdeps");
+    let stdout = tools::output(shlibdeps.current_dir(work).arg("-O").args(programs), "dpkg-dev")?;
+    let list = stdout.lines().find_map(|line| line.strip_prefix("shlibs:Depends="));
     list.map(str::to_owned).context("dpkg-shlibdeps reported no dependencies")
 }

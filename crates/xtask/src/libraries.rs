@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::tools;
 
 /// The name prefixes of licence files.
-const FILES: [&str; 5] = ["LICENSE", "LICENCE", "COPYING", "COPYRIGHT", "NOTICE"];
+const LICENCE_FILE_PREFIXES: [&str; 5] = ["LICENSE", "LICENCE", "COPYING", "COPYRIGHT", "NOTICE"];
 
 /// Returns a list of the libraries with their versions and licences, followed by each distinct licence text and the
 /// libraries that use it.
@@ -21,25 +21,25 @@ pub fn notices(root: &Path) -> anyhow::Result<String> {
     // Not `--offline`: this also reads the manifests of dev-dependencies, which a build does not download.
     command.current_dir(root).args(["metadata", "--format-version=1", "--locked", "--quiet"]);
     command.args(["--filter-platform", "x86_64-unknown-linux-gnu"]);
-    let told = tools::output(&mut command, "cargo")?;
-    let told: Value = serde_json::from_str(&told).context("cannot parse the output of cargo metadata")?;
-    let linked = linked(&told);
+    let metadata = tools::output(&mut command, "cargo")?;
+    let metadata: Value = serde_json::from_str(&metadata).context("cannot parse the output of cargo metadata")?;
+    let linked = linked(&metadata);
     let mut list = String::from(
         "Cardume contains these libraries, and Rust's own (https://www.rust-lang.org, MIT OR Apache-2.0):\n\n",
     );
     let mut texts: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for package in list_of(&told["packages"]) {
+    for package in list_of(&metadata["packages"]) {
         // Workspace crates have no source.
         if !linked.contains(text(&package["id"])) || package["source"].is_null() {
             continue;
         }
         let name = format!("{} {}", text(&package["name"]), text(&package["version"]));
         writeln!(list, "{name}: {}", text(&package["license"]))?;
-        let folder = Path::new(text(&package["manifest_path"])).parent().unwrap_or(root);
-        for entry in fs::read_dir(folder).with_context(|| format!("cannot list {}", folder.display()))? {
+        let dir = Path::new(text(&package["manifest_path"])).parent().unwrap_or(root);
+        for entry in fs::read_dir(dir).with_context(|| format!("cannot list {}", dir.display()))? {
             let path = entry?.path();
             let file = path.file_name().unwrap_or_default().to_string_lossy().to_uppercase();
-            if path.is_file() && FILES.iter().any(|start| file.starts_with(start)) {
+            if path.is_file() && LICENCE_FILE_PREFIXES.iter().any(|start| file.starts_with(start)) {
                 let licence = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
                 texts.entry(String::from_utf8_lossy(&licence).into_owned()).or_default().push(name.clone());
             }
@@ -52,10 +52,10 @@ pub fn notices(root: &Path) -> anyhow::Result<String> {
 }
 
 /// Returns the IDs of the packages that are linked into the programs.
-fn linked(told: &Value) -> BTreeSet<&str> {
-    let nodes = || list_of(&told["resolve"]["nodes"]).iter();
+fn linked(metadata: &Value) -> BTreeSet<&str> {
+    let nodes = || list_of(&metadata["resolve"]["nodes"]).iter();
     let needs: BTreeMap<&str, &Value> = nodes().map(|node| (text(&node["id"]), &node["deps"])).collect();
-    let packages = list_of(&told["packages"]).iter();
+    let packages = list_of(&metadata["packages"]).iter();
     let mut next: Vec<&str> = packages
         .filter(|package| package["name"] == "cardume" || package["name"] == "cardume-lab")
         .map(|package| text(&package["id"]))

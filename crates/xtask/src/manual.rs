@@ -49,8 +49,10 @@ fn collect(
 ) -> anyhow::Result<()> {
     let name = command.get_display_name().unwrap_or(command.get_name()).to_owned();
     pages.push((name, page(command, date)?));
-    for below in command.get_subcommands().filter(|below| !below.is_hide_set() && own(below.get_name())) {
-        collect(below, &|_| true, date, pages)?;
+    for subcommand in
+        command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set() && own(subcommand.get_name()))
+    {
+        collect(subcommand, &|_| true, date, pages)?;
     }
     Ok(())
 }
@@ -69,7 +71,7 @@ fn page(command: &Command, date: &str) -> anyhow::Result<Vec<u8>> {
     if command.get_arguments().any(|argument| !argument.is_hide_set()) {
         man.render_options_section(&mut text)?;
     }
-    if command.get_subcommands().any(|below| !below.is_hide_set()) {
+    if command.get_subcommands().any(|subcommand| !subcommand.is_hide_set()) {
         man.render_subcommands_section(&mut text)?;
     }
     if let Some(more) = command.get_after_long_help().or_else(|| command.get_after_help()) {
@@ -90,12 +92,12 @@ fn notes(text: &str) -> String {
     if !text.lines().next().is_some_and(is_heading) {
         roff.control("SH", ["NOTES"]);
     }
-    let mut as_it_is = false;
+    let mut verbatim = false;
     for line in text.lines() {
         let indented = line.starts_with(' ');
-        if indented != as_it_is && !line.is_empty() {
+        if indented != verbatim && !line.is_empty() {
             roff.control(if indented { "nf" } else { "fi" }, []);
-            as_it_is = indented;
+            verbatim = indented;
         }
         if line.is_empty() {
             roff.control("PP", []);
@@ -105,7 +107,7 @@ fn notes(text: &str) -> String {
             roff.text([roman(line)]);
         }
     }
-    if as_it_is {
+    if verbatim {
         roff.control("fi", []);
     }
     roff.to_roff()

@@ -12,13 +12,13 @@ use anyhow::{Context as _, bail};
 /// error is passed through.
 pub fn output(command: &mut Command, package: &str) -> anyhow::Result<String> {
     let name = command.get_program().display().to_string();
-    let ended = command
+    let finished = command
         .stderr(Stdio::inherit())
         .output()
         .with_context(|| format!("cannot run {name}; it is in the Debian package {package}"))?;
-    if !ended.status.success() {
+    if !finished.status.success() {
         let arguments: Vec<_> = command.get_args().take(4).map(OsStr::to_string_lossy).collect();
-        bail!("'{name} {}' failed ({}): see above", arguments.join(" "), ended.status);
+        bail!("'{name} {}' failed ({}): see above", arguments.join(" "), finished.status);
     }
-    String::from_utf8(ended.stdout).with_context(|| format!("the output of {name} is not valid UTF-8"))
+    String::from_utf8(finished.stdout).with_context(|| format!("the output of {name} is not valid UTF-8"))
 }

@@ -24,16 +24,16 @@ impl Tree {
     }
 
     /// Returns the full path for `path`, creating its parent directory if needed.
-    pub fn place(&self, path: &str) -> anyhow::Result<PathBuf> {
+    pub fn prepare_path(&self, path: &str) -> anyhow::Result<PathBuf> {
         let place = self.0.join(path);
-        let folder = place.parent().unwrap_or(&self.0);
-        fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
+        let dir = place.parent().unwrap_or(&self.0);
+        fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         Ok(place)
     }
 
     /// Writes a file.
     pub fn file(&self, path: &str, mode: u32, content: impl AsRef<[u8]>) -> anyhow::Result<()> {
-        let place = self.place(path)?;
+        let place = self.prepare_path(path)?;
         fs::write(&place, content)
             .and_then(|()| fs::set_permissions(&place, Permissions::from_mode(mode)))
             .with_context(|| format!("cannot write {}", place.display()))
@@ -41,7 +41,7 @@ impl Tree {
 
     /// Creates a symbolic link.
     pub fn link(&self, target: &str, path: &str) -> anyhow::Result<()> {
-        let place = self.place(path)?;
+        let place = self.prepare_path(path)?;
         symlink(target, &place).with_context(|| format!("cannot create the link {}", place.display()))
     }
 
@@ -57,13 +57,13 @@ impl Tree {
     /// Returns the sorted paths of all regular files.
     pub fn files(&self) -> anyhow::Result<Vec<String>> {
         let mut found = Vec::new();
-        let mut folders = vec![self.0.clone()];
-        while let Some(folder) = folders.pop() {
-            for entry in fs::read_dir(&folder).with_context(|| format!("cannot list {}", folder.display()))? {
+        let mut dirs = vec![self.0.clone()];
+        while let Some(dir) = dirs.pop() {
+            for entry in fs::read_dir(&dir).with_context(|| format!("cannot list {}", dir.display()))? {
                 let entry = entry?;
                 let kind = entry.file_type()?;
                 if kind.is_dir() {
-                    folders.push(entry.path());
+                    dirs.push(entry.path());
                 } else if kind.is_file() {
                     found.push(entry.path().strip_prefix(&self.0)?.to_string_lossy().into_owned());
                 }

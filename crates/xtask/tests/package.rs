@@ -20,7 +20,7 @@ fn program() -> PathBuf {
 }
 
 /// Returns a command's standard output, ignoring its exit code.
-fn said(command: &mut Command) -> String {
+fn stdout_of(command: &mut Command) -> String {
     String::from_utf8(command.output().unwrap().stdout).unwrap()
 }
 
@@ -32,9 +32,9 @@ fn succeed(command: &mut Command) -> String {
 }
 
 /// Builds the package and returns its path.
-fn package(folder: &Path, more: &[&str]) -> PathBuf {
+fn package(dir: &Path, more: &[&str]) -> PathBuf {
     let mut xtask = Command::new(env!("CARGO_BIN_EXE_xtask"));
-    xtask.args(["deb", "--uncompressed", "--program"]).arg(program()).arg("--output").arg(folder).args(more);
+    xtask.args(["deb", "--uncompressed", "--program"]).arg(program()).arg("--output").arg(dir).args(more);
     PathBuf::from(succeed(&mut xtask).trim())
 }
 
@@ -55,17 +55,17 @@ fn list(package: &Path) -> BTreeMap<String, Entry> {
 }
 
 /// Returns the commands listed in a tool's `--help`.
-fn offered(tool: &str) -> BTreeSet<String> {
-    let help = said(Command::new(program()).arg0(tool).arg("--help"));
+fn listed_commands(tool: &str) -> BTreeSet<String> {
+    let help = stdout_of(Command::new(program()).arg0(tool).arg("--help"));
     let commands = help.split("Commands:\n").nth(1).unwrap_or_default().lines();
     let names = commands.filter_map(|line| line.strip_prefix(' ')?.split_once(" - "));
     names.map(|(name, _)| name.trim().to_owned()).filter(|name| !name.is_empty()).collect()
 }
 
 #[test]
-fn everything_is_in_it_as_debian_wants_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let package = package(folder.path(), &[]);
+fn the_contents_follow_debian_policy() {
+    let dir = tempfile::tempdir().unwrap();
+    let package = package(dir.path(), &[]);
     assert_eq!(
         package.file_name().unwrap().to_str().unwrap(),
         concat!("cardume_", env!("CARGO_PKG_VERSION"), "_amd64.deb")
@@ -104,7 +104,7 @@ fn everything_is_in_it_as_debian_wants_it() {
     }
     assert!(!files.keys().any(|path| path.contains("-help")), "help has pages of its own");
 
-    let content = folder.path().join("content");
+    let content = dir.path().join("content");
     succeed(Command::new("dpkg-deb").arg("--raw-extract").arg(&package).arg(&content));
     for word in TOOLS {
         let tool = format!("gnt-{word}");
@@ -112,7 +112,7 @@ fn everything_is_in_it_as_debian_wants_it() {
         assert!(files.contains_key(&format!("/usr/share/man/man8/{tool}.8.gz")), "{tool} has no page");
         let completions =
             std::fs::read_to_string(content.join("usr/share/bash-completion/completions").join(&tool)).unwrap();
-        let commands = offered(&tool);
+        let commands = listed_commands(&tool);
         assert_eq!(commands.is_empty(), word == "storage", "{tool} --help");
         for command in commands {
             let page = format!("/usr/share/man/man8/{tool}-{command}.8.gz");
@@ -141,13 +141,13 @@ fn everything_is_in_it_as_debian_wants_it() {
 
 #[test]
 fn it_is_installed_upgraded_removed_and_purged() {
-    let folder = tempfile::tempdir().unwrap();
-    let layer = folder.path().join("layer");
+    let dir = tempfile::tempdir().unwrap();
+    let layer = dir.path().join("layer");
     std::fs::create_dir(&layer).unwrap();
-    let (old, new) = (package(folder.path(), &[]), package(folder.path(), &["--revision", "1"]));
+    let (old, new) = (package(dir.path(), &[]), package(dir.path(), &["--revision", "1"]));
     // All processes and mounts are in namespaces that go away when the script exits, even if it is killed.
-    let mut life = Command::new("timeout");
-    life.args([
+    let mut lifecycle = Command::new("timeout");
+    lifecycle.args([
         "--signal=KILL",
         "200",
         "unshare",
@@ -159,9 +159,9 @@ fn it_is_installed_upgraded_removed_and_purged() {
         "--kill-child",
         "sh",
     ]);
-    life.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/life.sh")).args([&old, &new, &layer]);
-    let said = succeed(&mut life);
-    assert!(said.ends_with("--- all is well\n"), "{said}");
+    lifecycle.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/life.sh")).args([&old, &new, &layer]);
+    let stdout = succeed(&mut lifecycle);
+    assert!(stdout.ends_with("--- all is well\n"), "{stdout}");
 }
 
 /// Returns the name, version and features of each package that a build of `packages` compiles.

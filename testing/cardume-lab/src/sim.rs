@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use parking_lot::Mutex;
-use sim::cluster::{MOST_NODES, Plan};
+use sim::cluster::{MAX_NODES, Plan};
 use sim::disaster::{ALL, Disaster};
 
 use self::leases::Leases;
@@ -38,7 +38,7 @@ enum What {
         #[arg(long)]
         consensus: bool,
         /// Number of nodes. With three or more, even seeds make one a witness [default: 2 to 9, by seed].
-        #[arg(long, value_parser = clap::value_parser!(u8).range(2..=MOST_NODES as i64))]
+        #[arg(long, value_parser = clap::value_parser!(u8).range(2..=MAX_NODES as i64))]
         nodes: Option<u8>,
         /// Print a trace to standard error. Meant for a single seed.
         #[arg(long)]
@@ -75,10 +75,10 @@ struct Runs {
 }
 
 /// The statistics of a run, or its violation.
-type Outcome = Result<Counted, String>;
+type Outcome = Result<RunCounts, String>;
 
 /// The simulated microseconds and the named counters of a run.
-struct Counted {
+struct RunCounts {
     micros: u64,
     numbers: Vec<(&'static str, u64)>,
 }
@@ -89,7 +89,7 @@ struct Counted {
 /// The disaster is unknown, or the output can't be written.
 pub fn run(args: SimArgs) -> anyhow::Result<ExitCode> {
     match args.what {
-        What::Mirror { replicas, runs } => all(&runs, "cardume sim mirror", |seed| {
+        What::Mirror { replicas, runs } => run_seeds(&runs, "cardume sim mirror", |seed| {
             let replicas = replicas.map_or(2 + seed as usize % 2, usize::from);
             let (_, tally) = sim::disk::run(sim::disk::Plan::new(seed, replicas))
                 .map_err(|violation| format!("with {replicas} replicas: {violation}"))?;
@@ -99,7 +99,7 @@ pub fn run(args: SimArgs) -> anyhow::Result<ExitCode> {
                 ("promotions", tally.promotions),
                 ("forced", tally.forced),
             ];
-            Ok(Counted { micros: tally.micros, numbers })
+            Ok(RunCounts { micros: tally.micros, numbers })
         }),
         What::Ha { runs, consensus, nodes, trace } => clusters(&runs, consensus, nodes, trace),
         What::Leases(what) => leases::costs(&what),
@@ -123,18 +123,18 @@ fn clusters(runs: &Runs, consensus: bool, nodes: Option<u8>, trace: bool) -> any
     let mut command = "cardume sim ha --trace".to_owned();
     command.extend(consensus.then_some(" --consensus"));
     command.extend(nodes.map(|nodes| format!(" --nodes {nodes}")));
-    all(runs, &command, |seed| {
+    run_seeds(runs, &command, |seed| {
         let plan = nodes.map_or_else(|| Plan::new(seed), |nodes| Plan::of_size(seed, nodes.into()));
         let (_, tally) = sim::cluster::run(Plan { consensus, trace, ..plan })?;
         let numbers = vec![
             ("deaths", tally.deaths),
             ("takeovers", tally.takeovers),
-            ("masters in office", tally.offices),
+            ("masters in office", tally.master_terms),
             ("jobs", tally.jobs),
             ("jobs succeeded", tally.successes),
             ("live migrations", tally.migrations),
         ];
-        Ok(Counted { micros: tally.micros, numbers })
+        Ok(RunCounts { micros: tally.micros, numbers })
     })
 }
 
@@ -167,10 +167,10 @@ fn disasters(name: &str, seed: u64) -> anyhow::Result<ExitCode> {
 }
 
 /// Runs all seeds on all CPUs and prints a summary.
-fn all(runs: &Runs, command: &str, run: impl Fn(u64) -> Outcome + Sync) -> anyhow::Result<ExitCode> {
-    let begun = Instant::now();
+fn run_seeds(runs: &Runs, command: &str, run: impl Fn(u64) -> Outcome + Sync) -> anyhow::Result<ExitCode> {
+    let start = Instant::now();
     let next = AtomicU64::new(0);
-    let done = Mutex::new((Counted { micros: 0, numbers: Vec::new() }, Vec::new(), 0));
+    let done = Mutex::new((RunCounts { micros: 0, numbers: Vec::new() }, Vec::new(), 0));
     let progress = !runs.json && std::io::stderr().is_terminal();
     let workers = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
@@ -204,9 +204,9 @@ fn all(runs: &Runs, command: &str, run: impl Fn(u64) -> Outcome + Sync) -> anyho
     let (sum, mut failed, _) = done.into_inner();
     failed.sort();
     let text = if runs.json {
-        json(runs, &sum, &failed, begun.elapsed())
+        json(runs, &sum, &failed, start.elapsed())
     } else {
-        plain(runs, &sum, &failed, begun.elapsed())
+        plain(runs, &sum, &failed, start.elapsed())
     };
     print(&text)?;
     for (seed, _) in failed.iter().take(1).filter(|_| !runs.json) {
@@ -215,7 +215,7 @@ fn all(runs: &Runs, command: &str, run: impl Fn(u64) -> Outcome + Sync) -> anyho
     Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn add(sum: &mut Counted, counted: Counted) {
+fn add(sum: &mut RunCounts, counted: RunCounts) {
     sum.micros += counted.micros;
     if sum.numbers.is_empty() {
         sum.numbers = counted.numbers;
@@ -230,7 +230,7 @@ fn hours(micros: u64) -> f64 {
     Duration::from_micros(micros).as_secs_f64() / 3600.0
 }
 
-fn plain(runs: &Runs, sum: &Counted, failed: &[(u64, String)], took: Duration) -> String {
+fn plain(runs: &Runs, sum: &RunCounts, failed: &[(u64, String)], took: Duration) -> String {
     let simulated = hours(sum.micros);
     let numbers: Vec<String> = sum.numbers.iter().map(|(name, number)| format!("{number} {name}")).collect();
     let mut lines = vec![
@@ -253,7 +253,7 @@ fn plain(runs: &Runs, sum: &Counted, failed: &[(u64, String)], took: Duration) -
     lines.join("\n")
 }
 
-fn json(runs: &Runs, sum: &Counted, failed: &[(u64, String)], took: Duration) -> String {
+fn json(runs: &Runs, sum: &RunCounts, failed: &[(u64, String)], took: Duration) -> String {
     let numbers = sum.numbers.iter().map(|(name, number)| (name.replace(' ', "_"), (*number).into()));
     serde_json::json!({
         "from": runs.from,

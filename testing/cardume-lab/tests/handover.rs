@@ -46,7 +46,7 @@ fn help_output_and_exit_codes_are_those_of_commands_of_cardume() {
 }
 
 #[test]
-fn it_is_found_beside_the_real_file_then_on_the_path() {
+fn cardume_lab_is_found_next_to_the_real_binary_then_on_the_path() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let (link, alone) = (directory.path().join("link"), directory.path().join("cardume"));
     std::os::unix::fs::symlink(product(), &link).unwrap();

@@ -87,24 +87,24 @@ fn merge(old: &mut Value, new: Value) {
 
 fn freeze(name: &str, current: &Value) {
     if let Some(path) = crate::to_freeze(name) {
-        crate::write(&path, laid_out(current, "") + "\n");
+        crate::write(&path, format_json(current, "") + "\n");
     }
 }
 
 /// Formats JSON with short values on one line.
-fn laid_out(value: &Value, indent: &str) -> String {
+fn format_json(value: &Value, indent: &str) -> String {
     let (line, deeper) = (value.to_string(), format!("{indent} "));
     let lines = |items: Vec<String>| format!("\n{deeper}{}\n{indent}", items.join(&format!(",\n{deeper}")));
     let entries = |entries: &Map<String, Value>| {
         entries
             .iter()
-            .map(|(key, item)| format!("{}: {}", Value::from(key.as_str()), laid_out(item, &deeper)))
+            .map(|(key, item)| format!("{}: {}", Value::from(key.as_str()), format_json(item, &deeper)))
             .collect()
     };
     match value {
         _ if line.len() <= LINE_WIDTH => line,
         Value::Object(all) => format!("{{{}}}", lines(entries(all))),
-        Value::Array(items) => format!("[{}]", lines(items.iter().map(|item| laid_out(item, &deeper)).collect())),
+        Value::Array(items) => format!("[{}]", lines(items.iter().map(|item| format_json(item, &deeper)).collect())),
         _ => line,
     }
 }

@@ -13,7 +13,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use crate::demo::{self, DemoArgs};
 use crate::thesis::{self, ThesisArgs};
 use crate::torture::{self, TortureArgs};
-use crate::{Cable, Config, Cut, DiskFault, DiskFaults, Emulated, Error, Forward, Guests, Lab, Part, sys};
+use crate::{Config, DiskFault, DiskFaults, Emulated, Error, Forward, Guests, Lab, Link, LinkFault, Part, sys};
 
 /// Run a complete cluster on this machine, in network namespaces.
 #[derive(Debug, Args)]
@@ -260,19 +260,19 @@ pub fn run(args: LabArgs) -> anyhow::Result<ExitCode> {
         LabCommand::Stop { node } => Lab::open(&dir)?.stop(&node)?,
         LabCommand::Start { node } => Lab::open(&dir)?.start(&node)?,
         LabCommand::Cut { node, one_way, loss, narrow, late, replication, public } => {
-            let cable = match (public, replication) {
-                (true, _) => Cable::Public,
-                (_, true) => Cable::Replication,
-                _ => Cable::Both,
+            let link = match (public, replication) {
+                (true, _) => Link::Public,
+                (_, true) => Link::Replication,
+                _ => Link::Both,
             };
             let cut = match (one_way, loss) {
-                (Some(Direction::Out), _) => Cut::Out,
-                (Some(Direction::In), _) => Cut::In,
-                (None, Some(percent)) => Cut::Loses(percent),
-                (None, None) if narrow => Cut::Narrow,
-                (None, None) => late.map_or(Cut::Both, Cut::Long),
+                (Some(Direction::Out), _) => LinkFault::Out,
+                (Some(Direction::In), _) => LinkFault::In,
+                (None, Some(percent)) => LinkFault::Loses(percent),
+                (None, None) if narrow => LinkFault::Narrow,
+                (None, None) => late.map_or(LinkFault::Both, LinkFault::Long),
             };
-            Lab::open(&dir)?.cut(&node, cable, cut)?;
+            Lab::open(&dir)?.cut(&node, link, cut)?;
         }
         LabCommand::Heal { node } => Lab::open(&dir)?.heal(&node)?,
         LabCommand::Disk { node, fault, only, by, replicas } => {
@@ -298,7 +298,7 @@ pub fn run(args: LabArgs) -> anyhow::Result<ExitCode> {
 
 fn print_status(lab: &Lab) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
-    let cable = |cut: Option<Cut>| cut.map_or_else(|| "ok".to_owned(), |cut| cut.to_string());
+    let link = |cut: Option<LinkFault>| cut.map_or_else(|| "ok".to_owned(), |cut| cut.to_string());
     let status = lab.status()?;
     // Show the column only if the lab has disk fault injection.
     let title = if status.iter().any(|s| s.disk.is_some()) { "Disk" } else { "" };
@@ -310,7 +310,7 @@ fn print_status(lab: &Lab) -> anyhow::Result<()> {
     for s in status {
         let pid = s.pid.map_or_else(|| "down".to_owned(), |pid| pid.to_string());
         let (address, disk) = (s.address.to_string(), s.disk.map_or_else(String::new, |faults| faults.to_string()));
-        let line = row([&s.name, &address, &pid, &cable(s.public), &cable(s.replication), &disk]);
+        let line = row([&s.name, &address, &pid, &link(s.public), &link(s.replication), &disk]);
         table.push_str(line.trim_end());
         table.push('\n');
     }

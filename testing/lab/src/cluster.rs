@@ -13,23 +13,23 @@ use network::netns::NetNs;
 use nix::sys::signal::Signal;
 use nix::unistd::Uid;
 
-use crate::cables::{self, Cable, Cut};
 use crate::emulated::{self, Emulated, Machine};
 use crate::error::Error;
 use crate::faultfs::{self, DiskFaults, DiskRequest};
-use crate::init::{self, Orders, PATIENCE, SHUTDOWN_TIMEOUT};
+use crate::init::{self, DAEMON_STOP_TIMEOUT, InitConfig, SHUTDOWN_TIMEOUT};
 use crate::launch::Launch;
 use crate::layout::{self, Files, MAX_NODES, SWITCH};
+use crate::links::{self, Link, LinkFault};
 use crate::mounts::MOUNT_POINTS;
 use crate::node::Node;
-use crate::parts::{Part, has_begun};
-use crate::process::{Process, end};
+use crate::parts::{Part, has_started};
+use crate::process::{Process, terminate};
 use crate::record::{DirLock, FaultyDisk, Member, Record, Role, boot};
 use crate::{programs, relay};
 
 /// How long a daemon may take to listen on its API socket.
-const DAEMON: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(10);
+const DAEMON_START_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The configuration of a lab.
 #[derive(Debug, Clone)]
@@ -69,7 +69,7 @@ impl Default for Config {
     }
 }
 
-pub(crate) fn need_root() -> Result<(), Error> {
+pub(crate) fn require_root() -> Result<(), Error> {
     if Uid::effective().is_root() { Ok(()) } else { Err(Error::NotRoot) }
 }
 
@@ -91,9 +91,9 @@ pub struct Status {
     /// The host PID of the member's init, or `None` if the member is down.
     pub pid: Option<i32>,
     /// The fault on the public link.
-    pub public: Option<Cut>,
+    pub public: Option<LinkFault>,
     /// The fault on the replication link.
-    pub replication: Option<Cut>,
+    pub replication: Option<LinkFault>,
     /// The disk faults, or `None` if the lab has no disk fault injection.
     pub disk: Option<DiskFaults>,
 }
@@ -101,19 +101,19 @@ pub struct Status {
 impl Lab {
     /// Starts a lab, after removing leftovers of an interrupted run. Fails if a lab is running in the same directory.
     pub fn up(config: Config) -> Result<Lab, Error> {
-        need_root()?;
+        require_root()?;
         if !(1..=MAX_NODES).contains(&config.nodes) {
             return Err(Error::Count { asked: config.nodes, max: MAX_NODES });
         }
         if config.emulated.is_some() {
-            emulated::need_guest_files()?;
+            emulated::require_guest_files()?;
             emulated::ensure()?;
         }
         let dir = std::path::absolute(&config.dir).map_err(Error::file("find", &config.dir))?;
         let files = Files(dir);
         fs::create_dir_all(files.dir()).map_err(Error::file("create", files.dir()))?;
         let lock = DirLock::acquire(files.dir())?.ok_or_else(|| Error::NoLab(files.dir().to_owned()))?;
-        clear_remains(&files)?;
+        clear_leftovers(&files)?;
         let mut record = Record::new(&config)?;
         record.save(&files)?;
         // From here on, an error tears down whatever has been created.
@@ -128,7 +128,7 @@ impl Lab {
             fs::create_dir_all(path).map_err(Error::file("create", path))?;
         }
         let bin = self.files.bin();
-        for dir in [&bin, &self.files.outlets(), &self.files.shared()] {
+        for dir in [&bin, &self.files.pdu_dir(), &self.files.shared()] {
             fs::create_dir_all(dir).map_err(Error::file("create", dir))?;
         }
         programs::install(&config.binary, &bin)?;
@@ -144,7 +144,7 @@ impl Lab {
             fs::write(&hosts, layout::hosts(&named)).map_err(Error::file("write", hosts))?;
         }
         if let Some(emulated) = &config.emulated {
-            emulated::tools(&self.files, emulated, &layout::hosts(&named))?;
+            emulated::build_tools_disk(&self.files, emulated, &layout::hosts(&named))?;
         }
         names.iter().try_for_each(|name| self.start_member(record, name))?;
         // The machines boot and install the package in parallel.
@@ -166,7 +166,7 @@ impl Lab {
 
     /// Opens an existing lab. Dropping the handle leaves the lab running.
     pub fn open(dir: &Path) -> Result<Lab, Error> {
-        need_root()?;
+        require_root()?;
         let dir = std::path::absolute(dir).map_err(Error::file("find", dir))?;
         let lab = Lab { files: Files(dir), owned: false };
         lab.record()?;
@@ -174,7 +174,7 @@ impl Lab {
     }
 
     /// Returns another handle to this lab. Dropping it leaves the lab running.
-    pub(crate) fn again(&self) -> Lab {
+    pub(crate) fn clone_handle(&self) -> Lab {
         Lab { files: self.files.clone(), owned: false }
     }
 
@@ -190,15 +190,16 @@ impl Lab {
     /// Kills all of the lab's processes and removes its directory.
     pub fn down(mut self) -> Result<(), Error> {
         self.owned = false;
-        self.take_down()
+        self.tear_down()
     }
 
-    fn take_down(&self) -> Result<(), Error> {
+    fn tear_down(&self) -> Result<(), Error> {
         let Some(_lock) = DirLock::acquire(self.files.dir())? else {
             return Ok(());
         };
         if let Some(record) = Record::load(&self.files)? {
-            end(&record.processes(), Signal::SIGKILL, Duration::ZERO).map_err(Error::process("end", "the lab"))?;
+            terminate(&record.processes(), Signal::SIGKILL, Duration::ZERO)
+                .map_err(Error::process("end", "the lab"))?;
             clear(&self.files)?;
             fs::remove_dir(self.files.dir()).map_err(Error::file("remove", self.files.dir()))?;
         }
@@ -215,16 +216,16 @@ impl Lab {
 
     /// Returns the nodes that have a VM process for this guest, running or paused. A standby that has never run does
     /// not count; see [`Self::nodes_with_vm`].
-    pub fn homes(&self, guest: &str) -> Result<Vec<String>, Error> {
+    pub fn nodes_running(&self, guest: &str) -> Result<Vec<String>, Error> {
         let mut places = self.processes(guest)?;
-        if places.iter().any(|(_, pid)| has_begun(*pid)) {
-            places.retain(|(_, pid)| has_begun(*pid));
+        if places.iter().any(|(_, pid)| has_started(*pid)) {
+            places.retain(|(_, pid)| has_started(*pid));
         }
         Ok(places.into_iter().map(|(node, _)| node).collect())
     }
 
     /// Returns the nodes that have a VM process for this guest, including standbys that have never run.
-    pub fn places(&self, guest: &str) -> Result<Vec<String>, Error> {
+    pub fn nodes_with_vm(&self, guest: &str) -> Result<Vec<String>, Error> {
         Ok(self.processes(guest)?.into_iter().map(|(node, _)| node).collect())
     }
 
@@ -272,17 +273,17 @@ impl Lab {
     }
 
     fn cut_power(&self, name: &str, seed: Option<u64>) -> Result<(), Error> {
-        self.end_member(name, |switch, member, process| {
+        self.kill_member(name, |switch, member, process| {
             let disk = match (member.disk, seed) {
                 (Some(_), seed) => {
                     // Unplug first, so that no peer sees how the node reacts to losing its disk.
-                    cables::unplug(switch, name)?;
-                    faultfs::ask(&self.files, name, &DiskRequest::LosePower(seed))
+                    links::unplug(switch, name)?;
+                    faultfs::send_request(&self.files, name, &DiskRequest::LosePower(seed))
                 }
                 (None, None) => Ok(()),
                 (None, Some(_)) => return Err(Error::NoFaultyDisks),
             };
-            end(&[process], Signal::SIGKILL, Duration::ZERO).map_err(Error::process("end", name))?;
+            terminate(&[process], Signal::SIGKILL, Duration::ZERO).map_err(Error::process("end", name))?;
             disk
         })
     }
@@ -294,18 +295,19 @@ impl Lab {
         let member = record.member(name)?;
         if member.machine.is_some() {
             // QEMU exits when the machine powers off.
-            emulated::switch_off(&self.node(name)?)?;
+            emulated::power_off(&self.node(name)?)?;
         } else {
             let process = member.running().ok_or_else(|| Error::NotRunning(name.to_owned()))?;
-            end(&[process], Signal::SIGTERM, SHUTDOWN_TIMEOUT + 2 * PATIENCE).map_err(Error::process("end", name))?;
+            terminate(&[process], Signal::SIGTERM, SHUTDOWN_TIMEOUT + 2 * DAEMON_STOP_TIMEOUT)
+                .map_err(Error::process("end", name))?;
         }
         self.update(|record| {
             record.member_mut(name)?.process = None;
-            cables::unplug(&switch(record)?, name)
+            links::unplug(&switch(record)?, name)
         })
     }
 
-    fn end_member(
+    fn kill_member(
         &self,
         name: &str,
         how: impl FnOnce(&NetNs, &Member, Process) -> Result<(), Error>,
@@ -316,7 +318,7 @@ impl Lab {
             let process = member.running().ok_or_else(|| Error::NotRunning(name.to_owned()))?;
             how(&switch, member, process)?;
             member.process = None;
-            cables::unplug(&switch, name)
+            links::unplug(&switch, name)
         })
     }
 
@@ -324,7 +326,7 @@ impl Lab {
     pub fn set_disk(&self, name: &str, faults: DiskFaults) -> Result<(), Error> {
         self.update(|record| {
             record.member_mut(name)?.disk.as_mut().ok_or(Error::NoFaultyDisks)?.faults = faults;
-            faultfs::ask(&self.files, name, &DiskRequest::Faults(faults))
+            faultfs::send_request(&self.files, name, &DiskRequest::Faults(faults))
         })
     }
 
@@ -335,12 +337,12 @@ impl Lab {
     }
 
     /// Injects a fault into one or both of a node's links.
-    pub fn cut(&self, name: &str, cable: Cable, cut: Cut) -> Result<(), Error> {
-        self.set_cables(name, |member| {
-            if cable.has_public() {
+    pub fn cut(&self, name: &str, link: Link, cut: LinkFault) -> Result<(), Error> {
+        self.update_links(name, |member| {
+            if link.has_public() {
                 member.public = Some(cut);
             }
-            if cable.has_replication() && member.role == Role::Node {
+            if link.has_replication() && member.role == Role::Node {
                 member.replication = Some(cut);
             }
         })
@@ -348,20 +350,20 @@ impl Lab {
 
     /// Clears the faults of both of a node's links.
     pub fn heal(&self, name: &str) -> Result<(), Error> {
-        self.set_cables(name, |member| {
+        self.update_links(name, |member| {
             member.public = None;
             member.replication = None;
         })
     }
 
-    fn set_cables(&self, name: &str, change: impl FnOnce(&mut Member)) -> Result<(), Error> {
+    fn update_links(&self, name: &str, change: impl FnOnce(&mut Member)) -> Result<(), Error> {
         self.update(|record| {
             let switch = switch(record)?;
             let member = record.member_mut(name)?;
             change(member);
-            cables::apply(&switch, name, member.public, member.replication)?;
-            let ways = cables::long(member);
-            relay::lay(&self.files, record, name, ways)
+            links::apply(&switch, name, member.public, member.replication)?;
+            let ways = links::delayed_links(member);
+            relay::restart(&self.files, record, name, ways)
         })
     }
 
@@ -371,18 +373,18 @@ impl Lab {
         if node.is_emulated()? {
             return emulated::wait_for_daemon(&node);
         }
-        let deadline = Instant::now() + DAEMON;
+        let deadline = Instant::now() + DAEMON_START_TIMEOUT;
         // There is no notification when a Unix socket starts listening, so poll.
         while UnixStream::connect(node.api_socket()?).is_err() {
             if Instant::now() > deadline {
                 return Err(Error::Timeout {
                     what: "daemon listening".to_owned(),
                     node: name.to_owned(),
-                    after: DAEMON,
+                    after: DAEMON_START_TIMEOUT,
                     seen: tail(&node.daemon_log()),
                 });
             }
-            thread::sleep(POLL);
+            thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -418,20 +420,20 @@ impl Lab {
 
         let result = (|| {
             let member = record.member(name)?;
-            let inside = cables::namespace(name, Some(process))?;
+            let inside = links::namespace(name, Some(process))?;
             match member.role {
-                Role::Switch => cables::build_switch(&inside)?,
-                Role::Node | Role::Client => cables::connect(&switch(record)?, member, &inside)?,
+                Role::Switch => links::build_switch(&inside)?,
+                Role::Node | Role::Client => links::connect(&switch(record)?, member, &inside)?,
             }
-            let ways = cables::long(member);
+            let ways = links::delayed_links(member);
             let machine = member.machine.zip(member.address).map(|(machine, address)| machine.command(name, address));
             let restart = machine.is_none();
             let is_node = member.role == Role::Node;
-            relay::lay(&self.files, record, name, ways)?;
+            relay::restart(&self.files, record, name, ways)?;
             if has_disk {
-                faultfs::ask(&self.files, name, &DiskRequest::Mount(process.pid))?;
+                faultfs::send_request(&self.files, name, &DiskRequest::Mount(process.pid))?;
             }
-            init.order(&Orders {
+            init.configure(&InitConfig {
                 dir: self.files.dir().to_owned(),
                 name: name.to_owned(),
                 daemon: machine.or_else(|| is_node.then(|| record.daemon.clone())),
@@ -439,7 +441,7 @@ impl Lab {
             })
         })();
         if result.is_err() {
-            end(&[process], Signal::SIGKILL, Duration::ZERO).map_err(Error::process("start", name))?;
+            terminate(&[process], Signal::SIGKILL, Duration::ZERO).map_err(Error::process("start", name))?;
             record.member_mut(name)?.process = None;
         }
         result
@@ -460,7 +462,7 @@ impl Drop for Lab {
                 }
             }
         }
-        if let Err(error) = self.take_down() {
+        if let Err(error) = self.tear_down() {
             eprintln!("could not tear down the lab in {}: {error}", self.files.dir().display());
         }
     }
@@ -493,11 +495,11 @@ impl Record {
 }
 
 fn switch(record: &Record) -> Result<NetNs, Error> {
-    cables::namespace(SWITCH, record.member(SWITCH)?.process)
+    links::namespace(SWITCH, record.member(SWITCH)?.process)
 }
 
 /// Empties the directory, after checking that it holds only an abandoned lab.
-fn clear_remains(files: &Files) -> Result<(), Error> {
+fn clear_leftovers(files: &Files) -> Result<(), Error> {
     let Some(record) = Record::load(files)? else {
         // An interruption before the first save leaves at most a partial record file.
         let entries = fs::read_dir(files.dir()).map_err(Error::file("list", files.dir()))?;
@@ -514,7 +516,8 @@ fn clear_remains(files: &Files) -> Result<(), Error> {
         }
         _ => {}
     }
-    end(&record.processes(), Signal::SIGKILL, Duration::ZERO).map_err(Error::process("end", "the remains of a lab"))?;
+    terminate(&record.processes(), Signal::SIGKILL, Duration::ZERO)
+        .map_err(Error::process("end", "the remains of a lab"))?;
     clear(files)
 }
 

@@ -16,10 +16,10 @@ use crate::sys::{self, PidFd, Terminal};
 use crate::{Error, Node, Pty, coverage, emulated};
 
 /// The default timeout of a command.
-const TIMEOUT: Duration = Duration::from_secs(300);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How long to wait for further output after a command has exited.
-const SILENCE: Duration = Duration::from_secs(1);
+const OUTPUT_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Debian's default `PATH`.
 pub(crate) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -33,7 +33,7 @@ pub struct Exec {
     timeout: Duration,
     env: Vec<(OsString, OsString)>,
     /// Whether to run in the node's namespaces even if the node is an emulated machine.
-    around: bool,
+    outside_machine: bool,
 }
 
 /// The result of a finished command.
@@ -51,12 +51,12 @@ pub struct Output {
 
 impl Exec {
     pub(crate) fn new(node: Node, args: Vec<OsString>) -> Exec {
-        Exec { node, args, input: Vec::new(), timeout: TIMEOUT, env: Vec::new(), around: false }
+        Exec { node, args, input: Vec::new(), timeout: COMMAND_TIMEOUT, env: Vec::new(), outside_machine: false }
     }
 
     /// Builds a command that runs in a node's namespaces, outside any emulated machine.
-    pub(crate) fn around(node: Node, args: Vec<OsString>) -> Exec {
-        Exec { around: true, ..Exec::new(node, args) }
+    pub(crate) fn in_namespaces(node: Node, args: Vec<OsString>) -> Exec {
+        Exec { outside_machine: true, ..Exec::new(node, args) }
     }
 
     /// Sets the command's standard input, which is empty by default.
@@ -123,8 +123,9 @@ impl Exec {
 
     pub(crate) fn command(&self, terminal: Terminal) -> Result<Command, Error> {
         let namespaces = self.node.namespaces()?;
-        let into_machine = !self.around && self.node.is_emulated()?;
-        let args = if into_machine { emulated::inside(&self.args, &self.env, terminal) } else { self.args.clone() };
+        let into_machine = !self.outside_machine && self.node.is_emulated()?;
+        let args =
+            if into_machine { emulated::ssh_command(&self.args, &self.env, terminal) } else { self.args.clone() };
         let (program, args) = args
             .split_first()
             .ok_or_else(|| Error::exec(&self.node.name, "")(std::io::Error::other("no command was given")))?;
@@ -171,7 +172,7 @@ impl Running {
     }
 
     /// Returns whether the command has exited.
-    pub fn has_ended(&mut self) -> bool {
+    pub fn has_exited(&mut self) -> bool {
         !matches!(self.child.try_wait(), Ok(None))
     }
 
@@ -186,7 +187,7 @@ impl Running {
         // A background child may keep the pipes open, so stop reading when they go idle.
         let received = |from: mpsc::Receiver<Vec<u8>>| {
             let mut bytes = Vec::new();
-            let patience = || SILENCE.min(deadline.saturating_duration_since(Instant::now()));
+            let patience = || OUTPUT_IDLE_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()));
             while let Ok(more) = from.recv_timeout(patience()) {
                 bytes.extend(more);
             }

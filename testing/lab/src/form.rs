@@ -8,10 +8,10 @@ use protocol::wire::{NodeLease, Request};
 use crate::{Api, Error, Lab};
 
 /// How long adding a node may take.
-const ADD: Duration = Duration::from_secs(90);
+const ADD_NODE_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long the cluster may take to assign its voters.
-const VOTERS: Duration = Duration::from_secs(30);
-const POLL: Duration = Duration::from_millis(20);
+const VOTERS_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The `gnt-node add` options for a witness.
 pub const WITNESS: [&str; 2] = ["--master-capable=no", "--vm-capable=no"];
@@ -58,27 +58,27 @@ impl Lab {
         let replication = self.node(name)?.replication_address().to_string();
         let line = [&["gnt-node", "add", "-s", &replication], options, &[name]].concat();
         let mut adding = self.node(on)?.command(line.iter().copied()).pty()?;
-        adding.read_until("cardume join ", ADD)?;
-        let rest = adding.read_until("\n", ADD)?;
+        adding.read_until("cardume join ", ADD_NODE_TIMEOUT)?;
+        let rest = adding.read_until("\n", ADD_NODE_TIMEOUT)?;
         let join = ["cardume", "join"].into_iter().chain(rest.split_whitespace());
         let joined = self.node(name)?.exec(join)?;
         if !joined.status.success() {
             return Err(Error::Program { command: format!("cardume join on {name}"), message: joined.stderr });
         }
-        let (status, said) = adding.finish(ADD)?;
-        if status.success() { Ok(()) } else { Err(Error::Program { command: line.join(" "), message: said }) }
+        let (status, output) = adding.finish(ADD_NODE_TIMEOUT)?;
+        if status.success() { Ok(()) } else { Err(Error::Program { command: line.join(" "), message: output }) }
     }
 
     /// Waits until `on` reports a master and `count` voters.
     pub fn wait_for_voters(&self, on: &str, count: usize) -> Result<(), Error> {
         let what = format!("{count} voting nodes");
-        self.wait_for_status(on, &what, VOTERS, |status| status.voters.len() == count && status.has_master)
+        self.wait_for_status(on, &what, VOTERS_TIMEOUT, |status| status.voters.len() == count && status.has_master)
     }
 
     /// Waits until `on` reports every node except the witness as armed.
     pub fn wait_for_arming(&self, on: &str) -> Result<(), Error> {
         let api = Api::of(&self.node(on)?)?;
-        let deadline = Instant::now() + VOTERS;
+        let deadline = Instant::now() + VOTERS_TIMEOUT;
         loop {
             let leases = api.call::<Vec<NodeLease>>(&Request::HaStatus);
             let is_ready = |lease: &NodeLease| lease.armed || lease.node == "witness";
@@ -87,10 +87,10 @@ impl Lab {
             }
             if Instant::now() > deadline {
                 let (what, node) = ("every node armed".to_owned(), on.to_owned());
-                return Err(Error::Timeout { what, node, after: VOTERS, seen: format!("{leases:?}") });
+                return Err(Error::Timeout { what, node, after: VOTERS_TIMEOUT, seen: format!("{leases:?}") });
             }
             // The API has no notification for this, so poll.
-            thread::sleep(POLL);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -113,7 +113,7 @@ impl Lab {
                 let (what, node) = (what.to_owned(), name.to_owned());
                 return Err(Error::Timeout { what, node, after: timeout, seen: format!("{status:?}") });
             }
-            thread::sleep(POLL);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 }

@@ -5,20 +5,20 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{AccessFlags, access};
 
 /// Where `scripts/guest-kernel.sh` puts the kernel.
-const KERNEL: &str = "/var/cache/cardume/guest";
+const KERNEL_DIR: &str = "/var/cache/cardume/guest";
 /// The OS definition of the lab's guests.
-const SYSTEM: &str = "busybox";
+const OS_NAME: &str = "busybox";
 /// The environment variable that lists directories of OS definitions. The daemon reads it too.
 const SEARCH_PATH: &str = "CARDUME_OS_SEARCH_PATH";
 /// Where `make guest` puts the OS definition, including the static guest program.
-const ASSEMBLED: &str = "/var/cache/cardume/os";
+const BUILT_OS_DIR: &str = "/var/cache/cardume/os";
 /// Where the package installs OS definitions.
-const INSTALLED: &str = "/usr/share/cardume/os";
+const INSTALLED_OS_DIR: &str = "/usr/share/cardume/os";
 
 /// The guest prerequisites found on this host.
 #[derive(Debug, Clone)]
 pub struct Guests {
-    systems: PathBuf,
+    os_dir: PathBuf,
 }
 
 impl Guests {
@@ -37,25 +37,25 @@ impl Guests {
             }
         }
         for file in ["vmlinuz", "initrd.img"] {
-            if !Path::new(KERNEL).join(file).is_file() {
-                return Err(format!("the guests' {KERNEL}/{file} is missing; run 'make guest'"));
+            if !Path::new(KERNEL_DIR).join(file).is_file() {
+                return Err(format!("the guests' {KERNEL_DIR}/{file} is missing; run 'make guest'"));
             }
         }
-        let systems = search_path().into_iter().find(|folder| folder.join(SYSTEM).is_dir()).ok_or_else(|| {
+        let os_dir = search_path().into_iter().find(|dir| dir.join(OS_NAME).is_dir()).ok_or_else(|| {
             format!(
-                "the OS definition '{SYSTEM}' was not found; run 'make guest', or set {SEARCH_PATH} to its parent \
+                "the OS definition '{OS_NAME}' was not found; run 'make guest', or set {SEARCH_PATH} to its parent \
                  directory"
             )
         })?;
-        if !systems.join(SYSTEM).join("cardume-guest").is_file() {
-            return Err(format!("{}/{SYSTEM} is incomplete; run 'make guest'", systems.display()));
+        if !os_dir.join(OS_NAME).join("cardume-guest").is_file() {
+            return Err(format!("{}/{OS_NAME} is incomplete; run 'make guest'", os_dir.display()));
         }
-        Ok(Guests { systems })
+        Ok(Guests { os_dir })
     }
 
     /// Returns the daemon options that point to the OS definition.
     pub fn daemon_options(&self) -> [String; 2] {
-        ["--os-search-path".to_owned(), self.systems.display().to_string()]
+        ["--os-search-path".to_owned(), self.os_dir.display().to_string()]
     }
 
     /// Returns the daemon options that search the same directories as [`find`](Self::find), so that a definition built
@@ -70,7 +70,7 @@ impl Guests {
         // An emulated Intel CPU is not affected by Meltdown, and page table isolation would flush its TLB on every
         // system call.
         format!(
-            "kvm:kernel_path={KERNEL}/vmlinuz,initrd_path={KERNEL}/initrd.img,root_path=/dev/vda,kernel_args=ro quiet nopti"
+            "kvm:kernel_path={KERNEL_DIR}/vmlinuz,initrd_path={KERNEL_DIR}/initrd.img,root_path=/dev/vda,kernel_args=ro quiet nopti"
         )
     }
 }
@@ -79,13 +79,16 @@ impl Guests {
 /// one. They are absolute because the daemon has a different working directory.
 fn search_path() -> Vec<PathBuf> {
     let named = std::env::var_os(SEARCH_PATH).unwrap_or_default();
-    let named = std::env::split_paths(&named).filter(|folder| !folder.as_os_str().is_empty());
-    named.chain([ASSEMBLED.into(), INSTALLED.into()]).filter_map(|folder| std::path::absolute(folder).ok()).collect()
+    let named = std::env::split_paths(&named).filter(|dir| !dir.as_os_str().is_empty());
+    named
+        .chain([BUILT_OS_DIR.into(), INSTALLED_OS_DIR.into()])
+        .filter_map(|dir| std::path::absolute(dir).ok())
+        .collect()
 }
 
 fn is_program(name: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let usual = ["/usr/sbin", "/usr/bin", "/sbin", "/bin"].map(PathBuf::from);
-    let mut folders = std::env::split_paths(&path).chain(usual);
-    folders.any(|folder| access(&folder.join(name), AccessFlags::X_OK).is_ok())
+    let mut dirs = std::env::split_paths(&path).chain(usual);
+    dirs.any(|dir| access(&dir.join(name), AccessFlags::X_OK).is_ok())
 }

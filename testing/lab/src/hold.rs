@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 use crate::{Config, Error, Lab, Running};
 
 /// The per-node directory in which the daemon looks for active fault points.
-const FOLDER: &str = "/run/fault-points";
+const FAULT_POINT_DIR: &str = "/run/fault-points";
 /// The interval between checks for whether a point has been reached.
-const POLL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Config {
     /// Enables fault points, so that daemons can be [held](Lab::hold_at).
     pub fn with_fault_points(mut self) -> Config {
         // `env` execs the guard. Nothing is held until a point is set.
-        self.daemon.splice(0..0, ["env".to_owned(), format!("CARDUME_FAULT_POINTS={FOLDER}")]);
+        self.daemon.splice(0..0, ["env".to_owned(), format!("CARDUME_FAULT_POINTS={FAULT_POINT_DIR}")]);
         self
     }
 }
@@ -29,17 +29,17 @@ impl Lab {
     }
 
     fn fault_point_directory(&self, node: &str) -> Result<PathBuf, Error> {
-        Ok(format!("/proc/{}/root{FOLDER}", self.node(node)?.pid()?).into())
+        Ok(format!("/proc/{}/root{FAULT_POINT_DIR}", self.node(node)?.pid()?).into())
     }
 
     /// Makes a node's daemon block at `point` until the returned value is dropped. Requires a lab [with fault
     /// points](Config::with_fault_points).
     pub fn hold_at(&self, node: &str, point: &str) -> Result<Hold, Error> {
-        let folder = self.fault_point_directory(node)?;
-        fs::create_dir_all(&folder).map_err(Error::file("create", &folder))?;
-        let file = folder.join(point);
+        let dir = self.fault_point_directory(node)?;
+        fs::create_dir_all(&dir).map_err(Error::file("create", &dir))?;
+        let file = dir.join(point);
         // Remove the marker of an earlier hold.
-        let reached = folder.join(format!("{point}.reached"));
+        let reached = dir.join(format!("{point}.reached"));
         let _ = fs::remove_file(&reached);
         fs::write(&file, "").map_err(Error::file("write", &file))?;
         Ok(Hold { file, reached })
@@ -59,10 +59,10 @@ impl Hold {
     pub fn reached(&self, timeout: Duration, mut command: Option<&mut Running>) -> bool {
         let deadline = Instant::now() + timeout;
         while !self.reached.exists() {
-            if Instant::now() > deadline || command.as_mut().is_some_and(|command| command.has_ended()) {
+            if Instant::now() > deadline || command.as_mut().is_some_and(|command| command.has_exited()) {
                 return self.reached.exists();
             }
-            thread::sleep(POLL);
+            thread::sleep(POLL_INTERVAL);
         }
         true
     }

@@ -17,7 +17,7 @@ use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 use crate::layout::Files;
-use crate::{launch, mounts, outlet, sys};
+use crate::{launch, mounts, pdu, sys};
 
 /// The hidden subcommand.
 pub(crate) const COMMAND: &str = "lab-init";
@@ -28,19 +28,19 @@ pub(crate) const NAMESPACES: CloneFlags = CloneFlags::CLONE_NEWNET
     .union(CloneFlags::CLONE_NEWUTS);
 
 /// How long the guard and its daemon may take to exit after SIGTERM.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const DAEMON_STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long `cardume prepare-shutdown` may take before that; it has shorter timeouts of its own.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(28 * 60);
 
 /// The uptime after which the restart backoff is reset.
-const WELL: Duration = Duration::from_secs(10);
-const FIRST_DELAY: Duration = Duration::from_millis(100);
-const LONGEST_DELAY: Duration = Duration::from_secs(3);
+const BACKOFF_RESET_THRESHOLD: Duration = Duration::from_secs(10);
+const MIN_RESTART_DELAY: Duration = Duration::from_millis(100);
+const MAX_RESTART_DELAY: Duration = Duration::from_secs(3);
 
 /// The configuration sent to a node's init.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Orders {
+pub(crate) struct InitConfig {
     /// The lab's directory.
     pub dir: PathBuf,
     /// The name of the node.
@@ -57,23 +57,23 @@ pub(crate) fn run() -> io::Result<()> {
         // Outside a namespace, the mounts below would affect the host.
         return Err(io::Error::other("not PID 1 of a namespace"));
     }
-    let orders: Orders = launch::orders()?;
-    let files = Files(orders.dir);
-    let log = File::options().append(true).create(true).open(files.daemon_log(&orders.name))?;
-    nix::unistd::sethostname(&orders.name)?;
-    mounts::make_private(&files, &orders.name)?;
+    let config: InitConfig = launch::read_config()?;
+    let files = Files(config.dir);
+    let log = File::options().append(true).create(true).open(files.daemon_log(&config.name))?;
+    nix::unistd::sethostname(&config.name)?;
+    mounts::make_private(&files, &config.name)?;
 
     let mut signals = SigSet::empty();
     signals.add(Signal::SIGCHLD);
     signals.add(Signal::SIGTERM);
     signals.thread_block()?;
     let signals = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
-    let mut daemon = orders.daemon.map(|command| Daemon::start(command, log)).transpose()?;
-    outlet::offer(&orders.name)?;
+    let mut daemon = config.daemon.map(|command| Daemon::start(command, log)).transpose()?;
+    pdu::listen(&config.name)?;
     launch::ready()?;
 
     loop {
-        let timeout = daemon.as_ref().and_then(Daemon::due).unwrap_or(Duration::MAX);
+        let timeout = daemon.as_ref().and_then(Daemon::time_to_restart).unwrap_or(Duration::MAX);
         let mut stop = false;
         if sys::readable(signals.as_fd(), timeout)? {
             while let Some(signal) = signals.read_signal()? {
@@ -81,7 +81,7 @@ pub(crate) fn run() -> io::Result<()> {
             }
         }
         reap(daemon.as_mut());
-        if !orders.restart && daemon.as_ref().is_some_and(|daemon| daemon.pid.is_none()) {
+        if !config.restart && daemon.as_ref().is_some_and(|daemon| daemon.pid.is_none()) {
             return Ok(());
         }
         if stop {
@@ -107,7 +107,7 @@ fn reap(mut daemon: Option<&mut Daemon>) {
                 if let Some(daemon) = daemon.as_deref_mut()
                     && daemon.pid == status.pid()
                 {
-                    daemon.ended(status);
+                    daemon.on_exit(status);
                 }
             }
             Err(Errno::EINTR) => {}
@@ -125,14 +125,14 @@ struct Daemon {
     pid: Option<Pid>,
     started: Instant,
     /// When to restart the daemon, while it is not running.
-    again: Instant,
+    restart_at: Instant,
     delay: Duration,
 }
 
 impl Daemon {
     fn start(command: Vec<String>, log: File) -> io::Result<Daemon> {
         let now = Instant::now();
-        let mut daemon = Daemon { command, log, pid: None, started: now, again: now, delay: Duration::ZERO };
+        let mut daemon = Daemon { command, log, pid: None, started: now, restart_at: now, delay: Duration::ZERO };
         daemon.spawn()?;
         Ok(daemon)
     }
@@ -171,42 +171,42 @@ impl Daemon {
     }
 
     /// Returns the time until the next restart, or `None` while the daemon is running.
-    fn due(&self) -> Option<Duration> {
-        self.pid.is_none().then(|| self.again.saturating_duration_since(Instant::now()))
+    fn time_to_restart(&self) -> Option<Duration> {
+        self.pid.is_none().then(|| self.restart_at.saturating_duration_since(Instant::now()))
     }
 
-    fn ended(&mut self, status: WaitStatus) {
+    fn on_exit(&mut self, status: WaitStatus) {
         self.pid = None;
-        if self.started.elapsed() >= WELL {
+        if self.started.elapsed() >= BACKOFF_RESET_THRESHOLD {
             self.delay = Duration::ZERO;
         }
         eprintln!("{COMMAND}: the daemon exited ({status:?}); restarting in {:?}", self.delay);
-        self.postpone();
+        self.schedule_restart();
     }
 
-    fn postpone(&mut self) {
-        self.again = Instant::now() + self.delay;
-        self.delay = (self.delay * 2).clamp(FIRST_DELAY, LONGEST_DELAY);
+    fn schedule_restart(&mut self) {
+        self.restart_at = Instant::now() + self.delay;
+        self.delay = (self.delay * 2).clamp(MIN_RESTART_DELAY, MAX_RESTART_DELAY);
     }
 
     fn restart_if_due(&mut self) {
-        if self.due() == Some(Duration::ZERO)
+        if self.time_to_restart() == Some(Duration::ZERO)
             && let Err(error) = self.spawn()
         {
             eprintln!("{COMMAND}: {error}");
-            self.postpone();
+            self.schedule_restart();
         }
     }
 
     /// Sends SIGTERM to the daemon and waits up to `DAEMON_STOP_TIMEOUT` for it to exit.
     fn stop(&mut self, signals: &SignalFd) -> io::Result<()> {
         let Some(pid) = self.pid else { return Ok(()) };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + DAEMON_STOP_TIMEOUT;
         kill(pid, Signal::SIGTERM)?;
         while self.pid.is_some() {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                eprintln!("{COMMAND}: the daemon did not exit within {PATIENCE:?}");
+                eprintln!("{COMMAND}: the daemon did not exit within {DAEMON_STOP_TIMEOUT:?}");
                 break;
             }
             if sys::readable(signals.as_fd(), left)? {

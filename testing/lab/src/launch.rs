@@ -25,15 +25,15 @@ use crate::error::Error;
 use crate::exec::environment;
 use crate::layout::Files;
 use crate::process::Process;
-use crate::{faultfs, init, outlet, programs, relay, sys};
+use crate::{faultfs, init, pdu, programs, relay, sys};
 
 const INSIDE: &str = "inside";
 
 /// Handles the hidden subcommands that start the lab's helper processes. `args` is the complete command line. Returns
 /// `None` for any other command. Must be called first, while the process is still single-threaded.
 pub fn entry(args: &[OsString]) -> Option<ExitCode> {
-    if args.first().and_then(|name| Path::new(name).file_name()).is_some_and(|name| name == outlet::AGENT) {
-        return Some(outlet::agent());
+    if args.first().and_then(|name| Path::new(name).file_name()).is_some_and(|name| name == pdu::AGENT) {
+        return Some(pdu::agent());
     }
     let command = args.get(1)?.to_str()?;
     let (namespaces, run): (_, fn() -> io::Result<()>) = match command {
@@ -50,7 +50,7 @@ pub fn entry(args: &[OsString]) -> Option<ExitCode> {
     Some(match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            say(&format!("error {error}"));
+            report(&format!("error {error}"));
             eprintln!("{command}: {error}");
             ExitCode::FAILURE
         }
@@ -58,7 +58,7 @@ pub fn entry(args: &[OsString]) -> Option<ExitCode> {
 }
 
 /// Sends a line to the parent, which may have exited.
-fn say(line: &str) {
+fn report(line: &str) {
     let mut out = io::stdout();
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }
@@ -66,15 +66,15 @@ fn say(line: &str) {
 fn outside(command: &str, name: &OsString, namespaces: CloneFlags) -> io::Result<()> {
     // Detach from the terminal that the lab was started from.
     let _ = setsid();
-    sys::pass_nothing_on()?;
+    sys::close_fds_on_exec()?;
     unshare(namespaces)?;
     let inside = Command::new(std::env::current_exe()?).arg(command).arg(name).arg(INSIDE).spawn()?;
-    say(&format!("pid {}", inside.id()));
+    report(&format!("pid {}", inside.id()));
     Ok(())
 }
 
 /// Reads the configuration from standard input.
-pub(crate) fn orders<T: DeserializeOwned>() -> io::Result<T> {
+pub(crate) fn read_config<T: DeserializeOwned>() -> io::Result<T> {
     let mut line = String::new();
     if io::stdin().lock().read_line(&mut line)? == 0 {
         return Err(io::Error::other("the parent process exited before sending the configuration"));
@@ -84,7 +84,7 @@ pub(crate) fn orders<T: DeserializeOwned>() -> io::Result<T> {
 
 /// Reports readiness to the parent and redirects standard input and output to `/dev/null`.
 pub(crate) fn ready() -> io::Result<()> {
-    say("ready");
+    report("ready");
     let null = File::options().read(true).write(true).open("/dev/null")?;
     dup2_stdin(&null)?;
     dup2_stdout(&null)?;
@@ -97,7 +97,7 @@ pub(crate) struct Launch<'a> {
     pub process: Process,
     from: Source<'a>,
     stdin: ChildStdin,
-    answers: BufReader<ChildStdout>,
+    replies: BufReader<ChildStdout>,
 }
 
 /// The member that a helper process belongs to, for error messages.
@@ -124,24 +124,25 @@ impl<'a> Launch<'a> {
             .spawn()
             .map_err(Error::process("start", name))?;
         let (Some(stdin), Some(stdout)) = (outside.stdin.take(), outside.stdout.take()) else {
-            return Err(from.gave_up(""));
+            return Err(from.start_error(""));
         };
-        let mut answers = BufReader::new(stdout);
-        let first = from.answer(&mut answers)?;
+        let mut replies = BufReader::new(stdout);
+        let first = from.read_reply(&mut replies)?;
         outside.wait().map_err(Error::process("start", name))?;
-        let pid = first.strip_prefix("pid ").and_then(|pid| pid.parse().ok()).ok_or_else(|| from.gave_up(&first))?;
+        let pid =
+            first.strip_prefix("pid ").and_then(|pid| pid.parse().ok()).ok_or_else(|| from.start_error(&first))?;
         let process = Process::of(pid).map_err(Error::process("start", name))?;
-        Ok(Launch { process, from, stdin, answers })
+        Ok(Launch { process, from, stdin, replies })
     }
 
     /// Sends the configuration and waits until the process is ready.
-    pub fn order(mut self, orders: &impl Serialize) -> Result<(), Error> {
-        let mut line = serde_json::to_vec(orders).map_err(io::Error::from).map_err(self.from.failed())?;
+    pub fn configure(mut self, config: &impl Serialize) -> Result<(), Error> {
+        let mut line = serde_json::to_vec(config).map_err(io::Error::from).map_err(self.from.failed())?;
         line.push(b'\n');
         self.stdin.write_all(&line).map_err(self.from.failed())?;
-        match self.from.answer(&mut self.answers)?.as_str() {
+        match self.from.read_reply(&mut self.replies)?.as_str() {
             "ready" => Ok(()),
-            other => Err(self.from.gave_up(other)),
+            other => Err(self.from.start_error(other)),
         }
     }
 }
@@ -151,15 +152,15 @@ impl Source<'_> {
         Error::process("start", self.name)
     }
 
-    fn answer(self, answers: &mut impl BufRead) -> Result<String, Error> {
+    fn read_reply(self, replies: &mut impl BufRead) -> Result<String, Error> {
         let mut line = String::new();
-        answers.read_line(&mut line).map_err(self.failed())?;
+        replies.read_line(&mut line).map_err(self.failed())?;
         Ok(line.trim().to_owned())
     }
 
-    fn gave_up(self, answer: &str) -> Error {
+    fn start_error(self, reply: &str) -> Error {
         let log = || tail(&self.files.init_log(self.name));
-        let message = answer.strip_prefix("error ").map_or_else(log, str::to_owned);
+        let message = reply.strip_prefix("error ").map_or_else(log, str::to_owned);
         Error::Init { node: self.name.to_owned(), message }
     }
 }

@@ -14,7 +14,7 @@ pub(crate) const CLIENT: &str = "client";
 const CLIENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 100);
 
 /// Names with an address but no namespace: the master IP and the demo's guests.
-const OTHERS: [(&str, Ipv4Addr); 4] = [
+const OTHER_HOSTS: [(&str, Ipv4Addr); 4] = [
     ("vm1", Ipv4Addr::new(10, 0, 0, 10)),
     ("vm2", Ipv4Addr::new(10, 0, 0, 11)),
     ("vm3", Ipv4Addr::new(10, 0, 0, 12)),
@@ -40,8 +40,8 @@ pub(crate) fn nodes(count: u8, witness: bool) -> Vec<(String, Ipv4Addr)> {
 }
 
 /// Returns the address of a name that has no namespace.
-pub(crate) fn other(name: &str) -> Option<Ipv4Addr> {
-    OTHERS.iter().find(|(other, _)| *other == name).map(|(_, address)| *address)
+pub(crate) fn other_host(name: &str) -> Option<Ipv4Addr> {
+    OTHER_HOSTS.iter().find(|(other, _)| *other == name).map(|(_, address)| *address)
 }
 
 /// Returns the client's name and address.
@@ -64,7 +64,7 @@ pub(crate) fn mac(address: Ipv4Addr) -> [u8; 6] {
 /// Returns the content of `/etc/hosts`.
 pub(crate) fn hosts(members: &[(String, Ipv4Addr)]) -> String {
     let mut text = "127.0.0.1\tlocalhost\n".to_owned();
-    let others = OTHERS.map(|(name, address)| (name.to_owned(), address));
+    let others = OTHER_HOSTS.map(|(name, address)| (name.to_owned(), address));
     for (name, address) in members.iter().chain(&others) {
         let _ = writeln!(text, "{address}\t{name}");
     }
@@ -86,7 +86,7 @@ impl Files {
         self.0.join("bin")
     }
     /// The directory of the simulated PDU, through which nodes are powered off.
-    pub fn outlets(&self) -> PathBuf {
+    pub fn pdu_dir(&self) -> PathBuf {
         self.0.join("outlets")
     }
     /// The `/srv/ganeti/shared-file-storage` of all nodes.
@@ -145,7 +145,7 @@ mod tests {
 
         let mut all: Vec<Ipv4Addr> = nodes(MAX_NODES, true).into_iter().map(|(_, a)| a).collect();
         all.push(CLIENT_ADDRESS);
-        all.extend(OTHERS.map(|(_, a)| a));
+        all.extend(OTHER_HOSTS.map(|(_, a)| a));
         let count = all.len();
         all.sort();
         all.dedup();
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_file_names_everybody() {
+    fn hosts_file_lists_all_names() {
         let text = hosts(&nodes(2, true));
         for line in ["10.0.0.5\tnode01", "10.0.0.7\twitness", "10.0.0.10\tvm1", "10.0.0.20\tcluster01"] {
             assert!(text.lines().any(|l| l == line), "{line} is missing in\n{text}");

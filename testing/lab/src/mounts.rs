@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MsFlags, mount};
 
 use crate::layout::Files;
-use crate::outlet::OUTLETS;
+use crate::pdu::PDU_DIR;
 
 /// The directory of the commands (`gnt-cluster`, `cardume`, …) inside a node.
 pub(crate) const BIN: &str = "/run/lab/bin";
@@ -26,53 +26,53 @@ pub(crate) const MOUNT_POINTS: [&str; 5] = [
 /// Sets up the mounts of the calling process, which must be PID 1 in its own namespaces.
 pub(crate) fn make_private(files: &Files, member: &str) -> io::Result<()> {
     // Keep the following mounts from propagating to the host.
-    call(None, "/", None, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None)?;
+    mount_at(None, "/", None, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None)?;
     let safe = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-    call(Some("proc"), "/proc", Some("proc"), safe | MsFlags::MS_NOEXEC, None)?;
+    mount_at(Some("proc"), "/proc", Some("proc"), safe | MsFlags::MS_NOEXEC, None)?;
     // sysfs shows the network namespace of the process that mounted it.
-    call(Some("sysfs"), "/sys", Some("sysfs"), safe | MsFlags::MS_NOEXEC, None)?;
+    mount_at(Some("sysfs"), "/sys", Some("sysfs"), safe | MsFlags::MS_NOEXEC, None)?;
 
     // Open the sources before the lab's directory is hidden by a mount.
     let [state, logs, disks, shared, exports] = MOUNT_POINTS;
     let own = [
-        (hold(files.state(member))?, state),
-        (hold(files.logs(member))?, logs),
-        (hold(files.disks(member))?, disks),
-        (hold(files.shared())?, shared),
-        (hold(files.exports(member))?, exports),
-        (hold(files.hosts(member))?, "/etc/hosts"),
-        (hold(files.bin())?, BIN),
-        (hold(files.outlets())?, OUTLETS),
+        (open_path(files.state(member))?, state),
+        (open_path(files.logs(member))?, logs),
+        (open_path(files.disks(member))?, disks),
+        (open_path(files.shared())?, shared),
+        (open_path(files.exports(member))?, exports),
+        (open_path(files.hosts(member))?, "/etc/hosts"),
+        (open_path(files.bin())?, BIN),
+        (open_path(files.pdu_dir())?, PDU_DIR),
     ];
     let dir = files.dir().to_string_lossy().into_owned();
-    call(Some("tmpfs"), &dir, Some("tmpfs"), safe | MsFlags::MS_RDONLY, Some("size=4k,mode=0555"))?;
-    call(Some("tmpfs"), "/tmp", Some("tmpfs"), safe, Some("mode=1777"))?;
-    call(Some("tmpfs"), "/run", Some("tmpfs"), safe, Some("mode=0755"))?;
+    mount_at(Some("tmpfs"), &dir, Some("tmpfs"), safe | MsFlags::MS_RDONLY, Some("size=4k,mode=0555"))?;
+    mount_at(Some("tmpfs"), "/tmp", Some("tmpfs"), safe, Some("mode=1777"))?;
+    mount_at(Some("tmpfs"), "/run", Some("tmpfs"), safe, Some("mode=0755"))?;
     fs::create_dir_all(BIN)?;
-    fs::create_dir_all(OUTLETS)?;
+    fs::create_dir_all(PDU_DIR)?;
     fs::create_dir_all("/run/lock")?;
     for (source, target) in own {
         let source = format!("/proc/self/fd/{}", source.as_raw_fd());
-        call(Some(&source), target, None, MsFlags::MS_BIND, None)?;
+        mount_at(Some(&source), target, None, MsFlags::MS_BIND, None)?;
     }
     Ok(())
 }
 
 /// Opens a file with `O_PATH`.
-fn hold(path: PathBuf) -> io::Result<File> {
-    File::options().read(true).custom_flags(libc::O_PATH).open(&path).map_err(|error| about("open", &path, error))
+fn open_path(path: PathBuf) -> io::Result<File> {
+    File::options().read(true).custom_flags(libc::O_PATH).open(&path).map_err(|error| with_path("open", &path, error))
 }
 
-fn call(
+fn mount_at(
     source: Option<&str>,
     target: &str,
     kind: Option<&str>,
     flags: MsFlags,
     options: Option<&str>,
 ) -> io::Result<()> {
-    mount(source, target, kind, flags, options).map_err(|error| about("mount on", Path::new(target), error.into()))
+    mount(source, target, kind, flags, options).map_err(|error| with_path("mount on", Path::new(target), error.into()))
 }
 
-fn about(action: &str, path: &Path, error: io::Error) -> io::Error {
+fn with_path(action: &str, path: &Path, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("can't {action} {}: {error}", path.display()))
 }

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 
 use network::netns::NetNs;
 
-use crate::cables;
 use crate::error::Error;
 use crate::exec::{Exec, Output};
 use crate::layout::{self, Files};
+use crate::links;
 use crate::process::Process;
 use crate::record::Record;
 use crate::sys::Namespaces;
@@ -36,8 +36,8 @@ impl Node {
     }
 
     /// Builds a command to run in the node's namespaces, outside its emulated machine.
-    pub(crate) fn around(&self, args: Vec<OsString>) -> Exec {
-        Exec::around(self.clone(), args)
+    pub(crate) fn command_in_namespaces(&self, args: Vec<OsString>) -> Exec {
+        Exec::in_namespaces(self.clone(), args)
     }
 
     /// Returns whether the node is an emulated machine.
@@ -64,11 +64,11 @@ impl Node {
 
     /// Returns the host paths of the data files of the node's replicas.
     pub fn replicas(&self) -> Result<Vec<PathBuf>, Error> {
-        let entries = |folder: &Path| -> Result<Vec<PathBuf>, Error> {
-            match fs::read_dir(folder) {
+        let entries = |dir: &Path| -> Result<Vec<PathBuf>, Error> {
+            match fs::read_dir(dir) {
                 Ok(entries) => Ok(entries.filter_map(|entry| Some(entry.ok()?.path())).collect()),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-                Err(error) => Err(Error::file("list", folder)(error)),
+                Err(error) => Err(Error::file("list", dir)(error)),
             }
         };
         let disks = entries(&self.state_dir().join("disks"))?;
@@ -99,7 +99,7 @@ impl Node {
 
     /// Opens the node's network namespace.
     pub fn network(&self) -> Result<NetNs, Error> {
-        cables::namespace(&self.name, Some(self.process()?))
+        links::namespace(&self.name, Some(self.process()?))
     }
 
     fn process(&self) -> Result<Process, Error> {

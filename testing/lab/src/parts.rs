@@ -10,7 +10,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use nix::unistd::{SysconfVar, sysconf};
 
-use crate::process::{Process, end};
+use crate::process::{Process, terminate};
 use crate::{Error, Node};
 
 /// A process of a node.
@@ -35,7 +35,7 @@ impl Part {
     }
 
     /// Returns whether a process with this command line is this part.
-    fn is(&self, line: &[String]) -> bool {
+    fn matches_command(&self, line: &[String]) -> bool {
         let program = line.first().and_then(|program| program.rsplit('/').next());
         // The guard may re-execute itself as `/proc/self/exe`.
         let is_ours = program.is_some_and(|program| ["cardume", "exe"].contains(&program));
@@ -66,10 +66,10 @@ pub(crate) fn guest(line: &[String]) -> Option<&str> {
 
 /// The vCPU time that proves that a guest has started. QEMU's setup takes about 1 ms per vCPU; the firmware's first
 /// steps take much longer.
-const BEGUN: Duration = Duration::from_millis(5);
+const STARTED_CPU_THRESHOLD: Duration = Duration::from_millis(5);
 
 /// Returns whether the guest has ever run in this process. An incoming migration or a standby has not.
-pub(crate) fn has_begun(pid: i32) -> bool {
+pub(crate) fn has_started(pid: i32) -> bool {
     // A stand-in for QEMU counts as running from the start.
     if fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| !name.starts_with("qemu")) {
         return true;
@@ -81,7 +81,7 @@ pub(crate) fn has_begun(pid: i32) -> bool {
         let nanos: u64 = used.split(' ').next()?.parse().ok()?;
         Some((name, Duration::from_nanos(nanos)))
     };
-    threads.filter_map(|thread| used(thread.ok()?)).any(|(_, used)| used >= BEGUN)
+    threads.filter_map(|thread| used(thread.ok()?)).any(|(_, used)| used >= STARTED_CPU_THRESHOLD)
 }
 
 /// The resource usage of one or more processes.
@@ -130,8 +130,9 @@ impl Node {
 
     /// Kills one of the node's processes and waits for its exit.
     pub fn kill_part(&self, part: &Part) -> Result<(), Error> {
-        let process = self.need("kill", part)?;
-        end(&[process], Signal::SIGKILL, Duration::ZERO).map_err(Error::process("kill", &self.called(part)))
+        let process = self.require_part("kill", part)?;
+        terminate(&[process], Signal::SIGKILL, Duration::ZERO)
+            .map_err(Error::process("kill", &self.describe_part(part)))
     }
 
     /// Pauses one of the node's processes (SIGSTOP), simulating a hang.
@@ -156,30 +157,31 @@ impl Node {
         let mut all = BTreeSet::new();
         for part in [Part::Daemon, Part::Guard] {
             all.extend(
-                frames(self.need("measure", &part)?.pid).map_err(Error::process("measure", &self.called(&part)))?,
+                page_frames(self.require_part("measure", &part)?.pid)
+                    .map_err(Error::process("measure", &self.describe_part(&part)))?,
             );
         }
-        Ok(all.len() as u64 * PAGE)
+        Ok(all.len() as u64 * PAGE_SIZE)
     }
 
     /// Returns the resource usage of one of the node's processes.
     pub fn usage_of(&self, part: &Part) -> Result<Usage, Error> {
-        usage(self.need("measure", part)?.pid).map_err(Error::process("measure", &self.called(part)))
+        usage(self.require_part("measure", part)?.pid).map_err(Error::process("measure", &self.describe_part(part)))
     }
 
     fn signal(&self, action: &'static str, part: &Part, signal: Signal) -> Result<(), Error> {
-        let failed = |error| Error::process(action, &self.called(part))(error);
+        let failed = |error| Error::process(action, &self.describe_part(part))(error);
         // Report an error if the process has exited in the meantime.
         let gone = || failed(io::ErrorKind::NotFound.into());
-        self.need(action, part)?.open().map_err(failed)?.ok_or_else(gone)?.signal(signal).map_err(failed)
+        self.require_part(action, part)?.open().map_err(failed)?.ok_or_else(gone)?.signal(signal).map_err(failed)
     }
 
-    fn called(&self, part: &Part) -> String {
+    fn describe_part(&self, part: &Part) -> String {
         format!("{part} of {}", self.name)
     }
 
-    fn need(&self, action: &'static str, part: &Part) -> Result<Process, Error> {
-        let none = || Error::process(action, &self.called(part))(io::ErrorKind::NotFound.into());
+    fn require_part(&self, action: &'static str, part: &Part) -> Result<Process, Error> {
+        let none = || Error::process(action, &self.describe_part(part))(io::ErrorKind::NotFound.into());
         self.find(part)?.ok_or_else(none)
     }
 
@@ -189,7 +191,9 @@ impl Node {
         let init = self.pid()?;
         let failed = || Error::process("look for processes of", &self.name);
         let inside = namespace(init).map_err(failed())?;
-        let is_it = |(pid, line): &(i32, Vec<String>)| part.is(line) && namespace(*pid).is_ok_and(|of| of == inside);
+        let is_it = |(pid, line): &(i32, Vec<String>)| {
+            part.matches_command(line) && namespace(*pid).is_ok_and(|of| of == inside)
+        };
         let found = command_lines().map_err(failed())?.into_iter().filter(is_it);
         // A child has its parent's command line between fork and exec, so pick the oldest live match.
         let alive = found.filter_map(|(pid, _)| Process::of(pid).ok()).filter(|process| process.is_alive());
@@ -216,10 +220,10 @@ pub(crate) fn command_lines() -> io::Result<Vec<(i32, Vec<String>)>> {
     Ok(found)
 }
 
-const PAGE: u64 = 4096;
+const PAGE_SIZE: u64 = 4096;
 
 /// Returns the page frame numbers mapped by a process (Linux, `admin-guide/mm/pagemap.rst`).
-fn frames(pid: i32) -> io::Result<Vec<u64>> {
+fn page_frames(pid: i32) -> io::Result<Vec<u64>> {
     const PRESENT: u64 = 1 << 63;
     const NUMBER: u64 = (1 << 55) - 1;
     let pagemap = fs::File::open(format!("/proc/{pid}/pagemap"))?;
@@ -227,9 +231,9 @@ fn frames(pid: i32) -> io::Result<Vec<u64>> {
     for line in fs::read_to_string(format!("/proc/{pid}/maps"))?.lines() {
         let mut bounds = line.split(['-', ' ']).map_while(|hex| u64::from_str_radix(hex, 16).ok());
         let (Some(from), Some(to)) = (bounds.next(), bounds.next()) else { continue };
-        let mut entries = vec![0; ((to - from) / PAGE * 8) as usize];
+        let mut entries = vec![0; ((to - from) / PAGE_SIZE * 8) as usize];
         // Kernel ranges yield an empty read.
-        let read = pagemap.read_at(&mut entries, from / PAGE * 8)?;
+        let read = pagemap.read_at(&mut entries, from / PAGE_SIZE * 8)?;
         let entries = entries[..read].as_chunks().0.iter().map(|entry| u64::from_ne_bytes(*entry));
         found.extend(entries.filter(|entry| entry & PRESENT != 0).map(|entry| entry & NUMBER));
     }
@@ -261,12 +265,12 @@ mod tests {
     #[test]
     fn parts_are_known_by_their_command_lines() {
         let line = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
-        assert!(Part::Guard.is(&line("/lab/bin/cardume guard --state-dir /var")));
-        assert!(!Part::Daemon.is(&line("cardume guard --state-dir /var")));
-        assert!(Part::named("daemon").is(&line("cardume daemon --state-dir /var")));
-        assert!(!Part::Daemon.is(&line("env cardume daemon")));
+        assert!(Part::Guard.matches_command(&line("/lab/bin/cardume guard --state-dir /var")));
+        assert!(!Part::Daemon.matches_command(&line("cardume guard --state-dir /var")));
+        assert!(Part::named("daemon").matches_command(&line("cardume daemon --state-dir /var")));
+        assert!(!Part::Daemon.matches_command(&line("env cardume daemon")));
         let qemu = line("qemu-system-x86_64 -name guest=vm1,debug-threads=on -S");
-        assert!(Part::named("vm1").is(&qemu));
-        assert!(!Part::named("vm").is(&qemu));
+        assert!(Part::named("vm1").matches_command(&qemu));
+        assert!(!Part::named("vm").matches_command(&qemu));
     }
 }

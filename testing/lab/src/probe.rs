@@ -15,17 +15,17 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use crate::exec::Running;
 use crate::{Error, Node};
 
-pub use inside::{in_console, missing, work};
+pub use inside::{in_console, lost_writes, workload_status};
 pub use pings::{PingLoss, Pings};
 pub use runs::{Change, RunWatch, Runs};
 
 /// The port of the guest's continuity service.
 pub const CONTINUITY_PORT: u16 = 7000;
 
-const CONNECT: Duration = Duration::from_millis(200);
-const ANSWER: Duration = Duration::from_millis(1000);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1000);
 /// The pause between requests and between connection attempts.
-const PAUSE: Duration = Duration::from_millis(10);
+const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// One response of the continuity service.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,18 +48,18 @@ pub struct Continuity {
 
 #[derive(Debug, Default)]
 struct Shared {
-    seen: Mutex<Seen>,
-    news: Condvar,
+    seen: Mutex<ProbeState>,
+    changed: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Seen {
+struct ProbeState {
     answers: Vec<Answer>,
     stop: bool,
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Seen> {
+    fn lock(&self) -> MutexGuard<'_, ProbeState> {
         self.seen.lock()
     }
 }
@@ -67,7 +67,7 @@ impl Shared {
 impl Continuity {
     /// Starts polling `guest` from `observer`.
     pub fn start(observer: &Node, guest: Ipv4Addr) -> Result<Continuity, Error> {
-        hurry_arp(observer)?;
+        shorten_arp_retry(observer)?;
         let namespace = observer.network()?;
         let shared = Arc::new(Shared::default());
         let of_thread = Arc::clone(&shared);
@@ -76,8 +76,8 @@ impl Continuity {
             // If the namespace can't be entered, callers time out for lack of responses.
             let _ = namespace.run(|| {
                 while !of_thread.lock().stop {
-                    let _ = ask(address, &of_thread);
-                    thread::sleep(PAUSE);
+                    let _ = poll_service(address, &of_thread);
+                    thread::sleep(PROBE_INTERVAL);
                 }
             });
         });
@@ -99,7 +99,7 @@ impl Continuity {
                     seen: format!("{} answers before", seen.answers.len()),
                 });
             }
-            self.shared.news.wait_for(&mut seen, left);
+            self.shared.changed.wait_for(&mut seen, left);
         }
         Ok(())
     }
@@ -116,11 +116,11 @@ impl Continuity {
 
     /// Stops polling and returns the responses.
     pub fn finish(mut self) -> History {
-        self.end();
+        self.stop_thread();
         History(std::mem::take(&mut self.shared.lock().answers))
     }
 
-    fn end(&mut self) {
+    fn stop_thread(&mut self) {
         self.shared.lock().stop = true;
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
@@ -130,15 +130,15 @@ impl Continuity {
 
 impl Drop for Continuity {
     fn drop(&mut self) {
-        self.end();
+        self.stop_thread();
     }
 }
 
 /// Polls over one connection until it breaks or the probe is stopped.
-fn ask(guest: SocketAddr, shared: &Shared) -> io::Result<()> {
-    let mut to = TcpStream::connect_timeout(&guest, CONNECT)?;
+fn poll_service(guest: SocketAddr, shared: &Shared) -> io::Result<()> {
+    let mut to = TcpStream::connect_timeout(&guest, CONNECT_TIMEOUT)?;
     to.set_nodelay(true)?;
-    to.set_read_timeout(Some(ANSWER))?;
+    to.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     let mut from = BufReader::new(to.try_clone()?);
     loop {
         to.write_all(b"?\n")?;
@@ -151,12 +151,12 @@ fn ask(guest: SocketAddr, shared: &Shared) -> io::Result<()> {
         let answer = Answer { at: Instant::now(), boot: boot.to_owned(), counter };
         let mut seen = shared.lock();
         seen.answers.push(answer);
-        shared.news.notify_all();
+        shared.changed.notify_all();
         if seen.stop {
             return Ok(());
         }
         drop(seen);
-        thread::sleep(PAUSE);
+        thread::sleep(PROBE_INTERVAL);
     }
 }
 
@@ -176,15 +176,15 @@ impl History {
     }
 
     /// Describes a reboot or a lost acknowledged write, if the history shows one.
-    pub fn broken(&self) -> Option<String> {
+    pub fn violation(&self) -> Option<String> {
         let booted = self.0.windows(2).find(|pair| pair[0].boot != pair[1].boot);
         booted
             .map(|pair| format!("the guest has booted: boot id {} became {}", pair[0].boot, pair[1].boot))
-            .or_else(|| self.forgotten())
+            .or_else(|| self.lost_write())
     }
 
     /// Describes a lost acknowledged write, if the history shows one. Reboots are allowed.
-    pub fn forgotten(&self) -> Option<String> {
+    pub fn lost_write(&self) -> Option<String> {
         // Each counter value is handed out once, so the values must increase.
         let back = self.0.windows(2).find(|pair| pair[1].counter <= pair[0].counter);
         back.map(|pair| {
@@ -223,7 +223,7 @@ pub struct FirstPing {
 impl FirstPing {
     /// Starts pinging `guest` from `observer` every 50 ms.
     pub fn start(observer: &Node, guest: Ipv4Addr) -> Result<FirstPing, Error> {
-        hurry_arp(observer)?;
+        shorten_arp_retry(observer)?;
         let mut ping = observer.command(["ping", "-n", "-i", "0.05", &guest.to_string()]).spawn()?;
         let (to, first) = mpsc::channel();
         if let Some(output) = ping.take_stdout() {
@@ -250,7 +250,7 @@ impl FirstPing {
 
 /// Makes the observer retry ARP every 50 ms instead of every second, so that the retry interval does not dominate the
 /// measurement.
-fn hurry_arp(observer: &Node) -> Result<(), Error> {
+fn shorten_arp_retry(observer: &Node) -> Result<(), Error> {
     let script = "for f in /proc/sys/net/ipv4/neigh/*/retrans_time_ms; do echo 50 >$f; done";
     let output = observer.exec(["sh", "-c", script])?;
     if output.status.success() {
@@ -274,23 +274,23 @@ mod tests {
     }
 
     #[test]
-    fn a_history_without_a_boot_or_a_loss_is_whole() {
-        let whole = history(&[(0, "a", 7), (10, "a", 8), (250, "a", 10), (260, "a", 11)]);
-        assert_eq!(whole.broken(), None);
-        assert_eq!(whole.longest_gap(), Some(Duration::from_millis(240)));
+    fn a_history_without_a_boot_or_a_loss_has_no_violation() {
+        let clean = history(&[(0, "a", 7), (10, "a", 8), (250, "a", 10), (260, "a", 11)]);
+        assert_eq!(clean.violation(), None);
+        assert_eq!(clean.longest_gap(), Some(Duration::from_millis(240)));
         assert_eq!(history(&[(0, "a", 1)]).longest_gap(), None);
     }
 
     #[test]
     fn boots_and_losses_are_noticed() {
-        assert!(history(&[(0, "a", 7), (10, "b", 8)]).broken().unwrap().contains("booted"));
-        assert!(history(&[(0, "a", 7), (10, "a", 7)]).broken().unwrap().contains("lost"));
+        assert!(history(&[(0, "a", 7), (10, "b", 8)]).violation().unwrap().contains("booted"));
+        assert!(history(&[(0, "a", 7), (10, "a", 7)]).violation().unwrap().contains("lost"));
         let booted = history(&[(0, "a", 7), (10, "b", 8), (20, "b", 9), (30, "c", 10)]);
         let start = booted.0[0].at;
         assert_eq!(booted.boots_since(start).len(), 2);
         assert_eq!(booted.boots_since(start + Duration::from_millis(11)), [booted.0[3].at]);
-        assert_eq!(booted.forgotten(), None);
-        assert!(history(&[(0, "a", 7), (10, "b", 6)]).forgotten().unwrap().contains("6 came after 7"));
+        assert_eq!(booted.lost_write(), None);
+        assert!(history(&[(0, "a", 7), (10, "b", 6)]).lost_write().unwrap().contains("6 came after 7"));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use crate::sys::PidFd;
 
 /// How long a killed process may take to exit. An init exits only after all processes in its PID namespace, which slow
 /// I/O can delay.
-const END: Duration = Duration::from_secs(20);
+const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A process identity that is unique within a boot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,7 +35,7 @@ impl Process {
 
     /// Returns whether the process is still running. A zombie is not.
     pub fn is_alive(self) -> bool {
-        matches!(stat(self.pid), Ok(Some((state, start))) if start == self.start && !ended(state))
+        matches!(stat(self.pid), Ok(Some((state, start))) if start == self.start && !is_dead_state(state))
     }
 
     /// Opens a pidfd, or returns `None` if the process has exited.
@@ -52,7 +52,7 @@ impl Process {
 
 /// Signals the processes and waits until all have exited. A process that survives a catchable signal for `timeout` is
 /// killed.
-pub(crate) fn end(processes: &[Process], signal: Signal, patience: Duration) -> io::Result<()> {
+pub(crate) fn terminate(processes: &[Process], signal: Signal, timeout: Duration) -> io::Result<()> {
     let mut open = Vec::new();
     for process in processes {
         if let Some(fd) = process.open()? {
@@ -61,10 +61,10 @@ pub(crate) fn end(processes: &[Process], signal: Signal, patience: Duration) -> 
         }
     }
     for fd in open {
-        if signal != Signal::SIGKILL && !fd.wait(patience)? {
+        if signal != Signal::SIGKILL && !fd.wait(timeout)? {
             fd.signal(Signal::SIGKILL)?;
         }
-        if !fd.wait(END)? {
+        if !fd.wait(KILL_TIMEOUT)? {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "a killed process did not exit"));
         }
     }
@@ -76,7 +76,7 @@ pub(crate) fn is_stopped(pid: i32) -> bool {
     matches!(stat(pid), Ok(Some(('T', _))))
 }
 
-fn ended(state: char) -> bool {
+fn is_dead_state(state: char) -> bool {
     matches!(state, 'Z' | 'X' | 'x')
 }
 
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_with_another_start_time_is_another_process() {
+    fn a_reused_pid_is_another_process() {
         let me = Process::current().unwrap();
         assert!(me.is_alive());
         let other = Process { start: me.start + 1, ..me };
@@ -131,11 +131,11 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_was_not_waited_for_is_ended() {
+    fn a_zombie_is_not_alive() {
         let mut child = std::process::Command::new("sleep").arg("100").spawn().unwrap();
         let process = Process::of(child.id() as i32).unwrap();
         assert!(process.is_alive());
-        end(&[process], Signal::SIGKILL, Duration::ZERO).unwrap();
+        terminate(&[process], Signal::SIGKILL, Duration::ZERO).unwrap();
         assert!(!process.is_alive());
         child.wait().unwrap();
     }

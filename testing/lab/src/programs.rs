@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use crate::error::Error;
-use crate::outlet;
+use crate::pdu;
 
 /// File name of the product.
 pub(crate) const PRODUCT: &str = "cardume";
@@ -59,7 +59,7 @@ pub(crate) fn install(product: &Path, bin: &Path) -> Result<(), Error> {
 
 /// Creates the symlinks for the programs' aliases.
 pub(crate) fn link(bin: &Path) -> Result<(), Error> {
-    for (name, program) in TOOLS.map(|tool| (tool, PRODUCT)).into_iter().chain([(outlet::AGENT, LAB)]) {
+    for (name, program) in TOOLS.map(|tool| (tool, PRODUCT)).into_iter().chain([(pdu::AGENT, LAB)]) {
         let link = bin.join(name);
         symlink(program, &link).map_err(Error::file("link", link))?;
     }

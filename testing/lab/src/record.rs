@@ -12,10 +12,10 @@ use nix::unistd::Uid;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
-use crate::cables::Cut;
 use crate::emulated::Machine;
 use crate::faultfs::DiskFaults;
 use crate::layout::Files;
+use crate::links::LinkFault;
 use crate::process::{self, Process};
 
 /// The persistent description of a lab, through which any process can find its members.
@@ -41,9 +41,9 @@ pub(crate) struct Member {
     /// The member's init, by host PID. `None` if it was never started or the lab has stopped it.
     pub process: Option<Process>,
     /// The fault on the public link.
-    pub public: Option<Cut>,
+    pub public: Option<LinkFault>,
     /// The fault on the replication link.
-    pub replication: Option<Cut>,
+    pub replication: Option<LinkFault>,
     /// The disk, if the lab has disk fault injection.
     pub disk: Option<FaultyDisk>,
     /// The delay relay, if one of the links has a delay.

@@ -19,20 +19,20 @@ use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
-use crate::launch::{Launch, orders, ready};
+use crate::launch::{Launch, read_config, ready};
 use crate::layout::Files;
-use crate::process::end;
+use crate::process::terminate;
 use crate::record::Record;
 
 /// The hidden subcommand that runs the relay.
 pub(crate) const COMMAND: &str = "lab-relay";
 
 /// The largest frame that a tap delivers: coalesced segments plus a header.
-const FRAME: usize = 66 << 10;
+const MAX_FRAME_SIZE: usize = 66 << 10;
 
 /// A link with a delay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Way {
+pub(crate) struct DelayedLink {
     /// The node's port on the switch.
     pub port: String,
     /// The bridge that the port belongs to.
@@ -42,63 +42,63 @@ pub(crate) struct Way {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Orders {
+struct RelayConfig {
     /// The PID of a process in the switch's namespace.
     switch: i32,
-    ways: Vec<Way>,
+    ways: Vec<DelayedLink>,
 }
 
 /// Returns the names of the interfaces created for a port: a bridge and two taps.
-pub(crate) fn parts(port: &str) -> [String; 3] {
+pub(crate) fn interfaces(port: &str) -> [String; 3] {
     ["b", "0", "1"].map(|part| format!("{port}.{part}"))
 }
 
 /// Stops a node's relay, if any, and starts a new one if any of its links has a delay.
-pub(crate) fn lay(files: &Files, record: &mut Record, node: &str, ways: Vec<Way>) -> Result<(), Error> {
+pub(crate) fn restart(files: &Files, record: &mut Record, node: &str, links: Vec<DelayedLink>) -> Result<(), Error> {
     let switch = record.member(crate::layout::SWITCH)?.running().map(|process| process.pid);
     let member = record.member_mut(node)?;
     if let Some(old) = member.relay.take() {
-        end(&[old], Signal::SIGKILL, Duration::ZERO).map_err(Error::process("stop the relay of", node))?;
+        terminate(&[old], Signal::SIGKILL, Duration::ZERO).map_err(Error::process("stop the relay of", node))?;
     }
-    let (Some(switch), false) = (switch, ways.is_empty()) else { return Ok(()) };
+    let (Some(switch), false) = (switch, links.is_empty()) else { return Ok(()) };
     let launch = Launch::start(files, node, COMMAND)?;
     member.relay = Some(launch.process);
     record.save(files)?;
-    launch.order(&Orders { switch, ways })
+    launch.configure(&RelayConfig { switch, ways: links })
 }
 
 /// Runs the relay process: creates the interfaces and forwards frames until it is killed.
 pub(crate) fn serve() -> io::Result<()> {
-    let Orders { switch, ways } = orders()?;
+    let RelayConfig { switch, ways: links } = read_config()?;
     let switch = NetNs::of_process(switch).map_err(io::Error::other)?;
-    let mut carriers = Vec::new();
-    for way in ways {
-        let ends = switch.configure(async |net| open(&net, &way).await).map_err(io::Error::other)?;
-        let late = Duration::from_millis(u64::from(way.late_ms));
+    let mut threads = Vec::new();
+    for link in links {
+        let ends = switch.configure(async |net| open(&net, &link).await).map_err(io::Error::other)?;
+        let delay = Duration::from_millis(u64::from(link.late_ms));
         let [near, far] = ends.map(File::from);
-        carriers.push(carry(near.try_clone()?, far.try_clone()?, late));
-        carriers.push(carry(far, near, late));
+        threads.push(forward_delayed(near.try_clone()?, far.try_clone()?, delay));
+        threads.push(forward_delayed(far, near, delay));
     }
     ready()?;
-    for carrier in carriers {
+    for handle in threads {
         // The threads exit only on a bug, which cuts the link.
-        let _ = carrier.join();
+        let _ = handle.join();
     }
     Ok(())
 }
 
-async fn open(net: &Netlink, way: &Way) -> Result<[OwnedFd; 2], network::Error> {
-    let [own, near, far] = parts(&way.port);
+async fn open(net: &Netlink, link: &DelayedLink) -> Result<[OwnedFd; 2], network::Error> {
+    let [own, near, far] = interfaces(&link.port);
     bridge::create(net, &own, None).await?;
-    bridge::attach(net, &own, &way.port).await?;
+    bridge::attach(net, &own, &link.port).await?;
     Ok([
         tap::create(net, &near, &Attachment::bridged(&own), "relay").await?,
-        tap::create(net, &far, &Attachment::bridged(&way.bridge), "relay").await?,
+        tap::create(net, &far, &Attachment::bridged(&link.bridge), "relay").await?,
     ])
 }
 
 /// Forwards frames from one tap to the other after a delay.
-fn carry(mut from: File, mut to: File, late: Duration) -> thread::JoinHandle<()> {
+fn forward_delayed(mut from: File, mut to: File, delay: Duration) -> thread::JoinHandle<()> {
     let (sender, frames) = mpsc::channel::<(Instant, Vec<u8>)>();
     thread::spawn(move || {
         for (due, frame) in frames {
@@ -108,9 +108,9 @@ fn carry(mut from: File, mut to: File, late: Duration) -> thread::JoinHandle<()>
         }
     });
     thread::spawn(move || {
-        let mut buffer = vec![0; FRAME];
+        let mut buffer = vec![0; MAX_FRAME_SIZE];
         while let Ok(length) = from.read(&mut buffer) {
-            if sender.send((Instant::now() + late, buffer[..length].to_vec())).is_err() {
+            if sender.send((Instant::now() + delay, buffer[..length].to_vec())).is_err() {
                 return;
             }
         }

@@ -135,7 +135,7 @@ pub(crate) fn unblock_signals(command: &mut Command) {
 
 /// Marks all descriptors above standard error close-on-exec, so that a lock held by the caller does not live as long as
 /// the lab.
-pub(crate) fn pass_nothing_on() -> io::Result<()> {
+pub(crate) fn close_fds_on_exec() -> io::Result<()> {
     // SAFETY: a system call with integer arguments. It only sets flags and closes no descriptor.
     Errno::result(unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) })?;
     Ok(())

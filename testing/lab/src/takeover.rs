@@ -5,17 +5,17 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail};
-use model::{Evidence, Happening, Record};
+use model::{Evidence, HistoryEvent, Record};
 use protocol::wire::{Request, Why};
 
 use crate::probe::{Continuity, FirstPing, History, RunWatch};
 use crate::{Api, Lab};
 
 /// The timeout for each expected event.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of guest responses to wait for before and after the fault.
 const ANSWERS: usize = 10;
-const POLL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The time of a fault, on the monotonic and the wall clock.
 #[derive(Debug, Clone, Copy)]
@@ -41,7 +41,7 @@ impl Fault {
 
 /// The recorded milestones of a takeover, as times since the fault.
 #[derive(Debug, Clone)]
-pub(crate) struct Recorded {
+pub(crate) struct TakeoverTimes {
     /// When the node was declared dead.
     pub declared: Duration,
     /// The evidence that made the declaration safe.
@@ -52,7 +52,7 @@ pub(crate) struct Recorded {
 
 /// A guest that is probed while a fault is injected into its node.
 #[derive(Debug)]
-pub(crate) struct Watched {
+pub(crate) struct WatchedGuest {
     name: String,
     address: Ipv4Addr,
     service: Continuity,
@@ -62,7 +62,7 @@ pub(crate) struct Watched {
 
 /// What the guest's clients observed, as times since the fault.
 #[derive(Debug)]
-pub(crate) struct Users {
+pub(crate) struct ClientView {
     /// The first ping reply.
     pub ping: Duration,
     /// The first response of the guest's service.
@@ -71,12 +71,12 @@ pub(crate) struct Users {
     pub history: History,
 }
 
-impl Watched {
+impl WatchedGuest {
     /// Starts probing a guest and waits until it responds.
-    pub fn begin(lab: &Lab, name: &str, address: Ipv4Addr) -> anyhow::Result<Watched> {
+    pub fn start(lab: &Lab, name: &str, address: Ipv4Addr) -> anyhow::Result<WatchedGuest> {
         let service = Continuity::start(&lab.client()?, address)?;
-        service.wait(ANSWERS, PATIENCE)?;
-        Ok(Watched { name: name.to_owned(), address, service, ping: None })
+        service.wait(ANSWERS, WAIT_TIMEOUT)?;
+        Ok(WatchedGuest { name: name.to_owned(), address, service, ping: None })
     }
 
     /// Returns the guest's name.
@@ -85,57 +85,63 @@ impl Watched {
     }
 
     /// Starts pinging. Call it immediately after the fault, so that any reply comes from the new run.
-    pub fn fault_is_done(&mut self, lab: &Lab) -> anyhow::Result<()> {
+    pub fn start_ping(&mut self, lab: &Lab) -> anyhow::Result<()> {
         self.ping = Some(FirstPing::start(&lab.client()?, self.address)?);
         Ok(())
     }
 
     /// Waits until the guest has rebooted and responds again, and returns the observations.
-    pub fn end(mut self, fault: Fault) -> anyhow::Result<Users> {
-        let ping = self.ping.take().context("the guest is not pinged yet")?.wait(PATIENCE)?;
-        let deadline = Instant::now() + PATIENCE;
+    pub fn finish(mut self, fault: Fault) -> anyhow::Result<ClientView> {
+        let ping = self.ping.take().context("the guest is not pinged yet")?.wait(WAIT_TIMEOUT)?;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         // A response that was in flight at the fault does not belong to the new run.
         while self.service.boots_since(fault.at) == 0 {
             if Instant::now() > deadline {
-                bail!("{} did not reboot and respond within {PATIENCE:?}", self.name);
+                bail!("{} did not reboot and respond within {WAIT_TIMEOUT:?}", self.name);
             }
-            self.service.wait(1, PATIENCE)?;
+            self.service.wait(1, WAIT_TIMEOUT)?;
         }
-        self.service.wait(ANSWERS, PATIENCE)?;
+        self.service.wait(ANSWERS, WAIT_TIMEOUT)?;
         let history = self.service.finish();
-        if let Some(forgotten) = history.forgotten() {
+        if let Some(forgotten) = history.lost_write() {
             bail!("{}: {forgotten}", self.name);
         }
         let again = *history.boots_since(fault.at).first().context("the guest was not booted")?;
-        Ok(Users { ping: ping.saturating_duration_since(fault.at), answer: again - fault.at, history })
+        Ok(ClientView { ping: ping.saturating_duration_since(fault.at), answer: again - fault.at, history })
     }
 }
 
 /// Polls `seen_by` until the cluster has recorded the takeover of `instance` from `node`, and returns its times.
-pub(crate) fn recorded(lab: &Lab, seen_by: &str, node: &str, instance: &str, fault: Fault) -> anyhow::Result<Recorded> {
+pub(crate) fn recorded(
+    lab: &Lab,
+    seen_by: &str,
+    node: &str,
+    instance: &str,
+    fault: Fault,
+) -> anyhow::Result<TakeoverTimes> {
     let api = Api::of(&lab.node(seen_by)?)?;
     // Requests fail while a new master is being elected.
-    let records = |name: &str| -> Vec<(Duration, Happening)> {
+    let records = |name: &str| -> Vec<(Duration, HistoryEvent)> {
         let events = api.call::<Why>(&Request::Why { name: name.to_owned() }).map_or_else(|_| vec![], |why| why.events);
         events.into_iter().filter_map(|it| Some((fault.until(&it.record)?, it.record.what))).collect()
     };
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let dead = records(node).into_iter().find_map(|(at, what)| match what {
-            Happening::NodeDead { evidence, .. } => Some((at, evidence)),
+            HistoryEvent::NodeDead { evidence, .. } => Some((at, evidence)),
             _ => None,
         });
         let started = records(instance).into_iter().find_map(|(at, what)| match what {
-            Happening::Started { .. } => Some(at),
+            HistoryEvent::Started { .. } => Some(at),
             _ => None,
         });
         if let (Some((declared, evidence)), Some(started)) = (dead, started) {
-            return Ok(Recorded { declared, evidence, started });
+            return Ok(TakeoverTimes { declared, evidence, started });
         }
         if Instant::now() > deadline {
             bail!("'cardume why' does not report that {node} died and that {instance} was started elsewhere");
         }
-        thread::sleep(POLL);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -143,6 +149,6 @@ pub(crate) fn recorded(lab: &Lab, seen_by: &str, node: &str, instance: &str, fau
 /// there.
 pub(crate) fn promoted(runs: &RunWatch, guest: &str, node: &str, fault: Fault) -> anyhow::Result<Duration> {
     let what = format!("{guest} starting on {node}");
-    let at = runs.wait(&what, PATIENCE, |seen| seen.first(guest, node, true, fault.at))?;
+    let at = runs.wait(&what, WAIT_TIMEOUT, |seen| seen.first(guest, node, true, fault.at))?;
     Ok(at - fault.at)
 }

@@ -1,6 +1,6 @@
 //! Exhaustive model check of exemptions (protocol, 7.5).
 //!
-//! The replicated record is the production [`Exemptions`], and the node's is the production [`Mark`]. The model has one
+//! The replicated record is the production [`Exemptions`], and the node's is the production [`ExemptionMark`]. The model has one
 //! node with one guest, and masters that may propose anything at any time, regardless of which nodes are absent, so
 //! safety does not depend on a failure detector. The node may read any prefix of the Raft log, including a shorter one
 //! after a restart. Leases are abstracted to what the lease model proves: a node is declared dead only while it has
@@ -11,15 +11,15 @@ mod explore;
 
 use std::collections::BTreeSet;
 
-use ha_rules::exemption::Mark;
+use ha_rules::exemption::ExemptionMark;
 use model::{Exemption, Exemptions, NodeId};
 use stateright::{Model, Property};
 
-use explore::{MOST_STEPS, explore};
+use explore::{MAX_STEPS, explore};
 
 const NODE: NodeId = NodeId(1);
 /// The maximum number of changes: two rounds of exempt, revoke and end, and one more exemption.
-const CHANGES: usize = 7;
+const MAX_CHANGES: usize = 7;
 
 const ALONE: &str = "the guest writes without a lease";
 const TAKEN_OVER: &str = "the guest is taken over after it wrote alone";
@@ -56,8 +56,8 @@ struct World {
     asked: BTreeSet<u64>,
     /// The revocations that the node has confirmed. The commits may come late.
     confirmed: BTreeSet<u64>,
-    mark: Mark,
-    stored: Mark,
+    mark: ExemptionMark,
+    stored: ExemptionMark,
     lease: bool,
     /// Whether the guard pauses the guest without a lease.
     protected: bool,
@@ -95,7 +95,7 @@ impl World {
 
     fn change(&mut self, change: impl FnOnce(&mut Exemptions) -> bool) {
         let mut next = self.newest().clone();
-        if change(&mut next) && self.log.len() <= CHANGES {
+        if change(&mut next) && self.log.len() <= MAX_CHANGES {
             self.log.push(next);
         }
     }
@@ -111,7 +111,7 @@ impl Spec {
     }
 
     fn read(&self, world: &mut World, at: usize) {
-        let seen = Mark::of(1, &world.log[at], NODE);
+        let seen = ExemptionMark::of(1, &world.log[at], NODE);
         if seen > world.mark || !self.has(Without::Order) {
             world.mark = seen;
         }
@@ -129,8 +129,8 @@ impl Model for Spec {
             taken_over: false,
             asked: BTreeSet::new(),
             confirmed: BTreeSet::new(),
-            mark: Mark::default(),
-            stored: Mark::default(),
+            mark: ExemptionMark::default(),
+            stored: ExemptionMark::default(),
             lease: true,
             protected: true,
             ahead: false,
@@ -215,7 +215,7 @@ impl Model for Spec {
 
 #[test]
 fn no_guest_is_taken_over_that_may_run_or_has_written_alone() {
-    let mut found = explore("exemptions", Spec(None), MOST_STEPS);
+    let mut found = explore("exemptions", Spec(None), MAX_STEPS);
     assert!(found.violated.is_empty(), "{:#?}", found.violated);
     assert!(found.exhausted, "there are more states");
     found.reached.sort_unstable();
@@ -226,7 +226,7 @@ fn no_guest_is_taken_over_that_may_run_or_has_written_alone() {
 fn every_rule_is_needed() {
     use Without::{Commit, Confirmation, Guard, Immunity, Order, Outdate, Serial, StoredMark};
     for rule in [Commit, Immunity, Confirmation, StoredMark, Order, Guard, Outdate, Serial] {
-        let found = explore(&format!("without {rule:?}"), Spec(Some(rule)), MOST_STEPS);
+        let found = explore(&format!("without {rule:?}"), Spec(Some(rule)), MAX_STEPS);
         assert!(!found.violated.is_empty(), "nothing shows that {rule:?} is left out");
     }
 }

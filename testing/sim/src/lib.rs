@@ -10,10 +10,10 @@
 //! | [`leases`] | the behaviour of leases under packet loss and CPU contention |
 
 pub mod cluster;
+mod device;
 pub mod disaster;
 pub mod disk;
 pub mod leases;
-mod medium;
 mod oracle;
 mod records;
 #[cfg(test)]

@@ -4,12 +4,12 @@
 //! other values are allowed: the last acknowledged one and any that are unanswered. The same is tracked separately for
 //! flushed writes (G1).
 
-use crate::medium::UNIT;
+use crate::device::UNIT;
 
 #[derive(Clone, Debug)]
 struct Value {
     stamp: u64,
-    begun: u64,
+    started: u64,
     acked: Option<u64>,
     flushed: Option<u64>,
 }
@@ -21,7 +21,7 @@ pub struct Oracle {
 
 impl Oracle {
     pub fn new(units: usize) -> Self {
-        let zero = Value { stamp: 0, begun: 0, acked: Some(0), flushed: Some(0) };
+        let zero = Value { stamp: 0, started: 0, acked: Some(0), flushed: Some(0) };
         Self { units: vec![vec![zero]; units], clock: 1 }
     }
 
@@ -41,24 +41,24 @@ impl Oracle {
 
     /// Records the start of a write. `stamp` is zero for a discard.
     pub fn begin(&mut self, units: std::ops::Range<usize>, stamp: u64) -> u64 {
-        let begun = self.tick();
+        let started = self.tick();
         for unit in units {
-            self.units[unit].push(Value { stamp, begun, acked: None, flushed: None });
+            self.units[unit].push(Value { stamp, started, acked: None, flushed: None });
         }
-        begun
+        started
     }
 
     /// Records the acknowledgement of a write.
-    pub fn ack(&mut self, units: std::ops::Range<usize>, begun: u64, fua: bool) {
+    pub fn ack(&mut self, units: std::ops::Range<usize>, started: u64, fua: bool) {
         let now = self.tick();
         for unit in units {
-            for value in self.units[unit].iter_mut().filter(|value| value.begun == begun) {
+            for value in self.units[unit].iter_mut().filter(|value| value.started == started) {
                 value.acked.get_or_insert(now);
                 if fua {
                     value.flushed.get_or_insert(now);
                 }
             }
-            self.forget(unit);
+            self.prune(unit);
         }
     }
 
@@ -74,7 +74,7 @@ impl Oracle {
             for value in self.units[unit].iter_mut().filter(|value| value.acked.is_some_and(|at| at <= since)) {
                 value.flushed.get_or_insert(now);
             }
-            self.forget(unit);
+            self.prune(unit);
         }
     }
 
@@ -107,19 +107,19 @@ impl Oracle {
     pub fn expose(&mut self, shown: &[u64], pending: &[u64]) {
         let now = self.tick();
         for (unit, stamp) in shown.iter().enumerate() {
-            self.units[unit].retain(|value| value.acked.is_none() && pending.contains(&value.begun));
-            self.units[unit].push(Value { stamp: *stamp, begun: 0, acked: Some(0), flushed: Some(now) });
+            self.units[unit].retain(|value| value.acked.is_none() && pending.contains(&value.started));
+            self.units[unit].push(Value { stamp: *stamp, started: 0, acked: Some(0), flushed: Some(now) });
         }
     }
 
     /// Drops values that can never reappear, to keep the lists short. Anything that such a value excludes is also
     /// excluded by the write that excludes it.
-    fn forget(&mut self, unit: usize) {
+    fn prune(&mut self, unit: usize) {
         let values = self.units[unit].clone();
         self.units[unit].retain(|value| !excluded(&values, value, |later| later.flushed));
     }
 }
 
 fn excluded(values: &[Value], value: &Value, by: impl Fn(&Value) -> Option<u64>) -> bool {
-    value.acked.is_some_and(|acked| values.iter().any(|later| by(later).is_some() && acked < later.begun))
+    value.acked.is_some_and(|acked| values.iter().any(|later| by(later).is_some() && acked < later.started))
 }

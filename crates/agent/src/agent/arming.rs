@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use fsutil::{Durability, atomic_write};
 use ha_rules::guard::Protection;
-use hypervisor::Carrier;
+use hypervisor::VmId;
 use model::{Instance, NodeId, ParamValue, RunId, State};
 use parking_lot::Mutex;
 use protocol::{ErrorCode, Failure};
@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use super::{Agent, mirror_failed, run_number};
 
 /// Timeout for the replicas to persist strict mode.
-const STORE: Duration = Duration::from_secs(5);
+const STRICT_STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether this node has reported that it is ready to be armed. Persisted, because it must survive a crash.
 pub struct Arming {
@@ -54,19 +54,19 @@ impl Ready {
 
 impl Arming {
     pub fn new(state_dir: &std::path::Path) -> Self {
-        let mark = crate::home::armed_mark(state_dir);
+        let mark = crate::state_dir::armed_mark(state_dir);
         let arming = Self {
             mark,
             ready: watch::Sender::new(None),
             strict: watch::Sender::new(false),
             changing: Mutex::default(),
         };
-        arming.read();
+        arming.reload();
         arming
     }
 
     /// Reloads the marker file.
-    pub fn read(&self) {
+    pub fn reload(&self) {
         let ready = match std::fs::read_to_string(&self.mark) {
             Ok(text) => Some(Ready::parse(&text).unwrap_or(Ready::Unknown)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -113,7 +113,7 @@ impl Arming {
 
     /// Clears readiness if the node was disarmed after it became ready; earlier disarmings can arrive at any time.
     /// Readiness ends even if the marker can't be removed, and is then cleared again after a restart.
-    fn end(&self, now: Ready) -> io::Result<()> {
+    fn clear_if_disarmed(&self, now: Ready) -> io::Result<()> {
         let _changing = self.changing.lock();
         if self.get().is_none_or(|since| since == Ready::Unknown || since >= now) {
             return Ok(());
@@ -128,7 +128,7 @@ impl Arming {
 }
 
 /// How long a guest that is ready to run waits for the node's lease.
-const LEASE: Duration = Duration::from_secs(5);
+const LEASE_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Agent {
     /// Prepares for being armed, or for the end of an exemption. On return, this node enforces leases and strict mode,
@@ -142,23 +142,25 @@ impl Agent {
         if !guard.holds() {
             return refused("this node's guard has no lease yet");
         }
-        let keeper = self.keeper()?;
-        let Some(newest) = keeper.newest().await else { return refused("the replicated log can't be reached") };
+        let replica_manager = self.replica_manager()?;
+        let Some(newest) = replica_manager.barrier_state().await else {
+            return refused("the replicated log can't be reached");
+        };
         self.exemption
-            .follow(&newest, keeper.node(), true)
+            .follow(&newest, replica_manager.node(), true)
             .await
             .map_err(|error| Failure::failed(format!("The end of this node's exemption can't be stored: {error}")))?;
         if self.exemption.is_active() {
             return refused("this node is exempt from its lease");
         }
-        self.store_ready(Ready::at(&newest, keeper.node()))
+        self.store_ready(Ready::at(&newest, replica_manager.node()))
             .await
             .map_err(|error| Failure::failed(format!("This node cannot record that it is armed: {error}")))?;
-        keeper.all_strict(STORE).await.map_err(mirror_failed)?;
-        let state = keeper.state();
-        for (run, carrier) in self.here().await {
+        replica_manager.wait_all_strict(STRICT_STORE_TIMEOUT).await.map_err(mirror_failed)?;
+        let state = replica_manager.state();
+        for (run, vm_id) in self.local_runs().await {
             let protection = self.protection_of(&state, run).unwrap_or(Protection::Unfenced);
-            if let Err(error) = guard.register(run, carrier, protection).await
+            if let Err(error) = guard.register(run, vm_id, protection).await
                 && self.runs().await.contains(&run)
             {
                 return Err(Failure::failed(format!("Run {run} can't be registered with the guard: {error}")));
@@ -172,12 +174,12 @@ impl Agent {
 
     /// Handles being disarmed: disks follow their mode in the state, and runs are no longer protected.
     pub(super) async fn disarm(&self) -> Result<(), Failure> {
-        let keeper = self.keeper()?;
-        let newest = keeper.newest().await.ok_or_else(|| {
+        let replica_manager = self.replica_manager()?;
+        let newest = replica_manager.barrier_state().await.ok_or_else(|| {
             Failure::failed("Cannot tell whether this node was disarmed: the replicated log can't be reached")
         })?;
-        self.follow_arming(&newest, keeper.node()).await;
-        self.tell_runs(&newest).await;
+        self.follow_arming(&newest, replica_manager.node()).await;
+        self.sync_runs_with_guard(&newest).await;
         Ok(())
     }
 
@@ -195,7 +197,7 @@ impl Agent {
                 self.arming.set(Some(now));
             }
         } else if self.arming.get().is_some_and(|since| since < now)
-            && let Err(error) = self.arming.end(now)
+            && let Err(error) = self.arming.clear_if_disarmed(now)
         {
             tracing::warn!(%error, "cannot remove the marker that says that this node is armed");
         }
@@ -226,43 +228,45 @@ impl Agent {
     }
 
     /// Returns the runs in this node's hypervisors, with their VM identities.
-    async fn here(&self) -> Vec<(RunId, Option<Carrier>)> {
+    async fn local_runs(&self) -> Vec<(RunId, Option<VmId>)> {
         let mut runs = Vec::new();
         for driver in self.hypervisors.values() {
             let found = driver.list().await.into_iter();
-            runs.extend(found.filter_map(|running| Some((run_number(&running.run)?, running.carrier))));
+            runs.extend(found.filter_map(|running| Some((run_number(&running.run)?, running.vm_id))));
         }
         runs
     }
 
     /// Sends the guard any changes to the local runs and their protection.
-    pub(crate) async fn tell_runs(&self, state: &State) {
-        let here = self.here().await;
+    pub(crate) async fn sync_runs_with_guard(&self, state: &State) {
+        let here = self.local_runs().await;
         let all = here.iter().map(|(run, _)| *run).collect();
         self.guard.retain(&all);
         // A single pass, because this runs for every Raft log entry.
         let instances: BTreeMap<RunId, &Instance> = runs(state).filter(|(run, _)| all.contains(run)).collect();
-        for (run, carrier) in here {
+        for (run, vm_id) in here {
             let known = || self.guard.protection(run).unwrap_or(self.strongest_protection());
             let protection = instances.get(&run).map_or_else(known, |instance| self.protection(state, instance));
-            self.guard.know(run, carrier, protection);
+            self.guard.register_async(run, vm_id, protection);
         }
     }
 
     /// Registers a run with the guard before its guest resumes. Fails if the guest must not run.
-    pub(super) async fn before_it_runs(&self, run: RunId, carrier: Option<Carrier>) -> Result<(), Failure> {
-        let protection = match self.keeper() {
-            Ok(keeper) => self.protection_of(&keeper.state(), run).unwrap_or(self.strongest_protection()),
+    pub(super) async fn register_with_guard(&self, run: RunId, vm_id: Option<VmId>) -> Result<(), Failure> {
+        let protection = match self.replica_manager() {
+            Ok(replica_manager) => {
+                self.protection_of(&replica_manager.state(), run).unwrap_or(self.strongest_protection())
+            }
             Err(_) => Protection::None,
         };
-        let registered = self.guard.register(run, carrier, protection).await;
+        let registered = self.guard.register(run, vm_id, protection).await;
         if !protection.needs_lease() {
             return Ok(());
         }
         let text = match registered {
             Err(error) => error.to_string(),
             // After a guard restart, the lease arrives with the master's next answer.
-            Ok(()) if !self.guard.gets_lease(LEASE).await => "this node has no lease now".into(),
+            Ok(()) if !self.guard.wait_for_lease(LEASE_WAIT_TIMEOUT).await => "this node has no lease now".into(),
             Ok(()) => return Ok(()),
         };
         Err(Failure::failed(format!("Run {run} must not be resumed: {text}")))
@@ -282,7 +286,7 @@ fn runs(state: &State) -> impl Iterator<Item = (RunId, &Instance)> {
 fn counts_on_guard(state: &State, instance: &Instance) -> bool {
     let unfenced = || state.filled_beparams(&instance.beparams).get("ha_unfenced").and_then(ParamValue::as_bool);
     let owner = instance.owner.and_then(|owner| state.nodes.get(&owner.node));
-    instance.disk_template.is_anywhere()
+    instance.disk_template.runs_on_any_node()
         && (unfenced() == Some(true) || owner.is_some_and(|node| node.watchdog_s.is_some()))
 }
 
@@ -298,7 +302,7 @@ mod tests {
         read().store(Ready::Since(1, 0)).unwrap();
         let arming = read();
         assert_eq!((arming.get(), arming.is_strict()), (Some(Ready::Since(1, 0)), true));
-        arming.end(Ready::Since(1, 1)).unwrap();
+        arming.clear_if_disarmed(Ready::Since(1, 1)).unwrap();
         assert_eq!((arming.get(), arming.is_strict(), read().get()), (None, false, None));
     }
 
@@ -312,19 +316,19 @@ mod tests {
 
     /// Otherwise the master would commit that the node is armed while its guests can outlive their lease.
     #[test]
-    fn late_news_of_a_disarming_does_not_undo_the_next_arming() {
+    fn a_stale_disarming_does_not_undo_the_next_arming() {
         let dir = tempfile::tempdir().unwrap();
         let arming = Arming::new(dir.path());
         arming.store(Ready::Since(1, 1)).unwrap();
         arming.store(Ready::Since(1, 0)).unwrap();
-        arming.end(Ready::Since(1, 1)).unwrap();
+        arming.clear_if_disarmed(Ready::Since(1, 1)).unwrap();
         assert!(arming.is_strict());
-        arming.end(Ready::Since(2, 0)).unwrap();
+        arming.clear_if_disarmed(Ready::Since(2, 0)).unwrap();
         assert!(!arming.is_strict(), "a forced recovery disarms all, and may forget disarmings");
     }
 
     #[test]
-    fn who_follows_hears_of_each_change_once() {
+    fn subscribers_see_each_change_once() {
         let dir = tempfile::tempdir().unwrap();
         let arming = Arming::new(dir.path());
         let mut strict = arming.strict();
@@ -332,14 +336,14 @@ mod tests {
         assert!(strict.has_changed().unwrap() && *strict.borrow_and_update());
         arming.store(Ready::Since(1, 1)).unwrap();
         assert!(!strict.has_changed().unwrap());
-        arming.end(Ready::Since(1, 2)).unwrap();
+        arming.clear_if_disarmed(Ready::Since(1, 2)).unwrap();
         assert!(strict.has_changed().unwrap() && !*strict.borrow_and_update());
     }
 
     #[test]
     fn a_mark_that_is_damaged_counts() {
         let dir = tempfile::tempdir().unwrap();
-        std::fs::write(crate::home::armed_mark(dir.path()), [0xff; 8]).unwrap();
+        std::fs::write(crate::state_dir::armed_mark(dir.path()), [0xff; 8]).unwrap();
         assert!(Arming::new(dir.path()).is_strict());
     }
 

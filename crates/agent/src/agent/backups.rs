@@ -15,20 +15,20 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 
 use super::{Agent, hypervisor_failed};
-use crate::tolerance::{Origin, lease};
+use crate::remus::{Origin, lease};
 
 /// Xen's directory for saved domains. Kept apart from the Raft log, for which a full disk is worse.
-const FOLDER: &str = "/var/lib/xen";
+const CHECKPOINT_DIR: &str = "/var/lib/xen";
 /// Maximum age of a usable checkpoint, beyond the leases that expire before a takeover. A guest that ran longer without
 /// its backup is booted instead, since nobody expects it to go back that far.
-const FRESH: Duration = Duration::from_secs(30);
+const CHECKPOINT_TTL: Duration = Duration::from_secs(30);
 /// Timeout for restoring a domain from a checkpoint.
-const RESTORE: Duration = Duration::from_secs(120);
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The time of the last write to each of a guest's disks; `None` unless all are known.
 type Stamps = Option<Vec<Instant>>;
 
-struct Kept {
+struct StoredBackup {
     origin: Origin,
     backup: Backup<Stamps>,
     /// Dropping this stops the receiver, since a dead primary never closes the stream.
@@ -37,21 +37,21 @@ struct Kept {
 
 /// The checkpoints that this node holds for other nodes.
 #[derive(Default)]
-pub(crate) struct Backups(Mutex<BTreeMap<InstanceId, Kept>>);
+pub(crate) struct Backups(Mutex<BTreeMap<InstanceId, StoredBackup>>);
 
 impl Backups {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<InstanceId, Kept>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<InstanceId, StoredBackup>> {
         self.0.lock()
     }
 
     /// Drops the checkpoints from which no guest can resume here.
     pub fn sweep(&self, state: &State, here: model::NodeId) {
-        self.lock().retain(|id, Kept { origin, .. }| {
+        self.lock().retain(|id, StoredBackup { origin, .. }| {
             let Some(instance) = state.instances.get(id) else { return false };
-            let Some(tolerance) = state.tolerance(instance) else { return false };
+            let Some(tolerance) = state.fault_tolerance(instance) else { return false };
             match instance.owner {
                 _ if instance.run == Some(origin.run) => tolerance.backup == Some(here),
-                Some(owner) => owner.node == here && state.is_void(origin.owner),
+                Some(owner) => owner.node == here && state.has_ended(origin.owner),
                 None => false,
             }
         });
@@ -60,39 +60,46 @@ impl Backups {
 
 impl Agent {
     async fn stamps(&self, disks: &[DiskId]) -> Stamps {
-        let keeper = self.keeper().ok()?;
-        futures::future::join_all(disks.iter().map(|disk| keeper.last_change(*disk))).await.into_iter().collect()
+        let replica_manager = self.replica_manager().ok()?;
+        futures::future::join_all(disks.iter().map(|disk| replica_manager.last_change(*disk)))
+            .await
+            .into_iter()
+            .collect()
     }
 
     /// Receives a guest's checkpoints, replacing any earlier ones, until they are no longer needed.
-    pub(crate) async fn keep_checkpoints(
+    pub(crate) async fn receive_checkpoints(
         &self,
         origin: Origin,
         disks: &[DiskId],
         stream: impl AsyncRead + AsyncWrite + Unpin,
     ) -> io::Result<()> {
-        let backup = Backup::new(Path::new(FOLDER))?;
-        let (_receiving, over) = oneshot::channel();
-        self.backups.lock().insert(origin.instance, Kept { origin, backup: backup.clone(), _receiving });
+        let backup = Backup::new(Path::new(CHECKPOINT_DIR))?;
+        let (_receiving, cancelled) = oneshot::channel();
+        self.backups.lock().insert(origin.instance, StoredBackup { origin, backup: backup.clone(), _receiving });
         tokio::select! {
             ended = backup.receive(stream, || self.stamps(disks)) => ended.map(drop),
-            _ = over => Ok(()),
+            _ = cancelled => Ok(()),
         }
     }
 
     /// Restores a run, paused, from its predecessor's last checkpoint. Returns `None` if it must boot instead. The
     /// disks already serve the new run, so the predecessor can no longer write.
-    pub(super) async fn revive(&self, spec: &InstanceSpec, machine: &MachineSpec) -> Result<Option<Running>, Failure> {
-        let Some(Kept { origin, backup, .. }) = self.backups.lock().remove(&spec.id) else { return Ok(None) };
-        let state = self.keeper()?.state();
-        let tolerance = state.instances.get(&spec.id).and_then(|instance| state.tolerance(instance));
-        let Some(tolerance) = tolerance.filter(|_| state.is_void(origin.owner)) else { return Ok(None) };
+    pub(super) async fn restore_checkpoint(
+        &self,
+        spec: &InstanceSpec,
+        machine: &MachineSpec,
+    ) -> Result<Option<Running>, Failure> {
+        let Some(StoredBackup { origin, backup, .. }) = self.backups.lock().remove(&spec.id) else { return Ok(None) };
+        let state = self.replica_manager()?.state();
+        let tolerance = state.instances.get(&spec.id).and_then(|instance| state.fault_tolerance(instance));
+        let Some(tolerance) = tolerance.filter(|_| state.has_ended(origin.owner)) else { return Ok(None) };
         let boots = |why: &str| {
             tracing::warn!(instance = spec.name, why, "booting the guest although it has ft=on");
             Ok(None)
         };
         let Some((checkpoint, age, then)) = backup.take().await else { return boots("no checkpoint was complete") };
-        if age > FRESH + 3 * lease(&state) + Duration::from_millis(tolerance.interval_ms) {
+        if age > CHECKPOINT_TTL + 3 * lease(&state) + Duration::from_millis(tolerance.interval_ms) {
             return boots("its last checkpoint is too old");
         }
         let disks: Vec<DiskId> = spec.disks.iter().map(|disk| disk.disk.id).collect();
@@ -112,7 +119,7 @@ impl Agent {
                 .await?;
             // The hypervisor detects a write error here as a truncated stream.
             tokio::task::spawn_blocking(move || checkpoint.write(ours));
-            driver.accept(&machine.run, its.into(), RESTORE).await.map(|()| made)
+            driver.accept(&machine.run, its.into(), RESTORE_TIMEOUT).await.map(|()| made)
         };
         match restoring.await {
             Ok(made) => {

@@ -13,12 +13,12 @@ use nix::unistd::{Whence, lseek64};
 use tokio::task::spawn_blocking;
 
 /// Bytes copied at a time.
-const PIECE: u64 = 1 << 20;
+const CHUNK_SIZE: u64 = 1 << 20;
 /// Granularity of zero detection, in bytes.
 const GRAIN: usize = 64 << 10;
 
 /// The source or target of a copy.
-pub(super) enum Side {
+pub(super) enum Endpoint {
     /// A file or block device.
     File(PathBuf),
     /// A mirrored disk, accessed directly: this process serves its FUSE file, and must not wait for itself.
@@ -26,20 +26,20 @@ pub(super) enum Side {
 }
 
 /// An opened [`Endpoint`].
-enum Open {
+enum OpenEndpoint {
     File(Arc<File>),
     Device(Arc<dyn Device>),
 }
 
 /// Copies the first `size` bytes and flushes them. Zeroes are skipped, so the target must already read as zeroes.
-pub(super) async fn copy(from: Side, to: Side, size: u64) -> io::Result<()> {
+pub(super) async fn copy(from: Endpoint, to: Endpoint, size: u64) -> io::Result<()> {
     let from = open(from, false).await?;
     let to = open(to, true).await?;
     let mut at = 0;
     while let Some(start) = from.next_data(at, size).await? {
-        let len = PIECE.min(size - start);
+        let len = CHUNK_SIZE.min(size - start);
         let data = from.read(start, len).await?;
-        for (begin, end) in filled(&data) {
+        for (begin, end) in nonzero_ranges(&data) {
             to.write(start + begin as u64, data.slice(begin..end)).await?;
         }
         at = start + len;
@@ -47,22 +47,22 @@ pub(super) async fn copy(from: Side, to: Side, size: u64) -> io::Result<()> {
     to.sync().await
 }
 
-async fn open(side: Side, write: bool) -> io::Result<Open> {
+async fn open(side: Endpoint, write: bool) -> io::Result<OpenEndpoint> {
     match side {
-        Side::Device(device) => Ok(Open::Device(device)),
-        Side::File(path) => blocking(move || File::options().read(true).write(write).open(path))
+        Endpoint::Device(device) => Ok(OpenEndpoint::Device(device)),
+        Endpoint::File(path) => blocking(move || File::options().read(true).write(write).open(path))
             .await
-            .map(|file| Open::File(file.into())),
+            .map(|file| OpenEndpoint::File(file.into())),
     }
 }
 
-impl Open {
+impl OpenEndpoint {
     /// Returns the next offset with data, or `None` if there is none before `size`.
     async fn next_data(&self, at: u64, size: u64) -> io::Result<Option<u64>> {
         if at >= size {
             return Ok(None);
         }
-        let Open::File(file) = self else { return Ok(Some(at)) };
+        let OpenEndpoint::File(file) = self else { return Ok(Some(at)) };
         let file = Arc::clone(file);
         let found = blocking(move || match lseek64(&*file, at as i64, Whence::SeekData) {
             Ok(found) => Ok(Some(found as u64)),
@@ -75,8 +75,8 @@ impl Open {
 
     async fn read(&self, at: u64, len: u64) -> io::Result<Bytes> {
         match self {
-            Open::Device(device) => device.read(at, len as u32).await.map_err(Into::into),
-            Open::File(file) => {
+            OpenEndpoint::Device(device) => device.read(at, len as u32).await.map_err(Into::into),
+            OpenEndpoint::File(file) => {
                 let file = Arc::clone(file);
                 blocking(move || {
                     let mut data = vec![0; len as usize];
@@ -90,8 +90,8 @@ impl Open {
 
     async fn write(&self, at: u64, data: Bytes) -> io::Result<()> {
         match self {
-            Open::Device(device) => device.write(at, data, false).await.map_err(Into::into),
-            Open::File(file) => {
+            OpenEndpoint::Device(device) => device.write(at, data, false).await.map_err(Into::into),
+            OpenEndpoint::File(file) => {
                 let file = Arc::clone(file);
                 blocking(move || file.write_all_at(&data, at)).await
             }
@@ -100,8 +100,8 @@ impl Open {
 
     async fn sync(&self) -> io::Result<()> {
         match self {
-            Open::Device(device) => device.flush().await.map_err(Into::into),
-            Open::File(file) => {
+            OpenEndpoint::Device(device) => device.flush().await.map_err(Into::into),
+            OpenEndpoint::File(file) => {
                 let file = Arc::clone(file);
                 blocking(move || file.sync_all()).await
             }
@@ -110,7 +110,7 @@ impl Open {
 }
 
 /// Returns the ranges of a chunk that are not zero, in whole grains.
-fn filled(data: &[u8]) -> Vec<(usize, usize)> {
+fn nonzero_ranges(data: &[u8]) -> Vec<(usize, usize)> {
     let mut parts: Vec<(usize, usize)> = Vec::new();
     for (number, grain) in data.chunks(GRAIN).enumerate() {
         if grain.iter().all(|byte| *byte == 0) {
@@ -138,11 +138,11 @@ mod tests {
     #[test]
     fn grains_of_zeroes_are_left_out() {
         let mut data = vec![0; 4 * GRAIN + 100];
-        assert!(filled(&data).is_empty());
+        assert!(nonzero_ranges(&data).is_empty());
         data[GRAIN] = 1;
         data[3 * GRAIN - 1] = 1;
         data[4 * GRAIN + 99] = 1;
-        assert_eq!(filled(&data), [(GRAIN, 3 * GRAIN), (4 * GRAIN, 4 * GRAIN + 100)]);
+        assert_eq!(nonzero_ranges(&data), [(GRAIN, 3 * GRAIN), (4 * GRAIN, 4 * GRAIN + 100)]);
     }
 
     #[tokio::test]
@@ -159,7 +159,7 @@ mod tests {
         file.write_all_at(b"last", size - 4).unwrap();
         // Allocated, but zero.
         file.write_all_at(&vec![0; 8 << 20], 8 << 20).unwrap();
-        copy(Side::File(from.clone()), Side::File(to.clone()), size).await.unwrap();
+        copy(Endpoint::File(from.clone()), Endpoint::File(to.clone()), size).await.unwrap();
         assert_eq!(std::fs::read(&from).unwrap(), std::fs::read(&to).unwrap());
         assert!(to.metadata().unwrap().blocks() * 512 < 1 << 20, "holes stay holes");
     }

@@ -7,24 +7,24 @@ use std::time::Duration;
 
 use hypervisor::DiskSource;
 use mirror::fuse::{self, Mount};
-use mirror::keeper::{Keeper, NewReplica};
+use mirror::manager::{NewReplica, ReplicaManager};
 use model::{DiskId, DiskTemplate, Mirror, ReplicaId, RunId};
 use nbd::RunOfProcess;
 use protocol::Failure;
 use protocol::agent::{DIGEST_CHUNK, DiskRef};
 
-use super::copy::{self, Side};
+use super::copy::{self, Endpoint};
 use super::volumes::volume_of;
 use super::{Agent, mirror_failed, storage_failed};
 
 /// Timeout for a disk to start serving its committed run, allowing for an election and unresponsive members.
-const SERVE: Duration = Duration::from_secs(20);
+const SERVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for draining and releasing a disk.
-const RELEASE: Duration = Duration::from_secs(20);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long to wait for the last user of a disk's file to close it.
-const CLOSE: Duration = Duration::from_secs(5);
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Seconds that QEMU waits for an absent daemon before the guest sees an I/O error: effectively for ever.
-const RECONNECT: u32 = 86_400;
+const NBD_RECONNECT_DELAY_S: u32 = 86_400;
 
 pub(super) const MIB: u64 = 1 << 20;
 
@@ -41,8 +41,8 @@ pub(super) enum Exporting {
 }
 
 /// Returns [`SERVE_TIMEOUT`], extended where long leases indicate slow machines.
-fn patience(keeper: &mirror::keeper::Keeper) -> Duration {
-    SERVE.max(4 * crate::tolerance::lease(&keeper.state()))
+fn serve_timeout(replica_manager: &mirror::manager::ReplicaManager) -> Duration {
+    SERVE_TIMEOUT.max(4 * crate::remus::lease(&replica_manager.state()))
 }
 
 impl Agent {
@@ -51,26 +51,26 @@ impl Agent {
             let (spec, template) = self.disk(disk)?;
             return template.create(&spec).await.map_err(storage_failed);
         };
-        let keeper = self.keeper()?;
-        let (replica, born_in_sync) = own_replica(&keeper, disk, mirror)?;
-        if keeper.has(disk.disk.id, replica) {
+        let replica_manager = self.replica_manager()?;
+        let (replica, born_in_sync) = own_replica(&replica_manager, disk, mirror)?;
+        if replica_manager.has(disk.disk.id, replica) {
             return Ok(());
         }
         let device = self.finish_volume(disk, disk.disk.size_mib).await?;
         if let Some(device) = device.as_deref().filter(|_| mirror.kernel.is_some()) {
-            return keeper.create_in_kernel(disk.disk.id, replica, device).map_err(mirror_failed);
+            return replica_manager.create_in_kernel(disk.disk.id, replica, device).map_err(mirror_failed);
         }
         let new = NewReplica {
             disk: disk.disk.id,
             replica,
             size: disk.disk.size_mib * MIB,
-            incarnation: keeper.state().incarnation,
+            incarnation: replica_manager.state().incarnation,
             mode: mirror.mode,
             born_in_sync,
             sparse: disk.sparse,
             device,
         };
-        keeper.create(new).await.map_err(mirror_failed)
+        replica_manager.create(new).await.map_err(mirror_failed)
     }
 
     pub(super) async fn remove_disk(&self, disk: &DiskRef) -> Result<(), Failure> {
@@ -78,25 +78,25 @@ impl Agent {
             let (spec, template) = self.disk(disk)?;
             return template.remove(&spec).await.map_err(storage_failed);
         };
-        self.hide(disk.disk.id).await;
-        let keeper = self.keeper()?;
-        let (replica, _) = own_replica(&keeper, disk, mirror)?;
+        self.remove_file_export(disk.disk.id).await;
+        let replica_manager = self.replica_manager()?;
+        let (replica, _) = own_replica(&replica_manager, disk, mirror)?;
         // The volume is in the group where it was created. If an interrupted attempt has removed the link to it, use
         // the default group.
-        let device = keeper.device_of(disk.disk.id, replica);
-        let folder = device.as_deref().and_then(Path::parent).unwrap_or(Path::new(&disk.file_storage_dir)).to_owned();
-        keeper.remove(disk.disk.id, replica).await.map_err(mirror_failed)?;
-        if folder.as_os_str().is_empty() {
+        let device = replica_manager.device_of(disk.disk.id, replica);
+        let dir = device.as_deref().and_then(Path::parent).unwrap_or(Path::new(&disk.file_storage_dir)).to_owned();
+        replica_manager.remove(disk.disk.id, replica).await.map_err(mirror_failed)?;
+        if dir.as_os_str().is_empty() {
             return Ok(());
         }
-        self.zeroing(&folder, replica).end().await?;
-        storage::lvm::remove_replica(&folder, &volume_of(replica)).await.map_err(storage_failed)
+        self.zeroing(&dir, replica).end().await?;
+        storage::lvm::remove_replica(&dir, &volume_of(replica)).await.map_err(storage_failed)
     }
 
     pub(super) async fn grow_disk(&self, disk: &DiskRef, size_mib: u64) -> Result<(), Failure> {
         if mirror_of(disk)?.is_some() {
             self.finish_volume(disk, size_mib).await?;
-            return self.keeper()?.grow(disk.disk.id, size_mib * MIB).await.map_err(mirror_failed);
+            return self.replica_manager()?.grow(disk.disk.id, size_mib * MIB).await.map_err(mirror_failed);
         }
         let (spec, template) = self.disk(disk)?;
         template.grow(&spec, size_mib).await.map_err(storage_failed)
@@ -116,53 +116,58 @@ impl Agent {
             let aio = hypervisor::Aio::default();
             return Ok(DiskSource::File { path: attachment.path, direct: attachment.direct, aio });
         }
-        let keeper = self.keeper()?;
+        let replica_manager = self.replica_manager()?;
         if in_kernel(disk) {
             let standby = how == Exporting::Standby;
-            let path =
-                keeper.kernel_device(disk.disk.id, run, standby, patience(&keeper)).await.map_err(mirror_failed)?;
+            let path = replica_manager
+                .kernel_device(disk.disk.id, run, standby, serve_timeout(&replica_manager))
+                .await
+                .map_err(mirror_failed)?;
             return Ok(DiskSource::File { path, direct: true, aio: hypervisor::Aio::default() });
         }
         let export = match how {
-            Exporting::Serving => keeper.serving(disk.disk.id, run, patience(&keeper)).await,
-            Exporting::Standby => keeper.standby(disk.disk.id, run).await,
+            Exporting::Serving => replica_manager.serving(disk.disk.id, run, serve_timeout(&replica_manager)).await,
+            Exporting::Standby => replica_manager.standby(disk.disk.id, run).await,
         };
         let export = export.map_err(mirror_failed)?;
-        Ok(DiskSource::Nbd { socket: export.socket, export: export.name, reconnect_delay_s: RECONNECT })
+        Ok(DiskSource::Nbd { socket: export.socket, export: export.name, reconnect_delay_s: NBD_RECONNECT_DELAY_S })
     }
 
     pub(super) async fn attach(&self, disks: &[DiskRef], run: Option<RunId>) -> Result<Vec<String>, Failure> {
-        let paths = disks.iter().map(|disk| self.show(disk, run));
+        let paths = disks.iter().map(|disk| self.expose_as_file(disk, run));
         let paths = futures::future::try_join_all(paths).await?;
         Ok(paths.into_iter().map(|path| path.display().to_string()).collect())
     }
 
     /// Exposes a disk as a file, and returns its path.
-    pub(super) async fn show(&self, disk: &DiskRef, run: Option<RunId>) -> Result<PathBuf, Failure> {
+    pub(super) async fn expose_as_file(&self, disk: &DiskRef, run: Option<RunId>) -> Result<PathBuf, Failure> {
         if disk.template != DiskTemplate::Drbd {
             let (spec, template) = self.disk(disk)?;
             return Ok(template.activate(&spec).await.map_err(storage_failed)?.path);
         }
         let (id, run) = (disk.disk.id, run.ok_or_else(|| no_run(disk))?);
-        let keeper = self.keeper()?;
+        let replica_manager = self.replica_manager()?;
         if in_kernel(disk) {
-            return keeper.kernel_device(id, run, false, patience(&keeper)).await.map_err(mirror_failed);
+            return replica_manager
+                .kernel_device(id, run, false, serve_timeout(&replica_manager))
+                .await
+                .map_err(mirror_failed);
         }
-        keeper.serving(id, run, patience(&keeper)).await.map_err(mirror_failed)?;
+        replica_manager.serving(id, run, serve_timeout(&replica_manager)).await.map_err(mirror_failed)?;
         let mut attached = self.attached.lock().await;
-        if let Some((_, mount)) = attached.get(&id).filter(|(shown, _)| *shown == run) {
+        if let Some((_, mount)) = attached.get(&id).filter(|(mounted_run, _)| *mounted_run == run) {
             return Ok(mount.path());
         }
         // Drop the mount of an earlier run.
         attached.remove(&id);
-        let folder = self.attachment(id);
+        let dir = self.mount_point(id);
         let name = format!("disk{}", disk.index);
-        let made = tokio::fs::create_dir_all(&folder).await;
-        if let Err(error) = made.or_else(|error| already_there(error, &folder)) {
-            return Err(Failure::failed(format!("cannot create {}: {error}", folder.display())));
+        let made = tokio::fs::create_dir_all(&dir).await;
+        if let Err(error) = made.or_else(|error| already_there(error, &dir)) {
+            return Err(Failure::failed(format!("cannot create {}: {error}", dir.display())));
         }
-        let device = keeper.device(id, run).map_err(mirror_failed)?;
-        let mount = Mount::new(folder, name, device).await;
+        let device = replica_manager.device(id, run).map_err(mirror_failed)?;
+        let mount = Mount::new(dir, name, device).await;
         let mount = mount.map_err(|error| Failure::failed(crate::chain(&error)))?;
         let path = mount.path();
         attached.insert(id, (run, mount));
@@ -178,14 +183,14 @@ impl Agent {
             }
             let mut attached = self.attached.lock().await;
             // A late RPC must not take the disk from a later run.
-            if attached.get(&disk.disk.id).is_some_and(|(shown, _)| run.is_some_and(|run| run < *shown)) {
+            if attached.get(&disk.disk.id).is_some_and(|(mounted_run, _)| run.is_some_and(|run| run < *mounted_run)) {
                 continue;
             }
             if !force && let Some((_, mount)) = attached.get_mut(&disk.disk.id) {
-                mount.unmount(CLOSE).await.map_err(|error| Failure::failed(crate::chain(&error)))?;
+                mount.unmount(UNMOUNT_TIMEOUT).await.map_err(|error| Failure::failed(crate::chain(&error)))?;
             }
             drop(attached);
-            self.hide(disk.disk.id).await;
+            self.remove_file_export(disk.disk.id).await;
         }
         let mirrored = disks.iter().filter(|disk| disk.template == DiskTemplate::Drbd);
         let mirrored: Vec<DiskId> = mirrored.map(|disk| disk.disk.id).collect();
@@ -194,7 +199,7 @@ impl Agent {
             (false, Some(run)) => {
                 self.end_run(&mirrored, run, true).await?;
                 // An abandoned copy fails now, but may still be writing to a file, so wait for it.
-                drop(self.copying.take(run).await);
+                drop(self.copy_locks.acquire(run).await);
                 Ok(())
             }
             (false, None) => disks.first().map_or(Ok(()), |disk| Err(no_run(disk))),
@@ -206,12 +211,12 @@ impl Agent {
         if disks.is_empty() {
             return Ok(());
         }
-        let keeper = self.keeper()?;
+        let replica_manager = self.replica_manager()?;
         let ends = disks.iter().map(|disk| async {
-            keeper.end_run(*disk, run).await;
+            replica_manager.end_run(*disk, run).await;
             // A disk that was disowned meanwhile is already released, and a late RPC must not release a later run's.
-            if release && keeper.is_primary(*disk, run) {
-                keeper.release(*disk, RELEASE).await.map_err(mirror_failed)?;
+            if release && replica_manager.is_primary(*disk, run) {
+                replica_manager.release(*disk, RELEASE_TIMEOUT).await.map_err(mirror_failed)?;
             }
             Ok(())
         });
@@ -219,45 +224,45 @@ impl Agent {
     }
 
     /// Removes the file that exposes a disk, even if it is open.
-    async fn hide(&self, disk: DiskId) {
+    async fn remove_file_export(&self, disk: DiskId) {
         self.attached.lock().await.remove(&disk);
-        let folder = self.attachment(disk);
+        let dir = self.mount_point(disk);
         // Clear any mount that an earlier daemon left.
-        if let Err(error) = fuse::clear(&folder).await {
+        if let Err(error) = fuse::clear(&dir).await {
             tracing::warn!(error = crate::chain(&error), "cannot remove the FUSE mount of a disk");
         }
         // A leftover directory is empty and harmless.
-        let _ = tokio::fs::remove_dir(&folder).await;
+        let _ = tokio::fs::remove_dir(&dir).await;
     }
 
-    fn attachment(&self, disk: DiskId) -> PathBuf {
+    fn mount_point(&self, disk: DiskId) -> PathBuf {
         self.config.run_dir.join("disks").join(disk.to_string())
     }
 
     pub(super) async fn copy_disk(&self, from: &DiskRef, to: &DiskRef, run: RunId) -> Result<(), Failure> {
-        let _turn = self.copying.take(run).await;
-        let (source, target) = tokio::try_join!(self.side(from, run), self.side(to, run))?;
+        let _turn = self.copy_locks.acquire(run).await;
+        let (source, target) = tokio::try_join!(self.copy_endpoint(from, run), self.copy_endpoint(to, run))?;
         copy::copy(source, target, from.disk.size_mib * MIB).await.map_err(|error| {
             Failure::failed(format!("disk {} of instance {} can't be copied: {error}", from.index, from.instance))
         })
     }
 
-    async fn side(&self, disk: &DiskRef, run: RunId) -> Result<Side, Failure> {
+    async fn copy_endpoint(&self, disk: &DiskRef, run: RunId) -> Result<Endpoint, Failure> {
         if disk.template != DiskTemplate::Drbd {
             let (spec, template) = self.disk(disk)?;
-            return Ok(Side::File(template.activate(&spec).await.map_err(storage_failed)?.path));
+            return Ok(Endpoint::File(template.activate(&spec).await.map_err(storage_failed)?.path));
         }
-        let keeper = self.keeper()?;
+        let replica_manager = self.replica_manager()?;
         if in_kernel(disk) {
-            let path = keeper.kernel_device(disk.disk.id, run, false, patience(&keeper)).await;
-            return path.map(Side::File).map_err(mirror_failed);
+            let path = replica_manager.kernel_device(disk.disk.id, run, false, serve_timeout(&replica_manager)).await;
+            return path.map(Endpoint::File).map_err(mirror_failed);
         }
-        keeper.serving(disk.disk.id, run, patience(&keeper)).await.map_err(mirror_failed)?;
-        Ok(Side::Device(keeper.device(disk.disk.id, run).map_err(mirror_failed)?))
+        replica_manager.serving(disk.disk.id, run, serve_timeout(&replica_manager)).await.map_err(mirror_failed)?;
+        Ok(Endpoint::Device(replica_manager.device(disk.disk.id, run).map_err(mirror_failed)?))
     }
 
     pub(super) async fn digest_disk(&self, disk: &DiskRef) -> Result<Vec<String>, Failure> {
-        self.keeper()?.digests(disk.disk.id, DIGEST_CHUNK).await.map_err(mirror_failed)
+        self.replica_manager()?.digests(disk.disk.id, DIGEST_CHUNK).await.map_err(mirror_failed)
     }
 }
 
@@ -279,8 +284,12 @@ pub(super) fn mirror_of(disk: &DiskRef) -> Result<Option<&Mirror>, Failure> {
 }
 
 /// This node's replica, and whether it is in sync by the record.
-pub(super) fn own_replica(keeper: &Arc<Keeper>, disk: &DiskRef, mirror: &Mirror) -> Result<(ReplicaId, bool), Failure> {
-    let found = mirror.replica_on(keeper.node()).map(|(rid, replica)| (rid, replica.member.is_some()));
+pub(super) fn own_replica(
+    replica_manager: &Arc<ReplicaManager>,
+    disk: &DiskRef,
+    mirror: &Mirror,
+) -> Result<(ReplicaId, bool), Failure> {
+    let found = mirror.replica_on(replica_manager.node()).map(|(rid, replica)| (rid, replica.member.is_some()));
     found.ok_or_else(|| {
         Failure::failed(format!("disk {} of instance {} has no replica on this node", disk.index, disk.instance))
     })
@@ -294,10 +303,10 @@ fn no_run(disk: &DiskRef) -> Failure {
 }
 
 /// Accepts a mount point left by a dead daemon, which exists although it can't be inspected.
-fn already_there(error: std::io::Error, folder: &std::path::Path) -> std::io::Result<()> {
+fn already_there(error: std::io::Error, dir: &std::path::Path) -> std::io::Result<()> {
     match error.kind() {
         std::io::ErrorKind::AlreadyExists => {
-            tracing::debug!(folder = %folder.display(), "left by an earlier daemon");
+            tracing::debug!(folder = %dir.display(), "left by an earlier daemon");
             Ok(())
         }
         _ => Err(error),

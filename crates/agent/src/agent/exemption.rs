@@ -4,11 +4,11 @@ use std::io::{self};
 use std::path::{Path, PathBuf};
 
 use fsutil::{Durability, atomic_write};
-use ha_rules::exemption::Mark;
+use ha_rules::exemption::ExemptionMark;
 use model::{NodeId, State};
 use tokio::sync::{Mutex, watch};
 
-/// The newest [`Mark`] that this node has seen, in memory and in a file.
+/// The newest [`ExemptionMark`] that this node has seen, in memory and in a file.
 pub struct OwnExemption {
     path: PathBuf,
     record: Mutex<Record>,
@@ -18,16 +18,16 @@ pub struct OwnExemption {
 #[derive(Default)]
 struct Record {
     /// `None`: the file is unreadable, so any copy of the state may be older than what the node has confirmed.
-    mark: Option<Mark>,
+    mark: Option<ExemptionMark>,
     is_stored: bool,
 }
 
 impl OwnExemption {
     /// Reads the file.
     pub fn new(state_dir: &Path) -> Self {
-        let path = crate::home::exemption_mark(state_dir);
+        let path = crate::state_dir::exemption_mark(state_dir);
         let mark = match std::fs::read_to_string(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Some(Mark::default()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Some(ExemptionMark::default()),
             read => read.ok().and_then(|text| parse(&text)),
         };
         if mark.is_none() {
@@ -53,11 +53,11 @@ impl OwnExemption {
     /// # Errors
     /// If the file can't be written. The change still takes effect, but must not be confirmed to the master.
     pub async fn follow(&self, state: &State, node: NodeId, is_current: bool) -> io::Result<()> {
-        let seen = Mark::of(state.incarnation.n, &state.exemptions, node);
+        let seen = ExemptionMark::of(state.incarnation.n, &state.exemptions, node);
         let mut record = self.record.lock().await;
         // Until there has been an exemption there is no file, as at the earlier feature levels.
-        let is_news = |mark: Mark| seen > mark && (seen.serial > 0 || mark.serial > 0);
-        if record.mark.map_or(is_current, is_news) {
+        let is_newer = |mark: ExemptionMark| seen > mark && (seen.serial > 0 || mark.serial > 0);
+        if record.mark.map_or(is_current, is_newer) {
             *record = Record { mark: Some(seen), is_stored: false };
             if self.exempt.send_if_modified(|exempt| std::mem::replace(exempt, seen.exempt) != seen.exempt) {
                 tracing::warn!(exempt = seen.exempt, "this node's exemption from its lease has changed");
@@ -73,17 +73,21 @@ impl OwnExemption {
 
     /// Resets the record after the node has left its cluster and the file was removed.
     pub async fn forget(&self) {
-        *self.record.lock().await = Record { mark: Some(Mark::default()), is_stored: true };
+        *self.record.lock().await = Record { mark: Some(ExemptionMark::default()), is_stored: true };
         self.exempt.send_replace(false);
     }
 }
 
-fn parse(text: &str) -> Option<Mark> {
+fn parse(text: &str) -> Option<ExemptionMark> {
     let [incarnation, serial, exempt] = text.split_whitespace().collect::<Vec<_>>().try_into().ok()?;
-    Some(Mark { incarnation: incarnation.parse().ok()?, serial: serial.parse().ok()?, exempt: exempt.parse().ok()? })
+    Some(ExemptionMark {
+        incarnation: incarnation.parse().ok()?,
+        serial: serial.parse().ok()?,
+        exempt: exempt.parse().ok()?,
+    })
 }
 
-fn store(path: &Path, mark: Mark) -> io::Result<()> {
+fn store(path: &Path, mark: ExemptionMark) -> io::Result<()> {
     atomic_write(path, format!("{} {} {}\n", mark.incarnation, mark.serial, mark.exempt), 0o644, Durability::Durable)
 }
 

@@ -13,7 +13,7 @@ use protocol::agent::EXPORTS;
 const CONFIG: &str = "config.json";
 
 /// Returns an export's directory. Rejects names that would escape `root`.
-fn folder(root: &Path, name: &str) -> io::Result<PathBuf> {
+fn export_dir(root: &Path, name: &str) -> io::Result<PathBuf> {
     if name.is_empty() || name.starts_with('.') || name.contains(['/', '\0']) {
         return Err(io::Error::other(format!("'{name}' is not a valid instance name")));
     }
@@ -21,20 +21,20 @@ fn folder(root: &Path, name: &str) -> io::Result<PathBuf> {
 }
 
 pub fn finish(root: &Path, name: &str, config: &str, keep: &[DiskId]) -> io::Result<()> {
-    let folder = folder(root, name)?;
+    let dir = export_dir(root, name)?;
     // The export of a diskless instance has no directory yet.
-    fs::create_dir_all(&folder)?;
+    fs::create_dir_all(&dir)?;
     // An export that lacks disks must not look complete.
     let mut files = Vec::new();
-    for entry in fs::read_dir(&folder)? {
+    for entry in fs::read_dir(&dir)? {
         files.push(entry?.file_name().to_string_lossy().into_owned());
     }
     if let Some(gone) = keep.iter().find(|disk| !files.iter().any(|file| file.starts_with(&disk.to_string()))) {
         return Err(io::Error::other(format!("disk {gone} of the export is missing")));
     }
     // It may contain private OS parameters.
-    atomic_write(&folder.join(CONFIG), config, 0o600, Durability::Durable)?;
-    for entry in fs::read_dir(&folder)? {
+    atomic_write(&dir.join(CONFIG), config, 0o600, Durability::Durable)?;
+    for entry in fs::read_dir(&dir)? {
         let entry = entry?;
         let file = entry.file_name().to_string_lossy().into_owned();
         // The export is complete, so this must not fail it. NFS refuses to remove what is still open.
@@ -49,7 +49,7 @@ pub fn finish(root: &Path, name: &str, config: &str, keep: &[DiskId]) -> io::Res
 }
 
 pub fn read(root: &Path, name: &str) -> io::Result<Option<String>> {
-    let file = fs::File::open(folder(root, name)?.join(CONFIG));
+    let file = fs::File::open(export_dir(root, name)?.join(CONFIG));
     match file.and_then(|file| model::limits::INPUT_FILE_SIZE.read_to_string(file)) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -58,7 +58,7 @@ pub fn read(root: &Path, name: &str) -> io::Result<Option<String>> {
 }
 
 pub fn remove(root: &Path, name: &str) -> io::Result<bool> {
-    match fs::remove_dir_all(folder(root, name)?) {
+    match fs::remove_dir_all(export_dir(root, name)?) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),

@@ -3,7 +3,7 @@
 
 use std::process::Stdio;
 
-use ha_controller::FENCE_PATIENCE;
+use ha_controller::FENCE_TIMEOUT;
 use model::Fence;
 use protocol::Failure;
 use protocol::agent::FenceAction;
@@ -22,14 +22,14 @@ pub async fn run(fence: &Fence, action: FenceAction) -> Result<bool, Failure> {
     for (name, value) in fence.options.iter().filter(|(name, _)| *name != "action") {
         input += &format!("{name}={value}\n");
     }
-    let usual = match action {
+    let action_name = match action {
         FenceAction::Status => "status",
         FenceAction::Off => fence.options.get("action").map_or("reboot", String::as_str),
         FenceAction::PowerOn => "on",
         FenceAction::PowerOff => "off",
         FenceAction::PowerCycle => "reboot",
     };
-    input += &format!("action={usual}\n");
+    input += &format!("action={action_name}\n");
     let mut command = Command::new(agent);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0).kill_on_drop(true);
     let mut child = command.spawn().map_err(|error| failed(format!("can't be run on this node: {error}")))?;
@@ -37,18 +37,24 @@ pub async fn run(fence: &Fence, action: FenceAction) -> Result<bool, Failure> {
         // An agent that does not read its input reports the problem itself.
         let _ = stdin.write_all(input.as_bytes()).await;
     }
-    let output = tokio::time::timeout(FENCE_PATIENCE, super::remote::wait_with_output(child)).await;
-    let output = output.map_err(|_| failed(format!("did not finish within {} s", FENCE_PATIENCE.as_secs())))?;
+    let output = tokio::time::timeout(FENCE_TIMEOUT, super::remote::wait_with_output(child)).await;
+    let output = output.map_err(|_| failed(format!("did not finish within {} s", FENCE_TIMEOUT.as_secs())))?;
     let output = output.map_err(|error| failed(error.to_string()))?;
     let says_off = String::from_utf8_lossy(&output.stdout).lines().any(|line| line.trim() == "Status: OFF");
     match (output.status.code(), action) {
         (Some(0), _) => Ok(matches!(action, FenceAction::Status | FenceAction::PowerOn | FenceAction::PowerCycle)),
         (Some(OFF), FenceAction::Status) if says_off => Ok(false),
         _ => {
-            let said = String::from_utf8_lossy(&output.stderr).into_owned() + &String::from_utf8_lossy(&output.stdout);
-            let said =
-                said.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("no error message").trim().to_owned();
-            Err(failed(format!("failed ({}): {said}", output.status)))
+            let message =
+                String::from_utf8_lossy(&output.stderr).into_owned() + &String::from_utf8_lossy(&output.stdout);
+            let message = message
+                .lines()
+                .rev()
+                .find(|line| !line.trim().is_empty())
+                .unwrap_or("no error message")
+                .trim()
+                .to_owned();
+            Err(failed(format!("failed ({}): {message}", output.status)))
         }
     }
 }
@@ -60,8 +66,8 @@ mod tests {
     use super::*;
 
     async fn ask(script: &str, action: FenceAction, options: &[(&str, &str)]) -> Result<bool, String> {
-        let folder = tempfile::tempdir().unwrap();
-        let agent = folder.path().join("fence_test");
+        let dir = tempfile::tempdir().unwrap();
+        let agent = dir.path().join("fence_test");
         std::fs::write(&agent, format!("#!/bin/sh\n{script}\n")).unwrap();
         std::fs::set_permissions(&agent, std::fs::Permissions::from_mode(0o755)).unwrap();
         let options = options.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
@@ -70,7 +76,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_agent_reads_its_orders_and_answers_by_its_exit_code() {
+    async fn an_agent_reads_its_options_and_answers_by_its_exit_code() {
         let expects = |text: &str| format!("[ \"$(cat)\" = \"$(printf '{text}')\" ]");
         let options = [("ip", "10.0.0.9"), ("password", "a b=c")];
         let common = "ip=10.0.0.9\\npassword=a b=c\\naction=";
@@ -83,7 +89,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_operator_says_himself_what_it_is_to_do() {
+    async fn a_manual_power_command_overrides_the_configured_action() {
         for (action, word, on) in [
             (FenceAction::PowerOn, "on", true),
             (FenceAction::PowerOff, "off", false),

@@ -13,20 +13,20 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::disks::Exporting;
 use super::inventory::without_missing_cdroms;
-use super::machine::in_machine;
+use super::machine::disk_spec;
 use super::{Agent, hypervisor_failed, run_name};
 
 /// The latest run of each instance that was told to stop here. Run ids only increase, so neither that run nor an
 /// earlier one is ever started again, even by a late or in-flight RPC.
 #[derive(Default)]
-pub(super) struct Over(Mutex<BTreeMap<InstanceId, RunId>>);
+pub(super) struct StoppedRuns(Mutex<BTreeMap<InstanceId, RunId>>);
 
-impl Over {
+impl StoppedRuns {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<InstanceId, RunId>> {
         self.0.lock()
     }
 
-    pub(super) fn note(&self, id: InstanceId, run: RunId) {
+    pub(super) fn record(&self, id: InstanceId, run: RunId) {
         let mut over = self.lock();
         let last = over.entry(id).or_insert(run);
         *last = run.max(*last);
@@ -46,17 +46,17 @@ impl Over {
 /// Serializes the operations on each run. An RPC keeps executing when its connection breaks, so its retry may overlap
 /// with it.
 #[derive(Default)]
-pub(super) struct Turns(Mutex<BTreeMap<RunId, Arc<tokio::sync::Mutex<()>>>>);
+pub(super) struct RunLocks(Mutex<BTreeMap<RunId, Arc<tokio::sync::Mutex<()>>>>);
 
-impl Turns {
+impl RunLocks {
     /// Acquires a run's lock, in FIFO order.
-    pub(super) async fn take(&self, run: RunId) -> OwnedMutexGuard<()> {
-        let turn = {
-            let mut turns = self.0.lock();
-            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-            Arc::clone(turns.entry(run).or_default())
+    pub(super) async fn acquire(&self, run: RunId) -> OwnedMutexGuard<()> {
+        let run_lock = {
+            let mut locks = self.0.lock();
+            locks.retain(|_, run_lock| Arc::strong_count(run_lock) > 1);
+            Arc::clone(locks.entry(run).or_default())
         };
-        turn.lock_owned().await
+        run_lock.lock_owned().await
     }
 }
 
@@ -65,29 +65,29 @@ impl Agent {
     pub(super) async fn start_guest(&self, spec: &InstanceSpec, run: RunId, paused: bool) -> Result<(), Failure> {
         let driver = Arc::clone(self.hypervisor(&spec.hypervisor)?);
         let name = run_name(run);
-        let _turn = self.making.take(run).await;
-        let there = driver.list().await.into_iter().find(|running| running.run == name);
-        if there.as_ref().is_some_and(|it| matches!(it.state, LiveState::Migrating | LiveState::PostMigrate)) {
+        let _lock = self.start_locks.acquire(run).await;
+        let existing = driver.list().await.into_iter().find(|running| running.run == name);
+        if existing.as_ref().is_some_and(|it| matches!(it.state, LiveState::Migrating | LiveState::PostMigrate)) {
             // A late RPC: the run was started, and its migration now decides whether it resumes here.
             return Ok(());
         }
-        let carrier = match there {
-            Some(there) => {
-                self.served(spec, run).await?;
+        let vm_id = match existing {
+            Some(existing) => {
+                self.wait_until_served(spec, run).await?;
                 self.standbys().remove(&run);
-                there.carrier
+                existing.vm_id
             }
             None => {
-                self.over.check(spec, run)?;
+                self.stopped_runs.check(spec, run)?;
                 let machine = self.machine(&without_missing_cdroms(spec).await, run, Exporting::Serving).await?;
-                match self.revive(spec, &machine).await? {
-                    Some(revived) => revived.carrier,
-                    None => driver.start(&machine).await.map_err(hypervisor_failed)?.carrier,
+                match self.restore_checkpoint(spec, &machine).await? {
+                    Some(revived) => revived.vm_id,
+                    None => driver.start(&machine).await.map_err(hypervisor_failed)?.vm_id,
                 }
             }
         };
-        self.unless_over(spec, run).await?;
-        self.before_it_runs(run, carrier).await?;
+        self.destroy_if_stopped(spec, run).await?;
+        self.register_with_guard(run, vm_id).await?;
         self.route(spec, run).await?;
         if !paused {
             driver.resume(&name).await.map_err(hypervisor_failed)?;
@@ -98,8 +98,8 @@ impl Agent {
 
     /// Creates a paused standby VM. Its disks accept no writes until the instance is assigned to its run.
     pub(super) async fn stand_by(&self, spec: &InstanceSpec, run: RunId) -> Result<(), Failure> {
-        let _turn = self.making.take(run).await;
-        self.over.check(spec, run)?;
+        let _lock = self.start_locks.acquire(run).await;
+        self.stopped_runs.check(spec, run)?;
         let driver = self.hypervisor(&spec.hypervisor)?;
         if driver.list().await.iter().any(|running| running.run == run_name(run)) {
             return Ok(());
@@ -107,7 +107,7 @@ impl Agent {
         self.standbys().insert(run, spec.name.clone());
         let machine = self.machine(&without_missing_cdroms(spec).await, run, Exporting::Standby).await?;
         driver.start(&machine).await.map_err(hypervisor_failed)?;
-        self.unless_over(spec, run).await
+        self.destroy_if_stopped(spec, run).await
     }
 
     fn standbys(&self) -> MutexGuard<'_, BTreeMap<RunId, String>> {
@@ -120,20 +120,20 @@ impl Agent {
     }
 
     /// Kills the standby VMs for which the predicate on instance name and run holds.
-    pub(crate) async fn end_standbys(&self, state: &State, over: impl Fn(&str, RunId) -> bool) -> Result<(), Failure> {
+    pub(crate) async fn kill_standbys(&self, state: &State, over: impl Fn(&str, RunId) -> bool) -> Result<(), Failure> {
         let ending: Vec<RunId> =
             self.standbys().iter().filter(|(run, name)| over(name, **run)).map(|(run, _)| *run).collect();
         for run in &ending {
             // Wait for a VM that is still being created.
-            let _turn = self.making.take(*run).await;
-            self.end_runs(state, |_, it| it == *run).await?;
+            let _lock = self.start_locks.acquire(*run).await;
+            self.kill_runs(state, |_, it| it == *run).await?;
             self.standbys().remove(run);
         }
         Ok(())
     }
 
     /// Waits until all mirrored disks serve a run that was created as a standby.
-    async fn served(&self, spec: &InstanceSpec, run: RunId) -> Result<(), Failure> {
+    async fn wait_until_served(&self, spec: &InstanceSpec, run: RunId) -> Result<(), Failure> {
         let mirrored = spec.disks.iter().filter(|disk| disk.disk.mirror.is_some());
         let serving = mirrored.map(|disk| self.source(disk, run, Exporting::Serving));
         futures::future::try_join_all(serving).await.map(|_| ())
@@ -141,8 +141,8 @@ impl Agent {
 
     /// Destroys a new VM, and fails, if its run was told to stop while it was being created. The guest has not executed
     /// yet.
-    pub(super) async fn unless_over(&self, spec: &InstanceSpec, run: RunId) -> Result<(), Failure> {
-        let Err(over) = self.over.check(spec, run) else { return Ok(()) };
+    pub(super) async fn destroy_if_stopped(&self, spec: &InstanceSpec, run: RunId) -> Result<(), Failure> {
+        let Err(over) = self.stopped_runs.check(spec, run) else { return Ok(()) };
         let driver = self.hypervisor(&spec.hypervisor)?;
         driver.destroy(&run_name(run)).await.map_err(hypervisor_failed)?;
         if !driver.list().await.iter().any(|other| other.instance == spec.name) {
@@ -183,7 +183,7 @@ impl Agent {
     }
 
     /// Notifies a running guest that a disk has grown.
-    pub(super) async fn show_size(&self, hypervisor: &str, run: RunId, disk: &DiskRef) -> Result<(), Failure> {
+    pub(super) async fn notify_disk_size(&self, hypervisor: &str, run: RunId, disk: &DiskRef) -> Result<(), Failure> {
         let slot = match self.hardware().get::<Hardware>(run) {
             Some(now) => now.disks.iter().find(|it| it.id == disk.disk.id).map(|it| (it.slot, it.access)),
             None => Some((disk.slot, disk.disk.access)),
@@ -195,7 +195,7 @@ impl Agent {
         let source = self.source(disk, run, Exporting::Serving).await?;
         let driver = self.hypervisor(hypervisor)?;
         let bytes = disk.disk.size_mib << 20;
-        driver.resize_disk(&run_name(run), &in_machine(disk, source), bytes).await.map_err(hypervisor_failed)
+        driver.resize_disk(&run_name(run), &disk_spec(disk, source), bytes).await.map_err(hypervisor_failed)
     }
 }
 
@@ -226,11 +226,11 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_was_ordered_to_end_is_not_made_by_an_order_that_comes_late() {
-        let (spec, over) = (vm1(), Over::default());
+    fn a_late_start_does_not_recreate_a_stopped_run() {
+        let (spec, over) = (vm1(), StoppedRuns::default());
         over.check(&spec, RunId(1)).unwrap();
-        over.note(spec.id, RunId(5));
-        over.note(spec.id, RunId(3));
+        over.record(spec.id, RunId(5));
+        over.record(spec.id, RunId(3));
         assert!(over.check(&spec, RunId(3)).is_err());
         assert!(over.check(&spec, RunId(5)).is_err());
         over.check(&spec, RunId(6)).unwrap();
@@ -239,15 +239,15 @@ pub(super) mod tests {
 
     #[tokio::test]
     async fn a_call_that_is_made_again_waits_for_the_one_before() {
-        let turns = Turns::default();
-        let first = turns.take(RunId(1)).await;
-        let second = turns.take(RunId(1));
+        let locks = RunLocks::default();
+        let first = locks.acquire(RunId(1)).await;
+        let second = locks.acquire(RunId(1));
         let mut second = std::pin::pin!(second);
         assert!(futures::poll!(&mut second).is_pending());
-        drop(turns.take(RunId(2)).await);
+        drop(locks.acquire(RunId(2)).await);
         drop(first);
         drop(second.await);
-        drop(turns.take(RunId(1)).await);
-        assert_eq!(turns.0.lock().len(), 1, "what is done is forgotten");
+        drop(locks.acquire(RunId(1)).await);
+        assert_eq!(locks.0.lock().len(), 1, "what is done is forgotten");
     }
 }

@@ -14,7 +14,7 @@ use protocol::Failure;
 use protocol::agent::{Device, DiskRef, Hardware, InstanceSpec, NicRef, Slot};
 
 use super::disks::Exporting;
-use super::machine::{disk_id, in_machine, number, qemu_options, text, tuned};
+use super::machine::{disk_id, disk_spec, number, qemu_options, text, tuned};
 use super::nics::{self, attachment, netlink, network_failed, tap_of};
 use super::{Agent, hypervisor_failed, run_name};
 
@@ -29,8 +29,8 @@ struct Guest<'a> {
 
 impl Agent {
     /// See [`protocol::agent::Call::Hotplug`].
-    pub(super) async fn hotplug(&self, wanted: &InstanceSpec, run: RunId, meant: &[Device]) -> Result<(), Failure> {
-        let _turn = self.making.take(run).await;
+    pub(super) async fn hotplug(&self, wanted: &InstanceSpec, run: RunId, requested: &[Device]) -> Result<(), Failure> {
+        let _lock = self.start_locks.acquire(run).await;
         if wanted.hypervisor != "kvm" {
             return Err(Failure::failed(format!("hypervisor {} does not support hotplug", wanted.hypervisor)));
         }
@@ -38,10 +38,10 @@ impl Agent {
             .hardware()
             .get(run)
             .ok_or_else(|| Failure::failed("its node has no record of the hardware it was started with"))?;
-        check_settling(&now, wanted, meant)?;
+        check_settling(&now, wanted, requested)?;
         let mut guest = Guest { agent: self, driver: &**self.hypervisor(&wanted.hypervisor)?, run, wanted, now };
         guest.settle().await?;
-        let outcome = guest.change(meant).await;
+        let outcome = guest.change(requested).await;
         if outcome.is_err()
             && let Err(failure) = guest.settle().await
         {
@@ -53,10 +53,10 @@ impl Agent {
 }
 
 /// Refuses to unplug a disk that the instance still has, unless this request names it.
-fn check_settling(now: &Hardware, wanted: &InstanceSpec, meant: &[Device]) -> Result<(), Failure> {
+fn check_settling(now: &Hardware, wanted: &InstanceSpec, requested: &[Device]) -> Result<(), Failure> {
     let Some(Slot::Disk(_, id)) = now.unsure else { return Ok(()) };
     match wanted.disks.iter().find(|disk| disk.disk.id == id) {
-        Some(DiskRef { index, .. }) if !meant.contains(&Device::Disk(id)) => Err(Failure::failed(format!(
+        Some(DiskRef { index, .. }) if !requested.contains(&Device::Disk(id)) => Err(Failure::failed(format!(
             "an earlier hotplug of disk {index} is incomplete; remove that disk, or restart the instance"
         ))),
         _ => Ok(()),
@@ -68,15 +68,15 @@ fn free_slot(count: usize, is_taken: impl Fn(u8) -> bool) -> Result<u8, Failure>
 }
 
 impl Guest<'_> {
-    async fn change(&mut self, meant: &[Device]) -> Result<(), Failure> {
-        for device in meant {
+    async fn change(&mut self, requested: &[Device]) -> Result<(), Failure> {
+        for device in requested {
             match device {
                 Device::Nic(uuid) => self.nic(uuid).await?,
                 Device::Disk(id) => self.disk(*id).await?,
                 Device::Cpus => self.cpus().await?,
                 Device::Cdrom(parameter) => self.cdrom(parameter).await?,
             }
-            self.note(None)?;
+            self.save_hardware(None)?;
         }
         Ok(())
     }
@@ -92,9 +92,9 @@ impl Guest<'_> {
         Ok(())
     }
 
-    fn note(&mut self, unsure: Option<Slot>) -> Result<(), Failure> {
+    fn save_hardware(&mut self, unsure: Option<Slot>) -> Result<(), Failure> {
         self.now.unsure = unsure;
-        self.agent.note_hardware(self.run, &self.now)
+        self.agent.save_hardware(self.run, &self.now)
     }
 
     async fn plug(&self, what: Plug<'_>) -> Result<(), Failure> {
@@ -124,7 +124,7 @@ impl Guest<'_> {
                 self.now.added_vcpus += 1;
             }
         }
-        self.note(None)
+        self.save_hardware(None)
     }
 
     async fn nic(&mut self, uuid: &str) -> Result<(), Failure> {
@@ -132,7 +132,7 @@ impl Guest<'_> {
         let goes = |old: &NicRef| old.uuid == uuid && new.is_none_or(|new| new.mac != old.mac);
         if let Some(place) = self.now.nics.iter().position(goes) {
             let old = self.now.nics.remove(place);
-            self.note(Some(Slot::Nic(old.slot)))?;
+            self.save_hardware(Some(Slot::Nic(old.slot)))?;
             self.settle().await?;
         }
         let Some(new) = new else { return Ok(()) };
@@ -146,9 +146,9 @@ impl Guest<'_> {
             return Ok(());
         }
         let slot = free_slot(MAX_NICS, |slot| self.now.nics.iter().any(|it| it.slot == slot))?;
-        self.note(Some(Slot::Nic(slot)))?;
+        self.save_hardware(Some(Slot::Nic(slot)))?;
         let (new, hv) = (NicRef { slot, ..new.clone() }, &HvParams::decode(&self.now.hvparams));
-        let nic = &nics::make(self.wanted, hv, &new).await?;
+        let nic = &nics::create_nic(self.wanted, hv, &new).await?;
         self.plug(Plug::Nic { nic, boots: hv.kernel_path.is_none() }).await?;
         self.now.nics.push(new);
         Ok(())
@@ -162,7 +162,7 @@ impl Guest<'_> {
             _ if bus == DiskBus::Ide => Err(Failure::failed("disks of disk_type=ide can't be plugged in or out")),
             (Some(place), None) => {
                 let old = self.now.disks.remove(place);
-                self.note(Some(Slot::Disk(old.slot, id)))?;
+                self.save_hardware(Some(Slot::Disk(old.slot, id)))?;
                 self.settle().await
             }
             (None, Some(new)) => {
@@ -171,8 +171,8 @@ impl Guest<'_> {
                 let slot = free_slot(MAX_DISKS, |slot| self.now.disks.iter().any(|it| it.slot >= slot))?;
                 let new = &DiskRef { slot, ..new.clone() };
                 let source = self.agent.source(new, self.run, Exporting::Serving).await?;
-                self.note(Some(Slot::Disk(slot, id)))?;
-                self.plug(Plug::Disk(&in_machine(new, tuned(&hv, new.template, source)), bus)).await?;
+                self.save_hardware(Some(Slot::Disk(slot, id)))?;
+                self.plug(Plug::Disk(&disk_spec(new, tuned(&hv, new.template, source)), bus)).await?;
                 self.now.disks.push(new.into());
                 Ok(())
             }
@@ -180,14 +180,15 @@ impl Guest<'_> {
     }
 
     async fn cpus(&mut self) -> Result<(), Failure> {
-        let (wanted, most) = (number(&self.wanted.beparams, "vcpus"), HvParams::decode(&self.now.hvparams).cpu_max);
-        if wanted > most {
-            return Err(Failure::failed(format!("it was started with cpu_max={most}")));
+        let (wanted, max_vcpus) =
+            (number(&self.wanted.beparams, "vcpus"), HvParams::decode(&self.now.hvparams).cpu_max);
+        if wanted > max_vcpus {
+            return Err(Failure::failed(format!("it was started with cpu_max={max_vcpus}")));
         }
         let running = self.driver.list().await.into_iter().find(|running| running.run == run_name(self.run));
         let at_start = running.ok_or_else(|| Failure::failed("it is not running"))?.vcpus;
         while u64::from(at_start + self.now.added_vcpus) < wanted {
-            self.note(Some(Slot::Cpu(at_start + self.now.added_vcpus)))?;
+            self.save_hardware(Some(Slot::Cpu(at_start + self.now.added_vcpus)))?;
             self.settle().await?;
         }
         Ok(())

@@ -95,11 +95,11 @@ pub(super) async fn without_missing_cdroms(spec: &InstanceSpec) -> InstanceSpec 
 async fn missing_files(needs: Vec<Need>, limit: Duration) -> Option<Vec<Result<(), String>>> {
     let all = async {
         let permit = FILE_THREADS.acquire().await.ok()?;
-        let look = move || {
+        let check_all = move || {
             let _permit = permit;
             needs.iter().map(check_file).collect()
         };
-        tokio::task::spawn_blocking(look).await.ok()
+        tokio::task::spawn_blocking(check_all).await.ok()
     };
     timeout(limit, all).await.ok()?
 }

@@ -21,7 +21,7 @@ use super::{Agent, nics, run_name};
 use crate::migration::Records;
 
 /// Number of disks and CDs that fit on a PC's IDE bus.
-const IDE_PLACES: usize = 4;
+const IDE_SLOTS: usize = 4;
 /// How much of a `vnc_password_file` is read.
 const VNC_PASSWORD_BYTES: u64 = 4096;
 
@@ -36,7 +36,7 @@ impl Agent {
         hardware(&self.config)
     }
 
-    pub(super) fn note_hardware(&self, run: RunId, hardware: &Hardware) -> Result<(), Failure> {
+    pub(super) fn save_hardware(&self, run: RunId, hardware: &Hardware) -> Result<(), Failure> {
         self.hardware()
             .write(run, hardware)
             .map_err(|error| Failure::failed(format!("cannot record the hardware of run {run}: {error}")))
@@ -82,16 +82,16 @@ impl Agent {
         let sources = spec.disks.iter().map(|disk| self.source(disk, run, how));
         let sources = futures::future::try_join_all(sources).await?;
         for (disk, source) in spec.disks.iter().zip(sources) {
-            machine.disks.push(in_machine(disk, tuned(hv, disk.template, source)));
+            machine.disks.push(disk_spec(disk, tuned(hv, disk.template, source)));
         }
         if spec.hypervisor != "fake" {
             for nic in &spec.nics {
-                machine.nics.push(nics::make(spec, hv, nic).await?);
+                machine.nics.push(nics::create_nic(spec, hv, nic).await?);
             }
         }
         machine.boot = boot(spec, hv, machine.cdrom_ids(), machine.nics.iter().map(|nic| nic.id.clone()).collect());
         let (disks, nics) = (spec.disks.iter().map(Into::into).collect(), spec.nics.clone());
-        self.note_hardware(
+        self.save_hardware(
             run,
             &Hardware {
                 hvparams: spec.hvparams.clone(),
@@ -130,8 +130,8 @@ fn check(spec: &InstanceSpec) -> Result<(), String> {
     if !vcpus.is_multiple_of(given) || !topology.contains(&0) && vcpus != given {
         return Err(format!("cpu_sockets, cpu_cores and cpu_threads don't multiply to its {vcpus} vcpus"));
     }
-    if disk_bus == DiskBus::Ide && spec.disks.len() + cdroms(spec).len() > IDE_PLACES {
-        return Err(format!("disk_type=ide supports at most {IDE_PLACES} disks and CDs"));
+    if disk_bus == DiskBus::Ide && spec.disks.len() + cdroms(spec).len() > IDE_SLOTS {
+        return Err(format!("disk_type=ide supports at most {IDE_SLOTS} disks and CDs"));
     }
     if disk_bus == DiskBus::Ide && spec.disks.iter().any(|disk| disk.disk.access == DiskAccess::Ro) {
         return Err("disk_type=ide does not support read-only disks".into());
@@ -201,9 +201,7 @@ fn vnc(hv: &HvParams, port: Option<u16>) -> Result<Option<Vnc>, String> {
     let tls = match (hv.vnc_tls, hv.vnc_x509_path.clone(), hv.vnc_x509_verify) {
         (false, None, false) => None,
         (true, None, false) => Some(VncTls::Anonymous),
-        (true, Some(folder), verify) if Path::new(&folder).is_dir() => {
-            Some(VncTls::X509 { folder: folder.into(), verify })
-        }
+        (true, Some(dir), verify) if Path::new(&dir).is_dir() => Some(VncTls::X509 { dir: dir.into(), verify }),
         _ => return Err("certificates for VNC need vnc_tls=true, and a directory as vnc_x509_path".into()),
     };
     let password = password.transpose()?;
@@ -211,7 +209,7 @@ fn vnc(hv: &HvParams, port: Option<u16>) -> Result<Option<Vnc>, String> {
 }
 
 pub(super) fn qemu_options(hv: &HvParams) -> QemuOptions {
-    let with_screen = |usual: &str| hv.vnc_bind_address.as_ref().map(|_| usual.to_owned());
+    let with_vnc = |defaults: &str| hv.vnc_bind_address.as_ref().map(|_| defaults.to_owned());
     QemuOptions {
         topology: [hv.cpu_sockets, hv.cpu_cores, hv.cpu_threads],
         max_vcpus: hv.cpu_max,
@@ -224,8 +222,8 @@ pub(super) fn qemu_options(hv: &HvParams) -> QemuOptions {
             DiskType::Paravirtual => DiskBus::Virtio,
         },
         firmware: hv.uefi_firmware_path.as_ref().map(PathBuf::from),
-        vga: hv.vga.clone().or_else(|| with_screen("std")),
-        pointer: hv.usb_mouse.clone().or_else(|| with_screen("tablet")),
+        vga: hv.vga.clone().or_else(|| with_vnc("std")),
+        pointer: hv.usb_mouse.clone().or_else(|| with_vnc("tablet")),
         keymap: hv.keymap.clone(),
     }
 }
@@ -250,7 +248,7 @@ pub(super) fn disk_id(slot: u8) -> String {
 }
 
 /// Returns a disk's entry in the VM specification.
-pub(super) fn in_machine(disk: &DiskRef, source: DiskSource) -> DiskSpec {
+pub(super) fn disk_spec(disk: &DiskRef, source: DiskSource) -> DiskSpec {
     DiskSpec { id: disk_id(disk.slot), slot: disk.slot, source, read_only: disk.disk.access == DiskAccess::Ro }
 }
 
@@ -291,23 +289,23 @@ fn boot(spec: &InstanceSpec, hv: &HvParams, cdroms: Vec<String>, nics: Vec<Strin
 }
 
 fn xen_options(hv: &HvParams) -> XenOptions {
-    let usual = XenOptions::default();
+    let defaults = XenOptions::default();
     XenOptions {
         pvh: hv.domain_type == DomainType::Pvh,
         bootloader: (
-            hv.bootloader_path.clone().unwrap_or(usual.bootloader.0),
+            hv.bootloader_path.clone().unwrap_or(defaults.bootloader.0),
             hv.bootloader_args.clone().unwrap_or_default(),
         ),
-        disk_prefix: hv.blockdev_prefix.clone().unwrap_or(usual.disk_prefix),
-        cpus: hv.cpu_mask.clone().unwrap_or(usual.cpus),
-        cpu_weight: hv.cpu_weight.try_into().unwrap_or(usual.cpu_weight),
-        cpu_cap: hv.cpu_cap.try_into().unwrap_or(usual.cpu_cap),
+        disk_prefix: hv.blockdev_prefix.clone().unwrap_or(defaults.disk_prefix),
+        cpus: hv.cpu_mask.clone().unwrap_or(defaults.cpus),
+        cpu_weight: hv.cpu_weight.try_into().unwrap_or(defaults.cpu_weight),
+        cpu_cap: hv.cpu_cap.try_into().unwrap_or(defaults.cpu_cap),
         hap: hv.hap,
-        tsc_mode: hv.tsc_mode.clone().unwrap_or(usual.tsc_mode),
+        tsc_mode: hv.tsc_mode.clone().unwrap_or(defaults.tsc_mode),
         pae: hv.pae,
         viridian: hv.viridian,
         cpuid: hv.cpuid.clone(),
-        vif_script: hv.vif_script.clone().unwrap_or(usual.vif_script),
+        vif_script: hv.vif_script.clone().unwrap_or(defaults.vif_script),
     }
 }
 

@@ -11,17 +11,17 @@ use tokio::time::Instant;
 
 use super::disks::Exporting;
 use super::{Agent, hypervisor_failed, mirror_failed, nics, run_name};
-use crate::migration::{Records, judged};
+use crate::migration::{Records, infer_progress};
 
 /// Timeout for all of a guest's disks to quiesce, or to serve its new run. The caller waits longer, so that it receives
 /// the reason.
-const DISKS: Duration = Duration::from_secs(20);
+const DISK_HANDOVER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Interval for polling a run whose transfer an earlier daemon started.
-const LOOK: Duration = Duration::from_millis(20);
+const SEND_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The status, in the replicated state, of a run that a migration was to move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
+enum MigrationStanding {
     /// It is its instance's current run, and no migration is pending.
     Stays,
     /// The migration is still undecided.
@@ -29,13 +29,13 @@ enum Standing {
     /// A different migration is pending.
     MovesOtherwise,
     /// It is no longer any instance's run.
-    Over,
+    Ended,
 }
 
-impl Standing {
+impl MigrationStanding {
     fn of(state: &State, run: RunId, migration: Uuid) -> Self {
         let Some(instance) = state.instances.values().find(|instance| instance.run == Some(run)) else {
-            return Self::Over;
+            return Self::Ended;
         };
         match instance.migration {
             None => Self::Stays,
@@ -58,26 +58,26 @@ impl Agent {
     }
 
     /// Fails if the run must not resume, for lack of a lease or of a guard that watches it.
-    async fn may_go_on(&self, hypervisor: &str, run: RunId) -> Result<(), Failure> {
+    async fn check_may_resume(&self, hypervisor: &str, run: RunId) -> Result<(), Failure> {
         let name = run_name(run);
         let found = self.hypervisor(hypervisor)?.list().await.into_iter().find(|running| running.run == name);
         match found {
-            Some(running) => self.before_it_runs(run, running.carrier).await,
+            Some(running) => self.register_with_guard(run, running.vm_id).await,
             // The VM has exited, which the attempt to resume it will report.
             None => Ok(()),
         }
     }
 
     /// Returns a run's standing according to everything committed so far.
-    async fn standing(&self, run: RunId, migration: Uuid) -> Result<Standing, Failure> {
-        let state = self.keeper()?.newest().await;
+    async fn standing(&self, run: RunId, migration: Uuid) -> Result<MigrationStanding, Failure> {
+        let state = self.replica_manager()?.barrier_state().await;
         let state = state.ok_or_else(|| {
             Failure::failed(format!("cannot tell whether run {run} should resume: the replicated log can't be reached"))
         })?;
-        Ok(Standing::of(&state, run, migration))
+        Ok(MigrationStanding::of(&state, run, migration))
     }
 
-    pub(super) async fn look_at_run(&self, hypervisor: &str, run: RunId) -> Result<Option<LiveRun>, Failure> {
+    pub(super) async fn query_run(&self, hypervisor: &str, run: RunId) -> Result<Option<LiveRun>, Failure> {
         let name = run_name(run);
         let found = self.hypervisor(hypervisor)?.list().await.into_iter().find(|running| running.run == name);
         Ok(found.map(|running| LiveRun {
@@ -95,23 +95,23 @@ impl Agent {
         migration: Uuid,
         machine: String,
     ) -> Result<(), Failure> {
-        let _turn = self.making.take(run).await;
+        let _lock = self.start_locks.acquire(run).await;
         if self.live_state(&spec.hypervisor, run).await?.is_some() {
             return nics::wait_until_forwarding(spec).await;
         }
-        self.over.check(spec, run)?;
+        self.stopped_runs.check(spec, run)?;
         let mut destination = self.machine(spec, run, Exporting::Standby).await?;
         destination.machine = Some(machine);
         nics::hold(spec).await?;
         tracing::info!(instance = spec.name, %run, %migration, "waiting for the memory of a migrating guest");
         let made = self.hypervisor(&spec.hypervisor)?.start_incoming(&destination).await.map_err(hypervisor_failed)?;
-        self.unless_over(spec, run).await?;
-        self.before_it_runs(run, made.carrier).await?;
+        self.destroy_if_stopped(spec, run).await?;
+        self.register_with_guard(run, made.vm_id).await?;
         nics::wait_until_forwarding(spec).await
     }
 
     /// Returns the progress of a transfer, once it has ended or after `wait_ms`.
-    pub(crate) async fn look_at_sending(
+    pub(crate) async fn query_sending(
         &self,
         hypervisor: &str,
         run: RunId,
@@ -126,11 +126,11 @@ impl Agent {
         let deadline = Instant::now() + within;
         loop {
             let state = self.live_state(hypervisor, run).await?;
-            let sending = judged(state, self.records().read(run, migration));
+            let sending = infer_progress(state, self.records().read(run, migration));
             if !matches!(sending, Sending::Active { .. }) || Instant::now() >= deadline {
                 return Ok(sending);
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(SEND_POLL_INTERVAL).await;
         }
     }
 
@@ -138,13 +138,13 @@ impl Agent {
         if disks.is_empty() {
             return Ok(());
         }
-        let keeper = self.keeper()?;
-        let all = disks.iter().map(|disk| keeper.quiesce(*disk, migration, DISKS));
+        let replica_manager = self.replica_manager()?;
+        let all = disks.iter().map(|disk| replica_manager.quiesce(*disk, migration, DISK_HANDOVER_TIMEOUT));
         try_join_all(all).await.map(drop).map_err(mirror_failed)
     }
 
     /// Resumes the guest on the target, once its disks belong to this node.
-    pub(super) async fn go_on(
+    pub(super) async fn resume_on_target(
         &self,
         hypervisor: &str,
         run: RunId,
@@ -164,13 +164,13 @@ impl Agent {
             Some(_) => {}
         }
         if !disks.is_empty() {
-            let keeper = self.keeper()?;
-            let all = disks.iter().map(|disk| keeper.admits(*disk, run, DISKS));
+            let replica_manager = self.replica_manager()?;
+            let all = disks.iter().map(|disk| replica_manager.admits(*disk, run, DISK_HANDOVER_TIMEOUT));
             try_join_all(all).await.map_err(mirror_failed)?;
         }
         tracing::debug!(%run, elapsed = ?begun.elapsed(), "the disks serve the guest");
         let (driver, name) = (self.hypervisor(hypervisor)?, run_name(run));
-        self.may_go_on(hypervisor, run).await?;
+        self.check_may_resume(hypervisor, run).await?;
         if !paused {
             driver.resume(&name).await.map_err(hypervisor_failed)?;
         }
@@ -183,7 +183,7 @@ impl Agent {
     }
 
     /// Resumes the guest on the source, and prevents the transfer from starting if it has not yet.
-    pub(super) async fn stay(
+    pub(super) async fn resume_on_source(
         &self,
         hypervisor: &str,
         run: RunId,
@@ -192,8 +192,8 @@ impl Agent {
     ) -> Result<(), Failure> {
         let (driver, name) = (self.hypervisor(hypervisor)?, run_name(run));
         // A late RPC must not affect a newer migration. The local state may be stale too, so confirm with a barrier.
-        if Standing::of(&self.keeper()?.state(), run, migration) == Standing::MovesOtherwise
-            && self.standing(run, migration).await? == Standing::MovesOtherwise
+        if MigrationStanding::of(&self.replica_manager()?.state(), run, migration) == MigrationStanding::MovesOtherwise
+            && self.standing(run, migration).await? == MigrationStanding::MovesOtherwise
         {
             return Ok(());
         }
@@ -202,22 +202,22 @@ impl Agent {
             Err(error) => return Err(hypervisor_failed(error)),
         }
         if !disks.is_empty() {
-            let keeper = self.keeper()?;
-            let all = disks.iter().map(|disk| keeper.resume(*disk, migration));
+            let replica_manager = self.replica_manager()?;
+            let all = disks.iter().map(|disk| replica_manager.resume(*disk, migration));
             let resumed = try_join_all(all).await;
             // Without the guest, another RPC decides what happens to the disks.
             if self.live_state(hypervisor, run).await?.is_some() {
                 resumed.map_err(mirror_failed)?;
             }
         }
-        let goes_on = match self.live_state(hypervisor, run).await? {
+        let should_resume = match self.live_state(hypervisor, run).await? {
             None => return Ok(()),
             Some(LiveState::PostMigrate) => self.records().read(run, migration).is_none_or(|record| !record.paused),
             Some(LiveState::Paused) => self.records().read(run, migration).is_some_and(|record| !record.paused),
             Some(_) => false,
         };
-        if goes_on && self.standing(run, migration).await? == Standing::Stays {
-            self.may_go_on(hypervisor, run).await?;
+        if should_resume && self.standing(run, migration).await? == MigrationStanding::Stays {
+            self.check_may_resume(hypervisor, run).await?;
             match driver.resume(&name).await {
                 Ok(()) | Err(hypervisor::Error::NoSuchRun { .. }) => {}
                 Err(error) => return Err(hypervisor_failed(error)),
@@ -244,22 +244,22 @@ fn run_state(state: LiveState) -> RunState {
 
 #[cfg(test)]
 mod tests {
-    use model::{Life, Migration, NodeId, NodeLife, RunId, Uuid};
+    use model::{Generation, Migration, NodeGeneration, NodeId, RunId, Uuid};
 
-    use super::Standing;
+    use super::MigrationStanding;
     use query::testing;
 
     #[test]
-    fn a_guest_goes_on_at_its_source_only_when_nothing_is_to_move_it() {
+    fn a_guest_resumes_on_its_source_only_without_a_pending_migration() {
         let mut state = testing::cluster();
         let id = state.instance_by_name("vm5").unwrap().id;
         let (run, first, second) = (RunId(70), Uuid::from_u128(1), Uuid::from_u128(2));
-        assert_eq!(Standing::of(&state, run, first), Standing::Over);
+        assert_eq!(MigrationStanding::of(&state, run, first), MigrationStanding::Ended);
         state.instances.get_mut(&id).unwrap().run = Some(run);
-        assert_eq!(Standing::of(&state, run, first), Standing::Stays);
-        let to = NodeLife { node: NodeId(2), life: Life(1) };
+        assert_eq!(MigrationStanding::of(&state, run, first), MigrationStanding::Stays);
+        let to = NodeGeneration { node: NodeId(2), generation: Generation(1) };
         state.instances.get_mut(&id).unwrap().migration = Some(Migration { id: second, to, run: RunId(71) });
-        assert_eq!(Standing::of(&state, run, first), Standing::MovesOtherwise);
-        assert_eq!(Standing::of(&state, run, second), Standing::Undecided);
+        assert_eq!(MigrationStanding::of(&state, run, first), MigrationStanding::MovesOtherwise);
+        assert_eq!(MigrationStanding::of(&state, run, second), MigrationStanding::Undecided);
     }
 }

@@ -4,25 +4,25 @@ mod arming;
 mod backups;
 mod copy;
 mod disks;
-mod ends;
 mod exemption;
+mod exits;
 mod exports;
+mod facts;
 pub(crate) mod fencing;
 mod guests;
 mod hotplug;
 mod inventory;
-mod look;
 mod machine;
 mod migration;
 mod nics;
 mod orphans;
+mod os;
 mod paths;
 mod programs;
 mod remote;
 mod replicas;
 mod resources;
 mod shutdown;
-mod systems;
 pub(crate) mod upkeep;
 mod volumes;
 mod zeroing;
@@ -34,26 +34,26 @@ use std::time::Duration;
 
 use guard::GuardLink;
 use hypervisor::{ConsoleStream, Fake, FakeConfig, Hypervisor, LiveState, Qemu, QemuConfig, Xen, XenConfig};
-use mirror::keeper::{Keeper, KeeperError};
+use mirror::manager::{ReplicaManager, ReplicaManagerError};
 use model::RunId;
 use parking_lot::Mutex;
 use protocol::agent::{Call, DiskRef, Facts, Reply, StorageUnit};
 use protocol::{ErrorCode, Failure};
 use storage::DiskSpec;
 
-use crate::address::AddressKeeper;
 use crate::config::Config;
+use crate::master_ip::MasterIpManager;
 use crate::migration::Sends;
 use arming::Arming;
 use disks::Attached;
-use guests::{Over, Turns};
+use guests::{RunLocks, StoppedRuns};
 pub use shutdown::{Progress, kill_protected, without_daemon};
 
 /// The executor of RPCs on this node.
 pub struct Agent {
     pub(crate) config: Arc<Config>,
     /// Adds and removes the master IP.
-    pub address: AddressKeeper,
+    pub address: MasterIpManager,
     /// The connection to this node's guard, which holds the lease.
     pub guard: Arc<GuardLink>,
     /// Whether this node is armed for automatic failover.
@@ -64,24 +64,24 @@ pub struct Agent {
     /// The `kvm` driver, which is also in `hypervisors`.
     qemu: Arc<Qemu>,
     /// The replica manager, while this node is in a cluster.
-    keeper: Mutex<Option<Arc<Keeper>>>,
+    replica_manager: Mutex<Option<Arc<ReplicaManager>>>,
     /// Guests whose memory is being sent to other nodes.
     pub(crate) sends: Sends,
     /// Guests whose checkpoints are being sent to other nodes.
-    pub(crate) protections: crate::tolerance::Protections,
+    pub(crate) protections: crate::remus::Protections,
     /// Checkpoints of other nodes' guests.
     pub(crate) backups: backups::Backups,
     /// Mirrored disks that are exposed as files.
     attached: tokio::sync::Mutex<Attached>,
     /// Runs that must not be started any more.
-    over: Over,
+    stopped_runs: StoppedRuns,
     /// Standby runs that have not been resumed here.
     standbys: Mutex<BTreeMap<RunId, String>>,
     /// Serializes the creation of each run's VM.
-    making: Turns,
+    start_locks: RunLocks,
     /// Serializes the disk copies of each run.
-    copying: Turns,
-    resources: resources::Known,
+    copy_locks: RunLocks,
+    resources: resources::ResourceCache,
 }
 
 impl Agent {
@@ -109,7 +109,7 @@ impl Agent {
         });
         let qemu = Arc::new(qemu);
         let mut drivers: Vec<Arc<dyn Hypervisor>> = vec![qemu.clone(), Arc::new(fake)];
-        if Xen::is_here() {
+        if Xen::is_dom0() {
             let of = |name: &str| XenConfig {
                 xl: "xl".into(),
                 run_dir: config.run_dir.join(name),
@@ -155,26 +155,26 @@ impl Agent {
         Ok(Arc::new(Self {
             exemption: exemption::OwnExemption::new(&config.state_dir),
             config,
-            address: AddressKeeper::default(),
+            address: MasterIpManager::default(),
             guard,
             arming,
             hypervisors,
             qemu,
-            keeper: Mutex::default(),
+            replica_manager: Mutex::default(),
             sends: Sends::default(),
             protections: Default::default(),
             backups: Default::default(),
             attached: Default::default(),
-            over: Over::default(),
+            stopped_runs: StoppedRuns::default(),
             standbys: Mutex::new(standbys),
-            making: Turns::default(),
-            copying: Turns::default(),
-            resources: resources::Known::default(),
+            start_locks: RunLocks::default(),
+            copy_locks: RunLocks::default(),
+            resources: resources::ResourceCache::default(),
         }))
     }
 
     /// Executes an RPC from the master. RPCs that involve the Raft log are handled by the member instead.
-    pub async fn carry_out(&self, call: Call) -> Result<Reply, Failure> {
+    pub async fn execute(&self, call: Call) -> Result<Reply, Failure> {
         protocol::respond! {
             match call {
                 Ping => Ok(()),
@@ -234,7 +234,7 @@ impl Agent {
                 Start { spec, run, paused } => self.start_guest(&spec, run, paused).await,
                 StandBy { spec, run } => self.stand_by(&spec, run).await,
                 Stop { hypervisor, instance, id, run, timeout, disks, release } => {
-                    self.over.note(id, run);
+                    self.stopped_runs.record(id, run);
                     let how = self.stop_guest(&hypervisor, &instance, run, timeout).await?;
                     // TAP devices belong to the instance, and a later run may already be using them.
                     let later =
@@ -255,8 +255,8 @@ impl Agent {
                     self.hypervisor(&hypervisor)?.balloon(&run_name(run), memory_mib).await.map_err(hypervisor_failed)
                 },
                 GiveUpHistory { disks } => {
-                    let keeper = self.keeper()?;
-                    disks.into_iter().try_for_each(|disk| keeper.give_up_in_kernel(disk)).map_err(mirror_failed)
+                    let replica_manager = self.replica_manager()?;
+                    disks.into_iter().try_for_each(|disk| replica_manager.discard_diverged_in_kernel(disk)).map_err(mirror_failed)
                 },
                 AddressDown { address, netmask, netdev } => self.address.down(address, netmask, &netdev).await,
                 Delay { millis } => {
@@ -265,24 +265,24 @@ impl Agent {
                 },
                 GrowDisk { disk, size_mib } => self.grow_disk(&disk, size_mib).await,
                 ZeroVolume { disk, size_mib } => self.zero_volume(&disk, size_mib).await,
-                ShowSize { hypervisor, run, disk } => self.show_size(&hypervisor, run, &disk).await,
+                ShowSize { hypervisor, run, disk } => self.notify_disk_size(&hypervisor, run, &disk).await,
                 AttachDisks { disks, run } => self.attach(&disks, run).await,
                 DetachDisks { disks, run, force } => self.detach(&disks, run, force).await,
                 CopyDisk { from, to, run } => self.copy_disk(&from, &to, run).await,
                 Replicas { disks } => self.replicas(&disks).await,
-                VerifyDisk { disk, repair } => self.keeper()?.verify(disk, repair).await.map_err(mirror_failed),
-                RepairDisk { disk, from } => self.keeper()?.repair_from(disk, from).await.map_err(mirror_failed),
+                VerifyDisk { disk, repair } => self.replica_manager()?.verify(disk, repair).await.map_err(mirror_failed),
+                RepairDisk { disk, from } => self.replica_manager()?.repair_from(disk, from).await.map_err(mirror_failed),
                 DigestDisk(disk) => self.digest_disk(&disk).await,
                 Quiesce { migration, disks } => self.quiesce(migration, &disks).await,
-                LookAtRun { hypervisor, run } => self.look_at_run(&hypervisor, run).await,
+                LookAtRun { hypervisor, run } => self.query_run(&hypervisor, run).await,
                 Receive { spec, run, migration, machine } => self.receive(&spec, run, migration, machine).await,
                 LookAtSending { hypervisor, run, migration, wait_ms } => {
-                    self.look_at_sending(&hypervisor, run, migration, wait_ms).await
+                    self.query_sending(&hypervisor, run, migration, wait_ms).await
                 },
-                TakeFrames { id, run } => self.take_frames(id, run).await,
-                Continue { hypervisor, run, disks, paused, .. } => self.go_on(&hypervisor, run, &disks, paused).await,
+                TakeFrames { id, run } => self.redirect_traffic(id, run).await,
+                Continue { hypervisor, run, disks, paused, .. } => self.resume_on_target(&hypervisor, run, &disks, paused).await,
                 Stay { hypervisor, run, migration, disks, .. } => {
-                    self.stay(&hypervisor, run, migration, &disks).await
+                    self.resume_on_source(&hypervisor, run, migration, &disks).await
                 },
                 Fence { fence, action } => fencing::run(&fence, action).await,
                 Arm => self.arm().await,
@@ -324,14 +324,14 @@ impl Agent {
 
     /// Sets or clears the replica manager when the node enters or leaves a cluster. Disks exposed as files are
     /// detached.
-    pub async fn set_keeper(&self, keeper: Option<Arc<Keeper>>) {
+    pub async fn set_replica_manager(&self, replica_manager: Option<Arc<ReplicaManager>>) {
         self.attached.lock().await.clear();
-        *self.keeper.lock() = keeper;
+        *self.replica_manager.lock() = replica_manager;
     }
 
-    fn keeper(&self) -> Result<Arc<Keeper>, Failure> {
-        let keeper = self.keeper.lock().clone();
-        keeper.ok_or_else(|| Failure::failed("this node has no mirrored disks: it is not in a cluster"))
+    fn replica_manager(&self) -> Result<Arc<ReplicaManager>, Failure> {
+        let replica_manager = self.replica_manager.lock().clone();
+        replica_manager.ok_or_else(|| Failure::failed("this node has no mirrored disks: it is not in a cluster"))
     }
 
     /// The driver with that name.
@@ -351,7 +351,7 @@ impl Agent {
             index: disk.index,
             id: disk.disk.id,
             size_mib: disk.disk.size_mib,
-            folder: disk.file_storage_dir.clone().into(),
+            dir: disk.file_storage_dir.clone().into(),
             stripes: disk.stripes,
             adopt: disk.adopt.clone(),
         };
@@ -375,7 +375,7 @@ fn hypervisor_failed(error: hypervisor::Error) -> Failure {
     Failure::failed(crate::chain(&error))
 }
 
-fn mirror_failed(error: KeeperError) -> Failure {
+fn mirror_failed(error: ReplicaManagerError) -> Failure {
     Failure::failed(crate::chain(&error))
 }
 

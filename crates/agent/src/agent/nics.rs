@@ -65,7 +65,7 @@ pub(super) fn id(slot: u8) -> String {
 }
 
 /// Creates the host side of a NIC, and returns its specification.
-pub(super) async fn make(spec: &InstanceSpec, hv: &HvParams, nic: &NicRef) -> Result<NicSpec, Failure> {
+pub(super) async fn create_nic(spec: &InstanceSpec, hv: &HvParams, nic: &NicRef) -> Result<NicSpec, Failure> {
     let (interface, to) = (tap_of(spec.id, nic), attachment(nic)?);
     let model = match hv.nic_type {
         NicType::Rtl8139 => NicModel::Rtl8139,
@@ -86,7 +86,7 @@ pub(super) async fn make(spec: &InstanceSpec, hv: &HvParams, nic: &NicRef) -> Re
 pub(super) async fn hold(spec: &InstanceSpec) -> Result<(), Failure> {
     for nic in &spec.nics {
         if has_taps(spec) && matches!(attachment(nic)?, Attachment::Bridged { .. }) {
-            steer::hold(&netlink()?, &tap_of(spec.id, nic)).await.map_err(network_failed)?;
+            steer::exclude_from_flooding(&netlink()?, &tap_of(spec.id, nic)).await.map_err(network_failed)?;
         }
     }
     Ok(())
@@ -153,7 +153,7 @@ impl Agent {
     }
 
     /// Redirects a migrating guest's traffic to this node.
-    pub(crate) async fn take_frames(&self, instance: InstanceId, run: RunId) -> Result<(), Failure> {
+    pub(crate) async fn redirect_traffic(&self, instance: InstanceId, run: RunId) -> Result<(), Failure> {
         let net = netlink()?;
         let here = tap::list(&net).await.map_err(network_failed)?;
         for nic in self.nics_of(run) {
@@ -162,12 +162,12 @@ impl Agent {
             if !here.iter().any(|tap| tap.name == name) {
                 continue;
             }
-            let mac = hardware_address(&nic.mac).ok_or_else(|| {
+            let mac = parse_mac(&nic.mac).ok_or_else(|| {
                 Failure::failed(format!("cannot redirect traffic: '{}' is not a MAC address", nic.mac))
             })?;
             let taken = match attachment(&nic)? {
                 Attachment::Bridged { untagged, tagged, .. } => {
-                    steer::take(&net, &name, mac, untagged.or(tagged.first().copied())).await
+                    steer::redirect(&net, &name, mac, untagged.or(tagged.first().copied())).await
                 }
                 routed => routed.route(&net, &name).await,
             };
@@ -193,7 +193,7 @@ pub(super) fn netlink() -> Result<Netlink, Failure> {
 }
 
 /// Parses a MAC address such as `aa:00:00:fa:3a:3f`.
-fn hardware_address(text: &str) -> Option<[u8; 6]> {
+fn parse_mac(text: &str) -> Option<[u8; 6]> {
     let bytes: Result<Vec<u8>, _> = text.split(':').map(|byte| u8::from_str_radix(byte, 16)).collect();
     bytes.ok()?.try_into().ok()
 }
@@ -207,16 +207,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hardware_addresses_are_read() {
-        assert_eq!(hardware_address("aa:00:00:fA:3a:3f"), Some([0xaa, 0, 0, 0xfa, 0x3a, 0x3f]));
+    fn mac_addresses_are_parsed() {
+        assert_eq!(parse_mac("aa:00:00:fA:3a:3f"), Some([0xaa, 0, 0, 0xfa, 0x3a, 0x3f]));
         for bad in ["", "aa:00:00:fa:3a", "aa:00:00:fa:3a:3f:00", "aa:00:00:fa:3a:3x", "aa:00:00:fa:3a:333"] {
-            assert_eq!(hardware_address(bad), None, "{bad}");
+            assert_eq!(parse_mac(bad), None, "{bad}");
         }
     }
 
     fuzzer::tests!(mac_addresses);
 
     fn mac_addresses(fuzzer: fuzzer::Fuzzer) {
-        fuzzer.text(&["aa:00:00:fa:3a:3f"], |text| hardware_address(text).is_some());
+        fuzzer.text(&["aa:00:00:fa:3a:3f"], |text| parse_mac(text).is_some());
     }
 }

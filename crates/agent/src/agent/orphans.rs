@@ -28,14 +28,17 @@ impl Agent {
     }
 
     pub(super) async fn remove_orphan(&self, orphan: &StoredReplica) -> Result<(), Failure> {
-        let (keeper, replica) = (self.keeper()?, orphan.replica);
-        let state = keeper.newest().await.ok_or_else(|| Failure::failed("the replicated log can't be reached"))?;
+        let (replica_manager, replica) = (self.replica_manager()?, orphan.replica);
+        let state = replica_manager
+            .barrier_state()
+            .await
+            .ok_or_else(|| Failure::failed("the replicated log can't be reached"))?;
         let mut mirrors = state.instances.values().flat_map(|it| &it.disks).filter_map(|disk| disk.mirror.as_ref());
         if mirrors.any(|mirror| mirror.replicas.contains_key(&replica)) {
             return Err(Failure::failed(format!("replica {replica} belongs to an instance, and was not deleted")));
         }
         if let Some(disk) = orphan.disk {
-            keeper.remove(disk, replica).await.map_err(mirror_failed)?;
+            replica_manager.remove(disk, replica).await.map_err(mirror_failed)?;
         }
         let (path, volume) = (Path::new(&orphan.path), format!("{replica}.replica"));
         match path.parent().filter(|_| path.ends_with(&volume)) {

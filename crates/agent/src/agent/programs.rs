@@ -19,7 +19,7 @@ use crate::config::Config;
 const PATH: &str = "/sbin:/bin:/usr/sbin:/usr/bin";
 
 /// Timeout of one hook. A hung hook holds its job's locks.
-const HOOK: Duration = Duration::from_secs(900);
+const HOOK_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Version of Ganeti's hooks interface.
 const HOOKS_VERSION: &str = "2";
@@ -45,8 +45,9 @@ pub async fn hooks(
             ]);
             command.env("GANETI_DATA_DIR", &config.state_dir);
             let script = format!("{folder}/{}", path.file_name().unwrap_or_default().to_string_lossy());
-            let ended = tokio::time::timeout(HOOK, remote::output(&mut command)).await;
-            let late = |_| Err(io::Error::other(format!("it was killed after {} minutes", HOOK.as_secs() / 60)));
+            let ended = tokio::time::timeout(HOOK_TIMEOUT, remote::output(&mut command)).await;
+            let late =
+                |_| Err(io::Error::other(format!("it was killed after {} minutes", HOOK_TIMEOUT.as_secs() / 60)));
             let output = match ended.unwrap_or_else(late) {
                 Ok((Some(0), text)) => {
                     tracing::info!(script, output = text.trim(), "a hook was run");
@@ -143,8 +144,8 @@ pub fn check_program(path: &Path) -> Result<(), Failure> {
     // Anyone who can write to a parent directory could replace the program, unless the directory is sticky.
     let real = fs::canonicalize(path).unwrap_or_default();
     let is_open = |meta: Metadata| meta.uid() != 0 || (meta.mode() & 0o022 != 0 && meta.mode() & 0o1000 == 0);
-    match path.ancestors().chain(real.ancestors()).find(|folder| fs::metadata(folder).is_ok_and(is_open)) {
-        Some(folder) => Err(Failure::failed(format!("'{}' may be written by others than root", folder.display()))),
+    match path.ancestors().chain(real.ancestors()).find(|dir| fs::metadata(dir).is_ok_and(is_open)) {
+        Some(dir) => Err(Failure::failed(format!("'{}' may be written by others than root", dir.display()))),
         None => Ok(()),
     }
 }
@@ -173,7 +174,7 @@ fn check(path: &Path, is_right: impl FnOnce(&Metadata) -> bool, kind: &str) -> R
 mod tests {
     use super::*;
 
-    fn folder(name: &str) -> PathBuf {
+    fn test_dir(name: &str) -> PathBuf {
         let dir = std::env::temp_dir().join(format!("cardume-programs-{name}-{}", std::process::id()));
         let _ = fs::remove_dir_all(&dir);
         fs::create_dir_all(&dir).unwrap();
@@ -188,7 +189,7 @@ mod tests {
 
     #[tokio::test]
     async fn hooks_run_in_order_and_know_what_it_is_about() {
-        let dir = folder("hooks");
+        let dir = test_dir("hooks");
         let config =
             Config { hooks_dir: dir.clone(), state_dir: "/srv/state".into(), ..Config::new(dir.clone()).unwrap() };
         let pre = dir.join("instance-start-pre.d");
@@ -213,7 +214,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_hook_that_hangs_has_failed() {
-        let dir = folder("hanging");
+        let dir = test_dir("hanging");
         let config = Config { hooks_dir: dir.clone(), ..Config::new(dir.clone()).unwrap() };
         write(&dir.join("global-pre.d"), "hangs", 0o755, "#!/bin/sh\nexec sleep 60\n");
         let failed = hooks(&config, &["global".to_owned()], HookPhase::Pre, &Variables::new()).await.unwrap();
@@ -223,7 +224,7 @@ mod tests {
 
     #[test]
     fn what_others_may_write_is_not_run() {
-        let dir = folder("restricted");
+        let dir = test_dir("restricted");
         write(&dir, "open", 0o777, "");
         write(&dir, "text", 0o644, "");
         std::os::unix::fs::symlink("/bin/true", dir.join("link")).unwrap();

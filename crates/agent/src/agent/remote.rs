@@ -18,9 +18,9 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::{Child, Command};
 
 /// Bytes of a command's output that are kept, since it goes into the job record.
-const OUTPUT: usize = 64 << 10;
+const MAX_OUTPUT_SIZE: usize = 64 << 10;
 /// Bytes per file part. Divisible by three, so that only the last part's base64 has padding.
-const PART: u64 = 768 << 10;
+const PART_SIZE: u64 = 768 << 10;
 
 /// Runs a line in a shell.
 pub async fn command(line: &str) -> Result<Output, Failure> {
@@ -48,15 +48,15 @@ pub async fn output(command: &mut Command) -> io::Result<(Option<i32>, String)> 
             if length == 0 {
                 break;
             }
-            let room = OUTPUT - text.len();
-            text.extend_from_slice(&part[..length.min(room)]);
+            let remaining = MAX_OUTPUT_SIZE - text.len();
+            text.extend_from_slice(&part[..length.min(remaining)]);
         }
     }
     let status = child.wait().await;
     group.0 = None;
     let status = status?;
     let mut text = String::from_utf8_lossy(&text).into_owned();
-    if text.len() >= OUTPUT {
+    if text.len() >= MAX_OUTPUT_SIZE {
         text.push_str("\n(output truncated)\n");
     }
     Ok((status.code(), text))
@@ -122,7 +122,7 @@ pub async fn read(path: PathBuf, offset: u64) -> Result<FilePart, Failure> {
         };
         file.seek(SeekFrom::Start(at))?;
         let mut data = Vec::new();
-        file.take(PART).read_to_end(&mut data)?;
+        file.take(PART_SIZE).read_to_end(&mut data)?;
         let mode = meta.permissions().mode() & 0o7777;
         Ok(FilePart { at, data: STANDARD.encode(data), size: meta.len(), mode, uid: meta.uid(), gid: meta.gid() })
     })
@@ -182,9 +182,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_file_is_copied_in_parts_and_appears_as_a_whole() {
-        let folder = tempfile::tempdir().unwrap();
-        let (from, to) = (folder.path().join("from"), folder.path().join("to"));
-        for size in [0, 10, PART as usize, PART as usize + 1] {
+        let dir = tempfile::tempdir().unwrap();
+        let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+        for size in [0, 10, PART_SIZE as usize, PART_SIZE as usize + 1] {
             let content: Vec<u8> = (0..size).map(|at| at as u8).collect();
             fs::write(&from, &content).unwrap();
             fs::set_permissions(&from, fs::Permissions::from_mode(0o640)).unwrap();
@@ -202,8 +202,8 @@ mod tests {
             }
             assert_eq!(fs::read(&to).unwrap(), content);
             assert_eq!(fs::metadata(&to).unwrap().permissions().mode() & 0o777, 0o640);
-            assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2);
+            assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
         }
-        assert!(read(folder.path().join("nosuch"), 0).await.unwrap_err().text.contains("nosuch"));
+        assert!(read(dir.path().join("nosuch"), 0).await.unwrap_err().text.contains("nosuch"));
     }
 }

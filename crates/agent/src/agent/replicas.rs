@@ -1,6 +1,6 @@
 //! Status reports of this node's replicas.
 
-use mirror::keeper::{PeerStatus, ReplicaStatus};
+use mirror::manager::{PeerStatus, ReplicaStatus};
 use model::{DiskId, State};
 use protocol::Failure;
 use protocol::disks::{DiskCounters, PeerReport, ReplicaReport, ResyncReport, VerifyReport};
@@ -10,10 +10,10 @@ use super::Agent;
 impl Agent {
     /// Reports on the replicas of `disks`, or on all if it is empty.
     pub(super) async fn replicas(&self, disks: &[DiskId]) -> Result<Vec<ReplicaReport>, Failure> {
-        let keeper = self.keeper()?;
-        let mut found = keeper.status().await;
+        let replica_manager = self.replica_manager()?;
+        let mut found = replica_manager.status().await;
         found.retain(|status| disks.is_empty() || disks.contains(&status.disk));
-        let state = keeper.state();
+        let state = replica_manager.state();
         Ok(found.into_iter().map(|status| report(&state, status)).collect())
     }
 }

@@ -14,9 +14,9 @@ use super::{Agent, hypervisor_failed, storage_failed};
 
 /// Timeout for querying LVM's free space. LVM waits for its own locks, and is slow while guests boot on a small
 /// machine.
-const LVM: Duration = Duration::from_secs(30);
+const LVM_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a quick query waits before it uses the cached value.
-const SOON: Duration = Duration::from_millis(400);
+const QUICK_QUERY_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Memory, CPUs and disk space.
 #[derive(Clone, Debug)]
@@ -31,54 +31,54 @@ pub(super) struct Resources {
 
 /// The last answers to the slow queries.
 #[derive(Default)]
-pub(super) struct Known {
+pub(super) struct ResourceCache {
     /// By hypervisor.
-    machine: Recent<NodeInfo>,
+    machine: Cached<NodeInfo>,
     /// By volume group.
-    group: Recent<Space>,
+    group: Cached<Space>,
 }
 
 /// The last result of a query with its key, and a lock held while it is refreshed.
-struct Recent<T> {
+struct Cached<T> {
     last: Arc<Mutex<Option<(String, T)>>>,
-    turn: Arc<tokio::sync::Mutex<()>>,
+    refreshing: Arc<tokio::sync::Mutex<()>>,
 }
 
-impl<T> Default for Recent<T> {
+impl<T> Default for Cached<T> {
     fn default() -> Self {
-        Self { last: Arc::default(), turn: Arc::default() }
+        Self { last: Arc::default(), refreshing: Arc::default() }
     }
 }
 
-impl<T: Clone + Send + 'static> Recent<T> {
+impl<T: Clone + Send + 'static> Cached<T> {
     /// Runs `query`. With `soon`, returns the cached result if the query is slow, and lets it finish for the next
     /// caller.
     async fn get(
         &self,
         of: &str,
         soon: bool,
-        look: impl Future<Output = Result<T, Failure>> + Send + 'static,
+        query: impl Future<Output = Result<T, Failure>> + Send + 'static,
     ) -> Result<T, Failure> {
         let before = || {
             let last = self.last.lock().clone();
             last.filter(|(asked, _)| soon && asked == of).map(|(_, last)| last)
         };
-        let turn = self.turn.clone().try_lock_owned();
+        let turn = self.refreshing.clone().try_lock_owned();
         if let Some(last) = before().filter(|_| turn.is_err()) {
             return Ok(last);
         }
         let (noted, asked) = (self.last.clone(), of.to_owned());
-        let mut looking = tokio::spawn(async move {
+        let mut task = tokio::spawn(async move {
             let _turn = turn;
-            let found = look.await?;
+            let found = query.await?;
             *noted.lock() = Some((asked, found.clone()));
             Ok(found)
         });
-        let found = match tokio::time::timeout(SOON, &mut looking).await {
+        let found = match tokio::time::timeout(QUICK_QUERY_TIMEOUT, &mut task).await {
             Ok(found) => found,
             Err(_) => match before() {
                 Some(last) => return Ok(last),
-                None => looking.await,
+                None => task.await,
             },
         };
         found.unwrap_or_else(|error| Err(Failure::failed(format!("Cannot determine this node's resources: {error}"))))
@@ -87,7 +87,7 @@ impl<T: Clone + Send + 'static> Recent<T> {
 
 impl Agent {
     /// Returns the current resources; with `soon`, cached values where a query is slow.
-    pub(super) async fn resources(&self, folder: &Path, volumes: &str, soon: bool) -> Result<Resources, Failure> {
+    pub(super) async fn resources(&self, dir: &Path, volumes: &str, soon: bool) -> Result<Resources, Failure> {
         // Under Xen, the local kernel sees only its own share of the machine.
         let lowest = self.hypervisor("xen-pvm").or_else(|_| self.hypervisor("kvm"))?.clone();
         let name = lowest.name();
@@ -100,20 +100,20 @@ impl Agent {
             self.resources.group.get(volumes, soon, async move { Ok(group_space(&path).await) }).await.map(Some)
         };
         let (info, group) = tokio::try_join!(self.resources.machine.get(name, soon, machine), group)?;
-        let space = |folder| storage::space(folder).map_err(storage_failed);
+        let space = |dir| storage::space(dir).map_err(storage_failed);
         let replicas = self.config.replicas();
-        Ok(Resources { info, files: space(folder)?, mirrors: group.map_or_else(|| space(&replicas), Ok)?, group })
+        Ok(Resources { info, files: space(dir)?, mirrors: group.map_or_else(|| space(&replicas), Ok)?, group })
     }
 }
 
 /// Returns a volume group's space, or zero on failure, so that a query for memory does not fail because of LVM.
-async fn group_space(folder: &Path) -> Space {
-    let why = match tokio::time::timeout(LVM, storage::lvm::group_space(folder)).await {
+async fn group_space(dir: &Path) -> Space {
+    let why = match tokio::time::timeout(LVM_TIMEOUT, storage::lvm::group_space(dir)).await {
         Ok(Ok(space)) => return space,
         Ok(Err(error)) => crate::chain(&error),
-        Err(_) => format!("LVM did not answer within {LVM:?}"),
+        Err(_) => format!("LVM did not answer within {LVM_TIMEOUT:?}"),
     };
-    tracing::warn!(group = %folder.display(), why, "the volume group counts as full");
+    tracing::warn!(group = %dir.display(), why, "the volume group counts as full");
     Space { total_mib: 0, free_mib: 0 }
 }
 
@@ -122,15 +122,15 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn who_is_in_a_hurry_gets_what_was_found_before_of_the_same_thing() {
-        let recent = Recent::default();
+    async fn a_quick_query_gets_the_cached_value_for_the_same_key() {
+        let recent = Cached::default();
         let slow = |found: u8| async move {
-            tokio::time::sleep(10 * SOON).await;
+            tokio::time::sleep(10 * QUICK_QUERY_TIMEOUT).await;
             Ok(found)
         };
         assert_eq!(recent.get("a", true, slow(1)).await, Ok(1));
         assert_eq!(recent.get("a", true, slow(2)).await, Ok(1));
-        tokio::time::sleep(10 * SOON).await;
+        tokio::time::sleep(10 * QUICK_QUERY_TIMEOUT).await;
         assert_eq!(recent.get("a", true, slow(3)).await, Ok(2));
         assert_eq!(recent.get("a", false, slow(4)).await, Ok(4));
         assert_eq!(recent.get("b", true, slow(5)).await, Ok(5));

@@ -20,7 +20,7 @@ const PAUSED_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Default)]
 pub struct Progress {
     /// Serializes shutdown requests.
-    pub turn: tokio::sync::Mutex<()>,
+    pub lock: tokio::sync::Mutex<()>,
     begun: AtomicBool,
     refuses_guests: AtomicBool,
 }
@@ -72,7 +72,7 @@ impl Agent {
     /// Makes in-progress starts fail for all runs that the state assigns to this node.
     pub fn abort_starts(&self, state: &State, node: NodeId) {
         for instance in state.instances.values().filter(|it| it.owner.is_some_and(|owner| owner.node == node)) {
-            instance.run.into_iter().for_each(|run| self.over.note(instance.id, run));
+            instance.run.into_iter().for_each(|run| self.stopped_runs.record(instance.id, run));
         }
     }
 
@@ -86,7 +86,7 @@ impl Agent {
 /// Whether a guest has a disk that the daemon serves. Needs no daemon.
 fn needs_daemon(config: &Config, guest: &Running) -> bool {
     let hardware = run_number(&guest.run).and_then(|run| super::machine::hardware(config).get::<Hardware>(run));
-    let is_served = |disk: DiskId| mirror::keeper::has_replica(&config.replicas(), disk);
+    let is_served = |disk: DiskId| mirror::manager::has_replica(&config.replicas(), disk);
     hardware.is_some_and(|hardware| hardware.disks.iter().any(|disk| is_served(disk.id)))
 }
 

@@ -14,7 +14,7 @@ use crate::member::Member;
 /// Interval for resuming a guest paused by a disk error, which retries the failed requests.
 const RESUME_INTERVAL: Duration = Duration::from_secs(2);
 /// How often the sizes of the logs are checked.
-const LOG_INTERVAL: Duration = Duration::from_secs(5);
+const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs while this node is a member.
 pub async fn run(member: Arc<Member>) {
@@ -26,7 +26,7 @@ async fn cap_logs(member: &Member) {
         let dir = member.config.log_dir.join("instances");
         // It reports its own errors.
         let _ = tokio::task::spawn_blocking(move || hypervisor::cap_logs(&dir)).await;
-        tokio::time::sleep(LOG_INTERVAL).await;
+        tokio::time::sleep(LOG_CHECK_INTERVAL).await;
     }
 }
 
@@ -52,13 +52,13 @@ async fn resume_guests(member: &Member) {
 }
 
 async fn resume(member: &Member, driver: &dyn Hypervisor, guest: &Running, run: RunId) -> Result<(), Failure> {
-    member.agent.before_it_runs(run, guest.carrier.clone()).await?;
+    member.agent.register_with_guard(run, guest.vm_id.clone()).await?;
     // Check after waiting for the lease: a migration that began meanwhile decides where the guest resumes.
     let state = member.state();
     let is_ours = state.instance_by_name(&guest.instance).is_some_and(|instance| {
         instance.run == Some(run)
             && instance.migration.is_none()
-            && instance.owner.is_some_and(|it| Some(it) == member.life())
+            && instance.owner.is_some_and(|it| Some(it) == member.generation())
     });
     if is_ours {
         driver.resume(&guest.run).await.map_err(hypervisor_failed)?;

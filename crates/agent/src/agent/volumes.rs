@@ -32,22 +32,22 @@ impl Agent {
     /// Creates or extends a replica's volume. Returns the bytes that may have to be zeroed; `None` for a replica in a file.
     async fn extend_volume(&self, disk: &DiskRef, size_mib: u64) -> Result<Option<(Zeroing, Range<u64>)>, Failure> {
         let Some(mirror) = mirror_of(disk)? else { return Ok(None) };
-        let (keeper, id) = (self.keeper()?, disk.disk.id);
-        let (replica, _) = own_replica(&keeper, disk, mirror)?;
-        let exists = keeper.has(id, replica);
-        let folder = match exists {
-            true => keeper.device_of(id, replica).as_deref().and_then(Path::parent).map(Path::to_owned),
+        let (replica_manager, id) = (self.replica_manager()?, disk.disk.id);
+        let (replica, _) = own_replica(&replica_manager, disk, mirror)?;
+        let exists = replica_manager.has(id, replica);
+        let dir = match exists {
+            true => replica_manager.device_of(id, replica).as_deref().and_then(Path::parent).map(Path::to_owned),
             false => Some(PathBuf::from(&disk.file_storage_dir)).filter(|_| !disk.file_storage_dir.is_empty()),
         };
-        let Some(folder) = folder else { return Ok(None) };
-        let zeroing = self.zeroing(&folder, replica);
+        let Some(dir) = dir else { return Ok(None) };
+        let zeroing = self.zeroing(&dir, replica);
         let (size, volume_mib) = (zeroing.size().await?, volume_size(mirror, size_mib));
         // The kernel's DRBD has its metadata at the very end of the volume.
         let (begin, new) = match (exists, mirror.kernel.is_some()) {
             (false, true) => (0, 0..u64::MAX),
             (false, false) => (0, 0..size_mib * MIB),
             (true, true) => (size, disk.disk.size_mib * MIB..u64::MAX),
-            (true, false) => (0, keeper.size(id).await.map_err(mirror_failed)?..size_mib * MIB),
+            (true, false) => (0, replica_manager.size(id).await.map_err(mirror_failed)?..size_mib * MIB),
         };
         if exists && size == 0 {
             return Err(Failure::failed(format!("{} is missing; nothing was changed", zeroing.device.display())));
@@ -57,17 +57,17 @@ impl Agent {
         if size < volume_mib * MIB || (!exists && zeroed == 0) {
             let name = volume_of(replica);
             let extended = match exists {
-                true => storage::lvm::grow_replica(&folder, &name, volume_mib).await,
-                false => storage::lvm::create_replica(&folder, &name, &disk.instance, volume_mib).await,
+                true => storage::lvm::grow_replica(&dir, &name, volume_mib).await,
+                false => storage::lvm::create_replica(&dir, &name, &disk.instance, volume_mib).await,
             };
             extended.map_err(storage_failed)?;
         }
         Ok(Some((zeroing, new)))
     }
 
-    pub(super) fn zeroing(&self, folder: &Path, replica: ReplicaId) -> Zeroing {
+    pub(super) fn zeroing(&self, dir: &Path, replica: ReplicaId) -> Zeroing {
         let progress = self.config.run_dir.join("zeroing").join(replica.to_string());
-        Zeroing { device: folder.join(volume_of(replica)), progress }
+        Zeroing { device: dir.join(volume_of(replica)), progress }
     }
 }
 

@@ -53,11 +53,11 @@ impl Greeting {
 
     /// Returns how the other member's incarnation relates to this one.
     pub fn relation(&self, other: &Greeting) -> Relation {
-        let (Some(lineage), Some(of_other)) = (&self.lineage, &other.lineage) else { return Relation::Same };
+        let (Some(lineage), Some(other_lineage)) = (&self.lineage, &other.lineage) else { return Relation::Same };
         if self.incarnation == other.incarnation {
             return Relation::Same;
         }
-        let end = of_other.iter().find(|(incarnation, _)| *incarnation == self.incarnation);
+        let end = other_lineage.iter().find(|(incarnation, _)| *incarnation == self.incarnation);
         match end {
             Some((_, fork_point)) => Relation::Newer(*fork_point),
             None if lineage.iter().any(|(incarnation, _)| *incarnation == other.incarnation) => Relation::Older,
@@ -96,13 +96,13 @@ pub async fn greet_all(
     let mut answers = Vec::new();
     while let Some(answer) = asked.next().await {
         let Some((node, theirs)) = answer else { continue };
-        let settled = match own.relation(&theirs) {
+        let is_decisive = match own.relation(&theirs) {
             Relation::Newer(_) => state.trusts(node),
             Relation::Same => theirs.is_led && theirs.lineage.is_some(),
             Relation::Older | Relation::Fork => false,
         };
         answers.push((node, theirs));
-        if settled {
+        if is_decisive {
             break;
         }
     }
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_from_before_yields_and_who_went_apart_is_told_from_that() {
+    fn an_ancestor_is_older_and_separate_recoveries_are_a_fork() {
         let (first, second, third) = (member(&[(1, 1)]), member(&[(1, 1), (2, 2)]), member(&[(1, 1), (2, 2), (3, 3)]));
         assert_eq!(first.relation(&first), Relation::Same);
         assert_eq!(first.relation(&second), Relation::Newer(ForkPoint { term: 1, index: 10 }));
@@ -135,15 +135,15 @@ mod tests {
         assert_eq!(second.relation(&third), Relation::Newer(ForkPoint { term: 2, index: 20 }));
         assert_eq!(third.relation(&first), Relation::Older);
         // Two independent recoveries are a fork, whether or not their numbers are equal.
-        let apart = member(&[(1, 1), (2, 99)]);
-        assert_eq!(second.relation(&apart), Relation::Fork);
-        assert_eq!(apart.relation(&second), Relation::Fork);
-        assert_eq!(third.relation(&apart), Relation::Fork);
-        assert_eq!(apart.relation(&third), Relation::Fork);
+        let forked = member(&[(1, 1), (2, 99)]);
+        assert_eq!(second.relation(&forked), Relation::Fork);
+        assert_eq!(forked.relation(&second), Relation::Fork);
+        assert_eq!(third.relation(&forked), Relation::Fork);
+        assert_eq!(forked.relation(&third), Relation::Fork);
     }
 
     #[test]
-    fn who_has_no_state_yet_contradicts_nobody() {
+    fn a_member_without_state_conflicts_with_none() {
         let second = member(&[(1, 1), (2, 2)]);
         for fresh in [Incarnation::default(), inc(2, 2), inc(3, 3)] {
             let fresh = Greeting::new(fresh, &State::default());

@@ -39,17 +39,17 @@ fn is_power_cycle(call: &Call) -> bool {
 
 impl Member {
     /// Executes an RPC, and aborts it if its job is killed.
-    pub async fn carry_out_for(&self, job: Option<u64>, call: Call) -> Result<Reply, Failure> {
+    pub async fn execute_for_job(&self, job: Option<u64>, call: Call) -> Result<Reply, Failure> {
         let Some(job) = job.map(JobId).filter(|_| is_abortable(&call)) else {
-            return self.carry_out(call).await;
+            return self.execute(call).await;
         };
         let mut work = Box::pin(async {
             if !is_power_cycle(&call) {
-                return self.carry_out(call.clone()).await;
+                return self.execute(call.clone()).await;
             }
             // Only the wait is aborted, not the power cycle.
             let (agent, call) = (Arc::clone(&self.agent), call.clone());
-            let cycle = tokio::spawn(async move { agent.carry_out(call).await });
+            let cycle = tokio::spawn(async move { agent.execute(call).await });
             cycle.await.unwrap_or_else(|error| Err(Failure::failed(error.to_string())))
         });
         let killed = async {

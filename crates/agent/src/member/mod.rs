@@ -1,11 +1,11 @@
 //! A cluster member: ties together this node's Raft log, RPC client and agent.
 
-pub(crate) mod attend;
 pub mod greeting;
 mod kill;
-mod orders;
+mod master_rpcs;
 pub mod report;
 mod senders;
+pub(crate) mod updates;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::Log;
-use model::{Incarnation, NodeId, NodeLife, State, Timestamp};
+use model::{Incarnation, NodeGeneration, NodeId, State, Timestamp};
 use parking_lot::Mutex;
 use protocol::agent::{Call, Reply};
 use protocol::{ErrorCode, Failure};
@@ -25,8 +25,8 @@ use self::report::Reporter;
 use crate::agent::Agent;
 use crate::certificates::Certificates;
 use crate::config::Config;
-use crate::home::Home;
 use crate::secrets::CaSigner;
+use crate::state_dir::StateDir;
 
 /// Paths on the node port.
 pub const AGENT_PATH: &str = "/agent";
@@ -38,7 +38,7 @@ pub struct Member {
     /// The daemon's configuration.
     pub config: Arc<Config>,
     /// The state directory.
-    pub home: Arc<Home>,
+    pub state_dir: Arc<StateDir>,
     /// This node's TLS identity.
     pub identity: Arc<Identity>,
     /// The certificates that this node presents.
@@ -61,14 +61,14 @@ pub struct Member {
     /// Set on contact with a member of a newer incarnation.
     overtaken: watch::Sender<Option<(NodeId, Greeting)>>,
     /// Nodes that diverged from this one through their own forced recovery. An operator must decide which side stays.
-    apart: Mutex<BTreeSet<NodeId>>,
+    diverged: Mutex<BTreeSet<NodeId>>,
 }
 
 impl Member {
     /// Bundles the handles of a node whose Raft log has been started.
     pub fn new(
         config: Arc<Config>,
-        home: Arc<Home>,
+        state_dir: Arc<StateDir>,
         identity: Arc<Identity>,
         log: Arc<dyn Log>,
         client: Client,
@@ -77,9 +77,9 @@ impl Member {
         Arc::new(Self {
             id: NodeId(identity.node_id()),
             config,
-            certificates: Certificates::new(Arc::clone(&home), Arc::clone(&identity)),
-            signer: Arc::new(CaSigner::new(Arc::clone(&home.keyring), Arc::clone(&identity))),
-            home,
+            certificates: Certificates::new(Arc::clone(&state_dir), Arc::clone(&identity)),
+            signer: Arc::new(CaSigner::new(Arc::clone(&state_dir.keyring), Arc::clone(&identity))),
+            state_dir,
             identity,
             log,
             client,
@@ -89,7 +89,7 @@ impl Member {
             gate: Mutex::default(),
             leave: watch::Sender::new(false),
             overtaken: watch::Sender::new(None),
-            apart: Mutex::default(),
+            diverged: Mutex::default(),
         })
     }
 
@@ -99,7 +99,7 @@ impl Member {
     }
 
     /// Returns this node's generation, if it belongs to the current boot and was not declared dead.
-    pub fn life(&self) -> Option<NodeLife> {
+    pub fn generation(&self) -> Option<NodeGeneration> {
         let state = self.state();
         let of_this_boot = state.nodes.get(&self.id).is_some_and(|node| node.boot == self.config.boot);
         state.live(self.id).filter(|_| of_this_boot)
@@ -130,7 +130,7 @@ impl Member {
     }
 
     /// Waits for contact with a member of a newer incarnation, and returns it with its greeting.
-    pub async fn is_overtaken(&self) -> (NodeId, Greeting) {
+    pub async fn wait_for_newer_incarnation(&self) -> (NodeId, Greeting) {
         let mut overtaken = self.overtaken.subscribe();
         match overtaken.wait_for(Option::is_some).await.map(|met| met.clone()) {
             Ok(Some(met)) => met,
@@ -140,7 +140,7 @@ impl Member {
     }
 
     /// Handles another member's greeting.
-    pub fn meet(&self, peer: NodeId, theirs: Greeting) {
+    pub fn on_greeting(&self, peer: NodeId, theirs: Greeting) {
         match Greeting::of(self).relation(&theirs) {
             Relation::Same | Relation::Older => {}
             Relation::Newer(_) => {
@@ -150,13 +150,13 @@ impl Member {
                     first
                 });
             }
-            Relation::Fork => self.stands_apart(peer),
+            Relation::Fork => self.mark_diverged(peer),
         }
     }
 
     /// Records that a peer has diverged from this node, and that neither side yields automatically.
-    pub fn stands_apart(&self, peer: NodeId) {
-        let first = self.apart.lock().insert(peer);
+    pub fn mark_diverged(&self, peer: NodeId) {
+        let first = self.diverged.lock().insert(peer);
         if first {
             let name = self.state().node_name(peer);
             tracing::error!(name, "this peer has diverged from this node through 'master-failover --no-voting'");
@@ -166,7 +166,7 @@ impl Member {
     /// Describes the split-brain conflicts that an operator must resolve.
     pub fn conflicts(&self) -> Vec<String> {
         let state = self.state();
-        let apart = self.apart.lock().clone();
+        let diverged = self.diverged.lock().clone();
         let text = |node: NodeId| {
             format!(
                 "split brain: node '{0}' has diverged from node '{1}', because 'master-failover --no-voting' was run \
@@ -177,7 +177,7 @@ impl Member {
                 self.name()
             )
         };
-        apart.into_iter().filter(|node| state.nodes.contains_key(node)).map(text).collect()
+        diverged.into_iter().filter(|node| state.nodes.contains_key(node)).map(text).collect()
     }
 
     /// Whether this node is about to forget the cluster.
@@ -209,12 +209,13 @@ impl Member {
         &self,
         node: NodeId,
         address: SocketAddr,
-        mut order: Envelope<Call>,
+        mut request: Envelope<Call>,
         within: Duration,
     ) -> Result<Reply, protocol::agent::CallError> {
-        let allowed = self.state().require(order.payload.since(), format_args!("The call '{}'", order.payload.name()));
+        let allowed =
+            self.state().require(request.payload.since(), format_args!("The call '{}'", request.payload.name()));
         allowed.map_err(|rejection| protocol::agent::CallError::Failed(rejection.into()))?;
-        if let Call::Fence { fence, .. } = &mut order.payload {
+        if let Call::Fence { fence, .. } = &mut request.payload {
             if !self.state().trusts(node) {
                 return Err(protocol::agent::CallError::Failed(Failure::failed("a witness does not run fence agents")));
             }
@@ -223,9 +224,9 @@ impl Member {
             }
         }
         if node == self.id {
-            self.pass(&order).map_err(|_| protocol::agent::CallError::Deposed)?;
-            let carried_out = self.carry_out_for(order.job, order.payload);
-            return match tokio::time::timeout(within, carried_out).await {
+            self.check_term(&request).map_err(|_| protocol::agent::CallError::Deposed)?;
+            let execution = self.execute_for_job(request.job, request.payload);
+            return match tokio::time::timeout(within, execution).await {
                 Ok(outcome) => outcome.map_err(protocol::agent::CallError::Failed),
                 Err(_) => {
                     Err(protocol::agent::CallError::Unreachable(format!("no answer within {} s", within.as_secs())))
@@ -233,7 +234,7 @@ impl Member {
             };
         }
         let answer: Result<Result<Reply, Failure>, CallError> =
-            self.client.call_json(node.0, address, Lane::Control, AGENT_PATH, &order, within).await;
+            self.client.call_json(node.0, address, Lane::Control, AGENT_PATH, &request, within).await;
         match answer {
             Ok(outcome) => outcome.map_err(protocol::agent::CallError::Failed),
             Err(CallError::Refused { fault, .. }) if fault.kind == FaultKind::Stale => {
@@ -244,27 +245,27 @@ impl Member {
     }
 
     /// Wraps a request that needs no master authority, with the incarnation and master term that this node knows.
-    pub fn letter<T>(&self, payload: T) -> Envelope<T> {
+    pub fn envelope<T>(&self, payload: T) -> Envelope<T> {
         let state = self.state();
-        let term = state.office.map_or(0, |office| office.term);
+        let term = state.master_term.map_or(0, |master_term| master_term.term);
         Envelope { inc: state.incarnation, term, job: None, payload }
     }
 
     /// Opens an [envelope](Self::envelope). Another incarnation is refused, but an older term is not, since the sender
     /// may not know the newest master yet.
-    pub fn open_letter<T: serde::de::DeserializeOwned>(&self, body: &[u8]) -> Result<T, Fault> {
-        let letter: Envelope<T> = rpc::server::from_json(body)?;
+    pub fn open_envelope<T: serde::de::DeserializeOwned>(&self, body: &[u8]) -> Result<T, Fault> {
+        let envelope: Envelope<T> = rpc::server::from_json(body)?;
         let own = self.incarnation();
-        if letter.inc != own {
+        if envelope.inc != own {
             return Err(Fault::new(
                 FaultKind::Stale,
                 format!(
                     "the request is from incarnation {} of the cluster, but this node is in {}",
-                    letter.inc.n, own.n
+                    envelope.inc.n, own.n
                 ),
             ));
         }
-        Ok(letter.payload)
+        Ok(envelope.payload)
     }
 
     /// The incarnation of the cluster that this node is in.
@@ -304,12 +305,12 @@ pub fn names(state: &State, ids: &BTreeSet<NodeId>) -> BTreeSet<String> {
 
 #[cfg(test)]
 mod tests {
-    use model::Life;
+    use model::Generation;
 
     use super::*;
 
     #[test]
-    fn who_was_removed_is_refused_and_who_came_later_is_not() {
+    fn a_removed_node_is_refused_and_a_later_one_is_not() {
         let mut state = State::default();
         assert!(is_admitted(&state, NodeId(1)), "nothing is known yet");
         state.last_node = 3;
@@ -330,7 +331,7 @@ mod tests {
             mtime: Timestamp(0),
             serial_no: 1,
             tags: Default::default(),
-            life: Life(1),
+            generation: Generation(1),
             boot: String::new(),
             dead: false,
             armed: false,

@@ -58,7 +58,7 @@ pub async fn checkpoint(member: &Member) -> Option<Checkpoint> {
     let mut hashed = member.reporter.hashed.lock().await;
     if hashed.as_ref().is_none_or(|(state, _)| !Arc::ptr_eq(state, &view.state)) {
         let state = Arc::clone(&view.state);
-        let hash = rpc::aside(move || StateHash::of(&state)).await;
+        let hash = rpc::offload(move || StateHash::of(&state)).await;
         *hashed = Some((view.state, hash.inspect_err(|error| tracing::error!(%error, "can't hash the state")).ok()?));
     }
     hashed.as_ref().map(|(_, hash)| Checkpoint { index: view.index, hash: hash.clone() })
@@ -82,7 +82,7 @@ pub async fn ask(member: &Member, node: NodeId, index: u64) -> Result<Report, St
         return Ok(own(member, index).await);
     }
     let address = member.address_of(node).ok_or("it is not in the cluster")?;
-    match member.client.call_json(node.0, address, Lane::Control, PATH, &member.letter(index), REPORT_TIMEOUT).await {
+    match member.client.call_json(node.0, address, Lane::Control, PATH, &member.envelope(index), REPORT_TIMEOUT).await {
         Ok(report) => Ok(report),
         Err(CallError::Refused { fault, .. }) if fault.kind == FaultKind::NotFound => {
             Ok(Report { version: FIRST_RELEASE.into(), ..Report::default() })

@@ -15,10 +15,14 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns whether `peer` may send master RPCs in this term. A lagging node may not know the newest master, so any
 /// master candidate is accepted for an unknown term. The gate rejects older terms afterwards.
-fn may_order(state: &State, peer: NodeId, (incarnation, term): (Incarnation, u64)) -> bool {
-    match state.office {
-        Some(office) if (state.incarnation, office.term) == (incarnation, term) => office.node == peer,
-        Some(office) if (incarnation.n, term) < (state.incarnation.n, office.term) || office.node == peer => true,
+fn may_send_rpc(state: &State, peer: NodeId, (incarnation, term): (Incarnation, u64)) -> bool {
+    match state.master_term {
+        Some(master_term) if (state.incarnation, master_term.term) == (incarnation, term) => master_term.node == peer,
+        Some(master_term)
+            if (incarnation.n, term) < (state.incarnation.n, master_term.term) || master_term.node == peer =>
+        {
+            true
+        }
         _ => state.nodes.get(&peer).is_some_and(|node| node.master_candidate),
     }
 }
@@ -31,7 +35,7 @@ fn may_administer(state: &State, peer: NodeId) -> bool {
 
 /// Returns the error for an operation that a witness may not perform.
 fn not_from_a_witness(state: &State) -> Failure {
-    let master = state.office.map(|office| state.node_name(office.node)).unwrap_or_default();
+    let master = state.master_term.map(|master_term| state.node_name(master_term.node)).unwrap_or_default();
     let text = format!(
         "A witness may query the cluster, but not change it or open consoles. Nothing was changed; run this on a server, \
          such as {master}"
@@ -42,7 +46,7 @@ fn not_from_a_witness(state: &State) -> Failure {
 impl Member {
     /// Whether `peer` may supply this node's first state. Until it has one, the node can't check signatures.
     pub fn may_bootstrap(&self, peer: NodeId) -> bool {
-        self.home.bootstrap_peers().is_none_or(|peers| peers.contains(&peer))
+        self.state_dir.bootstrap_peers().is_none_or(|peers| peers.contains(&peer))
     }
 
     async fn is_entitled(&self, holds: impl Fn(&State) -> bool) -> bool {
@@ -51,19 +55,19 @@ impl Member {
     }
 
     /// Checks that an RPC comes from the current master.
-    pub async fn check_order<T>(&self, peer: NodeId, order: &Envelope<T>) -> Result<(), Fault> {
+    pub async fn check_master_rpc<T>(&self, peer: NodeId, request: &Envelope<T>) -> Result<(), Fault> {
         let entitles = |state: &State| match state.nodes.contains_key(&self.id) {
-            true => may_order(state, peer, (order.inc, order.term)),
+            true => may_send_rpc(state, peer, (request.inc, request.term)),
             // This node is joining, or was removed.
             false => {
-                may_order(state, peer, (order.inc, order.term))
+                may_send_rpc(state, peer, (request.inc, request.term))
                     || state.last_node < self.id.0 && self.may_bootstrap(peer)
             }
         };
         if !self.is_entitled(entitles).await {
             return Err(self.forbid(peer, "this RPC is accepted only from the master"));
         }
-        Ok(self.pass(order)?)
+        Ok(self.check_term(request)?)
     }
 
     /// Checks that the caller is a master candidate.
@@ -109,18 +113,18 @@ impl Member {
 
 #[cfg(test)]
 mod tests {
-    use model::Office;
+    use model::MasterTerm;
     use model::testing::cluster_of;
 
     use super::*;
 
     #[test]
-    fn orders_come_from_the_master_or_from_a_candidate_that_may_have_followed_it() {
+    fn rpcs_come_from_the_master_or_from_a_candidate_that_may_have_succeeded_it() {
         let mut state = cluster_of("ccwr");
-        state.office = Some(Office { node: NodeId(1), term: 5 });
+        state.master_term = Some(MasterTerm { node: NodeId(1), term: 5 });
         let senders = |n: u64, term: u64| -> Vec<u64> {
             let incarnation = Incarnation { n, ..state.incarnation };
-            (1..=5).filter(|peer| may_order(&state, NodeId(*peer), (incarnation, term))).collect()
+            (1..=5).filter(|peer| may_send_rpc(&state, NodeId(*peer), (incarnation, term))).collect()
         };
         let n = state.incarnation.n;
         assert_eq!(senders(n, 5), [1]);

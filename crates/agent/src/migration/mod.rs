@@ -23,8 +23,8 @@ use tokio::io::AsyncReadExt;
 use crate::agent::run_name;
 use crate::member::Member;
 pub(crate) use record::{Record, Records};
-use sending::{Order, Way};
-pub(crate) use sending::{Sends, judged};
+use sending::{Destination, Transfer};
+pub(crate) use sending::{Sends, infer_progress};
 
 /// The stream path for guest memory.
 pub const PATH: &str = "/migrate";
@@ -32,11 +32,11 @@ pub const PATH: &str = "/migrate";
 pub const FRAMES_PATH: &str = "/migrate/frames";
 
 /// Timeout for the migration's `Prepare` entry to arrive.
-const PREPARED: Duration = Duration::from_secs(10);
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Overall timeout of a migration. One that does not converge is aborted earlier.
-const MOST: Duration = Duration::from_secs(3600);
+const MIGRATION_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Timeout for draining the tunnel after the target has all memory.
-const DRAIN: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The header of a memory stream.
 #[derive(Debug, Serialize, Deserialize)]
@@ -55,7 +55,7 @@ pub struct Frames {
 }
 
 /// The parameters of an outgoing migration.
-pub(crate) struct Shipment {
+pub(crate) struct SendRequest {
     pub hypervisor: String,
     pub instance: String,
     pub run: RunId,
@@ -67,11 +67,11 @@ pub(crate) struct Shipment {
 
 impl Member {
     /// Starts sending a guest in the background. Idempotent.
-    pub(crate) async fn send(&self, shipment: Shipment) -> Result<Sending, Failure> {
-        let Shipment { hypervisor, instance, run, migration, to, to_run, mode } = shipment;
+    pub(crate) async fn send(&self, request: SendRequest) -> Result<Sending, Failure> {
+        let SendRequest { hypervisor, instance, run, migration, to, to_run, mode } = request;
         let known = self.agent.sends.find(run, migration).is_some();
         if known || self.agent.records().read(run, migration).is_some() {
-            return self.agent.look_at_sending(&hypervisor, run, migration, 0).await;
+            return self.agent.query_sending(&hypervisor, run, migration, 0).await;
         }
         // This also keeps a late RPC from starting a migration that was cancelled meanwhile.
         let prepared = |state: &model::State| {
@@ -79,7 +79,7 @@ impl Member {
             found.is_some_and(|found| found.migration.as_ref().is_some_and(|it| it.id == migration && it.run == to_run))
         };
         let mut views = self.log.watch();
-        let waiting = tokio::time::timeout(PREPARED, views.wait_for(|view| prepared(&view.state)));
+        let waiting = tokio::time::timeout(PREPARE_TIMEOUT, views.wait_for(|view| prepared(&view.state)));
         let known = matches!(waiting.await, Ok(Ok(_)));
         if !known {
             return Err(Failure::failed(format!(
@@ -96,11 +96,11 @@ impl Member {
         let frames = found.map(|found| Frames { id: found.id, run: to_run });
         let hvparams = found.map(|found| state.hvparams_of(found, &found.hvparams)).unwrap_or_default();
         let written = |error: serde_json::Error| Failure::failed(crate::chain(&error));
-        let arrival = self.letter(Arrival { hypervisor: hypervisor.clone(), run: to_run });
+        let arrival = self.envelope(Arrival { hypervisor: hypervisor.clone(), run: to_run });
         let arrival = serde_json::to_vec(&arrival).map_err(written)?.into();
-        let frames = serde_json::to_vec(&self.letter(frames)).map_err(written)?.into();
-        let way = Way { client: self.client.clone(), node: to.0, address, arrival, frames };
-        let order = Order {
+        let frames = serde_json::to_vec(&self.envelope(frames)).map_err(written)?.into();
+        let destination = Destination { client: self.client.clone(), node: to.0, address, arrival, frames };
+        let transfer = Transfer {
             driver: Arc::clone(self.agent.hypervisor(&hypervisor)?),
             records: self.agent.records(),
             instance,
@@ -111,11 +111,11 @@ impl Member {
             fault_points: self.config.fault_points.clone(),
         };
         let live = self.agent.runs().await;
-        self.agent.sends.begin(order, way, &live)
+        self.agent.sends.begin(transfer, destination, &live)
     }
 
     /// Receives a guest's memory on the target, until it is complete or the sender disconnects.
-    pub async fn arrive(&self, arrival: Arrival, upgrade: Upgrade) -> Result<(), Fault> {
+    pub async fn receive_memory(&self, arrival: Arrival, upgrade: Upgrade) -> Result<(), Fault> {
         let Arrival { hypervisor, run } = arrival;
         let driver = self.agent.hypervisor(&hypervisor).map_err(crate::member::to_fault)?;
         let name = run_name(run);
@@ -124,7 +124,7 @@ impl Member {
             return Err(Fault::new(FaultKind::Conflict, format!("no run {run} waits for its memory on this node")));
         }
         match upgrade.accept().await {
-            Ok(stream) => take_in(driver.as_ref(), &name, stream).await,
+            Ok(stream) => receive_stream(driver.as_ref(), &name, stream).await,
             Err(error) => tracing::debug!(%error, %run, "the migration source disconnected early"),
         }
         Ok(())
@@ -138,7 +138,7 @@ impl Member {
         let Some(Frames { id, run }) = frames else { return Ok(()) };
         let Ok(mut stream) = upgrade.accept().await else { return Ok(()) };
         if matches!(stream.read(&mut [0]).await, Ok(1))
-            && let Err(failure) = self.agent.take_frames(id, run).await
+            && let Err(failure) = self.agent.redirect_traffic(id, run).await
         {
             tracing::debug!(%failure, "cannot redirect the guest's traffic early");
         }
@@ -147,18 +147,18 @@ impl Member {
 }
 
 /// Receives a run's memory from a stream.
-async fn take_in<S>(driver: &dyn Hypervisor, run: &str, stream: S)
+async fn receive_stream<S>(driver: &dyn Hypervisor, run: &str, stream: S)
 where
     S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + 'static,
 {
-    let (end, ours) = match tunnel::ends() {
+    let (end, ours) = match tunnel::socket_pair() {
         Ok(ends) => ends,
         Err(error) => return tracing::error!(%error, run, "cannot create a socket for the guest's memory"),
     };
-    let mut carrying = tunnel::Carrying::start(ours, stream, std::future::ready(()));
-    match driver.accept(run, end, MOST).await {
+    let mut tunnel_task = tunnel::Tunnel::start(ours, stream, std::future::ready(()));
+    match driver.accept(run, end, MIGRATION_TIMEOUT).await {
         // QEMU's final message to the source is still in flight.
-        Ok(()) => carrying.ended(DRAIN).await,
+        Ok(()) => tunnel_task.ended(DRAIN_TIMEOUT).await,
         Err(error) => tracing::warn!(run, error = crate::chain(&error), "receiving the guest's memory failed"),
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 /// The time over which the link is measured.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a limit holds.
-const LIMIT_INTERVAL: Duration = Duration::from_secs(5);
+const LIMIT_DURATION: Duration = Duration::from_secs(5);
 /// The fraction of an interval spent blocked at which the link counts as saturated.
 const SATURATED: f64 = 0.9;
 /// The part of the link's capacity that a migration takes.
@@ -45,7 +45,7 @@ impl Pacer {
             if *blocked >= lasted.mul_f64(SATURATED) {
                 let capacity = *sent as f64 / lasted.as_secs_f64();
                 // One stall of the peer must not be mistaken for the link's speed.
-                self.limit = ((capacity * SHARE).max(self.limit.0 / 2.0).max(MIN_RATE), now + LIMIT_INTERVAL);
+                self.limit = ((capacity * SHARE).max(self.limit.0 / 2.0).max(MIN_RATE), now + LIMIT_DURATION);
             }
             self.measured = (now, 0, Duration::ZERO);
         }

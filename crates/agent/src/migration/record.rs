@@ -48,7 +48,7 @@ impl Records {
     }
 
     /// Removes the records of all runs except `live`.
-    pub fn keep(&self, live: &[RunId]) {
+    pub fn retain_runs(&self, live: &[RunId]) {
         for entry in std::fs::read_dir(&self.0).into_iter().flatten().flatten() {
             if !live.iter().any(|run| self.path(*run) == entry.path()) {
                 // The next migration tries again.
@@ -64,8 +64,8 @@ mod tests {
 
     #[test]
     fn a_record_is_of_one_migration_and_goes_with_its_run() {
-        let folder = tempfile::tempdir().unwrap();
-        let records = Records(folder.path().join("migrations"));
+        let dir = tempfile::tempdir().unwrap();
+        let records = Records(dir.path().join("migrations"));
         let (first, second) = (Uuid::from_u128(1), Uuid::from_u128(2));
         assert_eq!(records.read(RunId(7), first), None);
         let record = Record { migration: first, paused: true };
@@ -73,7 +73,7 @@ mod tests {
         records.write(RunId(8), record).unwrap();
         assert_eq!(records.read(RunId(7), first), Some(record));
         assert_eq!(records.read(RunId(7), second), None);
-        records.keep(&[RunId(8)]);
+        records.retain_runs(&[RunId(8)]);
         assert_eq!(records.read(RunId(7), first), None);
         assert_eq!(records.read(RunId(8), first), Some(record));
         records.forget(RunId(8));

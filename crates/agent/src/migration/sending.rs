@@ -19,35 +19,35 @@ use rpc::{ByteStream, Client, Lane};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 
-use super::tunnel::{self, Carrying};
-use super::{DRAIN, MOST, Record, Records};
+use super::tunnel::{self, Tunnel};
+use super::{DRAIN_TIMEOUT, MIGRATION_TIMEOUT, Record, Records};
 use crate::agent::run_name;
 
 /// Timeout for the target to open the stream.
-const OPEN: Duration = Duration::from_secs(10);
+const STREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Initial downtime limit: the guest is paused once its remaining memory can be sent within this time.
-const DOWNTIME: Duration = Duration::from_millis(20);
+const DEFAULT_DOWNTIME_THRESHOLD: Duration = Duration::from_millis(20);
 /// The longest downtime that QEMU accepts.
-const LONGEST_DOWNTIME: Duration = Duration::from_secs(2000);
+const MAX_DOWNTIME_THRESHOLD: Duration = Duration::from_secs(2000);
 /// Interval for repeating a cancellation, in case the transfer was just starting.
-const INSIST: Duration = Duration::from_millis(50);
+const CANCEL_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the migration options for a guest with these parameters.
 pub fn options(hvparams: &model::Params) -> MigrateOptions {
     let hv = HvParams::decode(hvparams);
-    let millis = |millis| (millis > 0).then(|| Duration::from_millis(millis).min(LONGEST_DOWNTIME));
-    let downtime_limit = millis(hv.migration_downtime).unwrap_or(DOWNTIME);
+    let millis = |millis| (millis > 0).then(|| Duration::from_millis(millis).min(MAX_DOWNTIME_THRESHOLD));
+    let downtime_limit = millis(hv.migration_downtime).unwrap_or(DEFAULT_DOWNTIME_THRESHOLD);
     MigrateOptions {
         max_bandwidth: (hv.migration_bandwidth > 0).then(|| hv.migration_bandwidth.saturating_mul(1 << 20)),
         downtime_limit,
         max_downtime: millis(hv.migration_max_downtime).unwrap_or(downtime_limit),
         throttle: hv.migration_throttle || hv.migration_caps == MigrationCaps::AutoConverge,
-        timeout: MOST,
+        timeout: MIGRATION_TIMEOUT,
     }
 }
 
 /// An outgoing transfer of guest memory.
-pub struct Order {
+pub struct Transfer {
     pub driver: Arc<dyn Hypervisor>,
     pub records: Records,
     /// The instance's name, for messages.
@@ -60,7 +60,7 @@ pub struct Order {
 }
 
 /// The target of a transfer.
-pub struct Way {
+pub struct Destination {
     pub client: Client,
     pub node: u64,
     pub address: SocketAddr,
@@ -87,7 +87,7 @@ impl Entry {
     }
 
     /// Returns the current progress.
-    pub fn now(&self) -> Sending {
+    pub fn progress(&self) -> Sending {
         self.now.borrow().clone()
     }
 
@@ -96,7 +96,7 @@ impl Entry {
         let mut now = self.now.subscribe();
         // A timeout is not an error: the current progress is returned either way.
         let _ = tokio::time::timeout(within, now.wait_for(|now| !is_active(now))).await;
-        self.now()
+        self.progress()
     }
 
     fn is_cancelled(&self) -> bool {
@@ -119,24 +119,24 @@ impl Sends {
     }
 
     /// Starts a transfer in the background. Idempotent. Entries of runs that are not in `live` are dropped.
-    pub fn begin(&self, order: Order, way: Way, live: &[RunId]) -> Result<Sending, Failure> {
+    pub fn begin(&self, transfer: Transfer, destination: Destination, live: &[RunId]) -> Result<Sending, Failure> {
         let mut sends = self.lock();
         sends.retain(|run, _| live.contains(run));
-        order.records.keep(live);
-        match sends.get(&order.run) {
-            Some(entry) if entry.migration == order.migration => return Ok(entry.now()),
-            Some(entry) if is_active(&entry.now()) => {
-                let text = format!("{} is still being sent by migration {}", order.instance, entry.migration);
+        transfer.records.retain_runs(live);
+        match sends.get(&transfer.run) {
+            Some(entry) if entry.migration == transfer.migration => return Ok(entry.progress()),
+            Some(entry) if is_active(&entry.progress()) => {
+                let text = format!("{} is still being sent by migration {}", transfer.instance, entry.migration);
                 return Err(Failure::refused(ErrorCode::WrongState, text));
             }
             _ => {}
         }
         let begun = Sending::Active { transferred: 0, remaining: 0, total: 0 };
-        let entry = Entry::new(order.migration, begun.clone());
-        sends.insert(order.run, Arc::clone(&entry));
+        let entry = Entry::new(transfer.migration, begun.clone());
+        sends.insert(transfer.run, Arc::clone(&entry));
         tokio::spawn(async move {
-            let outcome = order.carry_out(&entry, way).await.unwrap_or_else(|why| Sending::Failed { why });
-            tracing::info!(instance = order.instance, ?outcome, "the transfer of a guest has ended");
+            let outcome = transfer.execute(&entry, destination).await.unwrap_or_else(|why| Sending::Failed { why });
+            tracing::info!(instance = transfer.instance, ?outcome, "the transfer of a guest has ended");
             entry.now.send_replace(outcome);
         });
         Ok(begun)
@@ -157,15 +157,15 @@ impl Sends {
         entry.cancelled.store(true, Ordering::SeqCst);
         loop {
             driver.migrate_cancel(&run_name(run)).await?;
-            if !is_active(&entry.ended(INSIST).await) {
+            if !is_active(&entry.ended(CANCEL_RETRY_INTERVAL).await) {
                 return Ok(());
             }
         }
     }
 }
 
-impl Order {
-    async fn carry_out(&self, entry: &Entry, way: Way) -> Result<Sending, String> {
+impl Transfer {
+    async fn execute(&self, entry: &Entry, destination: Destination) -> Result<Sending, String> {
         let name = run_name(self.run);
         let found = self.driver.list().await.into_iter().find(|running| running.run == name);
         let state = found.map(|running| running.state);
@@ -179,10 +179,10 @@ impl Order {
         self.records.write(self.run, record).map_err(|error| format!("cannot record the migration: {error}"))?;
 
         let begun = tokio::time::Instant::now();
-        let Way { client, node, address, arrival, frames } = way;
+        let Destination { client, node, address, arrival, frames } = destination;
         let (stream, frames) = tokio::join!(
-            client.open_stream(node, address, Lane::Bulk, super::PATH, arrival, OPEN),
-            client.open_stream(node, address, Lane::Bulk, super::FRAMES_PATH, frames, OPEN),
+            client.open_stream(node, address, Lane::Bulk, super::PATH, arrival, STREAM_OPEN_TIMEOUT),
+            client.open_stream(node, address, Lane::Bulk, super::FRAMES_PATH, frames, STREAM_OPEN_TIMEOUT),
         );
         let stream = stream
             .map_err(|error| format!("the destination does not accept the memory stream: {}", crate::chain(&error)))?;
@@ -231,14 +231,14 @@ impl Order {
     {
         let name = run_name(self.run);
         let failed = |source| hypervisor::Error::Io { what: "make a socket for the guest's memory".into(), source };
-        let (end, ours) = tunnel::ends().map_err(failed)?;
+        let (end, ours) = tunnel::socket_pair().map_err(failed)?;
         let fault_points = self.fault_points.clone();
         let begun = async move { crate::fault::point(fault_points.as_ref(), || "node.sending.begun".into()).await };
-        let mut carrying = Carrying::start(ours, stream, begun);
+        let mut tunnel_task = Tunnel::start(ours, stream, begun);
         if self.mode == MigrationMode::NonLive && !paused {
             self.driver.pause(&name).await?;
         }
-        let (progress, mut told) = watch::channel(MigrationProgress::default());
+        let (progress, mut updates) = watch::channel(MigrationProgress::default());
         if entry.is_cancelled() {
             let (instance, phase) = (self.instance.clone(), hypervisor::MigrationPhase::Setup);
             return Err(hypervisor::Error::Cancelled { instance, run: name, phase });
@@ -247,10 +247,10 @@ impl Order {
         let sent = loop {
             tokio::select! {
                 sent = &mut sending => break sent,
-                Ok(()) = told.changed() => {
-                    let MigrationProgress { transferred, remaining, total, switching, .. } = *told.borrow();
+                Ok(()) = updates.changed() => {
+                    let MigrationProgress { transferred, remaining, total, switching, .. } = *updates.borrow();
                     if switching {
-                        carrying.stop_pacing();
+                        tunnel_task.stop_pacing();
                     }
                     if let Some(mut frames) = frames.take_if(|_| switching) {
                         tracing::debug!(run = name, "the guest is paused for the switchover");
@@ -264,14 +264,14 @@ impl Order {
         };
         if sent.is_ok() {
             // Both hypervisors have closed their ends, so let the stream drain.
-            tokio::spawn(async move { carrying.ended(DRAIN).await });
+            tokio::spawn(async move { tunnel_task.ended(DRAIN_TIMEOUT).await });
         }
         sent
     }
 }
 
 /// Infers the progress of a transfer that an earlier daemon started from the run's current state.
-pub fn judged(state: Option<LiveState>, record: Option<Record>) -> Sending {
+pub fn infer_progress(state: Option<LiveState>, record: Option<Record>) -> Sending {
     let failed = |why: &str| Sending::Failed { why: why.into() };
     match (state, record) {
         (_, None) => failed("it was not begun"),

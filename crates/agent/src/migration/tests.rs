@@ -18,32 +18,32 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 
-use super::sending::{Order, Sends, Way, judged};
-use super::tunnel::{self, Carrying};
-use super::{Record, Records, take_in};
+use super::sending::{Destination, Sends, Transfer, infer_progress};
+use super::tunnel::{self, Tunnel};
+use super::{Record, Records, receive_stream};
 use crate::agent::run_name;
 
 /// A timeout that no passing test reaches.
-const NEVER: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Debian's `nobody` and `nogroup`.
 const NOBODY: u32 = 65534;
 const FROM: RunId = RunId(1);
 const TO: RunId = RunId(2);
 const MIGRATION: Uuid = Uuid::from_u128(7);
 
-async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(NEVER, future).await.unwrap_or_else(|_| panic!("{what}: not within {NEVER:?}"))
+async fn within_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TEST_TIMEOUT, future).await.unwrap_or_else(|_| panic!("{what}: not within {TEST_TIMEOUT:?}"))
 }
 
 /// The destination's daemon.
-struct Destination {
+struct TargetService {
     driver: Arc<dyn Hypervisor>,
     /// Number of pause signals received.
     turned: watch::Sender<u64>,
 }
 
 #[async_trait]
-impl rpc::Service for Destination {
+impl rpc::Service for TargetService {
     async fn call(&self, _: PeerIdentity, _: &str, _: Bytes) -> Result<Bytes, Fault> {
         unreachable!("nothing is called")
     }
@@ -51,7 +51,7 @@ impl rpc::Service for Destination {
     async fn stream(&self, _: PeerIdentity, path: &str, body: Bytes, upgrade: Upgrade) -> Result<(), Fault> {
         let mut stream = upgrade.accept().await.unwrap();
         match (path, &body[..]) {
-            (super::PATH, b"a guest") => take_in(self.driver.as_ref(), &run_name(TO), stream).await,
+            (super::PATH, b"a guest") => receive_stream(self.driver.as_ref(), &run_name(TO), stream).await,
             (super::FRAMES_PATH, b"its frames") => {
                 if matches!(stream.read(&mut [0]).await, Ok(1)) {
                     self.turned.send_modify(|count| *count += 1);
@@ -81,7 +81,7 @@ impl Pair {
         let (source, target) = (make(dir.path().join("source")), make(dir.path().join("target")));
         let (ca, cluster) = (ClusterCa::generate("lab").unwrap(), Uuid::new_v4());
         let turned = watch::Sender::new(0);
-        let service = Arc::new(Destination { driver: Arc::clone(&target), turned: turned.clone() });
+        let service = Arc::new(TargetService { driver: Arc::clone(&target), turned: turned.clone() });
         let anywhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let server = Server::bind(anywhere, &identity(&ca, cluster, 2), Arc::new(|_| true), service).await.unwrap();
         let client = Client::new(Arc::new(identity(&ca, cluster, 1)));
@@ -89,10 +89,10 @@ impl Pair {
         let sends = Arc::new(Sends::default());
         let pair = Self { dir, source, target, sends, turned, server: Some(server), address, client };
         let guest = |run| MachineSpec::new("vm1", run_name(run), 64, 1, Boot::Disk { order: Vec::new() });
-        let running = soon("the start", pair.source.start(&guest(FROM))).await.unwrap();
+        let running = within_timeout("the start", pair.source.start(&guest(FROM))).await.unwrap();
         pair.source.resume(&running.run).await.unwrap();
         let incoming = MachineSpec { machine: Some(running.machine), ..guest(TO) };
-        soon("the start", pair.target.start_incoming(&incoming)).await.unwrap();
+        within_timeout("the start", pair.target.start_incoming(&incoming)).await.unwrap();
         pair
     }
 
@@ -138,7 +138,7 @@ impl Pair {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        soon(point, reached).await;
+        within_timeout(point, reached).await;
     }
 
     fn records(&self) -> Records {
@@ -146,7 +146,7 @@ impl Pair {
     }
 
     fn begin(&self, mode: MigrationMode) -> Sending {
-        let order = Order {
+        let transfer = Transfer {
             driver: Arc::clone(&self.source),
             records: self.records(),
             instance: "vm1".into(),
@@ -157,16 +157,16 @@ impl Pair {
             fault_points: Some(self.points()),
         };
         let (arrival, frames) = (Bytes::from_static(b"a guest"), Bytes::from_static(b"its frames"));
-        let way = Way { client: self.client.clone(), node: 2, address: self.address, arrival, frames };
-        self.sends.begin(order, way, &[FROM]).unwrap()
+        let destination = Destination { client: self.client.clone(), node: 2, address: self.address, arrival, frames };
+        self.sends.begin(transfer, destination, &[FROM]).unwrap()
     }
 
     async fn outcome(&self) -> Sending {
-        self.sends.find(FROM, MIGRATION).expect("it was begun").ended(NEVER).await
+        self.sends.find(FROM, MIGRATION).expect("it was begun").ended(TEST_TIMEOUT).await
     }
 
     async fn cancel(&self) {
-        soon("the cancelling", self.sends.cancel(self.source.as_ref(), FROM, MIGRATION)).await.unwrap();
+        within_timeout("the cancelling", self.sends.cancel(self.source.as_ref(), FROM, MIGRATION)).await.unwrap();
     }
 
     async fn states(&self) -> (Option<LiveState>, Option<LiveState>) {
@@ -181,7 +181,7 @@ impl Pair {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        soon("the state", look).await;
+        within_timeout("the state", look).await;
     }
 }
 
@@ -216,14 +216,14 @@ async fn a_guest_s_memory_comes_to_the_other_node_once() {
         panic!("{outcome:?}");
     };
     assert!(bytes > 0 && total >= down, "{outcome:?}");
-    soon("the news of the switch", pair.turned.subscribe().wait_for(|count| *count == 1)).await.unwrap();
+    within_timeout("the news of the switch", pair.turned.subscribe().wait_for(|count| *count == 1)).await.unwrap();
     assert_eq!(pair.states().await, (Some(LiveState::PostMigrate), Some(LiveState::Paused)));
     assert_eq!(pair.begin(MigrationMode::Live), outcome, "a repetition finds it done");
     pair.cancel().await;
     assert_eq!(pair.states().await.0, Some(LiveState::PostMigrate), "what is complete is not undone by it");
     // After a daemon restart, the outcome is inferred from the run.
     let record = pair.records().read(FROM, MIGRATION);
-    let later = judged(pair.states().await.0, record);
+    let later = infer_progress(pair.states().await.0, record);
     assert_eq!(later, Sending::Complete { total_ms: None, downtime_ms: None, bytes: 0, paused: false });
 }
 
@@ -250,7 +250,7 @@ async fn a_guest_that_was_paused_stays_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_migration_that_is_cancelled_in_its_middle_lets_the_guest_go_on() {
+async fn a_migration_cancelled_midway_resumes_the_guest() {
     for mode in [MigrationMode::Live, MigrationMode::NonLive] {
         let pair = Pair::with_qemu().await;
         pair.hold_at("node.sending.begun");
@@ -273,7 +273,7 @@ async fn what_was_cancelled_before_it_began_does_not_begin() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_destination_whose_daemon_ends_lets_the_guest_go_on() {
+async fn the_guest_resumes_if_the_destinations_daemon_exits() {
     let mut pair = Pair::with_qemu().await;
     pair.hold_at("node.sending.begun");
     pair.begin(MigrationMode::Live);
@@ -299,7 +299,7 @@ async fn a_destination_that_is_not_there_is_named() {
 #[test]
 fn what_an_earlier_daemon_sent_is_judged_by_its_run() {
     let record = Some(Record { migration: MIGRATION, paused: true });
-    let why = |state, record| match judged(state, record) {
+    let why = |state, record| match infer_progress(state, record) {
         Sending::Failed { why } => why,
         other => panic!("{other:?}"),
     };
@@ -307,16 +307,16 @@ fn what_an_earlier_daemon_sent_is_judged_by_its_run() {
     assert!(why(Some(LiveState::Paused), record).contains("restarted"));
     assert!(why(None, record).contains("ended"));
     assert!(why(Some(LiveState::Running), None).contains("not begun"));
-    assert!(matches!(judged(Some(LiveState::Migrating), record), Sending::Active { .. }));
+    assert!(matches!(infer_progress(Some(LiveState::Migrating), record), Sending::Active { .. }));
     let complete = Sending::Complete { total_ms: None, downtime_ms: None, bytes: 0, paused: true };
-    assert_eq!(judged(Some(LiveState::PostMigrate), record), complete);
+    assert_eq!(infer_progress(Some(LiveState::PostMigrate), record), complete);
 }
 
 #[tokio::test]
 async fn the_tunnel_carries_everything_both_ways_and_the_ends_too() {
-    let (end, ours) = tunnel::ends().unwrap();
+    let (end, ours) = tunnel::socket_pair().unwrap();
     let (near, far) = tokio::io::duplex(1000);
-    let mut carrying = Carrying::start(ours, near, std::future::ready(()));
+    let mut tunnel_task = Tunnel::start(ours, near, std::future::ready(()));
     let end = std::os::unix::net::UnixStream::from(end);
     end.set_nonblocking(true).unwrap();
     let (mut from_end, mut to_end) = tokio::net::UnixStream::from_std(end).unwrap().into_split();
@@ -337,8 +337,8 @@ async fn the_tunnel_carries_everything_both_ways_and_the_ends_too() {
         to_far.shutdown().await.unwrap();
         received
     };
-    let (answer, received) = soon("the end", async { tokio::join!(sending, receiving) }).await;
+    let (answer, received) = within_timeout("the end", async { tokio::join!(sending, receiving) }).await;
     assert_eq!(answer, "done");
     assert!(received == memory);
-    carrying.ended(NEVER).await;
+    tunnel_task.ended(TEST_TIMEOUT).await;
 }

@@ -16,28 +16,28 @@ use super::pacing::Pacer;
 /// Maximum bytes forwarded at a time.
 const CHUNK: usize = 256 << 10;
 /// Bytes after which guest memory is certainly flowing: more than any hypervisor's preamble.
-const FIRST: u64 = 256 << 10;
+const PREAMBLE_SIZE: u64 = 256 << 10;
 
 /// Creates a connected socket pair: the hypervisor's end and ours.
-pub fn ends() -> io::Result<(OwnedFd, UnixStream)> {
+pub fn socket_pair() -> io::Result<(OwnedFd, UnixStream)> {
     let (its, ours) = StdStream::pair()?;
     ours.set_nonblocking(true)?;
     Ok((its.into(), UnixStream::from_std(ours)?))
 }
 
 /// A running tunnel. Dropping it closes both ends.
-pub struct Carrying {
+pub struct Tunnel {
     task: JoinHandle<()>,
     paced: watch::Sender<bool>,
 }
 
-impl Drop for Carrying {
+impl Drop for Tunnel {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Carrying {
+impl Tunnel {
     /// Forwards each direction until end of file, which is propagated; an error in either stops both. After the
     /// preamble, outgoing data waits for `begun`, and is paced.
     pub fn start<S>(local: UnixStream, peer: S, begun: impl Future<Output = ()> + Send + 'static) -> Self
@@ -46,7 +46,7 @@ impl Carrying {
     {
         let (paced, pacing) = watch::channel(true);
         let task = tokio::spawn(async move {
-            if let Err(error) = carry(local, peer, begun, pacing).await {
+            if let Err(error) = forward(local, peer, begun, pacing).await {
                 // The hypervisors report the details.
                 tracing::debug!(%error, "the stream of a migration broke");
             }
@@ -67,7 +67,7 @@ impl Carrying {
     }
 }
 
-async fn carry<S>(
+async fn forward<S>(
     local: UnixStream,
     peer: S,
     begun: impl Future<Output = ()>,
@@ -80,21 +80,21 @@ where
     let (from_peer, mut to_peer) = tokio::io::split(peer);
     let there = async {
         let mut from_local = from_local;
-        pour(&mut (&mut from_local).take(FIRST), &mut to_peer, None).await?;
+        copy_paced(&mut (&mut from_local).take(PREAMBLE_SIZE), &mut to_peer, None).await?;
         begun.await;
-        pour(&mut from_local, &mut to_peer, Some(paced)).await?;
+        copy_paced(&mut from_local, &mut to_peer, Some(paced)).await?;
         to_peer.shutdown().await
     };
     let back = async {
         let (mut from_peer, mut to_local) = (from_peer, to_local);
-        pour(&mut from_peer, &mut to_local, None).await?;
+        copy_paced(&mut from_peer, &mut to_local, None).await?;
         to_local.shutdown().await
     };
     tokio::try_join!(there, back).map(drop)
 }
 
 /// Copies until end of file. Each read is flushed at once, because the final messages of a migration are small.
-async fn pour(
+async fn copy_paced(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
     mut paced: Option<watch::Receiver<bool>>,
@@ -134,7 +134,7 @@ mod tests {
         let (_sender, paced) = watch::channel(paced);
         let begun = Instant::now();
         let send = async {
-            pour(&mut vec![0; 100 << 20].as_slice(), &mut near, Some(paced)).await.unwrap();
+            copy_paced(&mut vec![0; 100 << 20].as_slice(), &mut near, Some(paced)).await.unwrap();
             near.shutdown().await.unwrap();
         };
         tokio::join!(link, send);
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stream_leaves_room_on_its_link_unless_the_guest_is_paused_for_the_switch() {
+    async fn a_stream_is_paced_unless_the_guest_is_paused_for_the_switchover() {
         let share = seconds(false).await / seconds(true).await;
         assert!((0.7..0.85).contains(&share), "{share}");
     }

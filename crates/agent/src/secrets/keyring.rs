@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_whole_key_decrypts_and_only_what_was_not_changed() {
+    fn decryption_needs_the_full_key_and_an_intact_ciphertext() {
         let (id, keys) = KeySet::generate().unwrap();
         let text = keys.encrypt(id, "pässword", false).unwrap();
         assert_ne!(text, keys.encrypt(id, "pässword", false).unwrap(), "the nonce is repeated");

@@ -16,7 +16,7 @@ use crate::member::Member;
 impl Member {
     /// Stores keys that the master has generated or sent.
     pub async fn store_keys(&self, keys: KeySet) -> Result<(), Failure> {
-        let keyring = Arc::clone(&self.home.keyring);
+        let keyring = Arc::clone(&self.state_dir.keyring);
         let stored = tokio::task::spawn_blocking(move || keyring.add(keys)).await;
         let stored = stored.unwrap_or_else(|error| Err(std::io::Error::other(error)));
         stored.map_err(|error| Failure::failed(format!("the cluster key can't be stored: {error}")))
@@ -24,7 +24,7 @@ impl Member {
 
     /// Decrypts a secret of the state.
     pub fn decrypt(&self, text: &str) -> Result<String, Failure> {
-        self.home.keyring.keys().decrypt(text)
+        self.state_dir.keyring.keys().decrypt(text)
     }
 
     /// Encrypts the secrets in commands that are about to be proposed.
@@ -40,7 +40,7 @@ impl Member {
     pub fn encrypt(&self, text: &str) -> Result<String, Failure> {
         let state = self.state();
         match &state.keys {
-            Some(keys) => self.home.keyring.keys().encrypt(keys.encryption, text, false),
+            Some(keys) => self.state_dir.keyring.keys().encrypt(keys.encryption, text, false),
             None if state.level < Level::FOURTH => Ok(text.to_owned()),
             None => Err(Failure::failed(
                 "The cluster key has not reached all servers yet. Nothing was changed; start those that are down, or mark \

@@ -13,23 +13,23 @@ pub const REASON: Argument = Argument { name: "reason", parameter: "reason", kin
 pub const DRY_RUN: Argument = Argument { name: "dry-run", parameter: "dry-run", kind: Kind::Flag };
 
 /// The parameters that Ganeti accepts for every opcode. They apply to the job as a whole.
-const COMMON: &[&str] = &["priority", "depends", "comment", "debug_level", "reason", "dry_run"];
+const JOB_PARAMETERS: &[&str] = &["priority", "depends", "comment", "debug_level", "reason", "dry_run"];
 
 /// Parses the query string.
 ///
 /// # Errors
 /// Status 400 for an argument that the endpoint does not accept, or an invalid value.
-pub fn read(endpoint: &Endpoint, uri: &Uri) -> Result<Parameters, Problem> {
-    let Query(pairs) =
-        Query::<Vec<(String, String)>>::try_from_uri(uri).map_err(|_| Problem::bad("Cannot parse the query string"))?;
+pub fn parse_query(endpoint: &Endpoint, uri: &Uri) -> Result<Parameters, Problem> {
+    let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(uri)
+        .map_err(|_| Problem::bad_request("Cannot parse the query string"))?;
     let mut read = Parameters::new();
     for (name, value) in pairs {
         let known = endpoint.arguments.iter().chain([&REASON, &DRY_RUN]).find(|argument| argument.name == name);
         let Some(argument) = known else {
             let names: Vec<&str> = endpoint.arguments.iter().map(|argument| argument.name).collect();
-            let takes = if names.is_empty() { "nothing".to_owned() } else { names.join(", ") };
-            return Err(Problem::bad(format!(
-                "Unknown query argument '{name}'; besides 'reason', this method accepts {takes}"
+            let accepted = if names.is_empty() { "nothing".to_owned() } else { names.join(", ") };
+            return Err(Problem::bad_request(format!(
+                "Unknown query argument '{name}'; besides 'reason', this method accepts {accepted}"
             )));
         };
         if argument.kind == Kind::Repeated {
@@ -40,9 +40,9 @@ pub fn read(endpoint: &Endpoint, uri: &Uri) -> Result<Parameters, Problem> {
             continue;
         }
         let value = convert(argument.kind, &value)
-            .ok_or_else(|| Problem::bad(format!("Invalid value for the query argument '{name}': '{value}'")))?;
+            .ok_or_else(|| Problem::bad_request(format!("Invalid value for the query argument '{name}': '{value}'")))?;
         if read.insert(argument.parameter.into(), value).is_some() {
-            return Err(Problem::bad(format!("The query argument '{name}' is given more than once")));
+            return Err(Problem::bad_request(format!("The query argument '{name}' is given more than once")));
         }
     }
     Ok(read)
@@ -76,15 +76,17 @@ pub fn opcodes(
     let dry_run = arguments.remove("dry-run");
     common.extend(arguments.remove_entry("reason"));
     let mut parameters = (operation.read)(body)?;
-    for (theirs, ours) in operation.renamed {
-        if let Some(value) = parameters.remove(*theirs)
-            && parameters.insert((*ours).into(), value).is_some()
+    for (rapi_name, opcode_name) in operation.renamed {
+        if let Some(value) = parameters.remove(*rapi_name)
+            && parameters.insert((*opcode_name).into(), value).is_some()
         {
-            return Err(Problem::bad(format!("'{theirs}' is an alias of '{ours}'; give only one of them")));
+            return Err(Problem::bad_request(format!(
+                "'{rapi_name}' is an alias of '{opcode_name}'; give only one of them"
+            )));
         }
     }
     // Ganeti does not run awaited operations as jobs, and they can have their own parameters with these names.
-    for name in COMMON.iter().filter(|_| !operation.awaited) {
+    for name in JOB_PARAMETERS.iter().filter(|_| !operation.awaited) {
         common.extend(parameters.remove_entry(*name));
     }
     match (dry_run, common.remove("dry_run").unwrap_or_default()) {
@@ -93,19 +95,23 @@ pub fn opcodes(
             common.extend(dry_run.map(|dry_run| ("dry_run".into(), dry_run)))
         }
         (_, Value::Bool(true)) => common.extend([("dry_run".into(), json!(true))]),
-        _ => return Err(Problem::bad("'dry_run' must be true or false")),
+        _ => return Err(Problem::bad_request("'dry_run' must be true or false")),
     }
     let fixed = operation.fixed.iter().map(|(name, value)| ((*name).to_owned(), json!(value)));
     let placed = operation.path.iter().zip(path).map(|(name, value)| ((*name).to_owned(), json!(value)));
     for (name, value) in fixed.chain(placed).chain(arguments) {
         if parameters.contains_key(&name) {
-            return Err(Problem::bad(format!("'{name}' is already set by the URL, so it must not be in the body")));
+            return Err(Problem::bad_request(format!(
+                "'{name}' is already set by the URL, so it must not be in the body"
+            )));
         }
         parameters.insert(name, value);
     }
     let steps = (operation.shape)(parameters)?;
     steps
         .into_iter()
-        .map(|(name, parameters)| Opcode::read(name.unwrap_or(operation.opcode), parameters).map_err(Problem::bad))
+        .map(|(name, parameters)| {
+            Opcode::read(name.unwrap_or(operation.opcode), parameters).map_err(Problem::bad_request)
+        })
         .collect()
 }

@@ -34,11 +34,11 @@ use super::problem::Problem;
 use super::users::{self, Role, User};
 
 /// The number of failed logins after which an address is locked out.
-const TRIES: u32 = WRONG_LOGINS.value as u32;
+const MAX_FAILED_LOGINS: u32 = WRONG_LOGINS.value as u32;
 /// How long a lockout lasts, and how long failed logins are remembered.
-const PENANCE: Duration = Duration::from_secs(60);
+const LOCKOUT_DURATION: Duration = Duration::from_secs(60);
 /// The maximum number of addresses whose failed logins are tracked.
-const MOST_ADDRESSES: usize = 4096;
+const MAX_TRACKED_ADDRESSES: usize = 4096;
 
 /// An authenticated user.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,39 +65,39 @@ impl Account {
     }
 
     /// Returns bytes that change whenever the password does.
-    fn mark(&self) -> Vec<u8> {
+    fn fingerprint(&self) -> Vec<u8> {
         match self {
             Account::Cluster { password_hash, .. } => password_hash.0.clone().into_bytes(),
-            Account::File(user) => user.mark(),
+            Account::File(user) => user.fingerprint(),
         }
     }
 }
 
 /// Authenticates requests to the remote API.
-pub struct Gate {
+pub struct Authenticator {
     daemon: Arc<dyn Handle>,
     file: PathBuf,
-    known: Mutex<Known>,
+    file_cache: Mutex<UsersFileCache>,
     /// A keyed digest of each user's last verified password, so that the 20 ms of password hashing are spent only once.
-    proven: Mutex<BTreeMap<String, hmac::Tag>>,
+    verified: Mutex<BTreeMap<String, hmac::Tag>>,
     /// The key for those digests. `None` if the system could not supply randomness, which disables the cache.
     key: Option<hmac::Key>,
     /// Serializes password checks, so that guesses can neither exhaust the CPUs nor race past the lockout.
-    turn: Semaphore,
-    wrong: Mutex<Wrong>,
+    hash_permit: Semaphore,
+    failed_logins: Mutex<FailedLogins>,
 }
 
 #[derive(Default)]
-struct Known {
+struct UsersFileCache {
     /// The version of the file that was loaded. `None` if the file is missing or has not been checked yet.
-    stamp: Option<Stamp>,
+    stamp: Option<FileStamp>,
     users: Arc<BTreeMap<String, User>>,
 }
 
 /// A file's device, inode, size and change time.
-type Stamp = (u64, u64, u64, i64, i64);
+type FileStamp = (u64, u64, u64, i64, i64);
 
-fn stamp(file: &Metadata) -> Stamp {
+fn stamp(file: &Metadata) -> FileStamp {
     (file.dev(), file.ino(), file.size(), file.ctime(), file.ctime_nsec())
 }
 
@@ -106,17 +106,17 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock()
 }
 
-impl Gate {
+impl Authenticator {
     /// Creates an authenticator for the cluster's users and those in `file`, which need not exist yet.
     pub fn new(daemon: Arc<dyn Handle>, file: PathBuf) -> Self {
         Self {
             daemon,
             file,
-            known: Mutex::default(),
-            proven: Mutex::default(),
+            file_cache: Mutex::default(),
+            verified: Mutex::default(),
             key: hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new()).ok(),
-            turn: Semaphore::new(1),
-            wrong: Mutex::default(),
+            hash_permit: Semaphore::new(1),
+            failed_logins: Mutex::default(),
         }
     }
 
@@ -126,7 +126,7 @@ impl Gate {
     /// Status 401 for a wrong name, password or token, 429 after too many failures, and 503 if there is no master.
     pub async fn login(&self, headers: &HeaderMap, from: Option<IpAddr>) -> Result<Option<Login>, Problem> {
         let Some(header) = headers.get(AUTHORIZATION) else { return Ok(None) };
-        self.wrong(from)?;
+        self.check_lockout(from)?;
         let header = header.to_str().unwrap_or_default();
         if let Some(token) = bearer(header) {
             return self.by_token(token, from).await.map(Some);
@@ -152,12 +152,11 @@ impl Gate {
     async fn by_password(&self, name: String, password: String, from: Option<IpAddr>) -> Result<Login, Problem> {
         let account = self.account(&name).await?;
         let login = account.as_ref().map(|account| Login { name: name.clone(), role: account.role(), token: None });
-        let given = account
-            .as_ref()
-            .zip(self.key.as_ref())
-            .map(|(account, key)| hmac::sign(key, &[account.mark().as_slice(), b"\0", password.as_bytes()].concat()));
-        if let (Some(login), Some(given), Some(proven)) = (&login, given, lock(&self.proven).get(&name))
-            && given.as_ref().ct_eq(proven.as_ref()).into()
+        let given = account.as_ref().zip(self.key.as_ref()).map(|(account, key)| {
+            hmac::sign(key, &[account.fingerprint().as_slice(), b"\0", password.as_bytes()].concat())
+        });
+        if let (Some(login), Some(given), Some(verified)) = (&login, given, lock(&self.verified).get(&name))
+            && given.as_ref().ct_eq(verified.as_ref()).into()
         {
             return Ok(login.clone());
         }
@@ -167,14 +166,14 @@ impl Gate {
             Some(Account::File(user)) => Some(user),
             None => None,
         };
-        let _turn = self.turn.acquire().await;
+        let _permit = self.hash_permit.acquire().await;
         // Other logins from this address may have failed during the wait.
-        self.wrong(from)?;
+        self.check_lockout(from)?;
         let who = name.clone();
-        let right = tokio::task::spawn_blocking(move || User::is_right(user.as_ref(), &who, &password));
+        let right = tokio::task::spawn_blocking(move || User::verify(user.as_ref(), &who, &password));
         match (right.await, login) {
             (Ok(true), Some(login)) => {
-                lock(&self.proven).extend(given.map(|given| (name, given)));
+                lock(&self.verified).extend(given.map(|given| (name, given)));
                 Ok(login)
             }
             (_, login) => {
@@ -201,14 +200,14 @@ impl Gate {
         let address = from.map_or_else(|| "unknown".to_owned(), |from| from.to_string());
         tracing::warn!(target: "audit", user, address, "a login to the remote API was refused");
         if let Some(from) = from {
-            lock(&self.wrong).note(from, Instant::now());
+            lock(&self.failed_logins).record(from, Instant::now());
         }
         Problem::new(StatusCode::UNAUTHORIZED, text)
     }
 
     /// Fails with status 429 if the address is locked out.
-    fn wrong(&self, from: Option<IpAddr>) -> Result<(), Problem> {
-        match from.and_then(|from| lock(&self.wrong).penance(from, Instant::now())) {
+    fn check_lockout(&self, from: Option<IpAddr>) -> Result<(), Problem> {
+        match from.and_then(|from| lock(&self.failed_logins).lockout_remaining(from, Instant::now())) {
             None => Ok(()),
             Some(wait) => Err(Problem {
                 status: StatusCode::TOO_MANY_REQUESTS,
@@ -217,7 +216,7 @@ impl Gate {
                     Exceeded(WRONG_LOGINS),
                     wait.as_secs() + 1
                 ),
-                wait: Some(wait + Duration::from_secs(1)),
+                retry_after: Some(wait + Duration::from_secs(1)),
             }),
         }
     }
@@ -225,7 +224,7 @@ impl Gate {
     /// Returns the users in the file, reloading it if it has changed.
     fn users(&self) -> Arc<BTreeMap<String, User>> {
         let found = std::fs::metadata(&self.file).ok().map(|file| stamp(&file));
-        let mut known = lock(&self.known);
+        let mut known = lock(&self.file_cache);
         if known.stamp != found {
             let path = self.file.display();
             let users = match found
@@ -234,7 +233,7 @@ impl Gate {
                 None => BTreeMap::new(),
                 Some(Ok(text)) => {
                     let parsed = users::parse(&text);
-                    for complaint in parsed.complaints {
+                    for complaint in parsed.errors {
                         tracing::error!(file = %path, complaint, "invalid line in the RAPI users file; that user cannot log in");
                     }
                     parsed.users
@@ -245,7 +244,7 @@ impl Gate {
                 }
             };
             tracing::info!(file = %path, users = users.len(), "loaded the RAPI users file");
-            *known = Known { stamp: found, users: Arc::new(users) };
+            *known = UsersFileCache { stamp: found, users: Arc::new(users) };
         }
         Arc::clone(&known.users)
     }
@@ -274,12 +273,12 @@ fn credentials(header: &str) -> Option<(String, String)> {
 
 /// The number of failed logins from each address, and the time of the last one.
 #[derive(Default)]
-struct Wrong(BTreeMap<IpAddr, (u32, Instant)>);
+struct FailedLogins(BTreeMap<IpAddr, (u32, Instant)>);
 
-impl Wrong {
-    fn note(&mut self, from: IpAddr, now: Instant) {
-        self.0.retain(|_, (_, last)| now.duration_since(*last) < PENANCE);
-        if self.0.len() >= MOST_ADDRESSES
+impl FailedLogins {
+    fn record(&mut self, from: IpAddr, now: Instant) {
+        self.0.retain(|_, (_, last)| now.duration_since(*last) < LOCKOUT_DURATION);
+        if self.0.len() >= MAX_TRACKED_ADDRESSES
             && let Some(oldest) = self.0.iter().min_by_key(|(_, (_, last))| *last).map(|(address, _)| *address)
         {
             self.0.remove(&oldest);
@@ -289,10 +288,10 @@ impl Wrong {
     }
 
     /// Returns the remaining lockout time of an address, if it is locked out.
-    fn penance(&self, from: IpAddr, now: Instant) -> Option<Duration> {
+    fn lockout_remaining(&self, from: IpAddr, now: Instant) -> Option<Duration> {
         let (count, last) = self.0.get(&from)?;
-        let left = PENANCE.checked_sub(now.duration_since(*last)).filter(|left| !left.is_zero())?;
-        (*count >= TRIES).then_some(left)
+        let left = LOCKOUT_DURATION.checked_sub(now.duration_since(*last)).filter(|left| !left.is_zero())?;
+        (*count >= MAX_FAILED_LOGINS).then_some(left)
     }
 }
 
@@ -349,47 +348,48 @@ mod tests {
     async fn the_file_is_read_again_when_it_changes() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("users");
-        let gate = Gate::new(Arc::new(Cluster::default()), file.clone());
-        assert_eq!(gate.login(&HeaderMap::new(), None).await, Ok(None));
-        assert_eq!(status(gate.login(&basic("alice", "pw"), None).await), 401);
+        let authenticator = Authenticator::new(Arc::new(Cluster::default()), file.clone());
+        assert_eq!(authenticator.login(&HeaderMap::new(), None).await, Ok(None));
+        assert_eq!(status(authenticator.login(&basic("alice", "pw"), None).await), 401);
         std::fs::write(&file, "alice pw write\n").unwrap();
         let alice = Login { name: "alice".into(), role: Role::Admin, token: None };
         for _ in 0..2 {
-            assert_eq!(gate.login(&basic("alice", "pw"), None).await, Ok(Some(alice.clone())));
+            assert_eq!(authenticator.login(&basic("alice", "pw"), None).await, Ok(Some(alice.clone())));
         }
         std::fs::write(&file, "alice other read\n").unwrap();
-        assert_eq!(status(gate.login(&basic("alice", "pw"), None).await), 401);
-        assert_eq!(gate.login(&basic("alice", "other"), None).await.unwrap().unwrap().role, Role::Read);
+        assert_eq!(status(authenticator.login(&basic("alice", "pw"), None).await), 401);
+        assert_eq!(authenticator.login(&basic("alice", "other"), None).await.unwrap().unwrap().role, Role::Read);
         std::fs::remove_file(&file).unwrap();
-        assert_eq!(status(gate.login(&basic("alice", "other"), None).await), 401);
+        assert_eq!(status(authenticator.login(&basic("alice", "other"), None).await), 401);
     }
 
     #[tokio::test]
-    async fn who_is_wrong_too_often_has_to_wait_and_others_not() {
+    async fn failed_logins_lock_out_only_their_address() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("users");
         std::fs::write(&file, "alice pw write\n").unwrap();
-        let gate = Gate::new(Arc::new(Cluster::default()), file);
+        let authenticator = Authenticator::new(Arc::new(Cluster::default()), file);
         let [guesser, honest] = [1, 2].map(|last| Some(IpAddr::from([10, 0, 0, last])));
-        for _ in 0..TRIES {
-            assert_eq!(status(gate.login(&basic("alice", "guess"), guesser).await), 401);
+        for _ in 0..MAX_FAILED_LOGINS {
+            assert_eq!(status(authenticator.login(&basic("alice", "guess"), guesser).await), 401);
         }
         // Even the correct password is refused, or guessing could continue.
-        assert_eq!(status(gate.login(&basic("alice", "pw"), guesser).await), 429);
-        assert_eq!(status(gate.login(&basic("alice", "pw"), honest).await), 200);
-        let (now, wrong) = (Instant::now(), lock(&gate.wrong));
-        assert!(wrong.penance(guesser.unwrap(), now).is_some());
-        assert_eq!(wrong.penance(guesser.unwrap(), now + PENANCE), None);
+        assert_eq!(status(authenticator.login(&basic("alice", "pw"), guesser).await), 429);
+        assert_eq!(status(authenticator.login(&basic("alice", "pw"), honest).await), 200);
+        let (now, wrong) = (Instant::now(), lock(&authenticator.failed_logins));
+        assert!(wrong.lockout_remaining(guesser.unwrap(), now).is_some());
+        assert_eq!(wrong.lockout_remaining(guesser.unwrap(), now + LOCKOUT_DURATION), None);
     }
 
     #[tokio::test]
-    async fn a_cluster_user_hides_the_files_and_no_cached_login_outlasts_a_change() {
+    async fn cluster_users_shadow_file_users_and_changes_invalidate_the_cache() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("users");
         std::fs::write(&file, "alice file write\n").unwrap();
         let cluster = Arc::new(Cluster::default());
-        let gate = Gate::new(Arc::clone(&cluster) as Arc<dyn Handle>, file);
-        let role = async |password| gate.login(&basic("alice", password), None).await.ok().map(|it| it.unwrap().role);
+        let authenticator = Authenticator::new(Arc::clone(&cluster) as Arc<dyn Handle>, file);
+        let role =
+            async |password| authenticator.login(&basic("alice", password), None).await.ok().map(|it| it.unwrap().role);
         assert_eq!(role("file").await, Some(Role::Admin));
         *lock(&cluster.known) = alice(UserRole::Operate, Some("one"));
         assert_eq!([role("file").await, role("one").await], [None, Some(Role::Operate)]);
@@ -404,17 +404,17 @@ mod tests {
 
         // Without a master, it is unknown whether a cluster user now shadows the file's user.
         *lock(&cluster.has_no_master) = true;
-        let problem = gate.login(&basic("alice", "file"), None).await.unwrap_err();
+        let problem = authenticator.login(&basic("alice", "file"), None).await.unwrap_err();
         assert!(problem.status == 503 && !problem.explain.contains("node01"), "{problem:?}");
     }
 
     #[tokio::test]
     async fn wrong_tokens_count_as_wrong_logins() {
-        let gate = Gate::new(Arc::new(Cluster::default()), "/nonexistent".into());
+        let authenticator = Authenticator::new(Arc::new(Cluster::default()), "/nonexistent".into());
         let headers = HeaderMap::from_iter([(AUTHORIZATION, HeaderValue::from_static("bearer cardume_api_00"))]);
-        for attempt in 0..=TRIES {
-            let outcome = gate.login(&headers, Some(IpAddr::from([10, 0, 0, 1]))).await;
-            assert_eq!(status(outcome), if attempt < TRIES { 401 } else { 429 });
+        for attempt in 0..=MAX_FAILED_LOGINS {
+            let outcome = authenticator.login(&headers, Some(IpAddr::from([10, 0, 0, 1]))).await;
+            assert_eq!(status(outcome), if attempt < MAX_FAILED_LOGINS { 401 } else { 429 });
         }
     }
 

@@ -13,13 +13,13 @@
 //! `openapi` and `page` generate documentation from the table.
 
 mod arguments;
-mod asker;
 mod jobs;
 mod login;
 mod objects;
 mod openapi;
 mod page;
 mod problem;
+mod requester;
 mod shapes;
 mod table;
 mod users;
@@ -46,14 +46,14 @@ pub use page::page;
 pub use users::{Role, parse, with_user};
 
 use crate::routes::{LOGGED, read_body};
-use crate::throttle::{Throttle, respond, too_many};
-use asker::Asker;
-use login::Gate;
+use crate::throttle::{Throttle, rate_limit_message, respond};
+use login::Authenticator;
 use problem::Problem;
+use requester::Requester;
 use table::{Action, Endpoint, Method, Parameters};
 
 /// The time allowed for receiving a request body, so that a slow client cannot hold a connection open.
-const BODY_TIME: Duration = Duration::from_secs(30);
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The configuration of the remote API.
 #[derive(Clone, Debug)]
@@ -72,15 +72,15 @@ pub fn users_file(state_dir: &std::path::Path) -> PathBuf {
 /// The state shared by all requests.
 struct Rapi {
     handle: Arc<dyn Handle>,
-    gate: Gate,
+    authenticator: Authenticator,
     open_reads: bool,
     throttle: Throttle,
 }
 
 /// Builds the router of the remote API. Each request should carry the client's [`PeerAddr`] in its extensions.
 pub fn router(handle: Arc<dyn Handle>, settings: Settings) -> Router {
-    let gate = Gate::new(Arc::clone(&handle), settings.users);
-    let rapi = Arc::new(Rapi { handle, gate, open_reads: settings.open_reads, throttle: Throttle::default() });
+    let authenticator = Authenticator::new(Arc::clone(&handle), settings.users);
+    let rapi = Arc::new(Rapi { handle, authenticator, open_reads: settings.open_reads, throttle: Throttle::default() });
     let mut router = Router::new();
     for endpoint in table::all() {
         let filter = match endpoint.method {
@@ -103,69 +103,69 @@ async fn serve(rapi: &Rapi, endpoint: &'static Endpoint, request: Request) -> Re
         .check(parts.uri.path_and_query().map_or(0, |url| url.as_str().len()))
         .map_err(|limit| Problem::new(StatusCode::URI_TOO_LONG, format!("The URL {limit}")))?;
     // Authorize the request before reading its body.
-    let asker = admit(rapi, endpoint, &parts).await?;
+    let requester = authorize(rapi, endpoint, &parts).await?;
     let user = match parts.extensions.get::<PeerAddr>() {
-        Some(PeerAddr(from)) if !asker.name.starts_with("rapi:") => format!("anonymous at {}", from.ip()),
-        _ => asker.name.clone(),
+        Some(PeerAddr(from)) if !requester.name.starts_with("rapi:") => format!("anonymous at {}", from.ip()),
+        _ => requester.name.clone(),
     };
-    let mut pass = rapi.throttle.admit(&user, Instant::now()).map_err(|limit| Problem {
-        wait: Some(Duration::from_secs(1)),
-        ..Problem::new(StatusCode::TOO_MANY_REQUESTS, too_many(&user, limit))
+    let mut permit = rapi.throttle.admit(&user, Instant::now()).map_err(|limit| Problem {
+        retry_after: Some(Duration::from_secs(1)),
+        ..Problem::new(StatusCode::TOO_MANY_REQUESTS, rate_limit_message(&user, limit))
     })?;
     if matches!(endpoint.action, Action::List(_) | Action::Query | Action::Job) {
-        pass.begin_listing().await;
+        permit.begin_listing().await;
     }
     let path = RawPathParams::from_request_parts(&mut parts, &())
         .await
-        .map_err(|_| Problem::bad("The path is not valid UTF-8"))?;
+        .map_err(|_| Problem::bad_request("The path is not valid UTF-8"))?;
     let path: Vec<String> = path.iter().map(|(_, value)| value.to_owned()).collect();
-    let arguments = arguments::read(endpoint, &parts.uri)?;
+    let arguments = arguments::parse_query(endpoint, &parts.uri)?;
     // Public endpoints take no body, and read-only endpoints have a lower size limit.
     let body = match endpoint.role {
         Role::Anyone => Value::Null,
-        Role::Read => read(&parts.headers, body, READ_REQUEST_SIZE).await?,
-        _ => read(&parts.headers, body, REQUEST_SIZE).await?,
+        Role::Read => read_json_body(&parts.headers, body, READ_REQUEST_SIZE).await?,
+        _ => read_json_body(&parts.headers, body, REQUEST_SIZE).await?,
     };
     if let Some(reason) = arguments.get("reason").filter(|_| endpoint.role != Role::Anyone) {
         let (what, reason) = (endpoint.path, format!("{:.LOGGED$}", reason.to_string()));
-        tracing::info!(target: "audit", user = asker.name, path = ?path, request = what, %reason, "a reason was given");
+        tracing::info!(target: "audit", user = requester.name, path = ?path, request = what, %reason, "a reason was given");
     }
-    Ok(respond(act(&asker, endpoint, &path, arguments, body).await?, Some(pass)))
+    Ok(respond(dispatch(&requester, endpoint, &path, arguments, body).await?, Some(permit)))
 }
 
 /// Authenticates the request and checks that the user's role allows the endpoint.
-async fn admit(rapi: &Rapi, endpoint: &Endpoint, parts: &Parts) -> Result<Asker, Problem> {
-    let asker = |name: String, role| Asker { handle: Arc::clone(&rapi.handle), name, role };
+async fn authorize(rapi: &Rapi, endpoint: &Endpoint, parts: &Parts) -> Result<Requester, Problem> {
+    let requester = |name: String, role| Requester { handle: Arc::clone(&rapi.handle), name, role };
     if endpoint.role == Role::Anyone {
-        return Ok(asker("anyone".into(), Role::Anyone));
+        return Ok(requester("anyone".into(), Role::Anyone));
     }
-    if endpoint.method != Method::Get && !is_of_this_site(&parts.headers) {
+    if endpoint.method != Method::Get && !is_same_origin(&parts.headers) {
         let text = "Cross-site request refused: a page from another site sent it with your browser's credentials. Nothing was \
              done";
         return Err(Problem::new(StatusCode::FORBIDDEN, text));
     }
     let from = parts.extensions.get::<PeerAddr>().map(|PeerAddr(address)| address.ip());
-    match rapi.gate.login(&parts.headers, from).await? {
+    match rapi.authenticator.login(&parts.headers, from).await? {
         Some(login) if login.role >= endpoint.role => {
             let user = format!("rapi:{}", login.name);
             if let Some(token) = login.token.filter(|_| endpoint.role > Role::Read) {
                 tracing::info!(target: "audit", user, token, request = endpoint.path, "an API token was used");
             }
-            Ok(asker(user, login.role))
+            Ok(requester(user, login.role))
         }
         Some(login) => {
-            let (method, path) = (endpoint.method.word(), parts.uri.path());
+            let (method, path) = (endpoint.method.as_str(), parts.uri.path());
             tracing::info!(target: "audit", user = login.name, method, path, "refused: the role does not allow it");
             let text = format!(
                 "User '{}' has the role '{}', but {method} {path} requires '{}'",
                 login.name,
-                login.role.word(),
-                endpoint.role.word()
+                login.role.as_str(),
+                endpoint.role.as_str()
             );
             Err(Problem::new(StatusCode::FORBIDDEN, text))
         }
         None if rapi.open_reads && endpoint.role == Role::Read && endpoint.opcode().is_none() => {
-            Ok(asker("rapi".into(), Role::Read))
+            Ok(requester("rapi".into(), Role::Read))
         }
         None => Err(Problem::new(StatusCode::UNAUTHORIZED, "Authentication required (with curl: -u NAME)")),
     }
@@ -173,14 +173,14 @@ async fn admit(rapi: &Rapi, endpoint: &Endpoint, parts: &Parts) -> Result<Asker,
 
 /// Checks for cross-site request forgery. Browsers attach the user's credentials to requests from any page, but name
 /// the page's site in `Origin`. Other clients send no `Origin`.
-fn is_of_this_site(headers: &HeaderMap) -> bool {
+fn is_same_origin(headers: &HeaderMap) -> bool {
     let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     text(ORIGIN).is_none_or(|origin| origin.split_once("://").map(|(_, site)| site) == text(HOST))
 }
 
 /// Reads the body as JSON. An empty body is `null`.
-async fn read(headers: &HeaderMap, body: Body, limit: Limit) -> Result<Value, Problem> {
-    let bytes = match tokio::time::timeout(BODY_TIME, read_body(body, limit)).await {
+async fn read_json_body(headers: &HeaderMap, body: Body, limit: Limit) -> Result<Value, Problem> {
+    let bytes = match tokio::time::timeout(BODY_TIMEOUT, read_body(body, limit)).await {
         Ok(read) => read?,
         Err(_) => return Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "Timed out reading the request body")),
     };
@@ -194,11 +194,11 @@ async fn read(headers: &HeaderMap, body: Body, limit: Limit) -> Result<Value, Pr
             "The body must be JSON, with a matching content type (with curl: -H 'Content-Type: application/json')";
         return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
     }
-    serde_json::from_slice(&bytes).map_err(|error| Problem::bad(format!("The body is not valid JSON: {error}")))
+    serde_json::from_slice(&bytes).map_err(|error| Problem::bad_request(format!("The body is not valid JSON: {error}")))
 }
 
-async fn act(
-    asker: &Asker,
+async fn dispatch(
+    requester: &Requester,
     endpoint: &'static Endpoint,
     path: &[String],
     arguments: Parameters,
@@ -213,32 +213,32 @@ async fn act(
             Ok(json!(["instance-create-reqv1", "instance-reinstall-reqv1", "node-evac-res1", "node-migrate-reqv1"]))
         }
         Action::OpenApi => Ok(openapi::document().clone()),
-        Action::Info => objects::info(asker).await,
-        Action::Systems => objects::systems(asker).await,
-        Action::ClusterTags => objects::cluster_tags(asker).await,
-        Action::List(of) => return objects::list(asker, of, &arguments).await,
-        Action::Show(of) => objects::show(asker, of, name).await,
-        Action::Tags(of) => objects::tags(asker, of, name).await,
-        Action::NodeRole => objects::node_role(asker, name).await,
-        Action::Console => objects::console(asker, name).await,
-        Action::Job => jobs::show(asker, name).await,
-        Action::JobNews => jobs::news(asker, name, body).await,
+        Action::Info => objects::info(requester).await,
+        Action::OperatingSystems => objects::operating_systems(requester).await,
+        Action::ClusterTags => objects::cluster_tags(requester).await,
+        Action::List(of) => return objects::list(requester, of, &arguments).await,
+        Action::Show(of) => objects::show(requester, of, name).await,
+        Action::Tags(of) => objects::tags(requester, of, name).await,
+        Action::NodeRole => objects::node_role(requester, name).await,
+        Action::Console => objects::console(requester, name).await,
+        Action::Job => jobs::show(requester, name).await,
+        Action::WaitForJob => jobs::wait_for_change(requester, name, body).await,
         Action::CancelJob if arguments.get("dry-run") == Some(&json!(true)) => {
-            Err(Problem::bad("Cancelling a job does not support 'dry-run'"))
+            Err(Problem::bad_request("Cancelling a job does not support 'dry-run'"))
         }
-        Action::CancelJob => jobs::cancel(asker, name).await,
-        Action::Query => return objects::query(asker, name, arguments, body).await,
+        Action::CancelJob => jobs::cancel(requester, name).await,
+        Action::Query => return objects::query(requester, name, arguments, body).await,
         Action::QueryFields => objects::query_fields(name, &arguments),
         Action::Submit(operation) => {
             let mut common = Parameters::new();
             let ops = arguments::opcodes(operation, path, arguments, body, &mut common)?;
-            if let Some(what) = ops.iter().find_map(for_admins).filter(|_| asker.role < Role::Admin) {
+            if let Some(what) = ops.iter().find_map(admin_only_parameter).filter(|_| requester.role < Role::Admin) {
                 return Err(Problem::new(StatusCode::FORBIDDEN, format!("'{what}' requires the role 'admin'")));
             }
             if endpoint.role == Role::Read && (common.contains_key("priority") || common.contains_key("depends")) {
-                return Err(Problem::bad("Read-only methods do not accept 'priority' or 'depends'"));
+                return Err(Problem::bad_request("Read-only methods do not accept 'priority' or 'depends'"));
             }
-            jobs::submit(asker, ops, &mut common, operation.awaited).await
+            jobs::submit(requester, ops, &mut common, operation.awaited).await
         }
     };
     Ok(to_answer(&reply?)?)
@@ -246,7 +246,7 @@ async fn act(
 
 /// Returns the name of a parameter of `op` that requires the admin role, because it goes beyond starting, stopping or
 /// moving an instance.
-fn for_admins(op: &Opcode) -> Option<&'static str> {
+fn admin_only_parameter(op: &Opcode) -> Option<&'static str> {
     match op {
         // This asserts that an unreachable node is off, which can lose data.
         Opcode::InstanceFailover(op) if op.ignore_consistency => Some("ignore_consistency"),

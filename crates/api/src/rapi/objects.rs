@@ -11,33 +11,38 @@ use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 
-use super::asker::{Asker, all, resource, rows};
 use super::jobs;
 use super::problem::Problem;
+use super::requester::{Requester, query_all, resource, rows};
 use super::table::{Collection, Parameters};
-use crate::access::read;
+use crate::access::parse_reply;
 
 /// Lists a collection: names and URIs, or all fields with `bulk=1`.
-pub async fn list(asker: &Asker, of: &'static Collection, arguments: &Parameters) -> Result<Answer, Problem> {
-    let what = resource(of.resource)?;
+pub async fn list(
+    requester: &Requester,
+    collection: &'static Collection,
+    arguments: &Parameters,
+) -> Result<Answer, Problem> {
+    let what = resource(collection.resource)?;
     if arguments.get("bulk") != Some(&json!(true)) {
         let short = |id: Value| {
             let name = id.as_str().map_or_else(|| id.to_string(), str::to_owned);
-            json!({ of.id: id, "uri": format!("{}/{name}", of.path) })
+            json!({ collection.id: id, "uri": format!("{}/{name}", collection.path) })
         };
         let write = move |table: &Answer| to_answer(&Vec::from_iter(rows(table)?.flatten().map(short)));
-        return asker.table(all(what, &[of.key]), write).await;
+        return requester.table(query_all(what, &[collection.key]), write).await;
     }
     let write = move |table: &Answer| match what {
         Resource::Job => {
-            let mut jobs: Vec<Map<_, _>> =
-                rows(table)?.map(|row| of.fields.iter().map(|name| (*name).to_owned()).zip(row).collect()).collect();
+            let mut jobs: Vec<Map<_, _>> = rows(table)?
+                .map(|row| collection.fields.iter().map(|name| (*name).to_owned()).zip(row).collect())
+                .collect();
             jobs.iter_mut().for_each(jobs::split_times);
             to_answer(&jobs)
         }
-        _ => to_answer(&Vec::from_iter(rows(table)?.map(|row| Object(of.fields, row.collect())))),
+        _ => to_answer(&Vec::from_iter(rows(table)?.map(|row| Object(collection.fields, row.collect())))),
     };
-    asker.table(all(what, of.fields), write).await
+    requester.table(query_all(what, collection.fields), write).await
 }
 
 /// Field names and their raw JSON values, serialized as an object.
@@ -50,32 +55,32 @@ impl Serialize for Object<'_> {
 }
 
 /// Returns one object.
-pub async fn show(asker: &Asker, of: &Collection, name: &str) -> Result<Value, Problem> {
-    asker.object(resource(of.resource)?, of.kind, of.fields, name).await.map(Value::Object)
+pub async fn show(requester: &Requester, collection: &Collection, name: &str) -> Result<Value, Problem> {
+    requester.object(resource(collection.resource)?, collection.kind, collection.fields, name).await.map(Value::Object)
 }
 
 /// Returns an object's tags.
-pub async fn tags(asker: &Asker, of: &Collection, name: &str) -> Result<Value, Problem> {
-    let object = asker.object(resource(of.resource)?, of.kind, &["tags"], name).await?;
+pub async fn tags(requester: &Requester, collection: &Collection, name: &str) -> Result<Value, Problem> {
+    let object = requester.object(resource(collection.resource)?, collection.kind, &["tags"], name).await?;
     Ok(object["tags"].clone())
 }
 
 /// Returns the cluster's settings.
-pub async fn info(asker: &Asker) -> Result<Value, Problem> {
-    asker.ask(Request::ClusterSettings).await
+pub async fn info(requester: &Requester) -> Result<Value, Problem> {
+    requester.call(Request::ClusterSettings).await
 }
 
 /// Returns the cluster's tags.
-pub async fn cluster_tags(asker: &Asker) -> Result<Value, Problem> {
-    Ok(info(asker).await?["tags"].take())
+pub async fn cluster_tags(requester: &Requester) -> Result<Value, Problem> {
+    Ok(info(requester).await?["tags"].take())
 }
 
 /// Returns the OS names, as `name+variant` where there are variants.
-pub async fn systems(asker: &Asker) -> Result<Value, Problem> {
+pub async fn operating_systems(requester: &Requester) -> Result<Value, Problem> {
     let mut names = Vec::new();
-    for system in asker.objects(Resource::Os, &["name", "variants"], None).await? {
-        let name = system["name"].as_str().unwrap_or_default();
-        let variants = system["variants"].as_array().map_or(&[][..], Vec::as_slice);
+    for os in requester.objects(Resource::Os, &["name", "variants"], None).await? {
+        let name = os["name"].as_str().unwrap_or_default();
+        let variants = os["variants"].as_array().map_or(&[][..], Vec::as_slice);
         names.extend(variants.iter().filter_map(Value::as_str).map(|variant| format!("{name}+{variant}")));
         if variants.is_empty() {
             names.push(name.to_owned());
@@ -85,8 +90,8 @@ pub async fn systems(asker: &Asker) -> Result<Value, Problem> {
 }
 
 /// Returns the name of a node's role.
-pub async fn node_role(asker: &Asker, name: &str) -> Result<Value, Problem> {
-    let node = asker.object(Resource::Node, "Node", &["role"], name).await?;
+pub async fn node_role(requester: &Requester, name: &str) -> Result<Value, Problem> {
+    let node = requester.object(Resource::Node, "Node", &["role"], name).await?;
     Ok(json!(match node["role"].as_str() {
         Some("M") => "master",
         Some("C") => "master-candidate",
@@ -97,8 +102,8 @@ pub async fn node_role(asker: &Asker, name: &str) -> Result<Value, Problem> {
 }
 
 /// Returns how to reach an instance's console: the SSH host and the command to run there.
-pub async fn console(asker: &Asker, name: &str) -> Result<Value, Problem> {
-    let instance = asker.object(Resource::Instance, "Instance", &["console", "oper_state"], name).await?;
+pub async fn console(requester: &Requester, name: &str) -> Result<Value, Problem> {
+    let instance = requester.object(Resource::Instance, "Instance", &["console", "oper_state"], name).await?;
     if instance["oper_state"] != true {
         let text = format!("Instance '{name}' is not running, so it has no console");
         return Err(Problem::new(StatusCode::NOT_FOUND, text));
@@ -107,38 +112,47 @@ pub async fn console(asker: &Asker, name: &str) -> Result<Value, Problem> {
 }
 
 /// Runs a query, with an optional filter in Ganeti's format.
-pub async fn query(asker: &Asker, name: &str, mut arguments: Parameters, body: Value) -> Result<Answer, Problem> {
+pub async fn query(
+    requester: &Requester,
+    name: &str,
+    mut arguments: Parameters,
+    body: Value,
+) -> Result<Answer, Problem> {
     let what = resource(name)?;
     let mut body = super::shapes::object(body)?;
     let columns = body.remove("fields").or_else(|| arguments.remove("fields"));
-    let columns =
-        columns.ok_or_else(|| Problem::bad("Missing 'fields': list the fields to return in the body or in the URL"))?;
+    let columns = columns
+        .ok_or_else(|| Problem::bad_request("Missing 'fields': list the fields to return in the body or in the URL"))?;
     let columns: Vec<String> =
-        serde_json::from_value(columns).map_err(|_| Problem::bad("'fields' must be a list of field names"))?;
+        serde_json::from_value(columns).map_err(|_| Problem::bad_request("'fields' must be a list of field names"))?;
     protocol::check_fields(&columns)?;
     // Clients send the old name `filter` together with `qfilter`.
     let older = body.remove("filter");
     let filter = body.remove("qfilter").or(older).filter(|filter| !filter.is_null());
     let filter = filter.map(|filter| Filter::from_wire(&filter)).transpose();
-    let filter = filter.map_err(|why| Problem::bad(format!("Invalid filter: {why}")))?;
+    let filter = filter.map_err(|why| Problem::bad_request(format!("Invalid filter: {why}")))?;
     if let Some(name) = body.keys().next() {
-        return Err(Problem::bad(format!("Unknown parameter '{name}'; a query takes fields and qfilter")));
+        return Err(Problem::bad_request(format!("Unknown parameter '{name}'; a query takes fields and qfilter")));
     }
 
     let mut asked = columns.clone();
     if let Some(filter) = &filter {
         let wanted: BTreeSet<&str> = filter.fields();
         if let Some(unknown) = wanted.iter().find(|name| fields::definition(what, name).is_none()) {
-            return Err(Problem::bad(format!("The filter uses the unknown field '{unknown}'")));
+            return Err(Problem::bad_request(format!("The filter uses the unknown field '{unknown}'")));
         }
         asked.extend(wanted.into_iter().map(str::to_owned));
     }
     let query = Query { what, fields: asked.clone(), names: None };
-    asker.table(query, move |table| to_answer(&sift(read(table)?, &asked, filter.as_ref(), columns.len()))).await
+    requester
+        .table(query, move |table| {
+            to_answer(&filter_table(parse_reply(table)?, &asked, filter.as_ref(), columns.len()))
+        })
+        .await
 }
 
 /// Keeps the rows that match `filter`, and the first `columns` columns. `asked` names all columns of `table`.
-fn sift(mut table: Table, asked: &[String], filter: Option<&Filter>, columns: usize) -> Table {
+fn filter_table(mut table: Table, asked: &[String], filter: Option<&Filter>, columns: usize) -> Table {
     if let Some(filter) = filter {
         let places: BTreeMap<&str, usize> = asked.iter().map(String::as_str).zip(0..).collect();
         table.data.retain(|row| {

@@ -11,15 +11,15 @@ use super::users::Role;
 
 /// Returns the document, which is built on first use.
 pub fn document() -> &'static Value {
-    static DOCUMENT: LazyLock<Value> = LazyLock::new(make);
+    static DOCUMENT: LazyLock<Value> = LazyLock::new(build_document);
     &DOCUMENT
 }
 
-fn make() -> Value {
+fn build_document() -> Value {
     let mut paths: Map<String, Value> = Map::new();
     for endpoint in table::all() {
         let path = paths.entry(endpoint.path).or_insert_with(|| json!({}));
-        path[endpoint.method.word().to_lowercase()] = method(endpoint);
+        path[endpoint.method.as_str().to_lowercase()] = method(endpoint);
     }
     json!({
         "openapi": "3.0.3",
@@ -53,7 +53,7 @@ fn make() -> Value {
 
 fn method(endpoint: &Endpoint) -> Value {
     let in_path = endpoint
-        .places()
+        .placeholders()
         .map(|name| json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" } }));
     let common = [&REASON, &DRY_RUN].into_iter().take(if endpoint.opcode().is_some() { 2 } else { 1 });
     let in_url = endpoint.arguments.iter().chain(common).map(argument);
@@ -68,7 +68,7 @@ fn method(endpoint: &Endpoint) -> Value {
         _ => json!({}),
     };
     let mut method = json!({
-        "summary": endpoint.does,
+        "summary": endpoint.summary,
         "operationId": operation_id(endpoint),
         "tags": [endpoint.path.split('/').nth(2).filter(|_| endpoint.path.starts_with("/2/")).unwrap_or("cluster")],
         "parameters": in_path.chain(in_url).collect::<Vec<_>>(),
@@ -76,7 +76,7 @@ fn method(endpoint: &Endpoint) -> Value {
             "200": { "description": "Done", "content": { "application/json": { "schema": answer } } },
             "default": problem("Refused or failed"),
         },
-        "x-role": endpoint.role.word(),
+        "x-role": endpoint.role.as_str(),
     });
     if endpoint.role == Role::Anyone {
         method["security"] = json!([]);
@@ -93,7 +93,7 @@ fn method(endpoint: &Endpoint) -> Value {
 /// Returns a unique operation ID, such as `put_2_instances_instance_startup`.
 fn operation_id(endpoint: &Endpoint) -> String {
     let words = endpoint.path.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty());
-    [endpoint.method.word().to_lowercase().as_str()].into_iter().chain(words).collect::<Vec<_>>().join("_")
+    [endpoint.method.as_str().to_lowercase().as_str()].into_iter().chain(words).collect::<Vec<_>>().join("_")
 }
 
 fn argument(argument: &Argument) -> Value {
@@ -104,11 +104,11 @@ fn argument(argument: &Argument) -> Value {
         Kind::Numbers => (json!({ "type": "array", "items": { "type": "integer" } }), Some(false)),
         Kind::Repeated => (json!({ "type": "array", "items": { "type": "string" } }), Some(true)),
     };
-    let mut told = json!({ "name": argument.name, "in": "query", "schema": schema });
+    let mut parameter = json!({ "name": argument.name, "in": "query", "schema": schema });
     if let Some(explode) = explode {
-        told["explode"] = json!(explode);
+        parameter["explode"] = json!(explode);
     }
-    told
+    parameter
 }
 
 /// Returns the schema of the request body: the opcode's parameters, except those that the URL supplies.
@@ -146,7 +146,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn it_tells_what_is_in_the_table() {
+    fn the_document_matches_the_endpoint_table() {
         let document = document();
         let paths = document["paths"].as_object().unwrap();
         assert_eq!(paths.len(), 62);

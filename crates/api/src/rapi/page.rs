@@ -22,10 +22,10 @@ pub fn page() -> String {
             format!("`{}={value}`", argument.name).replace("``", "")
         });
         let cells = [
-            endpoint.method.word().to_owned(),
+            endpoint.method.as_str().to_owned(),
             format!("`{}`", endpoint.path),
-            endpoint.role.word().to_owned(),
-            endpoint.does.to_owned(),
+            endpoint.role.as_str().to_owned(),
+            endpoint.summary.to_owned(),
             endpoint.opcode().map_or_else(String::new, |opcode| format!("`{opcode}`")),
             arguments.collect::<Vec<_>>().join(" "),
         ];
@@ -40,7 +40,7 @@ mod tests {
 
     /// Run with `CARDUME_WRITE_DOCS=1` to regenerate the page.
     #[test]
-    fn the_page_in_the_documentation_is_in_step() {
+    fn the_reference_page_is_up_to_date() {
         let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/rapi-methods.md");
         if std::env::var_os("CARDUME_WRITE_DOCS").is_some() {
             std::fs::write(file, page()).unwrap();

@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use protocol::Failure;
 use serde_json::json;
 
-use crate::refusal::Refusal;
+use crate::error_response::ErrorResponse;
 
 /// Ganeti's HTTP authentication realm. It is part of `{HA1}` password hashes.
 pub const REALM: &str = "Ganeti Remote API";
@@ -23,17 +23,17 @@ pub struct Problem {
     /// What went wrong, with which object, and what to do.
     pub explain: String,
     /// The delay for the `Retry-After` header.
-    pub wait: Option<Duration>,
+    pub retry_after: Option<Duration>,
 }
 
 impl Problem {
     /// Creates an error with this status.
     pub fn new(status: StatusCode, explain: impl Into<String>) -> Self {
-        Self { status, explain: explain.into(), wait: None }
+        Self { status, explain: explain.into(), retry_after: None }
     }
 
     /// Creates a 400 error for an invalid request.
-    pub fn bad(explain: impl Into<String>) -> Self {
+    pub fn bad_request(explain: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, explain)
     }
 
@@ -43,19 +43,19 @@ impl Problem {
     }
 
     /// Creates a 501 error for a Ganeti feature that Cardume lacks.
-    pub fn not_built(what: impl std::fmt::Display) -> Self {
+    pub fn not_implemented(what: impl std::fmt::Display) -> Self {
         Self::new(StatusCode::NOT_IMPLEMENTED, format!("Cardume does not support {what} yet"))
     }
 }
 
 impl From<Failure> for Problem {
     fn from(failure: Failure) -> Self {
-        Refusal::from(failure).into()
+        ErrorResponse::from(failure).into()
     }
 }
 
-impl From<Refusal> for Problem {
-    fn from(refusal: Refusal) -> Self {
+impl From<ErrorResponse> for Problem {
+    fn from(refusal: ErrorResponse) -> Self {
         Self::new(refusal.status(), refusal.failure().text.clone())
     }
 }
@@ -70,7 +70,7 @@ impl IntoResponse for Problem {
         {
             response.headers_mut().insert(WWW_AUTHENTICATE, value);
         }
-        if let Some(wait) = self.wait {
+        if let Some(wait) = self.retry_after {
             response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(wait.as_secs().max(1)));
         }
         response

@@ -10,7 +10,7 @@ pub fn object(body: Value) -> Result<Parameters, Problem> {
     match body {
         Value::Null => Ok(Parameters::new()),
         Value::Object(parameters) => Ok(parameters),
-        _ => Err(Problem::bad("The body must be a JSON object of parameters: {\"name\": value}")),
+        _ => Err(Problem::bad_request("The body must be a JSON object of parameters: {\"name\": value}")),
     }
 }
 
@@ -19,7 +19,7 @@ pub fn object(body: Value) -> Result<Parameters, Problem> {
 pub fn ignored(body: Value) -> Result<Parameters, Problem> {
     match body {
         Value::Null | Value::Array(_) => Ok(Parameters::new()),
-        _ => Err(Problem::bad("Pass tags in the URL (?tag=blue&tag=red); the body must be empty or a list")),
+        _ => Err(Problem::bad_request("Pass tags in the URL (?tag=blue&tag=red); the body must be empty or a list")),
     }
 }
 
@@ -31,10 +31,10 @@ pub fn role(body: Value) -> Result<Parameters, Problem> {
         Some("drained") => "drained",
         Some("offline") => "offline",
         Some("master") => {
-            return Err(Problem::bad("To make a node the master, run 'gnt-cluster master-failover' on it"));
+            return Err(Problem::bad_request("To make a node the master, run 'gnt-cluster master-failover' on it"));
         }
         _ => {
-            return Err(Problem::bad(
+            return Err(Problem::bad_request(
                 "The body must be the name of a role: \"regular\", \"master-candidate\", \"drained\" or \"offline\"",
             ));
         }
@@ -44,32 +44,32 @@ pub fn role(body: Value) -> Result<Parameters, Problem> {
 }
 
 /// Passes the parameters unchanged to the operation's opcode.
-pub fn one(parameters: Parameters) -> Result<Steps, Problem> {
+pub fn single_opcode(parameters: Parameters) -> Result<Steps, Problem> {
     Ok(vec![(None, parameters)])
 }
 
-fn listed(mut parameters: Parameters, name: &str) -> Result<Steps, Problem> {
+fn wrap_in_list(mut parameters: Parameters, name: &str) -> Result<Steps, Problem> {
     if let Some(value) = parameters.remove(name) {
         parameters.insert(name.into(), json!([value]));
     }
-    one(parameters)
+    single_opcode(parameters)
 }
 
 /// Wraps the node from the path in a list, as the opcode expects.
 pub fn listed_node(parameters: Parameters) -> Result<Steps, Problem> {
-    listed(parameters, "nodes")
+    wrap_in_list(parameters, "nodes")
 }
 
 /// Wraps the instance from the path in a list, as the opcode expects.
 pub fn listed_instance(parameters: Parameters) -> Result<Steps, Problem> {
-    listed(parameters, "instances")
+    wrap_in_list(parameters, "instances")
 }
 
 /// Moves the changes to a storage unit into the `changes` object.
 pub fn storage_changes(mut parameters: Parameters) -> Result<Steps, Problem> {
     let changes: Parameters = parameters.remove_entry("allocatable").into_iter().collect();
     parameters.insert("changes".into(), changes.into());
-    one(parameters)
+    single_opcode(parameters)
 }
 
 /// Checks the version and the mode of a request to create an instance.
@@ -77,12 +77,14 @@ pub fn creation(mut parameters: Parameters) -> Result<Steps, Problem> {
     match parameters.remove("__version__") {
         None => {}
         Some(version) if version == json!(1) => {}
-        Some(version) => return Err(Problem::bad(format!("Unsupported '__version__' {version}; only 1 is supported"))),
+        Some(version) => {
+            return Err(Problem::bad_request(format!("Unsupported '__version__' {version}; only 1 is supported")));
+        }
     }
     if parameters.get("mode").is_some_and(|mode| mode == "remote-import") {
-        return Err(Problem::not_built("imports from other clusters".to_owned()));
+        return Err(Problem::not_implemented("imports from other clusters".to_owned()));
     }
-    one(parameters)
+    single_opcode(parameters)
 }
 
 /// Converts each instance of a multi-allocation like a single creation.
@@ -90,7 +92,7 @@ pub fn creations(mut parameters: Parameters) -> Result<Steps, Problem> {
     if let Some(Value::Array(instances)) = parameters.get_mut("instances") {
         for instance in instances {
             let Value::Object(one) = instance else {
-                return Err(Problem::bad("Parameter 'instances' must be a list of objects"));
+                return Err(Problem::bad_request("Parameter 'instances' must be a list of objects"));
             };
             for (theirs, ours) in [("name", "instance_name"), ("os", "os_type")] {
                 if let Some(value) = one.remove(theirs) {
@@ -102,7 +104,7 @@ pub fn creations(mut parameters: Parameters) -> Result<Steps, Problem> {
             one.retain(|_, value| !value.is_null());
         }
     }
-    one(parameters)
+    single_opcode(parameters)
 }
 
 /// Accepts only a local, uncompressed export, the one kind that is supported.
@@ -111,10 +113,10 @@ pub fn export(mut parameters: Parameters) -> Result<Steps, Problem> {
         match parameters.remove(name) {
             None | Some(Value::Null) => {}
             Some(value) if value == usual => {}
-            Some(value) => return Err(Problem::not_built(format!("exports with '{name}' {value}"))),
+            Some(value) => return Err(Problem::not_implemented(format!("exports with '{name}' {value}"))),
         }
     }
-    one(parameters)
+    single_opcode(parameters)
 }
 
 /// Converts a reinstallation. As in Ganeti, the instance is stopped first and, by default, started afterwards. The
@@ -123,7 +125,7 @@ pub fn reinstallation(mut parameters: Parameters) -> Result<Steps, Problem> {
     let flag = |value: Option<Value>, name: &str| match value {
         None | Some(Value::Null) => Ok(None),
         Some(Value::Bool(flag)) => Ok(Some(flag)),
-        Some(_) => Err(Problem::bad(format!("Parameter '{name}' must be true or false"))),
+        Some(_) => Err(Problem::bad_request(format!("Parameter '{name}' must be true or false"))),
     };
     let start = flag(parameters.remove("start"), "start")?;
     let nostartup = flag(parameters.remove("nostartup"), "nostartup")?;
@@ -143,14 +145,14 @@ pub fn device_changes(mut parameters: Parameters) -> Result<Steps, Problem> {
         let Some(Value::Array(changes)) = parameters.get_mut(name) else { continue };
         for change in changes.iter_mut().filter(|change| change.is_array()) {
             *change = device_change(change, device).ok_or_else(|| {
-                Problem::bad(format!(
+                Problem::bad_request(format!(
                     "Invalid change in parameter '{name}': {change}; write [\"add\", {{…}}], [\"remove\", 0, {{}}] or \
                      [\"modify\", 0, {{…}}]"
                 ))
             })?;
         }
     }
-    one(parameters)
+    single_opcode(parameters)
 }
 
 fn device_change(change: &Value, device: &str) -> Option<Value> {
@@ -171,15 +173,16 @@ pub fn recreated_disks(mut parameters: Parameters) -> Result<Steps, Problem> {
             *disk = json!([disk, {}]);
         }
     }
-    one(parameters)
+    single_opcode(parameters)
 }
 
 /// Parses the disk index in the path.
 pub fn numbered_disk(mut parameters: Parameters) -> Result<Steps, Problem> {
     let number = parameters.get("disk").and_then(|disk| disk.as_str()?.parse::<u32>().ok());
-    let number = number.ok_or_else(|| Problem::bad("The disk in the path must be a number, counting from 0"))?;
+    let number =
+        number.ok_or_else(|| Problem::bad_request("The disk in the path must be a number, counting from 0"))?;
     parameters.insert("disk".into(), number.into());
-    one(parameters)
+    single_opcode(parameters)
 }
 
 #[cfg(test)]
@@ -191,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn interfaces_and_disks_are_changed_in_all_ways_that_ganeti_knows() {
+    fn all_of_ganetis_device_change_formats_are_accepted() {
         let change =
             |nics: Value| device_changes(parameters(json!({ "nics": nics }))).map(|steps| steps[0].1["nics"].clone());
         let disk = device_changes(parameters(json!({"disks": [["add", {"size": 128}]]}))).unwrap();
@@ -211,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn of_several_new_instances_each_is_one() {
+    fn multi_allocation_converts_each_instance() {
         let several =
             parameters(json!({"instances": [{"mode": "create", "name": "vm1", "os": "busybox", "pnode": null}]}));
         let steps = creations(several).unwrap();

@@ -16,7 +16,7 @@ use super::problem::REALM;
 
 /// The characters allowed in a user name besides letters and digits. Whitespace separates the file's columns, and a
 /// colon ends the name in basic authentication.
-const IN_NAMES: &str = "._-@+";
+const NAME_PUNCTUATION: &str = "._-@+";
 
 /// An access level. Each role includes the permissions of those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,7 +33,7 @@ pub enum Role {
 
 impl Role {
     /// Returns the role's name in the users file.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Role::Anyone => "anyone",
             Role::Read => "read",
@@ -43,7 +43,7 @@ impl Role {
     }
 
     /// Parses a role name from the users file. Ganeti's `write` means `admin`.
-    pub fn from_word(word: &str) -> Option<Self> {
+    pub fn from_name(word: &str) -> Option<Self> {
         match word {
             "read" => Some(Role::Read),
             "operate" => Some(Role::Operate),
@@ -110,10 +110,10 @@ impl User {
 
     /// Checks the password of `user`, which is `None` for an unknown name. Every failed check takes equally long, so
     /// that timing does not reveal which names exist.
-    pub fn is_right(user: Option<&Self>, name: &str, password: &str) -> bool {
+    pub fn verify(user: Option<&Self>, name: &str, password: &str) -> bool {
         let right = user.is_some_and(|user| user.has_password(name, password));
         if !right && Self::needs_decoy(user) {
-            Self::nobody().has_password(name, password);
+            Self::decoy().has_password(name, password);
         }
         right
     }
@@ -124,7 +124,7 @@ impl User {
     }
 
     /// Returns a dummy user whose password takes as long to check as a real Argon2 hash.
-    fn nobody() -> &'static Self {
+    fn decoy() -> &'static Self {
         static NOBODY: LazyLock<User> = LazyLock::new(|| {
             let hash = Argon2::default().hash_password(b"").map(|hash: PasswordHash| hash.to_string());
             User { role: Role::Anyone, secret: Secret::Argon2(hash.unwrap_or_default()) }
@@ -133,7 +133,7 @@ impl User {
     }
 
     /// Returns bytes that change whenever the stored password does.
-    pub fn mark(&self) -> Vec<u8> {
+    pub fn fingerprint(&self) -> Vec<u8> {
         match &self.secret {
             Secret::Clear(text) | Secret::Argon2(text) => text.clone().into_bytes(),
             Secret::Ha1(hash) => hash.to_vec(),
@@ -151,7 +151,7 @@ pub struct Parsed {
     /// The valid users, by name.
     pub users: BTreeMap<String, User>,
     /// One message for each invalid line. They contain no passwords.
-    pub complaints: Vec<String>,
+    pub errors: Vec<String>,
 }
 
 /// Parses a users file. A user with an invalid or duplicate line is left out; the others are unaffected.
@@ -172,7 +172,7 @@ pub fn parse(text: &str) -> Parsed {
             Err(why) => {
                 parsed.users.remove(*name);
                 let who = if is_name(name) { format!(" (user '{name}')") } else { String::new() };
-                parsed.complaints.push(format!("line {}{who}: {why}", index + 1));
+                parsed.errors.push(format!("line {}{who}: {why}", index + 1));
             }
         }
     }
@@ -186,11 +186,11 @@ fn user(words: &[&str]) -> Result<User, String> {
         _ => return Err("expected a name, a password and an optional role".into()),
     };
     if !is_name(name) {
-        return Err(format!("a name may contain only letters, digits and {IN_NAMES}"));
+        return Err(format!("a name may contain only letters, digits and {NAME_PUNCTUATION}"));
     }
     let mut role = Role::Read;
     for word in options.split(',').filter(|word| !word.is_empty()) {
-        let given = Role::from_word(word);
+        let given = Role::from_name(word);
         role = role.max(given.ok_or("the role must be read, operate or admin (or Ganeti's write)")?);
     }
     Ok(User { role, secret: secret(password)? })
@@ -221,7 +221,7 @@ fn hexadecimal(text: &str) -> Option<[u8; 16]> {
 }
 
 fn is_name(name: &str) -> bool {
-    !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || IN_NAMES.contains(c))
+    !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || NAME_PUNCTUATION.contains(c))
 }
 
 /// Returns the users file `text` with this user's password and role set, or with the user removed if `user` is `None`.
@@ -231,7 +231,7 @@ fn is_name(name: &str) -> bool {
 /// The name is invalid, or the password is empty or cannot be hashed.
 pub fn with_user(text: &str, name: &str, user: Option<(&str, Role)>) -> Result<String, String> {
     if !is_name(name) {
-        return Err(format!("invalid user name '{name}': it may contain only letters, digits and {IN_NAMES}"));
+        return Err(format!("invalid user name '{name}': it may contain only letters, digits and {NAME_PUNCTUATION}"));
     }
     let line = match user {
         None => None,
@@ -240,7 +240,7 @@ pub fn with_user(text: &str, name: &str, user: Option<(&str, Role)>) -> Result<S
             let hash: PasswordHash = Argon2::default()
                 .hash_password(password.as_bytes())
                 .map_err(|error| format!("cannot hash the password: {error}"))?;
-            Some(format!("{name} {{ARGON2}}{hash} {}", role.word()))
+            Some(format!("{name} {{ARGON2}}{hash} {}", role.as_str()))
         }
     };
     let others = text.lines().filter(|line| line.split_whitespace().next() != Some(name)).map(str::to_owned);
@@ -258,7 +258,7 @@ mod tests {
             "# Ganeti's\nalice pw\nbob {{cleartext}}pw write\n\n  carol {{HA1}}{hash} read,write\ndave pw operate\neve pw read\n"
         );
         let text = with_user(&text, "frank", Some(("pw", Role::Operate))).unwrap();
-        let Parsed { users, complaints } = parse(&text);
+        let Parsed { users, errors: complaints } = parse(&text);
         assert_eq!(complaints, Vec::<String>::new());
         let roles: Vec<_> = users.iter().map(|(name, user)| (name.as_str(), user.role)).collect();
         let wanted = [
@@ -294,15 +294,15 @@ mod tests {
             ["alice", "bob", "carol", "dave"].map(|name| User::needs_decoy(users.get(name))),
             [true, true, false, true]
         );
-        assert!(User::is_right(users.get("alice"), "alice", "pw") && User::is_right(users.get("carol"), "carol", "pw"));
-        assert!(!User::is_right(users.get("alice"), "alice", "px") && !User::is_right(None, "dave", ""));
+        assert!(User::verify(users.get("alice"), "alice", "pw") && User::verify(users.get("carol"), "carol", "pw"));
+        assert!(!User::verify(users.get("alice"), "alice", "px") && !User::verify(None, "dave", ""));
     }
 
     #[test]
     fn a_bad_line_refuses_its_user_only() {
         let text = "good pw write\nalice\nbob pw writes\ncarol {MD4}00 write\ndave {HA1}xyz\neve {ARGON2}pw\nfrank {CLEARTEXT}\n\
                     greg pw write more\nhe:ctor pw\nivan pw read\nivan pw admin\n";
-        let Parsed { users, complaints } = parse(text);
+        let Parsed { users, errors: complaints } = parse(text);
         assert_eq!(users.keys().collect::<Vec<_>>(), ["good"]);
         assert_eq!(complaints.len(), 9, "{complaints:#?}");
         for (complaint, start) in complaints.iter().zip(["line 2 (user 'alice')", "line 3 (user 'bob')", "line 4 "]) {

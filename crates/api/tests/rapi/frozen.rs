@@ -111,8 +111,8 @@ fn socket_paths_and_ports_are_kept() {
 #[test]
 fn the_users_in_a_state_directory_can_log_in() {
     let parsed = api::rapi::parse(&frozen::text(&api::rapi::users_file(&frozen::path(1, "node/state"))));
-    assert_eq!(parsed.complaints, [""; 0]);
-    let roles: Vec<_> = parsed.users.iter().map(|(name, user)| (name.as_str(), user.role.word())).collect();
+    assert_eq!(parsed.errors, [""; 0]);
+    let roles: Vec<_> = parsed.users.iter().map(|(name, user)| (name.as_str(), user.role.as_str())).collect();
     assert_eq!(roles, [("admin", "admin"), ("operator", "operate"), ("reader", "read")]);
     assert!(parsed.users.iter().all(|(name, user)| user.has_password(name, "sample")));
 }

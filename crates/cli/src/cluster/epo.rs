@@ -20,9 +20,9 @@ use crate::{confirm, follow, node};
 const TAG: &str = "epo";
 const TAGGED: &str = "'epo' in tags";
 /// How long a node may take to boot (Ganeti's value), and the polling interval.
-const BOOT: (Duration, Duration) = (Duration::from_secs(900), Duration::from_secs(5));
+const BOOT_TIMEOUT_AND_INTERVAL: (Duration, Duration) = (Duration::from_secs(900), Duration::from_secs(5));
 /// How long an offline node may take to lose its vote, and the polling interval.
-const VOTE: (Duration, Duration) = (Duration::from_secs(60), Duration::from_millis(100));
+const DEMOTION_TIMEOUT_AND_INTERVAL: (Duration, Duration) = (Duration::from_secs(60), Duration::from_millis(100));
 
 #[derive(Args)]
 pub(crate) struct EpoArgs {
@@ -68,8 +68,8 @@ fn mark(node: &str, offline: bool) -> Opcode {
 }
 
 /// Returns those of `names` that match a filter.
-async fn among(session: &Session, names: &[String], what: Resource, condition: &str) -> Result<Vec<String>, Error> {
-    let table = listing::chosen(session, what, vec!["name".into()], vec![condition.into()], true).await?;
+async fn matching(session: &Session, names: &[String], what: Resource, condition: &str) -> Result<Vec<String>, Error> {
+    let table = listing::query_filtered(session, what, vec!["name".into()], vec![condition.into()], true).await?;
     Ok(names.iter().filter(|name| table.data.iter().flatten().any(|cell| cell.1 == **name)).cloned().collect())
 }
 
@@ -95,7 +95,7 @@ impl EpoArgs {
     }
 
     async fn power_off(&self, session: &mut Session, nodes: &[String], instances: &[String]) -> Result<bool, Error> {
-        let wanted = among(session, instances, Resource::Instance, "admin_state == 'up'").await?;
+        let wanted = matching(session, instances, Resource::Instance, "admin_state == 'up'").await?;
         let stop = |name: &str| {
             let op = InstanceShutdown {
                 instance_name: name.to_owned(),
@@ -107,12 +107,12 @@ impl EpoArgs {
             let tagged = wanted.iter().any(|it| it == name).then(|| Opcode::TagsSet(tag(TagKind::Instance, name)));
             tagged.into_iter().chain([Opcode::InstanceShutdown(op)]).collect()
         };
-        let running = among(session, instances, Resource::Instance, "admin_up or oper_state").await?;
+        let running = matching(session, instances, Resource::Instance, "admin_up or oper_state").await?;
         if !self.for_each(session, &running, stop).await? {
             return Err(Error::message("Not all instances were stopped, so no node is switched off"));
         }
         let servers = format!("not master and (vm_capable or master_capable) and (not offline or {TAGGED})");
-        let servers = among(session, nodes, Resource::Node, &servers).await?;
+        let servers = matching(session, nodes, Resource::Node, &servers).await?;
         let going = self.switch(session, &servers, OobAction::PowerStatus).await?;
         let away = |name: &str| vec![Opcode::TagsSet(tag(TagKind::Node, name)), mark(name, true)];
         if !self.for_each(session, &going, away).await? {
@@ -120,15 +120,15 @@ impl EpoArgs {
         }
         // Wait until they have lost their votes. Otherwise the quorum would go down with them, and they could not be
         // powered on again.
-        let deadline = Instant::now() + VOTE.0;
+        let deadline = Instant::now() + DEMOTION_TIMEOUT_AND_INTERVAL.0;
         while let Some(voter) = super::status(session).await?.voters.iter().find(|it| going.contains(it)) {
             if Instant::now() > deadline {
                 return Err(Error::message(format!("Node '{voter}' still has a vote, so no node is switched off")));
             }
-            tokio::time::sleep(VOTE.1).await;
+            tokio::time::sleep(DEMOTION_TIMEOUT_AND_INTERVAL.1).await;
         }
         let there = having(session, Resource::Instance, "pnode", &going).await?;
-        if let Some(late) = among(session, &there, Resource::Instance, "admin_up").await?.first() {
+        if let Some(late) = matching(session, &there, Resource::Instance, "admin_up").await?.first() {
             return Err(Error::message(format!("Instance '{late}' was started meanwhile, so no node is switched off")));
         }
         let gone = self.switch(session, &going, OobAction::PowerOff).await?;
@@ -143,8 +143,8 @@ impl EpoArgs {
     }
 
     async fn power_on(&self, session: &mut Session, nodes: &[String], instances: &[String]) -> Result<bool, Error> {
-        let gone = among(session, nodes, Resource::Node, TAGGED).await?;
-        let (mut back, deadline) = (0, Instant::now() + BOOT.0);
+        let gone = matching(session, nodes, Resource::Node, TAGGED).await?;
+        let (mut back, deadline) = (0, Instant::now() + BOOT_TIMEOUT_AND_INTERVAL.0);
         let booting = self.switch(session, &gone, OobAction::PowerOn).await?;
         for node in &gone {
             session.say(format_args!("Waiting for {node} to answer"))?;
@@ -155,7 +155,7 @@ impl EpoArgs {
                     // Try only once if the power-on failed: the node may have been started manually.
                     Err(error) if !booting.contains(node) || Instant::now() > deadline => session.warn(error),
                     Err(_) => {
-                        tokio::time::sleep(BOOT.1).await;
+                        tokio::time::sleep(BOOT_TIMEOUT_AND_INTERVAL.1).await;
                         continue;
                     }
                 }
@@ -166,7 +166,7 @@ impl EpoArgs {
             let op = InstanceStartup { instance_name: name.to_owned(), ..InstanceStartup::default() };
             vec![Opcode::InstanceStartup(op), Opcode::TagsDel(tag(TagKind::Instance, name))]
         };
-        let stopped = among(session, instances, Resource::Instance, TAGGED).await?;
+        let stopped = matching(session, instances, Resource::Instance, TAGGED).await?;
         Ok(self.for_each(session, &stopped, start).await? && back == gone.len())
     }
 

@@ -28,7 +28,7 @@ pub(crate) struct WatcherArgs {
 }
 
 /// Queries one field of the cluster.
-async fn fact(session: &Session, field: &str) -> Result<Value, Error> {
+async fn cluster_field(session: &Session, field: &str) -> Result<Value, Error> {
     let table = listing::query(session, Resource::Cluster, vec![field.to_owned()], None).await?;
     Ok(table.data.into_iter().flatten().next().map_or(Value::Null, |cell| cell.1))
 }
@@ -41,7 +41,7 @@ pub(super) async fn queue(session: &mut Session, args: QueueArgs) -> Result<u8, 
             follow::quietly(session, Opcode::QueueSetDrainFlag(op), &JobOptions::default()).await?;
         }
         "info" => {
-            let set = fact(session, "drain_flag").await? == Value::Bool(true);
+            let set = cluster_field(session, "drain_flag").await? == Value::Bool(true);
             session.say(format_args!("The drain flag is {}", if set { "set" } else { "unset" }))?;
         }
         other => {
@@ -86,7 +86,7 @@ pub(super) async fn watcher(session: &mut Session, args: WatcherArgs) -> Result<
 }
 
 async fn info(session: &mut Session) -> Result<u8, Error> {
-    let until = fact(session, "watcher_pause").await?.as_f64().map(|seconds| (seconds * 1e6) as u64);
+    let until = cluster_field(session, "watcher_pause").await?.as_f64().map(|seconds| (seconds * 1e6) as u64);
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_micros();
     match until.filter(|until| u128::from(*until) > now) {
         Some(until) => {

@@ -1,7 +1,7 @@
 //! `cardume disk`: mirrored disks. Its status output is a cluster-wide `/proc/drbd`.
 
 mod orphans;
-mod picture;
+mod render;
 mod replica;
 mod status;
 mod verify;

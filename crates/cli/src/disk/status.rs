@@ -9,7 +9,7 @@ use protocol::format::ctime;
 use protocol::wire::Request;
 use tokio::time::sleep;
 
-use super::picture::{Paint, picture};
+use super::render::{Paint, render_disk};
 use crate::client::CallError;
 use crate::error::Error;
 use crate::session::Session;
@@ -41,7 +41,7 @@ EXAMPLES
   cardume disk status --json vm1";
 
 /// Moves the cursor to the top left corner, to draw over the previous frame.
-const HOME: &str = "\x1b[H";
+const CURSOR_HOME: &str = "\x1b[H";
 /// Clears the rest of the line, and what is below the last one.
 const CLEAR_LINE: &str = "\x1b[K";
 const CLEAR_BELOW: &str = "\x1b[J";
@@ -80,7 +80,7 @@ impl StatusArgs {
             session.json(&shown)?;
         } else {
             let (zone, paint) = (session.zone(), Paint::of(session));
-            session.print(&whole(&disks, paint, &zone))?;
+            session.print(&render_all(&disks, paint, &zone))?;
         }
         Ok(0)
     }
@@ -89,21 +89,21 @@ impl StatusArgs {
     /// missing master, are displayed instead.
     async fn watch(&self, session: &mut Session) -> Result<u8, Error> {
         let (zone, paint) = (session.zone(), Paint::of(session));
-        if session.screen {
+        if session.stdout_is_terminal {
             session.print(CLEAR)?;
         }
         loop {
             let shown = match reports(session, &self.names).await {
-                Ok(disks) => whole(&disks, paint, &zone),
-                Err(error) if error.is_passing() => format!("{error}\n"),
+                Ok(disks) => render_all(&disks, paint, &zone),
+                Err(error) if error.is_transient() => format!("{error}\n"),
                 Err(error) => return Err(error.into()),
             };
             let now = jiff::Timestamp::now().as_microsecond();
             let now = model::Timestamp(u64::try_from(now).unwrap_or_default());
             let frame = format!("{}  every {:?}\n\n{shown}", ctime(now, &zone), self.interval);
-            if session.screen {
+            if session.stdout_is_terminal {
                 let frame = frame.replace('\n', &format!("{CLEAR_LINE}\n"));
-                session.print(&format!("{HOME}{frame}{CLEAR_BELOW}"))?;
+                session.print(&format!("{CURSOR_HOME}{frame}{CLEAR_BELOW}"))?;
             } else {
                 session.print(&frame)?;
                 session.print("\n")?;
@@ -115,11 +115,11 @@ impl StatusArgs {
 }
 
 /// Renders all disks, separated by empty lines.
-fn whole(disks: &[DiskReport], paint: Paint, zone: &TimeZone) -> String {
+fn render_all(disks: &[DiskReport], paint: Paint, zone: &TimeZone) -> String {
     if disks.is_empty() {
         return "There are no mirrored disks.\n".to_owned();
     }
-    disks.iter().map(|disk| picture(disk, paint, zone)).collect::<Vec<_>>().join("\n")
+    disks.iter().map(|disk| render_disk(disk, paint, zone)).collect::<Vec<_>>().join("\n")
 }
 
 /// Fetches the disk reports of the named instances, or of all if `names` is empty.

@@ -15,7 +15,7 @@ use crate::session::Session;
 use crate::{follow, usage};
 
 /// Maximum number of differing ranges that are listed.
-const NAMED: usize = 8;
+const MAX_LISTED_RANGES: usize = 8;
 
 #[derive(Args)]
 pub(crate) struct VerifyArgs {
@@ -78,8 +78,8 @@ impl VerifyArgs {
 /// Describes where the replicas of a disk differ.
 fn difference(instance: &str, disk: &DiskComparison) -> String {
     let range = |(offset, len): &(u64, u64)| format!("{len} at {offset}");
-    let mut named: Vec<String> = disk.differing.iter().take(NAMED).map(range).collect();
-    if disk.differing.len() > NAMED {
+    let mut named: Vec<String> = disk.differing.iter().take(MAX_LISTED_RANGES).map(range).collect();
+    if disk.differing.len() > MAX_LISTED_RANGES {
         named.push("...".to_owned());
     }
     let differ = if disk.repaired { "differed" } else { "differ" };
@@ -95,22 +95,23 @@ pub(crate) async fn all(session: &mut Session, group: Option<String>) -> Result<
         let there = listing::having(session, Resource::Instance, "pnode.group", &groups).await?;
         disks.retain(|disk| there.contains(&disk.instance));
     }
-    let mut silent: Vec<(&str, &str)> = Vec::new();
+    let mut unanswered: Vec<(&str, &str)> = Vec::new();
     let mut degraded: Vec<&DiskReport> = Vec::new();
     for disk in &disks {
         let unknown = disk.replicas.iter().filter(|replica| replica.report.is_none());
-        silent.extend(unknown.map(|replica| (replica.node.as_str(), replica.why.as_deref().unwrap_or("no answer"))));
+        unanswered
+            .extend(unknown.map(|replica| (replica.node.as_str(), replica.why.as_deref().unwrap_or("no answer"))));
         if is_degraded(disk) {
             degraded.push(disk);
         }
     }
-    silent.sort_unstable();
-    silent.dedup();
-    if disks.iter().all(|disk| !is_degraded(disk)) && silent.is_empty() {
+    unanswered.sort_unstable();
+    unanswered.dedup();
+    if disks.iter().all(|disk| !is_degraded(disk)) && unanswered.is_empty() {
         session.say("No disks need to be activated.")?;
         return Ok(0);
     }
-    for (node, why) in silent {
+    for (node, why) in unanswered {
         session.say(format_args!("Error gathering data on node {node}: {why}"))?;
     }
     for disk in degraded {

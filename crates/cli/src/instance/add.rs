@@ -92,9 +92,9 @@ impl AddArgs {
         }
         let job = std::mem::take(&mut self.job);
         // Without --net, keep the export's NICs.
-        let as_it_was = self.net.is_empty();
+        let keeps_nics = self.net.is_empty();
         let mut op = self.create(true)?;
-        if as_it_was {
+        if keeps_nics {
             op.nics.clear();
         }
         let op = InstanceCreate { mode: CreateMode::Import, src_node, src_path, ..op };
@@ -117,10 +117,12 @@ impl AddArgs {
         };
         match disk_template {
             Some(DiskTemplate::Diskless) if !disks.is_empty() => {
-                return Err(wrong("Diskless instance, but disk information passed").into());
+                return Err(invalid_input("Diskless instance, but disk information passed").into());
             }
             Some(DiskTemplate::Diskless) | None => {}
-            Some(_) if disks.is_empty() && !imported => return Err(wrong("No disk information specified").into()),
+            Some(_) if disks.is_empty() && !imported => {
+                return Err(invalid_input("No disk information specified").into());
+            }
             Some(_) => {}
         }
         let (pnode, snode) = nodes(self.node.as_deref())?;
@@ -148,7 +150,7 @@ impl AddArgs {
     }
 }
 
-fn wrong(text: &str) -> Failure {
+fn invalid_input(text: &str) -> Failure {
     Failure::refused(ErrorCode::WrongInput, text)
 }
 
@@ -160,7 +162,7 @@ fn nodes(text: Option<&str>) -> Result<(Option<String>, Option<String>), Failure
         None => (text, None),
     };
     if primary.is_empty() || secondary.is_some_and(|node| node.is_empty() || node.contains(':')) {
-        return Err(wrong(&format!("Invalid nodes '{text}': write node or primary:secondary")));
+        return Err(invalid_input(&format!("Invalid nodes '{text}': write node or primary:secondary")));
     }
     Ok((Some(primary.to_owned()), secondary.map(str::to_owned)))
 }
@@ -217,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_with_ganetis_words() {
+    fn invalid_options_are_refused_with_ganetis_messages() {
         for (line, text) in [
             ("-t file vm", "error type: wrong_input, error details:\nNo disk information specified"),
             ("-t diskless -s 4g vm", "Diskless instance"),

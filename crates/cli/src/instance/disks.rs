@@ -70,7 +70,7 @@ pub(crate) struct DeactivateArgs {
     job: JobOptions,
 }
 
-fn wrong(text: impl Into<String>) -> Error {
+fn invalid_input(text: impl Into<String>) -> Error {
     Failure::refused(ErrorCode::WrongInput, text).into()
 }
 
@@ -86,7 +86,7 @@ impl ReplaceArgs {
         let mut modes = chosen.into_iter().filter(|(on, _)| *on).map(|(_, mode)| mode);
         let both = self.op.remote_node.is_some() && self.iallocator.is_some();
         let (Some(mode), None, false) = (modes.next(), modes.next(), both) else {
-            return Err(wrong("One and only one of the -n, -I, -s, -p and -a options must be passed"));
+            return Err(invalid_input("One and only one of the -n, -I, -s, -p and -a options must be passed"));
         };
         if self.on_primary && self.job.dry_run {
             session.warn("The dry run checks only the migration; the later steps cannot be checked before it");
@@ -101,9 +101,10 @@ impl GrowArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [instance_name, disk, amount] = usage::exactly("grow-disk", self.args)?;
         let index = disk.strip_prefix("disk/").unwrap_or(&disk);
-        let disk = index.parse().map_err(|_| wrong(format!("Invalid disk index '{disk}': write a number from 0")))?;
-        let amount =
-            options::size(&amount).map_err(|why| wrong(format!("Invalid amount '{amount}' to grow by: {why}")))?;
+        let disk =
+            index.parse().map_err(|_| invalid_input(format!("Invalid disk index '{disk}': write a number from 0")))?;
+        let amount = options::size(&amount)
+            .map_err(|why| invalid_input(format!("Invalid amount '{amount}' to grow by: {why}")))?;
         let op = InstanceGrowDisk { disk, amount, instance_name, ..self.op };
         follow::one(session, Opcode::InstanceGrowDisk(op), &self.job).await?;
         Ok(0)

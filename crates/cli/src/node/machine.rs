@@ -135,10 +135,10 @@ pub(crate) async fn out_of_band(
 }
 
 /// Runs an out-of-band command and prints the results. Exits with 1 if a node has no result or is critical.
-async fn ask(session: &mut Session, op: OobCommand, options: &OobOptions) -> Result<u8, Error> {
+async fn run_and_print(session: &mut Session, op: OobCommand, options: &OobOptions) -> Result<u8, Error> {
     let OobOptions { table, job, output, .. } = options;
     // Validate the fields before any power operation.
-    chosen(&POWER, output.as_deref())?;
+    selected_columns(&POWER, output.as_deref())?;
     let rows = out_of_band(session, op, job).await?;
     if rows.is_empty() {
         return Ok(0);
@@ -151,7 +151,7 @@ async fn ask(session: &mut Session, op: OobCommand, options: &OobOptions) -> Res
     let good = |[_, cell]: &[Cell; 2]| cell.state() == CellState::Normal && cell.1 != "CRITICAL";
     let code = u8::from(!rows.iter().all(good));
     let data = rows.iter().map(|row| row.iter().map(word).collect()).collect();
-    let shown = picked(&POWER, output.as_deref(), data)?;
+    let shown = project(&POWER, output.as_deref(), data)?;
     listing::show(session, &shown, &ListOptions { table: table.clone(), verbose: true, ..ListOptions::default() })?;
     Ok(code)
 }
@@ -165,7 +165,7 @@ impl HealthArgs {
             power_delay: 0.0,
             timeout: self.oob.oob_timeout,
         };
-        ask(session, op, &self.oob).await
+        run_and_print(session, op, &self.oob).await
     }
 }
 
@@ -199,7 +199,7 @@ impl PowerArgs {
             power_delay: self.power_delay,
             timeout: self.oob.oob_timeout,
         };
-        ask(session, op, &self.oob).await
+        run_and_print(session, op, &self.oob).await
     }
 }
 
@@ -236,7 +236,7 @@ const VOLUMES: [(&str, &str, FieldKind); 6] = [
 ];
 
 /// Resolves the `-o` option against the available columns.
-fn chosen(all: &[(&str, &str, FieldKind)], output: Option<&str>) -> Result<Vec<Field>, Error> {
+fn selected_columns(all: &[(&str, &str, FieldKind)], output: Option<&str>) -> Result<Vec<Field>, Error> {
     let usual = || all.iter().map(column);
     let named = |names: &str| {
         let one = |name: &str| {
@@ -253,8 +253,8 @@ fn chosen(all: &[(&str, &str, FieldKind)], output: Option<&str>) -> Result<Vec<F
 }
 
 /// Projects complete rows onto the columns that `-o` selects.
-fn picked(all: &[(&str, &str, FieldKind)], output: Option<&str>, rows: Vec<Vec<Cell>>) -> Result<Table, Error> {
-    let fields = chosen(all, output)?;
+fn project(all: &[(&str, &str, FieldKind)], output: Option<&str>, rows: Vec<Vec<Cell>>) -> Result<Table, Error> {
+    let fields = selected_columns(all, output)?;
     let places: Vec<usize> =
         fields.iter().filter_map(|it| all.iter().position(|(name, ..)| *name == it.name)).collect();
     let data = rows.iter().map(|row| places.iter().map(|place| row[*place].clone()).collect()).collect();
@@ -271,7 +271,7 @@ async fn rows(session: &mut Session, fields: Vec<Field>, op: Opcode, options: &L
 
 impl StorageArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
-        let fields = chosen(&STORAGE, self.options.output.as_deref())?;
+        let fields = selected_columns(&STORAGE, self.options.output.as_deref())?;
         let op = Opcode::NodeQueryStorage(NodeQueryStorage {
             output_fields: fields.iter().map(|field| field.name.clone()).collect(),
             storage_type: self.storage_type,
@@ -301,7 +301,7 @@ impl ModifyUnitArgs {
 
 impl VolumesArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
-        let fields = chosen(&VOLUMES, self.options.output.as_deref())?;
+        let fields = selected_columns(&VOLUMES, self.options.output.as_deref())?;
         let output_fields = fields.iter().map(|field| field.name.clone()).collect();
         let op = Opcode::NodeQueryVols(NodeQueryVols { output_fields, nodes: self.names });
         rows(session, fields, op, &self.options).await
@@ -337,7 +337,7 @@ impl DrbdArgs {
             ];
             cells.map(|it| if it.is_null() { Cell::empty(CellState::Unavailable) } else { Cell::value(it) }).into()
         });
-        let table = picked(&DRBD, self.options.output.as_deref(), data.collect())?;
+        let table = project(&DRBD, self.options.output.as_deref(), data.collect())?;
         listing::show(session, &table, &self.options)
     }
 }

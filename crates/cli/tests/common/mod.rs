@@ -26,22 +26,22 @@ pub enum Reply {
     /// An error reply.
     Refused(Failure),
     /// The connection closes without a reply, as in a crash. The next request is served again.
-    Dies,
+    Disconnect,
 }
 
 /// A daemon that answers from a script.
 pub struct FakeDaemon {
-    folder: tempfile::TempDir,
-    asked: Arc<Mutex<Vec<Request>>>,
-    ending: Arc<AtomicBool>,
+    dir: tempfile::TempDir,
+    requests: Arc<Mutex<Vec<Request>>>,
+    stopping: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl FakeDaemon {
     /// Starts a daemon that calls `answer` for each request.
     pub fn start(mut answer: impl FnMut(&Request) -> Reply + Send + 'static) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let listener = UnixListener::bind(folder.path().join("api.sock")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let listener = UnixListener::bind(dir.path().join("api.sock")).unwrap();
         let asked = Arc::new(Mutex::new(Vec::new()));
         let ending = Arc::new(AtomicBool::new(false));
         let (log, end) = (asked.clone(), ending.clone());
@@ -53,7 +53,7 @@ impl FakeDaemon {
                 serve(stream.unwrap(), &mut answer, &log);
             }
         });
-        Self { folder, asked, ending, thread: Some(thread) }
+        Self { dir, requests: asked, stopping: ending, thread: Some(thread) }
     }
 
     /// Starts a daemon that gives these replies in order.
@@ -63,23 +63,23 @@ impl FakeDaemon {
     }
 
     pub fn socket(&self) -> PathBuf {
-        self.folder.path().join("api.sock")
+        self.dir.path().join("api.sock")
     }
 
     /// Returns the requests received so far.
-    pub fn asked(&self) -> Vec<Request> {
-        self.asked.lock().unwrap().clone()
+    pub fn requests(&self) -> Vec<Request> {
+        self.requests.lock().unwrap().clone()
     }
 
     /// Runs a command against this daemon.
-    pub fn run(&self, line: &[&str]) -> Done {
+    pub fn run(&self, line: &[&str]) -> CommandOutput {
         run(session(self.socket()), line)
     }
 }
 
 impl Drop for FakeDaemon {
     fn drop(&mut self) {
-        self.ending.store(true, Ordering::SeqCst);
+        self.stopping.store(true, Ordering::SeqCst);
         let _ = UnixStream::connect(self.socket());
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
@@ -112,7 +112,7 @@ fn serve(mut stream: UnixStream, answer: &mut impl FnMut(&Request) -> Reply, log
     let (status, body) = match answer(&request) {
         Reply::Ok(value) => ("200 OK", serde_json::to_vec(&value).unwrap()),
         Reply::Refused(failure) => ("409 Conflict", serde_json::to_vec(&failure).unwrap()),
-        Reply::Dies => return,
+        Reply::Disconnect => return,
     };
     write!(stream, "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n", body.len()).unwrap();
     stream.write_all(&body).unwrap();
@@ -136,13 +136,13 @@ fn console(mut stream: UnixStream, reader: BufReader<UnixStream>) {
 
 /// The exit code and output of a command.
 #[derive(Debug)]
-pub struct Done {
+pub struct CommandOutput {
     pub code: u8,
     pub out: String,
     pub err: String,
 }
 
-impl Done {
+impl CommandOutput {
     #[track_caller]
     pub fn is(&self, code: u8, out: &str, err: &str) {
         assert_eq!((self.out.as_str(), self.err.as_str(), self.code), (out, err, code));
@@ -151,15 +151,15 @@ impl Done {
 
 /// An output stream that captures what is written to it.
 #[derive(Clone, Default)]
-struct Kept(Arc<Mutex<Vec<u8>>>);
+struct CapturedStream(Arc<Mutex<Vec<u8>>>);
 
-impl Kept {
+impl CapturedStream {
     fn text(&self) -> String {
         String::from_utf8(self.0.lock().unwrap().clone()).unwrap()
     }
 }
 
-impl Write for Kept {
+impl Write for CapturedStream {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.0.lock().unwrap().extend_from_slice(bytes);
         Ok(bytes.len())
@@ -171,22 +171,22 @@ impl Write for Kept {
 }
 
 /// Answers prompts from a list, and records them.
-pub struct Person {
+pub struct ScriptedAnswers {
     pub answers: Vec<&'static str>,
-    pub asked: Arc<Mutex<String>>,
+    pub prompts: Arc<Mutex<String>>,
 }
 
-impl Answers for Person {
+impl Answers for ScriptedAnswers {
     fn ask(&mut self, text: &str) -> Option<String> {
-        self.asked.lock().unwrap().push_str(text);
+        self.prompts.lock().unwrap().push_str(text);
         (!self.answers.is_empty()).then(|| self.answers.remove(0).to_owned())
     }
 }
 
 /// Answers no prompt, as if there were no terminal.
-struct Nobody;
+struct NoAnswers;
 
-impl Answers for Nobody {
+impl Answers for NoAnswers {
     fn ask(&mut self, _text: &str) -> Option<String> {
         None
     }
@@ -196,29 +196,29 @@ impl Answers for Nobody {
 pub fn session(socket: PathBuf) -> Session {
     Session {
         client: Client::new(socket),
-        answers: Box::new(Nobody),
+        answers: Box::new(NoAnswers),
         input: None,
         interactive: false,
-        screen: false,
+        stdout_is_terminal: false,
         zone: Some(TimeZone::UTC),
-        patience: Duration::from_secs(60),
+        timeout: Duration::from_secs(60),
         ..Session::standard()
     }
 }
 
 /// Runs a command line. The first word selects the tool.
-pub fn run(mut session: Session, line: &[&str]) -> Done {
-    let (out, err) = (Kept::default(), Kept::default());
+pub fn run(mut session: Session, line: &[&str]) -> CommandOutput {
+    let (out, err) = (CapturedStream::default(), CapturedStream::default());
     session.out = Box::new(out.clone());
     session.err = Box::new(err.clone());
     let tool = cli::tool(line[0]).unwrap();
     let args = line[1..].iter().map(OsString::from).collect();
     let code = cli::run_in(&mut session, tool, args);
-    Done { code, out: out.text(), err: err.text() }
+    CommandOutput { code, out: out.text(), err: err.text() }
 }
 
 /// Runs a command with no daemon listening.
-pub fn alone(line: &[&str]) -> Done {
+pub fn run_without_daemon(line: &[&str]) -> CommandOutput {
     run(session("/nonexistent/api.sock".into()), line)
 }
 

@@ -12,7 +12,7 @@ use super::{Op, Store};
 use crate::election::Timers;
 use crate::pieces::PIECE_SIZE;
 use crate::transport::{Transport, offload};
-use crate::types::{Entry, LogId, Types, Vote, configures, size};
+use crate::types::{Entry, LogId, Types, Vote, changes_configuration, size};
 
 /// A [`Store`] bound to a runtime.
 pub(crate) struct LogStore<Rt: AsyncRuntime> {
@@ -123,7 +123,7 @@ impl<Rt: AsyncRuntime> RaftLogStorage<Types<Rt>> for LogStore<Rt> {
                 memory.pending.insert(entry.log_id.index, entry.clone());
             }
         }
-        if let Some(entry) = entries.iter().rfind(|entry| configures(entry)) {
+        if let Some(entry) = entries.iter().rfind(|entry| changes_configuration(entry)) {
             self.store.shared.configured.send_replace(entry.log_id.index);
         }
         self.store.submit(Op::Append(entries), Box::new(move |result| flushed.io_completed(result)));

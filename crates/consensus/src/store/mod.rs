@@ -3,8 +3,8 @@
 //! All writes go through one ordered [`queue`], off the async workers, and complete after their fsync. Entries not yet
 //! on disk are served from memory, so that replication and the local fsync run in parallel.
 
+mod compatibility;
 mod error;
-mod fitness;
 mod log_store;
 mod queue;
 #[cfg(test)]
@@ -69,7 +69,7 @@ pub(crate) struct SavedSnapshot {
 
 /// The state cached in memory.
 #[derive(Debug, Default)]
-struct Memory {
+struct Cached {
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
@@ -99,7 +99,7 @@ struct Shared {
     me: NodeId,
     /// `None` once closed. Behind an `Arc` so that reads don't hold the lock.
     db: RwLock<Option<Arc<Database>>>,
-    memory: Mutex<Memory>,
+    memory: Mutex<Cached>,
     /// The index of the newest appended entry that is not only about jobs.
     configured: watch::Sender<u64>,
     fault: watch::Sender<Option<StateFault>>,
@@ -225,10 +225,10 @@ impl Store {
     }
 
     fn load(&self) -> Result<(), StoreError> {
-        let read = || -> io::Result<Memory> {
+        let read = || -> io::Result<Cached> {
             let purged = self.get(key::PURGED)?.map(|Own::<LogId>(id)| id);
             self.shared.fault.send_replace(self.get(key::DIVERGED)?.map(StateFault::Diverged));
-            Ok(Memory {
+            Ok(Cached {
                 vote: self.get(key::VOTE)?.map(|Own::<Vote>(vote)| vote),
                 committed: self.get(key::COMMITTED)?.and_then(|Own::<Option<LogId>>(id)| id),
                 stamp: self.get(key::FORMAT)?.unwrap_or_default(),
@@ -236,7 +236,7 @@ impl Store {
                 purged,
                 incarnation: self.get(key::INCARNATION)?.unwrap_or_default(),
                 highest_seen: self.get(key::HIGHEST_SEEN)?.unwrap_or_default(),
-                ..Memory::default()
+                ..Cached::default()
             })
         };
         let memory = read().map_err(|source| StoreError::read(&self.shared.path, source))?;
@@ -257,7 +257,7 @@ impl Store {
         entry.map_err(|error| corrupt(&self.shared.path, &format!("log entry {index}"), &error))
     }
 
-    fn memory(&self) -> MutexGuard<'_, Memory> {
+    fn memory(&self) -> MutexGuard<'_, Cached> {
         self.shared.memory.lock()
     }
 

@@ -16,7 +16,7 @@ use crate::format::Own;
 use crate::types::{Entry, LogId, Vote};
 
 /// The number of entries that stay cached after they were written.
-const RECENT: usize = 256;
+const RECENT_ENTRIES: usize = 256;
 
 /// A unit of work for an [`Executor`].
 pub type Task = Box<dyn FnOnce() + Send>;
@@ -58,7 +58,7 @@ pub(crate) enum Op {
 pub(super) struct Queue {
     waiting: Mutex<VecDeque<(Op, Done)>>,
     /// The start of the write in progress, and the duration of the previous one.
-    pace: Mutex<(Option<Instant>, Duration)>,
+    timing: Mutex<(Option<Instant>, Duration)>,
     /// The first write error. Nothing is written after it: the kernel may have dropped the dirty pages, so a later
     /// success would leave a hole (protocol, S7).
     failed: Mutex<Option<String>>,
@@ -79,15 +79,15 @@ pub(super) fn thread() -> io::Result<Executor> {
 }
 
 impl Queue {
-    fn pace(&self) -> MutexGuard<'_, (Option<Instant>, Duration)> {
-        self.pace.lock()
+    fn timing(&self) -> MutexGuard<'_, (Option<Instant>, Duration)> {
+        self.timing.lock()
     }
 }
 
 impl Store {
     /// Returns the duration of the latest write, or the time so far if it is still in progress.
     pub(crate) fn write_time(&self) -> Duration {
-        let (begun, took) = *self.shared.queue.pace();
+        let (begun, took) = *self.shared.queue.timing();
         begun.map_or(took, |begun| begun.elapsed())
     }
 
@@ -121,15 +121,15 @@ fn drain(shared: &Arc<Shared>) {
     let batch = std::mem::take(&mut *shared.queue.waiting.lock());
     let (ops, done): (Vec<Op>, Vec<Done>) = batch.into_iter().unzip();
     let begun = Instant::now();
-    shared.queue.pace().0 = Some(begun);
+    shared.queue.timing().0 = Some(begun);
     let failed = shared.queue.failed.lock().clone();
     let result = match failed {
         Some(reason) => Err(io::Error::other(reason)),
         None => commit(shared, &ops),
     };
-    *shared.queue.pace() = (None, begun.elapsed());
+    *shared.queue.timing() = (None, begun.elapsed());
     match &result {
-        Ok(()) => forget_pending(shared, &ops),
+        Ok(()) => mark_written(shared, &ops),
         Err(error) => {
             let mut failed = shared.queue.failed.lock();
             failed.get_or_insert_with(|| {
@@ -147,21 +147,21 @@ fn drain(shared: &Arc<Shared>) {
 }
 
 fn commit(shared: &Arc<Shared>, ops: &[Op]) -> io::Result<()> {
-    let named =
+    let with_path =
         |error: io::Error| io::Error::new(error.kind(), format!("can't write {}: {error}", shared.path.display()));
     let db = Store { shared: Arc::clone(shared) }.database()?;
-    let mut txn = db.begin_write().map_err(io).map_err(named)?;
+    let mut txn = db.begin_write().map_err(io).map_err(with_path)?;
     if ops.iter().all(|op| matches!(op, Op::Committed(_) | Op::Elected(_) | Op::Close)) {
         txn.set_durability(Durability::None).map_err(io)?;
     }
     for op in ops {
-        op.write(&txn).map_err(named)?;
+        op.write(&txn).map_err(with_path)?;
     }
-    txn.commit().map_err(io).map_err(named)
+    txn.commit().map_err(io).map_err(with_path)
 }
 
 /// Moves written entries from `pending` to `recent`, and clears `recent` when entries were removed from the disk.
-fn forget_pending(shared: &Arc<Shared>, ops: &[Op]) {
+fn mark_written(shared: &Arc<Shared>, ops: &[Op]) {
     let mut memory = shared.memory.lock();
     for op in ops {
         let entries = match op {
@@ -182,7 +182,7 @@ fn forget_pending(shared: &Arc<Shared>, ops: &[Op]) {
             }
         }
     }
-    while memory.recent.len() > RECENT {
+    while memory.recent.len() > RECENT_ENTRIES {
         memory.recent.pop_first();
     }
 }

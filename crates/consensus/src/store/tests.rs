@@ -56,7 +56,7 @@ fn only_the_owner_can_read_it() {
 }
 
 #[test]
-fn a_second_daemon_is_told_that_one_runs() {
+fn a_second_daemon_cannot_open_the_store() {
     let dir = tempfile::tempdir().unwrap();
     let first = Store::open(dir.path(), NodeId(1), None).unwrap();
     let error = Store::open(dir.path(), NodeId(1), None).unwrap_err();
@@ -75,7 +75,7 @@ fn the_store_of_another_node_is_refused() {
 }
 
 #[tokio::test]
-async fn a_store_of_a_newer_version_is_not_called_damaged() {
+async fn a_store_of_a_newer_version_is_not_reported_as_damaged() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path(), NodeId(1), None).unwrap();
     store.write(Op::Stamp(Level(Level::MAX.0 + 1))).await.unwrap();
@@ -138,7 +138,7 @@ async fn a_damaged_file_is_refused_with_its_name() {
 }
 
 #[test]
-fn no_state_directory_is_named() {
+fn the_error_names_a_missing_state_directory() {
     let error = Store::open(Path::new("/nonexistent/state"), NodeId(1), None).unwrap_err();
     assert!(matches!(error, StoreError::Io { .. }), "{error}");
     assert!(error.to_string().contains("/nonexistent/state"), "{error}");
@@ -177,7 +177,7 @@ impl redb::StorageBackend for FullDisk {
 }
 
 #[tokio::test]
-async fn a_full_disk_is_called_one_and_nothing_is_written_behind_it() {
+async fn a_full_disk_is_reported_and_stops_further_writes() {
     let full = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
     let disk =
         FullDisk { inner: redb::backends::InMemoryBackend::new(), limit: u64::MAX, full: std::sync::Arc::clone(&full) };

@@ -11,19 +11,19 @@ use crate::fixture::*;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn grows_from_one_voter_to_three_through_learners() {
     let lab = Lab::new();
-    let one = lab.found().await;
+    let one = lab.bootstrap().await;
     assert_eq!(one.status().voters, ids([1]));
     let first = submit(&one, "before").await.unwrap();
 
     let two = lab.start(2).await;
-    one.add_learner(NodeId(2), info(2), LONG).await.unwrap();
+    one.add_learner(NodeId(2), info(2), HANG_TIMEOUT).await.unwrap();
     let status = one.status();
     assert_eq!((status.voters, status.learners), (ids([1]), ids([2])));
     assert_eq!(status.members[&NodeId(2)], info(2));
 
     let three = lab.start(3).await;
-    one.add_learner(NodeId(3), info(3), LONG).await.unwrap();
-    one.set_voters(ids([1, 2, 3]), LONG).await.unwrap();
+    one.add_learner(NodeId(3), info(3), HANG_TIMEOUT).await.unwrap();
+    one.set_voters(ids([1, 2, 3]), HANG_TIMEOUT).await.unwrap();
     let status = one.status();
     assert_eq!((status.voters, status.learners), (ids([1, 2, 3]), ids([])));
     assert!(!status.joint);
@@ -39,7 +39,7 @@ async fn grows_from_one_voter_to_three_through_learners() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_leads_when_the_leader_is_lost_and_nothing_is_lost_with_it() {
+async fn a_new_leader_is_elected_and_keeps_committed_entries() {
     let lab = Lab::new();
     let logs = lab.voters(3).await;
     submit(&logs[0], "before").await.unwrap();
@@ -47,7 +47,7 @@ async fn another_leads_when_the_leader_is_lost_and_nothing_is_lost_with_it() {
     lab.stop(1).await;
     let leader = leader_of(&[&logs[1], &logs[2]]).await;
     assert!(leader.status().term > term);
-    leader.read_barrier(LONG).await.unwrap();
+    leader.read_barrier(HANG_TIMEOUT).await.unwrap();
     assert_eq!(users(&leader), ["before"]);
     submit(&leader, "after").await.unwrap();
 
@@ -57,7 +57,7 @@ async fn another_leads_when_the_leader_is_lost_and_nothing_is_lost_with_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_majority_nothing_is_confirmed_and_the_caller_is_told_soon() {
+async fn without_a_quorum_nothing_commits_and_proposals_fail_promptly() {
     let lab = Lab::new();
     let logs = lab.voters(3).await;
     lab.net.cut(1);
@@ -72,7 +72,7 @@ async fn without_a_majority_nothing_is_confirmed_and_the_caller_is_told_soon() {
             Err(ProposeError::NotLeader { .. }) => break,
             other => panic!("{other:?}"),
         }
-        assert!(began.elapsed() < LONG);
+        assert!(began.elapsed() < HANG_TIMEOUT);
     }
     let barrier = logs[0].read_barrier(Duration::from_secs(1)).await.unwrap_err();
     assert!(matches!(barrier, ReadError::NoQuorum(_) | ReadError::NotLeader { .. }), "{barrier}");
@@ -92,18 +92,18 @@ async fn a_follower_refuses_and_names_the_leader() {
     until(&logs[1], |status| status.leader == Some(NodeId(1))).await;
     let error = submit(&logs[1], "x").await.unwrap_err();
     assert_eq!(error, ProposeError::NotLeader { leader: Some(NodeId(1)) });
-    let error = logs[1].read_barrier(LONG).await.unwrap_err();
+    let error = logs[1].read_barrier(HANG_TIMEOUT).await.unwrap_err();
     assert_eq!(error, ReadError::NotLeader { leader: Some(NodeId(1)) });
-    let error = logs[1].add_learner(NodeId(4), info(4), LONG).await.unwrap_err();
+    let error = logs[1].add_learner(NodeId(4), info(4), HANG_TIMEOUT).await.unwrap_err();
     assert_eq!(error, MembershipError::NotLeader { leader: Some(NodeId(1)) });
-    let error = logs[1].transfer_leader(NodeId(2), LONG).await.unwrap_err();
+    let error = logs[1].transfer_leader(NodeId(2), HANG_TIMEOUT).await.unwrap_err();
     assert_eq!(error, TransferError::NotLeader { leader: Some(NodeId(1)) });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rejection_changes_nothing_and_says_why() {
     let lab = Lab::new();
-    let one = lab.found().await;
+    let one = lab.bootstrap().await;
     let before = one.state();
     let error = propose(&one, vec![init()]).await.unwrap_err();
     assert_eq!(error, ProposeError::Rejected(model::Rejection::AlreadyInitialised));
@@ -115,7 +115,7 @@ async fn a_restart_keeps_everything() {
     // Frequent snapshots, so that the restart restores from both a snapshot and the log.
     let config = Config { snapshot_every: 20, keep_entries: 5, ..Config::default() };
     let lab = Lab::with(config);
-    let one = lab.found().await;
+    let one = lab.bootstrap().await;
     let names: Vec<String> = (0..50).map(|number| format!("user{number}")).collect();
     for name in &names {
         submit(&one, name).await.unwrap();
@@ -127,7 +127,7 @@ async fn a_restart_keeps_everything() {
 
     let one = lab.start(1).await;
     until(&one, |status| status.is_leader).await;
-    one.read_barrier(LONG).await.unwrap();
+    one.read_barrier(HANG_TIMEOUT).await.unwrap();
     assert_eq!(one.state(), before);
     assert_eq!(users(&one), names);
     assert_eq!(one.incarnation(), before.incarnation);
@@ -139,7 +139,7 @@ async fn a_restart_keeps_everything() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_that_was_away_for_long_gets_a_snapshot() {
+async fn a_member_that_is_far_behind_gets_a_snapshot() {
     let config = Config { snapshot_every: 20, keep_entries: 2, lease: Duration::from_millis(500), ..Config::default() };
     let lab = Lab::with(config);
     let logs = lab.voters(3).await;
@@ -160,24 +160,24 @@ async fn leadership_is_handed_over_and_back() {
     for to in [2, 3, 1, 2] {
         let from = leader_of(&logs.iter().collect::<Vec<_>>()).await;
         let began = std::time::Instant::now();
-        from.transfer_leader(NodeId(to), LONG).await.unwrap();
+        from.transfer_leader(NodeId(to), HANG_TIMEOUT).await.unwrap();
         eprintln!("handover to {to} took {:?}", began.elapsed());
         let next = &logs[to as usize - 1];
         until(next, |status| status.is_leader).await;
         submit(next, &format!("under{to}")).await.unwrap();
     }
-    logs[1].read_barrier(LONG).await.unwrap();
+    logs[1].read_barrier(HANG_TIMEOUT).await.unwrap();
     assert_eq!(users(&logs[1]), ["under2", "under3", "under1", "under2"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_is_not_given_to_who_can_not_take_it() {
+async fn leadership_is_not_transferred_to_a_learner_or_a_dead_voter() {
     let lab = Lab::new();
     let logs = lab.voters(3).await;
     let four = lab.start(4).await;
-    logs[0].add_learner(NodeId(4), info(4), LONG).await.unwrap();
-    assert_eq!(logs[0].transfer_leader(NodeId(4), LONG).await, Err(TransferError::NotVoter(NodeId(4))));
-    assert_eq!(logs[0].transfer_leader(NodeId(9), LONG).await, Err(TransferError::NotVoter(NodeId(9))));
+    logs[0].add_learner(NodeId(4), info(4), HANG_TIMEOUT).await.unwrap();
+    assert_eq!(logs[0].transfer_leader(NodeId(4), HANG_TIMEOUT).await, Err(TransferError::NotVoter(NodeId(4))));
+    assert_eq!(logs[0].transfer_leader(NodeId(9), HANG_TIMEOUT).await, Err(TransferError::NotVoter(NodeId(9))));
     lab.stop(3).await;
     submit(&logs[0], "while 3 is away").await.unwrap();
     let within = Duration::from_millis(300);
@@ -196,7 +196,7 @@ async fn leadership_given_to_any_does_not_wait_for_a_dead_one() {
     // A timeout of a day: the call must return without reaching it.
     let others = ids([2, 3]);
     let given = logs[0].transfer_to_any(&others, Duration::from_secs(86_400));
-    tokio::time::timeout(LONG, given).await.expect("it waits for the dead one").unwrap();
+    tokio::time::timeout(HANG_TIMEOUT, given).await.expect("it waits for the dead one").unwrap();
     until(&logs[2], |status| status.is_leader).await;
 }
 
@@ -206,21 +206,21 @@ async fn several_voters_are_replaced_in_one_change() {
     let logs = lab.voters(3).await;
     for node in [4, 5] {
         lab.start(node).await;
-        logs[0].add_learner(NodeId(node), info(node), LONG).await.unwrap();
+        logs[0].add_learner(NodeId(node), info(node), HANG_TIMEOUT).await.unwrap();
     }
-    logs[0].set_voters(ids([1, 4, 5]), LONG).await.unwrap();
+    logs[0].set_voters(ids([1, 4, 5]), HANG_TIMEOUT).await.unwrap();
     let status = logs[0].status();
     assert_eq!((status.voters, status.learners, status.joint), (ids([1, 4, 5]), ids([2, 3]), false));
     for node in [2, 3] {
-        logs[0].remove(NodeId(node), LONG).await.unwrap();
+        logs[0].remove(NodeId(node), HANG_TIMEOUT).await.unwrap();
         lab.stop(node).await;
     }
     assert_eq!(logs[0].status().members.keys().copied().collect::<std::collections::BTreeSet<_>>(), ids([1, 4, 5]));
     // Removal is idempotent, but the leader cannot remove itself.
-    logs[0].remove(NodeId(2), LONG).await.unwrap();
-    assert!(matches!(logs[0].remove(NodeId(1), LONG).await, Err(MembershipError::Invalid(_))));
+    logs[0].remove(NodeId(2), HANG_TIMEOUT).await.unwrap();
+    assert!(matches!(logs[0].remove(NodeId(1), HANG_TIMEOUT).await, Err(MembershipError::Invalid(_))));
     // A voter can be removed in one call too.
-    logs[0].remove(NodeId(5), LONG).await.unwrap();
+    logs[0].remove(NodeId(5), HANG_TIMEOUT).await.unwrap();
     assert_eq!(logs[0].status().voters, ids([1, 4]));
     submit(&logs[0], "with the new voters").await.unwrap();
 }
@@ -228,21 +228,21 @@ async fn several_voters_are_replaced_in_one_change() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_that_is_unreachable_is_reported_in_time() {
     let lab = Lab::new();
-    let one = lab.found().await;
+    let one = lab.bootstrap().await;
     let error = one.add_learner(NodeId(2), info(2), Duration::from_millis(300)).await.unwrap_err();
     assert!(matches!(error, MembershipError::Unknown(_)), "{error}");
     submit(&one, "still serves").await.unwrap();
     // The retry succeeds once the node is up.
     let two = lab.start(2).await;
-    one.add_learner(NodeId(2), info(2), LONG).await.unwrap();
+    one.add_learner(NodeId(2), info(2), HANG_TIMEOUT).await.unwrap();
     until_applied(&two, one.view().index).await;
     assert_eq!(two.state(), one.state());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn readers_keep_what_they_hold_while_the_state_moves_on() {
+async fn a_view_is_unaffected_by_later_entries() {
     let lab = Lab::new();
-    let one = lab.found().await;
+    let one = lab.bootstrap().await;
     let held = one.view();
     submit(&one, "later").await.unwrap();
     assert!(held.state.jobs.is_empty());
@@ -256,7 +256,7 @@ async fn readers_keep_what_they_hold_while_the_state_moves_on() {
 async fn contact_with_a_majority_is_measured() {
     let lab = Lab::new();
     let logs = lab.voters(3).await;
-    logs[0].read_barrier(LONG).await.unwrap();
+    logs[0].read_barrier(HANG_TIMEOUT).await.unwrap();
     assert!(logs[0].quorum_age().is_some());
     assert!(logs[1].quorum_age().is_none());
 }
@@ -266,21 +266,21 @@ async fn contact_with_a_majority_is_measured() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sole_voter_is_its_own_majority() {
     let lab = Lab::new();
-    let log = lab.found().await;
+    let log = lab.bootstrap().await;
     assert_eq!(log.quorum_age(), Some(Duration::ZERO));
 }
 
 /// With three voters, learners receive job entries in batches. They must receive all of them, in log order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_gets_everything_and_who_follows_the_configuration_hears_nothing_of_jobs() {
+async fn a_learner_gets_every_entry_and_jobs_do_not_wake_configuration_watchers() {
     let lab = Lab::new();
     let one = lab.voters(3).await.remove(0);
     let four = lab.start(4).await;
-    one.add_learner(NodeId(4), info(4), LONG).await.unwrap();
+    one.add_learner(NodeId(4), info(4), HANG_TIMEOUT).await.unwrap();
     submit(&one, "before").await.unwrap();
     let paused = propose(&one, vec![model::Command::PauseWatcher(Some(model::Timestamp(7)))]).await.unwrap();
     let mut configuration = four.watch_configuration();
-    let reached = tokio::time::timeout(LONG, configuration.wait_for(|view| view.index >= paused.index)).await;
+    let reached = tokio::time::timeout(HANG_TIMEOUT, configuration.wait_for(|view| view.index >= paused.index)).await;
     assert!(reached.unwrap().unwrap().state.watcher_pause.is_some());
 
     let last = propose(&one, vec![job("after")]).await.unwrap();

@@ -14,7 +14,7 @@ use model::{Applied, Command, JobId, NodeId, Proposal, Timestamp};
 pub use crate::common::{info, init, job};
 
 /// A timeout that only a hang can reach.
-pub const LONG: Duration = Duration::from_secs(30);
+pub const HANG_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub fn ids(numbers: impl IntoIterator<Item = u64>) -> BTreeSet<NodeId> {
     numbers.into_iter().map(NodeId).collect()
@@ -32,7 +32,7 @@ pub struct Net {
     /// A hook that edits the JSON of each message, given the sender's id. It simulates builds of other versions.
     pub edit: Mutex<Option<Edit>>,
     /// The size above which requests are dropped, in bytes.
-    pub largest: Mutex<Option<usize>>,
+    pub max_request_bytes: Mutex<Option<usize>>,
     /// The work that these nodes offload is not run, but sent to the test.
     pub intercepted: Mutex<BTreeMap<NodeId, tokio::sync::mpsc::UnboundedSender<Task>>>,
 }
@@ -43,7 +43,7 @@ impl Net {
     }
 
     /// Passes a message through JSON, as on the wire.
-    fn carry<T: serde::Serialize + serde::de::DeserializeOwned>(&self, from: NodeId, message: &T) -> T {
+    fn relay<T: serde::Serialize + serde::de::DeserializeOwned>(&self, from: NodeId, message: &T) -> T {
         let mut json = serde_json::to_string(message).unwrap();
         if let Some(edit) = *self.edit.lock().unwrap() {
             let mut value = serde_json::from_str(&json).unwrap();
@@ -62,13 +62,13 @@ impl Net {
     }
 }
 
-struct Line {
+struct TestTransport {
     from: NodeId,
     net: Arc<Net>,
 }
 
 #[async_trait]
-impl Transport for Line {
+impl Transport for TestTransport {
     async fn send(
         &self,
         to: NodeId,
@@ -83,19 +83,25 @@ impl Transport for Line {
         if cut(&self.net) {
             return Err(TransportError::Unreachable(format!("{address} is cut off")));
         }
-        if self.net.largest.lock().unwrap().is_some_and(|largest| model::limits::json_size(&request) > largest) {
+        if self
+            .net
+            .max_request_bytes
+            .lock()
+            .unwrap()
+            .is_some_and(|largest| model::limits::json_size(&request) > largest)
+        {
             return Err(TransportError::Unreachable("the request is too large".into()));
         }
         let member = self.net.members.lock().unwrap().get(&to).cloned();
         let member = member.ok_or_else(|| TransportError::Unreachable(format!("{address} is off")))?;
         *self.net.sent.lock().unwrap().entry(request.kind()).or_default() += 1;
-        let reply = tokio::time::timeout(within, member.handle(self.from, self.net.carry(self.from, &request)))
+        let reply = tokio::time::timeout(within, member.handle(self.from, self.net.relay(self.from, &request)))
             .await
             .map_err(|_| TransportError::Timeout)?;
         if cut(&self.net) {
             return Err(TransportError::Timeout);
         }
-        Ok(self.net.carry(to, &reply))
+        Ok(self.net.relay(to, &reply))
     }
 
     fn offload(&self, work: Task) {
@@ -140,8 +146,8 @@ impl Lab {
         if let Some(signer) = self.signers.get(&node) {
             store.set_signer(Arc::clone(signer));
         }
-        let line = Arc::new(Line { from: NodeId(node), net: Arc::clone(&self.net) });
-        let log = consensus::start(store, config, line).await.unwrap();
+        let transport = Arc::new(TestTransport { from: NodeId(node), net: Arc::clone(&self.net) });
+        let log = consensus::start(store, config, transport).await.unwrap();
         self.net.members.lock().unwrap().insert(NodeId(node), Arc::clone(&log));
         log
     }
@@ -153,7 +159,7 @@ impl Lab {
     }
 
     /// Bootstraps a group with one voter and initialises a cluster in it.
-    pub async fn found(&self) -> Arc<dyn Log> {
+    pub async fn bootstrap(&self) -> Arc<dyn Log> {
         let log = self.start(1).await;
         log.bootstrap(info(1)).await.unwrap();
         propose(&log, vec![init()]).await.unwrap();
@@ -162,12 +168,12 @@ impl Lab {
 
     /// Starts a group with voters 1 to `n`. Node 1 is the leader.
     pub async fn voters(&self, n: u64) -> Vec<Arc<dyn Log>> {
-        let mut logs = vec![self.found().await];
+        let mut logs = vec![self.bootstrap().await];
         for node in 2..=n {
             logs.push(self.start(node).await);
-            logs[0].add_learner(NodeId(node), info(node), LONG).await.unwrap();
+            logs[0].add_learner(NodeId(node), info(node), HANG_TIMEOUT).await.unwrap();
         }
-        logs[0].set_voters(ids(1..=n), LONG).await.unwrap();
+        logs[0].set_voters(ids(1..=n), HANG_TIMEOUT).await.unwrap();
         logs
     }
 }
@@ -175,8 +181,8 @@ impl Lab {
 /// Proposes with the member's current incarnation and master term.
 pub async fn propose(log: &Arc<dyn Log>, commands: Vec<Command>) -> Result<Committed, ProposeError> {
     let state = log.state();
-    let office = Some(state.office.map_or(0, |office| office.term));
-    log.propose(Proposal { incarnation: state.incarnation, office, at: Timestamp(1), commands }).await
+    let master_term = Some(state.master_term.map_or(0, |master_term| master_term.term));
+    log.propose(Proposal { incarnation: state.incarnation, master_term, at: Timestamp(1), commands }).await
 }
 
 /// Submits a job as `user`.
@@ -193,16 +199,16 @@ pub fn users(log: &Arc<dyn Log>) -> Vec<String> {
 }
 
 /// Waits until the status satisfies `predicate`.
-pub async fn until(log: &Arc<dyn Log>, so: impl FnMut(&Status) -> bool) -> Status {
+pub async fn until(log: &Arc<dyn Log>, predicate: impl FnMut(&Status) -> bool) -> Status {
     let mut status = log.watch_status();
-    let found = tokio::time::timeout(LONG, status.wait_for(so)).await;
+    let found = tokio::time::timeout(HANG_TIMEOUT, status.wait_for(predicate)).await;
     found.unwrap_or_else(|_| panic!("the status never matched: {:?}", log.status())).unwrap().clone()
 }
 
 /// Waits until a member has applied the entry at `index`.
 pub async fn until_applied(log: &Arc<dyn Log>, index: u64) {
     let mut view = log.watch();
-    let found = tokio::time::timeout(LONG, view.wait_for(|view| view.index >= index)).await;
+    let found = tokio::time::timeout(HANG_TIMEOUT, view.wait_for(|view| view.index >= index)).await;
     found.unwrap_or_else(|_| panic!("never applied {index}: {:?}", log.status())).unwrap();
 }
 

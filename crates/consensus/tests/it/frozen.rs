@@ -9,7 +9,7 @@ use model::params::{self, ParamDef};
 use model::{Applied, DiskTemplate, Level, NodeId, Proposal, Rejection, State};
 use serde_json::{Value, json};
 
-use crate::fixture::{LONG, Lab, ids, info, until, until_applied};
+use crate::fixture::{HANG_TIMEOUT, Lab, ids, info, until, until_applied};
 
 /// The file that lists each proposal in the stores with its index, its result and the digest of the resulting state.
 const LOG: &str = "store/log.jsonl";
@@ -39,17 +39,17 @@ fn assert_is_last_state(state: &State, log: &Path) {
 }
 
 #[test]
-fn each_entry_has_the_result_and_leaves_the_state_that_it_did() {
+fn each_entry_reproduces_its_recorded_result_and_state() {
     for log in frozen::paths(LOG) {
         let mut state = State::default();
         for entry in entries(&log) {
-            let place = format!("{}, entry {}: {}", log.display(), entry["index"], entry["proposal"]);
-            let proposal: Proposal = serde_json::from_value(entry["proposal"].clone()).expect(&place);
-            assert_eq!(json!(proposal), entry["proposal"], "{place}");
-            assert_eq!(proposal.check_level(&state), Ok(()), "{place}");
+            let context = format!("{}, entry {}: {}", log.display(), entry["index"], entry["proposal"]);
+            let proposal: Proposal = serde_json::from_value(entry["proposal"].clone()).expect(&context);
+            assert_eq!(json!(proposal), entry["proposal"], "{context}");
+            assert_eq!(proposal.check_level(&state), Ok(()), "{context}");
             let result = json!(state.apply(&proposal));
-            assert_eq!(without_text(&result), without_text(&entry["result"]), "{place}\n{result}");
-            assert_eq!(digest(&state), entry["state"], "{place}\n{}", json!(state));
+            assert_eq!(without_text(&result), without_text(&entry["result"]), "{context}\n{result}");
+            assert_eq!(digest(&state), entry["state"], "{context}\n{}", json!(state));
         }
         assert_is_last_state(&state, &log);
     }
@@ -150,18 +150,18 @@ fn the_parameters_of_level_3_are_unchanged() {
 }
 
 /// Expands a draft: a string such as `$/nodes/1/life` is replaced by that part of the current state's JSON.
-fn filled(draft: &Value, state: &Value) -> Value {
+fn expand_draft(draft: &Value, state: &Value) -> Value {
     match draft {
         Value::String(text) if text.starts_with("$/") => state.pointer(&text[1..]).cloned().unwrap_or_default(),
-        Value::Array(items) => items.iter().map(|item| filled(item, state)).collect(),
-        Value::Object(entries) => entries.iter().map(|(key, item)| (key.clone(), filled(item, state))).collect(),
+        Value::Array(items) => items.iter().map(|item| expand_draft(item, state)).collect(),
+        Value::Object(entries) => entries.iter().map(|(key, item)| (key.clone(), expand_draft(item, state))).collect(),
         other => other.clone(),
     }
 }
 
 /// Proposes a draft, and returns its line for [`LOG`].
 async fn record(member: &Arc<dyn Log>, draft: &str) -> String {
-    let proposal = filled(&serde_json::from_str(draft).unwrap(), &json!(member.state()));
+    let proposal = expand_draft(&serde_json::from_str(draft).unwrap(), &json!(member.state()));
     let proposal: Proposal = serde_json::from_value(proposal).expect(draft);
     let result = match member.propose(proposal.clone()).await {
         Ok(committed) => Ok(committed.applied),
@@ -189,11 +189,11 @@ async fn freeze_stores() {
         // Learners, a joint configuration and a removal. Node 1 ends as the only voter, so that it can lead alone.
         for node in [2, 3] {
             lab.start(node).await;
-            member.add_learner(NodeId(node), info(node), LONG).await.unwrap();
+            member.add_learner(NodeId(node), info(node), HANG_TIMEOUT).await.unwrap();
         }
-        member.set_voters(ids(1..=3), LONG).await.unwrap();
-        member.set_voters(ids([1]), LONG).await.unwrap();
-        member.remove(NodeId(3), LONG).await.unwrap();
+        member.set_voters(ids(1..=3), HANG_TIMEOUT).await.unwrap();
+        member.set_voters(ids([1]), HANG_TIMEOUT).await.unwrap();
+        member.remove(NodeId(3), HANG_TIMEOUT).await.unwrap();
         lab.stop(3).await;
         for draft in &drafts[1..] {
             log += &record(&member, draft).await;

@@ -15,7 +15,7 @@ fn job_with(value: Value) -> Vec<Command> {
 
 fn lab(config: Config) -> Lab {
     let lab = Lab::with(config);
-    *lab.net.largest.lock().unwrap() = Some(300 << 10);
+    *lab.net.max_request_bytes.lock().unwrap() = Some(300 << 10);
     lab
 }
 
@@ -29,7 +29,7 @@ async fn submit_a_megabyte(leader: &Arc<dyn Log>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whatever_is_accepted_is_read_back_by_a_learner_and_after_a_restart() {
     let lab = Lab::with(Config { snapshot_every: 2, keep_entries: 0, ..Config::for_lease(10_000) });
-    let leader = lab.found().await;
+    let leader = lab.bootstrap().await;
     let nested = |depth| job_with((0..depth).fold(Value::Null, |inner, _| json!([inner])));
     for depth in [58, 115, 120] {
         let refusal = propose(&leader, nested(depth)).await.unwrap_err().to_string();
@@ -39,7 +39,7 @@ async fn whatever_is_accepted_is_read_back_by_a_learner_and_after_a_restart() {
         propose(&leader, nested(57)).await.unwrap();
     }
     let learner = lab.start(2).await;
-    leader.add_learner(NodeId(2), info(2), LONG).await.unwrap();
+    leader.add_learner(NodeId(2), info(2), HANG_TIMEOUT).await.unwrap();
     let view = leader.view();
     until_applied(&learner, view.index).await;
     assert_eq!(learner.state(), view.state);
@@ -52,10 +52,10 @@ async fn whatever_is_accepted_is_read_back_by_a_learner_and_after_a_restart() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_is_behind_gets_entries_in_small_batches() {
     let lab = lab(Config::for_lease(10_000));
-    let leader = lab.found().await;
+    let leader = lab.bootstrap().await;
     submit_a_megabyte(&leader).await;
     let learner = lab.start(2).await;
-    leader.add_learner(NodeId(2), info(2), LONG).await.unwrap();
+    leader.add_learner(NodeId(2), info(2), HANG_TIMEOUT).await.unwrap();
     until_applied(&learner, leader.view().index).await;
     assert_eq!(learner.state(), leader.state());
 }
@@ -65,12 +65,12 @@ async fn a_member_that_is_behind_gets_entries_in_small_batches() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_of_few_large_entries_is_purged_and_the_snapshot_travels_in_pieces() {
     let lab = lab(Config { snapshot_bytes: 200_000, ..Config::for_lease(10_000) });
-    let leader = lab.found().await;
+    let leader = lab.bootstrap().await;
     propose(&leader, vec![Command::SetLevel { level: Level::FOURTH, stamped: ids([1]) }]).await.unwrap();
     propose(&leader, job_with("x".repeat(500_000).into())).await.unwrap();
     submit_a_megabyte(&leader).await;
     let learner = lab.start(2).await;
-    leader.add_learner(NodeId(2), info(2), LONG).await.unwrap();
+    leader.add_learner(NodeId(2), info(2), HANG_TIMEOUT).await.unwrap();
     until_applied(&learner, leader.view().index).await;
     assert_eq!(learner.state(), leader.state());
 }
@@ -88,7 +88,7 @@ async fn a_member_answers_heartbeats_while_it_applies_entries() {
         work = offloaded.recv() => work.unwrap(),
         () = until_applied(&logs[1], logs[0].view().index) => panic!("the entry was applied on the runtime"),
     };
-    logs[0].read_barrier(LONG).await.unwrap();
+    logs[0].read_barrier(HANG_TIMEOUT).await.unwrap();
     submit(&logs[0], "second").await.unwrap();
     assert!(users(&logs[1]).is_empty());
 

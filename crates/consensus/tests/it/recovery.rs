@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use consensus::{RecoverError, Store, StoreError, discard, held, recover};
+use consensus::{RecoverError, Store, StoreError, discard, read_contents, recover};
 use model::{NodeId, Timestamp, Uuid};
 
 use crate::fixture::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_last_member_goes_on_alone_and_the_old_ones_stay_out() {
+async fn the_last_member_recovers_alone_and_old_members_are_refused() {
     let lab = Lab::new();
     let logs = lab.voters(3).await;
     let done = propose(&logs[0], vec![job("kept")]).await.unwrap();
@@ -29,7 +29,7 @@ async fn the_last_member_goes_on_alone_and_the_old_ones_stay_out() {
 
     let three = lab.start(3).await;
     until(&three, |status| status.is_leader).await;
-    three.read_barrier(LONG).await.unwrap();
+    three.read_barrier(HANG_TIMEOUT).await.unwrap();
     assert_eq!(three.status().voters, ids([3]));
     assert_eq!(users(&three), ["kept"]);
     assert_eq!(three.incarnation(), recovered.incarnation);
@@ -47,18 +47,18 @@ async fn the_last_member_goes_on_alone_and_the_old_ones_stay_out() {
     assert_eq!(users(&three), ["kept", "in the new one"]);
     assert_eq!(one.incarnation(), before.incarnation);
     assert!(!users(&one).contains(&"in the new one".into()));
-    three.remove(NodeId(1), LONG).await.unwrap();
+    three.remove(NodeId(1), HANG_TIMEOUT).await.unwrap();
 
     // An empty node with a new id can join.
     let four = lab.start(4).await;
-    three.add_learner(NodeId(4), info(4), LONG).await.unwrap();
+    three.add_learner(NodeId(4), info(4), HANG_TIMEOUT).await.unwrap();
     until_applied(&four, three.view().index).await;
     assert_eq!(four.state(), three.state());
     assert_eq!(four.incarnation(), recovered.incarnation);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn recovery_outbids_every_incarnation_that_was_seen() {
+async fn recovery_exceeds_every_incarnation_that_was_seen() {
     let lab = Lab::new();
     let logs = lab.voters(3).await;
     until_applied(&logs[1], logs[0].view().index).await;
@@ -82,7 +82,7 @@ async fn recovery_outbids_every_incarnation_that_was_seen() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recovery_refuses_a_running_daemon_and_an_empty_store() {
     let lab = Lab::new();
-    let one = lab.found().await;
+    let one = lab.bootstrap().await;
     let error = recover(&lab.dir(1), NodeId(1), Uuid::from_u128(1), Vec::new(), Timestamp(5), None).await.unwrap_err();
     assert!(matches!(error, RecoverError::Store(StoreError::InUse { .. })), "{error}");
     submit(&one, "unharmed").await.unwrap();
@@ -93,11 +93,11 @@ async fn recovery_refuses_a_running_daemon_and_an_empty_store() {
 /// In a two-node cluster the only voter dies, and the learner recovers from its own log. The entries that only the old
 /// voter had are saved and reported, and it rejoins under its old id.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_goes_on_alone_and_the_old_voter_comes_back_without_its_own_end_of_the_log() {
+async fn a_learner_recovers_alone_and_the_old_voter_rejoins_without_its_divergent_entries() {
     let lab = Lab::new();
-    let one = lab.found().await;
+    let one = lab.bootstrap().await;
     let two = lab.start(2).await;
-    one.add_learner(NodeId(2), info(2), LONG).await.unwrap();
+    one.add_learner(NodeId(2), info(2), HANG_TIMEOUT).await.unwrap();
     let common = propose(&one, vec![job("both have it")]).await.unwrap();
     until_applied(&two, common.index).await;
     lab.stop(2).await;
@@ -110,11 +110,11 @@ async fn a_learner_goes_on_alone_and_the_old_voter_comes_back_without_its_own_en
         recover(&lab.dir(2), NodeId(2), Uuid::from_u128(2), vec![NodeId(1)], Timestamp(5), None).await.unwrap();
     let two = lab.start(2).await;
     until(&two, |status| status.is_leader).await;
-    two.read_barrier(LONG).await.unwrap();
+    two.read_barrier(HANG_TIMEOUT).await.unwrap();
     submit(&two, "in the new incarnation").await.unwrap();
 
     let store = Store::open(&lab.dir(1), NodeId(1), None).unwrap();
-    let old = held(&store).unwrap();
+    let old = read_contents(&store).unwrap();
     assert_eq!((old.incarnation, old.voters), (recovered.previous, ids([1])));
     assert_eq!(
         old.state.jobs.values().map(|job| job.user.as_str()).collect::<Vec<_>>(),
@@ -129,7 +129,7 @@ async fn a_learner_goes_on_alone_and_the_old_voter_comes_back_without_its_own_en
 
     let one = lab.start(1).await;
     assert_eq!(one.incarnation(), recovered.incarnation);
-    two.add_learner(NodeId(1), info(1), LONG).await.unwrap();
+    two.add_learner(NodeId(1), info(1), HANG_TIMEOUT).await.unwrap();
     until_applied(&one, two.view().index).await;
     assert_eq!(one.state(), two.state());
     assert_eq!(users(&one), ["both have it", "in the new incarnation"]);

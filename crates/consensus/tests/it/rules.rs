@@ -11,7 +11,7 @@ use crate::fixture::*;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_of_another_incarnation_is_refused() {
     let lab = Lab::new();
-    let one = lab.found().await;
+    let one = lab.bootstrap().await;
     let other = Incarnation { n: 1, id: Uuid::from_u128(0xbad) };
     // Create the store with a different incarnation before the member starts on it.
     let dir = lab.dir(2);
@@ -24,31 +24,31 @@ async fn a_member_of_another_incarnation_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_joiner_takes_the_incarnation_of_who_adds_it() {
+async fn a_new_member_adopts_the_leaders_incarnation() {
     let lab = Lab::new();
-    let one = lab.found().await;
+    let one = lab.bootstrap().await;
     let two = lab.start(2).await;
     assert_eq!(two.incarnation(), Incarnation::default());
-    one.add_learner(NodeId(2), info(2), LONG).await.unwrap();
+    one.add_learner(NodeId(2), info(2), HANG_TIMEOUT).await.unwrap();
     assert_eq!(two.incarnation(), one.incarnation());
     assert_eq!(one.incarnation(), Incarnation { n: 1, id: Uuid::from_u128(0x11) });
 }
 
 /// Starts voters 1 and 2, and the witness 3.
 async fn with_witness(lab: &Lab) -> [Arc<dyn Log>; 3] {
-    let one = lab.found().await;
+    let one = lab.bootstrap().await;
     let two = lab.start(2).await;
-    let witness = Config { caretaker: true, lease: Duration::from_millis(500), ..Config::default() };
+    let witness = Config { is_witness: true, lease: Duration::from_millis(500), ..Config::default() };
     let three = lab.start_with(3, witness).await;
     for node in [2, 3] {
-        one.add_learner(NodeId(node), info(node), LONG).await.unwrap();
+        one.add_learner(NodeId(node), info(node), HANG_TIMEOUT).await.unwrap();
     }
-    one.set_voters(ids([1, 2, 3]), LONG).await.unwrap();
+    one.set_voters(ids([1, 2, 3]), HANG_TIMEOUT).await.unwrap();
     [one, two, three]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_witness_votes_at_once_and_leaves_the_lead_to_others() {
+async fn a_witness_votes_at_once_and_lets_another_node_lead() {
     let lab = Lab::new();
     let [one, two, three] = with_witness(&lab).await;
     let term = one.status().term;
@@ -60,7 +60,7 @@ async fn a_witness_votes_at_once_and_leaves_the_lead_to_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_witness_with_the_longest_log_fills_in() {
+async fn a_witness_with_the_longest_log_leads_temporarily() {
     let lab = Lab::new();
     let [one, two, three] = with_witness(&lab).await;
     // Node 2 misses an entry that 1 and 3 commit. Then node 1 is lost.
@@ -72,7 +72,7 @@ async fn a_witness_with_the_longest_log_fills_in() {
     until(&three, |status| status.is_leader).await;
     until_applied(&two, done.index).await;
     // The witness then transfers leadership to the master candidate.
-    three.transfer_leader(NodeId(2), LONG).await.unwrap();
+    three.transfer_leader(NodeId(2), HANG_TIMEOUT).await.unwrap();
     until(&two, |status| status.is_leader).await;
     assert_eq!(users(&two), ["known to the witness"]);
 }

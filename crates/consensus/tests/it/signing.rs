@@ -10,12 +10,12 @@ use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair as _
 
 use crate::fixture::*;
 
-struct Holder {
+struct TestSigner {
     key: Option<Arc<EcdsaKeyPair>>,
     trusted: Vec<u8>,
 }
 
-impl Signer for Holder {
+impl Signer for TestSigner {
     fn sign(&self, _: &State, message: &[u8]) -> Option<Vec<u8>> {
         Some(self.key.as_ref()?.sign(&SystemRandom::new(), message).unwrap().as_ref().to_vec())
     }
@@ -38,7 +38,7 @@ async fn group(witness_key: Option<Arc<EcdsaKeyPair>>, is_enforced: bool) -> (La
     let (mut lab, key) = (Lab::with(Config { lease, keep_entries: 0, ..Config::default() }), new_key());
     let trusted = key.public_key().as_ref().to_vec();
     for (node, key) in [(1, Some(Arc::clone(&key))), (2, Some(key)), (3, witness_key)] {
-        lab.signers.insert(node, Arc::new(Holder { key, trusted: trusted.clone() }));
+        lab.signers.insert(node, Arc::new(TestSigner { key, trusted: trusted.clone() }));
     }
     let logs = lab.voters(3).await;
     propose(&logs[0], vec![Command::SetLevel { level: Level::FOURTH, stamped: ids([1]) }]).await.unwrap();
@@ -55,11 +55,11 @@ async fn group(witness_key: Option<Arc<EcdsaKeyPair>>, is_enforced: bool) -> (La
 async fn after_the_witness_has_led(witness_key: Option<Arc<EcdsaKeyPair>>, is_enforced: bool) -> Vec<String> {
     let (_lab, logs) = group(witness_key, is_enforced).await;
     submit(&logs[0], "before").await.unwrap();
-    logs[0].transfer_leader(NodeId(3), LONG).await.unwrap();
-    logs[2].read_barrier(LONG).await.unwrap();
+    logs[0].transfer_leader(NodeId(3), HANG_TIMEOUT).await.unwrap();
+    logs[2].read_barrier(HANG_TIMEOUT).await.unwrap();
     let outcome = submit(&logs[2], "forged").await;
     assert_eq!(matches!(outcome, Err(ProposeError::NotLeader { .. })), is_enforced, "{outcome:?}");
-    logs[2].transfer_leader(NodeId(2), LONG).await.unwrap();
+    logs[2].transfer_leader(NodeId(2), HANG_TIMEOUT).await.unwrap();
     submit(&logs[1], "after").await.unwrap();
     users(&logs[1])
 }
@@ -72,7 +72,7 @@ async fn what_a_witness_proposes_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn proposals_that_are_made_at_once_are_not_taken_for_replays() {
+async fn concurrent_proposals_are_not_mistaken_for_replays() {
     let (_lab, logs) = group(None, true).await;
     let tasks = (0..200).map(|_| Arc::clone(&logs[0])).map(|log| tokio::spawn(async move { submit(&log, "u").await }));
     for outcome in futures::future::join_all(tasks).await {
@@ -106,13 +106,13 @@ async fn a_witness_relays_a_signed_snapshot_and_the_entries_after_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_that_a_witness_has_made_up_is_refused() {
+async fn a_snapshot_forged_by_a_witness_is_refused() {
     let (lab, logs, last) = witness_with_the_only_snapshot().await;
     let forged = State { watcher_pause: Some(Timestamp(7)), ..State::clone(&logs[2].state()) };
     logs[2].repair(logs[2].view().index, Arc::new(forged)).await.unwrap();
     lab.net.heal();
     let is_decided = || lab.net.sent("snapshot") > 2 || logs[1].view().index >= last;
-    tokio::time::timeout(LONG, async {
+    tokio::time::timeout(HANG_TIMEOUT, async {
         while !is_decided() {
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
@@ -136,7 +136,7 @@ async fn forced_recovery_needs_the_key() {
     let recovered = recover(2).await.unwrap();
     let log = lab.start(2).await;
     until(&log, |status| status.is_leader).await;
-    log.read_barrier(LONG).await.unwrap();
+    log.read_barrier(HANG_TIMEOUT).await.unwrap();
     assert_eq!(log.state().incarnation, recovered.incarnation);
     submit(&log, "alone").await.unwrap();
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use consensus::{Checkpoint, Log, ProposeError, RepairError, StateFault, StateHash, View};
-use model::{Command, Happening, Level, NodeId};
+use model::{Command, HistoryEvent, Level, NodeId};
 use serde_json::{Value, json};
 
 use crate::fixture::*;
@@ -14,7 +14,7 @@ fn set_level(level: u32) -> Vec<Command> {
 
 async fn fault_of(log: &Arc<dyn Log>) -> StateFault {
     let mut faults = log.watch_fault();
-    tokio::time::timeout(LONG, faults.wait_for(Option::is_some)).await.unwrap().unwrap().clone().unwrap()
+    tokio::time::timeout(HANG_TIMEOUT, faults.wait_for(Option::is_some)).await.unwrap().unwrap().clone().unwrap()
 }
 
 async fn checkpoint_of(log: &Arc<dyn Log>, index: u64) -> View {
@@ -31,8 +31,8 @@ fn commands(message: &mut Value) -> Vec<&mut Value> {
 #[tokio::test]
 async fn what_needs_a_higher_level_never_enters_the_log() {
     let lab = Lab::new();
-    let log = lab.found().await;
-    let note = || vec![Command::Note(Box::new(Happening::StateRepaired { node: NodeId(1), index: 1 }))];
+    let log = lab.bootstrap().await;
+    let note = || vec![Command::Note(Box::new(HistoryEvent::StateRepaired { node: NodeId(1), index: 1 }))];
     let before = log.view().index;
     let refusal = propose(&log, note()).await.unwrap_err();
     assert!(matches!(refusal, ProposeError::Rejected(_)), "{refusal}");
@@ -75,11 +75,11 @@ async fn a_peer_that_states_no_level_counts_only_until_the_level_rises() {
 #[tokio::test]
 async fn a_new_member_is_stamped_with_the_level_of_its_cluster() {
     let lab = Lab::new();
-    let first = lab.found().await;
+    let first = lab.bootstrap().await;
     propose(&first, set_level(2)).await.unwrap();
     let second = lab.start(2).await;
     assert_eq!(second.stamped(), Level::FIRST);
-    first.add_learner(NodeId(2), info(2), LONG).await.unwrap();
+    first.add_learner(NodeId(2), info(2), HANG_TIMEOUT).await.unwrap();
     lab.stop(2).await;
     lab.net.cut(2);
     assert_eq!(lab.start(2).await.stamped(), Level(2));
@@ -133,7 +133,7 @@ async fn an_entry_that_can_not_be_parsed_is_kept_and_acknowledged_but_ends_apply
 }
 
 #[tokio::test]
-async fn a_field_that_is_not_known_is_passed_on_with_its_entry() {
+async fn an_unknown_field_is_replicated_with_its_entry() {
     let lab = Lab::new();
     let logs = lab.voters(3).await;
     lab.net.cut(3);
@@ -156,11 +156,11 @@ async fn a_field_that_is_not_known_is_passed_on_with_its_entry() {
 }
 
 #[tokio::test]
-async fn a_state_that_differs_is_replaced_and_the_later_entries_are_applied_to_it() {
+async fn a_diverged_state_is_repaired_and_later_entries_are_reapplied() {
     let lab = Lab::new();
-    let first = lab.found().await;
+    let first = lab.bootstrap().await;
     let second = lab.start(2).await;
-    first.add_learner(NodeId(2), info(2), LONG).await.unwrap();
+    first.add_learner(NodeId(2), info(2), HANG_TIMEOUT).await.unwrap();
     *lab.net.edit.lock().unwrap() = Some(|_, message| {
         let users = commands(message).into_iter().filter_map(|command| command.pointer_mut("/submit_job/user"));
         users.filter(|user| **user == "before").for_each(|user| *user = json!("wrong"));

@@ -22,10 +22,10 @@ use openraft_rt::AsyncRuntime as _;
 use openraft_rt_sim::SimRuntime;
 
 /// The seeds of a normal test run.
-const USUAL: Range<u64> = 0..12;
+const DEFAULT_SEEDS: Range<u64> = 0..12;
 
 fn seeds() -> Range<u64> {
-    let Ok(text) = std::env::var("SEEDS") else { return USUAL };
+    let Ok(text) = std::env::var("SEEDS") else { return DEFAULT_SEEDS };
     let range = match text.split_once("..") {
         Some((from, to)) => from.parse().ok().zip(to.parse().ok()),
         None => text.parse().ok().map(|seed: u64| (seed, seed + 1)),
@@ -80,7 +80,7 @@ fn the_same_seed_gives_the_same_history() {
 mod long {
     #[test]
     fn histories_of_new_seeds_are_safe_and_converge() {
-        let first = std::env::var("CARDUME_TEST_SEED").map_or(super::USUAL.end, |seed| seed.parse().unwrap());
+        let first = std::env::var("CARDUME_TEST_SEED").map_or(super::DEFAULT_SEEDS.end, |seed| seed.parse().unwrap());
         super::run_all(first..first + 100);
     }
 }

@@ -98,9 +98,9 @@ fn missing((index, id, user): &(u64, JobId, String), state: &State) -> Option<St
 fn digest(state: &State) -> u64 {
     let mut hasher = DefaultHasher::new();
     (state.incarnation, state.last_job, state.last_node).hash(&mut hasher);
-    state.office.map(|office| (office.node, office.term)).hash(&mut hasher);
+    state.master_term.map(|master_term| (master_term.node, master_term.term)).hash(&mut hasher);
     for (id, job) in state.jobs.iter() {
-        (id.0, &job.user, job.status.word()).hash(&mut hasher);
+        (id.0, &job.user, job.status.as_str()).hash(&mut hasher);
     }
     hasher.finish()
 }

@@ -6,7 +6,7 @@ use consensus::Mutant;
 use openraft_rt::AsyncRuntime as _;
 use openraft_rt_sim::SimRuntime;
 
-use crate::world::{World, found, submit};
+use crate::world::{World, bootstrap, submit};
 
 const WITNESS: u64 = 3;
 
@@ -23,7 +23,7 @@ fn failover(seed: u64, prepare: impl AsyncFn(&World) + Send + 'static) -> Durati
 fn failover_with(mutant: Option<Mutant>, seed: u64, prepare: impl AsyncFn(&World) + Send + 'static) -> Duration {
     SimRuntime::with_seed(seed).block_on(async move {
         let world = World::on_lan(WITNESS, mutant);
-        found(&world).await;
+        bootstrap(&world).await;
         SimRuntime::sleep(ms(1000)).await;
         prepare(&world).await;
         world.replace_master(1, 2).await
@@ -78,7 +78,7 @@ fn it_does_not_commit_if_heartbeats_wait_for_the_disk() {
 fn commit_beside_a_slow_voter(mutant: Option<Mutant>) {
     SimRuntime::with_seed(1).block_on(async move {
         let world = World::on_lan(WITNESS, mutant);
-        found(&world).await;
+        bootstrap(&world).await;
         world.slow_down(WITNESS, ms(1000));
         for master in [1, 2] {
             if master == 2 {

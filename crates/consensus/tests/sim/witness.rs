@@ -16,7 +16,7 @@ use ring::rand::SecureRandom;
 use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair as _};
 
 use crate::common::job;
-use crate::world::{CONVERGE, World, any, found, propose, submit, take_office};
+use crate::world::{CONVERGENCE_TIMEOUT, World, begin_master_term, bootstrap, propose, random_in, submit};
 
 const WITNESS: u64 = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -77,7 +77,7 @@ impl Cluster {
         let (ca, old_ca) = (Ca::new(1), Ca::new(2));
         let signers = [(1, &ca), (2, &ca), (WITNESS, &old_ca)].map(|(node, ca)| (node, Arc::clone(ca) as _));
         let cluster = Self { world: World::with_signers(WITNESS, signers.into(), mutant), ca, old_ca };
-        found(&cluster.world).await;
+        bootstrap(&cluster.world).await;
         let master = cluster.log(1);
         propose(&master, Command::SetLevel { level: Level::FOURTH, stamped: (1..=3).map(NodeId).collect() })
             .await
@@ -105,7 +105,7 @@ impl Cluster {
     async fn make_leader(&self, node: u64) -> Arc<dyn Log> {
         let (begun, log) = (SimInstant::now(), self.log(node));
         while log.read_barrier(Duration::from_secs(1)).await.is_err() {
-            assert!(begun.elapsed() < CONVERGE, "node {node} does not become leader");
+            assert!(begun.elapsed() < CONVERGENCE_TIMEOUT, "node {node} does not become leader");
             for (_, other) in self.world.logs() {
                 // It fails on the followers, and on the leader if a message is lost.
                 let _ = other.transfer_leader(NodeId(node), Duration::from_secs(1)).await;
@@ -113,7 +113,7 @@ impl Cluster {
             Rt::sleep(POLL_INTERVAL).await;
         }
         if node != WITNESS {
-            take_office(&log, node).await;
+            begin_master_term(&log, node).await;
         }
         log
     }
@@ -138,14 +138,19 @@ impl Cluster {
 async fn wait_until(failure: &str, condition: impl Fn() -> bool) {
     let begun = SimInstant::now();
     while !condition() {
-        assert!(begun.elapsed() < CONVERGE, "{failure}");
+        assert!(begun.elapsed() < CONVERGENCE_TIMEOUT, "{failure}");
         Rt::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// A proposal that `state` accepts, signatures aside.
 fn proposal(state: &State, commands: Vec<Command>) -> Proposal {
-    Proposal { incarnation: state.incarnation, office: state.office.map(|it| it.term), at: Timestamp(1), commands }
+    Proposal {
+        incarnation: state.incarnation,
+        master_term: state.master_term.map(|it| it.term),
+        at: Timestamp(1),
+        commands,
+    }
 }
 
 /// Between jobs of the servers, the witness leads and commits entries of its own. A server that replays its log rejects them too.
@@ -153,7 +158,7 @@ fn forge_entries(seed: u64, mutant: Option<Mutant>) {
     Rt::with_seed(seed).block_on(async move {
         let (cluster, mut users) = (Cluster::new(mutant).await, Vec::new());
         for _ in 0..2 {
-            cluster.submit_jobs(any(1..=2), any(1..=3), &mut users).await;
+            cluster.submit_jobs(random_in(1..=2), random_in(1..=3), &mut users).await;
             let witness = cluster.make_leader(WITNESS).await;
             let replayed = cluster.ca.last_entry();
             let unsigned = serde_json::to_string(&proposal(&witness.state(), vec![job("forged")])).unwrap();
@@ -165,7 +170,7 @@ fn forge_entries(seed: u64, mutant: Option<Mutant>) {
             (1..=2).for_each(|node| cluster.assert_jobs(node, &users));
             assert!(matches!(with_old_key, Err(ProposeError::NotLeader { .. })), "{with_old_key:?}");
             assert!(cluster.old_ca.last_entry().contains("forged"));
-            let crashed = any(1..=2);
+            let crashed = random_in(1..=2);
             cluster.world.crash(crashed);
             cluster.world.start(crashed).await;
         }
@@ -181,14 +186,14 @@ fn forge_entries(seed: u64, mutant: Option<Mutant>) {
 async fn leave_only_the_witness(cluster: &Cluster) -> (Vec<String>, String) {
     let mut users = Vec::new();
     cluster.world.crash(2);
-    cluster.submit_jobs(1, any(8..=12), &mut users).await;
+    cluster.submit_jobs(1, random_in(8..=12), &mut users).await;
     let master = cluster.log(1);
     let index = master.propose(proposal(&master.state(), Vec::new())).await.unwrap().index;
     let checkpoint = master.watch_checkpoint().borrow().clone().unwrap();
     let signature = consensus::sign_snapshot(&*cluster.ca, &checkpoint).unwrap();
     propose(&master, Command::SignSnapshot { index, signature: signature.clone() }).await.unwrap();
     // Enough entries for openraft to ask for another snapshot.
-    cluster.submit_jobs(1, any(27..=30), &mut users).await;
+    cluster.submit_jobs(1, random_in(27..=30), &mut users).await;
     cluster.wait_for_replication(1).await;
     cluster.world.crash(1);
     (users, signature)

@@ -22,13 +22,13 @@ use crate::oracle::Oracle;
 const NODES: u64 = 3;
 const STEPS: u64 = 250;
 /// The time within which the cluster must converge once all faults are healed.
-pub const CONVERGE: Duration = Duration::from_secs(20);
+pub const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn chance(percent: u32) -> bool {
     Rt::thread_rng().random_range(0..100) < percent
 }
 
-pub fn any(range: std::ops::RangeInclusive<u64>) -> u64 {
+pub fn random_in(range: std::ops::RangeInclusive<u64>) -> u64 {
     Rt::thread_rng().random_range(range)
 }
 
@@ -58,7 +58,7 @@ struct Inner {
     /// Directed pairs of nodes between which messages are dropped.
     cut: BTreeSet<(u64, u64)>,
     /// Whether random message loss is turned off. Messages are still delayed.
-    calm: bool,
+    is_lossless: bool,
     /// Whether the network is a LAN: no loss, and delays under a millisecond.
     lan: bool,
     witness: Option<u64>,
@@ -75,31 +75,31 @@ struct Inner {
 #[derive(Clone, Default)]
 pub struct World(Arc<Mutex<Inner>>);
 
-struct Line {
+struct SimTransport {
     world: World,
     from: u64,
     alive: Arc<AtomicBool>,
 }
 
-impl Line {
-    fn passes(&self, from: u64, to: u64) -> bool {
+impl SimTransport {
+    fn is_delivered(&self, from: u64, to: u64) -> bool {
         let inner = self.world.inner();
         self.alive.load(Ordering::Relaxed)
             && !inner.cut.contains(&(from, to))
-            && (inner.calm || inner.lan || !chance(3))
+            && (inner.is_lossless || inner.lan || !chance(3))
     }
 
-    async fn travel(&self) {
+    async fn delay(&self) {
         if self.world.inner().lan {
-            return Rt::sleep(Duration::from_micros(any(100..=500))).await;
+            return Rt::sleep(Duration::from_micros(random_in(100..=500))).await;
         }
-        let millis = if chance(2) { any(20..=400) } else { any(1..=15) };
+        let millis = if chance(2) { random_in(20..=400) } else { random_in(1..=15) };
         Rt::sleep(Duration::from_millis(millis)).await;
     }
 }
 
 #[async_trait]
-impl Transport for Line {
+impl Transport for SimTransport {
     async fn send(
         &self,
         to: NodeId,
@@ -108,17 +108,17 @@ impl Transport for Line {
         within: Duration,
     ) -> Result<RaftReply, TransportError> {
         let exchange = async {
-            self.travel().await;
+            self.delay().await;
             let member = self.world.inner().members.get(&to.0).map(|member| Arc::clone(&member.log));
             let member = member.ok_or_else(|| TransportError::Unreachable("off".into()))?;
-            if !self.passes(self.from, to.0) {
+            if !self.is_delivered(self.from, to.0) {
                 return std::future::pending().await;
             }
             if chance(2) && !self.world.inner().lan {
                 // Deliver a duplicate later, and discard its reply.
                 let (again, request, from) = (Arc::clone(&member), request.clone(), NodeId(self.from));
                 drop(Rt::spawn(async move {
-                    Rt::sleep(Duration::from_millis(any(1..=500))).await;
+                    Rt::sleep(Duration::from_millis(random_in(1..=500))).await;
                     again.handle(from, request).await;
                 }));
             }
@@ -126,8 +126,8 @@ impl Transport for Line {
                 self.world.inner().snapshots_from_witness += 1;
             }
             let reply = member.handle(NodeId(self.from), request).await;
-            self.travel().await;
-            if !self.passes(to.0, self.from) {
+            self.delay().await;
+            if !self.is_delivered(to.0, self.from) {
                 return std::future::pending().await;
             }
             Ok(reply)
@@ -166,11 +166,11 @@ impl World {
     pub async fn replace_master(&self, dead: u64, next: u64) -> Duration {
         let (died, log) = (SimInstant::now(), self.log(next).unwrap());
         self.crash(dead);
-        while log.state().office.is_none_or(|office| office.node.0 != next) {
-            assert!(died.elapsed() < CONVERGE, "no master is elected");
+        while log.state().master_term.is_none_or(|master_term| master_term.node.0 != next) {
+            assert!(died.elapsed() < CONVERGENCE_TIMEOUT, "no master is elected");
             Rt::sleep(Duration::from_millis(5)).await;
-            if log.read_barrier(CONVERGE).await.is_ok() {
-                take_office(&log, next).await;
+            if log.read_barrier(CONVERGENCE_TIMEOUT).await.is_ok() {
+                begin_master_term(&log, next).await;
             }
         }
         self.check();
@@ -196,7 +196,7 @@ impl World {
         let writer = Box::new(move |task: Task| {
             let (powered, fsync) = (Arc::clone(&powered), world.inner().fsync.get(&node).copied());
             drop(Rt::spawn(async move {
-                Rt::sleep(fsync.unwrap_or_else(|| Duration::from_micros(any(100..=4000)))).await;
+                Rt::sleep(fsync.unwrap_or_else(|| Duration::from_micros(random_in(100..=4000)))).await;
                 if powered.load(Ordering::Relaxed) {
                     task();
                 }
@@ -206,11 +206,11 @@ impl World {
         if let Some(signer) = self.inner().signers.get(&node) {
             store.set_signer(Arc::clone(signer));
         }
-        let caretaker = self.inner().witness == Some(node);
+        let is_witness = self.inner().witness == Some(node);
         let mutant = self.inner().mutant;
-        let config = Config { caretaker, mutant, snapshot_every: 25, keep_entries: 5, ..Config::default() };
-        let line = Line { world: self.clone(), from: node, alive: Arc::clone(&alive) };
-        let log = Consensus::<Rt>::start(store, config, Arc::new(line)).await.unwrap();
+        let config = Config { is_witness, mutant, snapshot_every: 25, keep_entries: 5, ..Config::default() };
+        let transport = SimTransport { world: self.clone(), from: node, alive: Arc::clone(&alive) };
+        let log = Consensus::<Rt>::start(store, config, Arc::new(transport)).await.unwrap();
         self.observe(node, &*log, &alive);
         self.inner().members.insert(node, Member { log, alive });
     }
@@ -247,18 +247,18 @@ impl World {
         let mut inner = self.inner();
         let Some(member) = inner.members.remove(&node) else { return };
         member.alive.store(false, Ordering::Relaxed);
-        let mut dice = Rt::thread_rng();
-        inner.disks[&node].crash(|| dice.random_bool(0.5));
+        let mut rng = Rt::thread_rng();
+        inner.disks[&node].crash(|| rng.random_bool(0.5));
         inner.outcome.crashes += 1;
         drop(inner);
         // This only ends its tasks. It can no longer reach its disk or the network.
         drop(Rt::spawn(async move { member.log.shutdown().await }));
     }
 
-    async fn cut_some(&self) {
-        let (a, b) = (any(1..=NODES), any(1..=NODES));
+    async fn partition(&self) {
+        let (a, b) = (random_in(1..=NODES), random_in(1..=NODES));
         let mut inner = self.inner();
-        match any(0..=2) {
+        match random_in(0..=2) {
             // One direction between two nodes.
             0 => inner.cut.extend([(a, b)]),
             1 => inner.cut.extend([(a, b), (b, a)]),
@@ -270,7 +270,7 @@ impl World {
     /// Proposes one job to a node that believes it is the leader.
     fn propose(&self) {
         let leader = self.logs().into_iter().find(|(_, log)| log.status().is_leader);
-        let Some((node, log)) = leader.or_else(|| self.log(any(1..=NODES)).map(|log| (0, log))) else { return };
+        let Some((node, log)) = leader.or_else(|| self.log(random_in(1..=NODES)).map(|log| (0, log))) else { return };
         let user = {
             let mut inner = self.inner();
             inner.proposals += 1;
@@ -278,7 +278,7 @@ impl World {
         };
         let world = self.clone();
         drop(Rt::spawn(async move {
-            take_office(&log, node).await;
+            begin_master_term(&log, node).await;
             let result = submit(&log, &user).await;
             let mut inner = world.inner();
             match result {
@@ -312,7 +312,7 @@ impl World {
 
     fn hand_over(&self) {
         for (_, log) in self.logs().into_iter().filter(|(_, log)| log.status().is_leader) {
-            let (world, to) = (self.clone(), NodeId(any(1..=NODES)));
+            let (world, to) = (self.clone(), NodeId(random_in(1..=NODES)));
             drop(Rt::spawn(async move {
                 if log.transfer_leader(to, Duration::from_secs(1)).await.is_ok() {
                     world.inner().outcome.handovers += 1;
@@ -322,8 +322,8 @@ impl World {
     }
 
     async fn step(&self) {
-        match any(0..=99) {
-            0..=3 if self.inner().members.len() as u64 == NODES => self.crash(any(1..=NODES)),
+        match random_in(0..=99) {
+            0..=3 if self.inner().members.len() as u64 == NODES => self.crash(random_in(1..=NODES)),
             // Occasionally all nodes crash at once.
             4 => (1..=NODES).for_each(|node| self.crash(node)),
             5..=18 => {
@@ -332,7 +332,7 @@ impl World {
                     self.start(node).await;
                 }
             }
-            19..=22 => self.cut_some().await,
+            19..=22 => self.partition().await,
             23..=32 => self.inner().cut.clear(),
             33..=36 => self.hand_over(),
             37..=39 => {
@@ -344,7 +344,7 @@ impl World {
             40..=49 => self.read(),
             _ => self.propose(),
         }
-        Rt::sleep(Duration::from_millis(any(5..=80))).await;
+        Rt::sleep(Duration::from_millis(random_in(5..=80))).await;
     }
 
     pub fn check(&self) {
@@ -354,19 +354,19 @@ impl World {
 
     /// Heals all faults, and waits until the cluster commits again and all members agree.
     async fn converge(&self) {
-        self.inner().calm = true;
+        self.inner().is_lossless = true;
         self.inner().cut.clear();
         for node in 1..=NODES {
             if self.log(node).is_none() {
                 self.start(node).await;
             }
         }
-        let deadline = SimInstant::now() + CONVERGE;
+        let deadline = SimInstant::now() + CONVERGENCE_TIMEOUT;
         loop {
             assert!(SimInstant::now() < deadline, "does not serve after everything was healed");
             let leader = self.logs().into_iter().find(|(_, log)| log.status().is_leader);
             if let Some((node, log)) = leader {
-                take_office(&log, node).await;
+                begin_master_term(&log, node).await;
                 if submit(&log, "last").await.is_ok() {
                     break;
                 }
@@ -391,10 +391,10 @@ impl World {
 
 pub async fn propose(log: &Arc<dyn Log>, command: Command) -> Result<(u64, Applied), ProposeError> {
     let state = log.state();
-    let office = Some(state.office.map_or(0, |office| office.term));
+    let master_term = Some(state.master_term.map_or(0, |master_term| master_term.term));
     let (incarnation, at) = (state.incarnation, Timestamp(1));
     drop(state);
-    let mut done = log.propose(Proposal { incarnation, office, at, commands: vec![command] }).await?;
+    let mut done = log.propose(Proposal { incarnation, master_term, at, commands: vec![command] }).await?;
     Ok((done.index, done.applied.remove(0)))
 }
 
@@ -406,43 +406,46 @@ pub async fn submit(log: &Arc<dyn Log>, user: &str) -> Result<(u64, model::JobId
 }
 
 /// Starts a master term, as a new master does.
-pub async fn take_office(log: &Arc<dyn Log>, node: u64) {
+pub async fn begin_master_term(log: &Arc<dyn Log>, node: u64) {
     let status = log.status();
-    let held = log.state().office.is_some_and(|office| office.node.0 == node && office.term == status.term);
-    if status.is_leader && !held {
+    let is_master = log
+        .state()
+        .master_term
+        .is_some_and(|master_term| master_term.node.0 == node && master_term.term == status.term);
+    if status.is_leader && !is_master {
         // A failure shows in the result of the next proposal.
-        let _ = propose(log, Command::TakeOffice { node: NodeId(node), term: status.term }).await;
+        let _ = propose(log, Command::BeginMasterTerm { node: NodeId(node), term: status.term }).await;
     }
 }
 
 /// Bootstraps a cluster of three voters as an administrator would, without faults.
-pub async fn found(world: &World) {
-    world.inner().calm = true;
+pub async fn bootstrap(world: &World) {
+    world.inner().is_lossless = true;
     for node in 1..=NODES {
         world.start(node).await;
     }
     let one = world.log(1).unwrap();
     one.bootstrap(info(1)).await.unwrap();
     propose(&one, init()).await.unwrap();
-    take_office(&one, 1).await;
+    begin_master_term(&one, 1).await;
     for node in 2..=NODES {
         let token = Uuid::from_u128(0x1000 + u128::from(node));
         let is_server = world.inner().witness != Some(node);
         let new = model::NewNode { master_capable: is_server, vm_capable: is_server, ..new_node(node) };
-        let permit = Command::AddToken { id: token, secret_sha256: String::new(), node: new, expires: Timestamp(9) };
-        propose(&one, permit).await.unwrap();
+        let add_token = Command::AddToken { id: token, secret_sha256: String::new(), node: new, expires: Timestamp(9) };
+        propose(&one, add_token).await.unwrap();
         propose(&one, Command::AddNode { token }).await.unwrap();
-        one.add_learner(NodeId(node), info(node), CONVERGE).await.unwrap();
+        one.add_learner(NodeId(node), info(node), CONVERGENCE_TIMEOUT).await.unwrap();
     }
-    one.set_voters((1..=NODES).map(NodeId).collect(), CONVERGE).await.unwrap();
-    world.inner().calm = false;
+    one.set_voters((1..=NODES).map(NodeId).collect(), CONVERGENCE_TIMEOUT).await.unwrap();
+    world.inner().is_lossless = false;
 }
 
 /// Runs one history. Panics if an invariant is violated.
 pub async fn history() -> Outcome {
     let began = SimInstant::now();
     let world = World::default();
-    found(&world).await;
+    bootstrap(&world).await;
     for _ in 0..STEPS {
         world.step().await;
         world.check();

@@ -2,8 +2,8 @@
 
 use std::io;
 
-use agent::home::StateDirError;
-use mirror::keeper::KeeperError;
+use agent::state_dir::StateDirError;
+use mirror::manager::ReplicaManagerError;
 use protocol::Failure;
 
 /// Why the daemon does not start.
@@ -32,7 +32,7 @@ pub enum StartError {
     Tls(#[from] rpc::tls::TlsError),
     /// Mirrored disks can't be served.
     #[error("mirrored disks can't be served on this node")]
-    Mirror(#[from] KeeperError),
+    Mirror(#[from] ReplicaManagerError),
     /// The runtime refused a socket.
     #[error("the port of the API can't be served")]
     Serve(#[source] io::Error),
@@ -41,5 +41,5 @@ pub enum StartError {
     Agent(Failure),
     /// The new cluster's first Raft log entries could not be committed.
     #[error("the cluster could not be initialized: {0}")]
-    Founding(String),
+    Bootstrap(String),
 }

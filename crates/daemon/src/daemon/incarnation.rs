@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use agent::greeting::{Greeting, greet_all};
-use agent::{Member, home, now};
+use agent::{Member, now, state_dir};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use model::{NodeId, State, Uuid};
@@ -13,46 +13,47 @@ use protocol::wire::{NodeStatus, Recovery};
 use rpc::{Client, Identity};
 use tokio::sync::watch;
 
-use super::{Apart, Daemon, StartError};
-use crate::recovery::look;
+use super::{Daemon, Diverged, StartError};
+use crate::recovery::assessment;
 use crate::recovery::rejoin::{self, Verdict};
 
 /// Timeout for asking other nodes for their incarnation.
-const GREETING: Duration = Duration::from_millis(700);
+const GREETING_TIMEOUT: Duration = Duration::from_millis(700);
 /// Interval for asking again while this node cannot proceed without an answer.
-const GREET_AGAIN: Duration = Duration::from_secs(1);
+const GREETING_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for this node to become master after forced recovery.
-const OFFICE: Duration = Duration::from_secs(15);
+const BECOME_MASTER_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long to wait for the master IP afterwards. A timeout is not an error.
-const ADDRESS: Duration = Duration::from_secs(5);
+const MASTER_IP_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Daemon {
     /// Resumes the node's cluster membership. A voter first asks the others whether they continued without it;
     /// otherwise it could elect a master of the old incarnation, alone or with other returning voters.
-    pub(super) async fn go_on(self: &Arc<Self>, identity: Arc<Identity>) -> Result<(), StartError> {
+    pub(super) async fn resume_membership(self: &Arc<Self>, identity: Arc<Identity>) -> Result<(), StartError> {
         let store = self.open_store(&identity).await?;
-        let held = consensus::held(&store).map_err(StartError::Rejoin)?;
+        let held = consensus::read_contents(&store).map_err(StartError::Rejoin)?;
         let id = NodeId(identity.node_id());
         if held.voters.contains(&id) && held.state.nodes.len() > 1 {
             let own = Greeting::new(held.incarnation, &held.state);
             let client = Client::new(Arc::clone(&identity));
             // A sole voter becomes master unaided, and would restart its guests after a boot, so it asks for longer.
             let was_off = held.state.nodes.get(&id).is_some_and(|node| node.boot != self.config.boot);
-            let patience =
-                if was_off && held.voters.len() == 1 { agent::tolerance::lease(&held.state) } else { Duration::ZERO };
+            let timeout =
+                if was_off && held.voters.len() == 1 { agent::remus::lease(&held.state) } else { Duration::ZERO };
             let begun = tokio::time::Instant::now();
             let answers = loop {
                 let answers =
-                    greet_all(&client, &own, &held.state, id, self.config.node_port, GREETING.max(patience)).await;
-                if !answers.is_empty() || begun.elapsed() >= patience {
+                    greet_all(&client, &own, &held.state, id, self.config.node_port, GREETING_TIMEOUT.max(timeout))
+                        .await;
+                if !answers.is_empty() || begun.elapsed() >= timeout {
                     break answers;
                 }
-                tokio::time::sleep(GREET_AGAIN).await;
+                tokio::time::sleep(GREETING_RETRY_INTERVAL).await;
             };
-            let verdict = rejoin::judge(&own, &held.state, id, &self.config.boot, held.highest_seen, &answers);
-            if verdict != Verdict::GoOn {
+            let verdict = rejoin::decide(&own, &held.state, id, &self.config.boot, held.highest_seen, &answers);
+            if verdict != Verdict::Continue {
                 drop(store);
-                return self.yield_to(identity, &held, verdict).await;
+                return self.apply_verdict(identity, &held, verdict).await;
             }
         }
         let log = self.start_log(&identity, store).await?;
@@ -60,25 +61,25 @@ impl Daemon {
     }
 
     /// Acts on the verdict about this node's incarnation. The Raft log must be closed.
-    fn yield_to<'a>(
+    fn apply_verdict<'a>(
         self: &'a Arc<Self>,
         identity: Arc<Identity>,
-        held: &'a consensus::Held,
+        held: &'a consensus::StoreContents,
         verdict: Verdict,
     ) -> BoxFuture<'a, Result<(), StartError>> {
         async move {
             let n = held.incarnation.n;
             match verdict {
-                Verdict::GoOn => {
+                Verdict::Continue => {
                     let log = self.open_log(&identity).await?;
                     self.enter(identity, log).await
                 }
                 Verdict::Rejoin { into, fork_point } => {
-                    let (dir, keep) = (self.home.make_log_dir()?, self.home.saved_log(n));
+                    let (dir, keep) = (self.state_dir.make_log_dir()?, self.state_dir.saved_log(n));
                     let id = NodeId(identity.node_id());
                     // Discarding the log loses the verifying keys, and new ones must not come from a witness.
                     let servers = held.state.nodes.iter().filter(|(_, node)| !node.is_witness()).map(|(id, _)| *id);
-                    self.home.set_bootstrap_peers(held.state.is_authenticated().then(|| servers.collect()))?;
+                    self.state_dir.set_bootstrap_peers(held.state.is_authenticated().then(|| servers.collect()))?;
                     let surplus =
                         consensus::discard(&dir, id, into, fork_point, &keep).await.map_err(StartError::Rejoin)?;
                     tracing::warn!(
@@ -87,18 +88,18 @@ impl Daemon {
                         kept = %keep.display(),
                         "the cluster was force-recovered while this node was off; saved the old Raft log, and rejoining"
                     );
-                    let path = self.home.surplus(n);
-                    rejoin::report(&path, &surplus).map_err(home::failed("write", &path))?;
+                    let path = self.state_dir.diverged_report(n);
+                    rejoin::report(&path, &surplus).map_err(state_dir::failed("write", &path))?;
                     let log = self.open_log(&identity).await?;
                     self.enter(identity, log).await
                 }
                 Verdict::Conflict(why) => {
                     rejoin::pause_guests(&self.agent).await;
-                    self.stand_apart(held, &identity, why).await;
+                    self.mark_diverged(held, &identity, why).await;
                     Ok(())
                 }
                 Verdict::Wait(why) => {
-                    self.stand_apart(held, &identity, why).await;
+                    self.mark_diverged(held, &identity, why).await;
                     tokio::spawn(wait_for_others(Arc::downgrade(self), identity, held.clone()));
                     Ok(())
                 }
@@ -107,49 +108,53 @@ impl Daemon {
         .boxed()
     }
 
-    async fn stand_apart(&self, held: &consensus::Held, identity: &Identity, why: String) {
+    async fn mark_diverged(&self, held: &consensus::StoreContents, identity: &Identity, why: String) {
         tracing::error!(why, "this node is excluded from its cluster");
         let state = &held.state;
         let status = NodeStatus {
             version: protocol::VERSION.into(),
             node: Some(state.node_name(NodeId(identity.node_id()))),
             cluster: state.cluster.as_ref().map(|cluster| cluster.name.clone()),
-            master: state.office.map(|office| state.node_name(office.node)),
+            master: state.master_term.map(|master_term| state.node_name(master_term.node)),
             has_master: false,
             incarnation: held.incarnation.n,
-            term: state.office.map_or(0, |office| office.term),
+            term: state.master_term.map_or(0, |master_term| master_term.term),
             voters: held.voters.iter().map(|id| state.node_name(*id)).collect(),
         };
-        *self.apart.lock().await = Some(Apart { why, status });
+        *self.diverged.lock().await = Some(Diverged { why, status });
     }
 
     /// Handles contact with a member of a newer incarnation.
-    async fn overtaken(self: &Arc<Self>, member: &Arc<Member>, met: (NodeId, Greeting)) -> Result<(), StartError> {
+    async fn on_newer_incarnation(
+        self: &Arc<Self>,
+        member: &Arc<Member>,
+        met: (NodeId, Greeting),
+    ) -> Result<(), StartError> {
         let _changing = self.changing.lock().await;
         let status = member.log.status();
         if status.voters.len() > 1 && master::has_master(member, &member.state()) {
             // A forced recovery elsewhere does not dissolve a working majority. The operator must decide which side
             // stays.
-            member.stands_apart(met.0);
+            member.mark_diverged(met.0);
             return Ok(());
         }
-        let _between = Between::new(&self.between);
-        let left = self.phase.write().await.take_if(|inside| Arc::ptr_eq(&inside.control.member, member));
-        let Some(inside) = left else { return Ok(()) };
+        let _transition = TransitionGuard::new(&self.in_transition);
+        let left = self.phase.write().await.take_if(|membership| Arc::ptr_eq(&membership.control.member, member));
+        let Some(membership) = left else { return Ok(()) };
         let own = Greeting::of(member);
         let state = member.state();
-        let verdict = rejoin::judge(&own, &state, member.id, &self.config.boot, met.1.incarnation.n, &[met]);
+        let verdict = rejoin::decide(&own, &state, member.id, &self.config.boot, met.1.incarnation.n, &[met]);
         if matches!(verdict, Verdict::Conflict(_)) {
             rejoin::pause_guests(&self.agent).await;
         }
-        let held = consensus::Held {
+        let held = consensus::StoreContents {
             incarnation: own.incarnation,
             highest_seen: own.incarnation.n,
             state: State::clone(&state),
             voters: status.voters,
         };
-        self.stop(inside).await;
-        self.yield_to(Arc::clone(&member.identity), &held, verdict).await
+        self.stop(membership).await;
+        self.apply_verdict(Arc::clone(&member.identity), &held, verdict).await
     }
 
     /// Answers [`Request::Recover`](protocol::wire::Request::Recover).
@@ -160,7 +165,7 @@ impl Daemon {
         commit: bool,
     ) -> Result<Recovery, Failure> {
         if !commit {
-            return look::look(member).await;
+            return assessment::assess(member).await;
         }
         // In a separate task, so that it completes even if the client disconnects.
         let (daemon, off) = (Arc::clone(self), off.to_vec());
@@ -173,17 +178,17 @@ impl Daemon {
     /// Makes this node the master alone, in a new incarnation of the cluster (protocol, section 11).
     async fn recover_now(self: &Arc<Self>, off: &[String]) -> Result<Recovery, Failure> {
         let _changing = self.changing.lock().await;
-        let Some(member) = self.member().await.filter(|_| !*self.ending.borrow()) else {
+        let Some(member) = self.member().await.filter(|_| !*self.stopping.borrow()) else {
             return Err(Failure::failed("This node has left its cluster, or its daemon is being stopped"));
         };
-        let mut found = look::look(&member).await?;
-        let off = look::permit(&member.state(), &found, off)?;
-        let _between = Between::new(&self.between);
-        let Some(inside) = self.phase.write().await.take() else {
+        let mut found = assessment::assess(&member).await?;
+        let off = assessment::check_preconditions(&member.state(), &found, off)?;
+        let _transition = TransitionGuard::new(&self.in_transition);
+        let Some(membership) = self.phase.write().await.take() else {
             return Err(Failure::failed("This node has left its cluster"));
         };
-        self.stop(inside).await;
-        let recovered = self.found_anew(&member, off).await;
+        self.stop(membership).await;
+        let recovered = self.force_recovery(&member, off).await;
         let entered = async {
             let log = self.open_log(&member.identity).await?;
             self.enter(Arc::clone(&member.identity), log).await
@@ -199,28 +204,28 @@ impl Daemon {
             return Err(Failure::failed("this node left its cluster immediately"));
         };
         let member = &control.member;
-        let mut offices = control.office.subscribe();
-        match tokio::time::timeout(OFFICE, offices.wait_for(Option::is_some)).await {
+        let mut master_terms = control.master_term.subscribe();
+        match tokio::time::timeout(BECOME_MASTER_TIMEOUT, master_terms.wait_for(Option::is_some)).await {
             Ok(Ok(_)) => {}
             _ => {
                 return Err(Failure::failed(format!(
                     "This node now runs alone, in incarnation {incarnation} of the cluster, but did not become master \
                      within {} s; see its daemon log",
-                    OFFICE.as_secs()
+                    BECOME_MASTER_TIMEOUT.as_secs()
                 )));
             }
         }
         let mut views = member.log.watch();
         let holds = views.wait_for(|view| view.state.address_owner == Some(member.id));
         // The master keeps trying, and nothing else depends on it.
-        drop(tokio::time::timeout(ADDRESS, holds).await);
+        drop(tokio::time::timeout(MASTER_IP_TIMEOUT, holds).await);
         Ok(found)
     }
 
-    async fn found_anew(&self, member: &Member, off: Vec<NodeId>) -> Result<u64, Failure> {
+    async fn force_recovery(&self, member: &Member, off: Vec<NodeId>) -> Result<u64, Failure> {
         let failed =
             |error: &dyn std::error::Error| Failure::failed(format!("Nothing was changed: {}", crate::chain(error)));
-        let dir = self.home.make_log_dir().map_err(|error| failed(&error))?;
+        let dir = self.state_dir.make_log_dir().map_err(|error| failed(&error))?;
         let names: Vec<String> = off.iter().map(|id| member.state().node_name(*id)).collect();
         let recovered =
             consensus::recover(&dir, member.id, Uuid::new_v4(), off, now(), Some(member.signer.clone())).await;
@@ -235,24 +240,24 @@ impl Daemon {
     }
 
     /// Waits until no transition between incarnations is in progress.
-    pub(super) async fn settled(&self) {
-        let mut between = self.between.subscribe();
+    pub(super) async fn wait_for_transition(&self) {
+        let mut in_transition = self.in_transition.subscribe();
         // The sender lives as long as this daemon.
-        let _ = between.wait_for(|between| !*between).await;
+        let _ = in_transition.wait_for(|in_transition| !*in_transition).await;
     }
 }
 
 /// Marks a transition between two incarnations for as long as it exists.
-struct Between<'a>(&'a watch::Sender<bool>);
+struct TransitionGuard<'a>(&'a watch::Sender<bool>);
 
-impl<'a> Between<'a> {
-    fn new(between: &'a watch::Sender<bool>) -> Self {
-        between.send_replace(true);
-        Self(between)
+impl<'a> TransitionGuard<'a> {
+    fn new(in_transition: &'a watch::Sender<bool>) -> Self {
+        in_transition.send_replace(true);
+        Self(in_transition)
     }
 }
 
-impl Drop for Between<'_> {
+impl Drop for TransitionGuard<'_> {
     fn drop(&mut self) {
         self.0.send_replace(false);
     }
@@ -260,36 +265,36 @@ impl Drop for Between<'_> {
 
 /// Watches for members of a newer incarnation of the cluster.
 pub(super) async fn watch_incarnation(daemon: Weak<Daemon>, member: Arc<Member>) {
-    let met = member.is_overtaken().await;
+    let met = member.wait_for_newer_incarnation().await;
     // In a separate task, because leaving aborts this one.
     tokio::spawn(async move {
         let Some(daemon) = daemon.upgrade() else { return };
-        if let Err(error) = daemon.overtaken(&member, met).await {
+        if let Err(error) = daemon.on_newer_incarnation(&member, met).await {
             daemon.failed.send_replace(Some(crate::chain(&error)));
         }
     });
 }
 
 /// Polls the other nodes until one of the newer incarnation answers, then joins it.
-async fn wait_for_others(daemon: Weak<Daemon>, identity: Arc<Identity>, held: consensus::Held) {
+async fn wait_for_others(daemon: Weak<Daemon>, identity: Arc<Identity>, held: consensus::StoreContents) {
     let id = NodeId(identity.node_id());
     let own = Greeting::new(held.incarnation, &held.state);
     let client = Client::new(Arc::clone(&identity));
     loop {
-        tokio::time::sleep(GREET_AGAIN).await;
+        tokio::time::sleep(GREETING_RETRY_INTERVAL).await;
         let Some(daemon) = daemon.upgrade() else { return };
-        let answers = greet_all(&client, &own, &held.state, id, daemon.config.node_port, GREETING).await;
-        let verdict = rejoin::judge(&own, &held.state, id, &daemon.config.boot, held.highest_seen, &answers);
+        let answers = greet_all(&client, &own, &held.state, id, daemon.config.node_port, GREETING_TIMEOUT).await;
+        let verdict = rejoin::decide(&own, &held.state, id, &daemon.config.boot, held.highest_seen, &answers);
         if matches!(verdict, Verdict::Wait(_)) {
             continue;
         }
         let _changing = daemon.changing.lock().await;
-        if *daemon.ending.borrow() {
+        if *daemon.stopping.borrow() {
             return;
         }
-        let _between = Between::new(&daemon.between);
-        *daemon.apart.lock().await = None;
-        if let Err(error) = daemon.yield_to(identity, &held, verdict).await {
+        let _transition = TransitionGuard::new(&daemon.in_transition);
+        *daemon.diverged.lock().await = None;
+        if let Err(error) = daemon.apply_verdict(identity, &held, verdict).await {
             daemon.failed.send_replace(Some(crate::chain(&error)));
         }
         return;

@@ -1,9 +1,9 @@
 //! The daemon's lifecycle: outside a cluster, inside one, and the transitions between them.
 
-mod door;
 mod entry;
 mod error;
 mod incarnation;
+mod router;
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -12,12 +12,12 @@ use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
-use agent::home::{self, Home};
+use agent::state_dir::{self, StateDir};
 use agent::{Agent, CaSigner, Config, Member, is_destroyed};
 use consensus::Log;
 use futures::FutureExt as _;
 use master::ControlPlane;
-use mirror::keeper::{Keeper, KeeperConfig, KeeperError};
+use mirror::manager::{ReplicaManager, ReplicaManagerConfig, ReplicaManagerError};
 use model::NodeId;
 use protocol::Failure;
 use protocol::handle::Handle;
@@ -26,31 +26,31 @@ use rpc::{Client, Identity, Server, TlsServer};
 use tokio::sync::{Mutex, RwLock, watch};
 use tokio::task::JoinSet;
 
-use self::door::Door;
 pub use self::error::StartError;
 use self::incarnation::watch_incarnation;
+use self::router::RequestRouter;
 use crate::authority::DiskAuthority;
 use crate::joining;
 use crate::service::PeerService;
-use crate::transport::Wire;
+use crate::transport::RaftTransport;
 
 /// Time for an in-flight response to be sent before this node forgets its cluster.
-const LAST_WORDS: Duration = Duration::from_millis(300);
+const LEAVE_DELAY: Duration = Duration::from_millis(300);
 
 /// The daemon of this node.
 pub struct Daemon {
     config: Arc<Config>,
-    home: Arc<Home>,
+    state_dir: Arc<StateDir>,
     agent: Arc<Agent>,
-    phase: RwLock<Option<Inside>>,
+    phase: RwLock<Option<Membership>>,
     /// Serializes phase changes, which take too long to hold the `phase` lock that requests need.
     changing: Mutex<()>,
     /// Set while the node is briefly out of its cluster, moving to another incarnation.
-    between: watch::Sender<bool>,
+    in_transition: watch::Sender<bool>,
     /// Set while this node is excluded from its cluster.
-    apart: Mutex<Option<Apart>>,
+    diverged: Mutex<Option<Diverged>>,
     /// Set when the daemon is stopping, which aborts any phase change in progress.
-    ending: watch::Sender<bool>,
+    stopping: watch::Sender<bool>,
     /// The fatal error, if one has occurred.
     failed: watch::Sender<Option<String>>,
     /// The routes of port 5080 other than joining.
@@ -60,18 +60,18 @@ pub struct Daemon {
 }
 
 /// The status of a node that is excluded because its cluster continued without it.
-struct Apart {
+struct Diverged {
     why: String,
     status: NodeStatus,
 }
 
 /// The services of a node that is in a cluster.
-struct Inside {
+struct Membership {
     control: Arc<ControlPlane>,
     server: Server,
     api: TlsServer,
     /// The replica manager; a witness has none.
-    keeper: Option<Arc<Keeper>>,
+    replica_manager: Option<Arc<ReplicaManager>>,
     duties: JoinSet<()>,
     /// Tasks that can end the membership. Never awaited, because one of them may be the caller.
     watchers: JoinSet<()>,
@@ -82,34 +82,34 @@ struct Inside {
 /// # Errors
 /// See [`StartError`]. The node's state is unchanged in that case.
 pub async fn start(config: Config) -> Result<Arc<Daemon>, StartError> {
-    let home = Arc::new(Home::open(&config.state_dir)?);
-    for folder in [&config.run_dir, &config.log_dir] {
-        std::fs::create_dir_all(folder).map_err(home::failed("create", folder))?;
+    let state_dir = Arc::new(StateDir::open(&config.state_dir)?);
+    for dir in [&config.run_dir, &config.log_dir] {
+        std::fs::create_dir_all(dir).map_err(state_dir::failed("create", dir))?;
     }
-    let run_dir_lock = home::lock(&config.run_dir)?;
-    let identity = home.identity()?;
+    let run_dir_lock = state_dir::lock(&config.run_dir)?;
+    let identity = state_dir.identity()?;
     let config = Arc::new(config);
     let agent = Agent::start(Arc::clone(&config)).await.map_err(StartError::Agent)?;
     let daemon = Arc::new(Daemon {
         config,
-        home,
+        state_dir,
         agent,
         phase: RwLock::new(None),
         changing: Mutex::default(),
-        between: watch::Sender::new(false),
-        apart: Mutex::default(),
-        ending: watch::Sender::new(false),
+        in_transition: watch::Sender::new(false),
+        diverged: Mutex::default(),
+        stopping: watch::Sender::new(false),
         failed: watch::Sender::new(None),
         pages: joining::Pages::default(),
         _run_dir_lock: run_dir_lock,
     });
     match identity {
         Some(identity) => {
-            daemon.go_on(Arc::new(identity)).await?;
+            daemon.resume_membership(Arc::new(identity)).await?;
         }
         // Remove the leftovers of an interrupted `init`, `join` or removal.
         None => {
-            daemon.home.forget()?;
+            daemon.state_dir.wipe()?;
             daemon.agent.guard.identify(None);
         }
     }
@@ -119,7 +119,7 @@ pub async fn start(config: Config) -> Result<Arc<Daemon>, StartError> {
 impl Daemon {
     /// Returns the handle through which the API reaches the daemon.
     pub fn handle(self: &Arc<Self>) -> Arc<dyn Handle> {
-        Arc::new(Door(Arc::clone(self)))
+        Arc::new(RequestRouter(Arc::clone(self)))
     }
 
     /// Sets the routes to serve on port 5080 while the node is a member, unless it is a witness. Only the first call
@@ -142,8 +142,8 @@ impl Daemon {
 
     async fn open_store(&self, identity: &Identity) -> Result<consensus::Store, StartError> {
         let id = NodeId(identity.node_id());
-        let folder = self.home.make_log_dir()?;
-        let opened = tokio::task::spawn_blocking(move || consensus::Store::open(&folder, id, None));
+        let dir = self.state_dir.make_log_dir()?;
+        let opened = tokio::task::spawn_blocking(move || consensus::Store::open(&dir, id, None));
         match opened.await {
             Ok(store) => {
                 let store = store?;
@@ -165,10 +165,11 @@ impl Daemon {
         store: consensus::Store,
     ) -> Result<(Arc<dyn Log>, Client), StartError> {
         let client = Client::new(Arc::clone(identity));
-        store.set_signer(Arc::new(CaSigner::new(Arc::clone(&self.home.keyring), Arc::clone(identity))));
-        let caretaker = self.home.is_witness();
-        let config = consensus::Config { caretaker, ..consensus::Config::for_lease(self.home.lease_ms()) };
-        let wire = Arc::new(Wire { client: client.clone(), views: Default::default() });
+        store.set_signer(Arc::new(CaSigner::new(Arc::clone(&self.state_dir.keyring), Arc::clone(identity))));
+        let caretaker = self.state_dir.is_witness();
+        let config =
+            consensus::Config { is_witness: caretaker, ..consensus::Config::for_lease(self.state_dir.lease_ms()) };
+        let wire = Arc::new(RaftTransport { client: client.clone(), views: Default::default() });
         let log = consensus::start(store, config, wire.clone()).await?;
         wire.views.get_or_init(|| log.watch_configuration());
         Ok((log, client))
@@ -182,7 +183,7 @@ impl Daemon {
     ) -> Result<(), StartError> {
         let member = Member::new(
             Arc::clone(&self.config),
-            Arc::clone(&self.home),
+            Arc::clone(&self.state_dir),
             Arc::clone(&identity),
             log,
             client,
@@ -194,11 +195,11 @@ impl Daemon {
             Arc::new(move |peer: &rpc::PeerIdentity| member.admits(peer))
         };
         // Start this before RPCs can arrive, or an early one would fail for lack of disks.
-        let keeper = match self.home.is_witness() {
+        let replica_manager = match self.state_dir.is_witness() {
             true => None,
-            false => Some(self.keep_disks(&member, Arc::clone(&identity)).await?),
+            false => Some(self.start_replica_manager(&member, Arc::clone(&identity)).await?),
         };
-        self.agent.set_keeper(keeper.clone()).await;
+        self.agent.set_replica_manager(replica_manager.clone()).await;
         let ports = async {
             let here = |port| SocketAddr::from((self.config.listen, port));
             let service = Arc::new(PeerService(Arc::clone(&control)));
@@ -211,25 +212,25 @@ impl Daemon {
         let (server, api) = match ports.await {
             Ok(ports) => ports,
             Err(error) => {
-                self.agent.set_keeper(None).await;
+                self.agent.set_replica_manager(None).await;
                 return Err(error);
             }
         };
         let mut duties = JoinSet::new();
         crate::STATE_POOL
-            .spawn_in(&mut duties, self.essential("updating the guard", agent::attend(Arc::clone(&member))));
-        crate::STATE_POOL.spawn_in(
-            &mut duties,
-            self.essential("sending checkpoints", agent::tolerance::protect(Arc::clone(&member))),
-        );
+            .spawn_in(&mut duties, self.essential("updating the guard", agent::run_guard_updates(Arc::clone(&member))));
+        crate::STATE_POOL
+            .spawn_in(&mut duties, self.essential("sending checkpoints", agent::remus::protect(Arc::clone(&member))));
         crate::STATE_POOL
             .spawn_in(&mut duties, self.essential("resuming guests", agent::run_upkeep(Arc::clone(&member))));
         duties.spawn(self.essential("archiving jobs", master::archive::write_finished_jobs(Arc::clone(&control))));
-        crate::STATE_POOL.spawn_in(&mut duties, crate::ssconf::keep(Arc::clone(&member)));
-        duties.spawn(self.essential("leading", master::lead(Arc::clone(&control))));
-        duties.spawn(self.essential("reporting this boot", crate::lives::report_boot(Arc::clone(&member))));
-        duties.spawn(self.essential("reporting guest exits", crate::lives::report_ends(Arc::clone(&control))));
-        duties.spawn(self.essential("tracking the lease duration", master::leases::follow_length(Arc::clone(&member))));
+        crate::STATE_POOL.spawn_in(&mut duties, crate::ssconf::run_writer(Arc::clone(&member)));
+        duties.spawn(self.essential("leading", master::watch_leadership(Arc::clone(&control))));
+        duties.spawn(self.essential("reporting this boot", crate::generations::report_boot(Arc::clone(&member))));
+        duties.spawn(self.essential("reporting guest exits", crate::generations::report_exits(Arc::clone(&control))));
+        duties.spawn(
+            self.essential("tracking the lease duration", master::leases::watch_lease_duration(Arc::clone(&member))),
+        );
         duties.spawn(self.essential("tracking node addresses", crate::transport::follow_routes(Arc::clone(&member))));
         duties.spawn(self.essential("monitoring its vote", Arc::clone(&control).watch_vote()));
         let check_state = master::upgrade::compare::check_own_state(Arc::clone(&control));
@@ -238,16 +239,20 @@ impl Daemon {
         let mut watchers = JoinSet::new();
         watchers.spawn(watch_membership(Arc::downgrade(self), Arc::clone(&member)));
         watchers.spawn(watch_incarnation(Arc::downgrade(self), Arc::clone(&member)));
-        *self.phase.write().await = Some(Inside { control, server, api, keeper, duties, watchers });
+        *self.phase.write().await = Some(Membership { control, server, api, replica_manager, duties, watchers });
         Ok(())
     }
 
     /// Opens this node's replicas, and serves them according to the replicated state.
-    async fn keep_disks(&self, member: &Arc<Member>, identity: Arc<Identity>) -> Result<Arc<Keeper>, KeeperError> {
-        let config = KeeperConfig {
+    async fn start_replica_manager(
+        &self,
+        member: &Arc<Member>,
+        identity: Arc<Identity>,
+    ) -> Result<Arc<ReplicaManager>, ReplicaManagerError> {
+        let config = ReplicaManagerConfig {
             node: member.id,
             boot: self.config.boot.clone(),
-            folder: self.config.replicas(),
+            dir: self.config.replicas(),
             run_dir: self.config.run_dir.join("mirror"),
             listen: SocketAddr::from((self.config.listen, self.config.mirror_port)),
             port: self.config.mirror_port,
@@ -258,7 +263,7 @@ impl Daemon {
             strict: self.agent.arming.strict(),
             exempt: self.agent.exemption.watch(),
         };
-        Keeper::start(config, identity, Arc::new(DiskAuthority::new(member)), drbd::start).await
+        ReplicaManager::start(config, identity, Arc::new(DiskAuthority::new(member)), drbd::start).await
     }
 
     /// Wraps a task that a member cannot do without. If it panics, the daemon exits instead of running half-functional.
@@ -277,11 +282,11 @@ impl Daemon {
     /// Leaves and forgets the cluster of `member`, unless that has already happened. Guests are not stopped; the
     /// cluster has dealt with them beforehand.
     async fn leave(&self, member: &Arc<Member>) -> Result<(), StartError> {
-        let left = self.phase.write().await.take_if(|inside| Arc::ptr_eq(&inside.control.member, member));
-        let Some(inside) = left else { return Ok(()) };
-        self.stop(inside).await;
-        let forgotten = self.home.forget();
-        self.agent.arming.read();
+        let left = self.phase.write().await.take_if(|membership| Arc::ptr_eq(&membership.control.member, member));
+        let Some(membership) = left else { return Ok(()) };
+        self.stop(membership).await;
+        let forgotten = self.state_dir.wipe();
+        self.agent.arming.reload();
         self.agent.exemption.forget().await;
         self.agent.guard.identify(None);
         Ok(forgotten?)
@@ -290,34 +295,34 @@ impl Daemon {
     /// Stops the daemon cleanly: aborts work in progress, removes the master IP and closes the Raft log. Guests keep
     /// running.
     pub async fn shutdown(&self) {
-        self.ending.send_replace(true);
+        self.stopping.send_replace(true);
         let _changing = self.changing.lock().await;
-        if let Some(inside) = self.phase.write().await.take() {
-            self.stop(inside).await;
+        if let Some(membership) = self.phase.write().await.take() {
+            self.stop(membership).await;
         }
     }
 
     /// Stops all services of a cluster member.
-    async fn stop(&self, mut inside: Inside) {
-        inside.watchers.abort_all();
-        inside.duties.shutdown().await;
-        self.agent.set_keeper(None).await;
-        if let Some(keeper) = &inside.keeper {
+    async fn stop(&self, mut membership: Membership) {
+        membership.watchers.abort_all();
+        membership.duties.shutdown().await;
+        self.agent.set_replica_manager(None).await;
+        if let Some(replica_manager) = &membership.replica_manager {
             // Before the Raft log closes, so that it can still commit its changes.
-            keeper.shutdown().await;
+            replica_manager.shutdown().await;
         }
         // The task that would add it again has stopped.
         if let Err(failure) = self.agent.address.release().await {
             tracing::error!(failure = failure.text, "cannot remove the master IP from this node");
         }
-        inside.server.shutdown().await;
-        inside.api.shutdown().await;
-        inside.control.member.log.shutdown().await;
+        membership.server.shutdown().await;
+        membership.api.shutdown().await;
+        membership.control.member.log.shutdown().await;
     }
 
     /// Runs a phase change, and aborts it if the daemon is stopping.
-    async fn unless_ending(&self, change: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
-        let mut ending = self.ending.subscribe();
+    async fn unless_stopping(&self, change: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+        let mut ending = self.stopping.subscribe();
         tokio::select! {
             biased;
             _ = ending.wait_for(|ending| *ending) => Err(Failure::failed("The daemon of this node is being stopped")),
@@ -326,11 +331,11 @@ impl Daemon {
     }
 
     async fn control(&self) -> Option<Arc<ControlPlane>> {
-        self.phase.read().await.as_ref().map(|inside| Arc::clone(&inside.control))
+        self.phase.read().await.as_ref().map(|membership| Arc::clone(&membership.control))
     }
 
     async fn member(&self) -> Option<Arc<Member>> {
-        self.phase.read().await.as_ref().map(|inside| Arc::clone(&inside.control.member))
+        self.phase.read().await.as_ref().map(|membership| Arc::clone(&membership.control.member))
     }
 }
 
@@ -355,16 +360,16 @@ async fn watch_membership(daemon: Weak<Daemon>, member: Arc<Member>) {
         let nodes: BTreeSet<NodeId> = state.nodes.keys().copied().collect();
         if !known.is_subset(&nodes)
             && let Some(daemon) = daemon.upgrade()
-            && let Some(inside) = &*daemon.phase.read().await
+            && let Some(membership) = &*daemon.phase.read().await
         {
-            inside.server.recheck();
+            membership.server.recheck();
         }
         known = nodes;
         if let (Some(node), Some(daemon)) = (state.nodes.get(&member.id), daemon.upgrade()) {
-            daemon.home.mark_witness(node.is_witness());
+            daemon.state_dir.mark_witness(node.is_witness());
             if state.is_authenticated()
-                && daemon.home.bootstrap_peers().is_some()
-                && let Err(error) = daemon.home.set_bootstrap_peers(None)
+                && daemon.state_dir.bootstrap_peers().is_some()
+                && let Err(error) = daemon.state_dir.set_bootstrap_peers(None)
             {
                 tracing::error!(
                     error = crate::chain(&error),
@@ -382,7 +387,7 @@ async fn watch_membership(daemon: Weak<Daemon>, member: Arc<Member>) {
             () = member.told_to_leave() => break,
         }
     }
-    tokio::time::sleep(LAST_WORDS).await;
+    tokio::time::sleep(LEAVE_DELAY).await;
     let Some(daemon) = daemon.upgrade() else { return };
     // In a separate task, because leaving aborts this one.
     tokio::spawn(async move {

@@ -8,14 +8,14 @@ use std::path::Path;
 use agent::Agent;
 use agent::greeting::{Greeting, Relation};
 use consensus::Surplus;
-use hypervisor::Carrier;
+use hypervisor::VmId;
 use model::{ForkPoint, Incarnation, NodeId, State, params};
 
 /// A member's decision after comparing incarnations.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// No newer incarnation is known: continue.
-    GoOn,
+    Continue,
     /// The machine has rebooted since: discard the Raft log after the fork point, and join the newer incarnation.
     Rejoin {
         /// The incarnation to join.
@@ -31,7 +31,7 @@ pub enum Verdict {
 
 /// Decides what this member does, given the others' greetings. `state` has its whole Raft log applied, `boot` is the
 /// machine's current boot ID, and `highest_seen` is the highest incarnation number that it has ever seen.
-pub fn judge(
+pub fn decide(
     own: &Greeting,
     state: &State,
     me: NodeId,
@@ -52,7 +52,7 @@ pub fn judge(
     };
     // A witness's greeting alone never makes a node discard its log (protocol, A6).
     let Some((node, into, fork_point)) = newer.max_by_key(|(node, into, _)| (state.trusts(*node), into.n)) else {
-        return if highest_seen > own.incarnation.n { wait(highest_seen) } else { Verdict::GoOn };
+        return if highest_seen > own.incarnation.n { wait(highest_seen) } else { Verdict::Continue };
     };
     // If the state records the current boot ID, the machine has not rebooted since it was active in this incarnation.
     match state.nodes.get(&me).is_some_and(|own| own.boot == boot) {
@@ -77,9 +77,9 @@ pub async fn pause_guests(agent: &Agent) {
     for (name, _) in params::HYPERVISORS {
         let Ok(hypervisor) = agent.hypervisor(name) else { continue };
         for running in hypervisor.list().await {
-            let stopped = match &running.carrier {
+            let stopped = match &running.vm_id {
                 None => hypervisor.pause(&running.run).await.map_err(|error| crate::chain(&error)),
-                Some(carrier) => stop(carrier).map_err(|error| error.to_string()),
+                Some(vm_id) => stop(vm_id).map_err(|error| error.to_string()),
             };
             match stopped {
                 Ok(()) => tracing::warn!(instance = running.instance, run = running.run, "paused"),
@@ -91,9 +91,9 @@ pub async fn pause_guests(agent: &Agent) {
     }
 }
 
-fn stop(carrier: &Carrier) -> io::Result<()> {
+fn stop(vm_id: &VmId) -> io::Result<()> {
     // A process that has exited needs no stopping.
-    carrier.open()?.map_or(Ok(()), |grip| grip.stop())
+    vm_id.open()?.map_or(Ok(()), |handle| handle.stop())
 }
 
 /// Saves the Raft entries beyond the fork point to `path`, one per line. Creates no file if there are none.
@@ -140,16 +140,16 @@ mod tests {
         state.nodes.get_mut(&NodeId(1)).unwrap().boot = "now".into();
         let own = Greeting { incarnation: inc(1), lineage: Some(Vec::new()), is_led: true };
         let answers: Vec<_> = met.iter().map(|greeting| (NodeId(2), greeting.clone())).collect();
-        judge(&own, &state, NodeId(1), boot, highest_seen, &answers)
+        decide(&own, &state, NodeId(1), boot, highest_seen, &answers)
     }
 
     #[test]
-    fn who_was_off_joins_again_and_who_was_not_stops() {
+    fn a_rebooted_node_rejoins_and_one_that_kept_running_stops() {
         let same = Greeting { incarnation: inc(1), lineage: Some(Vec::new()), is_led: true };
         let newer = Greeting { incarnation: inc(2), lineage: Some(vec![(inc(1), END)]), is_led: true };
         let newest = Greeting { incarnation: inc(3), lineage: Some(vec![(inc(1), END), (inc(2), END)]), is_led: true };
-        assert_eq!(verdict("later", 1, &[]), Verdict::GoOn);
-        assert_eq!(verdict("later", 1, std::slice::from_ref(&same)), Verdict::GoOn);
+        assert_eq!(verdict("later", 1, &[]), Verdict::Continue);
+        assert_eq!(verdict("later", 1, std::slice::from_ref(&same)), Verdict::Continue);
         assert_eq!(
             verdict("later", 1, &[same.clone(), newer.clone()]),
             Verdict::Rejoin { into: inc(2), fork_point: END }
@@ -164,19 +164,19 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_not_given_up_on_the_word_of_a_witness() {
+    fn a_witness_alone_cannot_make_a_node_discard_its_log() {
         let mut state = model::testing::cluster_of("ccw");
         state.keys = Some(model::Keys { encryption: Uuid::nil(), drbd: None, verifying: ["key".into()].into() });
         let own = Greeting { incarnation: inc(1), lineage: Some(Vec::new()), is_led: false };
         let newer = |n| Greeting { incarnation: inc(n), lineage: Some(vec![(inc(1), END)]), is_led: true };
-        let verdict = |answers: &[(NodeId, Greeting)]| judge(&own, &state, NodeId(1), "later", 1, answers);
+        let verdict = |answers: &[(NodeId, Greeting)]| decide(&own, &state, NodeId(1), "later", 1, answers);
         assert!(matches!(verdict(&[(NodeId(3), newer(2))]), Verdict::Wait(_)));
         let both = [(NodeId(3), newer(9)), (NodeId(2), newer(2))];
         assert_eq!(verdict(&both), Verdict::Rejoin { into: inc(2), fork_point: END });
     }
 
     #[test]
-    fn what_was_alone_in_the_log_is_written_down() {
+    fn discarded_entries_are_saved_to_a_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log.1.beyond");
         report(&path, &[]).unwrap();

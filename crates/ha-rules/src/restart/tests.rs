@@ -19,7 +19,7 @@ fn crashed(before: &[(u64, u64)]) -> State {
             let mut times = if number == 1 { 1 } else { 6 };
             while times > 0 {
                 times -= 1;
-                let crash = Happening::Crashed {
+                let crash = HistoryEvent::Crashed {
                     instance: vm(number),
                     name: format!("vm{number}"),
                     node: NodeId(*node),
@@ -53,7 +53,7 @@ fn two_restarts_then_the_other_node_and_an_end() {
         ("six", &[(5, 1), (4, 1), (3, 1), (2, 2), (1, 2)], given_up()),
         ("six, the first of them forgotten", &[(10, 1), (4, 1), (3, 1), (2, 2), (1, 2)], Verdict::Restart),
     ] {
-        assert_eq!(judge(&crashed(before), vm(1), Timestamp(NOW), &BTreeMap::new()), verdict, "{what}");
+        assert_eq!(decide(&crashed(before), vm(1), Timestamp(NOW), &BTreeMap::new()), verdict, "{what}");
     }
 }
 
@@ -62,19 +62,19 @@ fn it_moves_only_where_its_data_is_and_it_is_welcome() {
     let before = &[(2, 1), (1, 1)];
     let mut state = crashed(before);
     outdate(&mut state, 1, 2);
-    assert_eq!(judge(&state, vm(1), Timestamp(NOW), &BTreeMap::new()), Verdict::Restart, "no data there");
+    assert_eq!(decide(&state, vm(1), Timestamp(NOW), &BTreeMap::new()), Verdict::Restart, "no data there");
     let mut state = crashed(before);
     let change = NodeChange { drained: Some(true), ..NodeChange::default() };
     run(&mut state, Command::ModifyNode { node: NodeId(2), change });
-    assert_eq!(judge(&state, vm(1), Timestamp(NOW), &BTreeMap::new()), Verdict::Restart, "drained");
-    assert!(matches!(judge(&state, vm(7), Timestamp(NOW), &BTreeMap::new()), Verdict::GiveUp(_)), "it is gone");
+    assert_eq!(decide(&state, vm(1), Timestamp(NOW), &BTreeMap::new()), Verdict::Restart, "drained");
+    assert!(matches!(decide(&state, vm(7), Timestamp(NOW), &BTreeMap::new()), Verdict::GiveUp(_)), "it is gone");
 }
 
 #[test]
 fn it_is_not_restarted_on_a_node_that_lacks_its_data() {
     let mut state = crashed(&[]);
     outdate(&mut state, 1, 1);
-    assert_eq!(judge(&state, vm(1), Timestamp(NOW), &BTreeMap::new()), Verdict::Leave(NodeId(2)));
+    assert_eq!(decide(&state, vm(1), Timestamp(NOW), &BTreeMap::new()), Verdict::Leave(NodeId(2)));
 }
 
 #[test]
@@ -83,5 +83,5 @@ fn it_waits_for_the_node_that_may_have_written_alone() {
     run(&mut state, Command::Disarm { node: NodeId(1) });
     crate::testing::boot(&mut state, 1, "second");
     state.nodes.get_mut(&NodeId(1)).unwrap().offline = true;
-    assert_eq!(judge(&state, vm(1), Timestamp(NOW), &BTreeMap::new()), Verdict::Restart);
+    assert_eq!(decide(&state, vm(1), Timestamp(NOW), &BTreeMap::new()), Verdict::Restart);
 }

@@ -8,8 +8,8 @@ use crate::testing::{add, add_diskless, boot, cluster, outdate, run, vm};
 fn die(state: &mut State, number: u64) {
     let node = NodeId(number);
     let evidence = Evidence::LeaseEnded { silent_ms: 1460, wait_ms: 1451, of_older_master: false, voters: vec![] };
-    let life = state.nodes[&node].life;
-    run(state, Command::NodeDead { node, life, evidence });
+    let generation = state.nodes[&node].generation;
+    run(state, Command::NodeDead { node, generation, evidence });
 }
 
 fn modify(state: &mut State, number: u64, change: NodeChange) {
@@ -24,7 +24,7 @@ fn drain(state: &mut State, number: u64) {
     modify(state, number, NodeChange { drained: Some(true), ..NodeChange::default() });
 }
 
-fn rooms(memory: &[(u64, u64)]) -> BTreeMap<NodeId, Host> {
+fn hosts(memory: &[(u64, u64)]) -> BTreeMap<NodeId, Host> {
     memory.iter().map(|(node, mib)| (NodeId(*node), Host::with_memory(*mib))).collect()
 }
 
@@ -226,8 +226,8 @@ fn instances_go_where_their_data_and_memory_are() {
                 add_diskless(state, 1, false);
                 add_diskless(state, 2, true);
                 die(state, 1);
-                let (node, life) = (NodeId(1), state.nodes[&NodeId(1)].life);
-                run(state, Command::NodeOff { node, life, evidence: Evidence::Watchdog { seconds: 10 } });
+                let (node, generation) = (NodeId(1), state.nodes[&NodeId(1)].generation);
+                run(state, Command::NodeOff { node, generation, evidence: Evidence::Watchdog { seconds: 10 } });
             },
             &[(2, 500), (3, 400)],
             &["vm1 -> node02: node02 can run it and 500 MiB free", "vm2 -> node03: node03 can run it and 400 MiB free"],
@@ -259,7 +259,7 @@ fn instances_go_where_their_data_and_memory_are() {
     for (what, make, memory, expected) in rows {
         let mut state = cluster();
         make(&mut state);
-        let choices = plan(&state, &rooms(memory));
+        let choices = plan(&state, &hosts(memory));
         for choice in &choices {
             // The state machine accepts every planned takeover.
             if let Ok((to, reason)) = &choice.to {
@@ -278,7 +278,7 @@ fn a_rehearsal_is_the_plan_for_one_node() {
     add(&mut state, 1, 128, 5, &[1, 2]);
     add(&mut state, 2, 128, 5, &[2, 1]);
     add(&mut state, 3, 128, 5, &[3, 1]);
-    let memory = rooms(&[(1, 1000), (2, 500)]);
+    let memory = hosts(&[(1, 1000), (2, 500)]);
     assert_eq!(
         lines(&state, rehearse(&state, NodeId(1), &memory)),
         ["vm1 -> node02: node02 has in-sync replicas and 500 MiB free"]
@@ -299,10 +299,10 @@ fn a_rehearsal_is_the_plan_for_one_node() {
 }
 
 #[test]
-fn it_goes_where_its_checkpoint_is_though_another_node_has_more_room() {
+fn the_checkpoint_node_is_preferred_over_more_free_memory() {
     let mut state = cluster();
     add(&mut state, 1, 128, 5, &[1, 2, 3]);
-    let to = |state: &State| rehearse(state, NodeId(1), &rooms(&[(2, 500), (3, 900)])).remove(0).to.unwrap().0;
+    let to = |state: &State| rehearse(state, NodeId(1), &hosts(&[(2, 500), (3, 900)])).remove(0).to.unwrap().0;
     assert_eq!(to(&state), NodeId(3));
     let instance = state.instances.get_mut(&vm(1)).unwrap();
     instance.hypervisor = "xen-pvm".into();
@@ -317,13 +317,16 @@ fn a_node_that_lacks_something_is_passed_over() {
     die(&mut state, 1);
     let need = placement::Need::Hypervisor(state.instances[&vm(1)].hypervisor.clone());
     let lacking = placement::Inventory { unmet: vec![(need, "it is not installed".into())], ..Default::default() };
-    let mut rooms = rooms(&[(2, 100), (3, 500)]);
-    rooms.get_mut(&NodeId(3)).unwrap().inventory = Some(lacking);
+    let mut hosts_by_node = hosts(&[(2, 100), (3, 500)]);
+    hosts_by_node.get_mut(&NodeId(3)).unwrap().inventory = Some(lacking);
     let nowhere =
         "vm1 stays: no node that has its data can run it: node02 has 100 MiB free; node03: it is not installed";
-    assert_eq!(lines(&state, plan(&state, &rooms)), [nowhere]);
-    rooms.insert(NodeId(2), Host::with_memory(200));
-    assert_eq!(lines(&state, plan(&state, &rooms)), ["vm1 -> node02: node02 has in-sync replicas and 200 MiB free"]);
+    assert_eq!(lines(&state, plan(&state, &hosts_by_node)), [nowhere]);
+    hosts_by_node.insert(NodeId(2), Host::with_memory(200));
+    assert_eq!(
+        lines(&state, plan(&state, &hosts_by_node)),
+        ["vm1 -> node02: node02 has in-sync replicas and 200 MiB free"]
+    );
 }
 
 #[test]
@@ -331,7 +334,7 @@ fn a_silent_node_gets_nothing_and_is_not_called_offline() {
     let mut state = cluster();
     add(&mut state, 1, 128, 5, &[1, 2]);
     add(&mut state, 2, 128, 5, &[1, 2, 3]);
-    let choices = rehearse_without(&state, NodeId(1), &rooms(&[(2, 900), (3, 500)]), &[NodeId(2)].into());
+    let choices = rehearse_without(&state, NodeId(1), &hosts(&[(2, 900), (3, 500)]), &[NodeId(2)].into());
     assert_eq!(
         lines(&state, choices),
         [

@@ -35,7 +35,7 @@ fn a_lease_needs_a_round_that_began_after_it_was_asked_for() {
 }
 
 #[test]
-fn before_office_nothing_is_granted() {
+fn nothing_is_granted_before_the_master_term_begins() {
     caught(
         Mutant::GrantBeforeOffice,
         "
@@ -49,7 +49,7 @@ fn before_office_nothing_is_granted() {
 }
 
 #[test]
-fn a_round_that_is_not_confirmed_is_begun_anew_and_its_answers_are_late() {
+fn an_unconfirmed_round_is_restarted_and_late_answers_are_ignored() {
     holds(
         "
        0  voters 1,2,3         | fence 1,2,3
@@ -81,7 +81,7 @@ fn what_was_asked_for_too_long_ago_is_forgotten() {
 }
 
 #[test]
-fn in_a_joint_change_both_sets_have_to_confirm_and_to_be_fenced() {
+fn joint_consensus_needs_both_sets_for_rounds_and_the_barrier() {
     holds(
         "
        0  voters 1 1,2,3       | fence 1,2,3
@@ -98,7 +98,7 @@ fn in_a_joint_change_both_sets_have_to_confirm_and_to_be_fenced() {
 }
 
 #[test]
-fn a_life_that_has_ended_is_told_and_one_that_is_not_known_yet_is_not() {
+fn an_ended_generation_is_refused_and_an_unknown_one_ignored() {
     holds(
         "
        0  voters 1             | fence 1
@@ -147,14 +147,14 @@ const SILENCE: &str = "
     ";
 
 #[test]
-fn who_is_silent_for_longer_than_a_lease_is_condemned_by_a_master_whose_rounds_are_confirmed() {
+fn a_silent_nodes_lease_expires_only_after_a_confirmed_round() {
     caught(Mutant::CondemnUnproved, SILENCE);
     caught(Mutant::GrantToCondemned, SILENCE);
 }
 
 /// Node 3 confirmed the old master 400 ms before the barrier reached it, so no node can be declared dead before 410 −
 /// 400 + W.
-const FENCE: &str = "
+const TERM_BARRIER: &str = "
      100  voters 1,2,3         | fence 1,2,3
      100  nodes 1:4a 2:5a 3:6a |
      300  renew 1 4 1          | fence 1,2,3; confirm 1
@@ -174,11 +174,11 @@ const FENCE: &str = "
 
 #[test]
 fn what_older_masters_granted_is_waited_out() {
-    caught(Mutant::NoFenceWait, FENCE);
+    caught(Mutant::NoFenceWait, TERM_BARRIER);
 }
 
 #[test]
-fn without_the_answers_of_a_majority_nobody_is_condemned() {
+fn no_lease_expires_before_a_majority_answers_the_barrier() {
     holds(
         "
        0  voters 1,2,3         | fence 1,2,3

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ha_rules::guard::{Effect, Event, Guard, Identity};
 use ha_rules::message::{Answer, Grant};
 use ha_rules::{Mutant, Now, Times};
-use model::{Incarnation, Life, NodeId};
+use model::{Generation, Incarnation, NodeId};
 
 use crate::script::{GuardTable, check, must_differ};
 
@@ -51,7 +51,7 @@ const A_SHORT_LOSS: &str = "
     ";
 
 #[test]
-fn a_short_loss_is_a_pause_and_what_goes_on_was_asked_for_afterwards() {
+fn a_paused_run_resumes_only_on_a_grant_requested_after_the_pause() {
     caught(Mutant::ContinuedWithoutAsking, A_SHORT_LOSS);
 }
 
@@ -135,7 +135,7 @@ fn a_run_may_lose_or_gain_protection() {
 }
 
 #[test]
-fn an_ended_life_ends_what_it_ran_unless_who_says_so_is_behind() {
+fn an_ended_generation_kills_its_runs_unless_the_answer_is_stale() {
     holds(
         "
        0  daemon 7             | drop-address; renew 1 as 7 to all
@@ -157,7 +157,7 @@ fn an_ended_life_ends_what_it_ran_unless_who_says_so_is_behind() {
 }
 
 #[test]
-fn grants_of_deposed_masters_and_other_lives_do_not_count() {
+fn grants_of_deposed_masters_and_other_generations_do_not_count() {
     holds(
         "
        0  daemon 7             | drop-address; renew 1 as 7 to all
@@ -173,7 +173,7 @@ fn grants_of_deposed_masters_and_other_lives_do_not_count() {
 
 /// The master IP is dropped once per term, even while the lease stays valid.
 #[test]
-fn the_address_goes_when_another_node_is_master_and_the_guard_says_so() {
+fn the_master_ip_is_dropped_and_reported_when_another_node_is_master() {
     holds(
         "
        0  daemon 7             | drop-address; renew 1 as 7 to all
@@ -246,7 +246,7 @@ fn outside_a_cluster_nothing_is_asked_for_and_what_is_stopped_stays() {
 
 /// A crash loop, as with no space for the Raft log: each daemon sends heartbeats, then exits at its first write.
 #[test]
-fn daemons_that_end_again_and_again_keep_no_lease() {
+fn a_crash_looping_daemon_loses_the_lease() {
     holds(
         "
        0  daemon begins        |
@@ -270,16 +270,16 @@ fn daemons_that_end_again_and_again_keep_no_lease() {
 
 /// Long leases indicate slow machines.
 #[test]
-fn a_guard_that_was_granted_a_long_lease_is_as_patient_with_its_daemon() {
+fn the_daemon_timeout_scales_with_the_lease() {
     let at = |s: u64| Now::ZERO + Duration::from_secs(s);
-    let (inc, node, life) = (Incarnation::default(), NodeId(1), Life(7));
+    let (inc, node, generation) = (Incarnation::default(), NodeId(1), Generation(7));
     let hangs_after = |lease_ms: u32| {
         let (mut guard, mut out) = (Guard::new(Times::default(), at(1)), Vec::new());
-        guard.step(at(1), Event::Daemon(Some(Identity { inc, node, life })), &mut out);
-        let grant = Grant { inc, term: 5, life, q: 1, lease_ms, master: node, runs: BTreeSet::new() };
+        guard.step(at(1), Event::Daemon(Some(Identity { inc, node, generation })), &mut out);
+        let grant = Grant { inc, term: 5, generation, q: 1, lease_ms, master: node, runs: BTreeSet::new() };
         guard.step(at(1), Event::Answer { q: 1, answer: Answer::Granted(grant) }, &mut out);
         assert_eq!(guard.lease(), Duration::from_millis(lease_ms.into()));
-        guard.step(at(1), Event::Daemon(Some(Identity { inc, node, life })), &mut out);
+        guard.step(at(1), Event::Daemon(Some(Identity { inc, node, generation })), &mut out);
         let replaced = |s: &u64| {
             out.clear();
             guard.step(at(1 + s), Event::Tick, &mut out);

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ha_rules::grants::{self, Grants, Standing};
+use ha_rules::grants::{self, Grants, NodeStanding};
 use ha_rules::guard::{self, Guard, Identity};
 use ha_rules::message::{Answer, Grant, Renew};
 use ha_rules::voter::Voter;
 use ha_rules::{Now, Times};
-use model::{Life, NodeId, RunId};
+use model::{Generation, NodeId, RunId};
 use proptest::prelude::*;
 
 use crate::script::{inc, ms, times};
@@ -19,7 +19,7 @@ enum ToGuard {
     Ended(u64),
     /// Age of the request (0 is the latest), generation, term, runs.
     Granted(u64, u64, u64, BTreeSet<u64>),
-    Over(u64, u64, u64),
+    GenerationEnded(u64, u64, u64),
     Tick,
 }
 
@@ -29,8 +29,8 @@ fn to_guard() -> impl Strategy<Value = ToGuard> {
         3 => prop_oneof![9 => Just(Some(7)), 1 => Just(Some(8)), 1 => Just(None)].prop_map(ToGuard::Daemon),
         2 => (0u64..3, prop::bool::weighted(0.8)).prop_map(|(run, protected)| ToGuard::Register(run, protected)),
         1 => (0u64..3).prop_map(ToGuard::Ended),
-        6 => (0u64..5, 7u64..9, 5u64..8, runs).prop_map(|(q, life, term, runs)| ToGuard::Granted(q, life, term, runs)),
-        1 => (0u64..3, 6u64..9, 5u64..8).prop_map(|(q, life, term)| ToGuard::Over(q, life, term)),
+        6 => (0u64..5, 7u64..9, 5u64..8, runs).prop_map(|(q, generation, term, runs)| ToGuard::Granted(q, generation, term, runs)),
+        1 => (0u64..3, 6u64..9, 5u64..8).prop_map(|(q, generation, term)| ToGuard::GenerationEnded(q, generation, term)),
         4 => Just(ToGuard::Tick),
     ]
 }
@@ -39,7 +39,7 @@ proptest! {
     /// A protected run executes only under a lease counted from a request. Once paused, it resumes only if listed by
     /// the grant of a later request.
     #[test]
-    fn no_protected_run_goes_on_without_a_lease(history in prop::collection::vec((0u64..500, to_guard()), 1..80)) {
+    fn no_protected_run_executes_without_a_lease(history in prop::collection::vec((0u64..500, to_guard()), 1..80)) {
         let mut guard = Guard::new(times(), Now::ZERO);
         let (mut now, mut asked, mut out) = (0, BTreeMap::new(), Vec::new());
         let mut identity = None;
@@ -50,8 +50,8 @@ proptest! {
             let of = |back: u64| next_q - 1 - back.min(next_q - 1);
             let mut granted = None;
             let event = match event {
-                ToGuard::Daemon(life) => {
-                    identity = life.map(|life| Identity { inc: inc(), node: NodeId(1), life: Life(life) });
+                ToGuard::Daemon(generation) => {
+                    identity = generation.map(|generation| Identity { inc: inc(), node: NodeId(1), generation: Generation(generation) });
                     guard::Event::Daemon(identity)
                 }
                 ToGuard::Register(run, protected) => {
@@ -64,11 +64,11 @@ proptest! {
                     stopped.remove(&RunId(run));
                     guard::Event::Ended(RunId(run))
                 }
-                ToGuard::Granted(back, life, term, runs) => {
+                ToGuard::Granted(back, generation, term, runs) => {
                     let grant = Grant {
                         inc: inc(),
                         term,
-                        life: Life(life),
+                        generation: Generation(generation),
                         q: of(back),
                         lease_ms: 1000,
                         master: NodeId(2),
@@ -77,8 +77,8 @@ proptest! {
                     granted = Some(grant.clone());
                     guard::Event::Answer { q: grant.q, answer: Answer::Granted(grant) }
                 }
-                ToGuard::Over(back, now, term) => {
-                    guard::Event::Answer { q: of(back), answer: Answer::Ended { now: Life(now), term } }
+                ToGuard::GenerationEnded(back, now, term) => {
+                    guard::Event::Answer { q: of(back), answer: Answer::Ended { now: Generation(now), term } }
                 }
                 ToGuard::Tick => guard::Event::Tick,
             };
@@ -86,7 +86,7 @@ proptest! {
             guard.step(ms(now), event, &mut out);
             if guard.until() > before {
                 let grant = granted.as_ref().expect("only a grant extends a lease");
-                prop_assert_eq!(Some(grant.life), identity.map(|identity| identity.life));
+                prop_assert_eq!(Some(grant.generation), identity.map(|identity| identity.generation));
                 prop_assert_eq!(Some(guard.until()), asked.get(&grant.q).map(|sent: &Now| *sent + ms(1000)));
             }
             for effect in out.drain(..) {
@@ -95,8 +95,8 @@ proptest! {
                         asked.insert(q, ms(now));
                         next_q = q + 1;
                     }
-                    guard::Effect::Stop(set) => stopped.extend(set.into_iter().map(|run| (run, next_q))),
-                    guard::Effect::Continue(set) => {
+                    guard::Effect::Pause(set) => stopped.extend(set.into_iter().map(|run| (run, next_q))),
+                    guard::Effect::Resume(set) => {
                         let grant = granted.as_ref().expect("only a grant resumes a run");
                         for run in set {
                             let since = stopped.remove(&run).expect("only a paused run is resumed");
@@ -139,9 +139,9 @@ proptest! {
                 }
             }
             let last = confirmed.range(..durable).map(|(_, at)| *at).max();
-            let age = voter.fence(durable, durable, ms(now)).expect("it is in that term");
+            let age = voter.term_barrier(durable, durable, ms(now)).expect("it is in that term");
             prop_assert!(last.is_none_or(|last| ms(now) - age >= last));
-            prop_assert_eq!(voter.fence(durable + 1, durable, ms(now)), None);
+            prop_assert_eq!(voter.term_barrier(durable + 1, durable, ms(now)), None);
         }
     }
 }
@@ -151,8 +151,8 @@ enum ToMaster {
     Nodes(Vec<(u64, bool, bool)>),
     Renew(u64, u64),
     Confirmed(u64, u64),
-    Fenced(u64, u64),
-    Pardoned(u64),
+    TermBarrierAck(u64, u64),
+    ExpiryCancelled(u64),
     Tick,
 }
 
@@ -160,10 +160,10 @@ fn to_master() -> impl Strategy<Value = ToMaster> {
     let nodes = prop::collection::vec((4u64..6, prop::bool::weighted(0.8), prop::bool::weighted(0.1)), 3);
     prop_oneof![
         1 => nodes.prop_map(ToMaster::Nodes),
-        6 => (1u64..4, 4u64..6).prop_map(|(node, life)| ToMaster::Renew(node, life)),
+        6 => (1u64..4, 4u64..6).prop_map(|(node, generation)| ToMaster::Renew(node, generation)),
         9 => (1u64..4, 0u64..3).prop_map(|(voter, back)| ToMaster::Confirmed(voter, back)),
-        3 => (1u64..4, 0u64..3000).prop_map(|(voter, age)| ToMaster::Fenced(voter, age)),
-        1 => (1u64..4).prop_map(ToMaster::Pardoned),
+        3 => (1u64..4, 0u64..3000).prop_map(|(voter, age)| ToMaster::TermBarrierAck(voter, age)),
+        1 => (1u64..4).prop_map(ToMaster::ExpiryCancelled),
         4 => Just(ToMaster::Tick),
     ]
 }
@@ -179,29 +179,29 @@ proptest! {
         let voters: BTreeSet<NodeId> = (1..4).map(NodeId).collect();
         grants.step(Now::ZERO, grants::Event::Voters(vec![voters]), &mut out);
         let (mut now, mut q, mut round) = (0, 0, 0);
-        let mut nodes: BTreeMap<NodeId, Standing> = BTreeMap::new();
+        let mut nodes: BTreeMap<NodeId, NodeStanding> = BTreeMap::new();
         let mut asked: BTreeMap<(NodeId, u64), Now> = BTreeMap::new();
         // For each round: its start, and the voters that confirmed it while it was the latest.
         let mut rounds: BTreeMap<u64, (Now, BTreeSet<u64>)> = BTreeMap::new();
         let mut granted: BTreeMap<NodeId, Now> = BTreeMap::new();
-        let mut fenced: BTreeMap<u64, Now> = BTreeMap::new();
-        let mut condemned: BTreeMap<NodeId, Life> = BTreeMap::new();
+        let mut barrier_answers: BTreeMap<u64, Now> = BTreeMap::new();
+        let mut expired: BTreeMap<NodeId, Generation> = BTreeMap::new();
         for (later, event) in history {
             now += later;
             let at = ms(now);
             let event = match event {
                 ToMaster::Nodes(list) => {
-                    nodes = (1..4).map(NodeId).zip(list.into_iter().map(|(life, armed, dead)| {
-                        Standing { life: Life(life), dead, armed }
+                    nodes = (1..4).map(NodeId).zip(list.into_iter().map(|(generation, armed, dead)| {
+                        NodeStanding { generation: Generation(generation), dead, armed }
                     })).collect();
-                    condemned.retain(|node, life| nodes[node].life == *life && !nodes[node].dead);
+                    expired.retain(|node, generation| nodes[node].generation == *generation && !nodes[node].dead);
                     grants::Event::Nodes(nodes.clone())
                 }
-                ToMaster::Renew(node, life) => {
+                ToMaster::Renew(node, generation) => {
                     q += 1;
                     asked.insert((NodeId(node), q), at);
-                    let (node, life) = (NodeId(node), Life(life));
-                    grants::Event::Renew(Renew { inc: inc(), node, life, q, without_address: 0, watchdog_s: None })
+                    let (node, generation) = (NodeId(node), Generation(generation));
+                    grants::Event::Renew(Renew { inc: inc(), node, generation, q, without_address: 0, watchdog_s: None })
                 }
                 ToMaster::Confirmed(voter, back) => {
                     let round = round - back.min(round);
@@ -210,15 +210,15 @@ proptest! {
                     }
                     grants::Event::Confirmed { voter: NodeId(voter), round }
                 }
-                ToMaster::Fenced(voter, age) => {
+                ToMaster::TermBarrierAck(voter, age) => {
                     let last = at.saturating_sub(ms(age));
-                    let known = fenced.entry(voter).or_insert(last);
+                    let known = barrier_answers.entry(voter).or_insert(last);
                     *known = last.min(*known);
-                    grants::Event::Fenced { voter: NodeId(voter), age: ms(age) }
+                    grants::Event::TermBarrierAck { voter: NodeId(voter), age: ms(age) }
                 }
-                ToMaster::Pardoned(node) => {
-                    let life = condemned.remove(&NodeId(node)).unwrap_or_default();
-                    grants::Event::Pardoned { node: NodeId(node), life }
+                ToMaster::ExpiryCancelled(node) => {
+                    let generation = expired.remove(&NodeId(node)).unwrap_or_default();
+                    grants::Event::ExpiryCancelled { node: NodeId(node), generation }
                 }
                 ToMaster::Tick => grants::Event::Tick,
             };
@@ -230,24 +230,24 @@ proptest! {
                         round = number;
                         rounds.insert(round, (at, BTreeSet::new()));
                     }
-                    grants::Effect::Grant { node, life, q } => {
+                    grants::Effect::Grant { node, generation, q } => {
                         let standing = nodes[&node];
-                        prop_assert!(standing.life == life && !standing.dead && condemned.get(&node) != Some(&life));
+                        prop_assert!(standing.generation == generation && !standing.dead && expired.get(&node) != Some(&generation));
                         let sent = asked[&(node, q)];
                         let by = rounds.values().find(|(begun, by)| *begun >= sent && by.len() >= 2);
                         prop_assert!(by.is_some(), "a confirmed round that began after it was asked for");
                         granted.insert(node, sent);
                     }
-                    grants::Effect::Condemn { node, life, .. } => {
-                        prop_assert!(nodes[&node].armed && nodes[&node].life == life && !nodes[&node].dead);
-                        prop_assert!(fenced.len() >= 2, "a majority answered the term barrier");
-                        let older = fenced.values().copied().max().unwrap_or_default();
+                    grants::Effect::Expire { node, generation, .. } => {
+                        prop_assert!(nodes[&node].armed && nodes[&node].generation == generation && !nodes[&node].dead);
+                        prop_assert!(barrier_answers.len() >= 2, "a majority answered the term barrier");
+                        let older = barrier_answers.values().copied().max().unwrap_or_default();
                         let last = granted.get(&node).copied().unwrap_or_default();
                         // The barrier uses the first majority of answers, and does not wait for later ones.
-                        let majority = fenced.values().copied().min().unwrap_or_default();
+                        let majority = barrier_answers.values().copied().min().unwrap_or_default();
                         prop_assert!(at >= last + times.wait() && at >= majority.min(older) + times.wait());
-                        prop_assert_eq!(condemned.insert(node, life), None);
-                        prop_assert!(grants.has_lapsed(node, at));
+                        prop_assert_eq!(expired.insert(node, generation), None);
+                        prop_assert!(grants.has_expired(node, at));
                     }
                     _ => {}
                 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ha_rules::{Mutant, Now, Times, grants, guard, message};
-use model::{Evidence, Incarnation, Life, NodeId, RunId, Uuid};
+use model::{Evidence, Generation, Incarnation, NodeId, RunId, Uuid};
 
 pub fn inc() -> Incarnation {
     Incarnation::first(Uuid::from_u128(0x11))
@@ -75,11 +75,15 @@ impl GuardTable {
 impl Machine for GuardTable {
     fn take(&mut self, now: Now, words: &[&str]) -> String {
         use guard::{Effect, Event};
-        let identity = |life: &str| guard::Identity { inc: inc(), node: NodeId(1), life: Life(number(life)) };
+        let identity = |generation: &str| guard::Identity {
+            inc: inc(),
+            node: NodeId(1),
+            generation: Generation(number(generation)),
+        };
         let event = match words {
             ["daemon", "begins"] => Event::DaemonBegins,
             ["daemon", "none"] => Event::Daemon(None),
-            ["daemon", life] => Event::Daemon(Some(identity(life))),
+            ["daemon", generation] => Event::Daemon(Some(identity(generation))),
             ["run", run, rest @ ..] => {
                 let protection = match rest {
                     [] => guard::Protection::Unfenced,
@@ -90,11 +94,11 @@ impl Machine for GuardTable {
             }
             ["ended", run] => Event::Ended(RunId(number(run))),
             // granted <q> <generation> <term> <master> <runs>
-            ["granted", q, life, term, master, rest @ ..] => {
+            ["granted", q, generation, term, master, rest @ ..] => {
                 let grant = message::Grant {
                     inc: inc(),
                     term: number(term),
-                    life: Life(number(life)),
+                    generation: Generation(number(generation)),
                     q: number(q),
                     lease_ms: 1000,
                     master: NodeId(number(master)),
@@ -103,8 +107,8 @@ impl Machine for GuardTable {
                 Event::Answer { q: number(q), answer: message::Answer::Granted(grant) }
             }
             // over <q> <generation> <term>
-            ["over", q, life, term] => {
-                let answer = message::Answer::Ended { now: Life(number(life)), term: number(term) };
+            ["over", q, generation, term] => {
+                let answer = message::Answer::Ended { now: Generation(number(generation)), term: number(term) };
                 Event::Answer { q: number(q), answer }
             }
             ["not-master", q, hint] => {
@@ -120,11 +124,11 @@ impl Machine for GuardTable {
             Effect::Renew { q, identity, without_address, master } => {
                 let to = master.map_or("all".to_owned(), |master| master.to_string());
                 let without = if *without_address > 0 { format!(" without {without_address}") } else { String::new() };
-                format!("renew {q} as {} to {to}{without}", identity.life)
+                format!("renew {q} as {} to {to}{without}", identity.generation)
             }
             Effect::Lease(until) => format!("lease {}", until.as_millis()),
-            Effect::Stop(set) => format!("stop {}", runs(set)),
-            Effect::Continue(set) => format!("continue {}", runs(set)),
+            Effect::Pause(set) => format!("stop {}", runs(set)),
+            Effect::Resume(set) => format!("continue {}", runs(set)),
             Effect::Kill(set) => format!("kill {}", runs(set)),
             Effect::DropAddress => "drop-address".to_owned(),
             Effect::ReplaceDaemon => "replace-daemon".to_owned(),
@@ -144,12 +148,12 @@ impl GrantsTable {
 
 impl Machine for GrantsTable {
     fn take(&mut self, now: Now, words: &[&str]) -> String {
-        use grants::{Effect, Event, Standing};
+        use grants::{Effect, Event, NodeStanding};
         // `2:7a` is node 2 in generation 7, armed; `2:7ad` is also dead.
         let standing = |word: &&str| {
             let (node, rest) = word.split_once(':').expect("a node and its generation");
-            let life = Life(number(rest.trim_end_matches(['a', 'd'])));
-            (NodeId(number(node)), Standing { life, dead: rest.contains('d'), armed: rest.contains('a') })
+            let generation = Generation(number(rest.trim_end_matches(['a', 'd'])));
+            (NodeId(number(node)), NodeStanding { generation, dead: rest.contains('d'), armed: rest.contains('a') })
         };
         let event = match words {
             ["nodes", list @ ..] => Event::Nodes(list.iter().map(standing).collect::<BTreeMap<_, _>>()),
@@ -158,17 +162,19 @@ impl Machine for GrantsTable {
                 Event::Voters(sets.iter().map(set).collect())
             }
             // renew <node> <generation> <q>
-            ["renew", node, life, q, rest @ ..] => Event::Renew(message::Renew {
+            ["renew", node, generation, q, rest @ ..] => Event::Renew(message::Renew {
                 inc: inc(),
                 node: NodeId(number(node)),
-                life: Life(number(life)),
+                generation: Generation(number(generation)),
                 q: number(q),
                 without_address: rest.first().map_or(0, |term| number(term)),
                 watchdog_s: None,
             }),
             ["confirmed", voter, round] => Event::Confirmed { voter: NodeId(number(voter)), round: number(round) },
-            ["fenced", voter, age] => Event::Fenced { voter: NodeId(number(voter)), age: ms(number(age)) },
-            ["pardoned", node, life] => Event::Pardoned { node: NodeId(number(node)), life: Life(number(life)) },
+            ["fenced", voter, age] => Event::TermBarrierAck { voter: NodeId(number(voter)), age: ms(number(age)) },
+            ["pardoned", node, generation] => {
+                Event::ExpiryCancelled { node: NodeId(number(node)), generation: Generation(number(generation)) }
+            }
             ["tick"] => Event::Tick,
             other => panic!("{other:?} is no event of a master"),
         };
@@ -176,14 +182,14 @@ impl Machine for GrantsTable {
         self.0.step(now, event, &mut out);
         let said = out.iter().map(|effect| match effect {
             Effect::Confirm { round } => format!("confirm {round}"),
-            Effect::Fence { voters } => format!("fence {}", nodes(voters)),
-            Effect::Grant { node, life, q } => format!("grant {node}:{life} {q}"),
+            Effect::TermBarrier { voters } => format!("fence {}", nodes(voters)),
+            Effect::Grant { node, generation, q } => format!("grant {node}:{generation} {q}"),
             Effect::Refuse { node, q, now } => format!("refuse {node} {q}, it is {now}"),
-            Effect::Condemn { node, life, evidence } => match evidence {
+            Effect::Expire { node, generation, evidence } => match evidence {
                 Evidence::LeaseEnded { silent_ms, wait_ms, of_older_master, voters } => {
                     let of = if *of_older_master { " of an older master" } else { "" };
                     let voters = nodes(&voters.iter().copied().collect());
-                    format!("condemn {node}:{life} after {silent_ms} of {wait_ms}{of} by {voters}")
+                    format!("condemn {node}:{generation} after {silent_ms} of {wait_ms}{of} by {voters}")
                 }
                 other => panic!("a master's leases know of nothing like {other:?}"),
             },

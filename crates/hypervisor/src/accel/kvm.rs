@@ -99,7 +99,7 @@ fn run(starts: mpsc::Sender<()>) -> Result<f64, ProbeError> {
     let features = kvm.get_supported_cpuid(KVM_MAX_CPUID_ENTRIES).map_err(call("KVM_GET_SUPPORTED_CPUID"))?;
     vcpu.set_cpuid2(&features).map_err(call("KVM_SET_CPUID2"))?;
     enter_long_mode(&vcpu)?;
-    let_kick_through(&vcpu).map_err(call("KVM_SET_SIGNAL_MASK"))?;
+    unblock_kick_signal(&vcpu).map_err(call("KVM_SET_SIGNAL_MASK"))?;
     let start = Instant::now();
     let _ = starts.send(());
     let exit = match vcpu.run() {
@@ -149,7 +149,7 @@ fn block_signals() {
 }
 
 /// Unblocks the kick signal while the guest runs. It ends `KVM_RUN` with `EINTR` and is blocked again before delivery.
-fn let_kick_through(vcpu: &VcpuFd) -> Result<(), kvm_ioctls::Error> {
+fn unblock_kick_signal(vcpu: &VcpuFd) -> Result<(), kvm_ioctls::Error> {
     /// The kernel's `struct kvm_signal_mask` with its set of 64 signals.
     #[repr(C, packed)]
     struct Mask {

@@ -18,9 +18,9 @@ use self::kvm::ProbeError;
 
 /// The speed in instructions per second above which KVM is used. An interpreting KVM reaches 1.3 million, hardware a
 /// thousand times that. KVM on emulated hardware reaches 15 to 30 million, which still beats nested TCG.
-const USABLE: f64 = 4e6;
+const MIN_KVM_SPEED: f64 = 4e6;
 /// How long one attempt may take.
-const LIMIT: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The best of this many attempts counts, because a busy machine may preempt one.
 const ATTEMPTS: usize = 3;
 
@@ -57,16 +57,16 @@ impl fmt::Display for AcceleratorKind {
 
 /// Returns this machine's accelerator. The first call probes, blocking for a few seconds at most; the result is cached.
 pub fn detect() -> &'static Accelerator {
-    &found().accelerator
+    &cached_probe().accelerator
 }
 
-fn found() -> &'static Found {
-    static FOUND: OnceLock<Found> = OnceLock::new();
-    FOUND.get_or_init(look)
+fn cached_probe() -> &'static ProbeResult {
+    static FOUND: OnceLock<ProbeResult> = OnceLock::new();
+    FOUND.get_or_init(run_probe)
 }
 
 /// The result of a probe.
-struct Found {
+struct ProbeResult {
     accelerator: Accelerator,
     /// Whether KVM's speed was measured. If not, KVM may become usable soon: its module may not be loaded yet, or the
     /// machine was too busy.
@@ -77,7 +77,7 @@ struct Found {
 /// An unusable file only costs another probe.
 ///
 /// An inconclusive probe is repeated, unless the node `has_guests`, which would wait for their disks in the meantime.
-pub fn remembered(file: &Path, has_guests: bool) -> Accelerator {
+pub fn detect_cached(file: &Path, has_guests: bool) -> Accelerator {
     let provisional = file.with_extension("provisional");
     let read = |file: &Path| serde_json::from_slice(&fs::read(file).ok()?).ok();
     if Path::new(kvm::DEVICE).exists()
@@ -85,25 +85,25 @@ pub fn remembered(file: &Path, has_guests: bool) -> Accelerator {
     {
         return found;
     }
-    let Found { accelerator, measured } = found();
+    let ProbeResult { accelerator, measured } = cached_probe();
     let file = if *measured { file } else { &provisional };
-    if let Err(error) = remember(file, accelerator) {
+    if let Err(error) = write_cache(file, accelerator) {
         tracing::warn!(%error, file = %file.display(), "cannot cache the accelerator probe's result");
     }
     accelerator.clone()
 }
 
-fn remember(file: &Path, found: &Accelerator) -> io::Result<()> {
+fn write_cache(file: &Path, found: &Accelerator) -> io::Result<()> {
     atomic_write(file, serde_json::to_vec(found)?, 0o644, Durability::Volatile)
 }
 
 /// Probes the accelerator. Blocks for a few seconds at most, even if KVM hangs.
 pub fn probe() -> Accelerator {
-    look().accelerator
+    run_probe().accelerator
 }
 
-fn look() -> Found {
-    let unusable = |why| Found { accelerator: Accelerator { kind: AcceleratorKind::Tcg, why }, measured: false };
+fn run_probe() -> ProbeResult {
+    let unusable = |why| ProbeResult { accelerator: Accelerator { kind: AcceleratorKind::Tcg, why }, measured: false };
     if !Path::new(kvm::DEVICE).exists() {
         return unusable(format!("there is no {}", kvm::DEVICE));
     }
@@ -111,8 +111,8 @@ fn look() -> Found {
     if fs::metadata(kvm::DEVICE).is_ok_and(|device| device.mode() & 0o066 == 0) {
         return unusable(format!("{} is accessible only to root: 'chmod 660' lets its group use it", kvm::DEVICE));
     }
-    match best_of(|| kvm::instructions_per_second(USABLE, LIMIT)) {
-        Ok(speed) => Found { accelerator: judge(speed), measured: true },
+    match best_of(|| kvm::instructions_per_second(MIN_KVM_SPEED, PROBE_TIMEOUT)) {
+        Ok(speed) => ProbeResult { accelerator: choose_by_speed(speed), measured: true },
         Err(error) => unusable(format!("{} is there but {error}", kvm::DEVICE)),
     }
 }
@@ -123,7 +123,7 @@ fn best_of(mut attempt: impl FnMut() -> Result<f64, ProbeError>) -> Result<f64, 
     let mut best = attempt();
     for _ in 1..ATTEMPTS {
         best = match best {
-            Ok(speed) if speed <= USABLE => Ok(attempt().map_or(speed, |other| other.max(speed))),
+            Ok(speed) if speed <= MIN_KVM_SPEED => Ok(attempt().map_or(speed, |other| other.max(speed))),
             Err(ProbeError::Stuck(_)) => attempt(),
             settled => return settled,
         };
@@ -131,9 +131,9 @@ fn best_of(mut attempt: impl FnMut() -> Result<f64, ProbeError>) -> Result<f64, 
     best
 }
 
-fn judge(speed: f64) -> Accelerator {
+fn choose_by_speed(speed: f64) -> Accelerator {
     let millions = speed / 1e6;
-    if speed > USABLE {
+    if speed > MIN_KVM_SPEED {
         Accelerator {
             kind: AcceleratorKind::Kvm,
             why: format!("{} runs {millions:.0} million instructions a second", kvm::DEVICE),
@@ -152,17 +152,17 @@ mod tests {
 
     #[test]
     fn only_a_fast_kvm_is_chosen() {
-        let slow = judge(1.31e6);
+        let slow = choose_by_speed(1.31e6);
         assert_eq!(slow.kind, AcceleratorKind::Tcg);
         assert_eq!(slow.why, "/dev/kvm is there but runs 1.3 million instructions a second");
-        assert_eq!(judge(3e9).kind, AcceleratorKind::Kvm);
+        assert_eq!(choose_by_speed(3e9).kind, AcceleratorKind::Kvm);
     }
 
     #[test]
     fn an_attempt_that_was_disturbed_does_not_count() {
         let best = |speeds: &[Option<f64>]| {
             let mut speeds = speeds.iter();
-            best_of(|| speeds.next().unwrap().ok_or(ProbeError::Stuck(LIMIT))).ok()
+            best_of(|| speeds.next().unwrap().ok_or(ProbeError::Stuck(PROBE_TIMEOUT))).ok()
         };
         assert_eq!(best(&[None, Some(0.1e6), Some(3e9)]), Some(3e9));
         assert_eq!(best(&[Some(3e9)]), Some(3e9));
@@ -184,25 +184,25 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("accelerator");
         let earlier = Accelerator { kind: AcceleratorKind::Tcg, why: "the probe timed out".into() };
-        remember(&file.with_extension("provisional"), &earlier).unwrap();
-        assert_eq!(remembered(&file, true) == earlier, Path::new(kvm::DEVICE).exists());
-        assert_eq!(&remembered(&file, false), detect());
+        write_cache(&file.with_extension("provisional"), &earlier).unwrap();
+        assert_eq!(detect_cached(&file, true) == earlier, Path::new(kvm::DEVICE).exists());
+        assert_eq!(&detect_cached(&file, false), detect());
     }
 
     #[test]
     fn what_was_measured_is_remembered_where_there_is_a_device() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("accelerator");
-        let measured = super::found().measured;
-        let found = remembered(&file, false);
+        let measured = super::cached_probe().measured;
+        let found = detect_cached(&file, false);
         assert_eq!(&found, detect());
         assert_eq!(file.exists(), measured, "what may be different soon is not kept until the next boot: {found:?}");
         let other = Accelerator { why: "as it was told".into(), ..found.clone() };
         fs::write(&file, serde_json::to_vec(&other).unwrap()).unwrap();
         let expected = if Path::new(kvm::DEVICE).exists() { &other } else { &found };
-        assert_eq!(&remembered(&file, false), expected);
+        assert_eq!(&detect_cached(&file, false), expected);
         fs::write(&file, "{").unwrap();
-        assert_eq!(remembered(&file, false), found);
+        assert_eq!(detect_cached(&file, false), found);
         if measured {
             assert_eq!(serde_json::from_slice::<Accelerator>(&fs::read(&file).unwrap()).unwrap(), found);
         }

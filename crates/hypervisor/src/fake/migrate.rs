@@ -49,12 +49,12 @@ pub(super) struct Sending {
 }
 
 /// Cancels a migration whose future is dropped, as a closed stream would.
-struct Unfinished<'a> {
+struct CancelOnDrop<'a> {
     fake: &'a Fake,
     run: &'a str,
 }
 
-impl Drop for Unfinished<'_> {
+impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         self.fake.stop_sending(self.run);
     }
@@ -96,7 +96,7 @@ impl Fake {
         progress: watch::Sender<MigrationProgress>,
     ) -> Result<Migrated> {
         let (running, cancelled) = self.begin_sending(run)?;
-        let _unfinished = Unfinished { fake: self, run };
+        let _unfinished = CancelOnDrop { fake: self, run };
         let begin = Instant::now();
         let total = running.memory_mib << 20;
         progress.send_replace(MigrationProgress { remaining: total, total, ..MigrationProgress::default() });
@@ -203,7 +203,7 @@ mod tests {
     use crate::Hypervisor;
     use crate::machine::{Boot, MachineSpec};
 
-    const SOON: Duration = Duration::from_secs(30);
+    const HANG_TIMEOUT: Duration = Duration::from_secs(30);
 
     fn fake(dir: &tempfile::TempDir, name: &str) -> Fake {
         let run_dir = dir.path().join(name);
@@ -239,18 +239,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_guest_is_handed_over_and_runs_on_neither_side_until_somebody_says_so() {
+    async fn a_migrated_guest_runs_on_neither_side_until_resumed() {
         let dir = tempfile::tempdir().unwrap();
         let (source, target) = (source(&dir).await, fake(&dir, "target"));
-        let mut told = target.events();
+        let mut events = target.events();
         assert_eq!(target.start_incoming(&spec("r2")).await.unwrap().state, LiveState::Incoming);
         assert!(matches!(target.resume("r2").await, Err(Error::WrongState { .. })));
         assert!(matches!(target.start_incoming(&spec("r2")).await, Ok(Running { .. })));
         let (near, far) = pair();
         let (progress, seen) = watch::channel(MigrationProgress::default());
-        let sending = options(SOON);
+        let sending = options(HANG_TIMEOUT);
         let (sent, received) =
-            tokio::join!(source.migrate_out("r1", near, &sending, progress), target.accept("r2", far, SOON));
+            tokio::join!(source.migrate_out("r1", near, &sending, progress), target.accept("r2", far, HANG_TIMEOUT));
         received.unwrap();
         assert_eq!(sent.unwrap().guest, LiveState::Running);
         assert_eq!((seen.borrow().remaining, seen.borrow().transferred), (0, 128 << 20));
@@ -263,7 +263,7 @@ mod tests {
         target.resume("r2").await.unwrap();
         target.announce("r2").await.unwrap();
         source.destroy("r1").await.unwrap();
-        let kinds: Vec<_> = std::iter::from_fn(|| told.try_recv().ok()).map(|event| event.kind).collect();
+        let kinds: Vec<_> = std::iter::from_fn(|| events.try_recv().ok()).map(|event| event.kind).collect();
         assert_eq!(kinds, [EventKind::Started, EventKind::MigratedIn]);
     }
 
@@ -275,7 +275,7 @@ mod tests {
         // The destination disconnects.
         let (near, far) = pair();
         drop(far);
-        let gone = source.migrate_out("r1", near, &options(SOON), progress()).await.unwrap_err();
+        let gone = source.migrate_out("r1", near, &options(HANG_TIMEOUT), progress()).await.unwrap_err();
         assert!(matches!(&gone, Error::Migration { instance, run, .. } if instance == "vm1" && run == "r1"), "{gone}");
         assert_eq!(state(&source, "r1").await, Some(LiveState::Running));
         // The destination does not answer in time.
@@ -285,7 +285,7 @@ mod tests {
         drop(far);
         // The migration is cancelled. Until then the run accepts no other operation.
         let (near, _far) = pair();
-        let sending = options(SOON);
+        let sending = options(HANG_TIMEOUT);
         let (sent, ()) = tokio::join!(source.migrate_out("r1", near, &sending, progress()), async {
             assert_eq!(state(&source, "r1").await, Some(LiveState::Migrating));
             assert!(matches!(source.pause("r1").await, Err(Error::WrongState { .. })));
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_destination_that_gets_nothing_waits_and_one_that_gets_half_is_over() {
+    async fn a_destination_survives_a_timeout_but_not_a_truncated_stream() {
         let dir = tempfile::tempdir().unwrap();
         let target = fake(&dir, "target");
         let unknown = MachineSpec { machine: None, ..spec("r2") };
@@ -316,7 +316,7 @@ mod tests {
         assert_eq!(state(&target, "r2").await, Some(LiveState::Incoming));
         let (near, far) = pair();
         drop(near);
-        let gone = target.accept("r2", far, SOON).await.unwrap_err();
+        let gone = target.accept("r2", far, HANG_TIMEOUT).await.unwrap_err();
         assert!(gone.to_string().contains("went away"), "{gone}");
         assert_eq!(state(&target, "r2").await, None);
     }

@@ -70,7 +70,7 @@ impl Guest {
         Guest { running, console, typed, sending: None }
     }
 
-    fn say(&mut self, what: &str) {
+    fn print(&mut self, what: &str) {
         while self.typed.try_recv().is_ok() {}
         self.console.publish(format!("{}: {what}\r\n", self.running.instance).as_bytes());
     }
@@ -112,7 +112,7 @@ impl Fake {
             .map_err(Error::io(format!("write {}", path.display())))
     }
 
-    fn tell(&self, running: &Running, kind: EventKind) {
+    fn emit(&self, running: &Running, kind: EventKind) {
         // Having no subscribers is not an error.
         let _ = self.events.send(Event { instance: running.instance.clone(), run: running.run.clone(), kind });
     }
@@ -126,8 +126,8 @@ impl Fake {
         let running = Running { state, ..guest.running.clone() };
         self.write(&running)?;
         guest.running = running;
-        guest.say(&state.to_string());
-        self.tell(&guest.running, kind);
+        guest.print(&state.to_string());
+        self.emit(&guest.running, kind);
         Ok(())
     }
 
@@ -147,13 +147,13 @@ impl Fake {
             memory_mib: spec.memory_mib,
             balloon_mib: 0,
             vcpus: spec.vcpus,
-            carrier: None,
+            vm_id: None,
             machine: MACHINE.into(),
             since: SystemTime::now(),
         };
         self.write(&running)?;
         guests.insert(spec.run.clone(), Guest::new(running.clone()));
-        self.tell(&running, EventKind::Started);
+        self.emit(&running, EventKind::Started);
         Ok(running)
     }
 
@@ -166,7 +166,7 @@ impl Fake {
         fs::remove_file(&path).map_err(Error::io(format!("remove {}", path.display())))?;
         if let Some(guest) = guests.remove(run) {
             guest.console.close();
-            self.tell(&guest.running, EventKind::Stopped(reason));
+            self.emit(&guest.running, EventKind::Stopped(reason));
         }
         Ok(())
     }
@@ -212,8 +212,8 @@ impl Hypervisor for Fake {
     async fn reset(&self, run: &str) -> Result<()> {
         let mut guests = self.guests();
         let guest = guests.get_mut(run).ok_or_else(|| Error::NoSuchRun { run: run.into() })?;
-        guest.say("reset");
-        self.tell(&guest.running, EventKind::Reset { by_guest: false });
+        guest.print("reset");
+        self.emit(&guest.running, EventKind::Reset { by_guest: false });
         Ok(())
     }
 
@@ -311,7 +311,7 @@ impl Hypervisor for Fake {
             let running: Running = text
                 .and_then(|text| Ok(serde_json::from_str(&text)?))
                 .map_err(Error::io(format!("read {}", path.display())))?;
-            self.tell(&running, EventKind::Started);
+            self.emit(&running, EventKind::Started);
             adopted.running.push(running.clone());
             self.guests().insert(running.run.clone(), Guest::new(running));
         }
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_run_lives_through_its_states_and_its_events_tell() {
+    async fn a_run_emits_an_event_for_each_state_change() {
         let dir = tempfile::tempdir().unwrap();
         let fake: Box<dyn Hypervisor> = Box::new(Fake::new(config(&dir)));
         let mut events = fake.events();
@@ -372,15 +372,15 @@ mod tests {
         }
         use EventKind::{Paused, Resumed, Started, Stopped};
         assert_eq!(kinds, [Started, Resumed, Paused, Resumed, Stopped(StopReason::GuestShutdown)]);
-        let mut said = String::new();
-        console.read_to_string(&mut said).await.unwrap();
-        assert_eq!(said, "vm1: running\r\nvm1: paused\r\nvm1: running\r\n");
+        let mut output = String::new();
+        console.read_to_string(&mut output).await.unwrap();
+        assert_eq!(output, "vm1: running\r\nvm1: paused\r\nvm1: running\r\n");
         assert!(matches!(fake.resume("r1").await, Err(Error::NoSuchRun { .. })));
         fake.destroy("r1").await.unwrap();
     }
 
     #[tokio::test]
-    async fn runs_outlive_the_driver_and_crashes_are_told() {
+    async fn runs_outlive_the_driver_and_crashes_are_reported() {
         let dir = tempfile::tempdir().unwrap();
         let first = Fake::new(config(&dir));
         for n in 0..100 {

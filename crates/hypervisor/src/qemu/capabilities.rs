@@ -15,7 +15,7 @@ use super::qmp::Qmp;
 use crate::error::{Error, QmpError, Result};
 
 /// How long QEMU may take to answer a query.
-const PATIENCE: Duration = Duration::from_secs(30);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The properties of the installed QEMU.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,42 +50,42 @@ struct Machine {
 }
 
 /// Queries the executable.
-pub(super) async fn ask(binary: &Path) -> Result<Capabilities> {
-    let questions = |qmp: Qmp| async move {
-        let version = qmp.execute("query-version", Value::Null, PATIENCE).await?;
-        let machines = qmp.execute("query-machines", Value::Null, PATIENCE).await?;
-        understand(version, machines).map_err(|error| QmpError::Lost {
+pub(super) async fn query(binary: &Path) -> Result<Capabilities> {
+    let queries = |qmp: Qmp| async move {
+        let version = qmp.execute("query-version", Value::Null, QUERY_TIMEOUT).await?;
+        let machines = qmp.execute("query-machines", Value::Null, QUERY_TIMEOUT).await?;
+        parse_capabilities(version, machines).map_err(|error| QmpError::Lost {
             instance: "(none)".into(),
             command: "query-machines".into(),
             reason: error.to_string(),
         })
     };
-    converse(binary, "tcg", questions).await
+    with_probe_qemu(binary, "tcg", queries).await
 }
 
 /// Starts QEMU without a machine, runs `queries` against it, and kills it.
-pub(super) async fn converse<T, F>(binary: &Path, accelerator: &str, questions: impl FnOnce(Qmp) -> F) -> Result<T>
+pub(super) async fn with_probe_qemu<T, F>(binary: &Path, accelerator: &str, queries: impl FnOnce(Qmp) -> F) -> Result<T>
 where
     F: Future<Output = std::result::Result<T, QmpError>>,
 {
-    let (ours, its) = socket_pair().map_err(Error::io("make a socket pair"))?;
+    let (ours, theirs) = socket_pair().map_err(Error::io("make a socket pair"))?;
     let spawned = Command::new(binary)
         .args(["-machine", "none", "-accel", accelerator, "-nodefaults", "-no-user-config"])
         .args(["-display", "none", "-S", "-qmp", "stdio"])
         .env("LC_ALL", "C")
-        .stdin(its.0)
-        .stdout(its.1)
+        .stdin(theirs.0)
+        .stdout(theirs.1)
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn();
     let mut child = spawned.map_err(|source| spawn_error(binary, source))?;
     let (qmp, conversation) = Qmp::open(ours, "(none)", |_| {});
-    let told = questions(qmp).await;
+    let result = queries(qmp).await;
     conversation.abort();
     // The queries are done; kill and reap it.
     let _ = child.start_kill();
-    let output = tokio::time::timeout(PATIENCE, child.wait_with_output()).await;
-    told.map_err(|source| Error::Capabilities {
+    let output = tokio::time::timeout(QUERY_TIMEOUT, child.wait_with_output()).await;
+    result.map_err(|source| Error::Capabilities {
         binary: binary.to_owned(),
         said: match output {
             Ok(Ok(output)) => String::from_utf8_lossy(&output.stderr).trim_end().to_owned(),
@@ -97,12 +97,12 @@ where
 
 /// Returns a socket pair: our end, and the other as a child's standard input and output.
 fn socket_pair() -> io::Result<(UnixStream, (OwnedFd, OwnedFd))> {
-    let (ours, its) = std::os::unix::net::UnixStream::pair()?;
+    let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
     ours.set_nonblocking(true)?;
-    Ok((UnixStream::from_std(ours)?, (its.try_clone()?.into(), its.into())))
+    Ok((UnixStream::from_std(ours)?, (theirs.try_clone()?.into(), theirs.into())))
 }
 
-pub(super) fn understand(version: Value, machines: Value) -> serde_json::Result<Capabilities> {
+pub(super) fn parse_capabilities(version: Value, machines: Value) -> serde_json::Result<Capabilities> {
     let version: Version = serde_json::from_value(version)?;
     let machines: Vec<Machine> = serde_json::from_value(machines)?;
     let pc = machines.into_iter().find(|machine| machine.alias.as_deref() == Some("pc"));
@@ -141,21 +141,21 @@ mod tests {
             {"name": "pc-q35-10.0", "alias": "q35"},
             {"name": "pc-i440fx-10.0", "alias": "pc", "x-new": true},
         ]);
-        let told = understand(version, machines).unwrap();
-        assert_eq!(told.version, "10.0.2 (Debian 1:10.0.2)");
-        assert_eq!(told.machine, "pc-i440fx-10.0");
+        let result = parse_capabilities(version, machines).unwrap();
+        assert_eq!(result.version, "10.0.2 (Debian 1:10.0.2)");
+        assert_eq!(result.machine, "pc-i440fx-10.0");
     }
 
     #[tokio::test]
     async fn a_program_that_fails_is_quoted() {
         // `ls` rejects QEMU's options.
-        let message = ask(Path::new("/bin/ls")).await.unwrap_err().to_string();
+        let message = query(Path::new("/bin/ls")).await.unwrap_err().to_string();
         assert!(message.contains("invalid option"), "{message}");
     }
 
     #[tokio::test]
     async fn a_missing_program_names_its_package() {
-        let error = ask(Path::new("/nonexistent/qemu-system-x86_64")).await.unwrap_err();
+        let error = query(Path::new("/nonexistent/qemu-system-x86_64")).await.unwrap_err();
         let message = error.to_string();
         assert!(message.contains("/nonexistent/qemu") && message.contains("qemu-system-x86"), "{message}");
     }

@@ -29,7 +29,7 @@ const CONSOLE_SET: usize = 1;
 
 /// What the command line needs besides the machine specification. Descriptors keep their numbers from the daemon.
 #[derive(Debug, Clone)]
-pub(super) struct Surroundings {
+pub(super) struct LaunchContext {
     pub accelerator: AcceleratorKind,
     /// The versioned machine type.
     pub machine: String,
@@ -48,7 +48,7 @@ pub(super) struct Surroundings {
 
 /// How the guest starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Begin {
+pub(super) enum StartMode {
     /// From its firmware or kernel.
     Boot,
     /// From an incoming migration.
@@ -67,10 +67,10 @@ pub(super) enum Backing {
 }
 
 /// Returns the arguments that create the machine, paused.
-pub(super) fn arguments(spec: &MachineSpec, begin: Begin, around: &Surroundings) -> Vec<String> {
+pub(super) fn arguments(spec: &MachineSpec, start_mode: StartMode, context: &LaunchContext) -> Vec<String> {
     let mut line = Line(Vec::new());
     line.flag("-S");
-    if begin == Begin::Incoming {
+    if start_mode == StartMode::Incoming {
         line.option("-incoming", "defer");
     }
     line.flag("-nodefaults");
@@ -82,14 +82,14 @@ pub(super) fn arguments(spec: &MachineSpec, begin: Begin, around: &Surroundings)
     if let Some(uuid) = &spec.uuid {
         line.option("-uuid", uuid);
     }
-    processor(&mut line, spec, around);
+    add_cpus_and_memory(&mut line, spec, context);
     line.option("-rtc", if spec.localtime { "base=localtime" } else { "base=utc" });
     line.option("-boot", "menu=off,strict=on");
     if spec.reboot == RebootBehavior::Exit {
         line.option("-action", "reboot=shutdown");
     }
-    monitors(&mut line, around);
-    screen(&mut line, spec, around);
+    monitors(&mut line, context);
+    add_display(&mut line, spec, context);
     if let Some(firmware) = &spec.qemu.firmware {
         line.option("-bios", firmware.to_string_lossy());
     }
@@ -97,11 +97,11 @@ pub(super) fn arguments(spec: &MachineSpec, begin: Begin, around: &Surroundings)
     if spec.qemu.disk_bus == DiskBus::Scsi {
         line.option("-device", format!("virtio-scsi-pci,id=scsi,addr={SCSI:#04x}"));
     }
-    for (disk, backing) in spec.disks.iter().zip(&around.disks) {
+    for (disk, backing) in spec.disks.iter().zip(&context.disks) {
         add_disk(&mut line, disk, *backing, spec.qemu.disk_bus, boot_index(&spec.boot, &disk.id));
     }
     add_cdroms(&mut line, spec);
-    for (nic, tap) in spec.nics.iter().zip(&around.taps) {
+    for (nic, tap) in spec.nics.iter().zip(&context.taps) {
         add_nic(&mut line, nic, tap, boot_index(&spec.boot, &nic.id));
     }
     line.0.extend(spec.extra_args.iter().cloned());
@@ -121,26 +121,26 @@ impl Line {
     }
 }
 
-fn processor(line: &mut Line, spec: &MachineSpec, around: &Surroundings) {
+fn add_cpus_and_memory(line: &mut Line, spec: &MachineSpec, context: &LaunchContext) {
     // A crash of QEMU must not write the guest's memory to the node's disk.
     let acpi = if spec.acpi { "" } else { ",acpi=off" };
     let usb = if spec.qemu.pointer.is_some() { "on" } else { "off" };
-    line.option("-machine", format!("{},usb={usb},dump-guest-core=off{acpi}", around.machine));
-    let (accel, best_cpu) = match around.accelerator {
+    line.option("-machine", format!("{},usb={usb},dump-guest-core=off{acpi}", context.machine));
+    let (accel, best_cpu) = match context.accelerator {
         AcceleratorKind::Kvm => ("kvm", "host"),
         AcceleratorKind::Tcg | AcceleratorKind::Xen => ("tcg,thread=multi", "max"),
     };
     line.option("-accel", accel);
     let cpu = spec.cpu_type.as_deref().unwrap_or(best_cpu);
     line.option("-cpu", cpu);
-    let (most, [sockets, mut cores, mut threads]) = (spec.qemu.max_vcpus, spec.qemu.topology);
-    if most > 0 {
+    let (max_vcpus, [sockets, mut cores, mut threads]) = (spec.qemu.max_vcpus, spec.qemu.topology);
+    if max_vcpus > 0 {
         // Spell out the topology, because each hot-plugged vCPU needs its exact position.
         if cores == 0 {
-            cores = most.checked_div(sockets * threads.max(1)).unwrap_or(1).max(1);
+            cores = max_vcpus.checked_div(sockets * threads.max(1)).unwrap_or(1).max(1);
         }
         if threads == 0 {
-            threads = most.checked_div(sockets * cores).unwrap_or(1).max(1);
+            threads = max_vcpus.checked_div(sockets * cores).unwrap_or(1).max(1);
         }
         let model = cpu.split(',').next().unwrap_or(cpu);
         for index in (spec.vcpus..spec.vcpus + spec.qemu.added_vcpus).map(u64::from) {
@@ -151,7 +151,7 @@ fn processor(line: &mut Line, spec: &MachineSpec, around: &Surroundings) {
             );
         }
     }
-    let counts = [("maxcpus", most), ("sockets", sockets), ("cores", cores), ("threads", threads)];
+    let counts = [("maxcpus", max_vcpus), ("sockets", sockets), ("cores", cores), ("threads", threads)];
     let given = counts.into_iter().filter(|(_, count)| *count > 0);
     line.option(
         "-smp",
@@ -161,12 +161,12 @@ fn processor(line: &mut Line, spec: &MachineSpec, around: &Surroundings) {
     line.option("-device", format!("virtio-balloon-pci,id=balloon,addr={BALLOON:#04x}"));
 }
 
-fn monitors(line: &mut Line, around: &Surroundings) {
-    for (id, fd) in [("qmp", around.qmp), ("qmp2", around.qmp2)] {
+fn monitors(line: &mut Line, context: &LaunchContext) {
+    for (id, fd) in [("qmp", context.qmp), ("qmp2", context.qmp2)] {
         line.option("-chardev", format!("socket,id={id},fd={fd},server=on,wait=off"));
         line.option("-mon", format!("chardev={id},mode=control"));
     }
-    if let Some((socket, log)) = around.serial {
+    if let Some((socket, log)) = context.serial {
         line.option("-add-fd", format!("set={CONSOLE_SET},fd={log},opaque=console-log"));
         line.option(
             "-chardev",
@@ -176,7 +176,7 @@ fn monitors(line: &mut Line, around: &Surroundings) {
     }
 }
 
-fn screen(line: &mut Line, spec: &MachineSpec, around: &Surroundings) {
+fn add_display(line: &mut Line, spec: &MachineSpec, context: &LaunchContext) {
     if let Some(vga) = &spec.qemu.vga {
         line.option("-vga", vga);
     }
@@ -185,15 +185,15 @@ fn screen(line: &mut Line, spec: &MachineSpec, around: &Surroundings) {
     }
     let Some(vnc) = &spec.vnc else { return };
     let mut server = vnc.display();
-    if let Some(fd) = around.password {
+    if let Some(fd) = context.password {
         line.option("-object", format!("secret,id=vnc-password,file=/proc/self/fd/{fd}"));
         server.push_str(",password-secret=vnc-password");
     }
     if let Some(tls) = &vnc.tls {
         let mut object = match tls {
             VncTls::Anonymous => json!({"qom-type": "tls-creds-anon"}),
-            VncTls::X509 { folder, verify } => {
-                json!({"qom-type": "tls-creds-x509", "dir": folder.to_string_lossy(), "verify-peer": verify})
+            VncTls::X509 { dir, verify } => {
+                json!({"qom-type": "tls-creds-x509", "dir": dir.to_string_lossy(), "verify-peer": verify})
             }
         };
         object["id"] = "vnc-tls".into();
@@ -334,8 +334,8 @@ mod tests {
     use std::path::PathBuf;
     use std::sync::Arc;
 
-    fn around() -> Surroundings {
-        Surroundings {
+    fn test_context() -> LaunchContext {
+        LaunchContext {
             accelerator: AcceleratorKind::Tcg,
             machine: "pc-i440fx-10.0".into(),
             qmp: 10,
@@ -347,8 +347,8 @@ mod tests {
         }
     }
 
-    fn lines(spec: &MachineSpec, around: &Surroundings) -> String {
-        let text = arguments(spec, Begin::Boot, around).join(" ");
+    fn lines(spec: &MachineSpec, context: &LaunchContext) -> String {
+        let text = arguments(spec, StartMode::Boot, context).join(" ");
         text.replace(" -", "\n-")
     }
 
@@ -383,7 +383,8 @@ mod tests {
             nics: vec![nic(0)],
             ..MachineSpec::new("vm1", "r1", 256, 2, boot)
         };
-        let around = Surroundings { disks: vec![Backing::File(14), Backing::Server], taps: vec![vec![15]], ..around() };
+        let context =
+            LaunchContext { disks: vec![Backing::File(14), Backing::Server], taps: vec![vec![15]], ..test_context() };
         let want = r#"
 -S
 -nodefaults
@@ -417,11 +418,11 @@ mod tests {
 -device virtio-blk-pci,id=disk1-dev,drive=disk1,addr=0x0d,werror=stop,rerror=stop
 -netdev tap,id=nic0,fd=15
 -device virtio-net-pci,id=nic0-dev,netdev=nic0,mac=aa:00:00:fa:3a:3f,addr=0x03,romfile="#;
-        assert_eq!(lines(&spec, &around), want.trim_start());
+        assert_eq!(lines(&spec, &context), want.trim_start());
     }
 
     #[test]
-    fn what_differs_from_case_to_case() {
+    fn optional_settings_appear_on_the_command_line() {
         let device = DiskSource::File { path: "/dev/vg/a".into(), direct: false, aio: Aio::Native };
         let spec = MachineSpec {
             acpi: false,
@@ -433,14 +434,14 @@ mod tests {
             extra_args: vec!["-device".into(), "virtio-rng-pci".into()],
             ..MachineSpec::new("vm1", "r1", 64, 1, Boot::Disk { order: vec!["nic1".into(), "disk0".into()] })
         };
-        let around = Surroundings {
+        let context = LaunchContext {
             accelerator: AcceleratorKind::Kvm,
             serial: None,
             disks: vec![Backing::Device(14)],
             taps: vec![vec![15], vec![16]],
-            ..around()
+            ..test_context()
         };
-        let text = lines(&spec, &around);
+        let text = lines(&spec, &context);
         for part in [
             "-machine pc-i440fx-10.0,usb=off,dump-guest-core=off,acpi=off\n",
             "-accel kvm\n-cpu EPYC,-svm\n",
@@ -457,7 +458,7 @@ mod tests {
         assert!(text.ends_with("-device virtio-rng-pci"));
         assert!(!text.contains("serial") && !text.contains("-kernel"));
         // A migration's destination differs only in `-incoming`.
-        let incoming = arguments(&spec, Begin::Incoming, &around).join(" ").replace(" -", "\n-");
+        let incoming = arguments(&spec, StartMode::Incoming, &context).join(" ").replace(" -", "\n-");
         assert_eq!(incoming, text.replace("-S\n", "-S\n-incoming defer\n"));
     }
 }

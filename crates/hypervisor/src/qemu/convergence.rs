@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
-    const TICK: Duration = Duration::from_millis(200);
+    const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 
     /// A guest that rewrites `hot` MiB at `dirty` MiB/s, behind a link of 100 MiB/s.
     #[derive(Clone, Copy)]
@@ -183,7 +183,7 @@ mod tests {
             assert!(now.elapsed.as_secs() < 3600, "it neither completes nor is aborted");
             let step = now.remaining.min(20 * MIB);
             (now.elapsed, now.transferred, now.remaining) =
-                (now.elapsed + TICK, now.transferred + step, now.remaining - step);
+                (now.elapsed + SAMPLE_INTERVAL, now.transferred + step, now.remaining - step);
             sent += step;
             dirtied += guest.dirty * MIB / 5 * if guest.dma { 100 } else { 100 - now.throttle } / 100;
             let is_due = periodic && now.syncs > 1 && now.elapsed - synced >= Duration::from_secs(5);

@@ -36,7 +36,7 @@ fn qmp_messages(fuzzer: Fuzzer) {
         let (ours, qemu) = UnixStream::pair().unwrap();
         let (commands, mut qemu) = qemu.into_split();
         let status = Status::new("vm1", "run-1", broadcast::Sender::new(16));
-        let (qmp, _task) = Qmp::open(ours, "vm1", move |event| status.take(&event));
+        let (qmp, _task) = Qmp::open(ours, "vm1", move |event| status.apply_event(&event));
         let speak = async {
             let mut commands = tokio::io::AsyncBufReadExt::lines(tokio::io::BufReader::new(commands));
             qemu.write_all(b"{\"QMP\": {}}\n{\"return\": {}, \"id\": 0}\n").await.unwrap();
@@ -67,8 +67,8 @@ fn event_sequences(fuzzer: Fuzzer) {
         let Ok(events) = serde_json::from_str::<Vec<QmpEvent>>(text) else { return false };
         for initial in ["running", "inmigrate", "postmigrate"] {
             let status = Status::new("vm1", "run-1", broadcast::Sender::new(16));
-            status.answered(0, initial, "none");
-            events.iter().for_each(|event| status.take(event));
+            status.apply_query(0, initial, "none");
+            events.iter().for_each(|event| status.apply_event(event));
             stop_reason(status.shutdown().as_deref(), false, None);
         }
         true
@@ -98,13 +98,13 @@ async fn reply(mut server: Server, script: &Value) -> ! {
     server.greet().await;
     let mut counts = HashMap::<String, usize>::new();
     loop {
-        let request = server.hear().await;
+        let request = server.receive().await;
         let command = request["execute"].as_str().unwrap();
         let index = *counts.entry(command.into()).and_modify(|count| *count += 1).or_default();
         let scripted = script[command].get(index).filter(|_| index < 20);
         // Saves the delay between two polls.
         if command == "query-migrate" && !counts.contains_key("query-status") {
-            server.say(json!({"event": "MIGRATION", "data": {"status": "active"}})).await;
+            server.send(json!({"event": "MIGRATION", "data": {"status": "active"}})).await;
         }
         let message = match command {
             "device_del" | "netdev_del" => {
@@ -112,7 +112,7 @@ async fn reply(mut server: Server, script: &Value) -> ! {
             }
             _ => json!({"return": scripted.unwrap_or(&json!({"status": "completed"})), "id": request["id"]}),
         };
-        server.say(message).await;
+        server.send(message).await;
     }
 }
 
@@ -131,8 +131,9 @@ fn host_replies(fuzzer: Fuzzer) {
     });
     fuzz_replies(fuzzer, script, async |run| {
         let query = async |command| run.execute(command, Duration::MAX).await.unwrap();
-        let capabilities = capabilities::understand(query("query-version").await, query("query-machines").await);
-        let offer = offer::ask(run.qmp(), false).await;
+        let capabilities =
+            capabilities::parse_capabilities(query("query-version").await, query("query-machines").await);
+        let offer = offer::query_offer(run.qmp(), false).await;
         offer.is_ok_and(|offer| offer.pc_versions().len() > offer.models.len()) && capabilities.is_ok()
     });
 }
@@ -153,7 +154,7 @@ fn device_replies(fuzzer: Fuzzer) {
     let file = disk(DiskSource::File { path: image.path().into(), direct: false, aio: Default::default() });
     let nbd = disk(DiskSource::Nbd { socket: "nbd.sock".into(), export: "disk0".into(), reconnect_delay_s: 1 });
     fuzz_replies(fuzzer, script, async |run| {
-        run.status.ballooned(&run.execute("query-balloon", Duration::MAX).await.unwrap());
+        run.status.apply_balloon(&run.execute("query-balloon", Duration::MAX).await.unwrap());
         let results = [
             run.plug(Plug::Cpu(0)).await,
             run.plug(Plug::Cdrom(0, None)).await,

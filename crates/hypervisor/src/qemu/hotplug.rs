@@ -14,9 +14,9 @@ use crate::error::{Error, QmpError, Result};
 use crate::machine::Plug;
 
 /// Timeout for each hot-plug command, and for the guest to release a device.
-const PATIENCE: Duration = Duration::from_secs(20);
+const HOTPLUG_TIMEOUT: Duration = Duration::from_secs(20);
 /// Interval at which an unplug request is repeated, since a booting guest may miss it.
-const ASK_AGAIN: Duration = Duration::from_millis(250);
+const UNPLUG_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Converts a `-device` value to QMP's form, so that a hot-plugged device is identical to the one that a migration's
 /// destination creates.
@@ -39,29 +39,29 @@ impl Run {
                 for queue in tap(instance, nic)? {
                     let name = format!("{}-{}", nic.id, names.len());
                     let copy = queue.try_clone().map_err(Error::io(format!("hand over the tap of {}", nic.id)))?;
-                    self.qmp().give(&name, copy, PATIENCE).await?;
+                    self.qmp().pass_fd(&name, copy, HOTPLUG_TIMEOUT).await?;
                     names.push(name);
                 }
                 let (option, descriptors) = tap_option(&names);
-                self.tell("netdev_add", json!({"type": "tap", "id": nic.id, option: descriptors})).await?;
+                self.device_command("netdev_add", json!({"type": "tap", "id": nic.id, option: descriptors})).await?;
                 as_json(&nic_device(nic, names.len(), boots))
             }
             Plug::Disk(disk, bus) => {
                 let (set, is_device) = match open_disk(instance, disk)? {
                     Some((file, is_device)) => {
-                        (self.qmp().give_file(&disk.id, file.into(), PATIENCE).await?, is_device)
+                        (self.qmp().add_fd(&disk.id, file.into(), HOTPLUG_TIMEOUT).await?, is_device)
                     }
                     None => (Value::Null, false),
                 };
-                self.tell("blockdev-add", blockdev(disk, set, is_device)).await?;
+                self.device_command("blockdev-add", blockdev(disk, set, is_device)).await?;
                 as_json(&disk_device(disk, bus))
             }
             Plug::Cdrom(drive, image) => return self.change_cdrom(&format!("cdrom{drive}"), image).await,
             Plug::Cpu(index) => {
-                let mut places = self.list("query-hotpluggable-cpus").await?;
-                places.sort_by_key(|place| ["socket-id", "core-id", "thread-id"].map(|id| place["props"][id].as_u64()));
+                let mut slots = self.list("query-hotpluggable-cpus").await?;
+                slots.sort_by_key(|place| ["socket-id", "core-id", "thread-id"].map(|id| place["props"][id].as_u64()));
                 let problem = format!("it has no slot for vCPU {index}");
-                let place = places.get(index as usize).ok_or(Error::BadSpec { instance: instance.clone(), problem })?;
+                let place = slots.get(index as usize).ok_or(Error::BadSpec { instance: instance.clone(), problem })?;
                 if place.get("qom-path").is_some() {
                     return Ok(());
                 }
@@ -71,7 +71,7 @@ impl Run {
                 device
             }
         };
-        self.tell("device_add", device).await.map(drop)
+        self.device_command("device_add", device).await.map(drop)
     }
 
     /// Inserts or ejects a CD, even if the guest has locked the tray. If the image cannot be opened, the old CD stays.
@@ -79,24 +79,24 @@ impl Run {
         let id = format!("{drive}-dev");
         match image.map(Path::to_string_lossy) {
             Some(path) => {
-                let medium =
+                let backing =
                     json!({"id": id, "filename": path, "format": "raw", "read-only-mode": "read-only", "force": true});
-                self.tell("blockdev-change-medium", medium).await?
+                self.device_command("blockdev-change-medium", backing).await?
             }
-            None => self.tell("eject", json!({"id": id, "force": true})).await?,
+            None => self.device_command("eject", json!({"id": id, "force": true})).await?,
         };
         // The image from the command line stays open until its block node is deleted.
         if self.list("query-named-block-nodes").await?.iter().any(|node| node["node-name"] == drive) {
-            self.tell("blockdev-del", json!({"node-name": drive})).await?;
+            self.device_command("blockdev-del", json!({"node-name": drive})).await?;
         }
         Ok(())
     }
 
     /// See [`unplug`](crate::Hypervisor::unplug).
     pub async fn unplug(&self, id: &str) -> Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + HOTPLUG_TIMEOUT;
         loop {
-            let why = match self.take_apart(id).await {
+            let why = match self.try_remove_device(id).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => "the guest does not release it".to_owned(),
                 // Some versions reject a repeated request, and a disk stays in use briefly after its device is gone.
@@ -108,14 +108,14 @@ impl Run {
                     why,
                 )));
             }
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(UNPLUG_RETRY_INTERVAL).await;
         }
     }
 
     /// Removes the device and then its backend. Returns whether nothing is left.
-    async fn take_apart(&self, id: &str) -> std::result::Result<bool, QmpError> {
+    async fn try_remove_device(&self, id: &str) -> std::result::Result<bool, QmpError> {
         for (command, id) in [("device_del", format!("{id}-dev")), ("netdev_del", id.to_owned())] {
-            match self.qmp().execute(command, json!({"id": id}), PATIENCE).await {
+            match self.qmp().execute(command, json!({"id": id}), HOTPLUG_TIMEOUT).await {
                 Err(QmpError::Refused { class, .. }) if class == "DeviceNotFound" => {}
                 asked => return asked.map(|_| false),
             }
@@ -126,17 +126,17 @@ impl Run {
         names.retain(|name| name.split('-').next() == Some(id));
         names.sort_unstable();
         for name in names {
-            self.qmp().execute("blockdev-del", json!({"node-name": name}), PATIENCE).await?;
+            self.qmp().execute("blockdev-del", json!({"node-name": name}), HOTPLUG_TIMEOUT).await?;
         }
         for set in self.list("query-fdsets").await? {
             if set["fds"][0]["opaque"] == id {
-                self.qmp().execute("remove-fd", json!({"fdset-id": set["fdset-id"]}), PATIENCE).await?;
+                self.qmp().execute("remove-fd", json!({"fdset-id": set["fdset-id"]}), HOTPLUG_TIMEOUT).await?;
             }
         }
         Ok(true)
     }
 
     async fn list(&self, query: &str) -> std::result::Result<Vec<Value>, QmpError> {
-        Ok(self.qmp().execute(query, json!({}), PATIENCE).await?.as_array().cloned().unwrap_or_default())
+        Ok(self.qmp().execute(query, json!({}), HOTPLUG_TIMEOUT).await?.as_array().cloned().unwrap_or_default())
     }
 }

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use super::QemuConfig;
 use super::capabilities::{Capabilities, spawn_error};
-use super::command::{Backing, Begin, Surroundings, arguments};
+use super::command::{Backing, LaunchContext, StartMode, arguments};
 use super::owner::LAUNCHING;
 use super::rundir::{QMP, QMP2, Record, RunDir, SERIAL};
 use super::spawn::{Identity, spawn};
@@ -27,7 +27,7 @@ use crate::machine::{DiskSource, DiskSpec, MachineSpec, NicPort, NicSpec, QemuUs
 use crate::process::ProcessId;
 
 /// Held from choosing a UID from the pool until a process uses it.
-static CHOOSING: Mutex<()> = Mutex::new(());
+static UID_POOL_LOCK: Mutex<()> = Mutex::new(());
 
 /// A spawned QEMU, which may have exited already.
 pub(super) struct Launched {
@@ -42,7 +42,7 @@ pub(super) struct Launched {
 pub(super) fn launch(
     config: &QemuConfig,
     spec: &MachineSpec,
-    begin: Begin,
+    start_mode: StartMode,
     dir: &RunDir,
     capabilities: &Capabilities,
     accelerator: &Accelerator,
@@ -76,7 +76,7 @@ pub(super) fn launch(
     let taps = spec.nics.iter().map(|nic| Ok(tap(&spec.instance, nic)?.iter().map(AsRawFd::as_raw_fd).collect()));
     let taps = taps.collect::<Result<Vec<Vec<RawFd>>>>()?;
     let inherit = held.iter().map(AsRawFd::as_raw_fd).chain(taps.concat()).collect();
-    let around = Surroundings {
+    let context = LaunchContext {
         accelerator: accelerator.kind,
         machine: spec.machine.clone().unwrap_or_else(|| capabilities.machine.clone()),
         qmp,
@@ -86,13 +86,13 @@ pub(super) fn launch(
         taps,
         password,
     };
-    let arguments = arguments(spec, begin, &around);
+    let arguments = arguments(spec, start_mode, &context);
     let record = Record {
         instance: spec.instance.clone(),
         run: spec.run.clone(),
         memory_mib: spec.memory_mib,
         vcpus: spec.vcpus,
-        machine: around.machine,
+        machine: context.machine,
         serial: spec.serial,
         since: SystemTime::now(),
         arguments,
@@ -102,12 +102,12 @@ pub(super) fn launch(
     rotate(&path)?;
     let output = append(&path)?;
     let log = StartLog::from_now(path);
-    let choosing = matches!(spec.qemu.user, QemuUser::Pool(_)).then(|| CHOOSING.lock());
+    let pool_lock = matches!(spec.qemu.user, QemuUser::Pool(_)).then(|| UID_POOL_LOCK.lock());
     let identity = identity(config, spec, accelerator.kind)?;
     let launching = LAUNCHING.read();
     let pid = spawn(&config.binary, &record.arguments, output, inherit, identity)
         .map_err(|source| spawn_error(&config.binary, source))?;
-    drop(choosing);
+    drop(pool_lock);
     let process = ProcessId::of(pid).ok();
     if let Some(process) = &process {
         dir.write_process(process)?;

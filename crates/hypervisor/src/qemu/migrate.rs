@@ -15,18 +15,18 @@ use tokio::time::{Instant, timeout_at};
 
 use super::convergence::{Action, Convergence, Sample, THROTTLE_STEPS};
 use super::run::Run;
-use super::status::is_under_way;
-use super::{COMMAND_PATIENCE, QUIT_PATIENCE};
+use super::status::is_in_progress;
+use super::{COMMAND_TIMEOUT, QUIT_TIMEOUT};
 use crate::error::{Error, QmpError, Result};
 use crate::migration::{MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
 use crate::state::{LiveState, StopReason};
 
 /// How often QEMU is polled for progress.
-const POLL: Duration = Duration::from_millis(200);
+const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a cancelled migration may take to stop.
-const CANCEL_PATIENCE: Duration = Duration::from_secs(5);
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long QEMU may take to reach a stable state after a migration.
-const SETTLE_PATIENCE: Duration = Duration::from_secs(10);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The name of the stream's descriptor in QEMU.
 const STREAM: &str = "migration";
 
@@ -100,12 +100,12 @@ impl Info {
 }
 
 /// Builds the errors of a migration, with its run and phase.
-struct About<'a> {
+struct MigrationErrors<'a> {
     run: &'a Run,
     phase: MigrationPhase,
 }
 
-impl About<'_> {
+impl MigrationErrors<'_> {
     fn failed(&self, reason: impl Into<String>) -> Error {
         let record = &self.run.record;
         let (instance, run) = (record.instance.clone(), record.run.clone());
@@ -120,7 +120,7 @@ impl About<'_> {
     /// Converts a QMP error. A broken connection usually means that QEMU exited, which is more informative.
     async fn refused(&self, error: QmpError) -> Error {
         if matches!(error, QmpError::Lost { .. })
-            && let Ok(reason) = tokio::time::timeout(QUIT_PATIENCE, self.run.ended()).await
+            && let Ok(reason) = tokio::time::timeout(QUIT_TIMEOUT, self.run.ended()).await
         {
             return self.ended(&reason);
         }
@@ -142,7 +142,7 @@ impl About<'_> {
 
 impl Run {
     async fn command(&self, command: &str, arguments: Value) -> Result<Value, QmpError> {
-        self.qmp().execute(command, arguments, COMMAND_PATIENCE).await
+        self.qmp().execute(command, arguments, COMMAND_TIMEOUT).await
     }
 
     /// Configures QEMU for a migration and passes it the stream.
@@ -158,7 +158,7 @@ impl Run {
             .collect();
         self.command("migrate-set-capabilities", json!({"capabilities": on})).await?;
         self.command("migrate-set-parameters", parameters).await?;
-        self.qmp().give(STREAM, stream, COMMAND_PATIENCE).await
+        self.qmp().pass_fd(STREAM, stream, COMMAND_TIMEOUT).await
     }
 
     async fn query_migrate(&self) -> Result<Info, QmpError> {
@@ -179,7 +179,7 @@ impl Run {
     ) -> Result<Migrated> {
         let mut switches = self.status.switches();
         // Watch for the switchover separately, because QEMU answers no query until it is over.
-        let tell = async {
+        let report_switchover = async {
             while switches.changed().await.is_ok() {
                 progress.send_modify(|progress| progress.switching = true);
             }
@@ -187,7 +187,7 @@ impl Run {
         };
         tokio::select! {
             biased;
-            never = tell => never,
+            never = report_switchover => never,
             sent = self.send(stream, options, progress) => sent,
         }
     }
@@ -204,8 +204,8 @@ impl Run {
         }
         self.cancelled.store(false, Ordering::Relaxed);
         let deadline = Instant::now() + options.timeout;
-        let mut about = About { run: self, phase: MigrationPhase::Setup };
-        let mut told = self.status.migrations();
+        let mut errors = MigrationErrors { run: self, phase: MigrationPhase::Setup };
+        let mut updates = self.status.migrations();
         // A bandwidth of 0 means unlimited.
         let parameters = json!({
             "max-bandwidth": options.max_bandwidth.unwrap_or(0),
@@ -220,7 +220,7 @@ impl Run {
             self.command("migrate", json!({"uri": format!("fd:{STREAM}")})).await
         };
         if let Err(error) = begin.await {
-            return Err(about.refused(error).await);
+            return Err(errors.refused(error).await);
         }
         // When and why the migration was aborted.
         let mut given_up: Option<(Instant, String)> = None;
@@ -231,24 +231,24 @@ impl Run {
             if let Ok(info) = self.query_migrate().await {
                 match info.status.as_str() {
                     "completed" => {
-                        self.settle(&about).await?;
+                        self.settle(&errors).await?;
                         return Ok(info.migrated(self.status.guest()));
                     }
                     "failed" | "cancelled" => {
-                        self.settle(&about).await?;
+                        self.settle(&errors).await?;
                         // QEMU reports a migration as failed if it is cancelled while its stream is stuck.
                         return Err(if let Some((_, why)) = given_up {
-                            about.failed(why)
+                            errors.failed(why)
                         } else if info.status == "cancelled" || self.cancelled.load(Ordering::Relaxed) {
-                            about.cancelled()
+                            errors.cancelled()
                         } else {
-                            about.failed(info.error_desc.as_deref().unwrap_or("QEMU gave no reason"))
+                            errors.failed(info.error_desc.as_deref().unwrap_or("QEMU gave no reason"))
                         });
                     }
                     // This status says nothing about the phase reached.
                     "cancelling" => {}
                     _ => {
-                        about.phase = info.phase();
+                        errors.phase = info.phase();
                         action = convergence.observe(info.sample());
                         progress.send_modify(|progress| {
                             *progress = MigrationProgress { switching: progress.switching, ..info.progress() };
@@ -272,49 +272,53 @@ impl Run {
                     given_up = Some((Instant::now(), why));
                     continue;
                 }
-                (Some((at, why)), _) if now >= *at + CANCEL_PATIENCE => {
-                    return Err(about.failed(format!("{why}; QEMU ignores the cancellation")));
+                (Some((at, why)), _) if now >= *at + CANCEL_TIMEOUT => {
+                    return Err(errors.failed(format!("{why}; QEMU ignores the cancellation")));
                 }
                 _ => {}
             }
-            let wake = if given_up.is_some() { now + POLL } else { deadline.min(now + POLL) };
+            let wake = if given_up.is_some() {
+                now + PROGRESS_POLL_INTERVAL
+            } else {
+                deadline.min(now + PROGRESS_POLL_INTERVAL)
+            };
             tokio::select! {
-                _ = told.changed() => {}
+                _ = updates.changed() => {}
                 () = tokio::time::sleep_until(wake) => {}
-                reason = self.ended() => return Err(about.ended(&reason)),
+                reason = self.ended() => return Err(errors.ended(&reason)),
             }
         }
     }
 
     /// Waits until QEMU has reached a stable state after a migration.
-    async fn settle(&self, about: &About<'_>) -> Result<()> {
+    async fn settle(&self, errors: &MigrationErrors<'_>) -> Result<()> {
         tokio::select! {
-            settled = tokio::time::timeout(SETTLE_PATIENCE, self.refresh(COMMAND_PATIENCE)) => match settled {
-                Ok(answer) => answer.map_err(|error| about.failed(error.to_string())),
-                Err(_) => Err(about.failed("QEMU does not reach a stable state after the migration")),
+            settled = tokio::time::timeout(SETTLE_TIMEOUT, self.refresh(COMMAND_TIMEOUT)) => match settled {
+                Ok(answer) => answer.map_err(|error| errors.failed(error.to_string())),
+                Err(_) => Err(errors.failed("QEMU does not reach a stable state after the migration")),
             },
-            reason = self.ended() => Err(about.ended(&reason)),
+            reason = self.ended() => Err(errors.ended(&reason)),
         }
     }
 
     /// Cancels an outgoing migration and waits for it to stop.
     pub async fn migrate_cancel(&self) -> Result<()> {
-        let mut told = self.status.migrations();
-        let about = About { run: self, phase: MigrationPhase::Transfer };
-        let deadline = Instant::now() + CANCEL_PATIENCE;
+        let mut updates = self.status.migrations();
+        let errors = MigrationErrors { run: self, phase: MigrationPhase::Transfer };
+        let deadline = Instant::now() + CANCEL_TIMEOUT;
         let cancelling = async {
             if self.status.state() == LiveState::Migrating {
                 self.cancelled.store(true, Ordering::Relaxed);
                 self.command("migrate_cancel", Value::Null).await?;
             }
-            while is_under_way(&self.query_migrate().await?.status) {
-                let _ = tokio::time::timeout(POLL, told.changed()).await;
+            while is_in_progress(&self.query_migrate().await?.status) {
+                let _ = tokio::time::timeout(PROGRESS_POLL_INTERVAL, updates.changed()).await;
             }
-            self.refresh(COMMAND_PATIENCE).await
+            self.refresh(COMMAND_TIMEOUT).await
         };
         match timeout_at(deadline, cancelling).await {
             Ok(done) => Ok(done?),
-            Err(_) => Err(about.failed(format!("it was cancelled and does not end within {CANCEL_PATIENCE:?}"))),
+            Err(_) => Err(errors.failed(format!("it was cancelled and does not end within {CANCEL_TIMEOUT:?}"))),
         }
     }
 
@@ -324,15 +328,15 @@ impl Run {
             return Err(self.wrong_state("receive the memory of"));
         }
         let deadline = Instant::now() + timeout;
-        let about = About { run: self, phase: MigrationPhase::Receive };
-        let mut told = self.status.migrations();
+        let errors = MigrationErrors { run: self, phase: MigrationPhase::Receive };
+        let mut updates = self.status.migrations();
         let receive = async {
             self.prepare(announcements("announce-"), stream).await?;
             self.command("migrate-incoming", json!({"uri": format!("fd:{STREAM}")})).await?;
             while self.status.state() == LiveState::Incoming {
-                if tokio::time::timeout(POLL, told.changed()).await.is_err() {
+                if tokio::time::timeout(PROGRESS_POLL_INTERVAL, updates.changed()).await.is_err() {
                     // A failed query is retried.
-                    let _ = self.refresh(COMMAND_PATIENCE).await;
+                    let _ = self.refresh(COMMAND_TIMEOUT).await;
                 }
             }
             Ok::<(), QmpError>(())
@@ -340,10 +344,10 @@ impl Run {
         tokio::select! {
             received = timeout_at(deadline, receive) => match received {
                 Ok(Ok(())) => Ok(()),
-                Ok(Err(error)) => Err(about.refused(error).await),
-                Err(_) => Err(about.failed(format!("the memory was not here within {timeout:?}"))),
+                Ok(Err(error)) => Err(errors.refused(error).await),
+                Err(_) => Err(errors.failed(format!("the memory was not here within {timeout:?}"))),
             },
-            reason = self.ended() => Err(about.ended(&reason)),
+            reason = self.ended() => Err(errors.ended(&reason)),
         }
     }
 

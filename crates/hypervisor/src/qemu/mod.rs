@@ -9,7 +9,7 @@ mod frozen;
 mod fuzz;
 mod hotplug;
 mod launch;
-mod life;
+mod lifecycle;
 mod migrate;
 mod offer;
 mod owner;
@@ -32,8 +32,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use self::capabilities::Capabilities;
-use self::command::Begin;
-use self::life::Found;
+use self::command::StartMode;
+use self::lifecycle::Found;
 use self::run::Run;
 use self::rundir::RunDir;
 use crate::accel::Accelerator;
@@ -49,19 +49,19 @@ pub use self::offer::Offer;
 pub use self::owner::run_of_process;
 
 /// How long a new QEMU may take to answer for the first time.
-const START_PATIENCE: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for QMP commands that complete immediately.
-const COMMAND_PATIENCE: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long QEMU may take to flush its disks and quit before it is killed.
-const QUIT_PATIENCE: Duration = Duration::from_secs(2);
+const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a killed process may take to exit.
-const KILL_PATIENCE: Duration = Duration::from_secs(30);
+const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a starting daemon waits for a running QEMU, which may be busy.
-const ADOPT_PATIENCE: Duration = Duration::from_secs(3);
+const ADOPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval at which the power button is pressed again, since a booting guest may miss it.
-const PRESS_AGAIN: Duration = Duration::from_secs(5);
+const POWER_BUTTON_INTERVAL: Duration = Duration::from_secs(5);
 /// The oldest QEMU that is known to work.
-const OLDEST: (u32, u32) = (7, 2);
+const MIN_VERSION: (u32, u32) = (7, 2);
 
 /// The configuration of the QEMU driver.
 #[derive(Debug, Clone)]
@@ -126,7 +126,7 @@ impl Qemu {
     }
 
     async fn command(&self, run: &str, command: &str) -> Result<()> {
-        self.run(run)?.execute(command, COMMAND_PATIENCE).await?;
+        self.run(run)?.execute(command, COMMAND_TIMEOUT).await?;
         Ok(())
     }
 
@@ -143,7 +143,7 @@ impl Qemu {
         outcome.await.unwrap_or(Err(Error::Interrupted { instance }))
     }
 
-    async fn create(&self, spec: &MachineSpec, begin: Begin) -> Result<Running> {
+    async fn create(&self, spec: &MachineSpec, begin: StartMode) -> Result<Running> {
         spec.check()?;
         match self.inner.table.claim(&spec.instance, &spec.run).await {
             Claim::Present(run) => return Ok(run.running()),
@@ -157,7 +157,7 @@ impl Qemu {
         let (instance, run) = (spec.instance.clone(), spec.run.clone());
         let work = async move {
             match inner.bring_up(spec, begin).await {
-                Ok(run) => Ok(inner.take_in(run).running()),
+                Ok(run) => Ok(inner.register(run).running()),
                 Err(error) => {
                     inner.table.remove(&run);
                     Err(error)
@@ -175,16 +175,16 @@ impl Hypervisor for Qemu {
     }
 
     async fn start(&self, spec: &MachineSpec) -> Result<Running> {
-        self.create(spec, Begin::Boot).await
+        self.create(spec, StartMode::Boot).await
     }
 
     async fn resume(&self, run: &str) -> Result<()> {
         let run = self.run(run)?;
         // A `cont` during an incoming migration would make QEMU resume by itself on completion.
-        if run.execute("query-status", COMMAND_PATIENCE).await?["status"] == "inmigrate" {
+        if run.execute("query-status", COMMAND_TIMEOUT).await?["status"] == "inmigrate" {
             return Err(run.wrong_state("resume"));
         }
-        run.execute("cont", COMMAND_PATIENCE).await?;
+        run.execute("cont", COMMAND_TIMEOUT).await?;
         Ok(())
     }
 
@@ -193,7 +193,7 @@ impl Hypervisor for Qemu {
         if run.running().state == LiveState::Migrating {
             return Err(run.wrong_state("pause"));
         }
-        run.execute("stop", COMMAND_PATIENCE).await?;
+        run.execute("stop", COMMAND_TIMEOUT).await?;
         Ok(())
     }
 
@@ -202,18 +202,18 @@ impl Hypervisor for Qemu {
         let deadline = Instant::now() + timeout;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            match run.execute("system_powerdown", left.min(COMMAND_PATIENCE)).await {
+            match run.execute("system_powerdown", left.min(COMMAND_TIMEOUT)).await {
                 Ok(_) | Err(QmpError::TimedOut { .. }) => {}
                 // QEMU has either just exited or is unreachable.
                 Err(error) => {
-                    return if run.ends_within(QUIT_PATIENCE).await { Ok(Shutdown::Clean) } else { Err(error.into()) };
+                    return if run.ends_within(QUIT_TIMEOUT).await { Ok(Shutdown::Clean) } else { Err(error.into()) };
                 }
             }
             let left = deadline.saturating_duration_since(Instant::now());
-            if run.ends_within(left.min(PRESS_AGAIN)).await {
+            if run.ends_within(left.min(POWER_BUTTON_INTERVAL)).await {
                 return Ok(Shutdown::Clean);
             }
-            if left <= PRESS_AGAIN {
+            if left <= POWER_BUTTON_INTERVAL {
                 return Ok(Shutdown::TimedOut);
             }
         }
@@ -243,26 +243,26 @@ impl Hypervisor for Qemu {
         let Some(run) = self.inner.table.abort_start(run).await else {
             return Ok(());
         };
-        run.condemn();
+        run.mark_killed();
         // If QEMU does not exit, kill it, whatever it replied.
-        let quits = run.execute("quit", QUIT_PATIENCE).await.is_ok();
-        if quits && run.ends_within(QUIT_PATIENCE).await {
+        let quits = run.execute("quit", QUIT_TIMEOUT).await.is_ok();
+        if quits && run.ends_within(QUIT_TIMEOUT).await {
             return Ok(());
         }
         run.kill()?;
-        if run.ends_within(KILL_PATIENCE).await {
+        if run.ends_within(KILL_TIMEOUT).await {
             return Ok(());
         }
         Err(Error::NotGone {
             instance: run.record.instance.clone(),
             what: format!("process {}", run.process.pid),
-            seconds: KILL_PATIENCE.as_secs(),
+            seconds: KILL_TIMEOUT.as_secs(),
         })
     }
 
     async fn start_incoming(&self, spec: &MachineSpec) -> Result<Running> {
         spec.check_incoming()?;
-        self.create(spec, Begin::Incoming).await
+        self.create(spec, StartMode::Incoming).await
     }
 
     async fn accept(&self, run: &str, stream: OwnedFd, timeout: Duration) -> Result<()> {
@@ -325,9 +325,9 @@ impl Hypervisor for Qemu {
         let config = &self.inner.config;
         let mut problems = Vec::new();
         match self.inner.capabilities().await {
-            Ok(found) if found.release < OLDEST => problems.push(format!(
+            Ok(found) if found.release < MIN_VERSION => problems.push(format!(
                 "QEMU {} is older than {}.{}, the oldest that is known to work",
-                found.version, OLDEST.0, OLDEST.1
+                found.version, MIN_VERSION.0, MIN_VERSION.1
             )),
             Ok(_) => {}
             Err(error) => problems.push(with_causes(&error)),
@@ -355,7 +355,7 @@ impl Hypervisor for Qemu {
         for dir in RunDir::all(&self.inner.config.run_dir)? {
             let inner = Arc::clone(&self.inner);
             searches.spawn(async move {
-                let found = inner.look_into(&dir).await;
+                let found = inner.inspect_run_dir(&dir).await;
                 (dir, found)
             });
         }
@@ -363,7 +363,7 @@ impl Hypervisor for Qemu {
         while let Some(search) = searches.join_next().await {
             let Ok((dir, found)) = search else { continue };
             match found {
-                Ok(Found::Live(run)) => adopted.running.push(self.inner.take_in(*run).running()),
+                Ok(Found::Live(run)) => adopted.running.push(self.inner.register(*run).running()),
                 Ok(Found::Gone(gone)) => adopted.gone.extend(gone),
                 Err(error) => {
                     let problem = format!("cannot adopt the run in {}: {}", dir.path().display(), with_causes(&error));

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::capabilities::{converse, spawn_error};
+use super::capabilities::{spawn_error, with_probe_qemu};
 use super::qmp::Qmp;
-use super::{Inner, Qemu, START_PATIENCE};
+use super::{Inner, Qemu, START_TIMEOUT};
 use crate::accel::AcceleratorKind;
 use crate::error::{QmpError, Result};
 
@@ -80,14 +80,15 @@ impl Inner {
             return Ok(Arc::clone(offer));
         }
         let kvm = self.accelerator().await.kind == AcceleratorKind::Kvm;
-        let offer = Arc::new(converse(binary, if kvm { "kvm" } else { "tcg" }, |qmp| ask(qmp, kvm)).await?);
+        let offer =
+            Arc::new(with_probe_qemu(binary, if kvm { "kvm" } else { "tcg" }, |qmp| query_offer(qmp, kvm)).await?);
         *cached = Some((identity, Arc::clone(&offer)));
         Ok(offer)
     }
 }
 
-pub(super) async fn ask(qmp: Qmp, kvm: bool) -> std::result::Result<Offer, QmpError> {
-    let all = qmp.execute("query-cpu-definitions", Value::Null, START_PATIENCE).await?;
+pub(super) async fn query_offer(qmp: Qmp, kvm: bool) -> std::result::Result<Offer, QmpError> {
+    let all = qmp.execute("query-cpu-definitions", Value::Null, START_TIMEOUT).await?;
     let all: Vec<Model> = serde_json::from_value(all).map_err(|error| QmpError::Lost {
         instance: "(none)".into(),
         command: "query-cpu-definitions".into(),
@@ -101,7 +102,7 @@ pub(super) async fn ask(qmp: Qmp, kvm: bool) -> std::result::Result<Offer, QmpEr
         }
     }
     usable.sort();
-    let machines = qmp.execute("query-machines", Value::Null, START_PATIENCE).await?;
+    let machines = qmp.execute("query-machines", Value::Null, START_TIMEOUT).await?;
     let names = machines.as_array().into_iter().flatten().flat_map(|it| [&it["name"], &it["alias"]]);
     Ok(Offer {
         kvm,
@@ -120,7 +121,7 @@ fn is_versioned(model: &str) -> bool {
 
 async fn features(qmp: &Qmp, model: &str) -> std::result::Result<BTreeSet<String>, QmpError> {
     let arguments = json!({"type": "static", "model": {"name": model}});
-    let expanded = qmp.execute("query-cpu-model-expansion", arguments, START_PATIENCE).await?;
+    let expanded = qmp.execute("query-cpu-model-expansion", arguments, START_TIMEOUT).await?;
     let properties = expanded["model"]["props"].as_object().into_iter().flatten();
     Ok(properties.filter(|(_, value)| **value == true).map(|(name, _)| name.clone()).collect())
 }

@@ -87,7 +87,7 @@ impl Qmp {
         let (requests, incoming) = mpsc::unbounded_channel();
         let (end, ended) = watch::channel(None);
         let (reader, writer) = stream.into_split();
-        let mut conversation = Conversation {
+        let mut connection = Connection {
             instance: instance.to_owned(),
             lines: Lines::new(BufReader::new(reader)),
             writer,
@@ -96,13 +96,13 @@ impl Qmp {
             on_event,
         };
         let task = tokio::spawn(async move {
-            let reason = match conversation.talk().await {
+            let reason = match connection.run().await {
                 Ok(()) => "it was closed".into(),
                 Err(error) => error.to_string(),
             };
             end.send_replace(Some(reason));
             // Fail the pending commands only after the reason has been published.
-            drop(conversation);
+            drop(connection);
         });
         let qmp = Qmp { instance: instance.to_owned(), requests, ended };
         (qmp, task.abort_handle())
@@ -120,12 +120,12 @@ impl Qmp {
     ///
     /// # Errors
     /// See [`QmpError`].
-    pub async fn give(&self, name: &str, descriptor: OwnedFd, timeout: Duration) -> Result<(), QmpError> {
+    pub async fn pass_fd(&self, name: &str, descriptor: OwnedFd, timeout: Duration) -> Result<(), QmpError> {
         self.request("getfd", json!({"fdname": name}), Some(descriptor), timeout).await.map(drop)
     }
 
     /// Passes QEMU a file as a new fdset with this label, and returns the set's ID.
-    pub async fn give_file(&self, label: &str, file: OwnedFd, timeout: Duration) -> Result<Value, QmpError> {
+    pub async fn add_fd(&self, label: &str, file: OwnedFd, timeout: Duration) -> Result<Value, QmpError> {
         self.request("add-fd", json!({"opaque": label}), Some(file), timeout).await.map(|set| set["fdset-id"].clone())
     }
 
@@ -161,7 +161,7 @@ impl Qmp {
 }
 
 /// The task that does all I/O of a connection and owns its pending commands.
-struct Conversation<F> {
+struct Connection<F> {
     instance: String,
     lines: Lines<BufReader<OwnedReadHalf>>,
     writer: OwnedWriteHalf,
@@ -171,13 +171,13 @@ struct Conversation<F> {
 }
 
 /// The ID of `qmp_capabilities`; other commands have higher ones.
-const CAPABILITIES: u64 = 0;
+const CAPABILITIES_ID: u64 = 0;
 
-impl<F: FnMut(QmpEvent)> Conversation<F> {
+impl<F: FnMut(QmpEvent)> Connection<F> {
     /// Runs until either side closes the connection.
-    async fn talk(&mut self) -> io::Result<()> {
+    async fn run(&mut self) -> io::Result<()> {
         let mut ready = false;
-        let mut last_id = CAPABILITIES;
+        let mut last_id = CAPABILITIES_ID;
         loop {
             tokio::select! {
                 line = self.lines.next() => {
@@ -187,17 +187,17 @@ impl<F: FnMut(QmpEvent)> Conversation<F> {
                         io::Error::other(format!("it sent a message that is not QMP ({error}): {line:?}"))
                     })?;
                     if message.greeting.is_some() {
-                        let hello = json!({"execute": "qmp_capabilities", "id": CAPABILITIES});
+                        let hello = json!({"execute": "qmp_capabilities", "id": CAPABILITIES_ID});
                         self.send(&hello, None).await?;
                     } else if let Some(event) = message.event {
                         (self.on_event)(event);
-                    } else if message.id == Some(CAPABILITIES) {
+                    } else if message.id == Some(CAPABILITIES_ID) {
                         if let Some(Refusal { desc, .. }) = message.error {
                             return Err(io::Error::other(format!("it rejected qmp_capabilities: {desc}")));
                         }
                         ready = true;
                     } else {
-                        self.answer(message);
+                        self.dispatch_reply(message);
                     }
                 }
                 request = self.incoming.recv(), if ready => {
@@ -224,7 +224,7 @@ impl<F: FnMut(QmpEvent)> Conversation<F> {
         self.writer.write_all(&line.as_bytes()[sent..]).await
     }
 
-    fn answer(&mut self, message: Message) {
+    fn dispatch_reply(&mut self, message: Message) {
         let Some((command, answer)) = message.id.and_then(|id| self.pending.remove(&id)) else {
             tracing::debug!(instance = self.instance, id = message.id, "ignoring an unsolicited QMP reply");
             return;
@@ -307,22 +307,22 @@ pub(crate) mod server {
             Server { reader: BufReader::new(reader).lines(), writer }
         }
 
-        pub async fn say(&mut self, message: Value) {
+        pub async fn send(&mut self, message: Value) {
             self.writer.write_all(format!("{message}\r\n").as_bytes()).await.unwrap();
         }
 
-        pub async fn hear(&mut self) -> Value {
+        pub async fn receive(&mut self) -> Value {
             serde_json::from_str(&self.reader.next_line().await.unwrap().unwrap()).unwrap()
         }
 
         pub async fn greet(&mut self) {
-            self.say(
+            self.send(
                 json!({"QMP": {"version": {"qemu": {"major": 99}, "x-new": 1}, "capabilities": ["oob", "x-more"]}}),
             )
             .await;
-            let hello = self.hear().await;
+            let hello = self.receive().await;
             assert_eq!(hello["execute"], "qmp_capabilities");
-            self.say(json!({"return": {}, "id": hello["id"]})).await;
+            self.send(json!({"return": {}, "id": hello["id"]})).await;
         }
     }
 }
@@ -334,7 +334,7 @@ mod tests {
     use std::sync::{Arc, Mutex};
     use tokio::net::UnixListener;
 
-    const SOON: Duration = Duration::from_secs(30);
+    const HANG_TIMEOUT: Duration = Duration::from_secs(30);
 
     type Seen = Arc<Mutex<Vec<QmpEvent>>>;
 
@@ -352,17 +352,17 @@ mod tests {
 
     fn ask(qmp: &Qmp, command: &'static str) -> tokio::task::JoinHandle<Result<Value, QmpError>> {
         let qmp = qmp.clone();
-        tokio::spawn(async move { qmp.execute(command, Value::Null, SOON).await })
+        tokio::spawn(async move { qmp.execute(command, Value::Null, HANG_TIMEOUT).await })
     }
 
     #[tokio::test]
-    async fn answers_find_their_questions_in_any_order() {
+    async fn replies_are_matched_to_commands_in_any_order() {
         let (qmp, mut server, _) = connected().await;
         let (one, two) = (ask(&qmp, "one"), ask(&qmp, "two"));
         server.greet().await;
-        let (a, b) = (server.hear().await, server.hear().await);
-        for question in [&b, &a] {
-            server.say(json!({"return": {"was": question["execute"]}, "id": question["id"]})).await;
+        let (a, b) = (server.receive().await, server.receive().await);
+        for request in [&b, &a] {
+            server.send(json!({"return": {"was": request["execute"]}, "id": request["id"]})).await;
         }
         assert_eq!(one.await.unwrap().unwrap(), json!({"was": "one"}));
         assert_eq!(two.await.unwrap().unwrap(), json!({"was": "two"}));
@@ -373,10 +373,10 @@ mod tests {
         let (qmp, mut server, seen) = connected().await;
         let asked = ask(&qmp, "stop");
         server.greet().await;
-        let question = server.hear().await;
-        server.say(json!({"event": "STOP", "timestamp": {"seconds": 1, "microseconds": 2}})).await;
-        server.say(json!({"event": "SHUTDOWN", "data": {"guest": true, "x-new": 1}, "x": []})).await;
-        server.say(json!({"return": {}, "id": question["id"]})).await;
+        let request = server.receive().await;
+        server.send(json!({"event": "STOP", "timestamp": {"seconds": 1, "microseconds": 2}})).await;
+        server.send(json!({"event": "SHUTDOWN", "data": {"guest": true, "x-new": 1}, "x": []})).await;
+        server.send(json!({"return": {}, "id": request["id"]})).await;
         asked.await.unwrap().unwrap();
         let names: Vec<_> = seen.lock().unwrap().iter().map(|event| event.name.clone()).collect();
         assert_eq!(names, ["STOP", "SHUTDOWN"]);
@@ -384,13 +384,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refusal_carries_class_and_words_and_names_the_instance() {
+    async fn an_error_has_class_message_and_instance() {
         let (qmp, mut server, _) = connected().await;
         let asked = ask(&qmp, "frobnicate");
         server.greet().await;
-        let question = server.hear().await;
+        let request = server.receive().await;
         let error = json!({"class": "CommandNotFound", "desc": "no such command"});
-        server.say(json!({"error": error, "id": question["id"]})).await;
+        server.send(json!({"error": error, "id": request["id"]})).await;
         let error = asked.await.unwrap().unwrap_err();
         assert!(matches!(&error, QmpError::Refused { class, .. } if class == "CommandNotFound"));
         let message = error.to_string();
@@ -398,31 +398,31 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lost_connection_fails_who_waits_and_who_comes_later() {
+    async fn a_lost_connection_fails_pending_and_later_commands() {
         let (qmp, mut server, _) = connected().await;
         let asked = ask(&qmp, "cont");
         server.greet().await;
-        server.hear().await;
+        server.receive().await;
         drop(server);
         assert!(matches!(asked.await.unwrap(), Err(QmpError::Lost { .. })));
         qmp.closed().await;
-        let later = qmp.execute("stop", Value::Null, SOON).await;
+        let later = qmp.execute("stop", Value::Null, HANG_TIMEOUT).await;
         assert!(matches!(later, Err(QmpError::Lost { .. })));
     }
 
     #[tokio::test]
-    async fn a_silent_qemu_is_waited_for_as_long_as_was_said() {
+    async fn a_command_to_a_silent_qemu_times_out() {
         let (qmp, mut server, _) = connected().await;
         // No greeting, as from a stopped process.
         let result = qmp.execute("cont", Value::Null, Duration::from_millis(1)).await;
         assert!(matches!(result, Err(QmpError::TimedOut { .. })), "{result:?}");
         // It resumes: the late reply is discarded, and the next command gets its own.
         server.greet().await;
-        let late = server.hear().await;
-        server.say(json!({"return": "late", "id": late["id"]})).await;
+        let late = server.receive().await;
+        server.send(json!({"return": "late", "id": late["id"]})).await;
         let asked = ask(&qmp, "query-status");
-        let question = server.hear().await;
-        server.say(json!({"return": "own", "id": question["id"]})).await;
+        let request = server.receive().await;
+        server.send(json!({"return": "own", "id": request["id"]})).await;
         assert_eq!(asked.await.unwrap().unwrap(), "own");
     }
 
@@ -431,7 +431,7 @@ mod tests {
         let (qmp, mut server, _) = connected().await;
         let asked = ask(&qmp, "cont");
         server.greet().await;
-        server.hear().await;
+        server.receive().await;
         server.writer.write_all(b"Segmentation fault\n").await.unwrap();
         let message = asked.await.unwrap().unwrap_err().to_string();
         assert!(message.contains("not QMP") && message.contains("Segmentation"), "{message}");

@@ -13,13 +13,13 @@ use crate::error::Result;
 use crate::machine::{DiskSource, DiskSpec, check_balloon};
 
 /// Timeout for a device command, which waits for the guest's disk I/O in flight.
-const PATIENCE: Duration = Duration::from_secs(30);
+const DEVICE_COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Run {
     /// See [`balloon`](crate::Hypervisor::balloon).
     pub async fn balloon(&self, mib: u64) -> Result<()> {
         check_balloon(&self.record.instance, mib, self.record.memory_mib)?;
-        self.tell("balloon", json!({"value": mib << 20})).await.map(drop)
+        self.device_command("balloon", json!({"value": mib << 20})).await.map(drop)
     }
 
     /// See [`resize_disk`](crate::Hypervisor::resize_disk).
@@ -29,29 +29,29 @@ impl Run {
             if !self.connections(disk).await?.contains(&connection) {
                 let mut new = node(disk, true, nbd(socket, export, *reconnect_delay_s));
                 new["node-name"] = connection.as_str().into();
-                self.tell("blockdev-add", new).await?;
+                self.device_command("blockdev-add", new).await?;
             }
             let mut raw = node(disk, true, json!({"driver": "raw", "node-name": disk.id}));
             raw["file"] = connection.as_str().into();
-            self.tell("blockdev-reopen", json!({"options": [raw]})).await?;
+            self.device_command("blockdev-reopen", json!({"options": [raw]})).await?;
             // The original connection has no node name and is deleted automatically.
             for old in self.connections(disk).await?.iter().filter(|name| **name != connection) {
-                self.tell("blockdev-del", json!({"node-name": old})).await?;
+                self.device_command("blockdev-del", json!({"node-name": old})).await?;
             }
         }
-        self.tell("block_resize", json!({"node-name": disk.id, "size": bytes})).await?;
+        self.device_command("block_resize", json!({"node-name": disk.id, "size": bytes})).await?;
         Ok(())
     }
 
     /// Returns the node names of the connections that earlier resizes added to a disk.
     async fn connections(&self, disk: &DiskSpec) -> Result<Vec<String>> {
-        let nodes = self.tell("query-named-block-nodes", json!({"flat": true})).await?;
+        let nodes = self.device_command("query-named-block-nodes", json!({"flat": true})).await?;
         let prefix = format!("{}-", disk.id);
         let names = nodes.as_array().into_iter().flatten().filter_map(|node| node["node-name"].as_str());
         Ok(names.filter(|name| name.starts_with(&prefix)).map(str::to_owned).collect())
     }
 
-    pub(super) async fn tell(&self, command: &str, arguments: Value) -> Result<Value> {
-        Ok(self.qmp().execute(command, arguments, PATIENCE).await?)
+    pub(super) async fn device_command(&self, command: &str, arguments: Value) -> Result<Value> {
+        Ok(self.qmp().execute(command, arguments, DEVICE_COMMAND_TIMEOUT).await?)
     }
 }

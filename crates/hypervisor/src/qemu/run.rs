@@ -16,7 +16,7 @@ use tokio::task::AbortHandle;
 
 use super::qmp::Qmp;
 use super::rundir::{QMP, Record, RunDir, SERIAL};
-use super::status::{Answer, Status, stop_reason};
+use super::status::{QueryOutcome, Status, stop_reason};
 use crate::console::Hub;
 use crate::error::{Error, QmpError, Result};
 use crate::logs::StartLog;
@@ -25,12 +25,12 @@ use crate::state::{Event, EventKind, Running, StopReason};
 use crate::table::Entry;
 
 /// The initial delay before retrying a query or a connection.
-const FIRST_PAUSE: Duration = Duration::from_millis(2);
+const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(2);
 /// The maximum of that delay, which doubles each time.
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// How long to wait for QEMU's last events after it has exited. They are already in our socket.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const EVENT_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A live run.
 #[derive(Debug)]
@@ -61,8 +61,8 @@ struct Link {
 impl Link {
     async fn open(dir: &RunDir, status: &Arc<Status>, instance: &str) -> Result<Link> {
         let stream = connect(dir, QMP, instance).await?;
-        let told = Arc::clone(status);
-        let (qmp, task) = Qmp::open(stream, instance, move |event| told.take(&event));
+        let event_status = Arc::clone(status);
+        let (qmp, task) = Qmp::open(stream, instance, move |event| event_status.apply_event(&event));
         Ok(Link { qmp, task })
     }
 }
@@ -145,17 +145,17 @@ impl Run {
 
     /// Queries QEMU's state, which is otherwise derived from events. `timeout` applies to each query.
     pub async fn refresh(&self, timeout: Duration) -> Result<(), QmpError> {
-        let mut pause = FIRST_PAUSE;
+        let mut delay = INITIAL_RETRY_DELAY;
         loop {
             let changes = self.status.changes();
             let status = self.execute("query-status", timeout).await?;
             let migration = self.execute("query-migrate", timeout).await?;
-            let word = |answer: &Value| answer["status"].as_str().unwrap_or_default().to_owned();
-            if self.status.answered(changes, &word(&status), &word(&migration)) == Answer::Settled {
+            let status_of = |answer: &Value| answer["status"].as_str().unwrap_or_default().to_owned();
+            if self.status.apply_query(changes, &status_of(&status), &status_of(&migration)) == QueryOutcome::Settled {
                 return Ok(());
             }
-            tokio::time::sleep(pause).await;
-            pause = LONGEST_PAUSE.min(pause * 2);
+            tokio::time::sleep(delay).await;
+            delay = MAX_RETRY_DELAY.min(delay * 2);
         }
     }
 
@@ -165,8 +165,8 @@ impl Run {
         let mut migrations = self.status.migrations();
         loop {
             // A QEMU stopped by a signal answers once it resumes.
-            if let Ok(said) = self.execute("query-balloon", Duration::MAX).await {
-                self.status.ballooned(&said);
+            if let Ok(reply) = self.execute("query-balloon", Duration::MAX).await {
+                self.status.apply_balloon(&reply);
             }
             if let Err(error) = self.refresh(Duration::MAX).await {
                 tracing::debug!("cannot query QEMU's state: {error}");
@@ -187,10 +187,10 @@ impl Run {
 
     async fn reconnect(&self) {
         let instance = &self.record.instance;
-        let mut pause = FIRST_PAUSE;
+        let mut delay = INITIAL_RETRY_DELAY;
         loop {
             // An exiting QEMU also drops the connection, so wait before logging anything.
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(delay).await;
             match Link::open(&self.dir, &self.status, instance).await {
                 Ok(link) => {
                     tracing::warn!(instance, "reconnected to QEMU's monitor");
@@ -199,7 +199,7 @@ impl Run {
                 }
                 Err(error) => tracing::debug!(instance, "cannot reconnect to QEMU's monitor: {error}"),
             }
-            pause = LONGEST_PAUSE.min(pause * 2);
+            delay = MAX_RETRY_DELAY.min(delay * 2);
         }
     }
 
@@ -212,19 +212,19 @@ impl Run {
             memory_mib: self.record.memory_mib,
             balloon_mib: self.status.memory_mib().map_or(0, |has| self.record.memory_mib.saturating_sub(has)),
             vcpus: self.record.vcpus,
-            carrier: Some(self.process.clone().into()),
+            vm_id: Some(self.process.clone().into()),
             machine: self.record.machine.clone(),
             since: self.record.since,
         }
     }
 
     /// Publishes an event.
-    pub fn announce(&self, kind: EventKind) {
-        self.status.announce(kind);
+    pub fn emit(&self, kind: EventKind) {
+        self.status.emit(kind);
     }
 
     /// Records that the coming exit is deliberate, not a crash.
-    pub fn condemn(&self) {
+    pub fn mark_killed(&self) {
         self.killed.store(true, Ordering::Relaxed);
     }
 
@@ -233,7 +233,7 @@ impl Run {
         self.pidfd.exited().await?;
         let exit = self.pidfd.reap();
         // If the connection outlives the process, use the events received so far.
-        let _ = tokio::time::timeout(LAST_WORDS, self.qmp().closed()).await;
+        let _ = tokio::time::timeout(EVENT_DRAIN_TIMEOUT, self.qmp().closed()).await;
         if let Some(hub) = &self.console {
             hub.close();
         }
@@ -304,18 +304,18 @@ pub(super) mod tests {
     use serde_json::json;
     use std::time::SystemTime;
 
-    const SOON: Duration = Duration::from_secs(30);
+    const HANG_TIMEOUT: Duration = Duration::from_secs(30);
 
     /// Answers the queries that `follow` makes after connecting.
     async fn answer(server: &mut Server, status: &str) {
         server.greet().await;
-        tell_state(server, status).await;
+        reply_with_state(server, status).await;
     }
 
-    async fn tell_state(server: &mut Server, status: &str) {
+    async fn reply_with_state(server: &mut Server, status: &str) {
         for answer in [json!({}), json!({"status": status}), json!({})] {
-            let question = server.hear().await;
-            server.say(json!({"return": answer, "id": question["id"]})).await;
+            let question = server.receive().await;
+            server.send(json!({"return": answer, "id": question["id"]})).await;
         }
     }
 
@@ -354,13 +354,13 @@ pub(super) mod tests {
             while run.running().state != LiveState::Running {
                 tokio::task::yield_now().await;
             }
-            server.say(json!({"event": "STOP"})).await;
-            tell_state(&mut server, "internal-error").await;
+            server.send(json!({"event": "STOP"})).await;
+            reply_with_state(&mut server, "internal-error").await;
             run.outcome().await.unwrap()
         };
         let reason = tokio::select! {
             never = run.follow() => match never {},
-            reason = tokio::time::timeout(SOON, talk) => reason.unwrap(),
+            reason = tokio::time::timeout(HANG_TIMEOUT, talk) => reason.unwrap(),
         };
         assert!(matches!(&reason, StopReason::Crashed { how } if how.contains("internal error")), "{reason:?}");
     }
@@ -375,9 +375,9 @@ pub(super) mod tests {
             drop(first);
             let mut second = Server::accept(&listener).await;
             answer(&mut second, "running").await;
-            let question = second.hear().await;
+            let question = second.receive().await;
             assert_eq!(question["execute"], "cont");
-            second.say(json!({"return": {}, "id": question["id"]})).await;
+            second.send(json!({"return": {}, "id": question["id"]})).await;
             second
         };
         let command = async {
@@ -385,11 +385,11 @@ pub(super) mod tests {
             while run.running().state != LiveState::Running {
                 tokio::task::yield_now().await;
             }
-            run.execute("cont", SOON).await.unwrap();
+            run.execute("cont", HANG_TIMEOUT).await.unwrap();
         };
         tokio::select! {
             never = run.follow() => match never {},
-            both = tokio::time::timeout(SOON, async { tokio::join!(talk, command) }) => drop(both.unwrap()),
+            both = tokio::time::timeout(HANG_TIMEOUT, async { tokio::join!(talk, command) }) => drop(both.unwrap()),
         }
     }
 }

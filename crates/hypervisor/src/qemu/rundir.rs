@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{Error, Result};
 use crate::process::ProcessId;
 pub(super) use crate::rundir::RunDir;
-use crate::rundir::{optional, replace};
+use crate::rundir::{read_optional, replace};
 
 /// The daemon's QMP socket.
 pub(super) const QMP: &str = "qmp.sock";
@@ -66,7 +66,7 @@ impl RunDir {
 
     pub(super) fn read_process(&self) -> Result<Option<ProcessId>> {
         let pid = self.path().join(PID);
-        optional(&pid)
+        read_optional(&pid)
             .and_then(|text| text.map(|text| text.parse()).transpose())
             .map_err(Error::io(format!("read {}", pid.display())))
     }

@@ -56,7 +56,7 @@ pub(super) fn spawn(
             // The daemon's exit, or a signal to its session, must not affect the guest.
             setsid()?;
             // A failure here does not prevent the start.
-            let _ = give_up_protection();
+            let _ = reset_oom_score();
             close_others_at_exec()?;
             for fd in &inherit {
                 // SAFETY: the caller holds these descriptors open over the start.
@@ -85,7 +85,7 @@ fn close_others_at_exec() -> nix::Result<()> {
 
 /// Resets `oom_score_adj`. A service manager may protect the daemon from the OOM killer, and the guest, which is what
 /// uses the memory, must not inherit that.
-fn give_up_protection() -> nix::Result<()> {
+fn reset_oom_score() -> nix::Result<()> {
     let score = open(c"/proc/self/oom_score_adj", OFlag::O_WRONLY | OFlag::O_CLOEXEC, Mode::empty())?;
     write(&score, b"0").map(drop)
 }
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_guest_does_not_inherit_how_we_fare_when_memory_runs_out() {
+    fn a_guest_does_not_inherit_our_oom_score() {
         const SCORE: &str = "/proc/self/oom_score_adj";
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("log");

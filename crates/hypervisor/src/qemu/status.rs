@@ -30,7 +30,7 @@ pub(super) struct Status {
 struct Live {
     /// The guest's state, ignoring migration.
     guest: LiveState,
-    migration: Part,
+    migration: MigrationRole,
     /// The reason in QEMU's `SHUTDOWN` event.
     shutdown: Option<String>,
     /// The guest's memory after ballooning in MiB, if QEMU has reported it.
@@ -41,28 +41,28 @@ struct Live {
 
 /// A run's role in a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Part {
+enum MigrationRole {
     None,
-    Sends,
-    HasSent,
-    Receives,
+    Sending,
+    Sent,
+    Receiving,
 }
 
 /// Whether the reply to a state query is final.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum QueryOutcome {
     Settled,
     /// QEMU is in a transient state whose end it will not announce, or an event has overtaken the reply.
-    AskAgain,
+    Retry,
 }
 
 impl Live {
     fn state(&self) -> LiveState {
         match self.migration {
-            Part::None => self.guest,
-            Part::Sends => LiveState::Migrating,
-            Part::HasSent => LiveState::PostMigrate,
-            Part::Receives => LiveState::Incoming,
+            MigrationRole::None => self.guest,
+            MigrationRole::Sending => LiveState::Migrating,
+            MigrationRole::Sent => LiveState::PostMigrate,
+            MigrationRole::Receiving => LiveState::Incoming,
         }
     }
 }
@@ -70,8 +70,13 @@ impl Live {
 impl Status {
     /// Creates the status of a new run, which is paused.
     pub fn new(instance: &str, run: &str, events: broadcast::Sender<Event>) -> Status {
-        let live =
-            Live { guest: LiveState::Paused, migration: Part::None, shutdown: None, memory_mib: None, changes: 0 };
+        let live = Live {
+            guest: LiveState::Paused,
+            migration: MigrationRole::None,
+            shutdown: None,
+            memory_mib: None,
+            changes: 0,
+        };
         Status {
             instance: instance.into(),
             run: run.into(),
@@ -107,8 +112,8 @@ impl Status {
     }
 
     /// Applies a balloon event or query reply.
-    pub fn ballooned(&self, said: &serde_json::Value) {
-        self.live().memory_mib = said["actual"].as_u64().map(|bytes| bytes >> 20);
+    pub fn apply_balloon(&self, data: &serde_json::Value) {
+        self.live().memory_mib = data["actual"].as_u64().map(|bytes| bytes >> 20);
     }
 
     /// Whether the guest has stopped permanently although QEMU is still running.
@@ -132,25 +137,25 @@ impl Status {
     }
 
     /// Publishes an event.
-    pub fn announce(&self, kind: EventKind) {
+    pub fn emit(&self, kind: EventKind) {
         // Having no subscribers is not an error.
         let _ = self.events.send(Event { instance: self.instance.clone(), run: self.run.clone(), kind });
     }
 
     /// Applies the replies to `query-status` and `query-migrate`, which were sent when the event count was `changes`.
-    pub fn answered(&self, changes: u64, status: &str, migration: &str) -> Answer {
+    pub fn apply_query(&self, changes: u64, status: &str, migration: &str) -> QueryOutcome {
         let mut live = self.live();
         if live.changes != changes {
-            return Answer::AskAgain;
+            return QueryOutcome::Retry;
         }
-        let under_way = is_under_way(migration);
+        let in_progress = is_in_progress(migration);
         live.migration = match status {
-            "inmigrate" => Part::Receives,
-            "postmigrate" => Part::HasSent,
-            "finish-migrate" if under_way => Part::Sends,
-            "finish-migrate" => return Answer::AskAgain,
-            _ if under_way => Part::Sends,
-            _ => Part::None,
+            "inmigrate" => MigrationRole::Receiving,
+            "postmigrate" => MigrationRole::Sent,
+            "finish-migrate" if in_progress => MigrationRole::Sending,
+            "finish-migrate" => return QueryOutcome::Retry,
+            _ if in_progress => MigrationRole::Sending,
+            _ => MigrationRole::None,
         };
         if !matches!(status, "postmigrate" | "finish-migrate") {
             live.guest = guest_state(status);
@@ -158,24 +163,24 @@ impl Status {
         if status == INTERNAL_ERROR {
             live.shutdown = Some(status.into());
         }
-        Answer::Settled
+        QueryOutcome::Settled
     }
 
     /// Applies an event from QEMU.
-    pub fn take(&self, event: &QmpEvent) {
+    pub fn apply_event(&self, event: &QmpEvent) {
         if event.name == "BALLOON_CHANGE" {
-            return self.ballooned(&event.data);
+            return self.apply_balloon(&event.data);
         }
         let text = |field: &str| event.data[field].as_str().unwrap_or_default().to_owned();
-        let told = {
+        let emitted = {
             let mut live = self.live();
             live.changes += 1;
             match event.name.as_str() {
                 "RESUME" => {
                     let guest = std::mem::replace(&mut live.guest, LiveState::Running);
-                    let rested = matches!(live.migration, Part::HasSent | Part::Receives);
+                    let rested = matches!(live.migration, MigrationRole::Sent | MigrationRole::Receiving);
                     if rested {
-                        live.migration = Part::None;
+                        live.migration = MigrationRole::None;
                     }
                     // After a failed switchover there is no `Resumed`, because no pause was reported.
                     (rested || guest != LiveState::Running).then_some(EventKind::Resumed)
@@ -199,7 +204,7 @@ impl Status {
                 }
                 "SHUTDOWN" => {
                     live.guest = LiveState::Shutdown;
-                    live.migration = Part::None;
+                    live.migration = MigrationRole::None;
                     live.shutdown = Some(text("reason"));
                     None
                 }
@@ -212,11 +217,11 @@ impl Status {
                 _ => None,
             }
         };
-        if event.name == "MIGRATION" || told == Some(EventKind::Paused) {
+        if event.name == "MIGRATION" || emitted == Some(EventKind::Paused) {
             self.migrations.send_modify(|count| *count += 1);
         }
-        if let Some(kind) = told {
-            self.announce(kind);
+        if let Some(kind) = emitted {
+            self.emit(kind);
         }
     }
 }
@@ -224,22 +229,22 @@ impl Status {
 impl Live {
     /// Applies a new migration status.
     fn migration(&mut self, status: &str) -> Option<EventKind> {
-        let (part, told) = match (self.migration, status) {
-            (Part::Receives, "completed") => (Part::None, Some(EventKind::MigratedIn)),
+        let (part, emitted) = match (self.migration, status) {
+            (MigrationRole::Receiving, "completed") => (MigrationRole::None, Some(EventKind::MigratedIn)),
             // A failed incoming migration makes QEMU exit.
-            (Part::Receives, _) => (Part::Receives, None),
-            (Part::Sends, "completed") => (Part::HasSent, Some(EventKind::MigratedOut)),
-            (_, status) if is_under_way(status) => (Part::Sends, None),
-            (Part::Sends, _) => (Part::None, None),
+            (MigrationRole::Receiving, _) => (MigrationRole::Receiving, None),
+            (MigrationRole::Sending, "completed") => (MigrationRole::Sent, Some(EventKind::MigratedOut)),
+            (_, status) if is_in_progress(status) => (MigrationRole::Sending, None),
+            (MigrationRole::Sending, _) => (MigrationRole::None, None),
             (part, _) => (part, None),
         };
         self.migration = part;
-        told
+        emitted
     }
 }
 
 /// Whether a QEMU `MigrationStatus` means that a migration is in progress.
-pub(super) fn is_under_way(status: &str) -> bool {
+pub(super) fn is_in_progress(status: &str) -> bool {
     !matches!(status, "" | "none" | "completed" | "failed" | "cancelled")
 }
 
@@ -299,7 +304,7 @@ mod tests {
     #[test]
     fn states_follow_from_events() {
         let (status, mut seen) = status();
-        for (name, data, state, told) in [
+        for (name, data, state, emitted) in [
             ("RESUME", json!({}), LiveState::Running, Some(EventKind::Resumed)),
             ("RESET", json!({"guest": true}), LiveState::Running, Some(EventKind::Reset { by_guest: true })),
             ("STOP", Value::Null, LiveState::Paused, Some(EventKind::Paused)),
@@ -316,9 +321,9 @@ mod tests {
             ("SHUTDOWN", json!({"guest": true, "reason": "guest-shutdown"}), LiveState::Shutdown, None),
             ("STOP", json!({}), LiveState::Shutdown, None),
         ] {
-            status.take(&event(name, data));
+            status.apply_event(&event(name, data));
             assert_eq!(status.state(), state, "{name}");
-            assert_eq!(seen.try_recv().ok().map(|event| event.kind), told, "{name}");
+            assert_eq!(seen.try_recv().ok().map(|event| event.kind), emitted, "{name}");
         }
     }
 
@@ -341,21 +346,21 @@ mod tests {
     }
 
     /// Applies events, given as `NAME` or `MIGRATION status`, and returns the events published.
-    fn hear(status: &Status, seen: &mut broadcast::Receiver<Event>, names: &[&str]) -> Vec<EventKind> {
+    fn apply_events(status: &Status, seen: &mut broadcast::Receiver<Event>, names: &[&str]) -> Vec<EventKind> {
         for name in names {
             let (name, data) = match name.split_once(' ') {
                 Some((name, status)) => (name, json!({"status": status})),
                 None => (*name, Value::Null),
             };
-            status.take(&event(name, data));
+            status.apply_event(&event(name, data));
         }
         std::iter::from_fn(|| seen.try_recv().ok()).map(|event| event.kind).collect()
     }
 
     #[test]
-    fn a_source_s_switch_is_no_pause_and_its_guest_s_state_is_remembered() {
+    fn a_switchover_is_not_a_pause_and_keeps_the_guest_state() {
         let (status, mut seen) = status();
-        let mut hear = |names: &[&str]| hear(&status, &mut seen, names);
+        let mut hear = |names: &[&str]| apply_events(&status, &mut seen, names);
         assert_eq!(hear(&["RESUME"]), [EventKind::Resumed]);
         assert_eq!(hear(&["MIGRATION setup", "MIGRATION active", "STOP", "MIGRATION device"]), []);
         assert_eq!((status.state(), status.guest()), (LiveState::Migrating, LiveState::Running));
@@ -372,8 +377,8 @@ mod tests {
     #[test]
     fn a_destination_is_incoming_until_all_is_here() {
         let (status, mut seen) = status();
-        assert_eq!(status.answered(0, "inmigrate", ""), Answer::Settled);
-        let mut hear = |names: &[&str]| hear(&status, &mut seen, names);
+        assert_eq!(status.apply_query(0, "inmigrate", ""), QueryOutcome::Settled);
+        let mut hear = |names: &[&str]| apply_events(&status, &mut seen, names);
         assert_eq!(hear(&["MIGRATION setup", "MIGRATION active"]), []);
         assert_eq!(status.state(), LiveState::Incoming);
         assert_eq!(hear(&["MIGRATION completed"]), [EventKind::MigratedIn]);
@@ -382,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_tell_the_state_unless_they_are_old_or_of_a_passing_moment() {
+    fn query_replies_set_the_state_unless_stale_or_transient() {
         use LiveState::{Incoming, IoError, Migrating, Paused, PostMigrate, Running};
         let (status, _seen) = status();
         for (run_state, migration, state, guest) in [
@@ -397,14 +402,14 @@ mod tests {
             ("paused", "setup", Migrating, Paused),
             ("io-error", "cancelled", IoError, IoError),
         ] {
-            assert_eq!(status.answered(0, run_state, migration), Answer::Settled);
+            assert_eq!(status.apply_query(0, run_state, migration), QueryOutcome::Settled);
             assert_eq!((status.state(), status.guest()), (state, guest), "{run_state} {migration}");
         }
         for migration in ["completed", "failed", "cancelled"] {
-            assert_eq!(status.answered(0, "finish-migrate", migration), Answer::AskAgain);
+            assert_eq!(status.apply_query(0, "finish-migrate", migration), QueryOutcome::Retry);
         }
-        status.take(&event("RESUME", Value::Null));
-        assert_eq!(status.answered(0, "paused", "none"), Answer::AskAgain);
+        status.apply_event(&event("RESUME", Value::Null));
+        assert_eq!(status.apply_query(0, "paused", "none"), QueryOutcome::Retry);
         assert_eq!(status.state(), Running);
     }
 }

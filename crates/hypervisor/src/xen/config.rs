@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::machine::{Boot, DiskSpec, MachineSpec, NicModel, NicPort, NicSpec};
 
 /// What the configuration needs besides the machine specification.
-pub(super) struct Surroundings<'a> {
+pub(super) struct DomainContext<'a> {
     pub kind: Kind,
     /// The domain's name.
     pub name: &'a str,
@@ -32,11 +32,11 @@ pub(super) fn domain_type(kind: Kind, spec: &MachineSpec) -> &'static str {
 ///
 /// # Errors
 /// [`Error::BadSpec`] for values that it cannot express.
-pub(super) fn write(spec: &MachineSpec, around: &Surroundings<'_>) -> Result<String> {
+pub(super) fn write(spec: &MachineSpec, context: &DomainContext<'_>) -> Result<String> {
     let mut text = Text { spec, lines: String::new() };
-    let domain_type = domain_type(around.kind, spec);
-    text.string("name", around.name)?;
-    text.string("uuid", &around.uuid.to_string())?;
+    let domain_type = domain_type(context.kind, spec);
+    text.string("name", context.name)?;
+    text.string("uuid", &context.uuid.to_string())?;
     text.string("type", domain_type)?;
     text.number("memory", spec.memory_mib);
     text.number("vcpus", spec.vcpus.into());
@@ -47,11 +47,11 @@ pub(super) fn write(spec: &MachineSpec, around: &Surroundings<'_>) -> Result<Str
     if let Some(cpuid) = &spec.xen.cpuid {
         text.string("cpuid", cpuid)?;
     }
-    boot(&mut text, around.kind)?;
+    boot(&mut text, context.kind)?;
     if domain_type != "pv" {
         text.number("hap", spec.xen.hap.into());
     }
-    if around.kind == Kind::Hvm {
+    if context.kind == Kind::Hvm {
         for (name, on) in [
             ("acpi", spec.acpi),
             ("pae", spec.xen.pae),
@@ -73,15 +73,15 @@ pub(super) fn write(spec: &MachineSpec, around: &Surroundings<'_>) -> Result<Str
             text.string("serial", "pty")?;
         }
     }
-    let disks = spec.disks.iter().zip(around.disks).enumerate();
+    let disks = spec.disks.iter().zip(context.disks).enumerate();
     let mut disks =
         disks.map(|(index, (disk, path))| disk_line(spec, index, disk, path)).collect::<Result<Vec<_>>>()?;
     // CD-ROM drives follow the disks, starting no earlier than the second IDE channel.
     for (image, letter) in spec.cdroms.iter().flatten().zip(('a'..='z').skip(spec.disks.len().max(2))) {
-        disks.push(format!("format=raw,vdev=hd{letter},devtype=cdrom,access=ro,target={}", in_text(spec, image)?));
+        disks.push(format!("format=raw,vdev=hd{letter},devtype=cdrom,access=ro,target={}", path_str(spec, image)?));
     }
     text.list("disk", &disks)?;
-    let nics = spec.nics.iter().map(|nic| nic_line(spec, around.kind, nic)).collect::<Result<Vec<_>>>()?;
+    let nics = spec.nics.iter().map(|nic| nic_line(spec, context.kind, nic)).collect::<Result<Vec<_>>>()?;
     text.list("vif", &nics)?;
     // Preserve a domain that has shut down until the driver has read the reason, even if no daemon is running then.
     for event in ["on_poweroff", "on_reboot", "on_crash", "on_watchdog", "on_soft_reset"] {
@@ -132,7 +132,7 @@ fn disk_name(spec: &MachineSpec, index: usize) -> String {
 fn disk_line(spec: &MachineSpec, index: usize, disk: &DiskSpec, path: &Path) -> Result<String> {
     let access = if disk.read_only { "ro" } else { "rw" };
     // `target` comes last, so that it may contain commas.
-    Ok(format!("format=raw,vdev={},access={access},target={}", disk_name(spec, index), in_text(spec, path)?))
+    Ok(format!("format=raw,vdev={},access={access},target={}", disk_name(spec, index), path_str(spec, path)?))
 }
 
 fn nic_line(spec: &MachineSpec, kind: Kind, nic: &NicSpec) -> Result<String> {
@@ -156,7 +156,7 @@ fn bad(spec: &MachineSpec, problem: String) -> Error {
     Error::BadSpec { instance: spec.instance.clone(), problem }
 }
 
-fn in_text<'a>(spec: &MachineSpec, path: &'a Path) -> Result<&'a str> {
+fn path_str<'a>(spec: &MachineSpec, path: &'a Path) -> Result<&'a str> {
     path.to_str().ok_or_else(|| bad(spec, format!("the path {} cannot be passed to xl", path.display())))
 }
 
@@ -179,7 +179,7 @@ impl Text<'_> {
 
     fn path(&mut self, name: &str, value: &Path) -> Result<()> {
         let spec = self.spec;
-        self.string(name, in_text(spec, value)?)
+        self.string(name, path_str(spec, value)?)
     }
 
     fn list(&mut self, name: &str, values: &[String]) -> Result<()> {
@@ -215,7 +215,7 @@ mod tests {
 
     fn written(kind: Kind, spec: &MachineSpec) -> Result<String> {
         let disks = [PathBuf::from("/dev/vg0/a")];
-        write(spec, &Surroundings { kind, name: "vm1.run-7", uuid: Uuid::from_u128(5), disks: &disks })
+        write(spec, &DomainContext { kind, name: "vm1.run-7", uuid: Uuid::from_u128(5), disks: &disks })
     }
 
     #[test]

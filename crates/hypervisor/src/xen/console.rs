@@ -19,9 +19,9 @@ use super::{Kind, xl};
 use crate::console::Hub;
 
 /// How often to check for a new console. Also the timeout for writing input.
-const LOOK: Duration = Duration::from_millis(250);
+const CONSOLE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long xenstore may take to answer.
-const ANSWER: Duration = Duration::from_secs(10);
+const XENSTORE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Copies bytes between a run's console and its clients, across all domains of the run. Drop it when the run ends.
 /// Output produced while no daemon is running stays in the pty's buffer, as far as it fits.
@@ -37,9 +37,9 @@ pub(super) async fn serve(
             && let Some(path) = terminal(kind, id).await
             && let Ok(terminal) = open(&path)
         {
-            carry(&terminal, &hub, &mut typed, &mut log).await;
+            relay(&terminal, &hub, &mut typed, &mut log).await;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(CONSOLE_POLL_INTERVAL).await;
     }
 }
 
@@ -50,7 +50,7 @@ async fn terminal(kind: Kind, id: DomainId) -> Option<PathBuf> {
         Kind::Hvm => "serial/0",
     };
     let key = format!("/local/domain/{}/{place}/tty", id.number);
-    let path = xl::ask(Path::new("xenstore-read"), &[&key], ANSWER).await.ok()?;
+    let path = xl::output(Path::new("xenstore-read"), &[&key], XENSTORE_TIMEOUT).await.ok()?;
     let path = path.trim_end();
     (!path.is_empty()).then(|| path.into())
 }
@@ -67,7 +67,7 @@ fn open(path: &Path) -> io::Result<AsyncFd<File>> {
 }
 
 /// Copies bytes until the domain ends.
-async fn carry(terminal: &AsyncFd<File>, hub: &Hub, typed: &mut mpsc::Receiver<Vec<u8>>, log: &mut Option<File>) {
+async fn relay(terminal: &AsyncFd<File>, hub: &Hub, typed: &mut mpsc::Receiver<Vec<u8>>, log: &mut Option<File>) {
     let mut buffer = vec![0; 4096];
     loop {
         let read = terminal.async_io(Interest::READABLE, |mut terminal| terminal.read(&mut buffer));
@@ -87,7 +87,7 @@ async fn carry(terminal: &AsyncFd<File>, hub: &Hub, typed: &mut mpsc::Receiver<V
                 while !rest.is_empty() {
                     let write = terminal.async_io(Interest::WRITABLE, |mut terminal| terminal.write(rest));
                     // If the guest does not read, drop the input rather than block its output.
-                    match tokio::time::timeout(LOOK, write).await {
+                    match tokio::time::timeout(CONSOLE_POLL_INTERVAL, write).await {
                         Ok(Ok(n)) => rest = &rest[n..],
                         _ => break,
                     }
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_the_guest_says_is_shown_and_kept_and_what_is_typed_reaches_it() {
+    async fn output_is_shown_and_logged_and_input_reaches_the_guest() {
         let pty = openpty(None, None).unwrap();
         let path = nix::unistd::ttyname(&pty.slave).unwrap();
         let terminal = open(&path).unwrap();
@@ -115,27 +115,27 @@ mod tests {
         let (hub, mut typed) = Hub::new(b"");
         let mut reader = hub.attach();
         let mut log = Some(File::create(dir.path().join("log")).unwrap());
-        let carrying = async {
-            carry(&terminal, &hub, &mut typed, &mut log).await;
+        let relaying = async {
+            relay(&terminal, &hub, &mut typed, &mut log).await;
             hub.close();
         };
         let talk = async {
             guest.write_all(b"login: ").unwrap();
-            let mut said = [0; 7];
-            reader.read_exact(&mut said).await.unwrap();
-            assert_eq!(&said, b"login: ");
+            let mut output = [0; 7];
+            reader.read_exact(&mut output).await.unwrap();
+            assert_eq!(&output, b"login: ");
             reader.write_all(b"root\r").await.unwrap();
-            let heard = tokio::task::spawn_blocking(move || {
-                let mut heard = [0; 5];
-                guest.read_exact(&mut heard).unwrap();
-                heard
+            let input = tokio::task::spawn_blocking(move || {
+                let mut input = [0; 5];
+                guest.read_exact(&mut input).unwrap();
+                input
             });
-            assert_eq!(&heard.await.unwrap(), b"root\r");
+            assert_eq!(&input.await.unwrap(), b"root\r");
             let mut rest = Vec::new();
             reader.read_to_end(&mut rest).await.unwrap();
             assert!(rest.is_empty(), "{rest:?}");
         };
-        tokio::time::timeout(Duration::from_secs(30), async { tokio::join!(carrying, talk) }).await.unwrap();
+        tokio::time::timeout(Duration::from_secs(30), async { tokio::join!(relaying, talk) }).await.unwrap();
         assert_eq!(std::fs::read(dir.path().join("log")).unwrap(), b"login: ");
     }
 }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::nbd::{self, Export};
 use super::run::Run;
-use super::{ANSWER, LOOK, xl};
+use super::{DOMAIN_POLL_INTERVAL, XL_TIMEOUT, xl};
 use crate::error::{Error, Result};
 use crate::machine::{DiskSource, DiskSpec};
 use crate::rundir::RunDir;
@@ -22,7 +22,7 @@ use crate::rundir::RunDir;
 /// Makes DRBD copy the data that it sends (DRBD 8.4 User's Guide, "Setting DRBD module parameters for use with Xen").
 /// Otherwise it lends the guest's pages to the network stack, and blkback can neither complete a request nor close the
 /// disk while one is lent.
-const DRBD_COPIES: &str = "/sys/module/drbd/parameters/disable_sendpage";
+const DRBD_DISABLE_SENDPAGE: &str = "/sys/module/drbd/parameters/disable_sendpage";
 
 /// The host device behind a disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ pub(super) struct Backing {
 }
 
 /// Returns the tag of a disk's NBD device.
-fn mark(dir: &RunDir, id: &str) -> String {
+fn device_tag(dir: &RunDir, id: &str) -> String {
     dir.path().join(id).display().to_string()
 }
 
@@ -55,16 +55,16 @@ pub(super) async fn attach(dir: &RunDir, instance: &str, disk: &DiskSpec) -> Res
             // Fail early, because `xl`'s own error is verbose.
             fs::metadata(path).map_err(Error::io(format!("find {id} of instance {instance}, {}", path.display())))?;
             if drbd_minor(path).is_some() {
-                fs::write(DRBD_COPIES, "1").map_err(Error::io(format!("write {DRBD_COPIES}")))?;
+                fs::write(DRBD_DISABLE_SENDPAGE, "1").map_err(Error::io(format!("write {DRBD_DISABLE_SENDPAGE}")))?;
             }
             Ok((Backing { id, path: path.clone(), served: None }, None))
         }
         DiskSource::Nbd { socket, export, reconnect_delay_s } => {
             let export = Export { socket: socket.clone(), name: export.clone() };
-            let patience = Duration::from_secs((*reconnect_delay_s).into());
-            let (wanted, mark) = (export.clone(), mark(dir, &id));
+            let timeout = Duration::from_secs((*reconnect_delay_s).into());
+            let (wanted, mark) = (export.clone(), device_tag(dir, &id));
             let what = format!("connect {id} of instance {instance} to {}", socket.display());
-            let attaching = blocking(move || nbd::attach(&wanted, &mark, patience));
+            let attaching = blocking(move || nbd::attach(&wanted, &mark, timeout));
             let (path, connection) = attaching.await.map_err(Error::io(what))?;
             Ok((Backing { id, path, served: Some(export) }, Some(connection)))
         }
@@ -73,7 +73,7 @@ pub(super) async fn attach(dir: &RunDir, instance: &str, disk: &DiskSpec) -> Res
 
 /// Keeps a run's disks connected to their NBD servers, forever. `connections` are the current ones, where this daemon
 /// made them.
-pub(super) fn keep(
+pub(super) fn keep_connected(
     dir: &RunDir,
     disks: &[Backing],
     connections: Vec<Option<UnixStream>>,
@@ -81,29 +81,29 @@ pub(super) fn keep(
     let connections = connections.into_iter().chain(std::iter::repeat_with(|| None));
     let served = disks.iter().zip(connections).filter_map(|(disk, connection)| {
         let export = disk.served.clone()?;
-        Some(nbd::keep(export, mark(dir, &disk.id), connection))
+        Some(nbd::keep_connected(export, device_tag(dir, &disk.id), connection))
     });
-    let mut keeping: tokio::task::JoinSet<()> = served.collect();
-    async move { while keeping.join_next().await.is_some() {} }
+    let mut tasks: tokio::task::JoinSet<()> = served.collect();
+    async move { while tasks.join_next().await.is_some() {} }
 }
 
 /// Removes the NBD devices of a run.
 pub(super) async fn detach(dir: &RunDir) {
-    let marks = mark(dir, "");
+    let marks = device_tag(dir, "");
     if let Err(error) = blocking(move || nbd::detach(&marks)).await {
         tracing::error!(run = %dir.path().display(), %error, "cannot disconnect a run's disks");
     }
 }
 
 /// Waits until the kernel has completed and synced a suspended guest's writes.
-pub(super) async fn settle(run: &Run) -> Result<()> {
+pub(super) async fn flush_writes(run: &Run) -> Result<()> {
     for Backing { id, path, .. } in run.record.disks.clone() {
         let what = format!("wait for the writes of instance {} to {id}", run.record.instance);
         let settling = async {
             let mut devices = loops_of(&path)?;
             devices.push(path.clone());
             while in_flight(&devices)? {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(DOMAIN_POLL_INTERVAL).await;
             }
             blocking(move || fs::File::open(path)?.sync_all()).await
         };
@@ -136,15 +136,15 @@ fn is_suspended(device: &Path) -> bool {
 
 /// Blocks until the disks are idle. After I/O was seen, that takes two idle polls in a row, because one request may
 /// follow another. Returns `false` on timeout.
-pub(super) fn rest(disks: &[Backing], patience: Duration) -> bool {
+pub(super) fn wait_idle(disks: &[Backing], timeout: Duration) -> bool {
     let (begun, mut was_busy) = (Instant::now(), false);
     loop {
         let is_busy = are_busy(disks);
-        if !(is_busy || was_busy) || begun.elapsed() > patience {
+        if !(is_busy || was_busy) || begun.elapsed() > timeout {
             return !is_busy;
         }
         was_busy = is_busy;
-        std::thread::sleep(LOOK);
+        std::thread::sleep(DOMAIN_POLL_INTERVAL);
     }
 }
 
@@ -166,12 +166,12 @@ pub(super) async fn resize(run: &Run, disk: &DiskSpec, bytes: u64) -> Result<()>
     let what = format!("show instance {} the new size of {}", run.record.instance, disk.id);
     match run.record.disks.iter().find(|backing| backing.id == disk.id) {
         Some(Backing { served: Some(export), .. }) => {
-            let (export, mark) = (export.clone(), mark(&run.dir, &disk.id));
+            let (export, mark) = (export.clone(), device_tag(&run.dir, &disk.id));
             blocking(move || nbd::resize(&export, &mark, bytes)).await.map_err(Error::io(what))
         }
         Some(Backing { path, .. }) => {
             for device in loops_of(path).map_err(Error::io(what))? {
-                xl::ask(Path::new("losetup"), &["-c", &device.to_string_lossy()], ANSWER).await?;
+                xl::output(Path::new("losetup"), &["-c", &device.to_string_lossy()], XL_TIMEOUT).await?;
             }
             Ok(())
         }

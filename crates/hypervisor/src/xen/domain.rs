@@ -81,7 +81,7 @@ impl Domain {
     /// Records the run's new, paused domain, and applies a pending hold to it.
     pub(super) fn set_id(&self, id: DomainId) -> io::Result<()> {
         atomic_write(&self.domain.join(DOMAIN), format!("{id}\n"), 0o644, Durability::Volatile)?;
-        self.settle(&Xen)
+        self.sync_hold(&Xen)
     }
 
     /// Freezes the guest, regardless of the driver. Idempotent, and takes microseconds.
@@ -93,7 +93,7 @@ impl Domain {
         match File::create(self.domain.join(HELD)) {
             // The run has ended.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            made => made.and_then(|_| self.settle(xen)),
+            made => made.and_then(|_| self.sync_hold(xen)),
         }
     }
 
@@ -104,7 +104,7 @@ impl Domain {
 
     fn release_by(&self, xen: &impl Control) -> io::Result<()> {
         remove(&self.domain.join(HELD))?;
-        self.settle(xen)
+        self.sync_hold(xen)
     }
 
     /// Destroys the domain. The guest stops executing at once.
@@ -119,7 +119,7 @@ impl Domain {
             // demoted. The daemon ends that I/O when it learns that the disk has moved, which is after a partition
             // heals.
             if let Ok(Some(record)) = Record::read(&dir) {
-                disks::rest(&record.disks, Duration::MAX);
+                disks::wait_idle(&record.disks, Duration::MAX);
             }
             if let Err(error) = domctl::destroy(id) {
                 tracing::error!(domain = %id, %error, "cannot destroy a domain");
@@ -130,9 +130,9 @@ impl Domain {
 
     /// Whether the guest is stopped or gone, and so executes nothing until it is resumed. False if that cannot be
     /// determined.
-    pub(crate) fn is_still(&self) -> bool {
+    pub(crate) fn is_stopped_or_gone(&self) -> bool {
         match self.id() {
-            Ok(Some(id)) => domctl::info(id).is_ok_and(|info| info.is_none_or(Info::is_still)),
+            Ok(Some(id)) => domctl::info(id).is_ok_and(|info| info.is_none_or(Info::is_stopped)),
             Ok(None) => true,
             Err(_) => false,
         }
@@ -149,17 +149,17 @@ impl Domain {
     }
 
     /// Records that the driver keeps the run paused. Called before pausing it.
-    pub(super) fn note_paused(&self) -> io::Result<()> {
+    pub(super) fn record_paused(&self) -> io::Result<()> {
         File::create(self.domain.join(PAUSED)).map(drop)
     }
 
     /// Records that the driver no longer keeps the run paused. Called after unpausing it.
-    pub(super) fn note_resumed(&self) -> io::Result<()> {
+    pub(super) fn record_resumed(&self) -> io::Result<()> {
         remove(&self.domain.join(PAUSED)).map(drop)
     }
 
     /// Pauses or unpauses the current domain to match the `held` file.
-    fn settle(&self, xen: &impl Control) -> io::Result<()> {
+    fn sync_hold(&self, xen: &impl Control) -> io::Result<()> {
         let Some(id) = self.id()? else { return Ok(()) };
         let applied = self.domain.join(format!("{HELD}.{}", id.number));
         if self.is_held() {
@@ -171,7 +171,7 @@ impl Domain {
                 Err(error) => return Err(error),
             };
             // If it is recorded as paused but is not, the recording process was killed in between.
-            if first || xen.info(id)?.is_some_and(|info| !info.is_still()) {
+            if first || xen.info(id)?.is_some_and(|info| !info.is_stopped()) {
                 xen.pause(id)?;
             }
             if self.is_held() {
@@ -237,19 +237,19 @@ mod tests {
     /// Creates a paused domain.
     fn create(domain: &Domain, xen: &Counts, number: u16) {
         xen.0.borrow_mut().insert(number, 1);
-        domain.note_paused().unwrap();
+        domain.record_paused().unwrap();
         let id = DomainId { number, uuid: uuid::Uuid::nil() };
         fs::write(domain.domain.join(DOMAIN), id.to_string()).unwrap();
-        domain.settle(xen).unwrap();
+        domain.sync_hold(xen).unwrap();
     }
 
     fn resume(domain: &Domain, xen: &Counts) {
         xen.unpause(domain.id().unwrap().unwrap()).unwrap();
-        domain.note_resumed().unwrap();
+        domain.record_resumed().unwrap();
     }
 
     #[test]
-    fn letting_go_of_a_run_does_not_start_what_the_driver_keeps_paused() {
+    fn releasing_a_hold_keeps_the_drivers_pause() {
         let dir = tempfile::tempdir().unwrap();
         let (domain, xen) = (Domain::of(dir.path()), Counts::default());
         create(&domain, &xen, 5);
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_stays_so_when_the_driver_lets_it_go_on_and_when_the_guest_reboots() {
+    fn a_hold_survives_a_driver_resume_and_a_guest_reboot() {
         let dir = tempfile::tempdir().unwrap();
         let (domain, xen) = (Domain::of(dir.path()), Counts::default());
         create(&domain, &xen, 5);
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_is_over_can_be_held_and_let_go() {
+    fn an_ended_run_can_be_held_and_released() {
         let dir = tempfile::tempdir().unwrap();
         let (domain, xen) = (Domain::of(&dir.path().join("gone")), Counts::default());
         domain.hold_by(&xen).unwrap();

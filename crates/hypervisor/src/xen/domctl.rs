@@ -86,7 +86,7 @@ pub(super) struct Info {
 
 impl Info {
     /// Whether it executes nothing and will not resume by itself. A suspended domain resumes after its checkpoint.
-    pub fn is_still(self) -> bool {
+    pub fn is_stopped(self) -> bool {
         self.dying || self.paused || self.shutdown.is_some_and(|why| why != SUSPENDED)
     }
 
@@ -260,9 +260,9 @@ mod tests {
         let read = |flags| Info::parse(&answer(flags), domain()).unwrap();
         assert_eq!(read(0xffff_0008), Info { dying: false, paused: true, shutdown: None });
         assert_eq!(read(0xffff_0010), Info { dying: false, paused: false, shutdown: None });
-        assert!(!read(0xffff_0010).is_still());
+        assert!(!read(0xffff_0010).is_stopped());
         assert_eq!(read(0x0003_0014).shutdown, Some(3));
-        assert!(read(0x0000_0005).is_still());
+        assert!(read(0x0000_0005).is_stopped());
     }
 
     #[test]

@@ -19,7 +19,7 @@ const REQUEST_AND_ACK: u16 = 1 | 4;
 /// The length of the netlink and generic netlink headers.
 const HEADERS: usize = 16 + 4;
 /// The receive timeout in seconds.
-const PATIENCE: i64 = 10;
+const RECEIVE_TIMEOUT_SECS: i64 = 10;
 
 /// Attributes of a message.
 #[derive(Debug, Default)]
@@ -81,10 +81,10 @@ impl Family {
         let generic = SockProtocol::NetlinkGeneric;
         let socket = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, generic)?;
         bind(socket.as_raw_fd(), &NetlinkAddr::new(0, 0))?;
-        setsockopt(&socket, sockopt::ReceiveTimeout, &TimeVal::new(PATIENCE, 0))?;
+        setsockopt(&socket, sockopt::ReceiveTimeout, &TimeVal::new(RECEIVE_TIMEOUT_SECS, 0))?;
         let mut family = Family { socket, number: CONTROL };
-        let answer = family.command(GET_FAMILY, Attributes::default().text(FAMILY_NAME, name))?;
-        let number = answer.as_deref().and_then(|answer| find(answer, FAMILY_ID)?.try_into().ok());
+        let reply = family.command(GET_FAMILY, Attributes::default().text(FAMILY_NAME, name))?;
+        let number = reply.as_deref().and_then(|reply| find(reply, FAMILY_ID)?.try_into().ok());
         family.number = u16::from_ne_bytes(number.ok_or(io::ErrorKind::InvalidData)?);
         Ok(family)
     }
@@ -99,7 +99,7 @@ impl Family {
         message.extend([command, 1, 0, 0]);
         message.extend(attributes.0);
         send(self.socket.as_raw_fd(), &message, MsgFlags::empty())?;
-        let (mut buffer, mut answer) = (vec![0; 16 * 1024], None);
+        let (mut buffer, mut reply) = (vec![0; 16 * 1024], None);
         // The reply, if any, precedes the acknowledgement.
         loop {
             let n = recv(self.socket.as_raw_fd(), &mut buffer, MsgFlags::empty())?;
@@ -110,9 +110,9 @@ impl Family {
                 let message = message.ok_or(io::ErrorKind::InvalidData)?;
                 if u16::from_ne_bytes([message[4], message[5]]) == ERROR {
                     let code = i32::from_ne_bytes([message[16], message[17], message[18], message[19]]);
-                    return if code == 0 { Ok(answer) } else { Err(io::Error::from_raw_os_error(-code)) };
+                    return if code == 0 { Ok(reply) } else { Err(io::Error::from_raw_os_error(-code)) };
                 }
-                answer = Some(message[HEADERS..].to_vec());
+                reply = Some(message[HEADERS..].to_vec());
                 rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
             }
         }
@@ -120,8 +120,8 @@ impl Family {
 }
 
 /// Returns a `u32` attribute of a reply.
-pub(super) fn u32_of(answer: &[u8], kind: u16) -> Option<u32> {
-    Some(u32::from_ne_bytes(find(answer, kind)?.try_into().ok()?))
+pub(super) fn u32_of(reply: &[u8], kind: u16) -> Option<u32> {
+    Some(u32::from_ne_bytes(find(reply, kind)?.try_into().ok()?))
 }
 
 #[cfg(test)]
@@ -149,6 +149,6 @@ mod tests {
 
     fn netlink_attributes(fuzzer: fuzzer::Fuzzer) {
         let samples = [Attributes::default().text(FAMILY_NAME, "nbd").u64(3, 9).u32(FAMILY_ID, 7).0];
-        fuzzer.times(3).inputs(|mutator| mutator.bytes(&samples), |answer| u32_of(answer, FAMILY_ID).is_some());
+        fuzzer.times(3).inputs(|mutator| mutator.bytes(&samples), |reply| u32_of(reply, FAMILY_ID).is_some());
     }
 }

@@ -43,11 +43,11 @@ const HOLDER: &str = "(echo $$>\"$HOLDER\");exec sleep infinity";
 /// The file in a run's directory that records the sending processes.
 const SENDER: &str = "sender.json";
 /// The buffer and pipe size in bytes. Small buffers make a migration several times slower.
-const PIECE: usize = 1 << 20;
+const BUFFER_SIZE: usize = 1 << 20;
 /// How often progress is polled.
-const LOOK: Duration = Duration::from_millis(50);
+const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long `xl` may take to start sending, or to resume a guest.
-const PATIENCE: Duration = Duration::from_secs(30);
+const SENDER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The processes that control a guest during and after an outgoing migration.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ struct Sender {
 
 impl Sender {
     /// Kills the holder, which makes `xl` resume the guest here, and waits for that.
-    async fn give_back(&self) -> io::Result<()> {
+    async fn resume_guest(&self) -> io::Result<()> {
         let xl = self.xl.open()?;
         if let Some(ends) = self.holder.as_ref().unwrap_or(&self.xl).open()? {
             ends.signal(Signal::SIGKILL)?;
@@ -67,7 +67,7 @@ impl Sender {
         match xl {
             None => Ok(()),
             Some(xl) => {
-                tokio::time::timeout(PATIENCE, xl.exited()).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))
+                tokio::time::timeout(SENDER_TIMEOUT, xl.exited()).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))
             }
         }
     }
@@ -77,7 +77,7 @@ impl Sender {
         for process in [Some(&self.xl), self.holder.as_ref()].into_iter().flatten() {
             if let Some(process) = process.open()? {
                 process.signal(Signal::SIGKILL)?;
-                let _ = tokio::time::timeout(PATIENCE, process.exited()).await;
+                let _ = tokio::time::timeout(SENDER_TIMEOUT, process.exited()).await;
             }
         }
         Ok(())
@@ -130,23 +130,23 @@ fn failed(run: &Run, phase: MigrationPhase, reason: impl Into<String>) -> Error 
 }
 
 /// Copies until the end of `from`, counting the bytes and limiting the rate.
-async fn carry(
+async fn relay(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
-    carried: &AtomicU64,
-    most: Option<u64>,
+    relayed: &AtomicU64,
+    max_rate: Option<u64>,
 ) -> io::Result<()> {
     let begun = Instant::now();
-    let mut buffer = vec![0; PIECE];
+    let mut buffer = vec![0; BUFFER_SIZE];
     loop {
         let n = from.read(&mut buffer).await?;
         if n == 0 {
             return to.flush().await;
         }
         to.write_all(&buffer[..n]).await?;
-        let total = carried.fetch_add(n as u64, Ordering::Relaxed) + n as u64;
-        if let Some(most) = most {
-            tokio::time::sleep_until(begun + Duration::from_secs_f64(total as f64 / most.max(1) as f64)).await;
+        let total = relayed.fetch_add(n as u64, Ordering::Relaxed) + n as u64;
+        if let Some(max_rate) = max_rate {
+            tokio::time::sleep_until(begun + Duration::from_secs_f64(total as f64 / max_rate.max(1) as f64)).await;
         }
     }
 }
@@ -168,8 +168,8 @@ impl Inner {
     ) -> Result<Migrated> {
         let begun = Instant::now();
         {
-            let _alone = run.without_checkpoints().await;
-            let _turn = run.turn.lock().await;
+            let _no_checkpoints = run.without_checkpoints().await;
+            let _lock = run.lock.lock().await;
             // The guest must be running: it cooperates in its suspension, and Xen rejects page tables caught in
             // mid-update.
             if run.state() != LiveState::Running {
@@ -185,7 +185,7 @@ impl Inner {
             let setup_ms = begun.elapsed().as_millis() as u64;
             phase = MigrationPhase::Transfer;
             let (bytes, stopped) = send(run, pipes, stream, options, progress, &mut phase).await?;
-            disks::settle(run).await.map_err(|error| Failure::Failed(with_causes(&error)))?;
+            disks::flush_writes(run).await.map_err(|error| Failure::Failed(with_causes(&error)))?;
             let downtime_ms = stopped.map_or(0, |stopped| stopped.elapsed().as_millis() as u64);
             let total_ms = begun.elapsed().as_millis() as u64;
             Ok::<_, Failure>(Migrated { total_ms, downtime_ms, setup_ms, bytes, guest: LiveState::Running })
@@ -198,11 +198,11 @@ impl Inner {
             Ok(_) = cancelled.wait_for(|cancelled| *cancelled) => Err(Failure::Cancelled),
             reason = run.ended() => return Err(failed(run, MigrationPhase::Transfer, format!("the run has ended: {reason:?}"))),
         };
-        let _turn = run.turn.lock().await;
+        let _lock = run.lock.lock().await;
         match sent {
             Ok(migrated) => {
                 run.set_moving(Some(Moving::Sent))?;
-                run.announce(EventKind::MigratedOut);
+                run.emit(EventKind::MigratedOut);
                 Ok(migrated)
             }
             Err(failure) => {
@@ -213,7 +213,7 @@ impl Inner {
                         let (instance, run) = (run.record.instance.clone(), run.record.run.clone());
                         Error::Cancelled { instance, run, phase }
                     }
-                    (Failure::Failed(reason), Ok(())) => failed(run, phase, described(reason, &log)),
+                    (Failure::Failed(reason), Ok(())) => failed(run, phase, with_xl_log(reason, &log)),
                 })
             }
         }
@@ -225,7 +225,7 @@ impl Inner {
         let ours = |error: Error| io::Error::other(with_causes(&error));
         // An earlier sender may still be running; stop it before its record is overwritten.
         if let Some(earlier) = run.dir.read_back::<Sender>(SENDER).map_err(ours)? {
-            earlier.give_back().await?;
+            earlier.resume_guest().await?;
         }
         let note = run.dir.path().join("holder");
         let _ = std::fs::remove_file(&note);
@@ -236,10 +236,10 @@ impl Inner {
         let mut child = command.spawn()?;
         let xl = ProcessId::of(child.id().unwrap_or_default() as i32)?;
         run.dir.write(SENDER, &Sender { xl: xl.clone(), holder: None }).map_err(ours)?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + SENDER_TIMEOUT;
         let holder = loop {
-            let said = std::fs::read_to_string(&note).unwrap_or_default();
-            if let Some(pid) = said.strip_suffix('\n').and_then(|pid| pid.parse().ok()) {
+            let output = std::fs::read_to_string(&note).unwrap_or_default();
+            if let Some(pid) = output.strip_suffix('\n').and_then(|pid| pid.parse().ok()) {
                 break ProcessId::of(pid)?;
             }
             if let Some(status) = child.try_wait()? {
@@ -248,7 +248,7 @@ impl Inner {
             if Instant::now() > deadline {
                 return Err(io::Error::other("xl did not start sending"));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(PROGRESS_POLL_INTERVAL).await;
         };
         // Its exit is observed through a pidfd, but it still has to be reaped.
         tokio::spawn(async move { child.wait().await });
@@ -261,7 +261,7 @@ impl Inner {
     pub(super) async fn take_back(&self, run: &Run) -> Result<()> {
         let what = format!("take the guest of instance {} back from xl", run.record.instance);
         if let Some(sender) = run.dir.read_back::<Sender>(SENDER)? {
-            sender.give_back().await.map_err(Error::io(what.clone()))?;
+            sender.resume_guest().await.map_err(Error::io(what.clone()))?;
             let _ = std::fs::remove_file(run.dir.path().join(SENDER));
         }
         if run.is_suspended() {
@@ -284,7 +284,7 @@ impl Inner {
 
     /// Runs the destination side of a migration.
     pub(super) async fn accept(&self, run: &Run, stream: OwnedFd, timeout: Duration) -> Result<()> {
-        let _turn = run.turn.lock().await;
+        let _lock = run.lock.lock().await;
         if run.moving() != Some(Moving::Incoming) {
             return Err(run.wrong_state("receive the memory of"));
         }
@@ -294,22 +294,22 @@ impl Inner {
             // Create nothing until data arrives.
             from.readable().await?;
             let (memory, end) = pipe2(OFlag::O_CLOEXEC)?;
-            widen(&end);
+            enlarge_pipe(&end);
             let end = pipe::Sender::from_owned_fd(end)?;
             let config = run::config(&run.dir);
             let config = config.to_string_lossy();
             let arguments = ["restore", "-p", "-e", &config, "/proc/self/fd/0"];
-            let carried = AtomicU64::new(0);
+            let relayed = AtomicU64::new(0);
             let made = {
                 let making = self.create_domain(run, &arguments, Some(memory.into()), timeout);
-                let carrying = async {
+                let relaying = async {
                     // On any error here, `xl` sees a truncated stream and fails.
-                    let _ = carry(&mut from, end, &carried, None).await;
+                    let _ = relay(&mut from, end, &relayed, None).await;
                     std::future::pending::<()>().await
                 };
                 tokio::select! {
                     made = making => made.map_err(|error| with_causes(&error)),
-                    () = carrying => Ok(()),
+                    () = relaying => Ok(()),
                 }
             };
             let answer = made.as_ref().map_or_else(|error| error.as_bytes(), |()| &[DONE]);
@@ -324,7 +324,7 @@ impl Inner {
         let reason = match received {
             Ok(Ok(Ok(()))) => {
                 run.set_moving(None)?;
-                run.announce(EventKind::MigratedIn);
+                run.emit(EventKind::MigratedIn);
                 return Ok(());
             }
             Ok(Ok(Err(reason))) => reason,
@@ -332,14 +332,14 @@ impl Inner {
             Err(_) => format!("the memory was not here within {timeout:?}"),
         };
         // The run is useless now.
-        run.condemn();
+        run.mark_killed();
         Err(failed(run, MigrationPhase::Receive, reason))
     }
 }
 
 /// Enlarges a pipe's buffer, as an optimization.
-fn widen(pipe: &impl std::os::fd::AsFd) {
-    let _ = fcntl(pipe, FcntlArg::F_SETPIPE_SZ(PIECE as i32));
+fn enlarge_pipe(pipe: &impl std::os::fd::AsFd) {
+    let _ = fcntl(pipe, FcntlArg::F_SETPIPE_SZ(BUFFER_SIZE as i32));
 }
 
 /// Relays the memory to the destination and waits for its reply. Returns the bytes sent and when the guest was
@@ -353,12 +353,12 @@ async fn send(
     phase: &mut MigrationPhase,
 ) -> Result<(u64, Option<Instant>), Failure> {
     let total = run.record.memory_mib << 20;
-    let carried = AtomicU64::new(0);
-    widen(&pipes.memory);
+    let relayed = AtomicU64::new(0);
+    enlarge_pipe(&pipes.memory);
     let (memory, _answers) = pipes.greet().await?;
     let (mut answers, to) = socket(stream)?.into_split();
     let sending = async {
-        carry(memory, to, &carried, options.max_bandwidth).await?;
+        relay(memory, to, &relayed, options.max_bandwidth).await?;
         // The stream ends only if `xl` exits.
         Err::<(), _>(io::Error::other("xl ended"))
     };
@@ -377,8 +377,8 @@ async fn send(
     let mut stopped = None;
     let watching = async {
         loop {
-            tokio::time::sleep(LOOK).await;
-            let transferred = carried.load(Ordering::Relaxed);
+            tokio::time::sleep(PROGRESS_POLL_INTERVAL).await;
+            let transferred = relayed.load(Ordering::Relaxed);
             if stopped.is_none() && run.is_suspended() {
                 stopped = Some(Instant::now());
                 *phase = MigrationPhase::Switchover;
@@ -394,13 +394,13 @@ async fn send(
         sent = sending => sent?,
         () = watching => {}
     }
-    Ok((carried.load(Ordering::Relaxed), stopped))
+    Ok((relayed.load(Ordering::Relaxed), stopped))
 }
 
 /// Appends the end of `xl`'s log to a reason.
-pub(super) fn described(reason: String, log: &StartLog) -> String {
-    let said = log.last_lines();
-    if said.is_empty() { reason } else { format!("{reason}; the last output of xl:\n{said}") }
+pub(super) fn with_xl_log(reason: String, log: &StartLog) -> String {
+    let output = log.last_lines();
+    if output.is_empty() { reason } else { format!("{reason}; the last output of xl:\n{output}") }
 }
 
 #[cfg(test)]

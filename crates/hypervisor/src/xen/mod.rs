@@ -11,7 +11,7 @@ mod domctl;
 #[cfg(test)]
 mod frozen;
 mod genetlink;
-mod life;
+mod lifecycle;
 mod migrate;
 mod nbd;
 mod remus;
@@ -29,7 +29,7 @@ use tokio::sync::{broadcast, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use self::life::Found;
+use self::lifecycle::Found;
 use self::run::{Moving, Run};
 use self::xl::Machine;
 use crate::accel::{Accelerator, AcceleratorKind};
@@ -46,18 +46,18 @@ pub use self::domain::Domain;
 pub use self::remus::{Backup, Checkpoint};
 
 /// How long `xl` may take to create a domain. It creates one at a time and waits for hotplug scripts.
-const START_PATIENCE: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for `xl` commands that complete immediately.
-const ANSWER: Duration = Duration::from_secs(20);
+const XL_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the disks of a domain being destroyed may take to finish their I/O.
-const REST_PATIENCE: Duration = Duration::from_secs(30);
+const DISK_DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long destroying a domain, with its disks and NICs, may take.
-const KILL_PATIENCE: Duration = Duration::from_secs(60);
+const KILL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval at which a shutdown request is repeated, since a booting guest may miss it.
-const ASK_AGAIN: Duration = Duration::from_secs(5);
+const SHUTDOWN_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Polling interval for state that Xen does not report. A poll takes microseconds.
-const LOOK: Duration = Duration::from_millis(250);
+const DOMAIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The configuration of the Xen driver.
 #[derive(Debug, Clone)]
@@ -111,7 +111,7 @@ impl Inner {
     }
 
     async fn machine(&self) -> Result<Machine> {
-        let said = xl::ask(&self.config.xl, &["info"], ANSWER).await?;
+        let said = xl::output(&self.config.xl, &["info"], XL_TIMEOUT).await?;
         Machine::parse(&said).ok_or(Error::Xl { command: "info".into(), said })
     }
 }
@@ -129,7 +129,7 @@ impl Xen {
     }
 
     /// Whether this system is the control domain (dom0) of a Xen host.
-    pub fn is_here() -> bool {
+    pub fn is_dom0() -> bool {
         domctl::check().is_ok()
     }
 
@@ -177,7 +177,7 @@ impl Xen {
         let (instance, run) = (spec.instance.clone(), spec.run.clone());
         let work = async move {
             match inner.bring_up(&spec, moving).await {
-                Ok(run) => Ok(inner.take_in(run).running()),
+                Ok(run) => Ok(inner.register(run).running()),
                 Err(error) => {
                     inner.table.remove(&run);
                     Err(error)
@@ -203,54 +203,54 @@ impl Hypervisor for Xen {
 
     async fn resume(&self, run: &str) -> Result<()> {
         let run = self.run(run)?;
-        let _turn = run.turn.lock().await;
+        let _lock = run.lock.lock().await;
         match run.moving() {
             Some(Moving::Incoming) => return Err(run.wrong_state("resume")),
             Some(Moving::Sending) => return Ok(()),
             // The caller guarantees that the destination will never run.
             Some(Moving::Sent) => {
                 self.inner.take_back(&run).await?;
-                run.announce(EventKind::Resumed);
+                run.emit(EventKind::Resumed);
             }
             None => {}
         }
         if run.domain.is_paused() {
             self.inner.unpause(&run).await?;
-            run.announce(EventKind::Resumed);
+            run.emit(EventKind::Resumed);
         }
         Ok(())
     }
 
     async fn pause(&self, run: &str) -> Result<()> {
         let run = self.run(run)?;
-        let _alone = run.without_checkpoints().await;
-        let _turn = run.turn.lock().await;
+        let _no_checkpoints = run.without_checkpoints().await;
+        let _lock = run.lock.lock().await;
         if run.moving().is_some() {
             return Err(run.wrong_state("pause"));
         }
         if !run.domain.is_paused() {
             let what = || format!("pause the domain of instance {}", run.record.instance);
-            run.domain.note_paused().map_err(Error::io(what()))?;
+            run.domain.record_paused().map_err(Error::io(what()))?;
             if let Some(id) = run.domain.id().map_err(Error::io(what()))? {
                 domctl::pause(id).map_err(Error::io(what()))?;
             }
-            run.announce(EventKind::Paused);
+            run.emit(EventKind::Paused);
         }
         Ok(())
     }
 
     async fn shutdown(&self, run: &str, timeout: Duration) -> Result<Shutdown> {
         let run = self.run(run)?;
-        let _alone = run.without_checkpoints().await;
+        let _no_checkpoints = run.without_checkpoints().await;
         let deadline = Instant::now() + timeout;
         loop {
             // `-F` falls back to the ACPI power button for guests without PV drivers.
-            let asked = xl::ask(&self.inner.config.xl, &["shutdown", "-F", &run.record.name], ANSWER).await;
+            let asked = xl::output(&self.inner.config.xl, &["shutdown", "-F", &run.record.name], XL_TIMEOUT).await;
             let left = deadline.saturating_duration_since(Instant::now());
-            if run.ends_within(left.min(ASK_AGAIN)).await {
+            if run.ends_within(left.min(SHUTDOWN_RETRY_INTERVAL)).await {
                 return Ok(Shutdown::Clean);
             }
-            if left <= ASK_AGAIN {
+            if left <= SHUTDOWN_RETRY_INTERVAL {
                 return asked.map(|_| Shutdown::TimedOut);
             }
         }
@@ -260,8 +260,8 @@ impl Hypervisor for Xen {
         let run = self.run(run)?;
         let (inner, instance) = (Arc::clone(&self.inner), run.record.instance.clone());
         let work = async move {
-            let _alone = run.without_checkpoints().await;
-            let _turn = run.turn.lock().await;
+            let _no_checkpoints = run.without_checkpoints().await;
+            let _lock = run.lock.lock().await;
             if run.moving().is_some() {
                 return Err(run.wrong_state("reset"));
             }
@@ -278,7 +278,9 @@ impl Hypervisor for Xen {
     async fn balloon(&self, run: &str, mib: u64) -> Result<()> {
         let run = self.run(run)?;
         check_balloon(&run.record.instance, mib, run.record.memory_mib)?;
-        xl::ask(&self.inner.config.xl, &["mem-set", &run.record.name, &format!("{mib}m")], ANSWER).await.map(drop)
+        xl::output(&self.inner.config.xl, &["mem-set", &run.record.name, &format!("{mib}m")], XL_TIMEOUT)
+            .await
+            .map(drop)
     }
 
     async fn send_checkpoints(
@@ -297,19 +299,19 @@ impl Hypervisor for Xen {
         let Some(run) = self.inner.table.abort_start(run).await else {
             return Ok(());
         };
-        run.condemn();
+        run.mark_killed();
         let ending = async {
             run.cancelled.send_replace(true);
-            let _alone = run.without_checkpoints().await;
-            let _turn = run.turn.lock().await;
+            let _no_checkpoints = run.without_checkpoints().await;
+            let _lock = run.lock.lock().await;
             self.inner.abandon(&run).await;
-            self.inner.end_domain(&run.record).await;
+            self.inner.destroy_domain(&run.record).await;
         };
-        let _ = tokio::time::timeout(KILL_PATIENCE, ending).await;
-        if run.ends_within(KILL_PATIENCE).await {
+        let _ = tokio::time::timeout(KILL_TIMEOUT, ending).await;
+        if run.ends_within(KILL_TIMEOUT).await {
             return Ok(());
         }
-        let (instance, seconds) = (run.record.instance.clone(), KILL_PATIENCE.as_secs());
+        let (instance, seconds) = (run.record.instance.clone(), KILL_TIMEOUT.as_secs());
         Err(Error::NotGone { what: format!("domain {}", run.record.name), instance, seconds })
     }
 
@@ -347,10 +349,10 @@ impl Hypervisor for Xen {
         let over = async {
             while run.moving() == Some(Moving::Sending) {
                 run.cancelled.send_replace(true);
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(DOMAIN_POLL_INTERVAL).await;
             }
         };
-        if tokio::time::timeout(ANSWER, over).await.is_ok() {
+        if tokio::time::timeout(XL_TIMEOUT, over).await.is_ok() {
             return Ok(());
         }
         let (instance, run, phase) = (run.record.instance.clone(), run.record.run.clone(), MigrationPhase::Transfer);
@@ -379,7 +381,7 @@ impl Hypervisor for Xen {
     async fn node_info(&self) -> Result<NodeInfo> {
         let machine = self.inner.machine().await?;
         // This includes the guests of the other Xen driver.
-        let guests = xl::guests_mib(&xl::ask(&self.inner.config.xl, &["list"], ANSWER).await?);
+        let guests = xl::guests_mib(&xl::output(&self.inner.config.xl, &["list"], XL_TIMEOUT).await?);
         let taken = machine.memory_total_mib.saturating_sub(machine.memory_free_mib);
         Ok(NodeInfo {
             memory_total_mib: machine.memory_total_mib,
@@ -422,7 +424,7 @@ impl Hypervisor for Xen {
         for dir in RunDir::all(&self.inner.config.run_dir)? {
             let inner = Arc::clone(&self.inner);
             searches.spawn(async move {
-                let found = inner.look_into(&dir).await;
+                let found = inner.inspect_run_dir(&dir).await;
                 (dir, found)
             });
         }
@@ -430,7 +432,7 @@ impl Hypervisor for Xen {
         while let Some(search) = searches.join_next().await {
             let Ok((dir, found)) = search else { continue };
             match found {
-                Ok(Found::Live(run)) => adopted.running.push(self.inner.take_in(*run).running()),
+                Ok(Found::Live(run)) => adopted.running.push(self.inner.register(*run).running()),
                 Ok(Found::Gone(gone)) => adopted.gone.extend(gone),
                 Err(error) => {
                     let problem = format!("cannot adopt the run in {}: {}", dir.path().display(), with_causes(&error));

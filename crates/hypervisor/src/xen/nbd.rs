@@ -17,13 +17,13 @@ use serde::{Deserialize, Serialize};
 use super::genetlink::{Attributes, Family, u32_of};
 
 /// Timeout for each read and write of the handshake.
-const ANSWER: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the connection is checked.
-const LOOK: Duration = Duration::from_millis(250);
+const CONNECTION_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The maximum delay between reconnection attempts.
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const MAX_RECONNECT_DELAY: Duration = Duration::from_secs(1);
 /// The request timeout in milliseconds, after which the kernel resends a request that went out on a lost connection.
-const RESEND_MS: &str = "1000";
+const IO_TIMEOUT_MS: &str = "1000";
 const BLOCK: u64 = 4096;
 
 mod option {
@@ -74,9 +74,9 @@ impl Export {
     /// Connects and performs the handshake. Blocks.
     fn connect(&self) -> io::Result<Connection> {
         let mut stream = UnixStream::connect(&self.socket)?;
-        stream.set_read_timeout(Some(ANSWER))?;
-        stream.set_write_timeout(Some(ANSWER))?;
-        let (bytes, flags) = shake_hands(&mut stream, &self.name)?;
+        stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
+        stream.set_write_timeout(Some(HANDSHAKE_TIMEOUT))?;
+        let (bytes, flags) = handshake(&mut stream, &self.name)?;
         // The kernel must wait without a timeout.
         stream.set_read_timeout(None)?;
         stream.set_write_timeout(None)?;
@@ -85,12 +85,12 @@ impl Export {
 }
 
 /// Performs the handshake, and returns the export's size in bytes and its transmission flags.
-fn shake_hands(stream: &mut (impl Read + Write), name: &str) -> io::Result<(u64, u16)> {
-    let odd = |what: &str| io::Error::new(io::ErrorKind::InvalidData, format!("the server {what}"));
+fn handshake(stream: &mut (impl Read + Write), name: &str) -> io::Result<(u64, u16)> {
+    let invalid = |what: &str| io::Error::new(io::ErrorKind::InvalidData, format!("the server {what}"));
     let mut greeting = [0; 18];
     stream.read_exact(&mut greeting)?;
     if !greeting.starts_with(b"NBDMAGICIHAVEOPT") {
-        return Err(odd("does not speak NBD"));
+        return Err(invalid("does not speak NBD"));
     }
     // Echo the server's flags: fixed newstyle, no zeroes.
     stream.write_all(&u32::from(greeting[17] & 3).to_be_bytes())?;
@@ -107,18 +107,18 @@ fn shake_hands(stream: &mut (impl Read + Write), name: &str) -> io::Result<(u64,
         stream.read_exact(&mut header)?;
         let number = |at: usize| u32::from_be_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
         if !header.starts_with(&option::REPLY_MAGIC.to_be_bytes()) || number(16) > 64 * 1024 {
-            return Err(odd("sent a malformed reply"));
+            return Err(invalid("sent a malformed reply"));
         }
         let mut data = vec![0; number(16) as usize];
         stream.read_exact(&mut data)?;
         match (number(12), data.as_slice()) {
-            (option::ACKNOWLEDGED, _) => return found.ok_or_else(|| odd("did not report the export's size")),
+            (option::ACKNOWLEDGED, _) => return found.ok_or_else(|| invalid("did not report the export's size")),
             (option::INFO, [0, 0, size @ .., f0, f1]) if size.len() == 8 => {
                 let size = size.iter().fold(0, |size, byte| size << 8 | u64::from(*byte));
                 found = Some((size, u16::from_be_bytes([*f0, *f1])));
             }
-            (kind, said) if kind & option::ERROR != 0 => {
-                return Err(odd(&format!("refuses export '{name}': {}", String::from_utf8_lossy(said))));
+            (kind, message) if kind & option::ERROR != 0 => {
+                return Err(invalid(&format!("refuses export '{name}': {}", String::from_utf8_lossy(message))));
             }
             _ => {}
         }
@@ -149,46 +149,46 @@ fn socket(connection: &Connection) -> Attributes {
 
 /// Creates a block device for an export, with the given tag. Returns its path and the connection for
 /// [`keep_connected`]. After a connection loss, requests wait `timeout` for a new one. Blocks.
-pub(super) fn attach(export: &Export, mark: &str, patience: Duration) -> io::Result<(PathBuf, UnixStream)> {
+pub(super) fn attach(export: &Export, tag: &str, timeout: Duration) -> io::Result<(PathBuf, UnixStream)> {
     let connection = export.connect()?;
     let attributes = Attributes::default()
         .u64(attribute::SIZE, connection.bytes)
         .u64(attribute::BLOCK_SIZE, BLOCK)
         .u64(attribute::SERVER_FLAGS, connection.flags.into())
-        .u64(attribute::DEAD_TIMEOUT, patience.as_secs())
+        .u64(attribute::DEAD_TIMEOUT, timeout.as_secs())
         .nested(attribute::SOCKETS, socket(&connection))
-        .text(attribute::BACKEND, mark);
+        .text(attribute::BACKEND, tag);
     let answer = family()?.command(command::CONNECT, attributes)?;
     let index = answer.and_then(|answer| u32_of(&answer, attribute::INDEX));
     let index = index.ok_or_else(|| io::Error::other("the kernel did not report which NBD device it created"))?;
-    fs::write(format!("/sys/block/nbd{index}/queue/io_timeout"), RESEND_MS)?;
+    fs::write(format!("/sys/block/nbd{index}/queue/io_timeout"), IO_TIMEOUT_MS)?;
     Ok((format!("/dev/nbd{index}").into(), connection.stream))
 }
 
 /// Returns the index and tag of each device whose tag starts with `prefix`.
-fn marked(beginning: &str) -> io::Result<Vec<(u32, String)>> {
+fn devices_with_prefix(prefix: &str) -> io::Result<Vec<(u32, String)>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/sys/block")? {
         let entry = entry?;
         let index = entry.file_name().to_str().and_then(|name| name.strip_prefix("nbd")?.parse().ok());
-        let mark = fs::read_to_string(entry.path().join("backend")).unwrap_or_default();
+        let tag = fs::read_to_string(entry.path().join("backend")).unwrap_or_default();
         if let Some(index) = index
-            && mark.starts_with(beginning)
+            && tag.starts_with(prefix)
         {
-            found.push((index, mark.trim_end().to_owned()));
+            found.push((index, tag.trim_end().to_owned()));
         }
     }
     Ok(found)
 }
 
 /// Returns the index of the device with this tag.
-fn marked_as(mark: &str) -> io::Result<Option<u32>> {
-    Ok(marked(mark)?.into_iter().find_map(|(index, found)| (found == mark).then_some(index)))
+fn device_with_tag(tag: &str) -> io::Result<Option<u32>> {
+    Ok(devices_with_prefix(tag)?.into_iter().find_map(|(index, found)| (found == tag).then_some(index)))
 }
 
 /// Removes the devices whose tags start with `prefix`. Requests still waiting for a server fail. Blocks.
-pub(super) fn detach(beginning: &str) -> io::Result<()> {
-    let devices = marked(beginning)?;
+pub(super) fn detach(prefix: &str) -> io::Result<()> {
+    let devices = devices_with_prefix(prefix)?;
     if devices.is_empty() {
         return Ok(());
     }
@@ -200,9 +200,9 @@ pub(super) fn detach(beginning: &str) -> io::Result<()> {
 }
 
 /// Sets a device's size after its export has grown.
-pub(super) fn resize(export: &Export, mark: &str, bytes: u64) -> io::Result<()> {
-    let index = marked_as(mark)?.ok_or(io::ErrorKind::NotFound)?;
-    let attributes = Attributes::default().u32(attribute::INDEX, index).text(attribute::BACKEND, mark);
+pub(super) fn resize(export: &Export, tag: &str, bytes: u64) -> io::Result<()> {
+    let index = device_with_tag(tag)?.ok_or(io::ErrorKind::NotFound)?;
+    let attributes = Attributes::default().u32(attribute::INDEX, index).text(attribute::BACKEND, tag);
     let attributes = attributes.u64(attribute::SIZE, bytes).u64(attribute::BLOCK_SIZE, BLOCK);
     family()?.command(command::RECONFIGURE, attributes)?;
     tracing::debug!(export = export.name, bytes, "the device has grown");
@@ -211,39 +211,39 @@ pub(super) fn resize(export: &Export, mark: &str, bytes: u64) -> io::Result<()> 
 
 /// Reconnects a device whenever its connection is lost, forever. `connection` is the current one, or `None` if a
 /// previous daemon made it; that daemon was usually also the server, so the connection is usually dead.
-pub(super) async fn keep(export: Export, mark: String, mut connection: Option<UnixStream>) {
-    let mut pause = LOOK;
+pub(super) async fn keep_connected(export: Export, tag: String, mut connection: Option<UnixStream>) {
+    let mut delay = CONNECTION_POLL_INTERVAL;
     loop {
-        tokio::time::sleep(pause).await;
-        if connection.as_ref().is_some_and(|connection| !is_over(connection)) {
+        tokio::time::sleep(delay).await;
+        if connection.as_ref().is_some_and(|connection| !is_closed(connection)) {
             continue;
         }
-        let (export, mark) = (export.clone(), mark.clone());
-        let made = tokio::task::spawn_blocking(move || reconnect(&export, &mark)).await;
-        (connection, pause) = match made {
-            Ok(Ok(made)) => (made, LOOK),
+        let (export, tag) = (export.clone(), tag.clone());
+        let made = tokio::task::spawn_blocking(move || reconnect(&export, &tag)).await;
+        (connection, delay) = match made {
+            Ok(Ok(made)) => (made, CONNECTION_POLL_INTERVAL),
             // The device still has the connection that a previous daemon made.
-            Ok(Err(error)) if error.raw_os_error() == Some(libc::ENOSPC) => (None, LONGEST_PAUSE),
-            _ => (None, LONGEST_PAUSE.min(pause * 2)),
+            Ok(Err(error)) if error.raw_os_error() == Some(libc::ENOSPC) => (None, MAX_RECONNECT_DELAY),
+            _ => (None, MAX_RECONNECT_DELAY.min(delay * 2)),
         };
     }
 }
 
 /// Gives a device a new connection, if it has none.
-fn reconnect(export: &Export, mark: &str) -> io::Result<Option<UnixStream>> {
-    let Some(index) = marked_as(mark)? else { return Ok(None) };
+fn reconnect(export: &Export, tag: &str) -> io::Result<Option<UnixStream>> {
+    let Some(index) = device_with_tag(tag)? else { return Ok(None) };
     let connection = export.connect()?;
     let attributes = Attributes::default()
         .u32(attribute::INDEX, index)
         .nested(attribute::SOCKETS, socket(&connection))
-        .text(attribute::BACKEND, mark);
+        .text(attribute::BACKEND, tag);
     family()?.command(command::RECONFIGURE, attributes)?;
     tracing::info!(export = export.name, device = index, "reconnected a disk");
     Ok(Some(connection.stream))
 }
 
 /// Whether the server has closed a connection.
-fn is_over(connection: &UnixStream) -> bool {
+fn is_closed(connection: &UnixStream) -> bool {
     // `POLLHUP` and `POLLERR` are reported without being requested.
     let mut polled = [PollFd::new(connection.as_fd(), PollFlags::empty())];
     let _ = poll(&mut polled, PollTimeout::ZERO);
@@ -256,19 +256,19 @@ mod tests {
 
     /// A mock server with scripted output, which records its input.
     struct Server {
-        says: io::Cursor<Vec<u8>>,
-        heard: Vec<u8>,
+        output: io::Cursor<Vec<u8>>,
+        input: Vec<u8>,
     }
 
     impl Read for Server {
         fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-            self.says.read(buffer)
+            self.output.read(buffer)
         }
     }
 
     impl Write for Server {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.heard.write(bytes)
+            self.input.write(bytes)
         }
 
         fn flush(&mut self) -> io::Result<()> {
@@ -277,31 +277,31 @@ mod tests {
     }
 
     fn server(replies: &[(u32, &[u8])]) -> Server {
-        let mut says = b"NBDMAGICIHAVEOPT\x00\x03".to_vec();
+        let mut output = b"NBDMAGICIHAVEOPT\x00\x03".to_vec();
         for (kind, data) in replies {
-            says.extend(option::REPLY_MAGIC.to_be_bytes());
-            says.extend(option::GO.to_be_bytes());
-            says.extend(kind.to_be_bytes());
-            says.extend((data.len() as u32).to_be_bytes());
-            says.extend(*data);
+            output.extend(option::REPLY_MAGIC.to_be_bytes());
+            output.extend(option::GO.to_be_bytes());
+            output.extend(kind.to_be_bytes());
+            output.extend((data.len() as u32).to_be_bytes());
+            output.extend(*data);
         }
-        Server { says: io::Cursor::new(says), heard: Vec::new() }
+        Server { output: io::Cursor::new(output), input: Vec::new() }
     }
 
     #[test]
     fn an_export_is_agreed_on() {
         let export = [0, 0, 0, 0, 0, 0, 0x40, 0, 0, 0, 0, 0x2d];
         let mut server = server(&[(option::INFO, &export), (option::INFO, &[0, 3, 1]), (option::ACKNOWLEDGED, &[])]);
-        assert_eq!(shake_hands(&mut server, "run-1").unwrap(), (1 << 30, 0x2d));
-        assert_eq!(server.heard, b"\0\0\0\x03IHAVEOPT\0\0\0\x07\0\0\0\x0b\0\0\0\x05run-1\0\0");
+        assert_eq!(handshake(&mut server, "run-1").unwrap(), (1 << 30, 0x2d));
+        assert_eq!(server.input, b"\0\0\0\x03IHAVEOPT\0\0\0\x07\0\0\0\x0b\0\0\0\x05run-1\0\0");
     }
 
     #[test]
     fn a_server_that_refuses_is_quoted() {
         let mut refuses = server(&[(option::ERROR | 6, b"no such run")]);
-        let error = shake_hands(&mut refuses, "run-1").unwrap_err().to_string();
+        let error = handshake(&mut refuses, "run-1").unwrap_err().to_string();
         assert!(error.contains("'run-1'") && error.contains("no such run"), "{error}");
         let mut silent = server(&[]);
-        assert!(shake_hands(&mut silent, "run-1").is_err());
+        assert!(handshake(&mut silent, "run-1").is_err());
     }
 }

@@ -79,12 +79,12 @@ pub(super) struct Run {
     pub domain: Domain,
     pub console: Option<Arc<Hub>>,
     /// Serializes the operations that change the domain.
-    pub turn: tokio::sync::Mutex<()>,
+    pub lock: tokio::sync::Mutex<()>,
     /// Write-locked while checkpoints are being made, and read-locked by operations that exclude them. Taken before
     /// `lock`.
-    pub suspending: tokio::sync::RwLock<()>,
+    pub checkpoint_lock: tokio::sync::RwLock<()>,
     /// The number of operations waiting for checkpoints to stop.
-    pub wanted_alone: watch::Sender<usize>,
+    pub checkpoint_waiters: watch::Sender<usize>,
     moving: Mutex<Option<Moving>>,
     /// Signals that its migration is cancelled.
     pub cancelled: watch::Sender<bool>,
@@ -119,9 +119,9 @@ impl Run {
             record,
             dir,
             console,
-            turn: tokio::sync::Mutex::default(),
-            suspending: tokio::sync::RwLock::default(),
-            wanted_alone: watch::Sender::new(0),
+            lock: tokio::sync::Mutex::default(),
+            checkpoint_lock: tokio::sync::RwLock::default(),
+            checkpoint_waiters: watch::Sender::new(0),
             moving: Mutex::new(moving),
             cancelled: watch::Sender::new(false),
             killed: AtomicBool::new(false),
@@ -132,7 +132,7 @@ impl Run {
     }
 
     /// Spawns a task that runs as long as this daemon manages the run.
-    pub fn until_dropped(&self, task: impl Future<Output = ()> + Send + 'static) {
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.lock().spawn(task);
     }
 
@@ -145,14 +145,14 @@ impl Run {
                 self.0.send_modify(|waiting| *waiting -= 1);
             }
         }
-        self.wanted_alone.send_modify(|waiting| *waiting += 1);
-        let _waiting = Waiting(&self.wanted_alone);
-        self.suspending.read().await
+        self.checkpoint_waiters.send_modify(|waiting| *waiting += 1);
+        let _waiting = Waiting(&self.checkpoint_waiters);
+        self.checkpoint_lock.read().await
     }
 
     /// Whether the guest is suspended so that its memory can be read.
     pub fn is_suspended(&self) -> bool {
-        self.look().ok().flatten().is_some_and(|info| info.shutdown == Some(domctl::SUSPENDED))
+        self.domain_info().ok().flatten().is_some_and(|info| info.shutdown == Some(domctl::SUSPENDED))
     }
 
     fn locked(&self) -> MutexGuard<'_, Option<Moving>> {
@@ -196,30 +196,30 @@ impl Run {
             memory_mib: self.record.memory_mib,
             balloon_mib: has.map_or(0, |has| self.record.memory_mib.saturating_sub(has)),
             vcpus: self.record.vcpus,
-            carrier: Some(crate::Carrier::Domain(self.domain.clone())),
+            vm_id: Some(crate::VmId::Domain(self.domain.clone())),
             machine: self.record.machine.clone(),
             since: self.record.since,
         }
     }
 
     /// Queries Xen for the state of its domain; `None` if that is gone.
-    pub fn look(&self) -> std::io::Result<Option<Info>> {
+    pub fn domain_info(&self) -> std::io::Result<Option<Info>> {
         self.domain.id()?.map_or(Ok(None), domctl::info)
     }
 
     /// Publishes an event.
-    pub fn announce(&self, kind: EventKind) {
+    pub fn emit(&self, kind: EventKind) {
         let Record { instance, run, .. } = &self.record;
         // Having no subscribers is not an error.
         let _ = self.events.send(Event { instance: instance.clone(), run: run.clone(), kind });
     }
 
     /// Records that the coming exit is deliberate, not a crash.
-    pub fn condemn(&self) {
+    pub fn mark_killed(&self) {
         self.killed.store(true, Ordering::Relaxed);
     }
 
-    pub fn is_condemned(&self) -> bool {
+    pub fn is_killed(&self) -> bool {
         self.killed.load(Ordering::Relaxed)
     }
 
@@ -228,7 +228,7 @@ impl Run {
         if let Some(hub) = &self.console {
             hub.close();
         }
-        self.announce(EventKind::Stopped(reason.clone()));
+        self.emit(EventKind::Stopped(reason.clone()));
         self.ended.send_replace(Some(reason));
     }
 

@@ -15,7 +15,7 @@ use crate::rundir::RunDir;
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The file in a run's directory that identifies the process creating its domain.
-const WORKER: &str = "xl.pid";
+const XL_PID_FILE: &str = "xl.pid";
 
 /// Builds a command with a clean environment, in its own process group so that signals to the daemon's do not reach it.
 pub(super) fn command(program: &Path, arguments: &[&str]) -> Command {
@@ -35,11 +35,11 @@ fn failed(arguments: &[&str], said: impl Into<String>) -> Error {
 ///
 /// # Errors
 /// [`Error::Xl`] with its error output if it fails. It is killed after `timeout`.
-pub(super) async fn ask(program: &Path, arguments: &[&str], patience: Duration) -> Result<String> {
+pub(super) async fn output(program: &Path, arguments: &[&str], timeout: Duration) -> Result<String> {
     let mut command = command(program, arguments);
     command.kill_on_drop(true);
-    match tokio::time::timeout(patience, command.output()).await {
-        Err(_) => Err(failed(arguments, format!("no answer within {patience:?}"))),
+    match tokio::time::timeout(timeout, command.output()).await {
+        Err(_) => Err(failed(arguments, format!("no answer within {timeout:?}"))),
         Ok(Err(error)) => Err(failed(arguments, format!("{}: {error}", program.display()))),
         Ok(Ok(output)) if output.status.success() => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
         Ok(Ok(output)) => {
@@ -61,7 +61,7 @@ pub(super) async fn run(
     input: Option<File>,
     log: File,
     dir: &RunDir,
-    patience: Duration,
+    timeout: Duration,
     aborted: impl Future<Output = ()>,
 ) -> Result<(), String> {
     let mut command = command(program, arguments);
@@ -70,17 +70,17 @@ pub(super) async fn run(
     }
     command.stdout(log.try_clone().map_err(|error| error.to_string())?).stderr(log);
     let mut child = command.spawn().map_err(|error| format!("{}: {error}", program.display()))?;
-    let note = dir.path().join(WORKER);
+    let pid_file = dir.path().join(XL_PID_FILE);
     if let Some(process) = child.id().and_then(|pid| ProcessId::of(pid as i32).ok()) {
         // The record matters only if the daemon dies in the meantime.
-        let _ = std::fs::write(&note, process.to_string());
+        let _ = std::fs::write(&pid_file, process.to_string());
     }
     let ended = tokio::select! {
         ended = child.wait() => Ok(ended),
-        () = tokio::time::sleep(patience) => Err(format!("xl was not done within {patience:?}")),
+        () = tokio::time::sleep(timeout) => Err(format!("xl was not done within {timeout:?}")),
         () = aborted => Err("the start was aborted".to_owned()),
     };
-    let _ = std::fs::remove_file(&note);
+    let _ = std::fs::remove_file(&pid_file);
     match ended {
         Ok(Ok(status)) if status.success() => Ok(()),
         Ok(Ok(status)) => Err(format!("xl ended with {status}")),
@@ -94,10 +94,10 @@ pub(super) async fn run(
 }
 
 /// Waits for a command that a previous daemon started through [`run`] and that may still create a domain.
-pub(super) async fn wait_for_last(dir: &RunDir, patience: Duration) {
-    let process = std::fs::read_to_string(dir.path().join(WORKER)).ok().and_then(|text| text.parse().ok());
+pub(super) async fn wait_for_last(dir: &RunDir, timeout: Duration) {
+    let process = std::fs::read_to_string(dir.path().join(XL_PID_FILE)).ok().and_then(|text| text.parse().ok());
     if let Some(Ok(Some(process))) = process.map(|process: ProcessId| process.open()) {
-        let _ = tokio::time::timeout(patience, process.exited()).await;
+        let _ = tokio::time::timeout(timeout, process.exited()).await;
     }
 }
 
@@ -121,14 +121,14 @@ impl Machine {
         };
         let number = |name: &str| field(name)?.parse::<u32>().ok();
         let cpus = number("nr_cpus")?;
-        let of_a_socket = number("cores_per_socket")?.checked_mul(number("threads_per_core")?)?;
+        let per_socket = number("cores_per_socket")?.checked_mul(number("threads_per_core")?)?;
         Some(Machine {
             version: field("xen_version")?.to_owned(),
             memory_total_mib: number("total_memory")?.into(),
             memory_free_mib: number("free_memory")?.into(),
             cpus,
             cpu_nodes: number("nr_nodes")?,
-            cpu_sockets: cpus.div_ceil(of_a_socket.max(1)).max(1),
+            cpu_sockets: cpus.div_ceil(per_socket.max(1)).max(1),
         })
     }
 }
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_machine_is_read_from_what_xl_says() {
+    fn xl_info_is_parsed() {
         let info = include_str!("../../tests/fixtures/xen/xl-info.txt");
         let machine = Machine::parse(info).unwrap();
         assert_eq!(
@@ -174,12 +174,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_words_of_a_command_that_fails_are_in_the_error() {
+    async fn the_error_quotes_the_failed_commands_output() {
         let shell = Path::new("/bin/sh");
-        assert_eq!(ask(shell, &["-c", "echo 5"], Duration::from_secs(30)).await.unwrap(), "5\n");
-        let error = ask(shell, &["-c", "echo no such domain >&2; exit 1"], Duration::from_secs(30)).await.unwrap_err();
+        assert_eq!(output(shell, &["-c", "echo 5"], Duration::from_secs(30)).await.unwrap(), "5\n");
+        let error =
+            output(shell, &["-c", "echo no such domain >&2; exit 1"], Duration::from_secs(30)).await.unwrap_err();
         assert!(error.to_string().contains("no such domain"), "{error}");
-        let late = ask(shell, &["-c", "sleep 1000"], Duration::from_millis(10)).await.unwrap_err();
+        let late = output(shell, &["-c", "sleep 1000"], Duration::from_millis(10)).await.unwrap_err();
         assert!(late.to_string().contains("no answer within"), "{late}");
     }
 

@@ -9,8 +9,8 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use hypervisor::{
-    Aio, Boot, Carrier, ConsoleStream, DiskSource, DiskSpec, Event, EventKind, Hypervisor, MachineSpec, ProcessId,
-    Qemu, QemuConfig, Running, StopReason,
+    Aio, Boot, ConsoleStream, DiskSource, DiskSpec, Event, EventKind, Hypervisor, MachineSpec, ProcessId, Qemu,
+    QemuConfig, Running, StopReason, VmId,
 };
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -18,7 +18,7 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::broadcast;
 
 /// A timeout that only a hang can reach.
-pub const NEVER: Duration = Duration::from_secs(120);
+pub const HANG_TIMEOUT: Duration = Duration::from_secs(120);
 /// Debian's `nobody` and `nogroup`.
 pub const NOBODY: u32 = 65534;
 
@@ -125,10 +125,10 @@ impl Drop for Lab {
     }
 }
 
-pub async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
-    match tokio::time::timeout(NEVER, future).await {
+pub async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
+    match tokio::time::timeout(HANG_TIMEOUT, future).await {
         Ok(value) => value,
-        Err(_) => panic!("{what}: not within {NEVER:?}"),
+        Err(_) => panic!("{what}: not within {HANG_TIMEOUT:?}"),
     }
 }
 
@@ -155,7 +155,7 @@ impl Counter {
                 }
             }
             let mut bytes = [0; 256];
-            let n = soon("console output", self.console.read(&mut bytes)).await.unwrap();
+            let n = with_timeout("console output", self.console.read(&mut bytes)).await.unwrap();
             if n == 0 {
                 return None;
             }
@@ -175,7 +175,7 @@ impl Counter {
 }
 
 pub async fn next_event(events: &mut broadcast::Receiver<Event>) -> EventKind {
-    let event = soon("an event", events.recv()).await.unwrap();
+    let event = with_timeout("an event", events.recv()).await.unwrap();
     assert_eq!((event.instance.as_str(), event.run.as_str()), ("vm1", "run-1"));
     event.kind
 }
@@ -191,8 +191,8 @@ pub async fn stop_reason(events: &mut broadcast::Receiver<Event>) -> StopReason 
 
 /// Returns a run's QEMU process.
 pub fn process(running: &Running) -> &ProcessId {
-    match &running.carrier {
-        Some(Carrier::Process(process)) => process,
+    match &running.vm_id {
+        Some(VmId::Process(process)) => process,
         other => panic!("{other:?}"),
     }
 }

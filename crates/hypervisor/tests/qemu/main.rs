@@ -19,7 +19,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
-use lab::{Counter, Lab, NEVER, NOBODY, exists, next_event, pid, process, soon, status, stop_reason, tap};
+use lab::{
+    Counter, HANG_TIMEOUT, Lab, NOBODY, exists, next_event, pid, process, status, stop_reason, tap, with_timeout,
+};
 
 #[tokio::test]
 async fn a_start_that_hangs_is_aborted_by_destroy() {
@@ -34,7 +36,7 @@ async fn a_start_that_hangs_is_aborted_by_destroy() {
     let error = started.unwrap_err().to_string();
     assert!(error.contains("SIGKILL"), "{error}");
     assert_eq!(driver.list().await, []);
-    soon("another start", driver.start(&lab.spec())).await.unwrap();
+    with_timeout("another start", driver.start(&lab.spec())).await.unwrap();
     driver.destroy("run-1").await.unwrap();
 }
 
@@ -45,7 +47,7 @@ async fn a_guest_starts_paused_runs_pauses_and_is_destroyed() {
     let mut events = driver.events();
     assert_eq!(driver.verify().await, Vec::<String>::new());
 
-    let running = soon("the start", driver.start(&lab.spec())).await.unwrap();
+    let running = with_timeout("the start", driver.start(&lab.spec())).await.unwrap();
     assert_eq!(next_event(&mut events).await, EventKind::Started);
     assert_eq!((running.state, running.memory_mib, running.vcpus), (LiveState::Paused, 32, 1));
     assert!(running.machine.starts_with("pc-i440fx-"), "{}", running.machine);
@@ -95,7 +97,7 @@ async fn qemu_is_unprivileged_and_sandboxed_and_has_only_its_own_descriptors() {
     let leaked = File::open("/etc/passwd").unwrap();
     nix::fcntl::fcntl(&leaked, nix::fcntl::FcntlArg::F_SETFD(nix::fcntl::FdFlag::empty())).unwrap();
     let driver = Qemu::new(lab.config());
-    let running = soon("the start", driver.start(&lab.spec())).await.unwrap();
+    let running = with_timeout("the start", driver.start(&lab.spec())).await.unwrap();
     let pid = pid(&running);
     let nobody = vec![NOBODY.to_string(); 4].join("\t");
     assert_eq!(status(pid, "Uid"), nobody);
@@ -115,14 +117,14 @@ async fn qemu_is_unprivileged_and_sandboxed_and_has_only_its_own_descriptors() {
 async fn a_guest_outlives_its_daemon_and_is_adopted() {
     let lab = Lab::new();
     let first = Qemu::new(lab.config());
-    let running = soon("the start", first.start(&lab.spec())).await.unwrap();
+    let running = with_timeout("the start", first.start(&lab.spec())).await.unwrap();
     first.resume("run-1").await.unwrap();
     let seen = Counter::attach(&first, "run-1").await.passes(3).await;
     drop(first);
 
     let second = Qemu::new(lab.config());
     let mut events = second.events();
-    let adopted = soon("adoption", second.adopt()).await.unwrap();
+    let adopted = with_timeout("adoption", second.adopt()).await.unwrap();
     assert!(adopted.gone.is_empty());
     let want = Running { state: LiveState::Running, ..running.clone() };
     assert_eq!(adopted.running, [want]);
@@ -143,11 +145,11 @@ async fn a_guest_outlives_its_daemon_and_is_adopted() {
 async fn a_guest_that_was_stopped_by_a_signal_is_adopted_too() {
     let lab = Lab::new();
     let first = Qemu::new(lab.config());
-    let running = soon("the start", first.start(&lab.spec())).await.unwrap();
+    let running = with_timeout("the start", first.start(&lab.spec())).await.unwrap();
     first.resume("run-1").await.unwrap();
     kill(Pid::from_raw(pid(&running)), Signal::SIGSTOP).unwrap();
     // The signal takes a moment.
-    soon("the stop", async {
+    with_timeout("the stop", async {
         while !process(&running).is_stopped() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -157,7 +159,7 @@ async fn a_guest_that_was_stopped_by_a_signal_is_adopted_too() {
 
     let second = Qemu::new(lab.config());
     let begun = Instant::now();
-    let adopted = soon("adoption", second.adopt()).await.unwrap();
+    let adopted = with_timeout("adoption", second.adopt()).await.unwrap();
     assert_eq!(adopted.running.len(), 1);
     // Adoption does not wait for it: that would take 3 s, which may exceed a lease.
     assert!(begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());
@@ -174,7 +176,7 @@ async fn a_guest_that_was_stopped_by_a_signal_is_adopted_too() {
 async fn what_ended_unwatched_is_reported_gone_and_cleared_away() {
     let lab = Lab::new();
     let first = Qemu::new(lab.config());
-    let running = soon("the start", first.start(&lab.spec())).await.unwrap();
+    let running = with_timeout("the start", first.start(&lab.spec())).await.unwrap();
     let pidfd = process(&running).open().unwrap().unwrap();
     let dir = lab.config().run_dir.join("run-1");
     drop(first);
@@ -188,12 +190,12 @@ async fn what_ended_unwatched_is_reported_gone_and_cleared_away() {
     fs::write(stale.join("pid"), format!("{} 1 {}\n", std::process::id(), process(&running).boot_id)).unwrap();
 
     let second = Qemu::new(lab.config());
-    let adopted = soon("adoption", second.adopt()).await.unwrap();
+    let adopted = with_timeout("adoption", second.adopt()).await.unwrap();
     assert!(adopted.running.is_empty());
     let gone: Vec<_> = adopted.gone.iter().map(|gone| gone.run.as_str()).collect();
     assert_eq!(gone, ["run-0", "run-1"]);
     assert!(!stale.exists() && !dir.exists());
-    soon("the cut-off QEMU's end", pidfd.exited()).await.unwrap();
+    with_timeout("the cut-off QEMU's end", pidfd.exited()).await.unwrap();
     assert_eq!(second.verify().await, Vec::<String>::new());
 }
 
@@ -207,7 +209,7 @@ async fn a_corrupt_record_is_named_and_stops_nobody_else() {
     assert!(driver.adopt().await.unwrap().running.is_empty());
     let problems = driver.verify().await;
     assert!(problems.len() == 1 && problems[0].contains("run-9"), "{problems:?}");
-    soon("the start", driver.start(&lab.spec())).await.unwrap();
+    with_timeout("the start", driver.start(&lab.spec())).await.unwrap();
     driver.destroy("run-1").await.unwrap();
 }
 
@@ -216,28 +218,28 @@ async fn a_crash_is_an_event() {
     let lab = Lab::new();
     let driver = Qemu::new(lab.config());
     let mut events = driver.events();
-    let running = soon("the start", driver.start(&lab.spec())).await.unwrap();
+    let running = with_timeout("the start", driver.start(&lab.spec())).await.unwrap();
     kill(Pid::from_raw(pid(&running)), Signal::SIGKILL).unwrap();
     let reason = stop_reason(&mut events).await;
     assert_eq!(reason, StopReason::Crashed { how: "QEMU died of SIGKILL".into() });
     assert!(driver.list().await.is_empty());
     // The instance can be started again, under a new run.
     let second = MachineSpec { run: "run-2".into(), ..lab.spec() };
-    soon("the start", driver.start(&second)).await.unwrap();
+    with_timeout("the start", driver.start(&second)).await.unwrap();
     driver.destroy("run-2").await.unwrap();
 }
 
 #[tokio::test]
-async fn the_power_button_shuts_down_who_listens_and_times_out_on_others() {
+async fn the_power_button_stops_a_running_guest_and_times_out_on_a_paused_one() {
     let lab = Lab::new();
     let driver = Qemu::new(lab.config());
     let mut events = driver.events();
-    soon("the start", driver.start(&lab.spec())).await.unwrap();
+    with_timeout("the start", driver.start(&lab.spec())).await.unwrap();
     let deaf = driver.shutdown("run-1", Duration::from_millis(50)).await.unwrap();
     assert_eq!(deaf, Shutdown::TimedOut, "a paused guest can't react");
     driver.resume("run-1").await.unwrap();
     Counter::attach(&driver, "run-1").await.passes(0).await;
-    assert_eq!(driver.shutdown("run-1", NEVER).await.unwrap(), Shutdown::Clean);
+    assert_eq!(driver.shutdown("run-1", HANG_TIMEOUT).await.unwrap(), Shutdown::Clean);
     assert_eq!(stop_reason(&mut events).await, StopReason::GuestShutdown);
 }
 
@@ -246,7 +248,7 @@ async fn a_reboot_resets_or_ends_as_the_instance_says() {
     let lab = Lab::new();
     let driver = Qemu::new(lab.config());
     let mut events = driver.events();
-    soon("the start", driver.start(&lab.spec())).await.unwrap();
+    with_timeout("the start", driver.start(&lab.spec())).await.unwrap();
     driver.resume("run-1").await.unwrap();
     let mut counter = Counter::attach(&driver, "run-1").await;
     counter.passes(2).await;
@@ -268,7 +270,7 @@ async fn a_reboot_resets_or_ends_as_the_instance_says() {
     assert!(resets.len() >= 2 && !resets[0] && resets[1..].iter().all(|by_guest| *by_guest), "{kinds:?}");
 
     let exits = MachineSpec { reboot: RebootBehavior::Exit, ..lab.spec() };
-    soon("the start", driver.start(&exits)).await.unwrap();
+    with_timeout("the start", driver.start(&exits)).await.unwrap();
     driver.resume("run-1").await.unwrap();
     let mut counter = Counter::attach(&driver, "run-1").await;
     counter.passes(2).await;
@@ -277,18 +279,18 @@ async fn a_reboot_resets_or_ends_as_the_instance_says() {
 }
 
 #[tokio::test]
-async fn a_failed_start_says_what_qemu_said_and_leaves_nothing() {
+async fn a_failed_start_quotes_qemu_and_leaves_nothing() {
     let lab = Lab::new();
     let driver = Qemu::new(lab.config());
     let spec = MachineSpec { machine: Some("pc-of-tomorrow".into()), ..lab.spec() };
-    let message = soon("the refusal", driver.start(&spec)).await.unwrap_err().to_string();
+    let message = with_timeout("the refusal", driver.start(&spec)).await.unwrap_err().to_string();
     assert!(message.contains("vm1 did not start") && message.contains("unsupported machine type"), "{message}");
     assert!(!lab.config().run_dir.join("run-1").exists());
 
     let mut spec = lab.spec();
     let none = DiskSource::File { path: lab.dir.path().join("none"), direct: true, aio: Aio::Threads };
     spec.disks[0].source = none;
-    let message = soon("the refusal", driver.start(&spec)).await.unwrap_err().to_string();
+    let message = with_timeout("the refusal", driver.start(&spec)).await.unwrap_err().to_string();
     assert!(message.contains("open disk0 of instance vm1"), "{message}");
     assert!(!lab.config().run_dir.join("run-1").exists());
     assert!(driver.list().await.is_empty());
@@ -301,7 +303,7 @@ async fn a_failed_start_says_what_qemu_said_and_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_guest_boots_over_nbd_with_a_network_card_and_a_read_only_disk() {
+async fn a_guest_boots_over_nbd_with_a_nic_and_a_read_only_disk() {
     let lab = Lab::new();
     let (_server, nbd) = lab.serve_disk();
     let second = lab.dir.path().join("disk1.raw");
@@ -323,7 +325,7 @@ async fn a_guest_boots_over_nbd_with_a_network_card_and_a_read_only_disk() {
         ..lab.spec()
     };
     let driver = Qemu::new(lab.config());
-    soon("the start", driver.start(&spec)).await.unwrap();
+    with_timeout("the start", driver.start(&spec)).await.unwrap();
     driver.resume("run-1").await.unwrap();
     Counter::attach(&driver, "run-1").await.passes(2).await;
     driver.destroy("run-1").await.unwrap();
@@ -343,7 +345,7 @@ async fn a_guest_is_shown_that_its_disks_have_grown_while_it_runs() {
     let disk = |slot, source| DiskSpec { id: format!("disk{slot}"), slot, source, read_only: false };
     let spec = MachineSpec { disks: vec![disk(0, nbd), disk(1, file.clone())], ..lab.spec() };
     let driver = Qemu::new(lab.config());
-    soon("the start", driver.start(&spec)).await.unwrap();
+    with_timeout("the start", driver.start(&spec)).await.unwrap();
     driver.resume("run-1").await.unwrap();
     let mut counter = Counter::attach(&driver, "run-1").await;
     let count = counter.passes(2).await;
@@ -356,7 +358,7 @@ async fn a_guest_is_shown_that_its_disks_have_grown_while_it_runs() {
         for disk in [disk(0, nbd), disk(1, file.clone())] {
             // A resize can be repeated after a lost reply.
             for _ in 0..2 {
-                soon("the new size", driver.resize_disk("run-1", &disk, mib << 20)).await.unwrap();
+                with_timeout("the new size", driver.resize_disk("run-1", &disk, mib << 20)).await.unwrap();
             }
         }
         assert_eq!(disk_sizes(&lab).await, [mib << 20; 2]);
@@ -374,7 +376,7 @@ async fn disk_sizes(lab: &Lab) -> Vec<u64> {
     }
     loop {
         let mut line = String::new();
-        soon("an answer", stream.read_line(&mut line)).await.unwrap();
+        with_timeout("an answer", stream.read_line(&mut line)).await.unwrap();
         let answer: serde_json::Value = serde_json::from_str(&line).unwrap();
         if answer["id"] == "query-block" {
             let devices = answer["return"].as_array().unwrap().iter();
@@ -387,17 +389,17 @@ async fn disk_sizes(lab: &Lab) -> Vec<u64> {
 async fn a_second_qmp_socket_is_free_for_others() {
     let lab = Lab::new();
     let driver = Qemu::new(lab.config());
-    soon("the start", driver.start(&lab.spec())).await.unwrap();
+    with_timeout("the start", driver.start(&lab.spec())).await.unwrap();
     let path = lab.config().run_dir.join("run-1").join("qmp2.sock");
     let mut stream = tokio::net::UnixStream::connect(path).await.unwrap();
     let mut greeting = [0; 6];
-    soon("a greeting", stream.read_exact(&mut greeting)).await.unwrap();
+    with_timeout("a greeting", stream.read_exact(&mut greeting)).await.unwrap();
     assert_eq!(&greeting, b"{\"QMP\"");
     driver.destroy("run-1").await.unwrap();
 }
 
 #[tokio::test]
-async fn the_node_tells_what_it_has() {
+async fn the_node_reports_its_resources() {
     let lab = Lab::new();
     let driver = Qemu::new(lab.config());
     let info = driver.node_info().await.unwrap();

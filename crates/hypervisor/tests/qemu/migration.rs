@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinHandle;
 
-use super::lab::{Counter, Lab, NEVER, pid, soon, tap};
+use super::lab::{Counter, HANG_TIMEOUT, Lab, pid, tap, with_timeout};
 
 /// A guest that runs at the source, and a destination that waits for it.
 struct Pair {
@@ -31,7 +31,7 @@ struct Pair {
 }
 
 /// A migration in progress.
-struct UnderWay {
+struct InProgress {
     sent: JoinHandle<Result<Migrated, Error>>,
     received: JoinHandle<Result<(), Error>>,
     tunnel: Tunnel,
@@ -51,7 +51,7 @@ impl Tunnel {
         setsockopt(&near, sockopt::SndBuf, &4096).unwrap();
         setsockopt(&theirs, sockopt::SndBuf, &4096).unwrap();
         let gate = watch::Sender::new(Gate::Ahead);
-        let task = tokio::spawn(carry(stream(ours), stream(theirs), gate.clone()));
+        let task = tokio::spawn(relay(stream(ours), stream(theirs), gate.clone()));
         (Tunnel { gate, task }, near, far)
     }
 
@@ -71,7 +71,7 @@ enum Gate {
 /// Bytes relayed before the pause.
 const FIRST_HALF: u64 = 64 * 1024;
 
-async fn carry(source: tokio::net::UnixStream, target: tokio::net::UnixStream, gate: watch::Sender<Gate>) {
+async fn relay(source: tokio::net::UnixStream, target: tokio::net::UnixStream, gate: watch::Sender<Gate>) {
     let (mut from_source, mut to_source) = source.into_split();
     let (mut from_target, mut to_target) = target.into_split();
     let there = async {
@@ -104,13 +104,13 @@ impl Pair {
 
     async fn of(lab: Lab, spec: MachineSpec) -> Pair {
         let source = Arc::new(Qemu::new(lab.config()));
-        let running = soon("the start", source.start(&spec)).await.unwrap();
+        let running = with_timeout("the start", source.start(&spec)).await.unwrap();
         source.resume("run-1").await.unwrap();
         let mut counter = Counter::attach(&source, "run-1").await;
         counter.passes(3).await;
         let target = Arc::new(Qemu::new(lab.config_of("target")));
         let spec = MachineSpec { run: "run-2".into(), machine: Some(running.machine.clone()), ..spec };
-        let waiting = soon("the start", target.start_incoming(&spec)).await.unwrap();
+        let waiting = with_timeout("the start", target.start_incoming(&spec)).await.unwrap();
         assert_eq!(waiting.state, LiveState::Incoming);
         Pair { lab, source, target, counter, running, waiting }
     }
@@ -118,50 +118,50 @@ impl Pair {
     /// Runs a migration to completion.
     async fn migrate(&self) -> Migrated {
         let (near, far) = sockets();
-        let (progress, told) = watch::channel(MigrationProgress::default());
+        let (progress, updates) = watch::channel(MigrationProgress::default());
         let fast = fast();
         let ran = state(&self.source).await == Some(LiveState::Running);
         let sent = self.source.migrate_out("run-1", near, &fast, progress);
-        let (sent, received) = soon("the migration", async { tokio::join!(sent, self.accept(far)) }).await;
+        let (sent, received) = with_timeout("the migration", async { tokio::join!(sent, self.accept(far)) }).await;
         received.unwrap();
-        assert_eq!(told.borrow().switching, ran, "whether it was stopped for the switch");
+        assert_eq!(updates.borrow().switching, ran, "whether it was stopped for the switch");
         sent.unwrap()
     }
 
     async fn accept(&self, stream: OwnedFd) -> Result<(), Error> {
-        self.target.accept("run-2", stream, NEVER).await
+        self.target.accept("run-2", stream, HANG_TIMEOUT).await
     }
 
     /// Starts a migration and returns when it is paused midway.
-    async fn begin(&self, options: MigrateOptions) -> UnderWay {
+    async fn begin(&self, options: MigrateOptions) -> InProgress {
         let (tunnel, near, far) = Tunnel::new();
         let (progress, mut seen) = watch::channel(MigrationProgress::default());
         let (source, target) = (Arc::clone(&self.source), Arc::clone(&self.target));
         let sent = tokio::spawn(async move { source.migrate_out("run-1", near, &options, progress).await });
-        let received = tokio::spawn(async move { target.accept("run-2", far, NEVER).await });
+        let received = tokio::spawn(async move { target.accept("run-2", far, HANG_TIMEOUT).await });
         let half = async {
             tunnel.gate.subscribe().wait_for(|gate| *gate == Gate::Shut).await.unwrap();
             seen.wait_for(|progress| progress.transferred > 0 && progress.remaining > 0).await.unwrap();
         };
-        soon("the middle", half).await;
+        with_timeout("the middle", half).await;
         assert_eq!(state(&self.source).await, Some(LiveState::Migrating));
         assert_eq!(state(&self.target).await, Some(LiveState::Incoming));
-        UnderWay { sent, received, tunnel }
+        InProgress { sent, received, tunnel }
     }
 
     /// Asserts that the guest still runs at the source.
-    async fn runs_on(&mut self) {
+    async fn assert_runs_at_source(&mut self) {
         let printed = printed(&self.lab);
         self.counter.passes(printed + 3).await;
         assert_eq!(state(&self.source).await, Some(LiveState::Running));
     }
 }
 
-impl UnderWay {
+impl InProgress {
     /// Waits for both sides to finish.
     async fn outcome(self) -> (Result<Migrated, Error>, Result<(), Error>) {
         let both = async { tokio::join!(self.sent, self.received) };
-        let (sent, received) = soon("the migration's end", both).await;
+        let (sent, received) = with_timeout("the migration's end", both).await;
         (sent.unwrap(), received.unwrap())
     }
 }
@@ -180,8 +180,8 @@ fn fast() -> MigrateOptions {
         max_bandwidth: None,
         throttle: false,
         downtime_limit: Duration::from_millis(100),
-        max_downtime: NEVER,
-        timeout: NEVER,
+        max_downtime: HANG_TIMEOUT,
+        timeout: HANG_TIMEOUT,
     }
 }
 
@@ -191,19 +191,19 @@ async fn state(driver: &Qemu) -> Option<LiveState> {
 
 /// Polls until the driver's only run is in a state, since some changes have no event.
 async fn becomes(driver: &Qemu, want: LiveState) {
-    let look = async {
+    let poll = async {
         while state(driver).await != Some(want) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    soon(&format!("the state {want}"), look).await;
+    with_timeout(&format!("the state {want}"), poll).await;
 }
 
 /// Waits for this event and returns the earlier ones.
 async fn until(events: &mut broadcast::Receiver<Event>, want: EventKind) -> Vec<EventKind> {
     let mut before = Vec::new();
     loop {
-        let event = soon("an event", events.recv()).await.unwrap();
+        let event = with_timeout("an event", events.recv()).await.unwrap();
         if event.kind == want {
             return before;
         }
@@ -223,7 +223,7 @@ fn killed(running: &Running) {
 }
 
 #[tokio::test]
-async fn a_guest_goes_on_at_the_destination_with_its_memory_and_not_before_it_is_told_to() {
+async fn a_guest_continues_at_the_destination_only_when_resumed() {
     let pair = Pair::new().await;
     let (mut left, mut came) = (pair.source.events(), pair.target.events());
     let early = pair.target.resume("run-2").await.unwrap_err();
@@ -252,12 +252,12 @@ async fn a_guest_goes_on_at_the_destination_with_its_memory_and_not_before_it_is
     assert_eq!(until(&mut left, EventKind::Stopped(StopReason::Killed)).await, []);
     // The guest can be migrated back.
     let back = MachineSpec { run: "run-3".into(), ..incoming(&pair.lab, &pair.waiting) };
-    soon("the start", pair.source.start_incoming(&back)).await.unwrap();
+    with_timeout("the start", pair.source.start_incoming(&back)).await.unwrap();
     let (near, far) = sockets();
     let (progress, _) = watch::channel(MigrationProgress::default());
     let fast = fast();
     let sent = pair.target.migrate_out("run-2", near, &fast, progress);
-    let (sent, received) = tokio::join!(sent, pair.source.accept("run-3", far, NEVER));
+    let (sent, received) = tokio::join!(sent, pair.source.accept("run-3", far, HANG_TIMEOUT));
     received.unwrap();
     sent.unwrap();
     let mut counter = Counter::attach(&pair.source, "run-3").await;
@@ -267,7 +267,7 @@ async fn a_guest_goes_on_at_the_destination_with_its_memory_and_not_before_it_is
 }
 
 #[tokio::test]
-async fn a_guest_with_a_disk_over_nbd_and_a_network_card_migrates() {
+async fn a_guest_with_an_nbd_disk_and_a_nic_migrates() {
     let lab = Lab::new();
     let (_server, nbd) = lab.serve_disk();
     let mut spec = lab.spec();
@@ -285,12 +285,12 @@ async fn a_guest_with_a_disk_over_nbd_and_a_network_card_migrates() {
 }
 
 #[tokio::test]
-async fn after_a_complete_migration_the_source_can_go_on_instead() {
+async fn after_a_complete_migration_the_source_can_resume_instead() {
     let mut pair = Pair::new().await;
     pair.migrate().await;
     pair.target.destroy("run-2").await.unwrap();
     pair.source.resume("run-1").await.unwrap();
-    pair.runs_on().await;
+    pair.assert_runs_at_source().await;
 }
 
 #[tokio::test]
@@ -313,7 +313,7 @@ async fn a_paused_guest_arrives_paused() {
 #[tokio::test]
 async fn a_cancelled_migration_lets_the_source_run_on() {
     let mut pair = Pair::new().await;
-    let under_way = pair.begin(fast()).await;
+    let in_progress = pair.begin(fast()).await;
     let paused = pair.source.pause("run-1").await.unwrap_err();
     assert!(paused.to_string().contains("can't pause instance vm1"), "{paused}");
     let (again, _far) = sockets();
@@ -322,28 +322,28 @@ async fn a_cancelled_migration_lets_the_source_run_on() {
     assert!(matches!(again, Error::WrongState { state: LiveState::Migrating, .. }), "{again}");
     pair.source.migrate_cancel("run-1").await.unwrap();
     assert_eq!(state(&pair.source).await, Some(LiveState::Running), "it is over when cancel returns");
-    under_way.tunnel.open();
-    let (sent, received) = under_way.outcome().await;
+    in_progress.tunnel.open();
+    let (sent, received) = in_progress.outcome().await;
     assert!(
         matches!(&sent, Err(Error::Cancelled { instance, run, .. }) if instance == "vm1" && run == "run-1"),
         "{sent:?}"
     );
     assert!(matches!(received, Err(Error::Migration { phase: MigrationPhase::Receive, .. })), "{received:?}");
     assert_eq!(state(&pair.target).await, None);
-    pair.runs_on().await;
+    pair.assert_runs_at_source().await;
     pair.source.migrate_cancel("run-1").await.unwrap();
     // It can be tried again.
-    soon("the start", pair.target.start_incoming(&incoming(&pair.lab, &pair.running))).await.unwrap();
+    with_timeout("the start", pair.target.start_incoming(&incoming(&pair.lab, &pair.running))).await.unwrap();
     pair.migrate().await;
 }
 
 #[tokio::test]
 async fn a_migration_that_takes_too_long_is_cancelled() {
     let mut pair = Pair::new().await;
-    let under_way = pair.begin(MigrateOptions { timeout: Duration::from_secs(1), ..fast() }).await;
-    let message = soon("the end", under_way.sent).await.unwrap().unwrap_err().to_string();
+    let in_progress = pair.begin(MigrateOptions { timeout: Duration::from_secs(1), ..fast() }).await;
+    let message = with_timeout("the end", in_progress.sent).await.unwrap().unwrap_err().to_string();
     assert!(message.contains("vm1") && message.contains("not done within 1s"), "{message}");
-    pair.runs_on().await;
+    pair.assert_runs_at_source().await;
 }
 
 #[tokio::test]
@@ -361,41 +361,41 @@ async fn a_destination_without_a_source_gives_up_and_can_be_destroyed() {
 #[tokio::test]
 async fn a_destination_that_dies_in_the_middle_lets_the_source_run_on() {
     let mut pair = Pair::new().await;
-    let under_way = pair.begin(fast()).await;
+    let in_progress = pair.begin(fast()).await;
     killed(&pair.waiting);
-    let (sent, received) = under_way.outcome().await;
+    let (sent, received) = in_progress.outcome().await;
     let sent = sent.unwrap_err();
     assert!(matches!(&sent, Error::Migration { run, phase: MigrationPhase::Transfer, .. } if run == "run-1"), "{sent}");
     assert!(received.unwrap_err().to_string().contains("QEMU died of SIGKILL"));
-    pair.runs_on().await;
+    pair.assert_runs_at_source().await;
 }
 
 #[tokio::test]
 async fn a_source_that_dies_in_the_middle_leaves_no_half_guest() {
     let pair = Pair::new().await;
     let mut events = pair.target.events();
-    let under_way = pair.begin(fast()).await;
+    let in_progress = pair.begin(fast()).await;
     killed(&pair.running);
-    under_way.tunnel.open();
-    let (sent, received) = under_way.outcome().await;
+    in_progress.tunnel.open();
+    let (sent, received) = in_progress.outcome().await;
     assert!(sent.unwrap_err().to_string().contains("QEMU died of SIGKILL"));
     let received = received.unwrap_err().to_string();
     assert!(received.contains("run-2, phase receive") && received.contains("its last output"), "{received}");
     assert_eq!(state(&pair.target).await, None);
-    let stopped = soon("an event", events.recv()).await.unwrap().kind;
+    let stopped = with_timeout("an event", events.recv()).await.unwrap().kind;
     assert!(matches!(stopped, EventKind::Stopped(StopReason::Crashed { .. })), "{stopped:?}");
 }
 
 #[tokio::test]
 async fn the_end_of_the_tunnel_in_the_middle_is_the_end_of_the_migration() {
     let mut pair = Pair::new().await;
-    let under_way = pair.begin(fast()).await;
-    under_way.tunnel.task.abort();
-    let (sent, received) = under_way.outcome().await;
+    let in_progress = pair.begin(fast()).await;
+    in_progress.tunnel.task.abort();
+    let (sent, received) = in_progress.outcome().await;
     assert!(matches!(sent, Err(Error::Migration { .. })), "{sent:?}");
     assert!(received.is_err());
     assert_eq!(state(&pair.target).await, None);
-    pair.runs_on().await;
+    pair.assert_runs_at_source().await;
 }
 
 #[tokio::test]
@@ -411,38 +411,38 @@ async fn a_source_that_dies_after_the_switch_leaves_a_guest_that_waits() {
 }
 
 #[tokio::test]
-async fn a_destination_that_does_not_fit_is_refused_in_qemu_s_words() {
+async fn an_incompatible_destination_fails_with_qemus_message() {
     let mut pair = Pair::new().await;
     pair.target.destroy("run-2").await.unwrap();
     let other = MachineSpec { memory_mib: 48, ..incoming(&pair.lab, &pair.running) };
-    soon("the start", pair.target.start_incoming(&other)).await.unwrap();
+    with_timeout("the start", pair.target.start_incoming(&other)).await.unwrap();
     let (near, far) = sockets();
     let (progress, _) = watch::channel(MigrationProgress::default());
     let fast = fast();
     let sent = pair.source.migrate_out("run-1", near, &fast, progress);
-    let (sent, received) = soon("the migration", async { tokio::join!(sent, pair.accept(far)) }).await;
+    let (sent, received) = with_timeout("the migration", async { tokio::join!(sent, pair.accept(far)) }).await;
     let received = received.unwrap_err().to_string();
     assert!(received.contains("Size mismatch"), "{received}");
     assert!(matches!(sent, Err(Error::Migration { .. })), "{sent:?}");
-    pair.runs_on().await;
+    pair.assert_runs_at_source().await;
 }
 
 /// Drops both drivers, as a daemon restart would, and returns new ones.
-async fn restart(pair: Pair, under_way: Option<UnderWay>) -> (Lab, Arc<Qemu>, Arc<Qemu>, Option<Tunnel>) {
+async fn restart(pair: Pair, in_progress: Option<InProgress>) -> (Lab, Arc<Qemu>, Arc<Qemu>, Option<Tunnel>) {
     let mut tunnel = None;
-    if let Some(under_way) = under_way {
-        under_way.sent.abort();
-        under_way.received.abort();
-        let _ = tokio::join!(under_way.sent, under_way.received);
-        tunnel = Some(under_way.tunnel);
+    if let Some(in_progress) = in_progress {
+        in_progress.sent.abort();
+        in_progress.received.abort();
+        let _ = tokio::join!(in_progress.sent, in_progress.received);
+        tunnel = Some(in_progress.tunnel);
     }
     let Pair { lab, source, target, .. } = pair;
     let drop = |driver: Arc<Qemu>| Arc::into_inner(driver).expect("somebody else has the driver");
     std::mem::drop((drop(source), drop(target)));
     let source = Arc::new(Qemu::new(lab.config()));
     let target = Arc::new(Qemu::new(lab.config_of("target")));
-    assert_eq!(soon("adoption", source.adopt()).await.unwrap().running.len(), 1);
-    assert_eq!(soon("adoption", target.adopt()).await.unwrap().running.len(), 1);
+    assert_eq!(with_timeout("adoption", source.adopt()).await.unwrap().running.len(), 1);
+    assert_eq!(with_timeout("adoption", target.adopt()).await.unwrap().running.len(), 1);
     (lab, source, target, tunnel)
 }
 
@@ -458,9 +458,9 @@ async fn later_daemons_find_both_sides_as_they_are_before_a_migration() {
 #[tokio::test]
 async fn later_daemons_find_both_sides_as_they_are_in_the_middle() {
     let pair = Pair::new().await;
-    let under_way = pair.begin(fast()).await;
+    let in_progress = pair.begin(fast()).await;
     // The test owns the tunnel, so this migration outlives the daemons.
-    let (lab, source, target, _tunnel) = restart(pair, Some(under_way)).await;
+    let (lab, source, target, _tunnel) = restart(pair, Some(in_progress)).await;
     assert_eq!(state(&source).await, Some(LiveState::Migrating));
     assert_eq!(state(&target).await, Some(LiveState::Incoming));
     assert!(target.resume("run-2").await.is_err());
@@ -472,8 +472,8 @@ async fn later_daemons_find_both_sides_as_they_are_in_the_middle() {
 #[tokio::test]
 async fn later_daemons_learn_of_the_end_of_a_migration_that_outlived_the_earlier_ones() {
     let pair = Pair::new().await;
-    let under_way = pair.begin(fast()).await;
-    let (lab, source, target, tunnel) = restart(pair, Some(under_way)).await;
+    let in_progress = pair.begin(fast()).await;
+    let (lab, source, target, tunnel) = restart(pair, Some(in_progress)).await;
     tunnel.unwrap().open();
     becomes(&source, LiveState::PostMigrate).await;
     becomes(&target, LiveState::Paused).await;
@@ -496,6 +496,6 @@ async fn later_daemons_find_both_sides_as_they_are_after_the_switch() {
     Counter::attach(&target, "run-2").await.passes(last + 2).await;
     let again = Qemu::new(lab.config_of("target"));
     drop(target);
-    assert_eq!(soon("adoption", again.adopt()).await.unwrap().running[0].state, LiveState::Running);
+    assert_eq!(with_timeout("adoption", again.adopt()).await.unwrap().running[0].state, LiveState::Running);
     assert_eq!(state(&source).await, Some(LiveState::PostMigrate));
 }

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use hypervisor::{Aio, Boot, DiskSource, DiskSpec, Hypervisor, MachineSpec};
 use tokio::io::AsyncWriteExt;
 
-use crate::{Lab, hear, path, shell, soon};
+use crate::{Lab, expect_output, path, shell, with_timeout};
 
 /// An NBD server for one disk, as a child process.
 struct Server(Child);
@@ -41,7 +41,7 @@ async fn a_guests_requests_wait_while_nobody_serves_its_disk() {
     let source = DiskSource::Nbd { socket: socket.clone(), export: "run".into(), reconnect_delay_s: 86400 };
     let disks = vec![DiskSpec { id: "disk0".into(), slot: 0, source, read_only: false }];
     let first = lab.driver();
-    soon("the start", first.start(&MachineSpec { disks, ..lab.spec("run-1") })).await.unwrap();
+    with_timeout("the start", first.start(&MachineSpec { disks, ..lab.spec("run-1") })).await.unwrap();
     first.resume("run-1").await.unwrap();
     let mut console = first.console("run-1").await.unwrap();
     shell(&mut console).await;
@@ -52,12 +52,13 @@ async fn a_guests_requests_wait_while_nobody_serves_its_disk() {
     second.adopt().await.unwrap();
     let mut console = second.console("run-1").await.unwrap();
     console.write_all(b"echo kept | dd of=/dev/xvda conv=fsync bs=512 && echo written-$((40+2))\n").await.unwrap();
-    let silent = tokio::time::timeout(std::time::Duration::from_secs(5), hear(&mut console, "written-42")).await;
+    let silent =
+        tokio::time::timeout(std::time::Duration::from_secs(5), expect_output(&mut console, "written-42")).await;
     assert!(silent.is_err(), "nobody has the disk");
     let _server = Server::start(&socket, &disk);
-    hear(&mut console, "written-42").await;
+    expect_output(&mut console, "written-42").await;
     assert!(std::fs::read(&disk).unwrap().starts_with(b"kept\n"));
-    soon("the end", second.destroy("run-1")).await.unwrap();
+    with_timeout("the end", second.destroy("run-1")).await.unwrap();
     let marks = std::fs::read_dir("/sys/block").unwrap().flatten();
     let left = marks.filter(|entry| entry.path().join("backend").exists()).count();
     assert_eq!(left, 0, "its device is still there");
@@ -79,11 +80,11 @@ async fn pygrub_finds_the_kernel_on_the_guests_disk() {
     let disks = vec![DiskSpec { id: "disk0".into(), slot: 0, source, read_only: false }];
     let spec = MachineSpec { disks, boot: Boot::Disk { order: vec!["disk0".into()] }, ..lab.spec("run-1") };
     let xen = lab.driver();
-    soon("the start", xen.start(&spec)).await.unwrap();
+    with_timeout("the start", xen.start(&spec)).await.unwrap();
     xen.resume("run-1").await.unwrap();
     let mut console = xen.console("run-1").await.unwrap();
     shell(&mut console).await;
     console.write_all(b"cat /proc/cmdline\n").await.unwrap();
-    hear(&mut console, "from=menu").await;
-    soon("the end", xen.destroy("run-1")).await.unwrap();
+    expect_output(&mut console, "from=menu").await;
+    with_timeout("the end", xen.destroy("run-1")).await.unwrap();
 }

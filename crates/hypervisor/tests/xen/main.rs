@@ -24,10 +24,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::broadcast::Receiver;
 
 /// Emulated machines are slow.
-const PATIENCE: Duration = Duration::from_secs(300);
+const HANG_TIMEOUT: Duration = Duration::from_secs(300);
 
-async fn soon<T>(what: &str, work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, work).await.unwrap_or_else(|_| panic!("{what} took too long"))
+async fn with_timeout<T>(what: &str, work: impl Future<Output = T>) -> T {
+    tokio::time::timeout(HANG_TIMEOUT, work).await.unwrap_or_else(|_| panic!("{what} took too long"))
 }
 
 fn path(name: &str) -> PathBuf {
@@ -65,11 +65,11 @@ impl Lab {
 }
 
 /// Reads the console until `expected` appears.
-async fn hear(console: &mut ConsoleStream, words: &str) {
-    let mut heard = Vec::new();
-    soon(words, async {
-        while !heard.ends_with(words.as_bytes()) {
-            heard.push(console.read_u8().await.unwrap_or_else(|_| panic!("the console ended: {heard:?}")));
+async fn expect_output(console: &mut ConsoleStream, expected: &str) {
+    let mut output = Vec::new();
+    with_timeout(expected, async {
+        while !output.ends_with(expected.as_bytes()) {
+            output.push(console.read_u8().await.unwrap_or_else(|_| panic!("the console ended: {output:?}")));
         }
     })
     .await;
@@ -80,11 +80,11 @@ async fn shell(console: &mut ConsoleStream) {
     // A unique number keeps earlier output from passing as the answer.
     static ASKED: AtomicU32 = AtomicU32::new(1000);
     let number = ASKED.fetch_add(1, Ordering::Relaxed);
-    soon("a shell", async {
+    with_timeout("a shell", async {
         loop {
             console.write_all(format!("echo is-$(({number}+5000))\n").as_bytes()).await.unwrap();
             let answer = format!("is-{}", number + 5000);
-            if tokio::time::timeout(Duration::from_secs(3), hear(console, &answer)).await.is_ok() {
+            if tokio::time::timeout(Duration::from_secs(3), expect_output(console, &answer)).await.is_ok() {
                 break;
             }
         }
@@ -93,11 +93,11 @@ async fn shell(console: &mut ConsoleStream) {
     let script =
         "printf '#!/bin/sh\\npoweroff -f\\n' >/sbin/poweroff; chmod 755 /sbin/poweroff; echo obeys-$((40+2))\n";
     console.write_all(script.as_bytes()).await.unwrap();
-    hear(console, "obeys-42").await;
+    expect_output(console, "obeys-42").await;
 }
 
 async fn end(events: &mut Receiver<Event>) -> StopReason {
-    soon("the end", async {
+    with_timeout("the end", async {
         loop {
             if let EventKind::Stopped(reason) = events.recv().await.unwrap().kind {
                 return reason;
@@ -108,7 +108,7 @@ async fn end(events: &mut Receiver<Event>) -> StopReason {
 }
 
 #[tokio::test]
-async fn a_guest_is_made_paused_runs_talks_and_is_told_apart_in_its_ends() {
+async fn a_guest_starts_paused_runs_and_reports_how_it_ended() {
     let lab = Lab::new();
     let xen = lab.driver();
     assert_eq!(xen.verify().await, Vec::<String>::new());
@@ -118,17 +118,17 @@ async fn a_guest_is_made_paused_runs_talks_and_is_told_apart_in_its_ends() {
         ("run-2", "echo c >/proc/sysrq-trigger", StopReason::Crashed { how: "the guest crashed".into() }),
     ] {
         let mut events = xen.events();
-        let running = soon("the start", xen.start(&lab.spec(run))).await.unwrap();
+        let running = with_timeout("the start", xen.start(&lab.spec(run))).await.unwrap();
         assert_eq!(running.state, LiveState::Paused);
-        let carrier = running.carrier.unwrap();
-        assert!(carrier.is_still());
+        let vm = running.vm_id.unwrap();
+        assert!(vm.is_stopped_or_gone());
         let mut console = xen.console(run).await.unwrap();
         xen.resume(run).await.unwrap();
-        assert!(!carrier.is_still());
+        assert!(!vm.is_stopped_or_gone());
         shell(&mut console).await;
         console.write_all(format!("{command}\n").as_bytes()).await.unwrap();
         assert_eq!(end(&mut events).await, wanted);
-        assert!(xen.list().await.is_empty() && carrier.open().unwrap().is_none());
+        assert!(xen.list().await.is_empty() && vm.open().unwrap().is_none());
     }
 }
 
@@ -138,7 +138,7 @@ async fn a_guest_that_does_not_shut_down_is_not_taken_for_one_that_has() {
     let lab = Lab::new();
     let xen = lab.driver();
     let options = XenOptions { cpuid: Some("host,popcnt=0".into()), ..XenOptions::default() };
-    soon("the start", xen.start(&MachineSpec { xen: options, ..lab.spec("run-6") })).await.unwrap();
+    with_timeout("the start", xen.start(&MachineSpec { xen: options, ..lab.spec("run-6") })).await.unwrap();
     let mut console = xen.console("run-6").await.unwrap();
     xen.resume("run-6").await.unwrap();
     shell(&mut console).await;
@@ -146,10 +146,13 @@ async fn a_guest_that_does_not_shut_down_is_not_taken_for_one_that_has() {
         .write_all(b"echo '#!/bin/sh' >/sbin/poweroff; echo popcnt-$(grep -c popcnt /proc/cpuinfo)\n")
         .await
         .unwrap();
-    hear(&mut console, "popcnt-0").await;
-    assert_eq!(soon("the wait", xen.shutdown("run-6", Duration::from_secs(5))).await.unwrap(), Shutdown::TimedOut);
+    expect_output(&mut console, "popcnt-0").await;
+    assert_eq!(
+        with_timeout("the wait", xen.shutdown("run-6", Duration::from_secs(5))).await.unwrap(),
+        Shutdown::TimedOut
+    );
     assert_eq!(xen.list().await[0].state, LiveState::Running);
-    soon("its end", xen.destroy("run-6")).await.unwrap();
+    with_timeout("its end", xen.destroy("run-6")).await.unwrap();
     assert!(xen.list().await.is_empty());
 }
 
@@ -157,43 +160,43 @@ async fn a_guest_that_does_not_shut_down_is_not_taken_for_one_that_has() {
 async fn a_guest_outlives_the_driver_reboots_and_is_held_by_the_guard_all_the_while() {
     let lab = Lab::new();
     let first = lab.driver();
-    soon("the start", first.start(&lab.spec("run-3"))).await.unwrap();
+    with_timeout("the start", first.start(&lab.spec("run-3"))).await.unwrap();
     first.resume("run-3").await.unwrap();
     drop(first);
 
     let second = lab.driver();
-    let adopted = soon("adoption", second.adopt()).await.unwrap();
+    let adopted = with_timeout("adoption", second.adopt()).await.unwrap();
     assert_eq!(adopted.running.len(), 1);
     assert_eq!(adopted.running[0].state, LiveState::Running);
-    let carrier = adopted.running[0].carrier.clone().unwrap();
+    let vm = adopted.running[0].vm_id.clone().unwrap();
     let mut events = second.events();
     let mut console = second.console("run-3").await.unwrap();
     shell(&mut console).await;
     console.write_all(b"reboot -f\n").await.unwrap();
-    soon("the reboot", async {
+    with_timeout("the reboot", async {
         while !matches!(events.recv().await.unwrap().kind, EventKind::Reset { by_guest: true }) {}
     })
     .await;
     shell(&mut console).await;
 
     // The guard's hold and the driver's pause are independent.
-    let guard = carrier.open().unwrap().unwrap();
+    let guard = vm.open().unwrap().unwrap();
     guard.stop().unwrap();
     guard.stop().unwrap();
-    assert!(carrier.is_still());
+    assert!(vm.is_stopped_or_gone());
     second.pause("run-3").await.unwrap();
-    guard.go_on().unwrap();
-    assert!(carrier.is_still());
+    guard.resume().unwrap();
+    assert!(vm.is_stopped_or_gone());
     guard.stop().unwrap();
     second.resume("run-3").await.unwrap();
-    assert!(carrier.is_still());
-    soon("the reset", second.reset("run-3")).await.unwrap();
-    assert!(carrier.is_still(), "it is held beyond a reset");
-    guard.go_on().unwrap();
-    assert!(!carrier.is_still());
+    assert!(vm.is_stopped_or_gone());
+    with_timeout("the reset", second.reset("run-3")).await.unwrap();
+    assert!(vm.is_stopped_or_gone(), "it is held beyond a reset");
+    guard.resume().unwrap();
+    assert!(!vm.is_stopped_or_gone());
     shell(&mut console).await;
 
-    assert_eq!(second.shutdown("run-3", PATIENCE).await.unwrap(), Shutdown::Clean);
+    assert_eq!(second.shutdown("run-3", HANG_TIMEOUT).await.unwrap(), Shutdown::Clean);
     assert_eq!(end(&mut events).await, StopReason::GuestShutdown);
 }
 
@@ -202,9 +205,9 @@ async fn a_guest_that_the_guard_kills_is_cleared_away() {
     let lab = Lab::new();
     let xen = lab.driver();
     let mut events = xen.events();
-    let running = soon("the start", xen.start(&lab.spec("run-4"))).await.unwrap();
+    let running = with_timeout("the start", xen.start(&lab.spec("run-4"))).await.unwrap();
     xen.resume("run-4").await.unwrap();
-    running.carrier.unwrap().open().unwrap().unwrap().kill().unwrap();
+    running.vm_id.unwrap().open().unwrap().unwrap().kill().unwrap();
     assert_eq!(end(&mut events).await, StopReason::Killed);
     xen.destroy("run-4").await.unwrap();
     let left = std::process::Command::new("xl").args(["domid", "vm1.run-4"]).output().unwrap();
@@ -212,7 +215,7 @@ async fn a_guest_that_the_guard_kills_is_cleared_away() {
 }
 
 /// Boots a PVH or HVM guest without HAP: Xen on an emulated machine offers HAP, but Linux does not boot with it.
-async fn boots_with_help(driver: fn(XenConfig) -> Xen, pvh: bool, console: &str) {
+async fn boots_without_hap(driver: fn(XenConfig) -> Xen, pvh: bool, console: &str) {
     let lab = Lab::new();
     let xen = driver(lab.config());
     let xen_options = XenOptions { pvh, hap: false, tsc_mode: "native".into(), ..XenOptions::default() };
@@ -223,26 +226,26 @@ async fn boots_with_help(driver: fn(XenConfig) -> Xen, pvh: bool, console: &str)
         }
         *args = format!("console={console} quiet mitigations=off");
     }
-    let running = soon("the start", xen.start(&spec)).await.unwrap();
+    let running = with_timeout("the start", xen.start(&spec)).await.unwrap();
     assert_eq!(running.machine, if pvh { "pvh" } else { "hvm" });
     let mut console = xen.console("run-1").await.unwrap();
     xen.resume("run-1").await.unwrap();
     shell(&mut console).await;
-    assert_eq!(xen.shutdown("run-1", PATIENCE).await.unwrap(), Shutdown::Clean);
+    assert_eq!(xen.shutdown("run-1", HANG_TIMEOUT).await.unwrap(), Shutdown::Clean);
 }
 
 #[tokio::test]
-async fn a_paravirtualised_guest_in_a_container_of_the_hardware_boots() {
-    boots_with_help(Xen::pvm, true, "hvc0").await;
+async fn a_pvh_guest_boots() {
+    boots_without_hap(Xen::pvm, true, "hvc0").await;
 }
 
 #[tokio::test]
-async fn a_guest_with_a_whole_pc_around_it_boots() {
-    boots_with_help(Xen::hvm, false, "ttyS0").await;
+async fn an_hvm_guest_boots() {
+    boots_without_hap(Xen::hvm, false, "ttyS0").await;
 }
 
 #[tokio::test]
-async fn a_whole_pc_has_a_screen_and_a_cd() {
+async fn an_hvm_guest_has_vnc_and_a_cdrom() {
     let lab = Lab::new();
     let (xen, address) = (Xen::hvm(lab.config()), ([127, 0, 0, 1], 5907).into());
     let spec = MachineSpec {
@@ -251,7 +254,7 @@ async fn a_whole_pc_has_a_screen_and_a_cd() {
         vnc: Some(hypervisor::Vnc { address, password: None, tls: None }),
         ..lab.spec("run-5")
     };
-    soon("the start", xen.start(&spec)).await.unwrap();
+    with_timeout("the start", xen.start(&spec)).await.unwrap();
     let mut greeting = [0; 12];
     tokio::net::TcpStream::connect(address).await.unwrap().read_exact(&mut greeting).await.unwrap();
     assert_eq!(&greeting, b"RFB 003.008\n");

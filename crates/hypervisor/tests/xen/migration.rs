@@ -7,15 +7,15 @@ use hypervisor::{Error, Hypervisor, LiveState, MachineSpec, MigrateOptions, Migr
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 
-use crate::{Lab, PATIENCE, hear, shell, soon};
+use crate::{HANG_TIMEOUT, Lab, expect_output, shell, with_timeout};
 
 fn options() -> MigrateOptions {
     MigrateOptions {
         max_bandwidth: None,
         throttle: false,
         downtime_limit: Duration::from_millis(300),
-        max_downtime: PATIENCE,
-        timeout: PATIENCE,
+        max_downtime: HANG_TIMEOUT,
+        timeout: HANG_TIMEOUT,
     }
 }
 
@@ -33,7 +33,7 @@ async fn migrate(
 }
 
 /// Relays `bytes` bytes, and any replies, then breaks the connection.
-fn carry(mut from: &UnixStream, mut to: &UnixStream, bytes: u64) {
+fn relay(mut from: &UnixStream, mut to: &UnixStream, bytes: u64) {
     let (mut back_from, mut back_to) = (to, from);
     std::thread::scope(|scope| {
         scope.spawn(move || std::io::copy(&mut back_from, &mut back_to));
@@ -46,21 +46,21 @@ async fn through(
     (source, from, near): (&hypervisor::Xen, &str, UnixStream),
     (destination, to, far): (&hypervisor::Xen, &str, UnixStream),
 ) -> (Result<Migrated>, Result<()>) {
-    let (progress, told) = watch::channel(MigrationProgress::default());
+    let (progress, updates) = watch::channel(MigrationProgress::default());
     let options = options();
     let sent = tokio::join!(
         source.migrate_out(from, near.into(), &options, progress),
-        destination.accept(to, far.into(), PATIENCE)
+        destination.accept(to, far.into(), HANG_TIMEOUT)
     );
-    println!("{sent:?} {:?}", *told.borrow());
+    println!("{sent:?} {:?}", *updates.borrow());
     sent
 }
 
 #[tokio::test]
-async fn a_guest_goes_on_where_it_is_let_and_only_there() {
+async fn a_guest_runs_only_on_the_side_that_is_resumed() {
     let (here, there) = (Lab::new(), Lab::new());
     let (source, destination) = (here.driver(), there.driver());
-    let running = soon("the start", source.start(&here.spec("run-1"))).await.unwrap();
+    let running = with_timeout("the start", source.start(&here.spec("run-1"))).await.unwrap();
     source.resume("run-1").await.unwrap();
     let mut console = source.console("run-1").await.unwrap();
     shell(&mut console).await;
@@ -68,7 +68,7 @@ async fn a_guest_goes_on_where_it_is_let_and_only_there() {
 
     // A completed migration is taken back, by another daemon than the one that sent it.
     let incoming = |run: &str| MachineSpec { machine: Some(running.machine.clone()), ..there.spec(run) };
-    soon("a destination", destination.start_incoming(&incoming("run-2"))).await.unwrap();
+    with_timeout("a destination", destination.start_incoming(&incoming("run-2"))).await.unwrap();
     let (sent, received) = migrate((&source, "run-1"), (&destination, "run-2")).await;
     assert_eq!(sent.unwrap().guest, LiveState::Running);
     received.unwrap();
@@ -76,50 +76,51 @@ async fn a_guest_goes_on_where_it_is_let_and_only_there() {
         (state(&source).await, state(&destination).await),
         (Some(LiveState::PostMigrate), Some(LiveState::Paused))
     );
-    soon("its end", destination.destroy("run-2")).await.unwrap();
+    with_timeout("its end", destination.destroy("run-2")).await.unwrap();
     drop(source);
     let source = here.driver();
     source.adopt().await.unwrap();
     assert_eq!(state(&source).await, Some(LiveState::PostMigrate));
-    soon("taking it back", source.resume("run-1")).await.unwrap();
+    with_timeout("taking it back", source.resume("run-1")).await.unwrap();
     let mut console = source.console("run-1").await.unwrap();
     shell(&mut console).await;
 
     // A paused guest is refused, and a migration to a closed socket fails.
     source.pause("run-1").await.unwrap();
     let (near, _far) = UnixStream::pair().unwrap();
-    let (progress, _told) = watch::channel(MigrationProgress::default());
+    let (progress, _updates) = watch::channel(MigrationProgress::default());
     let refused = source.migrate_out("run-1", near.into(), &options(), progress).await;
     assert!(matches!(refused, Err(Error::WrongState { .. })), "{refused:?}");
     source.resume("run-1").await.unwrap();
-    soon("a destination", destination.start_incoming(&incoming("run-3"))).await.unwrap();
+    with_timeout("a destination", destination.start_incoming(&incoming("run-3"))).await.unwrap();
     let (near, far) = UnixStream::pair().unwrap();
     drop(far);
-    let (progress, _told) = watch::channel(MigrationProgress::default());
-    let failed = soon("a failure", source.migrate_out("run-1", near.into(), &options(), progress)).await;
+    let (progress, _updates) = watch::channel(MigrationProgress::default());
+    let failed = with_timeout("a failure", source.migrate_out("run-1", near.into(), &options(), progress)).await;
     assert!(matches!(failed, Err(Error::Migration { .. })), "{failed:?}");
     assert_eq!(state(&source).await, Some(LiveState::Running));
 
     // A migration that breaks midway leaves nothing at the destination.
     let ((near, out), (into, far)) = (UnixStream::pair().unwrap(), UnixStream::pair().unwrap());
-    let wire = std::thread::spawn(move || carry(&out, &into, 8 << 20));
-    let (sent, received) = soon("a break", through((&source, "run-1", near), (&destination, "run-3", far))).await;
+    let wire = std::thread::spawn(move || relay(&out, &into, 8 << 20));
+    let (sent, received) =
+        with_timeout("a break", through((&source, "run-1", near), (&destination, "run-3", far))).await;
     assert!(sent.is_err() && received.is_err() && wire.join().is_ok());
-    soon("its end", destination.destroy("run-3")).await.unwrap();
+    with_timeout("its end", destination.destroy("run-3")).await.unwrap();
     let domains = String::from_utf8(std::process::Command::new("xl").arg("list").output().unwrap().stdout).unwrap();
     assert_eq!(domains.matches("vm1").count(), 1, "{domains}");
     assert_eq!(state(&source).await, Some(LiveState::Running));
 
     // Finally, a migration that succeeds.
-    soon("a destination", destination.start_incoming(&incoming("run-4"))).await.unwrap();
+    with_timeout("a destination", destination.start_incoming(&incoming("run-4"))).await.unwrap();
     let (sent, received) = migrate((&source, "run-1"), (&destination, "run-4")).await;
     sent.unwrap();
     received.unwrap();
-    soon("the source's end", source.destroy("run-1")).await.unwrap();
+    with_timeout("the source's end", source.destroy("run-1")).await.unwrap();
     destination.resume("run-4").await.unwrap();
     let mut console = destination.console("run-4").await.unwrap();
     shell(&mut console).await;
     console.write_all(b"echo it-is-$KEPT\n").await.unwrap();
-    hear(&mut console, "it-is-in-memory").await;
-    soon("the end", destination.destroy("run-4")).await.unwrap();
+    expect_output(&mut console, "it-is-in-memory").await;
+    with_timeout("the end", destination.destroy("run-4")).await.unwrap();
 }

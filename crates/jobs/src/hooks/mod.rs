@@ -19,10 +19,10 @@ use crate::context::{Context, Halt};
 use crate::ops;
 
 /// How long a node may take for the hooks of one phase.
-const LONGEST: Duration = Duration::from_secs(3600);
+const HOOKS_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Name of the step that records that the pre hooks passed.
-const AGREED: &str = "hooks";
+const PRE_HOOKS_STEP: &str = "hooks";
 
 /// Name of the hooks that are run with every opcode.
 const GLOBAL: &str = "global";
@@ -32,11 +32,11 @@ pub struct Hooks {
     ctx: Context,
     opcode: Opcode,
     /// Set with the first change.
-    before: OnceLock<Scene>,
+    before: OnceLock<HookContext>,
 }
 
 /// A snapshot of the operation's hook environment, taken before its first change.
-struct Scene {
+struct HookContext {
     instance: Option<InstanceId>,
     variables: Variables,
     /// Where hooks are run, besides the master.
@@ -49,29 +49,29 @@ impl Hooks {
     }
 
     /// Returns whether the pre hooks have passed, under this master or an earlier one.
-    pub fn have_agreed(&self) -> bool {
-        self.ctx.is_done(AGREED)
+    pub fn pre_hooks_passed(&self) -> bool {
+        self.ctx.is_done(PRE_HOOKS_STEP)
     }
 
     /// Runs the pre hooks.
     ///
     /// # Errors
     /// [`Halt::Failed`] if a hook fails, or [`Halt::Interrupted`].
-    pub async fn before(&self) -> Result<(), Halt> {
+    pub async fn run_pre(&self) -> Result<(), Halt> {
         let instance = self.instance()?;
         let variables = variables(&self.ctx.state(), &self.opcode, instance.as_ref(), "GANETI_");
         let nodes = self.nodes(instance.as_ref(), HookPhase::Pre);
         // An earlier master may have run them and made changes since.
-        if !self.ctx.is_done(AGREED) {
+        if !self.ctx.is_done(PRE_HOOKS_STEP) {
             let names = [Some(GLOBAL), self.name()];
             let failed = run(&self.ctx, &nodes, &names, HookPhase::Pre, &variables).await?;
             if !failed.is_empty() {
                 return Err(refusal(&failed).into());
             }
-            self.ctx.commit(AGREED, Vec::new()).await?;
+            self.ctx.commit(PRE_HOOKS_STEP, Vec::new()).await?;
         }
         // If it is already set, it holds the same value.
-        let _ = self.before.set(Scene { instance: instance.map(|instance| instance.id), variables, nodes });
+        let _ = self.before.set(HookContext { instance: instance.map(|instance| instance.id), variables, nodes });
         Ok(())
     }
 
@@ -79,7 +79,7 @@ impl Hooks {
     ///
     /// # Errors
     /// The error in `outcome`.
-    pub async fn after(&self, outcome: Result<Value, Halt>) -> Result<Value, Halt> {
+    pub async fn run_post(&self, outcome: Result<Value, Halt>) -> Result<Value, Halt> {
         let (status, name) = match &outcome {
             Ok(_) => ("success", self.name()),
             Err(Halt::Failed(_)) => ("error", None),
@@ -172,7 +172,7 @@ async fn run(
     variables: &Variables,
 ) -> Result<Vec<(String, FailedHook)>, Halt> {
     let state = ctx.state();
-    let master = state.office.map(|office| office.node);
+    let master = state.master_term.map(|master_term| master_term.node);
     let names: Vec<String> = names.iter().flatten().map(|name| (*name).to_owned()).collect();
     let here = |id: &&NodeId| state.nodes.get(id).is_some_and(|node| !node.offline && !node.dead);
     let asked: BTreeSet<&NodeId> = nodes.iter().chain(&master).filter(here).collect();
@@ -181,7 +181,7 @@ async fn run(
         let role = if Some(*id) == master { "master" } else { "not_master" };
         variables.insert("GANETI_IS_MASTER".into(), role.into());
         let call = calls::RunHooks { names: names.clone(), phase, variables };
-        async { (state.node_name(*id), ctx.ask_for(*id, call, LONGEST, Duration::ZERO).await) }
+        async { (state.node_name(*id), ctx.ask_for(*id, call, HOOKS_TIMEOUT, Duration::ZERO).await) }
     }));
     let mut failed = Vec::new();
     for (node, answer) in ctx.unless_killed(answers).await? {

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::ops;
 
 /// Opcode parameters whose variables have a different name in Ganeti.
-const OTHER_NAMES: [(&str, &str, &str); 8] = [
+const RENAMED_VARIABLES: [(&str, &str, &str); 8] = [
     ("OP_CLUSTER_RENAME", "name", "NEW_NAME"),
     ("OP_INSTANCE_RENAME", "new_name", "INSTANCE_NEW_NAME"),
     ("OP_INSTANCE_CREATE", "mode", "ADD_MODE"),
@@ -31,7 +31,7 @@ pub fn variables(state: &State, opcode: &Opcode, instance: Option<&Instance>, pr
                 Value::String(value) => value,
                 Value::Null | Value::Array(_) | Value::Object(_) => continue,
             };
-            let other = OTHER_NAMES.iter().find(|(op, parameter, _)| *op == opcode.id() && *parameter == name);
+            let other = RENAMED_VARIABLES.iter().find(|(op, parameter, _)| *op == opcode.id() && *parameter == name);
             given.insert(other.map_or_else(|| name.to_uppercase(), |(_, _, other)| (*other).to_owned()), value);
         }
     }
@@ -42,12 +42,12 @@ pub fn variables(state: &State, opcode: &Opcode, instance: Option<&Instance>, pr
     }
     if let Some(instance) = instance {
         let spec = ops::spec(state, instance, &Params::new(), &Params::new());
-        given.extend(of_instance(&spec, instance));
+        given.extend(instance_variables(&spec, instance));
     }
     let mut all: Variables = given.into_iter().map(|(name, value)| (format!("{prefix}{name}"), value)).collect();
     let (object, _) = opcode.hooks().unwrap_or(("NOT_APPLICABLE", ""));
     let cluster = state.cluster.as_ref().map_or("", |cluster| &cluster.name);
-    let master = state.office.map_or_else(String::new, |office| state.node_name(office.node));
+    let master = state.master_term.map_or_else(String::new, |master_term| state.node_name(master_term.node));
     all.extend(
         [
             ("GANETI_OP_CODE", opcode.id()),
@@ -61,7 +61,7 @@ pub fn variables(state: &State, opcode: &Opcode, instance: Option<&Instance>, pr
     all
 }
 
-fn of_instance(spec: &InstanceSpec, instance: &Instance) -> Variables {
+fn instance_variables(spec: &InstanceSpec, instance: &Instance) -> Variables {
     let backend = |name: &str| spec.beparams.get(name).map_or_else(String::new, ToString::to_string);
     let status = if instance.want == AdminState::Up { "up" } else { "down" };
     let mut given = Variables::from(

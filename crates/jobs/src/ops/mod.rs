@@ -13,7 +13,7 @@ pub use self::cluster::shutdown::{by_priority, evacuations};
 pub use self::common::mirrors::nodes_of;
 pub use self::common::private::check_submitted;
 pub use self::common::spec::spec;
-pub use self::disk::replicas::spelled_out;
+pub use self::disk::replicas::expand_opcode;
 pub use self::instance::create::planned;
 pub use self::instance::migrate::unsettled;
 pub use self::instance::{cdroms, current_run, stop_call};
@@ -23,22 +23,22 @@ use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::Value;
 
 use crate::context::{Context, Halt};
-use crate::locks::{Lock, Mode, Wants};
+use crate::locks::{Lock, LockSet, Mode};
 
 /// Returns the locks that an opcode needs in the given state.
-pub fn locks(opcode: &Opcode, state: &State) -> Wants {
-    let mut wants = Wants::from([(Lock::Cluster, Mode::Shared)]);
+pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
+    let mut wants = LockSet::from([(Lock::Cluster, Mode::Shared)]);
     let node = |name: &str| state.node_by_name(name).map(|(id, _)| Lock::Node(id));
     let instance = |name: &str| Lock::Instance(name.to_owned());
     // Lock all nodes of an instance, so that none is removed from the cluster meanwhile.
-    let homes = |name: &str| -> Wants {
+    let instance_nodes = |name: &str| -> LockSet {
         let nodes = state.instance_by_name(name).into_iter().flat_map(common::mirrors::nodes_of);
         nodes.map(|id| (Lock::Node(id), Mode::Shared)).collect()
     };
     // An instance, its nodes, and the nodes that get new replicas or disks.
-    let with_nodes = |name: &str, new: &[String]| -> Wants {
+    let with_nodes = |name: &str, new: &[String]| -> LockSet {
         let new = new.iter().filter_map(|name| node(name)).map(|lock| (lock, Mode::Shared));
-        homes(name).into_iter().chain(new).chain([(instance(name), Mode::Exclusive)]).collect()
+        instance_nodes(name).into_iter().chain(new).chain([(instance(name), Mode::Exclusive)]).collect()
     };
     match opcode {
         // No job may be creating a disk in the old directory.
@@ -117,7 +117,7 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
         Opcode::InstanceRename(op) => {
             wants.insert(instance(&op.instance_name), Mode::Exclusive);
             wants.insert(instance(&op.new_name), Mode::Exclusive);
-            wants.extend(homes(&op.instance_name));
+            wants.extend(instance_nodes(&op.instance_name));
         }
         Opcode::InstanceRecreateDisks(op) => wants.extend(with_nodes(&op.instance_name, &op.nodes)),
         Opcode::InstanceReplaceDisks(op) => wants.extend(with_nodes(&op.instance_name, op.remote_node.as_slice())),
@@ -153,7 +153,7 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
         | Opcode::InstanceReboot(protocol::op::InstanceReboot { instance_name: name, .. })
         | Opcode::InstanceRemove(protocol::op::InstanceRemove { instance_name: name, .. }) => {
             wants.insert(instance(name), Mode::Exclusive);
-            wants.extend(homes(name));
+            wants.extend(instance_nodes(name));
         }
         Opcode::InstanceMigrate(protocol::op::InstanceMigrate { instance_name: name, .. })
         | Opcode::InstanceFailover(protocol::op::InstanceFailover { instance_name: name, .. })
@@ -166,14 +166,14 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
         | Opcode::InstanceActivateDisks(protocol::op::InstanceActivateDisks { instance_name: name, .. })
         | Opcode::InstanceDeactivateDisks(protocol::op::InstanceDeactivateDisks { instance_name: name, .. }) => {
             wants.insert(instance(name), Mode::Exclusive);
-            wants.extend(homes(name));
+            wants.extend(instance_nodes(name));
         }
         Opcode::InstanceVerifyDisks(op) => {
             let found = state.instance_by_name(&op.instance_name);
             // Online verification needs no lock.
             if found.is_none_or(|found| instance::current_run(state, found).is_none()) {
                 wants.insert(instance(&op.instance_name), Mode::Exclusive);
-                wants.extend(homes(&op.instance_name));
+                wants.extend(instance_nodes(&op.instance_name));
             }
         }
         Opcode::NodeModifyStorage(protocol::op::NodeModifyStorage { node_name, .. })
@@ -185,7 +185,7 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
         Opcode::InstanceSetParams(op) => {
             wants.insert(instance(&op.instance_name), Mode::Exclusive);
             if op.disk_template.is_some() || !op.disks.is_empty() {
-                wants.extend(homes(&op.instance_name));
+                wants.extend(instance_nodes(&op.instance_name));
                 wants.extend(op.remote_node.as_deref().and_then(node).map(|lock| (lock, Mode::Shared)));
             }
         }
@@ -233,7 +233,7 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::NodeEvacuate(op) => node::evacuate::evacuate(ctx, op).await,
         Opcode::NodeMaintenance(op) => node::maintenance::switch(ctx, op).await,
         Opcode::InstanceEvacuate(op) => cluster::shutdown::evacuate(ctx, op).await,
-        Opcode::InstanceReturn(op) => node::maintenance::bring_back(ctx, op).await,
+        Opcode::InstanceReturn(op) => node::maintenance::return_instance(ctx, op).await,
         Opcode::ClusterShutdown(op) => cluster::shutdown::cluster(ctx, op).await,
         Opcode::NodeRemoveOrphans(op) => node::orphans::remove(ctx, &op.node_name).await,
         Opcode::ClusterRename(op) => cluster::rename(ctx, op).await,
@@ -291,10 +291,10 @@ pub fn find_node(state: &State, name: &str) -> Result<NodeId, Failure> {
 }
 
 /// Returns the state that would result from a command, without proposing it.
-fn after(ctx: &Context, state: &State, command: Command) -> Result<State, Rejection> {
+fn preview_command(ctx: &Context, state: &State, command: Command) -> Result<State, Rejection> {
     let proposal = Proposal {
         incarnation: state.incarnation,
-        office: state.office.map(|office| office.term),
+        master_term: state.master_term.map(|master_term| master_term.term),
         at: ctx.now(),
         commands: vec![command],
     };

@@ -58,7 +58,7 @@ fn export(lab: &Arc<Lab>) {
 
 fn run_as(lab: &Arc<Lab>, user: &str, op: Opcode) -> Result<Value, Failure> {
     let id = lab.submit_job(&[op], |job| job.user = user.into());
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     lab.outcome(id)
 }
 
@@ -115,7 +115,7 @@ fn root_names_any_path_and_so_does_the_api_of_an_upgraded_cluster_with_a_warning
             run_as(&lab, user, op).unwrap();
         }
         let verify = lab.submit(op("CLUSTER_VERIFY_CONFIG", json!({})));
-        lab.take_office(1).settle();
+        lab.become_master(1).settle();
         let is_warning = |line: &String| line.contains("WARNING") && line.contains("allowed-path remove /");
         assert_eq!(lab.lines(verify).iter().any(is_warning), warns);
     }
@@ -181,12 +181,12 @@ fn a_creation_keeps_its_private_parameters_wherever_the_master_is_lost() {
         at_level_4(&lab);
         let id = lab.submit(creation("vm1", hidden.clone()));
         lab.stop_at(point, Stop::Death);
-        lab.take_office(1).settle();
+        lab.become_master(1).settle();
         let was_stopped = lab.status(id) != JobStatus::Success;
         let mut shown = lab.job(id);
         conceal(&mut shown, "root");
         assert!(!json!(shown).to_string().contains("hush"), "{shown:?}");
-        lab.take_office(2).settle();
+        lab.become_master(2).settle();
         lab.outcome(id).unwrap();
         assert_eq!(given(&lab), json!({"a": "hush-1", "b": "hush-2"}));
         assert_eq!(lab.state().private_osparams.instances.len(), 1);
@@ -197,7 +197,7 @@ fn a_creation_keeps_its_private_parameters_wherever_the_master_is_lost() {
 }
 
 #[test]
-fn a_failed_script_does_not_give_a_private_value_away() {
+fn a_failed_script_does_not_leak_a_private_value() {
     let lab = lab();
     lab.fault("install", 1000, Fault::Failed);
     let failure = lab.run(creation("vm2", json!({"osparams_private": {"a": "such"}}))).unwrap_err();
@@ -253,7 +253,7 @@ fn the_clusters_restarts_pass_a_drained_or_full_queue() {
 }
 
 #[test]
-fn a_restart_does_not_wait_for_a_place_among_the_running_jobs() {
+fn a_restart_does_not_wait_for_a_job_slot() {
     let lab = Lab::new();
     lab.change_cluster(|cluster| cluster.max_running_jobs = 1);
     [ALICE, ALICE, WATCHER, WATCHER].into_iter().for_each(|user| assert!(submit_as(&lab, user)));

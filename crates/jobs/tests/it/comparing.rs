@@ -44,14 +44,14 @@ fn replicas_are_compared_while_nobody_uses_them() {
         machine.mirrored.stored.values_mut().find(|it| it.disk == id).unwrap().content = "rot".into();
     });
     let job = lab.submit(verify_disks("vm1"));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     let differ = json!({"disks": [comparison(0, 1024, &[]), comparison(1, 64, &[(0, 4 << 20)])]});
     assert_eq!(lab.outcome(job).unwrap(), differ);
-    let told = [
+    let expected = [
         "* disk/0: 1024 MiB compared on node01, node02: equal",
         "* disk/1: 4096 KiB of 64 MiB differ between node01, node02",
     ];
-    assert_eq!(lab.lines(job), told);
+    assert_eq!(lab.lines(job), expected);
     assert_eq!(last_compared(&lab, "vm1"), [Some(0), Some(4 << 20)]);
     let failure = lab.run(repair_disks("vm1")).unwrap_err();
     assert!(failure.text.contains("replicas are repaired only while their disks are in use"), "{failure}");
@@ -67,16 +67,16 @@ fn replicas_are_compared_and_repaired_while_a_guest_uses_them() {
     let id = lab.instance("vm1").unwrap().disks[1].id;
     lab.change_machine(1, |machine| drop(machine.mirrored.rot.insert(id, vec![(4096, 8192)])));
     let job = lab.submit(verify_disks("vm1"));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     let differ = [comparison(0, 1024, &[]), comparison(1, 64, &[(4096, 8192)])];
     assert_eq!(lab.outcome(job).unwrap(), json!({ "disks": differ }));
-    let told = [
+    let expected = [
         " - INFO: - device disk/0: 50% compared",
         "* disk/0: 1024 MiB compared on node01, node02: equal",
         " - INFO: - device disk/1: 50% compared",
         "* disk/1: 8 KiB of 64 MiB differ between node01, node02",
     ];
-    assert_eq!(lab.lines(job), told);
+    assert_eq!(lab.lines(job), expected);
     assert_eq!(last_compared(&lab, "vm1"), [Some(0), Some(8192)]);
 
     lab.run(repair_disks("vm1")).unwrap();

@@ -26,16 +26,16 @@ fn files_become_mirrored_disks_and_files_again() {
     let lab = Lab::new();
     lab.run(created("vm1", false)).unwrap();
     let job = lab.submit(convert("vm1", Some("node02")));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     assert_eq!(lab.outcome(job).unwrap(), json!([["disk_template", "drbd"]]));
-    let told = [
+    let expected = [
         " - INFO: Converting disk template from 'file' to 'drbd'",
         "* creating new disks...",
         "* copying disk/0...",
         "* copying disk/1...",
         "* removing old disks...",
     ];
-    assert_eq!(lab.lines(job), told);
+    assert_eq!(lab.lines(job), expected);
     assert!(lab.machine(1).disks.is_empty());
     let installed = |node| lab.machine(node).mirrored.stored.values().any(|it| it.content == "busybox+default of vm1");
     assert!(installed(1) && installed(2));
@@ -83,11 +83,11 @@ fn a_node_that_is_restarted_during_the_copy_ends_the_conversion() {
         lab.run(if mirrored { created_mirrored("vm1", false) } else { created("vm1", false) }).unwrap();
         lab.fault("copy vm1/1", 1, Fault::Gate);
         let job = lab.submit(convert("vm1", if mirrored { None } else { Some("node02") }));
-        let office = lab.take_office(2);
-        office.settle();
+        let master_term = lab.become_master(2);
+        master_term.settle();
         lab.boot(NodeId(1));
-        drop(office);
-        lab.take_office(2).settle();
+        drop(master_term);
+        lab.become_master(2).settle();
         assert_eq!(lab.outcome(job).unwrap_err().text, "node 'node01' was restarted in the meantime");
         assert_eq!(lab.instance("vm1").unwrap().disk_template == DiskTemplate::Drbd, mirrored);
         lab.check();

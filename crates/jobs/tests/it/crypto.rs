@@ -65,7 +65,7 @@ fn the_old_ca_is_trusted_until_every_node_has_a_certificate_of_the_new_one() {
     assert_eq!(lab.state().keys.as_ref().unwrap().verifying.len(), 2);
 
     let job = lab.submit(replace_ca());
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     has_new_ca(&lab, job);
 }
 
@@ -78,11 +78,11 @@ fn certificates(lab: &Lab) -> [String; 4] {
 }
 
 #[test]
-fn who_is_away_keeps_its_certificate_and_the_others_have_the_clusters_new_name() {
+fn rename_renews_certificates_except_on_unreachable_nodes() {
     let lab = Lab::new();
     lab.change_machine(4, |machine| machine.down = true);
     let job = lab.submit(Opcode::ClusterRename(ClusterRename { name: "cluster2".into() }));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     success(&lab, job);
     let mut wanted = ["node01", "node02", "node03", "node04"].map(|name| signed(name, "cluster2"));
     wanted[3].clear();

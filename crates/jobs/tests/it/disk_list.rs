@@ -28,7 +28,7 @@ fn sizes(lab: &Arc<Lab>, name: &str) -> Vec<u64> {
 }
 
 #[test]
-fn disks_come_and_go_in_any_order() {
+fn disks_are_added_and_removed_in_any_order() {
     let lab = Lab::new();
     lab.run(created_mirrored("vm1", false)).unwrap();
     lab.run(startup("vm1")).unwrap();
@@ -40,9 +40,9 @@ fn disks_come_and_go_in_any_order() {
     // The second of the two disks stays, between two new ones.
     let disks =
         json!([remove(0), add(0, json!({"size": 100, "mode": "ro"})), add(-1, json!({"size": 200, "name": "data"}))]);
-    let told = lab.run(change("vm1", disks)).unwrap();
+    let summary = lab.run(change("vm1", disks)).unwrap();
     assert_eq!(
-        told,
+        summary,
         json!([["disk/0", "remove"], ["disk/0", "add:size=100,mode=ro"], ["disk/2", "add:size=200,mode=rw"]])
     );
     let after = lab.instance("vm1").unwrap().disks;
@@ -62,7 +62,7 @@ fn disks_come_and_go_in_any_order() {
 }
 
 #[test]
-fn files_come_and_go_too() {
+fn file_disks_are_added_and_removed() {
     let lab = Lab::new();
     lab.run(created("vm1", false)).unwrap();
     lab.run(change("vm1", json!([add(-1, json!({"size": 10})), add(-1, json!({"size": 20}))]))).unwrap();
@@ -73,7 +73,7 @@ fn files_come_and_go_too() {
 }
 
 #[test]
-fn what_makes_no_sense_changes_nothing() {
+fn invalid_changes_change_nothing() {
     let lab = Lab::new();
     lab.run(created_mirrored("vm1", false)).unwrap();
     lab.change_machine(2, |machine| machine.mirror_free_mib = 50);

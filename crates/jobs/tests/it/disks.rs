@@ -34,9 +34,9 @@ fn refused(lab: &Arc<Lab>, op: InstanceCreate) -> String {
 fn a_mirrored_instance_is_made_on_both_nodes_installed_and_started() {
     let lab = Lab::new();
     let job = lab.submit(created_mirrored("vm1", true));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     assert_eq!(lab.outcome(job).unwrap(), json!(["node01", "node02"]));
-    let told = [
+    let expected = [
         "* disk 0, size 1.0G",
         "* disk 1, size 64M",
         "* creating instance disks...",
@@ -45,7 +45,7 @@ fn a_mirrored_instance_is_made_on_both_nodes_installed_and_started() {
         "* running the instance OS create scripts...",
         "* starting instance...",
     ];
-    assert_eq!(lab.lines(job), told);
+    assert_eq!(lab.lines(job), expected);
     let instance = lab.instance("vm1").unwrap();
     assert_eq!((instance.primary, instance.secondaries), (NodeId(1), vec![NodeId(2)]));
     for disk in &instance.disks {
@@ -105,7 +105,7 @@ fn a_creation_that_fails_leaves_nothing_on_either_node() {
 }
 
 #[test]
-fn a_mirrored_instance_is_not_removed_without_its_other_node_unless_that_is_said() {
+fn removal_without_the_secondary_needs_ignore_failures() {
     let lab = Lab::new();
     lab.run(created_mirrored("vm1", false)).unwrap();
     lab.fault("ping", 1000, Fault::Unreachable);
@@ -233,7 +233,7 @@ fn disks_that_nobody_has_open_are_taken_from_the_host_for_a_start() {
 }
 
 #[test]
-fn the_disks_of_an_instance_with_files_are_where_they_are() {
+fn activating_file_disks_returns_their_paths() {
     let lab = Lab::new();
     lab.run(created("vm1", false)).unwrap();
     assert_eq!(lab.run(activate("vm1", true)).unwrap()[1], json!(["node01", "disk/1", "/disks/vm1/1"]));
@@ -243,7 +243,7 @@ fn the_disks_of_an_instance_with_files_are_where_they_are() {
 }
 
 #[test]
-fn an_attachment_that_fails_gives_the_right_to_the_disks_back() {
+fn a_failed_attachment_disowns_the_disks() {
     let lab = Lab::new();
     lab.run(created_mirrored("vm1", false)).unwrap();
     lab.fault("attach", 1, Fault::Failed);
@@ -267,9 +267,9 @@ fn a_replica_that_lacks_writes_is_filled_while_the_disks_are_served() {
 
     lab.inner().no_resync = false;
     let job = lab.submit(activate("vm1", true));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     lab.outcome(job).unwrap();
-    let told = [
+    let expected = [
         " - INFO: Waiting for instance vm1 to sync disks",
         " - INFO: - device disk/0:  0.00% done, 1m 40s remaining (estimated)",
         " - INFO: - device disk/1:  0.00% done, 1m 40s remaining (estimated)",
@@ -279,7 +279,7 @@ fn a_replica_that_lacks_writes_is_filled_while_the_disks_are_served() {
         " - INFO: - device disk/1: 80.00% done, 20s remaining (estimated)",
         " - INFO: Instance vm1's disks are in sync",
     ];
-    assert_eq!(lab.lines(job), told);
+    assert_eq!(lab.lines(job), expected);
     assert_eq!(in_sync(&lab, "vm1"), [[1, 2], [1, 2]]);
     lab.run(deactivate("vm1", false)).unwrap();
     lab.check();
@@ -291,7 +291,7 @@ fn a_disk_grows_on_all_its_nodes() {
         let lab = Lab::new();
         lab.run(create).unwrap();
         let job = lab.submit(grow("vm1", 1, 36));
-        lab.take_office(1).settle();
+        lab.become_master(1).settle();
         lab.outcome(job).unwrap();
         assert_eq!(lab.lines(job), [" - INFO: The guest of 'vm1' sees the new size of disk 1"]);
         assert_eq!(lab.instance("vm1").unwrap().disks[1].size_mib, 100);
@@ -300,7 +300,7 @@ fn a_disk_grows_on_all_its_nodes() {
         // The disk grows even if the hypervisor cannot notify the guest.
         lab.fault("show_size", 1000, Fault::Refused);
         let job = lab.submit(grow("vm1", 1, 1));
-        lab.take_office(1).settle();
+        lab.become_master(1).settle();
         lab.outcome(job).unwrap();
         assert!(lab.lines(job)[0].contains("only after 'gnt-instance reboot vm1': "), "{:?}", lab.lines(job));
         lab.run(shutdown("vm1")).unwrap();
@@ -335,7 +335,7 @@ fn a_disk_neither_shrinks_nor_grows_beyond_the_space() {
 fn faulty_disks(lab: &Arc<Lab>) -> Vec<String> {
     let options = Verify { error_codes: true, ..Verify::default() };
     let job = lab.submit(Opcode::ClusterVerifyGroup(VerifyGroup { group_name: "default".into(), options }));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     lab.outcome(job).unwrap();
     let of_instances = |line: &String| line.contains("EINSTANCE");
     lab.lines(job).into_iter().filter(of_instances).map(|line| line.trim_start_matches("  - ").to_owned()).collect()

@@ -35,13 +35,13 @@ fn everything_is_migrated_off_a_node_at_the_same_time() {
     // All migrations start before any of them is allowed to continue.
     lab.fault("receive", 2, Fault::Gate);
     let job = lab.submit(Opcode::NodeMigrate(op));
-    let office = lab.take_office(1);
-    office.settle();
+    let master_term = lab.become_master(1);
+    master_term.settle();
     let begun: Vec<_> = ["vm1", "vm2"].iter().filter(|name| lab.instance(name).unwrap().migration.is_some()).collect();
     assert_eq!(begun.len(), 2);
     lab.open_gate();
-    office.settle();
-    drop(office);
+    master_term.settle();
+    drop(master_term);
     assert_eq!(lab.outcome(job).unwrap()["jobs"].as_array().unwrap().len(), 3);
     for name in ["vm1", "vm2", "vm3"] {
         assert_eq!(lab.instance(name).unwrap().primary, NodeId(2), "{name}");

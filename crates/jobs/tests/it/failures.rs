@@ -34,7 +34,7 @@ fn a_disk_that_can_not_be_removed_after_a_failure_is_named() {
     lab.fault("install", ALWAYS, Fault::Refused);
     lab.fault("remove_disk vm1/1", ALWAYS, Fault::Refused);
     let id = lab.submit(created("vm1", true));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     assert_eq!(lab.outcome(id).unwrap_err().text, "no such luck");
     assert_eq!(
         lab.lines(id).last().unwrap(),
@@ -82,7 +82,7 @@ fn an_instance_that_does_not_start_is_left_stopped() {
 
 /// It is unknown whether the guest runs, so the node keeps ownership until it answers.
 #[test]
-fn a_start_of_which_nothing_is_known_keeps_the_right_to_run() {
+fn a_start_with_unknown_outcome_keeps_ownership() {
     let lab = Lab::new();
     lab.run(created("vm1", false)).unwrap();
     lab.fault("start", ALWAYS, Fault::AnswerLost);
@@ -157,7 +157,7 @@ fn a_removal_that_ignores_failures_removes_the_instance_whatever_its_node_does()
         lab.fault("remove_disk", ALWAYS, fault.clone());
         for name in ["vm1", "vm2"] {
             let id = lab.submit(remove(name, true));
-            lab.take_office(1).settle();
+            lab.become_master(1).settle();
             lab.outcome(id).unwrap();
             assert_eq!(lab.instance(name), None);
             assert!(lab.lines(id).iter().all(|line| line.starts_with(" - WARNING: Could not ")));
@@ -183,7 +183,7 @@ fn a_node_that_can_not_be_told_to_leave_is_removed_with_a_warning() {
     let lab = Lab::new();
     lab.fault("expel", 1, Fault::Unreachable);
     let id = lab.submit(node_remove("node04"));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     lab.outcome(id).unwrap();
     assert_eq!(lab.lines(id).len(), 1);
     lab.check();
@@ -195,7 +195,7 @@ fn an_opcode_of_a_newer_version_is_an_error() {
     for input in [json!({"OP_ID": "OP_FROM_THE_FUTURE"}), json!({}), json!(null), json!({"OP_ID": "OP_NODE_ADD"})] {
         let id =
             lab.submit_job(&[Opcode::ClusterRedistConf(protocol::op::Nothing {})], |job| job.ops[0].0 = input.clone());
-        lab.take_office(1).settle();
+        lab.become_master(1).settle();
         let failure = lab.outcome(id).unwrap_err();
         assert!(failure.text.starts_with("this version does not know the opcode: "), "{failure}");
     }

@@ -56,8 +56,8 @@ fn set_up(lab: &Arc<Lab>) {
 }
 
 fn declare_dead(lab: &Arc<Lab>, evidence: Evidence) {
-    let life = lab.state().nodes[&NodeId(4)].life;
-    lab.apply(vec![Command::NodeDead { node: NodeId(4), life, evidence }]).unwrap();
+    let generation = lab.state().nodes[&NodeId(4)].generation;
+    lab.apply(vec![Command::NodeDead { node: NodeId(4), generation, evidence }]).unwrap();
 }
 
 fn by_lease() -> Evidence {
@@ -65,13 +65,13 @@ fn by_lease() -> Evidence {
 }
 
 /// The nodes that have a guest of that name.
-fn homes(lab: &Lab, name: &str) -> Vec<u64> {
+fn nodes_running(lab: &Lab, name: &str) -> Vec<u64> {
     (1..=4).filter(|node| lab.machine(*node).guests.values().any(|guest| guest.name == name)).collect()
 }
 
 /// vm1 runs on node01 and nowhere else.
 fn assert_moved(lab: &Arc<Lab>) {
-    assert_eq!(homes(lab, "vm1"), [1]);
+    assert_eq!(nodes_running(lab, "vm1"), [1]);
     let vm1 = lab.instance("vm1").unwrap();
     assert_eq!((vm1.primary, vm1.secondaries), (NodeId(1), vec![NodeId(4)]));
     assert!(lab.state().nodes[&NodeId(4)].dead);
@@ -127,7 +127,7 @@ fn in_manual_mode_only_an_operator_takes_an_instance_off_a_node_that_is_silent()
 
     let before = lab.instance("vm1").unwrap().disks[0].mirror.clone().unwrap();
     let job = lab.submit(forced("vm1"));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     assert_eq!(lab.outcome(job).unwrap(), json!(null));
     assert_eq!(
         lab.lines(job),
@@ -148,13 +148,13 @@ fn in_manual_mode_only_an_operator_takes_an_instance_off_a_node_that_is_silent()
 }
 
 #[test]
-fn a_node_that_was_declared_dead_gives_up_what_is_in_sync_elsewhere_without_a_word() {
+fn failover_from_a_dead_node_needs_no_force_when_in_sync() {
     let lab = Lab::new();
     create(&lab, "vm1", true);
     loses_power(&lab, 4);
     declare_dead(&lab, by_lease());
     let job = lab.submit(failover("vm1"));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     assert_eq!(lab.outcome(job).unwrap(), json!(null));
     assert_eq!(lab.lines(job)[1], "* checking disk consistency between source and target");
     assert_moved(&lab);
@@ -162,7 +162,7 @@ fn a_node_that_was_declared_dead_gives_up_what_is_in_sync_elsewhere_without_a_wo
 }
 
 #[test]
-fn a_node_that_is_dead_or_offline_in_manual_mode_is_named_with_the_way_out() {
+fn manual_mode_refusal_names_the_forced_failover() {
     let offline = |lab: &Arc<Lab>| {
         let change = NodeChange { offline: Some(true), ..NodeChange::default() };
         lab.apply(vec![Command::ModifyNode { node: NodeId(4), change }]).unwrap();
@@ -192,12 +192,12 @@ fn all_instances_of_a_node_are_taken_off_it_at_once() {
     create(&lab, "vm2", true);
     set_up(&lab);
     let jobs = [lab.submit(forced("vm1")), lab.submit(forced("vm2"))];
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     for job in jobs {
         assert_eq!(lab.status(job), JobStatus::Success, "{:?}", lab.outcome(job));
     }
     assert_moved(&lab);
-    assert_eq!(homes(&lab, "vm2"), [1]);
+    assert_eq!(nodes_running(&lab, "vm2"), [1]);
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn the_option_does_not_take_an_instance_off_a_node_that_answers() {
     in_manual_mode(&lab);
     // The replicas are in sync, so this is a clean failover.
     lab.run(forced("vm1")).unwrap();
-    assert_eq!(homes(&lab, "vm1"), [1]);
+    assert_eq!(nodes_running(&lab, "vm1"), [1]);
     assert_eq!(lab.instance("vm1").unwrap().disks[0].mirror.as_ref().unwrap().forces, []);
 
     let vm1 = lab.instance("vm1").unwrap();
@@ -231,22 +231,22 @@ fn the_option_does_not_take_an_instance_off_a_node_that_answers() {
     assert!(
         refused.text.ends_with("'--ignore-consistency' is for an instance whose node is off, and 'node01' answers")
     );
-    assert_eq!(homes(&lab, "vm1"), [1]);
+    assert_eq!(nodes_running(&lab, "vm1"), [1]);
 }
 
 /// After a forced recovery on node01, node04 may have kept serving disks without node01's Raft log showing it.
 #[test]
-fn what_is_doubtful_after_a_forced_recovery_is_promoted_by_the_option_alone() {
+fn unverified_disks_are_promoted_only_with_ignore_consistency() {
     let found = |lab: &Arc<Lab>| {
         let (incarnation, fork_point) = (Incarnation { n: 2, id: Uuid::from_u128(2) }, ForkPoint { term: 1, index: 1 });
         let off = vec![NodeId(2), NodeId(3), NodeId(4)];
-        let found = Command::Found { incarnation, fork_point, node: Some(NodeId(1)), off };
+        let found = Command::ForceRecovery { incarnation, fork_point, node: Some(NodeId(1)), off };
         let mut inner = lab.inner();
         let mut next = State::clone(&inner.state);
         let (incarnation, at) = (next.incarnation, Timestamp(5));
-        next.apply(&Proposal { incarnation, office: None, at, commands: vec![found] }).unwrap();
+        next.apply(&Proposal { incarnation, master_term: None, at, commands: vec![found] }).unwrap();
         // Raft terms continue from the old ones.
-        next.office = inner.state.office;
+        next.master_term = inner.state.master_term;
         inner.state = Arc::new(next);
         lab.states.send_replace(Arc::clone(&inner.state));
     };
@@ -256,7 +256,7 @@ fn what_is_doubtful_after_a_forced_recovery_is_promoted_by_the_option_alone() {
     let refused = lab.run(failover("vm1")).unwrap_err();
     assert!(refused.text.starts_with("Node 'node04', which has instance 'vm1', was declared dead. "), "{refused}");
     let job = lab.submit(forced("vm1"));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     success(&lab, job);
     assert!(lab.lines(job).contains(&" - WARNING: ignoring degraded disk 0 on target node node01".to_owned()));
     assert_moved(&lab);
@@ -280,13 +280,13 @@ fn what_is_doubtful_after_a_forced_recovery_is_promoted_by_the_option_alone() {
 }
 
 #[test]
-fn the_warning_stands_as_long_as_an_operator_would_be_needed() {
+fn failover_warning_persists_while_an_operator_is_needed() {
     // node01 and node02 may vote, node03 is the witness; node04 may not be master.
-    let whole = Lab::new().state();
+    let healthy = Lab::new().state();
     let of = |change: &dyn Fn(&mut State)| {
-        let mut state = State::clone(&whole);
+        let mut state = State::clone(&healthy);
         change(&mut state);
-        ha_rules::standing_warning(&state)
+        ha_rules::failover_warning(&state)
     };
     let without_witness = |state: &mut State| state.nodes.retain(|node, _| node.0 <= 2);
     assert_eq!(of(&|_| ()), None);

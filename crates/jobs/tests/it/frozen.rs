@@ -8,7 +8,7 @@ use protocol::Failure;
 use protocol::agent::{Call, Reply};
 use serde_json::{Value, json};
 
-use crate::interruption::{Case, cases, picture};
+use crate::interruption::{Case, cases, observable_state};
 use crate::lab::Lab;
 use crate::machine::StoredDisk;
 use crate::transcript::{Event, Transcript};
@@ -28,7 +28,7 @@ fn play(case: &Case, transcript: Transcript) -> (Arc<Lab>, JobId) {
     lab.inner().transcript = transcript;
     (case.set_up)(&lab);
     let job = lab.submit((case.op)());
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     (lab, job)
 }
 
@@ -79,16 +79,16 @@ fn ends_a_step(event: &Event) -> bool {
 fn a_job_that_a_released_build_left_after_any_step_is_finished_without_repeating_one() {
     for_each_transcript(|case, events, first| {
         let (finished, job) = replayed(case, events);
-        let (end, all_steps) = (picture(&finished), steps(&finished, job));
+        let (end, all_steps) = (observable_state(&finished), steps(&finished, job));
         for last in (first..events.len()).filter(|index| ends_a_step(&events[*index])) {
             println!("'{}', stopped after event {last}", case.name);
             let (lab, job) = replayed(case, &[&events[..=last], &events[events.len() - 1..]].concat());
-            assert!(lab.take_office(2).settle());
+            assert!(lab.become_master(2).settle());
             let unknown: Vec<_> = steps(&lab, job).into_keys().filter(|step| !all_steps.contains_key(step)).collect();
             assert_eq!(unknown, [""; 0], "steps that the released build did not have");
             (case.check)(&lab, job);
             if !case.once || lab.outcome(job).is_ok() {
-                assert_eq!(picture(&lab), end);
+                assert_eq!(observable_state(&lab), end);
             }
             lab.check();
         }

@@ -27,7 +27,7 @@ fn group_of(lab: &Lab, node: u64) -> String {
 }
 
 #[test]
-fn a_group_lives_from_its_making_to_its_end() {
+fn group_lifecycle() {
     let lab = Lab::new();
     lab.run(add("rack2", AllocPolicy::LastResort)).unwrap();
     lab.run(assign("rack2", &["node02", "node04"], false)).unwrap();
@@ -47,7 +47,7 @@ fn a_group_lives_from_its_making_to_its_end() {
 }
 
 #[test]
-fn a_mirrored_instance_is_not_divided_between_groups_unasked() {
+fn splitting_an_instance_across_groups_needs_force() {
     let lab = Lab::new();
     lab.run(created_mirrored("vm1", false)).unwrap();
     lab.run(add("rack2", AllocPolicy::Preferred)).unwrap();
@@ -89,8 +89,8 @@ fn two_racks() -> Arc<Lab> {
     lab.machine_joins();
     lab.run(node_add("node05")).unwrap();
     lab.boot(NodeId(5));
-    let life = lab.state().nodes[&NodeId(5)].life;
-    lab.apply(vec![model::Command::Arm { node: NodeId(5), life }]).unwrap();
+    let generation = lab.state().nodes[&NodeId(5)].generation;
+    lab.apply(vec![model::Command::Arm { node: NodeId(5), generation }]).unwrap();
     lab.run(add("rack2", AllocPolicy::Preferred)).unwrap();
     lab.run(assign("rack2", &["node04", "node05"], false)).unwrap();
     lab

@@ -15,7 +15,7 @@ const REFUSAL: &str = "  node: node02, script: instance-add-pre.d/check, output:
 pub fn cases() -> Vec<Case> {
     let set_up = |lab: &Arc<Lab>| {
         lab.run(created("vm1", true)).unwrap();
-        lab.change_machine(1, |machine| machine.against = Some("instance-stop-post.d/tell"));
+        lab.change_machine(1, |machine| machine.failing_hook = Some("instance-stop-post.d/tell"));
     };
     // Whether the hook's warning is logged depends on when the master is lost.
     vec![case("shutdown with a hook that fails afterwards", set_up, || shutdown("vm1"), success)]
@@ -80,14 +80,14 @@ fn what_is_refused_or_changes_nothing_has_no_hooks() {
 fn a_refusal_reads_as_in_ganeti() {
     let lab = Lab::new();
     lab.run(created("vm1", false)).unwrap();
-    lab.change_machine(1, |machine| machine.against = Some("global-pre.d/no-work-today"));
+    lab.change_machine(1, |machine| machine.failing_hook = Some("global-pre.d/no-work-today"));
     let failure = lab.run(startup("vm1")).unwrap_err();
     assert_eq!(failure.kind, FailureKind::Hooks);
     assert_eq!(
         failure.to_string(),
         "Failure: hooks execution failed:\n  node: node01, script: global-pre.d/no-work-today, output: no"
     );
-    lab.change_machine(1, |machine| machine.against = None);
+    lab.change_machine(1, |machine| machine.failing_hook = None);
     lab.run(startup("vm1")).unwrap();
     lab.check();
 }
@@ -95,12 +95,12 @@ fn a_refusal_reads_as_in_ganeti() {
 #[test]
 fn a_verification_shows_what_its_hooks_find() {
     let lab = Lab::new();
-    lab.change_machine(4, |machine| machine.against = Some("cluster-verify-post.d/raid"));
+    lab.change_machine(4, |machine| machine.failing_hook = Some("cluster-verify-post.d/raid"));
     let job = lab.submit(Opcode::ClusterVerifyGroup(protocol::op::VerifyGroup {
         group_name: "default".into(),
         options: protocol::op::Verify::default(),
     }));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     assert_eq!(lab.outcome(job), Ok(json!(false)));
     let lines = lab.lines(job);
     let title = lines.iter().position(|line| line == "* Hooks Results").unwrap();
@@ -109,28 +109,28 @@ fn a_verification_shows_what_its_hooks_find() {
 }
 
 #[test]
-fn a_hook_that_fails_afterwards_is_told_of() {
+fn a_failed_post_hook_is_logged() {
     let lab = Lab::new();
     lab.run(created("vm1", false)).unwrap();
-    lab.change_machine(1, |machine| machine.against = Some("instance-start-post.d/tell"));
+    lab.change_machine(1, |machine| machine.failing_hook = Some("instance-start-post.d/tell"));
     let job = lab.submit(startup("vm1"));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     success(&lab, job);
     assert_eq!(lab.lines(job), [" - WARNING: On node01 script instance-start-post.d/tell failed, output: no"]);
 }
 
 /// The master is lost at each point in turn; the next one must see the veto too.
 #[test]
-fn nothing_is_made_that_a_hook_is_against() {
+fn a_failed_pre_hook_prevents_creation() {
     for point in 1.. {
         let lab = Lab::new();
-        lab.change_machine(2, |machine| machine.against = Some("instance-add-pre.d/check"));
+        lab.change_machine(2, |machine| machine.failing_hook = Some("instance-add-pre.d/check"));
         let job = lab.submit(mirrored());
         lab.stop_at(point, Stop::Death);
-        let finished = lab.take_office(1).settle();
+        let finished = lab.become_master(1).settle();
         lab.stop_at(usize::MAX, Stop::Death);
         if !finished {
-            assert!(lab.take_office(2).settle());
+            assert!(lab.become_master(2).settle());
         }
         assert_eq!(lab.outcome(job).unwrap_err().text, REFUSAL, "{point}");
         assert_eq!(lab.instance("vm1"), None);

@@ -319,7 +319,7 @@ pub fn cases() -> Vec<Case> {
 }
 
 /// Returns the observable state of a cluster, without the master term and anything that depends on time or retries.
-pub fn picture(lab: &Lab) -> Vec<String> {
+pub fn observable_state(lab: &Lab) -> Vec<String> {
     let state = lab.state();
     let instances = state.instances.values().map(|instance| {
         let disks: Vec<u64> = instance.disks.iter().map(|disk| disk.size_mib).collect();
@@ -355,10 +355,10 @@ fn undisturbed(case: &Case) -> (usize, Vec<String>, Vec<String>) {
     (case.set_up)(&lab);
     let job = lab.submit((case.op)());
     lab.stop_at(usize::MAX, Stop::Death);
-    assert!(lab.take_office(1).settle());
+    assert!(lab.become_master(1).settle());
     let points = lab.points();
     (case.check)(&lab, job);
-    let (picture, lines) = (picture(&lab), lab.lines(job));
+    let (picture, lines) = (observable_state(&lab), lab.lines(job));
     lab.check();
     (points, picture, lines)
 }
@@ -369,20 +369,20 @@ fn disturbed(case: &Case, points: &[usize], stop: Stop) -> (Arc<Lab>, JobId) {
     let job = lab.submit((case.op)());
     for (index, point) in points.iter().enumerate() {
         lab.stop_at(*point, stop);
-        let finished = lab.take_office(1 + index as u64 % 2).settle();
+        let finished = lab.become_master(1 + index as u64 % 2).settle();
         if index == 0 {
-            assert_eq!(finished, stop == Stop::Doubt);
+            assert_eq!(finished, stop == Stop::UnknownOutcome);
         }
     }
     lab.stop_at(usize::MAX, Stop::Death);
-    assert!(lab.take_office(2).settle());
+    assert!(lab.become_master(2).settle());
     (lab, job)
 }
 
 fn check(case: &Case, lab: &Arc<Lab>, job: JobId, before: &[String], lines: &[String]) {
     (case.check)(lab, job);
     if !case.once || lab.outcome(job).is_ok() {
-        assert_eq!(picture(lab), before);
+        assert_eq!(observable_state(lab), before);
     }
     let said = lab.lines(job);
     assert!(unique(&said), "said twice: {said:?}");
@@ -393,9 +393,9 @@ fn check(case: &Case, lab: &Arc<Lab>, job: JobId, before: &[String], lines: &[St
 }
 
 /// Prints the point at which a check failed.
-struct Place<'a>(&'a Case, Vec<usize>, Stop);
+struct PointReporter<'a>(&'a Case, Vec<usize>, Stop);
 
-impl Drop for Place<'_> {
+impl Drop for PointReporter<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("in '{}', {:?} at {:?}", self.0.name, self.2, self.1);
@@ -409,7 +409,7 @@ fn interrupt(stop: Stop, stride: usize) {
     for case in cases() {
         let (points, before, lines) = undisturbed(&case);
         for point in (1..=points).step_by(stride) {
-            let _place = Place(&case, vec![point], stop);
+            let _place = PointReporter(&case, vec![point], stop);
             let (lab, job) = disturbed(&case, &[point], stop);
             check(&case, &lab, job, &before, &lines);
         }
@@ -428,8 +428,8 @@ fn a_master_that_dies_is_replaced_without_a_trace() {
 }
 
 #[test]
-fn a_master_that_does_not_know_an_outcome_goes_on_without_a_trace() {
-    interrupt(Stop::Doubt, 9);
+fn an_unknown_outcome_is_replayed_without_a_trace() {
+    interrupt(Stop::UnknownOutcome, 9);
 }
 
 mod long {
@@ -441,8 +441,8 @@ mod long {
     }
 
     #[test]
-    fn a_master_that_does_not_know_an_outcome_anywhere_goes_on_without_a_trace() {
-        interrupt(Stop::Doubt, 1);
+    fn an_unknown_outcome_anywhere_is_replayed_without_a_trace() {
+        interrupt(Stop::UnknownOutcome, 1);
     }
 
     /// The second master dies as well, anywhere on its way.
@@ -453,7 +453,7 @@ mod long {
             let (points, before, lines) = undisturbed(&case);
             for first in 1..=points {
                 for second in 1..=points {
-                    let _place = Place(&case, vec![first, second], Stop::Death);
+                    let _place = PointReporter(&case, vec![first, second], Stop::Death);
                     let (lab, job) = disturbed(&case, &[first, second], Stop::Death);
                     check(&case, &lab, job, &before, &lines);
                 }

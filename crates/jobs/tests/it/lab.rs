@@ -7,14 +7,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use model::testing;
 use model::{
-    Applied, Cluster, Command, Disk, DiskId, DiskTemplate, Instance, Job, JobId, JobStatus, Life, NewJob, NewNode,
-    NodeChange, NodeId, NodeLife, Proposal, Provision, Rejection, ReplicaId, State, Timestamp, Uuid,
+    Applied, Cluster, Command, Disk, DiskId, DiskTemplate, Generation, Instance, Job, JobId, JobStatus, NewJob,
+    NewNode, NodeChange, NodeGeneration, NodeId, Proposal, Provision, Rejection, ReplicaId, State, Timestamp, Uuid,
 };
 use protocol::{Failure, Opcode};
 use tokio::sync::{Notify, oneshot, watch};
 
 use crate::machine::Machine;
-use crate::master::Office;
+use crate::master::MasterTerm;
 use crate::replicas;
 use crate::transcript::{Event, Transcript};
 
@@ -39,7 +39,7 @@ pub enum Stop {
     /// The master dies.
     Death,
     /// The master survives, but the outcome of its request is unknown.
-    Doubt,
+    UnknownOutcome,
 }
 
 pub struct Inner {
@@ -105,8 +105,9 @@ impl Inner {
             Command::Disown { instance, run, .. } if !self.failures_ignored() => {
                 // An instance that is removed in the same entry needs no clean release.
                 let owner = next.instances.get(instance).and(self.state.instances[instance].owner);
-                let alive =
-                    |owner: &NodeLife| self.state.nodes.get(&owner.node).is_some_and(|it| it.life == owner.life);
+                let alive = |owner: &NodeGeneration| {
+                    self.state.nodes.get(&owner.node).is_some_and(|it| it.generation == owner.generation)
+                };
                 if let Some(owner) = owner.filter(alive) {
                     let machine = &self.machines[&owner.node];
                     assert!(!machine.guests.contains_key(run), "a run is disowned before its guest has stopped");
@@ -141,7 +142,7 @@ impl Inner {
     }
 
     /// Advances each resync by one part. Returns the commands that primaries propose for completed ones.
-    fn fill(&mut self) -> Vec<Command> {
+    fn advance_resyncs(&mut self) -> Vec<Command> {
         let state = Arc::clone(&self.state);
         let mut full = Vec::new();
         for disk in state.instances.values().flat_map(|instance| &instance.disks) {
@@ -163,9 +164,9 @@ impl Inner {
                 }
                 let filled = self.machines.get_mut(&replica.node).unwrap().mirrored.stored.get_mut(rid).unwrap();
                 filled.content = source.unwrap();
-                let life = state.nodes[&replica.node].life;
+                let generation = state.nodes[&replica.node].generation;
                 let (epoch, ver) = (mirror.epoch, mirror.ver);
-                full.push(Command::InSync { disk: disk.id, by, epoch, ver, replica: *rid, life });
+                full.push(Command::InSync { disk: disk.id, by, epoch, ver, replica: *rid, generation });
             }
         }
         full
@@ -238,7 +239,7 @@ impl Lab {
         for number in 1..=4 {
             let node = NodeId(number);
             lab.boot(node);
-            lab.apply(vec![Command::Arm { node, life: lab.state().nodes[&node].life }]).unwrap();
+            lab.apply(vec![Command::Arm { node, generation: lab.state().nodes[&node].generation }]).unwrap();
         }
         Arc::new(lab)
     }
@@ -255,17 +256,17 @@ impl Lab {
     /// Proposes on behalf of the current master.
     pub fn apply(&self, commands: Vec<Command>) -> Result<Vec<Applied>, Rejection> {
         let state = self.state();
-        let office = state.office.map_or(0, |office| office.term);
-        self.propose(office, commands)
+        let master_term = state.master_term.map_or(0, |master_term| master_term.term);
+        self.propose(master_term, commands)
     }
 
     /// Proposes on behalf of the master of the given term.
-    pub fn propose(&self, office: u64, commands: Vec<Command>) -> Result<Vec<Applied>, Rejection> {
+    pub fn propose(&self, master_term: u64, commands: Vec<Command>) -> Result<Vec<Applied>, Rejection> {
         let mut inner = self.inner();
         inner.clock += 1;
         let proposal = Proposal {
             incarnation: inner.state.incarnation,
-            office: Some(office),
+            master_term: Some(master_term),
             at: Timestamp(inner.clock),
             commands,
         };
@@ -292,10 +293,10 @@ impl Lab {
             machine.moving = crate::migration::Moving::default();
             machine.down = false;
         }
-        let previous = state.nodes[&node].life;
+        let previous = state.nodes[&node].generation;
         let boot = format!("boot{node}-{}", previous.0 + 1);
         self.apply(vec![Command::JoinNode { node, boot, previous, runs: Vec::new() }]).unwrap();
-        assert_ne!(self.state().nodes[&node].life, Life(0));
+        assert_ne!(self.state().nodes[&node].generation, Generation(0));
     }
 
     /// Crashes a machine at the given point, counted from now. With `back` it reboots immediately.
@@ -340,7 +341,7 @@ impl Lab {
     /// Runs a job to its end, alone, under a new master on node01. Its result, or its error.
     pub fn run(self: &Arc<Self>, op: Opcode) -> Result<serde_json::Value, Failure> {
         let id = self.submit(op);
-        self.take_office(1).settle();
+        self.become_master(1).settle();
         self.outcome(id)
     }
 
@@ -422,9 +423,9 @@ impl Lab {
     }
 
     /// Makes a node master in a new term, starting from a snapshot. It runs jobs until the result is dropped.
-    pub fn take_office(self: &Arc<Self>, node: u64) -> Office {
-        let term = self.state().office.map_or(0, |office| office.term) + 1;
-        self.apply(vec![Command::TakeOffice { node: NodeId(node), term }]).unwrap();
+    pub fn become_master(self: &Arc<Self>, node: u64) -> MasterTerm {
+        let term = self.state().master_term.map_or(0, |master_term| master_term.term) + 1;
+        self.apply(vec![Command::BeginMasterTerm { node: NodeId(node), term }]).unwrap();
         {
             let mut inner = self.inner();
             inner.halted = false;
@@ -434,23 +435,23 @@ impl Lab {
             inner.state = Arc::clone(&copy);
             self.states.send_replace(copy);
         }
-        Office::new(self, term)
+        MasterTerm::new(self, term)
     }
 
     /// Called when all tasks are idle: lets a machine join, or advances the time, or signals that the cluster has
     /// settled.
-    pub fn nothing_happens(&self) {
+    pub fn on_idle(&self) {
         let mut inner = self.inner();
         if inner.halted {
             return;
         }
         let token = inner.state.tokens.keys().next().copied();
         if let (true, Some(token)) = (inner.joining, token) {
-            let office = inner.state.office.unwrap().term;
+            let master_term = inner.state.master_term.unwrap().term;
             inner.joining = false;
             inner.transcript.record(|| Event::Joined);
             drop(inner);
-            if let Ok(applied) = self.propose(office, vec![Command::AddNode { token }]) {
+            if let Ok(applied) = self.propose(master_term, vec![Command::AddNode { token }]) {
                 let [Applied::Node(id)] = applied[..] else { panic!("{applied:?}") };
                 self.inner().machines.insert(id, Machine::new(id));
             }
@@ -462,7 +463,7 @@ impl Lab {
             if !sleeper.is_closed() {
                 inner.transcript.record(|| Event::Slept(until));
                 inner.clock = inner.clock.max(until);
-                let full = inner.fill();
+                let full = inner.advance_resyncs();
                 drop(inner);
                 for mut command in full {
                     if let Command::InSync { disk, ver, .. } = &mut command {
@@ -494,8 +495,10 @@ impl Lab {
                 let stored = machine.disks.get(&(instance.name.clone(), index));
                 assert_eq!(stored.map(|stored| stored.id), Some(disk.id), "disk {index} of {}", instance.name);
             }
-            let alive = |node: NodeId, life: Life| state.nodes.get(&node).is_some_and(|node| node.life == life);
-            if let Some(owner) = instance.owner.filter(|owner| alive(owner.node, owner.life)) {
+            let alive = |node: NodeId, generation: Generation| {
+                state.nodes.get(&node).is_some_and(|node| node.generation == generation)
+            };
+            if let Some(owner) = instance.owner.filter(|owner| alive(owner.node, owner.generation)) {
                 let machine = &inner.machines[&owner.node];
                 let guest = instance.run.and_then(|run| machine.guests.get(&run));
                 let attached = |disk: &Disk| machine.mirrored.attached.get(&disk.id) == instance.run.as_ref();
@@ -537,7 +540,7 @@ impl Lab {
             on_master: true,
             ..Default::default()
         }));
-        self.take_office(1).settle();
+        self.become_master(1).settle();
         assert_eq!(self.status(probe), JobStatus::Success);
     }
 }

@@ -12,9 +12,9 @@ use crate::moves::*;
 use crate::operations::startup;
 
 /// Prints where a test was when it failed.
-struct Place(String);
+struct PointReporter(String);
 
-impl Drop for Place {
+impl Drop for PointReporter {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("in {}", self.0);
@@ -36,7 +36,7 @@ fn lose_machines(stride: usize) {
         running(&lab);
         let job = lab.submit(op());
         lab.stop_at(usize::MAX, crate::lab::Stop::Death);
-        lab.take_office(1).settle();
+        lab.become_master(1).settle();
         assert_eq!(lab.status(job), JobStatus::Success);
         let points = lab.points();
         assert!(points > 10);
@@ -44,13 +44,13 @@ fn lose_machines(stride: usize) {
             for node in [1, 2] {
                 for back in [false, true] {
                     let place = format!("{}, point {point}, node {node}, back {back}", op().summary());
-                    let _place = Place(place.clone());
+                    let _place = PointReporter(place.clone());
                     let lab = Lab::new();
                     running(&lab);
                     let job = lab.submit(op());
                     lab.stop_at(usize::MAX, crate::lab::Stop::Death);
                     lab.crash_at(point, node, back);
-                    assert!(lab.take_office(1).settle());
+                    assert!(lab.become_master(1).settle());
                     assert!(lab.status(job).is_final(), "{place}");
                     if !back {
                         // The error names the unreachable node.

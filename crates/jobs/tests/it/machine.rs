@@ -57,7 +57,7 @@ pub struct Machine {
     pub disk_free_mib: u64,
     pub mirror_free_mib: u64,
     /// Whether guests ignore shutdown requests.
-    pub stubborn: bool,
+    pub ignores_shutdown: bool,
     /// What a verification finds.
     pub problems: Vec<Problem>,
     /// Highest master term seen.
@@ -77,7 +77,7 @@ pub struct Machine {
     /// Its installed certificate.
     pub certificate: String,
     /// A hook that fails on this node, such as `instance-add-pre.d/check`.
-    pub against: Option<&'static str>,
+    pub failing_hook: Option<&'static str>,
     /// The hooks that it was asked to run, such as `pre global instance-add`, with their environments.
     pub hooks: Vec<(String, Variables)>,
 }
@@ -97,7 +97,7 @@ impl Machine {
             memory_free_mib: 4096,
             disk_free_mib: 100_000,
             mirror_free_mib: 100_000,
-            stubborn: false,
+            ignores_shutdown: false,
             problems: Vec::new(),
             term: 0,
             left: false,
@@ -107,7 +107,7 @@ impl Machine {
             exports: BTreeMap::new(),
             fenced: Vec::new(),
             certificate: String::new(),
-            against: None,
+            failing_hook: None,
             hooks: Vec::new(),
         }
     }
@@ -134,7 +134,7 @@ impl Machine {
     }
 
     /// Executes an RPC, asserting that the committed `state` permits it.
-    pub fn carry_out(&mut self, call: &Call, state: &State) -> Result<Reply, Failure> {
+    pub fn execute(&mut self, call: &Call, state: &State) -> Result<Reply, Failure> {
         match call {
             Call::Ping | Call::CaughtUp { .. } | Call::Delay { .. } | Call::AddressDown { .. } => {}
             Call::Facts { .. } => return Ok(Reply::Facts(Box::new(self.facts(state)))),
@@ -214,7 +214,7 @@ impl Machine {
                 self.hooks.push((format!("{} {}", phase.word(), names.join(" ")), variables.clone()));
                 let runs =
                     |script: &&str| names.iter().any(|name| script.starts_with(&format!("{name}-{}.d/", phase.word())));
-                let failed = self.against.filter(|script| runs(script)).map(str::to_owned);
+                let failed = self.failing_hook.filter(|script| runs(script)).map(str::to_owned);
                 return Ok(Reply::Hooks(
                     failed.map(|script| FailedHook { script, output: "no".into() }).into_iter().collect(),
                 ));
@@ -287,7 +287,7 @@ impl Machine {
                     name,
                     paused: *paused,
                     resets: 0,
-                    phase: Phase::Home,
+                    phase: Phase::Resident,
                     booted: *run,
                     sizes: BTreeMap::new(),
                 };
@@ -302,7 +302,7 @@ impl Machine {
                 self.end_run(disks, *run, *release, state);
                 return Ok(Reply::Stopped(match ran {
                     false => Stopped::NotRunning,
-                    true if *timeout == 0 || self.stubborn => Stopped::Forced,
+                    true if *timeout == 0 || self.ignores_shutdown => Stopped::Forced,
                     true => Stopped::Clean,
                 }));
             }
@@ -352,7 +352,7 @@ pub fn place(disk: &DiskRef) -> (String, usize) {
 }
 
 /// Describes an RPC for fault prefixes and the journal, such as `create_disk vm1/0`.
-pub fn words(call: &Call) -> String {
+pub fn describe_call(call: &Call) -> String {
     let instance = |disks: &[DiskRef]| disks.first().map(|disk| disk.instance.clone()).unwrap_or_default();
     match call {
         Call::Ping => "ping".into(),

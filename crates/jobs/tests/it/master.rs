@@ -12,30 +12,28 @@ use protocol::agent::{Call, Reply};
 use tokio::sync::oneshot;
 
 use crate::lab::{Fault, Lab, Stop};
-use crate::machine::words;
+use crate::machine::describe_call;
 use crate::transcript::{self, Event};
 
 /// What happens at an interruption point.
-enum Passage {
-    Free,
-    Doubt,
+enum PointOutcome {
+    Proceed,
+    UnknownOutcome,
 }
 
 /// A master term. Dropping it stops all its jobs where they are.
-pub struct Office {
+pub struct MasterTerm {
     lab: Arc<Lab>,
     term: u64,
     runtime: tokio::runtime::Runtime,
 }
 
-impl Office {
+impl MasterTerm {
     /// Starts a job runner for a term that has been committed.
     pub fn new(lab: &Arc<Lab>, term: u64) -> Self {
         let parked = Arc::clone(lab);
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .on_thread_park(move || parked.nothing_happens())
-            .build()
-            .unwrap();
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().on_thread_park(move || parked.on_idle()).build().unwrap();
         runtime.spawn(Runner::new(Arc::new(Master { lab: Arc::clone(lab), term })).run());
         Self { lab: Arc::clone(lab), term, runtime }
     }
@@ -58,7 +56,7 @@ struct Master {
 
 impl Master {
     /// One of the points at which the master may be stopped.
-    async fn point(&self) -> Passage {
+    async fn point(&self) -> PointOutcome {
         tokio::task::yield_now().await;
         self.lab.crash_if_due();
         let halted = {
@@ -69,7 +67,7 @@ impl Master {
                     inner.halted = true;
                     self.lab.idle.notify_one();
                 }
-                Some((at, Stop::Doubt)) if at == inner.points => return Passage::Doubt,
+                Some((at, Stop::UnknownOutcome)) if at == inner.points => return PointOutcome::UnknownOutcome,
                 _ => {}
             }
             inner.halted
@@ -77,7 +75,7 @@ impl Master {
         if halted {
             std::future::pending::<()>().await;
         }
-        Passage::Free
+        PointOutcome::Proceed
     }
 
     fn fault(&self, call: &str) -> Option<Fault> {
@@ -88,7 +86,7 @@ impl Master {
         Some(fault.clone())
     }
 
-    fn carry_out(&self, node: NodeId, call: &Call) -> Result<Reply, CallError> {
+    fn execute(&self, node: NodeId, call: &Call) -> Result<Reply, CallError> {
         let mut inner = self.lab.inner();
         let state = Arc::clone(&inner.state);
         let name = state.node_name(node);
@@ -102,13 +100,13 @@ impl Master {
             return Err(CallError::Unreachable("no route to host".into()));
         }
         machine.term = self.term;
-        let outcome = machine.carry_out(call, &state);
+        let outcome = machine.execute(call, &state);
         crate::replicas::replicate(&mut inner.machines, &state);
         crate::migration::deliver(&mut inner.machines);
         crate::migration::check_running(&inner.machines, &state);
         // Leave hooks out of the journal: every operation runs them.
         if !matches!(call, Call::RunHooks { .. }) {
-            inner.journal.push(format!("{name} {}", words(call)));
+            inner.journal.push(format!("{name} {}", describe_call(call)));
         }
         outcome.map_err(CallError::Failed)
     }
@@ -126,12 +124,12 @@ impl World for Master {
     }
 
     async fn propose(&self, commands: Vec<Command>) -> Result<Vec<Applied>, ProposeError> {
-        if let Passage::Doubt = self.point().await {
+        if let PointOutcome::UnknownOutcome = self.point().await {
             return Err(ProposeError::Interrupted);
         }
         self.lab.inner().transcript.record(|| Event::Proposed(commands.clone()));
         let outcome = self.lab.propose(self.term, commands);
-        if let Passage::Doubt = self.point().await {
+        if let PointOutcome::UnknownOutcome = self.point().await {
             return Err(ProposeError::Interrupted);
         }
         outcome.map_err(ProposeError::Rejected)
@@ -139,28 +137,28 @@ impl World for Master {
 
     async fn call(&self, node: NodeId, call: Call, _job: JobId, _deadline: Duration) -> Result<Reply, CallError> {
         let lost = || CallError::Unreachable("connection refused".into());
-        if let Passage::Doubt = self.point().await {
+        if let PointOutcome::UnknownOutcome = self.point().await {
             return Err(lost());
         }
         self.lab.inner().transcript.record(|| Event::Called(node, Box::new(call.clone())));
-        let answer = match self.fault(&words(&call)) {
-            None => self.carry_out(node, &call),
+        let answer = match self.fault(&describe_call(&call)) {
+            None => self.execute(node, &call),
             Some(Fault::Refused) => Err(CallError::Failed(Failure::failed("no such luck"))),
             Some(Fault::Failed) => {
-                let _ = self.carry_out(node, &call);
+                let _ = self.execute(node, &call);
                 Err(CallError::Failed(Failure::failed("no such luck")))
             }
             Some(Fault::Unreachable) => Err(lost()),
             Some(Fault::AnswerLost) => {
-                let _ = self.carry_out(node, &call);
+                let _ = self.execute(node, &call);
                 Err(lost())
             }
             Some(Fault::Gate) => {
                 self.lab.gate.notified().await;
-                self.carry_out(node, &call)
+                self.execute(node, &call)
             }
         };
-        if let Passage::Doubt = self.point().await {
+        if let PointOutcome::UnknownOutcome = self.point().await {
             return Err(lost());
         }
         answer

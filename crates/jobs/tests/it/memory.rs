@@ -28,7 +28,7 @@ fn large(name: &str, start: bool) -> InstanceCreate {
 /// Submits four jobs at once, and returns how many succeeded. The others must have lacked memory.
 fn at_once(lab: &Arc<Lab>, op: impl Fn(&str) -> Opcode) -> usize {
     let jobs = ["vm1", "vm2", "vm3", "vm4"].map(|name| lab.submit(op(name)));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     let failures: Vec<_> = jobs.into_iter().filter_map(|job| lab.outcome(job).err()).collect();
     assert!(failures.iter().all(|it| it.code == Some(ErrorCode::InsufficientResources)), "{failures:?}");
     4 - failures.len()

@@ -14,7 +14,7 @@ use crate::replicas::find;
 pub enum Phase {
     /// Not migrating; it runs unless it is paused.
     #[default]
-    Home,
+    Resident,
     /// A destination that waits for memory.
     Incoming,
     /// A destination that has received all memory.
@@ -30,7 +30,7 @@ struct Transfer {
     to: NodeId,
     to_run: RunId,
     /// Number of polls until it completes.
-    looks: usize,
+    polls: usize,
     end: Option<Sending>,
 }
 
@@ -60,8 +60,8 @@ impl Machine {
             Call::LookAtRun { run, .. } => {
                 return Ok(Reply::Run(self.guests.get(run).map(|guest| LiveRun {
                     state: match guest.phase {
-                        Phase::Home if guest.paused => RunState::Paused,
-                        Phase::Home => RunState::Running,
+                        Phase::Resident if guest.paused => RunState::Paused,
+                        Phase::Resident => RunState::Running,
                         Phase::Incoming => RunState::Incoming,
                         Phase::Arrived => RunState::Paused,
                         Phase::Sent => RunState::PostMigrate,
@@ -98,7 +98,7 @@ impl Machine {
                     return Err(Failure::failed(format!("instance '{instance}' is not running")));
                 }
                 let (looks, end) = (self.moving.slow, None);
-                let new = Transfer { migration: *migration, to: *to, to_run: *to_run, looks, end };
+                let new = Transfer { migration: *migration, to: *to, to_run: *to_run, polls: looks, end };
                 let transfer = self.moving.transfers.entry(*run).or_insert_with(|| new.clone());
                 if transfer.migration != *migration {
                     *transfer = new;
@@ -110,7 +110,7 @@ impl Machine {
                 let Some(transfer) = transfer.filter(|transfer| transfer.migration == *migration) else {
                     return Err(Failure::failed("nothing was sent"));
                 };
-                transfer.looks = transfer.looks.saturating_sub(1);
+                transfer.polls = transfer.polls.saturating_sub(1);
                 return self.sending(*run, *migration);
             }
             Call::Quiesce { migration, disks } => {
@@ -144,7 +144,7 @@ impl Machine {
                 };
                 assert_ne!(guest.phase, Phase::Incoming, "a guest is resumed before all its memory has arrived");
                 if guest.phase == Phase::Arrived {
-                    (guest.phase, guest.paused) = (Phase::Home, *paused);
+                    (guest.phase, guest.paused) = (Phase::Resident, *paused);
                 }
             }
             Call::Stay { run, instance, migration, disks, .. } => {
@@ -161,7 +161,7 @@ impl Machine {
                     transfer.end = Some(Sending::Failed { why: "it was cancelled".into() });
                 }
                 if let Some(guest) = self.guests.get_mut(run) {
-                    guest.phase = Phase::Home;
+                    guest.phase = Phase::Resident;
                 }
             }
             other => panic!("no operation asks for {other:?}"),
@@ -209,7 +209,7 @@ pub fn deliver(machines: &mut BTreeMap<NodeId, Machine>) {
     for source in sources {
         let here = machines[&source].clone();
         for (run, transfer) in &here.moving.transfers {
-            if transfer.end.is_some() || transfer.looks > 0 || here.down {
+            if transfer.end.is_some() || transfer.polls > 0 || here.down {
                 continue;
             }
             let Some(guest) = here.guests.get(run) else { continue };
@@ -244,7 +244,7 @@ pub fn deliver(machines: &mut BTreeMap<NodeId, Machine>) {
 pub fn check_running(machines: &BTreeMap<NodeId, Machine>, state: &State) {
     let mut running = BTreeSet::new();
     for machine in machines.values() {
-        for (run, guest) in machine.guests.iter().filter(|(_, guest)| guest.phase == Phase::Home && !guest.paused) {
+        for (run, guest) in machine.guests.iter().filter(|(_, guest)| guest.phase == Phase::Resident && !guest.paused) {
             assert!(running.insert(guest.id), "{} runs twice", guest.name);
             let Some(instance) = state.instances.get(&guest.id) else { continue };
             assert_eq!(instance.run, Some(*run), "{} runs in a run that is over", guest.name);

@@ -82,7 +82,7 @@ fn an_instance_is_migrated_and_the_guest_notices_nothing() {
     let lab = Lab::new();
     running(&lab);
     let job = lab.submit(migrate("vm1", |_| ()));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     assert_eq!(lab.outcome(job).unwrap(), json!({"total_ms": 600, "downtime_ms": 12, "bytes": 40 << 20}));
     assert_eq!(
         lab.lines(job),
@@ -121,7 +121,7 @@ fn an_instance_is_migrated_and_the_guest_notices_nothing() {
 }
 
 #[test]
-fn a_long_transfer_tells_how_far_it_is_and_a_paused_guest_stays_paused() {
+fn a_long_transfer_logs_progress_and_a_paused_guest_stays_paused() {
     let lab = Lab::new();
     running(&lab);
     lab.change_machine(1, |machine| {
@@ -129,7 +129,7 @@ fn a_long_transfer_tells_how_far_it_is_and_a_paused_guest_stays_paused() {
         machine.guests.values_mut().for_each(|guest| guest.paused = true);
     });
     let job = lab.submit(migrate("vm1", |_| ()));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     assert_eq!(lab.status(job), JobStatus::Success);
     let lines = lab.lines(job);
     assert_eq!(
@@ -313,7 +313,7 @@ fn a_migration_that_fails_leaves_the_guest_where_it_is() {
 }
 
 #[test]
-fn a_source_that_can_not_be_told_is_named_and_settled_later() {
+fn an_unreachable_source_is_reported_and_cleaned_up_later() {
     for fault in [Fault::Refused, Fault::Unreachable] {
         let lab = Lab::new();
         running(&lab);
@@ -331,7 +331,7 @@ fn a_source_that_can_not_be_told_is_named_and_settled_later() {
 }
 
 #[test]
-fn a_migration_that_nobody_decided_is_settled_also_when_its_source_was_started_anew() {
+fn an_undecided_migration_is_cleaned_up_after_a_source_reboot() {
     let lab = Lab::new();
     running(&lab);
     let (instance, migration) = (lab.instance("vm1").unwrap().id, model::Uuid::from_u128(77));
@@ -345,12 +345,12 @@ fn a_migration_that_nobody_decided_is_settled_also_when_its_source_was_started_a
 
 /// The handover is committed, so there is no way back.
 #[test]
-fn a_guest_that_can_not_go_on_at_its_destination_is_restarted_there() {
+fn a_guest_that_cannot_resume_at_its_destination_is_restarted_there() {
     let lab = Lab::new();
     running(&lab);
     lab.fault("continue", ALWAYS, Fault::Refused);
     let job = lab.submit(migrate("vm1", |_| ()));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     assert_eq!(lab.status(job), JobStatus::Success);
     assert!(
         lab.lines(job).contains(
@@ -383,12 +383,12 @@ fn a_source_that_keeps_its_old_run_is_warned_of_and_cleaned_up_later() {
     running(&lab);
     lab.fault("stop vm1 2", ALWAYS, Fault::Refused);
     let job = lab.submit(migrate("vm1", |_| ()));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     assert_eq!(lab.status(job), JobStatus::Success);
     assert!(lab.lines(job).iter().any(|line| line.contains("WARNING: The old VM of instance 'vm1' on node 'node01'")));
     lab.inner().faults.clear();
     let job = lab.submit(cleanup("vm1"));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     assert_eq!(
         lab.lines(job),
         [
@@ -407,7 +407,7 @@ fn an_instance_is_failed_over() {
     let lab = Lab::new();
     running(&lab);
     let job = lab.submit(failover("vm1"));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     assert_eq!(lab.status(job), JobStatus::Success);
     assert_eq!(
         lab.lines(job),
@@ -442,20 +442,20 @@ fn an_instance_is_failed_over() {
 }
 
 #[test]
-fn a_failover_that_can_not_go_on_starts_the_instance_where_it_was() {
+fn an_aborted_failover_restarts_the_instance_on_the_source() {
     let lab = Lab::new();
     running(&lab);
     lab.fault("stop", 1, Fault::Gate);
     let job = lab.submit(failover("vm1"));
-    let office = lab.take_office(1);
-    office.settle();
+    let master_term = lab.become_master(1);
+    master_term.settle();
     outdate(&lab, 2);
     lab.open_gate();
-    office.settle();
+    master_term.settle();
     let failure = lab.outcome(job).unwrap_err();
     assert!(failure.text.starts_with("Could not fail over instance 'vm1' to node 'node02': "), "{failure}");
     assert!(failure.text.ends_with("; it was started again on node 'node01'"), "{failure}");
-    drop(office);
+    drop(master_term);
     let (node, run, _) = only(&lab).unwrap();
     assert_eq!((node, run), (1, RunId(3)));
 }

@@ -92,7 +92,7 @@ pub fn guest(lab: &Lab, name: &str) -> Option<(u64, bool, u32)> {
 fn an_instance_is_made_installed_and_started() {
     let lab = Lab::new();
     let id = lab.submit(created("vm1", true));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     assert_eq!(lab.outcome(id).unwrap(), json!(["node01"]));
     assert_eq!(
         lab.take_journal(),
@@ -142,7 +142,7 @@ fn an_instance_need_not_be_started_or_installed_or_have_disks() {
 }
 
 #[test]
-fn an_instance_that_can_not_be_is_refused_before_anything_is_made() {
+fn an_invalid_instance_is_refused_before_anything_is_created() {
     let lab = Lab::new();
     lab.run(created("vm1", false)).unwrap();
     lab.run(node_modify("node04", json!({"drained": true}))).unwrap();
@@ -243,7 +243,7 @@ fn an_instance_is_started_once_and_stopped() {
     assert_eq!(lab.instance("vm1").unwrap().want, AdminState::Up);
 
     let id = lab.submit(shutdown("vm1"));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     assert_eq!(lab.take_journal(), ["node01 stop vm1 1"]);
     assert!(lab.lines(id).is_empty());
     let vm1 = lab.instance("vm1").unwrap();
@@ -255,12 +255,12 @@ fn an_instance_is_started_once_and_stopped() {
 }
 
 #[test]
-fn a_guest_that_does_not_obey_is_ended_and_that_is_said() {
+fn a_guest_that_ignores_shutdown_is_killed_with_a_warning() {
     let lab = Lab::new();
     lab.run(created("vm1", true)).unwrap();
-    lab.change_machine(1, |machine| machine.stubborn = true);
+    lab.change_machine(1, |machine| machine.ignores_shutdown = true);
     let id = lab.submit(shutdown("vm1"));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     assert_eq!(lab.lines(id), [" - WARNING: Instance 'vm1' did not shut down within 30 seconds and was killed"]);
     lab.check();
 }
@@ -341,7 +341,7 @@ fn a_node_is_added_by_its_token_and_removed() {
     let lab = Lab::new();
     let id = lab.submit(node_add("node05"));
     lab.machine_joins();
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     lab.outcome(id).unwrap();
     assert_eq!(
         lab.lines(id),
@@ -356,14 +356,14 @@ fn a_node_is_added_by_its_token_and_removed() {
 
     assert_eq!(lab.run(node_add("node05")).unwrap_err().code, Some(ErrorCode::AlreadyExists));
     let id = lab.submit(node_remove("node05"));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     lab.outcome(id).unwrap();
     assert!(lab.lines(id).is_empty());
     lab.check();
 }
 
 #[test]
-fn a_machine_that_does_not_come_leaves_nothing() {
+fn a_machine_that_never_joins_leaves_nothing() {
     let lab = Lab::new();
     let failure = lab.run(node_add("node05")).unwrap_err();
     assert_eq!(failure.text, "'node05' did not join within 5 minutes; run 'gnt-node add node05' again");
@@ -409,7 +409,7 @@ fn a_verification_is_a_job_for_the_configuration_and_one_for_each_group() {
         unreachable!()
     };
     let id = lab.submit(Opcode::ClusterVerifyGroup(op));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     assert_eq!(lab.outcome(id).unwrap(), json!(false));
     assert!(lab.lines(id).contains(&"  - ERROR: instance vm1: instance not running on its primary node node01".into()));
     assert_eq!(lab.status(id), JobStatus::Success);
@@ -422,7 +422,7 @@ fn the_configuration_is_waited_for_on_every_node_that_is_not_offline() {
     lab.fault("caught_up", 1, Fault::Refused);
     lab.take_journal();
     let id = lab.submit(Opcode::ClusterRedistConf(protocol::op::Nothing {}));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     lab.outcome(id).unwrap();
     assert_eq!(lab.take_journal().len(), 2);
     assert_eq!(lab.lines(id), [" - WARNING: Copy of the configuration to node node01 failed: no such luck"]);

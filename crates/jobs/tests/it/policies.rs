@@ -33,7 +33,7 @@ fn bounds() -> Value {
 fn verified(lab: &Arc<Lab>, skip: &[OptionalCheck]) -> Vec<String> {
     let options = Verify { error_codes: true, skip_checks: skip.iter().copied().collect(), ..Verify::default() };
     let job = lab.submit(Opcode::ClusterVerifyGroup(VerifyGroup { group_name: "default".into(), options }));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     lab.outcome(job).unwrap();
     lab.lines(job)
 }
@@ -82,11 +82,11 @@ fn an_instance_is_made_and_changed_as_the_policy_allows() {
 }
 
 #[test]
-fn a_change_of_the_policy_tells_who_violates_it() {
+fn a_policy_change_lists_new_violators() {
     let lab = Lab::new();
     lab.run(created_mirrored("vm1", false)).unwrap();
     let job = lab.submit(policy(json!({"disk-templates": ["file"]})));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     lab.outcome(job).unwrap();
     let said = lab.lines(job);
     assert!(said.iter().any(|line| line.contains("the following instances violate them: vm1")), "{said:?}");
@@ -126,7 +126,7 @@ fn an_instance_comes_into_a_group_only_as_its_policy_allows() {
 }
 
 #[test]
-fn a_verification_says_where_the_memory_would_not_do() {
+fn verification_reports_n_plus_one_failures() {
     let lab = Lab::new();
     let memory = |name: &str, mib: u64| {
         let mut op = mirrored(name);

@@ -15,16 +15,16 @@ fn the_second_replica_goes_to_another_node() {
         let lab = Lab::new();
         lab.run(created_mirrored("vm1", start)).unwrap();
         let job = lab.submit(replace("vm1", Some("node04")));
-        lab.take_office(1).settle();
+        lab.become_master(1).settle();
         lab.outcome(job).unwrap();
         let steps: Vec<String> = lab.lines(job).into_iter().filter(|line| line.starts_with("STEP")).collect();
-        let told = [
+        let expected = [
             "STEP 1/4 Allocate new storage",
             "STEP 2/4 Changing drbd configuration",
             "STEP 3/4 Sync devices",
             "STEP 4/4 Removing old storage",
         ];
-        assert_eq!(steps, told);
+        assert_eq!(steps, expected);
         let instance = lab.instance("vm1").unwrap();
         assert_eq!((instance.primary, instance.secondaries), (NodeId(1), vec![NodeId(4)]));
         assert_eq!(in_sync(&lab, "vm1"), [[1, 4], [1, 4]]);
@@ -46,11 +46,12 @@ fn a_third_replica_is_made_and_taken_away_whether_the_instance_runs_or_not() {
         let lab = Lab::new();
         lab.run(created_mirrored("vm1", start)).unwrap();
         let job = lab.submit(add_replica("vm1", "node04"));
-        lab.take_office(1).settle();
+        lab.become_master(1).settle();
         lab.outcome(job).unwrap();
         let steps = |job| lab.lines(job).into_iter().filter(|line| line.starts_with("STEP")).collect::<Vec<_>>();
-        let told = ["STEP 1/3 Allocate new storage", "STEP 2/3 Changing drbd configuration", "STEP 3/3 Sync devices"];
-        assert_eq!(steps(job), told);
+        let expected =
+            ["STEP 1/3 Allocate new storage", "STEP 2/3 Changing drbd configuration", "STEP 3/3 Sync devices"];
+        assert_eq!(steps(job), expected);
         assert_eq!((secondaries(&lab, "vm1"), in_sync(&lab, "vm1")), (vec![2, 4], vec![vec![1, 2, 4]; 2]));
         lab.check();
 
@@ -60,7 +61,7 @@ fn a_third_replica_is_made_and_taken_away_whether_the_instance_runs_or_not() {
         assert_eq!((secondaries(&lab, "vm1"), in_sync(&lab, "vm1")), (vec![2, 1], vec![vec![1, 2, 4]; 2]));
 
         let job = lab.submit(remove_replica("vm1", "node02"));
-        lab.take_office(1).settle();
+        lab.become_master(1).settle();
         lab.outcome(job).unwrap();
         assert_eq!(steps(job), ["STEP 1/2 Changing drbd configuration", "STEP 2/2 Removing old storage"]);
         assert_eq!((secondaries(&lab, "vm1"), in_sync(&lab, "vm1")), (vec![1], vec![vec![1, 4]; 2]));
@@ -164,7 +165,7 @@ fn of_two_secondary_nodes_the_better_one_gets_the_instance() {
 }
 
 #[test]
-fn no_replica_goes_while_the_right_to_the_disks_is_given_but_nothing_serves_them() {
+fn no_replica_is_removed_while_disks_are_owned_but_not_served() {
     let lab = Lab::new();
     lab.run(created_mirrored("vm1", false)).unwrap();
     let instance = lab.instance("vm1").unwrap().id;
@@ -184,7 +185,7 @@ fn an_old_secondary_that_does_not_answer_is_replaced_all_the_same() {
     let change = NodeChange { offline: Some(true), ..NodeChange::default() };
     lab.apply(vec![Command::ModifyNode { node: NodeId(2), change }]).unwrap();
     let job = lab.submit(replace("vm1", Some("node04")));
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     lab.outcome(job).unwrap();
     let warning = " - WARNING: Can't remove the old storage of disk/0 on node 'node02': it is offline";
     assert!(lab.lines(job).iter().any(|line| line == warning), "{:?}", lab.lines(job));
@@ -213,7 +214,7 @@ fn a_replacement_that_fails_leaves_the_old_secondary() {
 }
 
 #[test]
-fn what_is_broken_is_found_and_made_anew() {
+fn a_broken_replica_is_found_and_recreated() {
     let lab = Lab::new();
     lab.run(created_mirrored("vm1", true)).unwrap();
     let auto = || {
@@ -226,7 +227,7 @@ fn what_is_broken_is_found_and_made_anew() {
     let replicas = |lab: &Lab, node| lab.machine(node).mirrored.stored.into_keys().collect::<Vec<_>>();
     let before = replicas(&lab, 2);
     let job = lab.submit(auto());
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     assert_eq!(lab.lines(job), [" - INFO: No disks need replacement for instance 'vm1'"]);
     assert_eq!(replicas(&lab, 2), before);
 

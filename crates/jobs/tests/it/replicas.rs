@@ -84,7 +84,7 @@ impl Machine {
         assert_eq!(mirror.run, Some(run), "a disk is served to another run than the committed one");
         assert_eq!(mirror.primary.map(|owner| owner.node), Some(self.id), "a disk is served without the right");
         let owner = mirror.primary.unwrap();
-        if state.nodes[&owner.node].life != owner.life {
+        if state.nodes[&owner.node].generation != owner.generation {
             return Err(Failure::failed(format!("disk {} was this node's before it was started anew", disk.id)));
         }
         if self.mirrored.served.insert(disk.id, run) != Some(run) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use model::{Command, Evidence, Happening, NodeId, RunId};
+use model::{Command, Evidence, HistoryEvent, NodeId, RunId};
 use protocol::Opcode;
 use protocol::op::InstanceRestart;
 use serde_json::Value;
@@ -31,11 +31,11 @@ fn a_guest_that_ended_is_started_again_on_its_node() {
     assert_runs(&lab, 1, 3);
     let state = lab.state();
     let last = &state.history.iter().last().unwrap().what;
-    assert!(matches!(last, Happening::Started { node: NodeId(1), run: RunId(3), .. }), "{last:?}");
+    assert!(matches!(last, HistoryEvent::Started { node: NodeId(1), run: RunId(3), .. }), "{last:?}");
 }
 
 #[test]
-fn or_on_the_other_node() {
+fn a_guest_that_ended_is_started_on_the_other_node() {
     let lab = Lab::new();
     crashed(&lab);
     lab.run(restart(Some(2), "node02")).unwrap();
@@ -43,7 +43,7 @@ fn or_on_the_other_node() {
 }
 
 #[test]
-fn nothing_is_started_that_was_seen_to_meanwhile() {
+fn an_obsolete_restart_does_nothing() {
     let lab = Lab::new();
     running(&lab);
     // It runs.
@@ -73,11 +73,11 @@ fn an_instance_that_nobody_owns_is_started() {
 
 /// A second job waits for the lock, and finds nothing left to do.
 #[test]
-fn two_that_were_ordered_start_it_once() {
+fn two_restart_jobs_start_the_instance_once() {
     let lab = Lab::new();
     crashed(&lab);
     let jobs = [lab.submit(restart(Some(2), "node01")), lab.submit(restart(Some(2), "node02"))];
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     for job in jobs {
         lab.outcome(job).unwrap();
     }
@@ -90,13 +90,13 @@ fn nobody_waits_for_a_node_that_is_declared_dead() {
     running(&lab);
     let job = lab.submit(shutdown("vm1"));
     lab.fault("stop", ALWAYS, Fault::Gate);
-    let office = lab.take_office(2);
-    office.settle();
+    let master_term = lab.become_master(2);
+    master_term.settle();
     let before = lab.inner().clock;
-    let life = lab.state().nodes[&NodeId(1)].life;
+    let generation = lab.state().nodes[&NodeId(1)].generation;
     let evidence = Evidence::AssertedOff;
-    lab.apply(vec![Command::NodeDead { node: NodeId(1), life, evidence }]).unwrap();
-    office.settle();
+    lab.apply(vec![Command::NodeDead { node: NodeId(1), generation, evidence }]).unwrap();
+    master_term.settle();
     lab.outcome(job).unwrap_err();
     assert!(lab.inner().clock < before + 1_000_000, "it took the time that a node gets that only does not answer");
 }

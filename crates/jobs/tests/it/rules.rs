@@ -18,7 +18,7 @@ fn rule(action: FilterAction, predicates: Value) -> Opcode {
 }
 
 #[test]
-fn a_drained_queue_takes_nothing_but_its_opening() {
+fn a_drained_queue_accepts_only_the_undrain_job() {
     let lab = Lab::new();
     let drain = |drain_flag| Opcode::QueueSetDrainFlag(QueueSetDrainFlag { drain_flag });
     lab.run(drain(true)).unwrap();
@@ -36,14 +36,14 @@ fn rules_pause_refuse_and_limit_jobs() {
     let new = json!([["jobid", [">", "id", "watermark"]]]);
     let id = lab.run(rule(FilterAction::Pause, new)).unwrap();
     let waiting = lab.submit(wait());
-    let office = lab.take_office(1);
-    office.settle();
+    let master_term = lab.become_master(1);
+    master_term.settle();
     assert_eq!(lab.status(waiting), JobStatus::Queued);
     let uuid = id.as_str().unwrap().parse().unwrap();
     lab.submit(Opcode::QueueDeleteFilter(QueueDeleteFilter { uuid }));
-    office.settle();
+    master_term.settle();
     assert_eq!(lab.status(waiting), JobStatus::Success);
-    drop(office);
+    drop(master_term);
 
     let delays = json!([["opcode", ["=", "OP_ID", "OP_TEST_DELAY"]]]);
     let id = lab.run(rule(FilterAction::Reject, delays.clone())).unwrap();
@@ -60,16 +60,16 @@ fn rules_pause_refuse_and_limit_jobs() {
         Opcode::TestDelay(TestDelay { duration: 0.007, on_nodes, on_master: false, ..Default::default() })
     };
     let (first, second) = (lab.submit(on("node02")), lab.submit(on("node04")));
-    let office = lab.take_office(1);
-    office.settle();
+    let master_term = lab.become_master(1);
+    master_term.settle();
     assert_eq!([first, second].map(|id| lab.status(id)), [JobStatus::Running, JobStatus::Queued]);
     lab.open_gate();
-    office.settle();
+    master_term.settle();
     assert_eq!(lab.status(second), JobStatus::Success);
 }
 
 #[test]
-fn a_rule_that_means_nothing_is_refused() {
+fn an_invalid_filter_is_refused() {
     let lab = Lab::new();
     let refused = lab.run(rule(FilterAction::Pause, json!([["mood", ["?", "mood"]]]))).unwrap_err().text;
     assert!(refused.contains("There is no predicate 'mood'"), "{refused}");
@@ -77,7 +77,7 @@ fn a_rule_that_means_nothing_is_refused() {
 }
 
 #[test]
-fn who_waits_for_locks_can_be_let_go_first() {
+fn a_waiting_job_can_be_reprioritized() {
     let lab = Lab::new();
     let on_nodes = vec!["node02".to_owned()];
     let delay = |millis: f64| {
@@ -87,14 +87,14 @@ fn who_waits_for_locks_can_be_let_go_first() {
     lab.fault("delay 7", 1, Fault::Gate);
     lab.submit(delay(7.0));
     let (_, later) = (lab.submit(delay(1.0)), lab.submit(delay(2.0)));
-    let office = lab.take_office(1);
-    office.settle();
+    let master_term = lab.become_master(1);
+    master_term.settle();
     assert_eq!(lab.status(later), JobStatus::Waiting);
     lab.submit(Opcode::QueueChangePriority(QueueChangePriority { job_id: later, priority: -10 }));
-    office.settle();
+    master_term.settle();
     lab.take_journal();
     lab.open_gate();
-    office.settle();
+    master_term.settle();
     let order: Vec<String> = lab.take_journal().into_iter().filter(|line| line.contains("delay")).collect();
     assert_eq!(order[order.len() - 2..], ["node02 delay 2", "node02 delay 1"]);
 }
@@ -107,7 +107,7 @@ fn root_runs_commands_and_copies_files_and_nobody_else_does() {
     // One after the other, the master last: a command may restart the node.
     assert_eq!(said, json!(["node02", "node03", "node04", "node01"].map(|node| json!([node, 0, "uptime"]))));
     let id = lab.submit_job(&[command()], |job| job.user = "jack".into());
-    lab.take_office(1).settle();
+    lab.become_master(1).settle();
     assert!(lab.outcome(id).unwrap_err().text.contains("User 'jack' may not run commands on nodes"));
 
     lab.change_machine(2, |machine| {

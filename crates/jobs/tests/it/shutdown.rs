@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use model::{AdminState, Command, Happening, JobStatus, NodeId};
+use model::{AdminState, Command, HistoryEvent, JobStatus, NodeId};
 use serde_json::{Value, json};
 
 use crate::lab::{Fault, Lab, Stop};
@@ -16,9 +16,9 @@ fn at_every_point(op: &Value, set_up: fn(&Arc<Lab>), check: fn(&Arc<Lab>)) {
         set_up(&lab);
         let job = lab.submit(serde_json::from_value(op.clone()).unwrap());
         lab.stop_at(point, Stop::Death);
-        let undisturbed = lab.take_office(1).settle();
+        let undisturbed = lab.become_master(1).settle();
         lab.stop_at(usize::MAX, Stop::Death);
-        assert!(lab.take_office(2).settle());
+        assert!(lab.become_master(2).settle());
         assert_eq!(lab.status(job), JobStatus::Success, "at point {point}: {:?}", lab.outcome(job));
         check(&lab);
         if undisturbed {
@@ -34,7 +34,7 @@ fn evacuate() -> Value {
 fn waits_for_node01(lab: &Arc<Lab>) {
     let vm1 = lab.instance("vm1").unwrap();
     assert_eq!((vm1.primary, vm1.want, vm1.owner, only(lab)), (NodeId(1), AdminState::Up, None, None));
-    assert_eq!(lab.state().history.iter().filter(|it| matches!(it.what, Happening::ShutDown { .. })).count(), 1);
+    assert_eq!(lab.state().history.iter().filter(|it| matches!(it.what, HistoryEvent::ShutDown { .. })).count(), 1);
     lab.check();
 }
 

@@ -240,7 +240,7 @@ fn an_instance_that_could_not_be_renamed_has_all_of_its_disks_under_its_old_name
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_before_anything_changes() {
+fn invalid_requests_are_refused_before_anything_changes() {
     let lab = Lab::new();
     lab.run(created("vm1", true)).unwrap();
     lab.run(created("vm2", false)).unwrap();
@@ -266,7 +266,7 @@ fn what_makes_no_sense_is_refused_before_anything_changes() {
 }
 
 #[test]
-fn a_system_that_there_is_not_stops_nobody() {
+fn reinstalling_an_unknown_os_does_not_stop_the_guest() {
     let lab = Lab::new();
     lab.run(created("vm1", true)).unwrap();
     let before = lab.instance("vm1");
@@ -278,7 +278,7 @@ fn a_system_that_there_is_not_stops_nobody() {
 }
 
 #[test]
-fn a_blacklisted_system_is_for_those_that_have_it() {
+fn a_blacklisted_os_is_refused_only_for_new_instances() {
     let lab = Lab::new();
     lab.run(created("vm1", false)).unwrap();
     lab.run(export("node01")).unwrap();
@@ -292,7 +292,7 @@ fn a_blacklisted_system_is_for_those_that_have_it() {
 }
 
 #[test]
-fn a_system_has_parameters_for_the_hypervisor_and_for_its_scripts() {
+fn an_os_has_hypervisor_and_script_parameters() {
     let lab = Lab::new();
     lab.run(created("vm1", false)).unwrap();
     let set = |what: &str, os: &str, params: serde_json::Value| {

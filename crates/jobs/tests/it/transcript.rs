@@ -60,11 +60,11 @@ pub fn replay(lab: &Lab, master: &impl World) -> bool {
             Event::Called(node, call) => drop(runtime.block_on(master.call(node, *call, JobId(0), Duration::MAX))),
             Event::Enrolled(node) => drop(runtime.block_on(master.enrol(node))),
             Event::Expelled(node) => drop(runtime.block_on(master.expel(node, Ipv4Addr::UNSPECIFIED))),
-            Event::Joined => lab.nothing_happens(),
+            Event::Joined => lab.on_idle(),
             Event::Slept(until) => {
                 let (sleeper, _woken) = tokio::sync::oneshot::channel();
                 lab.inner().sleepers.push((until, sleeper));
-                lab.nothing_happens();
+                lab.on_idle();
             }
             Event::Settled { uuids } => {
                 lab.inner().uuids = uuids.into();

@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use model::{JobId, State, Timestamp};
 
 /// How long a finished job stays in the queue: six hours, as with Ganeti's watcher.
-const KEPT: u64 = 6 * 3600 * 1_000_000;
+const RETENTION_US: u64 = 6 * 3600 * 1_000_000;
 /// Minimum retention, so that every node has time to archive the job.
-const KEPT_AT_LEAST: u64 = 3 * 1_000_000;
+const MIN_RETENTION_US: u64 = 3 * 1_000_000;
 /// Maximum number and total size of finished jobs in the queue. An instance creation takes about 10 kB.
-const MOST: usize = 2000;
-const MOST_BYTES: usize = 16 << 20;
+const MAX_JOBS: usize = 2000;
+const MAX_BYTES: usize = 16 << 20;
 /// Maximum number of jobs archived per Raft log entry.
 pub const BATCH: usize = 500;
 
@@ -29,9 +29,9 @@ pub fn due(state: &State, now: Timestamp) -> Vec<JobId> {
     let old = ended.into_iter().filter(|(end, _, size, is_query)| {
         let (count, bytes) = &mut newer[usize::from(*is_query)];
         (*count, *bytes) = (*count + 1, *bytes + size);
-        let is_surplus = *count > MOST || *bytes > MOST_BYTES;
+        let is_surplus = *count > MAX_JOBS || *bytes > MAX_BYTES;
         // A clock that was set back must not keep excess jobs in the queue.
-        now.0.saturating_sub(end.0) > KEPT || (is_surplus && now.0.abs_diff(end.0) >= KEPT_AT_LEAST)
+        now.0.saturating_sub(end.0) > RETENTION_US || (is_surplus && now.0.abs_diff(end.0) >= MIN_RETENTION_US)
     });
     let mut due: Vec<JobId> = old.map(|(_, id, ..)| id).collect();
     // The oldest first.
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn no_more_than_so_many_are_kept_and_the_oldest_go_first() {
         let surplus = 3;
-        let most = u64::try_from(MOST).unwrap();
+        let most = u64::try_from(MAX_JOBS).unwrap();
         let mut state = queue((1..=most + surplus).map(|id| (id, JobStatus::Success, 1)));
         assert_eq!(due(&state, NOW), ids([1, 2, 3]));
         for id in due(&state, NOW) {
@@ -113,12 +113,12 @@ mod tests {
         let mut state = queue((1..=5).map(|id| (id, JobStatus::Success, 0)));
         state.jobs.values_mut().for_each(|job| job.user = "x".repeat(5 << 20));
         assert_eq!(due(&state, NOW), ids([]));
-        assert_eq!(due(&state, Timestamp(NOW.0 + KEPT_AT_LEAST)), ids([1, 2]));
+        assert_eq!(due(&state, Timestamp(NOW.0 + MIN_RETENTION_US)), ids([1, 2]));
     }
 
     #[test]
     fn query_jobs_push_out_only_each_other() {
-        let mut state = queue((1..=MOST as u64 + 2).map(|id| (id, JobStatus::Success, 1)));
+        let mut state = queue((1..=MAX_JOBS as u64 + 2).map(|id| (id, JobStatus::Success, 1)));
         state.jobs.values_mut().skip(1).for_each(|job| job.user = "rapi:bob".into());
         assert_eq!(due(&state, NOW), ids([2]));
     }

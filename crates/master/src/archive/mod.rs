@@ -23,7 +23,7 @@ use rpc::Lane;
 
 use self::files::{Key, Series, Writer};
 use crate::ControlPlane;
-use crate::office::Office;
+use crate::office::MasterTerm;
 
 /// Path on the port between nodes, from feature level 4 on. The request has a job's id, the answer the job or `null`.
 pub const PATH: &str = "/archived-job";
@@ -94,7 +94,7 @@ impl Archive {
         let search = move |series: Series| {
             series.find(id).inspect_err(|error| tracing::warn!(%error, "can't read the archive of jobs")).ok()?
         };
-        rpc::aside(move || all.into_iter().filter_map(search).max_by_key(|job| job.received)).await
+        rpc::offload(move || all.into_iter().filter_map(search).max_by_key(|job| job.received)).await
     }
 }
 
@@ -141,7 +141,7 @@ pub(crate) async fn find(control: &ControlPlane, id: JobId) -> Option<Job> {
     }
     let others = state.nodes.iter().filter(|(other, node)| **other != member.id && node.may_be_master() && !node.dead);
     let ask = |node: model::NodeId| async move {
-        let (address, letter) = (member.address_of(node)?, member.letter(id));
+        let (address, letter) = (member.address_of(node)?, member.envelope(id));
         member
             .client
             .call_json::<_, Option<Job>>(node.0, address, Lane::Bulk, PATH, &letter, SEARCH_TIMEOUT)
@@ -157,7 +157,7 @@ pub(crate) async fn find(control: &ControlPlane, id: JobId) -> Option<Job> {
     None
 }
 
-impl Office {
+impl MasterTerm {
     /// Periodically removes old jobs from the state, which would otherwise grow without bound.
     pub(crate) async fn archive_periodically(&self) {
         loop {

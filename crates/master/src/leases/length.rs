@@ -14,26 +14,26 @@ use model::{Command, NodeId};
 use rpc::Lane;
 use tokio::time::Instant;
 
-use crate::office::{Office, TICK};
+use crate::office::{MasterTerm, TICK_INTERVAL};
 
 /// Path of the request to measure a node's fsync latency. The response is in microseconds, or an error message.
 pub const FSYNC_PATH: &str = "/fsync";
 
 /// Timeout for a quorum to confirm the master; beyond it, the measurement is skipped.
-const BARRIER: Duration = Duration::from_secs(2);
+const READ_BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Samples per measurement. The fastest counts, since a slow disk is always slow and a busy moment warrants no warning.
 const SAMPLES: usize = 3;
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 const FSYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl Office {
+impl MasterTerm {
     /// Measures the round trip to a majority, and logs a warning if a lease could expire before a new master renews it.
     pub(crate) async fn check_leases(&self) {
         let begun = Instant::now();
-        if self.log().read_barrier(BARRIER).await.is_err() {
+        if self.log().read_barrier(READ_BARRIER_TIMEOUT).await.is_err() {
             return;
         }
-        let (times, rtt) = (self.desk.times(), begun.elapsed());
+        let (times, rtt) = (self.lease_server.times(), begun.elapsed());
         let (wait, commit) = (times.wait(), self.commit);
         tracing::info!(lease = ?times.lease, ?wait, election = ?times.election, ?commit, ?rtt, "leases");
         if let Err(short) = times.check(commit, rtt) {
@@ -44,8 +44,8 @@ impl Office {
     /// After the lease duration was shortened, commits the end of the change once all longer leases have expired.
     pub(crate) async fn end_old_leases(&self) {
         loop {
-            tokio::time::sleep(TICK).await;
-            let Some(change) = self.desk.old_leases_ended() else { continue };
+            tokio::time::sleep(TICK_INTERVAL).await;
+            let Some(change) = self.lease_server.old_leases_ended() else { continue };
             match self.submit(vec![Command::EndOldLease { change }]).await {
                 Ok(_) => tracing::info!("all leases of the old duration have expired"),
                 Err(failure) => tracing::info!(%failure, "the end of the old leases is not recorded yet"),
@@ -94,7 +94,7 @@ impl Office {
 
 /// Measures the fsync latency in the directory of this node's Raft log, in microseconds.
 pub async fn time_fsync(member: &Member) -> Result<u64, String> {
-    let path = member.home.log_dir().join("fsync-probe");
+    let path = member.state_dir.log_dir().join("fsync-probe");
     let measure = move || {
         let fastest = fastest_fsync(&path);
         // Another measurement may have removed it.
@@ -118,16 +118,16 @@ fn fastest_fsync(path: &Path) -> io::Result<Duration> {
 }
 
 /// Applies the state's lease duration to this node's election timeouts, and saves it for the next daemon and guard.
-pub async fn follow_length(member: Arc<Member>) {
+pub async fn watch_lease_duration(member: Arc<Member>) {
     let mut views = member.log.watch_configuration();
     let mut known = None;
     loop {
         let lease_ms = views.borrow_and_update().state.cluster.as_ref().map(|cluster| cluster.lease_ms);
         if let Some(lease_ms) = lease_ms.filter(|new| known.replace(*new) != Some(*new)) {
             member.log.set_lease(lease_ms);
-            let home = Arc::clone(&member.home);
+            let state_dir = Arc::clone(&member.state_dir);
             // It logs its own failure.
-            let _ = tokio::task::spawn_blocking(move || home.note_lease(lease_ms)).await;
+            let _ = tokio::task::spawn_blocking(move || state_dir.save_lease_ms(lease_ms)).await;
         }
         if views.changed().await.is_err() {
             return;

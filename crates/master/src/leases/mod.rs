@@ -3,18 +3,18 @@
 //! The decisions are made in `ha_rules`; this module connects them to the Raft log, the clock and the other nodes.
 //! Lease messages have their own [lane](rpc::Lane::Lease) and tasks, so they never wait for other work.
 
-mod desk;
-mod doubts;
+mod failure_detector;
 mod length;
+mod server;
 mod voting;
 
-pub(crate) use desk::{Desk, Inbox};
-pub(crate) use doubts::Doubts;
-pub use length::{FSYNC_PATH, follow_length, time_fsync};
+pub(crate) use failure_detector::FailureDetector;
+pub use length::{FSYNC_PATH, time_fsync, watch_lease_duration};
+pub(crate) use server::{Inbox, LeaseServer};
 pub(crate) use voting::Voting;
 
 /// Path of [`ha_rules::message::Confirm`], by which the master checks that it has not been deposed. The response is a
 /// bool.
 pub const CONFIRM_PATH: &str = "/confirm";
-/// Path of [`ha_rules::message::Fence`]. The response is an optional [`ha_rules::message::Fenced`].
-pub const FENCE_PATH: &str = "/fence";
+/// Path of [`ha_rules::message::TermBarrier`]. The response is an optional [`ha_rules::message::TermBarrierAck`].
+pub const TERM_BARRIER_PATH: &str = "/fence";

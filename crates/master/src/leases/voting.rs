@@ -2,7 +2,7 @@
 
 use consensus::Status;
 use ha_rules::Now;
-use ha_rules::message::{Confirm, Fence, Fenced};
+use ha_rules::message::{Confirm, TermBarrier, TermBarrierAck};
 use ha_rules::voter::Voter;
 use model::Incarnation;
 use parking_lot::{Mutex, MutexGuard};
@@ -28,7 +28,7 @@ impl Voting {
     }
 
     /// Updates whether this node votes. Call it as soon as that changes.
-    pub fn look(&self, status: &Status, now: Now) {
+    pub fn observe(&self, status: &Status, now: Now) {
         drop(self.current(status, now));
     }
 
@@ -40,11 +40,17 @@ impl Voting {
 
     /// Answers a term barrier with the age of the last confirmation of a lower term; `None` if this node cannot promise
     /// anything.
-    pub fn fence(&self, own: Incarnation, status: &Status, asked: &Fence, now: Now) -> Option<Fenced> {
+    pub fn term_barrier(
+        &self,
+        own: Incarnation,
+        status: &Status,
+        asked: &TermBarrier,
+        now: Now,
+    ) -> Option<TermBarrierAck> {
         let inner = self.current(status, now);
         let promises = inner.votes && asked.inc == own;
-        let age = promises.then(|| inner.voter.fence(asked.term, status.term, now)).flatten()?;
-        Some(Fenced { age_ms: age.as_millis() as u64, cold: inner.voter.is_cold(asked.term) })
+        let age = promises.then(|| inner.voter.term_barrier(asked.term, status.term, now)).flatten()?;
+        Some(TermBarrierAck { age_ms: age.as_millis() as u64, cold: inner.voter.is_cold(asked.term) })
     }
 
     fn current(&self, status: &Status, now: Now) -> MutexGuard<'_, Inner> {
@@ -90,20 +96,21 @@ mod tests {
         assert!(!voting.confirm(INC, &voter, &confirm(2), at(100)), "deposed");
         assert!(!voting.confirm(Incarnation { n: 2, ..INC }, &voter, &confirm(3), at(100)), "another cluster's");
         assert!(!voting.confirm(INC, &learner, &confirm(3), at(100)));
-        assert_eq!(voting.fence(INC, &learner, &Fence { inc: INC, term: 3 }, at(100)), None);
+        assert_eq!(voting.term_barrier(INC, &learner, &TermBarrier { inc: INC, term: 3 }, at(100)), None);
     }
 
     /// The previous voters may have confirmed an earlier master up to the moment when this node gained its vote.
     #[test]
-    fn who_gets_a_vote_answers_for_the_time_before() {
+    fn a_new_voter_answers_for_the_time_before_its_vote() {
         let voting = Voting::new(at(0));
-        let fence = Fence { inc: INC, term: 4 };
-        let age = |status: &Status, now| voting.fence(INC, status, &fence, at(now)).map(|fenced| fenced.age_ms);
-        voting.look(&status(4, &[2, 3, 4]), at(5000));
-        voting.look(&status(4, &[1, 4, 5]), at(9000));
+        let barrier = TermBarrier { inc: INC, term: 4 };
+        let age =
+            |status: &Status, now| voting.term_barrier(INC, status, &barrier, at(now)).map(|fenced| fenced.age_ms);
+        voting.observe(&status(4, &[2, 3, 4]), at(5000));
+        voting.observe(&status(4, &[1, 4, 5]), at(9000));
         assert_eq!(age(&status(4, &[1, 4, 5]), 9200), Some(200));
         // The same applies after losing and regaining the vote.
-        voting.look(&status(4, &[2, 4, 5]), at(10_000));
+        voting.observe(&status(4, &[2, 4, 5]), at(10_000));
         assert_eq!(age(&status(4, &[1, 4, 5]), 11_000), Some(0));
     }
 }

@@ -6,9 +6,9 @@ use protocol::agent::FenceAction;
 use protocol::wire::FenceTest;
 use protocol::{ErrorCode, Failure};
 
-use super::Office;
+use super::MasterTerm;
 
-impl Office {
+impl MasterTerm {
     /// Sets or removes a node's fence agent.
     ///
     /// # Errors
@@ -27,8 +27,8 @@ impl Office {
                 ),
             ));
         }
-        if let Some(flaw) = fence.as_ref().and_then(Fence::flaw) {
-            let text = format!("This would not prove that node '{name}' is off: {flaw}. Nothing was changed");
+        if let Some(reason) = fence.as_ref().and_then(Fence::unsafe_option) {
+            let text = format!("This would not prove that node '{name}' is off: {reason}. Nothing was changed");
             return Err(Failure::refused(ErrorCode::WrongInput, text));
         }
         let state = self.member.state();
@@ -71,9 +71,9 @@ impl Office {
             let state = &state;
             async move {
                 let agent = fence.agent.clone();
-                let on = match fence.flaw() {
-                    Some(flaw) => Err(format!("it cannot prove that the node is off: {flaw}")),
-                    None => self.failover().fence(by, fence, FenceAction::Status).await,
+                let on = match fence.unsafe_option() {
+                    Some(reason) => Err(format!("it cannot prove that the node is off: {reason}")),
+                    None => self.failover().run_fence_agent(by, fence, FenceAction::Status).await,
                 };
                 FenceTest { node: state.node_name(id), agent, from: state.node_name(by), on }
             }
@@ -83,9 +83,10 @@ impl Office {
 
     /// Records the watchdog that a guard reports in its lease request. Returns whether the lease may be granted: not
     /// while the state relies on a different watchdog.
-    pub(crate) async fn heed_watchdog(&self, renew: &Renew) -> bool {
+    pub(crate) async fn record_watchdog(&self, renew: &Renew) -> bool {
         let state = self.member.state();
-        let Some(node) = state.nodes.get(&renew.node).filter(|node| node.life == renew.life && !node.dead) else {
+        let Some(node) = state.nodes.get(&renew.node).filter(|node| node.generation == renew.generation && !node.dead)
+        else {
             return true;
         };
         let seconds = renew.watchdog_s;

@@ -13,11 +13,11 @@
 //! - The master IP is taken down before the role is handed over, and whenever the term ends.
 //! - Leases and takeovers run in their own tasks, so jobs and clients cannot delay them.
 
-mod address;
 mod fences;
+mod master_ip;
+mod readmit;
 mod successor;
 pub mod uplinks;
-mod welcome;
 mod world;
 
 use std::collections::BTreeSet;
@@ -41,27 +41,27 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::archive::Archive;
-use crate::leases::{Desk, Doubts, Inbox};
-use crate::{ControlPlane, comparing};
+use crate::leases::{FailureDetector, Inbox, LeaseServer};
+use crate::{ControlPlane, scrub};
 
 /// Polling interval for conditions that no event signals.
-pub(crate) const TICK: Duration = Duration::from_millis(250);
+pub(crate) const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval between checks for disks that are due for a scrub.
-const COMPARE: Duration = Duration::from_secs(60);
+const SCRUB_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Timeout for a change of Raft membership.
-const MEMBERSHIP: Duration = Duration::from_secs(20);
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for a planned transfer of leadership.
-const TRANSFER: Duration = Duration::from_secs(5);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Write latency of the Raft log above which this node's disk is unfit for a master.
-const SLOW_LOG: Duration = Duration::from_secs(1);
+const SLOW_LOG_THRESHOLD: Duration = Duration::from_secs(1);
 /// Time after becoming master, or after a failed handover, during which a slow Raft log triggers no handover.
-const AT_LEAST: Duration = Duration::from_secs(20);
+const MIN_TERM_DURATION: Duration = Duration::from_secs(20);
 
 /// One thread for jobs and one for failover: the load of both grows with the cluster.
-static MASTER: Pool = Pool::new("master", 2, guard::priority::daemon_thread);
+static MASTER_POOL: Pool = Pool::new("master", 2, guard::priority::daemon_thread);
 
 /// This node's services and state for one term as master.
-pub struct Office {
+pub struct MasterTerm {
     pub(crate) member: Arc<Member>,
     pub(crate) archive: Arc<Archive>,
     incarnation: Incarnation,
@@ -70,9 +70,9 @@ pub struct Office {
     /// brought up, so that this cannot race with taking it down.
     pub(crate) leaving: Mutex<bool>,
     /// Grants leases to the guards.
-    pub(crate) desk: Arc<Desk>,
+    pub(crate) lease_server: Arc<LeaseServer>,
     /// The failover controller's in-memory state.
-    memory: ha_controller::Memory,
+    memory: ha_controller::FailoverState,
     /// Commit latency of the entry that began this term.
     pub(crate) commit: Duration,
     /// The key generated for a cluster that has none yet. Held while that key is being enabled.
@@ -82,23 +82,23 @@ pub struct Office {
 }
 
 /// Runs a master term whenever this node is the Raft leader, until the Raft log is closed.
-pub async fn lead(control: Arc<ControlPlane>) {
+pub async fn watch_leadership(control: Arc<ControlPlane>) {
     let member = Arc::clone(&control.member);
     let mut statuses = member.log.watch_status();
     // A daemon that was killed as master may have left the master IP configured.
-    drop_address(&member).await;
+    drop_master_ip(&member).await;
     let mut faults = member.log.watch_fault();
     // A term in which this node was master and resigned because its state had a fault. It is not resumed: a new lease
     // server would not know what the old one had granted.
     let mut resigned = None;
     loop {
-        let (leads, term) = {
+        let (is_leader, term) = {
             let status = statuses.borrow_and_update();
             (status.is_leader, status.term)
         };
-        if leads {
+        if is_leader {
             let is_fit = faults.borrow_and_update().is_none() && resigned != Some(term);
-            let duty = async { if is_fit { serve(&control, term).await } else { stand_down(&member).await } };
+            let duty = async { if is_fit { run_term(&control, term).await } else { stand_down(&member).await } };
             let closed = tokio::select! {
                 () = duty => false,
                 ended = statuses.wait_for(|status| !status.is_leader || status.term != term) => ended.is_err(),
@@ -107,7 +107,7 @@ pub async fn lead(control: Arc<ControlPlane>) {
                     false
                 }
             };
-            drop_address(&member).await;
+            drop_master_ip(&member).await;
             if closed {
                 return;
             }
@@ -127,17 +127,17 @@ fn candidates(member: &Member) -> BTreeSet<NodeId> {
 /// Transfers Raft leadership, as a leader whose state has a fault must (protocol, U6). If no candidate accepts, any
 /// voter will do: a witness hands it back in a new term.
 async fn stand_down(member: &Member) {
-    if member.log.transfer_to_any(&candidates(member), TRANSFER).await.is_err() {
+    if member.log.transfer_to_any(&candidates(member), TRANSFER_TIMEOUT).await.is_err() {
         let others = member.log.status().voters.into_iter().filter(|id| *id != member.id).collect();
-        if let Err(error) = member.log.transfer_to_any(&others, TRANSFER).await {
+        if let Err(error) = member.log.transfer_to_any(&others, TRANSFER_TIMEOUT).await {
             tracing::info!(%error, "no other voter can lead yet");
         }
     }
-    tokio::time::sleep(TICK).await;
+    tokio::time::sleep(TICK_INTERVAL).await;
 }
 
 /// Removes the master IP from this node, if it is configured here.
-async fn drop_address(member: &Member) {
+async fn drop_master_ip(member: &Member) {
     let state = member.state();
     if let Some(cluster) = &state.cluster
         && let Err(failure) = member.agent.address.down(cluster.address, cluster.netmask, &cluster.netdev).await
@@ -147,38 +147,38 @@ async fn drop_address(member: &Member) {
 }
 
 /// Unpublishes the master term when dropped, however the term ends.
-struct Term<'a>(&'a ControlPlane);
+struct TermGuard<'a>(&'a ControlPlane);
 
-impl Drop for Term<'_> {
+impl Drop for TermGuard<'_> {
     fn drop(&mut self) {
-        self.0.office.send_replace(None);
+        self.0.master_term.send_replace(None);
     }
 }
 
 /// Becomes master and runs the master's services. The term ends when this future is dropped.
-async fn serve(control: &ControlPlane, term: u64) {
+async fn run_term(control: &ControlPlane, term: u64) {
     let member = Arc::clone(&control.member);
-    let Some((office, inbox)) = take(control, term).await else {
+    let Some((master_term, inbox)) = become_master(control, term).await else {
         // This node leads Raft but may not be master, or there is no cluster.
-        tokio::time::sleep(TICK).await;
+        tokio::time::sleep(TICK_INTERVAL).await;
         return;
     };
     tracing::info!(term, "this node is master now");
-    control.office.send_replace(Some(Arc::clone(&office)));
-    let _term = Term(control);
-    let runner = Runner::new(Arc::clone(&office) as Arc<dyn World>);
+    control.master_term.send_replace(Some(Arc::clone(&master_term)));
+    let _term = TermGuard(control);
+    let runner = Runner::new(Arc::clone(&master_term) as Arc<dyn World>);
     // The runner holds the master term, so the reference back is weak.
-    let _ = office.runner.set(Arc::downgrade(&runner));
+    let _ = master_term.runner.set(Arc::downgrade(&runner));
     // Separate tasks, so that leases and takeovers never wait for the master's other work.
     let mut tasks = JoinSet::new();
-    let (sentences, condemned) = mpsc::unbounded_channel();
-    let (silences, doubted) = mpsc::unbounded_channel();
-    let doubts = Doubts::new(office.desk.times(), silences);
-    tasks.spawn(Arc::clone(&office.desk).run(Arc::clone(&member), inbox, doubts, sentences));
-    let own = Arc::clone(&office);
-    tasks.spawn(MASTER.run(async move { own.failover().run(condemned, doubted).await }));
-    tasks.spawn(MASTER.run(runner.run()));
-    let bugs = async {
+    let (expiry_sender, expiries) = mpsc::unbounded_channel();
+    let (suspicion_sender, suspicions) = mpsc::unbounded_channel();
+    let detector = FailureDetector::new(master_term.lease_server.times(), suspicion_sender);
+    tasks.spawn(Arc::clone(&master_term.lease_server).run(Arc::clone(&member), inbox, detector, expiry_sender));
+    let own = Arc::clone(&master_term);
+    tasks.spawn(MASTER_POOL.run(async move { own.failover().run(expiries, suspicions).await }));
+    tasks.spawn(MASTER_POOL.run(runner.run()));
+    let panics = async {
         while let Some(ended) = tasks.join_next().await {
             if let Err(error) = ended
                 && error.is_panic()
@@ -188,24 +188,24 @@ async fn serve(control: &ControlPlane, term: u64) {
         }
     };
     tokio::join!(
-        office.keep_address(),
-        office.keep_members(),
-        office.archive_periodically(),
-        office.keep_compared(),
-        office.compare_states_periodically(),
-        office.maintain_keys(),
-        office.sign_snapshots(),
-        office.check_leases(),
-        office.end_old_leases(),
-        office.watch_uplinks(),
-        office.leave_slow_log(),
-        office.hand_over_for_maintenance(),
-        welcome::welcome(&member),
-        bugs
+        master_term.watch_master_ip(),
+        master_term.watch_members(),
+        master_term.archive_periodically(),
+        master_term.schedule_scrubs(),
+        master_term.compare_states_periodically(),
+        master_term.maintain_keys(),
+        master_term.sign_snapshots(),
+        master_term.check_leases(),
+        master_term.end_old_leases(),
+        master_term.watch_uplinks(),
+        master_term.hand_over_if_log_is_slow(),
+        master_term.hand_over_for_maintenance(),
+        readmit::readmit_members(&member),
+        panics
     );
 }
 
-async fn take(control: &ControlPlane, term: u64) -> Option<(Arc<Office>, Inbox)> {
+async fn become_master(control: &ControlPlane, term: u64) -> Option<(Arc<MasterTerm>, Inbox)> {
     let member = &control.member;
     if let Err(error) = member.log.read_barrier(Duration::from_secs(2)).await {
         tracing::debug!(%error, "cannot become master yet");
@@ -216,7 +216,7 @@ async fn take(control: &ControlPlane, term: u64) -> Option<(Arc<Office>, Inbox)>
     if !state.nodes.get(&member.id)?.may_be_master() {
         // The previous master is probably among them, and dead. If none accepts, this node stays Raft leader and
         // retries.
-        if let Err(error) = member.log.transfer_to_any(&candidates(member), TRANSFER).await {
+        if let Err(error) = member.log.transfer_to_any(&candidates(member), TRANSFER_TIMEOUT).await {
             tracing::info!(%error, "no candidate can become master yet");
         }
         return None;
@@ -227,36 +227,37 @@ async fn take(control: &ControlPlane, term: u64) -> Option<(Arc<Office>, Inbox)>
         return None;
     }
     let incarnation = state.incarnation;
-    let commands = vec![Command::TakeOffice { node: member.id, term }];
-    let proposal = Proposal { incarnation, office: None, at: now(), commands };
+    let commands = vec![Command::BeginMasterTerm { node: member.id, term }];
+    let proposal = Proposal { incarnation, master_term: None, at: now(), commands };
     let begun = Instant::now();
     match member.log.propose(proposal).await {
         Ok(_) => {}
         // After a daemon restart within one term, the entry is already committed.
-        Err(_) if member.state().office == Some(model::Office { node: member.id, term }) => {}
+        Err(_) if member.state().master_term == Some(model::MasterTerm { node: member.id, term }) => {}
         Err(error) => {
             tracing::info!(%error, term, "could not become master");
             return None;
         }
     }
     let commit = begun.elapsed();
-    let (desk, inbox) = Desk::new(Times::of(&member.state()), incarnation, term, Arc::clone(&control.voting));
-    let office = Office {
+    let (lease_server, inbox) =
+        LeaseServer::new(Times::of(&member.state()), incarnation, term, Arc::clone(&control.voting));
+    let master_term = MasterTerm {
         member: Arc::clone(member),
         archive: Arc::clone(&control.archive),
         incarnation,
         term,
         leaving: Mutex::default(),
-        desk: Arc::new(desk),
-        memory: ha_controller::Memory::default(),
+        lease_server: Arc::new(lease_server),
+        memory: ha_controller::FailoverState::default(),
         commit,
         first_key: Mutex::default(),
         runner: OnceLock::new(),
     };
-    Some((Arc::new(office), inbox))
+    Some((Arc::new(master_term), inbox))
 }
 
-impl Office {
+impl MasterTerm {
     pub(crate) fn log(&self) -> &dyn consensus::Log {
         &*self.member.log
     }
@@ -348,30 +349,30 @@ impl Office {
             if wanted.len() < STRICT_VOTERS {
                 self.failover().disarm_all().await?;
             }
-            self.log().set_voters(wanted, MEMBERSHIP).await.map_err(|error| failed(&error))?;
+            self.log().set_voters(wanted, MEMBERSHIP_TIMEOUT).await.map_err(|error| failed(&error))?;
         }
-        self.log().transfer_leader(to, TRANSFER).await.map_err(|error| failed(&error))
+        self.log().transfer_leader(to, TRANSFER_TIMEOUT).await.map_err(|error| failed(&error))
     }
 
     /// Hands the master role over when writes to the Raft log are slow on this node (L10). A master that is starved of
     /// CPU needs no such help: the others elect a new one before a lease expires.
-    async fn leave_slow_log(&self) {
-        let mut looks = tokio::time::interval(TICK);
-        looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    async fn hand_over_if_log_is_slow(&self) {
+        let mut ticks = tokio::time::interval(TICK_INTERVAL);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut since = Instant::now();
         loop {
-            looks.tick().await;
+            ticks.tick().await;
             let took = self.log().write_time();
             // Two nodes with slow disks must not pass the role back and forth, and each attempt takes the master IP
             // down.
-            if took < SLOW_LOG || since.elapsed() < AT_LEAST {
+            if took < SLOW_LOG_THRESHOLD || since.elapsed() < MIN_TERM_DURATION {
                 continue;
             }
             let state = self.member.state();
             let status = self.log().status();
             let able = |id: &&NodeId| {
                 let node = state.nodes.get(id).is_some_and(|node| node.may_be_master() && !node.dead);
-                **id != self.member.id && node && self.desk.is_served(**id)
+                **id != self.member.id && node && self.lease_server.has_lease(**id)
             };
             let Some(next) = status.voters.iter().find(able) else { continue };
             tracing::warn!(
@@ -413,22 +414,22 @@ impl Office {
     }
 
     /// Keeps Raft's members and voters in line with the replicated state.
-    async fn keep_members(&self) {
+    async fn watch_members(&self) {
         let mut views = self.log().watch_configuration();
         let mut statuses = self.log().watch_status();
         loop {
             if !*self.leaving.lock().await {
-                self.arrange_members().await;
+                self.reconcile_members().await;
             }
             tokio::select! {
                 _ = views.changed() => {}
                 _ = statuses.changed() => {}
-                () = tokio::time::sleep(TICK * 4) => {}
+                () = tokio::time::sleep(TICK_INTERVAL * 4) => {}
             }
         }
     }
 
-    async fn arrange_members(&self) {
+    async fn reconcile_members(&self) {
         let state = self.member.state();
         let status = self.log().status();
         let wanted = wanted_voters(&state, &status, self.member.id);
@@ -437,14 +438,14 @@ impl Office {
                 tracing::info!(why, "voters not changed yet");
                 return;
             }
-            match self.log().set_voters(wanted.clone(), MEMBERSHIP).await {
+            match self.log().set_voters(wanted.clone(), MEMBERSHIP_TIMEOUT).await {
                 Ok(()) => tracing::info!(voters = ?names(&state, &wanted), "voters changed"),
                 Err(error) => tracing::info!(%error, "voters not changed yet"),
             }
             return;
         }
         for gone in status.members.keys().filter(|id| !state.nodes.contains_key(id)) {
-            match self.log().remove(*gone, MEMBERSHIP).await {
+            match self.log().remove(*gone, MEMBERSHIP_TIMEOUT).await {
                 Ok(()) => self.member.client.forget(gone.0),
                 Err(error) => tracing::info!(%error, node = %gone, "a removed node is still a Raft member"),
             }
@@ -461,18 +462,18 @@ impl Office {
         if wanted.len() < STRICT_VOTERS {
             return self.failover().disarm_all().await.map_err(|failure| failure.text);
         }
-        match self.desk.is_settled() {
+        match self.lease_server.older_leases_expired() {
             true => Ok(()),
             false => Err("leases granted by an earlier master may not have expired yet".into()),
         }
     }
 
     /// Submits a scrub job whenever a mirrored instance is due, one instance at a time.
-    async fn keep_compared(&self) {
+    async fn schedule_scrubs(&self) {
         loop {
             let state = self.member.state();
-            if let Some(instance) = rpc::aside(move || comparing::due(&state, now()).cloned()).await {
-                match comparing::job(&instance) {
+            if let Some(instance) = rpc::offload(move || scrub::due(&state, now()).cloned()).await {
+                match scrub::job(&instance) {
                     Ok(job) => {
                         tracing::info!(instance = instance.name, "scheduling a comparison of the instance's replicas");
                         if let Err(failure) = self.submit(vec![Command::SubmitJob(job)]).await {
@@ -483,16 +484,16 @@ impl Office {
                     Err(error) => tracing::error!(%error, "could not build the job that compares replicas"),
                 }
             }
-            tokio::time::sleep(COMPARE).await;
+            tokio::time::sleep(SCRUB_CHECK_INTERVAL).await;
         }
     }
 
-    pub(crate) fn order<T>(&self, payload: T, job: Option<JobId>) -> Envelope<T> {
+    pub(crate) fn envelope<T>(&self, payload: T, job: Option<JobId>) -> Envelope<T> {
         Envelope { inc: self.incarnation, term: self.term, job: job.map(|job| job.0), payload }
     }
 
     pub(crate) fn proposal(&self, commands: Vec<Command>) -> Proposal {
-        Proposal { incarnation: self.incarnation, office: Some(self.term), at: now(), commands }
+        Proposal { incarnation: self.incarnation, master_term: Some(self.term), at: now(), commands }
     }
 
     async fn append(&self, mut commands: Vec<Command>) -> Result<Committed, ProposeError> {
@@ -508,8 +509,8 @@ impl Office {
     /// Like [`Self::submit`], for a client's request. Proposals are serialized, so one that waited on the request
     /// threads, which clients can keep busy, would delay a takeover queued behind it.
     pub(crate) async fn submit_for_client(self: &Arc<Self>, command: Command) -> Result<Vec<Applied>, Failure> {
-        let office = Arc::clone(self);
-        MASTER.run(async move { office.submit(vec![command]).await }).await
+        let master_term = Arc::clone(self);
+        MASTER_POOL.run(async move { master_term.submit(vec![command]).await }).await
     }
 
     /// Like [`Self::submit`], but also returns the entry's position in the Raft log.

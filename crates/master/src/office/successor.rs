@@ -4,19 +4,23 @@ use std::time::Duration;
 
 use model::{Node, NodeId, State};
 
-use super::Office;
+use super::MasterTerm;
 
 /// How often a master in maintenance checks whether it can hand over.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay after a failed attempt, each of which takes the master IP down.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-impl Office {
+impl MasterTerm {
     /// Returns the best other node that can be master now, preferring nodes in service, then voters.
     pub fn successor(&self, state: &State) -> Option<NodeId> {
         let voters = self.log().status().voters;
         let is_able = |(id, node): &(&NodeId, &Node)| {
-            **id != self.member.id && node.may_be_master() && !node.dead && !node.stopping && self.desk.is_served(**id)
+            **id != self.member.id
+                && node.may_be_master()
+                && !node.dead
+                && !node.stopping
+                && self.lease_server.has_lease(**id)
         };
         let able = state.nodes.iter().filter(is_able);
         able.min_by_key(|(id, node)| (node.why_unavailable().is_some(), !voters.contains(id))).map(|(id, _)| *id)
@@ -28,7 +32,7 @@ impl Office {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let (state, own) = (self.member.state(), self.member.id);
             let in_maintenance = |id| state.nodes.get(&id).is_some_and(|node| node.maintenance.is_some());
-            if !in_maintenance(own) || is_being_emptied(&state, own) {
+            if !in_maintenance(own) || is_being_evacuated(&state, own) {
                 continue;
             }
             if let Some(next) = self.successor(&state).filter(|next| !in_maintenance(*next))
@@ -42,7 +46,7 @@ impl Office {
 }
 
 /// Returns whether an unfinished job evacuates an instance from `node`.
-fn is_being_emptied(state: &State, node: NodeId) -> bool {
+fn is_being_evacuated(state: &State, node: NodeId) -> bool {
     let name = state.node_name(node);
     let mut ops = state.jobs.values().filter(|job| !job.status.is_final()).flat_map(|job| &job.ops);
     ops.any(|op| op.input["OP_ID"] == "OP_INSTANCE_EVACUATE" && op.input["node_name"] == name.as_str())

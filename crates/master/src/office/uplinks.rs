@@ -12,7 +12,7 @@ use protocol::op::InstanceMigrate;
 use protocol::{Failure, Opcode};
 use rpc::Lane;
 
-use super::Office;
+use super::MasterTerm;
 
 /// Path of the request that asks a node which of the given nodes it reaches on the primary network.
 pub const UPLINK_PATH: &str = "/uplink";
@@ -25,20 +25,20 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
 const USER: &str = "uplink";
 
 /// Returns the nodes among `nodes` that answer at their primary address.
-pub async fn reached(member: &Member, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+pub async fn reachable_nodes(member: &Member, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let probe = |node: NodeId| async move {
         member.client.answers_at(node.0, member.address_of(node)?, PROBE_TIMEOUT).await.then_some(node)
     };
     join_all(nodes.into_iter().filter(|node| *node != member.id).map(probe)).await.into_iter().flatten().collect()
 }
 
-impl Office {
+impl MasterTerm {
     /// Moves guests and the master role off a server that is reachable only on the secondary network.
     pub(super) async fn watch_uplinks(&self) {
         let mut uplinks = Uplinks::default();
         loop {
             // A large cluster has long leases; probe no more often than they are renewed.
-            tokio::time::sleep(PROBE_INTERVAL.max(self.desk.times().renew)).await;
+            tokio::time::sleep(PROBE_INTERVAL.max(self.lease_server.times().renew)).await;
             let probes = self.probe_uplinks().await;
             let state = self.member.state();
             let moves = uplinks.step(boottime(), &probes, &state);
@@ -55,13 +55,14 @@ impl Office {
 
     async fn probe_uplinks(&self) -> Probes {
         let (member, state) = (&*self.member, self.member.state());
-        let has_two = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.secondary_ip != node.primary_ip);
-        if !has_two(&member.id) {
+        let has_two_networks =
+            |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.secondary_ip != node.primary_ip);
+        if !has_two_networks(&member.id) {
             return Probes::new();
         }
         let live: BTreeSet<NodeId> = state.nodes.keys().copied().filter(|id| state.live(*id).is_some()).collect();
-        let own = reached(member, live.clone()).await;
-        let voters = member.letter(self.log().status().voters);
+        let own = reachable_nodes(member, live.clone()).await;
+        let voters = member.envelope(self.log().status().voters);
         let ask = |node: NodeId| {
             let voters = &voters;
             async move {
@@ -70,7 +71,7 @@ impl Office {
                 Some((node, seen.await.ok()?))
             }
         };
-        let others = live.difference(&own).copied().filter(|id| *id != member.id && has_two(id));
+        let others = live.difference(&own).copied().filter(|id| *id != member.id && has_two_networks(id));
         let mut probes: Probes = join_all(others.map(ask)).await.into_iter().flatten().collect();
         probes.insert(member.id, own);
         probes

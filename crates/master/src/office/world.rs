@@ -9,13 +9,13 @@ use async_trait::async_trait;
 use consensus::NodeInfo;
 use ha_controller::{Master, Votes};
 use jobs::World;
-use model::{Applied, Command, JobId, Life, NodeId, Secret, State, Timestamp, Uuid};
+use model::{Applied, Command, Generation, JobId, NodeId, Secret, State, Timestamp, Uuid};
 use protocol::Failure;
 use protocol::agent::{Call, Problem, Reply};
 use rpc::JoinToken;
 use tokio::time::Instant;
 
-use super::{MEMBERSHIP, Office};
+use super::{MEMBERSHIP_TIMEOUT, MasterTerm};
 
 /// Delay before a node that has joined is called again.
 const JOIN_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -35,7 +35,7 @@ fn command_name(command: &Command) -> &'static str {
 }
 
 #[async_trait]
-impl World for Office {
+impl World for MasterTerm {
     fn state(&self) -> Arc<State> {
         self.member.state()
     }
@@ -56,23 +56,23 @@ impl World for Office {
     }
 
     async fn propose(&self, commands: Vec<Command>) -> Result<Vec<Applied>, jobs::ProposeError> {
-        let folder = self.member.config.fault_points.as_ref();
+        let dir = self.member.config.fault_points.as_ref();
         let name = commands.first().map_or("nothing", command_name);
-        agent::fault::point(folder, || format!("master.{name}.before")).await;
+        agent::fault::point(dir, || format!("master.{name}.before")).await;
         let outcome = self.propose_now(commands).await;
-        agent::fault::point(folder, || format!("master.{name}.after")).await;
+        agent::fault::point(dir, || format!("master.{name}.after")).await;
         outcome
     }
 
     async fn call(&self, node: NodeId, call: Call, job: JobId, deadline: Duration) -> Result<Reply, jobs::CallError> {
-        let folder = self.member.config.fault_points.as_ref();
+        let dir = self.member.config.fault_points.as_ref();
         let name = call.name();
-        agent::fault::point(folder, || format!("master.{name}.before")).await;
+        agent::fault::point(dir, || format!("master.{name}.before")).await;
         let outcome = match self.member.address_of(node) {
-            Some(address) => self.member.ask(node, address, self.order(call, Some(job)), deadline).await,
+            Some(address) => self.member.ask(node, address, self.envelope(call, Some(job)), deadline).await,
             None => Err(jobs::CallError::Unreachable("it is no longer in the cluster".into())),
         };
-        agent::fault::point(folder, || format!("master.{name}.after")).await;
+        agent::fault::point(dir, || format!("master.{name}.after")).await;
         outcome
     }
 
@@ -83,27 +83,27 @@ impl World for Office {
         let info = NodeInfo { address: address.to_string() };
         // The node needs the keys before it can become a voter that the cluster depends on. It opens its port shortly
         // after joining, hence the retries.
-        let deadline = Instant::now() + MEMBERSHIP;
+        let deadline = Instant::now() + MEMBERSHIP_TIMEOUT;
         while let Err(why) = self.send_keys(node).await {
             if Instant::now() >= deadline {
                 return Err(why);
             }
             tokio::time::sleep(JOIN_RETRY_DELAY).await;
         }
-        self.log().add_learner(node, info, MEMBERSHIP).await.map_err(|error| crate::chain(&error))
+        self.log().add_learner(node, info, MEMBERSHIP_TIMEOUT).await.map_err(|error| crate::chain(&error))
     }
 
     async fn expel(&self, node: NodeId, address: Ipv4Addr) -> Result<Option<String>, String> {
         let mut statuses = self.log().watch_status();
         // `watch_members` removes the node, because the state no longer has it.
         let gone = statuses.wait_for(|status| !status.members.contains_key(&node));
-        match tokio::time::timeout(MEMBERSHIP, gone).await {
+        match tokio::time::timeout(MEMBERSHIP_TIMEOUT, gone).await {
             Ok(Ok(_)) => {}
             Ok(Err(_)) => return Err("the Raft log was closed".into()),
-            Err(_) => return Err(format!("it is still a member after {} s", MEMBERSHIP.as_secs())),
+            Err(_) => return Err(format!("it is still a member after {} s", MEMBERSHIP_TIMEOUT.as_secs())),
         }
         let address = SocketAddr::from((address, self.member.config.node_port));
-        match self.member.ask(node, address, self.order(Call::Leave, None), Duration::from_secs(5)).await {
+        match self.member.ask(node, address, self.envelope(Call::Leave, None), Duration::from_secs(5)).await {
             Ok(_) => Ok(None),
             Err(jobs::CallError::Failed(failure)) => Ok(Some(failure.text)),
             Err(jobs::CallError::Unreachable(why)) => Ok(Some(why)),
@@ -120,7 +120,8 @@ impl World for Office {
     }
 
     fn quorum(&self) -> jobs::Quorum {
-        let unleased = self.member.state().nodes.keys().copied().filter(|id| !self.desk.is_served(*id)).collect();
+        let unleased =
+            self.member.state().nodes.keys().copied().filter(|id| !self.lease_server.has_lease(*id)).collect();
         jobs::Quorum { voters: self.log().status().voters.iter().copied().collect(), unleased }
     }
 
@@ -181,7 +182,7 @@ impl World for Office {
 
     async fn answers(&self, address: Ipv4Addr, port: u16) -> bool {
         let connect = tokio::net::TcpStream::connect((address, port));
-        matches!(tokio::time::timeout(crate::lookup::PROBE, connect).await, Ok(Ok(_)))
+        matches!(tokio::time::timeout(crate::lookup::ADDRESS_PROBE_TIMEOUT, connect).await, Ok(Ok(_)))
     }
 
     async fn is_at(&self, node: NodeId, address: Ipv4Addr) -> bool {
@@ -189,7 +190,7 @@ impl World for Office {
         let address = SocketAddr::from((address, member.config.node_port));
         // Use a new client, so that no existing connection to another address can answer instead.
         let client = rpc::Client::new(Arc::clone(&member.identity));
-        let ping = self.order(Call::Ping, None);
+        let ping = self.envelope(Call::Ping, None);
         let answer: Result<serde_json::Value, _> =
             client.call_json(node.0, address, rpc::Lane::Control, agent::AGENT_PATH, &ping, timeout).await;
         answer.is_ok()
@@ -197,8 +198,8 @@ impl World for Office {
 
     fn new_token(&self) -> Result<(String, String), String> {
         let token = JoinToken::generate(self.member.identity.ca_fingerprint()).map_err(|error| crate::chain(&error))?;
-        let word = self.member.encrypt(&token.to_string()).map_err(|failure| failure.text)?;
-        Ok((word, token.secret.digest().to_string()))
+        let encrypted = self.member.encrypt(&token.to_string()).map_err(|failure| failure.text)?;
+        Ok((encrypted, token.secret.digest().to_string()))
     }
 
     fn now(&self) -> Timestamp {
@@ -215,24 +216,24 @@ impl World for Office {
 }
 
 #[async_trait]
-impl Master for Office {
+impl Master for MasterTerm {
     async fn ask(&self, node: NodeId, call: Call, within: Duration) -> Result<Reply, jobs::CallError> {
         match self.member.address_of(node) {
-            Some(address) => self.member.ask(node, address, self.order(call, None), within).await,
+            Some(address) => self.member.ask(node, address, self.envelope(call, None), within).await,
             None => Err(jobs::CallError::Unreachable("it is no longer in the cluster".into())),
         }
     }
 
-    async fn pardon(&self, node: NodeId, life: Life) {
-        self.desk.pardon(node, life).await;
+    async fn cancel_expiry(&self, node: NodeId, generation: Generation) {
+        self.lease_server.cancel_expiry(node, generation).await;
     }
 
-    fn is_served(&self, node: NodeId) -> bool {
-        self.desk.is_served(node)
+    fn has_lease(&self, node: NodeId) -> bool {
+        self.lease_server.has_lease(node)
     }
 
     fn is_awaited(&self, node: NodeId) -> bool {
-        self.desk.is_awaited(node)
+        self.lease_server.is_awaited(node)
     }
 
     fn votes(&self) -> Votes {

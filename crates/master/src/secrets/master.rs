@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use agent::KeySet;
 use model::secret::{Ciphertext, digest, was_exposed};
-use model::{Command, Keys, Level, Life, Node, NodeId, Secret, State, Uuid};
+use model::{Command, Generation, Keys, Level, Node, NodeId, Secret, State, Uuid};
 use protocol::Failure;
 use rpc::Lane;
 use tokio::time::Instant;
 
-use crate::office::Office;
+use crate::office::MasterTerm;
 
 /// Path on the node port. The request carries a [`KeySet`].
 pub const KEYS_PATH: &str = "/keys";
@@ -45,18 +45,18 @@ fn replacements(state: &State, keys: &KeySet, key: Uuid) -> Result<BTreeMap<u64,
     Ok(batch)
 }
 
-impl Office {
+impl MasterTerm {
     /// Sends a node the keys that it may have.
     pub(crate) async fn send_keys(&self, id: NodeId) -> Result<(), String> {
         let (member, state) = (&self.member, self.member.state());
         let Some((_, node)) = recipients(&state, member.id).find(|(it, _)| *it == id) else { return Ok(()) };
-        let keys = member.home.keyring.keys();
+        let keys = member.state_dir.keyring.keys();
         if state.level < Level::FOURTH {
             return Ok(());
         }
         let keys = if node.master_candidate { KeySet::clone(&keys) } else { keys.without_encryption() };
-        let (order, address) = (self.order(keys, None), member.address_of(id).ok_or("it is not in the cluster")?);
-        let sent = member.client.call_json(id.0, address, Lane::Control, KEYS_PATH, &order, STORE_TIMEOUT).await;
+        let (request, address) = (self.envelope(keys, None), member.address_of(id).ok_or("it is not in the cluster")?);
+        let sent = member.client.call_json(id.0, address, Lane::Control, KEYS_PATH, &request, STORE_TIMEOUT).await;
         sent.map_err(|error| crate::chain(&error))
     }
 
@@ -94,9 +94,9 @@ impl Office {
     /// See [`jobs::World::reencrypt`].
     pub(crate) async fn encrypt_state(&self) -> Result<(), Failure> {
         loop {
-            let (state, keys) = (self.member.state(), self.member.home.keyring.keys());
+            let (state, keys) = (self.member.state(), self.member.state_dir.keyring.keys());
             let Some(key) = state.keys.as_ref().map(|keys| keys.encryption) else { return Ok(()) };
-            let batch = rpc::aside(move || replacements(&state, &keys, key)).await?;
+            let batch = rpc::offload(move || replacements(&state, &keys, key)).await?;
             if batch.is_empty() {
                 return Ok(());
             }
@@ -127,20 +127,23 @@ impl Office {
     /// Keeps the servers supplied with keys, and finishes what an earlier master has begun. Runs for the whole term.
     pub(crate) async fn maintain_keys(&self) {
         let mut views = self.log().watch_configuration();
-        let mut sent: BTreeMap<NodeId, (Life, bool, Instant)> = BTreeMap::new();
+        let mut sent: BTreeMap<NodeId, (Generation, bool, Instant)> = BTreeMap::new();
         let mut is_encrypted = false;
         loop {
             let state = Arc::clone(&views.borrow_and_update().state);
             if state.level >= Level::FOURTH {
                 let is_due = |(id, node): &(NodeId, &Node)| {
                     !node.dead
-                        && sent.get(id).is_none_or(|(life, was_candidate, at)| {
-                            (*life, *was_candidate) != (node.life, node.master_candidate)
+                        && sent.get(id).is_none_or(|(generation, was_candidate, at)| {
+                            (*generation, *was_candidate) != (node.generation, node.master_candidate)
                                 || at.elapsed() > RESEND_INTERVAL
                         })
                 };
                 let due = recipients(&state, self.member.id).filter(is_due).map(|(id, node)| async move {
-                    self.send_keys(id).await.ok().map(|()| (id, (node.life, node.master_candidate, Instant::now())))
+                    self.send_keys(id)
+                        .await
+                        .ok()
+                        .map(|()| (id, (node.generation, node.master_candidate, Instant::now())))
                 });
                 let done = futures::future::join_all(due).await;
                 sent.extend(done.into_iter().flatten());
@@ -185,7 +188,7 @@ impl Office {
         let checkpoints = self.log().watch_checkpoint();
         let Some(checkpoint) = checkpoints.borrow().clone() else { return Ok(false) };
         let (index, signer) = (checkpoint.index, Arc::clone(&self.member.signer));
-        let signature = rpc::aside(move || consensus::sign_snapshot(&*signer, &checkpoint)).await;
+        let signature = rpc::offload(move || consensus::sign_snapshot(&*signer, &checkpoint)).await;
         let signature = signature.ok_or_else(|| Failure::failed("the key of the CA can't be used"))?;
         self.submit(vec![Command::SignSnapshot { index, signature }]).await?;
         Ok(checkpoints.borrow().as_ref().is_some_and(|it| it.index == index))

@@ -4,7 +4,7 @@ use model::secret::was_exposed;
 use model::{Level, State};
 use protocol::agent::Problem;
 
-use crate::office::Office;
+use crate::office::MasterTerm;
 
 fn warning(node: Option<String>, text: String) -> Problem {
     let (code, kind) = if node.is_some() { ("ENODESECRET", "node") } else { ("ECLUSTERSECRET", "cluster") };
@@ -46,7 +46,7 @@ fn exposed(state: &State) -> Vec<Problem> {
     problems
 }
 
-impl Office {
+impl MasterTerm {
     /// Reports secrets that still need replacing, and servers that lack their keys.
     pub(crate) async fn check_secrets(&self) -> Vec<Problem> {
         let state = self.member.state();

@@ -15,12 +15,12 @@ use consensus::{Checkpoint, StateFault, StateHash};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use model::limits::SNAPSHOT_SIZE;
-use model::{Command, Happening, Level, NodeId, State};
+use model::{Command, HistoryEvent, Level, NodeId, State};
 use protocol::Failure;
 use rpc::{Fault, FaultKind, Lane};
 
 use crate::ControlPlane;
-use crate::office::Office;
+use crate::office::MasterTerm;
 
 /// Path on the node port. The request is the index of a checkpoint, and the response the state at that index.
 pub const STATE_PATH: &str = "/state";
@@ -94,7 +94,7 @@ async fn majority_at(member: &Member, index: u64) -> Option<Checkpoint> {
 async fn repair(control: &ControlPlane, majority: &Checkpoint) -> Result<(), String> {
     let member = &*control.member;
     // The fault ends this node's master term. Wait for that: its jobs must not see the state being replaced.
-    drop(control.office.subscribe().wait_for(Option::is_none).await);
+    drop(control.master_term.subscribe().wait_for(Option::is_none).await);
     let mut failures = Vec::new();
     for node in member.log.status().voters.into_iter().filter(|node| *node != member.id) {
         let name = member.state().node_name(node);
@@ -116,7 +116,7 @@ async fn repair(control: &ControlPlane, majority: &Checkpoint) -> Result<(), Str
 /// Fetches the state at a checkpoint from a member, and accepts it only if it has the majority's hash.
 async fn fetch(member: &Member, node: NodeId, majority: &Checkpoint) -> Result<State, String> {
     let json = download(member, node, majority.index).await?;
-    let parsed = rpc::aside(move || {
+    let parsed = rpc::offload(move || {
         let state: State = serde_json::from_slice(&json)?;
         StateHash::of(&state).map(|hash| (state, hash))
     });
@@ -132,11 +132,11 @@ async fn download(member: &Member, node: NodeId, index: u64) -> Result<Vec<u8>, 
         answer.map_err(|error| crate::chain(&error))
     };
     if member.state().level < Level::FOURTH {
-        return Ok(call(STATE_PATH, rpc::server::to_json(&member.letter(index))).await?.into());
+        return Ok(call(STATE_PATH, rpc::server::to_json(&member.envelope(index))).await?.into());
     }
     let mut json = Vec::new();
     loop {
-        let piece = call(STATE_PIECE_PATH, rpc::server::to_json(&member.letter((index, json.len())))).await?;
+        let piece = call(STATE_PIECE_PATH, rpc::server::to_json(&member.envelope((index, json.len())))).await?;
         json.extend_from_slice(&piece);
         SNAPSHOT_SIZE.check(json.len()).map_err(|limit| format!("its state {limit}"))?;
         if piece.len() < PIECE_SIZE {
@@ -155,10 +155,10 @@ pub async fn supply_piece(member: &Member, (index, offset): (u64, usize)) -> Res
 pub async fn supply(member: &Member, index: u64) -> Result<Bytes, Fault> {
     let view = member.log.watch_checkpoint().borrow().clone().filter(|view| view.index == index);
     let view = view.ok_or_else(|| Fault::new(FaultKind::Conflict, format!("it has no checkpoint at index {index}")))?;
-    rpc::aside(move || rpc::server::to_json(&view.state)).await
+    rpc::offload(move || rpc::server::to_json(&view.state)).await
 }
 
-impl Office {
+impl MasterTerm {
     /// Appends checkpoints periodically, except in an idle cluster whose states agree.
     pub(crate) async fn compare_states_periodically(&self) {
         let mut agreed_at = None;
@@ -184,9 +184,10 @@ impl Office {
         let reports = report::collect(&self.member, index).await;
         let state = self.member.state();
         let repair = |(node, report): (&NodeId, &Result<report::Report, String>)| {
-            Some(Happening::StateRepaired { node: *node, index: report.as_ref().ok()?.repaired? })
+            Some(HistoryEvent::StateRepaired { node: *node, index: report.as_ref().ok()?.repaired? })
         };
-        let is_new = |what: &Happening| what.since() <= state.level && state.history.iter().all(|it| it.what != *what);
+        let is_new =
+            |what: &HistoryEvent| what.since() <= state.level && state.history.iter().all(|it| it.what != *what);
         let notes = reports.iter().filter_map(repair).filter(is_new).map(|what| Command::Note(Box::new(what)));
         let notes: Vec<Command> = notes.collect();
         if !notes.is_empty() {

@@ -9,7 +9,7 @@ use protocol::{ErrorCode, Failure};
 use rpc::{Fault, FaultKind, Lane};
 
 use super::status::status;
-use crate::office::Office;
+use crate::office::MasterTerm;
 
 /// Path on the node port. The request is the level with which the member must stamp its store.
 pub const STAMP_PATH: &str = "/stamp";
@@ -27,12 +27,12 @@ async fn ask_to_stamp(member: &Member, node: NodeId, level: Level) -> Result<(),
         return stamp(member, level).await.map_err(|fault| fault.message);
     }
     let address = member.address_of(node).ok_or("it is not in the cluster")?;
-    let request = member.letter(level);
+    let request = member.envelope(level);
     let answer = member.client.call_json(node.0, address, Lane::Control, STAMP_PATH, &request, STAMP_TIMEOUT).await;
     answer.map_err(|error| crate::chain(&error))
 }
 
-impl Office {
+impl MasterTerm {
     /// Raises the feature level to the one that all members support, and returns it. Safe to repeat after any failure.
     pub(crate) async fn finish_upgrade(&self) -> Result<Level, Failure> {
         let member = &*self.member;

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn every_node_has_to_be_there_with_the_newest_version_and_the_same_state() {
+    fn every_node_must_answer_with_the_newest_version_and_the_same_state() {
         for (nodes, target, expected) in [
             ("aaaa", 2, vec![]),
             ("1111", 1, vec![]),

@@ -12,10 +12,10 @@ pub(super) const SLOTS: [u64; 2] = [512 << 10, 576 << 10];
 
 const MAGIC: [u8; 8] = *b"CARDACTV";
 const VERSION: u32 = 1;
-const CHECKSUM_AT: usize = 8;
-const HEAD: usize = 40;
+const CHECKSUM_OFFSET: usize = 8;
+const HEADER_LEN: usize = 40;
 /// Number of extents that fit in a page.
-const MOST: usize = (PAGE - HEAD) / 4;
+const MAX_EXTENTS: usize = (PAGE - HEADER_LEN) / 4;
 /// Extent count that means "every extent may be active".
 const ANYWHERE: u32 = u32::MAX;
 
@@ -23,7 +23,8 @@ const ANYWHERE: u32 = u32::MAX;
 pub(super) fn encode(activity: &Activity, generation: u64) -> Vec<u8> {
     let small =
         |active: &BTreeSet<u64>| active.iter().map(|number| u32::try_from(*number)).collect::<Result<Vec<_>, _>>();
-    let extents = activity.active.as_ref().and_then(|active| small(active).ok()).filter(|list| list.len() <= MOST);
+    let extents =
+        activity.active.as_ref().and_then(|active| small(active).ok()).filter(|list| list.len() <= MAX_EXTENTS);
     let mut page = Vec::with_capacity(PAGE);
     page.put_slice(&MAGIC);
     page.put_u32_le(0); // the checksum
@@ -32,11 +33,11 @@ pub(super) fn encode(activity: &Activity, generation: u64) -> Vec<u8> {
     page.put_u64_le(activity.extent);
     page.put_u32_le(extents.as_ref().map_or(ANYWHERE, |list| list.len() as u32));
     page.put_u32_le(0);
-    debug_assert_eq!(page.len(), HEAD);
+    debug_assert_eq!(page.len(), HEADER_LEN);
     extents.iter().flatten().for_each(|number| page.put_u32_le(*number));
     page.resize(PAGE, 0);
     let checksum = crc32c::crc32c(&page);
-    page[CHECKSUM_AT..CHECKSUM_AT + 4].copy_from_slice(&checksum.to_le_bytes());
+    page[CHECKSUM_OFFSET..CHECKSUM_OFFSET + 4].copy_from_slice(&checksum.to_le_bytes());
     page
 }
 
@@ -45,7 +46,7 @@ pub(super) fn decode(page: &[u8]) -> Option<(u64, Activity)> {
     if page.len() != PAGE || !page.starts_with(&MAGIC) {
         return None;
     }
-    let (before, mut rest) = page.split_at(CHECKSUM_AT);
+    let (before, mut rest) = page.split_at(CHECKSUM_OFFSET);
     let expected = rest.get_u32_le();
     let found = crc32c::crc32c_append(crc32c::crc32c_append(crc32c::crc32c(before), &[0; 4]), rest);
     if found != expected || rest.get_u32_le() != VERSION {
@@ -59,7 +60,7 @@ pub(super) fn decode(page: &[u8]) -> Option<(u64, Activity)> {
     if count == ANYWHERE {
         return Some((generation, Activity::anywhere(extent)));
     }
-    let active = (count as usize <= MOST).then(|| (0..count).map(|_| u64::from(rest.get_u32_le())).collect())?;
+    let active = (count as usize <= MAX_EXTENTS).then(|| (0..count).map(|_| u64::from(rest.get_u32_le())).collect())?;
     Some((generation, Activity { extent, active: Some(active) }))
 }
 
@@ -71,13 +72,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_stored_is_loaded(active: BTreeSet<u32>, extent in 1u64.., generation: u64) {
+        fn encoding_round_trips(active: BTreeSet<u32>, extent in 1u64.., generation: u64) {
             let activity = Activity { extent, active: Some(active.into_iter().map(u64::from).collect()) };
             prop_assert_eq!(decode(&encode(&activity, generation)), Some((generation, activity)));
         }
 
         #[test]
-        fn a_damaged_page_is_nothing(active: BTreeSet<u32>, at in 0..PAGE, change in 1u8..) {
+        fn a_damaged_page_is_rejected(active: BTreeSet<u32>, at in 0..PAGE, change in 1u8..) {
             let activity = Activity { extent: 4096, active: Some(active.into_iter().map(u64::from).collect()) };
             let mut page = encode(&activity, 7);
             page[at] ^= change;
@@ -87,9 +88,9 @@ mod tests {
 
     fn sealed(mut page: Vec<u8>) -> Vec<u8> {
         page.resize(PAGE, 0);
-        page[CHECKSUM_AT..CHECKSUM_AT + 4].fill(0);
+        page[CHECKSUM_OFFSET..CHECKSUM_OFFSET + 4].fill(0);
         let checksum = crc32c::crc32c(&page);
-        page[CHECKSUM_AT..CHECKSUM_AT + 4].copy_from_slice(&checksum.to_le_bytes());
+        page[CHECKSUM_OFFSET..CHECKSUM_OFFSET + 4].copy_from_slice(&checksum.to_le_bytes());
         page
     }
 
@@ -110,10 +111,11 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_room_is_anywhere() {
-        let told = |active: BTreeSet<u64>| decode(&encode(&Activity { extent: 1, active: Some(active) }, 1)).unwrap().1;
-        assert_eq!(told((0..MOST as u64).collect()).active.unwrap().len(), MOST);
-        assert_eq!(told((0..=MOST as u64).collect()), Activity::anywhere(1));
-        assert_eq!(told([1 << 32].into()), Activity::anywhere(1));
+    fn an_oversized_log_marks_all_extents_active() {
+        let round_trip =
+            |active: BTreeSet<u64>| decode(&encode(&Activity { extent: 1, active: Some(active) }, 1)).unwrap().1;
+        assert_eq!(round_trip((0..MAX_EXTENTS as u64).collect()).active.unwrap().len(), MAX_EXTENTS);
+        assert_eq!(round_trip((0..=MAX_EXTENTS as u64).collect()), Activity::anywhere(1));
+        assert_eq!(round_trip([1 << 32].into()), Activity::anywhere(1));
     }
 }

@@ -25,7 +25,7 @@ use model::{DiskId, Epoch, MAX_REPLICAS, ReplicaId, Uuid, Version};
 
 use super::error::BackingError;
 use super::layout::take16;
-use super::{invalid, medium, sys};
+use super::{data, invalid, sys};
 use crate::engine::{BLOCK, Bitmap, BootChange, BootRecord, MarkRecord, Session, WindowEntry};
 use crate::wire::Range;
 
@@ -40,18 +40,18 @@ const MARKS: u64 = CELLS + 3 * CELL as u64;
 const WINDOW: u64 = 4096;
 const BITMAPS: u64 = 1 << 40;
 /// Maximum bytes per read or write.
-const PIECE: u64 = 64 << 10;
+const CHUNK_SIZE: u64 = 64 << 10;
 
 /// The directory of the boot-scoped files, and the current boot ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BootPlace {
+pub struct BootLocation {
     /// A directory on a tmpfs, such as one in `/run`.
     pub directory: PathBuf,
     /// The kernel's boot id.
     pub boot: Uuid,
 }
 
-impl BootPlace {
+impl BootLocation {
     /// Returns the location in `directory` for the current boot.
     pub fn of_this_boot(directory: impl Into<PathBuf>) -> Result<Self, BackingError> {
         let path = Path::new("/proc/sys/kernel/random/boot_id");
@@ -75,7 +75,7 @@ impl BootPlace {
 
     /// Removes the file of a replica that is not open. A missing file is not an error.
     pub fn remove(&self, rid: ReplicaId) -> Result<(), BackingError> {
-        medium::remove(&self.file(rid))
+        data::remove(&self.file(rid))
     }
 }
 
@@ -90,7 +90,7 @@ impl BootFile {
     /// Opens the file and loads its record if it is from this boot; otherwise creates an empty file. The caller must
     /// hold the lock on the replica's data.
     pub(super) fn open(
-        place: &BootPlace,
+        place: &BootLocation,
         disk: DiskId,
         rid: ReplicaId,
     ) -> Result<(Self, Option<BootRecord>), BackingError> {
@@ -119,12 +119,12 @@ impl BootFile {
             Err(source) => return Err(failed("open")(source)),
         }
         // Create and rename, so that a crash here cannot leave a partial identity.
-        let fresh = path.with_extension("boot.new");
+        let temp_path = path.with_extension("boot.new");
         let make = || {
             let mut options = OpenOptions::new();
-            let file = options.read(true).write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;
+            let file = options.read(true).write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
             file.write_all_at(&identity, 0)?;
-            std::fs::rename(&fresh, &path)?;
+            std::fs::rename(&temp_path, &path)?;
             Ok(file)
         };
         let file = make().map_err(failed("make"))?;
@@ -143,7 +143,7 @@ impl BootFile {
 
     /// Declares the slot's bitmap complete for replica `rid` from version `since` on. A bitmap that is filled in
     /// several steps gets its owner last, so that a crash in between leaves no bitmap rather than an incomplete one.
-    pub fn own_marks(&self, slot: u8, rid: ReplicaId, since: Version) -> Result<(), BackingError> {
+    pub fn set_marks_owner(&self, slot: u8, rid: ReplicaId, since: Version) -> Result<(), BackingError> {
         let put = |at| self.put_owner(at, rid, since);
         marks_cell(slot).and_then(put).map_err(|source| BackingError::io("write", &self.path, source))
     }
@@ -176,13 +176,13 @@ impl BootFile {
                 let at = marks_cell(*slot)?;
                 // Clear the owner first, so that the old bits are never attributed to the new owner.
                 self.clear(at)?;
-                self.empty(*slot)?;
+                self.clear_bitmap(*slot)?;
                 match owner {
                     Some((rid, since)) => self.put_owner(at, *rid, *since),
                     None => Ok(()),
                 }
             }
-            BootChange::Bits(slot, range, set) => self.bits(*slot, *range, *set),
+            BootChange::Bits(slot, range, set) => self.update_bits(*slot, *range, *set),
         }
     }
 
@@ -199,10 +199,10 @@ impl BootFile {
             let mut cell = cell.as_slice();
             record.applied = Some((take_session(&mut cell), cell.get_u64_le()));
         }
-        self.each_piece(WINDOW, BITMAPS, |at, piece| {
-            for (number, raw) in piece.chunks_exact(CELL).enumerate() {
+        self.for_each_chunk(WINDOW, BITMAPS, |at, chunk| {
+            for (number, raw) in chunk.chunks_exact(CELL).enumerate() {
                 let place = (at - WINDOW) / CELL as u64 + number as u64;
-                if let Some(mut cell) = open_cell(raw)? {
+                if let Some(mut cell) = decode_cell(raw)? {
                     let session = take_session(&mut cell);
                     let seq = cell.get_u64_le();
                     let range = Range::new(cell.get_u64_le(), cell.get_u64_le());
@@ -226,8 +226,8 @@ impl BootFile {
     fn bitmap(&self, slot: u8) -> io::Result<Bitmap> {
         let mut bits = Bitmap::default();
         let start = bitmap_start(slot);
-        self.each_piece(start, start + BITMAPS, |at, piece| {
-            for (number, byte) in piece.iter().enumerate().filter(|(_, byte)| **byte != 0) {
+        self.for_each_chunk(start, start + BITMAPS, |at, chunk| {
+            for (number, byte) in chunk.iter().enumerate().filter(|(_, byte)| **byte != 0) {
                 let first = (at - start + number as u64) * 8;
                 (0..8).filter(|bit| byte >> bit & 1 == 1).for_each(|bit| {
                     bits.set(Range::new((first + bit) * BLOCK, BLOCK));
@@ -239,36 +239,36 @@ impl BootFile {
     }
 
     /// Sets or clears the bits of the blocks that `range` touches.
-    fn bits(&self, slot: u8, range: Range, set: bool) -> io::Result<()> {
+    fn update_bits(&self, slot: u8, range: Range, set: bool) -> io::Result<()> {
         marks_cell(slot)?;
         let (first, end) = (range.offset / BLOCK, range.end().div_ceil(BLOCK));
         let start = bitmap_start(slot);
         let mut at = first / 8;
         while at * 8 < end {
-            let len = (end.div_ceil(8) - at).min(PIECE);
-            let mut piece = vec![0; len as usize];
-            self.fill(&mut piece, start + at)?;
-            for (number, byte) in piece.iter_mut().enumerate() {
+            let len = (end.div_ceil(8) - at).min(CHUNK_SIZE);
+            let mut chunk = vec![0; len as usize];
+            self.read_padded(&mut chunk, start + at)?;
+            for (number, byte) in chunk.iter_mut().enumerate() {
                 let base = (at + number as u64) * 8;
                 let mask =
                     (0..8).filter(|bit| (first..end).contains(&(base + bit))).fold(0, |mask, bit| mask | 1 << bit);
                 *byte = if set { *byte | mask } else { *byte & !mask };
             }
-            self.file.write_all_at(&piece, start + at)?;
+            self.file.write_all_at(&chunk, start + at)?;
             at += len;
         }
         Ok(())
     }
 
     /// Clears all bits of a slot.
-    fn empty(&self, slot: u8) -> io::Result<()> {
+    fn clear_bitmap(&self, slot: u8) -> io::Result<()> {
         let start = bitmap_start(slot);
         if sys::punch(&self.file, Range::new(start, BITMAPS))? {
             return Ok(());
         }
         let mut at = start;
         while let Some(run) = sys::next_data(&self.file, at, start + BITMAPS)? {
-            let len = run.len.min(PIECE);
+            let len = run.len.min(CHUNK_SIZE);
             self.file.write_all_at(&vec![0; len as usize], run.offset)?;
             at = run.offset + len.max(1);
         }
@@ -276,7 +276,7 @@ impl BootFile {
     }
 
     /// Reads up to `into.len()` bytes. Bytes past the end of the file are left as zeroes.
-    fn fill(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
+    fn read_padded(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
         let mut done = 0;
         while done < into.len() {
             match self.file.read_at(&mut into[done..], offset + done as u64)? {
@@ -288,14 +288,19 @@ impl BootFile {
     }
 
     /// Visits the allocated parts of `start..end` in cell-aligned chunks.
-    fn each_piece(&self, start: u64, end: u64, mut show: impl FnMut(u64, &[u8]) -> io::Result<()>) -> io::Result<()> {
+    fn for_each_chunk(
+        &self,
+        start: u64,
+        end: u64,
+        mut visit: impl FnMut(u64, &[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
         let mut at = start;
         while let Some(run) = sys::next_data(&self.file, at, end)? {
             let from = (run.offset - run.offset % CELL as u64).max(start);
-            let len = (run.end() - from).min(PIECE).next_multiple_of(CELL as u64);
-            let mut piece = vec![0; len as usize];
-            self.fill(&mut piece, from)?;
-            show(from, &piece)?;
+            let len = (run.end() - from).min(CHUNK_SIZE).next_multiple_of(CELL as u64);
+            let mut chunk = vec![0; len as usize];
+            self.read_padded(&mut chunk, from)?;
+            visit(from, &chunk)?;
             at = from + len;
         }
         Ok(())
@@ -319,8 +324,8 @@ impl BootFile {
     /// Reads a cell; `None` if it is empty.
     fn get(&self, at: u64) -> io::Result<Option<Vec<u8>>> {
         let mut raw = [0; CELL];
-        self.fill(&mut raw, at)?;
-        Ok(open_cell(&raw)?.map(<[u8]>::to_vec))
+        self.read_padded(&mut raw, at)?;
+        Ok(decode_cell(&raw)?.map(<[u8]>::to_vec))
     }
 }
 
@@ -351,7 +356,7 @@ fn bitmap_start(slot: u8) -> u64 {
 }
 
 /// Verifies a cell and returns its payload; `None` if it is empty.
-fn open_cell(raw: &[u8]) -> io::Result<Option<&[u8]>> {
+fn decode_cell(raw: &[u8]) -> io::Result<Option<&[u8]>> {
     if raw.iter().all(|byte| *byte == 0) {
         return Ok(None);
     }

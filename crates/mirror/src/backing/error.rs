@@ -100,7 +100,7 @@ pub enum BackingError {
     },
     /// The process is shutting down.
     #[error("the process is shutting down")]
-    Ending,
+    ShuttingDown,
 }
 
 impl BackingError {

@@ -17,7 +17,7 @@ pub(super) const VERSION: u32 = 1;
 const MAGIC: [u8; 8] = *b"CARDUME\0";
 /// Length of the header common to all versions: magic, version, length, generation, checksum.
 const ENVELOPE: usize = 32;
-const CHECKSUM_AT: usize = 24;
+const CHECKSUM_OFFSET: usize = 24;
 /// Length of the fixed part, which precedes the window.
 const FIXED: usize = 160;
 /// Number of window ranges that fit in a slot. A larger window is stored as one enclosing range, which is a safe
@@ -32,7 +32,7 @@ const CONSISTENT: u8 = 1 << 2;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Slot {
     /// No valid superblock: never written, torn, or corrupt.
-    Nothing,
+    Invalid,
     /// A valid superblock in an unknown format: its generation and a description of the format.
     Newer(u64, String),
     /// A valid superblock and its generation.
@@ -42,7 +42,7 @@ pub(super) enum Slot {
 impl Slot {
     pub fn generation(&self) -> Option<u64> {
         match self {
-            Slot::Nothing => None,
+            Slot::Invalid => None,
             Slot::Newer(generation, _) | Slot::Valid(generation, _) => Some(*generation),
         }
     }
@@ -96,22 +96,22 @@ pub(super) fn encode(superblock: &Superblock, generation: u64) -> Vec<u8> {
         out.put_u64_le(*len);
     }
     let checksum = checksum(&out);
-    out[CHECKSUM_AT..CHECKSUM_AT + 4].copy_from_slice(&checksum.to_le_bytes());
+    out[CHECKSUM_OFFSET..CHECKSUM_OFFSET + 4].copy_from_slice(&checksum.to_le_bytes());
     out
 }
 
 /// Decodes a slot.
 pub(super) fn decode(slot: &[u8]) -> Slot {
-    let Some(envelope) = slot.get(..ENVELOPE) else { return Slot::Nothing };
+    let Some(envelope) = slot.get(..ENVELOPE) else { return Slot::Invalid };
     let (magic, mut rest) = envelope.split_at(MAGIC.len());
     if magic != MAGIC {
-        return Slot::Nothing;
+        return Slot::Invalid;
     }
     let (version, len, generation, expected) =
         (rest.get_u32_le(), rest.get_u32_le() as usize, rest.get_u64_le(), rest.get_u32_le());
-    let Some(all) = slot.get(..len).filter(|all| all.len() >= ENVELOPE) else { return Slot::Nothing };
+    let Some(all) = slot.get(..len).filter(|all| all.len() >= ENVELOPE) else { return Slot::Invalid };
     if checksum(all) != expected {
-        return Slot::Nothing;
+        return Slot::Invalid;
     }
     if version != VERSION {
         return Slot::Newer(generation, version.to_string());
@@ -119,7 +119,7 @@ pub(super) fn decode(slot: &[u8]) -> Slot {
     match fields(&all[ENVELOPE..]) {
         Some(Ok(superblock)) => Slot::Valid(generation, Box::new(superblock)),
         Some(Err(features)) => Slot::Newer(generation, format!("{version} with features {features:#x}")),
-        None => Slot::Nothing,
+        None => Slot::Invalid,
     }
 }
 
@@ -178,8 +178,8 @@ pub(super) fn take16(raw: &mut &[u8]) -> [u8; 16] {
 
 /// Returns the CRC-32C of `all`, with the checksum field taken as zero.
 fn checksum(all: &[u8]) -> u32 {
-    let zeroed = crc32c::crc32c_append(crc32c::crc32c(&all[..CHECKSUM_AT]), &[0; 4]);
-    crc32c::crc32c_append(zeroed, &all[CHECKSUM_AT + 4..])
+    let zeroed = crc32c::crc32c_append(crc32c::crc32c(&all[..CHECKSUM_OFFSET]), &[0; 4]);
+    crc32c::crc32c_append(zeroed, &all[CHECKSUM_OFFSET + 4..])
 }
 
 #[cfg(test)]

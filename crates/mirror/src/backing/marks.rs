@@ -17,7 +17,7 @@ use super::sys::PAGE;
 use crate::engine::{Bitmap, MarkRecord};
 use crate::wire::Range;
 
-const HEAD_MAGIC: [u8; 8] = *b"CARDMRKS";
+const HEADER_MAGIC: [u8; 8] = *b"CARDMRKS";
 const PAGE_MAGIC: [u8; 4] = *b"CMPG";
 const VERSION: u32 = 1;
 
@@ -31,14 +31,14 @@ const MAX_GRAIN: u64 = 1 << 20;
 const WORDS: usize = 64;
 const PIECE_BLOCKS: u64 = WORDS as u64 * 64;
 const PIECE_LEN: usize = 8 + WORDS * 8;
-const PAGE_HEAD: usize = 24;
-const PIECES: usize = (PAGE - PAGE_HEAD) / PIECE_LEN;
+const PAGE_HEADER_LEN: usize = 24;
+const PIECES: usize = (PAGE - PAGE_HEADER_LEN) / PIECE_LEN;
 
 /// Encodes the header page and the bitmap pages, in file order.
 pub(super) fn encode(marks: &[(u8, MarkRecord)], store: u64) -> Vec<u8> {
     let mut pages = Vec::new();
     let mut head = Vec::with_capacity(PAGE);
-    head.put_slice(&HEAD_MAGIC);
+    head.put_slice(&HEADER_MAGIC);
     head.put_u32_le(0); // the checksum
     head.put_u32_le(VERSION);
     head.put_u64_le(store);
@@ -55,7 +55,7 @@ pub(super) fn encode(marks: &[(u8, MarkRecord)], store: u64) -> Vec<u8> {
         head.put_u64_le(record.since.v);
     }
     head.resize(PAGE, 0);
-    seal(&mut head, HEAD_MAGIC.len());
+    seal(&mut head, HEADER_MAGIC.len());
     head.extend_from_slice(&pages);
     head
 }
@@ -94,25 +94,25 @@ fn pieces(bits: &Bitmap) -> BTreeMap<u64, [u64; WORDS]> {
 
 /// A decoded, valid header page.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct Header {
     pub store: u64,
     /// Bytes per bit.
     grain: u64,
-    slots: Vec<SlotHead>,
+    slots: Vec<SlotHeader>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct SlotHead {
+struct SlotHeader {
     slot: u8,
     pages: u32,
     rid: ReplicaId,
     since: Version,
 }
 
-impl Head {
+impl Header {
     /// Parses a header page; `None` if it is invalid or of an unknown version.
     pub fn parse(page: &[u8]) -> Option<Self> {
-        let mut raw = open(page, &HEAD_MAGIC)?;
+        let mut raw = verify_page(page, &HEADER_MAGIC)?;
         if raw.get_u32_le() != VERSION {
             return None;
         }
@@ -126,7 +126,7 @@ impl Head {
             raw.advance(3);
             let pages = raw.get_u32_le();
             let rid = ReplicaId(Uuid::from_bytes(take16(&mut raw)));
-            SlotHead { slot, pages, rid, since: Version { n: raw.get_u64_le(), v: raw.get_u64_le() } }
+            SlotHeader { slot, pages, rid, since: Version { n: raw.get_u64_le(), v: raw.get_u64_le() } }
         });
         Some(Self { store, grain, slots: slots.collect() })
     }
@@ -157,7 +157,7 @@ impl Head {
 
     /// Adds a page's bits to `bits`; `None` if the page is corrupt or not the expected one.
     fn decode_page(&self, page: &[u8], slot: u8, number: u32, bits: &mut Bitmap) -> Option<()> {
-        let mut raw = open(page, &PAGE_MAGIC)?;
+        let mut raw = verify_page(page, &PAGE_MAGIC)?;
         if (raw.get_u64_le(), raw.get_u32_le(), raw.get_u8()) != (self.store, number, slot) {
             return None;
         }
@@ -187,7 +187,7 @@ fn seal(page: &mut [u8], at: usize) {
 }
 
 /// Verifies a page's length, magic and checksum, and returns what follows the checksum.
-fn open<'a>(page: &'a [u8], magic: &[u8]) -> Option<&'a [u8]> {
+fn verify_page<'a>(page: &'a [u8], magic: &[u8]) -> Option<&'a [u8]> {
     if page.len() != PAGE || !page.starts_with(magic) {
         return None;
     }

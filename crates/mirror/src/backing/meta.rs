@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use nix::fcntl::Flock;
 
+use super::data::{self, open_direct};
 use super::error::BackingError;
 use super::invalid;
 use super::layout::{self, MARKS, SLOT, Slot};
-use super::medium::{self, open_direct};
 use super::sys::{self, Aligned, PAGE};
 use super::{activity, marks};
 use crate::engine::{Activity, MarkRecord, Stored, Superblock};
@@ -36,13 +36,13 @@ pub(super) struct Meta {
 const EXTENT: u64 = 1 << 20;
 
 /// Returns the slot in which a generation is stored.
-fn place(generation: u64) -> usize {
+fn slot_index(generation: u64) -> usize {
     (generation & 1) as usize
 }
 
 impl Meta {
     /// Fails if there is a meta file.
-    pub fn absent(path: &Path) -> Result<(), BackingError> {
+    pub fn check_absent(path: &Path) -> Result<(), BackingError> {
         match std::fs::symlink_metadata(path) {
             Ok(_) => Err(BackingError::Exists { path: path.to_owned() }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -52,11 +52,11 @@ impl Meta {
 
     /// Creates the file atomically and durably.
     pub fn create(path: &Path, superblock: &Superblock) -> Result<(), BackingError> {
-        let mut fresh = path.to_owned().into_os_string();
-        fresh.push(".new");
-        let fresh = PathBuf::from(fresh);
+        let mut temp_path = path.to_owned().into_os_string();
+        temp_path.push(".new");
+        let temp_path = PathBuf::from(temp_path);
         let make = || {
-            let options = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&fresh);
+            let options = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path);
             let file = options?;
             // Allocate the slots now, so that storing a superblock cannot run out of space.
             let fixed = activity::SLOTS[1] + PAGE as u64;
@@ -67,12 +67,12 @@ impl Meta {
             file.write_all_at(&activity::encode(&Activity::none(EXTENT), 0), activity::SLOTS[0])?;
             file.sync_all()?;
             // Unlike a rename, a link does not replace a meta file that has appeared in the meantime.
-            std::fs::hard_link(&fresh, path)?;
-            std::fs::remove_file(&fresh)?;
+            std::fs::hard_link(&temp_path, path)?;
+            std::fs::remove_file(&temp_path)?;
             fsutil::sync_parent(path)
         };
         make().map_err(|source| {
-            let _ = std::fs::remove_file(&fresh);
+            let _ = std::fs::remove_file(&temp_path);
             if source.kind() == io::ErrorKind::AlreadyExists {
                 return BackingError::Exists { path: path.to_owned() };
             }
@@ -82,15 +82,15 @@ impl Meta {
 
     /// Removes the file, if any, and the leftovers of an interrupted creation.
     pub fn remove(path: &Path) -> Result<(), BackingError> {
-        let mut fresh = path.to_owned().into_os_string();
-        fresh.push(".new");
-        medium::remove(Path::new(&fresh))?;
-        medium::remove(path)
+        let mut temp_path = path.to_owned().into_os_string();
+        temp_path.push(".new");
+        data::remove(Path::new(&temp_path))?;
+        data::remove(path)
     }
 
     /// Opens, locks and loads the file. The caller adds the boot-scoped record.
-    pub fn open(path: &Path, patience: Duration) -> Result<(Self, Stored), BackingError> {
-        let file = sys::lock(open_direct(path)?, path, patience)?;
+    pub fn open(path: &Path, timeout: Duration) -> Result<(Self, Stored), BackingError> {
+        let file = sys::lock(open_direct(path)?, path, timeout)?;
         let mut meta = Self { file, path: path.to_owned(), generation: 0, activity: 0, marks: 0 };
         let failed = |source| BackingError::io("read", path, source);
         let slots =
@@ -107,7 +107,7 @@ impl Meta {
                 let known = layout::VERSION.to_string();
                 return Err(BackingError::Newer { path: path.to_owned(), found, known });
             }
-            Slot::Nothing => return Err(BackingError::NoSuperblock { path: path.to_owned() }),
+            Slot::Invalid => return Err(BackingError::NoSuperblock { path: path.to_owned() }),
         };
         let activity = meta.load_activity().map_err(failed)?;
         let saved_marks = meta.load_marks(superblock.size).map_err(failed)?;
@@ -117,7 +117,7 @@ impl Meta {
     /// Overwrites the older superblock, so that the current one survives a torn write.
     pub fn store_superblock(&mut self, superblock: &Superblock) -> io::Result<()> {
         let generation = self.generation + 1;
-        self.write((place(generation) * SLOT) as u64, &layout::encode(superblock, generation))?;
+        self.write((slot_index(generation) * SLOT) as u64, &layout::encode(superblock, generation))?;
         self.file.sync_data()?;
         self.generation = generation;
         Ok(())
@@ -127,7 +127,7 @@ impl Meta {
     /// other slot covers all earlier ones.
     pub fn store_activity(&mut self, log: &Activity) -> io::Result<()> {
         let generation = self.activity + 1;
-        self.write(activity::SLOTS[place(generation)], &activity::encode(log, generation))?;
+        self.write(activity::SLOTS[slot_index(generation)], &activity::encode(log, generation))?;
         self.file.sync_data()?;
         self.activity = generation;
         Ok(())
@@ -149,7 +149,7 @@ impl Meta {
         let generation = self.marks + 1;
         let encoded = marks::encode(records, generation);
         let (head, pages) = encoded.split_at(PAGE);
-        let at = MARKS[place(generation)];
+        let at = MARKS[slot_index(generation)];
         if encoded.len() as u64 > MARKS[1] - MARKS[0] {
             return Err(invalid("the disk is too large for its bitmaps"));
         }
@@ -164,10 +164,10 @@ impl Meta {
     }
 
     fn load_marks(&mut self, size: u64) -> io::Result<BTreeMap<u8, MarkRecord>> {
-        let mut newest: Option<(marks::Head, u64)> = None;
+        let mut newest: Option<(marks::Header, u64)> = None;
         for at in MARKS {
-            let head = marks::Head::parse(self.read(at, PAGE as u64)?.as_slice());
-            let newer = |head: &marks::Head| newest.as_ref().is_none_or(|(newest, _)| head.store > newest.store);
+            let head = marks::Header::parse(self.read(at, PAGE as u64)?.as_slice());
+            let newer = |head: &marks::Header| newest.as_ref().is_none_or(|(newest, _)| head.store > newest.store);
             newest = head.filter(newer).map(|head| (head, at)).or(newest);
         }
         let Some((head, at)) = newest else { return Ok(BTreeMap::new()) };

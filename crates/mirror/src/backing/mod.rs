@@ -10,11 +10,11 @@
 
 mod activity;
 mod boot;
+mod data;
 mod digest;
 mod error;
 mod layout;
 mod marks;
-mod medium;
 mod meta;
 mod pool;
 mod sys;
@@ -24,13 +24,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use boot::{BootFile, BootPlace};
+pub use boot::{BootFile, BootLocation};
 pub use error::{BackingError, Failure};
 use tokio::sync::watch;
 
 use crate::engine::{Activity, MarkRecord, Stored, Superblock};
 use crate::wire::{Content, Digest, Range};
-use medium::{Medium, Space};
+use data::{BackingDevice, Space};
 use meta::Meta;
 use pool::Pool;
 
@@ -59,12 +59,12 @@ pub struct Limits {
     /// Maximum number of concurrent I/Os.
     pub concurrency: usize,
     /// How long opening waits for the file lock, which a previous process holds until its last I/O completes.
-    pub lock: Duration,
+    pub lock_timeout: Duration,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { concurrency: 16, lock: Duration::from_secs(5) }
+        Self { concurrency: 16, lock_timeout: Duration::from_secs(5) }
     }
 }
 
@@ -96,7 +96,7 @@ impl Backing {
     /// Creates the files of a new replica: a sparse data file, then the meta file, atomically. Fails if the data file
     /// exists.
     pub async fn create(paths: &Paths, superblock: &Superblock) -> Result<(), BackingError> {
-        Self::make(paths, superblock, Space::Sparse).await
+        Self::create_with_space(paths, superblock, Space::Sparse).await
     }
 
     /// Like [`Self::create`], but preallocates the data file: neither a write nor an accepted resize can run out of
@@ -106,14 +106,14 @@ impl Backing {
     /// [`BackingError::Io`] if there is not enough space or the file system cannot reserve it. Nothing is created in
     /// that case.
     pub async fn create_reserved(paths: &Paths, superblock: &Superblock) -> Result<(), BackingError> {
-        Self::make(paths, superblock, Space::Reserved).await
+        Self::create_with_space(paths, superblock, Space::Reserved).await
     }
 
-    async fn make(paths: &Paths, superblock: &Superblock, space: Space) -> Result<(), BackingError> {
+    async fn create_with_space(paths: &Paths, superblock: &Superblock, space: Space) -> Result<(), BackingError> {
         let (paths, superblock) = (paths.clone(), superblock.clone());
         pool::blocking(move || {
-            Meta::absent(&paths.meta)?;
-            medium::create(&paths.data, superblock.size, space)?;
+            Meta::check_absent(&paths.meta)?;
+            data::create(&paths.data, superblock.size, space)?;
             Meta::create(&paths.meta, &superblock)
         })
         .await
@@ -123,10 +123,10 @@ impl Backing {
     pub async fn adopt(paths: &Paths, superblock: &Superblock) -> Result<(), BackingError> {
         let (paths, superblock) = (paths.clone(), superblock.clone());
         pool::blocking(move || {
-            Meta::absent(&paths.meta)?;
-            let medium = Medium::open(&paths.data, Duration::ZERO)?;
-            medium.has(superblock.size)?;
-            medium.sync().map_err(|source| BackingError::io("sync", &paths.data, source))?;
+            Meta::check_absent(&paths.meta)?;
+            let device = BackingDevice::open(&paths.data, Duration::ZERO)?;
+            device.check_size(superblock.size)?;
+            device.sync().map_err(|source| BackingError::io("sync", &paths.data, source))?;
             Meta::create(&paths.meta, &superblock)
         })
         .await
@@ -137,29 +137,29 @@ impl Backing {
     pub async fn remove(paths: &Paths, keep_data: bool) -> Result<(), BackingError> {
         let paths = paths.clone();
         pool::blocking(move || {
-            let _unused = match Medium::open(&paths.data, Duration::ZERO) {
-                Ok(medium) => Some(medium),
+            let _unused = match BackingDevice::open(&paths.data, Duration::ZERO) {
+                Ok(device) => Some(device),
                 Err(error) if error.is_not_found() => None,
                 Err(error) => return Err(error),
             };
             let is_file = std::fs::metadata(&paths.data).is_ok_and(|found| found.is_file());
             Meta::remove(&paths.meta)?;
-            if is_file && !keep_data { medium::remove(&paths.data) } else { Ok(()) }
+            if is_file && !keep_data { data::remove(&paths.data) } else { Ok(()) }
         })
         .await
     }
 
     /// Locks and opens a replica's files and loads their state (protocol, section 6).
-    pub async fn open(paths: &Paths, boot: &BootPlace, limits: Limits) -> Result<Opened, BackingError> {
+    pub async fn open(paths: &Paths, boot: &BootLocation, limits: Limits) -> Result<Opened, BackingError> {
         let (paths, boot) = (paths.clone(), boot.clone());
         pool::blocking(move || {
-            let medium = Medium::open(&paths.data, limits.lock)?;
-            let (meta, mut stored) = Meta::open(&paths.meta, limits.lock)?;
+            let device = BackingDevice::open(&paths.data, limits.lock_timeout)?;
+            let (meta, mut stored) = Meta::open(&paths.meta, limits.lock_timeout)?;
             let Superblock { disk, rid, size, .. } = stored.superblock;
-            medium.has(size)?;
+            device.check_size(size)?;
             let (boot, record) = BootFile::open(&boot, disk, rid)?;
             stored.boot = record;
-            Ok(Opened { backing: Backing { pool: Arc::new(Pool::new(medium, meta, size, limits)) }, boot, stored })
+            Ok(Opened { backing: Backing { pool: Arc::new(Pool::new(device, meta, size, limits)) }, boot, stored })
         })
         .await
     }
@@ -171,19 +171,19 @@ impl Backing {
 
     /// Returns the path of the data file or device.
     pub fn data_path(&self) -> &Path {
-        &self.pool.medium.path
+        &self.pool.device.path
     }
 
     /// Reads a range; a hole is [`Content::Zeroes`].
     pub async fn read(&self, range: Range) -> Result<Content, BackingError> {
         self.pool.check(range)?;
-        self.pool.read("read", move |pool| pool.medium.read(range)).await
+        self.pool.read("read", move |pool| pool.device.read(range)).await
     }
 
     /// Returns the digest of a range's content.
     pub async fn digest(&self, range: Range) -> Result<Digest, BackingError> {
         self.pool.check(range)?;
-        self.pool.read("read", move |pool| Ok(digest::digest(&pool.medium.read(range)?, range.len))).await
+        self.pool.read("read", move |pool| Ok(digest::digest(&pool.device.read(range)?, range.len))).await
     }
 
     /// Writes a range. Zeroes become a hole unless the space is reserved. With `fua` the write is durable on
@@ -198,10 +198,10 @@ impl Backing {
         self.pool
             .change("write", move |pool| {
                 match &content {
-                    Content::Data(data) => pool.medium.write(range.offset, data)?,
-                    Content::Zeroes => pool.medium.zero(range, true)?,
+                    Content::Data(data) => pool.device.write(range.offset, data)?,
+                    Content::Zeroes => pool.device.zero(range, true)?,
                 }
-                if fua { pool.medium.sync() } else { Ok(()) }
+                if fua { pool.device.sync() } else { Ok(()) }
             })
             .await
     }
@@ -212,8 +212,8 @@ impl Backing {
         self.pool.check(range)?;
         self.pool
             .change("write zeroes to", move |pool| {
-                pool.medium.zero(range, may_unmap)?;
-                if fua { pool.medium.sync() } else { Ok(()) }
+                pool.device.zero(range, may_unmap)?;
+                if fua { pool.device.sync() } else { Ok(()) }
             })
             .await
     }
@@ -221,37 +221,37 @@ impl Backing {
     /// Whether zeroing deallocates space instead of writing (rule W8), i.e. the data is a sparse file that supports
     /// holes.
     pub fn punches_holes(&self) -> bool {
-        self.pool.medium.punches_holes()
+        self.pool.device.punches_holes()
     }
 
     /// Whether the data is a regular file rather than a block device.
     pub fn is_file(&self) -> bool {
-        self.pool.medium.is_file()
+        self.pool.device.is_file()
     }
 
     /// Makes every write that completed before this call durable.
     pub async fn sync(&self) -> Result<(), BackingError> {
-        self.pool.change("sync", |pool| pool.medium.sync()).await
+        self.pool.change("sync", |pool| pool.device.sync()).await
     }
 
     /// Returns the allocated parts of a range in ascending order. On a block device that is the whole range.
     pub async fn allocated(&self, within: Range) -> Result<Vec<Range>, BackingError> {
         self.pool.check(within)?;
-        self.pool.read("map", move |pool| pool.medium.allocated(within)).await
+        self.pool.read("map", move |pool| pool.device.allocated(within)).await
     }
 
     /// Grows the data to `size` bytes, reserving the space if the disk is preallocated. If there is not enough space,
     /// nothing changes. The caller must then store a superblock with the new size.
     pub async fn grow(&self, size: u64) -> Result<(), BackingError> {
         if size < self.size() {
-            return Err(BackingError::Shrink { path: self.pool.medium.path.clone(), from: self.size(), to: size });
+            return Err(BackingError::Shrink { path: self.pool.device.path.clone(), from: self.size(), to: size });
         }
-        self.pool.medium.can_grow(size)?;
+        self.pool.device.can_grow(size)?;
         // Reserve first, in a way that does not fail the backing if space runs out.
-        self.pool.read("reserve space for", move |pool| pool.medium.reserve(size)).await?;
+        self.pool.read("reserve space for", move |pool| pool.device.reserve(size)).await?;
         self.pool
             .change("grow", move |pool| {
-                pool.medium.grow(size)?;
+                pool.device.grow(size)?;
                 pool.set_size(size);
                 Ok(())
             })

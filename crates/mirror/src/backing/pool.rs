@@ -9,15 +9,15 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use super::Limits;
+use super::data::BackingDevice;
 use super::error::{BackingError, Failure};
-use super::medium::Medium;
 use super::meta::Meta;
 use crate::wire::Range;
 
 /// The open files and the state of the I/O on them.
 #[derive(Debug)]
 pub(super) struct Pool {
-    pub medium: Medium,
+    pub device: BackingDevice,
     meta: Mutex<Meta>,
     meta_path: PathBuf,
     size: AtomicU64,
@@ -28,29 +28,29 @@ pub(super) struct Pool {
 }
 
 /// Counts one I/O as in flight, from before it waits for a thread until it completes.
-struct Counted(Arc<Pool>);
+struct InFlightGuard(Arc<Pool>);
 
-impl Counted {
+impl InFlightGuard {
     fn new(pool: &Arc<Pool>) -> Self {
         pool.running.send_modify(|running| *running += 1);
         Self(pool.clone())
     }
 }
 
-impl Drop for Counted {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         self.0.running.send_modify(|running| *running -= 1);
     }
 }
 
 /// Fails the backing when dropped, which happens only if an I/O panics and its effect is thus unknown.
-struct Unwinding<'a> {
+struct PanicGuard<'a> {
     pool: &'a Pool,
     attempt: &'static str,
     part: Part,
 }
 
-impl Drop for Unwinding<'_> {
+impl Drop for PanicGuard<'_> {
     fn drop(&mut self) {
         self.pool.fail(self.attempt, self.part, "it panicked".to_owned());
     }
@@ -64,9 +64,9 @@ enum Part {
 }
 
 impl Pool {
-    pub fn new(medium: Medium, meta: Meta, size: u64, limits: Limits) -> Self {
+    pub fn new(backing: BackingDevice, meta: Meta, size: u64, limits: Limits) -> Self {
         Self {
-            medium,
+            device: backing,
             meta_path: meta.path.clone(),
             meta: Mutex::new(meta),
             size: AtomicU64::new(size),
@@ -91,7 +91,7 @@ impl Pool {
     }
 
     pub fn wrong_range(&self, range: Range) -> BackingError {
-        BackingError::Range { path: self.medium.path.clone(), offset: range.offset, len: range.len, size: self.size() }
+        BackingError::Range { path: self.device.path.clone(), offset: range.offset, len: range.len, size: self.size() }
     }
 
     /// Runs an I/O whose failure does not fail the backing.
@@ -132,23 +132,23 @@ impl Pool {
         T: Send + 'static,
         F: FnOnce(&Pool) -> io::Result<T> + Send + 'static,
     {
-        let counted = Counted::new(self);
+        let in_flight = InFlightGuard::new(self);
         let Ok(thread) = self.threads.clone().acquire_owned().await else {
             return Err(self.failed());
         };
         let task = tokio::task::spawn_blocking(move || {
-            let pool = counted.0.clone();
+            let pool = in_flight.0.clone();
             // Record a failure on this thread, because the awaiting future may have been dropped.
-            let unwinding = Unwinding { pool: &pool, attempt, part };
+            let panic_guard = PanicGuard { pool: &pool, attempt, part };
             let result = io(&pool);
-            std::mem::forget(unwinding);
+            std::mem::forget(panic_guard);
             if let Err(error) = &result
                 && fatal
             {
                 pool.fail(attempt, part, error.to_string());
             }
             drop(thread);
-            drop(counted);
+            drop(in_flight);
             result
         });
         match task.await {
@@ -156,13 +156,13 @@ impl Pool {
             Ok(Ok(_)) => Err(self.failed()),
             Ok(Err(source)) => Err(BackingError::io(attempt, self.path(part), source)),
             Err(error) if error.is_panic() => Err(self.failed()),
-            Err(_) => Err(BackingError::Ending),
+            Err(_) => Err(BackingError::ShuttingDown),
         }
     }
 
     fn path(&self, part: Part) -> &Path {
         match part {
-            Part::Data => &self.medium.path,
+            Part::Data => &self.device.path,
             Part::Meta => &self.meta_path,
         }
     }
@@ -189,7 +189,7 @@ impl Pool {
     fn failed(&self) -> BackingError {
         match self.failure.borrow().clone() {
             Some(failure) => BackingError::Failed { path: failure.path.clone(), failure },
-            None => BackingError::Ending,
+            None => BackingError::ShuttingDown,
         }
     }
 
@@ -213,7 +213,7 @@ where
         Ok(result) => result,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
-            Err(_) => Err(BackingError::Ending),
+            Err(_) => Err(BackingError::ShuttingDown),
         },
     }
 }

@@ -32,17 +32,17 @@ pub(super) fn direct_alignment(file: &File) -> io::Result<u64> {
     // SAFETY: zeroed memory is a valid statx, and the call has filled it.
     let found = unsafe { found.assume_init() };
     let align = u64::from(found.stx_dio_offset_align.max(found.stx_dio_mem_align));
-    let told = found.stx_mask & libc::STATX_DIOALIGN != 0 && align.is_power_of_two() && align <= PAGE as u64;
-    Ok(if told { align.max(512) } else { PAGE as u64 })
+    let reported = found.stx_mask & libc::STATX_DIOALIGN != 0 && align.is_power_of_two() && align <= PAGE as u64;
+    Ok(if reported { align.max(512) } else { PAGE as u64 })
 }
 
 /// Takes an exclusive lock on a file, waiting at most `timeout`. The lock is held until the file is closed.
-pub(super) fn lock(mut file: File, path: &Path, patience: Duration) -> Result<Flock<File>, BackingError> {
+pub(super) fn lock(mut file: File, path: &Path, timeout: Duration) -> Result<Flock<File>, BackingError> {
     let start = Instant::now();
     loop {
         match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(locked) => return Ok(locked),
-            Err((again, Errno::EWOULDBLOCK)) if start.elapsed() < patience => {
+            Err((again, Errno::EWOULDBLOCK)) if start.elapsed() < timeout => {
                 file = again;
                 // Poll, because a blocking `flock` has no timeout.
                 std::thread::sleep(Duration::from_millis(10));

@@ -8,21 +8,21 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
-use model::{DiskId, Incarnation, Life, NodeId, NodeLife, RunId};
+use model::{DiskId, Generation, Incarnation, NodeGeneration, NodeId, RunId};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::task::{JoinError, JoinSet};
 
 use super::authority::{self, Authority};
 use super::chain::Chain;
 use super::lease::Lease;
-use super::link::{LAST_WORDS, Link, LinkError, News, Port, Token};
+use super::link::{LINGER_TIMEOUT, Link, LinkError, LinkEvent, Port, Token};
 use super::network::{Connector, Incoming};
 use super::progress::Progress;
-use super::report::{Counters, Report, Resyncs};
+use super::report::{Counters, Report, ResyncMeter};
 use crate::backing::{Backing, BackingError, BootFile};
 use crate::engine::{
     BootChange, BootRecord, Conn, Effect, Event, GuestOp, GuestReply, GuestRequest, Io, IoFailed, IoResult, Micros,
-    Notice, Opening, Replica, RequestId, StoreKind,
+    Notice, OpenParams, Replica, RequestId, StoreKind,
 };
 use crate::wire::Content;
 
@@ -41,16 +41,16 @@ pub(super) enum Message {
     /// Requests the backing, for inspection.
     Backing(oneshot::Sender<Backing>),
     /// Requests the backing, provided that it has all data that the run may read.
-    Complete(RunId, oneshot::Sender<Option<Backing>>),
+    BackingIfUpToDate(RunId, oneshot::Sender<Option<Backing>>),
     /// Stops the actor.
     Close,
 }
 
 /// The actor's identity and its links to the rest of the daemon.
-pub(crate) struct Surroundings {
+pub(crate) struct ActorContext {
     pub disk: DiskId,
     pub node: NodeId,
-    pub life: Life,
+    pub generation: Generation,
     /// Disk size in bytes.
     pub size: Arc<AtomicU64>,
     pub authority: Arc<dyn Authority>,
@@ -67,7 +67,7 @@ pub(super) struct Files {
 }
 
 /// The completion of an asynchronous operation.
-enum Ended {
+enum Completion {
     Event(Event),
     Grown(u64, Result<(), BackingError>, oneshot::Sender<Result<(), BackingError>>),
 }
@@ -82,7 +82,7 @@ pub(super) enum Fault {
 }
 
 pub(super) struct Actor {
-    around: Surroundings,
+    context: ActorContext,
     replica: Replica,
     /// The lease validity last reported to the engine.
     leased: bool,
@@ -93,31 +93,31 @@ pub(super) struct Actor {
     origin: Instant,
     wake: Option<Instant>,
     out: Vec<Effect>,
-    running: FuturesUnordered<BoxFuture<'static, Ended>>,
+    running: FuturesUnordered<BoxFuture<'static, Completion>>,
     links: BTreeMap<Conn, Link>,
     conns: BTreeMap<Token, Conn>,
     connections: JoinSet<()>,
-    news: mpsc::UnboundedSender<(Token, News)>,
+    link_events: mpsc::UnboundedSender<(Token, LinkEvent)>,
     guests: BTreeMap<RequestId, oneshot::Sender<GuestReply>>,
-    numbers: u64,
+    last_id: u64,
     counters: Counters,
     changed: Instant,
-    resyncs: Resyncs,
+    resyncs: ResyncMeter,
 }
 
 impl Actor {
     /// Opens the replica and runs it until it is closed and all I/O has completed.
     pub async fn run(
-        around: Surroundings,
-        opening: Opening,
+        context: ActorContext,
+        opening: OpenParams,
         files: Files,
         mut inbox: mpsc::UnboundedReceiver<Message>,
     ) -> Result<(), Fault> {
-        let (news, mut reports) = mpsc::unbounded_channel();
+        let (link_event, mut reports) = mpsc::unbounded_channel();
         let mut out = Vec::new();
         let replica = Replica::open(opening, Micros(0), &mut out);
         let mut actor = Self {
-            around,
+            context,
             replica,
             // The engine's initial assumption.
             leased: true,
@@ -131,33 +131,33 @@ impl Actor {
             links: BTreeMap::new(),
             conns: BTreeMap::new(),
             connections: JoinSet::new(),
-            news,
+            link_events: link_event,
             guests: BTreeMap::new(),
-            numbers: 0,
+            last_id: 0,
             counters: Counters::default(),
             changed: Instant::now(),
-            resyncs: Resyncs::default(),
+            resyncs: ResyncMeter::default(),
         };
-        actor.carry_out()?;
-        let mut lease = actor.around.lease.clone();
+        actor.execute()?;
+        let mut lease = actor.context.lease.clone();
         loop {
             tokio::select! {
                 message = inbox.recv() => match message {
                     None | Some(Message::Close) => break,
-                    Some(message) => actor.told(message)?,
+                    Some(message) => actor.handle_message(message)?,
                 },
-                Some(ended) = actor.running.next() => actor.ended(ended)?,
-                Some((token, news)) = reports.recv() => actor.reported(token, news)?,
+                Some(ended) = actor.running.next() => actor.handle_completion(ended)?,
+                Some((token, link_event)) = reports.recv() => actor.handle_link_event(token, link_event)?,
                 Some(ended) = actor.connections.join_next() => ended?,
                 () = lease.renewed() => if !actor.leased {
                     // Resume the requests that waited for the lease.
-                    actor.look_at_lease()?;
+                    actor.check_lease()?;
                 },
-                () = at(actor.wake) => {
+                () = sleep_until_deadline(actor.wake) => {
                     actor.wake = None;
                     actor.step(Event::Tick)?;
                     if actor.resyncs.is_due(Instant::now()) {
-                        actor.resyncs.look(Instant::now(), &actor.replica.status());
+                        actor.resyncs.sample(Instant::now(), &actor.replica.status());
                     }
                 }
             }
@@ -165,8 +165,8 @@ impl Actor {
         // Let the last frames go out. Waiting guests get no reply: they repeat their requests wherever the disk is
         // served next.
         actor.links.clear();
-        let goodbyes = async { while actor.connections.join_next().await.is_some() {} };
-        let _ = tokio::time::timeout(LAST_WORDS, goodbyes).await;
+        let closing = async { while actor.connections.join_next().await.is_some() {} };
+        let _ = tokio::time::timeout(LINGER_TIMEOUT, closing).await;
         // Keep the backing locked until its I/O has drained.
         let backing = actor.files.backing.clone();
         drop(actor);
@@ -174,89 +174,91 @@ impl Actor {
         Ok(())
     }
 
-    fn told(&mut self, message: Message) -> Result<(), Fault> {
+    fn handle_message(&mut self, message: Message) -> Result<(), Fault> {
         match message {
             Message::Event(event) => {
                 match &event {
                     Event::View(view) | Event::Promote(view) => self.incarnation = view.inc,
-                    Event::Life(life) => self.around.life = *life,
+                    Event::Generation(generation) => self.context.generation = *generation,
                     Event::Resume(_) => self.progress(|progress| progress.quiesced = None),
                     _ => {}
                 }
                 self.step(event)
             }
             Message::Guest(run, op, reply) => {
-                let id = RequestId(self.number());
+                let id = RequestId(self.next_id());
                 self.guests.insert(id, reply);
                 self.step(Event::Guest(GuestRequest { id, run, op }))
             }
             Message::Incoming(incoming) => {
                 let Incoming { stream, received, hello } = *incoming;
-                let conn = Conn::In(self.number());
+                let conn = Conn::In(self.next_id());
                 let port = self.link(conn);
                 self.connections.spawn(port.serve(stream, received));
                 self.step(Event::Accepted(conn, hello))
             }
-            Message::Report(answer) => {
+            Message::Report(responder) => {
                 let (now, status) = (Instant::now(), self.replica.status());
-                self.resyncs.look(now, &status);
+                self.resyncs.sample(now, &status);
                 let linked = self.links.keys().any(|conn| matches!(conn, Conn::In(_)));
                 let resyncs = self.resyncs.report(now);
                 // The requester may be gone.
-                let _ = answer.send(Report { status, linked, counters: self.counters, changed: self.changed, resyncs });
+                let _ =
+                    responder.send(Report { status, linked, counters: self.counters, changed: self.changed, resyncs });
                 Ok(())
             }
-            Message::Backing(answer) => {
+            Message::Backing(responder) => {
                 // The requester may be gone.
-                let _ = answer.send(self.files.backing.clone());
+                let _ = responder.send(self.files.backing.clone());
                 Ok(())
             }
-            Message::Complete(run, answer) => {
-                self.look_at_lease()?;
-                let _ = answer.send(self.replica.holds_all(run).then(|| self.files.backing.clone()));
+            Message::BackingIfUpToDate(run, responder) => {
+                self.check_lease()?;
+                let _ = responder.send(self.replica.is_up_to_date_for(run).then(|| self.files.backing.clone()));
                 Ok(())
             }
-            Message::Grow(size, answer) => {
+            Message::Grow(size, responder) => {
                 let backing = self.files.backing.clone();
-                self.running.push(Box::pin(async move { Ended::Grown(size, backing.grow(size).await, answer) }));
+                self.running
+                    .push(Box::pin(async move { Completion::Grown(size, backing.grow(size).await, responder) }));
                 Ok(())
             }
             Message::Close => Ok(()),
         }
     }
 
-    fn ended(&mut self, ended: Ended) -> Result<(), Fault> {
+    fn handle_completion(&mut self, ended: Completion) -> Result<(), Fault> {
         match ended {
-            Ended::Event(event) => self.step(event),
-            Ended::Grown(size, result, answer) => {
+            Completion::Event(event) => self.step(event),
+            Completion::Grown(size, result, responder) => {
                 if result.is_ok() {
-                    self.around.size.fetch_max(size, Ordering::Relaxed);
+                    self.context.size.fetch_max(size, Ordering::Relaxed);
                     self.step(Event::Grown(size))?;
                 }
                 // The requester may be gone.
-                let _ = answer.send(result);
+                let _ = responder.send(result);
                 Ok(())
             }
         }
     }
 
-    fn reported(&mut self, token: Token, news: News) -> Result<(), Fault> {
+    fn handle_link_event(&mut self, token: Token, link_event: LinkEvent) -> Result<(), Fault> {
         // Ignore late events from a closed connection.
         let Some(conn) = self.conns.get(&token).copied() else { return Ok(()) };
-        match news {
-            News::Open => self.step(Event::Connected(conn)),
-            News::Frame(frame, room) => {
-                self.counters.received += room.num_permits() as u64;
+        match link_event {
+            LinkEvent::Open => self.step(Event::Connected(conn)),
+            LinkEvent::Frame(frame, permit) => {
+                self.counters.received += permit.num_permits() as u64;
                 let result = self.step(Event::Received(conn, frame));
-                drop(room);
+                drop(permit);
                 result
             }
-            News::Lost(error) => self.lost(conn, &error),
+            LinkEvent::Lost(error) => self.handle_link_lost(conn, &error),
         }
     }
 
-    fn lost(&mut self, conn: Conn, error: &LinkError) -> Result<(), Fault> {
-        tracing::debug!(disk = %self.around.disk, ?conn, error = %Chain(error), "replication connection lost");
+    fn handle_link_lost(&mut self, conn: Conn, error: &LinkError) -> Result<(), Fault> {
+        tracing::debug!(disk = %self.context.disk, ?conn, error = %Chain(error), "replication connection lost");
         self.unlink(conn);
         self.step(Event::Disconnected(conn))
     }
@@ -264,26 +266,26 @@ impl Actor {
     fn step(&mut self, event: Event) -> Result<(), Fault> {
         // Check the lease before every event. A read's completion thus sees a check made after the data was fetched,
         // however long the process was paused in between (R2).
-        self.look_at_lease()?;
-        self.give(event)
+        self.check_lease()?;
+        self.deliver(event)
     }
 
-    fn look_at_lease(&mut self) -> Result<(), Fault> {
-        let holds = self.around.lease.holds();
+    fn check_lease(&mut self) -> Result<(), Fault> {
+        let holds = self.context.lease.is_valid();
         if std::mem::replace(&mut self.leased, holds) == holds {
             return Ok(());
         }
-        self.give(Event::Lease(holds))
+        self.deliver(Event::Lease(holds))
     }
 
-    fn give(&mut self, event: Event) -> Result<(), Fault> {
+    fn deliver(&mut self, event: Event) -> Result<(), Fault> {
         let now = self.now();
         self.replica.step(now, event, &mut self.out);
-        self.carry_out()
+        self.execute()
     }
 
     /// Executes the engine's pending effects in order.
-    fn carry_out(&mut self) -> Result<(), Fault> {
+    fn execute(&mut self) -> Result<(), Fault> {
         let mut lost = Vec::new();
         // Flags that declare a record complete are written last. A process killed mid-step then claims too little,
         // which costs a longer resync, and never too much.
@@ -302,7 +304,7 @@ impl Actor {
                         Io::Write { content: Content::Zeroes, .. } | Io::Sync => {}
                     }
                     let backing = self.files.backing.clone();
-                    self.run_io(async move { Event::IoDone(id, carry_out(&backing, io).await) });
+                    self.run_io(async move { Event::IoDone(id, execute(&backing, io).await) });
                 }
                 Effect::Store(id, kind) => {
                     let backing = self.files.backing.clone();
@@ -331,7 +333,7 @@ impl Actor {
                 }
                 Effect::Open { conn, node, .. } => {
                     let port = self.link(conn);
-                    let connector = self.around.connector.clone();
+                    let connector = self.context.connector.clone();
                     self.connections.spawn(port.connect_and_serve(async move { connector.connect(node).await }));
                 }
                 Effect::Send(conn, frame) => {
@@ -343,9 +345,9 @@ impl Actor {
                 }
                 Effect::Close(conn) => self.unlink(conn),
                 Effect::Propose { id, epoch, ver, command } => {
-                    let by = NodeLife { node: self.around.node, life: self.around.life };
-                    let command = authority::command(self.around.disk, by, epoch, ver, command);
-                    let (authority, incarnation) = (self.around.authority.clone(), self.incarnation);
+                    let by = NodeGeneration { node: self.context.node, generation: self.context.generation };
+                    let command = authority::command(self.context.disk, by, epoch, ver, command);
+                    let (authority, incarnation) = (self.context.authority.clone(), self.incarnation);
                     self.run_io(async move { Event::Proposed(id, authority.propose(incarnation, command).await) });
                 }
                 Effect::Reply(id, reply) => {
@@ -355,16 +357,16 @@ impl Actor {
                     }
                 }
                 Effect::Wake(when) => self.wake = Some(self.origin + Duration::from_micros(when.0)),
-                Effect::Tell(notice) => {
-                    tracing::info!(disk = %self.around.disk, ?notice, "replica");
-                    self.progress(|progress| progress.note(&notice));
-                    let _ = self.around.notices.send((self.around.disk, notice));
+                Effect::Notify(notice) => {
+                    tracing::info!(disk = %self.context.disk, ?notice, "replica");
+                    self.progress(|progress| progress.apply_notice(&notice));
+                    let _ = self.context.notices.send((self.context.disk, notice));
                 }
             }
         }
         for slot in owned {
             if let Some(marks) = self.boot.marks.get(&slot) {
-                self.files.boot.own_marks(slot, marks.rid, marks.since)?;
+                self.files.boot.set_marks_owner(slot, marks.rid, marks.since)?;
             }
         }
         if complete && self.boot.valid {
@@ -373,19 +375,19 @@ impl Actor {
         for (conn, error) in lost {
             // Handling an earlier lost connection may have closed this one.
             if self.links.contains_key(&conn) {
-                self.lost(conn, &error)?;
+                self.handle_link_lost(conn, &error)?;
             }
         }
         Ok(())
     }
 
     fn run_io(&mut self, io: impl Future<Output = Event> + Send + 'static) {
-        self.running.push(Box::pin(async { Ended::Event(io.await) }));
+        self.running.push(Box::pin(async { Completion::Event(io.await) }));
     }
 
     fn link(&mut self, conn: Conn) -> Port {
-        let token = Token(self.number());
-        let (link, port) = Link::new(token, self.news.clone());
+        let token = Token(self.next_id());
+        let (link, port) = Link::new(token, self.link_events.clone());
         self.unlink(conn);
         self.links.insert(conn, link);
         self.conns.insert(token, conn);
@@ -399,12 +401,12 @@ impl Actor {
     }
 
     fn progress(&self, change: impl FnOnce(&mut Progress)) {
-        self.around.progress.send_modify(change);
+        self.context.progress.send_modify(change);
     }
 
-    fn number(&mut self) -> u64 {
-        self.numbers += 1;
-        self.numbers
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
     }
 
     fn now(&self) -> Micros {
@@ -412,26 +414,26 @@ impl Actor {
     }
 }
 
-async fn carry_out(backing: &Backing, io: Io) -> IoResult {
+async fn execute(backing: &Backing, io: Io) -> IoResult {
     let result = match io {
         Io::Read(range) => backing.read(range).await.map(Some),
         Io::Digest(range) => backing.digest(range).await.map(|it| Some(Content::Data(Bytes::copy_from_slice(&it)))),
         Io::Write { range, content, fua } => backing.write(range, content, fua).await.map(|()| None),
         Io::Sync => backing.sync().await.map(|()| None),
     };
-    answer(result).await
+    to_io_result(result).await
 }
 
 async fn stored(store: impl Future<Output = Result<(), BackingError>>) -> IoResult {
-    answer(store.await.map(|()| None)).await
+    to_io_result(store.await.map(|()| None)).await
 }
 
-async fn answer(result: Result<Option<Content>, BackingError>) -> IoResult {
+async fn to_io_result(result: Result<Option<Content>, BackingError>) -> IoResult {
     match result {
         Ok(content) => Ok(content),
         // The process is shutting down, which says nothing about the device. Reporting a failure would make a primary
         // outdate its own replica.
-        Err(BackingError::Ending) => std::future::pending().await,
+        Err(BackingError::ShuttingDown) => std::future::pending().await,
         Err(error) => {
             tracing::error!(error = %Chain(&error), "replica I/O failed");
             Err(IoFailed)
@@ -439,7 +441,7 @@ async fn answer(result: Result<Option<Content>, BackingError>) -> IoResult {
     }
 }
 
-async fn at(when: Option<Instant>) {
+async fn sleep_until_deadline(when: Option<Instant>) {
     match when {
         Some(when) => tokio::time::sleep_until(when.into()).await,
         None => std::future::pending().await,

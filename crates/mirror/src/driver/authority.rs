@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use model::{Applied, Command, DiskId, Epoch, Incarnation, KernelDrbd, NodeLife, Rejection, State, Uuid, Version};
+use model::{
+    Applied, Command, DiskId, Epoch, Incarnation, KernelDrbd, NodeGeneration, Rejection, State, Uuid, Version,
+};
 use tokio::sync::watch;
 
 use crate::engine::{DiskCommand, Outcome};
@@ -39,10 +41,10 @@ pub fn outcome_of(answer: &Result<Vec<Applied>, Rejection>) -> Outcome {
 }
 
 /// Builds the Raft command for a primary's disk command.
-pub(super) fn command(disk: DiskId, by: NodeLife, epoch: Epoch, ver: Version, command: DiskCommand) -> Command {
+pub(super) fn command(disk: DiskId, by: NodeGeneration, epoch: Epoch, ver: Version, command: DiskCommand) -> Command {
     match command {
         DiskCommand::Outdate(replicas) => Command::Outdate { disk, by, epoch, ver, replicas },
         DiskCommand::Solo(replicas) => Command::Solo { disk, by, epoch, ver, replicas },
-        DiskCommand::InSync(replica, life) => Command::InSync { disk, by, epoch, ver, replica, life },
+        DiskCommand::InSync(replica, generation) => Command::InSync { disk, by, epoch, ver, replica, generation },
     }
 }

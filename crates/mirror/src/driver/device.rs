@@ -16,7 +16,7 @@ use crate::wire::{Content, Range};
 use nbd::device::{Device, Extent, IoRefusal};
 
 /// Maximum size of one write of zeroes (W8). A device without offload has to write it all within `t_disk`.
-const ZERO_PIECE: u64 = 4 << 20;
+const MAX_ZERO_WRITE: u64 = 4 << 20;
 
 pub(crate) struct RunDevice {
     /// The replica; `None` while it is being reopened.
@@ -28,19 +28,19 @@ pub(crate) struct RunDevice {
 }
 
 impl RunDevice {
-    async fn ask(&self, op: GuestOp) -> Result<Option<Content>, IoRefusal> {
+    async fn submit(&self, op: GuestOp) -> Result<Option<Content>, IoRefusal> {
         let mut drivers = self.drivers.clone();
         loop {
             let (reply, answer) = oneshot::channel();
             match drivers.borrow_and_update().as_ref() {
-                Some(driver) => driver.tell(Message::Guest(self.run, op.clone(), reply)),
+                Some(driver) => driver.send(Message::Guest(self.run, op.clone(), reply)),
                 None => drop(reply),
             }
             match answer.await {
                 Ok(GuestReply::Done) => return Ok(None),
                 Ok(GuestReply::Read(content)) => return Ok(Some(content)),
-                Ok(GuestReply::Error(GuestError::RunOver)) => return Err(IoRefusal::Closing),
-                Ok(GuestReply::Error(GuestError::Medium)) => return Err(IoRefusal::Medium),
+                Ok(GuestReply::Error(GuestError::RunEnded)) => return Err(IoRefusal::Closing),
+                Ok(GuestReply::Error(GuestError::BackingFailed)) => return Err(IoRefusal::BackingFailed),
                 // The replica closed under a running guest: repeat the request once it is reopened (W1: a lost role is
                 // never an I/O error).
                 Err(_) if drivers.changed().await.is_ok() => {}
@@ -50,9 +50,9 @@ impl RunDevice {
     }
 
     /// Returns the local backing, if it has all data that the run may read.
-    async fn complete(&self) -> Option<Backing> {
+    async fn up_to_date_backing(&self) -> Option<Backing> {
         let (reply, answer) = oneshot::channel();
-        self.drivers.borrow().as_ref()?.tell(Message::Complete(self.run, reply));
+        self.drivers.borrow().as_ref()?.send(Message::BackingIfUpToDate(self.run, reply));
         answer.await.ok()?
     }
 
@@ -75,32 +75,32 @@ impl Device for RunDevice {
     }
 
     async fn has_holes(&self) -> bool {
-        !self.may_have_volumes() && self.complete().await.is_some_and(|backing| backing.is_file())
+        !self.may_have_volumes() && self.up_to_date_backing().await.is_some_and(|backing| backing.is_file())
     }
 
     async fn read(&self, offset: u64, len: u32) -> Result<Bytes, IoRefusal> {
-        match self.ask(GuestOp::Read(Range::new(offset, u64::from(len)))).await? {
+        match self.submit(GuestOp::Read(Range::new(offset, u64::from(len)))).await? {
             Some(Content::Data(data)) => Ok(data),
             Some(Content::Zeroes) | None => Ok(Bytes::from(vec![0; len as usize])),
         }
     }
 
     async fn write(&self, offset: u64, data: Bytes, fua: bool) -> Result<(), IoRefusal> {
-        self.ask(GuestOp::Write { offset, data, fua }).await.map(drop)
+        self.submit(GuestOp::Write { offset, data, fua }).await.map(drop)
     }
 
     async fn flush(&self) -> Result<(), IoRefusal> {
-        self.ask(GuestOp::Flush).await.map(drop)
+        self.submit(GuestOp::Flush).await.map(drop)
     }
 
     /// Ignores the discard unless it punches holes; otherwise it would write zeroes and free no space (W8).
     async fn trim(&self, offset: u64, len: u64, fua: bool) -> Result<(), IoRefusal> {
-        let punches = || async { self.complete().await.is_some_and(|backing| backing.punches_holes()) };
+        let punches = || async { self.up_to_date_backing().await.is_some_and(|backing| backing.punches_holes()) };
         if self.may_have_volumes() || !punches().await {
             return Ok(());
         }
         for range in pieces(offset, &self.map(offset, len).await?) {
-            self.ask(GuestOp::Zero { range, fua }).await?;
+            self.submit(GuestOp::Zero { range, fua }).await?;
             // The first attempt reveals whether the file system supports holes.
             if !punches().await {
                 break;
@@ -111,11 +111,11 @@ impl Device for RunDevice {
 
     /// Ignores `may_unmap`: a replica is either sparse or preallocated.
     async fn write_zeroes(&self, offset: u64, len: u64, fua: bool, _may_unmap: bool) -> Result<(), IoRefusal> {
-        if len <= ZERO_PIECE {
-            return self.ask(GuestOp::Zero { range: Range::new(offset, len), fua }).await.map(drop);
+        if len <= MAX_ZERO_WRITE {
+            return self.submit(GuestOp::Zero { range: Range::new(offset, len), fua }).await.map(drop);
         }
         for range in pieces(offset, &self.map(offset, len).await?) {
-            self.ask(GuestOp::Zero { range, fua: false }).await?;
+            self.submit(GuestOp::Zero { range, fua: false }).await?;
         }
         // The flush also covers the skipped holes, which may not be durable yet.
         if fua { self.flush().await } else { Ok(()) }
@@ -124,7 +124,7 @@ impl Device for RunDevice {
     /// Reports the holes of the local backing, provided that it has every acknowledged write.
     async fn map(&self, offset: u64, len: u64) -> Result<Vec<Extent>, IoRefusal> {
         let unknown = vec![Extent { len, hole: false }];
-        let Some(backing) = self.complete().await else { return Ok(unknown) };
+        let Some(backing) = self.up_to_date_backing().await else { return Ok(unknown) };
         let range = Range::new(offset, len);
         Ok(backing.allocated(range).await.map_or(unknown, |data| extents(range, &data)))
     }
@@ -137,10 +137,10 @@ fn pieces(offset: u64, map: &[Extent]) -> Vec<Range> {
         let end = at + extent.len;
         match pieces.last_mut() {
             _ if extent.hole => {}
-            Some(last) if end - last.offset <= ZERO_PIECE => last.len = end - last.offset,
-            _ => {
-                pieces.extend((at..end).step_by(ZERO_PIECE as usize).map(|at| Range::new(at, ZERO_PIECE.min(end - at))))
-            }
+            Some(last) if end - last.offset <= MAX_ZERO_WRITE => last.len = end - last.offset,
+            _ => pieces.extend(
+                (at..end).step_by(MAX_ZERO_WRITE as usize).map(|at| Range::new(at, MAX_ZERO_WRITE.min(end - at))),
+            ),
         }
         at = end;
     }

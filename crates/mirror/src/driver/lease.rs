@@ -24,7 +24,7 @@ impl Lease {
     }
 
     /// Whether the lease is valid now.
-    pub fn holds(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         (self.now)() < *self.until.borrow()
     }
 
@@ -42,13 +42,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_ends_by_the_clock_without_a_word() {
-        assert!(Lease::endless().holds());
+    fn a_lease_expires_by_the_clock_alone() {
+        assert!(Lease::endless().is_valid());
         let (until, watched) = watch::channel(Duration::from_secs(5));
-        assert!(Lease::new(watched.clone(), || Duration::from_millis(4_999)).holds());
+        assert!(Lease::new(watched.clone(), || Duration::from_millis(4_999)).is_valid());
         let lease = Lease::new(watched, || Duration::from_secs(5));
-        assert!(!lease.holds());
+        assert!(!lease.is_valid());
         until.send_replace(Duration::from_secs(6));
-        assert!(lease.holds());
+        assert!(lease.is_valid());
     }
 }

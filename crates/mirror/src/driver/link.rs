@@ -16,21 +16,21 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use crate::wire::{self, DecodeError, Encoded, Frame, HEADER_LEN, MAX_BODY, MAX_DATA};
 
 /// Maximum bytes of frames received but not yet processed.
-const UNREAD: usize = 64 << 20;
+const MAX_UNPROCESSED_BYTES: usize = 64 << 20;
 /// Maximum bytes queued for sending. The engine keeps far less in flight, so a connection that exceeds this is treated
 /// as lost.
-const UNSENT: usize = 512 << 20;
+const MAX_UNSENT_BYTES: usize = 512 << 20;
 /// Frames are coalesced into writes of up to this many bytes.
-const GATHERED: usize = 64 << 10;
+const COALESCE_BYTES: usize = 64 << 10;
 /// How long a closed connection may take to send its queued frames.
-pub(super) const LAST_WORDS: Duration = Duration::from_secs(2);
+pub(super) const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Identifies a connection among all that a replica has ever had.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Token(pub u64);
 
 /// An event on a connection.
-pub(super) enum News {
+pub(super) enum LinkEvent {
     /// The connection is established.
     Open,
     /// A frame arrived. Dropping the permit returns its share of the receive budget.
@@ -53,7 +53,7 @@ pub(super) enum LinkError {
     #[error("the node has no known address")]
     NoAddress,
     #[error("the send queue is full")]
-    Stuffed,
+    SendQueueFull,
 }
 
 /// The replica's handle to a connection. Dropping it closes the connection, after a short time to send queued frames.
@@ -70,17 +70,17 @@ pub(super) struct Port {
     token: Token,
     outbox: mpsc::UnboundedReceiver<Encoded>,
     unsent: Arc<AtomicUsize>,
-    news: mpsc::UnboundedSender<(Token, News)>,
+    events: mpsc::UnboundedSender<(Token, LinkEvent)>,
     closed: oneshot::Receiver<()>,
 }
 
 impl Link {
     /// Creates both sides of a connection that reports its events to `events`.
-    pub fn new(token: Token, news: mpsc::UnboundedSender<(Token, News)>) -> (Self, Port) {
+    pub fn new(token: Token, events: mpsc::UnboundedSender<(Token, LinkEvent)>) -> (Self, Port) {
         let (sender, outbox) = mpsc::unbounded_channel();
         let (open, closed) = oneshot::channel();
         let unsent = Arc::new(AtomicUsize::new(0));
-        let port = Port { token, outbox, unsent: unsent.clone(), news, closed };
+        let port = Port { token, outbox, unsent: unsent.clone(), events, closed };
         (Self { token, outbox: sender, unsent, _open: open }, port)
     }
 
@@ -88,8 +88,8 @@ impl Link {
     pub fn send(&self, frame: &Frame) -> Result<usize, LinkError> {
         let encoded = wire::encode(frame);
         let len = encoded.head.len() + encoded.data.len();
-        if self.unsent.fetch_add(len, Ordering::Relaxed) + len > UNSENT {
-            return Err(LinkError::Stuffed);
+        if self.unsent.fetch_add(len, Ordering::Relaxed) + len > MAX_UNSENT_BYTES {
+            return Err(LinkError::SendQueueFull);
         }
         // A lost connection has already reported that.
         let _ = self.outbox.send(encoded);
@@ -110,24 +110,24 @@ impl Port {
         };
         match stream {
             Ok(stream) => {
-                let _ = self.news.send((self.token, News::Open));
+                let _ = self.events.send((self.token, LinkEvent::Open));
                 self.serve(stream, BytesMut::new()).await;
             }
-            Err(error) => drop(self.news.send((self.token, News::Lost(error)))),
+            Err(error) => drop(self.events.send((self.token, LinkEvent::Lost(error)))),
         }
     }
 
     /// Transfers frames until the stream ends or the replica closes the link. `received` holds bytes already read.
     pub async fn serve<S: AsyncRead + AsyncWrite>(self, stream: S, received: BytesMut) {
-        let Port { token, outbox, unsent, news, closed } = self;
+        let Port { token, outbox, unsent, events, closed } = self;
         let (read, write) = tokio::io::split(stream);
-        let hand_on = |frame, room| drop(news.send((token, News::Frame(frame, room))));
+        let deliver = |frame, permit| drop(events.send((token, LinkEvent::Frame(frame, permit))));
         let abandoned = async {
             let _ = closed.await;
-            tokio::time::sleep(LAST_WORDS).await;
+            tokio::time::sleep(LINGER_TIMEOUT).await;
         };
         let why = tokio::select! {
-            why = receive(read, received, hand_on) => why,
+            why = receive(read, received, deliver) => why,
             sent = transmit(write, outbox, &unsent) => match sent {
                 // The replica closed the link itself.
                 Ok(()) => return,
@@ -135,7 +135,7 @@ impl Port {
             },
             () = abandoned => return,
         };
-        let _ = news.send((token, News::Lost(why)));
+        let _ = events.send((token, LinkEvent::Lost(why)));
     }
 }
 
@@ -145,21 +145,21 @@ async fn transmit(
     mut outbox: mpsc::UnboundedReceiver<Encoded>,
     unsent: &AtomicUsize,
 ) -> io::Result<()> {
-    let mut gathered = BytesMut::with_capacity(GATHERED);
+    let mut gathered = BytesMut::with_capacity(COALESCE_BYTES);
     while let Some(first) = outbox.recv().await {
         let mut sent = 0;
         let mut next = Some(first);
         while let Some(Encoded { head, data }) = next {
             sent += head.len() + data.len();
             gathered.extend_from_slice(&head);
-            if gathered.len() + data.len() <= GATHERED {
+            if gathered.len() + data.len() <= COALESCE_BYTES {
                 gathered.extend_from_slice(&data);
             } else {
                 stream.write_all(&gathered).await?;
                 gathered.clear();
                 stream.write_all(&data).await?;
             }
-            next = if gathered.len() < GATHERED { outbox.try_recv().ok() } else { None };
+            next = if gathered.len() < COALESCE_BYTES { outbox.try_recv().ok() } else { None };
         }
         stream.write_all(&gathered).await?;
         gathered.clear();
@@ -173,17 +173,17 @@ async fn transmit(
 async fn receive(
     mut stream: impl AsyncRead + Unpin,
     mut received: BytesMut,
-    hand_on: impl Fn(Frame, OwnedSemaphorePermit),
+    deliver: impl Fn(Frame, OwnedSemaphorePermit),
 ) -> LinkError {
-    let budget = Arc::new(Semaphore::new(UNREAD));
+    let budget = Arc::new(Semaphore::new(MAX_UNPROCESSED_BYTES));
     loop {
         let before = received.len();
         match wire::decode(&mut received) {
             Err(error) => return error.into(),
             Ok(Some(frame)) => {
                 let len = before - received.len();
-                let Ok(room) = budget.clone().acquire_many_owned(len as u32).await else { return LinkError::Closed };
-                hand_on(frame, room);
+                let Ok(permit) = budget.clone().acquire_many_owned(len as u32).await else { return LinkError::Closed };
+                deliver(frame, permit);
             }
             Ok(None) => match read_more(&mut stream, &mut received).await {
                 Ok(0) => return LinkError::Closed,
@@ -197,9 +197,9 @@ async fn receive(
 /// Reads more bytes. The buffer never holds much more than one frame.
 pub(super) async fn read_more(stream: &mut (impl AsyncRead + Unpin), received: &mut BytesMut) -> io::Result<usize> {
     debug_assert!(
-        received.len() <= HEADER_LEN + MAX_BODY + MAX_DATA + GATHERED,
+        received.len() <= HEADER_LEN + MAX_BODY + MAX_DATA + COALESCE_BYTES,
         "a complete frame was left in the buffer"
     );
-    received.reserve(GATHERED);
+    received.reserve(COALESCE_BYTES);
     stream.read_buf(received).await
 }

@@ -17,7 +17,7 @@ mod report;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use model::{DiskId, Life, NodeId};
+use model::{DiskId, Generation, NodeId};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
@@ -30,16 +30,16 @@ pub use progress::Progress;
 pub(crate) use report::Report;
 pub use report::{Counters, Resync};
 
-use crate::backing::{Backing, BackingError, BootPlace, Limits, Opened, Paths};
-use crate::engine::{Config, Event, Notice, Opening};
-use actor::{Actor, Fault, Files, Message, Surroundings};
+use crate::backing::{Backing, BackingError, BootLocation, Limits, Opened, Paths};
+use crate::engine::{Config, Event, Notice, OpenParams};
+use actor::{Actor, ActorContext, Fault, Files, Message};
 
 /// What a replica needs from the rest of the daemon.
-pub(crate) struct Outside {
+pub(crate) struct DriverContext {
     pub disk: DiskId,
     pub node: NodeId,
     /// The node's current generation.
-    pub life: Life,
+    pub generation: Generation,
     /// The current boot ID.
     pub boot: String,
     pub engine: Config,
@@ -60,24 +60,39 @@ pub(crate) struct Driver {
 }
 
 /// A replica's task. Dropping this aborts it.
-pub(crate) struct Running {
+pub(crate) struct DriverTask {
     task: JoinSet<Result<(), Fault>>,
 }
 
 impl Driver {
     /// Locks and opens a replica's files and starts it as an idle secondary (protocol, section 6).
-    pub async fn open(outside: Outside, paths: &Paths, place: &BootPlace) -> Result<(Self, Running), BackingError> {
+    pub async fn open(
+        context: DriverContext,
+        paths: &Paths,
+        place: &BootLocation,
+    ) -> Result<(Self, DriverTask), BackingError> {
         let Opened { backing, boot, stored } = Backing::open(paths, place, Limits::default()).await?;
         let size = Arc::new(AtomicU64::new(stored.superblock.size));
-        let Outside { disk, node, life, boot: boot_id, engine, authority, connector, lease, progress, notices } =
-            outside;
-        let opening = Opening { config: engine, node, life, boot: boot_id, stored };
+        let DriverContext {
+            disk,
+            node,
+            generation,
+            boot: boot_id,
+            engine,
+            authority,
+            connector,
+            lease,
+            progress,
+            notices,
+        } = context;
+        let opening = OpenParams { config: engine, node, generation, boot: boot_id, stored };
         let size_of = size.clone();
-        let around = Surroundings { disk, node, life, size: size_of, authority, connector, lease, progress, notices };
+        let actor_context =
+            ActorContext { disk, node, generation, size: size_of, authority, connector, lease, progress, notices };
         let (inbox, messages) = mpsc::unbounded_channel();
         let mut task = JoinSet::new();
-        task.spawn(Actor::run(around, opening, Files { backing, boot }, messages));
-        Ok((Self { inbox, size }, Running { task }))
+        task.spawn(Actor::run(actor_context, opening, Files { backing, boot }, messages));
+        Ok((Self { inbox, size }, DriverTask { task }))
     }
 
     /// Returns the disk size in bytes.
@@ -87,49 +102,49 @@ impl Driver {
 
     /// Sends an event to the replica. It is dropped if the replica has stopped.
     pub fn event(&self, event: Event) {
-        self.tell(Message::Event(event));
+        self.send(Message::Event(event));
     }
 
     /// Passes an incoming connection to the replica.
     pub fn incoming(&self, incoming: Incoming) {
-        self.tell(Message::Incoming(Box::new(incoming)));
+        self.send(Message::Incoming(Box::new(incoming)));
     }
 
     /// Returns the replica's status, or `None` if it has stopped.
     pub async fn report(&self) -> Option<Report> {
-        let (answer, report) = oneshot::channel();
-        self.tell(Message::Report(answer));
+        let (reply, report) = oneshot::channel();
+        self.send(Message::Report(reply));
         report.await.ok()
     }
 
     /// Grows the backing to `size` bytes. Returns `None` if the replica has stopped.
     pub async fn grow(&self, size: u64) -> Option<Result<(), BackingError>> {
-        let (answer, grown) = oneshot::channel();
-        self.tell(Message::Grow(size, answer));
+        let (reply, grown) = oneshot::channel();
+        self.send(Message::Grow(size, reply));
         grown.await.ok()
     }
 
     /// Returns the replica's backing for inspection, or `None` if it has stopped. The files stay locked while the
     /// backing is held.
     pub async fn backing(&self) -> Option<Backing> {
-        let (answer, backing) = oneshot::channel();
-        self.tell(Message::Backing(answer));
+        let (reply, backing) = oneshot::channel();
+        self.send(Message::Backing(reply));
         backing.await.ok()
     }
 
     /// Stops the task, without the protocol's clean shutdown.
     pub fn close(&self) {
-        self.tell(Message::Close);
+        self.send(Message::Close);
     }
 
-    fn tell(&self, message: Message) {
+    fn send(&self, message: Message) {
         let _ = self.inbox.send(message);
     }
 }
 
-impl Running {
+impl DriverTask {
     /// Waits for the task to exit. Returns the error, or `None` if it was asked to stop.
-    pub async fn ended(&mut self) -> Option<String> {
+    pub async fn wait(&mut self) -> Option<String> {
         match self.task.join_next().await {
             None | Some(Ok(Ok(()))) => None,
             Some(Ok(Err(fault))) => Some(Chain(&fault).to_string()),

@@ -21,11 +21,11 @@ use super::link::{LinkError, read_more};
 use crate::wire::{self, Frame, Hello};
 
 /// Timeout for connecting, including the TLS handshake.
-const CONNECT_TIME: Duration = Duration::from_millis(1500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long an incoming connection may take to send its Hello.
-const HELLO_TIME: Duration = Duration::from_secs(5);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay after `accept` fails for lack of file descriptors or memory.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Looks up a node's replication address; `None` if the node is unknown.
 pub(crate) type Addresses = Box<dyn Fn(NodeId) -> Option<SocketAddr> + Send + Sync>;
@@ -53,7 +53,7 @@ impl Connector {
             // Certificates identify nodes, not addresses, and the configuration already names the node.
             TlsConnector::from(config).connect(address.ip().into(), stream).await
         };
-        let connected = tokio::time::timeout(CONNECT_TIME, connect).await;
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, connect).await;
         connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(LinkError::Connect)
     }
 
@@ -89,30 +89,30 @@ pub(crate) async fn accept<R>(
 {
     // A connection counts against its quota until the Hello. Unknown addresses are not rejected outright, because
     // routing may change a node's source address.
-    let of_nodes = Quota::new(limits::TLS_HANDSHAKES, limits::TLS_HANDSHAKES_PER_ADDRESS);
-    let of_others = Quota::new(limits::REPLICATION_HANDSHAKES, limits::REPLICATION_HANDSHAKES_PER_ADDRESS);
+    let node_quota = Quota::new(limits::TLS_HANDSHAKES, limits::TLS_HANDSHAKES_PER_ADDRESS);
+    let other_quota = Quota::new(limits::REPLICATION_HANDSHAKES, limits::REPLICATION_HANDSHAKES_PER_ADDRESS);
     let acceptor = TlsAcceptor::from(tls);
-    let mut newcomers = JoinSet::new();
+    let mut handshakes = JoinSet::new();
     loop {
-        while newcomers.try_join_next().is_some() {}
+        while handshakes.try_join_next().is_some() {}
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
                 // An error of one connection is transient; exhausted resources need time to be freed.
                 if !matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset) {
                     tracing::warn!(%error, "cannot accept replication connections for now");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
                 continue;
             }
         };
         let has_address = |node: &Node| node.secondary_ip == from.ip() || node.primary_ip == from.ip();
-        let quota = if states.borrow().nodes.values().any(has_address) { &of_nodes } else { &of_others };
-        let Some(place) = quota.admit(from.ip()) else { continue };
+        let quota = if states.borrow().nodes.values().any(has_address) { &node_quota } else { &other_quota };
+        let Some(permit) = quota.admit(from.ip()) else { continue };
         let (acceptor, identity, route) = (acceptor.clone(), identity.clone(), route.clone());
-        newcomers.spawn(async move {
-            let met = tokio::time::timeout(HELLO_TIME, meet(acceptor, &identity, stream)).await;
-            match met {
+        handshakes.spawn(async move {
+            let result = tokio::time::timeout(HELLO_TIMEOUT, handshake(acceptor, &identity, stream)).await;
+            match result {
                 Ok(Ok((node, incoming))) => route(node, incoming),
                 Ok(Err(LinkError::Decode(error @ wire::DecodeError::Version(_)))) => {
                     tracing::warn!(%from, %error, "replication connection refused: the nodes run different versions");
@@ -122,13 +122,17 @@ pub(crate) async fn accept<R>(
                     tracing::debug!(%from, "replication connection dropped: timed out waiting for its Hello");
                 }
             }
-            drop(place);
+            drop(permit);
         });
     }
 }
 
 /// Performs the TLS handshake and reads the Hello.
-async fn meet(acceptor: TlsAcceptor, identity: &Identity, stream: TcpStream) -> Result<(NodeId, Incoming), LinkError> {
+async fn handshake(
+    acceptor: TlsAcceptor,
+    identity: &Identity,
+    stream: TcpStream,
+) -> Result<(NodeId, Incoming), LinkError> {
     stream.set_nodelay(true)?;
     let mut stream = acceptor.accept(rpc::tls::socket(stream)).await?;
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);

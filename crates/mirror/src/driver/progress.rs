@@ -20,7 +20,7 @@ pub struct Progress {
     /// Guest I/O is suspended because nothing can be acknowledged.
     pub suspended: bool,
     /// The backing device failed.
-    pub medium_failed: bool,
+    pub backing_failed: bool,
     /// The backing device was only slow and responds again; the replica must be reopened.
     pub recovered: bool,
     /// The replica has been closed for too long to keep a guest waiting.
@@ -31,14 +31,14 @@ pub struct Progress {
 
 impl Progress {
     /// Applies a notice.
-    pub fn note(&mut self, notice: &Notice) {
+    pub fn apply_notice(&mut self, notice: &Notice) {
         match notice {
             Notice::Serving { epoch, run } => {
-                *self = Self { medium_failed: self.medium_failed, recovered: self.recovered, ..Self::default() };
+                *self = Self { backing_failed: self.backing_failed, recovered: self.recovered, ..Self::default() };
                 self.serving = Some((*epoch, *run));
             }
             Notice::Deposed { epoch } => {
-                *self = Self { medium_failed: self.medium_failed, recovered: self.recovered, ..Self::default() };
+                *self = Self { backing_failed: self.backing_failed, recovered: self.recovered, ..Self::default() };
                 self.deposed = Some(*epoch);
             }
             Notice::Quiesced { migration, epoch, seq } => {
@@ -51,8 +51,8 @@ impl Progress {
             }
             Notice::Stopped => self.stopped = true,
             Notice::Suspended => self.suspended = true,
-            Notice::MediumFailed => self.medium_failed = true,
-            Notice::MediumRecovered => self.recovered = true,
+            Notice::BackingFailed => self.backing_failed = true,
+            Notice::BackingRecovered => self.recovered = true,
             // Concerns another replica.
             Notice::Refused { .. } => {}
         }

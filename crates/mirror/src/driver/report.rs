@@ -46,27 +46,27 @@ pub(crate) struct Report {
 
 /// Samples resync progress to compute rates.
 #[derive(Default)]
-pub(super) struct Resyncs {
-    seen: BTreeMap<ReplicaId, Seen>,
-    looked: Option<Instant>,
+pub(super) struct ResyncMeter {
+    samples: BTreeMap<ReplicaId, ResyncSample>,
+    sampled_at: Option<Instant>,
 }
 
-struct Seen {
+struct ResyncSample {
     began: Instant,
     total: u64,
     left: u64,
 }
 
 /// Minimum time between samples.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const RESYNC_SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 
-impl Resyncs {
+impl ResyncMeter {
     pub fn is_due(&self, now: Instant) -> bool {
-        self.looked.is_none_or(|looked| now.duration_since(looked) >= LOOK_EVERY)
+        self.sampled_at.is_none_or(|sampled_at| now.duration_since(sampled_at) >= RESYNC_SAMPLE_INTERVAL)
     }
 
-    pub fn look(&mut self, now: Instant, status: &Status) {
-        self.looked = Some(now);
+    pub fn sample(&mut self, now: Instant, status: &Status) {
+        self.sampled_at = Some(now);
         let left: BTreeMap<ReplicaId, u64> = status
             .replicas
             .iter()
@@ -75,23 +75,23 @@ impl Resyncs {
                 _ => None,
             })
             .collect();
-        self.seen.retain(|rid, _| left.contains_key(rid));
+        self.samples.retain(|rid, _| left.contains_key(rid));
         for (rid, left) in left {
-            let seen = self.seen.entry(rid).or_insert(Seen { began: now, total: left, left });
+            let seen = self.samples.entry(rid).or_insert(ResyncSample { began: now, total: left, left });
             if left > seen.total {
                 // The remainder has grown, so a new resync has begun.
-                *seen = Seen { began: now, total: left, left };
+                *seen = ResyncSample { began: now, total: left, left };
             }
             seen.left = left;
         }
     }
 
     pub fn report(&self, now: Instant) -> BTreeMap<ReplicaId, Resync> {
-        let report = |seen: &Seen| {
+        let report = |seen: &ResyncSample| {
             let done = seen.total.saturating_sub(seen.left);
             let millis = now.duration_since(seen.began).as_millis().max(1) as u64;
             Resync { done, total: seen.total, rate: done.saturating_mul(1000) / millis }
         };
-        self.seen.iter().map(|(rid, seen)| (*rid, report(seen))).collect()
+        self.samples.iter().map(|(rid, seen)| (*rid, report(seen))).collect()
     }
 }

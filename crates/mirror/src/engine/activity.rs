@@ -12,14 +12,14 @@ use crate::wire::Range;
 
 /// What keeps an extent in the log. The default is nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Heat {
+pub(super) struct ExtentState {
     /// It has resync writes, or writes of earlier sessions. Set until all members are known to be equal.
     open: bool,
     /// Sequence number of its last write in this session, which must be flushed on all members.
     write: u64,
 }
 
-impl Heat {
+impl ExtentState {
     /// Returns the state after a write of this session.
     pub fn write(seq: u64) -> Self {
         Self { open: false, write: seq }
@@ -30,7 +30,7 @@ impl Heat {
         Self { open: true, write: 0 }
     }
 
-    fn and(self, other: Self) -> Self {
+    fn merge(self, other: Self) -> Self {
         Self { open: self.open || other.open, write: self.write.max(other.write) }
     }
 }
@@ -38,10 +38,10 @@ impl Heat {
 pub(super) struct ActivityLog {
     extent: u64,
     ahead: u64,
-    most: usize,
-    extents: BTreeMap<u64, Heat>,
+    max_extents: usize,
+    extents: BTreeMap<u64, ExtentState>,
     /// Set if the loaded log did not list its extents; applies to the whole disk.
-    anywhere: Option<Heat>,
+    anywhere: Option<ExtentState>,
     session: Session,
     /// All writes of the session up to this sequence number are flushed on all members.
     flushed: u64,
@@ -51,43 +51,43 @@ pub(super) struct ActivityLog {
     /// The log that is being written.
     storing: Option<Activity>,
     /// Extents to evict once the bitmaps that take over for them are durable.
-    leaving: BTreeMap<u64, Heat>,
+    evicting: BTreeMap<u64, ExtentState>,
     /// Whether `anywhere` is cleared with that eviction.
-    rest_leaves: bool,
+    evicting_anywhere: bool,
 }
 
 impl ActivityLog {
     /// Creates the log from what was loaded. `equal` means that the replica shut down cleanly, so no loaded extent is
     /// pending.
     pub fn new(cfg: &Config, found: Activity, size: u64, equal: bool) -> Self {
-        let heat = Heat { open: !equal, write: 0 };
+        let state = ExtentState { open: !equal, write: 0 };
         let anywhere = found.active.is_none();
-        let numbers = |range: &Range| numbers(*range, cfg.extent_bytes).map(|number| (number, heat));
+        let numbers = |range: &Range| numbers(*range, cfg.extent_bytes).map(|number| (number, state));
         let extents = if anywhere { BTreeMap::new() } else { found.ranges(size).iter().flat_map(numbers).collect() };
         let same = found.extent == cfg.extent_bytes;
         Self {
             extent: cfg.extent_bytes,
             ahead: cfg.extents_ahead,
-            most: cfg.max_extents,
+            max_extents: cfg.max_extents,
             extents,
-            anywhere: anywhere.then_some(heat),
+            anywhere: anywhere.then_some(state),
             session: Session::default(),
             flushed: 0,
             touched: Micros(0),
             // A log with another extent size must be rewritten before it covers any write.
             stored: if same { found } else { Activity::none(cfg.extent_bytes) },
             storing: None,
-            leaving: BTreeMap::new(),
-            rest_leaves: false,
+            evicting: BTreeMap::new(),
+            evicting_anywhere: false,
         }
     }
 
     /// Records an upcoming write.
-    pub fn touch(&mut self, range: Range, heat: Heat, now: Micros) {
+    pub fn touch(&mut self, range: Range, state: ExtentState, now: Micros) {
         self.touched = now;
         for number in numbers(range, self.extent) {
             let known = self.extents.get(&number).copied();
-            self.extents.insert(number, known.unwrap_or_default().and(heat));
+            self.extents.insert(number, known.unwrap_or_default().merge(state));
             if known.is_none() && number > 0 && self.extents.contains_key(&(number - 1)) {
                 // Sequential writes: activate the next extents too, to avoid a log update for each.
                 for next in number + 1..=number + self.ahead {
@@ -105,7 +105,7 @@ impl ActivityLog {
 
     /// Returns the log to store now, if it has changed and no store is in progress.
     pub fn begin_store(&mut self) -> Option<Activity> {
-        let fits = self.anywhere.is_none() && self.extents.len() <= self.most;
+        let fits = self.anywhere.is_none() && self.extents.len() <= self.max_extents;
         let active = fits.then(|| self.extents.keys().copied().collect());
         let wanted = Activity { extent: self.extent, active };
         if self.storing.is_some() || wanted == self.stored {
@@ -124,7 +124,10 @@ impl ActivityLog {
         if self.session != session {
             self.session = session;
             self.flushed = 0;
-            self.extents.values_mut().filter(|heat| **heat != Heat::default()).for_each(|heat| *heat = Heat::open());
+            self.extents
+                .values_mut()
+                .filter(|state| **state != ExtentState::default())
+                .for_each(|state| *state = ExtentState::open());
         }
     }
 
@@ -135,56 +138,56 @@ impl ActivityLog {
 
     /// Records that all members are equal and flushed, except for writes of this session.
     pub fn settle(&mut self) {
-        self.extents.values_mut().chain(&mut self.anywhere).for_each(|heat| heat.open = false);
+        self.extents.values_mut().chain(&mut self.anywhere).for_each(|state| state.open = false);
     }
 
     /// Selects cold extents to evict: most of them if the log is filling up, all of them if the disk is idle. Returns
     /// whether there are any.
-    pub fn choose_leaving(&mut self, now: Micros, rest_ms: u64) -> bool {
+    pub fn select_evictions(&mut self, now: Micros, idle_ms: u64) -> bool {
         let keep = match self.is_filling() {
-            true => self.most / 4,
-            false if now.ms_since(self.touched) >= rest_ms => 0,
+            true => self.max_extents / 4,
+            false if now.ms_since(self.touched) >= idle_ms => 0,
             false => return false,
         };
-        let mut cold: Vec<(Heat, u64)> = self
+        let mut cold: Vec<(ExtentState, u64)> = self
             .extents
             .iter()
-            .filter(|(_, heat)| self.is_cold(**heat))
-            .map(|(number, heat)| (*heat, *number))
+            .filter(|(_, state)| self.is_cold(**state))
+            .map(|(number, state)| (*state, *number))
             .collect();
         // Keep the most recently written extents.
         cold.sort_unstable();
         cold.truncate(cold.len().saturating_sub(keep));
-        self.leaving = cold.into_iter().map(|(heat, number)| (number, heat)).collect();
-        self.rest_leaves = self.anywhere.is_some_and(|heat| self.is_cold(heat));
-        self.rest_leaves || !self.leaving.is_empty()
+        self.evicting = cold.into_iter().map(|(state, number)| (number, state)).collect();
+        self.evicting_anywhere = self.anywhere.is_some_and(|state| self.is_cold(state));
+        self.evicting_anywhere || !self.evicting.is_empty()
     }
 
     /// Evicts the selected extents that were not written since. The bitmaps must be durable as of the selection.
-    pub fn leave(&mut self) {
-        for (number, heat) in std::mem::take(&mut self.leaving) {
-            if self.extents.get(&number) == Some(&heat) {
+    pub fn evict(&mut self) {
+        for (number, state) in std::mem::take(&mut self.evicting) {
+            if self.extents.get(&number) == Some(&state) {
                 self.extents.remove(&number);
             }
         }
-        if std::mem::take(&mut self.rest_leaves) {
+        if std::mem::take(&mut self.evicting_anywhere) {
             self.anywhere = None;
         }
     }
 
-    fn is_cold(&self, heat: Heat) -> bool {
-        !heat.open && heat.write <= self.flushed
+    fn is_cold(&self, state: ExtentState) -> bool {
+        !state.open && state.write <= self.flushed
     }
 
     /// Whether the log is more than half full, or covers the whole disk.
     pub fn is_filling(&self) -> bool {
-        self.anywhere.is_some() || self.extents.len() > self.most / 2
+        self.anywhere.is_some() || self.extents.len() > self.max_extents / 2
     }
 
     /// Whether a flush is needed to make extents evictable.
     pub fn wants_flush(&self) -> bool {
-        let hot = |heat: &&Heat| !heat.open && heat.write > self.flushed;
-        self.is_filling() && self.extents.values().filter(hot).count() > self.most / 4
+        let hot = |state: &&ExtentState| !state.open && state.write > self.flushed;
+        self.is_filling() && self.extents.values().filter(hot).count() > self.max_extents / 4
     }
 }
 
@@ -206,7 +209,7 @@ mod tests {
 
     fn write(log: &mut ActivityLog, extent: u64, seq: u64) -> bool {
         let range = Range::new(extent * EXTENT + 512, 4096);
-        log.touch(range, Heat::write(seq), Micros(seq));
+        log.touch(range, ExtentState::write(seq), Micros(seq));
         log.covers(range)
     }
 
@@ -228,14 +231,14 @@ mod tests {
     }
 
     #[test]
-    fn an_extent_leaves_when_its_last_write_is_flushed_on_all_members() {
+    fn an_extent_is_evicted_once_its_last_write_is_flushed_on_all_members() {
         let mut log = log(16);
         write(&mut log, 1, 1);
         write(&mut log, 2, 2);
         assert_eq!(store(&mut log), Some(vec![1, 2]));
         log.flushed(1);
-        assert!(log.choose_leaving(Micros(60_000_000), 1_000));
-        log.leave();
+        assert!(log.select_evictions(Micros(60_000_000), 1_000));
+        log.evict();
         assert!(log.begin_store().is_some());
         assert!(!write(&mut log, 1, 3), "the stored log may already lack the extent");
         log.end_store();
@@ -248,14 +251,14 @@ mod tests {
         write(&mut log, 1, 1);
         store(&mut log);
         log.flushed(1);
-        assert!(log.choose_leaving(Micros(60_000_000), 1_000));
+        assert!(log.select_evictions(Micros(60_000_000), 1_000));
         assert!(write(&mut log, 1, 2));
-        log.leave();
+        log.evict();
         assert!(log.begin_store().is_none());
     }
 
     #[test]
-    fn more_extents_than_there_is_room_for_are_anywhere_until_some_have_left() {
+    fn an_overfull_log_covers_the_whole_disk_until_extents_are_evicted() {
         let mut log = log(4);
         for extent in 0..5 {
             write(&mut log, extent, extent + 1);
@@ -263,31 +266,31 @@ mod tests {
         assert_eq!(store(&mut log), None);
         assert!(write(&mut log, 77, 6), "nothing has to be stored any more");
         log.flushed(5);
-        assert!(log.choose_leaving(Micros(0), 1_000));
-        log.leave();
+        assert!(log.select_evictions(Micros(0), 1_000));
+        log.evict();
         assert_eq!(store(&mut log), Some(vec![4, 77]));
     }
 
     #[test]
-    fn what_an_earlier_session_left_open_stays_until_all_members_are_equal() {
+    fn extents_of_an_earlier_session_stay_until_all_members_are_equal() {
         let mut log = log(16);
         write(&mut log, 1, 1);
         log.begin_session(Session { start: 2, ..Session::default() });
         log.flushed(9);
-        assert!(!log.choose_leaving(Micros(60_000_000), 1_000));
+        assert!(!log.select_evictions(Micros(60_000_000), 1_000));
         log.settle();
-        assert!(log.choose_leaving(Micros(60_000_000), 1_000));
+        assert!(log.select_evictions(Micros(60_000_000), 1_000));
     }
 
     #[test]
-    fn what_is_written_to_an_open_extent_outlasts_that_all_else_is_equal() {
+    fn a_new_write_keeps_an_old_extent_until_it_is_flushed() {
         let mut log = log(16);
         write(&mut log, 1, 1);
         log.begin_session(Session { start: 2, ..Session::default() });
         write(&mut log, 1, 5);
         log.settle();
-        assert!(!log.choose_leaving(Micros(60_000_000), 1_000));
+        assert!(!log.select_evictions(Micros(60_000_000), 1_000));
         log.flushed(5);
-        assert!(log.choose_leaving(Micros(60_000_000), 1_000));
+        assert!(log.select_evictions(Micros(60_000_000), 1_000));
     }
 }

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use model::{Life, MirrorMode, NodeId, ReplicaId, Version};
+use model::{Generation, MirrorMode, NodeId, ReplicaId, Version};
 
-use super::activity::{ActivityLog, Heat};
+use super::activity::{ActivityLog, ExtentState};
 use super::effect::{BootChange, Effect, Io, Notice, StoreKind};
 use super::event::{Conn, IoId, IoResult, RequestId, View};
 use super::mutant::Mutant;
@@ -18,7 +18,7 @@ const MAX_LEFT_WINDOW: usize = 64;
 
 /// The purpose of an I/O or a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Job {
+pub(super) enum IoPurpose {
     /// Started for a role or link that no longer exists. It is tracked until it completes.
     Orphan,
     /// The superblock.
@@ -61,9 +61,9 @@ pub(super) enum Job {
     Standby(RequestId),
 }
 
-impl Job {
+impl IoPurpose {
     fn is_store(&self) -> bool {
-        matches!(self, Job::Superblock(_) | Job::Marks | Job::Activity)
+        matches!(self, IoPurpose::Superblock(_) | IoPurpose::Marks | IoPurpose::Activity)
     }
 }
 
@@ -82,13 +82,13 @@ pub(super) enum Clean {
 
 /// The state of saving the bitmaps.
 #[derive(Clone, Copy, Debug, Default)]
-struct Saving {
+struct MarksSaveState {
     /// They have changed since they were last stored.
     changed: bool,
     /// A bitmap was started or dropped. Storing that promptly keeps the resync after a power loss short.
     soon: bool,
     /// They are being stored.
-    under_way: bool,
+    in_flight: bool,
     /// They must be stored again after the current store.
     again: bool,
 }
@@ -96,7 +96,7 @@ struct Saving {
 pub(super) struct Base {
     pub cfg: Config,
     pub node: NodeId,
-    pub life: Life,
+    pub generation: Generation,
     pub boot_id: String,
     pub now: Micros,
     pub out: Vec<Effect>,
@@ -108,12 +108,12 @@ pub(super) struct Base {
     pub log: ActivityLog,
     /// Writes waiting for their extents to be durable in the activity log.
     unlogged: Vec<(IoId, Io)>,
-    marks: Saving,
+    marks: MarksSaveState,
     /// Resync completions waiting for the bitmaps to be durable.
-    finishing: Vec<Job>,
+    finishing: Vec<IoPurpose>,
     pub boot: BootRecord,
-    free_places: Vec<u32>,
-    places: u32,
+    free_window_indexes: Vec<u32>,
+    window_len: u32,
     pub view: Option<View>,
     pub lease: bool,
     /// Strict mode is forced, regardless of the replicated state.
@@ -127,17 +127,17 @@ pub(super) struct Base {
     /// It failed only by exceeding `t_disk`, and [`Notice::BackingRecovered`] has not been sent yet.
     only_slow: bool,
     pub clean: Clean,
-    jobs: BTreeMap<IoId, (Micros, Job)>,
+    jobs: BTreeMap<IoId, (Micros, IoPurpose)>,
     next: u64,
     /// Completed I/O, to be handed to the current role.
-    pub ended: VecDeque<(Job, IoResult)>,
+    pub completed: VecDeque<(IoPurpose, IoResult)>,
 }
 
 impl Base {
     pub fn new(
         cfg: Config,
         node: NodeId,
-        life: Life,
+        generation: Generation,
         boot_id: String,
         durable: Superblock,
         activity: Activity,
@@ -149,7 +149,7 @@ impl Base {
         Self {
             cfg,
             node,
-            life,
+            generation,
             boot_id,
             now: Micros(0),
             out: Vec::new(),
@@ -159,11 +159,11 @@ impl Base {
             log,
             unlogged: Vec::new(),
             // A previous daemon may have changed them after the last store.
-            marks: Saving { changed: true, ..Saving::default() },
+            marks: MarksSaveState { changed: true, ..MarksSaveState::default() },
             finishing: Vec::new(),
             boot,
-            free_places,
-            places,
+            free_window_indexes: free_places,
+            window_len: places,
             view: None,
             lease: true,
             held_strict: false,
@@ -174,12 +174,12 @@ impl Base {
             clean: Clean::No,
             jobs: BTreeMap::new(),
             next: 0,
-            ended: VecDeque::new(),
+            completed: VecDeque::new(),
         }
     }
 
     /// Adopts a view unless it is older than the current one. Returns whether it did.
-    pub fn see(&mut self, view: &View) -> bool {
+    pub fn update_view(&mut self, view: &View) -> bool {
         let newer = self
             .view
             .as_ref()
@@ -220,7 +220,7 @@ impl Base {
     }
 
     /// Returns an unused ID.
-    pub fn fresh(&mut self) -> u64 {
+    pub fn next_id(&mut self) -> u64 {
         self.next += 1;
         self.next
     }
@@ -233,18 +233,18 @@ impl Base {
         self.out.push(Effect::Close(conn));
     }
 
-    pub fn tell(&mut self, notice: Notice) {
-        self.out.push(Effect::Tell(notice));
+    pub fn notify(&mut self, notice: Notice) {
+        self.out.push(Effect::Notify(notice));
     }
 
     /// Starts an I/O on the backing device. A write is held until its extents are durable in the activity log (S3).
-    pub fn submit(&mut self, io: Io, job: Job) {
-        let id = IoId(self.fresh());
-        let heat = self.heat(&job);
-        self.jobs.insert(id, (self.now, job));
-        if let (Io::Write { range, .. }, Some(heat)) = (&io, heat) {
-            self.log.touch(*range, heat, self.now);
-            let covered = self.log.covers(*range) || self.broken(Mutant::WriteBeforeLog);
+    pub fn submit(&mut self, io: Io, purpose: IoPurpose) {
+        let id = IoId(self.next_id());
+        let extent_state = self.extent_state(&purpose);
+        self.jobs.insert(id, (self.now, purpose));
+        if let (Io::Write { range, .. }, Some(extent_state)) = (&io, extent_state) {
+            self.log.touch(*range, extent_state, self.now);
+            let covered = self.log.covers(*range) || self.is_mutant(Mutant::WriteBeforeLog);
             self.store_activity();
             if !covered {
                 return self.unlogged.push((id, io));
@@ -255,22 +255,24 @@ impl Base {
 
     /// Starts the sync that completes a resync, once the bitmaps are durable. The previously stored bitmaps may lack
     /// writes that this replica missed, and they will be trusted from now on (J4).
-    pub fn submit_finish(&mut self, job: Job) {
-        if (self.marks.changed || self.marks.under_way) && !self.broken(Mutant::FinishBeforeMarks) {
-            self.finishing.push(job);
+    pub fn submit_finish(&mut self, purpose: IoPurpose) {
+        if (self.marks.changed || self.marks.in_flight) && !self.is_mutant(Mutant::FinishBeforeMarks) {
+            self.finishing.push(purpose);
             self.store_marks();
         } else {
-            self.submit(Io::Sync, job);
+            self.submit(Io::Sync, purpose);
         }
     }
 
     /// Returns the activity log state for a write. Resync copies to a joining replica need none, because they stay in
     /// its bitmap until flushed.
-    fn heat(&self, job: &Job) -> Option<Heat> {
-        match job {
-            Job::Apply(..) | Job::ApplyCopy(_) if self.broken(Mutant::LogOnlyAtPrimary) => None,
-            Job::OwnWrite(seq) | Job::Apply(seq, _) => Some(Heat::write(*seq)),
-            Job::CopyWrite(_) | Job::ApplyCopy(_) => Some(Heat::open()).filter(|_| self.sb.consistent),
+    fn extent_state(&self, purpose: &IoPurpose) -> Option<ExtentState> {
+        match purpose {
+            IoPurpose::Apply(..) | IoPurpose::ApplyCopy(_) if self.is_mutant(Mutant::LogOnlyAtPrimary) => None,
+            IoPurpose::OwnWrite(seq) | IoPurpose::Apply(seq, _) => Some(ExtentState::write(*seq)),
+            IoPurpose::CopyWrite(_) | IoPurpose::ApplyCopy(_) => {
+                Some(ExtentState::open()).filter(|_| self.sb.consistent)
+            }
             _ => None,
         }
     }
@@ -280,8 +282,8 @@ impl Base {
             return;
         }
         if let Some(activity) = self.log.begin_store() {
-            let id = IoId(self.fresh());
-            self.jobs.insert(id, (self.now, Job::Activity));
+            let id = IoId(self.next_id());
+            self.jobs.insert(id, (self.now, IoPurpose::Activity));
             self.out.push(Effect::Store(id, StoreKind::Activity(activity)));
         }
     }
@@ -300,27 +302,27 @@ impl Base {
 
     /// Evicts extents from the activity log if it is filling up or the disk is idle. The bitmaps, which take over for
     /// them, are made durable first (S4).
-    pub fn tidy_activity(&mut self) {
-        if self.failed || self.marks.under_way || !self.log.choose_leaving(self.now, self.cfg.t_rest_ms) {
+    pub fn shrink_activity_log(&mut self) {
+        if self.failed || self.marks.in_flight || !self.log.select_evictions(self.now, self.cfg.t_rest_ms) {
             return;
         }
-        if self.marks.changed && !self.broken(Mutant::MarksNotStored) {
+        if self.marks.changed && !self.is_mutant(Mutant::MarksNotStored) {
             self.store_marks();
         } else {
-            self.log.leave();
+            self.log.evict();
             self.store_activity();
         }
     }
 
     /// Stores the bitmaps durably, after any store in progress.
     fn store_marks(&mut self) {
-        if self.marks.under_way {
+        if self.marks.in_flight {
             self.marks.again = true;
             return;
         }
-        self.marks = Saving { under_way: true, ..Saving::default() };
-        let id = IoId(self.fresh());
-        self.jobs.insert(id, (self.now, Job::Marks));
+        self.marks = MarksSaveState { in_flight: true, ..MarksSaveState::default() };
+        let id = IoId(self.next_id());
+        self.jobs.insert(id, (self.now, IoPurpose::Marks));
         self.out.push(Effect::Store(id, StoreKind::Marks));
     }
 
@@ -333,18 +335,18 @@ impl Base {
     }
 
     fn marks_stored(&mut self) {
-        self.marks.under_way = false;
-        self.log.leave();
+        self.marks.in_flight = false;
+        self.log.evict();
         self.store_activity();
         if self.marks.again {
             return self.store_marks();
         }
-        for job in std::mem::take(&mut self.finishing) {
-            self.submit(Io::Sync, job);
+        for purpose in std::mem::take(&mut self.finishing) {
+            self.submit(Io::Sync, purpose);
         }
         if self.clean == Clean::Saving {
             self.clean = Clean::Stored;
-            self.sb.left_window = joined(self.window());
+            self.sb.left_window = merge_ranges(self.window());
             self.sb.clean = self.boot.valid;
             self.store();
         }
@@ -352,19 +354,19 @@ impl Base {
 
     /// Whether any data I/O is in flight or about to start, for any role or link.
     pub fn is_busy(&self) -> bool {
-        !self.finishing.is_empty() || self.jobs.values().any(|(_, job)| !job.is_store())
+        !self.finishing.is_empty() || self.jobs.values().any(|(_, purpose)| !purpose.is_store())
     }
 
     /// Whether the secondary has a write or resync copy in flight that overlaps `range`.
     pub fn is_applying(&self, range: Range) -> bool {
-        self.jobs.values().any(|(_, job)| match job {
-            Job::Apply(_, other) | Job::ApplyCopy(other) => other.overlaps(range),
+        self.jobs.values().any(|(_, purpose)| match purpose {
+            IoPurpose::Apply(_, other) | IoPurpose::ApplyCopy(other) => other.overlaps(range),
             _ => false,
         })
     }
 
     /// Whether `mutant` is active, i.e. its rule is disabled to check that the tests notice.
-    pub fn broken(&self, mutant: Mutant) -> bool {
+    pub fn is_mutant(&self, mutant: Mutant) -> bool {
         #[cfg(feature = "mutants")]
         return self.cfg.mutant == Some(mutant);
         #[cfg(not(feature = "mutants"))]
@@ -376,22 +378,26 @@ impl Base {
 
     /// Detaches the I/O in flight from a role or link that has ended. Reads of a standby export belong to neither.
     pub fn orphan(&mut self) {
-        for (_, job) in self.jobs.values_mut().filter(|(_, job)| !job.is_store() && !matches!(job, Job::Standby(_))) {
-            *job = Job::Orphan;
+        for (_, purpose) in self
+            .jobs
+            .values_mut()
+            .filter(|(_, purpose)| !purpose.is_store() && !matches!(purpose, IoPurpose::Standby(_)))
+        {
+            *purpose = IoPurpose::Orphan;
         }
         // These were never submitted.
         for (id, _) in std::mem::take(&mut self.unlogged) {
             self.jobs.remove(&id);
         }
         self.finishing.clear();
-        self.ended.clear();
+        self.completed.clear();
     }
 
     pub fn io_done(&mut self, id: IoId, result: IoResult) {
-        let Some((_, job)) = self.jobs.remove(&id) else { return };
-        match job {
-            Job::Orphan => self.only_slow &= result.is_ok(),
-            Job::Superblock(stored) => {
+        let Some((_, purpose)) = self.jobs.remove(&id) else { return };
+        match purpose {
+            IoPurpose::Orphan => self.only_slow &= result.is_ok(),
+            IoPurpose::Superblock(stored) => {
                 self.storing = false;
                 match result {
                     Ok(_) => self.durable = *stored,
@@ -399,33 +405,33 @@ impl Base {
                 }
                 self.store();
             }
-            Job::CleanSync if self.clean == Clean::Syncing => match result {
+            IoPurpose::CleanSync if self.clean == Clean::Syncing => match result {
                 Ok(_) => {
                     self.clean = Clean::Saving;
                     self.store_marks();
                 }
                 Err(_) => self.fail(),
             },
-            Job::CleanSync => {}
-            Job::Marks => match result {
+            IoPurpose::CleanSync => {}
+            IoPurpose::Marks => match result {
                 Ok(_) => self.marks_stored(),
                 Err(_) => self.fail(),
             },
-            Job::Activity => match result {
+            IoPurpose::Activity => match result {
                 Ok(_) => self.activity_stored(),
                 Err(_) => self.fail(),
             },
-            job => self.ended.push_back((job, result)),
+            purpose => self.completed.push_back((purpose, result)),
         }
     }
 
     /// Marks the backing device as failed (S7).
     pub fn fail(&mut self) {
-        self.only_slow &= self.broken(Mutant::ReopenAfterError);
+        self.only_slow &= self.is_mutant(Mutant::ReopenAfterError);
         if !self.failed {
             self.failed = true;
             self.finishing.clear();
-            self.tell(Notice::MediumFailed);
+            self.notify(Notice::BackingFailed);
         }
     }
 
@@ -437,7 +443,7 @@ impl Base {
     pub fn check_timeouts(&mut self) {
         if !self.failed && self.jobs.values().any(|(since, _)| self.now.ms_since(*since) >= self.cfg.t_disk_ms) {
             self.fail();
-            self.only_slow = !self.broken(Mutant::SlowFailsForGood);
+            self.only_slow = !self.is_mutant(Mutant::SlowFailsForGood);
         }
     }
 
@@ -445,7 +451,7 @@ impl Base {
     pub fn check_recovery(&mut self) {
         if self.only_slow && self.jobs.len() == self.unlogged.len() {
             self.only_slow = false;
-            self.tell(Notice::MediumRecovered);
+            self.notify(Notice::BackingRecovered);
         }
     }
 
@@ -460,9 +466,9 @@ impl Base {
             return;
         }
         self.storing = true;
-        let id = IoId(self.fresh());
+        let id = IoId(self.next_id());
         let copy = Box::new(self.sb.clone());
-        self.jobs.insert(id, (self.now, Job::Superblock(copy.clone())));
+        self.jobs.insert(id, (self.now, IoPurpose::Superblock(copy.clone())));
         self.out.push(Effect::Store(id, StoreKind::Superblock(copy)));
     }
 
@@ -489,7 +495,7 @@ impl Base {
     pub fn begin_clean(&mut self) {
         if self.clean == Clean::No {
             self.clean = Clean::Syncing;
-            self.submit(Io::Sync, Job::CleanSync);
+            self.submit(Io::Sync, IoPurpose::CleanSync);
         }
     }
 
@@ -506,9 +512,9 @@ impl Base {
 
     /// Adds a write to the window and returns its index.
     pub fn enter_window(&mut self, session: Session, seq: u64, range: Range) -> u32 {
-        let place = self.free_places.pop().unwrap_or_else(|| {
-            self.places += 1;
-            self.places - 1
+        let place = self.free_window_indexes.pop().unwrap_or_else(|| {
+            self.window_len += 1;
+            self.window_len - 1
         });
         self.change_boot(BootChange::Window(place, Some(WindowEntry { session, seq, range })));
         place
@@ -518,7 +524,7 @@ impl Base {
     pub fn leave_window(&mut self, place: u32) {
         if self.boot.window.contains_key(&place) {
             self.change_boot(BootChange::Window(place, None));
-            self.free_places.push(place);
+            self.free_window_indexes.push(place);
         }
     }
 
@@ -575,18 +581,18 @@ impl Base {
     }
 
     /// Returns the range of the whole disk.
-    pub fn everything(&self) -> Range {
+    pub fn whole_disk(&self) -> Range {
         Range::new(0, self.sb.size)
     }
 
     /// Clips a range to the disk size.
-    pub fn within(&self, range: Range) -> Range {
+    pub fn clip(&self, range: Range) -> Range {
         Range::new(range.offset, range.end().min(self.sb.size).saturating_sub(range.offset))
     }
 }
 
 /// Merges ranges into a covering list of at most [`MAX_LEFT_WINDOW`] entries.
-fn joined(mut ranges: Vec<Range>) -> Vec<(u64, u64)> {
+fn merge_ranges(mut ranges: Vec<Range>) -> Vec<(u64, u64)> {
     ranges.sort_unstable();
     let mut list: Vec<Range> = Vec::new();
     for range in ranges {

@@ -91,10 +91,10 @@ impl Bitmap {
     }
 
     /// Returns the first run of blocks at or after byte `from`, limited to `max_len` bytes.
-    pub fn next_run(&self, from: u64, most: u64) -> Option<Range> {
+    pub fn next_run(&self, from: u64, max_len: u64) -> Option<Range> {
         let first = self.next_block(from / BLOCK)?;
         let mut end = first + 1;
-        while (end - first) * BLOCK < most && self.has(end) {
+        while (end - first) * BLOCK < max_len && self.has(end) {
             end += 1;
         }
         Some(Range::new(first * BLOCK, (end - first) * BLOCK))

@@ -1,6 +1,6 @@
 //! Effects: the actions that a replica asks its driver to execute.
 
-use model::{Epoch, Life, NodeId, ReplicaId, RunId, Uuid, Version};
+use model::{Epoch, Generation, NodeId, ReplicaId, RunId, Uuid, Version};
 
 use super::event::{Conn, IoId, ProposalId, RequestId};
 use super::stored::{Activity, Session, Superblock, WindowEntry};
@@ -64,7 +64,7 @@ pub enum DiskCommand {
     /// [`model::Command::Solo`].
     Solo(Vec<ReplicaId>),
     /// [`model::Command::InSync`].
-    InSync(ReplicaId, Life),
+    InSync(ReplicaId, Generation),
 }
 
 /// The reply to a guest request.
@@ -82,9 +82,9 @@ pub enum GuestReply {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GuestError {
     /// Its run has ended; the export must be closed.
-    RunOver,
+    RunEnded,
     /// The backing device failed, and there is no other replica.
-    Medium,
+    BackingFailed,
 }
 
 /// A notification to the node agent.
@@ -118,10 +118,10 @@ pub enum Notice {
     /// Guest I/O is suspended: no member is reachable, or none provably has all acknowledged writes.
     Suspended,
     /// This replica's backing device failed.
-    MediumFailed,
+    BackingFailed,
     /// The backing device failed only by being slow, and all its I/O has since completed without error. The replica
     /// must be closed and reopened (S7).
-    MediumRecovered,
+    BackingRecovered,
     /// A replica is not allowed to join: it has diverged from the disk's history, or its state went back in time.
     Refused {
         /// The replica.
@@ -171,7 +171,7 @@ pub enum Effect {
     /// Send [`Event::Tick`](super::Event::Tick) at this time. Replaces any earlier request.
     Wake(Micros),
     /// Notify the node agent.
-    Tell(Notice),
+    Notify(Notice),
 }
 
 impl stored::BootRecord {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use model::{DiskRejection, Incarnation, Life, Mirror, NodeId, ReplicaId, RunId, Uuid};
+use model::{DiskRejection, Generation, Incarnation, Mirror, NodeId, ReplicaId, RunId, Uuid};
 
 use super::DiskCommand;
 use crate::wire::{Content, Frame, Hello, Range};
@@ -73,7 +73,7 @@ pub struct View {
     /// The disk's record.
     pub mirror: Mirror,
     /// The current generation of each node that has a replica.
-    pub lives: BTreeMap<NodeId, Life>,
+    pub generations: BTreeMap<NodeId, Generation>,
     /// The migration of the disk's instance, with the run that it prepares.
     pub migration: Option<(Uuid, RunId)>,
 }
@@ -106,7 +106,7 @@ pub enum Event {
     /// An update of the disk's record.
     View(View),
     /// The node has a new generation within the same boot.
-    Life(Life),
+    Generation(Generation),
     /// Start serving (protocol, 5.6): a committed entry makes this node the primary, or did before its daemon
     /// restarted. The view was read with a barrier. Idempotent.
     Promote(View),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use model::ReplicaId;
 
-use super::base::{Base, Job};
+use super::base::{Base, IoPurpose};
 use super::effect::{Effect, GuestReply, Io};
 use super::event::RequestId;
 use super::mutant::Mutant;
@@ -94,21 +94,21 @@ impl Primary {
     }
 
     /// Keeps the activity log from filling up, and empties it while the disk is idle.
-    pub fn tidy_activity(&mut self, base: &mut Base) {
+    pub fn shrink_activity_log(&mut self, base: &mut Base) {
         if self.step != Step::Serve || self.deposed {
             return;
         }
-        if base.broken(Mutant::LeavesUnflushed) {
+        if base.is_mutant(Mutant::LeavesUnflushed) {
             self.flushed = self.stable();
             base.log.flushed(self.flushed);
         }
-        if self.tidying.is_some_and(|upto| self.take_flush(base, upto)) {
-            self.tidying = None;
+        if self.eviction_flush.is_some_and(|upto| self.take_flush(base, upto)) {
+            self.eviction_flush = None;
         }
-        if self.tidying.is_none() && base.log.wants_flush() {
-            self.tidying = Some(self.begin_flush(base, None, self.must_ack.clone()));
+        if self.eviction_flush.is_none() && base.log.wants_flush() {
+            self.eviction_flush = Some(self.begin_flush(base, None, self.must_ack.clone()));
         }
-        base.tidy_activity();
+        base.shrink_activity_log();
     }
 
     pub fn settle_flushes(&mut self, base: &mut Base) {
@@ -131,7 +131,7 @@ impl Primary {
 
 pub(super) fn send_flush(base: &mut Base, peer: &mut Peer, upto: u64) {
     if peer.local {
-        base.submit(Io::Sync, Job::OwnSync(upto));
+        base.submit(Io::Sync, IoPurpose::OwnSync(upto));
     } else if let Some(data) = peer.data {
         base.send(data, Frame::Flush { upto });
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use model::RunId;
 
-use super::base::{Base, Job};
+use super::base::{Base, IoPurpose};
 use super::effect::{Effect, GuestError, GuestReply, Io};
 use super::event::{GuestOp, GuestRequest, IoResult, RequestId};
 use crate::wire::Content;
@@ -21,7 +21,7 @@ pub(super) struct Guest {
 
 impl Guest {
     /// Whether a run has ended. Run IDs increase, so a run has also ended if the disk serves a later one.
-    pub fn is_over(&self, base: &Base, run: RunId) -> bool {
+    pub fn has_ended(&self, base: &Base, run: RunId) -> bool {
         let later = base.view.as_ref().and_then(|view| view.mirror.run).is_some_and(|now| run < now);
         self.ended.contains(&run) || later
     }
@@ -46,7 +46,7 @@ impl Guest {
         let parked: Vec<RequestId> = self.parked.iter().filter(|(_, of)| **of == run).map(|(id, _)| *id).collect();
         for id in parked {
             self.parked.remove(&id);
-            base.out.push(Effect::Reply(id, GuestReply::Error(GuestError::RunOver)));
+            base.out.push(Effect::Reply(id, GuestReply::Error(GuestError::RunEnded)));
         }
         self.refuse_ended(base);
     }
@@ -54,8 +54,8 @@ impl Guest {
     /// Rejects the held requests of runs that have ended.
     pub fn refuse_ended(&mut self, base: &mut Base) {
         for request in std::mem::take(&mut self.held) {
-            if self.is_over(base, request.run) {
-                base.out.push(Effect::Reply(request.id, GuestReply::Error(GuestError::RunOver)));
+            if self.has_ended(base, request.run) {
+                base.out.push(Effect::Reply(request.id, GuestReply::Error(GuestError::RunEnded)));
             } else {
                 self.held.push_back(request);
             }
@@ -68,7 +68,7 @@ impl Guest {
         for request in std::mem::take(&mut self.held) {
             match request.op {
                 GuestOp::Read(range) if request.run == run && !base.failed => {
-                    base.submit(Io::Read(range), Job::Standby(request.id));
+                    base.submit(Io::Read(range), IoPurpose::Standby(request.id));
                     self.park(request.id, run);
                 }
                 GuestOp::Flush if request.run == run => {
@@ -83,7 +83,7 @@ impl Guest {
         if self.parked.remove(&id).is_some() {
             let reply = match result {
                 Ok(content) => GuestReply::Read(content.unwrap_or(Content::Zeroes)),
-                Err(_) => GuestReply::Error(GuestError::Medium),
+                Err(_) => GuestReply::Error(GuestError::BackingFailed),
             };
             base.out.push(Effect::Reply(id, reply));
         }

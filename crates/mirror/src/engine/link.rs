@@ -16,7 +16,7 @@ impl Primary {
     pub fn try_link(&mut self, base: &mut Base, rid: ReplicaId) {
         let wanted = match self.must_ack.contains(&rid) {
             true => self.step >= Step::Greet(super::Micros(0)) && !self.outdating.contains(&rid),
-            false => self.step == Step::Serve && !self.soloed.contains(&rid) && !self.is_ending(),
+            false => self.step == Step::Serve && !self.soloed.contains(&rid) && !self.is_releasing(),
         };
         let Some(peer) = self.peers.get_mut(&rid) else { return };
         if !wanted {
@@ -26,12 +26,12 @@ impl Primary {
         let joins = peer.joins.iter().filter(|at| base.now.ms_since(**at) < base.cfg.t_flap_ms).count();
         if joins >= base.cfg.flap_joins
             && let Some(last) = peer.joins.last()
-            && base.now < last.plus_ms(FLAP_WAIT_MS * joins as u64)
+            && base.now < last.plus_ms(FLAP_DELAY_MS * joins as u64)
         {
             return;
         }
         self.next_link += 1;
-        let conn = Conn::Out(base.fresh());
+        let conn = Conn::Out(base.next_id());
         peer.link = Link { start: self.session.start, k: self.next_link };
         peer.data = Some(conn);
         peer.stage = Stage::Opening;
@@ -43,12 +43,12 @@ impl Primary {
     /// Opens the resync connection of a link.
     pub fn open_resync(&mut self, base: &mut Base, rid: ReplicaId) {
         let Some(peer) = self.peers.get_mut(&rid).filter(|peer| !peer.local && peer.resync.is_none()) else { return };
-        let conn = Conn::Out(base.fresh());
+        let conn = Conn::Out(base.next_id());
         peer.resync = Some((conn, false));
         base.out.push(Effect::Open { conn, node: peer.node, replica: rid, channel: Channel::Resync });
     }
 
-    fn whose(&self, conn: Conn) -> Option<(ReplicaId, Channel)> {
+    fn peer_of_conn(&self, conn: Conn) -> Option<(ReplicaId, Channel)> {
         self.peers.values().find_map(|peer| {
             if peer.data == Some(conn) {
                 return Some((peer.rid, Channel::Data));
@@ -60,7 +60,7 @@ impl Primary {
 
     /// Sends the Hello on a newly established connection.
     pub fn connected(&mut self, base: &mut Base, conn: Conn) {
-        let (Some((rid, channel)), Some(view)) = (self.whose(conn), &base.view) else { return base.close(conn) };
+        let (Some((rid, channel)), Some(view)) = (self.peer_of_conn(conn), &base.view) else { return base.close(conn) };
         let Some(peer) = self.peers.get_mut(&rid) else { return };
         let hello = Hello {
             inc: view.inc,
@@ -81,61 +81,63 @@ impl Primary {
     }
 
     pub fn disconnected(&mut self, base: &mut Base, conn: Conn) {
-        let Some((rid, channel)) = self.whose(conn) else { return };
+        let Some((rid, channel)) = self.peer_of_conn(conn) else { return };
         let Some(peer) = self.peers.get_mut(&rid) else { return };
         // The connection is already closed; do not close it again.
         match channel {
             Channel::Data => peer.data = None,
             Channel::Resync => peer.resync = None,
         }
-        self.lose(base, rid);
+        self.drop_link(base, rid);
     }
 
     /// Handles a frame from a replica.
     pub fn received(&mut self, base: &mut Base, conn: Conn, frame: Frame) {
-        let Some((rid, channel)) = self.whose(conn) else { return };
+        let Some((rid, channel)) = self.peer_of_conn(conn) else { return };
         let Some(peer) = self.peers.get_mut(&rid) else { return };
         peer.last_heard = base.now;
         match (channel, frame) {
-            (Channel::Data, Frame::State(state)) if peer.stage == Stage::Greeting => self.stated(base, rid, state),
-            (Channel::Data, Frame::Ack { seq }) => self.answered(base, rid, seq),
+            (Channel::Data, Frame::State(state)) if peer.stage == Stage::Greeting => {
+                self.on_replica_state(base, rid, state)
+            }
+            (Channel::Data, Frame::Ack { seq }) => self.on_write_ack(base, rid, seq),
             (Channel::Data, Frame::Flushed { upto }) => self.flushed(base, rid, upto),
             (Channel::Data, Frame::Adopted { ver }) => peer.adopted = ver,
             (Channel::Data, Frame::SyncStarted) if peer.stage == Stage::Starting => peer.stage = Stage::Syncing,
             (Channel::Data, Frame::SyncFinished) if peer.stage == Stage::Finishing => peer.stage = Stage::Joined,
             (Channel::Data, Frame::Data { id, content }) => match self.reads.contains_key(&id) {
-                true => self.was_read(base, rid, id, content),
-                false => self.copy_was_read(base, id, content),
+                true => self.on_read_done(base, rid, id, content),
+                false => self.on_copy_read(base, id, content),
             },
             (Channel::Data, Frame::Digested { id, digest }) => match self.copies.contains_key(&id) {
-                true => self.copy_compared(base, id, true, digest),
-                false => self.checked(base, id, Some(rid), digest),
+                true => self.on_copy_digest(base, id, true, digest),
+                false => self.on_check_digest(base, id, Some(rid), digest),
             },
             (Channel::Resync, Frame::Copied { range }) => {
                 if let Some(id) = self.copy_of(rid, range) {
-                    self.copied(base, id);
+                    self.on_copy_written(base, id);
                 }
             }
             (Channel::Data, Frame::Pong) => {}
             (Channel::Data, Frame::Bye) => {
                 if !self.byes.remove(&rid) {
                     peer.left = true;
-                    self.lose(base, rid);
+                    self.drop_link(base, rid);
                 }
             }
             (_, Frame::Refused { reason, .. }) => {
                 if reason == RefuseReason::Failed && self.must_ack.contains(&rid) {
                     self.outdating.insert(rid);
                 }
-                self.lose(base, rid);
+                self.drop_link(base, rid);
             }
             // Any other frame is a protocol error.
-            _ => self.lose(base, rid),
+            _ => self.drop_link(base, rid),
         }
     }
 
     /// Handles a replica's reply to the Hello.
-    fn stated(&mut self, base: &mut Base, rid: ReplicaId, state: Box<ReplicaState>) {
+    fn on_replica_state(&mut self, base: &mut Base, rid: ReplicaId, state: Box<ReplicaState>) {
         if !self.must_ack.contains(&rid) {
             return self.begin_join(base, rid, state);
         }
@@ -150,9 +152,9 @@ impl Primary {
             && !peer.went_back(&state, self.session.start);
         if !same {
             // O4: it may have lost unflushed writes.
-            self.forgetful.insert(rid);
+            self.may_have_lost_writes.insert(rid);
             self.outdating.insert(rid);
-            return self.lose(base, rid);
+            return self.drop_link(base, rid);
         }
         peer.stage = Stage::Member;
         peer.state = Some(state);
@@ -181,4 +183,4 @@ impl Primary {
 }
 
 /// Extra delay per recent join of a flapping replica, in milliseconds.
-const FLAP_WAIT_MS: u64 = 10_000;
+const FLAP_DELAY_MS: u64 = 10_000;

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn those_that_overlap_follow_each_other_in_the_order_in_which_they_came() {
+    fn overlapping_locks_are_granted_in_order() {
         let mut locks = Locks::default();
         assert!(locks.acquire(Range::new(0, 10), 1));
         assert!(!locks.acquire(Range::new(5, 10), 2));
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_gives_up_lets_the_next_through() {
+    fn cancelling_a_request_unblocks_the_next() {
         let mut locks = Locks::default();
         assert!(locks.acquire(Range::new(0, 10), 1));
         assert!(!locks.acquire(Range::new(0, 30), 2));

@@ -28,27 +28,27 @@
 //! - Guest requests lie within the disk, and the export bounds their number.
 
 mod activity;
-mod alone;
 mod base;
 mod bitmap;
 mod config;
 mod effect;
-mod end;
 mod event;
 mod flush;
 mod guest;
-mod join;
 mod link;
 mod locks;
 mod mutant;
 mod outdate;
-mod pace;
 mod peer;
 mod primary;
 mod promote;
+mod quiesce;
+mod rate_limit;
 mod read;
 mod replica;
+mod resync;
 mod secondary;
+mod solo;
 mod status;
 mod stored;
 mod verify;
@@ -60,7 +60,7 @@ pub use effect::{BootChange, DiskCommand, Effect, GuestError, GuestReply, Io, No
 pub use event::{Conn, Event, GuestOp, GuestRequest, IoFailed, IoId, IoResult, Outcome, ProposalId, RequestId, View};
 #[cfg(feature = "mutants")]
 pub use mutant::Mutant;
-pub use replica::{Opening, Replica};
+pub use replica::{OpenParams, Replica};
 pub use status::{PeerStatus, ReplicaStatus, RoleStatus, Status, VerifyStatus};
 pub use stored::{Activity, BootRecord, MarkRecord, Session, Stored, Superblock, WindowEntry};
 

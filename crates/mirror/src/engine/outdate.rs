@@ -11,25 +11,25 @@ use crate::wire::{Frame, Range};
 
 impl Primary {
     /// Closes a replica's link and handles the consequences.
-    pub fn lose(&mut self, base: &mut Base, rid: ReplicaId) {
+    pub fn drop_link(&mut self, base: &mut Base, rid: ReplicaId) {
         let Some(peer) = self.peers.get_mut(&rid) else { return };
         let was = peer.stage;
         close_link(base, peer);
         peer.stage = Stage::Down;
         peer.waiting_since = None;
         peer.retry_at = base.now.plus_ms(base.cfg.t_reconnect_ms);
-        self.copies_lost(base, rid);
-        self.checks_lost(base, rid);
-        self.reads_lost(rid);
+        self.abort_copies_of(base, rid);
+        self.abort_checks_of(base, rid);
+        self.requeue_reads_of(rid);
         self.byes.remove(&rid);
         if !self.must_ack.contains(&rid) {
-            self.forget_answers(rid);
+            self.stop_waiting_for(rid);
             return;
         }
         match was {
             // J5: it has all data, but the outcome of its `InSync` is unknown.
             Stage::Confirming(_) | Stage::Finishing | Stage::Joined => {
-                if base.broken(Mutant::DropBeforeVersionGrew) && !self.in_sync.contains(&rid) {
+                if base.is_mutant(Mutant::DropBeforeVersionGrew) && !self.in_sync.contains(&rid) {
                     return self.drop_member(base, rid);
                 }
                 self.outdating.insert(rid);
@@ -47,7 +47,7 @@ impl Primary {
     }
 
     /// Stops waiting for a replica's acknowledgements.
-    fn forget_answers(&mut self, rid: ReplicaId) {
+    fn stop_waiting_for(&mut self, rid: ReplicaId) {
         for write in self.writes.values_mut() {
             write.waiting.remove(&rid);
         }
@@ -73,7 +73,7 @@ impl Primary {
     }
 
     /// Checks the timeouts of all links, reconnects and pings (O1, O3, `t_peer`).
-    pub fn look_at_links(&mut self, base: &mut Base) {
+    pub fn check_links(&mut self, base: &mut Base) {
         let rids: Vec<ReplicaId> = self.peers.values().filter(|peer| !peer.local).map(|peer| peer.rid).collect();
         for rid in rids {
             let awaited = self.is_awaited(rid) || self.is_gating(rid);
@@ -94,25 +94,25 @@ impl Primary {
                     }
                     false => {
                         peer.waiting_since = None;
-                        (peer.last_heard, base.cfg.t_peer_ms + IDLE_PING_MS)
+                        (peer.last_heard, base.cfg.t_peer_ms + IDLE_PING_INTERVAL_MS)
                     }
                 };
                 if base.now.ms_since(since) >= limit {
-                    self.lose(base, rid);
+                    self.drop_link(base, rid);
                 } else if peer.is_linked()
                     && let Some(data) = peer.data
-                    && (waits || base.now.ms_since(peer.last_ping) >= IDLE_PING_MS)
+                    && (waits || base.now.ms_since(peer.last_ping) >= IDLE_PING_INTERVAL_MS)
                 {
                     peer.last_ping = base.now;
                     base.send(data, Frame::Ping { stable, flushed });
                 }
             }
-            self.look_at_member(base, rid, awaited);
+            self.check_member_timeout(base, rid, awaited);
         }
     }
 
     /// Outdates a disconnected member, or continues without it, once its timeout has expired (O1, O3, 7.2).
-    fn look_at_member(&mut self, base: &mut Base, rid: ReplicaId, awaited: bool) {
+    fn check_member_timeout(&mut self, base: &mut Base, rid: ReplicaId, awaited: bool) {
         let member = self.must_ack.contains(&rid);
         let Some(peer) = self.peers.get_mut(&rid) else { return };
         if !member || peer.stage == Stage::Member || self.step < Step::Adopt {
@@ -124,34 +124,34 @@ impl Primary {
         }
         let Some(since) = peer.held_since else { return };
         let held = base.now.ms_since(since);
-        if held >= base.cfg.t_out_strict_ms || peer.left || base.broken(Mutant::AckBeforeOutdate) {
+        if held >= base.cfg.t_out_strict_ms || peer.left || base.is_mutant(Mutant::AckBeforeOutdate) {
             self.outdating.insert(rid);
         }
         if base.may_write_alone() && base.cfg.continue_alone && held >= base.solo_delay_ms() {
-            self.go_on_alone(base, rid);
+            self.continue_alone(base, rid);
         }
     }
 
     /// Continues without a member while neither it nor the master is reachable (7.2).
-    fn go_on_alone(&mut self, base: &mut Base, rid: ReplicaId) {
+    fn continue_alone(&mut self, base: &mut Base, rid: ReplicaId) {
         let own_holds = self.must_ack.contains(&self.own) && !self.outdating.contains(&self.own);
         if !own_holds || !self.in_sync.contains(&rid) || self.soloed.contains(&rid) {
             return;
         }
         self.soloed.insert(rid);
         let left = self.ver;
-        self.let_go(base, rid, left);
+        self.continue_without(base, rid, left);
         self.adopt(base, false);
     }
 
     /// Handles the commit of this member's `Outdate`.
     pub fn drop_member(&mut self, base: &mut Base, rid: ReplicaId) {
         let left = base.view.as_ref().and_then(|view| view.mirror.replicas.get(&rid)).map(|replica| replica.left);
-        self.let_go(base, rid, left.unwrap_or_default());
+        self.continue_without(base, rid, left.unwrap_or_default());
     }
 
     /// Removes a replica from `must_ack` and starts tracking the writes that it misses (O3).
-    pub fn let_go(&mut self, base: &mut Base, rid: ReplicaId, left: Version) {
+    pub fn continue_without(&mut self, base: &mut Base, rid: ReplicaId, left: Version) {
         self.outdating.remove(&rid);
         let exact = self.step == Step::Serve;
         let Some(peer) = self.peers.get_mut(&rid) else {
@@ -169,25 +169,27 @@ impl Primary {
         let mut lacks: Vec<Range> = base.window();
         lacks.extend(peer.unflushed.all().ranges());
         peer.unflushed = Default::default();
-        if base.broken(Mutant::WindowNotSeeded) {
+        if base.is_mutant(Mutant::WindowNotSeeded) {
             lacks.clear();
         }
         for range in &lacks {
             base.mark(slot, *range);
         }
-        self.tell_members(base, slot, rid, !marked, &lacks);
+        self.broadcast_marks(base, slot, rid, !marked, &lacks);
         self.must_ack.remove(&rid);
-        self.forget_answers(rid);
-        if base.broken(Mutant::LinkKeptAfterOutdate) && self.peers.get(&rid).is_some_and(|peer| peer.receives()) {
+        self.stop_waiting_for(rid);
+        if base.is_mutant(Mutant::LinkKeptAfterOutdate)
+            && self.peers.get(&rid).is_some_and(|peer| peer.receives_writes())
+        {
             return;
         }
-        self.lose(base, rid);
+        self.drop_link(base, rid);
     }
 
     /// Handles the outcome of a proposal.
-    pub fn proposed(&mut self, base: &mut Base, id: ProposalId, outcome: Outcome) {
+    pub fn on_proposal_outcome(&mut self, base: &mut Base, id: ProposalId, outcome: Outcome) {
         let Some(proposal) = self.proposal.take_if(|proposal| proposal.id == id) else { return };
-        let again = base.now.plus_ms(base.cfg.t_propose_ms);
+        let retry_at = base.now.plus_ms(base.cfg.t_propose_ms);
         match outcome {
             Outcome::Accepted => {
                 // The version is now past every proposal made before the restart.
@@ -196,42 +198,42 @@ impl Primary {
                 if let Some(view) = base.view.as_ref().filter(|view| view.mirror.ver == proposal.ver) {
                     let boot = |rid| self.peers.get(&rid).and_then(|peer| Some(peer.state.as_ref()?.boot.clone()));
                     let view = view.after(&proposal.command, boot);
-                    self.learn_own(base, view);
+                    self.apply_own_proposal(base, view);
                 } else if self.ver <= proposal.ver {
-                    self.unread = Some(proposal.ver.next());
+                    self.awaited_version = Some(proposal.ver.next());
                 }
             }
             Outcome::Rejected(model::DiskRejection::VersionMoved { now, .. }) => {
-                self.unread = (now > self.ver).then_some(now);
+                self.awaited_version = (now > self.ver).then_some(now);
             }
             // Proposed in a node generation that has ended, but the disk now belongs to this node's next one: retry.
-            Outcome::Rejected(model::DiskRejection::LifeEnded(of)) if is_renewed(base, of) => {
-                self.propose_after = again
+            Outcome::Rejected(model::DiskRejection::GenerationEnded(of)) if is_renewed(base, of) => {
+                self.propose_after = retry_at
             }
             Outcome::Rejected(_) => self.depose(base),
             Outcome::Refused => {
-                self.propose_after = again;
+                self.propose_after = retry_at;
                 // The peer's generation has ended, or the replica was removed.
                 if let super::DiskCommand::InSync(rid, _) = proposal.command {
                     self.outdating.insert(rid);
                 }
             }
-            Outcome::Unknown => self.propose_after = again,
+            Outcome::Unknown => self.propose_after = retry_at,
         }
     }
 
-    fn learn_own(&mut self, base: &mut Base, view: super::View) {
-        if base.see(&view) {
-            self.learn(base, &view);
+    fn apply_own_proposal(&mut self, base: &mut Base, view: super::View) {
+        if base.update_view(&view) {
+            self.apply_view(base, &view);
         }
     }
 }
 
 /// Whether the replicated state names this node as the primary in a generation later than `of`.
-fn is_renewed(base: &Base, of: model::NodeLife) -> bool {
+fn is_renewed(base: &Base, of: model::NodeGeneration) -> bool {
     let primary = base.view.as_ref().and_then(|view| view.mirror.primary);
-    primary.is_some_and(|now| now.node == base.node && now.node == of.node && now.life > of.life)
+    primary.is_some_and(|now| now.node == base.node && now.node == of.node && now.generation > of.generation)
 }
 
 /// Ping interval on an idle link, in milliseconds.
-const IDLE_PING_MS: u64 = 1_000;
+const IDLE_PING_INTERVAL_MS: u64 = 1_000;

@@ -43,7 +43,7 @@ pub(super) struct Unflushed {
 }
 
 impl Unflushed {
-    pub fn answered(&mut self, range: Range) {
+    pub fn record_ack(&mut self, range: Range) {
         self.fresh.set(range);
     }
 
@@ -107,7 +107,7 @@ pub(super) struct Peer {
     /// Blocks to copy.
     pub todo: Bitmap,
     /// The blocks of `todo` that may well be equal, and are compared by digest first.
-    pub doubt: Bitmap,
+    pub compare_first: Bitmap,
     pub cursor: u64,
     /// Bytes copied since the last flush.
     pub copied: u64,
@@ -144,7 +144,7 @@ impl Peer {
             unflushed: Unflushed::default(),
             exact: false,
             todo: Bitmap::default(),
-            doubt: Bitmap::default(),
+            compare_first: Bitmap::default(),
             cursor: 0,
             copied: 0,
             joins: Vec::new(),
@@ -156,7 +156,7 @@ impl Peer {
     }
 
     /// Whether it receives the guest's writes.
-    pub fn receives(&self) -> bool {
+    pub fn receives_writes(&self) -> bool {
         self.stage >= Stage::Starting
     }
 
@@ -167,7 +167,7 @@ impl Peer {
 
     /// Whether it can receive copies: windows during promotion, dirty blocks during a resync and, as a member, repairs
     /// after a verification or a read error.
-    pub fn is_copied_to(&self) -> bool {
+    pub fn receives_copies(&self) -> bool {
         matches!(self.stage, Stage::Ready | Stage::Syncing | Stage::Member)
     }
 }

@@ -5,17 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::{MirrorMode, ReplicaId, RunId, Uuid, Version};
 
 use super::Micros;
-use super::base::{Base, Job};
+use super::base::{Base, IoPurpose};
 use super::effect::{DiskCommand, Effect, Notice};
 use super::event::{IoResult, ProposalId, View};
 use super::flush::FlushOp;
 use super::guest::Guest;
-use super::join::Copy;
 use super::locks::Locks;
 use super::mutant::Mutant;
-use super::pace::Pace;
 use super::peer::{Peer, Stage};
+use super::rate_limit::RateLimiter;
 use super::read::ReadOp;
+use super::resync::Copy;
 use super::stored::Session;
 use super::verify::Verify;
 use super::write::{WaitingWrite, Write};
@@ -54,7 +54,7 @@ pub(super) enum Step {
 
 /// Whether admission of guest requests is closed, and why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Closed {
+pub(super) enum Admission {
     /// Requests are admitted.
     Open,
     /// For a migration; with the number of the final flush, and whether quiescing is complete.
@@ -75,7 +75,7 @@ pub(super) struct Primary {
     pub session: Session,
     pub step: Step,
     pub run: Option<RunId>,
-    pub closed: Closed,
+    pub admission: Admission,
     pub ver: Version,
     pub in_sync: BTreeSet<ReplicaId>,
     pub must_ack: BTreeSet<ReplicaId>,
@@ -87,7 +87,7 @@ pub(super) struct Primary {
     pub proposal: Option<Proposal>,
     pub propose_after: Micros,
     /// The disk is known to be at this version. Nothing is proposed until a view of it has arrived.
-    pub unread: Option<Version>,
+    pub awaited_version: Option<Version>,
     /// An `Outdate` must be committed, even an empty one (5.6, step 1).
     pub restarted: bool,
     /// The primary continued alone instead of committing that `Outdate`, and no proposal has been accepted since (7.6).
@@ -98,7 +98,7 @@ pub(super) struct Primary {
     pub source: Option<ReplicaId>,
     pub suspended: bool,
     /// Members that reconnected but may have lost writes that they had acknowledged.
-    pub forgetful: BTreeSet<ReplicaId>,
+    pub may_have_lost_writes: BTreeSet<ReplicaId>,
     pub deposed: bool,
     /// The release is complete.
     pub released: bool,
@@ -111,9 +111,9 @@ pub(super) struct Primary {
     /// All writes up to this sequence number are flushed on all members.
     pub flushed: u64,
     /// The internal flush that will make activity log extents evictable.
-    pub tidying: Option<u64>,
+    pub eviction_flush: Option<u64>,
     pub verify: Option<Verify>,
-    pub pace: Pace,
+    pub rate_limiter: RateLimiter,
     /// When the last guest request was admitted.
     pub last_guest: Micros,
     pub reads: BTreeMap<u64, ReadOp>,
@@ -147,7 +147,7 @@ impl Primary {
     }
 
     /// Applies a new view of the disk's record.
-    pub fn learn(&mut self, base: &mut Base, view: &View) {
+    pub fn apply_view(&mut self, base: &mut Base, view: &View) {
         let mirror = &view.mirror;
         if mirror.ver < self.ver || self.deposed {
             return;
@@ -159,10 +159,10 @@ impl Primary {
         let grew = mirror.ver > self.ver;
         let before = std::mem::replace(&mut self.in_sync, mirror.in_sync());
         self.ver = mirror.ver;
-        if self.unread.is_some_and(|unread| unread <= self.ver) {
-            self.unread = None;
+        if self.awaited_version.is_some_and(|unread| unread <= self.ver) {
+            self.awaited_version = None;
         }
-        self.learn_replicas(base, view);
+        self.update_peers(base, view);
         self.distrust_view();
         if !grew {
             return;
@@ -170,11 +170,11 @@ impl Primary {
         self.restarted = false;
         // The solo period is now recorded for the replicas that have left the in-sync set.
         self.soloed.retain(|rid| self.in_sync.contains(rid) || self.unconfirmed);
-        self.forgetful.retain(|rid| self.in_sync.contains(rid));
+        self.may_have_lost_writes.retain(|rid| self.in_sync.contains(rid));
         let joined: Vec<ReplicaId> =
             self.in_sync.difference(&before).filter(|rid| !self.soloed.contains(rid)).copied().collect();
         for rid in joined {
-            self.joined(base, rid);
+            self.on_in_sync(base, rid);
         }
         let gone: Vec<ReplicaId> = self.must_ack.difference(&self.in_sync).copied().collect();
         for rid in gone {
@@ -196,7 +196,7 @@ impl Primary {
     }
 
     /// Applies the addition and removal of replicas.
-    fn learn_replicas(&mut self, base: &mut Base, view: &View) {
+    fn update_peers(&mut self, base: &mut Base, view: &View) {
         for (rid, replica) in &view.mirror.replicas {
             let local = *rid == self.own;
             let peer = Peer::new(*rid, replica.slot, replica.node, local, base.now);
@@ -208,7 +208,7 @@ impl Primary {
             // A member may be removed while others remain; stop waiting for it.
             self.must_ack.remove(&rid);
             self.outdating.remove(&rid);
-            self.lose(base, rid);
+            self.drop_link(base, rid);
             if let Some(peer) = self.peers.remove(&rid) {
                 base.end_marks(peer.slot);
             }
@@ -237,7 +237,7 @@ impl Primary {
     /// or read (O3).
     pub fn depose(&mut self, base: &mut Base) {
         self.deposed = true;
-        base.tell(Notice::Deposed { epoch: self.session.epoch });
+        base.notify(Notice::Deposed { epoch: self.session.epoch });
     }
 
     /// Cleans up after the role has ended: closes the links and parks the requests in flight.
@@ -260,26 +260,26 @@ impl Primary {
     }
 
     /// Advances every operation as far as possible.
-    pub fn progress(&mut self, base: &mut Base, guest: &mut Guest) {
+    pub fn advance(&mut self, base: &mut Base, guest: &mut Guest) {
         if base.failed {
-            self.own_failed(base);
+            self.on_local_failure(base);
         }
         self.promote(base);
         self.acknowledge(base);
         self.dispatch_reads(base);
-        self.get_on_joining(base);
-        self.copy(base);
-        self.compare(base);
-        self.close_down(base);
+        self.advance_joins(base);
+        self.start_copies(base);
+        self.advance_verify(base);
+        self.advance_close(base);
         self.admit(base, guest);
         self.propose(base);
     }
 
     /// Handles a failure of the local backing device (O5).
-    fn own_failed(&mut self, base: &mut Base) {
+    fn on_local_failure(&mut self, base: &mut Base) {
         let own = self.own;
         if self.peers.get(&own).is_some_and(|peer| peer.stage != Stage::Down) {
-            self.lose(base, own);
+            self.drop_link(base, own);
         }
         if self.must_ack.contains(&own) {
             self.outdating.insert(own);
@@ -288,7 +288,7 @@ impl Primary {
 
     /// Makes the next proposal that is due. Only one is pending at a time.
     fn propose(&mut self, base: &mut Base) {
-        if self.proposal.is_some() || base.now < self.propose_after || self.unread.is_some() || self.deposed {
+        if self.proposal.is_some() || base.now < self.propose_after || self.awaited_version.is_some() || self.deposed {
             return;
         }
         let solo: Vec<ReplicaId> = self.soloed.iter().copied().collect();
@@ -303,7 +303,7 @@ impl Primary {
             lost.retain(|rid| *rid != kept);
             self.outdating.remove(&kept);
             if !std::mem::replace(&mut self.suspended, true) {
-                base.tell(Notice::Suspended);
+                base.notify(Notice::Suspended);
             }
         }
         let ready = self.peers.values().find(|peer| peer.stage == Stage::Joined && !is_postponed(base, peer));
@@ -314,35 +314,35 @@ impl Primary {
             DiskCommand::Outdate(lost)
         } else if self.restarted && self.step == Step::Drain || self.unconfirmed {
             DiskCommand::Outdate(Vec::new())
-        } else if let Some((rid, life)) = ready.and_then(|it| Some((it.rid, it.state.as_ref()?.life))) {
+        } else if let Some((rid, generation)) = ready.and_then(|it| Some((it.rid, it.state.as_ref()?.generation))) {
             let ver = self.ver;
             if let Some(peer) = self.peers.get_mut(&rid) {
                 peer.proposed = Some(ver);
             }
-            DiskCommand::InSync(rid, life)
+            DiskCommand::InSync(rid, generation)
         } else {
             return;
         };
-        let id = ProposalId(base.fresh());
+        let id = ProposalId(base.next_id());
         let (epoch, ver) = (self.session.epoch, self.ver);
         base.out.push(Effect::Propose { id, epoch, ver, command: command.clone() });
         self.proposal = Some(Proposal { id, ver, command });
     }
 
     /// Handles a completed local I/O.
-    pub fn io_done(&mut self, base: &mut Base, job: Job, result: IoResult) {
+    pub fn io_done(&mut self, base: &mut Base, job: IoPurpose, result: IoResult) {
         let own = self.own;
         match (job, result) {
-            (Job::GuestRead(id), result) => self.own_read(base, id, result),
-            (Job::CopyRead(id), result) => self.copy_was_read(base, id, result.ok().flatten()),
-            (Job::CopyDigest(id), result) => self.copy_compared(base, id, false, digest_in(result)),
-            (Job::CheckDigest(id), result) => self.checked(base, id, None, digest_in(result)),
+            (IoPurpose::GuestRead(id), result) => self.on_local_read(base, id, result),
+            (IoPurpose::CopyRead(id), result) => self.on_copy_read(base, id, result.ok().flatten()),
+            (IoPurpose::CopyDigest(id), result) => self.on_copy_digest(base, id, false, digest_in(result)),
+            (IoPurpose::CheckDigest(id), result) => self.on_check_digest(base, id, None, digest_in(result)),
             (_, Err(_)) => base.fail(),
-            (Job::OwnWrite(seq), Ok(_)) => self.answered(base, own, seq),
-            (Job::OwnSync(upto), Ok(_)) => self.flushed(base, own, upto),
-            (Job::CopyWrite(id), Ok(_)) => self.copied(base, id),
-            (Job::FinishSync, Ok(_)) => {
-                self.close_own(base);
+            (IoPurpose::OwnWrite(seq), Ok(_)) => self.on_write_ack(base, own, seq),
+            (IoPurpose::OwnSync(upto), Ok(_)) => self.flushed(base, own, upto),
+            (IoPurpose::CopyWrite(id), Ok(_)) => self.on_copy_written(base, id),
+            (IoPurpose::FinishSync, Ok(_)) => {
+                self.mark_local_equal(base);
                 base.set_superblock(|sb| sb.consistent = true);
             }
             _ => {}
@@ -351,7 +351,7 @@ impl Primary {
 
     /// Whether a mutant lets an acknowledgement go out without `rid`.
     pub fn ignores(&self, base: &Base, rid: ReplicaId) -> bool {
-        base.broken(Mutant::AckBeforeOutdate) && self.outdating.contains(&rid)
+        base.is_mutant(Mutant::AckBeforeOutdate) && self.outdating.contains(&rid)
     }
 }
 

@@ -10,9 +10,9 @@ use super::effect::{BootChange, Notice};
 use super::event::View;
 use super::locks::Locks;
 use super::mutant::Mutant;
-use super::pace::Pace;
 use super::peer::{Peer, Stage};
-use super::primary::{Closed, Primary, Step};
+use super::primary::{Admission, Primary, Step};
+use super::rate_limit::RateLimiter;
 use super::stored::{MarkRecord, Session, Superblock};
 use crate::wire::{Range, ReplicaState};
 
@@ -22,13 +22,13 @@ impl Primary {
         let mirror = &view.mirror;
         // If the epoch was promised before, this node may have served in it, and an `InSync` from then may still be
         // pending.
-        let restarted = base.sb.epoch == mirror.epoch && !base.broken(Mutant::NoEmptyOutdate);
+        let restarted = base.sb.epoch == mirror.epoch && !base.is_mutant(Mutant::NoEmptyOutdate);
         base.begin_use();
         // No peer has what was written alone before the restart. The flag stays set until the Raft log records that.
         let alone = base.sb.hw.solo;
         let soloed = mirror.in_sync().into_iter().filter(|rid| alone && *rid != own).collect();
         if !restarted {
-            mark_those_that_left(base, mirror, own);
+            start_marks_for_dead_members(base, mirror, own);
         }
         let (epoch, inc) = (mirror.epoch, view.inc);
         // Links and writes are numbered per `start`. One daemon may be promoted twice in an epoch: if its node was
@@ -53,7 +53,7 @@ impl Primary {
             session,
             step: Step::Drain,
             run: mirror.run,
-            closed: Closed::Open,
+            admission: Admission::Open,
             ver: mirror.ver,
             in_sync: mirror.in_sync(),
             must_ack: mirror.in_sync(),
@@ -62,13 +62,13 @@ impl Primary {
             outdating: BTreeSet::new(),
             proposal: None,
             propose_after: base.now,
-            unread: None,
+            awaited_version: None,
             restarted,
             unconfirmed: false,
             began: base.now,
             source: None,
             suspended: false,
-            forgetful: BTreeSet::new(),
+            may_have_lost_writes: BTreeSet::new(),
             deposed: false,
             released: false,
             next_link: 0,
@@ -78,9 +78,9 @@ impl Primary {
             write_bytes: 0,
             flushes: BTreeMap::new(),
             flushed: 0,
-            tidying: None,
+            eviction_flush: None,
             verify: None,
-            pace: Pace::default(),
+            rate_limiter: RateLimiter::default(),
             last_guest: Micros(0),
             reads: BTreeMap::new(),
             copies: BTreeMap::new(),
@@ -109,19 +109,19 @@ impl Primary {
                 let promised = base.failed || base.durably(promised);
                 if !base.is_busy() && promised && !self.restarted {
                     self.step = Step::Greet(base.now.plus_ms(base.cfg.t_out_strict_ms));
-                    self.look_at_links(base);
+                    self.check_links(base);
                 }
             }
             Step::Greet(until) => self.greet(base, until),
             Step::Reconcile => {
                 let copying = self.peers.values().any(|peer| peer.stage == Stage::Ready && !peer.todo.is_empty());
                 if !copying && self.copies.is_empty() && self.outdating.is_disjoint(&self.must_ack) {
-                    self.settle(base);
+                    self.flush_members(base);
                 }
             }
             Step::Settle(upto) => {
                 if self.take_flush(base, upto) && self.outdating.is_disjoint(&self.must_ack) {
-                    self.settled(base);
+                    self.on_members_flushed(base);
                 }
             }
             Step::Adopt => {
@@ -138,9 +138,9 @@ impl Primary {
         let Some(peer) = self.peers.get_mut(&rid) else { return };
         if state.hw.ver > self.ver || state.hw.solo || !state.consistent || state.size < base.sb.size {
             self.outdating.insert(rid);
-            return self.lose(base, rid);
+            return self.drop_link(base, rid);
         }
-        self.forgetful.extend(state.window.is_none().then_some(rid));
+        self.may_have_lost_writes.extend(state.window.is_none().then_some(rid));
         peer.state = Some(state);
         peer.stage = Stage::Ready;
         peer.left = false;
@@ -164,7 +164,7 @@ impl Primary {
         let Some(source) = self.choose_source(base) else {
             // No reachable replica provably has all acknowledged writes: wait for one that does.
             if !std::mem::replace(&mut self.suspended, true) {
-                base.tell(Notice::Suspended);
+                base.notify(Notice::Suspended);
             }
             self.outdating.clear();
             self.step = Step::Greet(Micros(u64::MAX));
@@ -173,7 +173,7 @@ impl Primary {
         self.source = Some(source);
         self.reconcile(base, source);
         self.step = Step::Reconcile;
-        self.copy(base);
+        self.start_copies(base);
     }
 
     /// Chooses the replica whose content is authoritative.
@@ -192,7 +192,7 @@ impl Primary {
                 if self.in_sync.contains(&self.own) {
                     let own = self.own;
                     self.outdating.insert(own);
-                    self.lose(base, own);
+                    self.drop_link(base, own);
                 }
                 Some(other)
             }
@@ -228,7 +228,7 @@ impl Primary {
             match (window, &from) {
                 (Some(window), Some(from)) if !self.outdating.contains(rid) => {
                     let Some(peer) = self.peers.get_mut(rid) else { continue };
-                    if !base.broken(Mutant::NoReconcile) {
+                    if !base.is_mutant(Mutant::NoReconcile) {
                         for range in window.iter().chain(from) {
                             peer.todo.set(*range);
                         }
@@ -237,7 +237,7 @@ impl Primary {
                 }
                 _ => {
                     self.outdating.insert(*rid);
-                    self.lose(base, *rid);
+                    self.drop_link(base, *rid);
                 }
             }
         }
@@ -253,8 +253,8 @@ impl Primary {
     }
 
     /// Flushes all members (step 5).
-    fn settle(&mut self, base: &mut Base) {
-        let members = match base.broken(Mutant::NoFlushAtPromotion) {
+    fn flush_members(&mut self, base: &mut Base) {
+        let members = match base.is_mutant(Mutant::NoFlushAtPromotion) {
             true => BTreeSet::new(),
             false => self.must_ack.clone(),
         };
@@ -268,9 +268,9 @@ impl Primary {
     }
 
     /// Continues once all members are equal and flushed.
-    fn settled(&mut self, base: &mut Base) {
+    fn on_members_flushed(&mut self, base: &mut Base) {
         if self.must_ack.contains(&self.own) {
-            self.close_own(base);
+            self.mark_local_equal(base);
         }
         let ready: Vec<ReplicaId> =
             self.peers.values().filter(|peer| peer.stage == Stage::Ready).map(|peer| peer.rid).collect();
@@ -291,7 +291,7 @@ impl Primary {
     }
 
     /// Records that the local replica equals the members. Until then its window lists the writes that they may lack.
-    pub fn close_own(&mut self, base: &mut Base) {
+    pub fn mark_local_equal(&mut self, base: &mut Base) {
         let session = self.session;
         base.prune_window(|entry| entry.session != session);
         base.set_valid(true);
@@ -305,14 +305,14 @@ impl Primary {
         let pending = base.view.as_ref().and_then(|view| view.migration).map(|(id, _)| id);
         match base.boot.quiesced {
             Some(id) if Some(id) == pending => {
-                self.closed = Closed::Quiesce(id, None, true);
+                self.admission = Admission::Quiesce(id, None, true);
                 self.report_quiesced(base, id);
             }
             Some(_) => base.change_boot(BootChange::Quiesced(None)),
             None => {}
         }
-        if self.closed == Closed::Open {
-            base.tell(Notice::Serving { epoch: self.session.epoch, run: self.run });
+        if self.admission == Admission::Open {
+            base.notify(Notice::Serving { epoch: self.session.epoch, run: self.run });
         }
     }
 }
@@ -320,7 +320,7 @@ impl Primary {
 /// Starts bitmaps for replicas that left the in-sync set through their node's death rather than a primary's `Outdate`.
 /// If they were members in the last version that this replica adopted, they differ from it only by the windows. Without
 /// the bitmap they would need a full resync (S5).
-fn mark_those_that_left(base: &mut Base, mirror: &Mirror, own: ReplicaId) {
+fn start_marks_for_dead_members(base: &mut Base, mirror: &Mirror, own: ReplicaId) {
     let known = base.sb.hw;
     let forced = mirror.forces.iter().any(|force| force.at > known.ver);
     if !mirror.is_member(own) || known.solo || forced {

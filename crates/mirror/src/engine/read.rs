@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use model::ReplicaId;
 
-use super::base::{Base, Job};
+use super::base::{Base, IoPurpose};
 use super::effect::{Effect, GuestError, GuestReply, Io};
 use super::event::{IoResult, RequestId};
 use super::peer::{Peer, Stage};
@@ -23,7 +23,7 @@ pub(super) struct ReadOp {
 
 impl Primary {
     pub fn begin_read(&mut self, base: &mut Base, request: RequestId, range: Range) {
-        let id = base.fresh();
+        let id = base.next_id();
         self.reads.insert(id, ReadOp { request, range, asked: None, failed: BTreeSet::new() });
         self.dispatch_reads(base);
     }
@@ -42,13 +42,13 @@ impl Primary {
             let Some(peer) = own.or_else(|| self.peers.values().find(can)) else {
                 let lost_all = self.must_ack.iter().all(|rid| read.failed.contains(rid));
                 if lost_all {
-                    base.out.push(Effect::Reply(read.request, GuestReply::Error(GuestError::Medium)));
+                    base.out.push(Effect::Reply(read.request, GuestReply::Error(GuestError::BackingFailed)));
                 }
                 continue;
             };
             read.asked = Some(peer.rid);
             if peer.local {
-                base.submit(Io::Read(read.range), Job::GuestRead(*id));
+                base.submit(Io::Read(read.range), IoPurpose::GuestRead(*id));
             } else if let Some(data) = peer.data {
                 base.send(data, Frame::Read { id: *id, range: read.range });
             }
@@ -58,27 +58,27 @@ impl Primary {
     }
 
     /// Handles a completed local read.
-    pub fn own_read(&mut self, base: &mut Base, id: u64, result: IoResult) {
+    pub fn on_local_read(&mut self, base: &mut Base, id: u64, result: IoResult) {
         let own = self.own;
-        self.was_read(base, own, id, result.ok().flatten());
+        self.on_read_done(base, own, id, result.ok().flatten());
     }
 
     /// Handles a replica's read result; `None` is a read error.
-    pub fn was_read(&mut self, base: &mut Base, from: ReplicaId, id: u64, content: Option<Content>) {
+    pub fn on_read_done(&mut self, base: &mut Base, from: ReplicaId, id: u64, content: Option<Content>) {
         let Some(read) = self.reads.get_mut(&id).filter(|read| read.asked == Some(from)) else { return };
         read.asked = None;
         let Some(content) = content else {
             read.failed.insert(from);
             return self.dispatch_reads(base);
         };
-        let (request, range, mend) = (read.request, read.range, read.failed.contains(&self.own));
+        let (request, range, repair) = (read.request, read.range, read.failed.contains(&self.own));
         // R2: the lease must be valid after the data was fetched. Otherwise the read is repeated once it is.
         if self.deposed || !self.has_lease(base) {
             return;
         }
         self.reads.remove(&id);
         base.out.push(Effect::Reply(request, GuestReply::Read(content)));
-        if mend && let Some(own) = self.peers.get_mut(&self.own) {
+        if repair && let Some(own) = self.peers.get_mut(&self.own) {
             // Repair the unreadable range with a copy, under the range lock.
             own.todo.set(range);
         }
@@ -91,7 +91,7 @@ impl Primary {
     }
 
     /// Makes the reads sent to a lost replica pending again.
-    pub fn reads_lost(&mut self, rid: ReplicaId) {
+    pub fn requeue_reads_of(&mut self, rid: ReplicaId) {
         for read in self.reads.values_mut().filter(|read| read.asked == Some(rid)) {
             read.asked = None;
         }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use model::{Life, NodeId, ReplicaId};
+use model::{Generation, NodeId, ReplicaId};
 
-use super::base::{Base, Job};
+use super::base::{Base, IoPurpose};
 use super::effect::{Effect, Notice};
 use super::event::{Event, GuestRequest, View};
 use super::guest::Guest;
@@ -16,13 +16,13 @@ use crate::wire::{Hello, Range, RefuseReason};
 
 /// The parameters for opening a replica.
 #[derive(Clone, Debug)]
-pub struct Opening {
+pub struct OpenParams {
     /// Timeouts and limits.
     pub config: Config,
     /// The local node.
     pub node: NodeId,
     /// The node's current generation.
-    pub life: Life,
+    pub generation: Generation,
     /// The node's boot ID.
     pub boot: String,
     /// The stored state, loaded under the backing's exclusive lock.
@@ -44,11 +44,11 @@ impl Replica {
     /// Opens a replica (protocol, section 6) as an idle secondary, which waits for a [`Hello`] or [`Event::Promote`].
     /// The first effects rewrite the boot-scoped record and store the superblock with a new `start`. The replica
     /// answers no peer until that is durable.
-    pub fn open(opening: Opening, now: Micros, out: &mut Vec<Effect>) -> Self {
-        let Opening { config, node, life, boot, stored } = opening;
+    pub fn open(opening: OpenParams, now: Micros, out: &mut Vec<Effect>) -> Self {
+        let OpenParams { config, node, generation, boot, stored } = opening;
         let Stored { superblock, boot: found, saved_marks, activity } = stored;
         let record = found.unwrap_or_else(|| after_boot(&superblock, saved_marks, &activity));
-        let mut base = Base::new(config, node, life, boot, superblock, activity, record);
+        let mut base = Base::new(config, node, generation, boot, superblock, activity, record);
         base.now = now;
         for change in base.boot.changes() {
             base.out.push(Effect::Boot(change));
@@ -68,21 +68,21 @@ impl Replica {
     /// Processes an event and appends the resulting effects to `out`.
     pub fn step(&mut self, now: Micros, event: Event, out: &mut Vec<Effect>) {
         self.base.now = self.base.now.max(now);
-        self.take(event);
+        self.handle_event(event);
         self.promote_alone();
-        self.settle();
+        self.advance();
         self.base.store_new_marks();
         self.base.check_recovery();
         self.wake();
         out.append(&mut self.base.out);
     }
 
-    fn take(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         let base = &mut self.base;
         match event {
             Event::Tick => self.tick(),
-            Event::View(view) => self.see(view),
-            Event::Life(life) => base.life = life,
+            Event::View(view) => self.update_view(view),
+            Event::Generation(generation) => base.generation = generation,
             Event::Promote(view) => self.promote(view),
             Event::Standby(run) => self.guest.set_standby(run),
             Event::EndRun(run) => self.guest.end_run(base, run),
@@ -100,11 +100,11 @@ impl Replica {
                 Some(primary) => primary.release_disk(),
                 // Solo writes must first be recorded by a promotion. The caller repeats the request.
                 None if base.is_ahead_of_log() => {}
-                None => base.tell(Notice::Released),
+                None => base.notify(Notice::Released),
             },
             Event::Shutdown => match &self.primary {
-                Some(_) => base.tell(Notice::Stopped),
-                None => self.secondary.leave(),
+                Some(_) => base.notify(Notice::Stopped),
+                None => self.secondary.begin_shutdown(),
             },
             Event::Lease(valid) => base.lease = valid,
             Event::Strict(held) => {
@@ -147,7 +147,7 @@ impl Replica {
             Event::IoDone(id, result) => base.io_done(id, result),
             Event::Proposed(id, outcome) => {
                 if let Some(primary) = &mut self.primary {
-                    primary.proposed(base, id, outcome);
+                    primary.on_proposal_outcome(base, id, outcome);
                 }
             }
         }
@@ -157,27 +157,27 @@ impl Replica {
         self.wake_at = None;
         self.base.check_timeouts();
         if let Some(primary) = &mut self.primary {
-            primary.look_at_links(&mut self.base);
-            primary.tidy_activity(&mut self.base);
+            primary.check_links(&mut self.base);
+            primary.shrink_activity_log(&mut self.base);
         }
     }
 
     /// Runs until no more progress is possible.
-    fn settle(&mut self) {
+    fn advance(&mut self) {
         // One step may enable others. Every pass that changes something emits an effect.
         loop {
             let before = self.base.out.len();
-            while let Some((job, result)) = self.base.ended.pop_front() {
+            while let Some((job, result)) = self.base.completed.pop_front() {
                 match (&mut self.primary, job) {
-                    (_, Job::Standby(request)) => self.guest.standby_done(&mut self.base, request, result),
+                    (_, IoPurpose::Standby(request)) => self.guest.standby_done(&mut self.base, request, result),
                     (Some(primary), job) => primary.io_done(&mut self.base, job, result),
                     (None, job) => self.secondary.io_done(&mut self.base, job, result),
                 }
             }
             match &mut self.primary {
-                Some(primary) => primary.progress(&mut self.base, &mut self.guest),
+                Some(primary) => primary.advance(&mut self.base, &mut self.guest),
                 None => {
-                    self.secondary.progress(&mut self.base);
+                    self.secondary.advance(&mut self.base);
                     self.guest.serve_standby(&mut self.base);
                 }
             }
@@ -195,15 +195,15 @@ impl Replica {
         let released = primary.released && !primary.deposed;
         primary.abandon(&mut self.base, &mut self.guest);
         if released {
-            self.base.tell(Notice::Released);
+            self.base.notify(Notice::Released);
         }
     }
 
-    fn see(&mut self, view: View) {
-        if self.base.see(&view)
+    fn update_view(&mut self, view: View) {
+        if self.base.update_view(&view)
             && let Some(primary) = &mut self.primary
         {
-            primary.learn(&mut self.base, &view);
+            primary.apply_view(&mut self.base, &view);
         }
         self.end_role();
     }
@@ -211,7 +211,7 @@ impl Replica {
     pub(super) fn promote(&mut self, view: View) {
         self.unconfirmed_epoch = None;
         let own = self.base.sb.rid;
-        self.see(view.clone());
+        self.update_view(view.clone());
         let newest = self.base.view.as_ref() == Some(&view);
         let mine = view.mirror.primary.is_some_and(|primary| primary.node == self.base.node);
         let serving = self.primary.is_some();

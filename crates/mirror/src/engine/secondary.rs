@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use model::{Epoch, Version};
 
-use super::base::{Base, Job};
+use super::base::{Base, IoPurpose};
 use super::effect::{BootChange, Io, Notice};
 use super::event::{Conn, IoResult};
 use super::mutant::Mutant;
@@ -13,7 +13,7 @@ use super::stored::Session;
 use crate::wire::{Channel, Content, Frame, Hello, HighWater, Link, Mark, Range, RefuseReason, ReplicaState};
 
 /// The link whose frames are accepted.
-struct Current {
+struct CurrentLink {
     epoch: Epoch,
     link: Link,
     data: Conn,
@@ -21,23 +21,23 @@ struct Current {
     /// The version named in the Hello.
     ver: Version,
     /// Set until the Hello is answered.
-    unanswered: Option<Before>,
+    unanswered: Option<StateBeforeHello>,
 }
 
 /// The state from before a Hello, which the reply reports.
-struct Before {
+struct StateBeforeHello {
     epoch: Epoch,
     clean: bool,
 }
 
 #[derive(Default)]
 pub(super) struct Secondary {
-    current: Option<Current>,
+    current: Option<CurrentLink>,
     /// Unprocessed frames of the current link, in order per connection.
     data_frames: VecDeque<Frame>,
     resync_frames: VecDeque<Frame>,
     /// The window indexes of this session's writes, by sequence number.
-    places: BTreeMap<u64, u32>,
+    window_indexes: BTreeMap<u64, u32>,
     /// The members were equal at some point in this session, so later copies are repairs.
     settled: bool,
     /// The primary sent `Bye`, which is answered after a clean shutdown.
@@ -112,10 +112,10 @@ impl Secondary {
 
     /// Switches to a newer link. Closes the old connections; the Hello is answered once their I/O has completed (5.1).
     fn begin_link(&mut self, base: &mut Base, conn: Conn, hello: &Hello) {
-        let mut before = Before { epoch: base.sb.epoch, clean: base.sb.clean };
+        let mut before = StateBeforeHello { epoch: base.sb.epoch, clean: base.sb.clean };
         let session = self.session();
         if let Some(old) = self.current.take() {
-            if base.broken(Mutant::OldLinkStillRead) {
+            if base.is_mutant(Mutant::OldLinkStillRead) {
                 self.zombies.extend([old.data].into_iter().chain(old.resync));
             } else {
                 close(base, &old);
@@ -128,7 +128,7 @@ impl Secondary {
         self.resync_frames.clear();
         self.replies.clear();
         self.bye = false;
-        if !base.broken(Mutant::NoDrainAtHello) {
+        if !base.is_mutant(Mutant::NoDrainAtHello) {
             base.orphan();
         }
         base.begin_use();
@@ -138,7 +138,7 @@ impl Secondary {
             sb.inc = inc;
         });
         let current =
-            Current { epoch, link: hello.link, data: conn, resync: None, ver: hello.ver, unanswered: Some(before) };
+            CurrentLink { epoch, link: hello.link, data: conn, resync: None, ver: hello.ver, unanswered: Some(before) };
         self.current = Some(current);
         self.settled &= self.session() == session;
         if let Some(session) = self.session() {
@@ -147,7 +147,7 @@ impl Secondary {
         // Writes of this session that arrived on an earlier link are still in the window.
         let session = self.session();
         let known = base.boot.window.iter().filter(|(_, entry)| Some(entry.session) == session);
-        self.places = known.map(|(place, entry)| (entry.seq, *place)).collect();
+        self.window_indexes = known.map(|(place, entry)| (entry.seq, *place)).collect();
     }
 
     /// Queues a received frame.
@@ -178,12 +178,12 @@ impl Secondary {
     }
 
     /// Starts a clean shutdown.
-    pub fn leave(&mut self) {
+    pub fn begin_shutdown(&mut self) {
         self.leaving = true;
     }
 
     /// Advances every operation as far as possible.
-    pub fn progress(&mut self, base: &mut Base) {
+    pub fn advance(&mut self, base: &mut Base) {
         if base.failed {
             if let Some(current) = self.current.take() {
                 refuse(base, current.data, RefuseReason::Failed);
@@ -208,7 +208,7 @@ impl Secondary {
             let Some(frame) = self.resync_frames.pop_front() else { break };
             self.handle_copy(base, frame);
         }
-        self.end_in_order(base);
+        self.advance_shutdown(base);
     }
 
     fn is_answered(&self) -> bool {
@@ -216,7 +216,7 @@ impl Secondary {
     }
 
     fn answer_hello(&mut self, base: &mut Base) {
-        let drained = !base.is_busy() || base.broken(Mutant::NoDrainAtHello);
+        let drained = !base.is_busy() || base.is_mutant(Mutant::NoDrainAtHello);
         if !drained || !base.is_settled() || self.leaving {
             return;
         }
@@ -227,7 +227,7 @@ impl Secondary {
         let state = ReplicaState {
             rid: base.sb.rid,
             size: base.sb.size,
-            life: base.life,
+            generation: base.generation,
             boot: base.boot_id.clone(),
             epoch: before.epoch,
             hw: base.sb.hw,
@@ -257,13 +257,13 @@ impl Secondary {
     fn handle(&mut self, base: &mut Base, frame: Frame) {
         match frame {
             Frame::Write { seq, range, content, fua, stable } => {
-                self.forget(base, stable);
+                self.prune_stable(base, stable);
                 self.write(base, seq, range, content, fua);
             }
-            Frame::Flush { upto } => base.submit(Io::Sync, Job::ApplySync(upto)),
-            Frame::Mark(mark) => note(base, mark),
+            Frame::Flush { upto } => base.submit(Io::Sync, IoPurpose::ApplySync(upto)),
+            Frame::Mark(mark) => apply_mark(base, mark),
             Frame::Adopt { ver, settled } => {
-                raise(base, ver);
+                raise_high_water(base, ver);
                 if settled {
                     // All members are equal, so window entries of earlier sessions can go.
                     let session = self.session();
@@ -275,25 +275,27 @@ impl Secondary {
                 self.flush_replies(base);
             }
             Frame::StartSync { ver } => {
-                raise(base, ver);
+                raise_high_water(base, ver);
                 base.set_superblock(|sb| sb.consistent = false);
                 self.replies.push(Frame::SyncStarted);
                 self.flush_replies(base);
             }
             Frame::FinishSync { ver, mode }
-                if base.broken(Mutant::NoFlushBeforeInSync) || base.broken(Mutant::NoFlushAtFinish) =>
+                if base.is_mutant(Mutant::NoFlushBeforeInSync) || base.is_mutant(Mutant::NoFlushAtFinish) =>
             {
-                base.ended.push_back((Job::ApplyFinish(ver, mode), Ok(None)));
+                base.completed.push_back((IoPurpose::ApplyFinish(ver, mode), Ok(None)));
             }
-            Frame::FinishSync { ver, mode } => base.submit_finish(Job::ApplyFinish(ver, mode)),
-            Frame::Read { id, range } if range.end() <= base.sb.size => base.submit(Io::Read(range), Job::Serve(id)),
+            Frame::FinishSync { ver, mode } => base.submit_finish(IoPurpose::ApplyFinish(ver, mode)),
+            Frame::Read { id, range } if range.end() <= base.sb.size => {
+                base.submit(Io::Read(range), IoPurpose::Serve(id))
+            }
             Frame::Digest { id, range } if range.end() <= base.sb.size => {
-                base.submit(Io::Digest(range), Job::ServeDigest(id));
+                base.submit(Io::Digest(range), IoPurpose::ServeDigest(id));
             }
             Frame::Ping { stable, flushed } => {
-                self.forget(base, stable);
+                self.prune_stable(base, stable);
                 base.log.flushed(flushed);
-                base.tidy_activity();
+                base.shrink_activity_log();
                 self.send(base, Frame::Pong);
             }
             Frame::Bye => self.bye = true,
@@ -315,12 +317,12 @@ impl Secondary {
             Frame::Copy { range, content } if self.fits(base, range) => {
                 // Like a write, a copy makes this replica differ from a third one.
                 base.mark_all(range);
-                if base.sb.consistent && !self.settled && !base.broken(Mutant::CopyNotInWindow) {
+                if base.sb.consistent && !self.settled && !base.is_mutant(Mutant::CopyNotInWindow) {
                     // This copy is part of a promotion. If that is interrupted, the next primary must know that a third
                     // member may lack the range (5.6, step 3).
                     base.enter_window(Session::default(), 0, range);
                 }
-                base.submit(Io::Write { range, content, fua: false }, Job::ApplyCopy(range));
+                base.submit(Io::Write { range, content, fua: false }, IoPurpose::ApplyCopy(range));
             }
             _ => self.protocol_error(base),
         }
@@ -329,27 +331,27 @@ impl Secondary {
     /// Whether a range is within the disk and overlaps no I/O in flight. The primary locks a range until both sides are
     /// done, so overlapping writes never need ordering here (W4).
     fn fits(&self, base: &Base, range: Range) -> bool {
-        let lenient = base.broken(Mutant::CopyWithoutLock) || base.broken(Mutant::OldLinkStillRead);
+        let lenient = base.is_mutant(Mutant::CopyWithoutLock) || base.is_mutant(Mutant::OldLinkStillRead);
         range.end() <= base.sb.size && (lenient || !base.is_applying(range))
     }
 
     fn write(&mut self, base: &mut Base, seq: u64, range: Range, content: Content, fua: bool) {
         let Some(session) = self.session() else { return };
-        let fitting = base.broken(Mutant::NoDrainAtHello) || self.fits(base, range);
+        let fitting = base.is_mutant(Mutant::NoDrainAtHello) || self.fits(base, range);
         if !fitting {
             return self.protocol_error(base);
         }
-        self.places.entry(seq).or_insert_with(|| base.enter_window(session, seq, range));
-        if !base.broken(Mutant::MarksOnlyAtPrimary) {
+        self.window_indexes.entry(seq).or_insert_with(|| base.enter_window(session, seq, range));
+        if !base.is_mutant(Mutant::MarksOnlyAtPrimary) {
             base.mark_all(range);
         }
-        base.submit(Io::Write { range, content, fua }, Job::Apply(seq, range));
+        base.submit(Io::Write { range, content, fua }, IoPurpose::Apply(seq, range));
     }
 
     /// Removes the writes up to `stable`, which are on all members, from the window.
-    fn forget(&mut self, base: &mut Base, stable: u64) {
-        let later = self.places.split_off(&(stable + 1));
-        for (_, place) in std::mem::replace(&mut self.places, later) {
+    fn prune_stable(&mut self, base: &mut Base, stable: u64) {
+        let later = self.window_indexes.split_off(&(stable + 1));
+        for (_, place) in std::mem::replace(&mut self.window_indexes, later) {
             base.leave_window(place);
         }
     }
@@ -364,27 +366,27 @@ impl Secondary {
     }
 
     /// Handles a completed I/O.
-    pub fn io_done(&mut self, base: &mut Base, job: Job, result: IoResult) {
+    pub fn io_done(&mut self, base: &mut Base, job: IoPurpose, result: IoResult) {
         match (job, result) {
-            (Job::Serve(id), result) => self.send(base, Frame::Data { id, content: result.ok().flatten() }),
-            (Job::ServeDigest(id), result) => self.send(base, Frame::Digested { id, digest: digest_in(result) }),
+            (IoPurpose::Serve(id), result) => self.send(base, Frame::Data { id, content: result.ok().flatten() }),
+            (IoPurpose::ServeDigest(id), result) => self.send(base, Frame::Digested { id, digest: digest_in(result) }),
             (_, Err(_)) => base.fail(),
-            (Job::Apply(seq, _), Ok(_)) => {
+            (IoPurpose::Apply(seq, _), Ok(_)) => {
                 if let Some(session) = self.session() {
                     let high = base.boot.applied.filter(|(of, _)| *of == session).map_or(0, |(_, high)| high);
                     base.change_boot(BootChange::Applied(session, high.max(seq)));
                 }
                 self.send(base, Frame::Ack { seq });
             }
-            (Job::ApplySync(upto), Ok(_)) => self.send(base, Frame::Flushed { upto }),
-            (Job::ApplyCopy(range), Ok(_)) => self.send(base, Frame::Copied { range }),
-            (Job::ApplyFinish(ver, mode), Ok(_)) => {
+            (IoPurpose::ApplySync(upto), Ok(_)) => self.send(base, Frame::Flushed { upto }),
+            (IoPurpose::ApplyCopy(range), Ok(_)) => self.send(base, Frame::Copied { range }),
+            (IoPurpose::ApplyFinish(ver, mode), Ok(_)) => {
                 // This replica now equals the members, except for this session's writes in flight.
                 let session = self.session();
                 base.prune_window(|entry| Some(entry.session) != session);
                 base.set_valid(true);
                 base.log.settle();
-                raise(base, ver);
+                raise_high_water(base, ver);
                 let mode = if base.held_strict { model::MirrorMode::Strict } else { mode };
                 base.set_superblock(|sb| {
                     sb.consistent = true;
@@ -398,14 +400,14 @@ impl Secondary {
     }
 
     /// Advances a clean shutdown, whether the primary or this daemon asked for it.
-    fn end_in_order(&mut self, base: &mut Base) {
+    fn advance_shutdown(&mut self, base: &mut Base) {
         if self.stopped || !(self.bye || self.leaving) || (base.is_busy() && base.clean == super::base::Clean::No) {
             return;
         }
         if self.bye && base.clean == super::base::Clean::No {
             // `Bye` means that all members are equal and flushed.
             base.prune_window(|_| true);
-            self.places.clear();
+            self.window_indexes.clear();
         }
         base.begin_clean();
         if !base.is_clean() {
@@ -421,7 +423,7 @@ impl Secondary {
                 close(base, &current);
             }
             self.stopped = true;
-            base.tell(Notice::Stopped);
+            base.notify(Notice::Stopped);
         }
     }
 
@@ -432,7 +434,7 @@ impl Secondary {
 }
 
 /// Raises the high-water mark (S2).
-fn raise(base: &mut Base, ver: Version) {
+fn raise_high_water(base: &mut Base, ver: Version) {
     let hw = HighWater { ver, solo: false };
     if base.sb.hw < hw {
         base.set_superblock(|sb| sb.hw = hw);
@@ -440,7 +442,7 @@ fn raise(base: &mut Base, ver: Version) {
 }
 
 /// Applies a `Mark` frame (S4, S5).
-fn note(base: &mut Base, mark: Mark) {
+fn apply_mark(base: &mut Base, mark: Mark) {
     let Some(since) = mark.since else { return base.end_marks(mark.slot) };
     if usize::from(mark.slot) >= model::MAX_REPLICAS {
         return;
@@ -450,12 +452,12 @@ fn note(base: &mut Base, mark: Mark) {
         base.begin_marks(mark.slot, mark.rid, since);
     }
     for range in mark.ranges {
-        let range = base.within(range);
+        let range = base.clip(range);
         base.mark(mark.slot, range);
     }
 }
 
-fn close(base: &mut Base, current: &Current) {
+fn close(base: &mut Base, current: &CurrentLink) {
     base.close(current.data);
     if let Some(resync) = current.resync {
         base.close(resync);

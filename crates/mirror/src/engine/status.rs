@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::base::Base;
 use super::bitmap::BLOCK;
 use super::peer::{Peer, Stage};
-use super::primary::{Closed, Primary, Step};
+use super::primary::{Admission, Primary, Step};
 use super::replica::Replica;
 
 /// The role of a replica.
@@ -104,7 +104,7 @@ pub struct VerifyStatus {
 }
 
 /// Maximum number of differing ranges reported.
-const MOST_RANGES: usize = 1000;
+const MAX_REPORTED_RANGES: usize = 1000;
 
 impl Replica {
     /// Returns the replica's status.
@@ -113,7 +113,7 @@ impl Replica {
         let role = match &self.primary {
             None => RoleStatus::Secondary,
             Some(primary) if primary.step < Step::Serve => RoleStatus::Promoting,
-            Some(primary) if primary.closed != Closed::Open => RoleStatus::Closed,
+            Some(primary) if primary.admission != Admission::Open => RoleStatus::Closed,
             Some(_) => RoleStatus::Primary,
         };
         let primary = self.primary.as_ref();
@@ -128,13 +128,20 @@ impl Replica {
             replicas: primary.map(|primary| replicas(primary, base)).unwrap_or_default(),
             writes: primary.map_or(0, |primary| primary.writes.len()),
             waiting: self.guest.waiting(),
-            stranded: primary.filter(|it| it.suspended && it.in_sync.is_subset(&it.forgetful)).and_then(|it| it.run),
+            stranded: primary
+                .filter(|it| it.suspended && it.in_sync.is_subset(&it.may_have_lost_writes))
+                .and_then(|it| it.run),
             suspended: primary.is_some_and(|primary| primary.suspended),
             holding: primary.is_some_and(|primary| primary.peers.values().any(|peer| peer.held_since.is_some())),
             verify: primary.and_then(|primary| primary.verify.as_ref()).map(|verify| VerifyStatus {
                 done: verify.done(),
                 total: base.sb.size,
-                differing: verify.differing.ranges().take(MOST_RANGES).map(|range| (range.offset, range.len)).collect(),
+                differing: verify
+                    .differing
+                    .ranges()
+                    .take(MAX_REPORTED_RANGES)
+                    .map(|range| (range.offset, range.len))
+                    .collect(),
                 differing_bytes: verify.differing.count() * BLOCK,
                 unchecked_bytes: verify.unchecked,
                 finished: verify.finished,
@@ -144,7 +151,7 @@ impl Replica {
 
     /// Whether the local backing has all data that `run` may read now: this replica is a member, serves the run and has
     /// a valid lease.
-    pub fn holds_all(&self, run: RunId) -> bool {
+    pub fn is_up_to_date_for(&self, run: RunId) -> bool {
         let served = |primary: &&Primary| {
             let own = primary.peers.get(&primary.own).is_some_and(|own| own.stage == Stage::Member);
             primary.step == Step::Serve && !primary.deposed && primary.run == Some(run) && own

@@ -37,7 +37,7 @@ pub struct Superblock {
 
 impl Superblock {
     /// Returns the superblock of a replica created together with its disk: all zeroes, and in sync.
-    pub fn newborn(disk: DiskId, rid: ReplicaId, size: u64, inc: Incarnation, mode: MirrorMode) -> Self {
+    pub fn new_in_sync(disk: DiskId, rid: ReplicaId, size: u64, inc: Incarnation, mode: MirrorMode) -> Self {
         Self {
             disk,
             rid,
@@ -55,7 +55,7 @@ impl Superblock {
 
     /// Returns the superblock of a replica added to an existing disk, which needs a full resync.
     pub fn added(disk: DiskId, rid: ReplicaId, size: u64, inc: Incarnation, mode: MirrorMode) -> Self {
-        Self { consistent: false, ..Self::newborn(disk, rid, size, inc, mode) }
+        Self { consistent: false, ..Self::new_in_sync(disk, rid, size, inc, mode) }
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use model::ReplicaId;
 
-use super::base::{Base, Job};
+use super::base::{Base, IoPurpose};
 use super::bitmap::{BLOCK, Bitmap};
 use super::effect::Io;
 use super::peer::Stage;
@@ -15,10 +15,10 @@ use super::primary::{Holder, Primary, Step};
 use crate::wire::{Digest, Frame, Range};
 
 /// Number of ranges compared concurrently while the guest is idle.
-const CHECKS: usize = 4;
+const MAX_CONCURRENT_CHECKS: usize = 4;
 
 /// `None` while a digest is awaited; `Some(None)` if the range was unreadable.
-type Answer = Option<Option<Digest>>;
+type DigestReply = Option<Option<Digest>>;
 
 /// A verification in progress or finished.
 #[derive(Default)]
@@ -30,7 +30,7 @@ pub(super) struct Verify {
     /// Checks have been started for everything before this offset.
     at: u64,
     /// Single blocks to compare, from ranges that differ.
-    closer: Vec<Range>,
+    blocks_to_check: Vec<Range>,
     checks: BTreeMap<u64, Check>,
     pub differing: Bitmap,
     /// Bytes that were not compared on every member, because one was disconnected or could not read them.
@@ -42,14 +42,14 @@ pub(super) struct Verify {
 
 struct Check {
     range: Range,
-    ours: Answer,
-    theirs: BTreeMap<ReplicaId, Answer>,
+    ours: DigestReply,
+    theirs: BTreeMap<ReplicaId, DigestReply>,
 }
 
 impl Verify {
     /// Returns the offset up to which the disk has been compared.
     pub fn done(&self) -> u64 {
-        let open = self.checks.values().map(|check| check.range).chain(self.closer.iter().copied());
+        let open = self.checks.values().map(|check| check.range).chain(self.blocks_to_check.iter().copied());
         open.map(|range| range.offset).fold(self.at, u64::min)
     }
 }
@@ -63,13 +63,13 @@ impl Primary {
     }
 
     /// Advances the verification.
-    pub fn compare(&mut self, base: &mut Base) {
+    pub fn advance_verify(&mut self, base: &mut Base) {
         let own = self.peers.get(&self.own).is_some_and(|own| own.stage == Stage::Member);
-        if self.step != Step::Serve || self.deposed || self.is_ending() || !own {
+        if self.step != Step::Serve || self.deposed || self.is_releasing() || !own {
             return;
         }
         while let Some(range) = self.next_check(base) {
-            let id = base.fresh();
+            let id = base.next_id();
             if let Some(verify) = &mut self.verify {
                 verify.checks.insert(id, Check { range, ours: None, theirs: BTreeMap::new() });
             }
@@ -83,8 +83,8 @@ impl Primary {
 
     /// Starts as many pending repair copies as the limits allow.
     fn repair(&mut self, base: &mut Base) {
-        let most = if self.is_guest_busy(base) { base.cfg.busy_copies } else { base.cfg.max_copies };
-        while self.copies.len() < most {
+        let limit = if self.is_guest_busy(base) { base.cfg.busy_copies } else { base.cfg.max_copies };
+        while self.copies.len() < limit {
             let Some(verify) = &mut self.verify else { return };
             let (Some(source), Some(&(target, range))) = (verify.source, verify.repairs.front()) else { return };
             let Some(peer) = self.peers.get(&target).filter(|peer| peer.stage == Stage::Member) else {
@@ -101,29 +101,29 @@ impl Primary {
     }
 
     fn next_check(&mut self, base: &Base) -> Option<Range> {
-        let most = if self.is_guest_busy(base) { 1 } else { CHECKS };
+        let limit = if self.is_guest_busy(base) { 1 } else { MAX_CONCURRENT_CHECKS };
         if self
             .verify
             .as_ref()
-            .is_none_or(|verify| verify.finished || verify.checks.len() + verify.repairs.len() >= most)
-            || !self.may_move(base)
+            .is_none_or(|verify| verify.finished || verify.checks.len() + verify.repairs.len() >= limit)
+            || !self.rate_limit_allows(base)
         {
             return None;
         }
         let verify = self.verify.as_mut()?;
-        let range = verify.closer.pop().unwrap_or_else(|| {
-            let range = base.within(Range::new(verify.at, base.cfg.copy_bytes));
+        let range = verify.blocks_to_check.pop().unwrap_or_else(|| {
+            let range = base.clip(Range::new(verify.at, base.cfg.copy_bytes));
             verify.at = range.end();
             range
         });
-        self.pace.take(range.len);
+        self.rate_limiter.take(range.len);
         (range.len > 0).then_some(range)
     }
 
     /// Requests the digests of a check whose range is now locked.
     pub fn begin_check(&mut self, base: &mut Base, id: u64) {
         let Some(check) = self.verify.as_mut().and_then(|verify| verify.checks.get_mut(&id)) else { return };
-        base.submit(Io::Digest(check.range), Job::CheckDigest(id));
+        base.submit(Io::Digest(check.range), IoPurpose::CheckDigest(id));
         let members = self.peers.values().filter(|peer| !peer.local && self.must_ack.contains(&peer.rid));
         for peer in members {
             let data = peer.data.filter(|_| peer.stage == Stage::Member);
@@ -136,7 +136,7 @@ impl Primary {
     }
 
     /// Handles a digest from the peer `of`, or from the local replica if that is `None`.
-    pub fn checked(&mut self, base: &mut Base, id: u64, of: Option<ReplicaId>, digest: Option<Digest>) {
+    pub fn on_check_digest(&mut self, base: &mut Base, id: u64, of: Option<ReplicaId>, digest: Option<Digest>) {
         let Some(check) = self.verify.as_mut().and_then(|verify| verify.checks.get_mut(&id)) else { return };
         match of {
             None => check.ours = Some(digest),
@@ -146,7 +146,7 @@ impl Primary {
     }
 
     /// Stops waiting for the digests of a lost member.
-    pub fn checks_lost(&mut self, base: &mut Base, rid: ReplicaId) {
+    pub fn abort_checks_of(&mut self, base: &mut Base, rid: ReplicaId) {
         let Some(verify) = &mut self.verify else { return };
         let mut open = Vec::new();
         for (id, check) in &mut verify.checks {
@@ -169,15 +169,15 @@ impl Primary {
         let Some(Check { range, ours, theirs }) = verify.checks.remove(&id) else { return };
         let mut digests: BTreeMap<_, _> = theirs.into_iter().map(|(rid, answer)| (rid, answer.flatten())).collect();
         digests.insert(self.own, ours.flatten());
-        let right = digests.get(&verify.source.unwrap_or(self.own)).copied().flatten();
-        if right.is_none() || digests.len() < 2 || digests.values().any(Option::is_none) {
+        let reference = digests.get(&verify.source.unwrap_or(self.own)).copied().flatten();
+        if reference.is_none() || digests.len() < 2 || digests.values().any(Option::is_none) {
             verify.unchecked += range.len;
         }
-        let differs = |digest: &Option<Digest>| right.is_some() && digest.is_some() && *digest != right;
+        let differs = |digest: &Option<Digest>| reference.is_some() && digest.is_some() && *digest != reference;
         let different: Vec<ReplicaId> = digests.iter().filter(|(_, it)| differs(it)).map(|(rid, _)| *rid).collect();
         if !different.is_empty() && range.len > BLOCK {
             let blocks = (range.offset..range.end()).step_by(BLOCK as usize);
-            verify.closer.extend(blocks.map(|block| base.within(Range::new(block, BLOCK))));
+            verify.blocks_to_check.extend(blocks.map(|block| base.clip(Range::new(block, BLOCK))));
         } else if !different.is_empty() {
             verify.differing.set(range);
             if verify.source.is_some() {
@@ -190,7 +190,7 @@ impl Primary {
     /// Flushes the members once everything is compared and repaired.
     fn finish_verify(&mut self, base: &mut Base) {
         let Some(verify) = self.verify.as_ref().filter(|verify| !verify.finished) else { return };
-        let compared = verify.at >= base.sb.size && verify.checks.is_empty() && verify.closer.is_empty();
+        let compared = verify.at >= base.sb.size && verify.checks.is_empty() && verify.blocks_to_check.is_empty();
         if !compared || !self.copies.is_empty() || !verify.repairs.is_empty() {
             return;
         }

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use model::ReplicaId;
 
-use super::base::{Base, Job};
+use super::base::{Base, IoPurpose};
 use super::effect::{Effect, GuestReply, Io};
 use super::event::{GuestOp, GuestRequest, RequestId};
 use super::guest::Guest;
 use super::mutant::Mutant;
 use super::peer::{Peer, Stage};
-use super::primary::{Closed, Holder, Primary, Step};
+use super::primary::{Admission, Holder, Primary, Step};
 use crate::wire::{Content, Frame, Range};
 
 /// A write waiting for its range lock.
@@ -31,16 +31,16 @@ pub(super) struct Write {
     pub waiting: BTreeSet<ReplicaId>,
     pub acked: bool,
     /// Its index in the window.
-    pub place: u32,
+    pub window_index: u32,
 }
 
 impl Primary {
     /// Whether the request's run may use the disk now (W1).
     fn is_admitted(&self, base: &Base, request: &GuestRequest) -> bool {
         self.step == Step::Serve
-            && self.closed == Closed::Open
+            && self.admission == Admission::Open
             && !self.deposed
-            && (self.run == Some(request.run) || base.broken(Mutant::AnyRun))
+            && (self.run == Some(request.run) || base.is_mutant(Mutant::AnyRun))
     }
 
     /// Starts the held requests that can be admitted.
@@ -78,7 +78,7 @@ impl Primary {
 
     fn wait_for_range(&mut self, base: &mut Base, request: RequestId, range: Range, content: Content, fua: bool) {
         self.write_bytes += cost(base, range, &content);
-        let ticket = base.fresh();
+        let ticket = base.next_id();
         self.waiting_writes.insert(ticket, WaitingWrite { request, range, content, fua });
         if self.locks.acquire(range, Holder::Ticket(ticket)) {
             self.begin_write(base, ticket);
@@ -91,17 +91,17 @@ impl Primary {
         let seq = self.next_seq;
         self.next_seq += 1;
         let place = base.enter_window(self.session, seq, write.range);
-        self.mark_for_absent(base, write.range);
+        self.mark_for_non_members(base, write.range);
         let waiting: BTreeSet<ReplicaId> = self
             .peers
             .values()
-            .filter(|peer| peer.receives() || self.must_ack.contains(&peer.rid))
+            .filter(|peer| peer.receives_writes() || self.must_ack.contains(&peer.rid))
             .map(|peer| peer.rid)
             .collect();
         let WaitingWrite { request, range, content, fua } = write;
-        let write = Write { request, range, content, fua, waiting, acked: false, place };
+        let write = Write { request, range, content, fua, waiting, acked: false, window_index: place };
         let stable = self.stable();
-        for peer in self.peers.values_mut().filter(|peer| peer.receives()) {
+        for peer in self.peers.values_mut().filter(|peer| peer.receives_writes()) {
             send_write(base, peer, seq, &write, stable);
         }
         // From here on the lock is identified by the write's sequence number.
@@ -110,8 +110,8 @@ impl Primary {
     }
 
     /// Marks a write as dirty for every out-of-sync replica, including joining ones (S4).
-    fn mark_for_absent(&self, base: &mut Base, range: Range) {
-        if base.broken(Mutant::JoiningNotMarked) {
+    fn mark_for_non_members(&self, base: &mut Base, range: Range) {
+        if base.is_mutant(Mutant::JoiningNotMarked) {
             let absent = self.peers.values().filter(|peer| peer.stage < Stage::Ready);
             for slot in absent.map(|peer| peer.slot).collect::<Vec<_>>() {
                 base.mark(slot, range);
@@ -122,7 +122,7 @@ impl Primary {
     }
 
     /// Handles a replica's acknowledgement of a write (W4).
-    pub fn answered(&mut self, base: &mut Base, rid: ReplicaId, seq: u64) {
+    pub fn on_write_ack(&mut self, base: &mut Base, rid: ReplicaId, seq: u64) {
         let Some(write) = self.writes.get_mut(&seq) else { return };
         if !write.waiting.remove(&rid) {
             return;
@@ -130,7 +130,7 @@ impl Primary {
         if let Some(peer) = self.peers.get_mut(&rid) {
             peer.acked = peer.acked.max(seq);
             if !write.fua {
-                peer.unflushed.answered(write.range);
+                peer.unflushed.record_ack(write.range);
             }
         }
         self.settle_write(base, seq);
@@ -160,7 +160,7 @@ impl Primary {
             base.out.push(Effect::Reply(write.request, GuestReply::Done));
         }
         if done && let Some(write) = self.writes.remove(&seq) {
-            base.leave_window(write.place);
+            base.leave_window(write.window_index);
             self.write_bytes -= cost(base, write.range, &write.content);
             self.release(base, Holder::Write(seq));
         }
@@ -182,14 +182,14 @@ impl Primary {
 /// Returns what a write counts against `max_write_bytes`. Zeroes count too, because a device may have to write them all
 /// (W8).
 fn cost(base: &Base, range: Range, content: &Content) -> u64 {
-    if *content == Content::Zeroes && base.broken(Mutant::ZeroesNotCounted) { 0 } else { range.len }
+    if *content == Content::Zeroes && base.is_mutant(Mutant::ZeroesNotCounted) { 0 } else { range.len }
 }
 
 /// Sends a write to a peer, or submits it locally.
 pub(super) fn send_write(base: &mut Base, peer: &mut Peer, seq: u64, write: &Write, stable: u64) {
     let (range, content, fua) = (write.range, write.content.clone(), write.fua);
     if peer.local {
-        base.submit(Io::Write { range, content, fua }, Job::OwnWrite(seq));
+        base.submit(Io::Write { range, content, fua }, IoPurpose::OwnWrite(seq));
     } else if let Some(data) = peer.data {
         base.send(data, Frame::Write { seq, range, content, fua, stable });
     }

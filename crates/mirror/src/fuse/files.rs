@@ -24,7 +24,7 @@ const FILE: INodeNo = INodeNo(2);
 /// Maximum request size in bytes, above the kernel's default.
 const MAX_WRITE: u32 = 1 << 20;
 /// Attributes are not cached, because a disk may grow.
-const TTL: Duration = Duration::ZERO;
+const ATTRIBUTE_TTL: Duration = Duration::ZERO;
 
 /// A flag that cuts off access to the disk.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ struct Disk {
     device: Arc<dyn Device>,
     gate: Arc<Gate>,
     /// Held shared by aligned writes, and exclusively by the read-modify-write of unaligned ones.
-    parts: RwLock<()>,
+    rmw_lock: RwLock<()>,
 }
 
 /// The file system.
@@ -65,7 +65,7 @@ pub(super) struct DiskFile {
 
 impl DiskFile {
     pub fn new(name: OsString, device: Arc<dyn Device>, runtime: Handle, gate: Arc<Gate>) -> Self {
-        let disk = Arc::new(Disk { device, gate, parts: RwLock::new(()) });
+        let disk = Arc::new(Disk { device, gate, rmw_lock: RwLock::new(()) });
         Self { name, disk, runtime, mounted: SystemTime::now() }
     }
 
@@ -97,7 +97,7 @@ impl DiskFile {
 
     fn reply_attributes(&self, inode: INodeNo, reply: ReplyAttr) {
         match self.attributes(inode) {
-            Some(attributes) => reply.attr(&TTL, &attributes),
+            Some(attributes) => reply.attr(&ATTRIBUTE_TTL, &attributes),
             None => reply.error(Errno::ENOENT),
         }
     }
@@ -132,7 +132,9 @@ impl Filesystem for DiskFile {
 
     fn lookup(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         match self.attributes(FILE) {
-            Some(attributes) if parent == ROOT && name == self.name => reply.entry(&TTL, &attributes, Generation(0)),
+            Some(attributes) if parent == ROOT && name == self.name => {
+                reply.entry(&ATTRIBUTE_TTL, &attributes, Generation(0))
+            }
             _ => reply.error(Errno::ENOENT),
         }
     }
@@ -298,8 +300,8 @@ impl Disk {
     /// Writes the part that fits on the disk and returns its length.
     async fn write(&self, offset: u64, mut data: Bytes, durable: bool) -> Result<u32, Errno> {
         self.gate.check()?;
-        let room = self.device.size().saturating_sub(offset);
-        data.truncate(data.len().min(usize::try_from(room).unwrap_or(usize::MAX)));
+        let available = self.device.size().saturating_sub(offset);
+        data.truncate(data.len().min(usize::try_from(available).unwrap_or(usize::MAX)));
         if data.is_empty() {
             return Err(Errno::ENOSPC);
         }
@@ -307,18 +309,18 @@ impl Disk {
         let range = offset..offset + u64::from(written);
         let outer = self.outer(range.clone());
         if outer == range {
-            let _shared = self.parts.read().await;
+            let _shared = self.rmw_lock.read().await;
             self.gate.check()?;
             self.device.write(offset, data, durable).await.map_err(errno)?;
             return Ok(written);
         }
-        let _alone = self.parts.write().await;
+        let _exclusive = self.rmw_lock.write().await;
         self.gate.check()?;
-        let whole = self.device.read(outer.start, (outer.end - outer.start) as u32).await.map_err(errno)?;
-        let mut whole = Vec::from(whole);
+        let blocks = self.device.read(outer.start, (outer.end - outer.start) as u32).await.map_err(errno)?;
+        let mut blocks = Vec::from(blocks);
         let start = (offset - outer.start) as usize;
-        whole.get_mut(start..start + data.len()).ok_or(Errno::EIO)?.copy_from_slice(&data);
-        self.device.write(outer.start, whole.into(), durable).await.map_err(errno)?;
+        blocks.get_mut(start..start + data.len()).ok_or(Errno::EIO)?.copy_from_slice(&data);
+        self.device.write(outer.start, blocks.into(), durable).await.map_err(errno)?;
         Ok(written)
     }
 
@@ -340,7 +342,7 @@ impl Disk {
         if last < end {
             self.write(last, vec![0; (end - last) as usize].into(), false).await?;
         }
-        let _shared = self.parts.read().await;
+        let _shared = self.rmw_lock.read().await;
         self.gate.check()?;
         self.device.write_zeroes(first, last - first, false, may_unmap).await.map_err(errno)
     }

@@ -30,7 +30,7 @@ use files::{DiskFile, Gate};
 use nbd::device::Device;
 
 /// Delay between attempts to unmount a busy mount.
-const RETRY: Duration = Duration::from_millis(10);
+const UNMOUNT_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// Why mounting or unmounting failed.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +56,7 @@ pub enum MountError {
     },
     /// The process is shutting down.
     #[error("the process is shutting down")]
-    Ending,
+    ShuttingDown,
     /// A system call failed.
     #[error("cannot {attempt} {path}")]
     Io {
@@ -102,7 +102,7 @@ impl Mount {
             let session = start(&mountpoint, files)?;
             Ok(Mount { mountpoint, name, gate, session: Some(session) })
         });
-        ended(mounted.await)
+        join_result(mounted.await)
     }
 
     /// Returns the path of the file.
@@ -112,7 +112,7 @@ impl Mount {
 
     /// Unmounts, waiting up to `timeout` for the file to be closed; on failure it stays mounted. A loop device may hold
     /// the file briefly after detaching, if another program was probing it.
-    pub async fn unmount(&mut self, patience: Duration) -> Result<(), MountError> {
+    pub async fn unmount(&mut self, timeout: Duration) -> Result<(), MountError> {
         let mountpoint = self.mountpoint.clone();
         let unmounted = tokio::task::spawn_blocking(move || {
             let start = Instant::now();
@@ -121,13 +121,13 @@ impl Mount {
                     // `EINVAL`: it is already unmounted.
                     Ok(()) | Err(Errno::EINVAL) => return Ok(()),
                     // Poll, since the kernel has no notification for this.
-                    Err(Errno::EBUSY) if start.elapsed() < patience => std::thread::sleep(RETRY),
+                    Err(Errno::EBUSY) if start.elapsed() < timeout => std::thread::sleep(UNMOUNT_RETRY_DELAY),
                     Err(Errno::EBUSY) => return Err(MountError::Busy { path: mountpoint }),
                     Err(error) => return Err(failed("unmount", &mountpoint, error.into())),
                 }
             }
         });
-        ended(unmounted.await)?;
+        join_result(unmounted.await)?;
         self.session = None;
         self.gate.close();
         Ok(())
@@ -147,7 +147,7 @@ pub async fn clear(mountpoint: &Path) -> Result<(), MountError> {
         }
         mounts::clear(&mounts::resolve(&mountpoint)?)
     });
-    ended(cleared.await)
+    join_result(cleared.await)
 }
 
 impl Drop for Mount {
@@ -162,11 +162,11 @@ impl Drop for Mount {
     }
 }
 
-fn ended<T>(task: Result<Result<T, MountError>, JoinError>) -> Result<T, MountError> {
+fn join_result<T>(task: Result<Result<T, MountError>, JoinError>) -> Result<T, MountError> {
     match task.map_err(JoinError::try_into_panic) {
         Ok(result) => result,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        Err(Err(_)) => Err(MountError::Ending),
+        Err(Err(_)) => Err(MountError::ShuttingDown),
     }
 }
 
@@ -185,7 +185,7 @@ fn attach(mountpoint: &Path, fuse: &File) -> io::Result<()> {
     // Mount here rather than in the FUSE session, which would later unmount whatever is at that path by then.
     let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", fuse.as_raw_fd());
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC | MsFlags::MS_NOATIME;
-    Ok(mount(Some(mounts::SOURCE), mountpoint, Some(mounts::KIND), flags, Some(options.as_str()))?)
+    Ok(mount(Some(mounts::SOURCE), mountpoint, Some(mounts::FS_TYPE), flags, Some(options.as_str()))?)
 }
 
 fn failed(attempt: &'static str, path: &Path, source: io::Error) -> MountError {

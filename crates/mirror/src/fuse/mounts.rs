@@ -12,7 +12,7 @@ use super::{MountError, failed};
 /// The source name of our mounts.
 pub(super) const SOURCE: &str = "cardume";
 /// The file system type, which identifies our mounts.
-pub(super) const KIND: &str = "fuse.cardume";
+pub(super) const FS_TYPE: &str = "fuse.cardume";
 
 /// Returns the mount point's path as the mount table shows it. Only the parent is canonicalized, because a stale mount
 /// cannot be accessed.
@@ -35,7 +35,7 @@ pub(super) fn clear(mountpoint: &Path) -> Result<(), MountError> {
             Ok(_) => false,
             Err(error) => error.raw_os_error() == Some(libc::ENOTCONN),
         };
-        if kind != KIND || !dead {
+        if kind != FS_TYPE || !dead {
             return Err(MountError::InUse { path: mountpoint.to_owned() });
         }
         umount2(mountpoint, MntFlags::MNT_DETACH)
@@ -86,7 +86,7 @@ mod tests {
             30 22 0:40 / /run/with\\040blank rw - tmpfs tmpfs rw\n\
             31 30 0:41 / /run/with\\040blank rw shared:3 master:1 - fuse.cardume cardume rw,user_id=0\n\
             32 22 0:42 / /run/back\\134slash rw - fuse.other x rw\n";
-        assert_eq!(uppermost(table, Path::new("/run/with blank")).as_deref(), Some(KIND));
+        assert_eq!(uppermost(table, Path::new("/run/with blank")).as_deref(), Some(FS_TYPE));
         assert_eq!(uppermost(table, Path::new("/run/back\\slash")).as_deref(), Some("fuse.other"));
         assert_eq!(uppermost(table, Path::new("/run")), None);
         assert_eq!(uppermost(table, Path::new("/")).as_deref(), Some("ext4"));

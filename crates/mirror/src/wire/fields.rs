@@ -1,7 +1,7 @@
 //! Encoding and decoding of frame bodies.
 
 use bytes::{BufMut, Bytes};
-use model::{DiskId, Epoch, Incarnation, Life, MirrorMode, ReplicaId, Uuid, Version};
+use model::{DiskId, Epoch, Generation, Incarnation, MirrorMode, ReplicaId, Uuid, Version};
 
 use super::{
     Channel, Content, Frame, Hello, HighWater, Link, MAX_DATA, MAX_RANGES, Mark, Range, RefuseReason, ReplicaState,
@@ -207,7 +207,7 @@ impl Writer {
     fn state(&mut self, state: &ReplicaState) {
         self.uuid(state.rid.0);
         self.u64(state.size);
-        self.u64(state.life.0);
+        self.u64(state.generation.0);
         self.u64(state.boot.len() as u64);
         self.0.put_slice(state.boot.as_bytes());
         self.epoch(state.epoch);
@@ -396,7 +396,7 @@ impl<'a> Reader<'a> {
         Some(ReplicaState {
             rid: ReplicaId(self.uuid()?),
             size: self.u64()?,
-            life: Life(self.u64()?),
+            generation: Generation(self.u64()?),
             boot: self.boot()?,
             epoch: self.epoch()?,
             hw: HighWater { ver: self.version()?, solo: self.bool()? },

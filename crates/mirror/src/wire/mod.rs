@@ -9,7 +9,7 @@ mod fields;
 mod fuzz;
 
 use bytes::Bytes;
-use model::{DiskId, Epoch, Incarnation, Life, MirrorMode, ReplicaId, Version};
+use model::{DiskId, Epoch, Generation, Incarnation, MirrorMode, ReplicaId, Version};
 
 pub use codec::{DecodeError, Encoded, HEADER_LEN, MAX_BODY, MAX_DATA, MAX_RANGES, PROTOCOL_VERSION, decode, encode};
 
@@ -107,7 +107,7 @@ pub struct ReplicaState {
     /// Its size in bytes.
     pub size: u64,
     /// The current generation of its node.
-    pub life: Life,
+    pub generation: Generation,
     /// The boot ID of its node.
     pub boot: String,
     /// The epoch that it had promised before this Hello.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use bytes::{Bytes, BytesMut};
 use mirror::wire::{Channel, Content, Frame, Hello, HighWater, Link, Mark, Range, RefuseReason, ReplicaState, decode};
-use model::{DiskId, Epoch, Incarnation, Life, MirrorMode, ReplicaId, Uuid, Version};
+use model::{DiskId, Epoch, Generation, Incarnation, MirrorMode, ReplicaId, Uuid, Version};
 
 use crate::bytes_of;
 
@@ -30,7 +30,7 @@ fn frames() -> Vec<(&'static str, Frame)> {
     let state = ReplicaState {
         rid,
         size: 16 << 30,
-        life: Life(17),
+        generation: Generation(17),
         boot: "boot1".into(),
         epoch,
         hw: HighWater { ver, solo: true },

@@ -12,7 +12,7 @@ use mirror::wire::{HighWater, Range};
 use model::{Epoch, MirrorMode, ReplicaId, Uuid, Version};
 use nix::unistd::{Whence, lseek};
 
-use crate::{Lab, MIB, newborn};
+use crate::{Lab, MIB, new_superblock};
 
 const SIZE: u64 = 4096 * MIB;
 const SESSION: Session = Session { epoch: Epoch { n: 1, e: 2 }, start: 3 };
@@ -27,7 +27,7 @@ fn superblock() -> Superblock {
         start: 3,
         clean: false,
         left_window: vec![(4096, 512), (MIB, 8192)],
-        ..newborn(SIZE)
+        ..new_superblock(SIZE)
     }
 }
 
@@ -92,7 +92,7 @@ async fn a_replica_is_read_as_it_was_left() {
 #[tokio::test]
 async fn a_replica_is_written_as_it_was() {
     let lab = Lab::new();
-    Backing::create(&lab.paths, &newborn(SIZE)).await.unwrap();
+    Backing::create(&lab.paths, &new_superblock(SIZE)).await.unwrap();
     let Opened { backing, boot, .. } = lab.open().await.unwrap();
     // Use both slots of each part.
     backing.store_superblock(&superblock()).await.unwrap();

@@ -10,7 +10,7 @@ use seeded::Rng;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::lab::PATIENCE;
+use crate::lab::HANG_TIMEOUT;
 
 const SECTOR: usize = 512;
 /// Number of workers.
@@ -28,7 +28,7 @@ pub fn seeded_rng(test: &str) -> Rng {
 
 pub struct Guest {
     device: watch::Sender<Option<Arc<dyn Device>>>,
-    going: watch::Sender<bool>,
+    running: watch::Sender<bool>,
     done: watch::Sender<u64>,
     workers: JoinSet<()>,
     /// The expected content of each worker's part.
@@ -40,13 +40,13 @@ impl Guest {
     pub fn new(rng: &mut Rng) -> Self {
         let (device, going, done) = (watch::Sender::new(None), watch::Sender::new(true), watch::Sender::new(0));
         let parts: Vec<_> = (0..WORKERS).map(|_| Arc::new(Mutex::new(vec![0; PART as usize * SECTOR]))).collect();
-        let mut guest = Self { device, going, done, workers: JoinSet::new(), parts };
-        guest.go_on(rng);
+        let mut guest = Self { device, running: going, done, workers: JoinSet::new(), parts };
+        guest.spawn_workers(rng);
         guest
     }
 
-    fn go_on(&mut self, rng: &mut Rng) {
-        self.going.send_replace(true);
+    fn spawn_workers(&mut self, rng: &mut Rng) {
+        self.running.send_replace(true);
         for (number, part) in self.parts.iter().enumerate() {
             let worker = Worker {
                 number: number as u64,
@@ -55,7 +55,7 @@ impl Guest {
                 device: self.device.subscribe(),
                 done: self.done.clone(),
             };
-            self.workers.spawn(worker.work(self.going.subscribe()));
+            self.workers.spawn(worker.work(self.running.subscribe()));
         }
     }
 
@@ -69,27 +69,27 @@ impl Guest {
     }
 
     /// Waits until this many more operations have completed.
-    pub async fn gets_on(&self, operations: u64) {
+    pub async fn wait_for_progress(&self, operations: u64) {
         let target = *self.done.borrow() + operations;
         let mut done = self.done.subscribe();
-        let reached = tokio::time::timeout(PATIENCE, done.wait_for(|done| *done >= target)).await;
+        let reached = tokio::time::timeout(HANG_TIMEOUT, done.wait_for(|done| *done >= target)).await;
         reached.unwrap_or_else(|_| panic!("the guest makes no progress")).unwrap();
     }
 
     /// Pauses the guest and waits for its pending requests.
     pub async fn pause(&mut self) {
-        self.going.send_replace(false);
+        self.running.send_replace(false);
         let ended = async {
             while let Some(ended) = self.workers.join_next().await {
                 ended.unwrap();
             }
         };
-        tokio::time::timeout(PATIENCE, ended).await.expect("the guest's requests are not answered");
+        tokio::time::timeout(HANG_TIMEOUT, ended).await.expect("the guest's requests are not answered");
     }
 
     /// Resumes the guest.
     pub fn resume(&mut self, rng: &mut Rng) {
-        self.go_on(rng);
+        self.spawn_workers(rng);
     }
 
     pub fn answered(&self) -> u64 {
@@ -107,13 +107,13 @@ impl Guest {
         let expected = self.expected();
         for (number, piece) in expected.chunks(1 << 20).enumerate() {
             let read = device.read((number << 20) as u64, piece.len() as u32).await.unwrap();
-            same(&read, piece, (number << 20) as u64);
+            assert_same(&read, piece, (number << 20) as u64);
         }
     }
 }
 
 /// Asserts equality, reporting only the first difference.
-pub fn same(found: &[u8], expected: &[u8], at: u64) {
+pub fn assert_same(found: &[u8], expected: &[u8], at: u64) {
     assert_eq!(found.len(), expected.len());
     if let Some(first) = found.iter().zip(expected).position(|(found, expected)| found != expected) {
         let (here, sector) = (at + first as u64, first / SECTOR * SECTOR);
@@ -158,15 +158,15 @@ impl Worker {
             let offset = (self.number * PART + first) * SECTOR as u64;
             match self.rng.range(0, 20) {
                 0 => {
-                    self.ask(Op::Flush).await;
+                    self.submit(Op::Flush).await;
                 }
                 1 => {
-                    self.ask(Op::Zero(offset, len as u64)).await;
+                    self.submit(Op::Zero(offset, len as u64)).await;
                     self.part.lock().unwrap()[from..from + len].fill(0);
                 }
                 2..5 => {
-                    let read = self.ask(Op::Read(offset, len as u32)).await;
-                    same(&read, &self.part.lock().unwrap()[from..from + len], offset);
+                    let read = self.submit(Op::Read(offset, len as u32)).await;
+                    assert_same(&read, &self.part.lock().unwrap()[from..from + len], offset);
                 }
                 kind => {
                     let stamp = self.rng.next_u64() | 1;
@@ -176,7 +176,7 @@ impl Worker {
                         })
                         .collect::<Vec<u8>>()
                         .into();
-                    self.ask(Op::Write(offset, data.clone(), kind == 5)).await;
+                    self.submit(Op::Write(offset, data.clone(), kind == 5)).await;
                     self.part.lock().unwrap()[from..from + len].copy_from_slice(&data);
                 }
             }
@@ -185,7 +185,7 @@ impl Worker {
     }
 
     /// Submits a request and repeats it on each newly attached disk, like a reconnecting hypervisor.
-    async fn ask(&mut self, op: Op) -> Bytes {
+    async fn submit(&mut self, op: Op) -> Bytes {
         loop {
             let device = self.device.borrow_and_update().clone();
             let answer = async {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use mirror::driver::{Authority, Lease, outcome_of};
 use mirror::engine::{Config, Outcome};
-use mirror::keeper::{Export, Keeper, KeeperConfig, NewReplica, ReplicaStatus};
+use mirror::manager::{Export, NewReplica, ReplicaManager, ReplicaManagerConfig, ReplicaStatus};
 use mirror::wire::{self, Channel, Frame, Hello, Link};
 use model::testing;
 use model::*;
@@ -23,7 +23,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
 /// A timeout that only a hang can reach.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const HANG_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A stand-in for the Raft log, shared by all nodes.
 pub struct Log {
@@ -41,8 +41,8 @@ impl Log {
 
     fn apply(&self, incarnation: Incarnation, commands: Vec<Command>) -> Result<Vec<Applied>, Rejection> {
         let mut state = self.state.lock().unwrap();
-        let office = Some(state.office.map_or(0, |office| office.term));
-        let proposal = Proposal { incarnation, office, at: Timestamp(1), commands };
+        let master_term = Some(state.master_term.map_or(0, |master_term| master_term.term));
+        let proposal = Proposal { incarnation, master_term, at: Timestamp(1), commands };
         let applied = state.apply(&proposal);
         if applied.is_ok() {
             self.accepted.lock().unwrap().extend(proposal.commands);
@@ -63,13 +63,13 @@ impl Log {
     /// Waits until the state satisfies `is`.
     pub async fn until(&self, what: &str, is: impl Fn(&State) -> bool) -> Arc<State> {
         let mut newest = self.newest.subscribe();
-        let seen = tokio::time::timeout(2 * PATIENCE, newest.wait_for(|state| is(state))).await;
+        let seen = tokio::time::timeout(2 * HANG_TIMEOUT, newest.wait_for(|state| is(state))).await;
         seen.unwrap_or_else(|_| panic!("the state never came to this: {what}")).unwrap().clone()
     }
 }
 
 /// A node's access to the log, which can be cut.
-pub struct Way {
+pub struct NodeAuthority {
     log: Arc<Log>,
     cut: watch::Sender<bool>,
     /// The number of proposals that got no result.
@@ -79,7 +79,7 @@ pub struct Way {
 }
 
 #[async_trait]
-impl Authority for Way {
+impl Authority for NodeAuthority {
     async fn propose(&self, incarnation: Incarnation, command: Command) -> Outcome {
         assert!(!self.panics.swap(false, Ordering::SeqCst), "as the test wants");
         if *self.cut.borrow() {
@@ -124,12 +124,12 @@ impl TestDisk {
 struct Node {
     number: u64,
     boot: AtomicU32,
-    way: Arc<Way>,
+    authority: Arc<NodeAuthority>,
     identity: Arc<Identity>,
     /// The lease's expiry time, on a clock that is fixed at zero.
     until: watch::Sender<Duration>,
     strict: watch::Sender<bool>,
-    running: Mutex<Option<(Runtime, Arc<Keeper>)>>,
+    running: Mutex<Option<(Runtime, Arc<ReplicaManager>)>>,
 }
 
 pub struct Lab {
@@ -168,7 +168,7 @@ impl Network {
 pub const PORT: u16 = 25_082;
 
 /// Returns timeouts long enough that a busy machine does not make live peers look dead.
-pub fn patient() -> Config {
+pub fn relaxed_timeouts() -> Config {
     Config { t_peer_ms: 5_000, t_out_strict_ms: 5_000, ..Config::default() }
 }
 
@@ -180,7 +180,7 @@ impl Lab {
         let nodes = (1..=nodes).map(|number| Node {
             number,
             boot: AtomicU32::new(0),
-            way: Arc::new(Way {
+            authority: Arc::new(NodeAuthority {
                 log: log.clone(),
                 cut: watch::Sender::new(false),
                 unanswered: watch::Sender::new(0),
@@ -195,14 +195,14 @@ impl Lab {
         let disks = tempfile::tempdir().unwrap();
         let run = tempfile::tempdir_in("/dev/shm").unwrap();
         let lab = Self { log, engine, ca, cluster, network: Network::claim(), nodes, disks, run };
-        lab.found();
+        lab.bootstrap();
         for node in 1..=lab.nodes.len() {
             lab.boot(node).await;
         }
         lab
     }
 
-    fn found(&self) {
+    fn bootstrap(&self) {
         let node = |number: u64| NewNode {
             primary_ip: self.network.address(number),
             secondary_ip: self.network.address(number),
@@ -211,7 +211,7 @@ impl Lab {
         let cluster =
             Cluster { uuid: self.cluster, disk_templates: vec![DiskTemplate::Drbd], ..testing::new_cluster() };
         self.log.run(vec![testing::init(cluster, node(1))]);
-        self.log.run(vec![Command::TakeOffice { node: NodeId(1), term: 1 }]);
+        self.log.run(vec![Command::BeginMasterTerm { node: NodeId(1), term: 1 }]);
         for number in 2..=self.nodes.len() as u64 {
             self.log.run(testing::add_node(node(number)));
         }
@@ -234,24 +234,24 @@ impl Lab {
 
     fn join(&self, node: usize) {
         let id = NodeId(self.node(node).number);
-        let previous = self.log.state().nodes[&id].life;
+        let previous = self.log.state().nodes[&id].generation;
         let boot = self.boot_name(node);
         self.log.run(vec![Command::JoinNode { node: id, boot, previous, runs: Vec::new() }]);
-        let life = self.log.state().nodes[&id].life;
-        self.log.run(vec![Command::Arm { node: id, life }]);
+        let generation = self.log.state().nodes[&id].generation;
+        self.log.run(vec![Command::Arm { node: id, generation }]);
     }
 
     /// Starts a node's replica manager.
-    pub async fn start(&self, node: usize) -> Arc<Keeper> {
+    pub async fn start(&self, node: usize) -> Arc<ReplicaManager> {
         self.start_as(node, self.node(node).identity.clone()).await
     }
 
-    pub async fn start_as(&self, node: usize, identity: Arc<Identity>) -> Arc<Keeper> {
+    pub async fn start_as(&self, node: usize, identity: Arc<Identity>) -> Arc<ReplicaManager> {
         let it = self.node(node);
-        let config = KeeperConfig {
+        let config = ReplicaManagerConfig {
             node: NodeId(it.number),
             boot: self.boot_name(node),
-            folder: self.folder(node),
+            dir: self.replica_dir(node),
             run_dir: self.run.path().join(node.to_string()),
             listen: SocketAddr::new(IpAddr::V4(self.network.address(it.number)), PORT),
             port: PORT,
@@ -263,14 +263,14 @@ impl Lab {
             exempt: watch::channel(false).1,
         };
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let way = it.way.clone();
-        let keeper = runtime
-            .spawn(async move { Keeper::start(config, identity, way, drbd::start).await })
+        let authority = it.authority.clone();
+        let replica_manager = runtime
+            .spawn(async move { ReplicaManager::start(config, identity, authority, drbd::start).await })
             .await
             .unwrap()
             .unwrap();
-        *it.running.lock().unwrap() = Some((runtime, keeper.clone()));
-        keeper
+        *it.running.lock().unwrap() = Some((runtime, replica_manager.clone()));
+        replica_manager
     }
 
     /// Grants or revokes a node's lease.
@@ -285,47 +285,47 @@ impl Lab {
 
     /// Stops a node's replica manager as SIGKILL would: only I/O already submitted to the kernel completes.
     pub async fn kill(&self, node: usize) {
-        let (runtime, keeper) = self.node(node).running.lock().unwrap().take().unwrap();
-        tokio::task::spawn_blocking(move || runtime.shutdown_timeout(PATIENCE)).await.unwrap();
+        let (runtime, replica_manager) = self.node(node).running.lock().unwrap().take().unwrap();
+        tokio::task::spawn_blocking(move || runtime.shutdown_timeout(HANG_TIMEOUT)).await.unwrap();
         // A killed process would not run the destructor.
-        std::mem::forget(keeper);
+        std::mem::forget(replica_manager);
     }
 
     /// Shuts a node's replica manager down cleanly.
     pub async fn stop(&self, node: usize) {
-        let (runtime, keeper) = self.node(node).running.lock().unwrap().take().unwrap();
-        let ending = runtime.spawn(async move { keeper.shutdown().await });
-        tokio::time::timeout(PATIENCE, ending).await.unwrap().unwrap();
-        tokio::task::spawn_blocking(move || runtime.shutdown_timeout(PATIENCE)).await.unwrap();
+        let (runtime, replica_manager) = self.node(node).running.lock().unwrap().take().unwrap();
+        let ending = runtime.spawn(async move { replica_manager.shutdown().await });
+        tokio::time::timeout(HANG_TIMEOUT, ending).await.unwrap().unwrap();
+        tokio::task::spawn_blocking(move || runtime.shutdown_timeout(HANG_TIMEOUT)).await.unwrap();
     }
 
-    pub fn keeper(&self, node: usize) -> Arc<Keeper> {
+    pub fn manager(&self, node: usize) -> Arc<ReplicaManager> {
         self.node(node).running.lock().unwrap().as_ref().unwrap().1.clone()
     }
 
     /// Cuts or restores a node's access to the log.
     pub fn cut_log(&self, node: usize, cut: bool) {
-        self.node(node).way.cut.send_replace(cut);
+        self.node(node).authority.cut.send_replace(cut);
     }
 
     /// Makes the next replica on a node that proposes something panic.
     pub fn panic_at_proposal(&self, node: usize) {
-        self.node(node).way.panics.store(true, Ordering::SeqCst);
+        self.node(node).authority.panics.store(true, Ordering::SeqCst);
     }
 
     /// Waits until `count` proposals of a node have had no result.
     pub async fn unanswered(&self, node: usize, count: u64) {
-        let mut unanswered = self.node(node).way.unanswered.subscribe();
-        let reached = tokio::time::timeout(PATIENCE, unanswered.wait_for(|so_far| *so_far >= count)).await;
+        let mut unanswered = self.node(node).authority.unanswered.subscribe();
+        let reached = tokio::time::timeout(HANG_TIMEOUT, unanswered.wait_for(|so_far| *so_far >= count)).await;
         reached.expect("nothing is proposed").unwrap();
     }
 
-    pub fn folder(&self, node: usize) -> PathBuf {
+    pub fn replica_dir(&self, node: usize) -> PathBuf {
         self.disks.path().join(node.to_string())
     }
 
     pub fn data(&self, node: usize, disk: &TestDisk) -> PathBuf {
-        self.folder(node).join(disk.disk.to_string()).join(format!("{}.data", disk.replica(node)))
+        self.replica_dir(node).join(disk.disk.to_string()).join(format!("{}.data", disk.replica(node)))
     }
 
     /// Returns the content of a replica's data file.
@@ -352,7 +352,7 @@ impl Lab {
                 sparse: true,
                 device: None,
             };
-            self.keeper(*node).create(new).await.unwrap();
+            self.manager(*node).create(new).await.unwrap();
         }
         let replicas = disk.replicas.iter().map(|(node, rid)| (*rid, NodeId(*node as u64), self.boot_name(*node)));
         let mirror = Mirror::new(MirrorMode::Strict, replicas);
@@ -368,25 +368,25 @@ impl Lab {
     }
 
     pub async fn serving(&self, disk: &TestDisk, node: usize, run: RunId) -> Export {
-        self.keeper(node).serving(disk.disk, run, PATIENCE).await.unwrap()
+        self.manager(node).serving(disk.disk, run, HANG_TIMEOUT).await.unwrap()
     }
 
     /// Ends a run whose hypervisor has exited, then releases and disowns the disk.
     pub async fn disown(&self, disk: &TestDisk, node: usize, run: RunId) {
-        let keeper = self.keeper(node);
-        keeper.end_run(disk.disk, run).await;
-        keeper.release(disk.disk, PATIENCE).await.unwrap();
+        let replica_manager = self.manager(node);
+        replica_manager.end_run(disk.disk, run).await;
+        replica_manager.release(disk.disk, HANG_TIMEOUT).await.unwrap();
         self.log.run(vec![Command::Disown { instance: disk.instance, run, want: None }]);
     }
 
     pub async fn status(&self, node: usize, disk: &TestDisk) -> ReplicaStatus {
-        self.keeper(node).status().await.into_iter().find(|status| status.disk == disk.disk).unwrap()
+        self.manager(node).status().await.into_iter().find(|status| status.disk == disk.disk).unwrap()
     }
 
     /// Waits until every replica of the disk is a member.
     pub async fn in_sync(&self, disk: &TestDisk) {
         let all = |state: &State| disk.members(state) == disk.replicas.len();
-        if tokio::time::timeout(PATIENCE, self.log.until("all in sync", all)).await.is_err() {
+        if tokio::time::timeout(HANG_TIMEOUT, self.log.until("all in sync", all)).await.is_err() {
             for (node, _) in &disk.replicas {
                 println!("{:#?}", self.status(*node, disk).await);
             }
@@ -396,7 +396,7 @@ impl Lab {
 
     /// Sends node `to` a Hello from the replica on `from`, with the certificate `who` and a later link. Returns the
     /// reply, if any.
-    pub async fn say_hello(&self, disk: &TestDisk, from: usize, to: usize, who: &Identity) -> Option<Frame> {
+    pub async fn send_hello(&self, disk: &TestDisk, from: usize, to: usize, who: &Identity) -> Option<Frame> {
         let state = self.log.state();
         let mirror = disk.mirror(&state);
         let hello = Frame::Hello(Hello {
@@ -411,7 +411,7 @@ impl Lab {
         });
         // The server's identity is not under test.
         let mut tls = (*rpc::tls::client_config(who, to as u64).ok()?).clone();
-        tls.dangerous().set_certificate_verifier(Arc::new(Anybody));
+        tls.dangerous().set_certificate_verifier(Arc::new(AcceptAnyServer));
         let address = self.network.address(to as u64);
         let stream = tokio::net::TcpStream::connect((address, PORT)).await.unwrap();
         let connector = tokio_rustls::TlsConnector::from(Arc::new(tls));
@@ -451,9 +451,9 @@ impl Drop for Lab {
 
 /// Accepts any server certificate.
 #[derive(Debug)]
-struct Anybody;
+struct AcceptAnyServer;
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyServer {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

@@ -9,19 +9,19 @@
 )]
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "helpers of tests are tests too")]
 
+mod devices;
 mod guest;
 mod lab;
-mod media;
-mod strangers;
+mod unknown_hosts;
 
 use std::process::Stdio;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use guest::{Guest, same, seeded_rng};
-use lab::{Lab, PATIENCE, TestDisk, identity, patient};
+use guest::{Guest, assert_same, seeded_rng};
+use lab::{HANG_TIMEOUT, Lab, TestDisk, identity, relaxed_timeouts};
 use mirror::engine::Config;
-use mirror::keeper::{Connection, DiskState, Export, KeeperError, NewReplica, Role};
+use mirror::manager::{Connection, DiskState, Export, NewReplica, ReplicaManagerError, Role};
 use mirror::wire::Frame;
 use model::{Applied, Command, DiskId, Evidence, MirrorMode, NodeId, ReplicaId, RunId, State, Uuid, Version};
 use nbd::device::{Device, IoRefusal};
@@ -41,7 +41,7 @@ async fn qemu_io(export: &Export, commands: &[&str]) -> String {
     for command in commands {
         qemu.arg("-c").arg(command);
     }
-    let output = tokio::time::timeout(PATIENCE, qemu.output()).await.expect("qemu-io hangs").unwrap();
+    let output = tokio::time::timeout(HANG_TIMEOUT, qemu.output()).await.expect("qemu-io hangs").unwrap();
     let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && !text.contains("failed"), "{text}");
     text
@@ -49,14 +49,14 @@ async fn qemu_io(export: &Export, commands: &[&str]) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_disk_is_in_sync_and_what_a_hypervisor_writes_is_on_both_nodes() {
-    let lab = Lab::new(2, patient()).await;
+    let lab = Lab::new(2, relaxed_timeouts()).await;
     let disk = lab.add_disk(&[1, 2], 16).await;
     let (run, export) = lab.own(&disk, 1).await;
     assert_eq!(export.name, format!("{}-{run}", disk.disk));
 
     qemu_io(&export, &["write -P 0xa5 1M 64k", "write -P 0x5a 3584 1024", "flush", "read -P 0xa5 1M 64k"]).await;
     let (one, two) = (lab.content(1, &disk), lab.content(2, &disk));
-    same(&one, &two, 0);
+    assert_same(&one, &two, 0);
     assert!(one[1 << 20..(1 << 20) + 65536].iter().all(|byte| *byte == 0xa5));
     assert!(one[3584..4608].iter().all(|byte| *byte == 0x5a) && one[4608] == 0);
 
@@ -80,36 +80,36 @@ async fn a_new_disk_is_in_sync_and_what_a_hypervisor_writes_is_on_both_nodes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_strict_disk_answers_nothing_without_a_lease() {
-    let lab = Lab::new(2, patient()).await;
+    let lab = Lab::new(2, relaxed_timeouts()).await;
     let disk = lab.add_disk(&[1, 2], 16).await;
     assert_eq!(disk.mirror(&lab.log.state()).mode, MirrorMode::Strict);
     let (run, _) = lab.own(&disk, 1).await;
-    let device = lab.keeper(1).device(disk.disk, run).unwrap();
+    let device = lab.manager(1).device(disk.disk, run).unwrap();
     device.write(0, Bytes::from_static(&[7; 4096]), false).await.unwrap();
 
     lab.lease(1, false);
     let mut read = device.read(0, 4096);
     let mut write = device.write(4096, Bytes::from_static(&[8; 4096]), false);
-    held(&lab, &disk, &mut read).await;
-    held(&lab, &disk, &mut write).await;
+    assert_held(&lab, &disk, &mut read).await;
+    assert_held(&lab, &disk, &mut write).await;
     lab.lease(1, true);
-    assert_eq!(tokio::time::timeout(PATIENCE, read).await.unwrap().unwrap(), [7; 4096][..]);
-    tokio::time::timeout(PATIENCE, write).await.unwrap().unwrap();
+    assert_eq!(tokio::time::timeout(HANG_TIMEOUT, read).await.unwrap().unwrap(), [7; 4096][..]);
+    tokio::time::timeout(HANG_TIMEOUT, write).await.unwrap().unwrap();
     lab.end().await;
 }
 
 /// Asserts that the replica on node 1 has processed a request and is holding it.
-async fn held<T>(lab: &Lab, disk: &TestDisk, request: &mut (impl Future<Output = T> + Unpin)) {
+async fn assert_held<T>(lab: &Lab, disk: &TestDisk, request: &mut (impl Future<Output = T> + Unpin)) {
     assert!(futures::poll!(&mut *request).is_pending());
     // The replica handles messages in order, so it has seen the request by now.
-    assert!(lab.keeper(1).status().await.iter().any(|status| status.disk == disk.disk));
+    assert!(lab.manager(1).status().await.iter().any(|status| status.disk == disk.disk));
     assert!(futures::poll!(request).is_pending(), "it is answered without a lease");
 }
 
 /// No other node could take the guest over, so its node resumes it after rejoining.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hypervisor_whose_node_was_declared_dead_is_answered_in_the_nodes_next_life() {
-    let lab = Lab::new(2, patient()).await;
+async fn a_hypervisor_whose_node_was_declared_dead_is_served_in_its_next_generation() {
+    let lab = Lab::new(2, relaxed_timeouts()).await;
     let disk = lab.add_disk(&[1, 2], 16).await;
     let (run, export) = lab.own(&disk, 2).await;
 
@@ -124,13 +124,13 @@ async fn a_hypervisor_whose_node_was_declared_dead_is_answered_in_the_nodes_next
     lab.unanswered(2, 1).await;
 
     let (node, state) = (NodeId(2), lab.log.state());
-    let (previous, boot) = (state.nodes[&node].life, state.nodes[&node].boot.clone());
-    lab.log.run(vec![Command::NodeDead { node, life: previous, evidence: Evidence::AssertedOff }]);
+    let (previous, boot) = (state.nodes[&node].generation, state.nodes[&node].boot.clone());
+    lab.log.run(vec![Command::NodeDead { node, generation: previous, evidence: Evidence::AssertedOff }]);
     lab.log.run(vec![Command::JoinNode { node, boot, previous, runs: vec![run] }]);
     lab.cut_log(2, false);
     lab.start(1).await;
 
-    let output = tokio::time::timeout(PATIENCE, written).await.expect("the write is never answered").unwrap();
+    let output = tokio::time::timeout(HANG_TIMEOUT, written).await.expect("the write is never answered").unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     lab.in_sync(&disk).await;
     assert!(lab.content(2, &disk)[1 << 20..(1 << 20) + 65536].iter().all(|byte| *byte == 0xa5));
@@ -139,39 +139,39 @@ async fn a_hypervisor_whose_node_was_declared_dead_is_answered_in_the_nodes_next
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_was_told_to_be_strict_is_so_whatever_the_log_says() {
-    let lab = Lab::new(2, patient()).await;
+    let lab = Lab::new(2, relaxed_timeouts()).await;
     let disk = lab.add_disk(&[1, 2], 16).await;
     lab.log.run(vec![Command::Disarm { node: NodeId(2) }]);
     assert_eq!(disk.mirror(&lab.log.state()).mode, MirrorMode::Manual);
     let (run, _) = lab.own(&disk, 1).await;
-    let device = lab.keeper(1).device(disk.disk, run).unwrap();
+    let device = lab.manager(1).device(disk.disk, run).unwrap();
     lab.lease(1, false);
-    tokio::time::timeout(PATIENCE, device.read(0, 4096)).await.unwrap().unwrap();
+    tokio::time::timeout(HANG_TIMEOUT, device.read(0, 4096)).await.unwrap().unwrap();
 
     for node in [1, 2] {
         lab.strict(node, true);
-        lab.keeper(node).all_strict(PATIENCE).await.unwrap();
+        lab.manager(node).wait_all_strict(HANG_TIMEOUT).await.unwrap();
     }
     let mut read = device.read(0, 4096);
-    held(&lab, &disk, &mut read).await;
+    assert_held(&lab, &disk, &mut read).await;
     // Strict mode is durable, so a restarted daemon knows it from the start.
     lab.kill(2).await;
     lab.start(2).await;
     lab.in_sync(&disk).await;
-    lab.keeper(2).all_strict(PATIENCE).await.unwrap();
+    lab.manager(2).wait_all_strict(HANG_TIMEOUT).await.unwrap();
 
     lab.strict(1, false);
-    tokio::time::timeout(PATIENCE, read).await.unwrap().unwrap();
+    tokio::time::timeout(HANG_TIMEOUT, read).await.unwrap().unwrap();
     lab.end().await;
 }
 
 /// Sets up a disk served on node 1, with a replica on node 2 and an active guest.
-async fn busy(lab: &Lab, rng: &mut Rng) -> (TestDisk, RunId, Guest) {
+async fn start_busy_disk(lab: &Lab, rng: &mut Rng) -> (TestDisk, RunId, Guest) {
     let disk = lab.add_disk(&[1, 2], 16).await;
     let (run, _) = lab.own(&disk, 1).await;
     let guest = Guest::new(rng);
-    guest.attach(lab.keeper(1).device(disk.disk, run).unwrap());
-    guest.gets_on(50).await;
+    guest.attach(lab.manager(1).device(disk.disk, run).unwrap());
+    guest.wait_for_progress(50).await;
     (disk, run, guest)
 }
 
@@ -182,7 +182,7 @@ async fn compare(lab: &Lab, disk: &TestDisk, guest: &mut Guest, device: &Arc<dyn
     for node in nodes {
         let content = lab.content(*node, disk);
         let expected = guest.expected();
-        same(&content[..expected.len()], &expected, 0);
+        assert_same(&content[..expected.len()], &expected, 0);
         assert!(content[expected.len()..].iter().all(|byte| *byte == 0));
     }
 }
@@ -190,54 +190,54 @@ async fn compare(lab: &Lab, disk: &TestDisk, guest: &mut Guest, device: &Arc<dyn
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_daemon_comes_back_and_nothing_acknowledged_is_lost() {
     let mut rng = seeded_rng("killed");
-    let lab = Lab::new(2, patient()).await;
-    let (disk, run, mut guest) = busy(&lab, &mut rng).await;
+    let lab = Lab::new(2, relaxed_timeouts()).await;
+    let (disk, run, mut guest) = start_busy_disk(&lab, &mut rng).await;
 
     for _ in 0..3 {
         lab.kill(1).await;
         lab.start(1).await;
         // The run is unchanged and its hypervisor reconnects. The manager has promoted the replica by itself.
         lab.serving(&disk, 1, run).await;
-        guest.attach(lab.keeper(1).device(disk.disk, run).unwrap());
-        guest.gets_on(50).await;
+        guest.attach(lab.manager(1).device(disk.disk, run).unwrap());
+        guest.wait_for_progress(50).await;
     }
     for _ in 0..3 {
         // The primary waits for this node's acknowledgements, and it stays a member throughout.
         let ver = disk.mirror(&lab.log.state()).ver;
         lab.kill(2).await;
         lab.start(2).await;
-        guest.gets_on(50).await;
+        guest.wait_for_progress(50).await;
         lab.in_sync(&disk).await;
         assert_eq!(disk.mirror(&lab.log.state()).ver, ver, "it was back in time, so nobody had to be outdated");
     }
-    let device = lab.keeper(1).device(disk.disk, run).unwrap();
+    let device = lab.manager(1).device(disk.disk, run).unwrap();
     compare(&lab, &disk, &mut guest, &device, &[1, 2]).await;
     lab.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_its_peer_the_primary_goes_on_and_only_what_it_wrote_meanwhile_is_copied() {
+async fn the_primary_continues_degraded_and_resyncs_only_new_writes() {
     let mut rng = seeded_rng("away");
-    let lab = Lab::new(2, Config { t_out_strict_ms: 200, ..patient() }).await;
+    let lab = Lab::new(2, Config { t_out_strict_ms: 200, ..relaxed_timeouts() }).await;
     let disk = lab.add_disk(&[1, 2], 64).await;
     let (run, _) = lab.own(&disk, 1).await;
-    let device = lab.keeper(1).device(disk.disk, run).unwrap();
+    let device = lab.manager(1).device(disk.disk, run).unwrap();
     for mib in 32..64 {
         device.write(mib << 20, Bytes::from(vec![mib as u8; 1 << 20]), false).await.unwrap();
     }
     device.flush().await.unwrap();
     let mut guest = Guest::new(&mut rng);
     guest.attach(device.clone());
-    guest.gets_on(20).await;
+    guest.wait_for_progress(20).await;
 
     // The peer either shuts down cleanly or is killed.
-    for in_order in [true, false] {
-        match in_order {
+    for cleanly in [true, false] {
+        match cleanly {
             true => lab.stop(2).await,
             false => lab.kill(2).await,
         }
         lab.log.until("the peer is outdated", |state| disk.members(state) == 1).await;
-        guest.gets_on(50).await;
+        guest.wait_for_progress(50).await;
         guest.pause().await;
         let peer = lab.status(1, &disk).await.peers.remove(0);
         assert_eq!((peer.connection, peer.disk), (Connection::WFConnection, DiskState::Outdated));
@@ -250,7 +250,7 @@ async fn without_its_peer_the_primary_goes_on_and_only_what_it_wrote_meanwhile_i
         assert!(copied < peer.out_of_sync + (1 << 20), "{copied} bytes copied for {}", peer.out_of_sync);
         compare_all(&lab, &disk, &mut guest, &device).await;
         guest.resume(&mut rng);
-        guest.gets_on(50).await;
+        guest.wait_for_progress(50).await;
     }
     guest.pause().await;
     lab.end().await;
@@ -259,22 +259,22 @@ async fn without_its_peer_the_primary_goes_on_and_only_what_it_wrote_meanwhile_i
 /// Like `compare`, for a disk of which the guest uses only the beginning.
 async fn compare_all(lab: &Lab, disk: &TestDisk, guest: &mut Guest, device: &Arc<dyn Device>) {
     guest.verify(device).await;
-    same(&lab.content(1, disk), &lab.content(2, disk), 0);
+    assert_same(&lab.content(1, disk), &lab.content(2, disk), 0);
     assert!(lab.content(2, disk)[63 << 20..].iter().all(|byte| *byte == 63));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_boot_of_the_secondary_is_outdated_and_brought_in_sync_again() {
     let mut rng = seeded_rng("boot");
-    let lab = Lab::new(2, Config { t_out_strict_ms: 200, ..patient() }).await;
-    let (disk, run, mut guest) = busy(&lab, &mut rng).await;
+    let lab = Lab::new(2, Config { t_out_strict_ms: 200, ..relaxed_timeouts() }).await;
+    let (disk, run, mut guest) = start_busy_disk(&lab, &mut rng).await;
     lab.kill(2).await;
     lab.boot(2).await;
     let outdated = |state: &State| disk.mirror(state).replicas[&disk.replica(2)].left > Version { n: 1, v: 0 };
     lab.log.until("the rebooted replica is outdated", outdated).await;
     lab.in_sync(&disk).await;
-    guest.gets_on(50).await;
-    let device = lab.keeper(1).device(disk.disk, run).unwrap();
+    guest.wait_for_progress(50).await;
+    let device = lab.manager(1).device(disk.disk, run).unwrap();
     compare(&lab, &disk, &mut guest, &device, &[1, 2]).await;
     lab.end().await;
 }
@@ -286,17 +286,17 @@ async fn planned_failovers_back_and_forth_under_load() {
 
 async fn fail_over(rounds: usize) {
     let mut rng = seeded_rng("failover");
-    let lab = Lab::new(2, patient()).await;
-    let (disk, mut run, mut guest) = busy(&lab, &mut rng).await;
+    let lab = Lab::new(2, relaxed_timeouts()).await;
+    let (disk, mut run, mut guest) = start_busy_disk(&lab, &mut rng).await;
     let (mut here, mut there) = (1, 2);
     for round in 0..rounds {
-        guest.gets_on(5).await;
+        guest.wait_for_progress(5).await;
         guest.pause().await;
         guest.detach();
         lab.disown(&disk, here, run).await;
         (run, _) = lab.own(&disk, there).await;
         (here, there) = (there, here);
-        let device = lab.keeper(here).device(disk.disk, run).unwrap();
+        let device = lab.manager(here).device(disk.disk, run).unwrap();
         // The guest's own reads check only part of the disk.
         if round % 10 == 0 {
             guest.verify(&device).await;
@@ -305,7 +305,7 @@ async fn fail_over(rounds: usize) {
         guest.resume(&mut rng);
     }
     assert_eq!(disk.members(&lab.log.state()), 2);
-    let device = lab.keeper(here).device(disk.disk, run).unwrap();
+    let device = lab.manager(here).device(disk.disk, run).unwrap();
     compare(&lab, &disk, &mut guest, &device, &[1, 2]).await;
     lab.end().await;
 }
@@ -315,91 +315,91 @@ async fn prepare(lab: &Lab, disk: &TestDisk, to: usize) -> (Uuid, RunId, Export)
     let migration = Uuid::new_v4();
     let command = Command::Prepare { instance: disk.instance, migration, to: NodeId(to as u64) };
     let [Applied::Run(run)] = lab.log.run(vec![command])[..] else { panic!("no run") };
-    let export = lab.keeper(to).standby(disk.disk, run).await.unwrap();
+    let export = lab.manager(to).standby(disk.disk, run).await.unwrap();
     (migration, run, export)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_handover_moves_the_right_to_write_and_nothing_else() {
     let mut rng = seeded_rng("handover");
-    let lab = Lab::new(2, patient()).await;
-    let (disk, mut run, mut guest) = busy(&lab, &mut rng).await;
+    let lab = Lab::new(2, relaxed_timeouts()).await;
+    let (disk, mut run, mut guest) = start_busy_disk(&lab, &mut rng).await;
     let (mut here, mut there) = (1, 2);
     for _ in 0..6 {
-        guest.gets_on(20).await;
+        guest.wait_for_progress(20).await;
         let (migration, next, export) = prepare(&lab, &disk, there).await;
         // An incoming hypervisor may probe and flush, but its writes wait.
         qemu_io(&export, &["read 0 512", "flush"]).await;
-        let coming = lab.keeper(there).device(disk.disk, next).unwrap();
+        let incoming = lab.manager(there).device(disk.disk, next).unwrap();
         let marked = Bytes::from(vec![0xee; 4096]);
         let early = tokio::spawn({
-            let (coming, marked) = (coming.clone(), marked.clone());
-            async move { coming.write(12 << 20, marked, false).await }
+            let (incoming, marked) = (incoming.clone(), marked.clone());
+            async move { incoming.write(12 << 20, marked, false).await }
         });
 
         guest.pause().await;
         guest.detach();
-        let (epoch, _) = lab.keeper(here).quiesce(disk.disk, migration, PATIENCE).await.unwrap();
+        let (epoch, _) = lab.manager(here).quiesce(disk.disk, migration, HANG_TIMEOUT).await.unwrap();
         assert_eq!(epoch, disk.mirror(&lab.log.state()).epoch);
         assert!(!early.is_finished());
-        same(&lab.content(here, &disk), &lab.content(there, &disk), 0);
+        assert_same(&lab.content(here, &disk), &lab.content(there, &disk), 0);
 
         lab.log.run(vec![Command::Handover { migration }]);
         lab.serving(&disk, there, next).await;
         early.await.unwrap().unwrap();
-        coming.write_zeroes(12 << 20, 4096, false, true).await.unwrap();
-        guest.verify(&coming).await;
+        incoming.write_zeroes(12 << 20, 4096, false, true).await.unwrap();
+        guest.verify(&incoming).await;
 
         // The source's run has ended: late requests have no effect and are rejected.
-        let old = lab.keeper(here).device(disk.disk, run).unwrap();
+        let old = lab.manager(here).device(disk.disk, run).unwrap();
         let late = tokio::spawn(async move { old.write(0, marked, false).await });
-        lab.keeper(here).end_run(disk.disk, run).await;
+        lab.manager(here).end_run(disk.disk, run).await;
         assert_eq!(late.await.unwrap(), Err(IoRefusal::Closing));
-        assert!(lab.keeper(here).resume(disk.disk, migration).await.is_err(), "it was handed over");
+        assert!(lab.manager(here).resume(disk.disk, migration).await.is_err(), "it was handed over");
 
-        guest.attach(coming);
+        guest.attach(incoming);
         guest.resume(&mut rng);
         (run, here, there) = (next, there, here);
     }
-    let device = lab.keeper(here).device(disk.disk, run).unwrap();
+    let device = lab.manager(here).device(disk.disk, run).unwrap();
     compare(&lab, &disk, &mut guest, &device, &[1, 2]).await;
     lab.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cancelled_migration_goes_on_at_the_source_also_after_a_restart_of_its_daemon() {
+async fn a_cancelled_migration_resumes_at_the_source_even_after_a_daemon_restart() {
     let mut rng = seeded_rng("cancel");
-    let lab = Lab::new(2, patient()).await;
-    let (disk, run, mut guest) = busy(&lab, &mut rng).await;
+    let lab = Lab::new(2, relaxed_timeouts()).await;
+    let (disk, run, mut guest) = start_busy_disk(&lab, &mut rng).await;
     for restart in [false, true] {
         let (migration, next, _) = prepare(&lab, &disk, 2).await;
-        lab.keeper(1).quiesce(disk.disk, migration, PATIENCE).await.unwrap();
+        lab.manager(1).quiesce(disk.disk, migration, HANG_TIMEOUT).await.unwrap();
         if restart {
             lab.kill(1).await;
             lab.start(1).await;
             // The quiesced state survives the restart, so promotion does not admit the run.
-            lab.keeper(1).quiesce(disk.disk, migration, PATIENCE).await.unwrap();
+            lab.manager(1).quiesce(disk.disk, migration, HANG_TIMEOUT).await.unwrap();
         }
         let held = guest.answered();
-        assert!(lab.keeper(1).resume(disk.disk, migration).await.is_err(), "it is not decided yet");
+        assert!(lab.manager(1).resume(disk.disk, migration).await.is_err(), "it is not decided yet");
         lab.log.run(vec![Command::Cancel { migration }]);
-        lab.keeper(2).end_run(disk.disk, next).await;
-        lab.keeper(1).resume(disk.disk, migration).await.unwrap();
+        lab.manager(2).end_run(disk.disk, next).await;
+        lab.manager(1).resume(disk.disk, migration).await.unwrap();
         lab.serving(&disk, 1, run).await;
         // A delayed quiesce request would close the disk permanently.
-        assert!(lab.keeper(1).quiesce(disk.disk, migration, PATIENCE).await.is_err(), "it was cancelled");
-        guest.attach(lab.keeper(1).device(disk.disk, run).unwrap());
-        guest.gets_on(50).await;
+        assert!(lab.manager(1).quiesce(disk.disk, migration, HANG_TIMEOUT).await.is_err(), "it was cancelled");
+        guest.attach(lab.manager(1).device(disk.disk, run).unwrap());
+        guest.wait_for_progress(50).await;
         assert!(guest.answered() >= held + 50);
     }
-    let device = lab.keeper(1).device(disk.disk, run).unwrap();
+    let device = lab.manager(1).device(disk.disk, run).unwrap();
     compare(&lab, &disk, &mut guest, &device, &[1, 2]).await;
     lab.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hypervisor_that_is_connected_does_not_notice_a_restart_of_the_daemon() {
-    let lab = Lab::new(2, patient()).await;
+    let lab = Lab::new(2, relaxed_timeouts()).await;
     let disk = lab.add_disk(&[1, 2], 16).await;
     let (run, export) = lab.own(&disk, 1).await;
     let json = format!(
@@ -414,12 +414,12 @@ async fn a_hypervisor_that_is_connected_does_not_notice_a_restart_of_the_daemon(
         .kill_on_drop(true)
         .spawn()
         .unwrap();
-    let (mut say, out) = (qemu.stdin.take().unwrap(), qemu.stdout.take().unwrap());
+    let (mut stdin, out) = (qemu.stdin.take().unwrap(), qemu.stdout.take().unwrap());
     let mut lines = BufReader::new(out).lines();
     let mut write = async |command: &str| {
-        say.write_all(command.as_bytes()).await.unwrap();
+        stdin.write_all(command.as_bytes()).await.unwrap();
         loop {
-            let line = tokio::time::timeout(PATIENCE, lines.next_line()).await.expect("qemu-io hangs").unwrap();
+            let line = tokio::time::timeout(HANG_TIMEOUT, lines.next_line()).await.expect("qemu-io hangs").unwrap();
             let line = line.expect("qemu-io ended");
             assert!(!line.contains("failed") && !line.contains("error"), "{line}");
             if line.contains("wrote 65536/65536") {
@@ -434,8 +434,8 @@ async fn a_hypervisor_that_is_connected_does_not_notice_a_restart_of_the_daemon(
     lab.stop(1).await;
     lab.start(1).await;
     write("write -P 3 128k 64k\n").await;
-    drop(say);
-    assert!(tokio::time::timeout(PATIENCE, qemu.wait()).await.expect("qemu-io hangs").unwrap().success());
+    drop(stdin);
+    assert!(tokio::time::timeout(HANG_TIMEOUT, qemu.wait()).await.expect("qemu-io hangs").unwrap().success());
     lab.serving(&disk, 1, run).await;
     for node in [1, 2] {
         let content = lab.content(node, &disk);
@@ -448,7 +448,7 @@ async fn a_hypervisor_that_is_connected_does_not_notice_a_restart_of_the_daemon(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_the_wrong_certificate_is_no_peer() {
-    let lab = Lab::new(3, Config { t_out_strict_ms: 200, ..patient() }).await;
+    let lab = Lab::new(3, Config { t_out_strict_ms: 200, ..relaxed_timeouts() }).await;
     let disk = lab.add_disk(&[1, 2], 16).await;
     lab.stop(2).await;
 
@@ -457,7 +457,7 @@ async fn a_node_with_the_wrong_certificate_is_no_peer() {
     lab.start_as(2, Arc::new(imposter)).await;
     let (run, _) = lab.own(&disk, 1).await;
     assert_eq!(disk.members(&lab.log.state()), 1, "it was outdated as one that is not there");
-    let device = lab.keeper(1).device(disk.disk, run).unwrap();
+    let device = lab.manager(1).device(disk.disk, run).unwrap();
     device.write(0, Bytes::from(vec![7; 4096]), true).await.unwrap();
     assert!(lab.content(2, &disk)[..4096].iter().all(|byte| *byte == 0));
     lab.stop(2).await;
@@ -467,11 +467,12 @@ async fn a_node_with_the_wrong_certificate_is_no_peer() {
     lab.in_sync(&disk).await;
     let stranger = ClusterCa::generate("other").unwrap();
     for who in [identity(&lab.ca, lab.cluster, 3), identity(&stranger, lab.cluster, 1)] {
-        let answer = tokio::time::timeout(PATIENCE, lab.say_hello(&disk, 1, 2, &who)).await.expect("it hangs");
+        let answer = tokio::time::timeout(HANG_TIMEOUT, lab.send_hello(&disk, 1, 2, &who)).await.expect("it hangs");
         assert!(answer.is_none(), "{answer:?}");
     }
     // With node 1's certificate the same Hello is answered, so the certificate was the reason.
-    let answer = tokio::time::timeout(PATIENCE, lab.say_hello(&disk, 1, 2, &identity(&lab.ca, lab.cluster, 1))).await;
+    let answer =
+        tokio::time::timeout(HANG_TIMEOUT, lab.send_hello(&disk, 1, 2, &identity(&lab.ca, lab.cluster, 1))).await;
     assert!(matches!(answer.expect("it hangs"), Some(Frame::State(_))));
     // That Hello claimed a later link, so the real primary is refused until node 2 restarts.
     lab.kill(2).await;
@@ -483,9 +484,9 @@ async fn a_node_with_the_wrong_certificate_is_no_peer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn files_are_made_once_or_not_at_all_and_removed_once() {
-    let lab = Lab::new(2, patient()).await;
+    let lab = Lab::new(2, relaxed_timeouts()).await;
     let disk = lab.add_disk(&[1, 2], 16).await;
-    let keeper = lab.keeper(1);
+    let replica_manager = lab.manager(1);
     let incarnation = lab.log.state().incarnation;
     let new = |size| NewReplica {
         disk: DiskId(Uuid::new_v4()),
@@ -498,38 +499,38 @@ async fn files_are_made_once_or_not_at_all_and_removed_once() {
         device: None,
     };
     let huge = new(1 << 60);
-    let error = keeper.create(huge.clone()).await.unwrap_err();
-    assert!(matches!(error, KeeperError::NoSpace { .. }), "{error}");
-    assert!(!lab.folder(1).join(huge.disk.to_string()).exists());
+    let error = replica_manager.create(huge.clone()).await.unwrap_err();
+    assert!(matches!(error, ReplicaManagerError::NoSpace { .. }), "{error}");
+    assert!(!lab.replica_dir(1).join(huge.disk.to_string()).exists());
 
     let (run, _) = lab.own(&disk, 1).await;
     let again = NewReplica { disk: disk.disk, replica: disk.replica(1), ..new(16 << 20) };
-    let device = keeper.device(disk.disk, run).unwrap();
+    let device = replica_manager.device(disk.disk, run).unwrap();
     device.write(0, Bytes::from(vec![7; 4096]), true).await.unwrap();
-    keeper.create(again).await.unwrap();
+    replica_manager.create(again).await.unwrap();
     assert!(lab.content(1, &disk)[..4096].iter().all(|byte| *byte == 7), "what is there is left alone");
 
     lab.disown(&disk, 1, run).await;
     for node in [1, 2] {
         for _ in 0..2 {
-            lab.keeper(node).remove(disk.disk, disk.replica(node)).await.unwrap();
+            lab.manager(node).remove(disk.disk, disk.replica(node)).await.unwrap();
         }
-        assert!(!lab.folder(node).join(disk.disk.to_string()).exists());
+        assert!(!lab.replica_dir(node).join(disk.disk.to_string()).exists());
     }
     lab.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_cannot_be_opened_leaves_the_others_alone() {
-    let lab = Lab::new(2, Config { t_out_strict_ms: 200, ..patient() }).await;
+    let lab = Lab::new(2, Config { t_out_strict_ms: 200, ..relaxed_timeouts() }).await;
     let (damaged, sound) = (lab.add_disk(&[1, 2], 16).await, lab.add_disk(&[2, 1], 16).await);
     let (run, _) = lab.own(&damaged, 1).await;
     lab.stop(2).await;
     std::fs::write(lab.data(2, &damaged).with_extension("meta"), [0; 8192]).unwrap();
     lab.start(2).await;
-    lab.keeper(1).device(damaged.disk, run).unwrap().write(0, Bytes::from(vec![1; 512]), true).await.unwrap();
+    lab.manager(1).device(damaged.disk, run).unwrap().write(0, Bytes::from(vec![1; 512]), true).await.unwrap();
     let (run, _) = lab.own(&sound, 2).await;
-    lab.keeper(2).device(sound.disk, run).unwrap().flush().await.unwrap();
+    lab.manager(2).device(sound.disk, run).unwrap().flush().await.unwrap();
     lab.log.until("the damaged replica is outdated", |state| damaged.members(state) == 1).await;
     let status = lab.status(2, &damaged).await;
     assert_eq!(status.state, DiskState::Diskless);
@@ -540,20 +541,20 @@ async fn a_replica_that_cannot_be_opened_leaves_the_others_alone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_grows_while_it_is_in_use() {
     let mut rng = seeded_rng("grow");
-    let lab = Lab::new(2, patient()).await;
-    let (disk, run, mut guest) = busy(&lab, &mut rng).await;
+    let lab = Lab::new(2, relaxed_timeouts()).await;
+    let (disk, run, mut guest) = start_busy_disk(&lab, &mut rng).await;
     for node in [1, 2] {
-        lab.keeper(node).grow(disk.disk, 32 << 20).await.unwrap();
+        lab.manager(node).grow(disk.disk, 32 << 20).await.unwrap();
     }
     let ver = disk.mirror(&lab.log.state()).ver;
     lab.log.run(vec![Command::Grow { disk: disk.disk, ver, size_mib: 32 }]);
-    let device = lab.keeper(1).device(disk.disk, run).unwrap();
+    let device = lab.manager(1).device(disk.disk, run).unwrap();
     assert_eq!(device.size(), 32 << 20);
     device.write(31 << 20, Bytes::from(vec![9; 1 << 20]), true).await.unwrap();
-    guest.gets_on(20).await;
+    guest.wait_for_progress(20).await;
     guest.pause().await;
     guest.verify(&device).await;
-    same(&lab.content(1, &disk), &lab.content(2, &disk), 0);
+    assert_same(&lab.content(1, &disk), &lab.content(2, &disk), 0);
     assert!(lab.content(2, &disk)[31 << 20..].iter().all(|byte| *byte == 9));
     lab.end().await;
 }
@@ -562,14 +563,14 @@ async fn a_disk_grows_while_it_is_in_use() {
 async fn a_replica_is_replaced_by_an_empty_one_on_another_node_while_the_disk_is_in_use() {
     let mut rng = seeded_rng("replaced");
     // No replica is outdated by a timeout.
-    let lab = Lab::new(3, Config { t_out_strict_ms: 600_000, ..patient() }).await;
-    let (mut disk, run, mut guest) = busy(&lab, &mut rng).await;
+    let lab = Lab::new(3, Config { t_out_strict_ms: 600_000, ..relaxed_timeouts() }).await;
+    let (mut disk, run, mut guest) = start_busy_disk(&lab, &mut rng).await;
     // The guest waits for the lost replica until that is removed, although it is in sync.
     lab.kill(2).await;
     let old = disk.replicas.pop().unwrap().1;
     let ver = disk.mirror(&lab.log.state()).ver;
     lab.log.run(vec![Command::RemoveReplica { disk: disk.disk, ver, replica: old }]);
-    guest.gets_on(50).await;
+    guest.wait_for_progress(50).await;
 
     let replica = ReplicaId(Uuid::new_v4());
     let state = lab.log.state();
@@ -583,25 +584,25 @@ async fn a_replica_is_replaced_by_an_empty_one_on_another_node_while_the_disk_is
         sparse: true,
         device: None,
     };
-    lab.keeper(3).create(new).await.unwrap();
+    lab.manager(3).create(new).await.unwrap();
     let ver = disk.mirror(&state).ver;
     lab.log.run(vec![Command::AddReplica { disk: disk.disk, ver, replica, node: NodeId(3), slot: 1 }]);
     disk.replicas.push((3, replica));
     lab.in_sync(&disk).await;
-    guest.gets_on(50).await;
-    let device = lab.keeper(1).device(disk.disk, run).unwrap();
+    guest.wait_for_progress(50).await;
+    let device = lab.manager(1).device(disk.disk, run).unwrap();
     compare(&lab, &disk, &mut guest, &device, &[1, 3]).await;
 
     // The lost node no longer opens the replica and can remove its files.
     lab.start(2).await;
-    lab.keeper(2).remove(disk.disk, old).await.unwrap();
-    assert!(lab.keeper(2).status().await.is_empty());
-    assert!(!lab.folder(2).join(disk.disk.to_string()).exists());
+    lab.manager(2).remove(disk.disk, old).await.unwrap();
+    assert!(lab.manager(2).status().await.is_empty());
+    assert!(!lab.replica_dir(2).join(disk.disk.to_string()).exists());
 
     // Both replicas have the same digests, which are refused while the disk is served.
-    assert!(matches!(lab.keeper(1).digests(disk.disk, 1 << 20).await, Err(KeeperError::Served { .. })));
+    assert!(matches!(lab.manager(1).digests(disk.disk, 1 << 20).await, Err(ReplicaManagerError::Served { .. })));
     lab.disown(&disk, 1, run).await;
-    let (one, three) = (lab.keeper(1), lab.keeper(3));
+    let (one, three) = (lab.manager(1), lab.manager(3));
     let digests = one.digests(disk.disk, 5 << 20).await.unwrap();
     assert_eq!(digests.len(), 4, "the last chunk is shorter");
     assert_eq!(digests, three.digests(disk.disk, 5 << 20).await.unwrap());
@@ -611,14 +612,14 @@ async fn a_replica_is_replaced_by_an_empty_one_on_another_node_while_the_disk_is
 #[tokio::test(flavor = "multi_thread")]
 async fn three_replicas_through_random_restarts() {
     let mut rng = seeded_rng("restarts");
-    let lab = Lab::new(3, Config { t_out_strict_ms: 150, t_flap_ms: 0, ..patient() }).await;
+    let lab = Lab::new(3, Config { t_out_strict_ms: 150, t_flap_ms: 0, ..relaxed_timeouts() }).await;
     let disk = lab.add_disk(&[1, 2, 3], 16).await;
     let (mut run, _) = lab.own(&disk, 1).await;
     let mut here = 1;
     let mut guest = Guest::new(&mut rng);
-    guest.attach(lab.keeper(1).device(disk.disk, run).unwrap());
+    guest.attach(lab.manager(1).device(disk.disk, run).unwrap());
     for step in 0..12 {
-        guest.gets_on(1 + rng.range(0, 40)).await;
+        guest.wait_for_progress(1 + rng.range(0, 40)).await;
         let node = 1 + rng.range(0, 3) as usize;
         let what = rng.range(0, 6);
         println!("step {step}: {what} on node {node}, served by {here}");
@@ -649,20 +650,20 @@ async fn three_replicas_through_random_restarts() {
             }
         }
         lab.serving(&disk, here, run).await;
-        guest.attach(lab.keeper(here).device(disk.disk, run).unwrap());
+        guest.attach(lab.manager(here).device(disk.disk, run).unwrap());
     }
     lab.in_sync(&disk).await;
-    let device = lab.keeper(here).device(disk.disk, run).unwrap();
+    let device = lab.manager(here).device(disk.disk, run).unwrap();
     compare(&lab, &disk, &mut guest, &device, &[1, 2, 3]).await;
     lab.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_peer_and_log_a_strict_primary_acknowledges_nothing() {
-    let lab = Lab::new(2, Config { t_out_strict_ms: 200, ..patient() }).await;
+    let lab = Lab::new(2, Config { t_out_strict_ms: 200, ..relaxed_timeouts() }).await;
     let disk = lab.add_disk(&[1, 2], 16).await;
     let (run, _) = lab.own(&disk, 1).await;
-    let device = lab.keeper(1).device(disk.disk, run).unwrap();
+    let device = lab.manager(1).device(disk.disk, run).unwrap();
     lab.cut_log(1, true);
     lab.kill(2).await;
     let write = tokio::spawn({

@@ -7,7 +7,7 @@ use crate::cluster::{Cluster, ClusterChange, OsSettings};
 use crate::command::{Applied, Rejection};
 use crate::disk::MirrorMode;
 use crate::group::{AllocPolicy, Group};
-use crate::history::Happening;
+use crate::history::HistoryEvent;
 use crate::ids::{GroupId, NodeId, Timestamp, Uuid};
 use crate::incarnation::{ForkPoint, Incarnation};
 use crate::instance::DiskTemplate;
@@ -15,7 +15,7 @@ use crate::level::Level;
 use crate::node::NewNode;
 use crate::params;
 use crate::policy::{OwnPolicy, Policy, PolicyChange};
-use crate::state::{Office, State};
+use crate::state::{MasterTerm, State};
 use crate::tags;
 
 impl State {
@@ -33,7 +33,7 @@ impl State {
             cluster: Some(Cluster { ctime: at, mtime: at, serial_no: 1, ..cluster.clone() }),
             last_node: self.last_node,
             last_job: self.last_job,
-            last_life: self.last_life,
+            last_generation: self.last_generation,
             last_run: self.last_run,
             ..State::default()
         };
@@ -74,7 +74,7 @@ impl State {
             incarnation: self.incarnation,
             last_node: self.last_node,
             last_job: self.last_job,
-            last_life: self.last_life,
+            last_generation: self.last_generation,
             last_run: self.last_run,
             ..State::default()
         };
@@ -127,12 +127,12 @@ impl State {
         // This mutates the state, so it must follow all other checks.
         if let Some(lease_ms) = change.lease_ms {
             crate::check_lease(lease_ms).map_err(Rejection::Invalid)?;
-            self.keep_old_lease(lease_ms, next.serial_no);
+            self.record_old_lease(lease_ms, next.serial_no);
             next.lease_ms = lease_ms;
         }
         self.witness_commands = change.witness_commands.unwrap_or(self.witness_commands);
         self.cluster = Some(next);
-        self.settle_modes();
+        self.update_mirror_modes();
         Ok(Applied::Done)
     }
 
@@ -161,18 +161,18 @@ impl State {
             }
             next.disk_templates.clone_from(templates);
         }
-        for (template, folder, new) in [
+        for (template, dir, new) in [
             (DiskTemplate::File, &mut next.file_storage_dir, &change.file_storage_dir),
             (DiskTemplate::SharedFile, &mut next.shared_file_storage_dir, &change.shared_file_storage_dir),
         ] {
-            let Some(new) = new.as_ref().filter(|new| *new != folder) else { continue };
+            let Some(new) = new.as_ref().filter(|new| *new != dir) else { continue };
             if !new.starts_with('/') {
                 return Err(Rejection::Invalid(format!("The storage directory '{new}' has to be an absolute path")));
             }
             if let Some(instance) = self.instances.values().find(|instance| instance.disk_template == template) {
-                return Err(Rejection::State(format!("The disks of instance '{}' are in {folder}", instance.name)));
+                return Err(Rejection::State(format!("The disks of instance '{}' are in {dir}", instance.name)));
             }
-            folder.clone_from(new);
+            dir.clone_from(new);
         }
         if let Some(group) = &change.volume_group {
             next.volume_group.clone_from(group);
@@ -221,11 +221,11 @@ impl State {
         Ok(Applied::Done)
     }
 
-    pub(super) fn take_office(&mut self, node: NodeId, term: u64, at: Timestamp) -> Result<Applied, Rejection> {
-        if let Some(office) = self.office
-            && term <= office.term
+    pub(super) fn begin_master_term(&mut self, node: NodeId, term: u64, at: Timestamp) -> Result<Applied, Rejection> {
+        if let Some(master_term) = self.master_term
+            && term <= master_term.term
         {
-            return Err(Rejection::Office { now: office.term, then: term });
+            return Err(Rejection::StaleTerm { now: master_term.term, then: term });
         }
         let Some(candidate) = self.nodes.get(&node) else {
             return Err(unknown("Node", node));
@@ -233,9 +233,9 @@ impl State {
         if !candidate.may_be_master() {
             return Err(Rejection::State(format!("Node '{}' is not a master candidate", candidate.name)));
         }
-        let before = self.office.replace(Office { node, term });
+        let before = self.master_term.replace(MasterTerm { node, term });
         if before.is_none_or(|before| before.node != node) {
-            self.record(at, Happening::Office { node });
+            self.record(at, HistoryEvent::NewMaster { node });
         }
         Ok(Applied::Done)
     }
@@ -256,7 +256,7 @@ impl State {
         Ok(Applied::Done)
     }
 
-    pub(super) fn found(
+    pub(super) fn force_recovery(
         &mut self,
         incarnation: Incarnation,
         fork_point: ForkPoint,
@@ -269,10 +269,10 @@ impl State {
         }
         self.lineage.push((self.incarnation, fork_point));
         self.incarnation = incarnation;
-        self.office = None;
+        self.master_term = None;
         self.address_owner = None;
         for id in off.iter().filter(|id| node != Some(**id)) {
-            self.bury(*id);
+            self.mark_dead(*id);
         }
         for (id, node) in &mut self.nodes {
             node.armed = false;
@@ -285,11 +285,11 @@ impl State {
         let own = node.and_then(|node| self.live(node));
         for mirror in self.mirrors_mut() {
             mirror.mode = MirrorMode::Manual;
-            mirror.doubtful |= own.is_none() || mirror.primary != own;
-            mirror.touch(incarnation.n);
+            mirror.unverified |= own.is_none() || mirror.primary != own;
+            mirror.bump_version(incarnation.n);
         }
         if let Some(node) = node {
-            self.record(at, Happening::Founded { node, off: off.to_vec() });
+            self.record(at, HistoryEvent::ForcedRecovery { node, off: off.to_vec() });
         }
         Ok(Applied::Done)
     }

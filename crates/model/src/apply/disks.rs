@@ -8,34 +8,34 @@ use crate::command::{Applied, Rejection};
 use crate::disk::{
     Comparison, DiskRejection, Epoch, Forced, MAX_REPLICAS, Migration, Mirror, MirrorMode, MirrorReplica, Version,
 };
-use crate::history::Happening;
-use crate::ids::{DiskId, InstanceId, Life, NodeId, ReplicaId, RunId, Timestamp, Uuid};
-use crate::instance::{Disk, DiskTemplate, Instance, NodeLife, Provision};
+use crate::history::HistoryEvent;
+use crate::ids::{DiskId, Generation, InstanceId, NodeId, ReplicaId, RunId, Timestamp, Uuid};
+use crate::instance::{Disk, DiskTemplate, Instance, NodeGeneration, Provision};
 use crate::state::State;
 
 /// The identity, epoch and version under which a primary proposes.
 pub(super) struct Primary {
     pub disk: DiskId,
-    pub by: NodeLife,
+    pub by: NodeGeneration,
     pub epoch: Epoch,
     pub ver: Version,
 }
 
 impl Mirror {
     /// Increments the version, in incarnation `n`.
-    pub(super) fn touch(&mut self, n: u64) {
+    pub(super) fn bump_version(&mut self, n: u64) {
         self.ver = Version { n, v: self.ver.v + 1 };
     }
 
     /// Makes `owner` the primary, in a new epoch.
-    pub(super) fn promote(&mut self, n: u64, owner: NodeLife, run: RunId) {
+    pub(super) fn promote(&mut self, n: u64, owner: NodeGeneration, run: RunId) {
         self.epoch = Epoch { n, e: self.epoch.e + 1 };
         self.primary = Some(owner);
         self.run = Some(run);
-        self.touch(n);
+        self.bump_version(n);
     }
 
-    pub(super) fn leave(&mut self, replicas: &[ReplicaId]) {
+    pub(super) fn remove_members(&mut self, replicas: &[ReplicaId]) {
         for rid in replicas {
             if let Some(replica) = self.replicas.get_mut(rid)
                 && replica.member.take().is_some()
@@ -61,8 +61,8 @@ impl State {
     /// Checks that the proposer is the disk's primary and knows the current version.
     fn check_primary(&self, proposer: &Primary) -> Result<&Mirror, Rejection> {
         let mirror = self.mirror(proposer.disk)?;
-        if self.is_void(proposer.by) {
-            return Err(Rejection::Disk(DiskRejection::LifeEnded(proposer.by)));
+        if self.has_ended(proposer.by) {
+            return Err(Rejection::Disk(DiskRejection::GenerationEnded(proposer.by)));
         }
         if mirror.epoch != proposer.epoch || mirror.primary != Some(proposer.by) {
             return Err(Rejection::Disk(DiskRejection::Deposed { now: mirror.epoch, then: proposer.epoch }));
@@ -92,11 +92,11 @@ impl State {
             .collect();
         let n = self.incarnation.n;
         let mirror = self.mirror_mut(proposer.disk)?;
-        mirror.leave(replicas);
-        mirror.touch(n);
+        mirror.remove_members(replicas);
+        mirror.bump_version(n);
         if !left.is_empty() {
-            let (instance, name, index) = self.place_of(proposer.disk)?;
-            self.record(at, Happening::Outdated { instance, name, index, nodes: left });
+            let (instance, name, index) = self.locate_disk(proposer.disk)?;
+            self.record(at, HistoryEvent::Outdated { instance, name, index, nodes: left });
         }
         Ok(Applied::Done)
     }
@@ -117,7 +117,7 @@ impl State {
         &mut self,
         proposer: Primary,
         replica: ReplicaId,
-        life: Life,
+        generation: Generation,
         at: Timestamp,
     ) -> Result<Applied, Rejection> {
         let mirror = self.check_primary(&proposer)?;
@@ -125,7 +125,7 @@ impl State {
             return Err(unknown("Replica", replica));
         };
         let (node, joins) = (joining.node, joining.member.is_none());
-        if self.is_void(NodeLife { node, life }) {
+        if self.has_ended(NodeGeneration { node, generation }) {
             return Err(Rejection::State(format!(
                 "node '{}' rebooted or was declared dead after its replica was resynchronized",
                 self.node_name(node)
@@ -137,10 +137,10 @@ impl State {
         if let Some(joining) = mirror.replicas.get_mut(&replica) {
             joining.member = Some(boot);
         }
-        mirror.touch(n);
+        mirror.bump_version(n);
         if joins {
-            let (instance, name, index) = self.place_of(proposer.disk)?;
-            self.record(at, Happening::InSync { instance, name, index, node });
+            let (instance, name, index) = self.locate_disk(proposer.disk)?;
+            self.record(at, HistoryEvent::InSync { instance, name, index, node });
         }
         Ok(Applied::Done)
     }
@@ -174,11 +174,11 @@ impl State {
         let follow = instance.primary != node && !instance.secondaries.contains(&node);
         let mirror = self.mirror_mut(disk)?;
         mirror.replicas.insert(replica, MirrorReplica { node, slot, member: None, left: Version::default() });
-        mirror.touch(n);
+        mirror.bump_version(n);
         if follow && let Some(instance) = self.instances.get_mut(&id) {
             instance.secondaries.push(node);
         }
-        self.settle_modes();
+        self.update_mirror_modes();
         Ok(Applied::Done)
     }
 
@@ -218,14 +218,14 @@ impl State {
         let (n, id) = (self.incarnation.n, instance.id);
         let mirror = self.mirror_mut(disk)?;
         mirror.replicas.remove(&replica);
-        mirror.touch(n);
+        mirror.bump_version(n);
         if let Some(instance) = self.instances.get_mut(&id) {
             let disks = &instance.disks;
             instance.secondaries.retain(|node| {
                 disks.iter().filter_map(|disk| disk.mirror.as_ref()).any(|mirror| mirror.replica_on(*node).is_some())
             });
         }
-        self.settle_modes();
+        self.update_mirror_modes();
         Ok(Applied::Done)
     }
 
@@ -245,7 +245,7 @@ impl State {
             }
             it.size_mib = size_mib;
             if let Some(mirror) = &mut it.mirror {
-                mirror.touch(n);
+                mirror.bump_version(n);
             }
         }
         Ok(Applied::Done)
@@ -255,7 +255,7 @@ impl State {
         let n = self.incarnation.n;
         let mirror = self.mirror_mut(disk)?;
         mirror.compared = Some(Comparison { at, differing });
-        mirror.touch(n);
+        mirror.bump_version(n);
         Ok(Applied::Done)
     }
 
@@ -270,14 +270,18 @@ impl State {
     }
 
     /// Checks that an instance running elsewhere can move to `to`. Returns the instance and the target's generation.
-    pub(super) fn check_destination(&self, id: InstanceId, to: NodeId) -> Result<(&Instance, NodeLife), Rejection> {
+    pub(super) fn check_destination(
+        &self,
+        id: InstanceId,
+        to: NodeId,
+    ) -> Result<(&Instance, NodeGeneration), Rejection> {
         let Some(instance) = self.instances.get(&id) else {
             return Err(unknown("Instance", id));
         };
         if !self.nodes.contains_key(&to) {
             return Err(unknown("Node", to));
         }
-        let owner = instance.owner.filter(|owner| !self.is_void(*owner));
+        let owner = instance.owner.filter(|owner| !self.has_ended(*owner));
         let refuse = |why: String| Err(Rejection::State(format!("Instance '{}' {why}", instance.name)));
         if owner.is_none_or(|owner| owner.node == to) {
             return refuse(format!("is not running on a node other than '{}'", self.node_name(to)));
@@ -289,7 +293,7 @@ impl State {
         let Some(destination) = self.live(to) else {
             return refuse(format!("can't move to node '{}', which is dead or has not joined", self.node_name(to)));
         };
-        if let Some(why) = lacks_member(instance, to) {
+        if let Some(why) = why_cannot_serve(instance, to) {
             return refuse(format!("can't move to node '{}': {why}", self.node_name(to)));
         }
         Ok((instance, destination))
@@ -305,13 +309,13 @@ impl State {
 
     pub(super) fn handover(&mut self, migration: Uuid, at: Timestamp) -> Result<Applied, Rejection> {
         let (instance, Migration { to, run, .. }) = self.migrating(migration)?;
-        if instance.owner.is_none_or(|owner| self.is_void(owner)) || self.is_void(to) {
+        if instance.owner.is_none_or(|owner| self.has_ended(owner)) || self.has_ended(to) {
             return Err(Rejection::State(format!(
                 "Migration of instance '{}' aborted: the source or target node rebooted or was declared dead",
                 instance.name
             )));
         }
-        if let Some(why) = lacks_member(instance, to.node) {
+        if let Some(why) = why_cannot_serve(instance, to.node) {
             return Err(Rejection::State(format!(
                 "Instance '{}' can't be handed over to node '{}': {why}",
                 instance.name,
@@ -320,10 +324,10 @@ impl State {
         }
         let (id, n, name, from) = (instance.id, self.incarnation.n, instance.name.clone(), instance.owner);
         if let Some(instance) = self.instances.get_mut(&id) {
-            give(instance, n, to, run);
+            assign_owner(instance, n, to, run);
         }
         if let Some(from) = from.map(|owner| owner.node) {
-            self.record(at, Happening::Moved { instance: id, name, from, to: to.node, live: true });
+            self.record(at, HistoryEvent::Moved { instance: id, name, from, to: to.node, live: true });
         }
         Ok(Applied::Done)
     }
@@ -353,7 +357,7 @@ impl State {
         let Some(owner) = self.live(node) else {
             return Err(Rejection::State(format!("Node '{}' is dead or has not joined", self.node_name(node))));
         };
-        if !asserted_off && instance.owner.is_some_and(|owner| !self.is_void(owner)) {
+        if !asserted_off && instance.owner.is_some_and(|owner| !self.has_ended(owner)) {
             return Err(Rejection::State(format!(
                 "Instance '{}' is owned by a node that is not known to be dead; you have to confirm that the node is \
                  powered off",
@@ -383,25 +387,25 @@ impl State {
                 if let (Some(mirror), Some(base)) = (&mut disk.mirror, base) {
                     let to = mirror.replica_on(node).map(|(rid, _)| rid);
                     let others: Vec<_> = mirror.replicas.keys().copied().filter(|rid| Some(*rid) != to).collect();
-                    mirror.leave(&others);
+                    mirror.remove_members(&others);
                     if let Some(replica) = to.and_then(|rid| mirror.replicas.get_mut(&rid)) {
                         replica.member = Some(boot.clone());
                     }
-                    mirror.doubtful = false;
+                    mirror.unverified = false;
                     mirror.forces.push(Forced { base, at: Version { n, v: mirror.ver.v + 1 } });
                 }
             }
-            give(instance, n, owner, run);
+            assign_owner(instance, n, owner, run);
         }
-        self.record(at, Happening::Forced { instance: id, name, from, to: node });
+        self.record(at, HistoryEvent::Forced { instance: id, name, from, to: node });
         Ok(Applied::Run(run))
     }
 
     /// Checks that `node` may become the primary of all disks of an unowned instance.
     pub(super) fn check_own_mirrors(&self, instance: &Instance, node: NodeId) -> Result<(), Rejection> {
-        let held = |mirror: &Mirror| mirror.primary.is_some_and(|primary| !self.is_void(primary));
+        let held = |mirror: &Mirror| mirror.primary.is_some_and(|primary| !self.has_ended(primary));
         for mirror in instance.disks.iter().filter_map(|disk| disk.mirror.as_ref()) {
-            if mirror.doubtful {
+            if mirror.unverified {
                 return Err(Rejection::State(format!(
                     "the disks of instance '{}' are unverified after forced recovery; --ignore-consistency promotes \
                      them",
@@ -420,7 +424,7 @@ impl State {
                 )));
             }
         }
-        match lacks_member(instance, node) {
+        match why_cannot_serve(instance, node) {
             Some(why) => Err(Rejection::State(format!(
                 "Instance '{}' can't run on node '{}': {why}",
                 instance.name,
@@ -434,41 +438,41 @@ impl State {
     /// have written alone without recording that in the Raft log (protocol, 7.2), so the other members cannot be
     /// trusted until it is promoted again.
     pub fn may_be_ahead(&self, mirror: &Mirror) -> Option<NodeId> {
-        let last = mirror.primary.filter(|primary| self.is_void(*primary) && self.may_write_alone(mirror))?;
+        let last = mirror.primary.filter(|primary| self.has_ended(*primary) && self.may_write_alone(mirror))?;
         mirror.is_member_on(last.node).then_some(last.node)
     }
 
     /// Leaves a former primary that may be ahead as the only member. Must be called before the primary is cleared.
-    pub(super) fn doubt_others(&mut self, id: InstanceId) {
+    pub(super) fn outdate_if_ahead(&mut self, id: InstanceId) {
         let disks = self.instances.get(&id).into_iter().flat_map(|it| &it.disks);
         let ahead: Vec<Option<NodeId>> = disks.map(|disk| self.may_be_ahead(disk.mirror.as_ref()?)).collect();
         for (disk, last) in self.instances.get_mut(&id).into_iter().flat_map(|it| &mut it.disks).zip(ahead) {
             let (Some(mirror), Some(last)) = (&mut disk.mirror, last) else { continue };
             let others: Vec<ReplicaId> =
                 mirror.replicas.iter().filter(|(_, it)| it.node != last).map(|(rid, _)| *rid).collect();
-            mirror.leave(&others);
+            mirror.remove_members(&others);
         }
     }
 
     /// Assigns an instance and its disks to a new owner.
-    pub(super) fn own_mirrors(&mut self, id: InstanceId, owner: NodeLife, run: RunId) {
+    pub(super) fn own_mirrors(&mut self, id: InstanceId, owner: NodeGeneration, run: RunId) {
         let Some(mut instance) = self.instances.get(&id).cloned() else { return };
         for mirror in instance.disks.iter_mut().filter_map(|disk| disk.mirror.as_mut()) {
-            self.ready_for(mirror, owner.node);
+            self.prepare_members(mirror, owner.node);
         }
-        give(&mut instance, self.incarnation.n, owner, run);
+        assign_owner(&mut instance, self.incarnation.n, owner, run);
         self.instances.insert(id, instance);
     }
 
     /// Prepares the in-sync set for `node` to become primary: records its current boot, and removes members on dead
     /// nodes.
-    pub(super) fn ready_for(&self, mirror: &mut Mirror, node: NodeId) {
+    pub(super) fn prepare_members(&self, mirror: &mut Mirror, node: NodeId) {
         if let Some(own) = mirror.replicas.values_mut().find(|replica| replica.node == node) {
             own.member = Some(self.boot(node));
         }
         let dead = mirror.replicas.iter().filter(|(_, it)| self.nodes.get(&it.node).is_some_and(|node| node.dead));
         let gone: Vec<ReplicaId> = dead.map(|(rid, _)| *rid).collect();
-        mirror.leave(&gone);
+        mirror.remove_members(&gone);
     }
 
     /// Clears the primary of each disk, and any migration or standby, after the owner has released the instance.
@@ -478,16 +482,16 @@ impl State {
         for mirror in instance.disks.iter_mut().filter_map(|disk| disk.mirror.as_mut()) {
             mirror.primary = None;
             mirror.run = None;
-            mirror.touch(n);
+            mirror.bump_version(n);
         }
     }
 
     /// Transfers the disks of a surviving run to its owner's new generation.
-    pub(super) fn renew_mirrors(instance: &mut Instance, n: u64, owner: NodeLife) {
+    pub(super) fn renew_mirrors(instance: &mut Instance, n: u64, owner: NodeGeneration) {
         for mirror in instance.disks.iter_mut().filter_map(|disk| disk.mirror.as_mut()) {
             if mirror.primary.is_some_and(|primary| primary.node == owner.node) {
                 mirror.primary = Some(owner);
-                mirror.touch(n);
+                mirror.bump_version(n);
             }
         }
     }
@@ -525,7 +529,7 @@ impl State {
     }
 
     /// Initializes the epoch, version and mode of each disk that is not in `old`, and allocates kernel DRBD minors.
-    pub(super) fn number_mirrors(&self, new: &mut Instance, old: &[Disk]) -> Result<(), Rejection> {
+    pub(super) fn init_new_mirrors(&self, new: &mut Instance, old: &[Disk]) -> Result<(), Rejection> {
         let n = self.incarnation.n;
         let mirrors =
             self.instances.values().flat_map(|instance| &instance.disks).filter_map(|disk| disk.mirror.as_ref());
@@ -534,7 +538,7 @@ impl State {
         for mirror in fresh.filter_map(|disk| disk.mirror.as_mut()) {
             if let Some(kernel) = &mut mirror.kernel {
                 let full = || Rejection::State("no kernel DRBD minor number is free".to_owned());
-                *kernel = kernel.numbered(&minors).ok_or_else(full)?;
+                *kernel = kernel.with_free_minor(&minors).ok_or_else(full)?;
                 minors.insert(kernel.minor);
             }
             mirror.mode = self.mode_of(mirror);
@@ -553,7 +557,7 @@ impl State {
     }
 
     /// Returns the id and name of a disk's instance, and the disk's index.
-    fn place_of(&self, disk: DiskId) -> Result<(InstanceId, String, usize), Rejection> {
+    fn locate_disk(&self, disk: DiskId) -> Result<(InstanceId, String, usize), Rejection> {
         let instance = self.instance_of(disk)?;
         let index = instance.disks.iter().position(|it| it.id == disk).unwrap_or_default();
         Ok((instance.id, instance.name.clone(), index))
@@ -592,14 +596,14 @@ fn check_changeable(mirror: &Mirror, disk: DiskId) -> Result<(), Rejection> {
 }
 
 /// Returns why `node` cannot serve an instance's disks, if it cannot.
-fn lacks_member(instance: &Instance, node: NodeId) -> Option<String> {
-    if instance.disk_template.is_anywhere() {
+fn why_cannot_serve(instance: &Instance, node: NodeId) -> Option<String> {
+    if instance.disk_template.runs_on_any_node() {
         return None;
     }
     if instance.disks.iter().any(|disk| disk.mirror.is_none()) {
         return Some("its disks are not mirrored".to_owned());
     }
-    if let Some(disk) = instance.disks.iter().find(|disk| disk.mirror.as_ref().is_some_and(|it| it.doubtful)) {
+    if let Some(disk) = instance.disks.iter().find(|disk| disk.mirror.as_ref().is_some_and(|it| it.unverified)) {
         return Some(format!("disk {} is unverified since the forced recovery of the cluster", disk.id));
     }
     let lacking = |disk: &&crate::Disk| disk.mirror.as_ref().is_some_and(|mirror| !mirror.is_member_on(node));
@@ -608,7 +612,7 @@ fn lacks_member(instance: &Instance, node: NodeId) -> Option<String> {
 }
 
 /// Assigns the instance and all its disks to `owner`, and updates its primary and secondary nodes.
-fn give(instance: &mut Instance, n: u64, owner: NodeLife, run: RunId) {
+fn assign_owner(instance: &mut Instance, n: u64, owner: NodeGeneration, run: RunId) {
     instance.owner = Some(owner);
     instance.run = Some(run);
     instance.migration = None;

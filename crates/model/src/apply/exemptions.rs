@@ -6,9 +6,9 @@ use super::unknown;
 use crate::command::{Applied, Rejection};
 use crate::disk::{Mirror, MirrorMode};
 use crate::exemption::{Exemption, HaSettings};
-use crate::history::Happening;
+use crate::history::HistoryEvent;
 use crate::ids::{NodeId, Timestamp};
-use crate::instance::NodeLife;
+use crate::instance::NodeGeneration;
 use crate::state::State;
 
 impl State {
@@ -56,7 +56,7 @@ impl State {
             return Err(Rejection::State(format!("node '{}' is dead or not armed, and can't be exempted", node.name)));
         }
         self.exemptions.grant(id, absent.clone());
-        self.record(at, Happening::Exempted { node: id, absent: absent.iter().copied().collect() });
+        self.record(at, HistoryEvent::Exempted { node: id, absent: absent.iter().copied().collect() });
         Ok(Applied::Done)
     }
 
@@ -67,14 +67,19 @@ impl State {
         Ok(Applied::Done)
     }
 
-    pub(super) fn end_exemption(&mut self, by: NodeLife, serial: u64, at: Timestamp) -> Result<Applied, Rejection> {
-        if self.is_void(by) || !self.exemptions.end(by.node, serial) {
+    pub(super) fn end_exemption(
+        &mut self,
+        by: NodeGeneration,
+        serial: u64,
+        at: Timestamp,
+    ) -> Result<Applied, Rejection> {
+        if self.has_ended(by) || !self.exemptions.end(by.node, serial) {
             return Err(Rejection::State(format!(
                 "node '{}' or its exemption has changed since it confirmed the revocation",
                 self.node_name(by.node)
             )));
         }
-        self.record(at, Happening::ExemptionEnded { node: by.node });
+        self.record(at, HistoryEvent::ExemptionEnded { node: by.node });
         Ok(Applied::Done)
     }
 }

@@ -4,22 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{exists, touch, unknown};
 use crate::command::{Applied, Rejection};
-use crate::history::Happening;
+use crate::history::HistoryEvent;
 use crate::ids::{InstanceId, NodeId, RunId, Timestamp};
-use crate::instance::{AdminState, Disk, DiskTemplate, Instance, InstanceChange, NodeLife, Provision};
+use crate::instance::{AdminState, Disk, DiskTemplate, Instance, InstanceChange, NodeGeneration, Provision};
 use crate::params::{ParamValue, Params};
 use crate::state::State;
 use crate::tags;
 
 /// VNC ports: from display 0 up to the first kernel DRBD port.
-const SCREEN_PORTS: std::ops::Range<u16> = 5900..11_000;
+const VNC_PORTS: std::ops::Range<u16> = 5900..11_000;
 
 impl State {
-    fn give_network_port(&self, instance: &mut Instance) {
+    fn assign_vnc_port(&self, instance: &mut Instance) {
         let defs = crate::params::hypervisor(&instance.hypervisor).unwrap_or_default();
         if instance.network_port.is_none() && defs.iter().any(|def| def.name == crate::hv_key!(vnc_bind_address)) {
             let taken: BTreeSet<u16> = self.instances.values().filter_map(|other| other.network_port).collect();
-            instance.network_port = SCREEN_PORTS.into_iter().find(|port| !taken.contains(port));
+            instance.network_port = VNC_PORTS.into_iter().find(|port| !taken.contains(port));
         }
     }
 
@@ -42,10 +42,10 @@ impl State {
         }
         let mut instance = Instance { ctime: at, mtime: at, serial_no: 1, tags: BTreeSet::new(), ..new.clone() };
         tags::change(&mut instance.tags, &new.tags, &BTreeSet::new()).map_err(Rejection::Invalid)?;
-        self.give_network_port(&mut instance);
-        self.give_addresses(&mut instance)?;
+        self.assign_vnc_port(&mut instance);
+        self.allocate_addresses(&mut instance)?;
         self.check_nics(&instance, &[])?;
-        self.number_mirrors(&mut instance, &[])?;
+        self.init_new_mirrors(&mut instance, &[])?;
         self.instances.insert(new.id, instance);
         Ok(Applied::Done)
     }
@@ -63,7 +63,7 @@ impl State {
         // The standby VM was created from the old configuration.
         next.standby = None;
         if let Some(name) = change.name.as_ref().filter(|name| **name != next.name) {
-            if next.owner.is_some_and(|owner| !self.is_void(owner)) {
+            if next.owner.is_some_and(|owner| !self.has_ended(owner)) {
                 return Err(Rejection::State(format!("Instance '{}' is running, it can't be renamed", next.name)));
             }
             if self.instance_by_name(name).is_some() {
@@ -72,7 +72,7 @@ impl State {
             next.name.clone_from(name);
         }
         if let Some(want) = change.want {
-            if want == AdminState::Offline && next.owner.is_some_and(|owner| !self.is_void(owner)) {
+            if want == AdminState::Offline && next.owner.is_some_and(|owner| !self.has_ended(owner)) {
                 return Err(Rejection::State(format!(
                     "Instance '{}' is running, stop it before it is marked offline",
                     next.name
@@ -84,7 +84,7 @@ impl State {
             next.provision = provision;
         }
         if let Some(node) = change.primary.filter(|node| *node != next.primary) {
-            if next.owner.is_some_and(|owner| !self.is_void(owner)) {
+            if next.owner.is_some_and(|owner| !self.has_ended(owner)) {
                 return Err(Rejection::State(format!(
                     "Instance '{}' is running, its primary node can't be changed",
                     next.name
@@ -102,7 +102,7 @@ impl State {
             next.primary = node;
         }
         if let Some(storage) = &change.storage {
-            let owner = next.owner.filter(|owner| !self.is_void(*owner));
+            let owner = next.owner.filter(|owner| !self.has_ended(*owner));
             let in_place = storage.template == next.disk_template
                 && storage.primary.is_none()
                 && storage.secondaries == next.secondaries
@@ -146,12 +146,12 @@ impl State {
                 }
             }
             self.check_new_mirrors(&next, &instance.disks)?;
-            self.number_mirrors(&mut next, &instance.disks)?;
+            self.init_new_mirrors(&mut next, &instance.disks)?;
             if let Some((owner, run)) = owner.zip(change.under) {
                 for mirror in
                     next.disks.iter_mut().filter(|disk| old(disk).is_none()).filter_map(|disk| disk.mirror.as_mut())
                 {
-                    self.ready_for(mirror, owner.node);
+                    self.prepare_members(mirror, owner.node);
                     if mirror.kernel.is_some() && mirror.in_sync().len() < 2 {
                         return Err(Rejection::State(
                             "A kernel DRBD disk can be added only while both of its nodes are up".into(),
@@ -164,13 +164,13 @@ impl State {
         if let Some(os) = &change.os {
             next.os.clone_from(os);
         }
-        self.give_network_port(&mut next);
+        self.assign_vnc_port(&mut next);
         overlay(&mut next.hvparams, &change.hvparams);
         overlay(&mut next.beparams, &change.beparams);
         overlay(&mut next.osparams, &change.osparams);
         if let Some(nics) = &change.nics {
             next.nics.clone_from(nics);
-            self.give_addresses(&mut next)?;
+            self.allocate_addresses(&mut next)?;
             self.check_nics(&next, &instance.nics)?;
         }
         tags::change(&mut next.tags, &change.add_tags, &change.remove_tags).map_err(Rejection::Invalid)?;
@@ -184,7 +184,7 @@ impl State {
             return Err(unknown("Instance", id));
         };
         if let Some(owner) = instance.owner
-            && !self.is_void(owner)
+            && !self.has_ended(owner)
         {
             return Err(Rejection::State(format!(
                 "Instance '{}' is still running on node '{}'",
@@ -205,7 +205,7 @@ impl State {
             return Err(unknown("Node", node));
         };
         if let Some(owner) = instance.owner
-            && !self.is_void(owner)
+            && !self.has_ended(owner)
         {
             return Err(Rejection::State(format!(
                 "Instance '{}' is already running on node '{}'",
@@ -213,8 +213,8 @@ impl State {
                 self.node_name(owner.node)
             )));
         }
-        if let Some(owner) = instance.owner.filter(|owner| owner.node != node && !self.is_over(*owner))
-            && instance.disk_template.is_anywhere()
+        if let Some(owner) = instance.owner.filter(|owner| owner.node != node && !self.is_fenced(*owner))
+            && instance.disk_template.runs_on_any_node()
         {
             let dead = self.node_name(owner.node);
             return Err(Rejection::State(format!(
@@ -225,7 +225,7 @@ impl State {
         }
         if instance.disk_template == DiskTemplate::Drbd {
             self.check_own_mirrors(instance, node)?;
-        } else if instance.primary != node && !instance.disk_template.is_anywhere() {
+        } else if instance.primary != node && !instance.disk_template.runs_on_any_node() {
             return Err(Rejection::State(format!(
                 "node '{}' does not hold the disks of instance '{}'",
                 at.name, instance.name
@@ -245,11 +245,11 @@ impl State {
             )));
         }
         let (from, name) = (instance.primary, instance.name.clone());
-        let owner = NodeLife { node, life: at.life };
+        let owner = NodeGeneration { node, generation: at.generation };
         let run = self.next_run();
         self.own_mirrors(id, owner, run);
         if from != node {
-            self.record(time, Happening::Moved { instance: id, name, from, to: node, live: false });
+            self.record(time, HistoryEvent::Moved { instance: id, name, from, to: node, live: false });
         }
         Ok(Applied::Run(run))
     }
@@ -263,7 +263,7 @@ impl State {
     ) -> Result<Applied, Rejection> {
         let n = self.incarnation.n;
         if self.instances.get(&id).is_some_and(|instance| instance.run == Some(run)) {
-            self.doubt_others(id);
+            self.outdate_if_ahead(id);
         }
         let Some(instance) = self.instances.get_mut(&id) else {
             return Err(unknown("Instance", id));

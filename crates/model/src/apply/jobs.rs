@@ -14,7 +14,7 @@ impl State {
         let evacuates = matches!(&new.ops[..], [(input, _)] if input["OP_ID"] == "OP_INSTANCE_EVACUATE");
         // Nor can automatic restarts, of which each instance has at most one pending.
         let restarts = self.level >= crate::Level::FOURTH && new.user == crate::WATCHER;
-        if drained && !restarts && !evacuates && !is_about_queue(new.ops.iter().map(|(input, _)| input)) {
+        if drained && !restarts && !evacuates && !is_queue_control(new.ops.iter().map(|(input, _)| input)) {
             return Err(Rejection::Queue("Job queue is drained, refusing job".into()));
         }
         let unfinished = self.jobs.values().filter(|job| !job.status.is_final()).count();
@@ -77,7 +77,7 @@ impl State {
             return Err(unknown("Job", id));
         };
         if job.status.is_final() {
-            return Err(Rejection::State(format!("Job {id} has ended already ({})", job.status.word())));
+            return Err(Rejection::State(format!("Job {id} has ended already ({})", job.status.as_str())));
         }
         // Works on a copy, so that all changes apply or none. The copy shares the unchanged opcodes and log lines.
         let mut next = job.clone();
@@ -95,13 +95,13 @@ impl State {
         match job.status {
             JobStatus::Queued | JobStatus::Waiting => {
                 job.cancel = true;
-                job.end_from(0, JobStatus::Canceled, at);
+                job.finish_ops_from(0, JobStatus::Canceled, at);
                 Ok(Applied::Done)
             }
             status if status.is_final() => {
-                Err(Rejection::State(format!("Job {id} has ended already ({})", status.word())))
+                Err(Rejection::State(format!("Job {id} has ended already ({})", status.as_str())))
             }
-            status => Err(Rejection::State(format!("Job {id} can't be cancelled any more ({})", status.word()))),
+            status => Err(Rejection::State(format!("Job {id} can't be cancelled any more ({})", status.as_str()))),
         }
     }
 
@@ -120,7 +120,7 @@ impl State {
             return Err(unknown("Job", id));
         };
         if !job.status.is_final() {
-            return Err(Rejection::State(format!("Job {id} has not ended yet ({})", job.status.word())));
+            return Err(Rejection::State(format!("Job {id} has not ended yet ({})", job.status.as_str())));
         }
         self.jobs.remove(&id);
         Ok(Applied::Done)
@@ -136,7 +136,7 @@ impl State {
             return Err(unknown("Job", id));
         };
         if job.status.is_final() {
-            return Err(Rejection::State(format!("Job {id} has ended already ({})", job.status.word())));
+            return Err(Rejection::State(format!("Job {id} has ended already ({})", job.status.as_str())));
         }
         job.priority = priority;
         Ok(Applied::Done)
@@ -158,7 +158,7 @@ impl State {
 /// Returns whether all opcodes manage the queue itself (`OP_QUEUE_*`) or shut down the cluster. Such a job is accepted
 /// by a drained queue and starts even when all job slots are taken; otherwise the queue could never be reopened, and a
 /// shutdown cannot wait.
-pub fn is_about_queue<'a>(inputs: impl IntoIterator<Item = &'a serde_json::Value>) -> bool {
+pub fn is_queue_control<'a>(inputs: impl IntoIterator<Item = &'a serde_json::Value>) -> bool {
     let about = |input: &serde_json::Value| {
         input["OP_ID"].as_str().is_some_and(|id| id.starts_with("OP_QUEUE_") || id == "OP_CLUSTER_SHUTDOWN")
     };
@@ -168,8 +168,8 @@ pub fn is_about_queue<'a>(inputs: impl IntoIterator<Item = &'a serde_json::Value
 
 impl Job {
     /// Returns whether the job manages the queue, and therefore bypasses its limits.
-    pub fn is_about_queue(&self) -> bool {
-        is_about_queue(self.ops.iter().map(|op| &op.input))
+    pub fn is_queue_control(&self) -> bool {
+        is_queue_control(self.ops.iter().map(|op| &op.input))
     }
 
     fn record(&mut self, change: &JobChange, before: &[Applied], at: Timestamp) -> Result<(), Rejection> {
@@ -240,9 +240,9 @@ impl Job {
                     JobEnd::Error(error) => {
                         op.status = JobStatus::Error;
                         op.result = error.clone();
-                        self.end_from(index + 1, JobStatus::Error, at);
+                        self.finish_ops_from(index + 1, JobStatus::Error, at);
                     }
-                    JobEnd::Canceled => self.end_from(index, JobStatus::Canceled, at),
+                    JobEnd::Canceled => self.finish_ops_from(index, JobStatus::Canceled, at),
                 }
             }
         }
@@ -251,7 +251,7 @@ impl Job {
     }
 
     /// Gives every unfinished opcode from index `first` on the final status `status`.
-    fn end_from(&mut self, first: usize, status: JobStatus, at: Timestamp) {
+    fn finish_ops_from(&mut self, first: usize, status: JobStatus, at: Timestamp) {
         for op in self.ops.iter_mut().skip(first).filter(|op| !op.status.is_final()) {
             op.status = status;
             op.end = Some(at);

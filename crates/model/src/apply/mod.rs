@@ -3,10 +3,10 @@
 mod cluster;
 mod disks;
 mod exemptions;
+mod generations;
 mod groups;
 mod instances;
 mod jobs;
-mod lives;
 mod networks;
 mod nodes;
 mod secrets;
@@ -51,10 +51,10 @@ impl State {
             Command::ModifyCluster(change) => self.modify_cluster(change, at),
             Command::SetAllowedPaths { add, remove } => self.allowed_paths.change(add, remove),
             Command::EndOldLease { change } => self.end_old_lease(*change),
-            Command::TakeOffice { node, term } => self.take_office(*node, *term, at),
+            Command::BeginMasterTerm { node, term } => self.begin_master_term(*node, *term, at),
             Command::SetAddressOwner(owner) => self.set_address_owner(*owner),
-            Command::Found { incarnation, fork_point, node, off } => {
-                self.found(*incarnation, *fork_point, *node, off, at)
+            Command::ForceRecovery { incarnation, fork_point, node, off } => {
+                self.force_recovery(*incarnation, *fork_point, *node, off, at)
             }
 
             Command::SetKeys(keys) => self.set_keys(keys),
@@ -73,15 +73,15 @@ impl State {
             Command::ModifyNode { node, change } => self.modify_node(*node, change, at),
             Command::RemoveNode { node } => self.remove_node(*node),
             Command::JoinNode { node, boot, previous, runs } => self.join_node(*node, boot, *previous, runs, at),
-            Command::NodeDead { node, life, evidence } => self.node_dead(*node, *life, evidence, at),
-            Command::NodeOff { node, life, evidence } => self.node_off(*node, *life, evidence, at),
+            Command::NodeDead { node, generation, evidence } => self.node_dead(*node, *generation, evidence, at),
+            Command::NodeOff { node, generation, evidence } => self.node_off(*node, *generation, evidence, at),
             Command::NodeStopping { by } => self.node_stopping(*by),
             Command::NodeLeft { by } => self.node_left(*by, at),
             Command::SetMaintenance { node, on } => self.set_maintenance(*node, *on, at),
             Command::Halt(on) => self.halt(*on, at),
             Command::SetWatchdog { node, seconds } => self.set_watchdog(*node, *seconds),
             Command::SetFence { node, fence } => self.set_fence(*node, fence.as_ref()),
-            Command::Arm { node, life } => self.arm(*node, *life, at),
+            Command::Arm { node, generation } => self.arm(*node, *generation, at),
             Command::Disarm { node } => self.disarm(*node, at),
             Command::Exempt { node, absent } => self.exempt(*node, absent, at),
             Command::RevokeExemption { node } => self.revoke_exemption(*node),
@@ -110,8 +110,8 @@ impl State {
             Command::Outdate { disk, by, epoch, ver, replicas } => {
                 self.outdate(Primary { disk: *disk, by: *by, epoch: *epoch, ver: *ver }, replicas, at)
             }
-            Command::InSync { disk, by, epoch, ver, replica, life } => {
-                self.in_sync(Primary { disk: *disk, by: *by, epoch: *epoch, ver: *ver }, *replica, *life, at)
+            Command::InSync { disk, by, epoch, ver, replica, generation } => {
+                self.in_sync(Primary { disk: *disk, by: *by, epoch: *epoch, ver: *ver }, *replica, *generation, at)
             }
             Command::Solo { disk, by, epoch, ver, replicas } => {
                 self.solo(Primary { disk: *disk, by: *by, epoch: *epoch, ver: *ver }, replicas, at)
@@ -152,7 +152,7 @@ impl State {
         match command {
             Command::Init { .. } if self.cluster.is_none() => return Ok(()),
             Command::Init { .. } => return Err(Rejection::AlreadyInitialised),
-            Command::Found { .. } => return Ok(()),
+            Command::ForceRecovery { .. } => return Ok(()),
             _ if self.cluster.is_none() => return Err(Rejection::NoCluster),
             _ => {}
         }
@@ -160,9 +160,9 @@ impl State {
             return Err(Rejection::Incarnation { now: self.incarnation.n, then: proposal.incarnation.n });
         }
         // Nodes propose these themselves, even without a master. Their generation, epoch and version authorize them.
-        let needs_office = !matches!(
+        let needs_master = !matches!(
             command,
-            Command::TakeOffice { .. }
+            Command::BeginMasterTerm { .. }
                 | Command::JoinNode { .. }
                 | Command::NodeStopping { .. }
                 | Command::NodeLeft { .. }
@@ -170,9 +170,9 @@ impl State {
                 | Command::InSync { .. }
                 | Command::Solo { .. }
         );
-        let now = self.office.map_or(0, |office| office.term);
-        if needs_office && proposal.office != Some(now) {
-            return Err(Rejection::Office { now, then: proposal.office.unwrap_or(0) });
+        let now = self.master_term.map_or(0, |master_term| master_term.term);
+        if needs_master && proposal.master_term != Some(now) {
+            return Err(Rejection::StaleTerm { now, then: proposal.master_term.unwrap_or(0) });
         }
         Ok(())
     }

@@ -53,7 +53,7 @@ impl State {
             for instance in self.instances.values() {
                 let mut used =
                     instance.nics.iter().filter(|nic| nic.network == Some(id)).filter_map(|nic| nic.ip.as_ref());
-                if let Some(address) = used.find(|ip| next.refuses(ip).is_some()) {
+                if let Some(address) = used.find(|ip| next.unusable_reason(ip).is_some()) {
                     return Err(Rejection::State(format!(
                         "Address {address} of network '{}' is in use by instance '{}'",
                         next.name, instance.name
@@ -129,7 +129,7 @@ impl State {
     }
 
     /// Allocates the lowest free address to each of an instance's NICs that asks for one from a pool.
-    pub(super) fn give_addresses(&self, instance: &mut Instance) -> Result<(), Rejection> {
+    pub(super) fn allocate_addresses(&self, instance: &mut Instance) -> Result<(), Rejection> {
         for index in 0..instance.nics.len() {
             if instance.nics[index].ip.as_deref() != Some(POOL) {
                 continue;
@@ -155,7 +155,7 @@ impl State {
                 all.filter(|nic| nic.network.is_none()).filter_map(|nic| nic.ip.as_deref()?.parse::<Ipv4Addr>().ok()),
             );
             let mut all = network.addresses();
-            let free = all.find(|address| !used.contains(address) && network.reason_against(*address).is_none());
+            let free = all.find(|address| !used.contains(address) && network.unusable_reason_v4(*address).is_none());
             let Some(free) = free else {
                 return Err(Rejection::State(format!("Network '{}' has no free address left", network.name)));
             };
@@ -193,7 +193,7 @@ impl State {
                     network.name, network.name
                 )));
             }
-            if let Some(why) = nic.ip.as_deref().and_then(|ip| network.refuses(ip)) {
+            if let Some(why) = nic.ip.as_deref().and_then(|ip| network.unusable_reason(ip)) {
                 return Err(Rejection::Invalid(why));
             }
         }
@@ -213,8 +213,9 @@ fn check_settings(network: &Network, settings: &NetworkSettings) -> Result<(), R
             "A network needs addresses: --network=10.1.0.0/24, --network6=2001:db8::/64, or both".into(),
         ));
     }
-    let foreign = settings.gateway.iter().chain(&settings.reserved).find(|address| !network.has(**address));
-    foreign.and_then(|address| network.reason_against(*address)).map_or(Ok(()), |why| Err(Rejection::Invalid(why)))
+    let foreign =
+        settings.gateway.iter().chain(&settings.reserved).find(|address| !network.contains_address(**address));
+    foreign.and_then(|address| network.unusable_reason_v4(*address)).map_or(Ok(()), |why| Err(Rejection::Invalid(why)))
 }
 
 #[cfg(test)]
@@ -285,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_is_not_to_be_had_is_refused() {
+    fn an_unusable_address_is_refused() {
         let mut state = connected();
         for (ip, why) in [
             ("10.1.1.0", "first or the last"),

@@ -2,9 +2,9 @@
 
 use super::{exists, touch, unknown};
 use crate::command::{Applied, Rejection};
-use crate::history::Happening;
-use crate::ids::{Life, NodeId, RunId, Timestamp, Uuid};
-use crate::instance::NodeLife;
+use crate::history::HistoryEvent;
+use crate::ids::{Generation, NodeId, RunId, Timestamp, Uuid};
+use crate::instance::NodeGeneration;
 use crate::node::{NewNode, Node, NodeChange};
 use crate::state::State;
 use crate::{params, tags};
@@ -42,7 +42,7 @@ impl State {
                 mtime: at,
                 serial_no: 1,
                 tags: Default::default(),
-                life: Life(0),
+                generation: Generation(0),
                 boot: String::new(),
                 dead: false,
                 armed: false,
@@ -117,7 +117,7 @@ impl State {
     }
 
     pub(super) fn modify_node(&mut self, id: NodeId, change: &NodeChange, at: Timestamp) -> Result<Applied, Rejection> {
-        let is_master = self.office.is_some_and(|office| office.node == id);
+        let is_master = self.master_term.is_some_and(|master_term| master_term.node == id);
         let Some(node) = self.nodes.get(&id) else {
             return Err(unknown("Node", id));
         };
@@ -200,7 +200,7 @@ impl State {
         let Some(node) = self.nodes.get(&id) else {
             return Err(unknown("Node", id));
         };
-        if self.office.is_some_and(|office| office.node == id) {
+        if self.master_term.is_some_and(|master_term| master_term.node == id) {
             return Err(Rejection::Invalid("Node is the master node, failover to another node is required".into()));
         }
         if let Some(instance) =
@@ -232,7 +232,7 @@ impl State {
         &mut self,
         id: NodeId,
         boot: &str,
-        previous: Life,
+        previous: Generation,
         runs: &[RunId],
         at: Timestamp,
     ) -> Result<Applied, Rejection> {
@@ -240,25 +240,25 @@ impl State {
         let Some(node) = self.nodes.get_mut(&id) else {
             return Err(unknown("Node", id));
         };
-        if node.life != previous {
+        if node.generation != previous {
             return Err(Rejection::State(format!(
                 "node '{}' is in generation {}, not {previous}: it has already joined after a later boot",
-                node.name, node.life
+                node.name, node.generation
             )));
         }
         node.stopping = false;
         node.halted &= node.boot == boot;
-        if node.boot == boot && node.life != Life(0) && !node.dead {
+        if node.boot == boot && node.generation != Generation(0) && !node.dead {
             // A daemon restart keeps the generation.
-            return Ok(Applied::Life(node.life));
+            return Ok(Applied::Generation(node.generation));
         }
-        self.last_life += 1;
-        node.life = Life(self.last_life);
+        self.last_generation += 1;
+        node.generation = Generation(self.last_generation);
         node.boot = boot.to_owned();
         let had_left = std::mem::take(&mut node.left);
         let was_dead = std::mem::take(&mut node.dead) && !had_left;
         node.off = false;
-        let owner = NodeLife { node: id, life: node.life };
+        let owner = NodeGeneration { node: id, generation: node.generation };
         for instance in self.instances.values_mut() {
             let was_owner = instance.owner.is_some_and(|old| old.node == id);
             if was_owner && instance.run.is_some_and(|run| runs.contains(&run)) {
@@ -266,7 +266,7 @@ impl State {
                 Self::renew_mirrors(instance, n, owner);
             }
         }
-        self.record(at, Happening::NodeJoined { node: id, life: owner.life, was_dead });
-        Ok(Applied::Life(owner.life))
+        self.record(at, HistoryEvent::NodeJoined { node: id, generation: owner.generation, was_dead });
+        Ok(Applied::Generation(owner.generation))
     }
 }

@@ -2,9 +2,9 @@
 
 use super::{touch, unknown};
 use crate::command::{Applied, Rejection};
-use crate::history::Happening;
+use crate::history::HistoryEvent;
 use crate::ids::{NodeId, Timestamp};
-use crate::instance::NodeLife;
+use crate::instance::NodeGeneration;
 use crate::node::Node;
 use crate::state::State;
 
@@ -19,17 +19,17 @@ impl State {
         }
     }
 
-    fn live_mut(&mut self, at: NodeLife) -> Result<&mut Node, Rejection> {
+    fn live_mut(&mut self, at: NodeGeneration) -> Result<&mut Node, Rejection> {
         let is_live = self.live(at.node) == Some(at);
         let node = self.nodes.get_mut(&at.node).ok_or_else(|| unknown("Node", at.node))?;
         if is_live {
             Ok(node)
         } else {
-            Err(Rejection::State(format!("generation {} of node '{}' has ended", at.life, node.name)))
+            Err(Rejection::State(format!("generation {} of node '{}' has ended", at.generation, node.name)))
         }
     }
 
-    pub(super) fn node_stopping(&mut self, at: NodeLife) -> Result<Applied, Rejection> {
+    pub(super) fn node_stopping(&mut self, at: NodeGeneration) -> Result<Applied, Rejection> {
         self.live_mut(at)?.stopping = true;
         self.cancel_arrivals();
         Ok(Applied::Done)
@@ -37,14 +37,14 @@ impl State {
 
     /// Cancels the migrations to nodes that are shutting down, and their standby runs.
     fn cancel_arrivals(&mut self) {
-        let refuses = |to: NodeLife| self.nodes.get(&to.node).is_some_and(Node::is_shutting_down);
+        let refuses = |to: NodeGeneration| self.nodes.get(&to.node).is_some_and(Node::is_shutting_down);
         for instance in self.instances.values_mut() {
             instance.migration.take_if(|migration| refuses(migration.to));
             instance.standby.take_if(|standby| refuses(standby.to));
         }
     }
 
-    pub(super) fn node_left(&mut self, by: NodeLife, at: Timestamp) -> Result<Applied, Rejection> {
+    pub(super) fn node_left(&mut self, by: NodeGeneration, at: Timestamp) -> Result<Applied, Rejection> {
         let node = self.live_mut(by)?;
         if !node.stopping {
             // Without the announcement, it could have been assigned an instance after stopping its guests.
@@ -66,15 +66,16 @@ impl State {
         // An idle disk keeps its replica here in sync: its instance can start on this node when it is back.
         let n = self.incarnation.n;
         let nodes = self.nodes.iter().filter(|(_, node)| !node.dead);
-        let live: Vec<NodeLife> = nodes.map(|(id, node)| NodeLife { node: *id, life: node.life }).collect();
+        let live: Vec<NodeGeneration> =
+            nodes.map(|(id, node)| NodeGeneration { node: *id, generation: node.generation }).collect();
         for mirror in self.mirrors_mut().filter(|mirror| mirror.primary.is_some_and(|it| live.contains(&it))) {
             let Some((rid, _)) = mirror.replica_on(id) else { continue };
             if mirror.is_member(rid) && mirror.in_sync().len() > 1 {
-                mirror.leave(&[rid]);
-                mirror.touch(n);
+                mirror.remove_members(&[rid]);
+                mirror.bump_version(n);
             }
         }
-        self.record(at, Happening::NodeLeft { node: id });
+        self.record(at, HistoryEvent::NodeLeft { node: id });
     }
 
     pub(super) fn set_maintenance(&mut self, id: NodeId, on: bool, at: Timestamp) -> Result<Applied, Rejection> {
@@ -88,7 +89,7 @@ impl State {
         }
         if was_on != on {
             touch(&mut node.serial_no, &mut node.mtime, at);
-            self.record(at, Happening::Maintenance { node: id, on });
+            self.record(at, HistoryEvent::Maintenance { node: id, on });
         }
         Ok(Applied::Done)
     }
@@ -101,7 +102,7 @@ impl State {
             node.halted = on && node.vm_capable;
         }
         self.cancel_arrivals();
-        self.record(at, Happening::Halted { on });
+        self.record(at, HistoryEvent::Halted { on });
         Ok(Applied::Done)
     }
 }

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use crate::cluster::Cluster;
 use crate::command::{Applied, Command, Proposal, Rejection};
 use crate::disk::{Mirror, MirrorMode};
-use crate::ids::{DiskId, InstanceId, Life, NodeId, ReplicaId, RunId, Timestamp, Uuid};
+use crate::ids::{DiskId, Generation, InstanceId, NodeId, ReplicaId, RunId, Timestamp, Uuid};
 use crate::instance::{AdminState, Disk, DiskAccess, DiskTemplate, Instance, Provision};
 use crate::node::{NewNode, NodeChange};
 use crate::state::State;
@@ -87,7 +87,7 @@ pub fn add_node(node: NewNode) -> Vec<Command> {
 pub fn run(state: &mut State, commands: Vec<Command>) -> Result<Vec<Applied>, Rejection> {
     let proposal = Proposal {
         incarnation: state.incarnation,
-        office: Some(state.office.map_or(0, |office| office.term)),
+        master_term: Some(state.master_term.map_or(0, |master_term| master_term.term)),
         at: Timestamp(state.last_job + 1),
         commands,
     };
@@ -98,7 +98,7 @@ pub fn run(state: &mut State, commands: Vec<Command>) -> Result<Vec<Applied>, Re
 pub fn cluster_of(nodes: &str) -> State {
     let mut state = State::default();
     run(&mut state, vec![init(new_cluster(), new_node(1))]).unwrap();
-    run(&mut state, vec![Command::TakeOffice { node: NodeId(1), term: 1 }]).unwrap();
+    run(&mut state, vec![Command::BeginMasterTerm { node: NodeId(1), term: 1 }]).unwrap();
     for (index, kind) in nodes.chars().enumerate().skip(1) {
         let mut node = new_node(index as u8 + 1);
         node.master_capable = kind != 'w';
@@ -114,10 +114,10 @@ pub fn cluster_of(nodes: &str) -> State {
 }
 
 /// Joins a node and returns its generation.
-pub fn join(state: &mut State, node: u64, boot: &str, runs: Vec<RunId>) -> Life {
-    let previous = state.nodes[&NodeId(node)].life;
+pub fn join(state: &mut State, node: u64, boot: &str, runs: Vec<RunId>) -> Generation {
+    let previous = state.nodes[&NodeId(node)].generation;
     match run(state, vec![Command::JoinNode { node: NodeId(node), boot: boot.into(), previous, runs }]).unwrap()[..] {
-        [Applied::Life(life)] => life,
+        [Applied::Generation(generation)] => generation,
         ref other => panic!("{other:?}"),
     }
 }
@@ -127,8 +127,8 @@ pub fn join(state: &mut State, node: u64, boot: &str, runs: Vec<RunId>) -> Life 
 pub fn mirrored(nodes: &str, replicas: u64) -> State {
     let mut state = cluster_of(nodes);
     for node in 1..=nodes.len() as u64 {
-        let life = join(&mut state, node, &format!("boot{node}"), Vec::new());
-        run(&mut state, vec![Command::Arm { node: NodeId(node), life }]).unwrap();
+        let generation = join(&mut state, node, &format!("boot{node}"), Vec::new());
+        run(&mut state, vec![Command::Arm { node: NodeId(node), generation }]).unwrap();
     }
     let on = (1..=replicas).map(|node| (rid(node), NodeId(node), format!("boot{node}")));
     let disk = Disk {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{exists, unknown};
 use crate::command::{Applied, Rejection};
-use crate::history::Happening;
+use crate::history::HistoryEvent;
 use crate::ids::Timestamp;
 use crate::limits::{API_TOKENS, USERS};
 use crate::state::State;
@@ -21,11 +21,11 @@ impl State {
         change.check(user)?;
         let accounts = Arc::make_mut(&mut self.accounts);
         let is_named = |token: &ApiToken, name: &str| token.user == user && token.name == name;
-        let room = USERS.check(accounts.users.len() + 1);
+        let within_limit = USERS.check(accounts.users.len() + 1);
         match (change, accounts.users.get_mut(user)) {
             (UserChange::Add { .. }, Some(_)) => return Err(exists("User", user)),
             (UserChange::Add { role, password_hash }, None) => {
-                room.map_err(|limit| Rejection::State(format!("Another user {limit}; remove one first")))?;
+                within_limit.map_err(|limit| Rejection::State(format!("Another user {limit}; remove one first")))?;
                 let new = User { role: *role, password_hash: password_hash.clone(), ctime: at, mtime: at };
                 accounts.users.insert(user.to_owned(), new);
             }
@@ -47,8 +47,8 @@ impl State {
                         "User '{user}' already has the token '{name}'; revoke it first, or choose another name"
                     )));
                 }
-                let room = API_TOKENS.check(accounts.tokens.len() + 1);
-                room.map_err(|limit| Rejection::State(format!("Another token {limit}; revoke one first")))?;
+                let within_limit = API_TOKENS.check(accounts.tokens.len() + 1);
+                within_limit.map_err(|limit| Rejection::State(format!("Another token {limit}; revoke one first")))?;
                 let expires = lifetime_s.map(|seconds| Timestamp(at.0.saturating_add(seconds * 1_000_000)));
                 let token = ApiToken { user: user.into(), name: name.clone(), max_role: *max_role, ctime: at, expires };
                 accounts.tokens.insert(sha256.clone(), token);
@@ -60,7 +60,7 @@ impl State {
                 accounts.tokens.retain(|_, token| !is_named(token, name));
             }
         }
-        self.record(at, Happening::UserChanged { user: user.into(), change: change.to_string(), by: by.into() });
+        self.record(at, HistoryEvent::UserChanged { user: user.into(), change: change.to_string(), by: by.into() });
         Ok(Applied::Done)
     }
 }

@@ -11,9 +11,9 @@ use crate::state::State;
 
 /// The definitions found so far. Unknown names are left to `apply`, which rejects them in every build.
 #[derive(Default)]
-struct Named(Vec<&'static ParamDef>);
+struct ParamCollector(Vec<&'static ParamDef>);
 
-impl Named {
+impl ParamCollector {
     fn add<V>(&mut self, table: &'static [ParamDef], params: &BTreeMap<String, V>) {
         self.0.extend(table.iter().filter(|def| params.contains_key(def.name)));
     }
@@ -30,7 +30,7 @@ impl Named {
         all.iter().for_each(|(template, params)| self.add(disk(*template), params));
     }
 
-    fn systems(&mut self, all: &BTreeMap<String, OsSettings>) {
+    fn os_settings(&mut self, all: &BTreeMap<String, OsSettings>) {
         all.values().for_each(|settings| self.hypervisors(&settings.hvparams));
     }
 
@@ -42,7 +42,7 @@ impl Named {
 impl Command {
     /// Returns the definitions of the parameters that the command sets or resets.
     pub(crate) fn parameters(&self, state: &State) -> Vec<&'static ParamDef> {
-        let mut named = Named::default();
+        let mut named = ParamCollector::default();
         match self {
             Command::ModifyCluster(change) => {
                 named.hypervisors(&change.hvparams);
@@ -50,7 +50,7 @@ impl Command {
                 named.add(NIC, &change.nicparams);
                 named.add(NODE, &change.ndparams);
                 named.disks(&change.diskparams);
-                named.systems(&change.os);
+                named.os_settings(&change.os);
             }
             Command::ModifyNode { change, .. } => named.add(NODE, &change.ndparams),
             Command::AddGroup { group, .. } => {

@@ -2,7 +2,7 @@
 
 use bytes::BufMut;
 
-use super::{MAX_NAME, Misbehaviour, be16, be32, be64};
+use super::{MAX_NAME, ProtocolViolation, be16, be32, be64};
 
 /// Maximum option length in bytes: enough for the longest name and a few queries.
 pub const MAX_OPTION: u32 = 16 << 10;
@@ -61,31 +61,31 @@ pub fn greeting() -> [u8; 18] {
 }
 
 /// Parses the client's flags. Returns whether it omits the padding after `EXPORT_NAME`.
-pub fn client_flags(raw: [u8; 4]) -> Result<bool, Misbehaviour> {
+pub fn client_flags(raw: [u8; 4]) -> Result<bool, ProtocolViolation> {
     let flags = u32::from_be_bytes(raw);
     if flags & CLIENT_FIXED_NEWSTYLE == 0 || flags & !(CLIENT_FIXED_NEWSTYLE | CLIENT_NO_ZEROES) != 0 {
-        return Err(Misbehaviour::Flags(flags));
+        return Err(ProtocolViolation::Flags(flags));
     }
     Ok(flags & CLIENT_NO_ZEROES != 0)
 }
 
 /// The header of an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OptionHead {
+pub struct OptionHeader {
     pub code: u32,
     pub len: u32,
 }
 
-impl OptionHead {
+impl OptionHeader {
     pub const LEN: usize = 16;
 
-    pub fn parse(raw: &[u8; Self::LEN]) -> Result<Self, Misbehaviour> {
+    pub fn parse(raw: &[u8; Self::LEN]) -> Result<Self, ProtocolViolation> {
         let (magic, code, len) = (be64(&raw[..8]), be32(&raw[8..12]), be32(&raw[12..]));
         if magic != OPTION_MAGIC {
-            return Err(Misbehaviour::OptionMagic(magic));
+            return Err(ProtocolViolation::OptionMagic(magic));
         }
         if len > MAX_OPTION {
-            return Err(Misbehaviour::LongOption { code, len });
+            return Err(ProtocolViolation::LongOption { code, len });
         }
         Ok(Self { code, len })
     }

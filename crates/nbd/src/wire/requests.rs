@@ -3,7 +3,7 @@
 use bytes::BufMut;
 
 use super::options::ALLOCATION_ID;
-use super::{MAX_PAYLOAD, Misbehaviour, be16, be32, be64};
+use super::{MAX_PAYLOAD, ProtocolViolation, be16, be32, be64};
 use crate::device::{Extent, IoRefusal};
 
 /// Maximum number of extents in a reply. The client requests the rest separately.
@@ -71,16 +71,16 @@ pub struct Request {
 impl Request {
     pub const LEN: usize = 28;
 
-    pub fn parse(raw: &[u8; Self::LEN]) -> Result<Self, Misbehaviour> {
+    pub fn parse(raw: &[u8; Self::LEN]) -> Result<Self, ProtocolViolation> {
         let magic = be32(&raw[..4]);
         if magic != REQUEST_MAGIC {
-            return Err(Misbehaviour::RequestMagic(magic));
+            return Err(ProtocolViolation::RequestMagic(magic));
         }
         let (flags, kind, len) = (be16(&raw[4..6]), be16(&raw[6..8]), be32(&raw[24..]));
         const WRITE: u16 = 1;
         let payload = if kind == WRITE { len } else { 0 };
         if payload > MAX_PAYLOAD {
-            return Err(Misbehaviour::LongWrite(len));
+            return Err(ProtocolViolation::LongWrite(len));
         }
         let has = |flag: u16| flags & flag != 0;
         let fua = has(COMMAND_FUA);
@@ -144,18 +144,18 @@ pub const ENOTSUP: u32 = 95;
 const ESHUTDOWN: u32 = 108;
 
 /// Returns the NBD error code and message for a device error.
-pub fn refusal_of_device(refusal: IoRefusal) -> (u32, &'static str) {
+pub fn device_error(refusal: IoRefusal) -> (u32, &'static str) {
     match refusal {
         IoRefusal::ReadOnly => (EPERM, "the disk is read-only"),
         IoRefusal::Range => (EINVAL, "the range is outside the disk or unaligned"),
         IoRefusal::NoSpace => (ENOSPC, "there is no space left for the disk's data"),
-        IoRefusal::Medium => (EIO, "the backing device failed and there is no other replica"),
+        IoRefusal::BackingFailed => (EIO, "the backing device failed and there is no other replica"),
         IoRefusal::Closing => (ESHUTDOWN, "the disk is being closed"),
     }
 }
 
 /// Returns the message for an error that the server itself detected.
-pub fn sentence(number: u32) -> &'static str {
+pub fn error_message(number: u32) -> &'static str {
     match number {
         EPERM => "the export is read-only",
         ENOSPC => "the range ends beyond the disk",
@@ -166,24 +166,24 @@ pub fn sentence(number: u32) -> &'static str {
 
 /// Converts a device's map into the reply for a request of `len` bytes: merges adjacent extents of one kind, clips to
 /// `len`, and returns between 1 and `max_extents` extents.
-pub fn told(map: &[Extent], len: u32, most: usize) -> Vec<Extent> {
-    let mut told: Vec<Extent> = Vec::new();
+pub fn reply_extents(map: &[Extent], len: u32, max_extents: usize) -> Vec<Extent> {
+    let mut extents: Vec<Extent> = Vec::new();
     let mut left = u64::from(len);
     for extent in map {
         let len = extent.len.min(left);
-        let full = told.len() == most;
-        match told.last_mut() {
+        let full = extents.len() == max_extents;
+        match extents.last_mut() {
             Some(last) if last.hole == extent.hole => last.len += len,
             _ if len == 0 => {}
             _ if full => break,
-            _ => told.push(Extent { len, ..*extent }),
+            _ => extents.push(Extent { len, ..*extent }),
         }
         left -= len;
     }
-    if told.is_empty() {
-        told.push(Extent { len: u64::from(len), hole: false });
+    if extents.is_empty() {
+        extents.push(Extent { len: u64::from(len), hole: false });
     }
-    told
+    extents
 }
 
 /// The negotiated reply format.
@@ -214,14 +214,14 @@ impl ReplyForm {
     }
 
     /// Appends an error reply, with the message if the format allows one.
-    pub fn error(self, out: &mut Vec<u8>, cookie: u64, number: u32, sentence: &str) {
+    pub fn error(self, out: &mut Vec<u8>, cookie: u64, number: u32, message: &str) {
         match self {
             ReplyForm::Simple => simple(out, cookie, number),
             ReplyForm::Structured => {
-                chunk(out, CHUNK_ERROR, cookie, 6 + sentence.len() as u32);
+                chunk(out, CHUNK_ERROR, cookie, 6 + message.len() as u32);
                 out.put_u32(number);
-                out.put_u16(sentence.len() as u16);
-                out.put_slice(sentence.as_bytes());
+                out.put_u16(message.len() as u16);
+                out.put_slice(message.as_bytes());
             }
         }
     }

@@ -23,14 +23,14 @@ proptest! {
     /// No input makes a parser panic or exceed its length limits.
     #[test]
     fn any_bytes_are_parsed(
-        head: [u8; OptionHead::LEN],
+        head: [u8; OptionHeader::LEN],
         flags: [u8; 4],
         raw: [u8; Request::LEN],
         code in 0u32..12,
         data in proptest::collection::vec(any::<u8>(), 0..64),
     ) {
         let _ = client_flags(flags);
-        if let Ok(head) = OptionHead::parse(&head) {
+        if let Ok(head) = OptionHeader::parse(&head) {
             prop_assert!(head.len <= MAX_OPTION);
         }
         let _ = ClientOption::parse(code, &data);
@@ -43,18 +43,18 @@ proptest! {
     #[test]
     fn option_heads_are_bounded(magic: u64, code: u32, len: u32, right: bool) {
         let magic = if right { OPTION_MAGIC } else { magic };
-        let mut raw = [0; OptionHead::LEN];
+        let mut raw = [0; OptionHeader::LEN];
         raw[..8].copy_from_slice(&magic.to_be_bytes());
         raw[8..12].copy_from_slice(&code.to_be_bytes());
         raw[12..].copy_from_slice(&len.to_be_bytes());
         let expected = if magic != OPTION_MAGIC {
-            Err(Misbehaviour::OptionMagic(magic))
+            Err(ProtocolViolation::OptionMagic(magic))
         } else if len > MAX_OPTION {
-            Err(Misbehaviour::LongOption { code, len })
+            Err(ProtocolViolation::LongOption { code, len })
         } else {
-            Ok(OptionHead { code, len })
+            Ok(OptionHeader { code, len })
         };
-        prop_assert_eq!(OptionHead::parse(&raw), expected);
+        prop_assert_eq!(OptionHeader::parse(&raw), expected);
     }
 
     /// An info request parses if and only if its lengths are exact.
@@ -105,29 +105,29 @@ proptest! {
 
     /// The reply agrees with the device's map, stays within the request, and covers at least one block.
     #[test]
-    fn what_is_told_of_a_map_is_true_and_fits(
+    fn a_block_status_reply_matches_the_map_and_fits(
         map in proptest::collection::vec((0u64..5, any::<bool>()), 0..20),
         blocks in 1u32..40,
         most in 1usize..6,
     ) {
         let map: Vec<_> = map.into_iter().map(|(len, hole)| Extent { len: len * 512, hole }).collect();
-        let told = told(&map, blocks * 512, most);
+        let reply = reply_extents(&map, blocks * 512, most);
         let blocks_of = |map: &[Extent]| -> Vec<bool> {
             map.iter().flat_map(|extent| vec![extent.hole; extent.len as usize / 512]).collect()
         };
-        let (mut known, found) = (blocks_of(&map), blocks_of(&told));
+        let (mut known, found) = (blocks_of(&map), blocks_of(&reply));
         if known.is_empty() {
             known = vec![false; blocks as usize];
         }
-        prop_assert!((1..=most).contains(&told.len()) && told.iter().all(|extent| extent.len > 0));
-        prop_assert!(told.windows(2).all(|pair| pair[0].hole != pair[1].hole));
-        prop_assert!(found.len() <= blocks as usize && known.starts_with(&found), "{map:?} was reported as {told:?}");
-        prop_assert!(told.len() == most || found.len() == known.len().min(blocks as usize), "{told:?} ends too early");
+        prop_assert!((1..=most).contains(&reply.len()) && reply.iter().all(|extent| extent.len > 0));
+        prop_assert!(reply.windows(2).all(|pair| pair[0].hole != pair[1].hole));
+        prop_assert!(found.len() <= blocks as usize && known.starts_with(&found), "{map:?} was reported as {reply:?}");
+        prop_assert!(reply.len() == most || found.len() == known.len().min(blocks as usize), "{reply:?} ends too early");
     }
 
     /// A request that passes validation is within the disk, aligned, and respects read-only exports.
     #[test]
-    fn what_passes_the_check_can_be_asked_for(
+    fn validated_requests_are_safe_for_the_device(
         flags in 0u16..64,
         kind in 0u16..9,
         offset in prop_oneof![0u64..9000, any::<u64>()],

@@ -3,13 +3,13 @@
 use nbd::{BindError, ExportError, ExportOptions, ExportTable, Server, SocketOptions};
 
 use crate::common::{MemoryDisk, outcome, run};
-use crate::lab::{Lab, MIB, Rough, clients, options};
+use crate::lab::{Lab, MIB, RawClient, clients, options};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drained_export_answers_what_it_took_and_refuses_who_comes() {
+async fn a_draining_export_answers_pending_requests_and_refuses_new_clients() {
     let lab = Lab::new(MIB);
     lab.disk.hold(true);
-    let mut client = Rough::transmitting(&lab, "disk0").await;
+    let mut client = RawClient::transmitting(&lab, "disk0").await;
     client.request(0, 1, 77, 0, &[9; 4096]).await;
     lab.disk.until_waiting(1).await;
     let removed = lab.exports().remove("disk0").unwrap();
@@ -32,7 +32,7 @@ async fn a_drained_export_answers_what_it_took_and_refuses_who_comes() {
 async fn an_export_that_ends_at_once_leaves_no_request_at_the_device() {
     let lab = Lab::new(MIB);
     lab.disk.hold(true);
-    let mut client = Rough::transmitting(&lab, "disk0").await;
+    let mut client = RawClient::transmitting(&lab, "disk0").await;
     for cookie in 0..20 {
         client.request(0, 1, cookie, cookie * 4096, &[9; 4096]).await;
     }
@@ -45,19 +45,19 @@ async fn an_export_that_ends_at_once_leaves_no_request_at_the_device() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_repeated_request_never_meets_its_older_self() {
+async fn a_reconnecting_client_waits_for_its_old_requests() {
     let lab = Lab::new(MIB);
     lab.disk.hold(true);
-    let mut gone = Rough::transmitting(&lab, "disk0").await;
+    let mut gone = RawClient::transmitting(&lab, "disk0").await;
     lab.until_clients("disk0", clients(1, 0)).await;
     gone.request(0, 1, 1, 0, &[1; 512]).await;
     lab.disk.until_waiting(1).await;
     drop(gone);
     lab.until_clients("disk0", clients(0, 1)).await;
-    let mut again = Rough::greeted(&lab).await;
+    let mut again = RawClient::greeted(&lab).await;
     again.go("disk0").await;
     // The other export is not affected.
-    Rough::transmitting(&lab, "looked-at").await;
+    RawClient::transmitting(&lab, "looked-at").await;
     assert_eq!(lab.exports().clients("disk0"), Some(clients(0, 1)));
     lab.disk.hold(false);
     again.go_replies().await;

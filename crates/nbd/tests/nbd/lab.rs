@@ -78,11 +78,11 @@ pub fn request_head(flags: u16, kind: u16, cookie: u64, offset: u64, len: u32) -
 }
 
 /// A client that sends exactly the given bytes, valid or not.
-pub struct Rough {
+pub struct RawClient {
     pub stream: UnixStream,
 }
 
-impl Rough {
+impl RawClient {
     /// Connects and reads the greeting.
     pub async fn connected(lab: &Lab) -> Self {
         let stream = UnixStream::connect(lab.server.path()).await.unwrap();

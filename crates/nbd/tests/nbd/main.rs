@@ -5,7 +5,7 @@
 mod common;
 mod exports;
 mod lab;
+mod misbehaving;
 mod peers;
 mod programs;
 mod protocol;
-mod rude;

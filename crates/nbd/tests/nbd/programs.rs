@@ -12,7 +12,7 @@ use crate::lab::{Lab, MIB, options};
 #[tokio::test(flavor = "multi_thread")]
 async fn nbdinfo_sees_what_the_exports_offer() {
     let lab = Lab::new(4 * MIB);
-    let told = run("nbdinfo", &["--json", &lab.uri("disk0")]).await;
+    let output = run("nbdinfo", &["--json", &lab.uri("disk0")]).await;
     for word in [
         r#""protocol": "newstyle-fixed""#,
         r#""structured": true"#,
@@ -31,17 +31,17 @@ async fn nbdinfo_sees_what_the_exports_offer() {
         r#""block_size_preferred": 4096"#,
         r#""block_size_maximum": 33554432"#,
     ] {
-        assert!(told.contains(word), "no {word} in {told}");
+        assert!(output.contains(word), "no {word} in {output}");
     }
     lab.disk.multi_conn.store(false, Ordering::SeqCst);
-    let told = run("nbdinfo", &["--json", &lab.uri("looked-at")]).await;
+    let output = run("nbdinfo", &["--json", &lab.uri("looked-at")]).await;
     for word in
         [r#""can_multi_conn": false"#, r#""is_read_only": true"#, r#""can_trim": false"#, r#""can_zero": false"#]
     {
-        assert!(told.contains(word), "no {word} in {told}");
+        assert!(output.contains(word), "no {word} in {output}");
     }
-    let told = run("nbdinfo", &["--list", &lab.uri("")]).await;
-    assert!(told.contains("disk0") && told.contains("looked-at"), "{told}");
+    let output = run("nbdinfo", &["--list", &lab.uri("")]).await;
+    assert!(output.contains("disk0") && output.contains("looked-at"), "{output}");
     assert!(!outcome("nbdinfo", &[&lab.uri("nobody")]).await.status.success());
     assert_eq!(lab.exports().clients("nobody"), None);
 }
@@ -58,8 +58,8 @@ async fn an_image_copied_in_comes_out_the_same() {
     assert!(lab.disk.flushes.load(Ordering::SeqCst) > 0);
     run("nbdcopy", &[&lab.uri("looked-at"), &back]).await;
     assert!(std::fs::read(&back).unwrap() == image, "what came back differs");
-    let told = run("qemu-img", &["compare", "-f", "raw", "-F", "raw", &original, &lab.uri("disk0")]).await;
-    assert!(told.contains("identical"), "{told}");
+    let output = run("qemu-img", &["compare", "-f", "raw", "-F", "raw", &original, &lab.uri("disk0")]).await;
+    assert!(output.contains("identical"), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -75,15 +75,15 @@ async fn qemu_io_writes_reads_flushes_and_discards() {
         arguments.push(uri.clone());
         async move { run("qemu-io", &arguments.iter().map(String::as_str).collect::<Vec<_>>()).await }
     };
-    let told = io(&["write -P 0x5a 1M 2M", "flush", "read -P 0x5a 1M 2M", "write -f -P 0x11 512 512"]).await;
-    assert!(!told.contains("verification failed"), "{told}");
+    let output = io(&["write -P 0x5a 1M 2M", "flush", "read -P 0x5a 1M 2M", "write -f -P 0x11 512 512"]).await;
+    assert!(!output.contains("verification failed"), "{output}");
     assert_eq!(lab.disk.fua.load(Ordering::SeqCst), 1);
-    let told =
+    let output =
         io(&["write -z 1M 1M", "read -P 0 1M 1M", "read -P 0x5a 2M 1M", "discard 2M 1M", "read -P 0 2M 1M"]).await;
-    assert!(!told.contains("verification failed") && !told.contains("failed"), "{told}");
+    assert!(!output.contains("verification failed") && !output.contains("failed"), "{output}");
     assert_eq!((lab.disk.zeroes.load(Ordering::SeqCst), lab.disk.trims.load(Ordering::SeqCst)), (1, 1));
-    let told = io(&["aio_write -P 1 0 64k", "aio_write -P 2 64k 64k", "aio_write -P 3 128k 64k", "aio_flush"]).await;
-    assert!(!told.contains("failed"), "{told}");
+    let output = io(&["aio_write -P 1 0 64k", "aio_write -P 2 64k 64k", "aio_write -P 3 128k 64k", "aio_flush"]).await;
+    assert!(!output.contains("failed"), "{output}");
     let content = lab.disk.snapshot();
     assert!(content[..65536].iter().all(|byte| *byte == 1) && content[131072..196608].iter().all(|byte| *byte == 3));
 }
@@ -94,9 +94,9 @@ async fn random_requests_leave_what_they_would_leave_on_a_plain_file() {
     let lab = Lab::new(4 * MIB);
     let plain = lab.file("plain");
     std::fs::write(&plain, vec![0; 4 * MIB]).unwrap();
-    let dice = noise(4 * 120, 42);
+    let rng = noise(4 * 120, 42);
     let mut commands = Vec::new();
-    for roll in dice.chunks(4) {
+    for roll in rng.chunks(4) {
         let offset = (usize::from(roll[1]) * 31 % 8000) * 512;
         let len = (1 + usize::from(roll[2]) % 192) * 512;
         let len = len.min(4 * MIB - offset);
@@ -112,12 +112,12 @@ async fn random_requests_leave_what_they_would_leave_on_a_plain_file() {
         let mut arguments = vec!["-f", "raw", "-d", "unmap"];
         commands.iter().for_each(|command| arguments.extend(["-c", command]));
         arguments.push(&target);
-        let told = run("qemu-io", &arguments).await;
-        assert!(!told.contains("failed"), "{told}");
+        let output = run("qemu-io", &arguments).await;
+        assert!(!output.contains("failed"), "{output}");
     }
     assert!(lab.disk.snapshot() == std::fs::read(&plain).unwrap(), "the two differ after {commands:#?}");
-    let told = run("qemu-img", &["compare", "-f", "raw", "-F", "raw", &plain, &lab.uri("looked-at")]).await;
-    assert!(told.contains("identical"), "{told}");
+    let output = run("qemu-img", &["compare", "-f", "raw", "-F", "raw", &plain, &lab.uri("looked-at")]).await;
+    assert!(output.contains("identical"), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -125,7 +125,7 @@ async fn a_refusal_reaches_the_client_as_its_error_and_the_client_stays() {
     let lab = Lab::new(MIB);
     for (refusal, words) in [
         (IoRefusal::NoSpace, "No space left on device"),
-        (IoRefusal::Medium, "Input/output error"),
+        (IoRefusal::BackingFailed, "Input/output error"),
         (IoRefusal::ReadOnly, "Operation not permitted"),
     ] {
         *lab.disk.refusal.lock().unwrap() = Some(refusal);
@@ -137,7 +137,7 @@ async fn a_refusal_reaches_the_client_as_its_error_and_the_client_stays() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restarted_server_gets_again_what_was_not_answered() {
+async fn unanswered_requests_are_repeated_after_a_server_restart() {
     let mut lab = Lab::new(4 * MIB);
     let uri = format!(
         "driver=raw,file.driver=nbd,file.server.type=unix,file.server.path={},file.export=disk0,file.reconnect-delay=60",
@@ -165,8 +165,8 @@ async fn a_restarted_server_gets_again_what_was_not_answered() {
         lab.disk.until_waiting(1).await;
     }
     lab.disk.hold(false);
-    let told = client.await.unwrap();
-    assert!(!told.contains("failed"), "{told}");
+    let output = client.await.unwrap();
+    assert!(!output.contains("failed"), "{output}");
     let content = lab.disk.snapshot();
     assert!(content[..MIB].iter().all(|b| *b == 7) && content[MIB..2 * MIB].iter().all(|b| *b == 8));
 }
@@ -183,8 +183,8 @@ fn sparse() -> Lab {
 #[tokio::test(flavor = "multi_thread")]
 async fn programs_find_the_holes_of_a_disk() {
     let lab = sparse();
-    let told = run("nbdinfo", &["--map", &lab.uri("disk0")]).await;
-    let map: Vec<Vec<&str>> = told.lines().map(|line| line.split_whitespace().collect()).collect();
+    let output = run("nbdinfo", &["--map", &lab.uri("disk0")]).await;
+    let map: Vec<Vec<&str>> = output.lines().map(|line| line.split_whitespace().collect()).collect();
     let (hole, data) = (["3", "hole,zero"], ["0", "data"]);
     let row = |offset: &'static str, len: &'static str, what: [&'static str; 2]| vec![offset, len, what[0], what[1]];
     let wanted = [
@@ -194,12 +194,12 @@ async fn programs_find_the_holes_of_a_disk() {
         row("5242880", "1048576", data),
         row("6291456", "10485760", hole),
     ];
-    assert_eq!(map, wanted, "{told}");
-    let told = run("qemu-img", &["map", "--output=json", "-f", "raw", &lab.uri("disk0")]).await;
+    assert_eq!(map, wanted, "{output}");
+    let output = run("qemu-img", &["map", "--output=json", "-f", "raw", &lab.uri("disk0")]).await;
     for (start, len, data) in [(0, MIB, false), (MIB, MIB, true), (5 * MIB, MIB, true), (6 * MIB, 10 * MIB, false)] {
         let state = format!(r#""present": true, "zero": {}, "data": {data}"#, !data);
         let extent = format!(r#""start": {start}, "length": {len}, "depth": 0, {state}"#);
-        assert!(told.contains(&extent), "no {extent} in {told}");
+        assert!(output.contains(&extent), "no {extent} in {output}");
     }
 }
 
@@ -225,9 +225,9 @@ async fn copies_keep_the_holes() {
         assert!(to.disk.snapshot() == from.disk.snapshot(), "{program}: the disk differs");
         assert_eq!(from.disk.read.load(Ordering::SeqCst), 4 * MIB, "{program} has read holes");
         assert!(stored(&file) < 3 * MIB as u64, "{program} has written holes");
-        let told = run("qemu-img", &["compare", "-f", "raw", "-F", "raw", &source, &target]).await;
-        assert!(told.contains("identical"), "{told}");
-        let told = run("nbdinfo", &["--map", "--totals", &target]).await;
-        assert!(told.contains("14680064  87.5%") && told.contains("hole,zero"), "{program}: {told}");
+        let output = run("qemu-img", &["compare", "-f", "raw", "-F", "raw", &source, &target]).await;
+        assert!(output.contains("identical"), "{output}");
+        let output = run("nbdinfo", &["--map", "--totals", &target]).await;
+        assert!(output.contains("14680064  87.5%") && output.contains("hole,zero"), "{program}: {output}");
     }
 }

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use nbd::device::IoRefusal;
 
-use crate::lab::{ACK, Lab, MIB, Rough, contexts};
+use crate::lab::{ACK, Lab, MIB, RawClient, contexts};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn options_that_are_unknown_or_invalid_are_refused_one_by_one() {
@@ -12,7 +12,7 @@ async fn options_that_are_unknown_or_invalid_are_refused_one_by_one() {
     const INVALID: u32 = (1 << 31) | 3;
     const UNKNOWN: u32 = (1 << 31) | 6;
     let lab = Lab::new(MIB);
-    let mut client = Rough::greeted(&lab).await;
+    let mut client = RawClient::greeted(&lab).await;
     for (option, data, reply) in [
         (5, &b""[..], UNSUP), // STARTTLS
         (11, b"", UNSUP),     // EXTENDED_HEADERS
@@ -46,11 +46,11 @@ async fn options_that_are_unknown_or_invalid_are_refused_one_by_one() {
 async fn the_old_way_to_name_an_export_works_with_and_without_padding() {
     let lab = Lab::new(MIB);
     for (flags, padding) in [(1u32, 124), (3, 0)] {
-        let mut client = Rough::connected(&lab).await;
+        let mut client = RawClient::connected(&lab).await;
         client.send(&flags.to_be_bytes()).await;
         client.option(1, b"disk0").await;
-        let told = client.receive(10 + padding).await;
-        assert_eq!(told[..8], (MIB as u64).to_be_bytes());
+        let reply = client.receive(10 + padding).await;
+        assert_eq!(reply[..8], (MIB as u64).to_be_bytes());
         client.head(0, 3, 4, 0, 0).await;
         assert_eq!(client.simple_reply().await, (0, 4));
         client.head(0, 2, 5, 0, 0).await;
@@ -65,7 +65,7 @@ async fn wrong_requests_are_refused_and_the_client_stays() {
     const ENOSPC: u32 = 28;
     const ENOTSUP: u32 = 95;
     let lab = Lab::new(MIB);
-    let mut client = Rough::transmitting(&lab, "disk0").await;
+    let mut client = RawClient::transmitting(&lab, "disk0").await;
     let end = MIB as u64;
     for (number, (flags, kind, offset, len, error)) in [
         (0, 0, end, 512, EINVAL),
@@ -96,7 +96,7 @@ async fn wrong_requests_are_refused_and_the_client_stays() {
         }
         assert_eq!(client.simple_reply().await, (error, number as u64), "command {kind} at {offset} of {len}");
     }
-    let mut reader = Rough::transmitting(&lab, "looked-at").await;
+    let mut reader = RawClient::transmitting(&lab, "looked-at").await;
     for (kind, payload) in [(1, &[1; 512][..]), (4, &[]), (6, &[])] {
         reader.head(0, kind, 5, 0, 512).await;
         reader.send(payload).await;
@@ -110,7 +110,7 @@ async fn wrong_requests_are_refused_and_the_client_stays() {
 async fn structured_replies_carry_data_offsets_and_reasons() {
     let lab = Lab::new(MIB);
     lab.disk.content.lock().unwrap()[4096..8192].fill(6);
-    let mut client = Rough::greeted(&lab).await;
+    let mut client = RawClient::greeted(&lab).await;
     client.option(8, b"").await;
     assert_eq!(client.option_reply().await.1, ACK);
     client.go("disk0").await;
@@ -127,7 +127,7 @@ async fn structured_replies_carry_data_offsets_and_reasons() {
     client.head(0, 0, 4, 7680, 1024).await;
     let (kind, _, data) = client.chunk().await;
     assert_eq!((kind, &data[8..]), (1, &[[6; 512], [0; 512]].concat()[..]));
-    *lab.disk.refusal.lock().unwrap() = Some(IoRefusal::Medium);
+    *lab.disk.refusal.lock().unwrap() = Some(IoRefusal::BackingFailed);
     client.head(0, 0, 3, 0, 512).await;
     let (kind, cookie, data) = client.chunk().await;
     assert_eq!((kind, cookie, &data[..4]), ((1 << 15) | 1, 3, &5u32.to_be_bytes()[..]));
@@ -139,7 +139,7 @@ async fn structured_replies_carry_data_offsets_and_reasons() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_metadata_context_is_found_by_its_name_and_by_its_namespace() {
     let lab = Lab::new(MIB);
-    let mut client = Rough::greeted(&lab).await;
+    let mut client = RawClient::greeted(&lab).await;
     client.option(8, b"").await;
     assert_eq!(client.option_reply().await.1, ACK);
     const LIST: u32 = 9;
@@ -169,7 +169,7 @@ async fn the_metadata_context_is_found_by_its_name_and_by_its_namespace() {
 #[tokio::test(flavor = "multi_thread")]
 async fn contexts_of_one_export_are_not_those_of_another() {
     let lab = Lab::new(MIB);
-    let mut client = Rough::greeted(&lab).await;
+    let mut client = RawClient::greeted(&lab).await;
     client.option(8, b"").await;
     client.option_reply().await;
     client.option(10, &contexts("looked-at", &["base:allocation"])).await;
@@ -186,7 +186,7 @@ async fn a_map_tells_holes_from_data_within_what_was_asked() {
     const REQ_ONE: u16 = 1 << 3;
     const NO_HOLE: u16 = 1 << 1;
     let lab = Lab::new(MIB);
-    let mut client = Rough::mapping(&lab).await;
+    let mut client = RawClient::mapping(&lab).await;
     client.request(0, 1, 1, 8192, &[1; 8192]).await;
     client.chunk().await;
     client.head(0, 7, 2, 0, MIB as u32).await;
@@ -210,7 +210,7 @@ async fn a_map_tells_holes_from_data_within_what_was_asked() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_map_comes_in_parts() {
     let lab = Lab::new(16 * MIB);
-    let mut client = Rough::mapping(&lab).await;
+    let mut client = RawClient::mapping(&lab).await;
     for offset in (0..16 * MIB as u64).step_by(8192) {
         client.request(0, 1, offset, offset, &[1; 4096]).await;
         client.chunk().await;
@@ -231,7 +231,7 @@ async fn zeroes_that_have_to_be_fast_and_cache_requests_are_answered() {
     let lab = Lab::new(MIB);
     lab.disk.content.lock().unwrap().fill(1);
     lab.disk.fast.store(true, Ordering::SeqCst);
-    let mut client = Rough::transmitting(&lab, "disk0").await;
+    let mut client = RawClient::transmitting(&lab, "disk0").await;
     client.head(FAST_ZERO, 6, 1, 0, MIB as u32).await;
     assert_eq!(client.simple_reply().await, (0, 1));
     assert_eq!(lab.disk.snapshot(), vec![0; MIB]);

@@ -26,7 +26,7 @@ where
 }
 
 #[test]
-fn a_namespace_is_empty_and_not_the_machines() {
+fn a_new_namespace_is_empty_and_separate_from_the_host() {
     let ours = namespace();
     let names = ours.configure(|net| async move { link::names(&net).await }).unwrap();
     assert_eq!(names, ["lo"]);
@@ -76,7 +76,7 @@ fn errors_name_the_interface_and_the_address() {
 }
 
 #[test]
-fn address_comes_and_goes_and_both_can_be_repeated() {
+fn adding_and_removing_an_address_are_idempotent() {
     in_namespace(|net| async move {
         bridge::create(&net, "br0", None).await?;
         let own = Ipv4Addr::new(10, 0, 0, 5);
@@ -132,7 +132,7 @@ fn tap_is_ready_for_qemu_and_outlives_its_descriptor() {
 }
 
 #[test]
-fn what_is_not_ours_is_not_listed_as_ours() {
+fn other_interfaces_with_the_prefix_are_not_listed_as_taps() {
     in_namespace(|net| async move {
         bridge::create(&net, "gntbr", None).await?;
         let other = NetNs::create()?;
@@ -143,7 +143,7 @@ fn what_is_not_ours_is_not_listed_as_ours() {
 }
 
 #[test]
-fn a_cable_connects_two_namespaces_and_a_failed_one_leaves_nothing() {
+fn a_veth_pair_connects_two_namespaces_and_a_failed_one_leaves_nothing() {
     let (a, b) = (namespace(), namespace());
     a.configure(|net| {
         let b = &b;

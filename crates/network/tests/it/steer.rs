@@ -16,21 +16,21 @@ const CLIENT: [u8; 6] = [0xaa, 0, 0, 0, 0, 1];
 const NEIGHBOUR: [u8; 6] = [0xaa, 0, 0, 0, 0, 2];
 const ALL: [u8; 6] = [0xff; 6];
 /// The IEEE experimental EtherType, which nothing else sends.
-const TYPE: [u8; 2] = [0x88, 0xb5];
+const ETHER_TYPE: [u8; 2] = [0x88, 0xb5];
 /// The length of the virtio-net header before each frame on a tap.
-const HEADER: usize = 10;
+const VNET_HEADER_LEN: usize = 10;
 /// The number of frames sent while nobody reads.
-const MANY: u16 = 1000;
+const BACKLOG: u16 = 1000;
 /// A timeout that only a lost frame can reach, in milliseconds.
-const NEVER: u16 = 10_000;
+const RECEIVE_TIMEOUT_MS: u16 = 10_000;
 
 /// A tap through which the test sends and receives frames.
 struct Guest(File);
 
 impl Guest {
     fn send(&mut self, to: [u8; 6], from: [u8; 6], number: u16) {
-        let mut frame = vec![0; HEADER];
-        frame.extend([&to[..], &from[..], &TYPE[..], &number.to_be_bytes()[..], &[0; 60][..]].concat());
+        let mut frame = vec![0; VNET_HEADER_LEN];
+        frame.extend([&to[..], &from[..], &ETHER_TYPE[..], &number.to_be_bytes()[..], &[0; 60][..]].concat());
         assert_eq!(self.0.write(&frame).unwrap(), frame.len());
     }
 
@@ -39,7 +39,9 @@ impl Guest {
         while poll(&mut [PollFd::new(self.0.as_fd(), PollFlags::POLLIN)], PollTimeout::from(200u16)).unwrap() > 0 {
             let mut frame = [0; 2048];
             let length = self.0.read(&mut frame).unwrap();
-            if length >= HEADER + 14 && frame[HEADER + 6..HEADER + 14] == [&GUEST[..], &[0x80, 0x35]].concat() {
+            if length >= VNET_HEADER_LEN + 14
+                && frame[VNET_HEADER_LEN + 6..VNET_HEADER_LEN + 14] == [&GUEST[..], &[0x80, 0x35]].concat()
+            {
                 return true;
             }
         }
@@ -55,8 +57,8 @@ impl Guest {
             }
             let mut frame = [0; 2048];
             let length = self.0.read(&mut frame).unwrap();
-            if length >= HEADER + 16 && frame[HEADER + 12..HEADER + 14] == TYPE {
-                return Some(u16::from_be_bytes([frame[HEADER + 14], frame[HEADER + 15]]));
+            if length >= VNET_HEADER_LEN + 16 && frame[VNET_HEADER_LEN + 12..VNET_HEADER_LEN + 14] == ETHER_TYPE {
+                return Some(u16::from_be_bytes([frame[VNET_HEADER_LEN + 14], frame[VNET_HEADER_LEN + 15]]));
             }
         }
     }
@@ -112,48 +114,48 @@ fn a_guest_s_frames_follow_it_and_wait_for_a_late_reader() {
     let [new, beside_new] = &mut at_target[..] else { unreachable!() };
 
     // Everyone learns the guest's location, so its traffic goes to the source.
-    target.configure(|net| async move { steer::hold(&net, "gntguest-0").await }).unwrap();
+    target.configure(|net| async move { steer::exclude_from_flooding(&net, "gntguest-0").await }).unwrap();
     guest.send(ALL, GUEST, 1);
     for other in [&mut *client, &mut *beside, &mut *beside_new] {
-        assert_eq!(other.receive(NEVER), Some(1));
+        assert_eq!(other.receive(RECEIVE_TIMEOUT_MS), Some(1));
     }
     client.send(GUEST, CLIENT, 2);
-    assert_eq!(guest.receive(NEVER), Some(2));
+    assert_eq!(guest.receive(RECEIVE_TIMEOUT_MS), Some(2));
 
     // Floods do not fill the queue of the tap on the target.
     for number in [3, 4] {
         client.send(ALL, CLIENT, number);
         for other in [&mut *guest, &mut *beside, &mut *beside_new] {
-            assert_eq!(other.receive(NEVER), Some(number));
+            assert_eq!(other.receive(RECEIVE_TIMEOUT_MS), Some(number));
         }
     }
     assert_eq!(new.receive(0), None, "it was flooded");
 
     // Redirect twice, as a retried call would. No unicast traffic reaches the source afterwards.
     for _ in 0..2 {
-        target.configure(|net| async move { steer::take(&net, "gntguest-0", GUEST, None).await }).unwrap();
+        target.configure(|net| async move { steer::redirect(&net, "gntguest-0", GUEST, None).await }).unwrap();
     }
-    for number in 0..MANY {
+    for number in 0..BACKLOG {
         client.send(GUEST, CLIENT, number);
     }
-    beside.send(GUEST, NEIGHBOUR, MANY);
-    client.send(ALL, CLIENT, MANY + 1);
-    for number in 0..=MANY + 1 {
-        assert_eq!(new.receive(NEVER), Some(number), "lost or late");
+    beside.send(GUEST, NEIGHBOUR, BACKLOG);
+    client.send(ALL, CLIENT, BACKLOG + 1);
+    for number in 0..=BACKLOG + 1 {
+        assert_eq!(new.receive(RECEIVE_TIMEOUT_MS), Some(number), "lost or late");
     }
-    assert_eq!(guest.receive(NEVER), Some(MANY + 1), "the source's tap is still a port as any other");
+    assert_eq!(guest.receive(RECEIVE_TIMEOUT_MS), Some(BACKLOG + 1), "the source's tap is still a port as any other");
 
     // If the guest resumes on the source after all, its first frame moves the traffic back.
     guest.send(ALL, GUEST, 5);
-    assert_eq!(client.receive(NEVER), Some(5));
+    assert_eq!(client.receive(RECEIVE_TIMEOUT_MS), Some(5));
     client.send(GUEST, CLIENT, 6);
-    assert_eq!(guest.receive(NEVER), Some(6));
+    assert_eq!(guest.receive(RECEIVE_TIMEOUT_MS), Some(6));
 }
 
 #[test]
-fn what_is_no_port_of_a_bridge_can_not_be_steered_to() {
+fn redirecting_to_an_interface_outside_a_bridge_fails() {
     let (node, _) = bridged("br0", &[]);
-    let refused = node.configure(|net| async move { steer::take(&net, "br0", GUEST, None).await }).unwrap_err();
+    let refused = node.configure(|net| async move { steer::redirect(&net, "br0", GUEST, None).await }).unwrap_err();
     assert!(refused.to_string().contains("br0"), "{refused}");
 }
 
@@ -176,13 +178,13 @@ fn under_stp_a_tap_is_waited_for_and_no_announcement_leaves_a_blocked_port() {
     // Block new ports for the rest of the test.
     sh(&node, "ip", &["link", "set", "br0", "type", "bridge", "forward_delay", "3000"]);
     let mut blocked = add("blocked0");
-    node.configure(|net| async move { steer::take(&net, "gntguest-0", GUEST, None).await }).unwrap();
+    node.configure(|net| async move { steer::redirect(&net, "gntguest-0", GUEST, None).await }).unwrap();
     assert!(open.has_announcement());
     assert!(!blocked.has_announcement());
 }
 
 #[test]
-fn a_tap_leaves_its_bridge_the_mtu_of_the_uplink() {
+fn a_new_tap_does_not_lower_the_bridges_mtu() {
     let (node, _uplink) = bridged("br0", &["up0"]);
     sh(&node, "ip", &["link", "set", "up0", "mtu", "9000"]);
     let to = Attachment::bridged("br0");

@@ -70,8 +70,8 @@ impl calls::Facts {
     /// [`Call::Facts`] for the cluster of that state.
     pub fn new(state: &State) -> Self {
         let cluster = state.cluster.as_ref();
-        let folder = |template| cluster.map_or_else(String::new, |cluster| cluster.folder(template));
-        let (file_storage_dir, volumes) = (folder(DiskTemplate::File), folder(DiskTemplate::Plain));
+        let dir = |template| cluster.map_or_else(String::new, |cluster| cluster.storage_dir(template));
+        let (file_storage_dir, volumes) = (dir(DiskTemplate::File), dir(DiskTemplate::Plain));
         Self { file_storage_dir, volumes, soon: false, survey: None }
     }
 

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{Comparison, Filter, expression};
+use super::{Comparison, Filter, compile_regex};
 
 /// A lexical token.
 #[derive(Clone, Debug, PartialEq)]
@@ -14,16 +14,16 @@ enum Token {
     /// `m/…/is`: the expression with its flags.
     Expression(String),
     /// An operator or a parenthesis.
-    Sign(&'static str),
+    Operator(&'static str),
 }
 
-const SIGNS: [&str; 14] = ["==", "!=", "<=", ">=", "=~", "!~", "=*", "!*", "=", "<", ">", "(", ")", "!"];
+const OPERATORS: [&str; 14] = ["==", "!=", "<=", ">=", "=~", "!~", "=*", "!*", "=", "<", ">", "(", ")", "!"];
 
 fn tokens(text: &str) -> Result<Vec<Token>, String> {
     let mut tokens = Vec::new();
     let mut rest = text.trim_start();
     while let Some(first) = rest.chars().next() {
-        let after_match = matches!(tokens.last(), Some(Token::Sign("=~" | "!~")));
+        let after_match = matches!(tokens.last(), Some(Token::Operator("=~" | "!~")));
         let end;
         if first == '"' || first == '\'' {
             let (value, length) = quoted(rest, first)?;
@@ -33,8 +33,8 @@ fn tokens(text: &str) -> Result<Vec<Token>, String> {
             let (value, length) = matcher(rest)?;
             tokens.push(Token::Expression(value));
             end = length;
-        } else if let Some(sign) = SIGNS.into_iter().find(|sign| rest.starts_with(sign)) {
-            tokens.push(Token::Sign(sign));
+        } else if let Some(sign) = OPERATORS.into_iter().find(|sign| rest.starts_with(sign)) {
+            tokens.push(Token::Operator(sign));
             end = sign.len();
         } else {
             let usual = |char: char| char.is_alphanumeric() || "_./-".contains(char);
@@ -83,7 +83,7 @@ fn matcher(text: &str) -> Result<(String, usize), String> {
     Ok((format!("{prefix}{}", &text[begin..end]), end + limit.len_utf8() + length))
 }
 
-struct Reader {
+struct FilterParser {
     tokens: std::iter::Peekable<std::vec::IntoIter<Token>>,
     /// Current nesting depth.
     depth: usize,
@@ -97,69 +97,69 @@ const MAX_DEPTH: usize = 100;
 /// # Errors
 /// A description of the syntax error.
 pub fn parse(text: &str) -> Result<Filter, String> {
-    let mut reader = Reader { tokens: tokens(text)?.into_iter().peekable(), depth: 0 };
-    let filter = reader.any()?;
+    let mut reader = FilterParser { tokens: tokens(text)?.into_iter().peekable(), depth: 0 };
+    let filter = reader.disjunction()?;
     match reader.tokens.next() {
         None => Ok(filter),
-        Some(token) => Err(format!("{} is not expected there", shown(Some(&token)))),
+        Some(token) => Err(format!("{} is not expected there", describe_token(Some(&token)))),
     }
 }
 
-fn shown(token: Option<&Token>) -> String {
+fn describe_token(token: Option<&Token>) -> String {
     match token {
         None => "the end".into(),
         Some(Token::Word(word) | Token::Expression(word)) => format!("'{word}'"),
         Some(Token::Value(value)) => value.to_string(),
-        Some(Token::Sign(sign)) => format!("'{sign}'"),
+        Some(Token::Operator(sign)) => format!("'{sign}'"),
     }
 }
 
-impl Reader {
-    fn takes(&mut self, word: &str) -> bool {
+impl FilterParser {
+    fn accept(&mut self, word: &str) -> bool {
         self.tokens.next_if(|token| matches!(token, Token::Word(other) if other == word)).is_some()
     }
 
-    fn any(&mut self) -> Result<Filter, String> {
-        let mut parts = vec![self.all()?];
-        while self.takes("or") {
-            parts.push(self.all()?);
+    fn disjunction(&mut self) -> Result<Filter, String> {
+        let mut parts = vec![self.conjunction()?];
+        while self.accept("or") {
+            parts.push(self.conjunction()?);
         }
         Ok(if parts.len() == 1 { parts.remove(0) } else { Filter::Any(parts) })
     }
 
-    fn all(&mut self) -> Result<Filter, String> {
-        let mut parts = vec![self.one()?];
-        while self.takes("and") {
-            parts.push(self.one()?);
+    fn conjunction(&mut self) -> Result<Filter, String> {
+        let mut parts = vec![self.term()?];
+        while self.accept("and") {
+            parts.push(self.term()?);
         }
         Ok(if parts.len() == 1 { parts.remove(0) } else { Filter::All(parts) })
     }
 
-    fn one(&mut self) -> Result<Filter, String> {
+    fn term(&mut self) -> Result<Filter, String> {
         self.depth += 1;
         if self.depth > MAX_DEPTH {
             return Err("the filter is nested too deeply".into());
         }
-        let filter = self.single();
+        let filter = self.term_unchecked();
         self.depth -= 1;
         filter
     }
 
-    fn single(&mut self) -> Result<Filter, String> {
+    fn term_unchecked(&mut self) -> Result<Filter, String> {
         match self.tokens.next() {
-            Some(Token::Sign("(")) => {
-                let inner = self.any()?;
+            Some(Token::Operator("(")) => {
+                let inner = self.disjunction()?;
                 match self.tokens.next() {
-                    Some(Token::Sign(")")) => Ok(inner),
-                    other => Err(format!("expected ')', found {}", shown(other.as_ref()))),
+                    Some(Token::Operator(")")) => Ok(inner),
+                    other => Err(format!("expected ')', found {}", describe_token(other.as_ref()))),
                 }
             }
-            Some(Token::Sign("!")) => Ok(Filter::Not(Box::new(self.one()?))),
-            Some(Token::Word(word)) if word == "not" => Ok(Filter::Not(Box::new(self.one()?))),
-            Some(Token::Word(field)) => self.about(field),
+            Some(Token::Operator("!")) => Ok(Filter::Not(Box::new(self.term()?))),
+            Some(Token::Word(word)) if word == "not" => Ok(Filter::Not(Box::new(self.term()?))),
+            Some(Token::Word(field)) => self.comparison(field),
             Some(Token::Value(value)) => {
-                let negated = self.takes("not");
-                if !self.takes("in") {
+                let negated = self.accept("not");
+                if !self.accept("in") {
                     return Err(format!("expected 'in' and a list field after {value}"));
                 }
                 let Some(Token::Word(field)) = self.tokens.next() else {
@@ -167,21 +167,21 @@ impl Reader {
                 };
                 Ok(not_if(negated, Filter::Has(field, value)))
             }
-            other => Err(format!("expected a condition, found {}", shown(other.as_ref()))),
+            other => Err(format!("expected a condition, found {}", describe_token(other.as_ref()))),
         }
     }
 
     /// Parses the operator and operand that follow a field name.
-    fn about(&mut self, field: String) -> Result<Filter, String> {
-        let is_operator = |token: &Token| matches!(token, Token::Sign(sign) if !["(", ")", "!"].contains(sign));
-        let Some(Token::Sign(sign)) = self.tokens.next_if(is_operator) else { return Ok(Filter::Is(field)) };
+    fn comparison(&mut self, field: String) -> Result<Filter, String> {
+        let is_operator = |token: &Token| matches!(token, Token::Operator(sign) if !["(", ")", "!"].contains(sign));
+        let Some(Token::Operator(sign)) = self.tokens.next_if(is_operator) else { return Ok(Filter::Is(field)) };
         let value = self.tokens.next();
         let comparison = match (sign, &value) {
             ("=~" | "!~", Some(Token::Expression(text) | Token::Value(Value::String(text)))) => {
-                return Ok(not_if(sign == "!~", Filter::Matches(field, expression(text)?)));
+                return Ok(not_if(sign == "!~", Filter::Matches(field, compile_regex(text)?)));
             }
             ("=*" | "!*", Some(Token::Value(Value::String(text)))) => {
-                return Ok(not_if(sign == "!*", Filter::Matches(field, expression(&glob(text))?)));
+                return Ok(not_if(sign == "!*", Filter::Matches(field, compile_regex(&glob(text))?)));
             }
             ("==" | "=", _) => Comparison::Equal,
             ("!=", _) => Comparison::Unequal,
@@ -189,13 +189,19 @@ impl Reader {
             ("<=", _) => Comparison::AtMost,
             (">", _) => Comparison::More,
             (">=", _) => Comparison::AtLeast,
-            _ => return Err(format!("expected a quoted string after '{sign}', found {}", shown(value.as_ref()))),
+            _ => {
+                return Err(format!(
+                    "expected a quoted string after '{sign}', found {}",
+                    describe_token(value.as_ref())
+                ));
+            }
         };
         match value {
             Some(Token::Value(value)) => Ok(Filter::Compared(comparison, field, value)),
-            other => {
-                Err(format!("expected a number or a quoted string after '{sign}', found {}", shown(other.as_ref())))
-            }
+            other => Err(format!(
+                "expected a number or a quoted string after '{sign}', found {}",
+                describe_token(other.as_ref())
+            )),
         }
     }
 }
@@ -232,7 +238,7 @@ mod tests {
 
         /// `not` binds tighter than `and`, and `and` tighter than `or`.
         #[test]
-        fn a_filter_holds_as_logic_says(a: bool, b: bool, n in -3..3i64, limit in -3..3i64) {
+        fn operator_precedence(a: bool, b: bool, n in -3..3i64, limit in -3..3i64) {
             let object = json!({"a": a, "b": b, "n": n});
             let holds = |text: String| parse(&text).unwrap().holds(&|name| object.get(name).cloned());
             assert_eq!(holds(format!("not a and b or n < {limit}")), !a && b || n < limit);
@@ -241,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_typed_means_what_it_says() {
+    fn text_filters_evaluate_correctly() {
         let object =
             json!({"name": "node1.x", "role": "M", "mfree": 512, "offline": false, "tags": ["web"], "be/x": 1});
         for (text, holding) in [
@@ -266,8 +272,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
-        for (text, said) in [
+    fn syntax_errors_are_described() {
+        for (text, expected) in [
             ("", "the end"),
             ("role ==", "the end"),
             ("role == M", "a quoted string after '==', found 'M'"),
@@ -279,7 +285,7 @@ mod tests {
             ("a $ b", "unexpected character '$'"),
         ] {
             let error = parse(text).unwrap_err();
-            assert!(error.contains(said), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
         assert!(parse(&"(".repeat(100_000)).is_err());
     }

@@ -10,7 +10,7 @@ fn zoned(at: Timestamp, zone: &TimeZone) -> Option<Zoned> {
 }
 
 /// Formats a timestamp, or prints the raw number if it is out of range.
-fn written(at: Timestamp, zone: &TimeZone, format: &str) -> String {
+fn format_timestamp(at: Timestamp, zone: &TimeZone, format: &str) -> String {
     match zoned(at, zone) {
         Some(time) => time.strftime(format).to_string(),
         None => at.0.to_string(),
@@ -19,17 +19,17 @@ fn written(at: Timestamp, zone: &TimeZone, format: &str) -> String {
 
 /// `Mon Nov 23 05:02:47 2026`, as before each line of a job.
 pub fn ctime(at: Timestamp, zone: &TimeZone) -> String {
-    written(at, zone, "%a %b %e %H:%M:%S %Y")
+    format_timestamp(at, zone, "%a %b %e %H:%M:%S %Y")
 }
 
 /// `2026-11-23 05:02:47`.
 pub fn date_time(at: Timestamp, zone: &TimeZone) -> String {
-    written(at, zone, "%Y-%m-%d %H:%M:%S")
+    format_timestamp(at, zone, "%Y-%m-%d %H:%M:%S")
 }
 
 /// `2026-11-23 05:02:47.842465`, as in information about jobs.
 pub fn date_time_micros(at: Timestamp, zone: &TimeZone) -> String {
-    written(at, zone, "%Y-%m-%d %H:%M:%S.%6f")
+    format_timestamp(at, zone, "%Y-%m-%d %H:%M:%S.%6f")
 }
 
 #[cfg(test)]

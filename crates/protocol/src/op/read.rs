@@ -88,12 +88,12 @@ impl Opcode {
                 parameters.entry("mode").or_insert(mode);
             }
         }
-        let built = read(id, &parameters).map_err(|error| blame(id, &parameters, &error))?;
+        let built = read(id, &parameters).map_err(|error| locate_error(id, &parameters, &error))?;
         let known = serde_json::to_value(&built).unwrap_or_default();
         for (name, value) in &parameters {
-            match known.get(name).map(|understood| surplus(value, understood)) {
+            match known.get(name).map(|understood| unknown_key(value, understood)) {
                 None if !is_harmless(name, value) => {
-                    return Err(format!("{id} does not take the parameter '{name}' here; {}", takes(&known)));
+                    return Err(format!("{id} does not take the parameter '{name}' here; {}", list_parameters(&known)));
                 }
                 Some(Some(extra)) => {
                     return Err(format!("Parameter '{name}' of {id} has '{extra}', which is not known here"));
@@ -116,24 +116,24 @@ fn is_harmless(name: &str, value: &Value) -> bool {
 }
 
 /// Lists the parameters of an opcode, as the last clause of an error message.
-fn takes(known: &Value) -> String {
+fn list_parameters(known: &Value) -> String {
     let names = known.as_object().into_iter().flat_map(|known| known.keys()).filter(|name| *name != "OP_ID");
     let names: Vec<&str> = names.map(String::as_str).collect();
     if names.is_empty() { "it takes none".into() } else { format!("it takes {}", names.join(", ")) }
 }
 
 /// Returns the first key that is in `given` but not in `understood`.
-fn surplus(given: &Value, understood: &Value) -> Option<String> {
+fn unknown_key(given: &Value, understood: &Value) -> Option<String> {
     match (given, understood) {
         (Value::Object(given), Value::Object(understood)) => {
             given.iter().find_map(|(name, value)| match understood.get(name) {
-                Some(understood) => surplus(value, understood),
+                Some(understood) => unknown_key(value, understood),
                 None if is_harmless(name, value) => None,
                 None => Some(name.clone()),
             })
         }
         (Value::Array(given), Value::Array(understood)) if given.len() == understood.len() => {
-            given.iter().zip(understood).find_map(|(given, understood)| surplus(given, understood))
+            given.iter().zip(understood).find_map(|(given, understood)| unknown_key(given, understood))
         }
         _ => None,
     }
@@ -141,7 +141,7 @@ fn surplus(given: &Value, understood: &Value) -> Option<String> {
 
 /// Names the invalid parameter, which serde does not. Each parameter is parsed alone, in linear total time; the invalid
 /// one reproduces the error.
-fn blame(opcode: &str, parameters: &Parameters, error: &str) -> String {
+fn locate_error(opcode: &str, parameters: &Parameters, error: &str) -> String {
     let missing = error.strip_prefix("missing field ").and_then(|_| quoted(error).next());
     let is_needed = |name: &&str| {
         // Rules out a field missing inside a parameter: supplying it at the top level would not change the error.
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ganetis_clients_say_besides_does_no_harm() {
+    fn harmless_ganeti_parameters_are_accepted() {
         let create = |extra: Value| {
             let mut parameters = json!({"instance_name": "vm1", "disks": [{"size": 128}]});
             parameters.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());

@@ -90,7 +90,8 @@ pub struct NodeLease {
     /// Its name.
     pub node: String,
     /// The node's generation.
-    pub life: u64,
+    #[serde(rename = "life")]
+    pub generation: u64,
     /// Whether this generation was declared dead.
     pub dead: bool,
     /// Whether this generation ended with a planned shutdown.

@@ -21,7 +21,7 @@ use crate::op::Opcode;
 /// Default path of the daemon's socket.
 pub const SOCKET: &str = "/run/cardume/api.sock";
 /// Name of the file, next to the socket, in which the daemon records a fatal error.
-pub const LAST_WORDS: &str = "ended";
+pub const FATAL_ERROR_FILE: &str = "ended";
 /// Where requests are posted.
 pub const CALL_PATH: &str = "/cardume/1/call";
 /// Where a console is opened: `POST {CONSOLE_PATH}/{instance}` with `Upgrade: cardume-console`; then a stream of bytes.

@@ -6,27 +6,27 @@ use std::time::Duration;
 use ha_rules::STRICT_VOTERS;
 use ha_rules::bound::Bound;
 use ha_rules::takeover::Choice;
-use model::{AdminState, Happening, Instance, NodeId, Record, State};
+use model::{AdminState, HistoryEvent, Instance, NodeId, Record, State};
 use protocol::Failure;
 use protocol::format::natural_cmp;
 use protocol::wire::{InstanceBound, NodeLease, NodePlan, PlannedMove};
 
-use super::{Known, named};
+use super::{Observations, node_names};
 
 /// The protocol's budgets for the phases after the wait (section 9), used until a takeover has been measured.
-const COMMIT: Duration = Duration::from_millis(50);
-const PROMOTE: Duration = Duration::from_millis(50);
-const START: Duration = Duration::from_millis(500);
+const COMMIT_DURATION: Duration = Duration::from_millis(50);
+const PROMOTE_DURATION: Duration = Duration::from_millis(50);
+const START_DURATION: Duration = Duration::from_millis(500);
 
 /// Returns the upper bound on each instance's takeover time.
-pub fn bounds(state: &State, known: &Known) -> Vec<InstanceBound> {
+pub fn bounds(state: &State, observed: &Observations) -> Vec<InstanceBound> {
     let mut instances: Vec<&Instance> = state.instances.values().collect();
     instances.sort_by(|one, other| natural_cmp(&one.name, &other.name));
-    let choices: Vec<Choice> = state.nodes.keys().flat_map(|node| known.rehearse(state, *node)).collect();
-    instances.into_iter().map(|instance| bound(state, known, &choices, instance)).collect()
+    let choices: Vec<Choice> = state.nodes.keys().flat_map(|node| observed.rehearse(state, *node)).collect();
+    instances.into_iter().map(|instance| bound(state, observed, &choices, instance)).collect()
 }
 
-fn bound(state: &State, known: &Known, choices: &[Choice], instance: &Instance) -> InstanceBound {
+fn bound(state: &State, observed: &Observations, choices: &[Choice], instance: &Instance) -> InstanceBound {
     let node = instance.owner.map_or(instance.primary, |owner| owner.node);
     let report = |terms: Vec<(&str, u64)>, total_ms, note| InstanceBound {
         instance: instance.name.clone(),
@@ -39,7 +39,7 @@ fn bound(state: &State, known: &Known, choices: &[Choice], instance: &Instance) 
     if instance.want != AdminState::Up {
         return none("its admin state is not 'up'".into());
     }
-    if instance.owner.is_none_or(|owner| state.is_void(owner)) {
+    if instance.owner.is_none_or(|owner| state.has_ended(owner)) {
         return none(format!("it does not run; see 'cardume why {}'", instance.name));
     }
     match choices.iter().find(|choice| choice.instance == instance.id).map(|choice| choice.to.clone()) {
@@ -47,7 +47,7 @@ fn bound(state: &State, known: &Known, choices: &[Choice], instance: &Instance) 
         Some(Err(why)) => return none(why),
         None => return none("a job is working on it".into()),
     }
-    let bound = Bound::new(&known.times, COMMIT, PROMOTE, START);
+    let bound = Bound::new(&observed.times, COMMIT_DURATION, PROMOTE_DURATION, START_DURATION);
     let head = [("election", bound.election_ms), ("wait", bound.wait_ms)];
     let takeovers = measured(state, instance);
     let Some(slowest) = takeovers.iter().max() else {
@@ -73,10 +73,10 @@ fn measured(state: &State, instance: &Instance) -> Vec<Duration> {
     let mut all = Vec::new();
     for Record { at, what, .. } in state.history.iter() {
         match what {
-            Happening::TakenOver { instance: id, from, to, .. } if *id == instance.id && from != to => {
+            HistoryEvent::TakenOver { instance: id, from, to, .. } if *id == instance.id && from != to => {
                 begun = Some(*at)
             }
-            Happening::Started { instance: id, .. } if *id == instance.id => {
+            HistoryEvent::Started { instance: id, .. } if *id == instance.id => {
                 all.extend(begun.take().map(|begun| Duration::from_micros(at.0.saturating_sub(begun.0))));
             }
             _ => {}
@@ -89,7 +89,7 @@ fn measured(state: &State, instance: &Instance) -> Vec<Duration> {
 ///
 /// # Errors
 /// If a name is unknown.
-pub fn plans(state: &State, known: &Known, names: &[String]) -> Result<Vec<NodePlan>, Failure> {
+pub fn plans(state: &State, observed: &Observations, names: &[String]) -> Result<Vec<NodePlan>, Failure> {
     let mut nodes: Vec<NodeId> = if names.is_empty() {
         state.nodes.iter().filter(|(_, node)| node.vm_capable).map(|(id, _)| *id).collect()
     } else {
@@ -99,11 +99,11 @@ pub fn plans(state: &State, known: &Known, names: &[String]) -> Result<Vec<NodeP
     if names.is_empty() {
         nodes.sort_by(|one, other| natural_cmp(&state.node_name(*one), &state.node_name(*other)));
     }
-    Ok(nodes.into_iter().map(|id| plan_of(state, known, id)).collect())
+    Ok(nodes.into_iter().map(|id| plan_of(state, observed, id)).collect())
 }
 
-fn plan_of(state: &State, known: &Known, id: NodeId) -> NodePlan {
-    let note = why_not(state, known, id);
+fn plan_of(state: &State, observed: &Observations, id: NodeId) -> NodePlan {
+    let note = why_not_automatic(state, observed, id);
     let planned = |Choice { instance, to }: Choice| {
         let instance = state.instances.get(&instance)?;
         let (to, reason) = match to {
@@ -112,12 +112,12 @@ fn plan_of(state: &State, known: &Known, id: NodeId) -> NodePlan {
         };
         Some(PlannedMove { instance: instance.name.clone(), to, memory_mib: state.memory_mib(instance), reason })
     };
-    let instances = known.rehearse(state, id).into_iter().filter_map(planned).collect();
+    let instances = observed.rehearse(state, id).into_iter().filter_map(planned).collect();
     NodePlan { node: state.node_name(id), automatic: note.is_none(), note, instances }
 }
 
 /// Returns why a node's death would trigger no automatic takeover, as a sentence without a full stop.
-fn why_not(state: &State, known: &Known, id: NodeId) -> Option<String> {
+fn why_not_automatic(state: &State, observed: &Observations, id: NodeId) -> Option<String> {
     let node = state.nodes.get(&id)?;
     if node.left {
         return Some("it was shut down".into());
@@ -129,45 +129,45 @@ fn why_not(state: &State, known: &Known, id: NodeId) -> Option<String> {
         return Some("it has not joined".into());
     }
     if !node.armed {
-        return Some(format!("it is not armed: {}", known.why_unarmed(state, id)));
+        return Some(format!("it is not armed: {}", observed.why_unarmed(state, id)));
     }
     if let Some(why) = state.why_exempt(id) {
         return Some(why);
     }
-    if known.voters.len() < STRICT_VOTERS {
-        return Some(format!("{} nodes have to vote for that, and {} does", STRICT_VOTERS, known.voters.len()));
+    if observed.voters.len() < STRICT_VOTERS {
+        return Some(format!("{} nodes have to vote for that, and {} does", STRICT_VOTERS, observed.voters.len()));
     }
-    let others = known.voters.iter().copied().filter(|voter| *voter != id);
-    let (left, silent): (BTreeSet<NodeId>, BTreeSet<NodeId>) = others.partition(|voter| known.is_served(*voter));
-    (left.len() <= known.voters.len() / 2).then(|| {
+    let others = observed.voters.iter().copied().filter(|voter| *voter != id);
+    let (left, silent): (BTreeSet<NodeId>, BTreeSet<NodeId>) = others.partition(|voter| observed.has_lease(*voter));
+    (left.len() <= observed.voters.len() / 2).then(|| {
         format!(
             "without it {} of {} votes are left, which is no majority: {} silent already",
             left.len(),
-            known.voters.len(),
+            observed.voters.len(),
             match silent.len() {
-                1 => format!("{} is", named(state, silent)),
-                _ => format!("{} are", named(state, silent)),
+                1 => format!("{} is", node_names(state, silent)),
+                _ => format!("{} are", node_names(state, silent)),
             }
         )
     })
 }
 
 /// Returns the lease status of every node.
-pub fn status(state: &State, known: &Known) -> Vec<NodeLease> {
+pub fn status(state: &State, observed: &Observations) -> Vec<NodeLease> {
     let lease = |(id, node): (&NodeId, &model::Node)| NodeLease {
         node: node.name.clone(),
-        life: node.life.0,
+        generation: node.generation.0,
         dead: node.dead && !node.left,
         left: node.left,
         armed: node.armed,
         exempt: state.exemptions.contains(*id),
-        age_ms: known.ages.get(id).map(|age| age.as_millis() as u64),
+        age_ms: observed.ages.get(id).map(|age| age.as_millis() as u64),
         note: match node.armed {
             true => state.why_exempt(*id),
             false if !node.vm_capable => Some("it runs no instances".into()),
-            false => Some(known.why_unarmed(state, *id)),
+            false => Some(observed.why_unarmed(state, *id)),
         },
-        proof: match (node.sound_fence(), node.watchdog_s) {
+        proof: match (node.usable_fence(), node.watchdog_s) {
             (Some(fence), _) => Some(fence.agent.clone()),
             (None, Some(seconds)) => Some(format!("watchdog, {seconds} s")),
             (None, None) => None,

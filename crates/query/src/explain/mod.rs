@@ -4,9 +4,9 @@
 //! The texts are built from the state, its history and the master's [observations](Observations). Nothing is decided
 //! here.
 
+mod events;
 mod ha;
 mod now;
-mod sentences;
 #[cfg(test)]
 mod tests;
 mod why;
@@ -25,11 +25,11 @@ pub use why::why;
 
 /// What the master knows beyond the replicated state.
 #[derive(Default)]
-pub struct Known {
+pub struct Observations {
     /// The nodes' resources and guests. A node without an entry did not answer.
     pub facts: BTreeMap<NodeId, Facts>,
     /// The nodes' last reported capacity.
-    pub rooms: BTreeMap<NodeId, Host>,
+    pub hosts: BTreeMap<NodeId, Host>,
     /// Age of the latest round that could have granted each node a lease.
     pub ages: BTreeMap<NodeId, Duration>,
     /// Each node's remaining grace period.
@@ -42,7 +42,7 @@ pub struct Known {
     pub times: Times,
 }
 
-impl Known {
+impl Observations {
     /// Why a node is not armed: one sentence without a full stop.
     fn why_unarmed(&self, state: &State, node: NodeId) -> String {
         if !state.cluster.as_ref().is_some_and(|cluster| cluster.ha) {
@@ -53,21 +53,21 @@ impl Known {
 
     /// What would become of a node's instances if it died now.
     fn rehearse(&self, state: &State, node: NodeId) -> Vec<Choice> {
-        rehearse_without(state, node, &self.rooms, &self.silent(state))
+        rehearse_without(state, node, &self.hosts, &self.silent(state))
     }
 
     fn silent(&self, state: &State) -> BTreeSet<NodeId> {
-        state.nodes.keys().copied().filter(|node| !self.is_served(*node)).collect()
+        state.nodes.keys().copied().filter(|node| !self.has_lease(*node)).collect()
     }
 
     /// Returns whether a node's guard is currently being granted leases.
-    fn is_served(&self, node: NodeId) -> bool {
+    fn has_lease(&self, node: NodeId) -> bool {
         self.ages.get(&node).is_some_and(|age| *age < self.times.lease)
     }
 }
 
 /// `node01`, `node01 and node02`, `node01, node02 and node03`.
-fn listed(names: &[String]) -> String {
+fn join_names(names: &[String]) -> String {
     match names {
         [] => "nobody".into(),
         [one] => one.clone(),
@@ -76,8 +76,8 @@ fn listed(names: &[String]) -> String {
 }
 
 /// Formats node names with [`join_names`].
-fn named(state: &State, nodes: impl IntoIterator<Item = NodeId>) -> String {
-    listed(&nodes.into_iter().map(|node| state.node_name(node)).collect::<Vec<_>>())
+fn node_names(state: &State, nodes: impl IntoIterator<Item = NodeId>) -> String {
+    join_names(&nodes.into_iter().map(|node| state.node_name(node)).collect::<Vec<_>>())
 }
 
 /// Formats a duration in seconds, with two decimals.

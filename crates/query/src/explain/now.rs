@@ -1,15 +1,15 @@
 //! Describes the current status of an instance or a node.
 
 use ha_rules::takeover::plan_without;
-use model::{AdminState, Disk, Happening, Instance, NodeId, NodeLife, Provision, State};
+use model::{AdminState, Disk, HistoryEvent, Instance, NodeGeneration, NodeId, Provision, State};
 use placement::{Demand, Purpose, Target};
 use protocol::agent::Facts;
 
-use super::sentences::full;
-use super::{Known, listed, named, seconds};
+use super::events::with_full_stop;
+use super::{Observations, join_names, node_names, seconds};
 
 /// Describes where an instance runs or why it does not, the status of its disks, and what happens if its node dies.
-pub fn instance(state: &State, known: &Known, instance: &Instance) -> Vec<String> {
+pub fn instance(state: &State, observed: &Observations, instance: &Instance) -> Vec<String> {
     let name = &instance.name;
     let owner = instance.owner;
     let mut now = match instance.provision {
@@ -17,14 +17,15 @@ pub fn instance(state: &State, known: &Known, instance: &Instance) -> Vec<String
         Provision::Removing(job) => vec![format!("{name} is being removed by job {job}.")],
         Provision::Converting(job) => vec![format!("The disks of {name} are being converted by job {job}.")],
         Provision::Ready => match owner {
-            None => awaiting(state, instance).map_or_else(|| idle(state, known, instance), |text| vec![text]),
-            Some(owner) if state.is_void(owner) => orphaned(state, known, instance, owner),
+            None => awaiting(state, instance).map_or_else(|| idle(state, observed, instance), |text| vec![text]),
+            Some(owner) if state.has_ended(owner) => orphaned(state, observed, instance, owner),
             Some(owner) => {
                 let runs = |facts: &Facts| facts.instances.iter().any(|live| Some(live.run) == instance.run);
                 let is_down =
-                    instance.want == AdminState::Up && known.facts.get(&owner.node).is_some_and(|it| !runs(it));
-                let cause = is_down.then(|| obstacle(state, known, instance).or_else(|| last_failure(state, instance)));
-                std::iter::once(owned(state, known, instance, owner)).chain(cause.flatten()).collect()
+                    instance.want == AdminState::Up && observed.facts.get(&owner.node).is_some_and(|it| !runs(it));
+                let cause =
+                    is_down.then(|| obstacle(state, observed, instance).or_else(|| last_failure(state, instance)));
+                std::iter::once(owned(state, observed, instance, owner)).chain(cause.flatten()).collect()
             }
         },
     };
@@ -33,7 +34,7 @@ pub fn instance(state: &State, known: &Known, instance: &Instance) -> Vec<String
         now.push(format!("It is migrating to {to}; the source node owns it until the migration completes."));
     }
     now.extend(instance.disks.iter().enumerate().map(|(index, it)| disk(state, instance, index, it)));
-    now.extend(owner.and_then(|owner| prospect(state, known, instance, owner)));
+    now.extend(owner.and_then(|owner| takeover_prospect(state, observed, instance, owner)));
     now
 }
 
@@ -49,10 +50,10 @@ fn awaiting(state: &State, instance: &Instance) -> Option<String> {
 }
 
 /// Describes an instance without an owner.
-fn idle(state: &State, known: &Known, instance: &Instance) -> Vec<String> {
+fn idle(state: &State, observed: &Observations, instance: &Instance) -> Vec<String> {
     let name = &instance.name;
     let down = format!("{name} does not run, although it should");
-    match (instance.want, obstacle(state, known, instance)) {
+    match (instance.want, obstacle(state, observed, instance)) {
         (AdminState::Down, obstacle) => {
             std::iter::once(format!("{name} is stopped, as configured.")).chain(obstacle).collect()
         }
@@ -68,22 +69,26 @@ fn idle(state: &State, known: &Known, instance: &Instance) -> Vec<String> {
 }
 
 /// Returns what prevents an instance from starting on its primary node.
-fn obstacle(state: &State, known: &Known, instance: &Instance) -> Option<String> {
+fn obstacle(state: &State, observed: &Observations, instance: &Instance) -> Option<String> {
     let node = instance.primary;
-    let target = Target::new(state, node, known.rooms.get(&node), Some(&instance.name));
+    let target = Target::new(state, node, observed.hosts.get(&node), Some(&instance.name));
     let demand = Demand { in_sync: false, ..Demand::new(state, instance, Purpose::Start) };
     let obstacle = placement::check(state, &demand, &target).err()?;
-    Some(format!("It can't be started on {}: {}", state.node_name(node), full(&obstacle.to_string())))
+    Some(format!("It can't be started on {}: {}", state.node_name(node), with_full_stop(&obstacle.to_string())))
 }
 
 /// Why its last start failed, if it did.
 fn last_failure(state: &State, instance: &Instance) -> Option<String> {
     state.history.iter().rev().find_map(|record| match &record.what {
-        Happening::NotStarted { instance: id, node, run, reason, .. } if *id == instance.id => {
+        HistoryEvent::NotStarted { instance: id, node, run, reason, .. } if *id == instance.id => {
             let is_last = instance.run.is_none_or(|newest| newest == *run);
-            Some(is_last.then(|| format!("Its last start, on {}, failed: {}", state.node_name(*node), full(reason))))
+            Some(
+                is_last.then(|| {
+                    format!("Its last start, on {}, failed: {}", state.node_name(*node), with_full_stop(reason))
+                }),
+            )
         }
-        Happening::Started { instance: id, .. } | Happening::Moved { instance: id, .. } if *id == instance.id => {
+        HistoryEvent::Started { instance: id, .. } | HistoryEvent::Moved { instance: id, .. } if *id == instance.id => {
             Some(None)
         }
         _ => None,
@@ -91,10 +96,10 @@ fn last_failure(state: &State, instance: &Instance) -> Option<String> {
 }
 
 /// Describes an instance whose owner is alive.
-fn owned(state: &State, known: &Known, instance: &Instance, owner: NodeLife) -> String {
+fn owned(state: &State, observed: &Observations, instance: &Instance, owner: NodeGeneration) -> String {
     let (name, node) = (&instance.name, state.node_name(owner.node));
     let run = instance.run.map(|run| format!(" (run {run})")).unwrap_or_default();
-    let Some(facts) = known.facts.get(&owner.node) else {
+    let Some(facts) = observed.facts.get(&owner.node) else {
         return format!("{name} belongs to {node}{run}, which does not answer: it is not known whether it runs.");
     };
     match facts.instances.iter().find(|live| Some(live.run) == instance.run) {
@@ -114,7 +119,7 @@ fn owned(state: &State, known: &Known, instance: &Instance, owner: NodeLife) -> 
 }
 
 /// Describes an instance whose owner's generation has ended.
-fn orphaned(state: &State, known: &Known, instance: &Instance, owner: NodeLife) -> Vec<String> {
+fn orphaned(state: &State, observed: &Observations, instance: &Instance, owner: NodeGeneration) -> Vec<String> {
     let (name, had) = (&instance.name, state.node_name(owner.node));
     let past = match state.nodes.get(&owner.node) {
         None => "has left the cluster",
@@ -124,19 +129,19 @@ fn orphaned(state: &State, known: &Known, instance: &Instance, owner: NodeLife) 
     };
     let mut now = vec![format!("{name} does not run: {had}, its last owner, {past}.")];
     if instance.want != AdminState::Up {
-        now.push(format!("It is not meant to run: its admin state is {}.", instance.want.word()));
+        now.push(format!("It is not meant to run: its admin state is {}.", instance.want.as_str()));
         return now;
     }
-    let choice = plan_without(state, &known.rooms, &known.silent(state))
+    let choice = plan_without(state, &observed.hosts, &observed.silent(state))
         .into_iter()
         .find(|choice| choice.instance == instance.id);
     match choice.map(|choice| choice.to) {
         Some(Ok((to, why))) => {
-            now.push(format!("It is about to be taken over by {}: {}", state.node_name(to), full(&why)))
+            now.push(format!("It is about to be taken over by {}: {}", state.node_name(to), with_full_stop(&why)))
         }
         Some(Err(why)) => {
-            now.push(format!("No node takes it over: {}", full(&why)));
-            now.extend(way_out(state, instance, owner));
+            now.push(format!("No node takes it over: {}", with_full_stop(&why)));
+            now.extend(recovery_advice(state, instance, owner));
         }
         None => {}
     }
@@ -144,7 +149,7 @@ fn orphaned(state: &State, known: &Known, instance: &Instance, owner: NodeLife) 
 }
 
 /// Advises the operator about an instance that cannot be taken over.
-fn way_out(state: &State, instance: &Instance, owner: NodeLife) -> Option<String> {
+fn recovery_advice(state: &State, instance: &Instance, owner: NodeGeneration) -> Option<String> {
     let has_all = |node: &NodeId| {
         let has = |disk: &Disk| disk.mirror.as_ref().is_some_and(|mirror| mirror.replica_on(*node).is_some());
         instance.disks.iter().all(has)
@@ -177,7 +182,7 @@ fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk) -> String
     let members = replicas.iter().filter(|replica| replica.member.is_some());
     let members: Vec<String> = members.map(|replica| with_state(replica.node)).collect();
     let only = if members.len() == 1 { " only" } else { "" };
-    let mut text = format!("disk/{index} is in sync on {}{only}", listed(&members));
+    let mut text = format!("disk/{index} is in sync on {}{only}", join_names(&members));
     for replica in replicas.iter().filter(|replica| replica.member.is_none()) {
         let node = with_state(replica.node);
         if replica.left.v == 0 {
@@ -186,36 +191,44 @@ fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk) -> String
             text += &format!("; the replica on {node} is out of sync since version {}", replica.left);
         }
     }
-    if mirror.doubtful {
+    if mirror.unverified {
         text += "; this is unverified after the forced recovery, so it is unknown which replica has the newest writes";
     }
     text + "."
 }
 
 /// Describes what happens to a running instance if its node dies.
-fn prospect(state: &State, known: &Known, instance: &Instance, owner: NodeLife) -> Option<String> {
-    let choices = known.rehearse(state, owner.node);
+fn takeover_prospect(
+    state: &State,
+    observed: &Observations,
+    instance: &Instance,
+    owner: NodeGeneration,
+) -> Option<String> {
+    let choices = observed.rehearse(state, owner.node);
     let choice = choices.into_iter().find(|choice| choice.instance == instance.id)?;
     let node = state.node_name(owner.node);
     Some(match choice.to {
-        Ok((to, why)) => format!("If {node} dies, {} takes it over: {}", state.node_name(to), full(&why)),
-        Err(why) => format!("If {node} dies, no node takes it over: {}", full(&why)),
+        Ok((to, why)) => format!("If {node} dies, {} takes it over: {}", state.node_name(to), with_full_stop(&why)),
+        Err(why) => format!("If {node} dies, no node takes it over: {}", with_full_stop(&why)),
     })
 }
 
 /// Describes a node's status, and what happens if it dies.
-pub fn node(state: &State, known: &Known, id: NodeId) -> Vec<String> {
+pub fn node(state: &State, observed: &Observations, id: NodeId) -> Vec<String> {
     let Some(node) = state.nodes.get(&id) else { return Vec::new() };
     let name = &node.name;
     let mut now = Vec::new();
-    if let Some(office) = state.office.filter(|office| office.node == id) {
-        now.push(format!("{name} is the master (term {}).", office.term));
+    if let Some(master_term) = state.master_term.filter(|master_term| master_term.node == id) {
+        now.push(format!("{name} is the master (term {}).", master_term.term));
     }
     now.push(match state.live(id) {
-        Some(at) => format!("{name} is a member in generation {}.", at.life),
+        Some(at) => format!("{name} is a member in generation {}.", at.generation),
         None if node.left => format!("{name} has left as planned. It joins again when it is back."),
         None if node.dead => {
-            format!("{name} is dead: its generation {} has ended. It starts a new one when it returns.", node.life)
+            format!(
+                "{name} is dead: its generation {} has ended. It starts a new one when it returns.",
+                node.generation
+            )
         }
         None => format!("{name} has not joined yet."),
     });
@@ -240,31 +253,33 @@ pub fn node(state: &State, known: &Known, id: NodeId) -> Vec<String> {
                 .into(),
         );
     } else {
-        let why = known.why_unarmed(state, id);
-        now.push(format!("It is not armed, so only an operator can declare it dead: {}", full(&why)));
+        let why = observed.why_unarmed(state, id);
+        now.push(format!("It is not armed, so only an operator can declare it dead: {}", with_full_stop(&why)));
     }
-    if let Some(left) = known.grace.get(&id).filter(|left| !left.is_zero() && node.armed && !node.dead) {
+    if let Some(left) = observed.grace.get(&id).filter(|left| !left.is_zero() && node.armed && !node.dead) {
         now.push(format!(
             "It is waited for {} more, because the majority has only just formed; 'cardume ha set --grace' shortens that.",
             seconds(*left)
         ));
     }
-    match known.ages.get(&id) {
+    match observed.ages.get(&id) {
         Some(age) => now.push(format!("Its last lease was granted {} ago.", seconds(*age))),
         None => now.push("The current master has not granted it a lease yet.".into()),
     }
-    let has = |instance: &&Instance| instance.owner.is_some_and(|owner| owner.node == id && !state.is_void(owner));
+    let has = |instance: &&Instance| instance.owner.is_some_and(|owner| owner.node == id && !state.has_ended(owner));
     let mut has: Vec<String> = state.instances.values().filter(has).map(|instance| instance.name.clone()).collect();
     has.sort_by(|one, other| protocol::format::natural_cmp(one, other));
     match has.is_empty() {
         true => now.push("It owns no instances.".into()),
-        false => now.push(format!("It owns {}.", listed(&has))),
+        false => now.push(format!("It owns {}.", join_names(&has))),
     }
-    for choice in known.rehearse(state, id) {
+    for choice in observed.rehearse(state, id) {
         let instance = state.instances.get(&choice.instance).map_or_else(String::new, |it| it.name.clone());
         now.push(match choice.to {
-            Ok((to, why)) => format!("If it dies, {} takes {instance} over: {}", named(state, [to]), full(&why)),
-            Err(why) => format!("If it dies, {instance} is not taken over: {}", full(&why)),
+            Ok((to, why)) => {
+                format!("If it dies, {} takes {instance} over: {}", node_names(state, [to]), with_full_stop(&why))
+            }
+            Err(why) => format!("If it dies, {instance} is not taken over: {}", with_full_stop(&why)),
         });
     }
     now

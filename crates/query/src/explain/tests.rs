@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use model::{
-    Applied, Command, DiskId, Evidence, ForkPoint, Happening, Incarnation, InstanceId, Life, NodeChange, NodeId,
-    Proposal, RunId, State, Timestamp, Uuid,
+    Applied, Command, DiskId, Evidence, ForkPoint, Generation, HistoryEvent, Incarnation, InstanceId, NodeChange,
+    NodeId, Proposal, RunId, State, Timestamp, Uuid,
 };
 use protocol::wire::Why;
 
@@ -13,40 +13,40 @@ use crate::tables::{self, testing};
 
 /// A cluster in which node01 is the master, node02 owns vm5 (mirrored on both), and node03 is a witness. All are armed,
 /// and the clock starts at vm5's creation.
-struct Stage {
+struct Fixture {
     state: State,
     at: u64,
-    known: Known,
+    known: Observations,
 }
 
-impl Stage {
+impl Fixture {
     fn new() -> Self {
         let mut state = testing::cluster();
         state.history = Default::default();
         state.nodes.get_mut(&NodeId(3)).unwrap().vm_capable = false;
-        let mut stage = Self { state, at: testing::MADE.0, known: Known::default() };
-        let id = stage.id("vm5");
-        stage.run(Command::Own { instance: id, node: NodeId(2) });
-        stage.run(Command::ModifyInstance {
+        let mut fixture = Self { state, at: testing::CREATED_AT.0, known: Observations::default() };
+        let id = fixture.id("vm5");
+        fixture.run(Command::Own { instance: id, node: NodeId(2) });
+        fixture.run(Command::ModifyInstance {
             instance: id,
             change: Box::new(model::InstanceChange::want(model::AdminState::Up)),
         });
-        stage.state.history = Default::default();
-        let rooms = [(1, 700), (2, 300)].map(|(node, mib)| (NodeId(node), Host::with_memory(mib)));
-        let live = testing::live(&stage.state).facts.into_iter().filter_map(|(id, asked)| match asked {
+        fixture.state.history = Default::default();
+        let hosts = [(1, 700), (2, 300)].map(|(node, mib)| (NodeId(node), Host::with_memory(mib)));
+        let live = testing::live(&fixture.state).facts.into_iter().filter_map(|(id, asked)| match asked {
             tables::Asked::Answer(facts) => Some((id, facts)),
             _ => None,
         });
-        stage.known = Known {
+        fixture.known = Observations {
             facts: live.collect(),
-            rooms: rooms.into(),
+            hosts: hosts.into(),
             ages: [1, 2, 3].map(|node| (NodeId(node), Duration::from_millis(120))).into(),
             grace: BTreeMap::new(),
             unarmed: BTreeMap::new(),
             voters: [1, 2, 3].map(NodeId).into(),
             times: Times::default(),
         };
-        stage
+        fixture
     }
 
     fn id(&self, name: &str) -> InstanceId {
@@ -59,22 +59,22 @@ impl Stage {
 
     /// Applies a command and advances the clock.
     fn run(&mut self, command: Command) -> Applied {
-        let office = Some(self.state.office.map_or(0, |office| office.term));
+        let master_term = Some(self.state.master_term.map_or(0, |master_term| master_term.term));
         let incarnation = self.state.incarnation;
-        let proposal = Proposal { incarnation, office, at: Timestamp(self.at), commands: vec![command] };
+        let proposal = Proposal { incarnation, master_term, at: Timestamp(self.at), commands: vec![command] };
         self.at += 250_000;
         self.state.apply(&proposal).unwrap().remove(0)
     }
 
-    fn note(&mut self, what: Happening) {
+    fn note(&mut self, what: HistoryEvent) {
         self.run(Command::Note(Box::new(what)));
     }
 
     fn die(&mut self, node: u64) {
-        let life = self.state.nodes[&NodeId(node)].life;
+        let generation = self.state.nodes[&NodeId(node)].generation;
         let voters = vec![NodeId(1), NodeId(3)];
         let evidence = Evidence::LeaseEnded { silent_ms: 1470, wait_ms: 1451, of_older_master: false, voters };
-        self.run(Command::NodeDead { node: NodeId(node), life, evidence });
+        self.run(Command::NodeDead { node: NodeId(node), generation, evidence });
     }
 
     fn take_over(&mut self, to: u64) -> RunId {
@@ -103,14 +103,14 @@ impl Stage {
 }
 
 #[test]
-fn a_takeover_is_told_with_its_evidence() {
-    let mut stage = Stage::new();
-    stage.die(2);
-    let run = stage.take_over(1);
-    let (instance, name) = (stage.id("vm5"), "vm5".to_owned());
-    stage.note(Happening::Started { instance, name, node: NodeId(1), run });
-    stage.run(Command::JoinNode { node: NodeId(2), boot: "boot2".into(), previous: Life(2), runs: vec![] });
-    let told = [
+fn a_takeover_is_reported_with_its_evidence() {
+    let mut fixture = Fixture::new();
+    fixture.die(2);
+    let run = fixture.take_over(1);
+    let (instance, name) = (fixture.id("vm5"), "vm5".to_owned());
+    fixture.note(HistoryEvent::Started { instance, name, node: NodeId(1), run });
+    fixture.run(Command::JoinNode { node: NodeId(2), boot: "boot2".into(), previous: Generation(2), runs: vec![] });
+    let expected_texts = [
         "node02 was declared dead: its lease was not renewed for 1.47 s (the limit is 1.45 s), confirmed by node01 and \
          node03."
             .to_owned(),
@@ -118,28 +118,31 @@ fn a_takeover_is_told_with_its_evidence() {
         format!("vm5 runs on node01 (run {run}), 0.25 s after it was taken over."),
         "node02 rejoined in generation 4, after killing any guests left from before.".to_owned(),
     ];
-    assert_eq!(stage.texts("vm5"), told);
-    assert_eq!(stage.texts("node02"), [told[0].clone(), told[1].clone(), told[3].clone()]);
-    assert_eq!(stage.texts("node01"), [told[1].clone(), told[2].clone()]);
-    assert_eq!(stage.texts("vm1"), Vec::<String>::new(), "it has nothing to do with node02");
-    let vm5 = stage.id("vm5");
-    stage.state.instances.get_mut(&vm5).unwrap().ctime = Timestamp(stage.at);
-    assert_eq!(stage.texts("vm5"), told[1..3], "what its nodes did before it was made does not explain it");
-    let why = stage.why("vm5");
+    assert_eq!(fixture.texts("vm5"), expected_texts);
+    assert_eq!(
+        fixture.texts("node02"),
+        [expected_texts[0].clone(), expected_texts[1].clone(), expected_texts[3].clone()]
+    );
+    assert_eq!(fixture.texts("node01"), [expected_texts[1].clone(), expected_texts[2].clone()]);
+    assert_eq!(fixture.texts("vm1"), Vec::<String>::new(), "it has nothing to do with node02");
+    let vm5 = fixture.id("vm5");
+    fixture.state.instances.get_mut(&vm5).unwrap().ctime = Timestamp(fixture.at);
+    assert_eq!(fixture.texts("vm5"), expected_texts[1..3], "what its nodes did before it was made does not explain it");
+    let why = fixture.why("vm5");
     assert_eq!((why.kind.as_str(), why.name.as_str()), ("instance", "vm5"));
     assert_eq!(why.events[0].at, why.events[0].record.at);
-    assert_eq!(stage.why("node02").kind, "node");
+    assert_eq!(fixture.why("node02").kind, "node");
 }
 
 /// Each row: an event and its description.
 #[test]
-fn everything_that_happens_has_its_sentence() {
-    let stage = Stage::new();
-    let (instance, name) = (stage.id("vm5"), || "vm5".to_owned());
+fn every_event_has_a_description() {
+    let fixture = Fixture::new();
+    let (instance, name) = (fixture.id("vm5"), || "vm5".to_owned());
     let (one, two, run) = (NodeId(1), NodeId(2), RunId(7));
-    let dead = |evidence| Happening::NodeDead { node: two, life: Life(2), evidence };
+    let dead = |evidence| HistoryEvent::NodeDead { node: two, generation: Generation(2), evidence };
     let rows = [
-        (Happening::Office { node: two }, "node02 became master (term 7)."),
+        (HistoryEvent::NewMaster { node: two }, "node02 became master (term 7)."),
         (
             dead(Evidence::LeaseEnded { silent_ms: 2000, wait_ms: 1451, of_older_master: true, voters: vec![] }),
             "node02 was declared dead: its lease was not renewed for 2.00 s (the limit is 1.45 s, counted from the \
@@ -151,37 +154,44 @@ fn everything_that_happens_has_its_sentence() {
         ),
         (dead(Evidence::AssertedOff), "node02 was declared dead: an operator asserted that it is off."),
         (
-            Happening::NodeJoined { node: two, life: Life(9), was_dead: false },
+            HistoryEvent::NodeJoined { node: two, generation: Generation(9), was_dead: false },
             "node02 joined in generation 9: its machine was booted.",
         ),
         (
-            Happening::Armed { node: two, armed: true },
+            HistoryEvent::Armed { node: two, armed: true },
             "node02 is armed: it pauses its guests when its lease expires, so it may be declared dead without an \
              operator.",
         ),
         (
-            Happening::Armed { node: two, armed: false },
+            HistoryEvent::Armed { node: two, armed: false },
             "node02 is not armed any more: only an operator can declare it dead.",
         ),
         (
-            Happening::TakenOver { instance, name: name(), from: two, to: two, run, reason: "it has all data".into() },
+            HistoryEvent::TakenOver {
+                instance,
+                name: name(),
+                from: two,
+                to: two,
+                run,
+                reason: "it has all data".into(),
+            },
             "vm5 was reassigned to node02 after that node rejoined (run 7): it has all data.",
         ),
         (
-            Happening::NotTakenOver {
+            HistoryEvent::NotTakenOver {
                 instance,
                 name: name(),
                 reason: "no other node has a replica of its disks".into(),
             },
             "vm5 was not taken over: no other node has a replica of its disks.",
         ),
-        (Happening::Started { instance, name: name(), node: one, run }, "vm5 runs on node01 (run 7)."),
+        (HistoryEvent::Started { instance, name: name(), node: one, run }, "vm5 runs on node01 (run 7)."),
         (
-            Happening::NotStarted { instance, name: name(), node: one, run, reason: "no memory".into() },
+            HistoryEvent::NotStarted { instance, name: name(), node: one, run, reason: "no memory".into() },
             "vm5 could not be started on node01 (run 7): no memory.",
         ),
         (
-            Happening::Crashed {
+            HistoryEvent::Crashed {
                 instance,
                 name: name(),
                 node: two,
@@ -193,54 +203,54 @@ fn everything_that_happens_has_its_sentence() {
              node node02.",
         ),
         (
-            Happening::Moved { instance, name: name(), from: two, to: one, live: true },
+            HistoryEvent::Moved { instance, name: name(), from: two, to: one, live: true },
             "vm5 was live-migrated from node02 to node01.",
         ),
         (
-            Happening::Moved { instance, name: name(), from: two, to: one, live: false },
+            HistoryEvent::Moved { instance, name: name(), from: two, to: one, live: false },
             "vm5 was moved to node01 by a job; it was on node02 before.",
         ),
         (
-            Happening::Forced { instance, name: name(), from: Some(two), to: one },
+            HistoryEvent::Forced { instance, name: name(), from: Some(two), to: one },
             "An operator force-promoted the replicas of vm5 on node01, replacing node02. Writes that reached only \
              other replicas are missing; those replicas were preserved.",
         ),
         (
-            Happening::Forced { instance, name: name(), from: None, to: one },
+            HistoryEvent::Forced { instance, name: name(), from: None, to: one },
             "An operator force-promoted the replicas of vm5 on node01. Writes that reached only other replicas are \
              missing; those replicas were preserved.",
         ),
         (
-            Happening::Outdated { instance, name: name(), index: 0, nodes: vec![one] },
+            HistoryEvent::Outdated { instance, name: name(), index: 0, nodes: vec![one] },
             "disk/0 of vm5 became degraded: its replica on node01 fell out of sync.",
         ),
         (
-            Happening::InSync { instance, name: name(), index: 0, node: one },
+            HistoryEvent::InSync { instance, name: name(), index: 0, node: one },
             "The replica of disk/0 of vm5 on node01 is in sync again.",
         ),
         (
-            Happening::Founded { node: one, off: vec![two, NodeId(3)] },
+            HistoryEvent::ForcedRecovery { node: one, off: vec![two, NodeId(3)] },
             "An operator made node01 the master alone, without a majority ('gnt-cluster master-failover --no-voting'), and \
              asserted that node02 and node03 are off.",
         ),
     ];
     for (what, text) in rows {
-        let mut stage = Stage::new();
-        stage.note(what.clone());
-        assert_eq!(stage.texts("vm5"), [text], "{what:?}");
+        let mut fixture = Fixture::new();
+        fixture.note(what.clone());
+        assert_eq!(fixture.texts("vm5"), [text], "{what:?}");
     }
 }
 
 #[test]
-fn a_restart_is_told_with_the_time_that_it_took() {
-    let mut stage = Stage::new();
-    let (instance, name) = (stage.id("vm5"), || "vm5".to_owned());
+fn a_restart_is_reported_with_its_latency() {
+    let mut fixture = Fixture::new();
+    let (instance, name) = (fixture.id("vm5"), || "vm5".to_owned());
     let (node, run) = (NodeId(2), RunId(7));
     let (how, decision) = ("it was killed".into(), "It is started again.".into());
-    stage.note(Happening::Crashed { instance, name: name(), node, run, how, decision });
-    stage.note(Happening::Started { instance, name: name(), node, run: RunId(8) });
-    stage.note(Happening::Started { instance, name: name(), node, run: RunId(9) });
-    let texts = stage.texts("vm5");
+    fixture.note(HistoryEvent::Crashed { instance, name: name(), node, run, how, decision });
+    fixture.note(HistoryEvent::Started { instance, name: name(), node, run: RunId(8) });
+    fixture.note(HistoryEvent::Started { instance, name: name(), node, run: RunId(9) });
+    let texts = fixture.texts("vm5");
     assert_eq!(texts[1], "vm5 runs on node02 (run 8), 0.25 s after its exit was detected.");
     assert_eq!(texts[2], "vm5 runs on node02 (run 9).", "what came before has its answer already");
 }
@@ -249,8 +259,8 @@ const BOTH: &str = "disk/0 is in sync on node02 and node01.";
 
 /// Each row: a change to the fixture, and the resulting status of vm5.
 #[test]
-fn how_an_instance_is_now() {
-    type Row = (&'static str, fn(&mut Stage), &'static [&'static str]);
+fn the_current_status_of_an_instance() {
+    type Row = (&'static str, fn(&mut Fixture), &'static [&'static str]);
     let rows: &[Row] = &[
         (
             "it runs",
@@ -263,7 +273,7 @@ fn how_an_instance_is_now() {
         ),
         (
             "its copy elsewhere is old",
-            |stage| stage.outdate(1),
+            |fixture| fixture.outdate(1),
             &[
                 "vm5 runs on node02 (run 3).",
                 "disk/0 is in sync on node02 only; the replica on node01 is out of sync since version 1.2.",
@@ -273,7 +283,7 @@ fn how_an_instance_is_now() {
         ),
         (
             "its node does not answer",
-            |stage| stage.known.facts.clear(),
+            |fixture| fixture.known.facts.clear(),
             &[
                 "vm5 belongs to node02 (run 3), which does not answer: it is not known whether it runs.",
                 BOTH,
@@ -282,8 +292,8 @@ fn how_an_instance_is_now() {
         ),
         (
             "it was stopped by the guard",
-            |stage| {
-                let facts = stage.known.facts.get_mut(&NodeId(2)).unwrap();
+            |fixture| {
+                let facts = fixture.known.facts.get_mut(&NodeId(2)).unwrap();
                 facts.instances.iter_mut().for_each(|live| live.state = "paused".into());
             },
             &[
@@ -294,16 +304,16 @@ fn how_an_instance_is_now() {
         ),
         (
             "it is not to run",
-            |stage| {
+            |fixture| {
                 let want = Some(model::AdminState::Down);
-                stage.run(Command::Disown { instance: stage.id("vm5"), run: RunId(3), want });
+                fixture.run(Command::Disown { instance: fixture.id("vm5"), run: RunId(3), want });
             },
             &["vm5 is stopped, as configured.", BOTH],
         ),
         (
             "nobody has it",
-            |stage| {
-                stage.run(Command::Disown { instance: stage.id("vm5"), run: RunId(3), want: None });
+            |fixture| {
+                fixture.run(Command::Disown { instance: fixture.id("vm5"), run: RunId(3), want: None });
             },
             &[
                 "vm5 does not run, although it should: it stopped, and no node owns it. 'gnt-instance startup vm5' \
@@ -313,7 +323,7 @@ fn how_an_instance_is_now() {
         ),
         (
             "it is about to be taken over",
-            |stage| stage.die(2),
+            |fixture| fixture.die(2),
             &[
                 "vm5 does not run: node02, its last owner, is dead.",
                 "It is about to be taken over by node01: node01 has in-sync replicas and 700 MiB free.",
@@ -322,9 +332,9 @@ fn how_an_instance_is_now() {
         ),
         (
             "its only good copy is on a dead node",
-            |stage| {
-                stage.outdate(1);
-                stage.die(2);
+            |fixture| {
+                fixture.outdate(1);
+                fixture.die(2);
             },
             &[
                 "vm5 does not run: node02, its last owner, is dead.",
@@ -339,8 +349,8 @@ fn how_an_instance_is_now() {
         ),
         (
             "after a forced recovery",
-            |stage| {
-                stage.run(Command::Found {
+            |fixture| {
+                fixture.run(Command::ForceRecovery {
                     incarnation: Incarnation { n: 2, id: Uuid::from_u128(7) },
                     fork_point: ForkPoint { term: 7, index: 70 },
                     node: Some(NodeId(1)),
@@ -360,29 +370,33 @@ fn how_an_instance_is_now() {
         ),
     ];
     for (what, make, expected) in rows {
-        let mut stage = Stage::new();
-        make(&mut stage);
-        assert_eq!(stage.why("vm5").now, *expected, "{what}");
+        let mut fixture = Fixture::new();
+        make(&mut fixture);
+        assert_eq!(fixture.why("vm5").now, *expected, "{what}");
     }
 }
 
 #[test]
 fn an_instance_that_was_removed_is_remembered() {
-    let mut stage = Stage::new();
-    stage.note(Happening::NotTakenOver { instance: stage.id("vm5"), name: "vm5".into(), reason: "no room".into() });
-    stage.state.instances = Default::default();
-    let why = stage.why("vm5");
+    let mut fixture = Fixture::new();
+    fixture.note(HistoryEvent::NotTakenOver {
+        instance: fixture.id("vm5"),
+        name: "vm5".into(),
+        reason: "no room".into(),
+    });
+    fixture.state.instances = Default::default();
+    let why = fixture.why("vm5");
     assert_eq!(why.now, ["vm5 is not in the cluster any more."]);
     assert_eq!(why.events.len(), 1);
-    let failure = super::why(&stage.state, &stage.known, "vm77").unwrap_err();
+    let failure = super::why(&fixture.state, &fixture.known, "vm77").unwrap_err();
     assert!(failure.text.contains("Instance or node 'vm77' not known"), "{failure:?}");
 }
 
 #[test]
-fn how_a_node_is_now() {
-    let mut stage = Stage::new();
+fn the_current_status_of_a_node() {
+    let mut fixture = Fixture::new();
     assert_eq!(
-        stage.why("node02").now,
+        fixture.why("node02").now,
         [
             "node02 is a member in generation 2.",
             "It is armed: it pauses its guests when its lease expires, so it can be declared dead without an operator.",
@@ -393,36 +407,38 @@ fn how_a_node_is_now() {
             "If it dies, node01 takes vm5 over: node01 has in-sync replicas and 700 MiB free.",
         ]
     );
-    assert_eq!(stage.why("node01").now[0], "node01 is the master (term 7).");
-    assert_eq!(stage.why("node03").now, ["node03 is a member in generation 3.", "It runs no instances."]);
-    stage.run(Command::Disarm { node: NodeId(2) });
-    stage.known.unarmed.insert(NodeId(2), "its guard does not ask for the node's lease".into());
-    let now = stage.why("node02").now;
+    assert_eq!(fixture.why("node01").now[0], "node01 is the master (term 7).");
+    assert_eq!(fixture.why("node03").now, ["node03 is a member in generation 3.", "It runs no instances."]);
+    fixture.run(Command::Disarm { node: NodeId(2) });
+    fixture.known.unarmed.insert(NodeId(2), "its guard does not ask for the node's lease".into());
+    let now = fixture.why("node02").now;
     assert_eq!(
         now[1],
         "It is not armed, so only an operator can declare it dead: its guard does not ask for the node's lease."
     );
     assert!(now[5].ends_with("disk/0 is in manual mode: node02, which has a replica of it, is not armed."), "{now:?}");
-    let life = stage.state.nodes[&NodeId(2)].life;
-    stage.run(Command::NodeDead { node: NodeId(2), life, evidence: Evidence::AssertedOff });
-    let now = stage.why("node02").now;
+    let generation = fixture.state.nodes[&NodeId(2)].generation;
+    fixture.run(Command::NodeDead { node: NodeId(2), generation, evidence: Evidence::AssertedOff });
+    let now = fixture.why("node02").now;
     assert_eq!(now[0], "node02 is dead: its generation 2 has ended. It starts a new one when it returns.");
 }
 
 #[test]
 fn the_bound_takes_what_was_measured_or_else_what_is_allowed() {
-    let mut stage = Stage::new();
-    let of = |stage: &Stage, name: &str| {
-        bounds(&stage.state, &stage.known).into_iter().find(|bound| bound.instance == name).unwrap()
+    let mut fixture = Fixture::new();
+    let of = |fixture: &Fixture, name: &str| {
+        bounds(&fixture.state, &fixture.known).into_iter().find(|bound| bound.instance == name).unwrap()
     };
     let terms = |terms: &[(&str, u64)]| terms.iter().map(|(name, ms)| ((*name).to_owned(), *ms)).collect::<Vec<_>>();
-    let bound = of(&stage, "vm5");
+    let bound = of(&fixture, "vm5");
     assert_eq!(
         bound.terms,
         terms(&[("election", 650), ("wait", 1451), ("commit", 50), ("promote", 50), ("start", 500)])
     );
     assert_eq!((bound.node.as_str(), bound.total_ms), ("node02", Some(2051)));
-    assert!(bound.note.unwrap().contains("not measured") || of(&stage, "vm5").note.unwrap().starts_with("no takeover"));
+    assert!(
+        bound.note.unwrap().contains("not measured") || of(&fixture, "vm5").note.unwrap().starts_with("no takeover")
+    );
 
     for (name, why) in [
         (
@@ -431,16 +447,16 @@ fn the_bound_takes_what_was_measured_or_else_what_is_allowed() {
         ),
         ("vm2", "its admin state is not 'up'"),
     ] {
-        let bound = of(&stage, name);
+        let bound = of(&fixture, name);
         assert_eq!((bound.total_ms, bound.note.as_deref()), (None, Some(why)), "{name}");
     }
 
     // Taken over and back: 0.25 s, and 0.5 s.
-    let (instance, name) = (stage.id("vm5"), || "vm5".to_owned());
-    stage.die(2);
-    let run = stage.take_over(1);
-    stage.note(Happening::Started { instance, name: name(), node: NodeId(1), run });
-    stage.note(Happening::TakenOver {
+    let (instance, name) = (fixture.id("vm5"), || "vm5".to_owned());
+    fixture.die(2);
+    let run = fixture.take_over(1);
+    fixture.note(HistoryEvent::Started { instance, name: name(), node: NodeId(1), run });
+    fixture.note(HistoryEvent::TakenOver {
         instance,
         name: name(),
         from: NodeId(1),
@@ -448,21 +464,21 @@ fn the_bound_takes_what_was_measured_or_else_what_is_allowed() {
         run,
         reason: "x".into(),
     });
-    stage.note(Happening::NotStarted { instance, name: name(), node: NodeId(2), run, reason: "x".into() });
-    stage.note(Happening::Started { instance, name: name(), node: NodeId(2), run });
-    stage.run(Command::JoinNode { node: NodeId(2), boot: "boot2".into(), previous: Life(2), runs: vec![] });
-    let mirror = stage.state.instance_by_name("vm5").unwrap().disks[0].mirror.clone().unwrap();
+    fixture.note(HistoryEvent::NotStarted { instance, name: name(), node: NodeId(2), run, reason: "x".into() });
+    fixture.note(HistoryEvent::Started { instance, name: name(), node: NodeId(2), run });
+    fixture.run(Command::JoinNode { node: NodeId(2), boot: "boot2".into(), previous: Generation(2), runs: vec![] });
+    let mirror = fixture.state.instance_by_name("vm5").unwrap().disks[0].mirror.clone().unwrap();
     let replica = mirror.replica_on(NodeId(2)).unwrap().0;
     let (by, epoch, ver) = (mirror.primary.unwrap(), mirror.epoch, mirror.ver);
-    stage.run(Command::InSync {
-        disk: stage.disk(),
+    fixture.run(Command::InSync {
+        disk: fixture.disk(),
         by,
         epoch,
         ver,
         replica,
-        life: stage.state.nodes[&NodeId(2)].life,
+        generation: fixture.state.nodes[&NodeId(2)].generation,
     });
-    let bound = of(&stage, "vm5");
+    let bound = of(&fixture, "vm5");
     assert_eq!(bound.terms, terms(&[("election", 650), ("wait", 1451), ("measured", 500)]));
     assert_eq!(
         (bound.total_ms, bound.note.as_deref()),
@@ -472,61 +488,61 @@ fn the_bound_takes_what_was_measured_or_else_what_is_allowed() {
 
 #[test]
 fn the_plan_says_what_goes_where_and_whether_it_happens_by_itself() {
-    let stage = Stage::new();
-    let all = plans(&stage.state, &stage.known, &[]).unwrap();
+    let fixture = Fixture::new();
+    let all = plans(&fixture.state, &fixture.known, &[]).unwrap();
     assert_eq!(all.iter().map(|plan| plan.node.as_str()).collect::<Vec<_>>(), ["node01", "node02", "node04"]);
     let plan = &all[1];
     assert!(plan.automatic && plan.note.is_none());
     let moves: Vec<_> =
         plan.instances.iter().map(|it| (it.instance.as_str(), it.to.as_deref(), it.memory_mib)).collect();
     assert_eq!(moves, [("vm3", None, 64), ("vm5", Some("node01"), 64)]);
-    assert!(plans(&stage.state, &stage.known, &["vm1".into()]).is_err());
+    assert!(plans(&fixture.state, &fixture.known, &["vm1".into()]).is_err());
 }
 
 /// Each row: a change to the fixture, and the reason why there would be no automatic takeover.
 #[test]
 fn the_plan_says_why_nothing_happens_by_itself() {
-    type Row = (&'static str, fn(&mut Stage), Option<&'static str>);
+    type Row = (&'static str, fn(&mut Fixture), Option<&'static str>);
     let rows: &[Row] = &[
         ("all is well", |_| {}, None),
-        ("dead", |stage| stage.die(2), Some("it is dead already")),
+        ("dead", |fixture| fixture.die(2), Some("it is dead already")),
         (
             "not armed",
-            |stage| {
-                stage.run(Command::Disarm { node: NodeId(2) });
-                stage.known.unarmed.insert(NodeId(2), "it is marked offline".into());
+            |fixture| {
+                fixture.run(Command::Disarm { node: NodeId(2) });
+                fixture.known.unarmed.insert(NodeId(2), "it is marked offline".into());
             },
             Some("it is not armed: it is marked offline"),
         ),
         (
             "one voter",
-            |stage| stage.known.voters = [NodeId(1)].into(),
+            |fixture| fixture.known.voters = [NodeId(1)].into(),
             Some("3 nodes have to vote for that, and 1 does"),
         ),
         (
             "the witness is silent",
-            |stage| {
-                stage.known.ages.insert(NodeId(3), Duration::from_secs(60));
+            |fixture| {
+                fixture.known.ages.insert(NodeId(3), Duration::from_secs(60));
             },
             Some("without it 1 of 3 votes are left, which is no majority: node03 is silent already"),
         ),
     ];
     for (what, make, expected) in rows {
-        let mut stage = Stage::new();
-        make(&mut stage);
-        let plan = plans(&stage.state, &stage.known, &["node02".into()]).unwrap().remove(0);
+        let mut fixture = Fixture::new();
+        make(&mut fixture);
+        let plan = plans(&fixture.state, &fixture.known, &["node02".into()]).unwrap().remove(0);
         assert_eq!((plan.note.as_deref(), plan.automatic), (*expected, expected.is_none()), "{what}");
     }
 }
 
 #[test]
-fn leases_are_told_of_every_node() {
-    let mut stage = Stage::new();
+fn the_lease_of_every_node_is_reported() {
+    let mut fixture = Fixture::new();
     let change = NodeChange { offline: Some(true), ..NodeChange::default() };
-    stage.run(Command::ModifyNode { node: NodeId(4), change });
-    stage.known.unarmed.insert(NodeId(4), "it is marked offline".into());
-    stage.die(2);
-    let leases = status(&stage.state, &stage.known);
+    fixture.run(Command::ModifyNode { node: NodeId(4), change });
+    fixture.known.unarmed.insert(NodeId(4), "it is marked offline".into());
+    fixture.die(2);
+    let leases = status(&fixture.state, &fixture.known);
     let shown: Vec<_> =
         leases.iter().map(|it| (it.node.as_str(), it.dead, it.armed, it.age_ms, it.note.as_deref())).collect();
     assert_eq!(

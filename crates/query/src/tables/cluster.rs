@@ -29,7 +29,7 @@ pub const FIELDS: &[FieldDef<Getter>] = &[
     def("drain_flag", "QueueDrained", Bool, "Whether no new jobs are taken", |_, cluster| Cell::value(cluster.drained)),
     no_value("export_version", "ExportVersion", Number),
     def("master_node", "Master", Text, "The master", |state, _| {
-        optional(state.office.map(|office| state.node_name(office.node)))
+        optional(state.master_term.map(|master_term| state.node_name(master_term.node)))
     }),
     def("mtime", "MTime", Timestamp, "When its configuration was last changed", |_, cluster| {
         Cell::value(timestamp(cluster.mtime))

@@ -36,7 +36,7 @@ pub const FIELDS: &[FieldDef<Getter>] = &[
         "AllocPolicy",
         Text,
         "Whether new instances go there: preferred, last_resort or unallocable",
-        |_, _, group| Cell::value(group.alloc_policy.word()),
+        |_, _, group| Cell::value(group.alloc_policy.as_str()),
     ),
     def("ctime", "CTime", Timestamp, "When it was made", |_, _, group| Cell::value(timestamp(group.ctime))),
     def(

@@ -17,7 +17,7 @@ pub fn all(state: &State) -> Vec<(String, &Instance)> {
 }
 
 /// Returns the nodes on which an instance may be running.
-pub fn homes(instance: &Instance) -> impl Iterator<Item = NodeId> + '_ {
+pub fn possible_hosts(instance: &Instance) -> impl Iterator<Item = NodeId> + '_ {
     std::iter::once(instance.primary).chain(instance.secondaries.iter().copied())
 }
 
@@ -26,13 +26,13 @@ pub struct Runs<'a>(BTreeMap<&'a str, Vec<(NodeId, &'a LiveInstance)>>);
 
 /// The observed state of an instance.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Sighting<'a> {
+pub enum ObservedState<'a> {
     /// The committed run is running on the primary node.
     Running(&'a LiveInstance),
     /// It is running on this other node.
     Elsewhere(NodeId, &'a LiveInstance),
     /// It is not running.
-    Gone,
+    NotRunning,
     /// Its primary node does not answer.
     NoAnswer,
     /// Its primary node is marked offline.
@@ -54,10 +54,10 @@ impl<'a> Runs<'a> {
     }
 
     /// Returns the observed state of an instance.
-    pub fn sight(&self, state: &State, live: &Live, instance: &Instance) -> Sighting<'a> {
+    pub fn observe(&self, state: &State, live: &Live, instance: &Instance) -> ObservedState<'a> {
         match live.facts(state, instance.primary) {
-            Asked::Offline => return Sighting::Offline,
-            Asked::NoAnswer => return Sighting::NoAnswer,
+            Asked::Offline => return ObservedState::Offline,
+            Asked::NoAnswer => return ObservedState::NoAnswer,
             Asked::Answer(_) => {}
         }
         // A guest that has shut down or crashed does not count, even if its process still exists.
@@ -65,39 +65,39 @@ impl<'a> Runs<'a> {
         let serving = || known.iter().filter(|(_, run)| !matches!(run.state.as_str(), "shutdown" | "crashed"));
         let own = serving().find(|(node, run)| *node == instance.primary && instance.run == Some(run.run));
         // The target of a migration in progress does not count as running.
-        let awaited = instance.migration.map(|migration| migration.run);
-        let other = || serving().find(|(node, run)| *node != instance.primary && Some(run.run) != awaited);
+        let incoming_run = instance.migration.map(|migration| migration.run);
+        let other = || serving().find(|(node, run)| *node != instance.primary && Some(run.run) != incoming_run);
         match (own, other()) {
-            (Some((_, run)), _) => Sighting::Running(run),
-            (None, Some((node, run))) => Sighting::Elsewhere(*node, run),
-            (None, None) => Sighting::Gone,
+            (Some((_, run)), _) => ObservedState::Running(run),
+            (None, Some((node, run))) => ObservedState::Elsewhere(*node, run),
+            (None, None) => ObservedState::NotRunning,
         }
     }
 }
 
-impl<'a> Sighting<'a> {
+impl<'a> ObservedState<'a> {
     /// Returns Ganeti's status for this combination of desired and observed state.
     pub fn status(self, want: AdminState) -> &'static str {
         match (self, want) {
-            (Sighting::Offline, _) => "ERROR_nodeoffline",
-            (Sighting::NoAnswer, _) => "ERROR_nodedown",
-            (Sighting::Elsewhere(..), _) => "ERROR_wrongnode",
-            (Sighting::Running(run), AdminState::Up) if run.has_io_error() => "ERROR_ioerror",
-            (Sighting::Running(_), AdminState::Up) => "running",
-            (Sighting::Running(_), AdminState::Down | AdminState::Offline) => "ERROR_up",
-            (Sighting::Gone, AdminState::Up) => "ERROR_down",
-            (Sighting::Gone, AdminState::Down) => "ADMIN_down",
-            (Sighting::Gone, AdminState::Offline) => "ADMIN_offline",
+            (ObservedState::Offline, _) => "ERROR_nodeoffline",
+            (ObservedState::NoAnswer, _) => "ERROR_nodedown",
+            (ObservedState::Elsewhere(..), _) => "ERROR_wrongnode",
+            (ObservedState::Running(run), AdminState::Up) if run.has_io_error() => "ERROR_ioerror",
+            (ObservedState::Running(_), AdminState::Up) => "running",
+            (ObservedState::Running(_), AdminState::Down | AdminState::Offline) => "ERROR_up",
+            (ObservedState::NotRunning, AdminState::Up) => "ERROR_down",
+            (ObservedState::NotRunning, AdminState::Down) => "ADMIN_down",
+            (ObservedState::NotRunning, AdminState::Offline) => "ADMIN_offline",
         }
     }
 
     /// Returns the instance's run, on whichever node it is.
     fn run(self) -> Result<Option<&'a LiveInstance>, CellState> {
         match self {
-            Sighting::Running(run) | Sighting::Elsewhere(_, run) => Ok(Some(run)),
-            Sighting::Gone => Ok(None),
-            Sighting::NoAnswer => Err(CellState::NoData),
-            Sighting::Offline => Err(CellState::Offline),
+            ObservedState::Running(run) | ObservedState::Elsewhere(_, run) => Ok(Some(run)),
+            ObservedState::NotRunning => Ok(None),
+            ObservedState::NoAnswer => Err(CellState::NoData),
+            ObservedState::Offline => Err(CellState::Offline),
         }
     }
 
@@ -145,12 +145,12 @@ impl Row<'_> {
 }
 
 type Getter = fn(&Row<'_>) -> Cell;
-type LiveGetter = fn(&Row<'_>, Sighting<'_>) -> Cell;
+type LiveGetter = fn(&Row<'_>, ObservedState<'_>) -> Cell;
 
 /// The fields of an instance, ordered by name.
 pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     def("admin_state", "InstanceState", Text, "What the administrator wants: up, down or offline", |row| {
-        Cell::value(row.instance.want.word())
+        Cell::value(row.instance.want.as_str())
     }),
     no_value("admin_state_source", "InstanceStateSource", Text),
     def("admin_up", "Autostart", Bool, "Whether the administrator wants it to run", |row| {
@@ -183,8 +183,8 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
         dictionary(&row.state.filled_beparams(&row.instance.beparams))
     }),
     def("bridge", "NicBridge/0", Text, "Bridge of the first network interface", |row| row.first_nic(link)),
-    live("console", "Console", Other, "How to get to its console, while it runs", |row, sighting| {
-        sighting.cell(|_| console(&row.instance.name, &row.state.node_name(row.instance.primary)))
+    live("console", "Console", Other, "How to get to its console, while it runs", |row, observed| {
+        observed.cell(|_| console(&row.instance.name, &row.state.node_name(row.instance.primary)))
     }),
     def("ctime", "CTime", Timestamp, "When it was made", |row| Cell::value(timestamp(row.instance.ctime))),
     def(
@@ -275,14 +275,14 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     def("nic_link", "NicLink/0", Text, "Bridge of the first network interface", |row| row.first_nic(link)),
     def("nic_mode", "NicMode/0", Text, "Mode of the first network interface", |row| row.first_nic(mode)),
     def("nic_network", "NicNetwork/0", Text, "IP network of the first network interface", |row| row.first_nic(network)),
-    live("oper_ram", "Memory", Unit, "Memory that it has now, as its hypervisor says", |_, sighting| {
-        sighting.cell(|run| run.memory_now_mib().into())
+    live("oper_ram", "Memory", Unit, "Memory that it has now, as its hypervisor says", |_, observed| {
+        observed.cell(|run| run.memory_now_mib().into())
     }),
-    live("oper_state", "Running", Bool, "Whether it runs now, as its hypervisor says", |_, sighting| {
-        sighting.run().map_or_else(Cell::empty, |run| Cell::value(run.is_some()))
+    live("oper_state", "Running", Bool, "Whether it runs now, as its hypervisor says", |_, observed| {
+        observed.run().map_or_else(Cell::empty, |run| Cell::value(run.is_some()))
     }),
-    live("oper_vcpus", "VCPUs", Number, "Virtual CPUs that it has now, as its hypervisor says", |_, sighting| {
-        sighting.cell(|run| run.vcpus.into())
+    live("oper_vcpus", "VCPUs", Number, "Virtual CPUs that it has now, as its hypervisor says", |_, observed| {
+        observed.cell(|run| run.vcpus.into())
     }),
     def("os", "OS", Text, "Operating system and its variant", |row| Cell::value(row.instance.os.as_str())),
     def("osparams", "OpSysParameters", Other, "Parameters of the operating system that hold", |row| {
@@ -318,7 +318,7 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
         "What is wanted and what is so: running, ADMIN_down or ADMIN_offline where both agree; ERROR_down or ERROR_up where \
          they don't; ERROR_ioerror while it is paused for a disk error; \
          ERROR_wrongnode, ERROR_nodedown or ERROR_nodeoffline where its node is the matter",
-        |row, sighting| Cell::value(sighting.status(row.instance.want)),
+        |row, observed| Cell::value(observed.status(row.instance.want)),
     ),
     def("tags", "Tags", Other, "Its tags", |row| list(row.instance.tags.iter().map(String::as_str))),
     def("uuid", "UUID", Text, "Its identity, never given again", |row| Cell::value(row.instance.id.to_string())),
@@ -332,7 +332,7 @@ pub fn cell(state: &State, live: &Live, runs: &Runs<'_>, instance: &Instance, fi
     let row = Row { state, instance };
     match fields::source(FIELDS, field) {
         Some(Source::State(get)) => get(&row),
-        Some(Source::Live(get)) => get(&row, runs.sight(state, live, instance)),
+        Some(Source::Live(get)) => get(&row, runs.observe(state, live, instance)),
         Some(Source::NoValue) => Cell::empty(CellState::Unavailable),
         None => fields::part_of(field).map_or(Cell::empty(CellState::Unknown), |(whole, key)| {
             let Cell(_, whole) = cell(state, live, runs, instance, whole);
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn the_status_says_what_is_wanted_and_what_is_so() {
+    fn the_status_combines_desired_and_observed_state() {
         let memory = Cell::value(256);
         let none = Cell::empty(CellState::Unavailable);
         assert_eq!(status_of(|_, _| {}), ("running".into(), memory.clone()));
@@ -444,10 +444,10 @@ mod tests {
     }
 
     #[test]
-    fn a_migration_is_running_until_it_is_over_and_then_as_well() {
+    fn a_migrating_instance_is_running_throughout() {
         let migration = model::Migration {
             id: model::Uuid::from_u128(5),
-            to: model::NodeLife { node: NodeId(2), life: model::Life(1) },
+            to: model::NodeGeneration { node: NodeId(2), generation: model::Generation(1) },
             run: RunId(77),
         };
         let incoming = |live: &mut Live| {
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn disks_that_are_shown_on_the_node_make_no_running_instance() {
+    fn active_disks_do_not_make_an_instance_running() {
         let mut state = testing::cluster();
         let id = state.instance_by_name("vm5").unwrap().id;
         let live = testing::live(&state);
@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_away_decides_the_status() {
+    fn an_unavailable_node_decides_the_status() {
         let down = ("ERROR_nodedown".to_owned(), Cell::empty(CellState::NoData));
         let offline = ("ERROR_nodeoffline".to_owned(), Cell::empty(CellState::Offline));
         assert_eq!(
@@ -540,7 +540,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_hold_and_values_that_were_set_are_told_apart() {
+    fn effective_and_custom_values_are_separate() {
         let state = testing::cluster();
         let live = Live::default();
         let runs = Runs::new(&live);

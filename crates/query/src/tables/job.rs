@@ -48,12 +48,12 @@ pub const FIELDS: &[FieldDef<Getter>] = &[
     def("opstart", "OpCode_start", Other, "When each opcode was taken from the queue", |job| {
         ops(job, |op| json!(op.start.map(timestamp)))
     }),
-    def("opstatus", "OpCode_status", Other, "State of each opcode", |job| ops(job, |op| op.status.word().into())),
+    def("opstatus", "OpCode_status", Other, "State of each opcode", |job| ops(job, |op| op.status.as_str().into())),
     def("priority", "Priority", Number, "-20 (first) to 19 (last)", |job| Cell::value(job.priority)),
     def("received_ts", "Received", FieldKind::Timestamp, "When it was submitted", |job| time(Some(job.received))),
     def("start_ts", "Start", FieldKind::Timestamp, "When it was taken from the queue", |job| time(job.start)),
     def("status", "Status", Text, "queued, waiting, canceling, running, canceled, success or error", |job| {
-        Cell::value(job.status.word())
+        Cell::value(job.status.as_str())
     }),
     def("summary", "Summary", Other, "One line for each opcode", |job| ops(job, |op| op.summary.as_str().into())),
     def("user", "User", Text, "Who asked for it", |job| Cell::value(job.user.as_str())),

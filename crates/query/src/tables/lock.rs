@@ -14,7 +14,7 @@ pub fn all(live: &Live) -> Vec<(String, &(String, LockRow))> {
     live.locks.iter().map(|lock| (lock.0.clone(), lock)).collect()
 }
 
-fn word(mode: Mode) -> &'static str {
+fn mode_name(mode: Mode) -> &'static str {
     match mode {
         Mode::Shared => "shared",
         Mode::Exclusive => "exclusive",
@@ -25,11 +25,11 @@ type Getter = fn(&str, &LockRow) -> Cell;
 
 /// The fields of a lock, ordered by name.
 pub const FIELDS: &[FieldDef<Getter>] = &[
-    def("mode", "Mode", Other, "How it is held: exclusive or shared", |_, row| optional(row.mode.map(word))),
+    def("mode", "Mode", Other, "How it is held: exclusive or shared", |_, row| optional(row.mode.map(mode_name))),
     def("name", "Name", Text, "Its name", |name, _| Cell::value(name)),
     def("owner", "Owner", Other, "Jobs that hold it", |_, row| list(row.owners.iter().map(|job| job.0))),
     def("pending", "Pending", Other, "Jobs that wait for it, in the order in which they get it", |_, row| {
-        list(row.pending.iter().map(|(mode, job)| json!([word(*mode), job])))
+        list(row.pending.iter().map(|(mode, job)| json!([mode_name(*mode), job])))
     }),
 ];
 

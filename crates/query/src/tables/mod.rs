@@ -27,7 +27,7 @@ use protocol::{ErrorCode, Failure};
 
 use crate::fields;
 
-pub(crate) use instance::{Runs, Sighting, all as instances};
+pub(crate) use instance::{ObservedState, Runs, all as instances};
 pub(crate) use node::{Instances, all as nodes};
 pub(crate) use select::select;
 
@@ -48,7 +48,7 @@ pub struct Live {
     /// Each node's resources and running instances.
     pub facts: BTreeMap<NodeId, Asked<Facts>>,
     /// Each node's OS definitions.
-    pub systems: BTreeMap<NodeId, Asked<Vec<SystemInfo>>>,
+    pub oses: BTreeMap<NodeId, Asked<Vec<SystemInfo>>>,
     /// The names of the instances exported on each node.
     pub exports: BTreeMap<NodeId, Vec<String>>,
     /// The locks that jobs hold or wait for, by name. Only the master knows them.
@@ -77,7 +77,7 @@ pub struct Needs {
     /// Resources and running instances.
     pub facts: bool,
     /// OS definitions.
-    pub systems: bool,
+    pub oses: bool,
     /// Exports.
     pub exports: bool,
 }
@@ -92,7 +92,7 @@ pub fn needs(query: &Query) -> Needs {
             Needs::default()
         }
         // Only the nodes know which OS definitions exist.
-        Resource::Os => Needs { systems: true, ..Needs::default() },
+        Resource::Os => Needs { oses: true, ..Needs::default() },
         Resource::Export => Needs { exports: true, ..Needs::default() },
     }
 }
@@ -106,7 +106,7 @@ pub fn nodes_to_ask(state: &State, query: &Query) -> BTreeSet<NodeId> {
     let wanted: BTreeSet<NodeId> = match query.what {
         // An unknown name is rejected later, when the table is built.
         Resource::Instance => select("Instance", names, instance::all(state))
-            .map(|chosen| chosen.into_iter().flat_map(instance::homes).collect())
+            .map(|chosen| chosen.into_iter().flat_map(instance::possible_hosts).collect())
             .unwrap_or_default(),
         Resource::Node => select("Node", names, node::all(state))
             .map(|chosen| chosen.into_iter().map(|(id, _)| id).collect())
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn every_column_that_is_defined_is_known_to_its_table() {
+    fn every_defined_column_has_a_value() {
         let state = testing::cluster();
         let live = testing::live(&state);
         for what in Resource::ALL {
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_column_that_nobody_knows_is_marked_so() {
+    fn an_unknown_column_is_marked_unknown() {
         let state = testing::cluster();
         let asked = query(Resource::Node, &["name", "nosuchfield"], Some(&["node01"]));
         let table = table(&state, &Live::default(), &asked).unwrap();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn only_nodes_whose_answer_is_worth_something_are_asked() {
+    fn only_relevant_nodes_are_queried() {
         let state = testing::cluster();
         let ask = |asked: &Query| nodes_to_ask(&state, asked).into_iter().map(|id| id.0).collect::<Vec<_>>();
         // Configuration comes from the state.
@@ -251,15 +251,15 @@ mod tests {
         // Node 3 is a witness, and node 4 is marked offline.
         assert_eq!(ask(&query(Resource::Node, &["mfree"], None)), [1, 2]);
         // A dead node is not queried.
-        let mut buried = state.clone();
-        buried.nodes.get_mut(&model::NodeId(2)).unwrap().dead = true;
-        let asked = nodes_to_ask(&buried, &query(Resource::Node, &["mfree"], None));
+        let mut with_dead_node = state.clone();
+        with_dead_node.nodes.get_mut(&model::NodeId(2)).unwrap().dead = true;
+        let asked = nodes_to_ask(&with_dead_node, &query(Resource::Node, &["mfree"], None));
         assert_eq!(asked.into_iter().collect::<Vec<_>>(), [model::NodeId(1)]);
         assert_eq!(ask(&query(Resource::Node, &["mfree"], Some(&["node02"]))), [2]);
         assert_eq!(ask(&query(Resource::Os, &["name"], None)), [1, 2]);
         // An unknown name is left for `table` to reject.
         assert!(ask(&query(Resource::Instance, &["status"], Some(&["nosuch"]))).is_empty());
-        assert_eq!(needs(&query(Resource::Os, &["name"], None)), Needs { systems: true, ..Needs::default() });
+        assert_eq!(needs(&query(Resource::Os, &["name"], None)), Needs { oses: true, ..Needs::default() });
     }
 
     #[test]

@@ -19,7 +19,7 @@ pub fn all(state: &State) -> Vec<(String, (NetworkId, &Network))> {
 fn map(state: &State, id: NetworkId, network: &Network) -> String {
     let used = state.used_addresses(id, None);
     let addresses = network.addresses();
-    let taken = |address| used.contains(&address) || network.reason_against(address).is_some();
+    let taken = |address| used.contains(&address) || network.unusable_reason_v4(address).is_some();
     addresses.map(|address| if taken(address) { 'X' } else { '.' }).collect()
 }
 

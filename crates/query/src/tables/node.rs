@@ -194,7 +194,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_a_node_has_is_shown_where_it_can_be_known() {
+    fn resources_are_shown_where_they_are_known() {
         let state = testing::cluster();
         let mut live = testing::live(&state);
         live.facts.insert(NodeId(2), Asked::NoAnswer);

@@ -13,7 +13,7 @@ use crate::fields::{self, FieldDef, def};
 
 /// An OS definition, merged across the nodes.
 #[derive(Clone, Debug, PartialEq)]
-pub struct System {
+pub struct ClusterOs {
     name: String,
     /// Whether every node that answered has a valid definition.
     valid: bool,
@@ -28,16 +28,16 @@ pub struct System {
 
 /// Returns all OS definitions with their names. As in Ganeti, hidden, blacklisted and invalid ones are omitted unless
 /// the query names them or asks for the corresponding field.
-pub fn all(state: &State, live: &Live, query: &Query) -> Vec<(String, System)> {
+pub fn all(state: &State, live: &Live, query: &Query) -> Vec<(String, ClusterOs)> {
     let nodes = answers(state, live);
-    let names: BTreeSet<&str> = nodes.values().flat_map(|systems| systems.keys().copied()).collect();
+    let names: BTreeSet<&str> = nodes.values().flat_map(|oses| oses.keys().copied()).collect();
     let asks = |column: &str| query.names.is_some() || query.fields.iter().any(|field| field == column);
     names
         .into_iter()
-        .map(|name| (name.to_owned(), system(state, &nodes, name)))
-        .filter(|(_, system)| system.valid || asks("valid"))
-        .filter(|(_, system)| !system.settings.hidden || asks("hidden"))
-        .filter(|(_, system)| !system.settings.blacklisted || asks("blacklisted"))
+        .map(|name| (name.to_owned(), merge_definitions(state, &nodes, name)))
+        .filter(|(_, os)| os.valid || asks("valid"))
+        .filter(|(_, os)| !os.settings.hidden || asks("hidden"))
+        .filter(|(_, os)| !os.settings.blacklisted || asks("blacklisted"))
         .collect()
 }
 
@@ -47,87 +47,85 @@ type Answers<'a> = BTreeMap<NodeId, BTreeMap<&'a str, &'a SystemInfo>>;
 fn answers<'a>(state: &State, live: &'a Live) -> Answers<'a> {
     let counts = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.vm_capable && !node.offline);
     let mut nodes = Answers::new();
-    for (node, asked) in live.systems.iter().filter(|(node, _)| counts(node)) {
-        if let Asked::Answer(systems) = asked {
+    for (node, asked) in live.oses.iter().filter(|(node, _)| counts(node)) {
+        if let Asked::Answer(oses) = asked {
             let known = nodes.entry(*node).or_default();
-            for system in systems {
-                known.entry(system.name.as_str()).or_insert(system);
+            for os in oses {
+                known.entry(os.name.as_str()).or_insert(os);
             }
         }
     }
     nodes
 }
 
-fn system(state: &State, nodes: &Answers<'_>, name: &str) -> System {
+fn merge_definitions(state: &State, nodes: &Answers<'_>, name: &str) -> ClusterOs {
     let found: Vec<&SystemInfo> =
-        nodes.values().filter_map(|systems| systems.get(name)).copied().filter(|system| system.valid).collect();
+        nodes.values().filter_map(|oses| oses.get(name)).copied().filter(|os| os.valid).collect();
     let settings = state.cluster.as_ref().and_then(|cluster| cluster.os.get(name)).cloned().unwrap_or_default();
-    let status = |(node, systems): (&NodeId, &BTreeMap<&str, &SystemInfo>)| {
-        let (valid, text) = match systems.get(name) {
-            Some(system) if system.valid => (true, system.path.clone()),
-            Some(system) => (false, system.diagnosis.clone()),
+    let status = |(node, oses): (&NodeId, &BTreeMap<&str, &SystemInfo>)| {
+        let (valid, text) = match oses.get(name) {
+            Some(os) if os.valid => (true, os.path.clone()),
+            Some(os) => (false, os.diagnosis.clone()),
             None => (false, "it is not there".to_owned()),
         };
         (state.node_name(*node), valid, text)
     };
-    System {
+    ClusterOs {
         nodes: nodes.iter().map(status).collect(),
         name: name.to_owned(),
         valid: found.len() == nodes.len(),
-        variants: common(&found, |system| &system.variants),
-        api_versions: common(&found, |system| &system.api_versions),
-        parameters: common(&found, |system| &system.parameters),
+        variants: common(&found, |os| &os.variants),
+        api_versions: common(&found, |os| &os.api_versions),
+        parameters: common(&found, |os| &os.parameters),
         settings,
     }
 }
 
 /// Returns the items that all definitions have, in the order of the first.
-fn common<T: Clone + PartialEq>(systems: &[&SystemInfo], part: fn(&SystemInfo) -> &Vec<T>) -> Vec<T> {
-    let Some((first, rest)) = systems.split_first() else {
+fn common<T: Clone + PartialEq>(oses: &[&SystemInfo], part: fn(&SystemInfo) -> &Vec<T>) -> Vec<T> {
+    let Some((first, rest)) = oses.split_first() else {
         return Vec::new();
     };
     part(first).iter().filter(|item| rest.iter().all(|other| part(other).contains(item))).cloned().collect()
 }
 
-type Getter = fn(&System) -> Cell;
+type Getter = fn(&ClusterOs) -> Cell;
 
 /// The fields of an OS, ordered by name.
 pub const FIELDS: &[FieldDef<Getter>] = &[
-    def("api_versions", "ApiVersions", Other, "Versions of the OS interface that it offers on every node", |system| {
-        list(system.api_versions.iter().copied())
+    def("api_versions", "ApiVersions", Other, "Versions of the OS interface that it offers on every node", |os| {
+        list(os.api_versions.iter().copied())
     }),
-    def("blacklisted", "Blacklisted", Bool, "Whether new instances may not have it", |system| {
-        Cell::value(system.settings.blacklisted)
+    def("blacklisted", "Blacklisted", Bool, "Whether new instances may not have it", |os| {
+        Cell::value(os.settings.blacklisted)
     }),
-    def("hidden", "Hidden", Bool, "Whether it is left out of lists", |system| Cell::value(system.settings.hidden)),
-    def("name", "Name", Text, "Its name", |system| Cell::value(system.name.as_str())),
+    def("hidden", "Hidden", Bool, "Whether it is left out of lists", |os| Cell::value(os.settings.hidden)),
+    def("name", "Name", Text, "Its name", |os| Cell::value(os.name.as_str())),
     def(
         "node_status",
         "NodeStatus",
         Other,
         "Of each node whether it can be used there, and its folder or why not",
-        |system| list(system.nodes.iter().map(|(node, valid, text)| json!([node, valid, text]))),
+        |os| list(os.nodes.iter().map(|(node, valid, text)| json!([node, valid, text]))),
     ),
-    def("os_hvp", "OsHypervisorParams", Other, "Parameters of hypervisors that are set for its instances", |system| {
+    def("os_hvp", "OsHypervisorParams", Other, "Parameters of hypervisors that are set for its instances", |os| {
         let of = |(name, params): (&String, &Params)| (name.clone(), dictionary(params).1);
-        Cell::value(serde_json::Value::Object(system.settings.hvparams.iter().map(of).collect()))
+        Cell::value(serde_json::Value::Object(os.settings.hvparams.iter().map(of).collect()))
     }),
-    def("osparams", "OsParameters", Other, "Parameters for its scripts that are set for the cluster", |system| {
-        dictionary(&system.settings.osparams)
+    def("osparams", "OsParameters", Other, "Parameters for its scripts that are set for the cluster", |os| {
+        dictionary(&os.settings.osparams)
     }),
-    def("parameters", "Parameters", Other, "Parameters that its scripts take, with what they mean", |system| {
-        list(system.parameters.iter().map(|(name, help)| vec![name.as_str(), help.as_str()]))
+    def("parameters", "Parameters", Other, "Parameters that its scripts take, with what they mean", |os| {
+        list(os.parameters.iter().map(|(name, help)| vec![name.as_str(), help.as_str()]))
     }),
     def("trusted", "Trusted", Bool, "Whether its scripts run on the node itself; all do", |_| Cell::value(true)),
-    def("valid", "Valid", Bool, "Whether every node that runs instances has it, complete", |system| {
-        Cell::value(system.valid)
-    }),
-    def("variants", "Variants", Other, "Its variants", |system| list(system.variants.iter().map(String::as_str))),
+    def("valid", "Valid", Bool, "Whether every node that runs instances has it, complete", |os| Cell::value(os.valid)),
+    def("variants", "Variants", Other, "Its variants", |os| list(os.variants.iter().map(String::as_str))),
 ];
 
 /// Returns one field of an OS definition.
-pub fn cell(system: &System, field: &str) -> Cell {
-    fields::cell(FIELDS, field, |get| get(system))
+pub fn cell(os: &ClusterOs, field: &str) -> Cell {
+    fields::cell(FIELDS, field, |get| get(os))
 }
 
 #[cfg(test)]
@@ -144,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_every_node_has_is_offered() {
+    fn only_an_os_on_every_node_is_listed() {
         let state = testing::cluster();
         let mut live = testing::live(&state);
         assert_eq!(
@@ -152,9 +150,9 @@ mod tests {
             [[json!("busybox"), json!(["default", "minimal"]), json!([20])]]
         );
         // The second node lacks one variant and has an additional OS.
-        let Some(Asked::Answer(systems)) = live.systems.get_mut(&NodeId(2)) else { panic!() };
-        systems[0].variants.remove(0);
-        systems.push(SystemInfo { name: "debian".into(), ..systems[0].clone() });
+        let Some(Asked::Answer(oses)) = live.oses.get_mut(&NodeId(2)) else { panic!() };
+        oses[0].variants.remove(0);
+        oses.push(SystemInfo { name: "debian".into(), ..oses[0].clone() });
         assert_eq!(rows(&live, &state, &["name", "variants"], None), [[json!("busybox"), json!(["minimal"])]]);
         assert_eq!(
             rows(&live, &state, &["name", "valid"], None),
@@ -162,12 +160,12 @@ mod tests {
         );
         assert_eq!(rows(&live, &state, &["name"], Some(&["debian"])), [[json!("debian")]]);
         // A node that does not answer is ignored.
-        live.systems.insert(NodeId(1), Asked::NoAnswer);
+        live.oses.insert(NodeId(1), Asked::NoAnswer);
         assert_eq!(rows(&live, &state, &["name"], None), [[json!("busybox")], [json!("debian")]]);
     }
 
     #[test]
-    fn what_is_hidden_is_shown_to_who_asks_for_it() {
+    fn a_hidden_os_is_shown_on_request() {
         let mut state = testing::cluster();
         let settings = OsSettings { hidden: true, ..OsSettings::default() };
         state.cluster.as_mut().unwrap().os.insert("busybox".into(), settings);

@@ -9,9 +9,9 @@ use std::net::Ipv4Addr;
 
 use model::testing;
 use model::{
-    AdminState, Applied, Cluster, Command, Disk, DiskAccess, DiskId, DiskTemplate, Instance, InstanceId, JobId, Life,
-    Mirror, MirrorMode, NewJob, NewNode, Nic, NodeChange, NodeId, ParamValue, Params, Proposal, Provision, ReplicaId,
-    State, Timestamp, Uuid,
+    AdminState, Applied, Cluster, Command, Disk, DiskAccess, DiskId, DiskTemplate, Generation, Instance, InstanceId,
+    JobId, Mirror, MirrorMode, NewJob, NewNode, Nic, NodeChange, NodeId, ParamValue, Params, Proposal, Provision,
+    ReplicaId, State, Timestamp, Uuid,
 };
 use protocol::Opcode;
 use protocol::agent::{Facts, LiveInstance, SystemInfo};
@@ -20,11 +20,11 @@ use protocol::op::TestDelay;
 use super::{Asked, Live};
 
 /// The creation time of every object: 2023-11-14 22:13:20 UTC.
-pub const MADE: Timestamp = Timestamp(1_700_000_000_000_000);
+pub const CREATED_AT: Timestamp = Timestamp(1_700_000_000_000_000);
 
 fn run(state: &mut State, command: Command) -> Applied {
-    let office = Some(state.office.map_or(0, |office| office.term));
-    let proposal = Proposal { incarnation: state.incarnation, office, at: MADE, commands: vec![command] };
+    let master_term = Some(state.master_term.map_or(0, |master_term| master_term.term));
+    let proposal = Proposal { incarnation: state.incarnation, master_term, at: CREATED_AT, commands: vec![command] };
     state.apply(&proposal).unwrap().remove(0)
 }
 
@@ -62,7 +62,7 @@ fn instance(number: u64, primary: u64, mib: i64, disk_mib: u64) -> Instance {
                 name: None,
                 size_mib: disk_mib,
                 access: DiskAccess::Rw,
-                ctime: MADE,
+                ctime: CREATED_AT,
                 mirror: None,
                 volume_group: None,
             })
@@ -76,8 +76,8 @@ fn instance(number: u64, primary: u64, mib: i64, disk_mib: u64) -> Instance {
             network: None,
             params: Params::new(),
         }],
-        ctime: MADE,
-        mtime: MADE,
+        ctime: CREATED_AT,
+        mtime: CREATED_AT,
         serial_no: 1,
         tags: Default::default(),
     }
@@ -92,15 +92,15 @@ pub fn replica(node: u8) -> ReplicaId {
 pub fn cluster() -> State {
     let mut state = State::default();
     let cluster = Cluster {
-        ctime: MADE,
-        mtime: MADE,
+        ctime: CREATED_AT,
+        mtime: CREATED_AT,
         serial_no: 1,
         ca_certificate: "the certificate".into(),
         ca_key: "the key".into(),
         ..testing::new_cluster()
     };
     run(&mut state, testing::init(cluster, new_node(1, true)));
-    run(&mut state, Command::TakeOffice { node: NodeId(1), term: 7 });
+    run(&mut state, Command::BeginMasterTerm { node: NodeId(1), term: 7 });
     run(&mut state, Command::SetAddressOwner(Some(NodeId(1))));
     for number in 2..=4 {
         for command in testing::add_node(new_node(number, number != 3)) {
@@ -110,9 +110,9 @@ pub fn cluster() -> State {
     for number in 1..=3 {
         let boot = format!("boot{number}");
         let node = NodeId(number);
-        run(&mut state, Command::JoinNode { node, boot, previous: Life(0), runs: Vec::new() });
-        let life = state.nodes[&node].life;
-        run(&mut state, Command::Arm { node, life });
+        run(&mut state, Command::JoinNode { node, boot, previous: Generation(0), runs: Vec::new() });
+        let generation = state.nodes[&node].generation;
+        run(&mut state, Command::Arm { node, generation });
     }
     for (number, primary, mib, disk_mib) in [(1, 1, 256, 10240), (2, 1, 128, 4096), (3, 2, 64, 0), (10, 1, 64, 2048)] {
         run(&mut state, Command::AddInstance(Box::new(instance(number, primary, mib, disk_mib))));
@@ -150,8 +150,8 @@ pub fn cluster() -> State {
             ..Default::default()
         },
         groups: Default::default(),
-        ctime: MADE,
-        mtime: MADE,
+        ctime: CREATED_AT,
+        mtime: CREATED_AT,
         serial_no: 1,
         tags: Default::default(),
     };
@@ -207,7 +207,7 @@ pub fn live(state: &State) -> Live {
             volumes_free_mib: 0,
             cpus: 4,
             boot: format!("boot{node}"),
-            time: MADE.0,
+            time: CREATED_AT.0,
             version: "0.1.0".into(),
             accelerator: "tcg".into(),
             instances: instances.collect(),
@@ -226,6 +226,6 @@ pub fn live(state: &State) -> Live {
         facts: [1, 2].map(|node| (NodeId(node), facts(node))).into(),
         exports: [(NodeId(1), vec!["vm7".to_owned()])].into(),
         locks: vec![("cluster/BGL".into(), protocol::locks::LockRow::default())],
-        systems: [1, 2].map(|node| (NodeId(node), Asked::Answer(vec![busybox.clone()]))).into(),
+        oses: [1, 2].map(|node| (NodeId(node), Asked::Answer(vec![busybox.clone()]))).into(),
     }
 }

@@ -7,7 +7,7 @@ use model::{Cluster, DiskTemplate, NodeId, OsSettings, Params, State};
 use protocol::format::policy;
 use protocol::wire::Tree;
 
-use super::{entry, line, line_or_none, time, under, values};
+use super::{entry, line, line_or_none, subtree, time, values};
 
 /// Builds the output of `gnt-cluster info`; empty without a cluster. `voters` are the current Raft voters, and
 /// `os_search_path` the directories in which this node looks for OS definitions.
@@ -15,7 +15,7 @@ pub fn cluster_info(state: &State, voters: &BTreeSet<NodeId>, os_search_path: &[
     let Some(cluster) = &state.cluster else {
         return Tree::Map(Vec::new());
     };
-    let master = state.office.map_or_else(|| "(none)".to_owned(), |office| state.node_name(office.node));
+    let master = state.master_term.map_or_else(|| "(none)".to_owned(), |master_term| state.node_name(master_term.node));
     let os_names = |chosen: fn(&OsSettings) -> bool| {
         line(cluster.os.iter().filter(|(_, settings)| chosen(settings)).map(|(name, _)| name.as_str()))
     };
@@ -39,21 +39,21 @@ pub fn cluster_info(state: &State, voters: &BTreeSet<NodeId>, os_search_path: &[
         entry("Tags", line_or_none(cluster.tags.iter().map(String::as_str))),
         entry("Default hypervisor", cluster.hypervisors.first().map_or("", String::as_str)),
         entry("Enabled hypervisors", line(cluster.hypervisors.iter().map(String::as_str))),
-        under("Hypervisor parameters", hypervisors(state, cluster)),
-        under(
+        subtree("Hypervisor parameters", hypervisors(state, cluster)),
+        subtree(
             "OS-specific hypervisor parameters",
             Tree::map(os_hvp.map(|(name, settings)| (name.as_str(), of_hypervisors(settings)))),
         ),
-        under("OS parameters", Tree::map(osparams.map(|(name, params)| (name.as_str(), values(params))))),
+        subtree("OS parameters", Tree::map(osparams.map(|(name, params)| (name.as_str(), values(params))))),
         entry("Hidden OSes", os_names(|settings| settings.hidden)),
         entry("Blacklisted OSes", os_names(|settings| settings.blacklisted)),
-        under("Cluster parameters", parameters(cluster, os_search_path)),
-        under("Default node parameters", values(&state.filled_ndparams(None, &Params::new()))),
-        under("Default instance parameters", by_default(&state.filled_beparams(&Params::new()))),
-        under("Default nic parameters", by_default(&state.filled_nicparams(&Params::new()))),
-        under("Default disk parameters", disks(state, cluster)),
-        under("Instance policy - limits for instances", policy(&state.policy(None), None)),
-        under("High availability", availability(state, voters)),
+        subtree("Cluster parameters", parameters(cluster, os_search_path)),
+        subtree("Default node parameters", values(&state.filled_ndparams(None, &Params::new()))),
+        subtree("Default instance parameters", by_default(&state.filled_beparams(&Params::new()))),
+        subtree("Default nic parameters", by_default(&state.filled_nicparams(&Params::new()))),
+        subtree("Default disk parameters", disks(state, cluster)),
+        subtree("Instance policy - limits for instances", policy(&state.policy(None), None)),
+        subtree("High availability", availability(state, voters)),
     ])
 }
 
@@ -71,7 +71,7 @@ fn disks(state: &State, cluster: &Cluster) -> Tree {
 }
 
 fn parameters(cluster: &Cluster, os_search_path: &[PathBuf]) -> Tree {
-    let folders: Vec<_> = os_search_path.iter().map(|folder| folder.display().to_string()).collect();
+    let dirs: Vec<_> = os_search_path.iter().map(|dir| dir.display().to_string()).collect();
     Tree::Map(vec![
         entry("candidate pool size", cluster.candidate_pool_size),
         entry("maximal number of jobs running simultaneously", cluster.max_running_jobs),
@@ -84,21 +84,21 @@ fn parameters(cluster: &Cluster, os_search_path: &[PathBuf]) -> Tree {
         entry("shared file storage path", &cluster.shared_file_storage_dir),
         entry("uid pool", &cluster.uid_pool),
         entry("primary ip version", 4),
-        entry("OS search path", folders.join(", ")),
+        entry("OS search path", dirs.join(", ")),
         entry("enabled disk templates", line(cluster.disk_templates.iter().copied().map(DiskTemplate::name))),
     ])
 }
 
 /// Wraps parameters in Ganeti's named parameter set, of which only `default` exists.
 fn by_default(filled: &Params) -> Tree {
-    Tree::Map(vec![under("default", values(filled))])
+    Tree::Map(vec![subtree("default", values(filled))])
 }
 
 fn availability(state: &State, voters: &BTreeSet<NodeId>) -> Tree {
     let voting: Vec<String> = voters.iter().map(|id| state.node_name(*id)).collect();
     let witnesses = state.nodes.values().filter(|node| node.is_witness()).map(|node| node.name.as_str());
     let owner = state.address_owner.map_or_else(|| "(none)".to_owned(), |id| state.node_name(id));
-    let failover = match ha_rules::standing_warning(state) {
+    let failover = match ha_rules::failover_warning(state) {
         Some(why) => format!("no; {why}"),
         None if voters.len() < 3 => "no; fewer than three nodes vote".to_owned(),
         None => "yes".to_owned(),
@@ -108,7 +108,7 @@ fn availability(state: &State, voters: &BTreeSet<NodeId>) -> Tree {
         entry("voters", line_or_none(voting.iter().map(String::as_str))),
         entry("witness", line_or_none(witnesses)),
         entry("incarnation", state.incarnation.n),
-        entry("term of office", state.office.map_or(0, |office| office.term)),
+        entry("term of office", state.master_term.map_or(0, |master_term| master_term.term)),
         entry("address owner", owner),
     ])
 }
@@ -117,7 +117,7 @@ fn availability(state: &State, voters: &BTreeSet<NodeId>) -> Tree {
 mod tests {
     use super::super::yaml;
     use super::*;
-    use crate::tables::testing::{self, MADE};
+    use crate::tables::testing::{self, CREATED_AT};
     use model::ParamValue;
     use protocol::format::tree;
 
@@ -127,10 +127,10 @@ mod tests {
     }
 
     #[test]
-    fn the_cluster_is_shown_as_in_ganeti_with_what_is_ours_at_the_end() {
+    fn the_cluster_is_shown_as_in_ganeti_with_extensions_last() {
         let text = shown(&testing::cluster());
         yaml::check(&text);
-        let made = time(MADE);
+        let made = time(CREATED_AT);
         let bits = format!("{}bits ({})", usize::BITS, std::env::consts::ARCH);
         assert_eq!(
             text,

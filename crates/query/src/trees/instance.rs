@@ -5,8 +5,8 @@ use protocol::Failure;
 use protocol::format::{Units, size};
 use protocol::wire::Tree;
 
-use super::{entry, inherited, line_or_none, time, under};
-use crate::tables::{self, Live, Runs, Sighting};
+use super::{entry, inherited, line_or_none, subtree, time};
+use crate::tables::{self, Live, ObservedState, Runs};
 
 /// Builds the output of `gnt-instance info` for the named instances, in that order; for all without names. With
 /// `is_static`, only the configuration is shown.
@@ -18,52 +18,57 @@ pub fn instance_info(state: &State, live: &Live, names: &[String], is_static: bo
     let runs = Runs::new(live);
     let chosen = tables::select("Instance", names, tables::instances(state))?;
     let shown = chosen.into_iter().map(|instance| {
-        let sighting = (!is_static).then(|| runs.sight(state, live, instance));
-        one(state, instance, sighting)
+        let observed = (!is_static).then(|| runs.observe(state, live, instance));
+        instance_tree(state, instance, observed)
     });
     Ok(Tree::List(shown.collect()))
 }
 
-fn one(state: &State, instance: &Instance, sighting: Option<Sighting<'_>>) -> Tree {
+fn instance_tree(state: &State, instance: &Instance, observed: Option<ObservedState<'_>>) -> Tree {
     let nics = instance.nics.iter().enumerate().map(|(index, it)| nic(state, instance, index, it));
     let disks = instance.disks.iter().enumerate();
-    let disks = disks.map(|(index, it)| disk(state, instance, index, it, sighting.is_some()));
+    let disks = disks.map(|(index, it)| disk(state, instance, index, it, observed.is_some()));
     Tree::Map(vec![
         entry("Instance name", &instance.name),
         entry("UUID", instance.id),
         entry("Serial number", instance.serial_no),
         entry("Creation time", time(instance.ctime)),
         entry("Modification time", time(instance.mtime)),
-        entry("State", run_state(state, instance, sighting)),
-        under("Nodes", nodes(state, instance)),
+        entry("State", run_state(state, instance, observed)),
+        subtree("Nodes", nodes(state, instance)),
         entry("Operating system", &instance.os),
-        under("Operating system parameters", osparams(state, instance)),
+        subtree("Operating system parameters", osparams(state, instance)),
         entry("Allocated network port", instance.network_port.map_or("None".into(), |port| port.to_string())),
         entry("Hypervisor", &instance.hypervisor),
-        under("Hypervisor parameters", inherited(&instance.hvparams, &state.hvparams_of(instance, &instance.hvparams))),
-        under("Back-end parameters", backend(state, instance)),
-        under("NICs", Tree::List(nics.collect())),
+        subtree(
+            "Hypervisor parameters",
+            inherited(&instance.hvparams, &state.hvparams_of(instance, &instance.hvparams)),
+        ),
+        subtree("Back-end parameters", backend(state, instance)),
+        subtree("NICs", Tree::List(nics.collect())),
         entry("Disk template", instance.disk_template),
-        under("Disks", Tree::List(disks.collect())),
+        subtree("Disks", Tree::List(disks.collect())),
     ])
 }
 
-fn run_state(state: &State, instance: &Instance, sighting: Option<Sighting<'_>>) -> String {
-    let configured = format!("configured to be {}", instance.want.word());
-    let actual = match sighting {
+fn run_state(state: &State, instance: &Instance, observed: Option<ObservedState<'_>>) -> String {
+    let configured = format!("configured to be {}", instance.want.as_str());
+    let actual = match observed {
         // As Ganeti does for an offline node, show only the configured state.
-        None | Some(Sighting::Offline) => return configured,
-        Some(Sighting::Running(run)) if run.state == "running" => "up".to_owned(),
-        Some(Sighting::Running(run)) if run.has_io_error() => "up (io-error: paused until its disk works)".to_owned(),
-        Some(Sighting::Running(run)) => format!("up ({})", run.state),
-        Some(Sighting::Elsewhere(node, _)) => format!("up on node {}, not its primary", state.node_name(node)),
-        Some(Sighting::Gone) => "down".to_owned(),
-        Some(Sighting::NoAnswer) => {
+        None | Some(ObservedState::Offline) => return configured,
+        Some(ObservedState::Running(run)) if run.state == "running" => "up".to_owned(),
+        Some(ObservedState::Running(run)) if run.has_io_error() => {
+            "up (io-error: paused until its disk works)".to_owned()
+        }
+        Some(ObservedState::Running(run)) => format!("up ({})", run.state),
+        Some(ObservedState::Elsewhere(node, _)) => format!("up on node {}, not its primary", state.node_name(node)),
+        Some(ObservedState::NotRunning) => "down".to_owned(),
+        Some(ObservedState::NoAnswer) => {
             format!("unknown (node {} does not answer)", state.node_name(instance.primary))
         }
     };
-    let tolerance = match (sighting, state.tolerance(instance)) {
-        (Some(Sighting::Running(run)), Some(tolerance)) => match tolerance.backup.zip(run.checkpoint_age_ms) {
+    let tolerance = match (observed, state.fault_tolerance(instance)) {
+        (Some(ObservedState::Running(run)), Some(tolerance)) => match tolerance.backup.zip(run.checkpoint_age_ms) {
             Some((node, age)) => format!(", with a checkpoint of {age} ms ago on {}", state.node_name(node)),
             None => ", without a checkpoint".to_owned(),
         },
@@ -143,15 +148,15 @@ fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk, live: boo
     match &disk.mirror {
         Some(mirror) => entries.extend(mirrored(state, instance, mirror, live)),
         None => {
-            let folder =
-                state.cluster.as_ref().map_or_else(String::new, |cluster| cluster.folder(instance.disk_template));
+            let dir =
+                state.cluster.as_ref().map_or_else(String::new, |cluster| cluster.storage_dir(instance.disk_template));
             let path = match &disk.volume_group {
                 Some(group) => {
                     entries.push(entry("logical_id", format_args!("{group}/{}.disk", disk.id)));
                     format!("/dev/{group}/{}.disk", disk.id)
                 }
                 None => {
-                    let path = format!("{folder}/{}/{}.file.disk{index}", instance.name, disk.id);
+                    let path = format!("{dir}/{}/{}.file.disk{index}", instance.name, disk.id);
                     entries.push(entry("logical_id", format_args!("['file', '{path}']")));
                     path
                 }
@@ -187,7 +192,7 @@ fn mirrored(state: &State, instance: &Instance, mirror: &Mirror, live: bool) -> 
     entries.push(entry("epoch", mirror.epoch));
     entries.push(entry("version", mirror.ver));
     entries.push(entry("in sync", line_or_none(members.iter().map(String::as_str))));
-    entries.push(entry("compared", compared(mirror)));
+    entries.push(entry("compared", last_comparison(mirror)));
     if live {
         for replica in replicas {
             let key = if replica.node == instance.primary { "on primary" } else { "on secondary" };
@@ -203,7 +208,7 @@ fn mirrored(state: &State, instance: &Instance, mirror: &Mirror, live: bool) -> 
 }
 
 /// Describes when the replicas were last compared, and the result.
-fn compared(mirror: &Mirror) -> String {
+fn last_comparison(mirror: &Mirror) -> String {
     match mirror.compared {
         None => "never".to_owned(),
         Some(Comparison { at, differing: 0 }) => format!("{}, equal", time(at)),
@@ -216,7 +221,7 @@ mod tests {
     use super::super::yaml;
     use super::*;
     use crate::tables::Asked;
-    use crate::tables::testing::{self, MADE};
+    use crate::tables::testing::{self, CREATED_AT};
     use model::AdminState;
     use protocol::format::tree;
 
@@ -230,7 +235,7 @@ mod tests {
         let state = testing::cluster();
         let text = shown(&state, &testing::live(&state), &["vm1"], false).unwrap();
         yaml::check(&text);
-        let made = time(MADE);
+        let made = time(CREATED_AT);
         let path = "/srv/ganeti/file-storage/vm1/00000000-0000-0002-0000-000000000001.file.disk0";
         assert_eq!(
             text,
@@ -325,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mirrored_disk_is_shown_with_what_the_cluster_has_agreed_on() {
+    fn a_mirrored_disk_shows_its_committed_state() {
         let mut state = testing::cluster();
         let disk = |state: &State, is_static: bool| {
             let text = shown(state, &testing::live(state), &["vm5"], is_static).unwrap();
@@ -354,18 +359,18 @@ mod tests {
         let id = state.instance_by_name("vm5").unwrap().id;
         let instance = state.instances.get_mut(&id).unwrap();
         let mirror = instance.disks[0].mirror.as_mut().unwrap();
-        mirror.primary = Some(model::NodeLife { node: NodeId(1), life: model::Life(1) });
+        mirror.primary = Some(model::NodeGeneration { node: NodeId(1), generation: model::Generation(1) });
         mirror.replicas.get_mut(&testing::replica(2)).unwrap().member = None;
-        mirror.compared = Some(Comparison { at: MADE, differing: 4096 });
+        mirror.compared = Some(Comparison { at: CREATED_AT, differing: 4096 });
         let text = disk(&state, false);
-        let compared = format!("      compared: {}, 4 KiB *DIFFERENT*\n", time(MADE));
+        let compared = format!("      compared: {}, 4 KiB *DIFFERENT*\n", time(CREATED_AT));
         let lines = format!("      in sync: node01\n{compared}      on primary: active, in sync, status ok\n");
         assert!(text.contains(&lines), "{text}");
         assert!(text.contains("      on secondary: active, not in sync, status *DEGRADED*\n"), "{text}");
     }
 
     #[test]
-    fn static_information_has_nothing_of_what_nodes_say() {
+    fn static_information_has_no_live_data() {
         let state = testing::cluster();
         let text = shown(&state, &Live::default(), &["vm1"], true).unwrap();
         yaml::check(&text);
@@ -373,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn the_state_says_where_it_really_is() {
+    fn the_state_line_shows_the_observed_state() {
         let mut state = testing::cluster();
         let line = |state: &State, live: &Live| {
             let text = shown(state, live, &["vm1"], false).unwrap();
@@ -399,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn one_without_disks_has_an_empty_list() {
+    fn a_diskless_instance_has_an_empty_disk_list() {
         let state = testing::cluster();
         let text = shown(&state, &Live::default(), &["vm3"], true).unwrap();
         yaml::check(&text);

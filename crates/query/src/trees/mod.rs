@@ -24,12 +24,12 @@ fn entry(key: &str, value: impl std::fmt::Display) -> (String, Tree) {
 }
 
 /// Returns a key with a nested tree.
-fn under(key: &str, tree: Tree) -> (String, Tree) {
+fn subtree(key: &str, tree: Tree) -> (String, Tree) {
     (key.to_owned(), tree)
 }
 
 /// Formats a boolean as Ganeti does.
-fn truth(value: bool) -> &'static str {
+fn python_bool(value: bool) -> &'static str {
     if value { "True" } else { "False" }
 }
 
@@ -74,7 +74,7 @@ mod tests {
     use protocol::format::tree;
 
     #[test]
-    fn what_was_not_set_is_shown_as_a_default() {
+    fn inherited_values_are_shown_as_defaults() {
         let filled = Params::from([
             ("acpi".to_owned(), ParamValue::Bool(true)),
             ("cpu_type".to_owned(), ParamValue::Text(String::new())),
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_line_of_names_says_so() {
+    fn an_empty_list_is_shown_as_none() {
         assert_eq!(line_or_none([]), "(none)");
         assert_eq!(line_or_none(["a", "b"]), "a, b");
     }

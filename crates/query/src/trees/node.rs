@@ -4,7 +4,7 @@ use model::State;
 use protocol::Failure;
 use protocol::wire::Tree;
 
-use super::{entry, inherited, truth, under};
+use super::{entry, inherited, python_bool, subtree};
 use crate::tables::{self, Asked, Instances, Live};
 
 /// Builds the output of `gnt-node info` for the named nodes, in that order; for all without names.
@@ -20,23 +20,23 @@ pub fn node_info(state: &State, live: &Live, names: &[String]) -> Result<Tree, F
             entry("Node name", &node.name),
             entry("primary ip", node.primary_ip),
             entry("secondary ip", node.secondary_ip),
-            entry("master candidate", truth(node.master_candidate)),
-            entry("drained", truth(node.drained)),
-            entry("offline", truth(node.offline)),
-            entry("master_capable", truth(node.master_capable)),
-            entry("vm_capable", truth(node.vm_capable)),
+            entry("master candidate", python_bool(node.master_candidate)),
+            entry("drained", python_bool(node.drained)),
+            entry("offline", python_bool(node.offline)),
+            entry("master_capable", python_bool(node.master_capable)),
+            entry("vm_capable", python_bool(node.vm_capable)),
         ];
-        entries.extend(node.maintenance.as_ref().map(|_| entry("maintenance", truth(true))));
+        entries.extend(node.maintenance.as_ref().map(|_| entry("maintenance", python_bool(true))));
         if node.vm_capable {
             if let Some(Asked::Answer(facts)) = live.facts.get(&id) {
                 let emulated = facts.why_emulated().map(|why| format!("none, guests are emulated ({why})"));
                 entries.push(entry("accelerator", emulated.as_ref().unwrap_or(&facts.accelerator)));
             }
-            entries.push(under("primary for instances", list(instances.primary(id))));
-            entries.push(under("secondary for instances", list(instances.secondary(id))));
+            entries.push(subtree("primary for instances", list(instances.primary(id))));
+            entries.push(subtree("secondary for instances", list(instances.secondary(id))));
         }
         let filled = state.filled_ndparams(Some(node.group), &node.ndparams);
-        entries.push(under("node parameters", inherited(&node.ndparams, &filled)));
+        entries.push(subtree("node parameters", inherited(&node.ndparams, &filled)));
         Tree::Map(entries)
     });
     Ok(Tree::List(nodes.collect()))

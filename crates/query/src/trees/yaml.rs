@@ -34,7 +34,7 @@ fn read<'a>(text: &str, events: &mut impl Iterator<Item = (Event<'a>, Span)>) ->
 }
 
 #[test]
-fn what_is_not_yaml_is_found() {
+fn invalid_yaml_is_detected() {
     check("a: 1\nb: \n  c: x\n  d: \n    - e: \n      f: g\n    - h\ni: [1, 2]\n");
     for wrong in ["a", "a: b: c", "a: 1\n  b: 2", "a: \n    b: 1\n  c: 2", "a: x #y", "a: *b", "a: @b", "- a: x:"] {
         assert!(std::panic::catch_unwind(|| check(wrong)).is_err(), "{wrong:?}");

@@ -18,7 +18,7 @@ use super::{Fingerprint, IdentityError, PeerIdentity, check_key, encoding, read_
 ///
 /// It is long because an unnoticed expiry takes the whole cluster down, and because access is revoked by removing the
 /// node (each request is checked against the member list), not by expiry. Renewal is a separate command.
-pub const VALIDITY: Duration = Duration::from_secs(10 * 366 * 24 * 60 * 60);
+pub const VALIDITY_DURATION: Duration = Duration::from_secs(10 * 366 * 24 * 60 * 60);
 
 /// The cluster CA's key and certificate. Its holder can issue any node identity.
 pub struct ClusterCa {
@@ -132,6 +132,6 @@ fn template(common_name: &str) -> Result<CertificateParams, IdentityError> {
     // Backdated, because a node with a dead clock battery boots with its software's build date, and must be able to
     // join before it has synchronized its clock.
     params.not_before = date_time_ymd(2020, 1, 1);
-    params.not_after = (SystemTime::now() + VALIDITY).into();
+    params.not_after = (SystemTime::now() + VALIDITY_DURATION).into();
     Ok(params)
 }

@@ -7,8 +7,8 @@
 mod ca;
 pub(crate) mod encoding;
 mod files;
-mod papers;
 mod peer;
+mod resolver;
 mod trust;
 
 use std::fmt;
@@ -21,9 +21,9 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use uuid::Uuid;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-pub use ca::{ClusterCa, VALIDITY};
-pub use papers::Papers;
+pub use ca::{ClusterCa, VALIDITY_DURATION};
 pub use peer::PeerIdentity;
+pub use resolver::CertResolver;
 pub(crate) use trust::Trust;
 
 /// Why an identity can't be created, loaded or saved.
@@ -189,7 +189,7 @@ pub struct Identity {
     leaf: CertificateDer<'static>,
     trust: Trust,
     me: PeerIdentity,
-    papers: Papers,
+    cert_resolver: CertResolver,
 }
 
 impl Identity {
@@ -199,8 +199,8 @@ impl Identity {
         let trust = Trust::new(ca_pem, &leaf)?;
         let key = PrivatePkcs8KeyDer::from(key.serialize_der());
         let chain = vec![leaf.clone(), trust.current().issuer.clone()];
-        let papers = Papers::new(chain, PrivateKeyDer::Pkcs8(key.clone_key()))?;
-        Ok(Self { key, leaf, trust, me, papers })
+        let cert_resolver = CertResolver::new(chain, PrivateKeyDer::Pkcs8(key.clone_key()))?;
+        Ok(Self { key, leaf, trust, me, cert_resolver })
     }
 
     /// Returns the same key and certificate with other trusted CAs, given in PEM. One of them must have signed the
@@ -216,15 +216,15 @@ impl Identity {
     }
 
     /// Returns the resolver that presents the certificate chain and key to peers.
-    pub fn papers(&self) -> &Papers {
-        &self.papers
+    pub fn cert_resolver(&self) -> &CertResolver {
+        &self.cert_resolver
     }
 
     /// Switches all users of this identity to the certificate and trusted CAs of `fresh`, which must belong to the same
     /// node.
     pub fn renew(&self, fresh: &Self) {
         self.trust.replace(&fresh.trust);
-        self.papers.exchange(&fresh.papers);
+        self.cert_resolver.replace_with(&fresh.cert_resolver);
     }
 
     /// The cluster that this node belongs to.

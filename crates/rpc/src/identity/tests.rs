@@ -124,7 +124,7 @@ fn half_an_identity_is_none_and_a_damaged_one_is_named() {
 fn a_renewed_identity_presents_its_new_certificate_everywhere() {
     let cluster = cluster();
     let (node, fresh) = (cluster.node(3), cluster.node(3));
-    let presented = node.papers().clone();
+    let presented = node.cert_resolver().clone();
     let shown = || presented.current().unwrap().cert.clone();
     assert_eq!(shown(), node.chain());
     node.renew(&fresh);
@@ -134,10 +134,10 @@ fn a_renewed_identity_presents_its_new_certificate_everywhere() {
 #[test]
 fn a_file_needs_a_certificate_and_its_key() {
     let (one, other) = (cluster().ca, cluster().ca);
-    assert!(Papers::from_pem(&one.to_pem()).unwrap().current().is_some());
+    assert!(CertResolver::from_pem(&one.to_pem()).unwrap().current().is_some());
     let key = other.to_pem().replace(&other.cert_pem(), "");
     for bad in ["", &one.cert_pem(), &key, &format!("{}{key}", one.cert_pem())] {
-        assert!(Papers::from_pem(bad).is_err(), "{bad}");
+        assert!(CertResolver::from_pem(bad).is_err(), "{bad}");
     }
 }
 

@@ -21,13 +21,13 @@ use tokio_rustls::TlsConnector;
 use super::{JOIN_PATH, JOIN_PROTOCOL, JoinReply, JoinRequest, JoinToken};
 use crate::fault::Fault;
 use crate::identity::{Fingerprint, PeerIdentity, encoding};
-use crate::listen::{HANDSHAKE_TIME, tune};
+use crate::listen::{HANDSHAKE_TIMEOUT, tune};
 use crate::tls::{TlsError, bad_certificate, check_chain, provider};
 
 /// Timeout for the cluster's response, which includes committing the new member.
-const ANSWER_TIME: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum response size in bytes.
-const MAX_ANSWER: usize = 1 << 20;
+const MAX_RESPONSE_SIZE: usize = 1 << 20;
 
 /// Why joining failed. After [`Lost`](Self::Lost), the machine may have become a member nevertheless.
 #[derive(Debug, thiserror::Error)]
@@ -91,7 +91,7 @@ pub async fn join(addr: SocketAddr, token: &JoinToken, request: &JoinRequest) ->
     let exchange = async {
         let response = sender.send_request(post).await?;
         let status = response.status();
-        let body = Limited::new(response.into_body(), MAX_ANSWER).collect().await?.to_bytes();
+        let body = Limited::new(response.into_body(), MAX_RESPONSE_SIZE).collect().await?.to_bytes();
         Ok::<_, Box<dyn std::error::Error + Send + Sync>>((status, body))
     };
     let mut driver = std::pin::pin!(driver);
@@ -104,7 +104,7 @@ pub async fn join(addr: SocketAddr, token: &JoinToken, request: &JoinRequest) ->
         // The connection has closed, but the response may already be buffered.
         exchange.await
     };
-    let (status, body) = match tokio::time::timeout(ANSWER_TIME, both).await {
+    let (status, body) = match tokio::time::timeout(RESPONSE_TIMEOUT, both).await {
         Ok(answer) => answer.map_err(lost)?,
         Err(e) => return Err(lost(e.into())),
     };
@@ -139,7 +139,7 @@ async fn connect(
             }
         })
     };
-    match tokio::time::timeout(HANDSHAKE_TIME, connecting).await {
+    match tokio::time::timeout(HANDSHAKE_TIMEOUT, connecting).await {
         Ok(connected) => connected,
         Err(_) => Err(unreachable(std::io::ErrorKind::TimedOut.into())),
     }

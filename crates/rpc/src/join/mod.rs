@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 pub use client::{JoinError, join, join_client_config};
 pub use token::{JoinSecret, JoinToken, SecretDigest, TokenError};
 
-use crate::identity::{Identity, Papers};
+use crate::identity::{CertResolver, Identity};
 use crate::tls::{TlsError, provider};
 
 /// Where a [`JoinRequest`] is posted on port 5080, as JSON. Answered with a [`JoinReply`], or with a
@@ -58,23 +58,23 @@ pub(crate) const JOIN_PROTOCOL: &[u8] = b"cardume-join";
 /// Returns the TLS configuration of port 5080: TLS 1.2 or 1.3, without client certificates. A joining machine gets the
 /// node's certificate and the CA's, since it knows only the CA's fingerprint. Other clients get the certificate in
 /// `api`, if any.
-pub fn join_server_config(identity: &Identity, api: &Papers) -> Result<Arc<ServerConfig>, TlsError> {
+pub fn join_server_config(identity: &Identity, api: &CertResolver) -> Result<Arc<ServerConfig>, TlsError> {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13, &TLS12])?
         .with_no_client_auth()
-        .with_cert_resolver(Arc::new(Door { node: identity.papers().clone(), api: api.clone() }));
+        .with_cert_resolver(Arc::new(AlpnCertResolver { node: identity.cert_resolver().clone(), api: api.clone() }));
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }
 
 /// Selects the certificate for port 5080 by ALPN.
 #[derive(Debug)]
-struct Door {
-    node: Papers,
-    api: Papers,
+struct AlpnCertResolver {
+    node: CertResolver,
+    api: CertResolver,
 }
 
-impl ResolvesServerCert for Door {
+impl ResolvesServerCert for AlpnCertResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let joins = hello.alpn().is_some_and(|mut offered| offered.any(|protocol| protocol == JOIN_PROTOCOL));
         let api = if joins { None } else { self.api.current() };

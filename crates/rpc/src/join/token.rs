@@ -125,10 +125,10 @@ impl JoinToken {
     }
 
     /// Reads a token as [`Display`](fmt::Display) writes it. White space around it is ignored.
-    pub fn parse(word: &str) -> Result<Self, TokenError> {
-        let word = word.trim();
-        let Some(coded) = word.strip_prefix(PREFIX) else {
-            return Err(if word.starts_with(FAMILY) { TokenError::Version } else { TokenError::NotAToken });
+    pub fn parse(text: &str) -> Result<Self, TokenError> {
+        let text = text.trim();
+        let Some(coded) = text.strip_prefix(PREFIX) else {
+            return Err(if text.starts_with(FAMILY) { TokenError::Version } else { TokenError::NotAToken });
         };
         let expected = base64::encoded_len(SECRET + FINGERPRINT + CRC, false).unwrap_or_default();
         if coded.chars().count() != expected {
@@ -219,10 +219,10 @@ mod tests {
     /// Tries every printable character at every position of one token.
     #[test]
     fn every_typing_error_in_one_word_is_refused() {
-        let word = token([0x5a; SECRET], [0xc3; FINGERPRINT]).to_string();
-        for at in 0..word.len() {
-            for other in (0x21..0x7f_u8).map(char::from).filter(|c| !word[at..].starts_with(*c)) {
-                let mut typed = word.clone();
+        let text = token([0x5a; SECRET], [0xc3; FINGERPRINT]).to_string();
+        for at in 0..text.len() {
+            for other in (0x21..0x7f_u8).map(char::from).filter(|c| !text[at..].starts_with(*c)) {
+                let mut typed = text.clone();
                 typed.replace_range(at..=at, &other.to_string());
                 assert!(JoinToken::parse(&typed).is_err(), "{typed}");
             }
@@ -231,12 +231,12 @@ mod tests {
 
     #[test]
     fn the_reason_is_told() {
-        let word = token([1; SECRET], [2; FINGERPRINT]).to_string();
-        let error = |word: &str| JoinToken::parse(word).unwrap_err();
+        let text = token([1; SECRET], [2; FINGERPRINT]).to_string();
+        let error = |text: &str| JoinToken::parse(text).unwrap_err();
         assert_eq!(error("hello"), TokenError::NotAToken);
-        assert_eq!(error(&word.replacen('1', "2", 1)), TokenError::Version);
-        assert_eq!(error(&word[..word.len() - 1]), TokenError::Length { expected: word.len(), found: word.len() - 1 });
-        assert_eq!(error(&word.replace("AQEB", "AQEC")), TokenError::Mistyped);
+        assert_eq!(error(&text.replacen('1', "2", 1)), TokenError::Version);
+        assert_eq!(error(&text[..text.len() - 1]), TokenError::Length { expected: text.len(), found: text.len() - 1 });
+        assert_eq!(error(&text.replace("AQEB", "AQEC")), TokenError::Mistyped);
     }
 
     #[test]

@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::support::{AMPLE, Cluster, Relay, anywhere, serve};
+use crate::support::{AMPLE_TIMEOUT, Cluster, Relay, anywhere, serve};
 
 fn trust(identity: &Identity) -> RootCertStore {
     let mut roots = RootCertStore::empty();
@@ -80,7 +80,8 @@ async fn a_server_of_another_ca_is_refused() {
     let (cluster, other) = (Cluster::new(), Cluster::new());
     let (server, probe) = serve(&cluster.node(1)).await;
     let client = other.client(2);
-    let error = client.call(1, server.local_addr(), Lane::Control, "/echo", Bytes::new(), AMPLE).await.unwrap_err();
+    let error =
+        client.call(1, server.local_addr(), Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap_err();
     assert!(matches!(error, CallError::NotSent { source: ConnectError::Identity(_), .. }), "{error:?}");
     assert_eq!(probe.calls(), 0);
 }
@@ -125,7 +126,7 @@ async fn a_server_that_refuses_our_certificate_has_not_done_the_call() {
         let (_, mut stream) = TlsAcceptor::from(Arc::new(config)).accept(stream).into_fallible().await.err().unwrap();
         while stream.read(&mut [0; 4096]).await.is_ok_and(|n| n > 0) {}
     });
-    let error = cluster.client(2).call(1, addr, Lane::Control, "/echo", Bytes::new(), AMPLE).await.unwrap_err();
+    let error = cluster.client(2).call(1, addr, Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap_err();
     assert!(matches!(error, CallError::NotSent { source: ConnectError::Identity(_), .. }), "{error:?}");
     assert!(error.never_sent());
     server.await.unwrap();
@@ -135,8 +136,11 @@ async fn a_server_that_refuses_our_certificate_has_not_done_the_call() {
 async fn another_node_behind_the_address_is_refused() {
     let cluster = Cluster::new();
     let (server, probe) = serve(&cluster.node(1)).await;
-    let error =
-        cluster.client(2).call(3, server.local_addr(), Lane::Control, "/echo", Bytes::new(), AMPLE).await.unwrap_err();
+    let error = cluster
+        .client(2)
+        .call(3, server.local_addr(), Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT)
+        .await
+        .unwrap_err();
     let CallError::NotSent { source: ConnectError::WrongNode(wrong), .. } = &error else { panic!("{error:?}") };
     assert_eq!((wrong.expected.node, wrong.found.node), (3, 1));
     assert_eq!(probe.calls(), 0);
@@ -148,11 +152,11 @@ async fn a_removed_node_is_refused_on_its_open_connection_and_on_a_new_one() {
     let (server, probe) = serve(&cluster.node(1)).await;
     let relay = Relay::to(server.local_addr()).await;
     let client = cluster.client(2);
-    client.call(1, relay.addr, Lane::Control, "/echo", Bytes::new(), AMPLE).await.unwrap();
+    client.call(1, relay.addr, Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap();
 
     probe.remove_the_caller();
     for connections in [1, 2] {
-        let error = client.call(1, relay.addr, Lane::Control, "/echo", Bytes::new(), AMPLE).await.unwrap_err();
+        let error = client.call(1, relay.addr, Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap_err();
         assert_eq!(error.fault().map(|f| f.kind), Some(FaultKind::Forbidden), "{error:?}");
         assert_eq!(relay.accepted(), connections);
         // The server also closes the connection.
@@ -167,11 +171,11 @@ async fn a_removed_node_loses_its_idle_connections() {
     let (server, probe) = serve(&cluster.node(1)).await;
     let relay = Relay::to(server.local_addr()).await;
     let client = cluster.client(2);
-    client.call(1, relay.addr, Lane::Control, "/echo", Bytes::new(), AMPLE).await.unwrap();
+    client.call(1, relay.addr, Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap();
 
     // A member keeps its connection.
     server.recheck();
-    client.call(1, relay.addr, Lane::Control, "/echo", Bytes::new(), AMPLE).await.unwrap();
+    client.call(1, relay.addr, Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap();
     assert_eq!(relay.accepted(), 1);
 
     probe.remove_the_caller();
@@ -179,7 +183,7 @@ async fn a_removed_node_loses_its_idle_connections() {
     relay.closed_by_caller().await;
 
     // A new connection still gets an explicit error.
-    let again = client.call(1, relay.addr, Lane::Control, "/echo", Bytes::new(), AMPLE).await.unwrap_err();
+    let again = client.call(1, relay.addr, Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap_err();
     assert_eq!(again.fault().map(|f| f.kind), Some(FaultKind::Forbidden), "{again:?}");
 }
 

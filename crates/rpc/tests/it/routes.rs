@@ -43,28 +43,33 @@ async fn every_lane_and_streams_get_through_when_either_network_is_silent() {
         client.set_routes([(2, [networks[0].0, networks[1].0])]);
         networks[lost].1.send_replace(true);
         for lane in [Lane::Control, Lane::Raft, Lane::Lease, Lane::Bulk] {
-            assert_eq!(client.call(2, addr, lane, "/echo", Bytes::from("x"), AMPLE).await.unwrap(), "x", "{lane:?}");
+            assert_eq!(
+                client.call(2, addr, lane, "/echo", Bytes::from("x"), AMPLE_TIMEOUT).await.unwrap(),
+                "x",
+                "{lane:?}"
+            );
         }
-        let mut stream = client.open_stream(2, addr, Lane::Bulk, "/echo", Bytes::from("y"), AMPLE).await.unwrap();
+        let mut stream =
+            client.open_stream(2, addr, Lane::Bulk, "/echo", Bytes::from("y"), AMPLE_TIMEOUT).await.unwrap();
         assert_eq!(stream.read_u8().await.unwrap(), b'y');
         assert!(!client.answers_at(2, addr, Duration::from_millis(100)).await);
     }
 }
 
 #[tokio::test]
-async fn an_order_whose_network_is_lost_is_in_doubt_and_is_not_sent_again() {
+async fn an_rpc_whose_network_fails_has_an_unknown_outcome_and_is_not_resent() {
     let cluster = Cluster::new();
     let (server, probe) = serve(&cluster.node(2)).await;
     let ((one, cut), (other, _kept)) = (network(server.local_addr()).await, network(server.local_addr()).await);
     let client = cluster.client(1);
     client.set_routes([(2, [one, other])]);
-    assert!(client.answers_at(2, one, AMPLE).await);
-    let order = client.call(2, one, Lane::Control, "/wait", Bytes::new(), AMPLE);
-    let (outcome, ()) = tokio::join!(order, async {
-        happens(&probe.entered).await;
+    assert!(client.answers_at(2, one, AMPLE_TIMEOUT).await);
+    let request = client.call(2, one, Lane::Control, "/wait", Bytes::new(), AMPLE_TIMEOUT);
+    let (outcome, ()) = tokio::join!(request, async {
+        wait_for_event(&probe.entered).await;
         cut.send_replace(true);
     });
     assert!(matches!(outcome, Err(CallError::Lost { .. })), "{outcome:?}");
     assert!(tokio::time::timeout(Duration::ZERO, probe.entered.notified()).await.is_err(), "it arrived twice");
-    assert_eq!(client.call(2, one, Lane::Control, "/echo", Bytes::from("x"), AMPLE).await.unwrap(), "x");
+    assert_eq!(client.call(2, one, Lane::Control, "/echo", Bytes::from("x"), AMPLE_TIMEOUT).await.unwrap(), "x");
 }

@@ -15,7 +15,7 @@ use tokio::sync::{Notify, watch};
 use uuid::Uuid;
 
 /// A timeout that no test should reach.
-pub const AMPLE: Duration = Duration::from_secs(60);
+pub const AMPLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn anywhere() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 0))
@@ -43,8 +43,8 @@ impl Cluster {
 }
 
 /// Waits for an event, and panics instead of hanging if it does not occur.
-pub async fn happens(event: &Notify) {
-    tokio::time::timeout(AMPLE, event.notified()).await.expect("this should have happened by now");
+pub async fn wait_for_event(event: &Notify) {
+    tokio::time::timeout(AMPLE_TIMEOUT, event.notified()).await.expect("this should have happened by now");
 }
 
 /// The hooks through which a test observes and controls the service.
@@ -160,7 +160,7 @@ impl Relay {
 
     /// Waits until a caller has closed its end.
     pub async fn closed_by_caller(&self) {
-        happens(&self.closed_by_caller).await;
+        wait_for_event(&self.closed_by_caller).await;
     }
 
     pub fn accepted(&self) -> usize {
@@ -182,8 +182,8 @@ async fn pass_on(mut caller: TcpStream, server: SocketAddr, mut cuts: watch::Rec
 }
 
 /// Starts a proxy that delays traffic by `late` in both directions, and returns its address.
-pub async fn long_way(to: SocketAddr, late: Duration) -> SocketAddr {
-    async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, late: Duration) {
+pub async fn slow_link(to: SocketAddr, late: Duration) -> SocketAddr {
+    async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, late: Duration) {
         let mut buffer = vec![0; 64 << 10];
         while let Ok(length @ 1..) = from.read(&mut buffer).await {
             tokio::time::sleep(late).await;
@@ -199,8 +199,8 @@ pub async fn long_way(to: SocketAddr, late: Duration) -> SocketAddr {
             let (caller, _) = listener.accept().await.unwrap();
             let (from_caller, to_caller) = caller.into_split();
             let (from_server, to_server) = TcpStream::connect(to).await.unwrap().into_split();
-            tokio::spawn(carry(from_caller, to_server, late));
-            tokio::spawn(carry(from_server, to_caller, late));
+            tokio::spawn(forward(from_caller, to_server, late));
+            tokio::spawn(forward(from_server, to_caller, late));
         }
     });
     addr

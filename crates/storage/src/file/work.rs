@@ -14,21 +14,21 @@ use crate::{Attachment, DiskSpec, Health, MIB, space};
 /// Separates the disk's id from its index in a file name.
 const INFIX: &str = ".file.disk";
 /// The suffix of a disk file that is still being created.
-const UNFINISHED: &str = ".new";
+const UNFINISHED_SUFFIX: &str = ".new";
 
 pub(super) fn create(disk: &DiskSpec) -> Result<()> {
     let path = locate(disk)?;
-    let folder = instance_folder(disk)?;
+    let dir = instance_dir(disk)?;
     if let Some(bytes) = length(&path)? {
-        exactly(&path, bytes, disk.size_mib)?;
+        check_size(&path, bytes, disk.size_mib)?;
         // An earlier attempt may have been interrupted before this sync.
-        return sync_folder(&folder);
+        return sync_dir(&dir);
     }
-    room(&path, disk.size_mib)?;
-    make_folder(&folder)?;
+    check_free_space(&path, disk.size_mib)?;
+    create_dir_synced(&dir)?;
     // A crash leaves either the temporary file, which the next attempt overwrites, or the complete disk.
     let unfinished = unfinished(&path);
-    let made = (|| {
+    let created = (|| {
         let file = OpenOptions::new()
             .write(true)
             .create(true)
@@ -40,33 +40,33 @@ pub(super) fn create(disk: &DiskSpec) -> Result<()> {
         file.sync_all()?;
         fs::rename(&unfinished, &path)
     })();
-    if let Err(source) = made {
+    if let Err(source) = created {
         // Report the original error. A leftover file is overwritten by the next attempt or found by `orphans`.
         let _ = fs::remove_file(&unfinished);
         return Err(io("create", &path)(source));
     }
-    sync_folder(&folder)
+    sync_dir(&dir)
 }
 
 pub(super) fn remove(disk: &DiskSpec) -> Result<()> {
     let path = locate(disk)?;
-    let folder = instance_folder(disk)?;
+    let dir = instance_dir(disk)?;
     length(&path)?;
     for path in [unfinished(&path), path] {
         match fs::remove_file(&path) {
-            Err(error) if !absent(&error) => return Err(io("remove", &path)(error)),
+            Err(error) if !is_not_found(&error) => return Err(io("remove", &path)(error)),
             _ => {}
         }
     }
-    let remaining = match fs::remove_dir(&folder) {
+    let remaining = match fs::remove_dir(&dir) {
         // The directory holds other disks of the instance, or foreign files.
-        Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => &folder,
-        Err(error) if !absent(&error) => return Err(io("remove the directory", &folder)(error)),
-        _ => &disk.folder,
+        Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => &dir,
+        Err(error) if !is_not_found(&error) => return Err(io("remove the directory", &dir)(error)),
+        _ => &disk.dir,
     };
     // Sync even if nothing was removed: an earlier attempt may have been interrupted before this.
-    match sync_folder(remaining) {
-        Err(Error::Io { source, .. }) if absent(&source) => Ok(()),
+    match sync_dir(remaining) {
+        Err(Error::Io { source, .. }) if is_not_found(&source) => Ok(()),
         result => result,
     }
 }
@@ -74,20 +74,20 @@ pub(super) fn remove(disk: &DiskSpec) -> Result<()> {
 /// Moves a disk's file into the directory for its instance's new name.
 pub(super) fn rename(disk: &DiskSpec, renamed: &DiskSpec) -> Result<()> {
     let (from, to) = (locate(disk)?, locate(renamed)?);
-    let (old, new) = (instance_folder(disk)?, instance_folder(renamed)?);
+    let (old, new) = (instance_dir(disk)?, instance_dir(renamed)?);
     if length(&from)?.is_none() && length(&to)?.is_none() {
         return Err(Error::Missing { path: from });
     }
     if length(&to)?.is_none() {
-        make_folder(&new)?;
+        create_dir_synced(&new)?;
         fs::rename(&from, &to).map_err(io("move", &from))?;
     }
-    sync_folder(&new)?;
+    sync_dir(&new)?;
     match fs::remove_dir(&old) {
         // The instance's other disks have not been moved yet.
-        Err(error) if absent(&error) || error.kind() == ErrorKind::DirectoryNotEmpty => Ok(()),
+        Err(error) if is_not_found(&error) || error.kind() == ErrorKind::DirectoryNotEmpty => Ok(()),
         Err(error) => Err(io("remove the directory", &old)(error)),
-        Ok(()) => sync_folder(&disk.folder),
+        Ok(()) => sync_dir(&disk.dir),
     }
 }
 
@@ -99,7 +99,7 @@ pub(super) fn grow(disk: &DiskSpec, size_mib: u64) -> Result<()> {
         return Err(Error::Shrink { path, bytes, wanted_mib: size_mib });
     }
     if bytes < wanted {
-        room(&path, (wanted - bytes).div_ceil(MIB))?;
+        check_free_space(&path, (wanted - bytes).div_ceil(MIB))?;
     }
     // Sync even if the size is right: an earlier attempt may have been interrupted before its sync.
     let file = OpenOptions::new().write(true).custom_flags(O_NOFOLLOW).open(&path).map_err(io("open", &path))?;
@@ -114,7 +114,7 @@ pub(super) fn activate(disk: &DiskSpec) -> Result<Attachment> {
     if bytes < disk.size_mib.saturating_mul(MIB) {
         return Err(Error::OtherSize { path, bytes, wanted_mib: disk.size_mib });
     }
-    let direct = opens_direct(&path).map_err(io("open", &path))?;
+    let direct = supports_direct_io(&path).map_err(io("open", &path))?;
     if !direct {
         tracing::warn!(path = %path.display(), "the file system has no O_DIRECT: {disk} goes through the page cache");
     }
@@ -122,7 +122,7 @@ pub(super) fn activate(disk: &DiskSpec) -> Result<Attachment> {
 }
 
 /// Returns whether the file can be opened with `O_DIRECT`, or an error if it cannot be opened at all.
-fn opens_direct(path: &Path) -> io::Result<bool> {
+fn supports_direct_io(path: &Path) -> io::Result<bool> {
     let open = |flags| OpenOptions::new().read(true).write(true).custom_flags(O_NOFOLLOW | flags).open(path);
     match open(O_DIRECT) {
         Ok(_) => Ok(true),
@@ -142,13 +142,13 @@ pub(super) fn check(disk: &DiskSpec) -> Result<Health> {
     })
 }
 
-pub(super) fn orphans(folder: &Path, known: &[DiskSpec]) -> Result<Vec<PathBuf>> {
+pub(super) fn orphans(dir: &Path, known: &[DiskSpec]) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
-    for instance in entries(folder)? {
+    for instance in entries(dir)? {
         let Some(name) = instance.file_name().and_then(|name| name.to_str()) else { continue };
         for path in entries(&instance)? {
-            let Some(id) = path.file_name().and_then(|name| name.to_str()).and_then(disk_of) else { continue };
-            if !known.iter().any(|disk| disk.id.0 == id && disk.instance == name && disk.folder == folder) {
+            let Some(id) = path.file_name().and_then(|name| name.to_str()).and_then(parse_disk_id) else { continue };
+            if !known.iter().any(|disk| disk.id.0 == id && disk.instance == name && disk.dir == dir) {
                 found.push(path);
             }
         }
@@ -158,39 +158,39 @@ pub(super) fn orphans(folder: &Path, known: &[DiskSpec]) -> Result<Vec<PathBuf>>
 }
 
 /// Returns whether the error means that the path does not exist.
-fn absent(error: &io::Error) -> bool {
+fn is_not_found(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
 }
 
 /// Returns the entries of a directory, or none if it does not exist.
-fn entries(folder: &Path) -> Result<Vec<PathBuf>> {
-    match fs::read_dir(folder) {
+fn entries(dir: &Path) -> Result<Vec<PathBuf>> {
+    match fs::read_dir(dir) {
         Ok(entries) => entries
             .map(|entry| entry.map(|entry| entry.path()))
             .collect::<io::Result<_>>()
-            .map_err(io("read the directory", folder)),
-        Err(error) if absent(&error) => Ok(Vec::new()),
-        Err(error) => Err(io("read the directory", folder)(error)),
+            .map_err(io("read the directory", dir)),
+        Err(error) if is_not_found(&error) => Ok(Vec::new()),
+        Err(error) => Err(io("read the directory", dir)(error)),
     }
 }
 
 /// Parses the disk id from the name of a finished or unfinished disk file.
-fn disk_of(name: &str) -> Option<Uuid> {
-    let (id, place) = name.strip_suffix(UNFINISHED).unwrap_or(name).split_once(INFIX)?;
-    place.parse::<usize>().ok()?;
+fn parse_disk_id(name: &str) -> Option<Uuid> {
+    let (id, index) = name.strip_suffix(UNFINISHED_SUFFIX).unwrap_or(name).split_once(INFIX)?;
+    index.parse::<usize>().ok()?;
     Uuid::parse_str(id).ok()
 }
 
 /// Returns the directory of the disk's instance. Rejects a name that would escape the storage directory.
-fn instance_folder(disk: &DiskSpec) -> Result<PathBuf> {
-    if !disk.folder.is_absolute() {
-        return Err(Error::RelativeFolder { folder: disk.folder.clone() });
+fn instance_dir(disk: &DiskSpec) -> Result<PathBuf> {
+    if !disk.dir.is_absolute() {
+        return Err(Error::RelativeDirectory { dir: disk.dir.clone() });
     }
     let name = Path::new(&disk.instance);
     let mut parts = name.components();
     match (parts.next(), parts.next()) {
         (Some(Component::Normal(only)), None) if only == disk.instance.as_str() && !disk.instance.contains('\0') => {
-            Ok(disk.folder.join(name))
+            Ok(disk.dir.join(name))
         }
         _ => Err(Error::BadInstanceName { instance: disk.instance.clone() }),
     }
@@ -199,21 +199,21 @@ fn instance_folder(disk: &DiskSpec) -> Result<PathBuf> {
 /// Returns the path of the disk, or the path at which to create it. The file is matched by id, because the index in its
 /// name is the one that the disk had when it was created.
 fn locate(disk: &DiskSpec) -> Result<PathBuf> {
-    let folder = instance_folder(disk)?;
-    let usual = folder.join(format!("{}{INFIX}{}", disk.id, disk.index));
-    if fs::symlink_metadata(&usual).is_ok() {
-        return Ok(usual);
+    let dir = instance_dir(disk)?;
+    let default_path = dir.join(format!("{}{INFIX}{}", disk.id, disk.index));
+    if fs::symlink_metadata(&default_path).is_ok() {
+        return Ok(default_path);
     }
-    let moved = entries(&folder)?.into_iter().find(|path| {
+    let moved = entries(&dir)?.into_iter().find(|path| {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        !name.ends_with(UNFINISHED) && disk_of(name) == Some(disk.id.0)
+        !name.ends_with(UNFINISHED_SUFFIX) && parse_disk_id(name) == Some(disk.id.0)
     });
-    Ok(moved.unwrap_or(usual))
+    Ok(moved.unwrap_or(default_path))
 }
 
 fn unfinished(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
-    name.push(UNFINISHED);
+    name.push(UNFINISHED_SUFFIX);
     PathBuf::from(name)
 }
 
@@ -222,12 +222,12 @@ fn length(path: &Path) -> Result<Option<u64>> {
     match fs::symlink_metadata(path) {
         Ok(meta) if meta.is_file() => Ok(Some(meta.len())),
         Ok(_) => Err(Error::NotADisk { path: path.to_owned() }),
-        Err(error) if absent(&error) => Ok(None),
+        Err(error) if is_not_found(&error) => Ok(None),
         Err(error) => Err(io("stat", path)(error)),
     }
 }
 
-fn exactly(path: &Path, bytes: u64, wanted_mib: u64) -> Result<()> {
+fn check_size(path: &Path, bytes: u64, wanted_mib: u64) -> Result<()> {
     if bytes == wanted_mib.saturating_mul(MIB) {
         Ok(())
     } else {
@@ -236,7 +236,7 @@ fn exactly(path: &Path, bytes: u64, wanted_mib: u64) -> Result<()> {
 }
 
 /// Checks that `needed_mib` are free. A sparse file takes no space at first, but its guest will fill it.
-fn room(path: &Path, needed_mib: u64) -> Result<()> {
+fn check_free_space(path: &Path, needed_mib: u64) -> Result<()> {
     let available_mib = space(path)?.free_mib;
     if needed_mib > available_mib {
         return Err(Error::NoSpace { path: path.to_owned(), needed_mib, available_mib });
@@ -245,23 +245,23 @@ fn room(path: &Path, needed_mib: u64) -> Result<()> {
 }
 
 /// Creates a directory and its missing ancestors, and syncs each.
-fn make_folder(path: &Path) -> Result<()> {
+fn create_dir_synced(path: &Path) -> Result<()> {
     match fs::DirBuilder::new().mode(0o750).create(path) {
         Ok(()) => {}
         Err(error) if error.kind() == ErrorKind::NotFound => {
             let Some(parent) = path.parent() else { return Err(io("create the directory", path)(error)) };
-            make_folder(parent)?;
-            return make_folder(path);
+            create_dir_synced(parent)?;
+            return create_dir_synced(path);
         }
         // Sync it anyway: it may have been created just before a crash.
         Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => {}
         Err(error) => return Err(io("create the directory", path)(error)),
     }
-    path.parent().map_or(Ok(()), sync_folder)
+    path.parent().map_or(Ok(()), sync_dir)
 }
 
-fn sync_folder(path: &Path) -> Result<()> {
-    fs::File::open(path).and_then(|folder| folder.sync_all()).map_err(io("sync the directory", path))
+fn sync_dir(path: &Path) -> Result<()> {
+    fs::File::open(path).and_then(|dir| dir.sync_all()).map_err(io("sync the directory", path))
 }
 
 #[cfg(test)]
@@ -269,11 +269,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_system_without_direct_access_is_told_from_one_with_it() {
+    fn support_for_o_direct_is_detected() {
         let disk = tempfile::NamedTempFile::new().unwrap();
-        assert!(opens_direct(disk.path()).unwrap());
+        assert!(supports_direct_io(disk.path()).unwrap());
         // procfs does not support `O_DIRECT` on any kernel.
-        assert!(!opens_direct(Path::new("/proc/self/comm")).unwrap());
-        assert!(opens_direct(Path::new("/proc/self/nosuch")).is_err());
+        assert!(!supports_direct_io(Path::new("/proc/self/comm")).unwrap());
+        assert!(supports_direct_io(Path::new("/proc/self/nosuch")).is_err());
     }
 }

@@ -20,7 +20,7 @@ use volumes::{Contents, Group, Volume};
 pub struct Lvm;
 
 /// Returns the directory that holds the device nodes of a volume group.
-pub fn folder(group: &str) -> PathBuf {
+pub fn group_dir(group: &str) -> PathBuf {
     Path::new("/dev").join(group)
 }
 
@@ -28,9 +28,9 @@ pub fn folder(group: &str) -> PathBuf {
 ///
 /// # Errors
 /// [`Error::NoGroup`], or LVM's error.
-pub async fn group_space(folder: &Path) -> Result<Space> {
-    let group = Group::of(folder)?;
-    blocking(folder, move || group.space()).await
+pub async fn group_space(dir: &Path) -> Result<Space> {
+    let group = Group::of(dir)?;
+    blocking(dir, move || group.space()).await
 }
 
 /// A physical volume of a volume group.
@@ -49,8 +49,8 @@ pub struct PhysicalVolume {
 /// # Errors
 /// [`Error::NoGroup`], or LVM's error.
 pub async fn physical_volumes(group: &str) -> Result<Vec<PhysicalVolume>> {
-    let found = Group::of(&folder(group))?;
-    blocking(&folder(group), move || found.devices()).await
+    let found = Group::of(&group_dir(group))?;
+    blocking(&group_dir(group), move || found.devices()).await
 }
 
 /// Allows or forbids allocation on a physical volume.
@@ -67,19 +67,19 @@ pub async fn set_allocatable(device: &str, allocatable: bool) -> Result<()> {
 /// # Errors
 /// LVM's error, which names the logical volumes on a missing device.
 pub async fn repair(group: &str) -> Result<()> {
-    let found = Group::of(&folder(group))?;
-    change(&folder(group), move || volumes::run("vgreduce", &["--removemissing", found.name()]).map(drop)).await
+    let found = Group::of(&group_dir(group))?;
+    change(&group_dir(group), move || volumes::run("vgreduce", &["--removemissing", found.name()]).map(drop)).await
 }
 
 /// Checks that an existing volume can be adopted as a disk, and returns its size, rounded down to MiB.
 ///
 /// # Errors
 /// [`Error::Missing`]; [`Error::NotAdoptable`] if it is a disk already, or not an ordinary volume.
-pub async fn adoptable(folder: &Path, name: &str) -> Result<u64> {
-    let volume = Group::of(folder)?.volume(name)?;
-    blocking(folder, move || {
-        let found = volume.look()?.ok_or_else(|| Error::Missing { path: volume.path() })?;
-        if found.ours || !found.ordinary {
+pub async fn adoptable(dir: &Path, name: &str) -> Result<u64> {
+    let volume = Group::of(dir)?.volume(name)?;
+    blocking(dir, move || {
+        let found = volume.info()?.ok_or_else(|| Error::Missing { path: volume.path() })?;
+        if found.is_tagged || !found.is_ordinary {
             return Err(Error::NotAdoptable { path: volume.path() });
         }
         Ok(found.bytes / MIB)
@@ -91,29 +91,29 @@ pub async fn adoptable(folder: &Path, name: &str) -> Result<u64> {
 ///
 /// # Errors
 /// As [`Template::create`].
-pub async fn create_replica(folder: &Path, name: &str, instance: &str, size_mib: u64) -> Result<()> {
-    let volume = Group::of(folder)?.volume(name)?;
+pub async fn create_replica(dir: &Path, name: &str, instance: &str, size_mib: u64) -> Result<()> {
+    let volume = Group::of(dir)?.volume(name)?;
     let instance = instance.to_owned();
-    change(folder, move || volume.create(size_mib, 1, &instance, Contents::AsItIs)).await
+    change(dir, move || volume.create(size_mib, 1, &instance, Contents::Unchanged)).await
 }
 
 /// Removes the volume of a replica. Succeeds if it does not exist.
 ///
 /// # Errors
 /// [`Error::Program`] with LVM's message, for example if the volume is in use.
-pub async fn remove_replica(folder: &Path, name: &str) -> Result<()> {
-    let volume = Group::of(folder)?.volume(name)?;
-    change(folder, move || volume.remove()).await
+pub async fn remove_replica(dir: &Path, name: &str) -> Result<()> {
+    let volume = Group::of(dir)?.volume(name)?;
+    change(dir, move || volume.remove()).await
 }
 
 /// Returns the name and the size in bytes of each replica volume.
 ///
 /// # Errors
 /// [`Error::NoGroup`], or LVM's error.
-pub async fn replicas(folder: &Path) -> Result<Vec<(String, u64)>> {
-    let group = Group::of(folder)?;
-    blocking(folder, move || {
-        let replicas = group.volumes()?.into_iter().filter(|found| found.ours && found.name.ends_with(".replica"));
+pub async fn replicas(dir: &Path) -> Result<Vec<(String, u64)>> {
+    let group = Group::of(dir)?;
+    blocking(dir, move || {
+        let replicas = group.volumes()?.into_iter().filter(|found| found.is_tagged && found.name.ends_with(".replica"));
         Ok(replicas.map(|found| (found.name, found.bytes)).collect())
     })
     .await
@@ -124,9 +124,9 @@ pub async fn replicas(folder: &Path) -> Result<Vec<(String, u64)>> {
 ///
 /// # Errors
 /// As [`Template::grow`].
-pub async fn grow_replica(folder: &Path, name: &str, size_mib: u64) -> Result<()> {
-    let volume = Group::of(folder)?.volume(name)?;
-    change(folder, move || match volume.grow(size_mib) {
+pub async fn grow_replica(dir: &Path, name: &str, size_mib: u64) -> Result<()> {
+    let volume = Group::of(dir)?.volume(name)?;
+    change(dir, move || match volume.grow(size_mib) {
         Err(Error::Shrink { .. }) => Ok(()),
         outcome => outcome,
     })
@@ -134,7 +134,7 @@ pub async fn grow_replica(folder: &Path, name: &str, size_mib: u64) -> Result<()
 }
 
 fn locate(disk: &DiskSpec) -> Result<Volume> {
-    Group::of(&disk.folder)?.volume(&format!("{}.disk", disk.id))
+    Group::of(&disk.dir)?.volume(&format!("{}.disk", disk.id))
 }
 
 #[async_trait]
@@ -151,9 +151,9 @@ impl Template for Lvm {
     /// all of it would take too long.
     async fn create(&self, disk: &DiskSpec) -> Result<()> {
         let (volume, disk) = (locate(disk)?, disk.clone());
-        change(&disk.folder.clone(), move || match &disk.adopt {
-            Some(name) => Group::of(&disk.folder)?.volume(name)?.adopt(&volume, &disk.instance),
-            None => volume.create(disk.size_mib, disk.stripes, &disk.instance, Contents::WithoutLabels),
+        change(&disk.dir.clone(), move || match &disk.adopt {
+            Some(name) => Group::of(&disk.dir)?.volume(name)?.adopt(&volume, &disk.instance),
+            None => volume.create(disk.size_mib, disk.stripes, &disk.instance, Contents::SignaturesWiped),
         })
         .await
     }
@@ -161,8 +161,8 @@ impl Template for Lvm {
     /// An adopted volume is not removed, but released under its old name.
     async fn remove(&self, disk: &DiskSpec) -> Result<()> {
         let (volume, disk) = (locate(disk)?, disk.clone());
-        change(&disk.folder.clone(), move || match &disk.adopt {
-            Some(name) => volume.give_back(&Group::of(&disk.folder)?.volume(name)?, &disk.instance),
+        change(&disk.dir.clone(), move || match &disk.adopt {
+            Some(name) => volume.release(&Group::of(&disk.dir)?.volume(name)?, &disk.instance),
             None => volume.remove(),
         })
         .await
@@ -170,19 +170,19 @@ impl Template for Lvm {
 
     async fn rename(&self, disk: &DiskSpec, to: &str) -> Result<()> {
         let (volume, from, to) = (locate(disk)?, disk.instance.clone(), to.to_owned());
-        change(&disk.folder, move || volume.change_owner(&from, &to)).await
+        change(&disk.dir, move || volume.change_owner(&from, &to)).await
     }
 
     async fn grow(&self, disk: &DiskSpec, size_mib: u64) -> Result<()> {
         let volume = locate(disk)?;
-        change(&disk.folder, move || volume.grow(size_mib)).await
+        change(&disk.dir, move || volume.grow(size_mib)).await
     }
 
     async fn activate(&self, disk: &DiskSpec) -> Result<Attachment> {
         let (volume, wanted_mib) = (locate(disk)?, disk.size_mib);
-        change(&disk.folder, move || {
+        change(&disk.dir, move || {
             let path = volume.path();
-            let found = volume.look()?.ok_or_else(|| Error::Missing { path: path.clone() })?;
+            let found = volume.info()?.ok_or_else(|| Error::Missing { path: path.clone() })?;
             if found.bytes < wanted_mib.saturating_mul(MIB) {
                 return Err(Error::OtherSize { path, bytes: found.bytes, wanted_mib });
             }
@@ -198,9 +198,9 @@ impl Template for Lvm {
 
     async fn check(&self, disk: &DiskSpec) -> Result<Health> {
         let (volume, wanted_mib) = (locate(disk)?, disk.size_mib);
-        blocking(&disk.folder, move || {
+        blocking(&disk.dir, move || {
             let path = volume.path();
-            Ok(match volume.look()? {
+            Ok(match volume.info()? {
                 None => Health::Missing { path },
                 // LVM rounds sizes up to whole extents.
                 Some(found)
@@ -214,18 +214,18 @@ impl Template for Lvm {
         .await
     }
 
-    async fn orphans(&self, folder: &Path, known: &[DiskSpec]) -> Result<Vec<PathBuf>> {
+    async fn orphans(&self, dir: &Path, known: &[DiskSpec]) -> Result<Vec<PathBuf>> {
         let known = known.iter().map(|disk| locate(disk).map(|volume| volume.path())).collect::<Result<Vec<_>>>()?;
-        let group = Group::of(folder)?;
-        blocking(folder, move || {
-            let disks = group.volumes()?.into_iter().filter(|found| found.ours && found.name.ends_with(".disk"));
-            let paths = disks.map(|found| folder_of(&group).join(found.name));
+        let group = Group::of(dir)?;
+        blocking(dir, move || {
+            let disks = group.volumes()?.into_iter().filter(|found| found.is_tagged && found.name.ends_with(".disk"));
+            let paths = disks.map(|found| dir_of(&group).join(found.name));
             Ok(paths.filter(|path| !known.contains(path)).collect())
         })
         .await
     }
 }
 
-fn folder_of(group: &Group) -> PathBuf {
-    folder(group.name())
+fn dir_of(group: &Group) -> PathBuf {
+    group_dir(group.name())
 }

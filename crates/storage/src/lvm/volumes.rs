@@ -13,7 +13,7 @@ use crate::{MIB, Space};
 /// The tag of Cardume's volumes.
 const TAG: &str = "cardume";
 /// The number of bytes wiped at each end of a new volume, where signatures are stored.
-const LABELS: u64 = MIB;
+const WIPE_BYTES: u64 = MIB;
 
 /// A volume group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,13 +28,13 @@ pub(super) struct Volume {
 
 /// The attributes of an existing logical volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Found {
+pub(super) struct VolumeInfo {
     pub name: String,
     pub bytes: u64,
     /// Whether it has Cardume's tag.
-    pub ours: bool,
+    pub is_tagged: bool,
     /// Whether it is neither a snapshot, a pool nor a part of another volume.
-    pub ordinary: bool,
+    pub is_ordinary: bool,
     /// The unit to which its size is rounded up, in bytes: the extent size times the number of stripes.
     pub extent: u64,
 }
@@ -43,23 +43,22 @@ pub(super) struct Found {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Contents {
     /// Old data, with file system and partition table signatures wiped.
-    WithoutLabels,
+    SignaturesWiped,
     /// Old data, unchanged.
-    AsItIs,
+    Unchanged,
 }
 
 /// Returns whether LVM accepts `name` and cannot mistake it for an option or a path.
-fn is_name(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     let known = |c: char| c.is_ascii_alphanumeric() || "+_.-".contains(c);
     !name.is_empty() && name.len() <= 127 && !name.starts_with(['-', '.']) && name.chars().all(known)
 }
 
 impl Group {
     /// Returns the group for a directory of the form `/dev/<group>`.
-    pub fn of(folder: &Path) -> Result<Self> {
-        let name = folder.strip_prefix("/dev").ok().and_then(Path::to_str).filter(|name| is_name(name));
-        name.map(|name| Self(name.to_owned()))
-            .ok_or_else(|| Error::BadVolumeName { name: folder.display().to_string() })
+    pub fn of(dir: &Path) -> Result<Self> {
+        let name = dir.strip_prefix("/dev").ok().and_then(Path::to_str).filter(|name| is_valid_name(name));
+        name.map(|name| Self(name.to_owned())).ok_or_else(|| Error::BadVolumeName { name: dir.display().to_string() })
     }
 
     pub fn name(&self) -> &str {
@@ -67,28 +66,28 @@ impl Group {
     }
 
     pub fn volume(&self, name: &str) -> Result<Volume> {
-        if !is_name(name) {
+        if !is_valid_name(name) {
             return Err(Error::BadVolumeName { name: name.to_owned() });
         }
         Ok(Volume { group: self.0.clone(), name: name.to_owned() })
     }
 
     pub fn space(&self) -> Result<Space> {
-        let answer = self.ask("vgs", "vg_size,vg_free")?;
-        space(&answer).ok_or_else(|| self.riddle("vgs", &answer))
+        let output = self.report("vgs", "vg_size,vg_free")?;
+        space(&output).ok_or_else(|| self.parse_error("vgs", &output))
     }
 
     pub fn devices(&self) -> Result<Vec<PhysicalVolume>> {
-        let answer = self.ask("vgs", "pv_name,pv_size,pv_free,pv_attr")?;
-        answer.lines().map(|line| device(line).ok_or_else(|| self.riddle("vgs", line))).collect()
+        let output = self.report("vgs", "pv_name,pv_size,pv_free,pv_attr")?;
+        output.lines().map(|line| parse_physical_volume(line).ok_or_else(|| self.parse_error("vgs", line))).collect()
     }
 
-    pub fn volumes(&self) -> Result<Vec<Found>> {
-        let answer = self.ask("lvs", "lv_name,lv_size,lv_attr,vg_extent_size,stripes,lv_tags")?;
-        answer.lines().map(|line| found(line).ok_or_else(|| self.riddle("lvs", line))).collect()
+    pub fn volumes(&self) -> Result<Vec<VolumeInfo>> {
+        let output = self.report("lvs", "lv_name,lv_size,lv_attr,vg_extent_size,stripes,lv_tags")?;
+        output.lines().map(|line| parse_volume(line).ok_or_else(|| self.parse_error("lvs", line))).collect()
     }
 
-    fn ask(&self, program: &'static str, columns: &str) -> Result<String> {
+    fn report(&self, program: &'static str, columns: &str) -> Result<String> {
         let options = ["--noheadings", "--units", "b", "--nosuffix", "--separator", "|", "-o", columns, &self.0];
         run(program, &options).map_err(|error| match error {
             Error::Program { message, .. } if message.contains("not found") => Error::NoGroup { group: self.0.clone() },
@@ -96,8 +95,8 @@ impl Group {
         })
     }
 
-    fn riddle(&self, program: &'static str, answer: &str) -> Error {
-        Error::Program { program, what: self.0.clone(), message: format!("unexpected output: {answer}") }
+    fn parse_error(&self, program: &'static str, output: &str) -> Error {
+        Error::Program { program, what: self.0.clone(), message: format!("unexpected output: {output}") }
     }
 }
 
@@ -112,23 +111,23 @@ fn space(line: &str) -> Option<Space> {
 }
 
 /// Parses the `vgs` line of a physical volume.
-fn device(line: &str) -> Option<PhysicalVolume> {
+fn parse_physical_volume(line: &str) -> Option<PhysicalVolume> {
     let [name, size, free, attributes] = line.trim().split('|').collect::<Vec<_>>()[..] else { return None };
     let space = Space { total_mib: mib(size)?, free_mib: mib(free)? };
     Some(PhysicalVolume { name: name.to_owned(), space, allocatable: attributes.starts_with('a') })
 }
 
 /// Parses a line of `lvs`.
-fn found(line: &str) -> Option<Found> {
+fn parse_volume(line: &str) -> Option<VolumeInfo> {
     let mut columns = line.trim().split('|');
     let (name, bytes, attributes) = (columns.next()?, columns.next()?, columns.next()?);
     let (extent, stripes, tags): (u64, u64, _) =
         (columns.next()?.parse().ok()?, columns.next()?.parse().ok()?, columns.next()?);
-    Some(Found {
+    Some(VolumeInfo {
         name: name.to_owned(),
         bytes: bytes.parse().ok()?,
-        ours: tags.split(',').any(|tag| tag == TAG),
-        ordinary: attributes.starts_with('-'),
+        is_tagged: tags.split(',').any(|tag| tag == TAG),
+        is_ordinary: attributes.starts_with('-'),
         extent: extent.checked_mul(stripes.max(1))?,
     })
 }
@@ -139,26 +138,26 @@ impl Volume {
         Path::new("/dev").join(&self.group).join(&self.name)
     }
 
-    fn full(&self) -> String {
+    fn qualified_name(&self) -> String {
         format!("{}/{}", self.group, self.name)
     }
 
     /// Returns the volume's attributes, or `None` if it does not exist.
-    pub fn look(&self) -> Result<Option<Found>> {
+    pub fn info(&self) -> Result<Option<VolumeInfo>> {
         Ok(Group(self.group.clone()).volumes()?.into_iter().find(|found| found.name == self.name))
     }
 
     /// Creates the volume, unless it exists and is large enough. The tag is set last, so a volume left by a crash is
     /// untagged and is recreated.
     pub fn create(&self, size_mib: u64, stripes: u32, instance: &str, contents: Contents) -> Result<()> {
-        match self.look()? {
-            Some(found) if found.ours => {
+        match self.info()? {
+            Some(found) if found.is_tagged => {
                 if found.bytes >= size_mib.saturating_mul(MIB) {
                     return self.activate();
                 }
                 return Err(Error::OtherSize { path: self.path(), bytes: found.bytes, wanted_mib: size_mib });
             }
-            Some(_) => run("lvremove", &["--yes", &self.full()]).map(drop)?,
+            Some(_) => run("lvremove", &["--yes", &self.qualified_name()]).map(drop)?,
             None => {}
         }
         let available_mib = Group(self.group.clone()).space()?.free_mib;
@@ -170,18 +169,18 @@ impl Volume {
         let options =
             ["--yes", "--wipesignatures", "n", "--zero", "n", "--size", &size, "--stripes", &stripes, "--name"];
         run("lvcreate", &[&options[..], &[&self.name, &self.group]].concat())?;
-        if contents == Contents::WithoutLabels {
-            self.clear_labels()?;
+        if contents == Contents::SignaturesWiped {
+            self.wipe_signatures()?;
         }
         self.tag(&["--addtag", TAG, "--addtag", instance])
     }
 
     /// Zeroes both ends of the volume and syncs it.
-    fn clear_labels(&self) -> Result<()> {
+    fn wipe_signatures(&self) -> Result<()> {
         let path = self.path();
         let file = File::options().write(true).open(&path).map_err(io("open", &path))?;
         let end = crate::space::device_size(&file).map_err(io("read the size of", &path))?;
-        let ranges = [(0, end.min(LABELS)), (end.saturating_sub(LABELS), end)];
+        let ranges = [(0, end.min(WIPE_BYTES)), (end.saturating_sub(WIPE_BYTES), end)];
         for (from, to) in ranges.into_iter().filter(|(from, to)| from < to) {
             let (offset, length) = (i64::try_from(from), i64::try_from(to - from));
             let (Ok(offset), Ok(length)) = (offset, length) else { continue };
@@ -193,16 +192,16 @@ impl Volume {
     }
 
     fn tag(&self, options: &[&str]) -> Result<()> {
-        run("lvchange", &[options, &[&self.full()]].concat()).map(drop)
+        run("lvchange", &[options, &[&self.qualified_name()]].concat()).map(drop)
     }
 
     pub fn activate(&self) -> Result<()> {
-        run("lvchange", &["--activate", "y", &self.full()]).map(drop)
+        run("lvchange", &["--activate", "y", &self.qualified_name()]).map(drop)
     }
 
     pub fn remove(&self) -> Result<()> {
-        match self.look()? {
-            Some(_) => run("lvremove", &["--yes", &self.full()]).map(drop),
+        match self.info()? {
+            Some(_) => run("lvremove", &["--yes", &self.qualified_name()]).map(drop),
             None => Ok(()),
         }
     }
@@ -210,7 +209,7 @@ impl Volume {
     /// Extends the volume, unless it has the size already.
     pub fn grow(&self, size_mib: u64) -> Result<()> {
         let path = self.path();
-        let found = self.look()?.ok_or_else(|| Error::Missing { path: path.clone() })?;
+        let found = self.info()?.ok_or_else(|| Error::Missing { path: path.clone() })?;
         let wanted = size_mib.saturating_mul(MIB);
         if found.bytes >= wanted.saturating_add(found.extent) {
             return Err(Error::Shrink { path, bytes: found.bytes, wanted_mib: size_mib });
@@ -221,22 +220,22 @@ impl Volume {
             if available_mib < needed_mib {
                 return Err(Error::NoSpace { path, needed_mib, available_mib });
             }
-            run("lvextend", &["--size", &format!("{size_mib}m"), &self.full()])?;
+            run("lvextend", &["--size", &format!("{size_mib}m"), &self.qualified_name()])?;
         }
         Ok(())
     }
 
     /// Replaces the tag that names the volume's instance.
     pub fn change_owner(&self, from: &str, to: &str) -> Result<()> {
-        self.look()?.ok_or_else(|| Error::Missing { path: self.path() })?;
+        self.info()?.ok_or_else(|| Error::Missing { path: self.path() })?;
         self.tag(&["--deltag", from, "--addtag", to])
     }
 
     /// Adopts this volume as a disk: renames it to `volume` and tags it.
     pub fn adopt(&self, volume: &Volume, instance: &str) -> Result<()> {
-        match (self.look()?, volume.look()?) {
+        match (self.info()?, volume.info()?) {
             (_, Some(_)) => {}
-            (Some(found), None) if !found.ours && found.ordinary => {
+            (Some(found), None) if !found.is_tagged && found.is_ordinary => {
                 run("lvrename", &[&self.group, &self.name, &volume.name])?;
             }
             (Some(_), None) => return Err(Error::NotAdoptable { path: self.path() }),
@@ -247,8 +246,8 @@ impl Volume {
     }
 
     /// Undoes an adoption: removes the tags and restores the old name.
-    pub fn give_back(&self, name: &Volume, instance: &str) -> Result<()> {
-        if self.look()?.is_none() {
+    pub fn release(&self, name: &Volume, instance: &str) -> Result<()> {
+        if self.info()?.is_none() {
             return Ok(());
         }
         self.tag(&["--deltag", TAG, "--deltag", instance])?;
@@ -280,18 +279,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_lvs_says_is_understood() {
+    fn lvs_output_is_parsed() {
         let line = "  6a1c.disk|134217728|-wi-a-----|4194304|2|cardume,vm1.example.com";
-        let disk = found(line).unwrap();
-        assert_eq!((disk.name.as_str(), disk.bytes, disk.ours, disk.ordinary), ("6a1c.disk", 128 << 20, true, true));
+        let disk = parse_volume(line).unwrap();
+        assert_eq!(
+            (disk.name.as_str(), disk.bytes, disk.is_tagged, disk.is_ordinary),
+            ("6a1c.disk", 128 << 20, true, true)
+        );
         assert_eq!(disk.extent, 8 << 20);
-        let root = found("  root|1073741824|owi-aos---|4194304|1|").unwrap();
-        assert!(!root.ours && !root.ordinary);
-        assert_eq!(found("  root|1073741824"), None);
+        let root = parse_volume("  root|1073741824|owi-aos---|4194304|1|").unwrap();
+        assert!(!root.is_tagged && !root.is_ordinary);
+        assert_eq!(parse_volume("  root|1073741824"), None);
     }
 
     #[test]
-    fn only_what_lvm_takes_is_a_name() {
+    fn invalid_group_names_are_refused() {
         for good in ["xenvg", "vg0", "a+b_c.d-e"] {
             assert_eq!(Group::of(&Path::new("/dev").join(good)).unwrap().name(), good);
         }
@@ -303,8 +305,10 @@ mod tests {
     fuzzer::tests!(lvm_output);
 
     fn lvm_output(fuzzer: fuzzer::Fuzzer) {
-        fuzzer.times(5).text(&["  6a1c.disk|134217728|-wi-a-----|4194304|2|cardume,vm1"], |line| found(line).is_some());
+        fuzzer
+            .times(5)
+            .text(&["  6a1c.disk|134217728|-wi-a-----|4194304|2|cardume,vm1"], |line| parse_volume(line).is_some());
         fuzzer.text(&["  268435456|134217728"], |line| space(line).is_some());
-        fuzzer.text(&["  /dev/vdb|268435456|134217728|a--"], |line| device(line).is_some());
+        fuzzer.text(&["  /dev/vdb|268435456|134217728|a--"], |line| parse_physical_volume(line).is_some());
     }
 }

@@ -7,7 +7,7 @@ use std::time::Instant;
 use clap::Args;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use sim::leases::{Cpu, LEASE_MS, LEVEL, LEVELS, Plan, Ready, Tally};
+use sim::leases::{Cpu, LEASE_MS, LEVEL, LEVELS, Plan, StandbyStats, Tally};
 
 use super::print;
 
@@ -44,7 +44,7 @@ fn run(what: &Leases, losses: &[u64], deaths: bool) -> (Vec<Case>, f64) {
     let cpus = [(Cpu::Free, "free"), (Cpu::OneBusy, "one busy"), (Cpu::Busy, "busy"), (Cpu::Stolen, "stolen")];
     let case = |(cpu, name), loss: &u64| Case { cpu, name, loss: *loss, tally: Tally::default() };
     let cases: Vec<Case> = cpus.into_iter().flat_map(|cpu| losses.iter().map(move |loss| case(cpu, loss))).collect();
-    let begun = Instant::now();
+    let start = Instant::now();
     let next = AtomicU64::new(0);
     let plans: Vec<(Cpu, u64)> = cases.iter().map(|case| (case.cpu, case.loss)).collect();
     let cases = Mutex::new(cases);
@@ -59,12 +59,12 @@ fn run(what: &Leases, losses: &[u64], deaths: bool) -> (Vec<Case>, f64) {
                     let plan = Plan { seed, micros: HOUR, loss, cpu, lease_ms: what.lease, deaths };
                     let tally = sim::leases::run(plan);
                     let mut cases = cases.lock();
-                    cases[index].tally = cases[index].tally.and(tally);
+                    cases[index].tally = cases[index].tally.plus(tally);
                 }
             });
         }
     });
-    let speed = what.hours as f64 * plans.len() as f64 * 60.0 / begun.elapsed().as_secs_f64().max(0.001);
+    let speed = what.hours as f64 * plans.len() as f64 * 60.0 / start.elapsed().as_secs_f64().max(0.001);
     (cases.into_inner(), speed)
 }
 
@@ -110,11 +110,11 @@ pub fn costs(what: &Leases) -> anyhow::Result<ExitCode> {
 /// Prints how long before a node is declared dead a standby is prepared, and how often one is prepared needlessly.
 pub fn suspicion(what: &Leases) -> anyhow::Result<ExitCode> {
     let (cases, speed) = run(what, &[0, 1, 5], true);
-    let saved = |ready: &Ready| ready.saved / (ready.ready + ready.late).max(1) / 1000;
-    let useless = |ready: &Ready| ready.useless as f64 * 24.0 / what.hours as f64;
+    let saved = |ready: &StandbyStats| ready.saved / (ready.ready + ready.late).max(1) / 1000;
+    let useless = |ready: &StandbyStats| ready.useless as f64 * 24.0 / what.hours as f64;
     if what.json {
         let row = |Case { name, loss, tally, .. }: &Case| {
-            let level = |(level, ready): (&f64, &Ready)| json!({ "level": level, "saved_ms": saved(ready), "useless_a_day": useless(ready), "deaths": ready.ready + ready.late, "ready": ready.ready });
+            let level = |(level, ready): (&f64, &StandbyStats)| json!({ "level": level, "saved_ms": saved(ready), "useless_a_day": useless(ready), "deaths": ready.ready + ready.late, "ready": ready.ready });
             let levels: Vec<Value> = LEVELS.iter().zip(&tally.ready).map(level).collect();
             json!({ "cpu": name, "loss_percent": loss, "levels": levels })
         };
@@ -132,7 +132,7 @@ pub fn suspicion(what: &Leases) -> anyhow::Result<ExitCode> {
         format!("CPU        packets lost {levels}"),
     ];
     lines.extend(cases.iter().map(|Case { name, loss, tally, .. }| {
-        let level = |ready: &Ready| format!("{:>6} /{:>5.0}", saved(ready), useless(ready));
+        let level = |ready: &StandbyStats| format!("{:>6} /{:>5.0}", saved(ready), useless(ready));
         let levels: String = tally.ready.iter().map(level).collect();
         format!("{name:<9}  {loss:>10} % {levels}")
     }));

@@ -15,8 +15,8 @@ fn leases(fuzzer: Fuzzer) {
     fuzzer.messages::<message::Renew>("lease-renew");
     fuzzer.messages::<message::Answer>("lease-answer");
     fuzzer.messages::<message::Confirm>("lease-confirm");
-    fuzzer.messages::<message::Fence>("lease-fence");
-    fuzzer.messages::<message::Fenced>("lease-fenced");
+    fuzzer.messages::<message::TermBarrier>("lease-fence");
+    fuzzer.messages::<message::TermBarrierAck>("lease-fenced");
 }
 
 fn calls(fuzzer: Fuzzer) {

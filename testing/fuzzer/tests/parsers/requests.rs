@@ -36,7 +36,7 @@ fn local_requests(fuzzer: Fuzzer) {
 }
 
 /// Evaluates a filter on values of every kind. Returns whether it was parsed.
-fn decides(filter: Result<Filter, String>) -> bool {
+fn evaluates(filter: Result<Filter, String>) -> bool {
     let Ok(filter) = filter else { return false };
     filter.fields();
     for value in [json!(null), json!(1.5), json!("node01"), json!(["web"])] {
@@ -51,7 +51,7 @@ fn filters_as_json(fuzzer: Fuzzer) {
         json!(["|", [">=", "be/maxmem", 128], ["=[]", "tags", "web"], ["=~", "name", "^(vm|db)\\d{1,3}$"]]),
     ];
     fuzzer.json(&Corpus::new(samples), |text| {
-        serde_json::from_str(text).is_ok_and(|value| decides(Filter::from_wire(&value)))
+        serde_json::from_str(text).is_ok_and(|value| evaluates(Filter::from_wire(&value)))
     });
 }
 
@@ -61,5 +61,5 @@ fn filters_as_text(fuzzer: Fuzzer) {
         r#""web" not in tags or name =~ m/^(vm|db)\d{1,3}$/i"#,
         "name =* 'vm*.example.?om' and !offline",
     ];
-    fuzzer.times(3).text(&samples, |text| decides(protocol::filter::parse(text)));
+    fuzzer.times(3).text(&samples, |text| evaluates(protocol::filter::parse(text)));
 }

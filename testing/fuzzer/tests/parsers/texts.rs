@@ -6,7 +6,7 @@ use std::path::Path;
 use std::str::FromStr;
 
 use fuzzer::Fuzzer;
-use model::network::{Subnet, subnet6};
+use model::network::{Subnet, parse_subnet6};
 use model::params::{self, parse_cpus, parse_mib};
 use model::{FilterAction, UidPool};
 use rpc::{Fingerprint, JoinToken, SecretDigest};
@@ -14,7 +14,7 @@ use rpc::{Fingerprint, JoinToken, SecretDigest};
 fuzzer::tests!(parameter_values, ranges, join_tokens, users_file, os_definitions);
 
 /// Checks that a parsed value is displayed in a form that parses to the same value.
-fn shown_and_read<T: FromStr<Err: Debug> + Display>(text: &str) -> bool {
+fn round_trips<T: FromStr<Err: Debug> + Display>(text: &str) -> bool {
     let Ok(read) = text.parse::<T>() else { return false };
     assert_eq!(read.to_string().parse::<T>().unwrap().to_string(), read.to_string());
     true
@@ -44,23 +44,24 @@ fn ranges(fuzzer: Fuzzer) {
     fuzzer.text(&["4000-4019, 5000,6000-6001"], |text| {
         let Ok(pool) = text.parse::<UidPool>() else { return false };
         assert_eq!(pool.changed(&pool, &pool), UidPool::default());
-        shown_and_read::<UidPool>(text)
+        round_trips::<UidPool>(text)
     });
     fuzzer.text(&["192.0.2.0/24", "10.0.0.0/16"], |text| {
         let Ok(subnet) = text.parse::<Subnet>() else { return false };
-        assert_eq!(subnet.place(subnet.address(subnet.size() - 1)), Some(subnet.size() - 1));
-        shown_and_read::<Subnet>(text)
+        assert_eq!(subnet.offset_of(subnet.address(subnet.size() - 1)), Some(subnet.size() - 1));
+        round_trips::<Subnet>(text)
     });
-    fuzzer
-        .text(&["2001:db8::/64"], |text| subnet6(text).inspect(|it| assert_eq!(subnet6(it).as_ref(), Ok(it))).is_ok());
-    fuzzer.text(&["ACCEPT", "RATE_LIMIT 5"], shown_and_read::<FilterAction>);
+    fuzzer.text(&["2001:db8::/64"], |text| {
+        parse_subnet6(text).inspect(|it| assert_eq!(parse_subnet6(it).as_ref(), Ok(it))).is_ok()
+    });
+    fuzzer.text(&["ACCEPT", "RATE_LIMIT 5"], round_trips::<FilterAction>);
 }
 
 fn join_tokens(fuzzer: Fuzzer) {
     let sample = frozen::json(&frozen::path(1, "node/join-token.json"));
     let text = |key: &str| [sample[key].as_str().unwrap()];
-    fuzzer.text(&text("token"), shown_and_read::<JoinToken>);
-    fuzzer.text(&text("ca"), shown_and_read::<Fingerprint>);
+    fuzzer.text(&text("token"), round_trips::<JoinToken>);
+    fuzzer.text(&text("ca"), round_trips::<Fingerprint>);
     fuzzer.text(&text("secret_sha256"), |text| text.parse::<SecretDigest>().is_ok());
 }
 
@@ -70,8 +71,8 @@ fn users_file(fuzzer: Fuzzer) {
         "# users\nalice pw\nbob {cleartext}pw write\ncarol {HA1}0123456789abcdef0123456789abcdef read,write\n";
     fuzzer.times(3).text(&[&ours, ganetis], |text| {
         let parsed = api::rapi::parse(text);
-        assert!(parsed.users.len() + parsed.complaints.len() <= text.lines().count());
-        parsed.complaints.is_empty()
+        assert!(parsed.users.len() + parsed.errors.len() <= text.lines().count());
+        parsed.errors.is_empty()
     });
 }
 

@@ -14,8 +14,8 @@ use crate::exec::Running;
 use crate::{Lab, Node};
 
 /// The timeout for each QEMU operation.
-const PATIENCE: Duration = Duration::from_secs(30);
-const POLL: Duration = Duration::from_millis(5);
+const QEMU_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The guest's tap on either node.
 const TAP: &str = "bare0";
@@ -27,16 +27,16 @@ const DOWNTIME_LIMIT: u32 = 100;
 const PORT: u16 = 4444;
 
 /// The QEMU options that define the machine, as opposed to its monitor and device backends.
-const MACHINE: [&str; 10] =
+const MACHINE_OPTIONS: [&str; 10] =
     ["-machine", "-accel", "-cpu", "-smp", "-m", "-rtc", "-boot", "-kernel", "-initrd", "-append"];
 
 /// A guest run by QEMU without Cardume.
-pub(super) struct Bare<'a> {
+pub(super) struct BareQemu<'a> {
     lab: &'a Lab,
     machine: Vec<String>,
     /// Holds the disk and the QMP sockets. It is outside the lab's directory, so that all nodes can see it.
-    folder: PathBuf,
-    at: String,
+    dir: PathBuf,
+    node_name: String,
     // Counts the QEMU processes, to give each its own socket.
     started: u32,
     qemu: Running,
@@ -44,16 +44,16 @@ pub(super) struct Bare<'a> {
 }
 
 /// The timing of one migration.
-pub(super) struct Moved {
+pub(super) struct MigrationTimes {
     /// From the start of the destination QEMU until the guest runs there.
     pub wall: Duration,
     /// The guest's downtime, as reported by the source.
     pub downtime_ms: f64,
 }
 
-impl<'a> Bare<'a> {
+impl<'a> BareQemu<'a> {
     /// Boots a guest on a node, with the machine options of process `like` and a copy of `disk`.
-    pub fn boot(lab: &'a Lab, at: &str, like: i32, disk: &Path, folder: PathBuf) -> anyhow::Result<Bare<'a>> {
+    pub fn boot(lab: &'a Lab, at: &str, like: i32, disk: &Path, dir: PathBuf) -> anyhow::Result<BareQemu<'a>> {
         let machine = machine_of(like)?;
         for node in ["node01", "node02"] {
             let script = format!("ip tuntap add dev {TAP} mode tap && ip link set {TAP} master br0 up");
@@ -63,44 +63,44 @@ impl<'a> Bare<'a> {
             &lab.node(at)?,
             &format!(
                 "mkdir -p {folder} && cp --sparse=always {disk} {folder}/disk",
-                folder = folder.display(),
+                folder = dir.display(),
                 disk = disk.display()
             ),
         )?;
-        let (qemu, monitor) = start(&lab.node(at)?, &machine, &folder, 0, false)?;
-        Ok(Bare { lab, machine, folder, at: at.to_owned(), started: 0, qemu, monitor })
+        let (qemu, monitor) = start(&lab.node(at)?, &machine, &dir, 0, false)?;
+        Ok(BareQemu { lab, machine, dir, node_name: at.to_owned(), started: 0, qemu, monitor })
     }
 
     /// Migrates the guest to the other node with plain QMP commands.
-    pub fn migrate(&mut self) -> anyhow::Result<Moved> {
-        let to = if self.at == "node01" { "node02" } else { "node01" };
+    pub fn migrate(&mut self) -> anyhow::Result<MigrationTimes> {
+        let to = if self.node_name == "node01" { "node02" } else { "node01" };
         let node = self.lab.node(to)?;
-        let begun = Instant::now();
+        let start_time = Instant::now();
         self.started += 1;
-        let (qemu, mut there) = start(&node, &self.machine, &self.folder, self.started, true)?;
+        let (qemu, mut target) = start(&node, &self.machine, &self.dir, self.started, true)?;
         let address = format!("tcp:{}:{PORT}", crate::layout::replication(node.address));
-        there.command("migrate-incoming", json!({"uri": address}))?;
-        let here = &mut self.monitor;
-        here.command("migrate-set-parameters", json!({"max-bandwidth": 0, "downtime-limit": DOWNTIME_LIMIT}))?;
-        here.command("migrate", json!({"uri": address}))?;
-        let info = here.until("query-migrate", |info| match info["status"].as_str() {
+        target.command("migrate-incoming", json!({"uri": address}))?;
+        let source = &mut self.monitor;
+        source.command("migrate-set-parameters", json!({"max-bandwidth": 0, "downtime-limit": DOWNTIME_LIMIT}))?;
+        source.command("migrate", json!({"uri": address}))?;
+        let info = source.poll_until("query-migrate", |info| match info["status"].as_str() {
             Some("failed" | "cancelled") => bail!("the migration with plain QEMU failed: {info}"),
             status => Ok(status == Some("completed")),
         })?;
-        there.until("query-status", |info| Ok(info["status"] == "running"))?;
-        let wall = begun.elapsed();
+        target.poll_until("query-status", |info| Ok(info["status"] == "running"))?;
+        let wall = start_time.elapsed();
         // This also kills the source QEMU.
         self.qemu = qemu;
-        self.monitor = there;
-        self.at = to.to_owned();
+        self.monitor = target;
+        self.node_name = to.to_owned();
         let downtime_ms = info["downtime"].as_f64().context("QEMU did not report the downtime")?;
-        Ok(Moved { wall, downtime_ms })
+        Ok(MigrationTimes { wall, downtime_ms })
     }
 }
 
-impl Drop for Bare<'_> {
+impl Drop for BareQemu<'_> {
     fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.folder);
+        let _ = fs::remove_dir_all(&self.dir);
     }
 }
 
@@ -110,7 +110,7 @@ fn machine_of(pid: i32) -> anyhow::Result<Vec<String>> {
     let line: Vec<String> =
         line.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned()).collect();
     let machine: Vec<String> =
-        line.windows(2).filter(|pair| MACHINE.contains(&pair[0].as_str())).flatten().cloned().collect();
+        line.windows(2).filter(|pair| MACHINE_OPTIONS.contains(&pair[0].as_str())).flatten().cloned().collect();
     ensure!(machine.iter().any(|word| word == "-kernel"), "process {pid} does not run a guest with a kernel of ours");
     Ok(machine)
 }
@@ -124,14 +124,14 @@ fn shell(node: &Node, script: &str) -> anyhow::Result<()> {
 fn start(
     node: &Node,
     machine: &[String],
-    folder: &Path,
+    dir: &Path,
     number: u32,
     incoming: bool,
 ) -> anyhow::Result<(Running, Monitor)> {
-    let socket = folder.join(format!("qmp{number}"));
+    let socket = dir.join(format!("qmp{number}"));
     let disk = json!({
         "driver": "raw", "node-name": "disk0", "discard": "unmap", "cache": {"direct": true},
-        "file": {"driver": "file", "filename": folder.join("disk"), "cache": {"direct": true}, "discard": "unmap"},
+        "file": {"driver": "file", "filename": dir.join("disk"), "cache": {"direct": true}, "discard": "unmap"},
     });
     let mut line: Vec<String> =
         ["qemu-system-x86_64", "-nodefaults", "-no-user-config", "-display", "none"].map(str::to_owned).into();
@@ -147,14 +147,14 @@ fn start(
         line.extend(["-incoming", "defer"].map(str::to_owned));
     }
     let qemu = node.command(line).spawn()?;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + QEMU_TIMEOUT;
     loop {
         match UnixStream::connect(&socket) {
-            Ok(stream) => return Ok((qemu, Monitor::greet(stream)?)),
-            Err(_) if Instant::now() < deadline => thread::sleep(POLL),
+            Ok(stream) => return Ok((qemu, Monitor::negotiate(stream)?)),
+            Err(_) if Instant::now() < deadline => thread::sleep(POLL_INTERVAL),
             Err(error) => {
-                let said = qemu.finish(Duration::ZERO).map_or_else(|error| error.to_string(), |output| output.stderr);
-                bail!("plain QEMU did not start on {}: {error}; {said}", node.name);
+                let stderr = qemu.finish(Duration::ZERO).map_or_else(|error| error.to_string(), |output| output.stderr);
+                bail!("plain QEMU did not start on {}: {error}; {stderr}", node.name);
             }
         }
     }
@@ -167,8 +167,8 @@ struct Monitor {
 }
 
 impl Monitor {
-    fn greet(stream: UnixStream) -> anyhow::Result<Monitor> {
-        stream.set_read_timeout(Some(PATIENCE))?;
+    fn negotiate(stream: UnixStream) -> anyhow::Result<Monitor> {
+        stream.set_read_timeout(Some(QEMU_TIMEOUT))?;
         let mut monitor = Monitor { from: BufReader::new(stream.try_clone()?), to: stream };
         monitor.read()?;
         monitor.command("qmp_capabilities", json!({}))?;
@@ -196,15 +196,15 @@ impl Monitor {
     }
 
     /// Repeats a query until `holds` accepts the reply.
-    fn until(&mut self, name: &str, holds: impl Fn(&Value) -> anyhow::Result<bool>) -> anyhow::Result<Value> {
-        let deadline = Instant::now() + PATIENCE;
+    fn poll_until(&mut self, name: &str, holds: impl Fn(&Value) -> anyhow::Result<bool>) -> anyhow::Result<Value> {
+        let deadline = Instant::now() + QEMU_TIMEOUT;
         loop {
             let answer = self.command(name, json!({}))?;
             if holds(&answer)? {
                 return Ok(answer);
             }
-            ensure!(Instant::now() < deadline, "'{name}': not within {PATIENCE:?}: {answer}");
-            thread::sleep(POLL);
+            ensure!(Instant::now() < deadline, "'{name}': not within {QEMU_TIMEOUT:?}: {answer}");
+            thread::sleep(POLL_INTERVAL);
         }
     }
 }

@@ -22,24 +22,24 @@ const LISTS: usize = 40;
 const JOBS: usize = 40;
 const FAILOVERS: usize = 10;
 /// How long the idle daemons are measured.
-const IDLE: Duration = Duration::from_secs(20);
+const IDLE_DURATION: Duration = Duration::from_secs(20);
 /// How long guests may take to boot and be idle.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 const MIB: f64 = 1024.0 * 1024.0;
 
 pub(super) fn run(args: &ControlArgs) -> anyhow::Result<ExitCode> {
     let real = args.hypervisor == Hypervisor::Kvm;
-    let measures = if args.nodes.is_none() { small(args, real)? } else { Vec::new() };
-    let crowd = super::crowd::measure(args)?;
-    say(&format!("\n{}\nGaneti: {PEER}.\n", table(&crowd)));
+    let measures = if args.nodes.is_none() { measure_small_cluster(args, real)? } else { Vec::new() };
+    let scale = super::scale::measure(args)?;
+    print_line(&format!("\n{}\nGaneti: {PEER}.\n", table(&scale)));
     if let Some(path) = &args.json {
         let report = json!({
             "machine": crate::machine::describe(),
             "hypervisor": if real { "kvm" } else { "fake" },
             "peer": PEER,
             "measures": measures,
-            "crowd": {"nodes": args.nodes.unwrap_or(super::crowd::NODES), "instances": args.instances, "measures": crowd},
+            "crowd": {"nodes": args.nodes.unwrap_or(super::scale::NODES), "instances": args.instances, "measures": scale},
         });
         let text = serde_json::to_string_pretty(&report).context("can't write the results as JSON")?;
         std::fs::write(path, text + "\n").with_context(|| format!("can't write {}", path.display()))?;
@@ -48,7 +48,7 @@ pub(super) fn run(args: &ControlArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Measures the thesis' cluster: two nodes, a witness and three instances.
-fn small(args: &ControlArgs, real: bool) -> anyhow::Result<Vec<Measure>> {
+fn measure_small_cluster(args: &ControlArgs, real: bool) -> anyhow::Result<Vec<Measure>> {
     let mut config = Config { dir: args.dir.clone(), ..Config::default() };
     let mut parameters = String::new();
     if real {
@@ -58,14 +58,14 @@ fn small(args: &ControlArgs, real: bool) -> anyhow::Result<Vec<Measure>> {
     }
     let lab = Lab::up(config)?;
     let what = if real { "three real guests" } else { "three instances of the hypervisor 'fake'" };
-    say(&format!("Measuring with two nodes, a witness and {what}."));
+    print_line(&format!("Measuring with two nodes, a witness and {what}."));
     let lease = format!("--lease={}", args.lease.unwrap_or(model::LEASE_MS));
     let mut init = vec![&lease, "--enabled-hypervisors=kvm,fake", "--master-netdev=br0"];
     if real {
         init.extend(["-H", &parameters]);
     }
     lab.form(&init)?;
-    instances(&lab, real)?;
+    create_instances(&lab, real)?;
 
     let mut measures = Vec::new();
     // Measure the idle usage first, before any other load.
@@ -76,11 +76,11 @@ fn small(args: &ControlArgs, real: bool) -> anyhow::Result<Vec<Measure>> {
     measures.extend(memory(&lab)?);
     lab.down()?;
 
-    say(&format!("\n{}", table(&measures)));
+    print_line(&format!("\n{}", table(&measures)));
     Ok(measures)
 }
 
-pub(super) fn say(text: &str) {
+pub(super) fn print_line(text: &str) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 
@@ -96,7 +96,7 @@ pub(super) fn timed(node: &Node, line: &str) -> anyhow::Result<f64> {
     }
 }
 
-fn instances(lab: &Lab, real: bool) -> anyhow::Result<()> {
+fn create_instances(lab: &Lab, real: bool) -> anyhow::Result<()> {
     let node = lab.node("node01")?;
     for (name, host) in [("vm1", 10), ("vm2", 11), ("vm3", 12)] {
         let kind = if real {
@@ -108,7 +108,7 @@ fn instances(lab: &Lab, real: bool) -> anyhow::Result<()> {
     }
     for host in [10, 11, 12].into_iter().filter(|_| real) {
         // Wait for the boot to finish, so that it does not disturb the measurement.
-        Continuity::start(&lab.client()?, [10, 0, 0, host].into())?.wait(1, PATIENCE)?;
+        Continuity::start(&lab.client()?, [10, 0, 0, host].into())?.wait(1, WAIT_TIMEOUT)?;
     }
     Ok(())
 }
@@ -119,18 +119,18 @@ fn idle(lab: &Lab) -> anyhow::Result<Vec<Measure>> {
     let nodes = [master?, other?, witness?];
     let cpu = || nodes.iter().map(|node| Ok(node.usage()?.cpu)).collect::<anyhow::Result<Vec<_>>>();
     thread::sleep(Duration::from_secs(2));
-    let (begun, before) = (Instant::now(), cpu()?);
-    let heard = traffic(&nodes[2])?;
-    thread::sleep(IDLE);
-    let heard = traffic(&nodes[2])? - heard;
-    let (took, after) = (begun.elapsed(), cpu()?);
+    let (start, before) = (Instant::now(), cpu()?);
+    let bytes = traffic(&nodes[2])?;
+    thread::sleep(IDLE_DURATION);
+    let bytes = traffic(&nodes[2])? - bytes;
+    let (took, after) = (start.elapsed(), cpu()?);
     let share = |node: usize| vec![(after[node] - before[node]).as_secs_f64() / took.as_secs_f64() * 100.0];
     let peer = Some(Peer { value: 0.08, remark: "maximum per node, all daemons, without the 5-minute cron job" });
     Ok(vec![
         Measure::of("CPU when idle, master", "%", share(0), peer),
         Measure::of("CPU when idle, other node", "%", share(1), peer),
         Measure::of("CPU when idle, witness", "%", share(2), None),
-        Measure::of("traffic when idle, both ways, witness", "KiB/s", vec![heard / 1024.0 / took.as_secs_f64()], None),
+        Measure::of("traffic when idle, both ways, witness", "KiB/s", vec![bytes / 1024.0 / took.as_secs_f64()], None),
     ])
 }
 
@@ -145,7 +145,7 @@ fn jobs(lab: &Lab) -> anyhow::Result<Vec<Measure>> {
     let node = lab.node("node01")?;
     let api = Api::of(&node)?;
     let through_api = (0..JOBS).map(|_| no_op(&api)).collect::<anyhow::Result<_>>()?;
-    let typed = (0..JOBS).map(|_| timed(&node, "gnt-debug delay 0")).collect::<anyhow::Result<_>>()?;
+    let through_cli = (0..JOBS).map(|_| timed(&node, "gnt-debug delay 0")).collect::<anyhow::Result<_>>()?;
     Ok(vec![
         Measure::of(
             "no-op job, submitted to success",
@@ -153,18 +153,23 @@ fn jobs(lab: &Lab) -> anyhow::Result<Vec<Measure>> {
             through_api,
             Some(Peer { value: 940.0, remark: "of 1 ms, through luxi" }),
         ),
-        Measure::of("gnt-debug delay 0", "ms", typed, Some(Peer { value: 940.0, remark: "gnt-debug delay 0.001" })),
+        Measure::of(
+            "gnt-debug delay 0",
+            "ms",
+            through_cli,
+            Some(Peer { value: 940.0, remark: "gnt-debug delay 0.001" }),
+        ),
     ])
 }
 
 /// Returns the milliseconds from the submission of a no-op job until its success is reported.
 pub(super) fn no_op(api: &Api) -> anyhow::Result<f64> {
-    let begun = Instant::now();
-    succeeds(api, submit(api, nothing())?)?;
-    Ok(begun.elapsed().as_secs_f64() * 1000.0)
+    let start = Instant::now();
+    wait_for_success(api, submit(api, no_op_opcode())?)?;
+    Ok(start.elapsed().as_secs_f64() * 1000.0)
 }
 
-pub(super) fn nothing() -> Opcode {
+pub(super) fn no_op_opcode() -> Opcode {
     Opcode::TestDelay(TestDelay { on_master: true, ..TestDelay::default() })
 }
 
@@ -173,7 +178,7 @@ pub(super) fn submit(api: &Api, op: Opcode) -> anyhow::Result<JobId> {
 }
 
 /// Waits for a job to finish, and fails unless it succeeded.
-pub(super) fn succeeds(api: &Api, id: JobId) -> anyhow::Result<()> {
+pub(super) fn wait_for_success(api: &Api, id: JobId) -> anyhow::Result<()> {
     let mut status = Some(JobStatus::Queued);
     loop {
         let job: Job = api.call(&Request::Job { id, after: u64::MAX, status, wait: 20 })?;
@@ -181,7 +186,7 @@ pub(super) fn succeeds(api: &Api, id: JobId) -> anyhow::Result<()> {
             return Ok(());
         }
         if job.status.is_final() {
-            bail!("job {id} ended as '{}': {}", job.status.word(), job.ops[0].result);
+            bail!("job {id} ended as '{}': {}", job.status.as_str(), job.ops[0].result);
         }
         status = Some(job.status);
     }
@@ -193,7 +198,7 @@ fn failovers(lab: &Lab) -> anyhow::Result<Measure> {
         samples.push(timed(&lab.node(name)?, "gnt-cluster master-failover")?);
         // All nodes must know the new master before the next failover.
         for node in ["node01", "node02", "witness"] {
-            lab.wait_for_status(node, "the new master", PATIENCE, |status| status.master.as_deref() == Some(name))?;
+            lab.wait_for_status(node, "the new master", WAIT_TIMEOUT, |status| status.master.as_deref() == Some(name))?;
         }
     }
     let peer = Peer { value: 16_650.0, remark: "4 live nodes" };
@@ -215,24 +220,24 @@ fn memory(lab: &Lab) -> anyhow::Result<Vec<Measure>> {
         mib("memory of daemon and guard (RSS), other node", other.rss, peer(88.0, "of all daemons, fresh cluster")),
         mib("memory of daemon and guard (RSS), witness", witness.rss, None),
         mib("memory of daemon and guard, each page once, witness", lab.node("witness")?.resident()?, None),
-        mib("disk after all that, witness", on_disk(&lab.node("witness")?)?, None),
+        mib("disk after all that, witness", disk_usage(&lab.node("witness")?)?, None),
     ])
 }
 
 /// Returns the bytes that a node has received and sent on its links.
 fn traffic(node: &Node) -> anyhow::Result<f64> {
     let counters = node.exec(["cat", "/proc/net/dev"])?.stdout;
-    let cables = counters
+    let links = counters
         .lines()
         .filter_map(|line| line.trim().split_once(':'))
         .filter(|(name, _)| ["eth0", "up0", "rep"].contains(name));
     // There are eight counters per direction, and the first is bytes.
-    let bytes = cables.flat_map(|(_, counters)| counters.split_whitespace().step_by(8));
+    let bytes = links.flat_map(|(_, counters)| counters.split_whitespace().step_by(8));
     bytes.map(|bytes| bytes.parse::<f64>().context("can't read /proc/net/dev")).sum()
 }
 
 /// Returns the disk usage of a node's state directory, in bytes.
-fn on_disk(node: &Node) -> anyhow::Result<u64> {
-    let said = node.exec(["du", "-sB1", "/var/lib/cardume"])?.stdout;
-    said.split_whitespace().next().and_then(|bytes| bytes.parse().ok()).with_context(|| format!("du says: {said}"))
+fn disk_usage(node: &Node) -> anyhow::Result<u64> {
+    let output = node.exec(["du", "-sB1", "/var/lib/cardume"])?.stdout;
+    output.split_whitespace().next().and_then(|bytes| bytes.parse().ok()).with_context(|| format!("du says: {output}"))
 }

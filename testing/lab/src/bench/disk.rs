@@ -11,19 +11,19 @@ use serde_json::{Value, json};
 use super::DiskArgs;
 use super::table::columns;
 use crate::takeover::{Fault, recorded};
-use crate::{Cable, Config, Cut, Emulated, Lab};
+use crate::{Config, Emulated, Lab, Link, LinkFault};
 
 /// How long the disks may take to synchronise.
-const PATIENCE: Duration = Duration::from_secs(300);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(300);
 /// The size of each disk, and the amount that a resync copies.
-const SIZE: u32 = 256;
-const MISSED: u32 = 64;
+const DISK_MIB: u32 = 256;
+const RESYNC_MIB: u32 = 64;
 
 /// The replication drivers, each with the instance that uses it.
 const DRIVERS: [(&str, &str); 2] = [("mirror", "vm1"), ("kernel", "vm2")];
 
 /// The fio workloads: label, options, and whether the result is in IOPS rather than MiB/s.
-const WORK: [(&str, &str, bool); 4] = [
+const WORKLOADS: [(&str, &str, bool); 4] = [
     ("random writes of 4 KiB, one at a time, a second", "--rw=randwrite --bs=4k --iodepth=1", true),
     ("random writes of 4 KiB, 16 at a time, a second", "--rw=randwrite --bs=4k --iodepth=16", true),
     ("random reads of 4 KiB, 16 at a time, a second", "--rw=randread --bs=4k --iodepth=16", true),
@@ -56,30 +56,32 @@ pub(super) fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
     ensure!(args.runs > 0, "--runs must be at least 1");
     let emulated = Some(Emulated { xen: false, package: args.package.clone() });
     let lab = Lab::up(Config { dir: args.dir.clone(), nodes: 2, witness: true, emulated, ..Config::default() })?;
-    say("Two emulated machines and a witness. Emulation is about twenty times slower than this host, so only the \
-         ratios are meaningful.");
+    print_line(
+        "Two emulated machines and a witness. Emulation is about twenty times slower than this host, so only the \
+         ratios are meaningful.",
+    );
     for node in ["node01", "node02"] {
-        typed(&lab, node, "vgcreate xenvg /dev/vdb")?;
+        run_checked(&lab, node, "vgcreate xenvg /dev/vdb")?;
     }
     lab.form(&["--lease=15000", "--vg-name=xenvg", "--master-netdev=br0", "--enabled-hypervisors=fake"])?;
     let mut devices = Vec::new();
     for (driver, name) in DRIVERS {
-        typed(&lab, "node01", &format!("gnt-cluster modify -D drbd:driver={driver},sparse=no"))?;
+        run_checked(&lab, "node01", &format!("gnt-cluster modify -D drbd:driver={driver},sparse=no"))?;
         let add = "gnt-instance add -t drbd --no-install --no-start -o none -n node01:node02";
-        typed(&lab, "node01", &format!("{add} -s {SIZE}m {name}"))?;
-        let said = typed(&lab, "node01", &format!("gnt-instance activate-disks {name}"))?;
-        devices.push(device(&lab, &said)?);
+        run_checked(&lab, "node01", &format!("{add} -s {DISK_MIB}m {name}"))?;
+        let output = run_checked(&lab, "node01", &format!("gnt-instance activate-disks {name}"))?;
+        devices.push(device(&lab, &output)?);
     }
     let bare = bare_server(&lab)?;
     let (mut rows, mut costs) = (Vec::new(), Vec::new());
-    for (name, options, in_requests) in WORK {
+    for (name, options, as_iops) in WORKLOADS {
         let mut row = Row { name, ..Row::default() };
         for _ in 0..args.runs {
-            row.mirror.push(fio(&lab, &devices[0], options, in_requests)?);
-            row.kernel.push(fio(&lab, &devices[1], options, in_requests)?);
-            row.bare.push(fio(&lab, &bare, options, in_requests)?);
+            row.mirror.push(fio(&lab, &devices[0], options, as_iops)?);
+            row.kernel.push(fio(&lab, &devices[1], options, as_iops)?);
+            row.bare.push(fio(&lab, &bare, options, as_iops)?);
         }
-        say(&format!("{name}: {} and {}", middle(&row.mirror), middle(&row.kernel)));
+        print_line(&format!("{name}: {} and {}", median_text(&row.mirror), median_text(&row.kernel)));
         rows.push(row);
     }
     let [mirror, kernel, bare] = [&devices[0], &devices[1], &bare].map(|device| cost(&lab, device));
@@ -88,14 +90,14 @@ pub(super) fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
     }
     let mut resync = Row { name: "resync of 64 MiB, MiB/s", ..Row::default() };
     for _ in 0..args.runs {
-        resync.mirror.push(resynced(&lab, &devices[0], DRIVERS[0].1)?);
-        resync.kernel.push(resynced(&lab, &devices[1], DRIVERS[1].1)?);
+        resync.mirror.push(resync_rate(&lab, &devices[0], DRIVERS[0].1)?);
+        resync.kernel.push(resync_rate(&lab, &devices[1], DRIVERS[1].1)?);
     }
     rows.push(resync);
     rows.extend(promotions(&lab)?);
     lab.down()?;
-    say(&table("Mirrored disk", &rows));
-    say(&table("Cost of a 4 KiB write, queue depth 1", &costs));
+    print_line(&table("Mirrored disk", &rows));
+    print_line(&table("Cost of a 4 KiB write, queue depth 1", &costs));
     if let Some(path) = &args.json {
         let report = json!({"machine": crate::machine::describe(), "runs": args.runs, "rows": rows, "costs": costs});
         let text = serde_json::to_string_pretty(&report).context("can't write the results as JSON")?;
@@ -104,12 +106,12 @@ pub(super) fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn say(text: &str) {
+fn print_line(text: &str) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 
 /// Runs a shell command that must succeed and returns its output.
-fn typed(lab: &Lab, node: &str, line: &str) -> anyhow::Result<String> {
+fn run_checked(lab: &Lab, node: &str, line: &str) -> anyhow::Result<String> {
     let output = lab.node(node)?.exec(["sh", "-c", line])?;
     ensure!(output.status.success(), "'{line}' on {node} failed: {}{}", output.stdout, output.stderr);
     Ok(output.stdout)
@@ -117,14 +119,14 @@ fn typed(lab: &Lab, node: &str, line: &str) -> anyhow::Result<String> {
 
 /// Returns the fio options that access a disk as its guest would, given the output of `activate-disks`: a block device,
 /// or the NBD export that QEMU uses.
-fn device(lab: &Lab, said: &str) -> anyhow::Result<String> {
-    let path = said.trim().rsplit(':').next().unwrap_or_default();
+fn device(lab: &Lab, output: &str) -> anyhow::Result<String> {
+    let path = output.trim().rsplit(':').next().unwrap_or_default();
     if path.starts_with("/dev/") {
         return Ok(format!("--ioengine=libaio --direct=1 --filename={path}"));
     }
-    let disk = path.split('/').rev().nth(1).with_context(|| format!("'{said}' names no disk"))?;
+    let disk = path.split('/').rev().nth(1).with_context(|| format!("'{output}' names no disk"))?;
     let socket = "/run/cardume/mirror/disks.nbd";
-    let exports = typed(lab, "node01", &format!("qemu-nbd --list --socket={socket}"))?;
+    let exports = run_checked(lab, "node01", &format!("qemu-nbd --list --socket={socket}"))?;
     let names = exports.lines().filter_map(|line| line.split('\'').nth(1));
     let export = names.into_iter().find(|name| name.starts_with(disk)).context("the disk is not exported")?;
     Ok(format!("--ioengine=nbd --uri='nbd+unix:///{export}?socket={socket}'"))
@@ -132,8 +134,8 @@ fn device(lab: &Lab, said: &str) -> anyhow::Result<String> {
 
 /// Starts `qemu-nbd` on a plain volume and returns the fio options for it.
 fn bare_server(lab: &Lab) -> anyhow::Result<String> {
-    typed(lab, "node01", &format!("lvcreate --yes -Wn -Zn -L {SIZE}m -n bare xenvg"))?;
-    typed(
+    run_checked(lab, "node01", &format!("lvcreate --yes -Wn -Zn -L {DISK_MIB}m -n bare xenvg"))?;
+    run_checked(
         lab,
         "node01",
         "qemu-nbd --fork -t -e 4 -f raw --cache=none -k /run/bare.nbd /dev/xenvg/bare >/dev/null 2>&1",
@@ -146,11 +148,15 @@ fn cost(lab: &Lab, device: &str) -> anyhow::Result<Vec<f64>> {
     // Times are in 10 ms ticks: user + nice, and system + irq + softirq.
     const COUNT: &str = r#"awk '/^cpu /{ print $2+$3 "e4", $4+$7+$8 "e4" } /^ctxt /{ print $2 }' /proc/stat"#;
     let count = || {
-        let said = typed(lab, "node01", COUNT)? + &typed(lab, "node02", COUNT)?;
-        said.split_whitespace().map(str::parse).collect::<Result<Vec<f64>, _>>().context("can't read /proc/stat")
+        let output = run_checked(lab, "node01", COUNT)? + &run_checked(lab, "node02", COUNT)?;
+        output.split_whitespace().map(str::parse).collect::<Result<Vec<f64>, _>>().context("can't read /proc/stat")
     };
     let before = count()?;
-    typed(lab, "node01", &format!("fio --name=cost {device} {} --size={SIZE}m --number_ios={WRITES}", WORK[0].1))?;
+    run_checked(
+        lab,
+        "node01",
+        &format!("fio --name=cost {device} {} --size={DISK_MIB}m --number_ios={WRITES}", WORKLOADS[0].1),
+    )?;
     Ok(count()?.into_iter().zip(before).map(|(after, before)| (after - before) / f64::from(WRITES)).collect())
 }
 
@@ -158,7 +164,7 @@ fn cost(lab: &Lab, device: &str) -> anyhow::Result<Vec<f64>> {
 /// soon as their disks are served.
 fn promotions(lab: &Lab) -> anyhow::Result<[Row; 2]> {
     for (_, name) in DRIVERS {
-        typed(lab, "node01", &format!("gnt-instance deactivate-disks {name} && gnt-instance startup {name}"))?;
+        run_checked(lab, "node01", &format!("gnt-instance deactivate-disks {name} && gnt-instance startup {name}"))?;
         wait_for_sync(lab, name, true)?;
     }
     let fault = Fault::now();
@@ -176,47 +182,47 @@ fn promotions(lab: &Lab) -> anyhow::Result<[Row; 2]> {
 }
 
 /// Runs fio and returns IOPS or MiB/s.
-fn fio(lab: &Lab, device: &str, options: &str, in_requests: bool) -> anyhow::Result<f64> {
+fn fio(lab: &Lab, device: &str, options: &str, as_iops: bool) -> anyhow::Result<f64> {
     let line =
-        format!("fio --name=bench {device} {options} --size={SIZE}m --runtime=8 --time_based --output-format=json");
-    let said = typed(lab, "node01", &line)?;
-    let report: Value = serde_json::from_str(said.get(said.find('{').unwrap_or(0)..).unwrap_or_default())
-        .with_context(|| format!("fio's report is not understood: {said}"))?;
+        format!("fio --name=bench {device} {options} --size={DISK_MIB}m --runtime=8 --time_based --output-format=json");
+    let output = run_checked(lab, "node01", &line)?;
+    let report: Value = serde_json::from_str(output.get(output.find('{').unwrap_or(0)..).unwrap_or_default())
+        .with_context(|| format!("fio's report is not understood: {output}"))?;
     let what = if options.contains("read") { "read" } else { "write" };
     let job = &report["jobs"][0][what];
-    let figure =
-        if in_requests { job["iops"].as_f64() } else { job["bw_bytes"].as_f64().map(|bytes| bytes / 1_048_576.0) };
+    let figure = if as_iops { job["iops"].as_f64() } else { job["bw_bytes"].as_f64().map(|bytes| bytes / 1_048_576.0) };
     figure.context("fio's report has no figure")
 }
 
 /// Makes the secondary miss some writes and returns the resync rate in MiB/s.
-fn resynced(lab: &Lab, device: &str, name: &str) -> anyhow::Result<f64> {
+fn resync_rate(lab: &Lab, device: &str, name: &str) -> anyhow::Result<f64> {
     wait_for_sync(lab, name, true)?;
-    lab.cut("node02", Cable::Replication, Cut::Both)?;
-    let write =
-        format!("fio --name=missed {device} --rw=write --bs=256k --iodepth=4 --size={MISSED}m --output-format=json");
-    typed(lab, "node01", &write)?;
+    lab.cut("node02", Link::Replication, LinkFault::Both)?;
+    let write = format!(
+        "fio --name=missed {device} --rw=write --bs=256k --iodepth=4 --size={RESYNC_MIB}m --output-format=json"
+    );
+    run_checked(lab, "node01", &write)?;
     wait_for_sync(lab, name, false)?;
     lab.heal("node02")?;
     // Start timing when the copy begins, to exclude the reconnect interval.
     let copies = "cardume disk status | grep -q 'cs:SyncSource'";
-    let begun = until(|| Ok(lab.node("node01")?.exec(["sh", "-c", copies])?.status.success()))?;
+    let start = wait_until(|| Ok(lab.node("node01")?.exec(["sh", "-c", copies])?.status.success()))?;
     wait_for_sync(lab, name, true)?;
-    Ok(f64::from(MISSED) / begun.elapsed().as_secs_f64())
+    Ok(f64::from(RESYNC_MIB) / start.elapsed().as_secs_f64())
 }
 
 /// Waits until both replicas of an instance's disk are in sync or, if `both` is false, until they are not.
 fn wait_for_sync(lab: &Lab, name: &str, both: bool) -> anyhow::Result<()> {
     let in_sync = || {
-        let said = typed(lab, "node01", &format!("cardume disk status {name}"))?;
-        Ok(said.contains("in sync: node01, node02") == both)
+        let output = run_checked(lab, "node01", &format!("cardume disk status {name}"))?;
+        Ok(output.contains("in sync: node01, node02") == both)
     };
-    until(in_sync).map(drop)
+    wait_until(in_sync).map(drop)
 }
 
 /// Polls until the condition holds, and returns the time at which it did.
-fn until(mut holds: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<Instant> {
-    let deadline = Instant::now() + PATIENCE;
+fn wait_until(mut holds: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<Instant> {
+    let deadline = Instant::now() + SYNC_TIMEOUT;
     while Instant::now() < deadline {
         let now = Instant::now();
         if holds()? {
@@ -224,10 +230,10 @@ fn until(mut holds: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<Inst
         }
         std::thread::sleep(Duration::from_millis(50));
     }
-    bail!("the disks did not reach the expected state within {PATIENCE:?}")
+    bail!("the disks did not reach the expected state within {SYNC_TIMEOUT:?}")
 }
 
-fn middle(samples: &[f64]) -> String {
+fn median_text(samples: &[f64]) -> String {
     super::spread::Spread::of(samples.to_vec()).map_or_else(|| "-".to_owned(), |it| format!("{:.0}", it.median))
 }
 
@@ -236,7 +242,7 @@ fn table(title: &str, rows: &[Row]) -> String {
     for Row { name, mirror, kernel, bare } in rows {
         let medians = [mirror, kernel].map(|it| super::spread::Spread::of(it.clone()).map_or(f64::NAN, |it| it.median));
         let ratio = format!("{:.2}", medians[0] / medians[1]);
-        lines.push([(*name).to_owned(), middle(mirror), middle(kernel), ratio, middle(bare)]);
+        lines.push([(*name).to_owned(), median_text(mirror), median_text(kernel), ratio, median_text(bare)]);
     }
     columns(&lines, 1..=4)
 }

@@ -1,8 +1,8 @@
 //! `cardume bench failover`: the recovery time that a guest's clients see after a node failure, a partition, a guest
 //! crash or a daemon crash.
 
-mod course;
 mod results;
+mod scenario;
 
 use std::fs;
 use std::io::Write as _;
@@ -13,10 +13,10 @@ use clap::ValueEnum;
 use serde_json::json;
 
 use super::FailoverArgs;
-use crate::demo::keep_logs;
+use crate::demo::save_logs;
 use crate::{Config, Guests, Lab};
-use course::Course;
 use results::{PEERS, Results, Target};
+use scenario::Scenario;
 
 /// The fault that a row of the table measures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -36,7 +36,7 @@ pub(super) enum Row {
 }
 
 impl Row {
-    fn about(self) -> &'static str {
+    fn description(self) -> &'static str {
         match self {
             Row::Node => "kill of the guest's node, not the master",
             Row::Master => "kill of the guest's node, the master",
@@ -66,29 +66,29 @@ pub(super) fn run(args: &FailoverArgs) -> anyhow::Result<ExitCode> {
     let mut config = Config { dir: args.dir.clone(), ..Config::default() };
     config.daemon.extend(guests.daemon_options());
     let lab = Lab::up(config)?;
-    say(&format!(
+    print_line(&format!(
         "Measuring with two nodes, a witness and a 128 MB guest with a mirrored disk, {} runs per row.",
         args.runs
     ));
     lab.form(&["--enabled-hypervisors=kvm", "--master-netdev=br0", "-H", &guests.parameters()])?;
 
-    let mut course = Course::begin(&lab)?;
+    let mut scenario = Scenario::start(&lab)?;
     let mut all: Vec<(Row, Results)> = Vec::new();
     // Show the partial results even after a failure.
     let outcome = rows.iter().try_for_each(|row| {
         all.push((*row, Results::default()));
         let Some((_, results)) = all.last_mut() else { return Ok(()) };
-        measure(&mut course, *row, args.runs, results).with_context(|| format!("'{}'", row.about()))
+        measure(&mut scenario, *row, args.runs, results).with_context(|| format!("'{}'", row.description()))
     });
-    say(&format!("\n{}", results::table(&all)));
-    if let Some(folder) = &args.logs {
-        fs::create_dir_all(folder).with_context(|| format!("can't create {}", folder.display()))?;
-        keep_logs(&lab, folder, "");
+    print_line(&format!("\n{}", results::table(&all)));
+    if let Some(dir) = &args.logs {
+        fs::create_dir_all(dir).with_context(|| format!("can't create {}", dir.display()))?;
+        save_logs(&lab, dir, "");
     }
     if let Some(path) = &args.json {
         let rows = all.iter().map(|(row, results)| {
             let figures = results.spreads().collect::<std::collections::BTreeMap<_, _>>();
-            json!({"row": name(*row), "about": row.about(), "target": row.target(), "figures": figures})
+            json!({"row": name(*row), "about": row.description(), "target": row.target(), "figures": figures})
         });
         let report = json!({
             "machine": crate::machine::describe(),
@@ -105,10 +105,10 @@ pub(super) fn run(args: &FailoverArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn measure(course: &mut Course<'_>, row: Row, runs: u32, results: &mut Results) -> anyhow::Result<()> {
+fn measure(scenario: &mut Scenario<'_>, row: Row, runs: u32, results: &mut Results) -> anyhow::Result<()> {
     for run in 1..=runs {
-        let figures = course.run(row, run).with_context(|| format!("run {run} of {runs}"))?;
-        say(&format!("{:<7} {run:>3}/{runs}: {}", name(row), results::brief(&figures)));
+        let figures = scenario.run(row, run).with_context(|| format!("run {run} of {runs}"))?;
+        print_line(&format!("{:<7} {run:>3}/{runs}: {}", name(row), results::brief(&figures)));
         results.add(figures);
     }
     Ok(())
@@ -119,6 +119,6 @@ fn name(row: Row) -> String {
     row.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
 }
 
-fn say(text: &str) {
+fn print_line(text: &str) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }

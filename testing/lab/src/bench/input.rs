@@ -15,8 +15,8 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::InputArgs;
-use super::control::{nothing, say, succeeds};
-use super::crowd::{creation, each_of, restart};
+use super::control::{no_op_opcode, print_line, wait_for_success};
+use super::scale::{create_opcode, restart, run_batch};
 use super::table::columns;
 use crate::{Api, Config, Lab, Node, Part};
 
@@ -76,16 +76,16 @@ pub(super) fn run(args: &InputArgs) -> anyhow::Result<ExitCode> {
         for size in kind.sizes {
             let wanted = kind.instances.unwrap_or(size as u32);
             let creations =
-                (instances + 1..=wanted).map(|number| creation(number, 1)).collect::<Result<Vec<_>, _>>()?;
-            creations.chunks(20).try_for_each(|batch| each_of(&node, batch).map(drop))?;
+                (instances + 1..=wanted).map(|number| create_opcode(number, 1)).collect::<Result<Vec<_>, _>>()?;
+            creations.chunks(20).try_for_each(|batch| run_batch(&node, batch).map(drop))?;
             instances = wanted;
             let row = measure(&node, kind, size).with_context(|| format!("{size} {}", kind.name))?;
-            say(&format!("{size} {}: {:.1} ms, +{} KiB", kind.name, row.cpu_ms, row.peak_kib));
+            print_line(&format!("{size} {}: {:.1} ms, +{} KiB", kind.name, row.cpu_ms, row.peak_kib));
             rows.push(row);
         }
     }
     lab.down()?;
-    say(&format!("\n{}", table(&rows)));
+    print_line(&format!("\n{}", table(&rows)));
     if let Some(path) = &args.json {
         let report = json!({"machine": crate::machine::describe(), "rows": rows});
         fs::write(path, format!("{report:#}\n")).with_context(|| format!("can't write {}", path.display()))?;
@@ -97,10 +97,10 @@ fn measure(node: &Node, kind: &Kind, size: usize) -> anyhow::Result<Row> {
     let mut peaks_kib = (0..MEMORY_RUNS).map(|_| peak_growth_kib(node, kind, size)).collect::<Result<Vec<_>, _>>()?;
     peaks_kib.sort_unstable();
     let pid = node.daemon_pid()?.context("there is no daemon")?;
-    let (begun, mut sent) = (node.usage_of(&Part::Daemon)?.cpu, 1);
+    let (cpu_before, mut sent) = (node.usage_of(&Part::Daemon)?.cpu, 1);
     (kind.send)(node, size, sent)?;
     loop {
-        let cpu = node.usage_of(&Part::Daemon)?.cpu - begun;
+        let cpu = node.usage_of(&Part::Daemon)?.cpu - cpu_before;
         if cpu >= MEASURED_CPU {
             ensure!(node.daemon_pid()? == Some(pid), "the daemon was replaced");
             let cpu_ms = cpu.as_secs_f64() * 1000.0 / sent as f64;
@@ -164,15 +164,20 @@ fn remote(node: &Node, method: &str, path: &str, body: &Value, times: usize, sta
         "curl -sSk -u bench:pw -X {method} -H Content-Type:application/json -d @- -o /dev/null -w %{{http_code}} \
          https://node01:5080{path}#[1-{times}]"
     );
-    let said = node.command(line.split(' ')).input(body.to_string()).output()?;
-    ensure!(said.stdout == status.repeat(times), "the answers are not {status}: {:.30} {}", said.stdout, said.stderr);
+    let output = node.command(line.split(' ')).input(body.to_string()).output()?;
+    ensure!(
+        output.stdout == status.repeat(times),
+        "the answers are not {status}: {:.30} {}",
+        output.stdout,
+        output.stderr
+    );
     Ok(())
 }
 
 fn jobs(node: &Node, ops: Value, times: usize) -> anyhow::Result<()> {
     let (api, ops): (_, Vec<Opcode>) = (Api::of(node)?, serde_json::from_value(ops)?);
     let request = Request::Submit(Submit { ops, ..Submit::default() });
-    (0..times).try_for_each(|_| succeeds(&api, api.call(&request)?))
+    (0..times).try_for_each(|_| wait_for_success(&api, api.call(&request)?))
 }
 
 fn refused_parameters(node: &Node, size: usize, times: usize) -> anyhow::Result<()> {
@@ -198,7 +203,7 @@ fn listing(node: &Node, instances: usize, times: usize) -> anyhow::Result<()> {
 }
 
 fn job_opcodes(node: &Node, size: usize, times: usize) -> anyhow::Result<()> {
-    jobs(node, json!(vec![nothing(); size]), times)
+    jobs(node, json!(vec![no_op_opcode(); size]), times)
 }
 
 fn tags(node: &Node, size: usize, times: usize) -> anyhow::Result<()> {

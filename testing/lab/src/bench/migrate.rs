@@ -13,17 +13,17 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::MigrateArgs;
-use super::bare::Bare;
+use super::bare::BareQemu;
 use super::table::columns;
+use crate::migration::{MigrationLoss, MigrationProbe, qemu_downtime};
 use crate::probe::{Continuity, PingLoss};
-use crate::travel::{Travel, Travelled, qemu_downtime};
 use crate::{Config, Guests, Lab};
 
 /// How long a guest may take to boot.
-const PATIENCE: Duration = Duration::from_secs(60);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 
-const OURS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 10);
-const BARE: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 11);
+const CARDUME_GUEST: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 10);
+const BARE_GUEST: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 11);
 
 /// The samples of all migrations, by Cardume or by plain QEMU.
 #[derive(Debug, Default, Serialize)]
@@ -36,12 +36,12 @@ struct Samples {
 }
 
 impl Samples {
-    fn add(&mut self, total_ms: f64, downtime_ms: Option<f64>, travel: &Travelled) {
+    fn add(&mut self, total_ms: f64, downtime_ms: Option<f64>, pings: &MigrationLoss) {
         self.total_ms.push(total_ms);
         self.downtime_ms.extend(downtime_ms);
-        self.longest_gap_ms.push(ms(travel.often.longest_gap));
-        self.lost_pings_10ms.push(travel.often.lost as f64);
-        self.lost_pings_100ms.push(travel.seldom.lost as f64);
+        self.longest_gap_ms.push(ms(pings.fast.longest_gap));
+        self.lost_pings_10ms.push(pings.fast.lost as f64);
+        self.lost_pings_100ms.push(pings.slow.lost as f64);
     }
 }
 
@@ -51,20 +51,20 @@ pub(super) fn run(args: &MigrateArgs) -> anyhow::Result<ExitCode> {
     let mut config = Config { dir: args.dir.clone(), ..Config::default() };
     config.daemon.extend(guests.daemon_options());
     let lab = Lab::up(config)?;
-    say(&format!("Measuring with two nodes and a witness, {} migrations each of a guest of 128 MB.", args.runs));
+    print_line(&format!("Measuring with two nodes and a witness, {} migrations each of a guest of 128 MB.", args.runs));
     lab.form(&["--enabled-hypervisors=kvm", "--master-netdev=br0", "-H", &guests.parameters()])?;
     let (ours, bare) = migrations(&lab, args)?;
     let failover = failovers(&lab, args.runs)?;
     lab.down()?;
 
-    say(&format!("\n{}", beside(&ours, &bare)));
-    say(&format!("Bare QEMU: {}.\n", about_bare()));
-    say(&alone(&failover));
+    print_line(&format!("\n{}", migration_table(&ours, &bare)));
+    print_line(&format!("Bare QEMU: {}.\n", bare_description()));
+    print_line(&failover_table(&failover));
     if let Some(path) = &args.json {
         let report = json!({
             "machine": crate::machine::describe(),
             "runs": args.runs,
-            "bare_qemu": about_bare(),
+            "bare_qemu": bare_description(),
             "migrate": {"cardume": ours, "bare": bare},
             "failover": failover,
         });
@@ -74,12 +74,12 @@ pub(super) fn run(args: &MigrateArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn about_bare() -> &'static str {
+fn bare_description() -> &'static str {
     "the same machine type, kernel and downtime limit, with a copy of the disk in a file that both nodes open, \
      migrated over unencrypted TCP between the same nodes; the total is counted from the start of the destination QEMU"
 }
 
-fn say(text: &str) {
+fn print_line(text: &str) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 
@@ -88,15 +88,15 @@ fn ms(time: Duration) -> f64 {
 }
 
 /// Runs a command on node01 that must succeed and returns its duration.
-fn typed(lab: &Lab, line: &str) -> anyhow::Result<Duration> {
+fn run_timed(lab: &Lab, line: &str) -> anyhow::Result<Duration> {
     let output = lab.node("node01")?.exec(line.split(' '))?;
     ensure!(output.status.success(), "'{line}' failed: {}{}", output.stdout, output.stderr);
     Ok(output.elapsed)
 }
 
 /// Waits until a guest has booted, so that the boot does not disturb the measurement.
-fn booted(lab: &Lab, guest: Ipv4Addr) -> anyhow::Result<()> {
-    Ok(Continuity::start(&lab.client()?, guest)?.wait(5, PATIENCE)?)
+fn wait_for_boot(lab: &Lab, guest: Ipv4Addr) -> anyhow::Result<()> {
+    Ok(Continuity::start(&lab.client()?, guest)?.wait(5, BOOT_TIMEOUT)?)
 }
 
 fn migrations(lab: &Lab, args: &MigrateArgs) -> anyhow::Result<(Samples, Samples)> {
@@ -106,53 +106,53 @@ fn migrations(lab: &Lab, args: &MigrateArgs) -> anyhow::Result<(Samples, Samples
         )
     };
     // Plain QEMU uses a copy of this instance's disk, which has the right address configured.
-    typed(lab, &add("file --no-start", "node01", 11, "vm2"))?;
-    typed(lab, &add("drbd", "node01:node02", 10, "vm1"))?;
-    booted(lab, OURS)?;
-    let like = guest_of(lab, "node01", "vm1")?;
-    let mut bare = Bare::boot(lab, "node01", like, &file_of(lab, "vm2")?, folder(args))?;
-    booted(lab, BARE)?;
+    run_timed(lab, &add("file --no-start", "node01", 11, "vm2"))?;
+    run_timed(lab, &add("drbd", "node01:node02", 10, "vm1"))?;
+    wait_for_boot(lab, CARDUME_GUEST)?;
+    let like = qemu_pid(lab, "node01", "vm1")?;
+    let mut bare = BareQemu::boot(lab, "node01", like, &disk_file(lab, "vm2")?, bare_dir(args))?;
+    wait_for_boot(lab, BARE_GUEST)?;
 
     let (mut ours, mut theirs) = (Samples::default(), Samples::default());
     for run in 1..=args.runs {
-        let travel = Travel::begin(lab, OURS)?;
-        let total = typed(lab, "gnt-instance migrate -f vm1")?;
-        let travel = travel.end()?;
+        let pings = MigrationProbe::start(lab, CARDUME_GUEST)?;
+        let total = run_timed(lab, "gnt-instance migrate -f vm1")?;
+        let pings = pings.finish()?;
         let downtime = qemu_downtime(&lab.node("node01")?)?;
-        ours.add(ms(total), downtime, &travel);
+        ours.add(ms(total), downtime, &pings);
 
-        let travel_bare = Travel::begin(lab, BARE)?;
+        let pings_bare = MigrationProbe::start(lab, BARE_GUEST)?;
         let moved = bare.migrate()?;
-        let travel_bare = travel_bare.end()?;
-        theirs.add(ms(moved.wall), Some(moved.downtime_ms), &travel_bare);
-        let show = |what: &str, total: Duration, often: &PingLoss| {
-            format!("{what} {:.0} ms, gap {:.0} ms, lost {}", ms(total), ms(often.longest_gap), often.lost)
+        let pings_bare = pings_bare.finish()?;
+        theirs.add(ms(moved.wall), Some(moved.downtime_ms), &pings_bare);
+        let show = |what: &str, total: Duration, fast: &PingLoss| {
+            format!("{what} {:.0} ms, gap {:.0} ms, lost {}", ms(total), ms(fast.longest_gap), fast.lost)
         };
-        say(&format!(
+        print_line(&format!(
             "{run:>3}: {}; {}",
-            show("Cardume", total, &travel.often),
-            show("bare QEMU", moved.wall, &travel_bare.often)
+            show("Cardume", total, &pings.fast),
+            show("bare QEMU", moved.wall, &pings_bare.fast)
         ));
     }
     drop(bare);
-    typed(lab, "gnt-instance remove -f vm2")?;
+    run_timed(lab, "gnt-instance remove -f vm2")?;
     Ok((ours, theirs))
 }
 
 /// Returns a directory for plain QEMU. It is next to the lab's directory, which is hidden inside the nodes.
-fn folder(args: &MigrateArgs) -> PathBuf {
+fn bare_dir(args: &MigrateArgs) -> PathBuf {
     let mut name = args.dir.clone().into_os_string();
     name.push("-bare");
     name.into()
 }
 
 /// Returns the host PID of a guest's QEMU on a node.
-fn guest_of(lab: &Lab, node: &str, name: &str) -> anyhow::Result<i32> {
+fn qemu_pid(lab: &Lab, node: &str, name: &str) -> anyhow::Result<i32> {
     // The brackets keep grep from finding itself.
     let script = format!("grep -l -a 'guest={name}[,]' /proc/[0-9]*/cmdline | grep -o '[0-9]*'");
-    let said = lab.node(node)?.exec(["sh", "-c", &script])?.stdout;
+    let output = lab.node(node)?.exec(["sh", "-c", &script])?.stdout;
     let inside: i32 =
-        said.lines().next().unwrap_or_default().parse().with_context(|| format!("{name} does not run on {node}"))?;
+        output.lines().next().unwrap_or_default().parse().with_context(|| format!("{name} does not run on {node}"))?;
     // Translate the PID from the node's namespace to the host's.
     for entry in fs::read_dir("/proc")?.filter_map(Result::ok) {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok()) else { continue };
@@ -168,7 +168,7 @@ fn guest_of(lab: &Lab, node: &str, name: &str) -> anyhow::Result<i32> {
 }
 
 /// Returns the path, inside node01, of an instance's disk file.
-fn file_of(lab: &Lab, name: &str) -> anyhow::Result<PathBuf> {
+fn disk_file(lab: &Lab, name: &str) -> anyhow::Result<PathBuf> {
     let found = lab.node("node01")?.exec([
         "find",
         "/srv/ganeti/file-storage",
@@ -199,43 +199,43 @@ struct Failovers {
 fn failovers(lab: &Lab, runs: u32) -> anyhow::Result<Failovers> {
     let mut figures = Failovers::default();
     for _ in 0..runs {
-        figures.besides_guest_ms.push(ms(typed(lab, "gnt-instance failover -f --shutdown-timeout=0 vm1")?));
-        booted(lab, OURS)?;
+        figures.besides_guest_ms.push(ms(run_timed(lab, "gnt-instance failover -f --shutdown-timeout=0 vm1")?));
+        wait_for_boot(lab, CARDUME_GUEST)?;
     }
     for _ in 0..runs {
-        let begun = Instant::now();
-        figures.orderly_ms.push(ms(typed(lab, "gnt-instance failover -f vm1")?));
-        booted(lab, OURS)?;
-        figures.answers_ms.push(ms(begun.elapsed()));
+        let start = Instant::now();
+        figures.orderly_ms.push(ms(run_timed(lab, "gnt-instance failover -f vm1")?));
+        wait_for_boot(lab, CARDUME_GUEST)?;
+        figures.answers_ms.push(ms(start.elapsed()));
     }
     for _ in 0..runs {
-        figures.node_of_one_ms.push(ms(typed(lab, &format!("gnt-node failover -f {}", home(lab)?))?));
-        booted(lab, OURS)?;
+        figures.node_of_one_ms.push(ms(run_timed(lab, &format!("gnt-node failover -f {}", primary_node(lab)?))?));
+        wait_for_boot(lab, CARDUME_GUEST)?;
     }
-    let home = home(lab)?;
-    let other = if home == "node01" { "node02" } else { "node01" };
+    let primary = primary_node(lab)?;
+    let other = if primary == "node01" { "node02" } else { "node01" };
     for host in [11, 12] {
         let name = format!("vm{}", host - 9);
-        typed(
+        run_timed(
             lab,
             &format!(
-                "gnt-instance add -t drbd -s 1g -o busybox+default -B memory=128 --net 0:ip=10.0.0.{host} -n {home}:{other} {name}"
+                "gnt-instance add -t drbd -s 1g -o busybox+default -B memory=128 --net 0:ip=10.0.0.{host} -n {primary}:{other} {name}"
             ),
         )?;
-        booted(lab, Ipv4Addr::new(10, 0, 0, host))?;
+        wait_for_boot(lab, Ipv4Addr::new(10, 0, 0, host))?;
     }
     for run in 0..runs {
-        let node = if run % 2 == 0 { &*home } else { other };
-        figures.node_of_three_ms.push(ms(typed(lab, &format!("gnt-node failover -f {node}"))?));
+        let node = if run % 2 == 0 { &*primary } else { other };
+        figures.node_of_three_ms.push(ms(run_timed(lab, &format!("gnt-node failover -f {node}"))?));
         for host in [10, 11, 12] {
-            booted(lab, Ipv4Addr::new(10, 0, 0, host))?;
+            wait_for_boot(lab, Ipv4Addr::new(10, 0, 0, host))?;
         }
     }
     Ok(figures)
 }
 
 /// Returns the primary node of vm1.
-fn home(lab: &Lab) -> anyhow::Result<String> {
+fn primary_node(lab: &Lab) -> anyhow::Result<String> {
     let list = lab.node("node01")?.exec(["gnt-instance", "list", "--no-headers", "-o", "pnode", "vm1"])?;
     Ok(list.stdout.trim().to_owned())
 }
@@ -246,26 +246,26 @@ fn spread(samples: &[f64]) -> (f64, f64, f64) {
     sorted.sort_by(f64::total_cmp);
     let at = |place: usize| sorted.get(place).copied().unwrap_or(f64::NAN);
     let half = sorted.len() / 2;
-    let middle = if sorted.len() % 2 == 1 { at(half) } else { f64::midpoint(at(half.saturating_sub(1)), at(half)) };
-    (at(0), middle, at(sorted.len().saturating_sub(1)))
+    let median = if sorted.len() % 2 == 1 { at(half) } else { f64::midpoint(at(half.saturating_sub(1)), at(half)) };
+    (at(0), median, at(sorted.len().saturating_sub(1)))
 }
 
-fn shown(samples: &[f64]) -> String {
+fn format_spread(samples: &[f64]) -> String {
     if samples.is_empty() {
         return "-".to_owned();
     }
-    let (least, middle, most) = spread(samples);
-    format!("{middle:.0} ({least:.0} to {most:.0})")
+    let (min, median, max) = spread(samples);
+    format!("{median:.0} ({min:.0} to {max:.0})")
 }
 
 /// Formats the migration results next to those of plain QEMU.
-fn beside(ours: &Samples, bare: &Samples) -> String {
+fn migration_table(ours: &Samples, bare: &Samples) -> String {
     let mut rows = vec![["Live migration", "Cardume", "Bare QEMU", "Ratio", "Target"].map(str::to_owned)];
     let mut row = |name: &str, ours: &[f64], bare: &[f64], ratio: bool, target: &str| {
-        let (ours_middle, bare_middle) = (spread(ours).1, spread(bare).1);
+        let (ours_median, bare_median) = (spread(ours).1, spread(bare).1);
         let ratio =
-            if ratio && bare_middle > 0.0 { format!("{:.2}", ours_middle / bare_middle) } else { "-".to_owned() };
-        rows.push([name.to_owned(), shown(ours), shown(bare), ratio, target.to_owned()]);
+            if ratio && bare_median > 0.0 { format!("{:.2}", ours_median / bare_median) } else { "-".to_owned() };
+        rows.push([name.to_owned(), format_spread(ours), format_spread(bare), ratio, target.to_owned()]);
     };
     row("total, ms", &ours.total_ms, &bare.total_ms, true, "under 1000");
     row("downtime by QEMU, ms", &ours.downtime_ms, &bare.downtime_ms, true, "");
@@ -276,15 +276,15 @@ fn beside(ours: &Samples, bare: &Samples) -> String {
 }
 
 /// Formats the failover results, which have no baseline.
-fn alone(failovers: &Failovers) -> String {
+fn failover_table(failovers: &Failovers) -> String {
     let three_to_one = spread(&failovers.node_of_three_ms).1 / spread(&failovers.node_of_one_ms).1;
     let mut rows = vec![["Planned failover", "Cardume", "Target"].map(str::to_owned)];
     let mut row = |name: &str, value: String, target: &str| rows.push([name.to_owned(), value, target.to_owned()]);
-    row("one, besides the guest's shutdown and boot, ms", shown(&failovers.besides_guest_ms), "under 500");
-    row("one, with the guest's shutdown, ms", shown(&failovers.orderly_ms), "");
-    row("one, until the guest answers, ms", shown(&failovers.answers_ms), "");
-    row("node with one, ms", shown(&failovers.node_of_one_ms), "");
-    row("node with three, ms", shown(&failovers.node_of_three_ms), "");
+    row("one, besides the guest's shutdown and boot, ms", format_spread(&failovers.besides_guest_ms), "under 500");
+    row("one, with the guest's shutdown, ms", format_spread(&failovers.orderly_ms), "");
+    row("one, until the guest answers, ms", format_spread(&failovers.answers_ms), "");
+    row("node with one, ms", format_spread(&failovers.node_of_one_ms), "");
+    row("node with three, ms", format_spread(&failovers.node_of_three_ms), "");
     row("three to one", format!("{three_to_one:.2}"), "at most 1.3");
     columns(&rows, 1..=1)
 }

@@ -2,11 +2,11 @@
 
 mod bare;
 mod control;
-mod crowd;
 mod disk;
 mod failover;
 mod input;
 mod migrate;
+mod scale;
 mod spread;
 mod table;
 

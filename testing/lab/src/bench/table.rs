@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_measure_is_the_middle_of_its_samples() {
+    fn a_measure_is_the_median_of_its_samples() {
         let peer = Peer { value: 60.0, remark: "" };
         let odd = Measure::of("x", "ms", vec![30.0, 10.0, 20.0], Some(peer));
         assert_eq!((odd.median, odd.least, odd.most, odd.samples, odd.ratio), (20.0, 10.0, 30.0, 3, Some(3.0)));

@@ -19,7 +19,7 @@ pub(super) struct Row<'a> {
 }
 
 /// The operation, the thesis' result and the demo step.
-const STORY: [(&str, &str, &str); 10] = [
+const COMPARISONS: [(&str, &str, &str); 10] = [
     ("Live migration of one instance", "about 38 s, about 4 pings lost (figure 17, section 6)", "migrate"),
     (
         "Planned failover of a whole node",
@@ -49,7 +49,7 @@ const STORY: [(&str, &str, &str); 10] = [
 ];
 
 /// The display order of figures. Any others follow alphabetically.
-const ORDER: [&str; 15] = [
+const FIGURE_ORDER: [&str; 15] = [
     "ms",
     "total_ms",
     "stopped_ms",
@@ -70,12 +70,12 @@ const ORDER: [&str; 15] = [
 /// Returns the rows for the steps that the demo has reached.
 pub(super) fn rows(report: &Report) -> Vec<Row<'_>> {
     let row = |(what, thesis, step)| Row { what, thesis, step, here: report.figures_of(step) };
-    STORY.into_iter().filter(|(_, _, step)| report.has(step)).map(row).collect()
+    COMPARISONS.into_iter().filter(|(_, _, step)| report.has(step)).map(row).collect()
 }
 
 fn here(row: &Row<'_>) -> String {
     let Some(figures) = row.here else { return "failed".to_owned() };
-    let place = |name: &str| ORDER.iter().position(|other| *other == name).unwrap_or(ORDER.len());
+    let place = |name: &str| FIGURE_ORDER.iter().position(|other| *other == name).unwrap_or(FIGURE_ORDER.len());
     let mut figures: Vec<(&str, f64)> = figures.iter().map(|(name, value)| (*name, *value)).collect();
     figures.sort_by_key(|(name, _)| place(name));
     let figures: Vec<String> = figures.into_iter().map(|(name, value)| figure(name, value)).collect();
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_thesis_stands_beside_what_was_measured() {
+    fn the_thesis_is_compared_with_the_measurements() {
         let mut report = Report::new();
         let figures = Figures::from([
             ("acked", 412.0),
@@ -120,12 +120,12 @@ mod tests {
         ]);
         report.step("automatic-failover", true, Duration::from_secs(8), figures);
         report.step("rejoin", false, Duration::from_secs(60), Figures::new());
-        let told = text(&report);
+        let output = text(&report);
         let wanted = "here:   declared 1.51 s, promoted 1.57 s, qemu started 1.82 s, first ping 5.01 s, first answer 5.23 s, \
                       acked 412, lost 0";
-        assert!(told.contains(wanted) && told.contains("no automatic failover"), "{told}");
-        assert!(told.contains("masterfailover, redist-conf") && told.contains("here:   failed"), "{told}");
-        assert!(!told.contains("38 s"), "a step that did not run must not be listed: {told}");
+        assert!(output.contains(wanted) && output.contains("no automatic failover"), "{output}");
+        assert!(output.contains("masterfailover, redist-conf") && output.contains("here:   failed"), "{output}");
+        assert!(!output.contains("38 s"), "a step that did not run must not be listed: {output}");
         assert_eq!(markdown(&report).lines().count(), 4 + 2);
     }
 }

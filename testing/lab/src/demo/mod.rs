@@ -4,9 +4,9 @@
 mod closing;
 mod report;
 mod scenario;
-mod screen;
 mod stage;
 mod svg;
+mod terminal;
 mod topology;
 
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ use nix::unistd::Uid;
 use crate::{Config, Error, Guests, Lab};
 use report::Report;
 use scenario::Scenario;
-pub(crate) use screen::Screen;
+pub(crate) use terminal::Screen;
 
 /// Options of `cardume lab demo`.
 #[derive(Debug, Args)]
@@ -46,52 +46,53 @@ pub(crate) fn run(mut config: Config, args: &DemoArgs) -> anyhow::Result<ExitCod
     let guests = Guests::find().map_err(anyhow::Error::msg)?;
     std::fs::create_dir_all(&args.report_dir).with_context(|| format!("can't create {}", args.report_dir.display()))?;
     config.daemon.extend(guests.daemon_options());
-    let alone = Config { dir: beside(&config.dir), witness: false, ..config.clone() };
+    let no_witness = Config { dir: second_lab_dir(&config.dir), witness: false, ..config.clone() };
     let dir = config.dir.clone();
-    take_down_on_interrupt(vec![dir.clone(), alone.dir.clone()])?;
+    tear_down_on_interrupt(vec![dir.clone(), no_witness.dir.clone()])?;
 
-    let begun = Instant::now();
+    let start = Instant::now();
     let mut screen = Screen::new();
     let mut report = Report::new();
-    screen.say(&format!("Bringing up a lab in {}: two nodes and a witness.", dir.display()));
+    screen.print_line(&format!("Bringing up a lab in {}: two nodes and a witness.", dir.display()));
     let lab = Lab::up(config)?;
     let mut outcome = Scenario::new(&lab, &guests, &mut screen, &mut report).play(args.keep, args.short);
-    keep_logs(&lab, &args.report_dir, "");
+    save_logs(&lab, &args.report_dir, "");
     if args.keep {
         lab.keep()?;
     } else {
         lab.down()?;
     }
     if outcome.is_ok() && !args.short {
-        screen.say(&format!("\nBringing up another lab in {}: two nodes, no witness.", alone.dir.display()));
-        let lab = Lab::up(alone)?;
+        screen
+            .print_line(&format!("\nBringing up another lab in {}: two nodes, no witness.", no_witness.dir.display()));
+        let lab = Lab::up(no_witness)?;
         outcome = Scenario::new(&lab, &guests, &mut screen, &mut report).play_without_witness();
-        keep_logs(&lab, &args.report_dir, "no-voting-");
+        save_logs(&lab, &args.report_dir, "no-voting-");
         lab.down()?;
     }
-    report.finish(begun.elapsed(), outcome.as_ref().err());
+    report.finish(start.elapsed(), outcome.as_ref().err());
     report.write(&args.report_dir, screen.transcript())?;
     screen.table(&report);
     if let Err(error) = &outcome {
-        screen.alarm(&format!("{error:#}"));
+        screen.print_failure(&format!("{error:#}"));
     }
-    screen.say(&format!(
+    screen.print_line(&format!(
         "Report: {dir}/report.json and {dir}/report.md. The daemon logs are in the same directory.",
         dir = args.report_dir.display()
     ));
-    screen.say(&if args.keep { how_to_look_around(&dir) } else { "The labs are down.".to_owned() });
+    screen.print_line(&if args.keep { usage_hint(&dir) } else { "The labs are down.".to_owned() });
     Ok(if outcome.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Returns the directory of the second lab.
-fn beside(dir: &Path) -> PathBuf {
+fn second_lab_dir(dir: &Path) -> PathBuf {
     let mut name = dir.file_name().unwrap_or_default().to_owned();
     name.push("-no-voting");
     dir.with_file_name(name)
 }
 
 /// Tears the labs down on SIGINT, SIGTERM or SIGHUP, so that no guest is left running.
-pub(crate) fn take_down_on_interrupt(dirs: Vec<PathBuf>) -> anyhow::Result<()> {
+pub(crate) fn tear_down_on_interrupt(dirs: Vec<PathBuf>) -> anyhow::Result<()> {
     let signals: SigSet = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP].into_iter().collect();
     // Block the signals before any other thread starts, so that all threads inherit the mask.
     signals.thread_block().context("can't block signals")?;
@@ -110,7 +111,7 @@ pub(crate) fn take_down_on_interrupt(dirs: Vec<PathBuf>) -> anyhow::Result<()> {
 }
 
 /// Copies the daemon logs, on a best-effort basis, for diagnosis after a failure.
-pub(crate) fn keep_logs(lab: &Lab, to: &Path, prefix: &str) {
+pub(crate) fn save_logs(lab: &Lab, to: &Path, prefix: &str) {
     for status in lab.status().unwrap_or_default() {
         if let Ok(node) = lab.node(&status.name)
             && let log = node.daemon_log()
@@ -122,7 +123,7 @@ pub(crate) fn keep_logs(lab: &Lab, to: &Path, prefix: &str) {
     }
 }
 
-fn how_to_look_around(dir: &Path) -> String {
+fn usage_hint(dir: &Path) -> String {
     let lab = format!("{} lab --dir {}", crate::programs::product().display(), dir.display());
     format!(
         "The lab is still running. To explore it:\n  {lab} status\n  {lab} exec node01 -- gnt-instance list\n  {lab} \

@@ -9,8 +9,8 @@ use anyhow::Context as _;
 use serde::Serialize;
 
 use super::closing;
-use super::screen::Screen;
 use super::stage::Stage;
+use super::terminal::Screen;
 use super::topology;
 use crate::Lab;
 
@@ -42,7 +42,7 @@ const THESIS: [(&str, &str); 20] = [
 ];
 
 /// The maximum width of the column of figures, in characters.
-const MEASURED: usize = 76;
+const FIGURES_WIDTH: usize = 76;
 
 #[derive(Debug, Serialize)]
 struct Step {
@@ -54,7 +54,7 @@ struct Step {
 
 /// A snapshot of the cluster and the file with its drawing.
 #[derive(Debug, Serialize)]
-struct Shown {
+struct StageRecord {
     file: String,
     title: String,
     /// Seconds since the start of the demo.
@@ -70,11 +70,11 @@ pub(super) struct Report {
     accelerator: String,
     machine: String,
     steps: Vec<Step>,
-    stages: Vec<Shown>,
+    stages: Vec<StageRecord>,
     #[serde(skip)]
-    begun: Instant,
+    start_time: Instant,
     #[serde(skip)]
-    whole: Duration,
+    total: Duration,
     #[serde(skip)]
     failure: Option<String>,
     #[serde(skip)]
@@ -88,8 +88,8 @@ impl Report {
             machine: crate::machine::describe(),
             steps: Vec::new(),
             stages: Vec::new(),
-            begun: Instant::now(),
-            whole: Duration::ZERO,
+            start_time: Instant::now(),
+            total: Duration::ZERO,
             failure: None,
             notes: Vec::new(),
         }
@@ -119,32 +119,32 @@ impl Report {
     pub fn stage(&mut self, screen: &mut Screen, lab: &Lab, seen_by: &str, title: &str) -> anyhow::Result<()> {
         let stage = Stage::gather(lab, seen_by, self.stages.last().map(|shown| &shown.stage))
             .with_context(|| format!("can't draw the cluster: {title}"))?;
-        let file = self.show(stage, title);
+        let file = self.add_stage(stage, title);
         screen.figure(title, &file);
         Ok(())
     }
 
     /// Redraws the previous stage immediately after a fault. The nodes are not queried, because they can't have noticed
     /// the fault yet.
-    pub fn right_after(&mut self, screen: &mut Screen, lab: &Lab, title: &str) -> anyhow::Result<()> {
+    pub fn stage_after_fault(&mut self, screen: &mut Screen, lab: &Lab, title: &str) -> anyhow::Result<()> {
         let before = self.stages.last().with_context(|| format!("there is no previous stage: {title}"))?;
-        let stage = before.stage.right_after(lab).with_context(|| format!("can't draw the cluster: {title}"))?;
-        let file = self.show(stage, title);
+        let stage = before.stage.after_fault(lab).with_context(|| format!("can't draw the cluster: {title}"))?;
+        let file = self.add_stage(stage, title);
         screen.figure(title, &file);
         Ok(())
     }
 
     /// Stores a stage with its drawing and returns the file name.
-    fn show(&mut self, stage: Stage, title: &str) -> String {
+    fn add_stage(&mut self, stage: Stage, title: &str) -> String {
         let file = format!("stage-{:02}.svg", self.stages.len() + 1);
-        let at_s = round(self.begun.elapsed().as_secs_f64(), 10.0);
+        let at_s = round(self.start_time.elapsed().as_secs_f64(), 10.0);
         let source = match &stage.said_by {
             Some(node) => format!("as reported by {node}"),
             None => "the last report of the nodes, with the current state of the host".to_owned(),
         };
         let subtitle = format!("{} UTC, {at_s:.1} s into the demo; {source}", time_of_day(SystemTime::now()));
         let drawing = topology::draw(&stage, title, &subtitle);
-        self.stages.push(Shown { file: file.clone(), title: title.to_owned(), at_s, stage, drawing });
+        self.stages.push(StageRecord { file: file.clone(), title: title.to_owned(), at_s, stage, drawing });
         file
     }
 
@@ -164,21 +164,21 @@ impl Report {
     }
 
     /// Records the total run time and the failure that ended the run, if any.
-    pub fn finish(&mut self, whole: Duration, failure: Option<&anyhow::Error>) {
-        self.whole = whole;
+    pub fn finish(&mut self, total: Duration, failure: Option<&anyhow::Error>) {
+        self.total = total;
         self.failure = failure.map(|error| format!("{error:#}"));
     }
 
     /// Writes `report.json`, `report.md` and the drawings into a directory.
-    pub fn write(&self, folder: &Path, transcript: &str) -> anyhow::Result<()> {
-        remove_drawings(folder)?;
+    pub fn write(&self, dir: &Path, transcript: &str) -> anyhow::Result<()> {
+        remove_drawings(dir)?;
         let mut json = serde_json::to_value(self).context("can't write the report as JSON")?;
         json["closing"] = serde_json::to_value(closing::rows(self)).context("can't write the report as JSON")?;
         let json = serde_json::to_string_pretty(&json).context("can't write the report as JSON")? + "\n";
         let texts = [("report.json", &json), ("report.md", &self.markdown(transcript))];
         let drawings = self.stages.iter().map(|shown| (&*shown.file, &shown.drawing));
         for (name, text) in texts.into_iter().chain(drawings) {
-            let path = folder.join(name);
+            let path = dir.join(name);
             std::fs::write(&path, text).with_context(|| format!("can't write {}", path.display()))?;
         }
         Ok(())
@@ -187,7 +187,7 @@ impl Report {
     /// Formats the table of steps. `paint` colours each line, given whether its step succeeded.
     pub fn table(&self, paint: impl Fn(bool, String) -> String) -> String {
         let rows: Vec<_> =
-            self.rows().into_iter().map(|(ok, [a, b, c, d])| (ok, a, b, wrapped(&c, MEASURED), d)).collect();
+            self.rows().into_iter().map(|(ok, [a, b, c, d])| (ok, a, b, wrap_figures(&c, FIGURES_WIDTH), d)).collect();
         let widest =
             |cells: &mut dyn Iterator<Item = &String>| cells.map(|cell| cell.chars().count()).max().unwrap_or(0);
         let name = widest(&mut rows.iter().map(|row| &row.1));
@@ -204,7 +204,7 @@ impl Report {
         let _ = writeln!(
             table,
             "\nTotal: {:.1} s; accelerator: {}; {}",
-            self.whole.as_secs_f64(),
+            self.total.as_secs_f64(),
             self.accelerator,
             self.machine
         );
@@ -227,7 +227,7 @@ impl Report {
     fn markdown(&self, transcript: &str) -> String {
         let mut text = "# The demo\n\n".to_owned();
         let _ = writeln!(text, "- machine: {}\n- accelerator: {}", self.machine, self.accelerator);
-        let _ = writeln!(text, "- total time: {:.1} s", self.whole.as_secs_f64());
+        let _ = writeln!(text, "- total time: {:.1} s", self.total.as_secs_f64());
         if let Some(failure) = &self.failure {
             let _ = writeln!(text, "- **failed**: {failure}");
         }
@@ -260,8 +260,8 @@ impl Report {
 }
 
 /// Removes the drawings of an earlier run.
-fn remove_drawings(folder: &Path) -> anyhow::Result<()> {
-    let entries = std::fs::read_dir(folder).with_context(|| format!("can't list {}", folder.display()))?;
+fn remove_drawings(dir: &Path) -> anyhow::Result<()> {
+    let entries = std::fs::read_dir(dir).with_context(|| format!("can't list {}", dir.display()))?;
     for path in entries.filter_map(|entry| Some(entry.ok()?.path())) {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if name.starts_with("stage-") && name.ends_with(".svg") {
@@ -272,7 +272,7 @@ fn remove_drawings(folder: &Path) -> anyhow::Result<()> {
 }
 
 /// Wraps a list of figures at `width`, without splitting a figure.
-fn wrapped(figures: &str, width: usize) -> Vec<String> {
+fn wrap_figures(figures: &str, width: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for figure in figures.split_inclusive(", ") {
         let line = lines.last().map_or(0, |line| line.chars().count());
@@ -338,10 +338,10 @@ mod tests {
     }
 
     #[test]
-    fn drawings_are_files_beside_the_report() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join("stage-07.svg"), "of an earlier run").unwrap();
-        std::fs::write(folder.path().join("node01.log"), "not ours").unwrap();
+    fn drawings_are_written_next_to_the_report() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("stage-07.svg"), "of an earlier run").unwrap();
+        std::fs::write(dir.path().join("node01.log"), "not ours").unwrap();
         let mut report = Report::new();
         let stage = || Stage {
             cluster: "cluster01".to_owned(),
@@ -351,33 +351,33 @@ mod tests {
             instances: Vec::new(),
             said_by: None,
         };
-        let first = report.show(stage(), "nothing yet");
-        assert_eq!((&*first, &*report.show(stage(), "still nothing")), ("stage-01.svg", "stage-02.svg"));
+        let first = report.add_stage(stage(), "nothing yet");
+        assert_eq!((&*first, &*report.add_stage(stage(), "still nothing")), ("stage-01.svg", "stage-02.svg"));
         report.step("migrate", true, Duration::from_secs(1), Figures::from([("total_ms", 300.0)]));
-        report.write(folder.path(), &format!("![nothing yet]({first})")).unwrap();
-        let mut names: Vec<_> = std::fs::read_dir(folder.path())
+        report.write(dir.path(), &format!("![nothing yet]({first})")).unwrap();
+        let mut names: Vec<_> = std::fs::read_dir(dir.path())
             .unwrap()
             .map(|entry| entry.unwrap().file_name().into_string().unwrap())
             .collect();
         names.sort();
         assert_eq!(names, ["node01.log", "report.json", "report.md", "stage-01.svg", "stage-02.svg"]);
         let json: serde_json::Value =
-            serde_json::from_slice(&std::fs::read(folder.path().join("report.json")).unwrap()).unwrap();
+            serde_json::from_slice(&std::fs::read(dir.path().join("report.json")).unwrap()).unwrap();
         assert_eq!(json["stages"][1]["file"], "stage-02.svg");
         assert_eq!(json["closing"][0]["here"]["total_ms"], 300.0);
-        let text = std::fs::read_to_string(folder.path().join("report.md")).unwrap();
+        let text = std::fs::read_to_string(dir.path().join("report.md")).unwrap();
         assert!(text.contains("![nothing yet](stage-01.svg)") && text.contains("38 s"), "{text}");
     }
 
     #[test]
     fn a_step_with_many_figures_takes_several_lines() {
-        assert_eq!(wrapped("declared 1 s, promoted 2 s, acked 3", 28), ["declared 1 s, promoted 2 s,", "acked 3"]);
-        assert_eq!(wrapped("a figure that is too long, b", 10), ["a figure that is too long,", "b"]);
-        assert_eq!(wrapped("", 10), [""]);
+        assert_eq!(wrap_figures("declared 1 s, promoted 2 s, acked 3", 28), ["declared 1 s, promoted 2 s,", "acked 3"]);
+        assert_eq!(wrap_figures("a figure that is too long, b", 10), ["a figure that is too long,", "b"]);
+        assert_eq!(wrap_figures("", 10), [""]);
     }
 
     #[test]
-    fn figures_read_well() {
+    fn figures_are_formatted_with_units() {
         assert_eq!(figure("create_ms", 1234.5), "create 1.23 s");
         assert_eq!(figure("first_ping_ms", 999.4), "first ping 999 ms");
         assert_eq!(figure("ms", 12.0), "12 ms");

@@ -1,8 +1,8 @@
 //! The demo's steps. Each performs an administrator's task and checks the result.
 
-mod death;
 mod moves;
 mod no_voting;
+mod node_failure;
 mod partition;
 
 use std::net::Ipv4Addr;
@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 
 use super::report::{Figures, Report, ms};
-use super::screen::{Outcome, Screen};
+use super::terminal::{Outcome, Screen};
 use crate::probe::{Continuity, FirstPing};
 use crate::{Api, Guests, Lab, Node};
 
 /// The timeout for a guest's boot and every other wait.
-const PATIENCE: Duration = Duration::from_secs(300);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The number of guest responses to wait for around an event that the guest must not notice.
 const ANSWERS: usize = 20;
@@ -24,7 +24,7 @@ const ANSWERS: usize = 20;
 /// The primary and secondary node of new guests.
 const NODES: &str = "node01:node02";
 
-const NOT_IN_SHORT: [&str; 4] = ["node-restart", "partition", "partition-master", "replication-cut"];
+const SKIPPED_BY_SHORT: [&str; 4] = ["node-restart", "partition", "partition-master", "replication-cut"];
 
 /// A guest of the scenario, from table 1 of the thesis.
 struct Guest {
@@ -84,7 +84,7 @@ impl<'a> Scenario<'a> {
             ("master-failover", "make node02 the master (figure 21)", Self::master_failover),
             ("getmaster", "show the current master", Self::getmaster),
         ];
-        let life: [(&'static str, &str, Step<'a>); 7] = [
+        let fault_steps: [(&'static str, &str, Step<'a>); 7] = [
             ("redist-conf", "make sure that every node has the latest configuration", Self::redist_conf),
             ("node-restart", "shut down and restart node01; it rejoins automatically (figure 22)", Self::node_restart),
             (
@@ -103,8 +103,9 @@ impl<'a> Scenario<'a> {
             ("destroy", "destroy the cluster", Self::destroy),
         ];
         self.steps(&steps)?;
-        let life: Vec<_> = life.into_iter().filter(|(name, ..)| !(short && NOT_IN_SHORT.contains(name))).collect();
-        self.steps(&life)?;
+        let fault_steps: Vec<_> =
+            fault_steps.into_iter().filter(|(name, ..)| !(short && SKIPPED_BY_SHORT.contains(name))).collect();
+        self.steps(&fault_steps)?;
         if keep {
             self.report.note("the steps shutdown, remove and destroy were skipped to keep the lab".to_owned());
             return Ok(());
@@ -122,10 +123,10 @@ impl<'a> Scenario<'a> {
     fn steps(&mut self, steps: &[(&'static str, &str, Step<'a>)]) -> anyhow::Result<()> {
         for (name, about, step) in steps {
             self.screen.heading(name, about);
-            let begun = Instant::now();
+            let start = Instant::now();
             let outcome = step(self);
             let figures = outcome.as_ref().ok().cloned().unwrap_or_default();
-            self.report.step(name, outcome.is_ok(), begun.elapsed(), figures);
+            self.report.step(name, outcome.is_ok(), start.elapsed(), figures);
             outcome.with_context(|| format!("step '{name}'"))?;
         }
         Ok(())
@@ -137,8 +138,8 @@ impl<'a> Scenario<'a> {
     }
 
     /// Redraws the previous stage with a fault that the nodes have not noticed yet.
-    fn right_after(&mut self, title: &str) -> anyhow::Result<()> {
-        self.report.right_after(self.screen, self.lab, title)
+    fn stage_after_fault(&mut self, title: &str) -> anyhow::Result<()> {
+        self.report.stage_after_fault(self.screen, self.lab, title)
     }
 
     fn on(&mut self, node: &str, line: &str) -> anyhow::Result<Outcome> {
@@ -165,13 +166,13 @@ impl<'a> Scenario<'a> {
 
     fn info(&mut self) -> anyhow::Result<Figures> {
         let info = self.on("node01", "gnt-cluster info")?.succeeded()?;
-        let info = info.says("Cluster name: cluster01")?.says("Master node: node01")?.says("kvm")?;
+        let info = info.prints("Cluster name: cluster01")?.prints("Master node: node01")?.prints("kvm")?;
         Ok(Figures::from([("wall_ms", ms(info.elapsed))]))
     }
 
     fn verify(&mut self) -> anyhow::Result<Figures> {
         let verify = self.on("node01", "gnt-cluster verify")?.succeeded()?;
-        let verify = verify.does_not_say("ERROR")?;
+        let verify = verify.does_not_print("ERROR")?;
         anyhow::ensure!(crate::warnings(&verify.text).next().is_none(), "'gnt-cluster verify' warns");
         Ok(Figures::from([("wall_ms", ms(verify.elapsed))]))
     }
@@ -183,8 +184,8 @@ impl<'a> Scenario<'a> {
         self.lab.wait_for_arming("node01")?;
         self.screen
             .note("there are three voters now: if any one fails, the other two have a quorum and can declare it dead");
-        let list = self.on("node01", "gnt-node list")?.succeeded()?.says("node01")?;
-        list.says("node02")?.says("witness")?;
+        let list = self.on("node01", "gnt-node list")?.succeeded()?.prints("node01")?;
+        list.prints("node02")?.prints("witness")?;
         Ok(Figures::from([("node02_ms", ms(node02)), ("witness_ms", ms(witness))]))
     }
 
@@ -192,9 +193,9 @@ impl<'a> Scenario<'a> {
     fn add_node(&mut self, command: &str, name: &str) -> anyhow::Result<Duration> {
         let (master, new) = (self.node("node01")?, self.node(name)?);
         let line = format!("{command} -s {} {name}", new.replication_address());
-        let mut adding = self.screen.type_in(&master, &line)?;
-        adding.until("cardume join ")?;
-        let rest = adding.until("\n")?;
+        let mut adding = self.screen.spawn(&master, &line)?;
+        adding.read_until("cardume join ")?;
+        let rest = adding.read_until("\n")?;
         let join = format!("cardume join {}", rest.trim());
         adding.screen().run(&new, &join)?.succeeded()?;
         Ok(adding.finish()?.succeeded()?.elapsed)
@@ -203,8 +204,8 @@ impl<'a> Scenario<'a> {
     fn instance_add(&mut self) -> anyhow::Result<Figures> {
         // The name must not exist, and the nodes see all of the host's OS definitions.
         let refused = "gnt-instance add -t drbd --disk 0:size=10g -B memory=256 -o no-such-os -n node01:node02 vm3";
-        let refused = self.on("node01", refused)?.ended_with(1)?;
-        refused.says("error type: wrong_input")?.says("Directory for OS no-such-os not found in search path")?;
+        let refused = self.on("node01", refused)?.exited_with(1)?;
+        refused.prints("error type: wrong_input")?.prints("Directory for OS no-such-os not found in search path")?;
 
         let mut figures = Figures::new();
         let (create, ping, answers) = self.create(&VM1, NODES)?;
@@ -213,7 +214,7 @@ impl<'a> Scenario<'a> {
 
         self.screen.note(VM3_MEMORY);
         self.report.note(VM3_MEMORY.to_owned());
-        let line = format!("{} --no-start vm3", add_line(&VM3, NODES));
+        let line = format!("{} --no-start vm3", add_command(&VM3, NODES));
         let vm3 = self.on("node01", &line)?.succeeded()?;
         figures.insert("no_start_ms", ms(vm3.elapsed));
         let accelerator = accelerator(&self.node("node01")?)?;
@@ -227,11 +228,11 @@ impl<'a> Scenario<'a> {
         let client = self.lab.client()?;
         let ping = FirstPing::start(&client, guest.address)?;
         let service = Continuity::start(&client, guest.address)?;
-        let begun = Instant::now();
-        let add = self.on("node01", &format!("{} {}", add_line(guest, nodes), guest.name))?.succeeded()?;
-        let ping = ping.wait(PATIENCE)?.saturating_duration_since(begun);
-        service.wait(1, PATIENCE)?;
-        let first = service.finish().0.first().map_or(Duration::ZERO, |answer| answer.at - begun);
+        let start = Instant::now();
+        let add = self.on("node01", &format!("{} {}", add_command(guest, nodes), guest.name))?.succeeded()?;
+        let ping = ping.wait(WAIT_TIMEOUT)?.saturating_duration_since(start);
+        service.wait(1, WAIT_TIMEOUT)?;
+        let first = service.finish().0.first().map_or(Duration::ZERO, |answer| answer.at - start);
         self.screen.note(&format!("seen from the client: {} answers after {:.1} s", guest.name, first.as_secs_f64()));
         Ok((ms(add.elapsed), ms(ping), ms(first)))
     }
@@ -273,9 +274,9 @@ impl<'a> Scenario<'a> {
     fn startup(&mut self) -> anyhow::Result<Figures> {
         let client = self.lab.client()?;
         let ping = FirstPing::start(&client, VM3.address)?;
-        let begun = Instant::now();
+        let start = Instant::now();
         let startup = self.on("node01", "gnt-instance startup vm3")?.succeeded()?;
-        let ping = ping.wait(PATIENCE)?.saturating_duration_since(begun);
+        let ping = ping.wait(WAIT_TIMEOUT)?.saturating_duration_since(start);
         Ok(Figures::from([("ms", ms(startup.elapsed)), ("first_ping_ms", ms(ping))]))
     }
 
@@ -295,38 +296,38 @@ impl<'a> Scenario<'a> {
     ) -> anyhow::Result<(String, Duration)> {
         let node = self.node(node)?;
         let prompt = format!("root@{}:", guest.name);
-        let mut console = self.screen.type_in(&node, &format!("gnt-instance console {}", guest.name))?;
-        console.until(&format!("Connected to the console of {}", guest.name))?;
-        console.keys(b"\n")?;
-        console.until(&prompt)?;
-        console.keys(format!("{command}\n").as_bytes())?;
-        console.until(begin)?;
-        let said = console.until(&prompt)?;
-        console.until("# ")?;
+        let mut console = self.screen.spawn(&node, &format!("gnt-instance console {}", guest.name))?;
+        console.read_until(&format!("Connected to the console of {}", guest.name))?;
+        console.send_keys(b"\n")?;
+        console.read_until(&prompt)?;
+        console.send_keys(format!("{command}\n").as_bytes())?;
+        console.read_until(begin)?;
+        let output = console.read_until(&prompt)?;
+        console.read_until("# ")?;
         // ^]
-        console.keys(b"\x1d")?;
-        Ok((said, console.finish()?.succeeded()?.elapsed))
+        console.send_keys(b"\x1d")?;
+        Ok((output, console.finish()?.succeeded()?.elapsed))
     }
 
     fn daemon_restart(&mut self) -> anyhow::Result<Figures> {
         let node = self.node("node01")?;
         let before = node.daemon_pid()?.context("node01 has no daemon")?;
         let guest = Continuity::start(&self.lab.client()?, VM1.address)?;
-        guest.wait(ANSWERS, PATIENCE)?;
+        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
         // Kill only the daemon. QEMU keeps running, and a new daemon is started.
         let inside = daemon_pid_inside(&node)?;
         self.on("node01", &format!("kill -9 {inside}"))?.succeeded()?;
         let killed = Instant::now();
-        self.lab.wait_for_status("node01", "a master that node01 knows", PATIENCE, |status| status.has_master)?;
+        self.lab.wait_for_status("node01", "a master that node01 knows", WAIT_TIMEOUT, |status| status.has_master)?;
         let back = killed.elapsed();
         let after = node.daemon_pid()?.context("node01 has no daemon")?;
         ensure!(after != before, "the daemon of node01 was not killed");
         self.screen.note("a new daemon has adopted vm1");
-        self.on("node01", "gnt-instance list -o name,pnode,status vm1")?.succeeded()?.says("running")?;
-        guest.wait(ANSWERS, PATIENCE)?;
+        self.on("node01", "gnt-instance list -o name,pnode,status vm1")?.succeeded()?.prints("running")?;
+        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
         let history = guest.finish();
-        if let Some(broken) = history.broken() {
-            bail!(broken);
+        if let Some(violation) = history.violation() {
+            bail!(violation);
         }
         let gap = history.longest_gap().unwrap_or_default();
         self.screen.note(&format!(
@@ -344,26 +345,26 @@ impl<'a> Scenario<'a> {
             self.on("node01", "gnt-cluster master-failover")?.succeeded()?;
         }
         let guest = Continuity::start(&self.lab.client()?, VM1.address)?;
-        guest.wait(ANSWERS, PATIENCE)?;
+        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
         let failover = self.on("node02", "gnt-cluster master-failover")?.succeeded()?;
-        guest.wait(ANSWERS, PATIENCE)?;
+        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
         let history = guest.finish();
-        if let Some(broken) = history.broken() {
-            bail!(broken);
+        if let Some(violation) = history.violation() {
+            bail!(violation);
         }
-        self.cluster_address_is_on("node02")?;
+        self.wait_for_master_ip_on("node02")?;
         let gap = history.longest_gap().unwrap_or_default();
         Ok(Figures::from([("ms", ms(failover.elapsed)), ("guest_gap_ms", ms(gap))]))
     }
 
     fn master(&self, seen_by: &str) -> anyhow::Result<String> {
-        self.lab.wait_for_status(seen_by, "a master", PATIENCE, |status| status.has_master)?;
+        self.lab.wait_for_status(seen_by, "a master", WAIT_TIMEOUT, |status| status.has_master)?;
         Api::of(&self.node(seen_by)?)?.status()?.master.context("no master is known")
     }
 
     /// Waits until the master IP is on `wanted`, which is shortly after the election. Fails if it is ever on two nodes.
-    fn cluster_address_is_on(&self, wanted: &str) -> anyhow::Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+    fn wait_for_master_ip_on(&self, wanted: &str) -> anyhow::Result<()> {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let mut holders = Vec::new();
             let there = self.lab.status()?.into_iter().filter(|node| node.pid.is_some()).map(|node| node.name);
@@ -394,9 +395,9 @@ impl<'a> Scenario<'a> {
     }
 
     fn shutdown(&mut self) -> anyhow::Result<Figures> {
-        let one = self.on("node02", "gnt-instance shutdown vm1")?.succeeded()?.does_not_say("WARNING")?;
+        let one = self.on("node02", "gnt-instance shutdown vm1")?.succeeded()?.does_not_print("WARNING")?;
         let two = self.on("node02", "gnt-instance shutdown --force-multiple vm2 vm3")?;
-        let two = two.succeeded()?.does_not_say("WARNING")?;
+        let two = two.succeeded()?.does_not_print("WARNING")?;
         let list = self.on("node02", "gnt-instance list")?.succeeded()?;
         ensure!(list.text.matches("ADMIN_down").count() == 3, "not all three are down");
         Ok(Figures::from([("vm1_ms", ms(one.elapsed)), ("vm2_vm3_ms", ms(two.elapsed))]))
@@ -419,13 +420,13 @@ impl<'a> Scenario<'a> {
         self.on(&master, "gnt-node remove witness")?.succeeded()?;
         self.on(&master, &format!("gnt-node remove {other}"))?.succeeded()?;
         let destroy = self.on(&master, "gnt-cluster destroy --yes-do-it")?.succeeded()?;
-        self.on(&master, "gnt-cluster getmaster")?.ended_with(5)?;
+        self.on(&master, "gnt-cluster getmaster")?.exited_with(5)?;
         Ok(Figures::from([("ms", ms(destroy.elapsed))]))
     }
 }
 
 /// Returns the command that creates a guest with a mirrored disk, up to but excluding the name.
-fn add_line(guest: &Guest, nodes: &str) -> String {
+fn add_command(guest: &Guest, nodes: &str) -> String {
     format!(
         "gnt-instance add -t drbd --disk 0:size={} -B memory={} -o busybox+default -n {nodes} --net 0:ip={}",
         guest.disk, guest.memory, guest.address
@@ -444,8 +445,8 @@ fn daemon_pid_inside(node: &Node) -> anyhow::Result<i32> {
 fn accelerator(node: &Node) -> anyhow::Result<String> {
     // The brackets keep grep from finding itself.
     let script = "cat /proc/[0-9]*/cmdline 2>/dev/null | tr '\\0' '\\n' | grep -x -A1 -e '-acce[l]' | tail -n 1";
-    let said = node.exec(["sh", "-c", script])?.stdout;
-    let name = said.trim().split(',').next().unwrap_or_default();
+    let output = node.exec(["sh", "-c", script])?.stdout;
+    let name = output.trim().split(',').next().unwrap_or_default();
     ensure!(!name.is_empty(), "no QEMU on {} has an -accel option", node.name);
     Ok(name.to_owned())
 }

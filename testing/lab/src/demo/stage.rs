@@ -16,10 +16,10 @@ use serde_json::Value;
 use crate::cluster::Status;
 use crate::parts::{command_lines, guest, namespace};
 use crate::process::is_stopped;
-use crate::{Api, Cut, Lab, Node, layout};
+use crate::{Api, Lab, LinkFault, Node, layout};
 
 /// How long a node may take to report. It waits several seconds itself for unreachable nodes.
-const PATIENCE: Duration = Duration::from_secs(15);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A snapshot of a cluster.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -46,9 +46,9 @@ pub(crate) struct Machine {
     /// Whether the node may run instances. The witness may not.
     pub vm_capable: bool,
     /// The fault on the public link.
-    pub public: Option<Cut>,
+    pub public: Option<LinkFault>,
     /// The fault on the replication link.
-    pub replication: Option<Cut>,
+    pub replication: Option<LinkFault>,
 }
 
 /// A node's role in the cluster.
@@ -107,13 +107,13 @@ pub(crate) struct Replica {
     /// The worst state among the disks, such as `UpToDate`. `None` if the node does not report.
     pub state: Option<String>,
     pub primary: bool,
-    pub standing: Standing,
+    pub standing: SyncState,
 }
 
 /// The synchronisation state of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Standing {
+pub(crate) enum SyncState {
     /// Holds every acknowledged write.
     InSync,
     /// Being resynchronised, with the percentage done.
@@ -127,32 +127,33 @@ impl Stage {
     /// reuses the report of an earlier stage with the same nodes.
     pub fn gather(lab: &Lab, seen_by: &str, before: Option<&Stage>) -> anyhow::Result<Stage> {
         let members = members(lab)?;
-        let mut stage = match (said_in_time(lab.node(seen_by)?), before.filter(|stage| stage.is_of(&members))) {
-            (Some(said), _) => Stage { said_by: Some(seen_by.to_owned()), ..said.stage(&members)? },
-            (None, Some(before)) => Stage { said_by: None, ..before.clone() },
-            (None, None) => Stage::of_machines(&members),
-        };
-        stage.see(lab, &members)?;
+        let mut stage =
+            match (query_with_timeout(lab.node(seen_by)?), before.filter(|stage| stage.has_members(&members))) {
+                (Some(reported), _) => Stage { said_by: Some(seen_by.to_owned()), ..reported.stage(&members)? },
+                (None, Some(before)) => Stage { said_by: None, ..before.clone() },
+                (None, None) => Stage::of_machines(&members),
+            };
+        stage.observe_host(lab, &members)?;
         Ok(stage)
     }
 
     /// Returns this stage with fresh host observations, for a fault that the nodes can't have noticed yet. A query
     /// would block and describe a moment several seconds later.
-    pub fn right_after(&self, lab: &Lab) -> anyhow::Result<Stage> {
+    pub fn after_fault(&self, lab: &Lab) -> anyhow::Result<Stage> {
         let members = members(lab)?;
-        ensure!(self.is_of(&members), "the previous stage belongs to another lab");
+        ensure!(self.has_members(&members), "the previous stage belongs to another lab");
         let mut stage = Stage { said_by: None, ..self.clone() };
-        stage.see(lab, &members)?;
+        stage.observe_host(lab, &members)?;
         Ok(stage)
     }
 
-    fn is_of(&self, members: &[Status]) -> bool {
+    fn has_members(&self, members: &[Status]) -> bool {
         self.nodes.iter().map(|node| &node.name).eq(members.iter().map(|member| &member.name))
     }
 
-    fn see(&mut self, lab: &Lab, members: &[Status]) -> anyhow::Result<()> {
+    fn observe_host(&mut self, lab: &Lab, members: &[Status]) -> anyhow::Result<()> {
         for (node, member) in self.nodes.iter_mut().zip(members) {
-            node.see(member);
+            node.observe_host(member);
         }
         self.holders = holders(lab, members, self.address)?;
         let guests = guests(members)?;
@@ -185,12 +186,12 @@ impl Stage {
 }
 
 impl Machine {
-    fn see(&mut self, member: &Status) {
+    fn observe_host(&mut self, member: &Status) {
         self.public = member.public;
         self.replication = member.replication;
         self.condition = match (member.pid, member.public, member.replication) {
             (None, _, _) => Condition::Dead,
-            (Some(_), Some(Cut::Both), Some(Cut::Both)) => Condition::Isolated,
+            (Some(_), Some(LinkFault::Both), Some(LinkFault::Both)) => Condition::Isolated,
             _ => Condition::Alive,
         };
     }
@@ -202,7 +203,7 @@ fn members(lab: &Lab) -> anyhow::Result<Vec<Status>> {
 }
 
 /// The cluster's report about itself.
-struct Said {
+struct ClusterReport {
     cluster: String,
     nodes: Vec<Vec<Cell>>,
     instances: Vec<Vec<Cell>>,
@@ -210,32 +211,32 @@ struct Said {
 }
 
 /// Queries a node. Returns `None` on an error or timeout.
-fn said_in_time(node: Node) -> Option<Said> {
-    let (to, said) = mpsc::channel();
+fn query_with_timeout(node: Node) -> Option<ClusterReport> {
+    let (to, reported) = mpsc::channel();
     // A query that waits for a dead node can outlast the receiver.
     thread::spawn(move || {
-        if let Ok(said) = Said::ask(&node) {
-            let _ = to.send(said);
+        if let Ok(reported) = ClusterReport::query(&node) {
+            let _ = to.send(reported);
         }
     });
-    said.recv_timeout(PATIENCE).ok()
+    reported.recv_timeout(QUERY_TIMEOUT).ok()
 }
 
-const NODE: [&str; 3] = ["name", "role", "vm_capable"];
-const INSTANCE: [&str; 3] = ["name", "pnode", "status"];
+const NODE_FIELDS: [&str; 3] = ["name", "role", "vm_capable"];
+const INSTANCE_FIELDS: [&str; 3] = ["name", "pnode", "status"];
 
-impl Said {
-    fn ask(node: &Node) -> anyhow::Result<Said> {
+impl ClusterReport {
+    fn query(node: &Node) -> anyhow::Result<ClusterReport> {
         let api = Api::of(node)?;
         let table = |what, fields: [&str; 3]| {
             let fields = fields.map(str::to_owned).into();
             anyhow::Ok(api.call::<Table>(&Request::Query(Query { what, fields, names: None }))?.data)
         };
         let status = api.status()?;
-        Ok(Said {
+        Ok(ClusterReport {
             cluster: status.cluster.context("the node is in no cluster")?,
-            nodes: table(Resource::Node, NODE)?,
-            instances: table(Resource::Instance, INSTANCE)?,
+            nodes: table(Resource::Node, NODE_FIELDS)?,
+            instances: table(Resource::Instance, INSTANCE_FIELDS)?,
             disks: api.call(&Request::Disks { names: Vec::new() })?,
         })
     }
@@ -243,7 +244,7 @@ impl Said {
     fn stage(&self, members: &[Status]) -> anyhow::Result<Stage> {
         let mut stage = Stage::of_machines(members);
         stage.cluster.clone_from(&self.cluster);
-        stage.address = layout::other(&self.cluster);
+        stage.address = layout::other_host(&self.cluster);
         for node in &mut stage.nodes {
             let row = self.nodes.iter().find(|row| row.first().is_some_and(|cell| cell.1 == *node.name));
             if let Some([_, role, vm_capable]) = row.map(Vec::as_slice) {
@@ -289,7 +290,7 @@ fn replicas(disks: &[&DiskReport]) -> Vec<Replica> {
         for replica in &disk.replicas {
             let one = replica_of(disk, replica);
             match replicas.iter_mut().find(|other| other.node == one.node) {
-                Some(other) if badness(one.standing) > badness(other.standing) => *other = one,
+                Some(other) if severity(one.standing) > severity(other.standing) => *other = one,
                 Some(_) => {}
                 None => replicas.push(one),
             }
@@ -298,11 +299,11 @@ fn replicas(disks: &[&DiskReport]) -> Vec<Replica> {
     replicas
 }
 
-fn badness(standing: Standing) -> f64 {
+fn severity(standing: SyncState) -> f64 {
     match standing {
-        Standing::InSync => 0.0,
-        Standing::Syncing(done) => 200.0 - done,
-        Standing::Outdated => 300.0,
+        SyncState::InSync => 0.0,
+        SyncState::Syncing(done) => 200.0 - done,
+        SyncState::Outdated => 300.0,
     }
 }
 
@@ -312,9 +313,9 @@ fn replica_of(disk: &DiskReport, replica: &NodeReplica) -> Replica {
     let resync = reports().flat_map(|report| &report.peers).filter(|peer| peer.node == replica.node);
     let resync = resync.filter_map(|peer| peer.resync).next();
     let standing = match (is_member, resync) {
-        (true, _) => Standing::InSync,
-        (false, Some(resync)) => Standing::Syncing(100.0 * resync.done as f64 / resync.total.max(1) as f64),
-        (false, None) => Standing::Outdated,
+        (true, _) => SyncState::InSync,
+        (false, Some(resync)) => SyncState::Syncing(100.0 * resync.done as f64 / resync.total.max(1) as f64),
+        (false, None) => SyncState::Outdated,
     };
     let state = replica.report.as_ref().map(|report: &ReplicaReport| report.state.clone());
     Replica { node: replica.node.clone(), state, primary: disk.primary.as_ref() == Some(&replica.node), standing }
@@ -335,16 +336,16 @@ fn holders(lab: &Lab, members: &[Status], address: Option<Ipv4Addr>) -> anyhow::
 
 /// Returns the VM processes by instance name.
 fn guests(members: &[Status]) -> anyhow::Result<BTreeMap<String, Vec<Guest>>> {
-    let mut homes = BTreeMap::new();
+    let mut nodes_by_namespace = BTreeMap::new();
     for member in members {
         if let Some(inside) = member.pid.and_then(|pid| namespace(pid).ok()) {
-            homes.insert(inside, &member.name);
+            nodes_by_namespace.insert(inside, &member.name);
         }
     }
     let mut guests: BTreeMap<String, Vec<Guest>> = BTreeMap::new();
     for (pid, line) in command_lines().context("can't list the guest processes")? {
         let Some(instance) = guest(&line) else { continue };
-        let Some(node) = namespace(pid).ok().and_then(|inside| homes.get(&inside)) else { continue };
+        let Some(node) = namespace(pid).ok().and_then(|inside| nodes_by_namespace.get(&inside)) else { continue };
         let of_instance = guests.entry(instance.to_owned()).or_default();
         // A child of QEMU has QEMU's command line between fork and exec.
         if of_instance.iter().all(|guest| guest.node != **node) {
@@ -386,13 +387,13 @@ mod tests {
     fn the_worst_of_several_disks_is_shown() {
         let good = disk(0, &["node01", "node02"], Value::Null);
         let synced = replicas(&[&good]);
-        assert_eq!(synced[1].standing, Standing::InSync);
+        assert_eq!(synced[1].standing, SyncState::InSync);
         assert_eq!((synced[0].primary, synced[1].primary), (true, false));
         assert_eq!((synced[0].state.as_deref(), synced[1].state.as_deref()), (Some("UpToDate"), None));
         let behind = disk(1, &["node01"], json!({"total": 200, "done": 50, "rate": 1, "eta_s": null}));
-        assert_eq!(replicas(&[&good, &behind])[1].standing, Standing::Syncing(25.0));
+        assert_eq!(replicas(&[&good, &behind])[1].standing, SyncState::Syncing(25.0));
         let gone = disk(2, &["node01"], Value::Null);
-        assert_eq!(replicas(&[&gone, &good, &behind])[1].standing, Standing::Outdated);
+        assert_eq!(replicas(&[&gone, &good, &behind])[1].standing, SyncState::Outdated);
         assert_eq!(replicas(&[]), Vec::new());
     }
 

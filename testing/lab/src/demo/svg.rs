@@ -57,23 +57,23 @@ impl Area {
 }
 
 /// An upper bound on the average character width relative to the font size, since the viewer's fonts are unknown.
-const BREADTH: f64 = 0.6;
-const BREADTH_BOLD: f64 = 0.66;
+const CHAR_WIDTH: f64 = 0.6;
+const CHAR_WIDTH_BOLD: f64 = 0.66;
 
 /// Returns an upper bound on the width of a text, in pixels.
 pub(super) fn width_of(text: &str, font: Font) -> f64 {
-    text.chars().count() as f64 * font.size * if font.bold { BREADTH_BOLD } else { BREADTH }
+    text.chars().count() as f64 * font.size * if font.bold { CHAR_WIDTH_BOLD } else { CHAR_WIDTH }
 }
 
 /// Truncates a text with an ellipsis to fit `max_width`.
-pub(super) fn fitted(text: &str, font: Font, room: f64) -> String {
-    if width_of(text, font) <= room {
+pub(super) fn fitted(text: &str, font: Font, max_width: f64) -> String {
+    if width_of(text, font) <= max_width {
         return text.to_owned();
     }
     let mut short: String = text.to_owned();
     while short.pop().is_some() {
         let cut = format!("{}…", short.trim_end());
-        if width_of(&cut, font) <= room {
+        if width_of(&cut, font) <= max_width {
             return cut;
         }
     }
@@ -81,11 +81,11 @@ pub(super) fn fitted(text: &str, font: Font, room: f64) -> String {
 }
 
 /// Wraps a text at `max_width`, without splitting words.
-pub(super) fn lines(text: &str, font: Font, room: f64) -> Vec<String> {
+pub(super) fn lines(text: &str, font: Font, max_width: f64) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
         match lines.last_mut() {
-            Some(line) if width_of(&format!("{line} {word}"), font) <= room => {
+            Some(line) if width_of(&format!("{line} {word}"), font) <= max_width => {
                 line.push(' ');
                 line.push_str(word);
             }
@@ -132,7 +132,7 @@ impl Svg {
     }
 
     /// Draws a text on a baseline, truncated to `max_width`.
-    pub fn text(&mut self, at: (f64, f64), anchor: Anchor, font: Font, room: f64, text: &str) {
+    pub fn text(&mut self, at: (f64, f64), anchor: Anchor, font: Font, max_width: f64, text: &str) {
         let (x, y) = at;
         let anchor = match anchor {
             Anchor::Start => "start",
@@ -145,7 +145,7 @@ impl Svg {
             r#"<text x="{x}" y="{y}" text-anchor="{anchor}" font-size="{}"{weight} fill="{}">{}</text>"#,
             font.size,
             font.colour,
-            escaped(&fitted(text, font, room))
+            escaped(&fitted(text, font, max_width))
         );
     }
 
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_cut_to_the_room_that_there_is() {
+    fn texts_are_truncated_to_the_available_width() {
         let font = Font { size: 10.0, bold: false, colour: "#000000" };
         assert_eq!(fitted("running", font, 42.0), "running");
         assert_eq!(fitted("ERROR_nodedown", font, 42.0), "ERROR_…");

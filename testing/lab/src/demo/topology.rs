@@ -1,9 +1,9 @@
 //! Draws a [`Stage`] in the style of the thesis' figures 16, 19, 22, 24 and 28. Each node is a box with its guests and
 //! their disks, and lines join mirrored disks. The public network is above, the replication network below.
 
-use super::stage::{Condition, Guest, Instance, Machine, Replica, Role, Stage, Standing};
+use super::stage::{Condition, Guest, Instance, Machine, Replica, Role, Stage, SyncState};
 use super::svg::{Anchor, Area, Font, Stroke, Svg, lines, width_of};
-use crate::Cut;
+use crate::LinkFault;
 
 // All lengths are in pixels.
 const MARGIN: f64 = 24.0;
@@ -24,7 +24,7 @@ const GUEST: f64 = 32.0;
 const DISK: f64 = 24.0;
 const INSET: f64 = 14.0;
 /// The distance from the nodes to the replication network.
-const CABLE: f64 = 58.0;
+const LINK_LENGTH: f64 = 58.0;
 const LEGEND: f64 = 40.0;
 
 const INK: &str = "#1f2933";
@@ -55,16 +55,16 @@ const fn colour(font: Font, colour: &'static str) -> Font {
 
 /// Draws a stage with a title and a subtitle.
 pub(super) fn draw(stage: &Stage, title: &str, subtitle: &str) -> String {
-    let plan = Plan::of(stage, title);
+    let plan = Layout::of(stage, title);
     let mut svg = Svg::new(plan.width, plan.height);
-    let room = plan.width - 2.0 * MARGIN;
+    let max_width = plan.width - 2.0 * MARGIN;
     for (index, line) in plan.title.iter().enumerate() {
-        svg.text((MARGIN, TITLE + index as f64 * LINE), Anchor::Start, HEADING, room, line);
+        svg.text((MARGIN, TITLE + index as f64 * LINE), Anchor::Start, HEADING, max_width, line);
     }
-    svg.text((MARGIN, plan.below_title + SUBTITLE), Anchor::Start, SMALL, room, subtitle);
+    svg.text((MARGIN, plan.below_title + SUBTITLE), Anchor::Start, SMALL, max_width, subtitle);
     networks(&mut svg, &plan);
     for (node, area) in stage.nodes.iter().zip(&plan.nodes) {
-        cables(&mut svg, &plan, node, *area);
+        links(&mut svg, &plan, node, *area);
         machine(&mut svg, node, *area, stage.instances.is_empty());
     }
     address(&mut svg, stage, &plan);
@@ -79,7 +79,7 @@ pub(super) fn draw(stage: &Stage, title: &str, subtitle: &str) -> String {
 }
 
 /// The positions of the drawing's elements.
-struct Plan {
+struct Layout {
     width: f64,
     height: f64,
     /// The wrapped title.
@@ -90,8 +90,8 @@ struct Plan {
     replication: f64,
 }
 
-impl Plan {
-    fn of(stage: &Stage, title: &str) -> Plan {
+impl Layout {
+    fn of(stage: &Stage, title: &str) -> Layout {
         let widths = stage.nodes.iter().map(|node| if node.vm_capable { NODE } else { WITNESS });
         // The legend and the titles need a minimum width.
         let width = (widths.map(|width| width + GAP).sum::<f64>() - GAP + 2.0 * MARGIN).max(780.0);
@@ -106,9 +106,9 @@ impl Plan {
             x += width + GAP;
         }
         let bottom = nodes.iter().map(|area| area.bottom()).fold(y, f64::max);
-        let replication = bottom + CABLE;
+        let replication = bottom + LINK_LENGTH;
         let height = replication + LEGEND + 44.0;
-        Plan { width, height, title, below_title, public: below_title + PUBLIC, nodes, replication }
+        Layout { width, height, title, below_title, public: below_title + PUBLIC, nodes, replication }
     }
 }
 
@@ -126,7 +126,7 @@ fn disk_area(cell: Area) -> Area {
     Area { y: cell.y + GUEST + 8.0, height: DISK, ..cell }
 }
 
-fn networks(svg: &mut Svg, plan: &Plan) {
+fn networks(svg: &mut Svg, plan: &Layout) {
     let (from, to) = (MARGIN, plan.width - MARGIN);
     svg.line("network", (from, plan.public), (to, plan.public), solid(BLUE, 4.0));
     svg.text((from, plan.public - 10.0), Anchor::Start, colour(SMALL, BLUE), to - from, "public network 10.0.0.0/24");
@@ -135,10 +135,10 @@ fn networks(svg: &mut Svg, plan: &Plan) {
     svg.text((from, y + 20.0), Anchor::Start, colour(SMALL, REPLICATION), to - from, "replication network 10.1.0.0/24");
 }
 
-fn cables(svg: &mut Svg, plan: &Plan, node: &Machine, area: Area) {
+fn links(svg: &mut Svg, plan: &Layout, node: &Machine, area: Area) {
     let x = area.x + 30.0;
     let dead = node.condition == Condition::Dead;
-    let mut cable = |from: f64, to: f64, alive: &'static str, cut: Option<Cut>, label: f64| {
+    let mut link = |from: f64, to: f64, alive: &'static str, cut: Option<LinkFault>, label: f64| {
         let stroke = match (dead, cut) {
             (true, _) => dashed(GREY, 2.0),
             (false, None) => solid(alive, 3.0),
@@ -150,8 +150,8 @@ fn cables(svg: &mut Svg, plan: &Plan, node: &Machine, area: Area) {
             svg.text((x + 12.0, label), Anchor::Start, colour(LABEL, RED), area.width - 42.0, &cut.to_string());
         }
     };
-    cable(plan.public, area.y, BLUE, node.public, plan.public + 26.0);
-    cable(area.bottom(), plan.replication, REPLICATION, node.replication, plan.replication - 24.0);
+    link(plan.public, area.y, BLUE, node.public, plan.public + 26.0);
+    link(area.bottom(), plan.replication, REPLICATION, node.replication, plan.replication - 24.0);
 }
 
 fn machine(svg: &mut Svg, node: &Machine, area: Area, is_empty: bool) {
@@ -170,17 +170,17 @@ fn machine(svg: &mut Svg, node: &Machine, area: Area, is_empty: bool) {
         Role::Offline => ("offline", RED),
         Role::None => ("", FAINT),
     };
-    let room = badge(svg, role, shade, area.right() - 10.0, area.y + 9.0);
+    let max_width = badge(svg, role, shade, area.right() - 10.0, area.y + 9.0);
     let font = if node.condition == Condition::Dead { colour(NAME, FAINT) } else { NAME };
-    svg.text((area.x + INSET, area.y + 26.0), Anchor::Start, font, room - area.x - INSET - 6.0, &node.name);
+    svg.text((area.x + INSET, area.y + 26.0), Anchor::Start, font, max_width - area.x - INSET - 6.0, &node.name);
     let condition = match node.condition {
         Condition::Alive => "",
         Condition::Dead => "dead",
         Condition::Isolated => "isolated",
     };
-    let room = badge(svg, condition, RED, area.right() - 10.0, area.y + 32.0);
+    let max_width = badge(svg, condition, RED, area.right() - 10.0, area.y + 32.0);
     let at = (area.x + INSET, area.y + 46.0);
-    svg.text(at, Anchor::Start, SMALL, room - area.x - INSET - 6.0, &node.address.to_string());
+    svg.text(at, Anchor::Start, SMALL, max_width - area.x - INSET - 6.0, &node.address.to_string());
     let remark = match node.vm_capable {
         false => Some("votes, no instances"),
         true => is_empty.then_some("no instances"),
@@ -205,7 +205,7 @@ fn badge(svg: &mut Svg, word: &str, shade: &'static str, right: f64, y: f64) -> 
 }
 
 /// Draws the master IP on the node that holds it.
-fn address(svg: &mut Svg, stage: &Stage, plan: &Plan) {
+fn address(svg: &mut Svg, stage: &Stage, plan: &Layout) {
     let Some(address) = stage.address else { return };
     let text = format!("{} {address}", stage.cluster);
     let (shade, fill) = if stage.holders.len() == 1 { (BLUE, "#ebf4ff") } else { (RED, "#fff5f5") };
@@ -233,11 +233,11 @@ fn guests(svg: &mut Svg, node: &Machine, instance: &Instance, cell: Area) {
         let outline = if guest.is_some() { solid(shade, 2.0) } else { dashed(shade, 1.5) };
         svg.area("guest", area, 6.0, fill, outline);
         let font = Font { size: 13.0, bold: true, colour: if guest.is_some() { INK } else { FAINT } };
-        let said = colour(LABEL, shade);
-        let room = area.width - 20.0;
-        let right = width_of(&word, said).min(room * 0.65);
-        svg.text((area.x + 10.0, area.middle() + 4.5), Anchor::Start, font, room - right - 8.0, &instance.name);
-        svg.text((area.right() - 10.0, area.middle() + 4.0), Anchor::End, said, room * 0.65, &word);
+        let label_text = colour(LABEL, shade);
+        let max_width = area.width - 20.0;
+        let right = width_of(&word, label_text).min(max_width * 0.65);
+        svg.text((area.x + 10.0, area.middle() + 4.5), Anchor::Start, font, max_width - right - 8.0, &instance.name);
+        svg.text((area.right() - 10.0, area.middle() + 4.0), Anchor::End, label_text, max_width * 0.65, &word);
     }
     if let Some(replica) = instance.replicas.iter().find(|replica| replica.node == node.name) {
         disk(svg, node, &instance.name, replica, disk_area(cell));
@@ -267,27 +267,27 @@ fn disk(svg: &mut Svg, node: &Machine, instance: &str, replica: &Replica, area: 
     let known = replica.state.as_deref().filter(|_| node.condition != Condition::Dead);
     let shade = match (known, replica.standing) {
         (None, _) => GREY,
-        (Some(_), Standing::InSync) => GREEN,
-        (Some(_), Standing::Syncing(_)) => AMBER,
-        (Some(_), Standing::Outdated) => RED,
+        (Some(_), SyncState::InSync) => GREEN,
+        (Some(_), SyncState::Syncing(_)) => AMBER,
+        (Some(_), SyncState::Outdated) => RED,
     };
     let outline = if known.is_some() { solid(shade, 1.5) } else { dashed(shade, 1.5) };
     svg.area("disk", area, 11.0, if known.is_some() { "#ffffff" } else { "#f0f2f4" }, outline);
     let role = if replica.primary { "primary" } else { "secondary" };
-    let said = known.unwrap_or(match node.condition {
+    let label_text = known.unwrap_or(match node.condition {
         Condition::Dead => "unavailable",
         _ => "unknown",
     });
     let font = colour(LABEL, if shade == GREY { FAINT } else { shade });
-    let (room, y) = (area.width - 24.0, area.middle() + 4.0);
-    let text = format!("{said}, {role}");
-    svg.text((area.right() - 12.0, y), Anchor::End, font, room, &text);
-    let left = room - width_of(&text, font) - 8.0;
+    let (max_width, y) = (area.width - 24.0, area.middle() + 4.0);
+    let text = format!("{label_text}, {role}");
+    svg.text((area.right() - 12.0, y), Anchor::End, font, max_width, &text);
+    let left = max_width - width_of(&text, font) - 8.0;
     svg.text((area.x + 12.0, y), Anchor::Start, font, left, &format!("{instance}:"));
 }
 
 /// Draws the lines between an instance's replicas on neighbouring nodes.
-fn mirrors(svg: &mut Svg, stage: &Stage, plan: &Plan, row: usize, instance: &Instance) {
+fn mirrors(svg: &mut Svg, stage: &Stage, plan: &Layout, row: usize, instance: &Instance) {
     let of = |node: &Machine| instance.replicas.iter().find(|replica| replica.node == node.name);
     let there: Vec<_> =
         stage.nodes.iter().zip(&plan.nodes).filter_map(|(node, area)| Some((node, of(node)?, *area))).collect();
@@ -295,14 +295,14 @@ fn mirrors(svg: &mut Svg, stage: &Stage, plan: &Plan, row: usize, instance: &Ins
         let [(left, one, from), (right, other, to)] = pair else { continue };
         let (from, to) = (disk_area(cell(*from, row)), disk_area(cell(*to, row)));
         let (y, ends) = (from.middle(), (from.right(), to.x));
-        let apart =
+        let disconnected =
             [left, right].into_iter().any(|node| node.condition == Condition::Dead || node.replication.is_some());
-        let (text, stroke) = match (one.standing, other.standing, apart) {
-            (Standing::InSync, Standing::InSync, false) => ("in sync".to_owned(), solid(GREEN, 3.0)),
-            (Standing::Syncing(done), _, false) | (_, Standing::Syncing(done), false) => {
+        let (text, stroke) = match (one.standing, other.standing, disconnected) {
+            (SyncState::InSync, SyncState::InSync, false) => ("in sync".to_owned(), solid(GREEN, 3.0)),
+            (SyncState::Syncing(done), _, false) | (_, SyncState::Syncing(done), false) => {
                 (format!("resync {done:.0} %"), dashed(AMBER, 3.0))
             }
-            (Standing::InSync, Standing::InSync, true) => ("no link".to_owned(), dashed(GREY, 2.0)),
+            (SyncState::InSync, SyncState::InSync, true) => ("no link".to_owned(), dashed(GREY, 2.0)),
             _ => ("outdated".to_owned(), dashed(GREY, 2.0)),
         };
         let broken = stroke.colour == GREY;
@@ -318,7 +318,7 @@ fn mirrors(svg: &mut Svg, stage: &Stage, plan: &Plan, row: usize, instance: &Ins
 }
 
 /// Draws the legend.
-fn legend(svg: &mut Svg, plan: &Plan) {
+fn legend(svg: &mut Svg, plan: &Layout) {
     let y = plan.replication + LEGEND + 22.0;
     let mut x = MARGIN;
     for (text, stroke) in [

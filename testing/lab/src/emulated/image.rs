@@ -38,12 +38,12 @@ pub(super) const TOOLS: &str = "tools.ext4";
 const CACHE: &str = "/var/cache/cardume";
 
 /// Returns the image's directory, which is the same on the host and in the nodes' namespaces.
-pub(super) fn folder() -> PathBuf {
+pub(super) fn image_dir() -> PathBuf {
     Path::new(CACHE).join("node")
 }
 
 /// Fails if `make guest` has not been run. Call it before any step that takes minutes.
-pub(crate) fn need_guest_files() -> Result<(), Error> {
+pub(crate) fn require_guest_files() -> Result<(), Error> {
     let missing = GUEST_FILES.map(|file| Path::new(CACHE).join(file)).into_iter().find(|file| !file.exists());
     missing.map_or(Ok(()), |file| Err(Error::NoGuests(file)))
 }
@@ -57,24 +57,24 @@ pub(crate) fn ensure_debootstrap() -> Result<(), Error> {
 
 /// Builds the image unless it is up to date. This takes two minutes and downloads Debian packages.
 pub(crate) fn ensure() -> Result<(), Error> {
-    let folder = folder();
-    fs::create_dir_all(&folder).map_err(Error::file("create", &folder))?;
-    let lock = File::open(&folder).map_err(Error::file("open", &folder))?;
+    let dir = image_dir();
+    fs::create_dir_all(&dir).map_err(Error::file("create", &dir))?;
+    let lock = File::open(&dir).map_err(Error::file("open", &dir))?;
     let _lock =
-        Flock::lock(lock, FlockArg::LockExclusive).map_err(|(_, error)| Error::file("lock", &folder)(error.into()))?;
+        Flock::lock(lock, FlockArg::LockExclusive).map_err(|(_, error)| Error::file("lock", &dir)(error.into()))?;
     let mut hasher = DefaultHasher::new();
     RECIPE.hash(&mut hasher);
-    let (stamp, recipe) = (folder.join("recipe"), format!("{:016x}\n", hasher.finish()));
+    let (stamp, recipe) = (dir.join("recipe"), format!("{:016x}\n", hasher.finish()));
     if fs::read_to_string(&stamp).is_ok_and(|built| built == recipe) {
         return Ok(());
     }
     let _ = fs::remove_file(&stamp);
-    scripts::run(&folder.join("source"), &RECIPE, folder.as_os_str(), "the image of the emulated nodes")?;
+    scripts::run(&dir.join("source"), &RECIPE, dir.as_os_str(), "the image of the emulated nodes")?;
     fs::write(&stamp, recipe).map_err(Error::file("write", stamp))
 }
 
 /// Builds the nodes' shared tools disk, with `hosts`, the programs or the package, and the guest files.
-pub(crate) fn tools(files: &Files, emulated: &Emulated, hosts: &str) -> Result<(), Error> {
+pub(crate) fn build_tools_disk(files: &Files, emulated: &Emulated, hosts: &str) -> Result<(), Error> {
     let tree = files.dir().join("tools");
     let bin = tree.join("bin");
     fs::create_dir_all(&bin).map_err(Error::file("create", &bin))?;
@@ -100,8 +100,8 @@ pub(crate) fn tools(files: &Files, emulated: &Emulated, hosts: &str) -> Result<(
     let xen = [("node/guest/vmlinux", "guest/xen/vmlinux"), ("node/guest/initrd.img", "guest/xen/initrd.img")];
     for (from, to) in GUEST_FILES.map(|file| (file, file)).into_iter().chain(xen) {
         let (from, to) = (Path::new(CACHE).join(from), cache.join(to));
-        let folder = to.parent().unwrap_or(&cache);
-        fs::create_dir_all(folder).map_err(Error::file("create", folder))?;
+        let dir = to.parent().unwrap_or(&cache);
+        fs::create_dir_all(dir).map_err(Error::file("create", dir))?;
         run(Command::new("cp").arg("-r").arg(from).arg(to))?;
     }
     // Include the Debian guests of scripts/debootstrap.sh, if they have been prepared.

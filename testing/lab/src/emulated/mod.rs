@@ -33,27 +33,27 @@ use crate::mounts::BIN;
 use crate::sys::Terminal;
 use crate::{Node, exec};
 
-pub(crate) use image::{ensure, ensure_debootstrap, need_guest_files, tools};
+pub(crate) use image::{build_tools_disk, ensure, ensure_debootstrap, require_guest_files};
 
 /// The memory of an emulated node.
-const MEMORY: u32 = 1400;
+const MEMORY_MIB: u32 = 1400;
 /// The part of that memory that Xen gives to dom0.
-const DOM0_MEMORY: u32 = 700;
+const DOM0_MEMORY_MIB: u32 = 700;
 /// The CPU model, without features that are slow to emulate. With "fast strings" (`erms`, `fsrm`), memory is copied
 /// byte by byte, which halves pipe throughput.
 const CPU: &str = "max,-la57,-erms,-fsrm,-smap,-smep,-pku,-pks,-mpx,-umip";
 /// The size of the sparse disk that holds a node's volume group.
-const VOLUMES: u64 = 8 << 30;
+const VOLUME_DISK_BYTES: u64 = 8 << 30;
 /// How long a machine may take to boot. It takes 6 to 25 s on two idle cores, and minutes on busy ones.
-const BOOT: Duration = Duration::from_secs(300);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a machine may take to power off.
-const OFF: Duration = Duration::from_secs(600);
+const POWER_OFF_TIMEOUT: Duration = Duration::from_secs(600);
 /// The daemon's socket, both inside the machine and in the surrounding namespaces.
 const API_SOCKET: &str = "/run/cardume/api.sock";
 /// The machine's address on the control link.
-const INSIDE: &str = "169.254.77.2";
+const CONTROL_ADDRESS: &str = "169.254.77.2";
 /// The control socket of the shared SSH connection. New connections are slow on an emulated CPU.
-const SHARED: &str = "/run/ssh-to-node";
+const SSH_CONTROL_PATH: &str = "/run/ssh-to-node";
 
 /// The configuration of emulated nodes.
 #[derive(Debug, Clone, Default)]
@@ -97,16 +97,16 @@ impl Machine {
         if root.exists() {
             return Ok(());
         }
-        let base = image::folder().join("root.ext4");
+        let base = image::image_dir().join("root.ext4");
         let arguments: [&OsStr; 7] = ["create", "-q", "-f", "qcow2", "-F", "raw", "-b"].map(OsStr::new);
         run(Command::new("qemu-img").args(arguments).arg(base).arg(root))?;
         let file = fs::File::create(&data).map_err(Error::file("create", &data))?;
-        file.set_len(VOLUMES).map_err(Error::file("enlarge", &data))
+        file.set_len(VOLUME_DISK_BYTES).map_err(Error::file("enlarge", &data))
     }
 
     /// Returns the QEMU command line. QEMU exits when the machine powers off.
     pub fn command(self, name: &str, address: Ipv4Addr) -> Vec<String> {
-        let image = image::folder();
+        let image = image::image_dir();
         let file = |name: &str| image.join(name).display().to_string();
         let init = if self.systemd { "/sbin/init" } else { "/usr/sbin/lab-node" };
         let console = if self.xen { "hvc0" } else { "ttyS0" };
@@ -125,13 +125,13 @@ impl Machine {
             "-smp",
             &self.processors.to_string(),
             "-m",
-            &MEMORY.to_string(),
+            &MEMORY_MIB.to_string(),
         ]);
         add(&["-display", "none", "-nodefaults", "-no-user-config", "-serial", "file:/var/log/cardume/console.log"]);
         if self.xen {
             // Each interrupt flushes the emulator's caches, so coalesce timers to 100 per second.
             let xen = format!(
-                "com1=115200 console=com1 dom0_mem={DOM0_MEMORY}M,max:{DOM0_MEMORY}M dom0_max_vcpus=1 dom0_vcpus_pin \
+                "com1=115200 console=com1 dom0_mem={DOM0_MEMORY_MIB}M,max:{DOM0_MEMORY_MIB}M dom0_max_vcpus=1 dom0_vcpus_pin \
                  loglvl=warning guest_loglvl=none no-real-mode spec-ctrl=no xpti=no pv-l1tf=no bootscrub=0 \
                  timer_slop=10000000"
             );
@@ -152,7 +152,7 @@ impl Machine {
         }
         for (tap, mac) in taps(address) {
             add(&["-netdev", &format!("tap,id={tap},ifname={tap},script=no,downscript=no")]);
-            add(&["-device", &format!("virtio-net-pci,netdev={tap},mac={},romfile=", text(mac))]);
+            add(&["-device", &format!("virtio-net-pci,netdev={tap},mac={},romfile=", format_mac(mac))]);
         }
         add(&["-device", "virtio-rng-pci"]);
         command
@@ -170,7 +170,7 @@ fn taps(address: Ipv4Addr) -> [(&'static str, [u8; 6]); 3] {
     ]
 }
 
-fn text(mac: [u8; 6]) -> String {
+fn format_mac(mac: [u8; 6]) -> String {
     mac.map(|byte| format!("{byte:02x}")).join(":")
 }
 
@@ -200,7 +200,7 @@ pub(crate) fn connect(inside: &NetNs, name: &str) -> Result<(), Error> {
 }
 
 /// Wraps a command in the SSH invocation that runs it inside the machine.
-pub(crate) fn inside(args: &[OsString], env: &[(OsString, OsString)], terminal: Terminal) -> Vec<OsString> {
+pub(crate) fn ssh_command(args: &[OsString], env: &[(OsString, OsString)], terminal: Terminal) -> Vec<OsString> {
     let quote = |word: &OsStr| format!("'{}'", word.to_string_lossy().replace('\'', r"'\''"));
     let mut line = "exec env".to_owned();
     let path = format!("/lab/bin:{}", exec::PATH);
@@ -214,13 +214,14 @@ pub(crate) fn inside(args: &[OsString], env: &[(OsString, OsString)], terminal: 
     }
     // A single `-t` allocates a terminal only if the caller has one.
     let mut command = ssh(&[if terminal == Terminal::OnStdin { "-tt" } else { "-t" }]);
-    command.extend([format!("root@{INSIDE}").into(), line.into()]);
+    command.extend([format!("root@{CONTROL_ADDRESS}").into(), line.into()]);
     command
 }
 
 fn ssh(options: &[&str]) -> Vec<OsString> {
-    let key = image::folder().join("key").display().to_string();
-    let mut command: Vec<OsString> = ["ssh", "-F", "none", "-i", &key, "-S", SHARED].map(OsString::from).to_vec();
+    let key = image::image_dir().join("key").display().to_string();
+    let mut command: Vec<OsString> =
+        ["ssh", "-F", "none", "-i", &key, "-S", SSH_CONTROL_PATH].map(OsString::from).to_vec();
     for option in ["StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "LogLevel=ERROR", "ConnectTimeout=5"] {
         command.extend(["-o".into(), option.into()]);
     }
@@ -238,17 +239,17 @@ pub(crate) fn wait_until_up(node: &Node, console: &Path) -> Result<(), Error> {
             .map(OsString::from)
             .to_vec();
     connect.extend(ssh(&["-f", "-N", "-M", "-L", &socket, "-o", "ServerAliveInterval=15"]));
-    connect.push(format!("root@{INSIDE}").into());
+    connect.push(format!("root@{CONTROL_ADDRESS}").into());
     loop {
-        let output = node.around(connect.clone()).timeout(BOOT).output()?;
+        let output = node.command_in_namespaces(connect.clone()).timeout(BOOT_TIMEOUT).output()?;
         if output.status.success() {
             return install(node);
         }
-        if started.elapsed() > BOOT {
+        if started.elapsed() > BOOT_TIMEOUT {
             return Err(Error::Timeout {
                 what: "boot".to_owned(),
                 node: node.name.clone(),
-                after: BOOT,
+                after: BOOT_TIMEOUT,
                 seen: format!("{}{}", output.stderr, crate::cluster::tail(console)),
             });
         }
@@ -269,17 +270,17 @@ fn install(node: &Node) -> Result<(), Error> {
 }
 
 /// Shuts the machine down cleanly and waits until the node has exited.
-pub(crate) fn switch_off(node: &Node) -> Result<(), Error> {
+pub(crate) fn power_off(node: &Node) -> Result<(), Error> {
     // Only the package's unit evacuates the node automatically. systemd takes `poweroff`; the script init takes
     // SIGTERM.
     let script = "systemctl --quiet is-active cardume-guests.service 2>/dev/null || cardume prepare-shutdown
         if [ -d /run/systemd/system ]; then systemctl poweroff; else kill -TERM 1; fi";
-    node.command(["sh", "-c", script]).timeout(OFF).output()?;
+    node.command(["sh", "-c", script]).timeout(POWER_OFF_TIMEOUT).output()?;
     let started = Instant::now();
     while node.pid().is_ok() {
-        if started.elapsed() > OFF {
+        if started.elapsed() > POWER_OFF_TIMEOUT {
             let (what, node) = ("power-off of the machine".to_owned(), node.name.clone());
-            return Err(Error::Timeout { what, node, after: OFF, seen: String::new() });
+            return Err(Error::Timeout { what, node, after: POWER_OFF_TIMEOUT, seen: String::new() });
         }
         std::thread::sleep(Duration::from_millis(100));
     }
@@ -290,7 +291,7 @@ pub(crate) fn switch_off(node: &Node) -> Result<(), Error> {
 pub(crate) fn wait_for_daemon(node: &Node) -> Result<(), Error> {
     // There is no notification when a socket starts listening, so poll.
     let wait = "until socat -u OPEN:/dev/null UNIX-CONNECT:/run/cardume/api.sock 2>/dev/null; do sleep 0.2; done";
-    node.command(["sh", "-c", wait]).timeout(BOOT).output().map(drop)
+    node.command(["sh", "-c", wait]).timeout(BOOT_TIMEOUT).output().map(drop)
 }
 
 fn run(command: &mut Command) -> Result<(), Error> {

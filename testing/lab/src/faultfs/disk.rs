@@ -21,11 +21,11 @@ use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::faults::{Condition, DiskFaults, Kind, Running};
-use super::unsynced::{PAGE, Unsynced, next, read_up_to_end};
+use super::faults::{Condition, DiskFaults, FaultSelector, OperationGuard};
+use super::unsynced::{PAGE_SIZE, Unsynced, read_up_to_end, seek_next};
 
 /// The chunk size for writing zeroes.
-const ZEROES: u64 = 1 << 20;
+const ZERO_CHUNK_BYTES: u64 = 1 << 20;
 
 /// The purpose of a file, derived from its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,20 +53,20 @@ impl Purpose {
     /// and the Raft log store must tolerate. Guests need more: ext4 overwrites its 1024-byte checksummed superblock in
     /// place and relies on that being atomic, as it is on any disk with 4096-byte physical sectors.
     fn sector(self) -> usize {
-        if self == Purpose::Data { PAGE } else { 512 }
+        if self == Purpose::Data { PAGE_SIZE } else { 512 }
     }
 }
 
 /// A disk, from its mount until the next power failure.
 #[derive(Debug)]
 pub(super) struct Disk {
-    inodes: Mutex<BTreeMap<INodeNo, Known>>,
+    inodes: Mutex<BTreeMap<INodeNo, InodeEntry>>,
     pub condition: Condition,
 }
 
 /// An inode with its FUSE lookup count.
 #[derive(Debug)]
-struct Known {
+struct InodeEntry {
     inode: Arc<Inode>,
     lookups: u64,
 }
@@ -117,18 +117,18 @@ impl Inode {
             uid: found.uid(),
             gid: found.gid(),
             rdev: 0,
-            blksize: PAGE as u32,
+            blksize: PAGE_SIZE as u32,
             flags: 0,
         })
     }
 
-    fn lose(&self, dice: &mut Option<(StdRng, f64)>) -> io::Result<()> {
+    fn roll_back(&self, rng: &mut Option<(StdRng, f64)>) -> io::Result<()> {
         // An unlinked file needs no rollback.
         if self.file.metadata()?.nlink() == 0 {
             return Ok(());
         }
-        let survives = || dice.as_mut().is_some_and(|(dice, odds)| dice.random_bool(*odds));
-        self.unsynced().lose(&self.file, self.purpose.sector(), survives)
+        let survives = || rng.as_mut().is_some_and(|(rng, probability)| rng.random_bool(*probability));
+        self.unsynced().roll_back(&self.file, self.purpose.sector(), survives)
     }
 }
 
@@ -143,12 +143,12 @@ fn kind(found: fs::FileType) -> FileType {
 }
 
 /// A directory entry.
-pub(super) type Listed = (INodeNo, FileType, OsString);
+pub(super) type ListEntry = (INodeNo, FileType, OsString);
 
 impl Disk {
     /// Creates a disk rooted at this directory.
     pub fn new(root: &Path, faults: DiskFaults) -> io::Result<Disk> {
-        let root = Known { inode: Arc::new(Inode::new(File::open(root)?, OsStr::new(""))?), lookups: 1 };
+        let root = InodeEntry { inode: Arc::new(Inode::new(File::open(root)?, OsStr::new(""))?), lookups: 1 };
         Ok(Disk { inodes: Mutex::new(BTreeMap::from([(INodeNo::ROOT, root)])), condition: Condition::new(faults) })
     }
 
@@ -156,20 +156,20 @@ impl Disk {
     pub fn lose_power(&self, seed: Option<u64>) -> io::Result<()> {
         self.condition.power_off(|| {
             // The survival probability is itself random, to cover both extremes.
-            let mut dice = seed.map(StdRng::seed_from_u64).map(|mut dice| {
-                let odds = dice.random();
-                (dice, odds)
+            let mut rng = seed.map(StdRng::seed_from_u64).map(|mut rng| {
+                let probability = rng.random();
+                (rng, probability)
             });
-            self.inodes().values().try_for_each(|known| known.inode.lose(&mut dice))
+            self.inodes().values().try_for_each(|cached| cached.inode.roll_back(&mut rng))
         })
     }
 
-    fn inodes(&self) -> MutexGuard<'_, BTreeMap<INodeNo, Known>> {
+    fn inodes(&self) -> MutexGuard<'_, BTreeMap<INodeNo, InodeEntry>> {
         self.inodes.lock()
     }
 
     fn inode(&self, number: INodeNo) -> io::Result<Arc<Inode>> {
-        self.inodes().get(&number).map(|known| known.inode.clone()).ok_or(Errno::ESTALE.into())
+        self.inodes().get(&number).map(|cached| cached.inode.clone()).ok_or(Errno::ESTALE.into())
     }
 
     /// Returns the path of a directory entry.
@@ -178,28 +178,28 @@ impl Disk {
     }
 
     /// Increments a file's lookup count and returns its attributes.
-    fn tell(&self, path: &Path) -> io::Result<FileAttr> {
+    fn register_lookup(&self, path: &Path) -> io::Result<FileAttr> {
         let handle = OpenOptions::new().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(path)?;
         let number = INodeNo(handle.metadata()?.ino());
         let mut inodes = self.inodes();
-        let known = match inodes.entry(number) {
-            Entry::Occupied(known) => known.into_mut(),
+        let cached = match inodes.entry(number) {
+            Entry::Occupied(cached) => cached.into_mut(),
             Entry::Vacant(place) => {
                 let inode = Inode::new(handle, path.file_name().unwrap_or_default())?;
-                place.insert(Known { inode: Arc::new(inode), lookups: 0 })
+                place.insert(InodeEntry { inode: Arc::new(inode), lookups: 0 })
             }
         };
-        known.lookups += 1;
-        known.inode.attributes(number)
+        cached.lookups += 1;
+        cached.inode.attributes(number)
     }
 
     /// Handles a FUSE forget request.
     pub fn forget(&self, number: INodeNo, lookups: u64) {
         let mut inodes = self.inodes();
-        if let Some(known) = inodes.get_mut(&number) {
-            known.lookups = known.lookups.saturating_sub(lookups);
-            let is_gone = || known.inode.file.metadata().is_ok_and(|found| found.nlink() == 0);
-            if known.lookups == 0 && (known.inode.unsynced().is_empty() || is_gone()) {
+        if let Some(cached) = inodes.get_mut(&number) {
+            cached.lookups = cached.lookups.saturating_sub(lookups);
+            let is_gone = || cached.inode.file.metadata().is_ok_and(|found| found.nlink() == 0);
+            if cached.lookups == 0 && (cached.inode.unsynced().is_empty() || is_gone()) {
                 inodes.remove(&number);
             }
         }
@@ -207,7 +207,7 @@ impl Disk {
 
     pub fn look_up(&self, parent: INodeNo, name: &OsStr) -> io::Result<FileAttr> {
         let _running = self.condition.begin(|_| None, Purpose::Other)?;
-        self.tell(&self.entry(parent, name)?)
+        self.register_lookup(&self.entry(parent, name)?)
     }
 
     pub fn attributes(&self, number: INodeNo) -> io::Result<FileAttr> {
@@ -220,9 +220,9 @@ impl Disk {
         fs::set_permissions(self.inode(number)?.path(), Permissions::from_mode(mode))
     }
 
-    pub fn list(&self, number: INodeNo) -> io::Result<Vec<Listed>> {
+    pub fn list(&self, number: INodeNo) -> io::Result<Vec<ListEntry>> {
         let _running = self.condition.begin(|_| None, Purpose::Other)?;
-        let mut entries: Vec<Listed> = [".", ".."].map(|name| (number, FileType::Directory, name.into())).into();
+        let mut entries: Vec<ListEntry> = [".", ".."].map(|name| (number, FileType::Directory, name.into())).into();
         for entry in fs::read_dir(self.inode(number)?.path())? {
             let entry = entry?;
             entries.push((INodeNo(entry.ino()), kind(entry.file_type()?), entry.file_name()));
@@ -234,7 +234,7 @@ impl Disk {
         let _running = self.condition.begin(|_| None, Purpose::Other)?;
         let path = self.entry(parent, name)?;
         DirBuilder::new().mode(mode).create(&path)?;
-        self.tell(&path)
+        self.register_lookup(&path)
     }
 
     pub fn make_file(&self, parent: INodeNo, name: &OsStr, mode: u32, exclusive: bool) -> io::Result<FileAttr> {
@@ -242,7 +242,7 @@ impl Disk {
         let path = self.entry(parent, name)?;
         let mut options = OpenOptions::new();
         options.write(true).create(true).create_new(exclusive).mode(mode).custom_flags(libc::O_NOFOLLOW).open(&path)?;
-        self.tell(&path)
+        self.register_lookup(&path)
     }
 
     pub fn remove(&self, parent: INodeNo, name: &OsStr) -> io::Result<()> {
@@ -264,11 +264,11 @@ impl Disk {
         let _running = self.condition.begin(|_| None, Purpose::Other)?;
         let (from, to) = (self.inode(number)?.path(), self.entry(parent, name)?);
         linkat(AT_FDCWD, &from, AT_FDCWD, &to, AtFlags::AT_SYMLINK_FOLLOW)?;
-        self.tell(&to)
+        self.register_lookup(&to)
     }
 
     /// Starts an operation on a file's content.
-    fn begin(&self, number: INodeNo, kind: Kind) -> io::Result<(Running<'_>, Arc<Inode>)> {
+    fn begin(&self, number: INodeNo, kind: FaultSelector) -> io::Result<(OperationGuard<'_>, Arc<Inode>)> {
         let inode = self.inode(number)?;
         Ok((self.condition.begin(kind, inode.purpose)?, inode))
     }
@@ -286,18 +286,18 @@ impl Disk {
     pub fn write(&self, number: INodeNo, offset: u64, data: &[u8], durable: bool) -> io::Result<()> {
         let (_running, inode) = self.begin(number, |faults| faults.write)?;
         let mut unsynced = inode.unsynced();
-        self.put(&inode, &mut unsynced, offset, data)?;
+        self.write_range(&inode, &mut unsynced, offset, data)?;
         if durable {
-            unsynced.synced();
+            unsynced.mark_synced();
         }
         Ok(())
     }
 
-    fn put(&self, inode: &Inode, unsynced: &mut Unsynced, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write_range(&self, inode: &Inode, unsynced: &mut Unsynced, offset: u64, data: &[u8]) -> io::Result<()> {
         let (file, range) = (&inode.file, offset..offset + data.len() as u64);
         // A hole is exactly what has no space allocated; see `allocate`.
         if self.condition.is_full(inode.purpose)
-            && next(file, range.start, Whence::SeekHole)?.is_none_or(|hole| hole < range.end)
+            && seek_next(file, range.start, Whence::SeekHole)?.is_none_or(|hole| hole < range.end)
         {
             return Err(Errno::ENOSPC.into());
         }
@@ -322,14 +322,14 @@ impl Disk {
         let end = if keep_size { range.end.min(file.metadata()?.len()) } else { range.end };
         let mut at = range.start;
         while at < end {
-            let data = if overwrites { None } else { next(file, at, Whence::SeekData)? };
+            let data = if overwrites { None } else { seek_next(file, at, Whence::SeekData)? };
             let stop = data.unwrap_or(end).min(end);
             while at < stop {
-                let len = (stop - at).min(ZEROES);
-                self.put(&inode, &mut unsynced, at, &vec![0; len as usize])?;
+                let len = (stop - at).min(ZERO_CHUNK_BYTES);
+                self.write_range(&inode, &mut unsynced, at, &vec![0; len as usize])?;
                 at += len;
             }
-            at = next(file, at, Whence::SeekHole)?.unwrap_or(at);
+            at = seek_next(file, at, Whence::SeekHole)?.unwrap_or(at);
         }
         Ok(())
     }
@@ -343,7 +343,7 @@ impl Disk {
 
     pub fn sync(&self, number: INodeNo) -> io::Result<()> {
         let (_running, inode) = self.begin(number, |faults| faults.sync)?;
-        inode.unsynced().synced();
+        inode.unsynced().mark_synced();
         Ok(())
     }
 

@@ -38,7 +38,7 @@ pub struct DiskFaults {
 
 impl DiskFaults {
     /// Returns the faults that apply to a file.
-    fn hit(self, purpose: Purpose) -> DiskFaults {
+    fn affecting(self, purpose: Purpose) -> DiskFaults {
         if self.only_replicas && purpose == Purpose::Other { DiskFaults::default() } else { self }
     }
 }
@@ -46,7 +46,7 @@ impl DiskFaults {
 impl fmt::Display for DiskFaults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kinds = [("reads", self.read), ("writes", self.write), ("syncs", self.sync)];
-        let mut said: Vec<String> = kinds
+        let mut parts: Vec<String> = kinds
             .into_iter()
             .filter_map(|(kind, fault)| match fault? {
                 DiskFault::Slow(by) => Some(format!("{kind} take {by:?} longer")),
@@ -54,77 +54,81 @@ impl fmt::Display for DiskFaults {
             })
             .collect();
         if self.full {
-            said.push("full".to_owned());
+            parts.push("full".to_owned());
         }
-        if said.is_empty() {
+        if parts.is_empty() {
             return f.write_str("ok");
         }
         f.write_str(if self.only_replicas { "replicas: " } else { "" })?;
-        f.write_str(&said.join(", "))
+        f.write_str(&parts.join(", "))
     }
 }
 
 /// Selects the fault for a kind of operation.
-pub(super) type Kind = fn(&DiskFaults) -> Option<DiskFault>;
+pub(super) type FaultSelector = fn(&DiskFaults) -> Option<DiskFault>;
 
 /// Held for the duration of an operation.
-pub(super) type Running<'a> = RwLockReadGuard<'a, ()>;
+pub(super) type OperationGuard<'a> = RwLockReadGuard<'a, ()>;
 
 /// The current power state and faults of a disk.
 #[derive(Debug)]
 pub(super) struct Condition {
-    now: Mutex<Now>,
+    state: Mutex<DiskState>,
     changed: Condvar,
     /// Read-locked by each operation in progress.
     running: RwLock<()>,
 }
 
 #[derive(Debug)]
-struct Now {
+struct DiskState {
     power: bool,
     faults: DiskFaults,
 }
 
 impl Condition {
     pub fn new(faults: DiskFaults) -> Condition {
-        Condition { now: Mutex::new(Now { power: true, faults }), changed: Condvar::new(), running: RwLock::default() }
+        Condition {
+            state: Mutex::new(DiskState { power: true, faults }),
+            changed: Condvar::new(),
+            running: RwLock::default(),
+        }
     }
 
     /// Admits an operation after any injected delay, or fails it.
-    pub fn begin(&self, kind: Kind, purpose: Purpose) -> io::Result<Running<'_>> {
-        let fault = |now: &Now| kind(&now.faults.hit(purpose));
-        let mut now = self.now();
-        let first = fault(&now);
+    pub fn begin(&self, kind: FaultSelector, purpose: Purpose) -> io::Result<OperationGuard<'_>> {
+        let fault = |state: &DiskState| kind(&state.faults.affecting(purpose));
+        let mut state = self.lock_state();
+        let first = fault(&state);
         if let Some(DiskFault::Slow(by)) = first {
             // A power failure or a change of the fault ends the delay early.
-            let lasts = |now: &mut Now| now.power && fault(now) == first;
-            self.changed.wait_while_for(&mut now, lasts, by);
+            let lasts = |state: &mut DiskState| state.power && fault(state) == first;
+            self.changed.wait_while_for(&mut state, lasts, by);
         }
-        drop(now);
+        drop(state);
         let running = self.running.read();
-        let now = self.now();
-        if now.power && fault(&now) != Some(DiskFault::Fails) { Ok(running) } else { Err(Errno::EIO.into()) }
+        let state = self.lock_state();
+        if state.power && fault(&state) != Some(DiskFault::Fails) { Ok(running) } else { Err(Errno::EIO.into()) }
     }
 
     /// Returns whether allocations for such a file fail.
     pub fn is_full(&self, purpose: Purpose) -> bool {
-        self.now().faults.hit(purpose).full
+        self.lock_state().faults.affecting(purpose).full
     }
 
     pub fn set(&self, faults: DiskFaults) {
-        self.now().faults = faults;
+        self.lock_state().faults = faults;
         self.changed.notify_all();
     }
 
     /// Fails all further operations, and runs `then` once none is in progress.
     pub fn power_off<T>(&self, then: impl FnOnce() -> T) -> T {
-        self.now().power = false;
+        self.lock_state().power = false;
         self.changed.notify_all();
         let _alone = self.running.write();
         then()
     }
 
-    fn now(&self) -> MutexGuard<'_, Now> {
-        self.now.lock()
+    fn lock_state(&self) -> MutexGuard<'_, DiskState> {
+        self.state.lock()
     }
 }

@@ -24,7 +24,7 @@
 
 mod disk;
 mod faults;
-mod kernel;
+mod fuse;
 mod server;
 mod unsynced;
 
@@ -32,7 +32,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
 
 pub use faults::{DiskFault, DiskFaults};
-use server::Orders;
+use server::DiskConfig;
 pub(crate) use server::{DiskRequest, serve};
 
 use crate::Error;
@@ -52,23 +52,23 @@ pub(crate) fn start(files: &Files, record: &mut Record, node: &str) -> Result<bo
         disk.process = Some(launch.process);
         let faults = disk.faults;
         record.save(files)?;
-        launch.order(&Orders { root: files.state(node), socket: files.disk_socket(node), faults })?;
+        launch.configure(&DiskConfig { root: files.state(node), socket: files.disk_socket(node), faults })?;
     }
     Ok(true)
 }
 
 /// Sends a request to a node's disk server and waits for its completion.
-pub(crate) fn ask(files: &Files, node: &str, request: &DiskRequest) -> Result<(), Error> {
+pub(crate) fn send_request(files: &Files, node: &str, request: &DiskRequest) -> Result<(), Error> {
     let exchange = || {
         let mut stream = UnixStream::connect(files.disk_socket(node))?;
         let mut line = serde_json::to_vec(request)?;
         line.push(b'\n');
         stream.write_all(&line)?;
-        let mut answer = String::new();
-        if BufReader::new(stream).read_line(&mut answer)? == 0 {
+        let mut reply = String::new();
+        if BufReader::new(stream).read_line(&mut reply)? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        if answer.trim().is_empty() { Ok(()) } else { Err(io::Error::other(answer.trim())) }
+        if reply.trim().is_empty() { Ok(()) } else { Err(io::Error::other(reply.trim())) }
     };
     exchange().map_err(Error::process("change the disk of", node))
 }

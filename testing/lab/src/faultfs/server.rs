@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::disk::Disk;
 use super::faults::DiskFaults;
-use super::kernel::Mounted;
+use super::fuse::Mounted;
 use crate::launch;
 
 /// The number of concurrent operations.
@@ -24,7 +24,7 @@ const THREADS: usize = 8;
 
 /// The configuration that the server receives at start.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Orders {
+pub(crate) struct DiskConfig {
     /// The directory of the backing files.
     pub root: PathBuf,
     /// The control socket.
@@ -47,17 +47,17 @@ pub(crate) enum DiskRequest {
 
 /// Runs the server until it is killed.
 pub(crate) fn serve() -> io::Result<()> {
-    let orders: Orders = launch::orders()?;
+    let config: DiskConfig = launch::read_config()?;
     // The caller's umask has already been applied to the modes in requests.
     umask(Mode::empty());
     // A killed server leaves its socket behind.
-    let _ = std::fs::remove_file(&orders.socket);
-    let listener = UnixListener::bind(&orders.socket)?;
+    let _ = std::fs::remove_file(&config.socket);
+    let listener = UnixListener::bind(&config.socket)?;
     launch::ready()?;
-    let mut server = Server { root: orders.root, faults: orders.faults, disk: None };
+    let mut server = Server { root: config.root, faults: config.faults, disk: None };
     for stream in listener.incoming() {
         // The client may exit before it reads the reply.
-        if let Err(error) = stream.and_then(|stream| server.answer(stream)) {
+        if let Err(error) = stream.and_then(|stream| server.handle_connection(stream)) {
             eprintln!("{}: {error}", super::COMMAND);
         }
     }
@@ -72,17 +72,17 @@ struct Server {
 }
 
 impl Server {
-    fn answer(&mut self, mut stream: UnixStream) -> io::Result<()> {
+    fn handle_connection(&mut self, mut stream: UnixStream) -> io::Result<()> {
         let mut line = String::new();
         BufReader::new(&stream).read_line(&mut line)?;
-        let answer = match self.carry_out(serde_json::from_str(&line)?) {
+        let reply = match self.execute(serde_json::from_str(&line)?) {
             Ok(()) => String::new(),
             Err(error) => error.to_string(),
         };
-        writeln!(stream, "{answer}")
+        writeln!(stream, "{reply}")
     }
 
-    fn carry_out(&mut self, request: DiskRequest) -> io::Result<()> {
+    fn execute(&mut self, request: DiskRequest) -> io::Result<()> {
         match request {
             DiskRequest::Mount(pid) => {
                 let disk = Arc::new(Disk::new(&self.root, self.faults)?);
@@ -101,7 +101,7 @@ impl Server {
 }
 
 /// Mounts the disk and serves it in the background until the namespace is destroyed.
-fn mount_in(pid: i32, place: &Path, disk: Mounted) -> io::Result<()> {
+fn mount_in(pid: i32, mount_point: &Path, disk: Mounted) -> io::Result<()> {
     let fuse = File::options().read(true).write(true).open("/dev/fuse")?;
     let attach = || {
         let namespace = File::open(format!("/proc/{pid}/ns/mnt"))?;
@@ -112,7 +112,13 @@ fn mount_in(pid: i32, place: &Path, disk: Mounted) -> io::Result<()> {
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
         let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", fuse.as_raw_fd());
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-        Ok::<_, io::Error>(mount(Some("cardume-lab"), place, Some("fuse.cardume-lab"), flags, Some(options.as_str()))?)
+        Ok::<_, io::Error>(mount(
+            Some("cardume-lab"),
+            mount_point,
+            Some("fuse.cardume-lab"),
+            flags,
+            Some(options.as_str()),
+        )?)
     };
     thread::scope(|scope| scope.spawn(attach).join()).map_err(|_| io::Error::other("the mount thread panicked"))??;
     let mut config = Config::default();

@@ -11,7 +11,7 @@ use nix::errno::Errno;
 use nix::unistd::{Whence, lseek};
 
 /// The granularity of the undo log, and the largest sector size.
-pub(super) const PAGE: usize = 4096;
+pub(super) const PAGE_SIZE: usize = 4096;
 
 /// The last synced state of the parts of a file that have changed since.
 #[derive(Debug, Default)]
@@ -26,10 +26,10 @@ impl Unsynced {
     /// Saves a range that is about to be written.
     pub fn before_write(&mut self, file: &File, range: Range<u64>) -> io::Result<()> {
         self.before_resize(file)?;
-        let page = PAGE as u64;
+        let page = PAGE_SIZE as u64;
         for number in range.start / page..range.end.div_ceil(page) {
             if let Entry::Vacant(place) = self.pages.entry(number) {
-                let mut old = vec![0; PAGE];
+                let mut old = vec![0; PAGE_SIZE];
                 read_up_to_end(file, &mut old, number * page)?;
                 let is_zero = old.iter().all(|byte| *byte == 0);
                 place.insert((!is_zero).then(|| old.into()));
@@ -43,8 +43,8 @@ impl Unsynced {
     pub fn before_zeroes(&mut self, file: &File, range: Range<u64>) -> io::Result<()> {
         self.before_resize(file)?;
         let mut at = range.start;
-        while let Some(start) = next(file, at, Whence::SeekData)?.filter(|start| *start < range.end) {
-            at = next(file, start, Whence::SeekHole)?.unwrap_or(range.end).min(range.end);
+        while let Some(start) = seek_next(file, at, Whence::SeekData)?.filter(|start| *start < range.end) {
+            at = seek_next(file, start, Whence::SeekHole)?.unwrap_or(range.end).min(range.end);
             self.before_write(file, start..at)?;
         }
         Ok(())
@@ -59,7 +59,7 @@ impl Unsynced {
     }
 
     /// Discards the undo log after a sync.
-    pub fn synced(&mut self) {
+    pub fn mark_synced(&mut self) {
         *self = Unsynced::default();
     }
 
@@ -70,14 +70,14 @@ impl Unsynced {
 
     /// Applies a power failure to the file. `survives` decides on the length and on each sector of `sector` bytes. A
     /// sector keeps either its last write or its synced content.
-    pub fn lose(&mut self, file: &File, sector: usize, mut survives: impl FnMut() -> bool) -> io::Result<()> {
+    pub fn roll_back(&mut self, file: &File, sector: usize, mut survives: impl FnMut() -> bool) -> io::Result<()> {
         let Some(len) = self.len.take() else { return Ok(()) };
         let len = if survives() { file.metadata()?.len() } else { len };
-        let zeroes = [0; PAGE];
+        let zeroes = [0; PAGE_SIZE];
         for (number, old) in std::mem::take(&mut self.pages) {
             for (index, old) in old.as_deref().unwrap_or(&zeroes).chunks(sector).enumerate() {
                 if !survives() {
-                    file.write_all_at(old, number * PAGE as u64 + (index * sector) as u64)?;
+                    file.write_all_at(old, number * PAGE_SIZE as u64 + (index * sector) as u64)?;
                 }
             }
         }
@@ -86,7 +86,7 @@ impl Unsynced {
 }
 
 /// Returns the offset of the next data or hole at or after `at`, or `None` if there is none before the end of the file.
-pub(super) fn next(file: &File, at: u64, what: Whence) -> io::Result<Option<u64>> {
+pub(super) fn seek_next(file: &File, at: u64, what: Whence) -> io::Result<Option<u64>> {
     match lseek(file, at as i64, what) {
         Ok(found) => Ok(Some(found as u64)),
         Err(Errno::ENXIO) => Ok(None),
@@ -115,7 +115,7 @@ mod tests {
     /// Returns a file of five and a half pages that was synced and then written, truncated and extended.
     fn changed() -> (File, Vec<u8>, Unsynced) {
         let file = tempfile::tempfile().unwrap();
-        let before: Vec<u8> = (0..5 * PAGE + PAGE / 2).map(|at| (at / 512) as u8 + 1).collect();
+        let before: Vec<u8> = (0..5 * PAGE_SIZE + PAGE_SIZE / 2).map(|at| (at / 512) as u8 + 1).collect();
         file.write_all_at(&before, 0).unwrap();
         let mut unsynced = Unsynced::default();
         let mut write = |offset: usize, len: usize| {
@@ -123,13 +123,13 @@ mod tests {
             unsynced.before_write(&file, range).unwrap();
             file.write_all_at(&vec![0xee; len], offset as u64).unwrap();
         };
-        write(PAGE, PAGE);
-        write(PAGE + 100, PAGE);
-        write(5 * PAGE, 3 * PAGE);
-        unsynced.before_zeroes(&file, 3 * PAGE as u64..8 * PAGE as u64).unwrap();
-        file.set_len(3 * PAGE as u64).unwrap();
+        write(PAGE_SIZE, PAGE_SIZE);
+        write(PAGE_SIZE + 100, PAGE_SIZE);
+        write(5 * PAGE_SIZE, 3 * PAGE_SIZE);
+        unsynced.before_zeroes(&file, 3 * PAGE_SIZE as u64..8 * PAGE_SIZE as u64).unwrap();
+        file.set_len(3 * PAGE_SIZE as u64).unwrap();
         unsynced.before_resize(&file).unwrap();
-        file.set_len(4 * PAGE as u64).unwrap();
+        file.set_len(4 * PAGE_SIZE as u64).unwrap();
         (file, before, unsynced)
     }
 
@@ -140,9 +140,9 @@ mod tests {
     }
 
     #[test]
-    fn without_any_luck_the_file_is_as_it_was_synced() {
+    fn a_full_rollback_restores_the_synced_content() {
         let (file, before, mut unsynced) = changed();
-        unsynced.lose(&file, 512, || false).unwrap();
+        unsynced.roll_back(&file, 512, || false).unwrap();
         assert!(content(&file) == before);
         assert!(unsynced.is_empty());
     }
@@ -151,19 +151,19 @@ mod tests {
     fn what_is_synced_stays() {
         let (file, _, mut unsynced) = changed();
         let after = content(&file);
-        unsynced.synced();
-        unsynced.lose(&file, 512, || false).unwrap();
+        unsynced.mark_synced();
+        unsynced.roll_back(&file, 512, || false).unwrap();
         assert!(content(&file) == after);
     }
 
     #[test]
     fn each_sector_is_what_it_was_or_what_it_became() {
-        for sector in [512, PAGE] {
+        for sector in [512, PAGE_SIZE] {
             let (file, before, mut unsynced) = changed();
             let after = content(&file);
             let mut count = 0;
             unsynced
-                .lose(&file, sector, || {
+                .roll_back(&file, sector, || {
                     count += 1;
                     count % 3 == 0
                 })
@@ -171,10 +171,10 @@ mod tests {
             let torn = content(&file);
             let is_old = |at: usize| torn[at..at + sector] == before[at..at + sector];
             let is_new = |at: usize| after.get(at..at + sector).is_some_and(|after| *after == torn[at..at + sector]);
-            let written: Vec<usize> = (PAGE..3 * PAGE).step_by(sector).collect();
+            let written: Vec<usize> = (PAGE_SIZE..3 * PAGE_SIZE).step_by(sector).collect();
             assert!(written.iter().all(|at| is_old(*at) || is_new(*at)));
             assert!(written.iter().any(|at| !is_old(*at)) && written.iter().any(|at| !is_new(*at)));
-            assert!(torn[..PAGE] == before[..PAGE]);
+            assert!(torn[..PAGE_SIZE] == before[..PAGE_SIZE]);
         }
     }
 }

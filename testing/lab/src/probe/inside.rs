@@ -10,47 +10,47 @@ use crate::{Error, Node};
 /// Where `cardume-guest work` listens.
 const WORK_PORT: u16 = 7001;
 /// How long the workload may take to respond.
-const ANSWER: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs a command on the console of a guest on `node`, and returns the output from `begin` to the next prompt.
-pub fn in_console(node: &Node, guest: &str, line: &str, begin: &str, patience: Duration) -> Result<String, Error> {
+pub fn in_console(node: &Node, guest: &str, line: &str, begin: &str, timeout: Duration) -> Result<String, Error> {
     let mut console = node.command(["gnt-instance", "console", guest]).pty()?;
-    console.read_until("Connected to the console", patience)?;
+    console.read_until("Connected to the console", timeout)?;
     console.write(b"\n")?;
     let prompt = format!("root@{guest}:");
-    console.read_until(&prompt, patience)?;
+    console.read_until(&prompt, timeout)?;
     // That may have been a replayed prompt, and the real one could follow the command's echo and be mistaken for its
     // end. Synchronise on output that the shell must compute, which is neither replayed nor an echo.
     let number = rand::random::<u32>();
     console.write(format!("echo ready $(({number}))\n").as_bytes())?;
-    console.read_until(&format!("ready {number}"), patience)?;
-    console.read_until(&prompt, patience)?;
+    console.read_until(&format!("ready {number}"), timeout)?;
+    console.read_until(&prompt, timeout)?;
     console.write(format!("{line}\n").as_bytes())?;
-    console.read_until(begin, patience)?;
-    let said = console.read_until(&prompt, patience)?;
+    console.read_until(begin, timeout)?;
+    let output = console.read_until(&prompt, timeout)?;
     console.write(b"\x1d")?;
-    let (status, rest) = console.finish(patience)?;
+    let (status, rest) = console.finish(timeout)?;
     if status.success() {
-        return Ok(said);
+        return Ok(output);
     }
     Err(Error::Program { command: format!("gnt-instance console {guest}"), message: rest })
 }
 
 /// Counts the acknowledged writes that are missing from a guest's disk. Fails with the output of `cardume-guest check`
 /// if it can't be parsed.
-pub fn missing(node: &Node, guest: &str, seen: &History, patience: Duration) -> Result<usize, Error> {
+pub fn lost_writes(node: &Node, guest: &str, seen: &History, timeout: Duration) -> Result<usize, Error> {
     // Make the command unique, because the console replays earlier output.
     let question = format!("cardume-guest check # after {}", seen.0.last().map_or(0, |answer| answer.counter));
-    let said = in_console(node, guest, &question, &format!("{question}\r\n"), patience)?;
-    seen.missing(&said).ok_or_else(|| Error::Program { command: format!("{question} in {guest}"), message: said })
+    let output = in_console(node, guest, &question, &format!("{question}\r\n"), timeout)?;
+    seen.missing(&output).ok_or_else(|| Error::Program { command: format!("{question} in {guest}"), message: output })
 }
 
 /// Returns the number of writes of a guest's disk workload, with `ok` or an error. `None` if the guest does not
 /// respond.
-pub fn work(observer: &Node, guest: Ipv4Addr) -> Result<Option<(u64, String)>, Error> {
+pub fn workload_status(observer: &Node, guest: Ipv4Addr) -> Result<Option<(u64, String)>, Error> {
     let ask = || {
-        let mut stream = TcpStream::connect_timeout(&SocketAddr::from((guest, WORK_PORT)), ANSWER)?;
-        stream.set_read_timeout(Some(ANSWER))?;
+        let mut stream = TcpStream::connect_timeout(&SocketAddr::from((guest, WORK_PORT)), RESPONSE_TIMEOUT)?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         stream.write_all(b"?\n")?;
         let mut line = String::new();
         BufReader::new(stream).read_line(&mut line)?;

@@ -22,7 +22,7 @@ pub struct Pings {
 
 #[derive(Debug, Clone, Copy)]
 struct Reply {
-    number: u64,
+    sequence: u64,
     /// The time of arrival, in seconds on the observer's clock.
     at: f64,
 }
@@ -91,21 +91,21 @@ fn parse(line: &str) -> Option<Reply> {
     }
     let (_, number) = rest.split_once("icmp_seq=")?;
     let number = number.split_whitespace().next()?.parse().ok()?;
-    Some(Reply { number, at: at.parse().ok()? })
+    Some(Reply { sequence: number, at: at.parse().ok()? })
 }
 
 fn loss(replies: &[Reply]) -> PingLoss {
     // Count only the first reply to each ping, because a learning bridge may duplicate frames. Sequence numbers wrap at
     // 16 bits.
-    let mut turns = 0;
+    let mut wraps = 0;
     let mut before = 0;
     let mut answered = BTreeMap::new();
     for reply in replies {
-        if before > reply.number + 0x8000 {
-            turns += 0x1_0000;
+        if before > reply.sequence + 0x8000 {
+            wraps += 0x1_0000;
         }
-        before = reply.number;
-        answered.entry(turns + reply.number).or_insert(reply.at);
+        before = reply.sequence;
+        answered.entry(wraps + reply.sequence).or_insert(reply.at);
     }
     let sent = match (answered.first_key_value(), answered.last_key_value()) {
         (Some((first, _)), Some((last, _))) => last - first + 1,
@@ -123,20 +123,20 @@ mod tests {
 
     #[test]
     fn losses_and_gaps_are_counted() {
-        let said = "PING 10.0.0.10 (10.0.0.10) 56(84) bytes of data.\n\
+        let output = "PING 10.0.0.10 (10.0.0.10) 56(84) bytes of data.\n\
                     [100.000] 64 bytes from 10.0.0.10: icmp_seq=3 ttl=64 time=0.4 ms\n\
                     [100.010] 64 bytes from 10.0.0.10: icmp_seq=4 ttl=64 time=0.4 ms\n\
                     [100.010] 64 bytes from 10.0.0.10: icmp_seq=4 ttl=64 time=0.5 ms (DUP!)\n\
                     [100.075] 64 bytes from 10.0.0.10: icmp_seq=7 ttl=64 time=25.0 ms\n\
                     [100.076] 64 bytes from 10.0.0.10: icmp_seq=8 ttl=64 time=15.0 ms\n";
-        let replies: Vec<Reply> = said.lines().filter_map(parse).collect();
+        let replies: Vec<Reply> = output.lines().filter_map(parse).collect();
         let loss = loss(&replies);
         assert_eq!((loss.sent, loss.lost, loss.longest_gap.as_millis()), (6, 2, 65));
     }
 
     #[test]
-    fn numbers_begin_anew() {
-        let replies: Vec<Reply> = [0xfffe, 0xffff, 0, 1, 3].map(|number| Reply { number, at: 0.0 }).into();
+    fn sequence_numbers_wrap_around() {
+        let replies: Vec<Reply> = [0xfffe, 0xffff, 0, 1, 3].map(|number| Reply { sequence: number, at: 0.0 }).into();
         let loss = loss(&replies);
         assert_eq!((loss.sent, loss.lost), (6, 1));
     }

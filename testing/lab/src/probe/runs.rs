@@ -10,20 +10,20 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use crate::parts::{guest, has_begun, namespace};
+use crate::parts::{guest, has_started, namespace};
 use crate::process::Process;
 use crate::{Error, Lab};
 
 /// The interval between polls of the known guests. `SCAN_INTERVAL` applies to the scan of all host processes.
-const LOOK: Duration = Duration::from_millis(4);
-const SEARCH: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(4);
+const SCAN_INTERVAL: Duration = Duration::from_millis(20);
 /// A process that is not a guest after this long will not become one.
-const SETTLED: Duration = Duration::from_secs(2);
+const NON_GUEST_THRESHOLD: Duration = Duration::from_secs(2);
 
 /// The flag in `/proc/PID/stat` of a process that is exiting and no longer runs user code.
-const EXITING: u64 = 0x4;
+const PF_EXITING: u64 = 0x4;
 /// The bit for SIGKILL in the pending signals of `/proc/PID/status`.
-const KILLED: u64 = 1 << 8;
+const SIGKILL_MASK: u64 = 1 << 8;
 
 /// A guest process started or stopped running.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub struct Runs {
     /// The changes, in chronological order.
     pub changes: Vec<Change>,
     /// One message for each case of a guest running twice at once.
-    pub twice: Vec<String>,
+    pub double_runs: Vec<String>,
 }
 
 /// Polls all guest processes of a lab until it is finished or dropped.
@@ -60,7 +60,7 @@ pub struct RunWatch {
 #[derive(Debug, Default)]
 struct Shared {
     seen: Mutex<Runs>,
-    news: Condvar,
+    changed: Condvar,
 }
 
 impl Shared {
@@ -73,19 +73,23 @@ impl RunWatch {
     /// Starts monitoring. Guests that are already running are reported as starting.
     pub fn start(lab: &Lab) -> Result<RunWatch, Error> {
         let (shared, stop) = (Arc::new(Shared::default()), Arc::new(AtomicBool::new(false)));
-        let mut watcher =
-            Watcher { lab: lab.again(), shared: Arc::clone(&shared), known: vec![], dull: BTreeMap::new() };
-        watcher.search();
+        let mut watcher = Watcher {
+            lab: lab.clone_handle(),
+            shared: Arc::clone(&shared),
+            guests: vec![],
+            non_guests: BTreeMap::new(),
+        };
+        watcher.scan();
         let end = Arc::clone(&stop);
         let thread = thread::spawn(move || {
-            let mut searched = Instant::now();
+            let mut scanned = Instant::now();
             while !end.load(Ordering::Relaxed) {
-                watcher.look();
-                if searched.elapsed() >= SEARCH {
-                    watcher.search();
-                    searched = Instant::now();
+                watcher.poll();
+                if scanned.elapsed() >= SCAN_INTERVAL {
+                    watcher.scan();
+                    scanned = Instant::now();
                 }
-                thread::sleep(LOOK);
+                thread::sleep(POLL_INTERVAL);
             }
         });
         Ok(RunWatch { shared, stop, thread: Some(thread) })
@@ -109,22 +113,22 @@ impl RunWatch {
                 let seen = seen.changes.iter().map(|change| format!("{change:?}\n")).collect();
                 return Err(Error::Timeout { what: what.to_owned(), node: "the lab".to_owned(), after: timeout, seen });
             }
-            self.shared.news.wait_for(&mut seen, left);
+            self.shared.changed.wait_for(&mut seen, left);
         }
     }
 
     /// Returns the observations so far.
-    pub fn so_far(&self) -> Runs {
+    pub fn snapshot(&self) -> Runs {
         self.shared.lock().clone()
     }
 
     /// Stops monitoring and returns the observations.
     pub fn finish(mut self) -> Runs {
-        self.end();
+        self.stop_thread();
         std::mem::take(&mut self.shared.lock())
     }
 
-    fn end(&mut self) {
+    fn stop_thread(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
@@ -134,7 +138,7 @@ impl RunWatch {
 
 impl Drop for RunWatch {
     fn drop(&mut self) {
-        self.end();
+        self.stop_thread();
     }
 }
 
@@ -148,7 +152,7 @@ impl Runs {
     }
 
     /// Returns the node on which a guest currently runs.
-    pub fn home(&self, guest: &str) -> Option<String> {
+    pub fn current_node(&self, guest: &str) -> Option<String> {
         let mut last: Vec<&Change> = Vec::new();
         for change in self.changes.iter().filter(|change| change.guest == guest) {
             last.retain(|of| of.pid != change.pid);
@@ -160,98 +164,98 @@ impl Runs {
 
 /// A tracked VM process.
 #[derive(Debug)]
-struct Known {
+struct GuestProcess {
     process: Process,
     guest: String,
     node: String,
     /// Whether the guest has ever run in this process.
-    begun: bool,
+    started: bool,
     running: bool,
 }
 
 struct Watcher {
     lab: Lab,
     shared: Arc<Shared>,
-    known: Vec<Known>,
+    guests: Vec<GuestProcess>,
     /// Other processes, with the time at which each was first seen.
-    dull: BTreeMap<i32, Instant>,
+    non_guests: BTreeMap<i32, Instant>,
 }
 
 impl Watcher {
     /// Scans for new guest processes.
-    fn search(&mut self) {
+    fn scan(&mut self) {
         let Ok(entries) = fs::read_dir("/proc") else { return };
         let pids: Vec<i32> =
             entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<i32>().ok()).collect();
-        self.dull.retain(|pid, _| pids.contains(pid));
-        let mut homes: Option<Vec<(PathBuf, String)>> = None;
+        self.non_guests.retain(|pid, _| pids.contains(pid));
+        let mut namespaces: Option<Vec<(PathBuf, String)>> = None;
         for pid in pids {
-            if self.known.iter().any(|known| known.process.pid == pid)
-                || self.dull.get(&pid).is_some_and(|since| since.elapsed() > SETTLED)
+            if self.guests.iter().any(|tracked| tracked.process.pid == pid)
+                || self.non_guests.get(&pid).is_some_and(|since| since.elapsed() > NON_GUEST_THRESHOLD)
             {
                 continue;
             }
             let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
             let words: Vec<String> =
                 line.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned()).collect();
-            let homes = match guest(&words) {
-                Some(_) => homes.get_or_insert_with(|| self.homes()),
+            let namespaces = match guest(&words) {
+                Some(_) => namespaces.get_or_insert_with(|| self.node_namespaces()),
                 None => {
-                    self.dull.entry(pid).or_insert_with(Instant::now);
+                    self.non_guests.entry(pid).or_insert_with(Instant::now);
                     continue;
                 }
             };
-            let node = namespace(pid).ok().and_then(|of| homes.iter().find(|(inside, _)| *inside == of));
+            let node = namespace(pid).ok().and_then(|of| namespaces.iter().find(|(inside, _)| *inside == of));
             if let (Some(guest), Some((_, node)), Ok(process)) = (guest(&words), node, Process::of(pid)) {
-                self.known.push(Known {
+                self.guests.push(GuestProcess {
                     process,
                     guest: guest.to_owned(),
                     node: node.clone(),
-                    begun: false,
+                    started: false,
                     running: false,
                 });
             }
         }
-        self.look();
+        self.poll();
     }
 
     /// Returns the PID namespace of each node.
-    fn homes(&self) -> Vec<(PathBuf, String)> {
+    fn node_namespaces(&self) -> Vec<(PathBuf, String)> {
         let status = self.lab.status().unwrap_or_default();
         status.into_iter().filter_map(|node| Some((namespace(node.pid?).ok()?, node.name))).collect()
     }
 
-    fn look(&mut self) {
-        for known in &mut self.known {
-            known.begun = known.begun || has_begun(known.process.pid);
-            let running = known.begun && runs(known.process);
-            if running != known.running {
-                known.running = running;
-                let (node, guest) = (known.node.clone(), known.guest.clone());
+    fn poll(&mut self) {
+        for tracked in &mut self.guests {
+            tracked.started = tracked.started || has_started(tracked.process.pid);
+            let running = tracked.started && is_executing(tracked.process);
+            if running != tracked.running {
+                tracked.running = running;
+                let (node, guest) = (tracked.node.clone(), tracked.guest.clone());
                 self.shared.lock().changes.push(Change {
                     at: Instant::now(),
                     node,
                     guest,
-                    pid: known.process.pid,
+                    pid: tracked.process.pid,
                     running,
                 });
-                self.shared.news.notify_all();
+                self.shared.changed.notify_all();
             }
         }
-        self.known.retain(|known| known.running || known.process.is_alive());
-        for (index, one) in self.known.iter().enumerate().filter(|(_, known)| known.running) {
-            for other in self.known[index + 1..].iter().filter(|other| other.running && other.guest == one.guest) {
+        self.guests.retain(|tracked| tracked.running || tracked.process.is_alive());
+        for (index, one) in self.guests.iter().enumerate().filter(|(_, tracked)| tracked.running) {
+            for other in self.guests[index + 1..].iter().filter(|other| other.running && other.guest == one.guest) {
                 // The checks are sequential: the runs overlap if one process is running both before and after the other
                 // is.
-                if runs(other.process) && runs(one.process) && runs(other.process) {
-                    let said = format!(
+                if is_executing(other.process) && is_executing(one.process) && is_executing(other.process) {
+                    let message = format!(
                         "{} runs twice: as process {} on {} and as {} on {}",
                         one.guest, one.process.pid, one.node, other.process.pid, other.node
                     );
                     let mut seen = self.shared.lock();
-                    if !seen.twice.contains(&said) {
-                        seen.twice.push(said);
-                        self.shared.news.notify_all();
+                    if !seen.double_runs.contains(&message) {
+                        seen.double_runs.push(message);
+                        self.shared.changed.notify_all();
                     }
                 }
             }
@@ -260,7 +264,7 @@ impl Watcher {
 }
 
 /// Returns whether a process is executing: it is not stopped, dead, exiting or about to be killed.
-fn runs(process: Process) -> bool {
+fn is_executing(process: Process) -> bool {
     let Ok(stat) = fs::read_to_string(format!("/proc/{}/stat", process.pid)) else { return false };
     let Ok(status) = fs::read_to_string(format!("/proc/{}/status", process.pid)) else { return false };
     let pending = |line: &str| {
@@ -268,7 +272,7 @@ fn runs(process: Process) -> bool {
         u64::from_str_radix(mask.trim(), 16).ok()
     };
     is_running(&stat, process.start) == Some(true)
-        && status.lines().filter_map(pending).all(|pending| pending & KILLED == 0)
+        && status.lines().filter_map(pending).all(|pending| pending & SIGKILL_MASK == 0)
 }
 
 /// Parses `pid (name) state ppid pgrp session tty tpgid flags …`. The start time is field 22.
@@ -277,7 +281,7 @@ fn is_running(stat: &str, start: u64) -> Option<bool> {
     let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
     let flags: u64 = fields.get(6)?.parse().ok()?;
     let same = fields.get(19)?.parse() == Ok(start);
-    Some(same && flags & EXITING == 0 && !["T", "t", "Z", "X", "x"].contains(fields.first()?))
+    Some(same && flags & PF_EXITING == 0 && !["T", "t", "Z", "X", "x"].contains(fields.first()?))
 }
 
 #[cfg(test)]
@@ -285,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_stopped_or_ending_does_not_run() {
+    fn a_stopped_or_exiting_process_is_not_running() {
         let stat = |state: &str, flags: u64| {
             format!("12 (qemu (x) y) {state} 1 2 3 0 -1 {flags} 7 8 9 10 11 12 13 14 15 16 17 18 4711 20")
         };
@@ -298,17 +302,17 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_is_stopped_and_goes_on_is_seen() {
+    fn stop_continue_and_kill_are_detected() {
         let mut child = std::process::Command::new("sleep").arg("100").spawn().unwrap();
         let process = Process::of(child.id() as i32).unwrap();
         let signal = |signal| nix::sys::signal::kill(nix::unistd::Pid::from_raw(process.pid), signal).unwrap();
-        assert!(runs(process));
+        assert!(is_executing(process));
         signal(nix::sys::signal::Signal::SIGSTOP);
-        while runs(process) {}
+        while is_executing(process) {}
         signal(nix::sys::signal::Signal::SIGCONT);
-        while !runs(process) {}
+        while !is_executing(process) {}
         signal(nix::sys::signal::Signal::SIGKILL);
-        while runs(process) {}
+        while is_executing(process) {}
         child.wait().unwrap();
     }
 }

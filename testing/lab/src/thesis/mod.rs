@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
-use crate::demo::{Screen, take_down_on_interrupt};
+use crate::demo::{Screen, tear_down_on_interrupt};
 use crate::{Config, Emulated, Lab, emulated};
-use steps::{CHAPTER, Step, Typing};
+use steps::{Action, CHAPTER, Step};
 
 /// The timeout of a command, which is long because the machines are emulated.
-const PATIENCE: Duration = Duration::from_secs(900);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Ctrl-], which detaches from a console.
 const ESCAPE: u8 = 0x1d;
@@ -31,7 +31,7 @@ pub struct ThesisArgs {
 }
 
 /// A completed step.
-struct Done {
+struct StepResult {
     step: &'static Step,
     took: Duration,
 }
@@ -41,16 +41,16 @@ pub(crate) fn run(mut config: Config, args: ThesisArgs) -> anyhow::Result<ExitCo
     // The thesis has two machines and no third voter.
     config.witness = false;
     config.emulated = Some(Emulated { xen: true, package: args.package });
-    crate::cluster::need_root()?;
-    emulated::need_guest_files()?;
+    crate::cluster::require_root()?;
+    emulated::require_guest_files()?;
     emulated::ensure_debootstrap()?;
-    take_down_on_interrupt(vec![config.dir.clone()])?;
-    let mut screen = Screen::new().patient(PATIENCE);
-    screen.say(
+    tear_down_on_interrupt(vec![config.dir.clone()])?;
+    let mut screen = Screen::new().with_timeout(COMMAND_TIMEOUT);
+    screen.print_line(
         "Booting two machines with Debian, Xen and LVM. They are fully emulated and about twenty times slower than \
          this host.",
     );
-    let begun = Instant::now();
+    let start = Instant::now();
     let lab = Lab::up(config)?;
     let mut done = vec![];
     let outcome = play(&lab, &mut screen, &mut done);
@@ -58,73 +58,73 @@ pub(crate) fn run(mut config: Config, args: ThesisArgs) -> anyhow::Result<ExitCo
         true => lab.keep()?,
         false => lab.down()?,
     }
-    screen.say(&table(&done, begun.elapsed()));
+    screen.print_line(&table(&done, start.elapsed()));
     if let Err(error) = &outcome {
-        screen.alarm(&format!("{error:#}"));
+        screen.print_failure(&format!("{error:#}"));
     }
     Ok(if outcome.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn play(lab: &Lab, screen: &mut Screen, done: &mut Vec<Done>) -> anyhow::Result<()> {
+fn play(lab: &Lab, screen: &mut Screen, done: &mut Vec<StepResult>) -> anyhow::Result<()> {
     for name in ["node01", "node02"] {
         lab.wait_for_daemon(name)?;
     }
     for step in CHAPTER {
-        screen.heading(step.place, step.about);
+        screen.heading(step.reference, step.about);
         if !step.printed.is_empty() && step.printed != step.typed {
             screen.note(&format!("printed: {}", step.printed));
         }
-        if !step.mended.is_empty() {
-            screen.note(&format!("mended: {}", step.mended));
+        if !step.correction.is_empty() {
+            screen.note(&format!("mended: {}", step.correction));
         }
-        let begun = Instant::now();
-        carry_out(lab, screen, step)?;
-        done.push(Done { step, took: begun.elapsed() });
+        let start = Instant::now();
+        execute_step(lab, screen, step)?;
+        done.push(StepResult { step, took: start.elapsed() });
     }
     Ok(())
 }
 
-fn carry_out(lab: &Lab, screen: &mut Screen, step: &Step) -> anyhow::Result<()> {
-    match step.how {
-        Typing::Command { says } => {
+fn execute_step(lab: &Lab, screen: &mut Screen, step: &Step) -> anyhow::Result<()> {
+    match step.action {
+        Action::Command { says } => {
             let node = lab.node(step.node)?;
-            let outcome = screen.type_in(&node, step.typed)?.finish()?.succeeded()?;
-            says.iter().try_fold(outcome, |outcome, word| outcome.says(word)).map(drop)
+            let outcome = screen.spawn(&node, step.typed)?.finish()?.succeeded()?;
+            says.iter().try_fold(outcome, |outcome, word| outcome.prints(word)).map(drop)
         }
-        Typing::Join { node } => {
+        Action::Join { node } => {
             let (master, machine) = (lab.node(step.node)?, lab.node(node)?);
-            let mut adding = screen.type_in(&master, step.typed)?;
-            adding.until("cardume join ")?;
-            let rest = adding.until("\n")?;
+            let mut adding = screen.spawn(&master, step.typed)?;
+            adding.read_until("cardume join ")?;
+            let rest = adding.read_until("\n")?;
             let join = ["cardume", "join"].into_iter().chain(rest.split_whitespace());
             let joined = machine.exec(join)?;
             anyhow::ensure!(joined.status.success(), "{node} did not join: {}", joined.stderr);
             adding.finish()?.succeeded().map(drop)
         }
-        Typing::Console { line, says } => {
+        Action::Console { line, says } => {
             let node = lab.node(step.node)?;
-            let mut console = screen.type_in(&node, step.typed)?;
+            let mut console = screen.spawn(&node, step.typed)?;
             for (prompt, keys) in [("login: ", "root\n"), ("# ", line), ("# ", "")] {
                 // A guest that booted a while ago needs a keystroke to repeat its login prompt.
                 if prompt == "login: " {
-                    console.keys(b"\n")?;
+                    console.send_keys(b"\n")?;
                 }
-                let before = console.until(prompt)?;
+                let before = console.read_until(prompt)?;
                 anyhow::ensure!(!keys.is_empty() || before.contains(says), "'{}' did not print '{says}'", line.trim());
-                console.keys(keys.as_bytes())?;
+                console.send_keys(keys.as_bytes())?;
             }
-            console.keys(&[ESCAPE])?;
+            console.send_keys(&[ESCAPE])?;
             console.finish().map(drop)
         }
-        Typing::PullPlug => {
+        Action::PowerOff => {
             screen.note(&format!("{} loses power", step.node));
             Ok(lab.kill(step.node)?)
         }
-        Typing::SwitchOn => {
+        Action::PowerOn => {
             screen.note(&format!("{} is powered on again", step.node));
             lab.start(step.node)?;
             lab.wait_for_daemon(step.node)?;
-            Ok(lab.wait_for_status(step.node, "another master", PATIENCE, |it| {
+            Ok(lab.wait_for_status(step.node, "another master", COMMAND_TIMEOUT, |it| {
                 it.has_master && it.master.as_deref() != Some(step.node)
             })?)
         }
@@ -132,11 +132,11 @@ fn carry_out(lab: &Lab, screen: &mut Screen, step: &Step) -> anyhow::Result<()> 
 }
 
 /// Formats the time of each step next to the thesis' time.
-fn table(done: &[Done], all: Duration) -> String {
+fn table(done: &[StepResult], all: Duration) -> String {
     let mut text = format!("\n{:<22} {:<48} {:>8}  {}\n", "Thesis", "What", "Here", "There");
-    for Done { step, took } in done {
-        let there = if step.there.is_empty() { "-" } else { step.there };
-        text.push_str(&format!("{:<22} {:<48} {:>6.1} s  {there}\n", step.place, step.about, took.as_secs_f64()));
+    for StepResult { step, took } in done {
+        let there = if step.thesis_time.is_empty() { "-" } else { step.thesis_time };
+        text.push_str(&format!("{:<22} {:<48} {:>6.1} s  {there}\n", step.reference, step.about, took.as_secs_f64()));
     }
     text.push_str(&format!("Total, including the boot of the machines: {:.0} s.\n", all.as_secs_f64()));
     text
@@ -147,10 +147,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_typed_as_printed_says_why() {
+    fn every_changed_command_has_a_reason() {
         for step in CHAPTER {
             let changed = !step.printed.is_empty() && step.printed != step.typed;
-            assert_eq!(changed, !step.mended.is_empty(), "{}", step.typed);
+            assert_eq!(changed, !step.correction.is_empty(), "{}", step.typed);
         }
     }
 }

@@ -3,7 +3,7 @@
 /// A step of the chapter.
 pub(super) struct Step {
     /// The section or figure.
-    pub place: &'static str,
+    pub reference: &'static str,
     pub about: &'static str,
     /// The node on which the step runs.
     pub node: &'static str,
@@ -12,14 +12,14 @@ pub(super) struct Step {
     /// The command that is run.
     pub typed: &'static str,
     /// Why the command differs from the printed one.
-    pub mended: &'static str,
+    pub correction: &'static str,
     /// How long the step took in the thesis, if it says so.
-    pub there: &'static str,
-    pub how: Typing,
+    pub thesis_time: &'static str,
+    pub action: Action,
 }
 
 /// How a step is executed.
-pub(super) enum Typing {
+pub(super) enum Action {
     /// Runs the command, which must succeed and print these words.
     Command { says: &'static [&'static str] },
     /// Adds a node, and runs the printed join command on it.
@@ -27,18 +27,32 @@ pub(super) enum Typing {
     /// Logs in on a console and runs a line, which must print this text.
     Console { line: &'static str, says: &'static str },
     /// Cuts the node's power.
-    PullPlug,
+    PowerOff,
     /// Powers the node on.
-    SwitchOn,
+    PowerOn,
 }
 
-const fn command(place: &'static str, about: &'static str, typed: &'static str, says: &'static [&'static str]) -> Step {
-    Step { place, about, node: "node01", printed: typed, typed, mended: "", there: "", how: Typing::Command { says } }
+const fn command(
+    reference: &'static str,
+    about: &'static str,
+    typed: &'static str,
+    says: &'static [&'static str],
+) -> Step {
+    Step {
+        reference,
+        about,
+        node: "node01",
+        printed: typed,
+        typed,
+        correction: "",
+        thesis_time: "",
+        action: Action::Command { says },
+    }
 }
 
 /// Marks a step whose command differs from the printed one.
-const fn mended(step: Step, printed: &'static str, mended: &'static str) -> Step {
-    Step { printed, mended, ..step }
+const fn corrected(step: Step, printed: &'static str, correction: &'static str) -> Step {
+    Step { printed, correction, ..step }
 }
 
 pub(super) const CHAPTER: &[Step] = &[
@@ -48,7 +62,7 @@ pub(super) const CHAPTER: &[Step] = &[
         node: "node02",
         ..command("4", "a volume group on the second node", "vgcreate xenvg /dev/vdb", &[])
     },
-    mended(
+    corrected(
         command(
             "5.1",
             "initialize the cluster",
@@ -63,20 +77,20 @@ pub(super) const CHAPTER: &[Step] = &[
     ),
     command("5.1, figure 9", "show its configuration", "gnt-cluster info", &["xen-pvm", "cluster01"]),
     Step {
-        how: Typing::Join { node: "node02" },
-        ..mended(
+        action: Action::Join { node: "node02" },
+        ..corrected(
             command("5.1", "add the second node", "gnt-node add -s 10.1.0.6 --master-capable=yes node02", &[]),
             "gnt-node add --master-capable=yes node02",
             "with its address on the replication network",
         )
     },
     Step {
-        there: "3 s",
+        thesis_time: "3 s",
         ..command("5.1, figure 10", "verify the cluster", "gnt-cluster verify", &["Verifying group"])
     },
     Step {
-        there: "about 90 s, disks in sync",
-        ..mended(
+        thesis_time: "about 90 s, disks in sync",
+        ..corrected(
             command(
                 "5.2.1, figure 11",
                 "create vm1",
@@ -87,7 +101,7 @@ pub(super) const CHAPTER: &[Step] = &[
             "less memory and disk than in its table 1: an emulated node has 1400 MB",
         )
     },
-    mended(
+    corrected(
         command(
             "5.2.1, figure 11",
             "create vm2",
@@ -97,7 +111,7 @@ pub(super) const CHAPTER: &[Step] = &[
         "gnt-instance add -t drbd --disk 0:size=4g -B memory=128 -o debootstrap+default -n node01:node02 vm2",
         "a smaller disk, as above",
     ),
-    mended(
+    corrected(
         command(
             "5.2.1, figure 11",
             "create vm3 without starting it",
@@ -108,7 +122,7 @@ pub(super) const CHAPTER: &[Step] = &[
         "the option is '--disk 0:size='; the guest is paravirtualised and has no CD, as in the thesis' figures 13 and \
          14",
     ),
-    mended(
+    corrected(
         command(
             "5.2.1, figure 12",
             "show the sync state of the disks",
@@ -122,12 +136,12 @@ pub(super) const CHAPTER: &[Step] = &[
     command("5.2.1, figure 14", "start it", "gnt-instance startup vm3", &[]),
     command("5.2.1, figure 14", "all are running", "gnt-instance list", &["running"]),
     Step {
-        how: Typing::Console { line: "df\n", says: "/dev/" },
+        action: Action::Console { line: "df\n", says: "/dev/" },
         ..command("5.2.1, figure 15", "open the console of vm1", "gnt-instance console vm1", &[])
     },
     Step {
-        there: "13 s; 38 s and 4 lost pings in its timed migration",
-        ..mended(
+        thesis_time: "13 s; 38 s and 4 lost pings in its timed migration",
+        ..corrected(
             command("5.3, figure 17", "migrate vm2 to the other node", "gnt-instance migrate -f vm2", &[]),
             "gnt-instance migrate vm2",
             "-f skips the confirmation prompt",
@@ -135,8 +149,8 @@ pub(super) const CHAPTER: &[Step] = &[
     },
     command("5.3, figure 18", "vm2 runs on node02", "gnt-instance list", &["node02"]),
     Step {
-        there: "about four minutes",
-        ..mended(
+        thesis_time: "about four minutes",
+        ..corrected(
             command("5.4, figure 20", "fail over the other instances", "gnt-node failover -f node01", &[]),
             "gnt-node failover node01",
             "-f skips the confirmation prompt",
@@ -144,7 +158,7 @@ pub(super) const CHAPTER: &[Step] = &[
     },
     Step {
         node: "node02",
-        ..mended(
+        ..corrected(
             command("5.4, figure 21", "make the other node the master", "gnt-cluster master-failover", &[]),
             "gnt-cluster masterfailover",
             "with a hyphen, and run on the new master",
@@ -157,10 +171,10 @@ pub(super) const CHAPTER: &[Step] = &[
     },
     Step {
         node: "node02",
-        how: Typing::PullPlug,
+        action: Action::PowerOff,
         ..command("5.5, figure 24", "the master fails with vm1 and vm3", "", &[])
     },
-    mended(
+    corrected(
         command(
             "5.5, figure 25",
             "the survivor becomes the master",
@@ -171,13 +185,13 @@ pub(super) const CHAPTER: &[Step] = &[
         "a subcommand of gnt-cluster, with a hyphen; it requires confirmation that the other node is off",
     ),
     command("5.5, figure 26", "the failed node's instances are down", "gnt-instance list", &["node02"]),
-    mended(
+    corrected(
         command("5.5, figure 27", "fail them over", "gnt-node failover -f --ignore-consistency node02", &[]),
         "gnt-node failover --ignore-consistency node02",
         "-f skips the confirmation prompt",
     ),
     command("5.5, figure 27", "all are running again", "gnt-instance list", &["running"]),
-    Step { node: "node02", how: Typing::SwitchOn, ..command("5.5, figure 28", "the failed node returns", "", &[]) },
+    Step { node: "node02", action: Action::PowerOn, ..command("5.5, figure 28", "the failed node returns", "", &[]) },
     command("5.5", "it receives the current configuration", "gnt-cluster redist-conf", &[]),
     Step {
         printed: "",

@@ -10,7 +10,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::{Report, Torture};
-use crate::demo::take_down_on_interrupt;
+use crate::demo::tear_down_on_interrupt;
 use crate::{Config, machine};
 
 /// Options of `cardume lab torture`.
@@ -40,27 +40,27 @@ pub struct TortureArgs {
 pub(crate) fn run(config: Config, args: &TortureArgs) -> anyhow::Result<ExitCode> {
     ensure!(args.faults > args.skip, "--faults must be greater than --skip");
     let dir = config.dir.clone();
-    take_down_on_interrupt(vec![dir.clone()])?;
+    tear_down_on_interrupt(vec![dir.clone()])?;
     let seed = args.seed.unwrap_or_else(|| u64::from(rand::random::<u32>()));
-    say(&format!(
+    print_now(&format!(
         "Two nodes, a witness and two guests, in {}; {} faults with --seed {seed}.\n",
         dir.display(),
         args.faults
     ));
     let torture =
         Torture { config, faults: args.faults, seed, skip: args.skip, logs: args.logs.clone(), keep: args.keep };
-    let report = torture.run(&mut say)?;
+    let report = torture.run(&mut print_now)?;
     if let Some(path) = &args.json {
         let mut all = json!(report);
         all["machine"] = json!(machine::describe());
         let text = serde_json::to_string_pretty(&all).context("can't write the report as JSON")?;
         fs::write(path, text + "\n").with_context(|| format!("can't write {}", path.display()))?;
     }
-    say(&summary(&report));
+    print_now(&summary(&report));
     let Some(failure) = &report.failure else { return Ok(ExitCode::SUCCESS) };
-    say(&format!("FAILED: {failure}\nThe logs are in {}.\n", args.logs.display()));
+    print_now(&format!("FAILED: {failure}\nThe logs are in {}.\n", args.logs.display()));
     if args.keep {
-        say(&format!("The lab is still running; stop it with 'cardume lab --dir {} down'.\n", dir.display()));
+        print_now(&format!("The lab is still running; stop it with 'cardume lab --dir {} down'.\n", dir.display()));
     }
     Ok(ExitCode::FAILURE)
 }
@@ -68,7 +68,7 @@ pub(crate) fn run(config: Config, args: &TortureArgs) -> anyhow::Result<ExitCode
 fn summary(report: &Report) -> String {
     let survived = report.faults.iter().filter(|it| it.whole_s.is_some()).count();
     let moved = report.faults.iter().filter(|it| it.outcome.contains("now on")).count();
-    let longest = |of: fn(&super::Survived) -> Option<f64>| report.faults.iter().filter_map(of).fold(0.0, f64::max);
+    let longest = |of: fn(&super::FaultOutcome) -> Option<f64>| report.faults.iter().filter_map(of).fold(0.0, f64::max);
     format!(
         "\nSeed {}: {survived} of {} faults survived in {:.0} s; the first guest changed its node {moved} \
          times.\nLongest recovery after a fault: {:.1} s until all guests were in service, {:.1} s until the cluster \
@@ -85,7 +85,7 @@ fn summary(report: &Report) -> String {
 }
 
 /// Prints and flushes, so that a partial line appears immediately.
-fn say(text: &str) {
+fn print_now(text: &str) {
     let mut out = std::io::stdout().lock();
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }

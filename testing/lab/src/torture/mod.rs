@@ -8,11 +8,11 @@
 //! ```
 
 mod command;
+mod health;
+mod inject;
+mod monitor;
 mod plan;
-mod strike;
 mod verdict;
-mod vigil;
-mod whole;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail, ensure};
-use model::Happening;
+use model::HistoryEvent;
 use protocol::wire::{Request, Why};
 use serde::Serialize;
 
@@ -28,21 +28,21 @@ pub use command::TortureArgs;
 pub(crate) use command::run as command;
 pub use plan::{STEPS, Side};
 
-use crate::demo::keep_logs;
+use crate::demo::save_logs;
 use crate::{Api, Config, Guests, Lab, Running};
-use plan::{Blow, Plan, Round, Scene, Strike};
-use strike::{Roles, carry_out, other};
-use vigil::Vigil;
+use inject::{Roles, other, run_schedule};
+use monitor::GuestMonitor;
+use plan::{FaultKind, Injection, Phase, Plan, Round};
 
 /// The timeout for each expected event.
-const PATIENCE: Duration = Duration::from_secs(180);
-const POLL: Duration = Duration::from_millis(50);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// If the wait for replicas or leases takes longer than this, the guests are checked again.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 /// The guest that faults target and that is migrated.
-const FIRST: &str = "vm1";
+const FIRST_GUEST: &str = "vm1";
 /// Longer than the default, so that load on a small host that runs all nodes is not mistaken for a node failure.
-const LEASE: Duration = Duration::from_secs(3);
+const LEASE_DURATION: Duration = Duration::from_secs(3);
 
 /// The configuration of a torture run.
 #[derive(Debug, Clone)]
@@ -63,7 +63,7 @@ pub struct Torture {
 
 /// The outcome of one fault.
 #[derive(Debug, Clone, Serialize)]
-pub struct Survived {
+pub struct FaultOutcome {
     /// The fault's position in the sequence, from 1.
     pub number: u32,
     /// The time of injection, in seconds since the guests first ran.
@@ -87,7 +87,7 @@ pub struct Report {
     /// The seed.
     pub seed: u64,
     /// All faults, in order.
-    pub faults: Vec<Survived>,
+    pub faults: Vec<FaultOutcome>,
     /// The number of writes that the guests acknowledged, all of which were verified.
     pub answers: usize,
     /// The duration of the run, in seconds.
@@ -99,18 +99,19 @@ pub struct Report {
 impl Torture {
     /// Starts the lab, injects the faults and tears the lab down. `print` receives progress text, including its
     /// newlines. An error means that the lab failed; a fault that was not survived is in the report.
-    pub fn run(&self, say: &mut dyn FnMut(&str)) -> anyhow::Result<Report> {
+    pub fn run(&self, print: &mut dyn FnMut(&str)) -> anyhow::Result<Report> {
         let guests = Guests::find().map_err(anyhow::Error::msg)?;
         let mut config = Config { nodes: 2, witness: true, faulty_disks: true, ..self.config.clone() };
         config.daemon.extend(guests.daemon_options());
         let lab = Lab::up(config.with_fault_points())?;
-        let begun = Instant::now();
+        let start = Instant::now();
         let mut report = Report { seed: self.seed, faults: vec![], answers: 0, lasted_s: 0.0, failure: None };
-        let outcome = self.on(&lab, &guests, &mut report, say);
-        report.lasted_s = begun.elapsed().as_secs_f64();
+        let outcome = self.run_rounds(&lab, &guests, &mut report, print);
+        report.lasted_s = start.elapsed().as_secs_f64();
         if let Err(error) = outcome {
             report.failure = Some(format!("{error:#}"));
-            keep_evidence(&lab, &self.logs).with_context(|| format!("can't save logs in {}", self.logs.display()))?;
+            save_diagnostics(&lab, &self.logs)
+                .with_context(|| format!("can't save logs in {}", self.logs.display()))?;
             if self.keep {
                 lab.keep()?;
                 return Ok(report);
@@ -120,79 +121,98 @@ impl Torture {
         Ok(report)
     }
 
-    fn on(&self, lab: &Lab, guests: &Guests, report: &mut Report, say: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
-        let lease = format!("--lease={}", LEASE.as_millis());
+    fn run_rounds(
+        &self,
+        lab: &Lab,
+        guests: &Guests,
+        report: &mut Report,
+        print: &mut dyn FnMut(&str),
+    ) -> anyhow::Result<()> {
+        let lease = format!("--lease={}", LEASE_DURATION.as_millis());
         lab.form(&["--enabled-hypervisors=kvm", "--master-netdev=br0", &lease, "-H", &guests.parameters()])?;
         // Commands run on the witness, since either server may be down.
-        typed(lab, "node01", "gnt-cluster modify --witness-commands=yes")?;
+        run_checked(lab, "node01", "gnt-cluster modify --witness-commands=yes")?;
         let has_fault_points = lab.has_fault_points("node01")?;
         if !has_fault_points {
-            say("This build has no fault points: faults during a migration or takeover are injected after a delay \
-                 instead of at a named step.\n");
+            print(
+                "This build has no fault points: faults during a migration or takeover are injected after a delay \
+                 instead of at a named step.\n",
+            );
         }
-        let mut vigil = Vigil::over_new_guests(lab)?;
-        whole::in_sync(lab, &mut vigil)?;
+        let mut monitor = GuestMonitor::create_guests(lab)?;
+        health::wait_until_in_sync(lab, &mut monitor)?;
         let mut plan = Plan::new(self.seed);
-        let begun = Instant::now();
+        let start = Instant::now();
         for number in 1..=self.faults {
-            let round = if has_fault_points { plan.round() } else { plan.round().timed(LEASE) };
+            let round = if has_fault_points { plan.round() } else { plan.round().timed(LEASE_DURATION) };
             if number <= self.skip {
                 continue;
             }
-            let roles = Roles { home: vigil.home(FIRST)?, master: master(lab)? };
+            let roles = Roles { primary: monitor.current_node(FIRST_GUEST)?, master: master(lab)? };
             let what = describe(&round, &roles);
-            say(&format!("{number:>3}/{} {:>6.1} s  {what}", self.faults, begun.elapsed().as_secs_f64()));
-            report.faults.push(Survived {
+            print(&format!("{number:>3}/{} {:>6.1} s  {what}", self.faults, start.elapsed().as_secs_f64()));
+            report.faults.push(FaultOutcome {
                 number,
-                at_s: begun.elapsed().as_secs_f64(),
+                at_s: start.elapsed().as_secs_f64(),
                 what,
                 outcome: "not survived".to_owned(),
                 in_service_s: None,
                 whole_s: None,
                 booted: Vec::new(),
             });
-            let outcome = report.faults.last_mut().map_or(Ok(()), |it| one(lab, &mut vigil, &round, &roles, it));
-            let said = report.faults.last().map_or("", |it| &it.outcome);
-            say(&format!(" -> {said}\n"));
-            report.answers = vigil.answers();
+            let outcome =
+                report.faults.last_mut().map_or(Ok(()), |it| run_round(lab, &mut monitor, &round, &roles, it));
+            let output = report.faults.last().map_or("", |it| &it.outcome);
+            print(&format!(" -> {output}\n"));
+            report.answers = monitor.answers();
             if outcome.is_err() {
-                for (guest, said) in vigil.testimony() {
+                for (guest, output) in monitor.diagnostics() {
                     fs::create_dir_all(&self.logs)?;
-                    fs::write(self.logs.join(format!("guest-{guest}.txt")), said)?;
+                    fs::write(self.logs.join(format!("guest-{guest}.txt")), output)?;
                 }
             }
             outcome?;
         }
-        report.answers = whole::close(lab, vigil).context("in the final check")?;
+        report.answers = health::final_check(lab, monitor).context("in the final check")?;
         Ok(())
     }
 }
 
 /// Runs one round, from a healthy cluster back to a healthy cluster.
-fn one(lab: &Lab, vigil: &mut Vigil<'_>, round: &Round, roles: &Roles, it: &mut Survived) -> anyhow::Result<()> {
-    let begun = SystemTime::now();
-    let homes = vigil.names().map(|guest| Ok((guest, vigil.home(guest)?))).collect::<anyhow::Result<Vec<_>>>()?;
-    let job = strike(lab, round, roles)?;
+fn run_round(
+    lab: &Lab,
+    monitor: &mut GuestMonitor<'_>,
+    round: &Round,
+    roles: &Roles,
+    it: &mut FaultOutcome,
+) -> anyhow::Result<()> {
+    let start = SystemTime::now();
+    let primaries =
+        monitor.names().map(|guest| Ok((guest, monitor.current_node(guest)?))).collect::<anyhow::Result<Vec<_>>>()?;
+    let job = inject_round(lab, round, roles)?;
     let ended = Instant::now();
     // The migration may fail, but it must finish.
-    let migrated = job.map(|job| job.finish(2 * PATIENCE)).transpose()?;
+    let migrated = job.map(|job| job.finish(2 * WAIT_TIMEOUT)).transpose()?;
     if migrated.is_some()
-        || round.strikes.iter().any(|strike| strike.blow.leaves_guests_alone() || strike.blow == Blow::Reboot)
+        || round
+            .injections
+            .iter()
+            .any(|injection| injection.fault.disables_lease_enforcement() || injection.fault == FaultKind::Reboot)
     {
-        vigil.allow_what_ran_twice();
+        monitor.excuse_double_runs();
     }
-    let mut by_hand = whole::in_service(lab, vigil, migrated.as_ref().map(|_| FIRST))?;
+    let mut manual_steps = health::wait_until_in_service(lab, monitor, migrated.as_ref().map(|_| FIRST_GUEST))?;
     it.in_service_s = Some(ended.elapsed().as_secs_f64());
     let checked = Instant::now();
-    let repairs = whole::in_sync(lab, vigil)?;
+    let repairs = health::wait_until_in_sync(lab, monitor)?;
     // Most faults leave nothing to wait for, and the guests have only just been checked.
     if !repairs.is_empty() || checked.elapsed() > RECHECK_DELAY {
-        vigil.check()?;
+        monitor.check()?;
     }
-    by_hand.extend(repairs);
-    let booted = vigil.take_booted();
-    for (guest, home) in homes.iter().filter(|(guest, _)| booted.contains(guest)) {
-        let Some(why) = verdict::reason_for_boot(guest, home, round, roles, &history(lab, guest, begun)?) else {
+    manual_steps.extend(repairs);
+    let booted = monitor.take_rebooted();
+    for (guest, primary) in primaries.iter().filter(|(guest, _)| booted.contains(guest)) {
+        let Some(why) = verdict::reason_for_reboot(guest, primary, round, roles, &history(lab, guest, start)?) else {
             bail!(
                 "{guest} rebooted, although it was not killed and its node neither failed nor was taken over after a \
                  partition"
@@ -202,8 +222,12 @@ fn one(lab: &Lab, vigil: &mut Vigil<'_>, round: &Round, roles: &Roles, it: &mut 
     }
     it.whole_s = Some(ended.elapsed().as_secs_f64());
 
-    let home = vigil.home(FIRST)?;
-    let place = if home == roles.home { format!("{FIRST} still on {home}") } else { format!("{FIRST} now on {home}") };
+    let primary = monitor.current_node(FIRST_GUEST)?;
+    let place = if primary == roles.primary {
+        format!("{FIRST_GUEST} still on {primary}")
+    } else {
+        format!("{FIRST_GUEST} now on {primary}")
+    };
     let seconds = |time: Option<f64>| time.unwrap_or_default();
     it.outcome = format!(
         "{place}, in service after {:.1} s, healthy after {:.1} s",
@@ -213,96 +237,96 @@ fn one(lab: &Lab, vigil: &mut Vigil<'_>, round: &Round, roles: &Roles, it: &mut 
     if !it.booted.is_empty() {
         it.outcome += &format!(" (booted {})", it.booted.join("; "));
     }
-    if !by_hand.is_empty() {
-        it.outcome += &format!(" (by hand: {})", by_hand.join("; "));
+    if !manual_steps.is_empty() {
+        it.outcome += &format!(" (by hand: {})", manual_steps.join("; "));
     }
     Ok(())
 }
 
 /// Returns the events that the cluster has recorded for a guest since the given time.
-fn history(lab: &Lab, guest: &str, since: SystemTime) -> anyhow::Result<Vec<Happening>> {
+fn history(lab: &Lab, guest: &str, since: SystemTime) -> anyhow::Result<Vec<HistoryEvent>> {
     let why: Why = Api::of(&lab.node("witness")?)?.call(&Request::Why { name: guest.to_owned() })?;
     let recent = why.events.into_iter().filter(|event| UNIX_EPOCH + Duration::from_micros(event.at.0) >= since);
     Ok(recent.map(|event| event.record.what).collect())
 }
 
 /// Injects and clears the faults of a round. Returns the migration command, if the round started one.
-fn strike(lab: &Lab, round: &Round, roles: &Roles) -> anyhow::Result<Option<Running>> {
-    let begin = |strikes: &[Strike]| {
-        strikes
+fn inject_round(lab: &Lab, round: &Round, roles: &Roles) -> anyhow::Result<Option<Running>> {
+    let begin = |injections: &[Injection]| {
+        injections
             .iter()
-            .try_for_each(|it| strike::begin(lab, roles.node(it.place), it.blow))
+            .try_for_each(|it| inject::inject_fault(lab, roles.node(it.role), it.fault))
             .context("can't inject a fault")
     };
-    let migrate = || lab.node("witness")?.command(["gnt-instance", "migrate", "-f", FIRST]).spawn();
+    let migrate = || lab.node("witness")?.command(["gnt-instance", "migrate", "-f", FIRST_GUEST]).spawn();
     let mut job = None;
-    match (round.scene, &round.strikes[..]) {
-        (Scene::Migration(point, side), strikes) => {
+    match (round.phase, &round.injections[..]) {
+        (Phase::Migration(point, side), injections) => {
             let holder = match side {
                 Side::Master => &roles.master,
-                Side::Source => &roles.home,
-                Side::Destination => other(&roles.home),
+                Side::Source => &roles.primary,
+                Side::Destination => other(&roles.primary),
             };
             let hold = lab.hold_at(holder, point)?;
             let mut migrating = migrate()?;
-            if !hold.reached(PATIENCE, Some(&mut migrating)) {
-                let ended = migrating.finish(PATIENCE)?;
+            if !hold.reached(WAIT_TIMEOUT, Some(&mut migrating)) {
+                let ended = migrating.finish(WAIT_TIMEOUT)?;
                 bail!("the migration did not reach {point}: {}{}", ended.stdout, ended.stderr);
             }
-            begin(strikes)?;
+            begin(injections)?;
             job = Some(migrating);
         }
-        (Scene::TimedMigration(delay), strikes) => {
+        (Phase::TimedMigration(delay), injections) => {
             job = Some(migrate()?);
             thread::sleep(delay);
-            begin(strikes)?;
+            begin(injections)?;
         }
-        (Scene::Takeover(point), [first, others @ ..]) => {
-            let hold = lab.hold_at(other(&roles.home), point)?;
+        (Phase::Takeover(point), [first, others @ ..]) => {
+            let hold = lab.hold_at(other(&roles.primary), point)?;
             begin(std::slice::from_ref(first))?;
-            ensure!(hold.reached(PATIENCE, None), "no node was declared dead");
+            ensure!(hold.reached(WAIT_TIMEOUT, None), "no node was declared dead");
             begin(others)?;
         }
-        (_, strikes) => {
-            carry_out(lab, roles, strikes)?;
+        (_, injections) => {
+            run_schedule(lab, roles, injections)?;
             return Ok(None);
         }
     }
     // The holds are released. This sleep is the fault's duration, not a wait for an event.
-    thread::sleep(round.strikes.iter().map(|it| it.lasts).max().unwrap_or_default());
-    for it in &round.strikes {
-        strike::end(lab, roles.node(it.place), it.blow)?;
+    thread::sleep(round.injections.iter().map(|it| it.duration).max().unwrap_or_default());
+    for it in &round.injections {
+        inject::clear_fault(lab, roles.node(it.role), it.fault)?;
     }
     Ok(job)
 }
 
 fn describe(round: &Round, roles: &Roles) -> String {
-    let strikes: Vec<String> = round.strikes.iter().map(|strike| roles.describe(strike)).collect();
-    match round.scene {
-        Scene::Work | Scene::TotalCut => strikes.join("; "),
-        Scene::Migration(point, _) => format!("{FIRST} migrates; at {point} {}", strikes.join("; ")),
-        Scene::TimedMigration(delay) => {
-            format!("{FIRST} migrates; after {} ms {}", delay.as_millis(), strikes.join("; "))
+    let injections: Vec<String> = round.injections.iter().map(|injection| roles.describe(injection)).collect();
+    match round.phase {
+        Phase::Work | Phase::TotalCut => injections.join("; "),
+        Phase::Migration(point, _) => format!("{FIRST_GUEST} migrates; at {point} {}", injections.join("; ")),
+        Phase::TimedMigration(delay) => {
+            format!("{FIRST_GUEST} migrates; after {} ms {}", delay.as_millis(), injections.join("; "))
         }
-        Scene::Takeover(point) => strikes.join(&format!("; at {point} ")),
+        Phase::Takeover(point) => injections.join(&format!("; at {point} ")),
     }
 }
 
 fn master(lab: &Lab) -> anyhow::Result<String> {
-    Ok(typed(lab, "witness", "gnt-cluster getmaster")?.trim().to_owned())
+    Ok(run_checked(lab, "witness", "gnt-cluster getmaster")?.trim().to_owned())
 }
 
 /// Runs a command that must succeed on a node and returns its output.
-fn typed(lab: &Lab, node: &str, line: &str) -> anyhow::Result<String> {
+fn run_checked(lab: &Lab, node: &str, line: &str) -> anyhow::Result<String> {
     let output = lab.node(node)?.exec(line.split(' '))?;
     ensure!(output.status.success(), "'{line}' on {node} failed: {}{}", output.stdout, output.stderr);
     Ok(output.stdout)
 }
 
 /// Saves the daemon logs and the cluster's status reports after a failure.
-fn keep_evidence(lab: &Lab, folder: &Path) -> anyhow::Result<()> {
-    fs::create_dir_all(folder)?;
-    keep_logs(lab, folder, "");
+fn save_diagnostics(lab: &Lab, dir: &Path) -> anyhow::Result<()> {
+    fs::create_dir_all(dir)?;
+    save_logs(lab, dir, "");
     for (name, line) in [
         ("why-vm1", "cardume why vm1"),
         ("why-vm2", "cardume why vm2"),
@@ -315,9 +339,9 @@ fn keep_evidence(lab: &Lab, folder: &Path) -> anyhow::Result<()> {
         ("verify", "gnt-cluster verify"),
     ] {
         // If the cluster can't respond, save the error instead.
-        let said = lab.node("witness")?.command(line.split(' ')).timeout(Duration::from_secs(30)).output();
-        let text = said.map_or_else(|error| error.to_string(), |said| said.stdout + &said.stderr);
-        fs::write(folder.join(format!("{name}.txt")), text)?;
+        let output = lab.node("witness")?.command(line.split(' ')).timeout(Duration::from_secs(30)).output();
+        let text = output.map_or_else(|error| error.to_string(), |output| output.stdout + &output.stderr);
+        fs::write(dir.join(format!("{name}.txt")), text)?;
     }
     Ok(())
 }

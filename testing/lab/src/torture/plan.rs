@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use seeded::Rng;
 
-use crate::{Cable, Cut, DiskFault, DiskFaults};
+use crate::{DiskFault, DiskFaults, Link, LinkFault};
 
 /// The range of a fault's duration: from too short to notice to well beyond a takeover.
-const LASTS: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
+const FAULT_DURATION: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
 /// The maximum delay between two faults of a round.
-const APART: Duration = Duration::from_secs(4);
+const MAX_SECOND_FAULT_DELAY: Duration = Duration::from_secs(4);
 /// The duration ranges of a total partition. The first such round, and every fourth after it, lasts more than a minute.
-const TOTAL_CUT: [(Duration, Duration); 2] =
+const TOTAL_CUT_DURATION: [(Duration, Duration); 2] =
     [(Duration::from_secs(65), Duration::from_secs(75)), (Duration::from_secs(8), Duration::from_secs(12))];
 /// The delay of the second of two consecutive losses. It falls after the exemption, which follows a voter's absence of
 /// 10 s.
@@ -20,9 +20,9 @@ const SECOND_LOSS_DELAY: Duration = Duration::from_secs(16);
 
 /// A node, by its role at the time of the fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub enum NodeRole {
     /// The node that runs the first guest.
-    Home,
+    Primary,
     /// The other node that can run guests.
     Peer,
     /// The master.
@@ -46,13 +46,13 @@ pub enum Target {
 
 /// A fault on a node.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Blow {
+pub enum FaultKind {
     /// A power failure, which loses unsynced writes. With a seed, a random subset of them survives.
     Power(Option<u64>),
     /// A clean shutdown and restart.
     Reboot,
     /// A link fault.
-    Cable(Cable, Cut),
+    Link(Link, LinkFault),
     /// Processes are paused (SIGSTOP).
     Hang(Target),
     /// Processes are killed.
@@ -64,11 +64,11 @@ pub enum Blow {
 /// A scheduled fault: its node, its delay from the start of the round, and its duration. During a migration or takeover
 /// it is injected at the fault point, and its duration counts from there.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Strike {
-    pub place: Place,
-    pub blow: Blow,
+pub struct Injection {
+    pub role: NodeRole,
+    pub fault: FaultKind,
     pub after: Duration,
-    pub lasts: Duration,
+    pub duration: Duration,
 }
 
 /// The node that executes a step of a migration.
@@ -97,11 +97,11 @@ pub const STEPS: [(&str, Side); 9] = [
 ];
 
 /// The fault points of a takeover, all on the master.
-const TAKEOVER: [&str; 2] = ["master.takeover.before", "master.takeover.after"];
+const TAKEOVER_POINTS: [&str; 2] = ["master.takeover.before", "master.takeover.after"];
 
 /// What the cluster is doing when the faults are injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Scene {
+pub enum Phase {
     /// The guests are writing.
     Work,
     /// The guests are writing, and all nodes are partitioned from each other.
@@ -117,8 +117,8 @@ pub enum Scene {
 /// The faults that are injected between two healthy states.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Round {
-    pub scene: Scene,
-    pub strikes: Vec<Strike>,
+    pub phase: Phase,
+    pub injections: Vec<Injection>,
 }
 
 /// The approximate duration of a migration step.
@@ -130,22 +130,22 @@ impl Round {
     /// Converts the round for daemons without fault points: each fault is injected at about the time its point would be
     /// reached.
     pub fn timed(mut self, lease: Duration) -> Round {
-        match self.scene {
-            Scene::Migration(point, _) => {
+        match self.phase {
+            Phase::Migration(point, _) => {
                 let step = STEPS.iter().take_while(|(step, _)| *step != point).count() as u32;
-                self.scene = Scene::TimedMigration(STEP_DELAY * (step + 1));
+                self.phase = Phase::TimedMigration(STEP_DELAY * (step + 1));
             }
-            Scene::Takeover(point) => {
-                let step = TAKEOVER.iter().take_while(|step| **step != point).count() as u32;
+            Phase::Takeover(point) => {
+                let step = TAKEOVER_POINTS.iter().take_while(|step| **step != point).count() as u32;
                 let delay = lease + TAKEOVER_DELAY + STEP_DELAY * step;
-                let lasts = self.strikes.iter().map(|strike| strike.lasts).max().unwrap_or_default();
-                for (index, strike) in self.strikes.iter_mut().enumerate() {
-                    strike.after = if index == 0 { Duration::ZERO } else { delay };
-                    strike.lasts = delay + lasts - strike.after;
+                let duration = self.injections.iter().map(|injection| injection.duration).max().unwrap_or_default();
+                for (index, injection) in self.injections.iter_mut().enumerate() {
+                    injection.after = if index == 0 { Duration::ZERO } else { delay };
+                    injection.duration = delay + duration - injection.after;
                 }
-                self.scene = Scene::Work;
+                self.phase = Phase::Work;
             }
-            Scene::Work | Scene::TotalCut | Scene::TimedMigration(_) => {}
+            Phase::Work | Phase::TotalCut | Phase::TimedMigration(_) => {}
         }
         self
     }
@@ -153,10 +153,10 @@ impl Round {
 
 /// The kinds of rounds. Each occurs once before any is repeated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum RoundKind {
     Power,
     Unplugged,
-    OneCable,
+    OneLink,
     OneWay,
     Loss,
     Narrow,
@@ -182,143 +182,168 @@ enum Kind {
 }
 
 /// The kinds with a single fault.
-const SINGLE: [Kind; 18] = [
-    Kind::Power,
-    Kind::Unplugged,
-    Kind::OneCable,
-    Kind::OneWay,
-    Kind::Loss,
-    Kind::Narrow,
-    Kind::Delay,
-    Kind::HangDaemon,
-    Kind::HangGuard,
-    Kind::HangBoth,
-    Kind::HangGuest,
-    Kind::CrashDaemon,
-    Kind::CrashGuard,
-    Kind::CrashBoth,
-    Kind::CrashGuest,
-    Kind::SlowDisk,
-    Kind::FailingDisk,
-    Kind::FullDisk,
+const SINGLE: [RoundKind; 18] = [
+    RoundKind::Power,
+    RoundKind::Unplugged,
+    RoundKind::OneLink,
+    RoundKind::OneWay,
+    RoundKind::Loss,
+    RoundKind::Narrow,
+    RoundKind::Delay,
+    RoundKind::HangDaemon,
+    RoundKind::HangGuard,
+    RoundKind::HangBoth,
+    RoundKind::HangGuest,
+    RoundKind::CrashDaemon,
+    RoundKind::CrashGuard,
+    RoundKind::CrashBoth,
+    RoundKind::CrashGuest,
+    RoundKind::SlowDisk,
+    RoundKind::FailingDisk,
+    RoundKind::FullDisk,
 ];
 
 /// The remaining kinds.
-const COMPOSED: [Kind; 7] =
-    [Kind::InMigration, Kind::InTakeover, Kind::Two, Kind::TotalCut, Kind::SlowWitness, Kind::Reboot, Kind::TwoLosses];
+const COMPOSED: [RoundKind; 7] = [
+    RoundKind::InMigration,
+    RoundKind::InTakeover,
+    RoundKind::Two,
+    RoundKind::TotalCut,
+    RoundKind::SlowWitness,
+    RoundKind::Reboot,
+    RoundKind::TwoLosses,
+];
 
 /// An endless sequence of rounds, determined by the seed.
 #[derive(Debug)]
 pub struct Plan {
-    dice: Rng,
-    left: Vec<Kind>,
+    rng: Rng,
+    remaining: Vec<RoundKind>,
     /// The number of started cycles through all kinds.
     cycles: u32,
 }
 
 impl Plan {
     pub fn new(seed: u64) -> Plan {
-        Plan { dice: Rng::new(seed), left: Vec::new(), cycles: 0 }
+        Plan { rng: Rng::new(seed), remaining: Vec::new(), cycles: 0 }
     }
 
     /// Returns the next round.
     pub fn round(&mut self) -> Round {
-        if self.left.is_empty() {
-            self.left = SINGLE.to_vec();
-            self.left.extend(COMPOSED);
+        if self.remaining.is_empty() {
+            self.remaining = SINGLE.to_vec();
+            self.remaining.extend(COMPOSED);
             self.cycles += 1;
         }
-        let kind = self.left.remove(self.dice.below(self.left.len()));
-        let dice = &mut self.dice;
+        let kind = self.remaining.remove(self.rng.below(self.remaining.len()));
+        let rng = &mut self.rng;
         match kind {
-            Kind::InMigration => {
-                let (point, side) = dice.one_of(STEPS);
-                let place = dice.one_of([Place::Master, Place::Master, Place::Home, Place::Peer]);
-                let blow = death(dice);
-                Round { scene: Scene::Migration(point, side), strikes: vec![strike(dice, place, blow)] }
+            RoundKind::InMigration => {
+                let (point, side) = rng.one_of(STEPS);
+                let role = rng.one_of([NodeRole::Master, NodeRole::Master, NodeRole::Primary, NodeRole::Peer]);
+                let fault = fatal_fault(rng);
+                Round { phase: Phase::Migration(point, side), injections: vec![random_injection(rng, role, fault)] }
             }
-            Kind::InTakeover => {
-                let point = dice.one_of(TAKEOVER);
-                let power = Blow::Power(torn(dice));
-                let first = strike(dice, Place::Home, power);
-                let blow = death(dice);
-                Round { scene: Scene::Takeover(point), strikes: vec![first, strike(dice, Place::Peer, blow)] }
+            RoundKind::InTakeover => {
+                let point = rng.one_of(TAKEOVER_POINTS);
+                let power = FaultKind::Power(torn(rng));
+                let first = random_injection(rng, NodeRole::Primary, power);
+                let fault = fatal_fault(rng);
+                Round {
+                    phase: Phase::Takeover(point),
+                    injections: vec![first, random_injection(rng, NodeRole::Peer, fault)],
+                }
             }
-            Kind::Two => Round { scene: Scene::Work, strikes: two(dice) },
-            Kind::TotalCut => Round { scene: Scene::TotalCut, strikes: total_cut(dice, self.cycles % 4 == 1) },
-            Kind::SlowWitness => Round { scene: Scene::Work, strikes: slow_witness(dice) },
-            Kind::Reboot => {
-                let place = dice.one_of([Place::Home, Place::Peer, Place::Master]);
-                Round { scene: Scene::Work, strikes: vec![strike(dice, place, Blow::Reboot)] }
+            RoundKind::Two => Round { phase: Phase::Work, injections: two_faults(rng) },
+            RoundKind::TotalCut => Round { phase: Phase::TotalCut, injections: total_cut(rng, self.cycles % 4 == 1) },
+            RoundKind::SlowWitness => Round { phase: Phase::Work, injections: slow_witness(rng) },
+            RoundKind::Reboot => {
+                let role = rng.one_of([NodeRole::Primary, NodeRole::Peer, NodeRole::Master]);
+                Round { phase: Phase::Work, injections: vec![random_injection(rng, role, FaultKind::Reboot)] }
             }
-            Kind::TwoLosses => Round { scene: Scene::Work, strikes: two_losses(dice, self.cycles % 2 == 1) },
+            RoundKind::TwoLosses => Round { phase: Phase::Work, injections: two_losses(rng, self.cycles % 2 == 1) },
             single => {
-                let place = dice.one_of([Place::Home, Place::Home, Place::Peer, Place::Master, Place::Witness]);
-                Round { scene: Scene::Work, strikes: vec![of_kind(dice, single, place)] }
+                let role = rng.one_of([
+                    NodeRole::Primary,
+                    NodeRole::Primary,
+                    NodeRole::Peer,
+                    NodeRole::Master,
+                    NodeRole::Witness,
+                ]);
+                Round { phase: Phase::Work, injections: vec![single_fault(rng, single, role)] }
             }
         }
     }
 }
 
 /// Picks a fault that kills a node or its daemon.
-fn death(dice: &mut Rng) -> Blow {
-    let power = Blow::Power(torn(dice));
-    dice.one_of([power, power, Blow::Crash(Target::Daemon), Blow::Crash(Target::Both)])
+fn fatal_fault(rng: &mut Rng) -> FaultKind {
+    let power = FaultKind::Power(torn(rng));
+    rng.one_of([power, power, FaultKind::Crash(Target::Daemon), FaultKind::Crash(Target::Both)])
 }
 
-fn torn(dice: &mut Rng) -> Option<u64> {
-    let seed = dice.below(1 << 30) as u64;
-    dice.one_of([Some(seed), Some(seed), None])
+fn torn(rng: &mut Rng) -> Option<u64> {
+    let seed = rng.below(1 << 30) as u64;
+    rng.one_of([Some(seed), Some(seed), None])
 }
 
-fn strike(dice: &mut Rng, place: Place, blow: Blow) -> Strike {
+fn random_injection(rng: &mut Rng, role: NodeRole, fault: FaultKind) -> Injection {
     // Half of them are short.
-    let most = dice.one_of([LASTS.1 / 5, LASTS.1]);
-    let lasts = dice.between(LASTS.0, most);
+    let max = rng.one_of([FAULT_DURATION.1 / 5, FAULT_DURATION.1]);
+    let duration = rng.between(FAULT_DURATION.0, max);
     // A killed process is restarted automatically, so the fault has no duration.
-    let lasts = if matches!(blow, Blow::Crash(_)) { Duration::ZERO } else { lasts };
+    let duration = if matches!(fault, FaultKind::Crash(_)) { Duration::ZERO } else { duration };
     // After 10 s without an uplink, guests migrate automatically, which the monitor would mistake for a double run.
-    let lasts = if matches!(blow, Blow::Cable(Cable::Public, _)) { lasts.min(LASTS.1 * 3 / 4) } else { lasts };
-    Strike { place, blow, after: Duration::ZERO, lasts }
+    let duration = if matches!(fault, FaultKind::Link(Link::Public, _)) {
+        duration.min(FAULT_DURATION.1 * 3 / 4)
+    } else {
+        duration
+    };
+    Injection { role, fault, after: Duration::ZERO, duration }
 }
 
-fn of_kind(dice: &mut Rng, kind: Kind, place: Place) -> Strike {
-    let one = dice.one_of([Cable::Public, Cable::Replication]);
-    let any = dice.one_of([Cable::Public, Cable::Replication, Cable::Both]);
-    let replicas = dice.one_of([true, false]);
-    let blow = match kind {
-        Kind::Unplugged => Blow::Cable(Cable::Both, Cut::Both),
-        Kind::OneCable => Blow::Cable(one, Cut::Both),
-        Kind::OneWay => Blow::Cable(any, dice.one_of([Cut::Out, Cut::In])),
-        Kind::Loss => Blow::Cable(any, Cut::Loses(dice.one_of([5, 20, 50, 80]))),
-        Kind::Narrow => Blow::Cable(any, Cut::Narrow),
-        Kind::Delay => Blow::Cable(any, Cut::Long(dice.one_of([10, 50, 200, 1000]))),
-        Kind::HangDaemon => Blow::Hang(Target::Daemon),
-        Kind::HangGuard => Blow::Hang(Target::Guard),
-        Kind::HangBoth => Blow::Hang(Target::Both),
-        Kind::HangGuest => Blow::Hang(Target::Guest),
-        Kind::CrashDaemon => Blow::Crash(Target::Daemon),
-        Kind::CrashGuard => Blow::Crash(Target::Guard),
-        Kind::CrashBoth => Blow::Crash(Target::Both),
-        Kind::CrashGuest => Blow::Crash(Target::Guest),
-        Kind::SlowDisk => {
-            let slow = Some(DiskFault::Slow(Duration::from_millis(20 + dice.below(380) as u64)));
-            Blow::Disk(operations(dice, slow, replicas))
+fn single_fault(rng: &mut Rng, kind: RoundKind, role: NodeRole) -> Injection {
+    let one = rng.one_of([Link::Public, Link::Replication]);
+    let any = rng.one_of([Link::Public, Link::Replication, Link::Both]);
+    let replicas = rng.one_of([true, false]);
+    let fault = match kind {
+        RoundKind::Unplugged => FaultKind::Link(Link::Both, LinkFault::Both),
+        RoundKind::OneLink => FaultKind::Link(one, LinkFault::Both),
+        RoundKind::OneWay => FaultKind::Link(any, rng.one_of([LinkFault::Out, LinkFault::In])),
+        RoundKind::Loss => FaultKind::Link(any, LinkFault::Loses(rng.one_of([5, 20, 50, 80]))),
+        RoundKind::Narrow => FaultKind::Link(any, LinkFault::Narrow),
+        RoundKind::Delay => FaultKind::Link(any, LinkFault::Long(rng.one_of([10, 50, 200, 1000]))),
+        RoundKind::HangDaemon => FaultKind::Hang(Target::Daemon),
+        RoundKind::HangGuard => FaultKind::Hang(Target::Guard),
+        RoundKind::HangBoth => FaultKind::Hang(Target::Both),
+        RoundKind::HangGuest => FaultKind::Hang(Target::Guest),
+        RoundKind::CrashDaemon => FaultKind::Crash(Target::Daemon),
+        RoundKind::CrashGuard => FaultKind::Crash(Target::Guard),
+        RoundKind::CrashBoth => FaultKind::Crash(Target::Both),
+        RoundKind::CrashGuest => FaultKind::Crash(Target::Guest),
+        RoundKind::SlowDisk => {
+            let slow = Some(DiskFault::Slow(Duration::from_millis(20 + rng.below(380) as u64)));
+            FaultKind::Disk(operations(rng, slow, replicas))
         }
-        Kind::FailingDisk => Blow::Disk(operations(dice, Some(DiskFault::Fails), replicas)),
-        Kind::FullDisk => Blow::Disk(DiskFaults { full: true, only_replicas: replicas, ..DiskFaults::default() }),
-        _ => Blow::Power(torn(dice)),
+        RoundKind::FailingDisk => FaultKind::Disk(operations(rng, Some(DiskFault::Fails), replicas)),
+        RoundKind::FullDisk => {
+            FaultKind::Disk(DiskFaults { full: true, only_replicas: replicas, ..DiskFaults::default() })
+        }
+        _ => FaultKind::Power(torn(rng)),
     };
     // A fault of the guest can only target the guest's node.
-    let place =
-        if matches!(blow, Blow::Hang(Target::Guest) | Blow::Crash(Target::Guest)) { Place::Home } else { place };
-    strike(dice, place, blow)
+    let role = if matches!(fault, FaultKind::Hang(Target::Guest) | FaultKind::Crash(Target::Guest)) {
+        NodeRole::Primary
+    } else {
+        role
+    };
+    random_injection(rng, role, fault)
 }
 
 /// Applies a fault to reads, writes, syncs, or all three.
-fn operations(dice: &mut Rng, fault: Option<DiskFault>, only_replicas: bool) -> DiskFaults {
+fn operations(rng: &mut Rng, fault: Option<DiskFault>, only_replicas: bool) -> DiskFaults {
     let good = DiskFaults { only_replicas, ..DiskFaults::default() };
-    dice.one_of([
+    rng.one_of([
         DiskFaults { read: fault, ..good },
         DiskFaults { write: fault, ..good },
         DiskFaults { sync: fault, ..good },
@@ -327,85 +352,91 @@ fn operations(dice: &mut Rng, fault: Option<DiskFault>, only_replicas: bool) -> 
 }
 
 /// Returns two faults on two nodes that overlap or follow each other closely.
-fn two(dice: &mut Rng) -> Vec<Strike> {
-    let kinds = [dice.one_of(SINGLE), dice.one_of(SINGLE)];
-    let places = dice.one_of([
-        [Place::Home, Place::Peer],
-        [Place::Peer, Place::Home],
-        [Place::Home, Place::Witness],
-        [Place::Witness, Place::Home],
-        [Place::Peer, Place::Witness],
+fn two_faults(rng: &mut Rng) -> Vec<Injection> {
+    let kinds = [rng.one_of(SINGLE), rng.one_of(SINGLE)];
+    let roles = rng.one_of([
+        [NodeRole::Primary, NodeRole::Peer],
+        [NodeRole::Peer, NodeRole::Primary],
+        [NodeRole::Primary, NodeRole::Witness],
+        [NodeRole::Witness, NodeRole::Primary],
+        [NodeRole::Peer, NodeRole::Witness],
     ]);
-    let mut strikes: Vec<Strike> =
-        kinds.into_iter().zip(places).map(|(kind, place)| of_kind(dice, kind, place)).collect();
-    if strikes.iter().any(|it| it.blow.may_cost_a_medium()) || strikes[0].place == strikes[1].place {
+    let mut injections: Vec<Injection> =
+        kinds.into_iter().zip(roles).map(|(kind, role)| single_fault(rng, kind, role)).collect();
+    if injections.iter().any(|it| it.fault.may_fail_a_device()) || injections[0].role == injections[1].role {
         // When one replica's device fails, the other must stay in sync, or the last complete replica would be lost
         // (protocol, G1). Nor can a fault be injected into a node that is off.
-        let keep = usize::from(strikes[1].blow.may_cost_a_medium());
-        strikes[1 - keep].place = Place::Witness;
-        if strikes[keep].place == Place::Witness {
-            strikes[keep].place = Place::Home;
+        let keep = usize::from(injections[1].fault.may_fail_a_device());
+        injections[1 - keep].role = NodeRole::Witness;
+        if injections[keep].role == NodeRole::Witness {
+            injections[keep].role = NodeRole::Primary;
         }
-        if strikes[1 - keep].blow.is_of_guest() {
-            strikes[1 - keep].blow = Blow::Power(None);
+        if injections[1 - keep].fault.targets_guest() {
+            injections[1 - keep].fault = FaultKind::Power(None);
         }
     }
-    strikes[1].after = dice.between(Duration::ZERO, APART);
-    strikes
+    injections[1].after = rng.between(Duration::ZERO, MAX_SECOND_FAULT_DELAY);
+    injections
 }
 
 /// Simulates the loss of the switches. After a long outage, the ports return within two seconds of each other.
-fn total_cut(dice: &mut Rng, long: bool) -> Vec<Strike> {
-    let (least, most) = TOTAL_CUT[usize::from(!long)];
-    let (lasts, spread) = (dice.between(least, most), Duration::from_secs(if long { 2 } else { 0 }));
-    let cut = |place| Strike {
-        place,
-        blow: Blow::Cable(Cable::Both, Cut::Both),
+fn total_cut(rng: &mut Rng, long: bool) -> Vec<Injection> {
+    let (min, max) = TOTAL_CUT_DURATION[usize::from(!long)];
+    let (duration, spread) = (rng.between(min, max), Duration::from_secs(if long { 2 } else { 0 }));
+    let cut = |role| Injection {
+        role,
+        fault: FaultKind::Link(Link::Both, LinkFault::Both),
         after: Duration::ZERO,
-        lasts: lasts + spread.mul_f64(dice.fraction()),
+        duration: duration + spread.mul_f64(rng.fraction()),
     };
-    [Place::Home, Place::Peer, Place::Witness].map(cut).into()
+    [NodeRole::Primary, NodeRole::Peer, NodeRole::Witness].map(cut).into()
 }
 
 /// Slows the witness' fsync by up to a second and kills the master, so that the election needs the slow vote.
-fn slow_witness(dice: &mut Rng) -> Vec<Strike> {
-    let delay = dice.between(Duration::from_millis(200), Duration::from_secs(1));
+fn slow_witness(rng: &mut Rng) -> Vec<Injection> {
+    let delay = rng.between(Duration::from_millis(200), Duration::from_secs(1));
     let sync = Some(DiskFault::Slow(Duration::from_millis(delay.as_millis() as u64)));
-    let (blow, second) = (Blow::Disk(DiskFaults { sync, ..DiskFaults::default() }), Duration::from_secs(1));
+    let (fault, second) = (FaultKind::Disk(DiskFaults { sync, ..DiskFaults::default() }), Duration::from_secs(1));
     vec![
-        Strike { place: Place::Witness, blow, after: Duration::ZERO, lasts: LASTS.1 },
-        Strike { place: Place::Master, blow: Blow::Power(torn(dice)), after: second, lasts: LASTS.1 - second },
+        Injection { role: NodeRole::Witness, fault, after: Duration::ZERO, duration: FAULT_DURATION.1 },
+        Injection {
+            role: NodeRole::Master,
+            fault: FaultKind::Power(torn(rng)),
+            after: second,
+            duration: FAULT_DURATION.1 - second,
+        },
     ]
 }
 
 /// Loses the witness and a server, one well after the other. The remaining server has no quorum for a while.
-fn two_losses(dice: &mut Rng, witness_first: bool) -> Vec<Strike> {
-    let power = Blow::Power(torn(dice));
-    let server = (dice.one_of([Place::Home, Place::Peer]), dice.one_of([power, Blow::Reboot]));
-    let witness = (Place::Witness, dice.one_of([Blow::Power(None), Blow::Cable(Cable::Both, Cut::Both)]));
+fn two_losses(rng: &mut Rng, witness_first: bool) -> Vec<Injection> {
+    let power = FaultKind::Power(torn(rng));
+    let server = (rng.one_of([NodeRole::Primary, NodeRole::Peer]), rng.one_of([power, FaultKind::Reboot]));
+    let witness =
+        (NodeRole::Witness, rng.one_of([FaultKind::Power(None), FaultKind::Link(Link::Both, LinkFault::Both)]));
     let (first, second) = if witness_first { (witness, server) } else { (server, witness) };
     // Longer than a lease.
-    let lasts = dice.between(LASTS.1 / 2, LASTS.1 * 3 / 4);
+    let duration = rng.between(FAULT_DURATION.1 / 2, FAULT_DURATION.1 * 3 / 4);
     vec![
-        Strike { place: first.0, blow: first.1, after: Duration::ZERO, lasts: SECOND_LOSS_DELAY + lasts },
-        Strike { place: second.0, blow: second.1, after: SECOND_LOSS_DELAY, lasts },
+        Injection { role: first.0, fault: first.1, after: Duration::ZERO, duration: SECOND_LOSS_DELAY + duration },
+        Injection { role: second.0, fault: second.1, after: SECOND_LOSS_DELAY, duration },
     ]
 }
 
-impl Blow {
+impl FaultKind {
     /// Returns whether the fault may cause a replica to be detached.
-    pub fn may_cost_a_medium(self) -> bool {
-        let Blow::Disk(faults) = self else { return false };
+    pub fn may_fail_a_device(self) -> bool {
+        let FaultKind::Disk(faults) = self else { return false };
         faults.full || [faults.read, faults.write, faults.sync].contains(&Some(DiskFault::Fails))
     }
 
     /// Returns whether the fault leaves no process to pause the guests when the node's lease expires.
-    pub fn leaves_guests_alone(self) -> bool {
-        matches!(self, Blow::Hang(Target::Both))
+    pub fn disables_lease_enforcement(self) -> bool {
+        matches!(self, FaultKind::Hang(Target::Both))
     }
 
-    fn is_of_guest(self) -> bool {
-        matches!(self, Blow::Hang(Target::Guest) | Blow::Crash(Target::Guest))
+    fn targets_guest(self) -> bool {
+        matches!(self, FaultKind::Hang(Target::Guest) | FaultKind::Crash(Target::Guest))
     }
 }
 
@@ -420,23 +451,23 @@ impl fmt::Display for Target {
     }
 }
 
-impl fmt::Display for Blow {
+impl fmt::Display for FaultKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Blow::Power(None) => f.write_str("power failure"),
-            Blow::Power(Some(_)) => f.write_str("power failure with torn writes"),
-            Blow::Reboot => f.write_str("clean shutdown"),
-            Blow::Cable(cable, cut) => {
-                let cable = match cable {
-                    Cable::Public => "public link",
-                    Cable::Replication => "replication link",
-                    Cable::Both => "both links",
+            FaultKind::Power(None) => f.write_str("power failure"),
+            FaultKind::Power(Some(_)) => f.write_str("power failure with torn writes"),
+            FaultKind::Reboot => f.write_str("clean shutdown"),
+            FaultKind::Link(link, cut) => {
+                let link = match link {
+                    Link::Public => "public link",
+                    Link::Replication => "replication link",
+                    Link::Both => "both links",
                 };
-                write!(f, "{cable}: {cut}")
+                write!(f, "{link}: {cut}")
             }
-            Blow::Hang(target) => write!(f, "{target} paused"),
-            Blow::Crash(target) => write!(f, "{target} killed"),
-            Blow::Disk(faults) => write!(f, "disk: {faults}"),
+            FaultKind::Hang(target) => write!(f, "{target} paused"),
+            FaultKind::Crash(target) => write!(f, "{target} killed"),
+            FaultKind::Disk(faults) => write!(f, "disk: {faults}"),
         }
     }
 }
@@ -451,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_is_one_order_of_faults() {
+    fn a_seed_determines_the_faults() {
         assert_eq!(rounds(7, 100), rounds(7, 100));
         assert_ne!(rounds(7, 20), rounds(8, 20));
         // A shorter run is a prefix of a longer one.
@@ -459,16 +490,16 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_comes_before_any_comes_again() {
+    fn every_kind_occurs_before_any_repeats() {
         for seed in 0..50 {
             let all = rounds(seed, SINGLE.len() + COMPOSED.len());
             let count = |wanted: &dyn Fn(&Round) -> bool| all.iter().filter(|round| wanted(round)).count();
-            assert_eq!(count(&|round| matches!(round.scene, Scene::Migration(..))), 1);
-            assert_eq!(count(&|round| matches!(round.scene, Scene::Takeover(_))), 1);
-            assert_eq!(count(&|round| round.strikes.len() == 2), 4);
-            assert_eq!(count(&|round| round.scene == Scene::TotalCut), 1);
-            assert_eq!(count(&|round| matches!(round.strikes[..], [Strike { blow: Blow::Reboot, .. }])), 1);
-            let is_disk = |round: &Round| matches!(round.strikes[..], [Strike { blow: Blow::Disk(_), .. }]);
+            assert_eq!(count(&|round| matches!(round.phase, Phase::Migration(..))), 1);
+            assert_eq!(count(&|round| matches!(round.phase, Phase::Takeover(_))), 1);
+            assert_eq!(count(&|round| round.injections.len() == 2), 4);
+            assert_eq!(count(&|round| round.phase == Phase::TotalCut), 1);
+            assert_eq!(count(&|round| matches!(round.injections[..], [Injection { fault: FaultKind::Reboot, .. }])), 1);
+            let is_disk = |round: &Round| matches!(round.injections[..], [Injection { fault: FaultKind::Disk(_), .. }]);
             assert_eq!(count(&is_disk), 3);
         }
     }
@@ -477,19 +508,22 @@ mod tests {
     fn a_hundred_faults_have_a_long_total_cut_and_both_orders_of_two_losses() {
         for seed in 0..50 {
             let all = rounds(seed, 100);
-            let is_long = |round: &&Round| round.strikes.iter().all(|it| it.lasts > Duration::from_secs(60));
+            let is_long = |round: &&Round| round.injections.iter().all(|it| it.duration > Duration::from_secs(60));
             let long: Vec<_> = all.iter().filter(is_long).collect();
-            assert!(matches!(long[..], [Round { scene: Scene::TotalCut, strikes }] if strikes.len() == 3), "{long:?}");
-            let witness_first = all.iter().filter_map(|round| match round.strikes[..] {
+            assert!(
+                matches!(long[..], [Round { phase: Phase::TotalCut, injections }] if injections.len() == 3),
+                "{long:?}"
+            );
+            let witness_first = all.iter().filter_map(|round| match round.injections[..] {
                 [first, second] if second.after == SECOND_LOSS_DELAY => {
-                    assert_eq!(first.lasts, second.after + second.lasts, "both are away at the same time");
-                    assert_ne!(first.place == Place::Witness, second.place == Place::Witness);
-                    Some(first.place == Place::Witness)
+                    assert_eq!(first.duration, second.after + second.duration, "both are away at the same time");
+                    assert_ne!(first.role == NodeRole::Witness, second.role == NodeRole::Witness);
+                    Some(first.role == NodeRole::Witness)
                 }
                 _ => None,
             });
             assert_eq!(witness_first.collect::<Vec<_>>(), [true, false, true, false]);
-            let end = |round: &Round| round.strikes.iter().map(|it| it.after + it.lasts).max().unwrap();
+            let end = |round: &Round| round.injections.iter().map(|it| it.after + it.duration).max().unwrap();
             let faulty: Duration = all.iter().map(end).sum();
             assert!(faulty < Duration::from_secs(10 * 60), "{faulty:?}");
         }
@@ -498,20 +532,23 @@ mod tests {
     #[test]
     fn no_round_may_cost_data() {
         for round in (0..200).flat_map(|seed| rounds(seed, 60)) {
-            let [one, other] = &round.strikes[..] else { continue };
-            assert_ne!(one.place, other.place, "{round:?}");
-            for (medium, other) in [(one, other), (other, one)] {
-                if medium.blow.may_cost_a_medium() && medium.place != Place::Witness {
-                    assert_eq!(other.place, Place::Witness, "{round:?}");
+            let [one, other] = &round.injections[..] else { continue };
+            assert_ne!(one.role, other.role, "{round:?}");
+            for (failing, other) in [(one, other), (other, one)] {
+                if failing.fault.may_fail_a_device() && failing.role != NodeRole::Witness {
+                    assert_eq!(other.role, NodeRole::Witness, "{round:?}");
                 }
             }
         }
     }
 
     #[test]
-    fn a_guest_is_struck_where_it_is() {
+    fn guest_faults_target_its_primary_node() {
         for round in (0..200).flat_map(|seed| rounds(seed, 60)) {
-            assert!(round.strikes.iter().all(|it| !it.blow.is_of_guest() || it.place == Place::Home), "{round:?}");
+            assert!(
+                round.injections.iter().all(|it| !it.fault.targets_guest() || it.role == NodeRole::Primary),
+                "{round:?}"
+            );
         }
     }
 
@@ -520,15 +557,15 @@ mod tests {
         let (mut plan, lease) = (Plan::new(7), Duration::from_secs(3));
         for round in (0..200).map(|_| plan.round()) {
             let timed = round.clone().timed(lease);
-            let faults = |round: &Round| round.strikes.iter().map(|it| (it.place, it.blow)).collect::<Vec<_>>();
+            let faults = |round: &Round| round.injections.iter().map(|it| (it.role, it.fault)).collect::<Vec<_>>();
             assert_eq!(faults(&timed), faults(&round));
-            match (round.scene, timed.scene, &timed.strikes[..]) {
-                (Scene::Migration(..), Scene::TimedMigration(_), _) => {}
-                (Scene::Takeover(_), Scene::Work, [first, second]) => {
+            match (round.phase, timed.phase, &timed.injections[..]) {
+                (Phase::Migration(..), Phase::TimedMigration(_), _) => {}
+                (Phase::Takeover(_), Phase::Work, [first, second]) => {
                     assert!(first.after.is_zero() && second.after > lease, "{timed:?}");
-                    assert_eq!(first.lasts, second.after + second.lasts, "they end together");
+                    assert_eq!(first.duration, second.after + second.duration, "they end together");
                 }
-                _ => assert!(matches!(round.scene, Scene::Work | Scene::TotalCut) && timed == round, "{timed:?}"),
+                _ => assert!(matches!(round.phase, Phase::Work | Phase::TotalCut) && timed == round, "{timed:?}"),
             }
         }
     }

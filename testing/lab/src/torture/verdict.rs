@@ -1,39 +1,41 @@
 //! Decides whether a guest's reboot was expected: only if the guest was killed, its node failed, or its node was
 //! partitioned from a majority that took it over. This module does no I/O.
 
-use model::{Happening, NodeId};
+use model::{HistoryEvent, NodeId};
 
-use super::FIRST;
-use super::plan::{Blow, Round, Scene, Target};
-use super::strike::Roles;
-use crate::Cable;
+use super::FIRST_GUEST;
+use super::inject::Roles;
+use super::plan::{FaultKind, Phase, Round, Target};
+use crate::Link;
 
 /// Returns why a guest had to reboot in a round, or `None` if it should not have. It ran on `primary` at the start of
 /// the round, and `history` holds its events since then.
-pub(super) fn reason_for_boot(
+pub(super) fn reason_for_reboot(
     guest: &str,
-    home: &str,
+    primary: &str,
     round: &Round,
     roles: &Roles,
-    history: &[Happening],
+    history: &[HistoryEvent],
 ) -> Option<&'static str> {
-    let struck = |node: &str, how: &dyn Fn(Blow) -> bool| {
-        round.strikes.iter().any(|strike| roles.node(strike.place) == node && how(strike.blow))
+    let is_hit = |node: &str, how: &dyn Fn(FaultKind) -> bool| {
+        round.injections.iter().any(|injection| roles.node(injection.role) == node && how(injection.fault))
     };
-    if guest == FIRST && round.strikes.iter().any(|strike| strike.blow == Blow::Crash(Target::Guest)) {
+    if guest == FIRST_GUEST
+        && round.injections.iter().any(|injection| injection.fault == FaultKind::Crash(Target::Guest))
+    {
         return Some("it was killed");
     }
     let arrivals = history.iter().filter_map(|what| match what {
-        Happening::Moved { to, live: true, .. } | Happening::TakenOver { to, .. } => Some(name(*to)),
+        HistoryEvent::Moved { to, live: true, .. } | HistoryEvent::TakenOver { to, .. } => Some(name(*to)),
         _ => None,
     });
-    if arrivals.chain([home.to_owned()]).any(|node| struck(&node, &is_fatal)) {
+    if arrivals.chain([primary.to_owned()]).any(|node| is_hit(&node, &is_fatal)) {
         return Some("its node failed");
     }
     // In a total partition there is no majority.
-    let isolates = |blow| round.scene != Scene::TotalCut && may_isolate(blow, round.strikes.len() > 1);
+    let isolates = |fault| round.phase != Phase::TotalCut && may_isolate(fault, round.injections.len() > 1);
     let taken_over = history.iter().any(|what| match what {
-        Happening::TakenOver { from, to, .. } => from != to && struck(&name(*from), &isolates),
+        HistoryEvent::TakenOver { from, to, .. } => from != to && is_hit(&name(*from), &isolates),
         _ => false,
     });
     taken_over.then_some("its node was partitioned and taken over")
@@ -45,20 +47,20 @@ fn name(node: NodeId) -> String {
 }
 
 /// Returns whether the fault takes a node's power or the disk that holds its Raft log.
-fn is_fatal(blow: Blow) -> bool {
-    match blow {
-        Blow::Power(_) => true,
-        Blow::Disk(faults) => blow.may_cost_a_medium() && !faults.only_replicas,
+fn is_fatal(fault: FaultKind) -> bool {
+    match fault {
+        FaultKind::Power(_) => true,
+        FaultKind::Disk(faults) => fault.may_fail_a_device() && !faults.only_replicas,
         _ => false,
     }
 }
 
 /// Returns whether the fault may isolate a node. Leases are renewed over both networks, so one link fault alone is not
 /// enough.
-fn may_isolate(blow: Blow, with_another_fault: bool) -> bool {
-    match blow {
-        Blow::Cable(cable, _) => cable == Cable::Both || with_another_fault,
-        Blow::Hang(target) => target != Target::Guest,
+fn may_isolate(fault: FaultKind, with_another_fault: bool) -> bool {
+    match fault {
+        FaultKind::Link(link, _) => link == Link::Both || with_another_fault,
+        FaultKind::Hang(target) => target != Target::Guest,
         _ => false,
     }
 }
@@ -69,65 +71,73 @@ mod tests {
 
     use model::{InstanceId, RunId, Uuid};
 
-    use super::super::plan::Place::{Home, Master, Peer, Witness};
-    use super::super::plan::{Place, Strike};
+    use super::super::plan::NodeRole::{Master, Peer, Primary, Witness};
+    use super::super::plan::{Injection, NodeRole};
     use super::*;
-    use crate::{Cut, DiskFault, DiskFaults};
+    use crate::{DiskFault, DiskFaults, LinkFault};
 
-    const UNPLUGGED: Blow = Blow::Cable(Cable::Both, Cut::Both);
-    const POWER: Blow = Blow::Power(None);
+    const UNPLUGGED: FaultKind = FaultKind::Link(Link::Both, LinkFault::Both);
+    const POWER: FaultKind = FaultKind::Power(None);
     const ID: InstanceId = InstanceId(Uuid::nil());
 
-    fn taken_over(from: u64, to: u64) -> Happening {
+    fn taken_over(from: u64, to: u64) -> HistoryEvent {
         let (from, to) = (NodeId(from), NodeId(to));
-        Happening::TakenOver { instance: ID, name: String::new(), from, to, run: RunId(1), reason: String::new() }
+        HistoryEvent::TakenOver { instance: ID, name: String::new(), from, to, run: RunId(1), reason: String::new() }
     }
 
-    fn moved(live: bool) -> Happening {
-        Happening::Moved { instance: ID, name: String::new(), from: NodeId(1), to: NodeId(2), live }
+    fn moved(live: bool) -> HistoryEvent {
+        HistoryEvent::Moved { instance: ID, name: String::new(), from: NodeId(1), to: NodeId(2), live }
     }
 
     /// Judges the reboot of a guest on node01, which runs the first guest, while node02 is the master.
-    fn is_right(guest: &str, scene: Scene, strikes: &[(Place, Blow)], history: &[Happening]) -> bool {
-        let strike = |&(place, blow)| Strike { place, blow, after: Duration::ZERO, lasts: Duration::ZERO };
-        let round = Round { scene, strikes: strikes.iter().map(strike).collect() };
-        let roles = Roles { home: "node01".into(), master: "node02".into() };
-        reason_for_boot(guest, "node01", &round, &roles, history).is_some()
+    fn is_expected(guest: &str, phase: Phase, injections: &[(NodeRole, FaultKind)], history: &[HistoryEvent]) -> bool {
+        let injection = |&(role, fault)| Injection { role, fault, after: Duration::ZERO, duration: Duration::ZERO };
+        let round = Round { phase, injections: injections.iter().map(injection).collect() };
+        let roles = Roles { primary: "node01".into(), master: "node02".into() };
+        reason_for_reboot(guest, "node01", &round, &roles, history).is_some()
     }
 
     #[test]
-    fn a_boot_needs_a_kill_a_death_or_a_takeover_from_a_node_that_was_cut_off() {
+    fn a_reboot_needs_a_kill_a_node_failure_or_a_takeover_after_a_partition() {
         let failing = DiskFaults { write: Some(DiskFault::Fails), ..DiskFaults::default() };
-        let public = Blow::Cable(Cable::Public, Cut::Both);
-        for (strikes, history, right) in [
-            (vec![(Home, Blow::Crash(Target::Guest))], vec![], true),
-            (vec![(Home, POWER)], vec![], true),
-            (vec![(Home, Blow::Disk(failing))], vec![], true),
+        let public = FaultKind::Link(Link::Public, LinkFault::Both);
+        for (injections, history, right) in [
+            (vec![(Primary, FaultKind::Crash(Target::Guest))], vec![], true),
+            (vec![(Primary, POWER)], vec![], true),
+            (vec![(Primary, FaultKind::Disk(failing))], vec![], true),
             (vec![(Master, POWER)], vec![moved(true)], true),
-            (vec![(Home, UNPLUGGED)], vec![taken_over(1, 2)], true),
-            (vec![(Home, Blow::Hang(Target::Both))], vec![taken_over(1, 2)], true),
-            (vec![(Home, public), (Peer, Blow::Cable(Cable::Replication, Cut::Both))], vec![taken_over(1, 2)], true),
+            (vec![(Primary, UNPLUGGED)], vec![taken_over(1, 2)], true),
+            (vec![(Primary, FaultKind::Hang(Target::Both))], vec![taken_over(1, 2)], true),
+            (
+                vec![(Primary, public), (Peer, FaultKind::Link(Link::Replication, LinkFault::Both))],
+                vec![taken_over(1, 2)],
+                true,
+            ),
             // Partitioned, but not taken over.
-            (vec![(Home, UNPLUGGED)], vec![], false),
-            (vec![(Home, UNPLUGGED)], vec![taken_over(1, 1)], false),
+            (vec![(Primary, UNPLUGGED)], vec![], false),
+            (vec![(Primary, UNPLUGGED)], vec![taken_over(1, 1)], false),
             // Taken over, but not partitioned.
-            (vec![(Home, public)], vec![taken_over(1, 2)], false),
+            (vec![(Primary, public)], vec![taken_over(1, 2)], false),
             (vec![(Peer, UNPLUGGED)], vec![taken_over(1, 2)], false),
-            (vec![(Home, Blow::Crash(Target::Daemon))], vec![taken_over(1, 2)], false),
-            (vec![(Home, Blow::Hang(Target::Guest))], vec![taken_over(1, 2)], false),
-            (vec![(Home, Blow::Reboot)], vec![taken_over(1, 2)], false),
-            (vec![(Home, Blow::Reboot)], vec![moved(false)], false),
-            (vec![(Home, Blow::Disk(DiskFaults { only_replicas: true, ..failing }))], vec![], false),
+            (vec![(Primary, FaultKind::Crash(Target::Daemon))], vec![taken_over(1, 2)], false),
+            (vec![(Primary, FaultKind::Hang(Target::Guest))], vec![taken_over(1, 2)], false),
+            (vec![(Primary, FaultKind::Reboot)], vec![taken_over(1, 2)], false),
+            (vec![(Primary, FaultKind::Reboot)], vec![moved(false)], false),
+            (vec![(Primary, FaultKind::Disk(DiskFaults { only_replicas: true, ..failing }))], vec![], false),
             (vec![(Witness, POWER), (Peer, POWER)], vec![], false),
         ] {
-            assert_eq!(is_right(FIRST, Scene::Work, &strikes, &history), right, "{strikes:?} {history:?}");
+            assert_eq!(
+                is_expected(FIRST_GUEST, Phase::Work, &injections, &history),
+                right,
+                "{injections:?} {history:?}"
+            );
         }
     }
 
     #[test]
     fn neither_a_total_cut_nor_the_kill_of_another_guest_is_a_reason() {
-        let all = [Home, Peer, Witness].map(|place| (place, UNPLUGGED));
-        assert!(!is_right(FIRST, Scene::TotalCut, &all, &[taken_over(1, 2)]));
-        assert!(!is_right("vm2", Scene::Work, &[(Home, Blow::Crash(Target::Guest))], &[]));
+        let all = [Primary, Peer, Witness].map(|role| (role, UNPLUGGED));
+        assert!(!is_expected(FIRST_GUEST, Phase::TotalCut, &all, &[taken_over(1, 2)]));
+        assert!(!is_expected("vm2", Phase::Work, &[(Primary, FaultKind::Crash(Target::Guest))], &[]));
     }
 }

@@ -6,14 +6,14 @@ use crate::support::*;
 
 /// Creates an OS definition with the parameters `password` and `key`, which its installation writes to a file on the
 /// node.
-const SYSTEM: &str = r#"mkdir probe; cd probe
+const OS_SCRIPT: &str = r#"mkdir probe; cd probe
 echo 20 >ganeti_api_version
 printf 'password a password\nkey a key\n' >parameters.list
 for script in create export import rename verify; do echo '#!/bin/sh' >$script; chmod +x $script; done
 echo 'echo "$OSP_PASSWORD $OSP_KEY" >/run/given' >>create"#;
 
 /// Sends a RAPI request to node02, which is not the master.
-fn ask(cluster: &Cluster, user: &str, method: &str, path: &str, body: Value) -> String {
+fn rapi(cluster: &Cluster, user: &str, method: &str, path: &str, body: Value) -> String {
     let body = if body.is_null() { String::new() } else { format!("-H 'Content-Type: application/json' -d '{body}'") };
     cluster.ok(
         "node02",
@@ -23,19 +23,19 @@ fn ask(cluster: &Cluster, user: &str, method: &str, path: &str, body: Value) -> 
 
 /// Submits a job as `alice` and returns her view of it after it has finished.
 fn job(cluster: &Cluster, method: &str, path: &str, body: Value) -> Value {
-    let id = ask(cluster, "alice", method, path, body);
+    let id = rapi(cluster, "alice", method, path, body);
     assert!(id.parse::<u64>().is_ok(), "{id}");
     cluster.run("node01", &format!("gnt-job watch {id}"));
-    serde_json::from_str(&ask(cluster, "alice", "GET", &format!("jobs/{id}"), Value::Null)).unwrap()
+    serde_json::from_str(&rapi(cluster, "alice", "GET", &format!("jobs/{id}"), Value::Null)).unwrap()
 }
 
 #[test]
 fn readers_see_no_secret_and_admins_name_only_allowed_paths() {
     let cluster = formed(2, false);
     cluster.ok("node02", "echo pw | cardume rapi-user --role read bob; echo pw | cardume rapi-user --role admin alice");
-    let [_, systems] = lab::Guests::find().unwrap().daemon_options();
+    let [_, os_dir] = lab::Guests::find().unwrap().daemon_options();
     // The mount is private to the node's namespace.
-    cluster.ok("node01", &format!("set -e; mount -t tmpfs none '{systems}'; cd '{systems}'; {SYSTEM}"));
+    cluster.ok("node01", &format!("set -e; mount -t tmpfs none '{os_dir}'; cd '{os_dir}'; {OS_SCRIPT}"));
 
     assert!(cluster.ok("node01", "gnt-cluster command echo hush-command").contains("hush-command"));
     let add = "gnt-instance add -H fake -o probe --no-name-check --no-ip-check --no-nics -t file -s 8m -n node01";
@@ -50,7 +50,7 @@ fn readers_see_no_secret_and_admins_name_only_allowed_paths() {
     let tables =
         ["query/job?fields=summary,ops,opresult,oplog", "query/instance?fields=osparams,custom_osparams", "info"];
     for path in jobs.chain(tables.map(str::to_owned)) {
-        let seen = ask(&cluster, "bob", "GET", &path, Value::Null);
+        let seen = rapi(&cluster, "bob", "GET", &path, Value::Null);
         assert!(!seen.contains("hush") && !seen.contains("\"explain\""), "{path}: {seen}");
     }
     assert!(cluster.ok("node02", "gnt-job list -o summary,opresult").contains("hush-command"));

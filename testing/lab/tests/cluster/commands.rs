@@ -9,16 +9,16 @@ const ADD_FAKE: &str = "gnt-instance add -H fake -o noop --no-name-check --no-ip
 
 /// Runs a command that must print exactly this text.
 #[track_caller]
-fn says(cluster: &Cluster, line: &str, text: &str) {
+fn assert_prints(cluster: &Cluster, line: &str, text: &str) {
     assert_eq!(cluster.ok("node01", line), text, "{line}");
 }
 
 /// Runs a command whose output must contain these words.
 #[track_caller]
-fn mentions(cluster: &Cluster, line: &str, words: &[&str]) {
-    let said = cluster.ok("node01", line);
+fn assert_mentions(cluster: &Cluster, line: &str, words: &[&str]) {
+    let output = cluster.ok("node01", line);
     for word in words {
-        assert!(said.contains(word), "'{line}' does not say '{word}':\n{said}");
+        assert!(output.contains(word), "'{line}' does not say '{word}':\n{output}");
     }
 }
 
@@ -38,35 +38,35 @@ fn with_instances() -> Cluster {
 #[track_caller]
 fn shut_down_and_verify(cluster: &Cluster) {
     cluster.ok("node01", "gnt-instance shutdown --all --force-multiple");
-    cluster.assert_whole("node02");
+    cluster.assert_healthy("node02");
 }
 
 #[test]
 fn tags_are_added_searched_and_removed() {
     let cluster = &with_instances();
     cluster.ok("node02", "gnt-cluster add-tags prod owner:ops");
-    says(cluster, "gnt-cluster list-tags", "owner:ops\nprod\n");
+    assert_prints(cluster, "gnt-cluster list-tags", "owner:ops\nprod\n");
     cluster.ok("node01", "gnt-node add-tags node02 ssd fast");
     cluster.ok("node01", "printf 'ssd\\n\\n' | gnt-group add-tags --from=- default");
     cluster.ok("node01", "gnt-instance add-tags web1 ssd");
-    says(
+    assert_prints(
         cluster,
         "gnt-cluster search-tags '^s.d$'",
         "/instances/web1 ssd\n/nodegroup/default ssd\n/nodes/node02 ssd\n",
     );
     assert_eq!(cell(cluster, "instance", "tags", "web1"), "ssd");
     cluster.ok("node01", "gnt-instance startup --force-multiple --tags ssd");
-    mentions(cluster, "gnt-instance startup --force-multiple --sec-node-tags fast", &["web2"]);
+    assert_mentions(cluster, "gnt-instance startup --force-multiple --sec-node-tags fast", &["web2"]);
     cluster.refused("node01", "gnt-instance startup --force-multiple --pri-node-tags fast", 1, &["does not match"]);
     let running = |cluster: &Cluster| cluster.status_of("node01", "web1").as_deref() == Some("running");
     assert!(running(cluster));
     cluster.refused("node01", "gnt-node remove-tags node02 fast slow", 1, &["Tag(s) 'slow' not found"]);
     cluster.ok("node01", "gnt-node remove-tags node02 fast");
-    says(cluster, "gnt-node list-tags node02", "ssd\n");
+    assert_prints(cluster, "gnt-node list-tags node02", "ssd\n");
     cluster.ok("node01", "gnt-group remove-tags default ssd");
-    says(cluster, "gnt-group list-tags default", "");
+    assert_prints(cluster, "gnt-group list-tags default", "");
     cluster.ok("node01", "gnt-instance remove-tags web1 ssd");
-    says(cluster, "gnt-instance list-tags web1", "");
+    assert_prints(cluster, "gnt-instance list-tags web1", "");
     cluster.ok("node01", "gnt-cluster remove-tags prod");
     cluster.refused("node01", "gnt-cluster add-tags 'a b'", 1, &["wrong_input", "Tag 'a b'"]);
     shut_down_and_verify(cluster);
@@ -80,10 +80,10 @@ fn disks_are_added_and_removed_and_the_others_keep_their_data() {
     cluster.refused("node01", "gnt-instance modify --disk add:size=16m web2", 1, &busy);
     cluster.ok("node01", "gnt-instance shutdown web2");
     cluster.ok("node01", "gnt-instance modify --disk add:size=24m,name=data --disk 0:mode=ro web2");
-    mentions(cluster, "gnt-instance info web2", &["access mode: ro", "disk/1: drbd, size 24M", "name: data"]);
+    assert_mentions(cluster, "gnt-instance info web2", &["access mode: ro", "disk/1: drbd, size 24M", "name: data"]);
     let path = |index: usize| {
-        let said = cluster.ok("node01", "gnt-instance activate-disks web2");
-        said.lines().nth(index).and_then(|line| line.rsplit(':').next()).unwrap().to_owned()
+        let output = cluster.ok("node01", "gnt-instance activate-disks web2");
+        output.lines().nth(index).and_then(|line| line.rsplit(':').next()).unwrap().to_owned()
     };
     let write = "yes kept | head -c 4096 | dd bs=4096 iflag=fullblock conv=notrunc,fsync status=none";
     cluster.ok("node01", &format!("{write} of={}", path(1)));
@@ -98,31 +98,35 @@ fn disks_are_added_and_removed_and_the_others_keep_their_data() {
 #[test]
 fn instance_policies_are_set_and_enforced() {
     let cluster = &with_instances();
-    mentions(cluster, "gnt-cluster info", &["Instance policy - limits for instances", "memory-size: 32768"]);
+    assert_mentions(cluster, "gnt-cluster info", &["Instance policy - limits for instances", "memory-size: 32768"]);
     let line = cluster.ok("node01", "gnt-cluster show-ispecs-cmd");
     let bounds = line.split_whitespace().find(|word| word.starts_with("min:")).unwrap();
     let small = bounds.replace("memory-size=32768", "memory-size=512");
     cluster.ok("node01", &format!("gnt-cluster modify --ipolicy-bounds-specs={small}"));
-    mentions(cluster, "gnt-cluster show-ispecs-cmd", &["gnt-cluster init --ipolicy-std-specs ", &small]);
+    assert_mentions(cluster, "gnt-cluster show-ispecs-cmd", &["gnt-cluster init --ipolicy-std-specs ", &small]);
     let big = format!("{ADD_FAKE} -t diskless -n node01 -B memory=600");
     let why = ["group 'default' violates policy: memory-size value 600 is not in range [1, 512]"];
     cluster.refused("node01", &format!("{big} big"), 1, &why);
     cluster.ok("node01", &format!("{big} --ignore-ipolicy big"));
-    mentions(
+    assert_mentions(
         cluster,
         "gnt-cluster verify --error-codes || true",
         &["WARNING:EINSTANCEPOLICY:instance:big:memory-size"],
     );
 
     // A group has its own bounds or inherits the cluster's.
-    says(cluster, "gnt-group show-ispecs-cmd default", "gnt-group add default\n");
+    assert_prints(cluster, "gnt-group show-ispecs-cmd default", "gnt-group add default\n");
     cluster.ok("node01", &format!("gnt-group modify --ipolicy-bounds-specs={bounds} --ipolicy-vcpu-ratio=2.5 default"));
-    mentions(
+    assert_mentions(
         cluster,
         "gnt-group info default",
         &["memory-size: 32768", "vcpu-ratio: 2.5", "spindle-ratio: default (32)"],
     );
-    says(cluster, "gnt-group show-ispecs-cmd", &format!("gnt-group add --ipolicy-bounds-specs {bounds} default\n"));
+    assert_prints(
+        cluster,
+        "gnt-group show-ispecs-cmd",
+        &format!("gnt-group add --ipolicy-bounds-specs {bounds} default\n"),
+    );
     cluster.ok("node01", "gnt-instance modify -B memory=700 big");
     cluster.ok("node01", "gnt-group modify --ipolicy-bounds-specs=default --ipolicy-vcpu-ratio=default default");
     cluster.refused("node01", "gnt-instance modify -B memory=800 big", 1, &["memory-size value 800"]);
@@ -145,10 +149,10 @@ fn verify_finds_too_little_memory_for_a_failover() {
         cluster.ok("node01", "gnt-node list --no-headers --units=m -o mfree node02").trim().parse().unwrap();
     assert!(left < free * 0.7, "{left} of {free} MiB are left");
     cluster.refused("node01", "gnt-instance failover -f big2", 1, &["Not enough memory", "memory_percent"]);
-    let said = cluster.run("node01", "gnt-cluster verify --error-codes");
-    assert_eq!(said.code(), 1, "{}", said.stdout);
+    let output = cluster.run("node01", "gnt-cluster verify --error-codes");
+    assert_eq!(output.code(), 1, "{}", output.stdout);
     let words = "ERROR:ENODEN1:node:node02:not enough memory to accomodate instance failovers should node node01 fail";
-    assert!(said.stdout.contains(words), "{}", said.stdout);
+    assert!(output.stdout.contains(words), "{}", output.stdout);
     assert!(!cluster.ok("node01", "gnt-cluster verify --error-codes --no-nplus1-mem").contains("ENODEN1"));
     cluster.ok("node01", "gnt-instance remove -f big1 && gnt-instance remove -f big2");
     shut_down_and_verify(cluster);
@@ -159,7 +163,7 @@ fn the_queue_is_drained_filtered_and_archived() {
     let cluster = &with_instances();
     // A drained queue rejects jobs until it is undrained.
     cluster.ok("node01", "gnt-cluster queue drain");
-    says(cluster, "gnt-cluster queue info", "The drain flag is set\n");
+    assert_prints(cluster, "gnt-cluster queue info", "The drain flag is set\n");
     cluster.refused("node02", "gnt-debug delay 0", 1, &["drained"]);
     cluster.ok("node02", "gnt-cluster queue undrain");
     cluster.ok("node01", "gnt-debug delay 0");
@@ -167,18 +171,18 @@ fn the_queue_is_drained_filtered_and_archived() {
     // A filter rule holds a job until the rule is changed.
     let rule = "gnt-filter add --action=PAUSE --predicates='[[\"opcode\", [\"=\", \"OP_ID\", \"OP_TEST_DELAY\"]]]'";
     let id = cluster.ok("node01", rule).trim().to_owned();
-    mentions(cluster, "gnt-filter list", &[&id, "PAUSE"]);
-    mentions(cluster, &format!("gnt-filter info {id}"), &["Action: PAUSE", "OP_TEST_DELAY"]);
+    assert_mentions(cluster, "gnt-filter list", &[&id, "PAUSE"]);
+    assert_mentions(cluster, &format!("gnt-filter info {id}"), &["Action: PAUSE", "OP_TEST_DELAY"]);
     let job = cluster.ok("node01", "gnt-debug delay --submit 0").trim().replace("JobID: ", "");
     cluster.ok("node01", &format!("gnt-job change-priority --priority=-15 {job}"));
     assert_eq!(cell(cluster, "job", "priority,status", &job), "-15 queued");
     cluster.ok("node01", &format!("gnt-filter replace --action='RATE_LIMIT 2' {id}"));
     cluster.ok("node01", &format!("gnt-job wait {job}"));
     cluster.ok("node01", &format!("gnt-filter delete {id}"));
-    says(cluster, "gnt-filter list --no-headers", "");
+    assert_prints(cluster, "gnt-filter list --no-headers", "");
     assert_eq!(cluster.ok("node01", "gnt-filter list-fields uuid").lines().count(), 2);
 
-    says(
+    assert_prints(
         cluster,
         &format!("gnt-job list --no-headers -o id 'status == \"success\" and id == {job}'"),
         &format!("{job}\n"),
@@ -208,9 +212,9 @@ fn the_queue_is_drained_filtered_and_archived() {
     cluster.ok("node01", &format!("gnt-job cancel --kill {held}"));
     cluster.wait_for_jobs("node01");
 
-    says(cluster, "gnt-cluster watcher info", "The watcher is not paused.\n");
-    mentions(cluster, "gnt-cluster watcher pause 1h", &["The watcher is paused until "]);
-    says(cluster, "gnt-cluster watcher continue", "The watcher is no longer paused.\n");
+    assert_prints(cluster, "gnt-cluster watcher info", "The watcher is not paused.\n");
+    assert_mentions(cluster, "gnt-cluster watcher pause 1h", &["The watcher is paused until "]);
+    assert_prints(cluster, "gnt-cluster watcher continue", "The watcher is no longer paused.\n");
     shut_down_and_verify(cluster);
 }
 
@@ -223,19 +227,23 @@ fn networks_hand_out_their_addresses() {
     assert_eq!(cell(cluster, "instance", "ip,nic_network", "net1"), "10.9.0.3 lan");
     let taken = format!("{ADD_FAKE} -t diskless -n node02 --no-start --net 0:ip=10.9.0.3,network=lan net2");
     cluster.refused("node01", &taken, 1, &["IP address '10.9.0.3'"]);
-    mentions(cluster, "gnt-network info lan", &["Free: 3", "XXXX...X", "default (mode:bridged link:br0", "net1"]);
+    assert_mentions(
+        cluster,
+        "gnt-network info lan",
+        &["Free: 3", "XXXX...X", "default (mode:bridged link:br0", "net1"],
+    );
     assert_eq!(cell(cluster, "network", "name,network,gateway", ""), "lan 10.9.0.0/29 10.9.0.1");
     cluster.refused("node01", "gnt-network disconnect lan", 1, &["instance 'net1' uses it there"]);
     cluster.ok("node01", "gnt-network modify --gateway=none --remove-reserved-ips=10.9.0.2 lan");
-    mentions(cluster, "gnt-network info lan", &["Free: 5"]);
+    assert_mentions(cluster, "gnt-network info lan", &["Free: 5"]);
     cluster.ok("node01", "gnt-network add-tags lan office");
-    says(cluster, "gnt-network list-tags lan", "office\n");
+    assert_prints(cluster, "gnt-network list-tags lan", "office\n");
     cluster.ok("node01", "gnt-network remove-tags lan office");
     cluster.ok("node01", "gnt-network rename lan wan");
     cluster.ok("node01", "gnt-instance remove -f net1");
     cluster.ok("node01", "gnt-network disconnect wan");
     cluster.ok("node01", "gnt-network remove wan");
-    says(cluster, "gnt-network list --no-headers", "");
+    assert_prints(cluster, "gnt-network list --no-headers", "");
     assert_eq!(cluster.ok("node01", "gnt-network list-fields map").lines().count(), 2);
     shut_down_and_verify(cluster);
 }
@@ -254,22 +262,26 @@ fn a_network_may_have_only_ipv6() {
     cluster.ok("node01", &format!("{add},ip=pool,mac=aa:00:00:12:34:56"));
     assert_eq!(cell(cluster, "instance", "nic.network.name/0,nic.ip/1,disk.size/0 --separator=:", "vm1"), "six:-:128");
     let told = "debugfs -R 'cat /etc/network/interfaces' /srv/ganeti/file-storage/vm1/*.disk0";
-    mentions(cluster, told, &["address 2001:db8::a800:ff:fe12:3456", "netmask 64", "gateway 2001:db8::1"]);
+    assert_mentions(cluster, told, &["address 2001:db8::a800:ff:fe12:3456", "netmask 64", "gateway 2001:db8::1"]);
     cluster.refused("node01", "gnt-network modify --network6=2001:db9::/64 six", 1, &["in use by instance 'vm1'"]);
     cluster.ok("node01", "gnt-instance remove -f vm1");
     shut_down_and_verify(cluster);
 }
 
 #[test]
-fn storage_and_systems_are_listed_and_defaults_changed() {
+fn storage_and_os_definitions_are_listed_and_defaults_changed() {
     let cluster = &with_instances();
-    mentions(cluster, "gnt-node list-storage", &["node01 file", "/srv/ganeti/file-storage"]);
+    assert_mentions(cluster, "gnt-node list-storage", &["node01 file", "/srv/ganeti/file-storage"]);
     let volumes = cluster.ok("node01", "gnt-node volumes --no-headers -o node,instance");
     assert_eq!(volumes, "node01 web1\nnode01 web2\nnode02 web2\n");
-    says(cluster, "gnt-node list-drbd --no-headers --separator=: -o instance,minor,peer node02", "web2:-:node01\n");
+    assert_prints(
+        cluster,
+        "gnt-node list-drbd --no-headers --separator=: -o instance,minor,peer node02",
+        "web2:-:node01\n",
+    );
     assert_eq!(cluster.run("node01", "gnt-node health").code(), 1, "nothing is known without fence agents");
-    mentions(cluster, "gnt-os diagnose", &["OS: busybox [global status: valid]", "Node: node03, status: valid"]);
-    mentions(cluster, "gnt-os info busybox", &["busybox:", "  - valid: True"]);
+    assert_mentions(cluster, "gnt-os diagnose", &["OS: busybox [global status: valid]", "Node: node03, status: valid"]);
+    assert_mentions(cluster, "gnt-os info busybox", &["busybox:", "  - valid: True"]);
     cluster.ok("node01", "gnt-os modify --hidden=yes busybox");
     assert!(!cluster.ok("node01", "gnt-os list").contains("busybox"));
     cluster.ok("node01", "gnt-os modify --hidden=no busybox");
@@ -277,7 +289,7 @@ fn storage_and_systems_are_listed_and_defaults_changed() {
     cluster.ok("node01", "gnt-cluster modify -B vcpus=3 --max-running-jobs=30");
     assert_eq!(cell(cluster, "instance", "be/vcpus", "web1"), "3");
     cluster.ok("node01", "gnt-cluster modify -B vcpus=default --shared-file-storage-dir=/mnt/all");
-    mentions(cluster, "gnt-cluster info", &["/mnt/all"]);
+    assert_mentions(cluster, "gnt-cluster info", &["/mnt/all"]);
     cluster.refused(
         "node01",
         "gnt-cluster modify --file-storage-dir=/mnt/own",
@@ -302,7 +314,7 @@ fn groups_get_nodes_and_instances() {
     cluster.refused("node01", "gnt-group assign-nodes rack2 node02", 1, &["different groups: web2"]);
     cluster.refused("node01", "gnt-group remove rack2", 1, &["has the following nodes: node03"]);
     cluster.ok("node01", "gnt-group modify --alloc-policy=preferred -D drbd:sparse=yes rack2");
-    mentions(cluster, "gnt-group info rack2", &["Allocation policy: preferred", "sparse: True", "- node03"]);
+    assert_mentions(cluster, "gnt-group info rack2", &["Allocation policy: preferred", "sparse: True", "- node03"]);
     assert!(!cluster.ok("node01", "gnt-cluster verify -g rack2").contains("'default'"));
     cluster.ok("node01", "gnt-group rename rack2 rack3");
 
@@ -372,14 +384,14 @@ fn an_export_is_imported_on_another_node() {
     cluster.refused("node01", "gnt-backup export --noshutdown -n node03 app1", 1, &["Snapshots are not supported"]);
     cluster.ok("node01", "gnt-backup export -n node03 app1");
     assert_eq!(cell(cluster, "instance", "status", "app1"), "running");
-    says(cluster, "gnt-backup list --no-headers -n node02 -n node03", "node03 app1\n");
-    says(cluster, "gnt-backup list --no-headers -n node02", "");
+    assert_prints(cluster, "gnt-backup list --no-headers -n node02 -n node03", "node03 app1\n");
+    assert_prints(cluster, "gnt-backup list --no-headers -n node02", "");
     assert_eq!(cluster.ok("node01", "gnt-backup list-fields export").lines().count(), 2);
     let import = "gnt-backup import --src-dir=app1 -t file -n node02 --no-name-check --no-ip-check --no-start app2";
     cluster.ok("node01", import);
     assert_eq!(host_name(cluster, "node02", "app2"), "app2");
     cluster.ok("node01", "gnt-backup remove app1");
-    says(cluster, "gnt-backup list --no-headers", "");
+    assert_prints(cluster, "gnt-backup list --no-headers", "");
     cluster.ok("node01", "gnt-instance remove -f app1 && gnt-instance remove -f app2");
     shut_down_and_verify(cluster);
 }
@@ -404,7 +416,7 @@ fn listings_aliases_and_job_commands_work() {
         ("gnt-os show busybox", &["busybox:"]),
         ("gnt-group list", &["Group   Nodes Instances AllocPolicy NDParams", "default     3"]),
     ] {
-        mentions(cluster, line, words);
+        assert_mentions(cluster, line, words);
     }
     cluster.ok("node01", "gnt-instance stop web1");
     assert_eq!(cell(cluster, "instance", "status", "web1"), "ADMIN_down");
@@ -418,12 +430,12 @@ fn listings_aliases_and_job_commands_work() {
     let running = job("gnt-debug delay --submit --no-master -n node03 1");
     let waiting = job("gnt-debug delay --submit --no-master -n node03 0");
     cluster.ok("node01", &format!("gnt-job cancel {waiting}"));
-    mentions(cluster, &format!("gnt-job watch {running}"), &["Output from job"]);
-    mentions(cluster, &format!("gnt-job info {waiting}"), &["Status: canceled"]);
-    mentions(cluster, &format!("gnt-job show {running}"), &["Status: success"]);
+    assert_mentions(cluster, &format!("gnt-job watch {running}"), &["Output from job"]);
+    assert_mentions(cluster, &format!("gnt-job info {waiting}"), &["Status: canceled"]);
+    assert_mentions(cluster, &format!("gnt-job show {running}"), &["Status: success"]);
     cluster.ok("node01", &format!("gnt-job archive {running}"));
     assert_eq!(cluster.run("node01", &format!("gnt-job list {running}")).code(), 1);
-    mentions(cluster, &format!("gnt-job info {running}"), &["Status: success", "OP_TEST_DELAY"]);
+    assert_mentions(cluster, &format!("gnt-job info {running}"), &["Status: success", "OP_TEST_DELAY"]);
     assert_eq!(cluster.run("node01", "gnt-job info 99999").code(), 1);
     cluster.refused("node01", "gnt-debug submit-job /dev/zero", 1, &["'input-file-size'"]);
 
@@ -432,7 +444,7 @@ fn listings_aliases_and_job_commands_work() {
     // The new master has the archived job. If its archive is missing, it asks the other nodes.
     let archive = "/var/lib/cardume/job-archive/current.jsonl";
     cluster.ok("node02", &format!("grep -q '^{{\"id\":{running},.*\"user\":\"root\"' {archive} && rm {archive}"));
-    mentions(cluster, &format!("gnt-job info {running}"), &["Status: success"]);
+    assert_mentions(cluster, &format!("gnt-job info {running}"), &["Status: success"]);
     cluster.ok("node01", "gnt-cluster master-failover");
     shut_down_and_verify(cluster);
 }
@@ -440,9 +452,9 @@ fn listings_aliases_and_job_commands_work() {
 #[test]
 fn commands_and_files_reach_every_node() {
     let cluster = &with_instances();
-    let said = cluster.ok("node02", "gnt-cluster command -M 'hostname; test -d /srv'");
+    let output = cluster.ok("node02", "gnt-cluster command -M 'hostname; test -d /srv'");
     for node in ["node01", "node02", "node03"] {
-        assert!(said.contains(&format!("node: {node}\n{node}: {node}\n\nreturn code = 0")), "{said}");
+        assert!(output.contains(&format!("node: {node}\n{node}: {node}\n\nreturn code = 0")), "{output}");
     }
     assert_eq!(cluster.run("node01", "gnt-cluster command -n node03 false").code(), 1);
     cluster.ok("node02", "head -c 2000000 /dev/urandom >/run/note && chmod 640 /run/note");
@@ -453,7 +465,7 @@ fn commands_and_files_reach_every_node() {
 
     // The new name resolves to another address, which becomes the master IP.
     cluster.ok("node01", "gnt-cluster rename -f vm3");
-    mentions(cluster, "gnt-cluster info", &["Cluster name: vm3"]);
+    assert_mentions(cluster, "gnt-cluster info", &["Cluster name: vm3"]);
     eventually("the master has the new address and no longer the old one", || {
         let addresses = cluster.ok("node01", "ip -4 addr show br0");
         addresses.contains("10.0.0.12/") && !addresses.contains("10.0.0.20/")
@@ -473,10 +485,10 @@ fn commands_and_files_reach_every_node() {
 fn a_node_is_powered_off_only_when_it_is_offline() {
     let cluster = &with_instances();
     cluster.ok("node01", "cardume ha fence node03 fence_lab port=node03 action=off");
-    says(cluster, "gnt-node power status --no-headers node03", "node03 on\n");
-    says(cluster, "gnt-node health --no-headers node03", "node03 OK\n");
+    assert_prints(cluster, "gnt-node power status --no-headers node03", "node03 on\n");
+    assert_prints(cluster, "gnt-node health --no-headers node03", "node03 OK\n");
     cluster.refused("node01", "gnt-node power off -f node03", 1, &["because it is not marked offline"]);
     cluster.ok("node01", "gnt-node modify --offline=yes node03");
     cluster.ok("node01", "gnt-node power off -f node03");
-    says(cluster, "gnt-node power status --no-headers node03", "node03 off\n");
+    assert_prints(cluster, "gnt-node power status --no-headers node03", "node03 off\n");
 }

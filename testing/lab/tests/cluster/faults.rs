@@ -15,11 +15,11 @@ fn a_taken_port_a_damaged_store_and_a_full_disk_are_named() {
     let log = || fs::read_to_string(cluster.at("node01").daemon_log()).unwrap();
 
     // The port is in use: init leaves nothing behind and can be repeated.
-    let mut thief = cluster.at("node01").command(["socat", "-d", "-d", "TCP-LISTEN:5081", "STDOUT"]).pty().unwrap();
-    thief.read_until("listening on", PATIENCE).unwrap();
+    let mut listener = cluster.at("node01").command(["socat", "-d", "-d", "TCP-LISTEN:5081", "STDOUT"]).pty().unwrap();
+    listener.read_until("listening on", WAIT_TIMEOUT).unwrap();
     cluster.refused("node01", INIT, 1, &["cannot listen on 0.0.0.0:5081", "port 5081 is taken by another process"]);
     cluster.refused("node01", "gnt-cluster info", 5, &["This node is not part of a cluster yet"]);
-    drop(thief);
+    drop(listener);
     cluster.ok("node01", INIT);
     cluster.ok("node01", "gnt-debug delay 0");
 
@@ -66,15 +66,15 @@ fn an_installation_that_runs_out_of_space_leaves_no_instance() {
     cluster.ok("node01", "mount -o remount,size=64k /tmp");
     cluster.refused("node01", &format!("{ADD} -n node01 vm1"), 1, &["Failure", "No space left on device"]);
     assert_eq!(cluster.configuration("node01"), before);
-    cluster.assert_whole("node01");
+    cluster.assert_healthy("node01");
     cluster.ok("node01", "mount -o remount,size=100m /tmp");
     cluster.ok("node01", &format!("{ADD} -n node01 vm1"));
-    cluster.assert_whole("node01");
+    cluster.assert_healthy("node01");
 }
 
 /// A master with a slow disk delays everything. It steps down, unless the others elect a new master first.
 #[test]
-fn a_master_whose_log_is_slow_leaves_its_office() {
+fn a_master_with_a_slow_raft_log_steps_down() {
     let cluster = formed_with_faulty_disks(2, true);
     assert_eq!(cluster.master("witness"), "node01");
     let slow = DiskFaults { sync: Some(DiskFault::Slow(Duration::from_millis(1500))), ..DiskFaults::default() };
@@ -86,5 +86,5 @@ fn a_master_whose_log_is_slow_leaves_its_office() {
     });
     cluster.set_disk("node01", DiskFaults::default()).unwrap();
     cluster.ok("witness", "gnt-debug delay 0");
-    cluster.assert_whole("witness");
+    cluster.assert_healthy("witness");
 }

@@ -14,13 +14,13 @@ use crate::support::*;
 const ANSWERS: usize = 10;
 
 #[test]
-fn a_guest_outlives_its_daemon_and_the_address_is_never_on_two_nodes() {
+fn a_guest_outlives_its_daemon_and_the_master_ip_is_never_on_two_nodes() {
     let cluster = formed(2, true);
-    let watch = AddressWatch::start(&cluster);
+    let watch = MasterIpWatch::start(&cluster);
     eventually("the address is on the master", || watch.holders() == ["node01"]);
     cluster.ok("node01", &format!("{ADD} --net 0:ip=10.0.0.10 -n node01 vm1"));
     let guest = Continuity::start(&cluster.client().unwrap(), [10, 0, 0, 10].into()).unwrap();
-    guest.wait(ANSWERS, PATIENCE).unwrap();
+    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
 
     // Kill the guest's daemon, first while it is the master and then while it is not.
     for master in ["node01", "node02"] {
@@ -33,19 +33,19 @@ fn a_guest_outlives_its_daemon_and_the_address_is_never_on_two_nodes() {
         cluster.wait_for_master("node01");
         assert_ne!(cluster.at("node01").daemon_pid().unwrap(), before);
         assert_eq!(cluster.status_of("node01", "vm1").as_deref(), Some("running"));
-        guest.wait(ANSWERS, PATIENCE).unwrap();
+        guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
     }
 
     // The console works through another node's daemon, after the guest's own daemon was replaced.
     let mut console = cluster.at("node02").command(["gnt-instance", "console", "vm1"]).pty().unwrap();
-    console.read_until("Connected to the console", PATIENCE).unwrap();
+    console.read_until("Connected to the console", WAIT_TIMEOUT).unwrap();
     console.write(b"echo $((6 * 7))-\n").unwrap();
-    console.read_until("42-", PATIENCE).unwrap();
+    console.read_until("42-", WAIT_TIMEOUT).unwrap();
     console.write(b"\x1d").unwrap();
-    assert!(console.finish(PATIENCE).unwrap().0.success());
+    assert!(console.finish(WAIT_TIMEOUT).unwrap().0.success());
 
     let history = guest.finish();
-    assert_eq!(history.broken(), None);
+    assert_eq!(history.violation(), None);
     println!("{} answers, longest gap {:?}", history.0.len(), history.longest_gap());
 
     // The master is killed, with no chance to release the master IP.
@@ -61,9 +61,9 @@ fn a_guest_outlives_its_daemon_and_the_address_is_never_on_two_nodes() {
 }
 
 #[test]
-fn a_sole_voter_keeps_the_address_while_nothing_happens() {
+fn an_idle_sole_voter_keeps_the_master_ip() {
     let cluster = formed(1, false);
-    let watch = AddressWatch::start(&cluster);
+    let watch = MasterIpWatch::start(&cluster);
     eventually("the address is on the master", || watch.holders() == ["node01"]);
     // Longer than a master without followers would keep the master IP.
     let end = Instant::now() + Duration::from_secs(4);
@@ -74,7 +74,7 @@ fn a_sole_voter_keeps_the_address_while_nothing_happens() {
 }
 
 /// Continuously checks which nodes have the master IP.
-struct AddressWatch<'a> {
+struct MasterIpWatch<'a> {
     cluster: &'a Cluster,
     twice: Arc<AtomicBool>,
     stop: Arc<AtomicBool>,
@@ -82,11 +82,11 @@ struct AddressWatch<'a> {
 }
 
 /// Returns whether the network namespace of this process has the master IP.
-fn has_address(pid: i32) -> bool {
+fn has_master_ip(pid: i32) -> bool {
     fs::read_to_string(format!("/proc/{pid}/net/fib_trie")).is_ok_and(|trie| trie.contains("10.0.0.20\n"))
 }
 
-impl<'a> AddressWatch<'a> {
+impl<'a> MasterIpWatch<'a> {
     fn start(cluster: &'a Cluster) -> Self {
         let (twice, stop) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
         // The witness can't be master, and a one-node cluster has no node02.
@@ -98,7 +98,7 @@ impl<'a> AddressWatch<'a> {
                     nodes.each_ref().map(|node| node.as_ref().and_then(|node| node.pid().ok()).unwrap_or(-1));
                 // The checks are sequential: both nodes had the address at once if the first has it before and after
                 // the second.
-                if has_address(one) && has_address(two) && has_address(one) {
+                if has_master_ip(one) && has_master_ip(two) && has_master_ip(one) {
                     seen.store(true, Ordering::Relaxed);
                 }
                 thread::sleep(Duration::from_millis(2));
@@ -108,17 +108,17 @@ impl<'a> AddressWatch<'a> {
     }
 
     fn holders(&self) -> Vec<&'static str> {
-        let has = |name: &&str| self.cluster.node(name).is_ok_and(|node| node.pid().is_ok_and(has_address));
+        let has = |name: &&str| self.cluster.node(name).is_ok_and(|node| node.pid().is_ok_and(has_master_ip));
         ["node01", "node02", "witness"].into_iter().filter(has).collect()
     }
 
     /// Returns whether the master IP was ever on two nodes.
     fn finish(mut self) -> bool {
-        self.end();
+        self.stop_thread();
         self.twice.load(Ordering::Relaxed)
     }
 
-    fn end(&mut self) {
+    fn stop_thread(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
@@ -126,9 +126,9 @@ impl<'a> AddressWatch<'a> {
     }
 }
 
-impl Drop for AddressWatch<'_> {
+impl Drop for MasterIpWatch<'_> {
     fn drop(&mut self) {
-        self.end();
+        self.stop_thread();
     }
 }
 
@@ -136,7 +136,7 @@ mod long {
     use super::*;
 
     #[test]
-    fn a_guest_gives_memory_back_moves_so_and_takes_it_again() {
+    fn a_ballooned_guest_migrates_and_grows_again() {
         let cluster = formed(2, false);
         let has =
             |mib| eventually("the balloon has its size", || cluster.table("node01", "instance", "oper_ram") == [[mib]]);

@@ -3,7 +3,7 @@
 use crate::support::*;
 
 /// Runs a command in vm1 and returns its output.
-fn inside(cluster: &Cluster, line: &str) -> String {
+fn run_in_guest(cluster: &Cluster, line: &str) -> String {
     cluster.in_console("node01", "vm1", &format!("echo said-$((40+2)); {line}"), "said-42")
 }
 
@@ -11,22 +11,22 @@ fn inside(cluster: &Cluster, line: &str) -> String {
 pub fn configure(cluster: &Cluster, mac: &str, address: &str) {
     let find =
         format!("until f=$(grep -l {mac} /sys/class/net/*/address); do sleep 0.1; done; d=$(basename ${{f%/*}})");
-    inside(cluster, &format!("{find}; ip link set $d up; ip address add {address}/24 dev $d"));
+    run_in_guest(cluster, &format!("{find}; ip link set $d up; ip address add {address}/24 dev $d"));
 }
 
 /// Returns a script that waits in the guest for a disk of this size and stores its path in `$d`.
-fn disk_of(mib: u64) -> String {
+fn wait_for_disk(mib: u64) -> String {
     format!("until f=$(grep -lx {} /sys/block/vd*/size); do sleep 0.1; done; d=/dev/$(basename ${{f%/*}})", mib << 11)
 }
 
 #[track_caller]
 pub fn hotplug(cluster: &Cluster, change: &str) {
-    let said = cluster.ok("node01", &format!("gnt-instance modify {change} vm1"));
-    assert!(said.contains("hotplug -> done"), "{said}");
+    let output = cluster.ok("node01", &format!("gnt-instance modify {change} vm1"));
+    assert!(output.contains("hotplug -> done"), "{output}");
 }
 
 #[test]
-fn guests_of_a_pool_have_a_user_each_until_there_is_none_left() {
+fn each_guest_gets_a_uid_until_the_pool_is_exhausted() {
     let cluster = formed(1, false);
     let ok = |line: &str| cluster.ok("node01", line);
     let users = || ok("grep -l '^Name:.qemu' /proc/[0-9]*/status | xargs sed -n 's/^Uid:.//p' | cut -f1 | sort");
@@ -46,15 +46,17 @@ mod long {
     use super::*;
 
     #[test]
-    fn devices_come_and_go_under_a_guest_which_migrates_as_it_is_whatever_is_configured() {
+    fn hotplugged_devices_survive_migration_despite_configuration_changes() {
         let cluster = formed(2, false);
         let ok = |line: &str| cluster.ok("node01", line);
         let plug = |change: &str| hotplug(&cluster, &format!("--net {change}"));
         let reaches = |node, address| cluster.run(node, &format!("ping -c1 -W1 {address}")).status.success();
         let machine = "kvm:security_model=user,security_domain=games,cpu_mask=0,cpu_sockets=4,cpu_max=4,virtio_net_queues=2,vnc_bind_address=127.0.0.1,kvm_extra='-smbios type=1\\,serial=ours'";
         ok(&format!("{ADD_MIRRORED},vcpus=2 -H {machine} -n node01:node02 --net 0:ip=10.0.0.10 vm1"));
-        let seen =
-            inside(&cluster, "KEPT=remembered; grep physical.id /proc/cpuinfo; cat /sys/class/dmi/id/product_serial");
+        let seen = run_in_guest(
+            &cluster,
+            "KEPT=remembered; grep physical.id /proc/cpuinfo; cat /sys/class/dmi/id/product_serial",
+        );
         assert!(seen.contains(": 1") && seen.contains("ours"), "{seen}");
         let process = ok("cat $(grep -l '^Name:.qemu' /proc/[0-9]*/status)");
         assert!(process.contains("Uid:\t5\t") && process.contains("Cpus_allowed_list:\t0\n"), "{process}");
@@ -78,18 +80,18 @@ mod long {
         configure(&cluster, "aa:00:00:00:00:08", "10.8.0.2");
         // The other NICs keep their PCI slots, which differ from those after a restart.
         plug("0:remove");
-        assert!(!inside(&cluster, "ls /sys/class/net").contains("eth0"));
+        assert!(!run_in_guest(&cluster, "ls /sys/class/net").contains("eth0"));
         let is_on = |node| {
             eventually("it is bridged and routed", || {
                 reaches(node, "10.7.0.2") && reaches(node, "-I 10.8.0.1 10.8.0.2")
             })
         };
         is_on("node01");
-        assert!(inside(&cluster, "ls /sys/class/net/eth1/queues").contains("rx-1"));
+        assert!(run_in_guest(&cluster, "ls /sys/class/net/eth1/queues").contains("rx-1"));
 
         hotplug(&cluster, "--disk add:size=8m --disk add:size=16m -B vcpus=3");
-        inside(&cluster, "until echo 1 >/sys/devices/system/cpu/cpu2/online; do sleep 0.1; done");
-        inside(&cluster, &format!("{}; echo precious | dd of=$d conv=fsync", disk_of(16)));
+        run_in_guest(&cluster, "until echo 1 >/sys/devices/system/cpu/cpu2/online; do sleep 0.1; done");
+        run_in_guest(&cluster, &format!("{}; echo precious | dd of=$d conv=fsync", wait_for_disk(16)));
         cluster.refused("node01", "gnt-instance modify --no-hotplug --disk 1:remove vm1", 1, &["is running"]);
         cluster.refused("node01", "gnt-instance modify --disk 0:add,size=4m vm1", 1, &["is running"]);
         // Removing the grown disk also closes its second connection, and leaves the other disk in a slot that does not
@@ -104,28 +106,28 @@ mod long {
             "gnt-instance modify --no-hotplug --disk 0:add,size=4m --net add -H nic_type=e1000,vnc_bind_address=,migration_caps=auto-converge,migration_bandwidth=20 vm1",
         );
         for (from, to) in [("node01", "node02"), ("node02", "node01")] {
-            let said = ok("gnt-instance migrate -f vm1");
+            let output = ok("gnt-instance migrate -f vm1");
             // Load on the host can only slow the transfer, so the bandwidth limit must hold.
-            let (before, after) = said.split_once(" MiB of memory sent in ").unwrap();
+            let (before, after) = output.split_once(" MiB of memory sent in ").unwrap();
             let [mib, seconds] =
                 [before.rsplit(' ').next(), after.split(' ').next()].map(|it| it.unwrap().parse::<f64>().unwrap());
-            assert!(mib < 20.0 * (seconds + 0.5), "{said}");
+            assert!(mib < 20.0 * (seconds + 0.5), "{output}");
             is_on(to);
             assert!(!cluster.ok(from, "ip route").contains("10.8.0.2"));
         }
         let read = "$(dd if=$d bs=4k count=1 iflag=direct status=none | head -n1)";
-        let seen = inside(
+        let seen = run_in_guest(
             &cluster,
-            &format!("{}; echo $KEPT $(grep -c ^proc /proc/cpuinfo) $(ls /dev/vd? | wc -l) {read}", disk_of(24)),
+            &format!("{}; echo $KEPT $(grep -c ^proc /proc/cpuinfo) $(ls /dev/vd? | wc -l) {read}", wait_for_disk(24)),
         );
         assert!(seen.contains("remembered 3 2 precious"), "{seen}");
         assert_eq!(cluster.table("node01", "instance", "oper_vcpus"), [["3"]]);
-        cluster.assert_whole("node01");
+        cluster.assert_healthy("node01");
         cluster.stop_and_compare("node01", "vm1");
     }
 
     #[test]
-    fn uefi_tries_the_cd_first_on_a_screen_that_only_its_owner_sees() {
+    fn uefi_boots_the_cd_first_and_vnc_requires_credentials() {
         let cluster = formed(1, false);
         let ok = |line: &str| cluster.ok("node01", line);
         let view = |how: &str| {
@@ -135,9 +137,9 @@ mod long {
             seen.stdout + &seen.stderr
         };
         ok(include_str!("screen.sh"));
-        let screen = "vnc_bind_address=0.0.0.0,vnc_password_file=/run/screen/password,vnc_tls,vnc_x509_path=/run/screen,keymap=pt";
+        let vnc = "vnc_bind_address=0.0.0.0,vnc_password_file=/run/screen/password,vnc_tls,vnc_x509_path=/run/screen,keymap=pt";
         ok(&format!(
-            "gnt-instance add -t file -s 16m -o none --no-install --no-start -B memory=256 -H kvm:kernel_path=,{screen} -n node01 vm1"
+            "gnt-instance add -t file -s 16m -o none --no-install --no-start -B memory=256 -H kvm:kernel_path=,{vnc} -n node01 vm1"
         ));
         for (disk, seen_as) in [("ide", "QEMU HARDDISK"), ("scsi-hd", "Scsi(0x0,0x0)")] {
             let once =
@@ -147,8 +149,8 @@ mod long {
             ok(&format!("gnt-instance startup -H {once},uefi_firmware_path=/usr/share/ovmf/OVMF.fd vm1"));
             // The firmware prints the boot devices in the order in which it tries them.
             let mut console = cluster.at("node01").command(["gnt-instance", "console", "vm1"]).pty().unwrap();
-            console.read_until("QEMU DVD-ROM", PATIENCE).unwrap();
-            console.read_until(seen_as, PATIENCE).unwrap();
+            console.read_until("QEMU DVD-ROM", WAIT_TIMEOUT).unwrap();
+            console.read_until(seen_as, WAIT_TIMEOUT).unwrap();
             assert_eq!([view("sesame certified"), view("barley certified")], ["QEMU (vm1)\n", "refused\n"]);
             assert_eq!(view("sesame") == "QEMU (vm1)\n", !verifies);
             let added = ok("gnt-instance modify --disk add:size=8m vm1");

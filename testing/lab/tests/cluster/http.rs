@@ -38,7 +38,7 @@ impl Request {
     /// Sends the request to a node's local socket. Returns the status and the start of the body.
     pub fn send_locally(&self, node: &Node) -> io::Result<(u16, String)> {
         let socket = UnixStream::connect(node.api_socket().unwrap())?;
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(WAIT_TIMEOUT))?;
         self.exchange(socket, "")
     }
 
@@ -51,10 +51,10 @@ impl Request {
         );
         // The server may reject the request and close the connection before it has read everything.
         let sent = stream.write_all(request.as_bytes()).and_then(|()| stream.flush());
-        let mut answer = Vec::new();
-        let received = stream.read_to_end(&mut answer);
-        let answer = String::from_utf8_lossy(&answer[..answer.len().min(1000)]);
-        match (answer.split(' ').nth(1).and_then(|status| status.parse().ok()), answer.split_once("\r\n\r\n")) {
+        let mut response = Vec::new();
+        let received = stream.read_to_end(&mut response);
+        let response = String::from_utf8_lossy(&response[..response.len().min(1000)]);
+        match (response.split(' ').nth(1).and_then(|status| status.parse().ok()), response.split_once("\r\n\r\n")) {
             (Some(status), Some((_, body))) => Ok((status, body.to_owned())),
             _ => Err(sent.and(received).err().unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into())),
         }
@@ -89,7 +89,7 @@ impl User {
     pub fn send(&self, node: &Node, request: &Request) -> io::Result<(u16, String)> {
         let socket = self.machine.network().unwrap().run(|| TcpStream::connect((node.address, API_PORT))).unwrap()?;
         socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(WAIT_TIMEOUT))?;
         let tls = ClientConnection::new(self.tls.clone(), ServerName::try_from(node.name.clone()).unwrap()).unwrap();
         request.exchange(StreamOwned::new(tls, socket), &self.login)
     }

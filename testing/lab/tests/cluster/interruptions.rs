@@ -31,21 +31,21 @@ fn interrupt(cluster: &Cluster, line: &str, point: &str) {
     println!("--- '{line}', the daemon of {master} dies at {point}");
     let hold = cluster.hold_at(&master, point).unwrap();
     let mut running = cluster.at("witness").command(["sh", "-c", line]).spawn().unwrap();
-    assert!(hold.reached(PATIENCE, Some(&mut running)), "the job ended without coming to {point}");
+    assert!(hold.reached(WAIT_TIMEOUT, Some(&mut running)), "the job ended without coming to {point}");
     cluster.at(&master).kill_daemon().unwrap();
     drop(hold);
-    let output = running.finish(2 * PATIENCE).unwrap();
+    let output = running.finish(2 * WAIT_TIMEOUT).unwrap();
     assert!(output.status.success(), "{}{}", output.stdout, output.stderr);
     for node in ["node01", "node02"] {
         cluster.wait_for_master(node);
     }
-    cluster.assert_whole("witness");
+    cluster.assert_healthy("witness");
 }
 
 /// Returns the master, or the other server.
 fn node_for(cluster: &Cluster, on_master: bool) -> String {
     let master = cluster.master("witness");
-    if on_master { master } else { crate::vigil::other(&master).to_owned() }
+    if on_master { master } else { crate::monitor::other(&master).to_owned() }
 }
 
 fn interrupt_add(points: &[&str]) {
@@ -59,7 +59,7 @@ fn interrupt_add(points: &[&str]) {
             interrupt(&cluster, &format!("{ADD} -n {} vm1", node_for(&cluster, on_master)), point);
             assert_eq!(cluster.status_of("witness", "vm1").as_deref(), Some("running"));
             cluster.ok("witness", "gnt-instance remove -f --shutdown-timeout=0 vm1");
-            cluster.assert_whole("witness");
+            cluster.assert_healthy("witness");
             assert_eq!(bystander(), before);
         }
     }
@@ -76,7 +76,7 @@ fn interrupt_startup(points: &[&str]) {
             interrupt(&cluster, &format!("gnt-instance startup {name}"), point);
             assert_eq!(cluster.status_of("witness", name).as_deref(), Some("running"));
             cluster.ok("witness", &format!("gnt-instance shutdown --timeout=0 {name}"));
-            cluster.assert_whole("witness");
+            cluster.assert_healthy("witness");
         }
     }
 }

@@ -9,10 +9,12 @@ use crate::support::*;
 
 /// Submits a command as a job, waits until `has_started` accepts its log, and kills it.
 #[track_caller]
-fn kill(cluster: &Cluster, command: &str, rest: &str, begun: impl Fn(&str) -> bool) {
-    let said = cluster.ok("node01", &format!("{command} --submit {rest}"));
-    let job = said.split_whitespace().last().expect("a job ID");
-    eventually(&format!("'{command}' is at work"), || begun(&cluster.ok("node01", &format!("gnt-job info {job}"))));
+fn kill(cluster: &Cluster, command: &str, rest: &str, has_started: impl Fn(&str) -> bool) {
+    let output = cluster.ok("node01", &format!("{command} --submit {rest}"));
+    let job = output.split_whitespace().last().expect("a job ID");
+    eventually(&format!("'{command}' is at work"), || {
+        has_started(&cluster.ok("node01", &format!("gnt-job info {job}")))
+    });
     let killed = Instant::now();
     cluster.ok("node01", &format!("gnt-job cancel --kill {job}"));
     cluster.refused("node01", &format!("gnt-job wait {job}"), 1, &["was ended by request"]);
@@ -23,17 +25,17 @@ fn kill(cluster: &Cluster, command: &str, rest: &str, begun: impl Fn(&str) -> bo
 fn busy_guest(cluster: &Cluster, hvparams: &str) -> Continuity {
     cluster.ok("node01", &format!("{ADD_MIRRORED} --net 0:ip=10.0.0.10 -n node02:node01 vm1"));
     let guest = Continuity::start(&cluster.client().unwrap(), [10, 0, 0, 10].into()).unwrap();
-    guest.wait(1, PATIENCE).unwrap();
+    guest.wait(1, WAIT_TIMEOUT).unwrap();
     cluster.in_console("node02", "vm1", "dd if=/dev/urandom of=/dev/null bs=20M &", "20M &");
     cluster.ok("node01", &format!("gnt-instance modify -H {hvparams} vm1"));
     guest
 }
 
 #[track_caller]
-fn assert_goes_on(cluster: &Cluster, guest: Continuity, home: &str) {
-    guest.wait(1, PATIENCE).unwrap();
-    assert_eq!(guest.finish().broken(), None);
-    assert_eq!(cluster.homes("vm1"), [home]);
+fn assert_keeps_running(cluster: &Cluster, guest: Continuity, primary: &str) {
+    guest.wait(1, WAIT_TIMEOUT).unwrap();
+    assert_eq!(guest.finish().violation(), None);
+    assert_eq!(cluster.nodes_running("vm1"), [primary]);
 }
 
 #[test]
@@ -42,8 +44,8 @@ fn a_killed_job_stops_its_script_its_migration_or_its_wait_for_a_guest() {
     let sleeps = || cluster.run("node02", "pgrep -x -f 'sleep 3600'").status.success();
     let script = "printf '#!/bin/sh\\nsleep 3600; true\\n'";
 
-    let [_, systems] = Guests::find().unwrap().daemon_options();
-    let create = format!("{systems}/busybox/create");
+    let [_, os_dir] = Guests::find().unwrap().daemon_options();
+    let create = format!("{os_dir}/busybox/create");
     cluster.ok("node02", &format!("{script} >/run/slow && chmod +x /run/slow && mount --bind /run/slow {create}"));
     kill(&cluster, ADD_MIRRORED, "--no-name-check -n node02:node01 vm1", |_| sleeps());
     assert!(!sleeps());
@@ -57,7 +59,7 @@ fn a_killed_job_stops_its_script_its_migration_or_its_wait_for_a_guest() {
 
     let guest = busy_guest(&cluster, "migration_bandwidth=1");
     kill(&cluster, "gnt-instance migrate -f", "vm1", |log| log.contains("MiB remaining") && log.contains("MiB/s"));
-    assert_goes_on(&cluster, guest, "node02");
+    assert_keeps_running(&cluster, guest, "node02");
 
     // A paused guest ignores the power button. Killing the wait for it must not remove its disks.
     cluster.ok("node01", "gnt-instance shutdown --timeout=0 vm1 && gnt-instance startup --paused vm1");
@@ -82,7 +84,7 @@ fn a_killed_job_stops_its_script_its_migration_or_its_wait_for_a_guest() {
     assert_eq!(cluster.guests("node02"), [""; 0]);
     assert_eq!(cluster.status_of("node01", "vm1").as_deref(), Some("ADMIN_down"));
     cluster.ok("node01", "gnt-instance startup --paused vm1");
-    cluster.assert_whole("node01");
+    cluster.assert_healthy("node01");
 }
 
 #[test]
@@ -95,9 +97,9 @@ fn a_killed_job_stops_its_fence_agent_unless_that_is_in_a_power_cycle() {
         let command = cluster.at("node01").command(line.split(' ')).spawn().unwrap();
         eventually("the agent runs", waits);
         cluster.ok("node01", "gnt-job cancel --kill $(gnt-job list --running --no-headers -o id)");
-        let said = command.finish(PATIENCE).unwrap();
-        let is_told = said.stderr.contains("was ended by request") && said.stdout.contains(warning);
-        assert!(said.code() == 1 && is_told, "{}{}", said.stdout, said.stderr);
+        let output = command.finish(WAIT_TIMEOUT).unwrap();
+        let is_reported = output.stderr.contains("was ended by request") && output.stdout.contains(warning);
+        assert!(output.code() == 1 && is_reported, "{}{}", output.stdout, output.stderr);
     };
     kill("gnt-node power off -f --ignore-status node02", "may have been switched already");
     eventually("the agent's child is gone", || !waits());
@@ -118,34 +120,34 @@ fn a_killed_export_stops_copying_and_leaves_nothing() {
 
     // The node is held, so this copy never finishes by itself.
     let hold = cluster.hold_at("node02", "node.copy_disk.before").unwrap();
-    kill(&cluster, "gnt-backup export", "-n node01 web1", |_| hold.reached(PATIENCE, None));
+    kill(&cluster, "gnt-backup export", "-n node01 web1", |_| hold.reached(WAIT_TIMEOUT, None));
     drop(hold);
 
     // Now during the transfer to the other node. The job is held until it has been killed.
     let hold = cluster.hold_at("node01", "master.write_file.after").unwrap();
     let mut export = cluster.at("node01").command(["gnt-backup", "export", "-n", "node01", "web1"]).spawn().unwrap();
-    assert!(hold.reached(PATIENCE, Some(&mut export)));
+    assert!(hold.reached(WAIT_TIMEOUT, Some(&mut export)));
     assert!(files("node01").contains("/."), "an unfinished copy is a hidden file");
     cluster.ok("node01", "gnt-job cancel --kill $(gnt-job list --running --no-headers -o id)");
     drop(hold);
-    let said = export.finish(PATIENCE).unwrap();
-    assert!(said.stderr.contains("was ended by request"), "{}{}", said.stdout, said.stderr);
+    let output = export.finish(WAIT_TIMEOUT).unwrap();
+    assert!(output.stderr.contains("was ended by request"), "{}{}", output.stdout, output.stderr);
 
     assert_eq!([files("node01"), files("node02")], ["", ""]);
     assert_eq!(cluster.status_of("node01", "web1").as_deref(), Some("running"));
-    cluster.assert_whole("node01");
+    cluster.assert_healthy("node01");
 }
 
 mod long {
     use super::*;
 
     #[test]
-    fn a_busy_guest_is_given_up_without_throttling_and_migrates_with_it() {
+    fn a_busy_guest_migrates_only_with_throttling() {
         let cluster = formed(2, true);
         let guest = busy_guest(&cluster, "migration_bandwidth=4,migration_throttle=false,migration_max_downtime=40");
         cluster.refused("node01", "gnt-instance migrate -f vm1", 1, &["does not converge", "within 40 ms"]);
         cluster.ok("node01", "gnt-instance modify -H migration_throttle=default,migration_max_downtime=default vm1");
         println!("{}", cluster.ok("node01", "gnt-instance migrate -f vm1"));
-        assert_goes_on(&cluster, guest, "node01");
+        assert_keeps_running(&cluster, guest, "node01");
     }
 }

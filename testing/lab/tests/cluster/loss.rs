@@ -3,7 +3,7 @@
 use crate::support::*;
 
 #[test]
-fn when_the_master_dies_another_goes_on_with_its_jobs() {
+fn a_new_master_resumes_the_jobs_of_a_dead_one() {
     let cluster = formed(2, true);
     cluster.ok("node01", &format!("{ADD_FAKE} -t file -s 16m -n node01 vm1"));
     cluster.ok("node01", &format!("{ADD_FAKE} -t file -s 16m -n node02 vm2"));
@@ -35,7 +35,7 @@ fn when_the_master_dies_another_goes_on_with_its_jobs() {
     eventually("the guest of the dead node runs again", || {
         cluster.status_of("node01", "vm1").as_deref() == Some("running")
     });
-    cluster.assert_whole("node01");
+    cluster.assert_healthy("node01");
 }
 
 #[test]
@@ -72,16 +72,19 @@ fn without_a_majority_everything_is_refused_and_nothing_changes() {
     cluster.wait_for_master("node02");
     cluster.wait_for_master("node01");
     // Each election changes the term; everything else must be unchanged.
-    let lasting = |text: String| -> Vec<String> {
-        let passing = ["term of office", "address owner", "Master node"];
-        text.lines().filter(|line| !passing.iter().any(|key| line.trim().starts_with(key))).map(str::to_owned).collect()
+    let stable_lines = |text: String| -> Vec<String> {
+        let volatile = ["term of office", "address owner", "Master node"];
+        text.lines()
+            .filter(|line| !volatile.iter().any(|key| line.trim().starts_with(key)))
+            .map(str::to_owned)
+            .collect()
     };
     let nodes_with_roles = |lines: Vec<String>| -> Vec<String> {
         // Either candidate may win the election.
         lines.into_iter().map(|line| line.replace(" M ", " C ")).collect()
     };
-    let after = nodes_with_roles(lasting(cluster.configuration("node02")));
-    assert_eq!(after, nodes_with_roles(lasting(before)));
+    let after = nodes_with_roles(stable_lines(cluster.configuration("node02")));
+    assert_eq!(after, nodes_with_roles(stable_lines(before)));
     assert_eq!(cluster.status_of("node02", "vm1").as_deref(), Some("ADMIN_down"));
     cluster.ok("node02", "gnt-instance startup vm1");
 }

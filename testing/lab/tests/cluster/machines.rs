@@ -5,43 +5,43 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use lab::probe::Continuity;
-use lab::{Cable, Cut};
+use lab::{Link, LinkFault};
 
 use crate::hardware::{configure, hotplug};
-use crate::long::systems::{SIZE, log_in};
+use crate::long::os_definitions::{SIZE, log_in};
+use crate::monitor::Moment;
 use crate::support::*;
-use crate::vigil::Moment;
-use crate::volumes::{SECOND_DEVICE, devices_of_node02, part_the_disks, volumes};
+use crate::volumes::{SECOND_DEVICE, cut_replication, devices_of_node02, volumes};
 
 /// The number of guest responses to wait for around an event.
 const ANSWERS: usize = 10;
 /// Longer than a lease plus the time for which the guard keeps paused guests, so that it has tried to destroy them by
 /// then.
-const LONG_PARTITION: Duration = Duration::from_secs(120);
+const LONG_PARTITION_DURATION: Duration = Duration::from_secs(120);
 
 /// Kills the guest's node and waits until the guest boots on the other. Then restarts the node and waits for the
 /// resync.
-fn outlives(cluster: &Cluster, guest: &Continuity, home: &str) {
+fn kill_and_await_takeover(cluster: &Cluster, guest: &Continuity, primary: &str) {
     cluster.wait_for_sync("witness");
     let died = Moment::now();
-    cluster.kill(home).unwrap();
+    cluster.kill(primary).unwrap();
     eventually("it was booted on the other node", || guest.boots_since(died.at) > 0);
-    guest.wait(ANSWERS, PATIENCE).unwrap();
-    cluster.start(home).unwrap();
+    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
+    cluster.start(primary).unwrap();
     cluster.wait_for_sync("witness");
 }
 
 /// Uses Ganeti's RAPI client to make a physical volume unallocatable, repair the volume group after its loss, and adopt
 /// a logical volume.
-fn devices_by_rapi(cluster: &Cluster) {
+fn check_storage_via_rapi(cluster: &Cluster) {
     let ask = |call: &str| {
         let client =
             "GanetiRapiClient('node01', username='u', password='correct horse', curl_config_fn=GenericCurlConfig())";
         let script = format!(
             "from ganeti.rapi.client import *\nc = {client}\nassert c.WaitForJobCompletion(c.{call}, period=0.5)"
         );
-        let said = cluster.client().unwrap().command(["/usr/bin/python3", "-"]).input(script).output().unwrap();
-        assert!(said.status.success(), "{call}: {}", said.stderr);
+        let output = cluster.client().unwrap().command(["/usr/bin/python3", "-"]).input(script).output().unwrap();
+        assert!(output.status.success(), "{call}: {}", output.stderr);
         devices_of_node02(cluster)
     };
     cluster.ok("node01", "echo 'correct horse' | cardume rapi-user u --role admin");
@@ -58,7 +58,7 @@ fn devices_by_rapi(cluster: &Cluster) {
 }
 
 /// Checks that vm1, on node02, is reachable only from the VLAN of its NIC.
-fn vlans(cluster: &Cluster) {
+fn check_vlans(cluster: &Cluster) {
     const MAC: &str = "aa:00:00:00:00:07";
     let bridge = "ip link add br7 up type bridge vlan_filtering 1";
     cluster.ok("node01", bridge);
@@ -84,7 +84,7 @@ fn vlans(cluster: &Cluster) {
 #[test]
 fn emulated_nodes_have_volumes_and_kvm_and_lose_their_page_cache_and_nothing_else() {
     let cluster = emulated(false);
-    devices_by_rapi(&cluster);
+    check_storage_via_rapi(&cluster);
     let address = Ipv4Addr::new(10, 0, 0, 10);
     cluster.ok("node01", &format!("{ADD_MIRRORED} -n node02:node01 --net 0:ip={address} vm1"));
     for node in ["node01", "node02"] {
@@ -95,12 +95,12 @@ fn emulated_nodes_have_volumes_and_kvm_and_lose_their_page_cache_and_nothing_els
         cluster.run("node02", "cat /proc/[0-9]*/cmdline | tr '\\0' ' '; grep accelerator /var/log/cardume.log").stdout;
     assert!(qemu.contains("-accel kvm"), "{qemu}");
     let guest = Continuity::start(&cluster.client().unwrap(), address).unwrap();
-    guest.wait(ANSWERS, PATIENCE).unwrap();
-    vlans(&cluster);
+    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
+    check_vlans(&cluster);
 
-    outlives(&cluster, &guest, "node02");
+    kill_and_await_takeover(&cluster, &guest, "node02");
     let history = guest.finish();
-    assert_eq!(history.forgotten(), None);
+    assert_eq!(history.lost_write(), None);
     cluster.assert_on_disk("node01", "vm1", &history);
     cluster.stop_and_compare("witness", "vm1");
     cluster.ok("node01", "gnt-instance remove -f vm1");
@@ -108,37 +108,37 @@ fn emulated_nodes_have_volumes_and_kvm_and_lose_their_page_cache_and_nothing_els
 }
 
 /// Boots vm1 on node01.
-fn booted(cluster: &Cluster, address: Ipv4Addr) -> Continuity {
+fn boot_xen_guest(cluster: &Cluster, address: Ipv4Addr) -> Continuity {
     cluster.ok("node01", &format!("{ADD_MIRRORED} -n node01:node02 --net 0:ip={address} vm1"));
     assert!(cluster.ok("node01", "xl list").contains("vm1"));
     let guest = Continuity::start(&cluster.client().unwrap(), address).unwrap();
-    guest.wait(ANSWERS, PATIENCE).unwrap();
+    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
     cluster.wait_for_sync("witness");
     guest
 }
 
 /// Migrates vm1 to node02 and checks that it does not reboot.
-fn moves(cluster: &Cluster, guest: &Continuity) {
+fn migrate_unnoticed(cluster: &Cluster, guest: &Continuity) {
     let moved = Moment::now();
-    let said = cluster.ok("node01", "gnt-instance migrate -f vm1");
-    assert!(!said.contains("WARNING"), "{said}");
-    guest.wait(ANSWERS, PATIENCE).unwrap();
+    let output = cluster.ok("node01", "gnt-instance migrate -f vm1");
+    assert!(!output.contains("WARNING"), "{output}");
+    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
     assert_eq!(guest.boots_since(moved.at), 0, "it did not notice");
     assert_eq!(cluster.table("node01", "instance", "pnode"), [["node02"]]);
     let left = cluster.ok("node01", "xl list");
-    assert!(!left.contains("vm1"), "{said}{left}");
+    assert!(!left.contains("vm1"), "{output}{left}");
 }
 
 /// Waits until `backup` has a checkpoint of vm1 that was taken after this call.
-fn checkpointed(cluster: &Cluster, backup: &str) {
+fn wait_for_checkpoint(cluster: &Cluster, backup: &str) {
     // One checkpoint may be in transit, and the next may already have been started.
     for _ in 0..3 {
         let since = Instant::now();
         eventually(&format!("{backup} has a new checkpoint"), || {
             let waited = since.elapsed().as_millis();
-            let said = cluster.run("witness", "gnt-instance info vm1").stdout;
+            let output = cluster.run("witness", "gnt-instance info vm1").stdout;
             let age =
-                said.split_once(&format!(" ms ago on {backup}")).and_then(|(before, _)| before.rsplit(' ').next());
+                output.split_once(&format!(" ms ago on {backup}")).and_then(|(before, _)| before.rsplit(' ').next());
             age.is_some_and(|age| age.parse::<u128>().unwrap() < waited)
         });
     }
@@ -149,7 +149,7 @@ fn checkpointed(cluster: &Cluster, backup: &str) {
 fn a_guest_of_xen_outlives_its_node_without_a_boot_unless_its_disk_is_newer_than_its_checkpoint() {
     let cluster = emulated(true);
     let address = Ipv4Addr::new(10, 0, 0, 10);
-    let guest = booted(&cluster, address);
+    let guest = boot_xen_guest(&cluster, address);
     let typed =
         |line: &str| cluster.in_console("witness", "vm1", &format!("{line}; echo done-$((40+2)) $KEPT"), "done-42");
 
@@ -161,18 +161,18 @@ fn a_guest_of_xen_outlives_its_node_without_a_boot_unless_its_disk_is_newer_than
     // The guest's kernel would otherwise log to the console at each checkpoint.
     typed("dmesg -n1");
     cluster.ok("witness", "gnt-instance modify -H ft=on,ft_interval=3000 vm1");
-    checkpointed(&cluster, "node02");
+    wait_for_checkpoint(&cluster, "node02");
 
     // Checkpointing resumes automatically: in the other direction after a migration, and after the sending daemon is
     // killed.
-    moves(&cluster, &guest);
-    assert_eq!(guest.finish().forgotten(), None);
-    checkpointed(&cluster, "node01");
+    migrate_unnoticed(&cluster, &guest);
+    assert_eq!(guest.finish().lost_write(), None);
+    wait_for_checkpoint(&cluster, "node01");
     cluster.ok("node02", "pkill -KILL --oldest -f '^[^ ]*cardume daemon'");
-    checkpointed(&cluster, "node01");
+    wait_for_checkpoint(&cluster, "node01");
 
     typed("KEPT=remembered; sync");
-    checkpointed(&cluster, "node01");
+    wait_for_checkpoint(&cluster, "node01");
     cluster.kill("node02").unwrap();
     eventually("it runs on node01", || {
         cluster.run("witness", "gnt-instance list --separator=: -o pnode,status").stdout.contains("node01:running")
@@ -187,11 +187,11 @@ fn a_guest_of_xen_outlives_its_node_without_a_boot_unless_its_disk_is_newer_than
         cluster.run("witness", "gnt-instance info vm1").stdout.contains("ago on node02")
     });
     let guest = Continuity::start(&cluster.client().unwrap(), address).unwrap();
-    guest.wait(ANSWERS, PATIENCE).unwrap();
-    outlives(&cluster, &guest, "node01");
+    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
+    kill_and_await_takeover(&cluster, &guest, "node01");
     let why = cluster.ok("node02", "grep 'boots although' /var/log/cardume.log");
     assert!(why.contains("it wrote to a disk after its last checkpoint"), "{why}");
-    assert_eq!(guest.finish().forgotten(), None);
+    assert_eq!(guest.finish().lost_write(), None);
     cluster.stop_and_compare("witness", "vm1");
 }
 
@@ -205,10 +205,10 @@ fn debootstrap_installs_guests_of_xen_on_a_volume_and_on_the_kernels_drbd() {
     let install = |name: &str, how: &str, address: &str| {
         let add = format!("gnt-instance add -o debootstrap+default {SIZE} {how} --net 0:ip={address} {name}");
         let witness = cluster.at("witness");
-        let added = witness.command(add.split(' ')).timeout(3 * PATIENCE).output().unwrap();
+        let added = witness.command(add.split(' ')).timeout(3 * WAIT_TIMEOUT).output().unwrap();
         assert!(added.status.success(), "{}{}", added.stdout, added.stderr);
-        let said = log_in(&witness, name, "cat /etc/hostname /etc/debian_version");
-        assert!(said.contains(&format!("{name}\r\n12.")), "{said}");
+        let output = log_in(&witness, name, "cat /etc/hostname /etc/debian_version");
+        assert!(output.contains(&format!("{name}\r\n12.")), "{output}");
         cluster.ok("witness", &format!("ping -c 1 -w 60 {address}"));
     };
     std::thread::scope(|scope| {
@@ -228,8 +228,8 @@ fn the_driver_for_xen_passes_its_tests() {
     let node = cluster.at("node01");
     let copy =
         node.command(["sh", "-c", "cat >/root/tests && chmod 755 /root/tests"]).input(std::fs::read(tests).unwrap());
-    assert!(copy.timeout(PATIENCE).output().unwrap().status.success());
-    let run = node.command(["sh", "-ec", include_str!("xen-tests.sh")]).timeout(7 * PATIENCE).output().unwrap();
+    assert!(copy.timeout(WAIT_TIMEOUT).output().unwrap().status.success());
+    let run = node.command(["sh", "-ec", include_str!("xen-tests.sh")]).timeout(7 * WAIT_TIMEOUT).output().unwrap();
     assert!(run.status.success(), "{}{}", run.stdout, run.stderr);
 }
 
@@ -238,37 +238,37 @@ fn the_driver_for_xen_passes_its_tests() {
 fn the_kernels_drbd_has_two_primaries_during_a_migration_and_at_no_other_time() {
     let cluster = emulated(true);
     cluster.ok("node01", "gnt-cluster modify -D drbd:driver=kernel");
-    let guest = booted(&cluster, Ipv4Addr::new(10, 0, 0, 10));
-    moves(&cluster, &guest);
+    let guest = boot_xen_guest(&cluster, Ipv4Addr::new(10, 0, 0, 10));
+    migrate_unnoticed(&cluster, &guest);
     let roles = |node: &str| cluster.ok(node, "grep -o 'ro:[A-Za-z]*' /proc/drbd").trim().to_owned();
     eventually("node01 is secondary", || roles("node01") == "ro:Secondary");
     assert_eq!(roles("node02"), "ro:Primary");
 
     let cut = Moment::now();
-    cluster.cut("node02", Cable::Both, Cut::Both).unwrap();
+    cluster.cut("node02", Link::Both, LinkFault::Both).unwrap();
     eventually("it was booted on the other node", || guest.boots_since(cut.at) > 0);
     // The isolated guest stays suspended with its writes in flight, however long the partition lasts. A domain that is
     // destroyed with requests in flight would keep its disk open forever.
-    std::thread::sleep(LONG_PARTITION.saturating_sub(cut.at.elapsed()));
+    std::thread::sleep(LONG_PARTITION_DURATION.saturating_sub(cut.at.elapsed()));
     let still = cluster.ok("node02", "cat /proc/drbd; xl list");
     assert!(still.contains(" s---") && still.contains("vm1"), "{still}");
     cluster.heal("node02").unwrap();
     cluster.wait_for_sync("witness");
-    guest.wait(ANSWERS, PATIENCE).unwrap();
+    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
     assert_eq!([roles("node01"), roles("node02")], ["ro:Primary", "ro:Secondary"]);
 
     // Cut the peer's replication link, then its public link too. The guest keeps running, and only on its node.
-    let parted = Moment::now();
-    part_the_disks(&cluster);
-    guest.wait(ANSWERS, PATIENCE).unwrap();
-    cluster.cut("node02", Cable::Public, Cut::Both).unwrap();
-    guest.wait(ANSWERS, PATIENCE).unwrap();
-    assert_eq!(guest.boots_since(parted.at), 0);
+    let partitioned = Moment::now();
+    cut_replication(&cluster);
+    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
+    cluster.cut("node02", Link::Public, LinkFault::Both).unwrap();
+    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
+    assert_eq!(guest.boots_since(partitioned.at), 0);
     assert!(!cluster.ok("node02", "xl list").contains("vm1"));
     cluster.heal("node02").unwrap();
     cluster.wait_for_sync("witness");
     let history = guest.finish();
-    assert_eq!(history.forgotten(), None);
+    assert_eq!(history.lost_write(), None);
     cluster.assert_on_disk("node01", "vm1", &history);
     cluster.stop_and_compare("witness", "vm1");
     cluster.ok("node01", "gnt-instance remove -f vm1");

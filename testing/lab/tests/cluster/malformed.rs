@@ -58,10 +58,10 @@ const FILLING: [&str; 12] = ["", "", "1", "-1", "18446744073709551616", "16m", "
 
 #[test]
 fn malformed_commands_change_nothing() {
-    type_malformed(2 * LINES.len());
+    run_malformed(2 * LINES.len());
 }
 
-fn type_malformed(commands: usize) {
+fn run_malformed(commands: usize) {
     let cluster = formed(2, false);
     cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m --no-start -n node01:node02 vm1"));
     let all = || {
@@ -74,20 +74,19 @@ fn type_malformed(commands: usize) {
             cluster.ok("node02", left),
         ]
     };
-    let (before, mut dice, mut taken) = (all(), dice(), Vec::new());
+    let (before, mut rng, mut accepted) = (all(), seeded_rng(), Vec::new());
     for line in LINES.iter().cycle().take(commands) {
-        let word = [dice.one_of(FILLING), dice.one_of(POISON), dice.one_of(FILLING)]
-            .concat()
-            .repeat(dice.one_of([1, 1, 1, 300]));
+        let word =
+            [rng.one_of(FILLING), rng.one_of(POISON), rng.one_of(FILLING)].concat().repeat(rng.one_of([1, 1, 1, 300]));
         let words: Vec<String> = line.replace("ADD", ADD_FAKE).split(' ').map(|it| it.replace('@', &word)).collect();
         let output = cluster.at("node01").exec(&words).unwrap();
         if ![1, 2, 14].contains(&output.code()) || (output.stderr.is_empty() && output.stdout.is_empty()) {
-            taken.push(format!("{line} with {:.40}: exit code {}", word.escape_debug().to_string(), output.code()));
+            accepted.push(format!("{line} with {:.40}: exit code {}", word.escape_debug().to_string(), output.code()));
         }
     }
-    assert!(taken.is_empty(), "{}", taken.join("\n"));
+    assert!(accepted.is_empty(), "{}", accepted.join("\n"));
     assert_eq!(all(), before);
-    cluster.assert_whole("node01");
+    cluster.assert_healthy("node01");
 }
 
 mod long {
@@ -95,6 +94,6 @@ mod long {
 
     #[test]
     fn a_thousand_malformed_commands_change_nothing() {
-        type_malformed(1000);
+        run_malformed(1000);
     }
 }

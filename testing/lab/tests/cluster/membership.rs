@@ -11,36 +11,36 @@ use rpc::{CallError, FaultKind, Identity, Lane};
 use crate::support::*;
 
 #[test]
-fn a_cluster_grows_and_what_was_removed_stays_outside() {
+fn a_cluster_grows_and_a_removed_node_is_locked_out() {
     let cluster = formed(3, false);
     let cluster_info = |node: &str| cluster.ok(node, "gnt-cluster info");
     for node in ["node01", "node02", "node03"] {
         assert_eq!(cluster_info(node), cluster_info("node01"), "{node} reports a different cluster");
         assert_eq!(cluster.master(node), "node01");
     }
-    cluster.assert_whole("node02");
+    cluster.assert_healthy("node02");
 
     let keys = tempfile::tempdir().unwrap();
     copy_identity(&cluster, "node03", keys.path());
-    assert_eq!(knock(&cluster, keys.path()), Knock::Served);
+    assert_eq!(try_rpc(&cluster, keys.path()), RpcAccess::Served);
 
     cluster.ok("node01", "gnt-node remove node03");
     eventually("node03 is in no cluster", || cluster.run("node03", "gnt-cluster info").code() == 5);
-    assert_eq!(knock(&cluster, keys.path()), Knock::Refused);
+    assert_eq!(try_rpc(&cluster, keys.path()), RpcAccess::Refused);
     cluster.wait_for_voters("node01", 1).unwrap();
-    cluster.assert_whole("node01");
+    cluster.assert_healthy("node01");
 
     // The node initializes its own cluster, under a name that resolves and is otherwise unused.
     cluster.ok("node03", "gnt-cluster init --master-netdev=br0 --enabled-hypervisors=fake vm3");
     copy_identity(&cluster, "node03", keys.path());
-    assert_eq!(knock(&cluster, keys.path()), Knock::Refused);
+    assert_eq!(try_rpc(&cluster, keys.path()), RpcAccess::Refused);
     cluster.refused("node01", "gnt-node add node02", 1, &["already_exists"]);
 
     // The node rejoins under a new node id.
     cluster.ok("node03", "gnt-cluster destroy --yes-do-it");
     cluster.add_node("node01", "node03", &[]).unwrap();
     cluster.wait_for_voters("node01", 3).unwrap();
-    cluster.assert_whole("node03");
+    cluster.assert_healthy("node03");
 }
 
 /// The witness machine has a separate daemon and address for each cluster.
@@ -56,22 +56,22 @@ fn one_machine_is_the_witness_of_two_clusters() {
         let dir = |what: &str| format!("/tmp/{name}/{what}");
         let (state, run, log) = (dir("state"), dir("run"), dir("log"));
         let guard = ["cardume", "guard", "--listen", address];
-        let folders = ["--state-dir", &state, "--run-dir", &run, "--log-dir", &log];
-        guards.push(witness.command([&guard[..], &folders].concat()).spawn().unwrap());
+        let dir_options = ["--state-dir", &state, "--run-dir", &run, "--log-dir", &log];
+        guards.push(witness.command([&guard[..], &dir_options].concat()).spawn().unwrap());
 
         cluster.ok(first, &format!("gnt-cluster init --master-netdev=br0 --enabled-hypervisors=fake {name}"));
         cluster.add_node(first, second, &[]).unwrap();
         let add = ["gnt-node", "add", "--primary-ip", address, "--master-capable=no", "--vm-capable=no", "client"];
         let mut adding = cluster.at(first).command(add).pty().unwrap();
-        adding.read_until("cardume join ", PATIENCE).unwrap();
-        let token = adding.read_until("\n", PATIENCE).unwrap();
+        adding.read_until("cardume join ", WAIT_TIMEOUT).unwrap();
+        let token = adding.read_until("\n", WAIT_TIMEOUT).unwrap();
         eventually("its daemon is there", || {
             witness.exec(["test", "-S", &dir("run/api.sock")]).unwrap().status.success()
         });
         let join = ["cardume", "join"].into_iter().chain(token.split_whitespace());
         let joined = witness.command(join).env("CARDUME_SOCKET", dir("run/api.sock")).output().unwrap();
         assert!(joined.status.success(), "{}", joined.stderr);
-        assert!(adding.finish(PATIENCE).unwrap().0.success());
+        assert!(adding.finish(WAIT_TIMEOUT).unwrap().0.success());
         cluster.wait_for_voters(first, 3).unwrap();
     }
     // Each cluster keeps its quorum after losing a node.
@@ -108,29 +108,29 @@ fn copy_identity(cluster: &Cluster, node: &str, to: &Path) {
 }
 
 #[derive(Debug, PartialEq)]
-enum Knock {
+enum RpcAccess {
     Served,
     Refused,
 }
 
 /// Calls node01's RPC port from the client, with the identity stored in a directory.
-fn knock(cluster: &Cluster, identity: &Path) -> Knock {
+fn try_rpc(cluster: &Cluster, identity: &Path) -> RpcAccess {
     let identity = Arc::new(Identity::load(identity).unwrap().expect("an identity"));
     let address = SocketAddr::from((cluster.at("node01").address, 5081));
     let network = cluster.client().unwrap().network().unwrap();
     let call = async || {
         let client = rpc::Client::new(identity);
-        let patience = Duration::from_secs(10);
-        client.call_json::<_, ()>(1, address, Lane::Control, "/no-such-call", &(), patience).await
+        let timeout = Duration::from_secs(10);
+        client.call_json::<_, ()>(1, address, Lane::Control, "/no-such-call", &(), timeout).await
     };
     let outcome = network
         .run(|| tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(call()))
         .unwrap();
     match outcome {
         // An authenticated caller gets "not found" for this path.
-        Err(CallError::Refused { fault, .. }) if fault.kind == FaultKind::NotFound => Knock::Served,
-        Err(CallError::Refused { fault, .. }) if fault.kind == FaultKind::Forbidden => Knock::Refused,
-        Err(CallError::NotSent { source: rpc::ConnectError::Identity(_), .. }) => Knock::Refused,
+        Err(CallError::Refused { fault, .. }) if fault.kind == FaultKind::NotFound => RpcAccess::Served,
+        Err(CallError::Refused { fault, .. }) if fault.kind == FaultKind::Forbidden => RpcAccess::Refused,
+        Err(CallError::NotSent { source: rpc::ConnectError::Identity(_), .. }) => RpcAccess::Refused,
         other => panic!("neither served nor refused: {other:?}"),
     }
 }
@@ -215,5 +215,5 @@ fn bad_input_is_refused_and_changes_nothing() {
     assert_eq!(cluster.configuration("node01"), before);
     assert_eq!(cluster.configuration("node02"), before);
     assert!(cluster.table("node01", "job", "id").len() >= jobs_before);
-    cluster.assert_whole("node02");
+    cluster.assert_healthy("node02");
 }

@@ -7,8 +7,8 @@ use lab::Part;
 use lab::probe::Continuity;
 use lab::torture::{STEPS, Side};
 
+use crate::monitor::other;
 use crate::support::*;
-use crate::vigil::other;
 
 const VM1: [u8; 4] = [10, 0, 0, 10];
 const ANSWERS: usize = 10;
@@ -29,33 +29,33 @@ fn with_guest() -> (Cluster, Continuity) {
     let cluster = formed(2, true);
     cluster.ok("node01", &format!("{ADD_MIRRORED} --net 0:ip=10.0.0.10 -n node01:node02 vm1"));
     let guest = Continuity::start(&cluster.client().unwrap(), VM1.into()).unwrap();
-    guest.wait(ANSWERS, PATIENCE).unwrap();
+    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
     (cluster, guest)
 }
 
 #[test]
-fn a_guest_that_writes_goes_on_elsewhere_with_all_that_it_wrote() {
+fn a_writing_guest_migrates_without_losing_writes() {
     let (cluster, guest) = with_guest();
     cluster.in_console("node01", "vm1", "cardume-guest work &", "work &");
-    let mut writes = still_works(&cluster, VM1.into(), 0);
-    for (line, home) in [
+    let mut writes = wait_for_writes(&cluster, VM1.into(), 0);
+    for (line, primary) in [
         ("gnt-instance migrate -f vm1", "node02"),
         ("gnt-instance migrate -f --non-live vm1", "node01"),
         ("gnt-node migrate -f node01", "node02"),
         ("gnt-instance migrate -f vm1", "node01"),
     ] {
-        let said = cluster.ok("node01", line);
-        assert!(!said.contains("dual-master"), "{said}");
-        assert_eq!(cluster.homes("vm1"), [home], "after '{line}'");
-        guest.wait(ANSWERS, PATIENCE).unwrap();
-        writes = still_works(&cluster, VM1.into(), writes);
+        let output = cluster.ok("node01", line);
+        assert!(!output.contains("dual-master"), "{output}");
+        assert_eq!(cluster.nodes_running("vm1"), [primary], "after '{line}'");
+        guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
+        writes = wait_for_writes(&cluster, VM1.into(), writes);
     }
     let history = guest.finish();
-    assert_eq!(history.broken(), None);
+    assert_eq!(history.violation(), None);
     println!("{} answers, {writes} writes, longest gap {:?}", history.0.len(), history.longest_gap());
     cluster.assert_on_disk("node01", "vm1", &history);
     cluster.stop_and_compare("node01", "vm1");
-    cluster.assert_whole("node01");
+    cluster.assert_healthy("node01");
 }
 
 /// Kills one daemon and one QEMU. `long` tries every victim at every step.
@@ -67,26 +67,26 @@ fn an_interrupted_migration_ends_with_one_guest_and_needs_no_administrator() {
     {
         interrupt(&cluster, &guest, STEPS.into_iter().find(|step| step.0 == point).unwrap(), victim);
     }
-    finish(&cluster, guest);
+    assert_no_write_lost(&cluster, guest);
 }
 
 /// Checks that no acknowledged write is missing from the guest's responses or its disks.
-fn finish(cluster: &Cluster, guest: Continuity) {
-    guest.wait(ANSWERS, PATIENCE).unwrap();
+fn assert_no_write_lost(cluster: &Cluster, guest: Continuity) {
+    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
     let history = guest.finish();
-    assert_eq!(history.forgotten(), None);
-    cluster.assert_on_disk(&cluster.homes("vm1")[0], "vm1", &history);
+    assert_eq!(history.lost_write(), None);
+    cluster.assert_on_disk(&cluster.nodes_running("vm1")[0], "vm1", &history);
     cluster.stop_and_compare("witness", "vm1");
-    cluster.assert_whole("witness");
+    cluster.assert_healthy("witness");
 }
 
 /// Migrates the guest, kills the victim at a fault point, and checks the outcome.
 fn interrupt(cluster: &Cluster, guest: &Continuity, (step, side): (&str, Side), victim: Victim) {
     println!("--- {victim:?} at {step}");
     cluster.wait_for_stable_daemons();
-    let begun = Instant::now();
-    let homes = cluster.homes("vm1");
-    let [source] = &*homes else { panic!("the guest is on {homes:?}") };
+    let start = Instant::now();
+    let nodes = cluster.nodes_running("vm1");
+    let [source] = &*nodes else { panic!("the guest is on {nodes:?}") };
     let source = source.as_str();
     let destination = other(source);
     at_step(cluster, source, (step, side), || match victim {
@@ -109,9 +109,9 @@ fn interrupt(cluster: &Cluster, guest: &Continuity, (step, side): (&str, Side), 
         assert!(runs_on(cluster, left), "the return of {gone} has changed something");
     }
     wait_for_recovery(cluster);
-    guest.wait(1, PATIENCE).unwrap();
-    let boots = guest.boots_since(begun);
-    println!("it answers after {:?} and {boots} boots", begun.elapsed());
+    guest.wait(1, WAIT_TIMEOUT).unwrap();
+    let boots = guest.boots_since(start);
+    println!("it answers after {:?} and {boots} boots", start.elapsed());
     if matches!(victim, Victim::SourceDaemon | Victim::DestinationDaemon) {
         assert_eq!(boots, 0, "the guest was restarted for the death of a daemon");
     }
@@ -119,7 +119,7 @@ fn interrupt(cluster: &Cluster, guest: &Continuity, (step, side): (&str, Side), 
 
 /// Migrates the guest away from `source`, calls `inject` at the fault point, and waits for the command to finish.
 /// Returns its output.
-pub fn at_step(cluster: &Cluster, source: &str, (step, side): (&str, Side), strike: impl FnOnce()) -> String {
+pub fn at_step(cluster: &Cluster, source: &str, (step, side): (&str, Side), inject: impl FnOnce()) -> String {
     let holder = match side {
         Side::Master => cluster.master("witness"),
         Side::Source => source.to_owned(),
@@ -127,16 +127,16 @@ pub fn at_step(cluster: &Cluster, source: &str, (step, side): (&str, Side), stri
     };
     let hold = cluster.hold_at(&holder, step).unwrap();
     let mut migrating = cluster.at("witness").command(["gnt-instance", "migrate", "-f", "vm1"]).spawn().unwrap();
-    assert!(hold.reached(PATIENCE, Some(&mut migrating)), "the migration ended without coming to {step}");
-    strike();
+    assert!(hold.reached(WAIT_TIMEOUT, Some(&mut migrating)), "the migration ended without coming to {step}");
+    inject();
     drop(hold);
-    let ended = migrating.finish(2 * PATIENCE).unwrap();
+    let ended = migrating.finish(2 * WAIT_TIMEOUT).unwrap();
     print!("{}{}", ended.stdout, ended.stderr);
     ended.stdout + &ended.stderr
 }
 
 fn runs_on(cluster: &Cluster, node: &str) -> bool {
-    cluster.homes("vm1") == [node] && cluster.status_of("witness", "vm1").as_deref() == Some("running")
+    cluster.nodes_running("vm1") == [node] && cluster.status_of("witness", "vm1").as_deref() == Some("running")
 }
 
 /// Waits until the cluster has recovered by itself: the guest runs only on its primary node, and its replicas are in
@@ -193,7 +193,7 @@ mod long {
     }
 
     #[test]
-    fn a_node_that_dies_while_the_guest_stands_still_never_leaves_two_guests() {
+    fn a_node_that_dies_while_the_guest_is_paused_never_leaves_two_guests() {
         at_steps(&STEPS[3..6], NODES);
     }
 
@@ -206,15 +206,15 @@ mod long {
     #[test]
     fn a_destination_that_restarts_after_the_decision_boots_the_guest_at_once() {
         let (cluster, guest) = with_guest();
-        let said = at_step(&cluster, "node01", ("master.handover.after", Side::Master), || {
+        let output = at_step(&cluster, "node01", ("master.handover.after", Side::Master), || {
             cluster.kill("node02").unwrap();
             cluster.start("node02").unwrap();
         });
         // The error must name the lost memory. The disks of the ended run are not served either, but reporting that
         // would take longer.
-        assert!(said.contains("its guest's memory is lost"), "{said}");
-        guest.wait(1, PATIENCE).unwrap();
-        finish(&cluster, guest);
+        assert!(output.contains("its guest's memory is lost"), "{output}");
+        guest.wait(1, WAIT_TIMEOUT).unwrap();
+        assert_no_write_lost(&cluster, guest);
     }
 
     /// Kills each victim at each of these steps.
@@ -225,6 +225,6 @@ mod long {
                 interrupt(&cluster, &guest, *step, victim);
             }
         }
-        finish(&cluster, guest);
+        assert_no_write_lost(&cluster, guest);
     }
 }

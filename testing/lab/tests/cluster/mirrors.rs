@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 use lab::probe::Continuity;
-use lab::{Cable, Cut};
+use lab::{Link, LinkFault};
 use protocol::disks::DiskReport;
 
 use crate::support::*;
@@ -18,16 +18,16 @@ fn a_peer_that_goes_away_is_never_noticed_and_gets_what_it_missed() {
     let cluster = formed(2, true);
     cluster.ok("node01", &format!("{ADD_MIRRORED} --net 0:ip=10.0.0.10 -n node01:node02 vm1"));
     let guest = Continuity::start(&cluster.client().unwrap(), VM1.into()).unwrap();
-    guest.wait(ANSWERS, PATIENCE).unwrap();
+    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
     // A new disk starts in sync on both nodes.
     cluster.wait_for_sync("witness");
     for node in ["node01", "node02"] {
         assert_eq!(cluster.at(node).replicas().unwrap().len(), 1, "replicas on {node}");
     }
-    let said = cluster.ok("node02", "cardume disk status");
-    assert!(said.contains("node01 Primary/UpToDate <-> node02 Secondary/UpToDate"), "{said}");
+    let output = cluster.ok("node02", "cardume disk status");
+    assert!(output.contains("node01 Primary/UpToDate <-> node02 Secondary/UpToDate"), "{output}");
     cluster.in_console("node01", "vm1", "cardume-guest work &", "work &");
-    let mut writes = still_works(&cluster, VM1.into(), 0);
+    let mut writes = wait_for_writes(&cluster, VM1.into(), 0);
 
     only_its_own_qemu_gets_the_disk(&cluster);
 
@@ -40,23 +40,23 @@ fn a_peer_that_goes_away_is_never_noticed_and_gets_what_it_missed() {
         .iter()
         .map(|file| fs::metadata(file).unwrap().blocks() * 512)
         .sum::<u64>();
-    for cable in [false, true] {
-        if cable {
-            cluster.cut("node02", Cable::Both, Cut::Both).unwrap();
+    for unplug in [false, true] {
+        if unplug {
+            cluster.cut("node02", Link::Both, LinkFault::Both).unwrap();
         } else {
             cluster.stop("node02").unwrap();
         }
-        writes = still_works(&cluster, VM1.into(), writes);
-        guest.wait(ANSWERS, PATIENCE).unwrap();
-        if cable {
+        writes = wait_for_writes(&cluster, VM1.into(), writes);
+        guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
+        if unplug {
             cluster.heal("node02").unwrap();
         } else {
             cluster.start("node02").unwrap();
             cluster.wait_for_master("node02");
         }
-        writes = still_works(&cluster, VM1.into(), writes);
+        writes = wait_for_writes(&cluster, VM1.into(), writes);
         cluster.wait_for_sync("witness");
-        if !cable {
+        if !unplug {
             let disks = cluster.disk_reports("node02").unwrap();
             let back = disks[0].replicas.iter().find(|replica| replica.node == "node02").unwrap();
             let received = back.report.as_ref().unwrap().counters.received;
@@ -64,9 +64,9 @@ fn a_peer_that_goes_away_is_never_noticed_and_gets_what_it_missed() {
             assert!(received < all / 2, "{received} bytes were copied, of {all} on the disk");
         }
     }
-    guest.wait(ANSWERS, PATIENCE).unwrap();
+    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
     let history = guest.finish();
-    assert_eq!(history.broken(), None);
+    assert_eq!(history.violation(), None);
     cluster.assert_on_disk("node01", "vm1", &history);
     cluster.stop_and_compare("node01", "vm1");
 
@@ -85,7 +85,7 @@ fn a_peer_that_goes_away_is_never_noticed_and_gets_what_it_missed() {
     for node in ["node01", "node02"] {
         assert_eq!(cluster.at(node).replicas().unwrap(), Vec::<PathBuf>::new(), "replicas left on {node}");
     }
-    cluster.assert_whole("node01");
+    cluster.assert_healthy("node01");
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn what_can_not_be_moved_is_refused_with_the_reason() {
     assert!(cluster.guests("node01").is_empty());
     cluster.ok("node01", "gnt-instance startup vm1");
     cluster.wait_for_sync("node01");
-    cluster.assert_whole("node01");
+    cluster.assert_healthy("node01");
 }
 
 /// Checks that root can list vm1's export, but another guest's QEMU with the same user can't open it.

@@ -13,11 +13,11 @@ fn fail_over(times: usize) {
     cluster.ok("node01", &format!("{ADD_MIRRORED} --no-start --no-nics -n node01:node02 vm1"));
     // No guest is booted, to save time. The node writes to the disk itself and checks that the other node reads it
     // back.
-    let mut home = "node01";
+    let mut primary = "node01";
     for round in 1..=times {
         let said = cluster.ok("node01", "gnt-instance activate-disks vm1");
         let (on, path) = (said.trim().split(':').next().unwrap(), said.trim().rsplit(':').next().unwrap());
-        assert_eq!(on, home, "{said}");
+        assert_eq!(on, primary, "{said}");
         let before = round - 1;
         let script = format!(
             "set -e
@@ -28,16 +28,16 @@ fn fail_over(times: usize) {
             yes 'round {round}' | head -c 262144 | \\
                 dd of={path} bs=64k seek=$(({round} % 100 * 4 + 1000)) conv=notrunc,fsync iflag=fullblock status=none"
         );
-        let output = cluster.at(home).exec(["bash", "-c", &script]).unwrap();
-        assert!(output.status.success(), "round {round} on {home}: {}", output.stderr);
+        let output = cluster.at(primary).exec(["bash", "-c", &script]).unwrap();
+        assert!(output.status.success(), "round {round} on {primary}: {}", output.stderr);
         cluster.ok("node01", "gnt-instance deactivate-disks vm1");
         cluster.ok("node01", "gnt-instance failover -f vm1");
-        home = if home == "node01" { "node02" } else { "node01" };
+        primary = if primary == "node01" { "node02" } else { "node01" };
     }
     cluster.wait_for_sync("node01");
     let said = cluster.ok("node01", "cardume disk verify vm1");
     assert!(said.contains("identical"), "{said}");
-    cluster.assert_whole("node01");
+    cluster.assert_healthy("node01");
 }
 
 mod long {
@@ -51,7 +51,7 @@ mod long {
     }
 
     #[test]
-    fn a_node_is_emptied_and_everything_goes_on_elsewhere() {
+    fn a_node_is_evacuated_and_its_guests_run_elsewhere() {
         let cluster = formed(3, true);
         let names = [("vm1", 10), ("vm2", 11), ("vm3", 12)];
         for (name, host) in names {
@@ -59,20 +59,20 @@ mod long {
         }
         let client = cluster.client().unwrap();
         let guests = names.map(|(_, host)| Continuity::start(&client, [10, 0, 0, host].into()).unwrap());
-        let all_answer = || guests.iter().for_each(|guest| guest.wait(5, PATIENCE).unwrap());
-        let homes = || names.map(|(name, _)| cluster.homes(name).join(" "));
+        let all_answer = || guests.iter().for_each(|guest| guest.wait(5, WAIT_TIMEOUT).unwrap());
+        let primaries = || names.map(|(name, _)| cluster.nodes_running(name).join(" "));
         all_answer();
 
         // An instance that can't be moved makes the command fail, but the others are still moved.
         cluster.ok("node01", "gnt-instance add -t file -s 64m -o busybox+default -B memory=128 --no-start --no-nics --no-name-check -n node01 vm4");
         cluster.refused("node01", "gnt-node failover -f node01", 1, &["vm4"]);
-        assert_eq!(homes(), ["node02", "node02", "node02"]);
+        assert_eq!(primaries(), ["node02", "node02", "node02"]);
         all_answer();
         cluster.ok("node01", "gnt-instance remove -f vm4");
 
         // Migrate them back.
         cluster.ok("node01", "gnt-node migrate -f node02");
-        assert_eq!(homes(), ["node01", "node01", "node01"]);
+        assert_eq!(primaries(), ["node01", "node01", "node01"]);
         all_answer();
 
         // Move the secondary replicas.
@@ -85,7 +85,7 @@ mod long {
         all_answer();
         for (guest, (name, _)) in guests.into_iter().zip(names) {
             let history = guest.finish();
-            assert_eq!(history.forgotten(), None);
+            assert_eq!(history.lost_write(), None);
             cluster.assert_on_disk("node01", name, &history);
             cluster.stop_and_compare("node01", name);
         }
@@ -98,8 +98,8 @@ mod long {
         cluster.ok("node01", "gnt-instance grow-disk vm1 0 64m");
         cluster.ok("node01", "gnt-instance startup vm1");
         cluster.ok("node01", "gnt-instance migrate -f vm1");
-        assert_eq!(cluster.homes("vm1"), ["node02"]);
+        assert_eq!(cluster.nodes_running("vm1"), ["node02"]);
         cluster.stop_and_compare("node01", "vm1");
-        cluster.assert_whole("node01");
+        cluster.assert_healthy("node01");
     }
 }

@@ -8,10 +8,10 @@ const ADD_IDLE: &str =
 
 /// Repeats a command on node01 until it prints all these words. A busy node may miss a single query.
 #[track_caller]
-fn says(cluster: &Cluster, line: &str, words: &[&str]) {
+fn wait_for_output(cluster: &Cluster, line: &str, words: &[&str]) {
     eventually(&format!("'{line}' says {words:?}"), || {
-        let said = cluster.run("node01", line).stdout;
-        words.iter().all(|word| said.contains(word))
+        let output = cluster.run("node01", line).stdout;
+        words.iter().all(|word| output.contains(word))
     });
 }
 
@@ -23,7 +23,7 @@ fn qemu_of(cluster: &Cluster, node: &str, instance: &str) -> String {
 }
 
 #[test]
-fn a_takeover_does_what_the_plan_has_said() {
+fn a_takeover_follows_the_plan() {
     let cluster = formed(2, true);
     let ok = |line: &str| cluster.ok("node01", line);
     for node in ["node01", "node02"] {
@@ -35,20 +35,28 @@ fn a_takeover_does_what_the_plan_has_said() {
 
     let nowhere = "no node that has its data can run it: node01: Missing bridges br7";
     let without = "it boots there without the CD image '/run/seed.iso'";
-    says(&cluster, "cardume ha plan node02", &[nowhere, without]);
-    says(&cluster, "cardume why net", &["If node02 dies, no node takes it over", nowhere]);
-    says(&cluster, "gnt-cluster verify", &["instance net could not be started", "instance cd could not be started"]);
+    wait_for_output(&cluster, "cardume ha plan node02", &[nowhere, without]);
+    wait_for_output(&cluster, "cardume why net", &["If node02 dies, no node takes it over", nowhere]);
+    wait_for_output(
+        &cluster,
+        "gnt-cluster verify",
+        &["instance net could not be started", "instance cd could not be started"],
+    );
     for command in ["migrate", "failover"] {
         cluster.refused("node01", &format!("gnt-instance {command} -f cd"), 1, &["'/run/seed.iso' is not a file"]);
         cluster.refused("node01", &format!("gnt-instance {command} -f net"), 1, &["Missing bridges br7"]);
     }
 
     cluster.kill("node02").unwrap();
-    says(&cluster, "cardume why cd", &["cd runs on node01", "cd was started without the CD image '/run/seed.iso'"]);
-    says(&cluster, "cardume why net", &["No node takes it over", nowhere]);
+    wait_for_output(
+        &cluster,
+        "cardume why cd",
+        &["cd runs on node01", "cd was started without the CD image '/run/seed.iso'"],
+    );
+    wait_for_output(&cluster, "cardume why net", &["No node takes it over", nowhere]);
     assert!(!ok("cardume why net").contains("could not be started"), "it was tried against the plan");
     ok("ip link add br7 type bridge");
-    says(&cluster, "cardume why net", &["net runs on node01"]);
+    wait_for_output(&cluster, "cardume why net", &["net runs on node01"]);
 
     // A manual start is refused, and a reboot is refused before the guest is stopped.
     let missing = ["can't run on node 'node01'", "'/run/seed.iso' is not a file"];
@@ -56,7 +64,7 @@ fn a_takeover_does_what_the_plan_has_said() {
     assert_eq!(cluster.status_of("node01", "cd").unwrap(), "running");
     ok("gnt-cluster watcher pause 1h && gnt-instance shutdown --timeout=0 --no-remember cd");
     cluster.refused("node01", "gnt-instance startup cd", 1, &missing);
-    says(&cluster, "cardume why cd", &["It can't be started on node01: cdrom_image_path '/run/seed.iso'"]);
+    wait_for_output(&cluster, "cardume why cd", &["It can't be started on node01: cdrom_image_path '/run/seed.iso'"]);
     ok("gnt-instance startup -H cdrom_image_path= cd");
 }
 
@@ -109,7 +117,7 @@ fn new_instances_get_what_unequal_nodes_have_in_common() {
 
     // The instance's machine type is the newest that both nodes had when it was created.
     let lacking = "its QEMU has no machine type 'pc-i440fx-";
-    says(&cluster, "cardume ha plan node01", &["no node that has its data can run it", lacking]);
+    wait_for_output(&cluster, "cardume ha plan node01", &["no node that has its data can run it", lacking]);
     let verify = cluster.run("node01", "gnt-cluster verify");
     assert!(verify.stdout.contains(lacking) && verify.code() == 1, "{}", verify.stdout);
     cluster.refused("node01", "gnt-instance migrate -f before", 1, &[lacking]);
@@ -133,6 +141,10 @@ fn new_instances_get_what_unequal_nodes_have_in_common() {
     let hide = "[ ! -e /dev/kvm ] || { install -m 600 /dev/null /run/kvm && mount --bind /run/kvm /dev/kvm; }";
     cluster.ok("node02", &format!("rm -f /run/cardume/kvm/accelerator*; {hide}"));
     cluster.at("node02").kill_daemon().unwrap();
-    says(&cluster, "gnt-node info node02", &["accelerator: ", "none, guests are emulated", "/dev/kvm"]);
-    says(&cluster, "gnt-cluster verify --error-codes && echo sound", &["WARNING:ENODEKVM:node:node02", "sound"]);
+    wait_for_output(&cluster, "gnt-node info node02", &["accelerator: ", "none, guests are emulated", "/dev/kvm"]);
+    wait_for_output(
+        &cluster,
+        "gnt-cluster verify --error-codes && echo sound",
+        &["WARNING:ENODEKVM:node:node02", "sound"],
+    );
 }

@@ -3,7 +3,7 @@
 use crate::support::*;
 
 #[test]
-fn a_cluster_is_switched_off_and_on_and_takes_back_a_node_that_has_forgotten_it() {
+fn a_cluster_is_powered_off_and_on_and_readds_a_reinstalled_node() {
     let cluster = formed(3, false);
     let ok = |line: &str| cluster.ok("node01", line);
     let column = |what: &str, name: &str| cluster.table("node01", what, name).concat();
@@ -21,8 +21,11 @@ fn a_cluster_is_switched_off_and_on_and_takes_back_a_node_that_has_forgotten_it(
     assert!(hung.code() == 1 && hung.stdout.contains("has not ended within 1 s"), "{}", hung.stdout);
 
     ok(&format!("{ADD_FAKE} -t drbd -s 16m -n node02:node01 vm1 && {ADD_FAKE} -t diskless --no-start -n node02 vm2"));
-    let said = ok("gnt-cluster epo -f --all");
-    assert!(said.contains("node01: to be switched off by hand\nnode02: switched off\nnode03: switched off"), "{said}");
+    let output = ok("gnt-cluster epo -f --all");
+    assert!(
+        output.contains("node01: to be switched off by hand\nnode02: switched off\nnode03: switched off"),
+        "{output}"
+    );
     // Two of three nodes are off, yet there is still a master.
     assert_eq!(column("instance", "admin_state"), ["down", "down"]);
     ok("gnt-instance startup --ignore-offline vm2");
@@ -30,10 +33,10 @@ fn a_cluster_is_switched_off_and_on_and_takes_back_a_node_that_has_forgotten_it(
     ok("gnt-instance shutdown --ignore-offline vm2");
 
     let mut on = cluster.at("node01").command("gnt-cluster epo -f --on node02".split(' ')).pty().unwrap();
-    on.read_until("Waiting for node02", PATIENCE).unwrap();
+    on.read_until("Waiting for node02", WAIT_TIMEOUT).unwrap();
     cluster.start("node02").unwrap();
-    let (status, said) = on.finish(PATIENCE).unwrap();
-    assert!(status.success(), "{said}");
+    let (status, output) = on.finish(WAIT_TIMEOUT).unwrap();
+    assert!(status.success(), "{output}");
     assert_eq!(column("instance", "status"), ["running", "ADMIN_down"]);
     assert_eq!(ok("gnt-cluster search-tags epo; ls /run/*.off"), "/nodes/node03 epo\n/run/node03.off\n");
 
@@ -50,14 +53,14 @@ fn a_cluster_is_switched_off_and_on_and_takes_back_a_node_that_has_forgotten_it(
     assert_eq!(column("node", "role"), ["M", "R", "C"]);
 
     cluster.refused("node01", "gnt-node powercycle --yes node02", 1, &["has no fence agent"]);
-    can_be_cycled(&cluster, "node02");
+    install_power_cycle_agent(&cluster, "node02");
     assert!(!is_off(&cluster, "node02"));
     ok("gnt-node powercycle --yes node02");
     assert!(is_off(&cluster, "node02"));
 }
 
 /// Configures a fence agent on node01 that can power-cycle a node.
-pub fn can_be_cycled(cluster: &Cluster, node: &str) {
+pub fn install_power_cycle_agent(cluster: &Cluster, node: &str) {
     let agent = include_str!("fence_cycle.sh");
     cluster.ok("node01", &format!("cat >/run/fence_cycle <<'END'\n{agent}END\nchmod 755 /run/fence_cycle"));
     cluster.ok("node01", &format!("cardume ha fence {node} /run/fence_cycle port={node}"));

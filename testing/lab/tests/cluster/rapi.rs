@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::power::{can_be_cycled, is_off};
+use crate::power::{install_power_cycle_agent, is_off};
 use crate::support::*;
 
 /// The client's requests and expected results.
@@ -18,7 +18,7 @@ fn ganetis_client_works_unchanged() {
     }
     cluster.ok("node01", &format!("{ADD_FAKE} -t file -s 8m --no-install -n node01 lost"));
     cluster.ok("node01", "rm /srv/ganeti/file-storage/lost/*.disk0");
-    can_be_cycled(&cluster, "node02");
+    install_power_cycle_agent(&cluster, "node02");
     // This job uses no node and takes no locks, so it affects nothing else.
     let said = cluster.ok("node01", "gnt-debug delay --submit --no-locks 3600");
     let delay: String = said.chars().filter(char::is_ascii_digit).collect();

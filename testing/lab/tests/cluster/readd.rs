@@ -42,8 +42,8 @@ fn a_server_loses_its_orphans_changes_its_address_and_is_reinstalled() {
     cluster.refused("node01", &format!("{readd} --primary-ip=10.0.0.5 node02"), 1, &["already used by node 'node01'"]);
     cluster.refused("node01", &format!("{readd} --primary-ip=10.0.0.66 node02"), 1, &["keeps the address 10.0.0.6."]);
     renumber(cluster, "10.0.0.6", "10.0.0.66");
-    let said = cluster.ok("node01", &format!("{readd} node02"));
-    assert!(said.contains("has the address 10.0.0.66") && !said.contains("WARNING"), "{said}");
+    let output = cluster.ok("node01", &format!("{readd} node02"));
+    assert!(output.contains("has the address 10.0.0.66") && !output.contains("WARNING"), "{output}");
     // The witness has no second network, so its vote proves that Raft uses the new address.
     cluster.ok("node02", "gnt-cluster master-failover");
     cluster.ok("witness", "gnt-cluster redist-conf");
@@ -51,7 +51,7 @@ fn a_server_loses_its_orphans_changes_its_address_and_is_reinstalled() {
     cluster.wait_for_sync("node01");
     assert_eq!(replicas(), kept);
     add("-t file -n node02 local");
-    cluster.assert_whole("node01");
+    cluster.assert_healthy("node01");
 
     cluster.kill("node02").unwrap();
     let state = cluster.at("node02").state_dir();

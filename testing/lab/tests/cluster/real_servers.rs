@@ -12,7 +12,7 @@ fn a_guest_that_is_paused_for_a_full_disk_is_shown_so_and_resumes() {
     let add = ADD.replace("1g", "128m");
     on_node(&format!("{add} -H kvm:disk_cache=writeback --net 0:ip=10.0.0.10 -n node01 vm1"));
     let guest = Continuity::start(&cluster.client().unwrap(), [10, 0, 0, 10].into()).unwrap();
-    guest.wait(1, PATIENCE).unwrap();
+    guest.wait(1, WAIT_TIMEOUT).unwrap();
 
     let console = "/var/log/cardume/instances/vm1.console";
     on_node(&format!("head -c 3M /dev/zero >>{console}"));
@@ -33,9 +33,9 @@ fn a_guest_that_is_paused_for_a_full_disk_is_shown_so_and_resumes() {
         eventually(&format!("'{line}' says '{words}'"), || cluster.run("node01", line).stdout.contains(words));
     }
     on_node("rm /srv/ganeti/file-storage/ballast");
-    guest.wait(10, PATIENCE).unwrap();
+    guest.wait(10, WAIT_TIMEOUT).unwrap();
     assert_eq!(cluster.status_of("node01", "vm1").as_deref(), Some("running"));
-    assert_eq!(guest.finish().broken(), None);
+    assert_eq!(guest.finish().violation(), None);
 }
 
 mod long {
@@ -58,7 +58,7 @@ mod long {
             "{verify}"
         );
         cluster.ok("node01", "gnt-instance migrate -f vm1");
-        assert_eq!(cluster.homes("vm1"), ["node02"]);
+        assert_eq!(cluster.nodes_running("vm1"), ["node02"]);
 
         // A guest without an OS sends no RARP itself.
         cluster.wait_for_sync("node01");
@@ -67,7 +67,7 @@ mod long {
                   s = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(0x8035)); \
                   print('heard', s.recv(99)[6:12].hex())";
         let mut client = cluster.client().unwrap().command(["/usr/bin/python3", "-c", listen]).pty().unwrap();
-        client.read_until("heard aa0000123456", PATIENCE).unwrap();
-        assert_eq!(cluster.homes("vm1"), ["node01"]);
+        client.read_until("heard aa0000123456", WAIT_TIMEOUT).unwrap();
+        assert_eq!(cluster.nodes_running("vm1"), ["node01"]);
     }
 }

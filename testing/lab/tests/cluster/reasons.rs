@@ -3,7 +3,7 @@
 use crate::support::*;
 
 #[test]
-fn jobs_are_tried_and_have_reasons_by_which_they_wait_or_are_refused() {
+fn dry_runs_change_nothing_and_reasons_throttle_or_reject_jobs() {
     let cluster = formed(2, false);
     let ok = |line: &str| cluster.ok("node01", line);
     ok(&format!("{ADD_FAKE} -t drbd -s 16m -n node01:node02 vm1"));
@@ -17,8 +17,8 @@ fn jobs_are_tried_and_have_reasons_by_which_they_wait_or_are_refused() {
         "gnt-node failover -f node01",
         "gnt-cluster modify -B vcpus=2",
     ] {
-        let said = ok(&format!("{line} --dry-run"));
-        assert!(said.ends_with("nothing was changed\n"), "{line}: {said}");
+        let output = ok(&format!("{line} --dry-run"));
+        assert!(output.ends_with("nothing was changed\n"), "{line}: {output}");
     }
     cluster.refused("node01", "gnt-node remove --dry-run node02", 1, &["vm1"]);
     cluster.refused(

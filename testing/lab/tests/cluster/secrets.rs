@@ -32,31 +32,31 @@ fn stores(cluster: &Cluster, node: &str, text: &str) -> bool {
     cluster.run(node, &search).status.success()
 }
 
-fn witness_gives_no_orders(cluster: &Cluster) {
+fn assert_witness_rpcs_are_refused(cluster: &Cluster) {
     let (witness, master) = (identity_of(cluster, "witness"), identity_of(cluster, "node01"));
     let greeting = json!({ "incarnation": Incarnation::default(), "lineage": null });
     let inc = call(cluster, &witness, "node02", "/greet", &greeting).unwrap()["incarnation"].clone();
     let status: protocol::wire::NodeStatus =
         lab::Api::of(&cluster.at("node02")).unwrap().call(&protocol::wire::Request::Status).unwrap();
     let touch = json!({ "do": "run_command", "command": "touch /run/ordered" });
-    let order = |term: u64, payload: &Value| json!({ "inc": inc, "term": term, "job": null, "payload": payload });
-    let was_carried_out = || cluster.run("node02", "test -e /run/ordered").status.success();
+    let request = |term: u64, payload: &Value| json!({ "inc": inc, "term": term, "job": null, "payload": payload });
+    let was_executed = || cluster.run("node02", "test -e /run/ordered").status.success();
     std::thread::scope(|scope| {
-        for (path, order) in [
-            ("/agent", order(status.term, &touch)),
-            ("/agent", order(u64::MAX, &touch)),
-            ("/keys", order(status.term, &json!({}))),
+        for (path, request) in [
+            ("/agent", request(status.term, &touch)),
+            ("/agent", request(u64::MAX, &touch)),
+            ("/keys", request(status.term, &json!({}))),
         ] {
             let witness = &witness;
             scope.spawn(move || {
-                let refusal = call(cluster, witness, "node02", path, &order).unwrap_err();
+                let refusal = call(cluster, witness, "node02", path, &request).unwrap_err();
                 assert!(format!("{refusal:?}").contains("only from the master"), "{refusal:?}");
             });
         }
     });
-    assert!(!was_carried_out());
-    call(cluster, &master, "node02", "/agent", &order(status.term, &touch)).unwrap();
-    assert!(was_carried_out());
+    assert!(!was_executed());
+    call(cluster, &master, "node02", "/agent", &request(status.term, &touch)).unwrap();
+    assert!(was_executed());
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn a_witness_is_not_root_on_the_servers_and_new_keys_leave_it_nothing() {
     for line in ["gnt-cluster command touch /run/ordered", "gnt-instance console web1", "cardume ha disarm"] {
         cluster.refused("witness", line, 1, &["A witness may query the cluster, but not change it"]);
     }
-    witness_gives_no_orders(&cluster);
+    assert_witness_rpcs_are_refused(&cluster);
 
     // Stands for a master certificate that the witness forged with the old CA.
     let old = identity_of(&cluster, "node01");
@@ -112,6 +112,6 @@ fn a_witness_is_not_root_on_the_servers_and_new_keys_leave_it_nothing() {
     cluster.at("node01").kill_daemon().unwrap();
     cluster.wait_for_master("node01");
     cluster.wait_for_sync("node02");
-    cluster.assert_whole("node02");
-    assert_eq!(["node01", "node02"].map(|node| crate::quorum::lapses(&cluster, node)), [0, 0]);
+    cluster.assert_healthy("node02");
+    assert_eq!(["node01", "node02"].map(|node| crate::quorum::lease_expiries(&cluster, node)), [0, 0]);
 }

@@ -5,27 +5,30 @@ use rpc::{ClusterCa, Identity};
 use crate::support::*;
 
 /// Installs a shell script on a node.
-fn program(cluster: &Cluster, node: &str, path: &str, text: &str) {
-    let (folder, _) = path.rsplit_once('/').unwrap();
-    cluster.ok(node, &format!("mkdir -p {folder} && cat >{path} <<'END' && chmod 755 {path}\n#!/bin/sh\n{text}\nEND"));
+fn install_script(cluster: &Cluster, node: &str, path: &str, text: &str) {
+    let (dir, _) = path.rsplit_once('/').unwrap();
+    cluster.ok(node, &format!("mkdir -p {dir} && cat >{path} <<'END' && chmod 755 {path}\n#!/bin/sh\n{text}\nEND"));
 }
 
 #[test]
-fn hooks_know_what_is_done_and_may_refuse_it() {
+fn hooks_see_the_operation_and_may_refuse_it() {
     let cluster = formed(3, false);
     let refuse = "[ \"$GANETI_INSTANCE_DISK_TEMPLATE\" != diskless ] || { echo no disks; exit 1; }";
-    program(&cluster, "node02", "/run/hooks/instance-add-pre.d/10-disks", refuse);
-    program(&cluster, "node01", "/run/hooks/global-post.d/told", "env >>/run/told");
-    program(&cluster, "node03", "/run/hooks/cluster-verify-post.d/raid", "echo disk 3 is broken; exit 1");
+    install_script(&cluster, "node02", "/run/hooks/instance-add-pre.d/10-disks", refuse);
+    install_script(&cluster, "node01", "/run/hooks/global-post.d/told", "env >>/run/told");
+    install_script(&cluster, "node03", "/run/hooks/cluster-verify-post.d/raid", "echo disk 3 is broken; exit 1");
 
     let words = ["hooks execution failed", "node: node02, script: instance-add-pre.d/10-disks, output: no disks"];
     cluster.refused("node01", &format!("{ADD_FAKE} -t diskless -n node02 web1"), 1, &words);
     assert_eq!(cluster.status_of("node01", "web1"), None);
 
     cluster.ok("node01", &format!("{ADD_FAKE} -t file -s 16m -n node02 web1"));
-    let told = cluster.ok("node01", "cat /run/told");
+    let environment = cluster.ok("node01", "cat /run/told");
     for line in ["OP_CODE=OP_INSTANCE_CREATE", "INSTANCE_PRIMARY=node02", "POST_STATUS=success", "HOOKS_PHASE=post"] {
-        assert!(told.lines().any(|said| said == format!("GANETI_{line}")), "{line} is not in\n{told}");
+        assert!(
+            environment.lines().any(|output| output == format!("GANETI_{line}")),
+            "{line} is not in\n{environment}"
+        );
     }
 
     let facts = "cd /run/cardume/ssconf && cat ssconf_master_node ssconf_instance_list ssconf_online_nodes";
@@ -41,14 +44,14 @@ fn hooks_know_what_is_done_and_may_refuse_it() {
     }
     cluster.ok("node03", "rm -r /run/hooks");
     cluster.ok("node01", "gnt-instance shutdown web1");
-    cluster.assert_whole("node01");
+    cluster.assert_healthy("node01");
 }
 
 #[test]
-fn nodes_run_what_they_have_for_that() {
+fn restricted_commands_run_on_nodes_and_jobs_can_be_killed() {
     let cluster = formed(2, true);
     for node in ["node01", "node02"] {
-        program(&cluster, node, "/run/restricted/raid", "echo sound on $(hostname)");
+        install_script(&cluster, node, "/run/restricted/raid", "echo sound on $(hostname)");
     }
     let said = cluster.ok("node01", "gnt-node restricted-command raid node01 node02");
     let line = "------------------------------------------------";
@@ -69,11 +72,11 @@ fn nodes_run_what_they_have_for_that() {
     cluster.refused("node01", &format!("gnt-job cancel {job}"), 1, &["can't be cancelled any more"]);
     cluster.ok("node02", &format!("gnt-job cancel --kill {job}"));
     cluster.refused("node01", &format!("gnt-job wait {job}"), 1, &["was ended by request"]);
-    cluster.assert_whole("node01");
+    cluster.assert_healthy("node01");
 }
 
 #[test]
-fn certificates_are_renewed_while_everything_goes_on() {
+fn certificates_are_renewed_without_interruption() {
     let cluster = formed(2, true);
     cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m -n node01:node02 web1"));
     let file = |node: &str, name: &str| {
@@ -87,8 +90,8 @@ fn certificates_are_renewed_while_everything_goes_on() {
     let nodes = ["node01", "node02", "witness"];
     let before = nodes.map(|node| (file(node, "ca.crt"), file(node, "node.crt"), file(node, "node.key")));
 
-    let said = cluster.ok("node02", "gnt-cluster renew-crypto --new-node-certificates");
-    assert_eq!(said, "The nodes have new certificates, signed by the same CA as before\n");
+    let output = cluster.ok("node02", "gnt-cluster renew-crypto --new-node-certificates");
+    assert_eq!(output, "The nodes have new certificates, signed by the same CA as before\n");
     for (node, (ca, certificate, key)) in nodes.into_iter().zip(before) {
         assert_eq!(file(node, "ca.crt"), ca);
         assert!(file(node, "node.crt") != certificate && file(node, "node.key") != key, "{node} has its old one");
@@ -114,18 +117,18 @@ fn certificates_are_renewed_while_everything_goes_on() {
     cluster.ok("node01", "gnt-cluster renew-crypto --new-rapi-certificate");
     assert_eq!(presented("node01"), body(&file("node01", "node.crt")));
     cluster.ok("node01", "gnt-instance shutdown web1");
-    cluster.assert_whole("node01");
+    cluster.assert_healthy("node01");
 }
 
 #[test]
-fn broken_replicas_are_made_anew() {
+fn broken_replicas_are_recreated() {
     let cluster = formed(3, true);
     cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m -n node01:node02 --no-start web1"));
-    let said = cluster.ok("node01", "gnt-instance replace-disks -a web1");
-    assert!(said.contains("No disks need replacement for instance 'web1'"), "{said}");
+    let output = cluster.ok("node01", "gnt-instance replace-disks -a web1");
+    assert!(output.contains("No disks need replacement for instance 'web1'"), "{output}");
     cluster.ok("node01", "gnt-instance replace-disks -I hail web1");
-    let homes = || cluster.table("node01", "instance", "pnode,snodes");
-    assert_eq!(homes(), [["node01", "node03"]]);
+    let nodes = || cluster.table("node01", "instance", "pnode,snodes");
+    assert_eq!(nodes(), [["node01", "node03"]]);
     let replicas = || {
         let disks = cluster.disk_reports("node01").unwrap();
         let reports = disks[0].replicas.iter().map(|it| (it.node.clone(), it.report.as_ref().unwrap().replica));
@@ -133,18 +136,21 @@ fn broken_replicas_are_made_anew() {
     };
     let before = replicas();
     cluster.ok("node01", "gnt-instance replace-disks -p web1");
-    assert_eq!(homes(), [["node01", "node03"]]);
+    assert_eq!(nodes(), [["node01", "node03"]]);
     let after = replicas();
     assert!(after["node01"] != before["node01"] && after["node03"] == before["node03"], "{before:?} {after:?}");
 
     // A running instance is migrated, not rebooted.
     cluster.ok("node01", "gnt-instance startup web1");
-    let said = cluster.ok("node01", "gnt-instance replace-disks -p web1");
-    assert_eq!(said.matches("MiB of memory sent").count(), 2, "{said}");
+    let output = cluster.ok("node01", "gnt-instance replace-disks -p web1");
+    assert_eq!(output.matches("MiB of memory sent").count(), 2, "{output}");
     assert_ne!(replicas()["node01"], after["node01"]);
     cluster.ok("node01", "gnt-instance shutdown web1");
 
-    let habit = "GNT_INSTANCE_LIST=\"--no-headers --separator ' in ' -o name,pnode\" gnt-instance list";
-    assert_eq!(cluster.ok("node01", &format!("{habit}; {habit} -o snodes")), "web1 in node01\nnode03\n");
-    cluster.assert_whole("node01");
+    let with_defaults = "GNT_INSTANCE_LIST=\"--no-headers --separator ' in ' -o name,pnode\" gnt-instance list";
+    assert_eq!(
+        cluster.ok("node01", &format!("{with_defaults}; {with_defaults} -o snodes")),
+        "web1 in node01\nnode03\n"
+    );
+    cluster.assert_healthy("node01");
 }

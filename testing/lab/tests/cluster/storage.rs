@@ -54,7 +54,7 @@ fn an_export_to_a_shared_directory_survives_and_so_does_an_older_one() {
 }
 
 #[test]
-fn a_rotten_replica_is_repaired_and_a_guest_leaves_one_that_cannot_be_opened() {
+fn a_corrupt_replica_is_repaired_and_a_guest_leaves_one_that_cannot_be_opened() {
     let cluster = formed(2, true);
     let ok = |line: &str| cluster.ok("witness", line);
     ok(&format!("{ADD_FAKE} -t drbd -s 16m -n node02:node01 vm1"));
@@ -62,8 +62,8 @@ fn a_rotten_replica_is_repaired_and_a_guest_leaves_one_that_cannot_be_opened() {
     cluster.ok("node02", &format!("echo rot | dd conv=notrunc,fsync bs=4k seek=5 of=$(echo {REPLICA}.data)"));
     cluster.refused("witness", "cardume disk verify --repair --from witness vm1", 1, &["has no replica"]);
     cluster.refused("witness", "cardume disk verify --from node01 vm1", 1, &["give --repair too"]);
-    let said = cluster.run("witness", "cardume disk verify --repair --from node01 vm1").stdout;
-    assert!(said.contains("4 KiB of 16 MiB differed") && said.contains("copied from node01"), "{said}");
+    let output = cluster.run("witness", "cardume disk verify --repair --from node01 vm1").stdout;
+    assert!(output.contains("4 KiB of 16 MiB differed") && output.contains("copied from node01"), "{output}");
     for node in ["node01", "node02"] {
         cluster.ok(node, &format!("cmp -n 16M /dev/zero {REPLICA}.data"));
     }

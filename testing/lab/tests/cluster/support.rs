@@ -8,24 +8,24 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use lab::probe::{History, in_console, missing, work};
+use lab::probe::{History, in_console, lost_writes, workload_status};
 use lab::{Api, Config, Emulated, Guests, Lab, LabLock, Node, Output};
 use protocol::disks::DiskReport;
 use protocol::wire::Request;
 use seeded::Rng;
 
 /// The timeout for each expected event.
-pub const PATIENCE: Duration = Duration::from_secs(180);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A guard counts a daemon as started once it has run for 3 s.
-const STABLE_DAEMON_AGE: Duration = Duration::from_secs(4);
+const STABLE_DAEMON_THRESHOLD: Duration = Duration::from_secs(4);
 
 /// The polling interval for the current lab. It is long for emulated nodes, where polling takes CPU time from the
 /// awaited work.
-static BETWEEN_LOOKS: AtomicU64 = AtomicU64::new(20);
+static POLL_INTERVAL_MS: AtomicU64 = AtomicU64::new(20);
 
 fn pause() {
-    std::thread::sleep(Duration::from_millis(BETWEEN_LOOKS.load(Ordering::Relaxed)));
+    std::thread::sleep(Duration::from_millis(POLL_INTERVAL_MS.load(Ordering::Relaxed)));
 }
 
 /// Adds an instance with a file disk and an OS. The caller appends node, options and name.
@@ -62,8 +62,8 @@ impl Deref for Cluster {
 }
 
 pub fn binary() -> PathBuf {
-    let beside = || std::env::current_exe().unwrap().parent().unwrap().parent().unwrap().join("cardume");
-    let path = std::env::var_os("CARDUME_BIN").map_or_else(beside, PathBuf::from);
+    let sibling = || std::env::current_exe().unwrap().parent().unwrap().parent().unwrap().join("cardume");
+    let path = std::env::var_os("CARDUME_BIN").map_or_else(sibling, PathBuf::from);
     assert!(path.exists(), "{} is missing; build it first: cargo build -p cardume", path.display());
     path
 }
@@ -80,7 +80,7 @@ fn up_with(nodes: u8, witness: bool, faulty_disks: bool) -> Cluster {
 /// Like [`up`], with a modified configuration.
 pub fn up_configured(nodes: u8, witness: bool, change: impl FnOnce(&mut Config)) -> Cluster {
     let lock = LabLock::shared().unwrap_or_else(|error| panic!("the tests of a cluster can't run: {error}"));
-    BETWEEN_LOOKS.store(20, Ordering::Relaxed);
+    POLL_INTERVAL_MS.store(20, Ordering::Relaxed);
     let guests = Guests::find().unwrap_or_else(|missing| panic!("the tests of a cluster can't run: {missing}"));
     let mut config = Config { dir: lock.dir().into(), nodes, witness, binary: binary(), ..Config::default() };
     change(&mut config);
@@ -116,9 +116,9 @@ pub fn formed_for_failover(nodes: u8, witness: bool) -> Cluster {
 }
 
 /// Like [`formed_for_failover`], with shared file storage.
-pub fn formed_with_shared_folder(nodes: u8, witness: bool) -> Cluster {
-    let folder = "--shared-file-storage-dir=/srv/ganeti/shared-file-storage";
-    form(up(nodes, witness), &["--lease=3000", folder])
+pub fn formed_with_shared_storage(nodes: u8, witness: bool) -> Cluster {
+    let dir = "--shared-file-storage-dir=/srv/ganeti/shared-file-storage";
+    form(up(nodes, witness), &["--lease=3000", dir])
 }
 
 /// Returns two nodes and a witness with the given lease.
@@ -130,7 +130,7 @@ pub fn formed_with_lease(ms: u32) -> Cluster {
 /// binary.
 pub fn machines(nodes: u8, xen: bool) -> Cluster {
     let lock = LabLock::exclusive().unwrap_or_else(|error| panic!("the tests of a cluster can't run: {error}"));
-    BETWEEN_LOOKS.store(1500, Ordering::Relaxed);
+    POLL_INTERVAL_MS.store(1500, Ordering::Relaxed);
     let package = std::env::var_os("CARDUME_PACKAGE").map(PathBuf::from);
     let emulated = Some(Emulated { xen, package });
     let config =
@@ -210,9 +210,9 @@ impl Cluster {
 
     /// Returns an instance's status, or `None` if it does not exist or there is no master.
     pub fn status_of(&self, on: &str, instance: &str) -> Option<String> {
-        let said = self.run(on, "gnt-instance list --no-headers --separator='|' -o name,status");
+        let output = self.run(on, "gnt-instance list --no-headers --separator='|' -o name,status");
         let row = |line: &str| line.strip_prefix(instance)?.strip_prefix('|').map(str::to_owned);
-        if said.code() == 0 { said.stdout.lines().find_map(row) } else { None }
+        if output.code() == 0 { output.stdout.lines().find_map(row) } else { None }
     }
 
     /// Returns the configuration that an administrator controls, for comparison.
@@ -225,7 +225,7 @@ impl Cluster {
 
     /// Waits until a node's daemon responds and knows a master.
     pub fn wait_for_master(&self, on: &str) {
-        self.wait_for_status(on, "a master", PATIENCE, |status| status.has_master).unwrap();
+        self.wait_for_status(on, "a master", WAIT_TIMEOUT, |status| status.has_master).unwrap();
     }
 
     pub fn master(&self, seen_by: &str) -> String {
@@ -242,7 +242,7 @@ impl Cluster {
     #[track_caller]
     pub fn wait_for_sync(&self, on: &str) {
         let mut seen = None;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             if let Some(disks) = self.disk_reports(on) {
                 if disks.iter().all(is_in_sync) {
@@ -250,7 +250,7 @@ impl Cluster {
                 }
                 seen = Some(disks);
             }
-            assert!(Instant::now() < deadline, "not in sync within {PATIENCE:?}: {seen:#?}");
+            assert!(Instant::now() < deadline, "not in sync within {WAIT_TIMEOUT:?}: {seen:#?}");
             pause();
         }
     }
@@ -260,25 +260,25 @@ impl Cluster {
     pub fn stop_and_compare(&self, on: &str, instance: &str) {
         self.ok(on, &format!("gnt-instance shutdown {instance}"));
         self.wait_for_sync(on);
-        let said = self.ok(on, &format!("cardume disk verify {instance}"));
-        assert!(said.contains("identical"), "{said}");
+        let output = self.ok(on, &format!("cardume disk verify {instance}"));
+        assert!(output.contains("identical"), "{output}");
     }
 
     /// Runs a command on a guest's console and returns the output from `begin` to the next prompt.
     pub fn in_console(&self, node: &str, instance: &str, line: &str, begin: &str) -> String {
-        in_console(&self.at(node), instance, line, begin, PATIENCE).unwrap()
+        in_console(&self.at(node), instance, line, begin, WAIT_TIMEOUT).unwrap()
     }
 
     /// Asserts that every write that a guest acknowledged is on its disk.
     #[track_caller]
     pub fn assert_on_disk(&self, node: &str, instance: &str, seen: &History) {
-        let missing = missing(&self.at(node), instance, seen, PATIENCE).unwrap();
+        let missing = lost_writes(&self.at(node), instance, seen, WAIT_TIMEOUT).unwrap();
         assert_eq!(missing, 0, "of {} acknowledged numbers", seen.0.len());
     }
 
     /// Returns the nodes on which QEMU runs this guest.
-    pub fn homes(&self, instance: &str) -> Vec<String> {
-        self.lab.homes(instance).unwrap()
+    pub fn nodes_running(&self, instance: &str) -> Vec<String> {
+        self.lab.nodes_running(instance).unwrap()
     }
 
     /// Waits until both nodes' daemons have run long enough for their guards to count them as started. Otherwise a test
@@ -286,7 +286,7 @@ impl Cluster {
     pub fn wait_for_stable_daemons(&self) {
         for node in ["node01", "node02"].map(|name| self.at(name)) {
             let age = || process_age(node.daemon_pid().unwrap()?);
-            eventually("the daemon is stable", || age().is_some_and(|age| age > STABLE_DAEMON_AGE));
+            eventually("the daemon is stable", || age().is_some_and(|age| age > STABLE_DAEMON_THRESHOLD));
         }
     }
 
@@ -315,7 +315,7 @@ impl Cluster {
     /// Asserts that nothing is half done: all jobs have finished, disks and VM processes match the instances exactly,
     /// and `verify` finds nothing.
     #[track_caller]
-    pub fn assert_whole(&self, on: &str) {
+    pub fn assert_healthy(&self, on: &str) {
         self.wait_for_jobs(on);
         let instances = self.table(on, "instance", "name,pnode,status,disk_template");
         for node in self.status().unwrap().into_iter().map(|status| status.name).filter(|name| name != "client") {
@@ -333,23 +333,23 @@ impl Cluster {
         self.wait_for_exempt(on, &[]);
         let verify = self.run(on, "gnt-cluster verify");
         // This warning is expected as long as there are too few voters.
-        let is_standing = |line: &str| line.contains("there is no automatic failover");
-        let warns = lab::warnings(&verify.stdout).any(|line| !is_standing(line));
+        let is_expected = |line: &str| line.contains("there is no automatic failover");
+        let warns = lab::warnings(&verify.stdout).any(|line| !is_expected(line));
         assert!(verify.status.success() && !warns, "{}{}", verify.stdout, verify.stderr);
     }
 
     /// Returns the names of the instances that have a disk file on a node.
     fn disks(&self, node: &str) -> BTreeSet<String> {
-        let folders = fs::read_dir(self.at(node).disks_dir()).unwrap().map(|entry| entry.unwrap());
-        folders.map(|folder| folder.file_name().into_string().unwrap()).collect()
+        let dirs = fs::read_dir(self.at(node).disks_dir()).unwrap().map(|entry| entry.unwrap());
+        dirs.map(|dir| dir.file_name().into_string().unwrap()).collect()
     }
 
     /// Returns the names of the guests on a node, one per QEMU process or fake run.
     pub fn guests(&self, node: &str) -> Vec<String> {
         let script = "for p in /proc/[0-9]*; do tr '\\0' '\\n' <$p/cmdline; done 2>/dev/null";
-        let said = self.ok(node, script);
+        let output = self.ok(node, script);
         // Matches a QEMU argument. No line of the shell's own command line starts this way.
-        let mut names: Vec<String> = said
+        let mut names: Vec<String> = output
             .lines()
             .filter_map(|argument| argument.strip_prefix("guest=")?.split(',').next().map(str::to_owned))
             .collect();
@@ -378,11 +378,11 @@ fn is_in_sync(disk: &DiskReport) -> bool {
 /// Waits until the guest's workload has made more than `before` writes, and returns their number. Fails if it ever read
 /// wrong data.
 #[track_caller]
-pub fn still_works(cluster: &Cluster, guest: Ipv4Addr, before: u64) -> u64 {
+pub fn wait_for_writes(cluster: &Cluster, guest: Ipv4Addr, before: u64) -> u64 {
     let mut writes = 0;
-    eventually("the guest writes", || match work(&cluster.client().unwrap(), guest).unwrap() {
-        Some((now, how)) => {
-            assert_eq!(how, "ok", "after {now} writes");
+    eventually("the guest writes", || match workload_status(&cluster.client().unwrap(), guest).unwrap() {
+        Some((now, status)) => {
+            assert_eq!(status, "ok", "after {now} writes");
             writes = now;
             now > before
         }
@@ -394,15 +394,15 @@ pub fn still_works(cluster: &Cluster, guest: Ipv4Addr, before: u64) -> u64 {
 /// Polls until the condition holds, and panics on timeout.
 #[track_caller]
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !holds() {
-        assert!(Instant::now() < deadline, "not within {PATIENCE:?}: {what}");
+        assert!(Instant::now() < deadline, "not within {WAIT_TIMEOUT:?}: {what}");
         pause();
     }
 }
 
 /// Returns a generator seeded by [`seed`].
-pub fn dice() -> Rng {
+pub fn seeded_rng() -> Rng {
     Rng::new(seed())
 }
 

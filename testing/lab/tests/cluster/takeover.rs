@@ -1,114 +1,115 @@
 //! Automatic failover. When a node dies or is partitioned, its guests run elsewhere, once, with all acknowledged
 //! writes; a crashed guest is restarted. `cardume why` must report each decision and its evidence.
 
-use lab::{Cable, Cut, Part};
-use model::Happening;
+use lab::{Link, LinkFault, Part};
+use model::HistoryEvent;
 
+use crate::monitor::{GuestMonitor, Moment, other};
 use crate::support::*;
-use crate::vigil::{Moment, Vigil, other};
 
 /// Waits until a node has rejoined, its replicas are in sync, and it has dropped the guests that were taken over.
 #[track_caller]
-fn is_back(cluster: &Cluster, node: &str) {
+fn wait_for_rejoin(cluster: &Cluster, node: &str) {
     cluster.wait_for_master(node);
     cluster.wait_for_sync(node);
-    eventually("no guest is left that is another node's", || cluster.homes("vm1").len() == 1);
+    eventually("no guest is left that is another node's", || cluster.nodes_running("vm1").len() == 1);
 }
 
 #[test]
 fn the_guest_of_a_node_that_dies_runs_elsewhere_and_the_node_comes_back_as_a_follower() {
-    nodes_die(&["node02"]);
+    kill_nodes_in_turn(&["node02"]);
 }
 
 /// Kills these nodes in turn, each while it runs the guest.
-fn nodes_die(homes: &[&str]) {
+fn kill_nodes_in_turn(primaries: &[&str]) {
     let cluster = formed_for_failover(2, true);
-    let mut vigil = Vigil::over_new_guest(&cluster, "node02");
+    let mut monitor = GuestMonitor::create_guest(&cluster, "node02");
     assert_eq!(cluster.master("witness"), "node01");
 
-    for &home in homes {
-        let survivor = other(home);
+    for &primary in primaries {
+        let survivor = other(primary);
         let died = Moment::now();
-        cluster.kill(home).unwrap();
-        vigil.moved(survivor, died);
+        cluster.kill(primary).unwrap();
+        monitor.wait_for_restart_on(survivor, died);
         assert_eq!(cluster.master("witness"), survivor);
-        vigil.takeover_is_explained(home, survivor, died);
+        monitor.assert_takeover_is_explained(primary, survivor, died);
         assert_eq!(cluster.status_of(survivor, "vm1").as_deref(), Some("running"));
-        vigil.is_sound();
+        monitor.assert_sound();
 
         let started = Moment::now();
-        cluster.start(home).unwrap();
-        is_back(&cluster, home);
-        assert_eq!(cluster.master(home), survivor);
-        let joined =
-            vigil.told(home, home, started, |what| matches!(what, Happening::NodeJoined { was_dead: true, .. }));
-        assert!(joined.text.contains(home), "{}", joined.text);
-        vigil.answers();
-        let seen = vigil.runs.so_far();
+        cluster.start(primary).unwrap();
+        wait_for_rejoin(&cluster, primary);
+        assert_eq!(cluster.master(primary), survivor);
+        let joined = monitor.wait_for_event(primary, primary, started, |what| {
+            matches!(what, HistoryEvent::NodeJoined { was_dead: true, .. })
+        });
+        assert!(joined.text.contains(primary), "{}", joined.text);
+        monitor.wait_for_responses();
+        let seen = monitor.runs.snapshot();
         assert_eq!(seen.changes.iter().find(|change| change.running && change.at >= started.at), None);
     }
-    vigil.is_sound();
-    drop(vigil);
+    monitor.assert_sound();
+    drop(monitor);
     cluster.stop_and_compare("witness", "vm1");
-    cluster.assert_whole("witness");
+    cluster.assert_healthy("witness");
 }
 
 #[test]
-fn a_guest_that_is_cut_off_is_stopped_before_it_runs_elsewhere() {
-    nodes_are_cut_off(&[false]);
+fn a_partitioned_guest_is_paused_before_it_runs_elsewhere() {
+    partition_nodes_in_turn(&[false]);
 }
 
 /// Partitions the guest's node once per entry, which says whether its daemon also hangs. The first node is not the
 /// master; the later ones are.
-fn nodes_are_cut_off(daemon_hangs: &[bool]) {
+fn partition_nodes_in_turn(daemon_hangs: &[bool]) {
     let cluster = formed_for_failover(2, true);
-    let mut vigil = Vigil::over_new_guest(&cluster, "node02");
+    let mut monitor = GuestMonitor::create_guest(&cluster, "node02");
 
     for &hung in daemon_hangs {
-        let home = vigil.home().expect("it runs");
-        let survivor = other(&home);
+        let primary = monitor.current_node().expect("it runs");
+        let survivor = other(&primary);
         let cut = Moment::now();
         if hung {
-            cluster.at(&home).stop_part(&Part::Daemon).unwrap();
+            cluster.at(&primary).stop_part(&Part::Daemon).unwrap();
         }
-        cluster.cut(&home, Cable::Both, Cut::Both).unwrap();
-        let ran = vigil.moved(survivor, cut);
-        let stopped = vigil.runs.so_far().first("vm1", &home, false, cut.at).expect("it was stopped") - cut.at;
-        println!("on {home}, hung: {hung}: stopped after {stopped:?}");
-        assert!(stopped < ran, "it ran on {survivor} after {ran:?}, and was stopped on {home} after {stopped:?}");
+        cluster.cut(&primary, Link::Both, LinkFault::Both).unwrap();
+        let ran = monitor.wait_for_restart_on(survivor, cut);
+        let stopped = monitor.runs.snapshot().first("vm1", &primary, false, cut.at).expect("it was stopped") - cut.at;
+        println!("on {primary}, hung: {hung}: stopped after {stopped:?}");
+        assert!(stopped < ran, "it ran on {survivor} after {ran:?}, and was stopped on {primary} after {stopped:?}");
         assert_eq!(cluster.master("witness"), survivor);
-        vigil.takeover_is_explained(&home, survivor, cut);
+        monitor.assert_takeover_is_explained(&primary, survivor, cut);
         // The isolated node either has no master or gets no reply from it.
-        assert!([1, 11].contains(&cluster.run(&home, "gnt-instance list").code()));
+        assert!([1, 11].contains(&cluster.run(&primary, "gnt-instance list").code()));
 
-        cluster.heal(&home).unwrap();
-        is_back(&cluster, &home);
-        assert_eq!(cluster.master(&home), survivor);
-        vigil.is_sound();
+        cluster.heal(&primary).unwrap();
+        wait_for_rejoin(&cluster, &primary);
+        assert_eq!(cluster.master(&primary), survivor);
+        monitor.assert_sound();
     }
-    replication_alone(&cluster, &mut vigil);
-    drop(vigil);
+    cut_replication_only(&cluster, &mut monitor);
+    drop(monitor);
     cluster.stop_and_compare("witness", "vm1");
-    cluster.assert_whole("witness");
+    cluster.assert_healthy("witness");
 }
 
 /// Cuts only the replication link. Nothing moves; the peer is outdated and later resynchronised.
-fn replication_alone(cluster: &Cluster, vigil: &mut Vigil<'_>) {
-    let home = vigil.home().expect("it runs");
+fn cut_replication_only(cluster: &Cluster, monitor: &mut GuestMonitor<'_>) {
+    let primary = monitor.current_node().expect("it runs");
     let cut = Moment::now();
-    cluster.cut(&home, Cable::Replication, Cut::Both).unwrap();
+    cluster.cut(&primary, Link::Replication, LinkFault::Both).unwrap();
     eventually("the peer is outdated", || {
-        cluster.disk_reports("witness").is_some_and(|disks| disks.iter().all(|disk| disk.in_sync == [home.as_str()]))
+        cluster.disk_reports("witness").is_some_and(|disks| disks.iter().all(|disk| disk.in_sync == [primary.as_str()]))
     });
-    vigil.answers();
-    let told = vigil.told("witness", "vm1", cut, |what| matches!(what, Happening::Outdated { .. }));
-    assert!(told.text.contains(other(&home)), "{}", told.text);
-    cluster.heal(&home).unwrap();
+    monitor.wait_for_responses();
+    let event = monitor.wait_for_event("witness", "vm1", cut, |what| matches!(what, HistoryEvent::Outdated { .. }));
+    assert!(event.text.contains(other(&primary)), "{}", event.text);
+    cluster.heal(&primary).unwrap();
     cluster.wait_for_sync("witness");
-    vigil.told("witness", "vm1", cut, |what| matches!(what, Happening::InSync { .. }));
-    let moved = vigil.runs.so_far().changes.into_iter().find(|change| change.running && change.at >= cut.at);
+    monitor.wait_for_event("witness", "vm1", cut, |what| matches!(what, HistoryEvent::InSync { .. }));
+    let moved = monitor.runs.snapshot().changes.into_iter().find(|change| change.running && change.at >= cut.at);
     assert_eq!(moved, None);
-    vigil.is_sound();
+    monitor.assert_sound();
 }
 
 mod long {
@@ -122,109 +123,110 @@ mod long {
     #[test]
     fn a_short_silence_moves_nothing_and_leaves_nothing_behind() {
         let cluster = formed(2, true);
-        let mut vigil = Vigil::over_new_guest(&cluster, "node02");
-        cluster.cut("node02", Cable::Both, Cut::Both).unwrap();
-        eventually("a standby is ready to take over", || cluster.places("vm1").unwrap() == ["node01", "node02"]);
+        let mut monitor = GuestMonitor::create_guest(&cluster, "node02");
+        cluster.cut("node02", Link::Both, LinkFault::Both).unwrap();
+        eventually("a standby is ready to take over", || cluster.nodes_with_vm("vm1").unwrap() == ["node01", "node02"]);
         cluster.heal("node02").unwrap();
-        eventually("the standby is destroyed", || cluster.places("vm1").unwrap() == ["node02"]);
-        vigil.answers();
-        vigil.is_sound();
-        drop(vigil);
+        eventually("the standby is destroyed", || cluster.nodes_with_vm("vm1").unwrap() == ["node02"]);
+        monitor.wait_for_responses();
+        monitor.assert_sound();
+        drop(monitor);
         cluster.wait_for_sync("witness");
         cluster.stop_and_compare("witness", "vm1");
-        cluster.assert_whole("witness");
+        cluster.assert_healthy("witness");
     }
 
     /// The first node is a follower; the second is also the master.
     #[test]
     fn the_guest_outlives_the_death_of_a_follower_and_then_of_the_master() {
-        nodes_die(&["node02", "node01"]);
+        kill_nodes_in_turn(&["node02", "node01"]);
     }
 
     #[test]
-    fn a_guest_that_is_cut_off_is_stopped_also_on_the_master_and_where_the_daemon_hangs() {
-        nodes_are_cut_off(&[false, false, true]);
+    fn a_partitioned_guest_is_paused_also_on_the_master_and_with_a_hung_daemon() {
+        partition_nodes_in_turn(&[false, false, true]);
     }
 
     /// Any two of the three voters keep the cluster running, even if one of them is a distant witness.
     #[test]
     fn each_of_three_may_be_lost_in_turn_and_the_witness_may_be_far_away() {
         let cluster = formed_for_failover(2, true);
-        cluster.cut("witness", Cable::Both, Cut::Long(25)).unwrap();
-        let mut vigil = Vigil::over_new_guest(&cluster, "node02");
+        cluster.cut("witness", Link::Both, LinkFault::Long(25)).unwrap();
+        let mut monitor = GuestMonitor::create_guest(&cluster, "node02");
         for gone in ["witness", "node02", "node01", "witness"] {
-            let home = cluster.homes("vm1").remove(0);
+            let primary = cluster.nodes_running("vm1").remove(0);
             let died = Moment::now();
             cluster.kill(gone).unwrap();
-            if gone == home {
-                vigil.moved(other(&home), died);
+            if gone == primary {
+                monitor.wait_for_restart_on(other(&primary), died);
             }
-            vigil.answers();
+            monitor.wait_for_responses();
             let left = if gone == "node01" { "node02" } else { "node01" };
             cluster.ok(left, "gnt-debug delay 0");
             cluster.start(gone).unwrap();
-            is_back(&cluster, gone);
-            vigil.is_sound();
+            wait_for_rejoin(&cluster, gone);
+            monitor.assert_sound();
         }
-        drop(vigil);
+        drop(monitor);
         cluster.stop_and_compare("node01", "vm1");
-        cluster.assert_whole("node01");
+        cluster.assert_healthy("node01");
     }
 
     #[test]
     fn a_guest_that_crashes_is_restarted_and_moved_when_it_crashes_again_and_again() {
         let cluster = formed_for_failover(2, true);
-        let mut vigil = Vigil::over_new_guest(&cluster, "node01");
-        for home in ["node01", "node01", "node02"] {
-            let before = vigil.home().expect("it runs");
+        let mut monitor = GuestMonitor::create_guest(&cluster, "node01");
+        for primary in ["node01", "node01", "node02"] {
+            let before = monitor.current_node().expect("it runs");
             let crashed = Moment::now();
             cluster.at(&before).kill_guest("vm1").unwrap();
-            vigil.moved(home, crashed);
-            let told = vigil.told("witness", "vm1", crashed, |what| matches!(what, Happening::Crashed { .. }));
-            assert!(told.text.contains(&before), "{}", told.text);
-            println!("{}", told.text);
+            monitor.wait_for_restart_on(primary, crashed);
+            let event =
+                monitor.wait_for_event("witness", "vm1", crashed, |what| matches!(what, HistoryEvent::Crashed { .. }));
+            assert!(event.text.contains(&before), "{}", event.text);
+            println!("{}", event.text);
             cluster.wait_for_jobs("witness");
-            vigil.is_sound();
+            monitor.assert_sound();
         }
         // A requested shutdown does not count as a crash.
         let ended = Moment::now();
         cluster.ok("witness", "gnt-instance shutdown --timeout=0 vm1");
         cluster.wait_for_jobs("witness");
-        let seen = vigil.runs.so_far();
+        let seen = monitor.runs.snapshot();
         assert_eq!(seen.changes.iter().find(|change| change.running && change.at >= ended.at), None);
         assert_eq!(cluster.status_of("witness", "vm1").as_deref(), Some("ADMIN_down"));
-        drop(vigil);
-        cluster.assert_whole("witness");
+        drop(monitor);
+        cluster.assert_healthy("witness");
     }
 
     /// The guest is assigned to a standby, but no process is left to resume it, and its node has no lease.
     #[test]
-    fn a_guest_that_stands_ready_goes_on_though_guard_and_master_die_before_they_say_so() {
+    fn a_standby_starts_although_guard_and_master_die_before_resuming_it() {
         let cluster = formed_for_failover(2, true);
-        let mut vigil = Vigil::over_new_guest(&cluster, "node02");
+        let mut monitor = GuestMonitor::create_guest(&cluster, "node02");
         let hold = cluster.hold_at("node01", "master.takeover.after").unwrap();
         let died = Moment::now();
         cluster.kill("node02").unwrap();
-        assert!(hold.reached(PATIENCE, None), "node02 was not declared dead");
+        assert!(hold.reached(WAIT_TIMEOUT, None), "node02 was not declared dead");
         cluster.at("node01").kill_guard().unwrap();
         cluster.at("node01").kill_daemon().unwrap();
         drop(hold);
-        vigil.moved("node01", died);
+        monitor.wait_for_restart_on("node01", died);
         cluster.start("node02").unwrap();
-        is_back(&cluster, "node02");
-        vigil.is_sound();
-        drop(vigil);
-        cluster.assert_whole("witness");
+        wait_for_rejoin(&cluster, "node02");
+        monitor.assert_sound();
+        drop(monitor);
+        cluster.assert_healthy("witness");
     }
 
     #[test]
-    fn a_takeover_that_the_other_node_does_not_survive_is_made_again_soon() {
+    fn a_takeover_is_retried_soon_after_its_target_dies() {
         let cluster = formed_for_failover(2, true);
-        let mut vigil = Vigil::over_new_guest(&cluster, "node02");
+        let mut monitor = GuestMonitor::create_guest(&cluster, "node02");
         // The guest is assigned to node01, which dies before starting it.
         let hold = cluster.hold_at("node01", "master.takeover.after").unwrap();
         cluster.kill("node02").unwrap();
-        assert!(hold.reached(PATIENCE, None), "node02 was not declared dead");
+        assert!(hold.reached(WAIT_TIMEOUT, None), "node02 was not declared dead");
         cluster.kill("node01").unwrap();
         drop(hold);
         for node in ["node01", "node02"] {
@@ -232,34 +234,34 @@ mod long {
         }
         cluster.wait_for_master("witness");
         let back = Moment::now();
-        vigil.answers();
-        let home = vigil.home().expect("it runs");
-        let ran = vigil.runs.so_far().first("vm1", &home, true, back.at).map(|at| at - back.at);
-        println!("a master after both were dead; vm1 runs on {home} {ran:?} later");
+        monitor.wait_for_responses();
+        let primary = monitor.current_node().expect("it runs");
+        let ran = monitor.runs.snapshot().first("vm1", &primary, true, back.at).map(|at| at - back.at);
+        println!("a master after both were dead; vm1 runs on {primary} {ran:?} later");
         // `None` means that it was already running by then.
         assert!(ran.is_none_or(|ran| ran < Duration::from_secs(20)), "{ran:?}");
-        vigil.is_sound();
+        monitor.assert_sound();
     }
 
     #[test]
     fn a_fence_agent_shortens_the_wait_for_a_node_that_is_off_and_harms_none_that_is_on() {
         let cluster = formed_with_lease(10_000);
-        let mut vigil = Vigil::over_new_guest(&cluster, "node02");
+        let mut monitor = GuestMonitor::create_guest(&cluster, "node02");
         cluster.ok("node01", "cardume ha fence node02 fence_lab port=node02 action=off");
         let died = Moment::now();
         cluster.kill("node02").unwrap();
-        vigil.moved("node01", died);
-        let is_death = |what: &Happening| matches!(what, Happening::NodeDead { .. });
-        let told = vigil.told("node01", "node02", died, is_death).text;
-        assert!(told.contains("fence_lab found it powered off"), "{told}");
-        vigil.is_sound();
+        monitor.wait_for_restart_on("node01", died);
+        let is_death = |what: &HistoryEvent| matches!(what, HistoryEvent::NodeDead { .. });
+        let event = monitor.wait_for_event("node01", "node02", died, is_death).text;
+        assert!(event.contains("fence_lab found it powered off"), "{event}");
+        monitor.assert_sound();
         cluster.start("node02").unwrap();
-        is_back(&cluster, "node02");
+        wait_for_rejoin(&cluster, "node02");
 
         let cut = Moment::now();
-        cluster.cut("node02", Cable::Both, Cut::Both).unwrap();
-        let told = vigil.told("node01", "node02", cut, is_death).text;
-        assert!(told.contains("its lease was not renewed"), "{told}");
+        cluster.cut("node02", Link::Both, LinkFault::Both).unwrap();
+        let event = monitor.wait_for_event("node01", "node02", cut, is_death).text;
+        assert!(event.contains("its lease was not renewed"), "{event}");
         assert!(cluster.ok("node01", "cardume ha fence-test node02").contains("node02: on"));
     }
 
@@ -267,19 +269,20 @@ mod long {
     #[test]
     fn a_guest_whose_last_replica_lost_its_power_is_booted_there() {
         let cluster = formed_with_faulty_disks(2, true);
-        let mut vigil = Vigil::over_new_guest(&cluster, "node01");
+        let mut monitor = GuestMonitor::create_guest(&cluster, "node01");
         let faults = DiskFaults { write: Some(DiskFault::Fails), only_replicas: true, ..DiskFaults::default() };
         cluster.set_disk("node01", faults).unwrap();
         eventually("the guest continues on the other node's replica", || {
             cluster.disk_reports("node01").is_some_and(|disks| disks[0].in_sync == ["node02"])
         });
-        vigil.answers();
+        monitor.wait_for_responses();
         let lost = Moment::now();
         cluster.kill("node02").unwrap();
         cluster.start("node02").unwrap();
-        vigil.moved("node02", lost);
-        let told = vigil.told("node01", "vm1", lost, |what| matches!(what, Happening::Crashed { .. })).text;
-        assert!(told.contains("lacks its data"), "{told}");
-        vigil.is_sound();
+        monitor.wait_for_restart_on("node02", lost);
+        let event =
+            monitor.wait_for_event("node01", "vm1", lost, |what| matches!(what, HistoryEvent::Crashed { .. })).text;
+        assert!(event.contains("lacks its data"), "{event}");
+        monitor.assert_sound();
     }
 }

@@ -97,8 +97,11 @@ fn an_upgrade_is_finished_when_all_nodes_answer_and_no_job_is_in_progress() {
     let fence = "cardume ha fence node02 fence_lab port=node02 password=hunter2";
     cluster.ok("witness", fence);
     eventually("nothing is left to do", || status(&cluster, "witness")["blockers"] == json!([]));
-    let said = cluster.ok("witness", "gnt-cluster upgrade status");
-    assert!(said.starts_with("Feature level: 1\n") && said.contains("'cardume cluster upgrade finish'"), "{said}");
+    let output = cluster.ok("witness", "gnt-cluster upgrade status");
+    assert!(
+        output.starts_with("Feature level: 1\n") && output.contains("'cardume cluster upgrade finish'"),
+        "{output}"
+    );
     assert!(cluster.ok("witness", finish).contains("The upgrade is finished: the cluster is at feature level 4"));
     assert_eq!(column(&cluster, "stamped"), json!([4, 4, 4]));
     assert!(!cluster.ok("node01", "gnt-cluster verify --error-codes").contains("ECLUSTERUPGRADE"));
@@ -147,7 +150,7 @@ fn a_master_whose_state_differs_steps_down_and_gets_the_majoritys() {
 }
 
 #[test]
-fn a_node_that_meets_something_newer_says_so() {
+fn a_node_reports_data_from_a_newer_version() {
     let cluster = formed(2, true);
     cluster.ok("node01", "gnt-cluster watcher pause 1h");
     cluster.ok("node01", "gnt-cluster redist-conf");
@@ -155,8 +158,8 @@ fn a_node_that_meets_something_newer_says_so() {
     replace_in_log(&cluster, "node02", (r#"{"pause_watcher":"#, r#"{"teleport":"#), 2);
     cluster.start("node02").unwrap();
     eventually("it says why it follows no more", || {
-        let said = cluster.run("node02", "gnt-node list").stderr;
-        said.contains("newer version of Cardume") && said.contains("teleport")
+        let output = cluster.run("node02", "gnt-node list").stderr;
+        output.contains("newer version of Cardume") && output.contains("teleport")
     });
     cluster.refused("node02", "gnt-cluster master-failover", 1, &["newer version of Cardume"]);
     let verify = cluster.run("node01", "gnt-cluster verify --error-codes").stdout;

@@ -54,13 +54,13 @@ const FAULTS: &[[&str; 4]] = &[
         "gnt-cluster renew-crypto --new-rapi-certificate",
     ],
 ];
-const PLACES: &str =
+const PATH_VARIABLES: &str =
     "FILES=/srv/ganeti/file-storage HOOKS=/run/hooks/cluster-verify-post.d SHARED=/srv/ganeti/shared-file-storage";
 
 #[test]
 fn each_fault_has_its_code() {
-    let cluster = formed_with_shared_folder(2, true);
-    let places = format!("{PLACES} SYSTEMS={}", lab::Guests::find().unwrap().daemon_options()[1]);
+    let cluster = formed_with_shared_storage(2, true);
+    let variables = format!("{PATH_VARIABLES} SYSTEMS={}", lab::Guests::find().unwrap().daemon_options()[1]);
     let ok = |line: &str| cluster.ok("node01", line);
     cluster.ok("node02", "ip link add br7 type bridge && touch /run/cd.iso");
     ok(&format!("{ADD_FAKE} -t drbd -s 16m -n node01:node02 vm1"));
@@ -72,24 +72,24 @@ fn each_fault_has_its_code() {
     let verify = |options: &str| cluster.run("node01", &format!("gnt-cluster verify --error-codes {options}"));
     let finds = |all: &[&str]| {
         eventually(&all.join(", "), || {
-            let said = verify("").stdout;
-            all.iter().all(|finding| said.contains(finding))
+            let output = verify("").stdout;
+            all.iter().all(|finding| output.contains(finding))
         })
     };
 
-    for [node, cause, finding, mend] in FAULTS {
+    for [node, cause, finding, repair] in FAULTS {
         eventually(&format!("all is well before {finding}"), || {
-            let said = verify("").stdout;
-            !said.contains("ERROR") && lab::warnings(&said).next().is_none()
+            let output = verify("").stdout;
+            !output.contains("ERROR") && lab::warnings(&output).next().is_none()
         });
-        cluster.ok(node, &format!("{places}; {cause}"));
+        cluster.ok(node, &format!("{variables}; {cause}"));
         let found = verify("");
         assert!(found.stdout.contains(finding), "{finding} is not in\n{}", found.stdout);
         assert_eq!(found.code(), i32::from(finding.starts_with("ERROR")), "{}", found.stdout);
         if finding.contains("ENODENET") {
             assert_eq!(verify("--ignore-errors=ENODENET").code(), 0);
         }
-        cluster.ok(node, &format!("{places}; {mend}"));
+        cluster.ok(node, &format!("{variables}; {repair}"));
     }
 
     // Plant stray guests for the daemons to find at start, and fake another version by patching the version string of

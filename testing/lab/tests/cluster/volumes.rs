@@ -1,6 +1,6 @@
 //! LVM and kernel DRBD on emulated nodes, without guests. `machines.rs` has the tests with guests.
 
-use lab::{Cable, Cut};
+use lab::{Link, LinkFault};
 
 use crate::support::*;
 
@@ -108,7 +108,7 @@ fn vlans(cluster: &Cluster) {
 }
 
 /// Gives one node a foreign DRBD device, and makes the other appear to have DRBD 9.
-fn other_drbds(cluster: &Cluster) {
+fn check_foreign_drbd(cluster: &Cluster) {
     let connect = "drbdsetup connect theirs ipv4:127.0.0.1:7700 ipv4:127.0.0.1:7701 --protocol=C";
     cluster.ok("node01", &format!("drbdsetup new-resource theirs && drbdsetup new-minor theirs 7 0 && {connect}"));
     // A freshly forked child has the daemon's name too, hence `--oldest`.
@@ -117,21 +117,21 @@ fn other_drbds(cluster: &Cluster) {
         "node02",
         &format!("echo 'version: 9.2.0' >/run/nine && {in_daemons_view} mount --bind /run/nine /proc/drbd"),
     );
-    let said = cluster.run("witness", "gnt-cluster verify --error-codes").stdout;
-    assert!(said.contains("ENODEDRBD:node:node01:unallocated drbd minor 7 is in use"), "{said}");
-    assert!(said.contains("ENODEDRBDVERSION:node:node02:this kernel has DRBD 9.2.0"), "{said}");
+    let output = cluster.run("witness", "gnt-cluster verify --error-codes").stdout;
+    assert!(output.contains("ENODEDRBD:node:node01:unallocated drbd minor 7 is in use"), "{output}");
+    assert!(output.contains("ENODEDRBDVERSION:node:node02:this kernel has DRBD 9.2.0"), "{output}");
     cluster.ok("node01", "drbdsetup down theirs");
     cluster.ok("node02", &format!("{in_daemons_view} umount /proc/drbd"));
 }
 
 /// Unplugs node02's replication link and waits until node01 continues alone with vm1's disk.
-pub fn part_the_disks(cluster: &Cluster) {
-    cluster.cut("node02", Cable::Replication, Cut::Both).unwrap();
+pub fn cut_replication(cluster: &Cluster) {
+    cluster.cut("node02", Link::Replication, LinkFault::Both).unwrap();
     eventually("node02 is outdated", || cluster.disk_reports("witness").is_some_and(|it| it[0].in_sync == ["node01"]));
 }
 
 /// Writes to the outdated replica on node02, bypassing the cluster.
-fn somebody_splits_the_brain(cluster: &Cluster) {
+fn force_split_brain(cluster: &Cluster) {
     let by_force = "drbdsetup disk-options 0 --fencing=dont-care && drbdsetup primary 0 --force";
     let write = "echo theirs | dd of=/dev/drbd0 bs=4k seek=3000 conv=sync,fsync";
     // Pause the daemon, which would otherwise demote the replica at once.
@@ -141,8 +141,8 @@ fn somebody_splits_the_brain(cluster: &Cluster) {
         .ok("node02", &format!("{daemon} --signal STOP && {by_force} && {write} && {undo} && {daemon} --signal CONT"));
     cluster.heal("node02").unwrap();
     eventually("both histories are shown", || {
-        let said = cluster.run("witness", "cardume disk status").stdout;
-        said.contains("split brain") && said.matches("its generation identifiers").count() == 2
+        let output = cluster.run("witness", "cardume disk status").stdout;
+        output.contains("split brain") && output.matches("its generation identifiers").count() == 2
     });
     let theirs = "dd if=$(echo /dev/xenvg/*) bs=4k skip=3000 count=1 iflag=direct | head -c 6";
     assert_eq!(cluster.ok("node02", theirs), "theirs");
@@ -151,7 +151,7 @@ fn somebody_splits_the_brain(cluster: &Cluster) {
 }
 
 /// Checks that both kernels get the new secret without disconnecting.
-fn the_shared_secret_is_replaced(cluster: &Cluster) {
+fn rotate_shared_secret(cluster: &Cluster) {
     let secret = |node| cluster.ok(node, "drbdsetup show all | grep shared-secret");
     let old = secret("node01");
     cluster.ok("witness", "gnt-cluster renew-crypto --new-cluster-key");
@@ -160,7 +160,7 @@ fn the_shared_secret_is_replaced(cluster: &Cluster) {
 }
 
 #[test]
-fn volumes_of_the_kernels_drbd_move_outlive_a_node_and_keep_a_second_history_until_it_is_given_up() {
+fn kernel_drbd_volumes_migrate_survive_a_node_and_preserve_a_split_brain() {
     let cluster = emulated(false);
     plain(&cluster);
     mirrored(&cluster);
@@ -170,16 +170,16 @@ fn volumes_of_the_kernels_drbd_move_outlive_a_node_and_keep_a_second_history_unt
     let read = |node| cluster.run(node, "dd if=/dev/drbd0 bs=4k count=1 iflag=direct | head -n 1").stdout;
 
     cluster.ok("witness", "gnt-cluster modify -D drbd:driver=kernel");
-    other_drbds(&cluster);
+    check_foreign_drbd(&cluster);
     cluster.ok("witness", "gnt-instance add -t drbd -s 32m -H fake -o none --no-install -n node01:node02 vm1");
     cluster.ok("witness", "gnt-instance startup vm1");
     cluster.wait_for_sync("witness");
     cluster.refused("witness", "gnt-instance replace-disks -s vm1", 1, &["has no split brain"]);
     let mib = |node| cluster.ok(node, "blockdev --getsize64 /dev/drbd0").trim().parse::<f64>().unwrap() / 1048576.0;
     assert_eq!(mib("node01"), 32.0);
-    part_the_disks(&cluster);
+    cut_replication(&cluster);
     write("node01", "ours");
-    somebody_splits_the_brain(&cluster);
+    force_split_brain(&cluster);
 
     cluster.ok("witness", "gnt-instance migrate -f vm1");
     assert_eq!(read("node02"), "ours\n");
@@ -188,7 +188,7 @@ fn volumes_of_the_kernels_drbd_move_outlive_a_node_and_keep_a_second_history_unt
     eventually("it has grown, and by no more", || mib("node02") == 48.0);
     cluster.wait_for_sync("witness");
     assert_eq!(cluster.ok("witness", "gnt-node list-drbd --no-headers -o minor node02").trim(), "0");
-    the_shared_secret_is_replaced(&cluster);
+    rotate_shared_secret(&cluster);
     write("node02", "last");
     cluster.kill("node02").unwrap();
     eventually("node01 has taken over", || read("node01") == "last\n");

@@ -4,17 +4,17 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use lab::{Cable, Cut, DiskFault, DiskFaults};
+use lab::{DiskFault, DiskFaults, Link, LinkFault};
 
 use crate::support::*;
 
 const SERVERS: [&str; 2] = ["node01", "node02"];
-const LEASE: Duration = Duration::from_secs(3);
+const LEASE_DURATION: Duration = Duration::from_secs(3);
 
 /// Returns two servers with a direct link and one guest each, and a witness that is only on the public network.
-fn with_direct_cable() -> Cluster {
+fn with_direct_link() -> Cluster {
     let cluster = formed_for_failover(2, true);
-    cluster.cut("witness", Cable::Replication, Cut::Both).unwrap();
+    cluster.cut("witness", Link::Replication, LinkFault::Both).unwrap();
     add_guests(&cluster);
     cluster
 }
@@ -34,7 +34,7 @@ fn log(cluster: &Cluster, node: &str) -> String {
     fs::read_to_string(cluster.at(node).daemon_log()).unwrap()
 }
 
-fn places(cluster: &Cluster) -> [Vec<String>; 2] {
+fn guests_by_server(cluster: &Cluster) -> [Vec<String>; 2] {
     SERVERS.map(|node| cluster.guests(node))
 }
 
@@ -43,21 +43,21 @@ fn has_master_ip(cluster: &Cluster, node: &str) -> bool {
 }
 
 /// Asserts for this long that jobs succeed from both servers and no guest moves.
-fn stays_in_place(cluster: &Cluster, time: Duration) {
-    let (since, before) = (Instant::now(), places(cluster));
+fn assert_stable_for(cluster: &Cluster, time: Duration) {
+    let (since, before) = (Instant::now(), guests_by_server(cluster));
     while since.elapsed() < time {
         for node in SERVERS {
             cluster.ok(node, "gnt-debug delay 0.5");
         }
-        assert_eq!(places(cluster), before);
+        assert_eq!(guests_by_server(cluster), before);
     }
 }
 
 /// Cuts a server's uplink. Its guests and the master role must move to the other server, without any guest being paused
 /// or rebooted.
-fn loses_uplink(cluster: &Cluster, node: &str, cut: Cut) {
-    let (before, other) = (pauses(cluster), crate::vigil::other(node));
-    cluster.cut(node, Cable::Public, cut).unwrap();
+fn cut_uplink(cluster: &Cluster, node: &str, cut: LinkFault) {
+    let (before, other) = (pauses(cluster), crate::monitor::other(node));
+    cluster.cut(node, Link::Public, cut).unwrap();
     eventually("both guests are on the other server", || {
         cluster.guests(node).is_empty() && cluster.guests(other) == ["vm1", "vm2"]
     });
@@ -73,16 +73,16 @@ fn loses_uplink(cluster: &Cluster, node: &str, cut: Cut) {
 
 #[test]
 fn the_switch_goes_away_and_then_only_the_uplink_of_the_master() {
-    let cluster = with_direct_cable();
+    let cluster = with_direct_link();
     let before = pauses(&cluster);
     // Drop frames without loss of carrier.
     for node in SERVERS {
-        cluster.cut(node, Cable::Public, Cut::Out).unwrap();
+        cluster.cut(node, Link::Public, LinkFault::Out).unwrap();
     }
-    stays_in_place(&cluster, LEASE * 2);
+    assert_stable_for(&cluster, LEASE_DURATION * 2);
     assert_eq!(pauses(&cluster), before);
     cluster.heal("node02").unwrap();
-    loses_uplink(&cluster, "node01", Cut::Out);
+    cut_uplink(&cluster, "node01", LinkFault::Out);
 }
 
 fn slow_down(cluster: &Cluster, node: &str, fsync_ms: u64) {
@@ -91,7 +91,7 @@ fn slow_down(cluster: &Cluster, node: &str, fsync_ms: u64) {
 }
 
 /// Kills the master and waits until its guest is started on the other server.
-fn master_dies(cluster: &Cluster) {
+fn kill_master(cluster: &Cluster) {
     assert_eq!(cluster.master("witness"), "node01");
     let died = Instant::now();
     cluster.kill("node01").unwrap();
@@ -106,16 +106,16 @@ fn a_slow_witness_is_reported_and_elects_and_the_lease_is_changed() {
     add_guests(&cluster);
     cluster.refused("node01", "gnt-cluster modify --lease=499", 1, &["not in range [500, 60000]"]);
     let before = pauses(&cluster);
-    let said = cluster.ok("node01", "gnt-cluster modify --lease=3000");
-    assert!(said.contains("old lease of 5000 ms") && said.contains("witness: fsync"), "{said}");
+    let output = cluster.ok("node01", "gnt-cluster modify --lease=3000");
+    assert!(output.contains("old lease of 5000 ms") && output.contains("witness: fsync"), "{output}");
     assert!(cluster.ok("node02", "gnt-cluster info").contains("lease: 3000 ms"));
     eventually("the second entry", || log(&cluster, "node01").contains("all leases of the old duration have expired"));
     assert_eq!(pauses(&cluster), before);
 
     slow_down(&cluster, "witness", 1000);
-    let said = cluster.ok("node01", "gnt-cluster verify");
-    assert!(said.contains("witness: fsync 1") && said.contains("gnt-cluster modify --lease=1"), "{said}");
-    master_dies(&cluster);
+    let output = cluster.ok("node01", "gnt-cluster verify");
+    assert!(output.contains("witness: fsync 1") && output.contains("gnt-cluster modify --lease=1"), "{output}");
+    kill_master(&cluster);
     assert!(pauses(&cluster)[1] > before[1], "the warning was not true");
 }
 
@@ -124,24 +124,24 @@ mod long {
 
     #[test]
     fn each_network_is_lost_alone_in_each_way() {
-        let cluster = with_direct_cable();
+        let cluster = with_direct_link();
         let before = pauses(&cluster);
-        for (cable, cut) in [(Cable::Replication, Cut::In), (Cable::Public, Cut::Both)] {
+        for (link, cut) in [(Link::Replication, LinkFault::In), (Link::Public, LinkFault::Both)] {
             for node in SERVERS {
-                cluster.cut(node, cable, cut).unwrap();
+                cluster.cut(node, link, cut).unwrap();
             }
             // Longer than a server without an uplink waits before it migrates its guests away.
-            stays_in_place(&cluster, Duration::from_secs(20));
+            assert_stable_for(&cluster, Duration::from_secs(20));
             for node in SERVERS {
                 cluster.heal(node).unwrap();
             }
             cluster.wait_for_sync("node01");
         }
         assert_eq!(pauses(&cluster), before);
-        loses_uplink(&cluster, "node02", Cut::Both);
+        cut_uplink(&cluster, "node02", LinkFault::Both);
         cluster.heal("node02").unwrap();
-        stays_in_place(&cluster, Duration::from_secs(15));
-        loses_uplink(&cluster, "node01", Cut::In);
+        assert_stable_for(&cluster, Duration::from_secs(15));
+        cut_uplink(&cluster, "node01", LinkFault::In);
     }
 
     /// These tests need the host to themselves: with the default lease, load alone can change the master.
@@ -154,7 +154,7 @@ mod long {
                 let cluster = form(up_configured(2, true, |config| config.faulty_disks = true), &[]);
                 add_guests(&cluster);
                 slow_down(&cluster, "witness", fsync_ms);
-                master_dies(&cluster);
+                kill_master(&cluster);
             }
         }
     }
@@ -164,11 +164,11 @@ mod long {
         let cluster = formed_with_faulty_disks(2, true);
         add_guests(&cluster);
         slow_down(&cluster, "witness", 1000);
-        let said = cluster.ok("node01", "gnt-cluster verify");
-        let advice = said.split('\'').find(|part| part.starts_with("gnt-cluster modify")).expect(&said);
+        let output = cluster.ok("node01", "gnt-cluster verify");
+        let advice = output.split('\'').find(|part| part.starts_with("gnt-cluster modify")).expect(&output);
         cluster.ok("node01", advice);
         let before = pauses(&cluster)[1];
-        master_dies(&cluster);
+        kill_master(&cluster);
         assert_eq!(pauses(&cluster)[1], before);
     }
 }

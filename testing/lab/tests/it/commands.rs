@@ -10,7 +10,7 @@ use lab::{Error, Forward};
 
 use crate::support::*;
 
-const SOON: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
 fn exec_passes_input_output_and_exit_code() {
@@ -56,15 +56,15 @@ fn a_command_that_takes_too_long_is_killed_with_what_it_started() {
 }
 
 #[test]
-fn a_terminal_is_one_to_the_command_and_can_be_typed_into() {
+fn a_command_runs_on_a_pty_and_receives_input() {
     let lab = up(config());
     let node = lab.node("node01").unwrap();
     let mut pty = node.command(["sh", "-c", "tty; stty size; read x; echo got $x; exit 3"]).pty().unwrap();
-    let start = pty.read_until("24 80", SOON).unwrap();
+    let start = pty.read_until("24 80", READ_TIMEOUT).unwrap();
     assert!(start.starts_with("/dev/pts/"), "{start}");
     pty.write(b"something\n").unwrap();
-    pty.read_until("got something", SOON).unwrap();
-    let (status, rest) = pty.finish(SOON).unwrap();
+    pty.read_until("got something", READ_TIMEOUT).unwrap();
+    let (status, rest) = pty.finish(READ_TIMEOUT).unwrap();
     assert_eq!(status.code(), Some(3), "{rest}");
 
     // Ctrl-C reaches the command.
@@ -72,10 +72,10 @@ fn a_terminal_is_one_to_the_command_and_can_be_typed_into() {
         .command(["sh", "-c", "trap 'echo caught; exit 4' INT; echo ready; while :; do sleep 0.1; done"])
         .pty()
         .unwrap();
-    pty.read_until("ready", SOON).unwrap();
+    pty.read_until("ready", READ_TIMEOUT).unwrap();
     pty.write(b"\x03").unwrap();
-    pty.read_until("caught", SOON).unwrap();
-    assert_eq!(pty.finish(SOON).unwrap().0.code(), Some(4));
+    pty.read_until("caught", READ_TIMEOUT).unwrap();
+    assert_eq!(pty.finish(READ_TIMEOUT).unwrap().0.code(), Some(4));
 }
 
 #[test]

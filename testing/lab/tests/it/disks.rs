@@ -12,7 +12,7 @@ use nix::unistd::{Whence, lseek};
 
 use crate::support::*;
 
-const PAGE: usize = 4096;
+const PAGE_SIZE: usize = 4096;
 
 fn with_disks() -> TestLab {
     up(Config { nodes: 1, faulty_disks: true, ..config() })
@@ -59,11 +59,11 @@ fn a_node_loses_with_its_power_what_it_had_not_synced() {
 #[test]
 fn a_disk_that_was_writing_is_torn_at_its_sectors() {
     let lab = with_disks();
-    for (name, sector) in [("replica.data", PAGE), ("replica.meta", 512)] {
+    for (name, sector) in [("replica.data", PAGE_SIZE), ("replica.meta", 512)] {
         let file = File::create(disk(&lab).join(name)).unwrap();
-        file.write_all_at(&[1; 64 * PAGE], 0).unwrap();
+        file.write_all_at(&[1; 64 * PAGE_SIZE], 0).unwrap();
         file.sync_all().unwrap();
-        file.write_all_at(&[2; 64 * PAGE], 0).unwrap();
+        file.write_all_at(&[2; 64 * PAGE_SIZE], 0).unwrap();
         drop(file);
         lab.kill_torn("node01", 7).unwrap();
         lab.start("node01").unwrap();
@@ -71,8 +71,8 @@ fn a_disk_that_was_writing_is_torn_at_its_sectors() {
         let sectors: Vec<u8> = torn.chunks(sector).map(|sector| sector[0]).collect();
         assert!(torn.chunks(sector).all(|sector| sector.iter().all(|byte| *byte == sector[0])), "{name}");
         assert!(sectors.contains(&1) && sectors.contains(&2), "{name}: {sectors:?}");
-        if sector < PAGE {
-            assert!(torn.chunks(PAGE).any(|page| page.iter().any(|byte| *byte != page[0])), "{name}: {sectors:?}");
+        if sector < PAGE_SIZE {
+            assert!(torn.chunks(PAGE_SIZE).any(|page| page.iter().any(|byte| *byte != page[0])), "{name}: {sectors:?}");
         }
     }
 }
@@ -85,18 +85,18 @@ fn a_disk_does_what_replicas_and_the_log_need() {
     options.read(true).write(true).create_new(true).custom_flags(libc::O_DIRECT).mode(0o600);
     let file = options.open(dir.join("a")).unwrap();
     assert_eq!(options.open(dir.join("a")).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
-    file.set_len(64 * PAGE as u64).unwrap();
+    file.set_len(64 * PAGE_SIZE as u64).unwrap();
     // Allocate two pages, to get one that is aligned for direct I/O.
-    let room = vec![7; 2 * PAGE];
-    let start = room.as_ptr().align_offset(PAGE);
-    file.write_all_at(&room[start..start + PAGE], 8 * PAGE as u64).unwrap();
-    assert_eq!(fs::read(real.join("a")).unwrap()[8 * PAGE..9 * PAGE], room[..PAGE]);
+    let buffer = vec![7; 2 * PAGE_SIZE];
+    let start = buffer.as_ptr().align_offset(PAGE_SIZE);
+    file.write_all_at(&buffer[start..start + PAGE_SIZE], 8 * PAGE_SIZE as u64).unwrap();
+    assert_eq!(fs::read(real.join("a")).unwrap()[8 * PAGE_SIZE..9 * PAGE_SIZE], buffer[..PAGE_SIZE]);
 
     // Data and holes.
-    let seek = |from: usize, whence| lseek(&file, (from * PAGE) as i64, whence).map(|at| at as usize / PAGE);
+    let seek = |from: usize, whence| lseek(&file, (from * PAGE_SIZE) as i64, whence).map(|at| at as usize / PAGE_SIZE);
     assert_eq!((seek(0, Whence::SeekData), seek(8, Whence::SeekHole)), (Ok(8), Ok(9)));
     let allocate = |mode, from: usize, pages: usize| {
-        fallocate(&file, mode, (from * PAGE) as i64, (pages * PAGE) as i64).unwrap();
+        fallocate(&file, mode, (from * PAGE_SIZE) as i64, (pages * PAGE_SIZE) as i64).unwrap();
     };
     let keep_size = FallocateFlags::FALLOC_FL_KEEP_SIZE;
     allocate(FallocateFlags::FALLOC_FL_PUNCH_HOLE | keep_size, 8, 1);
@@ -104,7 +104,7 @@ fn a_disk_does_what_replicas_and_the_log_need() {
     allocate(FallocateFlags::FALLOC_FL_ZERO_RANGE | keep_size, 10, 2);
     allocate(FallocateFlags::empty(), 60, 6);
     assert_eq!((seek(0, Whence::SeekData), seek(10, Whence::SeekHole)), (Ok(10), Ok(12)));
-    assert_eq!(file.metadata().unwrap().len(), 66 * PAGE as u64);
+    assert_eq!(file.metadata().unwrap().len(), 66 * PAGE_SIZE as u64);
     assert!(fs::read(real.join("a")).unwrap().iter().all(|byte| *byte == 0));
 
     // Locks, names, space.
@@ -127,7 +127,7 @@ fn a_disk_does_what_replicas_and_the_log_need() {
 }
 
 #[test]
-fn a_broken_disk_says_so_and_is_mended() {
+fn disk_faults_are_injected_and_cleared() {
     let lab = with_disks();
     let open =
         |name| OpenOptions::new().read(true).write(true).create(true).truncate(false).open(disk(&lab).join(name));
@@ -155,7 +155,7 @@ fn a_broken_disk_says_so_and_is_mended() {
     // Allocated ranges can still be written on a full disk.
     lab.set_disk("node01", DiskFaults { full: true, ..good }).unwrap();
     assert_eq!(errno(log.write_all_at(b"def", 0)), None);
-    assert_eq!(errno(log.write_all_at(b"def", PAGE as u64)), Some(libc::ENOSPC));
+    assert_eq!(errno(log.write_all_at(b"def", PAGE_SIZE as u64)), Some(libc::ENOSPC));
     assert_eq!(nix::sys::statvfs::statvfs(&disk(&lab)).unwrap().blocks_available(), 0);
     drop((log, replica));
 
@@ -180,9 +180,9 @@ mod alone {
     use super::*;
 
     #[test]
-    fn a_disk_that_hangs_holds_up_neither_the_end_of_its_node_nor_the_labs() {
+    fn a_hung_disk_blocks_neither_a_node_kill_nor_the_teardown() {
         let lock = exclusive();
-        let before = Machine::now(&lock);
+        let before = HostState::now(&lock);
         let lab = Lab::up(Config { nodes: 1, faulty_disks: true, ..config_in(&lock) }).unwrap();
         let node = lab.node("node01").unwrap();
         let hang = |name: &str| {
@@ -191,7 +191,7 @@ mod alone {
             lab.set_disk("node01", faults).unwrap();
             let mut writing = node.command(["sh", "-c", &format!("echo x >/var/lib/cardume/{name}")]).spawn().unwrap();
             eventually("it writes", || node.state_dir().join(name).exists());
-            assert!(!writing.has_ended());
+            assert!(!writing.has_exited());
             writing
         };
         // Clearing the fault releases a blocked write immediately.
@@ -206,6 +206,6 @@ mod alone {
         let writing = hang("c");
         drop(lab);
         drop(writing);
-        assert_eq!(Machine::now(&lock), before);
+        assert_eq!(HostState::now(&lock), before);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lab::{Cable, Config, Cut, Emulated, Node};
+use lab::{Config, Emulated, Link, LinkFault, Node};
 
 use crate::support::*;
 
@@ -14,12 +14,12 @@ fn ok(node: &Node, line: &str) -> String {
     output.stdout
 }
 
-fn hears(node: &Node, address: &str) -> bool {
+fn reaches(node: &Node, address: &str) -> bool {
     node.exec(["ping", "-c1", "-W2", address]).unwrap().status.success()
 }
 
 #[test]
-fn emulated_nodes_are_machines_with_disks_cables_and_power_of_their_own() {
+fn emulated_nodes_have_their_own_disks_links_and_power() {
     let lab = up_in(exclusive(), Config { emulated: Some(Emulated::default()), ..config() });
     let [one, two] = ["node01", "node02"].map(|name| lab.node(name).unwrap());
     assert_eq!([ok(&one, "cat /proc/1/comm"), ok(&two, "cat /proc/1/comm")], ["systemd\n", "lab-node\n"]);
@@ -30,12 +30,12 @@ fn emulated_nodes_are_machines_with_disks_cables_and_power_of_their_own() {
     assert_eq!((said.code(), said.stdout.as_str(), said.stderr.as_str()), (3, "to it", "it's\n"));
 
     // So do link faults, and the lab can still reach an isolated machine.
-    assert!(hears(&one, "node02") && hears(&one, "10.1.0.6") && hears(&lab.client().unwrap(), "10.0.0.6"));
-    lab.cut("node02", Cable::Public, Cut::Both).unwrap();
-    assert!(!hears(&one, "node02") && hears(&one, "10.1.0.6"));
+    assert!(reaches(&one, "node02") && reaches(&one, "10.1.0.6") && reaches(&lab.client().unwrap(), "10.0.0.6"));
+    lab.cut("node02", Link::Public, LinkFault::Both).unwrap();
+    assert!(!reaches(&one, "node02") && reaches(&one, "10.1.0.6"));
     assert_eq!(ok(&two, "hostname"), "node02\n");
     lab.heal("node02").unwrap();
-    eventually("node02 is heard again", || hears(&one, "node02"));
+    eventually("node02 is heard again", || reaches(&one, "node02"));
 
     // A power failure loses unsynced writes and nothing else.
     for node in [&one, &two] {

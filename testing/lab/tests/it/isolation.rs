@@ -67,7 +67,7 @@ mod alone {
     #[test]
     fn nothing_is_added_to_the_machine_and_nothing_is_left() {
         let lock = exclusive();
-        let before = Machine::now(&lock);
+        let before = HostState::now(&lock);
         let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
         let lab = Lab::up(config_in(&lock)).unwrap();
         // These would outlive a lab that killed only the processes that it knows.
@@ -79,14 +79,14 @@ mod alone {
         let ours = namespaces(std::process::id() as i32);
         assert!(used.is_disjoint(&ours));
 
-        let during = Machine::now(&lock);
+        let during = HostState::now(&lock);
         assert_eq!(during.processes.len(), members.len() + 1, "members and switch: {:?}", during.processes);
-        assert_eq!(Machine { processes: Vec::new(), ..during }, before);
+        assert_eq!(HostState { processes: Vec::new(), ..during }, before);
         assert_eq!(fs::read_to_string("/proc/sys/kernel/hostname").unwrap(), name);
         lab.down().unwrap();
-        assert_eq!(Machine::now(&lock), before);
+        assert_eq!(HostState::now(&lock), before);
         assert!(!fs::exists(lock.dir()).unwrap());
-        let left: Vec<i32> = living().filter(|pid| !used.is_disjoint(&namespaces(*pid))).collect();
+        let left: Vec<i32> = live_pids().filter(|pid| !used.is_disjoint(&namespaces(*pid))).collect();
         assert!(left.is_empty(), "processes {left:?} are still in the lab's namespaces");
     }
 }

@@ -2,11 +2,11 @@
 //! ends.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod cables;
 mod commands;
 mod disks;
 mod emulated;
 mod isolation;
-mod life;
+mod lifecycle;
+mod links;
 mod parts;
 mod support;

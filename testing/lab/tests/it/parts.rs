@@ -7,7 +7,7 @@ use lab::{Node, Part, Running};
 
 use crate::support::*;
 
-const SOON: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts a process that looks like a guest to the lab. It must not fork, because a child would briefly have the same
 /// command line.
@@ -26,22 +26,22 @@ fn a_guest_is_stopped_continued_and_killed_by_its_name() {
 
     let _first = guest(&nodes[0], "vm1");
     let watch = RunWatch::start(&lab).unwrap();
-    let begun = Instant::now();
+    let start = Instant::now();
     let runs = |node: &str, running: bool, since: Instant| {
-        watch.wait("a change of vm1", SOON, |seen| seen.first("vm1", node, running, since)).unwrap()
+        watch.wait("a change of vm1", WAIT_TIMEOUT, |seen| seen.first("vm1", node, running, since)).unwrap()
     };
-    runs("node01", true, begun - SOON);
+    runs("node01", true, start - WAIT_TIMEOUT);
     nodes[0].stop_part(&part).unwrap();
-    let stopped = runs("node01", false, begun);
+    let stopped = runs("node01", false, start);
     // A paused guest may run on another node.
     let _second = guest(&nodes[1], "vm1");
     let second = runs("node02", true, stopped);
-    assert_eq!(watch.so_far().twice, Vec::<String>::new());
+    assert_eq!(watch.snapshot().double_runs, Vec::<String>::new());
     nodes[0].continue_part(&part).unwrap();
     runs("node01", true, second);
     watch
-        .wait("that vm1 runs twice", SOON, |seen| {
-            seen.twice.iter().find(|said| said.contains("vm1 runs twice")).cloned()
+        .wait("that vm1 runs twice", WAIT_TIMEOUT, |seen| {
+            seen.double_runs.iter().find(|message| message.contains("vm1 runs twice")).cloned()
         })
         .unwrap();
 

@@ -85,18 +85,18 @@ pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 
 /// What a lab could leave behind on the host: network interfaces, named namespaces, mounts and processes.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Machine {
+pub struct HostState {
     pub links: String,
     pub named: Vec<PathBuf>,
     pub mounts: String,
     pub processes: Vec<String>,
 }
 
-impl Machine {
-    pub fn now(lock: &LabLock) -> Machine {
+impl HostState {
+    pub fn now(lock: &LabLock) -> HostState {
         let links = Command::new("ip").args(["-o", "link"]).output().unwrap().stdout;
         let named = fs::read_dir("/run/netns").map(|d| d.map(|e| e.unwrap().path()).collect());
-        Machine {
+        HostState {
             links: String::from_utf8(links).unwrap(),
             named: named.unwrap_or_default(),
             mounts: fs::read_to_string("/proc/self/mounts").unwrap(),
@@ -108,7 +108,7 @@ impl Machine {
 /// Returns the command lines of all helper processes of the lab in the lock's directory.
 pub fn inits(lock: &LabLock) -> Vec<String> {
     let own = format!("{}/bin/cardume", lock.dir().display());
-    living().filter_map(command_line).filter(|line| line.starts_with(&own)).collect()
+    live_pids().filter_map(command_line).filter(|line| line.starts_with(&own)).collect()
 }
 
 fn command_line(pid: i32) -> Option<String> {
@@ -117,7 +117,7 @@ fn command_line(pid: i32) -> Option<String> {
 }
 
 /// Returns the PIDs of all processes on the host, except zombies.
-pub fn living() -> impl Iterator<Item = i32> {
+pub fn live_pids() -> impl Iterator<Item = i32> {
     let all = fs::read_dir("/proc").unwrap().filter_map(|e| e.ok()?.file_name().to_str()?.parse().ok());
     all.filter(|pid: &i32| fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z ")))
 }

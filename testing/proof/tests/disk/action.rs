@@ -24,11 +24,11 @@ pub enum Action {
     /// A command is committed.
     Commit(u8),
     /// A primary learns the outcome of its command.
-    Hear(u8),
+    LearnOutcome(u8),
     /// A primary stops waiting for that outcome.
-    Forget(u8),
+    AbandonProposal(u8),
     /// A primary reads the Raft log.
-    See(u8),
+    ReadLog(u8),
     /// A node is promoted, as the Raft log says.
     Promote(u8),
     /// The master declares the owner dead and assigns the instance to this node.
@@ -54,7 +54,7 @@ pub enum Action {
     /// The master proposes to cancel the migration.
     Cancel,
     /// Another node becomes master.
-    Office,
+    NewMaster,
     /// The source resumes its guest.
     Continue,
 }

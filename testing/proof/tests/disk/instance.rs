@@ -1,6 +1,6 @@
 //! What the master and the agents do with the instance: takeover, stop and live migration.
 
-use crate::log::{Ask, Log, Record};
+use crate::log::{Log, LogCommand, Record};
 use crate::role::Role;
 use crate::set::Set;
 use crate::size::{Rule, Size};
@@ -9,24 +9,24 @@ use crate::world::{BLOCKS, Node, World};
 impl World {
     /// L7 and T4. The old owner may keep running without knowing of the takeover.
     pub fn take_over(&mut self, size: &Size, log: &Log, to: usize) -> Option<()> {
-        self.left.takeovers -= 1;
+        self.budget.takeovers -= 1;
         self.has_joined(to).then_some(())?;
         let owner = self.log.primary?;
         if self.log.void {
-            return self.commit(log, Ask::Takeover(to as u8));
+            return self.commit(log, LogCommand::Takeover(to as u8));
         }
         (usize::from(owner) != to).then_some(())?;
-        self.commit(log, Ask::Dead(owner, to as u8))?;
+        self.commit(log, LogCommand::Dead(owner, to as u8))?;
         let zombies = self.nodes.iter().flat_map(|node| &node.role).filter(|role| role.epoch < self.log.epoch).count();
         if zombies > size.zombies {
-            self.turn(size, owner.into(), |turn| turn.depose());
+            self.step_primary(size, owner.into(), |turn| turn.depose());
         }
         Some(())
     }
 
     /// 5.7.
     pub fn stop(&mut self, log: &Log) -> Option<()> {
-        self.left.stops -= 1;
+        self.budget.stops -= 1;
         let at = usize::from(self.log.primary?);
         let role = *self.role(at)?;
         (role.epoch == self.log.epoch && role.is_quiet() && self.nodes[at].asked == [0; BLOCKS]).then_some(())?;
@@ -37,7 +37,7 @@ impl World {
             node.clean = node.valid;
         }
         self.end_role(at);
-        self.commit(log, Ask::Disown)
+        self.commit(log, LogCommand::Disown)
     }
 
     /// H3: the hypervisor has drained the guest's requests and paused it.
@@ -66,10 +66,10 @@ impl World {
 
     /// Proposes a command for the current master's job, which has one in flight at a time and reads the state if the
     /// outcome is unknown.
-    pub fn ask_as_master(&mut self, ask: Ask) -> Option<()> {
+    pub fn propose_as_master(&mut self, ask: LogCommand) -> Option<()> {
         let term = self.log.term;
-        let waits = |ask: &Ask| matches!(ask, Ask::Handover(of) | Ask::Cancel(of) if *of == term);
-        (!self.flying.iter().flatten().any(waits)).then(|| self.fly(ask))
+        let waits = |ask: &LogCommand| matches!(ask, LogCommand::Handover(of) | LogCommand::Cancel(of) if *of == term);
+        (!self.in_flight.iter().flatten().any(waits)).then(|| self.submit(ask))
     }
 
     /// Resumes the source's guest, once its node has seen that the migration is over and that it is still the owner.
@@ -83,7 +83,7 @@ impl World {
         if seen {
             self.copy = None;
         }
-        self.turn(size, at, |_| ());
+        self.step_primary(size, at, |_| ());
         Some(())
     }
 
@@ -93,13 +93,13 @@ impl World {
     }
 
     /// Returns whether the guest was handed over and has resumed on the destination.
-    pub fn went_on_elsewhere(&self) -> bool {
+    pub fn resumed_on_destination(&self) -> bool {
         let current = |role: &Role| role.serves() && role.epoch == self.log.epoch;
         self.decided[0] && self.copy.is_none() && self.nodes.iter().flat_map(|node| &node.role).any(current)
     }
 
     /// Returns whether the migration was cancelled and the guest runs on the source.
-    pub fn went_on_here(&self) -> bool {
+    pub fn resumed_on_source(&self) -> bool {
         let runs = |node: &Node| !node.frozen && node.role.is_some_and(|role| role.serves());
         self.decided[1] && self.copy.is_none() && self.nodes.iter().any(runs)
     }

@@ -5,8 +5,8 @@ use std::collections::HashMap;
 
 use model::testing::{DISK, INSTANCE, mirrored, rid};
 use model::{
-    AdminState, Applied, Command, Epoch, Evidence, History, Life, NodeId, NodeLife, Proposal, Rejection, ReplicaId,
-    State, Timestamp, Uuid, Version,
+    AdminState, Applied, Command, Epoch, Evidence, Generation, History, NodeGeneration, NodeId, Proposal, Rejection,
+    ReplicaId, State, Timestamp, Uuid, Version,
 };
 use parking_lot::RwLock;
 
@@ -30,7 +30,7 @@ pub struct Record {
     pub members: Set,
     /// The nodes that were declared dead.
     pub dead: Set,
-    pub lives: [u8; NODES],
+    pub generations: [u8; NODES],
     /// The boot of each node's generation.
     pub boots: [u8; NODES],
     /// The target of an undecided migration.
@@ -55,19 +55,19 @@ impl std::hash::Hash for Record {
 
 /// What a primary states in its commands: its node and generation, and its epoch and version of the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct By {
+pub struct Proposer {
     pub node: u8,
-    pub life: u8,
+    pub generation: u8,
     pub epoch: u8,
     pub ver: u8,
 }
 
 /// A command for the Raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Ask {
-    Outdate(By, Set),
+pub enum LogCommand {
+    Outdate(Proposer, Set),
     /// A replica is in sync, in this generation of its node.
-    InSync(By, u8, u8),
+    InSync(Proposer, u8, u8),
     /// A node is declared dead, and the instance is assigned to another.
     Dead(u8, u8),
     /// The instance of an ended generation is assigned to a node.
@@ -81,7 +81,7 @@ pub enum Ask {
     Handover(u8),
     Cancel(u8),
     /// Another node becomes master.
-    Office,
+    NewMaster,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -94,17 +94,17 @@ pub enum Answer {
 }
 
 #[derive(Default)]
-struct Known {
+struct StateCache {
     states: Vec<State>,
     numbers: HashMap<String, u32>,
-    answers: HashMap<(u32, Ask), Answer>,
+    answers: HashMap<(u32, LogCommand), Answer>,
 }
 
 pub struct Log {
     replicas: usize,
     /// A mutant: commands are not compared with the version.
     no_cas: bool,
-    known: RwLock<Known>,
+    cache: RwLock<StateCache>,
 }
 
 impl Log {
@@ -113,87 +113,91 @@ impl Log {
     pub fn new(replicas: usize, no_cas: bool) -> (Self, Record) {
         let mut state = mirrored(&"c".repeat(replicas + 1), replicas as u64);
         let mut must = |command| propose(&mut state, None, vec![command]).expect("it is made");
-        must(Command::TakeOffice { node: node_id(replicas), term: 2 });
+        must(Command::BeginMasterTerm { node: node_id(replicas), term: 2 });
         must(Command::Own { instance: INSTANCE, node: node_id(0) });
-        let log = Self { replicas, no_cas, known: RwLock::default() };
-        let first = log.known.write().keep(state, replicas);
+        let log = Self { replicas, no_cas, cache: RwLock::default() };
+        let first = log.cache.write().intern(state, replicas);
         (log, first)
     }
 
     /// Returns the result of a command in a state.
-    pub fn apply(&self, at: Record, ask: Ask) -> Answer {
-        let known = self.known.read();
-        if let Some(answer) = known.answers.get(&(at.number, ask)) {
+    pub fn apply(&self, at: Record, ask: LogCommand) -> Answer {
+        let cache = self.cache.read();
+        if let Some(answer) = cache.answers.get(&(at.number, ask)) {
             return *answer;
         }
-        drop(known);
-        let mut known = self.known.write();
-        let mut state = known.states[at.number as usize].clone();
+        drop(cache);
+        let mut cache = self.cache.write();
+        let mut state = cache.states[at.number as usize].clone();
         let (term, commands) = self.commands(&state, at, ask);
         let answer = match propose(&mut state, term, commands) {
             Ok(applied) if matches!(applied.last(), Some(Applied::Refused(_))) => Answer::Refused,
-            Ok(_) => Answer::Accepted(known.keep(state, self.replicas)),
+            Ok(_) => Answer::Accepted(cache.intern(state, self.replicas)),
             // A refusal because of the in-sync set may be temporary. All other conditions are monotonic.
-            Err(Rejection::State(_)) if matches!(ask, Ask::Handover(_)) => Answer::Refused,
+            Err(Rejection::State(_)) if matches!(ask, LogCommand::Handover(_)) => Answer::Refused,
             Err(_) => Answer::Late,
         };
-        known.answers.insert((at.number, ask), answer);
+        cache.answers.insert((at.number, ask), answer);
         answer
     }
 
-    fn commands(&self, state: &State, at: Record, ask: Ask) -> (Option<u8>, Vec<Command>) {
+    fn commands(&self, state: &State, at: Record, ask: LogCommand) -> (Option<u8>, Vec<Command>) {
         let (instance, disk) = (INSTANCE, DISK);
         let node = |node: u8| node_id(usize::from(node));
-        let life = |life: u8| Life(u64::from(life));
-        let primary = |by: By| {
+        let generation = |generation: u8| Generation(u64::from(generation));
+        let primary = |by: Proposer| {
             let ver = if self.no_cas { at.ver } else { by.ver };
             let epoch = Epoch { n: 1, e: u64::from(by.epoch) };
-            (NodeLife { node: node(by.node), life: life(by.life) }, epoch, Version { n: 1, v: u64::from(ver) })
+            (
+                NodeGeneration { node: node(by.node), generation: generation(by.generation) },
+                epoch,
+                Version { n: 1, v: u64::from(ver) },
+            )
         };
         let takeover = |to: u8| Command::Takeover { instance, to: node(to), reason: String::new() };
         let commands = match ask {
-            Ask::Outdate(by, who) => {
+            LogCommand::Outdate(by, who) => {
                 let (by, epoch, ver) = primary(by);
                 vec![Command::Outdate { disk, by, epoch, ver, replicas: who.iter().map(replica).collect() }]
             }
-            Ask::InSync(by, who, whose) => {
+            LogCommand::InSync(by, who, whose) => {
                 let (by, epoch, ver) = primary(by);
                 let replica = replica(who.into());
-                vec![Command::InSync { disk, by, epoch, ver, replica, life: life(whose) }]
+                vec![Command::InSync { disk, by, epoch, ver, replica, generation: generation(whose) }]
             }
-            Ask::Dead(who, to) => {
+            LogCommand::Dead(who, to) => {
                 let evidence =
                     Evidence::LeaseEnded { silent_ms: 0, wait_ms: 0, of_older_master: false, voters: Vec::new() };
-                let life = life(at.lives[usize::from(who)]);
-                vec![Command::NodeDead { node: node(who), life, evidence }, takeover(to)]
+                let generation = generation(at.generations[usize::from(who)]);
+                vec![Command::NodeDead { node: node(who), generation, evidence }, takeover(to)]
             }
-            Ask::Takeover(to) => vec![takeover(to)],
-            Ask::Join(who, boot) => {
-                let (boot, previous) = (boot_name(who.into(), boot), life(at.lives[usize::from(who)]));
+            LogCommand::Takeover(to) => vec![takeover(to)],
+            LogCommand::Join(who, boot) => {
+                let (boot, previous) = (boot_name(who.into(), boot), generation(at.generations[usize::from(who)]));
                 vec![Command::JoinNode { node: node(who), boot, previous, runs: Vec::new() }]
             }
-            Ask::Own(to) => vec![Command::Own { instance, node: node(to) }],
-            Ask::Disown => {
+            LogCommand::Own(to) => vec![Command::Own { instance, node: node(to) }],
+            LogCommand::Disown => {
                 let run = state.instances[&instance].run.unwrap_or_default();
                 vec![Command::Disown { instance, run, want: Some(AdminState::Up) }]
             }
-            Ask::Prepare(to) => vec![Command::Prepare { instance, migration: MIGRATION, to: node(to) }],
-            Ask::Handover(_) => vec![Command::Handover { migration: MIGRATION }],
-            Ask::Cancel(_) => vec![Command::Cancel { migration: MIGRATION }],
-            Ask::Office => {
-                vec![Command::TakeOffice { node: node_id(self.replicas), term: u64::from(at.term) + 1 }]
+            LogCommand::Prepare(to) => vec![Command::Prepare { instance, migration: MIGRATION, to: node(to) }],
+            LogCommand::Handover(_) => vec![Command::Handover { migration: MIGRATION }],
+            LogCommand::Cancel(_) => vec![Command::Cancel { migration: MIGRATION }],
+            LogCommand::NewMaster => {
+                vec![Command::BeginMasterTerm { node: node_id(self.replicas), term: u64::from(at.term) + 1 }]
             }
         };
         let term = match ask {
-            Ask::Handover(term) | Ask::Cancel(term) => Some(term),
+            LogCommand::Handover(term) | LogCommand::Cancel(term) => Some(term),
             _ => None,
         };
         (term, commands)
     }
 }
 
-impl Known {
-    fn keep(&mut self, mut state: State, replicas: usize) -> Record {
+impl StateCache {
+    fn intern(&mut self, mut state: State, replicas: usize) -> Record {
         // The event history affects no decision.
         state.history = History::default();
         let next = self.states.len() as u32;
@@ -208,8 +212,8 @@ impl Known {
 
 /// Proposes as the current master, or as the master of `term`.
 fn propose(state: &mut State, term: Option<u8>, commands: Vec<Command>) -> Result<Vec<Applied>, Rejection> {
-    let office = term.map(u64::from).or(state.office.map(|office| office.term));
-    state.apply(&Proposal { incarnation: state.incarnation, office, at: Timestamp(0), commands })
+    let master_term = term.map(u64::from).or(state.master_term.map(|master_term| master_term.term));
+    state.apply(&Proposal { incarnation: state.incarnation, master_term, at: Timestamp(0), commands })
 }
 
 fn record(number: u32, state: &State, replicas: usize) -> Record {
@@ -223,13 +227,13 @@ fn record(number: u32, state: &State, replicas: usize) -> Record {
         epoch: mirror.epoch.e as u8,
         ver: mirror.ver.v as u8,
         primary: mirror.primary.map(|primary| index(primary.node)),
-        void: mirror.primary.is_none_or(|primary| state.is_void(primary)),
+        void: mirror.primary.is_none_or(|primary| state.has_ended(primary)),
         members: (0..replicas).filter(|at| mirror.is_member(replica(*at))).collect(),
         dead: (0..replicas).filter(|at| node(*at).dead).collect(),
-        lives: each(&|at| node(at).life.0 as u8),
+        generations: each(&|at| node(at).generation.0 as u8),
         boots: each(&boot),
         moving: instance.migration.map(|migration| index(migration.to.node)),
-        term: state.office.map_or(0, |office| office.term as u8),
+        term: state.master_term.map_or(0, |master_term| master_term.term as u8),
     }
 }
 

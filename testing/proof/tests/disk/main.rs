@@ -16,9 +16,9 @@ mod world;
 use stateright::{Model, Property};
 
 use action::Action;
-use explore::{MOST_STEPS, explore};
+use explore::{MAX_STEPS, explore};
 use log::{Log, Record};
-use size::{Left, Rule, Size};
+use size::{Budget, Rule, Size};
 use world::World;
 
 /// Situations that must be reachable, so that a check is not vacuous.
@@ -44,7 +44,7 @@ impl Model for Disk {
     type Action = Action;
 
     fn init_states(&self) -> Vec<World> {
-        vec![World::first(&self.size, &self.log, self.first)]
+        vec![World::initial(&self.size, &self.log, self.first)]
     }
 
     fn actions(&self, world: &World, actions: &mut Vec<Action>) {
@@ -60,11 +60,11 @@ impl Model for Disk {
             Property::always("I1 one_writer_per_epoch", |_, world: &World| world.has_one_writer_per_epoch()),
             Property::always("I2 acked_write_survives", |_, world: &World| world.keeps_acked_writes()),
             Property::always("I3 must_ack_covers_in_sync", |_, world: &World| world.waits_for_in_sync()),
-            Property::always("I4 exposed_is_stable", |_, world: &World| world.shows_what_is_stable()),
+            Property::always("I4 exposed_is_stable", |_, world: &World| world.exposes_stable_content()),
             Property::always("I9 handover_once", |_, world: &World| world.hands_over_once()),
             Property::sometimes(FAILOVER, |disk: &Self, world: &World| world.serves_after(disk.first)),
-            Property::sometimes(HANDOVER, |_, world: &World| world.went_on_elsewhere()),
-            Property::sometimes(CANCEL, |_, world: &World| world.went_on_here()),
+            Property::sometimes(HANDOVER, |_, world: &World| world.resumed_on_destination()),
+            Property::sometimes(CANCEL, |_, world: &World| world.resumed_on_source()),
         ]
     }
 }
@@ -74,13 +74,13 @@ const ONE_BLOCK: &[usize] = &[0; 4];
 /// Writes alternate between two blocks.
 const TWO_BLOCKS: &[usize] = &[0, 1, 0, 1];
 
-fn size(replicas: usize, blocks: &'static [usize], left: Left) -> Size {
-    Size { replicas, blocks, left, zombies: 1, without: None }
+fn size(replicas: usize, blocks: &'static [usize], left: Budget) -> Size {
+    Size { replicas, blocks, budget: left, zombies: 1, without: None }
 }
 
 /// Asserts that the state space is exhausted, no invariant is violated, and the given situations are reached.
 fn holds(name: &str, size: Size, happens: &[&str]) {
-    let found = explore(name, Disk::new(size), MOST_STEPS);
+    let found = explore(name, Disk::new(size), MAX_STEPS);
     assert!(found.violated.is_empty(), "{name}: {:#?}", found.violated);
     assert!(found.exhausted, "{name}: there are more states");
     for it in happens {
@@ -90,82 +90,84 @@ fn holds(name: &str, size: Size, happens: &[&str]) {
 
 #[test]
 fn two_replicas_with_failover() {
-    let left = Left { writes: 2, breaks: 1, restarts: 1, power: 1, takeovers: 1, ..Left::default() };
+    let left = Budget { writes: 2, breaks: 1, restarts: 1, power: 1, takeovers: 1, ..Budget::default() };
     holds("failover", size(2, TWO_BLOCKS, left), &[FAILOVER]);
 }
 
 #[test]
 fn a_resync_with_late_proposals() {
-    let left = Left { writes: 3, breaks: 1, restarts: 1, takeovers: 1, delays: 1, ..Left::default() };
+    let left = Budget { writes: 3, breaks: 1, restarts: 1, takeovers: 1, delays: 1, ..Budget::default() };
     holds("resync", size(2, TWO_BLOCKS, left), &[FAILOVER]);
 }
 
 #[test]
 fn a_loss_of_power_with_flushes() {
-    let left = Left { writes: 2, flushes: 1, breaks: 1, restarts: 1, power: 1, takeovers: 1, ..Left::default() };
+    let left = Budget { writes: 2, flushes: 1, breaks: 1, restarts: 1, power: 1, takeovers: 1, ..Budget::default() };
     holds("power", size(2, ONE_BLOCK, left), &[FAILOVER]);
 }
 
 #[test]
-fn an_orderly_end_and_a_start_anywhere() {
-    let left = Left { writes: 2, flushes: 1, breaks: 1, power: 1, stops: 1, ..Left::default() };
+fn a_clean_stop_and_a_start_anywhere() {
+    let left = Budget { writes: 2, flushes: 1, breaks: 1, power: 1, stops: 1, ..Budget::default() };
     holds("stop", size(2, TWO_BLOCKS, left), &[FAILOVER]);
 }
 
 #[test]
 fn a_migration_that_may_be_cancelled() {
-    let left = Left { writes: 2, breaks: 1, takeovers: 1, delays: 1, moves: 1, offices: 1, ..Left::default() };
+    let left =
+        Budget { writes: 2, breaks: 1, takeovers: 1, delays: 1, moves: 1, master_changes: 1, ..Budget::default() };
     holds("migration", size(2, ONE_BLOCK, left), &[FAILOVER, HANDOVER, CANCEL]);
 }
 
 #[test]
 fn a_migration_with_a_loss_of_power() {
-    let left = Left { writes: 2, flushes: 1, power: 1, takeovers: 1, moves: 1, offices: 1, ..Left::default() };
+    let left =
+        Budget { writes: 2, flushes: 1, power: 1, takeovers: 1, moves: 1, master_changes: 1, ..Budget::default() };
     holds("migration and power", size(2, ONE_BLOCK, left), &[FAILOVER, HANDOVER, CANCEL]);
 }
 
 #[test]
 fn three_replicas_with_two_failovers() {
-    let left = Left { writes: 2, takeovers: 2, ..Left::default() };
+    let left = Budget { writes: 2, takeovers: 2, ..Budget::default() };
     holds("three, two failovers", size(3, ONE_BLOCK, left), &[FAILOVER]);
 }
 
 #[test]
 fn three_replicas_with_a_loss_of_power() {
-    let left = Left { writes: 2, power: 1, takeovers: 1, ..Left::default() };
+    let left = Budget { writes: 2, power: 1, takeovers: 1, ..Budget::default() };
     holds("three, power", size(3, ONE_BLOCK, left), &[FAILOVER]);
 }
 
 #[test]
 fn three_replicas_with_a_restart() {
-    let left = Left { writes: 1, breaks: 1, restarts: 1, takeovers: 1, ..Left::default() };
+    let left = Budget { writes: 1, breaks: 1, restarts: 1, takeovers: 1, ..Budget::default() };
     holds("three, restart", size(3, ONE_BLOCK, left), &[FAILOVER]);
 }
 
 /// Removing any one rule violates an invariant, which shows that these models are large enough to need it.
 #[test]
 fn every_rule_is_needed() {
-    let failover = Left { writes: 1, breaks: 1, takeovers: 1, ..Left::default() };
-    let restart = Left { writes: 2, restarts: 1, ..failover };
-    let power = Left { power: 1, ..failover };
+    let failover = Budget { writes: 1, breaks: 1, takeovers: 1, ..Budget::default() };
+    let restart = Budget { writes: 2, restarts: 1, ..failover };
+    let power = Budget { power: 1, ..failover };
     let rules = [
         (Rule::OutdateBeforeAck, 2, failover),
         (Rule::CompareAndSet, 2, restart),
         (Rule::EmptyOutdate, 2, restart),
         (Rule::Reconcile, 2, restart),
-        (Rule::CopiesInWindow, 3, Left { writes: 1, restarts: 1, takeovers: 1, ..Left::default() }),
+        (Rule::CopiesInWindow, 3, Budget { writes: 1, restarts: 1, takeovers: 1, ..Budget::default() }),
         (Rule::MustAckBeforeInSync, 2, failover),
         (Rule::VersionGrewBeforeDrop, 2, failover),
         (Rule::DrainAtHello, 2, failover),
         (Rule::CopyLocks, 2, failover),
         (Rule::FlushBeforeInSync, 2, power),
-        (Rule::FlushAtFinish, 2, Left { flushes: 1, ..power }),
+        (Rule::FlushAtFinish, 2, Budget { flushes: 1, ..power }),
         (Rule::FlushAtPromotion, 2, power),
-        (Rule::AskBeforeContinuing, 2, Left { writes: 1, takeovers: 1, moves: 1, ..Left::default() }),
+        (Rule::AskBeforeContinuing, 2, Budget { writes: 1, takeovers: 1, moves: 1, ..Budget::default() }),
     ];
     for (rule, replicas, left) in rules {
         let size = Size { without: Some(rule), ..size(replicas, ONE_BLOCK, left) };
-        let found = explore(&format!("without {rule:?}"), Disk::new(size), MOST_STEPS);
+        let found = explore(&format!("without {rule:?}"), Disk::new(size), MAX_STEPS);
         assert!(!found.violated.is_empty(), "nothing shows that {rule:?} is left out");
     }
 }
@@ -174,8 +176,8 @@ fn every_rule_is_needed() {
 mod long {
     use super::*;
 
-    fn all_faults() -> Left {
-        Left { writes: 2, flushes: 1, breaks: 1, restarts: 1, power: 1, takeovers: 1, ..Left::default() }
+    fn all_faults() -> Budget {
+        Budget { writes: 2, flushes: 1, breaks: 1, restarts: 1, power: 1, takeovers: 1, ..Budget::default() }
     }
 
     #[test]
@@ -185,24 +187,28 @@ mod long {
 
     #[test]
     fn two_replicas_with_two_failovers() {
-        holds("two failovers", size(2, ONE_BLOCK, Left { takeovers: 2, delays: 1, ..all_faults() }), &[FAILOVER]);
+        holds("two failovers", size(2, ONE_BLOCK, Budget { takeovers: 2, delays: 1, ..all_faults() }), &[FAILOVER]);
     }
 
     #[test]
     fn three_replicas_with_a_broken_link() {
-        let left = Left { writes: 2, breaks: 1, takeovers: 2, ..Left::default() };
+        let left = Budget { writes: 2, breaks: 1, takeovers: 2, ..Budget::default() };
         holds("three, broken link", size(3, ONE_BLOCK, left), &[FAILOVER]);
     }
 
     #[test]
     fn three_replicas_with_a_second_write() {
-        holds("three, a second write", size(3, ONE_BLOCK, Left { flushes: 0, power: 0, ..all_faults() }), &[FAILOVER]);
+        holds(
+            "three, a second write",
+            size(3, ONE_BLOCK, Budget { flushes: 0, power: 0, ..all_faults() }),
+            &[FAILOVER],
+        );
     }
 
     /// This model is too large to exhaust. The search is breadth first, so all short runs are covered.
     #[test]
     fn three_replicas_with_all_faults_up_to_the_step_limit() {
-        let found = explore("three, all faults", Disk::new(size(3, ONE_BLOCK, all_faults())), MOST_STEPS);
+        let found = explore("three, all faults", Disk::new(size(3, ONE_BLOCK, all_faults())), MAX_STEPS);
         assert!(found.violated.is_empty(), "{:#?}", found.violated);
         assert!(found.reached.contains(&FAILOVER));
     }

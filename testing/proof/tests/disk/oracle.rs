@@ -6,7 +6,7 @@ use crate::world::{BLOCKS, NODES, Node, Value, World};
 
 /// An invariant that an action has violated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Broken {
+pub enum Violation {
     OneWriterPerEpoch,
     ExposedIsStable,
     HandoverOnce,
@@ -68,12 +68,12 @@ impl Oracle {
 
     /// Records the content exposed to an admitted guest that has these unanswered writes, and returns whether it is
     /// allowed.
-    pub fn expose(&mut self, epoch: u8, shown: &Node, asked: &[Value; BLOCKS]) -> bool {
-        let allowed = self.allows(shown);
+    pub fn expose(&mut self, epoch: u8, exposed: &Node, asked: &[Value; BLOCKS]) -> bool {
+        let allowed = self.allows(exposed);
         self.epoch = epoch;
         for (block, own) in asked.iter().enumerate() {
-            let value = shown.cache[block];
-            if shown.relaxed {
+            let value = exposed.cache[block];
+            if exposed.relaxed {
                 self.past[block] = self.past[block].or(self.allowed[block]);
             }
             let mut may = Set::one(value.into());
@@ -105,7 +105,7 @@ impl World {
     pub fn has_one_writer_per_epoch(&self) -> bool {
         let serving = |at: usize| self.role(at).filter(|role| role.serves()).map(|role| role.epoch);
         let twice = (0..NODES).any(|at| serving(at).is_some() && (0..at).any(|other| serving(other) == serving(at)));
-        !twice && self.broken != Some(Broken::OneWriterPerEpoch)
+        !twice && self.violation != Some(Violation::OneWriterPerEpoch)
     }
 
     /// I2: every member has all acknowledged writes, and has all flushed writes durably.
@@ -122,12 +122,12 @@ impl World {
     }
 
     /// I4: the content exposed at admission equals that of all members, and was allowed.
-    pub fn shows_what_is_stable(&self) -> bool {
-        self.broken != Some(Broken::ExposedIsStable)
+    pub fn exposes_stable_content(&self) -> bool {
+        self.violation != Some(Violation::ExposedIsStable)
     }
 
     /// I9: Handover and Cancel of one migration are never both accepted, and the guest resumes on only one node.
     pub fn hands_over_once(&self) -> bool {
-        self.decided != [true; 2] && self.broken != Some(Broken::HandoverOnce)
+        self.decided != [true; 2] && self.violation != Some(Violation::HandoverOnce)
     }
 }

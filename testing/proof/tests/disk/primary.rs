@@ -1,14 +1,14 @@
 //! The primary's logic (protocol, 5.2 to 5.6), modelled on the engine: one event, followed by all its immediate
 //! consequences.
 
-use crate::log::{Ask, By, Record};
+use crate::log::{LogCommand, Proposer, Record};
 use crate::role::{Role, Stage, Step, Write};
 use crate::set::Set;
 use crate::size::{Rule, Size};
 use crate::world::{BLOCKS, Node, World};
 
 /// The handling of one event by a primary.
-pub struct Turn<'a> {
+pub struct PrimaryStep<'a> {
     world: &'a mut World,
     size: &'a Size,
     me: usize,
@@ -16,13 +16,13 @@ pub struct Turn<'a> {
     deposed: bool,
 }
 
-impl<'a> Turn<'a> {
+impl<'a> PrimaryStep<'a> {
     pub fn new(world: &'a mut World, size: &'a Size, me: usize, role: Role) -> Self {
         Self { world, size, me, role, deposed: false }
     }
 
     /// Advances until nothing changes. Returns the new role, or `None` if the primary was deposed.
-    pub fn end(mut self) -> Option<Role> {
+    pub fn finish(mut self) -> Option<Role> {
         while !self.deposed {
             let before = self.role;
             self.promote();
@@ -51,7 +51,7 @@ impl<'a> Turn<'a> {
     }
 
     /// Handles the loss of a replica's link.
-    pub fn lose(&mut self, at: usize) {
+    pub fn lose_link(&mut self, at: usize) {
         if at != self.me && self.world.nodes[at].link == Some(self.me as u8) {
             self.world.nodes[at].link = None;
         }
@@ -95,12 +95,12 @@ impl<'a> Turn<'a> {
     fn drop_member(&mut self, at: usize) {
         self.role.outdating.remove(at);
         self.role.must_ack.remove(at);
-        self.lose(at);
+        self.lose_link(at);
     }
 
     /// Handles a replica's reply to Hello. `before` is the epoch that it had promised until then.
-    pub fn stated(&mut self, at: usize, before: u8) {
-        self.role.lives[at] = self.world.log.lives[at];
+    pub fn on_state(&mut self, at: usize, before: u8) {
+        self.role.generations[at] = self.world.log.generations[at];
         if !self.role.must_ack.has(at) {
             return self.begin_join(at);
         }
@@ -108,14 +108,14 @@ impl<'a> Turn<'a> {
         if self.role.step != Step::Serve {
             self.role.stage[at] = Stage::Ready;
             if !consistent {
-                self.lose(at);
+                self.lose_link(at);
             }
             return;
         }
         if !valid || !consistent || before != self.role.epoch {
             // O4.
             self.role.outdating.add(at);
-            return self.lose(at);
+            return self.lose_link(at);
         }
         // O2: resend the writes that it has not acknowledged.
         self.role.stage[at] = Stage::Member;
@@ -143,14 +143,14 @@ impl<'a> Turn<'a> {
     }
 
     /// Handles a replica's acknowledgement of a write.
-    pub fn answered(&mut self, at: usize, block: usize) {
+    pub fn on_ack(&mut self, at: usize, block: usize) {
         if let Some(write) = &mut self.role.writes[block] {
             write.waiting.remove(at);
         }
     }
 
     /// Handles the completion of a copy.
-    pub fn copied(&mut self, block: usize) {
+    pub fn on_copy_done(&mut self, block: usize) {
         self.role.copying[block] = None;
     }
 
@@ -207,7 +207,7 @@ impl<'a> Turn<'a> {
         let other = self.replicas().filter(intact).find(|at| self.world.nodes[*at].valid);
         if other.is_some() && own {
             self.role.outdating.add(me);
-            self.lose(me);
+            self.lose_link(me);
         }
         // If all windows are lost, the local content is authoritative.
         other.or(own.then_some(me))
@@ -221,7 +221,7 @@ impl<'a> Turn<'a> {
             let Node { valid, window, .. } = *self.node(at);
             if !valid || !from.valid || self.role.outdating.has(at) {
                 self.role.outdating.add(at);
-                self.lose(at);
+                self.lose_link(at);
             } else if !self.size.lacks(Rule::Reconcile) {
                 let differing = window.or(from.window);
                 for block in differing.iter() {
@@ -365,50 +365,52 @@ impl<'a> Turn<'a> {
             lost.remove(kept);
             role.outdating.remove(kept);
         }
-        let life = self.world.log.lives[self.me];
-        let by = By { node: self.me as u8, life, epoch: role.epoch, ver: role.ver };
+        let generation = self.world.log.generations[self.me];
+        let by = Proposer { node: self.me as u8, generation, epoch: role.epoch, ver: role.ver };
         let joined = role.stage.iter().position(|stage| *stage == Stage::Joined);
         let ask = if !lost.is_empty() || (role.restarted && role.step == Step::Drain) {
-            Ask::Outdate(by, lost)
+            LogCommand::Outdate(by, lost)
         } else if let Some(at) = joined {
             role.proposed[at] = role.ver;
-            Ask::InSync(by, at as u8, role.lives[at])
+            LogCommand::InSync(by, at as u8, role.generations[at])
         } else {
             return;
         };
         role.proposal = Some((ask, None));
-        self.world.fly(ask);
+        self.world.submit(ask);
     }
 
     /// Handles the outcome of the primary's command. If it was accepted, the state is the one that the primary knew,
     /// plus this change.
-    pub fn hear(&mut self, now: Record) {
+    pub fn on_outcome(&mut self, now: Record) {
         let Some((ask, Some(accepted))) = self.role.proposal else { return };
         self.role.proposal = None;
         let ver = self.role.ver;
         match ask {
-            Ask::Outdate(by, who) if accepted && by.ver == ver => self.learn(ver + 1, self.role.in_sync.without(who)),
-            Ask::InSync(by, who, _) if accepted && by.ver == ver => {
+            LogCommand::Outdate(by, who) if accepted && by.ver == ver => {
+                self.learn(ver + 1, self.role.in_sync.without(who))
+            }
+            LogCommand::InSync(by, who, _) if accepted && by.ver == ver => {
                 self.learn(ver + 1, self.role.in_sync.or(Set::one(who.into())));
             }
-            _ => self.see(now),
+            _ => self.read_log(now),
         }
         // The generation in the command has ended.
-        if let Ask::InSync(_, who, life) = ask
+        if let LogCommand::InSync(_, who, generation) = ask
             && !accepted
-            && (now.lives[usize::from(who)] != life || now.dead.has(who.into()))
+            && (now.generations[usize::from(who)] != generation || now.dead.has(who.into()))
         {
             self.role.outdating.add(who.into());
         }
     }
 
     /// Abandons a command with an unknown outcome. It may still be committed at any time.
-    pub fn forget(&mut self) {
+    pub fn abandon_proposal(&mut self) {
         self.role.proposal = None;
     }
 
     /// Reads the Raft log.
-    pub fn see(&mut self, now: Record) {
+    pub fn read_log(&mut self, now: Record) {
         if now.epoch != self.role.epoch || now.primary != Some(self.me as u8) {
             return self.depose();
         }

@@ -1,6 +1,6 @@
 //! A primary's state and progress, named as in the engine.
 
-use crate::log::{Ask, Record};
+use crate::log::{LogCommand, Record};
 use crate::set::Set;
 use crate::world::{BLOCKS, NODES, Value};
 
@@ -65,7 +65,7 @@ pub struct Role {
     pub waits: bool,
     pub stage: [Stage; NODES],
     /// The generation in which each replica replied.
-    pub lives: [u8; NODES],
+    pub generations: [u8; NODES],
     /// The version of the last `InSync` proposed for each replica.
     pub proposed: [u8; NODES],
     pub todo: [Set; NODES],
@@ -73,7 +73,7 @@ pub struct Role {
     /// The target of the copy in flight, for each block.
     pub copying: [Option<u8>; BLOCKS],
     /// The pending command and, once it is decided, whether it was accepted.
-    pub proposal: Option<(Ask, Option<bool>)>,
+    pub proposal: Option<(LogCommand, Option<bool>)>,
 }
 
 impl Role {
@@ -93,7 +93,7 @@ impl Role {
             source: None,
             waits: false,
             stage,
-            lives: record.lives,
+            generations: record.generations,
             proposed: [0; NODES],
             todo: [Set::EMPTY; NODES],
             writes: [None; BLOCKS],
@@ -125,7 +125,7 @@ impl Role {
         self.must_ack.iter().all(|at| self.stage[at] != Stage::Down)
     }
 
-    pub fn decided(&mut self, ask: Ask, accepted: bool) {
+    pub fn decided(&mut self, ask: LogCommand, accepted: bool) {
         if self.proposal == Some((ask, None)) {
             self.proposal = Some((ask, Some(accepted)));
         }

@@ -33,7 +33,7 @@ pub enum Rule {
 
 /// The number of events of each kind that may still occur in a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Left {
+pub struct Budget {
     /// Guest writes.
     pub writes: u8,
     /// Guest flushes.
@@ -53,7 +53,7 @@ pub struct Left {
     /// Live migrations; at most one.
     pub moves: u8,
     /// Changes of master.
-    pub offices: u8,
+    pub master_changes: u8,
 }
 
 /// The bounds of a model.
@@ -62,7 +62,7 @@ pub struct Size {
     pub replicas: usize,
     /// The target block of each write, in order.
     pub blocks: &'static [usize],
-    pub left: Left,
+    pub budget: Budget,
     /// The maximum number of replaced primaries that are still running.
     pub zombies: usize,
     pub without: Option<Rule>,

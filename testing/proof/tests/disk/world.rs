@@ -2,12 +2,12 @@
 //! guests.
 
 use crate::action::Action;
-use crate::log::{Ask, Log, Record};
-use crate::oracle::{Broken, Oracle};
-use crate::primary::Turn;
+use crate::log::{Log, LogCommand, Record};
+use crate::oracle::{Oracle, Violation};
+use crate::primary::PrimaryStep;
 use crate::role::Role;
 use crate::set::Set;
-use crate::size::{Left, Rule, Size};
+use crate::size::{Budget, Rule, Size};
 
 /// The maximum number of replicas.
 pub const NODES: usize = 3;
@@ -64,32 +64,32 @@ pub struct World {
     pub log: Record,
     pub nodes: [Node; NODES],
     /// The commands that are proposed but not committed, sorted.
-    pub flying: [Option<Ask>; 4],
+    pub in_flight: [Option<LogCommand>; 4],
     pub oracle: Oracle,
-    pub left: Left,
+    pub budget: Budget,
     /// The node on which the guest's memory has arrived and is paused.
     pub copy: Option<u8>,
     /// Whether the guest has written since its memory was copied.
     pub stale: bool,
     /// Whether the migration was handed over, and whether it was cancelled.
     pub decided: [bool; 2],
-    pub broken: Option<Broken>,
+    pub violation: Option<Violation>,
 }
 
 impl World {
     /// Returns the initial state: all replicas are in sync, and the first node serves.
-    pub fn first(size: &Size, log: &Log, record: Record) -> Self {
+    pub fn initial(size: &Size, log: &Log, record: Record) -> Self {
         let node = Node { valid: true, consistent: true, ..Node::default() };
         let mut world = Self {
             log: record,
             nodes: std::array::from_fn(|at| if at < size.replicas { node } else { Node::default() }),
-            flying: [None; 4],
+            in_flight: [None; 4],
             oracle: Oracle::default(),
-            left: size.left,
+            budget: size.budget,
             copy: None,
             stale: false,
             decided: [false; 2],
-            broken: None,
+            violation: None,
         };
         let greet = (1..size.replicas as u8).map(|at| Action::Hello(0, at));
         for action in std::iter::once(Action::Promote(0)).chain(greet) {
@@ -114,10 +114,10 @@ impl World {
 
     /// Lists the candidate actions. Those that do not apply are rejected by [`Self::after`].
     pub fn actions(&self, size: &Size, actions: &mut Vec<Action>) {
-        if self.broken.is_some() {
+        if self.violation.is_some() {
             return;
         }
-        let left = self.left;
+        let remaining = self.budget;
         for at in 0..size.replicas {
             let (node, n) = (&self.nodes[at], at as u8);
             for block in 0..BLOCKS as u8 {
@@ -127,45 +127,45 @@ impl World {
                 actions.extend(node.late[b].map(|_| Action::Late(n, block)));
             }
             if let Some(role) = &node.role {
-                actions.extend([Action::Hear(n), Action::See(n)]);
-                actions.extend((left.writes > 0).then_some(Action::Write(n)));
-                actions.extend((left.flushes > 0).then_some(Action::Flush(n)));
-                actions.extend((left.delays > 0 && role.waits_for_log()).then_some(Action::Forget(n)));
+                actions.extend([Action::LearnOutcome(n), Action::ReadLog(n)]);
+                actions.extend((remaining.writes > 0).then_some(Action::Write(n)));
+                actions.extend((remaining.flushes > 0).then_some(Action::Flush(n)));
+                actions.extend((remaining.delays > 0 && role.waits_for_log()).then_some(Action::AbandonProposal(n)));
                 for other in (0..size.replicas as u8).filter(|other| *other != n) {
                     actions.extend([Action::Hello(n, other), Action::Timeout(n, other)]);
-                    actions.extend((left.breaks > 0).then_some(Action::Break(n, other)));
+                    actions.extend((remaining.breaks > 0).then_some(Action::Break(n, other)));
                 }
             }
             actions.extend([Action::Promote(n), Action::Join(n)]);
-            actions.extend((left.takeovers > 0).then_some(Action::Takeover(n)));
-            actions.extend((left.restarts > 0).then_some(Action::Restart(n)));
-            if left.power > 0 {
+            actions.extend((remaining.takeovers > 0).then_some(Action::Takeover(n)));
+            actions.extend((remaining.restarts > 0).then_some(Action::Restart(n)));
+            if remaining.power > 0 {
                 let unflushed: Set = (0..BLOCKS).filter(|b| node.cache[*b] != node.durable[*b]).collect();
                 let subsets = (0..1 << BLOCKS).map(|bits| (0..BLOCKS).filter(|b| bits >> b & 1 == 1).collect::<Set>());
                 let kept = subsets.filter(|kept| kept.without(unflushed).is_empty());
                 actions.extend(kept.map(|kept| Action::Power(n, kept)));
             }
-            actions.extend((left.moves > 0).then_some(Action::Prepare(n)));
+            actions.extend((remaining.moves > 0).then_some(Action::Prepare(n)));
             actions.extend((self.log.primary.is_none()).then_some(Action::Start(n)));
         }
-        let flying = self.flying.iter().flatten().count() as u8;
+        let flying = self.in_flight.iter().flatten().count() as u8;
         actions.extend((0..flying).map(Action::Commit));
-        actions.extend((left.stops > 0).then_some(Action::Stop));
+        actions.extend((remaining.stops > 0).then_some(Action::Stop));
         if self.log.moving.is_some() || self.copy.is_some() {
             actions.extend([Action::Arrive, Action::Quiesce, Action::Handover, Action::Cancel, Action::Continue]);
-            actions.extend((left.offices > 0).then_some(Action::Office));
+            actions.extend((remaining.master_changes > 0).then_some(Action::NewMaster));
         }
     }
 
     /// Returns the state after an action, or `None` if the action is impossible or changes nothing.
     pub fn after(&self, size: &Size, log: &Log, action: Action) -> Option<Self> {
         let mut next = *self;
-        next.take(size, log, action)?;
-        next.tidy(size, log);
+        next.apply_action(size, log, action)?;
+        next.canonicalize(size, log);
         (next != *self).then_some(next)
     }
 
-    fn take(&mut self, size: &Size, log: &Log, action: Action) -> Option<()> {
+    fn apply_action(&mut self, size: &Size, log: &Log, action: Action) -> Option<()> {
         match action {
             Action::Write(n) => self.write(size, n.into()),
             Action::Flush(n) => self.flush(size, n.into()),
@@ -174,14 +174,14 @@ impl World {
                 let node = &mut self.nodes[at];
                 node.cache[b] = node.data[b].take()?;
                 node.window.add(b);
-                self.answer(size, at, |turn| turn.answered(at, b));
+                self.answer(size, at, |primary_step| primary_step.on_ack(at, b));
                 Some(())
             }
             Action::Copied(n, block) => {
                 let (at, b) = (usize::from(n), usize::from(block));
                 let node = &mut self.nodes[at];
                 node.cache[b] = node.copies[b].take()?;
-                self.answer(size, at, |turn| turn.copied(b));
+                self.answer(size, at, |primary_step| primary_step.on_copy_done(b));
                 Some(())
             }
             Action::Late(n, block) => {
@@ -191,32 +191,32 @@ impl World {
             }
             Action::Hello(n, other) => self.hello(size, n.into(), other.into()),
             Action::Break(n, other) => {
-                self.left.breaks -= 1;
-                (self.nodes[usize::from(other)].link == Some(n)).then(|| self.lose(size, other.into()))
+                self.budget.breaks -= 1;
+                (self.nodes[usize::from(other)].link == Some(n)).then(|| self.lose_link(size, other.into()))
             }
             Action::Timeout(n, other) => {
-                self.turn(size, n.into(), |turn| turn.give_up(other.into()));
+                self.step_primary(size, n.into(), |primary_step| primary_step.give_up(other.into()));
                 Some(())
             }
             Action::Commit(which) => {
-                let ask = self.flying[usize::from(which)].take()?;
+                let ask = self.in_flight[usize::from(which)].take()?;
                 // A refused command is no longer in flight either.
                 let _ = self.commit(log, ask);
                 Some(())
             }
-            Action::Hear(n) => {
+            Action::LearnOutcome(n) => {
                 let record = self.log;
-                self.turn(size, n.into(), |turn| turn.hear(record));
+                self.step_primary(size, n.into(), |primary_step| primary_step.on_outcome(record));
                 Some(())
             }
-            Action::Forget(n) => {
-                self.left.delays -= 1;
-                self.turn(size, n.into(), |turn| turn.forget());
+            Action::AbandonProposal(n) => {
+                self.budget.delays -= 1;
+                self.step_primary(size, n.into(), |primary_step| primary_step.abandon_proposal());
                 Some(())
             }
-            Action::See(n) => {
+            Action::ReadLog(n) => {
                 let record = self.log;
-                self.turn(size, n.into(), |turn| turn.see(record));
+                self.step_primary(size, n.into(), |primary_step| primary_step.read_log(record));
                 Some(())
             }
             Action::Promote(n) => self.promote(size, n.into()),
@@ -225,52 +225,52 @@ impl World {
                 let at = usize::from(n);
                 let may = !self.has_joined(at) && self.nodes[at].role.is_none();
                 may.then_some(())?;
-                self.commit(log, Ask::Join(n, self.nodes[at].boot))
+                self.commit(log, LogCommand::Join(n, self.nodes[at].boot))
             }
             Action::Restart(n) => {
-                self.left.restarts -= 1;
+                self.budget.restarts -= 1;
                 self.stop_daemon(size, n.into());
                 Some(())
             }
             Action::Power(n, kept) => {
-                self.left.power -= 1;
+                self.budget.power -= 1;
                 self.lose_power(size, n.into(), kept);
                 Some(())
             }
             Action::Stop => self.stop(log),
             Action::Start(n) => {
                 self.has_joined(n.into()).then_some(())?;
-                self.commit(log, Ask::Own(n))
+                self.commit(log, LogCommand::Own(n))
             }
             Action::Prepare(to) => {
-                self.left.moves -= 1;
-                self.commit(log, Ask::Prepare(to))
+                self.budget.moves -= 1;
+                self.commit(log, LogCommand::Prepare(to))
             }
             Action::Arrive => self.arrive(),
             Action::Quiesce => self.quiesce(),
             Action::Handover => {
                 let source = usize::from(self.log.primary?);
                 let ready = self.nodes[source].quiesced && self.copy == self.log.moving && self.copy.is_some();
-                ready.then(|| self.ask_as_master(Ask::Handover(self.log.term)))?
+                ready.then(|| self.propose_as_master(LogCommand::Handover(self.log.term)))?
             }
             Action::Cancel => {
                 self.log.moving?;
-                self.ask_as_master(Ask::Cancel(self.log.term))
+                self.propose_as_master(LogCommand::Cancel(self.log.term))
             }
-            Action::Office => {
-                self.left.offices -= 1;
-                self.commit(log, Ask::Office)
+            Action::NewMaster => {
+                self.budget.master_changes -= 1;
+                self.commit(log, LogCommand::NewMaster)
             }
             Action::Continue => self.continue_guest(size),
         }
     }
 
     /// Applies an event to a primary and lets it advance as far as it can.
-    pub fn turn(&mut self, size: &Size, at: usize, event: impl FnOnce(&mut Turn<'_>)) {
+    pub fn step_primary(&mut self, size: &Size, at: usize, event: impl FnOnce(&mut PrimaryStep<'_>)) {
         let Some(role) = self.nodes[at].role.take() else { return };
-        let mut turn = Turn::new(self, size, at, role);
-        event(&mut turn);
-        if let Some(role) = turn.end() {
+        let mut primary_step = PrimaryStep::new(self, size, at, role);
+        event(&mut primary_step);
+        if let Some(role) = primary_step.finish() {
             self.nodes[at].role = Some(role);
         } else {
             self.end_role(at);
@@ -281,16 +281,16 @@ impl World {
     }
 
     /// Delivers a replica's reply to the primary whose link it accepts.
-    fn answer(&mut self, size: &Size, at: usize, event: impl FnOnce(&mut Turn<'_>)) {
+    fn answer(&mut self, size: &Size, at: usize, event: impl FnOnce(&mut PrimaryStep<'_>)) {
         if let Some(primary) = self.nodes[at].link {
-            self.turn(size, primary.into(), event);
+            self.step_primary(size, primary.into(), event);
         }
     }
 
     /// Breaks the link to a replica. Writes in flight may still land, but are not acknowledged.
-    fn lose(&mut self, size: &Size, at: usize) {
+    fn lose_link(&mut self, size: &Size, at: usize) {
         if let Some(primary) = self.nodes[at].link.take() {
-            self.turn(size, primary.into(), |turn| turn.lose(at));
+            self.step_primary(size, primary.into(), |primary_step| primary_step.lose_link(at));
         }
     }
 
@@ -303,23 +303,23 @@ impl World {
     }
 
     fn write(&mut self, size: &Size, at: usize) -> Option<()> {
-        let number = size.left.writes - self.left.writes + 1;
+        let number = size.budget.writes - self.budget.writes + 1;
         let block = size.blocks[usize::from(number) - 1];
         let node = &mut self.nodes[at];
         (node.role?.serves() && node.asked[block] == 0 && !node.frozen).then_some(())?;
-        self.left.writes -= 1;
+        self.budget.writes -= 1;
         node.asked[block] = number;
         self.oracle.begin(node.role?.epoch, block, number);
         self.stale |= self.copy.is_some();
-        self.turn(size, at, |_| ());
+        self.step_primary(size, at, |_| ());
         Some(())
     }
 
     /// W7. All members flush at once, which loses no generality: one that flushes earlier only has more durable data.
     fn flush(&mut self, size: &Size, at: usize) -> Option<()> {
-        self.left.flushes -= 1;
+        self.budget.flushes -= 1;
         let mut done = false;
-        self.turn(size, at, |turn| done = turn.flush_all());
+        self.step_primary(size, at, |primary_step| done = primary_step.flush_all());
         done.then(|| self.oracle.flush(self.role(at).map_or(0, |role| role.epoch)))
     }
 
@@ -329,12 +329,12 @@ impl World {
         let node = &self.nodes[to];
         let refused = node.epoch > role.epoch || node.role.is_some_and(|other| other.epoch >= role.epoch);
         // A node that was declared dead can't become in sync before it rejoins, and the attempt would repeat forever.
-        let vain = self.log.dead.has(to) && !role.must_ack.has(to);
-        (!refused && !vain && role.wants_link(to)).then_some(())?;
+        let is_futile = self.log.dead.has(to) && !role.must_ack.has(to);
+        (!refused && !is_futile && role.wants_link(to)).then_some(())?;
         if self.nodes[to].role.is_some() {
-            self.turn(size, to, |turn| turn.depose());
+            self.step_primary(size, to, |primary_step| primary_step.depose());
         }
-        self.lose(size, to);
+        self.lose_link(size, to);
         let node = &mut self.nodes[to];
         if size.lacks(Rule::DrainAtHello) {
             node.late = node.data;
@@ -344,7 +344,7 @@ impl World {
         node.clean = false;
         node.link = Some(from as u8);
         let before = std::mem::replace(&mut node.epoch, role.epoch);
-        self.turn(size, from, |turn| turn.stated(to, before));
+        self.step_primary(size, from, |primary_step| primary_step.on_state(to, before));
         Some(())
     }
 
@@ -352,7 +352,7 @@ impl World {
     fn promote(&mut self, size: &Size, at: usize) -> Option<()> {
         let may = self.log.primary == Some(at as u8) && self.has_joined(at) && !self.log.void;
         (may && self.nodes[at].role.is_none()).then_some(())?;
-        self.lose(size, at);
+        self.lose_link(size, at);
         let record = self.log;
         let node = &mut self.nodes[at];
         let restarted = std::mem::replace(&mut node.epoch, record.epoch) == record.epoch;
@@ -366,13 +366,13 @@ impl World {
         node.clean = false;
         node.link = Some(at as u8);
         node.role = Some(Role::begin(at, &record, restarted && !size.lacks(Rule::EmptyOutdate)));
-        self.turn(size, at, |_| ());
+        self.step_primary(size, at, |_| ());
         Some(())
     }
 
     fn stop_daemon(&mut self, size: &Size, at: usize) {
         self.end_role(at);
-        self.lose(size, at);
+        self.lose_link(size, at);
         let node = &mut self.nodes[at];
         // The new daemon waits for the old one's I/O to complete.
         node.data = [None; BLOCKS];
@@ -410,13 +410,13 @@ impl World {
             return;
         }
         let source = if members.has(at) { Some(at) } else { members.iter().next() };
-        let Some(shown) = source.map(|source| self.nodes[source]) else { return };
+        let Some(exposed) = source.map(|source| self.nodes[source]) else { return };
         let equal = members.iter().all(|member| {
             let node = &self.nodes[member];
-            node.cache == shown.cache && node.durable == shown.cache
+            node.cache == exposed.cache && node.durable == exposed.cache
         });
-        if !equal || !self.oracle.expose(epoch, &shown, &self.nodes[at].asked) {
-            self.broken = Some(Broken::ExposedIsStable);
+        if !equal || !self.oracle.expose(epoch, &exposed, &self.nodes[at].asked) {
+            self.violation = Some(Violation::ExposedIsStable);
         }
         for member in members.iter() {
             self.nodes[member].relaxed = false;
@@ -425,7 +425,7 @@ impl World {
         if self.decided[0] && self.copy == Some(at as u8) {
             self.copy = None;
             if self.stale {
-                self.broken = Some(Broken::HandoverOnce);
+                self.violation = Some(Violation::HandoverOnce);
             }
         }
     }
@@ -434,30 +434,32 @@ impl World {
     pub fn acknowledge(&mut self, at: usize, epoch: u8, block: usize, value: Value) {
         self.nodes[at].asked[block] = 0;
         if !self.oracle.acknowledge(epoch, block, value) {
-            self.broken = Some(Broken::OneWriterPerEpoch);
+            self.violation = Some(Violation::OneWriterPerEpoch);
         }
     }
 
     /// Submits a command to the Raft log. It is lost if all slots are in use.
-    pub fn fly(&mut self, ask: Ask) {
-        if let Some(free) = self.flying.iter_mut().find(|slot| slot.is_none()) {
+    pub fn submit(&mut self, ask: LogCommand) {
+        if let Some(free) = self.in_flight.iter_mut().find(|slot| slot.is_none()) {
             *free = Some(ask);
         }
     }
 
-    pub fn commit(&mut self, log: &Log, ask: Ask) -> Option<()> {
+    pub fn commit(&mut self, log: &Log, ask: LogCommand) -> Option<()> {
         let crate::log::Answer::Accepted(record) = log.apply(self.log, ask) else { return None };
         self.log = record;
-        for (at, kind) in [matches!(ask, Ask::Handover(_)), matches!(ask, Ask::Cancel(_))].into_iter().enumerate() {
+        for (at, kind) in
+            [matches!(ask, LogCommand::Handover(_)), matches!(ask, LogCommand::Cancel(_))].into_iter().enumerate()
+        {
             self.decided[at] |= kind;
         }
-        self.tell(ask, true);
+        self.record_outcome(ask, true);
         Some(())
     }
 
     /// Records a command's outcome for its proposer to learn.
-    fn tell(&mut self, ask: Ask, accepted: bool) {
-        if let Ask::Outdate(by, _) | Ask::InSync(by, ..) = ask
+    fn record_outcome(&mut self, ask: LogCommand, accepted: bool) {
+        if let LogCommand::Outdate(by, _) | LogCommand::InSync(by, ..) = ask
             && let Some(role) = &mut self.nodes[usize::from(by.node)].role
         {
             role.decided(ask, accepted);
@@ -465,34 +467,34 @@ impl World {
     }
 
     /// Merges states that differ only in ways that can no longer matter.
-    fn tidy(&mut self, size: &Size, log: &Log) {
+    fn canonicalize(&mut self, size: &Size, log: &Log) {
         // A rejection because of version, epoch or generation is permanent.
-        for slot in 0..self.flying.len() {
-            if let Some(ask) = self.flying[slot]
+        for slot in 0..self.in_flight.len() {
+            if let Some(ask) = self.in_flight[slot]
                 && matches!(log.apply(self.log, ask), crate::log::Answer::Late)
             {
-                self.flying[slot] = None;
-                self.tell(ask, false);
+                self.in_flight[slot] = None;
+                self.record_outcome(ask, false);
             }
         }
-        self.flying.sort_unstable_by_key(|ask| (ask.is_none(), *ask));
+        self.in_flight.sort_unstable_by_key(|ask| (ask.is_none(), *ask));
         for at in 0..size.replicas {
             // Remove a replaced primary that has nothing left to do.
-            let idle = |role: &Role| role.epoch < self.log.epoch && role.has_no_writes() && self.left.writes == 0;
+            let idle = |role: &Role| role.epoch < self.log.epoch && role.has_no_writes() && self.budget.writes == 0;
             if self.nodes[at].role.as_ref().is_some_and(idle) && self.nodes[at].asked == [0; BLOCKS] {
-                self.turn(size, at, |turn| turn.depose());
+                self.step_primary(size, at, |primary_step| primary_step.depose());
             }
             // The content of a replica that will be copied in full is irrelevant.
-            let joins = |ask: &Ask| matches!(ask, Ask::InSync(_, who, _) if usize::from(*who) == at);
+            let joins = |ask: &LogCommand| matches!(ask, LogCommand::InSync(_, who, _) if usize::from(*who) == at);
             let node = &mut self.nodes[at];
             let counts = self.log.members.has(at)
                 || self.log.primary == Some(at as u8)
-                || self.flying.iter().flatten().any(joins);
+                || self.in_flight.iter().flatten().any(joins);
             if !counts && node.link.is_none() && node.role.is_none() {
                 *node = Node { epoch: node.epoch, boot: node.boot, late: node.late, ..Node::default() };
             }
         }
-        if self.left.power == 0 {
+        if self.budget.power == 0 {
             for node in &mut self.nodes {
                 node.durable = node.cache;
             }

@@ -5,11 +5,11 @@ use std::time::Instant;
 use stateright::{Checker, DiscoveryClassification, HasDiscoveries, Model, Path};
 
 /// The step limit. A larger state space is too slow for a test.
-pub const MOST_STEPS: usize = 25_000_000;
+pub const MAX_STEPS: usize = 25_000_000;
 
 /// The result of an exploration.
 #[derive(Debug)]
-pub struct Found {
+pub struct Exploration {
     /// Whether every reachable state was visited.
     pub exhausted: bool,
     /// The violated properties, each with a counterexample trace.
@@ -19,16 +19,17 @@ pub struct Found {
 }
 
 /// Explores breadth first until no state is left, a property is violated, or `max_steps` is reached.
-pub fn explore<M>(name: &str, model: M, most_steps: usize) -> Found
+pub fn explore<M>(name: &str, model: M, max_steps: usize) -> Exploration
 where
     M: Model + Send + Sync + 'static,
     M::State: std::fmt::Debug + std::hash::Hash + Clone + PartialEq + Send + Sync,
     M::Action: std::fmt::Debug + Clone + PartialEq + Send + Sync,
 {
-    let began = Instant::now();
-    let builder = model.checker().finish_when(HasDiscoveries::AnyFailures).target_state_count(most_steps);
+    let start = Instant::now();
+    let builder = model.checker().finish_when(HasDiscoveries::AnyFailures).target_state_count(max_steps);
     let checker = builder.spawn_bfs().join();
-    let mut found = Found { exhausted: checker.state_count() < most_steps, violated: Vec::new(), reached: Vec::new() };
+    let mut found =
+        Exploration { exhausted: checker.state_count() < max_steps, violated: Vec::new(), reached: Vec::new() };
     for (property, path) in checker.discoveries() {
         match checker.discovery_classification(property) {
             DiscoveryClassification::Counterexample => found.violated.push(format!("{property}: {}", steps(path))),
@@ -43,7 +44,7 @@ where
         (_, false) => "violated within",
     };
     let (states, depth) = (checker.unique_state_count(), checker.max_depth());
-    eprintln!("{name}: {how} {states} states, depth {depth}, {:.1?}", began.elapsed());
+    eprintln!("{name}: {how} {states} states, depth {depth}, {:.1?}", start.elapsed());
     found
 }
 

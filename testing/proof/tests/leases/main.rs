@@ -8,7 +8,7 @@ mod world;
 use ha_rules::Mutant;
 use stateright::{Model, Property};
 
-use explore::{MOST_STEPS, explore};
+use explore::{MAX_STEPS, explore};
 use world::{Action, Size, World};
 
 /// Must be reachable, or I6 would hold vacuously.
@@ -21,7 +21,7 @@ impl Model for Leases {
     type Action = Action;
 
     fn init_states(&self) -> Vec<World> {
-        vec![World::first(&self.0)]
+        vec![World::initial(&self.0)]
     }
 
     fn actions(&self, world: &World, actions: &mut Vec<Action>) {
@@ -43,7 +43,7 @@ impl Model for Leases {
 /// Returns a model with an election at any time, and this many ticks and lost requests to voters. The node under test
 /// may vote for either master.
 const fn election(ticks: u8, lost: u8) -> Size {
-    Size { judged: 2, lease: 2, ticks, late: 0, restarts: 0, election: true, lost, without: None }
+    Size { subject: 2, lease: 2, ticks, late: 0, restarts: 0, election: true, lost, without: None }
 }
 
 /// One master, with every message possibly one tick late.
@@ -52,7 +52,7 @@ const LATE: Size = Size { late: 1, election: false, ..election(2, 2) };
 /// Asserts that the state space is exhausted, that a node is declared dead in some states, and that it has no lease in
 /// any of them.
 fn holds(name: &str, size: Size) {
-    let found = explore(name, Leases(size), MOST_STEPS);
+    let found = explore(name, Leases(size), MAX_STEPS);
     assert!(found.violated.is_empty(), "{name}: {:#?}", found.violated);
     assert!(found.exhausted, "{name}: there are more states");
     assert_eq!(found.reached, [DECLARED_DEAD], "{name}");
@@ -64,13 +64,13 @@ fn an_election_at_any_time() {
 }
 
 #[test]
-fn an_election_with_a_lost_question() {
+fn an_election_with_a_lost_request() {
     holds("election, lost request", election(2, 1));
 }
 
 #[test]
 fn an_old_master_that_is_declared_dead() {
-    holds("old master", Size { judged: 0, ..election(3, 0) });
+    holds("old master", Size { subject: 0, ..election(3, 0) });
 }
 
 #[test]
@@ -99,13 +99,13 @@ fn every_rule_is_needed() {
         (Mutant::RenewedByAnswering, LATE),
     ];
     for (rule, size) in rules {
-        let found = explore(&format!("without {rule:?}"), Leases(Size { without: Some(rule), ..size }), MOST_STEPS);
+        let found = explore(&format!("without {rule:?}"), Leases(Size { without: Some(rule), ..size }), MAX_STEPS);
         assert!(!found.violated.is_empty(), "nothing shows that {rule:?} is left out");
     }
 }
 
 #[test]
-fn nodes_are_spared_not_saved_by_a_proof_of_the_network() {
+fn safety_does_not_depend_on_the_proof_of_the_network() {
     holds("without CondemnUnproved", Size { without: Some(Mutant::CondemnUnproved), ..election(3, 0) });
 }
 
@@ -114,12 +114,12 @@ mod long {
     use super::*;
 
     #[test]
-    fn an_election_with_a_lost_question_and_three_ticks() {
+    fn an_election_with_a_lost_request_and_three_ticks() {
         holds("election, lost request, three ticks", election(3, 1));
     }
 
     #[test]
-    fn an_election_with_two_lost_questions() {
+    fn an_election_with_two_lost_requests() {
         holds("election, two lost requests", election(2, 2));
     }
 

@@ -7,21 +7,21 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use ha_rules::grants::{self, Grants, Standing};
+use ha_rules::grants::{self, Grants, NodeStanding};
 use ha_rules::guard::{self, Guard, Identity};
 use ha_rules::message::{Answer, Grant, Renew};
 use ha_rules::voter::Voter;
 use ha_rules::{Mutant, Now, Times};
-use model::{Incarnation, Life, NodeId, Uuid};
+use model::{Generation, Incarnation, NodeId, Uuid};
 
 const VOTERS: usize = 3;
-const LIFE: Life = Life(1);
+const GENERATION: Generation = Generation(1);
 
 /// The bounds of a model.
 #[derive(Clone, Copy, Debug)]
 pub struct Size {
     /// The node under test: 0 is the old master, 1 the new master, 2 neither.
-    pub judged: usize,
+    pub subject: usize,
     /// The lease duration, in ticks. A guard renews once per tick.
     pub lease: u32,
     /// The number of ticks in a run.
@@ -88,7 +88,7 @@ pub enum Message {
         round: u64,
     },
     /// Answered immediately or never. The request may be late.
-    Fence {
+    TermBarrier {
         master: u8,
         voter: u8,
     },
@@ -111,7 +111,7 @@ pub struct World {
     /// Whether the old master has proposed to declare the node under test dead.
     proposed: bool,
     /// Whether the new master has applied the entry that makes it master.
-    in_office: bool,
+    new_master_active: bool,
     /// Whether that proposal was committed, or the new master has declared the node dead.
     pub dead: bool,
 }
@@ -121,7 +121,7 @@ pub struct World {
 pub enum Action {
     Deliver(Message),
     /// A voter receives the request, but its reply is lost.
-    Unheard(Message),
+    LoseReply(Message),
     Lose(Message),
     /// The message is delayed until the next tick.
     Delay(Message),
@@ -132,14 +132,14 @@ pub enum Action {
     /// The old master's proposal is committed.
     Commit,
     /// The new master applies the entry that makes it master, and all earlier ones.
-    Office,
+    BecomeMaster,
     /// A voter's process is restarted.
     Restart(u8),
 }
 
 impl World {
     /// Returns the initial state, in which the old master's term has just begun.
-    pub fn first(size: &Size) -> Self {
+    pub fn initial(size: &Size) -> Self {
         let voter = Voter::new(Now::ZERO).with(size.without);
         let mut world = Self {
             tick: 0,
@@ -152,15 +152,15 @@ impl World {
             restarts: size.restarts,
             lost: size.lost,
             proposed: false,
-            in_office: false,
+            new_master_active: false,
             dead: false,
         };
         world.elect(size, 0);
-        world.take_office(size, 0);
+        world.become_master(size, 0);
         while let Some(message) = world.messages.pop_front() {
             world.deliver(size, message, true);
         }
-        let identity = Identity { inc: incarnation(), node: node_id(size.judged), life: LIFE };
+        let identity = Identity { inc: incarnation(), node: node_id(size.subject), generation: GENERATION };
         world.guard(guard::Event::Daemon(Some(identity)));
         world
     }
@@ -177,10 +177,10 @@ impl World {
     pub fn actions(&self, size: &Size, actions: &mut Vec<Action>) {
         let front = self.messages.front().copied();
         match front {
-            Some(message @ (Message::Confirm { .. } | Message::Fence { .. })) => {
+            Some(message @ (Message::Confirm { .. } | Message::TermBarrier { .. })) => {
                 actions.push(Action::Deliver(message));
                 if self.lost > 0 {
-                    actions.extend([Action::Unheard(message), Action::Lose(message)]);
+                    actions.extend([Action::LoseReply(message), Action::Lose(message)]);
                     actions.extend((size.late > 0).then_some(Action::Delay(message)));
                 }
             }
@@ -196,7 +196,7 @@ impl World {
         // A voter's change matters only before it is asked, before a renewal that the new master would miss, and before
         // a tick.
         let matters = |at: u8| match front {
-            Some(Message::Confirm { voter, .. } | Message::Fence { voter, .. }) => voter == at,
+            Some(Message::Confirm { voter, .. } | Message::TermBarrier { voter, .. }) => voter == at,
             Some(Message::Renew { master: 1, .. }) => self.masters[1].is_none(),
             Some(_) => false,
             None => true,
@@ -207,9 +207,9 @@ impl World {
         let voters = (0..VOTERS as u8).filter(|voter| matters(*voter));
         actions.extend(voters.clone().filter(may_follow).map(Action::Follow));
         actions.extend((self.proposed && !self.dead).then_some(Action::Commit));
-        let awaits_office = self.masters[1].is_some() && !self.in_office;
-        if awaits_office && matches!(front, None | Some(Message::Renew { master: 1, .. })) {
-            actions.push(Action::Office);
+        let awaits_entry = self.masters[1].is_some() && !self.new_master_active;
+        if awaits_entry && matches!(front, None | Some(Message::Renew { master: 1, .. })) {
+            actions.push(Action::BecomeMaster);
         }
         if self.restarts > 0 {
             actions.extend(voters.map(Action::Restart));
@@ -221,11 +221,11 @@ impl World {
         match action {
             Action::Tick => {
                 next.tick += 1;
-                let (come, late) = std::mem::take(&mut next.late).into_iter().partition(|(_, ticks)| *ticks <= 1);
-                let come: Vec<(Message, u8)> = come;
+                let (due, late) = std::mem::take(&mut next.late).into_iter().partition(|(_, ticks)| *ticks <= 1);
+                let due: Vec<(Message, u8)> = due;
                 next.late = late;
                 next.guard(guard::Event::Tick);
-                next.messages.extend(come.into_iter().map(|(message, _)| message));
+                next.messages.extend(due.into_iter().map(|(message, _)| message));
                 next.master(0, grants::Event::Tick);
                 next.master(1, grants::Event::Tick);
             }
@@ -233,20 +233,20 @@ impl World {
                 next.messages.pop_front();
                 next.deliver(size, message, true);
             }
-            Action::Unheard(message) | Action::Lose(message) => {
+            Action::LoseReply(message) | Action::Lose(message) => {
                 next.messages.pop_front();
-                if action == Action::Unheard(message) {
+                if action == Action::LoseReply(message) {
                     next.deliver(size, message, false);
                 }
                 // A loss without effect does not count against the budget.
-                let asks = matches!(message, Message::Confirm { .. } | Message::Fence { .. });
+                let asks = matches!(message, Message::Confirm { .. } | Message::TermBarrier { .. });
                 if asks && next != self.after(size, Action::Deliver(message)) {
                     next.lost -= 1;
                 }
             }
             Action::Delay(message) => {
                 next.messages.pop_front();
-                if matches!(message, Message::Confirm { .. } | Message::Fence { .. }) {
+                if matches!(message, Message::Confirm { .. } | Message::TermBarrier { .. }) {
                     next.lost -= 1;
                 }
                 next.late.push((message, size.late));
@@ -258,7 +258,7 @@ impl World {
                 }
             }
             Action::Commit => next.dead = true,
-            Action::Office => next.take_office(size, 1),
+            Action::BecomeMaster => next.become_master(size, 1),
             Action::Restart(voter) => {
                 next.restarts -= 1;
                 next.voters[usize::from(voter)] = Voter::new(next.now()).with(size.without);
@@ -276,8 +276,8 @@ impl World {
         self.master(master, grants::Event::Voters(vec![(0..VOTERS).map(node_id).collect()]));
     }
 
-    fn take_office(&mut self, size: &Size, master: usize) {
-        self.in_office = master == 1;
+    fn become_master(&mut self, size: &Size, master: usize) {
+        self.new_master_active = master == 1;
         // An earlier proposal is committed by now, or never will be.
         self.proposed = false;
         let nodes = self.nodes(size, master);
@@ -285,10 +285,10 @@ impl World {
     }
 
     /// Returns the nodes as the replicated state has them. A master never declares itself dead.
-    fn nodes(&self, size: &Size, master: usize) -> BTreeMap<NodeId, Standing> {
+    fn nodes(&self, size: &Size, master: usize) -> BTreeMap<NodeId, NodeStanding> {
         let standing = |at: usize| {
-            let judged = at == size.judged;
-            Standing { life: LIFE, dead: judged && self.dead, armed: judged && at != master }
+            let is_subject = at == size.subject;
+            NodeStanding { generation: GENERATION, dead: is_subject && self.dead, armed: is_subject && at != master }
         };
         (0..VOTERS).map(|at| (node_id(at), standing(at))).collect()
     }
@@ -318,31 +318,34 @@ impl World {
                 grants::Effect::Confirm { round } => {
                     (0..VOTERS as u8).for_each(|voter| self.send(Message::Confirm { master, voter, round }));
                 }
-                grants::Effect::Fence { voters } => {
-                    voters.iter().for_each(|voter| self.send(Message::Fence { master, voter: voter.0 as u8 - 1 }));
+                grants::Effect::TermBarrier { voters } => {
+                    voters
+                        .iter()
+                        .for_each(|voter| self.send(Message::TermBarrier { master, voter: voter.0 as u8 - 1 }));
                 }
                 grants::Effect::Grant { q, .. } => self.send(Message::Grant { master, q }),
                 // A proposal that the old master makes after the election is never committed.
-                grants::Effect::Condemn { .. } if at == 0 => self.proposed |= self.majority_is_in(1),
-                grants::Effect::Condemn { .. } => self.dead = true,
+                grants::Effect::Expire { .. } if at == 0 => self.proposed |= self.majority_is_in(1),
+                grants::Effect::Expire { .. } => self.dead = true,
                 grants::Effect::Refuse { .. } => {}
             }
         }
     }
 
-    fn deliver(&mut self, size: &Size, message: Message, heard: bool) {
+    fn deliver(&mut self, size: &Size, message: Message, reply_arrives: bool) {
         let now = self.now();
         match message {
             Message::Renew { master, q } => {
-                let node = node_id(size.judged);
-                let renew = Renew { inc: incarnation(), node, life: LIFE, q, without_address: 0, watchdog_s: None };
+                let node = node_id(size.subject);
+                let renew =
+                    Renew { inc: incarnation(), node, generation: GENERATION, q, without_address: 0, watchdog_s: None };
                 self.master(master.into(), grants::Event::Renew(renew));
             }
             Message::Grant { master, q } => {
                 let grant = Grant {
                     inc: incarnation(),
                     term: u64::from(master) + 1,
-                    life: LIFE,
+                    generation: GENERATION,
                     q,
                     lease_ms: ticks(size.lease).as_millis() as u32,
                     master: node_id(master.into()),
@@ -353,14 +356,14 @@ impl World {
             Message::Confirm { master, voter, round } => {
                 let at = usize::from(voter);
                 let confirmed = self.voters[at].confirm(u64::from(master) + 1, self.terms[at].into(), now);
-                if confirmed && heard {
+                if confirmed && reply_arrives {
                     self.master(master.into(), grants::Event::Confirmed { voter: node_id(at), round });
                 }
             }
-            Message::Fence { master, voter } => {
+            Message::TermBarrier { master, voter } => {
                 let at = usize::from(voter);
-                if let Some(age) = self.voters[at].fence(u64::from(master) + 1, self.terms[at].into(), now) {
-                    self.master(master.into(), grants::Event::Fenced { voter: node_id(at), age });
+                if let Some(age) = self.voters[at].term_barrier(u64::from(master) + 1, self.terms[at].into(), now) {
+                    self.master(master.into(), grants::Event::TermBarrierAck { voter: node_id(at), age });
                 }
             }
         }

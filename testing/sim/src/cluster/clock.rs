@@ -20,14 +20,14 @@ impl Clock {
     }
 
     /// Returns the reading at simulation time `at` (microseconds).
-    pub fn show(&self, at: u64) -> Now {
+    pub fn read_at(&self, at: u64) -> Now {
         let gone = (i128::from(at) * i128::from(1_000_000 + self.ppm) / 1_000_000) as u64;
         Now::from_micros(self.offset + gone)
     }
 
     /// Returns the microseconds from `at` until the clock reads `then`, rounded up.
     pub fn until(&self, then: Now, at: u64) -> u64 {
-        let left = then.saturating_sub(self.show(at)).as_micros() as i128;
+        let left = then.saturating_sub(self.read_at(at)).as_micros() as i128;
         (left * 1_000_000 / i128::from(1_000_000 + self.ppm)) as u64 + 1
     }
 }

@@ -3,26 +3,26 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ha_rules::Now;
-use ha_rules::exemption::Mark;
+use ha_rules::exemption::ExemptionMark;
 use ha_rules::guard::{Identity, Protection};
-use ha_rules::message::{Answer, Confirm, Fence, Renew};
+use ha_rules::message::{Answer, Confirm, Renew, TermBarrier};
 use ha_rules::voter::Voter;
 use jobs::CallError;
 use mirror::engine::{Event, ProposalId};
-use model::{Command, Incarnation, Life, NodeLife, Proposal, RunId, Timestamp};
+use model::{Command, Generation, Incarnation, NodeGeneration, Proposal, RunId, Timestamp};
 use protocol::agent::Reply;
 
-use crate::cluster::agent::{Agent, Order};
+use crate::cluster::agent::{Agent, AgentRequest};
 use crate::cluster::guest::Guest;
+use crate::cluster::master::MasterTerm;
 use crate::cluster::members::node_id;
 use crate::cluster::node::{Input, Local, Role, Signal};
-use crate::cluster::office::Office;
 use crate::cluster::plan::Flaw;
 use crate::cluster::raft::Outcome;
 use crate::cluster::world::{Ev, World};
 
 /// How often a node reports assigned runs that have no process, in microseconds.
-const REPORT: u64 = 1_000_000;
+const REPORT_INTERVAL: u64 = 1_000_000;
 
 /// A message between nodes.
 #[derive(Clone, Debug)]
@@ -43,13 +43,13 @@ pub enum Message {
     /// A voter confirms the round.
     Confirmed(Confirm),
     /// A new master asks a voter about earlier masters.
-    Fence(Fence),
+    TermBarrier(TermBarrier),
     /// The voter's reply, with whether it has confirmed no earlier master since it started.
-    Fenced(Fence, Now, bool),
+    TermBarrierAck(TermBarrier, Now, bool),
     /// An RPC from the master.
-    Order(Box<Order>),
+    Request(Box<AgentRequest>),
     /// The response to the RPC with this id.
-    Done(u64, Box<Result<Reply, CallError>>),
+    Response(u64, Box<Result<Reply, CallError>>),
     /// A run that is assigned to the sender has no process.
     Ended(RunId),
     /// A proposal forwarded to the leader, with the start number of the proposing daemon.
@@ -66,9 +66,9 @@ pub enum Token {
     /// A disk's command.
     Disk(usize, ProposalId),
     /// A proposal of the master's job runner or HA controller.
-    Duty(u64),
+    MasterTask(u64),
     /// Any other proposal of the master, which learns the outcome from the state.
-    Office,
+    Master,
     /// A proposal forwarded by a daemon on another node.
     Remote(usize, u64, Box<Token>),
 }
@@ -82,7 +82,7 @@ pub struct Daemon {
     /// The lease state last sent to the replicas.
     lease: bool,
     /// The time of the guard's last message.
-    guard_heard: u64,
+    guard_seen_at: u64,
     /// The guard's start number and the runs that it has acknowledged.
     registered: (u64, BTreeMap<RunId, Protection>),
     /// A log index that covers everything committed before this daemon started.
@@ -92,12 +92,12 @@ pub struct Daemon {
     /// The replicas' proposals that await an outcome.
     pub proposals: BTreeSet<(usize, ProposalId)>,
     /// The master's state, while this node is the master.
-    pub office: Option<Office>,
+    pub master_term: Option<MasterTerm>,
     report_at: u64,
     /// The node agent.
     pub agent: Agent,
     /// The generation last sent to the replicas.
-    told: Option<Life>,
+    announced_generation: Option<Generation>,
 }
 
 impl Daemon {
@@ -107,15 +107,15 @@ impl Daemon {
             voter,
             until: Now::ZERO,
             lease: false,
-            guard_heard: now,
+            guard_seen_at: now,
             registered: (0, BTreeMap::new()),
             barrier: None,
             join_at: 0,
             proposals: BTreeSet::new(),
-            office: None,
+            master_term: None,
             report_at: 0,
             agent: Agent::default(),
-            told: None,
+            announced_generation: None,
         }
     }
 }
@@ -131,7 +131,7 @@ impl World {
 
     /// Returns the node's daemon, if it is running.
     pub fn daemon(&mut self, node: usize) -> Option<&mut Daemon> {
-        self.machines[node].daemon.as_mut().map(|process| &mut process.it)
+        self.machines[node].daemon.as_mut().map(|process| &mut process.inner)
     }
 
     /// Returns the start number of the node's daemon.
@@ -145,24 +145,24 @@ impl World {
     }
 
     /// Handles one input of the daemon.
-    pub fn daemon_takes(&mut self, node: usize, input: Input) {
+    pub fn daemon_input(&mut self, node: usize, input: Input) {
         match input {
-            Input::Tick => self.daemon_ticks(node),
-            Input::Message(from, message) => self.daemon_hears(node, from, message),
-            Input::Local(local) => self.daemon_is_told(node, local),
-            Input::Disk(disk, event) => self.disk_takes(node, disk, event),
+            Input::Tick => self.daemon_tick(node),
+            Input::Message(from, message) => self.daemon_receive(node, from, message),
+            Input::Local(local) => self.daemon_local_message(node, local),
+            Input::Disk(disk, event) => self.disk_input(node, disk, event),
             Input::Outcome(token, outcome) => self.proposed(node, token, outcome),
-            Input::Duty(id) => self.duty_is_due(node, id),
-            Input::Leases(term) => self.leases_due(node, term),
+            Input::MasterTask(id) => self.master_task_timer(node, id),
+            Input::Leases(term) => self.lease_timer(node, term),
         }
     }
 
-    fn daemon_is_told(&mut self, node: usize, local: Local) {
+    fn daemon_local_message(&mut self, node: usize, local: Local) {
         let now = self.now;
         let guard = self.machines[node].guard.as_ref().map_or(0, |process| process.start);
         let Some(daemon) = self.daemon(node) else { return };
         match local {
-            Local::Guard => daemon.guard_heard = now,
+            Local::Guard => daemon.guard_seen_at = now,
             Local::Lease(until) => daemon.until = until,
             Local::Registered(run, protection) => {
                 if daemon.registered.0 != guard {
@@ -172,18 +172,18 @@ impl World {
             }
             _ => {}
         }
-        self.agent_works(node);
+        self.poll_agent(node);
     }
 
-    fn daemon_hears(&mut self, node: usize, from: usize, message: Message) {
+    fn daemon_receive(&mut self, node: usize, from: usize, message: Message) {
         let now = self.clock(node);
         let (term, inc) = (self.raft.members[node].term, self.inc());
         let hint = self.raft.members[node].hint.map(node_id);
         match message {
             Message::Renew(renew, start) => {
-                let in_office = self.daemon(node).is_some_and(|daemon| daemon.office.is_some());
-                if in_office {
-                    return self.office_is_asked(node, renew, start);
+                let is_master = self.daemon(node).is_some_and(|daemon| daemon.master_term.is_some());
+                if is_master {
+                    return self.master_renewal(node, renew, start);
                 }
                 let (q, answer) = (renew.q, Answer::NotMaster(hint));
                 self.send(node, from, Role::Guard, Message::Answer { start, q, answer });
@@ -194,33 +194,33 @@ impl World {
                     self.send(node, from, Role::Daemon, Message::Confirmed(confirm));
                 }
             }
-            Message::Fence(fence) => {
+            Message::TermBarrier(term_barrier) => {
                 let Some(daemon) = self.daemon(node) else { return };
-                if let Some(age) = daemon.voter.fence(fence.term, term, now) {
+                if let Some(age) = daemon.voter.term_barrier(term_barrier.term, term, now) {
                     let age = Now::from_millis(age.as_millis() as u64);
-                    let cold = daemon.voter.is_cold(fence.term);
-                    self.send(node, from, Role::Daemon, Message::Fenced(fence, age, cold));
+                    let cold = daemon.voter.is_cold(term_barrier.term);
+                    self.send(node, from, Role::Daemon, Message::TermBarrierAck(term_barrier, age, cold));
                 }
             }
-            Message::Order(order) => self.agent_hears(node, from, *order),
+            Message::Request(request) => self.agent_receive(node, from, *request),
             Message::Propose(proposal, start, token) => {
                 let token = Token::Remote(from, start, Box::new(token));
                 let own = self.daemon_start(node);
                 self.propose(node, *proposal, own, token);
             }
             Message::Proposed(start, token, outcome) => {
-                self.put(node, Role::Daemon, Some(start), Input::Outcome(token, outcome));
+                self.deliver(node, Role::Daemon, Some(start), Input::Outcome(token, outcome));
             }
-            Message::Confirmed(_) | Message::Fenced(..) | Message::Ended(_) | Message::Done(..) => {
-                self.office_hears(node, from, message)
+            Message::Confirmed(_) | Message::TermBarrierAck(..) | Message::Ended(_) | Message::Response(..) => {
+                self.master_receive(node, from, message)
             }
             Message::Answer { .. } => {}
         }
     }
 
     /// Sends a proposal to the leader that this node knows.
-    pub fn ask_to_commit(&mut self, node: usize, commands: Vec<Command>, office: Option<u64>, token: Token) {
-        let proposal = Proposal { incarnation: self.inc(), office, at: Timestamp(self.now), commands };
+    pub fn forward_proposal(&mut self, node: usize, commands: Vec<Command>, master_term: Option<u64>, token: Token) {
+        let proposal = Proposal { incarnation: self.inc(), master_term, at: Timestamp(self.now), commands };
         let start = self.daemon_start(node);
         match self.raft.members[node].hint {
             Some(leader) if leader == node => self.propose(node, proposal, start, token),
@@ -235,12 +235,12 @@ impl World {
                 self.send(node, from, Role::Daemon, Message::Proposed(start, *token, outcome));
             }
             Token::Disk(disk, id) => self.disk_proposed(node, disk, id, Some(outcome)),
-            Token::Duty(id) => self.tell_duties(node, |duties| duties.proposed(id, outcome)),
-            Token::Join | Token::Office => {}
+            Token::MasterTask(id) => self.with_master_tasks(node, |duties| duties.proposed(id, outcome)),
+            Token::Join | Token::Master => {}
         }
     }
 
-    fn daemon_ticks(&mut self, node: usize) {
+    fn daemon_tick(&mut self, node: usize) {
         let pause = self.rng.range(10_000, 70_000);
         let start = self.daemon_start(node);
         self.after(pause, Ev::At(node, Role::Daemon, Some(start), Input::Tick));
@@ -257,31 +257,35 @@ impl World {
             self.machines[node].mark.exempt |= is_ending;
         }
         self.apply_lease(node);
-        self.live(node);
-        self.mind_disks(node);
-        self.agent_works(node);
-        self.look_after_guests(node);
-        self.report(node);
-        self.office_ticks(node);
+        self.join_if_needed(node);
+        self.promote_replicas(node);
+        self.poll_agent(node);
+        self.reconcile_guests(node);
+        self.report_ended_runs(node);
+        self.master_tick(node);
     }
 
     /// Returns whether the daemon has applied everything committed before it started.
     pub fn is_current(&self, node: usize) -> bool {
-        let barrier = self.machines[node].daemon.as_ref().and_then(|daemon| daemon.it.barrier);
+        let barrier = self.machines[node].daemon.as_ref().and_then(|daemon| daemon.inner.barrier);
         barrier.is_some_and(|barrier| self.raft.members[node].applied >= barrier)
     }
 
     /// Exchanges heartbeats with the guard, and replaces it if it is silent (L9).
     fn watch_guard(&mut self, node: usize) {
-        let identity = self.own_life(node).map(|own| Identity { inc: self.inc(), node: own.node, life: own.life });
-        self.tell(node, Role::Guard, Local::Daemon(identity));
+        let identity = self.own_generation(node).map(|own| Identity {
+            inc: self.inc(),
+            node: own.node,
+            generation: own.generation,
+        });
+        self.send_local(node, Role::Guard, Local::Daemon(identity));
         let now = self.now;
         let silence = self.times.guard_silence.as_micros() as u64;
         let Some(daemon) = self.daemon(node) else { return };
-        if now < daemon.guard_heard + silence {
+        if now < daemon.guard_seen_at + silence {
             return;
         }
-        daemon.guard_heard = now;
+        daemon.guard_seen_at = now;
         self.note(|| format!("node {node}: the guard is silent"));
         let runs: Vec<RunId> =
             self.machines[node].guests.keys().copied().filter(|_| self.protection(node).needs_lease()).collect();
@@ -297,7 +301,7 @@ impl World {
         let Some(daemon) = self.daemon(node) else { return };
         let holds = now < daemon.until;
         if std::mem::replace(&mut daemon.lease, holds) != holds {
-            self.every_disk(node, |_| Event::Lease(holds));
+            self.for_each_replica(node, |_| Event::Lease(holds));
         }
     }
 
@@ -307,32 +311,35 @@ impl World {
             self.become_strict(node);
         }
         self.follow_exemption(node);
-        self.show_disks(node);
-        self.office_sees(node);
+        self.send_views(node);
+        self.master_state_changed(node);
     }
 
     /// Starts a new generation after a boot, or after the node was declared dead and its guests have been killed.
-    fn live(&mut self, node: usize) {
+    fn join_if_needed(&mut self, node: usize) {
         if !self.is_current(node) {
             return;
         }
-        let (id, boot, inc_now) = (node_id(node), self.boot_of(node), self.now);
+        let (id, boot, sim_now) = (node_id(node), self.boot_of(node), self.now);
         let state = &self.raft.members[node].state;
         let Some(it) = state.nodes.get(&id) else { return };
-        let (life, alive) = (it.life, it.boot == boot && !it.dead);
+        let (generation, alive) = (it.generation, it.boot == boot && !it.dead);
         if it.dead && !self.end_runs(node, |_, _| true) {
             return;
         }
         if alive {
-            if self.daemon(node).is_some_and(|daemon| daemon.told.replace(life) != Some(life)) {
-                self.every_disk(node, |_| Event::Life(life));
+            if self
+                .daemon(node)
+                .is_some_and(|daemon| daemon.announced_generation.replace(generation) != Some(generation))
+            {
+                self.for_each_replica(node, |_| Event::Generation(generation));
             }
             return;
         }
-        let Some(daemon) = self.daemon(node).filter(|daemon| inc_now >= daemon.join_at) else { return };
-        daemon.join_at = inc_now + 300_000;
-        let join = Command::JoinNode { node: id, boot, previous: life, runs: Vec::new() };
-        self.ask_to_commit(node, vec![join], None, Token::Join);
+        let Some(daemon) = self.daemon(node).filter(|daemon| sim_now >= daemon.join_at) else { return };
+        daemon.join_at = sim_now + 300_000;
+        let join = Command::JoinNode { node: id, boot, previous: generation, runs: Vec::new() };
+        self.forward_proposal(node, vec![join], None, Token::Join);
     }
 
     /// Returns whether the node has a lease, as far as its daemon knows.
@@ -342,22 +349,24 @@ impl World {
     }
 
     /// Returns the node's generation in this boot, unless it was declared dead.
-    pub fn living(&self, node: usize) -> Option<NodeLife> {
-        self.own_life(node).filter(|own| !self.raft.members[node].state.is_void(*own))
+    pub fn live_generation(&self, node: usize) -> Option<NodeGeneration> {
+        self.own_generation(node).filter(|own| !self.raft.members[node].state.has_ended(*own))
     }
 
     /// Returns the runs that the node's state assigns to it.
-    pub fn rightful(&self, node: usize) -> BTreeSet<RunId> {
-        self.living(node).map(|own| ha_controller::runs_of(&self.raft.members[node].state, own)).unwrap_or_default()
+    pub fn assigned_runs(&self, node: usize) -> BTreeSet<RunId> {
+        self.live_generation(node)
+            .map(|own| ha_controller::runs_of(&self.raft.members[node].state, own))
+            .unwrap_or_default()
     }
 
     /// Kills the guests that match the predicate. Returns true if there were none.
-    pub fn end_runs(&mut self, node: usize, over: impl Fn(RunId, &Guest) -> bool) -> bool {
-        let guests = self.machines[node].guests.iter().filter(|(run, guest)| over(**run, guest));
+    pub fn end_runs(&mut self, node: usize, is_stale: impl Fn(RunId, &Guest) -> bool) -> bool {
+        let guests = self.machines[node].guests.iter().filter(|(run, guest)| is_stale(**run, guest));
         let ending: Vec<(RunId, usize)> = guests.map(|(run, guest)| (*run, guest.disk)).collect();
         for (run, disk) in &ending {
             self.signal(node, [*run], Signal::Kill);
-            self.disk_takes(node, *disk, Event::EndRun(*run));
+            self.disk_input(node, *disk, Event::EndRun(*run));
         }
         ending.is_empty()
     }
@@ -365,17 +374,18 @@ impl World {
     /// Makes the node's replicas strict and its guests protected (7.3).
     pub fn become_strict(&mut self, node: usize) {
         if !std::mem::replace(&mut self.machines[node].strict, true) {
-            self.every_disk(node, |_| Event::Strict(true));
+            self.for_each_replica(node, |_| Event::Strict(true));
         }
     }
 
     /// Adopts the exemption in the node's state, unless the node has a newer mark (E3).
     fn follow_exemption(&mut self, node: usize) {
         let state = &self.raft.members[node].state;
-        let (seen, known) = (Mark::of(state.incarnation.n, &state.exemptions, node_id(node)), self.machines[node].mark);
+        let (seen, known) =
+            (ExemptionMark::of(state.incarnation.n, &state.exemptions, node_id(node)), self.machines[node].mark);
         if seen > known && !(known.exempt && self.plan.has(Flaw::KeepsExemption)) {
             self.machines[node].mark = seen;
-            self.every_disk(node, |_| Event::Exempt(seen.exempt));
+            self.for_each_replica(node, |_| Event::Exempt(seen.exempt));
         }
     }
 
@@ -394,31 +404,31 @@ impl World {
         };
         let known = self.daemon(node).is_some_and(knows);
         if !known && self.machines[node].strict {
-            self.tell(node, Role::Guard, Local::Register(run));
+            self.send_local(node, Role::Guard, Local::Register(run));
         }
         known
     }
 
     /// Registers all guests with the guard and kills obsolete standbys.
-    fn look_after_guests(&mut self, node: usize) {
+    fn reconcile_guests(&mut self, node: usize) {
         let runs: Vec<RunId> = self.machines[node].guests.keys().copied().collect();
         for run in runs {
             self.register(node, run);
         }
-        if self.machines[node].guests.values().any(|guest| guest.standby) && self.living(node).is_some() {
-            let (rightful, last) = (self.rightful(node), self.raft.members[node].state.last_run);
-            self.end_runs(node, |run, guest| guest.standby && last >= run.0 && !rightful.contains(&run));
+        if self.machines[node].guests.values().any(|guest| guest.standby) && self.live_generation(node).is_some() {
+            let (assigned, last) = (self.assigned_runs(node), self.raft.members[node].state.last_run);
+            self.end_runs(node, |run, guest| guest.standby && last >= run.0 && !assigned.contains(&run));
         }
     }
 
-    fn report(&mut self, node: usize) {
+    fn report_ended_runs(&mut self, node: usize) {
         let now = self.now;
         let Some(daemon) = self.daemon(node).filter(|daemon| now >= daemon.report_at) else { return };
-        daemon.report_at = now + REPORT;
+        daemon.report_at = now + REPORT_INTERVAL;
         let replicas = self.machines[node].stores.values().filter_map(|store| store.replica.as_ref());
         let stranded: Vec<RunId> = replicas.filter_map(|replica| replica.status().stranded).collect();
         self.end_runs(node, |run, _| stranded.contains(&run));
-        let (Some(own), Some(master)) = (self.living(node), self.raft.members[node].hint) else { return };
+        let (Some(own), Some(master)) = (self.live_generation(node), self.raft.members[node].hint) else { return };
         let state = &self.raft.members[node].state;
         let mine = state.instances.values().filter(|it| it.owner == Some(own)).filter_map(|it| it.run);
         let ended: Vec<RunId> = mine.filter(|run| !self.machines[node].guests.contains_key(run)).collect();

@@ -5,23 +5,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use mirror::driver::Progress;
 use mirror::engine::{
     Activity, BootRecord, Config, Conn, DiskCommand, Effect, Event, GuestError, GuestReply, Io, IoId, MarkRecord,
-    Micros, Notice, Opening, Outcome, ProposalId, Replica, StoreKind, Stored, Superblock, View,
+    Micros, Notice, OpenParams, Outcome, ProposalId, Replica, StoreKind, Stored, Superblock, View,
 };
 use mirror::wire::Content;
-use model::{Command, Epoch, Life, Mirror, NodeId, NodeLife, Rejection, State, Version};
+use model::{Command, Epoch, Generation, Mirror, NodeGeneration, NodeId, Rejection, State, Version};
 
 use crate::cluster::daemon::Token;
 use crate::cluster::invariants;
-use crate::cluster::links::{End, Parcel};
+use crate::cluster::links::{End, Segment};
 use crate::cluster::members::{disk_id, index, instance_id, node_id};
-use crate::cluster::node::{Disks, Input, Role};
+use crate::cluster::node::{DiskCondition, Input, Role};
 use crate::cluster::plan::Flaw;
 use crate::cluster::world::{Ev, World};
-use crate::medium::Medium;
+use crate::device::SimDevice;
 use crate::trace::brief;
 
 /// The size of an activity log extent: a quarter of a disk.
-const EXTENT: u64 = 8192;
+const EXTENT_BYTES: u64 = 8192;
 /// How long a daemon waits for a read barrier, in microseconds, as in `node::authority`.
 const BARRIER_TIMEOUT: u64 = 2_500_000;
 
@@ -41,7 +41,7 @@ pub enum Pending {
 /// A replica's storage, and its engine while a daemon has it open.
 pub struct Store {
     /// The backing device.
-    pub medium: Medium,
+    pub backing: SimDevice,
     /// The durable superblock.
     pub superblock: Superblock,
     saved_marks: BTreeMap<u8, MarkRecord>,
@@ -54,7 +54,7 @@ pub struct Store {
     /// What the engine has reported since it was opened.
     pub progress: Progress,
     /// The epoch and generation of the last promotion, which takes effect once the log is applied up to `barrier`.
-    promoted: Option<(Epoch, Life)>,
+    promoted: Option<(Epoch, Generation)>,
     barrier: Option<usize>,
     /// Whether a power failure has lost unflushed writes, with no resync or admission since (G2).
     pub relaxed: bool,
@@ -64,10 +64,10 @@ impl Store {
     /// Returns the storage of a new disk.
     pub fn new(units: usize, superblock: Superblock) -> Self {
         Self {
-            medium: Medium::new(units),
+            backing: SimDevice::new(units),
             superblock,
             saved_marks: BTreeMap::new(),
-            activity: Activity::none(EXTENT),
+            activity: Activity::none(EXTENT_BYTES),
             boot_record: None,
             pending: BTreeMap::new(),
             replica: None,
@@ -85,10 +85,10 @@ impl Store {
 
     fn complete(&mut self, pending: Pending) -> Option<Content> {
         match pending {
-            Pending::Io(Io::Read(range), _) => return Some(self.medium.read(range)),
-            Pending::Io(Io::Digest(range), _) => return Some(self.medium.digest(range)),
-            Pending::Io(Io::Write { range, content, fua }, _) => self.medium.write(range, &content, fua),
-            Pending::Io(Io::Sync, covered) => self.medium.end_sync(covered),
+            Pending::Io(Io::Read(range), _) => return Some(self.backing.read(range)),
+            Pending::Io(Io::Digest(range), _) => return Some(self.backing.digest(range)),
+            Pending::Io(Io::Write { range, content, fua }, _) => self.backing.write(range, &content, fua),
+            Pending::Io(Io::Sync, covered) => self.backing.end_sync(covered),
             Pending::Superblock(superblock) => self.superblock = *superblock,
             Pending::Marks(marks) => self.saved_marks = marks,
             Pending::Activity(activity) => self.activity = activity,
@@ -111,7 +111,7 @@ impl World {
             t_reconnect_ms: 30,
             flap_joins: 1_000,
             t_disk_ms: 20_000,
-            extent_bytes: EXTENT,
+            extent_bytes: EXTENT_BYTES,
             extents_ahead: 0,
             t_rest_ms: 500,
             t_out_manual_ms: 1_500,
@@ -124,16 +124,16 @@ impl World {
     fn view(&self, node: usize, disk: usize) -> Option<View> {
         let state = &self.raft.members[node].state;
         let mirror = mirror_in(state, disk)?.clone();
-        let lives = state.nodes.iter().map(|(id, it)| (*id, it.life)).collect();
+        let generations = state.nodes.iter().map(|(id, it)| (*id, it.generation)).collect();
         let migration = state.instances.get(&instance_id(disk))?.migration.map(|it| (it.id, it.run));
-        Some(View { inc: state.incarnation, mirror, lives, migration })
+        Some(View { inc: state.incarnation, mirror, generations, migration })
     }
 
     /// Opens all of a node's replicas after its daemon has started.
     pub fn open_disks(&mut self, node: usize, start: u64) {
         let disks: Vec<usize> = self.machines[node].stores.keys().copied().collect();
         for disk in disks {
-            let life = self.own_life(node).map_or(Life(0), |own| own.life);
+            let generation = self.own_generation(node).map_or(Generation(0), |own| own.generation);
             let (config, boot, now) = (self.config(), self.boot_of(node), self.now);
             let Some(store) = self.machines[node].stores.get_mut(&disk) else { continue };
             let stored = Stored {
@@ -145,20 +145,20 @@ impl World {
             store.boot_record.get_or_insert_default();
             (store.progress, store.promoted) = (Progress::default(), None);
             let mut out = Vec::new();
-            let opening = Opening { config, node: node_id(node), life, boot, stored };
+            let opening = OpenParams { config, node: node_id(node), generation, boot, stored };
             store.replica = Some(Replica::open(opening, Micros(now), &mut out));
-            self.carry_out(node, disk, start, out);
+            self.execute_disk_effects(node, disk, start, out);
             crate::cluster::guest::resend(self, node, disk);
         }
-        self.every_disk(node, |_| Event::Lease(false));
+        self.for_each_replica(node, |_| Event::Lease(false));
         let (strict, exempt) = (self.machines[node].strict, self.machines[node].mark.exempt);
-        self.every_disk(node, |_| Event::Exempt(exempt));
-        self.every_disk(node, |_| Event::Strict(strict));
-        self.show_disks(node);
+        self.for_each_replica(node, |_| Event::Exempt(exempt));
+        self.for_each_replica(node, |_| Event::Strict(strict));
+        self.send_views(node);
     }
 
     /// Closes the replicas of a killed daemon. Each pending I/O may or may not complete.
-    pub fn close_disks(&mut self, node: usize, told: bool) {
+    pub fn close_disks(&mut self, node: usize, notify_peers: bool) {
         let disks: Vec<usize> = self.machines[node].stores.keys().copied().collect();
         for disk in disks {
             let Some(store) = self.machines[node].stores.get_mut(&disk) else { continue };
@@ -170,11 +170,11 @@ impl World {
             }
             self.touched.insert(disk);
         }
-        self.close_all(node, told);
+        self.close_all(node, notify_peers);
     }
 
     /// Applies a power failure to a node's replicas.
-    pub fn lose_disks(&mut self, node: usize) {
+    pub fn disks_lose_power(&mut self, node: usize) {
         let disks: Vec<usize> = self.machines[node].stores.keys().copied().collect();
         for disk in disks {
             let Some(store) = self.machines[node].stores.get_mut(&disk) else { continue };
@@ -184,26 +184,26 @@ impl World {
                     store.complete(pending);
                 }
             }
-            store.medium.lose_power(&mut self.rng);
+            store.backing.lose_power(&mut self.rng);
             store.boot_record = None;
             store.relaxed |= !store.superblock.clean;
             self.touched.insert(disk);
-            crate::cluster::guest::forget(self, node, disk);
+            crate::cluster::guest::drop_requests(self, node, disk);
         }
-        let told = self.rng.chance(50);
-        self.close_all(node, told);
+        let notify_peers = self.rng.chance(50);
+        self.close_all(node, notify_peers);
     }
 
     /// Sends an event to each of a node's replicas.
-    pub fn every_disk(&mut self, node: usize, event: impl Fn(usize) -> Event) {
+    pub fn for_each_replica(&mut self, node: usize, event: impl Fn(usize) -> Event) {
         let disks: Vec<usize> = self.machines[node].stores.keys().copied().collect();
         for disk in disks {
-            self.disk_takes(node, disk, event(disk));
+            self.disk_input(node, disk, event(disk));
         }
     }
 
     /// Sends the latest state to a node's replicas.
-    pub fn show_disks(&mut self, node: usize) {
+    pub fn send_views(&mut self, node: usize) {
         let disks: Vec<usize> = self.machines[node].stores.keys().copied().collect();
         let state = &self.raft.members[node].state;
         let postpones = |peer: &NodeId| state.exemptions.postpones_sync(node_id(node), *peer);
@@ -216,17 +216,17 @@ impl World {
         let was_ever_exempt = state.exemptions.serial() > 0;
         for disk in disks {
             if was_ever_exempt {
-                self.disk_takes(node, disk, Event::PostponeSync(postponed.clone()));
+                self.disk_input(node, disk, Event::PostponeSync(postponed.clone()));
             }
             if let Some(view) = self.view(node, disk) {
-                self.disk_takes(node, disk, Event::View(view));
+                self.disk_input(node, disk, Event::View(view));
             }
         }
     }
 
     /// Promotes each replica once per epoch and generation, after a read barrier, as the replica manager does.
-    pub fn mind_disks(&mut self, node: usize) {
-        let Some(own) = self.living(node) else { return };
+    pub fn promote_replicas(&mut self, node: usize) {
+        let Some(own) = self.live_generation(node) else { return };
         let is_current = self.is_current(node);
         if !is_current && self.now < self.machines[node].served.1 + BARRIER_TIMEOUT {
             return;
@@ -237,20 +237,20 @@ impl World {
             let (Some(mirror), Some(store)) = (mine, self.machines[node].stores.get_mut(&disk)) else { continue };
             if !is_current {
                 let epoch = mirror.epoch;
-                self.disk_takes(node, disk, Event::Unconfirmed(epoch));
-            } else if store.promoted.replace((mirror.epoch, own.life)) != Some((mirror.epoch, own.life)) {
+                self.disk_input(node, disk, Event::Unconfirmed(epoch));
+            } else if store.promoted.replace((mirror.epoch, own.generation)) != Some((mirror.epoch, own.generation)) {
                 store.barrier = Some(committed);
             } else if store.barrier.take_if(|barrier| applied >= *barrier).is_some()
                 && let Some(view) = self.view(node, disk)
             {
-                self.disk_takes(node, disk, Event::Promote(view));
+                self.disk_input(node, disk, Event::Promote(view));
             }
         }
     }
 
     /// Feeds an event to a replica and executes its effects.
-    pub fn disk_takes(&mut self, node: usize, disk: usize, event: Event) {
-        if !self.may_hear(node, disk, &event) {
+    pub fn disk_input(&mut self, node: usize, disk: usize, event: Event) {
+        if !self.may_deliver(node, disk, &event) {
             return;
         }
         if matches!(event, Event::Guest(_) | Event::IoDone(..)) {
@@ -270,10 +270,10 @@ impl World {
             eprintln!("{:>10} node {node} -> {}", self.now, brief(effect));
         }
         self.hash = (self.hash ^ (node as u64) << 8 ^ out.len() as u64).wrapping_mul(0x0000_0100_0000_01b3);
-        self.carry_out(node, disk, start, out);
+        self.execute_disk_effects(node, disk, start, out);
     }
 
-    fn carry_out(&mut self, node: usize, disk: usize, start: u64, out: Vec<Effect>) {
+    fn execute_disk_effects(&mut self, node: usize, disk: usize, start: u64, out: Vec<Effect>) {
         for effect in out {
             let end = |conn: Conn| End { node, disk, start, conn };
             match effect {
@@ -285,7 +285,7 @@ impl World {
                         StoreKind::Activity(activity) => Pending::Activity(activity),
                     };
                     let delay = self.rng.range(200, 3_000);
-                    self.pend(node, disk, start, id, pending, delay);
+                    self.schedule_io(node, disk, start, id, pending, delay);
                 }
                 Effect::Boot(change) => {
                     let store = self.machines[node].stores.get_mut(&disk);
@@ -294,15 +294,17 @@ impl World {
                     }
                 }
                 Effect::Open { conn, replica, .. } => self.open(end(conn), crate::cluster::members::node_of(replica)),
-                Effect::Send(conn, frame) => self.send_frame(end(conn), Parcel::Frame(frame)),
+                Effect::Send(conn, frame) => self.send_frame(end(conn), Segment::Frame(frame)),
                 Effect::Close(conn) => self.close(end(conn)),
-                Effect::Propose { id, epoch, ver, command } => self.disk_proposes(node, disk, id, epoch, ver, command),
-                Effect::Reply(request, reply) => crate::cluster::guest::replied(self, node, disk, request, reply),
+                Effect::Propose { id, epoch, ver, command } => {
+                    self.propose_for_disk(node, disk, id, epoch, ver, command)
+                }
+                Effect::Reply(request, reply) => crate::cluster::guest::on_reply(self, node, disk, request, reply),
                 Effect::Wake(at) => {
                     let delay = at.0.saturating_sub(self.now);
                     self.after(delay, Ev::At(node, Role::Daemon, Some(start), Input::Disk(disk, Event::Tick)));
                 }
-                Effect::Tell(notice) => self.disk_says(node, disk, start, &notice),
+                Effect::Notify(notice) => self.disk_notice(node, disk, start, &notice),
             }
         }
     }
@@ -315,15 +317,15 @@ impl World {
 
     fn begin_io(&mut self, node: usize, disk: usize, start: u64, id: IoId, io: Io) {
         let Some(store) = self.machines[node].stores.get(&disk) else { return };
-        let covered = store.medium.begin_sync();
+        let covered = store.backing.begin_sync();
         let delay = match self.faults && self.rng.chance(2) {
             true => self.rng.range(5_000, 200_000),
             false => self.rng.range(50, 2_000),
         };
-        self.pend(node, disk, start, id, Pending::Io(io, covered), delay);
+        self.schedule_io(node, disk, start, id, Pending::Io(io, covered), delay);
     }
 
-    fn pend(&mut self, node: usize, disk: usize, start: u64, id: IoId, pending: Pending, delay: u64) {
+    fn schedule_io(&mut self, node: usize, disk: usize, start: u64, id: IoId, pending: Pending, delay: u64) {
         if let Some(store) = self.machines[node].stores.get_mut(&disk) {
             store.pending.insert(id, pending);
             self.after(delay, Ev::Io(node, disk, start, id));
@@ -335,17 +337,17 @@ impl World {
         if self.daemon_start(node) != start {
             return;
         }
-        if self.machines[node].disks == Disks::StandStill {
+        if self.machines[node].disks == DiskCondition::Stalled {
             return self.after(10_000, Ev::Io(node, disk, start, id));
         }
         let Some(store) = self.machines[node].stores.get_mut(&disk) else { return };
         let Some(pending) = store.pending.remove(&id) else { return };
         let result = Ok(store.complete(pending));
         self.touched.insert(disk);
-        self.put(node, Role::Daemon, Some(start), Input::Disk(disk, Event::IoDone(id, result)));
+        self.deliver(node, Role::Daemon, Some(start), Input::Disk(disk, Event::IoDone(id, result)));
     }
 
-    fn disk_proposes(
+    fn propose_for_disk(
         &mut self,
         node: usize,
         disk: usize,
@@ -354,20 +356,22 @@ impl World {
         ver: Version,
         command: DiskCommand,
     ) {
-        let by = self.own_life(node).unwrap_or(NodeLife { node: node_id(node), life: Life(0) });
+        let by = self.own_generation(node).unwrap_or(NodeGeneration { node: node_id(node), generation: Generation(0) });
         let of = disk_id(disk);
         let command = match command {
             DiskCommand::Outdate(replicas) => Command::Outdate { disk: of, by, epoch, ver, replicas },
             DiskCommand::Solo(replicas) => Command::Solo { disk: of, by, epoch, ver, replicas },
-            DiskCommand::InSync(replica, life) => Command::InSync { disk: of, by, epoch, ver, replica, life },
+            DiskCommand::InSync(replica, generation) => {
+                Command::InSync { disk: of, by, epoch, ver, replica, generation }
+            }
         };
         let token = Token::Disk(disk, id);
         if let Some(daemon) = self.daemon(node) {
             daemon.proposals.insert((disk, id));
         }
-        self.ask_to_commit(node, vec![command], None, token);
-        let (start, patience) = (self.daemon_start(node), self.rng.range(150_000, 400_000));
-        self.after(patience, Ev::Unknown(node, start, disk, id));
+        self.forward_proposal(node, vec![command], None, token);
+        let (start, timeout) = (self.daemon_start(node), self.rng.range(150_000, 400_000));
+        self.after(timeout, Ev::Unknown(node, start, disk, id));
     }
 
     /// Delivers the outcome of a replica's proposal. `None` means unknown.
@@ -387,14 +391,14 @@ impl World {
             Some(Err(Rejection::Disk(rejection))) => Outcome::Rejected(rejection),
             Some(Err(_)) => Outcome::Refused,
         };
-        self.disk_takes(node, disk, Event::Proposed(id, outcome));
+        self.disk_input(node, disk, Event::Proposed(id, outcome));
     }
 
-    fn disk_says(&mut self, node: usize, disk: usize, start: u64, notice: &Notice) {
+    fn disk_notice(&mut self, node: usize, disk: usize, start: u64, notice: &Notice) {
         self.note(|| format!("node {node}: disk {disk}: {notice:?}"));
-        self.machines[node].stores.entry(disk).and_modify(|store| store.progress.note(notice));
+        self.machines[node].stores.entry(disk).and_modify(|store| store.progress.apply_notice(notice));
         if let Notice::Serving { epoch, .. } = notice
-            && self.shared[disk].admissions.insert((*epoch, node, start))
+            && self.disk_models[disk].admissions.insert((*epoch, node, start))
         {
             invariants::serving(self, node, disk, *epoch);
         }
@@ -402,7 +406,7 @@ impl World {
 }
 
 /// The global history of a disk, for checking invariants.
-pub struct Shared {
+pub struct DiskModel {
     /// The values that the disk may hold.
     pub oracle: crate::oracle::Oracle,
     /// The node that served each epoch.
@@ -420,7 +424,7 @@ pub struct Shared {
     pub asked: u64,
 }
 
-impl Shared {
+impl DiskModel {
     /// Returns an empty history.
     pub fn new(units: usize) -> Self {
         Self {
@@ -438,7 +442,7 @@ impl Shared {
 
 /// Returns whether a request was refused because its run is over.
 pub fn is_refused(reply: &GuestReply) -> bool {
-    matches!(reply, GuestReply::Error(GuestError::RunOver))
+    matches!(reply, GuestReply::Error(GuestError::RunEnded))
 }
 
 /// Returns the nodes whose replicas are in the in-sync set.

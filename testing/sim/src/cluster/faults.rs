@@ -4,7 +4,7 @@ use crate::cluster::node::{Role, Signal};
 use crate::cluster::world::{Ev, World};
 
 /// Injects a random fault and schedules the next one.
-pub fn act(world: &mut World) {
+pub fn inject_fault(world: &mut World) {
     if !world.faults {
         return;
     }
@@ -19,14 +19,14 @@ pub fn act(world: &mut World) {
         10..17 => kill(world, node, Role::Guard),
         17..29 => {
             world.cut_power(node);
-            let back = world.rng.range(200_000, 5_000_000);
-            world.after(back, Ev::Boot(node));
+            let delay = world.rng.range(200_000, 5_000_000);
+            world.after(delay, Ev::Boot(node));
         }
         29..31 => {
             for node in 0..world.machines.len() {
                 world.cut_power(node);
-                let back = world.rng.range(100_000, 2_000_000);
-                world.after(back, Ev::Boot(node));
+                let delay = world.rng.range(100_000, 2_000_000);
+                world.after(delay, Ev::Boot(node));
             }
         }
         31..50 => isolate(world, node),
@@ -34,7 +34,7 @@ pub fn act(world: &mut World) {
         64..74 => pause(world, node, &[Role::Daemon]),
         74..80 => pause(world, node, &[Role::Guard]),
         80..84 => pause(world, node, &[Role::Daemon, Role::Guard]),
-        84..88 => behead(world),
+        84..88 => isolate_leader_and_restart_others(world),
         88..92 => slow_log(world),
         _ => crash(world, node),
     }
@@ -42,51 +42,51 @@ pub fn act(world: &mut World) {
 
 fn kill(world: &mut World, node: usize, role: Role) {
     world.kill(node, role);
-    let back = world.rng.range(10_000, 600_000);
-    world.after(back, Ev::Start(node, role));
+    let delay = world.rng.range(10_000, 600_000);
+    world.after(delay, Ev::Start(node, role));
 }
 
 fn pause(world: &mut World, node: usize, roles: &[Role]) {
-    let back = match world.rng.chance(50) {
+    let delay = match world.rng.chance(50) {
         true => world.rng.range(50_000, 900_000),
         false => world.rng.range(900_000, 6_000_000),
     };
     for role in roles {
         world.pause(node, *role);
-        world.after(back, Ev::GoOn(node, *role));
+        world.after(delay, Ev::Resume(node, *role));
     }
 }
 
 /// Starves a node of CPU time: its processes are paused most of the time.
 pub fn starve(world: &mut World, node: usize) {
     let roles = [Role::Guard, Role::Daemon];
-    let stands = world.machines[node].daemon.as_ref().is_some_and(|daemon| daemon.paused);
-    if !world.machines[node].starved || stands {
-        roles.into_iter().for_each(|role| world.go_on(node, role));
+    let is_paused = world.machines[node].daemon.as_ref().is_some_and(|daemon| daemon.paused);
+    if !world.machines[node].starved || is_paused {
+        roles.into_iter().for_each(|role| world.resume_process(node, role));
     } else {
         roles.into_iter().for_each(|role| world.pause(node, role));
     }
     if world.machines[node].starved {
-        let last = if stands { world.rng.range(2_000, 20_000) } else { world.rng.range(100_000, 700_000) };
-        world.after(last, Ev::Starve(node));
+        let duration = if is_paused { world.rng.range(2_000, 20_000) } else { world.rng.range(100_000, 700_000) };
+        world.after(duration, Ev::Starve(node));
     }
 }
 
 /// Isolates the leader and restarts all other daemons, which lose their memory of that leader.
-fn behead(world: &mut World) {
+fn isolate_leader_and_restart_others(world: &mut World) {
     let leads = |node: &usize| world.raft.members[*node].leader.is_some();
     let Some(leader) = (0..world.machines.len()).find(leads) else { return };
     isolate(world, leader);
     for node in (0..world.machines.len()).filter(|node| *node != leader) {
         world.kill(node, Role::Daemon);
-        let back = world.rng.range(5_000, 100_000);
-        world.after(back, Ev::Start(node, Role::Daemon));
+        let delay = world.rng.range(5_000, 100_000);
+        world.after(delay, Ev::Start(node, Role::Daemon));
     }
 }
 
 /// Called just before a node is declared dead. Sometimes reconnects it at that moment, and may also cut the master off
 /// from the acknowledgements of its entries.
-pub fn condemned(world: &mut World, master: usize, node: usize) {
+pub fn on_lease_expiry(world: &mut World, master: usize, node: usize) {
     if !world.faults || !world.rng.chance(35) {
         return;
     }
@@ -94,8 +94,8 @@ pub fn condemned(world: &mut World, master: usize, node: usize) {
         world.after(0, Ev::Heal(node, other));
         world.after(0, Ev::Heal(other, node));
     }
-    world.after(1, Ev::GoOn(node, Role::Guard));
-    world.after(1, Ev::GoOn(node, Role::Daemon));
+    world.after(1, Ev::Resume(node, Role::Guard));
+    world.after(1, Ev::Resume(node, Role::Daemon));
     if world.rng.chance(70) {
         slow_log(world);
     }
@@ -103,10 +103,10 @@ pub fn condemned(world: &mut World, master: usize, node: usize) {
         world.note(|| format!("master {master} is cut off just now"));
         for other in (0..world.machines.len()).filter(|other| *other != master) {
             let after = world.rng.range(3_000, 10_000);
-            let last = world.rng.range(200_000, 3_000_000);
+            let duration = world.rng.range(200_000, 3_000_000);
             for (from, to) in [(other, master), (master, other)] {
                 world.after(after, Ev::Cut(from, to));
-                world.after(last, Ev::Heal(from, to));
+                world.after(duration, Ev::Heal(from, to));
             }
         }
     }
@@ -128,7 +128,7 @@ fn crash(world: &mut World, node: usize) {
     }
 }
 
-fn last(world: &mut World) -> u64 {
+fn fault_duration(world: &mut World) -> u64 {
     match world.rng.chance(50) {
         true => world.rng.range(20_000, 1_200_000),
         false => world.rng.range(1_200_000, world.plan.faults_ms * 750),
@@ -137,25 +137,25 @@ fn last(world: &mut World) -> u64 {
 
 /// Isolates a node from all others, in one or both directions.
 fn isolate(world: &mut World, node: usize) {
-    let (last, way) = (last(world), world.rng.range(0, 5));
-    world.note(|| format!("node {node} is cut off (way {way})"));
+    let (duration, direction) = (fault_duration(world), world.rng.range(0, 5));
+    world.note(|| format!("node {node} is cut off (way {direction})"));
     for other in (0..world.machines.len()).filter(|other| *other != node) {
-        if way != 3 {
+        if direction != 3 {
             world.net.cut.insert((node, other));
-            world.after(last, Ev::Heal(node, other));
+            world.after(duration, Ev::Heal(node, other));
         }
-        if way != 4 {
+        if direction != 4 {
             world.net.cut.insert((other, node));
-            world.after(last, Ev::Heal(other, node));
+            world.after(duration, Ev::Heal(other, node));
         }
     }
 }
 
 fn cut(world: &mut World, from: usize, to: usize) {
-    let (last, both) = (last(world), world.rng.chance(70));
+    let (duration, both) = (fault_duration(world), world.rng.chance(70));
     world.note(|| format!("cut from node {from} to node {to}, both ways: {both}"));
     for (from, to) in [(from, to), (to, from)].into_iter().take(1 + usize::from(both)) {
         world.net.cut.insert((from, to));
-        world.after(last, Ev::Heal(from, to));
+        world.after(duration, Ev::Heal(from, to));
     }
 }

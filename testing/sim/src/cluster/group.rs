@@ -23,16 +23,16 @@ use tokio::sync::Notify;
 
 use crate::cluster::daemon::Token;
 use crate::cluster::invariants;
-use crate::cluster::members::{founding, index, is_witness, node_id, proposal, voters};
-use crate::cluster::node::{Disks, Input, Role};
+use crate::cluster::members::{bootstrap_cluster, index, is_witness, node_id, proposal, voters};
+use crate::cluster::node::{DiskCondition, Input, Role};
 use crate::cluster::plan::Plan;
 use crate::cluster::raft::{Leader, Outcome};
 use crate::cluster::world::World;
 
 /// How long bootstrapping a cluster may take.
-const FOUNDING: Duration = Duration::from_secs(20);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout of a leadership transfer or a read barrier.
-const PATIENCE: Duration = Duration::from_secs(1);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A running member.
 struct Member {
@@ -46,7 +46,7 @@ struct Inner {
     members: BTreeMap<usize, Member>,
     cut: BTreeSet<(usize, usize)>,
     /// The paused daemons.
-    asleep: BTreeSet<usize>,
+    paused: BTreeSet<usize>,
     /// The nodes whose disk I/O never completes.
     stuck: BTreeSet<usize>,
     /// Whether messages are occasionally delayed for a long time.
@@ -61,7 +61,7 @@ struct Inner {
 #[derive(Default)]
 struct Shared {
     inner: Mutex<Inner>,
-    news: Notify,
+    notify: Notify,
 }
 
 impl Shared {
@@ -73,16 +73,16 @@ impl Shared {
         self.inner().members.get(&node).is_some_and(|member| member.start == start)
     }
 
-    fn says(&self, news: impl FnOnce(&mut Inner)) {
+    fn update_and_notify(&self, news: impl FnOnce(&mut Inner)) {
         news(&mut self.inner());
-        self.news.notify_one();
+        self.notify.notify_one();
     }
 }
 
 /// The members of a cluster's Raft group.
 pub struct Group {
     runtime: Rt,
-    begun: SimInstant,
+    start_time: SimInstant,
     shared: Arc<Shared>,
     disks: Vec<Disk>,
     witnesses: BTreeSet<usize>,
@@ -91,20 +91,20 @@ pub struct Group {
 }
 
 /// One member's transport to the others.
-struct Line {
+struct SimTransport {
     shared: Arc<Shared>,
     from: usize,
     start: u64,
 }
 
-impl Line {
-    async fn travels(&self, from: usize, to: usize) {
-        let late = self.shared.inner().faults && any(0..=99) < 3;
-        let micros = if late { any(3_000..=400_000) } else { any(100..=2_500) };
+impl SimTransport {
+    async fn transit(&self, from: usize, to: usize) {
+        let late = self.shared.inner().faults && random_in(0..=99) < 3;
+        let micros = if late { random_in(3_000..=400_000) } else { random_in(100..=2_500) };
         Rt::sleep(Duration::from_micros(micros)).await;
         let lost = {
             let inner = self.shared.inner();
-            inner.cut.contains(&(from, to)) || inner.asleep.contains(&from) || inner.asleep.contains(&to)
+            inner.cut.contains(&(from, to)) || inner.paused.contains(&from) || inner.paused.contains(&to)
         };
         if lost || !self.shared.is_alive(self.from, self.start) {
             std::future::pending::<()>().await;
@@ -113,7 +113,7 @@ impl Line {
 }
 
 #[async_trait]
-impl Transport for Line {
+impl Transport for SimTransport {
     async fn send(
         &self,
         to: NodeId,
@@ -123,18 +123,18 @@ impl Transport for Line {
     ) -> Result<RaftReply, TransportError> {
         let exchange = async {
             let there = index(to);
-            self.travels(self.from, there).await;
+            self.transit(self.from, there).await;
             let member = self.shared.inner().members.get(&there).map(|member| Arc::clone(&member.log));
             let member = member.ok_or_else(|| TransportError::Unreachable("nobody is there".into()))?;
             let reply = member.handle(node_id(self.from), request).await;
-            self.travels(there, self.from).await;
+            self.transit(there, self.from).await;
             Ok(reply)
         };
         Rt::timeout(within, exchange).await.unwrap_or(Err(TransportError::Timeout))
     }
 }
 
-fn any(range: std::ops::RangeInclusive<u64>) -> u64 {
+fn random_in(range: std::ops::RangeInclusive<u64>) -> u64 {
     Rt::thread_rng().random_range(range)
 }
 
@@ -147,13 +147,13 @@ impl Group {
     ///
     /// # Errors
     /// Any failure, which is a defect of the simulation.
-    pub fn found(plan: &Plan, size: u64) -> Result<(Self, State), String> {
+    pub fn bootstrap(plan: &Plan, size: u64) -> Result<(Self, State), String> {
         let nodes = plan.kinds.len();
         let mut runtime = Rt::with_seed(plan.seed);
-        let begun = runtime.block_on(async { SimInstant::now() });
+        let start_time = runtime.block_on(async { SimInstant::now() });
         let mut group = Self {
             runtime,
-            begun,
+            start_time,
             shared: Arc::default(),
             disks: (0..nodes).map(|_| Disk::default()).collect(),
             witnesses: (0..nodes).filter(|node| is_witness(plan, *node)).collect(),
@@ -163,20 +163,20 @@ impl Group {
             group.start(node)?;
         }
         let first = group.log(0).ok_or("the first member has not started")?;
-        let said = |error: &dyn std::fmt::Display| error.to_string();
-        group.runtime.block_on(first.bootstrap(info(0))).map_err(|error| said(&error))?;
+        let to_text = |error: &dyn std::fmt::Display| error.to_string();
+        group.runtime.block_on(first.bootstrap(info(0))).map_err(|error| to_text(&error))?;
         let term = first.status().term;
-        founding(plan, size, term, |commands| {
+        bootstrap_cluster(plan, size, term, |commands| {
             let proposed = group.runtime.block_on(first.propose(proposal(&first.state(), commands)));
-            proposed.map(|_| ()).map_err(|error| said(&error))
+            proposed.map(|_| ()).map_err(|error| to_text(&error))
         })?;
         for node in 1..nodes {
-            let added = group.runtime.block_on(first.add_learner(node_id(node), info(node), FOUNDING));
-            added.map_err(|error| said(&error))?;
+            let added = group.runtime.block_on(first.add_learner(node_id(node), info(node), BOOTSTRAP_TIMEOUT));
+            added.map_err(|error| to_text(&error))?;
         }
         let voters = voters(&first.state());
-        group.runtime.block_on(first.set_voters(voters, FOUNDING)).map_err(|error| said(&error))?;
-        group.begun = group.runtime.block_on(async { SimInstant::now() });
+        group.runtime.block_on(first.set_voters(voters, BOOTSTRAP_TIMEOUT)).map_err(|error| to_text(&error))?;
+        group.start_time = group.runtime.block_on(async { SimInstant::now() });
         let state = State::clone(&first.state());
         Ok((group, state))
     }
@@ -201,7 +201,7 @@ impl Group {
         let writer = Box::new(move |task: Task| {
             let shared = Arc::clone(&shared);
             drop(Rt::spawn(async move {
-                Rt::sleep(Duration::from_micros(any(100..=4_000))).await;
+                Rt::sleep(Duration::from_micros(random_in(100..=4_000))).await;
                 while shared.inner().stuck.contains(&node) {
                     Rt::sleep(Duration::from_millis(10)).await;
                 }
@@ -209,29 +209,29 @@ impl Group {
                 task();
             }));
         });
-        let line = Line { shared: Arc::clone(&self.shared), from: node, start };
-        let config = Config { caretaker: self.witnesses.contains(&node), ..Config::default() };
+        let transport = SimTransport { shared: Arc::clone(&self.shared), from: node, start };
+        let config = Config { is_witness: self.witnesses.contains(&node), ..Config::default() };
         let disk = self.disks[node].open();
         let shared = Arc::clone(&self.shared);
         self.runtime.block_on(async move {
             let store = Store::on_backend(disk, writer, node_id(node), None);
             let store = store.map_err(|error| format!("{error}: {:?}", std::error::Error::source(&error)))?;
-            let started = Consensus::<Rt>::start(store, config, Arc::new(line)).await;
+            let started = Consensus::<Rt>::start(store, config, Arc::new(transport)).await;
             let log: Arc<dyn Log> = started.map_err(|error| error.to_string())?;
             let (mut views, mut statuses) = (log.watch(), log.watch_status());
-            shared.says(|inner| {
+            shared.update_and_notify(|inner| {
                 inner.members.insert(node, Member { log, start });
                 inner.changed.insert(node);
             });
-            let tell = Arc::clone(&shared);
+            let notifier = Arc::clone(&shared);
             drop(Rt::spawn(async move {
                 while views.changed().await.is_ok() {
-                    tell.says(|inner| inner.changed.extend([node]));
+                    notifier.update_and_notify(|inner| inner.changed.extend([node]));
                 }
             }));
             drop(Rt::spawn(async move {
                 while statuses.changed().await.is_ok() {
-                    shared.says(|inner| inner.changed.extend([node]));
+                    shared.update_and_notify(|inner| inner.changed.extend([node]));
                 }
             }));
             Ok(())
@@ -239,14 +239,14 @@ impl Group {
     }
 
     /// Stops a daemon's member, with a power failure if `power` is set.
-    pub fn end(&mut self, node: usize, power: bool) {
+    pub fn stop_member(&mut self, node: usize, power: bool) {
         let Some(member) = self.shared.inner().members.remove(&node) else { return };
         let disk = &self.disks[node];
         self.runtime.block_on(async {
             match power {
                 true => {
-                    let mut dice = Rt::thread_rng();
-                    disk.crash(|| dice.random_bool(0.5));
+                    let mut rng = Rt::thread_rng();
+                    disk.crash(|| rng.random_bool(0.5));
                 }
                 false => disk.restart(),
             }
@@ -265,7 +265,7 @@ impl Group {
                 Err(ProposeError::Rejected(why)) => Err(why),
                 Err(_) => return,
             };
-            shared.says(|inner| {
+            shared.update_and_notify(|inner| {
                 inner.changed.insert(node);
                 inner.outcomes.push((node, start, token, outcome));
             });
@@ -281,7 +281,7 @@ impl Group {
         }
         let member = leader.and_then(|leader| inner.members.get(&leader));
         let (leader, log) = (leader?, Arc::clone(&member?.log));
-        if inner.cut.contains(&(node, leader)) || inner.cut.contains(&(leader, node)) || inner.asleep.contains(&leader)
+        if inner.cut.contains(&(node, leader)) || inner.cut.contains(&(leader, node)) || inner.paused.contains(&leader)
         {
             return None;
         }
@@ -289,7 +289,7 @@ impl Group {
         drop(inner);
         let shared = Arc::clone(&self.shared);
         let task = async move {
-            let read = log.read_barrier(PATIENCE).await;
+            let read = log.read_barrier(LEADER_TIMEOUT).await;
             let mut inner = shared.inner();
             match read {
                 Ok(index) => inner.barriers.insert(node, Some(index as usize)),
@@ -310,7 +310,7 @@ impl Group {
             // Retry, as the daemon does.
             while shared.is_alive(node, start)
                 && log.status().is_leader
-                && log.transfer_to_any(&others, PATIENCE).await.is_err()
+                && log.transfer_to_any(&others, LEADER_TIMEOUT).await.is_err()
             {
                 Rt::sleep(Duration::from_millis(100)).await;
             }
@@ -319,20 +319,20 @@ impl Group {
     }
 
     /// Runs the members until `until` or until one has output. Returns the current time in microseconds.
-    fn go_on(&mut self, until: u64) -> u64 {
-        let due = self.begun + Duration::from_micros(until);
-        let (begun, shared) = (self.begun, Arc::clone(&self.shared));
+    fn run_until(&mut self, until: u64) -> u64 {
+        let due = self.start_time + Duration::from_micros(until);
+        let (start_time, shared) = (self.start_time, Arc::clone(&self.shared));
         self.runtime.block_on(async move {
             // Wake on output or at the deadline, whichever comes first.
-            let _ = Rt::timeout_at(due, shared.news.notified()).await;
-            (SimInstant::now() - begun).as_micros() as u64
+            let _ = Rt::timeout_at(due, shared.notify.notified()).await;
+            (SimInstant::now() - start_time).as_micros() as u64
         })
     }
 }
 
 impl World {
     /// Starts the Raft member of a node's daemon.
-    pub fn member_starts(&mut self, node: usize) {
+    pub fn start_member(&mut self, node: usize) {
         let started = self.group.as_mut().map_or(Ok(()), |group| group.start(node));
         if let Err(error) = started {
             self.violate(format!("the consensus of node {node} does not start: {error}"));
@@ -343,33 +343,33 @@ impl World {
 
     /// Runs consensus until the world's next event is due. Returns whether it produced output that the world must
     /// handle first.
-    pub fn consensus_has_news(&mut self, due: u64) -> bool {
+    pub fn advance_consensus(&mut self, due: u64) -> bool {
         let nodes = 0..self.machines.len();
-        let stands = |node: &usize| self.machines[*node].daemon.as_ref().is_some_and(|daemon| daemon.paused);
-        let asleep: BTreeSet<usize> = nodes.clone().filter(stands).collect();
+        let is_paused = |node: &usize| self.machines[*node].daemon.as_ref().is_some_and(|daemon| daemon.paused);
+        let paused: BTreeSet<usize> = nodes.clone().filter(is_paused).collect();
         let slow = self.now < self.log_slow;
-        let stuck = nodes.filter(|node| slow || self.machines[*node].disks == Disks::StandStill).collect();
+        let stuck = nodes.filter(|node| slow || self.machines[*node].disks == DiskCondition::Stalled).collect();
         let Some(group) = &mut self.group else { return false };
         {
             let mut inner = group.shared.inner();
             if inner.cut != self.net.cut {
                 inner.cut.clone_from(&self.net.cut);
             }
-            (inner.asleep, inner.stuck, inner.faults) = (asleep.clone(), stuck, self.faults);
+            (inner.paused, inner.stuck, inner.faults) = (paused.clone(), stuck, self.faults);
         }
-        self.now = group.go_on(due).max(self.now);
+        self.now = group.run_until(due).max(self.now);
         let (changed, outcomes) = {
             let mut inner = group.shared.inner();
-            let changed: BTreeSet<usize> = inner.changed.difference(&asleep).copied().collect();
-            inner.changed.retain(|node| asleep.contains(node));
-            (changed, inner.outcomes.extract_if(.., |(node, ..)| !asleep.contains(node)).collect::<Vec<_>>())
+            let changed: BTreeSet<usize> = inner.changed.difference(&paused).copied().collect();
+            inner.changed.retain(|node| paused.contains(node));
+            (changed, inner.outcomes.extract_if(.., |(node, ..)| !paused.contains(node)).collect::<Vec<_>>())
         };
         let news = !changed.is_empty() || !outcomes.is_empty();
         for node in changed {
             self.member_changed(node);
         }
         for (node, start, token, outcome) in outcomes {
-            self.put(node, Role::Daemon, Some(start), Input::Outcome(token, outcome));
+            self.deliver(node, Role::Daemon, Some(start), Input::Outcome(token, outcome));
         }
         news
     }

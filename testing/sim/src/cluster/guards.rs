@@ -11,11 +11,11 @@ use crate::cluster::node::{Input, Local, Role, Signal};
 use crate::cluster::world::{Ev, World};
 
 /// A guard process.
-pub struct Watchman {
+pub struct GuardProcess {
     /// The guard's state machine.
     pub guard: Guard,
     /// Runs that an earlier guard, or the daemon in the absence of a guard, may have paused.
-    doubtful: BTreeSet<RunId>,
+    maybe_paused: BTreeSet<RunId>,
     /// The start number of the daemon that it last heard from.
     daemon: u64,
     tick_at: u64,
@@ -23,7 +23,7 @@ pub struct Watchman {
 
 /// What a guard persists for its successor until the next boot.
 #[derive(Clone, Default)]
-pub struct Notes {
+pub struct GuardRecord {
     /// The registered runs.
     pub runs: BTreeMap<RunId, Protection>,
     /// The identity under which the guard renews the lease, as set by the daemon.
@@ -32,64 +32,64 @@ pub struct Notes {
 
 impl World {
     /// Returns a guard that has just started.
-    pub fn watchman(&self, node: usize) -> Watchman {
+    pub fn new_guard(&self, node: usize) -> GuardProcess {
         let guard = Guard::new(self.times, self.clock(node));
         #[cfg(feature = "mutants")]
         let guard = guard.with(self.plan.mutant);
-        Watchman { guard, doubtful: BTreeSet::new(), daemon: 0, tick_at: 0 }
+        GuardProcess { guard, maybe_paused: BTreeSet::new(), daemon: 0, tick_at: 0 }
     }
 
     /// Restores the runs and identity that the previous guard recorded.
-    pub fn guard_resumes(&mut self, node: usize) {
-        let Notes { runs, identity } = self.machines[node].notes.clone();
+    pub fn restore_guard(&mut self, node: usize) {
+        let GuardRecord { runs, identity } = self.machines[node].guard_record.clone();
         for (run, protection) in runs {
-            self.guard_learns(node, Event::Register { run, protection });
+            self.guard_step(node, Event::Register { run, protection });
         }
-        self.guard_learns(node, Event::Daemon(identity));
+        self.guard_step(node, Event::Daemon(identity));
     }
 
     /// Handles one input of the guard.
-    pub fn guard_takes(&mut self, node: usize, input: Input) {
+    pub fn guard_input(&mut self, node: usize, input: Input) {
         let event = match input {
             Input::Tick => Event::Tick,
             Input::Local(Local::Daemon(identity)) => {
-                self.tell(node, Role::Daemon, Local::Guard);
+                self.send_local(node, Role::Daemon, Local::Guard);
                 let start = self.daemon_start(node);
                 let guard = self.machines[node].guard.as_mut();
-                if guard.is_some_and(|guard| std::mem::replace(&mut guard.it.daemon, start) != start) {
-                    self.guard_learns(node, Event::DaemonBegins);
+                if guard.is_some_and(|guard| std::mem::replace(&mut guard.inner.daemon, start) != start) {
+                    self.guard_step(node, Event::DaemonBegins);
                 }
                 // A daemon that has just started does not know the node's identity yet.
-                Event::Daemon(identity.or(self.machines[node].notes.identity))
+                Event::Daemon(identity.or(self.machines[node].guard_record.identity))
             }
             Input::Local(Local::Register(run)) => {
                 // Read the protection on arrival: the real socket preserves message order, but the simulated one does
                 // not.
                 let protection = self.protection(node);
-                self.tell(node, Role::Daemon, Local::Registered(run, protection));
+                self.send_local(node, Role::Daemon, Local::Registered(run, protection));
                 Event::Register { run, protection }
             }
             Input::Local(Local::Ended(run)) => Event::Ended(run),
-            Input::Local(Local::Address(term)) => return self.put_address_on(node, term),
+            Input::Local(Local::AddMasterIp(term)) => return self.add_master_ip(node, term),
             Input::Message(_, Message::Answer { q, answer, .. }) => Event::Answer { q, answer },
             _ => return,
         };
-        self.guard_learns(node, event);
+        self.guard_step(node, event);
     }
 
-    fn guard_learns(&mut self, node: usize, event: Event) {
+    fn guard_step(&mut self, node: usize, event: Event) {
         let now = self.clock(node);
         let machine = &mut self.machines[node];
         let Some(process) = &mut machine.guard else { return };
         match &event {
             Event::Register { run, protection } => {
-                machine.notes.runs.insert(*run, *protection);
-                process.it.doubtful.insert(*run);
+                machine.guard_record.runs.insert(*run, *protection);
+                process.inner.maybe_paused.insert(*run);
             }
             Event::Ended(run) => {
-                machine.notes.runs.remove(run);
+                machine.guard_record.runs.remove(run);
             }
-            Event::Daemon(identity) => machine.notes.identity = *identity,
+            Event::Daemon(identity) => machine.guard_record.identity = *identity,
             _ => {}
         }
         let granted = match &event {
@@ -97,31 +97,32 @@ impl World {
             _ => BTreeSet::new(),
         };
         let mut out = Vec::new();
-        process.it.guard.step(now, event, &mut out);
+        process.inner.guard.step(now, event, &mut out);
         let start = process.start;
-        let goes_on = process.it.guard.holds(now);
-        let doubtful: Vec<RunId> = process.it.doubtful.intersection(&granted).filter(|_| goes_on).copied().collect();
-        let due = self.now + machine.clock.until(process.it.guard.next(), self.now);
-        if due < process.it.tick_at || process.it.tick_at <= self.now {
-            process.it.tick_at = due;
+        let has_lease = process.inner.guard.holds(now);
+        let maybe_paused: Vec<RunId> =
+            process.inner.maybe_paused.intersection(&granted).filter(|_| has_lease).copied().collect();
+        let due = self.now + machine.clock.until(process.inner.guard.next(), self.now);
+        if due < process.inner.tick_at || process.inner.tick_at <= self.now {
+            process.inner.tick_at = due;
             self.after(due - self.now, Ev::At(node, Role::Guard, Some(start), Input::Tick));
         }
         for effect in out {
-            self.guard_wants(node, start, effect);
+            self.execute_guard_effect(node, start, effect);
         }
-        self.guard_signals(node, doubtful, Signal::Continue);
+        self.guard_signals(node, maybe_paused, Signal::Continue);
     }
 
     fn guard_signals(&mut self, node: usize, runs: impl IntoIterator<Item = RunId>, signal: Signal) {
         let runs: Vec<RunId> = runs.into_iter().collect();
         if let Some(process) = &mut self.machines[node].guard {
             // From here on, the run's state is that of the last signal.
-            process.it.doubtful.retain(|run| !runs.contains(run));
+            process.inner.maybe_paused.retain(|run| !runs.contains(run));
         }
         self.signal(node, runs, signal);
     }
 
-    fn guard_wants(&mut self, node: usize, start: u64, effect: Effect) {
+    fn execute_guard_effect(&mut self, node: usize, start: u64, effect: Effect) {
         if !matches!(effect, Effect::Renew { .. } | Effect::Lease(_)) {
             self.note(|| format!("node {node}: guard: {effect:?}"));
         }
@@ -130,7 +131,7 @@ impl World {
                 let renew = Renew {
                     inc: identity.inc,
                     node: identity.node,
-                    life: identity.life,
+                    generation: identity.generation,
                     q,
                     without_address,
                     watchdog_s: None,
@@ -144,17 +145,17 @@ impl World {
                 }
             }
             Effect::Lease(until) => {
-                let identity = self.machines[node].notes.identity;
+                let identity = self.machines[node].guard_record.identity;
                 if let Some(identity) = identity {
-                    let furthest = self.leases.entry((node, identity.life)).or_default();
+                    let furthest = self.leases.entry((node, identity.generation)).or_default();
                     *furthest = until.max(*furthest);
                 }
-                self.tell(node, Role::Daemon, Local::Lease(until));
+                self.send_local(node, Role::Daemon, Local::Lease(until));
             }
-            Effect::Stop(runs) => self.guard_signals(node, runs, Signal::Stop),
-            Effect::Continue(runs) => self.guard_signals(node, runs, Signal::Continue),
+            Effect::Pause(runs) => self.guard_signals(node, runs, Signal::Stop),
+            Effect::Resume(runs) => self.guard_signals(node, runs, Signal::Continue),
             Effect::Kill(runs) => self.guard_signals(node, runs, Signal::Kill),
-            Effect::DropAddress => self.machines[node].has_address = false,
+            Effect::DropAddress => self.machines[node].has_master_ip = false,
             Effect::ReplaceDaemon => {
                 self.kill(node, Role::Daemon);
                 let delay = self.rng.range(10_000, 200_000);
@@ -164,11 +165,11 @@ impl World {
     }
 
     /// Configures the master IP, if the guard permits it.
-    fn put_address_on(&mut self, node: usize, term: u64) {
+    fn add_master_ip(&mut self, node: usize, term: u64) {
         let now = self.clock(node);
         let machine = &mut self.machines[node];
-        if machine.guard.as_ref().is_some_and(|process| process.it.guard.may_have_address(term, now)) {
-            machine.has_address = true;
+        if machine.guard.as_ref().is_some_and(|process| process.inner.guard.may_have_address(term, now)) {
+            machine.has_master_ip = true;
         }
     }
 }

@@ -11,10 +11,10 @@ use crate::cluster::disk::is_refused;
 use crate::cluster::invariants;
 use crate::cluster::node::{Input, Role, Signal};
 use crate::cluster::world::{Ev, UNITS, World};
-use crate::medium::{UNIT, content, stamps, units};
+use crate::device::{UNIT, content, stamps, units};
 
 /// The maximum number of requests that a guest has in flight.
-const DEPTH: usize = 3;
+const QUEUE_DEPTH: usize = 3;
 
 /// A VM process.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub struct Guest {
     /// The guest's disk.
     pub disk: usize,
     /// Whether the guest has ever run. It is created paused.
-    pub begun: bool,
+    pub started: bool,
     /// The run state that the hypervisor reports.
     pub state: RunState,
     /// Whether it is a standby for a takeover that has not happened yet.
@@ -33,7 +33,7 @@ pub struct Guest {
     pub transfer: Option<Transfer>,
     /// Whether it has received SIGSTOP.
     pub stopped: bool,
-    outstanding: BTreeMap<u64, Asked>,
+    outstanding: BTreeMap<u64, GuestIo>,
     next: u64,
 }
 
@@ -54,7 +54,7 @@ pub struct Transfer {
 
 /// A guest's I/O operation.
 #[derive(Clone, Debug)]
-pub enum Asked {
+pub enum GuestIo {
     /// A write: range, stamp and start time.
     Write(Range, u64, u64),
     /// A read: range and the allowed values of each unit.
@@ -72,7 +72,7 @@ pub struct Request {
     pub run: RunId,
     key: u64,
     /// The operation.
-    pub asked: Asked,
+    pub io: GuestIo,
 }
 
 impl Guest {
@@ -80,7 +80,7 @@ impl Guest {
     pub fn new(disk: usize, state: RunState, standby: bool) -> Self {
         Self {
             disk,
-            begun: false,
+            started: false,
             state,
             standby,
             migrations: BTreeSet::new(),
@@ -99,11 +99,11 @@ impl Guest {
 
 impl World {
     /// Resumes a guest, like QMP `cont`.
-    pub fn guest_goes_on(&mut self, node: usize, run: RunId) {
+    pub fn resume_guest(&mut self, node: usize, run: RunId) {
         let Some(guest) = self.machines[node].guests.get_mut(&run) else { return };
         if matches!(guest.state, RunState::Paused | RunState::PostMigrate) {
             (guest.state, guest.standby) = (RunState::Running, false);
-            if !std::mem::replace(&mut guest.begun, true) {
+            if !std::mem::replace(&mut guest.started, true) {
                 self.after(0, Ev::Guest(node, run));
             }
             self.note(|| format!("node {node}: run {run} runs"));
@@ -112,89 +112,92 @@ impl World {
 
     /// Advances a guest's migration. The stream passes through both daemons; if it breaks, the guest resumes on the
     /// source and the incoming process exits. Returns whether the guest is paused for the final copy.
-    fn transfer(&mut self, node: usize, run: RunId) -> bool {
+    fn advance_transfer(&mut self, node: usize, run: RunId) -> bool {
         let migrating = self.machines[node].guests.get(&run).filter(|guest| guest.state == RunState::Migrating);
         let Some((guest, it)) = migrating.and_then(|guest| Some((guest, guest.transfer?))) else { return false };
-        let waits = self.machines[it.to].guests.get(&it.to_run).is_some_and(|there| there.state == RunState::Incoming);
+        let waits = self.machines[it.to]
+            .guests
+            .get(&it.to_run)
+            .is_some_and(|target_state| target_state.state == RunState::Incoming);
         let flows = it.starts == [self.daemon_start(node), self.daemon_start(it.to)] && self.are_linked(node, it.to);
-        let (here, there) = match waits && flows {
+        let (source_state, target_state) = match waits && flows {
             false => (RunState::Running, RunState::Ending),
             true if self.now >= it.done && guest.outstanding.is_empty() && !guest.stopped => {
                 (RunState::PostMigrate, RunState::Paused)
             }
             true => return self.now >= it.done,
         };
-        self.machines[node].guests.entry(run).and_modify(|guest| guest.state = here);
+        self.machines[node].guests.entry(run).and_modify(|guest| guest.state = source_state);
         if waits {
-            self.machines[it.to].guests.entry(it.to_run).and_modify(|guest| guest.state = there);
-            self.signal(it.to, (there == RunState::Ending).then_some(it.to_run), Signal::Kill);
+            self.machines[it.to].guests.entry(it.to_run).and_modify(|guest| guest.state = target_state);
+            self.signal(it.to, (target_state == RunState::Ending).then_some(it.to_run), Signal::Kill);
         }
         false
     }
 
     /// Handles a guest's timer, which may issue a request.
-    pub fn guest_acts(&mut self, node: usize, run: RunId) {
-        let frozen = self.machines[node].frozen || self.transfer(node, run);
+    pub fn guest_tick(&mut self, node: usize, run: RunId) {
+        let frozen = self.machines[node].frozen || self.advance_transfer(node, run);
         let Some(guest) = self.machines[node].guests.get(&run) else { return };
-        let (disk, idle) = (guest.disk, frozen || !guest.runs() || guest.outstanding.len() >= DEPTH);
+        let (disk, idle) = (guest.disk, frozen || !guest.runs() || guest.outstanding.len() >= QUEUE_DEPTH);
         // Issue requests in bursts, so that some overlap and some faults hit an idle disk.
         let pause = if self.rng.chance(20) { self.rng.range(30_000, 300_000) } else { self.rng.range(200, 10_000) };
         self.after(pause, Ev::Guest(node, run));
         // During recovery, issue only enough requests to show progress.
-        let enough = self.rests
-            && self.shared[disk].done > 30
-            && self.now < self.shared[disk].answered + 500_000
+        let enough = self.recovering
+            && self.disk_models[disk].done > 30
+            && self.now < self.disk_models[disk].answered + 500_000
             && self.is_in_sync(disk);
         if idle || enough {
             return;
         }
-        let asked = self.choose(disk);
+        let asked = self.random_io(disk);
         let Some(guest) = self.machines[node].guests.get_mut(&run) else { return };
         guest.next += 1;
         let key = guest.next;
         guest.outstanding.insert(key, asked);
-        self.ask_disk(node, run, key);
+        self.submit_io(node, run, key);
     }
 
-    fn choose(&mut self, disk: usize) -> Asked {
+    fn random_io(&mut self, disk: usize) -> GuestIo {
         let len = self.rng.range(1, 4);
         let unit = self.rng.range(0, UNITS as u64 - len + 1);
         let range = Range::new(unit * UNIT, len * UNIT);
         let what = self.rng.range(0, 10);
-        let oracle = &mut self.shared[disk].oracle;
+        let oracle = &mut self.disk_models[disk].oracle;
         match what {
             0..5 => {
                 let stamp = oracle.now() << 8 | 1;
-                let begun = oracle.begin(units(range), stamp);
+                let started = oracle.begin(units(range), stamp);
                 for machine in &mut self.machines {
                     for guest in machine.guests.values_mut().filter(|guest| guest.disk == disk) {
-                        guest.may_see(range, |_| stamp);
+                        guest.allow_in_reads(range, |_| stamp);
                     }
                 }
-                Asked::Write(range, stamp, begun)
+                GuestIo::Write(range, stamp, started)
             }
-            5..9 => Asked::Read(range, units(range).map(|unit| oracle.allowed(unit).into_iter().collect()).collect()),
-            _ => Asked::Flush(oracle.now()),
+            5..9 => GuestIo::Read(range, units(range).map(|unit| oracle.allowed(unit).into_iter().collect()).collect()),
+            _ => GuestIo::Flush(oracle.now()),
         }
     }
 
-    fn ask_disk(&mut self, node: usize, run: RunId, key: u64) {
+    fn submit_io(&mut self, node: usize, run: RunId, key: u64) {
         let Some(guest) = self.machines[node].guests.get(&run) else { return };
         let (disk, Some(asked)) = (guest.disk, guest.outstanding.get(&key).cloned()) else { return };
-        let shared = &mut self.shared[disk];
+        let shared = &mut self.disk_models[disk];
         shared.asked += 1;
         let id = RequestId(shared.asked);
         let op = match &asked {
-            Asked::Read(range, _) => GuestOp::Read(*range),
-            Asked::Flush(_) => GuestOp::Flush,
-            Asked::Write(range, stamp, _) => match content(&vec![*stamp; (range.len / UNIT) as usize]) {
+            GuestIo::Read(range, _) => GuestOp::Read(*range),
+            GuestIo::Flush(_) => GuestOp::Flush,
+            GuestIo::Write(range, stamp, _) => match content(&vec![*stamp; (range.len / UNIT) as usize]) {
                 Content::Data(data) => GuestOp::Write { offset: range.offset, data, fua: false },
                 Content::Zeroes => GuestOp::Zero { range: *range, fua: false },
             },
         };
-        shared.requests.insert(id, Request { node, run, key, asked });
+        shared.requests.insert(id, Request { node, run, key, io: asked });
         let request = Event::Guest(GuestRequest { id, run, op });
-        self.put(node, Role::Daemon, None, Input::Disk(disk, request));
+        self.deliver(node, Role::Daemon, None, Input::Disk(disk, request));
     }
 
     /// Returns whether all replicas of a disk are in sync.
@@ -205,9 +208,9 @@ impl World {
 }
 
 impl Guest {
-    fn may_see(&mut self, range: Range, stamp: impl Fn(usize) -> u64) {
+    fn allow_in_reads(&mut self, range: Range, stamp: impl Fn(usize) -> u64) {
         for asked in self.outstanding.values_mut() {
-            if let Asked::Read(over, allowed) = asked {
+            if let GuestIo::Read(over, allowed) = asked {
                 for (at, unit) in units(*over).enumerate().filter(|(_, unit)| units(range).contains(unit)) {
                     allowed[at].insert(stamp(unit));
                 }
@@ -217,62 +220,62 @@ impl Guest {
 }
 
 /// Allows outstanding reads to return the content that is exposed to a new guest.
-pub fn is_shown(world: &mut World, disk: usize, shown: &[u64]) {
+pub fn allow_exposed(world: &mut World, disk: usize, exposed: &[u64]) {
     let whole = Range::new(0, UNITS as u64 * UNIT);
     for machine in &mut world.machines {
         for guest in machine.guests.values_mut().filter(|guest| guest.disk == disk) {
-            guest.may_see(whole, |unit| shown[unit]);
+            guest.allow_in_reads(whole, |unit| exposed[unit]);
         }
     }
 }
 
 /// Resends the unanswered requests after a daemon restart.
 pub fn resend(world: &mut World, node: usize, disk: usize) {
-    forget(world, node, disk);
+    drop_requests(world, node, disk);
     let of = world.machines[node].guests.iter().filter(|(_, guest)| guest.disk == disk);
     let asked: Vec<(RunId, u64)> =
         of.flat_map(|(run, guest)| guest.outstanding.keys().map(|key| (*run, *key))).collect();
     for (run, key) in asked {
-        world.ask_disk(node, run, key);
+        world.submit_io(node, run, key);
     }
 }
 
 /// Drops the requests that a node's daemon will never answer.
-pub fn forget(world: &mut World, node: usize, disk: usize) {
-    world.shared[disk].requests.retain(|_, request| request.node != node);
+pub fn drop_requests(world: &mut World, node: usize, disk: usize) {
+    world.disk_models[disk].requests.retain(|_, request| request.node != node);
 }
 
 /// Returns a run's unanswered writes, which may still be executed.
 pub fn pending(world: &World, disk: usize, run: Option<RunId>) -> Vec<u64> {
-    let begun = |asked: &Asked| match asked {
-        Asked::Write(_, _, begun) => Some(*begun),
+    let started = |asked: &GuestIo| match asked {
+        GuestIo::Write(_, _, started) => Some(*started),
         _ => None,
     };
     let guests = world.machines.iter().flat_map(|machine| &machine.guests).filter(|(id, _)| Some(**id) == run);
     let outstanding = guests.flat_map(|(_, guest)| guest.outstanding.values());
-    let sent = world.shared[disk].requests.values().filter(|request| Some(request.run) == run);
-    outstanding.chain(sent.map(|request| &request.asked)).filter_map(begun).collect()
+    let sent = world.disk_models[disk].requests.values().filter(|request| Some(request.run) == run);
+    outstanding.chain(sent.map(|request| &request.io)).filter_map(started).collect()
 }
 
 /// Handles a daemon's reply to a guest request.
-pub fn replied(world: &mut World, node: usize, disk: usize, id: RequestId, reply: GuestReply) {
-    let Some(request) = world.shared[disk].requests.remove(&id) else { return };
+pub fn on_reply(world: &mut World, node: usize, disk: usize, id: RequestId, reply: GuestReply) {
+    let Some(request) = world.disk_models[disk].requests.remove(&id) else { return };
     if is_refused(&reply) {
         return;
     }
-    invariants::replied(world, node, disk, &request.asked);
+    invariants::replied(world, node, disk, &request.io);
     world.touched.insert(disk);
     let guest = world.machines[node].guests.get_mut(&request.run);
     let Some(asked) = guest.and_then(|guest| guest.outstanding.remove(&request.key)) else { return };
     if !world.faults {
-        world.shared[disk].done += 1;
+        world.disk_models[disk].done += 1;
     }
-    world.shared[disk].answered = world.now;
-    let oracle = &mut world.shared[disk].oracle;
+    world.disk_models[disk].answered = world.now;
+    let oracle = &mut world.disk_models[disk].oracle;
     match (asked, reply) {
-        (Asked::Write(range, _, begun), GuestReply::Done) => oracle.ack(units(range), begun, false),
-        (Asked::Flush(since), GuestReply::Done) => oracle.flush(since),
-        (Asked::Read(range, allowed), GuestReply::Read(content)) => {
+        (GuestIo::Write(range, _, started), GuestReply::Done) => oracle.ack(units(range), started, false),
+        (GuestIo::Flush(since), GuestReply::Done) => oracle.flush(since),
+        (GuestIo::Read(range, allowed), GuestReply::Read(content)) => {
             for ((at, stamp), unit) in stamps(&content, range.len).into_iter().enumerate().zip(units(range)) {
                 if !allowed[at].contains(&stamp) {
                     let allowed = &allowed[at];

@@ -14,7 +14,7 @@ use crate::cluster::world::{Ev, World};
 
 /// An item sent over a connection.
 #[derive(Clone, Debug)]
-pub enum Parcel {
+pub enum Segment {
     /// A frame.
     Frame(Frame),
     /// The end of the stream.
@@ -42,7 +42,7 @@ struct Connection {
     open: [bool; 2],
     /// The arrival time of each sender's last segment. `stalled` holds those that wait for a cut to heal.
     last: [u64; 2],
-    stalled: [VecDeque<Parcel>; 2],
+    stalled: [VecDeque<Segment>; 2],
 }
 
 /// The network between the nodes.
@@ -53,7 +53,7 @@ pub struct Net {
     /// The cut directions, as sender and receiver.
     pub cut: BTreeSet<(usize, usize)>,
     /// The ends that get no further events.
-    over: BTreeSet<End>,
+    closed: BTreeSet<End>,
     accepted: u64,
 }
 
@@ -77,7 +77,7 @@ impl World {
         let half = from != to && self.is_cut(to, from) && self.rng.chance(85);
         let lost = self.is_cut(from, to) || half || from != to && self.faults && self.rng.chance(1);
         // A sender that gets no reply retries, so a late message arrives twice.
-        let once = matches!(&message, Message::Order(order) if matches!(order.call, Call::Reset { .. }));
+        let once = matches!(&message, Message::Request(order) if matches!(order.call, Call::Reset { .. }));
         let repeats = if once { self.plan.has(Flaw::AnyOrderRepeated) } else { self.rng.chance(2) };
         if !lost && self.faults && repeats {
             let late = delay + self.rng.range(0, 2_000_000);
@@ -89,7 +89,7 @@ impl World {
     }
 
     /// Delivers a message, unless the link has been cut in the meantime.
-    pub fn arrives(&mut self, from: usize, to: usize, role: Role, message: Message) {
+    pub fn deliver_message(&mut self, from: usize, to: usize, role: Role, message: Message) {
         if self.is_cut(from, to) {
             return;
         }
@@ -97,7 +97,7 @@ impl World {
             Message::Answer { start, .. } => Some(*start),
             _ => None,
         };
-        self.put(to, role, start, Input::Message(from, message));
+        self.deliver(to, role, start, Input::Message(from, message));
     }
 
     fn cut_from(&self, id: usize, from: usize) -> bool {
@@ -110,8 +110,8 @@ impl World {
         Some((id, usize::from(self.net.connections[id].ends[0] != Some(end))))
     }
 
-    fn tell_end(&mut self, end: End, event: Event) {
-        self.put(end.node, Role::Daemon, Some(end.start), Input::Disk(end.disk, event));
+    fn notify_end(&mut self, end: End, event: Event) {
+        self.deliver(end.node, Role::Daemon, Some(end.start), Input::Disk(end.disk, event));
     }
 
     /// Opens a connection for a replica.
@@ -143,20 +143,20 @@ impl World {
     pub fn connected(&mut self, id: usize) {
         let connection = &self.net.connections[id];
         if let (Some(end), true) = (connection.ends[0], connection.open[0]) {
-            self.tell_end(end, Event::Connected(end.conn));
+            self.notify_end(end, Event::Connected(end.conn));
         }
     }
 
     /// Sends on a replica's connection.
-    pub fn send_frame(&mut self, end: End, parcel: Parcel) {
+    pub fn send_frame(&mut self, end: End, segment: Segment) {
         if let Some((id, side)) = self.find(end)
             && self.net.connections[id].open[side]
         {
-            self.post(id, side, parcel);
+            self.post(id, side, segment);
         }
     }
 
-    fn post(&mut self, id: usize, side: usize, parcel: Parcel) {
+    fn post(&mut self, id: usize, side: usize, segment: Segment) {
         let delay = match self.faults && self.rng.chance(2) {
             true => self.rng.range(2_000, 300_000),
             false => self.rng.range(50, 1_000),
@@ -164,18 +164,18 @@ impl World {
         let cut = self.cut_from(id, side);
         let connection = &mut self.net.connections[id];
         if cut || !connection.stalled[side].is_empty() {
-            connection.stalled[side].push_back(parcel);
+            connection.stalled[side].push_back(segment);
             return;
         }
         let at = (self.now + delay).max(connection.last[side] + 1);
         connection.last[side] = at;
-        self.after(at - self.now, Ev::Parcel(id, side, parcel));
+        self.after(at - self.now, Ev::Segment(id, side, segment));
     }
 
     /// Delivers a segment to the other end of a connection.
-    pub fn parcel_arrives(&mut self, id: usize, from: usize, parcel: Parcel) {
+    pub fn deliver_segment(&mut self, id: usize, from: usize, segment: Segment) {
         if self.cut_from(id, from) {
-            self.net.connections[id].stalled[from].push_back(parcel);
+            self.net.connections[id].stalled[from].push_back(segment);
             return;
         }
         let to = 1 - from;
@@ -184,8 +184,8 @@ impl World {
         if !connection.open[to] {
             return;
         }
-        match (connection.ends[to], parcel) {
-            (None, Parcel::Frame(Frame::Hello(hello))) => {
+        match (connection.ends[to], segment) {
+            (None, Segment::Frame(Frame::Hello(hello))) => {
                 if self.machines[node].daemon.is_none() {
                     return self.refuse(id);
                 }
@@ -193,62 +193,62 @@ impl World {
                 let end = End { node, disk, start: self.daemon_start(node), conn: Conn::In(self.net.accepted) };
                 self.net.connections[id].ends[to] = Some(end);
                 self.net.by_end.insert(end, id);
-                self.tell_end(end, Event::Accepted(end.conn, hello));
+                self.notify_end(end, Event::Accepted(end.conn, hello));
             }
             (None, _) => self.refuse(id),
-            (Some(end), Parcel::Frame(frame)) => self.tell_end(end, Event::Received(end.conn, frame)),
-            (Some(_), Parcel::End) => self.end_side(id, to),
+            (Some(end), Segment::Frame(frame)) => self.notify_end(end, Event::Received(end.conn, frame)),
+            (Some(_), Segment::End) => self.disconnect_side(id, to),
         }
     }
 
     /// Refuses a connection, which the connecting end sees as closed.
     fn refuse(&mut self, id: usize) {
         if std::mem::replace(&mut self.net.connections[id].open[1], false) {
-            self.post(id, 1, Parcel::End);
+            self.post(id, 1, Segment::End);
         }
     }
 
     /// Reports the end of a connection to one side.
-    pub fn end_side(&mut self, id: usize, side: usize) {
+    pub fn disconnect_side(&mut self, id: usize, side: usize) {
         let connection = &mut self.net.connections[id];
         if let (Some(end), true) = (connection.ends[side], connection.open[side]) {
             connection.open[side] = false;
-            self.tell_end(end, Event::Disconnected(end.conn));
+            self.notify_end(end, Event::Disconnected(end.conn));
         }
     }
 
     /// Returns whether an event of a connection may still be delivered: not after it has ended or the replica has
     /// closed it.
-    pub fn may_hear(&mut self, node: usize, disk: usize, event: &Event) -> bool {
+    pub fn may_deliver(&mut self, node: usize, disk: usize, event: &Event) -> bool {
         let start = self.daemon_start(node);
         match event {
             Event::Connected(conn) | Event::Accepted(conn, _) | Event::Received(conn, _) => {
-                !self.net.over.contains(&End { node, disk, start, conn: *conn })
+                !self.net.closed.contains(&End { node, disk, start, conn: *conn })
             }
-            Event::Disconnected(conn) => self.net.over.insert(End { node, disk, start, conn: *conn }),
+            Event::Disconnected(conn) => self.net.closed.insert(End { node, disk, start, conn: *conn }),
             _ => true,
         }
     }
 
     /// Closes a replica's connection.
     pub fn close(&mut self, end: End) {
-        self.net.over.insert(end);
+        self.net.closed.insert(end);
         let Some((id, side)) = self.find(end) else { return };
         if std::mem::replace(&mut self.net.connections[id].open[side], false) {
-            self.post(id, side, Parcel::End);
+            self.post(id, side, Segment::End);
         }
     }
 
     /// Closes all connections of a dead daemon, with or without notifying the peers.
-    pub fn close_all(&mut self, node: usize, told: bool) {
+    pub fn close_all(&mut self, node: usize, notify_peers: bool) {
         for id in 0..self.net.connections.len() {
             for side in 0..2 {
                 let connection = &mut self.net.connections[id];
                 let own = connection.nodes[side] == node && connection.open[side];
                 if own && (connection.ends[side].is_some() || side == 1) {
                     connection.open[side] = false;
-                    if told {
-                        self.post(id, side, Parcel::End);
+                    if notify_peers {
+                        self.post(id, side, Segment::End);
                     }
                 }
             }
@@ -262,8 +262,8 @@ impl World {
             for side in 0..2 {
                 let connection = &mut self.net.connections[id];
                 if connection.nodes[side] == from && connection.nodes[1 - side] == to {
-                    for parcel in std::mem::take(&mut connection.stalled[side]) {
-                        self.post(id, side, parcel);
+                    for segment in std::mem::take(&mut connection.stalled[side]) {
+                        self.post(id, side, segment);
                     }
                 }
             }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use model::{
-    Cluster, Command, DiskId, Instance, InstanceId, Life, Mirror, MirrorMode, NodeId, NodeLife, Proposal, ReplicaId,
-    RunId, State, Timestamp, Uuid,
+    Cluster, Command, DiskId, Generation, Instance, InstanceId, Mirror, MirrorMode, NodeGeneration, NodeId, Proposal,
+    ReplicaId, RunId, State, Timestamp, Uuid,
 };
 
 use crate::cluster::operator;
@@ -62,7 +62,7 @@ pub fn name(disk: usize) -> String {
 }
 
 /// Returns an instance's owner and run.
-pub fn owner_of(instance: &Instance) -> Option<(NodeLife, RunId)> {
+pub fn owner_of(instance: &Instance) -> Option<(NodeGeneration, RunId)> {
     instance.owner.zip(instance.run)
 }
 
@@ -72,11 +72,11 @@ pub fn voters(state: &State) -> BTreeSet<NodeId> {
 }
 
 /// Returns the nodes with a replica of a disk, which are neighbours among the VM-capable nodes.
-pub fn homes(plan: &Plan, disk: usize) -> [usize; 2] {
-    let able: Vec<usize> = (0..plan.kinds.len()).filter(|node| !is_witness(plan, *node)).collect();
+pub fn replica_nodes(plan: &Plan, disk: usize) -> [usize; 2] {
+    let servers: Vec<usize> = (0..plan.kinds.len()).filter(|node| !is_witness(plan, *node)).collect();
     // Spread the disks over all nodes, including the last ones, which do not vote.
-    let first = disk * (able.len() / plan.disks).max(1);
-    [able[first % able.len()], able[(first + 1) % able.len()]]
+    let first = disk * (servers.len() / plan.disks).max(1);
+    [servers[first % servers.len()], servers[(first + 1) % servers.len()]]
 }
 
 /// Returns whether a node is a witness.
@@ -86,7 +86,7 @@ pub fn is_witness(plan: &Plan, node: usize) -> bool {
 
 /// Initializes the cluster with node 0 as master in `term`: all nodes have joined, and jobs to start the instances are
 /// queued. `run` commits the commands that it is given.
-pub fn founding<E>(
+pub fn bootstrap_cluster<E>(
     plan: &Plan,
     size: u64,
     term: u64,
@@ -94,7 +94,7 @@ pub fn founding<E>(
 ) -> Result<(), E> {
     let new_node = |node| records::new_node(node, !is_witness(plan, node));
     run(vec![model::testing::init(Cluster { ha: plan.ha, ..records::cluster() }, new_node(0))])?;
-    run(vec![Command::TakeOffice { node: node_id(0), term }])?;
+    run(vec![Command::BeginMasterTerm { node: node_id(0), term }])?;
     run(vec![Command::SetLevel { level: model::Level::MAX, stamped: [node_id(0)].into() }])?;
     run(vec![Command::SetHa(plan.settings)])?;
     for node in 1..plan.kinds.len() {
@@ -102,9 +102,9 @@ pub fn founding<E>(
     }
     for node in 0..plan.kinds.len() {
         let (id, boot) = (node_id(node), boot_name(node, 0));
-        run(vec![Command::JoinNode { node: id, boot, previous: Life(0), runs: Vec::new() }])?;
+        run(vec![Command::JoinNode { node: id, boot, previous: Generation(0), runs: Vec::new() }])?;
         if plan.is_armed() && !is_witness(plan, node) {
-            run(vec![Command::Arm { node: id, life: Life(node as u64 + 1) }])?;
+            run(vec![Command::Arm { node: id, generation: Generation(node as u64 + 1) }])?;
         }
     }
     for disk in 0..plan.disks {
@@ -118,15 +118,15 @@ pub fn founding<E>(
 
 /// Returns a proposal by the master of that state.
 pub fn proposal(state: &State, commands: Vec<Command>) -> Proposal {
-    let office = Some(state.office.map_or(0, |office| office.term));
-    Proposal { incarnation: state.incarnation, office, at: Timestamp(0), commands }
+    let master_term = Some(state.master_term.map_or(0, |master_term| master_term.term));
+    Proposal { incarnation: state.incarnation, master_term, at: Timestamp(0), commands }
 }
 
 fn instance(plan: &Plan, disk: usize, size: u64) -> Instance {
-    let homes = homes(plan, disk);
-    let replicas = homes.map(|node| (rid(disk, node), node_id(node), boot_name(node, 0)));
+    let nodes = replica_nodes(plan, disk);
+    let replicas = nodes.map(|node| (rid(disk, node), node_id(node), boot_name(node, 0)));
     let mirror = Mirror::new(mode(plan), replicas);
-    records::instance(instance_id(disk), &name(disk), &homes.map(node_id), disk_id(disk), size, mirror)
+    records::instance(instance_id(disk), &name(disk), &nodes.map(node_id), disk_id(disk), size, mirror)
 }
 
 /// Returns the initial mode of disks.

@@ -9,18 +9,18 @@ mod agent;
 pub(crate) mod clock;
 mod daemon;
 pub(crate) mod disk;
-mod duties;
 mod faults;
 pub(crate) mod group;
 mod guards;
 mod guest;
 mod invariants;
 mod links;
+mod master;
+mod master_tasks;
 pub(crate) mod members;
 #[cfg(test)]
 mod mutants;
 pub(crate) mod node;
-mod office;
 mod operator;
 #[cfg(test)]
 mod placement;
@@ -41,7 +41,7 @@ pub(crate) mod world;
 
 #[cfg(feature = "mutants")]
 pub use plan::Flaw;
-pub use plan::{MOST_NODES, Plan};
+pub use plan::{MAX_NODES, Plan};
 pub use world::Tally;
 
 /// Runs a plan. Returns a fingerprint of all events, and statistics.

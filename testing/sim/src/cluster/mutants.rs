@@ -19,8 +19,8 @@ fn violation<T>(invariant: &str, result: Result<T, String>) -> Option<String> {
 }
 
 /// Checks that random faults find the mutant. The rarest takes about 50 seeds.
-fn by_chance(invariant: &str, spoil: impl Fn(Plan) -> Plan) {
-    must_find(2_000, |seed| violation(invariant, run(spoil(Plan::new(seed)))));
+fn by_chance(invariant: &str, mutate: impl Fn(Plan) -> Plan) {
+    must_find(2_000, |seed| violation(invariant, run(mutate(Plan::new(seed)))));
 }
 
 /// Checks that a script for two nodes and a witness finds the mutant, and passes without it. Delays are random, so it
@@ -44,7 +44,7 @@ fn takeover_from_an_isolated_node(world: &mut World) -> Result<(), String> {
 }
 
 #[test]
-fn a_guest_that_goes_on_after_a_while() {
+fn a_guest_that_resumes_on_a_timeout() {
     by_script("I7", Mutant::ContinuedOnTimeout, takeover_from_an_isolated_node);
 }
 
@@ -67,19 +67,21 @@ fn a_voter_that_confirms_any_term() {
         let paused = world.now;
         world.pause(0, Role::Daemon);
         // It must hear from its guard first when it resumes, or it would replace it.
-        world.put(0, Role::Daemon, None, Input::Local(Local::Guard));
+        world.deliver(0, Role::Daemon, None, Input::Local(Local::Guard));
         world.net.cut.extend([(0, 1), (1, 0)]);
-        try_until(world, |world| world.raft.state.office.is_some_and(|office| office.node == node_id(1)))?;
+        try_until(world, |world| {
+            world.raft.state.master_term.is_some_and(|master_term| master_term.node == node_id(1))
+        })?;
         world.log_slow = paused + 5 * SECOND / 2;
         try_until(world, |world| world.now >= paused + 11 * SECOND / 5)?;
-        world.go_on(0, Role::Daemon);
+        world.resume_process(0, Role::Daemon);
         until_declared_dead(world, 0)
     });
 }
 
 /// The node is reconnected while its death is pending in the Raft log.
 #[test]
-fn a_grant_to_the_condemned() {
+fn a_grant_after_the_lease_expiry() {
     by_script("I6", Mutant::GrantToCondemned, |world| {
         isolate(world, 1);
         world.log_slow = world.now + 3 * SECOND;

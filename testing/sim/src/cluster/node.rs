@@ -8,7 +8,7 @@ use model::{NodeId, RunId};
 use crate::cluster::clock::Clock;
 use crate::cluster::daemon::{Daemon, Message, Token};
 use crate::cluster::disk::Store;
-use crate::cluster::guards::{Notes, Watchman};
+use crate::cluster::guards::{GuardProcess, GuardRecord};
 use crate::cluster::guest::Guest;
 use crate::cluster::members::{boot_name, node_id};
 use crate::cluster::raft::Outcome;
@@ -39,7 +39,7 @@ pub enum Input {
     /// The timer of the lease server of this term.
     Leases(u64),
     /// The timer of a master task's wait, by id.
-    Duty(u64),
+    MasterTask(u64),
 }
 
 /// A message between the two processes of a node.
@@ -58,7 +58,7 @@ pub enum Local {
     /// The lease's new expiry.
     Lease(Now),
     /// Asks the guard to configure the master IP for this term.
-    Address(u64),
+    AddMasterIp(u64),
 }
 
 /// One start of a process.
@@ -69,7 +69,7 @@ pub struct Process<T> {
     pub paused: bool,
     inbox: VecDeque<Input>,
     /// The process' state.
-    pub it: T,
+    pub inner: T,
 }
 
 /// A signal to a guest's process.
@@ -85,11 +85,11 @@ pub enum Signal {
 
 /// The condition of a node's disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Disks {
+pub enum DiskCondition {
     /// Healthy.
     Good,
     /// No I/O completes, neither of a replica nor of the Raft log.
-    StandStill,
+    Stalled,
     /// The Raft log's disk is full, so a daemon that must append an entry exits.
     LogIsFull,
 }
@@ -107,7 +107,7 @@ pub struct Machine {
     /// Whether it is unable to start guests.
     pub lacks_hypervisor: bool,
     /// The condition of its disks.
-    pub disks: Disks,
+    pub disks: DiskCondition,
     /// The number of consecutive early exits of the daemon because it could not write.
     pub failures: u32,
     /// The number of boots.
@@ -116,9 +116,9 @@ pub struct Machine {
     /// The daemon process.
     pub daemon: Option<Process<Daemon>>,
     /// The guard process.
-    pub guard: Option<Process<Watchman>>,
+    pub guard: Option<Process<GuardProcess>>,
     /// What its guards have persisted in this boot.
-    pub notes: Notes,
+    pub guard_record: GuardRecord,
     /// Whether the guard is running, and since when that has been so.
     pub guarded: (bool, u64),
     /// Whether the daemon is running, and since when that has been so.
@@ -128,9 +128,9 @@ pub struct Machine {
     /// Whether the node has declared itself ready to be armed. Durable.
     pub strict: bool,
     /// The node's exemption mark. Durable.
-    pub mark: ha_rules::exemption::Mark,
+    pub mark: ha_rules::exemption::ExemptionMark,
     /// Whether the master IP is configured on its interface.
-    pub has_address: bool,
+    pub has_master_ip: bool,
     /// Its replicas, by disk.
     pub stores: BTreeMap<usize, Store>,
     last_signal: u64,
@@ -145,19 +145,19 @@ impl Machine {
             frozen: false,
             starved: false,
             lacks_hypervisor: false,
-            disks: Disks::Good,
+            disks: DiskCondition::Good,
             failures: 0,
             boot: 0,
             starts: 0,
             daemon: None,
             guard: None,
-            notes: Notes::default(),
+            guard_record: GuardRecord::default(),
             guarded: (false, 0),
             served: (false, 0),
             guests: BTreeMap::new(),
             strict,
             mark: Default::default(),
-            has_address: false,
+            has_master_ip: false,
             stores: BTreeMap::new(),
             last_signal: 0,
         }
@@ -167,7 +167,7 @@ impl Machine {
 impl World {
     /// Returns the reading of a node's clock.
     pub fn clock(&self, node: usize) -> Now {
-        self.machines[node].clock.show(self.now)
+        self.machines[node].clock.read_at(self.now)
     }
 
     /// Returns the id of a node's current boot.
@@ -179,7 +179,7 @@ impl World {
     pub fn start(&mut self, node: usize, role: Role) {
         let now = self.now;
         let voter = self.voter(node);
-        let watchman = self.watchman(node);
+        let guard_process = self.new_guard(node);
         let machine = &mut self.machines[node];
         if !machine.up {
             return;
@@ -190,26 +190,26 @@ impl World {
             Role::Daemon if machine.daemon.is_none() => {
                 machine.served = (true, now);
                 let it = Daemon::new(voter, now);
-                machine.daemon = Some(Process { start, paused: false, inbox: VecDeque::new(), it });
+                machine.daemon = Some(Process { start, paused: false, inbox: VecDeque::new(), inner: it });
                 self.note(|| format!("node {node}: daemon start {start}"));
-                self.raft_starts(node);
+                self.start_raft(node);
                 self.open_disks(node, start);
             }
             Role::Guard if machine.guard.is_none() => {
                 machine.guarded = (true, now);
-                machine.guard = Some(Process { start, paused: false, inbox: VecDeque::new(), it: watchman });
+                machine.guard = Some(Process { start, paused: false, inbox: VecDeque::new(), inner: guard_process });
                 self.note(|| format!("node {node}: guard start {start}"));
-                self.guard_resumes(node);
+                self.restore_guard(node);
             }
             _ => return,
         }
-        self.put(node, role, Some(start), Input::Tick);
+        self.deliver(node, role, Some(start), Input::Tick);
     }
 
     /// Delivers an input to a process, unless it has been restarted since `start`. A paused process gets it on
     /// resuming.
-    pub fn put(&mut self, node: usize, role: Role, start: Option<u64>, input: Input) {
-        fn waits<T>(process: &mut Option<Process<T>>, start: Option<u64>, input: Input) -> Option<Input> {
+    pub fn deliver(&mut self, node: usize, role: Role, start: Option<u64>, input: Input) {
+        fn queue_if_paused<T>(process: &mut Option<Process<T>>, start: Option<u64>, input: Input) -> Option<Input> {
             let process = process.as_mut().filter(|process| start.is_none_or(|start| process.start == start))?;
             if process.paused {
                 process.inbox.push_back(input);
@@ -220,20 +220,20 @@ impl World {
         let machine = &mut self.machines[node];
         match role {
             Role::Daemon => {
-                if let Some(input) = waits(&mut machine.daemon, start, input) {
-                    self.daemon_takes(node, input);
+                if let Some(input) = queue_if_paused(&mut machine.daemon, start, input) {
+                    self.daemon_input(node, input);
                 }
             }
             Role::Guard => {
-                if let Some(input) = waits(&mut machine.guard, start, input) {
-                    self.guard_takes(node, input);
+                if let Some(input) = queue_if_paused(&mut machine.guard, start, input) {
+                    self.guard_input(node, input);
                 }
             }
         }
     }
 
     /// Sends a message to the other process of a node. It is lost if that process is gone.
-    pub fn tell(&mut self, node: usize, role: Role, local: Local) {
+    pub fn send_local(&mut self, node: usize, role: Role, local: Local) {
         let delay = self.rng.range(50, 600);
         self.after(delay, Ev::At(node, role, None, Input::Local(local)));
     }
@@ -256,7 +256,7 @@ impl World {
     }
 
     /// Resumes a process (SIGCONT) and delivers its queued inputs.
-    pub fn go_on(&mut self, node: usize, role: Role) {
+    pub fn resume_process(&mut self, node: usize, role: Role) {
         let now = self.now;
         let machine = &mut self.machines[node];
         let (start, inbox) = match role {
@@ -279,7 +279,7 @@ impl World {
         };
         self.note(|| format!("node {node}: {role:?} resumed"));
         for input in inbox {
-            self.put(node, role, Some(start), input);
+            self.deliver(node, role, Some(start), input);
         }
     }
 
@@ -293,7 +293,7 @@ impl World {
                     return;
                 }
                 machine.served = (false, now);
-                self.raft_ends(node, false);
+                self.stop_raft(node, false);
                 self.close_disks(node, true);
             }
             Role::Guard => {
@@ -317,14 +317,14 @@ impl World {
         machine.frozen = false;
         machine.daemon = None;
         machine.guard = None;
-        machine.notes = Notes::default();
+        machine.guard_record = GuardRecord::default();
         machine.guarded = (false, now);
         machine.served = (false, now);
-        machine.has_address = false;
+        machine.has_master_ip = false;
         machine.guests.clear();
-        self.raft_ends(node, true);
+        self.stop_raft(node, true);
         self.note(|| format!("node {node}: power lost"));
-        self.lose_disks(node);
+        self.disks_lose_power(node);
     }
 
     /// Powers a node on.
@@ -341,9 +341,9 @@ impl World {
 
     /// Makes a daemon exit because it can't write its Raft log. The guard restarts it with exponential backoff.
     pub fn cannot_write(&mut self, node: usize) {
-        const WELL: u64 = 10_000_000;
+        const BACKOFF_RESET_THRESHOLD: u64 = 10_000_000;
         let (_, since) = self.machines[node].served;
-        let failures = if self.now > since + WELL { 0 } else { self.machines[node].failures + 1 };
+        let failures = if self.now > since + BACKOFF_RESET_THRESHOLD { 0 } else { self.machines[node].failures + 1 };
         self.machines[node].failures = failures;
         self.note(|| format!("node {node}: the daemon can't write its Raft log"));
         self.kill(node, Role::Daemon);
@@ -362,7 +362,7 @@ impl World {
     }
 
     /// Applies a signal to a guest.
-    pub fn signalled(&mut self, node: usize, boot: u64, run: RunId, signal: Signal) {
+    pub fn deliver_signal(&mut self, node: usize, boot: u64, run: RunId, signal: Signal) {
         let machine = &mut self.machines[node];
         let Some(guest) = machine.guests.get_mut(&run).filter(|_| machine.boot == boot && machine.up) else { return };
         self.hash = self.hash.rotate_left(1) ^ run.0;
@@ -371,16 +371,16 @@ impl World {
             Signal::Continue => guest.stopped = false,
             Signal::Kill => {
                 machine.guests.remove(&run);
-                self.tell(node, Role::Guard, Local::Ended(run));
+                self.send_local(node, Role::Guard, Local::Ended(run));
             }
         }
         self.note(|| format!("node {node}: run {run}: {signal:?}"));
     }
 
     /// Returns the node's generation in the current boot, as far as its daemon knows.
-    pub fn own_life(&self, node: usize) -> Option<model::NodeLife> {
+    pub fn own_generation(&self, node: usize) -> Option<model::NodeGeneration> {
         let id: NodeId = node_id(node);
         let it = self.raft.members[node].state.nodes.get(&id)?;
-        (it.boot == self.boot_of(node)).then_some(model::NodeLife { node: id, life: it.life })
+        (it.boot == self.boot_of(node)).then_some(model::NodeGeneration { node: id, generation: it.generation })
     }
 }

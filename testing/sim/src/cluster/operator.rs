@@ -20,7 +20,7 @@ pub fn act(world: &mut World) {
     }
     let next = world.rng.range(100_000, 3_000_000);
     world.after(next, Ev::Operator);
-    let Some(office) = world.raft.state.office else { return };
+    let Some(master_term) = world.raft.state.master_term else { return };
     let manual = world.raft.state.cluster.as_ref().is_some_and(|cluster| !cluster.ha);
     let disk = world.rng.range(0, world.plan.disks as u64) as usize;
     let command = match world.rng.range(0, 10) {
@@ -30,5 +30,10 @@ pub fn act(world: &mut World) {
         8 => job(disk, json!({"OP_ID": "OP_INSTANCE_REBOOT", "reboot_type": "hard"})),
         _ => job(disk, json!({"OP_ID": "OP_INSTANCE_REBOOT", "reboot_type": "soft"})),
     };
-    world.ask_to_commit(crate::cluster::members::index(office.node), vec![command], Some(office.term), Token::Office);
+    world.forward_proposal(
+        crate::cluster::members::index(master_term.node),
+        vec![command],
+        Some(master_term.term),
+        Token::Master,
+    );
 }

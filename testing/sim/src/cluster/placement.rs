@@ -1,6 +1,6 @@
 //! A takeover goes only to a node that can run the instance (protocol, T4).
 
-use model::Happening;
+use model::HistoryEvent;
 
 use super::members::instance_id;
 use super::scenarios::{SECOND, plan, start, try_pass, try_until};
@@ -13,15 +13,16 @@ fn failed_starts(flaw: Option<Flaw>) -> usize {
     world.machines[0].lacks_hypervisor = true;
     try_pass(&mut world, 6 * SECOND).unwrap();
     world.cut_power(1);
-    let is_decided = |what: &Happening| matches!(what, Happening::NotTakenOver { .. } | Happening::NotStarted { .. });
+    let is_decided =
+        |what: &HistoryEvent| matches!(what, HistoryEvent::NotTakenOver { .. } | HistoryEvent::NotStarted { .. });
     try_until(&mut world, |world| world.raft.state.history.iter().any(|record| is_decided(&record.what))).unwrap();
     world.machines[0].lacks_hypervisor = false;
-    let mended = world.now;
+    let repaired = world.now;
     try_until(&mut world, |world| world.machines[0].guests.values().any(|guest| guest.disk == 1 && guest.runs()))
         .unwrap();
-    assert!(flaw.is_some() || world.now < mended + 6 * SECOND, "it waited for more than the next poll");
+    assert!(flaw.is_some() || world.now < repaired + 6 * SECOND, "it waited for more than the next poll");
     let has_failed =
-        |what: &Happening| matches!(what, Happening::NotStarted { instance, .. } if *instance == instance_id(1));
+        |what: &HistoryEvent| matches!(what, HistoryEvent::NotStarted { instance, .. } if *instance == instance_id(1));
     world.raft.state.history.iter().filter(|record| has_failed(&record.what)).count()
 }
 

@@ -55,7 +55,7 @@ pub enum Flaw {
 }
 
 /// The size of the largest cluster, including a witness.
-pub const MOST_NODES: usize = 9;
+pub const MAX_NODES: usize = 9;
 
 impl Plan {
     /// Returns the plan for a seed. Most seeds give the small clusters that are most common.
@@ -64,7 +64,7 @@ impl Plan {
         let nodes = match rng.range(0, 10) {
             0..2 => 2,
             2..7 => 3,
-            _ => rng.range(4, MOST_NODES as u64 + 1) as usize,
+            _ => rng.range(4, MAX_NODES as u64 + 1) as usize,
         };
         Self::of_size(seed, nodes)
     }
@@ -72,9 +72,9 @@ impl Plan {
     /// Returns the plan for a seed with 2 to [`MAX_NODES`] nodes. With three or more and an even seed, the last is a
     /// witness.
     pub fn of_size(seed: u64, nodes: usize) -> Self {
-        let nodes = nodes.clamp(2, MOST_NODES);
+        let nodes = nodes.clamp(2, MAX_NODES);
         let witness = nodes > 2 && seed.is_multiple_of(2);
-        let end = MOST_NODES + usize::from(witness);
+        let end = MAX_NODES + usize::from(witness);
         Self {
             seed,
             kinds: &"cccccccccw"[end - nodes..end],

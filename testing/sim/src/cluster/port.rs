@@ -11,15 +11,15 @@ use futures::channel::oneshot::{self, Sender};
 use ha_controller::{Master, Votes};
 use ha_rules::Now;
 use jobs::{CallError, ProposeError};
-use model::{Applied, Command, JobId, Life, NodeId, State, Timestamp, Uuid};
+use model::{Applied, Command, Generation, JobId, NodeId, State, Timestamp, Uuid};
 use parking_lot::{Mutex, MutexGuard};
 use protocol::agent::{Call, Reply};
 
 /// The error for membership operations, which the simulated operator never requests.
-const FIXED: &str = "the nodes of a simulated cluster are fixed";
+const FIXED_NODES_ERROR: &str = "the nodes of a simulated cluster are fixed";
 
 /// A request to the world. If the world drops the sender, the outcome is unknown.
-pub enum Want {
+pub enum PortRequest {
     /// Proposes a Raft log entry.
     Propose(Vec<Command>, Sender<Result<Vec<Applied>, ProposeError>>),
     /// Sends an RPC to a node, optionally for a job, with a timeout.
@@ -27,12 +27,12 @@ pub enum Want {
     /// Sleeps.
     Sleep(Duration, Sender<()>),
     /// Cancels a lease expiry, so that the generation can be granted leases again.
-    Pardon(NodeId, Life),
+    CancelExpiry(NodeId, Generation),
 }
 
 /// The data exchanged through a [`Port`].
 #[derive(Default)]
-pub struct Traffic {
+pub struct PortState {
     /// The state that the master's node has applied.
     pub state: Arc<State>,
     /// The index of the last applied entry.
@@ -48,7 +48,7 @@ pub struct Traffic {
     /// The nodes that are within their grace period.
     pub awaited: BTreeSet<NodeId>,
     /// The requests that the world has not taken yet.
-    pub wants: Vec<Want>,
+    pub requests: Vec<PortRequest>,
     ids: u64,
 }
 
@@ -56,48 +56,54 @@ pub struct Traffic {
 pub struct Port {
     term: u64,
     voters: usize,
-    traffic: Mutex<Traffic>,
+    state_cell: Mutex<PortState>,
 }
 
 impl Port {
     /// Returns the port for a master term.
     pub fn new(term: u64, voters: usize) -> Self {
-        Self { term, voters, traffic: Mutex::default() }
+        Self { term, voters, state_cell: Mutex::default() }
     }
 
     /// Locks and returns the exchanged data.
-    pub fn traffic(&self) -> MutexGuard<'_, Traffic> {
-        self.traffic.lock()
+    pub fn lock_state(&self) -> MutexGuard<'_, PortState> {
+        self.state_cell.lock()
     }
 
-    async fn want<T>(&self, want: impl FnOnce(Sender<T>) -> Want) -> Option<T> {
-        let (sender, answer) = oneshot::channel();
-        self.traffic().wants.push(want(sender));
-        answer.await.ok()
+    async fn request<T>(&self, make_request: impl FnOnce(Sender<T>) -> PortRequest) -> Option<T> {
+        let (sender, reply) = oneshot::channel();
+        self.lock_state().requests.push(make_request(sender));
+        reply.await.ok()
     }
 
-    async fn order(&self, node: NodeId, call: Call, job: Option<JobId>, within: Duration) -> Result<Reply, CallError> {
-        let answer = self.want(|sender| Want::Call(node, Box::new(call), job, within, sender)).await;
-        answer.unwrap_or_else(|| Err(CallError::Unreachable("the connection broke".into())))
+    async fn call_node(
+        &self,
+        node: NodeId,
+        call: Call,
+        job: Option<JobId>,
+        within: Duration,
+    ) -> Result<Reply, CallError> {
+        let reply = self.request(|sender| PortRequest::Call(node, Box::new(call), job, within, sender)).await;
+        reply.unwrap_or_else(|| Err(CallError::Unreachable("the connection broke".into())))
     }
 }
 
 #[async_trait]
 impl Master for Port {
     async fn ask(&self, node: NodeId, call: Call, within: Duration) -> Result<Reply, CallError> {
-        self.order(node, call, None, within).await
+        self.call_node(node, call, None, within).await
     }
 
-    async fn pardon(&self, node: NodeId, life: Life) {
-        self.traffic().wants.push(Want::Pardon(node, life));
+    async fn cancel_expiry(&self, node: NodeId, generation: Generation) {
+        self.lock_state().requests.push(PortRequest::CancelExpiry(node, generation));
     }
 
-    fn is_served(&self, node: NodeId) -> bool {
-        self.traffic().served.contains(&node)
+    fn has_lease(&self, node: NodeId) -> bool {
+        self.lock_state().served.contains(&node)
     }
 
     fn is_awaited(&self, node: NodeId) -> bool {
-        self.traffic().awaited.contains(&node)
+        self.lock_state().awaited.contains(&node)
     }
 
     fn votes(&self) -> Votes {
@@ -105,20 +111,20 @@ impl Master for Port {
     }
 
     fn uptime(&self) -> Now {
-        self.traffic().uptime
+        self.lock_state().uptime
     }
 }
 
 #[async_trait]
 impl jobs::World for Port {
     fn state(&self) -> Arc<State> {
-        Arc::clone(&self.traffic().state)
+        Arc::clone(&self.lock_state().state)
     }
 
     async fn changed(&self, seen: &Arc<State>) -> Arc<State> {
         if Arc::ptr_eq(&self.state(), seen) {
             let (sender, changed) = oneshot::channel();
-            self.traffic().watchers.push(sender);
+            self.lock_state().watchers.push(sender);
             // The sender is dropped when the state changes.
             let _ = changed.await;
         }
@@ -126,19 +132,19 @@ impl jobs::World for Port {
     }
 
     async fn propose(&self, commands: Vec<Command>) -> Result<Vec<Applied>, ProposeError> {
-        self.want(|sender| Want::Propose(commands, sender)).await.unwrap_or(Err(ProposeError::Interrupted))
+        self.request(|sender| PortRequest::Propose(commands, sender)).await.unwrap_or(Err(ProposeError::Interrupted))
     }
 
     async fn call(&self, node: NodeId, call: Call, job: JobId, deadline: Duration) -> Result<Reply, CallError> {
-        self.order(node, call, Some(job), deadline).await
+        self.call_node(node, call, Some(job), deadline).await
     }
 
     async fn sleep(&self, duration: Duration) {
-        self.want(|sender| Want::Sleep(duration, sender)).await;
+        self.request(|sender| PortRequest::Sleep(duration, sender)).await;
     }
 
     fn now(&self) -> Timestamp {
-        self.traffic().now
+        self.lock_state().now
     }
 
     fn quorum(&self) -> jobs::Quorum {
@@ -146,26 +152,26 @@ impl jobs::World for Port {
     }
 
     fn applied_index(&self) -> u64 {
-        self.traffic().applied
+        self.lock_state().applied
     }
 
     fn new_uuid(&self) -> Uuid {
-        let mut traffic = self.traffic();
-        traffic.ids += 1;
+        let mut port_state = self.lock_state();
+        port_state.ids += 1;
         // Include the time, because a restarted sole voter keeps its term.
-        Uuid::from_u64_pair(self.term << 32 | traffic.ids, traffic.now.0)
+        Uuid::from_u64_pair(self.term << 32 | port_state.ids, port_state.now.0)
     }
 
     async fn enrol(&self, _: NodeId) -> Result<(), String> {
-        Err(FIXED.into())
+        Err(FIXED_NODES_ERROR.into())
     }
 
     async fn expel(&self, _: NodeId, _: Ipv4Addr) -> Result<Option<String>, String> {
-        Err(FIXED.into())
+        Err(FIXED_NODES_ERROR.into())
     }
 
     async fn resolve(&self, _: &str) -> Result<Ipv4Addr, String> {
-        Err(FIXED.into())
+        Err(FIXED_NODES_ERROR.into())
     }
 
     fn reveal(&self, secret: &model::Secret) -> Result<String, protocol::Failure> {
@@ -185,11 +191,11 @@ impl jobs::World for Port {
     }
 
     fn certify(&self, _: NodeId, _: &str) -> Result<String, String> {
-        Err(FIXED.into())
+        Err(FIXED_NODES_ERROR.into())
     }
 
     fn new_token(&self) -> Result<(String, String), String> {
-        Err(FIXED.into())
+        Err(FIXED_NODES_ERROR.into())
     }
 
     fn check_certificates(&self) -> Vec<String> {

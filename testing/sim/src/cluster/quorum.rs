@@ -19,7 +19,7 @@ const WITNESS: usize = 2;
 type Outcome = Result<(), String>;
 
 /// Returns two servers and a witness with the default settings.
-fn usual(seed: u64) -> Plan {
+fn default_plan(seed: u64) -> Plan {
     Plan { settings: HaSettings::default(), ..plan(seed, 3) }
 }
 
@@ -28,10 +28,10 @@ fn ensure(holds: bool, otherwise: &str) -> Outcome {
 }
 
 /// Checks that the scenario passes, and that it fails with `symptom` without the rule.
-fn needs_rule(scenario: fn(&mut World) -> Outcome, spoil: impl Fn(Plan) -> Plan, symptom: &str) {
+fn needs_rule(scenario: fn(&mut World) -> Outcome, mutate: impl Fn(Plan) -> Plan, symptom: &str) {
     must_find(20, |seed| {
-        assert_eq!(scenario(&mut start(usual(seed))), Ok(()), "with the rule");
-        scenario(&mut start(spoil(usual(seed)))).err().filter(|why| why.contains(symptom))
+        assert_eq!(scenario(&mut start(default_plan(seed))), Ok(()), "with the rule");
+        scenario(&mut start(mutate(default_plan(seed)))).err().filter(|why| why.contains(symptom))
     });
 }
 
@@ -68,13 +68,13 @@ fn keeps_working(world: &mut World, node: usize, seconds: u64) -> Outcome {
     let end = world.now + seconds * SECOND;
     try_until(world, |world| world.now >= end || !runs_on(world, node, node))?;
     ensure(runs_on(world, node, node), "the guest was paused")?;
-    ensure(world.now < world.shared[node].answered + SECOND, "the guest's disk hangs")
+    ensure(world.now < world.disk_models[node].answered + SECOND, "the guest's disk hangs")
 }
 
 /// Heals all faults and checks that the cluster recovers with these runs and no exemption.
 fn recovers_with(world: &mut World, before: &[Option<RunId>]) -> Outcome {
     world.heal();
-    try_until(world, |world| world.disorder().is_none())?;
+    try_until(world, |world| world.health_problem().is_none())?;
     ensure(runs(world).starts_with(before), "a guest was booted again")
 }
 
@@ -99,13 +99,13 @@ fn guests_keep_their_memory_through_80_seconds_without_a_network() {
 
 #[test]
 fn guests_keep_their_memory_through_an_hour_without_a_network() {
-    total_cut(&mut start(usual(seed())), 3600).unwrap();
+    total_cut(&mut start(default_plan(seed())), 3600).unwrap();
 }
 
 #[test]
-fn either_server_goes_on_when_the_other_follows_the_witness() {
+fn either_server_survives_the_loss_of_the_witness_then_the_other() {
     for survivor in 0..2 {
-        let world = &mut start(usual(seed()));
+        let world = &mut start(default_plan(seed()));
         let run = runs(world)[survivor];
         lose_the_witness(world).unwrap();
         world.cut_power(1 - survivor);
@@ -116,8 +116,8 @@ fn either_server_goes_on_when_the_other_follows_the_witness() {
 }
 
 #[test]
-fn a_server_goes_on_with_both_guests_when_the_witness_follows_the_other() {
-    let world = &mut start(usual(seed()));
+fn a_server_keeps_both_guests_after_losing_the_other_then_the_witness() {
+    let world = &mut start(default_plan(seed()));
     world.cut_power(1);
     try_until(world, |world| runs_on(world, 0, 1) && world.machines[0].mark.exempt).unwrap();
     try_pass(world, SECOND).unwrap();
@@ -131,7 +131,7 @@ fn a_server_goes_on_with_both_guests_when_the_witness_follows_the_other() {
 #[test]
 fn an_exempt_server_that_dies_is_not_taken_over_when_the_witness_returns() {
     for exempt_after_s in [Some(10), None] {
-        let world = &mut start(Plan { settings: HaSettings { grace_s: 0, exempt_after_s }, ..usual(seed()) });
+        let world = &mut start(Plan { settings: HaSettings { grace_s: 0, exempt_after_s }, ..default_plan(seed()) });
         world.cut_power(WITNESS);
         pass_seconds(world, 15).unwrap();
         world.cut_power(1);
@@ -140,7 +140,7 @@ fn an_exempt_server_that_dies_is_not_taken_over_when_the_witness_returns() {
         world.boot(WITNESS);
         pass_seconds(world, 30).unwrap();
         assert_eq!(runs_on(world, 0, 1), exempt_after_s.is_none());
-        assert!(runs_on(world, 0, 0) && world.machines[0].has_address);
+        assert!(runs_on(world, 0, 0) && world.machines[0].has_master_ip);
         recovers_with(world, &[]).unwrap();
     }
 }
@@ -148,7 +148,7 @@ fn an_exempt_server_that_dies_is_not_taken_over_when_the_witness_returns() {
 /// Node 0 is still in the in-sync set when node 1 returns, but lacks writes.
 #[test]
 fn what_an_exempt_server_wrote_alone_outlives_its_reboot() {
-    let world = &mut start(usual(seed()));
+    let world = &mut start(default_plan(seed()));
     lose_the_witness(world).unwrap();
     isolate(world, 1);
     keeps_working(world, 1, 10).unwrap();
@@ -273,7 +273,7 @@ fn after_a_cold_start_only_the_death_of_the_missing_server_waits() {
         world.boot(1);
         world.boot(WITNESS);
         pass_seconds(world, 10)?;
-        ensure(runs_on(world, 1, 1) && world.machines[1].has_address, "node 1 waits")?;
+        ensure(runs_on(world, 1, 1) && world.machines[1].has_master_ip, "node 1 waits")?;
         pass_seconds(world, 105)?;
         ensure(world.deaths.is_empty(), "declared dead early")?;
         pass_seconds(world, 15)?;

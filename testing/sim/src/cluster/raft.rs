@@ -9,16 +9,16 @@ use model::{Applied, Proposal, Rejection, State};
 use crate::cluster::daemon::Token;
 use crate::cluster::invariants;
 use crate::cluster::members;
-use crate::cluster::node::{Disks, Input, Role};
+use crate::cluster::node::{DiskCondition, Input, Role};
 use crate::cluster::world::{Ev, World};
 
 /// The outcome of a proposal.
 pub type Outcome = Result<Vec<Applied>, Rejection>;
 
 /// How long a leader stays without a majority before it steps down (L10), in microseconds.
-const LONELY: u64 = 1_300_000;
+const QUORUM_LOSS_TIMEOUT: u64 = 1_300_000;
 /// The shortest election timeout, in microseconds.
-const TIMEOUT: u64 = 300_000;
+const MIN_ELECTION_TIMEOUT: u64 = 300_000;
 
 /// A node's Raft state.
 #[derive(Debug, Default)]
@@ -26,7 +26,7 @@ pub struct Member {
     /// The durable term.
     pub term: u64,
     /// The number of log entries in its store.
-    has: usize,
+    stored: usize,
     /// The number of applied entries.
     pub applied: usize,
     /// The state after those entries.
@@ -35,7 +35,7 @@ pub struct Member {
     pub leader: Option<Leader>,
     /// The leader, as far as this node knows.
     pub hint: Option<usize>,
-    heard: u64,
+    last_contact: u64,
     timeout: u64,
 }
 
@@ -45,14 +45,14 @@ pub struct Leader {
     /// The leader's term.
     pub term: u64,
     /// When a majority last acknowledged the leader.
-    pub followed: u64,
+    pub last_quorum: u64,
     pending: Vec<Pending>,
 }
 
 impl Leader {
     /// Returns a leader with no pending entries.
-    pub fn new(term: u64, followed: u64) -> Self {
-        Self { term, followed, pending: Vec::new() }
+    pub fn new(term: u64, last_quorum: u64) -> Self {
+        Self { term, last_quorum, pending: Vec::new() }
     }
 }
 
@@ -60,7 +60,7 @@ impl Leader {
 struct Pending {
     proposal: Proposal,
     /// The start number of the proposing daemon, and its token.
-    asked: Option<(u64, Token)>,
+    proposer: Option<(u64, Token)>,
     stored: BTreeSet<usize>,
 }
 
@@ -123,38 +123,38 @@ impl World {
         }
         if self.raft.members[node].leader.is_some() {
             self.replicate(node);
-            self.hand_leadership_on(node);
+            self.transfer_leadership(node);
         } else {
             let member = &self.raft.members[node];
-            if self.now >= member.heard + member.timeout {
+            if self.now >= member.last_contact + member.timeout {
                 self.campaign(node, false);
             }
         }
     }
 
     /// Starts Raft in a new daemon, which waits for an election timeout before it campaigns.
-    pub fn raft_starts(&mut self, node: usize) {
+    pub fn start_raft(&mut self, node: usize) {
         if self.group.is_some() {
-            return self.member_starts(node);
+            return self.start_member(node);
         }
         self.raft.step_down(node);
-        let timeout = self.timeout(node);
+        let timeout = self.election_timeout(node);
         let member = &mut self.raft.members[node];
-        member.heard = self.now;
+        member.last_contact = self.now;
         member.timeout = timeout;
         member.hint = None;
     }
 
     /// Stops Raft in a daemon that has exited, with a power failure if `power` is set.
-    pub fn raft_ends(&mut self, node: usize, power: bool) {
+    pub fn stop_raft(&mut self, node: usize, power: bool) {
         self.raft.step_down(node);
         if let Some(group) = &mut self.group {
-            group.end(node, power);
+            group.stop_member(node, power);
         }
     }
 
-    fn timeout(&mut self, node: usize) -> u64 {
-        let timeout = self.rng.range(TIMEOUT, 450_000);
+    fn election_timeout(&mut self, node: usize) -> u64 {
+        let timeout = self.rng.range(MIN_ELECTION_TIMEOUT, 450_000);
         if members::is_witness(&self.plan, node) { timeout * 3 } else { timeout }
     }
 
@@ -174,7 +174,7 @@ impl World {
             return group.propose(node, proposal, start, token);
         }
         if let Some(leader) = &mut self.raft.members[node].leader {
-            leader.pending.push(Pending { proposal, asked: Some((start, token)), stored: BTreeSet::from([node]) });
+            leader.pending.push(Pending { proposal, proposer: Some((start, token)), stored: BTreeSet::from([node]) });
             let delay = self.delay();
             self.after(delay, Ev::Replicate(node));
         }
@@ -186,7 +186,7 @@ impl World {
         if !self.is_awake(node) {
             return;
         }
-        if self.machines[node].disks == Disks::LogIsFull && self.has_news(node, node) {
+        if self.machines[node].disks == DiskCondition::LogIsFull && self.has_entries_for(node, node) {
             return self.cannot_write(node);
         }
         let mut follow = BTreeSet::from([node]);
@@ -195,25 +195,25 @@ impl World {
             if !self.is_awake(other) || self.is_cut(node, other) {
                 continue;
             }
-            if self.machines[other].disks == Disks::LogIsFull && self.has_news(node, other) {
+            if self.machines[other].disks == DiskCondition::LogIsFull && self.has_entries_for(node, other) {
                 self.cannot_write(other);
                 continue;
             }
-            let its = self.raft.members[other].term;
-            if its > term {
+            let peer_term = self.raft.members[other].term;
+            if peer_term > term {
                 if !self.is_cut(other, node) {
-                    self.raft.members[node].term = its;
+                    self.raft.members[node].term = peer_term;
                     self.raft.step_down(node);
                     return;
                 }
                 continue;
             }
-            if its < term {
+            if peer_term < term {
                 self.raft.step_down(other);
             }
             let member = &mut self.raft.members[other];
             member.term = term;
-            member.heard = self.now;
+            member.last_contact = self.now;
             member.hint = Some(node);
             reached.insert(other);
             if !self.is_cut(other, node) {
@@ -222,28 +222,28 @@ impl World {
         }
         let now = self.now;
         let enough = self.raft.is_majority(&follow);
-        let writes = |node: &&usize| self.machines[**node].disks == Disks::Good;
+        let writes = |node: &&usize| self.machines[**node].disks == DiskCondition::Good;
         let stored: BTreeSet<usize> = reached.iter().filter(writes).copied().collect();
         let is_stored = self.raft.is_majority(&stored) && stored.contains(&node);
         let Some(leader) = &mut self.raft.members[node].leader else { return };
         if !enough {
             leader.pending.iter_mut().for_each(|pending| pending.stored.extend(&stored));
-            if now > leader.followed + LONELY {
+            if now > leader.last_quorum + QUORUM_LOSS_TIMEOUT {
                 self.raft.step_down(node);
             }
             return;
         }
-        leader.followed = now;
+        leader.last_quorum = now;
         if now < self.log_slow || !is_stored && !leader.pending.is_empty() {
             leader.pending.iter_mut().for_each(|pending| pending.stored.extend(&stored));
             return;
         }
-        for Pending { proposal, asked, .. } in std::mem::take(&mut leader.pending) {
-            self.commit(node, proposal, asked);
+        for Pending { proposal, proposer, .. } in std::mem::take(&mut leader.pending) {
+            self.commit(node, proposal, proposer);
         }
         let upto = self.raft.len();
         for other in stored {
-            self.raft.members[other].has = upto;
+            self.raft.members[other].stored = upto;
             if other != node && self.raft.members[other].applied < upto {
                 let delay = self.delay();
                 self.after(delay, Ev::Apply(other, upto));
@@ -253,12 +253,12 @@ impl World {
     }
 
     /// Returns whether a leader has entries that a node must store.
-    fn has_news(&self, leader: usize, node: usize) -> bool {
+    fn has_entries_for(&self, leader: usize, node: usize) -> bool {
         let pending = self.raft.members[leader].leader.as_ref().is_some_and(|leader| !leader.pending.is_empty());
-        pending || self.raft.members[node].has < self.raft.len()
+        pending || self.raft.members[node].stored < self.raft.len()
     }
 
-    fn commit(&mut self, node: usize, proposal: Proposal, asked: Option<(u64, Token)>) {
+    fn commit(&mut self, node: usize, proposal: Proposal, proposer: Option<(u64, Token)>) {
         let before = Arc::clone(&self.raft.state);
         let outcome = Arc::make_mut(&mut self.raft.state).apply(&proposal);
         self.note(|| format!("log {}: {:?}: {outcome:?}", self.raft.len(), proposal.commands));
@@ -266,8 +266,8 @@ impl World {
         invariants::committed(self, &before);
         // The leader applies an entry before it replies.
         self.apply(node, self.raft.len());
-        if let Some((start, token)) = asked {
-            self.put(node, Role::Daemon, Some(start), Input::Outcome(token, outcome));
+        if let Some((start, token)) = proposer {
+            self.deliver(node, Role::Daemon, Some(start), Input::Outcome(token, outcome));
         }
     }
 
@@ -277,7 +277,7 @@ impl World {
             return;
         }
         let member = &mut self.raft.members[node];
-        let upto = upto.min(member.has.max(member.applied)).max(member.applied);
+        let upto = upto.min(member.stored.max(member.applied)).max(member.applied);
         let upto = if member.leader.is_some() { self.raft.log.len() } else { upto };
         if member.applied >= upto {
             return;
@@ -289,22 +289,22 @@ impl World {
 
     /// Starts an election. `forced` means that the leader is transferring leadership to this node.
     pub fn campaign(&mut self, node: usize, forced: bool) {
-        let timeout = self.timeout(node);
+        let timeout = self.election_timeout(node);
         self.raft.members[node].timeout = timeout;
-        self.raft.members[node].heard = self.now;
+        self.raft.members[node].last_contact = self.now;
         let votes = |other: &usize| {
             let member = &self.raft.members[*other];
             let follows = match &member.leader {
-                Some(leader) => self.now < leader.followed + TIMEOUT,
-                None => self.now < member.heard + TIMEOUT,
+                Some(leader) => self.now < leader.last_quorum + MIN_ELECTION_TIMEOUT,
+                None => self.now < member.last_contact + MIN_ELECTION_TIMEOUT,
             };
             let quiet = *other == node || forced || !follows;
-            let writes = self.machines[*other].disks == Disks::Good;
+            let writes = self.machines[*other].disks == DiskCondition::Good;
             self.is_awake(*other)
                 && self.are_linked(node, *other)
                 && quiet
                 && writes
-                && member.has <= self.raft.members[node].has
+                && member.stored <= self.raft.members[node].stored
         };
         let voters: BTreeSet<usize> = self.raft.voters.iter().copied().filter(votes).collect();
         if !voters.contains(&node) || !self.raft.is_majority(&voters) {
@@ -315,12 +315,12 @@ impl World {
             self.raft.step_down(*voter);
             let member = &mut self.raft.members[*voter];
             member.term = term;
-            member.heard = self.now;
+            member.last_contact = self.now;
             member.hint = Some(node);
         }
         let pending = self.inherit(node);
         self.note(|| format!("node {node} leads in term {term}, elected by {voters:?}, inherits {}", pending.len()));
-        self.raft.members[node].leader = Some(Leader { term, followed: self.now, pending });
+        self.raft.members[node].leader = Some(Leader { term, last_quorum: self.now, pending });
         let delay = self.delay();
         self.after(delay, Ev::Replicate(node));
     }
@@ -338,11 +338,11 @@ impl World {
         let Some((_, pending)) = orphans.into_iter().max_by_key(|(term, _)| *term) else { return Vec::new() };
         let stored = |pending: &Pending| pending.stored.contains(&node);
         let kept = pending.into_iter().take_while(stored);
-        kept.map(|pending| Pending { asked: None, ..pending }).collect()
+        kept.map(|pending| Pending { proposer: None, ..pending }).collect()
     }
 
     /// Transfers leadership away from a witness, which leads only until another node can.
-    fn hand_leadership_on(&mut self, node: usize) {
+    fn transfer_leadership(&mut self, node: usize) {
         if !members::is_witness(&self.plan, node) || self.raft.members[node].leader.is_none() {
             return;
         }
@@ -351,7 +351,7 @@ impl World {
             !members::is_witness(&self.plan, *other)
                 && self.is_awake(*other)
                 && self.are_linked(node, *other)
-                && self.raft.members[*other].has == upto
+                && self.raft.members[*other].stored == upto
         };
         if let Some(next) = self.raft.voters.iter().copied().find(able) {
             self.campaign(next, true);

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::daemon::Token;
 use super::members::{index, instance_id, node_id};
-use super::node::{Disks, Local, Role};
+use super::node::{DiskCondition, Local, Role};
 use super::world::World;
 use super::{Plan, operator};
 use crate::testing::{seed, trace};
@@ -25,7 +25,7 @@ pub fn start(plan: Plan) -> World {
     if !world.plan.consensus {
         world.campaign(0, true);
     }
-    until(&mut world, |world| world.disorder().is_none());
+    until(&mut world, |world| world.health_problem().is_none());
     world
 }
 
@@ -38,7 +38,7 @@ fn cluster(nodes: usize) -> World {
 pub fn try_until(world: &mut World, holds: impl Fn(&World) -> bool) -> Result<(), String> {
     let limit = world.now + 100 * SECOND;
     while !holds(world) {
-        assert!(world.now < limit, "the condition was never reached; {:?}", world.disorder());
+        assert!(world.now < limit, "the condition was never reached; {:?}", world.health_problem());
         world.next();
         world.violation.clone().map_or(Ok(()), Err)?;
     }
@@ -67,8 +67,13 @@ pub fn isolate(world: &mut World, node: usize) {
 }
 
 pub fn submit(world: &mut World, disk: usize, op: Value) {
-    let office = world.raft.state.office.unwrap();
-    world.ask_to_commit(index(office.node), vec![operator::job(disk, op)], Some(office.term), Token::Office);
+    let master_term = world.raft.state.master_term.unwrap();
+    world.forward_proposal(
+        index(master_term.node),
+        vec![operator::job(disk, op)],
+        Some(master_term.term),
+        Token::Master,
+    );
 }
 
 fn vm(world: &World, disk: usize) -> &Instance {
@@ -85,7 +90,7 @@ fn interrupt_migration(disk: usize, when: impl Fn(&World) -> bool) {
     until(&mut world, |world| world.raft.state.jobs.values().all(|job| job.status.is_final()));
     let run = vm(&world, disk).run;
     world.heal();
-    until(&mut world, |world| world.disorder().is_none());
+    until(&mut world, |world| world.health_problem().is_none());
     assert_eq!(vm(&world, disk).run, run);
     let jobs = world.raft.state.jobs.len();
     pass(&mut world, 40 * SECOND);
@@ -93,17 +98,17 @@ fn interrupt_migration(disk: usize, when: impl Fn(&World) -> bool) {
 }
 
 #[test]
-fn a_guest_goes_on_whose_destination_was_not_told_of_the_handover() {
+fn a_guest_resumes_when_its_destination_missed_the_handover() {
     interrupt_migration(0, |world| vm(world, 0).primary == node_id(1));
 }
 
 #[test]
-fn a_guest_goes_on_whose_source_was_not_told_of_the_cancellation() {
+fn a_guest_resumes_when_its_source_missed_the_cancellation() {
     interrupt_migration(1, |world| world.machines[1].guests.values().any(|guest| guest.state == RunState::PostMigrate));
 }
 
 #[test]
-fn what_a_guest_left_at_a_source_that_was_not_told_is_ended() {
+fn a_source_that_missed_the_handover_is_cleaned_up() {
     interrupt_migration(1, |world| vm(world, 1).primary == node_id(0));
 }
 
@@ -125,23 +130,23 @@ fn a_node_gets_no_lease_while_its_death_is_stuck_in_the_log() {
     pass(&mut world, 3 * SECOND);
     world.heal_cut(0, 1);
     world.heal_cut(1, 0);
-    until(&mut world, |world| !world.deaths.is_empty() && world.disorder().is_none());
+    until(&mut world, |world| !world.deaths.is_empty() && world.health_problem().is_none());
 }
 
 /// The daemon was paused between its decision and its request, and another node has the master IP by now.
 #[test]
-fn a_guard_refuses_the_address_for_a_past_term() {
+fn a_guard_refuses_the_master_ip_for_a_past_term() {
     let mut world = cluster(3);
-    let term = world.raft.state.office.unwrap().term;
+    let term = world.raft.state.master_term.unwrap().term;
     isolate(&mut world, 0);
-    until(&mut world, |world| world.machines[1].has_address);
+    until(&mut world, |world| world.machines[1].has_master_ip);
     world.heal();
-    until(&mut world, |world| world.disorder().is_none());
+    until(&mut world, |world| world.health_problem().is_none());
     pass(&mut world, SECOND);
-    assert!(world.machines[1].has_address && world.has_lease(0));
-    world.tell(0, Role::Guard, Local::Address(term));
+    assert!(world.machines[1].has_master_ip && world.has_lease(0));
+    world.send_local(0, Role::Guard, Local::AddMasterIp(term));
     pass(&mut world, SECOND);
-    assert!(!world.machines[0].has_address);
+    assert!(!world.machines[0].has_master_ip);
 }
 
 /// Uses the production consensus. The surviving node lacks the tail of the Raft log, and can't store it before the
@@ -158,9 +163,9 @@ fn a_witness_that_was_elected_while_nobody_could_lead_hands_over_later() {
     world.heal_cut(2, 1);
     until(&mut world, |world| leads(world, 2).is_some());
     let term = leads(&world, 2);
-    world.machines[1].disks = Disks::StandStill;
+    world.machines[1].disks = DiskCondition::Stalled;
     pass(&mut world, 3 * SECOND / 2);
     assert_eq!(leads(&world, 2), term, "the witness did not keep the lead");
-    world.machines[1].disks = Disks::Good;
-    until(&mut world, |world| world.raft.state.office.is_some_and(|office| office.node == node_id(1)));
+    world.machines[1].disks = DiskCondition::Good;
+    until(&mut world, |world| world.raft.state.master_term.is_some_and(|master_term| master_term.node == node_id(1)));
 }

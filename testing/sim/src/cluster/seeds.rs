@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::{MOST_NODES, Plan, Tally};
+use super::{MAX_NODES, Plan, Tally};
 use crate::testing::{must_pass, seeds, trace};
 
 /// The seeds that `make test` runs with the oracle.
-const QUICK: Range<u64> = 0..100;
+const QUICK_SEEDS: Range<u64> = 0..100;
 
 fn run(seed: u64, consensus: bool) -> (u64, Tally) {
     let trace_disk = std::env::var_os("TRACE_DISK").and_then(|disk| disk.to_str()?.parse().ok());
@@ -25,7 +25,7 @@ fn run_all(default: Range<u64>, consensus: bool) {
         return;
     }
     let mut further = default.end..default.end + 100;
-    let events: [fn(&Tally) -> bool; 3] = [|it| it.offices > 1, |it| it.takeovers > 0, |it| it.migrations > 0];
+    let events: [fn(&Tally) -> bool; 3] = [|it| it.master_terms > 1, |it| it.takeovers > 0, |it| it.migrations > 0];
     while !events.iter().all(|event| all.iter().any(event)) {
         let seed = further.next().unwrap_or_else(|| panic!("one kind of event never happens: {all:?}"));
         all.push(run(seed, consensus).1);
@@ -33,20 +33,20 @@ fn run_all(default: Range<u64>, consensus: bool) {
 }
 
 #[test]
-fn every_promise_is_kept() {
-    run_all(QUICK, false);
+fn invariants_hold() {
+    run_all(QUICK_SEEDS, false);
 }
 
 /// The same with the production consensus instead of the oracle.
 #[test]
-fn every_promise_is_kept_with_real_consensus() {
+fn invariants_hold_with_real_consensus() {
     run_all(0..3, true);
 }
 
 #[test]
 fn the_quick_seeds_have_every_size_with_and_without_a_witness() {
-    let kinds: BTreeSet<&str> = QUICK.map(|seed| Plan::new(seed).kinds).collect();
-    assert_eq!(kinds.len(), 1 + 2 * (3..=MOST_NODES).count(), "{kinds:?}");
+    let kinds: BTreeSet<&str> = QUICK_SEEDS.map(|seed| Plan::new(seed).kinds).collect();
+    assert_eq!(kinds.len(), 1 + 2 * (3..=MAX_NODES).count(), "{kinds:?}");
 }
 
 #[test]
@@ -61,7 +61,7 @@ mod long {
 
     #[test]
     fn more_seeds() {
-        run_all(QUICK.end..300, false);
+        run_all(QUICK_SEEDS.end..300, false);
     }
 
     #[test]

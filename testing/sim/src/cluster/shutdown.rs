@@ -1,6 +1,6 @@
 //! Planned departures (protocol, 9.1). The scripts act for the node that shuts down.
 
-use model::{Command, Happening};
+use model::{Command, HistoryEvent};
 use serde_json::{Value, json};
 
 use super::daemon::Token;
@@ -11,8 +11,8 @@ use super::world::World;
 use crate::testing::seed;
 
 fn commit(world: &mut World, command: Command) {
-    let office = world.raft.state.office.unwrap();
-    world.ask_to_commit(index(office.node), vec![command], Some(office.term), Token::Office);
+    let master_term = world.raft.state.master_term.unwrap();
+    world.forward_proposal(index(master_term.node), vec![command], Some(master_term.term), Token::Master);
 }
 
 fn run_job(world: &mut World, disk: usize, op: Value) {
@@ -36,12 +36,12 @@ fn primary(world: &World, disk: usize) -> usize {
     index(world.raft.state.instances[&instance_id(disk)].primary)
 }
 
-fn has_happened(world: &World, wanted: fn(&Happening) -> bool) -> bool {
+fn has_happened(world: &World, wanted: fn(&HistoryEvent) -> bool) -> bool {
     world.raft.state.history.iter().any(|record| wanted(&record.what))
 }
 
 #[test]
-fn a_node_that_is_emptied_and_leaves_is_not_declared_dead() {
+fn a_node_that_is_evacuated_and_leaves_is_not_declared_dead() {
     let mut world = start(plan(seed(), 3));
     announce(&mut world, 1);
     run_job(&mut world, 1, json!({"OP_ID": "OP_INSTANCE_EVACUATE", "node_name": "node02"}));
@@ -49,9 +49,9 @@ fn a_node_that_is_emptied_and_leaves_is_not_declared_dead() {
     world.cut_power(1);
     try_pass(&mut world, 10 * SECOND).unwrap();
     world.boot(1);
-    try_until(&mut world, |world| world.disorder().is_none()).unwrap();
+    try_until(&mut world, |world| world.health_problem().is_none()).unwrap();
     assert_eq!(primary(&world, 1), 0);
-    assert!(!has_happened(&world, |it| matches!(it, Happening::NodeDead { .. } | Happening::Started { .. })));
+    assert!(!has_happened(&world, |it| matches!(it, HistoryEvent::NodeDead { .. } | HistoryEvent::Started { .. })));
 }
 
 /// P4. Node 1 loses power first and boots last.
@@ -66,14 +66,14 @@ fn after_a_shutdown_of_the_cluster_guests_return_to_their_own_nodes() {
     try_until(&mut world, |world| world.machines[0].guests.values().any(|guest| guest.runs())).unwrap();
     try_pass(&mut world, 40 * SECOND).unwrap();
     world.boot(1);
-    try_until(&mut world, |world| world.disorder().is_none()).unwrap();
+    try_until(&mut world, |world| world.health_problem().is_none()).unwrap();
     assert_eq!([primary(&world, 0), primary(&world, 1)], [0, 1]);
-    assert!(!has_happened(&world, |it| matches!(it, Happening::NodeDead { .. } | Happening::Moved { .. })));
+    assert!(!has_happened(&world, |it| matches!(it, HistoryEvent::NodeDead { .. } | HistoryEvent::Moved { .. })));
 }
 
 /// Without P2, the guest is taken over immediately, while its lease still allows it to run.
 #[test]
-fn a_node_that_leaves_before_its_guests_have_ended_is_found_out() {
+fn a_node_that_leaves_before_its_guests_have_stopped_is_detected() {
     for ends_guests in [true, false] {
         let mut world = start(plan(seed(), 3));
         announce(&mut world, 1);

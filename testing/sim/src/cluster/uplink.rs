@@ -32,14 +32,14 @@ struct Outcome {
 }
 
 /// Runs the phases. `uses_direct_link` says whether Raft and leases also use the direct link (N1).
-fn play(phases: &[Phase<'_>], uses_cable: bool, mutant: Option<Mutant>) -> Outcome {
+fn play(phases: &[Phase<'_>], uses_direct_link: bool, mutant: Option<Mutant>) -> Outcome {
     let world = &mut start(Plan { settings: HaSettings::default(), ..plan(seed(), 3) });
     let (mut uplinks, mut disturbed) = (Uplinks::default().with(mutant), false);
     for unplugged in phases.iter().flat_map(|(seconds, unplugged)| (0..*seconds).map(move |_| *unplugged)) {
         let on_switch =
             |one: usize, other: usize| one != other && !unplugged.contains(&one) && !unplugged.contains(&other);
         for (from, to) in [(0, 1), (1, 0), (0, WITNESS), (WITNESS, 0), (1, WITNESS), (WITNESS, 1)] {
-            if !(on_switch(from, to) || uses_cable && from != WITNESS && to != WITNESS) {
+            if !(on_switch(from, to) || uses_direct_link && from != WITNESS && to != WITNESS) {
                 world.net.cut.insert((from, to));
             } else if world.net.cut.contains(&(from, to)) {
                 world.heal_cut(from, to);
@@ -50,7 +50,7 @@ fn play(phases: &[Phase<'_>], uses_cable: bool, mutant: Option<Mutant>) -> Outco
         let reached = |from| (0..3).filter(|to| on_switch(from, *to)).map(node_id).collect::<BTreeSet<_>>();
         step(world, &mut uplinks, &(0..2).map(|server| (node_id(server), reached(server))).collect());
     }
-    let master = (0..2).find(|node| world.machines[*node].has_address);
+    let master = (0..2).find(|node| world.machines[*node].has_master_ip);
     Outcome { migrations: world.tally.migrations, master, disturbed: disturbed || world.tally.takeovers > 0 }
 }
 

@@ -4,26 +4,26 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ha_rules::{Now, Times};
 use mirror::engine::{IoId, ProposalId, Superblock};
-use model::{JobId, JobStatus, Life, Rejection, RunId, State};
+use model::{Generation, JobId, JobStatus, Rejection, RunId, State};
 use seeded::Rng;
 
 use crate::cluster::clock::Clock;
 use crate::cluster::daemon::Message;
-use crate::cluster::disk::{Shared, Store};
+use crate::cluster::disk::{DiskModel, Store};
 use crate::cluster::group::Group;
 use crate::cluster::invariants;
-use crate::cluster::links::{Net, Parcel};
+use crate::cluster::links::{Net, Segment};
 use crate::cluster::members;
-use crate::cluster::node::{Disks, Input, Machine, Role, Signal};
+use crate::cluster::node::{DiskCondition, Input, Machine, Role, Signal};
 use crate::cluster::plan::Plan;
 use crate::cluster::raft::Raft;
-use crate::medium::UNIT;
+use crate::device::UNIT;
 
 /// The units of a disk, which make eight bitmap blocks.
 pub const UNITS: usize = 16;
 
 /// How long recovery may take after the faults stop, in microseconds.
-const CONVERGE: u64 = 120_000_000;
+const RECOVERY_TIMEOUT: u64 = 120_000_000;
 
 /// A scheduled event.
 pub enum Ev {
@@ -55,7 +55,7 @@ pub enum Ev {
     /// A connection attempt fails.
     ConnectFailed(usize),
     /// A segment arrives on a connection.
-    Parcel(usize, usize, Parcel),
+    Segment(usize, usize, Segment),
     /// A guest's timer.
     Guest(usize, RunId),
     /// A signal reaches a guest's process, if its node is still in this boot.
@@ -67,7 +67,7 @@ pub enum Ev {
     /// A process is started.
     Start(usize, Role),
     /// A process is resumed.
-    GoOn(usize, Role),
+    Resume(usize, Role),
     /// A machine is powered on.
     Boot(usize),
     /// A starved node's processes are scheduled or descheduled.
@@ -88,7 +88,7 @@ pub struct Tally {
     /// The number of takeovers.
     pub takeovers: u64,
     /// The number of master terms.
-    pub offices: u64,
+    pub master_terms: u64,
     /// The number of jobs, including the watcher's.
     pub jobs: u64,
     /// The number of successful jobs.
@@ -106,7 +106,7 @@ pub struct World {
     /// Microseconds since the start.
     pub now: u64,
     queue: BTreeMap<(u64, u64), Ev>,
-    ties: u64,
+    sequence: u64,
     /// The lease timing parameters.
     pub times: Times,
     /// The nodes.
@@ -118,19 +118,19 @@ pub struct World {
     /// The production consensus, if it replaces the oracle.
     pub group: Option<Group>,
     /// The global history of each disk.
-    pub shared: Vec<Shared>,
+    pub disk_models: Vec<DiskModel>,
     /// The disks whose content or in-sync set changed in this step.
     pub touched: BTreeSet<usize>,
     /// The latest lease expiry of each node and generation, on the node's own clock.
-    pub leases: BTreeMap<(usize, Life), Now>,
+    pub leases: BTreeMap<(usize, Generation), Now>,
     /// The time until which Raft log writes stall, although messages are delivered.
     pub log_slow: u64,
     /// The effects that each job has had on guests.
-    pub deeds: BTreeMap<JobId, Vec<invariants::Deed>>,
+    pub job_effects: BTreeMap<JobId, Vec<invariants::JobEffect>>,
     /// Whether random faults are injected.
     pub faults: bool,
     /// Whether the run is in its recovery phase, in which guests issue few requests.
-    pub rests: bool,
+    pub recovering: bool,
     /// The time and node of each declared death.
     pub deaths: Vec<(u64, usize)>,
     /// The statistics.
@@ -151,17 +151,17 @@ impl World {
         let size = UNITS as u64 * UNIT;
         let times = Times::default();
         let (group, state) = match plan.consensus {
-            true => Group::found(&plan, size).map(|(group, state)| (Some(group), state))?,
-            false => (None, alone(&plan, size).map_err(|rejection| rejection.to_string())?),
+            true => Group::bootstrap(&plan, size).map(|(group, state)| (Some(group), state))?,
+            false => (None, initial_state(&plan, size).map_err(|rejection| rejection.to_string())?),
         };
         let inc = state.incarnation;
         let count = plan.kinds.len();
         let mut machines: Vec<Machine> =
             (0..count).map(|_| Machine::new(Clock::new(&mut rng, times.rho_ppm), plan.is_armed())).collect();
         for disk in 0..plan.disks {
-            for node in members::homes(&plan, disk) {
+            for node in members::replica_nodes(&plan, disk) {
                 let (of, rid) = (members::disk_id(disk), members::rid(disk, node));
-                let superblock = Superblock::newborn(of, rid, size, inc, members::mode(&plan));
+                let superblock = Superblock::new_in_sync(of, rid, size, inc, members::mode(&plan));
                 machines[node].stores.insert(disk, Store::new(UNITS, superblock));
             }
         }
@@ -169,19 +169,19 @@ impl World {
             rng,
             now: 0,
             queue: BTreeMap::new(),
-            ties: 0,
+            sequence: 0,
             times,
             machines,
             net: Net::default(),
             raft: Raft::new(state, count),
             group,
-            shared: (0..plan.disks).map(|_| Shared::new(UNITS)).collect(),
+            disk_models: (0..plan.disks).map(|_| DiskModel::new(UNITS)).collect(),
             touched: BTreeSet::new(),
             leases: BTreeMap::new(),
             log_slow: 0,
-            deeds: BTreeMap::new(),
+            job_effects: BTreeMap::new(),
             faults: true,
-            rests: false,
+            recovering: false,
             deaths: Vec::new(),
             tally: Tally::default(),
             hash: 0xcbf2_9ce4_8422_2325,
@@ -200,14 +200,14 @@ impl World {
 
     /// Schedules an event.
     pub fn after(&mut self, micros: u64, ev: Ev) {
-        self.ties += 1;
-        self.queue.insert((self.now + micros, self.ties), ev);
+        self.sequence += 1;
+        self.queue.insert((self.now + micros, self.sequence), ev);
     }
 
     /// Returns a new unique id.
-    pub fn fresh(&mut self) -> u64 {
-        self.ties += 1;
-        self.ties
+    pub fn next_id(&mut self) -> u64 {
+        self.sequence += 1;
+        self.sequence
     }
 
     /// Records the violation of an invariant.
@@ -235,13 +235,13 @@ impl World {
             self.next();
         }
         self.heal();
-        self.rests = true;
-        let limit = self.now + CONVERGE;
-        let mut look_at = 0;
+        self.recovering = true;
+        let limit = self.now + RECOVERY_TIMEOUT;
+        let mut check_at = 0;
         while self.violation.is_none() {
-            if self.now >= look_at {
-                look_at = self.now + 20_000;
-                match self.disorder() {
+            if self.now >= check_at {
+                check_at = self.now + 20_000;
+                match self.health_problem() {
                     None => break,
                     Some(what) if self.now > limit => {
                         self.violate(format!("liveness: two minutes after everything was healed, {what}"))
@@ -271,10 +271,10 @@ impl World {
         }
         for node in 0..self.machines.len() {
             let machine = &mut self.machines[node];
-            (machine.frozen, machine.starved, machine.disks) = (false, false, Disks::Good);
+            (machine.frozen, machine.starved, machine.disks) = (false, false, DiskCondition::Good);
             self.after(0, Ev::Boot(node));
             for role in [Role::Guard, Role::Daemon] {
-                self.after(1, Ev::GoOn(node, role));
+                self.after(1, Ev::Resume(node, role));
                 self.after(2, Ev::Start(node, role));
             }
         }
@@ -283,15 +283,15 @@ impl World {
     /// Handles the next event.
     pub fn next(&mut self) {
         let Some((due, _)) = self.queue.first_key_value().map(|(key, _)| *key) else { return };
-        if self.group.is_some() && self.consensus_has_news(due) {
+        if self.group.is_some() && self.advance_consensus(due) {
             return invariants::check(self);
         }
         let Some(((at, _), ev)) = self.queue.pop_first() else { return };
         self.now = at.max(self.now);
         self.hash = (self.hash ^ at).wrapping_mul(0x0000_0100_0000_01b3);
         match ev {
-            Ev::At(node, role, start, input) => self.put(node, role, start, input),
-            Ev::Arrive { from, to, role, message } => self.arrives(from, to, role, message),
+            Ev::At(node, role, start, input) => self.deliver(node, role, start, input),
+            Ev::Arrive { from, to, role, message } => self.deliver_message(from, to, role, message),
             Ev::Raft(node) => self.raft_tick(node),
             Ev::Replicate(node) => self.replicate(node),
             Ev::Apply(node, upto) => self.apply(node, upto),
@@ -302,14 +302,14 @@ impl World {
                 }
             }
             Ev::Connected(id) => self.connected(id),
-            Ev::ConnectFailed(id) => self.end_side(id, 0),
-            Ev::Parcel(id, from, parcel) => self.parcel_arrives(id, from, parcel),
-            Ev::Guest(node, run) => self.guest_acts(node, run),
-            Ev::Signal(node, boot, run, signal) => self.signalled(node, boot, run, signal),
-            Ev::Fault => crate::cluster::faults::act(self),
+            Ev::ConnectFailed(id) => self.disconnect_side(id, 0),
+            Ev::Segment(id, from, segment) => self.deliver_segment(id, from, segment),
+            Ev::Guest(node, run) => self.guest_tick(node, run),
+            Ev::Signal(node, boot, run, signal) => self.deliver_signal(node, boot, run, signal),
+            Ev::Fault => crate::cluster::faults::inject_fault(self),
             Ev::Operator => crate::cluster::operator::act(self),
             Ev::Start(node, role) => self.start(node, role),
-            Ev::GoOn(node, role) => self.go_on(node, role),
+            Ev::Resume(node, role) => self.resume_process(node, role),
             Ev::Boot(node) => self.boot(node),
             Ev::Starve(node) => crate::cluster::faults::starve(self, node),
             Ev::Cut(from, to) => {
@@ -324,7 +324,7 @@ impl World {
 
     /// Describes why the cluster is not healthy. `None` if all nodes have joined and none is exempt, all jobs have
     /// finished, all replicas are in sync, every instance runs once and makes progress, and one node has the master IP.
-    pub fn disorder(&self) -> Option<String> {
+    pub fn health_problem(&self) -> Option<String> {
         let state = &self.raft.state;
         for (id, node) in &state.nodes {
             let index = members::index(*id);
@@ -353,11 +353,11 @@ impl World {
             if guests.len() != 1 || guests.first().copied() != run.map(|run| (run, true)) {
                 return Some(format!("vm{} has the processes {guests:?}, but the state has the run {run:?}", disk + 1));
             }
-            if self.shared[disk].done <= 30 || self.now > self.shared[disk].answered + 1_000_000 {
+            if self.disk_models[disk].done <= 30 || self.now > self.disk_models[disk].answered + 1_000_000 {
                 return Some(format!("vm{} makes no progress", disk + 1));
             }
         }
-        let holders: Vec<usize> = (0..self.machines.len()).filter(|node| self.machines[*node].has_address).collect();
+        let holders: Vec<usize> = (0..self.machines.len()).filter(|node| self.machines[*node].has_master_ip).collect();
         if holders.len() != 1 || state.address_owner.map(members::index) != holders.first().copied() {
             return Some(format!("the master IP is on {holders:?}, but the state has {:?}", state.address_owner));
         }
@@ -366,8 +366,10 @@ impl World {
 }
 
 /// Returns the state of a newly initialized cluster.
-fn alone(plan: &Plan, size: u64) -> Result<State, Rejection> {
+fn initial_state(plan: &Plan, size: u64) -> Result<State, Rejection> {
     let mut state = State::default();
-    members::founding(plan, size, 1, |commands| state.apply(&members::proposal(&state, commands)).map(|_| ()))?;
+    members::bootstrap_cluster(plan, size, 1, |commands| {
+        state.apply(&members::proposal(&state, commands)).map(|_| ())
+    })?;
     Ok(state)
 }

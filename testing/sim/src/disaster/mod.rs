@@ -1,7 +1,7 @@
 //! Replays published outages of other systems against a simulated cluster. Each has a directory in `disasters`, with an
 //! account of the incident and its [`steps`].
 
-mod course;
+mod narrator;
 mod play;
 mod steps;
 #[cfg(test)]
@@ -50,8 +50,8 @@ impl Disaster {
     ///
     /// # Errors
     /// A step whose claim did not hold, or a violated invariant.
-    pub fn play(&self, seed: u64, tell: &mut dyn FnMut(String)) -> Result<(), String> {
-        play(self.steps, seed, tell)
+    pub fn play(&self, seed: u64, print: &mut dyn FnMut(String)) -> Result<(), String> {
+        play(self.steps, seed, print)
     }
 }
 
@@ -59,8 +59,8 @@ impl Disaster {
 ///
 /// # Errors
 /// Those of [`Disaster::play`], and syntax errors.
-pub fn play(steps: &str, seed: u64, tell: &mut dyn FnMut(String)) -> Result<(), String> {
-    play::Stage::new(&steps::parse(steps)?, seed, tell)?.run()
+pub fn play(steps: &str, seed: u64, print: &mut dyn FnMut(String)) -> Result<(), String> {
+    play::Player::new(&steps::parse(steps)?, seed, print)?.run()
 }
 
 /// Returns a node's name in a script.

@@ -13,7 +13,7 @@
 
 /// An action on a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Deed {
+pub enum Action {
     Heal,
     Lead,
     PowerOff,
@@ -32,29 +32,29 @@ pub enum Deed {
 }
 
 /// The patterns of actions. Upper-case words are placeholders, and more specific patterns come first.
-const DEEDS: [(&str, Deed); 15] = [
-    ("everything is healed", Deed::Heal),
-    ("the daemon of NODE is killed", Deed::KillDaemon),
-    ("the disks of NODE stand still", Deed::StopDisks),
-    ("the disks of NODE go on", Deed::FreeDisks),
-    ("the log of NODE has no room", Deed::FillLog),
-    ("the log of NODE has room again", Deed::EmptyLog),
-    ("NODE is cut off from NODE", Deed::Cut),
-    ("NODE reaches NODE again", Deed::Join),
-    ("NODE is starved no more", Deed::Feed),
-    ("NODE is starved", Deed::Starve),
-    ("NODE loses power", Deed::PowerOff),
-    ("NODE is switched on", Deed::PowerOn),
-    ("NODE becomes master", Deed::Lead),
-    ("NODE hangs", Deed::Freeze),
-    ("NODE goes on", Deed::Thaw),
+const ACTIONS: [(&str, Action); 15] = [
+    ("everything is healed", Action::Heal),
+    ("the daemon of NODE is killed", Action::KillDaemon),
+    ("the disks of NODE stand still", Action::StopDisks),
+    ("the disks of NODE go on", Action::FreeDisks),
+    ("the log of NODE has no room", Action::FillLog),
+    ("the log of NODE has room again", Action::EmptyLog),
+    ("NODE is cut off from NODE", Action::Cut),
+    ("NODE reaches NODE again", Action::Join),
+    ("NODE is starved no more", Action::Feed),
+    ("NODE is starved", Action::Starve),
+    ("NODE loses power", Action::PowerOff),
+    ("NODE is switched on", Action::PowerOn),
+    ("NODE becomes master", Action::Lead),
+    ("NODE hangs", Action::Freeze),
+    ("NODE goes on", Action::Thaw),
 ];
 
 /// A claim about a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Claim {
     /// All nodes have joined, all disks are in sync, every instance runs once, and one node has the master IP.
-    Order,
+    Healthy,
     InSync,
     /// No node was declared dead since this step began.
     NobodyDied,
@@ -72,7 +72,7 @@ pub enum Claim {
 }
 
 const CLAIMS: [(&str, Claim); 11] = [
-    ("everything is in order", Claim::Order),
+    ("everything is in order", Claim::Healthy),
     ("all disks are in sync", Claim::InSync),
     ("no node is declared dead", Claim::NobodyDied),
     ("nobody but NODE is declared dead", Claim::OnlyDied),
@@ -104,14 +104,14 @@ pub struct Step {
     /// The text, with whitespace normalised.
     pub text: String,
     /// The parsed step.
-    pub what: What,
+    pub kind: StepKind,
 }
 
 /// The kind of a step. Times are in microseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum StepKind {
     /// An action at a time since the start, or since the previous step.
-    At { time: u64, since_step: bool, deed: Deed, names: Names },
+    At { time: u64, since_step: bool, deed: Action, names: Names },
     /// A claim that must become true within this time.
     Until { claim: Claim, names: Names, within: u64 },
     /// A claim that must hold from here on.
@@ -168,30 +168,30 @@ fn cluster(line: &str) -> Result<Steps, String> {
 fn block(
     of: &Steps,
     lines: &mut dyn Iterator<Item = (usize, String)>,
-    begun: Option<usize>,
+    repeat_line: Option<usize>,
 ) -> Result<Vec<Step>, String> {
     let mut steps = Vec::new();
     while let Some((line, text)) = lines.next() {
         let wrong = |why| format!("line {line}: {why}");
         let (word, rest) = text.split_once(' ').unwrap_or((&text, ""));
         let what = match word {
-            "end" if begun.is_some() => return Ok(steps),
+            "end" if repeat_line.is_some() => return Ok(steps),
             "repeat" => {
                 let count = rest.strip_suffix(" times").and_then(|count| count.parse().ok());
                 let count = count.ok_or_else(|| wrong(format!("\"{text}\" is not like \"repeat 10 times\"")))?;
-                What::Repeat(count, block(of, lines, Some(line))?)
+                StepKind::Repeat(count, block(of, lines, Some(line))?)
             }
             _ => single(of, word, rest).map_err(wrong)?,
         };
-        steps.push(Step { line, text, what });
+        steps.push(Step { line, text, kind: what });
     }
-    match begun {
+    match repeat_line {
         Some(line) => Err(format!("line {line}: there is no \"end\" to this \"repeat\"")),
         None => Ok(steps),
     }
 }
 
-fn single(of: &Steps, word: &str, rest: &str) -> Result<What, String> {
+fn single(of: &Steps, word: &str, rest: &str) -> Result<StepKind, String> {
     match word {
         "at" => {
             let (since_step, rest) = rest.strip_prefix('+').map_or((false, rest), |rest| (true, rest));
@@ -199,16 +199,16 @@ fn single(of: &Steps, word: &str, rest: &str) -> Result<What, String> {
             let [count, unit, what] = words[..] else {
                 return Err("after \"at\" comes a time, then what happens".into());
             };
-            let (deed, names) = find(of, &DEEDS, what)?;
-            Ok(What::At { time: time(&format!("{count} {unit}"))?, since_step, deed, names })
+            let (deed, names) = find(of, &ACTIONS, what)?;
+            Ok(StepKind::At { time: time(&format!("{count} {unit}"))?, since_step, deed, names })
         }
         "until" => {
             let (what, within) =
                 rest.rsplit_once(" within ").ok_or("\"until\" needs a \"within\", like \"within 5 s\"")?;
             let (claim, names) = find(of, &CLAIMS, what)?;
-            Ok(What::Until { claim, names, within: time(within)? })
+            Ok(StepKind::Until { claim, names, within: time(within)? })
         }
-        "holds" => find(of, &CLAIMS, rest).map(|(claim, names)| What::Holds { claim, names }),
+        "holds" => find(of, &CLAIMS, rest).map(|(claim, names)| StepKind::Holds { claim, names }),
         _ => Err(format!("a line begins with at, until, holds, repeat or end, not with \"{word}\"")),
     }
 }
@@ -216,12 +216,13 @@ fn single(of: &Steps, word: &str, rest: &str) -> Result<What, String> {
 /// Matches a text against a list of patterns.
 fn find<T: Copy>(of: &Steps, all: &[(&str, T)], text: &str) -> Result<(T, Names), String> {
     let words: Vec<&str> = text.split(' ').map(singular).collect();
-    let Some((what, holes)) = all.iter().find_map(|(pattern, what)| Some((*what, fit(pattern, &words)?))) else {
+    let Some((what, captures)) = all.iter().find_map(|(pattern, what)| Some((*what, match_pattern(pattern, &words)?)))
+    else {
         let known: Vec<&str> = all.iter().map(|(pattern, _)| *pattern).collect();
         return Err(format!("\"{text}\" is not known; there is: {}", known.join("; ")));
     };
     let mut names = Names::default();
-    for (kind, name) in holes {
+    for (kind, name) in captures {
         match kind {
             "NODE" => names.nodes.push(nodes(of, &name)?),
             "VM" => names.instances = instances(of, &name)?,
@@ -248,7 +249,7 @@ fn singular(word: &str) -> &str {
 }
 
 /// Returns the text of each placeholder, if the words match the pattern.
-fn fit<'a>(pattern: &'a str, words: &[&str]) -> Option<Vec<(&'a str, String)>> {
+fn match_pattern<'a>(pattern: &'a str, words: &[&str]) -> Option<Vec<(&'a str, String)>> {
     let mut pattern = pattern.split(' ').peekable();
     let (mut at, mut found) = (0, Vec::new());
     while let Some(part) = pattern.next() {
@@ -320,21 +321,21 @@ mod tests {
         let steps = steps.unwrap();
         assert_eq!((steps.kinds, steps.instances, steps.steps.len()), ("ccw", 2, 3));
         let names = Names { nodes: vec![vec![0, 2]], ..Names::default() };
-        let at = What::At { time: 3_000_000, since_step: false, deed: Deed::PowerOff, names };
-        assert_eq!(steps.steps[0], Step { line: 4, text: "at 3 s node01 and the witness lose power".into(), what: at });
-        let What::Repeat(2, inner) = &steps.steps[1].what else { panic!("{:?}", steps.steps[1]) };
+        let at = StepKind::At { time: 3_000_000, since_step: false, deed: Action::PowerOff, names };
+        assert_eq!(steps.steps[0], Step { line: 4, text: "at 3 s node01 and the witness lose power".into(), kind: at });
+        let StepKind::Repeat(2, inner) = &steps.steps[1].kind else { panic!("{:?}", steps.steps[1]) };
         let names = Names { nodes: vec![vec![1]], instances: vec![0], ..Names::default() };
-        assert_eq!(inner[0].what, What::Until { claim: Claim::RunsOn, names, within: 500_000 });
+        assert_eq!(inner[0].kind, StepKind::Until { claim: Claim::RunsOn, names, within: 500_000 });
         let names = Names { instances: vec![1], time: 2_000_000, ..Names::default() };
-        assert_eq!(steps.steps[2].what, What::Holds { claim: Claim::Waits, names });
+        assert_eq!(steps.steps[2].kind, StepKind::Holds { claim: Claim::Waits, names });
     }
 
     #[test]
-    fn every_deed_and_claim_can_be_written() {
+    fn every_action_and_claim_can_be_written() {
         let fill = |pattern: &str| pattern.replace("NODE", "node01").replace("VM", "vm1").replace("TIME", "1 s");
         let of = parse(HEAD).unwrap();
-        for (pattern, deed) in DEEDS {
-            assert_eq!(find(&of, &DEEDS, &fill(pattern)).unwrap().0, deed, "{pattern}");
+        for (pattern, deed) in ACTIONS {
+            assert_eq!(find(&of, &ACTIONS, &fill(pattern)).unwrap().0, deed, "{pattern}");
         }
         for (pattern, claim) in CLAIMS {
             assert_eq!(find(&of, &CLAIMS, &fill(pattern)).unwrap().0, claim, "{pattern}");
@@ -364,8 +365,8 @@ mod tests {
             ("repeat 2 times\nat +1 s node01 hangs", "line 2: there is no \"end\""),
             ("end", "line 2: a line begins with"),
         ] {
-            let answer = parse(&format!("{HEAD}{text}"));
-            assert!(answer.as_ref().is_err_and(|why| why.starts_with(error)), "{text}: {answer:?}");
+            let result = parse(&format!("{HEAD}{text}"));
+            assert!(result.as_ref().is_err_and(|why| why.starts_with(error)), "{text}: {result:?}");
         }
     }
 }

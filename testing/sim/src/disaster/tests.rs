@@ -9,9 +9,9 @@ use crate::testing::{seed, seeds};
 fn does_not_happen(name: &str) {
     let disaster = ALL.iter().find(|disaster| disaster.name == name).expect("a directory of that name");
     for seed in seeds(0..4) {
-        let mut course = Vec::new();
-        if let Err(why) = disaster.play(seed, &mut |line| course.push(line)) {
-            panic!("disasters/{name}, seed {seed}: {why}\n{}", course.join("\n"));
+        let mut narrative = Vec::new();
+        if let Err(why) = disaster.play(seed, &mut |line| narrative.push(line)) {
+            panic!("disasters/{name}, seed {seed}: {why}\n{}", narrative.join("\n"));
         }
     }
 }
@@ -38,9 +38,9 @@ disasters! {
 }
 
 #[test]
-fn every_folder_is_played() {
-    let folders = Path::new(env!("CARGO_MANIFEST_DIR")).join("disasters");
-    let mut found: Vec<String> = folders
+fn every_disaster_directory_is_tested() {
+    let dirs = Path::new(env!("CARGO_MANIFEST_DIR")).join("disasters");
+    let mut found: Vec<String> = dirs
         .read_dir()
         .expect("folders")
         .map(|it| it.expect("entry").file_name().into_string().expect("name"))
@@ -73,7 +73,7 @@ fn steps_can_fail() {
             "line 4, \"until vm1 runs on node02 within 20 s\": at ",
         ),
     ] {
-        let answer = play(&format!("{head}{steps}"), seed(), &mut |_| {});
-        assert!(answer.as_ref().is_err_and(|found| found.starts_with(why)), "{steps}: {answer:?}");
+        let result = play(&format!("{head}{steps}"), seed(), &mut |_| {});
+        assert!(result.as_ref().is_err_and(|found| found.starts_with(why)), "{steps}: {result:?}");
     }
 }

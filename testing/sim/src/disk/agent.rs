@@ -2,7 +2,7 @@
 //! migrates it, and takes it over from a partitioned node.
 
 use mirror::engine::{Event, Notice, RoleStatus};
-use model::{Applied, Command, NodeLife, RunId, Uuid};
+use model::{Applied, Command, NodeGeneration, RunId, Uuid};
 use seeded::Rng;
 
 use crate::disk::guest;
@@ -11,7 +11,7 @@ use crate::disk::world::{Ev, World};
 
 /// The operation in progress.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Doing {
+pub enum Operation {
     Nothing,
     /// The guest was stopped and its disk is being released. It is to start on `to`.
     Failover {
@@ -37,21 +37,21 @@ pub enum Doing {
 
 #[derive(Debug)]
 pub struct Agent {
-    pub doing: Doing,
+    pub operation: Operation,
     migrations: u128,
     /// The node on which the instance is to start next.
-    next_home: Option<usize>,
+    next_primary: Option<usize>,
     next_view: u64,
     suspended_since: Option<u64>,
 }
 
 impl Agent {
     pub fn new(_rng: &mut Rng) -> Self {
-        Self { doing: Doing::Nothing, migrations: 0, next_home: None, next_view: 0, suspended_since: None }
+        Self { operation: Operation::Nothing, migrations: 0, next_primary: None, next_view: 0, suspended_since: None }
     }
 
     pub fn is_busy(&self) -> bool {
-        self.doing != Doing::Nothing
+        self.operation != Operation::Nothing
     }
 }
 
@@ -61,7 +61,7 @@ pub fn act(world: &mut World) {
     world.after(pause, Ev::Agent);
     if world.now >= world.agent.next_view {
         world.agent.next_view = world.now + 200_000;
-        world.changed();
+        world.broadcast_view();
     }
     if !world.faults {
         for node in 0..world.nodes.len() {
@@ -72,9 +72,9 @@ pub fn act(world: &mut World) {
         }
     }
     give_up_suspended(world);
-    get_on(world);
+    advance(world);
     match world.owner() {
-        None => own(world),
+        None => assign_owner(world),
         Some(owner) if !world.nodes[owner].up => force(world),
         Some(owner) => serve(world, owner),
     }
@@ -93,15 +93,15 @@ fn give_up_suspended(world: &mut World) {
     let Some(run) = world.log.instance().run.filter(|_| world.now - since > 3_000_000) else { return };
     world.note(|| format!("agent: run {run} is given up, its last member is lost"));
     guest::stop(world);
-    world.agent.doing = Doing::Nothing;
+    world.agent.operation = Operation::Nothing;
     if world.log.apply(Command::Disown { instance: INSTANCE, run, want: None }).is_ok() {
-        world.changed();
+        world.broadcast_view();
     }
 }
 
 /// Starts the instance when it has no owner.
-fn own(world: &mut World) {
-    if matches!(world.agent.doing, Doing::Failover { .. }) || world.faults && world.rng.chance(70) {
+fn assign_owner(world: &mut World) {
+    if matches!(world.agent.operation, Operation::Failover { .. }) || world.faults && world.rng.chance(70) {
         return;
     }
     let log = &world.log;
@@ -112,19 +112,19 @@ fn own(world: &mut World) {
             && log.boot(*node) == boot_name(*node, here.boot)
             && log.mirror().is_member_on(node_id(*node))
     };
-    let mut able: Vec<usize> = (0..world.nodes.len()).filter(can).collect();
+    let mut candidates: Vec<usize> = (0..world.nodes.len()).filter(can).collect();
     let intact = |node: &usize| {
         let member = log.mirror().replica_on(node_id(*node)).and_then(|(_, replica)| replica.member.clone());
         member.as_deref() == Some(log.boot(*node))
     };
-    if able.iter().any(intact) {
-        able.retain(intact);
+    if candidates.iter().any(intact) {
+        candidates.retain(intact);
     }
-    if able.is_empty() {
+    if candidates.is_empty() {
         return force(world);
     }
-    let wish = world.agent.next_home.take().filter(|home| able.contains(home));
-    let Some(node) = wish.or_else(|| world.rng.pick(&able).copied()) else { return };
+    let wish = world.agent.next_primary.take().filter(|wanted| candidates.contains(wanted));
+    let Some(node) = wish.or_else(|| world.rng.pick(&candidates).copied()) else { return };
     // Nothing is left of the previous run.
     if let Ok(Applied::Run(run)) = world.log.apply(Command::Own { instance: INSTANCE, node: node_id(node) }) {
         begin(world, node, run);
@@ -141,11 +141,11 @@ fn force(world: &mut World) {
         let joined = world.log.boot(*node) == boot_name(*node, here.boot);
         here.daemon.is_some() && here.superblock.consistent && joined && !world.forked.contains(node)
     };
-    let able: Vec<usize> = (0..world.nodes.len()).filter(can).collect();
-    if !dead || !world.faults || world.agent.doing != Doing::Nothing || !world.rng.chance(10) {
+    let candidates: Vec<usize> = (0..world.nodes.len()).filter(can).collect();
+    if !dead || !world.faults || world.agent.operation != Operation::Nothing || !world.rng.chance(10) {
         return;
     }
-    let Some(node) = world.rng.pick(&able).copied() else { return };
+    let Some(node) = world.rng.pick(&candidates).copied() else { return };
     let bases = vec![(DISK, world.nodes[node].superblock.hw.ver)];
     let force = Command::Force { instance: INSTANCE, node: node_id(node), bases, asserted_off: true };
     if let Ok(Applied::Run(run)) = world.log.apply(force) {
@@ -159,9 +159,9 @@ fn force(world: &mut World) {
 /// Starts the instance on the node that it was assigned to.
 fn begin(world: &mut World, node: usize, run: RunId) {
     guest::begin(world, node, run);
-    world.changed();
+    world.broadcast_view();
     let view = world.log.view();
-    world.tell(node, Event::Promote(view));
+    world.notify(node, Event::Promote(view));
 }
 
 /// Promotes the owner's replica, and releases the instance if its guest is gone.
@@ -169,21 +169,21 @@ fn serve(world: &mut World, owner: usize) {
     let Some(daemon) = &world.nodes[owner].daemon else { return };
     let epoch = world.log.mirror().epoch;
     let status = daemon.status();
-    if status.role == RoleStatus::Secondary && world.agent.doing_failover().is_none() {
+    if status.role == RoleStatus::Secondary && world.agent.failover_target().is_none() {
         let view = world.log.view();
-        world.tell(owner, Event::Promote(view));
+        world.notify(owner, Event::Promote(view));
     }
     let run = world.log.instance().run;
-    let lives = world.guest.alive && Some(world.guest.run) == run && world.guest.node == owner;
-    if !lives && world.agent.doing == Doing::Nothing && status.epoch == epoch {
+    let is_alive = world.guest.alive && Some(world.guest.run) == run && world.guest.node == owner;
+    if !is_alive && world.agent.operation == Operation::Nothing && status.epoch == epoch {
         fail_over(world, owner);
     }
 }
 
 impl Agent {
-    fn doing_failover(&self) -> Option<usize> {
-        match self.doing {
-            Doing::Failover { to, .. } => Some(to),
+    fn failover_target(&self) -> Option<usize> {
+        match self.operation {
+            Operation::Failover { to, .. } => Some(to),
             _ => None,
         }
     }
@@ -193,11 +193,11 @@ impl Agent {
 pub fn fail_over(world: &mut World, owner: usize) {
     let Some(run) = world.log.instance().run else { return };
     let to = world.rng.range(0, world.nodes.len() as u64) as usize;
-    world.agent.doing = Doing::Failover { run, to };
+    world.agent.operation = Operation::Failover { run, to };
     world.note(|| format!("agent: failover of run {run} from node {owner} to node {to}"));
     guest::stop(world);
-    world.tell(owner, Event::EndRun(run));
-    world.tell(owner, Event::Release);
+    world.notify(owner, Event::EndRun(run));
+    world.notify(owner, Event::Release);
 }
 
 /// Starts a live migration.
@@ -208,9 +208,9 @@ pub fn migrate(world: &mut World, from: usize, to: usize) {
     if let Ok(Applied::Run(run)) = world.log.apply(prepare) {
         world.note(|| format!("agent: migration {id} from node {from} to node {to} as run {run}"));
         let give_up_at = world.now + world.rng.range(20_000, 3_000_000);
-        world.agent.doing = Doing::Migration { id, run, from, to, quiesced: false, give_up_at };
-        world.changed();
-        world.tell(to, Event::Standby(run));
+        world.agent.operation = Operation::Migration { id, run, from, to, quiesced: false, give_up_at };
+        world.broadcast_view();
+        world.notify(to, Event::Standby(run));
         // The guest is paused for the whole migration.
         world.guest.paused = true;
     }
@@ -220,63 +220,63 @@ pub fn migrate(world: &mut World, from: usize, to: usize) {
 pub fn take_over(world: &mut World, node: usize) {
     let run = world.log.instance().run;
     world.note(|| format!("agent: node {node} is declared dead"));
-    world.tell(node, Event::Lease(false));
+    world.notify(node, Event::Lease(false));
     guest::stop(world);
     let boot = format!("nowhere-{}", world.now);
     world.log.join(node, boot, Vec::new());
-    world.changed();
+    world.broadcast_view();
     let until = world.now + world.rng.range(50_000, 2_000_000);
-    world.agent.doing = Doing::Zombie { node, run, until };
+    world.agent.operation = Operation::Zombie { node, run, until };
 }
 
 /// Advances the operation in progress.
-fn get_on(world: &mut World) {
-    match world.agent.doing.clone() {
-        Doing::Nothing => {}
-        Doing::Failover { run, to } => {
+fn advance(world: &mut World) {
+    match world.agent.operation.clone() {
+        Operation::Nothing => {}
+        Operation::Failover { run, to } => {
             if world.log.instance().run != Some(run) {
-                world.agent.doing = Doing::Nothing;
-                world.agent.next_home = Some(to);
+                world.agent.operation = Operation::Nothing;
+                world.agent.next_primary = Some(to);
             } else if let Some(owner) = world.owner() {
                 let view = world.log.view();
                 let role = world.nodes[owner].daemon.as_ref().map(|daemon| daemon.status().role);
                 // After a daemon restart, the disk must be promoted again before it can be released cleanly.
                 if role == Some(RoleStatus::Secondary) {
-                    world.tell(owner, Event::Promote(view));
+                    world.notify(owner, Event::Promote(view));
                 }
-                world.tell(owner, Event::EndRun(run));
-                world.tell(owner, Event::Release);
+                world.notify(owner, Event::EndRun(run));
+                world.notify(owner, Event::Release);
             } else {
-                world.agent.doing = Doing::Nothing;
+                world.agent.operation = Operation::Nothing;
             }
         }
-        Doing::Migration { id, run, from, to, quiesced, give_up_at } => {
-            get_on_migrating(world, id, run, from, to, quiesced, give_up_at);
+        Operation::Migration { id, run, from, to, quiesced, give_up_at } => {
+            advance_migration(world, id, run, from, to, quiesced, give_up_at);
         }
-        Doing::Zombie { node, run, until } => {
+        Operation::Zombie { node, run, until } => {
             if world.now >= until || !world.faults {
                 let boot = boot_name(node, world.nodes[node].boot);
                 if world.nodes[node].up && world.log.boot(node) != boot {
-                    let life = world.log.join(node, boot, Vec::new());
-                    world.nodes[node].life = life;
-                    world.changed();
-                    world.tell(node, Event::Life(life));
-                    world.tell(node, Event::Lease(true));
+                    let generation = world.log.join(node, boot, Vec::new());
+                    world.nodes[node].generation = generation;
+                    world.broadcast_view();
+                    world.notify(node, Event::Generation(generation));
+                    world.notify(node, Event::Lease(true));
                     if let Some(run) = run {
-                        world.tell(node, Event::EndRun(run));
+                        world.notify(node, Event::EndRun(run));
                     }
                 }
-                world.agent.doing = Doing::Nothing;
+                world.agent.operation = Operation::Nothing;
             }
         }
     }
 }
 
-fn get_on_migrating(world: &mut World, id: Uuid, run: RunId, from: usize, to: usize, quiesced: bool, give_up_at: u64) {
+fn advance_migration(world: &mut World, id: Uuid, run: RunId, from: usize, to: usize, quiesced: bool, give_up_at: u64) {
     let instance = world.log.instance();
-    let over = instance.migration.is_none_or(|migration| migration.id != id);
-    if over {
-        world.agent.doing = Doing::Nothing;
+    let is_finished = instance.migration.is_none_or(|migration| migration.id != id);
+    if is_finished {
+        world.agent.operation = Operation::Nothing;
         let owner = instance.owner.map(|owner| index(owner.node));
         if world.log.handed_over.contains(&id) {
             if world.guest.alive && owner == Some(to) && world.nodes[to].up {
@@ -285,12 +285,12 @@ fn get_on_migrating(world: &mut World, id: Uuid, run: RunId, from: usize, to: us
                 guest::stop(world);
             }
             let view = world.log.view();
-            world.tell(to, Event::Promote(view));
+            world.notify(to, Event::Promote(view));
         } else {
             // The migration was cancelled, or the source's generation has ended.
             world.guest.paused = false;
-            world.tell(to, Event::EndRun(run));
-            world.tell(from, Event::Resume(id));
+            world.notify(to, Event::EndRun(run));
+            world.notify(from, Event::Resume(id));
         }
         return;
     }
@@ -299,7 +299,7 @@ fn get_on_migrating(world: &mut World, id: Uuid, run: RunId, from: usize, to: us
     } else if quiesced {
         decide(world, Command::Handover { migration: id });
     } else if world.guest.is_quiet() {
-        world.tell(from, Event::Quiesce(id));
+        world.notify(from, Event::Quiesce(id));
     }
     // Occasionally both commands race: one from a job, and one from the next master that resumed it.
     if world.now >= give_up_at && world.rng.chance(30) {
@@ -313,27 +313,27 @@ fn decide(world: &mut World, command: Command) {
     }
     world.note(|| format!("agent: {command:?}"));
     if world.log.apply(command).is_ok() {
-        world.changed();
+        world.broadcast_view();
     }
 }
 
 /// Handles a notice from an engine.
-pub fn told(world: &mut World, node: usize, notice: &Notice) {
+pub fn on_notice(world: &mut World, node: usize, notice: &Notice) {
     world.note(|| format!("node {node}: {notice:?}"));
-    match (notice, world.agent.doing.clone()) {
-        (Notice::Released, Doing::Failover { run, .. }) if world.owner() == Some(node) => {
-            let by = NodeLife { node: node_id(node), life: world.nodes[node].life };
+    match (notice, world.agent.operation.clone()) {
+        (Notice::Released, Operation::Failover { run, .. }) if world.owner() == Some(node) => {
+            let by = NodeGeneration { node: node_id(node), generation: world.nodes[node].generation };
             if world.log.instance().owner == Some(by)
                 && world.log.apply(Command::Disown { instance: INSTANCE, run, want: None }).is_ok()
             {
-                world.changed();
+                world.broadcast_view();
             }
         }
-        (Notice::MediumRecovered, _) => world.after(1_000, Ev::Reopen(node)),
-        (Notice::Quiesced { migration, .. }, Doing::Migration { id, run, from, to, give_up_at, .. })
+        (Notice::BackingRecovered, _) => world.after(1_000, Ev::Reopen(node)),
+        (Notice::Quiesced { migration, .. }, Operation::Migration { id, run, from, to, give_up_at, .. })
             if *migration == id && node == from =>
         {
-            world.agent.doing = Doing::Migration { id, run, from, to, quiesced: true, give_up_at };
+            world.agent.operation = Operation::Migration { id, run, from, to, quiesced: true, give_up_at };
         }
         _ => {}
     }

@@ -1,9 +1,9 @@
 //! Random faults, and the planned operations that are mixed in with them.
 
-use crate::disk::agent::{self, Doing};
+use crate::disk::agent::{self, Operation};
 use crate::disk::world::{Ev, World};
 
-pub fn act(world: &mut World) {
+pub fn inject_fault(world: &mut World) {
     if !world.faults {
         return;
     }
@@ -15,52 +15,52 @@ pub fn act(world: &mut World) {
     match world.rng.range(0, 100) {
         0..18 => {
             world.kill_daemon(node);
-            let back = world.rng.range(1_000, 400_000);
-            world.after(back, Ev::Restart(node));
+            let delay = world.rng.range(1_000, 400_000);
+            world.after(delay, Ev::Restart(node));
         }
         18..30 => {
             world.cut_power(node);
-            let back = world.rng.range(100_000, 2_500_000);
-            world.after(back, Ev::Boot(node));
+            let delay = world.rng.range(100_000, 2_500_000);
+            world.after(delay, Ev::Boot(node));
         }
         30..48 => cut(world, node, other),
         48..54 => {
             world.log_down = true;
-            let back = world.rng.range(100_000, 1_500_000);
-            world.after(back, Ev::LogBack);
+            let delay = world.rng.range(100_000, 1_500_000);
+            world.after(delay, Ev::LogBack);
         }
         54..56 => {
             for node in 0..world.nodes.len() {
                 world.cut_power(node);
-                let back = world.rng.range(100_000, 1_500_000);
-                world.after(back, Ev::Boot(node));
+                let delay = world.rng.range(100_000, 1_500_000);
+                world.after(delay, Ev::Boot(node));
             }
         }
-        _ => on_purpose(world, other),
+        _ => start_operation(world, other),
     }
 }
 
 /// Injects a fault into one of two nodes or the link between them.
-pub fn strike(world: &mut World, node: usize, other: usize) {
+pub fn inject_between(world: &mut World, node: usize, other: usize) {
     let victim = if world.rng.chance(60) { node } else { other };
     match world.rng.range(0, 10) {
         _ if !world.faults => {}
         0..5 => {
             world.kill_daemon(victim);
-            let back = world.rng.range(1_000, 200_000);
-            world.after(back, Ev::Restart(victim));
+            let delay = world.rng.range(1_000, 200_000);
+            world.after(delay, Ev::Restart(victim));
         }
         5..6 => {
             world.cut_power(victim);
-            let back = world.rng.range(100_000, 1_500_000);
-            world.after(back, Ev::Boot(victim));
+            let delay = world.rng.range(100_000, 1_500_000);
+            world.after(delay, Ev::Boot(victim));
         }
         _ => cut(world, node, other),
     }
 }
 
 fn cut(world: &mut World, from: usize, to: usize) {
-    let last = match world.rng.chance(60) {
+    let duration = match world.rng.chance(60) {
         true => world.rng.range(10_000, 700_000),
         false => world.rng.range(500_000, 3_000_000),
     };
@@ -68,13 +68,13 @@ fn cut(world: &mut World, from: usize, to: usize) {
     world.note(|| format!("cut from node {from} to node {to}, both ways: {both}"));
     for (from, to) in [(from, to), (to, from)].into_iter().take(1 + usize::from(both)) {
         world.net.cut.insert((from, to));
-        world.after(last, Ev::Heal(from, to));
+        world.after(duration, Ev::Heal(from, to));
     }
 }
 
-fn on_purpose(world: &mut World, other: usize) {
+fn start_operation(world: &mut World, other: usize) {
     let Some(owner) = world.owner() else { return };
-    if world.agent.doing != Doing::Nothing || !world.guest.alive {
+    if world.agent.operation != Operation::Nothing || !world.guest.alive {
         return;
     }
     match world.rng.range(0, 100) {

@@ -7,12 +7,12 @@ use mirror::engine::{Event, GuestOp, GuestReply, GuestRequest, RequestId};
 use mirror::wire::{Content, Range};
 use model::RunId;
 
+use crate::device::{UNIT, content, stamps, units};
 use crate::disk::invariants;
 use crate::disk::world::{Ev, UNITS, World, bytes, is_refused};
-use crate::medium::{UNIT, content, stamps, units};
 
 #[derive(Clone, Debug)]
-pub enum Asked {
+pub enum GuestIo {
     /// A write: range, stamp, start time and FUA.
     Write(Range, u64, u64, bool),
     /// A read: range and the values that each unit may hold.
@@ -27,17 +27,17 @@ pub struct Guest {
     pub run: RunId,
     pub alive: bool,
     pub paused: bool,
-    pub outstanding: BTreeMap<u64, Asked>,
+    pub outstanding: BTreeMap<u64, GuestIo>,
     /// The guest's operation and the receiving node of each request.
     requests: BTreeMap<RequestId, (u64, usize)>,
     /// The requests of stopped guests, whose writes may have been executed.
-    stopped: BTreeMap<RequestId, (RunId, Asked)>,
+    stopped: BTreeMap<RequestId, (RunId, GuestIo)>,
     /// The requests sent through the exports of ended runs.
-    ghosts: BTreeSet<RequestId>,
+    stale_requests: BTreeSet<RequestId>,
     /// The ended runs, with their nodes.
     old_runs: Vec<(usize, RunId)>,
     /// Whether the guest keeps issuing requests after all replicas are in sync.
-    pub keeps_on: bool,
+    pub never_idles: bool,
     /// Whether the guest issues only the requests that a scenario scripts.
     pub silent: bool,
     next: u64,
@@ -59,11 +59,11 @@ impl Guest {
     }
 
     /// Allows outstanding reads to return the exposed content.
-    pub fn is_shown(&mut self, shown: &[u64]) {
+    pub fn allow_exposed(&mut self, exposed: &[u64]) {
         for asked in self.outstanding.values_mut() {
-            if let Asked::Read(range, allowed) = asked {
+            if let GuestIo::Read(range, allowed) = asked {
                 for (at, unit) in units(*range).enumerate() {
-                    allowed[at].insert(shown[unit]);
+                    allowed[at].insert(exposed[unit]);
                 }
             }
         }
@@ -71,13 +71,13 @@ impl Guest {
 
     /// Returns a run's unanswered writes, even if its guest has been stopped.
     pub fn pending(&self, run: Option<RunId>) -> Vec<u64> {
-        let begun = |asked: &Asked| match asked {
-            Asked::Write(_, _, begun, _) => Some(*begun),
+        let started = |asked: &GuestIo| match asked {
+            GuestIo::Write(_, _, started, _) => Some(*started),
             _ => None,
         };
         let asked = self.outstanding.values().filter(|_| run == Some(self.run));
         let stopped = self.stopped.values().filter(|(of, _)| run == Some(*of)).map(|(_, asked)| asked);
-        asked.chain(stopped).filter_map(begun).collect()
+        asked.chain(stopped).filter_map(started).collect()
     }
 }
 
@@ -89,9 +89,9 @@ pub fn act(world: &mut World) {
         && world.faults
         && world.rng.chance(2)
     {
-        ghost(world, node, run);
+        send_stale_write(world, node, run);
     }
-    let enough = !world.guest.keeps_on
+    let enough = !world.guest.never_idles
         && !world.faults
         && world.guest.is_served_since_heal()
         && world.log.mirror().in_sync().len() == world.nodes.len();
@@ -99,8 +99,8 @@ pub fn act(world: &mut World) {
     if !guest.alive || guest.paused || guest.silent || guest.outstanding.len() >= 6 || enough {
         return;
     }
-    let asked = choose(world);
-    by_command(world, asked);
+    let asked = random_io(world);
+    issue(world, asked);
 }
 
 /// Writes one unit, for a scenario.
@@ -108,33 +108,33 @@ pub fn act(world: &mut World) {
 pub fn write(world: &mut World, unit: u64) {
     let stamp = world.oracle.now() << 8 | 2;
     let range = Range::new(bytes(unit), bytes(1));
-    let begun = world.oracle.begin(units(range), stamp);
-    by_command(world, Asked::Write(range, stamp, begun, false));
+    let started = world.oracle.begin(units(range), stamp);
+    issue(world, GuestIo::Write(range, stamp, started, false));
 }
 
 /// Zeroes one unit, for a scenario.
 #[cfg(test)]
 pub fn zero(world: &mut World, unit: u64) {
     let range = Range::new(bytes(unit), bytes(1));
-    let begun = world.oracle.begin(units(range), 0);
-    by_command(world, Asked::Write(range, 0, begun, false));
+    let started = world.oracle.begin(units(range), 0);
+    issue(world, GuestIo::Write(range, 0, started, false));
 }
 
 /// Flushes, for a scenario.
 #[cfg(test)]
 pub fn flush(world: &mut World) {
     let now = world.oracle.now();
-    by_command(world, Asked::Flush(now));
+    issue(world, GuestIo::Flush(now));
 }
 
-fn by_command(world: &mut World, asked: Asked) {
+fn issue(world: &mut World, asked: GuestIo) {
     let key = world.guest.next;
     world.guest.next += 1;
     world.guest.outstanding.insert(key, asked);
-    ask(world, key);
+    submit(world, key);
 }
 
-fn choose(world: &mut World) -> Asked {
+fn random_io(world: &mut World) -> GuestIo {
     let len = world.rng.range(1, 5);
     // Stay within a few blocks most of the time, so that the others are unchanged when a replica returns.
     let hot = (world.now / 700_000).wrapping_mul(5) % (UNITS as u64 - 4);
@@ -147,9 +147,9 @@ fn choose(world: &mut World) -> Asked {
         0..5 => {
             let discard = world.rng.chance(8);
             let stamp = if discard { 0 } else { world.oracle.now() << 8 | 1 };
-            let begun = world.oracle.begin(units(range), stamp);
+            let started = world.oracle.begin(units(range), stamp);
             for asked in world.guest.outstanding.values_mut() {
-                if let Asked::Read(over, allowed) = asked {
+                if let GuestIo::Read(over, allowed) = asked {
                     for (at, unit) in units(*over).enumerate() {
                         if units(range).contains(&unit) {
                             allowed[at].insert(stamp);
@@ -157,18 +157,18 @@ fn choose(world: &mut World) -> Asked {
                     }
                 }
             }
-            Asked::Write(range, stamp, begun, world.rng.chance(10))
+            GuestIo::Write(range, stamp, started, world.rng.chance(10))
         }
         5..9 => {
             let allowed = units(range).map(|unit| world.oracle.allowed(unit).into_iter().collect()).collect();
-            Asked::Read(range, allowed)
+            GuestIo::Read(range, allowed)
         }
-        _ => Asked::Flush(world.oracle.now()),
+        _ => GuestIo::Flush(world.oracle.now()),
     }
 }
 
 /// Sends an operation to the daemon on the guest's node.
-fn ask(world: &mut World, key: u64) {
+fn submit(world: &mut World, key: u64) {
     let guest = &mut world.guest;
     let Some(asked) = guest.outstanding.get(&key) else { return };
     guest.next += 1;
@@ -176,14 +176,14 @@ fn ask(world: &mut World, key: u64) {
     guest.requests.insert(id, (key, guest.node));
     let request = GuestRequest { id, run: guest.run, op: operation(asked) };
     let node = guest.node;
-    world.tell(node, Event::Guest(request));
+    world.notify(node, Event::Guest(request));
 }
 
-fn operation(asked: &Asked) -> GuestOp {
+fn operation(asked: &GuestIo) -> GuestOp {
     match asked {
-        Asked::Read(range, _) => GuestOp::Read(*range),
-        Asked::Flush(_) => GuestOp::Flush,
-        Asked::Write(range, stamp, _, fua) => match content(&vec![*stamp; (range.len / UNIT) as usize]) {
+        GuestIo::Read(range, _) => GuestOp::Read(*range),
+        GuestIo::Flush(_) => GuestOp::Flush,
+        GuestIo::Write(range, stamp, _, fua) => match content(&vec![*stamp; (range.len / UNIT) as usize]) {
             Content::Data(data) => GuestOp::Write { offset: range.offset, data, fua: *fua },
             Content::Zeroes => GuestOp::Zero { range: *range, fua: *fua },
         },
@@ -198,7 +198,7 @@ pub fn resend(world: &mut World, node: usize) {
     }
     let keys: Vec<u64> = world.guest.outstanding.keys().copied().collect();
     for key in keys {
-        ask(world, key);
+        submit(world, key);
     }
 }
 
@@ -222,17 +222,17 @@ pub fn moved(world: &mut World, node: usize, run: RunId) {
     world.note(|| format!("guest: moved to node {node} as run {run}"));
     world.guest.old_runs.push((old, old_run));
     // The old hypervisor writes once more, which must be refused.
-    ghost(world, old, old_run);
+    send_stale_write(world, old, old_run);
 }
 
-pub fn ghost(world: &mut World, node: usize, run: RunId) {
+pub fn send_stale_write(world: &mut World, node: usize, run: RunId) {
     let unit = world.rng.range(0, UNITS as u64);
     let Content::Data(data) = content(&[0xbad]) else { return };
     world.guest.next += 1;
     let id = RequestId(world.guest.next);
-    world.guest.ghosts.insert(id);
+    world.guest.stale_requests.insert(id);
     let op = GuestOp::Write { offset: bytes(unit), data, fua: false };
-    world.tell(node, Event::Guest(GuestRequest { id, run, op }));
+    world.notify(node, Event::Guest(GuestRequest { id, run, op }));
 }
 
 /// Stops the guest. Its outstanding requests may or may not be executed.
@@ -254,8 +254,8 @@ pub fn node_lost(world: &mut World, node: usize) {
 }
 
 /// Handles a daemon's reply to a guest request.
-pub fn replied(world: &mut World, node: usize, id: RequestId, reply: GuestReply) {
-    if world.guest.ghosts.contains(&id) {
+pub fn on_reply(world: &mut World, node: usize, id: RequestId, reply: GuestReply) {
+    if world.guest.stale_requests.contains(&id) {
         if !is_refused(&reply) {
             world.violate(format!("W1: node {node} executed a request of an ended run"));
         }
@@ -274,9 +274,9 @@ pub fn replied(world: &mut World, node: usize, id: RequestId, reply: GuestReply)
         world.guest.done_since_heal += 1;
     }
     match (asked, reply) {
-        (Asked::Write(range, _, begun, fua), GuestReply::Done) => world.oracle.ack(units(range), begun, fua),
-        (Asked::Flush(since), GuestReply::Done) => world.oracle.flush(since),
-        (Asked::Read(range, allowed), GuestReply::Read(content)) => {
+        (GuestIo::Write(range, _, started, fua), GuestReply::Done) => world.oracle.ack(units(range), started, fua),
+        (GuestIo::Flush(since), GuestReply::Done) => world.oracle.flush(since),
+        (GuestIo::Read(range, allowed), GuestReply::Read(content)) => {
             for ((at, stamp), unit) in stamps(&content, range.len).into_iter().enumerate().zip(units(range)) {
                 if !allowed[at].contains(&stamp) {
                     let allowed = &allowed[at];

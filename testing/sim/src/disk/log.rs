@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use mirror::engine::{DiskCommand, Outcome, View};
 use model::{
-    Applied, Command, DiskId, Epoch, Instance, InstanceId, Life, Mirror, MirrorMode, NodeId, NodeLife, Proposal,
-    Rejection, ReplicaId, RunId, State, Timestamp, Uuid, Version,
+    Applied, Command, DiskId, Epoch, Generation, Instance, InstanceId, Mirror, MirrorMode, NodeGeneration, NodeId,
+    Proposal, Rejection, ReplicaId, RunId, State, Timestamp, Uuid, Version,
 };
 
 use crate::records;
@@ -43,21 +43,21 @@ impl Log {
     pub fn new(nodes: usize, size: u64, mode: MirrorMode) -> Result<Self, Rejection> {
         let mut log = Self { state: State::default(), handed_over: Vec::new(), cancelled: Vec::new(), no_cas: false };
         log.apply(model::testing::init(records::cluster(), records::new_node(0, true)))?;
-        log.apply(Command::TakeOffice { node: node_id(0), term: 1 })?;
+        log.apply(Command::BeginMasterTerm { node: node_id(0), term: 1 })?;
         for node in 1..nodes {
             for command in model::testing::add_node(records::new_node(node, true)) {
                 log.apply(command)?;
             }
         }
         for node in 0..nodes {
-            let life = log.join(node, boot_name(node, 0), Vec::new());
+            let generation = log.join(node, boot_name(node, 0), Vec::new());
             if mode == MirrorMode::Strict {
-                log.apply(Command::Arm { node: node_id(node), life })?;
+                log.apply(Command::Arm { node: node_id(node), generation })?;
             }
         }
         let replicas = (0..nodes).map(|node| (rid(node), node_id(node), boot_name(node, 0)));
-        let homes: Vec<NodeId> = (0..nodes).map(node_id).collect();
-        let instance = records::instance(INSTANCE, "vm1", &homes, DISK, size, Mirror::new(mode, replicas));
+        let replica_nodes: Vec<NodeId> = (0..nodes).map(node_id).collect();
+        let instance = records::instance(INSTANCE, "vm1", &replica_nodes, DISK, size, Mirror::new(mode, replicas));
         log.apply(Command::AddInstance(Box::new(instance)))?;
         Ok(log)
     }
@@ -65,7 +65,7 @@ impl Log {
     pub fn apply(&mut self, command: Command) -> Result<Applied, Rejection> {
         let proposal = Proposal {
             incarnation: self.state.incarnation,
-            office: self.state.office.map(|office| office.term).or(Some(0)),
+            master_term: self.state.master_term.map(|master_term| master_term.term).or(Some(0)),
             at: Timestamp(0),
             commands: vec![command.clone()],
         };
@@ -79,17 +79,17 @@ impl Log {
     }
 
     /// Joins a node and returns its new generation.
-    pub fn join(&mut self, node: usize, boot: String, runs: Vec<RunId>) -> Life {
-        let previous = self.life(node);
+    pub fn join(&mut self, node: usize, boot: String, runs: Vec<RunId>) -> Generation {
+        let previous = self.generation(node);
         match self.apply(Command::JoinNode { node: node_id(node), boot, previous, runs }) {
-            Ok(Applied::Life(life)) => life,
+            Ok(Applied::Generation(generation)) => generation,
             // The join was rejected, so the run will fail its liveness check.
             _ => previous,
         }
     }
 
-    pub fn life(&self, node: usize) -> Life {
-        self.state.nodes[&node_id(node)].life
+    pub fn generation(&self, node: usize) -> Generation {
+        self.state.nodes[&node_id(node)].generation
     }
 
     pub fn boot(&self, node: usize) -> &str {
@@ -105,21 +105,21 @@ impl Log {
         mirror
     }
 
-    pub fn is_live(&self, owner: NodeLife) -> bool {
-        self.state.nodes[&owner.node].life == owner.life
+    pub fn is_live(&self, owner: NodeGeneration) -> bool {
+        self.state.nodes[&owner.node].generation == owner.generation
     }
 
     pub fn view(&self) -> View {
         View {
             inc: self.state.incarnation,
             mirror: self.mirror().clone(),
-            lives: self.state.nodes.iter().map(|(id, node)| (*id, node.life)).collect::<BTreeMap<_, _>>(),
+            generations: self.state.nodes.iter().map(|(id, node)| (*id, node.generation)).collect::<BTreeMap<_, _>>(),
             migration: self.instance().migration.map(|migration| (migration.id, migration.run)),
         }
     }
 
     /// Applies a primary's command.
-    pub fn propose(&mut self, by: NodeLife, epoch: Epoch, mut ver: Version, command: &DiskCommand) -> Outcome {
+    pub fn propose(&mut self, by: NodeGeneration, epoch: Epoch, mut ver: Version, command: &DiskCommand) -> Outcome {
         if self.no_cas {
             ver = self.mirror().ver;
         }
@@ -127,7 +127,7 @@ impl Log {
         let command = match command.clone() {
             DiskCommand::Outdate(replicas) => Command::Outdate { disk, by, epoch, ver, replicas },
             DiskCommand::Solo(replicas) => Command::Solo { disk, by, epoch, ver, replicas },
-            DiskCommand::InSync(replica, life) => Command::InSync { disk, by, epoch, ver, replica, life },
+            DiskCommand::InSync(replica, generation) => Command::InSync { disk, by, epoch, ver, replica, generation },
         };
         match self.apply(command) {
             Ok(_) => Outcome::Accepted,

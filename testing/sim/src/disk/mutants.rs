@@ -7,13 +7,13 @@ use super::{Fault, Plan, run};
 use crate::testing::must_find;
 
 /// The number of seeds to try before a test fails. The rarest mutants take a few hundred.
-const LIMIT: u64 = 20_000;
+const MAX_SEEDS: u64 = 20_000;
 
 macro_rules! mutants {
     ($($name:ident: $fault:expr, $replicas:expr;)*) => {
         $(#[test]
         fn $name() {
-            must_find(LIMIT, |seed| run(Plan { mutant: Some($fault), ..Plan::new(seed, $replicas) }).err());
+            must_find(MAX_SEEDS, |seed| run(Plan { mutant: Some($fault), ..Plan::new(seed, $replicas) }).err());
         })*
     };
 }

@@ -11,7 +11,7 @@ use crate::disk::world::{Ev, World};
 
 /// An item sent over a connection.
 #[derive(Clone, Debug)]
-pub enum Parcel {
+pub enum Segment {
     Frame(Frame),
     End,
 }
@@ -31,7 +31,7 @@ pub struct Connection {
     pub open: [bool; 2],
     /// The arrival time of each sender's last segment. `stalled` holds those that wait for a cut to heal.
     pub last: [u64; 2],
-    pub stalled: [VecDeque<Parcel>; 2],
+    pub stalled: [VecDeque<Segment>; 2],
 }
 
 #[derive(Default)]
@@ -92,15 +92,15 @@ impl World {
         }
     }
 
-    pub fn send(&mut self, end: End, parcel: Parcel) {
+    pub fn send(&mut self, end: End, segment: Segment) {
         let Some((id, side)) = self.net.find(end) else { return };
         if !self.net.connections[id].open[side] {
             return;
         }
-        self.post(id, side, parcel);
+        self.post(id, side, segment);
     }
 
-    fn post(&mut self, id: usize, side: usize, parcel: Parcel) {
+    fn post(&mut self, id: usize, side: usize, segment: Segment) {
         let delay = match self.faults && self.rng.chance(2) {
             true => self.rng.range(2_000, 300_000),
             false => self.rng.range(50, 1_000),
@@ -108,18 +108,18 @@ impl World {
         let cut = self.net.is_cut(id, side);
         let connection = &mut self.net.connections[id];
         if cut || !connection.stalled[side].is_empty() {
-            connection.stalled[side].push_back(parcel);
+            connection.stalled[side].push_back(segment);
             return;
         }
         let at = (self.now + delay).max(connection.last[side] + 1);
         connection.last[side] = at;
         let delay = at - self.now;
-        self.after(delay, Ev::Arrive(id, side, parcel));
+        self.after(delay, Ev::Arrive(id, side, segment));
     }
 
-    pub fn arrive(&mut self, id: usize, from: usize, parcel: Parcel) {
+    pub fn arrive(&mut self, id: usize, from: usize, segment: Segment) {
         if self.net.is_cut(id, from) {
-            self.net.connections[id].stalled[from].push_back(parcel);
+            self.net.connections[id].stalled[from].push_back(segment);
             return;
         }
         let to = 1 - from;
@@ -128,8 +128,8 @@ impl World {
         if !connection.open[to] {
             return;
         }
-        match (connection.ends[to], parcel) {
-            (None, Parcel::Frame(Frame::Hello(hello))) => {
+        match (connection.ends[to], segment) {
+            (None, Segment::Frame(Frame::Hello(hello))) => {
                 if self.nodes[node].daemon.is_none() {
                     return self.refuse(id);
                 }
@@ -140,8 +140,8 @@ impl World {
                 self.step(node, end.start, Event::Accepted(end.conn, hello));
             }
             (None, _) => self.refuse(id),
-            (Some(end), Parcel::Frame(frame)) => self.step(node, end.start, Event::Received(end.conn, frame)),
-            (Some(_), Parcel::End) => self.end_side(id, to),
+            (Some(end), Segment::Frame(frame)) => self.step(node, end.start, Event::Received(end.conn, frame)),
+            (Some(_), Segment::End) => self.disconnect_side(id, to),
         }
     }
 
@@ -149,11 +149,11 @@ impl World {
     fn refuse(&mut self, id: usize) {
         if self.net.connections[id].open[1] {
             self.net.connections[id].open[1] = false;
-            self.post(id, 1, Parcel::End);
+            self.post(id, 1, Segment::End);
         }
     }
 
-    pub fn end_side(&mut self, id: usize, side: usize) {
+    pub fn disconnect_side(&mut self, id: usize, side: usize) {
         let connection = &mut self.net.connections[id];
         if let (Some(end), true) = (connection.ends[side], connection.open[side]) {
             connection.open[side] = false;
@@ -164,20 +164,20 @@ impl World {
     pub fn close(&mut self, end: End) {
         let Some((id, side)) = self.net.find(end) else { return };
         if std::mem::replace(&mut self.net.connections[id].open[side], false) {
-            self.post(id, side, Parcel::End);
+            self.post(id, side, Segment::End);
         }
     }
 
     /// Closes all connections of a dead daemon, with or without notifying the peers.
-    pub fn close_all(&mut self, index: usize, told: bool) {
+    pub fn close_all(&mut self, index: usize, notify_peers: bool) {
         for id in 0..self.net.connections.len() {
             for side in 0..2 {
                 let connection = &mut self.net.connections[id];
                 let own = connection.nodes[side] == index && connection.open[side];
                 if own && (connection.ends[side].is_some() || side == 1) {
                     connection.open[side] = false;
-                    if told {
-                        self.post(id, side, Parcel::End);
+                    if notify_peers {
+                        self.post(id, side, Segment::End);
                     }
                 }
             }
@@ -190,8 +190,8 @@ impl World {
             for side in 0..2 {
                 let connection = &mut self.net.connections[id];
                 if connection.nodes[side] == from && connection.nodes[1 - side] == to {
-                    for parcel in std::mem::take(&mut connection.stalled[side]) {
-                        self.post(id, side, parcel);
+                    for segment in std::mem::take(&mut connection.stalled[side]) {
+                        self.post(id, side, segment);
                     }
                 }
             }

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use mirror::engine::{
     Activity, BootRecord, Event, Io, IoFailed, IoId, IoResult, MarkRecord, Micros, Replica, Stored, Superblock,
 };
-use model::{Epoch, Life, Version};
+use model::{Epoch, Generation, Version};
 
+use crate::device::SimDevice;
 use crate::disk::log::{boot_name, node_id};
 use crate::disk::world::{Ev, World};
-use crate::medium::Medium;
 
 /// An I/O or metadata write in progress.
 pub enum Pending {
@@ -30,8 +30,8 @@ pub struct Node {
     /// The start number of the daemon.
     pub start: u64,
     pub daemon: Option<Replica>,
-    pub life: Life,
-    pub medium: Medium,
+    pub generation: Generation,
+    pub backing: SimDevice,
     pub superblock: Superblock,
     pub saved_marks: BTreeMap<u8, MarkRecord>,
     pub activity: Activity,
@@ -55,11 +55,11 @@ impl Node {
     /// Applies an I/O or metadata write.
     pub fn complete(&mut self, pending: Pending) -> Option<mirror::wire::Content> {
         match pending {
-            Pending::Read(range) => return Some(self.medium.read(range)),
-            Pending::Write(range, content, fua) => self.medium.write(range, &content, fua),
-            Pending::Sync(covered) => self.medium.end_sync(covered),
+            Pending::Read(range) => return Some(self.backing.read(range)),
+            Pending::Write(range, content, fua) => self.backing.write(range, &content, fua),
+            Pending::Sync(covered) => self.backing.end_sync(covered),
             Pending::Superblock(superblock) => self.superblock = *superblock,
-            Pending::Digest(range) => return Some(self.medium.digest(range)),
+            Pending::Digest(range) => return Some(self.backing.digest(range)),
             Pending::Marks(marks) => self.saved_marks = marks,
             Pending::Activity(activity) => self.activity = activity,
         }
@@ -84,10 +84,10 @@ impl World {
             activity: node.activity.clone(),
         };
         node.boot_record.get_or_insert_default();
-        let opening = mirror::engine::Opening {
+        let opening = mirror::engine::OpenParams {
             config,
             node: node_id(index),
-            life: node.life,
+            generation: node.generation,
             boot: boot_name(index, node.boot),
             stored,
         };
@@ -96,7 +96,7 @@ impl World {
         let replica = Replica::open(opening, Micros(self.now), &mut out);
         self.nodes[index].daemon = Some(replica);
         self.note(|| format!("node {index}: daemon start {start}"));
-        self.carry_out(index, out);
+        self.execute_effects(index, out);
         crate::disk::guest::resend(self, index);
     }
 
@@ -156,13 +156,13 @@ impl World {
                 node.complete(pending);
             }
         }
-        node.medium.lose_power(&mut self.rng);
+        node.backing.lose_power(&mut self.rng);
         node.boot_record = None;
         node.up = false;
         node.relaxed |= !node.superblock.clean;
         self.note(|| format!("node {index}: power lost"));
-        let told = self.rng.chance(50);
-        self.close_all(index, told);
+        let notify_peers = self.rng.chance(50);
+        self.close_all(index, notify_peers);
         crate::disk::guest::node_lost(self, index);
     }
 
@@ -174,10 +174,10 @@ impl World {
         node.up = true;
         node.boot += 1;
         let boot = boot_name(index, node.boot);
-        let life = self.log.join(index, boot, Vec::new());
-        self.nodes[index].life = life;
-        self.note(|| format!("node {index}: booted, generation {life}"));
-        self.changed();
+        let generation = self.log.join(index, boot, Vec::new());
+        self.nodes[index].generation = generation;
+        self.note(|| format!("node {index}: booted, generation {generation}"));
+        self.broadcast_view();
         self.start_daemon(index);
     }
 
@@ -190,7 +190,7 @@ impl World {
             Io::Read(range) => Pending::Read(range),
             Io::Digest(range) => Pending::Digest(range),
             Io::Write { range, content, fua } => Pending::Write(range, content, fua),
-            Io::Sync => Pending::Sync(node.medium.begin_sync()),
+            Io::Sync => Pending::Sync(node.backing.begin_sync()),
         };
         node.pending.insert(id, pending);
         let delay = match self.faults && self.rng.chance(3) {
@@ -210,8 +210,9 @@ impl World {
             return self.after(1_000, Ev::Io(index, start, id));
         }
         let Some(pending) = node.pending.remove(&id) else { return };
-        let medium = matches!(pending, Pending::Read(_) | Pending::Digest(_) | Pending::Write(..) | Pending::Sync(_));
-        let result: IoResult = match node.broken && medium {
+        let is_device_io =
+            matches!(pending, Pending::Read(_) | Pending::Digest(_) | Pending::Write(..) | Pending::Sync(_));
+        let result: IoResult = match node.broken && is_device_io {
             true => Err(IoFailed),
             false => Ok(node.complete(pending)),
         };

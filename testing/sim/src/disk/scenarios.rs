@@ -1,8 +1,8 @@
 //! Scripted single faults and their exact expected outcomes.
 
 mod alone;
+mod devices;
 mod differences;
-mod media;
 mod stuck;
 
 use mirror::engine::{Event, Mutant, PeerStatus, Replica, RoleStatus, Status};
@@ -21,7 +21,7 @@ impl World {
     pub fn quiet(plan: Plan) -> Self {
         let mut world = Self::new(plan).unwrap();
         world.faults = false;
-        world.guest.keeps_on = true;
+        world.guest.never_idles = true;
         world
     }
 
@@ -51,7 +51,7 @@ impl World {
 
     /// Heals all faults and checks that the replicas end up in sync, idle and equal.
     pub fn finish(mut self) {
-        self.guest.keeps_on = false;
+        self.guest.never_idles = false;
         self.heal();
         self.run_until("convergence", World::is_converged);
         self.check_equal();
@@ -76,13 +76,13 @@ fn quiet(nodes: usize, mode: MirrorMode) -> (World, usize) {
     (world, owner)
 }
 
-fn goes_on(world: &mut World) {
+fn assert_progress(world: &mut World) {
     let before = world.guest.done();
     world.run_until("service", |world| world.guest.done() > before + 100);
 }
 
 /// Pauses the guest and flushes its writes.
-fn rest(world: &mut World) {
+fn quiesce_guest(world: &mut World) {
     world.guest.paused = true;
     world.run_until("rest", |world| world.guest.is_quiet());
     guest::flush(world);
@@ -115,7 +115,7 @@ fn a_short_cut_costs_a_pause_and_nothing_else() {
     world.cut_both(0, 1);
     world.run_for(600);
     heal(&mut world);
-    goes_on(&mut world);
+    assert_progress(&mut world);
     assert_eq!(world.log.mirror().ver, ver, "nobody was outdated");
     assert_eq!(world.copied, 0);
     world.finish();
@@ -124,14 +124,14 @@ fn a_short_cut_costs_a_pause_and_nothing_else() {
 #[test]
 fn an_idle_disk_keeps_its_members_through_a_long_cut() {
     let (mut world, _) = quiet(2, MirrorMode::Strict);
-    rest(&mut world);
+    quiesce_guest(&mut world);
     let ver = world.log.mirror().ver;
     world.cut_both(0, 1);
     world.run_for(10_000);
     assert_eq!(world.log.mirror().ver, ver);
     heal(&mut world);
     world.guest.paused = false;
-    goes_on(&mut world);
+    assert_progress(&mut world);
     assert_eq!(world.log.mirror().ver, ver);
     world.finish();
 }
@@ -139,7 +139,7 @@ fn an_idle_disk_keeps_its_members_through_a_long_cut() {
 #[test]
 fn a_lost_member_is_outdated_and_gets_only_what_was_written_meanwhile() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
-    rest(&mut world);
+    quiesce_guest(&mut world);
     world.cut_both(0, 1);
     guest::write(&mut world, 3);
     world.run_until("the write", |world| world.guest.is_quiet());
@@ -153,7 +153,7 @@ fn a_lost_member_is_outdated_and_gets_only_what_was_written_meanwhile() {
 #[test]
 fn a_member_that_loses_power_gets_only_what_it_may_lack() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
-    rest(&mut world);
+    quiesce_guest(&mut world);
     guest::write(&mut world, 3);
     world.run_until("the write", |world| world.guest.is_quiet());
     world.cut_power(1 - owner);
@@ -164,30 +164,30 @@ fn a_member_that_loses_power_gets_only_what_it_may_lack() {
 }
 
 #[test]
-fn a_primary_whose_medium_fails_serves_from_the_other() {
+fn a_primary_whose_device_fails_serves_from_its_peer() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
     world.nodes[owner].broken = true;
-    goes_on(&mut world);
+    assert_progress(&mut world);
     assert_eq!(world.log.mirror().in_sync().into_iter().collect::<Vec<_>>(), [rid(1 - owner)]);
 }
 
 #[test]
-fn a_member_whose_medium_fails_is_outdated() {
+fn a_member_whose_device_fails_is_outdated() {
     let (mut world, owner) = quiet(3, MirrorMode::Strict);
     let broken = (owner + 1) % 3;
     world.nodes[broken].broken = true;
-    goes_on(&mut world);
+    assert_progress(&mut world);
     assert!(!world.log.mirror().is_member_on(node_id(broken)));
     assert_eq!(world.log.mirror().in_sync().len(), 2);
 }
 
 #[test]
-fn in_manual_mode_a_primary_goes_on_alone_and_says_so_afterwards() {
+fn in_manual_mode_a_primary_continues_alone_and_records_it_afterwards() {
     let (mut world, owner) = quiet(2, MirrorMode::Manual);
     let other = 1 - owner;
     world.cut_both(0, 1);
     world.log_down = true;
-    goes_on(&mut world);
+    assert_progress(&mut world);
     assert!(world.nodes[owner].superblock.hw.solo, "that is on the disk before anything is acknowledged");
     assert!(world.log.mirror().is_member_on(node_id(other)), "the log does not know yet");
     world.log_down = false;
@@ -199,11 +199,11 @@ fn in_manual_mode_a_primary_goes_on_alone_and_says_so_afterwards() {
 }
 
 #[test]
-fn where_it_is_not_to_go_on_alone_a_primary_in_manual_mode_waits_for_the_log() {
+fn without_continue_alone_a_primary_in_manual_mode_waits_for_the_log() {
     let mut world = World::quiet(Plan { mode: MirrorMode::Manual, continue_alone: false, ..plan(2) });
     world.run_until("service", |world| world.guest.done() > 30);
     let owner = world.owner().expect("somebody serves");
-    rest(&mut world);
+    quiesce_guest(&mut world);
     world.cut_both(0, 1);
     world.log_down = true;
     guest::write(&mut world, 3);
@@ -219,12 +219,12 @@ fn where_it_is_not_to_go_on_alone_a_primary_in_manual_mode_waits_for_the_log() {
 /// The daemon that continued alone is killed before the Raft log is available again. Its superblock records that, so no
 /// other replica's content counts.
 #[test]
-fn a_primary_that_went_on_alone_still_knows_it_after_a_restart_of_its_daemon() {
+fn continuing_alone_is_remembered_across_a_daemon_restart() {
     let (mut world, owner) = quiet(2, MirrorMode::Manual);
     let other = 1 - owner;
     world.cut_both(0, 1);
     world.log_down = true;
-    goes_on(&mut world);
+    assert_progress(&mut world);
     assert!(world.nodes[owner].superblock.hw.solo);
     world.kill_daemon(owner);
     heal(&mut world);
@@ -237,20 +237,20 @@ fn a_primary_that_went_on_alone_still_knows_it_after_a_restart_of_its_daemon() {
 
 /// The replica is retried every few seconds, and the reason must also be reported during a retry.
 #[test]
-fn a_replica_that_is_kept_aside_is_always_told_of_with_the_reason() {
+fn a_diverged_replica_is_always_reported_with_the_reason() {
     let (mut world, owner) = quiet(2, MirrorMode::Manual);
     let other = 1 - owner;
     world.cut_power(other);
     world.nodes[other].superblock.hw.solo = true;
-    let aside = |world: &World| {
+    let is_refused = |world: &World| {
         let status = world.nodes[owner].daemon.as_ref().map(Replica::status);
         status.is_some_and(|it| it.replicas.iter().any(|it| matches!(it.state, PeerStatus::Refused(_))))
     };
-    world.run_until("the refusal", aside);
+    world.run_until("the refusal", is_refused);
     let until = world.now + 60_000_000;
     while world.now < until {
         world.next();
-        assert!(aside(&world), "at {}", world.now);
+        assert!(is_refused(&world), "at {}", world.now);
     }
     assert_eq!(world.violation, None);
 }
@@ -258,7 +258,7 @@ fn a_replica_that_is_kept_aside_is_always_told_of_with_the_reason() {
 #[test]
 fn in_strict_mode_nothing_is_acknowledged_without_the_log() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
-    rest(&mut world);
+    quiesce_guest(&mut world);
     world.cut_both(0, 1);
     world.log_down = true;
     guest::write(&mut world, 3);
@@ -273,7 +273,7 @@ fn in_strict_mode_nothing_is_acknowledged_without_the_log() {
 #[test]
 fn a_member_that_is_removed_is_not_waited_for() {
     let (mut world, owner) = quiet(3, MirrorMode::Strict);
-    rest(&mut world);
+    quiesce_guest(&mut world);
     let other = (owner + 1) % 3;
     let (stays, ver) = ((owner + 2) % 3, world.log.mirror().ver);
     world.cut_both(owner, other);
@@ -281,19 +281,19 @@ fn a_member_that_is_removed_is_not_waited_for() {
     world.run_for(300);
     assert!(!world.guest.is_quiet(), "it is held");
     world.log.apply(Command::RemoveReplica { disk: DISK, ver, replica: rid(other) }).expect("others stay");
-    world.changed();
+    world.broadcast_view();
     world.run_until("the write", |world| world.guest.is_quiet());
     let next = model::Version { n: ver.n, v: ver.v + 1 };
     assert_eq!(world.log.mirror().ver, next, "nothing had to be proposed");
     world.guest.paused = false;
-    goes_on(&mut world);
+    assert_progress(&mut world);
     assert_eq!(world.log.mirror().in_sync(), [rid(owner), rid(stays)].into());
 }
 
 #[test]
 fn an_outdate_that_comes_after_the_removal_is_rejected_and_does_no_harm() {
     let (mut world, owner) = quiet(3, MirrorMode::Strict);
-    rest(&mut world);
+    quiesce_guest(&mut world);
     let (one, two) = ((owner + 1) % 3, (owner + 2) % 3);
     world.cut_both(owner, one);
     world.cut_both(owner, two);
@@ -310,7 +310,7 @@ fn an_outdate_that_comes_after_the_removal_is_rejected_and_does_no_harm() {
     heal(&mut world);
     world.run_until("in sync", |world| world.log.mirror().in_sync().len() == 2);
     world.guest.paused = false;
-    goes_on(&mut world);
+    assert_progress(&mut world);
 }
 
 /// The primary's window is lost with its kernel, but its activity log is not. Those extents are compared, and copied
@@ -318,7 +318,7 @@ fn an_outdate_that_comes_after_the_removal_is_rejected_and_does_no_harm() {
 #[test]
 fn a_primary_that_loses_power_gets_only_what_it_may_lack() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
-    rest(&mut world);
+    quiesce_guest(&mut world);
     // Wait until the activity log is empty.
     world.run_for(200);
     guest::write(&mut world, 3);
@@ -332,14 +332,14 @@ fn a_primary_that_loses_power_gets_only_what_it_may_lack() {
     assert!(world.copied <= 4096, "{} bytes were copied", world.copied);
     assert!(world.compared <= 2 * 4096, "{} bytes were read to be compared, on both sides", world.compared);
     world.guest.silent = false;
-    goes_on(&mut world);
+    assert_progress(&mut world);
     world.finish();
 }
 
 #[test]
-fn what_is_equal_is_not_copied_where_nobody_knows_what_differs() {
+fn without_a_bitmap_only_differing_ranges_are_copied() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
-    rest(&mut world);
+    quiesce_guest(&mut world);
     let other = 1 - owner;
     world.cut_both(0, 1);
     guest::write(&mut world, 3);
@@ -348,7 +348,7 @@ fn what_is_equal_is_not_copied_where_nobody_knows_what_differs() {
     world.kill_daemon(owner);
     world.nodes[owner].boot_record.as_mut().unwrap().marks.clear();
     world.nodes[owner].saved_marks.clear();
-    world.nodes[other].medium.cache[12] = 0x77;
+    world.nodes[other].backing.cache[12] = 0x77;
     heal(&mut world);
     world.run_until("in sync", |world| world.log.mirror().is_member_on(node_id(other)));
     assert_eq!(world.copied, 8192, "the piece in which something differs");
@@ -356,31 +356,31 @@ fn what_is_equal_is_not_copied_where_nobody_knows_what_differs() {
 }
 
 #[test]
-fn a_comparison_finds_what_has_changed_behind_the_back_and_mends_it() {
+fn verification_finds_and_repairs_silent_corruption() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
     let other = 1 - owner;
     let verified = |world: &World| world.nodes[owner].daemon.as_ref().and_then(|daemon| daemon.status().verify);
-    rest(&mut world);
-    world.tell(owner, Event::Verify(false));
+    quiesce_guest(&mut world);
+    world.notify(owner, Event::Verify(false));
     world.run_until("the comparison", |world| verified(world).is_some_and(|verify| verify.finished));
     assert_eq!(verified(&world).unwrap().differing, []);
     // Silent corruption.
-    let right = std::mem::replace(&mut world.nodes[other].medium.cache[5], 0xbad);
+    let right = std::mem::replace(&mut world.nodes[other].backing.cache[5], 0xbad);
     world.forced = true;
-    world.tell(owner, Event::Verify(true));
+    world.notify(owner, Event::Verify(true));
     world.run_until("the comparison", |world| verified(world).is_some_and(|verify| verify.finished));
     assert_eq!(verified(&world).unwrap().differing, [(8192, 4096)]);
-    assert_eq!(world.nodes[other].medium.cache[5], right);
+    assert_eq!(world.nodes[other].backing.cache[5], right);
     world.forced = false;
     world.guest.paused = false;
-    goes_on(&mut world);
+    assert_progress(&mut world);
     world.finish();
 }
 
 #[test]
-fn a_comparison_goes_on_under_writes_and_without_a_member() {
+fn verification_continues_under_writes_and_without_a_member() {
     let (mut world, owner) = quiet(3, MirrorMode::Strict);
-    world.tell(owner, Event::Verify(false));
+    world.notify(owner, Event::Verify(false));
     world.cut_power((owner + 1) % 3);
     let verified = |world: &World| world.nodes[owner].daemon.as_ref().and_then(|daemon| daemon.status().verify);
     world.run_until("the comparison", |world| verified(world).is_some_and(|verify| verify.finished));
@@ -407,23 +407,23 @@ fn interrupted_promotion(mutant: Option<Fault>) {
     let mut world = World::quiet(plan);
     world.run_until("service", |world| world.guest.done() > 30);
     let owner = world.owner().expect("somebody serves");
-    rest(&mut world);
+    quiesce_guest(&mut world);
     empty_windows(&mut world);
     let (near, far) = ((owner + 1) % 3, (owner + 2) % 3);
     world.cut_both(owner, far);
     world.kill_daemon(near);
-    let before = world.nodes[owner].medium.cache[3];
+    let before = world.nodes[owner].backing.cache[3];
     guest::write(&mut world, 3);
-    world.run_until("the write", |world| world.nodes[owner].medium.cache[3] != before);
-    let written = world.nodes[owner].medium.cache[3];
-    assert_eq!(world.nodes.iter().filter(|node| node.medium.cache[3] == written).count(), 1);
+    world.run_until("the write", |world| world.nodes[owner].backing.cache[3] != before);
+    let written = world.nodes[owner].backing.cache[3];
+    assert_eq!(world.nodes.iter().filter(|node| node.backing.cache[3] == written).count(), 1);
 
     let ver = world.log.mirror().ver;
     world.kill_daemon(owner);
     world.run_until("the restarted primary's record", |world| world.log.mirror().ver > ver);
     // The primary can't commit the outdating of the far replica.
     world.log_down = true;
-    world.run_until("the copy", |world| world.nodes[near].medium.cache[3] == written);
+    world.run_until("the copy", |world| world.nodes[near].backing.cache[3] == written);
     world.guest.silent = true;
     world.cut_power(owner);
     world.log_down = false;
@@ -440,7 +440,7 @@ fn what_an_interrupted_promotion_has_copied_is_known_to_the_next_one() {
 
 #[test]
 #[should_panic(expected = "I4")]
-fn without_the_window_it_is_not() {
+fn an_interrupted_promotion_violates_i4_without_the_window() {
     interrupted_promotion(Some(Fault::Engine(Mutant::CopyNotInWindow)));
 }
 
@@ -474,7 +474,7 @@ fn own_replica_leaves_under_a_write(mutant: Option<Fault>) {
     let mut world = World::quiet(Plan { mutant, ..plan(2) });
     world.run_until("service", |world| world.guest.done() > 30);
     let owner = world.owner().expect("somebody serves");
-    rest(&mut world);
+    quiesce_guest(&mut world);
     guest::write(&mut world, 3);
     let is_write = |pending: &Pending| matches!(pending, Pending::Write(..));
     world.run_until("the write to begin", |world| world.nodes[owner].pending.values().any(is_write));
@@ -483,7 +483,7 @@ fn own_replica_leaves_under_a_write(mutant: Option<Fault>) {
     let (epoch, ver, by) = (mirror.epoch, mirror.ver, mirror.primary.expect("it has one"));
     let outdate = Command::Outdate { disk: DISK, by, epoch, ver, replicas: vec![rid(owner)] };
     world.log.apply(outdate).expect("another stays");
-    world.changed();
+    world.broadcast_view();
     world.run_until("the write", |world| world.guest.is_quiet());
     world.run_for(1_000);
     guest::write(&mut world, 3);
@@ -494,34 +494,34 @@ fn own_replica_leaves_under_a_write(mutant: Option<Fault>) {
 }
 
 #[test]
-fn a_late_write_to_the_own_medium_undoes_nothing() {
+fn a_late_write_to_the_local_device_undoes_nothing() {
     own_replica_leaves_under_a_write(None);
 }
 
 #[test]
 #[should_panic(expected = "I2")]
-fn without_waiting_for_its_end_it_does() {
+fn a_late_local_write_violates_i2_without_the_drain() {
     own_replica_leaves_under_a_write(Some(Fault::Engine(Mutant::NoOwnDrain)));
 }
 
 /// A node is declared dead and rejoins without a takeover, so its primary restarts in the same epoch. Its earlier
 /// flushes must not count for the writes that it sends now.
 #[test]
-fn a_primary_that_begins_again_in_its_epoch_counts_anew() {
+fn a_primary_that_restarts_in_its_epoch_resets_its_flush_count() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
-    rest(&mut world);
-    let (node, life, run) = (node_id(owner), world.log.life(owner), world.guest.run);
+    quiesce_guest(&mut world);
+    let (node, generation, run) = (node_id(owner), world.log.generation(owner), world.guest.run);
     let evidence = Evidence::AssertedOff;
-    world.log.apply(Command::TakeOffice { node: node_id(1 - owner), term: 2 }).expect("a later term");
-    world.log.apply(Command::NodeDead { node, life, evidence }).expect("it lived");
-    world.changed();
+    world.log.apply(Command::BeginMasterTerm { node: node_id(1 - owner), term: 2 }).expect("a later term");
+    world.log.apply(Command::NodeDead { node, generation, evidence }).expect("it lived");
+    world.broadcast_view();
     let is =
         move |role| move |world: &World| world.nodes[owner].daemon.as_ref().is_some_and(|it| it.status().role == role);
     world.run_until("the end of its role", is(RoleStatus::Secondary));
-    let life = world.log.join(owner, boot_name(owner, 0), vec![run]);
-    world.nodes[owner].life = life;
-    world.changed();
-    world.tell(owner, Event::Life(life));
+    let generation = world.log.join(owner, boot_name(owner, 0), vec![run]);
+    world.nodes[owner].generation = generation;
+    world.broadcast_view();
+    world.notify(owner, Event::Generation(generation));
     world.run_until("in sync", |world| world.log.mirror().in_sync().len() == 2);
     guest::write(&mut world, 3);
     world.run_until("the write", |world| world.guest.is_quiet());

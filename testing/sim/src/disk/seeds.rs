@@ -18,12 +18,12 @@ fn run_all(replicas: usize, default: Range<u64>) {
 }
 
 #[test]
-fn two_replicas_keep_every_promise() {
+fn invariants_hold_with_two_replicas() {
     run_all(2, 0..300);
 }
 
 #[test]
-fn three_replicas_keep_every_promise() {
+fn invariants_hold_with_three_replicas() {
     run_all(3, 0..150);
 }
 

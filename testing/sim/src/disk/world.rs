@@ -7,16 +7,16 @@ use mirror::engine::{
     ProposalId, Replica, StoreKind, Superblock, View,
 };
 use mirror::wire::Frame;
-use model::{Epoch, NodeLife, Rejection, ReplicaId, Version};
+use model::{Epoch, NodeGeneration, Rejection, ReplicaId, Version};
 use seeded::Rng;
 
+use crate::device::{SimDevice, UNIT};
 use crate::disk::agent::Agent;
 use crate::disk::guest::Guest;
 use crate::disk::log::{DISK, Log, index, node_id, rid};
-use crate::disk::net::{End, Net, Parcel};
+use crate::disk::net::{End, Net, Segment};
 use crate::disk::node::{Node, Pending};
 use crate::disk::{Plan, Tally, invariants};
-use crate::medium::{Medium, UNIT};
 use crate::oracle::Oracle;
 use crate::trace::brief;
 
@@ -26,14 +26,14 @@ pub const UNITS: usize = 16;
 pub enum Ev {
     Tick(usize, u64),
     Io(usize, u64, IoId),
-    Arrive(usize, usize, Parcel),
+    Arrive(usize, usize, Segment),
     Connected(usize),
     ConnectFailed(usize),
     Propose {
         node: usize,
         start: u64,
         id: ProposalId,
-        by: NodeLife,
+        by: NodeGeneration,
         epoch: Epoch,
         ver: Version,
         command: DiskCommand,
@@ -51,7 +51,7 @@ pub enum Ev {
     Heal(usize, usize),
     LogBack,
     /// A fault aimed at a critical moment between these two nodes.
-    Strike(usize, usize),
+    TargetedFault(usize, usize),
 }
 
 pub struct World {
@@ -59,7 +59,7 @@ pub struct World {
     pub rng: Rng,
     pub now: u64,
     queue: BTreeMap<(u64, u64), Ev>,
-    ties: u64,
+    sequence: u64,
     pub nodes: Vec<Node>,
     pub net: Net,
     pub log: Log,
@@ -101,9 +101,9 @@ impl World {
                 up: true,
                 start: 0,
                 daemon: None,
-                life: log.life(node),
-                medium: Medium::new(UNITS),
-                superblock: Superblock::newborn(DISK, rid(node), oracle.size(), inc, plan.mode),
+                generation: log.generation(node),
+                backing: SimDevice::new(UNITS),
+                superblock: Superblock::new_in_sync(DISK, rid(node), oracle.size(), inc, plan.mode),
                 saved_marks: BTreeMap::new(),
                 activity: Activity::none(0),
                 promised: Default::default(),
@@ -122,7 +122,7 @@ impl World {
             rng,
             now: 0,
             queue: BTreeMap::new(),
-            ties: 0,
+            sequence: 0,
             nodes,
             net: Net::default(),
             log,
@@ -153,8 +153,8 @@ impl World {
     }
 
     pub fn after(&mut self, micros: u64, ev: Ev) {
-        self.ties += 1;
-        self.queue.insert((self.now + micros, self.ties), ev);
+        self.sequence += 1;
+        self.queue.insert((self.now + micros, self.sequence), ev);
     }
 
     /// Returns the scheduled events.
@@ -235,7 +235,7 @@ impl World {
     pub fn check_equal(&mut self) {
         if self.violation.is_none() {
             let members = self.nodes.iter().enumerate().filter(|(index, _)| !self.forked.contains(index));
-            let contents: BTreeSet<&[u64]> = members.map(|(_, node)| node.medium.cache.as_slice()).collect();
+            let contents: BTreeSet<&[u64]> = members.map(|(_, node)| node.backing.cache.as_slice()).collect();
             if contents.len() != 1 {
                 self.violate(format!("replicas differ at the end: {contents:x?}"));
             }
@@ -244,7 +244,7 @@ impl World {
 
     /// Records that a replica has joined the in-sync set. It inherits the relaxed state if all other members lost power
     /// and have not been exposed to a guest since.
-    fn joined(&mut self, joined: ReplicaId) {
+    fn on_in_sync(&mut self, joined: ReplicaId) {
         let mirror = self.log.mirror();
         let mut members = (0..self.nodes.len()).filter(|at| mirror.is_member_on(node_id(*at)) && rid(*at) != joined);
         let lacking = members.all(|at| self.nodes[at].relaxed);
@@ -264,17 +264,17 @@ impl World {
         match ev {
             Ev::Tick(node, start) => self.step(node, start, Event::Tick),
             Ev::Io(node, start, id) => self.end_io(node, start, id),
-            Ev::Arrive(id, from, parcel) => self.arrive(id, from, parcel),
+            Ev::Arrive(id, from, segment) => self.arrive(id, from, segment),
             Ev::Connected(id) => self.connected(id),
-            Ev::ConnectFailed(id) => self.end_side(id, 0),
+            Ev::ConnectFailed(id) => self.disconnect_side(id, 0),
             Ev::Propose { node, start, id, by, epoch, ver, command, reply } => {
                 let outcome = self.log.propose(by, epoch, ver, &command);
                 self.note(|| format!("log: {command:?} of node {node} at {ver}: {outcome:?}"));
                 if outcome == Outcome::Accepted {
                     if let DiskCommand::InSync(joined, _) = command {
-                        self.joined(joined);
+                        self.on_in_sync(joined);
                     }
-                    self.changed();
+                    self.broadcast_view();
                 }
                 if reply {
                     let delay = self.rng.range(500, 6_000);
@@ -285,7 +285,7 @@ impl World {
             Ev::View(node, start, view) => self.step(node, start, Event::View(view)),
             Ev::Guest => crate::disk::guest::act(self),
             Ev::Agent => crate::disk::agent::act(self),
-            Ev::Fault => crate::disk::faults::act(self),
+            Ev::Fault => crate::disk::faults::inject_fault(self),
             Ev::Restart(node) => self.start_daemon(node),
             Ev::Reopen(node) => {
                 self.kill_daemon(node);
@@ -293,7 +293,7 @@ impl World {
             }
             Ev::Boot(node) => self.boot(node),
             Ev::Heal(from, to) => self.heal_cut(from, to),
-            Ev::Strike(node, other) => crate::disk::faults::strike(self, node, other),
+            Ev::TargetedFault(node, other) => crate::disk::faults::inject_between(self, node, other),
             Ev::LogBack => self.log_down = false,
         }
         if self.violation.is_none() {
@@ -302,7 +302,7 @@ impl World {
     }
 
     /// Sends the changed record to all nodes, each after a random delay.
-    pub fn changed(&mut self) {
+    pub fn broadcast_view(&mut self) {
         let view = self.log.view();
         for node in 0..self.nodes.len() {
             let delay = match self.faults && self.rng.chance(15) {
@@ -325,21 +325,21 @@ impl World {
         let mut out = Vec::new();
         daemon.step(now, event, &mut out);
         self.fold(index as u64 ^ (out.len() as u64) << 8);
-        self.carry_out(index, out);
+        self.execute_effects(index, out);
     }
 
-    pub fn tell(&mut self, index: usize, event: Event) {
+    pub fn notify(&mut self, index: usize, event: Event) {
         let start = self.nodes[index].start;
         self.step(index, start, event);
     }
 
-    pub fn carry_out(&mut self, index: usize, out: Vec<Effect>) {
+    pub fn execute_effects(&mut self, index: usize, out: Vec<Effect>) {
         let start = self.nodes[index].start;
         for effect in out {
             if self.plan.trace && !matches!(effect, Effect::Wake(_) | Effect::Boot(_)) {
                 eprintln!("{:>10} node {index} -> {}", self.now, brief(&effect));
             }
-            self.aim(index, &effect);
+            self.schedule_targeted_fault(index, &effect);
             if let Effect::Send(_, Frame::Copy { range, .. }) = &effect {
                 self.copied += range.len;
             }
@@ -360,36 +360,36 @@ impl World {
                 }
                 Effect::Boot(change) => self.change_boot(index, &change),
                 Effect::Open { conn, replica, .. } => self.open(index, start, conn, replica),
-                Effect::Send(conn, frame) => self.send(End { node: index, start, conn }, Parcel::Frame(frame)),
+                Effect::Send(conn, frame) => self.send(End { node: index, start, conn }, Segment::Frame(frame)),
                 Effect::Close(conn) => self.close(End { node: index, start, conn }),
                 Effect::Propose { id, epoch, ver, command } => self.propose(index, start, id, epoch, ver, command),
-                Effect::Reply(request, reply) => crate::disk::guest::replied(self, index, request, reply),
+                Effect::Reply(request, reply) => crate::disk::guest::on_reply(self, index, request, reply),
                 Effect::Wake(at) => {
                     let delay = at.0.saturating_sub(self.now);
                     self.after(delay, Ev::Tick(index, start));
                 }
-                Effect::Tell(notice) => self.told(index, notice),
+                Effect::Notify(notice) => self.on_notice(index, notice),
             }
         }
     }
 
     /// Sometimes schedules a fault right after a critical effect. Random faults would rarely hit a window of a few
     /// milliseconds.
-    fn aim(&mut self, index: usize, effect: &Effect) {
-        let delicate = match effect {
+    fn schedule_targeted_fault(&mut self, index: usize, effect: &Effect) {
+        let percent = match effect {
             Effect::Send(_, Frame::StartSync { .. } | Frame::FinishSync { .. } | Frame::State(_)) => 10,
             Effect::Propose { command: DiskCommand::InSync(..), .. } => 25,
             Effect::Propose { .. } => 10,
             _ => 0,
         };
-        if self.faults && delicate > 0 && self.rng.chance(delicate) {
+        if self.faults && percent > 0 && self.rng.chance(percent) {
             let delay = self.rng.range(0, 20_000);
             let other = (index + 1) % self.nodes.len();
-            self.after(delay, Ev::Strike(index, other));
+            self.after(delay, Ev::TargetedFault(index, other));
         }
     }
 
-    fn told(&mut self, index: usize, notice: Notice) {
+    fn on_notice(&mut self, index: usize, notice: Notice) {
         if let Notice::Serving { epoch, .. } = notice {
             // Resuming a run after a cancelled migration is not a new admission.
             let admission = (epoch, index, self.nodes[index].start);
@@ -398,7 +398,7 @@ impl World {
                 invariants::serving(self, index, epoch);
             }
         }
-        crate::disk::agent::told(self, index, &notice);
+        crate::disk::agent::on_notice(self, index, &notice);
     }
 
     fn change_boot(&mut self, index: usize, change: &BootChange) {
@@ -408,7 +408,7 @@ impl World {
     }
 
     fn propose(&mut self, node: usize, start: u64, id: ProposalId, epoch: Epoch, ver: Version, command: DiskCommand) {
-        let by = NodeLife { node: node_id(node), life: self.nodes[node].life };
+        let by = NodeGeneration { node: node_id(node), generation: self.nodes[node].generation };
         let unknown_at = self.rng.range(100_000, 300_000);
         let fate = if self.faults { self.rng.range(0, 100) } else { 100 };
         let propose = |reply| Ev::Propose { node, start, id, by, epoch, ver, command: command.clone(), reply };
@@ -447,7 +447,7 @@ impl World {
 
 /// Returns whether a request was refused because its run is over.
 pub fn is_refused(reply: &GuestReply) -> bool {
-    matches!(reply, GuestReply::Error(GuestError::RunOver))
+    matches!(reply, GuestReply::Error(GuestError::RunEnded))
 }
 
 /// Converts units to bytes.

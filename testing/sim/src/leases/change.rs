@@ -39,14 +39,14 @@ impl Change {
     pub fn new(lease_ms: u32) -> Self {
         let mut state = State { cluster: Some(crate::records::cluster()), ..State::default() };
         state.cluster.iter_mut().for_each(|cluster| cluster.lease_ms = lease_ms);
-        state.office = Some(model::Office { node: model::NodeId(1), term: 1 });
+        state.master_term = Some(model::MasterTerm { node: model::NodeId(1), term: 1 });
         Self { state, by: None, mutant: None, cut: None, stalled: false, violations: 0 }
     }
 
     fn apply(&mut self, command: model::Command) {
         let (incarnation, commands) = (self.state.incarnation, vec![command]);
         // A late second entry is rejected and changes nothing.
-        drop(self.state.apply(&model::Proposal { incarnation, office: Some(1), at: Timestamp(0), commands }));
+        drop(self.state.apply(&model::Proposal { incarnation, master_term: Some(1), at: Timestamp(0), commands }));
     }
 }
 
@@ -56,7 +56,7 @@ impl World {
         let change = ClusterChange { lease_ms: Some(lease_ms), ..ClusterChange::default() };
         self.change.apply(model::Command::ModifyCluster(change));
         self.change.by = Some(by);
-        self.tell_lease(by);
+        self.apply_lease_times(by);
         if let (Some(Mutant::EndsOldLeaseAtOnce), Some(old)) = (self.change.mutant, self.change.state.old_lease) {
             self.propose(by, Command::EndOldLease(old.change));
         }
@@ -67,19 +67,19 @@ impl World {
         let before = self.change.state.old_lease;
         self.change.apply(model::Command::EndOldLease { change });
         if self.change.state.old_lease != before {
-            self.tell_lease(by);
+            self.apply_lease_times(by);
         }
     }
 
     /// Passes the lease in the applied state to a master's lease server.
-    pub fn tell_lease(&mut self, master: usize) {
+    pub fn apply_lease_times(&mut self, master: usize) {
         let Change { state, by, mutant, .. } = &self.change;
         let (mut times, change) = (Times::of(state), state.old_lease.map(|old| old.change));
         let forgets = if *by == Some(master) { Mutant::WaitsNewTime } else { Mutant::NewMasterForgets };
         if *mutant == Some(forgets) {
             times.old_lease = Duration::ZERO;
         }
-        self.leases_take(master, grants::Event::Lease { times, change });
+        self.leases_step(master, grants::Event::Lease { times, change });
     }
 }
 
@@ -98,7 +98,7 @@ mod tests {
         let mut world = World::new(Plan { seed, micros: 0, loss: 0, cpu: Cpu::Free, lease_ms, deaths: false });
         world.change.mutant = mutant;
         world.run_for(15 * SECOND);
-        let master = (0..WITNESS).find(|node| world.nodes[*node].office.is_some()).unwrap();
+        let master = (0..WITNESS).find(|node| world.nodes[*node].master_term.is_some()).unwrap();
         (world, master)
     }
 
@@ -106,7 +106,7 @@ mod tests {
         world.propose(master, Command::SetLease(lease_ms));
         if world.change.mutant == Some(Mutant::GrantsBeforeCommit) {
             let times = Times::for_lease(Duration::from_millis(lease_ms.into()));
-            world.leases_take(master, grants::Event::Lease { times, change: None });
+            world.leases_step(master, grants::Event::Lease { times, change: None });
         }
     }
 

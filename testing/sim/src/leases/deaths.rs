@@ -13,19 +13,19 @@ use crate::leases::world::{Ev, WITNESS, World};
 use crate::leases::{Cpu, LEVELS};
 
 /// The range of the time between failures, in microseconds.
-const APART: (u64, u64) = (120_000_000, 480_000_000);
+const FAILURE_INTERVAL: (u64, u64) = (120_000_000, 480_000_000);
 /// How long a node stays off, in microseconds: until long after it is declared dead.
-const OFF: u64 = 20_000_000;
+const OUTAGE_DURATION: u64 = 20_000_000;
 
 /// A master's failure detectors, one per threshold.
-pub struct Doubts {
+pub struct Detectors {
     levels: Vec<Suspicion>,
     /// When a standby was prepared, by threshold and node.
     ready: BTreeMap<(usize, NodeId), u64>,
     tick_at: u64,
 }
 
-impl Doubts {
+impl Detectors {
     pub fn new(usual: Now, cpu: Cpu) -> Self {
         let mut levels: Vec<Suspicion> = LEVELS.iter().map(|level| Suspicion::new(usual, *level)).collect();
         // Matches the model of a busy CPU: a delay of 55 ms on average, twice a second.
@@ -40,7 +40,7 @@ impl Doubts {
 impl World {
     /// Returns the time until the next failure.
     pub fn next_death(rng: &mut Rng) -> u64 {
-        rng.range(APART.0, APART.1)
+        rng.range(FAILURE_INTERVAL.0, FAILURE_INTERVAL.1)
     }
 
     /// Cuts the power of a random server.
@@ -51,38 +51,38 @@ impl World {
         // One at a time, because two failures would leave no majority.
         if (0..3).all(|node| self.nodes[node].off_until <= self.now) && !self.nodes[node].dead {
             let it = &mut self.nodes[node];
-            (it.off_until, it.stopped, it.office) = (self.now + OFF, None, None);
+            (it.off_until, it.stopped, it.master_term) = (self.now + OUTAGE_DURATION, None, None);
             self.members[node].leader = None;
         }
     }
 
     /// Restarts all processes of a node whose power has returned.
-    pub fn boots(&mut self, node: usize) {
+    pub fn on_boot(&mut self, node: usize) {
         let now = self.clock(node);
         let it = &mut self.nodes[node];
-        (it.guard, it.voter, it.begun) = (Guard::new(self.times, now), Voter::new(now), false);
+        (it.guard, it.voter, it.started) = (Guard::new(self.times, now), Voter::new(now), false);
         self.register(node);
     }
 
     /// Feeds an event to the master's failure detectors. `None` is a timer tick.
-    pub fn doubt(&mut self, master: usize, event: Option<Event>) {
+    pub fn detector_step(&mut self, master: usize, event: Option<Event>) {
         let (now, clock) = (self.now, self.clock(master));
         let it = &mut self.nodes[master];
-        let Some(office) = &mut it.office else { return };
-        let (term, doubts) = (office.term, &mut office.doubts);
+        let Some(master_term) = &mut it.master_term else { return };
+        let (term, detectors) = (master_term.term, &mut master_term.detectors);
         let mut next = None;
-        for (level, suspicion) in doubts.levels.iter_mut().enumerate() {
+        for (level, suspicion) in detectors.levels.iter_mut().enumerate() {
             let mut out = Vec::new();
             suspicion.step(clock, event.clone().unwrap_or(Event::Tick), &mut out);
             next = [next, suspicion.next()].into_iter().flatten().min();
             for effect in out {
                 match effect {
-                    Effect::GetReady(node) => {
-                        doubts.ready.insert((level, node), now);
+                    Effect::Prepare(node) => {
+                        detectors.ready.insert((level, node), now);
                     }
                     Effect::StandDown(node) => {
                         // If the node was declared dead, it was counted then.
-                        let useless = doubts.ready.remove(&(level, node)).is_some();
+                        let useless = detectors.ready.remove(&(level, node)).is_some();
                         self.tally.ready[level].useless += u64::from(useless);
                     }
                 }
@@ -90,25 +90,25 @@ impl World {
         }
         if let Some(next) = next {
             let due = now + it.clock.until(next, now);
-            if due < doubts.tick_at || doubts.tick_at <= now {
-                doubts.tick_at = due;
-                self.after(due - now, Ev::Doubt(master, term));
+            if due < detectors.tick_at || detectors.tick_at <= now {
+                detectors.tick_at = due;
+                self.after(due - now, Ev::Detector(master, term));
             }
         }
     }
 
     /// Tells the detectors which nodes this master may declare dead.
-    pub fn doubt_these(&mut self, master: usize) {
+    pub fn update_detector_nodes(&mut self, master: usize) {
         let alive = |node: &usize| *node != master && *node != WITNESS && !self.nodes[*node].dead;
         let nodes: BTreeSet<NodeId> = (0..3).filter(alive).map(node_id).collect();
-        self.doubt(master, Some(Event::Nodes(nodes)));
+        self.detector_step(master, Some(Event::Nodes(nodes)));
     }
 
     /// Records, for a failed node that is declared dead, which thresholds had a standby and for how long.
-    pub fn expected(&mut self, master: usize, dead: NodeId) {
-        let Some(office) = &mut self.nodes[master].office else { return };
+    pub fn count_standbys(&mut self, master: usize, dead: NodeId) {
+        let Some(master_term) = &mut self.nodes[master].master_term else { return };
         for (level, tally) in self.tally.ready.iter_mut().enumerate() {
-            match office.doubts.ready.remove(&(level, dead)) {
+            match master_term.detectors.ready.remove(&(level, dead)) {
                 Some(since) => {
                     tally.ready += 1;
                     tally.saved += self.now - since;

@@ -3,18 +3,18 @@
 use seeded::Rng;
 
 /// TCP's first retransmission timeout, in microseconds. It doubles with each retry.
-const AGAIN: u64 = 200_000;
+const RETRANSMIT_TIMEOUT: u64 = 200_000;
 
 /// The time without an acknowledgement after which a connection and its data are lost, in microseconds.
-const UNACKNOWLEDGED: u64 = 3_000_000;
+const CONNECTION_TIMEOUT: u64 = 3_000_000;
 
 /// Returns a message's delay in microseconds, or `None` if it is never delivered. `loss` is in percent.
 pub fn delay(rng: &mut Rng, loss: u64) -> Option<u64> {
-    let (mut delay, mut timeout) = (rng.range(100, 1_000), AGAIN);
+    let (mut delay, mut timeout) = (rng.range(100, 1_000), RETRANSMIT_TIMEOUT);
     while rng.chance(loss) {
         delay += timeout;
         timeout *= 2;
-        if delay > UNACKNOWLEDGED {
+        if delay > CONNECTION_TIMEOUT {
             return None;
         }
     }
@@ -22,7 +22,7 @@ pub fn delay(rng: &mut Rng, loss: u64) -> Option<u64> {
 }
 
 /// A process that is occasionally descheduled.
-pub struct Scheduled {
+pub struct CpuSchedule {
     from: u64,
     to: u64,
     /// The mean time between delays, in microseconds. Zero means no delays.
@@ -31,26 +31,26 @@ pub struct Scheduled {
     share: u64,
 }
 
-impl Scheduled {
+impl CpuSchedule {
     pub fn new(every: u64, share: u64) -> Self {
         Self { from: 0, to: 0, every, share }
     }
 
     /// Returns the first time at or after `now` at which the process runs.
-    pub fn runs(&mut self, rng: &mut Rng, now: u64) -> u64 {
+    pub fn next_run(&mut self, rng: &mut Rng, now: u64) -> u64 {
         while self.every > 0 && now >= self.to {
             self.from = self.to + rng.range(1, 2 * self.every);
-            self.to = self.from + (wait(rng) / self.share).max(1);
+            self.to = self.from + (scheduling_delay(rng) / self.share).max(1);
         }
         if self.every > 0 && now >= self.from { self.to } else { now }
     }
 }
 
 /// Returns a long-tailed delay (Pareto, exponent 1.5) between 20 ms and 2 s.
-fn wait(rng: &mut Rng) -> u64 {
-    const LEAST: f64 = 20_000.0;
+fn scheduling_delay(rng: &mut Rng) -> u64 {
+    const MIN_DELAY: f64 = 20_000.0;
     let chance = rng.range(1, 1_000_001) as f64 / 1e6;
-    (LEAST / chance.powf(1.0 / 1.5)).min(2_000_000.0) as u64
+    (MIN_DELAY / chance.powf(1.0 / 1.5)).min(2_000_000.0) as u64
 }
 
 #[cfg(test)]
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn waits_have_a_long_tail() {
         let mut rng = Rng::scrambled(1);
-        let waits: Vec<u64> = (0..100_000).map(|_| wait(&mut rng) / 1000).collect();
+        let waits: Vec<u64> = (0..100_000).map(|_| scheduling_delay(&mut rng) / 1000).collect();
         let longer = |than: u64| waits.iter().filter(|wait| **wait >= than).count();
         assert_eq!(longer(20), 100_000);
         assert!((34_000..37_000).contains(&longer(40)), "{}", longer(40));

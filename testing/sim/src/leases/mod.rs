@@ -71,7 +71,7 @@ pub struct Tally {
     /// How often the master changed.
     pub changes: u64,
     /// The results of preparing standbys, for each of [`LEVELS`].
-    pub ready: [Ready; LEVELS.len()],
+    pub ready: [StandbyStats; LEVELS.len()],
 }
 
 /// The suspicion thresholds that are compared, including [`ha_rules::suspicion::LEVEL`].
@@ -79,7 +79,7 @@ pub const LEVELS: [f64; 7] = [2.0, 3.0, 4.0, 6.0, 8.0, 12.0, 16.0];
 
 /// The results of preparing standbys at one suspicion threshold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Ready {
+pub struct StandbyStats {
     /// The standbys prepared for a node that was alive.
     pub useless: u64,
     /// The deaths for which a standby was prepared.
@@ -90,8 +90,8 @@ pub struct Ready {
     pub saved: u64,
 }
 
-impl Ready {
-    fn and(self, other: Self) -> Self {
+impl StandbyStats {
+    fn plus(self, other: Self) -> Self {
         Self {
             useless: self.useless + other.useless,
             ready: self.ready + other.ready,
@@ -103,7 +103,7 @@ impl Ready {
 
 impl Tally {
     /// Returns the sum of both runs' statistics.
-    pub fn and(self, other: Self) -> Self {
+    pub fn plus(self, other: Self) -> Self {
         Self {
             micros: self.micros + other.micros,
             pauses: self.pauses + other.pauses,
@@ -111,7 +111,7 @@ impl Tally {
             longest: self.longest.max(other.longest),
             deaths: self.deaths + other.deaths,
             changes: self.changes + other.changes,
-            ready: std::array::from_fn(|level| self.ready[level].and(other.ready[level])),
+            ready: std::array::from_fn(|level| self.ready[level].plus(other.ready[level])),
         }
     }
 }
@@ -134,7 +134,7 @@ mod tests {
 
     /// Without loss or contention, a standby is always prepared in time, and never needlessly.
     #[test]
-    fn a_death_is_expected_before_it_is_declared() {
+    fn a_death_is_suspected_before_it_is_declared() {
         let plan = Plan { seed: seed(), micros: HOUR, loss: 0, cpu: Cpu::Free, lease_ms: LEASE_MS, deaths: true };
         let tally = run(plan);
         assert_eq!(tally.deaths, 0, "a node that had power was declared dead");
@@ -154,7 +154,7 @@ mod tests {
 
     /// The simulation can detect the effects that it measures.
     #[test]
-    fn what_is_bad_enough_costs_guests_their_time() {
+    fn severe_loss_or_stalls_pause_guests_or_expire_leases() {
         let tally = hour(40, Cpu::Free);
         assert!(tally.pauses > 0 && tally.changes > 0, "{tally:?}");
         let tally = hour(0, Cpu::Stolen);
@@ -165,7 +165,7 @@ mod tests {
     /// Rule L10 asks a slow master to step down. That is not needed here: the others elect a new master before their
     /// leases expire, and the busy node is not re-elected.
     #[test]
-    fn a_master_that_is_late_loses_its_office_before_it_costs_anybody_a_lease() {
+    fn a_slow_master_is_replaced_before_any_lease_expires() {
         let tally = hour(0, Cpu::OneBusy);
         assert_eq!((tally.pauses, tally.deaths), (0, 0), "{tally:?}");
         // The one change may happen before counting starts.

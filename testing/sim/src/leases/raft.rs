@@ -4,16 +4,16 @@
 use crate::leases::world::{Command, Ev, Message, Role, WITNESS, World};
 
 /// The leader's heartbeat interval, in microseconds.
-const HEARTBEAT: u64 = 100_000;
+const HEARTBEAT_INTERVAL: u64 = 100_000;
 /// How long to wait for a heartbeat's reply before its connection is dropped, in microseconds.
-const PATIENCE: u64 = 75_000;
+const HEARTBEAT_TIMEOUT: u64 = 75_000;
 /// The TCP and mutual TLS handshake packets of a new connection. All must arrive for it to be ready within that
 /// timeout.
-const HANDSHAKE: usize = 6;
+const HANDSHAKE_PACKETS: usize = 6;
 /// How long a contact with the leader remains valid, in microseconds.
-const CONTACT: u64 = 300_000;
+const LEADER_CONTACT_TIMEOUT: u64 = 300_000;
 /// The range of the additional time that a follower waits before it campaigns, in microseconds.
-const SPREAD: (u64, u64) = (150_000, 300_000);
+const ELECTION_DELAY: (u64, u64) = (150_000, 300_000);
 
 /// A node's Raft state.
 #[derive(Default)]
@@ -24,8 +24,8 @@ pub struct Member {
     pub leader: Option<Leader>,
     /// The leader, as far as this node knows.
     pub hint: Option<usize>,
-    heard: u64,
-    stands_at: u64,
+    last_contact: u64,
+    campaign_at: u64,
     /// Whether the election is real rather than a pre-vote, and the votes received.
     votes: (bool, Vec<usize>),
 }
@@ -35,17 +35,17 @@ pub struct Leader {
     /// The send time of the latest heartbeat that each node has acknowledged.
     answered: [u64; 3],
     /// The send time of the last heartbeat.
-    beat: u64,
+    last_heartbeat: u64,
     proposals: Vec<(u64, Command)>,
 }
 
 /// A Raft message.
 #[derive(Clone, Copy, Debug)]
-pub enum Word {
+pub enum RaftMessage {
     /// A heartbeat, with the leader's term and the send time.
-    Beat(u64, u64),
+    Heartbeat(u64, u64),
     /// The acknowledgement of a heartbeat.
-    Beaten(u64, u64),
+    HeartbeatAck(u64, u64),
     /// A vote request for a term: a pre-vote if `false`, a real vote if `true`.
     Vote(u64, bool),
     /// A vote request after a leadership transfer from a witness.
@@ -53,71 +53,72 @@ pub enum Word {
     /// A granted vote or pre-vote.
     Granted(u64, bool),
     /// A rejection with a higher term.
-    Higher(u64),
+    HigherTerm(u64),
     /// A witness that is the leader asks another node to campaign.
-    Stand,
+    TimeoutNow,
 }
 
 impl World {
     /// Handles a member's Raft timer.
-    pub fn raft_ticks(&mut self, node: usize) {
+    pub fn raft_tick(&mut self, node: usize) {
         let now = self.now;
         if self.members[node].leader.is_some() {
-            self.beat(node);
+            self.send_heartbeats(node);
             if node == WITNESS {
-                self.send(node, 0, Role::Daemon, Message::Raft(Word::Stand));
+                self.send(node, 0, Role::Daemon, Message::Raft(RaftMessage::TimeoutNow));
             }
-        } else if now >= self.members[node].stands_at {
+        } else if now >= self.members[node].campaign_at {
             let term = self.members[node].term + 1;
-            self.stand(node, Word::Vote(term, false));
+            self.campaign(node, RaftMessage::Vote(term, false));
         }
         let member = &self.members[node];
-        let stands_at = if member.leader.is_some() { now + HEARTBEAT } else { member.stands_at.max(now + 1) };
-        self.after(stands_at.min(now + HEARTBEAT) - now, Ev::Raft(node));
+        let campaign_at =
+            if member.leader.is_some() { now + HEARTBEAT_INTERVAL } else { member.campaign_at.max(now + 1) };
+        self.after(campaign_at.min(now + HEARTBEAT_INTERVAL) - now, Ev::Raft(node));
     }
 
-    fn patience(&mut self, node: usize) -> u64 {
-        let timeout = CONTACT + self.rng.range(SPREAD.0, SPREAD.1);
+    fn election_timeout(&mut self, node: usize) -> u64 {
+        let timeout = LEADER_CONTACT_TIMEOUT + self.rng.range(ELECTION_DELAY.0, ELECTION_DELAY.1);
         if node == WITNESS { 3 * timeout } else { timeout }
     }
 
     /// Sends heartbeats. A peer that acknowledged the last one is still connected; the others need a handshake.
-    fn beat(&mut self, node: usize) {
+    fn send_heartbeats(&mut self, node: usize) {
         let (now, term, loss) = (self.now, self.members[node].term, self.plan.loss);
         let Some(leader) = &mut self.members[node].leader else { return };
-        let last = std::mem::replace(&mut leader.beat, now);
+        let last = std::mem::replace(&mut leader.last_heartbeat, now);
         leader.answered[node] = now;
         let answered = leader.answered;
         for other in (0..3).filter(|other| *other != node) {
-            let connected = answered[other] == last || !(0..HANDSHAKE).any(|_| self.rng.chance(loss));
+            let connected = answered[other] == last || !(0..HANDSHAKE_PACKETS).any(|_| self.rng.chance(loss));
             if connected {
-                self.send(node, other, Role::Daemon, Message::Raft(Word::Beat(term, now)));
+                self.send(node, other, Role::Daemon, Message::Raft(RaftMessage::Heartbeat(term, now)));
             }
         }
     }
 
-    fn tell_others(&mut self, node: usize, word: Word) {
+    fn broadcast(&mut self, node: usize, raft_message: RaftMessage) {
         for other in (0..3).filter(|other| *other != node) {
-            self.send(node, other, Role::Daemon, Message::Raft(word));
+            self.send(node, other, Role::Daemon, Message::Raft(raft_message));
         }
     }
 
     /// Starts a pre-vote or an election.
-    fn stand(&mut self, node: usize, word: Word) {
-        let (term, sure) = match word {
-            Word::Vote(term, sure) => (term, sure),
-            Word::Transfer(term) => (term, true),
+    fn campaign(&mut self, node: usize, raft_message: RaftMessage) {
+        let (term, is_vote) = match raft_message {
+            RaftMessage::Vote(term, is_vote) => (term, is_vote),
+            RaftMessage::Transfer(term) => (term, true),
             _ => return,
         };
-        let patience = self.patience(node);
+        let timeout = self.election_timeout(node);
         let now = self.now;
         let member = &mut self.members[node];
-        member.stands_at = now + patience;
-        member.votes = (sure, vec![node]);
-        if sure {
+        member.campaign_at = now + timeout;
+        member.votes = (is_vote, vec![node]);
+        if is_vote {
             member.term = term;
         }
-        self.tell_others(node, word);
+        self.broadcast(node, raft_message);
     }
 
     /// Submits a proposal.
@@ -125,42 +126,47 @@ impl World {
         let now = self.now;
         if let Some(leader) = &mut self.members[node].leader {
             leader.proposals.push((now, command));
-            self.beat(node);
+            self.send_heartbeats(node);
         }
     }
 
     /// Handles a Raft message.
-    pub fn raft_hears(&mut self, node: usize, from: usize, word: Word) {
+    pub fn raft_receive(&mut self, node: usize, from: usize, raft_message: RaftMessage) {
         let now = self.now;
         let own = self.members[node].term;
-        match word {
-            Word::Beat(term, _) | Word::Vote(term, true) | Word::Transfer(term) if term < own => {
-                self.send(node, from, Role::Daemon, Message::Raft(Word::Higher(own)));
+        match raft_message {
+            RaftMessage::Heartbeat(term, _) | RaftMessage::Vote(term, true) | RaftMessage::Transfer(term)
+                if term < own =>
+            {
+                self.send(node, from, Role::Daemon, Message::Raft(RaftMessage::HigherTerm(own)));
             }
-            Word::Beat(term, sent) => {
-                let patience = self.patience(node);
+            RaftMessage::Heartbeat(term, sent) => {
+                let timeout = self.election_timeout(node);
                 self.follow(node, term);
                 let member = &mut self.members[node];
-                (member.hint, member.heard, member.stands_at) = (Some(from), now, now + patience);
-                self.send(node, from, Role::Daemon, Message::Raft(Word::Beaten(term, sent)));
+                (member.hint, member.last_contact, member.campaign_at) = (Some(from), now, now + timeout);
+                self.send(node, from, Role::Daemon, Message::Raft(RaftMessage::HeartbeatAck(term, sent)));
             }
-            Word::Transfer(term) => self.vote(node, from, term),
-            Word::Vote(term, sure) => {
+            RaftMessage::Transfer(term) => self.vote(node, from, term),
+            RaftMessage::Vote(term, is_vote) => {
                 // A node in contact with a leader grants no vote.
                 let leads = self.members[node].leader.as_ref().map(|leader| median(leader.answered));
-                let heard = leads.unwrap_or(self.members[node].heard);
-                if term <= own || now < heard + CONTACT {
+                let last_contact = leads.unwrap_or(self.members[node].last_contact);
+                if term <= own || now < last_contact + LEADER_CONTACT_TIMEOUT {
                     return;
                 }
-                match sure {
+                match is_vote {
                     true => self.vote(node, from, term),
-                    false => self.send(node, from, Role::Daemon, Message::Raft(Word::Granted(term, false))),
+                    false => self.send(node, from, Role::Daemon, Message::Raft(RaftMessage::Granted(term, false))),
                 }
             }
-            Word::Granted(term, sure) => {
+            RaftMessage::Granted(term, is_vote) => {
                 let member = &mut self.members[node];
-                let wanted = if sure { member.term } else { member.term + 1 };
-                if member.leader.is_some() || term != wanted || member.votes.0 != sure || member.votes.1.contains(&from)
+                let wanted = if is_vote { member.term } else { member.term + 1 };
+                if member.leader.is_some()
+                    || term != wanted
+                    || member.votes.0 != is_vote
+                    || member.votes.1.contains(&from)
                 {
                     return;
                 }
@@ -168,24 +174,24 @@ impl World {
                 if member.votes.1.len() != 2 {
                     return;
                 }
-                match sure {
-                    false => self.stand(node, Word::Vote(term, true)),
-                    true => self.lead(node),
+                match is_vote {
+                    false => self.campaign(node, RaftMessage::Vote(term, true)),
+                    true => self.become_leader(node),
                 }
             }
-            Word::Beaten(term, sent) => {
+            RaftMessage::HeartbeatAck(term, sent) => {
                 if term == own
-                    && now <= sent + PATIENCE
+                    && now <= sent + HEARTBEAT_TIMEOUT
                     && let Some(leader) = &mut self.members[node].leader
                 {
                     leader.answered[from] = leader.answered[from].max(sent);
                     self.commit(node);
                 }
             }
-            Word::Higher(term) => self.follow(node, term),
-            Word::Stand => {
+            RaftMessage::HigherTerm(term) => self.follow(node, term),
+            RaftMessage::TimeoutNow => {
                 if self.members[node].leader.is_none() {
-                    self.stand(node, Word::Transfer(own + 1));
+                    self.campaign(node, RaftMessage::Transfer(own + 1));
                 }
             }
         }
@@ -193,10 +199,10 @@ impl World {
 
     fn vote(&mut self, node: usize, from: usize, term: u64) {
         if term > self.members[node].term {
-            let patience = self.patience(node);
+            let timeout = self.election_timeout(node);
             self.follow(node, term);
-            self.members[node].stands_at = self.now + patience;
-            self.send(node, from, Role::Daemon, Message::Raft(Word::Granted(term, true)));
+            self.members[node].campaign_at = self.now + timeout;
+            self.send(node, from, Role::Daemon, Message::Raft(RaftMessage::Granted(term, true)));
         }
     }
 
@@ -209,14 +215,14 @@ impl World {
         }
     }
 
-    fn lead(&mut self, node: usize) {
+    fn become_leader(&mut self, node: usize) {
         let member = &mut self.members[node];
         member.hint = Some(node);
-        member.leader = Some(Leader { answered: [self.now - 1; 3], beat: 0, proposals: Vec::new() });
+        member.leader = Some(Leader { answered: [self.now - 1; 3], last_heartbeat: 0, proposals: Vec::new() });
         if node == WITNESS {
-            return self.beat(node);
+            return self.send_heartbeats(node);
         }
-        self.propose(node, Command::TakeOffice);
+        self.propose(node, Command::BecomeMaster);
     }
 
     fn commit(&mut self, node: usize) {

@@ -3,29 +3,29 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ha_rules::grants::{self, Grants, Standing};
+use ha_rules::grants::{self, Grants, NodeStanding};
 use ha_rules::guard::{self, Guard, Identity};
-use ha_rules::message::{Answer, Confirm, Fence, Grant, Renew};
+use ha_rules::message::{Answer, Confirm, Grant, Renew, TermBarrier};
 use ha_rules::suspicion;
 use ha_rules::voter::Voter;
 use ha_rules::{Now, Times};
-use model::{Incarnation, Life, NodeId, RunId, Uuid};
+use model::{Generation, Incarnation, NodeId, RunId, Uuid};
 use seeded::Rng;
 
 use crate::cluster::clock::Clock;
 use crate::cluster::members::{index, node_id};
 use crate::leases::change::Change;
-use crate::leases::deaths::Doubts;
-use crate::leases::loss::{Scheduled, delay};
-use crate::leases::raft::{Member, Word};
+use crate::leases::deaths::Detectors;
+use crate::leases::loss::{CpuSchedule, delay};
+use crate::leases::raft::{Member, RaftMessage};
 use crate::leases::{Cpu, Plan, Tally};
 
 /// The index of the witness.
 pub const WITNESS: usize = 2;
 /// The interval of a daemon's heartbeats to its guard, in microseconds.
-const TICK: u64 = 100_000;
+const DAEMON_HEARTBEAT_INTERVAL: u64 = 100_000;
 /// The initial period, in microseconds, in which the first master is elected and nothing is counted.
-const BEGIN: u64 = 10_000_000;
+const WARM_UP_DURATION: u64 = 10_000_000;
 
 /// One of a node's two processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,19 +41,19 @@ pub enum Message {
     Answer(u64, Answer),
     Confirm(Confirm),
     Confirmed(Confirm),
-    Fence(Fence),
-    Fenced(Fence, Now),
-    Raft(Word),
+    TermBarrier(TermBarrier),
+    TermBarrierAck(TermBarrier, Now),
+    Raft(RaftMessage),
     /// From a daemon to its guard.
-    Lives,
+    DaemonHeartbeat,
 }
 
 /// A Raft log entry.
 #[derive(Clone, Copy, Debug)]
 pub enum Command {
-    TakeOffice,
-    Dead(usize, Life),
-    Join(usize, Life),
+    BecomeMaster,
+    Dead(usize, Generation),
+    Join(usize, Generation),
     #[cfg_attr(not(test), expect(dead_code, reason = "only scenarios change the lease"))]
     SetLease(u32),
     EndOldLease(u64),
@@ -72,7 +72,7 @@ pub enum Ev {
     /// The timer of the lease server of this term.
     Leases(usize, u64),
     /// The timer of the failure detectors of this term.
-    Doubt(usize, u64),
+    Detector(usize, u64),
     /// A node loses power.
     PowerOff,
 }
@@ -82,29 +82,29 @@ pub struct Node {
     pub clock: Clock,
     pub guard: Guard,
     guard_at: u64,
-    daemon_runs: Scheduled,
-    guard_runs: Scheduled,
-    machine_runs: Scheduled,
+    daemon_runs: CpuSchedule,
+    guard_runs: CpuSchedule,
+    machine_runs: CpuSchedule,
     pub voter: Voter,
-    pub office: Option<Office>,
+    pub master_term: Option<MasterTerm>,
     /// The time until which the node is off.
     pub off_until: u64,
     /// The node's generation in the replicated state.
-    life: Life,
+    generation: Generation,
     pub dead: bool,
     /// The run of its guest.
     run: RunId,
     /// Whether the guest has ever run. It is created paused.
-    pub begun: bool,
+    pub started: bool,
     /// The time since which the guest has been paused.
     pub stopped: Option<u64>,
 }
 
 /// The master's state for one term.
-pub struct Office {
+pub struct MasterTerm {
     pub term: u64,
     grants: Grants,
-    pub doubts: Doubts,
+    pub detectors: Detectors,
     tick_at: u64,
 }
 
@@ -117,14 +117,14 @@ pub struct World {
     /// Microseconds since the start.
     pub now: u64,
     queue: BTreeMap<(u64, u64), Ev>,
-    ties: u64,
+    sequence: u64,
     pub times: Times,
     pub change: Change,
     pub nodes: Vec<Node>,
     /// The nodes' Raft states.
     pub members: Vec<Member>,
     last_run: u64,
-    last_life: u64,
+    last_generation: u64,
     pub tally: Tally,
 }
 
@@ -148,18 +148,18 @@ impl World {
             let clock = Clock::new(&mut rng, times.rho_ppm);
             Node {
                 clock,
-                guard: Guard::new(times, clock.show(0)),
+                guard: Guard::new(times, clock.read_at(0)),
                 guard_at: 0,
-                daemon_runs: Scheduled::new(busy(index), 1),
-                guard_runs: Scheduled::new(busy(index), 50),
-                machine_runs: Scheduled::new(stolen, 1),
-                voter: Voter::new(clock.show(0)),
-                office: None,
+                daemon_runs: CpuSchedule::new(busy(index), 1),
+                guard_runs: CpuSchedule::new(busy(index), 50),
+                machine_runs: CpuSchedule::new(stolen, 1),
+                voter: Voter::new(clock.read_at(0)),
+                master_term: None,
                 off_until: 0,
-                life: Life(index as u64 + 1),
+                generation: Generation(index as u64 + 1),
                 dead: false,
                 run: RunId(index as u64 + 1),
-                begun: false,
+                started: false,
                 stopped: None,
             }
         };
@@ -169,13 +169,13 @@ impl World {
             rng,
             now: 0,
             queue: BTreeMap::new(),
-            ties: 0,
+            sequence: 0,
             times,
             change: Change::new(plan.lease_ms),
             nodes,
             members: (0..3).map(|_| Member::default()).collect(),
             last_run: 3,
-            last_life: 3,
+            last_generation: 3,
             tally: Tally::default(),
         };
         for node in 0..3 {
@@ -186,7 +186,7 @@ impl World {
             world.after(400_000 + 1_000 * node as u64, Ev::Raft(node));
         }
         if plan.deaths {
-            let first = BEGIN + Self::next_death(&mut world.rng);
+            let first = WARM_UP_DURATION + Self::next_death(&mut world.rng);
             world.after(first, Ev::PowerOff);
         }
         world
@@ -194,21 +194,21 @@ impl World {
 
     /// Schedules an event.
     pub fn after(&mut self, micros: u64, ev: Ev) {
-        self.ties += 1;
-        self.queue.insert((self.now + micros, self.ties), ev);
+        self.sequence += 1;
+        self.queue.insert((self.now + micros, self.sequence), ev);
     }
 
     /// Runs the plan and returns its statistics.
     pub fn run(mut self) -> Tally {
-        let end = BEGIN + self.plan.micros;
-        let mut begun = false;
+        let end = WARM_UP_DURATION + self.plan.micros;
+        let mut started = false;
         while let Some(((at, _), ev)) = self.queue.pop_first().filter(|((at, _), _)| *at < end) {
             self.now = at;
-            if !begun && at >= BEGIN {
-                begun = true;
+            if !started && at >= WARM_UP_DURATION {
+                started = true;
                 self.tally = Tally::default();
             }
-            self.take(ev);
+            self.dispatch(ev);
         }
         Tally { micros: self.plan.micros, ..self.tally }
     }
@@ -220,54 +220,54 @@ impl World {
         while let Some(next) = self.queue.first_entry().filter(|next| next.key().0 < end) {
             let ((at, _), ev) = next.remove_entry();
             self.now = at;
-            self.take(ev);
+            self.dispatch(ev);
         }
         self.now = end;
     }
 
     /// Handles an event, or defers it until its process is scheduled.
-    fn take(&mut self, ev: Ev) {
+    fn dispatch(&mut self, ev: Ev) {
         let (node, role) = match &ev {
             Ev::Arrive(_, to, role, _) => (*to, *role),
             Ev::Guard(node) => (*node, Role::Guard),
-            Ev::Raft(node) | Ev::Daemon(node) | Ev::Leases(node, _) | Ev::Doubt(node, _) => (*node, Role::Daemon),
+            Ev::Raft(node) | Ev::Daemon(node) | Ev::Leases(node, _) | Ev::Detector(node, _) => (*node, Role::Daemon),
             Ev::PowerOff => return self.power_off(),
         };
         let off_until = self.nodes[node].off_until;
         if off_until > self.now {
             // Messages to a node that is off are lost. Its own timers resume when it boots.
             match ev {
-                Ev::Arrive(..) | Ev::Leases(..) | Ev::Doubt(..) => {}
+                Ev::Arrive(..) | Ev::Leases(..) | Ev::Detector(..) => {}
                 ev => self.after(off_until - self.now, ev),
             }
             return;
         }
         if std::mem::take(&mut self.nodes[node].off_until) > 0 {
-            self.boots(node);
+            self.on_boot(node);
         }
         let process = match role {
             Role::Daemon => &mut self.nodes[node].daemon_runs,
             Role::Guard => &mut self.nodes[node].guard_runs,
         };
-        let runs = process.runs(&mut self.rng, self.now);
-        let runs = self.nodes[node].machine_runs.runs(&mut self.rng, runs);
+        let runs = process.next_run(&mut self.rng, self.now);
+        let runs = self.nodes[node].machine_runs.next_run(&mut self.rng, runs);
         if runs > self.now {
             return self.after(runs - self.now, ev);
         }
         match ev {
-            Ev::Arrive(_, to, Role::Guard, message) => self.guard_hears(to, message),
-            Ev::Arrive(from, to, Role::Daemon, message) => self.daemon_hears(to, from, message),
-            Ev::Raft(node) => self.raft_ticks(node),
-            Ev::Daemon(node) => self.daemon_ticks(node),
-            Ev::Guard(node) => self.guard_takes(node, guard::Event::Tick),
+            Ev::Arrive(_, to, Role::Guard, message) => self.guard_receive(to, message),
+            Ev::Arrive(from, to, Role::Daemon, message) => self.daemon_receive(to, from, message),
+            Ev::Raft(node) => self.raft_tick(node),
+            Ev::Daemon(node) => self.daemon_tick(node),
+            Ev::Guard(node) => self.guard_step(node, guard::Event::Tick),
             Ev::Leases(node, term) => {
-                if self.nodes[node].office.as_ref().is_some_and(|office| office.term == term) {
-                    self.leases_take(node, grants::Event::Tick);
+                if self.nodes[node].master_term.as_ref().is_some_and(|master_term| master_term.term == term) {
+                    self.leases_step(node, grants::Event::Tick);
                 }
             }
-            Ev::Doubt(node, term) => {
-                if self.is_in_office(node, term) {
-                    self.doubt(node, None);
+            Ev::Detector(node, term) => {
+                if self.is_master_in(node, term) {
+                    self.detector_step(node, None);
                 }
             }
             Ev::PowerOff => {}
@@ -288,22 +288,23 @@ impl World {
 
     /// Returns the reading of a node's clock.
     pub fn clock(&self, node: usize) -> Now {
-        self.nodes[node].clock.show(self.now)
+        self.nodes[node].clock.read_at(self.now)
     }
 
-    fn guard_hears(&mut self, node: usize, message: Message) {
+    fn guard_receive(&mut self, node: usize, message: Message) {
         let event = match message {
             Message::Answer(q, answer) => guard::Event::Answer { q, answer },
-            Message::Lives => {
-                let identity = Identity { inc: incarnation(), node: node_id(node), life: self.nodes[node].life };
+            Message::DaemonHeartbeat => {
+                let identity =
+                    Identity { inc: incarnation(), node: node_id(node), generation: self.nodes[node].generation };
                 guard::Event::Daemon(Some(identity))
             }
             _ => return,
         };
-        self.guard_takes(node, event);
+        self.guard_step(node, event);
     }
 
-    fn guard_takes(&mut self, node: usize, event: guard::Event) {
+    fn guard_step(&mut self, node: usize, event: guard::Event) {
         let (now, mut out) = (self.clock(node), Vec::new());
         let it = &mut self.nodes[node];
         it.guard.step(now, event, &mut out);
@@ -318,7 +319,7 @@ impl World {
                     let renew = Renew {
                         inc: identity.inc,
                         node: identity.node,
-                        life: identity.life,
+                        generation: identity.generation,
                         q,
                         without_address,
                         watchdog_s: None,
@@ -328,11 +329,11 @@ impl World {
                         self.send(node, to, Role::Daemon, Message::Renew(renew.clone()));
                     }
                 }
-                guard::Effect::Stop(_) => self.nodes[node].stopped = Some(self.now),
-                guard::Effect::Continue(_) => {
+                guard::Effect::Pause(_) => self.nodes[node].stopped = Some(self.now),
+                guard::Effect::Resume(_) => {
                     let since = self.nodes[node].stopped.take();
-                    let begun = std::mem::replace(&mut self.nodes[node].begun, true);
-                    if let Some(since) = since.filter(|_| begun) {
+                    let started = std::mem::replace(&mut self.nodes[node].started, true);
+                    if let Some(since) = since.filter(|_| started) {
                         let pause = self.now - since;
                         self.tally.pauses += 1;
                         self.tally.paused += pause;
@@ -341,7 +342,7 @@ impl World {
                 }
                 guard::Effect::Kill(runs) => {
                     for run in runs {
-                        self.guard_takes(node, guard::Event::Ended(run));
+                        self.guard_step(node, guard::Event::Ended(run));
                     }
                 }
                 guard::Effect::Lease(_) | guard::Effect::DropAddress | guard::Effect::ReplaceDaemon => {}
@@ -349,35 +350,36 @@ impl World {
         }
     }
 
-    fn daemon_ticks(&mut self, node: usize) {
-        self.after(TICK, Ev::Daemon(node));
-        self.mind_office(node);
-        let office = self.nodes[node].office.as_ref();
-        if let Some(change) = office.and_then(|office| office.grants.old_leases_ended(self.clock(node))) {
+    fn daemon_tick(&mut self, node: usize) {
+        self.after(DAEMON_HEARTBEAT_INTERVAL, Ev::Daemon(node));
+        self.update_master_term(node);
+        let master_term = self.nodes[node].master_term.as_ref();
+        if let Some(change) = master_term.and_then(|master_term| master_term.grants.old_leases_ended(self.clock(node)))
+        {
             self.propose(node, Command::EndOldLease(change));
         }
         let it = &self.nodes[node];
         if it.dead && self.change.cut != Some(node) {
             // The node drops its guests and starts a new generation.
-            let life = it.life;
+            let generation = it.generation;
             if let Some(leader) = (0..3).find(|other| self.members[*other].leader.is_some()) {
-                self.propose(leader, Command::Join(node, life));
+                self.propose(leader, Command::Join(node, generation));
             }
         }
-        self.send(node, node, Role::Guard, Message::Lives);
+        self.send(node, node, Role::Guard, Message::DaemonHeartbeat);
     }
 
-    fn daemon_hears(&mut self, node: usize, from: usize, message: Message) {
+    fn daemon_receive(&mut self, node: usize, from: usize, message: Message) {
         let (now, term) = (self.clock(node), self.members[node].term);
-        self.mind_office(node);
+        self.update_master_term(node);
         match message {
-            Message::Raft(word) => {
-                self.raft_hears(node, from, word);
-                self.mind_office(node);
+            Message::Raft(raft_message) => {
+                self.raft_receive(node, from, raft_message);
+                self.update_master_term(node);
             }
-            Message::Renew(renew) if self.nodes[node].office.is_some() => {
-                self.doubt(node, Some(suspicion::Event::Heard(renew.node)));
-                self.leases_take(node, grants::Event::Renew(renew));
+            Message::Renew(renew) if self.nodes[node].master_term.is_some() => {
+                self.detector_step(node, Some(suspicion::Event::Heartbeat(renew.node)));
+                self.leases_step(node, grants::Event::Renew(renew));
             }
             Message::Renew(renew) => {
                 let hint = self.members[node].hint.map(node_id);
@@ -389,59 +391,59 @@ impl World {
                     self.send(node, from, Role::Daemon, Message::Confirmed(confirm));
                 }
             }
-            Message::Fence(fence) => {
-                let fenced = self.nodes[node].voter.fence(fence.term, term, now);
-                if let Some(age) = fenced {
+            Message::TermBarrier(term_barrier) => {
+                let barrier_age = self.nodes[node].voter.term_barrier(term_barrier.term, term, now);
+                if let Some(age) = barrier_age {
                     let age = Now::from_millis(age.as_millis() as u64);
-                    self.send(node, from, Role::Daemon, Message::Fenced(fence, age));
+                    self.send(node, from, Role::Daemon, Message::TermBarrierAck(term_barrier, age));
                 }
             }
-            Message::Confirmed(Confirm { term: of, round, .. }) if self.is_in_office(node, of) => {
-                self.leases_take(node, grants::Event::Confirmed { voter: node_id(from), round });
+            Message::Confirmed(Confirm { term: of, round, .. }) if self.is_master_in(node, of) => {
+                self.leases_step(node, grants::Event::Confirmed { voter: node_id(from), round });
             }
-            Message::Fenced(Fence { term: of, .. }, age) if self.is_in_office(node, of) => {
-                self.leases_take(node, grants::Event::Fenced { voter: node_id(from), age });
+            Message::TermBarrierAck(TermBarrier { term: of, .. }, age) if self.is_master_in(node, of) => {
+                self.leases_step(node, grants::Event::TermBarrierAck { voter: node_id(from), age });
             }
             _ => {}
         }
     }
 
-    fn is_in_office(&self, node: usize, term: u64) -> bool {
-        self.nodes[node].office.as_ref().is_some_and(|office| office.term == term)
+    fn is_master_in(&self, node: usize, term: u64) -> bool {
+        self.nodes[node].master_term.as_ref().is_some_and(|master_term| master_term.term == term)
     }
 
     /// Starts or ends a master term according to Raft leadership.
-    fn mind_office(&mut self, node: usize) {
+    fn update_master_term(&mut self, node: usize) {
         let leads = self.members[node].leader.as_ref().map(|_| self.members[node].term).filter(|_| node != WITNESS);
-        if self.nodes[node].office.as_ref().map(|office| office.term) == leads {
+        if self.nodes[node].master_term.as_ref().map(|master_term| master_term.term) == leads {
             return;
         }
         let grants = Grants::new(self.times, incarnation(), self.clock(node));
-        let doubts = Doubts::new(self.times.renew, self.plan.cpu);
-        self.nodes[node].office = leads.map(|term| Office { term, grants, doubts, tick_at: 0 });
+        let detectors = Detectors::new(self.times.renew, self.plan.cpu);
+        self.nodes[node].master_term = leads.map(|term| MasterTerm { term, grants, detectors, tick_at: 0 });
         let voters: BTreeSet<NodeId> = (0..3).map(node_id).collect();
-        self.leases_take(node, grants::Event::Voters(vec![voters]));
+        self.leases_step(node, grants::Event::Voters(vec![voters]));
     }
 
-    pub fn leases_take(&mut self, node: usize, event: grants::Event) {
+    pub fn leases_step(&mut self, node: usize, event: grants::Event) {
         let (now, clock, mut out) = (self.now, self.clock(node), Vec::new());
         let it = &mut self.nodes[node];
-        let Some(office) = &mut it.office else { return };
-        office.grants.step(clock, event, &mut out);
-        let (term, times) = (office.term, office.grants.times());
-        if let Some(next) = office.grants.next() {
+        let Some(master_term) = &mut it.master_term else { return };
+        master_term.grants.step(clock, event, &mut out);
+        let (term, times) = (master_term.term, master_term.grants.times());
+        if let Some(next) = master_term.grants.next() {
             let due = now + it.clock.until(next, now);
-            if due < office.tick_at || office.tick_at <= now {
-                office.tick_at = due;
+            if due < master_term.tick_at || master_term.tick_at <= now {
+                master_term.tick_at = due;
                 self.after(due - now, Ev::Leases(node, term));
             }
         }
         for effect in out {
-            self.leases_want(node, term, times, effect);
+            self.execute_lease_effect(node, term, times, effect);
         }
     }
 
-    fn leases_want(&mut self, node: usize, term: u64, times: Times, effect: grants::Effect) {
+    fn execute_lease_effect(&mut self, node: usize, term: u64, times: Times, effect: grants::Effect) {
         let inc = incarnation();
         match effect {
             grants::Effect::Confirm { round } => {
@@ -449,65 +451,70 @@ impl World {
                     self.send(node, voter, Role::Daemon, Message::Confirm(Confirm { inc, term, round }));
                 }
             }
-            grants::Effect::Fence { voters } => {
+            grants::Effect::TermBarrier { voters } => {
                 for voter in voters {
-                    self.send(node, index(voter), Role::Daemon, Message::Fence(Fence { inc, term }));
+                    self.send(node, index(voter), Role::Daemon, Message::TermBarrier(TermBarrier { inc, term }));
                 }
             }
-            grants::Effect::Grant { node: to, life, q } => {
+            grants::Effect::Grant { node: to, generation, q } => {
                 let lease_ms = times.lease.as_millis() as u32;
                 let runs = BTreeSet::from([self.nodes[index(to)].run]);
-                let grant = Grant { inc, term, life, q, lease_ms, master: node_id(node), runs };
+                let grant = Grant { inc, term, generation, q, lease_ms, master: node_id(node), runs };
                 self.send(node, index(to), Role::Guard, Message::Answer(q, Answer::Granted(grant)));
             }
             grants::Effect::Refuse { node: to, q, now } => {
                 self.send(node, index(to), Role::Guard, Message::Answer(q, Answer::Ended { now, term }));
             }
-            grants::Effect::Condemn { node: dead, life, .. } => self.propose(node, Command::Dead(index(dead), life)),
+            grants::Effect::Expire { node: dead, generation, .. } => {
+                self.propose(node, Command::Dead(index(dead), generation))
+            }
         }
     }
 
     /// Applies a command that the leader `by` has committed.
     pub fn apply(&mut self, by: usize, command: Command) {
         match command {
-            Command::TakeOffice => {
+            Command::BecomeMaster => {
                 self.tally.changes += 1;
-                self.mind_office(by);
-                self.tell_lease(by);
+                self.update_master_term(by);
+                self.apply_lease_times(by);
             }
             Command::SetLease(lease_ms) => self.set_lease(by, lease_ms),
             Command::EndOldLease(change) => self.end_old_lease(by, change),
-            Command::Dead(node, life) if self.nodes[node].life == life && !self.nodes[node].dead => {
+            Command::Dead(node, generation) if self.nodes[node].generation == generation && !self.nodes[node].dead => {
                 match self.nodes[node].off_until > self.now {
-                    true => self.expected(by, node_id(node)),
+                    true => self.count_standbys(by, node_id(node)),
                     false => self.tally.deaths += 1,
                 }
                 self.change.violations += u64::from(self.nodes[node].guard.holds(self.clock(node)));
                 self.nodes[node].dead = true;
             }
             // The node's guest is taken over and moves back at once, so that each node always has one guest.
-            Command::Join(node, life) if self.nodes[node].life == life && self.nodes[node].dead => {
-                (self.last_life, self.last_run) = (self.last_life + 1, self.last_run + 1);
+            Command::Join(node, generation) if self.nodes[node].generation == generation && self.nodes[node].dead => {
+                (self.last_generation, self.last_run) = (self.last_generation + 1, self.last_run + 1);
                 let it = &mut self.nodes[node];
-                (it.life, it.dead) = (Life(self.last_life), false);
+                (it.generation, it.dead) = (Generation(self.last_generation), false);
                 let old = std::mem::replace(&mut it.run, RunId(self.last_run));
-                (it.begun, it.stopped) = (false, None);
-                self.guard_takes(node, guard::Event::Ended(old));
+                (it.started, it.stopped) = (false, None);
+                self.guard_step(node, guard::Event::Ended(old));
                 self.register(node);
             }
             Command::Dead(..) | Command::Join(..) => {}
         }
         let standing = |(index, it): (usize, &Node)| {
-            (node_id(index), Standing { life: it.life, dead: it.dead, armed: index != WITNESS && index != by })
+            (
+                node_id(index),
+                NodeStanding { generation: it.generation, dead: it.dead, armed: index != WITNESS && index != by },
+            )
         };
-        let nodes: BTreeMap<NodeId, Standing> = self.nodes.iter().enumerate().map(standing).collect();
-        self.leases_take(by, grants::Event::Nodes(nodes));
-        self.doubt_these(by);
+        let nodes: BTreeMap<NodeId, NodeStanding> = self.nodes.iter().enumerate().map(standing).collect();
+        self.leases_step(by, grants::Event::Nodes(nodes));
+        self.update_detector_nodes(by);
     }
 
     /// Registers a node's guest with its guard.
     pub fn register(&mut self, node: usize) {
         let run = self.nodes[node].run;
-        self.guard_takes(node, guard::Event::Register { run, protection: guard::Protection::Mirrored });
+        self.guard_step(node, guard::Event::Register { run, protection: guard::Protection::Mirrored });
     }
 }

@@ -1,8 +1,8 @@
 //! The endpoints for the cluster, jobs, job filters and queries.
 
 use super::Action::{
-    CancelJob, ClusterTags, Features, Info, Job, JobNews, List, Nothing, OpenApi, Query, QueryFields, Show, Systems,
-    Version,
+    CancelJob, ClusterTags, Features, Info, Job, List, Nothing, OpenApi, OperatingSystems, Query, QueryFields, Show,
+    Version, WaitForJob,
 };
 use super::Kind::{Flag, List as Texts, Repeated};
 use super::Method::{Delete, Post, Put};
@@ -48,7 +48,7 @@ pub(super) const ALL: &[Endpoint] = &[
         "Ensures that every node has the latest configuration",
         op("OP_CLUSTER_REDIST_CONF"),
     ),
-    get("/2/os", "Lists the operating systems available for new instances, with their variants", Systems),
+    get("/2/os", "Lists the operating systems available for new instances, with their variants", OperatingSystems),
     get("/2/tags", "Lists the cluster's tags", ClusterTags),
     job(Put, "/2/tags", Admin, "Adds tags to the cluster", op("OP_TAGS_SET").fixed(CLUSTER).read(shapes::ignored))
         .with(TAGS),
@@ -76,7 +76,7 @@ pub(super) const ALL: &[Endpoint] = &[
     get(
         "/2/jobs/{job}/wait",
         "Waits up to 10 seconds for a job to change; the body takes fields, previous_job_info and previous_log_serial",
-        JobNews,
+        WaitForJob,
     ),
     get("/2/filters", "Lists all job filter rules", List(&FILTERS)).with(BULK),
     job(

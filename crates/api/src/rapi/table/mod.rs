@@ -32,7 +32,7 @@ pub enum Method {
 
 impl Method {
     /// Returns the method's name in HTTP.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Method::Get => "GET",
             Method::Put => "PUT",
@@ -100,7 +100,7 @@ const fn op(opcode: &'static str) -> Operation {
         fixed: &[],
         renamed: &[],
         read: super::shapes::object,
-        shape: super::shapes::one,
+        shape: super::shapes::single_opcode,
         awaited: false,
     }
 }
@@ -168,7 +168,7 @@ pub enum Action {
     /// Returns the cluster's settings.
     Info,
     /// Lists operating systems with their variants.
-    Systems,
+    OperatingSystems,
     /// Returns the cluster's tags.
     ClusterTags,
     /// Lists a collection.
@@ -184,7 +184,7 @@ pub enum Action {
     /// Returns a job.
     Job,
     /// Waits for a job to change.
-    JobNews,
+    WaitForJob,
     /// Cancels a job.
     CancelJob,
     /// Runs a query.
@@ -205,25 +205,25 @@ pub struct Endpoint {
     /// The minimum role required.
     pub role: Role,
     /// A one-line description, for the documentation.
-    pub does: &'static str,
+    pub summary: &'static str,
     /// The action.
     pub action: Action,
     /// The accepted query arguments.
     pub arguments: &'static [Argument],
 }
 
-const fn endpoint(method: Method, path: &'static str, role: Role, does: &'static str, action: Action) -> Endpoint {
-    Endpoint { method, path, role, does, action, arguments: &[] }
+const fn endpoint(method: Method, path: &'static str, role: Role, summary: &'static str, action: Action) -> Endpoint {
+    Endpoint { method, path, role, summary, action, arguments: &[] }
 }
 
 /// Defines a read-only `GET` endpoint.
-const fn get(path: &'static str, does: &'static str, action: Action) -> Endpoint {
-    endpoint(Method::Get, path, Role::Read, does, action)
+const fn get(path: &'static str, summary: &'static str, action: Action) -> Endpoint {
+    endpoint(Method::Get, path, Role::Read, summary, action)
 }
 
 /// Defines an endpoint that submits a job.
-const fn job(method: Method, path: &'static str, role: Role, does: &'static str, operation: Operation) -> Endpoint {
-    endpoint(method, path, role, does, Action::Submit(operation))
+const fn job(method: Method, path: &'static str, role: Role, summary: &'static str, operation: Operation) -> Endpoint {
+    endpoint(method, path, role, summary, Action::Submit(operation))
 }
 
 impl Endpoint {
@@ -246,7 +246,7 @@ impl Endpoint {
     }
 
     /// Returns the names of the path's placeholders.
-    pub fn places(&self) -> impl Iterator<Item = &'static str> {
+    pub fn placeholders(&self) -> impl Iterator<Item = &'static str> {
         self.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'))
     }
 }
@@ -263,7 +263,7 @@ mod tests {
 
     /// The table has as many paths and methods as Ganeti, plus the OpenAPI document.
     #[test]
-    fn it_is_as_large_as_ganetis() {
+    fn it_has_as_many_endpoints_as_ganeti() {
         let ours = "/2/openapi.json";
         let methods: BTreeSet<_> = all().filter(|it| it.path != ours).map(|it| (it.path, it.method)).collect();
         let paths: BTreeSet<_> = methods.iter().map(|(path, _)| path).collect();
@@ -275,18 +275,18 @@ mod tests {
     fn each_part_of_a_path_has_its_parameter() {
         for endpoint in all() {
             if let Action::Submit(operation) = &endpoint.action {
-                assert_eq!(operation.path.len(), endpoint.places().count(), "{}", endpoint.path);
+                assert_eq!(operation.path.len(), endpoint.placeholders().count(), "{}", endpoint.path);
                 assert!(operation.opcode.starts_with("OP_"), "{}", endpoint.path);
             }
-            assert!(endpoint.does.ends_with(|c: char| c.is_alphanumeric() || c == ')'), "{}", endpoint.does);
+            assert!(endpoint.summary.ends_with(|c: char| c.is_alphanumeric() || c == ')'), "{}", endpoint.summary);
         }
     }
 
     #[test]
-    fn who_may_only_look_can_change_nothing() {
+    fn read_only_endpoints_change_nothing() {
         for endpoint in all().filter(|endpoint| endpoint.role < Role::Operate) {
             let asks = endpoint.method == Method::Get || endpoint.path == "/2/query/{resource}";
-            assert!(asks, "{} {}", endpoint.method.word(), endpoint.path);
+            assert!(asks, "{} {}", endpoint.method.as_str(), endpoint.path);
             let harmless = ["OP_NODE_QUERY_STORAGE", "OP_INSTANCE_QUERY_DATA"];
             assert!(endpoint.opcode().is_none_or(|opcode| harmless.contains(&opcode)), "{}", endpoint.path);
         }

@@ -12,13 +12,13 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 use super::stream::{self, END, Frame, PAGE, Part, Reader};
-use super::{SLACK, nod};
+use super::{SLACK, send_sync};
 use crate::xen::disks::blocking;
 
 /// Pages per record, as in libxc.
-const BATCH: usize = 1024;
+const PAGES_PER_RECORD: usize = 1024;
 /// Maximum bytes of a checkpoint buffered until it is complete. A larger one overwrites its predecessor as it arrives.
-const ASIDE: usize = 128 << 20;
+const MAX_BUFFERED_BYTES: usize = 128 << 20;
 
 /// Receives the checkpoints of one run. `M` describes the state of its disks at one moment.
 #[derive(Debug)]
@@ -48,8 +48,8 @@ impl<M: Send + 'static> Backup<M> {
     ///
     /// # Errors
     /// A file system error.
-    pub fn new(folder: &Path) -> io::Result<Self> {
-        let (memory, frames) = (tempfile::tempfile_in(folder)?, BTreeMap::new());
+    pub fn new(dir: &Path) -> io::Result<Self> {
+        let (memory, frames) = (tempfile::tempfile_in(dir)?, BTreeMap::new());
         let empty = Checkpoint { head: Vec::new(), memory, frames, tail: Vec::new(), complete: None };
         Ok(Self(Arc::new(Mutex::new(Some(empty)))))
     }
@@ -69,7 +69,7 @@ impl<M: Send + 'static> Backup<M> {
         loop {
             primary.read_u8().await?;
             let mark = disks().await;
-            nod(&mut primary).await?;
+            send_sync(&mut primary).await?;
             let (mut pages, mut bytes, mut tail) = (Vec::new(), 0, Vec::new());
             loop {
                 match reader.next(&mut primary).await? {
@@ -77,7 +77,7 @@ impl<M: Send + 'static> Backup<M> {
                     (Part::Pages, record) => {
                         bytes += record.len();
                         pages.push(record);
-                        if first || bytes > ASIDE {
+                        if first || bytes > MAX_BUFFERED_BYTES {
                             let pages = std::mem::take(&mut pages);
                             self.change(move |it| {
                                 it.complete = None;
@@ -86,8 +86,8 @@ impl<M: Send + 'static> Backup<M> {
                             .await?;
                         }
                     }
-                    (Part::Processors | Part::Devices, record) => tail.extend(record),
-                    (Part::Turn, _) => tail.extend(END),
+                    (Part::Vcpus | Part::Devices, record) => tail.extend(record),
+                    (Part::LibxcEnd, _) => tail.extend(END),
                     (Part::Complete, _) => break,
                 }
             }
@@ -102,7 +102,7 @@ impl<M: Send + 'static> Backup<M> {
             })
             .await?;
             first = false;
-            nod(&mut primary).await?;
+            send_sync(&mut primary).await?;
         }
     }
 
@@ -132,7 +132,7 @@ impl<M: Send + 'static> Backup<M> {
 }
 
 /// Returns the file offsets and lengths of these frames' data, merging adjacent pages.
-fn places(frames: &[Frame]) -> impl Iterator<Item = (u64, usize)> {
+fn file_ranges(frames: &[Frame]) -> impl Iterator<Item = (u64, usize)> {
     let runs = frames.chunk_by(|a, b| a.has_data() && b.has_data() && a.number() + 1 == b.number());
     runs.filter(|run| run[0].has_data()).map(|run| (run[0].number() * PAGE as u64, run.len() * PAGE))
 }
@@ -140,7 +140,7 @@ fn places(frames: &[Frame]) -> impl Iterator<Item = (u64, usize)> {
 impl<M> Checkpoint<M> {
     fn store(&mut self, record: &[u8]) -> io::Result<()> {
         let (frames, mut data) = stream::pages(record)?;
-        for (offset, length) in places(&frames) {
+        for (offset, length) in file_ranges(&frames) {
             self.memory.write_all_at(&data[..length], offset)?;
             data = &data[length..];
         }
@@ -155,10 +155,10 @@ impl<M> Checkpoint<M> {
     pub fn write(self, mut to: impl Write) -> io::Result<()> {
         to.write_all(&self.head)?;
         let frames: Vec<Frame> = self.frames.into_values().collect();
-        let mut buffer = vec![0; BATCH * PAGE];
-        for batch in frames.chunks(BATCH) {
-            to.write_all(&stream::before_pages(batch))?;
-            for (offset, length) in places(batch) {
+        let mut buffer = vec![0; PAGES_PER_RECORD * PAGE];
+        for batch in frames.chunks(PAGES_PER_RECORD) {
+            to.write_all(&stream::page_record_header(batch))?;
+            for (offset, length) in file_ranges(batch) {
                 self.memory.read_exact_at(&mut buffer[..length], offset)?;
                 to.write_all(&buffer[..length])?;
             }
@@ -175,7 +175,7 @@ mod tests {
     use super::stream::{CHECKPOINT, CHECKPOINT_END, INNER_HEADERS, LIBXC_MARKER, XL_MAGIC};
     use super::*;
 
-    const NOD: [u8; 1] = [0];
+    const SYNC: [u8; 1] = [0];
     const NOT_THE_GUESTS: u64 = 0xf << 60;
     const PAGE_TABLE: u64 = 1 << 60;
 
@@ -195,7 +195,7 @@ mod tests {
     fn pages(list: &[(u64, u8)]) -> Vec<u8> {
         let frames: Vec<Frame> = list.iter().map(|(frame, _)| Frame(*frame)).collect();
         let data = list.iter().filter(|(frame, _)| Frame(*frame).has_data()).flat_map(|(_, byte)| [*byte; PAGE]);
-        stream::before_pages(&frames).into_iter().chain(data).collect()
+        stream::page_record_header(&frames).into_iter().chain(data).collect()
     }
 
     /// Builds a checkpoint. As in Xen, the vCPU record has the type number that ends a checkpoint in libxl's stream.
@@ -221,9 +221,9 @@ mod tests {
     #[tokio::test]
     async fn wherever_the_primary_dies_its_last_complete_checkpoint_is_left() {
         let all = [(0, 1), (1, 2), (2, 3), (9, 4)];
-        let first = [NOD.to_vec(), head(), sent(&all, b"one")].concat();
+        let first = [SYNC.to_vec(), head(), sent(&all, b"one")].concat();
         let both =
-            [first.clone(), NOD.to_vec(), sent(&[(1 | NOT_THE_GUESTS, 0), (2 | PAGE_TABLE, 7)], b"two")].concat();
+            [first.clone(), SYNC.to_vec(), sent(&[(1 | NOT_THE_GUESTS, 0), (2 | PAGE_TABLE, 7)], b"two")].concat();
         for end in
             (0..both.len()).step_by(509).chain(first.len() - 60..first.len() + 60).chain(both.len() - 60..both.len())
         {
@@ -235,17 +235,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_disks_count_as_asked_in_time_only_where_the_guest_had_to_wait() {
+    async fn a_disk_sample_counts_only_if_the_checkpoint_blocked_the_guest() {
         let large: Vec<(u64, u8)> = (0..=(SLACK / PAGE) as u64).map(|frame| (frame, 1)).collect();
         let (small, large) = (sent(&large[..1], b""), sent(&large, b""));
-        let stream = [&NOD[..], &head(), &large, &NOD, &large, &NOD, &small].concat();
+        let stream = [&SYNC[..], &head(), &large, &SYNC, &large, &SYNC, &small].concat();
         assert_eq!(kept(&stream).await.unwrap().1, 2);
     }
 
     #[tokio::test]
     async fn a_checkpoint_that_could_be_applied_only_in_part_leaves_none() {
         let (good, bad) = (sent(&[(0, 1)], b""), record(stream::PAGE_DATA, &[9, 0, 0, 0, 0, 0, 0, 0]));
-        assert!(kept(&[&NOD[..], &head(), &good, &NOD, &pages(&[(0, 2)]), &bad, &good].concat()).await.is_none());
+        assert!(kept(&[&SYNC[..], &head(), &good, &SYNC, &pages(&[(0, 2)]), &bad, &good].concat()).await.is_none());
     }
 
     fuzzer::tests!(checkpoint_stream);
@@ -260,7 +260,7 @@ mod tests {
                     (Part::Complete, _) => return Ok(()),
                     (Part::Pages, record) => {
                         let (frames, data) = stream::pages(&record)?;
-                        assert_eq!(places(&frames).map(|(_, length)| length).sum::<usize>(), data.len());
+                        assert_eq!(file_ranges(&frames).map(|(_, length)| length).sum::<usize>(), data.len());
                     }
                     _ => {}
                 }

@@ -30,25 +30,25 @@ use tokio::time::timeout;
 
 pub use self::backup::{Backup, Checkpoint};
 use self::stream::{Part, Reader};
-use super::migrate::{described, socket};
+use super::migrate::{socket, with_xl_log};
 use super::run::Run;
-use super::{ANSWER, Inner};
+use super::{Inner, XL_TIMEOUT};
 use crate::error::{Error, Result};
 use crate::logs::StartLog;
 use crate::migration::CheckpointOptions;
 use crate::state::LiveState;
 
 /// The capacity of the pipe from `xl`. It is smaller than a checkpoint, which is 2 MiB for an idle Linux guest.
-const PIPE: usize = 128 << 10;
+const PIPE_SIZE: usize = 128 << 10;
 /// Bytes read to detect the start of a checkpoint.
-const PEEK: usize = 8;
+const PEEK_SIZE: usize = 8;
 /// Bytes that `xl` can write without blocking.
-const SLACK: usize = PIPE + PEEK;
+const SLACK: usize = PIPE_SIZE + PEEK_SIZE;
 /// Bytes that the backup must accept within each timeout.
-const PIECE: usize = 256 << 10;
+const WRITE_CHUNK_SIZE: usize = 256 << 10;
 
 /// Sends a synchronization byte.
-async fn nod(to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+async fn send_sync(to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
     to.write_u8(0).await?;
     to.flush().await
 }
@@ -63,10 +63,10 @@ impl Inner {
         stored: &watch::Sender<Option<Instant>>,
     ) -> Result<()> {
         const WHAT: &str = "make checkpoints of";
-        let mut wanted = run.wanted_alone.subscribe();
+        let mut wanted = run.checkpoint_waiters.subscribe();
         // Do not wait for the lock: a waiting writer would block later readers.
-        let Ok(_alone) = run.suspending.try_write() else { return Ok(()) };
-        if run.state() != LiveState::Running || run.is_condemned() {
+        let Ok(_checkpointing) = run.checkpoint_lock.try_write() else { return Ok(()) };
+        if run.state() != LiveState::Running || run.is_killed() {
             return Err(run.wrong_state(WHAT));
         }
         let path = self.config.log_dir.join(format!("{}.log", run.record.instance));
@@ -75,15 +75,15 @@ impl Inner {
             // Buffer neither network output (`-n`) nor disk writes (`-d`), which `xl` allows only with `-F`.
             let interval = options.interval.as_millis().max(1).to_string();
             let pipes = self.start_sending(run, &["remus", "-F", "-n", "-d", "-u", "-i", &interval]).await?;
-            fcntl(&pipes.memory, FcntlArg::F_SETPIPE_SZ(PIPE as i32))?;
+            fcntl(&pipes.memory, FcntlArg::F_SETPIPE_SZ(PIPE_SIZE as i32))?;
             pipes.end_holder()?;
             let (memory, _answers) = pipes.greet().await?;
             // `xl` logs its progress at each checkpoint, tens of MB a day, so keep truncating the log.
-            let words = std::fs::OpenOptions::new().write(true).open(&path)?;
-            let before = words.metadata()?.len();
+            let log_file = std::fs::OpenOptions::new().write(true).open(&path)?;
+            let before = log_file.metadata()?.len();
             let done = || {
                 stored.send_replace(Some(Instant::now()));
-                let _ = words.set_len(before);
+                let _ = log_file.set_len(before);
             };
             tokio::select! {
                 ended = forward(memory, socket(stream)?, options, done) => ended.map(drop),
@@ -93,9 +93,9 @@ impl Inner {
         };
         let sent: io::Result<()> = sending.await;
         stored.send_replace(None);
-        let sent = sent.map_err(|error| io::Error::other(described(error.to_string(), &log)));
+        let sent = sent.map_err(|error| io::Error::other(with_xl_log(error.to_string(), &log)));
         // `xl` would wait a minute for a guest that has ended.
-        if run.is_condemned() || super::life::has_ended(run) {
+        if run.is_killed() || super::lifecycle::has_ended(run) {
             self.abandon(run).await;
         } else {
             self.take_back(run).await?;
@@ -111,27 +111,27 @@ async fn forward(
     options: CheckpointOptions,
     stored: impl Fn(),
 ) -> io::Result<Infallible> {
-    let (mut memory, mut reader) = (BufReader::with_capacity(PEEK, memory), Reader::default());
+    let (mut memory, mut reader) = (BufReader::with_capacity(PEEK_SIZE, memory), Reader::default());
     loop {
-        timeout(options.interval + 3 * ANSWER, memory.fill_buf()).await??;
-        nod(&mut backup).await?;
-        heard(options.silence, backup.read_u8()).await?;
+        timeout(options.interval + 3 * XL_TIMEOUT, memory.fill_buf()).await??;
+        send_sync(&mut backup).await?;
+        with_backup_timeout(options.backup_timeout, backup.read_u8()).await?;
         loop {
             let (part, bytes) = reader.next(&mut memory).await?;
-            for piece in bytes.chunks(PIECE) {
-                heard(options.silence, backup.write_all(piece)).await?;
+            for piece in bytes.chunks(WRITE_CHUNK_SIZE) {
+                with_backup_timeout(options.backup_timeout, backup.write_all(piece)).await?;
             }
             if part == Part::Complete {
                 break;
             }
         }
-        heard(options.silence, backup.read_u8()).await?;
+        with_backup_timeout(options.backup_timeout, backup.read_u8()).await?;
         stored();
     }
 }
 
 /// Applies a timeout to I/O with the backup, because the guest may be paused in the meantime.
-async fn heard<T>(within: Duration, answer: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+async fn with_backup_timeout<T>(within: Duration, answer: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let silent = |_| io::Error::other(format!("the backup was silent for {within:?}"));
     timeout(within, answer).await.map_err(silent)?
 }

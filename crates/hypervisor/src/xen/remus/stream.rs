@@ -27,9 +27,9 @@ pub const INNER_HEADERS: usize = 16 + 8 + 24 + 16;
 /// The position of libxc's marker (eight bytes of ones) within those headers.
 pub const LIBXC_MARKER: std::ops::Range<usize> = 24..32;
 /// The maximum body length: libxc's `REC_LENGTH_MAX`.
-const LONGEST: usize = 128 << 20;
+const MAX_RECORD_LEN: usize = 128 << 20;
 /// Maximum bytes preallocated for a record: enough for 1,024 pages.
-const RESERVED: usize = 5 << 20;
+const MAX_PREALLOCATION: usize = 5 << 20;
 
 /// libxc record types.
 pub const PAGE_DATA: u32 = 0x01;
@@ -48,9 +48,9 @@ pub enum Part {
     /// Pages that have changed.
     Pages,
     /// The rest of libxc's state, such as the vCPUs.
-    Processors,
+    Vcpus,
     /// The end of libxc's part.
-    Turn,
+    LibxcEnd,
     /// libxl's state: the emulated devices.
     Devices,
     /// The checkpoint is complete.
@@ -73,11 +73,11 @@ fn word(bytes: &[u8], at: usize) -> Option<u32> {
 
 /// Appends exactly `more` bytes from the stream.
 async fn extend(bytes: &mut Vec<u8>, from: &mut (impl AsyncRead + Unpin), more: usize) -> io::Result<()> {
-    if more > LONGEST {
+    if more > MAX_RECORD_LEN {
         return Err(malformed("a record is too long"));
     }
     let end = bytes.len() + more;
-    bytes.reserve(more.min(RESERVED));
+    bytes.reserve(more.min(MAX_PREALLOCATION));
     from.take(more as u64).read_to_end(bytes).await?;
     if bytes.len() == end { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
 }
@@ -102,12 +102,12 @@ impl Reader {
         extend(&mut bytes, from, (length as usize).next_multiple_of(8)).await?;
         self.last = match (self.last, kind) {
             (_, 0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            (Part::Turn | Part::Devices, CHECKPOINT_END) => Part::Complete,
-            (Part::Turn | Part::Devices, _) => Part::Devices,
+            (Part::LibxcEnd | Part::Devices, CHECKPOINT_END) => Part::Complete,
+            (Part::LibxcEnd | Part::Devices, _) => Part::Devices,
             (_, PAGE_DATA) => Part::Pages,
-            (_, CHECKPOINT) => Part::Turn,
+            (_, CHECKPOINT) => Part::LibxcEnd,
             (Part::Head, _) => Part::Head,
-            _ => Part::Processors,
+            _ => Part::Vcpus,
         };
         Ok((self.last, bytes))
     }
@@ -139,7 +139,7 @@ pub fn pages(record: &[u8]) -> io::Result<(Vec<Frame>, &[u8])> {
 }
 
 /// Encodes a `PAGE_DATA` record up to its page data.
-pub fn before_pages(frames: &[Frame]) -> Vec<u8> {
+pub fn page_record_header(frames: &[Frame]) -> Vec<u8> {
     let length = 8 + frames.len() * 8 + frames.iter().filter(|it| it.has_data()).count() * PAGE;
     let words = [PAGE_DATA, length as u32, frames.len() as u32, 0].into_iter().flat_map(u32::to_le_bytes);
     words.chain(frames.iter().flat_map(|it| it.0.to_le_bytes())).collect()

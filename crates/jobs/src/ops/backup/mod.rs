@@ -25,10 +25,10 @@ use crate::ops::instance::{check_online, find, find_id};
 use crate::ops::{find_node, instance, wrong_input, wrong_state};
 
 /// How long copying a disk may take: a day.
-const COPY: std::time::Duration = std::time::Duration::from_secs(86_400);
+const DISK_COPY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(86_400);
 
 /// Name of the step that records why the export was aborted. A new master that finds it continues the cleanup.
-const GIVEN_UP: &str = "given-up";
+const ABORT_STEP: &str = "given-up";
 
 /// Name of the step that makes the copies an export, and removes an older one.
 const FINISH: &str = "export";
@@ -91,18 +91,18 @@ fn copy_of(ctx: &Context, disk: &DiskRef) -> DiskRef {
 
 pub async fn export(ctx: &Context, op: BackupExport) -> Result<Value, Halt> {
     let plan = ctx.step("check", || check(ctx, &op)).await?;
-    let failure = match ctx.recorded::<Failure>(GIVEN_UP)? {
+    let failure = match ctx.recorded::<Failure>(ABORT_STEP)? {
         Some(failure) => Some(failure),
         None => match copy(ctx, &op, &plan).await {
-            Err(Halt::Failed(failure)) => Some(ctx.step(GIVEN_UP, || async { Ok(failure) }).await?),
+            Err(Halt::Failed(failure)) => Some(ctx.step(ABORT_STEP, || async { Ok(failure) }).await?),
             outcome => outcome.map(|()| None)?,
         },
     };
     if failure.is_some() {
-        let_go(ctx, plan.id).await?;
+        release_disks(ctx, plan.id).await?;
     }
     if plan.runs && (failure.is_some() || !op.remove_instance) {
-        ctx.say(format!(" - INFO: Starting instance {}", op.instance_name)).await?;
+        ctx.log(format!(" - INFO: Starting instance {}", op.instance_name)).await?;
         // Record that the instance should be up, even if its node is currently unreachable.
         let up = Box::new(InstanceChange::want(AdminState::Up));
         ctx.commit("wanted", vec![Command::ModifyInstance { instance: plan.id, change: up }]).await?;
@@ -136,7 +136,7 @@ pub async fn export(ctx: &Context, op: BackupExport) -> Result<Value, Halt> {
         return Err(failure.into());
     }
     if op.remove_instance {
-        ctx.say(format!(" - INFO: Removing instance {}", op.instance_name)).await?;
+        ctx.log(format!(" - INFO: Removing instance {}", op.instance_name)).await?;
         let (instance_name, shutdown_timeout) = (op.instance_name, op.shutdown_timeout);
         let remove = InstanceRemove { instance_name, shutdown_timeout, ignore_failures: false };
         instance::remove(&ctx.within("remove"), remove).await?;
@@ -177,7 +177,7 @@ async fn check(ctx: &Context, op: &BackupExport) -> Result<Plan, Halt> {
 /// Copies the disks into the export directory on the instance's primary node.
 async fn copy(ctx: &Context, op: &BackupExport, plan: &Plan) -> Result<(), Halt> {
     if plan.runs {
-        ctx.say(format!(" - INFO: Shutting down instance {}", op.instance_name)).await?;
+        ctx.log(format!(" - INFO: Shutting down instance {}", op.instance_name)).await?;
         let stop = InstanceShutdown {
             instance_name: op.instance_name.clone(),
             timeout: op.shutdown_timeout,
@@ -204,18 +204,18 @@ async fn copy_disks(ctx: &Context, id: InstanceId, node: NodeId, pairs: Vec<(Dis
         ctx.step("host-attach", || async { attachment::attach(ctx, id, run).await.map(drop) }).await?;
     }
     for (from, to) in pairs {
-        ctx.say(format!("* copying disk/{}...", from.index)).await?;
+        ctx.log(format!("* copying disk/{}...", from.index)).await?;
         let step = format!("copy-{}", from.index);
         let call = calls::CopyDisk { from: Box::new(from), to: Box::new(to), run: run.unwrap_or(RunId(0)) };
         ctx.step(&step, || async {
-            attachment::check_still(ctx, id, run)?;
-            ctx.call_to_its_end(node, call, COPY).await
+            attachment::check_run_current(ctx, id, run)?;
+            ctx.call_to_completion(node, call, DISK_COPY_TIMEOUT).await
         })
         .await?;
     }
     if let Some(run) = run {
         ctx.step("host-detach", || async {
-            attachment::check_still(ctx, id, Some(run))?;
+            attachment::check_run_current(ctx, id, Some(run))?;
             attachment::detach(ctx, id, Some(run), true).await
         })
         .await?;
@@ -225,7 +225,7 @@ async fn copy_disks(ctx: &Context, id: InstanceId, node: NodeId, pairs: Vec<(Dis
 }
 
 /// Detaches and disowns an instance's disks after a failure.
-async fn let_go(ctx: &Context, id: InstanceId) -> Result<(), Halt> {
+async fn release_disks(ctx: &Context, id: InstanceId) -> Result<(), Halt> {
     let Some(run) = attachment::owned(ctx, "host-own", id)? else { return Ok(()) };
     attachment::detach(ctx, id, Some(run), true).await?;
     ctx.commit("let-go", attachment::disown(ctx, id, run).into_iter().collect()).await.map(drop)
@@ -241,7 +241,7 @@ async fn deliver(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     sharing.insert(plan.to, Ok(true));
     let is_there = sharing.get(&plan.from).cloned().unwrap_or(Ok(false))?;
     if !is_there {
-        ctx.say(format!("* sending the export to node {}...", state.node_name(plan.to))).await?;
+        ctx.log(format!("* sending the export to node {}...", state.node_name(plan.to))).await?;
         send(ctx, plan.from, plan.to, copies).await?;
     }
     // An NFS client may not see yet what another one has written.
@@ -379,9 +379,9 @@ pub async fn source(ctx: &Context, op: &InstanceCreate) -> Result<(NodeId, Expor
     // As in Ganeti, this may be a full path.
     let name = match name.trim_end_matches('/').rsplit_once('/') {
         None => name.clone(),
-        Some((folder, name)) if folder == EXPORTS => name.to_owned(),
-        Some((folder, _)) => {
-            return Err(wrong_input(format!("Exports are in {EXPORTS} on each node, not in '{folder}'")).into());
+        Some((dir, name)) if dir == EXPORTS => name.to_owned(),
+        Some((dir, _)) => {
+            return Err(wrong_input(format!("Exports are in {EXPORTS} on each node, not in '{dir}'")).into());
         }
     };
     let nodes: Vec<NodeId> = match &op.src_node {
@@ -402,7 +402,7 @@ pub async fn source(ctx: &Context, op: &InstanceCreate) -> Result<(NodeId, Expor
 }
 
 /// Fills in the parameters that an import request omits from the export.
-pub fn filled(state: &State, op: &InstanceCreate, exported: &Exported) -> Result<InstanceCreate, Failure> {
+pub fn fill_from_export(state: &State, op: &InstanceCreate, exported: &Exported) -> Result<InstanceCreate, Failure> {
     let old = &exported.instance;
     let mut op = op.clone();
     op.no_install = true;
@@ -461,7 +461,7 @@ pub fn filled(state: &State, op: &InstanceCreate, exported: &Exported) -> Result
 pub async fn restore(ctx: &Context, instance: &Instance, from: NodeId, exported: &Exported) -> Result<(), Halt> {
     let to = instance.primary;
     if !shared_exports::is_shared(ctx, &format!("fetch-{}", instance.id), to, from).await? {
-        ctx.say(format!("* fetching the export from node {}...", ctx.state().node_name(from))).await?;
+        ctx.log(format!("* fetching the export from node {}...", ctx.state().node_name(from))).await?;
         send(ctx, from, to, &exported.disks).await?;
     }
     let new = disks(&ctx.state(), instance);
@@ -503,7 +503,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_export_of_a_newer_version_is_called_that() {
+    fn newer_export_format_is_reported() {
         let refusal = Exported::parse("vm1", r#"{"version": 2, "machine": {}}"#).unwrap_err();
         assert!(refusal.text.contains("newer version of Cardume (format 2;"), "{refusal}");
         let refusal = Exported::parse("vm1", r#"{"version": 1, "machine": {}}"#).unwrap_err();

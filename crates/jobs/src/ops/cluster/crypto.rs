@@ -14,7 +14,7 @@ use crate::context::{Context, Halt};
 use crate::ops::{find_node, wrong_input};
 
 /// How long a node may take to write its certificate.
-pub const WRITE: Duration = Duration::from_secs(20);
+pub const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub async fn renew(ctx: &Context, op: ClusterRenewCrypto) -> Result<Value, Halt> {
     let replaces_key = op.cluster_key || op.cluster_certificate;
@@ -28,14 +28,14 @@ pub async fn renew(ctx: &Context, op: ClusterRenewCrypto) -> Result<Value, Halt>
         };
         // A witness has no remote API, and must not get its key.
         let gets_it = |node: &NodeId| file.is_none() || ctx.state().nodes.get(node).is_some_and(|it| !it.is_witness());
-        for (node, name) in present(ctx).into_iter().filter(|(node, _)| gets_it(node)) {
+        for (node, name) in online_nodes(ctx).into_iter().filter(|(node, _)| gets_it(node)) {
             let call = calls::TakeApiCertificate { file: file.clone() };
-            match ctx.ask_briefly(node, call, WRITE).await {
+            match ctx.ask_briefly(node, call, CERTIFICATE_TIMEOUT).await {
                 Ok(_) => {}
                 // Every other node would reject it too.
                 Err(CallError::Failed(failure)) => return Err(failure.into()),
                 Err(CallError::Deposed) => return Err(Halt::Interrupted),
-                Err(CallError::Unreachable(why)) => kept(ctx, &name, &why).await?,
+                Err(CallError::Unreachable(why)) => warn_not_renewed(ctx, &name, &why).await?,
             }
         }
     }
@@ -45,43 +45,43 @@ pub async fn renew(ctx: &Context, op: ClusterRenewCrypto) -> Result<Value, Halt>
     if op.cluster_certificate {
         rekey::authority(ctx).await?;
     } else if op.node_certificates {
-        nodes(ctx).await?;
+        renew_all_nodes(ctx).await?;
     }
     Ok(Value::Null)
 }
 
 /// Gives each node a new key and a certificate, with the names that it and the cluster have now.
-pub async fn nodes(ctx: &Context) -> Result<(), Halt> {
-    for (node, name) in present(ctx) {
+pub async fn renew_all_nodes(ctx: &Context) -> Result<(), Halt> {
+    for (node, name) in online_nodes(ctx) {
         let step = format!("certificate-{node}");
         let renewed = ctx.step(&step, || async {
-            match one(ctx, node).await {
+            match renew_node(ctx, node).await {
                 Err(Halt::Failed(failure)) => Ok(Some(failure.text)),
                 outcome => outcome.map(|()| None),
             }
         });
         if let Some(why) = renewed.await? {
-            kept(ctx, &name, &why).await?;
+            warn_not_renewed(ctx, &name, &why).await?;
         }
     }
     Ok(())
 }
 
 /// Gives a node a new key and certificate.
-pub async fn one(ctx: &Context, node: NodeId) -> Result<(), Halt> {
-    let request = ctx.call_briefly(node, calls::RequestCertificate, WRITE).await?;
+pub async fn renew_node(ctx: &Context, node: NodeId) -> Result<(), Halt> {
+    let request = ctx.call_briefly(node, calls::RequestCertificate, CERTIFICATE_TIMEOUT).await?;
     let certificate = ctx.world().certify(node, &request).map_err(protocol::Failure::failed)?;
-    ctx.call_briefly(node, calls::TakeCertificate { certificate }, WRITE).await
+    ctx.call_briefly(node, calls::TakeCertificate { certificate }, CERTIFICATE_TIMEOUT).await
 }
 
 /// Returns the nodes that are neither offline nor dead.
-fn present(ctx: &Context) -> Vec<(NodeId, String)> {
+fn online_nodes(ctx: &Context) -> Vec<(NodeId, String)> {
     let state = ctx.state();
     let here = state.nodes.iter().filter(|(_, node)| !node.offline && !node.dead);
     here.map(|(id, node)| (*id, node.name.clone())).collect()
 }
 
-async fn kept(ctx: &Context, name: &str, why: &str) -> Result<(), Halt> {
+async fn warn_not_renewed(ctx: &Context, name: &str, why: &str) -> Result<(), Halt> {
     ctx.warn(format!(
         "Node {name} keeps its certificate, which is still valid: {why}. Run 'gnt-cluster renew-crypto' to try again"
     ))

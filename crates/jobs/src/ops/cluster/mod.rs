@@ -29,7 +29,7 @@ use crate::ops::network::checked_mac_prefix;
 use crate::ops::wrong_input;
 
 /// How long a node may take to catch up with the Raft log.
-const CATCH_UP: Duration = Duration::from_secs(30);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Modifies cluster-wide settings.
 pub async fn set_params(ctx: &Context, op: ClusterSetParams) -> Result<Value, Halt> {
@@ -42,7 +42,7 @@ pub async fn set_params(ctx: &Context, op: ClusterSetParams) -> Result<Value, Ha
     if op.lease_ms.is_some() {
         if let Some(old) = ctx.state().old_lease {
             let ms = old.lease_ms;
-            ctx.say(format!(" - INFO: Takeovers wait for the old lease of {ms} ms until all such leases have ended"))
+            ctx.log(format!(" - INFO: Takeovers wait for the old lease of {ms} ms until all such leases have ended"))
                 .await?;
         }
         crate::latency::report(ctx, None).await?;
@@ -100,7 +100,7 @@ fn planned(state: &State, op: &ClusterSetParams) -> Result<ClusterChange, Failur
         ndparams: op.ndparams.clone(),
         file_storage_dir: op.file_storage_dir.clone(),
         shared_file_storage_dir: op.shared_file_storage_dir.clone(),
-        os: systems(state, op)?,
+        os: os_settings_after(state, op)?,
         ..ClusterChange::default()
     };
     if change == ClusterChange::default() && op.osparams_private_cluster.is_empty() {
@@ -127,7 +127,7 @@ fn uid_pool(state: &State, op: &ClusterSetParams) -> Option<UidPool> {
 }
 
 /// Returns the new settings of each OS that the opcode names.
-fn systems(state: &State, op: &ClusterSetParams) -> Result<BTreeMap<String, OsSettings>, Failure> {
+fn os_settings_after(state: &State, op: &ClusterSetParams) -> Result<BTreeMap<String, OsSettings>, Failure> {
     let before =
         |name: &String| state.cluster.as_ref().and_then(|cluster| cluster.os.get(name)).cloned().unwrap_or_default();
     let mut systems = BTreeMap::new();
@@ -184,12 +184,14 @@ pub async fn rename(ctx: &Context, op: ClusterRename) -> Result<Value, Halt> {
     ctx.commit("rename", commands).await?;
     if old != new {
         let state = ctx.state();
-        let (Some(cluster), Some(office)) = (&state.cluster, state.office) else { return Err(Halt::Interrupted) };
+        let (Some(cluster), Some(master_term)) = (&state.cluster, state.master_term) else {
+            return Err(Halt::Interrupted);
+        };
         let (netmask, netdev) = (cluster.netmask, cluster.netdev.clone());
-        ctx.call(office.node, calls::AddressDown { address: old, netmask, netdev }).await?;
+        ctx.call(master_term.node, calls::AddressDown { address: old, netmask, netdev }).await?;
     }
     // Reissue the node certificates, which must contain the new name.
-    crypto::nodes(ctx).await?;
+    crypto::renew_all_nodes(ctx).await?;
     Ok(op.name.into())
 }
 
@@ -198,7 +200,7 @@ pub async fn redistribute(ctx: &Context) -> Result<Value, Halt> {
     let state = ctx.state();
     let index = ctx.world().applied_index();
     let calls = state.nodes.iter().filter(|(_, node)| !node.offline).map(|(id, node)| async move {
-        (node.name.clone(), ctx.call_once(*id, calls::CaughtUp { index }, CATCH_UP).await)
+        (node.name.clone(), ctx.call_once(*id, calls::CaughtUp { index }, CATCH_UP_TIMEOUT).await)
     });
     for (name, outcome) in futures::future::join_all(calls).await {
         match outcome {

@@ -8,7 +8,7 @@ use model::{Command, Keys, Level, NodeId, State};
 use protocol::agent::calls;
 use protocol::{ErrorCode, Failure};
 
-use super::crypto::{self, WRITE};
+use super::crypto::{self, CERTIFICATE_TIMEOUT};
 use crate::context::{Context, Halt};
 
 fn keys(state: &State) -> Result<Keys, Failure> {
@@ -29,7 +29,7 @@ pub async fn check(ctx: &Context) -> Result<(), Halt> {
         return Ok(());
     }
     for node in online(&state) {
-        match ctx.call_briefly(node, calls::Ping, WRITE).await {
+        match ctx.call_briefly(node, calls::Ping, CERTIFICATE_TIMEOUT).await {
             Err(Halt::Failed(failure)) => {
                 let text = format!(
                     "Every node must get the new keys, but: {}. Nothing was changed; start node '{}', or mark it offline",
@@ -80,7 +80,7 @@ async fn replace(ctx: &Context) -> Result<(), Halt> {
     let switch = Command::SetAuthority { certificate: new.certificate.clone(), key: new.key };
     ctx.commit("use-authority", vec![Command::SetKeys(both), switch]).await?;
     for node in online(&ctx.state()) {
-        ctx.step(&format!("certificate-{node}"), || crypto::one(ctx, node)).await?;
+        ctx.step(&format!("certificate-{node}"), || crypto::renew_node(ctx, node)).await?;
     }
 
     trust(ctx, "trust-new", &new.certificate, true).await?;
@@ -91,7 +91,7 @@ async fn replace(ctx: &Context) -> Result<(), Halt> {
 async fn trust(ctx: &Context, step: &str, authority: &str, only: bool) -> Result<(), Halt> {
     let all = || async {
         for node in online(&ctx.state()) {
-            ctx.call_briefly(node, calls::Trust { authority: authority.to_owned(), only }, WRITE).await?;
+            ctx.call_briefly(node, calls::Trust { authority: authority.to_owned(), only }, CERTIFICATE_TIMEOUT).await?;
         }
         Ok(())
     };

@@ -16,9 +16,9 @@ use crate::ops::group::find_group;
 use crate::ops::{find_node, wrong_input};
 
 /// Timeout for a command.
-const LONGEST: Duration = Duration::from_secs(3600);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Timeout for transferring one part of a file.
-const PART: Duration = Duration::from_secs(60);
+const FILE_PART_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn check_root(ctx: &Context, what: &str) -> Result<(), Failure> {
     match ctx.user().as_str() {
@@ -31,7 +31,7 @@ pub fn check_root(ctx: &Context, what: &str) -> Result<(), Failure> {
 }
 
 /// Returns the selected nodes in natural order; all online nodes if no names are given.
-fn chosen(state: &State, names: &[String], group: Option<&str>) -> Result<Vec<(NodeId, String)>, Failure> {
+fn selected_nodes(state: &State, names: &[String], group: Option<&str>) -> Result<Vec<(NodeId, String)>, Failure> {
     let group = group.map(|name| find_group(state, name)).transpose()?;
     let mut ids: Vec<NodeId> = names.iter().map(|name| find_node(state, name)).collect::<Result<_, _>>()?;
     if names.is_empty() {
@@ -44,7 +44,7 @@ fn chosen(state: &State, names: &[String], group: Option<&str>) -> Result<Vec<(N
     Ok(nodes)
 }
 
-fn unknown_end() -> Failure {
+fn outcome_unknown() -> Failure {
     Failure::failed(
         "The master changed while the command was running; it may have completed on some nodes and not on others",
     )
@@ -57,25 +57,25 @@ pub async fn command(ctx: &Context, op: ClusterRunCommand) -> Result<Value, Halt
     }
     // The command may not be idempotent.
     if ctx.is_open("run") {
-        return Err(unknown_end().into());
+        return Err(outcome_unknown().into());
     }
-    let mut nodes = chosen(&ctx.state(), &op.nodes, op.group_name.as_deref())?;
+    let mut nodes = selected_nodes(&ctx.state(), &op.nodes, op.group_name.as_deref())?;
     // Run on one node at a time, the master last, so that a reboot does not take down the whole cluster.
-    let master = ctx.state().office.map(|office| office.node);
+    let master = ctx.state().master_term.map(|master_term| master_term.node);
     nodes.sort_by_key(|(id, _)| Some(*id) == master);
     let command = &op.command;
     ctx.step("run", || async {
-        let mut said = Vec::new();
+        let mut results = Vec::new();
         for (id, name) in &nodes {
             let call = calls::RunCommand { command: command.clone() };
-            said.push(match ctx.unless_killed(ctx.call_once(*id, call, LONGEST)).await? {
+            results.push(match ctx.unless_killed(ctx.call_once(*id, call, COMMAND_TIMEOUT)).await? {
                 Ok(Output { code, text }) => json!([name, code.unwrap_or(-1), text]),
                 Err(CallError::Failed(failure)) => json!([name, Value::Null, failure.text]),
                 Err(CallError::Unreachable(why)) => json!([name, Value::Null, why]),
                 Err(CallError::Deposed) => return Err(Halt::Interrupted),
             });
         }
-        Ok(Value::from(said))
+        Ok(Value::from(results))
     })
     .await
 }
@@ -88,14 +88,14 @@ pub async fn restricted(ctx: &Context, op: RestrictedCommand) -> Result<Value, H
         return Err(wrong_input("No nodes were given").into());
     }
     if ctx.is_open("run") {
-        return Err(unknown_end().into());
+        return Err(outcome_unknown().into());
     }
     let command = &op.command;
     ctx.step("run", || async {
         let call = calls::RunRestricted { command: command.clone() };
-        let answers = join_all(nodes.iter().map(|id| ctx.call_once(*id, call.clone(), LONGEST)));
+        let answers = join_all(nodes.iter().map(|id| ctx.call_once(*id, call.clone(), COMMAND_TIMEOUT)));
         let answers = ctx.unless_killed(answers).await?;
-        let said = answers.into_iter().zip(&op.nodes).map(|(answer, node)| {
+        let results = answers.into_iter().zip(&op.nodes).map(|(answer, node)| {
             let why = match answer {
                 Ok(Output { code: Some(0), text }) => return Ok(json!([true, text])),
                 Ok(Output { code, text }) => {
@@ -107,7 +107,7 @@ pub async fn restricted(ctx: &Context, op: RestrictedCommand) -> Result<Value, H
             };
             Ok(json!([false, format!("Restricted command '{command}' failed on node {node}: {why}")]))
         });
-        said.collect::<Result<Value, _>>()
+        results.collect::<Result<Value, _>>()
     })
     .await
 }
@@ -119,7 +119,7 @@ pub async fn copy(ctx: &Context, op: ClusterCopyFile) -> Result<Value, Halt> {
     }
     let state = ctx.state();
     let source = find_node(&state, &op.source)?;
-    let mut nodes = chosen(&state, &op.nodes, op.group_name.as_deref())?;
+    let mut nodes = selected_nodes(&state, &op.nodes, op.group_name.as_deref())?;
     nodes.retain(|(id, _)| *id != source);
     let ids: Vec<NodeId> = nodes.iter().map(|(id, _)| *id).collect();
     let failed = transfer(ctx, source, &ids, &op.filename).await?;
@@ -138,14 +138,17 @@ pub async fn transfer(
     let mut failed: Vec<Option<String>> = vec![None; nodes.len()];
     let mut offset = 0;
     loop {
-        let read = ctx.call_within(source, calls::ReadFile { path: path.to_owned(), offset }, PART);
+        let read = ctx.call_within(source, calls::ReadFile { path: path.to_owned(), offset }, FILE_PART_TIMEOUT);
         let part = match ctx.unless_killed(read).await.and_then(|read| read) {
             Ok(part) => part,
             Err(Halt::Failed(failure)) if offset > 0 => {
                 // An empty part before the end makes a node delete its unfinished copy, and fail.
                 let part = FilePart { at: offset, data: String::new(), size: u64::MAX, mode: 0, uid: 0, gid: 0 };
                 let abort = |copy| calls::WriteFile { path: path.to_owned(), copy, offset, part: part.clone() };
-                join_all(nodes.iter().zip(&copies).map(|(id, copy)| ctx.call_once(*id, abort(*copy), PART))).await;
+                join_all(
+                    nodes.iter().zip(&copies).map(|(id, copy)| ctx.call_once(*id, abort(*copy), FILE_PART_TIMEOUT)),
+                )
+                .await;
                 return Err(failure.into());
             }
             Err(halt) => return Err(halt),
@@ -155,7 +158,7 @@ pub async fn transfer(
             async move {
                 match failed {
                     Some(why) => Err(CallError::Unreachable(why.clone())),
-                    None => ctx.ask_briefly(*id, call, PART).await,
+                    None => ctx.ask_briefly(*id, call, FILE_PART_TIMEOUT).await,
                 }
             }
         });

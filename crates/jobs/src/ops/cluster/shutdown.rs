@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use futures::future::join_all;
-use model::{AdminState, Command, Happening, Instance, NodeId, ParamValue, Provision, RunId, State};
+use model::{AdminState, Command, HistoryEvent, Instance, NodeId, ParamValue, Provision, RunId, State};
 use protocol::agent::{Stopped, calls};
 use protocol::op::{ClusterShutdown, InstanceEvacuate, InstanceFailover, InstanceMigrate, InstanceShutdown};
 use protocol::{Failure, Opcode};
@@ -14,8 +14,8 @@ use crate::context::{Context, Halt};
 use crate::ops::common::mirrors::wait_for_sync;
 use crate::ops::common::target::{check_in_sync, target};
 use crate::ops::find_node;
-use crate::ops::instance::{self, STOP, current_run, failover, migrate, stop_call};
-use crate::threshold::Threshold;
+use crate::ops::instance::{self, STOP_MARGIN, current_run, failover, migrate, stop_call};
+use crate::preflight::PreflightGate;
 
 fn priority(state: &State, instance: &Instance) -> i64 {
     state.filled_beparams(&instance.beparams).get("ha_priority").and_then(ParamValue::as_int).unwrap_or(0)
@@ -60,9 +60,9 @@ pub async fn attempt<F: Future<Output = Result<Value, Halt>>>(
 ) -> Result<Option<Failure>, Halt> {
     ctx.step(step, || async {
         let stage = ctx.stage(step);
-        let threshold = Threshold::new(&stage, &opcode, false);
-        let outcome = Box::pin(execute(stage.in_world(threshold.clone()))).await;
-        failure_of(threshold.leave(outcome).await)
+        let gate = PreflightGate::new(&stage, &opcode, false);
+        let outcome = Box::pin(execute(stage.in_world(gate.clone()))).await;
+        failure_of(gate.finish(outcome).await)
     })
     .await
 }
@@ -93,7 +93,7 @@ pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<Value, Halt
     });
     let Some((id, to)) = found.await? else { return Ok(Value::Null) };
     // After a failure: whether to try the next method.
-    let goes_on = |next: &str| {
+    let should_try = |next: &str| {
         let state = ctx.state();
         let is_here = state.instances.get(&id).is_some_and(|it| runs_on(&state, it, node));
         ctx.is_open(next) || ctx.is_done(next) || is_here && state.jobs.get(&ctx.job()).is_some_and(|job| !job.cancel)
@@ -109,11 +109,11 @@ pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<Value, Halt
                     Err(_) => failure_of(wait_for_sync(ctx, id, &[to]).await),
                 }
             };
-            if let Some(failure) = ctx.step("resync", resync).await?.filter(|_| !goes_on("migration")) {
+            if let Some(failure) = ctx.step("resync", resync).await?.filter(|_| !should_try("migration")) {
                 return Err(failure.into());
             }
             let Some(failure) = attempt_migration(ctx, &name, None).await? else { return Ok(Value::Null) };
-            if !goes_on("restart") {
+            if !should_try("restart") {
                 return Err(failure.into());
             }
             ctx.warn(format!("Instance '{name}' was not migrated: {}", failure.text)).await?;
@@ -127,7 +127,7 @@ pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<Value, Halt
             let opcode = Opcode::InstanceFailover(op.clone());
             match attempt(ctx, "restart", opcode, |ctx| async move { failover::failover(&ctx, op).await }).await? {
                 None => return Ok(Value::Null),
-                Some(failure) if goes_on("shutdown") => failure,
+                Some(failure) if should_try("shutdown") => failure,
                 Some(failure) => return Err(failure.into()),
             }
         }
@@ -144,7 +144,7 @@ pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<Value, Halt
     let opcode = Opcode::InstanceShutdown(op.clone());
     let failure = attempt(ctx, "shutdown", opcode, |ctx| async move { instance::shutdown(&ctx, op).await }).await?;
     failure.map_or(Ok(()), Err)?;
-    ctx.commit("noted", vec![Command::Note(Box::new(Happening::ShutDown { instance: id, name, node }))]).await?;
+    ctx.commit("noted", vec![Command::Note(Box::new(HistoryEvent::ShutDown { instance: id, name, node }))]).await?;
     Ok(Value::Null)
 }
 
@@ -153,7 +153,7 @@ pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<Value, Halt
 pub async fn cluster(ctx: &Context, op: ClusterShutdown) -> Result<Value, Halt> {
     ctx.commit("halt", vec![Command::Halt(!op.cancel)]).await?;
     if op.cancel {
-        ctx.say("The shutdown is cancelled; the guests that it has stopped are being started").await?;
+        ctx.log("The shutdown is cancelled; the guests that it has stopped are being started").await?;
         return Ok(Value::Null);
     }
     let state = ctx.state();
@@ -164,7 +164,7 @@ pub async fn cluster(ctx: &Context, op: ClusterShutdown) -> Result<Value, Halt> 
             return Err(Failure::failed("The shutdown of the cluster was cancelled").into());
         }
         let level = priority(&state, group[0]);
-        ctx.say(format!("* shutting down {} instance(s) with ha_priority {level}", group.len())).await?;
+        ctx.log(format!("* shutting down {} instance(s) with ha_priority {level}", group.len())).await?;
         let stops = group.iter().filter_map(|it| Some((*it, it.run?))).map(|(instance, run)| async move {
             let failure = failure_of(shut_down(ctx, instance, run, op.shutdown_timeout).await)?;
             Ok::<_, Halt>(failure.map(|failure| format!("{} ({})", instance.name, failure.text)))
@@ -177,23 +177,23 @@ pub async fn cluster(ctx: &Context, op: ClusterShutdown) -> Result<Value, Halt> 
         let text = format!("These instances may still run: {}. All others are shut down", failed.join(", "));
         return Err(Failure::failed(text).into());
     }
-    ctx.say("All guests are shut down. Power the nodes off now; each starts its guests at its next boot").await?;
+    ctx.log("All guests are shut down. Power the nodes off now; each starts its guests at its next boot").await?;
     Ok(Value::Null)
 }
 
 async fn shut_down(ctx: &Context, instance: &Instance, run: RunId, timeout: u32) -> Result<(), Halt> {
     let (id, name, node) = (instance.id, instance.name.clone(), instance.primary);
     let should_run = instance.want == AdminState::Up && instance.provision == Provision::Ready;
-    let look = calls::LookAtRun { hypervisor: instance.hypervisor.clone(), run };
-    if !should_run && ctx.call(node, look).await?.is_none() {
+    let query = calls::LookAtRun { hypervisor: instance.hypervisor.clone(), run };
+    if !should_run && ctx.call(node, query).await?.is_none() {
         // No guest: its disks are attached to the host, for a job or an administrator.
         return Ok(());
     }
-    let deadline = STOP + Duration::from_secs(timeout.into());
+    let deadline = STOP_MARGIN + Duration::from_secs(timeout.into());
     if ctx.call_within(node, stop_call(instance, run, timeout, true), deadline).await? == Stopped::Forced {
         ctx.warn(format!("Instance '{name}' did not shut down within {timeout} seconds and was killed")).await?;
     }
-    let note = Command::Note(Box::new(Happening::ShutDown { instance: id, name, node }));
+    let note = Command::Note(Box::new(HistoryEvent::ShutDown { instance: id, name, node }));
     match ctx.propose(vec![Command::Disown { instance: id, run, want: None }, note]).await {
         // Another job has disowned the run meanwhile.
         Err(Halt::Failed(_)) => Ok(()),

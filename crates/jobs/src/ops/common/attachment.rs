@@ -43,13 +43,13 @@ pub fn owned(ctx: &Context, step: &str, id: InstanceId) -> Result<Option<RunId>,
 pub async fn attach(ctx: &Context, id: InstanceId, run: Option<RunId>) -> Result<Vec<String>, Halt> {
     let state = ctx.state();
     let instance = find_id(&state, id)?;
-    check_still(ctx, id, run)?;
+    check_run_current(ctx, id, run)?;
     let disks = disks(&state, instance);
     ctx.call(instance.primary, calls::AttachDisks { disks, run }).await
 }
 
 /// Fails if the run has ended because its node restarted.
-pub fn check_still(ctx: &Context, id: InstanceId, run: Option<RunId>) -> Result<(), Failure> {
+pub fn check_run_current(ctx: &Context, id: InstanceId, run: Option<RunId>) -> Result<(), Failure> {
     let state = ctx.state();
     let instance = find_id(&state, id)?;
     if run.is_some() && current_run(&state, instance) != run {
@@ -68,7 +68,7 @@ pub async fn detach(ctx: &Context, id: InstanceId, run: Option<RunId>, force: bo
         return Ok(());
     }
     let call = calls::DetachDisks { disks: disks(&state, instance), run, force };
-    ctx.call_within(instance.primary, call, crate::ops::instance::STOP).await
+    ctx.call_within(instance.primary, call, crate::ops::instance::STOP_MARGIN).await
 }
 
 /// Returns the command that disowns the run, unless it is already disowned.

@@ -101,7 +101,7 @@ pub async fn pin(ctx: &Context, state: &State, instance: &mut Instance) -> Resul
     }
     let own = crate::ops::nodes_of(instance);
     let mut nodes: BTreeSet<NodeId> = own.iter().copied().collect();
-    if instance.disk_template.is_anywhere() {
+    if instance.disk_template.runs_on_any_node() {
         let group = state.group_of(instance.primary);
         let able =
             state.nodes.iter().filter(|(_, it)| it.vm_capable && !it.offline && !it.dead && Some(it.group) == group);
@@ -169,7 +169,7 @@ fn refusal(state: &State, instance: &Instance, id: NodeId, host: &Host, obstacle
 pub fn stale(state: &State, instance: &Instance, to: NodeId, index: usize, why: Stale) -> Failure {
     let (name, node) = (&instance.name, state.node_name(to));
     wrong_state(match why {
-        Stale::Doubtful => format!(
+        Stale::Unverified => format!(
             "Disk {index} of instance '{name}' is unverified after a forced recovery of the cluster: it is not known \
              which replica holds the newest writes. To continue with the available data, run 'gnt-instance failover \
              --ignore-consistency {name}'"

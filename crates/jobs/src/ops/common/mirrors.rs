@@ -16,16 +16,16 @@ use crate::ops::instance::current_run;
 use crate::ops::{find_node, wrong_input, wrong_state};
 
 /// Interval between polls of a resync's progress.
-const LOOK: Duration = Duration::from_secs(1);
+const RESYNC_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of polls without progress after which the reason is logged.
-const HINT: u32 = 5;
+const STALL_HINT_POLLS: u32 = 5;
 /// Number of polls without progress after which the wait fails.
-const PATIENCE: u32 = 60;
+const MAX_STALLED_POLLS: u32 = 60;
 
 /// Returns the mode of new mirrors: strict if there are at least three voters, or if nodes are still armed from when
 /// there were. The disk record may be less strict than its replicas, but never more.
 pub fn mode(state: &State) -> MirrorMode {
-    let master = state.office.map_or(NodeId(1), |office| office.node);
+    let master = state.master_term.map_or(NodeId(1), |master_term| master_term.node);
     match voters(state, &BTreeSet::new(), master).len() {
         0..=2 if !state.nodes.values().any(|node| node.armed) => MirrorMode::Manual,
         _ => MirrorMode::Strict,
@@ -105,7 +105,7 @@ pub async fn facts(ctx: &Context, state: &State, node: NodeId) -> Result<Facts, 
 }
 
 /// Fails if a node lacks the storage or the free space for new disks.
-pub fn check_room(
+pub fn check_disk_space(
     state: &State,
     node: NodeId,
     facts: &Facts,
@@ -197,9 +197,9 @@ pub async fn wait_for_sync(ctx: &Context, id: InstanceId, nodes: &[NodeId]) -> R
     };
     let state = ctx.state();
     let name = state.instances.get(&id).map_or_else(String::new, |instance| instance.name.clone());
-    ctx.say(format!(" - INFO: Waiting for instance {name} to sync disks")).await?;
-    let mut told: Vec<String> = Vec::new();
-    let mut quiet = 0;
+    ctx.log(format!(" - INFO: Waiting for instance {name} to sync disks")).await?;
+    let mut logged: Vec<String> = Vec::new();
+    let mut stalled_polls = 0;
     loop {
         let state = ctx.state();
         let missing = lacking(&state);
@@ -217,8 +217,8 @@ pub async fn wait_for_sync(ctx: &Context, id: InstanceId, nodes: &[NodeId]) -> R
             .filter(|replica| still.contains(replica))
             .map(|(index, rid, node)| progress(*index, instance, *rid, &state.node_name(*node), &reports))
             .collect();
-        quiet = if lines == told { quiet + 1 } else { 0 };
-        if quiet > PATIENCE {
+        stalled_polls = if lines == logged { stalled_polls + 1 } else { 0 };
+        if stalled_polls > MAX_STALLED_POLLS {
             return Err(Failure::failed(format!(
                 "the resync of the replica on node '{}' makes no progress: {}; see 'cardume disk status'",
                 state.node_name(*node),
@@ -227,11 +227,13 @@ pub async fn wait_for_sync(ctx: &Context, id: InstanceId, nodes: &[NodeId]) -> R
             .into());
         }
         // Report a connecting replica only if it stays in that state.
-        let new = |line: &&String| if line.contains("% done") { !told.contains(line) } else { quiet == HINT };
+        let new = |line: &&String| {
+            if line.contains("% done") { !logged.contains(line) } else { stalled_polls == STALL_HINT_POLLS }
+        };
         for line in lines.iter().filter(new) {
-            ctx.say(line.clone()).await?;
+            ctx.log(line.clone()).await?;
         }
-        told = lines;
+        logged = lines;
         let world = ctx.world();
         let changed = async {
             let mut seen = world.state();
@@ -239,9 +241,9 @@ pub async fn wait_for_sync(ctx: &Context, id: InstanceId, nodes: &[NodeId]) -> R
                 seen = world.changed(&seen).await;
             }
         };
-        ctx.unless_killed(futures::future::select(std::pin::pin!(changed), world.sleep(LOOK))).await?;
+        ctx.unless_killed(futures::future::select(std::pin::pin!(changed), world.sleep(RESYNC_POLL_INTERVAL))).await?;
     }
-    ctx.say(format!(" - INFO: Instance {name}'s disks are in sync")).await
+    ctx.log(format!(" - INFO: Instance {name}'s disks are in sync")).await
 }
 
 /// Returns the primary's reports on an instance's replicas; empty if it does not answer.
@@ -300,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_written_with_what_it_has() {
+    fn durations_omit_leading_zero_units() {
         for (seconds, text) in [(0, "0s"), (59, "59s"), (90, "1m 30s"), (3600, "1h 0m 0s"), (7384, "2h 3m 4s")] {
             assert_eq!(seconds_text(seconds), text);
         }

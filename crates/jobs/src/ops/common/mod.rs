@@ -3,11 +3,11 @@
 pub mod attachment;
 pub mod fit;
 pub mod mirrors;
+pub mod n_plus_one;
 pub mod place;
 pub mod policy;
 pub mod private;
 pub mod scripts;
-pub mod spare;
 pub mod spec;
 pub mod swap;
 pub mod target;

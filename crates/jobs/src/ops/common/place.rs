@@ -14,7 +14,7 @@ use crate::reservations::Locked;
 
 /// A node that can take instances, with its free capacity.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct Candidate {
     /// The node.
     pub node: NodeId,
     /// Its group.
@@ -50,18 +50,18 @@ impl Need {
     }
 
     /// Returns whether the group's vCPU and spindle ratios allow the instance on this node.
-    fn is_granted(&self, place: &Place, vcpus: u64) -> bool {
+    fn is_granted(&self, place: &Candidate, vcpus: u64) -> bool {
         self.ignore_ipolicy || place.vcpus >= vcpus && place.spindles >= spindles(&self.size)
     }
 }
 
 /// Returns the spindle shares that an instance uses on each node that holds its disks.
 fn spindles(size: &Size) -> u64 {
-    if size.template.is_anywhere() { 0 } else { size.spindles }
+    if size.template.runs_on_any_node() { 0 } else { size.spindles }
 }
 
 /// Returns a node's unallocated vCPUs and spindle shares.
-fn left_to_give(state: &State, node: NodeId, cpus: u32) -> (u64, u64) {
+fn unallocated(state: &State, node: NodeId, cpus: u32) -> (u64, u64) {
     let policy = state.policy(state.group_of(node));
     let devices = state.ndparam(node, "spindle_count").and_then(|it| it.as_int()).map_or(1, i64::unsigned_abs);
     let (mut vcpus, mut shares) = (policy.vcpu_ratio.of(cpus.into()), policy.spindle_ratio.of(devices));
@@ -77,10 +77,10 @@ fn left_to_give(state: &State, node: NodeId, cpus: u32) -> (u64, u64) {
 }
 
 /// Returns all reachable nodes that can take an instance.
-pub async fn places(ctx: &Context, state: &State) -> Result<Vec<Place>, Halt> {
+pub async fn candidates(ctx: &Context, state: &State) -> Result<Vec<Candidate>, Halt> {
     let answers = survey(ctx, state, &[]).await?;
     let (reservations, state) = ctx.reservations();
-    Ok(of(&state, &answers, &reservations))
+    Ok(candidates_from(&state, &answers, &reservations))
 }
 
 /// Queries the nodes that may take instances.
@@ -102,15 +102,15 @@ pub async fn survey(ctx: &Context, state: &State, needs: &[placement::Need]) -> 
 }
 
 /// Computes each node's free capacity from its facts and the reservations.
-pub fn of<'a>(
+pub fn candidates_from<'a>(
     state: &State,
     answers: impl IntoIterator<Item = &'a (NodeId, Facts)>,
     reservations: &Locked<'_>,
-) -> Vec<Place> {
+) -> Vec<Candidate> {
     let place = |(node, facts): &(NodeId, Facts)| {
         let memory = placement::Memory { reserved: reservations.on(*node), ..facts.host().memory };
-        let (vcpus, spindles) = left_to_give(state, *node, facts.cpus);
-        Some(Place {
+        let (vcpus, spindles) = unallocated(state, *node, facts.cpus);
+        Some(Candidate {
             node: *node,
             group: state.group_of(*node)?,
             memory_mib: memory.free_mib(state, *node, None),
@@ -131,7 +131,7 @@ pub fn of<'a>(
 /// No group has enough capacity.
 pub fn choose(
     state: &State,
-    places: &mut [Place],
+    places: &mut [Candidate],
     need: &Need,
     groups: Option<&BTreeSet<GroupId>>,
 ) -> Result<Vec<NodeId>, Failure> {
@@ -176,9 +176,9 @@ pub fn choose(
             return Ok(nodes);
         }
     }
-    let copies = if need.size.template == DiskTemplate::Drbd { "two nodes of one group" } else { "a node" };
+    let wanted_nodes = if need.size.template == DiskTemplate::Drbd { "two nodes of one group" } else { "a node" };
     let mut text = format!(
-        "Not enough capacity: the instance needs {copies} with {} MiB of free memory, {} MiB of disk space and {} \
+        "Not enough capacity: the instance needs {wanted_nodes} with {} MiB of free memory, {} MiB of disk space and {} \
          virtual CPU(s) available, in a group that allows allocation",
         need.size.memory_mib,
         need.disk_mib(),
@@ -191,22 +191,23 @@ pub fn choose(
 }
 
 /// Returns the primary's free memory and the nodes that an instance would get in a group.
-fn fit(places: &[Place], need: &Need, group: GroupId) -> Option<(u64, Vec<NodeId>)> {
-    let space = |place: &Place| match need.size.template {
+fn fit(places: &[Candidate], need: &Need, group: GroupId) -> Option<(u64, Vec<NodeId>)> {
+    let space = |place: &Candidate| match need.size.template {
         DiskTemplate::Drbd => place.mirror_mib,
         DiskTemplate::File => place.disk_mib,
         DiskTemplate::Plain => place.volumes_mib,
         DiskTemplate::Diskless | DiskTemplate::SharedFile => u64::MAX,
     };
-    let roomy: Vec<&Place> = places
+    let with_space: Vec<&Candidate> = places
         .iter()
         .filter(|it| it.group == group && space(it) >= need.disk_mib() && need.is_granted(it, 0))
         .collect();
-    let able = roomy.iter().filter(|it| it.memory_mib >= need.size.memory_mib && need.is_granted(it, need.size.cpus));
+    let able =
+        with_space.iter().filter(|it| it.memory_mib >= need.size.memory_mib && need.is_granted(it, need.size.cpus));
     let primary = able.max_by_key(|place| (place.memory_mib, std::cmp::Reverse(place.node)))?;
     let mut nodes = vec![primary.node];
     if need.size.template == DiskTemplate::Drbd {
-        let others = roomy.iter().filter(|place| place.node != primary.node);
+        let others = with_space.iter().filter(|place| place.node != primary.node);
         nodes.push(others.max_by_key(|place| (space(place), std::cmp::Reverse(place.node)))?.node);
     }
     Some((primary.memory_mib, nodes))
@@ -220,7 +221,7 @@ mod tests {
     const RACKS: [GroupId; 2] = [GroupId(Uuid::from_u128(1)), GroupId(Uuid::from_u128(2))];
 
     /// Builds two groups of two nodes, with the given free memory per node.
-    fn cluster(policies: [AllocPolicy; 2], memory: [u64; 4]) -> (State, Vec<Place>) {
+    fn cluster(policies: [AllocPolicy; 2], memory: [u64; 4]) -> (State, Vec<Candidate>) {
         let group = |alloc_policy| Group {
             name: String::new(),
             alloc_policy,
@@ -233,7 +234,7 @@ mod tests {
             tags: Default::default(),
         };
         let groups = RACKS.into_iter().zip(policies.map(group)).collect();
-        let place = |(index, memory_mib): (usize, u64)| Place {
+        let place = |(index, memory_mib): (usize, u64)| Candidate {
             node: NodeId(index as u64 + 1),
             group: RACKS[index / 2],
             memory_mib,
@@ -252,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn the_node_with_most_memory_is_taken_and_has_less_then() {
+    fn the_node_with_most_memory_is_chosen_and_charged() {
         use AllocPolicy::Preferred;
         let (state, mut places) = cluster([Preferred, Preferred], [10, 30, 20, 20]);
         let mut next = |template| choose(&state, &mut places, &need(15, template), None).map(|nodes| nodes[0].0);
@@ -264,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_is_given_away_than_the_policy_allows() {
+    fn policy_ratios_limit_overcommitment() {
         use AllocPolicy::{LastResort, Preferred};
         let (mut state, mut places) = cluster([Preferred, LastResort], [100; 4]);
         let mut wide = need(10, DiskTemplate::File);

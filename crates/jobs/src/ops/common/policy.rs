@@ -6,7 +6,7 @@ use model::{Command, GroupId, Instance, InstanceId, NodeId, State};
 use protocol::Failure;
 
 use crate::context::{Context, Halt};
-use crate::ops::{after, wrong_input};
+use crate::ops::{preview_command, wrong_input};
 
 /// Returns the instance's violations of its group's policy, in Ganeti's wording.
 pub fn violations(state: &State, instance: &Instance) -> Vec<String> {
@@ -46,7 +46,7 @@ pub fn refusal(state: &State, group: Option<GroupId>, violations: &[String]) -> 
 pub async fn warn_of(ctx: &Context, change: &Command) -> Result<(), Halt> {
     let state = ctx.state();
     // A rejection is reported when the change is committed.
-    let Ok(next) = after(ctx, &state, change.clone()) else { return Ok(()) };
+    let Ok(next) = preview_command(ctx, &state, change.clone()) else { return Ok(()) };
     let violating = |state: &State| -> BTreeSet<InstanceId> {
         let instances = state.instances.values().filter(|instance| !violations(state, instance).is_empty());
         instances.map(|instance| instance.id).collect()

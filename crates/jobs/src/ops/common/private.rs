@@ -79,7 +79,7 @@ pub fn for_scripts(
 }
 
 /// Has the primary node validate the instance against its OS definition, with all parameters.
-pub async fn check_system(
+pub async fn check_os(
     ctx: &Context,
     instance: &Instance,
     changes: &PrivateChanges,

@@ -11,10 +11,10 @@ use crate::context::{Context, Halt};
 use crate::ops::instance::find_id;
 
 /// Timeout for OS scripts: one day, as in Ganeti.
-const LONGEST: Duration = Duration::from_secs(86_400);
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(86_400);
 
 /// Name of the step that records why the script was aborted. A new master that finds it continues the cleanup.
-const GIVEN_UP: &str = "script-given-up";
+const ABORT_STEP: &str = "script-given-up";
 
 /// Runs a script, with mirrored disks attached to the host meanwhile. After a failure they may still be attached.
 pub async fn run(ctx: &Context, instance: &Instance, script: SystemScript) -> Result<(), Halt> {
@@ -26,11 +26,15 @@ pub async fn run(ctx: &Context, instance: &Instance, script: SystemScript) -> Re
         SystemScript::Create | SystemScript::Reinstall => "* running the instance OS create scripts...",
         SystemScript::Rename { .. } => "* running the instance OS rename script...",
     };
-    ctx.say(title).await?;
+    ctx.log(title).await?;
     ctx.step("install", || async {
-        attachment::check_still(ctx, instance.id, own_run)?;
+        attachment::check_run_current(ctx, instance.id, own_run)?;
         let (spec, revealed) = private::for_scripts(ctx, instance, &Default::default())?;
-        let done = ctx.call_to_its_end(instance.primary, calls::InstallSystem { script, spec, run: own_run }, LONGEST);
+        let done = ctx.call_to_completion(
+            instance.primary,
+            calls::InstallSystem { script, spec, run: own_run },
+            SCRIPT_TIMEOUT,
+        );
         done.await.map_err(|halt| revealed.redact(halt))
     })
     .await?;
@@ -43,12 +47,12 @@ pub async fn run(ctx: &Context, instance: &Instance, script: SystemScript) -> Re
 }
 
 /// Like [`run`], but detaches the disks after a failure. For instances that outlive the failure.
-pub async fn run_or_let_go(ctx: &Context, id: InstanceId, script: SystemScript) -> Result<(), Halt> {
+pub async fn run_with_cleanup(ctx: &Context, id: InstanceId, script: SystemScript) -> Result<(), Halt> {
     let state = ctx.state();
-    let failure = match ctx.recorded::<Failure>(GIVEN_UP)? {
+    let failure = match ctx.recorded::<Failure>(ABORT_STEP)? {
         Some(failure) => failure,
         None => match run(ctx, find_id(&state, id)?, script).await {
-            Err(Halt::Failed(failure)) => ctx.step(GIVEN_UP, || async { Ok(failure) }).await?,
+            Err(Halt::Failed(failure)) => ctx.step(ABORT_STEP, || async { Ok(failure) }).await?,
             outcome => return outcome,
         },
     };

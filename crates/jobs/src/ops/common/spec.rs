@@ -5,9 +5,9 @@ use protocol::agent::{DiskRef, InstanceSpec, NicRef, Variables};
 
 /// The disks of an instance.
 pub fn disks(state: &State, instance: &Instance) -> Vec<DiskRef> {
-    let folder = |disk: &Disk| match (&disk.volume_group, &state.cluster) {
+    let dir = |disk: &Disk| match (&disk.volume_group, &state.cluster) {
         (Some(group), _) => format!("/dev/{group}"),
-        (None, Some(cluster)) => cluster.folder(instance.disk_template),
+        (None, Some(cluster)) => cluster.storage_dir(instance.disk_template),
         (None, None) => String::new(),
     };
     let params = state.filled_diskparams(instance.disk_template, state.group_of(instance.primary));
@@ -22,7 +22,7 @@ pub fn disks(state: &State, instance: &Instance) -> Vec<DiskRef> {
             index: slot.into(),
             slot,
             template: instance.disk_template,
-            file_storage_dir: folder(disk),
+            file_storage_dir: dir(disk),
             disk: disk.clone(),
             sparse: sparse.unwrap_or(false),
             stripes: stripes.unwrap_or(1),

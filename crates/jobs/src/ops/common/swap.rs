@@ -14,10 +14,10 @@ use crate::ops::instance::find_id;
 use crate::ops::wrong_state;
 
 /// Name of the step that records why the change was aborted. A new master that finds it continues the rollback.
-const GIVEN_UP: &str = "given-up";
+const ABORT_STEP: &str = "given-up";
 
 /// How long a node may take to remove a disk.
-const REMOVE: std::time::Duration = std::time::Duration::from_secs(30);
+const REMOVE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// The recorded plan. It is complete, so that a replay creates the same disks.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -54,10 +54,12 @@ pub async fn check_unused(ctx: &Context, instance: &Instance, doing: &str) -> Re
 }
 
 pub async fn swap(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
-    let failure = match ctx.recorded::<Failure>(GIVEN_UP)? {
+    let failure = match ctx.recorded::<Failure>(ABORT_STEP)? {
         Some(failure) => failure,
-        None => match carry_out(ctx, plan).await {
-            Err(Halt::Failed(failure)) if !ctx.is_done("swap") => ctx.step(GIVEN_UP, || async { Ok(failure) }).await?,
+        None => match execute_plan(ctx, plan).await {
+            Err(Halt::Failed(failure)) if !ctx.is_done("swap") => {
+                ctx.step(ABORT_STEP, || async { Ok(failure) }).await?
+            }
             outcome => return outcome,
         },
     };
@@ -68,7 +70,7 @@ pub async fn swap(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     Err(failure.into())
 }
 
-async fn carry_out(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
+async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     for (disk, nodes) in fresh(&ctx.state(), plan)? {
         for node in nodes {
             ctx.step(&format!("disk-{}-{node}", disk.index), || super::volumes::create(ctx, node, &disk)).await?;
@@ -76,7 +78,7 @@ async fn carry_out(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     }
     if let Some(run) = plan.change.under.filter(|_| !plan.old.is_empty()) {
         let old = plan.old.iter().map(|(disk, _)| disk.disk.id).collect();
-        ctx.step("unplug", || crate::ops::instance::hotplug::take(ctx, plan.id, run, old)).await?;
+        ctx.step("unplug", || crate::ops::instance::hotplug::unplug_disks(ctx, plan.id, run, old)).await?;
     }
     ctx.commit("swap", vec![plan.command()]).await?;
     ctx.step("removed", || remove(ctx, plan.old.clone())).await
@@ -102,7 +104,7 @@ async fn remove(ctx: &Context, disks: Vec<(DiskRef, Vec<NodeId>)>) -> Result<(),
             let why = match state.nodes.get(&node) {
                 None => continue,
                 Some(it) if it.offline || it.dead => "the node is offline or dead".to_owned(),
-                Some(_) => match ctx.call_briefly(node, calls::RemoveDisk(disk.clone()), REMOVE).await {
+                Some(_) => match ctx.call_briefly(node, calls::RemoveDisk(disk.clone()), REMOVE_TIMEOUT).await {
                     Ok(_) => continue,
                     Err(Halt::Failed(failure)) => failure.text,
                     Err(halt) => return Err(halt),

@@ -16,7 +16,7 @@ use crate::ops::instance::check_online;
 use crate::ops::{find_node, wrong_input, wrong_state};
 
 /// Timeout for a node's check that it could run an instance.
-const LOOK: Duration = Duration::from_secs(30);
+const NODE_CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Chooses the target from the replicated state alone: `wanted` if given, else the most suitable node. `moves` names
 /// the operation in the plural, for error messages.
@@ -41,7 +41,7 @@ pub fn secondary(
     ignore_ipolicy: bool,
 ) -> Result<NodeId, Failure> {
     let name = &instance.name;
-    let anywhere = instance.disk_template.is_anywhere();
+    let anywhere = instance.disk_template.runs_on_any_node();
     if !anywhere && instance.disks.iter().any(|disk| disk.mirror.is_none()) {
         let template = instance.disk_template;
         return Err(wrong_state(format!("Instance's disk layout '{template}' does not allow {moves}")));
@@ -88,10 +88,10 @@ fn named(state: &State, instance: &Instance, wanted: &str) -> Result<NodeId, Fai
         return Err(wrong_input(format!("Node '{wanted}' is the primary node of instance '{name}' already")));
     }
     let vm_capable = state.nodes.get(&to).is_some_and(|node| node.vm_capable);
-    if instance.disk_template.is_anywhere() && !vm_capable {
+    if instance.disk_template.runs_on_any_node() && !vm_capable {
         return Err(wrong_input(format!("Node '{wanted}' may not run instances: it is not vm_capable")));
     }
-    if !instance.disk_template.is_anywhere() && !instance.secondaries.contains(&to) {
+    if !instance.disk_template.runs_on_any_node() && !instance.secondaries.contains(&to) {
         let secondaries: Vec<String> = instance.secondaries.iter().map(|node| state.node_name(*node)).collect();
         return Err(wrong_input(format!(
             "Node '{wanted}' is not a secondary node of instance '{name}' (it has: {}); 'cardume disk add-replica {name} {wanted}' \
@@ -131,7 +131,7 @@ pub fn check_in_sync(state: &State, instance: &Instance, to: NodeId) -> Result<(
 
 /// Fails if the instance could not boot on the target, regardless of its replicas. `memory_mib` is `None` if it will
 /// not be started now.
-pub async fn check_room(
+pub async fn check_can_start(
     ctx: &Context,
     state: &State,
     instance: &Instance,
@@ -173,7 +173,7 @@ async fn admit(ctx: &Context, demand: &Demand<'_>, spec: InstanceSpec, to: NodeI
         return Ok(());
     }
     let check = calls::CheckInstance { spec: Box::new(spec), install: false, force_variant: false };
-    match ctx.call_briefly(to, check, LOOK).await {
+    match ctx.call_briefly(to, check, NODE_CHECK_TIMEOUT).await {
         Err(Halt::Failed(failure)) => {
             let (name, node) = (&demand.instance.name, ctx.state().node_name(to));
             let text = format!("Instance '{name}' can't run on target node '{node}': {}", failure.text);
@@ -185,7 +185,7 @@ async fn admit(ctx: &Context, demand: &Demand<'_>, spec: InstanceSpec, to: NodeI
 
 /// Queries a node's resources and running instances.
 pub async fn facts(ctx: &Context, state: &State, node: NodeId) -> Result<Facts, Halt> {
-    Ok(*ctx.call_briefly(node, calls::Facts::new(state), LOOK).await?)
+    Ok(*ctx.call_briefly(node, calls::Facts::new(state), NODE_CHECK_TIMEOUT).await?)
 }
 
 /// Sends an RPC to the instance's primary node. If the node is unreachable, the instance stays there.
@@ -196,15 +196,15 @@ pub async fn ask_owner<R: NodeRpc>(
     call: R,
 ) -> Result<R::Response, Halt> {
     let node = instance.primary;
-    ctx.ask_briefly(node, call, LOOK).await.map_err(|error| match error {
+    ctx.ask_briefly(node, call, NODE_CHECK_TIMEOUT).await.map_err(|error| match error {
         CallError::Failed(failure) => Halt::Failed(failure),
         CallError::Deposed => Halt::Interrupted,
-        CallError::Unreachable(why) => silent(state, instance, &why).into(),
+        CallError::Unreachable(why) => owner_unreachable(state, instance, &why).into(),
     })
 }
 
 /// Returns the error for moving an instance off an unreachable node.
-pub fn silent(state: &State, instance: &Instance, why: &str) -> Failure {
+pub fn owner_unreachable(state: &State, instance: &Instance, why: &str) -> Failure {
     let (name, node) = (&instance.name, state.node_name(instance.primary));
     Failure::refused(
         ErrorCode::EnvironmentError,

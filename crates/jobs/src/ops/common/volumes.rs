@@ -62,22 +62,22 @@ async fn zero(ctx: &Context, node: NodeId, disk: &DiskRef, size_mib: u64, new_mi
     }
     let name = ctx.state().node_name(node);
     // The time and the remaining MiB at the first reply and at the last progress line.
-    let (mut first, mut told) = (None, None);
+    let (mut first, mut logged) = (None, None);
     loop {
         let call = calls::ZeroVolume { disk: disk.clone(), size_mib };
-        let left = ctx.call_to_its_end(node, call, LVM_TIMEOUT).await?;
+        let left = ctx.call_to_completion(node, call, LVM_TIMEOUT).await?;
         if left == 0 {
             return Ok(());
         }
         let now = Duration::from_micros(ctx.now().0);
         let percent = |left: u64| new_mib.saturating_sub(left) * 100 / new_mib.max(1);
         let (began, left_then) = *first.get_or_insert((now, left));
-        let (told_at, left_told) = *told.get_or_insert((now, left));
-        if now.saturating_sub(told_at) >= PROGRESS_INTERVAL && percent(left) > percent(left_told) {
-            told = Some((now, left));
+        let (logged_at, left_logged) = *logged.get_or_insert((now, left));
+        if now.saturating_sub(logged_at) >= PROGRESS_INTERVAL && percent(left) > percent(left_logged) {
+            logged = Some((now, left));
             let seconds = now.saturating_sub(began).as_secs() * left / left_then.saturating_sub(left).max(1);
             let (index, done, minutes, seconds) = (disk.index, percent(left), seconds / 60, seconds % 60);
-            ctx.say(format!(" - INFO: - disk/{index} on {name}: {done}% zeroed, {minutes}m {seconds}s remaining"))
+            ctx.log(format!(" - INFO: - disk/{index} on {name}: {done}% zeroed, {minutes}m {seconds}s remaining"))
                 .await?;
         }
     }

@@ -18,11 +18,11 @@ use crate::ops::instance::{current_run, find, find_id};
 use crate::ops::{find_node, wrong_input, wrong_state};
 
 /// How long a node may take to read a whole disk.
-const READ: Duration = Duration::from_secs(86_400);
+const DIGEST_TIMEOUT: Duration = Duration::from_secs(86_400);
 /// Interval between progress polls.
-const LOOK: Duration = Duration::from_secs(1);
+const PROGRESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of polls without progress after which the job fails. It is high because verification yields to a busy guest.
-const PATIENCE: u32 = 600;
+const MAX_STALLED_POLLS: u32 = 600;
 
 /// The recorded plan of a verification.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -42,10 +42,10 @@ pub async fn verify(ctx: &Context, op: InstanceVerifyDisks) -> Result<Value, Hal
     let mut results = Vec::new();
     for disk in disks(&state, find_id(&state, plan.id)?) {
         let found = match plan.run {
-            Some(run) => in_use(ctx, &plan, run, &disk, op.repair || plan.source.is_some()).await?,
-            None => at_rest(ctx, &plan, &disk).await?,
+            Some(run) => verify_online(ctx, &plan, run, &disk, op.repair || plan.source.is_some()).await?,
+            None => verify_offline(ctx, &plan, &disk).await?,
         };
-        ctx.say(format!("* disk/{}: {}", disk.index, summary(&found, op.repair_from.as_deref()))).await?;
+        ctx.log(format!("* disk/{}: {}", disk.index, summary(&found, op.repair_from.as_deref()))).await?;
         if found.unchecked_bytes == 0 {
             let differing = if found.repaired { 0 } else { found.differing_bytes };
             let compared = Command::Compared { disk: disk.disk.id, differing };
@@ -128,17 +128,23 @@ fn summary(found: &DiskComparison, source: Option<&str>) -> String {
 }
 
 /// Runs an online verification on the node that serves the disk.
-async fn in_use(ctx: &Context, plan: &Plan, run: RunId, disk: &DiskRef, repair: bool) -> Result<DiskComparison, Halt> {
+async fn verify_online(
+    ctx: &Context,
+    plan: &Plan,
+    run: RunId,
+    disk: &DiskRef,
+    repair: bool,
+) -> Result<DiskComparison, Halt> {
     let id = disk.disk.id;
     ctx.step(&format!("begin-{}", disk.index), || async {
         // A running verification would be reused, but it may not be a repairing one.
-        if repair && look(ctx, plan, run, disk).await?.is_some_and(|verify| !verify.finished) {
-            ctx.say(format!(
+        if repair && poll_verification(ctx, plan, run, disk).await?.is_some_and(|verify| !verify.finished) {
+            ctx.log(format!(
                 " - INFO: disk/{} is being compared already; waiting for that comparison to finish",
                 disk.index
             ))
             .await?;
-            follow(ctx, plan, run, disk).await?;
+            wait_for_verification(ctx, plan, run, disk).await?;
         }
         match plan.source {
             Some(from) => ctx.call(plan.node, calls::RepairDisk { disk: id, from }).await,
@@ -147,7 +153,7 @@ async fn in_use(ctx: &Context, plan: &Plan, run: RunId, disk: &DiskRef, repair: 
     })
     .await?;
     let step = format!("disk-{}", disk.index);
-    let verify = ctx.step(&step, || follow(ctx, plan, run, disk)).await?;
+    let verify = ctx.step(&step, || wait_for_verification(ctx, plan, run, disk)).await?;
     let state = ctx.state();
     Ok(DiskComparison {
         index: disk.index,
@@ -161,8 +167,8 @@ async fn in_use(ctx: &Context, plan: &Plan, run: RunId, disk: &DiskRef, repair: 
 }
 
 /// Waits for a verification to finish and logs its progress.
-async fn follow(ctx: &Context, plan: &Plan, run: RunId, disk: &DiskRef) -> Result<VerifyReport, Halt> {
-    let (mut told, mut last, mut quiet) = (0, 0, 0);
+async fn wait_for_verification(ctx: &Context, plan: &Plan, run: RunId, disk: &DiskRef) -> Result<VerifyReport, Halt> {
+    let (mut logged_tenths, mut last, mut stalled_polls) = (0, 0, 0);
     loop {
         let ended = |why: &str| {
             let name = &disk.instance;
@@ -171,7 +177,7 @@ async fn follow(ctx: &Context, plan: &Plan, run: RunId, disk: &DiskRef) -> Resul
                 disk.index
             ))
         };
-        let Some(verify) = look(ctx, plan, run, disk).await? else {
+        let Some(verify) = poll_verification(ctx, plan, run, disk).await? else {
             let node = ctx.state().node_name(plan.node);
             let why =
                 format!("the instance was stopped or moved meanwhile, or the daemon of node '{node}' was restarted");
@@ -180,23 +186,28 @@ async fn follow(ctx: &Context, plan: &Plan, run: RunId, disk: &DiskRef) -> Resul
         if verify.finished {
             return Ok(verify);
         }
-        quiet = if verify.done == last { quiet + 1 } else { 0 };
+        stalled_polls = if verify.done == last { stalled_polls + 1 } else { 0 };
         last = verify.done;
-        if quiet > PATIENCE {
+        if stalled_polls > MAX_STALLED_POLLS {
             return Err(ended("it makes no progress; see 'cardume disk status'").into());
         }
         let tenths = verify.done.saturating_mul(10).checked_div(verify.total).unwrap_or(0);
-        if tenths > told {
-            told = tenths;
-            ctx.say(format!(" - INFO: - device disk/{}: {}% compared", disk.index, tenths * 10)).await?;
+        if tenths > logged_tenths {
+            logged_tenths = tenths;
+            ctx.log(format!(" - INFO: - device disk/{}: {}% compared", disk.index, tenths * 10)).await?;
         }
-        ctx.unless_killed(ctx.world().sleep(LOOK)).await?;
+        ctx.unless_killed(ctx.world().sleep(PROGRESS_POLL_INTERVAL)).await?;
     }
 }
 
 /// Returns the node's report on its latest verification of a disk; `None` if there is none or the node no longer serves
 /// the run.
-async fn look(ctx: &Context, plan: &Plan, run: RunId, disk: &DiskRef) -> Result<Option<VerifyReport>, Halt> {
+async fn poll_verification(
+    ctx: &Context,
+    plan: &Plan,
+    run: RunId,
+    disk: &DiskRef,
+) -> Result<Option<VerifyReport>, Halt> {
     let id = disk.disk.id;
     let reports = ctx.call(plan.node, calls::Replicas { disks: vec![id] }).await?;
     let report = reports.into_iter().find(|report| report.disk == id && report.serving == Some(run));
@@ -216,7 +227,7 @@ fn names(state: &State, nodes: &[NodeId]) -> Vec<String> {
 }
 
 /// Compares the replicas of an inactive disk by their digests.
-async fn at_rest(ctx: &Context, plan: &Plan, disk: &DiskRef) -> Result<DiskComparison, Halt> {
+async fn verify_offline(ctx: &Context, plan: &Plan, disk: &DiskRef) -> Result<DiskComparison, Halt> {
     let state = ctx.state();
     let nodes = holders(find_id(&state, plan.id)?, &disk.disk);
     let step = format!("disk-{}", disk.index);
@@ -250,9 +261,9 @@ async fn digest(ctx: &Context, plan: &Plan, disk: &DiskRef, nodes: &[NodeId]) ->
         Ok(mirror.map(|mirror| mirror.epoch))
     };
     let before = epoch()?;
-    let asked = nodes
-        .iter()
-        .map(|node| async { ctx.unless_killed(ctx.call_within(*node, calls::DigestDisk(disk.clone()), READ)).await? });
+    let asked = nodes.iter().map(|node| async {
+        ctx.unless_killed(ctx.call_within(*node, calls::DigestDisk(disk.clone()), DIGEST_TIMEOUT)).await?
+    });
     let digests = futures::future::try_join_all(asked).await?;
     if epoch()? != before {
         let text = format!("Instance '{}' was started while its disks were being compared; try again", disk.instance);

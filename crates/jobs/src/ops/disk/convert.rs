@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::context::{Context, Halt};
-use crate::ops::common::mirrors::{self, check_room, holders, secondary_node};
+use crate::ops::common::mirrors::{self, check_disk_space, holders, secondary_node};
 use crate::ops::common::spec::{disks, spec};
 use crate::ops::common::swap::check_unused;
 use crate::ops::common::{attachment, policy};
@@ -27,10 +27,10 @@ use crate::ops::instance::{check_online, find, find_id};
 use crate::ops::wrong_input;
 
 /// How long copying a disk may take: a day.
-const COPY: std::time::Duration = std::time::Duration::from_secs(86_400);
+const DISK_COPY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(86_400);
 
 /// Name of the step that records why the conversion was aborted. A new master that finds it continues the rollback.
-const GIVEN_UP: &str = "given-up";
+const ABORT_STEP: &str = "given-up";
 
 /// The recorded plan of a conversion.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -70,11 +70,11 @@ fn with_storage(instance: &Instance, storage: &NewStorage) -> Instance {
 /// Handles the `disk_template` parameter of `OP_INSTANCE_SET_PARAMS`.
 pub async fn convert(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) -> Result<Value, Halt> {
     let plan = ctx.step("check", || check(ctx, op, template)).await?;
-    let failure = match ctx.recorded::<Failure>(GIVEN_UP)? {
+    let failure = match ctx.recorded::<Failure>(ABORT_STEP)? {
         Some(failure) => failure,
-        None => match carry_out(ctx, &plan).await {
+        None => match execute_plan(ctx, &plan).await {
             Ok(()) => return Ok(json!([["disk_template", template.name()]])),
-            Err(Halt::Failed(failure)) => ctx.step(GIVEN_UP, || async { Ok(failure) }).await?,
+            Err(Halt::Failed(failure)) => ctx.step(ABORT_STEP, || async { Ok(failure) }).await?,
             Err(halt) => return Err(halt),
         },
     };
@@ -121,7 +121,7 @@ async fn check(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) ->
     let needed = instance.disks.iter().map(|disk| disk.size_mib).sum();
     for node in &nodes {
         let facts = mirrors::facts(ctx, &state, *node).await?;
-        check_room(&state, *node, &facts, template, needed)?;
+        check_disk_space(&state, *node, &facts, template, needed)?;
     }
     let new_disk = |disk: &Disk| Disk {
         id: DiskId(ctx.new_uuid()),
@@ -148,14 +148,14 @@ async fn check(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) ->
     Ok(Plan { id: instance.id, old, new })
 }
 
-async fn carry_out(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
+async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     let state = ctx.state();
     let (from, to) = (plan.disks(&state, &plan.old)?, plan.disks(&state, &plan.new)?);
     let id = plan.id;
     let mirrored = plan.new.template == DiskTemplate::Drbd;
-    ctx.say(format!(" - INFO: Converting disk template from '{}' to '{}'", plan.old.template, plan.new.template))
+    ctx.log(format!(" - INFO: Converting disk template from '{}' to '{}'", plan.old.template, plan.new.template))
         .await?;
-    ctx.say("* creating new disks...").await?;
+    ctx.log("* creating new disks...").await?;
     for (disk, nodes) in &to {
         for node in nodes {
             let step = format!("disk-{}-{node}", disk.index);
@@ -168,19 +168,19 @@ async fn carry_out(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     let run = attachment::own(ctx, "host-own", id).await?;
     ctx.step("host-attach", || async { attachment::attach(ctx, id, Some(run)).await.map(drop) }).await?;
     for ((from, _), (to, _)) in from.iter().zip(&to) {
-        ctx.say(format!("* copying disk/{}...", from.index)).await?;
+        ctx.log(format!("* copying disk/{}...", from.index)).await?;
         let step = format!("copy-{}", from.index);
         let node = find_id(&ctx.state(), id)?.primary;
         let call = calls::CopyDisk { from: Box::new(from.clone()), to: Box::new(to.clone()), run };
         ctx.step(&step, || async {
-            attachment::check_still(ctx, id, Some(run))?;
-            ctx.call_to_its_end(node, call, COPY).await
+            attachment::check_run_current(ctx, id, Some(run))?;
+            ctx.call_to_completion(node, call, DISK_COPY_TIMEOUT).await
         })
         .await?;
     }
     ctx.step("host-detach", || async {
         // The copy is valid only if the run lasted until its end.
-        attachment::check_still(ctx, id, Some(run))?;
+        attachment::check_run_current(ctx, id, Some(run))?;
         attachment::detach(ctx, id, Some(run), true).await
     })
     .await?;
@@ -194,7 +194,7 @@ async fn carry_out(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
         false => plan.swap(&plan.new, Provision::Ready),
     };
     ctx.commit("done", vec![disown, complete]).await?;
-    ctx.say("* removing old disks...").await?;
+    ctx.log("* removing old disks...").await?;
     ctx.step("removed", || remove(ctx, from)).await
 }
 

@@ -5,7 +5,7 @@ use protocol::Failure;
 use protocol::op::{DiskChange, DiskRequest, InstanceSetParams, ListAction};
 
 use crate::context::{Context, Halt};
-use crate::ops::common::mirrors::{self, check_room, holders, nodes_of};
+use crate::ops::common::mirrors::{self, check_disk_space, holders, nodes_of};
 use crate::ops::common::spec::disks;
 use crate::ops::common::swap::{Plan, check_unused};
 use crate::ops::instance::create::{MAX_DISKS, new_disk};
@@ -17,7 +17,7 @@ pub async fn plan(
     state: &State,
     instance: &Instance,
     op: &InstanceSetParams,
-    told: &mut Vec<(String, String)>,
+    summary: &mut Vec<(String, String)>,
 ) -> Result<Plan, Halt> {
     let (name, template) = (&instance.name, instance.disk_template);
     if template == DiskTemplate::Diskless {
@@ -27,7 +27,7 @@ pub async fn plan(
     }
     let mut next = instance.clone();
     for change in &op.disks {
-        apply(ctx, state, &mut next, change, told)?;
+        apply(ctx, state, &mut next, change, summary)?;
     }
     match next.disks.len() {
         0 => return Err(wrong_input(format!("Instance '{name}' needs at least one disk")).into()),
@@ -53,7 +53,7 @@ pub async fn plan(
     let needed: u64 = fresh.iter().map(|index| next.disks[*index].size_mib).sum();
     let holders_of_new: Vec<NodeId> = fresh.first().map_or_else(Vec::new, |index| holders(&next, &next.disks[*index]));
     for node in holders_of_new {
-        check_room(state, node, &mirrors::facts(ctx, state, node).await?, template, needed)?;
+        check_disk_space(state, node, &mirrors::facts(ctx, state, node).await?, template, needed)?;
     }
     let gone = |disk: &protocol::agent::DiskRef| next.disks.iter().all(|it| it.id != disk.disk.id);
     let old = disks(state, instance).into_iter().filter(gone);
@@ -67,10 +67,10 @@ fn apply(
     state: &State,
     next: &mut Instance,
     change: &DiskChange,
-    told: &mut Vec<(String, String)>,
+    summary: &mut Vec<(String, String)>,
 ) -> Result<(), Failure> {
     let count = next.disks.len();
-    let index = crate::ops::instance::modify::place(change.action, change.index, count, "disk")?;
+    let index = crate::ops::instance::modify::resolve_index(change.action, change.index, count, "disk")?;
     let new = &change.disk;
     let name = new.name.clone().filter(|name| name != "none");
     let mode = |mode| if mode == DiskAccess::Ro { "ro" } else { "rw" };
@@ -92,22 +92,22 @@ fn apply(
             let request =
                 DiskRequest { size, mode: new.mode.unwrap_or_default(), name, vg: new.vg.clone(), adopt: None };
             let disk = new_disk(ctx, state, next.disk_template, &nodes_of(next), &request);
-            told.push((format!("disk/{index}"), format!("add:size={size},mode={}", mode(disk.access))));
+            summary.push((format!("disk/{index}"), format!("add:size={size},mode={}", mode(disk.access))));
             next.disks.insert(index, disk);
         }
         ListAction::Remove => {
             next.disks.remove(index);
-            told.push((format!("disk/{index}"), "remove".into()));
+            summary.push((format!("disk/{index}"), "remove".into()));
         }
         ListAction::Modify => {
             let disk = &mut next.disks[index];
             if let Some(access) = new.mode {
                 disk.access = access;
-                told.push((format!("disk.mode/{index}"), mode(access).into()));
+                summary.push((format!("disk.mode/{index}"), mode(access).into()));
             }
             if let Some(given) = &new.name {
                 disk.name = name;
-                told.push((format!("disk.name/{index}"), given.clone()));
+                summary.push((format!("disk.name/{index}"), given.clone()));
             }
         }
     }

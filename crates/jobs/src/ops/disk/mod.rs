@@ -17,14 +17,14 @@ use serde_json::{Value, json};
 
 use crate::context::{Context, Halt};
 use crate::ops::common::attachment::{self, check_not_running};
-use crate::ops::common::mirrors::{self, check_room, commit_on_newest, holders, wait_for_sync};
+use crate::ops::common::mirrors::{self, check_disk_space, commit_on_newest, holders, wait_for_sync};
 use crate::ops::common::policy;
 use crate::ops::common::spec::disks;
 use crate::ops::instance::{check_online, current_run, find, find_id, is_running};
 use crate::ops::{wrong_input, wrong_state};
 
 /// Timeout for notifying a guest of a disk's new size.
-const SHOW: Duration = Duration::from_secs(150);
+const RESIZE_NOTIFY_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Fails if any of `nodes` is marked offline.
 pub fn check_nodes_online(state: &State, nodes: &[NodeId], instance: &Instance, doing: &str) -> Result<(), Failure> {
@@ -53,9 +53,11 @@ pub async fn grow(ctx: &Context, op: InstanceGrowDisk) -> Result<Value, Halt> {
     .await?;
     let name = &op.instance_name;
     match ctx.step("show", || show_size(ctx, id, op.disk)).await? {
-        Seen::Nobody => {}
-        Seen::Guest => ctx.say(format!(" - INFO: The guest of '{name}' sees the new size of disk {}", op.disk)).await?,
-        Seen::Later(why) => {
+        ResizeVisibility::Nobody => {}
+        ResizeVisibility::Guest => {
+            ctx.log(format!(" - INFO: The guest of '{name}' sees the new size of disk {}", op.disk)).await?
+        }
+        ResizeVisibility::Later(why) => {
             ctx.warn(format!(
                 "The guest of '{name}' sees the new size of disk {} only after 'gnt-instance reboot {name}': {why}",
                 op.disk
@@ -68,7 +70,7 @@ pub async fn grow(ctx: &Context, op: InstanceGrowDisk) -> Result<Value, Halt> {
 
 /// Whether the guest has seen a disk's new size.
 #[derive(Serialize, Deserialize)]
-enum Seen {
+enum ResizeVisibility {
     /// The instance does not run.
     Nobody,
     /// The guest sees it now.
@@ -77,18 +79,18 @@ enum Seen {
     Later(String),
 }
 
-async fn show_size(ctx: &Context, id: InstanceId, index: usize) -> Result<Seen, Halt> {
+async fn show_size(ctx: &Context, id: InstanceId, index: usize) -> Result<ResizeVisibility, Halt> {
     let state = ctx.state();
     let instance = find_id(&state, id)?;
-    let Some(run) = current_run(&state, instance) else { return Ok(Seen::Nobody) };
+    let Some(run) = current_run(&state, instance) else { return Ok(ResizeVisibility::Nobody) };
     if !is_running(ctx, instance, run).await? {
-        return Ok(Seen::Nobody);
+        return Ok(ResizeVisibility::Nobody);
     }
     let disk = disks(&state, instance).into_iter().nth(index).ok_or_else(|| no_disk(instance, index))?;
     let call = calls::ShowSize { hypervisor: instance.hypervisor.clone(), run, disk };
-    match ctx.call_within(instance.primary, call, SHOW).await {
-        Ok(_) => Ok(Seen::Guest),
-        Err(Halt::Failed(failure)) => Ok(Seen::Later(failure.text)),
+    match ctx.call_within(instance.primary, call, RESIZE_NOTIFY_TIMEOUT).await {
+        Ok(_) => Ok(ResizeVisibility::Guest),
+        Err(Halt::Failed(failure)) => Ok(ResizeVisibility::Later(failure.text)),
         Err(halt) => Err(halt),
     }
 }
@@ -120,7 +122,7 @@ async fn check_growth(ctx: &Context, op: &InstanceGrowDisk) -> Result<(InstanceI
     check_nodes_online(&state, &nodes, instance, "grow a disk of")?;
     for node in nodes {
         let facts = mirrors::facts(ctx, &state, node).await?;
-        check_room(&state, node, &facts, instance.disk_template, new - old)?;
+        check_disk_space(&state, node, &facts, instance.disk_template, new - old)?;
     }
     let mut next = instance.clone();
     next.disks[op.disk].size_mib = new;
@@ -165,7 +167,7 @@ pub async fn activate(ctx: &Context, op: InstanceActivateDisks) -> Result<Value,
         Err(failure) => {
             // Keep an attachment that existed before this job.
             if old.is_none() {
-                give_back(ctx, id, run, true).await?;
+                detach_and_disown(ctx, id, run, true).await?;
             }
             return Err(failure.into());
         }
@@ -179,7 +181,7 @@ pub async fn activate(ctx: &Context, op: InstanceActivateDisks) -> Result<Value,
 }
 
 /// Detaches the disks from the host and disowns them.
-async fn give_back(ctx: &Context, id: InstanceId, run: Option<RunId>, force: bool) -> Result<(), Halt> {
+async fn detach_and_disown(ctx: &Context, id: InstanceId, run: Option<RunId>, force: bool) -> Result<(), Halt> {
     if ctx.is_done("disown") {
         return Ok(());
     }
@@ -200,7 +202,7 @@ pub async fn deactivate(ctx: &Context, op: InstanceDeactivateDisks) -> Result<Va
         .await?;
     let mirrored = find_id(&ctx.state(), id)?.disk_template == DiskTemplate::Drbd;
     if run.is_some() || !mirrored {
-        give_back(ctx, id, run, op.force).await?;
+        detach_and_disown(ctx, id, run, op.force).await?;
     }
     Ok(Value::Null)
 }

@@ -7,7 +7,7 @@ use protocol::op::InstanceRecreateDisks;
 use serde_json::Value;
 
 use crate::context::{Context, Halt};
-use crate::ops::common::mirrors::{self, check_room, holders, usable_node};
+use crate::ops::common::mirrors::{self, check_disk_space, holders, usable_node};
 use crate::ops::common::spec::disks;
 use crate::ops::common::swap::{self, Plan, check_unused};
 use crate::ops::instance::find;
@@ -91,7 +91,7 @@ async fn check(ctx: &Context, op: &InstanceRecreateDisks) -> Result<Plan, Halt> 
     };
     let needed = chosen.iter().map(|index| new.disks[*index].size_mib).sum();
     for node in &nodes {
-        check_room(&state, *node, &mirrors::facts(ctx, &state, *node).await?, template, needed)?;
+        check_disk_space(&state, *node, &mirrors::facts(ctx, &state, *node).await?, template, needed)?;
     }
     Ok(Plan { id: instance.id, storage: new, change: InstanceChange::default(), fresh: chosen, old })
 }

@@ -37,7 +37,7 @@ pub async fn evacuate(ctx: &Context, op: GroupEvacuate) -> Result<Value, Halt> {
     let mut jobs = moves(ctx, &state, &instances, Some(from), op.target_groups.as_deref()).await?;
     for step in jobs.iter_mut().flatten().filter(|_| op.force_failover) {
         if let Opcode::InstanceMigrate(migration) = step {
-            *step = Opcode::InstanceFailover(crate::ops::instance::migrate::instead(migration));
+            *step = Opcode::InstanceFailover(crate::ops::instance::migrate::fallback_failover(migration));
         }
     }
     if op.sequential && !jobs.is_empty() {
@@ -64,7 +64,7 @@ async fn moves(
     if groups.is_empty() {
         return Err(wrong_input("There is no other group to move to; create one with 'gnt-group add'").into());
     }
-    let mut places = place::places(ctx, state).await?;
+    let mut places = place::candidates(ctx, state).await?;
     let (mut jobs, mut stuck) = (Vec::new(), Vec::new());
     for instance in instances {
         let need = Need {

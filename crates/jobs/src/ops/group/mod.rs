@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::context::{Context, Halt};
 use crate::ops::common::{mirrors, policy};
-use crate::ops::instance::modify::in_words;
+use crate::ops::instance::modify::describe_changes;
 use crate::ops::{find_node, wrong_input, wrong_state};
 
 /// Looks up a group by name.
@@ -60,14 +60,14 @@ pub async fn set_params(ctx: &Context, op: GroupSetParams) -> Result<Value, Halt
     {
         return Err(wrong_input("Please pass at least one modification").into());
     }
-    let mut told = in_words("ndparams", &op.ndparams);
-    told.extend(op.alloc_policy.map(|policy| ("alloc_policy".to_owned(), policy.word().to_owned())));
+    let mut summary = describe_changes("ndparams", &op.ndparams);
+    summary.extend(op.alloc_policy.map(|policy| ("alloc_policy".to_owned(), policy.as_str().to_owned())));
     for (template, changes) in &op.diskparams {
-        told.extend(in_words(&format!("diskparams/{template}"), changes));
+        summary.extend(describe_changes(&format!("diskparams/{template}"), changes));
     }
     for (part, value) in json!(op.ipolicy).as_object().into_iter().flatten() {
         let value = if value.is_null() { "default".to_owned() } else { value.to_string() };
-        told.push((format!("ipolicy/{part}"), value));
+        summary.push((format!("ipolicy/{part}"), value));
     }
     let group = ctx.step("find", || async { Ok(find_group(&ctx.state(), &op.group_name)?) }).await?;
     let change = GroupChange {
@@ -80,7 +80,7 @@ pub async fn set_params(ctx: &Context, op: GroupSetParams) -> Result<Value, Halt
     let change = Command::ModifyGroup { group, change: Box::new(change) };
     policy::warn_of(ctx, &change).await?;
     ctx.commit("modify", vec![change]).await?;
-    Ok(json!(told))
+    Ok(json!(summary))
 }
 
 pub async fn remove(ctx: &Context, name: &str) -> Result<Value, Halt> {

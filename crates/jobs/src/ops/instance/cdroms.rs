@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use model::{Command, Happening, Instance, Level, NodeId, ParamValue, Params, RunId, State};
+use model::{Command, HistoryEvent, Instance, Level, NodeId, ParamValue, Params, RunId, State};
 use placement::CDROMS;
 use protocol::agent::{Device, InstanceSpec, LiveRun, calls};
 
@@ -18,27 +18,29 @@ fn image<'a>(hvparams: &'a Params, drive: &str) -> &'a str {
 }
 
 /// Returns the RPC that queries a newly started run's CD-ROM drives, or `None` if it has no images.
-pub fn question(spec: &InstanceSpec, run: RunId) -> Option<calls::LookAtRun> {
+pub fn hardware_query(spec: &InstanceSpec, run: RunId) -> Option<calls::LookAtRun> {
     let has_any = CDROMS.iter().any(|drive| !image(&spec.hvparams, drive).is_empty());
     has_any.then(|| calls::LookAtRun { hypervisor: spec.hypervisor.clone(), run })
 }
 
 /// Returns a history event for each image that the node omitted, according to its reply to [`hardware_query`].
-pub fn left_out(spec: &InstanceSpec, node: NodeId, run: RunId, answer: &Option<LiveRun>) -> Vec<Happening> {
+pub fn missing_images(spec: &InstanceSpec, node: NodeId, run: RunId, answer: &Option<LiveRun>) -> Vec<HistoryEvent> {
     let Some(LiveRun { hardware: Some(hardware), .. }) = answer else { return Vec::new() };
     let absent = CDROMS.iter().filter(|drive| !hardware.has_drive(drive));
     let paths = absent.map(|drive| image(&spec.hvparams, drive)).filter(|path| !path.is_empty());
     let (instance, name) = (spec.id, &spec.name);
-    paths.map(|path| Happening::CdromMissing { instance, name: name.clone(), node, run, path: path.into() }).collect()
+    paths
+        .map(|path| HistoryEvent::CdromMissing { instance, name: name.clone(), node, run, path: path.into() })
+        .collect()
 }
 
 /// Records in the job log and the history which images were omitted from a run that the job started.
 pub async fn report(ctx: &Context, spec: &InstanceSpec, node: NodeId, run: RunId) -> Result<(), Halt> {
-    let Some(question) = question(spec, run) else { return Ok(()) };
+    let Some(question) = hardware_query(spec, run) else { return Ok(()) };
     let Ok(answer) = ctx.call_once(node, question, HARDWARE_TIMEOUT).await else { return Ok(()) };
-    for what in left_out(spec, node, run, &answer) {
+    for what in missing_images(spec, node, run, &answer) {
         let state = ctx.state();
-        if let Happening::CdromMissing { name, path, .. } = &what {
+        if let HistoryEvent::CdromMissing { name, path, .. } = &what {
             let node = state.node_name(node);
             ctx.warn(format!(
                 "Instance '{name}' was started without the CD image '{path}': node '{node}' can't read it"

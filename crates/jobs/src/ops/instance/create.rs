@@ -23,13 +23,13 @@ use crate::ops::common::fit::{self, Role};
 use crate::ops::common::place::{self, Need};
 use crate::ops::common::spec::{disks, spec};
 use crate::ops::common::{attachment, mirrors, policy, private, scripts};
-use crate::ops::{after, find_node, group, wrong_input, wrong_state};
+use crate::ops::{find_node, group, preview_command, wrong_input, wrong_state};
 
 /// Maximum number of disks of an instance (Ganeti's limit).
 pub const MAX_DISKS: usize = 16;
 
 /// Name of the step that records why the creation was aborted. A new master that finds it continues the rollback.
-const GIVEN_UP: &str = "given-up";
+const ABORT_STEP: &str = "given-up";
 
 /// Name of the step that records the planned instance.
 const PLAN: &str = "check";
@@ -40,18 +40,18 @@ pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Value, Halt> {
         CreateMode::Import => Some(ctx.step("source", || backup::source(ctx, &op)).await?),
     };
     let op = match &source {
-        Some((_, exported)) => backup::filled(&ctx.state(), &op, exported)?,
+        Some((_, exported)) => backup::fill_from_export(&ctx.state(), &op, exported)?,
         None if op.no_install && op.start => {
-            ctx.say(" - INFO: No-installation mode selected, disabling startup").await?;
+            ctx.log(" - INFO: No-installation mode selected, disabling startup").await?;
             InstanceCreate { start: false, ..op }
         }
         None => op,
     };
     let instance = ctx.step(PLAN, || check(ctx, &op)).await?;
-    let failure = match ctx.recorded::<Failure>(GIVEN_UP)? {
+    let failure = match ctx.recorded::<Failure>(ABORT_STEP)? {
         Some(failure) => Some(failure),
         None => match build(ctx, &op, &instance, source.as_ref()).await {
-            Err(Halt::Failed(failure)) => Some(ctx.step(GIVEN_UP, || async { Ok(failure) }).await?),
+            Err(Halt::Failed(failure)) => Some(ctx.step(ABORT_STEP, || async { Ok(failure) }).await?),
             outcome => outcome.map(|()| None)?,
         },
     };
@@ -62,7 +62,7 @@ pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Value, Halt> {
         return undo(ctx, &op, &instance, failure).await;
     }
     if op.start {
-        ctx.say("* starting instance...").await?;
+        ctx.log("* starting instance...").await?;
         start(ctx, instance.id, &Params::new(), &Params::new(), false).await?;
     }
     let state = ctx.state();
@@ -91,7 +91,7 @@ fn adopts(op: &InstanceCreate) -> bool {
 }
 
 /// Returns the request with the sizes of adopted volumes filled in.
-async fn measured(
+async fn with_adopted_sizes(
     ctx: &Context,
     state: &State,
     op: &InstanceCreate,
@@ -118,16 +118,16 @@ async fn build(
     source: Option<&(NodeId, Exported)>,
 ) -> Result<(), Halt> {
     for (index, disk) in instance.disks.iter().enumerate() {
-        ctx.say(format!("* disk {index}, size {}", size(disk.size_mib as f64, Units::Human))).await?;
+        ctx.log(format!("* disk {index}, size {}", size(disk.size_mib as f64, Units::Human))).await?;
     }
-    ctx.say("* creating instance disks...").await?;
+    ctx.log("* creating instance disks...").await?;
     for disk in new_disks(&ctx.state(), op, instance) {
         for node in mirrors::holders(instance, &disk.disk) {
             let name = format!("disk-{}-{node}", disk.index);
             ctx.step(&name, || crate::ops::common::volumes::create(ctx, node, &disk)).await?;
         }
     }
-    ctx.say(format!("adding instance {} to cluster config", instance.name)).await?;
+    ctx.log(format!("adding instance {} to cluster config", instance.name)).await?;
     let mut private = match source {
         Some((node, exported)) if !ctx.is_done("add") => backup::private_params(ctx, *node, exported).await?,
         _ => Default::default(),
@@ -140,7 +140,7 @@ async fn build(
     // Reread the instance to get the addresses assigned from network pools.
     let made = find_id(&ctx.state(), instance.id)?.clone();
     let instance = &made;
-    ctx.say("adding disks to cluster config").await?;
+    ctx.log("adding disks to cluster config").await?;
     if !op.no_install && !adopts(op) && instance.disk_template != DiskTemplate::Diskless {
         scripts::run(ctx, instance, SystemScript::Create).await?;
     }
@@ -228,16 +228,16 @@ async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
     check_memory_bounds(&state.filled_beparams(&beparams))?;
     let nics = plan_nics(ctx, &state, &op.nics)?;
     let (primary, secondaries) = match &op.pnode {
-        Some(name) => chosen_nodes(&state, name, op, template)?,
+        Some(name) => named_nodes(&state, name, op, template)?,
         None => {
             // Requirements from a network or an OS depend on the chosen node, and are checked afterwards.
             let links = nics.iter().filter(|nic| nic.network.is_none());
             let links: Vec<Params> = links.map(|nic| state.filled_nicparams(&nic.params)).collect();
             let needs = placement::needs(&hypervisor, &state.filled_hvparams(&hypervisor, &hvparams), &links, []);
-            free_nodes(ctx, &state, op, template, &beparams, &nics, &needs).await?
+            allocate_nodes(ctx, &state, op, template, &beparams, &nics, &needs).await?
         }
     };
-    let op = &measured(ctx, &state, op, template, primary).await?;
+    let op = &with_adopted_sizes(ctx, &state, op, template, primary).await?;
     let os = match &op.os_type {
         Some(os) => os.clone(),
         None if op.no_install || adopts(op) => String::new(),
@@ -286,7 +286,7 @@ async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
         tags: op.tags.clone(),
     };
     // Also catches what the state machine would reject, such as an address in use.
-    after(ctx, &state, Command::AddInstance(Box::new(instance.clone()))).map_err(Failure::from)?;
+    preview_command(ctx, &state, Command::AddInstance(Box::new(instance.clone()))).map_err(Failure::from)?;
     fit::pin(ctx, &state, &mut instance).await?;
     check_nodes(ctx, &state, &instance, op.start).await?;
     if !op.ignore_ipolicy {
@@ -298,7 +298,7 @@ async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
     for node in mirrors::nodes_of(&instance) {
         // The scripts run on the primary node alone.
         if node == primary && !op.no_install && !adopts(op) && template != DiskTemplate::Diskless {
-            private::check_system(ctx, &instance, &private, op.force_variant).await?;
+            private::check_os(ctx, &instance, &private, op.force_variant).await?;
         } else {
             let call = calls::CheckInstance { spec: spec.clone(), install: false, force_variant: op.force_variant };
             ctx.call(node, call).await?;
@@ -310,8 +310,8 @@ async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
 /// Fails if a template is not enabled or its storage is not configured.
 pub fn check_template(state: &State, template: DiskTemplate) -> Result<(), Failure> {
     let enabled = state.cluster.as_ref().map_or(&[][..], |cluster| &cluster.disk_templates);
-    let folder = state.cluster.as_ref().is_some_and(|cluster| !cluster.shared_file_storage_dir.is_empty());
-    if enabled.contains(&template) && template == DiskTemplate::SharedFile && !folder {
+    let has_shared_dir = state.cluster.as_ref().is_some_and(|cluster| !cluster.shared_file_storage_dir.is_empty());
+    if enabled.contains(&template) && template == DiskTemplate::SharedFile && !has_shared_dir {
         return Err(wrong_state(
             "The cluster has no shared storage directory; set one with 'gnt-cluster modify --shared-file-storage-dir'",
         ));
@@ -356,7 +356,7 @@ pub fn check_name(name: &str) -> Result<(), Failure> {
 }
 
 /// Resolves the primary and secondary nodes that the request names.
-fn chosen_nodes(
+fn named_nodes(
     state: &State,
     name: &str,
     op: &InstanceCreate,
@@ -376,7 +376,7 @@ fn chosen_nodes(
 }
 
 /// Chooses the primary and secondary nodes automatically.
-async fn free_nodes(
+async fn allocate_nodes(
     ctx: &Context,
     state: &State,
     op: &InstanceCreate,
@@ -404,7 +404,7 @@ async fn free_nodes(
         let (mut reservations, now) = ctx.reservations();
         let choose = |all: bool| {
             let able = answers.iter().filter(|(_, facts)| all || facts.inventory.iter().all(|it| it.unmet.is_empty()));
-            place::choose(state, &mut place::of(&now, able, &reservations), &need, group.as_ref())
+            place::choose(state, &mut place::candidates_from(&now, able, &reservations), &need, group.as_ref())
         };
         // If no node meets all requirements, pick the one with the most capacity; its check will report what is
         // missing.
@@ -415,7 +415,7 @@ async fn free_nodes(
         nodes
     };
     let names: Vec<String> = nodes.iter().map(|node| state.node_name(*node)).collect();
-    ctx.say(format!(" - INFO: Selected nodes for instance {}: {}", op.instance_name, names.join(", "))).await?;
+    ctx.log(format!(" - INFO: Selected nodes for instance {}: {}", op.instance_name, names.join(", "))).await?;
     Ok((nodes[0], nodes[1..].to_vec()))
 }
 
@@ -488,7 +488,7 @@ async fn check_nodes(ctx: &Context, state: &State, instance: &Instance, start: b
         demand.memory_mib = if start && node == instance.primary { memory_mib } else { 0 };
         let losses = fit::admit(ctx, &demand, node, &facts, Role::Creation)?;
         fit::warn_of(ctx, instance, node, &losses).await?;
-        mirrors::check_room(state, node, &facts, instance.disk_template, needed_mib)?;
+        mirrors::check_disk_space(state, node, &facts, instance.disk_template, needed_mib)?;
     }
     Ok(())
 }
@@ -498,7 +498,7 @@ mod tests {
     proptest::proptest! {
         /// Names become parts of paths, of QEMU's options and of `xl`'s configuration.
         #[test]
-        fn a_name_that_is_taken_means_nothing_to_other_programs(name in "[a-b0-1./, \"\n=*-]{0,6}|\\PC{0,300}") {
+        fn accepted_names_have_no_special_characters(name in "[a-b0-1./, \"\n=*-]{0,6}|\\PC{0,300}") {
             if super::check_name(&name).is_ok() {
                 assert!(!name.is_empty() && name.len() < 255 && !name.starts_with(['-', '.']) && !name.contains(".."));
                 assert!(name.is_ascii() && !name.contains(['/', ',', ' ', '"', '\n', '=', '*', '?']));

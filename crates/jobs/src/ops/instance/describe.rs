@@ -11,7 +11,7 @@ use super::{current_run, find};
 use crate::context::{Context, Halt};
 
 /// Timeout for asking a node whether a guest is running.
-const LOOK: Duration = Duration::from_secs(1);
+const RUN_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub async fn instances(ctx: &Context, op: InstanceQueryData) -> Result<Value, Halt> {
     let state = ctx.state();
@@ -31,7 +31,7 @@ pub async fn instances(ctx: &Context, op: InstanceQueryData) -> Result<Value, Ha
 async fn runs(ctx: &Context, state: &State, instance: &Instance) -> Option<bool> {
     let Some(run) = current_run(state, instance) else { return Some(false) };
     let request = calls::LookAtRun { hypervisor: instance.hypervisor.clone(), run };
-    ctx.call_once(instance.primary, request, LOOK).await.ok().map(|live| live.is_some())
+    ctx.call_once(instance.primary, request, RUN_QUERY_TIMEOUT).await.ok().map(|live| live.is_some())
 }
 
 fn describe(state: &State, instance: &Instance, runs: Option<bool>) -> Value {

@@ -14,13 +14,13 @@ use serde_json::Value;
 use super::{current_run, find, force, launch, stop_call};
 use crate::CallError;
 use crate::context::{Context, Halt};
-use crate::ops::common::target::{check_in_sync, check_room, secondary, silent, target};
+use crate::ops::common::target::{check_can_start, check_in_sync, owner_unreachable, secondary, target};
 use crate::ops::wrong_state;
 
 /// Timeout for querying the source node.
-const LOOK: Duration = Duration::from_secs(30);
+const SOURCE_QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time allowed for stopping an instance, on top of the guest's shutdown timeout.
-const STOP: Duration = Duration::from_secs(30);
+const STOP_MARGIN: Duration = Duration::from_secs(30);
 
 /// Name of the step that records the plan.
 const PLAN: &str = "failover";
@@ -43,17 +43,17 @@ struct Plan {
 
 pub async fn failover(ctx: &Context, op: InstanceFailover) -> Result<Value, Halt> {
     if let Some(plan) = ctx.recorded(force::PLAN)? {
-        return force::carry_out(ctx, &plan).await;
+        return force::execute_plan(ctx, &plan).await;
     }
     let plan = match ctx.recorded(PLAN)? {
         Some(plan) => plan,
         None => match begin(ctx, &op).await? {
-            Way::Ordered(plan) => plan,
-            Way::Forced(plan) => return force::carry_out(ctx, &plan).await,
+            FailoverKind::Clean(plan) => plan,
+            FailoverKind::Forced(plan) => return force::execute_plan(ctx, &plan).await,
         },
     };
     if let Some(failure) = ctx.recorded::<Failure>("given-up")? {
-        return go_back(ctx, &op, &plan, failure).await;
+        return roll_back(ctx, &op, &plan, failure).await;
     }
     if !ctx.is_done("move") {
         stop(ctx, &op, &plan).await?;
@@ -73,19 +73,19 @@ pub async fn failover(ctx: &Context, op: InstanceFailover) -> Result<Value, Halt
     }
     let mut entry = ctx.entry("move", commands);
     if plan.run.is_some() {
-        entry = entry.say("* deactivating the instance's disks on source node");
+        entry = entry.log("* deactivating the instance's disks on source node");
     }
     if plan.start {
         entry = entry
-            .say(format!("* activating the instance's disks on target node {to}"))
-            .say(format!("* starting the instance on the target node {to}"));
+            .log(format!("* activating the instance's disks on target node {to}"))
+            .log(format!("* starting the instance on the target node {to}"));
     }
     let applied = match entry.commit().await {
         Ok(applied) => applied,
         // The target's replica has fallen behind while the guest shut down, or its node is gone.
         Err(Halt::Failed(failure)) => {
             let failure = ctx.step("given-up", || async { Ok(failure) }).await?;
-            return go_back(ctx, &op, &plan, failure).await;
+            return roll_back(ctx, &op, &plan, failure).await;
         }
         Err(halt) => return Err(halt),
     };
@@ -102,24 +102,24 @@ pub fn is_begun(ctx: &Context) -> bool {
 }
 
 /// The kind of failover.
-enum Way {
+enum FailoverKind {
     /// The source releases the instance, or it is dead and the target has all the data.
-    Ordered(Plan),
+    Clean(Plan),
     /// An operator asserts that the source is off; writes that only it holds may be lost.
     Forced(force::Plan),
 }
 
 /// Validates the request and records the plan.
-async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<Way, Halt> {
+async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<FailoverKind, Halt> {
     let state = ctx.state();
     let instance = find(&state, &op.instance_name)?;
     let (name, from) = (&instance.name, state.node_name(instance.primary));
     let node = state.nodes.get(&instance.primary);
     if let Some(node) = node.filter(|node| node.dead || node.offline) {
         let to = secondary(&state, instance, op.target_node.as_deref(), "failovers", op.ignore_ipolicy)?;
-        if instance.disk_template.is_anywhere() {
-            let over = instance.owner.is_none_or(|owner| state.is_over(owner));
-            if !over && !op.ignore_consistency {
+        if instance.disk_template.runs_on_any_node() {
+            let owner_gone = instance.owner.is_none_or(|owner| state.is_fenced(owner));
+            if !owner_gone && !op.ignore_consistency {
                 return Err(wrong_state(format!(
                     "Instance '{name}' may still run on node '{from}', and a second copy could corrupt its data. If \
                      you are certain that '{from}' is powered off, 'gnt-instance failover --ignore-consistency {name}' \
@@ -129,19 +129,20 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<Way, Halt> {
                 .into());
             }
             let start = instance.want == AdminState::Up;
-            check_room(ctx, &state, instance, to, start.then(|| state.memory_mib(instance))).await?;
-            let plan = Plan { id: instance.id, from: instance.primary, to, run: None, start, asserted_off: !over };
-            return Ok(Way::Ordered(record(ctx, plan, name, Vec::new()).await?));
+            check_can_start(ctx, &state, instance, to, start.then(|| state.memory_mib(instance))).await?;
+            let plan =
+                Plan { id: instance.id, from: instance.primary, to, run: None, start, asserted_off: !owner_gone };
+            return Ok(FailoverKind::Clean(record(ctx, plan, name, Vec::new()).await?));
         }
         // The source's generation has ended, and the target has every acknowledged write.
         if node.dead && is_strict(&state, instance) && check_in_sync(&state, instance, to).is_ok() {
             let start = instance.want == AdminState::Up;
-            check_room(ctx, &state, instance, to, start.then(|| state.memory_mib(instance))).await?;
+            check_can_start(ctx, &state, instance, to, start.then(|| state.memory_mib(instance))).await?;
             let plan = Plan { id: instance.id, from: instance.primary, to, run: None, start, asserted_off: false };
-            return Ok(Way::Ordered(record(ctx, plan, name, Vec::new()).await?));
+            return Ok(FailoverKind::Clean(record(ctx, plan, name, Vec::new()).await?));
         }
         if op.ignore_consistency {
-            return Ok(Way::Forced(force::begin(ctx, &state, instance, to).await?));
+            return Ok(FailoverKind::Forced(force::begin(ctx, &state, instance, to).await?));
         }
         let how = if node.left {
             "was shut down"
@@ -152,16 +153,16 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<Way, Halt> {
         };
         return Err(wrong_state(format!(
             "Node '{from}', which has instance '{name}', {how}. {}",
-            way_out(&state, instance, to)
+            force_hint(&state, instance, to)
         ))
         .into());
     }
     let run = current_run(&state, instance);
-    let doubtful = instance.disks.iter().any(|disk| disk.mirror.as_ref().is_some_and(|it| it.doubtful));
-    if op.ignore_consistency && doubtful && run.is_none() {
+    let unverified = instance.disks.iter().any(|disk| disk.mirror.as_ref().is_some_and(|it| it.unverified));
+    if op.ignore_consistency && unverified && run.is_none() {
         // If the primary node is reachable, its replicas win, whatever the others hold.
-        match ctx.ask_briefly(instance.primary, calls::Ping, LOOK).await {
-            Ok(_) => return Ok(Way::Forced(force::begin(ctx, &state, instance, instance.primary).await?)),
+        match ctx.ask_briefly(instance.primary, calls::Ping, SOURCE_QUERY_TIMEOUT).await {
+            Ok(_) => return Ok(FailoverKind::Forced(force::begin(ctx, &state, instance, instance.primary).await?)),
             Err(CallError::Unreachable(_)) => {}
             Err(CallError::Failed(failure)) => return Err(failure.into()),
             Err(CallError::Deposed) => return Err(Halt::Interrupted),
@@ -174,23 +175,23 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<Way, Halt> {
     }
     let start = instance.want == AdminState::Up;
     let memory = start.then(|| state.memory_mib(instance));
-    let owner = ctx.ask_briefly(instance.primary, calls::Facts::quick(&state), LOOK);
-    let (owner, room) = futures::join!(owner, check_room(ctx, &state, instance, to, memory));
+    let owner = ctx.ask_briefly(instance.primary, calls::Facts::quick(&state), SOURCE_QUERY_TIMEOUT);
+    let (owner, capacity) = futures::join!(owner, check_can_start(ctx, &state, instance, to, memory));
     let facts = match owner {
         Ok(facts) => facts,
         Err(CallError::Failed(failure)) => return Err(failure.into()),
         Err(CallError::Deposed) => return Err(Halt::Interrupted),
-        Err(CallError::Unreachable(_)) if op.ignore_consistency && instance.disk_template.is_anywhere() => {
-            room?;
+        Err(CallError::Unreachable(_)) if op.ignore_consistency && instance.disk_template.runs_on_any_node() => {
+            capacity?;
             let plan = Plan { id: instance.id, from: instance.primary, to, run: None, start, asserted_off: true };
-            return Ok(Way::Ordered(record(ctx, plan, name, Vec::new()).await?));
+            return Ok(FailoverKind::Clean(record(ctx, plan, name, Vec::new()).await?));
         }
         Err(CallError::Unreachable(_)) if op.ignore_consistency => {
-            return Ok(Way::Forced(force::begin(ctx, &state, instance, to).await?));
+            return Ok(FailoverKind::Forced(force::begin(ctx, &state, instance, to).await?));
         }
         Err(CallError::Unreachable(why)) => {
-            let failure = silent(&state, instance, &why);
-            let text = format!("{}. {}", failure.text, way_out(&state, instance, to));
+            let failure = owner_unreachable(&state, instance, &why);
+            let text = format!("{}. {}", failure.text, force_hint(&state, instance, to));
             return Err(Failure { text, ..failure }.into());
         }
     };
@@ -201,7 +202,7 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<Way, Halt> {
         );
         return Err(Failure { text, ..failure }.into());
     }
-    room?;
+    capacity?;
     let runs = run.is_some_and(|run| facts.instances.iter().any(|live| live.run == run));
     if run.is_some() && !runs && !start {
         return Err(wrong_state(format!(
@@ -212,20 +213,20 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<Way, Halt> {
     }
     let plan = Plan { id: instance.id, from: instance.primary, to, run, start, asserted_off: false };
     let stopping = runs.then(|| "* shutting down instance on source node".to_owned());
-    Ok(Way::Ordered(record(ctx, plan, name, stopping.into_iter().collect()).await?))
+    Ok(FailoverKind::Clean(record(ctx, plan, name, stopping.into_iter().collect()).await?))
 }
 
 async fn record(ctx: &Context, plan: Plan, name: &str, lines: Vec<String>) -> Result<Plan, Halt> {
     let mut entry = ctx
         .entry("failover-begins", Vec::new())
         .note(PLAN, &plan)?
-        .say(format!("Failover instance {name}"))
-        .say("* checking disk consistency between source and target");
+        .log(format!("Failover instance {name}"))
+        .log("* checking disk consistency between source and target");
     if !plan.start {
-        entry = entry.say(" - INFO: Not checking memory on the secondary node as instance will not be started");
+        entry = entry.log(" - INFO: Not checking memory on the secondary node as instance will not be started");
     }
     for line in lines {
-        entry = entry.say(line);
+        entry = entry.log(line);
     }
     entry.commit().await?;
     Ok(plan)
@@ -235,8 +236,8 @@ async fn record(ctx: &Context, plan: Plan, name: &str, lines: Vec<String>) -> Re
 fn assertion(state: &State, id: NodeId) -> Option<Command> {
     let (node, evidence) = (state.nodes.get(&id)?, Evidence::AssertedOff);
     match (node.dead, node.off) {
-        (false, _) => Some(Command::NodeDead { node: id, life: node.life, evidence }),
-        (true, false) => Some(Command::NodeOff { node: id, life: node.life, evidence }),
+        (false, _) => Some(Command::NodeDead { node: id, generation: node.generation, evidence }),
+        (true, false) => Some(Command::NodeOff { node: id, generation: node.generation, evidence }),
         (true, true) => None,
     }
 }
@@ -247,7 +248,7 @@ fn is_strict(state: &State, instance: &Instance) -> bool {
 }
 
 /// Explains how to force the failover and what that can lose.
-fn way_out(state: &State, instance: &Instance, to: NodeId) -> String {
+fn force_hint(state: &State, instance: &Instance, to: NodeId) -> String {
     let (name, from, to) = (&instance.name, state.node_name(instance.primary), state.node_name(to));
     format!(
         "If you are certain that '{from}' is powered off, 'gnt-instance failover --ignore-consistency {name}' starts \
@@ -267,7 +268,7 @@ async fn stop(ctx: &Context, op: &InstanceFailover, plan: &Plan) -> Result<(), H
         return Ok(());
     }
     let call = stop_call(instance, run, timeout, true);
-    let deadline = STOP + Duration::from_secs(u64::from(timeout));
+    let deadline = STOP_MARGIN + Duration::from_secs(u64::from(timeout));
     match ctx.call_within(plan.from, call, deadline).await {
         Ok(Stopped::Forced) => {
             ctx.warn(format!("Instance '{name}' did not shut down within {timeout} seconds and was killed")).await
@@ -287,7 +288,7 @@ async fn stop(ctx: &Context, op: &InstanceFailover, plan: &Plan) -> Result<(), H
 }
 
 /// Restarts a stopped instance on the source node after the move was rejected.
-async fn go_back(ctx: &Context, op: &InstanceFailover, plan: &Plan, failure: Failure) -> Result<Value, Halt> {
+async fn roll_back(ctx: &Context, op: &InstanceFailover, plan: &Plan, failure: Failure) -> Result<Value, Halt> {
     let state = ctx.state();
     let (name, from, to) = (&op.instance_name, state.node_name(plan.from), state.node_name(plan.to));
     let text = format!("Could not fail over instance '{name}' to node '{to}': {}", failure.text);

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use model::{AdminState, Command, DiskId, Evidence, Instance, InstanceId, Life, NodeId, Params, State, Version};
+use model::{AdminState, Command, DiskId, Evidence, Generation, Instance, InstanceId, NodeId, Params, State, Version};
 use protocol::Failure;
 use protocol::agent::calls;
 use protocol::disks::ReplicaReport;
@@ -11,15 +11,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::failover::run_of;
-use super::{STOP, find_id, launch, mirrored, stop_call};
+use super::{STOP_MARGIN, find_id, launch, mirrored, stop_call};
 use crate::context::{Context, Halt};
-use crate::ops::common::target::check_room;
+use crate::ops::common::target::check_can_start;
 use crate::ops::wrong_state;
 
 /// Name of the step that records the plan.
 pub const PLAN: &str = "force";
 /// Timeout for querying the target's replicas.
-const LOOK: Duration = Duration::from_secs(30);
+const REPLICA_QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The recorded plan of a forced failover.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -38,23 +38,23 @@ pub struct Plan {
 pub async fn begin(ctx: &Context, state: &State, instance: &Instance, to: NodeId) -> Result<Plan, Halt> {
     let start = instance.want == AdminState::Up;
     let memory = start.then(|| state.memory_mib(instance));
-    let asked = ctx.call_briefly(to, calls::Replicas { disks: mirrored(instance) }, LOOK);
-    let (asked, room) = futures::join!(asked, check_room(ctx, state, instance, to, memory));
+    let asked = ctx.call_briefly(to, calls::Replicas { disks: mirrored(instance) }, REPLICA_QUERY_TIMEOUT);
+    let (asked, capacity) = futures::join!(asked, check_can_start(ctx, state, instance, to, memory));
     let reports = asked?;
-    room?;
+    capacity?;
     let plan =
         Plan { id: instance.id, from: instance.primary, to, bases: bases(state, instance, to, &reports)?, start };
     let (from, to_name) = (state.node_name(plan.from), state.node_name(to));
     let mut entry =
-        ctx.entry("force-begins", Vec::new()).note(PLAN, &plan)?.say(format!("Failover instance {}", instance.name));
+        ctx.entry("force-begins", Vec::new()).note(PLAN, &plan)?.log(format!("Failover instance {}", instance.name));
     entry = match plan.from == to {
-        true => entry.say(format!("* not checking disk consistency: using the replicas on node {to_name} as they are")),
-        false => entry.say(format!("* not checking disk consistency, as node {from} is assumed to be off")),
+        true => entry.log(format!("* not checking disk consistency: using the replicas on node {to_name} as they are")),
+        false => entry.log(format!("* not checking disk consistency, as node {from} is assumed to be off")),
     };
     let mirrors = instance.disks.iter().enumerate().filter_map(|(index, disk)| Some((index, disk.mirror.as_ref()?)));
     for (index, mirror) in mirrors {
-        if mirror.doubtful || !mirror.is_member_on(to) {
-            entry = entry.say(format!(" - WARNING: ignoring degraded disk {index} on target node {to_name}"));
+        if mirror.unverified || !mirror.is_member_on(to) {
+            entry = entry.log(format!(" - WARNING: ignoring degraded disk {index} on target node {to_name}"));
         }
     }
     entry.commit().await?;
@@ -89,7 +89,7 @@ fn bases(
     instance.disks.iter().enumerate().map(base).collect()
 }
 
-pub async fn carry_out(ctx: &Context, plan: &Plan) -> Result<Value, Halt> {
+pub async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<Value, Halt> {
     let state = ctx.state();
     let to = state.node_name(plan.to);
     let run = run_of(&promote(ctx, plan).await?)?;
@@ -100,7 +100,7 @@ pub async fn carry_out(ctx: &Context, plan: &Plan) -> Result<Value, Halt> {
     // The instance stays down, so close the disks cleanly and disown them.
     if !ctx.is_done("disown") {
         let instance = find_id(&state, plan.id)?;
-        match ctx.call_within(plan.to, stop_call(instance, run, 0, true), STOP).await {
+        match ctx.call_within(plan.to, stop_call(instance, run, 0, true), STOP_MARGIN).await {
             Ok(_) => ctx.commit("disown", vec![Command::Disown { instance: plan.id, run, want: None }]).await?,
             Err(Halt::Failed(failure)) => {
                 let text = format!(
@@ -123,22 +123,24 @@ async fn promote(ctx: &Context, plan: &Plan) -> Result<Vec<model::Applied>, Halt
         let state = ctx.state();
         let (from, to) = (state.node_name(plan.from), state.node_name(plan.to));
         let mut commands = Vec::new();
-        let alive =
-            state.nodes.get(&plan.from).filter(|node| !node.dead && node.life != Life(0) && plan.from != plan.to);
+        let alive = state
+            .nodes
+            .get(&plan.from)
+            .filter(|node| !node.dead && node.generation != Generation(0) && plan.from != plan.to);
         commands.extend(alive.map(|node| Command::NodeDead {
             node: plan.from,
-            life: node.life,
+            generation: node.generation,
             evidence: Evidence::AssertedOff,
         }));
         let asserted_off = true;
         commands.push(Command::Force { instance: plan.id, node: plan.to, bases: plan.bases.clone(), asserted_off });
         let mut entry = ctx.entry("move", commands);
         if plan.from != plan.to {
-            entry = entry.say(format!(" - WARNING: Please make sure that node {from} is off"));
+            entry = entry.log(format!(" - WARNING: Please make sure that node {from} is off"));
         }
-        entry = entry.say(format!("* activating the instance's disks on target node {to}"));
+        entry = entry.log(format!("* activating the instance's disks on target node {to}"));
         if plan.start {
-            entry = entry.say(format!("* starting the instance on the target node {to}"));
+            entry = entry.log(format!("* starting the instance on the target node {to}"));
         }
         match entry.commit().await {
             // A concurrent job has already declared the node dead; retry without that command.

@@ -13,7 +13,7 @@ use crate::context::{Context, Halt};
 use crate::ops::common::spec::spec;
 
 /// How long a guest may take to release all affected devices.
-const PATIENCE: Duration = Duration::from_secs(180);
+const HOTPLUG_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Returns the run of a guest that supports disk hotplug. A paused guest does not, because it would release no device.
 pub async fn guest(ctx: &Context, state: &State, instance: &Instance) -> Result<Option<RunId>, Halt> {
@@ -27,29 +27,29 @@ pub fn differences(state: &State, old: &Instance, new: &Instance) -> Vec<Device>
     let nics = old.nics.iter().chain(&new.nics).filter(|nic| old.nics.contains(nic) != new.nics.contains(nic));
     let has = |instance: &Instance, id: DiskId| instance.disks.iter().any(|disk| disk.id == id);
     let disks = old.disks.iter().chain(&new.disks).map(|disk| disk.id).filter(|id| has(old, *id) != has(new, *id));
-    let has_room = HvParams::decode(&state.hvparams_of(old, &old.hvparams)).cpu_max > 0;
-    let cpus = (has_room && state.size_of(new).cpus > state.size_of(old).cpus).then_some(Device::Cpus);
+    let has_cpu_slots = HvParams::decode(&state.hvparams_of(old, &old.hvparams)).cpu_max > 0;
+    let cpus = (has_cpu_slots && state.size_of(new).cpus > state.size_of(old).cpus).then_some(Device::Cpus);
     nics.map(|nic| Device::Nic(nic.uuid.to_string())).chain(disks.map(Device::Disk)).chain(cpus).collect()
 }
 
-async fn order(ctx: &Context, wanted: &Instance, run: RunId, devices: Vec<Device>) -> Result<(), Halt> {
+async fn send_hotplug(ctx: &Context, wanted: &Instance, run: RunId, devices: Vec<Device>) -> Result<(), Halt> {
     let spec = Box::new(spec(&ctx.state(), wanted, &Params::new(), &Params::new()));
-    ctx.call_within(wanted.primary, calls::Hotplug { spec, run, devices }, PATIENCE).await
+    ctx.call_within(wanted.primary, calls::Hotplug { spec, run, devices }, HOTPLUG_TIMEOUT).await
 }
 
 /// Unplugs disks from a guest while they are still in its configuration.
-pub async fn take(ctx: &Context, id: InstanceId, run: RunId, disks: Vec<DiskId>) -> Result<(), Halt> {
+pub async fn unplug_disks(ctx: &Context, id: InstanceId, run: RunId, disks: Vec<DiskId>) -> Result<(), Halt> {
     let mut wanted = find_id(&ctx.state(), id)?.clone();
     wanted.disks.retain(|disk| !disks.contains(&disk.id));
-    order(ctx, &wanted, run, disks.into_iter().map(Device::Disk).collect()).await
+    send_hotplug(ctx, &wanted, run, disks.into_iter().map(Device::Disk).collect()).await
 }
 
 /// Hot-plugs `devices` to match the current configuration. Returns whether that succeeded.
-pub async fn follow(ctx: &Context, id: InstanceId, devices: Vec<Device>) -> Result<bool, Halt> {
+pub async fn sync_devices(ctx: &Context, id: InstanceId, devices: Vec<Device>) -> Result<bool, Halt> {
     let state = ctx.state();
     let instance = find_id(&state, id)?;
     let Some(run) = current_run(&state, instance) else { return Ok(false) };
-    match order(ctx, instance, run, devices).await {
+    match send_hotplug(ctx, instance, run, devices).await {
         Err(Halt::Failed(failure)) => {
             ctx.warn(format!("The change takes effect only at the next start: {}", failure.text)).await?;
             if ctx.was_killed() { Err(failure.into()) } else { Ok(false) }

@@ -34,11 +34,11 @@ use crate::ops::common::{attachment, fit, mirrors};
 use crate::ops::{wrong_input, wrong_state};
 
 /// Timeout for starting an instance. Long enough for Xen to report its own failure after two minutes.
-const START: Duration = Duration::from_secs(150);
+const START_TIMEOUT: Duration = Duration::from_secs(150);
 /// Time allowed for stopping an instance, on top of the guest's shutdown timeout.
-pub const STOP: Duration = Duration::from_secs(30);
+pub const STOP_MARGIN: Duration = Duration::from_secs(30);
 /// Timeout for resetting a guest within its process.
-const RESET: Duration = Duration::from_secs(30);
+const RESET_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Looks up an instance by name. Fails if it is being created, converted or removed.
 pub fn find<'a>(state: &'a State, name: &str) -> Result<&'a Instance, Failure> {
@@ -71,7 +71,7 @@ pub fn check_online(state: &State, instance: &Instance) -> Result<(), Failure> {
 /// Returns the instance's run, if its owner's generation is still alive.
 pub fn current_run(state: &State, instance: &Instance) -> Option<RunId> {
     let owner = instance.owner?;
-    let alive = state.nodes.get(&owner.node).is_some_and(|node| node.life == owner.life && !node.dead);
+    let alive = state.nodes.get(&owner.node).is_some_and(|node| node.generation == owner.generation && !node.dead);
     if alive { instance.run } else { None }
 }
 
@@ -92,7 +92,7 @@ pub async fn start(
     let state = ctx.state();
     let node = find_id(&state, id)?.primary;
     let applied = match ctx.commit("own", vec![Command::Own { instance: id, node }]).await {
-        Err(Halt::Failed(failure)) => return Err(with_way_out(&ctx.state(), id, failure).into()),
+        Err(Halt::Failed(failure)) => return Err(with_recovery_hint(&ctx.state(), id, failure).into()),
         outcome => outcome?,
     };
     let [Applied::Run(run)] = applied[..] else {
@@ -102,13 +102,13 @@ pub async fn start(
 }
 
 /// Adds a recovery hint to a start failure if the disks are unverified or only a secondary has current data.
-fn with_way_out(state: &State, id: InstanceId, failure: Failure) -> Failure {
+fn with_recovery_hint(state: &State, id: InstanceId, failure: Failure) -> Failure {
     let Some(instance) = state.instances.get(&id) else { return failure };
-    let whole = |node: NodeId| {
+    let is_in_sync = |node: NodeId| {
         instance.disks.iter().all(|disk| disk.mirror.as_ref().is_some_and(|mirror| mirror.is_member_on(node)))
     };
     let mut mirrors = instance.disks.iter().filter_map(|disk| disk.mirror.as_ref());
-    if mirrors.any(|mirror| mirror.doubtful) {
+    if mirrors.any(|mirror| mirror.unverified) {
         let text = format!(
             "{}: 'gnt-instance failover --ignore-consistency {}'",
             failure.text.trim_end_matches("; --ignore-consistency promotes them"),
@@ -119,8 +119,8 @@ fn with_way_out(state: &State, id: InstanceId, failure: Failure) -> Failure {
             ..failure
         };
     }
-    match instance.secondaries.iter().find(|node| whole(**node)) {
-        Some(node) if !whole(instance.primary) => Failure {
+    match instance.secondaries.iter().find(|node| is_in_sync(**node)) {
+        Some(node) if !is_in_sync(instance.primary) => Failure {
             text: format!(
                 "{}; node '{}' has all of its data: 'gnt-instance failover {}' starts it there",
                 failure.text,
@@ -154,7 +154,7 @@ pub async fn launch(
             }
             let call = calls::Start { spec: spec.clone(), run, paused };
             // The stop RPC below aborts the start on the node.
-            match ctx.unless_killed_and_slow(ctx.call_within(node, call, START)).await.flatten() {
+            match ctx.unless_killed_after_delay(ctx.call_within(node, call, START_TIMEOUT)).await.flatten() {
                 Ok(_) => Ok(None),
                 Err(Halt::Failed(failure)) => Ok(Some(failure)),
                 Err(halt) => Err(halt),
@@ -171,7 +171,7 @@ pub async fn launch(
         let now = ctx.state();
         let release = find_id(&now, id).is_ok_and(|instance| current_run(&now, instance) == Some(run));
         let call = stop_call(instance, run, 0, release);
-        match ctx.call_within(node, call, STOP).await {
+        match ctx.call_within(node, call, STOP_MARGIN).await {
             Ok(_) => ctx.commit("disown", vec![Command::Disown { instance: id, run, want: None }]).await?,
             Err(Halt::Failed(left)) => {
                 let text = format!("{text}; its leftover process could not be stopped: {}", left.text);
@@ -229,22 +229,22 @@ async fn stop(
     // After a node restart the run has no disks to release.
     let release = current_run(&state, instance) == Some(run);
     let call = stop_call(instance, run, timeout, release);
-    let deadline = STOP + Duration::from_secs(u64::from(timeout));
+    let deadline = STOP_MARGIN + Duration::from_secs(u64::from(timeout));
     let how = ctx.call_within(instance.primary, call, deadline).await?;
     ctx.commit("stop", vec![Command::Disown { instance: id, run, want }]).await?;
     Ok(Some(how))
 }
 
 /// If the instance's node is marked offline, only records the requested state and returns `true`.
-async fn only_noted(ctx: &Context, name: &str, want: Option<AdminState>) -> Result<bool, Halt> {
-    let away = ctx
+async fn record_if_offline(ctx: &Context, name: &str, want: Option<AdminState>) -> Result<bool, Halt> {
+    let offline = ctx
         .step("offline", || async {
             let state = ctx.state();
             let instance = find(&state, name)?;
             Ok((check_online(&state, instance).is_err() && instance.want != AdminState::Offline).then_some(instance.id))
         })
         .await?;
-    let Some(instance) = away else { return Ok(false) };
+    let Some(instance) = offline else { return Ok(false) };
     let change = Box::new(InstanceChange { want, ..InstanceChange::default() });
     ctx.commit("noted", vec![Command::ModifyInstance { instance, change }]).await?;
     ctx.warn(format!("The node of instance '{name}' is marked offline, so nothing was started or stopped")).await?;
@@ -267,7 +267,7 @@ fn checked(state: &State, op: InstanceStartup) -> Result<InstanceStartup, Failur
 pub async fn startup(ctx: &Context, op: InstanceStartup) -> Result<Value, Halt> {
     let op = checked(&ctx.state(), op)?;
     if op.ignore_offline_nodes
-        && only_noted(ctx, &op.instance_name, (!op.no_remember).then_some(AdminState::Up)).await?
+        && record_if_offline(ctx, &op.instance_name, (!op.no_remember).then_some(AdminState::Up)).await?
     {
         return Ok(Value::Null);
     }
@@ -313,7 +313,7 @@ pub async fn shutdown(ctx: &Context, op: InstanceShutdown) -> Result<Value, Halt
     let is_offline = |instance: &Instance| instance.want == AdminState::Offline;
     let stays_offline = !op.force && ctx.state().instance_by_name(&op.instance_name).is_some_and(is_offline);
     let want = (!op.no_remember && !stays_offline).then_some(AdminState::Down);
-    if op.ignore_offline_nodes && only_noted(ctx, &op.instance_name, want).await? {
+    if op.ignore_offline_nodes && record_if_offline(ctx, &op.instance_name, want).await? {
         return Ok(Value::Null);
     }
     let (id, run) = ctx
@@ -347,7 +347,7 @@ pub async fn reboot(ctx: &Context, op: InstanceReboot) -> Result<Value, Halt> {
                 return Err(wrong_state(format!(
                     "Instance '{}' is marked to be {}, cannot reboot it; start it with 'gnt-instance startup'",
                     instance.name,
-                    instance.want.word()
+                    instance.want.as_str()
                 ))
                 .into());
             }
@@ -381,7 +381,7 @@ async fn reset(ctx: &Context, id: InstanceId, run: RunId) -> Result<(), Halt> {
     }
     let call = calls::Reset { hypervisor: instance.hypervisor.clone(), instance: instance.name.clone(), run };
     ctx.step("reset", || async {
-        match ctx.call_once(instance.primary, call, RESET).await {
+        match ctx.call_once(instance.primary, call, RESET_TIMEOUT).await {
             Ok(_) => Ok(()),
             Err(CallError::Failed(failure)) => Err(failure.into()),
             Err(CallError::Unreachable(why)) => {

@@ -26,7 +26,7 @@ use crate::ops::disk::disk_list;
 use crate::ops::{wrong_input, wrong_state};
 
 /// Timeout for a node's validation of a change.
-const LOOK: Duration = Duration::from_secs(10);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Changes = BTreeMap<String, Option<ParamValue>>;
 
@@ -34,7 +34,7 @@ pub async fn set_params(ctx: &Context, op: InstanceSetParams) -> Result<Value, H
     if let Some(template) = op.disk_template {
         return crate::ops::disk::convert::convert(ctx, &op, template).await;
     }
-    let (plan, plugged, mut told) = ctx.step("check", || plan(ctx, &op)).await?;
+    let (plan, plugged, mut summary) = ctx.step("check", || plan(ctx, &op)).await?;
     if let Some(memory_mib) = op.runtime_mem {
         ctx.step("balloon", || balloon(ctx, &op.instance_name, memory_mib)).await?;
     }
@@ -47,10 +47,10 @@ pub async fn set_params(ctx: &Context, op: InstanceSetParams) -> Result<Value, H
     };
     private::commit(ctx, OsScope::Instance(instance), op.osparams_private).await?;
     if !plugged.is_empty() {
-        let done = ctx.step("hotplug", || hotplug::follow(ctx, instance, plugged)).await?;
-        told.push(("hotplug".into(), if done { "done" } else { "failed" }.into()));
+        let done = ctx.step("hotplug", || hotplug::sync_devices(ctx, instance, plugged)).await?;
+        summary.push(("hotplug".into(), if done { "done" } else { "failed" }.into()));
     }
-    Ok(json!(told))
+    Ok(json!(summary))
 }
 
 /// Rejects a configuration that one of the instance's nodes could not start, which would otherwise show only at a
@@ -60,7 +60,7 @@ async fn check_on_nodes(ctx: &Context, state: &State, next: &Instance) -> Result
     for node in crate::ops::nodes_of(next) {
         if state.nodes.get(&node).is_some_and(|node| !node.offline && !node.dead) {
             let check = calls::CheckInstance { spec: spec.clone(), install: false, force_variant: true };
-            match ctx.call_once(node, check, LOOK).await {
+            match ctx.call_once(node, check, CHECK_TIMEOUT).await {
                 Ok(_) => {}
                 Err(CallError::Failed(failure)) => return Err(failure.into()),
                 Err(CallError::Deposed) => return Err(Halt::Interrupted),
@@ -95,14 +95,14 @@ async fn balloon(ctx: &Context, name: &str, memory_mib: u64) -> Result<(), Halt>
 /// Validates the fault tolerance settings and the runtime memory size against the new configuration.
 fn check_running(state: &State, next: &Instance, op: &InstanceSetParams) -> Result<(), Failure> {
     let name = &next.name;
-    if let Some(tolerance) = state.tolerance(next).filter(|_| op.hvparams.keys().any(|it| it.starts_with("ft"))) {
+    if let Some(tolerance) = state.fault_tolerance(next).filter(|_| op.hvparams.keys().any(|it| it.starts_with("ft"))) {
         if next.secondaries.is_empty() {
             return Err(wrong_input(format!(
                 "Instance '{name}' has no secondary node that could take over; add one with 'gnt-instance modify -t \
                  drbd -n NODE {name}'"
             )));
         }
-        if !tolerance.despite_writes && next.disks.iter().any(Disk::is_in_kernel) {
+        if !tolerance.despite_writes && next.disks.iter().any(Disk::uses_kernel_drbd) {
             return Err(wrong_input(format!(
                 "Kernel DRBD cannot report whether the disks of instance '{name}' still match a checkpoint. Use '-H \
                  ft=on,ft_written=resume' to resume from the checkpoint anyway, which can damage the guest's file \
@@ -134,7 +134,7 @@ enum Plan {
 async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device>, Vec<(String, String)>), Halt> {
     let state = ctx.state();
     let instance = find(&state, &op.instance_name)?;
-    let mut told = Vec::new();
+    let mut summary = Vec::new();
     let hvdefs = params::hypervisor(&instance.hypervisor).unwrap_or(&[]);
     let hvparams = checked(hvdefs, &op.hvparams)?;
     let beparams = checked(params::BACKEND, &op.beparams)?;
@@ -144,37 +144,37 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
     let mut next = Instance { beparams: after, ..instance.clone() };
     overlay(&mut next.hvparams, &hvparams);
     check_running(&state, &next, op)?;
-    told.extend(op.runtime_mem.map(|mib| ("runtime_memory".to_owned(), mib.to_string())));
+    summary.extend(op.runtime_mem.map(|mib| ("runtime_memory".to_owned(), mib.to_string())));
     for (prefix, changes) in [("hv", &op.hvparams), ("be", &op.beparams), ("os", &op.osparams)] {
-        told.extend(in_words(prefix, changes));
+        summary.extend(describe_changes(prefix, changes));
     }
     let mut change = InstanceChange { hvparams, beparams, osparams: op.osparams.clone(), ..InstanceChange::default() };
     next.os = op.os_name.clone().unwrap_or(next.os);
     overlay(&mut next.osparams, &op.osparams);
     private::check(&state, &OsScope::Instance(next.id), &next.osparams, &op.osparams_private)?;
     for (name, value) in &op.osparams_private {
-        told.push((format!("os_private/{name}"), if value.is_some() { REDACTED } else { "default" }.into()));
+        summary.push((format!("os_private/{name}"), if value.is_some() { REDACTED } else { "default" }.into()));
     }
     // Removing a parameter needs no validation.
     let sets = op.osparams.values().any(Option::is_some) || op.osparams_private.values().any(Option::is_some);
     if op.os_name.is_some() || !next.os.is_empty() && sets {
-        private::check_system(ctx, &next, &op.osparams_private, op.force_variant || op.os_name.is_none()).await?;
+        private::check_os(ctx, &next, &op.osparams_private, op.force_variant || op.os_name.is_none()).await?;
     }
     if let Some(os) = &op.os_name {
         change.os = Some(os.clone());
-        told.push(("os".into(), os.clone()));
+        summary.push(("os".into(), os.clone()));
     }
     if !op.nics.is_empty() {
         let mut nics = instance.nics.clone();
         for request in &op.nics {
-            change_nic(ctx, &state, &mut nics, request, &mut told)?;
+            change_nic(ctx, &state, &mut nics, request, &mut summary)?;
         }
         next.nics.clone_from(&nics);
         change.nics = Some(nics);
     }
     let disks = match op.disks.is_empty() {
         true => None,
-        false => Some(disk_list::plan(ctx, &state, instance, op, &mut told).await?),
+        false => Some(disk_list::plan(ctx, &state, instance, op, &mut summary).await?),
     };
     if let Some(plan) = &disks {
         next.disks.clone_from(&plan.storage.disks);
@@ -200,7 +200,7 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
         _ => {}
     }
     if let Some(want) = change.want {
-        told.push(("admin_state".into(), want.word().into()));
+        summary.push(("admin_state".into(), want.as_str().into()));
     }
     if let Some(node) = &op.remote_node {
         return Err(wrong_input(format!(
@@ -210,7 +210,7 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
         ))
         .into());
     }
-    if told.is_empty() {
+    if summary.is_empty() {
         return Err(wrong_input("No changes submitted").into());
     }
     debug_assert_eq!(instance.provision, Provision::Ready);
@@ -222,20 +222,21 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
     };
     if let Plan::Disks(plan) = &plan {
         // Catch a rejection before a disk is unplugged from the guest.
-        crate::ops::after(ctx, &state, plan.command()).map_err(Failure::from)?;
+        crate::ops::preview_command(ctx, &state, plan.command()).map_err(Failure::from)?;
     }
     let is_hot = op.hotplug != Some(false) && current_run(&state, instance).is_some();
     if !is_hot {
-        return Ok((plan, Vec::new(), told));
+        return Ok((plan, Vec::new(), summary));
     }
     let cdroms = super::cdroms::changes(ctx, &state, &next, |name| op.hvparams.contains_key(name)).await?;
-    Ok((plan, [hotplug::differences(&state, instance, &next), cdroms].concat(), told))
+    Ok((plan, [hotplug::differences(&state, instance, &next), cdroms].concat(), summary))
 }
 
 /// Describes parameter changes for the opcode's result.
-pub fn in_words(prefix: &str, changes: &Changes) -> Vec<(String, String)> {
-    let said = |value: &Option<ParamValue>| value.as_ref().map_or_else(|| "default".to_owned(), ToString::to_string);
-    changes.iter().map(|(name, value)| (format!("{prefix}/{name}"), said(value))).collect()
+pub fn describe_changes(prefix: &str, changes: &Changes) -> Vec<(String, String)> {
+    let describe =
+        |value: &Option<ParamValue>| value.as_ref().map_or_else(|| "default".to_owned(), ToString::to_string);
+    changes.iter().map(|(name, value)| (format!("{prefix}/{name}"), describe(value))).collect()
 }
 
 /// Validates parameter changes. `memory` stands for both `minmem` and `maxmem`.
@@ -267,7 +268,7 @@ pub fn overlay(params: &mut Params, changes: &Changes) {
 }
 
 /// Resolves an index into a list of `count` devices; −1 means the end of the list.
-pub fn place(action: ListAction, index: i32, count: usize, kind: &str) -> Result<usize, Failure> {
+pub fn resolve_index(action: ListAction, index: i32, count: usize, kind: &str) -> Result<usize, Failure> {
     let limit = if action == ListAction::Add { count + 1 } else { count };
     let index = match index {
         -1 => limit.saturating_sub(1),
@@ -284,20 +285,20 @@ fn change_nic(
     state: &State,
     nics: &mut Vec<Nic>,
     request: &NicChange,
-    told: &mut Vec<(String, String)>,
+    summary: &mut Vec<(String, String)>,
 ) -> Result<(), Failure> {
-    let index = place(request.action, request.index, nics.len(), "interface")?;
+    let index = resolve_index(request.action, request.index, nics.len(), "interface")?;
     match request.action {
         ListAction::Add => {
             let new = plan_nics(ctx, state, std::slice::from_ref(&request.nic))?;
             for nic in new {
-                told.push((format!("nic.{index}"), format!("add:mac={}", nic.mac)));
+                summary.push((format!("nic.{index}"), format!("add:mac={}", nic.mac)));
                 nics.insert(index, nic);
             }
         }
         ListAction::Remove => {
             nics.remove(index);
-            told.push((format!("nic.{index}"), "remove".into()));
+            summary.push((format!("nic.{index}"), "remove".into()));
         }
         ListAction::Modify => {
             let nic = &mut nics[index];
@@ -306,29 +307,29 @@ fn change_nic(
                 if nic.network.is_some() {
                     nic.params.retain(|name, _| name == "vlan");
                 }
-                told.push((format!("nic.network/{index}"), name.clone()));
+                summary.push((format!("nic.network/{index}"), name.clone()));
             }
             if let Some(mac) = &request.nic.mac {
                 nic.mac = checked_mac(mac)?;
-                told.push((format!("nic.mac/{index}"), nic.mac.clone()));
+                summary.push((format!("nic.mac/{index}"), nic.mac.clone()));
             }
             match request.nic.ip.as_deref() {
                 None => {}
                 Some("none" | "") => {
                     nic.ip = None;
-                    told.push((format!("nic.ip/{index}"), "None".into()));
+                    summary.push((format!("nic.ip/{index}"), "None".into()));
                 }
                 Some(ip) => {
                     nic.ip = Some(checked_ip(ip)?);
-                    told.push((format!("nic.ip/{index}"), ip.to_owned()));
+                    summary.push((format!("nic.ip/{index}"), ip.to_owned()));
                 }
             }
             if let Some(name) = &request.nic.name {
                 nic.name = Some(name.clone());
-                told.push((format!("nic.name/{index}"), name.clone()));
+                summary.push((format!("nic.name/{index}"), name.clone()));
             }
             for (name, value) in nic_params(&request.nic)? {
-                told.push((format!("nic.{name}/{index}"), value.to_string()));
+                summary.push((format!("nic.{name}/{index}"), value.to_string()));
                 nic.params.insert(name, value);
             }
         }

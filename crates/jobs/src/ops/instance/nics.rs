@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hardware_address_has_to_be_one_of_a_single_station() {
+    fn mac_address_must_be_unicast() {
         assert_eq!(checked_mac("AA:00:00:12:34:5f").unwrap(), "aa:00:00:12:34:5f");
         for bad in [
             "",

@@ -21,7 +21,7 @@ pub async fn reinstall(ctx: &Context, op: InstanceReinstall) -> Result<Value, Ha
             if !op.shutdown {
                 check_stopped(ctx, instance).await?;
             }
-            check_system(ctx, &state, instance, &op).await?;
+            check_installable(ctx, &state, instance, &op).await?;
             Ok(instance.id)
         })
         .await?;
@@ -37,7 +37,7 @@ pub async fn reinstall(ctx: &Context, op: InstanceReinstall) -> Result<Value, Ha
         ctx.commit("system", vec![Command::ModifyInstance { instance: id, change }]).await?;
     }
     private::commit(ctx, OsScope::Instance(id), private::setting(&op.osparams_private)).await?;
-    scripts::run_or_let_go(ctx, id, SystemScript::Reinstall).await?;
+    scripts::run_with_cleanup(ctx, id, SystemScript::Reinstall).await?;
     Ok(Value::Null)
 }
 
@@ -57,7 +57,12 @@ async fn check_stopped(ctx: &Context, instance: &Instance) -> Result<(), Halt> {
 }
 
 /// Fails if the OS could not be installed on the instance's disks.
-async fn check_system(ctx: &Context, state: &State, instance: &Instance, op: &InstanceReinstall) -> Result<(), Halt> {
+async fn check_installable(
+    ctx: &Context,
+    state: &State,
+    instance: &Instance,
+    op: &InstanceReinstall,
+) -> Result<(), Halt> {
     let name = &instance.name;
     if instance.disks.is_empty() {
         return Err(wrong_input(format!("Instance '{name}' has no disks")).into());
@@ -74,5 +79,5 @@ async fn check_system(ctx: &Context, state: &State, instance: &Instance, op: &In
     private::check(state, &OsScope::Instance(next.id), &next.osparams, &private)?;
     // The current variant was accepted when it was set.
     let force_variant = op.force_variant || op.os_type.is_none();
-    private::check_system(ctx, &next, &private, force_variant).await
+    private::check_os(ctx, &next, &private, force_variant).await
 }

@@ -13,7 +13,7 @@ use super::create::check_template;
 use super::{check_online, failover, find};
 use crate::context::{Context, Halt};
 use crate::ops::common::mirrors::usable_node;
-use crate::ops::common::target::check_room;
+use crate::ops::common::target::check_can_start;
 use crate::ops::common::{mirrors, policy};
 use crate::ops::disk::convert;
 use crate::ops::{instance, wrong_input};
@@ -48,21 +48,21 @@ pub async fn relocate(ctx: &Context, op: InstanceMove) -> Result<Value, Halt> {
             let needed = instance.disks.iter().map(|disk| disk.size_mib).sum();
             for node in [instance.primary, target] {
                 let facts = mirrors::facts(ctx, &state, node).await?;
-                mirrors::check_room(&state, node, &facts, DiskTemplate::Drbd, needed)?;
+                mirrors::check_disk_space(&state, node, &facts, DiskTemplate::Drbd, needed)?;
             }
             let runs = instance.want == AdminState::Up;
             if runs {
-                check_room(ctx, &state, instance, target, Some(state.memory_mib(instance))).await?;
+                check_can_start(ctx, &state, instance, target, Some(state.memory_mib(instance))).await?;
             }
             Ok((runs, instance.disk_template))
         })
         .await?;
-    let moved = match carry_out(ctx, &op, template).await {
+    let moved = match execute_move(ctx, &op, template).await {
         Err(Halt::Failed(failure)) => Err(failure),
         outcome => Ok(outcome?),
     };
     if runs {
-        ctx.say(format!(" - INFO: Starting instance {}", op.instance_name)).await?;
+        ctx.log(format!(" - INFO: Starting instance {}", op.instance_name)).await?;
         let start = InstanceStartup { instance_name: op.instance_name.clone(), ..InstanceStartup::default() };
         match (instance::startup(&ctx.within("start"), start).await, &moved) {
             // The failure of the move is the primary error.
@@ -78,9 +78,9 @@ pub async fn relocate(ctx: &Context, op: InstanceMove) -> Result<Value, Halt> {
     moved.map(|()| Value::Null).map_err(Halt::from)
 }
 
-async fn carry_out(ctx: &Context, op: &InstanceMove, template: DiskTemplate) -> Result<(), Halt> {
+async fn execute_move(ctx: &Context, op: &InstanceMove, template: DiskTemplate) -> Result<(), Halt> {
     let name = || op.instance_name.clone();
-    ctx.say(format!(" - INFO: Shutting down instance {}", op.instance_name)).await?;
+    ctx.log(format!(" - INFO: Shutting down instance {}", op.instance_name)).await?;
     let stop = InstanceShutdown {
         instance_name: name(),
         timeout: op.shutdown_timeout,
@@ -97,7 +97,7 @@ async fn carry_out(ctx: &Context, op: &InstanceMove, template: DiskTemplate) -> 
         ignore_ipolicy: true,
         ..InstanceSetParams::default()
     };
-    ctx.say(format!("* copying its disks to node {}...", op.target_node)).await?;
+    ctx.log(format!("* copying its disks to node {}...", op.target_node)).await?;
     let mirrored = as_template(DiskTemplate::Drbd, Some(op.target_node.clone()));
     convert::convert(&ctx.within("mirror"), &mirrored, DiskTemplate::Drbd).await?;
     let go = InstanceFailover {
@@ -114,7 +114,7 @@ async fn carry_out(ctx: &Context, op: &InstanceMove, template: DiskTemplate) -> 
             Ok(())
         }
     };
-    ctx.say(" - INFO: Removing the disks on the original node").await?;
+    ctx.log(" - INFO: Removing the disks on the original node").await?;
     // Convert back to the original template, on whichever node the instance now is.
     convert::convert(&ctx.within("file"), &as_template(template, None), template).await?;
     gone.map_err(Halt::from)

@@ -15,7 +15,7 @@ use crate::ops::common::spec::disks;
 use crate::ops::wrong_state;
 
 /// Name of the step that records why the rename was aborted. A new master that finds it continues the rollback.
-const GIVEN_UP: &str = "given-up";
+const ABORT_STEP: &str = "given-up";
 
 async fn rename_files(ctx: &Context, node: NodeId, files: &[DiskRef], to: &str) -> Result<(), Halt> {
     for disk in files {
@@ -59,10 +59,10 @@ pub async fn rename(ctx: &Context, op: InstanceRename) -> Result<Value, Halt> {
         let instance = find_id(&state, id)?;
         let files: Vec<DiskRef> =
             disks(&state, instance).into_iter().filter(|disk| disk.disk.mirror.is_none()).collect();
-        let failure = match ctx.recorded::<Failure>(GIVEN_UP)? {
+        let failure = match ctx.recorded::<Failure>(ABORT_STEP)? {
             Some(failure) => Some(failure),
             None => match rename_files(ctx, instance.primary, &files, &op.new_name).await {
-                Err(Halt::Failed(failure)) => Some(ctx.step(GIVEN_UP, || async { Ok(failure) }).await?),
+                Err(Halt::Failed(failure)) => Some(ctx.step(ABORT_STEP, || async { Ok(failure) }).await?),
                 outcome => outcome.map(|()| None)?,
             },
         };
@@ -86,7 +86,7 @@ pub async fn rename(ctx: &Context, op: InstanceRename) -> Result<Value, Halt> {
     let instance = find_id(&state, id)?;
     if !instance.os.is_empty() && !instance.disks.is_empty() {
         let script = SystemScript::Rename { old: op.instance_name };
-        match scripts::run_or_let_go(ctx, id, script).await {
+        match scripts::run_with_cleanup(ctx, id, script).await {
             Err(Halt::Failed(failure)) => {
                 let name = &instance.name;
                 ctx.warn(format!("Instance '{name}' was renamed, but the OS rename script failed: {}", failure.text))

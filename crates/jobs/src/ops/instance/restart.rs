@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
-use model::{AdminState, Applied, Command, Happening, InstanceId, NodeId, Params, Provision, RunId};
+use model::{AdminState, Applied, Command, HistoryEvent, InstanceId, NodeId, Params, Provision, RunId};
 use protocol::Failure;
 use protocol::op::InstanceRestart;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::failover::run_of;
-use super::{STOP, current_run, find_id, is_running, launch, mirrored, stop_call};
+use super::{STOP_MARGIN, current_run, find_id, is_running, launch, mirrored, stop_call};
 use crate::context::{Context, Halt};
 use crate::ops::common::attachment;
 use crate::ops::find_node;
@@ -18,7 +18,7 @@ use crate::ops::find_node;
 /// Name of the step that records the plan.
 const PLAN: &str = "restart";
 /// Timeout for stopping a run of which only the disks remain.
-const END: Duration = STOP;
+const CLOSE_TIMEOUT: Duration = STOP_MARGIN;
 
 /// The recorded plan of a restart.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -47,12 +47,12 @@ pub async fn restart(ctx: &Context, op: InstanceRestart) -> Result<Value, Halt> 
     let (instance, name, node) = (plan.id, op.instance_name, plan.to);
     match launch(ctx, plan.id, plan.to, run, &Params::new(), &Params::new(), false).await {
         Ok(()) => {
-            let what = Happening::Started { instance, name, node, run };
+            let what = HistoryEvent::Started { instance, name, node, run };
             ctx.commit("started", vec![Command::Note(Box::new(what))]).await?;
             Ok(Value::Null)
         }
         Err(Halt::Failed(failure)) => {
-            let what = Happening::NotStarted { instance, name, node, run, reason: failure.text.clone() };
+            let what = HistoryEvent::NotStarted { instance, name, node, run, reason: failure.text.clone() };
             ctx.commit("not-started", vec![Command::Note(Box::new(what))]).await?;
             Err(failure.into())
         }
@@ -62,25 +62,25 @@ pub async fn restart(ctx: &Context, op: InstanceRestart) -> Result<Value, Halt> 
 
 /// Rechecks, under the instance's lock, whether a restart is still needed, and records the plan.
 async fn begin(ctx: &Context, op: &InstanceRestart) -> Result<Option<Plan>, Halt> {
-    let plan = look(ctx, op).await?;
+    let plan = plan_restart(ctx, op).await?;
     let entry = ctx.entry("restart-begins", Vec::new()).note(PLAN, &plan)?;
     let entry = match &plan {
         Some(plan) => {
             let to = ctx.state().node_name(plan.to);
-            entry.say(format!(
+            entry.log(format!(
                 "Instance {} stopped although it should be running; restarting it on {to}",
                 op.instance_name
             ))
         }
         None => {
-            entry.say(format!("Nothing to be done for instance {}: it no longer needs a restart", op.instance_name))
+            entry.log(format!("Nothing to be done for instance {}: it no longer needs a restart", op.instance_name))
         }
     };
     entry.commit().await?;
     Ok(plan)
 }
 
-async fn look(ctx: &Context, op: &InstanceRestart) -> Result<Option<Plan>, Halt> {
+async fn plan_restart(ctx: &Context, op: &InstanceRestart) -> Result<Option<Plan>, Halt> {
     let state = ctx.state();
     let to = find_node(&state, &op.target_node)?;
     let Some(instance) = state.instance_by_name(&op.instance_name) else { return Ok(None) };
@@ -112,5 +112,5 @@ async fn stop(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     if !mirrored(instance).is_empty() {
         attachment::detach(ctx, plan.id, Some(run), false).await?;
     }
-    ctx.call_within(plan.from, stop_call(instance, run, 0, true), END).await.map(drop)
+    ctx.call_within(plan.from, stop_call(instance, run, 0, true), CLOSE_TIMEOUT).await.map(drop)
 }

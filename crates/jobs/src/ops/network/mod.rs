@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use model::network::{Network, NetworkChange, NetworkSettings, subnet6};
+use model::network::{Network, NetworkChange, NetworkSettings, parse_subnet6};
 use model::{Command, NetworkId, ParamValue, Params, State, Timestamp};
 use protocol::Failure;
 use protocol::op::{NetworkAdd, NetworkConnect, NetworkDisconnect, NetworkRename, NetworkSetParams};
@@ -38,11 +38,11 @@ pub async fn add(ctx: &Context, op: NetworkAdd) -> Result<Value, Halt> {
             let state = ctx.state();
             let mut reserved = op.add_reserved_ips.clone().unwrap_or_default();
             if let Some(subnet) = op.network.filter(|_| op.conflicts_check) {
-                reserved.extend(own_addresses(&state).into_iter().filter(|it| subnet.place(*it).is_some()));
+                reserved.extend(own_addresses(&state).into_iter().filter(|it| subnet.offset_of(*it).is_some()));
             }
             let settings = NetworkSettings {
                 gateway: op.gateway,
-                network6: op.network6.as_deref().map(subnet6).transpose().map_err(wrong_input)?,
+                network6: op.network6.as_deref().map(parse_subnet6).transpose().map_err(wrong_input)?,
                 gateway6: op.gateway6,
                 mac_prefix: op.mac_prefix.as_deref().map(checked_mac_prefix).transpose()?,
                 reserved,
@@ -102,7 +102,7 @@ fn changed(network: &Network, op: &NetworkSetParams) -> Result<NetworkSettings, 
     let address = |text: &str| wrong_input(format!("Invalid IP address '{text}'"));
     set(&mut settings.gateway, op.gateway.as_ref(), |text| text.parse().map_err(|_| address(text)))?;
     set(&mut settings.gateway6, op.gateway6.as_ref(), |text| text.parse().map_err(|_| address(text)))?;
-    set(&mut settings.network6, op.network6.as_ref(), |text| subnet6(text).map_err(wrong_input))?;
+    set(&mut settings.network6, op.network6.as_ref(), |text| parse_subnet6(text).map_err(wrong_input))?;
     set(&mut settings.mac_prefix, op.mac_prefix.as_ref(), checked_mac_prefix)?;
     for address in op.add_reserved_ips.iter().flatten() {
         if !settings.reserved.insert(*address) {
@@ -140,7 +140,9 @@ pub async fn connect(ctx: &Context, op: NetworkConnect) -> Result<Value, Halt> {
                 let instances = state.instances.values().filter(|it| state.group_of(it.primary) == Some(group));
                 let mut nics = instances.flat_map(|it| it.nics.iter().map(move |nic| (it, nic)));
                 let inside = |ip: &Option<String>| {
-                    ip.as_ref().and_then(|ip| ip.parse().ok()).is_some_and(|ip| state.networks[&network].has(ip))
+                    ip.as_ref()
+                        .and_then(|ip| ip.parse().ok())
+                        .is_some_and(|ip| state.networks[&network].contains_address(ip))
                 };
                 if let Some((instance, nic)) = nics.find(|(_, nic)| nic.network.is_none() && inside(&nic.ip)) {
                     return Err(wrong_state(format!(

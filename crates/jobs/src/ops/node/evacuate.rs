@@ -19,7 +19,7 @@ pub async fn migrate(ctx: &Context, op: NodeMigrate) -> Result<Value, Halt> {
     }
     let state = ctx.state();
     let node = find_node(&state, &op.node_name)?;
-    let jobs = complete(&state).filter(|instance| instance.primary == node).map(|instance| {
+    let jobs = ready_instances(&state).filter(|instance| instance.primary == node).map(|instance| {
         vec![Opcode::InstanceMigrate(InstanceMigrate {
             instance_name: instance.name.clone(),
             mode: op.mode,
@@ -40,7 +40,7 @@ pub async fn evacuate(ctx: &Context, op: NodeEvacuate) -> Result<Value, Halt> {
     let node = find_node(&state, &op.node_name)?;
     let mut places = places(ctx, &state, &op, node).await?;
     let (mut jobs, mut stuck) = (Vec::new(), Vec::new());
-    for instance in complete(&state) {
+    for instance in ready_instances(&state) {
         let runs_there = instance.primary == node;
         if !runs_there && !instance.secondaries.contains(&node) {
             continue;
@@ -173,13 +173,13 @@ fn place(state: &State, instance: &Instance, places: &mut Places) -> Result<Node
     }
 }
 
-fn complete(state: &State) -> impl Iterator<Item = &Instance> {
+fn ready_instances(state: &State) -> impl Iterator<Item = &Instance> {
     state.instances.values().filter(|instance| instance.provision == Provision::Ready)
 }
 
 /// Submits all child jobs in one Raft entry.
 pub async fn submit(ctx: &Context, jobs: Vec<Vec<Opcode>>) -> Result<Value, Halt> {
-    let commands = jobs.into_iter().map(|opcodes| ctx.offspring(opcodes, &[])).collect();
+    let commands = jobs.into_iter().map(|opcodes| ctx.child_job(opcodes, &[])).collect();
     Ok(submitted(ctx.commit("jobs", commands).await?))
 }
 

@@ -28,7 +28,7 @@ pub async fn switch(ctx: &Context, op: NodeMaintenance) -> Result<Value, Halt> {
     }
     let node = find_node(&ctx.state(), &op.node_name)?;
     let opcodes = if op.on { begin(ctx, &op, node).await? } else { end(ctx, &op.node_name, node).await? };
-    let jobs = opcodes.into_iter().map(|opcode| ctx.offspring(vec![opcode], &[]));
+    let jobs = opcodes.into_iter().map(|opcode| ctx.child_job(vec![opcode], &[]));
     let commands = std::iter::once(Command::SetMaintenance { node, on: op.on }).chain(jobs).collect();
     Ok(submitted(ctx.commit("jobs", commands).await?))
 }
@@ -44,7 +44,7 @@ async fn begin(ctx: &Context, op: &NodeMaintenance, node: NodeId) -> Result<Vec<
         }
         None => {}
     }
-    ctx.say(format!(" - INFO: Emptying node {name}")).await?;
+    ctx.log(format!(" - INFO: Emptying node {name}")).await?;
     Ok(evacuations(&ctx.state(), node, op.shutdown_timeout))
 }
 
@@ -105,12 +105,12 @@ pub async fn wait_for_join(ctx: &Context, node: NodeId) -> Result<bool, Halt> {
 
 /// Returns whether the instance runs elsewhere and `node` is still one of its nodes.
 fn can_return(state: &State, instance: &Instance, node: NodeId) -> bool {
-    let belongs = instance.disk_template.is_anywhere() || instance.secondaries.contains(&node);
+    let belongs = instance.disk_template.runs_on_any_node() || instance.secondaries.contains(&node);
     belongs && instance.primary != node && current_run(state, instance).is_some()
 }
 
 /// Migrates an instance back. A guest that cannot be migrated stays where it is rather than being restarted.
-pub async fn bring_back(ctx: &Context, op: InstanceReturn) -> Result<Value, Halt> {
+pub async fn return_instance(ctx: &Context, op: InstanceReturn) -> Result<Value, Halt> {
     let due = ctx.step("resync", || async {
         let state = ctx.state();
         let (instance, node) = (find(&state, &op.instance_name)?, find_node(&state, &op.node_name)?);

@@ -18,11 +18,11 @@ use serde_json::{Value, json};
 
 use crate::CallError;
 use crate::context::{Context, Halt};
-use crate::ops::instance::modify::{checked, in_words};
+use crate::ops::instance::modify::{checked, describe_changes};
 use crate::ops::{find_node, wrong_input, wrong_state};
 
 /// Validity period of a join token.
-const TOKEN_LIFE: Duration = Duration::from_secs(300);
+const JOIN_TOKEN_TTL: Duration = Duration::from_secs(300);
 
 /// The recorded plan of a node addition.
 #[derive(Serialize, Deserialize)]
@@ -54,18 +54,18 @@ pub async fn admit(ctx: &Context, op: NodeAdd, change: NodeChange) -> Result<Val
         expires: plan.expires,
     };
     ctx.commit("token", vec![add]).await?;
-    ctx.say(format!("On {}, as root, type within {} minutes:", op.node_name, TOKEN_LIFE.as_secs() / 60)).await?;
-    ctx.say(format!("{}{} {}", crate::visibility::JOIN_LINE, plan.word, plan.master)).await?;
+    ctx.log(format!("On {}, as root, type within {} minutes:", op.node_name, JOIN_TOKEN_TTL.as_secs() / 60)).await?;
+    ctx.log(format!("{}{} {}", crate::visibility::JOIN_LINE, plan.word, plan.master)).await?;
 
-    let Some(node) = ctx.step("joined", || joined(ctx, &plan)).await? else {
+    let Some(node) = ctx.step("joined", || wait_for_token_use(ctx, &plan)).await? else {
         return Err(Failure::failed(format!(
             "'{}' did not join within {} minutes; run 'gnt-node add {0}' again",
             op.node_name,
-            TOKEN_LIFE.as_secs() / 60
+            JOIN_TOKEN_TTL.as_secs() / 60
         ))
         .into());
     };
-    if let Err(why) = ctx.step("member", || settle(ctx, node)).await? {
+    if let Err(why) = ctx.step("member", || add_member(ctx, node)).await? {
         // The node joined and then became unreachable. Remove it, or it would count as a failed node.
         let undo = vec![Command::RemoveNode { node }, Command::DropToken { id: plan.token }];
         ctx.commit("undo", undo).await?;
@@ -85,7 +85,7 @@ pub async fn admit(ctx: &Context, op: NodeAdd, change: NodeChange) -> Result<Val
         Some(node) if node.master_candidate => "Node will be a master candidate",
         _ => "Node will be a regular node",
     };
-    ctx.say(format!(" - INFO: {note}")).await?;
+    ctx.log(format!(" - INFO: {note}")).await?;
     crate::latency::report(ctx, Some(node)).await?;
     Ok(Value::Null)
 }
@@ -124,17 +124,18 @@ async fn plan(ctx: &Context, op: &NodeAdd) -> Result<Plan, Halt> {
         master_capable: op.master_capable,
         vm_capable: op.vm_capable,
     };
-    let master = state.office.and_then(|office| state.nodes.get(&office.node)).map(|node| node.primary_ip);
+    let master =
+        state.master_term.and_then(|master_term| state.nodes.get(&master_term.node)).map(|node| node.primary_ip);
     let Some(master) = master else {
         return Err(Halt::Interrupted);
     };
     let (word, secret_sha256) = ctx.new_token()?;
-    let expires = Timestamp(ctx.now().0 + TOKEN_LIFE.as_micros() as u64);
+    let expires = Timestamp(ctx.now().0 + JOIN_TOKEN_TTL.as_micros() as u64);
     Ok(Plan { token: ctx.new_uuid(), secret_sha256, word, node, expires, master })
 }
 
 /// Waits for the token to be used. If it expires first, revokes it and returns `None`.
-async fn joined(ctx: &Context, plan: &Plan) -> Result<Option<NodeId>, Halt> {
+async fn wait_for_token_use(ctx: &Context, plan: &Plan) -> Result<Option<NodeId>, Halt> {
     let node = |state: &State| state.nodes.iter().find(|(_, node)| node.uuid == plan.node.uuid).map(|(id, _)| *id);
     loop {
         let state = ctx.state();
@@ -156,7 +157,7 @@ async fn joined(ctx: &Context, plan: &Plan) -> Result<Option<NodeId>, Halt> {
 }
 
 /// Adds the node to the Raft membership and waits until it has caught up.
-async fn settle(ctx: &Context, node: NodeId) -> Result<Result<(), String>, Halt> {
+async fn add_member(ctx: &Context, node: NodeId) -> Result<Result<(), String>, Halt> {
     if let Err(why) = ctx.world().enrol(node).await {
         return Ok(Err(why));
     }
@@ -172,7 +173,7 @@ pub async fn set_params(ctx: &Context, op: NodeSetParams) -> Result<Value, Halt>
     let (node, change) = ctx.step("check", || plan_change(ctx, &op)).await?;
     let (state, mut commands) = (ctx.state(), vec![Command::ModifyNode { node, change }]);
     if op.auto_promote
-        && let Ok(next) = crate::ops::after(ctx, &state, commands[0].clone())
+        && let Ok(next) = crate::ops::preview_command(ctx, &state, commands[0].clone())
     {
         commands.extend(promotions(&next, node));
     }
@@ -188,18 +189,18 @@ pub async fn set_params(ctx: &Context, op: NodeSetParams) -> Result<Value, Halt>
     let flags =
         flags.into_iter().filter_map(|(name, on)| Some((name.to_owned(), model::ParamValue::Bool(on?).to_string())));
     let address = op.secondary_ip.map(|address| ("secondary_ip".to_owned(), address.to_string()));
-    Ok(json!(flags.chain(address).chain(in_words("ndparams", &op.ndparams)).collect::<Vec<_>>()))
+    Ok(json!(flags.chain(address).chain(describe_changes("ndparams", &op.ndparams)).collect::<Vec<_>>()))
 }
 
 /// Returns the commands that fill the master candidate pool with nodes other than `except`.
 fn promotions(state: &State, except: NodeId) -> Vec<Command> {
     let pool = state.cluster.as_ref().map_or(0, |cluster| cluster.candidate_pool_size as usize);
-    let room = pool.saturating_sub(state.nodes.values().filter(|node| node.master_candidate).count());
+    let free_slots = pool.saturating_sub(state.nodes.values().filter(|node| node.master_candidate).count());
     let able = state.nodes.iter().filter(|(id, node)| {
         **id != except && node.master_capable && !node.dead && state.role(**id) == Some(model::NodeRole::Regular)
     });
     let change = NodeChange { master_candidate: Some(true), ..NodeChange::default() };
-    able.take(room).map(|(id, _)| Command::ModifyNode { node: *id, change: change.clone() }).collect()
+    able.take(free_slots).map(|(id, _)| Command::ModifyNode { node: *id, change: change.clone() }).collect()
 }
 
 async fn plan_change(ctx: &Context, op: &NodeSetParams) -> Result<(NodeId, NodeChange), Halt> {
@@ -224,7 +225,7 @@ async fn plan_change(ctx: &Context, op: &NodeSetParams) -> Result<(NodeId, NodeC
     if raised.len() > 1 {
         return Err(wrong_input("Can't set the node into more than one state at the same time").into());
     }
-    if op.offline == Some(true) && state.office.is_some_and(|office| office.node == node) {
+    if op.offline == Some(true) && state.master_term.is_some_and(|master_term| master_term.node == node) {
         return Err(wrong_input("The master role can be changed only via master-failover").into());
     }
     if op.offline == Some(false)
@@ -249,7 +250,7 @@ pub async fn remove(ctx: &Context, name: &str) -> Result<Value, Halt> {
         .step("check", || async {
             let state = ctx.state();
             let id = find_node(&state, name)?;
-            if state.office.is_some_and(|office| office.node == id) {
+            if state.master_term.is_some_and(|master_term| master_term.node == id) {
                 return Err(wrong_input("Node is the master node, failover to another node is required").into());
             }
             let holds = |instance: &&model::Instance| instance.primary == id || instance.secondaries.contains(&id);

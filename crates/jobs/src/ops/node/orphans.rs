@@ -11,7 +11,7 @@ use crate::context::{Context, Halt};
 use crate::ops::find_node;
 
 async fn find(ctx: &Context, node: NodeId) -> Result<Vec<StoredReplica>, Halt> {
-    let volumes = ctx.state().cluster.as_ref().map_or_else(String::new, |it| it.folder(DiskTemplate::Plain));
+    let volumes = ctx.state().cluster.as_ref().map_or_else(String::new, |it| it.storage_dir(DiskTemplate::Plain));
     let mut stored = ctx.call(node, calls::StoredReplicas { volumes }).await?;
     // Read the state after the reply: a replica is in its job's step records from before its creation until an instance
     // has it.
@@ -49,9 +49,9 @@ pub async fn warnings(ctx: &Context, node: NodeId) -> Result<Vec<String>, Halt> 
 pub async fn remove(ctx: &Context, name: &str) -> Result<Value, Halt> {
     let node = find_node(&ctx.state(), name)?;
     let orphans = ctx.step("check", || find(ctx, node)).await?;
-    ctx.say(format!("Node {name} has {} orphaned replica(s)", orphans.len())).await?;
+    ctx.log(format!("Node {name} has {} orphaned replica(s)", orphans.len())).await?;
     for orphan in &orphans {
-        ctx.say(format!("* {} ({} MiB)", orphan.path, orphan.size_mib)).await?;
+        ctx.log(format!("* {} ({} MiB)", orphan.path, orphan.size_mib)).await?;
     }
     for orphan in &orphans {
         ctx.call(node, calls::RemoveOrphan(orphan.clone())).await?;

@@ -13,12 +13,12 @@ use crate::context::{Context, Halt};
 use crate::ops::{find_node, wrong_state};
 
 /// Timeout for a fence agent.
-const PATIENCE: Duration = Duration::from_secs(100);
+const FENCE_AGENT_TIMEOUT: Duration = Duration::from_secs(100);
 
 /// Runs a node's fence agent on the master, and returns whether the node is powered on afterwards.
-async fn ask(ctx: &Context, fence: &Fence, action: FenceAction) -> Result<bool, Halt> {
-    let Some(office) = ctx.state().office else { return Err(Halt::Interrupted) };
-    ctx.call_within(office.node, calls::Fence { fence: fence.clone(), action }, PATIENCE).await
+async fn run_fence_agent(ctx: &Context, fence: &Fence, action: FenceAction) -> Result<bool, Halt> {
+    let Some(master_term) = ctx.state().master_term else { return Err(Halt::Interrupted) };
+    ctx.call_within(master_term.node, calls::Fence { fence: fence.clone(), action }, FENCE_AGENT_TIMEOUT).await
 }
 
 /// Returns the node's out-of-band management program, if it has one.
@@ -28,18 +28,18 @@ pub fn oob_program(state: &model::State, node: NodeId) -> Option<String> {
 
 /// Runs the program on the master with Ganeti's interface: the arguments are the command and the node name, and the
 /// output is JSON.
-async fn run(ctx: &Context, program: String, node: &Node, op: &OobCommand) -> Result<Cell, Halt> {
-    let Some(office) = ctx.state().office else { return Err(Halt::Interrupted) };
+async fn run_oob_program(ctx: &Context, program: String, node: &Node, op: &OobCommand) -> Result<Cell, Halt> {
+    let Some(master_term) = ctx.state().master_term else { return Err(Halt::Interrupted) };
     let (command, timeout) = (json!(op.command).as_str().unwrap_or_default().to_owned(), op.timeout.unwrap_or(60));
     let call = calls::OutOfBand { program, command, node: node.name.clone(), timeout };
     let Output { text, .. } =
-        ctx.call_within(office.node, call, PATIENCE + Duration::from_secs(timeout.into())).await?;
-    let riddle = || Failure::failed(format!("its oob_program returned invalid output: {:.200}", text.trim()));
-    let said: Value = serde_json::from_str(&text).unwrap_or_default();
+        ctx.call_within(master_term.node, call, FENCE_AGENT_TIMEOUT + Duration::from_secs(timeout.into())).await?;
+    let invalid_output = || Failure::failed(format!("its oob_program returned invalid output: {:.200}", text.trim()));
+    let output: Value = serde_json::from_str(&text).unwrap_or_default();
     Ok(match op.command {
-        OobAction::PowerStatus => Cell::value(said["powered"].as_bool().ok_or_else(riddle)?),
+        OobAction::PowerStatus => Cell::value(output["powered"].as_bool().ok_or_else(invalid_output)?),
         OobAction::Health => {
-            let mut items: Vec<(String, String)> = serde_json::from_value(said).map_err(|_| riddle())?;
+            let mut items: Vec<(String, String)> = serde_json::from_value(output).map_err(|_| invalid_output())?;
             items.retain(|(_, status)| status != "OK");
             for (item, status) in &items {
                 ctx.warn(format!("Item '{item}' on node '{}' has status '{status}'", node.name)).await?;
@@ -63,7 +63,7 @@ pub async fn oob(ctx: &Context, op: OobCommand) -> Result<Value, Halt> {
     nodes.sort_by(|(_, one), (_, other)| protocol::format::natural_cmp(&one.name, &other.name));
     if matches!(op.command, OobAction::PowerOff | OobAction::PowerCycle) {
         for (id, node) in &nodes {
-            if state.office.is_some_and(|office| office.node == *id) {
+            if state.master_term.is_some_and(|master_term| master_term.node == *id) {
                 return Err(wrong_state(format!(
                     "Node '{}' is the master; run 'gnt-cluster master-failover' on another node first",
                     node.name
@@ -84,13 +84,13 @@ pub async fn oob(ctx: &Context, op: OobCommand) -> Result<Value, Halt> {
         if index > 0 && op.command == OobAction::PowerOn && op.power_delay > 0.0 {
             ctx.unless_killed(ctx.world().sleep(Duration::from_secs_f64(op.power_delay.min(3600.0)))).await?;
         }
-        rows.push(json!([Cell::value(node.name.as_str()), one(ctx, id, node, &op).await?]));
+        rows.push(json!([Cell::value(node.name.as_str()), run_on_node(ctx, id, node, &op).await?]));
     }
     Ok(rows.into())
 }
 
 /// Runs the command for one node and returns the result cell.
-async fn one(ctx: &Context, id: NodeId, node: &Node, op: &OobCommand) -> Result<Cell, Halt> {
+async fn run_on_node(ctx: &Context, id: NodeId, node: &Node, op: &OobCommand) -> Result<Cell, Halt> {
     let command = op.command;
     let action = match command {
         OobAction::PowerOn => FenceAction::PowerOn,
@@ -110,8 +110,8 @@ async fn one(ctx: &Context, id: NodeId, node: &Node, op: &OobCommand) -> Result<
     }
     let asked = async {
         let answer = match (oob_program(&ctx.state(), id), &node.fence) {
-            (Some(program), _) => run(ctx, program, node, op).await,
-            (None, Some(fence)) => ask(ctx, fence, action).await.map(|on| match command {
+            (Some(program), _) => run_oob_program(ctx, program, node, op).await,
+            (None, Some(fence)) => run_fence_agent(ctx, fence, action).await.map(|on| match command {
                 OobAction::PowerStatus => Cell::value(on),
                 // A node that is powered off is unhealthy, whatever else its BMC reports.
                 OobAction::Health => Cell::value(if on { "OK" } else { "CRITICAL" }),
@@ -169,7 +169,7 @@ pub async fn powercycle(ctx: &Context, op: NodePowercycle) -> Result<Value, Halt
             let state = ctx.state();
             let id = find_node(&state, &op.node_name)?;
             let name = &op.node_name;
-            if state.office.is_some_and(|office| office.node == id) && !op.force {
+            if state.master_term.is_some_and(|master_term| master_term.node == id) && !op.force {
                 return Err(wrong_state("The node is the master and the force parameter was not set").into());
             }
             match &state.nodes[&id].fence {
@@ -188,7 +188,8 @@ pub async fn powercycle(ctx: &Context, op: NodePowercycle) -> Result<Value, Halt
         ))
         .into());
     }
-    let cycled = ctx.step("cycle", || async { ask(ctx, &fence, FenceAction::PowerCycle).await.map(drop) }).await;
+    let cycled =
+        ctx.step("cycle", || async { run_fence_agent(ctx, &fence, FenceAction::PowerCycle).await.map(drop) }).await;
     if ctx.was_killed() {
         warn_of_kill(ctx, &op.node_name, FenceAction::PowerCycle).await?;
     }

@@ -77,11 +77,11 @@ async fn change_address(ctx: &Context, op: &NodeAdd) -> Result<(), Halt> {
     let Some(address) = ctx.step("address", || new_address(ctx, op, node)).await? else { return Ok(()) };
     let change = NodeChange { primary_ip: Some(address), secondary_ip: op.secondary_ip, ..NodeChange::default() };
     let entry = ctx.entry("moved", vec![Command::ModifyNode { node, change }]);
-    entry.say(format!(" - INFO: Node {name} has the address {address} from now on")).commit().await?;
+    entry.log(format!(" - INFO: Node {name} has the address {address} from now on")).commit().await?;
     // Nodes identify each other by ID, but remote API clients check the address in the certificate.
     let renewal = ctx.step("certificate", || async {
         wait_for_join(ctx, node).await?;
-        match crate::ops::cluster::crypto::one(ctx, node).await {
+        match crate::ops::cluster::crypto::renew_node(ctx, node).await {
             Err(Halt::Failed(failure)) => Ok(Some(failure.text)),
             outcome => outcome.map(|()| None),
         }
@@ -197,7 +197,7 @@ fn removal(instance: &Instance, node: NodeId) -> Result<Vec<Command>, String> {
     if instance.provision != Provision::Ready {
         return Err("is being changed by a job; wait for the job to finish".into());
     }
-    if instance.disks.iter().any(model::Disk::is_in_kernel) {
+    if instance.disks.iter().any(model::Disk::uses_kernel_drbd) {
         return Err(
             "has kernel DRBD disks, which cannot move to other nodes; export the instance, then remove it".into()
         );
@@ -213,7 +213,7 @@ fn removal(instance: &Instance, node: NodeId) -> Result<Vec<Command>, String> {
                 let change = Box::new(InstanceChange { primary: Some(to), ..InstanceChange::default() });
                 commands.push(Command::ModifyInstance { instance: instance.id, change });
             }
-            _ if instance.secondaries.is_empty() && !instance.disk_template.is_anywhere() => {
+            _ if instance.secondaries.is_empty() && !instance.disk_template.runs_on_any_node() => {
                 return Err(format!(
                     "had its only disks there; remove it with 'gnt-instance remove --ignore-failures {name}'"
                 ));

@@ -13,10 +13,10 @@ use crate::ops::common::mirrors;
 use crate::ops::{find_node, wrong_input};
 
 /// Timeout for querying a node's storage.
-const LOOK: Duration = Duration::from_secs(10);
+const STORAGE_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The nodes that are named, or all that run instances; in natural order.
-fn chosen(state: &State, names: &[String]) -> Result<Vec<(NodeId, String)>, Failure> {
+fn selected_nodes(state: &State, names: &[String]) -> Result<Vec<(NodeId, String)>, Failure> {
     let mut nodes: Vec<(NodeId, String)> = match names {
         [] => state.nodes.iter().filter(|(_, it)| it.vm_capable).map(|(id, it)| (*id, it.name.clone())).collect(),
         _ => names.iter().map(|name| Ok((find_node(state, name)?, name.clone()))).collect::<Result<_, Failure>>()?,
@@ -43,9 +43,9 @@ async fn units(ctx: &Context, node: NodeId, kind: &str) -> Result<Vec<StorageUni
         return Ok(Vec::new());
     }
     if kind == "lvm-pv" {
-        return ctx.call_briefly(node, calls::PhysicalVolumes { group: name }, LOOK).await;
+        return ctx.call_briefly(node, calls::PhysicalVolumes { group: name }, STORAGE_QUERY_TIMEOUT).await;
     }
-    let facts = ctx.call_briefly(node, calls::Facts::quick(&state), LOOK).await?;
+    let facts = ctx.call_briefly(node, calls::Facts::quick(&state), STORAGE_QUERY_TIMEOUT).await?;
     let (size_mib, free_mib) = match kind {
         "file" => (facts.disk_total_mib, facts.disk_free_mib),
         _ => (facts.volumes_total_mib, facts.volumes_free_mib),
@@ -65,7 +65,7 @@ pub async fn storage(ctx: &Context, op: NodeQueryStorage) -> Result<Value, Halt>
     let (state, kind) = (ctx.state(), op.storage_type.as_deref().unwrap_or("file"));
     check_kind(kind, &["file", "lvm-vg", "lvm-pv"], "listed")?;
     let mut rows = Vec::new();
-    for (node, name) in chosen(&state, &op.nodes)? {
+    for (node, name) in selected_nodes(&state, &op.nodes)? {
         if state.nodes[&node].offline {
             continue;
         }
@@ -114,16 +114,16 @@ pub async fn repair(ctx: &Context, op: RepairNodeStorage) -> Result<Value, Halt>
 pub fn volumes(ctx: &Context, op: &NodeQueryVols) -> Result<Value, Halt> {
     let state = ctx.state();
     let mut rows = Vec::new();
-    for (node, name) in chosen(&state, &op.nodes)? {
+    for (node, name) in selected_nodes(&state, &op.nodes)? {
         let mut instances: Vec<_> = state.instances.values().collect();
         instances.sort_by(|one, other| protocol::format::natural_cmp(&one.name, &other.name));
         for instance in instances {
-            let folder =
-                state.cluster.as_ref().map_or_else(String::new, |cluster| cluster.folder(instance.disk_template));
-            let folder = if folder.is_empty() { "replicas".to_owned() } else { folder };
+            let dir =
+                state.cluster.as_ref().map_or_else(String::new, |cluster| cluster.storage_dir(instance.disk_template));
+            let dir = if dir.is_empty() { "replicas".to_owned() } else { dir };
             for disk in instance.disks.iter().filter(|disk| mirrors::holders(instance, disk).contains(&node)) {
                 let values = json!({
-                    "node": name, "phys": folder, "vg": instance.disk_template.name(), "name": disk.id.to_string(),
+                    "node": name, "phys": dir, "vg": instance.disk_template.name(), "name": disk.id.to_string(),
                     "size": disk.size_mib, "instance": instance.name,
                 });
                 rows.push(row(&op.output_fields, &values)?);

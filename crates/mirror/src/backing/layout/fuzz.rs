@@ -7,7 +7,7 @@ fn seal(mut slot: Vec<u8>) -> Vec<u8> {
         let len = (slot.len() as u32).to_le_bytes();
         slot[MAGIC.len() + 4..MAGIC.len() + 8].copy_from_slice(&len);
         let sum = checksum(&slot);
-        slot[CHECKSUM_AT..CHECKSUM_AT + 4].copy_from_slice(&sum.to_le_bytes());
+        slot[CHECKSUM_OFFSET..CHECKSUM_OFFSET + 4].copy_from_slice(&sum.to_le_bytes());
     }
     slot
 }

@@ -27,7 +27,7 @@ fn superblocks() -> impl Strategy<Value = Superblock> {
 
 proptest! {
     #[test]
-    fn what_is_stored_is_loaded(superblock in superblocks(), generation: u64) {
+    fn encoding_round_trips(superblock in superblocks(), generation: u64) {
         let mut slot = encode(&superblock, generation);
         prop_assert!(slot.len() <= SLOT);
         prop_assert_eq!(decode(&slot), Slot::Valid(generation, Box::new(superblock.clone())));
@@ -38,11 +38,11 @@ proptest! {
 
     /// A corrupted or truncated slot is invalid; it never decodes to another superblock.
     #[test]
-    fn a_damaged_slot_is_nothing(superblock in superblocks(), at: prop::sample::Index, change in 1u8.., cut: bool) {
+    fn a_damaged_slot_is_invalid(superblock in superblocks(), at: prop::sample::Index, change in 1u8.., cut: bool) {
         let mut slot = encode(&superblock, 7);
         let at = at.index(slot.len());
         if cut { slot.truncate(at) } else { slot[at] ^= change }
-        prop_assert_eq!(decode(&slot), Slot::Nothing);
+        prop_assert_eq!(decode(&slot), Slot::Invalid);
     }
 
     #[test]
@@ -53,13 +53,13 @@ proptest! {
 
 /// Pins the on-disk format against accidental changes.
 #[test]
-fn the_bytes_are_these() {
+fn the_byte_layout_is_stable() {
     let superblock = Superblock {
         hw: HighWater { ver: Version { n: 3, v: 4 }, solo: true },
         epoch: Epoch { n: 1, e: 2 },
         start: 5,
         left_window: vec![(6, 7)],
-        ..Superblock::newborn(
+        ..Superblock::new_in_sync(
             DiskId(Uuid::from_u128(0x11)),
             ReplicaId(Uuid::from_u128(0x22)),
             0x1000,
@@ -80,8 +80,8 @@ fn the_bytes_are_these() {
 }
 
 #[test]
-fn a_newer_format_and_unknown_features_are_told() {
-    let superblock = Superblock::newborn(
+fn a_newer_format_and_unknown_features_are_reported() {
+    let superblock = Superblock::new_in_sync(
         DiskId(Uuid::from_u128(1)),
         ReplicaId(Uuid::from_u128(2)),
         0,
@@ -92,7 +92,7 @@ fn a_newer_format_and_unknown_features_are_told() {
         let mut raw = encode(&superblock, 5);
         raw[at] = value;
         let sum = checksum(&raw);
-        raw[CHECKSUM_AT..CHECKSUM_AT + 4].copy_from_slice(&sum.to_le_bytes());
+        raw[CHECKSUM_OFFSET..CHECKSUM_OFFSET + 4].copy_from_slice(&sum.to_le_bytes());
         decode(&raw)
     };
     assert_eq!(sealed(8, 2), Slot::Newer(5, "2".into()));
@@ -102,8 +102,8 @@ fn a_newer_format_and_unknown_features_are_told() {
 }
 
 #[test]
-fn a_window_that_has_no_room_is_told_as_one_range_around_it() {
-    let mut superblock = Superblock::newborn(
+fn an_oversized_window_is_stored_as_one_enclosing_range() {
+    let mut superblock = Superblock::new_in_sync(
         DiskId(Uuid::from_u128(1)),
         ReplicaId(Uuid::from_u128(2)),
         0,

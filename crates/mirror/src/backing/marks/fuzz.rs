@@ -7,15 +7,15 @@ use super::*;
 const SIZE: u64 = 16 << 20;
 
 fn load(raw: &[u8]) -> Option<BTreeMap<u8, MarkRecord>> {
-    let head = Head::parse(raw.get(..PAGE)?)?;
-    // `Head::decode` iterates over every page that the header claims, present or not.
+    let head = Header::parse(raw.get(..PAGE)?)?;
+    // `Header::decode` iterates over every page that the header claims, present or not.
     (head.pages_len() < SIZE).then(|| head.decode(&raw[PAGE..], SIZE))
 }
 
 fn seal_all(mut raw: Vec<u8>) -> Vec<u8> {
     raw.resize(raw.len().next_multiple_of(PAGE), 0);
     for (number, page) in raw.chunks_mut(PAGE).enumerate() {
-        let at = if number == 0 { HEAD_MAGIC.len() } else { PAGE_MAGIC.len() };
+        let at = if number == 0 { HEADER_MAGIC.len() } else { PAGE_MAGIC.len() };
         page[at..at + 4].fill(0);
         seal(page, at);
     }

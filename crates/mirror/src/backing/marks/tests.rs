@@ -8,13 +8,13 @@ use super::*;
 const SIZE: u64 = 14 * PIECE_BLOCKS * GRAIN;
 
 /// A record's replica, version and runs of blocks.
-type Sketch = (u128, u64, u64, Vec<(u64, u64)>);
+type RecordSpec = (u128, u64, u64, Vec<(u64, u64)>);
 
 fn records() -> impl Strategy<Value = Vec<(u8, MarkRecord)>> {
     let run = (0..SIZE / GRAIN, 1u64..300);
     let record = (any::<u128>(), any::<u64>(), any::<u64>(), proptest::collection::vec(run, 0..30));
     proptest::collection::vec(record, 0..=MAX_REPLICAS).prop_map(|records| {
-        let build = |(slot, (rid, n, v, runs)): (u8, Sketch)| {
+        let build = |(slot, (rid, n, v, runs)): (u8, RecordSpec)| {
             let mut bits = Bitmap::default();
             for (first, count) in runs {
                 bits.set(Range::new(first * GRAIN, (count * GRAIN).min(SIZE - first * GRAIN)));
@@ -26,7 +26,7 @@ fn records() -> impl Strategy<Value = Vec<(u8, MarkRecord)>> {
 }
 
 fn load(raw: &[u8]) -> Option<BTreeMap<u8, MarkRecord>> {
-    let head = Head::parse(raw.get(..PAGE)?)?;
+    let head = Header::parse(raw.get(..PAGE)?)?;
     let end = (PAGE + head.pages_len() as usize).min(raw.len());
     Some(head.decode(&raw[PAGE..end], SIZE))
 }
@@ -49,7 +49,7 @@ fn finer_blocks_become_coarser_ones_and_lose_nothing() {
     let mut raw = encode(&records, 1);
     raw[28..32].copy_from_slice(&4096u32.to_le_bytes());
     raw[8..12].fill(0);
-    seal(&mut raw[..PAGE], HEAD_MAGIC.len());
+    seal(&mut raw[..PAGE], HEADER_MAGIC.len());
     let found = load(&raw).unwrap();
     assert_eq!(found[&1].bits.ranges().collect::<Vec<_>>(), [Range::new(3 * 4096, 4096)]);
     let again = load(&encode(&found.clone().into_iter().collect::<Vec<_>>(), 1)).unwrap();
@@ -58,14 +58,14 @@ fn finer_blocks_become_coarser_ones_and_lose_nothing() {
 
 proptest! {
     #[test]
-    fn what_is_stored_is_loaded(records in records(), store: u64) {
+    fn encoding_round_trips(records in records(), store: u64) {
         let found = load(&encode(&records, store)).unwrap();
         prop_assert_eq!(found, records.into_iter().collect::<BTreeMap<_, _>>());
     }
 
     /// A torn or corrupt store never loses a dirty bit: the result covers either the old or the new bitmaps.
     #[test]
-    fn what_is_torn_counts_as_dirty(
+    fn torn_pages_count_as_dirty(
         old in records(),
         new in records(),
         arrived in proptest::collection::vec(any::<bool>(), 64),

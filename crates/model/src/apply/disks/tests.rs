@@ -7,8 +7,8 @@ use proptest::prelude::*;
 use crate::apply::testing::{self, DISK, INSTANCE, join, rid, run};
 use crate::{
     Applied, ClusterChange, Command, Disk, DiskId, DiskRejection, Epoch, Evidence, ForkPoint, Incarnation,
-    InstanceChange, InstanceId, KernelDrbd, Mirror, MirrorMode, NewStorage, NodeChange, NodeId, NodeLife, Rejection,
-    RunId, State, Uuid, Version,
+    InstanceChange, InstanceId, KernelDrbd, Mirror, MirrorMode, NewStorage, NodeChange, NodeGeneration, NodeId,
+    Rejection, RunId, State, Uuid, Version,
 };
 
 /// Three nodes; an instance with a disk that is mirrored on the first two.
@@ -43,7 +43,7 @@ fn outdate(state: &State, replicas: &[u64]) -> Command {
 }
 
 #[test]
-fn a_disk_is_born_in_sync_and_nobodys() {
+fn a_new_disk_is_in_sync_and_has_no_primary() {
     let state = mirrored();
     let mirror = mirror(&state);
     assert_eq!(mirror.in_sync(), BTreeSet::from([rid(1), rid(2)]));
@@ -101,7 +101,7 @@ fn a_disk_that_stays_keeps_its_record_when_another_one_comes() {
 }
 
 #[test]
-fn the_owner_becomes_the_primary_and_where_the_instance_lives_follows_it() {
+fn the_owner_becomes_disk_primary_and_primary_node() {
     let mut state = mirrored();
     let first = own(&mut state, 2);
     assert_eq!(mirror(&state).primary, state.instances[&INSTANCE].owner);
@@ -144,50 +144,50 @@ fn an_outdate_counts_once_and_kills_every_older_proposal() {
 }
 
 #[test]
-fn the_rejections_tell_a_primary_what_it_is() {
+fn rejections_distinguish_an_ended_generation_from_a_deposed_primary() {
     let mut state = mirrored();
     own(&mut state, 1);
     let old = outdate(&state, &[2]);
-    let life = mirror(&state).primary.unwrap();
+    let generation = mirror(&state).primary.unwrap();
     join(&mut state, 1, "boot1-again", Vec::new());
-    assert_eq!(one(&mut state, old.clone()), Err(Rejection::Disk(DiskRejection::LifeEnded(life))));
+    assert_eq!(one(&mut state, old.clone()), Err(Rejection::Disk(DiskRejection::GenerationEnded(generation))));
     own(&mut state, 2);
     let Command::Outdate { disk, epoch, ver, replicas, .. } = old else { panic!() };
-    let by = NodeLife { node: NodeId(1), life: state.nodes[&NodeId(1)].life };
+    let by = NodeGeneration { node: NodeId(1), generation: state.nodes[&NodeId(1)].generation };
     let late = Command::Outdate { disk, by, epoch, ver, replicas };
     let deposed = DiskRejection::Deposed { now: mirror(&state).epoch, then: epoch };
     assert_eq!(one(&mut state, late), Err(Rejection::Disk(deposed)));
 }
 
 #[test]
-fn in_sync_is_of_the_life_in_which_it_was_found() {
+fn in_sync_requires_the_generation_of_the_resync() {
     let mut state = mirrored();
     own(&mut state, 1);
     let command = outdate(&state, &[2]);
     one(&mut state, command).unwrap();
-    let life = state.nodes[&NodeId(2)].life;
+    let generation = state.nodes[&NodeId(2)].generation;
     join(&mut state, 2, "boot2-again", Vec::new());
-    let in_sync = |state: &State, life| Command::InSync {
+    let in_sync = |state: &State, generation| Command::InSync {
         disk: DISK,
         by: mirror(state).primary.unwrap(),
         epoch: mirror(state).epoch,
         ver: mirror(state).ver,
         replica: rid(2),
-        life,
+        generation,
     };
-    let (late, now) = (in_sync(&state, life), in_sync(&state, state.nodes[&NodeId(2)].life));
+    let (late, now) = (in_sync(&state, generation), in_sync(&state, state.nodes[&NodeId(2)].generation));
     assert!(one(&mut state, late).is_err());
     one(&mut state, now).unwrap();
     assert_eq!(mirror(&state).replicas[&rid(2)].member.as_deref(), Some("boot2-again"));
 }
 
 #[test]
-fn a_daemon_that_comes_back_keeps_its_disks_in_its_new_life() {
+fn a_surviving_run_keeps_its_disks_in_the_new_generation() {
     let mut state = mirrored();
     let run = own(&mut state, 1);
     let before = mirror(&state).clone();
-    let life = join(&mut state, 1, "elsewhere", vec![run]);
-    assert_eq!(mirror(&state).primary, Some(NodeLife { node: NodeId(1), life }));
+    let generation = join(&mut state, 1, "elsewhere", vec![run]);
+    assert_eq!(mirror(&state).primary, Some(NodeGeneration { node: NodeId(1), generation }));
     assert_eq!(mirror(&state).epoch, before.epoch);
     assert!(mirror(&state).ver > before.ver);
 }
@@ -324,9 +324,9 @@ fn command(state: &State, known: &[Mirror], migrations: u128, boots: u64, step: 
         }
         Step::InSync(age, number) => {
             let known = believed(*age)?;
-            let life = state.nodes[&NodeId(*number)].life;
+            let generation = state.nodes[&NodeId(*number)].generation;
             let (by, epoch, ver) = (known.primary?, known.epoch, known.ver);
-            Command::InSync { disk: DISK, by, epoch, ver, replica: rid(*number), life }
+            Command::InSync { disk: DISK, by, epoch, ver, replica: rid(*number), generation }
         }
         Step::Prepare(node) => {
             let migration = Uuid::from_u128(0x3000 + migrations);
@@ -337,23 +337,23 @@ fn command(state: &State, known: &[Mirror], migrations: u128, boots: u64, step: 
         }
         Step::Cancel(back) => Command::Cancel { migration: Uuid::from_u128((0x3000 + migrations).checked_sub(*back)?) },
         Step::Boot(node, keeps) => {
-            let (node, previous) = (NodeId(*node), state.nodes[&NodeId(*node)].life);
+            let (node, previous) = (NodeId(*node), state.nodes[&NodeId(*node)].generation);
             let runs = state.instances[&INSTANCE].run.filter(|_| *keeps).into_iter().collect();
             Command::JoinNode { node, boot: format!("boot-{boots}"), previous, runs }
         }
         Step::Dead(node) => {
-            let (node, life) = (NodeId(*node), state.nodes[&NodeId(*node)].life);
+            let (node, generation) = (NodeId(*node), state.nodes[&NodeId(*node)].generation);
             let evidence =
                 Evidence::LeaseEnded { silent_ms: 1500, wait_ms: 1451, of_older_master: false, voters: vec![] };
-            Command::NodeDead { node, life, evidence }
+            Command::NodeDead { node, generation, evidence }
         }
         Step::Takeover(node) => {
             Command::Takeover { instance: INSTANCE, to: NodeId(*node), reason: "it has all data".into() }
         }
-        Step::Arm(node) => Command::Arm { node: NodeId(*node), life: state.nodes[&NodeId(*node)].life },
+        Step::Arm(node) => Command::Arm { node: NodeId(*node), generation: state.nodes[&NodeId(*node)].generation },
         Step::Disarm(node) => Command::Disarm { node: NodeId(*node) },
         Step::Ha(on) => Command::ModifyCluster(ClusterChange { ha: Some(*on), ..ClusterChange::default() }),
-        Step::Found(node, off) => Command::Found {
+        Step::Found(node, off) => Command::ForceRecovery {
             incarnation: Incarnation { n: state.incarnation.n + 1, id: Uuid::from_u128(boots.into()) },
             fork_point: ForkPoint { term: 1, index: boots },
             node: node.map(NodeId),
@@ -412,11 +412,11 @@ fn check_step(command: &Command, applied: &Applied, before: &State, after: &Stat
     let (was, is) = (&before.instances[&INSTANCE], &after.instances[&INSTANCE]);
     let given = new.epoch > old.epoch;
     if given {
-        prop_assert!(!after.is_void(is.owner.unwrap()), "{:?} assigned it to a dead generation", command);
+        prop_assert!(!after.has_ended(is.owner.unwrap()), "{:?} assigned it to a dead generation", command);
         let dead = new.replicas.values().any(|replica| replica.member.is_some() && after.nodes[&replica.node].dead);
         prop_assert!(!dead, "a dead node's replica stayed in sync beside the new primary's");
         let forced = matches!(command, Command::Force { .. });
-        prop_assert!(forced || !old.doubtful, "an unverified disk was promoted without force");
+        prop_assert!(forced || !old.unverified, "an unverified disk was promoted without force");
         let to = is.owner.unwrap().node;
         prop_assert!(forced || old.is_member_on(to), "the data is not there");
     }
@@ -425,7 +425,7 @@ fn check_step(command: &Command, applied: &Applied, before: &State, after: &Stat
         && is.run != was.run
     {
         let by_word = matches!(command, Command::Disown { .. } | Command::Handover { .. } | Command::Force { .. });
-        prop_assert!(by_word || before.is_void(owner), "{:?} took it from its living owner", command);
+        prop_assert!(by_word || before.has_ended(owner), "{:?} took it from its living owner", command);
     }
     if let Command::Takeover { .. } = command
         && !refused
@@ -434,7 +434,7 @@ fn check_step(command: &Command, applied: &Applied, before: &State, after: &Stat
         prop_assert!(is.migration.is_none());
     }
     if let Some(migration) = is.migration {
-        let stale = |owner: NodeLife| after.nodes[&owner.node].dead;
+        let stale = |owner: NodeGeneration| after.nodes[&owner.node].dead;
         prop_assert!(!stale(migration.to) && !stale(is.owner.unwrap()), "a migration with a dead node goes on");
     }
     Ok(())
@@ -442,14 +442,14 @@ fn check_step(command: &Command, applied: &Applied, before: &State, after: &Stat
 
 proptest! {
     #[test]
-    fn every_history_keeps_the_disk_whole(steps in proptest::collection::vec(step(), 1..80)) {
+    fn every_history_preserves_the_disk_invariants(steps in proptest::collection::vec(step(), 1..80)) {
         let mut state = mirrored();
         let mut known = vec![mirror(&state).clone()];
         let mut primaries: BTreeMap<Epoch, NodeId> = BTreeMap::new();
         let (mut decided, mut migrations) = (BTreeSet::new(), 0);
         for (boots, step) in (0..).zip(steps) {
-            if state.office.is_none() {
-                run(&mut state, vec![Command::TakeOffice { node: NodeId(1), term: 1 }]).unwrap();
+            if state.master_term.is_none() {
+                run(&mut state, vec![Command::BeginMasterTerm { node: NodeId(1), term: 1 }]).unwrap();
             }
             let Some(command) = command(&state, &known, migrations, boots, &step) else { continue };
             let before = state.clone();
@@ -477,7 +477,7 @@ proptest! {
 }
 
 #[test]
-fn a_disk_that_is_added_under_a_run_is_that_runs_and_no_other_run_loses_one() {
+fn disks_are_hotplugged_only_under_the_current_run() {
     let mut state = mirrored();
     let old = state.instances[&INSTANCE].clone();
     let new = Disk { id: DiskId(Uuid::from_u128(77)), ..old.disks[0].clone() };

@@ -2,7 +2,7 @@
 
 use super::super::testing::{new_cluster, new_node, run};
 use super::*;
-use crate::{ClusterChange, ForkPoint, Incarnation, Office, Proposal, Rejection};
+use crate::{ClusterChange, ForkPoint, Incarnation, MasterTerm, Proposal, Rejection};
 
 fn init(id: u128) -> Command {
     Command::Init {
@@ -39,8 +39,8 @@ fn every_command() -> Vec<Command> {
 #[test]
 fn before_init_there_is_no_cluster() {
     let others = [
-        Command::TakeOffice { node: NodeId(1), term: 1 },
-        Command::JoinNode { node: NodeId(1), boot: "b".into(), previous: Life(0), runs: vec![] },
+        Command::BeginMasterTerm { node: NodeId(1), term: 1 },
+        Command::JoinNode { node: NodeId(1), boot: "b".into(), previous: Generation(0), runs: vec![] },
     ];
     for command in every_command().into_iter().chain(others) {
         let mut state = State::default();
@@ -61,9 +61,9 @@ fn a_cluster_is_made_once() {
 }
 
 #[test]
-fn numbers_go_on_after_destroy_and_init() {
+fn ids_are_not_reused_after_destroy_and_init() {
     let mut state = busy();
-    let (jobs, lives, runs) = (state.last_job, state.last_life, state.last_run);
+    let (jobs, generations, runs) = (state.last_job, state.last_generation, state.last_run);
     for instance in [VM2, VM3] {
         run(&mut state, vec![Command::RemoveInstance { instance }]).unwrap();
     }
@@ -73,16 +73,16 @@ fn numbers_go_on_after_destroy_and_init() {
         run(&mut state, vec![Command::RemoveNode { node: NodeId(node) }]).unwrap();
     }
     run(&mut state, vec![Command::Destroy]).unwrap();
-    assert!(state.cluster.is_none() && state.nodes.is_empty() && state.jobs.is_empty() && state.office.is_none());
+    assert!(state.cluster.is_none() && state.nodes.is_empty() && state.jobs.is_empty() && state.master_term.is_none());
 
     run(&mut state, vec![init(2)]).unwrap();
     assert_eq!(state.incarnation, Incarnation { n: 2, id: Uuid::from_u128(2) });
     assert_eq!(state.nodes.keys().copied().collect::<Vec<_>>(), [NodeId(5)]);
-    let join = Command::JoinNode { node: NodeId(5), boot: "b".into(), previous: Life(0), runs: vec![] };
+    let join = Command::JoinNode { node: NodeId(5), boot: "b".into(), previous: Generation(0), runs: vec![] };
     let add = Command::AddInstance(Box::new(instance(VM1, "vm1", 5)));
     let own = Command::Own { instance: VM1, node: NodeId(5) };
     run(&mut state, vec![join, add, own, submit(1)]).unwrap();
-    assert_eq!(state.nodes[&NodeId(5)].life, Life(lives + 1));
+    assert_eq!(state.nodes[&NodeId(5)].generation, Generation(generations + 1));
     assert_eq!(state.instances[&VM1].run, Some(RunId(runs + 1)));
     assert!(state.jobs.contains_key(&JobId(jobs + 1)));
 }
@@ -100,7 +100,7 @@ fn a_cluster_with_instances_or_nodes_is_not_destroyed() {
 }
 
 #[test]
-fn only_the_master_in_office_in_this_incarnation_is_heard() {
+fn only_the_current_master_and_incarnation_are_accepted() {
     let state = busy();
     let here = state.incarnation;
     let elsewhere = [
@@ -109,16 +109,18 @@ fn only_the_master_in_office_in_this_incarnation_is_heard() {
         Incarnation { n: 0, id: here.id },
     ];
     for command in every_command() {
-        for office in [None, Some(0), Some(2)] {
+        for master_term in [None, Some(0), Some(2)] {
             let mut after = state.clone();
-            let proposal = Proposal { incarnation: here, office, at: Timestamp(9), commands: vec![command.clone()] };
-            let refused = Err(Rejection::Office { now: 1, then: office.unwrap_or(0) });
+            let proposal =
+                Proposal { incarnation: here, master_term, at: Timestamp(9), commands: vec![command.clone()] };
+            let refused = Err(Rejection::StaleTerm { now: 1, then: master_term.unwrap_or(0) });
             assert_eq!(after.apply(&proposal), refused, "{command:?}");
             assert_eq!(after, state);
         }
         for incarnation in elsewhere {
             let mut after = state.clone();
-            let proposal = Proposal { incarnation, office: Some(1), at: Timestamp(9), commands: vec![command.clone()] };
+            let proposal =
+                Proposal { incarnation, master_term: Some(1), at: Timestamp(9), commands: vec![command.clone()] };
             let refused = Err(Rejection::Incarnation { now: here.n, then: incarnation.n });
             assert_eq!(after.apply(&proposal), refused, "{command:?}");
             assert_eq!(after, state);
@@ -130,17 +132,17 @@ fn only_the_master_in_office_in_this_incarnation_is_heard() {
 fn what_an_old_master_had_under_way_is_rejected() {
     let mut state = busy();
     let mut late =
-        Proposal { incarnation: state.incarnation, office: Some(1), at: Timestamp(9), commands: vec![submit(1)] };
-    run(&mut state, vec![Command::TakeOffice { node: NodeId(2), term: 4 }]).unwrap();
-    assert_eq!(state.office, Some(Office { node: NodeId(2), term: 4 }));
-    assert_eq!(state.apply(&late), Err(Rejection::Office { now: 4, then: 1 }));
-    late.office = Some(4);
+        Proposal { incarnation: state.incarnation, master_term: Some(1), at: Timestamp(9), commands: vec![submit(1)] };
+    run(&mut state, vec![Command::BeginMasterTerm { node: NodeId(2), term: 4 }]).unwrap();
+    assert_eq!(state.master_term, Some(MasterTerm { node: NodeId(2), term: 4 }));
+    assert_eq!(state.apply(&late), Err(Rejection::StaleTerm { now: 4, then: 1 }));
+    late.master_term = Some(4);
     assert!(state.apply(&late).is_ok());
 }
 
 #[test]
-fn office_is_taken_by_candidates_in_ascending_terms() {
-    let take = |node: u64, term: u64| Command::TakeOffice { node: NodeId(node), term };
+fn only_candidates_become_master_and_terms_ascend() {
+    let take = |node: u64, term: u64| Command::BeginMasterTerm { node: NodeId(node), term };
     check_refused(vec![
         (
             "the same term",
@@ -159,7 +161,7 @@ fn office_is_taken_by_candidates_in_ascending_terms() {
 }
 
 #[test]
-fn the_address_goes_from_one_holder_to_another_by_way_of_nobody() {
+fn the_master_ip_is_released_before_it_moves() {
     let set = |owner: Option<u64>| Command::SetAddressOwner(owner.map(NodeId));
     check_refused(vec![("held by another", set(Some(2)), "the master IP is still held by node 'node01'")]);
     let state = after(vec![set(None), set(Some(2))]);
@@ -172,7 +174,7 @@ fn the_address_goes_from_one_holder_to_another_by_way_of_nobody() {
 #[test]
 fn a_new_incarnation_is_higher_than_the_old_one() {
     let fork_point = ForkPoint { term: 3, index: 77 };
-    let found = |n| Command::Found {
+    let found = |n| Command::ForceRecovery {
         incarnation: Incarnation { n, id: Uuid::from_u128(0x22) },
         fork_point,
         node: None,
@@ -189,16 +191,16 @@ fn a_new_incarnation_is_higher_than_the_old_one() {
 }
 
 #[test]
-fn a_batch_goes_on_in_the_incarnation_and_office_that_it_was_made_in() {
+fn a_batch_cannot_span_incarnations_or_master_terms() {
     let mut state = busy();
     let whole = state.clone();
-    let found = Command::Found {
+    let found = Command::ForceRecovery {
         incarnation: Incarnation { n: 2, id: Uuid::from_u128(2) },
         fork_point: ForkPoint { term: 1, index: 1 },
         node: None,
         off: Vec::new(),
     };
-    for first in [found, Command::TakeOffice { node: NodeId(2), term: 2 }] {
+    for first in [found, Command::BeginMasterTerm { node: NodeId(2), term: 2 }] {
         assert!(run(&mut state, vec![first, submit(1)]).is_err());
         assert_eq!(state, whole);
     }

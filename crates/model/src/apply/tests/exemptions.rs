@@ -1,11 +1,11 @@
 //! Exemptions: the commands that are refused while a node may be running without a lease.
 
 use super::super::testing::{DISK, INSTANCE, join, mirrored, run};
-use crate::{Applied, Command, Evidence, HaSettings, Life, NodeId, NodeLife, State, Version};
+use crate::{Applied, Command, Evidence, Generation, HaSettings, NodeGeneration, NodeId, State, Version};
 
 const NODE: NodeId = NodeId(2);
 const OTHER: NodeId = NodeId(1);
-const BY: NodeLife = NodeLife { node: NODE, life: Life(2) };
+const BY: NodeGeneration = NodeGeneration { node: NODE, generation: Generation(2) };
 
 /// vm1 runs on node02, which is exempt.
 fn exempt() -> State {
@@ -17,7 +17,7 @@ fn exempt() -> State {
 }
 
 fn dead(evidence: Evidence) -> Vec<Command> {
-    vec![Command::NodeDead { node: NODE, life: BY.life, evidence }]
+    vec![Command::NodeDead { node: NODE, generation: BY.generation, evidence }]
 }
 
 fn lease_ended() -> Evidence {
@@ -66,7 +66,7 @@ fn only_force_moves_the_disks_of_an_exempt_node_that_was_rebooted_or_asserted_of
 }
 
 #[test]
-fn takeovers_to_an_exempt_node_go_on() {
+fn takeovers_to_an_exempt_node_are_allowed() {
     let mut state = mirrored("ccw", 2);
     let absent = [NodeId(3)].into();
     run(&mut state, vec![Command::Own { instance: INSTANCE, node: NODE }, Command::Exempt { node: OTHER, absent }])

@@ -20,11 +20,11 @@ fn disown(instance: InstanceId, run: u64, want: Option<AdminState>) -> Command {
 
 /// Reboots node01, which loses all its guests.
 fn reboot() -> Command {
-    Command::JoinNode { node: NodeId(1), boot: "again".into(), previous: Life(1), runs: vec![] }
+    Command::JoinNode { node: NodeId(1), boot: "again".into(), previous: Generation(1), runs: vec![] }
 }
 
 #[test]
-fn an_instance_is_added_whole_and_unlike_all_others() {
+fn a_new_instance_must_be_complete_and_unique() {
     check_refused(vec![
         ("name", add(|new| new.name = "vm1".into()), "Instance 'vm1' is already in the cluster"),
         (
@@ -76,7 +76,7 @@ fn the_right_to_run_an_instance_is_given_once() {
 }
 
 #[test]
-fn the_right_ends_with_the_life_that_it_was_given_to() {
+fn ownership_ends_with_the_owners_generation() {
     let state = after(vec![reboot(), own(VM1, 1)]);
     assert_eq!(run_of(&state, VM1), Some((1, 4, 2)));
     // an instance whose owner's generation has ended is not running: it can be marked offline or removed
@@ -86,7 +86,7 @@ fn the_right_ends_with_the_life_that_it_was_given_to() {
 }
 
 #[test]
-fn the_right_is_given_back_by_its_run_alone() {
+fn only_the_current_run_can_release_ownership() {
     check_refused(vec![
         ("unknown", disown(NOBODY, 1, None), "Instance '00000000-0000-0000-0000-0000000000ff' not known"),
         ("another run", disown(VM1, 7, None), "instance 'vm1' is not in run 7 any more"),
@@ -122,7 +122,7 @@ fn a_running_instance_is_neither_removed_nor_marked_offline() {
 }
 
 #[test]
-fn a_change_sets_and_gives_back_single_parameters() {
+fn a_change_sets_and_resets_single_parameters() {
     let set = |pairs: &[(&str, Option<i64>)]| {
         let beparams = pairs.iter().map(|(name, value)| ((*name).to_owned(), value.map(ParamValue::Int))).collect();
         let change = InstanceChange { beparams, ..InstanceChange::default() };

@@ -36,7 +36,7 @@ fn statuses(state: &State, job: u64) -> (JobStatus, Vec<JobStatus>) {
 }
 
 #[test]
-fn a_job_makes_sense_when_it_is_queued() {
+fn an_invalid_job_is_not_queued() {
     check_refused(vec![
         ("no opcodes", new_job(|job| job.ops.clear()), "A job needs at least one opcode"),
         ("priority", new_job(|job| job.priority = -21), "Priority -21 is not in range [-20, 19]"),

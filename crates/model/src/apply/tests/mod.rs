@@ -2,17 +2,17 @@
 
 mod cluster;
 mod exemptions;
+mod generations;
 mod instances;
 mod jobs;
-mod lives;
 mod nodes;
 mod properties;
 mod shutdown;
 
 use super::testing::{cluster_of, new_node, run};
 use crate::{
-    AdminState, Command, Disk, DiskAccess, DiskId, DiskTemplate, Instance, InstanceChange, InstanceId, JobChange,
-    JobEnd, JobId, Life, NewJob, Nic, NodeId, Provision, RunId, State, Timestamp, Uuid,
+    AdminState, Command, Disk, DiskAccess, DiskId, DiskTemplate, Generation, Instance, InstanceChange, InstanceId,
+    JobChange, JobEnd, JobId, NewJob, Nic, NodeId, Provision, RunId, State, Timestamp, Uuid,
 };
 use serde_json::{Value, json};
 
@@ -96,7 +96,7 @@ fn busy() -> State {
     let join = |node: u64| Command::JoinNode {
         node: NodeId(node),
         boot: format!("boot{node}"),
-        previous: Life(0),
+        previous: Generation(0),
         runs: Vec::new(),
     };
     let token = |id, number, expires| Command::AddToken {
@@ -164,5 +164,5 @@ fn want(state: AdminState) -> Box<InstanceChange> {
 fn run_of(state: &State, id: InstanceId) -> Option<(u64, u64, u64)> {
     let instance = &state.instances[&id];
     let owner = instance.owner?;
-    Some((owner.node.0, owner.life.0, instance.run.unwrap_or(RunId(0)).0))
+    Some((owner.node.0, owner.generation.0, instance.run.unwrap_or(RunId(0)).0))
 }

@@ -16,11 +16,11 @@ fn modify(node: u64, change: NodeChange) -> Command {
 
 fn join(node: u64, boot: &str, previous: u64, runs: &[u64]) -> Command {
     let runs = runs.iter().copied().map(RunId).collect();
-    Command::JoinNode { node: NodeId(node), boot: boot.into(), previous: Life(previous), runs }
+    Command::JoinNode { node: NodeId(node), boot: boot.into(), previous: Generation(previous), runs }
 }
 
 #[test]
-fn a_new_node_is_unlike_all_others() {
+fn a_new_node_must_be_unique() {
     let none = NodeChange::default;
     let group = GroupId(Uuid::from_u128(0xdead));
     check_refused(vec![
@@ -62,7 +62,7 @@ fn a_token_lets_one_machine_in_once_and_in_time() {
 }
 
 #[test]
-fn a_node_becomes_a_candidate_while_the_pool_has_room() {
+fn a_node_becomes_a_candidate_unless_the_pool_is_full() {
     let mut state = busy();
     state.cluster.as_mut().unwrap().candidate_pool_size = 2;
     run(&mut state, vec![Command::AddNode { token: TOKEN }]).unwrap();
@@ -132,8 +132,8 @@ fn a_node_leaves_when_nothing_is_on_it() {
 
 /// Each row: the join, node01's resulting generation, and vm1's owner (node, generation, run).
 #[test]
-fn a_new_boot_is_a_new_life_and_keeps_only_the_runs_that_it_has() {
-    for (what, join, life, owner) in [
+fn a_new_boot_starts_a_generation_that_keeps_only_its_runs() {
+    for (what, join, generation, owner) in [
         ("the daemon is started again", join(1, "boot1", 1, &[1]), 1, Some((1, 1, 1))),
         (
             "also without its guests: who owns it is not for a restart to say",
@@ -147,13 +147,13 @@ fn a_new_boot_is_a_new_life_and_keeps_only_the_runs_that_it_has() {
         ("another node with a run of that number", join(2, "again", 2, &[1]), 1, Some((1, 1, 1))),
     ] {
         let state = after(vec![join]);
-        assert_eq!(state.nodes[&NodeId(1)].life, Life(life), "{what}");
+        assert_eq!(state.nodes[&NodeId(1)].generation, Generation(generation), "{what}");
         assert_eq!(run_of(&state, VM1), owner, "{what}");
     }
 }
 
 #[test]
-fn a_delayed_join_does_not_end_a_newer_life() {
+fn a_delayed_join_does_not_end_a_newer_generation() {
     check_refused(vec![
         ("unknown", join(9, "b", 0, &[]), "Node '9' not known"),
         (

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::super::testing::{cluster_of, new_cluster, new_node};
 use super::*;
 use crate::{
-    Applied, ClusterChange, Evidence, ForkPoint, Happening, Incarnation, JobStatus, NewNode, NodeChange, Proposal,
+    Applied, ClusterChange, Evidence, ForkPoint, HistoryEvent, Incarnation, JobStatus, NewNode, NodeChange, Proposal,
     Rejection,
 };
 
@@ -28,8 +28,8 @@ fn token() -> impl Strategy<Value = Uuid> {
     (0u128..3).prop_map(Uuid::from_u128)
 }
 
-fn life() -> impl Strategy<Value = Life> {
-    (0u64..8).prop_map(Life)
+fn generation() -> impl Strategy<Value = Generation> {
+    (0u64..8).prop_map(Generation)
 }
 
 fn evidence() -> impl Strategy<Value = Evidence> {
@@ -119,11 +119,11 @@ fn on_cluster() -> impl Strategy<Value = Command> {
         1 => Just(Command::Destroy),
         1 => (prop::option::of(any::<bool>()), prop::option::of(any::<bool>()))
             .prop_map(|(drained, ha)| Command::ModifyCluster(ClusterChange { drained, ha, ..ClusterChange::default() })),
-        3 => (node(), 0u64..8).prop_map(|(node, term)| Command::TakeOffice { node, term }),
+        3 => (node(), 0u64..8).prop_map(|(node, term)| Command::BeginMasterTerm { node, term }),
         3 => prop::option::of(node()).prop_map(Command::SetAddressOwner),
         1 => (identity(), prop::option::of(node()), prop::collection::vec(node(), 0..3)).prop_map(
             |(incarnation, node, off)| {
-                Command::Found { incarnation, fork_point: ForkPoint { term: 1, index: 1 }, node, off }
+                Command::ForceRecovery { incarnation, fork_point: ForkPoint { term: 1, index: 1 }, node, off }
             }
         ),
 
@@ -142,15 +142,19 @@ fn on_nodes() -> impl Strategy<Value = Command> {
         token().prop_map(|token| Command::AddNode { token }),
         (node(), node_change()).prop_map(|(node, change)| Command::ModifyNode { node, change }),
         node().prop_map(|node| Command::RemoveNode { node }),
-        (node(), life(), evidence()).prop_map(|(node, life, evidence)| Command::NodeDead { node, life, evidence }),
-        (node(), life()).prop_map(|(node, life)| Command::Arm { node, life }),
+        (node(), generation(), evidence()).prop_map(|(node, life, evidence)| Command::NodeDead {
+            node,
+            generation: life,
+            evidence
+        }),
+        (node(), generation()).prop_map(|(node, life)| Command::Arm { node, generation: life }),
         node().prop_map(|node| Command::Disarm { node }),
-        node().prop_map(|node| Command::Note(Box::new(Happening::Office { node }))),
+        node().prop_map(|node| Command::Note(Box::new(HistoryEvent::NewMaster { node }))),
         (node(), 0u8..3, 0u64..8, prop::collection::vec((1u64..8).prop_map(RunId), 0..3)).prop_map(
             |(node, boot, previous, runs)| Command::JoinNode {
                 node,
                 boot: format!("boot{boot}"),
-                previous: Life(previous),
+                previous: Generation(previous),
                 runs,
             }
         ),
@@ -189,17 +193,17 @@ fn command() -> impl Strategy<Value = Command> {
 /// The proposer: usually the current master, sometimes a former master, a non-master or another incarnation.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Proposer {
-    InOffice,
-    OldOffice,
-    NoOffice,
+    Master,
+    FormerMaster,
+    NotMaster,
     Elsewhere,
 }
 
 fn history() -> impl Strategy<Value = Vec<(Proposer, Vec<Command>)>> {
     let proposer = prop_oneof![
-        12 => Just(Proposer::InOffice),
-        1 => Just(Proposer::OldOffice),
-        1 => Just(Proposer::NoOffice),
+        12 => Just(Proposer::Master),
+        1 => Just(Proposer::FormerMaster),
+        1 => Just(Proposer::NotMaster),
         1 => Just(Proposer::Elsewhere),
     ];
     let batch = prop_oneof![4 => prop::collection::vec(command(), 1..2), 1 => prop::collection::vec(command(), 0..5)];
@@ -207,36 +211,39 @@ fn history() -> impl Strategy<Value = Vec<(Proposer, Vec<Command>)>> {
 }
 
 fn proposal(state: &State, proposer: Proposer, commands: Vec<Command>, at: u64) -> Proposal {
-    let term = state.office.map_or(0, |office| office.term);
-    let (incarnation, office) = match proposer {
-        Proposer::InOffice => (state.incarnation, Some(term)),
-        Proposer::OldOffice => (state.incarnation, Some(term.wrapping_sub(1))),
-        Proposer::NoOffice => (state.incarnation, None),
+    let term = state.master_term.map_or(0, |master_term| master_term.term);
+    let (incarnation, master_term) = match proposer {
+        Proposer::Master => (state.incarnation, Some(term)),
+        Proposer::FormerMaster => (state.incarnation, Some(term.wrapping_sub(1))),
+        Proposer::NotMaster => (state.incarnation, None),
         Proposer::Elsewhere => (Incarnation { id: Uuid::from_u128(0xbad), ..state.incarnation }, Some(term)),
     };
-    Proposal { incarnation, office, at: Timestamp(at), commands }
+    Proposal { incarnation, master_term, at: Timestamp(at), commands }
 }
 
 /// Returns whether a command is accepted without a master term.
-fn needs_no_office(command: &Command) -> bool {
+fn needs_no_master(command: &Command) -> bool {
     matches!(
         command,
-        Command::Init { .. } | Command::Found { .. } | Command::TakeOffice { .. } | Command::JoinNode { .. }
+        Command::Init { .. }
+            | Command::ForceRecovery { .. }
+            | Command::BeginMasterTerm { .. }
+            | Command::JoinNode { .. }
     )
 }
 
 /// The highest node, job, generation and run ids assigned so far. They only increase, even across destroy and init, so
 /// none is reused.
-struct Given {
+struct HighestIds {
     node: u64,
     job: u64,
-    life: u64,
+    generation: u64,
     run: u64,
 }
 
-impl Given {
+impl HighestIds {
     fn by(state: &State) -> Self {
-        Self { node: state.last_node, job: state.last_job, life: state.last_life, run: state.last_run }
+        Self { node: state.last_node, job: state.last_job, generation: state.last_generation, run: state.last_run }
     }
 
     fn check(&mut self, commands: &[Command], applied: &[Applied]) {
@@ -245,8 +252,10 @@ impl Given {
             let (highest, fresh) = match (applied, command) {
                 (Applied::Done | Applied::Refused(_), _) => continue,
                 // A daemon that rejoins within the same boot keeps its generation.
-                (Applied::Life(life), Command::JoinNode { previous, .. }) if life == previous => continue,
-                (Applied::Life(life), _) => (&mut self.life, life.0),
+                (Applied::Generation(generation), Command::JoinNode { previous, .. }) if generation == previous => {
+                    continue;
+                }
+                (Applied::Generation(generation), _) => (&mut self.generation, generation.0),
                 (Applied::Node(id), _) => (&mut self.node, id.0),
                 (Applied::Job(id), _) => (&mut self.job, id.0),
                 (Applied::Run(id), _) => (&mut self.run, id.0),
@@ -283,13 +292,17 @@ fn check_step(before: &State, after: &State, commands: &[Command]) {
     }
     for (id, new) in after.instances.iter() {
         let old = before.instances.get(id).and_then(|old| old.owner);
-        let own = |owner| matches!(commands, [Command::Own { .. } | Command::Takeover { .. }]) && after.is_void(owner);
+        let own =
+            |owner| matches!(commands, [Command::Own { .. } | Command::Takeover { .. }]) && after.has_ended(owner);
         assert!(new.owner == old || !new.owner.is_some_and(own), "{} was assigned to a dead generation", new.name);
     }
     for (id, node) in &after.nodes {
         let armed_before = before.nodes.get(id).is_some_and(|before| before.armed);
         let disarmed = |command: &Command| {
-            matches!(command, Command::Disarm { .. } | Command::Found { .. } | Command::Destroy | Command::Init { .. })
+            matches!(
+                command,
+                Command::Disarm { .. } | Command::ForceRecovery { .. } | Command::Destroy | Command::Init { .. }
+            )
         };
         assert!(node.armed || !armed_before || commands.iter().any(disarmed), "node {id} was disarmed");
     }
@@ -301,9 +314,9 @@ fn check_step(before: &State, after: &State, commands: &[Command]) {
         {
             let given_back =
                 commands.iter().any(|command| matches!(command, Command::Disown { run: ended, .. } if *ended == run));
-            let life_over = after.is_void(owner);
+            let generation_ended = after.has_ended(owner);
             let replaced = commands.iter().any(|command| matches!(command, Command::RemoveInstance { .. }));
-            assert!(given_back || life_over || replaced, "{} was taken from its living owner", old.name);
+            assert!(given_back || generation_ended || replaced, "{} was taken from its living owner", old.name);
         }
     }
     let passes_nobody = commands.iter().any(|command| {
@@ -313,7 +326,7 @@ fn check_step(before: &State, after: &State, commands: &[Command]) {
                 | Command::RemoveNode { .. }
                 | Command::Destroy
                 | Command::Init { .. }
-                | Command::Found { .. }
+                | Command::ForceRecovery { .. }
         )
     });
     if let (Some(old), Some(new)) = (before.address_owner, after.address_owner) {
@@ -345,8 +358,8 @@ fn check_state(state: &State) {
         assert_eq!(ascending, (1..=job.log_serial).collect::<Vec<_>>(), "serials of job {}", job.id);
         assert!(job.ops.iter().all(|op| op.log.iter().is_sorted_by(|a, b| a.serial < b.serial)));
     }
-    if let Some(office) = state.office
-        && let Some(node) = state.nodes.get(&office.node)
+    if let Some(master_term) = state.master_term
+        && let Some(node) = state.nodes.get(&master_term.node)
     {
         assert!(node.may_be_master(), "the master may not be master");
     }
@@ -358,7 +371,7 @@ fn check_state(state: &State) {
 }
 
 fn play(mut state: State, history: Vec<(Proposer, Vec<Command>)>) {
-    let mut given = Given::by(&state);
+    let mut given = HighestIds::by(&state);
     // A second voter, which is sent each entry as bytes.
     let mut other = state.clone();
     let mut highest_term: BTreeMap<(u64, Uuid), u64> = BTreeMap::new();
@@ -379,18 +392,18 @@ fn play(mut state: State, history: Vec<(Proposer, Vec<Command>)>) {
             }
             Err(_) => assert_eq!(state, before, "a rejected proposal has changed the state"),
         }
-        if before.cluster.is_some() && proposer != Proposer::InOffice && !commands.is_empty() {
+        if before.cluster.is_some() && proposer != Proposer::Master && !commands.is_empty() {
             let first = &commands[0];
             let heard = match proposer {
-                Proposer::Elsewhere => matches!(first, Command::Found { .. }),
-                _ => needs_no_office(first),
+                Proposer::Elsewhere => matches!(first, Command::ForceRecovery { .. }),
+                _ => needs_no_master(first),
             };
             assert!(heard || state == before, "{proposer:?} was heard: {first:?}");
         }
-        if let Some(office) = state.office {
+        if let Some(master_term) = state.master_term {
             let highest = highest_term.entry((state.incarnation.n, state.incarnation.id)).or_default();
-            assert!(office.term >= *highest, "the master term decreased");
-            *highest = office.term;
+            assert!(master_term.term >= *highest, "the master term decreased");
+            *highest = master_term.term;
         }
         check_state(&state);
     }
@@ -421,7 +434,7 @@ proptest! {
         let single = |state: &mut State, command: &Command| {
             let proposal = Proposal {
                 incarnation: start.incarnation,
-                office: Some(1),
+                master_term: Some(1),
                 at: Timestamp(5),
                 commands: vec![command.clone()],
             };
@@ -432,7 +445,7 @@ proptest! {
             commands.iter().map(|command| single(&mut by_one, command)).collect();
         let mut at_once = start.clone();
         let batch =
-            Proposal { incarnation: start.incarnation, office: Some(1), at: Timestamp(5), commands: commands.clone() };
+            Proposal { incarnation: start.incarnation, master_term: Some(1), at: Timestamp(5), commands: commands.clone() };
         match (at_once.apply(&batch), each) {
             (Ok(applied), Ok(each)) => {
                 prop_assert_eq!(applied, each.concat());

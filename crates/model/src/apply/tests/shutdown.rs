@@ -1,7 +1,7 @@
 //! Planned outages.
 
 use crate::apply::testing::{join, mirrored, run};
-use crate::{Command, Evidence, Happening, Instance, NodeId, State, Uuid};
+use crate::{Command, Evidence, HistoryEvent, Instance, NodeId, State, Uuid};
 
 const NODE01: NodeId = NodeId(1);
 const NODE02: NodeId = NodeId(2);
@@ -70,12 +70,9 @@ fn a_leave_has_to_be_announced_and_ends_with_the_next_join_of_any_boot() {
         let node = &state.nodes[&NODE02];
         assert!(!node.left && !node.stopping && state.live(NODE02).is_some());
     }
-    assert!(
-        !state
-            .history
-            .iter()
-            .any(|it| { matches!(it.what, Happening::NodeDead { .. } | Happening::NodeJoined { was_dead: true, .. }) })
-    );
+    assert!(!state.history.iter().any(|it| {
+        matches!(it.what, HistoryEvent::NodeDead { .. } | HistoryEvent::NodeJoined { was_dead: true, .. })
+    }));
 }
 
 #[test]
@@ -116,8 +113,8 @@ fn an_empty_node_in_maintenance_may_be_switched_off_without_notice() {
         }
         apply(&mut state, |_| Command::SetMaintenance { node: NODE02, on: true }).unwrap();
         assert_eq!(state.nodes[&NODE02].maintenance.as_ref().unwrap().len(), usize::from(has_guest));
-        let life = state.nodes[&NODE02].life;
-        apply(&mut state, |_| Command::NodeDead { node: NODE02, life, evidence: evidence.clone() }).unwrap();
+        let generation = state.nodes[&NODE02].generation;
+        apply(&mut state, |_| Command::NodeDead { node: NODE02, generation, evidence: evidence.clone() }).unwrap();
         assert_eq!(state.nodes[&NODE02].left, !has_guest);
     }
 }

@@ -95,14 +95,14 @@ pub(super) fn table(rows: &[(Row, Results)]) -> String {
     let mut cells = vec![["What happens", "Measured", "Median", "p95", "Max", "Runs", "Target"].map(str::to_owned)];
     for (row, results) in rows {
         let target = row.target();
-        let mut about = format!("{}: {}", name(*row), row.about());
+        let mut about = format!("{}: {}", name(*row), row.description());
         for (figure, spread) in results.spreads() {
             let (label, unit) = match figure.strip_suffix("_ms") {
                 Some(figure) => (words(figure), " ms"),
                 None => (words(figure), ""),
             };
             let number = |value: f64| format!("{value:.0}{unit}");
-            let promised = (figure == target.figure).then(|| {
+            let verdict = (figure == target.figure).then(|| {
                 let kept = if spread.median <= target.median && spread.max <= target.max { "kept" } else { "MISSED" };
                 format!("median {:.0}, max {:.0}: {kept}", target.median, target.max)
             });
@@ -113,7 +113,7 @@ pub(super) fn table(rows: &[(Row, Results)]) -> String {
                 number(spread.p95),
                 number(spread.max),
                 spread.samples.len().to_string(),
-                promised.unwrap_or_default(),
+                verdict.unwrap_or_default(),
             ]);
         }
     }
@@ -141,19 +141,19 @@ mod tests {
             }
             results
         };
-        let said =
+        let text =
             table(&[(Row::Node, results([1900.0, 1800.0, 4900.0])), (Row::Master, results([1900.0, 1800.0, 5100.0]))]);
         let line = |begin: &str, what: &str| {
-            let mut lines = said.lines().skip_while(|line| !line.starts_with(begin));
-            lines.find(|line| line.contains(what)).unwrap_or_else(|| panic!("no {what} in\n{said}")).to_owned()
+            let mut lines = text.lines().skip_while(|line| !line.starts_with(begin));
+            lines.find(|line| line.contains(what)).unwrap_or_else(|| panic!("no {what} in\n{text}")).to_owned()
         };
         assert!(
             line("node:", "qemu started").ends_with("1900 ms  4900 ms  4900 ms     3  median 3000, max 5000: kept"),
-            "{said}"
+            "{text}"
         );
-        assert!(line("master:", "qemu started").ends_with("max 5000: MISSED"), "{said}");
-        assert!(line("node:", "lost").ends_with("0        0        0     3"), "{said}");
-        assert!(said.contains("Proxmox VE HA: 121 to 125 s"), "{said}");
+        assert!(line("master:", "qemu started").ends_with("max 5000: MISSED"), "{text}");
+        assert!(line("node:", "lost").ends_with("0        0        0     3"), "{text}");
+        assert!(text.contains("Proxmox VE HA: 121 to 125 s"), "{text}");
     }
 
     #[test]

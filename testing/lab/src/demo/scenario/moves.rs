@@ -6,12 +6,12 @@ use anyhow::{Context as _, bail, ensure};
 use protocol::disks::{DiskReport, ReplicaReport};
 use protocol::wire::Request;
 
-use super::{ANSWERS, Figures, Guest, PATIENCE, Scenario, VM1, VM2, VM3, ms};
+use super::{ANSWERS, Figures, Guest, Scenario, VM1, VM2, VM3, WAIT_TIMEOUT, ms};
 use crate::Api;
+use crate::migration::{MigrationProbe, qemu_downtime};
 use crate::probe::Continuity;
-use crate::travel::{Travel, qemu_downtime};
 
-const POLL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Scenario<'_> {
     pub(super) fn disk_status(&mut self) -> anyhow::Result<Figures> {
@@ -23,35 +23,35 @@ impl Scenario<'_> {
     pub(super) fn migrate(&mut self) -> anyhow::Result<Figures> {
         let master = self.master("node01")?;
         let guest = Continuity::start(&self.lab.client()?, VM2.address)?;
-        guest.wait(ANSWERS, PATIENCE)?;
-        let travel = Travel::begin(self.lab, VM2.address)?;
+        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
+        let pings = MigrationProbe::start(self.lab, VM2.address)?;
         let migrate = self.on("node01", "gnt-instance migrate -f vm2")?.succeeded()?;
-        let travel = travel.end()?;
-        guest.wait(ANSWERS, PATIENCE)?;
+        let pings = pings.finish()?;
+        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
         let history = guest.finish();
-        if let Some(broken) = history.broken() {
-            bail!(broken);
+        if let Some(violation) = history.violation() {
+            bail!(violation);
         }
         let downtime = qemu_downtime(&self.node(&master)?)?;
         // Compare the disk with what the guest acknowledged.
         let (check, _) = self.in_console("node01", &VM2, "cardume-guest check", "check\n")?;
         let missing = history.missing(&check).context("can't parse the output of 'cardume-guest check'")?;
         ensure!(missing == 0, "{missing} of {} acknowledged writes are not on the disk of vm2", history.0.len());
-        let gap = travel.often.longest_gap;
+        let gap = pings.fast.longest_gap;
         self.screen.note(&format!(
             "seen from the client: same boot id, counter unbroken, all {} acknowledged writes on the disk",
             history.0.len()
         ));
         self.screen.note(&format!(
             "pings every 10 ms: {} lost, longest gap {:.0} ms; every 100 ms: {} lost",
-            travel.often.lost,
+            pings.fast.lost,
             ms(gap),
-            travel.seldom.lost
+            pings.slow.lost
         ));
         let mut figures = Figures::from([
             ("total_ms", ms(migrate.elapsed)),
-            ("lost_pings_10ms", travel.often.lost as f64),
-            ("lost_pings_100ms", travel.seldom.lost as f64),
+            ("lost_pings_10ms", pings.fast.lost as f64),
+            ("lost_pings_100ms", pings.slow.lost as f64),
             ("longest_gap_ms", ms(gap)),
             ("acked", history.0.len() as f64),
             ("lost", missing as f64),
@@ -66,27 +66,27 @@ impl Scenario<'_> {
         let moved = [watch(&VM1)?, watch(&VM3)?];
         let stays = watch(&VM2)?;
         for guest in moved.iter().chain([&stays]) {
-            guest.wait(ANSWERS, PATIENCE)?;
+            guest.wait(ANSWERS, WAIT_TIMEOUT)?;
         }
-        let begun = Instant::now();
+        let start = Instant::now();
         let failover = self.on("node01", "gnt-node failover -f node01")?.succeeded()?;
         for guest in moved.iter().chain([&stays]) {
-            guest.wait(ANSWERS, PATIENCE)?;
+            guest.wait(ANSWERS, WAIT_TIMEOUT)?;
         }
         let mut down = Duration::ZERO;
         let mut until = Duration::ZERO;
         for guest in moved {
             let history = guest.finish();
-            if let Some(forgotten) = history.forgotten() {
-                bail!(forgotten);
+            if let Some(lost_write) = history.lost_write() {
+                bail!(lost_write);
             }
             let boots = history.0.windows(2).filter(|pair| pair[0].boot != pair[1].boot);
             let again = boots.map(|pair| pair[1].at).next_back().context("a guest was failed over without a reboot")?;
-            until = until.max(again.saturating_duration_since(begun));
+            until = until.max(again.saturating_duration_since(start));
             down = down.max(history.longest_gap().unwrap_or_default());
         }
-        if let Some(broken) = stays.finish().broken() {
-            bail!("vm2, which was not moved: {broken}");
+        if let Some(violation) = stays.finish().violation() {
+            bail!("vm2, which was not moved: {violation}");
         }
         self.screen.note(&format!("both respond again {:.1} s after the start of the command", until.as_secs_f64()));
         self.list_running("node01", ["node02", "node02", "node02"])?;
@@ -99,24 +99,24 @@ impl Scenario<'_> {
 
     pub(super) fn node_restart(&mut self) -> anyhow::Result<Figures> {
         let guest = Continuity::start(&self.lab.client()?, VM1.address)?;
-        guest.wait(ANSWERS, PATIENCE)?;
+        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
         self.screen.note("node01 is shut down cleanly");
         self.lab.stop("node01")?;
         // The guest keeps writing, and node01 must receive those writes later.
-        guest.wait(5 * ANSWERS, PATIENCE)?;
+        guest.wait(5 * ANSWERS, WAIT_TIMEOUT)?;
         self.on("node02", "cardume disk status vm1")?.succeeded()?;
         self.stage("node02", "Figure 22: node01 is powered off; node02 is the master and runs all instances")?;
         self.screen.note("node01 is powered on");
-        let begun = Instant::now();
+        let start = Instant::now();
         self.lab.start("node01")?;
         self.all_up_to_date("node02")?;
-        let back = begun.elapsed();
+        let back = start.elapsed();
         self.on("node02", "gnt-node list")?.succeeded()?;
         self.on("node02", "cardume disk status")?.succeeded()?;
-        guest.wait(ANSWERS, PATIENCE)?;
+        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
         let history = guest.finish();
-        if let Some(broken) = history.broken() {
-            bail!(broken);
+        if let Some(violation) = history.violation() {
+            bail!(violation);
         }
         let gap = history.longest_gap().unwrap_or_default();
         self.screen.note(&format!(
@@ -130,7 +130,7 @@ impl Scenario<'_> {
     /// Waits until both replicas of all three disks are up to date, and connected where the disk is in use.
     pub(super) fn all_up_to_date(&self, seen_by: &str) -> anyhow::Result<()> {
         let api = Api::of(&self.node(seen_by)?)?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let disks = api.call::<Vec<DiskReport>>(&Request::Disks { names: Vec::new() });
             let is_connected = |report: &ReplicaReport| report.peers.iter().all(|peer| peer.connection == "Connected");
@@ -145,10 +145,10 @@ impl Scenario<'_> {
                 Ok(disks) if disks.len() == 3 && disks.iter().all(good) => return Ok(()),
                 disks => ensure!(
                     Instant::now() < deadline,
-                    "the disks are not up to date and connected on both nodes after {PATIENCE:?}: {disks:?}"
+                    "the disks are not up to date and connected on both nodes after {WAIT_TIMEOUT:?}: {disks:?}"
                 ),
             }
-            std::thread::sleep(POLL);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }

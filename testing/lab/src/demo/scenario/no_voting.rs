@@ -5,33 +5,33 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 
-use super::{ANSWERS, Figures, Guest, PATIENCE, Scenario, VM1, VM2, VM3, ms};
+use super::{ANSWERS, Figures, Guest, Scenario, VM1, VM2, VM3, WAIT_TIMEOUT, ms};
 use crate::probe::{Continuity, RunWatch};
 use crate::takeover::Fault;
 
 impl Scenario<'_> {
     pub(super) fn no_voting(&mut self) -> anyhow::Result<Figures> {
-        self.before_the_death()?;
+        self.set_up_two_nodes()?;
         let runs = RunWatch::start(self.lab)?;
         let stays = Continuity::start(&self.lab.client()?, VM2.address)?;
-        stays.wait(ANSWERS, PATIENCE)?;
+        stays.wait(ANSWERS, WAIT_TIMEOUT)?;
         let dead: [&Guest; 2] = [&VM1, &VM3];
         let mut guests = self.watch(&dead)?;
 
         self.screen.note("node02, the master with vm1 and vm3, fails");
         let fault = Fault::now();
         self.lab.kill("node02")?;
-        self.fault_is_done(&mut guests)?;
-        self.right_after("Figure 24, without a witness: node02 has failed, and node01 has no quorum")?;
-        let list = self.on("node01", "gnt-instance list")?.ended_with(11)?;
-        list.says("node02")?.says("master-failover --no-voting")?;
+        self.start_pings(&mut guests)?;
+        self.stage_after_fault("Figure 24, without a witness: node02 has failed, and node01 has no quorum")?;
+        let list = self.on("node01", "gnt-instance list")?.exited_with(11)?;
+        list.prints("node02")?.prints("master-failover --no-voting")?;
 
         self.screen.note("an operator confirms that node02 is powered off, and node01 continues alone (figure 25)");
-        let mut recover = self.screen.type_in(&self.node("node01")?, "gnt-cluster master-failover --no-voting")?;
-        recover.until("y/[n]/?:")?;
-        recover.keys(b"y\n")?;
-        recover.until("nodes that are off, separated by commas:")?;
-        recover.keys(b"node02\n")?;
+        let mut recover = self.screen.spawn(&self.node("node01")?, "gnt-cluster master-failover --no-voting")?;
+        recover.read_until("y/[n]/?:")?;
+        recover.send_keys(b"y\n")?;
+        recover.read_until("nodes that are off, separated by commas:")?;
+        recover.send_keys(b"node02\n")?;
         let recover = recover.finish()?.succeeded()?;
         self.screen.note("node01 is the master; node02's instances are reported as down (figure 26)");
         let gone = |guest| (guest, "node02", "ERROR_nodedown", "?");
@@ -41,9 +41,9 @@ impl Scenario<'_> {
         let failover = self.on("node01", "gnt-node failover -f --ignore-consistency node02")?.succeeded()?;
         let (mut answer, mut histories) = (Duration::ZERO, Vec::new());
         for guest in guests {
-            let users = guest.end(fault)?;
-            answer = answer.max(users.answer);
-            histories.push(users.history);
+            let clients = guest.finish(fault)?;
+            answer = answer.max(clients.answer);
+            histories.push(clients.history);
         }
         self.list_running("node01", ["node01", "node01", "node01"])?;
         self.screen.note(&format!(
@@ -52,22 +52,22 @@ impl Scenario<'_> {
         ));
 
         self.screen.note("node02 is powered on again and rejoins as a follower (figure 28)");
-        let begun = Instant::now();
+        let start = Instant::now();
         self.lab.start("node02")?;
-        self.lab.wait_for_status("node02", "a master that node02 knows", PATIENCE, |status| status.has_master)?;
-        let joined = begun.elapsed();
+        self.lab.wait_for_status("node02", "a master that node02 knows", WAIT_TIMEOUT, |status| status.has_master)?;
+        let joined = start.elapsed();
         self.all_up_to_date("node01")?;
-        let back = begun.elapsed();
+        let back = start.elapsed();
         let master = self.on("node02", "gnt-cluster getmaster")?.succeeded()?;
         ensure!(master.text.trim() == "node01", "node02 should follow node01");
         self.on("node02", "cardume disk status")?.succeeded()?;
         self.stage("node01", "Figure 28, without a witness: node02 has rejoined, and node01 is the master")?;
-        stays.wait(ANSWERS, PATIENCE)?;
-        if let Some(broken) = stays.finish().broken() {
-            bail!("vm2, which was not touched: {broken}");
+        stays.wait(ANSWERS, WAIT_TIMEOUT)?;
+        if let Some(violation) = stays.finish().violation() {
+            bail!("vm2, which was not touched: {violation}");
         }
-        self.never_twice(runs)?;
-        let lost = self.lost("node01", &dead, &histories)?;
+        self.check_no_double_run(runs)?;
+        let lost = self.check_no_lost_writes("node01", &dead, &histories)?;
         let acked: usize = histories.iter().map(|history| history.0.len()).sum();
         Ok(Figures::from([
             ("recovered_ms", ms(recover.elapsed)),
@@ -80,17 +80,17 @@ impl Scenario<'_> {
     }
 
     /// Sets up the thesis' figure 23: node02 is the master and runs vm1 and vm3; node01 runs vm2.
-    fn before_the_death(&mut self) -> anyhow::Result<()> {
+    fn set_up_two_nodes(&mut self) -> anyhow::Result<()> {
         self.init()?;
         self.add_node("gnt-node add --master-capable=yes", "node02")?;
         self.screen.note("two nodes, no witness: neither can tell a failed peer from a network partition");
-        self.on("node01", "gnt-cluster verify")?.says("witness")?;
+        self.on("node01", "gnt-cluster verify")?.prints("witness")?;
         for (guest, nodes) in [(&VM1, "node02:node01"), (&VM2, "node01:node02"), (&VM3, "node02:node01")] {
             self.create(guest, nodes)?;
         }
         self.all_up_to_date("node01")?;
         self.on("node02", "gnt-cluster master-failover")?.succeeded()?;
-        self.cluster_address_is_on("node02")?;
+        self.wait_for_master_ip_on("node02")?;
         self.list_running("node02", ["node02", "node01", "node02"])?;
         self.stage("node02", "Figure 23, without a witness: node02 is the master and has vm1 and vm3, node01 has vm2")
     }

@@ -8,65 +8,65 @@ use anyhow::{Context as _, ensure};
 use protocol::disks::DiskReport;
 use protocol::wire::Request;
 
-use super::death::ALL;
-use super::{ANSWERS, Figures, Guest, PATIENCE, Scenario, VM1, ms};
+use super::node_failure::ALL_GUESTS;
+use super::{ANSWERS, Figures, Guest, Scenario, VM1, WAIT_TIMEOUT, ms};
 use crate::probe::{Continuity, RunWatch, Runs};
 use crate::takeover::Fault;
-use crate::{Api, Cable, Cut, Part};
+use crate::{Api, Link, LinkFault, Part};
 
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Scenario<'_> {
     pub(super) fn partition(&mut self) -> anyhow::Result<Figures> {
         self.screen.note("vm1 is migrated to node02, which is not the master");
         self.on("node01", "gnt-instance migrate -f vm1")?.succeeded()?;
         self.all_up_to_date("node01")?;
-        let figures = self.cut_off("node02", "node01", &[&VM1])?;
+        let figures = self.partition_and_heal("node02", "node01", &[&VM1])?;
         self.list_running("node01", ["node01", "node01", "node01"])?;
         Ok(figures)
     }
 
     pub(super) fn partition_master(&mut self) -> anyhow::Result<Figures> {
-        let figures = self.cut_off("node01", "node02", &ALL)?;
+        let figures = self.partition_and_heal("node01", "node02", &ALL_GUESTS)?;
         self.list_running("node02", ["node02", "node02", "node02"])?;
-        self.cluster_address_is_on("node02")?;
+        self.wait_for_master_ip_on("node02")?;
         Ok(figures)
     }
 
     /// Unplugs both links of a node until its guests run elsewhere, then restores them.
-    fn cut_off(&mut self, node: &str, to: &str, on_it: &[&Guest]) -> anyhow::Result<Figures> {
+    fn partition_and_heal(&mut self, node: &str, to: &str, on_it: &[&Guest]) -> anyhow::Result<Figures> {
         let runs = RunWatch::start(self.lab)?;
         let mut guests = self.watch(on_it)?;
         self.stage(to, &format!("{node} before the partition"))?;
         self.screen.note(&format!("both links of {node} are unplugged; no operator intervenes"));
         let fault = Fault::now();
-        self.lab.cut(node, Cable::Both, Cut::Both)?;
-        self.fault_is_done(&mut guests)?;
-        self.right_after(&format!("{node} is isolated but running, and the cluster has not reacted yet"))?;
-        let (taken, histories) = self.taken_over(&runs, guests, node, to, fault)?;
-        let stopped = stopped(&runs.so_far(), on_it, node, to, fault.at)?;
+        self.lab.cut(node, Link::Both, LinkFault::Both)?;
+        self.start_pings(&mut guests)?;
+        self.stage_after_fault(&format!("{node} is isolated but running, and the cluster has not reacted yet"))?;
+        let (taken, histories) = self.wait_for_takeover(&runs, guests, node, to, fault)?;
+        let stopped = last_pause(&runs.snapshot(), on_it, node, to, fault.at)?;
         self.screen.note(&format!(
             "the last guest on {node} was paused after {:.2} s; each was paused before it ran on {to}",
             stopped.as_secs_f64()
         ));
         self.on(node, "gnt-instance list")?.failed()?;
         self.stage(to, &format!("{node} is isolated: its guests are paused there and run on {to}"))?;
-        self.on(to, &format!("cardume why {node}"))?.succeeded()?.says(node)?;
+        self.on(to, &format!("cardume why {node}"))?.succeeded()?.prints(node)?;
 
         self.screen.note(&format!("the links of {node} are restored; no operator intervenes"));
-        let begun = Instant::now();
+        let start = Instant::now();
         self.lab.heal(node)?;
         self.all_up_to_date(to)?;
-        let healed = begun.elapsed();
+        let healed = start.elapsed();
         for guest in on_it {
-            self.until_gone(node, guest)?;
+            self.wait_until_gone(node, guest)?;
         }
-        self.never_twice(runs)?;
+        self.check_no_double_run(runs)?;
         self.screen.note(&format!(
             "{node} has rejoined and is in sync {:.1} s after its links were restored",
             healed.as_secs_f64()
         ));
-        let lost = self.lost(to, on_it, &histories)?;
+        let lost = self.check_no_lost_writes(to, on_it, &histories)?;
         let mut figures = taken.figures();
         figures.extend([("stopped_ms", ms(stopped)), ("healed_ms", ms(healed)), ("lost", lost as f64)]);
         Ok(figures)
@@ -76,31 +76,31 @@ impl Scenario<'_> {
     pub(super) fn replication_cut(&mut self) -> anyhow::Result<Figures> {
         let runs = RunWatch::start(self.lab)?;
         let guest = Continuity::start(&self.lab.client()?, VM1.address)?;
-        guest.wait(ANSWERS, PATIENCE)?;
+        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
         self.screen.note("node01's replication link is unplugged");
-        let begun = Instant::now();
-        self.lab.cut("node01", Cable::Replication, Cut::Both)?;
+        let start = Instant::now();
+        self.lab.cut("node01", Link::Replication, LinkFault::Both)?;
         // The guest writes continuously, which forces the peer out of the in-sync set.
-        self.until_in_sync_are("node02", VM1.name, &["node02"])?;
-        let outdated = begun.elapsed();
-        guest.wait(5 * ANSWERS, PATIENCE)?;
-        self.on("node02", "cardume disk status vm1")?.succeeded()?.says("Outdated")?;
+        self.wait_for_in_sync_set("node02", VM1.name, &["node02"])?;
+        let outdated = start.elapsed();
+        guest.wait(5 * ANSWERS, WAIT_TIMEOUT)?;
+        self.on("node02", "cardume disk status vm1")?.succeeded()?.prints("Outdated")?;
         self.list_running("node02", ["node02", "node02", "node02"])?;
         self.stage("node02", "node01 has lost the replication network: nothing moves")?;
         self.screen.note("the link is restored");
-        let begun = Instant::now();
+        let start = Instant::now();
         self.lab.heal("node01")?;
         self.all_up_to_date("node02")?;
-        let back = begun.elapsed();
+        let back = start.elapsed();
         self.on("node02", "cardume disk status vm1")?.succeeded()?;
-        guest.wait(ANSWERS, PATIENCE)?;
+        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
         let history = guest.finish();
-        ensure!(history.broken().is_none(), "{}", history.broken().unwrap_or_default());
+        ensure!(history.violation().is_none(), "{}", history.violation().unwrap_or_default());
         let gap = history.longest_gap().unwrap_or_default();
-        let seen = runs.so_far();
-        let moved = seen.changes.iter().find(|change| change.running && change.at >= begun);
+        let seen = runs.snapshot();
+        let moved = seen.changes.iter().find(|change| change.running && change.at >= start);
         ensure!(moved.is_none(), "a guest was started: {moved:?}");
-        self.never_twice(runs)?;
+        self.check_no_double_run(runs)?;
         self.screen.note(&format!(
             "vm1 kept running and waited at most {:.0} ms for its peer to be marked outdated; in sync again after \
              {:.1} s",
@@ -111,33 +111,33 @@ impl Scenario<'_> {
     }
 
     /// Waits until a node has no process for a guest.
-    fn until_gone(&self, node: &str, guest: &Guest) -> anyhow::Result<()> {
+    fn wait_until_gone(&self, node: &str, guest: &Guest) -> anyhow::Result<()> {
         let (node, part) = (self.node(node)?, Part::Guest(guest.name.to_owned()));
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while node.pid_of(&part)?.is_some() {
             ensure!(Instant::now() < deadline, "{} is still on {}", guest.name, node.name);
-            thread::sleep(POLL);
+            thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
 
     /// Waits until the in-sync set of an instance's first disk is exactly these nodes.
-    fn until_in_sync_are(&self, seen_by: &str, instance: &str, nodes: &[&str]) -> anyhow::Result<()> {
+    fn wait_for_in_sync_set(&self, seen_by: &str, instance: &str, nodes: &[&str]) -> anyhow::Result<()> {
         let api = Api::of(&self.node(seen_by)?)?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let disks = api.call::<Vec<DiskReport>>(&Request::Disks { names: vec![instance.to_owned()] });
             match disks {
                 Ok(disks) if disks.first().is_some_and(|disk| disk.in_sync == nodes) => return Ok(()),
                 disks => ensure!(Instant::now() < deadline, "only {nodes:?} should be in sync: {disks:?}"),
             }
-            thread::sleep(POLL);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 }
 
 /// Returns when the last guest was paused on the isolated node. Fails if any guest ran elsewhere before it was paused.
-fn stopped(seen: &Runs, guests: &[&Guest], node: &str, to: &str, since: Instant) -> anyhow::Result<Duration> {
+fn last_pause(seen: &Runs, guests: &[&Guest], node: &str, to: &str, since: Instant) -> anyhow::Result<Duration> {
     let mut last = Duration::ZERO;
     for guest in guests {
         let name = guest.name;

@@ -19,7 +19,7 @@ fn node(name: &str, host: u8, role: Role) -> Machine {
     }
 }
 
-fn replica(node: &str, primary: bool, standing: Standing) -> Replica {
+fn replica(node: &str, primary: bool, standing: SyncState) -> Replica {
     Replica { node: node.to_owned(), state: Some("UpToDate".to_owned()), primary, standing }
 }
 
@@ -30,7 +30,7 @@ fn instance(name: &str, at: &str, other: &str) -> Instance {
         primary: at.to_owned(),
         status: "running".to_owned(),
         guests: vec![Guest { node: at.to_owned(), stopped: false }],
-        replicas: vec![replica(at, true, Standing::InSync), replica(other, false, Standing::InSync)],
+        replicas: vec![replica(at, true, SyncState::InSync), replica(other, false, SyncState::InSync)],
     }
 }
 
@@ -46,7 +46,7 @@ fn stage(nodes: Vec<Machine>, instances: Vec<Instance>) -> Stage {
 }
 
 /// Figure 19: two instances on node01, one on node02.
-fn calm() -> Stage {
+fn healthy() -> Stage {
     let nodes =
         vec![node("node01", 5, Role::Master), node("node02", 6, Role::Candidate), node("witness", 7, Role::Witness)];
     let instances = vec![
@@ -59,7 +59,7 @@ fn calm() -> Stage {
 
 /// Figure 24: the master has failed, and the cluster has not reacted yet.
 fn dead() -> Stage {
-    let mut stage = calm();
+    let mut stage = healthy();
     stage.holders.clear();
     stage.nodes[0].condition = Condition::Dead;
     for instance in stage.instances.iter_mut().filter(|instance| instance.primary == "node01") {
@@ -71,10 +71,11 @@ fn dead() -> Stage {
 }
 
 /// The guests are paused on the isolated node and run on the other.
-fn parted() -> Stage {
-    let mut stage = calm();
+fn partitioned() -> Stage {
+    let mut stage = healthy();
     let node01 = &mut stage.nodes[0];
-    (node01.condition, node01.public, node01.replication) = (Condition::Isolated, Some(Cut::Both), Some(Cut::Both));
+    (node01.condition, node01.public, node01.replication) =
+        (Condition::Isolated, Some(LinkFault::Both), Some(LinkFault::Both));
     (node01.role, stage.nodes[1].role) = (Role::Candidate, Role::Master);
     stage.holders = vec!["node02".to_owned()];
     for instance in stage.instances.iter_mut().filter(|instance| instance.primary == "node01") {
@@ -84,7 +85,7 @@ fn parted() -> Stage {
             Guest { node: "node02".to_owned(), stopped: false },
         ];
         instance.replicas =
-            vec![replica("node02", true, Standing::InSync), replica("node01", false, Standing::Outdated)];
+            vec![replica("node02", true, SyncState::InSync), replica("node01", false, SyncState::Outdated)];
     }
     stage
 }
@@ -97,16 +98,16 @@ fn full() -> Stage {
         node("node03", 8, Role::Offline),
         node("witness", 7, Role::Witness),
     ];
-    nodes[1].public = Some(Cut::In);
-    nodes[1].replication = Some(Cut::Out);
+    nodes[1].public = Some(LinkFault::In);
+    nodes[1].replication = Some(LinkFault::Out);
     nodes[2].condition = Condition::Dead;
     let mut instances: Vec<Instance> = [(1, "node01", "node02"), (2, "node02", "node03"), (3, "node01", "node03")]
         .into_iter()
         .chain([(4, "node03", "node01"), (5, "node02", "node01"), (6, "node03", "node02")])
         .map(|(number, at, other)| instance(&format!("vm{number}"), at, other))
         .collect();
-    instances[0].replicas[1].standing = Standing::Syncing(41.7);
-    instances[1].replicas[1].standing = Standing::Outdated;
+    instances[0].replicas[1].standing = SyncState::Syncing(41.7);
+    instances[1].replicas[1].standing = SyncState::Outdated;
     instances[3].status = "ERROR_nodeoffline".to_owned();
     instances[3].guests.clear();
     instances[4].guests[0].stopped = true;
@@ -120,9 +121,9 @@ fn full() -> Stage {
 }
 
 /// One replica is being resynchronised.
-fn healing() -> Stage {
-    let mut stage = calm();
-    stage.instances[0].replicas[1].standing = Standing::Syncing(41.7);
+fn resyncing() -> Stage {
+    let mut stage = healthy();
+    stage.instances[0].replicas[1].standing = SyncState::Syncing(41.7);
     stage.instances[0].replicas[1].state = Some("Inconsistent".to_owned());
     stage
 }
@@ -130,13 +131,13 @@ fn healing() -> Stage {
 /// Returns the stages in the demo's order, each with a title.
 fn all() -> Vec<(Stage, &'static str)> {
     vec![
-        (calm(), "vm2 has moved to node02 (figure 19)"),
+        (healthy(), "vm2 has moved to node02 (figure 19)"),
         (dead(), "node01 is dead (figure 24)"),
         (
-            parted(),
+            partitioned(),
             "node01 has lost both its links, but lives: vm1 and vm3 were stopped there, and run on node02 before anybody has typed anything",
         ),
-        (healing(), "the links are restored"),
+        (resyncing(), "the links are restored"),
         (full(), "three nodes, a witness, six instances"),
         (stage(vec![node("node01", 5, Role::None)], Vec::new()), "one node, in no cluster"),
     ]
@@ -241,8 +242,8 @@ fn nothing_overlaps() {
 }
 
 #[test]
-fn names_are_text_whatever_is_in_them() {
-    let mut stage = calm();
+fn names_are_escaped() {
+    let mut stage = healthy();
     stage.nodes[0].name = "<n&1>".to_owned();
     stage.instances[0].primary = "<n&1>".to_owned();
     let text = draw(&stage, "\"a\" <b> & 'c'", "");
@@ -252,7 +253,7 @@ fn names_are_text_whatever_is_in_them() {
 }
 
 #[test]
-fn what_is_wrong_is_said() {
+fn faults_are_labelled() {
     let says = |stage: &Stage| {
         let drawing = draw(stage, "", "");
         let drawing = Document::parse(&drawing).unwrap();
@@ -262,10 +263,10 @@ fn what_is_wrong_is_said() {
     let dead = says(&dead());
     assert_eq!((count(&dead, "dead"), count(&dead, "ERROR_nodedown"), count(&dead, "no link")), (1, 2, 3), "{dead:?}");
     assert_eq!(count(&dead, "cluster01 10.0.0.20: on no node"), 1, "{dead:?}");
-    let parted = says(&parted());
+    let parted = says(&partitioned());
     assert_eq!((count(&parted, "isolated"), count(&parted, "unplugged")), (1, 2), "{parted:?}");
     assert_eq!((count(&parted, "stopped (SIGSTOP)"), count(&parted, "outdated")), (2, 2), "{parted:?}");
-    assert_eq!(count(&says(&healing()), "resync 42 %"), 1);
+    assert_eq!(count(&says(&resyncing()), "resync 42 %"), 1);
     let full = says(&full());
     assert_eq!(count(&full, "loses what it is sent"), 1, "{full:?}");
     assert_eq!(count(&full, "cluster01 10.0.0.20"), 2, "{full:?}");

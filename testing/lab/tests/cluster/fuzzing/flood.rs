@@ -5,10 +5,10 @@ use std::thread;
 use model::limits::*;
 use serde_json::{Map, Value, json};
 
-use super::{ALWAYS_ANSWERED, Daemons, assert_commits_and_agrees};
+use super::{Daemons, MAX_ANSWERED_SIZE, assert_commits_and_agrees};
 use crate::http::{Request, User};
+use crate::monitor::GuestMonitor;
 use crate::support::*;
-use crate::vigil::Vigil;
 
 const VM1: [u8; 4] = [10, 0, 0, 10];
 
@@ -47,9 +47,9 @@ fn largest_requests() -> Vec<(Request, bool)> {
 fn flood(rounds: usize) {
     let cluster = formed_with_defaults();
     let reader = User::with_role(&cluster, "read");
-    let mut vigil = Vigil::over_new_guest(&cluster, "node01");
+    let mut monitor = GuestMonitor::create_guest(&cluster, "node01");
     cluster.in_console("node01", "vm1", "cardume-guest work &", "work &");
-    let mut writes = still_works(&cluster, VM1.into(), 0);
+    let mut writes = wait_for_writes(&cluster, VM1.into(), 0);
     let (daemons, requests) = (Daemons::watch(&cluster), largest_requests());
 
     let send = |node: &str| {
@@ -59,11 +59,11 @@ fn flood(rounds: usize) {
                 match (reader.send(&node, request), is_valid) {
                     (Ok((200, _)), true) | (Ok((400 | 413, _)), false) => {}
                     // The request hit a rate or concurrency limit.
-                    (Ok((429 | 503, said)), _) if said.contains("limit") => {}
-                    (Err(_), false) if request.size() > ALWAYS_ANSWERED => daemons.assert_undisturbed(),
-                    (answer, _) => {
+                    (Ok((429 | 503, body)), _) if body.contains("limit") => {}
+                    (Err(_), false) if request.size() > MAX_ANSWERED_SIZE => daemons.assert_undisturbed(),
+                    (response, _) => {
                         daemons.assert_undisturbed();
-                        panic!("{}\n{answer:?}", request.summary());
+                        panic!("{}\n{response:?}", request.summary());
                     }
                 }
             }
@@ -73,16 +73,16 @@ fn flood(rounds: usize) {
         let nodes = ["node01", "node02"].repeat(CONNECTIONS);
         let senders: Vec<_> = nodes.into_iter().map(|node| scope.spawn(move || send(node))).collect();
         while !senders.iter().all(|sender| sender.is_finished()) {
-            writes = still_works(&cluster, VM1.into(), writes);
+            writes = wait_for_writes(&cluster, VM1.into(), writes);
             thread::sleep(std::time::Duration::from_millis(200));
         }
     });
 
     daemons.assert_undisturbed();
-    let changes = vigil.runs.so_far().changes;
+    let changes = monitor.runs.snapshot().changes;
     assert!(changes.iter().all(|change| change.running), "the guest was paused: {changes:#?}");
     assert_commits_and_agrees(&cluster);
-    vigil.is_sound();
+    monitor.assert_sound();
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn a_guest_keeps_writing_while_a_reader_sends_the_largest_requests() {
 
 mod long {
     #[test]
-    fn a_guest_keeps_writing_while_a_reader_goes_on_for_long() {
+    fn a_guest_keeps_writing_during_a_long_flood() {
         super::flood(20);
     }
 }

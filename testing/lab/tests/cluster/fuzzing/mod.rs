@@ -22,7 +22,7 @@ const NODES: [&str; 3] = ["node01", "node02", "witness"];
 const MEMORY_CAP: usize = 1 << 30;
 
 /// A larger request may have its connection closed while it is being sent, which can lose the error response.
-const ALWAYS_ANSWERED: usize = 16 << 10;
+const MAX_ANSWERED_SIZE: usize = 16 << 10;
 
 /// A lab's daemons, limited to [`MEMORY_CAP`] and observed from the time of creation.
 struct Daemons(Vec<(Node, i32, usize)>);
@@ -111,10 +111,10 @@ fn send_batches(batches: usize, requests: usize) {
             match if is_local { request.send_locally(node) } else { admin.send(node, &request) } {
                 // 501 is the status for Ganeti features that Cardume lacks.
                 Ok((status @ (200 | 400..=499 | 501), _)) => *statuses.entry(status).or_default() += 1,
-                Err(error) if request.size() > ALWAYS_ANSWERED && error.kind() != std::io::ErrorKind::WouldBlock => {}
-                answer => {
+                Err(error) if request.size() > MAX_ANSWERED_SIZE && error.kind() != std::io::ErrorKind::WouldBlock => {}
+                response => {
                     daemons.assert_undisturbed();
-                    panic!("batch {batch}, request {number}: {}\n{answer:?}", request.summary());
+                    panic!("batch {batch}, request {number}: {}\n{response:?}", request.summary());
                 }
             }
         }

@@ -41,7 +41,7 @@ const CALLS: &str = "status why ha_bound ha_plan ha_status job cancel_job kill_j
                      cluster_settings node_info instance_info disks users change_user";
 
 /// Parameters whose name contains one of these are removed.
-const LEFT_OUT: &str = "path dir file program script adopt vg hypervisor lease candidate max_running paused";
+const EXCLUDED_PARAMETERS: &str = "path dir file program script adopt vg hypervisor lease candidate max_running paused";
 
 /// Returns valid values by parameter name. For a list parameter, they are its elements.
 fn valid_values() -> Vec<(&'static str, Value)> {
@@ -231,7 +231,7 @@ fn confine(value: &mut Value) {
         },
         Value::Array(items) => items.iter_mut().for_each(confine),
         Value::Object(members) => {
-            members.retain(|name, _| !LEFT_OUT.split(' ').any(|part| name.contains(part)));
+            members.retain(|name, _| !EXCLUDED_PARAMETERS.split(' ').any(|part| name.contains(part)));
             for (name, member) in members.iter_mut() {
                 // A disk must be either small or too large for any host.
                 let could_fill = member.as_u64().is_some_and(|mib| (128..1 << 31).contains(&mib));

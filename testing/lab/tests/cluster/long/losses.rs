@@ -11,8 +11,8 @@ use protocol::disks::DiskReport;
 use seeded::Rng;
 
 use crate::migration::{self, wait_for_recovery};
+use crate::monitor::other;
 use crate::support::*;
-use crate::vigil::other;
 
 const VM1: [u8; 4] = [10, 0, 0, 10];
 const ANSWERS: usize = 10;
@@ -20,10 +20,10 @@ const ANSWERS: usize = 10;
 /// The number of power failures, unless `CARDUME_TEST_LOSSES` is set.
 const LOSSES: usize = 3;
 /// The longest outage. A random one may or may not be long enough for a takeover.
-const LONGEST: Duration = Duration::from_secs(10);
+const MAX_OUTAGE_DURATION: Duration = Duration::from_secs(10);
 
 /// The workload for the guest's file system: direct writes, and files that are created and removed.
-const LOAD: [&str; 5] = [
+const WORKLOAD_SCRIPT: [&str; 5] = [
     "echo 'cardume-guest work &' >/root/load",
     "echo 'while usleep 50000; do n=$((n+1))' >>/root/load",
     "echo 'cp -r /etc /root/$((n%9))' >>/root/load",
@@ -33,7 +33,7 @@ const LOAD: [&str; 5] = [
 
 /// What is in progress when the power fails.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Meanwhile {
+enum Activity {
     /// The guest is writing to two replicas.
     Writing,
     /// One replica is being resynchronised.
@@ -42,90 +42,92 @@ enum Meanwhile {
     Migration,
 }
 
-const CASES: [Meanwhile; 3] = [Meanwhile::Writing, Meanwhile::Resync, Meanwhile::Migration];
+const CASES: [Activity; 3] = [Activity::Writing, Activity::Resync, Activity::Migration];
 
 #[test]
 fn after_a_loss_of_power_the_guest_has_all_that_it_acknowledged() {
     let losses =
         std::env::var("CARDUME_TEST_LOSSES").map_or(LOSSES, |count| count.parse().expect("a number of losses"));
-    let mut dice = dice();
+    let mut rng = seeded_rng();
     let cluster = formed_with_faulty_disks(2, true);
     cluster.ok("node01", &format!("{ADD_MIRRORED} --net 0:ip=10.0.0.10 -n node01:node02 vm1"));
-    let mut guest = watched(&cluster);
-    cluster.in_console("node01", "vm1", &LOAD.join("\n"), "sync");
-    for (number, meanwhile) in (1..=losses).zip(CASES.into_iter().cycle()) {
-        let home = cluster.homes("vm1").remove(0);
-        cluster.in_console(&home, "vm1", "[ -e /run/load ] || sh /root/load >/run/load 2>&1 &", "2>&1 &");
-        still_works(&cluster, VM1.into(), 0);
-        let peer = other(&home);
-        let nodes = [vec![home.as_str()], vec![peer], vec![&home, peer], vec![peer, &home]];
-        let hit = &nodes[dice.below(nodes.len())];
-        println!("--- loss {number} of {losses}: {hit:?}, vm1 on {home}, {meanwhile:?}");
-        let lose = |dice: &mut Rng| {
-            for node in hit {
-                cluster.kill_torn(node, dice.below(1 << 30) as u64).unwrap();
+    let mut guest = start_probe(&cluster);
+    cluster.in_console("node01", "vm1", &WORKLOAD_SCRIPT.join("\n"), "sync");
+    for (number, activity) in (1..=losses).zip(CASES.into_iter().cycle()) {
+        let primary = cluster.nodes_running("vm1").remove(0);
+        cluster.in_console(&primary, "vm1", "[ -e /run/load ] || sh /root/load >/run/load 2>&1 &", "2>&1 &");
+        wait_for_writes(&cluster, VM1.into(), 0);
+        let peer = other(&primary);
+        let nodes = [vec![primary.as_str()], vec![peer], vec![&primary, peer], vec![peer, &primary]];
+        let victims = &nodes[rng.below(nodes.len())];
+        println!("--- loss {number} of {losses}: {victims:?}, vm1 on {primary}, {activity:?}");
+        let cut_power = |rng: &mut Rng| {
+            for node in victims {
+                cluster.kill_torn(node, rng.below(1 << 30) as u64).unwrap();
             }
             // This sleep is the outage, not a wait for an event.
-            thread::sleep(LONGEST.mul_f64(dice.fraction()));
-            for node in hit {
+            thread::sleep(MAX_OUTAGE_DURATION.mul_f64(rng.fraction()));
+            for node in victims {
                 cluster.start(node).unwrap();
             }
         };
-        match meanwhile {
-            Meanwhile::Writing => lose(&mut dice),
-            Meanwhile::Resync => {
+        match activity {
+            Activity::Writing => cut_power(&mut rng),
+            Activity::Resync => {
                 cluster.kill_torn(peer, 0).unwrap();
-                still_works(&cluster, VM1.into(), 0);
+                wait_for_writes(&cluster, VM1.into(), 0);
                 // Slow the resync down so that it can be observed.
                 let slow = Some(DiskFault::Slow(Duration::from_millis(200)));
                 cluster
                     .set_disk(peer, DiskFaults { write: slow, only_replicas: true, ..DiskFaults::default() })
                     .unwrap();
                 cluster.start(peer).unwrap();
-                eventually("a resync", || cluster.disk_reports("witness").is_some_and(|it| it.iter().any(is_copied)));
-                lose(&mut dice);
+                eventually("a resync", || {
+                    cluster.disk_reports("witness").is_some_and(|it| it.iter().any(is_resyncing))
+                });
+                cut_power(&mut rng);
                 cluster.set_disk(peer, DiskFaults::default()).unwrap();
             }
-            Meanwhile::Migration => {
-                let step = dice.below(STEPS.len());
-                migration::at_step(&cluster, &home, STEPS[step], || lose(&mut dice));
+            Activity::Migration => {
+                let step = rng.below(STEPS.len());
+                migration::at_step(&cluster, &primary, STEPS[step], || cut_power(&mut rng));
             }
         }
         wait_for_recovery(&cluster);
-        guest = has_everything(&cluster, guest);
+        guest = assert_no_write_lost(&cluster, guest);
         cluster.wait_for_sync("witness");
     }
     drop(guest);
     cluster.stop_and_compare("witness", "vm1");
-    assert_sound(&cluster);
-    cluster.assert_whole("witness");
+    assert_file_systems_clean(&cluster);
+    cluster.assert_healthy("witness");
 }
 
 /// Starts probing the guest and waits until it responds.
-fn watched(cluster: &Cluster) -> Continuity {
+fn start_probe(cluster: &Cluster) -> Continuity {
     let guest = Continuity::start(&cluster.client().unwrap(), VM1.into()).unwrap();
-    guest.wait(ANSWERS, PATIENCE).unwrap();
+    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
     guest
 }
 
 /// Asserts that all acknowledged writes are on the guest's disk, and returns a new probe.
 #[track_caller]
-fn has_everything(cluster: &Cluster, guest: Continuity) -> Continuity {
-    guest.wait(ANSWERS, PATIENCE).unwrap();
+fn assert_no_write_lost(cluster: &Cluster, guest: Continuity) -> Continuity {
+    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
     let history = guest.finish();
-    assert_eq!(history.forgotten(), None);
-    cluster.assert_on_disk(&cluster.homes("vm1")[0], "vm1", &history);
-    watched(cluster)
+    assert_eq!(history.lost_write(), None);
+    cluster.assert_on_disk(&cluster.nodes_running("vm1")[0], "vm1", &history);
+    start_probe(cluster)
 }
 
 /// Returns whether one of the disk's replicas is being resynchronised.
-fn is_copied(disk: &DiskReport) -> bool {
+fn is_resyncing(disk: &DiskReport) -> bool {
     disk.replicas.iter().any(|replica| replica.report.as_ref().is_some_and(|report| report.state == "Inconsistent"))
 }
 
 /// Asserts that the stopped guest's file system is clean on both nodes.
 #[track_caller]
-fn assert_sound(cluster: &Cluster) {
+fn assert_file_systems_clean(cluster: &Cluster) {
     for node in ["node01", "node02"] {
         for file in cluster.at(node).replicas().unwrap() {
             let check = Command::new("e2fsck").arg("-fn").arg(&file).output().unwrap();

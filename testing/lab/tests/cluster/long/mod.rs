@@ -2,9 +2,9 @@
 
 mod limits;
 mod losses;
+pub mod os_definitions;
 mod slow_volumes;
-pub mod systems;
-mod third;
+mod third_replica;
 mod torture;
 mod unfenced;
 mod upgrade;

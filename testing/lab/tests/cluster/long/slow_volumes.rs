@@ -45,8 +45,8 @@ fn a_slow_volume_is_created_and_grown_with_progress_and_can_be_cancelled() {
         assert_eq!(cluster.ok(node, "ls -A /dev/shm /run/cardume/zeroing | grep -c . "), "2\n", "something is left");
     }
 
-    let said = ok(&format!("{add} -s 2g vm1"));
-    assert!(said.matches("% zeroed").count() >= 3, "{said}");
+    let output = ok(&format!("{add} -s 2g vm1"));
+    assert!(output.matches("% zeroed").count() >= 3, "{output}");
     assert_eq!(old_bytes("node02", 0, 2047), "0\n");
 
     cluster.ok("node02", "echo data | dd bs=1M seek=2047 conv=notrunc of=$(echo /dev/shm/*.replica)");

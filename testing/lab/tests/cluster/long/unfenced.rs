@@ -4,38 +4,38 @@
 use std::time::Duration;
 
 use lab::probe::RunWatch;
-use lab::{Cable, Cut};
-use model::{Evidence, Happening};
+use lab::{Link, LinkFault};
+use model::{Evidence, HistoryEvent};
 
+use crate::monitor::{GuestMonitor, Moment, other};
 use crate::support::*;
-use crate::vigil::{Moment, Vigil, other};
 
 /// The interval of the master's periodic sweep.
-const SWEEP: Duration = Duration::from_secs(30);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 
 const ADD_SHARED: &str = "gnt-instance add -t sharedfile -s 128m -o busybox+default -B memory=128";
 
 #[test]
-fn an_instance_on_a_shared_folder_moves_and_waits_for_proof_that_its_node_is_off() {
-    let cluster = formed_with_shared_folder(2, true);
-    let mut vigil = Vigil::over(&cluster, "node02", &format!("{ADD_SHARED} -n node02"));
+fn an_instance_on_shared_storage_moves_and_is_taken_over_only_after_fencing() {
+    let cluster = formed_with_shared_storage(2, true);
+    let mut monitor = GuestMonitor::create_with(&cluster, "node02", &format!("{ADD_SHARED} -n node02"));
 
     // Planned moves: live migration, then failover.
     cluster.ok("node01", "gnt-instance migrate -f vm1");
     // Restart the monitor, because the migration had two processes, one of them paused.
-    vigil.runs = RunWatch::start(&cluster).unwrap();
-    assert_eq!(vigil.home().as_deref(), Some("node01"));
-    vigil.is_sound();
+    monitor.runs = RunWatch::start(&cluster).unwrap();
+    assert_eq!(monitor.current_node().as_deref(), Some("node01"));
+    monitor.assert_sound();
     let moved = Moment::now();
     cluster.ok("node01", "gnt-instance failover -f vm1");
-    vigil.moved("node02", moved);
-    vigil.is_sound();
+    monitor.wait_for_restart_on("node02", moved);
+    monitor.assert_sound();
 
     // Without fencing, the instance stays down until an operator confirms that its node is off.
     let died = Moment::now();
     cluster.kill("node02").unwrap();
-    let told = vigil.told("node01", "vm1", died, |what| matches!(what, Happening::NotTakenOver { .. }));
-    assert!(told.text.contains("neither a fence agent nor a watchdog"), "{}", told.text);
+    let event = monitor.wait_for_event("node01", "vm1", died, |what| matches!(what, HistoryEvent::NotTakenOver { .. }));
+    assert!(event.text.contains("neither a fence agent nor a watchdog"), "{}", event.text);
     cluster.refused(
         "node01",
         "gnt-instance failover -f vm1",
@@ -43,8 +43,8 @@ fn an_instance_on_a_shared_folder_moves_and_waits_for_proof_that_its_node_is_off
         &["may still run on node 'node02'", "--ignore-consistency"],
     );
     cluster.ok("node01", "gnt-instance failover -f --ignore-consistency vm1");
-    vigil.moved("node01", died);
-    vigil.is_sound();
+    monitor.wait_for_restart_on("node01", died);
+    monitor.assert_sound();
     cluster.start("node02").unwrap();
     cluster.wait_for_master("node02");
     cluster.wait_for_arming("node01").unwrap();
@@ -57,17 +57,17 @@ fn an_instance_on_a_shared_folder_moves_and_waits_for_proof_that_its_node_is_off
     }
     let tested = cluster.ok("node01", "cardume ha fence-test");
     assert_eq!(tested, "node01: on, says fence_lab on node02\nnode02: on, says fence_lab on node01\n");
-    let home = vigil.home().expect("it runs");
-    let (survivor, cut) = (other(&home), Moment::now());
-    cluster.cut(&home, Cable::Both, Cut::Both).unwrap();
-    let took = vigil.moved(survivor, cut);
-    assert!(took < SWEEP, "it was found by chance, after {took:?}");
-    let off = vigil.told(survivor, &home, cut, |what| matches!(what, Happening::NodeOff { .. }));
+    let primary = monitor.current_node().expect("it runs");
+    let (survivor, cut) = (other(&primary), Moment::now());
+    cluster.cut(&primary, Link::Both, LinkFault::Both).unwrap();
+    let took = monitor.wait_for_restart_on(survivor, cut);
+    assert!(took < SWEEP_INTERVAL, "it was found by chance, after {took:?}");
+    let off = monitor.wait_for_event(survivor, &primary, cut, |what| matches!(what, HistoryEvent::NodeOff { .. }));
     assert!(
-        matches!(&off.record.what, Happening::NodeOff { evidence: Evidence::Fenced { agent }, .. } if agent == "fence_lab")
+        matches!(&off.record.what, HistoryEvent::NodeOff { evidence: Evidence::Fenced { agent }, .. } if agent == "fence_lab")
     );
     println!("{}", off.text);
-    vigil.is_sound();
+    monitor.assert_sound();
 }
 
 /// A file stands in for the watchdog, and a process for an NFS server that retains the dead node's lock.
@@ -94,11 +94,11 @@ fn a_takeover_counts_on_the_watchdog_after_a_restart_and_waits_for_the_lock() {
     let lock = "import fcntl, glob, time; f = open(glob.glob('/srv/ganeti/shared-file-storage/vm1/*')[0]); \
                 fcntl.lockf(f, fcntl.LOCK_SH, 1, 101); print('held', flush=True); time.sleep(600)";
     let mut server = cluster.at("witness").command(["/usr/bin/python3", "-c", lock]).pty().unwrap();
-    server.read_until("held", PATIENCE).unwrap();
+    server.read_until("held", WAIT_TIMEOUT).unwrap();
     cluster.kill("node02").unwrap();
     eventually("three starts have met the lock", || log("node01").matches("is still locked").count() >= 3);
     drop(server);
     eventually("it runs on node01", || cluster.status_of("node01", "vm1").as_deref() == Some("running"));
     let why = ok("cardume why vm1");
-    assert!(!why.contains("lock") && cluster.homes("vm1") == ["node01"], "{why}");
+    assert!(!why.contains("lock") && cluster.nodes_running("vm1") == ["node01"], "{why}");
 }

@@ -8,8 +8,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
+use crate::monitor::{GuestMonitor, Moment, other};
 use crate::support::*;
-use crate::vigil::{Moment, Vigil, other};
 
 const RELEASED: &str = "0.1.0";
 const CURRENT: &str = env!("CARGO_PKG_VERSION");
@@ -54,13 +54,13 @@ fn replace_program(cluster: &Cluster, node: &str, version: &str) {
 }
 
 /// Performs one step of the manual's upgrade procedure.
-fn install(cluster: &Cluster, vigil: &Vigil<'_>, node: &str, version: &str) {
+fn install(cluster: &Cluster, monitor: &GuestMonitor<'_>, node: &str, version: &str) {
     println!("installing {version} on {node}");
     replace_program(cluster, node, version);
     eventually("the daemon has the other version", || version_of(cluster, node).as_deref() == Some(version));
     cluster.wait_for_master(node);
     // Wait for the guest first: once it writes again, any replica that the restart has outdated is recorded as such.
-    vigil.answers();
+    monitor.wait_for_responses();
     cluster.wait_for_sync(node);
     cluster.wait_for_arming(node).unwrap();
 }
@@ -75,9 +75,9 @@ fn status(cluster: &Cluster, node: &str) -> Value {
     serde_json::from_str(&cluster.ok(node, "cardume cluster upgrade status --json")).unwrap()
 }
 
-fn migrate_and_change_master(cluster: &Cluster, vigil: &mut Vigil<'_>) {
-    let target = other(&vigil.home().expect("it runs"));
-    vigil.migrated(target, || drop(command(cluster, target, "instance migrate -f vm1")));
+fn migrate_and_change_master(cluster: &Cluster, monitor: &mut GuestMonitor<'_>) {
+    let target = other(&monitor.current_node().expect("it runs"));
+    monitor.run_migration(target, || drop(command(cluster, target, "instance migrate -f vm1")));
     let next = other(&cluster.master("witness"));
     command(cluster, next, "cluster master-failover");
     eventually("the master has changed", || cluster.master("witness") == next);
@@ -87,29 +87,29 @@ fn migrate_and_change_master(cluster: &Cluster, vigil: &mut Vigil<'_>) {
 /// a migration and a master failover; in stage `death`, the guest's node is also killed.
 fn up_and_down(order: [&str; 3], death: usize) {
     let cluster = released_cluster();
-    let mut vigil = Vigil::over_new_guest(&cluster, "node02");
+    let mut monitor = GuestMonitor::create_guest(&cluster, "node02");
     let mut stage = 0;
     for version in [CURRENT, RELEASED] {
         for node in order {
-            let (begun, is_mixed) = (Moment::now(), node != order[2]);
-            install(&cluster, &vigil, node, version);
+            let (start_time, is_mixed) = (Moment::now(), node != order[2]);
+            install(&cluster, &monitor, node, version);
             if is_mixed {
-                migrate_and_change_master(&cluster, &mut vigil);
+                migrate_and_change_master(&cluster, &mut monitor);
                 stage += 1;
             }
-            vigil.answers();
-            assert_eq!(vigil.boots_since(begun), 0, "with {version} on {node}");
-            vigil.is_sound();
+            monitor.wait_for_responses();
+            assert_eq!(monitor.boots_since(start_time), 0, "with {version} on {node}");
+            monitor.assert_sound();
             if is_mixed && stage == death {
-                let (home, died) = (vigil.home().expect("it runs"), Moment::now());
-                cluster.wait_for_sync(&home);
-                cluster.kill(&home).unwrap();
-                vigil.moved(other(&home), died);
-                cluster.start(&home).unwrap();
-                cluster.wait_for_master(&home);
-                cluster.wait_for_sync(&home);
-                assert_eq!(vigil.boots_since(died), 1);
-                vigil.is_sound();
+                let (primary, died) = (monitor.current_node().expect("it runs"), Moment::now());
+                cluster.wait_for_sync(&primary);
+                cluster.kill(&primary).unwrap();
+                monitor.wait_for_restart_on(other(&primary), died);
+                cluster.start(&primary).unwrap();
+                cluster.wait_for_master(&primary);
+                cluster.wait_for_sync(&primary);
+                assert_eq!(monitor.boots_since(died), 1);
+                monitor.assert_sound();
             }
         }
         if version == CURRENT {
@@ -121,9 +121,9 @@ fn up_and_down(order: [&str; 3], death: usize) {
             assert!(nodes.iter().all(|node| node["state"] == "same" && node["stamped"] == 1), "{status}");
         }
     }
-    drop(vigil);
+    drop(monitor);
     cluster.stop_and_compare("witness", "vm1");
-    cluster.assert_whole("witness");
+    cluster.assert_healthy("witness");
 }
 
 #[test]
@@ -159,8 +159,8 @@ fn witness_node02_node01() {
 #[test]
 fn finish_needs_every_node_and_afterwards_the_released_program_is_refused() {
     let cluster = released_cluster();
-    let mut vigil = Vigil::over_new_guest(&cluster, "node02");
-    let begun = Moment::now();
+    let mut monitor = GuestMonitor::create_guest(&cluster, "node02");
+    let start_time = Moment::now();
     let store = cluster.at("witness").state_dir().join("raft/raft.redb");
     cluster.stop("witness").unwrap();
     let unstamped = fs::read(&store).unwrap();
@@ -168,7 +168,7 @@ fn finish_needs_every_node_and_afterwards_the_released_program_is_refused() {
     cluster.wait_for_master("witness");
 
     // The master still runs the released version.
-    install(&cluster, &vigil, "node02", CURRENT);
+    install(&cluster, &monitor, "node02", CURRENT);
     println!("{}", cluster.ok("node02", "cardume cluster upgrade status"));
     let finish = "cardume cluster upgrade finish";
     cluster.refused(
@@ -177,8 +177,8 @@ fn finish_needs_every_node_and_afterwards_the_released_program_is_refused() {
         1,
         &["Nothing was changed", "node01 supports feature level 1", "witness supports"],
     );
-    install(&cluster, &vigil, "node01", CURRENT);
-    install(&cluster, &vigil, "witness", CURRENT);
+    install(&cluster, &monitor, "node01", CURRENT);
+    install(&cluster, &monitor, "witness", CURRENT);
     cluster.wait_for_jobs("node02");
     assert!(cluster.ok("node02", finish).contains("is finished"));
     assert!(cluster.ok("node02", "gnt-cluster verify").contains("cardume allowed-path remove /"));
@@ -186,7 +186,7 @@ fn finish_needs_every_node_and_afterwards_the_released_program_is_refused() {
     let renew = "gnt-cluster renew-crypto --new-cluster-certificate";
     assert!(cluster.ok("node02", "gnt-cluster verify").contains(renew));
     cluster.ok("node02", renew);
-    cluster.assert_whole("node02");
+    cluster.assert_healthy("node02");
 
     let logs = |node: &str, words: &str| {
         let logged = || fs::read_to_string(cluster.at(node).daemon_log()).unwrap().contains(words);
@@ -201,10 +201,10 @@ fn finish_needs_every_node_and_afterwards_the_released_program_is_refused() {
     cluster.start("witness").unwrap();
     logs(&cluster.master("node02"), "the cluster is at feature level 4, which the version on node 3 does not support");
 
-    vigil.migrated("node01", || drop(cluster.ok("node01", "gnt-instance migrate -f vm1")));
+    monitor.run_migration("node01", || drop(cluster.ok("node01", "gnt-instance migrate -f vm1")));
     assert_eq!(status(&cluster, "node01")["level"], 4);
-    assert_eq!(vigil.boots_since(begun), 0);
-    vigil.is_sound();
+    assert_eq!(monitor.boots_since(start_time), 0);
+    monitor.assert_sound();
 }
 
 #[test]
@@ -216,13 +216,13 @@ fn a_new_cluster_lets_a_machine_of_the_released_version_in_only_after_its_upgrad
 
     let add = ["gnt-node", "add", "--master-capable=no", "--vm-capable=no", "witness"];
     let mut adding = cluster.at("node01").command(add).pty().unwrap();
-    adding.read_until("cardume join ", PATIENCE).unwrap();
-    let join = format!("cardume join {}", adding.read_until("\n", PATIENCE).unwrap().trim());
+    adding.read_until("cardume join ", WAIT_TIMEOUT).unwrap();
+    let join = format!("cardume join {}", adding.read_until("\n", WAIT_TIMEOUT).unwrap().trim());
     cluster.refused("witness", &join, 12, &["feature level 4", "The token is still valid"]);
 
     replace_program(&cluster, "witness", CURRENT);
     eventually("the daemon has the other version", || version_of(&cluster, "witness").as_deref() == Some(CURRENT));
     cluster.ok("witness", &join);
-    assert!(adding.finish(PATIENCE).unwrap().0.success());
+    assert!(adding.finish(WAIT_TIMEOUT).unwrap().0.success());
     assert_eq!(status(&cluster, "witness")["nodes"][1]["stamped"], 4);
 }

@@ -21,9 +21,9 @@ fn of_disk(world: &World, disk: usize) -> Option<String> {
 
 /// Describes a write that a node's replica lacks, if any.
 pub fn lacks(world: &World, disk: usize, node: usize) -> Option<String> {
-    let (oracle, store) = (&world.shared[disk].oracle, world.machines[node].stores.get(&disk)?);
+    let (oracle, store) = (&world.disk_models[disk].oracle, world.machines[node].stores.get(&disk)?);
     (0..oracle.units()).find_map(|unit| {
-        let (holds, kept) = (store.medium.cache[unit], store.medium.durable[unit]);
+        let (holds, kept) = (store.backing.cache[unit], store.backing.durable[unit]);
         if !oracle.allows_durable(unit, kept) {
             return Some(format!(
                 "unit {unit} durably holds {kept:#x}, of flushed writes {:x?}",

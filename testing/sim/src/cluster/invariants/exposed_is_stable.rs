@@ -16,9 +16,9 @@ pub fn serving(world: &mut World, node: usize, disk: usize) -> Option<String> {
     let members: Vec<usize> = members_of(mirror).filter(|member| !is_alone || *member == node).collect();
     let source = if members.contains(&node) { node } else { *members.first()? };
     let store = world.machines[source].stores.get(&disk)?;
-    let shown = store.medium.cache.clone();
-    for (unit, value) in shown.iter().enumerate() {
-        let oracle = &world.shared[disk].oracle;
+    let exposed = store.backing.cache.clone();
+    for (unit, value) in exposed.iter().enumerate() {
+        let oracle = &world.disk_models[disk].oracle;
         let allowed = if store.relaxed { oracle.allowed_durable(unit) } else { oracle.allowed(unit) };
         if !allowed.contains(value) {
             return Some(format!("I4: unit {unit} of disk {disk} is shown as {value:#x}, allowed is {allowed:x?}"));
@@ -26,18 +26,18 @@ pub fn serving(world: &mut World, node: usize, disk: usize) -> Option<String> {
     }
     for member in members {
         let store = world.machines[member].stores.get_mut(&disk)?;
-        let medium = &store.medium;
-        if medium.cache != shown || medium.durable != shown {
+        let backing = &store.backing;
+        if backing.cache != exposed || backing.durable != exposed {
             return Some(format!(
-                "I4: member {member} of disk {disk} differs from what is shown: {:x?} (durable {:x?}), not {shown:x?}",
-                medium.cache, medium.durable
+                "I4: member {member} of disk {disk} differs from what is shown: {:x?} (durable {:x?}), not {exposed:x?}",
+                backing.cache, backing.durable
             ));
         }
         store.relaxed = false;
     }
     let pending = crate::cluster::guest::pending(world, disk, run);
-    world.shared[disk].oracle.expose(&shown, &pending);
-    crate::cluster::guest::is_shown(world, disk, &shown);
-    world.shared[disk].exposed.insert(epoch, shown);
+    world.disk_models[disk].oracle.expose(&exposed, &pending);
+    crate::cluster::guest::allow_exposed(world, disk, &exposed);
+    world.disk_models[disk].exposed.insert(epoch, exposed);
     None
 }

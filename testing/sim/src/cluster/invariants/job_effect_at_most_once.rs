@@ -9,7 +9,7 @@ use crate::cluster::world::World;
 
 /// An effect of a job that a guest can observe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Deed {
+pub enum JobEffect {
     /// The guest booted in this run.
     Started(RunId),
     /// The guest continued in this run with the memory of another.
@@ -18,11 +18,11 @@ pub enum Deed {
     Reset,
 }
 
-pub fn check(world: &mut World, job: JobId, deed: Deed) -> Option<String> {
-    let done = world.deeds.entry(job).or_default();
-    let earlier = done.iter().copied().find(|earlier| discriminant(earlier) == discriminant(&deed));
-    done.push(deed);
+pub fn check(world: &mut World, job: JobId, effect: JobEffect) -> Option<String> {
+    let done = world.job_effects.entry(job).or_default();
+    let earlier = done.iter().copied().find(|earlier| discriminant(earlier) == discriminant(&effect));
+    done.push(effect);
     // Repeating an RPC that names its run is idempotent.
-    let earlier = earlier.filter(|earlier| *earlier != deed || deed == Deed::Reset)?;
-    Some(format!("I14: job {job} had its effect twice: {earlier:?}, {deed:?}"))
+    let earlier = earlier.filter(|earlier| *earlier != effect || effect == JobEffect::Reset)?;
+    Some(format!("I14: job {job} had its effect twice: {earlier:?}, {effect:?}"))
 }

@@ -5,7 +5,7 @@
 use crate::cluster::world::World;
 
 /// The maximum delay of a signal, and the time that a new process needs to catch up, in microseconds.
-const SLACK: u64 = 150_000;
+const ENFORCEMENT_MARGIN: u64 = 150_000;
 
 pub fn check(world: &World) -> Option<String> {
     // Fast path: this runs after every step, and usually no instance has two running guests.
@@ -36,13 +36,13 @@ pub fn check(world: &World) -> Option<String> {
 
 fn counts(world: &World, node: usize, run: model::RunId) -> bool {
     let machine = &world.machines[node];
-    let clock = machine.clock.show(world.now);
-    let guard = machine.guard.as_ref().map(|process| &process.it);
+    let clock = machine.clock.read_at(world.now);
+    let guard = machine.guard.as_ref().map(|process| &process.inner);
     let leased = guard.is_some_and(|it| it.guard.holds(clock));
     let (guarded, since) = machine.guarded;
-    let knows = machine.notes.runs.contains_key(&run);
-    let stops = guarded && knows && world.now > since + SLACK;
-    let silence = world.times.guard_silence.as_micros() as u64 + 2 * SLACK;
+    let knows = machine.guard_record.runs.contains_key(&run);
+    let stops = guarded && knows && world.now > since + ENFORCEMENT_MARGIN;
+    let silence = world.times.guard_silence.as_micros() as u64 + 2 * ENFORCEMENT_MARGIN;
     let (served, from) = machine.served;
     let watched = !guarded && world.now > since + silence && served && world.now > from + silence;
     leased || stops || watched

@@ -4,18 +4,18 @@
 use crate::cluster::world::World;
 
 /// How long a resumed guard takes to notice that its lease has expired, in microseconds.
-const SLACK: u64 = 150_000;
+const ENFORCEMENT_MARGIN: u64 = 150_000;
 
 pub fn check(world: &World) -> Option<String> {
     let counts = |node: &usize| {
         let machine = &world.machines[*node];
-        let clock = machine.clock.show(world.now);
-        let leased = machine.guard.as_ref().is_some_and(|process| process.it.guard.holds(clock));
+        let clock = machine.clock.read_at(world.now);
+        let leased = machine.guard.as_ref().is_some_and(|process| process.inner.guard.holds(clock));
         let (guarded, since) = machine.guarded;
-        let told = machine.guard.is_some() && machine.notes.identity.is_some();
-        leased || guarded && told && world.now > since + SLACK
+        let has_identity = machine.guard.is_some() && machine.guard_record.identity.is_some();
+        leased || guarded && has_identity && world.now > since + ENFORCEMENT_MARGIN
     };
-    let mut holders = (0..world.machines.len()).filter(|node| world.machines[*node].has_address).filter(counts);
+    let mut holders = (0..world.machines.len()).filter(|node| world.machines[*node].has_master_ip).filter(counts);
     let (one, other) = (holders.next()?, holders.next()?);
     Some(format!("I12: nodes {one} and {other} both have the master IP"))
 }

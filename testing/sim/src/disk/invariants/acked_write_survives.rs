@@ -10,16 +10,16 @@ pub fn check(world: &World) -> Option<String> {
         }
         for unit in 0..world.oracle.units() {
             let durable = world.oracle.allowed_durable(unit);
-            if !durable.contains(&node.medium.durable[unit]) {
-                let holds = node.medium.durable[unit];
+            if !durable.contains(&node.backing.durable[unit]) {
+                let holds = node.backing.durable[unit];
                 return Some(format!(
                     "I2: unit {unit} of member {index} durably holds {holds:#x}, of flushed writes {durable:x?}"
                 ));
             }
             // A member that lost power may lack unflushed writes.
             let allowed = if node.relaxed { durable } else { world.oracle.allowed(unit) };
-            if !allowed.contains(&node.medium.cache[unit]) {
-                let holds = node.medium.cache[unit];
+            if !allowed.contains(&node.backing.cache[unit]) {
+                let holds = node.backing.cache[unit];
                 return Some(format!("I2: unit {unit} of member {index} holds {holds:#x}, of writes {allowed:x?}"));
             }
         }

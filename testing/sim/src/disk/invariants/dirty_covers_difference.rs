@@ -5,10 +5,10 @@ use mirror::engine::MarkRecord;
 use mirror::wire::Range;
 use model::Version;
 
+use crate::device::UNIT;
 use crate::disk::log::{node_id, rid};
 use crate::disk::node::Node;
 use crate::disk::world::World;
-use crate::medium::UNIT;
 
 pub fn check(world: &World) -> Option<String> {
     let mirror = world.log.mirror();
@@ -24,17 +24,17 @@ pub fn check(world: &World) -> Option<String> {
             let slot = other as u8;
             // A replica that lost power and has not been reconciled since is not a source.
             let Some(record) = ours.boot_record.as_ref().filter(|record| record.valid) else { continue };
-            let told = told(theirs);
+            let reported = reported_ranges(theirs);
             let after_restart = || {
                 let marks = usable(record.marks.get(&slot), other, left)?;
                 let window = record.window.values().map(|entry| entry.range);
-                missing(&ours.medium.cache, theirs, marks, window.chain(told.iter().copied()).collect())
+                first_uncovered(&ours.backing.cache, theirs, marks, window.chain(reported.iter().copied()).collect())
             };
             let after_power_loss = || {
                 let marks = usable(ours.saved_marks.get(&slot), other, left)?;
-                let known: Vec<Range> = active(ours).into_iter().chain(told.iter().copied()).collect();
-                missing(&ours.medium.cache, theirs, marks, known.clone())
-                    .or_else(|| missing(&ours.medium.durable, theirs, marks, known))
+                let known: Vec<Range> = active(ours).into_iter().chain(reported.iter().copied()).collect();
+                first_uncovered(&ours.backing.cache, theirs, marks, known.clone())
+                    .or_else(|| first_uncovered(&ours.backing.durable, theirs, marks, known))
             };
             if let Some(unit) = after_restart() {
                 return Some(format!(
@@ -56,7 +56,7 @@ fn usable(marks: Option<&MarkRecord>, other: usize, left: Version) -> Option<&Ma
 }
 
 /// Returns the ranges that a replica would report as uncertain.
-fn told(node: &Node) -> Vec<Range> {
+fn reported_ranges(node: &Node) -> Vec<Range> {
     match &node.boot_record {
         Some(record) => record.window.values().map(|entry| entry.range).collect(),
         None if node.superblock.clean => {
@@ -71,8 +71,8 @@ fn active(node: &Node) -> Vec<Range> {
 }
 
 /// Returns the first differing unit that is not recorded anywhere.
-fn missing(content: &[u64], theirs: &Node, marks: &MarkRecord, known: Vec<Range>) -> Option<usize> {
-    let differs = |unit: &usize| content[*unit] != theirs.medium.cache[*unit];
+fn first_uncovered(content: &[u64], theirs: &Node, marks: &MarkRecord, known: Vec<Range>) -> Option<usize> {
+    let differs = |unit: &usize| content[*unit] != theirs.backing.cache[*unit];
     (0..content.len()).filter(differs).find(|unit| {
         let at = Range::new(*unit as u64 * UNIT, UNIT);
         !marks.bits.touches(at) && !known.iter().any(|range| range.overlaps(at))

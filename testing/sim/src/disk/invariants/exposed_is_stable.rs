@@ -11,8 +11,8 @@ pub fn serving(world: &mut World, index: usize) -> Option<String> {
     }
     let members: Vec<usize> = (0..world.nodes.len()).filter(|node| mirror.is_member_on(node_id(*node))).collect();
     let source = if members.contains(&index) { index } else { *members.first()? };
-    let shown = world.nodes[source].medium.cache.clone();
-    for (unit, value) in shown.iter().enumerate() {
+    let exposed = world.nodes[source].backing.cache.clone();
+    for (unit, value) in exposed.iter().enumerate() {
         let allowed = match world.nodes[source].relaxed {
             true => world.oracle.allowed_durable(unit),
             false => world.oracle.allowed(unit),
@@ -22,19 +22,19 @@ pub fn serving(world: &mut World, index: usize) -> Option<String> {
         }
     }
     for member in members {
-        let medium = &world.nodes[member].medium;
-        if medium.cache != shown || medium.durable != shown {
+        let backing = &world.nodes[member].backing;
+        if backing.cache != exposed || backing.durable != exposed {
             return Some(format!(
-                "I4: member {member} differs from what is shown: {:x?} (durable {:x?}), not {shown:x?}",
-                medium.cache, medium.durable
+                "I4: member {member} differs from what is shown: {:x?} (durable {:x?}), not {exposed:x?}",
+                backing.cache, backing.durable
             ));
         }
         world.nodes[member].relaxed = false;
     }
     world.forced = false;
     let pending = world.guest.pending(world.log.mirror().run);
-    world.oracle.expose(&shown, &pending);
-    world.guest.is_shown(&shown);
-    world.exposed = shown;
+    world.oracle.expose(&exposed, &pending);
+    world.guest.allow_exposed(&exposed);
+    world.exposed = exposed;
     None
 }

@@ -13,7 +13,7 @@ mod strict_is_known;
 use mirror::engine::GuestReply;
 use model::Epoch;
 
-use crate::disk::guest::Asked;
+use crate::disk::guest::GuestIo;
 use crate::disk::world::World;
 
 /// Checks the invariants that must hold after every step.
@@ -22,35 +22,36 @@ pub fn check(world: &mut World) {
     let strict = world.plan.mode == model::MirrorMode::Strict;
     let members = |world: &World| acked_write_survives::check(world).or_else(|| must_ack_covers_in_sync::check(world));
     // A force-promoted replica is exempt until its content has been exposed to a guest.
-    let broken = fork_is_kept::check(world)
+    let violation = fork_is_kept::check(world)
         .or_else(|| if strict && !world.forced { members(world) } else { None })
         .or_else(|| dirty_covers_difference::check(world))
         .or_else(|| handover_once::check(world))
         .or_else(|| strict_is_known::check(world))
         .or_else(|| epoch_never_back::check(world));
-    if let Some(what) = broken {
+    if let Some(what) = violation {
         world.violate(what);
     }
 }
 
 /// Checks a node's admission of a run.
 pub fn serving(world: &mut World, node: usize, epoch: Epoch) {
-    let broken = one_writer_per_epoch::serving(world, node, epoch).or_else(|| exposed_is_stable::serving(world, node));
-    if let Some(what) = broken {
+    let violation =
+        one_writer_per_epoch::serving(world, node, epoch).or_else(|| exposed_is_stable::serving(world, node));
+    if let Some(what) = violation {
         world.violate(what);
     }
 }
 
 /// Checks a reply to the guest.
-pub fn reply(world: &mut World, node: usize, asked: &Asked) {
-    let broken = one_writer_per_epoch::reply(world, node, asked).or_else(|| handover_once::reply(world, node));
-    if let Some(what) = broken {
+pub fn reply(world: &mut World, node: usize, asked: &GuestIo) {
+    let violation = one_writer_per_epoch::reply(world, node, asked).or_else(|| handover_once::reply(world, node));
+    if let Some(what) = violation {
         world.violate(what);
     }
 }
 
 /// Checks a reply to a guest that has been stopped.
-pub fn late_reply(world: &mut World, node: usize, asked: &Asked, reply: &GuestReply) {
+pub fn late_reply(world: &mut World, node: usize, asked: &GuestIo, reply: &GuestReply) {
     if *reply == GuestReply::Done
         && let Some(what) = one_writer_per_epoch::reply(world, node, asked)
     {

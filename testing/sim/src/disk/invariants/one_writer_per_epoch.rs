@@ -3,9 +3,9 @@
 
 use model::Epoch;
 
-use crate::disk::guest::Asked;
+use crate::device::units;
+use crate::disk::guest::GuestIo;
 use crate::disk::world::World;
-use crate::medium::units;
 
 pub fn serving(world: &mut World, node: usize, epoch: Epoch) -> Option<String> {
     let before = *world.served.entry(epoch).or_insert(node);
@@ -15,10 +15,10 @@ pub fn serving(world: &mut World, node: usize, epoch: Epoch) -> Option<String> {
     None
 }
 
-pub fn reply(world: &World, node: usize, asked: &Asked) -> Option<String> {
+pub fn reply(world: &World, node: usize, asked: &GuestIo) -> Option<String> {
     let epoch = world.nodes[node].daemon.as_ref()?.status().epoch;
     let (newest, _) = world.served.last_key_value()?;
-    let Asked::Write(range, stamp, ..) = asked else { return None };
+    let GuestIo::Write(range, stamp, ..) = asked else { return None };
     let admitted = units(*range).all(|unit| world.exposed[unit] == *stamp);
     (epoch < *newest && !admitted)
         .then(|| format!("I1: node {node} acknowledged a write in epoch {epoch}, but {newest} is served"))

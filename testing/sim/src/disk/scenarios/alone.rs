@@ -4,8 +4,8 @@
 use mirror::engine::Event;
 use model::{Command, MirrorMode, Rejection};
 
-use super::{goes_on, heal, quiet, rest, start_on, status};
-use crate::disk::agent::{self, Doing};
+use super::{assert_progress, heal, quiesce_guest, quiet, start_on, status};
+use crate::disk::agent::{self, Operation};
 use crate::disk::guest;
 use crate::disk::log::{INSTANCE, node_id, rid};
 use crate::disk::world::World;
@@ -16,10 +16,10 @@ fn ahead_of_the_log() -> (World, usize, usize) {
     let other = 1 - owner;
     world.cut_both(0, 1);
     world.log_down = true;
-    goes_on(&mut world);
+    assert_progress(&mut world);
     assert!(world.nodes[owner].superblock.hw.solo);
     assert!(world.log.mirror().is_member_on(node_id(other)));
-    assert_ne!(world.nodes[owner].medium.cache, world.nodes[other].medium.cache);
+    assert_ne!(world.nodes[owner].backing.cache, world.nodes[other].backing.cache);
     (world, owner, other)
 }
 
@@ -52,7 +52,9 @@ fn a_restarted_daemon_does_not_release_it_before_its_promotion() {
 fn a_migration_is_not_handed_over() {
     let (mut world, owner, other) = ahead_of_the_log();
     agent::migrate(&mut world, owner, other);
-    let Doing::Migration { give_up_at, .. } = &mut world.agent.doing else { panic!("the log refuses to prepare it") };
+    let Operation::Migration { give_up_at, .. } = &mut world.agent.operation else {
+        panic!("the log refuses to prepare it")
+    };
     *give_up_at = world.now + 2_000_000;
     world.run_until("its end", |world| !world.agent.is_busy());
     assert_eq!((world.log.handed_over.len(), world.log.cancelled.len()), (0, 1));
@@ -64,7 +66,7 @@ fn a_migration_is_not_handed_over() {
 #[test]
 fn the_node_is_not_ready_to_be_armed() {
     let (mut world, owner, other) = ahead_of_the_log();
-    world.tell(owner, Event::Strict(true));
+    world.notify(owner, Event::Strict(true));
     world.run_until("the superblock", |world| world.nodes[owner].superblock.mode == MirrorMode::Strict);
     world.run_for(1_000);
     assert!(!status(&world, owner).strict, "it says that it is ready");
@@ -83,7 +85,7 @@ fn after_a_reboot_the_instance_starts_only_on_that_node() {
     world.log_down = false;
     heal(&mut world);
     start_on(&mut world, owner);
-    goes_on(&mut world);
+    assert_progress(&mut world);
     world.finish();
 }
 
@@ -97,7 +99,7 @@ fn stopping_the_instance_after_a_reboot_outdates_the_peer() {
     world.log.apply(Command::Disown { instance: INSTANCE, run, want: None }).expect("it is its run");
     assert_eq!(world.log.mirror().in_sync(), [rid(owner)].into());
     world.log_down = false;
-    goes_on(&mut world);
+    assert_progress(&mut world);
     world.finish();
 }
 
@@ -105,7 +107,7 @@ fn stopping_the_instance_after_a_reboot_outdates_the_peer() {
 #[test]
 fn the_stale_peer_does_not_become_the_last_member_when_the_backing_device_fails() {
     let (mut world, owner, _) = ahead_of_the_log();
-    rest(&mut world);
+    quiesce_guest(&mut world);
     world.nodes[owner].broken = true;
     guest::write(&mut world, 3);
     world.run_until("the failure", |world| status(world, owner).failed);

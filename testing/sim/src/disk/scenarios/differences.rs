@@ -2,7 +2,7 @@
 
 use model::{Command, MirrorMode};
 
-use super::{empty_windows, quiet, rest};
+use super::{empty_windows, quiesce_guest, quiet};
 use crate::disk::guest;
 use crate::disk::log::{DISK, node_id, rid};
 
@@ -12,7 +12,7 @@ use crate::disk::log::{DISK, node_id, rid};
 fn the_window_of_a_primary_that_is_no_member_outlasts_its_promotion() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
     let other = 1 - owner;
-    rest(&mut world);
+    quiesce_guest(&mut world);
     empty_windows(&mut world);
     // The replica is resynchronised and receives new writes, but its InSync is not committed.
     world.log_down = true;
@@ -20,19 +20,19 @@ fn the_window_of_a_primary_that_is_no_member_outlasts_its_promotion() {
     let (epoch, ver, by) = (mirror.epoch, mirror.ver, mirror.primary.expect("it has one"));
     let outdate = Command::Outdate { disk: DISK, by, epoch, ver, replicas: vec![rid(owner)] };
     world.log.apply(outdate).expect("another stays");
-    world.changed();
+    world.broadcast_view();
     world.run_for(500);
     assert!(world.nodes[other].saved_marks.values().any(|marks| marks.rid == rid(owner)), "the member has a bitmap");
 
     world.kill_daemon(other);
     guest::write(&mut world, 3);
-    world.run_until("the write", |world| world.nodes[owner].medium.cache[3] != world.nodes[other].medium.cache[3]);
+    world.run_until("the write", |world| world.nodes[owner].backing.cache[3] != world.nodes[other].backing.cache[3]);
     world.kill_daemon(owner);
     // If the guest resent the write, it would re-enter the window.
     world.guest.outstanding.clear();
     world.nodes[other].holds_marks = true;
     world.log_down = false;
-    assert_ne!(world.nodes[owner].medium.cache[3], world.nodes[other].medium.cache[3]);
+    assert_ne!(world.nodes[owner].backing.cache[3], world.nodes[other].backing.cache[3]);
     let before = world.tally.promotions;
     world.run_until("the promotion", |world| world.tally.promotions > before);
     assert!(!world.log.mirror().is_member_on(node_id(owner)));
@@ -46,18 +46,18 @@ fn the_window_of_a_primary_that_is_no_member_outlasts_its_promotion() {
 fn a_replica_gets_back_what_it_had_not_flushed_for_an_earlier_primary() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
     let other = 1 - owner;
-    rest(&mut world);
-    let old = world.nodes[other].medium.cache[3];
+    quiesce_guest(&mut world);
+    let old = world.nodes[other].backing.cache[3];
     guest::write(&mut world, 3);
     world.run_until("the write", |world| world.guest.is_quiet());
     empty_windows(&mut world);
     world.cut_both(0, 1);
     world.kill_daemon(owner);
     world.run_until("it to be outdated", |world| !world.log.mirror().is_member_on(node_id(other)));
-    assert_eq!(world.nodes[other].medium.durable[3], old, "the write is not flushed");
+    assert_eq!(world.nodes[other].backing.durable[3], old, "the write is not flushed");
     world.cut_power(other);
     // Force the worst outcome of the power failure.
-    let medium = &mut world.nodes[other].medium;
-    (medium.cache[3], medium.durable[3]) = (old, old);
+    let backing = &mut world.nodes[other].backing;
+    (backing.cache[3], backing.durable[3]) = (old, old);
     world.finish();
 }

@@ -3,26 +3,30 @@
 use mirror::engine::{DiskCommand, Event, Outcome};
 use model::{Command, DiskRejection, Evidence, MirrorMode, RunId};
 
-use super::{goes_on, heal, quiet, rest, start_on, status};
+use super::{assert_progress, heal, quiesce_guest, quiet, start_on, status};
 use crate::disk::log::{boot_name, node_id, rid};
 use crate::disk::world::{Ev, World};
 use crate::disk::{agent, guest};
 
 /// Makes the other of two nodes the master, which declares this one dead.
 fn declare_dead(world: &mut World, node: usize) {
-    let dead = Command::NodeDead { node: node_id(node), life: world.log.life(node), evidence: Evidence::AssertedOff };
-    world.log.apply(Command::TakeOffice { node: node_id(1 - node), term: 2 }).expect("a later term");
+    let dead = Command::NodeDead {
+        node: node_id(node),
+        generation: world.log.generation(node),
+        evidence: Evidence::AssertedOff,
+    };
+    world.log.apply(Command::BeginMasterTerm { node: node_id(1 - node), term: 2 }).expect("a later term");
     world.log.apply(dead).expect("it lived");
-    world.changed();
+    world.broadcast_view();
 }
 
 /// Rejoins a node that was declared dead, in the same boot and with these runs.
 fn rejoin(world: &mut World, node: usize, runs: Vec<RunId>) {
-    let life = world.log.join(node, boot_name(node, world.nodes[node].boot), runs);
-    world.nodes[node].life = life;
-    world.tell(node, Event::Life(life));
-    world.tell(node, Event::View(world.log.view()));
-    world.changed();
+    let generation = world.log.join(node, boot_name(node, world.nodes[node].boot), runs);
+    world.nodes[node].generation = generation;
+    world.notify(node, Event::Generation(generation));
+    world.notify(node, Event::View(world.log.view()));
+    world.broadcast_view();
 }
 
 /// Runs until a proposal to outdate a node's replica is in flight.
@@ -37,7 +41,7 @@ fn until_outdate_is_proposed(world: &mut World, node: usize) {
 fn served_by_the_peer() -> (World, usize) {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
     world.nodes[owner].broken = true;
-    goes_on(&mut world);
+    assert_progress(&mut world);
     assert_eq!(world.log.mirror().in_sync(), [rid(1 - owner)].into());
     (world, owner)
 }
@@ -64,10 +68,10 @@ fn a_run_whose_last_member_has_lost_power_is_reported_as_stranded() {
 /// 5.6, step 3. The new primary has lost its window, so it takes the peer as its source and proposes to outdate its
 /// local replica. The peer's node is declared dead first, which leaves the local replica as the last member.
 #[test]
-fn a_promotion_goes_on_when_its_source_is_declared_dead() {
+fn a_promotion_continues_when_its_source_is_declared_dead() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
     let other = 1 - owner;
-    rest(&mut world);
+    quiesce_guest(&mut world);
     world.cut_power(owner);
     world.boot(owner);
     start_on(&mut world, owner);
@@ -76,7 +80,7 @@ fn a_promotion_goes_on_when_its_source_is_declared_dead() {
     world.cut_both(0, 1);
     declare_dead(&mut world, other);
     assert_eq!(world.log.mirror().in_sync(), [rid(owner)].into());
-    goes_on(&mut world);
+    assert_progress(&mut world);
     assert_eq!(world.guest.run, run, "the run was given up");
     rejoin(&mut world, other, Vec::new());
     world.finish();
@@ -86,7 +90,7 @@ fn a_promotion_goes_on_when_its_source_is_declared_dead() {
 /// concerns the earlier generation. The local replica, which the Raft log has outdated, is resynchronised although it
 /// had acknowledged writes.
 #[test]
-fn a_primary_keeps_its_role_when_a_proposal_of_its_earlier_life_is_rejected() {
+fn a_primary_keeps_its_role_when_a_proposal_of_its_earlier_generation_is_rejected() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
     world.cut_both(0, 1);
     until_outdate_is_proposed(&mut world, 1 - owner);
@@ -95,12 +99,12 @@ fn a_primary_keeps_its_role_when_a_proposal_of_its_earlier_life_is_rejected() {
     // The view of the rejoin overtakes the view of the death.
     rejoin(&mut world, owner, vec![run]);
     assert_eq!(world.log.mirror().in_sync(), [rid(1 - owner)].into());
-    let rejects = |ev: &Ev| matches!(ev, Ev::Outcome(.., Outcome::Rejected(DiskRejection::LifeEnded(_))));
+    let rejects = |ev: &Ev| matches!(ev, Ev::Outcome(.., Outcome::Rejected(DiskRejection::GenerationEnded(_))));
     world.run_until("the rejection", |world| world.upcoming().any(rejects));
     heal(&mut world);
     world.run_until("in sync", |world| world.log.mirror().in_sync().len() == 2);
     assert_eq!(world.nodes[owner].superblock.start, start, "it was promoted again");
-    goes_on(&mut world);
+    assert_progress(&mut world);
     world.finish();
 }
 
@@ -109,7 +113,7 @@ fn a_primary_keeps_its_role_when_a_proposal_of_its_earlier_life_is_rejected() {
 fn answers_of_an_earlier_boot_are_not_held_against_a_member() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
     let other = 1 - owner;
-    rest(&mut world);
+    quiesce_guest(&mut world);
     world.cut_power(other);
     world.run_until("it to be outdated", |world| !world.log.mirror().is_member_on(node_id(other)));
     world.run_until("in sync", |world| world.log.mirror().is_member_on(node_id(other)));
@@ -118,7 +122,7 @@ fn answers_of_an_earlier_boot_are_not_held_against_a_member() {
     world.kill_daemon(other);
     world.run_until("a new link", |world| world.nodes[other].daemon.as_ref().is_some_and(|it| it.status().linked));
     world.guest.paused = false;
-    goes_on(&mut world);
+    assert_progress(&mut world);
     assert_eq!(world.log.mirror().ver, ver, "it was outdated");
     world.finish();
 }
@@ -129,7 +133,7 @@ fn answers_of_an_earlier_boot_are_not_held_against_a_member() {
 fn a_member_that_cannot_adopt_a_version_is_outdated() {
     let (mut world, owner) = quiet(3, MirrorMode::Strict);
     let (early, late) = ((owner + 1) % 3, (owner + 2) % 3);
-    rest(&mut world);
+    quiesce_guest(&mut world);
     world.cut_both(owner, early);
     guest::flush(&mut world);
     world.run_for(300);

@@ -7,7 +7,7 @@ use model::{AdminState, Instance, NodeId, Provision, State};
 use placement::{Demand, Host, Need, Obstacle, Purpose, Target};
 use protocol::agent::{Facts, Problem, calls};
 
-use super::{LOOK, Report, gather};
+use super::{Report, VERIFY_RPC_TIMEOUT, gather};
 use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::nodes_of;
@@ -23,7 +23,7 @@ pub(super) async fn hosts(ctx: &Context, state: &State, facts: &BTreeMap<NodeId,
     let needs: Vec<Need> = running.chain(configured).collect::<BTreeSet<_>>().into_iter().collect();
     let able: Vec<NodeId> = hosts.iter().filter(|(_, host)| host.inventory.is_some()).map(|(id, _)| *id).collect();
     let call = calls::Facts::new(state).without_volumes().with_survey(needs, true);
-    for (id, answer) in gather(&able, |id| ctx.call_once(id, call.clone(), LOOK)).await {
+    for (id, answer) in gather(&able, |id| ctx.call_once(id, call.clone(), VERIFY_RPC_TIMEOUT)).await {
         if let Ok(facts) = answer {
             hosts.insert(id, facts.host());
         }
@@ -65,13 +65,13 @@ pub(super) async fn instances(
     report: &mut Report<'_>,
     state: &State,
     hosts: &Hosts,
-    told: &BTreeMap<NodeId, Result<Vec<Problem>, CallError>>,
+    reported: &BTreeMap<NodeId, Result<Vec<Problem>, CallError>>,
 ) -> Result<(), Halt> {
     for instance in state.instances.values().filter(|it| it.provision == Provision::Ready) {
         let (name, own) = (&instance.name, nodes_of(instance));
         let start = Demand { memory_mib: 0, in_sync: false, ..Demand::new(state, instance, Purpose::Start) };
         // An instance without local disks may be taken over by any node, if it is protected.
-        let is_anywhere = instance.disk_template.is_anywhere()
+        let is_anywhere = instance.disk_template.runs_on_any_node()
             && hosts.contains_key(&instance.primary)
             && is_protected(state, instance);
         let targets = hosts.iter().filter(|(id, _)| is_anywhere || own.contains(id));
@@ -81,7 +81,7 @@ pub(super) async fn instances(
         let takeover = Demand { purpose: Purpose::Takeover, ..start.clone() };
         let mut others = targets.iter().filter(|target| target.node != instance.primary);
         let is_stranded = is_anywhere && others.all(|it| placement::check(state, &takeover, it).is_err());
-        let migration = as_it_runs(hosts, &start);
+        let migration = migration_demand(hosts, &start);
         for target in &targets {
             let node = state.node_name(target.node);
             let unstartable = format!("instance {name} could not be started");
@@ -105,7 +105,7 @@ pub(super) async fn instances(
                     )
                 }
             };
-            let mut found = told.get(&target.node).into_iter().flatten().flatten();
+            let mut found = reported.get(&target.node).into_iter().flatten().flatten();
             if !found.any(|problem| problem.text.starts_with(&what)) {
                 let code =
                     if matches!(obstacle, Obstacle::Unmet(Need::Bridge { .. }, _)) { "ENODENET" } else { "ENODEHV" };
@@ -122,11 +122,11 @@ pub(super) async fn instances(
 /// Whether another node would be given the instance if its own died.
 fn is_protected(state: &State, instance: &Instance) -> bool {
     let is_fenced = state.nodes.get(&instance.primary).is_some_and(|it| it.fence.is_some() || it.watchdog_s.is_some());
-    instance.want == AdminState::Up && (is_fenced || state.unprotected(instance).is_none())
+    instance.want == AdminState::Up && (is_fenced || state.why_unprotected(instance).is_none())
 }
 
 /// Returns the requirements of migrating the instance, if it is running under QEMU.
-fn as_it_runs<'a>(hosts: &'a Hosts, start: &Demand<'a>) -> Option<Demand<'a>> {
+fn migration_demand<'a>(hosts: &'a Hosts, start: &Demand<'a>) -> Option<Demand<'a>> {
     let from = hosts.get(&start.instance.primary)?;
     let needs = from.inventory.as_ref()?.running.get(&start.instance.run?)?.clone();
     Some(Demand { purpose: Purpose::Migration(from), needs, ..start.clone() })

@@ -52,7 +52,9 @@ pub(super) async fn instance_status(
             }
             Some(Ok(facts)) => {
                 let runs = facts.instances.iter().find(|live| Some(live.run) == instance.run);
-                if runs.is_some_and(|live| live.checkpoint_age_ms.is_none()) && state.tolerance(instance).is_some() {
+                if runs.is_some_and(|live| live.checkpoint_age_ms.is_none())
+                    && state.fault_tolerance(instance).is_some()
+                {
                     let text =
                         "has ft=on, but no other node stores its checkpoints now: a takeover would boot it".into();
                     report.warning("EINSTANCENOCHECKPOINT", "instance", &instance.name, text).await?;
@@ -74,7 +76,7 @@ pub(super) async fn instance_status(
     }
     // Also accept the latest state: jobs and takeovers may have run while the nodes were queried.
     let now = report.ctx.state();
-    let rightful: BTreeSet<(NodeId, RunId)> = [state, &now].into_iter().flat_map(places).collect();
+    let rightful: BTreeSet<(NodeId, RunId)> = [state, &now].into_iter().flat_map(expected_runs).collect();
     for (id, facts) in facts {
         let node = state.node_name(*id);
         for live in facts.iter().flat_map(|facts| &facts.instances).filter(|it| !rightful.contains(&(*id, it.run))) {
@@ -91,7 +93,7 @@ pub(super) async fn instance_status(
 }
 
 /// Returns the legitimate runs and their nodes: each instance's own, and those prepared for a migration or a takeover.
-fn places(state: &State) -> impl Iterator<Item = (NodeId, RunId)> {
+fn expected_runs(state: &State) -> impl Iterator<Item = (NodeId, RunId)> {
     state.instances.values().flat_map(|it| {
         let (coming, ready) = (it.migration.map(|it| (it.to.node, it.run)), it.standby.map(|it| (it.to.node, it.run)));
         it.run.map(|run| (it.primary, run)).into_iter().chain(coming).chain(ready)

@@ -1,14 +1,14 @@
 //! `OP_CLUSTER_VERIFY`: checks the cluster and logs each check and finding. Holds no node or instance locks while it
 //! queries nodes.
 
+mod cross_node;
 mod fit;
 mod instances;
-mod together;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ha_rules::standing_warning;
+use ha_rules::failover_warning;
 use model::{Applied, DiskTemplate, JobId, NodeId, Params, Provision, State, params};
 use protocol::agent::{Facts, FailedHook, Problem, VerifyRequest, calls};
 use protocol::disks::ReplicaReport;
@@ -20,11 +20,11 @@ use self::instances::{instance_status, mirror_status};
 use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::hooks;
-use crate::ops::common::spare;
+use crate::ops::common::n_plus_one;
 use crate::ops::common::spec::{disks, spec};
 
 /// Timeout for each verification RPC.
-const LOOK: Duration = Duration::from_secs(20);
+const VERIFY_RPC_TIMEOUT: Duration = Duration::from_secs(20);
 /// Clock skew in seconds above which a node is reported.
 const CLOCK_SKEW: f64 = 150.0;
 
@@ -33,7 +33,7 @@ pub async fn submit(ctx: &Context, VerifyCluster { group_name, options: op }: Ve
     if let Some(name) = &group_name {
         crate::ops::group::find_group(&ctx.state(), name)?;
     }
-    let job = |opcode, depends: &[JobId]| ctx.offspring(vec![opcode], depends);
+    let job = |opcode, depends: &[JobId]| ctx.child_job(vec![opcode], depends);
     let mut ids = queued(ctx.commit("config", vec![job(Opcode::ClusterVerifyConfig(op.clone()), &[])]).await?);
     let state = ctx.state();
     let groups = state.groups.values().filter(|it| group_name.as_ref().is_none_or(|name| *name == it.name));
@@ -66,7 +66,7 @@ impl<'a> Report<'a> {
     }
 
     async fn stage(&self, text: impl std::fmt::Display) -> Result<(), Halt> {
-        self.ctx.say(format!("* {text}")).await
+        self.ctx.log(format!("* {text}")).await
     }
 
     async fn problem(&mut self, problem: &Problem) -> Result<(), Halt> {
@@ -81,7 +81,7 @@ impl<'a> Report<'a> {
         } else {
             format!("  - {level}: {kind} {name}: {text}")
         };
-        self.ctx.say(line).await
+        self.ctx.log(line).await
     }
 
     async fn error(&mut self, code: &str, kind: &str, name: &str, text: String) -> Result<(), Halt> {
@@ -94,7 +94,7 @@ impl<'a> Report<'a> {
     }
 
     async fn notice(&self, text: impl std::fmt::Display) -> Result<(), Halt> {
-        self.ctx.say(format!("  - NOTICE: {text}")).await
+        self.ctx.log(format!("  - NOTICE: {text}")).await
     }
 
     fn result(&self) -> Value {
@@ -128,12 +128,12 @@ pub async fn config(ctx: &Context, op: Verify) -> Result<Value, Halt> {
     for problem in ctx.world().check_members().await {
         report.problem(&problem).await?;
     }
-    if let Some(why) = standing_warning(&state) {
+    if let Some(why) = failover_warning(&state) {
         let text = format!("there is no automatic failover: {why}");
         report.warning("ECLUSTERHA", "cluster", &cluster.name, text).await?;
     }
     for node in state.nodes.values() {
-        if let Some(flaw) = node.fence.as_ref().and_then(model::Fence::flaw) {
+        if let Some(flaw) = node.fence.as_ref().and_then(model::Fence::unsafe_option) {
             let text = format!("its fence agent is not used for takeovers: {flaw} ('cardume ha fence' sets it again)");
             report.error("ECLUSTERHA", "node", &node.name, text).await?;
         }
@@ -141,8 +141,8 @@ pub async fn config(ctx: &Context, op: Verify) -> Result<Value, Halt> {
     if state.level >= model::Level::FOURTH && state.allowed_paths.is_unrestricted() {
         report.warning("ECLUSTERCFG", "cluster", &cluster.name, super::paths::UNRESTRICTED.into()).await?;
     }
-    together::votes(&mut report, &state, &cluster.name).await?;
-    together::lease(&mut report, &state, &cluster.name).await?;
+    cross_node::votes(&mut report, &state, &cluster.name).await?;
+    cross_node::lease(&mut report, &state, &cluster.name).await?;
     report.stage("Verifying cluster certificate files").await?;
     for text in ctx.world().check_certificates() {
         report.error("ECLUSTERCERT", "cluster", "", text).await?;
@@ -183,7 +183,7 @@ pub async fn group(ctx: &Context, op: VerifyGroup) -> Result<Value, Halt> {
     let online: Vec<NodeId> =
         online.into_iter().filter(|id| !matches!(facts.get(id), Some(Err(CallError::Unreachable(_))))).collect();
     report.stage(format!("Gathering disk information ({} nodes)", members.len())).await?;
-    let problems = gather(&online, |id| look(ctx, &state, &online, id)).await;
+    let problems = gather(&online, |id| verify_node(ctx, &state, &online, id)).await;
     let hosts = fit::hosts(ctx, &state, &facts).await;
     let replicas = gather(&with_replicas(&state, &online), |id| replicas(ctx, id)).await;
 
@@ -200,7 +200,7 @@ pub async fn group(ctx: &Context, op: VerifyGroup) -> Result<Value, Halt> {
     node_status(&mut report, ctx, &state, &members, &facts, &problems).await?;
     fit::nodes(&mut report, &state, &facts, &hosts).await?;
     fit::instances(&mut report, &state, &hosts, &problems).await?;
-    together::software(&mut report, &state, &facts).await?;
+    cross_node::software(&mut report, &state, &facts).await?;
     report.stage("Verifying instance status").await?;
     instance_status(&mut report, &state, &members, &facts).await?;
     mirror_status(&mut report, &state, &members, &replicas).await?;
@@ -215,7 +215,7 @@ pub async fn group(ctx: &Context, op: VerifyGroup) -> Result<Value, Halt> {
     }
     if !report.options.skip_checks.contains(&OptionalCheck::SpareMemory) {
         report.stage("Verifying N+1 Memory redundancy").await?;
-        spare_memory(&mut report, &state, &hosts).await?;
+        check_n_plus_one(&mut report, &state, &hosts).await?;
     }
     report.stage("Other Notes").await?;
     notes(&report, &state, &members).await?;
@@ -223,7 +223,7 @@ pub async fn group(ctx: &Context, op: VerifyGroup) -> Result<Value, Halt> {
     for (node, FailedHook { script, output }) in hooks::verify(ctx, &online, &opcode).await? {
         report.error("ENODEHOOKS", "node", &node, format!("Script {script} failed, output:")).await?;
         for line in output.lines() {
-            ctx.say(format!("      {line}")).await?;
+            ctx.log(format!("      {line}")).await?;
         }
     }
     Ok(report.result())
@@ -243,7 +243,7 @@ where
 }
 
 async fn facts(ctx: &Context, id: NodeId) -> Result<Facts, CallError> {
-    Ok(*ctx.call_once(id, calls::Facts::quick(&ctx.state()).with_survey(Vec::new(), true), LOOK).await?)
+    Ok(*ctx.call_once(id, calls::Facts::quick(&ctx.state()).with_survey(Vec::new(), true), VERIFY_RPC_TIMEOUT).await?)
 }
 
 /// Returns those of `nodes` that hold replicas of mirrored disks.
@@ -255,10 +255,10 @@ fn with_replicas(state: &State, nodes: &[NodeId]) -> Vec<NodeId> {
 }
 
 async fn replicas(ctx: &Context, id: NodeId) -> Result<Vec<ReplicaReport>, CallError> {
-    ctx.call_once(id, calls::Replicas { disks: Vec::new() }, LOOK).await
+    ctx.call_once(id, calls::Replicas { disks: Vec::new() }, VERIFY_RPC_TIMEOUT).await
 }
 
-async fn look(ctx: &Context, state: &State, peers: &[NodeId], id: NodeId) -> Result<Vec<Problem>, CallError> {
+async fn verify_node(ctx: &Context, state: &State, peers: &[NodeId], id: NodeId) -> Result<Vec<Problem>, CallError> {
     let node = &state.nodes[&id];
     let mut request = VerifyRequest::default();
     if let (true, Some(cluster)) = (node.vm_capable, &state.cluster) {
@@ -266,7 +266,7 @@ async fn look(ctx: &Context, state: &State, peers: &[NodeId], id: NodeId) -> Res
         if cluster.disk_templates.contains(&DiskTemplate::File) {
             request.file_storage_dir.clone_from(&cluster.file_storage_dir);
         }
-        request.volumes = cluster.folder(DiskTemplate::Plain);
+        request.volumes = cluster.storage_dir(DiskTemplate::Plain);
         let here = state.instances.values().filter(|it| it.primary == id || it.secondaries.contains(&id));
         let mut bridges = BTreeSet::from([cluster.netdev.clone()]);
         let mut minors = BTreeSet::new();
@@ -295,7 +295,7 @@ async fn look(ctx: &Context, state: &State, peers: &[NodeId], id: NodeId) -> Res
     }
     let peers = peers.iter().filter(|other| **other != id).filter_map(|other| state.nodes.get(other));
     request.peers = peers.map(|node| (node.name.clone(), node.primary_ip)).collect();
-    let mut problems = ctx.call_once(id, calls::Verify(Box::new(request)), LOOK).await?;
+    let mut problems = ctx.call_once(id, calls::Verify(Box::new(request)), VERIFY_RPC_TIMEOUT).await?;
     for problem in problems.iter_mut().filter(|problem| problem.kind == "node") {
         problem.name.clone_from(&node.name);
     }
@@ -309,7 +309,7 @@ fn with_code<'a>(
     problems.values().flatten().flatten().filter(move |problem| problem.code == code)
 }
 
-fn why(error: &CallError) -> Result<&str, Halt> {
+fn error_text(error: &CallError) -> Result<&str, Halt> {
     match error {
         CallError::Unreachable(why) => Ok(why),
         CallError::Failed(failure) => Ok(&failure.text),
@@ -328,7 +328,7 @@ async fn node_status(
     for id in members {
         let name = state.node_name(*id);
         if report.options.verbose {
-            let role = state.role(*id).map_or("unknown", |role| role.words());
+            let role = state.role(*id).map_or("unknown", |role| role.description());
             let text = match state.nodes[id].offline {
                 true => format!("Skipping offline node {name}"),
                 false => format!("Verifying node {name} ({role})"),
@@ -346,7 +346,9 @@ async fn node_status(
             }
             None => {}
             Some(Err(error)) => {
-                report.error("ENODERPC", "node", &name, format!("while contacting node: {}", why(error)?)).await?;
+                report
+                    .error("ENODERPC", "node", &name, format!("while contacting node: {}", error_text(error)?))
+                    .await?;
             }
             Some(Ok(facts)) => {
                 let skew = (facts.time as f64 - ctx.now().0 as f64).abs() / 1e6;
@@ -364,7 +366,9 @@ async fn node_status(
                 }
             }
             Some(Err(error)) => {
-                report.error("ENODERPC", "node", &name, format!("unable to verify node: {}", why(error)?)).await?
+                report
+                    .error("ENODERPC", "node", &name, format!("unable to verify node: {}", error_text(error)?))
+                    .await?
             }
         }
     }
@@ -372,13 +376,13 @@ async fn node_status(
 }
 
 /// Runs the N+1 memory check.
-async fn spare_memory(
+async fn check_n_plus_one(
     report: &mut Report<'_>,
     state: &State,
     hosts: &BTreeMap<NodeId, placement::Host>,
 ) -> Result<(), Halt> {
     let free = hosts.iter().map(|(id, host)| (*id, host.memory.free_mib(state, *id, None))).collect();
-    for shortage in spare::shortages(state, &free) {
+    for shortage in n_plus_one::shortages(state, &free) {
         let text = format!(
             "not enough memory to accomodate instance failovers should node {} fail ({}MiB needed, {}MiB available)",
             state.node_name(shortage.lost),
@@ -400,7 +404,7 @@ async fn notes(report: &Report<'_>, state: &State, members: &[NodeId]) -> Result
         report.notice(format!("{single} non-redundant instance(s) found.")).await?;
     }
     let here = state.instances.values().filter(|instance| members.contains(&instance.primary));
-    let unbalanced = here.filter(|instance| !spare::is_balanced(state, instance)).count();
+    let unbalanced = here.filter(|instance| !n_plus_one::is_balanced(state, instance)).count();
     if unbalanced > 0 {
         report.notice(format!("{unbalanced} non-auto-balanced instance(s) found.")).await?;
     }

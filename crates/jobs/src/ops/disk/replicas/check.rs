@@ -7,8 +7,8 @@ use protocol::op::{InstanceReplaceDisks, InstanceReplica, ReplaceMode};
 
 use super::Plan;
 use crate::context::{Context, Halt};
-use crate::ops::common::mirrors::{self, check_room, nodes_of, usable_node};
-use crate::ops::common::place::places;
+use crate::ops::common::mirrors::{self, check_disk_space, nodes_of, usable_node};
+use crate::ops::common::place::candidates;
 use crate::ops::common::policy;
 use crate::ops::common::spec::{disks, spec};
 use crate::ops::disk::check_nodes_online;
@@ -91,7 +91,7 @@ pub async fn replacement(ctx: &Context, op: &InstanceReplaceDisks) -> Result<Opt
         }
     };
     let node = match (op.mode, &op.remote_node) {
-        (ReplaceMode::NewSecondary, None) => roomiest_node(ctx, &state, instance).await?,
+        (ReplaceMode::NewSecondary, None) => node_with_most_space(ctx, &state, instance).await?,
         _ => chosen_node(&state, instance, op, old)?,
     };
     if !op.ignore_ipolicy {
@@ -129,9 +129,9 @@ async fn broken_node(ctx: &Context, state: &State, instance: &Instance) -> Resul
 }
 
 /// Returns the eligible node in the instance's group with the most free space for replicas.
-async fn roomiest_node(ctx: &Context, state: &State, instance: &Instance) -> Result<NodeId, Halt> {
+async fn node_with_most_space(ctx: &Context, state: &State, instance: &Instance) -> Result<NodeId, Halt> {
     let (taken, group) = (nodes_of(instance), state.group_of(instance.primary));
-    let places = places(ctx, state).await?.into_iter();
+    let places = candidates(ctx, state).await?.into_iter();
     let free = places.filter(|place| Some(place.group) == group && !taken.contains(&place.node));
     let best = free.max_by_key(|place| (place.mirror_mib, std::cmp::Reverse(place.node)));
     best.map(|place| place.node).ok_or_else(|| {
@@ -215,7 +215,7 @@ async fn fresh(ctx: &Context, state: &State, instance: &Instance, node: NodeId) 
     }
     let facts = mirrors::facts(ctx, state, node).await?;
     let needed = instance.disks.iter().map(|disk| disk.size_mib).sum();
-    check_room(state, node, &facts, DiskTemplate::Drbd, needed)?;
+    check_disk_space(state, node, &facts, DiskTemplate::Drbd, needed)?;
     let spec = Box::new(spec(state, instance, &Params::new(), &Params::new()));
     ctx.call(node, calls::CheckInstance { spec, install: false, force_variant: false }).await?;
     let free = |mirror: &model::Mirror| {

@@ -13,7 +13,7 @@ use protocol::op::{InstanceReplaceDisks, InstanceReplica};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub use self::primary::spelled_out;
+pub use self::primary::expand_opcode;
 use crate::context::{Context, Halt};
 use crate::ops::common::attachment;
 use crate::ops::common::mirrors::{commit_on_newest, wait_for_sync};
@@ -21,7 +21,7 @@ use crate::ops::common::spec::disks;
 use crate::ops::instance::find_id;
 
 /// Name of the step that records why the replacement was aborted. A new master that finds it continues the rollback.
-const GIVEN_UP: &str = "given-up";
+const ABORT_STEP: &str = "given-up";
 
 /// The recorded plan. It is complete, so that a replay creates the same replicas.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -53,23 +53,23 @@ pub async fn remove(ctx: &Context, op: InstanceReplica) -> Result<Value, Halt> {
 
 /// Replaces one node's replicas with new ones.
 pub async fn replace(ctx: &Context, op: InstanceReplaceDisks) -> Result<Value, Halt> {
-    if split::is_meant(&ctx.state(), &op) {
+    if split::is_requested(&ctx.state(), &op) {
         return split::resolve(ctx, &op).await;
     }
     let plan: Option<Plan> = ctx.step("check", || check::replacement(ctx, &op)).await?;
     if let Some(plan) = plan {
         return change(ctx, &plan).await;
     }
-    ctx.say(format!(" - INFO: No disks need replacement for instance '{}'", op.instance_name)).await?;
+    ctx.log(format!(" - INFO: No disks need replacement for instance '{}'", op.instance_name)).await?;
     Ok(Value::Null)
 }
 
 async fn change(ctx: &Context, plan: &Plan) -> Result<Value, Halt> {
-    let failure = match ctx.recorded::<Failure>(GIVEN_UP)? {
+    let failure = match ctx.recorded::<Failure>(ABORT_STEP)? {
         Some(failure) => failure,
-        None => match carry_out(ctx, plan).await {
+        None => match execute_plan(ctx, plan).await {
             Ok(()) => return Ok(Value::Null),
-            Err(Halt::Failed(failure)) => ctx.step(GIVEN_UP, || async { Ok(failure) }).await?,
+            Err(Halt::Failed(failure)) => ctx.step(ABORT_STEP, || async { Ok(failure) }).await?,
             Err(halt) => return Err(halt),
         },
     };
@@ -87,7 +87,7 @@ struct Stages<'a> {
 impl Stages<'_> {
     async fn next(&mut self, title: &str) -> Result<(), Halt> {
         self.passed += 1;
-        self.ctx.say(format!("STEP {}/{} {title}", self.passed, self.total)).await
+        self.ctx.log(format!("STEP {}/{} {title}", self.passed, self.total)).await
     }
 }
 
@@ -104,7 +104,7 @@ fn with_fresh(state: &State, instance: &Instance, plan: &Plan) -> Vec<DiskRef> {
     disks(state, instance).into_iter().zip(&plan.fresh).map(renewed).collect()
 }
 
-async fn carry_out(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
+async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     let state = ctx.state();
     let instance = find_id(&state, plan.id)?;
     let node = state.node_name(plan.node);
@@ -114,7 +114,7 @@ async fn carry_out(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
         stages.next("Allocate new storage").await?;
     }
     for disk in with_fresh(&state, instance, plan) {
-        ctx.say(format!(" - INFO: adding new local storage on {node} for disk/{}", disk.index)).await?;
+        ctx.log(format!(" - INFO: adding new local storage on {node} for disk/{}", disk.index)).await?;
         let step = format!("disk-{}", disk.index);
         ctx.step(&step, || crate::ops::common::volumes::create(ctx, plan.node, &disk)).await?;
     }
@@ -126,7 +126,7 @@ async fn carry_out(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
         false => Some(attach(ctx, plan.id).await?),
     };
     if adds {
-        commit_on_newest(ctx, "add", |state| added(state, plan)).await?;
+        commit_on_newest(ctx, "add", |state| add_commands(state, plan)).await?;
     }
     if plan.same_node {
         stages.next("Removing old storage").await?;
@@ -138,12 +138,12 @@ async fn carry_out(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     }
     if removes && !plan.same_node {
         commit_on_newest(ctx, "drop", |state| {
-            removed(state, plan.id, |rid| plan.old.iter().any(|(_, old, _)| old == &rid))
+            remove_commands(state, plan.id, |rid| plan.old.iter().any(|(_, old, _)| old == &rid))
         })
         .await?;
     }
     if let Some(run) = run {
-        give_back(ctx, plan.id, run, "host-disown").await?;
+        detach_and_disown(ctx, plan.id, run, "host-disown").await?;
     }
     if removes && !plan.same_node {
         stages.next("Removing old storage").await?;
@@ -161,7 +161,7 @@ async fn attach(ctx: &Context, id: InstanceId) -> Result<RunId, Halt> {
 
 /// Reverses [`attach`]. A failure only causes a warning: the replicas are correct anyway, and the administrator can
 /// retry.
-async fn give_back(ctx: &Context, id: InstanceId, run: RunId, step: &str) -> Result<(), Halt> {
+async fn detach_and_disown(ctx: &Context, id: InstanceId, run: RunId, step: &str) -> Result<(), Halt> {
     match attachment::detach(ctx, id, Some(run), true).await {
         Ok(()) => {
             let disown = attachment::disown(ctx, id, run);
@@ -180,7 +180,7 @@ async fn give_back(ctx: &Context, id: InstanceId, run: RunId, step: &str) -> Res
 }
 
 /// Builds the commands that add the new replicas and, in the same entry, remove old ones on the same node.
-fn added(state: &State, plan: &Plan) -> Result<Vec<Command>, Failure> {
+fn add_commands(state: &State, plan: &Plan) -> Result<Vec<Command>, Failure> {
     let mut commands = Vec::new();
     for (disk, (replica, slot)) in find_id(state, plan.id)?.disks.iter().zip(&plan.fresh) {
         let Some(mirror) = &disk.mirror else { continue };
@@ -198,7 +198,7 @@ fn added(state: &State, plan: &Plan) -> Result<Vec<Command>, Failure> {
 }
 
 /// Builds the commands that remove the replicas selected by `going`.
-fn removed(state: &State, id: InstanceId, going: impl Fn(ReplicaId) -> bool) -> Result<Vec<Command>, Failure> {
+fn remove_commands(state: &State, id: InstanceId, going: impl Fn(ReplicaId) -> bool) -> Result<Vec<Command>, Failure> {
     let mut commands = Vec::new();
     for disk in &find_id(state, id)?.disks {
         let Some(mirror) = &disk.mirror else { continue };
@@ -255,10 +255,10 @@ async fn undo(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
         .any(|it| it.replicas.keys().any(|rid| fresh(*rid)));
     let refs = with_fresh(&state, instance, plan);
     if !plan.same_node {
-        commit_on_newest(ctx, "undo-add", |state| removed(state, plan.id, fresh)).await?;
+        commit_on_newest(ctx, "undo-add", |state| remove_commands(state, plan.id, fresh)).await?;
     }
     if let (false, Some(run)) = (plan.served, instance.run) {
-        give_back(ctx, plan.id, run, "undo-own").await?;
+        detach_and_disown(ctx, plan.id, run, "undo-own").await?;
     }
     if plan.same_node && counted {
         return Ok(());

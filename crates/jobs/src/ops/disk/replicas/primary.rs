@@ -13,7 +13,7 @@ use crate::ops::wrong_input;
 ///
 /// # Errors
 /// The instance does not exist or has no secondary node.
-pub fn spelled_out(state: &State, op: Opcode, is_dry: bool) -> Result<Vec<Opcode>, Failure> {
+pub fn expand_opcode(state: &State, op: Opcode, is_dry: bool) -> Result<Vec<Opcode>, Failure> {
     let op = match op {
         Opcode::InstanceReplaceDisks(op) if op.mode == ReplaceMode::OnPrimary => op,
         other => return Ok(vec![other]),

@@ -5,16 +5,16 @@ use protocol::agent::calls;
 use protocol::op::{InstanceReplaceDisks, ReplaceMode};
 use serde_json::Value;
 
-use super::{attach, give_back};
+use super::{attach, detach_and_disown};
 use crate::context::{Context, Halt};
 use crate::ops::common::mirrors::wait_for_sync;
 use crate::ops::instance::{check_online, current_run, find, mirrored};
 use crate::ops::wrong_state;
 
 /// Returns whether the opcode asks for a split-brain resolution.
-pub fn is_meant(state: &State, op: &InstanceReplaceDisks) -> bool {
+pub fn is_requested(state: &State, op: &InstanceReplaceDisks) -> bool {
     let mut disks = state.instance_by_name(&op.instance_name).into_iter().flat_map(|instance| &instance.disks);
-    op.mode == ReplaceMode::OnSecondary && op.old_secondary.is_none() && disks.any(Disk::is_in_kernel)
+    op.mode == ReplaceMode::OnSecondary && op.old_secondary.is_none() && disks.any(Disk::uses_kernel_drbd)
 }
 
 /// Resolves the split brain. The node overwrites only replicas that are not in the in-sync set.
@@ -38,13 +38,13 @@ pub async fn resolve(ctx: &Context, op: &InstanceReplaceDisks) -> Result<Value, 
     let (id, node, disks, served) = ctx.step("check", check).await?;
     let run = if served { None } else { Some(attach(ctx, id).await?) };
     let joined = async {
-        ctx.say(format!(" - INFO: discarding the writes that only {} holds", ctx.state().node_name(node))).await?;
+        ctx.log(format!(" - INFO: discarding the writes that only {} holds", ctx.state().node_name(node))).await?;
         ctx.step("give-up", || ctx.call(node, calls::GiveUpHistory { disks })).await?;
         ctx.step("sync", || async { wait_for_sync(ctx, id, &[node]).await }).await
     };
     let joined = joined.await;
     if let (Some(run), Ok(()) | Err(Halt::Failed(_))) = (run, &joined) {
-        give_back(ctx, id, run, "host-disown").await?;
+        detach_and_disown(ctx, id, run, "host-disown").await?;
     }
     joined.map(|()| Value::Null)
 }

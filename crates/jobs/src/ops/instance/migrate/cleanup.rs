@@ -9,8 +9,8 @@ use protocol::Failure;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::transfer::{FIGURES, Figures};
-use super::{DONE, GIVEN_UP, Guest, PLAN, PREPARE, Plan, STAYED, Trip, end};
+use super::transfer::{MigrationStats, STATS_STEP};
+use super::{ABORT_STEP, DONE, Guest, PLAN, PREPARE, Plan, PreparedMigration, STAYED, end};
 use crate::context::{Context, Halt};
 use crate::ops::common::target::facts;
 use crate::ops::instance::failover::run_of;
@@ -18,78 +18,78 @@ use crate::ops::instance::{current_run, find, stop_call};
 use crate::ops::wrong_state;
 
 /// Timeout for stopping a VM process.
-const STOP: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Name of the step that records what is to be cleaned up.
-const LEFT: &str = "cleanup";
+const CLEANUP_STEP: &str = "cleanup";
 
 /// The state in which a migration was left.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-enum Left {
+enum Leftover {
     /// Neither handed over nor cancelled.
-    Undecided(Trip),
+    Undecided(PreparedMigration),
     /// One that was cancelled; the source may not know.
-    Cancelled(Trip),
+    Cancelled(PreparedMigration),
     /// One whose handover is committed; the destination may not know.
-    HandedOver(Trip, Figures),
+    HandedOver(PreparedMigration, MigrationStats),
     /// Neither the state nor any job shows an unfinished migration.
     Nothing,
 }
 
 pub async fn cleanup(ctx: &Context, name: &str) -> Result<Value, Halt> {
-    let left = match ctx.recorded(LEFT)? {
+    let left = match ctx.recorded(CLEANUP_STEP)? {
         Some(left) => left,
         None => {
             let state = ctx.state();
-            let left = look(&state, find(&state, name)?)?;
+            let left = find_leftover(&state, find(&state, name)?)?;
             ctx.entry("cleanup-begins", Vec::new())
-                .note(LEFT, &left)?
-                .say(format!("Migrating instance {name}"))
-                .say("* checking where the instance actually runs (if this hangs, the hypervisor might be in a bad state)")
+                .note(CLEANUP_STEP, &left)?
+                .log(format!("Migrating instance {name}"))
+                .log("* checking where the instance actually runs (if this hangs, the hypervisor might be in a bad state)")
                 .commit()
                 .await?;
             left
         }
     };
     match left {
-        Left::Undecided(trip) => {
+        Leftover::Undecided(prepared) => {
             let state = ctx.state();
-            if trip.is_pending(&state) || ctx.is_done("cancel") {
-                let (from, to) = (state.node_name(trip.plan.from), state.node_name(trip.plan.to));
-                ctx.entry("cancel", vec![Command::Cancel { migration: trip.plan.migration }])
-                    .say(format!(
+            if prepared.is_pending(&state) || ctx.is_done("cancel") {
+                let (from, to) = (state.node_name(prepared.plan.from), state.node_name(prepared.plan.to));
+                ctx.entry("cancel", vec![Command::Cancel { migration: prepared.plan.migration }])
+                    .log(format!(
                         "* the migration to {to} was not decided: it is cancelled, the instance stays on {from}"
                     ))
                     .commit()
                     .await?;
-                stay(ctx, &trip).await?;
+                resume_or_fail(ctx, &prepared).await?;
             }
         }
-        Left::Cancelled(trip) => stay(ctx, &trip).await?,
-        Left::HandedOver(trip, figures) => {
-            let to = ctx.state().node_name(trip.plan.to);
-            ctx.say(format!("* the instance was handed over to {to}: resuming it there")).await?;
-            end::finish(ctx, &trip, &figures, None).await?;
+        Leftover::Cancelled(prepared) => resume_or_fail(ctx, &prepared).await?,
+        Leftover::HandedOver(prepared, stats) => {
+            let to = ctx.state().node_name(prepared.plan.to);
+            ctx.log(format!("* the instance was handed over to {to}: resuming it there")).await?;
+            end::finish(ctx, &prepared, &stats, None).await?;
         }
-        Left::Nothing => {}
+        Leftover::Nothing => {}
     }
-    end_strays(ctx, name).await?;
-    ctx.say("* done").await?;
+    stop_stray_runs(ctx, name).await?;
+    ctx.log("* done").await?;
     Ok(Value::Null)
 }
 
 /// Resumes the guest on the source, or fails with the reason. A guest lost to a node reboot only causes a warning.
-async fn stay(ctx: &Context, trip: &Trip) -> Result<(), Halt> {
-    let Some(left) = end::stay(ctx, trip).await? else { return Ok(()) };
-    if !trip.owns(&ctx.state(), trip.plan.from, trip.plan.run) {
+async fn resume_or_fail(ctx: &Context, prepared: &PreparedMigration) -> Result<(), Halt> {
+    let Some(left) = end::resume_on_source(ctx, prepared).await? else { return Ok(()) };
+    if !prepared.owns(&ctx.state(), prepared.plan.from, prepared.plan.run) {
         return ctx.warn(left).await;
     }
-    Err(Failure::failed(format!("The migration of instance '{}' could not be cleaned up. {left}", trip.plan.name))
+    Err(Failure::failed(format!("The migration of instance '{}' could not be cleaned up. {left}", prepared.plan.name))
         .into())
 }
 
-fn look(state: &State, instance: &Instance) -> Result<Left, Failure> {
-    if !instance.disk_template.is_anywhere() && instance.disks.iter().any(|disk| disk.mirror.is_none()) {
+fn find_leftover(state: &State, instance: &Instance) -> Result<Leftover, Failure> {
+    if !instance.disk_template.runs_on_any_node() && instance.disks.iter().any(|disk| disk.mirror.is_none()) {
         let template = instance.disk_template;
         return Err(wrong_state(format!("Instance's disk layout '{template}' does not allow migrations")));
     }
@@ -103,44 +103,48 @@ fn look(state: &State, instance: &Instance) -> Result<Left, Failure> {
             to: migration.to.node,
             guest: Guest::default(),
         };
-        return Ok(Left::Undecided(Trip { plan, to_run: migration.run }));
+        return Ok(Leftover::Undecided(PreparedMigration { plan, to_run: migration.run }));
     }
     // The state holds only the outcome of a decided migration; the details are in the job that decided it.
     let ops = state.jobs.values().rev().flat_map(|job| job.ops.iter().rev());
-    let last = ops.filter_map(|op| Some((op, trip(op)?))).find(|(_, trip)| trip.plan.id == instance.id);
-    let Some((op, trip)) = last else { return Ok(Left::Nothing) };
+    let last = ops.filter_map(|op| Some((op, prepared_by(op)?))).find(|(_, prepared)| prepared.plan.id == instance.id);
+    let Some((op, prepared)) = last else { return Ok(Leftover::Nothing) };
     let run = current_run(state, instance);
-    Ok(match output::<Figures>(op, FIGURES) {
-        Some(figures) if run == Some(trip.to_run) && !is_done(op, DONE) => Left::HandedOver(trip, figures),
-        None if run == Some(trip.plan.run) && is_done(op, GIVEN_UP) => Left::Cancelled(trip),
-        _ => Left::Nothing,
+    Ok(match output::<MigrationStats>(op, STATS_STEP) {
+        Some(stats) if run == Some(prepared.to_run) && !is_done(op, DONE) => Leftover::HandedOver(prepared, stats),
+        None if run == Some(prepared.plan.run) && is_done(op, ABORT_STEP) => Leftover::Cancelled(prepared),
+        _ => Leftover::Nothing,
     })
 }
 
 /// Returns the instances that may still be paused: their migration failed before it could resume them, and has not been
 /// cleaned up since.
 pub fn unsettled(state: &State) -> BTreeSet<InstanceId> {
-    let mut open: BTreeMap<InstanceId, Trip> = BTreeMap::new();
+    let mut open: BTreeMap<InstanceId, PreparedMigration> = BTreeMap::new();
     for op in state.jobs.values().flat_map(|job| &job.ops) {
         match op.status {
-            JobStatus::Error if !is_done(op, STAYED) => open.extend(trip(op).map(|trip| (trip.plan.id, trip))),
-            JobStatus::Success if is_done(op, LEFT) => {
-                open.retain(|_, trip| op.input["instance_name"] != trip.plan.name)
+            JobStatus::Error if !is_done(op, STAYED) => {
+                open.extend(prepared_by(op).map(|prepared| (prepared.plan.id, prepared)))
+            }
+            JobStatus::Success if is_done(op, CLEANUP_STEP) => {
+                open.retain(|_, prepared| op.input["instance_name"] != prepared.plan.name)
             }
             _ => {}
         }
     }
-    let is_there = |trip: &Trip| {
-        let named = state.instances.get(&trip.plan.id).is_some_and(|it| it.name == trip.plan.name);
-        named && (trip.owns(state, trip.plan.from, trip.plan.run) || trip.owns(state, trip.plan.to, trip.to_run))
+    let is_there = |prepared: &PreparedMigration| {
+        let named = state.instances.get(&prepared.plan.id).is_some_and(|it| it.name == prepared.plan.name);
+        named
+            && (prepared.owns(state, prepared.plan.from, prepared.plan.run)
+                || prepared.owns(state, prepared.plan.to, prepared.to_run))
     };
-    open.into_iter().filter(|(_, trip)| is_there(trip)).map(|(id, _)| id).collect()
+    open.into_iter().filter(|(_, prepared)| is_there(prepared)).map(|(id, _)| id).collect()
 }
 
 /// The migration that an opcode has begun.
-fn trip(op: &Op) -> Option<Trip> {
+fn prepared_by(op: &Op) -> Option<PreparedMigration> {
     let applied: Vec<model::Applied> = output(op, PREPARE)?;
-    Some(Trip { plan: output(op, PLAN)?, to_run: run_of(&applied).ok()? })
+    Some(PreparedMigration { plan: output(op, PLAN)?, to_run: run_of(&applied).ok()? })
 }
 
 fn output<T: serde::de::DeserializeOwned>(op: &Op, step: &str) -> Option<T> {
@@ -153,7 +157,7 @@ fn is_done(op: &Op, step: &str) -> bool {
 }
 
 /// Stops runs of the instance that the state does not know, and logs where the instance runs.
-async fn end_strays(ctx: &Context, name: &str) -> Result<(), Halt> {
+async fn stop_stray_runs(ctx: &Context, name: &str) -> Result<(), Halt> {
     let state = ctx.state();
     let instance = find(&state, name)?;
     let current = current_run(&state, instance);
@@ -181,9 +185,9 @@ async fn end_strays(ctx: &Context, name: &str) -> Result<(), Halt> {
                 .await?;
                 continue;
             }
-            match ctx.call_within(node, stop_call(instance, stray.run, 0, false), STOP).await {
+            match ctx.call_within(node, stop_call(instance, stray.run, 0, false), STOP_TIMEOUT).await {
                 Ok(_) => {
-                    ctx.say(format!("* stray run {} of the instance on {node_name} was stopped", stray.run)).await?
+                    ctx.log(format!("* stray run {} of the instance on {node_name} was stopped", stray.run)).await?
                 }
                 Err(Halt::Failed(failure)) => {
                     ctx.warn(format!(
@@ -198,13 +202,13 @@ async fn end_strays(ctx: &Context, name: &str) -> Result<(), Halt> {
     }
     let primary = state.node_name(instance.primary);
     match (current, runs) {
-        (Some(_), true) => ctx.say(format!("* instance confirmed to be running on its primary node ({primary})")).await,
+        (Some(_), true) => ctx.log(format!("* instance confirmed to be running on its primary node ({primary})")).await,
         (Some(_), false) => {
             ctx.warn(format!(
                 "Instance '{name}' is not running on its primary node ({primary}); 'gnt-instance startup {name}' starts it"
             ))
             .await
         }
-        (None, _) => ctx.say("* instance is not running").await,
+        (None, _) => ctx.log("* instance is not running").await,
     }
 }

@@ -7,42 +7,42 @@ use protocol::agent::{RunState, calls};
 use protocol::{ErrorCode, Failure};
 use serde_json::{Value, json};
 
-use super::transfer::Figures;
-use super::{DONE, GIVEN_UP, STAYED, Trip};
+use super::transfer::MigrationStats;
+use super::{ABORT_STEP, DONE, PreparedMigration, STAYED};
 use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::instance::failover::run_of;
 use crate::ops::instance::{launch, mirrored, stop_call};
 
 /// Timeout for serving the disks and resuming the guest.
-const GO_ON: Duration = Duration::from_secs(30);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for stopping a VM process.
-const STOP: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of attempts, and their interval, to resume a guest that the destination holds but cannot resume.
-const RETRIES: (u32, Duration) = (20, Duration::from_secs(1));
+const RESUME_RETRIES: (u32, Duration) = (20, Duration::from_secs(1));
 
 /// Records why a migration is aborted, cancels it, and resumes the guest on the source.
-pub async fn give_up(ctx: &Context, trip: &Trip, failure: Failure) -> Result<Value, Halt> {
+pub async fn abort(ctx: &Context, prepared: &PreparedMigration, failure: Failure) -> Result<Value, Halt> {
     // Something else, such as a forced failover, can end the migration concurrently, but only once.
     for _ in 0..2 {
-        let pending = trip.is_pending(&ctx.state());
-        let cancel = pending.then_some(Command::Cancel { migration: trip.plan.migration });
-        let entry = ctx.entry("cancel", cancel.into_iter().collect()).note(GIVEN_UP, &failure)?;
-        match entry.say("Migration failed, aborting").commit().await {
-            Err(Halt::Failed(_)) if pending && !trip.is_pending(&ctx.state()) => {}
+        let pending = prepared.is_pending(&ctx.state());
+        let cancel = pending.then_some(Command::Cancel { migration: prepared.plan.migration });
+        let entry = ctx.entry("cancel", cancel.into_iter().collect()).note(ABORT_STEP, &failure)?;
+        match entry.log("Migration failed, aborting").commit().await {
+            Err(Halt::Failed(_)) if pending && !prepared.is_pending(&ctx.state()) => {}
             outcome => {
                 outcome?;
                 break;
             }
         }
     }
-    settle(ctx, trip, failure).await
+    roll_back(ctx, prepared, failure).await
 }
 
 /// Rolls back after the cancellation is committed, and fails the job with the recorded error.
-pub async fn settle(ctx: &Context, trip: &Trip, failure: Failure) -> Result<Value, Halt> {
-    let text = format!("Could not migrate instance '{}': {}", trip.plan.name, failure.text);
-    let text = match stay(ctx, trip).await? {
+pub async fn roll_back(ctx: &Context, prepared: &PreparedMigration, failure: Failure) -> Result<Value, Halt> {
+    let text = format!("Could not migrate instance '{}': {}", prepared.plan.name, failure.text);
+    let text = match resume_on_source(ctx, prepared).await? {
         None => ctx.commit(STAYED, Vec::new()).await.map(|_| text)?,
         Some(left) => format!("{text}. {left}"),
     };
@@ -50,10 +50,10 @@ pub async fn settle(ctx: &Context, trip: &Trip, failure: Failure) -> Result<Valu
 }
 
 /// Stops the destination VM and resumes the guest on the source. Returns a description of any problem on the source.
-pub async fn stay(ctx: &Context, trip: &Trip) -> Result<Option<String>, Halt> {
-    let plan = &trip.plan;
+pub async fn resume_on_source(ctx: &Context, prepared: &PreparedMigration) -> Result<Option<String>, Halt> {
+    let plan = &prepared.plan;
     let state = ctx.state();
-    let instance = trip.instance(&state)?;
+    let instance = prepared.instance(&state)?;
     let (name, from, to) = (&plan.name, state.node_name(plan.from), state.node_name(plan.to));
     let stay = calls::Stay {
         hypervisor: instance.hypervisor.clone(),
@@ -62,14 +62,14 @@ pub async fn stay(ctx: &Context, trip: &Trip) -> Result<Option<String>, Halt> {
         migration: plan.migration,
         disks: mirrored(instance),
     };
-    let owned = trip.owns(&state, plan.from, plan.run);
+    let owned = prepared.owns(&state, plan.from, plan.run);
     let source = async {
         match owned {
-            true => ctx.ask(plan.from, stay, GO_ON).await,
+            true => ctx.ask(plan.from, stay, RESUME_TIMEOUT).await,
             false => Ok(()),
         }
     };
-    let destination = ctx.ask_briefly(plan.to, stop_call(instance, trip.to_run, 0, false), STOP);
+    let destination = ctx.ask_briefly(plan.to, stop_call(instance, prepared.to_run, 0, false), STOP_TIMEOUT);
     let (source, destination) = futures::join!(source, destination);
     if let Some(why) = reason(destination)? {
         ctx.warn(format!(
@@ -98,26 +98,32 @@ pub async fn stay(ctx: &Context, trip: &Trip) -> Result<Option<String>, Halt> {
 }
 
 /// After the handover: resumes the guest on the destination and stops its old run. `last` is logged at the end.
-pub async fn finish(ctx: &Context, trip: &Trip, figures: &Figures, last: Option<&str>) -> Result<Value, Halt> {
+pub async fn finish(
+    ctx: &Context,
+    prepared: &PreparedMigration,
+    stats: &MigrationStats,
+    last: Option<&str>,
+) -> Result<Value, Halt> {
     let result = json!({
-        "total_ms": figures.total_ms,
-        "downtime_ms": figures.downtime_ms,
-        "bytes": figures.bytes,
+        "total_ms": stats.total_ms,
+        "downtime_ms": stats.downtime_ms,
+        "bytes": stats.bytes,
     });
     if ctx.is_done(DONE) {
         return Ok(result);
     }
     let lost = match ctx.recorded::<Failure>("lost")? {
         Some(failure) => Some(failure),
-        None => go_on(ctx, trip, figures).await?,
+        None => resume_on_destination(ctx, prepared, stats).await?,
     };
     if let Some(failure) = lost {
-        restart(ctx, trip, failure).await?;
+        restart(ctx, prepared, failure).await?;
     }
-    let plan = &trip.plan;
+    let plan = &prepared.plan;
     let state = ctx.state();
-    let instance = trip.instance(&state)?;
-    if let Some(why) = reason(ctx.ask_briefly(plan.from, stop_call(instance, plan.run, 0, false), STOP).await)? {
+    let instance = prepared.instance(&state)?;
+    if let Some(why) = reason(ctx.ask_briefly(plan.from, stop_call(instance, plan.run, 0, false), STOP_TIMEOUT).await)?
+    {
         let from = state.node_name(plan.from);
         ctx.warn(format!(
             "The old VM of instance '{}' on node '{from}' could not be stopped ({why}). It will never run again; \
@@ -127,32 +133,36 @@ pub async fn finish(ctx: &Context, trip: &Trip, figures: &Figures, last: Option<
         .await?;
     }
     let mut entry = ctx.entry(DONE, Vec::new());
-    if let (Some(total), Some(downtime)) = (figures.total_ms, figures.downtime_ms) {
-        let mib = figures.bytes as f64 / f64::from(1 << 20);
-        entry = entry.say(format!(
+    if let (Some(total), Some(downtime)) = (stats.total_ms, stats.downtime_ms) {
+        let mib = stats.bytes as f64 / f64::from(1 << 20);
+        entry = entry.log(format!(
             "* {mib:.1} MiB of memory sent in {:.2} s, the guest was paused for {downtime} ms of it",
             total as f64 / 1000.0
         ));
     }
     if let Some(last) = last {
-        entry = entry.say(last);
+        entry = entry.log(last);
     }
     entry.commit().await?;
     Ok(result)
 }
 
 /// Resumes the guest on the destination. If the guest is lost, records and returns the error.
-async fn go_on(ctx: &Context, trip: &Trip, figures: &Figures) -> Result<Option<Failure>, Halt> {
-    let plan = &trip.plan;
+async fn resume_on_destination(
+    ctx: &Context,
+    prepared: &PreparedMigration,
+    stats: &MigrationStats,
+) -> Result<Option<Failure>, Halt> {
+    let plan = &prepared.plan;
     let state = ctx.state();
-    let instance = trip.instance(&state)?;
+    let instance = prepared.instance(&state)?;
     let to = state.node_name(plan.to);
     let call = calls::Continue {
         hypervisor: instance.hypervisor.clone(),
         instance: plan.name.clone(),
-        run: trip.to_run,
+        run: prepared.to_run,
         disks: mirrored(instance),
-        paused: figures.paused,
+        paused: stats.paused,
     };
     let unreachable = |why: String| {
         let name = &plan.name;
@@ -165,25 +175,25 @@ async fn go_on(ctx: &Context, trip: &Trip, figures: &Figures) -> Result<Option<F
         ))
     };
     for tries in 1.. {
-        let failure = match ctx.ask(plan.to, call.clone(), GO_ON).await {
+        let failure = match ctx.ask(plan.to, call.clone(), RESUME_TIMEOUT).await {
             Ok(_) => return Ok(None),
             Err(CallError::Failed(failure)) => failure,
             Err(CallError::Unreachable(why)) => return Err(unreachable(why)),
             Err(CallError::Deposed) => return Err(Halt::Interrupted),
         };
         // Retry while the destination still holds the guest's memory.
-        let look = calls::LookAtRun { hypervisor: instance.hypervisor.clone(), run: trip.to_run };
-        let there = match ctx.ask(plan.to, look, GO_ON).await {
+        let query = calls::LookAtRun { hypervisor: instance.hypervisor.clone(), run: prepared.to_run };
+        let there = match ctx.ask(plan.to, query, RESUME_TIMEOUT).await {
             Ok(live) => live.is_some_and(|live| live.state != RunState::Ending),
             Err(CallError::Failed(_)) => true,
             Err(CallError::Unreachable(why)) => return Err(unreachable(why)),
             Err(CallError::Deposed) => return Err(Halt::Interrupted),
         };
-        if !there || tries >= RETRIES.0 {
+        if !there || tries >= RESUME_RETRIES.0 {
             let name = &plan.name;
             ctx.entry("lose", Vec::new())
                 .note("lost", &failure)?
-                .say(format!(
+                .log(format!(
                     " - WARNING: Instance '{name}' could not be resumed on node '{to}' and is restarted there: {}",
                     failure.text
                 ))
@@ -191,19 +201,19 @@ async fn go_on(ctx: &Context, trip: &Trip, figures: &Figures) -> Result<Option<F
                 .await?;
             return Ok(Some(failure));
         }
-        ctx.world().sleep(RETRIES.1).await;
+        ctx.world().sleep(RESUME_RETRIES.1).await;
     }
     Ok(None)
 }
 
 /// Cold-starts the guest on the destination, which owns the instance but has lost its memory.
-async fn restart(ctx: &Context, trip: &Trip, failure: Failure) -> Result<(), Halt> {
-    let plan = &trip.plan;
+async fn restart(ctx: &Context, prepared: &PreparedMigration, failure: Failure) -> Result<(), Halt> {
+    let plan = &prepared.plan;
     let state = ctx.state();
-    let instance = trip.instance(&state)?;
+    let instance = prepared.instance(&state)?;
     let (name, to) = (&plan.name, state.node_name(plan.to));
-    if !ctx.is_done("own") && trip.owns(&state, plan.to, trip.to_run) {
-        match ctx.call_within(plan.to, stop_call(instance, trip.to_run, 0, true), STOP).await {
+    if !ctx.is_done("own") && prepared.owns(&state, plan.to, prepared.to_run) {
+        match ctx.call_within(plan.to, stop_call(instance, prepared.to_run, 0, true), STOP_TIMEOUT).await {
             Err(Halt::Failed(left)) => {
                 return Err(Failure::failed(format!(
                     "Instance '{name}' was handed over to node '{to}', but could not be resumed there: {}. It could \
@@ -218,7 +228,7 @@ async fn restart(ctx: &Context, trip: &Trip, failure: Failure) -> Result<(), Hal
         }
     }
     let own = vec![
-        Command::Disown { instance: plan.id, run: trip.to_run, want: None },
+        Command::Disown { instance: plan.id, run: prepared.to_run, want: None },
         Command::Own { instance: plan.id, node: plan.to },
     ];
     let run = run_of(&ctx.commit("own", own).await?)?;

@@ -25,7 +25,7 @@ use crate::ops::wrong_state;
 /// Names of the steps whose results are read back.
 const PLAN: &str = "plan";
 const PREPARE: &str = "prepare";
-const GIVEN_UP: &str = "given-up";
+const ABORT_STEP: &str = "given-up";
 const HANDOVER: &str = "handover";
 const STAYED: &str = "stayed";
 const DONE: &str = "done";
@@ -54,12 +54,12 @@ struct Guest {
 
 /// A prepared migration: the plan and the destination's run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Trip {
+struct PreparedMigration {
     plan: Plan,
     to_run: RunId,
 }
 
-impl Trip {
+impl PreparedMigration {
     /// The instance, for calls to nodes.
     fn instance<'a>(&self, state: &'a State) -> Result<&'a Instance, Failure> {
         state.instances.get(&self.plan.id).ok_or_else(|| Failure::unknown("Instance", &self.plan.name))
@@ -84,13 +84,13 @@ pub async fn migrate(ctx: &Context, op: InstanceMigrate) -> Result<Value, Halt> 
         return cleanup::cleanup(ctx, &op.instance_name).await;
     }
     if failover::is_begun(ctx) {
-        return failover::failover(ctx, instead(&op)).await;
+        return failover::failover(ctx, fallback_failover(&op)).await;
     }
     let plan = match ctx.recorded::<Plan>(PLAN)? {
         Some(plan) => plan,
         None => match check(ctx, &op).await? {
             Some(plan) => plan,
-            None => return failover::failover(ctx, instead(&op)).await,
+            None => return failover::failover(ctx, fallback_failover(&op)).await,
         },
     };
     let to = ctx.state().node_name(plan.to);
@@ -98,28 +98,28 @@ pub async fn migrate(ctx: &Context, op: InstanceMigrate) -> Result<Value, Halt> 
     let applied = ctx
         .entry(PREPARE, vec![prepare])
         .note(PLAN, &plan)?
-        .say(format!("Migrating instance {}", plan.name))
-        .say("* checking disk consistency between source and target")
-        .say(format!("* preparing {to} to accept the instance"))
+        .log(format!("Migrating instance {}", plan.name))
+        .log("* checking disk consistency between source and target")
+        .log(format!("* preparing {to} to accept the instance"))
         .commit()
         .await?;
-    let trip = Trip { to_run: failover::run_of(&applied)?, plan };
-    if let Some(failure) = ctx.recorded::<Failure>(GIVEN_UP)? {
-        return end::settle(ctx, &trip, failure).await;
+    let prepared = PreparedMigration { to_run: failover::run_of(&applied)?, plan };
+    if let Some(failure) = ctx.recorded::<Failure>(ABORT_STEP)? {
+        return end::roll_back(ctx, &prepared, failure).await;
     }
-    let figures = match ctx.recorded(transfer::FIGURES)? {
-        Some(figures) => figures,
-        None => match transfer::transfer(ctx, &trip, op.mode).await {
-            Ok(figures) => figures,
-            Err(Halt::Failed(failure)) => return end::give_up(ctx, &trip, failure).await,
+    let stats = match ctx.recorded(transfer::STATS_STEP)? {
+        Some(stats) => stats,
+        None => match transfer::transfer(ctx, &prepared, op.mode).await {
+            Ok(stats) => stats,
+            Err(Halt::Failed(failure)) => return end::abort(ctx, &prepared, failure).await,
             Err(halt) => return Err(halt),
         },
     };
-    end::finish(ctx, &trip, &figures, Some("* done")).await
+    end::finish(ctx, &prepared, &stats, Some("* done")).await
 }
 
 /// Returns the failover that substitutes for a migration.
-pub fn instead(op: &InstanceMigrate) -> InstanceFailover {
+pub fn fallback_failover(op: &InstanceMigrate) -> InstanceFailover {
     InstanceFailover {
         instance_name: op.instance_name.clone(),
         shutdown_timeout: DEFAULT_SHUTDOWN_TIMEOUT,
@@ -137,7 +137,7 @@ async fn check(ctx: &Context, op: &InstanceMigrate) -> Result<Option<Plan>, Halt
     let to = target(&state, instance, op.target_node.as_deref(), "migrations", op.ignore_ipolicy)?;
     let beparams = state.filled_beparams(&instance.beparams);
     if beparams.get("always_failover") == Some(&ParamValue::Bool(true)) {
-        ctx.say(" - INFO: Instance configured to always failover; fallback to failover").await?;
+        ctx.log(" - INFO: Instance configured to always failover; fallback to failover").await?;
         return Ok(None);
     }
     let stopped = |why: String| match op.allow_failover {
@@ -149,13 +149,13 @@ async fn check(ctx: &Context, op: &InstanceMigrate) -> Result<Option<Plan>, Halt
     let run = match current_run(&state, instance) {
         Some(run) if instance.want == AdminState::Up => run,
         Some(_) | None if instance.want != AdminState::Up => {
-            return stopped(format!("marked to be {}", instance.want.word()));
+            return stopped(format!("marked to be {}", instance.want.as_str()));
         }
         _ => return stopped("not running".to_owned()),
     };
     check_in_sync(&state, instance, to)?;
-    let look = calls::LookAtRun { hypervisor: instance.hypervisor.clone(), run };
-    let live = ask_owner(ctx, &state, instance, look).await?;
+    let query = calls::LookAtRun { hypervisor: instance.hypervisor.clone(), run };
+    let live = ask_owner(ctx, &state, instance, query).await?;
     let Some(live) = live.filter(|live| live.state != RunState::Ending) else {
         return stopped("not running".to_owned());
     };

@@ -8,30 +8,30 @@ use protocol::agent::{InstanceSpec, RunState, Sending, calls};
 use protocol::op::MigrationMode;
 use serde::{Deserialize, Serialize};
 
-use super::{HANDOVER, Trip};
+use super::{HANDOVER, PreparedMigration};
 use crate::context::{Context, Halt};
 use crate::ops::common::spec::spec;
 use crate::ops::instance::mirrored;
 
 /// Timeout for creating the destination VM, including the STP forwarding delay of its tap devices.
-const RECEIVE: Duration = Duration::from_secs(130);
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(130);
 /// How long the node holds a progress query, and thus the interval between progress lines.
-const LONG_POLL: Duration = Duration::from_secs(5);
+const LONG_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for an RPC, on top of any time that it is asked to wait.
-const ANSWER: Duration = Duration::from_secs(30);
+const RPC_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for quiescing the disks.
-const QUIESCE: Duration = Duration::from_secs(30);
+const QUIESCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of polls, and their interval, of a destination that has all memory but has not yet reported so.
-const ARRIVAL: (u32, Duration) = (200, Duration::from_millis(10));
+const ARRIVAL_POLLS: (u32, Duration) = (200, Duration::from_millis(10));
 
 const MIB: f64 = 1_048_576.0;
 
 /// Name of the step that records the statistics.
-pub const FIGURES: &str = "figures";
+pub const STATS_STEP: &str = "figures";
 
 /// Statistics of a migration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Figures {
+pub struct MigrationStats {
     /// Total duration in milliseconds, as reported by the hypervisor.
     pub total_ms: Option<u64>,
     /// Milliseconds for which the guest was paused.
@@ -44,65 +44,69 @@ pub struct Figures {
 
 /// Transfers the guest and commits the handover. On failure the guest is still on the source, and the caller must
 /// cancel the migration.
-pub async fn transfer(ctx: &Context, trip: &Trip, mode: MigrationMode) -> Result<Figures, Halt> {
-    let plan = &trip.plan;
+pub async fn transfer(
+    ctx: &Context,
+    prepared: &PreparedMigration,
+    mode: MigrationMode,
+) -> Result<MigrationStats, Halt> {
+    let plan = &prepared.plan;
     let state = ctx.state();
-    if !trip.is_pending(&state) {
+    if !prepared.is_pending(&state) {
         return Err(Failure::failed("the migration was ended by another command").into());
     }
-    let instance = trip.instance(&state)?;
+    let instance = prepared.instance(&state)?;
     let (from, to) = (state.node_name(plan.from), state.node_name(plan.to));
     let (hypervisor, name) = (&instance.hypervisor, &plan.name);
 
     let receive = calls::Receive {
-        spec: Box::new(as_it_runs(spec(&state, instance, &Params::new(), &Params::new()), trip)),
-        run: trip.to_run,
+        spec: Box::new(running_spec(spec(&state, instance, &Params::new(), &Params::new()), prepared)),
+        run: prepared.to_run,
         migration: plan.migration,
         machine: plan.guest.machine.clone(),
     };
-    let received = ctx.unless_killed(ctx.call_briefly(plan.to, receive, RECEIVE)).await?;
-    named(received, || format!("node '{to}' can't receive it"))?;
+    let received = ctx.unless_killed(ctx.call_briefly(plan.to, receive, RECEIVE_TIMEOUT)).await?;
+    with_context(received, || format!("node '{to}' can't receive it"))?;
     let send = calls::Send {
         hypervisor: hypervisor.clone(),
         instance: name.clone(),
         run: plan.run,
         migration: plan.migration,
         to: plan.to,
-        to_run: trip.to_run,
+        to_run: prepared.to_run,
         mode,
     };
-    let told = ctx
+    let logged = ctx
         .entry("send", Vec::new())
-        .say(format!("* migrating instance to {to}"))
-        .say("* starting memory transfer")
+        .log(format!("* migrating instance to {to}"))
+        .log("* starting memory transfer")
         .commit();
-    let (told, sending) = futures::join!(told, ctx.call_briefly(plan.from, send, ANSWER));
-    told?;
+    let (logged, sending) = futures::join!(logged, ctx.call_briefly(plan.from, send, RPC_TIMEOUT));
+    logged?;
     let unsent = || format!("node '{from}' can't send it");
-    let figures = watch(ctx, trip, hypervisor, named(sending, unsent)?).await?;
+    let stats = wait_for_transfer(ctx, prepared, hypervisor, with_context(sending, unsent)?).await?;
 
     let disks = mirrored(instance);
     let quiesce = calls::Quiesce { migration: plan.migration, disks };
-    let frames = calls::TakeFrames { id: plan.id, run: trip.to_run };
+    let frames = calls::TakeFrames { id: plan.id, run: prepared.to_run };
     // The guest is paused from here on.
     let (arrived, quiesced, frames) = futures::join!(
-        arrived(ctx, trip, hypervisor),
-        ctx.call_briefly(plan.from, quiesce, QUIESCE),
-        ctx.call_briefly(plan.to, frames, ANSWER)
+        wait_for_arrival(ctx, prepared, hypervisor),
+        ctx.call_briefly(plan.from, quiesce, QUIESCE_TIMEOUT),
+        ctx.call_briefly(plan.to, frames, RPC_TIMEOUT)
     );
     arrived?;
-    named(quiesced, || format!("its disks could not be closed on node '{from}'"))?;
-    named(frames, || format!("node '{to}' can't take its network"))?;
+    with_context(quiesced, || format!("its disks could not be closed on node '{from}'"))?;
+    with_context(frames, || format!("node '{to}' can't take its network"))?;
     ctx.entry(HANDOVER, vec![Command::Handover { migration: plan.migration }])
-        .note(FIGURES, &figures)?
-        .say("* memory transfer complete")
+        .note(STATS_STEP, &stats)?
+        .log("* memory transfer complete")
         .commit()
         .await?;
-    Ok(figures)
+    Ok(stats)
 }
 
 /// Prefixes a failure with a description of what failed.
-fn named<T>(outcome: Result<T, Halt>, what: impl FnOnce() -> String) -> Result<T, Halt> {
+fn with_context<T>(outcome: Result<T, Halt>, what: impl FnOnce() -> String) -> Result<T, Halt> {
     outcome.map_err(|halt| match halt {
         Halt::Failed(failure) => Failure { text: format!("{}: {}", what(), failure.text), ..failure }.into(),
         halt => halt,
@@ -110,8 +114,8 @@ fn named<T>(outcome: Result<T, Halt>, what: impl FnOnce() -> String) -> Result<T
 }
 
 /// Adjusts the spec to the guest's current virtual hardware.
-fn as_it_runs(mut spec: InstanceSpec, trip: &Trip) -> InstanceSpec {
-    let guest = &trip.plan.guest;
+fn running_spec(mut spec: InstanceSpec, prepared: &PreparedMigration) -> InstanceSpec {
+    let guest = &prepared.plan.guest;
     let memory = i64::try_from(guest.memory_mib).unwrap_or(i64::MAX);
     spec.beparams.insert("maxmem".to_owned(), ParamValue::Int(memory));
     spec.beparams.insert("vcpus".to_owned(), ParamValue::Int(i64::from(guest.vcpus)));
@@ -119,14 +123,19 @@ fn as_it_runs(mut spec: InstanceSpec, trip: &Trip) -> InstanceSpec {
 }
 
 /// Waits until all of the guest's memory is at the destination.
-async fn watch(ctx: &Context, trip: &Trip, hypervisor: &str, mut sending: Sending) -> Result<Figures, Halt> {
-    let plan = &trip.plan;
-    let mut told = String::new();
+async fn wait_for_transfer(
+    ctx: &Context,
+    prepared: &PreparedMigration,
+    hypervisor: &str,
+    mut sending: Sending,
+) -> Result<MigrationStats, Halt> {
+    let plan = &prepared.plan;
+    let mut logged = String::new();
     let mut previous = None;
     loop {
         match sending {
             Sending::Complete { total_ms, downtime_ms, bytes, paused } => {
-                return Ok(Figures { total_ms, downtime_ms, bytes, paused });
+                return Ok(MigrationStats { total_ms, downtime_ms, bytes, paused });
             }
             Sending::Failed { why } => {
                 let to = ctx.state().node_name(plan.to);
@@ -142,21 +151,21 @@ async fn watch(ctx: &Context, trip: &Trip, hypervisor: &str, mut sending: Sendin
                         remaining as f64 / MIB,
                         transferred.saturating_sub(before) as f64 / MIB / seconds
                     );
-                    if line != told {
-                        ctx.say(line.clone()).await?;
-                        told = line;
+                    if line != logged {
+                        ctx.log(line.clone()).await?;
+                        logged = line;
                     }
                 }
             }
         }
-        let look = calls::LookAtSending {
+        let query = calls::LookAtSending {
             hypervisor: hypervisor.to_owned(),
             run: plan.run,
             migration: plan.migration,
-            wait_ms: LONG_POLL.as_millis() as u64,
+            wait_ms: LONG_POLL_INTERVAL.as_millis() as u64,
         };
-        let answer = ctx.unless_killed(ctx.call_briefly(plan.from, look, LONG_POLL + ANSWER)).await?;
-        sending = named(answer, || "the progress of the memory transfer is unknown".to_owned())?;
+        let answer = ctx.unless_killed(ctx.call_briefly(plan.from, query, LONG_POLL_INTERVAL + RPC_TIMEOUT)).await?;
+        sending = with_context(answer, || "the progress of the memory transfer is unknown".to_owned())?;
     }
 }
 
@@ -169,17 +178,17 @@ fn percent(remaining: u64, total: u64) -> f64 {
 }
 
 /// Waits until the destination has the complete, paused guest. The source reports completion slightly earlier.
-async fn arrived(ctx: &Context, trip: &Trip, hypervisor: &str) -> Result<(), Halt> {
-    let plan = &trip.plan;
+async fn wait_for_arrival(ctx: &Context, prepared: &PreparedMigration, hypervisor: &str) -> Result<(), Halt> {
+    let plan = &prepared.plan;
     let to = ctx.state().node_name(plan.to);
-    for _ in 0..ARRIVAL.0 {
-        let look = calls::LookAtRun { hypervisor: hypervisor.to_owned(), run: trip.to_run };
-        match ctx.call_briefly(plan.to, look, ANSWER).await? {
+    for _ in 0..ARRIVAL_POLLS.0 {
+        let query = calls::LookAtRun { hypervisor: hypervisor.to_owned(), run: prepared.to_run };
+        match ctx.call_briefly(plan.to, query, RPC_TIMEOUT).await? {
             Some(live) if live.state == RunState::Paused => return Ok(()),
             Some(live) if live.state == RunState::Incoming => {}
             _ => return Err(Failure::failed(format!("the guest was lost during the transfer to node '{to}'")).into()),
         }
-        ctx.world().sleep(ARRIVAL.1).await;
+        ctx.world().sleep(ARRIVAL_POLLS.1).await;
     }
     Err(Failure::failed(format!("it did not arrive completely on node '{to}'")).into())
 }

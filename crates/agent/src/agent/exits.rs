@@ -1,0 +1,92 @@
+//! Detects guests that have exited, and kills guests that this node no longer owns.
+
+use hypervisor::{EventKind, StopReason};
+use mirror::manager::Stranded;
+use model::{RunId, State};
+use protocol::Failure;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::mpsc;
+
+use super::{Agent, hypervisor_failed, run_number};
+
+impl Agent {
+    /// Subscribes to guest exits, each with its cause as a sentence without a full stop. Events may be missed.
+    pub fn exits(&self) -> mpsc::UnboundedReceiver<(RunId, String)> {
+        let (sender, ends) = mpsc::unbounded_channel();
+        for driver in self.hypervisors.values() {
+            let (mut events, sender) = (driver.events(), sender.clone());
+            tokio::spawn(async move {
+                loop {
+                    let event = tokio::select! {
+                        event = events.recv() => event,
+                        () = sender.closed() => return,
+                    };
+                    let event = match event {
+                        Ok(event) => event,
+                        Err(RecvError::Lagged(_)) => continue,
+                        Err(RecvError::Closed) => return,
+                    };
+                    if let (EventKind::Stopped(reason), Some(run)) = (&event.kind, run_number(&event.run))
+                        && sender.send((run, describe_stop(reason))).is_err()
+                    {
+                        return;
+                    }
+                }
+            });
+        }
+        ends
+    }
+
+    /// Kills the guests that would wait for their disks for ever. Returns their runs, each with a sentence without a
+    /// full stop.
+    pub async fn kill_stranded(&self) -> Vec<(RunId, String)> {
+        let Ok(replica_manager) = self.replica_manager() else { return Vec::new() };
+        let stranded = replica_manager.stranded().await;
+        if !stranded.is_empty()
+            && let Err(failure) =
+                self.kill_runs(&replica_manager.state(), |_, run| stranded.iter().any(|it| it.0 == run)).await
+        {
+            tracing::warn!(%failure, "cannot kill a guest whose disk is unusable");
+        }
+        let explain = |why| match why {
+            Stranded::LostWrites => "the node with the only good replica of its disk was restarted".to_owned(),
+            Stranded::Unusable(why) => format!("the replica of its disk on its node can't be opened ({why})"),
+        };
+        stranded.into_iter().map(|(run, why)| (run, format!("it was killed: {}", explain(why)))).collect()
+    }
+
+    /// Kills, without a guest shutdown, each run for which the predicate on instance name and run holds.
+    pub async fn kill_runs(&self, state: &State, should_kill: impl Fn(&str, RunId) -> bool) -> Result<(), Failure> {
+        for driver in self.hypervisors.values() {
+            for running in driver.list().await {
+                let Some(run) = run_number(&running.run) else { continue };
+                if !should_kill(&running.instance, run) {
+                    continue;
+                }
+                tracing::warn!(instance = running.instance, %run, "killing a guest that must not run here");
+                driver.destroy(&running.run).await.map_err(hypervisor_failed)?;
+                self.records().forget(run);
+                self.hardware().forget(run);
+                if let Some(instance) = state.instance_by_name(&running.instance) {
+                    let later = driver.list().await.iter().any(|other| other.instance == running.instance);
+                    if !later {
+                        self.remove_taps(&instance.id.to_string()).await?;
+                    }
+                    let disks: Vec<_> =
+                        instance.disks.iter().filter(|disk| disk.mirror.is_some()).map(|disk| disk.id).collect();
+                    self.end_run(&disks, run, false).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn describe_stop(reason: &StopReason) -> String {
+    match reason {
+        StopReason::GuestShutdown => "the guest powered itself off".into(),
+        StopReason::GuestReset => "the guest rebooted, and reboot_behavior is 'exit'".into(),
+        StopReason::Killed => "its process was killed".into(),
+        StopReason::Crashed { how } => how.clone(),
+    }
+}

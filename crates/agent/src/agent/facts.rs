@@ -1,0 +1,206 @@
+//! Reports this node's resources and guests, and verifies its setup.
+
+use std::path::Path;
+use std::sync::LazyLock;
+
+use drbd::ModuleError;
+use model::DiskTemplate;
+use network::{Netlink, bridge};
+use protocol::Failure;
+use protocol::agent::{DiskRef, Facts, Hardware, LiveInstance, Problem, VerifyRequest};
+use storage::Template as _;
+
+use super::resources::Resources;
+use super::{Agent, run_number};
+
+/// The CPUs available to this OS; under Xen, fewer than the machine has.
+static CPUS: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
+
+impl Agent {
+    pub(super) async fn facts(&self, dir: &Path, volumes: &str, soon: bool) -> Result<Facts, Failure> {
+        let Resources { info, files, mirrors, group } = self.resources(dir, volumes, soon).await?;
+        let mut instances = Vec::new();
+        for driver in self.hypervisors.values() {
+            instances.extend(driver.list().await.into_iter().filter_map(|running| {
+                let run = run_number(&running.run)?;
+                let hardware = (driver.name() == "kvm").then(|| self.hardware().get::<Hardware>(run)).flatten();
+                Some(LiveInstance {
+                    run,
+                    checkpoint_age_ms: self.protections.age(run).map(|age| age.as_millis() as u64),
+                    instance: running.instance,
+                    memory_mib: running.memory_mib,
+                    balloon_mib: running.balloon_mib,
+                    vcpus: running.vcpus + hardware.map_or(0, |it| it.added_vcpus),
+                    state: running.state.to_string(),
+                })
+            }));
+        }
+        Ok(Facts {
+            memory_total_mib: info.memory_total_mib,
+            memory_free_mib: info.memory_free_mib,
+            memory_node_mib: info.memory_used_by_node_mib,
+            disk_total_mib: files.total_mib,
+            disk_free_mib: files.free_mib,
+            mirror_free_mib: mirrors.free_mib,
+            volumes_total_mib: group.map_or(0, |group| group.total_mib),
+            volumes_free_mib: group.map_or(0, |group| group.free_mib),
+            cpus: info.cpus,
+            cpus_of_node: *CPUS,
+            cpu_nodes: info.cpu_nodes,
+            cpu_sockets: info.cpu_sockets,
+            boot: self.config.boot.clone(),
+            time: crate::member::now().0,
+            version: protocol::VERSION.into(),
+            accelerator: format!("{} ({})", info.accelerator.kind, info.accelerator.why),
+            instances,
+            inventory: None,
+        })
+    }
+
+    /// What this node's log once had and the cluster's has not (protocol, section 11).
+    fn diverged_reports(&self) -> Vec<std::path::PathBuf> {
+        let entries = std::fs::read_dir(&self.config.state_dir).into_iter().flatten().flatten();
+        let beyond = |name: &str| name.starts_with("log.") && name.ends_with(".beyond");
+        let found = entries.filter(|entry| entry.file_name().to_str().is_some_and(beyond));
+        found.map(|entry| entry.path()).collect()
+    }
+
+    pub(crate) async fn verify(&self, request: &VerifyRequest) -> Result<Vec<Problem>, Failure> {
+        let mut problems = Vec::new();
+        let mut node = |code: &str, text: String, warning: bool| {
+            problems.push(Problem { code: code.into(), kind: "node".into(), name: String::new(), text, warning });
+        };
+        if self.guard.is_outdated() {
+            let text = "its guard is older than its daemon, and kills guests that were paused for 60 s; \
+                        'systemctl restart cardume' replaces it, and guests keep running";
+            node("ENODEVERSION", text.into(), true);
+        }
+        for name in &request.hypervisors {
+            match self.hypervisor(name) {
+                Ok(driver) => {
+                    for text in driver.verify().await {
+                        node("ENODEHV", format!("hypervisor {name} verify failure: '{text}'"), false);
+                    }
+                }
+                Err(failure) => node("ENODEHV", failure.text, false),
+            }
+        }
+        for spec in &request.instances {
+            if let Err(failure) = self.check_machine(spec) {
+                node("ENODEHV", format!("instance {} could not be started: {}", spec.name, failure.text), false);
+            }
+        }
+        if let Some(ours) = &request.drbd_minors {
+            match drbd::minors_in_use() {
+                Ok(found) => found.iter().filter(|minor| !ours.contains(minor)).for_each(|minor| {
+                    node("ENODEDRBD", format!("unallocated drbd minor {minor} is in use"), false);
+                }),
+                Err(error @ ModuleError::Missing) => node("ENODEDRBD", error.to_string(), false),
+                Err(error @ ModuleError::Version(_)) => node("ENODEDRBDVERSION", error.to_string(), false),
+            }
+        }
+        for program in &request.oob_programs {
+            if let Err(failure) = super::programs::check_program(program.as_ref()) {
+                node("ENODEOOBPATH", format!("oob_program {}", failure.text), false);
+            }
+        }
+        if let Some(dir) = request.shared_file_storage_dir.as_deref()
+            && let Err(error) = nix::unistd::access(dir, nix::unistd::AccessFlags::W_OK)
+        {
+            node("ENODESHAREDFILESTORAGEPATHUNUSABLE", format!("{dir}: {}", error.desc()), false);
+        }
+        let net = Netlink::open().map_err(|error| Failure::failed(crate::chain(&error)))?;
+        let mut missing = Vec::new();
+        for name in &request.bridges {
+            if !bridge::exists(&net, name).await.unwrap_or(false) {
+                missing.push(name.as_str());
+            } else if let Ok(Some(delay)) = bridge::stp_delay(&net, name).await {
+                let text = format!(
+                    "bridge {name} runs STP: a guest has no network for {} s after a start or a takeover, and a migration \
+                     waits as long. If the bridge has a single uplink, switch STP off",
+                    delay.as_secs()
+                );
+                node("ENODENET", text, true);
+            }
+        }
+        if !missing.is_empty() {
+            node("ENODENET", format!("missing bridges: {}", missing.join(", ")), false);
+        }
+        for (name, address) in &request.peers {
+            let connect = tokio::net::TcpStream::connect((*address, self.config.node_port));
+            let why = match tokio::time::timeout(std::time::Duration::from_secs(2), connect).await {
+                Ok(Ok(_)) => continue,
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "no answer within 2 s".into(),
+            };
+            node("ENODENET", format!("tcp communication with node '{name}': {why}"), false);
+        }
+        for path in self.diverged_reports() {
+            let text = format!(
+                "'{}' lists changes from this node's Raft log that the cluster discarded in 'master-failover \
+                 --no-voting'; review it, then remove it and the saved log beside it",
+                path.display()
+            );
+            node("ENODEFILECHECK", text, true);
+        }
+        let (mirrored, disks): (Vec<&DiskRef>, Vec<&DiskRef>) =
+            request.disks.iter().partition(|disk| disk.template == DiskTemplate::Drbd);
+        let mut orphans = Vec::new();
+        if !request.volumes.is_empty() {
+            let group = Path::new(&request.volumes);
+            let plain = disks.iter().filter(|disk| disk.template == DiskTemplate::Plain);
+            let known = plain.map(|disk| Ok(self.disk(disk)?.0)).collect::<Result<Vec<_>, Failure>>()?;
+            match storage::Lvm.orphans(group, &known).await {
+                Ok(found) => orphans.extend(found),
+                Err(error) => node("ENODELVM", crate::chain(&error), false),
+            }
+        }
+        if !request.file_storage_dir.is_empty() {
+            let files = disks.iter().filter(|disk| disk.template != DiskTemplate::Plain);
+            let known = files.map(|disk| Ok(self.disk(disk)?.0)).collect::<Result<Vec<_>, Failure>>()?;
+            let dir = Path::new(&request.file_storage_dir);
+            // A missing directory is created with the first disk.
+            match nix::unistd::access(&dir.join("."), nix::unistd::AccessFlags::W_OK) {
+                Ok(()) | Err(nix::errno::Errno::ENOENT) => {}
+                Err(error) => {
+                    node("ENODEFILESTORAGEPATHUNUSABLE", format!("{}: {}", dir.display(), error.desc()), false)
+                }
+            }
+            match storage::File::LOCAL.orphans(dir, &known).await {
+                Ok(found) => orphans.extend(found),
+                Err(error) => node("ENODEFILESTORAGEPATHUNUSABLE", crate::chain(&error), false),
+            }
+        }
+        for orphan in orphans {
+            node("ENODEORPHANLV", format!("volume {} is unknown", orphan.display()), true);
+        }
+        let mut lacking = Vec::new();
+        for disk in disks {
+            let (spec, template) = self.disk(disk)?;
+            match template.check(&spec).await {
+                Ok(storage::Health::Good) => {}
+                Ok(health) => lacking.push((disk, health.to_string())),
+                Err(error) => lacking.push((disk, crate::chain(&error))),
+            }
+        }
+        if !mirrored.is_empty() {
+            let replicas = self.replicas(&[]).await?;
+            for disk in mirrored {
+                match replicas.iter().find(|replica| replica.disk == disk.disk.id) {
+                    None => lacking.push((disk, "its replica is missing".into())),
+                    Some(replica) => lacking.extend(replica.failed.clone().map(|why| (disk, why))),
+                }
+            }
+        }
+        for (disk, text) in lacking {
+            problems.push(Problem {
+                code: "EINSTANCEMISSINGDISK".into(),
+                kind: "instance".into(),
+                name: disk.instance.clone(),
+                text: format!("disk/{}: {text}", disk.index),
+                warning: false,
+            });
+        }
+        Ok(problems)
+    }
+}

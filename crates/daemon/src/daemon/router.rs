@@ -1,0 +1,77 @@
+//! Routes requests according to whether the node is in a cluster.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use protocol::Failure;
+use protocol::handle::{Answer, Handle, to_answer};
+use protocol::users::{Claim, Credential};
+use protocol::wire::{NodeStatus, Request};
+
+use super::Daemon;
+use super::entry::already_initialised;
+use crate::requests;
+
+/// The daemon's implementation of the API's [`Handle`].
+pub(super) struct RequestRouter(pub Arc<Daemon>);
+
+#[async_trait]
+impl Handle for RequestRouter {
+    async fn call(&self, request: Request, user: &str) -> Result<Answer, Failure> {
+        let daemon = &self.0;
+        daemon.wait_for_transition().await;
+        let control = daemon.control().await;
+        if let Request::PrepareShutdown { timeout, shutdown_timeout } = request {
+            let timeouts = crate::shutdown::Timeouts { cluster: timeout, guest: shutdown_timeout };
+            // In a separate task, so that it completes even if the client disconnects.
+            let task = tokio::spawn(crate::shutdown::prepare(Arc::clone(&daemon.agent), control, timeouts));
+            return to_answer(&task.await.map_err(|error| Failure::failed(error.to_string()))??);
+        }
+        if control.is_none()
+            && let Some(diverged) = &*daemon.diverged.lock().await
+        {
+            return match request {
+                Request::Status => to_answer(&diverged.status),
+                _ => Err(Failure::no_master(diverged.why.clone())),
+            };
+        }
+        match (&request, control) {
+            (Request::Recover { off, commit }, Some(control)) => {
+                to_answer(&daemon.recover(&control.member, off, *commit).await?)
+            }
+            (Request::Join(join), _) => daemon.unless_stopping(daemon.join(join)).await.map(|()| Answer::default()),
+            (Request::Init(_), Some(control)) if !control.member.is_leaving() => Err(already_initialised()),
+            (Request::Init(init), _) => daemon.unless_stopping(daemon.init(init)).await.map(|()| Answer::default()),
+            (_, Some(control)) => requests::answer(&control, request, user).await,
+            (Request::Status, None) => {
+                let outside = NodeStatus {
+                    version: protocol::VERSION.into(),
+                    node: None,
+                    cluster: None,
+                    master: None,
+                    has_master: false,
+                    incarnation: 0,
+                    term: 0,
+                    voters: Default::default(),
+                };
+                to_answer(&outside)
+            }
+            (_, None) => Err(Failure::not_a_cluster()),
+        }
+    }
+
+    async fn credential(&self, claim: Claim) -> Result<Option<Credential>, Failure> {
+        match self.call(Request::Credential { claim }, "rapi").await {
+            Ok(reply) => serde_json::from_str(reply.get()).map_err(|error| Failure::failed(error.to_string())),
+            Err(failure) if failure.kind == protocol::FailureKind::NotACluster => Ok(None),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    async fn console(&self, instance: &str, _user: &str) -> Result<Box<dyn protocol::handle::Console>, Failure> {
+        match self.0.member().await {
+            Some(member) => crate::console::console(&member, instance).await,
+            None => Err(Failure::not_a_cluster()),
+        }
+    }
+}

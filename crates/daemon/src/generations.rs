@@ -1,0 +1,199 @@
+//! This node's side of generations and runs: it reports its boot, kills guests that it no longer owns, and reports
+//! guests that have exited.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use agent::{Member, now};
+use ha_controller::{RunEnded, RunEndedAck};
+use master::ControlPlane;
+use model::{Applied, Command, Generation, NodeId, Proposal, RunId, State};
+use protocol::Failure;
+use rpc::{CallError, Lane};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+/// Path on the node port: a node reports its boot.
+pub(crate) const GENERATION_PATH: &str = "/life";
+/// Path on the node port: a node reports that a guest has exited.
+pub(crate) const ENDED_PATH: &str = "/ended";
+
+/// Timeout of the request for a new generation.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// Initial delay before retrying that request; doubled on each attempt.
+const MIN_JOIN_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Upper bound of the retry delay.
+const MAX_JOIN_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Timeout for reporting a guest's exit to the master.
+const EXIT_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Delay before repeating a report that the master has postponed.
+const EXIT_REPORT_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Delay before repeating a report while there is no master.
+const NO_MASTER_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Interval for polling for runs whose exit was missed.
+const MISSING_RUN_POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A node's request for a new generation.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Booted {
+    pub boot: String,
+    pub previous: Generation,
+    pub runs: Vec<RunId>,
+}
+
+/// Requests a new generation whenever this node has no live one for the current boot. Guests that it no longer owns are
+/// killed first.
+pub async fn report_boot(member: Arc<Member>) {
+    let mut views = member.log.watch_configuration();
+    let mut delay = MIN_JOIN_RETRY_DELAY;
+    loop {
+        let state = Arc::clone(&views.borrow_and_update().state);
+        // A `stopping` flag that this daemon did not set is from a shutdown that was cancelled.
+        let is_current = |own: &model::Node| member.generation().is_some() && !own.stopping;
+        if state.nodes.get(&member.id).is_none_or(is_current) || member.shutdown.has_begun() {
+            delay = MIN_JOIN_RETRY_DELAY;
+            drop(state);
+            if views.changed().await.is_err() {
+                return;
+            }
+            continue;
+        }
+        if let Err(failure) = begin_generation(&member, &state).await {
+            tracing::debug!(%failure, "could not report this boot yet");
+        }
+        // Wait for the new generation to appear in the local state.
+        let news = tokio::time::timeout(delay, views.changed()).await;
+        if matches!(news, Ok(Err(_))) {
+            return;
+        }
+        delay = (delay * 2).min(MAX_JOIN_RETRY_DELAY);
+    }
+}
+
+async fn begin_generation(member: &Arc<Member>, state: &State) -> Result<(), Failure> {
+    let Some(own) = state.nodes.get(&member.id) else { return Ok(()) };
+    if own.dead {
+        // Other nodes may have taken over its instances, and may already be running them.
+        member.agent.kill_runs(state, |_, _| true).await?;
+    }
+    let booted = Booted { boot: member.config.boot.clone(), previous: own.generation, runs: member.agent.runs().await };
+    let generation = match member.log.status().leader {
+        None => return Err(Failure::no_master("nobody leads")),
+        Some(leader) if leader == member.id => give_life(member, member.id, booted).await?,
+        Some(leader) => {
+            let unknown = || Failure::no_master("the leader's address is not known yet");
+            let address = member.address_of(leader).ok_or_else(unknown)?;
+            let answer: Result<Result<Generation, Failure>, CallError> = member
+                .client
+                .call_json(leader.0, address, Lane::Control, GENERATION_PATH, &member.envelope(booted), JOIN_TIMEOUT)
+                .await;
+            answer.map_err(|error| Failure::no_master(crate::chain(&error)))??
+        }
+    };
+    tracing::info!(%generation, boot = member.config.boot, "this node has started a new generation");
+    Ok(())
+}
+
+/// Commits a new generation for a node. Runs on the leader.
+pub(crate) async fn give_life(member: &Member, node: NodeId, booted: Booted) -> Result<Generation, Failure> {
+    let Booted { boot, previous, runs } = booted;
+    let proposal = Proposal {
+        incarnation: member.incarnation(),
+        master_term: None,
+        at: now(),
+        commands: vec![Command::JoinNode { node, boot, previous, runs }],
+    };
+    match member.log.propose(proposal).await {
+        Ok(committed) => match committed.applied.as_slice() {
+            [Applied::Generation(generation)] => Ok(*generation),
+            _ => Err(Failure::failed("the boot was recorded, but no generation was assigned")),
+        },
+        Err(error) => Err(Failure::no_master(error.to_string())),
+    }
+}
+
+/// Reports to the master each guest that has exited although the state assigns it to this node. Repeats until the
+/// master acknowledges or the state changes.
+pub async fn report_exits(control: Arc<ControlPlane>) {
+    let member = Arc::clone(&control.member);
+    let mut ends = member.agent.exits();
+    let mut pending: BTreeMap<RunId, String> = BTreeMap::new();
+    let mut poll_at = Instant::now();
+    let mut report_at = None;
+    loop {
+        if Instant::now() >= poll_at {
+            pending.extend(member.agent.kill_stranded().await);
+            for run in missing_runs(&member).await {
+                pending.entry(run).or_insert_with(|| "its process is gone".into());
+            }
+            poll_at = Instant::now() + MISSING_RUN_POLL_INTERVAL;
+            report_at = report_at.or((!pending.is_empty()).then(Instant::now));
+        }
+        if report_at.is_some_and(|at| Instant::now() >= at) {
+            let delay = send_exit_reports(&control, &mut pending).await;
+            report_at = (!pending.is_empty()).then(|| Instant::now() + delay);
+        }
+        tokio::select! {
+            end = ends.recv() => match end {
+                Some((run, how)) => {
+                    pending.insert(run, how);
+                    report_at = Some(Instant::now());
+                }
+                None => return,
+            },
+            () = tokio::time::sleep_until(report_at.unwrap_or(poll_at).min(poll_at)) => {}
+        }
+    }
+}
+
+/// Returns the runs that the state assigns to this node but its hypervisors do not have.
+async fn missing_runs(member: &Member) -> Vec<RunId> {
+    let given = owned_runs(member);
+    if given.is_empty() || member.shutdown.refuses_guests() {
+        return Vec::new();
+    }
+    let here = member.agent.runs().await;
+    given.into_iter().filter(|run| !here.contains(run)).collect()
+}
+
+/// Returns the runs that this node's current generation owns.
+fn owned_runs(member: &Member) -> BTreeSet<RunId> {
+    let state = member.state();
+    let Some(at) = member.generation() else { return BTreeSet::new() };
+    let owned = state.instances.values().filter(|instance| instance.owner == Some(at));
+    owned.filter_map(|instance| instance.run).collect()
+}
+
+/// Sends the pending reports that still apply, and drops those acknowledged. Returns the delay before retrying the
+/// rest.
+async fn send_exit_reports(control: &ControlPlane, pending: &mut BTreeMap<RunId, String>) -> Duration {
+    let member = &control.member;
+    let missing = missing_runs(member).await;
+    pending.retain(|run, _| missing.contains(run));
+    let mut delay = EXIT_REPORT_RETRY_DELAY;
+    for (run, how) in pending.clone() {
+        match send_exit_report(control, RunEnded { run, how }).await {
+            Some(RunEndedAck::Seen) => {
+                pending.remove(&run);
+            }
+            Some(RunEndedAck::Later) => {}
+            None => delay = NO_MASTER_RETRY_DELAY,
+        }
+    }
+    delay
+}
+
+async fn send_exit_report(control: &ControlPlane, ended: RunEnded) -> Option<RunEndedAck> {
+    let member = &control.member;
+    let leader = member.log.status().leader?;
+    if leader == member.id {
+        let master_term = control.master_term.borrow().clone()?;
+        return Some(master_term.failover().on_run_ended(member.id, &ended).await);
+    }
+    let address = member.address_of(leader)?;
+    let letter = member.envelope(ended);
+    let answer: Result<Option<RunEndedAck>, CallError> =
+        member.client.call_json(leader.0, address, Lane::Control, ENDED_PATH, &letter, EXIT_REPORT_TIMEOUT).await;
+    answer.ok().flatten()
+}

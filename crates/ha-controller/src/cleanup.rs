@@ -1,0 +1,78 @@
+//! Cleans up what jobs leave behind when a node is away for longer than they wait: paused guests, stray processes, and
+//! instances between two runs. None of it needs an administrator.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use model::{Command, Instance, NodeId, State};
+use protocol::Opcode;
+use protocol::agent::Facts;
+use protocol::op::InstanceMigrate;
+
+use crate::resuming::Resuming;
+use crate::watcher::job;
+use crate::{Failover, runs_of, should_run};
+
+/// Interval between checks for leftovers.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Delay before a cleanup is repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(30);
+/// Timeout for stopping a stray process; the next poll finds any that remain.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Failover<'_> {
+    /// Cleans up the leftovers that the state shows, until dropped.
+    pub(crate) async fn run_cleanup(&self) {
+        let mut retry_at = BTreeMap::new();
+        let mut resuming = Resuming::default();
+        loop {
+            self.master.sleep(POLL_INTERVAL).await;
+            let (state, now) = (self.master.state(), self.master.uptime());
+            self.resume(&mut resuming).await;
+            let is_due = |it: &&Instance| is_stranded(&state, it) && !resuming.awaits(&state, it.primary, now);
+            for instance in state.instances.values().filter(is_due) {
+                self.handle_orphan(instance.id, "its node died before it was started there").await;
+            }
+            retry_at.retain(|_, until| now < *until);
+            for instance in jobs::ops::unsettled(&state).iter().filter_map(|id| state.instances.get(id)) {
+                let due = !retry_at.contains_key(&instance.id) && self.master.has_lease(instance.primary);
+                if due && self.is_free(&state, instance) && self.clean_up(instance).await {
+                    retry_at.insert(instance.id, now + RETRY_DELAY);
+                }
+            }
+        }
+    }
+
+    /// Queues `gnt-instance migrate --cleanup`. Returns whether that was committed.
+    async fn clean_up(&self, instance: &Instance) -> bool {
+        tracing::warn!(instance = instance.name, "cleaning up an interrupted migration");
+        let cleanup = InstanceMigrate { instance_name: instance.name.clone(), cleanup: true, ..Default::default() };
+        let Ok(job) = job(&Opcode::InstanceMigrate(cleanup)) else { return false };
+        self.submit(vec![Command::SubmitJob(job)]).await.is_ok()
+    }
+
+    /// Stops the processes in a node's report whose runs have ended. An ended run never becomes valid again.
+    pub(crate) async fn stop_stray_runs(&self, node: NodeId, facts: &Facts) {
+        let state = self.master.state();
+        let Some(generation) = state.live(node) else { return };
+        let entitled = runs_of(&state, generation);
+        for stray in facts.instances.iter().filter(|it| it.run.0 <= state.last_run && !entitled.contains(&it.run)) {
+            let Some(instance) = state.instance_by_name(&stray.instance) else { continue };
+            // Only states that a migration or a standby can leave behind; anything else is for the administrator.
+            if matches!(stray.state.as_str(), "incoming" | "paused" | "post-migrate") && self.is_free(&state, instance)
+            {
+                let ended =
+                    self.master.request(node, jobs::ops::stop_call(instance, stray.run, 0, false), STOP_TIMEOUT).await;
+                tracing::info!(instance = instance.name, run = %stray.run, ?ended, "tried to stop a stray process");
+            }
+        }
+    }
+}
+
+/// Returns whether an instance was between two runs when its node died, so that no takeover covered it, and another
+/// node could run it.
+fn is_stranded(state: &State, instance: &Instance) -> bool {
+    let dead = state.nodes.get(&instance.primary).is_some_and(|node| node.dead);
+    let waits = dead && instance.owner.is_none() && should_run(instance);
+    waits && state.why_unprotected(instance).is_none() && !ha_rules::takeover::candidates(state, instance).is_empty()
+}

@@ -1,0 +1,273 @@
+//! Declares node generations dead, and takes over the instances of generations that have ended (protocol, T4).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ha_rules::takeover::{Choice, plan_without};
+use jobs::ProposeError;
+use model::{
+    Applied, Command, Evidence, Generation, HistoryEvent, InstanceId, NodeId, Proposal, Rejection, RunId, State,
+};
+use tokio::sync::mpsc;
+
+use crate::starting::{AssignedRun, StartQueue};
+use crate::{Failover, busy_instances, latest_event, should_run};
+
+/// Interval between sweeps for instances whose owner's generation has ended. A sweep also runs whenever a generation
+/// begins or ends.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+/// The sweep interval while such an instance waits for a job, a start or a node.
+const BUSY_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// Maximum number of attempts to declare a generation dead.
+const MAX_ATTEMPTS: usize = 5;
+
+/// The node fields that affect ownership: generation, dead, fenced and offline.
+type NodeStates = BTreeMap<NodeId, (Generation, bool, bool, bool)>;
+
+fn node_states(state: &State) -> NodeStates {
+    state.nodes.iter().map(|(id, node)| (*id, (node.generation, node.dead, node.off, node.offline))).collect()
+}
+
+/// A node generation that is to be declared dead.
+#[derive(Clone, Debug)]
+pub struct LeaseExpiry {
+    /// The node.
+    pub node: NodeId,
+    /// The generation.
+    pub generation: Generation,
+    /// The evidence that makes it safe.
+    pub evidence: Evidence,
+}
+
+impl<'a> Failover<'a> {
+    /// Acts on lease expiries, and takes over instances whose owner's generation has ended in another way, until
+    /// dropped.
+    pub(crate) async fn run_takeovers(
+        &self,
+        mut expiries: mpsc::UnboundedReceiver<LeaseExpiry>,
+        starts: StartQueue<'a>,
+    ) {
+        self.start_all(unreported(&self.master.state()), &starts);
+        let mut seen = None;
+        let mut next_sweep = self.master.uptime();
+        loop {
+            let state = self.master.state();
+            let generations = node_states(&state);
+            if seen.as_ref() != Some(&generations) || self.master.uptime() >= next_sweep {
+                seen = Some(generations);
+                let waits = self.take_over_orphans(&starts).await;
+                next_sweep = self.master.uptime() + if waits { BUSY_RETRY_INTERVAL } else { SWEEP_INTERVAL };
+            }
+            tokio::select! {
+                biased;
+                expiry = expiries.recv() => match expiry {
+                    Some(expiry) => {
+                        if !self.declare_dead(&expiry, &starts).await {
+                            self.master.cancel_expiry(expiry.node, expiry.generation).await;
+                        }
+                    }
+                    None => return,
+                },
+                _ = self.master.changed(&state) => {}
+                () = self.memory.need_met.notified() => seen = None,
+                () = self.master.sleep(next_sweep.saturating_sub(self.master.uptime())) => {}
+            }
+        }
+    }
+
+    /// Declares a generation dead and reassigns its instances, in one Raft entry. Returns `false` if that was not
+    /// committed and never will be, while this node is still master.
+    pub(crate) async fn declare_dead(&self, expiry: &LeaseExpiry, starts: &StartQueue<'a>) -> bool {
+        let LeaseExpiry { node, generation, evidence } = expiry;
+        let death = Command::NodeDead { node: *node, generation: *generation, evidence: evidence.clone() };
+        for _ in 0..MAX_ATTEMPTS {
+            let state = self.master.state();
+            let name = state.node_name(*node);
+            let generations = state.nodes.get(node).is_some_and(|it| it.generation == *generation && !it.dead);
+            // Plan against the state as it will be after the node's death.
+            let mut next = State::clone(&state);
+            let (incarnation, master_term) = (state.incarnation, state.master_term.map(|master_term| master_term.term));
+            let trial = Proposal { incarnation, master_term, at: self.master.now(), commands: vec![death.clone()] };
+            let refused = next.apply(&trial).err();
+            if let (true, Some(why)) = (generations, &refused) {
+                tracing::warn!(node = name, %generation, %why, "a node whose lease has expired can't be declared dead");
+            }
+            if !generations || refused.is_some() {
+                break;
+            }
+            let choices = self.plan(&next);
+            tracing::warn!(node = name, %generation, ?evidence, "declared dead");
+            let mut commands = vec![death.clone()];
+            commands.extend(takeovers(&state, &choices));
+            match self.master.propose(commands.clone()).await {
+                Ok(applied) => {
+                    self.start_taken_over(&commands, &applied, starts).await;
+                    return true;
+                }
+                Err(ProposeError::Rejected(why @ (Rejection::StaleTerm { .. } | Rejection::Incarnation { .. }))) => {
+                    tracing::info!(%why, "lost the master role before a node could be declared dead");
+                    return true;
+                }
+                Err(ProposeError::Rejected(why)) => tracing::info!(%why, "the takeover was rejected; planning again"),
+                Err(ProposeError::Interrupted) => {
+                    tracing::warn!("it is not known whether a node was declared dead");
+                    let runs = self.committed_runs(&state, &choices).await;
+                    if self.master.state().nodes.get(node).is_none_or(|it| it.dead || it.generation != *generation) {
+                        self.start_all(runs, starts);
+                        return true;
+                    }
+                }
+            }
+        }
+        false
+    }
+
+    /// Plans takeovers, avoiding nodes that are silent but not about to be declared dead: an instance assigned to one
+    /// would have to wait for it.
+    fn plan(&self, state: &State) -> Vec<Choice> {
+        // A node that owns instances in an ended generation has just rejoined; its guard will request a lease shortly.
+        let owners = state.instances.values().filter_map(|instance| instance.owner);
+        let joined: BTreeSet<NodeId> = owners.filter(|owner| state.has_ended(*owner)).map(|owner| owner.node).collect();
+        let is_silent =
+            |id: &NodeId| self.master.is_awaited(*id) || state.exemptions.contains(*id) && !self.master.has_lease(*id);
+        let silent = state.nodes.keys().copied().filter(|id| !joined.contains(id)).filter(is_silent).collect();
+        plan_without(state, &self.memory.hosts(), &silent)
+    }
+
+    /// Returns the choices that took effect, after a proposal with an unknown outcome.
+    async fn committed_runs(&self, before: &State, choices: &[Choice]) -> Vec<AssignedRun> {
+        self.await_outcomes().await;
+        let now = self.master.state();
+        let given = choices.iter().filter_map(|choice| {
+            let (to, _) = choice.to.as_ref().ok()?;
+            let instance = now.instances.get(&choice.instance)?;
+            let old = before.instances.get(&choice.instance).and_then(|instance| instance.run);
+            let run = instance.run.filter(|run| Some(*run) != old)?;
+            let owner = instance.owner.filter(|owner| owner.node == *to && !now.has_ended(*owner))?;
+            Some(AssignedRun { instance: choice.instance, node: owner.node, run })
+        });
+        given.collect()
+    }
+
+    /// Starts the runs that a committed batch has assigned, and records the takeovers that it refused.
+    async fn start_taken_over(&self, commands: &[Command], applied: &[Applied], starts: &StartQueue<'a>) {
+        let state = self.master.state();
+        let mut runs = Vec::new();
+        let mut refused = Vec::new();
+        for (command, applied) in commands.iter().zip(applied) {
+            let Command::Takeover { instance, to, reason } = command else { continue };
+            let name = state.instances.get(instance).map_or_else(|| instance.to_string(), |it| it.name.clone());
+            match applied {
+                Applied::Run(run) => {
+                    let node = state.node_name(*to);
+                    tracing::info!(instance = name, node, %run, reason, "taken over");
+                    runs.push(AssignedRun { instance: *instance, node: *to, run: *run });
+                }
+                Applied::Refused(why) => {
+                    tracing::warn!(instance = name, why, "not taken over");
+                    refused.push(HistoryEvent::NotTakenOver { instance: *instance, name, reason: why.clone() });
+                }
+                _ => {}
+            }
+        }
+        self.start_all(runs, starts);
+        refused.retain(|event| is_new_event(&state, event));
+        self.note(refused).await;
+    }
+
+    /// Takes over the instances of ended generations that are still unassigned: the node rebooted, an administrator
+    /// declared it off, or no node could take them before. Returns whether any has to wait for a job, a start or a
+    /// node.
+    async fn take_over_orphans(&self, starts: &StartQueue<'a>) -> bool {
+        let state = self.master.state();
+        let orphans: BTreeSet<InstanceId> = {
+            let has_ended_owner = |it: &&model::Instance| it.owner.is_some_and(|owner| state.has_ended(owner));
+            state.instances.values().filter(has_ended_owner).filter(|it| should_run(it)).map(|it| it.id).collect()
+        };
+        if orphans.is_empty() {
+            return false;
+        }
+        let busy = busy_instances(&state);
+        let is_any_awaited =
+            state.nodes.iter().any(|(id, it)| it.vm_capable && !it.dead && self.master.is_awaited(*id));
+        let mut waits = false;
+        let mut choices = Vec::new();
+        for choice in self.plan(&state) {
+            let Some(instance) = state.instances.get(&choice.instance) else { continue };
+            if !orphans.contains(&instance.id) {
+                continue;
+            }
+            if self.memory.is_starting(instance.id) {
+                // A start in the ended generation is about to be abandoned, and no event will signal that.
+                waits = true;
+                continue;
+            }
+            let state_dir = state.live(instance.primary);
+            match &choice.to {
+                _ if busy.contains(&instance.name) => waits = true,
+                // No other node can take it, but its own node is back: leave it to the watcher.
+                Err(_) if state_dir.is_some() => {
+                    let how = format!("its node '{}' was restarted", state.node_name(instance.primary));
+                    self.handle_orphan(instance.id, &how).await;
+                }
+                // It may fit on a node that has not reported yet.
+                Err(_) if is_any_awaited => waits = true,
+                _ => choices.push(choice),
+            }
+        }
+        let commands = takeovers(&state, &choices);
+        if commands.is_empty() {
+            return waits;
+        }
+        match self.master.propose(commands.clone()).await {
+            Ok(applied) => self.start_taken_over(&commands, &applied, starts).await,
+            Err(ProposeError::Rejected(why)) => tracing::info!(%why, "the takeover was rejected; planning again"),
+            Err(ProposeError::Interrupted) => {
+                tracing::warn!("it is not known whether instances were taken over");
+                let runs = self.committed_runs(&state, &choices).await;
+                self.start_all(runs, starts);
+            }
+        }
+        waits
+    }
+}
+
+/// Turns a plan into commands: takeovers, and a history note for each instance that stays, unless the note repeats the
+/// last one.
+pub(crate) fn takeovers(state: &State, choices: &[Choice]) -> Vec<Command> {
+    let commands = choices.iter().filter_map(|choice| match &choice.to {
+        Ok((to, reason)) => Some(Command::Takeover { instance: choice.instance, to: *to, reason: reason.clone() }),
+        Err(reason) => {
+            let name = state.instances.get(&choice.instance)?.name.clone();
+            let event = HistoryEvent::NotTakenOver { instance: choice.instance, name, reason: reason.clone() };
+            is_new_event(state, &event).then(|| Command::Note(Box::new(event)))
+        }
+    });
+    commands.collect()
+}
+
+/// Returns whether an event differs from the latest one about its instance.
+fn is_new_event(state: &State, event: &HistoryEvent) -> bool {
+    match event {
+        HistoryEvent::NotTakenOver { instance, .. } => latest_event(state, *instance) != Some(event),
+        _ => true,
+    }
+}
+
+/// Returns the runs that an earlier master assigned but did not report as started: it may have died before starting
+/// them.
+pub(crate) fn unreported(state: &State) -> Vec<AssignedRun> {
+    let mut runs: Vec<(RunId, AssignedRun)> = Vec::new();
+    for record in state.history.iter() {
+        match &record.what {
+            HistoryEvent::TakenOver { instance, to, run, .. } => {
+                runs.push((*run, AssignedRun { instance: *instance, node: *to, run: *run }));
+            }
+            HistoryEvent::Started { run: known, .. }
+            | HistoryEvent::NotStarted { run: known, .. }
+            | HistoryEvent::Crashed { run: known, .. } => runs.retain(|(run, _)| run != known),
+            _ => {}
+        }
+    }
+    runs.into_iter().map(|(_, given)| given).collect()
+}

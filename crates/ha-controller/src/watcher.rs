@@ -1,0 +1,216 @@
+//! The watcher: when a guest that should be running exits, restarts it, moves it, or eventually gives up.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ha_rules::restart::{Verdict, decide};
+use model::{Command, HistoryEvent, Instance, InstanceId, NewJob, NodeId, RunId, State};
+use protocol::Opcode;
+use protocol::agent::calls;
+use protocol::op::InstanceRestart;
+use serde::{Deserialize, Serialize};
+
+use crate::{Failover, busy_instances, latest_event, should_run};
+
+/// Delay before a new master's first sweep, by which time interrupted work has been resumed.
+const FIRST_SWEEP_DELAY: Duration = Duration::from_secs(5);
+/// Interval between later sweeps. Nodes report exits themselves; the sweep finds those that went unreported.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+/// Timeout for a node to list its runs.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Priority of the watcher's jobs, ahead of users' jobs, because an instance is down.
+const PRIORITY: i8 = -10;
+
+/// The prefix of every recorded decision other than giving up.
+const STARTED: &str = "it is started ";
+
+/// A node's report that a run has exited although the state still assigns it to that node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RunEnded {
+    /// The run.
+    pub run: RunId,
+    /// How it exited, as far as known: one sentence without a full stop.
+    pub how: String,
+}
+
+/// The master's response to [`RunEnded`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RunEndedAck {
+    /// The exit has been handled, or no longer matters.
+    Seen,
+    /// The exit cannot be handled now: report it again later if it still applies.
+    Later,
+}
+
+/// An instance that should be running and is not.
+struct Incident<'a> {
+    instance: &'a Instance,
+    /// The run that has exited, if there was one.
+    run: Option<RunId>,
+    /// The node on which the instance was.
+    node: NodeId,
+    how: &'a str,
+}
+
+impl Failover<'_> {
+    /// Handles a node's report that a run has exited.
+    pub async fn on_run_ended(&self, node: NodeId, ended: &RunEnded) -> RunEndedAck {
+        let _turn = self.memory.watcher_lock.lock().await;
+        let state = self.master.state();
+        if ended.run.0 > state.last_run {
+            // The node has applied more of the Raft log than this master has.
+            return RunEndedAck::Later;
+        }
+        let Some(instance) = state.instances.values().find(|instance| instance.run == Some(ended.run)) else {
+            return RunEndedAck::Seen;
+        };
+        let owned = instance.owner.is_some_and(|owner| owner.node == node && !state.has_ended(owner));
+        if !owned || !should_run(instance) {
+            return RunEndedAck::Seen;
+        }
+        if !self.is_free(&state, instance) {
+            return RunEndedAck::Later;
+        }
+        let incident = Incident { instance, run: Some(ended.run), node, how: &ended.how };
+        if self.handle_incident(&state, &incident).await { RunEndedAck::Seen } else { RunEndedAck::Later }
+    }
+
+    /// Handles an instance that has no live owner and that no node takes over.
+    pub(crate) async fn handle_orphan(&self, id: InstanceId, how: &str) {
+        let _turn = self.memory.watcher_lock.lock().await;
+        let state = self.master.state();
+        let Some(instance) = state.instances.get(&id).filter(|instance| should_run(instance)) else { return };
+        if instance.owner.is_none_or(|owner| state.has_ended(owner)) && self.is_free(&state, instance) {
+            self.handle_incident(&state, &Incident { instance, run: instance.run, node: instance.primary, how }).await;
+        }
+    }
+
+    /// Returns whether the watcher may act on an instance: it is not paused, and nothing else works on the instance.
+    pub(crate) fn is_free(&self, state: &State, instance: &Instance) -> bool {
+        if state.watcher_pause.is_some_and(|until| self.master.now() < until) {
+            return false;
+        }
+        if crate::resuming::waits_for_its_node(state, instance) {
+            return false;
+        }
+        let starting = self.memory.is_starting(instance.id);
+        instance.migration.is_none() && !starting && !busy_instances(state).contains(&instance.name)
+    }
+
+    /// Decides what to do, and commits the history event together with the restart job. Returns whether the incident is
+    /// handled.
+    async fn handle_incident(&self, state: &State, incident: &Incident<'_>) -> bool {
+        let Incident { instance, run, node, how } = *incident;
+        if self.is_to_be_resumed(state, instance) {
+            return true;
+        }
+        let at = state.node_name(node);
+        let (decision, target) = match decide(state, instance.id, self.master.now(), &self.memory.hosts()) {
+            Verdict::Restart => (format!("{STARTED}again on {at}"), Some(node)),
+            Verdict::Move(to) => {
+                let to_name = state.node_name(to);
+                (format!("{STARTED}on {to_name}, because it crashed repeatedly on {at}"), Some(to))
+            }
+            Verdict::Leave(to) => {
+                (format!("{STARTED}on {}, because {at} is dead or lacks its data", state.node_name(to)), Some(to))
+            }
+            Verdict::GiveUp(why) => (why, None),
+        };
+        let event = HistoryEvent::Crashed {
+            instance: instance.id,
+            name: instance.name.clone(),
+            node,
+            run: run.unwrap_or_default(),
+            how: how.to_owned(),
+            decision,
+        };
+        let given_up = latest_event(state, instance.id).is_some_and(|newest| match newest {
+            HistoryEvent::Crashed { run: of, decision, .. } => {
+                *of == run.unwrap_or_default() && !decision.starts_with(STARTED)
+            }
+            _ => false,
+        });
+        if target.is_none() && given_up {
+            // Giving up is already recorded; don't repeat it in the history.
+            return true;
+        }
+        let mut commands = vec![Command::Note(Box::new(event.clone()))];
+        if let Some(target) = target {
+            let (instance_name, target_node) = (instance.name.clone(), state.node_name(target));
+            match job(&Opcode::InstanceRestart(InstanceRestart { instance_name, run, target_node })) {
+                Ok(job) => commands.push(Command::SubmitJob(job)),
+                Err(error) => {
+                    tracing::error!(%error, instance = instance.name, "could not build the job that restarts the instance");
+                    return false;
+                }
+            }
+        }
+        tracing::warn!(instance = instance.name, ?event, "a guest that should be running has exited");
+        match self.submit(commands).await {
+            Ok(_) => true,
+            Err(failure) => {
+                tracing::warn!(
+                    instance = instance.name,
+                    failure = failure.text,
+                    "could not commit the watcher's decision yet"
+                );
+                false
+            }
+        }
+    }
+
+    /// Sweeps for instances that should be running and are not, until dropped.
+    pub(crate) async fn run_watcher(&self) {
+        self.master.sleep(FIRST_SWEEP_DELAY).await;
+        loop {
+            self.sweep().await;
+            self.master.sleep(SWEEP_INTERVAL).await;
+        }
+    }
+
+    async fn sweep(&self) {
+        let state = self.master.state();
+        let busy = busy_instances(&state);
+        let free = |it: &&Instance| {
+            should_run(it) && it.migration.is_none() && !busy.contains(&it.name) && !self.memory.is_starting(it.id)
+        };
+        let candidates: Vec<&Instance> = state.instances.values().filter(free).collect();
+        let at = |it: &Instance| it.owner.map_or(it.primary, |owner| owner.node);
+        let online = |id: &NodeId| state.live(*id).is_some() && state.nodes.get(id).is_some_and(|node| !node.offline);
+        let nodes: BTreeSet<NodeId> = candidates.iter().map(|it| at(it)).filter(online).collect();
+        let call = calls::Facts::quick(&state);
+        let asked = nodes.into_iter().map(|id| {
+            let call = call.clone();
+            async move {
+                match self.master.request(id, call, QUERY_TIMEOUT).await {
+                    Ok(facts) => Some((id, facts.instances.iter().map(|live| live.run).collect())),
+                    _ => None,
+                }
+            }
+        });
+        let runs: BTreeMap<NodeId, BTreeSet<RunId>> =
+            futures::future::join_all(asked).await.into_iter().flatten().collect();
+        for before in candidates {
+            let Some(runs) = runs.get(&at(before)) else { continue };
+            // An instance that was started or stopped meanwhile must not be judged by the stale answer.
+            let _turn = self.memory.watcher_lock.lock().await;
+            let state = self.master.state();
+            let Some(instance) = state.instances.get(&before.id) else { continue };
+            let same = instance.run == before.run && instance.owner == before.owner && should_run(instance);
+            let gone = match (instance.owner, instance.run) {
+                (Some(owner), Some(run)) => !state.has_ended(owner) && !runs.contains(&run),
+                _ => true,
+            };
+            if same && gone && self.is_free(&state, instance) {
+                let how = if instance.run.is_some() { "its process is gone" } else { "it was not started" };
+                self.handle_incident(&state, &Incident { instance, run: instance.run, node: at(instance), how }).await;
+            }
+        }
+    }
+}
+
+/// Builds a watcher job.
+pub(crate) fn job(op: &Opcode) -> serde_json::Result<NewJob> {
+    let ops = vec![(serde_json::to_value(op)?, op.summary())];
+    Ok(NewJob { ops, priority: PRIORITY, depends: Vec::new(), user: model::WATCHER.into() })
+}

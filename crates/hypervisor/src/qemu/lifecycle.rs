@@ -1,0 +1,218 @@
+//! The lifecycle of QEMU runs: start, supervision, adoption and cleanup.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+use tokio::net::UnixStream;
+
+use super::capabilities::{self, Capabilities};
+use super::command::StartMode;
+use super::launch::{self, Launched, launch};
+use super::qmp::Qmp;
+use super::run::Run;
+use super::rundir::{self, RunDir};
+use super::{ADOPT_TIMEOUT, Inner, QUIT_TIMEOUT, START_TIMEOUT, status};
+use crate::accel::{self, Accelerator};
+use crate::console::BACKLOG;
+use crate::error::{Error, QmpError, Result, with_causes};
+use crate::logs::{self, StartLog};
+use crate::machine::MachineSpec;
+use crate::process::Pidfd;
+use crate::state::{EventKind, Gone};
+
+/// The file in the run directory that caches the accelerator probe.
+const ACCELERATOR_CACHE_FILE: &str = "accelerator.json";
+
+/// What was found in a run directory of a previous daemon.
+pub(super) enum Found {
+    /// The process exists. If it is stopped (SIGSTOP, a frozen cgroup), it does not answer.
+    Live(Box<Run>),
+    Gone(Option<Gone>),
+}
+
+impl Inner {
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let mut tasks = self.tasks.lock();
+        // Reap finished tasks.
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn(task);
+    }
+
+    pub(super) async fn capabilities(&self) -> Result<&Capabilities> {
+        let ask = || capabilities::query(&self.config.binary);
+        self.capabilities.get_or_try_init(ask).await
+    }
+
+    pub(super) async fn accelerator(&self) -> &Accelerator {
+        let detect = async || {
+            let dir = self.config.run_dir.clone();
+            let found = tokio::task::spawn_blocking(move || {
+                // If this fails, the result is merely not cached.
+                let _ = logs::make_dir(&dir);
+                let has_guests = crate::rundir::RunDir::all(&dir).is_ok_and(|runs| !runs.is_empty());
+                accel::detect_cached(&dir.join(ACCELERATOR_CACHE_FILE), has_guests)
+            });
+            let found = found.await;
+            found.unwrap_or_else(|error| Accelerator {
+                kind: accel::AcceleratorKind::Tcg,
+                why: format!("the probe of /dev/kvm failed: {error}"),
+            })
+        };
+        self.accelerator.get_or_init(detect).await
+    }
+
+    /// Starts QEMU and waits until it answers. Cleans up after an error.
+    pub(super) async fn bring_up(&self, spec: MachineSpec, start_mode: StartMode) -> Result<Run> {
+        let capabilities = self.capabilities().await?.clone();
+        let accelerator = self.accelerator().await.clone();
+        logs::make_dir(&self.config.run_dir)?;
+        logs::make_dir(&self.config.log_dir)?;
+        let dir = RunDir::of(&self.config.run_dir, &spec.run);
+        dir.create()?;
+        let result = self.bring_up_in(&dir, spec, start_mode, capabilities, accelerator).await;
+        if result.is_err()
+            && let Err(error) = dir.remove()
+        {
+            tracing::warn!("can't remove {}: {error}", dir.path().display());
+        }
+        result
+    }
+
+    async fn bring_up_in(
+        &self,
+        dir: &RunDir,
+        spec: MachineSpec,
+        start_mode: StartMode,
+        capabilities: Capabilities,
+        accelerator: Accelerator,
+    ) -> Result<Run> {
+        let config = self.config.clone();
+        let (instance, name) = (spec.instance.clone(), spec.run.clone());
+        let here = dir.clone();
+        let launching =
+            tokio::task::spawn_blocking(move || launch(&config, &spec, start_mode, &here, &capabilities, &accelerator));
+        let interrupted = |_| Error::Interrupted { instance: instance.clone() };
+        let Launched { pid, process, record, log } = launching.await.map_err(interrupted)??;
+        let own = || format!("watch process {pid} of instance {instance}");
+        // It is our unreaped child, so the PID cannot have been reused.
+        let pidfd = Pidfd::open(pid).map_err(Error::io(own()))?;
+        let failure = match process {
+            None => None,
+            Some(process) => {
+                let second = Pidfd::open(pid).map_err(Error::io(own()))?;
+                let events = self.events.clone();
+                let first_reply = async {
+                    let run = Run::connect(record, dir.clone(), process, second, b"", log.clone(), events).await?;
+                    run.refresh(START_TIMEOUT).await?;
+                    Ok(run)
+                };
+                tokio::select! {
+                    answered = first_reply => match answered {
+                        Ok(run) => return Ok(run),
+                        Err(error) => Some::<Error>(error),
+                    },
+                    // Killing is safe, because the guest has not run yet.
+                    () = self.table.aborted(&name) => {
+                        pidfd.signal(nix::sys::signal::Signal::SIGKILL).map_err(Error::io(own()))?;
+                        None
+                    }
+                }
+            }
+        };
+        // A broken connection usually means that QEMU exited, and its exit status is more informative.
+        let ended = tokio::time::timeout(QUIT_TIMEOUT, pidfd.exited()).await.is_ok();
+        let reason = match failure {
+            Some(error) if !ended => with_causes(&error),
+            _ => status::describe(pidfd.reap()),
+        };
+        if !ended {
+            pidfd.signal(nix::sys::signal::Signal::SIGKILL).map_err(Error::io(own()))?;
+            pidfd.exited().await.map_err(Error::io(own()))?;
+            pidfd.reap();
+        }
+        Err(Error::Start { hypervisor: "QEMU", instance, reason, log: log.last_lines() })
+    }
+
+    /// Adds a run to the table and starts supervising it.
+    pub(super) fn register(self: &Arc<Self>, run: Run) -> Arc<Run> {
+        let run = Arc::new(run);
+        self.table.insert(Arc::clone(&run));
+        run.emit(EventKind::Started);
+        let inner = Arc::clone(self);
+        let watched = Arc::clone(&run);
+        self.spawn(async move {
+            tokio::select! {
+                () = inner.supervise(&watched) => {}
+                never = watched.follow() => match never {},
+            }
+        });
+        run
+    }
+
+    /// Waits for a run to end and cleans up.
+    async fn supervise(&self, run: &Run) {
+        let reason = match run.outcome().await {
+            Ok(reason) => reason,
+            Err(error) => {
+                tracing::error!(instance = run.record.instance, "can't watch QEMU's process: {error}");
+                return;
+            }
+        };
+        tracing::info!(instance = run.record.instance, run = run.record.run, ?reason, "the run is over");
+        if let Err(error) = run.dir.remove() {
+            tracing::warn!("can't remove {}: {error}", run.dir.path().display());
+        }
+        self.table.remove(&run.record.run);
+        run.emit(EventKind::Stopped(reason.clone()));
+        run.mark_ended(reason);
+    }
+
+    /// Inspects a run directory of a previous daemon, and cleans it up if the run has ended.
+    pub(super) async fn inspect_run_dir(self: &Arc<Self>, dir: &RunDir) -> Result<Found> {
+        let (record, process) = dir.read()?;
+        let gone = record.as_ref().map(|record| Gone { instance: record.instance.clone(), run: record.run.clone() });
+        let (Some(record), Some(process)) = (record, process) else {
+            // The start was interrupted, so the guest never ran.
+            self.quit_unrecorded(dir).await?;
+            return self.remove_run_dir(dir, gone);
+        };
+        let open = format!("look for process {} of instance {}", process.pid, record.instance);
+        let Some(pidfd) = process.open().map_err(Error::io(open))? else {
+            return self.remove_run_dir(dir, gone);
+        };
+        let log = launch::console_log(&self.config, &record.instance);
+        let backlog = logs::tail(&log, 0, BACKLOG as u64).unwrap_or_default();
+        let log = StartLog::from_now(launch::qemu_log(&self.config, &record.instance));
+        let events = self.events.clone();
+        // A guard that was also restarted keeps its guests stopped, and gets a lease only once the daemon is ready.
+        // Waiting for them here would block until the lease is lost. `Run::follow` queries their state once they
+        // resume.
+        let is_stopped = process.is_stopped();
+        let run = Run::connect(record, dir.clone(), process, pidfd, &backlog, log, events).await?;
+        if is_stopped {
+            tracing::info!(instance = run.record.instance, "adopted a guest that is stopped by a signal");
+        } else if let Err(error) = run.refresh(ADOPT_TIMEOUT).await {
+            tracing::warn!("adopted a guest whose QEMU does not respond: {error}");
+        }
+        Ok(Found::Live(Box::new(run)))
+    }
+
+    /// Terminates a QEMU of which only the QMP socket is known.
+    async fn quit_unrecorded(&self, dir: &RunDir) -> Result<()> {
+        let Ok(stream) = UnixStream::connect(dir.socket(rundir::QMP)).await else {
+            return Ok(());
+        };
+        let name = dir.path().file_name().unwrap_or_default().to_string_lossy();
+        let (qmp, _) = Qmp::open(stream, &name, |_| {});
+        match qmp.execute("quit", Value::Null, START_TIMEOUT).await {
+            // It may exit before it replies.
+            Ok(_) | Err(QmpError::Lost { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn remove_run_dir(&self, dir: &RunDir, gone: Option<Gone>) -> Result<Found> {
+        dir.remove().map_err(Error::io(format!("remove {}", dir.path().display())))?;
+        Ok(Found::Gone(gone))
+    }
+}

@@ -1,0 +1,52 @@
+//! The N+1 memory check: if any one node fails, its instances must fit on the nodes that could take them over.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use model::{AdminState, Instance, NodeId, ParamValue, Provision, State};
+
+/// A memory shortage on one node if another node fails.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Shortage {
+    /// The node that would get instances.
+    pub node: NodeId,
+    /// The node that would fail.
+    pub lost: NodeId,
+    /// Memory of those instances, MiB.
+    pub needed_mib: u64,
+    /// Free memory, MiB.
+    pub free_mib: u64,
+}
+
+/// Whether memory is to be kept free for an instance.
+pub fn is_balanced(state: &State, instance: &Instance) -> bool {
+    state.filled_beparams(&instance.beparams).get("auto_balance").and_then(ParamValue::as_bool) != Some(false)
+}
+
+/// Computes the shortages from each node's free memory in MiB. Instances are placed largest first, each on its eligible
+/// node with the most memory left.
+pub fn shortages(state: &State, free: &BTreeMap<NodeId, u64>) -> Vec<Shortage> {
+    free.keys().flat_map(|lost| after_loss(state, free, *lost)).collect()
+}
+
+fn after_loss(state: &State, free: &BTreeMap<NodeId, u64>, lost: NodeId) -> Vec<Shortage> {
+    let moves = |it: &&Instance| {
+        it.primary == lost && it.want == AdminState::Up && it.provision == Provision::Ready && is_balanced(state, it)
+    };
+    let mut moving: Vec<(u64, &Instance)> =
+        state.instances.values().filter(moves).map(|instance| (state.memory_mib(instance), instance)).collect();
+    moving.sort_by_key(|(memory, instance)| (Reverse(*memory), &instance.name));
+    let mut needed: BTreeMap<NodeId, u64> = BTreeMap::new();
+    for (memory, instance) in moving {
+        let suits = |node: &NodeId| {
+            *node != lost && (instance.disk_template.runs_on_any_node() || instance.secondaries.contains(node))
+        };
+        let left = |node: &NodeId| i128::from(free[node]) - i128::from(needed.get(node).copied().unwrap_or(0));
+        let best = free.keys().copied().filter(suits).max_by_key(|node| (left(node), Reverse(*node)));
+        if let Some(node) = best {
+            *needed.entry(node).or_default() += memory;
+        }
+    }
+    let lacks = needed.into_iter().filter(|(node, needed_mib)| *needed_mib > free[node]);
+    lacks.map(|(node, needed_mib)| Shortage { node, lost, needed_mib, free_mib: free[&node] }).collect()
+}

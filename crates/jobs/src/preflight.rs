@@ -1,0 +1,206 @@
+//! The preflight gate. An operation may read freely, but its first change must pass the gate: a dry run ends there, and
+//! pre hooks may veto the operation.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use model::{Applied, Command, JobChange, JobId, NodeId, State, Timestamp, Uuid};
+use protocol::agent::{Call, CallError, Effect, Problem, Reply};
+use protocol::{Failure, Opcode};
+use serde_json::Value;
+use tokio::sync::OnceCell;
+
+use crate::context::{Context, Halt};
+use crate::hooks::Hooks;
+use crate::world::{ProposeError, Quorum, World};
+
+/// The parameter of an opcode that asks for a dry run.
+pub const DRY_RUN: &str = "dry_run";
+
+/// A [`World`] wrapper that intercepts an operation's first change. If the change is not allowed, the operation stops
+/// as if the master term had ended, and [`PreflightGate::finish`] substitutes the real outcome.
+pub struct PreflightGate {
+    world: Arc<dyn World>,
+    ctx: Context,
+    /// The opcode's hooks; `None` for a dry run.
+    hooks: Option<Hooks>,
+    /// Unset before the first change.
+    decision: OnceCell<GateState>,
+}
+
+/// The gate's decision on an operation's changes.
+enum GateState {
+    Open,
+    DryRun,
+    Refused(Failure),
+}
+
+impl PreflightGate {
+    /// Creates the gate for one attempt to execute an opcode.
+    pub fn new(ctx: &Context, opcode: &Opcode, dry: bool) -> Arc<Self> {
+        let hooks = (!dry).then(|| Hooks::new(ctx.clone(), opcode.clone()));
+        Arc::new(Self { world: Arc::clone(ctx.world()), ctx: ctx.clone(), hooks, decision: OnceCell::new() })
+    }
+
+    /// Returns whether changes are allowed. The first call runs the pre hooks.
+    async fn is_open(&self) -> Result<bool, Halt> {
+        let ask = || async {
+            let Some(hooks) = &self.hooks else { return Ok(GateState::DryRun) };
+            match hooks.run_pre().await {
+                Ok(()) => Ok(GateState::Open),
+                Err(Halt::Failed(failure)) => Ok(GateState::Refused(failure)),
+                Err(Halt::Interrupted) => Err(Halt::Interrupted),
+            }
+        };
+        Ok(matches!(self.decision.get_or_try_init(ask).await?, GateState::Open))
+    }
+
+    /// Returns whether the gate has stopped the operation.
+    fn is_closed(&self) -> bool {
+        !matches!(self.decision.get(), None | Some(GateState::Open))
+    }
+
+    /// Maps the operation's outcome to the opcode's result, and runs the post hooks.
+    ///
+    /// # Errors
+    /// See [`Halt`].
+    pub async fn finish(&self, outcome: Result<Value, Halt>) -> Result<Value, Halt> {
+        if self.decision.get().is_none() && self.hooks.as_ref().is_some_and(Hooks::pre_hooks_passed) {
+            // An earlier master made all the changes, but may not have run the post hooks.
+            self.is_open().await?;
+        }
+        match (self.decision.get(), &self.hooks) {
+            // Ignore how the operation reacted to being stopped.
+            (Some(GateState::DryRun), _) => {
+                self.ctx.log("Dry run: all checks are passed, and nothing was changed").await?;
+                Ok(Value::Null)
+            }
+            (Some(GateState::Refused(failure)), _) => Err(failure.clone().into()),
+            (Some(GateState::Open), Some(hooks)) => hooks.run_post(outcome).await,
+            _ => outcome,
+        }
+    }
+}
+
+/// Returns whether a command only updates the job's own record.
+fn is_record(command: &Command) -> bool {
+    match command {
+        Command::RecordJob { changes, .. } => {
+            !changes.iter().any(|change| matches!(change, JobChange::Committed { .. }))
+        }
+        _ => false,
+    }
+}
+
+#[async_trait]
+impl World for PreflightGate {
+    fn state(&self) -> Arc<State> {
+        self.world.state()
+    }
+
+    async fn changed(&self, seen: &Arc<State>) -> Arc<State> {
+        self.world.changed(seen).await
+    }
+
+    async fn propose(&self, commands: Vec<Command>) -> Result<Vec<Applied>, ProposeError> {
+        let allowed = if commands.iter().all(is_record) { Ok(!self.is_closed()) } else { self.is_open().await };
+        match allowed {
+            Ok(true) => self.world.propose(commands).await,
+            _ => Err(ProposeError::Interrupted),
+        }
+    }
+
+    async fn call(&self, node: NodeId, call: Call, job: JobId, deadline: Duration) -> Result<Reply, CallError> {
+        let allowed = if call.effect() == Effect::ReadOnly { Ok(!self.is_closed()) } else { self.is_open().await };
+        match allowed {
+            Ok(true) => self.world.call(node, call, job, deadline).await,
+            _ => Err(CallError::Deposed),
+        }
+    }
+
+    // Raft membership changes only after a state change, which has passed the gate.
+    async fn enrol(&self, node: NodeId) -> Result<(), String> {
+        self.world.enrol(node).await
+    }
+
+    async fn expel(&self, node: NodeId, address: Ipv4Addr) -> Result<Option<String>, String> {
+        self.world.expel(node, address).await
+    }
+
+    async fn resolve(&self, name: &str) -> Result<Ipv4Addr, String> {
+        self.world.resolve(name).await
+    }
+
+    fn applied_index(&self) -> u64 {
+        self.world.applied_index()
+    }
+
+    fn quorum(&self) -> Quorum {
+        self.world.quorum()
+    }
+
+    async fn measure_voters(&self, also: Option<NodeId>) -> crate::Latencies {
+        self.world.measure_voters(also).await
+    }
+
+    fn conflicts(&self) -> Vec<String> {
+        self.world.conflicts()
+    }
+
+    async fn check_members(&self) -> Vec<Problem> {
+        self.world.check_members().await
+    }
+
+    fn check_certificates(&self) -> Vec<String> {
+        self.world.check_certificates()
+    }
+
+    fn certify(&self, node: NodeId, request: &str) -> Result<String, String> {
+        self.world.certify(node, request)
+    }
+
+    fn reveal(&self, secret: &model::Secret) -> Result<String, protocol::Failure> {
+        self.world.reveal(secret)
+    }
+
+    async fn new_key(&self) -> Result<Uuid, protocol::Failure> {
+        match self.is_open().await {
+            Ok(true) => self.world.new_key().await,
+            _ => Err(protocol::Failure::failed("the job has ended")),
+        }
+    }
+
+    fn new_authority(&self) -> Result<crate::Authority, protocol::Failure> {
+        self.world.new_authority()
+    }
+
+    async fn reencrypt(&self) -> Result<(), protocol::Failure> {
+        self.world.reencrypt().await
+    }
+
+    async fn answers(&self, address: Ipv4Addr, port: u16) -> bool {
+        self.world.answers(address, port).await
+    }
+
+    async fn is_at(&self, node: NodeId, address: Ipv4Addr) -> bool {
+        self.world.is_at(node, address).await
+    }
+
+    fn new_token(&self) -> Result<(String, String), String> {
+        self.world.new_token()
+    }
+
+    fn now(&self) -> Timestamp {
+        self.world.now()
+    }
+
+    async fn sleep(&self, duration: Duration) {
+        self.world.sleep(duration).await;
+    }
+
+    fn new_uuid(&self) -> Uuid {
+        self.world.new_uuid()
+    }
+}

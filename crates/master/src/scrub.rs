@@ -1,0 +1,151 @@
+//! Schedules the periodic comparison (scrub) of replicas. Pure: the caller supplies the state and the time.
+
+use std::collections::BTreeSet;
+
+use model::{DiskTemplate, Instance, Mirror, NewJob, Provision, State, Timestamp};
+use protocol::Opcode;
+use protocol::op::InstanceVerifyDisks;
+
+/// Ganeti's priority "low", so that administrators' jobs go first.
+const PRIORITY: i8 = 10;
+/// Microseconds of a day.
+const DAY_US: u64 = 86_400 * 1_000_000;
+
+/// Returns the running instance whose last comparison is oldest, if it is older than `verify-interval`. Returns `None`
+/// while a comparison is in progress. An instance whose comparison failed is skipped until that job is archived.
+pub fn due(state: &State, now: Timestamp) -> Option<&Instance> {
+    let interval = |instance: &Instance| {
+        let params = state.filled_diskparams(DiskTemplate::Drbd, state.group_of(instance.primary));
+        let days = params.get("verify-interval")?.as_int()?;
+        Some(u64::try_from(days).ok().filter(|days| *days > 0)?.saturating_mul(DAY_US))
+    };
+    let mut tried = BTreeSet::new();
+    for job in state.jobs.values() {
+        for op in job.ops.iter().filter(|op| op.input["OP_ID"] == "OP_INSTANCE_VERIFY_DISKS") {
+            if !job.status.is_final() {
+                return None;
+            }
+            tried.extend(op.input["instance_name"].as_str());
+        }
+    }
+    let oldest = |instance: &Instance| {
+        let compared = |disk: &model::Disk| {
+            let mirror = disk.mirror.as_ref()?;
+            Some(mirror.compared.map_or(disk.ctime, |compared| compared.at))
+        };
+        instance.disks.iter().filter_map(compared).min()
+    };
+    let candidates = state.instances.values().filter(|instance| is_comparable(state, instance));
+    let candidates = candidates.filter_map(|instance| Some((oldest(instance)?, instance)));
+    let late = candidates
+        .filter(|(at, instance)| interval(instance).is_some_and(|interval| now.0.saturating_sub(at.0) > interval));
+    let untried = late.filter(|(_, instance)| !tried.contains(instance.name.as_str()));
+    untried.min_by_key(|(at, instance)| (*at, instance.id)).map(|(_, it)| it)
+}
+
+/// Returns whether each of an instance's disks has a primary and at least two in-sync replicas.
+fn is_comparable(state: &State, instance: &Instance) -> bool {
+    // Kernel DRBD has its own online verification.
+    let served =
+        |mirror: &Mirror| mirror.kernel.is_none() && mirror.primary.is_some_and(|primary| !state.has_ended(primary));
+    instance.provision == Provision::Ready
+        && instance.migration.is_none()
+        && instance
+            .disks
+            .iter()
+            .all(|disk| disk.mirror.as_ref().is_some_and(|mirror| served(mirror) && mirror.in_sync().len() > 1))
+}
+
+/// The job that compares an instance's disks.
+pub fn job(instance: &Instance) -> serde_json::Result<NewJob> {
+    let op = Opcode::InstanceVerifyDisks(InstanceVerifyDisks {
+        instance_name: instance.name.clone(),
+        repair: false,
+        repair_from: None,
+    });
+    let ops = vec![(serde_json::to_value(&op)?, op.summary())];
+    Ok(NewJob { ops, priority: PRIORITY, depends: Vec::new(), user: "schedule".into() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use model::{Comparison, JobId, JobStatus, ParamValue};
+    use query::testing::{self, CREATED_AT};
+
+    fn days(number: u64) -> Timestamp {
+        Timestamp(CREATED_AT.0 + number * DAY_US + 1)
+    }
+
+    fn vm5(state: &mut State) -> &mut Instance {
+        state.instances.values_mut().find(|instance| instance.name == "vm5").unwrap()
+    }
+
+    /// Returns a cluster in which vm5's disk has a primary.
+    fn cluster() -> State {
+        let mut state = testing::cluster();
+        let primary = state.live(model::NodeId(1));
+        vm5(&mut state).disks[0].mirror.as_mut().unwrap().primary = primary;
+        state
+    }
+
+    fn name(state: &State, now: Timestamp) -> Option<&str> {
+        due(state, now).map(|instance| instance.name.as_str())
+    }
+
+    #[test]
+    fn disks_in_use_are_compared_again_after_so_many_days() {
+        let mut state = cluster();
+        assert_eq!((name(&state, days(29)), name(&state, days(30))), (None, Some("vm5")));
+        let params = state.cluster.as_mut().unwrap().diskparams.entry(DiskTemplate::Drbd).or_default();
+        params.insert("verify-interval".into(), ParamValue::Int(7));
+        assert_eq!((name(&state, days(6)), name(&state, days(7))), (None, Some("vm5")));
+        vm5(&mut state).disks[0].mirror.as_mut().unwrap().compared = Some(Comparison { at: days(7), differing: 0 });
+        assert_eq!((name(&state, days(13)), name(&state, days(15))), (None, Some("vm5")));
+        let params = state.cluster.as_mut().unwrap().diskparams.entry(DiskTemplate::Drbd).or_default();
+        params.insert("verify-interval".into(), ParamValue::Int(0));
+        assert_eq!(name(&state, days(1000)), None);
+    }
+
+    #[test]
+    fn disks_that_nobody_serves_or_that_have_one_replica_in_sync_wait() {
+        let mut state = cluster();
+        vm5(&mut state).disks[0].mirror.as_mut().unwrap().replicas.get_mut(&testing::replica(2)).unwrap().member = None;
+        assert_eq!(name(&state, days(100)), None);
+        assert_eq!(name(&testing::cluster(), days(100)), None);
+    }
+
+    /// Scanning the jobs once per instance would parse more than ten million opcodes here.
+    #[test]
+    fn one_instance_is_found_among_thousands_that_were_tried() {
+        let mut state = cluster();
+        let (mut instance, mut tried) = (vm5(&mut state).clone(), state.jobs[&JobId(1)].clone());
+        tried.status = JobStatus::Error;
+        for number in 1000..6000 {
+            (instance.id, instance.name) = (model::InstanceId(model::Uuid::from_u128(number)), format!("vm{number}"));
+            (tried.id, tried.ops[0].input) = (JobId(number as u64), job(&instance).unwrap().ops.remove(0).0);
+            state.instances.insert(instance.id, instance.clone());
+            state.jobs.insert(tried.id, tried.clone());
+        }
+        assert_eq!(name(&state, days(100)), Some("vm5"));
+    }
+
+    #[test]
+    fn one_comparison_runs_at_a_time_and_a_failed_one_is_not_retried_at_once() {
+        let mut state = cluster();
+        let id = JobId(1);
+        let new = job(vm5(&mut state)).unwrap();
+        let compares = |state: &mut State, status, of: &str| {
+            let job = state.jobs.get_mut(&id).unwrap();
+            job.status = status;
+            job.ops[0].input = new.ops[0].0.clone();
+            job.ops[0].input["instance_name"] = of.into();
+        };
+        compares(&mut state, JobStatus::Running, "vm1");
+        assert_eq!(name(&state, days(100)), None);
+        compares(&mut state, JobStatus::Error, "vm1");
+        assert_eq!(name(&state, days(100)), Some("vm5"));
+        compares(&mut state, JobStatus::Error, "vm5");
+        assert_eq!(name(&state, days(100)), None);
+    }
+}

@@ -1,0 +1,506 @@
+//! Resynchronizing a replica so that it can join the in-sync set (5.5), and the block copies that this consists of.
+
+use std::collections::BTreeSet;
+
+use model::{MAX_REPLICAS, ReplicaId, Version};
+
+use super::base::{Base, IoPurpose};
+use super::effect::{Effect, Io, Notice};
+use super::event::{Conn, View};
+use super::mutant::Mutant;
+use super::peer::{Peer, Stage};
+use super::primary::{Holder, Primary, Step};
+use super::{Bitmap, Micros};
+use crate::wire::{Channel, Content, Digest, Frame, HighWater, MAX_RANGES, Mark, Range, ReplicaState};
+
+/// The guest counts as idle after this many milliseconds without a request.
+const GUEST_IDLE_THRESHOLD_MS: u64 = 100;
+
+/// Bytes copied between flushes of the target, so that an interrupted resync can resume where it stopped.
+const RESYNC_FLUSH_BYTES: u64 = 64 << 20;
+
+/// A resync copy in flight. It holds its range lock from before the read until the write has completed.
+pub(super) struct Copy {
+    pub target: ReplicaId,
+    pub range: Range,
+    /// For a repair: the only replica allowed as its source (R3).
+    repair_from: Option<ReplicaId>,
+    /// The replica that is read, chosen once the range is locked.
+    source: Option<ReplicaId>,
+    /// Digests of the source and the target, if they are compared first. `Some(None)` means unreadable.
+    digests: [Option<Option<Digest>>; 2],
+}
+
+impl Primary {
+    /// Advances the resync of every replica that is not in sync.
+    pub fn advance_joins(&mut self, base: &mut Base) {
+        if self.step != Step::Serve || self.deposed {
+            return;
+        }
+        let ends = self.is_releasing();
+        // As with a peer's links (5.1), earlier local I/O must complete first: a write whose range is no longer locked
+        // could otherwise land after a copy or a later write.
+        let drained = !base.is_busy() || base.is_mutant(Mutant::NoOwnDrain);
+        if self.peers.get(&self.own).is_some_and(|own| own.stage == Stage::Down) && !base.failed && !ends && drained {
+            self.join_own(base);
+        }
+        // During a release, only replicas whose `InSync` may be committed at any moment continue.
+        let wanted = |rid: &&ReplicaId| !ends || self.must_ack.contains(rid);
+        let rids: Vec<ReplicaId> = self.peers.keys().filter(wanted).copied().collect();
+        for rid in rids {
+            self.advance_join(base, rid);
+        }
+    }
+
+    fn advance_join(&mut self, base: &mut Base, rid: ReplicaId) {
+        let Some(peer) = self.peers.get_mut(&rid) else { return };
+        match peer.stage {
+            Stage::Starting if peer.local && base.is_settled() => peer.stage = Stage::Syncing,
+            Stage::Syncing => {
+                let busy = self.copies.values().any(|copy| copy.target == rid);
+                if peer.todo.is_empty() && !busy {
+                    let skip = base.is_mutant(Mutant::NoFlushBeforeInSync);
+                    let targets = if skip { BTreeSet::new() } else { BTreeSet::from([rid]) };
+                    let upto = self.begin_flush(base, None, targets);
+                    self.set_stage(rid, Stage::Flushing(upto));
+                    self.advance_join(base, rid);
+                }
+            }
+            Stage::Flushing(upto) => {
+                if !self.take_flush(base, upto) {
+                    return;
+                }
+                // J4: from here on the replica leaves `must_ack` only through a committed `Outdate`.
+                if !base.is_mutant(Mutant::InSyncBeforeMustAck) {
+                    self.must_ack.insert(rid);
+                }
+                let last = self.next_seq - 1;
+                self.set_stage(rid, Stage::Confirming(last));
+                self.advance_join(base, rid);
+            }
+            Stage::Confirming(last) => {
+                let all = self.writes.range(..=last).all(|(_, write)| !write.waiting.contains(&rid));
+                if all {
+                    self.finish_resync(base, rid);
+                }
+            }
+            Stage::Finishing if peer.local && base.is_settled() && base.sb.consistent => peer.stage = Stage::Joined,
+            _ => {}
+        }
+    }
+
+    fn set_stage(&mut self, rid: ReplicaId, stage: Stage) {
+        if let Some(peer) = self.peers.get_mut(&rid) {
+            peer.stage = stage;
+        }
+    }
+
+    fn set_adopted(&mut self, rid: ReplicaId, ver: Version) {
+        if let Some(peer) = self.peers.get_mut(&rid) {
+            peer.adopted = ver;
+        }
+    }
+
+    /// Completes a resync: the replica flushes the writes that it has acknowledged since, then durably marks itself
+    /// consistent.
+    fn finish_resync(&mut self, base: &mut Base, rid: ReplicaId) {
+        self.set_stage(rid, Stage::Finishing);
+        let ver = self.ver;
+        let mode = base.view.as_ref().map(|view| view.mirror.mode).unwrap_or_default();
+        let Some(peer) = self.peers.get(&rid) else { return };
+        if peer.local {
+            base.submit_finish(IoPurpose::FinishSync);
+        } else if let Some(data) = peer.data {
+            self.send_marks(base, rid, true);
+            base.send(data, Frame::Adopt { ver, settled: false });
+            base.send(data, Frame::FinishSync { ver, mode });
+            self.set_adopted(rid, Version::default());
+        }
+    }
+
+    /// Starts the resync of an out-of-sync replica that has answered the Hello (J1, J2).
+    pub fn begin_join(&mut self, base: &mut Base, rid: ReplicaId, state: Box<ReplicaState>) {
+        let Some(view) = base.view.clone() else { return };
+        if let Some(why) = self.reason_to_refuse(base, &view, &state) {
+            return self.refuse(base, rid, why);
+        }
+        let Some(peer) = self.peers.get_mut(&rid) else { return };
+        peer.refused = None;
+        peer.joins.retain(|at| base.now.ms_since(*at) < base.cfg.t_flap_ms);
+        peer.joins.push(base.now);
+        let slot = peer.slot;
+        let left = view.mirror.replicas.get(&rid).map(|replica| replica.left).unwrap_or_default();
+        // S5: the bitmap is usable only if it goes back to when the replica left.
+        let marks = base.boot.marks.get(&slot).filter(|marks| marks.rid == rid && marks.since <= left);
+        let known = marks.map(|marks| marks.bits.clone());
+        let everything = known.is_none();
+        let mut extra = base.window();
+        if everything {
+            base.begin_marks(slot, rid, Version::default());
+            extra = vec![base.whole_disk()];
+        } else {
+            extra.extend(state.window.iter().flatten());
+            // Add what it may have lost in a crash or hold alone, unless the bitmap is known to cover that.
+            if !peer.exact {
+                extra.extend(&state.active);
+            }
+        }
+        extra.retain(|range| range.len > 0);
+        let mut compare_first = Bitmap::default();
+        for range in &extra {
+            base.mark(slot, *range);
+            compare_first.set(*range);
+        }
+        known.iter().for_each(|known| compare_first.subtract(known));
+        self.broadcast_marks(base, slot, rid, everything, &extra);
+        let todo = base.boot.marks.get(&slot).map(|marks| marks.bits.clone()).unwrap_or_default();
+        let ver = self.ver;
+        let Some(peer) = self.peers.get_mut(&rid) else { return };
+        peer.todo = todo;
+        peer.compare_first = compare_first;
+        peer.cursor = 0;
+        peer.copied = 0;
+        // It has acknowledged nothing in this boot, or that was just checked.
+        peer.acked = 0;
+        // From here on, blocks stay in the bitmap until it flushes them.
+        peer.unflushed = Default::default();
+        // Unflushed writes from an earlier primary are in no bitmap, so a partial resync is exact only after a
+        // confirmed flush.
+        peer.exact |= everything;
+        peer.stage = Stage::Starting;
+        peer.state = Some(state);
+        if peer.local {
+            base.set_superblock(|sb| sb.consistent = false);
+        } else if let Some(data) = peer.data {
+            let conn = Conn::Out(base.next_id());
+            peer.resync = Some((conn, false));
+            base.send(data, Frame::StartSync { ver });
+            base.out.push(Effect::Open { conn, node: peer.node, replica: rid, channel: Channel::Resync });
+        }
+    }
+
+    /// Returns why a replica must not join, if it must not (J1).
+    fn reason_to_refuse(&self, base: &Base, view: &View, state: &ReplicaState) -> Option<&'static str> {
+        let hw = state.hw;
+        if state.epoch > self.session.epoch || hw.ver > self.ver {
+            return Some("it has a later version of the disk than the cluster knows: state went back in time");
+        }
+        let fork = |base: Version, at: Version| {
+            let (low, high) = (HighWater { ver: base, solo: false }, HighWater { ver: at, solo: false });
+            low < hw && hw < high
+        };
+        let forked = hw.solo || view.mirror.forces.iter().any(|force| fork(force.base, force.at));
+        if forked && !base.is_mutant(Mutant::NoForkTest) {
+            return Some("it holds writes that are not part of the disk's history");
+        }
+        if state.size < base.sb.size {
+            return Some("it is smaller than the disk");
+        }
+        // The local backing has been locked throughout, so it cannot have lost writes.
+        let peer = self.peers.get(&state.rid).filter(|peer| !peer.local)?;
+        peer.went_back(state, self.session.start)
+            .then_some("it has lost writes that it had acknowledged: it went back in time")
+    }
+
+    /// Rejects a replica's attempt to join and leaves its data untouched.
+    pub fn refuse(&mut self, base: &mut Base, rid: ReplicaId, why: &'static str) {
+        self.drop_link(base, rid);
+        let Some(peer) = self.peers.get_mut(&rid) else { return };
+        peer.retry_at = base.now.plus_ms(base.cfg.t_reconnect_ms * 20);
+        if peer.refused != Some(why) {
+            peer.refused = Some(why);
+            base.notify(Notice::Refused { replica: rid, why });
+        }
+    }
+
+    /// Starts the resync of the primary's own replica, which joins like any other but without a link.
+    fn join_own(&mut self, base: &mut Base) {
+        let state = ReplicaState {
+            rid: self.own,
+            size: base.sb.size,
+            generation: base.generation,
+            boot: base.boot_id.clone(),
+            epoch: self.session.epoch,
+            hw: HighWater::default(),
+            mode: base.sb.mode,
+            clean: false,
+            consistent: false,
+            window: None,
+            active: Vec::new(),
+            applied: None,
+        };
+        let own = self.own;
+        self.begin_join(base, own, Box::new(state));
+    }
+
+    /// Handles the commit of a replica's `InSync`.
+    pub fn on_in_sync(&mut self, base: &mut Base, rid: ReplicaId) {
+        let Some(peer) = self.peers.get_mut(&rid) else { return };
+        let slot = peer.slot;
+        self.must_ack.insert(rid);
+        if peer.stage != Stage::Joined {
+            // It was lost after `InSync` was proposed, so the writes that it misses are still being marked.
+            return;
+        }
+        peer.stage = Stage::Member;
+        peer.boot = peer.state.as_ref().map(|state| state.boot.clone());
+        peer.held_since = None;
+        peer.left = false;
+        base.end_marks(slot);
+        for conn in self.member_conns_except(rid) {
+            base.send(conn, Frame::Mark(Mark { slot, rid, since: None, fresh: false, ranges: Vec::new() }));
+        }
+    }
+
+    /// Returns the data connections of all connected members except `rid`.
+    fn member_conns_except(&self, rid: ReplicaId) -> Vec<Conn> {
+        let others = self.peers.values().filter(|peer| peer.rid != rid && peer.stage >= Stage::Finishing);
+        others.filter_map(|peer| peer.data).collect()
+    }
+
+    /// Sends the other members the ranges to mark dirty for a replica (S4, S5).
+    pub fn broadcast_marks(&self, base: &mut Base, slot: u8, rid: ReplicaId, fresh: bool, ranges: &[Range]) {
+        let Some(since) = base.boot.marks.get(&slot).map(|marks| marks.since) else { return };
+        for conn in self.member_conns_except(rid) {
+            send_marks_for(base, conn, slot, rid, since, fresh, ranges);
+        }
+    }
+
+    /// Sends a member the bitmaps of the out-of-sync replicas. With `fresh` they replace its own.
+    pub fn send_marks(&self, base: &mut Base, to: ReplicaId, fresh: bool) {
+        let Some((conn, own_slot)) = self.peers.get(&to).and_then(|peer| Some((peer.data?, peer.slot))) else { return };
+        for slot in (0..MAX_REPLICAS as u8).filter(|slot| *slot != own_slot) {
+            match base.boot.marks.get(&slot) {
+                Some(marks) => {
+                    let (rid, since) = (marks.rid, marks.since);
+                    let ranges: Vec<Range> = marks.bits.ranges().collect();
+                    send_marks_for(base, conn, slot, rid, since, fresh, &ranges);
+                }
+                None => {
+                    let rid = self.peers.values().find(|peer| peer.slot == slot).map(|peer| peer.rid);
+                    let Some(rid) = rid else { continue };
+                    base.send(conn, Frame::Mark(Mark { slot, rid, since: None, fresh, ranges: Vec::new() }));
+                }
+            }
+        }
+    }
+
+    /// Starts as many resync copies as the limits allow (5.5: rate-limited, and yielding to the guest).
+    pub fn start_copies(&mut self, base: &mut Base) {
+        if self.deposed || self.is_releasing() {
+            return;
+        }
+        let limit = if self.is_guest_busy(base) { base.cfg.busy_copies } else { base.cfg.max_copies };
+        let wanted = |peer: &&Peer| peer.receives_copies() && !peer.todo.is_empty();
+        let targets: Vec<ReplicaId> = self.peers.values().filter(wanted).map(|it| it.rid).collect();
+        for target in targets {
+            while self.copies.values().filter(|copy| copy.target == target).count() < limit {
+                // Copies during a promotion are not rate-limited, because the guest is waiting for them.
+                if self.step == Step::Serve && !self.rate_limit_allows(base) {
+                    break;
+                }
+                let Some(range) = self.next_copy(base, target) else { break };
+                self.queue_copy(base, target, range, None);
+            }
+        }
+    }
+
+    /// Queues a copy, which starts once its range is locked.
+    pub fn queue_copy(&mut self, base: &mut Base, target: ReplicaId, range: Range, repair_from: Option<ReplicaId>) {
+        if repair_from.is_some() {
+            // A disconnected replica may have the wrong content too.
+            base.mark_all(range);
+        }
+        let id = base.next_id();
+        self.copies.insert(id, Copy { target, range, repair_from, source: None, digests: [None, None] });
+        if base.is_mutant(Mutant::CopyWithoutLock) || self.locks.acquire(range, Holder::Copy(id)) {
+            self.begin_copy(base, id);
+        }
+    }
+
+    /// Whether the guest has requests in flight or had some recently.
+    pub fn is_guest_busy(&self, base: &Base) -> bool {
+        let recent = self.last_guest > Micros(0) && base.now.ms_since(self.last_guest) < GUEST_IDLE_THRESHOLD_MS;
+        recent || !self.writes.is_empty() || !self.reads.is_empty()
+    }
+
+    /// Whether the rate limit allows another resync or verification I/O now.
+    pub fn rate_limit_allows(&mut self, base: &Base) -> bool {
+        let rate = if self.is_guest_busy(base) { base.cfg.min_rate } else { base.cfg.max_rate };
+        self.rate_limiter.allows(base.now, rate)
+    }
+
+    /// Takes the next range to copy to a replica.
+    fn next_copy(&mut self, base: &mut Base, target: ReplicaId) -> Option<Range> {
+        self.source_for(target)?;
+        let limit = base.cfg.copy_bytes;
+        let peer = self.peers.get_mut(&target)?;
+        if !peer.local && !peer.resync.is_some_and(|(_, open)| open) {
+            return None;
+        }
+        let found = peer.todo.next_run(peer.cursor, limit).or_else(|| peer.todo.next_run(0, limit))?;
+        peer.cursor = found.end();
+        peer.todo.clear(found);
+        let range = base.clip(found);
+        if range.len == 0 {
+            return self.next_copy(base, target);
+        }
+        peer.copied += range.len;
+        if peer.copied >= RESYNC_FLUSH_BYTES && peer.stage == Stage::Syncing {
+            peer.copied = 0;
+            self.begin_flush(base, None, BTreeSet::from([target]));
+        }
+        Some(range)
+    }
+
+    /// Chooses the source of a copy to `target`: the promotion's source, else the local replica if it is a member, else
+    /// another member.
+    fn source_for(&self, target: ReplicaId) -> Option<&Peer> {
+        let holds = |peer: &&Peer| {
+            let member = peer.stage == Stage::Member && self.must_ack.contains(&peer.rid);
+            peer.rid != target && (member || (self.source == Some(peer.rid) && peer.stage == Stage::Ready))
+        };
+        let first = match self.source {
+            Some(source) if self.step < Step::Serve => source,
+            _ => self.own,
+        };
+        self.peers.get(&first).filter(holds).or_else(|| self.peers.values().find(holds))
+    }
+
+    /// Starts a copy whose range is now locked: reads it, or compares digests first.
+    pub fn begin_copy(&mut self, base: &mut Base, id: u64) {
+        let Some((target, range)) = self.copies.get(&id).map(|copy| (copy.target, copy.range)) else { return };
+        let is_repair = self.copies.get(&id).is_some_and(|copy| copy.repair_from.is_some());
+        let local = !is_repair && self.source_for(target).is_some_and(|source| source.local);
+        let to_compare =
+            self.peers.get(&target).filter(|peer| local && !peer.local && peer.compare_first.touches(range));
+        match to_compare.and_then(|peer| peer.data) {
+            Some(data) => {
+                base.submit(Io::Digest(range), IoPurpose::CopyDigest(id));
+                base.send(data, Frame::Digest { id, range });
+            }
+            None => self.read_copy(base, id),
+        }
+    }
+
+    /// Handles the digest of a copy's range, from the source or, with `theirs`, the target.
+    pub fn on_copy_digest(&mut self, base: &mut Base, id: u64, theirs: bool, digest: Option<Digest>) {
+        let Some(copy) = self.copies.get_mut(&id) else { return };
+        copy.digests[usize::from(theirs)] = Some(digest);
+        match &copy.digests {
+            [Some(Some(source)), Some(Some(target))] if source == target => self.on_copy_written(base, id),
+            [Some(_), Some(_)] => self.read_copy(base, id),
+            _ => {}
+        }
+    }
+
+    fn read_copy(&mut self, base: &mut Base, id: u64) {
+        let Some((target, range)) = self.copies.get(&id).map(|copy| (copy.target, copy.range)) else { return };
+        // Only actual copies count against the rate limit.
+        self.rate_limiter.take(range.len);
+        let source = match self.copies.get(&id).and_then(|copy| copy.repair_from) {
+            Some(named) if !base.is_mutant(Mutant::RepairFromAnyMember) => {
+                self.peers.get(&named).filter(|peer| peer.stage == Stage::Member && self.must_ack.contains(&named))
+            }
+            _ => self.source_for(target),
+        };
+        let Some(source) = source else { return self.abort_copy(base, id) };
+        if source.local {
+            base.submit(Io::Read(range), IoPurpose::CopyRead(id));
+        } else if let Some(data) = source.data {
+            base.send(data, Frame::Read { id, range });
+        }
+        let source = source.rid;
+        if let Some(copy) = self.copies.get_mut(&id) {
+            copy.source = Some(source);
+        }
+    }
+
+    /// Sends the data read for a copy to its target.
+    pub fn on_copy_read(&mut self, base: &mut Base, id: u64, content: Option<Content>) {
+        let Some(copy) = self.copies.get(&id) else { return };
+        let (target, range) = (copy.target, copy.range);
+        let Some(content) = content else {
+            // A local read error fails the local replica, so it is not chosen as a source again.
+            if copy.source == Some(self.own) {
+                base.fail();
+            }
+            return self.abort_copy(base, id);
+        };
+        let Some(peer) = self.peers.get(&target) else { return };
+        if peer.local {
+            base.submit(Io::Write { range, content, fua: false }, IoPurpose::CopyWrite(id));
+        } else if let Some((conn, true)) = peer.resync {
+            base.send(conn, Frame::Copy { range, content });
+        }
+    }
+
+    /// Completes a copy that the target has written.
+    pub fn on_copy_written(&mut self, base: &mut Base, id: u64) {
+        let Some(copy) = self.copies.remove(&id) else { return };
+        if let Some(peer) = self.peers.get_mut(&copy.target) {
+            peer.unflushed.record_ack(copy.range);
+        }
+        self.release(base, Holder::Copy(id));
+    }
+
+    /// Finds the copy of `range` to `target`.
+    pub fn copy_of(&self, target: ReplicaId, range: Range) -> Option<u64> {
+        self.copies.iter().find(|(_, copy)| copy.target == target && copy.range == range).map(|(id, _)| *id)
+    }
+
+    fn abort_copy(&mut self, base: &mut Base, id: u64) {
+        match self.copies.remove(&id) {
+            // A repair is reported as unchecked; it is never retried from another source.
+            Some(Copy { repair_from: Some(_), range, .. }) => {
+                self.verify.iter_mut().for_each(|verify| verify.unchecked += range.len);
+            }
+            Some(copy) => {
+                if let Some(peer) = self.peers.get_mut(&copy.target).filter(|peer| peer.receives_copies()) {
+                    peer.todo.set(copy.range);
+                }
+            }
+            None => {}
+        }
+        self.release(base, Holder::Copy(id));
+    }
+
+    /// Aborts the copies from or to a lost replica, requeueing them where possible.
+    pub fn abort_copies_of(&mut self, base: &mut Base, rid: ReplicaId) {
+        let hit = |copy: &Copy| copy.target == rid || copy.source == Some(rid);
+        let lost: Vec<u64> = self.copies.iter().filter(|(_, copy)| hit(copy)).map(|(id, _)| *id).collect();
+        for id in lost {
+            self.abort_copy(base, id);
+        }
+    }
+}
+
+impl Peer {
+    /// Whether the replica has applied less than it acknowledged, without having rebooted (J1).
+    pub fn went_back(&self, state: &ReplicaState, start: u64) -> bool {
+        let applied = state.applied.filter(|(of, _)| *of == start).map_or(0, |(_, seq)| seq);
+        self.boot.as_ref() == Some(&state.boot) && applied < self.acked
+    }
+}
+
+fn send_marks_for(
+    base: &mut Base,
+    conn: Conn,
+    slot: u8,
+    rid: ReplicaId,
+    since: Version,
+    mut fresh: bool,
+    ranges: &[Range],
+) {
+    let mut pieces = ranges.chunks(MAX_RANGES);
+    let mut piece = pieces.next().unwrap_or(&[]);
+    loop {
+        let mark = Mark { slot, rid, since: Some(since), fresh, ranges: piece.to_vec() };
+        base.send(conn, Frame::Mark(mark));
+        fresh = false;
+        match pieces.next() {
+            Some(next) => piece = next,
+            None => return,
+        }
+    }
+}

@@ -1,0 +1,639 @@
+//! The replica manager: runs all replicas of one node.
+//!
+//! It owns the replication listener, the NBD server and its exports, the kernel DRBD disks, and one task per replica.
+//!
+//! Its loop follows the replicated state, starting and stopping tasks to match the replicas assigned to this node. Each
+//! task opens its replica, feeds it the disk's record, promotes it when the state names this node generation as the
+//! primary, and exports it to the run that the state names. Jobs request only what the state does not express: creating
+//! and removing files, and the steps of a migration.
+//!
+//! # Invariants
+//! - A replica is promoted only from a state read with a barrier, unless it may continue alone (protocol, 5.6 and 7.6).
+//! - An export belongs to one run and is never offered again once that run has ended (W1).
+//! - A removed replica is not reopened, even if a stale state still lists it.
+//! - A connection reaches a replica only if it comes from the node that has the replica named in its Hello.
+
+mod digest;
+mod error;
+mod exports;
+mod files;
+mod kernel;
+mod runs;
+mod status;
+mod stranded;
+mod task;
+pub mod views;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use model::{DiskId, NodeId, ReplicaId, RunId, State};
+use parking_lot::Mutex;
+use rpc::Identity;
+use tokio::net::TcpListener;
+use tokio::sync::{Notify, broadcast, watch};
+use tokio::task::JoinSet;
+
+pub use error::ReplicaManagerError;
+pub use exports::Export;
+pub use files::{NewReplica, has_replica};
+pub use kernel::{KernelDisk, KernelDriver, RunRole, StartKernelDriver};
+pub use status::{Connection, DiskState, PeerStatus, ReplicaStatus, Role};
+pub use stranded::{Stranded, can_move};
+
+use crate::backing::BootLocation;
+use crate::driver::{Authority, Connector, Driver, Incoming, Lease, Progress, RunDevice, accept};
+use crate::engine::{Config, Event, Notice};
+use exports::Exports;
+use files::ReplicaDir;
+use nbd::device::Device;
+use nbd::{RunOfProcess, Server, SocketOptions};
+use task::Slot;
+
+/// The NBD socket's name in the run directory.
+const SOCKET: &str = "disks.nbd";
+/// Capacity of the notice channel.
+const NOTICE_CAPACITY: usize = 1024;
+/// How long to wait for a newly assigned replica to be opened.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long replicas may take for a clean shutdown when the daemon stops.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Polling interval while waiting for a replica to become durably strict.
+const STRICT_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long a replica may take to report its status.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The configuration of a node's replica manager.
+#[derive(Clone, Debug)]
+pub struct ReplicaManagerConfig {
+    /// The node.
+    pub node: NodeId,
+    /// The node's boot ID, as recorded in the replicated state.
+    pub boot: String,
+    /// The directory of the replicas: `<disk>/<replica>.data` and `.meta`.
+    pub dir: PathBuf,
+    /// A directory on a tmpfs, for the boot-scoped files and the NBD socket.
+    pub run_dir: PathBuf,
+    /// The address of the replication listener.
+    pub listen: SocketAddr,
+    /// The replication port of the other nodes, at their secondary IP address.
+    pub port: u16,
+    /// The user and group that may connect to the NBD socket besides root. `None` means those of this process.
+    pub user: Option<(u32, u32)>,
+    /// Maps an NBD client process to its run, whose disks are the only ones it may open.
+    pub runs: RunOfProcess,
+    /// Timeouts and limits of the protocol.
+    pub engine: Config,
+    /// The node's lease, without which strict disks serve no I/O.
+    pub lease: Lease,
+    /// Whether all replicas are strict, regardless of the replicated state (protocol, 7.3).
+    pub strict: watch::Receiver<bool>,
+    /// Whether the node is exempt from its lease (protocol, 7.5).
+    pub exempt: watch::Receiver<bool>,
+}
+
+/// The state shared between the manager and its tasks.
+struct Shared {
+    config: ReplicaManagerConfig,
+    dir: ReplicaDir,
+    boot_location: BootLocation,
+    authority: Arc<dyn Authority>,
+    connector: Arc<Connector>,
+    exports: Exports,
+    notices: broadcast::Sender<(DiskId, Notice)>,
+    slots: watch::Sender<Slots>,
+    /// Replicas that were or are being removed. They are not opened even if a stale state still lists them.
+    removed: Mutex<BTreeSet<ReplicaId>>,
+    /// Signals that the set of wanted replicas may have changed.
+    changed: Notify,
+}
+
+/// The replicas of the node.
+struct Slots {
+    by_disk: BTreeMap<DiskId, Arc<Slot>>,
+    /// The manager is shutting down and opens no more replicas.
+    closed: bool,
+}
+
+/// The manager of a node's replicas. Dropping it stops everything at once, like a crash.
+pub struct ReplicaManager {
+    shared: Arc<Shared>,
+    /// The disks that use kernel DRBD.
+    drbd: Arc<dyn KernelDriver>,
+    server: Mutex<Option<Server>>,
+    tasks: tokio::sync::Mutex<JoinSet<()>>,
+}
+
+impl std::fmt::Debug for ReplicaManager {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Keeper").field(&self.shared.config).finish()
+    }
+}
+
+impl Drop for ReplicaManager {
+    fn drop(&mut self) {
+        self.shared.close();
+    }
+}
+
+impl ReplicaManager {
+    /// Starts listening for peers and guests, and opens the replicas assigned to this node. Must be called within a
+    /// multi-threaded tokio runtime.
+    ///
+    /// # Errors
+    /// [`ReplicaManagerError`] if a port, socket or directory is unavailable, or the certificate is unusable.
+    pub async fn start(
+        config: ReplicaManagerConfig,
+        identity: Arc<Identity>,
+        authority: Arc<dyn Authority>,
+        start_kernel_driver: StartKernelDriver,
+    ) -> Result<Arc<Self>, ReplicaManagerError> {
+        let records = config.run_dir.join("replicas");
+        files::create_run_dir(&config.run_dir)?;
+        files::create_run_dir(&records)?;
+        let listen = |source| ReplicaManagerError::Listen { address: config.listen, source };
+        let listener = TcpListener::bind(config.listen).await.map_err(listen)?;
+        let tls = rpc::tls::server_config(&identity)?;
+        let exports = Exports::new(config.run_dir.join(SOCKET), config.runs.clone());
+        let socket = SocketOptions { directory: config.run_dir.clone(), name: SOCKET.to_owned(), owner: config.user };
+        let server = Server::bind(&socket, exports.table.clone())?;
+
+        let (states, port) = (authority.watch(), config.port);
+        let addresses = move |node| {
+            let state = states.borrow();
+            state.nodes.get(&node).map(|node| SocketAddr::from((node.secondary_ip, port)))
+        };
+        let shared = Arc::new(Shared {
+            dir: ReplicaDir(config.dir.clone()),
+            boot_location: BootLocation { directory: records, boot: files::boot_uuid(&config.boot) },
+            connector: Arc::new(Connector::new(identity.clone(), Box::new(addresses))),
+            authority,
+            exports,
+            notices: broadcast::Sender::new(NOTICE_CAPACITY),
+            slots: watch::Sender::new(Slots { by_disk: BTreeMap::new(), closed: false }),
+            removed: Mutex::default(),
+            changed: Notify::new(),
+            config,
+        });
+        let drbd = start_kernel_driver(&shared.config, shared.authority.clone())?;
+        let mut tasks = JoinSet::new();
+        let router = shared.clone();
+        tasks.spawn(accept(listener, identity, tls, shared.authority.watch(), move |node, incoming| {
+            router.route(node, incoming)
+        }));
+        tasks.spawn(reconcile_replicas(shared.clone()));
+        Ok(Arc::new(Self { shared, drbd, server: Mutex::new(Some(server)), tasks: tasks.into() }))
+    }
+
+    /// Returns the local node's ID.
+    pub fn node(&self) -> NodeId {
+        self.shared.config.node
+    }
+
+    /// Returns the latest state that this node has applied.
+    pub fn state(&self) -> Arc<State> {
+        self.shared.authority.watch().borrow().clone()
+    }
+
+    /// Returns a state that includes everything committed so far, or `None` without a quorum.
+    pub async fn barrier_state(&self) -> Option<Arc<State>> {
+        self.shared.authority.barrier().await
+    }
+
+    /// Whether this node generation is the disk's primary for `run`, according to the latest applied state.
+    pub fn is_primary(&self, disk: DiskId, run: RunId) -> bool {
+        let state = self.state();
+        let me = self.shared.me(&state);
+        me.is_some_and(|me| views::find(&state, disk).is_some_and(|(_, mirror)| views::run_of(mirror, me) == Some(run)))
+    }
+
+    /// Creates a replica's files. Does nothing if they exist, and creates nothing if there is not enough space.
+    ///
+    /// # Errors
+    /// [`ReplicaManagerError::NoSpace`], or a file system error.
+    pub async fn create(&self, new: NewReplica) -> Result<(), ReplicaManagerError> {
+        let (disk, replica) = (new.disk, new.replica);
+        self.shared.dir.create(new).await?;
+        self.shared.removed().remove(&replica);
+        if let Some(slot) = self.shared.slot(disk) {
+            slot.files.notify_one();
+        }
+        self.shared.changed.notify_one();
+        Ok(())
+    }
+
+    /// Discards the divergent writes of this node's kernel DRBD replica after a split brain.
+    ///
+    /// # Errors
+    /// A file system error.
+    pub fn discard_diverged_in_kernel(&self, disk: DiskId) -> Result<(), ReplicaManagerError> {
+        self.drbd.discard_diverged(disk)
+    }
+
+    /// Records a kernel DRBD replica on a zeroed block device.
+    ///
+    /// # Errors
+    /// A file system error.
+    pub fn create_in_kernel(&self, disk: DiskId, replica: ReplicaId, device: &Path) -> Result<(), ReplicaManagerError> {
+        self.drbd.create(disk, replica, device)
+    }
+
+    /// Waits until the run may use a kernel DRBD disk, as its owner or, with `standby`, as a migration target. Returns
+    /// the device path.
+    ///
+    /// # Errors
+    /// [`ReplicaManagerError::TimedOut`]; the device may still become usable later.
+    pub async fn kernel_device(
+        &self,
+        disk: DiskId,
+        run: RunId,
+        standby: bool,
+        within: Duration,
+    ) -> Result<PathBuf, ReplicaManagerError> {
+        let start = tokio::time::Instant::now();
+        let part = if standby { RunRole::Incoming(run) } else { RunRole::Serving(run) };
+        let found = self.drbd.wait_for(disk, within).await?;
+        found.wait_usable(part, within.saturating_sub(start.elapsed())).await
+    }
+
+    /// Closes a replica and removes its files. A missing replica is not an error.
+    ///
+    /// # Errors
+    /// A file system error.
+    pub async fn remove(&self, disk: DiskId, replica: ReplicaId) -> Result<(), ReplicaManagerError> {
+        if self.drbd.has(disk, replica) || self.drbd.disk(disk).is_some() {
+            return self.drbd.remove(disk, replica).await;
+        }
+        self.shared.removed().insert(replica);
+        let slot = self.shared.slot(disk).filter(|slot| slot.replica == replica);
+        if let Some(slot) = slot {
+            slot.stop().await;
+        }
+        self.shared.changed.notify_one();
+        let failed = |source| ReplicaManagerError::Files { attempt: "remove", disk, replica, source: Box::new(source) };
+        self.shared.dir.remove(disk, replica).await.map_err(failed)?;
+        self.shared.boot_location.remove(replica).map_err(failed)
+    }
+
+    /// Whether the replica exists on this node.
+    pub fn has(&self, disk: DiskId, replica: ReplicaId) -> bool {
+        self.drbd.has(disk, replica) || self.shared.dir.has(disk, replica)
+    }
+
+    /// Returns the size in bytes of this node's replica. During a resize it grows before the replicated state does.
+    ///
+    /// # Errors
+    /// [`ReplicaManagerError::NotOpen`].
+    pub async fn size(&self, disk: DiskId) -> Result<u64, ReplicaManagerError> {
+        Ok(self.open_slot(disk, OPEN_TIMEOUT).await?.1.size())
+    }
+
+    /// Returns the block device that holds a replica's data, or `None` if that is a file.
+    pub fn device_of(&self, disk: DiskId, replica: ReplicaId) -> Option<PathBuf> {
+        std::fs::read_link(self.shared.dir.paths(disk, replica).data).ok()
+    }
+
+    /// Grows this node's replica to `size` bytes. A block device must have been resized already.
+    ///
+    /// # Errors
+    /// [`ReplicaManagerError::NoSpace`], [`ReplicaManagerError::NotOpen`], or a file system error.
+    pub async fn grow(&self, disk: DiskId, size: u64) -> Result<(), ReplicaManagerError> {
+        if self.drbd.disk(disk).is_some() {
+            // The DRBD device is resized later, once it is in use and both backing devices have grown.
+            return Ok(());
+        }
+        let (slot, driver) = self.open_slot(disk, OPEN_TIMEOUT).await?;
+        let replica = slot.replica;
+        if self.device_of(disk, replica).is_none() {
+            self.shared.dir.check_free_space(size.saturating_sub(driver.size())).await?;
+        }
+        match driver.grow(size).await {
+            Some(Ok(())) => Ok(()),
+            Some(Err(source)) => {
+                Err(ReplicaManagerError::Files { attempt: "enlarge", disk, replica, source: Box::new(source) })
+            }
+            None => Err(ReplicaManagerError::NotOpen { disk, why: slot.progress.borrow().failed.clone() }),
+        }
+    }
+
+    /// Waits until all replicas of this node are durably strict, as requested through [`ReplicaManagerConfig::strict`].
+    /// Unusable replicas are skipped, unless they may hold writes that the other members lack.
+    ///
+    /// # Errors
+    /// [`ReplicaManagerError::TimedOut`]; they may still become strict later.
+    pub async fn wait_all_strict(&self, within: Duration) -> Result<(), ReplicaManagerError> {
+        let start = tokio::time::Instant::now();
+        let (what, state) = ("switched to strict mode", self.state());
+        for found in self.drbd.all() {
+            if views::find(&state, found.id()).is_some_and(|(_, mirror)| mirror.in_sync().len() > 1) {
+                found.wait_solo_recorded(what, within.saturating_sub(start.elapsed())).await?;
+            }
+        }
+        let slots = self.shared.slots.borrow().by_disk.clone();
+        for (disk, slot) in slots {
+            let strict = async {
+                let mut drivers = slot.driver.clone();
+                let mut progress = slot.progress.subscribe();
+                let node = self.node();
+                let may_be_ahead = views::find(&state, disk).is_some_and(|(_, mirror)| {
+                    let is_primary = mirror.primary.is_some_and(|primary| primary.node == node);
+                    is_primary && mirror.is_member_on(node) && mirror.in_sync().len() > 1
+                });
+                let unusable =
+                    |progress: &Progress| !may_be_ahead && (progress.failed.is_some() || progress.backing_failed);
+                loop {
+                    let opened = tokio::select! {
+                        opened = drivers.wait_for(Option::is_some) => opened.ok().and_then(|driver| driver.clone()),
+                        _ = progress.wait_for(unusable) => return,
+                    };
+                    match opened {
+                        Some(driver) if driver.report().await.is_none_or(|report| report.status.strict) => return,
+                        // It was removed.
+                        None => return,
+                        Some(_) if unusable(&slot.progress.borrow()) => return,
+                        Some(_) => tokio::time::sleep(STRICT_POLL_INTERVAL).await,
+                    }
+                }
+            };
+            if tokio::time::timeout_at(start + within, strict).await.is_err() {
+                let why = slot.progress.borrow().failed.clone();
+                return Err(ReplicaManagerError::TimedOut { disk, what, within, why });
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts an online verification of a disk served by this node, unless one is in progress. With `repair`, differing
+    /// blocks are copied to the other members. [`ReplicaStatus::verify`] reports progress and results.
+    ///
+    /// # Errors
+    /// [`ReplicaManagerError::NotOpen`] or [`ReplicaManagerError::NotServed`].
+    pub async fn verify(&self, disk: DiskId, repair: bool) -> Result<(), ReplicaManagerError> {
+        self.start_verify(disk, Event::Verify(repair)).await
+    }
+
+    /// Like [`Self::verify`], but copies differing blocks from the replica on `node` to all others.
+    ///
+    /// # Errors
+    /// As for [`Self::verify`].
+    pub async fn repair_from(&self, disk: DiskId, node: NodeId) -> Result<(), ReplicaManagerError> {
+        let source = views::find(&self.state(), disk).and_then(|(_, mirror)| Some(mirror.replica_on(node)?.0));
+        let missing =
+            || ReplicaManagerError::NotOpen { disk, why: Some("the node to copy from has no replica".to_owned()) };
+        self.start_verify(disk, Event::RepairFrom(source.ok_or_else(missing)?)).await
+    }
+
+    async fn start_verify(&self, disk: DiskId, event: Event) -> Result<(), ReplicaManagerError> {
+        if self.drbd.disk(disk).is_some() {
+            let why = "use 'drbdadm verify' to compare its replicas".to_owned();
+            return Err(ReplicaManagerError::Drbd { disk, why });
+        }
+        let (slot, driver) = self.open_slot(disk, OPEN_TIMEOUT).await?;
+        if slot.progress.borrow().serving.is_none() {
+            return Err(ReplicaManagerError::NotServed { disk });
+        }
+        driver.event(event);
+        Ok(())
+    }
+
+    /// Returns the disk as the guest of `run` sees it, for use without NBD.
+    ///
+    /// # Errors
+    /// [`ReplicaManagerError::NotOpen`].
+    pub fn device(&self, disk: DiskId, run: RunId) -> Result<Arc<dyn Device>, ReplicaManagerError> {
+        let slot = self.shared.slot(disk);
+        match slot.as_ref().and_then(|slot| Some((slot.driver.clone(), slot.driver.borrow().clone()?))) {
+            Some((drivers, driver)) => Ok(self.shared.device(drivers, &driver, run)),
+            None => {
+                Err(ReplicaManagerError::NotOpen { disk, why: slot.and_then(|it| it.progress.borrow().failed.clone()) })
+            }
+        }
+    }
+
+    /// Returns the hexadecimal SHA-256 of each `chunk` bytes of this node's replica; the last chunk may be shorter.
+    /// First checks with a barrier that the disk has no primary. Holes are not read.
+    ///
+    /// # Errors
+    /// [`ReplicaManagerError::Served`]; [`ReplicaManagerError::NotOpen`], also without a quorum; or a read error.
+    pub async fn digests(&self, disk: DiskId, chunk: u64) -> Result<Vec<String>, ReplicaManagerError> {
+        let no_quorum =
+            || ReplicaManagerError::NotOpen { disk, why: Some("the cluster's quorum is unreachable".to_owned()) };
+        let state = self.shared.authority.barrier().await.ok_or_else(no_quorum)?;
+        if views::find(&state, disk).is_some_and(|(_, mirror)| mirror.primary.is_some()) {
+            return Err(ReplicaManagerError::Served { disk });
+        }
+        if let Some(found) = self.drbd.disk(disk) {
+            return found.digests(chunk).await;
+        }
+        let (slot, driver) = self.open_slot(disk, OPEN_TIMEOUT).await?;
+        let not_open = || ReplicaManagerError::NotOpen { disk, why: slot.progress.borrow().failed.clone() };
+        let backing = driver.backing().await.ok_or_else(not_open)?;
+        let replica = slot.replica;
+        digest::digests(&backing, chunk).await.map_err(|source| ReplicaManagerError::Files {
+            attempt: "read",
+            disk,
+            replica,
+            source: Box::new(source),
+        })
+    }
+
+    /// Returns the status of this node's replicas, sorted by disk.
+    pub async fn status(&self) -> Vec<ReplicaStatus> {
+        let state = self.state();
+        let slots = self.shared.slots.borrow().by_disk.clone();
+        let queries = slots.iter().map(|(disk, slot)| async {
+            let (_, mirror) = views::find(&state, *disk)?;
+            let driver = slot.driver.borrow().clone();
+            let report = match &driver {
+                Some(driver) => tokio::time::timeout(STATUS_TIMEOUT, driver.report()).await.ok().flatten(),
+                None => None,
+            };
+            Some(ReplicaStatus::new(*disk, slot.replica, mirror, report.as_ref(), &slot.progress.borrow()))
+        });
+        let mut all: Vec<ReplicaStatus> = futures::future::join_all(queries).await.into_iter().flatten().collect();
+        let kernels = self.drbd.all();
+        all.extend(kernels.iter().filter_map(|found| Some(found.status(views::find(&state, found.id())?.1))));
+        all.sort_by_key(|status| status.disk);
+        all
+    }
+
+    /// Returns when this node's replica of a disk was last written to or opened, if known.
+    pub async fn last_change(&self, disk: DiskId) -> Option<std::time::Instant> {
+        let driver = self.shared.slot(disk)?.driver.borrow().clone()?;
+        Some(driver.report().await?.changed)
+    }
+
+    /// Returns a watch on the progress of a disk's replica, or `None` if this node has none.
+    pub fn watch(&self, disk: DiskId) -> Option<watch::Receiver<Progress>> {
+        self.shared.slot(disk).map(|slot| slot.progress.subscribe())
+    }
+
+    /// Subscribes to the notices of all replicas. A slow receiver loses the oldest and gets a lag error.
+    pub fn notices(&self) -> broadcast::Receiver<(DiskId, Notice)> {
+        self.shared.notices.subscribe()
+    }
+
+    /// Shuts down cleanly. Secondaries say goodbye to their primaries; primaries keep their role. Running guests are
+    /// disconnected without a reply and reconnect to the next daemon.
+    pub async fn shutdown(&self) {
+        let server = self.server.lock().take();
+        if let Some(server) = server {
+            server.close().await;
+        }
+        self.drbd.shutdown().await;
+        // Stop opening replicas and accepting connections.
+        self.tasks.lock().await.shutdown().await;
+        let slots = self.shared.close();
+        let shutdowns = slots.values().map(|slot| async move {
+            let driver = slot.driver.borrow().clone();
+            if let Some(driver) = driver {
+                driver.event(Event::Shutdown);
+                let mut progress = slot.progress.subscribe();
+                let stopped = progress.wait_for(|progress| progress.stopped || progress.failed.is_some());
+                drop(tokio::time::timeout(SHUTDOWN_TIMEOUT, stopped).await);
+            }
+            slot.stop().await;
+        });
+        futures::future::join_all(shutdowns).await;
+    }
+
+    /// Sends a request to a disk's replica and waits until its progress satisfies `done`.
+    async fn wait(
+        &self,
+        disk: DiskId,
+        what: &'static str,
+        within: Duration,
+        request: impl FnOnce(&Slot, &Driver),
+        done: impl Fn(&Progress) -> bool,
+    ) -> Result<(Progress, Driver), ReplicaManagerError> {
+        let start = tokio::time::Instant::now();
+        let (slot, driver) = self.open_slot(disk, within).await?;
+        let mut progress = slot.progress.subscribe();
+        request(&slot, &driver);
+        let waited = tokio::time::timeout_at(start + within, progress.wait_for(|progress| done(progress))).await;
+        if let Ok(Ok(progress)) = waited {
+            return Ok((progress.clone(), driver));
+        }
+        let why = slot.progress.borrow().failed.clone();
+        Err(ReplicaManagerError::TimedOut { disk, what, within, why })
+    }
+
+    /// Waits until a disk's replica is open.
+    async fn open_slot(&self, disk: DiskId, within: Duration) -> Result<(Arc<Slot>, Driver), ReplicaManagerError> {
+        let mut slots = self.shared.slots.subscribe();
+        let mut found = None;
+        let open = async {
+            loop {
+                found = slots.borrow_and_update().by_disk.get(&disk).cloned();
+                let Some(slot) = &found else {
+                    slots.changed().await.ok()?;
+                    continue;
+                };
+                let mut drivers = slot.driver.clone();
+                let driver = tokio::select! {
+                    driver = drivers.wait_for(Option::is_some) => driver.ok().and_then(|driver| driver.clone()),
+                    // It may have been replaced by another replica.
+                    changed = slots.changed() => { changed.ok()?; None }
+                };
+                if let Some(driver) = driver {
+                    return Some((slot.clone(), driver));
+                }
+            }
+        };
+        let opened = tokio::time::timeout(within, open).await.ok().flatten();
+        let why = || found.and_then(|slot| slot.progress.borrow().failed.clone());
+        opened.ok_or_else(|| ReplicaManagerError::NotOpen { disk, why: why() })
+    }
+}
+
+impl Shared {
+    fn slot(&self, disk: DiskId) -> Option<Arc<Slot>> {
+        self.slots.borrow().by_disk.get(&disk).cloned()
+    }
+
+    /// Returns the disk as the guest of a run sees it. The device keeps working when the replica is reopened.
+    fn device(&self, drivers: watch::Receiver<Option<Driver>>, driver: &Driver, run: RunId) -> Arc<dyn Device> {
+        Arc::new(RunDevice { drivers, size: driver.size().into(), states: self.authority.watch(), run })
+    }
+
+    /// Takes all slots and prevents new ones.
+    fn close(&self) -> BTreeMap<DiskId, Arc<Slot>> {
+        let mut taken = BTreeMap::new();
+        self.slots.send_modify(|slots| {
+            slots.closed = true;
+            taken = std::mem::take(&mut slots.by_disk);
+        });
+        taken
+    }
+
+    fn removed(&self) -> parking_lot::MutexGuard<'_, BTreeSet<ReplicaId>> {
+        self.removed.lock()
+    }
+
+    fn me(&self, state: &State) -> Option<model::NodeGeneration> {
+        let node = self.config.node;
+        views::current_generation(state, node, &self.config.boot)
+            .map(|generation| model::NodeGeneration { node, generation })
+    }
+
+    /// Passes a connection to the replica that it names, provided that the peer node has the replica that it claims to
+    /// be.
+    fn route(&self, peer: NodeId, incoming: Incoming) {
+        let hello = &incoming.hello;
+        let states = self.authority.watch();
+        let is_peer = views::find(&states.borrow(), hello.disk)
+            .and_then(|(_, mirror)| mirror.replicas.get(&hello.from))
+            .is_some_and(|replica| replica.node == peer);
+        let slot = self.slot(hello.disk).filter(|slot| slot.replica == hello.to);
+        let driver = slot.and_then(|slot| slot.driver.borrow().clone());
+        match driver {
+            Some(driver) if is_peer => driver.incoming(incoming),
+            _ => {
+                tracing::debug!(disk = %hello.disk, %peer, "dropped a replication connection: the replica is not open here, or the peer has no replica of the disk")
+            }
+        }
+    }
+}
+
+/// Starts and stops replica tasks to match the replicated state.
+async fn reconcile_replicas(shared: Arc<Shared>) {
+    let mut states = shared.authority.watch();
+    let mut stopping = JoinSet::new();
+    loop {
+        let mut wanted = views::replicas_on(&states.borrow_and_update(), shared.config.node);
+        wanted.retain(|_, replica| !shared.removed().contains(replica));
+        let mut gone = Vec::new();
+        shared.slots.send_if_modified(|slots| {
+            if slots.closed {
+                return false;
+            }
+            let before = std::mem::take(&mut slots.by_disk);
+            let (kept, others): (BTreeMap<_, _>, BTreeMap<_, _>) =
+                before.into_iter().partition(|(disk, slot)| wanted.get(disk) == Some(&slot.replica));
+            slots.by_disk = kept;
+            gone.extend(others.into_values());
+            let mut changed = !gone.is_empty();
+            for (disk, replica) in wanted {
+                slots.by_disk.entry(disk).or_insert_with(|| {
+                    changed = true;
+                    Arc::new(Slot::start(shared.clone(), disk, replica))
+                });
+            }
+            changed
+        });
+        for slot in gone {
+            stopping.spawn(async move { slot.stop().await });
+        }
+        while stopping.try_join_next().is_some() {}
+        tokio::select! {
+            changed = states.changed() => if changed.is_err() {
+                // Consensus has stopped, so the daemon is shutting down.
+                std::future::pending::<()>().await;
+            },
+            () = shared.changed.notified() => {}
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Queries on the replicated state about a node's disks.
+
+use std::collections::BTreeMap;
+
+use model::{
+    DiskId, DiskTemplate, Generation, Instance, Mirror, NodeGeneration, NodeId, ReplicaId, RunId, State, Uuid,
+};
+
+use crate::engine::View;
+
+/// Finds a mirrored disk and its instance.
+pub fn find(state: &State, disk: DiskId) -> Option<(&Instance, &Mirror)> {
+    state.instances.values().find_map(|instance| {
+        let found = instance.disks.iter().find(|it| it.id == disk)?;
+        Some((instance, found.mirror.as_ref()?))
+    })
+}
+
+/// Returns a node's replicas, except those of kernel DRBD.
+pub(crate) fn replicas_on(state: &State, node: NodeId) -> BTreeMap<DiskId, ReplicaId> {
+    let disks = state.instances.values().flat_map(|instance| &instance.disks);
+    let mirrors = disks.filter_map(|disk| Some((disk.id, disk.mirror.as_ref().filter(|it| it.kernel.is_none())?)));
+    mirrors.filter_map(|(disk, mirror)| Some((disk, mirror.replica_on(node)?.0))).collect()
+}
+
+/// Builds the engine's view of a disk.
+pub(crate) fn view(state: &State, disk: DiskId) -> Option<View> {
+    let (instance, mirror) = find(state, disk)?;
+    let nodes = mirror.replicas.values().map(|replica| replica.node);
+    Some(View {
+        inc: state.incarnation,
+        mirror: mirror.clone(),
+        generations: nodes.filter_map(|node| Some((node, state.nodes.get(&node)?.generation))).collect(),
+        migration: instance.migration.map(|migration| (migration.id, migration.run)),
+    })
+}
+
+/// Returns the resync rate limits of the source `node` in bytes per second: while the guest is active, and while it is
+/// idle.
+pub fn rates(state: &State, node: NodeId) -> (u64, u64) {
+    let params = state.filled_diskparams(DiskTemplate::Drbd, state.group_of(node));
+    let rate = |name| {
+        let kib = params.get(name).and_then(model::ParamValue::as_int).unwrap_or_default();
+        u64::try_from(kib).unwrap_or_default().saturating_mul(1024)
+    };
+    (rate("c-min-rate"), rate("c-max-rate"))
+}
+
+/// Returns a node's generation, if it joined in this boot and has not been declared dead.
+pub fn current_generation(state: &State, node: NodeId, boot: &str) -> Option<Generation> {
+    state
+        .nodes
+        .get(&node)
+        .filter(|it| it.boot == boot && it.generation != Generation(0) && !it.dead)
+        .map(|it| it.generation)
+}
+
+/// Returns the run that `me` may serve as the disk's primary.
+pub fn run_of(mirror: &Mirror, me: NodeGeneration) -> Option<RunId> {
+    mirror.run.filter(|_| mirror.primary == Some(me))
+}
+
+/// Whether this migration of the disk's instance is still undecided.
+pub(crate) fn is_pending(state: &State, disk: DiskId, migration: Uuid) -> bool {
+    let found = find(state, disk).and_then(|(instance, _)| instance.migration);
+    found.is_some_and(|pending| pending.id == migration)
+}
+
+/// Returns the run that a migration or standby prepares on `me`.
+pub fn prepared_for(instance: &Instance, me: NodeGeneration) -> Option<RunId> {
+    let incoming = instance.migration.filter(|migration| migration.to == me).map(|migration| migration.run);
+    incoming.or(instance.standby.filter(|standby| standby.to == me).map(|standby| standby.run))
+}
+
+/// See [`model::stretch`].
+pub fn stretch(state: &State) -> f64 {
+    state.cluster.as_ref().map_or(1.0, |cluster| model::timeout_scale(cluster.lease_ms))
+}

@@ -1,0 +1,133 @@
+//! Tests of discards, and of replicas that are slow, panic, or cannot be opened.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mirror::engine::Config;
+use mirror::manager::Stranded;
+use model::{ClusterChange, Command, MirrorMode, NodeId};
+use tokio::time::timeout;
+
+use crate::lab::{HANG_TIMEOUT, Lab, relaxed_timeouts};
+use crate::qemu_io;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_discard_makes_holes_or_does_nothing() {
+    let lab = Lab::new(2, relaxed_timeouts()).await;
+    let disk = lab.add_disk(&[1, 2], 1024).await;
+    let (run, export) = lab.own(&disk, 1).await;
+    let allocated_mib = || [1, 2].map(|node| lab.data(node, &disk).metadata().unwrap().blocks() / 2048);
+    qemu_io(&export, &["write -P 7 1M 9M", "write -P 7 900M 1M", "discard 0 512M", "read -P 0 0 16M"]).await;
+    assert_eq!(allocated_mib(), [1, 1]);
+
+    // With a volume group, the peer may be a logical volume that would have to write the zeroes.
+    let change = ClusterChange { volume_group: Some("xenvg".into()), ..ClusterChange::default() };
+    lab.log.run(vec![Command::ModifyCluster(change)]);
+    qemu_io(&export, &["discard 0 1G", "read -P 7 900M 1M"]).await;
+    assert!(!lab.manager(1).device(disk.disk, run).unwrap().has_holes().await);
+
+    // Unlike a discard, a write of zeroes is always executed.
+    qemu_io(&export, &["write -P 7 1M 9M", "write -z 512 1023M", "read -P 0 0 16M", "read -P 0 900M 1M"]).await;
+    assert_eq!(allocated_mib(), [0, 0]);
+    lab.end().await;
+}
+
+/// A frozen file system, which is thawed on drop.
+struct Frozen<'a>(&'a std::path::Path);
+
+fn run(program: &str, options: &[&str], path: &std::path::Path) -> bool {
+    std::process::Command::new(program).args(options).arg(path).status().is_ok_and(|status| status.success())
+}
+
+impl Drop for Frozen<'_> {
+    fn drop(&mut self) {
+        run("fsfreeze", &["--unfreeze"], self.0);
+    }
+}
+
+/// A mounted file system, which is unmounted on drop.
+struct Mounted(std::path::PathBuf);
+
+impl Drop for Mounted {
+    fn drop(&mut self) {
+        run("umount", &["--lazy"], &self.0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_completes_after_both_backing_devices_were_too_slow() {
+    let lab = Lab::new(2, Config { t_disk_ms: 3_000, ..relaxed_timeouts() }).await;
+    let mounts = [1, 2].map(|node| {
+        let (dir, image) = (lab.replica_dir(node), lab.replica_dir(node).with_extension("img"));
+        std::fs::create_dir_all(&dir).unwrap();
+        std::fs::File::create(&image).unwrap().set_len(128 << 20).unwrap();
+        assert!(run("mkfs.ext4", &["-q"], &image) && run("mount", &["-o", "loop", image.to_str().unwrap()], &dir));
+        Mounted(dir)
+    });
+    let disk = lab.add_disk(&[1, 2], 16).await;
+    let (started, _) = lab.own(&disk, 1).await;
+    let device = lab.manager(1).device(disk.disk, started).unwrap();
+    let frozen = mounts.each_ref().map(|mount| {
+        assert!(run("fsfreeze", &["--freeze"], &mount.0));
+        Frozen(&mount.0)
+    });
+    let write = tokio::spawn(async move { device.write(0, Bytes::from(vec![5; 4096]), true).await });
+    for node in [1, 2] {
+        let mut progress = lab.manager(node).watch(disk.disk).unwrap();
+        timeout(HANG_TIMEOUT, progress.wait_for(|progress| progress.backing_failed)).await.unwrap().unwrap();
+    }
+    drop(frozen);
+    timeout(HANG_TIMEOUT, write).await.expect("the guest hangs").unwrap().unwrap();
+    lab.in_sync(&disk).await;
+    assert_eq!([lab.content(1, &disk)[0], lab.content(2, &disk)[0]], [5, 5]);
+    lab.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_whose_task_has_ended_is_opened_again() {
+    let lab = Lab::new(2, Config { t_out_strict_ms: 200, ..relaxed_timeouts() }).await;
+    let disk = lab.add_disk(&[1, 2], 16).await;
+    let (run, _) = lab.own(&disk, 1).await;
+    let device = lab.manager(1).device(disk.disk, run).unwrap();
+    let mut progress = lab.manager(1).watch(disk.disk).unwrap();
+    lab.panic_at_proposal(1);
+    lab.kill(2).await;
+    let write = tokio::spawn(async move { device.write(0, Bytes::from(vec![5; 512]), true).await });
+    timeout(HANG_TIMEOUT, progress.wait_for(|progress| progress.failed.is_some())).await.unwrap().unwrap();
+    timeout(HANG_TIMEOUT, write).await.expect("the guest hangs").unwrap().unwrap();
+    assert_eq!(lab.manager(1).stranded().await, []);
+    lab.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_run_whose_replica_cannot_be_opened_is_stranded_only_if_a_member_can_have_it() {
+    let lab = Lab::new(2, Config { t_out_strict_ms: 200, ..relaxed_timeouts() }).await;
+    let (mirrored, alone) = (lab.add_disk(&[1, 2], 16).await, lab.add_disk(&[1], 16).await);
+    let ((run, _), (waits, _)) = (lab.own(&mirrored, 1).await, lab.own(&alone, 1).await);
+    lab.manager(1).device(mirrored.disk, run).unwrap().write(0, Bytes::from(vec![5; 512]), false).await.unwrap();
+    // This also holds in manual mode, because the boot-scoped record shows that it never continued alone.
+    lab.log.run(vec![Command::Disarm { node: NodeId(1) }]);
+    assert_eq!(mirrored.mirror(&lab.log.state()).mode, MirrorMode::Manual);
+    lab.kill(1).await;
+    std::fs::write(lab.data(1, &mirrored).with_extension("meta"), [0; 8192]).unwrap();
+    let (meta, away) = (lab.data(1, &alone).with_extension("meta"), lab.replica_dir(1).join("away"));
+    std::fs::rename(&meta, &away).unwrap();
+    let replica_manager = lab.start(1).await;
+    for disk in [&mirrored, &alone] {
+        while replica_manager.watch(disk.disk).is_none() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        let mut progress = replica_manager.watch(disk.disk).unwrap();
+        timeout(2 * HANG_TIMEOUT, progress.wait_for(|progress| progress.unusable)).await.unwrap().unwrap();
+    }
+    let stranded = replica_manager.stranded().await;
+    assert!(matches!(&stranded[..], [(it, Stranded::Unusable(why))] if *it == run && why.contains("superblock")));
+    lab.disown(&mirrored, 1, run).await;
+    let (run, _) = lab.own(&mirrored, 2).await;
+    assert_eq!(lab.manager(2).device(mirrored.disk, run).unwrap().read(0, 512).await.unwrap()[0], 5);
+
+    std::fs::rename(&away, &meta).unwrap();
+    lab.serving(&alone, 1, waits).await;
+    lab.end().await;
+}

@@ -1,0 +1,170 @@
+//! Describes history events and their evidence.
+
+use std::time::Duration;
+
+use model::{Evidence, HistoryEvent, Record, State};
+
+use super::{node_names, seconds};
+
+/// Describes a record in one or two sentences. `before` holds the preceding records, oldest first.
+pub fn describe_event(state: &State, record: &Record, before: &[&Record]) -> String {
+    let node = |id: &model::NodeId| state.node_name(*id);
+    match &record.what {
+        HistoryEvent::NewMaster { node: id } => format!("{} became master (term {}).", node(id), record.term),
+        HistoryEvent::NodeDead { node: id, evidence, .. } => {
+            format!("{} was declared dead: {}.", node(id), describe_evidence(state, evidence))
+        }
+        HistoryEvent::NodeOff { node: id, evidence } => {
+            format!("{} is fenced: {}.", node(id), describe_evidence(state, evidence))
+        }
+        HistoryEvent::NodeLeft { node: id } => format!("{} left as planned.", node(id)),
+        HistoryEvent::Maintenance { node: id, on } => {
+            format!("The maintenance of {} {}.", node(id), if *on { "began" } else { "ended" })
+        }
+        HistoryEvent::UserChanged { user, change, by } => format!("User '{user}': {change}, by {by}."),
+        HistoryEvent::Halted { on: true } => "An operator shut the cluster down.".into(),
+        HistoryEvent::Halted { on: false } => "An operator cancelled the shutdown of the cluster.".into(),
+        HistoryEvent::ShutDown { name, node: id, .. } => {
+            format!("{name} was shut down as planned, until {} is back in service.", node(id))
+        }
+        HistoryEvent::NodeJoined { node: id, generation, was_dead: true } => {
+            format!("{} rejoined in generation {generation}, after killing any guests left from before.", node(id))
+        }
+        HistoryEvent::NodeJoined { node: id, generation, was_dead: false } => {
+            format!("{} joined in generation {generation}: its machine was booted.", node(id))
+        }
+        HistoryEvent::Armed { node: id, armed: true } => format!(
+            "{} is armed: it pauses its guests when its lease expires, so it may be declared dead without an operator.",
+            node(id)
+        ),
+        HistoryEvent::Armed { node: id, armed: false } => {
+            format!("{} is not armed any more: only an operator can declare it dead.", node(id))
+        }
+        HistoryEvent::Exempted { node: id, absent } => format!(
+            "{} was exempted from its lease during the absence of {}: its guests run without a majority, and only an \
+             operator can declare it dead.",
+            node(id),
+            node_names(state, absent.iter().copied())
+        ),
+        HistoryEvent::ExemptionEnded { node: id } => {
+            format!("{} enforces its lease again, and its instances can be taken over automatically.", node(id))
+        }
+        HistoryEvent::StateRepaired { node: id, index } => format!(
+            "The cluster state on {} differed from the majority's at Raft log index {index}, and was replaced by it.",
+            node(id)
+        ),
+        HistoryEvent::TakenOver { name, from, to, run, reason, .. } if from == to => {
+            format!(
+                "{name} was reassigned to {} after that node rejoined (run {run}): {}",
+                node(to),
+                with_full_stop(reason)
+            )
+        }
+        HistoryEvent::TakenOver { name, from, to, run, reason, .. } => {
+            format!("{name} was taken over from {} by {} (run {run}): {}", node(from), node(to), with_full_stop(reason))
+        }
+        HistoryEvent::NotTakenOver { name, reason, .. } => {
+            format!("{name} was not taken over: {}", with_full_stop(reason))
+        }
+        HistoryEvent::Started { name, node: id, run, .. } => {
+            format!("{name} runs on {} (run {run}){}.", node(id), start_latency(record, before))
+        }
+        HistoryEvent::CdromMissing { name, node: id, run, path, .. } => format!(
+            "{name} was started without the CD image '{path}' (run {run}): it is missing or unreadable on {}.",
+            node(id)
+        ),
+        HistoryEvent::NotStarted { name, node: id, run, reason, .. } => {
+            format!("{name} could not be started on {} (run {run}): {}", node(id), with_full_stop(reason))
+        }
+        HistoryEvent::Crashed { name, node: id, run, how, decision, .. } => format!(
+            "{name} stopped unexpectedly on {} (run {run}): {} {}",
+            node(id),
+            with_full_stop(how),
+            capitalize(&with_full_stop(decision))
+        ),
+        HistoryEvent::Moved { name, from, to, live: true, .. } => {
+            format!("{name} was live-migrated from {} to {}.", node(from), node(to))
+        }
+        HistoryEvent::Moved { name, from, to, live: false, .. } => {
+            format!("{name} was moved to {} by a job; it was on {} before.", node(to), node(from))
+        }
+        HistoryEvent::Forced { name, from, to, .. } => {
+            let before = from.map(|from| format!(", replacing {}", node(&from))).unwrap_or_default();
+            format!(
+                "An operator force-promoted the replicas of {name} on {}{before}. Writes that reached only other \
+                 replicas are missing; those replicas were preserved.",
+                node(to)
+            )
+        }
+        HistoryEvent::Outdated { name, index, nodes, .. } => format!(
+            "disk/{index} of {name} became degraded: its replica on {} fell out of sync.",
+            node_names(state, nodes.iter().copied())
+        ),
+        HistoryEvent::InSync { name, index, node: id, .. } => {
+            format!("The replica of disk/{index} of {name} on {} is in sync again.", node(id))
+        }
+        HistoryEvent::ForcedRecovery { node: id, off } => format!(
+            "An operator made {} the master alone, without a majority ('gnt-cluster master-failover --no-voting'), and asserted \
+             that {} {} off.",
+            node(id),
+            node_names(state, off.iter().copied()),
+            if off.len() == 1 { "is" } else { "are" }
+        ),
+    }
+}
+
+fn describe_evidence(state: &State, evidence: &Evidence) -> String {
+    match evidence {
+        Evidence::LeaseEnded { silent_ms, wait_ms, of_older_master, voters } => {
+            let s = |ms: &u64| seconds(Duration::from_millis(*ms));
+            let older = if *of_older_master {
+                ", counted from the last lease that the previous master may have granted"
+            } else {
+                ""
+            };
+            let confirmed = match voters.is_empty() {
+                true => String::new(),
+                false => format!(", confirmed by {}", node_names(state, voters.iter().copied())),
+            };
+            format!("its lease was not renewed for {} (the limit is {}{older}){confirmed}", s(silent_ms), s(wait_ms))
+        }
+        Evidence::NewBoot { boot } => format!("its machine has rebooted (boot {boot})"),
+        Evidence::AssertedOff => "an operator asserted that it is off".into(),
+        Evidence::Fenced { agent } => format!("{agent} powered it off and confirmed that"),
+        Evidence::FoundOff { agent } => format!("it was unresponsive, and {agent} found it powered off"),
+        Evidence::Watchdog { seconds } => {
+            format!("its watchdog resets it after {seconds} s without its guard, and that time has passed")
+        }
+    }
+}
+
+/// Describes how long after its takeover or crash an instance was started.
+fn start_latency(record: &Record, before: &[&Record]) -> String {
+    let HistoryEvent::Started { instance: id, .. } = record.what else { return String::new() };
+    let cause = before.iter().rev().find_map(|earlier| match earlier.what {
+        HistoryEvent::TakenOver { instance, .. } if instance == id => Some(Some((earlier.at, "it was taken over"))),
+        HistoryEvent::Crashed { instance, .. } if instance == id => Some(Some((earlier.at, "its exit was detected"))),
+        HistoryEvent::Started { instance, .. }
+        | HistoryEvent::Moved { instance, .. }
+        | HistoryEvent::ShutDown { instance, .. }
+            if instance == id =>
+        {
+            Some(None)
+        }
+        _ => None,
+    });
+    let Some(Some((at, what))) = cause else { return String::new() };
+    let took = Duration::from_micros(record.at.0.saturating_sub(at.0));
+    format!(", {} after {what}", seconds(took))
+}
+
+/// Appends a full stop if there is none.
+pub fn with_full_stop(text: &str) -> String {
+    let text = text.trim_end();
+    if text.ends_with('.') { text.to_owned() } else { format!("{text}.") }
+}
+
+fn capitalize(text: &str) -> String {
+    let mut letters = text.chars();
+    letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
+}

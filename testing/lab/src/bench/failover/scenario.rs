@@ -1,0 +1,328 @@
+//! Injects one fault after another into the same lab. Each run starts from a healthy cluster with the guest and the
+//! master in place, and ends when the cluster is healthy again.
+
+use std::cell::Cell;
+use std::net::Ipv4Addr;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail, ensure};
+use model::HistoryEvent;
+use protocol::disks::DiskReport;
+use protocol::wire::{NodeLease, Request, Why};
+
+use super::Row;
+use super::results::Figures;
+use crate::migration::MigrationProbe;
+use crate::probe::{Continuity, History, RunWatch};
+use crate::takeover::{Fault, TakeoverTimes, WatchedGuest, promoted, recorded};
+use crate::{Api, Lab, Link, LinkFault};
+
+/// The timeout for each expected event.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The number of guest responses to wait for around a fault that the guest must not notice.
+const ANSWERS: usize = 20;
+
+const NAME: &str = "vm1";
+const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 10);
+const NODES: [&str; 2] = ["node01", "node02"];
+
+/// A guest that crashes a third time within ten minutes is moved, so it is recreated after this many crashes.
+const CRASHES: u32 = 2;
+
+/// The guard backs off its daemon restarts unless the last daemon ran for ten seconds. The previous run accounts for
+/// one of them.
+const BACKOFF_RESET_DELAY: Duration = Duration::from_secs(9);
+
+pub(super) struct Scenario<'a> {
+    lab: &'a Lab,
+    /// The number of disk checks so far.
+    checks: Cell<u32>,
+    /// The guests other than the probed one.
+    others: Vec<String>,
+}
+
+impl<'a> Scenario<'a> {
+    /// Creates the guest.
+    pub fn start(lab: &'a Lab) -> anyhow::Result<Scenario<'a>> {
+        let scenario = Scenario { lab, checks: Cell::new(0), others: Vec::new() };
+        scenario.create_guest("node01")?;
+        Ok(scenario)
+    }
+
+    /// Injects one fault into a healthy cluster and waits until it is healthy again.
+    pub fn run(&mut self, row: Row, run: u32) -> anyhow::Result<Figures> {
+        if row == Row::Ten {
+            return self.takeover_of_ten();
+        }
+        let master = self.wait_until_healthy()?;
+        self.set_extra_guests(&master, 0)?;
+        match row {
+            Row::Node | Row::Cut | Row::Ten => self.migrate_guest_to(&master, other(&master))?,
+            Row::Master => self.migrate_guest_to(&master, &master)?,
+            Row::Qemu if run > 1 && (run - 1).is_multiple_of(CRASHES) => {
+                let at = self.primary_node(&master)?;
+                self.run_checked(&master, &format!("gnt-instance remove -f --shutdown-timeout=0 {NAME}"))?;
+                self.create_guest(&at)?;
+            }
+            Row::Daemon if run > 1 => thread::sleep(BACKOFF_RESET_DELAY),
+            Row::Qemu | Row::Daemon => {}
+        }
+        let master = self.wait_until_healthy()?;
+        let at = self.primary_node(&master)?;
+        let figures = match row {
+            Row::Node | Row::Master | Row::Cut | Row::Ten => self.takeover(row, &at),
+            Row::Qemu => self.crash(&master, &at),
+            Row::Daemon => self.daemon(&at),
+        }?;
+        self.wait_until_healthy().context("afterwards")?;
+        Ok(figures)
+    }
+
+    /// Kills or partitions the guest's node.
+    fn takeover(&self, row: Row, at: &str) -> anyhow::Result<Figures> {
+        let to = other(at);
+        let runs = RunWatch::start(self.lab)?;
+        let mut guest = WatchedGuest::start(self.lab, NAME, ADDRESS)?;
+        let fault = Fault::now();
+        match row {
+            Row::Cut => self.lab.cut(at, Link::Both, LinkFault::Both)?,
+            _ => self.lab.kill(at)?,
+        }
+        guest.start_ping(self.lab)?;
+        let clients = guest.finish(fault)?;
+        let promoted = promoted(&runs, NAME, to, fault)?;
+        let TakeoverTimes { declared, started, .. } = recorded(self.lab, to, at, NAME, fault)?;
+        let mut figures =
+            vec![("declared_ms", ms(declared)), ("promoted_ms", ms(promoted)), ("qemu_started_ms", ms(started))];
+        figures.extend([("first_ping_ms", ms(clients.ping)), ("first_answer_ms", ms(clients.answer))]);
+        if row == Row::Cut {
+            let stopped = runs.snapshot().first(NAME, at, false, fault.at).context("the guest was not stopped")?;
+            figures.insert(0, ("stopped_ms", ms(stopped - fault.at)));
+        }
+        figures.extend(self.check_acknowledged(to, &clients.history)?);
+        let start = Instant::now();
+        match row {
+            Row::Cut => self.lab.heal(at)?,
+            _ => self.lab.start(at)?,
+        }
+        self.wait_until_healthy().context("after the return")?;
+        figures.push(("whole_again_ms", ms(start.elapsed())));
+        let twice = runs.finish().double_runs;
+        ensure!(twice.is_empty(), "{}", twice.join("; "));
+        Ok(figures)
+    }
+
+    /// Kills a node with ten guests. The boots are not awaited, and the master role is moved instead of the guests,
+    /// because ten concurrent boots would dominate the benchmark's run time.
+    fn takeover_of_ten(&mut self) -> anyhow::Result<Figures> {
+        let master = self.wait_until_settled()?;
+        let at = &self.primary_node(&master)?;
+        let to = other(at);
+        self.set_extra_guests(to, 9)?;
+        if self.wait_until_settled()? != to {
+            self.run_checked(to, "gnt-cluster master-failover")?;
+        }
+        self.wait_until_settled()?;
+        let fault = Fault::now();
+        self.lab.kill(at)?;
+        let names = self.others.iter().map(String::as_str).chain([NAME]);
+        let started = |name| -> anyhow::Result<f64> { Ok(ms(recorded(self.lab, to, at, name, fault)?.started)) };
+        let started = names.map(started).collect::<anyhow::Result<Vec<f64>>>()?;
+        let first = started.iter().copied().fold(f64::INFINITY, f64::min);
+        let last = started.iter().copied().fold(0.0, f64::max);
+        let start = Instant::now();
+        self.lab.start(at)?;
+        self.wait_until_settled().context("after the return")?;
+        let healthy_after = ms(start.elapsed());
+        Ok(vec![
+            ("first_started_ms", first),
+            ("last_started_ms", last),
+            ("first_to_last_ms", last - first),
+            ("whole_again_ms", healthy_after),
+        ])
+    }
+
+    /// Ensures that there are `count` extra guests, all on the node that is not the master.
+    fn set_extra_guests(&mut self, master: &str, count: usize) -> anyhow::Result<()> {
+        let primary = other(master);
+        while self.others.len() > count {
+            if let Some(name) = self.others.pop() {
+                self.run_checked(master, &format!("gnt-instance remove -f --shutdown-timeout=0 {name}"))?;
+            }
+        }
+        while self.others.len() < count {
+            let name = format!("other{}", self.others.len() + 1);
+            let line = "gnt-instance add -t drbd -s 64m -o busybox+default -B memory=64 --no-nics --no-name-check --no-ip-check";
+            self.run_checked(master, &format!("{line} -n {primary}:{master} {name}"))?;
+            self.others.push(name);
+        }
+        for name in &self.others {
+            let output = self.run_checked(master, &format!("gnt-instance list --no-headers -o pnode {name}"))?;
+            if output.trim() != primary {
+                self.run_checked(master, &format!("gnt-instance failover -f --shutdown-timeout=0 {name}"))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Kills the guest's QEMU.
+    fn crash(&self, master: &str, at: &str) -> anyhow::Result<Figures> {
+        let runs = RunWatch::start(self.lab)?;
+        let mut guest = WatchedGuest::start(self.lab, NAME, ADDRESS)?;
+        let fault = Fault::now();
+        self.lab.node(at)?.kill_guest(NAME)?;
+        guest.start_ping(self.lab)?;
+        let clients = guest.finish(fault)?;
+        let noticed = self.crash_recorded_after(master, fault)?;
+        let started = promoted(&runs, NAME, at, fault)?;
+        let mut figures = vec![("noticed_ms", ms(noticed)), ("qemu_started_ms", ms(started))];
+        figures.extend([("first_ping_ms", ms(clients.ping)), ("first_answer_ms", ms(clients.answer))]);
+        figures.extend(self.check_acknowledged(at, &clients.history)?);
+        let twice = runs.finish().double_runs;
+        ensure!(twice.is_empty(), "{}", twice.join("; "));
+        Ok(figures)
+    }
+
+    /// Returns the time from the fault until the crash was recorded.
+    fn crash_recorded_after(&self, seen_by: &str, fault: Fault) -> anyhow::Result<Duration> {
+        let why: Why = Api::of(&self.lab.node(seen_by)?)?.call(&Request::Why { name: NAME.to_owned() })?;
+        let is_crash = |what: &HistoryEvent| matches!(what, HistoryEvent::Crashed { .. });
+        let crashes = why.events.iter().filter(|event| is_crash(&event.record.what));
+        crashes.filter_map(|event| fault.until(&event.record)).next().context("'cardume why' does not report the crash")
+    }
+
+    /// Kills the daemon of the guest's node. The guest must keep running.
+    fn daemon(&self, at: &str) -> anyhow::Result<Figures> {
+        let node = self.lab.node(at)?;
+        let guest = Continuity::start(&self.lab.client()?, ADDRESS)?;
+        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
+        let pings = MigrationProbe::start(self.lab, ADDRESS)?;
+        let start = Instant::now();
+        node.kill_daemon()?;
+        self.lab.wait_for_status(at, "a master that it knows", WAIT_TIMEOUT, |status| status.has_master)?;
+        let back = start.elapsed();
+        guest.wait(5 * ANSWERS, WAIT_TIMEOUT)?;
+        let pings = pings.finish()?;
+        let history = guest.finish();
+        if let Some(violation) = history.violation() {
+            bail!(violation);
+        }
+        let gap = history.longest_gap().unwrap_or_default();
+        let mut figures = vec![("back_ms", ms(back)), ("gap_ms", ms(gap))];
+        figures.extend([
+            ("lost_pings_10ms", pings.fast.lost as f64),
+            ("lost_pings_100ms", pings.slow.lost as f64),
+            ("longest_ping_gap_ms", ms(pings.fast.longest_gap)),
+        ]);
+        figures.extend(self.check_acknowledged(at, &history)?);
+        Ok(figures)
+    }
+
+    /// Counts the values that the guest acknowledged, and fails if any is missing from its disk.
+    fn check_acknowledged(&self, node: &str, history: &History) -> anyhow::Result<Figures> {
+        let mut console = self.lab.node(node)?.command(["gnt-instance", "console", NAME]).pty()?;
+        console.read_until("Connected to the console", WAIT_TIMEOUT)?;
+        console.write(b"\n")?;
+        console.read_until(&format!("root@{NAME}:"), WAIT_TIMEOUT)?;
+        // The console replays earlier output and echoes input, so the end marker must be unique and differ from the
+        // typed text.
+        self.checks.set(self.checks.get() + 1);
+        let number = self.checks.get();
+        console.write(format!("cardume-guest check; echo checked $(({number}))\n").as_bytes())?;
+        let output = console.read_until(&format!("checked {number}\r\n"), WAIT_TIMEOUT)?;
+        console.write(b"\x1d")?;
+        console.finish(WAIT_TIMEOUT)?;
+        let output = output.rfind("last=").map_or("", |at| &output[at..]);
+        let missing = history.missing(output).with_context(|| format!("'cardume-guest check' says: {output}"))?;
+        let acked = history.0.len();
+        ensure!(missing == 0, "{missing} of {acked} acknowledged numbers are not on the disk: {output}");
+        Ok(vec![("acked", acked as f64), ("lost", missing as f64)])
+    }
+
+    /// Like [`Self::wait_until_settled`], but also waits until the guest responds.
+    fn wait_until_healthy(&self) -> anyhow::Result<String> {
+        let master = self.wait_until_settled()?;
+        Continuity::start(&self.lab.client()?, ADDRESS)?.wait(5, WAIT_TIMEOUT)?;
+        Ok(master)
+    }
+
+    /// Waits until all nodes know the master, both nodes are armed, both replicas are up to date and the guest is
+    /// running. Returns the master.
+    fn wait_until_settled(&self) -> anyhow::Result<String> {
+        let mut master = String::new();
+        self.wait_until("the cluster is healthy", || {
+            for node in NODES {
+                let status = Api::of(&self.lab.node(node)?)?.status()?;
+                ensure!(status.has_master && status.voters.len() == 3, "{node}: {status:?}");
+                master = status.master.context("no master is known")?;
+            }
+            let api = Api::of(&self.lab.node(&master)?)?;
+            let leases: Vec<NodeLease> = api.call(&Request::HaStatus)?;
+            let is_armed = |node: &str| leases.iter().any(|lease| lease.node == node && lease.armed && !lease.dead);
+            ensure!(NODES.into_iter().all(is_armed), "{leases:?}");
+            let disks: Vec<DiskReport> = api.call(&Request::Disks { names: Vec::new() })?;
+            let is_good = |disk: &DiskReport| {
+                let state = |node: &str| {
+                    let replica = disk.replicas.iter().find(|replica| replica.node == node)?;
+                    Some(replica.report.as_ref()?.state.clone())
+                };
+                disk.in_sync.len() == 2 && NODES.into_iter().all(|node| state(node).as_deref() == Some("UpToDate"))
+            };
+            ensure!(!disks.is_empty() && disks.iter().all(is_good), "{disks:?}");
+            let status = self.run_checked(&master, &format!("gnt-instance list --no-headers -o status {NAME}"))?;
+            ensure!(status.trim() == "running", "{NAME}: {status}");
+            Ok(())
+        })?;
+        Ok(master)
+    }
+
+    fn wait_until(&self, what: &str, mut holds: impl FnMut() -> anyhow::Result<()>) -> anyhow::Result<()> {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        while let Err(error) = holds() {
+            ensure!(Instant::now() < deadline, "not within {WAIT_TIMEOUT:?}: {what}: {error:#}");
+            thread::sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
+    /// Returns the guest's primary node.
+    fn primary_node(&self, seen_by: &str) -> anyhow::Result<String> {
+        let output = self.run_checked(seen_by, &format!("gnt-instance list --no-headers -o pnode {NAME}"))?;
+        Ok(output.trim().to_owned())
+    }
+
+    fn migrate_guest_to(&self, master: &str, node: &str) -> anyhow::Result<()> {
+        if self.primary_node(master)? != node {
+            self.run_checked(master, &format!("gnt-instance migrate -f {NAME}"))?;
+        }
+        Ok(())
+    }
+
+    /// Creates the guest on a node, with its disk mirrored to the other node.
+    fn create_guest(&self, node: &str) -> anyhow::Result<()> {
+        let [_, _, _, host] = ADDRESS.octets();
+        let nodes = format!("{node}:{}", other(node));
+        let line = format!(
+            "gnt-instance add -t drbd -s 1g -o busybox+default -B memory=128 --net 0:ip=10.0.0.{host} -n {nodes} {NAME}"
+        );
+        self.run_checked(node, &line)?;
+        Ok(())
+    }
+
+    /// Runs a command that must succeed on a node and returns its output.
+    fn run_checked(&self, node: &str, line: &str) -> anyhow::Result<String> {
+        let output = self.lab.node(node)?.exec(line.split(' '))?;
+        ensure!(output.status.success(), "'{line}' on {node} failed: {}{}", output.stdout, output.stderr);
+        Ok(output.stdout)
+    }
+}
+
+fn other(node: &str) -> &'static str {
+    if node == NODES[0] { NODES[1] } else { NODES[0] }
+}
+
+fn ms(time: Duration) -> f64 {
+    time.as_secs_f64() * 1000.0
+}

@@ -1,0 +1,195 @@
+//! Backing devices that are slow (S7, W8), can't be opened (O6), or hold wrong data (R3).
+
+use mirror::engine::{Event, Mutant, VerifyStatus};
+use mirror::manager::can_move;
+use model::{Command, MirrorMode};
+
+use super::{assert_progress, empty_windows, plan, quiesce_guest, quiet, start_on, status};
+use crate::disk::log::{DISK, INSTANCE, node_id, rid};
+use crate::disk::world::World;
+use crate::disk::{Fault, Plan, guest};
+
+fn serving(plan: Plan, mutant: Option<Mutant>) -> (World, usize) {
+    let mut world = World::quiet(Plan { mutant: mutant.map(Fault::Engine), ..plan });
+    world.run_until("service", |world| world.guest.done() > 30);
+    let owner = world.owner().expect("somebody serves");
+    (world, owner)
+}
+
+/// Stalls the devices of these nodes until `t_disk` has failed them.
+fn stall(world: &mut World, nodes: &[usize]) {
+    nodes.iter().for_each(|node| world.nodes[*node].stalled = true);
+    world.run_until("the timeouts", |world| nodes.iter().all(|node| status(world, *node).failed));
+    world.run_for(2_000);
+    nodes.iter().for_each(|node| world.nodes[*node].stalled = false);
+}
+
+fn all_devices_are_slow_at_once(mutant: Option<Mutant>) {
+    let (mut world, _) = serving(plan(2), mutant);
+    quiesce_guest(&mut world);
+    guest::flush(&mut world);
+    let run = world.guest.run;
+    stall(&mut world, &[0, 1]);
+    world.guest.paused = false;
+    assert_progress(&mut world);
+    assert_eq!(world.guest.run, run);
+    world.finish();
+}
+
+#[test]
+fn a_guest_continues_after_all_devices_were_slow() {
+    all_devices_are_slow_at_once(None);
+}
+
+#[test]
+#[should_panic(expected = "timed out waiting for service")]
+fn a_guest_hangs_if_slow_replicas_stay_failed() {
+    all_devices_are_slow_at_once(Some(Mutant::SlowFailsForGood));
+}
+
+#[test]
+fn the_last_member_comes_back_after_it_was_slow() {
+    for last_is_primary in [true, false] {
+        let (mut world, owner) = quiet(2, MirrorMode::Strict);
+        let last = if last_is_primary { owner } else { 1 - owner };
+        world.nodes[1 - last].broken = true;
+        assert_progress(&mut world);
+        assert_eq!(world.log.mirror().in_sync(), [rid(last)].into());
+        let run = world.guest.run;
+        stall(&mut world, &[last]);
+        assert_progress(&mut world);
+        assert_eq!(world.guest.run, run);
+    }
+}
+
+/// Returns whether a replica is reopened after its slow sync ends with an error.
+fn is_reopened_after_an_error(mutant: Option<Mutant>) -> bool {
+    let (mut world, owner) = serving(plan(2), mutant);
+    let other = 1 - owner;
+    quiesce_guest(&mut world);
+    guest::flush(&mut world);
+    let start = world.nodes[other].start;
+    stall(&mut world, &[other]);
+    world.nodes[other].broken = true;
+    world.run_for(1_000);
+    world.nodes[other].start > start
+}
+
+#[test]
+fn a_slow_sync_that_fails_is_never_repeated() {
+    assert!(!is_reopened_after_an_error(None));
+    assert!(is_reopened_after_an_error(Some(Mutant::ReopenAfterError)));
+}
+
+#[test]
+fn zeroes_count_against_the_bytes_in_flight() {
+    let in_flight = |mutant| {
+        let (mut world, owner) = serving(Plan { max_write_bytes: 4096, ..plan(2) }, mutant);
+        quiesce_guest(&mut world);
+        (0..6).for_each(|unit| guest::zero(&mut world, unit));
+        let writes = status(&world, owner).writes;
+        world.finish();
+        writes
+    };
+    assert_eq!((in_flight(None), in_flight(Some(Mutant::ZeroesNotCounted))), (2, 6));
+}
+
+/// Two of three replicas, including the primary's, have the same wrong block. Returns whether all are correct after a
+/// repair.
+fn is_repaired_from_the_third(mutant: Option<Mutant>) -> bool {
+    let (mut world, owner) = serving(plan(3), mutant);
+    // Pick the replica that would be the last choice as a source.
+    let good = if owner == 2 { 1 } else { 2 };
+    quiesce_guest(&mut world);
+    let right = world.nodes[good].backing.cache[5];
+    for node in (0..3).filter(|node| *node != good) {
+        world.nodes[node].backing.cache[5] = 0xbad;
+    }
+    world.forced = true;
+    world.notify(owner, Event::RepairFrom(rid(good)));
+    let found = |world: &World| status(world, owner).verify.unwrap_or_default();
+    world.run_until("the repair", |world| found(world).finished);
+    let VerifyStatus { differing, unchecked_bytes, .. } = found(&world);
+    assert_eq!((differing, unchecked_bytes), (vec![(8192, 4096)], 0));
+    world.nodes.iter().all(|node| node.backing.cache[5] == right && node.backing.durable[5] == right)
+}
+
+#[test]
+fn a_repair_copies_from_the_named_replica_alone() {
+    assert!(is_repaired_from_the_third(None));
+    assert!(!is_repaired_from_the_third(Some(Mutant::RepairFromAnyMember)));
+}
+
+#[test]
+fn a_repair_whose_source_is_lost_overwrites_nothing() {
+    let (mut world, owner) = quiet(3, MirrorMode::Strict);
+    let (third, source) = ((owner + 1) % 3, (owner + 2) % 3);
+    quiesce_guest(&mut world);
+    let right = std::mem::replace(&mut world.nodes[owner].backing.cache[5], 0xbad);
+    world.forced = true;
+    world.cut_both(owner, source);
+    // Keep the source a member. Against a non-member, the corruption would count as a violation of I5.
+    world.log_down = true;
+    world.notify(owner, Event::RepairFrom(rid(source)));
+    world.run_for(5_000);
+    assert!(status(&world, owner).verify.is_some_and(|verify| verify.unchecked_bytes > 0));
+    assert_eq!(world.nodes[third].backing.cache[5], right);
+}
+
+fn may_be_given_up(world: &World, node: usize) -> bool {
+    can_move(&world.log.state, DISK, node_id(node), world.nodes[node].boot_record.as_ref())
+}
+
+/// The node outdates its replica and releases the disk, and the guest boots on the other node.
+fn give_up(world: &mut World, owner: usize) {
+    let run = world.guest.run;
+    let mirror = world.log.mirror();
+    let (epoch, ver, by) = (mirror.epoch, mirror.ver, mirror.primary.expect("it has one"));
+    world.log.apply(Command::Outdate { disk: DISK, by, epoch, ver, replicas: vec![rid(owner)] }).expect("one stays");
+    guest::stop(world);
+    world.log.apply(Command::Disown { instance: INSTANCE, run, want: None }).expect("it is that run");
+    start_on(world, 1 - owner);
+    world.broadcast_view();
+    assert_progress(world);
+}
+
+/// O6: the primary's engine disappears in the middle of writes.
+#[test]
+fn a_run_whose_replica_cannot_be_opened_is_booted_on_a_member() {
+    let (mut world, owner) = quiet(2, MirrorMode::Strict);
+    world.kill_daemon(owner);
+    assert!(may_be_given_up(&world, owner));
+    give_up(&mut world, owner);
+    world.finish();
+}
+
+/// The limit of O6: in manual mode, the Raft log may list a member that lacks acknowledged writes.
+#[test]
+fn a_replica_that_may_have_continued_alone_is_not_given_up() {
+    let (mut world, owner) = quiet(2, MirrorMode::Manual);
+    quiesce_guest(&mut world);
+    empty_windows(&mut world);
+    assert!(may_be_given_up(&world, owner), "so far the member has everything");
+    assert!(!can_move(&world.log.state, DISK, node_id(owner), None), "but only the boot-scoped record tells that");
+    world.cut_both(0, 1);
+    world.log_down = true;
+    guest::write(&mut world, 3);
+    world.run_until("the write", |world| world.guest.is_quiet());
+    world.kill_daemon(owner);
+    assert_ne!(world.nodes[0].backing.cache[3], world.nodes[1].backing.cache[3]);
+    assert_eq!(world.log.mirror().in_sync().len(), 2);
+    assert!(!may_be_given_up(&world, owner));
+}
+
+/// The mutant of O6: the replica is given up although [`can_move`] forbids it. The member then lacks writes that no
+/// bitmap marks.
+#[test]
+#[should_panic(expected = "I5")]
+fn giving_up_a_replica_that_continued_alone_loses_writes() {
+    let (mut world, owner) = quiet(2, MirrorMode::Manual);
+    world.cut_both(0, 1);
+    world.log_down = true;
+    assert_progress(&mut world);
+    world.kill_daemon(owner);
+    give_up(&mut world, owner);
+}
