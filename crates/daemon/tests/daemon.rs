@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent::Config;
+use agent::home::StateDirError;
 use daemon::{Daemon, StartError};
 use network::netns::NetNs;
 use network::{Netlink, address, bridge, link};
@@ -57,6 +58,8 @@ impl Machine {
                 Ok(daemon) => return daemon,
                 // The last one's writer is on its way out: a thread of its own, unlike in a process that was killed.
                 Err(StartError::Store(consensus::StoreError::InUse { .. })) => tokio::task::yield_now().await,
+                // So are the tasks on the master's threads, which hold the state directory.
+                Err(StartError::StateDir(StateDirError::InUse(_))) => tokio::task::yield_now().await,
                 Err(error) => panic!("{error:?}"),
             }
         }
