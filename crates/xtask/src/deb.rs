@@ -109,6 +109,7 @@ pub fn run(args: &DebArgs) -> anyhow::Result<()> {
     tree.file("etc/default/cardume", 0o644, include_str!("../debian/default"))?;
     tree.file("usr/share/lintian/overrides/cardume", 0o644, include_str!("../debian/lintian-overrides"))?;
     documents(&tree, &root, &version, &maintainer, &date)?;
+    user_manual(&tree, &root)?;
     control(&tree, work.path(), &version, &maintainer)?;
 
     let package = output.join(format!("cardume_{version}_amd64.deb"));
@@ -165,6 +166,19 @@ fn os_definition(tree: &Tree, root: &Path) -> anyhow::Result<()> {
     strip(&guest, &tree.place(GUEST)?)?;
     fs::remove_file(&guest).with_context(|| format!("can't remove {}", guest.display()))?;
     tree.link("../../../../lib/cardume/cardume-guest", &link)
+}
+
+/// The manual, so that the runbooks are at hand on every node. It is not compressed, which would break its links.
+fn user_manual(tree: &Tree, root: &Path) -> anyhow::Result<()> {
+    let copy = |source: &Path, target: &str| {
+        let content = fs::read(source).with_context(|| format!("can't read {}", source.display()))?;
+        tree.file(&format!("usr/share/doc/cardume/{target}"), 0o644, content)
+    };
+    let docs = Tree::new(&root.join("docs"));
+    for page in docs.files()? {
+        copy(&docs.root().join(&page), &format!("manual/{page}"))?;
+    }
+    copy(&root.join("SPECIFICATION.md"), "SPECIFICATION.md")
 }
 
 /// What Debian's policy wants to be told.

@@ -3,6 +3,8 @@
 mod commands;
 mod completions;
 mod deb;
+#[cfg(test)]
+mod docs;
 mod libraries;
 mod manual;
 mod tools;

@@ -92,6 +92,8 @@ fn everything_is_in_it_as_debian_wants_it() {
         "/usr/share/doc/cardume/changelog.gz",
         "/usr/share/doc/cardume/copyright",
         "/usr/share/doc/cardume/libraries.gz",
+        "/usr/share/doc/cardume/manual/README.md",
+        "/usr/share/doc/cardume/manual/runbooks/node-down.md",
         "/usr/share/man/man8/cardume-guard.8.gz",
         "/usr/share/man/man8/cardume-disk-status.8.gz",
         "/usr/share/man/man8/cardume-lab-up.8.gz",

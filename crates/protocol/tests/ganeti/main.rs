@@ -1,6 +1,8 @@
 //! Our opcodes beside the list of Ganeti 3.0's, and the page that is made of their definitions.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
+mod parameters;
+
 use protocol::op::{ABSENT, DEFINITIONS, Definition};
 use serde_json::Value;
 

@@ -9,6 +9,7 @@ mod demo;
 mod faults;
 mod frozen;
 mod fuzzing;
+mod getting_started;
 mod guests;
 mod hardware;
 mod http;

@@ -35,11 +35,13 @@ fn with_guest() -> (Cluster, Continuity) {
 
 #[test]
 fn a_guest_that_writes_goes_on_elsewhere_with_all_that_it_wrote() {
-    let (cluster, guest) = with_guest();
+    let (cluster, rest_of_the_page) = crate::getting_started::run_until_migration();
+    let guest = Continuity::start(&cluster.client().unwrap(), VM1.into()).unwrap();
+    guest.wait(ANSWERS, PATIENCE).unwrap();
     cluster.in_console("node01", "vm1", "cardume-guest work &", "work &");
     let mut writes = still_works(&cluster, VM1.into(), 0);
     for (line, home) in [
-        ("gnt-instance migrate -f vm1", "node02"),
+        (rest_of_the_page.as_str(), "node02"),
         ("gnt-instance migrate -f --non-live vm1", "node01"),
         ("gnt-node migrate -f node01", "node02"),
         ("gnt-instance migrate -f vm1", "node01"),
