@@ -93,6 +93,8 @@ fn the_contents_follow_debian_policy() {
         "/usr/share/doc/cardume/changelog.gz",
         "/usr/share/doc/cardume/copyright",
         "/usr/share/doc/cardume/libraries.gz",
+        "/usr/share/doc/cardume/manual/README.md",
+        "/usr/share/doc/cardume/manual/runbooks/node-down.md",
         "/usr/share/man/man8/cardume-guard.8.gz",
         "/usr/share/man/man8/cardume-disk-status.8.gz",
         "/usr/share/man/man8/cardume-lab-up.8.gz",

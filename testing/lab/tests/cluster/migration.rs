@@ -35,11 +35,13 @@ fn with_guest() -> (Cluster, Continuity) {
 
 #[test]
 fn a_writing_guest_migrates_without_losing_writes() {
-    let (cluster, guest) = with_guest();
+    let (cluster, rest_of_the_page) = crate::getting_started::run_until_migration();
+    let guest = Continuity::start(&cluster.client().unwrap(), VM1.into()).unwrap();
+    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
     cluster.in_console("node01", "vm1", "cardume-guest work &", "work &");
     let mut writes = wait_for_writes(&cluster, VM1.into(), 0);
     for (line, primary) in [
-        ("gnt-instance migrate -f vm1", "node02"),
+        (rest_of_the_page.as_str(), "node02"),
         ("gnt-instance migrate -f --non-live vm1", "node01"),
         ("gnt-node migrate -f node01", "node02"),
         ("gnt-instance migrate -f vm1", "node01"),
