@@ -1,7 +1,7 @@
 //! Thread pools for futures whose work grows with the request or the cluster, so that they cannot delay heartbeats.
 //!
 //! Only the polling moves. Sockets, timers and spawned tasks still belong to the caller's runtime, so a connection that
-//! such a future opens never depends on these threads.
+//! such a future opens never depends on these threads. A [standalone](Pool::standalone) pool is the exception.
 
 use std::pin::pin;
 use std::sync::OnceLock;
@@ -23,19 +23,34 @@ pub struct Pool {
     name: &'static str,
     threads: usize,
     on_start: fn(),
+    /// Whether the pool also owns the sockets, timers and tasks that its futures create.
+    standalone: bool,
     runtime: OnceLock<Runtime>,
 }
 
 impl Pool {
     /// Creates a pool whose threads are named `name` and call `on_start` when they start.
     pub const fn new(name: &'static str, threads: usize, on_start: fn()) -> Self {
-        Self { name, threads, on_start, runtime: OnceLock::new() }
+        Self { name, threads, on_start, standalone: false, runtime: OnceLock::new() }
+    }
+
+    /// Creates a pool that is a runtime of its own: whatever its futures open or spawn stays on its threads.
+    pub const fn standalone(name: &'static str, threads: usize, on_start: fn()) -> Self {
+        Self { name, threads, on_start, standalone: true, runtime: OnceLock::new() }
+    }
+
+    /// Returns the runtime that owns what a future of this pool opens or spawns.
+    fn owner(&self) -> Handle {
+        if self.standalone { self.handle() } else { Handle::current() }
     }
 
     fn handle(&self) -> Handle {
         let runtime = self.runtime.get().or_else(|| {
             let mut builder = Builder::new_multi_thread();
             builder.worker_threads(self.threads).thread_name(self.name).on_thread_start(self.on_start);
+            if self.standalone {
+ builder.enable_all();
+}
             let built = builder.build().inspect_err(|error| tracing::warn!(%error, pool = self.name, "cannot start the thread pool; using the main runtime"));
             if let Err(surplus) = self.runtime.set(built.ok()?) {
                 surplus.shutdown_background();
@@ -47,7 +62,7 @@ impl Pool {
 
     /// Runs a future to completion, even if the handle is dropped.
     pub fn spawn<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-        self.handle().spawn(in_runtime(Handle::current(), future))
+        self.handle().spawn(in_runtime(self.owner(), future))
     }
 
     /// Runs a future as one of `tasks`.
@@ -56,7 +71,7 @@ impl Pool {
         tasks: &mut JoinSet<T>,
         future: impl Future<Output = T> + Send + 'static,
     ) {
-        tasks.spawn_on(in_runtime(Handle::current(), future), &self.handle());
+        tasks.spawn_on(in_runtime(self.owner(), future), &self.handle());
     }
 
     /// Runs blocking work on a further thread of this pool. It waits neither for the pool's futures nor for the blocking
@@ -121,5 +136,16 @@ mod tests {
         begun.await.unwrap();
         caller.abort();
         dropped.await.unwrap_err();
+    }
+
+    #[tokio::test]
+    async fn a_standalone_pool_keeps_spawned_tasks_and_their_timers() {
+        static POOL: Pool = Pool::standalone("standalone", 1, || {});
+        let spawned = async {
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+            std::thread::current().name().map(str::to_owned)
+        };
+        let thread = POOL.run(async { tokio::spawn(spawned).await }).await.unwrap();
+        assert_eq!(thread.as_deref(), Some("standalone"));
     }
 }

@@ -263,7 +263,8 @@ impl Daemon {
             strict: self.agent.arming.strict(),
             exempt: self.agent.exemption.watch(),
         };
-        ReplicaManager::start(config, identity, Arc::new(DiskAuthority::new(member)), drbd::start).await
+        let authority = Arc::new(DiskAuthority::new(member));
+        crate::DISK_POOL.run(ReplicaManager::start(config, identity, authority, drbd::start)).await
     }
 
     /// Wraps a task that a member cannot do without. If it panics, the daemon exits instead of running half-functional.

@@ -366,7 +366,7 @@ pub async fn remove(ctx: &Context, op: BackupRemove) -> Result<Value, Halt> {
             Err(halt) => return Err(halt),
         }
     }
-    if !found && !ctx.is_done("found") {
+    if !found {
         ctx.warn(format!("There is no export of instance '{}'", op.instance_name)).await?;
     }
     Ok(Value::Null)
