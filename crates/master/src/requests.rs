@@ -325,7 +325,7 @@ async fn query_nodes(master_term: &MasterTerm, state: &State, query: &Query) -> 
             if !online(id) {
                 return (*id, Asked::Offline);
             }
-            match master_term.ask(*id, calls::Systems, NODE_QUERY_TIMEOUT).await {
+            match master_term.ask(*id, calls::ListOs, NODE_QUERY_TIMEOUT).await {
                 Ok(systems) => (*id, Asked::Answer(systems)),
                 _ => (*id, Asked::NoAnswer),
             }

@@ -185,7 +185,7 @@ impl Agent {
                     Ok(Box::new(Facts { inventory, ..facts? }))
                 },
                 ResolvePaths { paths } => paths::resolve(paths).await,
-                Systems => self.systems().await,
+                ListOs => self.systems().await,
                 CheckInstance { spec, install, force_variant } => {
                     self.check_instance(&spec, install, force_variant).await
                 },
@@ -196,7 +196,7 @@ impl Agent {
                 RemoveDisk(disk) => self.remove_disk(&disk).await,
                 StoredReplicas { volumes } => self.stored_replicas(&volumes).await,
                 RemoveOrphan(orphan) => self.remove_orphan(&orphan).await,
-                InstallSystem { script, spec, run } => self.run_script(script, &spec, run).await,
+                RunOsScript { script, spec, run } => self.run_script(script, &spec, run).await,
                 RenameDisk { disk, to } => {
                     let (spec, template) = self.disk(&disk)?;
                     template.rename(&spec, &to).await.map_err(storage_failed)
@@ -254,7 +254,7 @@ impl Agent {
                 Balloon { hypervisor, run, memory_mib } => {
                     self.hypervisor(&hypervisor)?.balloon(&run_name(run), memory_mib).await.map_err(hypervisor_failed)
                 },
-                GiveUpHistory { disks } => {
+                DiscardDiverged { disks } => {
                     let replica_manager = self.replica_manager()?;
                     disks.into_iter().try_for_each(|disk| replica_manager.discard_diverged_in_kernel(disk)).map_err(mirror_failed)
                 },
@@ -265,7 +265,7 @@ impl Agent {
                 },
                 GrowDisk { disk, size_mib } => self.grow_disk(&disk, size_mib).await,
                 ZeroVolume { disk, size_mib } => self.zero_volume(&disk, size_mib).await,
-                ShowSize { hypervisor, run, disk } => self.notify_disk_size(&hypervisor, run, &disk).await,
+                NotifyResize { hypervisor, run, disk } => self.notify_disk_size(&hypervisor, run, &disk).await,
                 AttachDisks { disks, run } => self.attach(&disks, run).await,
                 DetachDisks { disks, run, force } => self.detach(&disks, run, force).await,
                 CopyDisk { from, to, run } => self.copy_disk(&from, &to, run).await,
@@ -274,14 +274,14 @@ impl Agent {
                 RepairDisk { disk, from } => self.replica_manager()?.repair_from(disk, from).await.map_err(mirror_failed),
                 DigestDisk(disk) => self.digest_disk(&disk).await,
                 Quiesce { migration, disks } => self.quiesce(migration, &disks).await,
-                LookAtRun { hypervisor, run } => self.query_run(&hypervisor, run).await,
+                QueryRun { hypervisor, run } => self.query_run(&hypervisor, run).await,
                 Receive { spec, run, migration, machine } => self.receive(&spec, run, migration, machine).await,
-                LookAtSending { hypervisor, run, migration, wait_ms } => {
+                QueryTransfer { hypervisor, run, migration, wait_ms } => {
                     self.query_sending(&hypervisor, run, migration, wait_ms).await
                 },
-                TakeFrames { id, run } => self.redirect_traffic(id, run).await,
-                Continue { hypervisor, run, disks, paused, .. } => self.resume_on_target(&hypervisor, run, &disks, paused).await,
-                Stay { hypervisor, run, migration, disks, .. } => {
+                RedirectFrames { id, run } => self.redirect_traffic(id, run).await,
+                ResumeOnTarget { hypervisor, run, disks, paused, .. } => self.resume_on_target(&hypervisor, run, &disks, paused).await,
+                ResumeOnSource { hypervisor, run, migration, disks, .. } => {
                     self.resume_on_source(&hypervisor, run, migration, &disks).await
                 },
                 Fence { fence, action } => fencing::run(&fence, action).await,
@@ -295,9 +295,9 @@ impl Agent {
             | Call::CaughtUp { .. }
             | Call::Probe { .. }
             | Call::RequestCertificate
-            | Call::TakeCertificate { .. }
+            | Call::InstallCertificate { .. }
             | Call::Trust { .. }
-            | Call::TakeApiCertificate { .. }
+            | Call::InstallApiCertificate { .. }
             | Call::Leave => Err(Failure::failed("this RPC is not handled by the agent"))
         }
     }

@@ -2,7 +2,7 @@
 
 use model::{DiskTemplate, RunId};
 use os_install::{DiskEnv, Environment, NicEnv};
-use protocol::agent::{InstanceSpec, SystemInfo, SystemScript};
+use protocol::agent::{InstanceSpec, OsInfo, OsScript};
 use protocol::{ErrorCode, Failure};
 
 use super::{Agent, storage_failed};
@@ -14,9 +14,9 @@ const FRONTEND: &str = "paravirtual";
 const BACKEND: &str = "file:loop";
 
 impl Agent {
-    pub(super) async fn systems(&self) -> Result<Vec<SystemInfo>, Failure> {
+    pub(super) async fn systems(&self) -> Result<Vec<OsInfo>, Failure> {
         let found = os_install::discover(&self.config.os_search_path);
-        let systems = found.into_iter().map(|system| SystemInfo {
+        let systems = found.into_iter().map(|system| OsInfo {
             name: system.name,
             path: system.path.display().to_string(),
             valid: system.valid,
@@ -79,13 +79,13 @@ impl Agent {
     /// Runs an OS script on the instance's disks. Mirrored disks are exposed as files under `run`, and stay exposed.
     pub(super) async fn run_script(
         &self,
-        script: SystemScript,
+        script: OsScript,
         spec: &InstanceSpec,
         run: Option<RunId>,
     ) -> Result<(), Failure> {
         let (what, attempt) = match &script {
-            SystemScript::Create | SystemScript::Reinstall => ("add", "add os"),
-            SystemScript::Rename { .. } => ("rename", "run OS rename script"),
+            OsScript::Create | OsScript::Reinstall => ("add", "add os"),
+            OsScript::Rename { .. } => ("rename", "run OS rename script"),
         };
         let failed = |error: os_install::Error| {
             let (instance, node) = (&spec.name, &self.config.host_name);
@@ -110,16 +110,14 @@ impl Agent {
             });
         }
         let mut environment = environment_of(spec, disks);
-        environment.reinstall = script == SystemScript::Reinstall;
+        environment.reinstall = script == OsScript::Reinstall;
         let os = spec.os.replace('/', "_");
         let started = crate::member::now().seconds();
         let log = self.config.log_dir.join(format!("os/{what}-{os}-{}-{started}.log", spec.name));
         let lock = self.script_lock(spec.id);
         let done = match script {
-            SystemScript::Create | SystemScript::Reinstall => {
-                os_install::create(&system, &environment, &log, &lock).await
-            }
-            SystemScript::Rename { old } => {
+            OsScript::Create | OsScript::Reinstall => os_install::create(&system, &environment, &log, &lock).await,
+            OsScript::Rename { old } => {
                 environment.old_name = Some(old);
                 os_install::rename(&system, &environment, &log, &lock).await
             }

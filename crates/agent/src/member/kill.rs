@@ -16,7 +16,7 @@ fn is_abortable(call: &Call) -> bool {
         call,
         Call::CopyDisk { .. }
             | Call::DigestDisk(_)
-            | Call::InstallSystem { .. }
+            | Call::RunOsScript { .. }
             | Call::RunHooks { phase: HookPhase::Pre, .. }
             | Call::RunCommand { .. }
             | Call::RunRestricted { .. }
@@ -72,7 +72,7 @@ impl Member {
         }
         drop(work);
         tracing::info!(%job, call = call.name(), "aborted: its job was killed");
-        if let Call::InstallSystem { spec, .. } = &call
+        if let Call::RunOsScript { spec, .. } = &call
             && let Err(error) = os_install::wait_until_idle(&self.agent.script_lock(spec.id)).await
         {
             tracing::warn!(instance = spec.name, error = crate::chain(&error), "a killed OS script has not exited");

@@ -51,9 +51,9 @@ impl Member {
                 },
                 Probe { node } => self.probe(node).await,
                 RequestCertificate => self.certificates.request(&self.name()),
-                TakeCertificate { certificate } => self.certificates.install_signed(&certificate),
+                InstallCertificate { certificate } => self.certificates.install_signed(&certificate),
                 Trust { authority, only } => self.certificates.trust(&authority, only),
-                TakeApiCertificate { file } => self.certificates.set_api_certificate(file.as_ref()),
+                InstallApiCertificate { file } => self.certificates.set_api_certificate(file.as_ref()),
                 CaughtUp { index } => {
                     let mut view = self.log.watch();
                     match tokio::time::timeout(CATCH_UP_TIMEOUT, view.wait_for(|view| view.index >= index)).await {

@@ -59,7 +59,7 @@ fn the_old_ca_is_trusted_until_every_node_has_a_certificate_of_the_new_one() {
     assert_eq!(trusted(&lab), ["old CA"; 4]);
 
     lab.change_machine(3, |machine| machine.down = false);
-    lab.fault("TakeCertificate", 1, Fault::Refused);
+    lab.fault("InstallCertificate", 1, Fault::Refused);
     assert!(lab.run(replace_ca()).unwrap_err().text.ends_with("run this command again"));
     assert_eq!(trusted(&lab), ["old CA+new CA"; 4]);
     assert_eq!(lab.state().keys.as_ref().unwrap().verifying.len(), 2);

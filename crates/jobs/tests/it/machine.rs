@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::{DiskId, DiskTemplate, InstanceId, NodeId, RunId, State};
 use protocol::Failure;
 use protocol::agent::{
-    Call, DiskRef, EXPORTS, Facts, FailedHook, FenceAction, FilePart, LiveInstance, Output, Problem, Reply, Stopped,
-    SystemScript, Variables,
+    Call, DiskRef, EXPORTS, Facts, FailedHook, FenceAction, FilePart, LiveInstance, OsScript, Output, Problem, Reply,
+    Stopped, Variables,
 };
 
 use crate::migration::{Moving, Phase};
@@ -144,7 +144,7 @@ impl Machine {
                     |path: &String| self.links.iter().fold(path.clone(), |path, (link, to)| path.replace(link, to));
                 return Ok(Reply::Paths(paths.iter().map(resolved).collect()));
             }
-            Call::Systems => return Ok(Reply::Systems(Vec::new())),
+            Call::ListOs => return Ok(Reply::Systems(Vec::new())),
             Call::CheckInstance { spec, install, .. } => {
                 if *install && !spec.os.is_empty() && !spec.os.starts_with("busybox") {
                     return Err(Failure::failed(format!("OS '{}' not in supported OS list", spec.os)));
@@ -172,7 +172,7 @@ impl Machine {
             }
             Call::GrowDisk { disk, size_mib } => self.grow(disk, *size_mib)?,
             Call::ZeroVolume { .. } => return Ok(Reply::Mib(0)),
-            Call::ShowSize { run, disk, .. } => {
+            Call::NotifyResize { run, disk, .. } => {
                 if disk.template == DiskTemplate::Drbd {
                     let grown = self.replica(&disk.disk)?.size_mib >= disk.disk.size_mib;
                     assert!(grown, "a guest is shown a size that its disk has not");
@@ -189,16 +189,16 @@ impl Machine {
             Call::VerifyDisk { disk, repair } => self.compare(*disk, *repair)?,
             Call::RepairDisk { disk, .. } => self.compare(*disk, true)?,
             Call::DigestDisk(disk) => return self.digests(disk),
-            Call::InstallSystem { script, spec, run } => {
+            Call::RunOsScript { script, spec, run } => {
                 assert!(!self.runs(&spec.name), "a system is installed under a running guest");
                 self.osparams.clone_from(&spec.osparams);
                 self.attach(&spec.disks, *run, state)?;
                 if let Some(disk) = spec.disks.first() {
                     let content = self.content(disk)?;
                     *content = match script {
-                        SystemScript::Create => format!("{} of {}", spec.os, spec.name),
-                        SystemScript::Reinstall => format!("{} of {} again", spec.os, spec.name),
-                        SystemScript::Rename { old } => content.replace(old, &spec.name),
+                        OsScript::Create => format!("{} of {}", spec.os, spec.name),
+                        OsScript::Reinstall => format!("{} of {} again", spec.os, spec.name),
+                        OsScript::Rename { old } => content.replace(old, &spec.name),
                     };
                 }
             }
@@ -220,12 +220,14 @@ impl Machine {
                 ));
             }
             Call::RequestCertificate => return Ok(Reply::Request("key".into())),
-            Call::TakeCertificate { certificate } => self.certificate.clone_from(certificate),
+            Call::InstallCertificate { certificate } => self.certificate.clone_from(certificate),
             Call::Trust { authority, only } => {
                 let trusted = self.files.entry("/ca".into()).or_default();
                 *trusted = if *only { authority.clone() } else { format!("{trusted}+{authority}") };
             }
-            Call::TakeApiCertificate { file } => self.files.extend(file.clone().map(|file| ("/api".into(), file.data))),
+            Call::InstallApiCertificate { file } => {
+                self.files.extend(file.clone().map(|file| ("/api".into(), file.data)))
+            }
             Call::RunRestricted { command } => {
                 return Ok(Reply::Output(Output { code: Some(0), text: command.clone() }));
             }
@@ -358,19 +360,19 @@ pub fn describe_call(call: &Call) -> String {
         Call::Ping => "ping".into(),
         Call::Facts { .. } => "facts".into(),
         Call::Verify(_) => "verify".into(),
-        Call::Systems => "systems".into(),
+        Call::ListOs => "systems".into(),
         Call::CheckInstance { spec, .. } => format!("check {}", spec.name),
         Call::CreateDisk(disk) => format!("create_disk {}/{}", disk.instance, disk.index),
         Call::RemoveDisk(disk) => format!("remove_disk {}/{}", disk.instance, disk.index),
         Call::GrowDisk { disk, size_mib } => format!("grow_disk {}/{} {size_mib}", disk.instance, disk.index),
-        Call::ShowSize { disk, .. } => format!("show_size {}/{}", disk.instance, disk.index),
+        Call::NotifyResize { disk, .. } => format!("show_size {}/{}", disk.instance, disk.index),
         Call::AttachDisks { disks, .. } => format!("attach {}", instance(disks)),
         Call::DetachDisks { disks, .. } => format!("detach {}", instance(disks)),
         Call::CopyDisk { from, .. } => format!("copy {}/{}", from.instance, from.index),
         Call::Replicas { .. } => "replicas".into(),
         Call::VerifyDisk { .. } => "compare".into(),
         Call::DigestDisk(disk) => format!("digest {}/{}", disk.instance, disk.index),
-        Call::InstallSystem { spec, .. } => format!("install {}", spec.name),
+        Call::RunOsScript { spec, .. } => format!("install {}", spec.name),
         Call::RenameDisk { disk, to } => format!("rename_disk {}/{} {to}", disk.instance, disk.index),
         Call::RunHooks { names, phase, .. } => format!("hooks {} {}", phase.word(), names.join(" ")),
         Call::RunCommand { command } => format!("run {command}"),
@@ -382,14 +384,14 @@ pub fn describe_call(call: &Call) -> String {
         Call::CaughtUp { .. } => "caught_up".into(),
         Call::Delay { millis } => format!("delay {millis}"),
         Call::Leave => "leave".into(),
-        Call::LookAtRun { run, .. } => format!("look_at_run {run}"),
+        Call::QueryRun { run, .. } => format!("look_at_run {run}"),
         Call::Receive { spec, run, .. } => format!("receive {} {run}", spec.name),
         Call::Send { instance, run, .. } => format!("send {instance} {run}"),
-        Call::LookAtSending { run, .. } => format!("look_at_sending {run}"),
+        Call::QueryTransfer { run, .. } => format!("look_at_sending {run}"),
         Call::Quiesce { .. } => "quiesce".into(),
-        Call::TakeFrames { .. } => "take_frames".into(),
-        Call::Continue { instance, run, .. } => format!("continue {instance} {run}"),
-        Call::Stay { instance, run, .. } => format!("stay {instance} {run}"),
+        Call::RedirectFrames { .. } => "take_frames".into(),
+        Call::ResumeOnTarget { instance, run, .. } => format!("continue {instance} {run}"),
+        Call::ResumeOnSource { instance, run, .. } => format!("stay {instance} {run}"),
         other => format!("{other:?}"),
     }
 }

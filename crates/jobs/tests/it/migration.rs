@@ -57,7 +57,7 @@ impl Machine {
     /// Executes a migration RPC.
     pub fn move_guest(&mut self, call: &Call, state: &State) -> Result<Reply, Failure> {
         match call {
-            Call::LookAtRun { run, .. } => {
+            Call::QueryRun { run, .. } => {
                 return Ok(Reply::Run(self.guests.get(run).map(|guest| LiveRun {
                     state: match guest.phase {
                         Phase::Resident if guest.paused => RunState::Paused,
@@ -105,7 +105,7 @@ impl Machine {
                 }
                 return self.sending(*run, *migration);
             }
-            Call::LookAtSending { run, migration, .. } => {
+            Call::QueryTransfer { run, migration, .. } => {
                 let transfer = self.moving.transfers.get_mut(run);
                 let Some(transfer) = transfer.filter(|transfer| transfer.migration == *migration) else {
                     return Err(Failure::failed("nothing was sent"));
@@ -126,13 +126,13 @@ impl Machine {
                     self.moving.quiesced.insert(*id, *migration);
                 }
             }
-            Call::TakeFrames { id, run } => {
+            Call::RedirectFrames { id, run } => {
                 if self.guests.get(run).is_none_or(|guest| guest.id != *id) {
                     return Err(Failure::failed("there is no interface for it"));
                 }
                 self.moving.frames.insert(*id);
             }
-            Call::Continue { run, instance, disks, paused, .. } => {
+            Call::ResumeOnTarget { run, instance, disks, paused, .. } => {
                 let owned = state.instance_by_name(instance).unwrap();
                 self.check_right(owned, *run);
                 for id in disks {
@@ -147,7 +147,7 @@ impl Machine {
                     (guest.phase, guest.paused) = (Phase::Resident, *paused);
                 }
             }
-            Call::Stay { run, instance, migration, disks, .. } => {
+            Call::ResumeOnSource { run, instance, migration, disks, .. } => {
                 let owned = state.instance_by_name(instance).unwrap();
                 assert!(!pending(state, owned.id, *migration), "a guest stays before that was decided");
                 self.check_right(owned, *run);

@@ -42,7 +42,7 @@ pub struct FailedHook {
 /// A script of an OS definition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum SystemScript {
+pub enum OsScript {
     /// `create`, for a new instance.
     #[default]
     Create,

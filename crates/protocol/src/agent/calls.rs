@@ -6,8 +6,8 @@ use model::{DiskId, InstanceId, NodeId, RunId, Uuid};
 
 use super::table::node_rpcs;
 use super::{
-    Device, DiskRef, FailedHook, FenceAction, FilePart, HookPhase, InstanceSpec, LiveRun, Output, Problem, Reply,
-    Sending, Stopped, StorageUnit, StoredReplica, Survey, SystemInfo, SystemScript, Variables, VerifyRequest,
+    Device, DiskRef, FailedHook, FenceAction, FilePart, HookPhase, InstanceSpec, LiveRun, OsInfo, OsScript, Output,
+    Problem, Reply, Sending, Stopped, StorageUnit, StoredReplica, Survey, Variables, VerifyRequest,
 };
 use crate::disks::ReplicaReport;
 use crate::op::MigrationMode;
@@ -49,8 +49,8 @@ node_rpcs! {
     ["verify", FIRST, ReadOnly -> Problems(Vec<Problem>)]
     Verify(Box<VerifyRequest>),
     /// Lists the node's OS definitions. Reply: [`Reply::Systems`].
-    ["systems", FIRST, ReadOnly -> Systems(Vec<SystemInfo>)]
-    Systems,
+    ["systems", FIRST, ReadOnly -> Systems(Vec<OsInfo>)]
+    ListOs,
     /// Checks that the node could create this instance. Reply: [`Reply::Done`].
     ["check_instance", FIRST, ReadOnly -> Done]
     CheckInstance {
@@ -106,7 +106,7 @@ node_rpcs! {
     },
     /// Notifies a running guest of a disk's new size, once the disk has grown on all its nodes. Reply: [`Reply::Done`].
     ["show_size", FIRST, Mutating -> Done]
-    ShowSize {
+    NotifyResize {
         /// Hypervisor that has it.
         hypervisor: String,
         /// Its run.
@@ -182,10 +182,10 @@ node_rpcs! {
     },
     /// Runs a script of the operating system. Reply: [`Reply::Done`].
     ["install_system", FIRST, Mutating -> Done]
-    InstallSystem {
+    RunOsScript {
         /// The script to run.
         #[serde(default)]
-        script: SystemScript,
+        script: OsScript,
         /// The instance.
         spec: Box<InstanceSpec>,
         /// The run in which its disks are attached meanwhile, if they are mirrored: as by [`Call::AttachDisks`], and not
@@ -233,7 +233,7 @@ node_rpcs! {
     },
     /// Returns the state of a run. Reply: [`Reply::Run`].
     ["look_at_run", FIRST, ReadOnly -> Run(Option<LiveRun>)]
-    LookAtRun {
+    QueryRun {
         /// Hypervisor that has it.
         hypervisor: String,
         /// The run.
@@ -272,7 +272,7 @@ node_rpcs! {
     },
     /// Returns the transfer's progress, after waiting up to `wait_ms` for it to end. Reply: [`Reply::Sending`].
     ["look_at_sending", FIRST, ReadOnly -> Sending(Sending)]
-    LookAtSending {
+    QueryTransfer {
         /// Hypervisor that has it.
         hypervisor: String,
         /// The run at the source.
@@ -294,7 +294,7 @@ node_rpcs! {
     /// Redirects the guest's Ethernet frames to the destination, where they are queued until it runs (H4). Reply:
     /// [`Reply::Done`].
     ["take_frames", FIRST, Mutating -> Done]
-    TakeFrames {
+    RedirectFrames {
         /// The instance at the destination.
         id: InstanceId,
         /// Its run there.
@@ -303,7 +303,7 @@ node_rpcs! {
     /// After the handover is committed: serves the disks to the destination's run, resumes the guest there and
     /// announces it on the network (H6, H7). Reply: [`Reply::Done`].
     ["continue", FIRST, Mutating -> Done]
-    Continue {
+    ResumeOnTarget {
         /// Hypervisor.
         hypervisor: String,
         /// Name, for messages.
@@ -318,7 +318,7 @@ node_rpcs! {
     /// After a cancellation is committed: reopens the disks for the source's run and resumes it. Reply:
     /// [`Reply::Done`], even if the run has ended meanwhile.
     ["stay", FIRST, Mutating -> Done]
-    Stay {
+    ResumeOnSource {
         /// Hypervisor that has it.
         hypervisor: String,
         /// Name, for messages.
@@ -362,7 +362,7 @@ node_rpcs! {
     },
     /// Allows out-of-sync kernel DRBD replicas to be overwritten, discarding their data. Reply: [`Reply::Done`].
     ["give_up_history", FIRST, Mutating -> Done]
-    GiveUpHistory {
+    DiscardDiverged {
         /// Their disks.
         disks: Vec<DiskId>,
     },
@@ -503,7 +503,7 @@ node_rpcs! {
     RequestCertificate,
     /// Installs the certificate issued for the last request, for all new connections. Reply: [`Reply::Done`].
     ["take_certificate", FIRST, Mutating -> Done]
-    TakeCertificate {
+    InstallCertificate {
         /// PEM.
         certificate: String,
     },
@@ -517,7 +517,7 @@ node_rpcs! {
     },
     /// Installs a certificate for the remote API. Reply: [`Reply::Done`].
     ["take_api_certificate", FIRST, Mutating -> Done]
-    TakeApiCertificate {
+    InstallApiCertificate {
         /// A whole file in PEM, with certificates and key; `None`: the node's own certificate.
         file: Option<FilePart>,
     },

@@ -125,7 +125,7 @@ impl Facts {
 
 /// An OS definition on a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct SystemInfo {
+pub struct OsInfo {
     /// Its name, without a variant.
     pub name: String,
     /// Its directory.
@@ -276,8 +276,8 @@ pub enum Reply {
     Names(Vec<String>),
     /// See [`Call::Verify`].
     Problems(Vec<Problem>),
-    /// See [`Call::Systems`].
-    Systems(Vec<SystemInfo>),
+    /// See [`Call::ListOs`].
+    Systems(Vec<OsInfo>),
     /// See [`Call::Stop`].
     Stopped(Stopped),
     /// See [`Call::AttachDisks`].
@@ -288,7 +288,7 @@ pub enum Reply {
     StoredReplicas(Vec<StoredReplica>),
     /// SHA-256 of each [`DIGEST_CHUNK`] bytes of the disk, hexadecimal.
     Digests(Vec<String>),
-    /// See [`Call::LookAtRun`]; `None`: there is no such run.
+    /// See [`Call::QueryRun`]; `None`: there is no such run.
     Run(Option<LiveRun>),
     /// See [`Call::Send`].
     Sending(Sending),

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::limits::{TABLE_SIZE, json_size};
 use model::{NodeId, State};
-use protocol::agent::{Facts, SystemInfo};
+use protocol::agent::{Facts, OsInfo};
 use protocol::locks::LockRow;
 use protocol::wire::{Cell, CellState, Field, Query, Resource, Table};
 use protocol::{ErrorCode, Failure};
@@ -48,7 +48,7 @@ pub struct Live {
     /// Each node's resources and running instances.
     pub facts: BTreeMap<NodeId, Asked<Facts>>,
     /// Each node's OS definitions.
-    pub oses: BTreeMap<NodeId, Asked<Vec<SystemInfo>>>,
+    pub oses: BTreeMap<NodeId, Asked<Vec<OsInfo>>>,
     /// The names of the instances exported on each node.
     pub exports: BTreeMap<NodeId, Vec<String>>,
     /// The locks that jobs hold or wait for, by name. Only the master knows them.

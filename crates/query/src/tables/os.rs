@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{NodeId, OsSettings, Params, State};
-use protocol::agent::SystemInfo;
+use protocol::agent::OsInfo;
 use protocol::wire::FieldKind::{Bool, Other, Text};
 use protocol::wire::{Cell, Query};
 use serde_json::json;
@@ -41,7 +41,7 @@ pub fn all(state: &State, live: &Live, query: &Query) -> Vec<(String, ClusterOs)
         .collect()
 }
 
-type Answers<'a> = BTreeMap<NodeId, BTreeMap<&'a str, &'a SystemInfo>>;
+type Answers<'a> = BTreeMap<NodeId, BTreeMap<&'a str, &'a OsInfo>>;
 
 /// Indexes the answers of online, VM-capable nodes. Of two definitions with the same name, a node uses the first.
 fn answers<'a>(state: &State, live: &'a Live) -> Answers<'a> {
@@ -59,10 +59,9 @@ fn answers<'a>(state: &State, live: &'a Live) -> Answers<'a> {
 }
 
 fn merge_definitions(state: &State, nodes: &Answers<'_>, name: &str) -> ClusterOs {
-    let found: Vec<&SystemInfo> =
-        nodes.values().filter_map(|oses| oses.get(name)).copied().filter(|os| os.valid).collect();
+    let found: Vec<&OsInfo> = nodes.values().filter_map(|oses| oses.get(name)).copied().filter(|os| os.valid).collect();
     let settings = state.cluster.as_ref().and_then(|cluster| cluster.os.get(name)).cloned().unwrap_or_default();
-    let status = |(node, oses): (&NodeId, &BTreeMap<&str, &SystemInfo>)| {
+    let status = |(node, oses): (&NodeId, &BTreeMap<&str, &OsInfo>)| {
         let (valid, text) = match oses.get(name) {
             Some(os) if os.valid => (true, os.path.clone()),
             Some(os) => (false, os.diagnosis.clone()),
@@ -82,7 +81,7 @@ fn merge_definitions(state: &State, nodes: &Answers<'_>, name: &str) -> ClusterO
 }
 
 /// Returns the items that all definitions have, in the order of the first.
-fn common<T: Clone + PartialEq>(oses: &[&SystemInfo], part: fn(&SystemInfo) -> &Vec<T>) -> Vec<T> {
+fn common<T: Clone + PartialEq>(oses: &[&OsInfo], part: fn(&OsInfo) -> &Vec<T>) -> Vec<T> {
     let Some((first, rest)) = oses.split_first() else {
         return Vec::new();
     };
@@ -152,7 +151,7 @@ mod tests {
         // The second node lacks one variant and has an additional OS.
         let Some(Asked::Answer(oses)) = live.oses.get_mut(&NodeId(2)) else { panic!() };
         oses[0].variants.remove(0);
-        oses.push(SystemInfo { name: "debian".into(), ..oses[0].clone() });
+        oses.push(OsInfo { name: "debian".into(), ..oses[0].clone() });
         assert_eq!(rows(&live, &state, &["name", "variants"], None), [[json!("busybox"), json!(["minimal"])]]);
         assert_eq!(
             rows(&live, &state, &["name", "valid"], None),

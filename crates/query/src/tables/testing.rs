@@ -14,7 +14,7 @@ use model::{
     ReplicaId, State, Timestamp, Uuid,
 };
 use protocol::Opcode;
-use protocol::agent::{Facts, LiveInstance, SystemInfo};
+use protocol::agent::{Facts, LiveInstance, OsInfo};
 use protocol::op::TestDelay;
 
 use super::{Asked, Live};
@@ -213,7 +213,7 @@ pub fn live(state: &State) -> Live {
             instances: instances.collect(),
         })
     };
-    let busybox = SystemInfo {
+    let busybox = OsInfo {
         name: "busybox".into(),
         path: "/usr/share/cardume/os/busybox".into(),
         valid: true,

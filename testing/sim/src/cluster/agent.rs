@@ -124,7 +124,7 @@ impl World {
         let barrier =
             wait(self.raft.members[node].applied >= *committed, "the Raft log can't be reached", MASTER_TIMEOUT);
         match call {
-            Call::Ping | Call::CheckInstance { .. } | Call::TakeFrames { .. } => {}
+            Call::Ping | Call::CheckInstance { .. } | Call::RedirectFrames { .. } => {}
             Call::RunHooks { .. } => return Ok(Reply::Hooks(Vec::new())),
             Call::Facts { survey, .. } => {
                 let survey = survey.as_ref().filter(|_| !self.plan.has(Flaw::NeedsNotSurveyed));
@@ -178,7 +178,7 @@ impl World {
             Call::DetachDisks { disks, run: Some(run), .. } => {
                 self.end_run(node, disk_of(disks[0].disk.id), *run, true, started)?;
             }
-            Call::LookAtRun { run, .. } => {
+            Call::QueryRun { run, .. } => {
                 return Ok(Reply::Run(self.run_state(node, *run).map(|state| LiveRun {
                     state,
                     machine: String::new(),
@@ -189,7 +189,7 @@ impl World {
                 self.begin_transfer(node, *run, *migration, *to, *to_run);
                 return Ok(Reply::Sending(self.sending(node, *run, *migration)));
             }
-            Call::LookAtSending { run, migration, .. } => {
+            Call::QueryTransfer { run, migration, .. } => {
                 let sending = self.sending(node, *run, *migration);
                 wait(!matches!(sending, Sending::Active { .. }), "its memory is under way", DISK_TIMEOUT)?;
                 return Ok(Reply::Sending(sending));
@@ -198,14 +198,14 @@ impl World {
                 barrier?;
                 self.quiesce(node, disk_of(disks[0]), *migration, started)?;
             }
-            Call::Continue { run, disks, .. } => {
+            Call::ResumeOnTarget { run, disks, .. } => {
                 let state = self.run_state(node, *run);
                 require(state.is_some_and(|state| state != RunState::PostMigrate), "its memory is not here")?;
                 self.wait_for_disk(node, disk_of(disks[0]), *run)?;
                 self.resume(node, *run)?;
                 invariants::on_job_effect(self, *job, JobEffect::Migrated(*run));
             }
-            Call::Stay { run, migration, disks, .. } => {
+            Call::ResumeOnSource { run, migration, disks, .. } => {
                 barrier?;
                 self.stay(node, disk_of(disks[0]), *run, *migration)?;
             }

@@ -7,7 +7,7 @@ use model::private_params::PrivateParams;
 use model::{
     AdminState, Command, Disk, DiskId, DiskTemplate, Instance, InstanceChange, InstanceId, NodeId, RunId, State,
 };
-use protocol::agent::{DiskRef, EXPORTS, SystemScript, calls};
+use protocol::agent::{DiskRef, EXPORTS, OsScript, calls};
 use protocol::op::{
     BackupExport, BackupRemove, DiskRequest, InstanceCreate, InstanceRemove, InstanceShutdown, InstanceStartup,
     NicRequest,
@@ -469,7 +469,7 @@ pub async fn restore(ctx: &Context, instance: &Instance, from: NodeId, exported:
     clear(ctx, instance, from, exported).await?;
     let old = exported.instance.name.clone();
     if old != instance.name && !instance.os.is_empty() && !instance.disks.is_empty() {
-        scripts::run(&ctx.within("rename"), instance, SystemScript::Rename { old }).await?;
+        scripts::run(&ctx.within("rename"), instance, OsScript::Rename { old }).await?;
     }
     Ok(())
 }

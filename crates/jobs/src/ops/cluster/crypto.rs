@@ -29,7 +29,7 @@ pub async fn renew(ctx: &Context, op: ClusterRenewCrypto) -> Result<Value, Halt>
         // A witness has no remote API, and must not get its key.
         let gets_it = |node: &NodeId| file.is_none() || ctx.state().nodes.get(node).is_some_and(|it| !it.is_witness());
         for (node, name) in online_nodes(ctx).into_iter().filter(|(node, _)| gets_it(node)) {
-            let call = calls::TakeApiCertificate { file: file.clone() };
+            let call = calls::InstallApiCertificate { file: file.clone() };
             match ctx.ask_briefly(node, call, CERTIFICATE_TIMEOUT).await {
                 Ok(_) => {}
                 // Every other node would reject it too.
@@ -71,7 +71,7 @@ pub async fn renew_all_nodes(ctx: &Context) -> Result<(), Halt> {
 pub async fn renew_node(ctx: &Context, node: NodeId) -> Result<(), Halt> {
     let request = ctx.call_briefly(node, calls::RequestCertificate, CERTIFICATE_TIMEOUT).await?;
     let certificate = ctx.world().certify(node, &request).map_err(protocol::Failure::failed)?;
-    ctx.call_briefly(node, calls::TakeCertificate { certificate }, CERTIFICATE_TIMEOUT).await
+    ctx.call_briefly(node, calls::InstallCertificate { certificate }, CERTIFICATE_TIMEOUT).await
 }
 
 /// Returns the nodes that are neither offline nor dead.

@@ -184,7 +184,7 @@ pub async fn cluster(ctx: &Context, op: ClusterShutdown) -> Result<Value, Halt> 
 async fn shut_down(ctx: &Context, instance: &Instance, run: RunId, timeout: u32) -> Result<(), Halt> {
     let (id, name, node) = (instance.id, instance.name.clone(), instance.primary);
     let should_run = instance.want == AdminState::Up && instance.provision == Provision::Ready;
-    let query = calls::LookAtRun { hypervisor: instance.hypervisor.clone(), run };
+    let query = calls::QueryRun { hypervisor: instance.hypervisor.clone(), run };
     if !should_run && ctx.call(node, query).await?.is_none() {
         // No guest: its disks are attached to the host, for a job or an administrator.
         return Ok(());

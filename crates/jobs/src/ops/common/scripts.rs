@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use model::{Command, DiskTemplate, Instance, InstanceId};
 use protocol::Failure;
-use protocol::agent::{SystemScript, calls};
+use protocol::agent::{OsScript, calls};
 
 use super::{attachment, private};
 use crate::context::{Context, Halt};
@@ -17,24 +17,21 @@ const SCRIPT_TIMEOUT: Duration = Duration::from_secs(86_400);
 const ABORT_STEP: &str = "script-given-up";
 
 /// Runs a script, with mirrored disks attached to the host meanwhile. After a failure they may still be attached.
-pub async fn run(ctx: &Context, instance: &Instance, script: SystemScript) -> Result<(), Halt> {
+pub async fn run(ctx: &Context, instance: &Instance, script: OsScript) -> Result<(), Halt> {
     let own_run = match instance.disk_template {
         DiskTemplate::Drbd => Some(attachment::own(ctx, "host-own", instance.id).await?),
         _ => None,
     };
     let title = match script {
-        SystemScript::Create | SystemScript::Reinstall => "* running the instance OS create scripts...",
-        SystemScript::Rename { .. } => "* running the instance OS rename script...",
+        OsScript::Create | OsScript::Reinstall => "* running the instance OS create scripts...",
+        OsScript::Rename { .. } => "* running the instance OS rename script...",
     };
     ctx.log(title).await?;
     ctx.step("install", || async {
         attachment::check_run_current(ctx, instance.id, own_run)?;
         let (spec, revealed) = private::for_scripts(ctx, instance, &Default::default())?;
-        let done = ctx.call_to_completion(
-            instance.primary,
-            calls::InstallSystem { script, spec, run: own_run },
-            SCRIPT_TIMEOUT,
-        );
+        let done =
+            ctx.call_to_completion(instance.primary, calls::RunOsScript { script, spec, run: own_run }, SCRIPT_TIMEOUT);
         done.await.map_err(|halt| revealed.redact(halt))
     })
     .await?;
@@ -47,7 +44,7 @@ pub async fn run(ctx: &Context, instance: &Instance, script: SystemScript) -> Re
 }
 
 /// Like [`run`], but detaches the disks after a failure. For instances that outlive the failure.
-pub async fn run_with_cleanup(ctx: &Context, id: InstanceId, script: SystemScript) -> Result<(), Halt> {
+pub async fn run_with_cleanup(ctx: &Context, id: InstanceId, script: OsScript) -> Result<(), Halt> {
     let state = ctx.state();
     let failure = match ctx.recorded::<Failure>(ABORT_STEP)? {
         Some(failure) => failure,

@@ -87,7 +87,7 @@ async fn show_size(ctx: &Context, id: InstanceId, index: usize) -> Result<Resize
         return Ok(ResizeVisibility::Nobody);
     }
     let disk = disks(&state, instance).into_iter().nth(index).ok_or_else(|| no_disk(instance, index))?;
-    let call = calls::ShowSize { hypervisor: instance.hypervisor.clone(), run, disk };
+    let call = calls::NotifyResize { hypervisor: instance.hypervisor.clone(), run, disk };
     match ctx.call_within(instance.primary, call, RESIZE_NOTIFY_TIMEOUT).await {
         Ok(_) => Ok(ResizeVisibility::Guest),
         Err(Halt::Failed(failure)) => Ok(ResizeVisibility::Later(failure.text)),

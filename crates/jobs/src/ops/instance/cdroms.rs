@@ -18,9 +18,9 @@ fn image<'a>(hvparams: &'a Params, drive: &str) -> &'a str {
 }
 
 /// Returns the RPC that queries a newly started run's CD-ROM drives, or `None` if it has no images.
-pub fn hardware_query(spec: &InstanceSpec, run: RunId) -> Option<calls::LookAtRun> {
+pub fn hardware_query(spec: &InstanceSpec, run: RunId) -> Option<calls::QueryRun> {
     let has_any = CDROMS.iter().any(|drive| !image(&spec.hvparams, drive).is_empty());
-    has_any.then(|| calls::LookAtRun { hypervisor: spec.hypervisor.clone(), run })
+    has_any.then(|| calls::QueryRun { hypervisor: spec.hypervisor.clone(), run })
 }
 
 /// Returns a history event for each image that the node omitted, according to its reply to [`hardware_query`].
@@ -64,7 +64,7 @@ pub async fn changes(
     let named: Vec<&str> = CDROMS.into_iter().filter(|drive| is_named(drive)).collect();
     let is_possible = !named.is_empty() && next.hypervisor == "kvm" && state.level >= Level::THIRD;
     let Some(run) = current_run(state, next).filter(|_| is_possible) else { return Ok(Vec::new()) };
-    let look = calls::LookAtRun { hypervisor: next.hypervisor.clone(), run };
+    let look = calls::QueryRun { hypervisor: next.hypervisor.clone(), run };
     let answer = ctx.call_once(next.primary, look, HARDWARE_TIMEOUT).await;
     // Without a reply, the change takes effect at the next start.
     let Ok(Some(LiveRun { hardware: Some(now), .. })) = answer else { return Ok(Vec::new()) };

@@ -8,7 +8,7 @@ use model::{
     Params, Provision, State, Timestamp, params,
 };
 use placement::{Demand, Purpose};
-use protocol::agent::{DiskRef, SystemScript, calls};
+use protocol::agent::{DiskRef, OsScript, calls};
 use protocol::format::{Units, size};
 use protocol::op::{CreateMode, DiskRequest, InstanceCreate};
 use protocol::{ErrorCode, Failure};
@@ -142,7 +142,7 @@ async fn build(
     let instance = &made;
     ctx.log("adding disks to cluster config").await?;
     if !op.no_install && !adopts(op) && instance.disk_template != DiskTemplate::Diskless {
-        scripts::run(ctx, instance, SystemScript::Create).await?;
+        scripts::run(ctx, instance, OsScript::Create).await?;
     }
     if let Some((node, exported)) = source {
         backup::restore(ctx, instance, *node, exported).await?;

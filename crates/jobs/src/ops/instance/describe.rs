@@ -30,7 +30,7 @@ pub async fn instances(ctx: &Context, op: InstanceQueryData) -> Result<Value, Ha
 /// Returns whether the guest is running, or `None` if its node does not answer.
 async fn runs(ctx: &Context, state: &State, instance: &Instance) -> Option<bool> {
     let Some(run) = current_run(state, instance) else { return Some(false) };
-    let request = calls::LookAtRun { hypervisor: instance.hypervisor.clone(), run };
+    let request = calls::QueryRun { hypervisor: instance.hypervisor.clone(), run };
     ctx.call_once(instance.primary, request, RUN_QUERY_TIMEOUT).await.ok().map(|live| live.is_some())
 }
 

@@ -18,7 +18,7 @@ const HOTPLUG_TIMEOUT: Duration = Duration::from_secs(180);
 /// Returns the run of a guest that supports disk hotplug. A paused guest does not, because it would release no device.
 pub async fn guest(ctx: &Context, state: &State, instance: &Instance) -> Result<Option<RunId>, Halt> {
     let Some(run) = current_run(state, instance).filter(|_| instance.hypervisor == "kvm") else { return Ok(None) };
-    let seen = ctx.call(instance.primary, calls::LookAtRun { hypervisor: instance.hypervisor.clone(), run }).await?;
+    let seen = ctx.call(instance.primary, calls::QueryRun { hypervisor: instance.hypervisor.clone(), run }).await?;
     Ok(seen.is_some_and(|live| live.hardware.is_some() && live.state == RunState::Running).then_some(run))
 }
 

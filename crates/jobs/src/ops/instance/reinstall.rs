@@ -2,7 +2,7 @@
 
 use model::private_params::OsScope;
 use model::{AdminState, Command, Instance, InstanceChange, State};
-use protocol::agent::SystemScript;
+use protocol::agent::OsScript;
 use protocol::op::{DEFAULT_SHUTDOWN_TIMEOUT, InstanceReinstall, InstanceShutdown};
 use serde_json::Value;
 
@@ -37,7 +37,7 @@ pub async fn reinstall(ctx: &Context, op: InstanceReinstall) -> Result<Value, Ha
         ctx.commit("system", vec![Command::ModifyInstance { instance: id, change }]).await?;
     }
     private::commit(ctx, OsScope::Instance(id), private::setting(&op.osparams_private)).await?;
-    scripts::run_with_cleanup(ctx, id, SystemScript::Reinstall).await?;
+    scripts::run_with_cleanup(ctx, id, OsScript::Reinstall).await?;
     Ok(Value::Null)
 }
 

@@ -1,7 +1,7 @@
 //! `OP_INSTANCE_RENAME`.
 
 use model::{Command, InstanceChange, NodeId};
-use protocol::agent::{DiskRef, SystemScript, calls};
+use protocol::agent::{DiskRef, OsScript, calls};
 use protocol::op::InstanceRename;
 use protocol::{ErrorCode, Failure};
 use serde_json::Value;
@@ -85,7 +85,7 @@ pub async fn rename(ctx: &Context, op: InstanceRename) -> Result<Value, Halt> {
     let state = ctx.state();
     let instance = find_id(&state, id)?;
     if !instance.os.is_empty() && !instance.disks.is_empty() {
-        let script = SystemScript::Rename { old: op.instance_name };
+        let script = OsScript::Rename { old: op.instance_name };
         match scripts::run_with_cleanup(ctx, id, script).await {
             Err(Halt::Failed(failure)) => {
                 let name = &instance.name;

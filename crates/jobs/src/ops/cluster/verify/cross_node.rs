@@ -85,7 +85,7 @@ pub(super) async fn software(
     }
     let hosts: Vec<NodeId> = versions.iter().map(|(id, _)| *id).filter(|id| state.nodes[id].vm_capable).collect();
     let mut systems: BTreeMap<NodeId, BTreeSet<String>> = BTreeMap::new();
-    for (id, answer) in gather(&hosts, |id| ctx.call_once(id, calls::Systems, VERIFY_RPC_TIMEOUT)).await {
+    for (id, answer) in gather(&hosts, |id| ctx.call_once(id, calls::ListOs, VERIFY_RPC_TIMEOUT)).await {
         let Ok(found) = answer else { continue };
         let own = systems.entry(id).or_default();
         for system in found.into_iter().filter(|system| system.valid) {

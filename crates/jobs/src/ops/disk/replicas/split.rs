@@ -39,7 +39,7 @@ pub async fn resolve(ctx: &Context, op: &InstanceReplaceDisks) -> Result<Value, 
     let run = if served { None } else { Some(attach(ctx, id).await?) };
     let joined = async {
         ctx.log(format!(" - INFO: discarding the writes that only {} holds", ctx.state().node_name(node))).await?;
-        ctx.step("give-up", || ctx.call(node, calls::GiveUpHistory { disks })).await?;
+        ctx.step("give-up", || ctx.call(node, calls::DiscardDiverged { disks })).await?;
         ctx.step("sync", || async { wait_for_sync(ctx, id, &[node]).await }).await
     };
     let joined = joined.await;

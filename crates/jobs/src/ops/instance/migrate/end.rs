@@ -55,7 +55,7 @@ pub async fn resume_on_source(ctx: &Context, prepared: &PreparedMigration) -> Re
     let state = ctx.state();
     let instance = prepared.instance(&state)?;
     let (name, from, to) = (&plan.name, state.node_name(plan.from), state.node_name(plan.to));
-    let stay = calls::Stay {
+    let stay = calls::ResumeOnSource {
         hypervisor: instance.hypervisor.clone(),
         instance: name.clone(),
         run: plan.run,
@@ -157,7 +157,7 @@ async fn resume_on_destination(
     let state = ctx.state();
     let instance = prepared.instance(&state)?;
     let to = state.node_name(plan.to);
-    let call = calls::Continue {
+    let call = calls::ResumeOnTarget {
         hypervisor: instance.hypervisor.clone(),
         instance: plan.name.clone(),
         run: prepared.to_run,
@@ -182,7 +182,7 @@ async fn resume_on_destination(
             Err(CallError::Deposed) => return Err(Halt::Interrupted),
         };
         // Retry while the destination still holds the guest's memory.
-        let query = calls::LookAtRun { hypervisor: instance.hypervisor.clone(), run: prepared.to_run };
+        let query = calls::QueryRun { hypervisor: instance.hypervisor.clone(), run: prepared.to_run };
         let there = match ctx.ask(plan.to, query, RESUME_TIMEOUT).await {
             Ok(live) => live.is_some_and(|live| live.state != RunState::Ending),
             Err(CallError::Failed(_)) => true,

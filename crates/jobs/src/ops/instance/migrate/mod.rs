@@ -154,7 +154,7 @@ async fn check(ctx: &Context, op: &InstanceMigrate) -> Result<Option<Plan>, Halt
         _ => return stopped("not running".to_owned()),
     };
     check_in_sync(&state, instance, to)?;
-    let query = calls::LookAtRun { hypervisor: instance.hypervisor.clone(), run };
+    let query = calls::QueryRun { hypervisor: instance.hypervisor.clone(), run };
     let live = ask_owner(ctx, &state, instance, query).await?;
     let Some(live) = live.filter(|live| live.state != RunState::Ending) else {
         return stopped("not running".to_owned());

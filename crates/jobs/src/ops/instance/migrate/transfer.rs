@@ -87,7 +87,7 @@ pub async fn transfer(
 
     let disks = mirrored(instance);
     let quiesce = calls::Quiesce { migration: plan.migration, disks };
-    let frames = calls::TakeFrames { id: plan.id, run: prepared.to_run };
+    let frames = calls::RedirectFrames { id: plan.id, run: prepared.to_run };
     // The guest is paused from here on.
     let (arrived, quiesced, frames) = futures::join!(
         wait_for_arrival(ctx, prepared, hypervisor),
@@ -158,7 +158,7 @@ async fn wait_for_transfer(
                 }
             }
         }
-        let query = calls::LookAtSending {
+        let query = calls::QueryTransfer {
             hypervisor: hypervisor.to_owned(),
             run: plan.run,
             migration: plan.migration,
@@ -182,7 +182,7 @@ async fn wait_for_arrival(ctx: &Context, prepared: &PreparedMigration, hyperviso
     let plan = &prepared.plan;
     let to = ctx.state().node_name(plan.to);
     for _ in 0..ARRIVAL_POLLS.0 {
-        let query = calls::LookAtRun { hypervisor: hypervisor.to_owned(), run: prepared.to_run };
+        let query = calls::QueryRun { hypervisor: hypervisor.to_owned(), run: prepared.to_run };
         match ctx.call_briefly(plan.to, query, RPC_TIMEOUT).await? {
             Some(live) if live.state == RunState::Paused => return Ok(()),
             Some(live) if live.state == RunState::Incoming => {}
