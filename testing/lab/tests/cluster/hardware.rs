@@ -67,7 +67,7 @@ mod long {
         for (nic, why) in [
             ("link=br7", "'node02': Missing bridges br7"),
             ("vlan=7", "vlan_filtering"),
-            ("mode=routed", "needs an address"),
+            ("mode=routed", "needs an IPv4 address"),
         ] {
             cluster.refused("node01", &format!("gnt-instance modify --net add:{nic} vm1"), 1, &[why]);
         }

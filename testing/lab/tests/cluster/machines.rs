@@ -189,7 +189,7 @@ fn a_guest_of_xen_outlives_its_node_without_a_boot_unless_its_disk_is_newer_than
     let guest = Continuity::start(&cluster.client().unwrap(), address).unwrap();
     guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
     kill_and_await_takeover(&cluster, &guest, "node01");
-    let why = cluster.ok("node02", "grep 'boots although' /var/log/cardume.log");
+    let why = cluster.ok("node02", "grep 'although it has ft=on' /var/log/cardume.log");
     assert!(why.contains("it wrote to a disk after its last checkpoint"), "{why}");
     assert_eq!(guest.finish().lost_write(), None);
     cluster.stop_and_compare("witness", "vm1");

@@ -55,7 +55,7 @@ fn two_forced_recoveries_stay_separate_and_verify_reports_it() {
         });
     }
     cluster.heal("node02").unwrap();
-    let finding = "ERROR:ECLUSTERCFG:cluster:cluster01:node 'node02' went on apart";
+    let finding = "ERROR:ECLUSTERCFG:cluster:cluster01:split brain: node 'node02' has diverged";
     eventually(finding, || cluster.run("node01", "gnt-cluster verify --error-codes").stdout.contains(finding));
     assert_eq!([cluster.master("node01"), cluster.master("node02")], ["node01", "node02"]);
 }
