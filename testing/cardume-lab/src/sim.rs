@@ -84,23 +84,9 @@ struct RunCounts {
 }
 
 /// Executes a `sim` command.
-///
-/// # Errors
-/// The disaster is unknown, or the output can't be written.
 pub fn run(args: SimArgs) -> anyhow::Result<ExitCode> {
     match args.what {
-        What::Mirror { replicas, runs } => run_seeds(&runs, "cardume sim mirror", |seed| {
-            let replicas = replicas.map_or(2 + seed as usize % 2, usize::from);
-            let (_, tally) = sim::disk::run(sim::disk::Plan::new(seed, replicas))
-                .map_err(|violation| format!("with {replicas} replicas: {violation}"))?;
-            let numbers = vec![
-                ("daemons killed", tally.kills),
-                ("losses of power", tally.power_cuts),
-                ("promotions", tally.promotions),
-                ("forced", tally.forced),
-            ];
-            Ok(RunCounts { micros: tally.micros, numbers })
-        }),
+        What::Mirror { replicas, runs } => mirrors(&runs, replicas),
         What::Ha { runs, consensus, nodes, trace } => clusters(&runs, consensus, nodes, trace),
         What::Leases(what) => leases::costs(&what),
         What::Suspicion(what) => leases::suspicion(&what),
@@ -118,7 +104,23 @@ fn print(text: &str) -> anyhow::Result<()> {
     writeln!(std::io::stdout(), "{text}").context("cannot print the result")
 }
 
-/// Runs the cluster simulation.
+fn mirrors(runs: &Runs, replicas: Option<u8>) -> anyhow::Result<ExitCode> {
+    let mut command = "cardume sim mirror".to_owned();
+    command.extend(replicas.map(|replicas| format!(" --replicas {replicas}")));
+    run_seeds(runs, &command, |seed| {
+        let replicas = replicas.map_or(2 + seed as usize % 2, usize::from);
+        let (_, tally) = sim::disk::run(sim::disk::Plan::new(seed, replicas))
+            .map_err(|violation| format!("with {replicas} replicas: {violation}"))?;
+        let numbers = vec![
+            ("daemons killed", tally.kills),
+            ("losses of power", tally.power_cuts),
+            ("promotions", tally.promotions),
+            ("forced", tally.forced),
+        ];
+        Ok(RunCounts { micros: tally.micros, numbers })
+    })
+}
+
 fn clusters(runs: &Runs, consensus: bool, nodes: Option<u8>, trace: bool) -> anyhow::Result<ExitCode> {
     let mut command = "cardume sim ha --trace".to_owned();
     command.extend(consensus.then_some(" --consensus"));
