@@ -159,10 +159,8 @@ impl Context {
         self.world.new_uuid()
     }
 
-    /// Generates a one-time join token and the SHA-256 of its secret. Call it inside a step.
-    ///
-    /// # Errors
-    /// The system's random number generator failed.
+    /// Generates a one-time join token and the SHA-256 of its secret. Call it inside a step. Fails if the random number
+    /// generator does.
     pub fn new_token(&self) -> Result<(String, String), Halt> {
         self.world.new_token().map_err(|why| Halt::Failed(Failure::failed(why)))
     }
@@ -176,10 +174,7 @@ impl Context {
         self.state().jobs.get(&self.job).and_then(|job| job.ops.get(self.op)).map(read)
     }
 
-    /// The result of a step that is recorded as done.
-    ///
-    /// # Errors
-    /// [`Halt::Failed`] if another version has written it and this one can't read it.
+    /// The result of a step that is recorded as done. Fails if it is in another version's format.
     pub fn recorded<T: DeserializeOwned>(&self, step: &str) -> Result<Option<T>, Halt> {
         let name = self.full_name(step);
         let output = |op: &Op| op.steps.get(&name).and_then(|step| step.done.as_ref()).map(|done| done.output.clone());
@@ -205,9 +200,6 @@ impl Context {
 
     /// Runs a step, unless it is recorded as done. `work` may run again after an interruption, so it must be
     /// idempotent.
-    ///
-    /// # Errors
-    /// The error of `work`, or [`Halt::Interrupted`].
     pub async fn step<T, F>(&self, name: &str, work: impl FnOnce() -> F) -> Result<T, Halt>
     where
         T: Serialize + DeserializeOwned,
@@ -226,10 +218,7 @@ impl Context {
     }
 
     /// Runs a step that only changes the replicated state. The change and its record share one Raft entry, so it
-    /// happens exactly once. Returns the commands' results, also on replay.
-    ///
-    /// # Errors
-    /// [`Halt::Failed`] with the rejection, or [`Halt::Interrupted`].
+    /// happens exactly once. Returns the commands' results, also on replay. A rejection is [`Halt::Failed`].
     pub async fn commit(&self, name: &str, commands: Vec<Command>) -> Result<Vec<Applied>, Halt> {
         self.entry(name, commands).commit().await
     }
@@ -239,10 +228,7 @@ impl Context {
         Entry::new(self, name, commands)
     }
 
-    /// Proposes commands that need no record of their own.
-    ///
-    /// # Errors
-    /// [`Halt::Failed`] with the rejection, or [`Halt::Interrupted`].
+    /// Proposes commands that need no record of their own. A rejection is [`Halt::Failed`].
     pub async fn propose(&self, commands: Vec<Command>) -> Result<Vec<Applied>, Halt> {
         match self.world.propose(commands).await {
             Ok(applied) => Ok(applied),
@@ -270,9 +256,6 @@ impl Context {
     }
 
     /// Writes a line to the job log, unless an earlier attempt has already written it.
-    ///
-    /// # Errors
-    /// [`Halt::Interrupted`].
     pub async fn log(&self, message: impl Into<String>) -> Result<(), Halt> {
         if self.quiet { Ok(()) } else { self.append_log(message.into()).await }
     }
@@ -307,25 +290,16 @@ impl Context {
     }
 
     /// Writes a warning to the job log.
-    ///
-    /// # Errors
-    /// [`Halt::Interrupted`].
     pub async fn warn(&self, message: impl std::fmt::Display) -> Result<(), Halt> {
         self.append_log(format!(" - WARNING: {message}")).await
     }
 
     /// Sends an RPC to a node, and retries for a while if the node is unreachable.
-    ///
-    /// # Errors
-    /// [`Halt::Failed`] with the node's error, or because the node is unreachable.
     pub async fn call<R: NodeRpc>(&self, node: NodeId, call: R) -> Result<R::Response, Halt> {
         self.call_within(node, call, DEFAULT_RPC_TIMEOUT).await
     }
 
-    /// As [`Self::call`], for what may take up to `deadline`.
-    ///
-    /// # Errors
-    /// As [`Self::call`].
+    /// As [`Self::call`], with an explicit timeout.
     pub async fn call_within<R: NodeRpc>(
         &self,
         node: NodeId,
@@ -341,17 +315,11 @@ impl Context {
     /// Awaits long-running work, and fails if the job is killed meanwhile. It fails only once, so that the rollback can
     /// run as after any other error. A node may still be working afterwards; if that matters, use
     /// [`Self::call_to_completion`].
-    ///
-    /// # Errors
-    /// [`Halt::Failed`] if the job was killed, or [`Halt::Interrupted`].
     pub async fn unless_killed<T>(&self, work: impl Future<Output = T>) -> Result<T, Halt> {
         self.race(work, self.wait_for_kill()).await
     }
 
     /// As [`Self::unless_killed`], but the work has [`KILL_DELAY`] to finish.
-    ///
-    /// # Errors
-    /// As [`Self::unless_killed`].
     pub async fn unless_killed_after_delay<T>(&self, work: impl Future<Output = T>) -> Result<T, Halt> {
         let killed = async {
             self.wait_for_kill().await;
@@ -378,9 +346,6 @@ impl Context {
     /// Like [`Self::call_within`], for long work that must have stopped before the rollback begins. If the job is
     /// killed, the node sees that in the state and aborts the work (an older version finishes it); then this call
     /// fails.
-    ///
-    /// # Errors
-    /// As [`Self::call`] and [`Self::unless_killed`].
     pub async fn call_to_completion<R: NodeRpc>(
         &self,
         node: NodeId,
@@ -418,10 +383,7 @@ impl Context {
         }
     }
 
-    /// As [`Self::call_within`], but a node that does not answer is given up after some seconds.
-    ///
-    /// # Errors
-    /// As [`Self::call`].
+    /// As [`Self::call_within`], but retries only for a few seconds.
     pub async fn call_briefly<R: NodeRpc>(
         &self,
         node: NodeId,
@@ -447,18 +409,13 @@ impl Context {
         }
     }
 
-    /// Like [`Self::call_within`], for callers that must distinguish an unreachable node from a failed RPC.
-    ///
-    /// # Errors
-    /// As [`World::call`]. The node counts as unreachable only after retries.
+    /// Like [`Self::call_within`], for callers that must distinguish an unreachable node from a failed RPC. The node
+    /// counts as unreachable only after retries.
     pub async fn ask<R: NodeRpc>(&self, node: NodeId, call: R, deadline: Duration) -> Result<R::Response, CallError> {
         self.ask_for(node, call, deadline, RPC_RETRY_TIMEOUT).await
     }
 
-    /// As [`Self::ask`], but a node that does not answer is given up after some seconds.
-    ///
-    /// # Errors
-    /// As [`Self::ask`].
+    /// As [`Self::ask`], but retries only for a few seconds.
     pub async fn ask_briefly<R: NodeRpc>(
         &self,
         node: NodeId,
@@ -539,9 +496,6 @@ impl Context {
     }
 
     /// Sends an RPC to a node without retrying.
-    ///
-    /// # Errors
-    /// As [`World::call`].
     pub async fn call_once<R: NodeRpc>(
         &self,
         node: NodeId,
@@ -551,10 +505,7 @@ impl Context {
         decode_reply::<R>(self.world.call(node, call.into(), self.job, deadline).await)
     }
 
-    /// Resolves a host name.
-    ///
-    /// # Errors
-    /// Ganeti's error for a name that does not resolve.
+    /// Resolves a host name. A failure has Ganeti's wording.
     pub async fn resolve(&self, name: &str) -> Result<Ipv4Addr, Halt> {
         self.world.resolve(name).await.map_err(|why| {
             Halt::Failed(Failure::refused(

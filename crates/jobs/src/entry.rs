@@ -22,9 +22,6 @@ impl<'a> Entry<'a> {
     }
 
     /// Records another step as done, with this result.
-    ///
-    /// # Errors
-    /// [`Halt::Failed`] if it can't be written as JSON.
     pub fn note<T: Serialize>(mut self, step: &str, output: &T) -> Result<Self, Halt> {
         let op = self.ctx.op();
         let output = serde_json::to_value(output)
@@ -43,10 +40,8 @@ impl<'a> Entry<'a> {
         self
     }
 
-    /// Commits it, unless the step is recorded as done. Returns what the commands did, then or now.
-    ///
-    /// # Errors
-    /// [`Halt::Failed`] with the rejection, or [`Halt::Interrupted`].
+    /// Commits it, unless the step is recorded as done. Returns what the commands did, then or now. A rejection is
+    /// [`Halt::Failed`].
     pub async fn commit(mut self) -> Result<Vec<Applied>, Halt> {
         if let Some(applied) = self.ctx.recorded(&self.step)? {
             return Ok(applied);

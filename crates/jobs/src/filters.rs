@@ -8,9 +8,6 @@ use protocol::reason::Reason;
 use serde_json::{Value, json};
 
 /// Validates a filter's predicates.
-///
-/// # Errors
-/// A description of the invalid predicate.
 pub fn check(predicates: &[Value]) -> Result<(), String> {
     Filter::check_size(predicates).map_err(|why| format!("The filter can't be used: {why}"))?;
     predicates.iter().try_for_each(|predicate| read(predicate, JobId(0)).map(drop))

@@ -63,9 +63,6 @@ impl PreflightGate {
     }
 
     /// Maps the operation's outcome to the opcode's result, and runs the post hooks.
-    ///
-    /// # Errors
-    /// See [`Halt`].
     pub async fn finish(&self, outcome: Result<Value, Halt>) -> Result<Value, Halt> {
         if self.decision.get().is_none() && self.hooks.as_ref().is_some_and(Hooks::pre_hooks_passed) {
             // An earlier master made all the changes, but may not have run the post hooks.

@@ -79,7 +79,6 @@ struct ScheduledOp {
     granted: Option<oneshot::Receiver<()>>,
     /// Whether an earlier master had already started it.
     resumed: bool,
-    /// Its locks.
     _locks: LockGuard,
 }
 
@@ -233,7 +232,6 @@ impl Runner {
         }
     }
 
-    /// Returns whether the opcode is a dry run.
     fn is_dry_run(&self, scheduled: &ScheduledOp) -> bool {
         let state = self.world.state();
         let op = state.jobs.get(&scheduled.job).and_then(|job| job.ops.get(scheduled.op));

@@ -19,10 +19,7 @@ pub enum ProposeError {
     Interrupted,
 }
 
-/// Converts the outcome of a call to the response type of its RPC.
-///
-/// # Errors
-/// The call's own error, or [`CallError::Failed`] for a reply of another type.
+/// Converts the outcome of a call to the response type of its RPC. A reply of another type is [`CallError::Failed`].
 pub fn decode_reply<R: NodeRpc>(outcome: Result<Reply, CallError>) -> Result<R::Response, CallError> {
     R::decode(outcome?).map_err(CallError::Failed)
 }
@@ -57,34 +54,19 @@ pub trait World: Send + Sync + 'static {
     async fn changed(&self, seen: &Arc<State>) -> Arc<State>;
 
     /// Commits a batch of commands on behalf of the runner's master term.
-    ///
-    /// # Errors
-    /// See [`ProposeError`].
     async fn propose(&self, commands: Vec<Command>) -> Result<Vec<Applied>, ProposeError>;
 
     /// Sends an RPC to a node's agent on behalf of a job.
-    ///
-    /// # Errors
-    /// See [`CallError`].
     async fn call(&self, node: NodeId, call: Call, job: JobId, deadline: Duration) -> Result<Reply, CallError>;
 
     /// Adds a joined node to the Raft membership, and returns when it has caught up.
-    ///
-    /// # Errors
-    /// A description of the failure.
     async fn enrol(&self, node: NodeId) -> Result<(), String>;
 
     /// Removes a deleted node from the Raft membership, then notifies it. Returns the error if it could not be
-    /// notified.
-    ///
-    /// # Errors
-    /// The membership change failed.
+    /// notified. Fails only if the membership change does.
     async fn expel(&self, node: NodeId, address: std::net::Ipv4Addr) -> Result<Option<String>, String>;
 
-    /// Looks a name up on this node.
-    ///
-    /// # Errors
-    /// The resolver's text.
+    /// Resolves a host name on this node.
     async fn resolve(&self, name: &str) -> Result<std::net::Ipv4Addr, String>;
 
     /// Returns a Raft log index that covers all the configuration applied on this node.
@@ -110,51 +92,35 @@ pub trait World: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// What is wrong with the certificates of the cluster and of this node.
+    /// Returns the problems with the certificates of the cluster and of this node.
     fn check_certificates(&self) -> Vec<String>;
 
     /// Signs a node's request for a certificate, in PEM, with its name and address and those of the cluster.
-    ///
-    /// # Errors
-    /// What is wrong, in a sentence.
     fn certify(&self, node: NodeId, request: &str) -> Result<String, String>;
 
-    /// Decrypts a secret of the state.
-    ///
-    /// # Errors
-    /// This node lacks the key.
+    /// Decrypts a secret of the state. Fails if this node lacks the key.
     fn reveal(&self, secret: &Secret) -> Result<String, Failure>;
 
-    /// Generates a cluster key and distributes it to the nodes that may hold it.
-    ///
-    /// # Errors
-    /// An online node has not stored it.
+    /// Generates a cluster key and distributes it to the nodes that may hold it. Fails unless every online one has
+    /// stored it.
     async fn new_key(&self) -> Result<Uuid, Failure>;
 
     /// Generates a CA, which is not yet trusted.
-    ///
-    /// # Errors
-    /// It could not be generated or encrypted.
     fn new_authority(&self) -> Result<Authority, Failure>;
 
-    /// Encrypts every secret of the state with the current key.
-    ///
-    /// # Errors
-    /// One can't be decrypted, or the change was not committed.
+    /// Encrypts every secret of the state with the current key. Fails if one can't be decrypted.
     async fn reencrypt(&self) -> Result<(), Failure>;
 
     /// Whether something answers on that TCP port.
     async fn answers(&self, address: std::net::Ipv4Addr, port: u16) -> bool;
 
-    /// Whether this very node answers at that address, as its certificate proves.
+    /// Whether `node` itself answers at `address`, as its certificate proves.
     async fn is_at(&self, _node: NodeId, _address: std::net::Ipv4Addr) -> bool {
         false
     }
 
-    /// Generates a one-time join token. Returns the encrypted token and the SHA-256 of its secret.
-    ///
-    /// # Errors
-    /// The system's random number generator failed.
+    /// Generates a one-time join token. Returns the encrypted token and the SHA-256 of its secret. Fails if the random
+    /// number generator does.
     fn new_token(&self) -> Result<(String, String), String>;
 
     /// Returns the current time.

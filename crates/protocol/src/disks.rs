@@ -91,9 +91,9 @@ pub struct PeerReport {
     pub node: String,
     /// `Connected`, `WFConnection`, `StandAlone`, `SyncSource`, `SyncTarget`.
     pub connection: String,
-    /// Its role, in the words of [`ReplicaReport::role`].
+    /// Its role, with the values of [`ReplicaReport::role`].
     pub role: String,
-    /// The state of its data, in the words of [`ReplicaReport::state`].
+    /// The state of its data, with the values of [`ReplicaReport::state`].
     pub state: String,
     /// Bytes that it lacks or may lack.
     pub out_of_sync: u64,

@@ -49,19 +49,13 @@ pub enum Filter {
 }
 
 impl Filter {
-    /// Parses a filter in wire form.
-    ///
-    /// # Errors
-    /// The filter is malformed or exceeds a limit.
+    /// Parses a filter in wire form. Fails if it is malformed or exceeds a limit.
     pub fn from_wire(value: &Value) -> Result<Self, String> {
         Self::check_size(std::slice::from_ref(value))?;
         Self::read(value)
     }
 
-    /// Checks the number of terms and patterns in conditions that are used together.
-    ///
-    /// # Errors
-    /// The limit that they exceed.
+    /// Checks the number of terms and patterns in conditions that are used together. The error names the limit.
     pub fn check_size(conditions: &[Value]) -> Result<(), String> {
         fn count(values: &[Value], counts: fn(&[Value]) -> bool) -> usize {
             let terms = values.iter().filter_map(Value::as_array);

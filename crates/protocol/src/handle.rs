@@ -18,9 +18,6 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Console for T {}
 pub type Answer = Box<RawValue>;
 
 /// Serializes a reply.
-///
-/// # Errors
-/// The reply cannot be represented as JSON.
 pub fn to_answer(reply: &impl serde::Serialize) -> Result<Answer, Failure> {
     to_raw_value(reply).map_err(|error| Failure::failed(format!("the answer can't be written: {error}")))
 }
@@ -29,23 +26,14 @@ pub fn to_answer(reply: &impl serde::Serialize) -> Result<Answer, Failure> {
 #[async_trait]
 pub trait Handle: Send + Sync + 'static {
     /// Handles a request from `user`, locally or by forwarding it to the master.
-    ///
-    /// # Errors
-    /// A [`Failure`] for the user.
     async fn call(&self, request: Request, user: &str) -> Result<Answer, Failure>;
 
-    /// Finds a cluster user or a valid API token in the master's state, so that every committed change counts. By default
-    /// there are none.
-    ///
-    /// # Errors
-    /// There is no master.
+    /// Finds a cluster user or a valid API token in the master's state, so that every committed change counts. By
+    /// default there are none. Fails if there is no master.
     async fn credential(&self, _claim: Claim) -> Result<Option<Credential>, Failure> {
         Ok(None)
     }
 
     /// Opens an instance's serial console, wherever it runs.
-    ///
-    /// # Errors
-    /// A [`Failure`] for the user.
     async fn console(&self, instance: &str, user: &str) -> Result<Box<dyn Console>, Failure>;
 }

@@ -8,10 +8,7 @@ use crate::wire::{Query, Request};
 use crate::{ErrorCode, Failure, Opcode};
 
 impl Request {
-    /// Refuses a request whose fields or names would multiply the work of answering it.
-    ///
-    /// # Errors
-    /// A refusal that names the limit.
+    /// Refuses a request whose fields or names would multiply the work of answering it. The error names the limit.
     pub fn check_limits(&self) -> Result<(), Failure> {
         let checked = match self {
             Request::Query(Query { fields, names, .. }) => {
@@ -39,10 +36,7 @@ fn refusal(limit: Exceeded) -> Failure {
     Failure::refused(ErrorCode::WrongInput, format!("The query {limit}"))
 }
 
-/// Checks the fields that a query asks for.
-///
-/// # Errors
-/// A refusal that names the limit.
+/// Checks the fields that a query asks for. The error names the limit.
 pub fn check_fields(fields: &[String]) -> Result<(), Failure> {
     QUERY_FIELDS.check(fields.len()).map_err(refusal)?;
     let mut counts = BTreeMap::new();

@@ -53,10 +53,6 @@ impl Hooks {
         self.ctx.is_done(PRE_HOOKS_STEP)
     }
 
-    /// Runs the pre hooks.
-    ///
-    /// # Errors
-    /// [`Halt::Failed`] if a hook fails, or [`Halt::Interrupted`].
     pub async fn run_pre(&self) -> Result<(), Halt> {
         let instance = self.instance()?;
         let variables = variables(&self.ctx.state(), &self.opcode, instance.as_ref(), "GANETI_");
@@ -76,9 +72,6 @@ impl Hooks {
     }
 
     /// Runs the post hooks of an operation that has made changes.
-    ///
-    /// # Errors
-    /// The error in `outcome`.
     pub async fn run_post(&self, outcome: Result<Value, Halt>) -> Result<Value, Halt> {
         let (status, name) = match &outcome {
             Ok(_) => ("success", self.name()),
@@ -197,9 +190,6 @@ async fn run(
 }
 
 /// Runs the verification hooks on the nodes of a group, and returns the failed hooks with their nodes.
-///
-/// # Errors
-/// [`Halt::Interrupted`].
 pub async fn verify(ctx: &Context, nodes: &[NodeId], opcode: &Opcode) -> Result<Vec<(String, FailedHook)>, Halt> {
     let state = ctx.state();
     let mut variables = variables(&state, opcode, None, "GANETI_");

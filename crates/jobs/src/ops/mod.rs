@@ -198,9 +198,6 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
 }
 
 /// Executes an opcode.
-///
-/// # Errors
-/// See [`Halt`].
 pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
     cluster::paths::check(ctx, &opcode).await?;
     match opcode {
@@ -283,9 +280,6 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
 }
 
 /// Looks up a node by name.
-///
-/// # Errors
-/// The node does not exist.
 pub fn find_node(state: &State, name: &str) -> Result<NodeId, Failure> {
     state.node_by_name(name).map(|(id, _)| id).ok_or_else(|| Failure::unknown("Node", name))
 }

@@ -13,23 +13,23 @@ use crate::disks::ReplicaReport;
 use crate::op::MigrationMode;
 
 node_rpcs! {
-    /// Checks that the node is reachable. Reply: [`Reply::Done`].
+    /// Checks that the node is reachable.
     ["ping", FIRST, ReadOnly -> Done]
     Ping,
-    /// Checks that this node can reach another node's daemon. Reply: [`Reply::Done`], or a failure.
+    /// Checks that this node can reach another node's daemon.
     ["probe", THIRD, ReadOnly -> Done]
     Probe {
         /// The node to probe.
         node: NodeId,
     },
-    /// Follows the symbolic links in absolute paths, as far as they exist. Reply: [`Reply::Paths`], in the same order; empty
-    /// for one that leads nowhere.
+    /// Follows the symbolic links in absolute paths, as far as they exist. Returns them in the same order; a dangling
+    /// one is empty.
     ["resolve_paths", FOURTH, ReadOnly -> Paths(Vec<String>)]
     ResolvePaths {
         /// The paths.
         paths: Vec<String>,
     },
-    /// Returns the node's resources and running instances. Reply: [`Reply::Facts`].
+    /// Returns the node's resources and running instances.
     ["facts", FIRST, ReadOnly -> Facts(Box<super::Facts>)]
     Facts {
         /// Directory for file disks, whose space is reported.
@@ -45,13 +45,13 @@ node_rpcs! {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         survey: Option<Survey>,
     },
-    /// Runs the node's verification checks. Reply: [`Reply::Problems`].
+    /// Runs the node's verification checks.
     ["verify", FIRST, ReadOnly -> Problems(Vec<Problem>)]
     Verify(Box<VerifyRequest>),
-    /// Lists the node's OS definitions. Reply: [`Reply::Systems`].
+    /// Lists the node's OS definitions.
     ["systems", FIRST, ReadOnly -> Systems(Vec<OsInfo>)]
     ListOs,
-    /// Checks that the node could create this instance. Reply: [`Reply::Done`].
+    /// Checks that the node could create this instance.
     ["check_instance", FIRST, ReadOnly -> Done]
     CheckInstance {
         /// The instance.
@@ -63,22 +63,22 @@ node_rpcs! {
         force_variant: bool,
     },
     /// Creates a disk. For a mirrored disk, creates the replica that the disk record assigns to this node; it starts in
-    /// sync if the record lists it in the in-sync set. Reply: [`Reply::Done`].
+    /// sync if the record lists it in the in-sync set.
     ["create_disk", FIRST, Mutating -> Done]
     CreateDisk(DiskRef),
-    /// Removes a disk, or this node's replica of a mirrored disk. Reply: [`Reply::Done`].
+    /// Removes a disk, or this node's replica of a mirrored disk.
     ["remove_disk", FIRST, Mutating -> Done]
     RemoveDisk(DiskRef),
-    /// The replicas that take space on this node, known to the cluster or not. Reply: [`Reply::StoredReplicas`].
+    /// Lists the replicas that take space on this node, known to the cluster or not.
     ["stored_replicas", THIRD, ReadOnly -> StoredReplicas(Vec<StoredReplica>)]
     StoredReplicas {
         /// `/dev/<volume group>`; empty: there is none.
         volumes: String,
     },
-    /// Deletes a stored replica that belongs to no instance. Reply: [`Reply::Done`].
+    /// Deletes a stored replica that belongs to no instance.
     ["remove_orphan", THIRD, Mutating -> Done]
     RemoveOrphan(StoredReplica),
-    /// Returns the size of a volume that is to be adopted as a disk. Reply: [`Reply::Mib`].
+    /// Returns the size of a volume that is to be adopted as a disk.
     ["measure_volume", FIRST, ReadOnly -> Mib(u64)]
     MeasureVolume {
         /// `/dev/<volume group>`.
@@ -86,7 +86,7 @@ node_rpcs! {
         /// Its name.
         name: String,
     },
-    /// Grows a disk, or this node's replica of a mirrored disk. Reply: [`Reply::Done`].
+    /// Grows a disk, or this node's replica of a mirrored disk.
     ["grow_disk", FIRST, Mutating -> Done]
     GrowDisk {
         /// The disk, with its current size.
@@ -94,9 +94,9 @@ node_rpcs! {
         /// The new size.
         size_mib: u64,
     },
-    /// Creates or extends the logical volume of this node's replica, and zeroes what is new for about half a second. It is
-    /// repeated until nothing is left; [`Call::CreateDisk`] and [`Call::GrowDisk`] would do the rest without progress.
-    /// Reply: [`Reply::Mib`], what is left.
+    /// Creates or extends the logical volume of this node's replica, and zeroes what is new for about half a second. It
+    /// is repeated until nothing is left; [`Call::CreateDisk`] and [`Call::GrowDisk`] would do the rest without
+    /// progress. Returns the MiB that are left.
     ["zero_volume", THIRD, Mutating -> Mib(u64)]
     ZeroVolume {
         /// The disk, with its current size.
@@ -104,18 +104,18 @@ node_rpcs! {
         /// The new size.
         size_mib: u64,
     },
-    /// Notifies a running guest of a disk's new size, once the disk has grown on all its nodes. Reply: [`Reply::Done`].
+    /// Notifies a running guest of a disk's new size, once the disk has grown on all its nodes.
     ["show_size", FIRST, Mutating -> Done]
     NotifyResize {
-        /// Hypervisor that has it.
+        /// Name of the hypervisor.
         hypervisor: String,
         /// Its run.
         run: RunId,
         /// The disk, with its new size.
         disk: DiskRef,
     },
-    /// Exposes disks as files on this node for a host attachment; mirrored disks use the run committed for it. Reply:
-    /// [`Reply::Paths`], in the order of the disks.
+    /// Exposes disks as files on this node for a host attachment; mirrored disks use the run committed for it. Returns
+    /// the paths in the order of the disks.
     ["attach_disks", FIRST, Mutating -> Paths(Vec<String>)]
     AttachDisks {
         /// The disks.
@@ -123,8 +123,7 @@ node_rpcs! {
         /// The run; `None` where they are not mirrored.
         run: Option<RunId>,
     },
-    /// Reverses [`Call::AttachDisks`]. Mirrored disks are closed cleanly and can then be disowned. Reply:
-    /// [`Reply::Done`].
+    /// Reverses [`Call::AttachDisks`]. Mirrored disks are closed cleanly and can then be disowned.
     ["detach_disks", FIRST, Mutating -> Done]
     DetachDisks {
         /// The disks.
@@ -134,8 +133,7 @@ node_rpcs! {
         /// Detach them even if they are open.
         force: bool,
     },
-    /// Copies a disk on this node to a zeroed disk of the same size. Mirrored disks must already be attached. Reply:
-    /// [`Reply::Done`].
+    /// Copies a disk on this node to a zeroed disk of the same size. Mirrored disks must already be attached.
     ["copy_disk", FIRST, Mutating -> Done]
     CopyDisk {
         /// The source.
@@ -145,14 +143,14 @@ node_rpcs! {
         /// The run in which the mirrored one of them is attached.
         run: RunId,
     },
-    /// Returns the status of this node's replicas. Reply: [`Reply::Replicas`].
+    /// Returns the status of this node's replicas.
     ["replicas", FIRST, ReadOnly -> Replicas(Vec<ReplicaReport>)]
     Replicas {
         /// The disks to report; empty for all.
         disks: Vec<DiskId>,
     },
     /// Starts an online verification of the in-sync replicas of a disk that this node serves, unless one is already
-    /// running. [`Call::Replicas`] reports its progress. Reply: [`Reply::Done`].
+    /// running. [`Call::Replicas`] reports its progress.
     ["verify_disk", FIRST, Mutating -> Done]
     VerifyDisk {
         /// The disk.
@@ -160,7 +158,7 @@ node_rpcs! {
         /// Copy what differs from this node's replica to the others.
         repair: bool,
     },
-    /// As [`Call::VerifyDisk`]; what differs is copied from one replica to all others. Reply: [`Reply::Done`].
+    /// As [`Call::VerifyDisk`]; what differs is copied from one replica to all others.
     ["repair_disk", THIRD, Mutating -> Done]
     RepairDisk {
         /// The disk.
@@ -168,11 +166,11 @@ node_rpcs! {
         /// The node whose replica is authoritative.
         from: NodeId,
     },
-    /// Returns digests of this node's replica of an inactive disk. Reply: [`Reply::Digests`].
+    /// Returns digests of this node's replica of an inactive disk.
     // Not read-only: it reads a whole disk, which a dry run must not do.
     ["digest_disk", FIRST, Mutating -> Digests(Vec<String>)]
     DigestDisk(DiskRef),
-    /// Moves a file disk to the path for its instance's new name. Reply: [`Reply::Done`].
+    /// Moves a file disk to the path for its instance's new name.
     ["rename_disk", FIRST, Mutating -> Done]
     RenameDisk {
         /// The disk, with the old instance name.
@@ -180,7 +178,7 @@ node_rpcs! {
         /// The new name.
         to: String,
     },
-    /// Runs a script of the operating system. Reply: [`Reply::Done`].
+    /// Runs a script of the operating system.
     ["install_system", FIRST, Mutating -> Done]
     RunOsScript {
         /// The script to run.
@@ -188,11 +186,11 @@ node_rpcs! {
         script: OsScript,
         /// The instance.
         spec: Box<InstanceSpec>,
-        /// The run in which its disks are attached meanwhile, if they are mirrored: as by [`Call::AttachDisks`], and not
-        /// detached afterwards.
+        /// The run in which its disks are attached meanwhile, if they are mirrored: as by [`Call::AttachDisks`], and
+        /// not detached afterwards.
         run: Option<RunId>,
     },
-    /// Starts an instance. Reply: [`Reply::Done`], when it runs.
+    /// Starts an instance. Returns when it runs.
     ["start", FIRST, Mutating -> Done]
     Start {
         /// The instance.
@@ -203,7 +201,7 @@ node_rpcs! {
         paused: bool,
     },
     /// Prepares a paused VM, with its disks on standby, to take over if the instance's node dies. [`Call::Start`]
-    /// resumes it once its run owns the instance. Reply: [`Reply::Done`].
+    /// resumes it once its run owns the instance.
     ["stand_by", FIRST, Mutating -> Done]
     StandBy {
         /// The instance.
@@ -211,11 +209,10 @@ node_rpcs! {
         /// The run that [`model::Command::StandBy`] answered.
         run: RunId,
     },
-    /// Stops an instance, by a clean guest shutdown if possible. Reply: [`Reply::Stopped`], once the process has
-    /// exited.
+    /// Stops an instance, by a clean guest shutdown if possible. Returns once the process has exited.
     ["stop", FIRST, Mutating -> Stopped(Stopped)]
     Stop {
-        /// Hypervisor that has it.
+        /// Name of the hypervisor.
         hypervisor: String,
         /// Name, for messages.
         instance: String,
@@ -231,16 +228,15 @@ node_rpcs! {
         /// the source after a handover, which serve no disks.
         release: bool,
     },
-    /// Returns the state of a run. Reply: [`Reply::Run`].
+    /// Returns the state of a run.
     ["look_at_run", FIRST, ReadOnly -> Run(Option<LiveRun>)]
     QueryRun {
-        /// Hypervisor that has it.
+        /// Name of the hypervisor.
         hypervisor: String,
         /// The run.
         run: RunId,
     },
     /// Creates the destination VM of a migration (protocol, H2): paused, waiting for memory, with its disks on standby.
-    /// Reply: [`Reply::Done`].
     ["receive", FIRST, Mutating -> Done]
     Receive {
         /// The instance.
@@ -252,10 +248,10 @@ node_rpcs! {
         /// The source's versioned machine type, from [`LiveRun::machine`].
         machine: String,
     },
-    /// Begins to send a run to its destination (H3), unless it is being sent or was. Reply: [`Reply::Sending`].
+    /// Begins to send a run to its destination (H3), unless it is being sent or was.
     ["send", FIRST, Mutating -> Sending(Sending)]
     Send {
-        /// Hypervisor that has it.
+        /// Name of the hypervisor.
         hypervisor: String,
         /// Name, for messages.
         instance: String,
@@ -270,10 +266,10 @@ node_rpcs! {
         /// Live or non-live.
         mode: MigrationMode,
     },
-    /// Returns the transfer's progress, after waiting up to `wait_ms` for it to end. Reply: [`Reply::Sending`].
+    /// Returns the transfer's progress, after waiting up to `wait_ms` for it to end.
     ["look_at_sending", FIRST, ReadOnly -> Sending(Sending)]
     QueryTransfer {
-        /// Hypervisor that has it.
+        /// Name of the hypervisor.
         hypervisor: String,
         /// The run at the source.
         run: RunId,
@@ -282,8 +278,7 @@ node_rpcs! {
         /// Milliseconds.
         wait_ms: u64,
     },
-    /// Closes the run's disks for a migration (H4): all that was acknowledged is on all members and flushed. Reply:
-    /// [`Reply::Done`].
+    /// Closes the run's disks for a migration (H4): all that was acknowledged is on all members and flushed.
     ["quiesce", FIRST, Mutating -> Done]
     Quiesce {
         /// The migration.
@@ -291,8 +286,7 @@ node_rpcs! {
         /// The disks.
         disks: Vec<DiskId>,
     },
-    /// Redirects the guest's Ethernet frames to the destination, where they are queued until it runs (H4). Reply:
-    /// [`Reply::Done`].
+    /// Redirects the guest's Ethernet frames to the destination, where they are queued until it runs (H4).
     ["take_frames", FIRST, Mutating -> Done]
     RedirectFrames {
         /// The instance at the destination.
@@ -301,7 +295,7 @@ node_rpcs! {
         run: RunId,
     },
     /// After the handover is committed: serves the disks to the destination's run, resumes the guest there and
-    /// announces it on the network (H6, H7). Reply: [`Reply::Done`].
+    /// announces it on the network (H6, H7).
     ["continue", FIRST, Mutating -> Done]
     ResumeOnTarget {
         /// Hypervisor.
@@ -315,11 +309,11 @@ node_rpcs! {
         /// Leave the guest paused, as it was at the source.
         paused: bool,
     },
-    /// After a cancellation is committed: reopens the disks for the source's run and resumes it. Reply:
-    /// [`Reply::Done`], even if the run has ended meanwhile.
+    /// After a cancellation is committed: reopens the disks for the source's run and resumes it. Succeeds even if the
+    /// run has ended meanwhile.
     ["stay", FIRST, Mutating -> Done]
     ResumeOnSource {
-        /// Hypervisor that has it.
+        /// Name of the hypervisor.
         hypervisor: String,
         /// Name, for messages.
         instance: String,
@@ -330,17 +324,17 @@ node_rpcs! {
         /// Its mirrored disks.
         disks: Vec<DiskId>,
     },
-    /// Restarts the guest in the same process. Reply: [`Reply::Done`].
+    /// Restarts the guest in the same process.
     ["reset", FIRST, Mutating -> Done]
     Reset {
-        /// Hypervisor that has it.
+        /// Name of the hypervisor.
         hypervisor: String,
         /// Name, for messages.
         instance: String,
         /// Its run.
         run: RunId,
     },
-    /// Adds, removes or reconnects devices of a running guest to match its configuration. Reply: [`Reply::Done`].
+    /// Adds, removes or reconnects devices of a running guest to match its configuration.
     ["hotplug", FIRST, Mutating -> Done]
     Hotplug {
         /// The instance.
@@ -350,23 +344,23 @@ node_rpcs! {
         /// The devices to update.
         devices: Vec<Device>,
     },
-    /// Sets the balloon target of a running guest. Reply: [`Reply::Done`].
+    /// Sets the balloon target of a running guest.
     ["balloon", FIRST, Mutating -> Done]
     Balloon {
-        /// Hypervisor that has it.
+        /// Name of the hypervisor.
         hypervisor: String,
         /// Its run.
         run: RunId,
         /// MiB.
         memory_mib: u64,
     },
-    /// Allows out-of-sync kernel DRBD replicas to be overwritten, discarding their data. Reply: [`Reply::Done`].
+    /// Allows out-of-sync kernel DRBD replicas to be overwritten, discarding their data.
     ["give_up_history", FIRST, Mutating -> Done]
     DiscardDiverged {
         /// Their disks.
         disks: Vec<DiskId>,
     },
-    /// Takes down the master IP. Reply: [`Reply::Done`].
+    /// Takes down the master IP.
     ["address_down", FIRST, Mutating -> Done]
     AddressDown {
         /// Address.
@@ -376,20 +370,20 @@ node_rpcs! {
         /// Interface.
         netdev: String,
     },
-    /// Waits until the node has applied the Raft log up to an index. Reply: [`Reply::Done`].
+    /// Waits until the node has applied the Raft log up to an index.
     ["caught_up", FIRST, ReadOnly -> Done]
     CaughtUp {
         /// Raft log index.
         index: u64,
     },
-    /// Waits. Reply: [`Reply::Done`].
+    /// Waits.
     // Not read-only: a dry run must not wait.
     ["delay", FIRST, Mutating -> Done]
     Delay {
         /// Milliseconds.
         millis: u64,
     },
-    /// Runs the named hook directories in order. Reply: [`Reply::Hooks`].
+    /// Runs the named hook directories in order.
     ["run_hooks", FIRST, Mutating -> Hooks(Vec<FailedHook>)]
     RunHooks {
         /// Directory names without the phase, such as `instance-start`.
@@ -399,19 +393,19 @@ node_rpcs! {
         /// The hooks' environment.
         variables: Variables,
     },
-    /// Runs one of the node's restricted commands. Reply: [`Reply::Output`].
+    /// Runs one of the node's restricted commands.
     ["run_restricted", FIRST, Mutating -> Output(Output)]
     RunRestricted {
         /// Its name.
         command: String,
     },
-    /// Runs a line in a shell, as root. Reply: [`Reply::Output`].
+    /// Runs a line in a shell, as root.
     ["run_command", FIRST, Mutating -> Output(Output)]
     RunCommand {
         /// The shell command line.
         command: String,
     },
-    /// Reads a part of a file. Reply: [`Reply::File`].
+    /// Reads a part of a file.
     ["read_file", FIRST, ReadOnly -> File(FilePart)]
     ReadFile {
         /// Its absolute path.
@@ -419,8 +413,7 @@ node_rpcs! {
         /// Where to begin, bytes.
         offset: u64,
     },
-    /// Writes a part of a copy of a file; the copy takes the place of what is there when it is complete. Reply:
-    /// [`Reply::Done`].
+    /// Writes a part of a copy of a file; the copy replaces the file when it is complete.
     ["write_file", FIRST, Mutating -> Done]
     WriteFile {
         /// Its absolute path.
@@ -433,7 +426,7 @@ node_rpcs! {
         part: FilePart,
     },
     /// Completes an export whose disks are in its directory: writes its configuration and removes the disks of an older
-    /// export. Reply: [`Reply::Done`].
+    /// export.
     ["finish_export", FIRST, Mutating -> Done]
     FinishExport {
         /// Name of the instance.
@@ -443,22 +436,22 @@ node_rpcs! {
         /// Its disks.
         keep: Vec<DiskId>,
     },
-    /// The configuration of an export. Reply: [`Reply::Export`].
+    /// Returns the configuration of an export.
     ["read_export", FIRST, ReadOnly -> Export(Option<String>)]
     ReadExport {
         /// Name of the instance.
         name: String,
     },
-    /// Removes an export. Reply: [`Reply::Removed`].
+    /// Removes an export.
     ["remove_export", FIRST, Mutating -> Removed(bool)]
     RemoveExport {
         /// Name of the instance.
         name: String,
     },
-    /// Names of the instances of which there are exports. Reply: [`Reply::Names`].
+    /// Lists the exported instances.
     ["exports", FIRST, ReadOnly -> Names(Vec<String>)]
     Exports,
-    /// Runs a fence agent against the node that it controls. Reply: [`Reply::Powered`].
+    /// Runs a fence agent against the node that it controls.
     ["fence", FIRST, Mutating -> Powered(bool)]
     Fence {
         /// The fence agent and its options.
@@ -466,7 +459,7 @@ node_rpcs! {
         /// The action to perform.
         action: FenceAction,
     },
-    /// Runs a node's out-of-band management program. Reply: [`Reply::Output`], with its standard output only.
+    /// Runs a node's out-of-band management program. Returns its standard output only.
     ["out_of_band", FIRST, Mutating -> Output(Output)]
     OutOfBand {
         /// Its path.
@@ -478,13 +471,13 @@ node_rpcs! {
         /// Seconds after which the program is killed.
         timeout: u16,
     },
-    /// The devices of a volume group. Reply: [`Reply::Units`].
+    /// Lists the physical volumes of a volume group.
     ["physical_volumes", FIRST, ReadOnly -> Units(Vec<StorageUnit>)]
     PhysicalVolumes {
         /// Its name.
         group: String,
     },
-    /// Allows or forbids allocation on a physical volume. Reply: [`Reply::Done`].
+    /// Allows or forbids allocation on a physical volume.
     ["set_allocatable", FIRST, Mutating -> Done]
     SetAllocatable {
         /// Its path.
@@ -492,22 +485,22 @@ node_rpcs! {
         /// Whether allocation is allowed.
         allocatable: bool,
     },
-    /// Removes missing physical volumes that hold no logical volume from a volume group. Reply: [`Reply::Done`].
+    /// Removes missing physical volumes that hold no logical volume from a volume group.
     ["repair_group", FIRST, Mutating -> Done]
     RepairGroup {
         /// Its name.
         group: String,
     },
-    /// Generates a new node key and a certificate signing request. Reply: [`Reply::Request`].
+    /// Generates a new node key and a certificate signing request.
     ["request_certificate", FIRST, Mutating -> Request(String)]
     RequestCertificate,
-    /// Installs the certificate issued for the last request, for all new connections. Reply: [`Reply::Done`].
+    /// Installs the certificate issued for the last request, for all new connections.
     ["take_certificate", FIRST, Mutating -> Done]
     InstallCertificate {
         /// PEM.
         certificate: String,
     },
-    /// Accepts node certificates of this CA from now on. Reply: [`Reply::Done`].
+    /// Accepts node certificates of this CA from now on.
     ["trust", FOURTH, Mutating -> Done]
     Trust {
         /// Its certificate, PEM.
@@ -515,20 +508,20 @@ node_rpcs! {
         /// Stop trusting all other CAs. This CA must then have signed the node's own certificate.
         only: bool,
     },
-    /// Installs a certificate for the remote API. Reply: [`Reply::Done`].
+    /// Installs a certificate for the remote API.
     ["take_api_certificate", FIRST, Mutating -> Done]
     InstallApiCertificate {
-        /// A whole file in PEM, with certificates and key; `None`: the node's own certificate.
+        /// A complete PEM file, with certificates and key; `None`: the node's own certificate.
         file: Option<FilePart>,
     },
     /// Prepares the node to be declared dead automatically (protocol, 7.3): all replicas persist strict mode, and the
-    /// guard takes a lease and stops guests when it expires. Reply: [`Reply::Done`]; arming may then be committed.
+    /// guard takes a lease and stops guests when it expires. Arming may then be committed.
     ["arm", FIRST, Mutating -> Done]
     Arm,
-    /// After disarming is committed: the guard no longer stops guests when the lease expires. Reply: [`Reply::Done`].
+    /// After disarming is committed: the guard no longer stops guests when the lease expires.
     ["disarm", FIRST, Mutating -> Done]
     Disarm,
-    /// The node is no longer a member: it forgets the cluster. Reply: [`Reply::Done`], before it does.
+    /// Instructs a removed node to forget the cluster. It replies first.
     ["leave", FIRST, Mutating -> Done]
     Leave,
 }

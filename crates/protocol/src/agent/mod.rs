@@ -25,10 +25,7 @@ pub trait NodeRpc: Into<Call> {
     /// Converts a response to its wire form.
     fn encode(response: Self::Response) -> Reply;
 
-    /// Extracts the response from its wire form.
-    ///
-    /// # Errors
-    /// The reply is of another RPC's type.
+    /// Extracts the response from its wire form. Fails if the reply is of another RPC's type.
     fn decode(reply: Reply) -> Result<Self::Response, Failure>;
 }
 

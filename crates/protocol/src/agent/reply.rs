@@ -75,7 +75,7 @@ pub struct Facts {
     /// Space of the volume group, MiB; 0 without one.
     #[serde(default)]
     pub volumes_total_mib: u64,
-    /// What of it is free, MiB.
+    /// Free space in the volume group, MiB.
     #[serde(default)]
     pub volumes_free_mib: u64,
     /// CPUs.
@@ -231,7 +231,7 @@ pub struct StorageUnit {
 pub struct StoredReplica {
     /// Its identity.
     pub replica: ReplicaId,
-    /// Its disk; `None` of a logical volume that no file refers to.
+    /// Its disk; `None` for a logical volume that no file refers to.
     pub disk: Option<DiskId>,
     /// Its data: a file or a logical volume.
     pub path: String,
@@ -254,7 +254,7 @@ pub struct Output {
 pub enum Reply {
     /// See [`Call::Fence`]: whether the machine is on.
     Powered(bool),
-    /// It is done.
+    /// Success without a result.
     Done,
     /// See [`Call::MeasureVolume`] and [`Call::ZeroVolume`]: a size in MiB.
     Mib(u64),

@@ -39,7 +39,7 @@ pub struct NicRef {
     pub slot: u8,
     /// MAC address.
     pub mac: String,
-    /// Address that the guest is told to use.
+    /// IP address assigned to the guest.
     pub ip: Option<String>,
     /// `mode`, `link`, `vlan`.
     pub params: Params,

@@ -18,7 +18,7 @@ macro_rules! node_rpcs {
         )*}
 
         impl Call {
-            /// Its name in messages and for fault points: `create_disk`.
+            /// Returns its name in messages and for fault points: `create_disk`.
             pub fn name(&self) -> &'static str {
                 match self { $(Call::$name { .. } => $wire,)* }
             }

@@ -4,7 +4,6 @@ use serde_json::Value;
 
 use super::{Comparison, Filter, compile_regex};
 
-/// A lexical token.
 #[derive(Clone, Debug, PartialEq)]
 enum Token {
     /// A name, or one of `and`, `or`, `not`, `in`.
@@ -93,9 +92,6 @@ struct FilterParser {
 const MAX_DEPTH: usize = 100;
 
 /// Parses a filter in text form.
-///
-/// # Errors
-/// A description of the syntax error.
 pub fn parse(text: &str) -> Result<Filter, String> {
     let mut reader = FilterParser { tokens: tokens(text)?.into_iter().peekable(), depth: 0 };
     let filter = reader.disjunction()?;

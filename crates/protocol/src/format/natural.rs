@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 /// Compares names so that `node2` comes before `node10`.
 ///
-/// Names that differ only in leading zeros are told apart by their bytes, so the order is total.
+/// Names that differ only in leading zeros are compared bytewise, so the order is total.
 pub fn natural_cmp(left: &str, right: &str) -> Ordering {
     let mut a = left.as_bytes();
     let mut b = right.as_bytes();

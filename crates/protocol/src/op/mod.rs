@@ -38,9 +38,6 @@ pub use table::{ABSENT, DEFINITIONS, Opcode};
 pub use tags::*;
 
 /// Parses yes or no.
-///
-/// # Errors
-/// The text is neither.
 pub fn yes_no(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "yes" | "true" => Ok(true),

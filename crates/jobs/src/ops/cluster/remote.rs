@@ -15,7 +15,6 @@ use crate::context::{Context, Halt};
 use crate::ops::group::find_group;
 use crate::ops::{find_node, wrong_input};
 
-/// Timeout for a command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Timeout for transferring one part of a file.
 const FILE_PART_TIMEOUT: Duration = Duration::from_secs(60);

@@ -24,7 +24,6 @@ fn named(kind: TagKind, name: Option<&str>) -> Result<&str, Failure> {
     }
 }
 
-/// The tags that an object has.
 fn tags_of<'a>(state: &'a State, kind: TagKind, name: Option<&str>) -> Result<&'a Set, Failure> {
     let name = named(kind, name)?;
     let (what, found) = match kind {

@@ -161,10 +161,7 @@ pub fn not_in_sync(state: &State, instance: &Instance) -> Vec<String> {
 }
 
 /// Like [`Context::commit`], for commands that name disk record versions. The commands are rebuilt and retried while
-/// they are rejected because a record has changed.
-///
-/// # Errors
-/// The error of `commands`, or a rejection that rebuilding the commands would not fix.
+/// they are rejected because a record has changed. Any other rejection is returned.
 pub async fn commit_on_newest(
     ctx: &Context,
     step: &str,
@@ -182,10 +179,7 @@ pub async fn commit_on_newest(
 }
 
 /// Waits until the instance's replicas on `nodes` are in sync, and logs the progress. A resync runs only while the
-/// primary serves the disks.
-///
-/// # Errors
-/// The disks are no longer served, or there is no progress for a minute.
+/// primary serves the disks. Fails if it stops serving them, or after a minute without progress.
 pub async fn wait_for_sync(ctx: &Context, id: InstanceId, nodes: &[NodeId]) -> Result<(), Halt> {
     let lacking = |state: &State| -> Vec<(usize, ReplicaId, NodeId)> {
         let disks = state.instances.get(&id).map_or(&[][..], |instance| &instance.disks);

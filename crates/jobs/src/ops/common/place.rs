@@ -15,9 +15,7 @@ use crate::reservations::Locked;
 /// A node that can take instances, with its free capacity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// The node.
     pub node: NodeId,
-    /// Its group.
     pub group: GroupId,
     /// Free memory, MiB.
     pub memory_mib: u64,
@@ -36,11 +34,9 @@ pub struct Candidate {
 /// What an instance needs.
 #[derive(Clone, Debug)]
 pub struct Need {
-    /// Its resource requirements.
     pub size: Size,
     /// The IP networks that it is in: its group has to be connected to them.
     pub networks: BTreeSet<NetworkId>,
-    /// Whether to ignore instance policies.
     pub ignore_ipolicy: bool,
 }
 
@@ -125,10 +121,7 @@ pub fn candidates_from<'a>(
 }
 
 /// Chooses an instance's nodes, the primary first, and deducts its requirements from their capacity. `groups` limits
-/// the choice; `None` means all allocable groups, preferred ones first.
-///
-/// # Errors
-/// No group has enough capacity.
+/// the choice; `None` means all allocable groups, preferred ones first. Fails if no group has enough capacity.
 pub fn choose(
     state: &State,
     places: &mut [Candidate],

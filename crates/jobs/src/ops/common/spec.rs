@@ -3,7 +3,6 @@
 use model::{Disk, Instance, NetworkId, ParamValue, Params, State};
 use protocol::agent::{DiskRef, InstanceSpec, NicRef, Variables};
 
-/// The disks of an instance.
 pub fn disks(state: &State, instance: &Instance) -> Vec<DiskRef> {
     let dir = |disk: &Disk| match (&disk.volume_group, &state.cluster) {
         (Some(group), _) => format!("/dev/{group}"),

@@ -56,7 +56,6 @@ pub async fn verify(ctx: &Context, op: InstanceVerifyDisks) -> Result<Value, Hal
     Ok(json!({ "disks": results }))
 }
 
-/// Validates the request.
 fn check(state: &State, op: &InstanceVerifyDisks) -> Result<Plan, Failure> {
     let instance = find(state, &op.instance_name)?;
     let name = &instance.name;

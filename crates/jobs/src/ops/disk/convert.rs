@@ -36,9 +36,7 @@ const ABORT_STEP: &str = "given-up";
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Plan {
     id: InstanceId,
-    /// The old disks.
     old: NewStorage,
-    /// The new disks.
     new: NewStorage,
 }
 

@@ -15,7 +15,6 @@ use crate::ops::common::{mirrors, policy};
 use crate::ops::instance::modify::describe_changes;
 use crate::ops::{find_node, wrong_input, wrong_state};
 
-/// Looks up a group by name.
 pub fn find_group(state: &State, name: &str) -> Result<GroupId, Failure> {
     state.group_by_name(name).map(|(id, _)| id).ok_or_else(|| Failure::unknown("Group", name))
 }

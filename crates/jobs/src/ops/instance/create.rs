@@ -72,9 +72,6 @@ pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Value, Halt> {
 }
 
 /// Returns the planned instance, once it is recorded.
-///
-/// # Errors
-/// See [`Context::recorded`].
 pub fn planned(ctx: &Context) -> Result<Option<Instance>, Halt> {
     ctx.recorded(PLAN)
 }

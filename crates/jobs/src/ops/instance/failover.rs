@@ -17,7 +17,6 @@ use crate::context::{Context, Halt};
 use crate::ops::common::target::{check_can_start, check_in_sync, owner_unreachable, secondary, target};
 use crate::ops::wrong_state;
 
-/// Timeout for querying the source node.
 const SOURCE_QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time allowed for stopping an instance, on top of the guest's shutdown timeout.
 const STOP_MARGIN: Duration = Duration::from_secs(30);
@@ -101,7 +100,6 @@ pub fn is_begun(ctx: &Context) -> bool {
     ctx.is_done(PLAN)
 }
 
-/// The kind of failover.
 enum FailoverKind {
     /// The source releases the instance, or it is dead and the target has all the data.
     Clean(Plan),

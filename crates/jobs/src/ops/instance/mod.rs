@@ -53,7 +53,6 @@ pub fn find<'a>(state: &'a State, name: &str) -> Result<&'a Instance, Failure> {
     }
 }
 
-/// Looks up an instance by ID.
 pub fn find_id(state: &State, id: InstanceId) -> Result<&Instance, Failure> {
     state.instances.get(&id).ok_or_else(|| Failure::unknown("Instance", id))
 }

@@ -13,7 +13,6 @@ use crate::context::{Context, Halt};
 use crate::ops::group::{check_group_name, find_group};
 use crate::ops::{wrong_input, wrong_state};
 
-/// Looks up an IP network by name.
 pub fn find_network(state: &State, name: &str) -> Result<NetworkId, Failure> {
     state.network_by_name(name).map(|(id, _)| id).ok_or_else(|| Failure::unknown("Network", name))
 }

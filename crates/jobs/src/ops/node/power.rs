@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 use crate::context::{Context, Halt};
 use crate::ops::{find_node, wrong_state};
 
-/// Timeout for a fence agent.
 const FENCE_AGENT_TIMEOUT: Duration = Duration::from_secs(100);
 
 /// Runs a node's fence agent on the master, and returns whether the node is powered on afterwards.

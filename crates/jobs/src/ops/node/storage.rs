@@ -12,7 +12,6 @@ use crate::context::{Context, Halt};
 use crate::ops::common::mirrors;
 use crate::ops::{find_node, wrong_input};
 
-/// Timeout for querying a node's storage.
 const STORAGE_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The nodes that are named, or all that run instances; in natural order.

@@ -375,7 +375,6 @@ async fn node_status(
     Ok(())
 }
 
-/// Runs the N+1 memory check.
 async fn check_n_plus_one(
     report: &mut Report<'_>,
     state: &State,

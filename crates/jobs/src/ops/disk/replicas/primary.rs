@@ -9,10 +9,7 @@ use crate::ops::instance::{current_run, find};
 use crate::ops::wrong_input;
 
 /// Expands a submitted opcode into the opcodes of its job. Only a replacement on the primary node expands; for a dry
-/// run, only to the part that can be checked now.
-///
-/// # Errors
-/// The instance does not exist or has no secondary node.
+/// run, only to the part that can be checked now. Fails if the instance has no secondary node.
 pub fn expand_opcode(state: &State, op: Opcode, is_dry: bool) -> Result<Vec<Opcode>, Failure> {
     let op = match op {
         Opcode::InstanceReplaceDisks(op) if op.mode == ReplaceMode::OnPrimary => op,

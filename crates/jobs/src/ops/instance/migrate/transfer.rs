@@ -19,7 +19,6 @@ const RECEIVE_TIMEOUT: Duration = Duration::from_secs(130);
 const LONG_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for an RPC, on top of any time that it is asked to wait.
 const RPC_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout for quiescing the disks.
 const QUIESCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of polls, and their interval, of a destination that has all memory but has not yet reported so.
 const ARRIVAL_POLLS: (u32, Duration) = (200, Duration::from_millis(10));
@@ -29,7 +28,6 @@ const MIB: f64 = 1_048_576.0;
 /// Name of the step that records the statistics.
 pub const STATS_STEP: &str = "figures";
 
-/// Statistics of a migration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct MigrationStats {
     /// Total duration in milliseconds, as reported by the hypervisor.
