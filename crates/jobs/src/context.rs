@@ -90,15 +90,7 @@ impl Context {
     /// Returns a context for a nested operation. Its step names are prefixed with `part`, and only its warnings are
     /// logged, because the administrator did not request it directly.
     pub fn within(&self, part: &str) -> Self {
-        Self {
-            world: Arc::clone(&self.world),
-            job: self.job,
-            op: self.op,
-            part: format!("{}{part}/", self.part),
-            quiet: true,
-            earlier: Arc::clone(&self.earlier),
-            reservations: Arc::clone(&self.reservations),
-        }
+        Self { part: format!("{}{part}/", self.part), quiet: true, ..self.clone() }
     }
 
     /// As [`Self::within`], for a part whose progress the administrator wants to see.
@@ -178,9 +170,7 @@ impl Context {
     pub fn recorded<T: DeserializeOwned>(&self, step: &str) -> Result<Option<T>, Halt> {
         let name = self.full_name(step);
         let output = |op: &Op| op.steps.get(&name).and_then(|step| step.done.as_ref()).map(|done| done.output.clone());
-        let Some(output) = self.with_op(output).flatten() else {
-            return Ok(None);
-        };
+        let Some(output) = self.with_op(output).flatten() else { return Ok(None) };
         serde_json::from_value(output).map(Some).map_err(|error| {
             Failure::failed(format!("the record of step '{step}' can't be read by this version: {error}")).into()
         })
@@ -300,13 +290,8 @@ impl Context {
     }
 
     /// As [`Self::call`], with an explicit timeout.
-    pub async fn call_within<R: NodeRpc>(
-        &self,
-        node: NodeId,
-        call: R,
-        deadline: Duration,
-    ) -> Result<R::Response, Halt> {
-        match self.ask(node, call, deadline).await {
+    pub async fn call_within<R: NodeRpc>(&self, node: NodeId, call: R, timeout: Duration) -> Result<R::Response, Halt> {
+        match self.ask(node, call, timeout).await {
             Err(CallError::Failed(failure)) if failure == killed(self.job) => Err(self.record_kill().await),
             answer => self.map_reply(node, answer),
         }
@@ -350,9 +335,9 @@ impl Context {
         &self,
         node: NodeId,
         call: R,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Result<R::Response, Halt> {
-        let answer = self.call_within(node, call, deadline).await?;
+        let answer = self.call_within(node, call, timeout).await?;
         match self.is_kill_pending(&self.state()) {
             true => Err(self.record_kill().await),
             false => Ok(answer),
@@ -388,9 +373,9 @@ impl Context {
         &self,
         node: NodeId,
         call: R,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Result<R::Response, Halt> {
-        let answer = self.ask_briefly(node, call, deadline).await;
+        let answer = self.ask_briefly(node, call, timeout).await;
         self.map_reply(node, answer)
     }
 
@@ -401,18 +386,16 @@ impl Context {
             Err(CallError::Deposed) => Err(Halt::Interrupted),
             Err(CallError::Unreachable(why)) => {
                 let name = self.state().node_name(node);
-                Err(Halt::Failed(Failure::refused(
-                    ErrorCode::EnvironmentError,
-                    format!("Node '{name}' does not answer: {why}"),
-                )))
+                let text = format!("Node '{name}' does not answer: {why}");
+                Err(Failure::refused(ErrorCode::EnvironmentError, text).into())
             }
         }
     }
 
     /// Like [`Self::call_within`], for callers that must distinguish an unreachable node from a failed RPC. The node
     /// counts as unreachable only after retries.
-    pub async fn ask<R: NodeRpc>(&self, node: NodeId, call: R, deadline: Duration) -> Result<R::Response, CallError> {
-        self.ask_for(node, call, deadline, RPC_RETRY_TIMEOUT).await
+    pub async fn ask<R: NodeRpc>(&self, node: NodeId, call: R, timeout: Duration) -> Result<R::Response, CallError> {
+        self.ask_for(node, call, timeout, RPC_RETRY_TIMEOUT).await
     }
 
     /// As [`Self::ask`], but retries only for a few seconds.
@@ -420,9 +403,9 @@ impl Context {
         &self,
         node: NodeId,
         call: R,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Result<R::Response, CallError> {
-        self.ask_for(node, call, deadline, BRIEF_RETRY_TIMEOUT).await
+        self.ask_for(node, call, timeout, BRIEF_RETRY_TIMEOUT).await
     }
 
     /// Like [`Self::ask`], with an explicit retry period.
@@ -430,18 +413,18 @@ impl Context {
         &self,
         node: NodeId,
         call: R,
-        deadline: Duration,
         timeout: Duration,
+        retry_for: Duration,
     ) -> Result<R::Response, CallError> {
-        decode_reply::<R>(self.call_with_retries(node, call.into(), deadline, timeout).await)
+        decode_reply::<R>(self.call_with_retries(node, call.into(), timeout, retry_for).await)
     }
 
     async fn call_with_retries(
         &self,
         node: NodeId,
         call: Call,
-        deadline: Duration,
         timeout: Duration,
+        retry_for: Duration,
     ) -> Result<Reply, CallError> {
         let mut lost_at = None;
         let mut waited = Duration::ZERO;
@@ -449,7 +432,7 @@ impl Context {
         loop {
             let outcome = tokio::select! {
                 biased;
-                outcome = self.world.call(node, call.clone(), self.job, deadline) => outcome,
+                outcome = self.world.call(node, call.clone(), self.job, timeout) => outcome,
                 // The node's generation has ended, and any work in progress with it.
                 why = self.generation_ended(node) => Err(CallError::Unreachable(why)),
             };
@@ -463,7 +446,7 @@ impl Context {
             let since = now.0.saturating_sub(lost_at.get_or_insert(now).0);
             let elapsed = Duration::from_micros(since).max(waited);
             match outcome {
-                Err(CallError::Unreachable(why)) if elapsed < timeout => {
+                Err(CallError::Unreachable(why)) if elapsed < retry_for => {
                     tracing::info!(%node, why, "node unreachable, retrying");
                     self.world.sleep(pause).await;
                     waited += pause;
@@ -500,18 +483,16 @@ impl Context {
         &self,
         node: NodeId,
         call: R,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Result<R::Response, CallError> {
-        decode_reply::<R>(self.world.call(node, call.into(), self.job, deadline).await)
+        decode_reply::<R>(self.world.call(node, call.into(), self.job, timeout).await)
     }
 
     /// Resolves a host name. A failure has Ganeti's wording.
     pub async fn resolve(&self, name: &str) -> Result<Ipv4Addr, Halt> {
         self.world.resolve(name).await.map_err(|why| {
-            Halt::Failed(Failure::refused(
-                ErrorCode::ResolverError,
-                format!("The given name ({name}) does not resolve: {why}"),
-            ))
+            let text = format!("The given name ({name}) does not resolve: {why}");
+            Halt::Failed(Failure::refused(ErrorCode::ResolverError, text))
         })
     }
 }

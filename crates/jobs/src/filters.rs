@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 /// Validates a filter's predicates.
 pub fn check(predicates: &[Value]) -> Result<(), String> {
     Filter::check_size(predicates).map_err(|why| format!("The filter can't be used: {why}"))?;
-    predicates.iter().try_for_each(|predicate| read(predicate, JobId(0)).map(drop))
+    predicates.iter().try_for_each(|predicate| parse_predicate(predicate, JobId(0)).map(drop))
 }
 
 /// A parsed predicate.
@@ -20,7 +20,7 @@ enum Predicate {
     Reason(Filter),
 }
 
-fn read(predicate: &Value, watermark: JobId) -> Result<Predicate, String> {
+fn parse_predicate(predicate: &Value, watermark: JobId) -> Result<Predicate, String> {
     let parts = predicate.as_array().map(Vec::as_slice);
     let Some([Value::String(name), condition]) = parts else {
         return Err(format!(
@@ -58,13 +58,13 @@ pub enum Verdict {
 
 /// The cluster's job filters, parsed.
 #[derive(Default)]
-pub struct Rules {
+pub struct JobFilters {
     source: BTreeMap<Uuid, JobFilter>,
     /// In evaluation order.
-    read: Vec<(Uuid, FilterAction, Vec<Predicate>)>,
+    parsed: Vec<(Uuid, FilterAction, Vec<Predicate>)>,
 }
 
-impl Rules {
+impl JobFilters {
     /// Parses the filters, and compiles their patterns, if they have changed. A filter that this version cannot parse
     /// is ignored.
     pub fn update(&mut self, state: &State) {
@@ -74,15 +74,15 @@ impl Rules {
         let mut rules: Vec<_> = state.filters.iter().collect();
         rules.sort_by_key(|(id, rule)| (rule.priority, rule.watermark, **id));
         let rules = rules.into_iter().filter_map(|(id, rule)| {
-            let predicates = rule.predicates.iter().map(|predicate| read(predicate, rule.watermark));
+            let predicates = rule.predicates.iter().map(|predicate| parse_predicate(predicate, rule.watermark));
             Some((*id, rule.action, predicates.collect::<Result<_, _>>().ok()?))
         });
-        *self = Self { source: state.filters.clone(), read: rules.collect() };
+        *self = Self { source: state.filters.clone(), parsed: rules.collect() };
     }
 
     /// Applies the filters to a job, given the jobs that are `running`.
     pub fn evaluate(&self, state: &State, job: &Job, running: &BTreeSet<JobId>) -> Verdict {
-        for (id, action, predicates) in &self.read {
+        for (id, action, predicates) in &self.parsed {
             if !applies(predicates, job) {
                 continue;
             }

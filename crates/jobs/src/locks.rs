@@ -200,7 +200,7 @@ mod tests {
     proptest! {
         /// For any sequence of requests and releases, no two holders conflict, and no job waits while no lock is held.
         #[test]
-        fn holders_never_conflict_and_nobody_waits_for_nothing(
+        fn holders_never_conflict_and_no_job_waits_needlessly(
             actions in prop::collection::vec((0u64..12, 0i8..3, prop::collection::btree_map(0u8..4, any::<bool>(), 1..4)), 1..80)
         ) {
             let mut table = LockTable::default();

@@ -109,10 +109,10 @@ impl World for PreflightGate {
         }
     }
 
-    async fn call(&self, node: NodeId, call: Call, job: JobId, deadline: Duration) -> Result<Reply, CallError> {
+    async fn call(&self, node: NodeId, call: Call, job: JobId, timeout: Duration) -> Result<Reply, CallError> {
         let allowed = if call.effect() == Effect::ReadOnly { Ok(!self.is_closed()) } else { self.is_open().await };
         match allowed {
-            Ok(true) => self.world.call(node, call, job, deadline).await,
+            Ok(true) => self.world.call(node, call, job, timeout).await,
             _ => Err(CallError::Deposed),
         }
     }
@@ -158,22 +158,22 @@ impl World for PreflightGate {
         self.world.certify(node, request)
     }
 
-    fn reveal(&self, secret: &model::Secret) -> Result<String, protocol::Failure> {
+    fn reveal(&self, secret: &model::Secret) -> Result<String, Failure> {
         self.world.reveal(secret)
     }
 
-    async fn new_key(&self) -> Result<Uuid, protocol::Failure> {
+    async fn new_key(&self) -> Result<Uuid, Failure> {
         match self.is_open().await {
             Ok(true) => self.world.new_key().await,
-            _ => Err(protocol::Failure::failed("the job has ended")),
+            _ => Err(Failure::failed("the job has ended")),
         }
     }
 
-    fn new_authority(&self) -> Result<crate::Authority, protocol::Failure> {
+    fn new_authority(&self) -> Result<crate::Authority, Failure> {
         self.world.new_authority()
     }
 
-    async fn reencrypt(&self) -> Result<(), protocol::Failure> {
+    async fn reencrypt(&self) -> Result<(), Failure> {
         self.world.reencrypt().await
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use model::{Job, JobId, JobStatus, State};
 
-use crate::filters::{Rules, Verdict};
+use crate::filters::{JobFilters, Verdict};
 
 /// A scheduling decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub enum Decision {
 ///
 /// Jobs that an earlier master was running come first: they may have left work half done, and must regain their locks
 /// before any other job can take them. They resume from their step records.
-pub fn decide(state: &State, rules: &Rules, running: &BTreeSet<JobId>) -> Vec<Decision> {
+pub fn decide(state: &State, filters: &JobFilters, running: &BTreeSet<JobId>) -> Vec<Decision> {
     let limit = state.cluster.as_ref().map_or(0, |cluster| cluster.max_running_jobs as usize);
     // Automatic restarts have a separate pool of slots of the same size, so that they don't wait behind long user jobs.
     let is_restart = |job: &Job| job.user == model::WATCHER;
@@ -34,7 +34,7 @@ pub fn decide(state: &State, rules: &Rules, running: &BTreeSet<JobId>) -> Vec<De
     for job in candidates {
         // Filters apply neither to resumed jobs nor to jobs that manage the queue itself.
         let free = job.status == JobStatus::Running || job.is_queue_control();
-        let verdict = if free { Verdict::Begin } else { rules.evaluate(state, job, &running) };
+        let verdict = if free { Verdict::Begin } else { filters.evaluate(state, job, &running) };
         let slots = &mut free_slots[usize::from(is_restart(job))];
         match dependency(state, job) {
             Dependency::Met if job.is_queue_control() => decisions.push(Decision::Start(job.id)),

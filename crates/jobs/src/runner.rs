@@ -20,12 +20,12 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use model::{JobChange, JobEnd, JobId, JobStatus, State};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use protocol::{Failure, Opcode};
 use tokio::sync::oneshot;
 
 use crate::context::{Context, Halt};
-use crate::filters::Rules;
+use crate::filters::JobFilters;
 use crate::locks::{LockRow, LockSet, LockTable};
 use crate::ops;
 use crate::preflight::{DRY_RUN, PreflightGate};
@@ -50,6 +50,16 @@ struct Locks {
     waiting: BTreeMap<JobId, oneshot::Sender<()>>,
 }
 
+impl Locks {
+    /// Wakes the jobs that were granted their locks.
+    fn wake(&mut self, granted: Vec<JobId>) {
+        for waiter in granted.iter().filter_map(|job| self.waiting.remove(job)) {
+            // If the waiter is gone, its own guard releases the locks.
+            let _ = waiter.send(());
+        }
+    }
+}
+
 /// Guard for the locks that a job holds or waits for; releases them on drop.
 struct LockGuard {
     runner: Arc<Runner>,
@@ -58,14 +68,10 @@ struct LockGuard {
 
 impl Drop for LockGuard {
     fn drop(&mut self) {
-        let mut locks = self.runner.locks();
+        let mut locks = self.runner.locks.lock();
         locks.waiting.remove(&self.job);
-        for granted in locks.table.release(self.job) {
-            if let Some(waiter) = locks.waiting.remove(&granted) {
-                // If the waiter is gone, its own guard releases the locks.
-                let _ = waiter.send(());
-            }
-        }
+        let granted = locks.table.release(self.job);
+        locks.wake(granted);
     }
 }
 
@@ -99,12 +105,12 @@ impl Runner {
         // Futures rather than runtime tasks, because the simulator runs this code too.
         let mut tasks = FuturesUnordered::new();
         let mut running = BTreeSet::new();
-        let mut rules = Rules::default();
+        let mut filters = JobFilters::default();
         loop {
             let state = self.world.state();
             self.reorder(&state);
-            rules.update(&state);
-            for decision in queue::decide(&state, &rules, &running) {
+            filters.update(&state);
+            for decision in queue::decide(&state, &filters, &running) {
                 let (id, refusal) = match decision {
                     Decision::Start(id) => (id, None),
                     Decision::Refuse(id, why) => (id, Some(Failure::failed(why))),
@@ -130,24 +136,15 @@ impl Runner {
 
     /// Applies priority changes to the jobs that are waiting for locks.
     fn reorder(&self, state: &State) {
-        let mut locks = self.locks();
-        for granted in locks.table.reorder(|job| state.jobs.get(&job).map(|job| job.priority)) {
-            if let Some(waiter) = locks.waiting.remove(&granted) {
-                // If the waiter is gone, its own guard releases the locks.
-                let _ = waiter.send(());
-            }
-        }
+        let mut locks = self.locks.lock();
+        let granted = locks.table.reorder(|job| state.jobs.get(&job).map(|job| job.priority));
+        locks.wake(granted);
     }
 
     /// Returns the name of each lock in use, with its holders and waiters.
     pub fn lock_rows(&self) -> Vec<(String, LockRow)> {
-        let locks = self.locks();
+        let locks = self.locks.lock();
         locks.table.rows().into_iter().map(|(lock, row)| (lock.to_string(), row)).collect()
-    }
-
-    fn locks(&self) -> MutexGuard<'_, Locks> {
-        // The table is consistent between any two statements, so a panic elsewhere does not spoil it.
-        self.locks.lock()
     }
 
     /// Requests the locks for a job's first unfinished opcode and returns it, or `None` if there is none.
@@ -161,7 +158,7 @@ impl Runner {
         };
         let wants = opcode.as_ref().map_or_else(|_| LockSet::new(), |opcode| ops::locks(opcode, state));
         let guard = LockGuard { runner: Arc::clone(self), job: id };
-        let mut locks = self.locks();
+        let mut locks = self.locks.lock();
         let granted = if locks.table.request(id, job.priority, wants) {
             None
         } else {

@@ -57,7 +57,7 @@ pub trait World: Send + Sync + 'static {
     async fn propose(&self, commands: Vec<Command>) -> Result<Vec<Applied>, ProposeError>;
 
     /// Sends an RPC to a node's agent on behalf of a job.
-    async fn call(&self, node: NodeId, call: Call, job: JobId, deadline: Duration) -> Result<Reply, CallError>;
+    async fn call(&self, node: NodeId, call: Call, job: JobId, timeout: Duration) -> Result<Reply, CallError>;
 
     /// Adds a joined node to the Raft membership, and returns when it has caught up.
     async fn enrol(&self, node: NodeId) -> Result<(), String>;

@@ -119,13 +119,9 @@ impl Failure {
 
     /// Creates the error for a node that is not part of a cluster.
     pub fn not_a_cluster() -> Self {
-        Self {
-            kind: FailureKind::NotACluster,
-            code: None,
-            text:
-                "This node is not part of a cluster yet; run 'gnt-cluster init' here, or 'gnt-node add' on the master"
-                    .into(),
-        }
+        let text =
+            "This node is not part of a cluster yet; run 'gnt-cluster init' here, or 'gnt-node add' on the master";
+        Self { kind: FailureKind::NotACluster, code: None, text: text.into() }
     }
 
     /// Encodes the error as Ganeti does in an opcode's result: `[class, [text, code]]`.
@@ -172,9 +168,7 @@ impl fmt::Display for Failure {
             (FailureKind::Prerequisite, None) => {
                 write!(f, "Failure: prerequisites not met for this operation:\n{}", self.text)
             }
-            (FailureKind::Execution, _) => {
-                write!(f, "Failure: command execution error:\n{}", self.text)
-            }
+            (FailureKind::Execution, _) => write!(f, "Failure: command execution error:\n{}", self.text),
             (FailureKind::Hooks, _) => write!(f, "Failure: hooks execution failed:\n{}", self.text),
             (FailureKind::Queue, _) => write!(f, "Failure: job queue error: {}", self.text),
             (FailureKind::NotACluster | FailureKind::InDoubt | FailureKind::NoMaster, _) => f.write_str(&self.text),

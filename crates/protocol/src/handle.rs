@@ -19,7 +19,7 @@ pub type Answer = Box<RawValue>;
 
 /// Serializes a reply.
 pub fn to_answer(reply: &impl serde::Serialize) -> Result<Answer, Failure> {
-    to_raw_value(reply).map_err(|error| Failure::failed(format!("the answer can't be written: {error}")))
+    to_raw_value(reply).map_err(|error| Failure::failed(format!("the reply can't be serialized: {error}")))
 }
 
 /// The daemon, as seen by the `api` crate.

@@ -19,7 +19,7 @@ pub use self::instance::migrate::unsettled;
 pub use self::instance::{cdroms, current_run, stop_call};
 
 use model::{Command, NodeId, Proposal, Rejection, State};
-use protocol::{ErrorCode, Failure, Opcode};
+use protocol::{ErrorCode, Failure, Opcode, op};
 use serde_json::Value;
 
 use crate::context::{Context, Halt};
@@ -78,8 +78,13 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         }
         // The power may be about to fail, so wait for no other job.
         Opcode::ClusterShutdown(_) => wants.clear(),
-        Opcode::NodeMaintenance(protocol::op::NodeMaintenance { node_name, .. })
-        | Opcode::NodeRemoveOrphans(protocol::op::NodeRemoveOrphans { node_name }) => {
+        Opcode::NodeMaintenance(op::NodeMaintenance { node_name, .. })
+        | Opcode::NodePowercycle(op::NodePowercycle { node_name, .. })
+        | Opcode::NodeModifyStorage(op::NodeModifyStorage { node_name, .. })
+        | Opcode::RepairNodeStorage(op::RepairNodeStorage { node_name, .. })
+        | Opcode::NodeMigrate(op::NodeMigrate { node_name, .. })
+        | Opcode::NodeEvacuate(op::NodeEvacuate { node_name, .. })
+        | Opcode::NodeRemoveOrphans(op::NodeRemoveOrphans { node_name }) => {
             wants.extend(node(node_name).map(|lock| (lock, Mode::Shared)));
         }
         Opcode::OobCommand(op) => {
@@ -89,13 +94,10 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
             let named = op.nodes.iter().filter(|_| op.use_locking).filter_map(|name| node(name));
             wants.extend(named.map(|lock| (lock, Mode::Exclusive)));
         }
-        Opcode::NodePowercycle(op) => {
-            wants.extend(node(&op.node_name).map(|lock| (lock, Mode::Shared)));
-        }
-        Opcode::GroupAdd(protocol::op::GroupAdd { group_name, .. })
-        | Opcode::GroupSetParams(protocol::op::GroupSetParams { group_name, .. })
-        | Opcode::GroupRemove(protocol::op::GroupRemove { group_name })
-        | Opcode::GroupAssignNodes(protocol::op::GroupAssignNodes { group_name, .. }) => {
+        Opcode::GroupAdd(op::GroupAdd { group_name, .. })
+        | Opcode::GroupSetParams(op::GroupSetParams { group_name, .. })
+        | Opcode::GroupRemove(op::GroupRemove { group_name })
+        | Opcode::GroupAssignNodes(op::GroupAssignNodes { group_name, .. }) => {
             wants.insert(Lock::Group(group_name.clone()), Mode::Exclusive);
         }
         Opcode::GroupEvacuate(op) => {
@@ -104,11 +106,11 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         Opcode::GroupRename(op) => {
             wants.extend([&op.group_name, &op.new_name].map(|name| (Lock::Group(name.clone()), Mode::Exclusive)));
         }
-        Opcode::NetworkAdd(protocol::op::NetworkAdd { network_name, .. })
-        | Opcode::NetworkSetParams(protocol::op::NetworkSetParams { network_name, .. })
-        | Opcode::NetworkRemove(protocol::op::NetworkRemove { network_name })
-        | Opcode::NetworkConnect(protocol::op::NetworkConnect { network_name, .. })
-        | Opcode::NetworkDisconnect(protocol::op::NetworkDisconnect { network_name, .. }) => {
+        Opcode::NetworkAdd(op::NetworkAdd { network_name, .. })
+        | Opcode::NetworkSetParams(op::NetworkSetParams { network_name, .. })
+        | Opcode::NetworkRemove(op::NetworkRemove { network_name })
+        | Opcode::NetworkConnect(op::NetworkConnect { network_name, .. })
+        | Opcode::NetworkDisconnect(op::NetworkDisconnect { network_name, .. }) => {
             wants.insert(Lock::Network(network_name.clone()), Mode::Exclusive);
         }
         Opcode::NetworkRename(op) => {
@@ -121,9 +123,9 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         }
         Opcode::InstanceRecreateDisks(op) => wants.extend(with_nodes(&op.instance_name, &op.nodes)),
         Opcode::InstanceReplaceDisks(op) => wants.extend(with_nodes(&op.instance_name, op.remote_node.as_slice())),
-        Opcode::InstanceAddReplica(protocol::op::InstanceReplica { instance_name: name, node_name: target, .. })
-        | Opcode::BackupExport(protocol::op::BackupExport { instance_name: name, target_node: target, .. })
-        | Opcode::InstanceMove(protocol::op::InstanceMove { instance_name: name, target_node: target, .. }) => {
+        Opcode::InstanceAddReplica(op::InstanceReplica { instance_name: name, node_name: target, .. })
+        | Opcode::BackupExport(op::BackupExport { instance_name: name, target_node: target, .. })
+        | Opcode::InstanceMove(op::InstanceMove { instance_name: name, target_node: target, .. }) => {
             wants.extend(with_nodes(name, std::slice::from_ref(target)));
         }
         // Excludes a concurrent export.
@@ -138,8 +140,8 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
             wants.insert(Lock::NodeName(op.node_name.clone()), Mode::Exclusive);
         }
         // Lock the name too: a node that is still being added already has an ID.
-        Opcode::NodeSetParams(protocol::op::NodeSetParams { node_name, .. })
-        | Opcode::NodeRemove(protocol::op::NodeRemove { node_name }) => {
+        Opcode::NodeSetParams(op::NodeSetParams { node_name, .. })
+        | Opcode::NodeRemove(op::NodeRemove { node_name }) => {
             wants.insert(Lock::NodeName(node_name.clone()), Mode::Exclusive);
             wants.extend(node(node_name).map(|lock| (lock, Mode::Exclusive)));
         }
@@ -148,39 +150,28 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
             let nodes = [op.pnode.as_deref(), op.snode.as_deref()];
             wants.extend(nodes.into_iter().flatten().filter_map(node).map(|lock| (lock, Mode::Shared)));
         }
-        Opcode::InstanceStartup(protocol::op::InstanceStartup { instance_name: name, .. })
-        | Opcode::InstanceShutdown(protocol::op::InstanceShutdown { instance_name: name, .. })
-        | Opcode::InstanceReboot(protocol::op::InstanceReboot { instance_name: name, .. })
-        | Opcode::InstanceRemove(protocol::op::InstanceRemove { instance_name: name, .. }) => {
-            wants.insert(instance(name), Mode::Exclusive);
-            wants.extend(instance_nodes(name));
-        }
-        Opcode::InstanceMigrate(protocol::op::InstanceMigrate { instance_name: name, .. })
-        | Opcode::InstanceFailover(protocol::op::InstanceFailover { instance_name: name, .. })
-        | Opcode::InstanceEvacuate(protocol::op::InstanceEvacuate { instance_name: name, .. })
-        | Opcode::InstanceReturn(protocol::op::InstanceReturn { instance_name: name, .. })
-        | Opcode::InstanceRestart(protocol::op::InstanceRestart { instance_name: name, .. })
-        | Opcode::InstanceReinstall(protocol::op::InstanceReinstall { instance_name: name, .. })
-        | Opcode::InstanceRemoveReplica(protocol::op::InstanceReplica { instance_name: name, .. })
-        | Opcode::InstanceGrowDisk(protocol::op::InstanceGrowDisk { instance_name: name, .. })
-        | Opcode::InstanceActivateDisks(protocol::op::InstanceActivateDisks { instance_name: name, .. })
-        | Opcode::InstanceDeactivateDisks(protocol::op::InstanceDeactivateDisks { instance_name: name, .. }) => {
-            wants.insert(instance(name), Mode::Exclusive);
-            wants.extend(instance_nodes(name));
+        Opcode::InstanceStartup(op::InstanceStartup { instance_name: name, .. })
+        | Opcode::InstanceShutdown(op::InstanceShutdown { instance_name: name, .. })
+        | Opcode::InstanceReboot(op::InstanceReboot { instance_name: name, .. })
+        | Opcode::InstanceRemove(op::InstanceRemove { instance_name: name, .. })
+        | Opcode::InstanceMigrate(op::InstanceMigrate { instance_name: name, .. })
+        | Opcode::InstanceFailover(op::InstanceFailover { instance_name: name, .. })
+        | Opcode::InstanceEvacuate(op::InstanceEvacuate { instance_name: name, .. })
+        | Opcode::InstanceReturn(op::InstanceReturn { instance_name: name, .. })
+        | Opcode::InstanceRestart(op::InstanceRestart { instance_name: name, .. })
+        | Opcode::InstanceReinstall(op::InstanceReinstall { instance_name: name, .. })
+        | Opcode::InstanceRemoveReplica(op::InstanceReplica { instance_name: name, .. })
+        | Opcode::InstanceGrowDisk(op::InstanceGrowDisk { instance_name: name, .. })
+        | Opcode::InstanceActivateDisks(op::InstanceActivateDisks { instance_name: name, .. })
+        | Opcode::InstanceDeactivateDisks(op::InstanceDeactivateDisks { instance_name: name, .. }) => {
+            wants.extend(with_nodes(name, &[]));
         }
         Opcode::InstanceVerifyDisks(op) => {
             let found = state.instance_by_name(&op.instance_name);
             // Online verification needs no lock.
             if found.is_none_or(|found| instance::current_run(state, found).is_none()) {
-                wants.insert(instance(&op.instance_name), Mode::Exclusive);
-                wants.extend(instance_nodes(&op.instance_name));
+                wants.extend(with_nodes(&op.instance_name, &[]));
             }
-        }
-        Opcode::NodeModifyStorage(protocol::op::NodeModifyStorage { node_name, .. })
-        | Opcode::RepairNodeStorage(protocol::op::RepairNodeStorage { node_name, .. })
-        | Opcode::NodeMigrate(protocol::op::NodeMigrate { node_name, .. })
-        | Opcode::NodeEvacuate(protocol::op::NodeEvacuate { node_name, .. }) => {
-            wants.extend(node(node_name).map(|lock| (lock, Mode::Shared)));
         }
         Opcode::InstanceSetParams(op) => {
             wants.insert(instance(&op.instance_name), Mode::Exclusive);

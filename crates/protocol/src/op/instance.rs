@@ -215,6 +215,13 @@ pub struct InstanceShutdown {
     pub ignore_offline_nodes: bool,
 }
 
+impl InstanceShutdown {
+    /// Returns a shutdown with no options set.
+    pub fn new(name: &str, timeout: u32) -> Self {
+        Self { instance_name: name.into(), timeout, no_remember: false, force: false, ignore_offline_nodes: false }
+    }
+}
+
 /// How an instance is restarted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]

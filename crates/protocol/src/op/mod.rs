@@ -88,13 +88,7 @@ mod tests {
 
     #[test]
     fn an_opcode_is_written_as_ganeti_writes_it() {
-        let op = Opcode::InstanceShutdown(InstanceShutdown {
-            instance_name: "vm1".into(),
-            timeout: 60,
-            no_remember: false,
-            force: false,
-            ignore_offline_nodes: false,
-        });
+        let op = Opcode::InstanceShutdown(InstanceShutdown::new("vm1", 60));
         let json = serde_json::to_value(&op).unwrap();
         assert_eq!(json["OP_ID"], op.id());
         assert_eq!(json["instance_name"], "vm1");

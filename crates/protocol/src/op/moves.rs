@@ -72,6 +72,14 @@ pub struct InstanceFailover {
     pub ignore_ipolicy: bool,
 }
 
+impl InstanceFailover {
+    /// Returns a failover to the default target, with no checks skipped.
+    pub fn new(name: &str, shutdown_timeout: u32) -> Self {
+        let instance_name = name.into();
+        Self { instance_name, shutdown_timeout, ignore_consistency: false, target_node: None, ignore_ipolicy: false }
+    }
+}
+
 /// Parameters of `OP_INSTANCE_RESTART`. Nothing is done if the instance has been started, stopped or moved meanwhile.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceRestart {

@@ -178,13 +178,7 @@ async fn check(ctx: &Context, op: &BackupExport) -> Result<Plan, Halt> {
 async fn copy(ctx: &Context, op: &BackupExport, plan: &Plan) -> Result<(), Halt> {
     if plan.runs {
         ctx.log(format!(" - INFO: Shutting down instance {}", op.instance_name)).await?;
-        let stop = InstanceShutdown {
-            instance_name: op.instance_name.clone(),
-            timeout: op.shutdown_timeout,
-            no_remember: false,
-            force: false,
-            ignore_offline_nodes: false,
-        };
+        let stop = InstanceShutdown::new(&op.instance_name, op.shutdown_timeout);
         instance::shutdown(&ctx.within("stop"), stop).await?;
     }
     for disk in &plan.exported.disks {
@@ -345,9 +339,7 @@ async fn remove_copies(ctx: &Context, node: NodeId, copies: &[DiskRef]) -> Resul
                 let name = ctx.state().node_name(node);
                 ctx.warn(format!("A copy of disk {} is left on node '{name}': {}", disk.index, failure.text)).await?;
             }
-            outcome => {
-                outcome?;
-            }
+            outcome => outcome?,
         }
     }
     Ok(())
@@ -361,7 +353,7 @@ pub async fn remove(ctx: &Context, op: BackupRemove) -> Result<Value, Halt> {
         match ctx.call(*id, calls::RemoveExport { name: op.instance_name.clone() }).await {
             Ok(removed) => found |= removed,
             Err(Halt::Failed(failure)) => {
-                ctx.warn(format!("Could not look for exports on node '{}': {}", node.name, failure.text)).await?;
+                ctx.warn(format!("Could not remove the export on node '{}': {}", node.name, failure.text)).await?;
             }
             Err(halt) => return Err(halt),
         }

@@ -10,11 +10,13 @@ use crate::context::{Context, Halt};
 use crate::ops::{find_node, wrong_input};
 
 /// Maximum delay in seconds: one day.
-const LONGEST: f64 = 86_400.0;
+const MAX_DELAY_SECONDS: f64 = 86_400.0;
 
 pub async fn delay(ctx: &Context, op: TestDelay) -> Result<Value, Halt> {
-    if !(0.0..=LONGEST).contains(&op.duration) {
-        return Err(wrong_input(format!("Duration {} is not in range [0, {LONGEST}] seconds", op.duration)).into());
+    if !(0.0..=MAX_DELAY_SECONDS).contains(&op.duration) {
+        return Err(
+            wrong_input(format!("Duration {} is not in range [0, {MAX_DELAY_SECONDS}] seconds", op.duration)).into()
+        );
     }
     let duration = Duration::from_secs_f64(op.duration);
     let state = ctx.state();

@@ -130,18 +130,18 @@ fn uid_pool(state: &State, op: &ClusterSetParams) -> Option<UidPool> {
 fn os_settings_after(state: &State, op: &ClusterSetParams) -> Result<BTreeMap<String, OsSettings>, Failure> {
     let before =
         |name: &String| state.cluster.as_ref().and_then(|cluster| cluster.os.get(name)).cloned().unwrap_or_default();
-    let mut systems = BTreeMap::new();
+    let mut settings_by_os = BTreeMap::new();
     for (action, name) in op.hidden_os.iter().flatten() {
-        systems.entry(name.clone()).or_insert_with(|| before(name)).hidden = *action == ListAction::Add;
+        settings_by_os.entry(name.clone()).or_insert_with(|| before(name)).hidden = *action == ListAction::Add;
     }
     for (action, name) in op.blacklisted_os.iter().flatten() {
-        systems.entry(name.clone()).or_insert_with(|| before(name)).blacklisted = *action == ListAction::Add;
+        settings_by_os.entry(name.clone()).or_insert_with(|| before(name)).blacklisted = *action == ListAction::Add;
     }
     for (name, changes) in &op.osparams {
-        overlay(&mut systems.entry(name.clone()).or_insert_with(|| before(name)).osparams, changes);
+        overlay(&mut settings_by_os.entry(name.clone()).or_insert_with(|| before(name)).osparams, changes);
     }
     for (name, hypervisors) in &op.os_hvp {
-        let hvparams = &mut systems.entry(name.clone()).or_insert_with(|| before(name)).hvparams;
+        let hvparams = &mut settings_by_os.entry(name.clone()).or_insert_with(|| before(name)).hvparams;
         for (hypervisor, changes) in hypervisors {
             let defs = params::hypervisor(hypervisor)
                 .ok_or_else(|| wrong_input(format!("There is no hypervisor '{hypervisor}'")))?;
@@ -152,7 +152,7 @@ fn os_settings_after(state: &State, op: &ClusterSetParams) -> Result<BTreeMap<St
             }
         }
     }
-    Ok(systems)
+    Ok(settings_by_os)
 }
 
 /// Renames the cluster, and changes the master IP to the address that the new name resolves to.
@@ -206,11 +206,8 @@ pub async fn redistribute(ctx: &Context) -> Result<Value, Halt> {
         match outcome {
             Ok(_) => {}
             Err(CallError::Deposed) => return Err(Halt::Interrupted),
-            Err(CallError::Unreachable(why)) => {
-                ctx.warn(format!("Copy of the configuration to node {name} failed: {why}")).await?
-            }
-            Err(CallError::Failed(failure)) => {
-                ctx.warn(format!("Copy of the configuration to node {name} failed: {}", failure.text)).await?;
+            Err(CallError::Unreachable(why) | CallError::Failed(Failure { text: why, .. })) => {
+                ctx.warn(format!("Copy of the configuration to node {name} failed: {why}")).await?;
             }
         }
     }

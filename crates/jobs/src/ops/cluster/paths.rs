@@ -141,9 +141,9 @@ pub async fn check_creation(ctx: &Context, op: &InstanceCreate, hypervisor: &str
         }
     }
     let settings = state.os_settings(op.os_type.as_deref().unwrap_or_default());
-    let of_system = settings.filter_map(|settings| settings.hvparams.get(hypervisor).cloned()).flatten().collect();
+    let of_os = settings.filter_map(|settings| settings.hvparams.get(hypervisor).cloned()).flatten().collect();
     let mut given = Given::default();
-    given.add(&op.hvparams, &state.filled_hvparams(hypervisor, &of_system));
+    given.add(&op.hvparams, &state.filled_hvparams(hypervisor, &of_os));
     check_given(ctx, &state, given).await
 }
 

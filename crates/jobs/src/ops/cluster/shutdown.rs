@@ -117,13 +117,7 @@ pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<Value, Halt
                 return Err(failure.into());
             }
             ctx.warn(format!("Instance '{name}' was not migrated: {}", failure.text)).await?;
-            let op = InstanceFailover {
-                instance_name: name.clone(),
-                shutdown_timeout: timeout,
-                ignore_consistency: false,
-                target_node: None,
-                ignore_ipolicy: false,
-            };
+            let op = InstanceFailover::new(&name, timeout);
             let opcode = Opcode::InstanceFailover(op.clone());
             match attempt(ctx, "restart", opcode, |ctx| async move { failover::failover(&ctx, op).await }).await? {
                 None => return Ok(Value::Null),
@@ -134,13 +128,7 @@ pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<Value, Halt
     };
     let why = unmovable.text;
     ctx.warn(format!("Instance '{name}' is shut down until node '{node_name}' is back in service: {why}")).await?;
-    let op = InstanceShutdown {
-        instance_name: name.clone(),
-        timeout,
-        no_remember: true,
-        force: false,
-        ignore_offline_nodes: false,
-    };
+    let op = InstanceShutdown { no_remember: true, ..InstanceShutdown::new(&name, timeout) };
     let opcode = Opcode::InstanceShutdown(op.clone());
     let failure = attempt(ctx, "shutdown", opcode, |ctx| async move { instance::shutdown(&ctx, op).await }).await?;
     failure.map_or(Ok(()), Err)?;

@@ -111,7 +111,7 @@ async fn remove(ctx: &Context, disks: Vec<(DiskRef, Vec<NodeId>)>) -> Result<(),
                 },
             };
             let name = state.node_name(node);
-            ctx.warn(format!("What may be left of disk {} on node '{name}' could not be removed: {why}", disk.index))
+            ctx.warn(format!("Could not remove disk {} on node '{name}', if it exists there: {why}", disk.index))
                 .await?;
         }
     }

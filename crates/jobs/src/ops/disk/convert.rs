@@ -206,9 +206,7 @@ async fn remove(ctx: &Context, disks: Vec<(DiskRef, Vec<NodeId>)>) -> Result<(),
                     let text = format!("Could not remove disk {} on node '{name}': {}", disk.index, failure.text);
                     ctx.warn(text).await?;
                 }
-                outcome => {
-                    outcome?;
-                }
+                outcome => outcome?,
             }
         }
     }

@@ -52,8 +52,8 @@ pub async fn grow(ctx: &Context, op: InstanceGrowDisk) -> Result<Value, Halt> {
     })
     .await?;
     let name = &op.instance_name;
-    match ctx.step("show", || show_size(ctx, id, op.disk)).await? {
-        ResizeVisibility::Nobody => {}
+    match ctx.step("show", || notify_resize(ctx, id, op.disk)).await? {
+        ResizeVisibility::NotRunning => {}
         ResizeVisibility::Guest => {
             ctx.log(format!(" - INFO: The guest of '{name}' sees the new size of disk {}", op.disk)).await?
         }
@@ -72,19 +72,20 @@ pub async fn grow(ctx: &Context, op: InstanceGrowDisk) -> Result<Value, Halt> {
 #[derive(Serialize, Deserialize)]
 enum ResizeVisibility {
     /// The instance does not run.
-    Nobody,
+    #[serde(rename = "Nobody")]
+    NotRunning,
     /// The guest sees it now.
     Guest,
     /// The guest sees it only after a restart, for this reason.
     Later(String),
 }
 
-async fn show_size(ctx: &Context, id: InstanceId, index: usize) -> Result<ResizeVisibility, Halt> {
+async fn notify_resize(ctx: &Context, id: InstanceId, index: usize) -> Result<ResizeVisibility, Halt> {
     let state = ctx.state();
     let instance = find_id(&state, id)?;
-    let Some(run) = current_run(&state, instance) else { return Ok(ResizeVisibility::Nobody) };
+    let Some(run) = current_run(&state, instance) else { return Ok(ResizeVisibility::NotRunning) };
     if !is_running(ctx, instance, run).await? {
-        return Ok(ResizeVisibility::Nobody);
+        return Ok(ResizeVisibility::NotRunning);
     }
     let disk = disks(&state, instance).into_iter().nth(index).ok_or_else(|| no_disk(instance, index))?;
     let call = calls::NotifyResize { hypervisor: instance.hypervisor.clone(), run, disk };

@@ -88,7 +88,7 @@ async fn moves(
 fn steps(state: &State, instance: &Instance, nodes: &[NodeId]) -> Result<Vec<Opcode>, String> {
     let name = || instance.name.clone();
     let node = |index: usize| nodes.get(index).map(|id| state.node_name(*id));
-    let go = |target_node| {
+    let migrate = |target_node| {
         Opcode::InstanceMigrate(InstanceMigrate {
             instance_name: name(),
             allow_failover: true,
@@ -106,7 +106,7 @@ fn steps(state: &State, instance: &Instance, nodes: &[NodeId]) -> Result<Vec<Opc
         })
     };
     match instance.disk_template {
-        DiskTemplate::Diskless | DiskTemplate::SharedFile => Ok(vec![go(node(0))]),
+        DiskTemplate::Diskless | DiskTemplate::SharedFile => Ok(vec![migrate(node(0))]),
         DiskTemplate::File | DiskTemplate::Plain => Ok(vec![Opcode::InstanceMove(InstanceMove {
             instance_name: name(),
             target_node: node(0).unwrap_or_default(),
@@ -115,7 +115,7 @@ fn steps(state: &State, instance: &Instance, nodes: &[NodeId]) -> Result<Vec<Opc
         })]),
         // This order keeps at least one secondary replica at all times.
         DiskTemplate::Drbd => match instance.secondaries[..] {
-            [secondary] => Ok(vec![replace(secondary, node(0)), go(node(0)), replace(instance.primary, node(1))]),
+            [secondary] => Ok(vec![replace(secondary, node(0)), migrate(node(0)), replace(instance.primary, node(1))]),
             _ => Err(format!(
                 "it has {} secondary nodes, and one is expected; see 'cardume disk add-replica' and 'remove-replica'",
                 instance.secondaries.len()

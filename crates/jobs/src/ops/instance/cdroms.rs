@@ -36,8 +36,8 @@ pub fn missing_images(spec: &InstanceSpec, node: NodeId, run: RunId, answer: &Op
 
 /// Records in the job log and the history which images were omitted from a run that the job started.
 pub async fn report(ctx: &Context, spec: &InstanceSpec, node: NodeId, run: RunId) -> Result<(), Halt> {
-    let Some(question) = hardware_query(spec, run) else { return Ok(()) };
-    let Ok(answer) = ctx.call_once(node, question, HARDWARE_TIMEOUT).await else { return Ok(()) };
+    let Some(query) = hardware_query(spec, run) else { return Ok(()) };
+    let Ok(answer) = ctx.call_once(node, query, HARDWARE_TIMEOUT).await else { return Ok(()) };
     for what in missing_images(spec, node, run, &answer) {
         let state = ctx.state();
         if let HistoryEvent::CdromMissing { name, path, .. } = &what {
@@ -64,8 +64,8 @@ pub async fn changes(
     let named: Vec<&str> = CDROMS.into_iter().filter(|drive| is_named(drive)).collect();
     let is_possible = !named.is_empty() && next.hypervisor == "kvm" && state.level >= Level::THIRD;
     let Some(run) = current_run(state, next).filter(|_| is_possible) else { return Ok(Vec::new()) };
-    let look = calls::QueryRun { hypervisor: next.hypervisor.clone(), run };
-    let answer = ctx.call_once(next.primary, look, HARDWARE_TIMEOUT).await;
+    let query = calls::QueryRun { hypervisor: next.hypervisor.clone(), run };
+    let answer = ctx.call_once(next.primary, query, HARDWARE_TIMEOUT).await;
     // Without a reply, the change takes effect at the next start.
     let Ok(Some(LiveRun { hardware: Some(now), .. })) = answer else { return Ok(Vec::new()) };
     let wanted = state.hvparams_of(next, &next.hvparams);

@@ -66,9 +66,7 @@ pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Value, Halt> {
         start(ctx, instance.id, &Params::new(), &Params::new(), false).await?;
     }
     let state = ctx.state();
-    let nodes: Vec<String> =
-        std::iter::once(instance.primary).chain(instance.secondaries).map(|id| state.node_name(id)).collect();
-    Ok(nodes.into())
+    Ok(mirrors::nodes_of(&instance).into_iter().map(|id| state.node_name(id)).collect())
 }
 
 /// Returns the planned instance, once it is recorded.
@@ -174,9 +172,7 @@ async fn undo(ctx: &Context, op: &InstanceCreate, instance: &Instance, failure: 
                     ))
                     .await?;
                 }
-                outcome => {
-                    outcome?;
-                }
+                outcome => outcome?,
             }
         }
     }
@@ -194,16 +190,11 @@ async fn undo(ctx: &Context, op: &InstanceCreate, instance: &Instance, failure: 
 /// instance.
 async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
     let state = ctx.state();
-    let Some(cluster) = &state.cluster else {
-        return Err(Failure::not_a_cluster().into());
-    };
+    let cluster = state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?;
     check_name(&op.instance_name)?;
     if state.instance_by_name(&op.instance_name).is_some() {
-        return Err(Failure::refused(
-            ErrorCode::AlreadyExists,
-            format!("Instance '{}' is already in the cluster", op.instance_name),
-        )
-        .into());
+        let text = format!("Instance '{}' is already in the cluster", op.instance_name);
+        return Err(Failure::refused(ErrorCode::AlreadyExists, text).into());
     }
     let hypervisor = match &op.hypervisor {
         Some(name) => name.clone(),
@@ -248,14 +239,7 @@ async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
         .into());
     }
     if op.name_check {
-        let address = ctx.resolve(&op.instance_name).await?;
-        if op.ip_check && ctx.world().answers(address, protocol::wire::NODE_PORT).await {
-            return Err(Failure::refused(
-                ErrorCode::ResourceNotUnique,
-                format!("IP {address} of instance {} already in use", op.instance_name),
-            )
-            .into());
-        }
+        check_address(ctx, &op.instance_name, op.ip_check).await?;
     }
     let mut instance = Instance {
         id: InstanceId(ctx.new_uuid()),
@@ -350,6 +334,16 @@ pub fn check_name(name: &str) -> Result<(), Failure> {
     Err(wrong_input(format!(
         "Invalid instance name '{name}': it has to be a host name of lower-case letters, digits, '-' and '.'"
     )))
+}
+
+/// Fails if the name does not resolve or, with `ip_check`, if its address is in use.
+pub async fn check_address(ctx: &Context, name: &str, ip_check: bool) -> Result<(), Halt> {
+    let address = ctx.resolve(name).await?;
+    if ip_check && ctx.world().answers(address, protocol::wire::NODE_PORT).await {
+        let text = format!("IP {address} of instance {name} already in use");
+        return Err(Failure::refused(ErrorCode::ResourceNotUnique, text).into());
+    }
+    Ok(())
 }
 
 /// Resolves the primary and secondary nodes that the request names.

@@ -11,15 +11,13 @@ use protocol::op::InstanceFailover;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{current_run, find, force, launch, stop_call};
+use super::{STOP_MARGIN, current_run, find, force, launch, stop_call};
 use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::common::target::{check_can_start, check_in_sync, owner_unreachable, secondary, target};
 use crate::ops::wrong_state;
 
 const SOURCE_QUERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time allowed for stopping an instance, on top of the guest's shutdown timeout.
-const STOP_MARGIN: Duration = Duration::from_secs(30);
 
 /// Name of the step that records the plan.
 const PLAN: &str = "failover";

@@ -17,8 +17,7 @@ pub mod restart;
 use std::time::Duration;
 
 use model::{
-    AdminState, Applied, Command, DiskId, Instance, InstanceChange, InstanceId, NodeId, Params, Provision, RunId,
-    State, params,
+    AdminState, Command, DiskId, Instance, InstanceChange, InstanceId, NodeId, Params, Provision, RunId, State, params,
 };
 use protocol::Failure;
 #[cfg(doc)]
@@ -94,9 +93,7 @@ pub async fn start(
         Err(Halt::Failed(failure)) => return Err(with_recovery_hint(&ctx.state(), id, failure).into()),
         outcome => outcome?,
     };
-    let [Applied::Run(run)] = applied[..] else {
-        return Err(Failure::failed(format!("internal error: no run was assigned to the instance: {applied:?}")).into());
-    };
+    let run = failover::run_of(&applied)?;
     launch(ctx, id, node, run, hvparams, beparams, paused).await
 }
 
@@ -467,9 +464,7 @@ pub async fn remove(ctx: &Context, op: InstanceRemove) -> Result<Value, Halt> {
                     ctx.propose(vec![Command::ModifyInstance { instance: id, change }]).await?;
                     return Err(failure.into());
                 }
-                outcome => {
-                    outcome?;
-                }
+                outcome => outcome?,
             }
         }
     }

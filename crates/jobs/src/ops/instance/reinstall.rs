@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{check_online, find, shutdown};
 use crate::context::{Context, Halt};
-use crate::ops::common::attachment::check_not_running;
+use crate::ops::common::swap::check_unused;
 use crate::ops::common::{private, scripts};
 use crate::ops::{wrong_input, wrong_state};
 
@@ -26,10 +26,7 @@ pub async fn reinstall(ctx: &Context, op: InstanceReinstall) -> Result<Value, Ha
         })
         .await?;
     if op.shutdown {
-        let (instance_name, timeout) = (op.instance_name.clone(), DEFAULT_SHUTDOWN_TIMEOUT);
-        let stop =
-            InstanceShutdown { instance_name, timeout, no_remember: false, force: false, ignore_offline_nodes: false };
-        shutdown(&ctx.within("stop"), stop).await?;
+        shutdown(&ctx.within("stop"), InstanceShutdown::new(&op.instance_name, DEFAULT_SHUTDOWN_TIMEOUT)).await?;
     }
     if op.os_type.is_some() || !op.osparams.is_empty() {
         let osparams = op.osparams.into_iter().map(|(name, value)| (name, Some(value))).collect();
@@ -47,13 +44,7 @@ async fn check_stopped(ctx: &Context, instance: &Instance) -> Result<(), Halt> {
     if instance.want == AdminState::Up {
         return Err(wrong_state(format!("Instance '{name}' is marked to be up, cannot reinstall")).into());
     }
-    if check_not_running(ctx, instance, "reinstall it").await?.is_some() {
-        return Err(wrong_state(format!(
-            "The disks of instance '{name}' are in use on its node; run 'gnt-instance deactivate-disks {name}' first"
-        ))
-        .into());
-    }
-    Ok(())
+    check_unused(ctx, instance, "reinstall it").await
 }
 
 /// Fails if the OS could not be installed on the instance's disks.

@@ -79,18 +79,11 @@ pub async fn relocate(ctx: &Context, op: InstanceMove) -> Result<Value, Halt> {
 }
 
 async fn execute_move(ctx: &Context, op: &InstanceMove, template: DiskTemplate) -> Result<(), Halt> {
-    let name = || op.instance_name.clone();
     ctx.log(format!(" - INFO: Shutting down instance {}", op.instance_name)).await?;
-    let stop = InstanceShutdown {
-        instance_name: name(),
-        timeout: op.shutdown_timeout,
-        no_remember: false,
-        force: false,
-        ignore_offline_nodes: false,
-    };
+    let stop = InstanceShutdown::new(&op.instance_name, op.shutdown_timeout);
     instance::shutdown(&ctx.within("stop"), stop).await?;
     let as_template = |template, remote_node| InstanceSetParams {
-        instance_name: name(),
+        instance_name: op.instance_name.clone(),
         disk_template: Some(template),
         remote_node,
         // The disks are mirrored only temporarily, and the final configuration was already checked.
@@ -100,22 +93,17 @@ async fn execute_move(ctx: &Context, op: &InstanceMove, template: DiskTemplate) 
     ctx.log(format!("* copying its disks to node {}...", op.target_node)).await?;
     let mirrored = as_template(DiskTemplate::Drbd, Some(op.target_node.clone()));
     convert::convert(&ctx.within("mirror"), &mirrored, DiskTemplate::Drbd).await?;
-    let go = InstanceFailover {
-        instance_name: name(),
-        shutdown_timeout: op.shutdown_timeout,
-        ignore_consistency: false,
+    let to_target = InstanceFailover {
         target_node: Some(op.target_node.clone()),
         ignore_ipolicy: true,
+        ..InstanceFailover::new(&op.instance_name, op.shutdown_timeout)
     };
-    let gone = match failover::failover(&ctx.within("go"), go).await {
+    let moved = match failover::failover(&ctx.within("go"), to_target).await {
         Err(Halt::Failed(failure)) => Err(failure),
-        outcome => {
-            outcome?;
-            Ok(())
-        }
+        outcome => Ok(outcome.map(drop)?),
     };
     ctx.log(" - INFO: Removing the disks on the original node").await?;
     // Convert back to the original template, on whichever node the instance now is.
     convert::convert(&ctx.within("file"), &as_template(template, None), template).await?;
-    gone.map_err(Halt::from)
+    moved.map_err(Halt::from)
 }

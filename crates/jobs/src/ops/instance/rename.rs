@@ -6,13 +6,12 @@ use protocol::op::InstanceRename;
 use protocol::{ErrorCode, Failure};
 use serde_json::Value;
 
-use super::create::check_name;
+use super::create::{check_address, check_name};
 use super::{check_online, find, find_id};
 use crate::context::{Context, Halt};
-use crate::ops::common::attachment::check_not_running;
 use crate::ops::common::scripts;
 use crate::ops::common::spec::disks;
-use crate::ops::wrong_state;
+use crate::ops::common::swap::check_unused;
 
 /// Name of the step that records why the rename was aborted. A new master that finds it continues the rollback.
 const ABORT_STEP: &str = "given-up";
@@ -36,19 +35,9 @@ pub async fn rename(ctx: &Context, op: InstanceRename) -> Result<Value, Halt> {
                 return Err(Failure::refused(ErrorCode::AlreadyExists, text).into());
             }
             check_online(&state, instance)?;
-            if check_not_running(ctx, instance, "rename it").await?.is_some() {
-                return Err(wrong_state(format!(
-                    "The disks of instance '{0}' are in use on its node; run 'gnt-instance deactivate-disks {0}' first",
-                    instance.name
-                ))
-                .into());
-            }
+            check_unused(ctx, instance, "rename it").await?;
             if op.name_check {
-                let address = ctx.resolve(&op.new_name).await?;
-                if op.ip_check && ctx.world().answers(address, protocol::wire::NODE_PORT).await {
-                    let text = format!("IP {address} of instance {} already in use", op.new_name);
-                    return Err(Failure::refused(ErrorCode::ResourceNotUnique, text).into());
-                }
+                check_address(ctx, &op.new_name, op.ip_check).await?;
             }
             Ok(instance.id)
         })

@@ -1,8 +1,6 @@
 //! Restarts an instance that stopped although it should be running. The watcher decides; this operation rechecks and
 //! acts under the instance's lock.
 
-use std::time::Duration;
-
 use model::{AdminState, Applied, Command, HistoryEvent, InstanceId, NodeId, Params, Provision, RunId};
 use protocol::Failure;
 use protocol::op::InstanceRestart;
@@ -17,8 +15,6 @@ use crate::ops::find_node;
 
 /// Name of the step that records the plan.
 const PLAN: &str = "restart";
-/// Timeout for stopping a run of which only the disks remain.
-const CLOSE_TIMEOUT: Duration = STOP_MARGIN;
 
 /// The recorded plan of a restart.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -112,5 +108,5 @@ async fn stop(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     if !mirrored(instance).is_empty() {
         attachment::detach(ctx, plan.id, Some(run), false).await?;
     }
-    ctx.call_within(plan.from, stop_call(instance, run, 0, true), CLOSE_TIMEOUT).await.map(drop)
+    ctx.call_within(plan.from, stop_call(instance, run, 0, true), STOP_MARGIN).await.map(drop)
 }

@@ -102,7 +102,7 @@ async fn places(ctx: &Context, state: &State, op: &NodeEvacuate, from: NodeId) -
             }
             // Skip an unreachable node.
             Err(Halt::Failed(failure)) if op.remote_node.is_none() => {
-                tracing::info!(%node, why = failure.text, "a node is left out of an evacuation");
+                tracing::info!(%node, why = failure.text, "node excluded as an evacuation target");
             }
             Err(halt) => return Err(halt),
         }

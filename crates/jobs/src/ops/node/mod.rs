@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 
 use crate::CallError;
 use crate::context::{Context, Halt};
+use crate::ops::group::find_group;
 use crate::ops::instance::modify::{checked, describe_changes};
 use crate::ops::{find_node, wrong_input, wrong_state};
 
@@ -29,7 +30,8 @@ const JOIN_TOKEN_TTL: Duration = Duration::from_secs(300);
 struct Plan {
     token: Uuid,
     secret_sha256: String,
-    word: String,
+    #[serde(rename = "word")]
+    encrypted_token: String,
     node: NewNode,
     expires: Timestamp,
     master: std::net::Ipv4Addr,
@@ -55,7 +57,7 @@ pub async fn admit(ctx: &Context, op: NodeAdd, change: NodeChange) -> Result<Val
     };
     ctx.commit("token", vec![add]).await?;
     ctx.log(format!("On {}, as root, type within {} minutes:", op.node_name, JOIN_TOKEN_TTL.as_secs() / 60)).await?;
-    ctx.log(format!("{}{} {}", crate::visibility::JOIN_LINE, plan.word, plan.master)).await?;
+    ctx.log(format!("{}{} {}", crate::visibility::JOIN_LINE, plan.encrypted_token, plan.master)).await?;
 
     let Some(node) = ctx.step("joined", || wait_for_token_use(ctx, &plan)).await? else {
         return Err(Failure::failed(format!(
@@ -94,27 +96,14 @@ async fn plan(ctx: &Context, op: &NodeAdd) -> Result<Plan, Halt> {
     let state = ctx.state();
     let name = &op.node_name;
     if state.node_by_name(name).is_some() {
-        return Err(Failure::refused(
-            ErrorCode::AlreadyExists,
-            format!("Node {name} already in the cluster (as {name}) - please remove it first"),
-        )
-        .into());
+        let text = format!("Node {name} already in the cluster (as {name}) - please remove it first");
+        return Err(Failure::refused(ErrorCode::AlreadyExists, text).into());
     }
     let primary_ip = match op.primary_ip {
         Some(address) => address,
         None => ctx.resolve(name).await?,
     };
-    let group = match &op.group {
-        None => None,
-        Some(name) => Some(
-            state
-                .groups
-                .iter()
-                .find(|(_, group)| &group.name == name)
-                .map(|(id, _)| *id)
-                .ok_or_else(|| Failure::unknown("Group", name))?,
-        ),
-    };
+    let group = op.group.as_deref().map(|name| find_group(&state, name)).transpose()?;
     let node = NewNode {
         name: name.clone(),
         uuid: ctx.new_uuid(),
@@ -126,12 +115,10 @@ async fn plan(ctx: &Context, op: &NodeAdd) -> Result<Plan, Halt> {
     };
     let master =
         state.master_term.and_then(|master_term| state.nodes.get(&master_term.node)).map(|node| node.primary_ip);
-    let Some(master) = master else {
-        return Err(Halt::Interrupted);
-    };
-    let (word, secret_sha256) = ctx.new_token()?;
+    let master = master.ok_or(Halt::Interrupted)?;
+    let (encrypted_token, secret_sha256) = ctx.new_token()?;
     let expires = Timestamp(ctx.now().0 + JOIN_TOKEN_TTL.as_micros() as u64);
-    Ok(Plan { token: ctx.new_uuid(), secret_sha256, word, node, expires, master })
+    Ok(Plan { token: ctx.new_uuid(), secret_sha256, encrypted_token, node, expires, master })
 }
 
 /// Waits for the token to be used. If it expires first, revokes it and returns `None`.
@@ -148,8 +135,8 @@ async fn wait_for_token_use(ctx: &Context, plan: &Plan) -> Result<Option<NodeId>
             ctx.propose(vec![Command::DropToken { id: plan.token }]).await?;
             return Ok(node(&ctx.state()));
         }
-        let news = futures::future::select(ctx.world().changed(&state), ctx.world().sleep(left));
-        if let Err(Halt::Failed(failure)) = ctx.unless_killed(news).await {
+        let change_or_expiry = futures::future::select(ctx.world().changed(&state), ctx.world().sleep(left));
+        if let Err(Halt::Failed(failure)) = ctx.unless_killed(change_or_expiry).await {
             ctx.propose(vec![Command::DropToken { id: plan.token }]).await?;
             return node(&ctx.state()).map(Some).ok_or(Halt::Failed(failure));
         }

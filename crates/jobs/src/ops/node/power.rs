@@ -156,7 +156,7 @@ async fn run_on_node(ctx: &Context, id: NodeId, node: &Node, op: &OobCommand) ->
 async fn warn_of_kill(ctx: &Context, name: &str, action: FenceAction) -> Result<(), Halt> {
     let state = match action {
         FenceAction::Status => return Ok(()),
-        FenceAction::PowerCycle => "is still being switched off and on, if that had begun",
+        FenceAction::PowerCycle => "is still being power-cycled, if that had begun",
         _ => "may have been switched already",
     };
     ctx.warn(format!("Node '{name}' {state}; 'gnt-node power status {name}' shows whether it is on")).await
@@ -193,6 +193,6 @@ pub async fn powercycle(ctx: &Context, op: NodePowercycle) -> Result<Value, Halt
         warn_of_kill(ctx, &op.node_name, FenceAction::PowerCycle).await?;
     }
     cycled?;
-    tracing::info!(node = %id, "was switched off and on");
+    tracing::info!(node = %id, "node power-cycled");
     Ok(format!("Node {} was switched off and on", op.node_name).into())
 }

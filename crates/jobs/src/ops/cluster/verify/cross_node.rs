@@ -84,17 +84,17 @@ pub(super) async fn software(
         }
     }
     let hosts: Vec<NodeId> = versions.iter().map(|(id, _)| *id).filter(|id| state.nodes[id].vm_capable).collect();
-    let mut systems: BTreeMap<NodeId, BTreeSet<String>> = BTreeMap::new();
+    let mut os_by_node: BTreeMap<NodeId, BTreeSet<String>> = BTreeMap::new();
     for (id, answer) in gather(&hosts, |id| ctx.call_once(id, calls::ListOs, VERIFY_RPC_TIMEOUT)).await {
         let Ok(found) = answer else { continue };
-        let own = systems.entry(id).or_default();
-        for system in found.into_iter().filter(|system| system.valid) {
-            own.extend(system.variants.iter().map(|variant| format!("{}+{variant}", system.name)));
-            own.insert(system.name);
+        let own = os_by_node.entry(id).or_default();
+        for os in found.into_iter().filter(|os| os.valid) {
+            own.extend(os.variants.iter().map(|variant| format!("{}+{variant}", os.name)));
+            own.insert(os.name);
         }
     }
-    let all: BTreeSet<String> = systems.values().flatten().cloned().collect();
-    for (id, own) in &systems {
+    let all: BTreeSet<String> = os_by_node.values().flatten().cloned().collect();
+    for (id, own) in &os_by_node {
         let missing: Vec<&str> = all.difference(own).map(String::as_str).collect();
         if !missing.is_empty() {
             let text = format!("OSes that other nodes have are missing or invalid: {}", missing.join(", "));

@@ -76,10 +76,10 @@ pub(super) async fn instance_status(
     }
     // Also accept the latest state: jobs and takeovers may have run while the nodes were queried.
     let now = report.ctx.state();
-    let rightful: BTreeSet<(NodeId, RunId)> = [state, &now].into_iter().flat_map(expected_runs).collect();
+    let expected: BTreeSet<(NodeId, RunId)> = [state, &now].into_iter().flat_map(expected_runs).collect();
     for (id, facts) in facts {
         let node = state.node_name(*id);
-        for live in facts.iter().flat_map(|facts| &facts.instances).filter(|it| !rightful.contains(&(*id, it.run))) {
+        for live in facts.iter().flat_map(|facts| &facts.instances).filter(|it| !expected.contains(&(*id, it.run))) {
             if now.instance_by_name(&live.instance).is_some() {
                 let text = format!("instance should not run on node {node}");
                 report.error("EINSTANCEWRONGNODE", "instance", &live.instance, text).await?;
@@ -163,10 +163,8 @@ pub(super) async fn mirror_status(
 /// Returns a replica's findings, each with whether it is only a warning.
 fn replica_problems(index: usize, node: &str, in_sync: bool, report: Option<&ReplicaReport>) -> Vec<(String, bool)> {
     let Some(report) = report else {
-        return vec![(
-            format!("couldn't retrieve status for disk/{index} on {node}: no such replica is open there"),
-            false,
-        )];
+        let text = format!("couldn't retrieve status for disk/{index} on {node}: no such replica is open there");
+        return vec![(text, false)];
     };
     if let Some(why) = &report.failed {
         return vec![(format!("disk/{index} on {node} can't be used: {why}"), false)];
@@ -174,21 +172,17 @@ fn replica_problems(index: usize, node: &str, in_sync: bool, report: Option<&Rep
     let mut problems = Vec::new();
     if !in_sync {
         // As in Ganeti, a running resync is only a warning.
-        let mending =
+        let resyncing =
             report.peers.iter().any(|peer| peer.connection == "SyncTarget" || peer.connection == "SyncSource");
-        problems.push((
-            format!("disk/{index} on {node} is degraded; local disk state is '{}'", report.state.to_lowercase()),
-            mending,
-        ));
+        let text = format!("disk/{index} on {node} is degraded; local disk state is '{}'", report.state.to_lowercase());
+        problems.push((text, resyncing));
     }
     // Only a primary needs its peers.
     let served = report.peers.iter().filter(|_| report.role == "Primary");
     for peer in served.filter(|peer| !["Connected", "SyncSource", "SyncTarget"].contains(&peer.connection.as_str())) {
         let why = peer.refused.as_ref().map_or_else(String::new, |why| format!(": {why}"));
-        problems.push((
-            format!("disk/{index} on {node} is not connected to {} ({}{why})", peer.node, peer.connection),
-            false,
-        ));
+        let text = format!("disk/{index} on {node} is not connected to {} ({}{why})", peer.node, peer.connection);
+        problems.push((text, false));
     }
     problems
 }

@@ -26,7 +26,7 @@ use crate::ops::common::spec::{disks, spec};
 /// Timeout for each verification RPC.
 const VERIFY_RPC_TIMEOUT: Duration = Duration::from_secs(20);
 /// Clock skew in seconds above which a node is reported.
-const CLOCK_SKEW: f64 = 150.0;
+const MAX_CLOCK_SKEW_SECONDS: f64 = 150.0;
 
 /// Submits one job for the configuration and one for each group.
 pub async fn submit(ctx: &Context, VerifyCluster { group_name, options: op }: VerifyCluster) -> Result<Value, Halt> {
@@ -106,9 +106,7 @@ impl<'a> Report<'a> {
 pub async fn config(ctx: &Context, op: Verify) -> Result<Value, Halt> {
     let mut report = Report::new(ctx, op);
     let state = ctx.state();
-    let Some(cluster) = &state.cluster else {
-        return Err(Failure::not_a_cluster().into());
-    };
+    let cluster = state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?;
     report.stage("Verifying cluster config").await?;
     for instance in state.instances.values() {
         if !state.nodes.contains_key(&instance.primary) {
@@ -346,13 +344,12 @@ async fn node_status(
             }
             None => {}
             Some(Err(error)) => {
-                report
-                    .error("ENODERPC", "node", &name, format!("while contacting node: {}", error_text(error)?))
-                    .await?;
+                let text = format!("while contacting node: {}", error_text(error)?);
+                report.error("ENODERPC", "node", &name, text).await?;
             }
             Some(Ok(facts)) => {
                 let skew = (facts.time as f64 - ctx.now().0 as f64).abs() / 1e6;
-                if skew > CLOCK_SKEW {
+                if skew > MAX_CLOCK_SKEW_SECONDS {
                     let text = format!("Node time diverges by at least {skew:.1}s from master node time");
                     report.error("ENODETIME", "node", &name, text).await?;
                 }
@@ -366,9 +363,8 @@ async fn node_status(
                 }
             }
             Some(Err(error)) => {
-                report
-                    .error("ENODERPC", "node", &name, format!("unable to verify node: {}", error_text(error)?))
-                    .await?
+                let text = format!("unable to verify node: {}", error_text(error)?);
+                report.error("ENODERPC", "node", &name, text).await?;
             }
         }
     }
@@ -394,31 +390,19 @@ async fn check_n_plus_one(
 }
 
 async fn notes(report: &Report<'_>, state: &State, members: &[NodeId]) -> Result<(), Halt> {
-    let single = state
-        .instances
-        .values()
-        .filter(|instance| members.contains(&instance.primary) && instance.secondaries.is_empty())
-        .count();
-    if single > 0 {
-        report.notice(format!("{single} non-redundant instance(s) found.")).await?;
-    }
-    let here = state.instances.values().filter(|instance| members.contains(&instance.primary));
-    let unbalanced = here.filter(|instance| !n_plus_one::is_balanced(state, instance)).count();
-    if unbalanced > 0 {
-        report.notice(format!("{unbalanced} non-auto-balanced instance(s) found.")).await?;
-    }
-    let offline = members.iter().filter(|id| state.nodes[id].offline).count();
-    if offline > 0 {
-        report.notice(format!("{offline} offline node(s) found.")).await?;
-    }
-    let dead =
-        members.iter().filter(|id| state.nodes[id].dead && !state.nodes[id].left && !state.nodes[id].offline).count();
-    if dead > 0 {
-        report.notice(format!("{dead} dead node(s) found.")).await?;
-    }
-    let drained = members.iter().filter(|id| state.nodes[id].drained).count();
-    if drained > 0 {
-        report.notice(format!("{drained} drained node(s) found.")).await?;
+    let instances = || state.instances.values().filter(|instance| members.contains(&instance.primary));
+    let nodes = || members.iter().map(|id| &state.nodes[id]);
+    let counts = [
+        (instances().filter(|it| it.secondaries.is_empty()).count(), "non-redundant instance(s)"),
+        (instances().filter(|it| !n_plus_one::is_balanced(state, it)).count(), "non-auto-balanced instance(s)"),
+        (nodes().filter(|it| it.offline).count(), "offline node(s)"),
+        (nodes().filter(|it| it.dead && !it.left && !it.offline).count(), "dead node(s)"),
+        (nodes().filter(|it| it.drained).count(), "drained node(s)"),
+    ];
+    for (count, what) in counts {
+        if count > 0 {
+            report.notice(format!("{count} {what} found.")).await?;
+        }
     }
     Ok(())
 }

@@ -214,25 +214,18 @@ fn remove_commands(state: &State, id: InstanceId, going: impl Fn(ReplicaId) -> b
 /// Deletes the storage of the removed replicas. A failure on a node only causes a warning.
 async fn remove_old(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     for (node, rid, disk) in &plan.old {
-        let step = format!("remove-{rid}");
-        let call = calls::RemoveDisk(disk.clone());
-        ctx.step(&step, || remove_storage(ctx, *node, "old", disk.index, call)).await?;
+        ctx.step(&format!("remove-{rid}"), || remove_storage(ctx, *node, "old", disk)).await?;
     }
     Ok(())
 }
 
-async fn remove_storage(
-    ctx: &Context,
-    node: NodeId,
-    which: &str,
-    index: usize,
-    call: calls::RemoveDisk,
-) -> Result<(), Halt> {
+async fn remove_storage(ctx: &Context, node: NodeId, which: &str, disk: &DiskRef) -> Result<(), Halt> {
+    let index = disk.index;
     let state = ctx.state();
     let why = if state.nodes.get(&node).is_none_or(|node| node.offline) {
         "it is offline".to_owned()
     } else {
-        match ctx.call(node, call).await {
+        match ctx.call(node, calls::RemoveDisk(disk.clone())).await {
             Ok(_) => return Ok(()),
             Err(Halt::Failed(failure)) => failure.text,
             Err(halt) => return Err(halt),
@@ -248,11 +241,8 @@ async fn undo(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     let state = ctx.state();
     let instance = find_id(&state, plan.id)?;
     let fresh = |rid: ReplicaId| plan.fresh.iter().any(|(fresh, _)| *fresh == rid);
-    let counted = instance
-        .disks
-        .iter()
-        .filter_map(|disk| disk.mirror.as_ref())
-        .any(|it| it.replicas.keys().any(|rid| fresh(*rid)));
+    let mut mirrors = instance.disks.iter().filter_map(|disk| disk.mirror.as_ref());
+    let is_committed = mirrors.any(|it| it.replicas.keys().any(|rid| fresh(*rid)));
     let refs = with_fresh(&state, instance, plan);
     if !plan.same_node {
         commit_on_newest(ctx, "undo-add", |state| remove_commands(state, plan.id, fresh)).await?;
@@ -260,12 +250,11 @@ async fn undo(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     if let (false, Some(run)) = (plan.served, instance.run) {
         detach_and_disown(ctx, plan.id, run, "undo-own").await?;
     }
-    if plan.same_node && counted {
+    if plan.same_node && is_committed {
         return Ok(());
     }
     for disk in refs {
-        let index = disk.index;
-        remove_storage(ctx, plan.node, "new", index, calls::RemoveDisk(disk)).await?;
+        remove_storage(ctx, plan.node, "new", &disk).await?;
     }
     Ok(())
 }

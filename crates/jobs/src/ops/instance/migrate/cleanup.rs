@@ -167,7 +167,7 @@ async fn stop_stray_runs(ctx: &Context, name: &str) -> Result<(), Halt> {
         let found = match facts(ctx, &state, node).await {
             Ok(facts) => facts.instances,
             Err(Halt::Failed(failure)) => {
-                ctx.warn(format!("{}; what it has of instance '{name}' is not known", failure.text)).await?;
+                ctx.warn(format!("{}; it is not known whether instance '{name}' runs there", failure.text)).await?;
                 continue;
             }
             Err(halt) => return Err(halt),

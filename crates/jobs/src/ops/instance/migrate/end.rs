@@ -55,7 +55,7 @@ pub async fn resume_on_source(ctx: &Context, prepared: &PreparedMigration) -> Re
     let state = ctx.state();
     let instance = prepared.instance(&state)?;
     let (name, from, to) = (&plan.name, state.node_name(plan.from), state.node_name(plan.to));
-    let stay = calls::ResumeOnSource {
+    let resume = calls::ResumeOnSource {
         hypervisor: instance.hypervisor.clone(),
         instance: name.clone(),
         run: plan.run,
@@ -65,7 +65,7 @@ pub async fn resume_on_source(ctx: &Context, prepared: &PreparedMigration) -> Re
     let owned = prepared.owns(&state, plan.from, plan.run);
     let source = async {
         match owned {
-            true => ctx.ask(plan.from, stay, RESUME_TIMEOUT).await,
+            true => ctx.ask(plan.from, resume, RESUME_TIMEOUT).await,
             false => Ok(()),
         }
     };
@@ -78,7 +78,7 @@ pub async fn resume_on_source(ctx: &Context, prepared: &PreparedMigration) -> Re
         ))
         .await?;
     }
-    let settles = format!("run 'gnt-instance migrate --cleanup {name}'");
+    let advice = format!("run 'gnt-instance migrate --cleanup {name}'");
     Ok(match source {
         Err(CallError::Deposed) => return Err(Halt::Interrupted),
         Ok(_) if owned => None,
@@ -87,11 +87,11 @@ pub async fn resume_on_source(ctx: &Context, prepared: &PreparedMigration) -> Re
         )),
         Err(CallError::Unreachable(why)) => Some(format!(
             "The migration is cancelled and the instance belongs to node '{from}', which does not answer ({why}). It \
-             is not known whether the guest is running there. When the node is back, {settles}"
+             is not known whether the guest is running there. When the node is back, {advice}"
         )),
         Err(CallError::Failed(failure)) => Some(format!(
             "The migration is cancelled and the instance belongs to node '{from}', which could not resume it: {}; \
-             {settles}",
+             {advice}",
             failure.text
         )),
     })

@@ -120,13 +120,8 @@ pub async fn migrate(ctx: &Context, op: InstanceMigrate) -> Result<Value, Halt> 
 
 /// Returns the failover that substitutes for a migration.
 pub fn fallback_failover(op: &InstanceMigrate) -> InstanceFailover {
-    InstanceFailover {
-        instance_name: op.instance_name.clone(),
-        shutdown_timeout: DEFAULT_SHUTDOWN_TIMEOUT,
-        ignore_consistency: false,
-        target_node: op.target_node.clone(),
-        ignore_ipolicy: op.ignore_ipolicy,
-    }
+    let plain = InstanceFailover::new(&op.instance_name, DEFAULT_SHUTDOWN_TIMEOUT);
+    InstanceFailover { target_node: op.target_node.clone(), ignore_ipolicy: op.ignore_ipolicy, ..plain }
 }
 
 /// Validates the request before anything is changed. Returns `None` if the instance is to be failed over instead.

@@ -94,7 +94,7 @@ pub async fn transfer(
     );
     arrived?;
     with_context(quiesced, || format!("its disks could not be closed on node '{from}'"))?;
-    with_context(frames, || format!("node '{to}' can't take its network"))?;
+    with_context(frames, || format!("its network traffic could not be redirected to node '{to}'"))?;
     ctx.entry(HANDOVER, vec![Command::Handover { migration: plan.migration }])
         .note(STATS_STEP, &stats)?
         .log("* memory transfer complete")
