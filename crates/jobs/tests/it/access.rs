@@ -114,8 +114,7 @@ fn root_names_any_path_and_so_does_the_api_of_an_upgraded_cluster_with_a_warning
         for op in naming("/etc/shadow") {
             run_as(&lab, user, op).unwrap();
         }
-        let verify = lab.submit(op("CLUSTER_VERIFY_CONFIG", json!({})));
-        lab.become_master(1).settle();
+        let verify = lab.run_job(op("CLUSTER_VERIFY_CONFIG", json!({})));
         let is_warning = |line: &String| line.contains("WARNING") && line.contains("allowed-path remove /");
         assert_eq!(lab.lines(verify).iter().any(is_warning), warns);
     }
@@ -149,8 +148,8 @@ fn public(lab: &Lab) -> String {
 #[test]
 fn private_parameters_reach_the_scripts_and_nothing_else() {
     let lab = lab();
-    let of_system = json!({"busybox": {"a": "hush-os", "b": "hush-os", "c": "hush-os"}});
-    lab.run(op("CLUSTER_SET_PARAMS", json!({"osparams_private_cluster": of_system}))).unwrap();
+    let of_os = json!({"busybox": {"a": "hush-os", "b": "hush-os", "c": "hush-os"}});
+    lab.run(op("CLUSTER_SET_PARAMS", json!({"osparams_private_cluster": of_os}))).unwrap();
     lab.run(modify("osparams_private", json!({"b": "hush-1", "d": "hush-gone"}))).unwrap();
     lab.run(modify("osparams_private", json!({"d": null}))).unwrap();
     refused(&lab, modify("osparams", json!({"b": "x"})), "both public and private");

@@ -32,9 +32,8 @@ fn last_compared(lab: &Lab, name: &str) -> Vec<Option<u64>> {
 }
 
 #[test]
-fn replicas_are_compared_while_nobody_uses_them() {
-    let lab = Lab::new();
-    lab.run(created_mirrored("vm1", false)).unwrap();
+fn inactive_replicas_are_compared() {
+    let lab = Lab::with(created_mirrored("vm1", false));
     let equal = json!({"disks": [comparison(0, 1024, &[]), comparison(1, 64, &[])]});
     assert_eq!(lab.run(verify_disks("vm1")).unwrap(), equal);
     assert_eq!(last_compared(&lab, "vm1"), [Some(0), Some(0)]);
@@ -43,8 +42,7 @@ fn replicas_are_compared_while_nobody_uses_them() {
     lab.change_machine(2, |machine| {
         machine.mirrored.stored.values_mut().find(|it| it.disk == id).unwrap().content = "rot".into();
     });
-    let job = lab.submit(verify_disks("vm1"));
-    lab.become_master(1).settle();
+    let job = lab.run_job(verify_disks("vm1"));
     let differ = json!({"disks": [comparison(0, 1024, &[]), comparison(1, 64, &[(0, 4 << 20)])]});
     assert_eq!(lab.outcome(job).unwrap(), differ);
     let expected = [
@@ -62,12 +60,10 @@ fn replicas_are_compared_while_nobody_uses_them() {
 
 #[test]
 fn replicas_are_compared_and_repaired_while_a_guest_uses_them() {
-    let lab = Lab::new();
-    lab.run(created_mirrored("vm1", true)).unwrap();
+    let lab = Lab::with(created_mirrored("vm1", true));
     let id = lab.instance("vm1").unwrap().disks[1].id;
-    lab.change_machine(1, |machine| drop(machine.mirrored.rot.insert(id, vec![(4096, 8192)])));
-    let job = lab.submit(verify_disks("vm1"));
-    lab.become_master(1).settle();
+    lab.change_machine(1, |machine| drop(machine.mirrored.differing.insert(id, vec![(4096, 8192)])));
+    let job = lab.run_job(verify_disks("vm1"));
     let differ = [comparison(0, 1024, &[]), comparison(1, 64, &[(4096, 8192)])];
     assert_eq!(lab.outcome(job).unwrap(), json!({ "disks": differ }));
     let expected = [
@@ -81,7 +77,7 @@ fn replicas_are_compared_and_repaired_while_a_guest_uses_them() {
 
     lab.run(repair_disks("vm1")).unwrap();
     assert_eq!(last_compared(&lab, "vm1"), [Some(0), Some(0)]);
-    assert!(lab.machine(1).mirrored.rot.is_empty());
+    assert!(lab.machine(1).mirrored.differing.is_empty());
     lab.inner().no_resync = true;
     outdate(&lab, "vm1", 2);
     let failure = lab.run(verify_disks("vm1")).unwrap_err();

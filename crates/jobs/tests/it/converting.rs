@@ -23,10 +23,8 @@ pub fn convert(name: &str, node: Option<&str>) -> Opcode {
 
 #[test]
 fn files_become_mirrored_disks_and_files_again() {
-    let lab = Lab::new();
-    lab.run(created("vm1", false)).unwrap();
-    let job = lab.submit(convert("vm1", Some("node02")));
-    lab.become_master(1).settle();
+    let lab = Lab::with(created("vm1", false));
+    let job = lab.run_job(convert("vm1", Some("node02")));
     assert_eq!(lab.outcome(job).unwrap(), json!([["disk_template", "drbd"]]));
     let expected = [
         " - INFO: Converting disk template from 'file' to 'drbd'",
@@ -60,8 +58,7 @@ fn a_conversion_that_fails_leaves_the_disks_as_they_were() {
             ("copy vm1/1", Fault::Refused),
             ("copy vm1/0", Fault::Unreachable),
         ] {
-            let lab = Lab::new();
-            lab.run(if mirrored { created_mirrored("vm1", false) } else { created("vm1", false) }).unwrap();
+            let lab = Lab::with(if mirrored { created_mirrored("vm1", false) } else { created("vm1", false) });
             let before = lab.instance("vm1").unwrap();
             lab.fault(fault, 1000, kind);
             lab.run(convert("vm1", if mirrored { None } else { Some("node02") })).unwrap_err();
@@ -79,8 +76,7 @@ fn a_conversion_that_fails_leaves_the_disks_as_they_were() {
 #[test]
 fn a_node_that_is_restarted_during_the_copy_ends_the_conversion() {
     for mirrored in [false, true] {
-        let lab = Lab::new();
-        lab.run(if mirrored { created_mirrored("vm1", false) } else { created("vm1", false) }).unwrap();
+        let lab = Lab::with(if mirrored { created_mirrored("vm1", false) } else { created("vm1", false) });
         lab.fault("copy vm1/1", 1, Fault::Gate);
         let job = lab.submit(convert("vm1", if mirrored { None } else { Some("node02") }));
         let master_term = lab.become_master(2);
@@ -96,8 +92,7 @@ fn a_node_that_is_restarted_during_the_copy_ends_the_conversion() {
 
 #[test]
 fn a_conversion_is_refused_where_it_makes_no_sense() {
-    let lab = Lab::new();
-    lab.run(created("vm1", true)).unwrap();
+    let lab = Lab::with(created("vm1", true));
     lab.run(created_mirrored("vm2", false)).unwrap();
     let refused = |op| lab.run(op).unwrap_err().text;
     assert_eq!(

@@ -64,8 +64,7 @@ fn the_old_ca_is_trusted_until_every_node_has_a_certificate_of_the_new_one() {
     assert_eq!(trusted(&lab), ["old CA+new CA"; 4]);
     assert_eq!(lab.state().keys.as_ref().unwrap().verifying.len(), 2);
 
-    let job = lab.submit(replace_ca());
-    lab.become_master(1).settle();
+    let job = lab.run_job(replace_ca());
     has_new_ca(&lab, job);
 }
 
@@ -81,8 +80,7 @@ fn certificates(lab: &Lab) -> [String; 4] {
 fn rename_renews_certificates_except_on_unreachable_nodes() {
     let lab = Lab::new();
     lab.change_machine(4, |machine| machine.down = true);
-    let job = lab.submit(Opcode::ClusterRename(ClusterRename { name: "cluster2".into() }));
-    lab.become_master(1).settle();
+    let job = lab.run_job(Opcode::ClusterRename(ClusterRename { name: "cluster2".into() }));
     success(&lab, job);
     let mut wanted = ["node01", "node02", "node03", "node04"].map(|name| signed(name, "cluster2"));
     wanted[3].clear();

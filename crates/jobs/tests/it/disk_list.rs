@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use crate::disks::created_mirrored;
 use crate::interruption::{Case, case, success};
 use crate::lab::{Fault, Lab};
+use crate::moves::stopped;
 use crate::operations::*;
 
 fn change(name: &str, disks: Value) -> Opcode {
@@ -29,8 +30,7 @@ fn sizes(lab: &Arc<Lab>, name: &str) -> Vec<u64> {
 
 #[test]
 fn disks_are_added_and_removed_in_any_order() {
-    let lab = Lab::new();
-    lab.run(created_mirrored("vm1", false)).unwrap();
+    let lab = Lab::with(created_mirrored("vm1", false));
     lab.run(startup("vm1")).unwrap();
     let busy = lab.run(change("vm1", json!([remove(0)]))).unwrap_err().text;
     assert_eq!(busy, "Instance 'vm1' is running, cannot change its disks; stop it first");
@@ -63,8 +63,7 @@ fn disks_are_added_and_removed_in_any_order() {
 
 #[test]
 fn file_disks_are_added_and_removed() {
-    let lab = Lab::new();
-    lab.run(created("vm1", false)).unwrap();
+    let lab = Lab::with(created("vm1", false));
     lab.run(change("vm1", json!([add(-1, json!({"size": 10})), add(-1, json!({"size": 20}))]))).unwrap();
     lab.run(change("vm1", json!([remove(-1)]))).unwrap();
     assert_eq!(sizes(&lab, "vm1"), [1024, 64, 10]);
@@ -74,8 +73,7 @@ fn file_disks_are_added_and_removed() {
 
 #[test]
 fn invalid_changes_change_nothing() {
-    let lab = Lab::new();
-    lab.run(created_mirrored("vm1", false)).unwrap();
+    let lab = Lab::with(created_mirrored("vm1", false));
     lab.change_machine(2, |machine| machine.mirror_free_mib = 50);
     let many = vec![add(-1, json!({"size": 1})); 15];
     for (disks, words) in [
@@ -99,9 +97,6 @@ fn invalid_changes_change_nothing() {
 
 /// Interruption cases for these operations; see [`crate::interruption`].
 pub fn cases() -> Vec<Case> {
-    fn stopped(lab: &Arc<Lab>) {
-        lab.run(created_mirrored("vm1", false)).unwrap();
-    }
     fn changed(lab: &Arc<Lab>, job: JobId) {
         success(lab, job);
         assert_eq!(sizes(lab, "vm1"), [64, 10]);

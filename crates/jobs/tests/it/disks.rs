@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 
-use model::{Command, DiskTemplate, JobId, MirrorMode, NodeChange, NodeId};
+use model::{Command, DiskTemplate, JobId, MirrorMode, NodeId};
 use protocol::Opcode;
 use protocol::op::*;
 use serde_json::json;
 
 use crate::converting::convert;
-use crate::interruption::{Case, case, success};
+use crate::interruption::{Case, case, succeeds, success};
 use crate::lab::{Fault, Lab};
+use crate::moves::{running, stopped};
 use crate::operations::*;
+
 /// As [`create`], mirrored between node01 and node02.
 pub fn mirrored(name: &str) -> InstanceCreate {
     InstanceCreate { disk_template: Some(DiskTemplate::Drbd), snode: Some("node02".into()), ..create(name) }
@@ -33,8 +35,7 @@ fn refused(lab: &Arc<Lab>, op: InstanceCreate) -> String {
 #[test]
 fn a_mirrored_instance_is_made_on_both_nodes_installed_and_started() {
     let lab = Lab::new();
-    let job = lab.submit(created_mirrored("vm1", true));
-    lab.become_master(1).settle();
+    let job = lab.run_job(created_mirrored("vm1", true));
     assert_eq!(lab.outcome(job).unwrap(), json!(["node01", "node02"]));
     let expected = [
         "* disk 0, size 1.0G",
@@ -73,10 +74,9 @@ fn a_mirrored_instance_needs_another_node_that_can_take_a_replica() {
     assert_eq!(refused(&lab, with(Some("node01"))), "The secondary node cannot be the primary node.");
     assert_eq!(refused(&lab, with(Some("node09"))), "Node 'node09' not known");
     assert_eq!(refused(&lab, with(Some("node03"))), "Cannot use non-vm_capable secondary node 'node03'");
-    let mark = |change| lab.apply(vec![Command::ModifyNode { node: NodeId(4), change }]).unwrap();
-    mark(NodeChange { drained: Some(true), ..NodeChange::default() });
+    lab.mark_drained(4);
     assert_eq!(refused(&lab, with(Some("node04"))), "Cannot use drained secondary node 'node04'");
-    mark(NodeChange { offline: Some(true), ..NodeChange::default() });
+    lab.mark_offline(4);
     assert_eq!(refused(&lab, with(Some("node04"))), "Cannot use offline secondary node 'node04'");
     lab.change_machine(2, |machine| machine.mirror_free_mib = 1000);
     assert_eq!(
@@ -106,8 +106,7 @@ fn a_creation_that_fails_leaves_nothing_on_either_node() {
 
 #[test]
 fn removal_without_the_secondary_needs_ignore_failures() {
-    let lab = Lab::new();
-    lab.run(created_mirrored("vm1", false)).unwrap();
+    let lab = Lab::with(created_mirrored("vm1", false));
     lab.fault("ping", 1000, Fault::Unreachable);
     let failure = lab.run(remove("vm1", false)).unwrap_err();
     assert!(failure.text.starts_with("Secondary node 'node02' of instance 'vm1' can't be asked"), "{failure}");
@@ -120,8 +119,7 @@ fn removal_without_the_secondary_needs_ignore_failures() {
 
 #[test]
 fn a_node_that_lacks_writes_does_not_get_the_instance() {
-    let lab = Lab::new();
-    lab.run(created_mirrored("vm1", true)).unwrap();
+    let lab = Lab::with(created_mirrored("vm1", true));
     outdate(&lab, "vm1", 1);
     lab.run(shutdown("vm1")).unwrap();
     let failure = lab.run(startup("vm1")).unwrap_err();
@@ -193,9 +191,8 @@ pub fn in_sync(lab: &Lab, name: &str) -> Vec<Vec<u64>> {
 }
 
 #[test]
-fn disks_of_a_stopped_instance_are_shown_on_its_node() {
-    let lab = Lab::new();
-    lab.run(created_mirrored("vm1", false)).unwrap();
+fn disks_of_a_stopped_instance_are_attached_on_its_node() {
+    let lab = Lab::with(created_mirrored("vm1", false));
     let paths = json!([["node01", "disk/0", "/disks/vm1/0"], ["node01", "disk/1", "/disks/vm1/1"]]);
     assert_eq!(lab.run(activate("vm1", false)).unwrap(), paths);
     assert!(attached(&lab, "vm1"));
@@ -219,9 +216,8 @@ fn disks_of_a_stopped_instance_are_shown_on_its_node() {
 }
 
 #[test]
-fn disks_that_nobody_has_open_are_taken_from_the_host_for_a_start() {
-    let lab = Lab::new();
-    lab.run(created_mirrored("vm1", false)).unwrap();
+fn a_start_detaches_disks_that_are_not_open() {
+    let lab = Lab::with(created_mirrored("vm1", false));
     lab.run(activate("vm1", false)).unwrap();
     lab.run(startup("vm1")).unwrap();
     assert!(guest(&lab, "vm1").is_some() && !attached(&lab, "vm1"));
@@ -234,8 +230,7 @@ fn disks_that_nobody_has_open_are_taken_from_the_host_for_a_start() {
 
 #[test]
 fn activating_file_disks_returns_their_paths() {
-    let lab = Lab::new();
-    lab.run(created("vm1", false)).unwrap();
+    let lab = Lab::with(created("vm1", false));
     assert_eq!(lab.run(activate("vm1", true)).unwrap()[1], json!(["node01", "disk/1", "/disks/vm1/1"]));
     assert_eq!(lab.instance("vm1").unwrap().owner, None);
     lab.run(deactivate("vm1", false)).unwrap();
@@ -244,8 +239,7 @@ fn activating_file_disks_returns_their_paths() {
 
 #[test]
 fn a_failed_attachment_disowns_the_disks() {
-    let lab = Lab::new();
-    lab.run(created_mirrored("vm1", false)).unwrap();
+    let lab = Lab::with(created_mirrored("vm1", false));
     lab.fault("attach", 1, Fault::Failed);
     assert_eq!(lab.run(activate("vm1", false)).unwrap_err().text, "no such luck");
     assert_eq!(lab.instance("vm1").unwrap().owner, None);
@@ -254,8 +248,7 @@ fn a_failed_attachment_disowns_the_disks() {
 
 #[test]
 fn a_replica_that_lacks_writes_is_filled_while_the_disks_are_served() {
-    let lab = Lab::new();
-    lab.run(created_mirrored("vm1", true)).unwrap();
+    let lab = Lab::with(created_mirrored("vm1", true));
     lab.inner().no_resync = true;
     outdate(&lab, "vm1", 2);
     lab.run(shutdown("vm1")).unwrap();
@@ -266,9 +259,7 @@ fn a_replica_that_lacks_writes_is_filled_while_the_disks_are_served() {
     assert!(failure.text.starts_with("the resync of the replica on node 'node02' makes no progress: "), "{failure}");
 
     lab.inner().no_resync = false;
-    let job = lab.submit(activate("vm1", true));
-    lab.become_master(1).settle();
-    lab.outcome(job).unwrap();
+    let job = lab.run_to_success(activate("vm1", true));
     let expected = [
         " - INFO: Waiting for instance vm1 to sync disks",
         " - INFO: - device disk/0:  0.00% done, 1m 40s remaining (estimated)",
@@ -288,20 +279,15 @@ fn a_replica_that_lacks_writes_is_filled_while_the_disks_are_served() {
 #[test]
 fn a_disk_grows_on_all_its_nodes() {
     for create in [created("vm1", true), created_mirrored("vm1", true)] {
-        let lab = Lab::new();
-        lab.run(create).unwrap();
-        let job = lab.submit(grow("vm1", 1, 36));
-        lab.become_master(1).settle();
-        lab.outcome(job).unwrap();
+        let lab = Lab::with(create);
+        let job = lab.run_to_success(grow("vm1", 1, 36));
         assert_eq!(lab.lines(job), [" - INFO: The guest of 'vm1' sees the new size of disk 1"]);
         assert_eq!(lab.instance("vm1").unwrap().disks[1].size_mib, 100);
         let guest = lab.machine(1).guests.into_values().next().unwrap();
         assert_eq!(guest.sizes, [(1, 100)].into());
         // The disk grows even if the hypervisor cannot notify the guest.
         lab.fault("show_size", 1000, Fault::Refused);
-        let job = lab.submit(grow("vm1", 1, 1));
-        lab.become_master(1).settle();
-        lab.outcome(job).unwrap();
+        let job = lab.run_to_success(grow("vm1", 1, 1));
         assert!(lab.lines(job)[0].contains("only after 'gnt-instance reboot vm1': "), "{:?}", lab.lines(job));
         lab.run(shutdown("vm1")).unwrap();
         lab.run(grow("vm1", 1, 1)).unwrap();
@@ -312,8 +298,7 @@ fn a_disk_grows_on_all_its_nodes() {
 
 #[test]
 fn a_disk_neither_shrinks_nor_grows_beyond_the_space() {
-    let lab = Lab::new();
-    lab.run(created_mirrored("vm1", false)).unwrap();
+    let lab = Lab::with(created_mirrored("vm1", false));
     let absolute = |amount| {
         let op = InstanceGrowDisk { instance_name: "vm1".into(), amount, absolute: true, ..Default::default() };
         Opcode::InstanceGrowDisk(op)
@@ -334,17 +319,14 @@ fn a_disk_neither_shrinks_nor_grows_beyond_the_space() {
 /// Returns the verification's findings about instances.
 fn faulty_disks(lab: &Arc<Lab>) -> Vec<String> {
     let options = Verify { error_codes: true, ..Verify::default() };
-    let job = lab.submit(Opcode::ClusterVerifyGroup(VerifyGroup { group_name: "default".into(), options }));
-    lab.become_master(1).settle();
-    lab.outcome(job).unwrap();
+    let job = lab.run_to_success(Opcode::ClusterVerifyGroup(VerifyGroup { group_name: "default".into(), options }));
     let of_instances = |line: &String| line.contains("EINSTANCE");
     lab.lines(job).into_iter().filter(of_instances).map(|line| line.trim_start_matches("  - ").to_owned()).collect()
 }
 
 #[test]
 fn a_verification_finds_replicas_that_are_not_as_they_should_be() {
-    let lab = Lab::new();
-    lab.run(created_mirrored("vm1", true)).unwrap();
+    let lab = Lab::with(created_mirrored("vm1", true));
     assert_eq!(faulty_disks(&lab), Vec::<String>::new());
     lab.inner().no_resync = true;
     outdate(&lab, "vm1", 2);
@@ -358,20 +340,13 @@ fn a_verification_finds_replicas_that_are_not_as_they_should_be() {
     let gone = "couldn't retrieve status for disk/1 on node02: no such replica is open there";
     let found = faulty_disks(&lab);
     assert!(found.contains(&format!("ERROR:EINSTANCEFAULTYDISK:instance:vm1:{gone}")), "{found:?}");
-    let change = NodeChange { offline: Some(true), ..NodeChange::default() };
-    lab.apply(vec![Command::ModifyNode { node: NodeId(2), change }]).unwrap();
+    lab.mark_offline(2);
     let offline = "ERROR:EINSTANCEBADNODE:instance:vm1:instance has offline secondary node(s) node02";
     assert_eq!(faulty_disks(&lab), [offline]);
 }
 
 /// Interruption cases for these operations; see [`crate::interruption`].
 pub fn cases() -> Vec<Case> {
-    fn stopped(lab: &Arc<Lab>) {
-        lab.run(created_mirrored("vm1", false)).unwrap();
-    }
-    fn running(lab: &Arc<Lab>) {
-        lab.run(created_mirrored("vm1", true)).unwrap();
-    }
     fn is_stopped(lab: &Arc<Lab>, job: JobId) {
         success(lab, job);
         assert_eq!(lab.instance("vm1").unwrap().owner, None);
@@ -425,14 +400,11 @@ pub fn cases() -> Vec<Case> {
             },
         ),
         case("deactivate", activated, || deactivate("vm1", false), is_stopped),
-        case(
+        succeeds(
             "grow",
             running,
             || grow("vm1", 0, 10),
-            |lab, job| {
-                success(lab, job);
-                assert_eq!(lab.instance("vm1").unwrap().disks[0].size_mib, 1034);
-            },
+            |lab| assert_eq!(lab.instance("vm1").unwrap().disks[0].size_mib, 1034),
         ),
         case("compare", stopped, || verify_disks("vm1"), is_stopped),
         case("compare what is in use", running, || verify_disks("vm1"), runs),

@@ -27,8 +27,7 @@ fn submit_dry(lab: &Lab, op: &Opcode) -> JobId {
 
 #[test]
 fn a_dry_run_changes_nothing() {
-    let lab = Lab::new();
-    lab.run(created("vm1", true)).unwrap();
+    let lab = Lab::with(created("vm1", true));
     lab.run(created("vm2", false)).unwrap();
     for op in [
         created("vm3", true),
@@ -63,8 +62,7 @@ fn a_dry_run_changes_nothing() {
 
 #[test]
 fn a_dry_run_says_what_would_be_refused() {
-    let lab = Lab::new();
-    lab.run(created("vm1", false)).unwrap();
+    let lab = Lab::with(created("vm1", false));
     let id = submit_dry(&lab, &created("vm1", false));
     lab.become_master(1).settle();
     assert_eq!(lab.outcome(id).unwrap_err().code, Some(ErrorCode::AlreadyExists));
@@ -73,8 +71,7 @@ fn a_dry_run_says_what_would_be_refused() {
 
 #[test]
 fn a_dry_run_of_an_import_reads_the_export_and_runs_the_checks() {
-    let lab = Lab::new();
-    lab.run(created("vm1", false)).unwrap();
+    let lab = Lab::with(created("vm1", false));
     lab.run(export("node01")).unwrap();
     let dry_run = |name| {
         let id = submit_dry(&lab, &import(name, ["node02", "node04"], "file"));

@@ -52,8 +52,7 @@ fn everything_is_migrated_off_a_node_at_the_same_time() {
 
 #[test]
 fn a_node_is_evacuated() {
-    let lab = Lab::new();
-    running(&lab);
+    let lab = Lab::after(running);
     let jobs = jobs_of(&lab, evacuate(EvacuationMode::PrimaryOnly, None));
     assert_eq!(jobs.len(), 1);
     assert_runs(&lab, 2, 2);
@@ -66,8 +65,7 @@ fn a_node_is_evacuated() {
     assert!(lab.machine(1).mirrored.stored.is_empty());
     lab.check();
 
-    let lab = Lab::new();
-    running(&lab);
+    let lab = Lab::after(running);
     let jobs = jobs_of(&lab, evacuate(EvacuationMode::All, Some("node04")));
     assert_eq!(lab.status(jobs[0]), JobStatus::Success, "{:?}", lab.outcome(jobs[0]));
     let vm1 = lab.instance("vm1").unwrap();
@@ -83,8 +81,7 @@ fn an_evacuation_that_has_no_place_is_refused_with_a_reason_for_each_instance() 
         assert_eq!(lab.state().jobs.len(), before + 1, "nothing was submitted");
         text
     };
-    let lab = Lab::new();
-    running(&lab);
+    let lab = Lab::after(running);
     lab.run(created("vm2", false)).unwrap();
     let text = refused(&lab, evacuate(EvacuationMode::PrimaryOnly, None));
     assert_eq!(text, "Unable to evacuate instances vm2 (Instances of type file cannot be relocated)");

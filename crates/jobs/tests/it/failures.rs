@@ -33,8 +33,7 @@ fn a_disk_that_can_not_be_removed_after_a_failure_is_named() {
     let lab = Lab::new();
     lab.fault("install", ALWAYS, Fault::Refused);
     lab.fault("remove_disk vm1/1", ALWAYS, Fault::Refused);
-    let id = lab.submit(created("vm1", true));
-    lab.become_master(1).settle();
+    let id = lab.run_job(created("vm1", true));
     assert_eq!(lab.outcome(id).unwrap_err().text, "no such luck");
     assert_eq!(
         lab.lines(id).last().unwrap(),
@@ -83,8 +82,7 @@ fn an_instance_that_does_not_start_is_left_stopped() {
 /// It is unknown whether the guest runs, so the node keeps ownership until it answers.
 #[test]
 fn a_start_with_unknown_outcome_keeps_ownership() {
-    let lab = Lab::new();
-    lab.run(created("vm1", false)).unwrap();
+    let lab = Lab::with(created("vm1", false));
     lab.fault("start", ALWAYS, Fault::AnswerLost);
     lab.fault("stop", 30, Fault::Unreachable);
     let failure = lab.run(startup("vm1")).unwrap_err();
@@ -104,8 +102,7 @@ fn a_start_with_unknown_outcome_keeps_ownership() {
 
 #[test]
 fn a_stop_that_fails_changes_nothing() {
-    let lab = Lab::new();
-    lab.run(created("vm1", true)).unwrap();
+    let lab = Lab::with(created("vm1", true));
     let before = lab.instance("vm1");
     for op in [shutdown("vm1"), reboot("vm1", protocol::op::RebootType::Hard), remove("vm1", false)] {
         lab.fault("stop", 1, Fault::Refused);
@@ -125,8 +122,7 @@ fn a_restart_in_the_same_process_is_tried_once() {
             "It is not known whether instance 'vm1' was restarted: node 'node01' does not answer: connection refused",
         ),
     ] {
-        let lab = Lab::new();
-        lab.run(created("vm1", true)).unwrap();
+        let lab = Lab::with(created("vm1", true));
         lab.fault("reset", 1, fault);
         let failure = lab.run(reboot("vm1", protocol::op::RebootType::Soft)).unwrap_err();
         assert_eq!(failure.text, text);
@@ -137,8 +133,7 @@ fn a_restart_in_the_same_process_is_tried_once() {
 
 #[test]
 fn a_removal_that_fails_can_be_tried_again() {
-    let lab = Lab::new();
-    lab.run(created("vm1", true)).unwrap();
+    let lab = Lab::with(created("vm1", true));
     lab.fault("remove_disk vm1/1", 1, Fault::Refused);
     assert_eq!(lab.run(remove("vm1", false)).unwrap_err().text, "no such luck");
     assert_eq!(lab.instance("vm1").unwrap().provision, model::Provision::Ready);
@@ -149,16 +144,13 @@ fn a_removal_that_fails_can_be_tried_again() {
 #[test]
 fn a_removal_that_ignores_failures_removes_the_instance_whatever_its_node_does() {
     for fault in [Fault::Refused, Fault::Unreachable] {
-        let lab = Lab::new();
-        lab.run(created("vm1", false)).unwrap();
+        let lab = Lab::with(created("vm1", false));
         lab.run(created("vm2", true)).unwrap();
         // The node can neither stop its guests nor remove its disks.
         lab.fault("stop", ALWAYS, fault.clone());
         lab.fault("remove_disk", ALWAYS, fault.clone());
         for name in ["vm1", "vm2"] {
-            let id = lab.submit(remove(name, true));
-            lab.become_master(1).settle();
-            lab.outcome(id).unwrap();
+            let id = lab.run_to_success(remove(name, true));
             assert_eq!(lab.instance(name), None);
             assert!(lab.lines(id).iter().all(|line| line.starts_with(" - WARNING: Could not ")));
         }
@@ -179,12 +171,10 @@ fn a_machine_that_joins_and_goes_away_leaves_nothing() {
 }
 
 #[test]
-fn a_node_that_can_not_be_told_to_leave_is_removed_with_a_warning() {
+fn an_unreachable_node_is_removed_with_a_warning() {
     let lab = Lab::new();
     lab.fault("expel", 1, Fault::Unreachable);
-    let id = lab.submit(node_remove("node04"));
-    lab.become_master(1).settle();
-    lab.outcome(id).unwrap();
+    let id = lab.run_to_success(node_remove("node04"));
     assert_eq!(lab.lines(id).len(), 1);
     lab.check();
 }

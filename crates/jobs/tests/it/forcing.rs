@@ -3,28 +3,21 @@
 use std::sync::Arc;
 
 use model::{
-    AdminState, Command, Evidence, ForkPoint, Incarnation, InstanceChange, JobStatus, NodeChange, NodeId, Proposal,
-    State, Timestamp, Uuid,
+    AdminState, Command, Evidence, ForkPoint, Incarnation, InstanceChange, JobStatus, NodeId, Proposal, State,
+    Timestamp, Uuid,
 };
 use protocol::Opcode;
 use protocol::op::*;
 use serde_json::json;
 
 use crate::disks::mirrored;
-use crate::interruption::{Case, case, success};
+use crate::interruption::{Case, case, succeeds, success};
 use crate::lab::Lab;
 use crate::moves::failover;
 use crate::operations::*;
 
 fn forced(name: &str) -> Opcode {
-    let (instance_name, shutdown_timeout, ignore_consistency) = (name.into(), 30, true);
-    Opcode::InstanceFailover(InstanceFailover {
-        instance_name,
-        shutdown_timeout,
-        ignore_consistency,
-        target_node: None,
-        ignore_ipolicy: false,
-    })
+    Opcode::InstanceFailover(InstanceFailover { ignore_consistency: true, ..InstanceFailover::new(name, 30) })
 }
 
 /// Mirrored from node04, which is never the master, to node01.
@@ -43,7 +36,7 @@ fn in_manual_mode(lab: &Arc<Lab>) {
 fn loses_power(lab: &Lab, node: u64) {
     lab.change_machine(node, |machine| {
         machine.down = true;
-        machine.ended.extend(std::mem::take(&mut machine.guests).into_keys());
+        machine.kill_guests();
         machine.mirrored.served.clear();
     });
 }
@@ -79,19 +72,8 @@ fn assert_moved(lab: &Arc<Lab>) {
 }
 
 pub fn cases() -> Vec<Case> {
-    let case_of = |name, set_up| {
-        case(
-            name,
-            set_up,
-            || forced("vm1"),
-            |lab, job| {
-                success(lab, job);
-                assert_moved(lab);
-            },
-        )
-    };
     vec![
-        case_of("forced failover", set_up as fn(&Arc<Lab>)),
+        succeeds("forced failover", set_up, || forced("vm1"), assert_moved),
         case(
             "forced failover of what is stopped",
             |lab| {
@@ -112,8 +94,7 @@ pub fn cases() -> Vec<Case> {
 /// In manual mode an unreachable node may have written alone, whatever the in-sync set says (7.2).
 #[test]
 fn in_manual_mode_only_an_operator_takes_an_instance_off_a_node_that_is_silent() {
-    let lab = Lab::new();
-    set_up(&lab);
+    let lab = Lab::after(set_up);
     let refused = lab.run(failover("vm1")).unwrap_err();
     for text in [
         "Node 'node04', which has instance 'vm1', does not answer (no route to host)",
@@ -126,8 +107,7 @@ fn in_manual_mode_only_an_operator_takes_an_instance_off_a_node_that_is_silent()
     assert!(!lab.state().nodes[&NodeId(4)].dead);
 
     let before = lab.instance("vm1").unwrap().disks[0].mirror.clone().unwrap();
-    let job = lab.submit(forced("vm1"));
-    lab.become_master(1).settle();
+    let job = lab.run_job(forced("vm1"));
     assert_eq!(lab.outcome(job).unwrap(), json!(null));
     assert_eq!(
         lab.lines(job),
@@ -153,8 +133,7 @@ fn failover_from_a_dead_node_needs_no_force_when_in_sync() {
     create(&lab, "vm1", true);
     loses_power(&lab, 4);
     declare_dead(&lab, by_lease());
-    let job = lab.submit(failover("vm1"));
-    lab.become_master(1).settle();
+    let job = lab.run_job(failover("vm1"));
     assert_eq!(lab.outcome(job).unwrap(), json!(null));
     assert_eq!(lab.lines(job)[1], "* checking disk consistency between source and target");
     assert_moved(&lab);
@@ -163,18 +142,11 @@ fn failover_from_a_dead_node_needs_no_force_when_in_sync() {
 
 #[test]
 fn manual_mode_refusal_names_the_forced_failover() {
-    let offline = |lab: &Arc<Lab>| {
-        let change = NodeChange { offline: Some(true), ..NodeChange::default() };
-        lab.apply(vec![Command::ModifyNode { node: NodeId(4), change }]).unwrap();
-    };
-    let dead = |lab: &Arc<Lab>| declare_dead(lab, Evidence::AssertedOff);
     for (is_offline, how) in [(true, "is marked offline"), (false, "was declared dead")] {
-        let lab = Lab::new();
-        set_up(&lab);
-        if is_offline {
-            offline(&lab)
-        } else {
-            dead(&lab)
+        let lab = Lab::after(set_up);
+        match is_offline {
+            true => lab.mark_offline(4),
+            false => declare_dead(&lab, Evidence::AssertedOff),
         }
         let refused = lab.run(failover("vm1")).unwrap_err();
         assert!(refused.text.starts_with(&format!("Node 'node04', which has instance 'vm1', {how}. ")), "{refused}");
@@ -202,8 +174,7 @@ fn all_instances_of_a_node_are_taken_off_it_at_once() {
 
 #[test]
 fn a_replica_in_the_middle_of_a_resync_is_not_promoted() {
-    let lab = Lab::new();
-    set_up(&lab);
+    let lab = Lab::after(set_up);
     lab.change_machine(1, |machine| machine.mirrored.inconsistent = true);
     let refused = lab.run(forced("vm1")).unwrap_err();
     assert!(refused.text.contains("its replica there was in the middle of a resync"), "{refused}");
@@ -237,26 +208,24 @@ fn the_option_does_not_take_an_instance_off_a_node_that_answers() {
 /// After a forced recovery on node01, node04 may have kept serving disks without node01's Raft log showing it.
 #[test]
 fn unverified_disks_are_promoted_only_with_ignore_consistency() {
-    let found = |lab: &Arc<Lab>| {
+    let recover = |lab: &Arc<Lab>| {
         let (incarnation, fork_point) = (Incarnation { n: 2, id: Uuid::from_u128(2) }, ForkPoint { term: 1, index: 1 });
         let off = vec![NodeId(2), NodeId(3), NodeId(4)];
-        let found = Command::ForceRecovery { incarnation, fork_point, node: Some(NodeId(1)), off };
+        let recover = Command::ForceRecovery { incarnation, fork_point, node: Some(NodeId(1)), off };
         let mut inner = lab.inner();
         let mut next = State::clone(&inner.state);
         let (incarnation, at) = (next.incarnation, Timestamp(5));
-        next.apply(&Proposal { incarnation, master_term: None, at, commands: vec![found] }).unwrap();
+        next.apply(&Proposal { incarnation, master_term: None, at, commands: vec![recover] }).unwrap();
         // Raft terms continue from the old ones.
         next.master_term = inner.state.master_term;
         inner.state = Arc::new(next);
         lab.states.send_replace(Arc::clone(&inner.state));
     };
-    let lab = Lab::new();
-    set_up(&lab);
-    found(&lab);
+    let lab = Lab::after(set_up);
+    recover(&lab);
     let refused = lab.run(failover("vm1")).unwrap_err();
     assert!(refused.text.starts_with("Node 'node04', which has instance 'vm1', was declared dead. "), "{refused}");
-    let job = lab.submit(forced("vm1"));
-    lab.become_master(1).settle();
+    let job = lab.run_job(forced("vm1"));
     success(&lab, job);
     assert!(lab.lines(job).contains(&" - WARNING: ignoring degraded disk 0 on target node node01".to_owned()));
     assert_moved(&lab);
@@ -267,7 +236,7 @@ fn unverified_disks_are_promoted_only_with_ignore_consistency() {
     lab.run(failover("vm1")).unwrap();
     in_manual_mode(&lab);
     loses_power(&lab, 4);
-    found(&lab);
+    recover(&lab);
     let refused = lab.run(startup("vm1")).unwrap_err();
     let typed = "'gnt-instance failover --ignore-consistency vm1' continues with the data on node 'node01'";
     assert!(refused.text.ends_with(typed), "{refused}");
@@ -301,8 +270,7 @@ fn failover_warning_persists_while_an_operator_is_needed() {
 
 #[test]
 fn an_instance_is_not_moved_off_the_node_that_may_have_written_alone() {
-    let lab = Lab::new();
-    in_manual_mode(&lab);
+    let lab = Lab::after(in_manual_mode);
     create(&lab, "vm1", true);
     lab.boot(NodeId(4));
     let failure = lab.run(failover("vm1")).unwrap_err();

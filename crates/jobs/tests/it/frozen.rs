@@ -27,8 +27,7 @@ fn play(case: &Case, transcript: Transcript) -> (Arc<Lab>, JobId) {
     let lab = Lab::new();
     lab.inner().transcript = transcript;
     (case.set_up)(&lab);
-    let job = lab.submit((case.op)());
-    lab.become_master(1).settle();
+    let job = lab.run_job((case.op)());
     (lab, job)
 }
 

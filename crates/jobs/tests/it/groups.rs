@@ -28,16 +28,15 @@ fn group_of(lab: &Lab, node: u64) -> String {
 
 #[test]
 fn group_lifecycle() {
-    let lab = Lab::new();
-    lab.run(add("rack2", AllocPolicy::LastResort)).unwrap();
+    let lab = Lab::with(add("rack2", AllocPolicy::LastResort));
     lab.run(assign("rack2", &["node02", "node04"], false)).unwrap();
     assert_eq!([1, 2, 3, 4].map(|node| group_of(&lab, node)), ["default", "rack2", "default", "rack2"]);
     let rename = GroupRename { group_name: "rack2".into(), new_name: "rack3".into() };
     assert_eq!(lab.run(Opcode::GroupRename(rename)).unwrap(), json!("rack3"));
     let change =
         json!({"group_name": "rack3", "alloc_policy": "unallocable", "diskparams": {"drbd": {"sparse": true}}});
-    let told = lab.run(Opcode::GroupSetParams(serde_json::from_value(change).unwrap())).unwrap();
-    assert_eq!(told, json!([["alloc_policy", "unallocable"], ["diskparams/drbd/sparse", "True"]]));
+    let summary = lab.run(Opcode::GroupSetParams(serde_json::from_value(change).unwrap())).unwrap();
+    assert_eq!(summary, json!([["alloc_policy", "unallocable"], ["diskparams/drbd/sparse", "True"]]));
     let remove = || Opcode::GroupRemove(GroupRemove { group_name: "rack3".into() });
     assert!(lab.run(remove()).unwrap_err().text.contains("has the following nodes: node02, node04"));
     lab.run(assign("default", &["node02", "node04"], false)).unwrap();
@@ -48,8 +47,7 @@ fn group_lifecycle() {
 
 #[test]
 fn splitting_an_instance_across_groups_needs_force() {
-    let lab = Lab::new();
-    lab.run(created_mirrored("vm1", false)).unwrap();
+    let lab = Lab::with(created_mirrored("vm1", false));
     lab.run(add("rack2", AllocPolicy::Preferred)).unwrap();
     let text = lab.run(assign("rack2", &["node02"], false)).unwrap_err().text;
     assert!(text.contains("different groups: vm1"), "{text}");
@@ -83,8 +81,7 @@ fn the_cluster_chooses_nodes_where_none_is_named() {
 
 /// vm1 (mirrored, running) and vm2 (files, stopped) on node01 and node02; node04 and node05 are another group.
 fn two_racks() -> Arc<Lab> {
-    let lab = Lab::new();
-    lab.run(created_mirrored("vm1", true)).unwrap();
+    let lab = Lab::with(created_mirrored("vm1", true));
     lab.run(created("vm2", false)).unwrap();
     lab.machine_joins();
     lab.run(node_add("node05")).unwrap();
@@ -110,13 +107,7 @@ fn instances_go_to_another_group() {
     };
     assert_eq!(nodes("vm1"), [4, 5]);
     assert!(lab.machine(4).runs("vm1") || lab.machine(5).runs("vm1"));
-    lab.run(Opcode::GroupEvacuate(GroupEvacuate {
-        group_name: "default".into(),
-        target_groups: None,
-        sequential: false,
-        force_failover: false,
-    }))
-    .unwrap();
+    lab.run(Opcode::GroupEvacuate(GroupEvacuate { group_name: "default".into(), ..Default::default() })).unwrap();
     assert!([4, 5].contains(&nodes("vm2")[0]));
     let same = InstanceChangeGroup { instance_name: "vm1".into(), target_groups: Some(vec!["rack2".into()]) };
     assert!(

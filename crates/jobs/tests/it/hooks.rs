@@ -32,13 +32,12 @@ fn ran(lab: &Lab, node: u64) -> Vec<String> {
 
 #[test]
 fn hooks_run_on_the_master_and_the_nodes_of_the_instance() {
-    let lab = Lab::new();
-    lab.run(mirrored()).unwrap();
+    let lab = Lab::with(mirrored());
     let both = ["pre global instance-add", "post instance-add global"];
     assert_eq!([1, 2, 3, 4].map(|node| ran(&lab, node)), [both.to_vec(), both.to_vec(), vec![], vec![]]);
 
     let (_, before) = &lab.machine(2).hooks[0];
-    let told = |name: &str| before.get(&format!("GANETI_{name}")).map(String::as_str);
+    let variable = |name: &str| before.get(&format!("GANETI_{name}")).map(String::as_str);
     for (name, value) in [
         ("OP_CODE", "OP_INSTANCE_CREATE"),
         ("OBJECT_TYPE", "INSTANCE"),
@@ -54,9 +53,9 @@ fn hooks_run_on_the_master_and_the_nodes_of_the_instance() {
         ("INSTANCE_DISK0_MODE", "rw"),
         ("INSTANCE_BE_maxmem", "128"),
     ] {
-        assert_eq!(told(name), Some(value), "{name}");
+        assert_eq!(variable(name), Some(value), "{name}");
     }
-    assert!(told("INSTANCE_NIC0_MAC").is_some_and(|mac| mac.starts_with("aa:00:00:")));
+    assert!(variable("INSTANCE_NIC0_MAC").is_some_and(|mac| mac.starts_with("aa:00:00:")));
     assert!(!before.keys().any(|name| name.starts_with("GANETI_POST_")));
     let (_, after) = &lab.machine(1).hooks[1];
     assert_eq!(after["GANETI_POST_STATUS"], "success");
@@ -67,8 +66,7 @@ fn hooks_run_on_the_master_and_the_nodes_of_the_instance() {
 
 #[test]
 fn what_is_refused_or_changes_nothing_has_no_hooks() {
-    let lab = Lab::new();
-    lab.run(created("vm1", false)).unwrap();
+    let lab = Lab::with(created("vm1", false));
     let before = ran(&lab, 1);
     lab.run(created("vm1", false)).unwrap_err();
     lab.run(startup("vm9")).unwrap_err();
@@ -78,8 +76,7 @@ fn what_is_refused_or_changes_nothing_has_no_hooks() {
 
 #[test]
 fn a_refusal_reads_as_in_ganeti() {
-    let lab = Lab::new();
-    lab.run(created("vm1", false)).unwrap();
+    let lab = Lab::with(created("vm1", false));
     lab.change_machine(1, |machine| machine.failing_hook = Some("global-pre.d/no-work-today"));
     let failure = lab.run(startup("vm1")).unwrap_err();
     assert_eq!(failure.kind, FailureKind::Hooks);
@@ -110,11 +107,9 @@ fn a_verification_shows_what_its_hooks_find() {
 
 #[test]
 fn a_failed_post_hook_is_logged() {
-    let lab = Lab::new();
-    lab.run(created("vm1", false)).unwrap();
+    let lab = Lab::with(created("vm1", false));
     lab.change_machine(1, |machine| machine.failing_hook = Some("instance-start-post.d/tell"));
-    let job = lab.submit(startup("vm1"));
-    lab.become_master(1).settle();
+    let job = lab.run_job(startup("vm1"));
     success(&lab, job);
     assert_eq!(lab.lines(job), [" - WARNING: On node01 script instance-start-post.d/tell failed, output: no"]);
 }

@@ -13,28 +13,39 @@ use crate::lab::{Fault, Lab, Stop};
 use crate::machine::Machine;
 use crate::operations::*;
 
+type Check = Box<dyn Fn(&Arc<Lab>, JobId)>;
+
 pub struct Case {
     pub name: &'static str,
     /// Prepares the cluster.
     pub set_up: fn(&Arc<Lab>),
     pub op: fn() -> Opcode,
     /// What must hold after the job has ended, interrupted or not.
-    pub check: fn(&Arc<Lab>, JobId),
+    pub check: Check,
     /// Whether the job sends a non-idempotent RPC, and so may fail if the reply is lost.
     pub once: bool,
 }
 
 pub fn case(name: &'static str, set_up: fn(&Arc<Lab>), op: fn() -> Opcode, check: fn(&Arc<Lab>, JobId)) -> Case {
-    Case { name, set_up, op, check, once: false }
+    Case { name, set_up, op, check: Box::new(check), once: false }
+}
+
+/// Returns a case whose job must succeed, after which `check` must hold.
+pub fn succeeds(name: &'static str, set_up: fn(&Arc<Lab>), op: fn() -> Opcode, check: fn(&Arc<Lab>)) -> Case {
+    let after_success = move |lab: &Arc<Lab>, job: JobId| {
+        success(lab, job);
+        check(lab);
+    };
+    Case { name, set_up, op, check: Box::new(after_success), once: false }
 }
 
 fn nothing(_: &Arc<Lab>) {}
 
-fn stopped(lab: &Arc<Lab>) {
+pub fn stopped(lab: &Arc<Lab>) {
     lab.run(created("vm1", false)).unwrap();
 }
 
-fn running(lab: &Arc<Lab>) {
+pub fn running(lab: &Arc<Lab>) {
     lab.run(created("vm1", true)).unwrap();
 }
 
@@ -48,21 +59,12 @@ pub fn failure(lab: &Arc<Lab>, job: JobId, text: &str) {
 
 pub fn cases() -> Vec<Case> {
     let mut cases = vec![
-        case(
-            "create",
-            nothing,
-            || created("vm1", true),
-            |lab, job| {
-                success(lab, job);
-                assert_eq!(guest(lab, "vm1"), Some((1, false, 0)));
-            },
-        ),
-        case(
+        succeeds("create", nothing, || created("vm1", true), |lab| assert_eq!(guest(lab, "vm1"), Some((1, false, 0)))),
+        succeeds(
             "create, not started",
             nothing,
             || created("vm1", false),
-            |lab, job| {
-                success(lab, job);
+            |lab| {
                 assert_eq!(guest(lab, "vm1"), None);
                 assert!(lab.instance("vm1").is_some());
             },
@@ -86,35 +88,21 @@ pub fn cases() -> Vec<Case> {
                 assert!(lab.instance("vm1").is_some());
             },
         ),
-        case(
-            "startup",
-            stopped,
-            || startup("vm1"),
-            |lab, job| {
-                success(lab, job);
-                assert_eq!(guest(lab, "vm1"), Some((1, false, 0)));
-            },
-        ),
-        case(
+        succeeds("startup", stopped, || startup("vm1"), |lab| assert_eq!(guest(lab, "vm1"), Some((1, false, 0)))),
+        succeeds(
             "startup of what runs",
             running,
             || startup("vm1"),
-            |lab, job| {
-                success(lab, job);
-                assert_eq!(guest(lab, "vm1"), Some((1, false, 0)));
-            },
+            |lab| assert_eq!(guest(lab, "vm1"), Some((1, false, 0))),
         ),
-        case(
+        succeeds(
             "startup of what has crashed",
             |lab| {
                 running(lab);
-                lab.change_machine(1, |machine| machine.ended.extend(std::mem::take(&mut machine.guests).into_keys()));
+                lab.change_machine(1, |machine| machine.kill_guests());
             },
             || startup("vm1"),
-            |lab, job| {
-                success(lab, job);
-                assert_eq!(guest(lab, "vm1"), Some((2, false, 0)));
-            },
+            |lab| assert_eq!(guest(lab, "vm1"), Some((2, false, 0))),
         ),
         case(
             "startup that fails",
@@ -128,25 +116,21 @@ pub fn cases() -> Vec<Case> {
                 assert_eq!(lab.instance("vm1").unwrap().owner, None);
             },
         ),
-        case(
+        succeeds(
             "shutdown",
             running,
             || shutdown("vm1"),
-            |lab, job| {
-                success(lab, job);
+            |lab| {
                 assert_eq!(guest(lab, "vm1"), None);
                 assert_eq!(lab.instance("vm1").unwrap().want, model::AdminState::Down);
             },
         ),
         case("shutdown of what is stopped", stopped, || shutdown("vm1"), success),
-        case(
+        succeeds(
             "hard reboot",
             running,
             || reboot("vm1", RebootType::Hard),
-            |lab, job| {
-                success(lab, job);
-                assert_eq!(guest(lab, "vm1"), Some((2, false, 0)));
-            },
+            |lab| assert_eq!(guest(lab, "vm1"), Some((2, false, 0))),
         ),
         Case {
             once: true,
@@ -167,25 +151,14 @@ pub fn cases() -> Vec<Case> {
                 },
             )
         },
-        case(
-            "remove",
-            running,
-            || remove("vm1", false),
-            |lab, job| {
-                success(lab, job);
-                assert_eq!(lab.instance("vm1"), None);
-            },
-        ),
-        case(
+        succeeds("remove", running, || remove("vm1", false), |lab| assert_eq!(lab.instance("vm1"), None)),
+        succeeds(
             "remove of what is stopped",
             stopped,
             || remove("vm1", false),
-            |lab, job| {
-                success(lab, job);
-                assert_eq!(lab.instance("vm1"), None);
-            },
+            |lab| assert_eq!(lab.instance("vm1"), None),
         ),
-        case(
+        succeeds(
             "remove that ignores failures",
             |lab| {
                 running(lab);
@@ -193,10 +166,7 @@ pub fn cases() -> Vec<Case> {
                 lab.fault("stop", 1000, Fault::Refused);
             },
             || remove("vm1", true),
-            |lab, job| {
-                success(lab, job);
-                assert_eq!(lab.instance("vm1"), None);
-            },
+            |lab| assert_eq!(lab.instance("vm1"), None),
         ),
         case(
             "instance set_params, with hotplug",
@@ -207,23 +177,17 @@ pub fn cases() -> Vec<Case> {
                 assert_eq!(lab.instance("vm1").unwrap().nics.len(), 2);
             },
         ),
-        case(
+        succeeds(
             "instance set_params",
             stopped,
             || modify("vm1"),
-            |lab, job| {
-                success(lab, job);
-                assert_eq!(lab.instance("vm1").unwrap().nics.len(), 2);
-            },
+            |lab| assert_eq!(lab.instance("vm1").unwrap().nics.len(), 2),
         ),
-        case(
+        succeeds(
             "node add",
             |lab| lab.machine_joins(),
             || node_add("node05"),
-            |lab, job| {
-                success(lab, job);
-                assert!(lab.state().node_by_name("node05").is_some());
-            },
+            |lab| assert!(lab.state().node_by_name("node05").is_some()),
         ),
         case(
             "node add, nobody comes",
@@ -245,14 +209,11 @@ pub fn cases() -> Vec<Case> {
                 assert!(lab.state().node_by_name("node05").is_none());
             },
         ),
-        case(
+        succeeds(
             "node set_params",
             nothing,
             || node_modify("node04", json!({"drained": true})),
-            |lab, job| {
-                success(lab, job);
-                assert!(lab.state().node_by_name("node04").unwrap().1.drained);
-            },
+            |lab| assert!(lab.state().node_by_name("node04").unwrap().1.drained),
         ),
         Case {
             once: true,
@@ -274,15 +235,7 @@ pub fn cases() -> Vec<Case> {
                 },
             )
         },
-        case(
-            "node remove",
-            nothing,
-            || node_remove("node04"),
-            |lab, job| {
-                success(lab, job);
-                assert!(lab.machine(4).left);
-            },
-        ),
+        succeeds("node remove", nothing, || node_remove("node04"), |lab| assert!(lab.machine(4).left)),
         case(
             "verify",
             running,
@@ -340,9 +293,9 @@ pub fn observable_state(lab: &Lab) -> Vec<String> {
         let disks = if node.vm_capable && id.0 <= 4 { disks(lab.machine(id.0)) } else { (0, 0) };
         format!("{id} {} {flags:?} {disks:?}", node.name)
     });
-    let mut picture: Vec<String> = instances.chain(nodes).collect();
-    picture.sort();
-    picture
+    let mut observed: Vec<String> = instances.chain(nodes).collect();
+    observed.sort();
+    observed
 }
 
 fn unique(lines: &[String]) -> bool {
@@ -351,21 +304,19 @@ fn unique(lines: &[String]) -> bool {
 
 /// Runs the case uninterrupted. Returns its number of interruption points, its final state and its log.
 fn undisturbed(case: &Case) -> (usize, Vec<String>, Vec<String>) {
-    let lab = Lab::new();
-    (case.set_up)(&lab);
+    let lab = Lab::after(case.set_up);
     let job = lab.submit((case.op)());
     lab.stop_at(usize::MAX, Stop::Death);
     assert!(lab.become_master(1).settle());
     let points = lab.points();
     (case.check)(&lab, job);
-    let (picture, lines) = (observable_state(&lab), lab.lines(job));
+    let (observed, lines) = (observable_state(&lab), lab.lines(job));
     lab.check();
-    (points, picture, lines)
+    (points, observed, lines)
 }
 
 fn disturbed(case: &Case, points: &[usize], stop: Stop) -> (Arc<Lab>, JobId) {
-    let lab = Lab::new();
-    (case.set_up)(&lab);
+    let lab = Lab::after(case.set_up);
     let job = lab.submit((case.op)());
     for (index, point) in points.iter().enumerate() {
         lab.stop_at(*point, stop);
@@ -393,12 +344,12 @@ fn check(case: &Case, lab: &Arc<Lab>, job: JobId, before: &[String], lines: &[St
 }
 
 /// Prints the point at which a check failed.
-struct PointReporter<'a>(&'a Case, Vec<usize>, Stop);
+pub struct PointReporter(pub String);
 
-impl Drop for PointReporter<'_> {
+impl Drop for PointReporter {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("in '{}', {:?} at {:?}", self.0.name, self.2, self.1);
+            eprintln!("in {}", self.0);
         }
     }
 }
@@ -409,7 +360,7 @@ fn interrupt(stop: Stop, stride: usize) {
     for case in cases() {
         let (points, before, lines) = undisturbed(&case);
         for point in (1..=points).step_by(stride) {
-            let _place = PointReporter(&case, vec![point], stop);
+            let _place = PointReporter(format!("'{}', {stop:?} at {point}", case.name));
             let (lab, job) = disturbed(&case, &[point], stop);
             check(&case, &lab, job, &before, &lines);
         }
@@ -453,7 +404,7 @@ mod long {
             let (points, before, lines) = undisturbed(&case);
             for first in 1..=points {
                 for second in 1..=points {
-                    let _place = PointReporter(&case, vec![first, second], Stop::Death);
+                    let _place = PointReporter(format!("'{}', deaths at {first} and {second}", case.name));
                     let (lab, job) = disturbed(&case, &[first, second], Stop::Death);
                     check(&case, &lab, job, &before, &lines);
                 }

@@ -42,6 +42,7 @@ pub enum Stop {
     UnknownOutcome,
 }
 
+#[derive(Default)]
 pub struct Inner {
     pub state: Arc<State>,
     pub index: u64,
@@ -100,7 +101,10 @@ impl Inner {
                 // Otherwise it may have writes that the others lack, after a loss of power.
                 let (_, _, mirror) = replicas::find(&self.state, *disk).unwrap();
                 let member = mirror.replicas.get(replica).is_some_and(|replica| replica.member.is_some());
-                assert!(!member || mirror.primary.is_some(), "a replica in sync goes while nobody serves its disk");
+                assert!(
+                    !member || mirror.primary.is_some(),
+                    "an in-sync replica is removed while its disk is not served"
+                );
             }
             Command::Disown { instance, run, .. } if !self.failures_ignored() => {
                 // An instance that is removed in the same entry needs no clean release.
@@ -206,24 +210,8 @@ impl Lab {
     /// Creates a cluster without a master: node01 and node02 are candidates, node03 a witness, node04 regular.
     pub fn new() -> Arc<Self> {
         let machines: BTreeMap<NodeId, Machine> = (1..=4).map(|id| (NodeId(id), Machine::new(NodeId(id)))).collect();
-        let inner = Inner {
-            state: Arc::default(),
-            index: 0,
-            members: machines.keys().copied().collect(),
-            machines,
-            clock: 1_000_000,
-            sleepers: Vec::new(),
-            uuids: 0,
-            journal: Vec::new(),
-            faults: Vec::new(),
-            joining: false,
-            points: 0,
-            stop: None,
-            halted: false,
-            crash: None,
-            no_resync: false,
-            transcript: Transcript::Off,
-        };
+        let inner =
+            Inner { members: machines.keys().copied().collect(), machines, clock: 1_000_000, ..Inner::default() };
         let lab = Self {
             inner: Mutex::new(inner),
             states: watch::Sender::new(Arc::default()),
@@ -244,11 +232,34 @@ impl Lab {
         Arc::new(lab)
     }
 
+    /// Creates a cluster in which `op` has run.
+    pub fn with(op: Opcode) -> Arc<Self> {
+        let lab = Self::new();
+        lab.run(op).unwrap();
+        lab
+    }
+
+    /// Creates a cluster that `set_up` has prepared.
+    pub fn after(set_up: fn(&Arc<Self>)) -> Arc<Self> {
+        let lab = Self::new();
+        set_up(&lab);
+        lab
+    }
+
+    pub fn mark_offline(&self, node: u64) {
+        let change = NodeChange { offline: Some(true), ..NodeChange::default() };
+        self.apply(vec![Command::ModifyNode { node: NodeId(node), change }]).unwrap();
+    }
+
+    pub fn mark_drained(&self, node: u64) {
+        let change = NodeChange { drained: Some(true), ..NodeChange::default() };
+        self.apply(vec![Command::ModifyNode { node: NodeId(node), change }]).unwrap();
+    }
+
     pub fn inner(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap()
     }
 
-    /// The newest state.
     pub fn state(&self) -> Arc<State> {
         Arc::clone(&self.inner().state)
     }
@@ -286,8 +297,7 @@ impl Lab {
     pub fn boot(&self, node: NodeId) {
         let state = self.state();
         if let Some(machine) = self.inner().machines.get_mut(&node) {
-            machine.ended.extend(machine.guests.keys().copied());
-            machine.guests.clear();
+            machine.kill_guests();
             machine.mirrored.served.clear();
             machine.mirrored.attached.clear();
             machine.moving = crate::migration::Moving::default();
@@ -314,7 +324,7 @@ impl Lab {
             inner.crash = None;
             let machine = inner.machines.get_mut(&node).unwrap();
             machine.down = true;
-            machine.ended.extend(std::mem::take(&mut machine.guests).into_keys());
+            machine.kill_guests();
             (node, back)
         };
         if back {
@@ -338,11 +348,24 @@ impl Lab {
         self.submit_job(&[op], |_| ())
     }
 
-    /// Runs a job to its end, alone, under a new master on node01. Its result, or its error.
-    pub fn run(self: &Arc<Self>, op: Opcode) -> Result<serde_json::Value, Failure> {
+    /// Runs a job to its end under a new master on node01.
+    pub fn run_job(self: &Arc<Self>, op: Opcode) -> JobId {
         let id = self.submit(op);
         self.become_master(1).settle();
-        self.outcome(id)
+        id
+    }
+
+    /// As [`Self::run_job`], and asserts that the job succeeded.
+    #[track_caller]
+    pub fn run_to_success(self: &Arc<Self>, op: Opcode) -> JobId {
+        let id = self.run_job(op);
+        self.outcome(id).unwrap();
+        id
+    }
+
+    /// As [`Self::run_job`], but returns the job's result.
+    pub fn run(self: &Arc<Self>, op: Opcode) -> Result<serde_json::Value, Failure> {
+        self.outcome(self.run_job(op))
     }
 
     /// How a job ended.
@@ -486,7 +509,7 @@ impl Lab {
         }
         let inner = self.inner();
         for instance in state.instances.values() {
-            assert_eq!(instance.provision, Provision::Ready, "half an instance: {}", instance.name);
+            assert_eq!(instance.provision, Provision::Ready, "incomplete instance: {}", instance.name);
             let machine = &inner.machines[&instance.primary];
             for disk in instance.disks.iter().filter(|disk| disk.mirror.is_some()) {
                 inner.check_replicas(disk);
@@ -509,18 +532,18 @@ impl Lab {
         for machine in inner.machines.values() {
             for (rid, stored) in &machine.mirrored.stored {
                 let known = replicas::find(&state, stored.disk).and_then(|(_, _, mirror)| mirror.replicas.get(rid));
-                assert_eq!(known.map(|it| it.node), Some(machine.id), "replica {rid} belongs to nobody");
+                assert_eq!(known.map(|it| it.node), Some(machine.id), "replica {rid} belongs to no instance");
             }
             for (disk, run) in &machine.mirrored.served {
                 let known = replicas::find(&state, *disk).and_then(|(_, _, mirror)| mirror.run);
-                assert_eq!(known, Some(*run), "disk {disk} is served to a run that is over");
+                assert_eq!(known, Some(*run), "disk {disk} is served to a run that has ended");
             }
             for (name, index) in machine.disks.keys().filter(|(name, _)| !name.starts_with("export:")) {
                 let known = state
                     .instance_by_name(name)
                     .filter(|found| found.disk_template == DiskTemplate::File)
                     .is_some_and(|found| found.primary == machine.id && *index < found.disks.len());
-                assert!(known, "disk {index} of {name} belongs to nobody");
+                assert!(known, "disk {index} of {name} belongs to no instance");
             }
             for (run, guest) in &machine.guests {
                 let owner = state.instances.get(&guest.id).filter(|instance| instance.run == Some(*run));
@@ -529,18 +552,13 @@ impl Lab {
             }
         }
         assert!(state.tokens.is_empty() && state.joined.is_empty(), "a join token is left");
-        assert_eq!(inner.members, state.nodes.keys().copied().collect(), "members of the log");
+        assert_eq!(inner.members, state.nodes.keys().copied().collect(), "Raft membership");
         let up = |id: &NodeId| !inner.machines[id].down && !state.nodes[id].dead;
         let names = state.nodes.iter().filter(|(id, _)| up(id)).map(|(_, node)| node.name.clone()).collect();
         drop(inner);
 
         // All locks are free.
-        let probe = self.submit(Opcode::TestDelay(protocol::op::TestDelay {
-            on_nodes: names,
-            on_master: true,
-            ..Default::default()
-        }));
-        self.become_master(1).settle();
-        assert_eq!(self.status(probe), JobStatus::Success);
+        let probe = protocol::op::TestDelay { on_nodes: names, on_master: true, ..Default::default() };
+        self.run_to_success(Opcode::TestDelay(probe));
     }
 }

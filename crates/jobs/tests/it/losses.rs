@@ -1,26 +1,15 @@
 //! Migrations and failovers while masters and machines fail.
 
-use model::{Command, JobId, JobStatus, NodeId};
+use model::{JobId, JobStatus, NodeId};
 use protocol::Opcode;
 use protocol::op::EvacuationMode;
 use serde_json::json;
 
 use crate::evacuation::evacuate;
-use crate::interruption::{Case, case, failure, success};
+use crate::interruption::{Case, PointReporter, case, failure, succeeds, success};
 use crate::lab::{Fault, Lab};
 use crate::moves::*;
 use crate::operations::startup;
-
-/// Prints where a test was when it failed.
-struct PointReporter(String);
-
-impl Drop for PointReporter {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("in {}", self.0);
-        }
-    }
-}
 
 #[test]
 fn a_machine_that_is_lost_on_the_way_never_makes_two_guests_or_none() {
@@ -32,8 +21,7 @@ fn a_machine_that_is_lost_on_the_way_never_makes_two_guests_or_none() {
 fn lose_machines(stride: usize) {
     let ops: [fn() -> Opcode; 2] = [|| migrate("vm1", |_| ()), || failover("vm1")];
     for op in ops {
-        let lab = Lab::new();
-        running(&lab);
+        let lab = Lab::after(running);
         let job = lab.submit(op());
         lab.stop_at(usize::MAX, crate::lab::Stop::Death);
         lab.become_master(1).settle();
@@ -45,8 +33,7 @@ fn lose_machines(stride: usize) {
                 for back in [false, true] {
                     let place = format!("{}, point {point}, node {node}, back {back}", op().summary());
                     let _place = PointReporter(place.clone());
-                    let lab = Lab::new();
-                    running(&lab);
+                    let lab = Lab::after(running);
                     let job = lab.submit(op());
                     lab.stop_at(usize::MAX, crate::lab::Stop::Death);
                     lab.crash_at(point, node, back);
@@ -77,15 +64,7 @@ fn lose_machines(stride: usize) {
 /// Interruption cases for migration and failover.
 pub fn cases() -> Vec<Case> {
     vec![
-        case(
-            "migrate",
-            running,
-            || migrate("vm1", |_| ()),
-            |lab, job| {
-                success(lab, job);
-                assert_runs(lab, 2, 2);
-            },
-        ),
+        succeeds("migrate", running, || migrate("vm1", |_| ()), |lab| assert_runs(lab, 2, 2)),
         case(
             "migrate that fails",
             |lab| {
@@ -99,41 +78,31 @@ pub fn cases() -> Vec<Case> {
                 assert_runs(lab, 1, 2);
             },
         ),
-        case(
+        succeeds(
             "migrate that can't be carried out",
             |lab| {
                 running(lab);
                 lab.fault("continue", ALWAYS, Fault::Refused);
             },
             || migrate("vm1", |_| ()),
-            |lab, job| {
-                success(lab, job);
-                assert_runs(lab, 2, 4);
-            },
+            |lab| assert_runs(lab, 2, 4),
         ),
-        case(
+        succeeds(
             "migrate of what is stopped",
             stopped,
             || migrate("vm1", |op| op.allow_failover = true),
-            |lab, job| {
-                success(lab, job);
-                assert_eq!(lab.instance("vm1").unwrap().primary, NodeId(2));
-            },
+            |lab| assert_eq!(lab.instance("vm1").unwrap().primary, NodeId(2)),
         ),
-        case(
+        succeeds(
             "cleanup of a migration that nobody decided",
             |lab| {
                 running(lab);
-                let (instance, migration) = (lab.instance("vm1").unwrap().id, model::Uuid::from_u128(77));
-                lab.apply(vec![Command::Prepare { instance, migration, to: NodeId(2) }]).unwrap();
+                prepare_migration(lab);
             },
             || cleanup("vm1"),
-            |lab, job| {
-                success(lab, job);
-                assert_runs(lab, 1, 2);
-            },
+            |lab| assert_runs(lab, 1, 2),
         ),
-        case(
+        succeeds(
             "cleanup of a migration that was decided",
             |lab| {
                 running(lab);
@@ -142,28 +111,14 @@ pub fn cases() -> Vec<Case> {
                 lab.inner().faults.clear();
             },
             || cleanup("vm1"),
-            |lab, job| {
-                success(lab, job);
-                assert_runs(lab, 2, 2);
-            },
+            |lab| assert_runs(lab, 2, 2),
         ),
-        case(
-            "failover",
-            running,
-            || failover("vm1"),
-            |lab, job| {
-                success(lab, job);
-                assert_runs(lab, 2, 3);
-            },
-        ),
-        case(
+        succeeds("failover", running, || failover("vm1"), |lab| assert_runs(lab, 2, 3)),
+        succeeds(
             "failover of what is stopped",
             stopped,
             || failover("vm1"),
-            |lab, job| {
-                success(lab, job);
-                assert_eq!(lab.instance("vm1").unwrap().primary, NodeId(2));
-            },
+            |lab| assert_eq!(lab.instance("vm1").unwrap().primary, NodeId(2)),
         ),
         case(
             "node evacuate",

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::{DiskId, DiskTemplate, InstanceId, NodeId, RunId, State};
 use protocol::Failure;
 use protocol::agent::{
-    Call, DiskRef, EXPORTS, Facts, FailedHook, FenceAction, FilePart, LiveInstance, OsScript, Output, Problem, Reply,
-    Stopped, Variables,
+    Call, DiskRef, EXPORTS, Facts, FailedHook, FenceAction, FilePart, InstanceSpec, LiveInstance, OsScript, Output,
+    Problem, Reply, Stopped, Variables,
 };
 
 use crate::migration::{Moving, Phase};
@@ -36,8 +36,14 @@ pub struct Guest {
     pub sizes: BTreeMap<usize, u64>,
 }
 
+impl Guest {
+    pub fn new(spec: &InstanceSpec, paused: bool, phase: Phase, booted: RunId) -> Self {
+        Self { id: spec.id, name: spec.name.clone(), paused, resets: 0, phase, booted, sizes: BTreeMap::new() }
+    }
+}
+
 /// A node.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Machine {
     pub id: NodeId,
     /// By instance and index, as in a path.
@@ -62,7 +68,7 @@ pub struct Machine {
     pub problems: Vec<Problem>,
     /// Highest master term seen.
     pub term: u64,
-    /// It was told to leave.
+    /// Whether it was notified of its removal.
     pub left: bool,
     /// Files by path, in base64.
     pub files: BTreeMap<String, String>,
@@ -84,32 +90,11 @@ pub struct Machine {
 
 impl Machine {
     pub fn new(id: NodeId) -> Self {
-        Self {
-            id,
-            disks: BTreeMap::new(),
-            mirrored: Replicas::default(),
-            moving: Moving::default(),
-            down: false,
-            busy: false,
-            guests: BTreeMap::new(),
-            ended: BTreeSet::new(),
-            memory_total_mib: 0,
-            memory_free_mib: 4096,
-            disk_free_mib: 100_000,
-            mirror_free_mib: 100_000,
-            ignores_shutdown: false,
-            problems: Vec::new(),
-            term: 0,
-            left: false,
-            files: BTreeMap::new(),
-            links: BTreeMap::new(),
-            osparams: Default::default(),
-            exports: BTreeMap::new(),
-            fenced: Vec::new(),
-            certificate: String::new(),
-            failing_hook: None,
-            hooks: Vec::new(),
-        }
+        Self { id, memory_free_mib: 4096, disk_free_mib: 100_000, mirror_free_mib: 100_000, ..Self::default() }
+    }
+
+    pub fn kill_guests(&mut self) {
+        self.ended.extend(std::mem::take(&mut self.guests).into_keys());
     }
 
     pub fn has_disks(&self, disks: &[DiskRef]) -> Result<(), Failure> {
@@ -175,7 +160,7 @@ impl Machine {
             Call::NotifyResize { run, disk, .. } => {
                 if disk.template == DiskTemplate::Drbd {
                     let grown = self.replica(&disk.disk)?.size_mib >= disk.disk.size_mib;
-                    assert!(grown, "a guest is shown a size that its disk has not");
+                    assert!(grown, "a guest is notified of a size before its disk has grown");
                 }
                 let Some(guest) = self.guests.get_mut(run) else {
                     return Err(Failure::failed(format!("instance '{}' is not running", disk.instance)));
@@ -190,7 +175,7 @@ impl Machine {
             Call::RepairDisk { disk, .. } => self.compare(*disk, true)?,
             Call::DigestDisk(disk) => return self.digests(disk),
             Call::RunOsScript { script, spec, run } => {
-                assert!(!self.runs(&spec.name), "a system is installed under a running guest");
+                assert!(!self.runs(&spec.name), "an OS is installed under a running guest");
                 self.osparams.clone_from(&spec.osparams);
                 self.attach(&spec.disks, *run, state)?;
                 if let Some(disk) = spec.disks.first() {
@@ -228,10 +213,9 @@ impl Machine {
             Call::InstallApiCertificate { file } => {
                 self.files.extend(file.clone().map(|file| ("/api".into(), file.data)))
             }
-            Call::RunRestricted { command } => {
+            Call::RunRestricted { command } | Call::RunCommand { command } => {
                 return Ok(Reply::Output(Output { code: Some(0), text: command.clone() }));
             }
-            Call::RunCommand { command } => return Ok(Reply::Output(Output { code: Some(0), text: command.clone() })),
             Call::ReadFile { path, offset } => {
                 let content = self.file(path).ok_or_else(|| Failure::failed(format!("{path} is missing")))?;
                 // In base64, four characters encode three bytes.
@@ -268,11 +252,8 @@ impl Machine {
             Call::Start { spec, run, paused } => {
                 let instance = &state.instances[&spec.id];
                 assert_eq!(instance.run, Some(*run), "a guest is started in another run than the committed one");
-                assert_eq!(
-                    instance.owner.map(|owner| owner.node),
-                    Some(self.id),
-                    "a guest is started without the right"
-                );
+                let owner = instance.owner.map(|owner| owner.node);
+                assert_eq!(owner, Some(self.id), "a guest is started on a node that does not own it");
                 assert!(!self.ended.contains(run), "a run that has ended is started again");
                 for disk in &spec.disks {
                     let attached = self.mirrored.attached.contains_key(&disk.disk.id);
@@ -283,17 +264,7 @@ impl Machine {
                     }
                 }
                 assert!(self.guests.contains_key(run) || !self.runs(&spec.name), "a second guest of one instance");
-                let name = spec.name.clone();
-                let guest = Guest {
-                    id: spec.id,
-                    name,
-                    paused: *paused,
-                    resets: 0,
-                    phase: Phase::Resident,
-                    booted: *run,
-                    sizes: BTreeMap::new(),
-                };
-                self.guests.entry(*run).or_insert(guest);
+                self.guests.entry(*run).or_insert_with(|| Guest::new(spec, *paused, Phase::Resident, *run));
             }
             Call::Stop { run, id, timeout, disks, release, .. } => {
                 let ran = self.guests.remove(run).is_some();

@@ -168,7 +168,7 @@ impl World for Master {
         self.point().await;
         self.lab.inner().transcript.record(|| Event::Enrolled(node));
         if self.fault("enrol").is_some() {
-            return Err("it has no room".into());
+            return Err("its disk is full".into());
         }
         self.lab.inner().members.insert(node);
         self.point().await;
@@ -187,13 +187,13 @@ impl World for Master {
                 }
             };
         }
-        let told = {
+        let had_left = {
             let mut inner = self.lab.inner();
             inner.members.remove(&node);
             inner.machines.get_mut(&node).map(|machine| std::mem::replace(&mut machine.left, true))
         };
         self.point().await;
-        Ok(match told {
+        Ok(match had_left {
             Some(false) => None,
             // A node that has left no longer answers.
             _ => Some("connection refused".into()),

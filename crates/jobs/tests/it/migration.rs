@@ -81,24 +81,14 @@ impl Machine {
                 if !self.guests.contains_key(run) && self.runs(&spec.name) {
                     return Err(Failure::failed(format!("instance '{}' is here already", spec.name)));
                 }
-                let name = spec.name.clone();
-                let new = Guest {
-                    id: spec.id,
-                    name,
-                    paused: true,
-                    resets: 0,
-                    phase: Phase::Incoming,
-                    booted: RunId(0),
-                    sizes: Default::default(),
-                };
-                self.guests.entry(*run).or_insert(new);
+                self.guests.entry(*run).or_insert_with(|| Guest::new(spec, true, Phase::Incoming, RunId(0)));
             }
             Call::Send { run, instance, migration, to, to_run, .. } => {
                 if !self.guests.contains_key(run) {
                     return Err(Failure::failed(format!("instance '{instance}' is not running")));
                 }
-                let (looks, end) = (self.moving.slow, None);
-                let new = Transfer { migration: *migration, to: *to, to_run: *to_run, polls: looks, end };
+                let (polls, end) = (self.moving.slow, None);
+                let new = Transfer { migration: *migration, to: *to, to_run: *to_run, polls, end };
                 let transfer = self.moving.transfers.entry(*run).or_insert_with(|| new.clone());
                 if transfer.migration != *migration {
                     *transfer = new;
@@ -121,7 +111,7 @@ impl Machine {
                         "disks are closed for a migration that is decided"
                     );
                     let guest = instance.run.and_then(|run| self.guests.get(&run));
-                    let Some(guest) = guest else { return Err(Failure::failed("nobody serves them")) };
+                    let Some(guest) = guest else { return Err(Failure::failed("the disks are not served")) };
                     assert_eq!(guest.phase, Phase::Sent, "disks are closed under a guest that runs");
                     self.moving.quiesced.insert(*id, *migration);
                 }
@@ -134,7 +124,7 @@ impl Machine {
             }
             Call::ResumeOnTarget { run, instance, disks, paused, .. } => {
                 let owned = state.instance_by_name(instance).unwrap();
-                self.check_right(owned, *run);
+                self.check_owner(owned, *run);
                 for id in disks {
                     let disk = find(state, *id).unwrap().1.clone();
                     self.serve(&disk, *run, state)?;
@@ -150,7 +140,7 @@ impl Machine {
             Call::ResumeOnSource { run, instance, migration, disks, .. } => {
                 let owned = state.instance_by_name(instance).unwrap();
                 assert!(!pending(state, owned.id, *migration), "a guest stays before that was decided");
-                self.check_right(owned, *run);
+                self.check_owner(owned, *run);
                 for id in disks {
                     if self.moving.quiesced.get(id) == Some(migration) {
                         self.moving.quiesced.remove(id);
@@ -169,13 +159,10 @@ impl Machine {
         Ok(Reply::Done)
     }
 
-    fn check_right(&self, instance: &Instance, run: RunId) {
+    fn check_owner(&self, instance: &Instance, run: RunId) {
         assert_eq!(instance.run, Some(run), "a guest is resumed in another run than the committed one");
-        assert_eq!(
-            instance.owner.map(|owner| owner.node),
-            Some(self.id),
-            "a guest is resumed on a node that does not own it"
-        );
+        let owner = instance.owner.map(|owner| owner.node);
+        assert_eq!(owner, Some(self.id), "a guest is resumed on a node that does not own it");
     }
 
     fn sending(&self, run: RunId, migration: Uuid) -> Result<Reply, Failure> {
@@ -247,13 +234,9 @@ pub fn check_running(machines: &BTreeMap<NodeId, Machine>, state: &State) {
         for (run, guest) in machine.guests.iter().filter(|(_, guest)| guest.phase == Phase::Resident && !guest.paused) {
             assert!(running.insert(guest.id), "{} runs twice", guest.name);
             let Some(instance) = state.instances.get(&guest.id) else { continue };
-            assert_eq!(instance.run, Some(*run), "{} runs in a run that is over", guest.name);
-            assert_eq!(
-                instance.owner.map(|owner| owner.node),
-                Some(machine.id),
-                "{} runs without the right",
-                guest.name
-            );
+            assert_eq!(instance.run, Some(*run), "{} runs in a run that has ended", guest.name);
+            let owner = instance.owner.map(|owner| owner.node);
+            assert_eq!(owner, Some(machine.id), "{} runs on a node that does not own it", guest.name);
         }
     }
 }

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use model::{AdminState, Command, InstanceChange, JobStatus, NodeChange, NodeId, RunId};
+use model::{AdminState, Command, InstanceChange, NodeId, RunId};
 use protocol::Opcode;
 use protocol::op::*;
 use serde_json::json;
 
 use crate::disks::created_mirrored;
 use crate::lab::{Fault, Lab};
-use crate::machine::Guest;
+use crate::machine::{Guest, Machine};
 use crate::operations::*;
 
 /// A fault count that outlasts all retries.
@@ -26,14 +26,7 @@ pub fn cleanup(name: &str) -> Opcode {
 }
 
 pub fn failover(name: &str) -> Opcode {
-    let (instance_name, shutdown_timeout, ignore_consistency) = (name.into(), 30, false);
-    Opcode::InstanceFailover(InstanceFailover {
-        instance_name,
-        shutdown_timeout,
-        ignore_consistency,
-        target_node: None,
-        ignore_ipolicy: false,
-    })
+    Opcode::InstanceFailover(InstanceFailover::new(name, 30))
 }
 
 /// vm1 runs on node01, in run 2, and is mirrored to node02.
@@ -46,6 +39,12 @@ pub fn running(lab: &Arc<Lab>) {
 pub fn stopped(lab: &Arc<Lab>) {
     lab.run(created_mirrored("vm1", false)).unwrap();
     lab.take_journal();
+}
+
+/// Commits the start of a migration of vm1 to node02, which no job continues.
+pub fn prepare_migration(lab: &Arc<Lab>) {
+    let (instance, migration) = (lab.instance("vm1").unwrap().id, model::Uuid::from_u128(77));
+    lab.apply(vec![Command::Prepare { instance, migration, to: NodeId(2) }]).unwrap();
 }
 
 /// The only guest of vm1 that there is, and the node that it is on.
@@ -79,10 +78,8 @@ fn outdate(lab: &Arc<Lab>, node: u64) {
 
 #[test]
 fn an_instance_is_migrated_and_the_guest_notices_nothing() {
-    let lab = Lab::new();
-    running(&lab);
-    let job = lab.submit(migrate("vm1", |_| ()));
-    lab.become_master(1).settle();
+    let lab = Lab::after(running);
+    let job = lab.run_job(migrate("vm1", |_| ()));
     assert_eq!(lab.outcome(job).unwrap(), json!({"total_ms": 600, "downtime_ms": 12, "bytes": 40 << 20}));
     assert_eq!(
         lab.lines(job),
@@ -122,156 +119,87 @@ fn an_instance_is_migrated_and_the_guest_notices_nothing() {
 
 #[test]
 fn a_long_transfer_logs_progress_and_a_paused_guest_stays_paused() {
-    let lab = Lab::new();
-    running(&lab);
+    let lab = Lab::after(running);
     lab.change_machine(1, |machine| {
         machine.moving.slow = 3;
         machine.guests.values_mut().for_each(|guest| guest.paused = true);
     });
-    let job = lab.submit(migrate("vm1", |_| ()));
-    lab.become_master(1).settle();
-    assert_eq!(lab.status(job), JobStatus::Success);
+    let job = lab.run_to_success(migrate("vm1", |_| ()));
     let lines = lab.lines(job);
-    assert_eq!(
-        lines
-            .iter()
-            .filter(|line| *line == "* memory transfer progress: 25.00 % (3.0 MiB remaining, 0.0 MiB/s)")
-            .count(),
-        1,
-        "{lines:?}"
-    );
+    let progress = "* memory transfer progress: 25.00 % (3.0 MiB remaining, 0.0 MiB/s)";
+    assert_eq!(lines.iter().filter(|line| *line == progress).count(), 1, "{lines:?}");
     assert!(only(&lab).unwrap().2.paused);
 }
 
 /// None of these refusals changes anything.
 #[test]
 fn what_can_not_be_migrated_or_failed_over_is_refused_with_the_reason() {
-    type SetUp = fn(&Arc<Lab>);
-    let only_live = "Instance 'vm1' is marked to be down, so it can't be migrated; 'gnt-instance failover vm1' moves it, and so does '--allow-failover'";
-    let cases: Vec<(SetUp, &str, Option<&str>)> = vec![
-        (stopped, only_live, None),
-        (
-            |lab| {
-                running(lab);
-                lab.change_machine(1, |it| it.ended.extend(std::mem::take(&mut it.guests).into_keys()));
-            },
-            "Instance 'vm1' is not running, so it can't be migrated; 'gnt-instance failover vm1' moves it, and so does '--allow-failover'",
-            None,
-        ),
-        (
-            |lab| {
-                running(lab);
-                outdate(lab, 2);
-            },
-            "Disk 1 of instance 'vm1' is degraded: its replica on target node 'node02' is not in sync. Wait for its resync, which 'cardume disk status' shows, and try again",
-            Some(
-                "Disk 1 of instance 'vm1' is degraded: its replica on target node 'node02' is not in sync. Wait for its resync, which 'cardume disk status' shows, and try again",
-            ),
-        ),
-        (
-            |lab| {
-                running(lab);
-                lab.change_machine(2, |it| it.memory_free_mib = 64);
-            },
-            "Not enough memory on target node node02 for instance vm1: needed 128 MiB, available 64 MiB",
-            Some("Not enough memory on target node node02 for instance vm1: needed 128 MiB, available 64 MiB"),
-        ),
-        (
-            |lab| {
-                running(lab);
-                lab.fault("check", ALWAYS, Fault::Refused);
-            },
-            "Instance 'vm1' can't run on target node 'node02': no such luck",
-            Some("Instance 'vm1' can't run on target node 'node02': no such luck"),
-        ),
-        (
-            |lab| {
-                running(lab);
-                lab.change_machine(2, |it| it.down = true);
-            },
-            "Node 'node02' does not answer: no route to host",
-            Some("Node 'node02' does not answer: no route to host"),
-        ),
-        (
-            |lab| {
-                running(lab);
-                lab.change_machine(1, |it| it.down = true);
-            },
-            "Node 'node01', which has instance 'vm1', does not answer (no route to host). The instance may still be \
-             running there, so it stays on that node; nothing was changed",
-            Some(
-                "Node 'node01', which has instance 'vm1', does not answer (no route to host). The instance may still \
-                 be running there, so it stays on that node; nothing was changed. If you are certain that 'node01' is \
-                 powered off, 'gnt-instance failover --ignore-consistency vm1' starts the instance on 'node02' from \
-                 the replicas there ('gnt-node failover --ignore-consistency node01' does so for all of its \
-                 instances). Anything that 'node01' wrote after it lost contact with 'node02' will be lost",
-            ),
-        ),
-        (
-            |lab| {
-                running(lab);
-                let change = NodeChange { offline: Some(true), ..NodeChange::default() };
-                lab.apply(vec![Command::ModifyNode { node: NodeId(2), change }]).unwrap();
-            },
-            "Can't use offline node 'node02' as the target of instance 'vm1'",
-            Some("Can't use offline node 'node02' as the target of instance 'vm1'"),
-        ),
-        (
-            |lab| {
-                running(lab);
-                let change = NodeChange { drained: Some(true), ..NodeChange::default() };
-                lab.apply(vec![Command::ModifyNode { node: NodeId(2), change }]).unwrap();
-            },
-            "Can't use drained node 'node02' as the target of instance 'vm1'",
-            Some("Can't use drained node 'node02' as the target of instance 'vm1'"),
-        ),
-        (
-            |lab| {
-                running(lab);
-                let instance = lab.instance("vm1").unwrap().id;
-                let migration = model::Uuid::from_u128(77);
-                lab.apply(vec![Command::Prepare { instance, migration, to: NodeId(2) }]).unwrap();
-            },
-            "Instance 'vm1' is migrating to node 'node02' already, in a job that did not finish; run 'gnt-instance \
-             migrate --cleanup vm1' first",
-            Some(
-                "Instance 'vm1' is migrating to node 'node02' already, in a job that did not finish; run 'gnt-instance \
-                 migrate --cleanup vm1' first",
-            ),
-        ),
-        (
-            |lab| {
-                lab.run(created("vm1", true)).unwrap();
-            },
-            "Instance's disk layout 'file' does not allow migrations",
-            Some("Instance's disk layout 'file' does not allow failovers"),
-        ),
-        (|_| (), "Instance 'vm1' not known", Some("Instance 'vm1' not known")),
-    ];
-    for (set_up, live, by_failover) in cases {
-        let ops = [(migrate("vm1", |_| ()), Some(live)), (failover("vm1"), by_failover)];
-        for (op, expected) in ops {
-            let Some(expected) = expected else { continue };
-            let lab = Lab::new();
-            set_up(&lab);
-            let before = lab.instance("vm1");
-            assert_eq!(lab.run(op).unwrap_err().text, expected);
-            assert_eq!(lab.instance("vm1"), before, "{expected}");
-        }
+    let refused = |lab: Arc<Lab>, op: Opcode, expected: &str| {
+        let before = lab.instance("vm1");
+        assert_eq!(lab.run(op).unwrap_err().text, expected);
+        assert_eq!(lab.instance("vm1"), before, "{expected}");
+    };
+    let running_with = |change: fn(&Arc<Lab>)| {
+        let lab = Lab::after(running);
+        change(&lab);
+        lab
+    };
+    let live = || migrate("vm1", |_| ());
+    let both_refused = |change: fn(&Arc<Lab>), expected: &str| {
+        refused(running_with(change), live(), expected);
+        refused(running_with(change), failover("vm1"), expected);
+    };
+
+    let hint = "so it can't be migrated; 'gnt-instance failover vm1' moves it, and so does '--allow-failover'";
+    refused(Lab::after(stopped), live(), &format!("Instance 'vm1' is marked to be down, {hint}"));
+    let crashed = running_with(|lab| lab.change_machine(1, Machine::kill_guests));
+    refused(crashed, live(), &format!("Instance 'vm1' is not running, {hint}"));
+    both_refused(
+        |lab| outdate(lab, 2),
+        "Disk 1 of instance 'vm1' is degraded: its replica on target node 'node02' is not in sync. Wait for its \
+         resync, which 'cardume disk status' shows, and try again",
+    );
+    both_refused(
+        |lab| lab.change_machine(2, |it| it.memory_free_mib = 64),
+        "Not enough memory on target node node02 for instance vm1: needed 128 MiB, available 64 MiB",
+    );
+    both_refused(
+        |lab| lab.fault("check", ALWAYS, Fault::Refused),
+        "Instance 'vm1' can't run on target node 'node02': no such luck",
+    );
+    both_refused(|lab| lab.change_machine(2, |it| it.down = true), "Node 'node02' does not answer: no route to host");
+    both_refused(|lab| lab.mark_offline(2), "Can't use offline node 'node02' as the target of instance 'vm1'");
+    both_refused(|lab| lab.mark_drained(2), "Can't use drained node 'node02' as the target of instance 'vm1'");
+    both_refused(
+        prepare_migration,
+        "Instance 'vm1' is migrating to node 'node02' already, in a job that did not finish; run 'gnt-instance \
+         migrate --cleanup vm1' first",
+    );
+
+    let source_down = || running_with(|lab| lab.change_machine(1, |it| it.down = true));
+    let stays = "Node 'node01', which has instance 'vm1', does not answer (no route to host). The instance may still \
+        be running there, so it stays on that node; nothing was changed";
+    let force = "If you are certain that 'node01' is powered off, 'gnt-instance failover --ignore-consistency vm1' \
+        starts the instance on 'node02' from the replicas there ('gnt-node failover --ignore-consistency node01' does \
+        so for all of its instances). Anything that 'node01' wrote after it lost contact with 'node02' will be lost";
+    refused(source_down(), live(), stays);
+    refused(source_down(), failover("vm1"), &format!("{stays}. {force}"));
+    for (op, moves) in [(live(), "migrations"), (failover("vm1"), "failovers")] {
+        let layout = format!("Instance's disk layout 'file' does not allow {moves}");
+        refused(Lab::with(created("vm1", true)), op.clone(), &layout);
+        refused(Lab::new(), op, "Instance 'vm1' not known");
     }
 }
 
 #[test]
 fn what_can_not_be_migrated_is_failed_over_where_that_is_allowed() {
-    let lab = Lab::new();
-    stopped(&lab);
+    let lab = Lab::after(stopped);
     lab.run(migrate("vm1", |op| op.allow_failover = true)).unwrap();
     let vm1 = lab.instance("vm1").unwrap();
     assert_eq!((vm1.primary, vm1.secondaries, vm1.owner), (NodeId(2), vec![NodeId(1)], None));
     lab.check();
 
-    let lab = Lab::new();
-    running(&lab);
+    let lab = Lab::after(running);
     let beparams = [("always_failover".to_owned(), Some(model::ParamValue::Bool(true)))].into();
     let change = Box::new(InstanceChange { beparams, ..InstanceChange::default() });
     let instance = lab.instance("vm1").unwrap().id;
@@ -285,8 +213,7 @@ fn what_can_not_be_migrated_is_failed_over_where_that_is_allowed() {
 fn a_migration_that_fails_leaves_the_guest_where_it_is() {
     for fault in [Fault::Refused, Fault::Failed, Fault::Unreachable, Fault::AnswerLost] {
         for call in ["receive", "send", "look_at_sending", "look_at_run 3", "quiesce", "take_frames"] {
-            let lab = Lab::new();
-            running(&lab);
+            let lab = Lab::after(running);
             lab.fault(call, ALWAYS, fault.clone());
             let failure = lab.run(migrate("vm1", |_| ())).expect_err(call);
             assert!(failure.text.starts_with("Could not migrate instance 'vm1': "), "{failure}");
@@ -302,8 +229,7 @@ fn a_migration_that_fails_leaves_the_guest_where_it_is() {
         |lab| lab.change_machine(2, |it| it.mirrored.stored.clear()),
     ];
     for (index, break_it) in broken.into_iter().enumerate() {
-        let lab = Lab::new();
-        running(&lab);
+        let lab = Lab::after(running);
         break_it(&lab);
         let failure = lab.run(migrate("vm1", |_| ())).unwrap_err();
         assert!(failure.text.starts_with("Could not migrate instance 'vm1': "), "{failure}");
@@ -315,8 +241,7 @@ fn a_migration_that_fails_leaves_the_guest_where_it_is() {
 #[test]
 fn an_unreachable_source_is_reported_and_cleaned_up_later() {
     for fault in [Fault::Refused, Fault::Unreachable] {
-        let lab = Lab::new();
-        running(&lab);
+        let lab = Lab::after(running);
         lab.fault("take_frames", 1, Fault::Refused);
         lab.fault("stay", ALWAYS, fault.clone());
         let failure = lab.run(migrate("vm1", |_| ())).unwrap_err();
@@ -332,10 +257,8 @@ fn an_unreachable_source_is_reported_and_cleaned_up_later() {
 
 #[test]
 fn an_undecided_migration_is_cleaned_up_after_a_source_reboot() {
-    let lab = Lab::new();
-    running(&lab);
-    let (instance, migration) = (lab.instance("vm1").unwrap().id, model::Uuid::from_u128(77));
-    lab.apply(vec![Command::Prepare { instance, migration, to: NodeId(2) }]).unwrap();
+    let lab = Lab::after(running);
+    prepare_migration(&lab);
     lab.boot(NodeId(1));
     lab.run(cleanup("vm1")).unwrap();
     assert_eq!(lab.instance("vm1").unwrap().migration, None);
@@ -346,25 +269,18 @@ fn an_undecided_migration_is_cleaned_up_after_a_source_reboot() {
 /// The handover is committed, so there is no way back.
 #[test]
 fn a_guest_that_cannot_resume_at_its_destination_is_restarted_there() {
-    let lab = Lab::new();
-    running(&lab);
+    let lab = Lab::after(running);
     lab.fault("continue", ALWAYS, Fault::Refused);
-    let job = lab.submit(migrate("vm1", |_| ()));
-    lab.become_master(1).settle();
-    assert_eq!(lab.status(job), JobStatus::Success);
-    assert!(
-        lab.lines(job).contains(
-            &" - WARNING: Instance 'vm1' could not be resumed on node 'node02' and is restarted there: no such luck"
-                .to_owned()
-        )
-    );
+    let job = lab.run_to_success(migrate("vm1", |_| ()));
+    let warning =
+        " - WARNING: Instance 'vm1' could not be resumed on node 'node02' and is restarted there: no such luck";
+    assert!(lab.lines(job).contains(&warning.to_owned()));
     assert_runs(&lab, 2, 4);
 }
 
 #[test]
 fn a_destination_that_does_not_answer_after_the_handover_keeps_the_guest() {
-    let lab = Lab::new();
-    running(&lab);
+    let lab = Lab::after(running);
     lab.fault("continue", ALWAYS, Fault::Unreachable);
     let failure = lab.run(migrate("vm1", |_| ())).unwrap_err();
     assert_eq!(
@@ -379,16 +295,12 @@ fn a_destination_that_does_not_answer_after_the_handover_keeps_the_guest() {
 
 #[test]
 fn a_source_that_keeps_its_old_run_is_warned_of_and_cleaned_up_later() {
-    let lab = Lab::new();
-    running(&lab);
+    let lab = Lab::after(running);
     lab.fault("stop vm1 2", ALWAYS, Fault::Refused);
-    let job = lab.submit(migrate("vm1", |_| ()));
-    lab.become_master(1).settle();
-    assert_eq!(lab.status(job), JobStatus::Success);
+    let job = lab.run_to_success(migrate("vm1", |_| ()));
     assert!(lab.lines(job).iter().any(|line| line.contains("WARNING: The old VM of instance 'vm1' on node 'node01'")));
     lab.inner().faults.clear();
-    let job = lab.submit(cleanup("vm1"));
-    lab.become_master(1).settle();
+    let job = lab.run_job(cleanup("vm1"));
     assert_eq!(
         lab.lines(job),
         [
@@ -404,11 +316,8 @@ fn a_source_that_keeps_its_old_run_is_warned_of_and_cleaned_up_later() {
 
 #[test]
 fn an_instance_is_failed_over() {
-    let lab = Lab::new();
-    running(&lab);
-    let job = lab.submit(failover("vm1"));
-    lab.become_master(1).settle();
-    assert_eq!(lab.status(job), JobStatus::Success);
+    let lab = Lab::after(running);
+    let job = lab.run_to_success(failover("vm1"));
     assert_eq!(
         lab.lines(job),
         [
@@ -443,8 +352,7 @@ fn an_instance_is_failed_over() {
 
 #[test]
 fn an_aborted_failover_restarts_the_instance_on_the_source() {
-    let lab = Lab::new();
-    running(&lab);
+    let lab = Lab::after(running);
     lab.fault("stop", 1, Fault::Gate);
     let job = lab.submit(failover("vm1"));
     let master_term = lab.become_master(1);
@@ -462,8 +370,7 @@ fn an_aborted_failover_restarts_the_instance_on_the_source() {
 
 #[test]
 fn a_failover_whose_source_does_not_answer_any_more_changes_nothing() {
-    let lab = Lab::new();
-    running(&lab);
+    let lab = Lab::after(running);
     lab.fault("stop", ALWAYS, Fault::Unreachable);
     let failure = lab.run(failover("vm1")).unwrap_err();
     assert!(failure.text.contains("It stays on that node"), "{failure}");
@@ -472,8 +379,7 @@ fn a_failover_whose_source_does_not_answer_any_more_changes_nothing() {
 
 #[test]
 fn what_can_not_start_at_its_new_node_is_left_stopped_there() {
-    let lab = Lab::new();
-    running(&lab);
+    let lab = Lab::after(running);
     lab.fault("start", ALWAYS, Fault::Failed);
     let failure = lab.run(failover("vm1")).unwrap_err();
     assert_eq!(failure.text, "Could not start instance 'vm1': no such luck");

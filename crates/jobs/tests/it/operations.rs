@@ -31,13 +31,7 @@ pub fn startup(name: &str) -> Opcode {
 }
 
 pub fn shutdown(name: &str) -> Opcode {
-    Opcode::InstanceShutdown(InstanceShutdown {
-        instance_name: name.into(),
-        timeout: 30,
-        no_remember: false,
-        force: false,
-        ignore_offline_nodes: false,
-    })
+    Opcode::InstanceShutdown(InstanceShutdown::new(name, 30))
 }
 
 pub fn reboot(name: &str, reboot_type: RebootType) -> Opcode {
@@ -91,8 +85,7 @@ pub fn guest(lab: &Lab, name: &str) -> Option<(u64, bool, u32)> {
 #[test]
 fn an_instance_is_made_installed_and_started() {
     let lab = Lab::new();
-    let id = lab.submit(created("vm1", true));
-    lab.become_master(1).settle();
+    let id = lab.run_job(created("vm1", true));
     assert_eq!(lab.outcome(id).unwrap(), json!(["node01"]));
     assert_eq!(
         lab.take_journal(),
@@ -143,8 +136,7 @@ fn an_instance_need_not_be_started_or_installed_or_have_disks() {
 
 #[test]
 fn an_invalid_instance_is_refused_before_anything_is_created() {
-    let lab = Lab::new();
-    lab.run(created("vm1", false)).unwrap();
+    let lab = Lab::with(created("vm1", false));
     lab.run(node_modify("node04", json!({"drained": true}))).unwrap();
     lab.take_journal();
     let change = |change: fn(&mut InstanceCreate)| {
@@ -157,7 +149,7 @@ fn an_invalid_instance_is_refused_before_anything_is_created() {
         ("its name", change(|op| op.instance_name = "vm1".into()), Some(AlreadyExists)),
         ("a name that is no host's", change(|op| op.instance_name = "../vm".into()), Some(WrongInput)),
         (
-            "no node with room",
+            "no node with capacity",
             change(|op| {
                 op.pnode = None;
                 op.disks[0].size = 1 << 40;
@@ -173,20 +165,16 @@ fn an_invalid_instance_is_refused_before_anything_is_created() {
         ("too much disk", change(|op| op.disks[0].size = 1 << 40), Some(InsufficientResources)),
         (
             "too much memory",
-            change(|op| {
-                op.beparams.insert("memory".into(), ParamValue::Text("1t".into()));
-            }),
+            change(|op| drop(op.beparams.insert("memory".into(), ParamValue::Text("1t".into())))),
             Some(InsufficientResources),
         ),
         (
             "an unknown parameter",
-            change(|op| {
-                op.beparams.insert("nosuch".into(), ParamValue::Int(1));
-            }),
+            change(|op| drop(op.beparams.insert("nosuch".into(), ParamValue::Int(1)))),
             Some(WrongInput),
         ),
         ("an unknown hypervisor", change(|op| op.hypervisor = Some("xen".into())), Some(WrongState)),
-        ("an unknown system", change(|op| op.os_type = Some("plan9".into())), None),
+        ("an unknown OS", change(|op| op.os_type = Some("plan9".into())), None),
         (
             "no such name",
             change(|op| {
@@ -218,8 +206,7 @@ fn a_node_is_chosen_when_none_is_named() {
 
 #[test]
 fn parameters_for_one_start_are_checked_as_any_others() {
-    let lab = Lab::new();
-    lab.run(created("vm1", false)).unwrap();
+    let lab = Lab::with(created("vm1", false));
     for (kind, name, value, why) in [
         ("hvparams", "acpy", "false", "acpy"),
         ("beparams", "vcpus", "many", "many"),
@@ -234,16 +221,14 @@ fn parameters_for_one_start_are_checked_as_any_others() {
 
 #[test]
 fn an_instance_is_started_once_and_stopped() {
-    let lab = Lab::new();
-    lab.run(created("vm1", false)).unwrap();
+    let lab = Lab::with(created("vm1", false));
     lab.take_journal();
     lab.run(startup("vm1")).unwrap();
     lab.run(startup("vm1")).unwrap();
     assert_eq!(lab.take_journal(), ["node01 facts", "node01 start vm1 1", "node01 facts", "node01 facts"]);
     assert_eq!(lab.instance("vm1").unwrap().want, AdminState::Up);
 
-    let id = lab.submit(shutdown("vm1"));
-    lab.become_master(1).settle();
+    let id = lab.run_job(shutdown("vm1"));
     assert_eq!(lab.take_journal(), ["node01 stop vm1 1"]);
     assert!(lab.lines(id).is_empty());
     let vm1 = lab.instance("vm1").unwrap();
@@ -256,20 +241,17 @@ fn an_instance_is_started_once_and_stopped() {
 
 #[test]
 fn a_guest_that_ignores_shutdown_is_killed_with_a_warning() {
-    let lab = Lab::new();
-    lab.run(created("vm1", true)).unwrap();
+    let lab = Lab::with(created("vm1", true));
     lab.change_machine(1, |machine| machine.ignores_shutdown = true);
-    let id = lab.submit(shutdown("vm1"));
-    lab.become_master(1).settle();
+    let id = lab.run_job(shutdown("vm1"));
     assert_eq!(lab.lines(id), [" - WARNING: Instance 'vm1' did not shut down within 30 seconds and was killed"]);
     lab.check();
 }
 
 #[test]
 fn a_guest_that_has_gone_by_itself_is_started_in_a_new_run() {
-    let lab = Lab::new();
-    lab.run(created("vm1", true)).unwrap();
-    lab.change_machine(1, |machine| machine.ended.extend(std::mem::take(&mut machine.guests).into_keys()));
+    let lab = Lab::with(created("vm1", true));
+    lab.change_machine(1, |machine| machine.kill_guests());
     lab.run(startup("vm1")).unwrap();
     assert_eq!(guest(&lab, "vm1"), Some((2, false, 0)));
     lab.check();
@@ -282,8 +264,7 @@ fn a_guest_that_has_gone_by_itself_is_started_in_a_new_run() {
 
 #[test]
 fn an_instance_is_restarted_as_asked() {
-    let lab = Lab::new();
-    lab.run(created("vm1", true)).unwrap();
+    let lab = Lab::with(created("vm1", true));
     lab.run(reboot("vm1", RebootType::Soft)).unwrap();
     assert_eq!(guest(&lab, "vm1"), Some((1, false, 1)));
     for (kind, run) in [(RebootType::Hard, 2), (RebootType::Full, 3)] {
@@ -298,8 +279,7 @@ fn an_instance_is_restarted_as_asked() {
 
 #[test]
 fn an_instance_is_removed_with_its_disks() {
-    let lab = Lab::new();
-    lab.run(created("vm1", true)).unwrap();
+    let lab = Lab::with(created("vm1", true));
     lab.take_journal();
     lab.run(remove("vm1", false)).unwrap();
     assert_eq!(lab.take_journal(), ["node01 stop vm1 1", "node01 remove_disk vm1/0", "node01 remove_disk vm1/1"]);
@@ -310,13 +290,12 @@ fn an_instance_is_removed_with_its_disks() {
 
 #[test]
 fn an_instance_is_changed() {
-    let lab = Lab::new();
-    lab.run(created("vm1", false)).unwrap();
-    let told = lab.run(modify("vm1")).unwrap();
+    let lab = Lab::with(created("vm1", false));
+    let summary = lab.run(modify("vm1")).unwrap();
     let vm1 = lab.instance("vm1").unwrap();
     assert_eq!(vm1.beparams["maxmem"], ParamValue::Int(256));
     assert_eq!(vm1.nics.len(), 2);
-    assert_eq!(told, json!([["be/memory", "256"], ["nic.1", format!("add:mac={}", vm1.nics[1].mac)]]));
+    assert_eq!(summary, json!([["be/memory", "256"], ["nic.1", format!("add:mac={}", vm1.nics[1].mac)]]));
 
     let offline = |offline: bool| {
         Opcode::InstanceSetParams(Box::new(InstanceSetParams {
@@ -355,9 +334,7 @@ fn a_node_is_added_by_its_token_and_removed() {
     lab.check();
 
     assert_eq!(lab.run(node_add("node05")).unwrap_err().code, Some(ErrorCode::AlreadyExists));
-    let id = lab.submit(node_remove("node05"));
-    lab.become_master(1).settle();
-    lab.outcome(id).unwrap();
+    let id = lab.run_to_success(node_remove("node05"));
     assert!(lab.lines(id).is_empty());
     lab.check();
 }
@@ -373,8 +350,8 @@ fn a_machine_that_never_joins_leaves_nothing() {
 #[test]
 fn a_nodes_roles_are_changed() {
     let lab = Lab::new();
-    let told = lab.run(node_modify("node02", json!({"offline": true}))).unwrap();
-    assert_eq!(told, json!([["offline", "True"]]));
+    let summary = lab.run(node_modify("node02", json!({"offline": true}))).unwrap();
+    assert_eq!(summary, json!([["offline", "True"]]));
     assert_eq!(lab.state().role(NodeId(2)), Some(NodeRole::Offline));
     lab.fault("ping", 1, Fault::Unreachable);
     let failure = lab.run(node_modify("node02", json!({"offline": false}))).unwrap_err();
@@ -391,8 +368,7 @@ fn a_nodes_roles_are_changed() {
 
 #[test]
 fn a_verification_is_a_job_for_the_configuration_and_one_for_each_group() {
-    let lab = Lab::new();
-    lab.run(created("vm1", true)).unwrap();
+    let lab = Lab::with(created("vm1", true));
     let before = lab.state().last_job;
     let jobs = lab.run(Opcode::ClusterVerify(Default::default())).unwrap();
     let (config, group) = (before + 2, before + 3);
@@ -402,14 +378,8 @@ fn a_verification_is_a_job_for_the_configuration_and_one_for_each_group() {
     }
     // A missing guest is detected.
     lab.change_machine(1, |machine| machine.guests.clear());
-    let Opcode::ClusterVerifyGroup(op) = serde_json::from_value(json!({
-        "OP_ID": "OP_CLUSTER_VERIFY_GROUP", "group_name": "default",
-    }))
-    .unwrap() else {
-        unreachable!()
-    };
-    let id = lab.submit(Opcode::ClusterVerifyGroup(op));
-    lab.become_master(1).settle();
+    let op = json!({"OP_ID": "OP_CLUSTER_VERIFY_GROUP", "group_name": "default"});
+    let id = lab.run_job(serde_json::from_value(op).unwrap());
     assert_eq!(lab.outcome(id).unwrap(), json!(false));
     assert!(lab.lines(id).contains(&"  - ERROR: instance vm1: instance not running on its primary node node01".into()));
     assert_eq!(lab.status(id), JobStatus::Success);
@@ -417,13 +387,10 @@ fn a_verification_is_a_job_for_the_configuration_and_one_for_each_group() {
 
 #[test]
 fn the_configuration_is_waited_for_on_every_node_that_is_not_offline() {
-    let lab = Lab::new();
-    lab.run(node_modify("node04", json!({"offline": true}))).unwrap();
+    let lab = Lab::with(node_modify("node04", json!({"offline": true})));
     lab.fault("caught_up", 1, Fault::Refused);
     lab.take_journal();
-    let id = lab.submit(Opcode::ClusterRedistConf(protocol::op::Nothing {}));
-    lab.become_master(1).settle();
-    lab.outcome(id).unwrap();
+    let id = lab.run_to_success(Opcode::ClusterRedistConf(protocol::op::Nothing {}));
     assert_eq!(lab.take_journal().len(), 2);
     assert_eq!(lab.lines(id), [" - WARNING: Copy of the configuration to node node01 failed: no such luck"]);
 }

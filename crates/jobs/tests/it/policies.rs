@@ -32,16 +32,13 @@ fn bounds() -> Value {
 /// Returns the log of a group verification.
 fn verified(lab: &Arc<Lab>, skip: &[OptionalCheck]) -> Vec<String> {
     let options = Verify { error_codes: true, skip_checks: skip.iter().copied().collect(), ..Verify::default() };
-    let job = lab.submit(Opcode::ClusterVerifyGroup(VerifyGroup { group_name: "default".into(), options }));
-    lab.become_master(1).settle();
-    lab.outcome(job).unwrap();
+    let job = lab.run_to_success(Opcode::ClusterVerifyGroup(VerifyGroup { group_name: "default".into(), options }));
     lab.lines(job)
 }
 
 #[test]
 fn an_instance_is_made_and_changed_as_the_policy_allows() {
-    let lab = Lab::new();
-    lab.run(policy(json!({ "minmax": bounds() }))).unwrap();
+    let lab = Lab::with(policy(json!({ "minmax": bounds() })));
     let refused = |op: Opcode, words: &str| {
         let text = lab.run(op).unwrap_err().text;
         assert!(
@@ -83,11 +80,8 @@ fn an_instance_is_made_and_changed_as_the_policy_allows() {
 
 #[test]
 fn a_policy_change_lists_new_violators() {
-    let lab = Lab::new();
-    lab.run(created_mirrored("vm1", false)).unwrap();
-    let job = lab.submit(policy(json!({"disk-templates": ["file"]})));
-    lab.become_master(1).settle();
-    lab.outcome(job).unwrap();
+    let lab = Lab::with(created_mirrored("vm1", false));
+    let job = lab.run_to_success(policy(json!({"disk-templates": ["file"]})));
     let said = lab.lines(job);
     assert!(said.iter().any(|line| line.contains("the following instances violate them: vm1")), "{said:?}");
     assert!(lab.run(policy(json!({"minmax": []}))).unwrap_err().text.contains("no bounds"));
@@ -97,13 +91,12 @@ fn a_policy_change_lists_new_violators() {
 
 #[test]
 fn an_instance_comes_into_a_group_only_as_its_policy_allows() {
-    let lab = Lab::new();
-    lab.run(created_mirrored("vm1", true)).unwrap();
+    let lab = Lab::with(created_mirrored("vm1", true));
     lab.run(Opcode::GroupAdd(GroupAdd { group_name: "rack2".into(), ..Default::default() })).unwrap();
     let assign = GroupAssignNodes { group_name: "rack2".into(), nodes: ["node04".to_owned()].into(), force: false };
     lab.run(Opcode::GroupAssignNodes(assign)).unwrap();
-    let told = lab.run(policy_of("rack2", json!({"disk-templates": ["file"], "vcpu-ratio": 0.25}))).unwrap();
-    assert_eq!(told, json!([["ipolicy/disk-templates", "[\"file\"]"], ["ipolicy/vcpu-ratio", "0.25"]]));
+    let summary = lab.run(policy_of("rack2", json!({"disk-templates": ["file"], "vcpu-ratio": 0.25}))).unwrap();
+    assert_eq!(summary, json!([["ipolicy/disk-templates", "[\"file\"]"], ["ipolicy/vcpu-ratio", "0.25"]]));
     let why = lab.run(replace("vm1", Some("node04"))).unwrap_err().text;
     assert!(why.contains("group 'rack2' violates policy: Disk template drbd is not allowed"), "{why}");
 

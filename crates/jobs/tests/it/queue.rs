@@ -124,7 +124,7 @@ fn a_job_waits_for_those_that_it_depends_on() {
         let holder = gated(&lab);
         let master_term = lab.become_master(1);
         master_term.settle();
-        let op = if first == Error { startup("nobody") } else { delay(0.001) };
+        let op = if first == Error { startup("unknown") } else { delay(0.001) };
         // It waits for the holder, by its locks or by dependency.
         let before = lab.submit_job(&[op], |job| job.depends = vec![(holder, vec![])]);
         let after = lab.submit_job(&[free(), free()], |job| job.depends = vec![(before, wanted.clone())]);
@@ -149,8 +149,7 @@ fn a_job_waits_for_those_that_it_depends_on() {
 #[test]
 fn an_archived_job_is_taken_to_have_ended_well() {
     let lab = Lab::new();
-    let first = lab.submit(free());
-    lab.become_master(1).settle();
+    let first = lab.run_job(free());
     lab.apply(vec![Command::ArchiveJob { job: first }]).unwrap();
     let second = lab.submit_job(&[free()], |job| job.depends = vec![(first, vec![JobStatus::Success])]);
     lab.become_master(1).settle();
@@ -219,7 +218,7 @@ fn of_two_instances_of_one_name_one_is_made() {
 #[test]
 fn after_an_error_the_rest_of_a_job_is_not_tried() {
     let lab = Lab::new();
-    let id = lab.submit_job(&[created("vm1", true), startup("nobody"), remove("vm1", false)], |_| ());
+    let id = lab.submit_job(&[created("vm1", true), startup("unknown"), remove("vm1", false)], |_| ());
     lab.become_master(1).settle();
     let statuses: Vec<JobStatus> = lab.job(id).ops.iter().map(|op| op.status).collect();
     assert_eq!(statuses, [JobStatus::Success, JobStatus::Error, JobStatus::Error]);
@@ -259,8 +258,8 @@ fn a_deposed_master_does_nothing_more() {
     lab.fault("facts", 0, Fault::Refused);
     new.settle();
     assert_eq!(lab.status(id), JobStatus::Success);
-    let whole = lab.take_journal();
-    assert!(whole.contains(&"node01 start vm1 1".into()));
+    let journal = lab.take_journal();
+    assert!(journal.contains(&"node01 start vm1 1".into()));
     let state = lab.state();
     lab.open_gate();
     // Stop the old master eventually: it replays an interrupted job until its runner is dropped.

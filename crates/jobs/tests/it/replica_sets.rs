@@ -1,6 +1,6 @@
 //! Adding, removing and replacing the replicas of an instance's disks.
 
-use model::{Command, NodeChange, NodeId};
+use model::{Command, NodeId};
 use protocol::Opcode;
 use protocol::op::{InstanceReplaceDisks, ReplaceMode};
 
@@ -12,11 +12,8 @@ use crate::operations::*;
 #[test]
 fn the_second_replica_goes_to_another_node() {
     for start in [false, true] {
-        let lab = Lab::new();
-        lab.run(created_mirrored("vm1", start)).unwrap();
-        let job = lab.submit(replace("vm1", Some("node04")));
-        lab.become_master(1).settle();
-        lab.outcome(job).unwrap();
+        let lab = Lab::with(created_mirrored("vm1", start));
+        let job = lab.run_to_success(replace("vm1", Some("node04")));
         let steps: Vec<String> = lab.lines(job).into_iter().filter(|line| line.starts_with("STEP")).collect();
         let expected = [
             "STEP 1/4 Allocate new storage",
@@ -43,11 +40,8 @@ fn secondaries(lab: &Lab, name: &str) -> Vec<u64> {
 #[test]
 fn a_third_replica_is_made_and_taken_away_whether_the_instance_runs_or_not() {
     for start in [false, true] {
-        let lab = Lab::new();
-        lab.run(created_mirrored("vm1", start)).unwrap();
-        let job = lab.submit(add_replica("vm1", "node04"));
-        lab.become_master(1).settle();
-        lab.outcome(job).unwrap();
+        let lab = Lab::with(created_mirrored("vm1", start));
+        let job = lab.run_to_success(add_replica("vm1", "node04"));
         let steps = |job| lab.lines(job).into_iter().filter(|line| line.starts_with("STEP")).collect::<Vec<_>>();
         let expected =
             ["STEP 1/3 Allocate new storage", "STEP 2/3 Changing drbd configuration", "STEP 3/3 Sync devices"];
@@ -60,9 +54,7 @@ fn a_third_replica_is_made_and_taken_away_whether_the_instance_runs_or_not() {
         assert_eq!(lab.instance("vm1").unwrap().primary, NodeId(4));
         assert_eq!((secondaries(&lab, "vm1"), in_sync(&lab, "vm1")), (vec![2, 1], vec![vec![1, 2, 4]; 2]));
 
-        let job = lab.submit(remove_replica("vm1", "node02"));
-        lab.become_master(1).settle();
-        lab.outcome(job).unwrap();
+        let job = lab.run_to_success(remove_replica("vm1", "node02"));
         assert_eq!(steps(job), ["STEP 1/2 Changing drbd configuration", "STEP 2/2 Removing old storage"]);
         assert_eq!((secondaries(&lab, "vm1"), in_sync(&lab, "vm1")), (vec![1], vec![vec![1, 4]; 2]));
         assert!(lab.machine(2).mirrored.stored.is_empty());
@@ -74,8 +66,7 @@ fn a_third_replica_is_made_and_taken_away_whether_the_instance_runs_or_not() {
 
 #[test]
 fn replicas_that_can_not_be_added_or_have_to_stay_are_refused() {
-    let lab = Lab::new();
-    lab.run(created("vm1", false)).unwrap();
+    let lab = Lab::with(created("vm1", false));
     lab.run(created_mirrored("vm2", true)).unwrap();
     let refused = |op| lab.run(op).unwrap_err().text;
     assert_eq!(refused(add_replica("vm1", "node04")), "Instance's disk layout 'file' does not allow adding replicas");
@@ -121,8 +112,7 @@ fn replicas_that_can_not_be_added_or_have_to_stay_are_refused() {
 
 #[test]
 fn the_last_replica_that_is_in_sync_stays_and_is_not_the_source_of_others_on_another_node() {
-    let lab = Lab::new();
-    lab.run(created_mirrored("vm1", true)).unwrap();
+    let lab = Lab::with(created_mirrored("vm1", true));
     lab.inner().no_resync = true;
     outdate(&lab, "vm1", 1);
     let refused = |op| lab.run(op).unwrap_err().text;
@@ -135,8 +125,7 @@ fn the_last_replica_that_is_in_sync_stays_and_is_not_the_source_of_others_on_ano
 #[test]
 fn a_new_replica_that_is_not_filled_goes_again() {
     for start in [false, true] {
-        let lab = Lab::new();
-        lab.run(created_mirrored("vm1", start)).unwrap();
+        let lab = Lab::with(created_mirrored("vm1", start));
         lab.inner().no_resync = true;
         lab.run(add_replica("vm1", "node04")).unwrap_err();
         assert_eq!((secondaries(&lab, "vm1"), in_sync(&lab, "vm1")), (vec![2], vec![vec![1, 2]; 2]));
@@ -147,8 +136,7 @@ fn a_new_replica_that_is_not_filled_goes_again() {
 
 #[test]
 fn of_two_secondary_nodes_the_better_one_gets_the_instance() {
-    let lab = Lab::new();
-    lab.run(created_mirrored("vm1", true)).unwrap();
+    let lab = Lab::with(created_mirrored("vm1", true));
     lab.run(add_replica("vm1", "node04")).unwrap();
     lab.inner().no_resync = true;
     outdate(&lab, "vm1", 2);
@@ -166,8 +154,7 @@ fn of_two_secondary_nodes_the_better_one_gets_the_instance() {
 
 #[test]
 fn no_replica_is_removed_while_disks_are_owned_but_not_served() {
-    let lab = Lab::new();
-    lab.run(created_mirrored("vm1", false)).unwrap();
+    let lab = Lab::with(created_mirrored("vm1", false));
     let instance = lab.instance("vm1").unwrap().id;
     lab.apply(vec![Command::Own { instance, node: NodeId(1) }]).unwrap();
     for node in [None, Some("node04")] {
@@ -179,14 +166,10 @@ fn no_replica_is_removed_while_disks_are_owned_but_not_served() {
 
 #[test]
 fn an_old_secondary_that_does_not_answer_is_replaced_all_the_same() {
-    let lab = Lab::new();
-    lab.run(created_mirrored("vm1", true)).unwrap();
+    let lab = Lab::with(created_mirrored("vm1", true));
     outdate(&lab, "vm1", 2);
-    let change = NodeChange { offline: Some(true), ..NodeChange::default() };
-    lab.apply(vec![Command::ModifyNode { node: NodeId(2), change }]).unwrap();
-    let job = lab.submit(replace("vm1", Some("node04")));
-    lab.become_master(1).settle();
-    lab.outcome(job).unwrap();
+    lab.mark_offline(2);
+    let job = lab.run_to_success(replace("vm1", Some("node04")));
     let warning = " - WARNING: Can't remove the old storage of disk/0 on node 'node02': it is offline";
     assert!(lab.lines(job).iter().any(|line| line == warning), "{:?}", lab.lines(job));
     assert_eq!(in_sync(&lab, "vm1"), [[1, 4], [1, 4]]);
@@ -196,8 +179,7 @@ fn an_old_secondary_that_does_not_answer_is_replaced_all_the_same() {
 fn a_replacement_that_fails_leaves_the_old_secondary() {
     for start in [false, true] {
         for fault in ["create_disk vm1/1", "attach", "sync"] {
-            let lab = Lab::new();
-            lab.run(created_mirrored("vm1", start)).unwrap();
+            let lab = Lab::with(created_mirrored("vm1", start));
             if start && fault == "attach" {
                 continue;
             }
@@ -215,19 +197,12 @@ fn a_replacement_that_fails_leaves_the_old_secondary() {
 
 #[test]
 fn a_broken_replica_is_found_and_recreated() {
-    let lab = Lab::new();
-    lab.run(created_mirrored("vm1", true)).unwrap();
-    let auto = || {
-        Opcode::InstanceReplaceDisks(InstanceReplaceDisks {
-            instance_name: "vm1".into(),
-            mode: ReplaceMode::Auto,
-            ..InstanceReplaceDisks::default()
-        })
-    };
+    let lab = Lab::with(created_mirrored("vm1", true));
+    let op = InstanceReplaceDisks { instance_name: "vm1".into(), mode: ReplaceMode::Auto, ..Default::default() };
+    let auto = || Opcode::InstanceReplaceDisks(op.clone());
     let replicas = |lab: &Lab, node| lab.machine(node).mirrored.stored.into_keys().collect::<Vec<_>>();
     let before = replicas(&lab, 2);
-    let job = lab.submit(auto());
-    lab.become_master(1).settle();
+    let job = lab.run_job(auto());
     assert_eq!(lab.lines(job), [" - INFO: No disks need replacement for instance 'vm1'"]);
     assert_eq!(replicas(&lab, 2), before);
 
@@ -243,14 +218,9 @@ fn a_broken_replica_is_found_and_recreated() {
 
 #[test]
 fn the_cluster_chooses_a_new_secondary_node() {
-    let lab = Lab::new();
-    lab.run(created_mirrored("vm1", false)).unwrap();
-    let any = || {
-        Opcode::InstanceReplaceDisks(InstanceReplaceDisks {
-            instance_name: "vm1".into(),
-            ..InstanceReplaceDisks::default()
-        })
-    };
+    let lab = Lab::with(created_mirrored("vm1", false));
+    let op = InstanceReplaceDisks { instance_name: "vm1".into(), ..Default::default() };
+    let any = || Opcode::InstanceReplaceDisks(op.clone());
     lab.run(any()).unwrap();
     assert_eq!(lab.instance("vm1").unwrap().secondaries, [NodeId(4)]);
     lab.change_machine(2, |machine| machine.down = true);
@@ -260,8 +230,7 @@ fn the_cluster_chooses_a_new_secondary_node() {
 
 #[test]
 fn a_replacement_needs_a_mirrored_instance_and_another_node() {
-    let lab = Lab::new();
-    lab.run(created("vm1", false)).unwrap();
+    let lab = Lab::with(created("vm1", false));
     lab.run(created_mirrored("vm2", false)).unwrap();
     let refused = |op| lab.run(op).unwrap_err().text;
     assert_eq!(refused(replace("vm1", Some("node04"))), "Instance's disk layout 'file' does not allow replacing disks");

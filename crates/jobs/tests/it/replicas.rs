@@ -36,7 +36,7 @@ pub struct Replicas {
     /// The newest comparison of each disk that was served here.
     pub verify: BTreeMap<DiskId, VerifyReport>,
     /// The byte ranges that an online verification will find to differ.
-    pub rot: BTreeMap<DiskId, Vec<(u64, u64)>>,
+    pub differing: BTreeMap<DiskId, Vec<(u64, u64)>>,
 }
 
 /// A mirrored disk of the state, with its instance.
@@ -82,10 +82,14 @@ impl Machine {
         self.replica(disk)?;
         let (_, _, mirror) = find(state, disk.id).expect("a disk is served that the cluster does not know");
         assert_eq!(mirror.run, Some(run), "a disk is served to another run than the committed one");
-        assert_eq!(mirror.primary.map(|owner| owner.node), Some(self.id), "a disk is served without the right");
+        assert_eq!(
+            mirror.primary.map(|owner| owner.node),
+            Some(self.id),
+            "a disk is served by a node that does not own it"
+        );
         let owner = mirror.primary.unwrap();
         if state.nodes[&owner.node].generation != owner.generation {
-            return Err(Failure::failed(format!("disk {} was this node's before it was started anew", disk.id)));
+            return Err(Failure::failed(format!("disk {} belongs to an earlier generation of this node", disk.id)));
         }
         if self.mirrored.served.insert(disk.id, run) != Some(run) {
             self.mirrored.resync.clear();
@@ -96,7 +100,7 @@ impl Machine {
 
     pub fn attach(&mut self, disks: &[DiskRef], run: Option<RunId>, state: &State) -> Result<Reply, Failure> {
         for disk in disks {
-            assert!(!self.runs(&place(disk).0), "a disk is shown on the host while its guest runs");
+            assert!(!self.runs(&place(disk).0), "a disk is attached to the host while its guest runs");
             if let Some(run) = run {
                 self.serve(&disk.disk, run, state)?;
                 self.mirrored.attached.insert(disk.disk.id, run);
@@ -113,7 +117,7 @@ impl Machine {
 
     pub fn detach(&mut self, disks: &[DiskRef], run: Option<RunId>, force: bool) -> Result<(), Failure> {
         let Some(run) = run else { return Ok(()) };
-        assert!(!self.guests.contains_key(&run), "the disks of a running guest are taken away as if nobody used them");
+        assert!(!self.guests.contains_key(&run), "the disks of a running guest are detached as if they were unused");
         for disk in disks {
             if self.busy && !force && self.mirrored.attached.contains_key(&disk.disk.id) {
                 return Err(Failure::failed(format!("disk {} of '{}' is in use", disk.index, disk.instance)));
@@ -189,9 +193,9 @@ impl Machine {
         if self.mirrored.verify.get(&disk).is_some_and(|verify| !verify.finished) {
             return Ok(());
         }
-        let differing = self.mirrored.rot.get(&disk).cloned().unwrap_or_default();
+        let differing = self.mirrored.differing.get(&disk).cloned().unwrap_or_default();
         if repair {
-            self.mirrored.rot.remove(&disk);
+            self.mirrored.differing.remove(&disk);
         }
         let size = self.mirrored.stored.values().find(|stored| stored.disk == disk).unwrap().size_mib << 20;
         let differing_bytes = differing.iter().map(|(_, len)| len).sum();
@@ -214,7 +218,7 @@ impl Machine {
         let (_, _, mirror) = find(state, stored.disk)?;
         let own = mirror.replicas.get(&rid)?;
         let serving = self.mirrored.served.get(&stored.disk).copied();
-        let word = |member: bool| if member { "UpToDate" } else { "Inconsistent" };
+        let disk_state = |member: bool| if member { "UpToDate" } else { "Inconsistent" };
         let peer = |(rid, replica): (&ReplicaId, &model::MirrorReplica)| {
             let member = replica.member.is_some();
             let percent = self.mirrored.resync.get(rid).copied().unwrap_or(0).min(100);
@@ -225,7 +229,7 @@ impl Machine {
                 node: state.node_name(replica.node),
                 connection: if filling { "SyncSource" } else { "Connected" }.into(),
                 role: "Secondary".into(),
-                state: word(member).into(),
+                state: disk_state(member).into(),
                 out_of_sync: if member { 0 } else { total - done },
                 resync: filling.then_some(ResyncReport { total, done, rate: 1 << 20, eta_s: Some(100 - percent) }),
                 refused: None,
@@ -235,7 +239,7 @@ impl Machine {
             disk: stored.disk,
             replica: rid,
             role: if serving.is_some() { "Primary" } else { "Secondary" }.into(),
-            state: word(own.member.is_some()).into(),
+            state: disk_state(own.member.is_some()).into(),
             peers: mirror.replicas.iter().filter(|(other, _)| **other != rid).map(peer).collect(),
             serving,
             counters: DiskCounters::default(),

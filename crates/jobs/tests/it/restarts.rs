@@ -24,8 +24,7 @@ fn crashed(lab: &Arc<Lab>) {
 
 #[test]
 fn a_guest_that_ended_is_started_again_on_its_node() {
-    let lab = Lab::new();
-    crashed(&lab);
+    let lab = Lab::after(crashed);
     lab.run(restart(Some(2), "node01")).unwrap();
     assert_eq!(lab.take_journal(), ["node01 facts", "node01 detach vm1", "node01 stop vm1 2", "node01 start vm1 3"]);
     assert_runs(&lab, 1, 3);
@@ -36,16 +35,14 @@ fn a_guest_that_ended_is_started_again_on_its_node() {
 
 #[test]
 fn a_guest_that_ended_is_started_on_the_other_node() {
-    let lab = Lab::new();
-    crashed(&lab);
+    let lab = Lab::after(crashed);
     lab.run(restart(Some(2), "node02")).unwrap();
     assert_runs(&lab, 2, 3);
 }
 
 #[test]
 fn an_obsolete_restart_does_nothing() {
-    let lab = Lab::new();
-    running(&lab);
+    let lab = Lab::after(running);
     // It runs.
     assert_eq!(lab.run(restart(Some(2), "node01")).unwrap(), Value::Null);
     // It was in an earlier run.
@@ -60,9 +57,8 @@ fn an_obsolete_restart_does_nothing() {
 }
 
 #[test]
-fn an_instance_that_nobody_owns_is_started() {
-    let lab = Lab::new();
-    crashed(&lab);
+fn an_instance_without_an_owner_is_started() {
+    let lab = Lab::after(crashed);
     lab.fault("start", ALWAYS, Fault::Refused);
     lab.run(restart(Some(2), "node01")).unwrap_err();
     assert_eq!(lab.instance("vm1").unwrap().run, None);
@@ -74,8 +70,7 @@ fn an_instance_that_nobody_owns_is_started() {
 /// A second job waits for the lock, and finds nothing left to do.
 #[test]
 fn two_restart_jobs_start_the_instance_once() {
-    let lab = Lab::new();
-    crashed(&lab);
+    let lab = Lab::after(crashed);
     let jobs = [lab.submit(restart(Some(2), "node01")), lab.submit(restart(Some(2), "node02"))];
     lab.become_master(1).settle();
     for job in jobs {
@@ -85,9 +80,8 @@ fn two_restart_jobs_start_the_instance_once() {
 }
 
 #[test]
-fn nobody_waits_for_a_node_that_is_declared_dead() {
-    let lab = Lab::new();
-    running(&lab);
+fn a_job_does_not_wait_for_a_dead_node() {
+    let lab = Lab::after(running);
     let job = lab.submit(shutdown("vm1"));
     lab.fault("stop", ALWAYS, Fault::Gate);
     let master_term = lab.become_master(2);

@@ -100,7 +100,7 @@ fn a_waiting_job_can_be_reprioritized() {
 }
 
 #[test]
-fn root_runs_commands_and_copies_files_and_nobody_else_does() {
+fn only_root_runs_commands_and_copies_files() {
     let lab = Lab::new();
     let command = || Opcode::ClusterRunCommand(ClusterRunCommand { command: "uptime".into(), ..Default::default() });
     let said = lab.run(command()).unwrap();

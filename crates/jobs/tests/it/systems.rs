@@ -7,9 +7,9 @@ use protocol::Opcode;
 use protocol::agent::Problem;
 use protocol::op::*;
 
-use crate::disks::created_mirrored;
-use crate::interruption::{Case, case, failure, success};
+use crate::interruption::{Case, case, failure, running, stopped, succeeds};
 use crate::lab::{Fault, Lab};
+use crate::moves;
 use crate::operations::*;
 
 fn rename(new_name: &str) -> Opcode {
@@ -43,14 +43,6 @@ fn content(lab: &Lab, name: &str) -> Vec<String> {
             mirror.replicas.iter().map(|(rid, replica)| stored((rid, replica.node))).collect()
         }
     }
-}
-
-fn stopped(lab: &Arc<Lab>) {
-    lab.run(created("vm1", false)).unwrap();
-}
-
-fn mirrored(lab: &Arc<Lab>) {
-    lab.run(created_mirrored("vm1", false)).unwrap();
 }
 
 fn lost(lab: &Arc<Lab>) {
@@ -87,29 +79,25 @@ pub fn import(name: &str, nodes: [&str; 2], template: &str) -> Opcode {
 
 pub fn cases() -> Vec<Case> {
     vec![
-        case(
+        succeeds(
             "export",
-            |lab| {
-                lab.run(created_mirrored("vm1", true)).unwrap();
-            },
+            moves::running,
             || export("node02"),
-            |lab, job| {
-                success(lab, job);
+            |lab| {
                 assert!(lab.machine(1).runs("vm1"));
                 let machine = lab.machine(2);
                 assert_eq!(machine.disks[&("export:vm1".to_owned(), 0)].content, "busybox+default of vm1");
                 assert!(machine.exports.contains_key("vm1") && lab.machine(1).disks.is_empty());
             },
         ),
-        case(
+        succeeds(
             "import",
             |lab| {
                 stopped(lab);
                 lab.run(export("node01")).unwrap();
             },
             || import("vm2", ["node02", "node04"], "drbd"),
-            |lab, job| {
-                success(lab, job);
+            |lab| {
                 assert_eq!(content(lab, "vm2"), ["busybox+default of vm2"; 2]);
                 let (old, new) = (lab.instance("vm1").unwrap(), lab.instance("vm2").unwrap());
                 assert_eq!((new.disks.len(), new.nics.len(), new.os), (2, 1, old.os));
@@ -117,43 +105,35 @@ pub fn cases() -> Vec<Case> {
                 assert!(lab.machine(2).disks.is_empty());
             },
         ),
-        case(
+        succeeds(
             "rename",
             stopped,
             || rename("www"),
-            |lab, job| {
-                success(lab, job);
+            |lab| {
                 assert_eq!(lab.instance("vm1"), None);
                 assert_eq!(content(lab, "www"), ["busybox+default of www"]);
             },
         ),
-        case(
+        succeeds(
             "rename of what is mirrored",
-            mirrored,
+            moves::stopped,
             || rename("www"),
-            |lab, job| {
-                success(lab, job);
+            |lab| {
                 assert_eq!(content(lab, "www"), ["busybox+default of www"; 2]);
                 assert_eq!(lab.instance("www").unwrap().owner, None);
             },
         ),
-        case(
+        succeeds(
             "reinstall",
             stopped,
             || reinstall("vm1", None, false),
-            |lab, job| {
-                success(lab, job);
-                assert_eq!(content(lab, "vm1"), ["busybox+default of vm1 again"]);
-            },
+            |lab| assert_eq!(content(lab, "vm1"), ["busybox+default of vm1 again"]),
         ),
-        case(
+        succeeds(
             "reinstall of what runs",
-            |lab| {
-                lab.run(created_mirrored("vm1", true)).unwrap();
-            },
+            moves::running,
             || reinstall("vm1", Some("busybox+other"), true),
-            |lab, job| {
-                success(lab, job);
+            |lab| {
                 assert_eq!(content(lab, "vm1"), ["busybox+other of vm1 again"; 2]);
                 let instance = lab.instance("vm1").unwrap();
                 assert_eq!((instance.want, instance.owner), (AdminState::Down, None));
@@ -162,7 +142,7 @@ pub fn cases() -> Vec<Case> {
         case(
             "reinstall that fails",
             |lab| {
-                mirrored(lab);
+                moves::stopped(lab);
                 lab.fault("install", 1000, Fault::Refused);
             },
             || reinstall("vm1", None, false),
@@ -171,38 +151,26 @@ pub fn cases() -> Vec<Case> {
                 assert_eq!(lab.instance("vm1").unwrap().owner, None);
             },
         ),
-        case(
-            "recreate-disks",
-            lost,
-            || recreate(&[]),
-            |lab, job| {
-                success(lab, job);
-                assert_eq!(content(lab, "vm1"), [""]);
-            },
-        ),
-        case(
+        succeeds("recreate-disks", lost, || recreate(&[]), |lab| assert_eq!(content(lab, "vm1"), [""])),
+        succeeds(
             "recreate-disks on other nodes",
             |lab| {
-                mirrored(lab);
+                moves::stopped(lab);
                 lose(lab, 1);
                 lose(lab, 2);
             },
             || recreate(&["node02", "node04"]),
-            |lab, job| {
-                success(lab, job);
+            |lab| {
                 let instance = lab.instance("vm1").unwrap();
                 assert_eq!((instance.primary, instance.secondaries), (NodeId(2), vec![NodeId(4)]));
                 assert_eq!(content(lab, "vm1"), [""; 2]);
             },
         ),
-        case(
+        succeeds(
             "move",
-            |lab| {
-                lab.run(created("vm1", true)).unwrap();
-            },
+            running,
             || relocate("node02"),
-            |lab, job| {
-                success(lab, job);
+            |lab| {
                 let instance = lab.instance("vm1").unwrap();
                 assert_eq!((instance.primary, instance.disk_template), (NodeId(2), DiskTemplate::File));
                 assert_eq!((instance.want, instance.secondaries), (AdminState::Up, vec![]));
@@ -215,8 +183,7 @@ pub fn cases() -> Vec<Case> {
 
 #[test]
 fn an_instance_that_could_not_be_moved_runs_where_it_was() {
-    let lab = Lab::new();
-    lab.run(created("vm1", true)).unwrap();
+    let lab = Lab::with(created("vm1", true));
     lab.fault("create_disk", 2, Fault::Refused);
     assert!(lab.run(relocate("node02")).is_err());
     let instance = lab.instance("vm1").unwrap();
@@ -241,8 +208,7 @@ fn an_instance_that_could_not_be_renamed_has_all_of_its_disks_under_its_old_name
 
 #[test]
 fn invalid_requests_are_refused_before_anything_changes() {
-    let lab = Lab::new();
-    lab.run(created("vm1", true)).unwrap();
+    let lab = Lab::with(created("vm1", true));
     lab.run(created("vm2", false)).unwrap();
     for (op, said) in [
         (rename("www"), "Instance 'vm1' is running, cannot rename it"),
@@ -267,8 +233,7 @@ fn invalid_requests_are_refused_before_anything_changes() {
 
 #[test]
 fn reinstalling_an_unknown_os_does_not_stop_the_guest() {
-    let lab = Lab::new();
-    lab.run(created("vm1", true)).unwrap();
+    let lab = Lab::with(created("vm1", true));
     let before = lab.instance("vm1");
     let text = lab.run(reinstall("vm1", Some("busibox"), true)).unwrap_err().text;
     assert!(text.contains("OS 'busibox' not in supported OS list"), "{text}");
@@ -279,8 +244,7 @@ fn reinstalling_an_unknown_os_does_not_stop_the_guest() {
 
 #[test]
 fn a_blacklisted_os_is_refused_only_for_new_instances() {
-    let lab = Lab::new();
-    lab.run(created("vm1", false)).unwrap();
+    let lab = Lab::with(created("vm1", false));
     lab.run(export("node01")).unwrap();
     let ban = serde_json::json!({"OP_ID": "OP_CLUSTER_SET_PARAMS", "blacklisted_os": [["add", "busybox"]]});
     lab.run(serde_json::from_value(ban).unwrap()).unwrap();
@@ -293,8 +257,7 @@ fn a_blacklisted_os_is_refused_only_for_new_instances() {
 
 #[test]
 fn an_os_has_hypervisor_and_script_parameters() {
-    let lab = Lab::new();
-    lab.run(created("vm1", false)).unwrap();
+    let lab = Lab::with(created("vm1", false));
     let set = |what: &str, os: &str, params: serde_json::Value| {
         let op = serde_json::json!({"OP_ID": "OP_CLUSTER_SET_PARAMS", what: {os: params}});
         lab.run(serde_json::from_value(op).unwrap())

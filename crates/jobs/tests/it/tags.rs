@@ -14,8 +14,7 @@ fn tags(kind: TagKind, name: &str, tags: &[&str]) -> Tags {
 
 #[test]
 fn objects_get_tags_and_lose_them() {
-    let lab = Lab::new();
-    lab.run(created("vm1", false)).unwrap();
+    let lab = Lab::with(created("vm1", false));
     let network = json!({"network_name": "lan", "network": "10.9.0.0/24"});
     lab.run(Opcode::NetworkAdd(serde_json::from_value(network).unwrap())).unwrap();
     for (kind, name) in [

@@ -30,7 +30,9 @@ pub enum Event {
     },
 }
 
+#[derive(Default)]
 pub enum Transcript {
+    #[default]
     Off,
     Recording(Vec<Event>),
     /// Masters replay these events instead of running jobs, until none are left.

@@ -22,8 +22,8 @@ node_rpcs! {
         /// The node to probe.
         node: NodeId,
     },
-    /// Follows the symbolic links in absolute paths, as far as they exist. Returns them in the same order; a dangling
-    /// one is empty.
+    /// Follows the symbolic links in absolute paths, as far as they exist. Returns them in the same order; one that
+    /// cannot be resolved is empty.
     ["resolve_paths", FOURTH, ReadOnly -> Paths(Vec<String>)]
     ResolvePaths {
         /// The paths.

@@ -105,7 +105,7 @@ fn a_killed_job_stops_its_fence_agent_unless_that_is_in_a_power_cycle() {
     eventually("the agent's child is gone", || !waits());
     cluster.ok("node01", "test ! -e /run/done");
 
-    kill("gnt-node powercycle --yes node02", "is still being switched off and on");
+    kill("gnt-node powercycle --yes node02", "is still being power-cycled");
     assert!(waits());
     cluster.ok("node01", "echo >/run/pipe");
     eventually("the cycle has ended", || cluster.run("node01", "test -e /run/done").status.success());

@@ -1,7 +1,7 @@
 //! Finds out which nodes have the same export directory, as over NFS. There a "copy" on one node is the original on another,
 //! and must not be removed.
 //!
-//! One node writes an empty export, and the others try to read it. Its name is one that none of them has looked up before, so
+//! One node writes an empty export, and the others try to read it. None of them has looked its name up before, so
 //! no NFS client has cached that it is missing. Only calls of feature level 1 are used.
 
 use std::collections::{BTreeMap, BTreeSet};
