@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, ReadBuf};
 use tokio::sync::{broadcast, mpsc};
 use tokio::task::AbortHandle;
@@ -77,13 +77,9 @@ impl Hub {
         (Arc::new(Hub { output, input }), typed)
     }
 
-    fn output(&self) -> MutexGuard<'_, Output> {
-        self.output.lock()
-    }
-
     /// Sends output to all clients.
     pub fn publish(&self, bytes: &[u8]) {
-        let mut output = self.output();
+        let mut output = self.output.lock();
         output.backlog.extend(bytes);
         let excess = output.backlog.len().saturating_sub(BACKLOG);
         output.backlog.drain(..excess);
@@ -95,7 +91,7 @@ impl Hub {
 
     /// Closes the console. Readers see end of file after the buffered output.
     pub fn close(&self) {
-        self.output().readers = None;
+        self.output.lock().readers = None;
     }
 
     /// Attaches a reader.
@@ -103,7 +99,7 @@ impl Hub {
         let (near, far) = tokio::io::duplex(CLIENT_BUFFER_SIZE);
         // Take both under one lock, so that no byte is duplicated or lost between backlog and live output.
         let (backlog, live) = {
-            let output = self.output();
+            let output = self.output.lock();
             let backlog = output.backlog.iter().copied().collect();
             (backlog, output.readers.as_ref().map(broadcast::Sender::subscribe))
         };
@@ -170,7 +166,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn everybody_can_type() {
+    async fn every_client_can_send_input() {
         let (hub, mut typed) = Hub::new(b"");
         let (mut one, mut two) = (hub.attach(), hub.attach());
         one.write_all(b"a").await.unwrap();
@@ -195,7 +191,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reader_that_does_not_read_holds_nobody_up_and_the_backlog_is_bounded() {
+    async fn a_stalled_reader_blocks_no_other_and_the_backlog_is_bounded() {
         let (hub, _typed) = Hub::new(b"");
         let _asleep = hub.attach();
         let chunk = [b'x'; 1024];

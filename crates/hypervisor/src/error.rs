@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::migration::MigrationPhase;
-use crate::state::LiveState;
+use crate::state::{LiveState, Running};
 
 /// The result of an operation on a hypervisor.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -193,6 +193,13 @@ impl Error {
     pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> Error {
         let what = what.into();
         move |source| Error::Io { what, source }
+    }
+}
+
+impl Running {
+    /// Returns the error for an operation that the run's state does not allow.
+    pub(crate) fn wrong_state(&self, what: &'static str) -> Error {
+        Error::WrongState { what, instance: self.instance.clone(), run: self.run.clone(), state: self.state }
     }
 }
 

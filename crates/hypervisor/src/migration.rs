@@ -1,6 +1,7 @@
 //! Hypervisor-independent types for live migration.
 
 use std::fmt;
+use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -86,4 +87,11 @@ impl fmt::Display for MigrationPhase {
             MigrationPhase::Receive => "receive",
         })
     }
+}
+
+/// Registers a connected stream socket with tokio.
+pub(crate) fn socket(stream: OwnedFd) -> std::io::Result<tokio::net::UnixStream> {
+    let stream = std::os::unix::net::UnixStream::from(stream);
+    stream.set_nonblocking(true)?;
+    tokio::net::UnixStream::from_std(stream)
 }

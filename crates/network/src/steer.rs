@@ -51,7 +51,7 @@ pub async fn redirect(net: &Netlink, tap: &str, mac: [u8; 6], vlan: Option<u16>)
             continue;
         }
         match socket.send(other.index, &frame) {
-            // A port that is down has nobody to notify.
+            // A port that is down has no neighbours to notify.
             Err(error) if error.raw_os_error() != Some(libc::ENETDOWN) => {
                 return Err(Error::link("announce a guest on", &other.name)(error));
             }
@@ -77,7 +77,7 @@ async fn set_flooding(net: &Netlink, port: &Link, on: bool) -> Result<(), Error>
     answer.map_err(|error| Error::link("set the flooding of", &port.name)(io_error(error)))
 }
 
-/// Builds a broadcast RARP request, as QEMU does after a migration. Nobody answers it.
+/// Builds a broadcast RARP request, as QEMU does after a migration. It gets no reply.
 fn announcement(mac: [u8; 6]) -> [u8; FRAME_LEN] {
     let mut frame = [0; FRAME_LEN];
     frame[0..6].fill(0xff);

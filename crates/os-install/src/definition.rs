@@ -72,7 +72,7 @@ pub fn discover(search_path: &[PathBuf]) -> Vec<Definition> {
             Err(error) => {
                 // Some directories of the default search path usually do not exist.
                 if error.kind() != ErrorKind::NotFound {
-                    tracing::warn!(folder = %dir.display(), %error, "can't look for OS definitions");
+                    tracing::warn!(dir = %dir.display(), %error, "can't look for OS definitions");
                 }
                 continue;
             }
@@ -121,13 +121,8 @@ fn look_up(search_path: &[PathBuf], os: &str, any_variant: bool) -> Result<OsVar
         None if variants.is_empty() => String::new(),
         None => return Err(Error::NoVariant { name, variants }),
     };
-    Ok(OsVariant {
-        name,
-        variant,
-        path,
-        api_version: common_api_version(&api_versions).unwrap_or_default(),
-        parameters,
-    })
+    let api_version = common_api_version(&api_versions).unwrap_or_default();
+    Ok(OsVariant { name, variant, path, api_version, parameters })
 }
 
 /// Returns whether `name` is a single visible path component without the variant separator `+`.

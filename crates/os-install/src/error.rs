@@ -52,7 +52,7 @@ pub enum Error {
         known: Vec<String>,
     },
     /// A script ran and failed.
-    #[error("OS {script} script failed ({reason}), {}", words(.log.as_deref(), .lines))]
+    #[error("OS {script} script failed ({reason}), {}", describe_output(.log.as_deref(), .lines))]
     Script {
         /// The script's name, such as `create`.
         script: &'static str,
@@ -104,7 +104,7 @@ fn has(list: &[String]) -> String {
     if list.is_empty() { ": it has none".to_owned() } else { format!(": it has {}", list.join(", ")) }
 }
 
-fn words(log: Option<&Path>, lines: &[String]) -> String {
+fn describe_output(log: Option<&Path>, lines: &[String]) -> String {
     match (log, lines) {
         (None, []) => "with no output".to_owned(),
         (None, lines) => format!("with this output:\n{}", lines.join("\n")),

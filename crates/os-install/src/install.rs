@@ -118,7 +118,7 @@ pub async fn verify(system: &OsVariant, environment: &Environment) -> Result<()>
     .await
 }
 
-/// Returns the error of a cancelled run. Nobody receives it, since the future was dropped.
+/// Returns the error of a cancelled run. It has no receiver, since the future was dropped.
 fn cancelled(dir: &Path) -> Error {
     io("finish the script in", dir)(io::Error::from(io::ErrorKind::Interrupted))
 }

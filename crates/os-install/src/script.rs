@@ -18,7 +18,7 @@ use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::{Signal, killpg};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::{Pid, getpid, getppid};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// The state of a script's run. The process group is signalled only while its id cannot have been reused.
 #[derive(Debug, Default)]
@@ -35,13 +35,9 @@ enum Phase {
 pub(crate) struct Control(Mutex<Phase>);
 
 impl Control {
-    fn phase(&self) -> MutexGuard<'_, Phase> {
-        self.0.lock()
-    }
-
     /// Kills the script's process group, or prevents the script from starting.
     pub(crate) fn cancel(&self) {
-        let mut phase = self.phase();
+        let mut phase = self.0.lock();
         match *phase {
             Phase::Running(pid) => kill_group(pid),
             Phase::Finished => return,
@@ -52,7 +48,7 @@ impl Control {
 
     /// Returns whether the run was cancelled.
     pub(crate) fn is_cancelled(&self) -> bool {
-        matches!(*self.phase(), Phase::Cancelled)
+        matches!(*self.0.lock(), Phase::Cancelled)
     }
 }
 
@@ -103,7 +99,7 @@ pub(crate) fn run(script: Script<'_>, control: &Control) -> io::Result<ExitStatu
         });
     }
     let (mut child, pid) = {
-        let mut phase = control.phase();
+        let mut phase = control.0.lock();
         if matches!(*phase, Phase::Cancelled) {
             return Err(Errno::ECANCELED.into());
         }
@@ -114,7 +110,7 @@ pub(crate) fn run(script: Script<'_>, control: &Control) -> io::Result<ExitStatu
     };
     // The PID cannot be reused until the child is reaped, so reap it only under the lock that `cancel` takes.
     while waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT) == Err(Errno::EINTR) {}
-    let mut phase = control.phase();
+    let mut phase = control.0.lock();
     kill_group(pid);
     let status = child.wait();
     *phase = Phase::Finished;

@@ -4,7 +4,7 @@
 #![allow(clippy::unwrap_used)] // Test helpers may unwrap, like tests.
 
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
@@ -40,9 +40,12 @@ impl Installed {
         let installed = Self { dir, disk, system };
         let environment = installed.environment("vm1.example.com", size_mib);
         os_install::verify(&installed.system, &environment).await.unwrap();
-        let (log, lock) = (installed.dir.path().join("log"), installed.dir.path().join("lock"));
-        os_install::create(&installed.system, &environment, &log, &lock).await.unwrap();
+        installed.create(&environment).await.unwrap();
         installed
+    }
+
+    async fn create(&self, environment: &Environment) -> os_install::Result<()> {
+        os_install::create(&self.system, environment, &self.dir.path().join("log"), &self.dir.path().join("lock")).await
     }
 
     fn environment(&self, instance: &str, size_mib: u64) -> Environment {
@@ -123,9 +126,7 @@ async fn a_second_create_starts_from_scratch() {
     let installed = Installed::new(64).await;
     let add = Command::new("debugfs").args(["-w", "-R", "mkdir /precious"]).arg(&installed.disk).status().unwrap();
     assert!(add.success() && installed.debugfs("stat /precious").contains("Type: directory"));
-    let environment = installed.environment("vm1.example.com", 64);
-    let (log, lock) = (installed.dir.path().join("log"), installed.dir.path().join("lock"));
-    os_install::create(&installed.system, &environment, &log, &lock).await.unwrap();
+    installed.create(&installed.environment("vm1.example.com", 64)).await.unwrap();
     installed.assert_clean();
     assert!(!installed.debugfs("stat /precious").contains("Type: directory"));
 }
@@ -133,9 +134,7 @@ async fn a_second_create_starts_from_scratch() {
 #[tokio::test]
 async fn a_name_that_would_break_the_configuration_is_refused() {
     let installed = Installed::new(64).await;
-    let environment = installed.environment("vm1; reboot", 64);
-    let (log, lock) = (installed.dir.path().join("log"), installed.dir.path().join("lock"));
-    let error = os_install::create(&installed.system, &environment, &log, &lock).await.unwrap_err();
+    let error = installed.create(&installed.environment("vm1; reboot", 64)).await.unwrap_err();
     assert!(error.to_string().contains("'vm1; reboot' is not a host name"), "{error}");
 }
 
@@ -253,9 +252,7 @@ impl Guest {
     }
 
     fn output(&self) -> String {
-        let mut bytes = Vec::new();
-        File::open(&self.console).unwrap().read_to_end(&mut bytes).unwrap();
-        String::from_utf8_lossy(&bytes).into_owned()
+        String::from_utf8_lossy(&fs::read(&self.console).unwrap()).into_owned()
     }
 }
 
@@ -290,7 +287,7 @@ async fn a_guest_boots_counts_across_a_reset_and_obeys_the_power_button() {
     guest.wait_for("\"guest-shutdown\"");
     assert!(guest.qemu.wait().unwrap().success());
     let output = guest.output();
-    assert!(output.contains("root@vm1:"), "nobody is logged in at the console:\n{output}");
+    assert!(output.contains("root@vm1:"), "the console has no login:\n{output}");
     assert!(output.contains("power button pressed"), "{output}");
     // It was unmounted cleanly, so there is no journal to replay.
     assert!(installed.debugfs("stats -h").contains("Filesystem state:         clean"));

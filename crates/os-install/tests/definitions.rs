@@ -84,20 +84,20 @@ fn an_invalid_definition_has_a_diagnosis() {
     let dir = tempfile::tempdir().unwrap();
     let first = dir.path().join("first");
     let diagnosis = |damage: &dyn Fn(&Path)| {
-        let folder = define(&first, "os", "exit 0");
-        damage(&folder);
+        let os_dir = define(&first, "os", "exit 0");
+        damage(&os_dir);
         let error = find(&search(&dir), "os+default").unwrap_err();
         let [found] = <[_; 1]>::try_from(discover(&search(&dir))).unwrap();
         assert!(!found.valid);
         assert_eq!(error.to_string(), format!("OS os can't be used: {}", found.diagnosis));
-        fs::remove_dir_all(&folder).unwrap();
-        found.diagnosis.replace(&folder.display().to_string(), "OS")
+        fs::remove_dir_all(&os_dir).unwrap();
+        found.diagnosis.replace(&os_dir.display().to_string(), "OS")
     };
     let write =
-        |name: &'static str, text: &'static str| move |folder: &Path| fs::write(folder.join(name), text).unwrap();
-    let remove = |name: &'static str| move |folder: &Path| fs::remove_file(folder.join(name)).unwrap();
+        |name: &'static str, text: &'static str| move |os_dir: &Path| fs::write(os_dir.join(name), text).unwrap();
+    let remove = |name: &'static str| move |os_dir: &Path| fs::remove_file(os_dir.join(name)).unwrap();
     assert_eq!(
-        diagnosis(&|folder| fs::set_permissions(folder.join("create"), fs::Permissions::from_mode(0o644)).unwrap()),
+        diagnosis(&|os_dir| fs::set_permissions(os_dir.join("create"), fs::Permissions::from_mode(0o644)).unwrap()),
         "OS/create is not executable: chmod +x OS/create"
     );
     assert_eq!(diagnosis(&remove("rename")), "OS/rename is missing");
@@ -116,9 +116,9 @@ fn an_invalid_definition_has_a_diagnosis() {
         "OS/ganeti_api_version must have a version number on each line, but has 'twenty'"
     );
     assert_eq!(
-        diagnosis(&|folder| {
-            fs::remove_file(folder.join("import")).unwrap();
-            fs::create_dir(folder.join("import")).unwrap();
+        diagnosis(&|os_dir| {
+            fs::remove_file(os_dir.join("import")).unwrap();
+            fs::create_dir(os_dir.join("import")).unwrap();
         }),
         "OS/import is not a file"
     );
@@ -127,11 +127,11 @@ fn an_invalid_definition_has_a_diagnosis() {
 #[test]
 fn a_version_10_definition_needs_no_newer_files() {
     let dir = tempfile::tempdir().unwrap();
-    let folder = dir.path().join("first/noop");
-    fs::create_dir_all(&folder).unwrap();
-    fs::write(folder.join("ganeti_api_version"), "5\n10\n").unwrap();
+    let os_dir = dir.path().join("first/noop");
+    fs::create_dir_all(&os_dir).unwrap();
+    fs::write(os_dir.join("ganeti_api_version"), "5\n10\n").unwrap();
     for name in ["create", "import", "export", "rename"] {
-        script(&folder, name, "exit 0");
+        script(&os_dir, name, "exit 0");
     }
     let system = system(&dir, "noop");
     assert_eq!((system.api_version, system.variant.as_str()), (10, ""));

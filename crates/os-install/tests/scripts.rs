@@ -87,7 +87,7 @@ async fn wait_for_no_reader(pipe: &Path) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(HANG_TIMEOUT, left).await.expect("somebody still reads");
+    timeout(HANG_TIMEOUT, left).await.expect("a process still reads");
 }
 
 #[tokio::test]
@@ -257,7 +257,7 @@ impl Drop for KillOnDrop {
 
 /// The variable that passes the test's directory to the child process, which plays a daemon that is killed while a
 /// script runs.
-const EARLIER_DAEMON: &str = "IMAGES_TEST_EARLIER_DAEMON";
+const EARLIER_DAEMON: &str = "OS_INSTALL_TEST_EARLIER_DAEMON";
 
 #[tokio::test]
 async fn what_an_earlier_daemon_left_is_killed_before_the_step_is_repeated() {
@@ -288,7 +288,7 @@ async fn what_an_earlier_daemon_left_is_killed_before_the_step_is_repeated() {
     assert_eq!(nothing.unwrap_err().kind(), ErrorKind::UnexpectedEof);
     assert!(!case.lock_is_free(), "nothing was left over: the test shows nothing");
 
-    script(&case.system.path, "create", "echo anew");
+    script(&case.system.path, "create", "echo again");
     case.create().await.unwrap();
     assert!(case.lock_is_free());
     wait_for_no_reader(&case.path("never")).await;

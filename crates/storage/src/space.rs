@@ -1,14 +1,12 @@
 //! The total and free space of a file system.
 
-use std::fs::File;
-use std::io::{self, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::sys::statvfs::statvfs;
 
 use crate::MIB;
-use crate::error::{Error, Result};
+use crate::error::{Result, io};
 
 /// Space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,20 +40,9 @@ pub fn space(dir: &Path) -> Result<Space> {
                     at.push(".");
                 }
             }
-            Err(errno) => {
-                return Err(Error::Io {
-                    action: "read the free space of",
-                    path: dir.to_owned(),
-                    source: io::Error::from(errno),
-                });
-            }
+            Err(errno) => return Err(io("read the free space of", dir)(errno)),
         }
     }
-}
-
-/// Returns the size of an open block device or file, in bytes.
-pub(crate) fn device_size(mut device: &File) -> io::Result<u64> {
-    device.seek(SeekFrom::End(0))
 }
 
 #[cfg(test)]

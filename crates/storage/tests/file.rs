@@ -104,14 +104,8 @@ async fn an_interrupted_creation_leaves_no_disk_and_is_redone() {
 async fn concurrent_creations_make_one_disk() {
     let dir = tempfile::tempdir().unwrap();
     let disk = disk(dir.path(), 1);
-    let all: Vec<_> = (0..16)
-        .map(|_| {
-            tokio::spawn({
-                let disk = disk.clone();
-                async move { file().create(&disk).await }
-            })
-        })
-        .collect();
+    let create = |disk: DiskSpec| tokio::spawn(async move { file().create(&disk).await });
+    let all: Vec<_> = (0..16).map(|_| create(disk.clone())).collect();
     for one in all {
         one.await.unwrap().unwrap();
     }

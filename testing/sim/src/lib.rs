@@ -14,6 +14,7 @@ mod device;
 pub mod disaster;
 pub mod disk;
 pub mod leases;
+mod net;
 mod oracle;
 mod records;
 #[cfg(test)]

@@ -2,10 +2,11 @@
 
 use std::net::Ipv4Addr;
 
+use mirror::engine::DiskCommand;
 use model::testing;
 use model::{
-    AdminState, Cluster, Disk, DiskAccess, DiskId, DiskTemplate, Instance, InstanceId, Mirror, NewNode, NodeId,
-    Provision, Timestamp, Uuid,
+    AdminState, Cluster, Command, Disk, DiskAccess, DiskId, DiskTemplate, Epoch, Instance, InstanceId, Mirror, NewNode,
+    NodeGeneration, NodeId, Provision, Timestamp, Uuid, Version,
 };
 
 /// Returns the cluster record.
@@ -66,5 +67,14 @@ pub fn instance(id: InstanceId, name: &str, nodes: &[NodeId], disk: DiskId, size
         mtime: Timestamp(0),
         serial_no: 0,
         tags: Default::default(),
+    }
+}
+
+/// Returns the Raft log command for a primary's proposal.
+pub fn disk_command(disk: DiskId, by: NodeGeneration, epoch: Epoch, ver: Version, command: DiskCommand) -> Command {
+    match command {
+        DiskCommand::Outdate(replicas) => Command::Outdate { disk, by, epoch, ver, replicas },
+        DiskCommand::Solo(replicas) => Command::Solo { disk, by, epoch, ver, replicas },
+        DiskCommand::InSync(replica, generation) => Command::InSync { disk, by, epoch, ver, replica, generation },
     }
 }

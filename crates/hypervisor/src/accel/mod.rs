@@ -133,17 +133,11 @@ fn best_of(mut attempt: impl FnMut() -> Result<f64, ProbeError>) -> Result<f64, 
 
 fn choose_by_speed(speed: f64) -> Accelerator {
     let millions = speed / 1e6;
-    if speed > MIN_KVM_SPEED {
-        Accelerator {
-            kind: AcceleratorKind::Kvm,
-            why: format!("{} runs {millions:.0} million instructions a second", kvm::DEVICE),
-        }
-    } else {
-        Accelerator {
-            kind: AcceleratorKind::Tcg,
-            why: format!("{} is there but runs {millions:.1} million instructions a second", kvm::DEVICE),
-        }
-    }
+    let (kind, how) = match speed > MIN_KVM_SPEED {
+        true => (AcceleratorKind::Kvm, format!("runs {millions:.0}")),
+        false => (AcceleratorKind::Tcg, format!("is there but runs {millions:.1}")),
+    };
+    Accelerator { kind, why: format!("{} {how} million instructions a second", kvm::DEVICE) }
 }
 
 #[cfg(test)]
@@ -197,7 +191,7 @@ mod tests {
         let found = detect_cached(&file, false);
         assert_eq!(&found, detect());
         assert_eq!(file.exists(), measured, "what may be different soon is not kept until the next boot: {found:?}");
-        let other = Accelerator { why: "as it was told".into(), ..found.clone() };
+        let other = Accelerator { why: "from the cache".into(), ..found.clone() };
         fs::write(&file, serde_json::to_vec(&other).unwrap()).unwrap();
         let expected = if Path::new(kvm::DEVICE).exists() { &other } else { &found };
         assert_eq!(&detect_cached(&file, false), expected);

@@ -11,7 +11,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::Fake;
 use crate::error::{Error, Result};
-use crate::migration::{MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
+use crate::migration::{MigrateOptions, Migrated, MigrationPhase, MigrationProgress, socket};
 use crate::state::{EventKind, LiveState, Running, StopReason};
 
 /// The destination's reply on success.
@@ -64,11 +64,11 @@ impl Fake {
     pub(super) async fn receive(&self, run: &str, stream: OwnedFd, timeout: Duration) -> Result<()> {
         let running = self.running(run)?;
         if running.state != LiveState::Incoming {
-            return Err(wrong_state("receive the memory of", running));
+            return Err(running.wrong_state("receive the memory of"));
         }
         let want = Memory::of(&running);
         let receive = async {
-            let mut stream = open(stream)?;
+            let mut stream = BufReader::new(socket(stream)?);
             let memory: Memory = serde_json::from_str(&line(&mut stream).await?)?;
             if memory != want {
                 return Err(io::Error::other(format!("{memory:?} doesn't fit {want:?}")));
@@ -101,7 +101,7 @@ impl Fake {
         let total = running.memory_mib << 20;
         progress.send_replace(MigrationProgress { remaining: total, total, ..MigrationProgress::default() });
         let send = async {
-            let mut stream = open(stream)?;
+            let mut stream = BufReader::new(socket(stream)?);
             let memory = serde_json::to_string(&Memory::of(&running))?;
             stream.write_all(format!("{memory}\n").as_bytes()).await?;
             progress.send_replace(MigrationProgress { transferred: total, total, ..MigrationProgress::default() });
@@ -138,11 +138,11 @@ impl Fake {
     /// Marks the run as migrating, in memory only: if the daemon dies, the stream ends and the guest continues in its
     /// stored state.
     fn begin_sending(&self, run: &str) -> Result<(Running, oneshot::Receiver<()>)> {
-        let mut guests = self.guests();
+        let mut guests = self.guests.lock();
         let guest = guests.get_mut(run).ok_or_else(|| Error::NoSuchRun { run: run.into() })?;
         let before = guest.running.state;
         if !matches!(before, LiveState::Running | LiveState::Paused) {
-            return Err(wrong_state("migrate", guest.running.clone()));
+            return Err(guest.running.wrong_state("migrate"));
         }
         let (cancel, cancelled) = oneshot::channel();
         guest.running.state = LiveState::Migrating;
@@ -152,7 +152,7 @@ impl Fake {
 
     /// Completes the migration and returns the guest's previous state, or `None` if it was just cancelled.
     fn complete_sending(&self, run: &str) -> Result<Option<LiveState>> {
-        let Some(sending) = self.guests().get_mut(run).and_then(|guest| guest.sending.take()) else {
+        let Some(sending) = self.guests.lock().get_mut(run).and_then(|guest| guest.sending.take()) else {
             return Ok(None);
         };
         self.change(run, LiveState::PostMigrate, EventKind::MigratedOut)?;
@@ -161,7 +161,7 @@ impl Fake {
 
     /// Cancels the outgoing migration, if any, and restores the guest's state.
     pub(super) fn stop_sending(&self, run: &str) {
-        let mut guests = self.guests();
+        let mut guests = self.guests.lock();
         let Some(guest) = guests.get_mut(run) else { return };
         if let Some(sending) = guest.sending.take() {
             guest.running.state = sending.guest;
@@ -171,19 +171,8 @@ impl Fake {
     }
 }
 
-pub(super) fn wrong_state(what: &'static str, running: Running) -> Error {
-    let Running { instance, run, state, .. } = running;
-    Error::WrongState { what, instance, run, state }
-}
-
 fn failed(running: Running, phase: MigrationPhase, reason: String) -> Error {
     Error::Migration { instance: running.instance, run: running.run, phase, reason }
-}
-
-fn open(stream: OwnedFd) -> io::Result<BufReader<UnixStream>> {
-    let stream = std::os::unix::net::UnixStream::from(stream);
-    stream.set_nonblocking(true)?;
-    Ok(BufReader::new(UnixStream::from_std(stream)?))
 }
 
 /// Reads the next line. End of stream is an error.

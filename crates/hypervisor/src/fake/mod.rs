@@ -16,11 +16,10 @@ use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use fsutil::{Durability, atomic_write};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{broadcast, mpsc, watch};
 
-use self::migrate::{Sending, wrong_state};
-
+use self::migrate::Sending;
 use crate::Hypervisor;
 use crate::accel::{Accelerator, AcceleratorKind};
 use crate::console::{ConsoleStream, Hub};
@@ -90,12 +89,8 @@ impl Fake {
         self.end(run, StopReason::Crashed { how: "as the test wanted".into() })
     }
 
-    fn guests(&self) -> MutexGuard<'_, BTreeMap<String, Guest>> {
-        self.guests.lock()
-    }
-
     fn running(&self, run: &str) -> Result<Running> {
-        let guests = self.guests();
+        let guests = self.guests.lock();
         let guest = guests.get(run).ok_or_else(|| Error::NoSuchRun { run: run.into() })?;
         Ok(guest.running.clone())
     }
@@ -118,7 +113,7 @@ impl Fake {
     }
 
     fn change(&self, run: &str, state: LiveState, kind: EventKind) -> Result<()> {
-        let mut guests = self.guests();
+        let mut guests = self.guests.lock();
         let guest = guests.get_mut(run).ok_or_else(|| Error::NoSuchRun { run: run.into() })?;
         if guest.running.state == state {
             return Ok(());
@@ -133,7 +128,7 @@ impl Fake {
 
     fn create(&self, spec: &MachineSpec, state: LiveState) -> Result<Running> {
         spec.check()?;
-        let mut guests = self.guests();
+        let mut guests = self.guests.lock();
         if let Some(guest) = guests.get(&spec.run) {
             return Ok(guest.running.clone());
         }
@@ -158,7 +153,7 @@ impl Fake {
     }
 
     fn end(&self, run: &str, reason: StopReason) -> Result<()> {
-        let mut guests = self.guests();
+        let mut guests = self.guests.lock();
         if !guests.contains_key(run) {
             return Err(Error::NoSuchRun { run: run.into() });
         }
@@ -184,7 +179,7 @@ impl Hypervisor for Fake {
 
     async fn resume(&self, run: &str) -> Result<()> {
         match self.running(run)? {
-            running if running.state == LiveState::Incoming => Err(wrong_state("resume", running)),
+            running if running.state == LiveState::Incoming => Err(running.wrong_state("resume")),
             running if running.state == LiveState::Migrating => Ok(()),
             _ => self.change(run, LiveState::Running, EventKind::Resumed),
         }
@@ -193,13 +188,13 @@ impl Hypervisor for Fake {
     async fn pause(&self, run: &str) -> Result<()> {
         let running = self.running(run)?;
         if running.state == LiveState::Migrating {
-            return Err(wrong_state("pause", running));
+            return Err(running.wrong_state("pause"));
         }
         self.change(run, LiveState::Paused, EventKind::Paused)
     }
 
     async fn shutdown(&self, run: &str, timeout: Duration) -> Result<Shutdown> {
-        let state = self.guests().get(run).map(|guest| guest.running.state);
+        let state = self.guests.lock().get(run).map(|guest| guest.running.state);
         if state.is_some_and(|state| state != LiveState::Running) {
             // A guest that is not running ignores the power button.
             tokio::time::sleep(timeout).await;
@@ -210,7 +205,7 @@ impl Hypervisor for Fake {
     }
 
     async fn reset(&self, run: &str) -> Result<()> {
-        let mut guests = self.guests();
+        let mut guests = self.guests.lock();
         let guest = guests.get_mut(run).ok_or_else(|| Error::NoSuchRun { run: run.into() })?;
         guest.print("reset");
         self.emit(&guest.running, EventKind::Reset { by_guest: false });
@@ -222,7 +217,7 @@ impl Hypervisor for Fake {
     }
 
     async fn balloon(&self, run: &str, mib: u64) -> Result<()> {
-        let mut guests = self.guests();
+        let mut guests = self.guests.lock();
         let guest = guests.get_mut(run).ok_or_else(|| Error::NoSuchRun { run: run.into() })?;
         check_balloon(&guest.running.instance, mib, guest.running.memory_mib)?;
         guest.running.balloon_mib = guest.running.memory_mib - mib;
@@ -266,11 +261,11 @@ impl Hypervisor for Fake {
     }
 
     async fn list(&self) -> Vec<Running> {
-        self.guests().values().map(|guest| guest.running.clone()).collect()
+        self.guests.lock().values().map(|guest| guest.running.clone()).collect()
     }
 
     async fn console(&self, run: &str) -> Result<ConsoleStream> {
-        let guests = self.guests();
+        let guests = self.guests.lock();
         let guest = guests.get(run).ok_or_else(|| Error::NoSuchRun { run: run.into() })?;
         Ok(guest.console.attach())
     }
@@ -280,7 +275,7 @@ impl Hypervisor for Fake {
     }
 
     async fn node_info(&self) -> Result<NodeInfo> {
-        let guests: u64 = self.guests().values().map(|guest| guest.running.memory_mib).sum();
+        let guests: u64 = self.guests.lock().values().map(|guest| guest.running.memory_mib).sum();
         let used = self.config.memory_used_by_node_mib;
         Ok(NodeInfo {
             memory_total_mib: self.config.memory_mib,
@@ -313,7 +308,7 @@ impl Hypervisor for Fake {
                 .map_err(Error::io(format!("read {}", path.display())))?;
             self.emit(&running, EventKind::Started);
             adopted.running.push(running.clone());
-            self.guests().insert(running.run.clone(), Guest::new(running));
+            self.guests.lock().insert(running.run.clone(), Guest::new(running));
         }
         Ok(adopted)
     }
@@ -366,10 +361,7 @@ mod tests {
         assert_eq!(fake.shutdown("r1", Duration::ZERO).await.unwrap(), Shutdown::TimedOut);
         fake.resume("r1").await.unwrap();
         assert_eq!(fake.shutdown("r1", Duration::ZERO).await.unwrap(), Shutdown::Clean);
-        let mut kinds = Vec::new();
-        while let Ok(event) = events.try_recv() {
-            kinds.push(event.kind);
-        }
+        let kinds: Vec<_> = std::iter::from_fn(|| events.try_recv().ok()).map(|event| event.kind).collect();
         use EventKind::{Paused, Resumed, Started, Stopped};
         assert_eq!(kinds, [Started, Resumed, Paused, Resumed, Stopped(StopReason::GuestShutdown)]);
         let mut output = String::new();

@@ -107,13 +107,9 @@ pub(super) fn parse_capabilities(version: Value, machines: Value) -> serde_json:
     let machines: Vec<Machine> = serde_json::from_value(machines)?;
     let pc = machines.into_iter().find(|machine| machine.alias.as_deref() == Some("pc"));
     let Numbers { major, minor, micro } = version.qemu;
-    let package = version.package;
+    let package = if version.package.is_empty() { String::new() } else { format!(" ({})", version.package) };
     Ok(Capabilities {
-        version: if package.is_empty() {
-            format!("{major}.{minor}.{micro}")
-        } else {
-            format!("{major}.{minor}.{micro} ({package})")
-        },
+        version: format!("{major}.{minor}.{micro}{package}"),
         release: (major, minor),
         machine: pc.map_or_else(|| "pc".to_owned(), |machine| machine.name),
     })

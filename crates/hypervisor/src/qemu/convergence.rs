@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use crate::migration::MigrateOptions;
 
-/// QEMU's first throttling step and each further one, in percent of CPU time. Its defaults, 20 and 10, need twice as many passes.
+/// QEMU's first throttling step and each further one, in percent of CPU time.
+/// Its defaults, 20 and 10, need twice as many passes.
 pub(super) const THROTTLE_STEPS: (u64, u64) = (30, 20);
 /// QEMU throttles no further than this.
 const MAX_THROTTLE: u64 = 99;

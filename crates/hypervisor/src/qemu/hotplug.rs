@@ -104,9 +104,8 @@ impl Run {
                 Err(error) => return Err(error.into()),
             };
             if Instant::now() > deadline {
-                return Err(Error::io(format!("unplug {id} of instance {}", self.record.instance))(io::Error::other(
-                    why,
-                )));
+                let what = format!("unplug {id} of instance {}", self.record.instance);
+                return Err(Error::io(what)(io::Error::other(why)));
             }
             tokio::time::sleep(UNPLUG_RETRY_INTERVAL).await;
         }

@@ -19,25 +19,12 @@ use crate::logs::{self, StartLog};
 use crate::machine::MachineSpec;
 use crate::process::Pidfd;
 use crate::state::{EventKind, Gone};
+use crate::table::Found;
 
 /// The file in the run directory that caches the accelerator probe.
 const ACCELERATOR_CACHE_FILE: &str = "accelerator.json";
 
-/// What was found in a run directory of a previous daemon.
-pub(super) enum Found {
-    /// The process exists. If it is stopped (SIGSTOP, a frozen cgroup), it does not answer.
-    Live(Box<Run>),
-    Gone(Option<Gone>),
-}
-
 impl Inner {
-    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let mut tasks = self.tasks.lock();
-        // Reap finished tasks.
-        while tasks.try_join_next().is_some() {}
-        tasks.spawn(task);
-    }
-
     pub(super) async fn capabilities(&self) -> Result<&Capabilities> {
         let ask = || capabilities::query(&self.config.binary);
         self.capabilities.get_or_try_init(ask).await
@@ -137,10 +124,10 @@ impl Inner {
     pub(super) fn register(self: &Arc<Self>, run: Run) -> Arc<Run> {
         let run = Arc::new(run);
         self.table.insert(Arc::clone(&run));
-        run.emit(EventKind::Started);
+        run.status.emit(EventKind::Started);
         let inner = Arc::clone(self);
         let watched = Arc::clone(&run);
-        self.spawn(async move {
+        self.table.spawn(async move {
             tokio::select! {
                 () = inner.supervise(&watched) => {}
                 never = watched.follow() => match never {},
@@ -163,12 +150,12 @@ impl Inner {
             tracing::warn!("can't remove {}: {error}", run.dir.path().display());
         }
         self.table.remove(&run.record.run);
-        run.emit(EventKind::Stopped(reason.clone()));
-        run.mark_ended(reason);
+        run.status.emit(EventKind::Stopped(reason.clone()));
+        run.exit.complete(reason);
     }
 
     /// Inspects a run directory of a previous daemon, and cleans it up if the run has ended.
-    pub(super) async fn inspect_run_dir(self: &Arc<Self>, dir: &RunDir) -> Result<Found> {
+    pub(super) async fn inspect_run_dir(self: &Arc<Self>, dir: &RunDir) -> Result<Found<Run>> {
         let (record, process) = dir.read()?;
         let gone = record.as_ref().map(|record| Gone { instance: record.instance.clone(), run: record.run.clone() });
         let (Some(record), Some(process)) = (record, process) else {
@@ -211,7 +198,7 @@ impl Inner {
         }
     }
 
-    fn remove_run_dir(&self, dir: &RunDir, gone: Option<Gone>) -> Result<Found> {
+    fn remove_run_dir(&self, dir: &RunDir, gone: Option<Gone>) -> Result<Found<Run>> {
         dir.remove().map_err(Error::io(format!("remove {}", dir.path().display())))?;
         Ok(Found::Gone(gone))
     }

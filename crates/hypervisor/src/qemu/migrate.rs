@@ -120,7 +120,7 @@ impl MigrationErrors<'_> {
     /// Converts a QMP error. A broken connection usually means that QEMU exited, which is more informative.
     async fn refused(&self, error: QmpError) -> Error {
         if matches!(error, QmpError::Lost { .. })
-            && let Ok(reason) = tokio::time::timeout(QUIT_TIMEOUT, self.run.ended()).await
+            && let Ok(reason) = tokio::time::timeout(QUIT_TIMEOUT, self.run.exit.wait()).await
         {
             return self.ended(&reason);
         }
@@ -150,12 +150,8 @@ impl Run {
         let known = self.command("query-migrate-capabilities", Value::Null).await?;
         let known: Vec<&str> =
             known.as_array().into_iter().flatten().filter_map(|known| known["capability"].as_str()).collect();
-        let on = |name: &&str| known.contains(name);
-        let on: Vec<Value> = CAPABILITIES
-            .iter()
-            .filter(|name| on(name))
-            .map(|name| json!({"capability": name, "state": true}))
-            .collect();
+        let supported = CAPABILITIES.into_iter().filter(|name| known.contains(name));
+        let on: Vec<Value> = supported.map(|name| json!({"capability": name, "state": true})).collect();
         self.command("migrate-set-capabilities", json!({"capabilities": on})).await?;
         self.command("migrate-set-parameters", parameters).await?;
         self.qmp().pass_fd(STREAM, stream, COMMAND_TIMEOUT).await
@@ -200,7 +196,7 @@ impl Run {
     ) -> Result<Migrated> {
         match self.status.state() {
             LiveState::Running | LiveState::Paused | LiveState::IoError => {}
-            _ => return Err(self.wrong_state("migrate")),
+            _ => return Err(self.running().wrong_state("migrate")),
         }
         self.cancelled.store(false, Ordering::Relaxed);
         let deadline = Instant::now() + options.timeout;
@@ -277,15 +273,12 @@ impl Run {
                 }
                 _ => {}
             }
-            let wake = if given_up.is_some() {
-                now + PROGRESS_POLL_INTERVAL
-            } else {
-                deadline.min(now + PROGRESS_POLL_INTERVAL)
-            };
+            let poll_at = now + PROGRESS_POLL_INTERVAL;
+            let wake = if given_up.is_some() { poll_at } else { deadline.min(poll_at) };
             tokio::select! {
                 _ = updates.changed() => {}
                 () = tokio::time::sleep_until(wake) => {}
-                reason = self.ended() => return Err(errors.ended(&reason)),
+                reason = self.exit.wait() => return Err(errors.ended(&reason)),
             }
         }
     }
@@ -297,7 +290,7 @@ impl Run {
                 Ok(answer) => answer.map_err(|error| errors.failed(error.to_string())),
                 Err(_) => Err(errors.failed("QEMU does not reach a stable state after the migration")),
             },
-            reason = self.ended() => Err(errors.ended(&reason)),
+            reason = self.exit.wait() => Err(errors.ended(&reason)),
         }
     }
 
@@ -325,7 +318,7 @@ impl Run {
     /// Runs the destination side of a migration.
     pub async fn accept(&self, stream: OwnedFd, timeout: Duration) -> Result<()> {
         if self.status.state() != LiveState::Incoming {
-            return Err(self.wrong_state("receive the memory of"));
+            return Err(self.running().wrong_state("receive the memory of"));
         }
         let deadline = Instant::now() + timeout;
         let errors = MigrationErrors { run: self, phase: MigrationPhase::Receive };
@@ -347,7 +340,7 @@ impl Run {
                 Ok(Err(error)) => Err(errors.refused(error).await),
                 Err(_) => Err(errors.failed(format!("the memory was not here within {timeout:?}"))),
             },
-            reason = self.ended() => Err(errors.ended(&reason)),
+            reason = self.exit.wait() => Err(errors.ended(&reason)),
         }
     }
 

@@ -26,14 +26,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use parking_lot::Mutex;
-use tokio::sync::{OnceCell, broadcast, oneshot, watch};
-use tokio::task::JoinSet;
+use tokio::sync::{OnceCell, broadcast, watch};
 use tokio::time::Instant;
 
 use self::capabilities::Capabilities;
 use self::command::StartMode;
-use self::lifecycle::Found;
 use self::run::Run;
 use self::rundir::RunDir;
 use crate::accel::Accelerator;
@@ -42,7 +39,7 @@ use crate::error::{Error, QmpError, Result, with_causes};
 use crate::machine::{DiskSpec, MachineSpec, Plug};
 use crate::migration::{MigrateOptions, Migrated, MigrationProgress};
 use crate::state::{Adopted, Event, LiveState, NodeInfo, Running, Shutdown};
-use crate::table::{Claim, Table};
+use crate::table::Table;
 use crate::{Hypervisor, host, logs};
 
 pub use self::offer::Offer;
@@ -93,14 +90,11 @@ struct Inner {
     capabilities: OnceCell<Capabilities>,
     accelerator: OnceCell<Accelerator>,
     offer: tokio::sync::Mutex<offer::Cached>,
-    /// Adoption failures, reported by `verify`.
-    unadopted: Mutex<Vec<String>>,
-    tasks: Mutex<JoinSet<()>>,
 }
 
 impl Drop for Qemu {
     fn drop(&mut self) {
-        self.inner.tasks.lock().abort_all();
+        self.inner.table.abort_tasks();
     }
 }
 
@@ -110,61 +104,26 @@ impl Qemu {
         Qemu {
             inner: Arc::new(Inner {
                 config,
-                table: Table::default(),
+                table: Table::empty(),
                 events: broadcast::channel(1024).0,
                 capabilities: OnceCell::new(),
                 accelerator: OnceCell::new(),
                 offer: Default::default(),
-                unadopted: Mutex::default(),
-                tasks: Mutex::default(),
             }),
         }
     }
 
-    fn run(&self, run: &str) -> Result<Arc<Run>> {
-        self.inner.table.get(run).ok_or_else(|| Error::NoSuchRun { run: run.into() })
-    }
-
-    async fn command(&self, run: &str, command: &str) -> Result<()> {
-        self.run(run)?.execute(command, COMMAND_TIMEOUT).await?;
-        Ok(())
-    }
-
-    /// Runs `work` to completion even if the returned future is dropped.
-    async fn detached<T: Send + 'static>(
-        &self,
-        instance: String,
-        work: impl Future<Output = Result<T>> + Send + 'static,
-    ) -> Result<T> {
-        let (done, outcome) = oneshot::channel();
-        self.inner.spawn(async move {
-            let _ = done.send(work.await);
-        });
-        outcome.await.unwrap_or(Err(Error::Interrupted { instance }))
-    }
-
-    async fn create(&self, spec: &MachineSpec, begin: StartMode) -> Result<Running> {
-        spec.check()?;
-        match self.inner.table.claim(&spec.instance, &spec.run).await {
-            Claim::Present(run) => return Ok(run.running()),
-            Claim::Instance { run } => {
-                return Err(Error::AlreadyRunning { instance: spec.instance.clone(), run });
-            }
-            Claim::Granted => {}
+    async fn create(&self, spec: &MachineSpec, start_mode: StartMode) -> Result<Running> {
+        if let Some(run) = self.inner.table.claim(spec).await? {
+            return Ok(run.running());
         }
-        let inner = Arc::clone(&self.inner);
-        let spec = spec.clone();
-        let (instance, run) = (spec.instance.clone(), spec.run.clone());
+        let (inner, spec) = (Arc::clone(&self.inner), spec.clone());
+        let (instance, id) = (spec.instance.clone(), spec.run.clone());
         let work = async move {
-            match inner.bring_up(spec, begin).await {
-                Ok(run) => Ok(inner.register(run).running()),
-                Err(error) => {
-                    inner.table.remove(&run);
-                    Err(error)
-                }
-            }
+            let run = inner.bring_up(spec, start_mode).await.inspect_err(|_| inner.table.remove(&id))?;
+            Ok::<_, Error>(inner.register(run).running())
         };
-        self.detached(instance, work).await
+        self.inner.table.detached(instance, work).await
     }
 }
 
@@ -179,26 +138,26 @@ impl Hypervisor for Qemu {
     }
 
     async fn resume(&self, run: &str) -> Result<()> {
-        let run = self.run(run)?;
+        let run = self.inner.table.get(run)?;
         // A `cont` during an incoming migration would make QEMU resume by itself on completion.
         if run.execute("query-status", COMMAND_TIMEOUT).await?["status"] == "inmigrate" {
-            return Err(run.wrong_state("resume"));
+            return Err(run.running().wrong_state("resume"));
         }
         run.execute("cont", COMMAND_TIMEOUT).await?;
         Ok(())
     }
 
     async fn pause(&self, run: &str) -> Result<()> {
-        let run = self.run(run)?;
+        let run = self.inner.table.get(run)?;
         if run.running().state == LiveState::Migrating {
-            return Err(run.wrong_state("pause"));
+            return Err(run.running().wrong_state("pause"));
         }
         run.execute("stop", COMMAND_TIMEOUT).await?;
         Ok(())
     }
 
     async fn shutdown(&self, run: &str, timeout: Duration) -> Result<Shutdown> {
-        let run = self.run(run)?;
+        let run = self.inner.table.get(run)?;
         let deadline = Instant::now() + timeout;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -206,11 +165,15 @@ impl Hypervisor for Qemu {
                 Ok(_) | Err(QmpError::TimedOut { .. }) => {}
                 // QEMU has either just exited or is unreachable.
                 Err(error) => {
-                    return if run.ends_within(QUIT_TIMEOUT).await { Ok(Shutdown::Clean) } else { Err(error.into()) };
+                    return if run.exit.is_within(QUIT_TIMEOUT).await {
+                        Ok(Shutdown::Clean)
+                    } else {
+                        Err(error.into())
+                    };
                 }
             }
             let left = deadline.saturating_duration_since(Instant::now());
-            if run.ends_within(left.min(POWER_BUTTON_INTERVAL)).await {
+            if run.exit.is_within(left.min(POWER_BUTTON_INTERVAL)).await {
                 return Ok(Shutdown::Clean);
             }
             if left <= POWER_BUTTON_INTERVAL {
@@ -220,37 +183,38 @@ impl Hypervisor for Qemu {
     }
 
     async fn reset(&self, run: &str) -> Result<()> {
-        self.command(run, "system_reset").await
+        self.inner.table.get(run)?.execute("system_reset", COMMAND_TIMEOUT).await?;
+        Ok(())
     }
 
     async fn resize_disk(&self, run: &str, disk: &DiskSpec, bytes: u64) -> Result<()> {
-        self.run(run)?.resize_disk(disk, bytes).await
+        self.inner.table.get(run)?.resize_disk(disk, bytes).await
     }
 
     async fn balloon(&self, run: &str, mib: u64) -> Result<()> {
-        self.run(run)?.balloon(mib).await
+        self.inner.table.get(run)?.balloon(mib).await
     }
 
     async fn plug(&self, run: &str, what: Plug<'_>) -> Result<()> {
-        self.run(run)?.plug(what).await
+        self.inner.table.get(run)?.plug(what).await
     }
 
     async fn unplug(&self, run: &str, id: &str) -> Result<()> {
-        self.run(run)?.unplug(id).await
+        self.inner.table.get(run)?.unplug(id).await
     }
 
     async fn destroy(&self, run: &str) -> Result<()> {
         let Some(run) = self.inner.table.abort_start(run).await else {
             return Ok(());
         };
-        run.mark_killed();
+        run.exit.mark_killed();
         // If QEMU does not exit, kill it, whatever it replied.
         let quits = run.execute("quit", QUIT_TIMEOUT).await.is_ok();
-        if quits && run.ends_within(QUIT_TIMEOUT).await {
+        if quits && run.exit.is_within(QUIT_TIMEOUT).await {
             return Ok(());
         }
         run.kill()?;
-        if run.ends_within(KILL_TIMEOUT).await {
+        if run.exit.is_within(KILL_TIMEOUT).await {
             return Ok(());
         }
         Err(Error::NotGone {
@@ -266,7 +230,7 @@ impl Hypervisor for Qemu {
     }
 
     async fn accept(&self, run: &str, stream: OwnedFd, timeout: Duration) -> Result<()> {
-        self.run(run)?.accept(stream, timeout).await
+        self.inner.table.get(run)?.accept(stream, timeout).await
     }
 
     async fn migrate_out(
@@ -276,19 +240,19 @@ impl Hypervisor for Qemu {
         options: &MigrateOptions,
         progress: watch::Sender<MigrationProgress>,
     ) -> Result<Migrated> {
-        let run = self.run(run)?;
+        let run = self.inner.table.get(run)?;
         let options = options.clone();
         let instance = run.record.instance.clone();
         // Detached, so that the timeout applies even if the caller stops waiting.
-        self.detached(instance, async move { run.migrate_out(stream, &options, &progress).await }).await
+        self.inner.table.detached(instance, async move { run.migrate_out(stream, &options, &progress).await }).await
     }
 
     async fn migrate_cancel(&self, run: &str) -> Result<()> {
-        self.run(run)?.migrate_cancel().await
+        self.inner.table.get(run)?.migrate_cancel().await
     }
 
     async fn announce(&self, run: &str) -> Result<()> {
-        self.run(run)?.announce_self().await
+        self.inner.table.get(run)?.announce_self().await
     }
 
     async fn list(&self) -> Vec<Running> {
@@ -296,7 +260,7 @@ impl Hypervisor for Qemu {
     }
 
     async fn console(&self, run: &str) -> Result<ConsoleStream> {
-        let run = self.run(run)?;
+        let run = self.inner.table.get(run)?;
         let hub = run.console.as_ref().ok_or_else(|| Error::NoConsole { instance: run.record.instance.clone() })?;
         Ok(hub.attach())
     }
@@ -342,7 +306,7 @@ impl Hypervisor for Qemu {
         } else if !nix::unistd::geteuid().is_root() {
             problems.push(format!("only root can start QEMU as user {}", config.uid));
         }
-        problems.extend(self.inner.unadopted.lock().clone());
+        problems.extend(self.inner.table.unadopted.lock().clone());
         problems
     }
 
@@ -351,32 +315,15 @@ impl Hypervisor for Qemu {
     }
 
     async fn adopt(&self) -> Result<Adopted> {
-        let mut searches = JoinSet::new();
-        for dir in RunDir::all(&self.inner.config.run_dir)? {
+        let inspect = |dir: RunDir| {
             let inner = Arc::clone(&self.inner);
-            searches.spawn(async move {
-                let found = inner.inspect_run_dir(&dir).await;
-                (dir, found)
-            });
-        }
-        let mut adopted = Adopted::default();
-        while let Some(search) = searches.join_next().await {
-            let Ok((dir, found)) = search else { continue };
-            match found {
-                Ok(Found::Live(run)) => adopted.running.push(self.inner.register(*run).running()),
-                Ok(Found::Gone(gone)) => adopted.gone.extend(gone),
-                Err(error) => {
-                    let problem = format!("cannot adopt the run in {}: {}", dir.path().display(), with_causes(&error));
-                    tracing::error!("{problem}");
-                    self.inner.unadopted.lock().push(problem);
-                }
-            }
-        }
-        adopted.running.sort_by(|a, b| a.run.cmp(&b.run));
-        adopted.gone.sort_by(|a, b| a.run.cmp(&b.run));
+            async move { inner.inspect_run_dir(&dir).await }
+        };
+        let register = |run: Run| self.inner.register(run).running();
+        let adopted = self.inner.table.adopt(&self.inner.config.run_dir, inspect, register).await?;
         // Warm the caches, so that the first start does not wait for these probes.
         let inner = Arc::clone(&self.inner);
-        self.inner.spawn(async move {
+        self.inner.table.spawn(async move {
             inner.accelerator().await;
             // An error is reported again when the capabilities are needed.
             let _ = inner.capabilities().await;

@@ -62,7 +62,7 @@ impl Qemu {
     /// [`crate::Error::MissingBinary`] or [`crate::Error::Capabilities`].
     pub async fn offer(&self) -> Result<Arc<Offer>> {
         let inner = Arc::clone(&self.inner);
-        self.detached("(none)".into(), async move { inner.offer().await }).await
+        self.inner.table.detached("(none)".into(), async move { inner.offer().await }).await
     }
 }
 

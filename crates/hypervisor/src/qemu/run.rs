@@ -3,15 +3,15 @@
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
-use tokio::sync::{broadcast, mpsc, watch};
+use tokio::sync::{broadcast, mpsc};
 use tokio::task::AbortHandle;
 
 use super::qmp::Qmp;
@@ -21,8 +21,8 @@ use crate::console::Hub;
 use crate::error::{Error, QmpError, Result};
 use crate::logs::StartLog;
 use crate::process::{Pidfd, ProcessId};
-use crate::state::{Event, EventKind, Running, StopReason};
-use crate::table::Entry;
+use crate::state::{Event, Running, StopReason};
+use crate::table::{Entry, Exit};
 
 /// The initial delay before retrying a query or a connection.
 const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(2);
@@ -44,10 +44,9 @@ pub(super) struct Run {
     pub log: StartLog,
     link: Mutex<Link>,
     pub status: Arc<Status>,
-    killed: AtomicBool,
     /// The last migration was cancelled.
     pub cancelled: AtomicBool,
-    ended: watch::Sender<Option<StopReason>>,
+    pub exit: Exit,
     console_task: Option<AbortHandle>,
 }
 
@@ -86,7 +85,7 @@ impl Entry for Run {
 impl Drop for Run {
     fn drop(&mut self) {
         // Close the sockets so that the next daemon can connect. The guest keeps running.
-        self.link().task.abort();
+        self.link.lock().task.abort();
         if let Some(task) = &self.console_task {
             task.abort();
         }
@@ -122,20 +121,15 @@ impl Run {
             log,
             link: Mutex::new(link),
             status,
-            killed: AtomicBool::new(false),
             cancelled: AtomicBool::new(false),
-            ended: watch::Sender::new(None),
+            exit: Exit::pending(),
             console_task,
         })
     }
 
-    fn link(&self) -> MutexGuard<'_, Link> {
-        self.link.lock()
-    }
-
     /// Returns the current QMP connection.
     pub fn qmp(&self) -> Qmp {
-        self.link().qmp.clone()
+        self.link.lock().qmp.clone()
     }
 
     /// Executes a command without arguments.
@@ -194,7 +188,7 @@ impl Run {
             match Link::open(&self.dir, &self.status, instance).await {
                 Ok(link) => {
                     tracing::warn!(instance, "reconnected to QEMU's monitor");
-                    *self.link() = link;
+                    *self.link.lock() = link;
                     return;
                 }
                 Err(error) => tracing::debug!(instance, "cannot reconnect to QEMU's monitor: {error}"),
@@ -218,16 +212,6 @@ impl Run {
         }
     }
 
-    /// Publishes an event.
-    pub fn emit(&self, kind: EventKind) {
-        self.status.emit(kind);
-    }
-
-    /// Records that the coming exit is deliberate, not a crash.
-    pub fn mark_killed(&self) {
-        self.killed.store(true, Ordering::Relaxed);
-    }
-
     /// Waits for the process to exit and returns why. Called once, by the run's supervisor.
     pub async fn outcome(&self) -> io::Result<StopReason> {
         self.pidfd.exited().await?;
@@ -237,31 +221,7 @@ impl Run {
         if let Some(hub) = &self.console {
             hub.close();
         }
-        Ok(stop_reason(self.status.shutdown().as_deref(), self.killed.load(Ordering::Relaxed), exit))
-    }
-
-    /// Records that the run has ended and is cleaned up.
-    pub fn mark_ended(&self, reason: StopReason) {
-        self.ended.send_replace(Some(reason));
-    }
-
-    /// Waits until the run has ended and is cleaned up, and returns why it ended.
-    pub async fn ended(&self) -> StopReason {
-        let mut ended = self.ended.subscribe();
-        let reason = ended.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
-        // We own the sender, so the wait cannot fail.
-        reason.unwrap_or(StopReason::Killed)
-    }
-
-    /// Whether the run ends within `timeout`.
-    pub async fn ends_within(&self, timeout: Duration) -> bool {
-        tokio::time::timeout(timeout, self.ended()).await.is_ok()
-    }
-
-    /// Returns the error for an operation that the run's state does not allow.
-    pub fn wrong_state(&self, what: &'static str) -> Error {
-        let Running { instance, run, state, .. } = self.running();
-        Error::WrongState { what, instance, run, state }
+        Ok(stop_reason(self.status.shutdown().as_deref(), self.exit.is_killed(), exit))
     }
 
     /// Kills the process.

@@ -4,7 +4,7 @@
 //! switchover, which does not count as a pause, and restarts it if the migration fails.
 
 use nix::sys::wait::WaitStatus;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{broadcast, watch};
 
 use super::qmp::QmpEvent;
@@ -65,6 +65,21 @@ impl Live {
             MigrationRole::Receiving => LiveState::Incoming,
         }
     }
+
+    /// Applies a new migration status.
+    fn migration(&mut self, status: &str) -> Option<EventKind> {
+        let (role, emitted) = match (self.migration, status) {
+            (MigrationRole::Receiving, "completed") => (MigrationRole::None, Some(EventKind::MigratedIn)),
+            // A failed incoming migration makes QEMU exit.
+            (MigrationRole::Receiving, _) => (MigrationRole::Receiving, None),
+            (MigrationRole::Sending, "completed") => (MigrationRole::Sent, Some(EventKind::MigratedOut)),
+            (_, status) if is_in_progress(status) => (MigrationRole::Sending, None),
+            (MigrationRole::Sending, _) => (MigrationRole::None, None),
+            (role, _) => (role, None),
+        };
+        self.migration = role;
+        emitted
+    }
 }
 
 impl Status {
@@ -87,38 +102,34 @@ impl Status {
         }
     }
 
-    fn live(&self) -> MutexGuard<'_, Live> {
-        self.live.lock()
-    }
-
     /// Returns the run's state.
     pub fn state(&self) -> LiveState {
-        self.live().state()
+        self.live.lock().state()
     }
 
     /// Returns the guest's state, or the one that it had before switchover.
     pub fn guest(&self) -> LiveState {
-        self.live().guest
+        self.live.lock().guest
     }
 
     /// Returns the reason for QEMU's shutdown, if it has reported one.
     pub fn shutdown(&self) -> Option<String> {
-        self.live().shutdown.clone()
+        self.live.lock().shutdown.clone()
     }
 
     /// Returns the guest's memory after ballooning in MiB, if QEMU has reported it.
     pub fn memory_mib(&self) -> Option<u64> {
-        self.live().memory_mib
+        self.live.lock().memory_mib
     }
 
     /// Applies a balloon event or query reply.
     pub fn apply_balloon(&self, data: &serde_json::Value) {
-        self.live().memory_mib = data["actual"].as_u64().map(|bytes| bytes >> 20);
+        self.live.lock().memory_mib = data["actual"].as_u64().map(|bytes| bytes >> 20);
     }
 
     /// Whether the guest has stopped permanently although QEMU is still running.
     pub fn has_internal_error(&self) -> bool {
-        self.live().shutdown.as_deref() == Some(INTERNAL_ERROR)
+        self.live.lock().shutdown.as_deref() == Some(INTERNAL_ERROR)
     }
 
     /// Returns a watch that changes on each migration event, and on each stop without a stated reason.
@@ -133,7 +144,7 @@ impl Status {
 
     /// Returns the event count, for detecting events during a query.
     pub fn changes(&self) -> u64 {
-        self.live().changes
+        self.live.lock().changes
     }
 
     /// Publishes an event.
@@ -144,7 +155,7 @@ impl Status {
 
     /// Applies the replies to `query-status` and `query-migrate`, which were sent when the event count was `changes`.
     pub fn apply_query(&self, changes: u64, status: &str, migration: &str) -> QueryOutcome {
-        let mut live = self.live();
+        let mut live = self.live.lock();
         if live.changes != changes {
             return QueryOutcome::Retry;
         }
@@ -173,17 +184,17 @@ impl Status {
         }
         let text = |field: &str| event.data[field].as_str().unwrap_or_default().to_owned();
         let emitted = {
-            let mut live = self.live();
+            let mut live = self.live.lock();
             live.changes += 1;
             match event.name.as_str() {
                 "RESUME" => {
                     let guest = std::mem::replace(&mut live.guest, LiveState::Running);
-                    let rested = matches!(live.migration, MigrationRole::Sent | MigrationRole::Receiving);
-                    if rested {
+                    let was_inactive = matches!(live.migration, MigrationRole::Sent | MigrationRole::Receiving);
+                    if was_inactive {
                         live.migration = MigrationRole::None;
                     }
                     // After a failed switchover there is no `Resumed`, because no pause was reported.
-                    (rested || guest != LiveState::Running).then_some(EventKind::Resumed)
+                    (was_inactive || guest != LiveState::Running).then_some(EventKind::Resumed)
                 }
                 // `STOP` also follows an I/O error, a panic or a shutdown, and marks a switchover. Only a running
                 // guest's stop is a pause.
@@ -223,23 +234,6 @@ impl Status {
         if let Some(kind) = emitted {
             self.emit(kind);
         }
-    }
-}
-
-impl Live {
-    /// Applies a new migration status.
-    fn migration(&mut self, status: &str) -> Option<EventKind> {
-        let (part, emitted) = match (self.migration, status) {
-            (MigrationRole::Receiving, "completed") => (MigrationRole::None, Some(EventKind::MigratedIn)),
-            // A failed incoming migration makes QEMU exit.
-            (MigrationRole::Receiving, _) => (MigrationRole::Receiving, None),
-            (MigrationRole::Sending, "completed") => (MigrationRole::Sent, Some(EventKind::MigratedOut)),
-            (_, status) if is_in_progress(status) => (MigrationRole::Sending, None),
-            (MigrationRole::Sending, _) => (MigrationRole::None, None),
-            (part, _) => (part, None),
-        };
-        self.migration = part;
-        emitted
     }
 }
 
@@ -328,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn ends_are_told_apart() {
+    fn stop_reasons_are_distinguished() {
         let killed = Some(WaitStatus::Signaled(Pid::from_raw(1), Signal::SIGKILL, false));
         let crashed = |how: &str| StopReason::Crashed { how: how.into() };
         for (shutdown, by_us, exit, want) in [
@@ -360,17 +354,17 @@ mod tests {
     #[test]
     fn a_switchover_is_not_a_pause_and_keeps_the_guest_state() {
         let (status, mut seen) = status();
-        let mut hear = |names: &[&str]| apply_events(&status, &mut seen, names);
-        assert_eq!(hear(&["RESUME"]), [EventKind::Resumed]);
-        assert_eq!(hear(&["MIGRATION setup", "MIGRATION active", "STOP", "MIGRATION device"]), []);
+        let mut apply = |names: &[&str]| apply_events(&status, &mut seen, names);
+        assert_eq!(apply(&["RESUME"]), [EventKind::Resumed]);
+        assert_eq!(apply(&["MIGRATION setup", "MIGRATION active", "STOP", "MIGRATION device"]), []);
         assert_eq!((status.state(), status.guest()), (LiveState::Migrating, LiveState::Running));
-        assert_eq!(hear(&["MIGRATION failed", "RESUME"]), []);
+        assert_eq!(apply(&["MIGRATION failed", "RESUME"]), []);
         assert_eq!(status.state(), LiveState::Running);
-        assert_eq!(hear(&["MIGRATION active", "STOP", "MIGRATION cancelling", "RESUME", "MIGRATION cancelled"]), []);
+        assert_eq!(apply(&["MIGRATION active", "STOP", "MIGRATION cancelling", "RESUME", "MIGRATION cancelled"]), []);
         assert_eq!(status.state(), LiveState::Running);
-        assert_eq!(hear(&["MIGRATION active", "STOP", "MIGRATION completed"]), [EventKind::MigratedOut]);
+        assert_eq!(apply(&["MIGRATION active", "STOP", "MIGRATION completed"]), [EventKind::MigratedOut]);
         assert_eq!((status.state(), status.guest()), (LiveState::PostMigrate, LiveState::Running));
-        assert_eq!(hear(&["RESUME"]), [EventKind::Resumed]);
+        assert_eq!(apply(&["RESUME"]), [EventKind::Resumed]);
         assert_eq!(status.state(), LiveState::Running);
     }
 
@@ -378,12 +372,12 @@ mod tests {
     fn a_destination_is_incoming_until_all_is_here() {
         let (status, mut seen) = status();
         assert_eq!(status.apply_query(0, "inmigrate", ""), QueryOutcome::Settled);
-        let mut hear = |names: &[&str]| apply_events(&status, &mut seen, names);
-        assert_eq!(hear(&["MIGRATION setup", "MIGRATION active"]), []);
+        let mut apply = |names: &[&str]| apply_events(&status, &mut seen, names);
+        assert_eq!(apply(&["MIGRATION setup", "MIGRATION active"]), []);
         assert_eq!(status.state(), LiveState::Incoming);
-        assert_eq!(hear(&["MIGRATION completed"]), [EventKind::MigratedIn]);
+        assert_eq!(apply(&["MIGRATION completed"]), [EventKind::MigratedIn]);
         assert_eq!(status.state(), LiveState::Paused);
-        assert_eq!(hear(&["RESUME"]), [EventKind::Resumed]);
+        assert_eq!(apply(&["RESUME"]), [EventKind::Resumed]);
     }
 
     #[test]

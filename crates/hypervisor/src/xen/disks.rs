@@ -62,9 +62,9 @@ pub(super) async fn attach(dir: &RunDir, instance: &str, disk: &DiskSpec) -> Res
         DiskSource::Nbd { socket, export, reconnect_delay_s } => {
             let export = Export { socket: socket.clone(), name: export.clone() };
             let timeout = Duration::from_secs((*reconnect_delay_s).into());
-            let (wanted, mark) = (export.clone(), device_tag(dir, &id));
+            let (wanted, tag) = (export.clone(), device_tag(dir, &id));
             let what = format!("connect {id} of instance {instance} to {}", socket.display());
-            let attaching = blocking(move || nbd::attach(&wanted, &mark, timeout));
+            let attaching = blocking(move || nbd::attach(&wanted, &tag, timeout));
             let (path, connection) = attaching.await.map_err(Error::io(what))?;
             Ok((Backing { id, path, served: Some(export) }, Some(connection)))
         }
@@ -89,8 +89,8 @@ pub(super) fn keep_connected(
 
 /// Removes the NBD devices of a run.
 pub(super) async fn detach(dir: &RunDir) {
-    let marks = device_tag(dir, "");
-    if let Err(error) = blocking(move || nbd::detach(&marks)).await {
+    let prefix = device_tag(dir, "");
+    if let Err(error) = blocking(move || nbd::detach(&prefix)).await {
         tracing::error!(run = %dir.path().display(), %error, "cannot disconnect a run's disks");
     }
 }
@@ -166,8 +166,8 @@ pub(super) async fn resize(run: &Run, disk: &DiskSpec, bytes: u64) -> Result<()>
     let what = format!("show instance {} the new size of {}", run.record.instance, disk.id);
     match run.record.disks.iter().find(|backing| backing.id == disk.id) {
         Some(Backing { served: Some(export), .. }) => {
-            let (export, mark) = (export.clone(), device_tag(&run.dir, &disk.id));
-            blocking(move || nbd::resize(&export, &mark, bytes)).await.map_err(Error::io(what))
+            let (export, tag) = (export.clone(), device_tag(&run.dir, &disk.id));
+            blocking(move || nbd::resize(&export, &tag, bytes)).await.map_err(Error::io(what))
         }
         Some(Backing { path, .. }) => {
             for device in loops_of(path).map_err(Error::io(what))? {

@@ -19,6 +19,7 @@ use crate::logs::{self, StartLog};
 use crate::machine::{MachineSpec, RebootBehavior};
 use crate::rundir::RunDir;
 use crate::state::{EventKind, Gone, StopReason};
+use crate::table::Found;
 
 /// A file in the run's directory while a running guest reboots: its new domain must be unpaused.
 const REBOOTING: &str = "rebooting";
@@ -225,7 +226,7 @@ impl Inner {
         run.emit(EventKind::Started);
         let inner = Arc::clone(self);
         let watched = Arc::clone(&run);
-        self.spawn(async move {
+        self.table.spawn(async move {
             if let Err(error) = inner.finish_interrupted(&watched).await {
                 tracing::error!("{}", with_causes(&error));
             }
@@ -268,16 +269,13 @@ impl Inner {
             }
             let Some(end) = run.domain_info().ok().and_then(End::of) else { continue };
             match end {
-                End::Rebooted if !run.record.ends_at_reboot && !run.is_killed() => {
-                    match self.restart(run, true).await {
-                        Ok(()) => {}
-                        Err(error) => {
-                            let how = format!("it rebooted and could not be started again: {}", with_causes(&error));
-                            break StopReason::Crashed { how };
-                        }
+                End::Rebooted if !run.record.ends_at_reboot && !run.exit.is_killed() => {
+                    if let Err(error) = self.restart(run, true).await {
+                        let how = format!("it rebooted and could not be started again: {}", with_causes(&error));
+                        break StopReason::Crashed { how };
                     }
                 }
-                _ if run.is_killed() => break StopReason::Killed,
+                _ if run.exit.is_killed() => break StopReason::Killed,
                 End::Rebooted => break StopReason::GuestReset,
                 End::PoweredOff => break StopReason::GuestShutdown,
                 End::Crashed(how) => break StopReason::Crashed { how: how.into() },
@@ -293,9 +291,9 @@ impl Inner {
 
     /// Restarts the guest in a new domain, which is unpaused if the old one was. The caller must hold the run's lock.
     pub(super) async fn restart(&self, run: &Run, by_guest: bool) -> Result<()> {
-        let note = run.dir.path().join(REBOOTING);
+        let marker = run.dir.path().join(REBOOTING);
         if !run.domain.is_paused() {
-            std::fs::write(&note, "").map_err(Error::io(format!("write {}", note.display())))?;
+            std::fs::write(&marker, "").map_err(Error::io(format!("write {}", marker.display())))?;
         }
         self.destroy_domain(&run.record).await;
         self.boot(run).await?;
@@ -305,10 +303,10 @@ impl Inner {
 
     /// Unpauses the new domain of a guest that was running before its reboot.
     async fn unpause_after_reboot(&self, run: &Run) -> Result<()> {
-        let note = run.dir.path().join(REBOOTING);
-        if note.exists() {
+        let marker = run.dir.path().join(REBOOTING);
+        if marker.exists() {
             self.unpause(run).await?;
-            std::fs::remove_file(&note).map_err(Error::io(format!("remove {}", note.display())))?;
+            std::fs::remove_file(&marker).map_err(Error::io(format!("remove {}", marker.display())))?;
         }
         Ok(())
     }
@@ -343,16 +341,16 @@ impl Inner {
     }
 
     /// Inspects a run directory of a previous daemon, and cleans it up if the run has ended.
-    pub(super) async fn inspect_run_dir(&self, dir: &RunDir) -> Result<Found> {
+    pub(super) async fn inspect_run_dir(&self, dir: &RunDir) -> Result<Found<Run>> {
         let Some(record) = Record::read(dir)? else {
             // The start was interrupted before a domain could exist.
             self.remove_run_dir(dir).await;
             return Ok(Found::Gone(None));
         };
         let gone = Gone { instance: record.instance.clone(), run: record.run.clone() };
-        let look = format!("look for the domain of instance {}", record.instance);
+        let what = format!("look for the domain of instance {}", record.instance);
         let domain = Domain::of(dir.path());
-        let info = domain.id().and_then(|id| id.map_or(Ok(None), domctl::info)).map_err(Error::io(look))?;
+        let info = domain.id().and_then(|id| id.map_or(Ok(None), domctl::info)).map_err(Error::io(what))?;
         let ended = match End::of(info) {
             None => false,
             // Its supervisor restarts it.
@@ -376,17 +374,11 @@ impl Inner {
     }
 }
 
-/// What was found in a run directory of a previous daemon.
-pub(super) enum Found {
-    Live(Box<Run>),
-    Gone(Option<Gone>),
-}
-
 /// Whether the run's domain has ended. One that cannot be queried counts as alive, and a migration's destination has
 /// none yet.
 pub(super) fn has_ended(run: &Run) -> bool {
     if run.moving() == Some(Moving::Incoming) {
-        return run.is_killed();
+        return run.exit.is_killed();
     }
     run.domain_info().is_ok_and(|info| End::of(info).is_some())
 }
@@ -396,7 +388,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shutdown_a_reboot_and_a_crash_are_told_apart_and_a_suspended_guest_lives() {
+    fn a_shutdown_a_reboot_and_a_crash_are_distinguished_and_a_suspended_guest_is_alive() {
         let ended = |reason| End::of(Some(Info { dying: false, paused: false, shutdown: Some(reason) }));
         assert_eq!(ended(0), Some(End::PoweredOff));
         assert_eq!(ended(1), Some(End::Rebooted));

@@ -20,7 +20,6 @@ use nix::sys::signal::Signal;
 use nix::unistd::pipe2;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::UnixStream;
 use tokio::net::unix::pipe;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -29,7 +28,7 @@ use super::run::{Moving, Run};
 use super::{Inner, disks, run, xl};
 use crate::error::{Error, Result, with_causes};
 use crate::logs::{self, StartLog};
-use crate::migration::{MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
+use crate::migration::{MigrateOptions, Migrated, MigrationPhase, MigrationProgress, socket};
 use crate::process::ProcessId;
 use crate::state::{EventKind, LiveState};
 
@@ -151,12 +150,6 @@ async fn relay(
     }
 }
 
-pub(super) fn socket(stream: OwnedFd) -> io::Result<UnixStream> {
-    let stream = std::os::unix::net::UnixStream::from(stream);
-    stream.set_nonblocking(true)?;
-    UnixStream::from_std(stream)
-}
-
 impl Inner {
     /// Runs the source side of a migration.
     pub(super) async fn migrate_out(
@@ -173,7 +166,7 @@ impl Inner {
             // The guest must be running: it cooperates in its suspension, and Xen rejects page tables caught in
             // mid-update.
             if run.state() != LiveState::Running {
-                return Err(run.wrong_state("migrate"));
+                return Err(run.running().wrong_state("migrate"));
             }
             run.set_moving(Some(Moving::Sending))?;
             run.cancelled.send_replace(false);
@@ -196,7 +189,7 @@ impl Inner {
                 Err(Failure::Failed(format!("it was not done within {:?} and was cancelled", options.timeout)))
             }),
             Ok(_) = cancelled.wait_for(|cancelled| *cancelled) => Err(Failure::Cancelled),
-            reason = run.ended() => return Err(failed(run, MigrationPhase::Transfer, format!("the run has ended: {reason:?}"))),
+            reason = run.exit.wait() => return Err(failed(run, MigrationPhase::Transfer, format!("the run has ended: {reason:?}"))),
         };
         let _lock = run.lock.lock().await;
         match sent {
@@ -227,18 +220,18 @@ impl Inner {
         if let Some(earlier) = run.dir.read_back::<Sender>(SENDER).map_err(ours)? {
             earlier.resume_guest().await?;
         }
-        let note = run.dir.path().join("holder");
-        let _ = std::fs::remove_file(&note);
+        let pid_file = run.dir.path().join("holder");
+        let _ = std::fs::remove_file(&pid_file);
         let log = logs::append(&self.config.log_dir.join(format!("{}.log", run.record.instance)));
         let log = log.map_err(ours)?;
         let mut command = xl::command(&self.config.xl, &[how, &["-s", "", &run.record.name, HOLDER]].concat());
-        command.env("HOLDER", &note).stdout(Stdio::from(log.try_clone()?)).stderr(log);
+        command.env("HOLDER", &pid_file).stdout(Stdio::from(log.try_clone()?)).stderr(log);
         let mut child = command.spawn()?;
         let xl = ProcessId::of(child.id().unwrap_or_default() as i32)?;
         run.dir.write(SENDER, &Sender { xl: xl.clone(), holder: None }).map_err(ours)?;
         let deadline = Instant::now() + SENDER_TIMEOUT;
         let holder = loop {
-            let output = std::fs::read_to_string(&note).unwrap_or_default();
+            let output = std::fs::read_to_string(&pid_file).unwrap_or_default();
             if let Some(pid) = output.strip_suffix('\n').and_then(|pid| pid.parse().ok()) {
                 break ProcessId::of(pid)?;
             }
@@ -286,7 +279,7 @@ impl Inner {
     pub(super) async fn accept(&self, run: &Run, stream: OwnedFd, timeout: Duration) -> Result<()> {
         let _lock = run.lock.lock().await;
         if run.moving() != Some(Moving::Incoming) {
-            return Err(run.wrong_state("receive the memory of"));
+            return Err(run.running().wrong_state("receive the memory of"));
         }
         let received = async {
             let stream = socket(stream)?;
@@ -332,7 +325,7 @@ impl Inner {
             Err(_) => format!("the memory was not here within {timeout:?}"),
         };
         // The run is useless now.
-        run.mark_killed();
+        run.exit.mark_killed();
         Err(failed(run, MigrationPhase::Receive, reason))
     }
 }

@@ -24,12 +24,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use parking_lot::Mutex;
-use tokio::sync::{broadcast, oneshot, watch};
-use tokio::task::JoinSet;
+use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 
-use self::lifecycle::Found;
 use self::run::{Moving, Run};
 use self::xl::Machine;
 use crate::accel::{Accelerator, AcceleratorKind};
@@ -39,7 +36,7 @@ use crate::machine::{DiskSpec, MachineSpec, check_balloon};
 use crate::migration::{CheckpointOptions, MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
 use crate::rundir::RunDir;
 use crate::state::{Adopted, Event, EventKind, NodeInfo, Running, Shutdown};
-use crate::table::{Claim, Table};
+use crate::table::Table;
 use crate::{Hypervisor, logs};
 
 pub use self::domain::Domain;
@@ -91,25 +88,15 @@ struct Inner {
     config: XenConfig,
     table: Table<Run>,
     events: broadcast::Sender<Event>,
-    /// Adoption failures, reported by `verify`.
-    unadopted: Mutex<Vec<String>>,
-    tasks: Mutex<JoinSet<()>>,
 }
 
 impl Drop for Xen {
     fn drop(&mut self) {
-        self.inner.tasks.lock().abort_all();
+        self.inner.table.abort_tasks();
     }
 }
 
 impl Inner {
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let mut tasks = self.tasks.lock();
-        // Reap finished tasks.
-        while tasks.try_join_next().is_some() {}
-        tasks.spawn(task);
-    }
-
     async fn machine(&self) -> Result<Machine> {
         let said = xl::output(&self.config.xl, &["info"], XL_TIMEOUT).await?;
         Machine::parse(&said).ok_or(Error::Xl { command: "info".into(), said })
@@ -134,57 +121,20 @@ impl Xen {
     }
 
     fn new(kind: Kind, config: XenConfig) -> Xen {
-        Xen {
-            inner: Arc::new(Inner {
-                kind,
-                config,
-                table: Table::default(),
-                events: broadcast::channel(1024).0,
-                unadopted: Mutex::default(),
-                tasks: Mutex::default(),
-            }),
-        }
-    }
-
-    fn run(&self, run: &str) -> Result<Arc<Run>> {
-        self.inner.table.get(run).ok_or_else(|| Error::NoSuchRun { run: run.into() })
-    }
-
-    /// Runs `work` to completion even if the returned future is dropped.
-    async fn detached<T: Send + 'static>(
-        &self,
-        instance: String,
-        work: impl Future<Output = Result<T>> + Send + 'static,
-    ) -> Result<T> {
-        let (done, outcome) = oneshot::channel();
-        self.inner.spawn(async move {
-            let _ = done.send(work.await);
-        });
-        outcome.await.unwrap_or(Err(Error::Interrupted { instance }))
+        Xen { inner: Arc::new(Inner { kind, config, table: Table::empty(), events: broadcast::channel(1024).0 }) }
     }
 
     async fn create(&self, spec: &MachineSpec, moving: Option<Moving>) -> Result<Running> {
-        spec.check()?;
-        match self.inner.table.claim(&spec.instance, &spec.run).await {
-            Claim::Present(run) => return Ok(run.running()),
-            Claim::Instance { run } => {
-                return Err(Error::AlreadyRunning { instance: spec.instance.clone(), run });
-            }
-            Claim::Granted => {}
+        if let Some(run) = self.inner.table.claim(spec).await? {
+            return Ok(run.running());
         }
-        let inner = Arc::clone(&self.inner);
-        let spec = spec.clone();
-        let (instance, run) = (spec.instance.clone(), spec.run.clone());
+        let (inner, spec) = (Arc::clone(&self.inner), spec.clone());
+        let (instance, id) = (spec.instance.clone(), spec.run.clone());
         let work = async move {
-            match inner.bring_up(&spec, moving).await {
-                Ok(run) => Ok(inner.register(run).running()),
-                Err(error) => {
-                    inner.table.remove(&run);
-                    Err(error)
-                }
-            }
+            let run = inner.bring_up(&spec, moving).await.inspect_err(|_| inner.table.remove(&id))?;
+            Ok::<_, Error>(inner.register(run).running())
         };
-        self.detached(instance, work).await
+        self.inner.table.detached(instance, work).await
     }
 }
 
@@ -202,10 +152,10 @@ impl Hypervisor for Xen {
     }
 
     async fn resume(&self, run: &str) -> Result<()> {
-        let run = self.run(run)?;
+        let run = self.inner.table.get(run)?;
         let _lock = run.lock.lock().await;
         match run.moving() {
-            Some(Moving::Incoming) => return Err(run.wrong_state("resume")),
+            Some(Moving::Incoming) => return Err(run.running().wrong_state("resume")),
             Some(Moving::Sending) => return Ok(()),
             // The caller guarantees that the destination will never run.
             Some(Moving::Sent) => {
@@ -222,11 +172,11 @@ impl Hypervisor for Xen {
     }
 
     async fn pause(&self, run: &str) -> Result<()> {
-        let run = self.run(run)?;
+        let run = self.inner.table.get(run)?;
         let _no_checkpoints = run.without_checkpoints().await;
         let _lock = run.lock.lock().await;
         if run.moving().is_some() {
-            return Err(run.wrong_state("pause"));
+            return Err(run.running().wrong_state("pause"));
         }
         if !run.domain.is_paused() {
             let what = || format!("pause the domain of instance {}", run.record.instance);
@@ -240,14 +190,14 @@ impl Hypervisor for Xen {
     }
 
     async fn shutdown(&self, run: &str, timeout: Duration) -> Result<Shutdown> {
-        let run = self.run(run)?;
+        let run = self.inner.table.get(run)?;
         let _no_checkpoints = run.without_checkpoints().await;
         let deadline = Instant::now() + timeout;
         loop {
             // `-F` falls back to the ACPI power button for guests without PV drivers.
             let asked = xl::output(&self.inner.config.xl, &["shutdown", "-F", &run.record.name], XL_TIMEOUT).await;
             let left = deadline.saturating_duration_since(Instant::now());
-            if run.ends_within(left.min(SHUTDOWN_RETRY_INTERVAL)).await {
+            if run.exit.is_within(left.min(SHUTDOWN_RETRY_INTERVAL)).await {
                 return Ok(Shutdown::Clean);
             }
             if left <= SHUTDOWN_RETRY_INTERVAL {
@@ -257,26 +207,26 @@ impl Hypervisor for Xen {
     }
 
     async fn reset(&self, run: &str) -> Result<()> {
-        let run = self.run(run)?;
+        let run = self.inner.table.get(run)?;
         let (inner, instance) = (Arc::clone(&self.inner), run.record.instance.clone());
         let work = async move {
             let _no_checkpoints = run.without_checkpoints().await;
             let _lock = run.lock.lock().await;
             if run.moving().is_some() {
-                return Err(run.wrong_state("reset"));
+                return Err(run.running().wrong_state("reset"));
             }
             inner.restart(&run, false).await
         };
-        self.detached(instance, work).await
+        self.inner.table.detached(instance, work).await
     }
 
     async fn resize_disk(&self, run: &str, disk: &DiskSpec, bytes: u64) -> Result<()> {
-        let run = self.run(run)?;
+        let run = self.inner.table.get(run)?;
         disks::resize(&run, disk, bytes).await
     }
 
     async fn balloon(&self, run: &str, mib: u64) -> Result<()> {
-        let run = self.run(run)?;
+        let run = self.inner.table.get(run)?;
         check_balloon(&run.record.instance, mib, run.record.memory_mib)?;
         xl::output(&self.inner.config.xl, &["mem-set", &run.record.name, &format!("{mib}m")], XL_TIMEOUT)
             .await
@@ -290,16 +240,19 @@ impl Hypervisor for Xen {
         options: CheckpointOptions,
         stored: watch::Sender<Option<std::time::Instant>>,
     ) -> Result<()> {
-        let run = self.run(run)?;
+        let run = self.inner.table.get(run)?;
         let (inner, instance) = (Arc::clone(&self.inner), run.record.instance.clone());
-        self.detached(instance, async move { inner.send_checkpoints(&run, stream, options, &stored).await }).await
+        self.inner
+            .table
+            .detached(instance, async move { inner.send_checkpoints(&run, stream, options, &stored).await })
+            .await
     }
 
     async fn destroy(&self, run: &str) -> Result<()> {
         let Some(run) = self.inner.table.abort_start(run).await else {
             return Ok(());
         };
-        run.mark_killed();
+        run.exit.mark_killed();
         let ending = async {
             run.cancelled.send_replace(true);
             let _no_checkpoints = run.without_checkpoints().await;
@@ -308,7 +261,7 @@ impl Hypervisor for Xen {
             self.inner.destroy_domain(&run.record).await;
         };
         let _ = tokio::time::timeout(KILL_TIMEOUT, ending).await;
-        if run.ends_within(KILL_TIMEOUT).await {
+        if run.exit.is_within(KILL_TIMEOUT).await {
             return Ok(());
         }
         let (instance, seconds) = (run.record.instance.clone(), KILL_TIMEOUT.as_secs());
@@ -326,9 +279,9 @@ impl Hypervisor for Xen {
     }
 
     async fn accept(&self, run: &str, stream: OwnedFd, timeout: Duration) -> Result<()> {
-        let run = self.run(run)?;
+        let run = self.inner.table.get(run)?;
         let (inner, instance) = (Arc::clone(&self.inner), run.record.instance.clone());
-        self.detached(instance, async move { inner.accept(&run, stream, timeout).await }).await
+        self.inner.table.detached(instance, async move { inner.accept(&run, stream, timeout).await }).await
     }
 
     async fn migrate_out(
@@ -338,14 +291,17 @@ impl Hypervisor for Xen {
         options: &MigrateOptions,
         progress: watch::Sender<MigrationProgress>,
     ) -> Result<Migrated> {
-        let run = self.run(run)?;
+        let run = self.inner.table.get(run)?;
         let (inner, options, instance) = (Arc::clone(&self.inner), options.clone(), run.record.instance.clone());
         // Detached, so that the timeout applies even if the caller stops waiting.
-        self.detached(instance, async move { inner.migrate_out(&run, stream, &options, &progress).await }).await
+        self.inner
+            .table
+            .detached(instance, async move { inner.migrate_out(&run, stream, &options, &progress).await })
+            .await
     }
 
     async fn migrate_cancel(&self, run: &str) -> Result<()> {
-        let run = self.run(run)?;
+        let run = self.inner.table.get(run)?;
         let over = async {
             while run.moving() == Some(Moving::Sending) {
                 run.cancelled.send_replace(true);
@@ -361,7 +317,7 @@ impl Hypervisor for Xen {
 
     async fn announce(&self, run: &str) -> Result<()> {
         // The guest's own network driver announces itself after a migration.
-        self.run(run).map(drop)
+        self.inner.table.get(run).map(drop)
     }
 
     async fn list(&self) -> Vec<Running> {
@@ -369,7 +325,7 @@ impl Hypervisor for Xen {
     }
 
     async fn console(&self, run: &str) -> Result<ConsoleStream> {
-        let run = self.run(run)?;
+        let run = self.inner.table.get(run)?;
         let hub = run.console.as_ref().ok_or_else(|| Error::NoConsole { instance: run.record.instance.clone() })?;
         Ok(hub.attach())
     }
@@ -411,7 +367,7 @@ impl Hypervisor for Xen {
                 problems.push(with_causes(&error));
             }
         }
-        problems.extend(self.inner.unadopted.lock().clone());
+        problems.extend(self.inner.table.unadopted.lock().clone());
         problems
     }
 
@@ -420,29 +376,11 @@ impl Hypervisor for Xen {
     }
 
     async fn adopt(&self) -> Result<Adopted> {
-        let mut searches = JoinSet::new();
-        for dir in RunDir::all(&self.inner.config.run_dir)? {
+        let inspect = |dir: RunDir| {
             let inner = Arc::clone(&self.inner);
-            searches.spawn(async move {
-                let found = inner.inspect_run_dir(&dir).await;
-                (dir, found)
-            });
-        }
-        let mut adopted = Adopted::default();
-        while let Some(search) = searches.join_next().await {
-            let Ok((dir, found)) = search else { continue };
-            match found {
-                Ok(Found::Live(run)) => adopted.running.push(self.inner.register(*run).running()),
-                Ok(Found::Gone(gone)) => adopted.gone.extend(gone),
-                Err(error) => {
-                    let problem = format!("cannot adopt the run in {}: {}", dir.path().display(), with_causes(&error));
-                    tracing::error!("{problem}");
-                    self.inner.unadopted.lock().push(problem);
-                }
-            }
-        }
-        adopted.running.sort_by(|a, b| a.run.cmp(&b.run));
-        adopted.gone.sort_by(|a, b| a.run.cmp(&b.run));
-        Ok(adopted)
+            async move { inner.inspect_run_dir(&dir).await }
+        };
+        let register = |run: Run| self.inner.register(run).running();
+        self.inner.table.adopt(&self.inner.config.run_dir, inspect, register).await
     }
 }

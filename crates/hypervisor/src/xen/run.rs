@@ -2,10 +2,9 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
@@ -15,10 +14,10 @@ use super::disks::Backing;
 use super::domain::Domain;
 use super::domctl::{self, Info};
 use crate::console::Hub;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::rundir::RunDir;
 use crate::state::{Event, EventKind, LiveState, Running, StopReason};
-use crate::table::Entry;
+use crate::table::{Entry, Exit};
 
 const RECORD: &str = "spec.json";
 const MOVING: &str = "moving.json";
@@ -88,8 +87,7 @@ pub(super) struct Run {
     moving: Mutex<Option<Moving>>,
     /// Signals that its migration is cancelled.
     pub cancelled: watch::Sender<bool>,
-    killed: AtomicBool,
-    ended: watch::Sender<Option<StopReason>>,
+    pub exit: Exit,
     events: broadcast::Sender<Event>,
     /// The tasks that serve its console and keep its disks connected.
     tasks: Mutex<JoinSet<()>>,
@@ -124,8 +122,7 @@ impl Run {
             checkpoint_waiters: watch::Sender::new(0),
             moving: Mutex::new(moving),
             cancelled: watch::Sender::new(false),
-            killed: AtomicBool::new(false),
-            ended: watch::Sender::new(None),
+            exit: Exit::pending(),
             events,
             tasks: Mutex::default(),
         }
@@ -155,19 +152,15 @@ impl Run {
         self.domain_info().ok().flatten().is_some_and(|info| info.shutdown == Some(domctl::SUSPENDED))
     }
 
-    fn locked(&self) -> MutexGuard<'_, Option<Moving>> {
-        self.moving.lock()
-    }
-
     /// Returns its role in a migration.
     pub fn moving(&self) -> Option<Moving> {
-        *self.locked()
+        *self.moving.lock()
     }
 
     /// Sets its role in a migration, and records it for the next daemon.
     pub fn set_moving(&self, moving: Option<Moving>) -> Result<()> {
         self.dir.write(MOVING, &moving)?;
-        *self.locked() = moving;
+        *self.moving.lock() = moving;
         Ok(())
     }
 
@@ -214,40 +207,12 @@ impl Run {
         let _ = self.events.send(Event { instance: instance.clone(), run: run.clone(), kind });
     }
 
-    /// Records that the coming exit is deliberate, not a crash.
-    pub fn mark_killed(&self) {
-        self.killed.store(true, Ordering::Relaxed);
-    }
-
-    pub fn is_killed(&self) -> bool {
-        self.killed.load(Ordering::Relaxed)
-    }
-
     /// Records that the run has ended and is cleaned up.
     pub fn mark_ended(&self, reason: StopReason) {
         if let Some(hub) = &self.console {
             hub.close();
         }
         self.emit(EventKind::Stopped(reason.clone()));
-        self.ended.send_replace(Some(reason));
-    }
-
-    /// Waits until the run has ended and is cleaned up, and returns why it ended.
-    pub async fn ended(&self) -> StopReason {
-        let mut ended = self.ended.subscribe();
-        let reason = ended.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
-        // We own the sender, so the wait cannot fail.
-        reason.unwrap_or(StopReason::Killed)
-    }
-
-    /// Whether the run ends within `timeout`.
-    pub async fn ends_within(&self, timeout: Duration) -> bool {
-        tokio::time::timeout(timeout, self.ended()).await.is_ok()
-    }
-
-    /// Returns the error for an operation that the run's state does not allow.
-    pub fn wrong_state(&self, what: &'static str) -> Error {
-        let Running { instance, run, state, .. } = self.running();
-        Error::WrongState { what, instance, run, state }
+        self.exit.complete(reason);
     }
 }

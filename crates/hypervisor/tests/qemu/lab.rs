@@ -71,6 +71,13 @@ impl Lab {
         }
     }
 
+    /// Starts the guest, paused, under a new driver.
+    pub async fn start(&self, spec: &MachineSpec) -> (Qemu, Running) {
+        let driver = Qemu::new(self.config());
+        let running = with_timeout("the start", driver.start(spec)).await.unwrap();
+        (driver, running)
+    }
+
     pub fn disk(&self) -> PathBuf {
         self.dir.path().join("disk0.raw")
     }

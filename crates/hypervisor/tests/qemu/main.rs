@@ -96,8 +96,7 @@ async fn qemu_is_unprivileged_and_sandboxed_and_has_only_its_own_descriptors() {
     // Simulate a descriptor that a library left inheritable.
     let leaked = File::open("/etc/passwd").unwrap();
     nix::fcntl::fcntl(&leaked, nix::fcntl::FcntlArg::F_SETFD(nix::fcntl::FdFlag::empty())).unwrap();
-    let driver = Qemu::new(lab.config());
-    let running = with_timeout("the start", driver.start(&lab.spec())).await.unwrap();
+    let (driver, running) = lab.start(&lab.spec()).await;
     let pid = pid(&running);
     let nobody = vec![NOBODY.to_string(); 4].join("\t");
     assert_eq!(status(pid, "Uid"), nobody);
@@ -116,8 +115,7 @@ async fn qemu_is_unprivileged_and_sandboxed_and_has_only_its_own_descriptors() {
 #[tokio::test]
 async fn a_guest_outlives_its_daemon_and_is_adopted() {
     let lab = Lab::new();
-    let first = Qemu::new(lab.config());
-    let running = with_timeout("the start", first.start(&lab.spec())).await.unwrap();
+    let (first, running) = lab.start(&lab.spec()).await;
     first.resume("run-1").await.unwrap();
     let seen = Counter::attach(&first, "run-1").await.passes(3).await;
     drop(first);
@@ -144,8 +142,7 @@ async fn a_guest_outlives_its_daemon_and_is_adopted() {
 #[tokio::test]
 async fn a_guest_that_was_stopped_by_a_signal_is_adopted_too() {
     let lab = Lab::new();
-    let first = Qemu::new(lab.config());
-    let running = with_timeout("the start", first.start(&lab.spec())).await.unwrap();
+    let (first, running) = lab.start(&lab.spec()).await;
     first.resume("run-1").await.unwrap();
     kill(Pid::from_raw(pid(&running)), Signal::SIGSTOP).unwrap();
     // The signal takes a moment.
@@ -175,8 +172,7 @@ async fn a_guest_that_was_stopped_by_a_signal_is_adopted_too() {
 #[tokio::test]
 async fn what_ended_unwatched_is_reported_gone_and_cleared_away() {
     let lab = Lab::new();
-    let first = Qemu::new(lab.config());
-    let running = with_timeout("the start", first.start(&lab.spec())).await.unwrap();
+    let (first, running) = lab.start(&lab.spec()).await;
     let pidfd = process(&running).open().unwrap().unwrap();
     let dir = lab.config().run_dir.join("run-1");
     drop(first);
@@ -200,7 +196,7 @@ async fn what_ended_unwatched_is_reported_gone_and_cleared_away() {
 }
 
 #[tokio::test]
-async fn a_corrupt_record_is_named_and_stops_nobody_else() {
+async fn a_corrupt_record_is_reported_and_blocks_no_other_run() {
     let lab = Lab::new();
     let broken = lab.config().run_dir.join("run-9");
     fs::create_dir_all(&broken).unwrap();
@@ -216,9 +212,8 @@ async fn a_corrupt_record_is_named_and_stops_nobody_else() {
 #[tokio::test]
 async fn a_crash_is_an_event() {
     let lab = Lab::new();
-    let driver = Qemu::new(lab.config());
+    let (driver, running) = lab.start(&lab.spec()).await;
     let mut events = driver.events();
-    let running = with_timeout("the start", driver.start(&lab.spec())).await.unwrap();
     kill(Pid::from_raw(pid(&running)), Signal::SIGKILL).unwrap();
     let reason = stop_reason(&mut events).await;
     assert_eq!(reason, StopReason::Crashed { how: "QEMU died of SIGKILL".into() });
@@ -232,9 +227,8 @@ async fn a_crash_is_an_event() {
 #[tokio::test]
 async fn the_power_button_stops_a_running_guest_and_times_out_on_a_paused_one() {
     let lab = Lab::new();
-    let driver = Qemu::new(lab.config());
+    let (driver, _) = lab.start(&lab.spec()).await;
     let mut events = driver.events();
-    with_timeout("the start", driver.start(&lab.spec())).await.unwrap();
     let deaf = driver.shutdown("run-1", Duration::from_millis(50)).await.unwrap();
     assert_eq!(deaf, Shutdown::TimedOut, "a paused guest can't react");
     driver.resume("run-1").await.unwrap();
@@ -246,9 +240,8 @@ async fn the_power_button_stops_a_running_guest_and_times_out_on_a_paused_one() 
 #[tokio::test]
 async fn a_reboot_resets_or_ends_as_the_instance_says() {
     let lab = Lab::new();
-    let driver = Qemu::new(lab.config());
+    let (driver, _) = lab.start(&lab.spec()).await;
     let mut events = driver.events();
-    with_timeout("the start", driver.start(&lab.spec())).await.unwrap();
     driver.resume("run-1").await.unwrap();
     let mut counter = Counter::attach(&driver, "run-1").await;
     counter.passes(2).await;
@@ -324,8 +317,7 @@ async fn a_guest_boots_over_nbd_with_a_nic_and_a_read_only_disk() {
         uuid: Some("9f9c4b0e-3a55-4bd5-8a3c-0b0f7c2b4d11".into()),
         ..lab.spec()
     };
-    let driver = Qemu::new(lab.config());
-    with_timeout("the start", driver.start(&spec)).await.unwrap();
+    let (driver, _) = lab.start(&spec).await;
     driver.resume("run-1").await.unwrap();
     Counter::attach(&driver, "run-1").await.passes(2).await;
     driver.destroy("run-1").await.unwrap();
@@ -344,8 +336,7 @@ async fn a_guest_is_shown_that_its_disks_have_grown_while_it_runs() {
     let file = DiskSource::File { path: second.clone(), direct: true, aio: Aio::Threads };
     let disk = |slot, source| DiskSpec { id: format!("disk{slot}"), slot, source, read_only: false };
     let spec = MachineSpec { disks: vec![disk(0, nbd), disk(1, file.clone())], ..lab.spec() };
-    let driver = Qemu::new(lab.config());
-    with_timeout("the start", driver.start(&spec)).await.unwrap();
+    let (driver, _) = lab.start(&spec).await;
     driver.resume("run-1").await.unwrap();
     let mut counter = Counter::attach(&driver, "run-1").await;
     let count = counter.passes(2).await;
@@ -388,8 +379,7 @@ async fn disk_sizes(lab: &Lab) -> Vec<u64> {
 #[tokio::test]
 async fn a_second_qmp_socket_is_free_for_others() {
     let lab = Lab::new();
-    let driver = Qemu::new(lab.config());
-    with_timeout("the start", driver.start(&lab.spec())).await.unwrap();
+    let (driver, _) = lab.start(&lab.spec()).await;
     let path = lab.config().run_dir.join("run-1").join("qmp2.sock");
     let mut stream = tokio::net::UnixStream::connect(path).await.unwrap();
     let mut greeting = [0; 6];

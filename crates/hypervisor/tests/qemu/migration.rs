@@ -437,7 +437,7 @@ async fn restart(pair: Pair, in_progress: Option<InProgress>) -> (Lab, Arc<Qemu>
         tunnel = Some(in_progress.tunnel);
     }
     let Pair { lab, source, target, .. } = pair;
-    let drop = |driver: Arc<Qemu>| Arc::into_inner(driver).expect("somebody else has the driver");
+    let drop = |driver: Arc<Qemu>| Arc::into_inner(driver).expect("the driver is still shared");
     std::mem::drop((drop(source), drop(target)));
     let source = Arc::new(Qemu::new(lab.config()));
     let target = Arc::new(Qemu::new(lab.config_of("target")));

@@ -30,7 +30,7 @@ impl Drop for Server {
 }
 
 #[tokio::test]
-async fn a_guests_requests_wait_while_nobody_serves_its_disk() {
+async fn a_guests_requests_wait_while_its_disk_has_no_server() {
     let lab = Lab::new();
     let (socket, disk) = (lab.dir.path().join("nbd.sock"), lab.dir.path().join("disk"));
     std::fs::File::create(&disk).unwrap().set_len(16 << 20).unwrap();
@@ -54,7 +54,7 @@ async fn a_guests_requests_wait_while_nobody_serves_its_disk() {
     console.write_all(b"echo kept | dd of=/dev/xvda conv=fsync bs=512 && echo written-$((40+2))\n").await.unwrap();
     let silent =
         tokio::time::timeout(std::time::Duration::from_secs(5), expect_output(&mut console, "written-42")).await;
-    assert!(silent.is_err(), "nobody has the disk");
+    assert!(silent.is_err(), "the disk has no server");
     let _server = Server::start(&socket, &disk);
     expect_output(&mut console, "written-42").await;
     assert!(std::fs::read(&disk).unwrap().starts_with(b"kept\n"));

@@ -54,13 +54,8 @@ impl Lab {
 
     fn spec(&self, run: &str) -> MachineSpec {
         let (kernel, initrd) = (path("XEN_TEST_KERNEL"), Some(path("XEN_TEST_INITRD")));
-        MachineSpec::new(
-            "vm1",
-            run,
-            96,
-            1,
-            Boot::Kernel { kernel, initrd, args: "console=hvc0 quiet mitigations=off".into() },
-        )
+        let boot = Boot::Kernel { kernel, initrd, args: "console=hvc0 quiet mitigations=off".into() };
+        MachineSpec::new("vm1", run, 96, 1, boot)
     }
 }
 
@@ -142,15 +137,11 @@ async fn a_guest_that_does_not_shut_down_is_not_taken_for_one_that_has() {
     let mut console = xen.console("run-6").await.unwrap();
     xen.resume("run-6").await.unwrap();
     shell(&mut console).await;
-    console
-        .write_all(b"echo '#!/bin/sh' >/sbin/poweroff; echo popcnt-$(grep -c popcnt /proc/cpuinfo)\n")
-        .await
-        .unwrap();
+    let script = b"echo '#!/bin/sh' >/sbin/poweroff; echo popcnt-$(grep -c popcnt /proc/cpuinfo)\n";
+    console.write_all(script).await.unwrap();
     expect_output(&mut console, "popcnt-0").await;
-    assert_eq!(
-        with_timeout("the wait", xen.shutdown("run-6", Duration::from_secs(5))).await.unwrap(),
-        Shutdown::TimedOut
-    );
+    let shutdown = with_timeout("the wait", xen.shutdown("run-6", Duration::from_secs(5))).await;
+    assert_eq!(shutdown.unwrap(), Shutdown::TimedOut);
     assert_eq!(xen.list().await[0].state, LiveState::Running);
     with_timeout("its end", xen.destroy("run-6")).await.unwrap();
     assert!(xen.list().await.is_empty());

@@ -227,7 +227,7 @@ fn announcement_is_repeated_and_stops_when_it_is_cancelled() {
         assert_eq!(after - before, 1, "the first frame is sent before `announce` returns");
         // A later announcement outlasts whatever the cancelled one would still send.
         arp::announce(&net, "b0", vip).await?.finished().await?;
-        assert_eq!(received() - after, u64::from(arp::REPEATS), "a cancelled announcement goes on");
+        assert_eq!(received() - after, u64::from(arp::REPEATS), "a cancelled announcement continues");
         Ok(())
     })
     .unwrap();

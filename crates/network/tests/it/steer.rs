@@ -19,7 +19,7 @@ const ALL: [u8; 6] = [0xff; 6];
 const ETHER_TYPE: [u8; 2] = [0x88, 0xb5];
 /// The length of the virtio-net header before each frame on a tap.
 const VNET_HEADER_LEN: usize = 10;
-/// The number of frames sent while nobody reads.
+/// The number of frames sent while the tap has no reader.
 const BACKLOG: u16 = 1000;
 /// A timeout that only a lost frame can reach, in milliseconds.
 const RECEIVE_TIMEOUT_MS: u16 = 10_000;

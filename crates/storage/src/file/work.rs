@@ -20,7 +20,9 @@ pub(super) fn create(disk: &DiskSpec) -> Result<()> {
     let path = locate(disk)?;
     let dir = instance_dir(disk)?;
     if let Some(bytes) = length(&path)? {
-        check_size(&path, bytes, disk.size_mib)?;
+        if bytes != disk.size_mib.saturating_mul(MIB) {
+            return Err(Error::OtherSize { path, bytes, wanted_mib: disk.size_mib });
+        }
         // An earlier attempt may have been interrupted before this sync.
         return sync_dir(&dir);
     }
@@ -224,14 +226,6 @@ fn length(path: &Path) -> Result<Option<u64>> {
         Ok(_) => Err(Error::NotADisk { path: path.to_owned() }),
         Err(error) if is_not_found(&error) => Ok(None),
         Err(error) => Err(io("stat", path)(error)),
-    }
-}
-
-fn check_size(path: &Path, bytes: u64, wanted_mib: u64) -> Result<()> {
-    if bytes == wanted_mib.saturating_mul(MIB) {
-        Ok(())
-    } else {
-        Err(Error::OtherSize { path: path.to_owned(), bytes, wanted_mib })
     }
 }
 

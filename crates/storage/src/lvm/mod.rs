@@ -219,13 +219,9 @@ impl Template for Lvm {
         let group = Group::of(dir)?;
         blocking(dir, move || {
             let disks = group.volumes()?.into_iter().filter(|found| found.is_tagged && found.name.ends_with(".disk"));
-            let paths = disks.map(|found| dir_of(&group).join(found.name));
+            let paths = disks.map(|found| group_dir(group.name()).join(found.name));
             Ok(paths.filter(|path| !known.contains(path)).collect())
         })
         .await
     }
-}
-
-fn dir_of(group: &Group) -> PathBuf {
-    group_dir(group.name())
 }

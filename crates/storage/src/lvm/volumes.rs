@@ -1,6 +1,7 @@
 //! Blocking calls of the LVM tools, and parsers for their output.
 
 use std::fs::File;
+use std::io::{Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -178,8 +179,8 @@ impl Volume {
     /// Zeroes both ends of the volume and syncs it.
     fn wipe_signatures(&self) -> Result<()> {
         let path = self.path();
-        let file = File::options().write(true).open(&path).map_err(io("open", &path))?;
-        let end = crate::space::device_size(&file).map_err(io("read the size of", &path))?;
+        let mut file = File::options().write(true).open(&path).map_err(io("open", &path))?;
+        let end = file.seek(SeekFrom::End(0)).map_err(io("read the size of", &path))?;
         let ranges = [(0, end.min(WIPE_BYTES)), (end.saturating_sub(WIPE_BYTES), end)];
         for (from, to) in ranges.into_iter().filter(|(from, to)| from < to) {
             let (offset, length) = (i64::try_from(from), i64::try_from(to - from));
@@ -260,13 +261,12 @@ pub(super) fn run(program: &'static str, options: &[&str]) -> Result<String> {
     let what = || options.last().map_or_else(String::new, |what| (*what).to_owned());
     let failed = |message: String| Error::Program { program, what: what(), message };
     // We match its messages, so fix the locale. It would also warn about every inherited descriptor.
-    let output =
-        Command::new(program).args(options).env("LC_ALL", "C").env("LVM_SUPPRESS_FD_WARNINGS", "1").output().map_err(
-            |error| match error.kind() {
-                std::io::ErrorKind::NotFound => failed("it is not installed (Debian: lvm2)".into()),
-                _ => failed(error.to_string()),
-            },
-        )?;
+    let mut command = Command::new(program);
+    command.args(options).env("LC_ALL", "C").env("LVM_SUPPRESS_FD_WARNINGS", "1");
+    let output = command.output().map_err(|error| match error.kind() {
+        std::io::ErrorKind::NotFound => failed("it is not installed (Debian: lvm2)".into()),
+        _ => failed(error.to_string()),
+    })?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }

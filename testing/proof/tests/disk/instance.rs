@@ -19,7 +19,7 @@ impl World {
         self.commit(log, LogCommand::Dead(owner, to as u8))?;
         let zombies = self.nodes.iter().flat_map(|node| &node.role).filter(|role| role.epoch < self.log.epoch).count();
         if zombies > size.zombies {
-            self.step_primary(size, owner.into(), |turn| turn.depose());
+            self.step_primary(size, owner.into(), |step| step.depose());
         }
         Some(())
     }
@@ -66,10 +66,11 @@ impl World {
 
     /// Proposes a command for the current master's job, which has one in flight at a time and reads the state if the
     /// outcome is unknown.
-    pub fn propose_as_master(&mut self, ask: LogCommand) -> Option<()> {
+    pub fn propose_as_master(&mut self, command: LogCommand) -> Option<()> {
         let term = self.log.term;
-        let waits = |ask: &LogCommand| matches!(ask, LogCommand::Handover(of) | LogCommand::Cancel(of) if *of == term);
-        (!self.in_flight.iter().flatten().any(waits)).then(|| self.submit(ask))
+        let waits =
+            |command: &LogCommand| matches!(command, LogCommand::Handover(of) | LogCommand::Cancel(of) if *of == term);
+        (!self.in_flight.iter().flatten().any(waits)).then(|| self.submit(command))
     }
 
     /// Resumes the source's guest, once its node has seen that the migration is over and that it is still the owner.

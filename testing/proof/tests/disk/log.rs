@@ -121,27 +121,27 @@ impl Log {
     }
 
     /// Returns the result of a command in a state.
-    pub fn apply(&self, at: Record, ask: LogCommand) -> Answer {
+    pub fn apply(&self, at: Record, command: LogCommand) -> Answer {
         let cache = self.cache.read();
-        if let Some(answer) = cache.answers.get(&(at.number, ask)) {
+        if let Some(answer) = cache.answers.get(&(at.number, command)) {
             return *answer;
         }
         drop(cache);
         let mut cache = self.cache.write();
         let mut state = cache.states[at.number as usize].clone();
-        let (term, commands) = self.commands(&state, at, ask);
+        let (term, commands) = self.commands(&state, at, command);
         let answer = match propose(&mut state, term, commands) {
             Ok(applied) if matches!(applied.last(), Some(Applied::Refused(_))) => Answer::Refused,
             Ok(_) => Answer::Accepted(cache.intern(state, self.replicas)),
             // A refusal because of the in-sync set may be temporary. All other conditions are monotonic.
-            Err(Rejection::State(_)) if matches!(ask, LogCommand::Handover(_)) => Answer::Refused,
+            Err(Rejection::State(_)) if matches!(command, LogCommand::Handover(_)) => Answer::Refused,
             Err(_) => Answer::Late,
         };
-        cache.answers.insert((at.number, ask), answer);
+        cache.answers.insert((at.number, command), answer);
         answer
     }
 
-    fn commands(&self, state: &State, at: Record, ask: LogCommand) -> (Option<u8>, Vec<Command>) {
+    fn commands(&self, state: &State, at: Record, command: LogCommand) -> (Option<u8>, Vec<Command>) {
         let (instance, disk) = (INSTANCE, DISK);
         let node = |node: u8| node_id(usize::from(node));
         let generation = |generation: u8| Generation(u64::from(generation));
@@ -155,7 +155,7 @@ impl Log {
             )
         };
         let takeover = |to: u8| Command::Takeover { instance, to: node(to), reason: String::new() };
-        let commands = match ask {
+        let commands = match command {
             LogCommand::Outdate(by, who) => {
                 let (by, epoch, ver) = primary(by);
                 vec![Command::Outdate { disk, by, epoch, ver, replicas: who.iter().map(replica).collect() }]
@@ -188,7 +188,7 @@ impl Log {
                 vec![Command::BeginMasterTerm { node: node_id(self.replicas), term: u64::from(at.term) + 1 }]
             }
         };
-        let term = match ask {
+        let term = match command {
             LogCommand::Handover(term) | LogCommand::Cancel(term) => Some(term),
             _ => None,
         };

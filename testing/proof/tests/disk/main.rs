@@ -74,8 +74,8 @@ const ONE_BLOCK: &[usize] = &[0; 4];
 /// Writes alternate between two blocks.
 const TWO_BLOCKS: &[usize] = &[0, 1, 0, 1];
 
-fn size(replicas: usize, blocks: &'static [usize], left: Budget) -> Size {
-    Size { replicas, blocks, budget: left, zombies: 1, without: None }
+fn size(replicas: usize, blocks: &'static [usize], budget: Budget) -> Size {
+    Size { replicas, blocks, budget, zombies: 1, without: None }
 }
 
 /// Asserts that the state space is exhausted, no invariant is violated, and the given situations are reached.
@@ -90,58 +90,58 @@ fn holds(name: &str, size: Size, happens: &[&str]) {
 
 #[test]
 fn two_replicas_with_failover() {
-    let left = Budget { writes: 2, breaks: 1, restarts: 1, power: 1, takeovers: 1, ..Budget::default() };
-    holds("failover", size(2, TWO_BLOCKS, left), &[FAILOVER]);
+    let budget = Budget { writes: 2, breaks: 1, restarts: 1, power: 1, takeovers: 1, ..Budget::default() };
+    holds("failover", size(2, TWO_BLOCKS, budget), &[FAILOVER]);
 }
 
 #[test]
 fn a_resync_with_late_proposals() {
-    let left = Budget { writes: 3, breaks: 1, restarts: 1, takeovers: 1, delays: 1, ..Budget::default() };
-    holds("resync", size(2, TWO_BLOCKS, left), &[FAILOVER]);
+    let budget = Budget { writes: 3, breaks: 1, restarts: 1, takeovers: 1, delays: 1, ..Budget::default() };
+    holds("resync", size(2, TWO_BLOCKS, budget), &[FAILOVER]);
 }
 
 #[test]
 fn a_loss_of_power_with_flushes() {
-    let left = Budget { writes: 2, flushes: 1, breaks: 1, restarts: 1, power: 1, takeovers: 1, ..Budget::default() };
-    holds("power", size(2, ONE_BLOCK, left), &[FAILOVER]);
+    let budget = Budget { writes: 2, flushes: 1, breaks: 1, restarts: 1, power: 1, takeovers: 1, ..Budget::default() };
+    holds("power", size(2, ONE_BLOCK, budget), &[FAILOVER]);
 }
 
 #[test]
 fn a_clean_stop_and_a_start_anywhere() {
-    let left = Budget { writes: 2, flushes: 1, breaks: 1, power: 1, stops: 1, ..Budget::default() };
-    holds("stop", size(2, TWO_BLOCKS, left), &[FAILOVER]);
+    let budget = Budget { writes: 2, flushes: 1, breaks: 1, power: 1, stops: 1, ..Budget::default() };
+    holds("stop", size(2, TWO_BLOCKS, budget), &[FAILOVER]);
 }
 
 #[test]
 fn a_migration_that_may_be_cancelled() {
-    let left =
+    let budget =
         Budget { writes: 2, breaks: 1, takeovers: 1, delays: 1, moves: 1, master_changes: 1, ..Budget::default() };
-    holds("migration", size(2, ONE_BLOCK, left), &[FAILOVER, HANDOVER, CANCEL]);
+    holds("migration", size(2, ONE_BLOCK, budget), &[FAILOVER, HANDOVER, CANCEL]);
 }
 
 #[test]
 fn a_migration_with_a_loss_of_power() {
-    let left =
+    let budget =
         Budget { writes: 2, flushes: 1, power: 1, takeovers: 1, moves: 1, master_changes: 1, ..Budget::default() };
-    holds("migration and power", size(2, ONE_BLOCK, left), &[FAILOVER, HANDOVER, CANCEL]);
+    holds("migration and power", size(2, ONE_BLOCK, budget), &[FAILOVER, HANDOVER, CANCEL]);
 }
 
 #[test]
 fn three_replicas_with_two_failovers() {
-    let left = Budget { writes: 2, takeovers: 2, ..Budget::default() };
-    holds("three, two failovers", size(3, ONE_BLOCK, left), &[FAILOVER]);
+    let budget = Budget { writes: 2, takeovers: 2, ..Budget::default() };
+    holds("three, two failovers", size(3, ONE_BLOCK, budget), &[FAILOVER]);
 }
 
 #[test]
 fn three_replicas_with_a_loss_of_power() {
-    let left = Budget { writes: 2, power: 1, takeovers: 1, ..Budget::default() };
-    holds("three, power", size(3, ONE_BLOCK, left), &[FAILOVER]);
+    let budget = Budget { writes: 2, power: 1, takeovers: 1, ..Budget::default() };
+    holds("three, power", size(3, ONE_BLOCK, budget), &[FAILOVER]);
 }
 
 #[test]
 fn three_replicas_with_a_restart() {
-    let left = Budget { writes: 1, breaks: 1, restarts: 1, takeovers: 1, ..Budget::default() };
-    holds("three, restart", size(3, ONE_BLOCK, left), &[FAILOVER]);
+    let budget = Budget { writes: 1, breaks: 1, restarts: 1, takeovers: 1, ..Budget::default() };
+    holds("three, restart", size(3, ONE_BLOCK, budget), &[FAILOVER]);
 }
 
 /// Removing any one rule violates an invariant, which shows that these models are large enough to need it.
@@ -165,8 +165,8 @@ fn every_rule_is_needed() {
         (Rule::FlushAtPromotion, 2, power),
         (Rule::AskBeforeContinuing, 2, Budget { writes: 1, takeovers: 1, moves: 1, ..Budget::default() }),
     ];
-    for (rule, replicas, left) in rules {
-        let size = Size { without: Some(rule), ..size(replicas, ONE_BLOCK, left) };
+    for (rule, replicas, budget) in rules {
+        let size = Size { without: Some(rule), ..size(replicas, ONE_BLOCK, budget) };
         let found = explore(&format!("without {rule:?}"), Disk::new(size), MAX_STEPS);
         assert!(!found.violated.is_empty(), "nothing shows that {rule:?} is left out");
     }
@@ -192,17 +192,14 @@ mod long {
 
     #[test]
     fn three_replicas_with_a_broken_link() {
-        let left = Budget { writes: 2, breaks: 1, takeovers: 2, ..Budget::default() };
-        holds("three, broken link", size(3, ONE_BLOCK, left), &[FAILOVER]);
+        let budget = Budget { writes: 2, breaks: 1, takeovers: 2, ..Budget::default() };
+        holds("three, broken link", size(3, ONE_BLOCK, budget), &[FAILOVER]);
     }
 
     #[test]
     fn three_replicas_with_a_second_write() {
-        holds(
-            "three, a second write",
-            size(3, ONE_BLOCK, Budget { flushes: 0, power: 0, ..all_faults() }),
-            &[FAILOVER],
-        );
+        let budget = Budget { flushes: 0, power: 0, ..all_faults() };
+        holds("three, a second write", size(3, ONE_BLOCK, budget), &[FAILOVER]);
     }
 
     /// This model is too large to exhaust. The search is breadth first, so all short runs are covered.

@@ -368,7 +368,7 @@ impl<'a> PrimaryStep<'a> {
         let generation = self.world.log.generations[self.me];
         let by = Proposer { node: self.me as u8, generation, epoch: role.epoch, ver: role.ver };
         let joined = role.stage.iter().position(|stage| *stage == Stage::Joined);
-        let ask = if !lost.is_empty() || (role.restarted && role.step == Step::Drain) {
+        let command = if !lost.is_empty() || (role.restarted && role.step == Step::Drain) {
             LogCommand::Outdate(by, lost)
         } else if let Some(at) = joined {
             role.proposed[at] = role.ver;
@@ -376,17 +376,17 @@ impl<'a> PrimaryStep<'a> {
         } else {
             return;
         };
-        role.proposal = Some((ask, None));
-        self.world.submit(ask);
+        role.proposal = Some((command, None));
+        self.world.submit(command);
     }
 
     /// Handles the outcome of the primary's command. If it was accepted, the state is the one that the primary knew,
     /// plus this change.
     pub fn on_outcome(&mut self, now: Record) {
-        let Some((ask, Some(accepted))) = self.role.proposal else { return };
+        let Some((command, Some(accepted))) = self.role.proposal else { return };
         self.role.proposal = None;
         let ver = self.role.ver;
-        match ask {
+        match command {
             LogCommand::Outdate(by, who) if accepted && by.ver == ver => {
                 self.learn(ver + 1, self.role.in_sync.without(who))
             }
@@ -396,7 +396,7 @@ impl<'a> PrimaryStep<'a> {
             _ => self.read_log(now),
         }
         // The generation in the command has ended.
-        if let LogCommand::InSync(_, who, generation) = ask
+        if let LogCommand::InSync(_, who, generation) = command
             && !accepted
             && (now.generations[usize::from(who)] != generation || now.dead.has(who.into()))
         {

@@ -125,9 +125,9 @@ impl Role {
         self.must_ack.iter().all(|at| self.stage[at] != Stage::Down)
     }
 
-    pub fn decided(&mut self, ask: LogCommand, accepted: bool) {
-        if self.proposal == Some((ask, None)) {
-            self.proposal = Some((ask, Some(accepted)));
+    pub fn decided(&mut self, command: LogCommand, accepted: bool) {
+        if self.proposal == Some((command, None)) {
+            self.proposal = Some((command, Some(accepted)));
         }
     }
 

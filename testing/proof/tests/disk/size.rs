@@ -34,9 +34,7 @@ pub enum Rule {
 /// The number of events of each kind that may still occur in a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Budget {
-    /// Guest writes.
     pub writes: u8,
-    /// Guest flushes.
     pub flushes: u8,
     /// Broken links.
     pub breaks: u8,

@@ -167,110 +167,101 @@ impl World {
 
     fn apply_action(&mut self, size: &Size, log: &Log, action: Action) -> Option<()> {
         match action {
-            Action::Write(n) => self.write(size, n.into()),
-            Action::Flush(n) => self.flush(size, n.into()),
+            Action::Write(n) => self.write(size, n.into())?,
+            Action::Flush(n) => self.flush(size, n.into())?,
             Action::Done(n, block) => {
                 let (at, b) = (usize::from(n), usize::from(block));
                 let node = &mut self.nodes[at];
                 node.cache[b] = node.data[b].take()?;
                 node.window.add(b);
-                self.answer(size, at, |primary_step| primary_step.on_ack(at, b));
-                Some(())
+                self.answer(size, at, |step| step.on_ack(at, b));
             }
             Action::Copied(n, block) => {
                 let (at, b) = (usize::from(n), usize::from(block));
                 let node = &mut self.nodes[at];
                 node.cache[b] = node.copies[b].take()?;
-                self.answer(size, at, |primary_step| primary_step.on_copy_done(b));
-                Some(())
+                self.answer(size, at, |step| step.on_copy_done(b));
             }
             Action::Late(n, block) => {
                 let node = &mut self.nodes[usize::from(n)];
                 node.cache[usize::from(block)] = node.late[usize::from(block)].take()?;
-                Some(())
             }
-            Action::Hello(n, other) => self.hello(size, n.into(), other.into()),
+            Action::Hello(n, other) => self.hello(size, n.into(), other.into())?,
             Action::Break(n, other) => {
                 self.budget.breaks -= 1;
-                (self.nodes[usize::from(other)].link == Some(n)).then(|| self.lose_link(size, other.into()))
+                (self.nodes[usize::from(other)].link == Some(n)).then(|| self.lose_link(size, other.into()))?;
             }
             Action::Timeout(n, other) => {
-                self.step_primary(size, n.into(), |primary_step| primary_step.give_up(other.into()));
-                Some(())
+                self.step_primary(size, n.into(), |step| step.give_up(other.into()));
             }
             Action::Commit(which) => {
-                let ask = self.in_flight[usize::from(which)].take()?;
+                let command = self.in_flight[usize::from(which)].take()?;
                 // A refused command is no longer in flight either.
-                let _ = self.commit(log, ask);
-                Some(())
+                let _ = self.commit(log, command);
             }
             Action::LearnOutcome(n) => {
                 let record = self.log;
-                self.step_primary(size, n.into(), |primary_step| primary_step.on_outcome(record));
-                Some(())
+                self.step_primary(size, n.into(), |step| step.on_outcome(record));
             }
             Action::AbandonProposal(n) => {
                 self.budget.delays -= 1;
-                self.step_primary(size, n.into(), |primary_step| primary_step.abandon_proposal());
-                Some(())
+                self.step_primary(size, n.into(), |step| step.abandon_proposal());
             }
             Action::ReadLog(n) => {
                 let record = self.log;
-                self.step_primary(size, n.into(), |primary_step| primary_step.read_log(record));
-                Some(())
+                self.step_primary(size, n.into(), |step| step.read_log(record));
             }
-            Action::Promote(n) => self.promote(size, n.into()),
-            Action::Takeover(to) => self.take_over(size, log, to.into()),
+            Action::Promote(n) => self.promote(size, n.into())?,
+            Action::Takeover(to) => self.take_over(size, log, to.into())?,
             Action::Join(n) => {
                 let at = usize::from(n);
                 let may = !self.has_joined(at) && self.nodes[at].role.is_none();
                 may.then_some(())?;
-                self.commit(log, LogCommand::Join(n, self.nodes[at].boot))
+                self.commit(log, LogCommand::Join(n, self.nodes[at].boot))?;
             }
             Action::Restart(n) => {
                 self.budget.restarts -= 1;
                 self.stop_daemon(size, n.into());
-                Some(())
             }
             Action::Power(n, kept) => {
                 self.budget.power -= 1;
                 self.lose_power(size, n.into(), kept);
-                Some(())
             }
-            Action::Stop => self.stop(log),
+            Action::Stop => self.stop(log)?,
             Action::Start(n) => {
                 self.has_joined(n.into()).then_some(())?;
-                self.commit(log, LogCommand::Own(n))
+                self.commit(log, LogCommand::Own(n))?;
             }
             Action::Prepare(to) => {
                 self.budget.moves -= 1;
-                self.commit(log, LogCommand::Prepare(to))
+                self.commit(log, LogCommand::Prepare(to))?;
             }
-            Action::Arrive => self.arrive(),
-            Action::Quiesce => self.quiesce(),
+            Action::Arrive => self.arrive()?,
+            Action::Quiesce => self.quiesce()?,
             Action::Handover => {
                 let source = usize::from(self.log.primary?);
                 let ready = self.nodes[source].quiesced && self.copy == self.log.moving && self.copy.is_some();
-                ready.then(|| self.propose_as_master(LogCommand::Handover(self.log.term)))?
+                ready.then(|| self.propose_as_master(LogCommand::Handover(self.log.term)))??;
             }
             Action::Cancel => {
                 self.log.moving?;
-                self.propose_as_master(LogCommand::Cancel(self.log.term))
+                self.propose_as_master(LogCommand::Cancel(self.log.term))?;
             }
             Action::NewMaster => {
                 self.budget.master_changes -= 1;
-                self.commit(log, LogCommand::NewMaster)
+                self.commit(log, LogCommand::NewMaster)?;
             }
-            Action::Continue => self.continue_guest(size),
+            Action::Continue => self.continue_guest(size)?,
         }
+        Some(())
     }
 
     /// Applies an event to a primary and lets it advance as far as it can.
     pub fn step_primary(&mut self, size: &Size, at: usize, event: impl FnOnce(&mut PrimaryStep<'_>)) {
         let Some(role) = self.nodes[at].role.take() else { return };
-        let mut primary_step = PrimaryStep::new(self, size, at, role);
-        event(&mut primary_step);
-        if let Some(role) = primary_step.finish() {
+        let mut step = PrimaryStep::new(self, size, at, role);
+        event(&mut step);
+        if let Some(role) = step.finish() {
             self.nodes[at].role = Some(role);
         } else {
             self.end_role(at);
@@ -290,7 +281,7 @@ impl World {
     /// Breaks the link to a replica. Writes in flight may still land, but are not acknowledged.
     fn lose_link(&mut self, size: &Size, at: usize) {
         if let Some(primary) = self.nodes[at].link.take() {
-            self.step_primary(size, primary.into(), |primary_step| primary_step.lose_link(at));
+            self.step_primary(size, primary.into(), |step| step.lose_link(at));
         }
     }
 
@@ -319,7 +310,7 @@ impl World {
     fn flush(&mut self, size: &Size, at: usize) -> Option<()> {
         self.budget.flushes -= 1;
         let mut done = false;
-        self.step_primary(size, at, |primary_step| done = primary_step.flush_all());
+        self.step_primary(size, at, |step| done = step.flush_all());
         done.then(|| self.oracle.flush(self.role(at).map_or(0, |role| role.epoch)))
     }
 
@@ -332,7 +323,7 @@ impl World {
         let is_futile = self.log.dead.has(to) && !role.must_ack.has(to);
         (!refused && !is_futile && role.wants_link(to)).then_some(())?;
         if self.nodes[to].role.is_some() {
-            self.step_primary(size, to, |primary_step| primary_step.depose());
+            self.step_primary(size, to, |step| step.depose());
         }
         self.lose_link(size, to);
         let node = &mut self.nodes[to];
@@ -344,7 +335,7 @@ impl World {
         node.clean = false;
         node.link = Some(from as u8);
         let before = std::mem::replace(&mut node.epoch, role.epoch);
-        self.step_primary(size, from, |primary_step| primary_step.on_state(to, before));
+        self.step_primary(size, from, |step| step.on_state(to, before));
         Some(())
     }
 
@@ -439,30 +430,27 @@ impl World {
     }
 
     /// Submits a command to the Raft log. It is lost if all slots are in use.
-    pub fn submit(&mut self, ask: LogCommand) {
+    pub fn submit(&mut self, command: LogCommand) {
         if let Some(free) = self.in_flight.iter_mut().find(|slot| slot.is_none()) {
-            *free = Some(ask);
+            *free = Some(command);
         }
     }
 
-    pub fn commit(&mut self, log: &Log, ask: LogCommand) -> Option<()> {
-        let crate::log::Answer::Accepted(record) = log.apply(self.log, ask) else { return None };
+    pub fn commit(&mut self, log: &Log, command: LogCommand) -> Option<()> {
+        let crate::log::Answer::Accepted(record) = log.apply(self.log, command) else { return None };
         self.log = record;
-        for (at, kind) in
-            [matches!(ask, LogCommand::Handover(_)), matches!(ask, LogCommand::Cancel(_))].into_iter().enumerate()
-        {
-            self.decided[at] |= kind;
-        }
-        self.record_outcome(ask, true);
+        self.decided[0] |= matches!(command, LogCommand::Handover(_));
+        self.decided[1] |= matches!(command, LogCommand::Cancel(_));
+        self.record_outcome(command, true);
         Some(())
     }
 
     /// Records a command's outcome for its proposer to learn.
-    fn record_outcome(&mut self, ask: LogCommand, accepted: bool) {
-        if let LogCommand::Outdate(by, _) | LogCommand::InSync(by, ..) = ask
+    fn record_outcome(&mut self, command: LogCommand, accepted: bool) {
+        if let LogCommand::Outdate(by, _) | LogCommand::InSync(by, ..) = command
             && let Some(role) = &mut self.nodes[usize::from(by.node)].role
         {
-            role.decided(ask, accepted);
+            role.decided(command, accepted);
         }
     }
 
@@ -470,22 +458,23 @@ impl World {
     fn canonicalize(&mut self, size: &Size, log: &Log) {
         // A rejection because of version, epoch or generation is permanent.
         for slot in 0..self.in_flight.len() {
-            if let Some(ask) = self.in_flight[slot]
-                && matches!(log.apply(self.log, ask), crate::log::Answer::Late)
+            if let Some(command) = self.in_flight[slot]
+                && matches!(log.apply(self.log, command), crate::log::Answer::Late)
             {
                 self.in_flight[slot] = None;
-                self.record_outcome(ask, false);
+                self.record_outcome(command, false);
             }
         }
-        self.in_flight.sort_unstable_by_key(|ask| (ask.is_none(), *ask));
+        self.in_flight.sort_unstable_by_key(|command| (command.is_none(), *command));
         for at in 0..size.replicas {
             // Remove a replaced primary that has nothing left to do.
             let idle = |role: &Role| role.epoch < self.log.epoch && role.has_no_writes() && self.budget.writes == 0;
             if self.nodes[at].role.as_ref().is_some_and(idle) && self.nodes[at].asked == [0; BLOCKS] {
-                self.step_primary(size, at, |primary_step| primary_step.depose());
+                self.step_primary(size, at, |step| step.depose());
             }
             // The content of a replica that will be copied in full is irrelevant.
-            let joins = |ask: &LogCommand| matches!(ask, LogCommand::InSync(_, who, _) if usize::from(*who) == at);
+            let joins =
+                |command: &LogCommand| matches!(command, LogCommand::InSync(_, who, _) if usize::from(*who) == at);
             let node = &mut self.nodes[at];
             let counts = self.log.members.has(at)
                 || self.log.primary == Some(at as u8)

@@ -83,17 +83,13 @@ impl World {
     /// Accepts a request, unless it is from a master that is known to be deposed.
     pub fn agent_receive(&mut self, node: usize, from: usize, request: AgentRequest) {
         let (arrived, committed) = (self.now, self.committed());
-        let known = self.raft.members[node].state.master_term.map_or(0, |master_term| master_term.term);
+        let known = self.raft.members[node].state.master_term.map_or(0, |it| it.term);
         let Some(daemon) = self.daemon(node) else { return };
         let agent = &mut daemon.agent;
         agent.term = agent.term.max(known).max(request.term);
         if request.term < agent.term {
-            return self.send(
-                node,
-                from,
-                Role::Daemon,
-                Message::Response(request.id, Box::new(Err(CallError::Deposed))),
-            );
+            let response = Message::Response(request.id, Box::new(Err(CallError::Deposed)));
+            return self.send(node, from, Role::Daemon, response);
         }
         agent.tasks.push(Task { request, from, arrived, committed, started: false });
         self.poll_agent(node);
@@ -179,11 +175,8 @@ impl World {
                 self.end_run(node, disk_of(disks[0].disk.id), *run, true, started)?;
             }
             Call::QueryRun { run, .. } => {
-                return Ok(Reply::Run(self.run_state(node, *run).map(|state| LiveRun {
-                    state,
-                    machine: String::new(),
-                    hardware: None,
-                })));
+                let live = |state| LiveRun { state, machine: String::new(), hardware: None };
+                return Ok(Reply::Run(self.run_state(node, *run).map(live)));
             }
             Call::Send { run, migration, to, to_run, .. } => {
                 self.begin_transfer(node, *run, *migration, *to, *to_run);
@@ -283,11 +276,8 @@ impl World {
     }
 
     fn wait_for_disk(&mut self, node: usize, disk: usize, run: RunId) -> Attempt {
-        wait(
-            self.progress(node, disk)?.serving.is_some_and(|(_, it)| it == Some(run)),
-            "its disk is not served",
-            DISK_TIMEOUT,
-        )
+        let is_served = self.progress(node, disk)?.serving.is_some_and(|(_, it)| it == Some(run));
+        wait(is_served, "its disk is not served", DISK_TIMEOUT)
     }
 
     /// Waits until the guard has registered the run and the node has a lease, if it needs one (L8).

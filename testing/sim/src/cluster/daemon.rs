@@ -235,7 +235,7 @@ impl World {
                 self.send(node, from, Role::Daemon, Message::Proposed(start, *token, outcome));
             }
             Token::Disk(disk, id) => self.disk_proposed(node, disk, id, Some(outcome)),
-            Token::MasterTask(id) => self.with_master_tasks(node, |duties| duties.proposed(id, outcome)),
+            Token::MasterTask(id) => self.with_master_tasks(node, |tasks| tasks.proposed(id, outcome)),
             Token::Join | Token::Master => {}
         }
     }

@@ -4,25 +4,26 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mirror::driver::Progress;
 use mirror::engine::{
-    Activity, BootRecord, Config, Conn, DiskCommand, Effect, Event, GuestError, GuestReply, Io, IoId, MarkRecord,
-    Micros, Notice, OpenParams, Outcome, ProposalId, Replica, StoreKind, Stored, Superblock, View,
+    Activity, BootRecord, Config, Conn, DiskCommand, Effect, Event, Io, IoId, MarkRecord, Micros, Notice, OpenParams,
+    Outcome, ProposalId, Replica, StoreKind, Stored, Superblock, View,
 };
 use mirror::wire::Content;
-use model::{Command, Epoch, Generation, Mirror, NodeGeneration, NodeId, Rejection, State, Version};
+use model::{Epoch, Generation, Mirror, NodeGeneration, NodeId, Rejection, State, Version};
 
 use crate::cluster::daemon::Token;
 use crate::cluster::invariants;
-use crate::cluster::links::{End, Segment};
 use crate::cluster::members::{disk_id, index, instance_id, node_id};
 use crate::cluster::node::{DiskCondition, Input, Role};
 use crate::cluster::plan::Flaw;
 use crate::cluster::world::{Ev, World};
 use crate::device::SimDevice;
+use crate::net::{End, Network as _};
+use crate::records;
 use crate::trace::brief;
 
 /// The size of an activity log extent: a quarter of a disk.
 const EXTENT_BYTES: u64 = 8192;
-/// How long a daemon waits for a read barrier, in microseconds, as in `node::authority`.
+/// How long a daemon waits for a read barrier, in microseconds, as the real one does.
 const BARRIER_TIMEOUT: u64 = 2_500_000;
 
 /// An I/O or metadata write in progress.
@@ -294,8 +295,11 @@ impl World {
                     }
                 }
                 Effect::Open { conn, replica, .. } => self.open(end(conn), crate::cluster::members::node_of(replica)),
-                Effect::Send(conn, frame) => self.send_frame(end(conn), Segment::Frame(frame)),
-                Effect::Close(conn) => self.close(end(conn)),
+                Effect::Send(conn, frame) => self.send_frame(end(conn), frame),
+                Effect::Close(conn) => {
+                    self.closed_ends.insert(end(conn));
+                    self.close(end(conn));
+                }
                 Effect::Propose { id, epoch, ver, command } => {
                     self.propose_for_disk(node, disk, id, epoch, ver, command)
                 }
@@ -357,14 +361,7 @@ impl World {
         command: DiskCommand,
     ) {
         let by = self.own_generation(node).unwrap_or(NodeGeneration { node: node_id(node), generation: Generation(0) });
-        let of = disk_id(disk);
-        let command = match command {
-            DiskCommand::Outdate(replicas) => Command::Outdate { disk: of, by, epoch, ver, replicas },
-            DiskCommand::Solo(replicas) => Command::Solo { disk: of, by, epoch, ver, replicas },
-            DiskCommand::InSync(replica, generation) => {
-                Command::InSync { disk: of, by, epoch, ver, replica, generation }
-            }
-        };
+        let command = records::disk_command(disk_id(disk), by, epoch, ver, command);
         let token = Token::Disk(disk, id);
         if let Some(daemon) = self.daemon(node) {
             daemon.proposals.insert((disk, id));
@@ -438,11 +435,6 @@ impl DiskModel {
             asked: 0,
         }
     }
-}
-
-/// Returns whether a request was refused because its run is over.
-pub fn is_refused(reply: &GuestReply) -> bool {
-    matches!(reply, GuestReply::Error(GuestError::RunEnded))
 }
 
 /// Returns the nodes whose replicas are in the in-sync set.

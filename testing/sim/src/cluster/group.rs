@@ -125,7 +125,7 @@ impl Transport for SimTransport {
             let there = index(to);
             self.transit(self.from, there).await;
             let member = self.shared.inner().members.get(&there).map(|member| Arc::clone(&member.log));
-            let member = member.ok_or_else(|| TransportError::Unreachable("nobody is there".into()))?;
+            let member = member.ok_or_else(|| TransportError::Unreachable("the member is not running".into()))?;
             let reply = member.handle(node_id(self.from), request).await;
             self.transit(there, self.from).await;
             Ok(reply)

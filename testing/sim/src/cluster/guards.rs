@@ -128,14 +128,8 @@ impl World {
         }
         match effect {
             Effect::Renew { q, identity, without_address, master } => {
-                let renew = Renew {
-                    inc: identity.inc,
-                    node: identity.node,
-                    generation: identity.generation,
-                    q,
-                    without_address,
-                    watchdog_s: None,
-                };
+                let Identity { inc, node: id, generation } = identity;
+                let renew = Renew { inc, node: id, generation, q, without_address, watchdog_s: None };
                 let to = match master {
                     Some(master) => vec![index(master)],
                     None => (0..self.machines.len()).collect(),

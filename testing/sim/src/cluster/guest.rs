@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mirror::engine::{Event, GuestOp, GuestReply, GuestRequest, RequestId};
+use mirror::engine::{Event, GuestError, GuestOp, GuestReply, GuestRequest, RequestId};
 use mirror::wire::{Content, Range};
 use model::{RunId, Uuid};
 use protocol::agent::RunState;
 
-use crate::cluster::disk::is_refused;
 use crate::cluster::invariants;
 use crate::cluster::node::{Input, Role, Signal};
 use crate::cluster::world::{Ev, UNITS, World};
@@ -115,10 +114,8 @@ impl World {
     fn advance_transfer(&mut self, node: usize, run: RunId) -> bool {
         let migrating = self.machines[node].guests.get(&run).filter(|guest| guest.state == RunState::Migrating);
         let Some((guest, it)) = migrating.and_then(|guest| Some((guest, guest.transfer?))) else { return false };
-        let waits = self.machines[it.to]
-            .guests
-            .get(&it.to_run)
-            .is_some_and(|target_state| target_state.state == RunState::Incoming);
+        let waits =
+            self.machines[it.to].guests.get(&it.to_run).is_some_and(|target| target.state == RunState::Incoming);
         let flows = it.starts == [self.daemon_start(node), self.daemon_start(it.to)] && self.are_linked(node, it.to);
         let (source_state, target_state) = match waits && flows {
             false => (RunState::Running, RunState::Ending),
@@ -260,7 +257,7 @@ pub fn pending(world: &World, disk: usize, run: Option<RunId>) -> Vec<u64> {
 /// Handles a daemon's reply to a guest request.
 pub fn on_reply(world: &mut World, node: usize, disk: usize, id: RequestId, reply: GuestReply) {
     let Some(request) = world.disk_models[disk].requests.remove(&id) else { return };
-    if is_refused(&reply) {
+    if matches!(reply, GuestReply::Error(GuestError::RunEnded)) {
         return;
     }
     invariants::replied(world, node, disk, &request.io);

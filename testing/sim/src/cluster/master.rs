@@ -30,7 +30,7 @@ pub struct MasterTerm {
     /// The master's tasks, once its entry in the Raft log has been applied.
     pub tasks: Option<MasterTasks>,
     address_at: u64,
-    take_at: u64,
+    propose_at: u64,
     tick_at: u64,
 }
 
@@ -48,7 +48,7 @@ impl World {
         #[cfg(feature = "mutants")]
         let mutant = self.plan.mutant;
         let Some(daemon) = self.daemon(node) else { return };
-        let term = daemon.master_term.as_ref().map(|master_term| master_term.term);
+        let term = daemon.master_term.as_ref().map(|it| it.term);
         if term != leads.filter(|_| may) {
             let new_term = leads.filter(|_| may).map(|term| {
                 let grants = Grants::new(times, inc, clock);
@@ -61,7 +61,7 @@ impl World {
                     renewals: BTreeMap::new(),
                     tasks: None,
                     address_at: 0,
-                    take_at: 0,
+                    propose_at: 0,
                     tick_at: 0,
                 }
             });
@@ -78,10 +78,10 @@ impl World {
         let Some(master_term) = self.master_term(node) else { return };
         let term = master_term.term;
         if master_term.tasks.is_none() {
-            if now >= master_term.take_at {
-                master_term.take_at = now + RETRY_INTERVAL;
-                let take = Command::BeginMasterTerm { node: node_id(node), term };
-                self.forward_proposal(node, vec![take], Some(term), Token::Master);
+            if now >= master_term.propose_at {
+                master_term.propose_at = now + RETRY_INTERVAL;
+                let begin = Command::BeginMasterTerm { node: node_id(node), term };
+                self.forward_proposal(node, vec![begin], Some(term), Token::Master);
             }
             self.master_state_changed(node);
             return;
@@ -94,19 +94,10 @@ impl World {
     pub fn master_state_changed(&mut self, node: usize) {
         let state = &self.raft.members[node].state;
         let voters = self.raft.voters.len();
-        let committed_term = state
-            .master_term
-            .filter(|master_term| master_term.node == node_id(node))
-            .map(|master_term| master_term.term);
+        let committed_term = state.master_term.filter(|it| it.node == node_id(node)).map(|it| it.term);
         let standing = |(id, it): (&NodeId, &model::Node)| {
-            (
-                *id,
-                NodeStanding {
-                    generation: it.generation,
-                    dead: it.dead,
-                    armed: it.armed && *id != node_id(node) && !state.exemptions.contains(*id),
-                },
-            )
+            let armed = it.armed && *id != node_id(node) && !state.exemptions.contains(*id);
+            (*id, NodeStanding { generation: it.generation, dead: it.dead, armed })
         };
         let nodes: BTreeMap<NodeId, NodeStanding> = state.nodes.iter().map(standing).collect();
         let Some(master_term) = self.master_term(node) else { return };
@@ -165,7 +156,7 @@ impl World {
 
     /// Handles the lease server's timer.
     pub fn lease_timer(&mut self, node: usize, term: u64) {
-        if self.master_term(node).is_some_and(|master_term| master_term.term == term) {
+        if self.master_term(node).is_some_and(|it| it.term == term) {
             self.leases_step(node, Event::Tick);
         }
     }
@@ -229,7 +220,7 @@ impl World {
     }
 
     fn answer_guard(&mut self, node: usize, to: NodeId, q: u64, answer: Answer) {
-        if let Some(start) = self.master_term(node).and_then(|master_term| master_term.renewals.remove(&(to, q))) {
+        if let Some(start) = self.master_term(node).and_then(|it| it.renewals.remove(&(to, q))) {
             self.send(node, index(to), Role::Guard, Message::Answer { start, q, answer });
         }
     }

@@ -122,28 +122,28 @@ impl World {
         let member = &self.raft.members[node];
         let (state, applied) = (Arc::clone(&member.state), member.applied as u64);
         let Some(master_term) = self.master_term(node) else { return };
-        let Some(master_tasks) = &mut master_term.tasks else { return };
+        let Some(tasks) = &mut master_term.tasks else { return };
         {
-            let mut traffic = master_tasks.port.lock_state();
+            let mut port = tasks.port.lock_state();
             let is_served = |id: &NodeId| master_term.grants.age(*id, uptime).is_some_and(|age| age < lease);
-            traffic.served = state.nodes.keys().copied().filter(is_served).collect();
+            port.served = state.nodes.keys().copied().filter(is_served).collect();
             let is_awaited = |id: &NodeId| master_term.grants.is_awaited(*id, uptime);
-            traffic.awaited = state.nodes.keys().copied().filter(is_awaited).collect();
-            if !Arc::ptr_eq(&traffic.state, &state) {
-                traffic.watchers.clear();
+            port.awaited = state.nodes.keys().copied().filter(is_awaited).collect();
+            if !Arc::ptr_eq(&port.state, &state) {
+                port.watchers.clear();
             }
-            (traffic.state, traffic.applied, traffic.now, traffic.uptime) = (state, applied, now, uptime);
+            (port.state, port.applied, port.now, port.uptime) = (state, applied, now, uptime);
         }
-        action(master_tasks);
+        action(tasks);
         let term = master_term.term;
-        for want in master_tasks.poll() {
-            self.execute_port_request(node, term, want);
+        for request in tasks.poll() {
+            self.execute_port_request(node, term, request);
         }
     }
 
-    fn execute_port_request(&mut self, node: usize, term: u64, want: PortRequest) {
+    fn execute_port_request(&mut self, node: usize, term: u64, request: PortRequest) {
         let (id, start) = (self.next_id(), self.daemon_start(node));
-        let (waiting, delay) = match want {
+        let (waiting, delay) = match request {
             PortRequest::CancelExpiry(of, generation) => {
                 return self.leases_step(node, ha_rules::grants::Event::ExpiryCancelled { node: of, generation });
             }
@@ -159,24 +159,20 @@ impl World {
             }
             PortRequest::Call(to, call, job, within, sender) => {
                 let (to, until) = (index(to), self.now + within.as_micros() as u64);
-                self.send(
-                    node,
-                    to,
-                    Role::Daemon,
-                    Message::Request(Box::new(AgentRequest { id, term, job, call: *call })),
-                );
+                let request = AgentRequest { id, term, job, call: *call };
+                self.send(node, to, Role::Daemon, Message::Request(Box::new(request)));
                 (Waiting::Answer { to, until, sender }, KEEPALIVE_TIMEOUT)
             }
         };
         self.after(delay, Ev::At(node, Role::Daemon, Some(start), Input::MasterTask(id)));
-        if let Some(master_tasks) = self.master_tasks(node) {
-            master_tasks.waiting.insert(id, waiting);
+        if let Some(tasks) = self.master_tasks(node) {
+            tasks.waiting.insert(id, waiting);
         }
     }
 
     /// Handles the expiry of a wait. An RPC is extended while its node is still executing it.
     pub fn master_task_timer(&mut self, node: usize, id: u64) {
-        let Some(waiting) = self.master_tasks(node).and_then(|master_tasks| master_tasks.waiting.get(&id)) else {
+        let Some(waiting) = self.master_tasks(node).and_then(|tasks| tasks.waiting.get(&id)) else {
             return;
         };
         if let Waiting::Answer { to, until, .. } = *waiting
@@ -187,6 +183,6 @@ impl World {
             let start = self.daemon_start(node);
             return self.after(KEEPALIVE_TIMEOUT, Ev::At(node, Role::Daemon, Some(start), Input::MasterTask(id)));
         }
-        self.with_master_tasks(node, |master_tasks| drop(master_tasks.waiting.remove(&id)));
+        self.with_master_tasks(node, |tasks| drop(tasks.waiting.remove(&id)));
     }
 }

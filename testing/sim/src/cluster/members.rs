@@ -118,7 +118,7 @@ pub fn bootstrap_cluster<E>(
 
 /// Returns a proposal by the master of that state.
 pub fn proposal(state: &State, commands: Vec<Command>) -> Proposal {
-    let master_term = Some(state.master_term.map_or(0, |master_term| master_term.term));
+    let master_term = Some(state.master_term.map_or(0, |it| it.term));
     Proposal { incarnation: state.incarnation, master_term, at: Timestamp(0), commands }
 }
 

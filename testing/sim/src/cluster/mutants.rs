@@ -9,7 +9,7 @@ use ha_rules::Mutant;
 
 use super::members::node_id;
 use super::node::{Input, Local, Role};
-use super::scenarios::{SECOND, isolate, plan, start, try_pass, try_until};
+use super::scenarios::{SECOND, isolate, plan, start, takeover_from_an_isolated_node, try_pass, try_until};
 use super::world::World;
 use super::{Flaw, Plan, run};
 use crate::testing::must_find;
@@ -34,13 +34,6 @@ fn by_script(invariant: &str, mutant: Mutant, script: fn(&mut World) -> Result<(
 
 fn until_declared_dead(world: &mut World, node: usize) -> Result<(), String> {
     try_until(world, |world| world.deaths.iter().any(|(_, dead)| *dead == node))
-}
-
-/// Isolates node 1 until its guest runs on node 0, and for a while longer.
-fn takeover_from_an_isolated_node(world: &mut World) -> Result<(), String> {
-    isolate(world, 1);
-    try_until(world, |world| world.machines[0].guests.values().any(|guest| guest.disk == 1 && guest.runs()))?;
-    try_pass(world, 3 * SECOND)
 }
 
 #[test]
@@ -69,9 +62,7 @@ fn a_voter_that_confirms_any_term() {
         // It must hear from its guard first when it resumes, or it would replace it.
         world.deliver(0, Role::Daemon, None, Input::Local(Local::Guard));
         world.net.cut.extend([(0, 1), (1, 0)]);
-        try_until(world, |world| {
-            world.raft.state.master_term.is_some_and(|master_term| master_term.node == node_id(1))
-        })?;
+        try_until(world, |world| world.raft.state.master_term.is_some_and(|it| it.node == node_id(1)))?;
         world.log_slow = paused + 5 * SECOND / 2;
         try_until(world, |world| world.now >= paused + 11 * SECOND / 5)?;
         world.resume_process(0, Role::Daemon);
@@ -103,15 +94,15 @@ macro_rules! by_chance {
 by_chance! {
     a_voter_that_forgets: mutant = Mutant::VoterForgets, I6;
     a_grant_without_a_round: mutant = Mutant::GrantWithoutRound, I6;
-    a_master_that_does_not_fence: mutant = Mutant::NoFenceWait, I6;
+    a_master_without_a_term_barrier: mutant = Mutant::NoFenceWait, I6;
     a_node_that_is_armed_before_it_knows: flaw = Flaw::ArmedBeforeItKnows, I8;
-    a_reset_that_is_ordered_twice: flaw = Flaw::AnyOrderRepeated, I14;
+    a_reset_that_is_sent_twice: flaw = Flaw::AnyRpcRepeated, I14;
 }
 
 mod long {
     use super::*;
 
     by_chance! {
-        a_grant_before_office: mutant = Mutant::GrantBeforeOffice, I6;
+        a_grant_before_the_master_term: mutant = Mutant::GrantBeforeOffice, I6;
     }
 }

@@ -257,26 +257,18 @@ impl World {
 
     /// Resumes a process (SIGCONT) and delivers its queued inputs.
     pub fn resume_process(&mut self, node: usize, role: Role) {
-        let now = self.now;
+        fn resume<T>(process: &mut Option<Process<T>>) -> Option<(u64, VecDeque<Input>)> {
+            let process = process.as_mut().filter(|process| process.paused)?;
+            process.paused = false;
+            Some((process.start, std::mem::take(&mut process.inbox)))
+        }
         let machine = &mut self.machines[node];
-        let (start, inbox) = match role {
-            Role::Daemon => match machine.daemon.as_mut().filter(|process| process.paused) {
-                Some(process) => {
-                    process.paused = false;
-                    machine.served = (true, now);
-                    (process.start, std::mem::take(&mut process.inbox))
-                }
-                None => return,
-            },
-            Role::Guard => match machine.guard.as_mut().filter(|process| process.paused) {
-                Some(process) => {
-                    process.paused = false;
-                    machine.guarded = (true, now);
-                    (process.start, std::mem::take(&mut process.inbox))
-                }
-                None => return,
-            },
+        let (resumed, running) = match role {
+            Role::Daemon => (resume(&mut machine.daemon), &mut machine.served),
+            Role::Guard => (resume(&mut machine.guard), &mut machine.guarded),
         };
+        let Some((start, inbox)) = resumed else { return };
+        *running = (true, self.now);
         self.note(|| format!("node {node}: {role:?} resumed"));
         for input in inbox {
             self.deliver(node, role, Some(start), input);

@@ -4,7 +4,7 @@ use model::{ClusterChange, Command, NewJob};
 use serde_json::{Value, json};
 
 use crate::cluster::daemon::Token;
-use crate::cluster::members::name;
+use crate::cluster::members::{index, name};
 use crate::cluster::world::{Ev, World};
 
 /// Returns a job with one opcode for an instance.
@@ -20,7 +20,9 @@ pub fn act(world: &mut World) {
     }
     let next = world.rng.range(100_000, 3_000_000);
     world.after(next, Ev::Operator);
-    let Some(master_term) = world.raft.state.master_term else { return };
+    if world.raft.state.master_term.is_none() {
+        return;
+    }
     let manual = world.raft.state.cluster.as_ref().is_some_and(|cluster| !cluster.ha);
     let disk = world.rng.range(0, world.plan.disks as u64) as usize;
     let command = match world.rng.range(0, 10) {
@@ -30,10 +32,11 @@ pub fn act(world: &mut World) {
         8 => job(disk, json!({"OP_ID": "OP_INSTANCE_REBOOT", "reboot_type": "hard"})),
         _ => job(disk, json!({"OP_ID": "OP_INSTANCE_REBOOT", "reboot_type": "soft"})),
     };
-    world.forward_proposal(
-        crate::cluster::members::index(master_term.node),
-        vec![command],
-        Some(master_term.term),
-        Token::Master,
-    );
+    submit(world, command);
+}
+
+/// Proposes a command through the master, if there is one.
+pub fn submit(world: &mut World, command: Command) {
+    let Some(master) = world.raft.state.master_term else { return };
+    world.forward_proposal(index(master.node), vec![command], Some(master.term), Token::Master);
 }

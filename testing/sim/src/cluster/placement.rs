@@ -3,7 +3,7 @@
 use model::HistoryEvent;
 
 use super::members::instance_id;
-use super::scenarios::{SECOND, plan, start, try_pass, try_until};
+use super::scenarios::{SECOND, plan, runs_on, start, try_pass, try_until};
 use super::{Flaw, Plan};
 use crate::testing::seed;
 
@@ -18,8 +18,7 @@ fn failed_starts(flaw: Option<Flaw>) -> usize {
     try_until(&mut world, |world| world.raft.state.history.iter().any(|record| is_decided(&record.what))).unwrap();
     world.machines[0].lacks_hypervisor = false;
     let repaired = world.now;
-    try_until(&mut world, |world| world.machines[0].guests.values().any(|guest| guest.disk == 1 && guest.runs()))
-        .unwrap();
+    try_until(&mut world, |world| runs_on(world, 0, 1)).unwrap();
     assert!(flaw.is_some() || world.now < repaired + 6 * SECOND, "it waited for more than the next poll");
     let has_failed =
         |what: &HistoryEvent| matches!(what, HistoryEvent::NotStarted { instance, .. } if *instance == instance_id(1));

@@ -38,7 +38,7 @@ pub enum Flaw {
     /// 7.3: a node reports that it is ready to be armed, but becomes so only when it applies the entry.
     ArmedBeforeItKnows,
     /// A non-idempotent RPC is retried like any other.
-    AnyOrderRepeated,
+    AnyRpcRepeated,
     /// E1: a node whose lease is about to expire considers itself exempt.
     ExemptsItself,
     /// E1: only the master's own view decides which voters are absent.

@@ -9,9 +9,10 @@ use model::{Exemption, HaSettings, RunId};
 use super::disk::mirror_in;
 use super::members::{instance_id, node_id};
 use super::node::Role;
-use super::scenarios::{SECOND, isolate, plan, start, try_pass, try_until};
+use super::scenarios::{SECOND, isolate, plan, runs_on, start, takeover_from_an_isolated_node, try_pass, try_until};
 use super::world::World;
 use super::{Flaw, Plan};
+use crate::net::Network as _;
 use crate::testing::{must_find, seed};
 
 const WITNESS: usize = 2;
@@ -53,10 +54,6 @@ fn is_exempt(world: &World, node: usize) -> bool {
 
 fn has_exemptions(world: &World) -> bool {
     (0..2).any(|node| world.raft.state.exemptions.contains(node_id(node)))
-}
-
-fn runs_on(world: &World, node: usize, disk: usize) -> bool {
-    world.machines[node].guests.values().any(|guest| guest.disk == disk && guest.runs())
 }
 
 fn pass_seconds(world: &mut World, seconds: u64) -> Outcome {
@@ -157,15 +154,9 @@ fn what_an_exempt_server_wrote_alone_outlives_its_reboot() {
     assert_eq!(world.raft.state.instances[&instance_id(1)].primary, node_id(1));
 }
 
-fn takeover_from_an_isolated_server(world: &mut World) -> Outcome {
-    isolate(world, 1);
-    try_until(world, |world| runs_on(world, 0, 1))?;
-    try_pass(world, 3 * SECOND)
-}
-
 #[test]
 fn a_node_never_exempts_itself() {
-    needs_rule(takeover_from_an_isolated_server, flaw(Flaw::ExemptsItself), " I7: ");
+    needs_rule(takeover_from_an_isolated_node, flaw(Flaw::ExemptsItself), " I7: ");
 }
 
 #[test]
@@ -173,7 +164,7 @@ fn an_exemption_ends_only_when_its_node_enforces_the_lease_again() {
     let scenario = |world: &mut World| {
         lose_the_witness(world)?;
         recovers_with(world, &[])?;
-        takeover_from_an_isolated_server(world)
+        takeover_from_an_isolated_node(world)
     };
     needs_rule(scenario, flaw(Flaw::KeepsExemption), " I7: ");
 }

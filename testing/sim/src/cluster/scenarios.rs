@@ -4,11 +4,11 @@ use model::Instance;
 use protocol::agent::RunState;
 use serde_json::{Value, json};
 
-use super::daemon::Token;
-use super::members::{index, instance_id, node_id};
+use super::members::{instance_id, node_id};
 use super::node::{DiskCondition, Local, Role};
 use super::world::World;
 use super::{Plan, operator};
+use crate::net::Network as _;
 use crate::testing::{seed, trace};
 
 pub const SECOND: u64 = 1_000_000;
@@ -67,13 +67,18 @@ pub fn isolate(world: &mut World, node: usize) {
 }
 
 pub fn submit(world: &mut World, disk: usize, op: Value) {
-    let master_term = world.raft.state.master_term.unwrap();
-    world.forward_proposal(
-        index(master_term.node),
-        vec![operator::job(disk, op)],
-        Some(master_term.term),
-        Token::Master,
-    );
+    operator::submit(world, operator::job(disk, op));
+}
+
+pub fn runs_on(world: &World, node: usize, disk: usize) -> bool {
+    world.machines[node].guests.values().any(|guest| guest.disk == disk && guest.runs())
+}
+
+/// Isolates node 1 until its guest runs on node 0, and for a while longer.
+pub fn takeover_from_an_isolated_node(world: &mut World) -> Result<(), String> {
+    isolate(world, 1);
+    try_until(world, |world| runs_on(world, 0, 1))?;
+    try_pass(world, 3 * SECOND)
 }
 
 fn vm(world: &World, disk: usize) -> &Instance {
@@ -118,7 +123,7 @@ fn an_instance_between_two_runs_does_not_wait_for_its_dead_node() {
     submit(&mut world, 1, json!({"OP_ID": "OP_INSTANCE_SHUTDOWN", "no_remember": true}));
     until(&mut world, |world| vm(world, 1).owner.is_none());
     world.cut_power(1);
-    until(&mut world, |world| world.machines[0].guests.values().any(|guest| guest.disk == 1 && guest.runs()));
+    until(&mut world, |world| runs_on(world, 0, 1));
 }
 
 /// The master's proposals time out one after another, but are still committed.
@@ -152,7 +157,7 @@ fn a_guard_refuses_the_master_ip_for_a_past_term() {
 /// Uses the production consensus. The surviving node lacks the tail of the Raft log, and can't store it before the
 /// witness' first leadership transfer has timed out.
 #[test]
-fn a_witness_that_was_elected_while_nobody_could_lead_hands_over_later() {
+fn a_witness_that_was_elected_while_no_server_could_lead_hands_over_later() {
     let mut world = start(Plan { consensus: true, ..plan(seed(), 3) });
     let leads = |world: &World, node: usize| world.raft.members[node].leader.as_ref().map(|leader| leader.term);
     assert!(leads(&world, 0).is_some());
@@ -167,5 +172,5 @@ fn a_witness_that_was_elected_while_nobody_could_lead_hands_over_later() {
     pass(&mut world, 3 * SECOND / 2);
     assert_eq!(leads(&world, 2), term, "the witness did not keep the lead");
     world.machines[1].disks = DiskCondition::Good;
-    until(&mut world, |world| world.raft.state.master_term.is_some_and(|master_term| master_term.node == node_id(1)));
+    until(&mut world, |world| world.raft.state.master_term.is_some_and(|it| it.node == node_id(1)));
 }

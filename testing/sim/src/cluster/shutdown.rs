@@ -3,32 +3,26 @@
 use model::{Command, HistoryEvent};
 use serde_json::{Value, json};
 
-use super::daemon::Token;
 use super::members::{index, instance_id, node_id};
 use super::operator;
 use super::scenarios::{SECOND, isolate, plan, start, try_pass, try_until};
 use super::world::World;
 use crate::testing::seed;
 
-fn commit(world: &mut World, command: Command) {
-    let master_term = world.raft.state.master_term.unwrap();
-    world.forward_proposal(index(master_term.node), vec![command], Some(master_term.term), Token::Master);
-}
-
 fn run_job(world: &mut World, disk: usize, op: Value) {
     let before = world.raft.state.last_job;
-    commit(world, operator::job(disk, op));
+    operator::submit(world, operator::job(disk, op));
     let has_ended = |world: &World| world.raft.state.jobs.values().all(|job| job.status.is_final());
     try_until(world, |world| world.raft.state.last_job > before && has_ended(world)).unwrap();
 }
 
 fn announce(world: &mut World, node: usize) {
-    commit(world, Command::NodeStopping { by: world.raft.state.live(node_id(node)).unwrap() });
+    operator::submit(world, Command::NodeStopping { by: world.raft.state.live(node_id(node)).unwrap() });
     try_until(world, |world| world.raft.state.nodes[&node_id(node)].stopping).unwrap();
 }
 
 fn leave(world: &mut World, node: usize) {
-    commit(world, Command::NodeLeft { by: world.raft.state.live(node_id(node)).unwrap() });
+    operator::submit(world, Command::NodeLeft { by: world.raft.state.live(node_id(node)).unwrap() });
     try_until(world, |world| world.raft.state.nodes[&node_id(node)].left).unwrap();
 }
 

@@ -14,6 +14,7 @@ use super::Plan;
 use super::members::{disk_named, index, node_id};
 use super::scenarios::{SECOND, plan, start, submit, try_pass};
 use super::world::World;
+use crate::net::Network as _;
 use crate::testing::seed;
 
 const WITNESS: usize = 2;

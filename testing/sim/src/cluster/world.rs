@@ -12,12 +12,12 @@ use crate::cluster::daemon::Message;
 use crate::cluster::disk::{DiskModel, Store};
 use crate::cluster::group::Group;
 use crate::cluster::invariants;
-use crate::cluster::links::{Net, Segment};
 use crate::cluster::members;
 use crate::cluster::node::{DiskCondition, Input, Machine, Role, Signal};
 use crate::cluster::plan::Plan;
 use crate::cluster::raft::Raft;
 use crate::device::UNIT;
+use crate::net::{End, Net, NetEvent, Network as _};
 
 /// The units of a disk, which make eight bitmap blocks.
 pub const UNITS: usize = 16;
@@ -50,12 +50,7 @@ pub enum Ev {
     Io(usize, usize, u64, IoId),
     /// A replica's proposal times out.
     Unknown(usize, u64, usize, ProposalId),
-    /// A connection is established.
-    Connected(usize),
-    /// A connection attempt fails.
-    ConnectFailed(usize),
-    /// A segment arrives on a connection.
-    Segment(usize, usize, Segment),
+    Net(NetEvent),
     /// A guest's timer.
     Guest(usize, RunId),
     /// A signal reaches a guest's process, if its node is still in this boot.
@@ -113,6 +108,8 @@ pub struct World {
     pub machines: Vec<Machine>,
     /// The network.
     pub net: Net,
+    /// The ends of connections that get no further events.
+    pub closed_ends: BTreeSet<End>,
     /// The Raft oracle and the nodes' applied states.
     pub raft: Raft,
     /// The production consensus, if it replaces the oracle.
@@ -173,6 +170,7 @@ impl World {
             times,
             machines,
             net: Net::default(),
+            closed_ends: BTreeSet::new(),
             raft: Raft::new(state, count),
             group,
             disk_models: (0..plan.disks).map(|_| DiskModel::new(UNITS)).collect(),
@@ -301,9 +299,7 @@ impl World {
                     self.disk_proposed(node, disk, id, None);
                 }
             }
-            Ev::Connected(id) => self.connected(id),
-            Ev::ConnectFailed(id) => self.disconnect_side(id, 0),
-            Ev::Segment(id, from, segment) => self.deliver_segment(id, from, segment),
+            Ev::Net(event) => self.on_net_event(event),
             Ev::Guest(node, run) => self.guest_tick(node, run),
             Ev::Signal(node, boot, run, signal) => self.deliver_signal(node, boot, run, signal),
             Ev::Fault => crate::cluster::faults::inject_fault(self),

@@ -1,4 +1,4 @@
-//! Describes the changes in a run as sentences.
+//! Describes the changes in a run in plain text.
 
 use std::collections::BTreeMap;
 

@@ -6,6 +6,7 @@ use crate::cluster::node::{DiskCondition, Role};
 use crate::cluster::world::{Ev, World};
 use crate::disaster::narrator::Narrator;
 use crate::disaster::steps::{Action, Claim, Names, Step, StepKind, Steps};
+use crate::net::Network as _;
 
 /// The interval between checks for changes to report, in microseconds.
 const NARRATE_INTERVAL: u64 = 5_000;
@@ -66,7 +67,7 @@ impl<'a> Player<'a> {
                     }
                     continue;
                 }
-                StepKind::At { time, since_step, deed: action, names } => {
+                StepKind::At { time, since_step, action, names } => {
                     let due = if *since_step { self.last_step_end + time } else { *time };
                     if due < self.world.now {
                         return Err(self.failure(step.line, &step.text, "that time has already passed"));
@@ -80,14 +81,8 @@ impl<'a> Player<'a> {
                 StepKind::Until { claim, names, within } => self.wait(step, *claim, names, *within)?,
                 StepKind::Holds { claim, names } => {
                     self.print_line(&format!("> {}", step.text));
-                    let (names, since) = (names.clone(), self.world.now);
-                    self.holds.push(StandingClaim {
-                        line: step.line,
-                        text: step.text.clone(),
-                        claim: *claim,
-                        names,
-                        since,
-                    });
+                    let (text, names, since) = (step.text.clone(), names.clone(), self.world.now);
+                    self.holds.push(StandingClaim { line: step.line, text, claim: *claim, names, since });
                     self.check_standing_claims()?;
                 }
             }
@@ -214,7 +209,7 @@ fn claim_holds(world: &World, claim: Claim, names: &Names, since: u64) -> bool {
             daemons && world.health_problem().is_none()
         }
         Claim::InSync => (0..world.plan.disks).all(|disk| world.is_in_sync(disk)),
-        Claim::NobodyDied => died.next().is_none(),
+        Claim::NoneDied => died.next().is_none(),
         Claim::OnlyDied => died.all(|node| nodes.contains(node)),
         Claim::Died => nodes.iter().all(|node| world.deaths.iter().any(|(at, dead)| *at >= since && dead == node)),
         Claim::Master => {

@@ -57,7 +57,7 @@ pub enum Claim {
     Healthy,
     InSync,
     /// No node was declared dead since this step began.
-    NobodyDied,
+    NoneDied,
     OnlyDied,
     Died,
     Master,
@@ -74,7 +74,7 @@ pub enum Claim {
 const CLAIMS: [(&str, Claim); 11] = [
     ("everything is in order", Claim::Healthy),
     ("all disks are in sync", Claim::InSync),
-    ("no node is declared dead", Claim::NobodyDied),
+    ("no node is declared dead", Claim::NoneDied),
     ("nobody but NODE is declared dead", Claim::OnlyDied),
     ("NODE is declared dead", Claim::Died),
     ("NODE is master", Claim::Master),
@@ -111,7 +111,7 @@ pub struct Step {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StepKind {
     /// An action at a time since the start, or since the previous step.
-    At { time: u64, since_step: bool, deed: Action, names: Names },
+    At { time: u64, since_step: bool, action: Action, names: Names },
     /// A claim that must become true within this time.
     Until { claim: Claim, names: Names, within: u64 },
     /// A claim that must hold from here on.
@@ -199,8 +199,8 @@ fn single(of: &Steps, word: &str, rest: &str) -> Result<StepKind, String> {
             let [count, unit, what] = words[..] else {
                 return Err("after \"at\" comes a time, then what happens".into());
             };
-            let (deed, names) = find(of, &ACTIONS, what)?;
-            Ok(StepKind::At { time: time(&format!("{count} {unit}"))?, since_step, deed, names })
+            let (action, names) = find(of, &ACTIONS, what)?;
+            Ok(StepKind::At { time: time(&format!("{count} {unit}"))?, since_step, action, names })
         }
         "until" => {
             let (what, within) =
@@ -321,7 +321,7 @@ mod tests {
         let steps = steps.unwrap();
         assert_eq!((steps.kinds, steps.instances, steps.steps.len()), ("ccw", 2, 3));
         let names = Names { nodes: vec![vec![0, 2]], ..Names::default() };
-        let at = StepKind::At { time: 3_000_000, since_step: false, deed: Action::PowerOff, names };
+        let at = StepKind::At { time: 3_000_000, since_step: false, action: Action::PowerOff, names };
         assert_eq!(steps.steps[0], Step { line: 4, text: "at 3 s node01 and the witness lose power".into(), kind: at });
         let StepKind::Repeat(2, inner) = &steps.steps[1].kind else { panic!("{:?}", steps.steps[1]) };
         let names = Names { nodes: vec![vec![1]], instances: vec![0], ..Names::default() };
@@ -334,8 +334,8 @@ mod tests {
     fn every_action_and_claim_can_be_written() {
         let fill = |pattern: &str| pattern.replace("NODE", "node01").replace("VM", "vm1").replace("TIME", "1 s");
         let of = parse(HEAD).unwrap();
-        for (pattern, deed) in ACTIONS {
-            assert_eq!(find(&of, &ACTIONS, &fill(pattern)).unwrap().0, deed, "{pattern}");
+        for (pattern, action) in ACTIONS {
+            assert_eq!(find(&of, &ACTIONS, &fill(pattern)).unwrap().0, action, "{pattern}");
         }
         for (pattern, claim) in CLAIMS {
             assert_eq!(find(&of, &CLAIMS, &fill(pattern)).unwrap().0, claim, "{pattern}");

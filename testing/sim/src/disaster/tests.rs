@@ -42,7 +42,7 @@ fn every_disaster_directory_is_tested() {
     let dirs = Path::new(env!("CARGO_MANIFEST_DIR")).join("disasters");
     let mut found: Vec<String> = dirs
         .read_dir()
-        .expect("folders")
+        .expect("directories")
         .map(|it| it.expect("entry").file_name().into_string().expect("name"))
         .collect();
     let mut known: Vec<&str> = ALL.iter().map(|disaster| disaster.name).collect();

@@ -3,39 +3,25 @@
 
 use mirror::engine::{Event, Notice, RoleStatus};
 use model::{Applied, Command, NodeGeneration, RunId, Uuid};
-use seeded::Rng;
 
 use crate::disk::guest;
 use crate::disk::log::{DISK, INSTANCE, boot_name, index, node_id};
 use crate::disk::world::{Ev, World};
 
 /// The operation in progress.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub enum Operation {
+    #[default]
     Nothing,
     /// The guest was stopped and its disk is being released. It is to start on `to`.
-    Failover {
-        run: RunId,
-        to: usize,
-    },
+    Failover { run: RunId, to: usize },
     /// A live migration and its progress.
-    Migration {
-        id: Uuid,
-        run: RunId,
-        from: usize,
-        to: usize,
-        quiesced: bool,
-        give_up_at: u64,
-    },
+    Migration { id: Uuid, run: RunId, from: usize, to: usize, quiesced: bool, give_up_at: u64 },
     /// A running node was declared dead. It rejoins at `until`.
-    Zombie {
-        node: usize,
-        run: Option<RunId>,
-        until: u64,
-    },
+    Zombie { node: usize, run: Option<RunId>, until: u64 },
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Agent {
     pub operation: Operation,
     migrations: u128,
@@ -46,10 +32,6 @@ pub struct Agent {
 }
 
 impl Agent {
-    pub fn new(_rng: &mut Rng) -> Self {
-        Self { operation: Operation::Nothing, migrations: 0, next_primary: None, next_view: 0, suspended_since: None }
-    }
-
     pub fn is_busy(&self) -> bool {
         self.operation != Operation::Nothing
     }
@@ -169,7 +151,7 @@ fn serve(world: &mut World, owner: usize) {
     let Some(daemon) = &world.nodes[owner].daemon else { return };
     let epoch = world.log.mirror().epoch;
     let status = daemon.status();
-    if status.role == RoleStatus::Secondary && world.agent.failover_target().is_none() {
+    if status.role == RoleStatus::Secondary && !matches!(world.agent.operation, Operation::Failover { .. }) {
         let view = world.log.view();
         world.notify(owner, Event::Promote(view));
     }
@@ -177,15 +159,6 @@ fn serve(world: &mut World, owner: usize) {
     let is_alive = world.guest.alive && Some(world.guest.run) == run && world.guest.node == owner;
     if !is_alive && world.agent.operation == Operation::Nothing && status.epoch == epoch {
         fail_over(world, owner);
-    }
-}
-
-impl Agent {
-    fn failover_target(&self) -> Option<usize> {
-        match self.operation {
-            Operation::Failover { to, .. } => Some(to),
-            _ => None,
-        }
     }
 }
 

@@ -3,13 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mirror::engine::{Event, GuestOp, GuestReply, GuestRequest, RequestId};
+use mirror::engine::{Event, GuestError, GuestOp, GuestReply, GuestRequest, RequestId};
 use mirror::wire::{Content, Range};
 use model::RunId;
 
 use crate::device::{UNIT, content, stamps, units};
 use crate::disk::invariants;
-use crate::disk::world::{Ev, UNITS, World, bytes, is_refused};
+use crate::disk::world::{Ev, UNITS, World, bytes};
 
 #[derive(Clone, Debug)]
 pub enum GuestIo {
@@ -256,7 +256,7 @@ pub fn node_lost(world: &mut World, node: usize) {
 /// Handles a daemon's reply to a guest request.
 pub fn on_reply(world: &mut World, node: usize, id: RequestId, reply: GuestReply) {
     if world.guest.stale_requests.contains(&id) {
-        if !is_refused(&reply) {
+        if !matches!(reply, GuestReply::Error(GuestError::RunEnded)) {
             world.violate(format!("W1: node {node} executed a request of an ended run"));
         }
         return;
@@ -265,7 +265,7 @@ pub fn on_reply(world: &mut World, node: usize, id: RequestId, reply: GuestReply
         return invariants::late_reply(world, node, &asked, &reply);
     }
     let Some((key, _)) = world.guest.requests.remove(&id) else { return };
-    if is_refused(&reply) {
+    if matches!(reply, GuestReply::Error(GuestError::RunEnded)) {
         return;
     }
     let Some(asked) = world.guest.outstanding.remove(&key) else { return };

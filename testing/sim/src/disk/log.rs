@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use mirror::engine::{DiskCommand, Outcome, View};
 use model::{
     Applied, Command, DiskId, Epoch, Generation, Instance, InstanceId, Mirror, MirrorMode, NodeGeneration, NodeId,
-    Proposal, Rejection, ReplicaId, RunId, State, Timestamp, Uuid, Version,
+    Rejection, ReplicaId, RunId, State, Uuid, Version,
 };
 
+pub use crate::cluster::members::{boot_name, index, node_id};
 use crate::records;
 
 pub const DISK: DiskId = DiskId(Uuid::from_u128(0xd15c));
@@ -22,20 +23,8 @@ pub struct Log {
     pub no_cas: bool,
 }
 
-pub fn boot_name(node: usize, boot: u64) -> String {
-    format!("boot-{node}-{boot}")
-}
-
 pub fn rid(node: usize) -> ReplicaId {
     ReplicaId(Uuid::from_u128(0x4e70 + node as u128))
-}
-
-pub fn node_id(node: usize) -> NodeId {
-    NodeId(node as u64 + 1)
-}
-
-pub fn index(node: NodeId) -> usize {
-    node.0.saturating_sub(1) as usize
 }
 
 impl Log {
@@ -63,12 +52,7 @@ impl Log {
     }
 
     pub fn apply(&mut self, command: Command) -> Result<Applied, Rejection> {
-        let proposal = Proposal {
-            incarnation: self.state.incarnation,
-            master_term: self.state.master_term.map(|master_term| master_term.term).or(Some(0)),
-            at: Timestamp(0),
-            commands: vec![command.clone()],
-        };
+        let proposal = crate::cluster::members::proposal(&self.state, vec![command.clone()]);
         let applied = self.state.apply(&proposal)?;
         match command {
             Command::Handover { migration } => self.handed_over.push(migration),
@@ -123,13 +107,7 @@ impl Log {
         if self.no_cas {
             ver = self.mirror().ver;
         }
-        let disk = DISK;
-        let command = match command.clone() {
-            DiskCommand::Outdate(replicas) => Command::Outdate { disk, by, epoch, ver, replicas },
-            DiskCommand::Solo(replicas) => Command::Solo { disk, by, epoch, ver, replicas },
-            DiskCommand::InSync(replica, generation) => Command::InSync { disk, by, epoch, ver, replica, generation },
-        };
-        match self.apply(command) {
+        match self.apply(records::disk_command(DISK, by, epoch, ver, command.clone())) {
             Ok(_) => Outcome::Accepted,
             Err(Rejection::Disk(rejection)) => Outcome::Rejected(rejection),
             Err(_) => Outcome::Refused,

@@ -10,6 +10,7 @@ use model::{Epoch, Generation, Version};
 use crate::device::SimDevice;
 use crate::disk::log::{boot_name, node_id};
 use crate::disk::world::{Ev, World};
+use crate::net::Network as _;
 
 /// An I/O or metadata write in progress.
 pub enum Pending {

@@ -14,6 +14,7 @@ use crate::disk::log::{DISK, INSTANCE, boot_name, node_id, rid};
 use crate::disk::node::{Node, Pending};
 use crate::disk::world::World;
 use crate::disk::{Fault, Plan};
+use crate::net::Network as _;
 use crate::testing::{seed, trace};
 
 impl World {
@@ -69,11 +70,30 @@ fn status(world: &World, node: usize) -> Status {
     world.nodes[node].daemon.as_ref().expect("its daemon runs").status()
 }
 
-fn quiet(nodes: usize, mode: MirrorMode) -> (World, usize) {
-    let mut world = World::quiet(Plan { mode, ..plan(nodes) });
+/// Returns a world in which the guest is served, and the node that serves it.
+fn serving(plan: Plan, mutant: Option<Mutant>) -> (World, usize) {
+    let mut world = World::quiet(Plan { mutant: mutant.map(Fault::Engine), ..plan });
     world.run_until("service", |world| world.guest.done() > 30);
-    let owner = world.owner().expect("somebody serves");
+    let owner = world.owner().expect("the disk has an owner");
     (world, owner)
+}
+
+fn quiet(nodes: usize, mode: MirrorMode) -> (World, usize) {
+    serving(Plan { mode, ..plan(nodes) }, None)
+}
+
+/// Writes unit 3 and waits for the acknowledgement.
+fn write_and_wait(world: &mut World) {
+    guest::write(world, 3);
+    world.run_until("the write", |world| world.guest.is_quiet());
+}
+
+/// Commits the outdating of a node's replica, as the primary would.
+fn outdate(world: &mut World, node: usize) {
+    let mirror = world.log.mirror();
+    let (epoch, ver, by) = (mirror.epoch, mirror.ver, mirror.primary.expect("the disk has a primary"));
+    let command = Command::Outdate { disk: DISK, by, epoch, ver, replicas: vec![rid(node)] };
+    world.log.apply(command).expect("another member stays");
 }
 
 fn assert_progress(world: &mut World) {
@@ -116,7 +136,7 @@ fn a_short_cut_costs_a_pause_and_nothing_else() {
     world.run_for(600);
     heal(&mut world);
     assert_progress(&mut world);
-    assert_eq!(world.log.mirror().ver, ver, "nobody was outdated");
+    assert_eq!(world.log.mirror().ver, ver, "a replica was outdated");
     assert_eq!(world.copied, 0);
     world.finish();
 }
@@ -141,8 +161,7 @@ fn a_lost_member_is_outdated_and_gets_only_what_was_written_meanwhile() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
     quiesce_guest(&mut world);
     world.cut_both(0, 1);
-    guest::write(&mut world, 3);
-    world.run_until("the write", |world| world.guest.is_quiet());
+    write_and_wait(&mut world);
     assert!(!world.log.mirror().is_member_on(node_id(1 - owner)));
     heal(&mut world);
     world.run_until("in sync", |world| world.log.mirror().in_sync().len() == 2);
@@ -154,8 +173,7 @@ fn a_lost_member_is_outdated_and_gets_only_what_was_written_meanwhile() {
 fn a_member_that_loses_power_gets_only_what_it_may_lack() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
     quiesce_guest(&mut world);
-    guest::write(&mut world, 3);
-    world.run_until("the write", |world| world.guest.is_quiet());
+    write_and_wait(&mut world);
     world.cut_power(1 - owner);
     world.run_until("it to be away", |world| !world.log.mirror().is_member_on(node_id(1 - owner)));
     world.run_until("in sync", |world| world.log.mirror().in_sync().len() == 2);
@@ -200,9 +218,7 @@ fn in_manual_mode_a_primary_continues_alone_and_records_it_afterwards() {
 
 #[test]
 fn without_continue_alone_a_primary_in_manual_mode_waits_for_the_log() {
-    let mut world = World::quiet(Plan { mode: MirrorMode::Manual, continue_alone: false, ..plan(2) });
-    world.run_until("service", |world| world.guest.done() > 30);
-    let owner = world.owner().expect("somebody serves");
+    let (mut world, owner) = serving(Plan { mode: MirrorMode::Manual, continue_alone: false, ..plan(2) }, None);
     quiesce_guest(&mut world);
     world.cut_both(0, 1);
     world.log_down = true;
@@ -321,8 +337,7 @@ fn a_primary_that_loses_power_gets_only_what_it_may_lack() {
     quiesce_guest(&mut world);
     // Wait until the activity log is empty.
     world.run_for(200);
-    guest::write(&mut world, 3);
-    world.run_until("the write", |world| world.guest.is_quiet());
+    write_and_wait(&mut world);
     assert_eq!(world.nodes[owner].activity.ranges(u64::MAX), [Range::new(4096, 4096)]);
     let before = world.tally.promotions;
     world.guest.silent = true;
@@ -342,8 +357,7 @@ fn without_a_bitmap_only_differing_ranges_are_copied() {
     quiesce_guest(&mut world);
     let other = 1 - owner;
     world.cut_both(0, 1);
-    guest::write(&mut world, 3);
-    world.run_until("the write", |world| world.guest.is_quiet());
+    write_and_wait(&mut world);
     // Discard the bitmap that recorded this write.
     world.kill_daemon(owner);
     world.nodes[owner].boot_record.as_mut().unwrap().marks.clear();
@@ -402,11 +416,8 @@ fn a_replica_that_comes_back_to_a_disk_that_became_strict_knows_it_before_it_is_
 
 /// A write has reached only the primary when its daemon restarts. The promotion copies it to one of two members, and
 /// then the primary loses power. The next primary must know that the other member may lack the write.
-fn interrupted_promotion(mutant: Option<Fault>) {
-    let plan = Plan { mutant, ..plan(3) };
-    let mut world = World::quiet(plan);
-    world.run_until("service", |world| world.guest.done() > 30);
-    let owner = world.owner().expect("somebody serves");
+fn interrupted_promotion(mutant: Option<Mutant>) {
+    let (mut world, owner) = serving(plan(3), mutant);
     quiesce_guest(&mut world);
     empty_windows(&mut world);
     let (near, far) = ((owner + 1) % 3, (owner + 2) % 3);
@@ -441,15 +452,13 @@ fn what_an_interrupted_promotion_has_copied_is_known_to_the_next_one() {
 #[test]
 #[should_panic(expected = "I4")]
 fn an_interrupted_promotion_violates_i4_without_the_window() {
-    interrupted_promotion(Some(Fault::Engine(Mutant::CopyNotInWindow)));
+    interrupted_promotion(Some(Mutant::CopyNotInWindow));
 }
 
 /// Returns whether a resynchronised replica becomes a member before the bitmaps that it was sent are durable. Its
 /// stored bitmaps may lack the writes that it missed (J4).
-fn is_member_before_its_bitmaps_are_durable(mutant: Option<Fault>) -> bool {
-    let mut world = World::quiet(Plan { mutant, ..plan(3) });
-    world.run_until("service", |world| world.guest.done() > 30);
-    let owner = world.owner().expect("somebody serves");
+fn is_member_before_its_bitmaps_are_durable(mutant: Option<Mutant>) -> bool {
+    let (mut world, owner) = serving(plan(3), mutant);
     let back = (owner + 1) % 3;
     world.cut_power(back);
     world.run_until("it to be away", |world| !world.log.mirror().is_member_on(node_id(back)));
@@ -465,29 +474,23 @@ fn is_member_before_its_bitmaps_are_durable(mutant: Option<Fault>) -> bool {
 #[test]
 fn a_replica_is_a_member_again_when_its_bitmaps_are_durable() {
     assert!(!is_member_before_its_bitmaps_are_durable(None));
-    assert!(is_member_before_its_bitmaps_are_durable(Some(Fault::Engine(Mutant::FinishBeforeMarks))));
+    assert!(is_member_before_its_bitmaps_are_durable(Some(Mutant::FinishBeforeMarks)));
 }
 
 /// The primary's local replica is outdated while a slow write to its device is in flight. That write must not land
 /// after the data of the later resync.
-fn own_replica_leaves_under_a_write(mutant: Option<Fault>) {
-    let mut world = World::quiet(Plan { mutant, ..plan(2) });
-    world.run_until("service", |world| world.guest.done() > 30);
-    let owner = world.owner().expect("somebody serves");
+fn own_replica_leaves_under_a_write(mutant: Option<Mutant>) {
+    let (mut world, owner) = serving(plan(2), mutant);
     quiesce_guest(&mut world);
     guest::write(&mut world, 3);
     let is_write = |pending: &Pending| matches!(pending, Pending::Write(..));
     world.run_until("the write to begin", |world| world.nodes[owner].pending.values().any(is_write));
     world.nodes[owner].held = world.nodes[owner].pending.keys().copied().collect();
-    let mirror = world.log.mirror();
-    let (epoch, ver, by) = (mirror.epoch, mirror.ver, mirror.primary.expect("it has one"));
-    let outdate = Command::Outdate { disk: DISK, by, epoch, ver, replicas: vec![rid(owner)] };
-    world.log.apply(outdate).expect("another stays");
+    outdate(&mut world, owner);
     world.broadcast_view();
     world.run_until("the write", |world| world.guest.is_quiet());
     world.run_for(1_000);
-    guest::write(&mut world, 3);
-    world.run_until("the next write", |world| world.guest.is_quiet());
+    write_and_wait(&mut world);
     world.nodes[owner].held.clear();
     world.run_until("in sync", |world| world.log.mirror().in_sync().len() == 2);
     world.finish();
@@ -501,7 +504,7 @@ fn a_late_write_to_the_local_device_undoes_nothing() {
 #[test]
 #[should_panic(expected = "I2")]
 fn a_late_local_write_violates_i2_without_the_drain() {
-    own_replica_leaves_under_a_write(Some(Fault::Engine(Mutant::NoOwnDrain)));
+    own_replica_leaves_under_a_write(Some(Mutant::NoOwnDrain));
 }
 
 /// A node is declared dead and rejoins without a takeover, so its primary restarts in the same epoch. Its earlier
@@ -513,7 +516,7 @@ fn a_primary_that_restarts_in_its_epoch_resets_its_flush_count() {
     let (node, generation, run) = (node_id(owner), world.log.generation(owner), world.guest.run);
     let evidence = Evidence::AssertedOff;
     world.log.apply(Command::BeginMasterTerm { node: node_id(1 - owner), term: 2 }).expect("a later term");
-    world.log.apply(Command::NodeDead { node, generation, evidence }).expect("it lived");
+    world.log.apply(Command::NodeDead { node, generation, evidence }).expect("the node was alive");
     world.broadcast_view();
     let is =
         move |role| move |world: &World| world.nodes[owner].daemon.as_ref().is_some_and(|it| it.status().role == role);
@@ -523,8 +526,7 @@ fn a_primary_that_restarts_in_its_epoch_resets_its_flush_count() {
     world.broadcast_view();
     world.notify(owner, Event::Generation(generation));
     world.run_until("in sync", |world| world.log.mirror().in_sync().len() == 2);
-    guest::write(&mut world, 3);
-    world.run_until("the write", |world| world.guest.is_quiet());
+    write_and_wait(&mut world);
     // Long enough for the activity log to be emptied, if that were allowed.
     world.run_for(200);
     assert_ne!(world.nodes[owner].activity.ranges(u64::MAX), [], "the write is not flushed");

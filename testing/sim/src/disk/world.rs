@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mirror::engine::{
-    Activity, BootChange, DiskCommand, Effect, Event, GuestError, GuestReply, IoId, Micros, Notice, Outcome,
-    ProposalId, Replica, StoreKind, Superblock, View,
+    Activity, BootChange, DiskCommand, Effect, Event, IoId, Micros, Notice, Outcome, ProposalId, Replica, StoreKind,
+    Superblock, View,
 };
 use mirror::wire::Frame;
 use model::{Epoch, NodeGeneration, Rejection, ReplicaId, Version};
@@ -14,9 +14,9 @@ use crate::device::{SimDevice, UNIT};
 use crate::disk::agent::Agent;
 use crate::disk::guest::Guest;
 use crate::disk::log::{DISK, Log, index, node_id, rid};
-use crate::disk::net::{End, Net, Segment};
 use crate::disk::node::{Node, Pending};
 use crate::disk::{Plan, Tally, invariants};
+use crate::net::{End, Net, NetEvent, Network as _};
 use crate::oracle::Oracle;
 use crate::trace::brief;
 
@@ -26,9 +26,7 @@ pub const UNITS: usize = 16;
 pub enum Ev {
     Tick(usize, u64),
     Io(usize, u64, IoId),
-    Arrive(usize, usize, Segment),
-    Connected(usize),
-    ConnectFailed(usize),
+    Net(NetEvent),
     Propose {
         node: usize,
         start: u64,
@@ -76,7 +74,6 @@ pub struct World {
     pub exposed: Vec<u64>,
     pub violation: Option<String>,
     pub hash: u64,
-    pub steps: u64,
     /// The bytes sent as copies.
     pub copied: u64,
     /// The bytes read for digests.
@@ -90,7 +87,6 @@ pub struct World {
 
 impl World {
     pub fn new(plan: Plan) -> Result<Self, Rejection> {
-        let mut rng = Rng::scrambled(plan.seed);
         let oracle = Oracle::new(UNITS);
         let mut log = Log::new(plan.replicas, oracle.size(), plan.mode)?;
         log.no_cas = plan.lacks_cas();
@@ -116,10 +112,9 @@ impl World {
                 relaxed: false,
             })
             .collect();
-        let agent = Agent::new(&mut rng);
         let mut world = Self {
+            rng: Rng::scrambled(plan.seed),
             plan,
-            rng,
             now: 0,
             queue: BTreeMap::new(),
             sequence: 0,
@@ -129,14 +124,13 @@ impl World {
             log_down: false,
             oracle,
             guest: Guest::default(),
-            agent,
+            agent: Agent::default(),
             faults: true,
             served: BTreeMap::new(),
             admissions: BTreeSet::new(),
             exposed: vec![0; UNITS],
             violation: None,
             hash: 0xcbf2_9ce4_8422_2325,
-            steps: 0,
             copied: 0,
             compared: 0,
             forced: false,
@@ -259,14 +253,11 @@ impl World {
     pub fn next(&mut self) {
         let Some(((at, _), ev)) = self.queue.pop_first() else { return };
         self.now = at;
-        self.steps += 1;
         self.fold(at);
         match ev {
             Ev::Tick(node, start) => self.step(node, start, Event::Tick),
             Ev::Io(node, start, id) => self.end_io(node, start, id),
-            Ev::Arrive(id, from, segment) => self.arrive(id, from, segment),
-            Ev::Connected(id) => self.connected(id),
-            Ev::ConnectFailed(id) => self.disconnect_side(id, 0),
+            Ev::Net(event) => self.on_net_event(event),
             Ev::Propose { node, start, id, by, epoch, ver, command, reply } => {
                 let outcome = self.log.propose(by, epoch, ver, &command);
                 self.note(|| format!("log: {command:?} of node {node} at {ver}: {outcome:?}"));
@@ -335,6 +326,7 @@ impl World {
 
     pub fn execute_effects(&mut self, index: usize, out: Vec<Effect>) {
         let start = self.nodes[index].start;
+        let end = |conn| End { node: index, disk: 0, start, conn };
         for effect in out {
             if self.plan.trace && !matches!(effect, Effect::Wake(_) | Effect::Boot(_)) {
                 eprintln!("{:>10} node {index} -> {}", self.now, brief(&effect));
@@ -359,9 +351,9 @@ impl World {
                     self.after(delay, Ev::Io(index, start, id));
                 }
                 Effect::Boot(change) => self.change_boot(index, &change),
-                Effect::Open { conn, replica, .. } => self.open(index, start, conn, replica),
-                Effect::Send(conn, frame) => self.send(End { node: index, start, conn }, Segment::Frame(frame)),
-                Effect::Close(conn) => self.close(End { node: index, start, conn }),
+                Effect::Open { conn, replica, .. } => self.open(end(conn), replica),
+                Effect::Send(conn, frame) => self.send_frame(end(conn), frame),
+                Effect::Close(conn) => self.close(end(conn)),
                 Effect::Propose { id, epoch, ver, command } => self.propose(index, start, id, epoch, ver, command),
                 Effect::Reply(request, reply) => crate::disk::guest::on_reply(self, index, request, reply),
                 Effect::Wake(at) => {
@@ -443,11 +435,6 @@ impl World {
         let owner = self.log.instance().owner.filter(|owner| self.log.is_live(*owner))?;
         Some(index(owner.node))
     }
-}
-
-/// Returns whether a request was refused because its run is over.
-pub fn is_refused(reply: &GuestReply) -> bool {
-    matches!(reply, GuestReply::Error(GuestError::RunEnded))
 }
 
 /// Converts units to bytes.

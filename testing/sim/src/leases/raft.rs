@@ -97,15 +97,15 @@ impl World {
         }
     }
 
-    fn broadcast(&mut self, node: usize, raft_message: RaftMessage) {
+    fn broadcast(&mut self, node: usize, message: RaftMessage) {
         for other in (0..3).filter(|other| *other != node) {
-            self.send(node, other, Role::Daemon, Message::Raft(raft_message));
+            self.send(node, other, Role::Daemon, Message::Raft(message));
         }
     }
 
     /// Starts a pre-vote or an election.
-    fn campaign(&mut self, node: usize, raft_message: RaftMessage) {
-        let (term, is_vote) = match raft_message {
+    fn campaign(&mut self, node: usize, message: RaftMessage) {
+        let (term, is_vote) = match message {
             RaftMessage::Vote(term, is_vote) => (term, is_vote),
             RaftMessage::Transfer(term) => (term, true),
             _ => return,
@@ -118,7 +118,7 @@ impl World {
         if is_vote {
             member.term = term;
         }
-        self.broadcast(node, raft_message);
+        self.broadcast(node, message);
     }
 
     /// Submits a proposal.
@@ -131,10 +131,10 @@ impl World {
     }
 
     /// Handles a Raft message.
-    pub fn raft_receive(&mut self, node: usize, from: usize, raft_message: RaftMessage) {
+    pub fn raft_receive(&mut self, node: usize, from: usize, message: RaftMessage) {
         let now = self.now;
         let own = self.members[node].term;
-        match raft_message {
+        match message {
             RaftMessage::Heartbeat(term, _) | RaftMessage::Vote(term, true) | RaftMessage::Transfer(term)
                 if term < own =>
             {

@@ -261,7 +261,7 @@ impl World {
             Ev::Daemon(node) => self.daemon_tick(node),
             Ev::Guard(node) => self.guard_step(node, guard::Event::Tick),
             Ev::Leases(node, term) => {
-                if self.nodes[node].master_term.as_ref().is_some_and(|master_term| master_term.term == term) {
+                if self.is_master_in(node, term) {
                     self.leases_step(node, grants::Event::Tick);
                 }
             }
@@ -316,14 +316,8 @@ impl World {
         for effect in out {
             match effect {
                 guard::Effect::Renew { q, identity, without_address, master } => {
-                    let renew = Renew {
-                        inc: identity.inc,
-                        node: identity.node,
-                        generation: identity.generation,
-                        q,
-                        without_address,
-                        watchdog_s: None,
-                    };
+                    let Identity { inc, node: id, generation } = identity;
+                    let renew = Renew { inc, node: id, generation, q, without_address, watchdog_s: None };
                     let to = master.map_or((0..3).collect(), |master| vec![index(master)]);
                     for to in to {
                         self.send(node, to, Role::Daemon, Message::Renew(renew.clone()));
@@ -354,8 +348,7 @@ impl World {
         self.after(DAEMON_HEARTBEAT_INTERVAL, Ev::Daemon(node));
         self.update_master_term(node);
         let master_term = self.nodes[node].master_term.as_ref();
-        if let Some(change) = master_term.and_then(|master_term| master_term.grants.old_leases_ended(self.clock(node)))
-        {
+        if let Some(change) = master_term.and_then(|it| it.grants.old_leases_ended(self.clock(node))) {
             self.propose(node, Command::EndOldLease(change));
         }
         let it = &self.nodes[node];
@@ -409,13 +402,13 @@ impl World {
     }
 
     fn is_master_in(&self, node: usize, term: u64) -> bool {
-        self.nodes[node].master_term.as_ref().is_some_and(|master_term| master_term.term == term)
+        self.nodes[node].master_term.as_ref().is_some_and(|it| it.term == term)
     }
 
     /// Starts or ends a master term according to Raft leadership.
     fn update_master_term(&mut self, node: usize) {
         let leads = self.members[node].leader.as_ref().map(|_| self.members[node].term).filter(|_| node != WITNESS);
-        if self.nodes[node].master_term.as_ref().map(|master_term| master_term.term) == leads {
+        if self.nodes[node].master_term.as_ref().map(|it| it.term) == leads {
             return;
         }
         let grants = Grants::new(self.times, incarnation(), self.clock(node));
@@ -502,10 +495,8 @@ impl World {
             Command::Dead(..) | Command::Join(..) => {}
         }
         let standing = |(index, it): (usize, &Node)| {
-            (
-                node_id(index),
-                NodeStanding { generation: it.generation, dead: it.dead, armed: index != WITNESS && index != by },
-            )
+            let armed = index != WITNESS && index != by;
+            (node_id(index), NodeStanding { generation: it.generation, dead: it.dead, armed })
         };
         let nodes: BTreeMap<NodeId, NodeStanding> = self.nodes.iter().enumerate().map(standing).collect();
         self.leases_step(by, grants::Event::Nodes(nodes));

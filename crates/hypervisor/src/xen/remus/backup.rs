@@ -68,7 +68,7 @@ impl<M: Send + 'static> Backup<M> {
         let (mut reader, mut first) = (Reader::default(), true);
         loop {
             primary.read_u8().await?;
-            let mark = disks().await;
+            let sample = disks().await;
             send_sync(&mut primary).await?;
             let (mut pages, mut bytes, mut tail) = (Vec::new(), 0, Vec::new());
             loop {
@@ -96,8 +96,8 @@ impl<M: Send + 'static> Backup<M> {
                 // A checkpoint this small did not block the guest, which may have written before the disks were
                 // sampled. Keep the earlier sample.
                 let late = bytes <= SLACK;
-                let mark = it.complete.take().filter(|_| late).map_or(mark, |(_, earlier)| earlier);
-                (it.tail, it.complete) = (tail, Some((Instant::now(), mark)));
+                let sample = it.complete.take().filter(|_| late).map_or(sample, |(_, earlier)| earlier);
+                (it.tail, it.complete) = (tail, Some((Instant::now(), sample)));
                 Ok(())
             })
             .await?;
@@ -212,10 +212,10 @@ mod tests {
         let (backup, asked) = (Backup::new(&std::env::temp_dir()).unwrap(), AtomicU32::new(1));
         let disks = || std::future::ready(asked.fetch_add(1, Ordering::Relaxed));
         backup.receive(tokio::io::join(stream, tokio::io::sink()), disks).await.unwrap_err();
-        let (checkpoint, _, mark) = backup.take().await?;
+        let (checkpoint, _, sample) = backup.take().await?;
         let mut image = Vec::new();
         checkpoint.write(&mut image).unwrap();
-        Some((image, mark))
+        Some((image, sample))
     }
 
     #[tokio::test]

@@ -30,12 +30,12 @@ use tokio::time::timeout;
 
 pub use self::backup::{Backup, Checkpoint};
 use self::stream::{Part, Reader};
-use super::migrate::{socket, with_xl_log};
+use super::migrate::with_xl_log;
 use super::run::Run;
 use super::{Inner, XL_TIMEOUT};
 use crate::error::{Error, Result};
 use crate::logs::StartLog;
-use crate::migration::CheckpointOptions;
+use crate::migration::{CheckpointOptions, socket};
 use crate::state::LiveState;
 
 /// The capacity of the pipe from `xl`. It is smaller than a checkpoint, which is 2 MiB for an idle Linux guest.
@@ -66,8 +66,8 @@ impl Inner {
         let mut wanted = run.checkpoint_waiters.subscribe();
         // Do not wait for the lock: a waiting writer would block later readers.
         let Ok(_checkpointing) = run.checkpoint_lock.try_write() else { return Ok(()) };
-        if run.state() != LiveState::Running || run.is_killed() {
-            return Err(run.wrong_state(WHAT));
+        if run.state() != LiveState::Running || run.exit.is_killed() {
+            return Err(run.running().wrong_state(WHAT));
         }
         let path = self.config.log_dir.join(format!("{}.log", run.record.instance));
         let log = StartLog::from_now(path.clone());
@@ -95,7 +95,7 @@ impl Inner {
         stored.send_replace(None);
         let sent = sent.map_err(|error| io::Error::other(with_xl_log(error.to_string(), &log)));
         // `xl` would wait a minute for a guest that has ended.
-        if run.is_killed() || super::lifecycle::has_ended(run) {
+        if run.exit.is_killed() || super::lifecycle::has_ended(run) {
             self.abandon(run).await;
         } else {
             self.take_back(run).await?;

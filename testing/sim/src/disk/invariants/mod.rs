@@ -28,33 +28,30 @@ pub fn check(world: &mut World) {
         .or_else(|| handover_once::check(world))
         .or_else(|| strict_is_known::check(world))
         .or_else(|| epoch_never_back::check(world));
-    if let Some(what) = violation {
-        world.violate(what);
-    }
+    record_violation(world, violation);
 }
 
 /// Checks a node's admission of a run.
 pub fn serving(world: &mut World, node: usize, epoch: Epoch) {
     let violation =
         one_writer_per_epoch::serving(world, node, epoch).or_else(|| exposed_is_stable::serving(world, node));
-    if let Some(what) = violation {
-        world.violate(what);
-    }
+    record_violation(world, violation);
 }
 
 /// Checks a reply to the guest.
 pub fn reply(world: &mut World, node: usize, asked: &GuestIo) {
     let violation = one_writer_per_epoch::reply(world, node, asked).or_else(|| handover_once::reply(world, node));
-    if let Some(what) = violation {
-        world.violate(what);
-    }
+    record_violation(world, violation);
 }
 
 /// Checks a reply to a guest that has been stopped.
 pub fn late_reply(world: &mut World, node: usize, asked: &GuestIo, reply: &GuestReply) {
-    if *reply == GuestReply::Done
-        && let Some(what) = one_writer_per_epoch::reply(world, node, asked)
-    {
+    let violation = one_writer_per_epoch::reply(world, node, asked).filter(|_| *reply == GuestReply::Done);
+    record_violation(world, violation);
+}
+
+fn record_violation(world: &mut World, violation: Option<String>) {
+    if let Some(what) = violation {
         world.violate(what);
     }
 }

@@ -9,10 +9,7 @@ use crate::disk::world::World;
 
 pub fn serving(world: &mut World, node: usize, epoch: Epoch) -> Option<String> {
     let before = *world.served.entry(epoch).or_insert(node);
-    if before != node {
-        return Some(format!("I1: nodes {before} and {node} both serve epoch {epoch}"));
-    }
-    None
+    (before != node).then(|| format!("I1: nodes {before} and {node} both serve epoch {epoch}"))
 }
 
 pub fn reply(world: &World, node: usize, asked: &GuestIo) -> Option<String> {

@@ -4,17 +4,12 @@ use mirror::engine::{Event, Mutant, VerifyStatus};
 use mirror::manager::can_move;
 use model::{Command, MirrorMode};
 
-use super::{assert_progress, empty_windows, plan, quiesce_guest, quiet, start_on, status};
+use super::{
+    assert_progress, empty_windows, outdate, plan, quiesce_guest, quiet, serving, start_on, status, write_and_wait,
+};
 use crate::disk::log::{DISK, INSTANCE, node_id, rid};
 use crate::disk::world::World;
-use crate::disk::{Fault, Plan, guest};
-
-fn serving(plan: Plan, mutant: Option<Mutant>) -> (World, usize) {
-    let mut world = World::quiet(Plan { mutant: mutant.map(Fault::Engine), ..plan });
-    world.run_until("service", |world| world.guest.done() > 30);
-    let owner = world.owner().expect("somebody serves");
-    (world, owner)
-}
+use crate::disk::{Plan, guest};
 
 /// Stalls the devices of these nodes until `t_disk` has failed them.
 fn stall(world: &mut World, nodes: &[usize]) {
@@ -143,9 +138,7 @@ fn may_be_given_up(world: &World, node: usize) -> bool {
 /// The node outdates its replica and releases the disk, and the guest boots on the other node.
 fn give_up(world: &mut World, owner: usize) {
     let run = world.guest.run;
-    let mirror = world.log.mirror();
-    let (epoch, ver, by) = (mirror.epoch, mirror.ver, mirror.primary.expect("it has one"));
-    world.log.apply(Command::Outdate { disk: DISK, by, epoch, ver, replicas: vec![rid(owner)] }).expect("one stays");
+    outdate(world, owner);
     guest::stop(world);
     world.log.apply(Command::Disown { instance: INSTANCE, run, want: None }).expect("it is that run");
     start_on(world, 1 - owner);
@@ -173,8 +166,7 @@ fn a_replica_that_may_have_continued_alone_is_not_given_up() {
     assert!(!can_move(&world.log.state, DISK, node_id(owner), None), "but only the boot-scoped record tells that");
     world.cut_both(0, 1);
     world.log_down = true;
-    guest::write(&mut world, 3);
-    world.run_until("the write", |world| world.guest.is_quiet());
+    write_and_wait(&mut world);
     world.kill_daemon(owner);
     assert_ne!(world.nodes[0].backing.cache[3], world.nodes[1].backing.cache[3]);
     assert_eq!(world.log.mirror().in_sync().len(), 2);

@@ -1,10 +1,10 @@
 //! Writes that are in no bitmap, and are recorded only in a window or an activity log (I5).
 
-use model::{Command, MirrorMode};
+use model::MirrorMode;
 
-use super::{empty_windows, quiesce_guest, quiet};
+use super::{empty_windows, outdate, quiesce_guest, quiet, write_and_wait};
 use crate::disk::guest;
-use crate::disk::log::{DISK, node_id, rid};
+use crate::disk::log::{node_id, rid};
 
 /// The primary's local replica is out of sync, and has a write that never reached the member when the daemon restarts.
 /// Its window must keep that write until the member's bitmap is durable.
@@ -16,10 +16,7 @@ fn the_window_of_a_primary_that_is_no_member_outlasts_its_promotion() {
     empty_windows(&mut world);
     // The replica is resynchronised and receives new writes, but its InSync is not committed.
     world.log_down = true;
-    let mirror = world.log.mirror();
-    let (epoch, ver, by) = (mirror.epoch, mirror.ver, mirror.primary.expect("it has one"));
-    let outdate = Command::Outdate { disk: DISK, by, epoch, ver, replicas: vec![rid(owner)] };
-    world.log.apply(outdate).expect("another stays");
+    outdate(&mut world, owner);
     world.broadcast_view();
     world.run_for(500);
     assert!(world.nodes[other].saved_marks.values().any(|marks| marks.rid == rid(owner)), "the member has a bitmap");
@@ -48,8 +45,7 @@ fn a_replica_gets_back_what_it_had_not_flushed_for_an_earlier_primary() {
     let other = 1 - owner;
     quiesce_guest(&mut world);
     let old = world.nodes[other].backing.cache[3];
-    guest::write(&mut world, 3);
-    world.run_until("the write", |world| world.guest.is_quiet());
+    write_and_wait(&mut world);
     empty_windows(&mut world);
     world.cut_both(0, 1);
     world.kill_daemon(owner);

@@ -16,7 +16,7 @@ fn declare_dead(world: &mut World, node: usize) {
         evidence: Evidence::AssertedOff,
     };
     world.log.apply(Command::BeginMasterTerm { node: node_id(1 - node), term: 2 }).expect("a later term");
-    world.log.apply(dead).expect("it lived");
+    world.log.apply(dead).expect("the node was alive");
     world.broadcast_view();
 }
 
