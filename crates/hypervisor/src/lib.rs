@@ -69,15 +69,10 @@ pub trait Hypervisor: Send + Sync {
     /// end of the hypervisor's log. After an error nothing of the run is left.
     async fn start(&self, spec: &MachineSpec) -> Result<Running>;
 
-    /// Resumes the guest. Does nothing if it is running.
-    ///
-    /// # Errors
-    /// [`Error::WrongState`] if an incoming migration is incomplete.
+    /// Resumes the guest, unless it runs. Fails with [`Error::WrongState`] if an incoming migration is incomplete.
     async fn resume(&self, run: &str) -> Result<()>;
 
-    /// Stops the guest's vCPUs, keeping its memory and devices. Does nothing if it is paused.
-    ///
-    /// # Errors
+    /// Stops the guest's vCPUs, keeping its memory and devices. Does nothing if it is paused. Fails with
     /// [`Error::WrongState`] during a migration, which must be cancelled first.
     async fn pause(&self, run: &str) -> Result<()>;
 
@@ -90,17 +85,11 @@ pub trait Hypervisor: Send + Sync {
     async fn reset(&self, run: &str) -> Result<()>;
 
     /// Notifies the running guest that a disk has grown. `disk` is the disk as the run was started with it; its source
-    /// must already have `bytes`. Idempotent.
-    ///
-    /// # Errors
-    /// [`Error::Qmp`]; the guest keeps running and may see either size.
+    /// must already have `bytes`. Idempotent. Fails with [`Error::Qmp`]; the guest keeps running with either size.
     async fn resize_disk(&self, run: &str, disk: &DiskSpec, bytes: u64) -> Result<()>;
 
     /// Sets the guest's balloon target to `mib`. The guest complies asynchronously if it has a balloon driver, and
-    /// [`Running::balloon_mib`] follows.
-    ///
-    /// # Errors
-    /// [`Error::BadSpec`] if `mib` is more than the guest was started with.
+    /// [`Running::balloon_mib`] follows. Fails with [`Error::BadSpec`] if `mib` exceeds its initial memory.
     async fn balloon(&self, run: &str, mib: u64) -> Result<()>;
 
     /// Hot-plugs a device into a free slot.
@@ -112,9 +101,7 @@ pub trait Hypervisor: Send + Sync {
         Err(Error::io(format!("add a device under {}", self.name()))(std::io::ErrorKind::Unsupported.into()))
     }
 
-    /// Asks the guest to release a NIC or a disk, and waits until the device is removed. Idempotent.
-    ///
-    /// # Errors
+    /// Asks the guest to release a NIC or a disk, and waits until the device is removed. Idempotent. Fails with
     /// [`Error::Io`] if the guest does not release it or the hypervisor does not support it.
     async fn unplug(&self, _run: &str, _id: &str) -> Result<()> {
         Err(Error::io(format!("remove a device under {}", self.name()))(std::io::ErrorKind::Unsupported.into()))
@@ -138,10 +125,7 @@ pub trait Hypervisor: Send + Sync {
     }
 
     /// Kills the run without asking the guest, and waits until it is gone. Aborts a start in progress. An unknown run
-    /// is not an error.
-    ///
-    /// # Errors
-    /// [`Error::NotGone`] if the killed process does not exit because it is stuck in the kernel.
+    /// is not an error. Fails with [`Error::NotGone`] if the killed process is stuck in the kernel.
     async fn destroy(&self, run: &str) -> Result<()>;
 
     /// Creates the destination of a migration, in [`LiveState::Incoming`]. Otherwise like [`start`](Self::start).
@@ -153,8 +137,8 @@ pub trait Hypervisor: Send + Sync {
     /// Those of `start`; [`Error::BadSpec`] if `spec.machine` is not set.
     async fn start_incoming(&self, spec: &MachineSpec) -> Result<Running>;
 
-    /// Receives the guest's memory over a connected stream socket, and returns when the run can be resumed. It does not
-    /// resume it.
+    /// Receives the guest's memory over a connected stream socket, and returns when the run can be resumed, without
+    /// doing so.
     ///
     /// # Errors
     /// [`Error::Migration`] if the source disconnected, sent an incompatible stream, or exceeded `timeout`. A run that
@@ -179,9 +163,7 @@ pub trait Hypervisor: Send + Sync {
     ) -> Result<Migrated>;
 
     /// Cancels an outgoing migration and waits for it to stop; the guest keeps running. Does nothing unless the run is
-    /// [`LiveState::Migrating`], so it may just have reached [`LiveState::PostMigrate`].
-    ///
-    /// # Errors
+    /// [`LiveState::Migrating`], so it may just have reached [`LiveState::PostMigrate`]. Fails with
     /// [`Error::Migration`] if the migration does not stop within a few seconds.
     async fn migrate_cancel(&self, run: &str) -> Result<()>;
 

@@ -89,7 +89,6 @@ fn copy_and_truncate(path: &Path) -> io::Result<()> {
     OpenOptions::new().write(true).create(true).truncate(true).mode(0o640).open(old)?.write_all(&last)
 }
 
-/// Opens a log for appending.
 pub(crate) fn append(path: &Path) -> Result<File> {
     OpenOptions::new()
         .append(true)

@@ -26,10 +26,7 @@ pub struct ProcessId {
 }
 
 impl ProcessId {
-    /// Returns the identity of the process that has this PID now.
-    ///
-    /// # Errors
-    /// `NotFound` if there is none or it is a zombie.
+    /// Identifies the process that has this PID now. Fails with `NotFound` if there is none or it is a zombie.
     pub fn of(pid: i32) -> io::Result<ProcessId> {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
         let (state, start_time) =
@@ -42,9 +39,6 @@ impl ProcessId {
     }
 
     /// Opens a pidfd for exactly this process, or returns `None` if it is gone. Must be called within a tokio runtime.
-    ///
-    /// # Errors
-    /// Any other system error.
     pub fn open(&self) -> io::Result<Option<Pidfd>> {
         // Open first and compare second, so that the pidfd is known to refer to the process that was compared.
         let pidfd = match Pidfd::open(self.pid) {
@@ -120,10 +114,8 @@ pub struct Pidfd(AsyncFd<OwnedFd>);
 
 impl Pidfd {
     /// Opens a pidfd for the process that has this PID now. That is race-free only for an unreaped child; otherwise use
-    /// [`ProcessId::open`]. Must be called within a tokio runtime.
-    ///
-    /// # Errors
-    /// `ESRCH` if there is no such process, or another system error.
+    /// [`ProcessId::open`]. Must be called within a tokio runtime. Fails with `ESRCH` if there is no such process, or
+    /// another system error.
     pub fn open(pid: i32) -> io::Result<Pidfd> {
         let pid = Pid::from_raw(pid.max(0)).ok_or(Errno::EINVAL)?;
         let fd = pidfd_open(pid, PidfdFlags::NONBLOCK)?;
@@ -133,9 +125,6 @@ impl Pidfd {
     }
 
     /// Sends a signal. Succeeds if the process has already exited.
-    ///
-    /// # Errors
-    /// A system error such as `EPERM`.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
         let signal = rustix::process::Signal::from_named_raw(signal as i32).ok_or(io::ErrorKind::InvalidInput)?;
         match pidfd_send_signal(self.0.get_ref(), signal) {
@@ -145,9 +134,6 @@ impl Pidfd {
     }
 
     /// Waits until the process has exited.
-    ///
-    /// # Errors
-    /// If the runtime cannot poll the descriptor.
     pub async fn exited(&self) -> io::Result<()> {
         self.0.readable().await.map(drop)
     }

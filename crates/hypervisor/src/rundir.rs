@@ -18,7 +18,6 @@ pub(crate) struct RunDir {
 }
 
 impl RunDir {
-    /// Wraps an existing path.
     pub fn at(path: PathBuf) -> RunDir {
         RunDir { path }
     }

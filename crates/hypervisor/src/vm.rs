@@ -1,5 +1,4 @@
-//! Identifies and controls a VM's process or Xen domain directly, so that it can be stopped independently of its
-//! driver.
+//! Identifies and controls a VM's process or Xen domain directly, so that it can be stopped without its driver.
 
 use std::fmt;
 use std::io;
@@ -22,9 +21,6 @@ pub enum VmId {
 
 impl VmId {
     /// Opens a handle to the VM, or returns `None` if it is gone. Must be called within a tokio runtime.
-    ///
-    /// # Errors
-    /// Any other system error.
     pub fn open(&self) -> io::Result<Option<VmHandle>> {
         match self {
             VmId::Process(process) => Ok(process.open()?.map(VmHandle::Process)),
@@ -67,9 +63,6 @@ pub enum VmHandle {
 
 impl VmHandle {
     /// Freezes the VM, regardless of its driver. Idempotent.
-    ///
-    /// # Errors
-    /// A system or Xen error.
     pub fn stop(&self) -> io::Result<()> {
         match self {
             VmHandle::Process(process) => process.signal(Signal::SIGSTOP),
@@ -78,9 +71,6 @@ impl VmHandle {
     }
 
     /// Undoes [`stop`](Self::stop), even that of another process. A VM that its driver has paused stays paused.
-    ///
-    /// # Errors
-    /// A system or Xen error.
     pub fn resume(&self) -> io::Result<()> {
         match self {
             VmHandle::Process(process) => process.signal(Signal::SIGCONT),
@@ -89,9 +79,6 @@ impl VmHandle {
     }
 
     /// Kills the VM.
-    ///
-    /// # Errors
-    /// A system or Xen error.
     pub fn kill(&self) -> io::Result<()> {
         match self {
             VmHandle::Process(process) => process.signal(Signal::SIGKILL),

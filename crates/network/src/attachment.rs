@@ -12,8 +12,7 @@ use crate::{Error, Netlink, bridge, link};
 /// The kernel's main routing table.
 pub const MAIN_TABLE: u32 = libc::RT_TABLE_MAIN as u32;
 
-/// The MAC address of a routed guest's gateway. It is the same on every node, so the guest's ARP cache survives a
-/// migration.
+/// The MAC address of a routed guest's gateway. All nodes share it, so the guest's ARP cache survives a migration.
 const ROUTER_MAC: [u8; 6] = [0xfe, 0xff, 0xff, 0xff, 0xff, 0xff];
 
 /// How a tap is connected.

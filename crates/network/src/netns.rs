@@ -41,8 +41,7 @@ impl NetNs {
         self.0.as_fd()
     }
 
-    /// Runs `work` on a new thread inside the namespace, and waits for it. Sockets that `work` opens stay in the
-    /// namespace.
+    /// Runs `work` on a new thread inside the namespace, and waits for it. Sockets that it opens stay there.
     pub fn run<T, F>(&self, work: F) -> Result<T, Error>
     where
         T: Send,

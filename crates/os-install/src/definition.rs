@@ -89,10 +89,8 @@ pub fn discover(search_path: &[PathBuf]) -> Vec<Definition> {
     found.into_values().collect()
 }
 
-/// Resolves an instance's OS name: `os+variant`, or `os` if the definition has no variants. Blocks on file I/O.
-///
-/// # Errors
-/// [`Error::NotFound`], [`Error::Invalid`], [`Error::NoVariant`], [`Error::UnknownVariant`].
+/// Resolves an instance's OS name: `os+variant`, or `os` if the definition has no variants. Blocks on file I/O. Fails
+/// with [`Error::NotFound`], [`Error::Invalid`], [`Error::NoVariant`], [`Error::UnknownVariant`].
 pub fn find(search_path: &[PathBuf], os: &str) -> Result<OsVariant> {
     look_up(search_path, os, false)
 }

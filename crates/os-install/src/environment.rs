@@ -85,10 +85,8 @@ pub struct NicEnv {
 }
 
 impl Environment {
-    /// Returns the complete environment for the scripts of `system`.
-    ///
-    /// # Errors
-    /// [`Error::UnknownParameters`] if `osparams` has a parameter that the OS does not define.
+    /// Returns the complete environment for the scripts of `system`. Fails with [`Error::UnknownParameters`] if
+    /// `osparams` has a parameter that the OS does not define.
     pub fn variables(&self, system: &OsVariant) -> Result<BTreeMap<String, String>> {
         self.check_parameters(system)?;
         let mut all = BTreeMap::new();

@@ -42,16 +42,11 @@ pub async fn create(system: &OsVariant, environment: &Environment, log_file: &Pa
 
 /// Sets the instance's new name in the installed operating system by running the `rename` script, in the same way as
 /// [`create`].
-///
-/// # Errors
-/// As [`create`].
 pub async fn rename(system: &OsVariant, environment: &Environment, log_file: &Path, lock_file: &Path) -> Result<()> {
     run_with_lock("rename", system, environment, log_file, lock_file).await
 }
 
-/// Waits until a [`create`] or [`rename`] whose future was dropped has no process and no loop device left.
-///
-/// # Errors
+/// Waits until a [`create`] or [`rename`] whose future was dropped has no process and no loop device left. Fails with
 /// [`Error::Busy`]; [`Error::Io`].
 pub async fn wait_until_idle(lock_file: &Path) -> Result<()> {
     let file = lock_file.to_owned();
@@ -90,10 +85,8 @@ async fn run_with_lock(
 /// Validates the effective OS parameters by running the `verify` script. Definitions below API version 20 have no such
 /// script and always pass.
 ///
-/// Dropping the future kills the script's process group.
-///
-/// # Errors
-/// [`Error::UnknownParameters`]; [`Error::Script`] if the script rejects the parameters; [`Error::Io`].
+/// Dropping the future kills the script's process group. Fails with [`Error::UnknownParameters`]; [`Error::Script`] if
+/// the script rejects the parameters; [`Error::Io`].
 pub async fn verify(system: &OsVariant, environment: &Environment) -> Result<()> {
     let variables = environment.variables(system)?;
     if !system.has_parameters() {

@@ -14,10 +14,8 @@ use crate::error::{Error, Result, io};
 const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Detaches every loop device from these disks. No script may still have them open.
-///
-/// # Errors
-/// [`Error::Mounted`] if another process uses one, since its writes would corrupt the next script's work.
+/// Detaches every loop device from these disks. No script may still have them open. Fails with [`Error::Mounted`] if
+/// another process uses one, since its writes would corrupt the next script's work.
 pub(crate) fn detach<'a>(disks: impl IntoIterator<Item = &'a Path>) -> Result<()> {
     for disk in disks {
         let deadline = Instant::now() + DETACH_TIMEOUT;

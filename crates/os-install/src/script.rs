@@ -46,18 +46,14 @@ impl Control {
         *phase = Phase::Cancelled;
     }
 
-    /// Returns whether the run was cancelled.
     pub(crate) fn is_cancelled(&self) -> bool {
         matches!(*self.0.lock(), Phase::Cancelled)
     }
 }
 
-/// A script to be run.
 #[derive(Debug)]
 pub(crate) struct Script<'a> {
-    /// Its file.
     pub path: &'a Path,
-    /// Its arguments.
     pub arguments: &'a [&'a str],
     /// Its working directory.
     pub dir: &'a Path,

@@ -118,48 +118,32 @@ pub trait Template: Send + Sync {
     /// [`Error::BadInstanceName`], [`Error::RelativeDirectory`], [`Error::Io`].
     async fn create(&self, disk: &DiskSpec) -> Result<()>;
 
-    /// Removes the disk and its content. Succeeds if the disk does not exist.
-    ///
-    /// # Errors
-    /// [`Error::NotADisk`], [`Error::Io`].
+    /// Removes the disk and its content. Succeeds if the disk does not exist. Fails with [`Error::NotADisk`],
+    /// [`Error::Io`].
     async fn remove(&self, disk: &DiskSpec) -> Result<()>;
 
-    /// Moves the disk to the instance name `to`. Succeeds if it has been moved already.
-    ///
-    /// # Errors
-    /// [`Error::Missing`], [`Error::BadInstanceName`], [`Error::Io`].
+    /// Moves the disk to the instance name `to`. Succeeds if it has been moved already. Fails with [`Error::Missing`],
+    /// [`Error::BadInstanceName`], [`Error::Io`].
     async fn rename(&self, disk: &DiskSpec, to: &str) -> Result<()>;
 
     /// Grows the disk to `size_mib` MiB. The added range reads as zeroes in a file, but is not wiped in a logical
-    /// volume. Running guests are not notified.
-    ///
-    /// # Errors
-    /// [`Error::Shrink`] if it is larger already; [`Error::Missing`], [`Error::NoSpace`], [`Error::Io`].
+    /// volume. Running guests are not notified. Fails with [`Error::Shrink`] if it is larger already;
+    /// [`Error::Missing`], [`Error::NoSpace`], [`Error::Io`].
     async fn grow(&self, disk: &DiskSpec, size_mib: u64) -> Result<()>;
 
-    /// Makes the disk ready for a guest or a script on this node. Idempotent.
-    ///
-    /// # Errors
-    /// [`Error::Missing`]; [`Error::OtherSize`] if it is smaller than expected; [`Error::Io`].
+    /// Makes the disk ready for a guest or a script on this node. Idempotent. Fails with [`Error::Missing`];
+    /// [`Error::OtherSize`] if it is smaller than expected; [`Error::Io`].
     async fn activate(&self, disk: &DiskSpec) -> Result<Attachment>;
 
     /// Undoes [`activate`](Self::activate). The disk must no longer be in use.
-    ///
-    /// # Errors
-    /// [`Error::Io`].
     async fn deactivate(&self, disk: &DiskSpec) -> Result<()>;
 
     /// Checks that the disk exists and has the expected size. Changes nothing.
-    ///
-    /// # Errors
-    /// [`Error::Io`] if the check itself fails.
     async fn check(&self, disk: &DiskSpec) -> Result<Health>;
 
     /// Returns the paths under `dir` that look like disks of this template but are not in `known`. The caller must
-    /// include disks that jobs are still creating, which the cluster state does not have yet.
-    ///
-    /// # Errors
-    /// [`Error::Io`] if the directory exists but cannot be read.
+    /// include disks that jobs are still creating, which the cluster state does not have yet. Fails with [`Error::Io`]
+    /// if the directory exists but cannot be read.
     async fn orphans(&self, dir: &Path, known: &[DiskSpec]) -> Result<Vec<PathBuf>>;
 }
 

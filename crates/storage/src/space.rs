@@ -19,9 +19,6 @@ pub struct Space {
 
 /// Returns the space of the file system that contains `dir`, or its nearest existing ancestor. The unallocated parts of
 /// sparse disks count as free.
-///
-/// # Errors
-/// [`Error::Io`] if the file system cannot be queried.
 pub fn space(dir: &Path) -> Result<Space> {
     let mut at: PathBuf = dir.to_owned();
     loop {

@@ -1,5 +1,4 @@
-//! A simulated backing device with a volatile write cache. Its content is modelled as units, each of which holds one
-//! stamp.
+//! A simulated backing device with a volatile write cache. Its content is units that hold one stamp each.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use mirror::wire::{Content, Range};

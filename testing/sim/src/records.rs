@@ -9,7 +9,6 @@ use model::{
     NodeGeneration, NodeId, Provision, Timestamp, Uuid, Version,
 };
 
-/// Returns the cluster record.
 pub fn cluster() -> Cluster {
     Cluster {
         address: Ipv4Addr::new(10, 0, 0, 100),

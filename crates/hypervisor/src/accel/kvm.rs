@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use kvm_bindings::{KVM_MAX_CPUID_ENTRIES, kvm_regs, kvm_segment, kvm_userspace_memory_region};
 use kvm_ioctls::{Kvm, VcpuExit, VcpuFd};
 
-/// The KVM device.
 pub(super) const DEVICE: &str = "/dev/kvm";
 
 /// Iterations of the two-instruction loop: 0.1 ms on hardware, 0.3 to 0.8 s if interpreted.
@@ -138,7 +137,6 @@ fn enter_long_mode(vcpu: &VcpuFd) -> Result<(), ProbeError> {
     vcpu.set_regs(&regs).map_err(call("KVM_SET_REGS"))
 }
 
-/// Blocks all signals in this thread.
 fn block_signals() {
     // SAFETY: the set is initialised by sigfillset before it is used, and the mask is this thread's alone.
     unsafe {

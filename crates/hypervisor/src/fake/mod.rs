@@ -82,9 +82,6 @@ impl Fake {
     }
 
     /// Simulates a crash of a run, for tests.
-    ///
-    /// # Errors
-    /// [`Error::NoSuchRun`], or an error removing the run's file.
     pub fn crash(&self, run: &str) -> Result<()> {
         self.end(run, StopReason::Crashed { how: "as the test wanted".into() })
     }

@@ -24,8 +24,8 @@ pub(super) struct Capabilities {
     pub version: String,
     /// Major and minor version.
     pub release: (u32, u32),
-    /// The versioned machine type that `pc` is an alias of. A guest keeps it, so that it can migrate to another QEMU
-    /// version.
+    /// The versioned machine type that `pc` is an alias of. A guest keeps it, so that it can migrate across QEMU
+    /// versions.
     pub machine: String,
 }
 
@@ -49,7 +49,6 @@ struct Machine {
     alias: Option<String>,
 }
 
-/// Queries the executable.
 pub(super) async fn query(binary: &Path) -> Result<Capabilities> {
     let queries = |qmp: Qmp| async move {
         let version = qmp.execute("query-version", Value::Null, QUERY_TIMEOUT).await?;

@@ -116,12 +116,10 @@ pub(super) fn launch(
     Ok(Launched { pid, process, record, log })
 }
 
-/// Returns the path of QEMU's log for an instance.
 pub(super) fn qemu_log(config: &QemuConfig, instance: &str) -> PathBuf {
     config.log_dir.join(format!("{instance}.log"))
 }
 
-/// Returns the path of an instance's console log.
 pub(super) fn console_log(config: &QemuConfig, instance: &str) -> PathBuf {
     config.log_dir.join(format!("{instance}.console"))
 }

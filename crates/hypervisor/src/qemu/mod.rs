@@ -165,11 +165,8 @@ impl Hypervisor for Qemu {
                 Ok(_) | Err(QmpError::TimedOut { .. }) => {}
                 // QEMU has either just exited or is unreachable.
                 Err(error) => {
-                    return if run.exit.is_within(QUIT_TIMEOUT).await {
-                        Ok(Shutdown::Clean)
-                    } else {
-                        Err(error.into())
-                    };
+                    let has_exited = run.exit.is_within(QUIT_TIMEOUT).await;
+                    return if has_exited { Ok(Shutdown::Clean) } else { Err(error.into()) };
                 }
             }
             let left = deadline.saturating_duration_since(Instant::now());

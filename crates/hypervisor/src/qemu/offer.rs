@@ -56,10 +56,7 @@ impl Offer {
 
 impl Qemu {
     /// Returns what QEMU offers. The result is cached until the executable is replaced. The query continues if the
-    /// future is dropped.
-    ///
-    /// # Errors
-    /// [`crate::Error::MissingBinary`] or [`crate::Error::Capabilities`].
+    /// future is dropped. Fails with [`crate::Error::MissingBinary`] or [`crate::Error::Capabilities`].
     pub async fn offer(&self) -> Result<Arc<Offer>> {
         let inner = Arc::clone(&self.inner);
         self.inner.table.detached("(none)".into(), async move { inner.offer().await }).await

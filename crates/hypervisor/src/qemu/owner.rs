@@ -1,5 +1,4 @@
-//! Maps a process to its run. The run directories are the source, so this also covers guests that a previous daemon
-//! started.
+//! Maps a process to its run. It reads the run directories, so it also covers the guests of a previous daemon.
 
 use std::path::Path;
 

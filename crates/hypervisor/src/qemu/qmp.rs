@@ -109,17 +109,11 @@ impl Qmp {
     }
 
     /// Executes a command and returns its result.
-    ///
-    /// # Errors
-    /// See [`QmpError`].
     pub async fn execute(&self, command: &str, arguments: Value, timeout: Duration) -> Result<Value, QmpError> {
         self.request(command, arguments, None, timeout).await
     }
 
     /// Passes QEMU a descriptor under `name`, closing any earlier one of that name.
-    ///
-    /// # Errors
-    /// See [`QmpError`].
     pub async fn pass_fd(&self, name: &str, descriptor: OwnedFd, timeout: Duration) -> Result<(), QmpError> {
         self.request("getfd", json!({"fdname": name}), Some(descriptor), timeout).await.map(drop)
     }

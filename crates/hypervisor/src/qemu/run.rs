@@ -32,7 +32,6 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long to wait for QEMU's last events after it has exited. They are already in our socket.
 const EVENT_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A live run.
 #[derive(Debug)]
 pub(super) struct Run {
     pub record: Record,
@@ -127,7 +126,6 @@ impl Run {
         })
     }
 
-    /// Returns the current QMP connection.
     pub fn qmp(&self) -> Qmp {
         self.link.lock().qmp.clone()
     }
@@ -224,7 +222,6 @@ impl Run {
         Ok(stop_reason(self.status.shutdown().as_deref(), self.exit.is_killed(), exit))
     }
 
-    /// Kills the process.
     pub fn kill(&self) -> Result<()> {
         let what = format!("kill process {} of instance {}", self.process.pid, self.record.instance);
         self.pidfd.signal(Signal::SIGKILL).map_err(Error::io(what))

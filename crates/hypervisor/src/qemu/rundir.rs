@@ -19,7 +19,6 @@ use crate::rundir::{read_optional, replace};
 pub(super) const QMP: &str = "qmp.sock";
 /// A second QMP socket for administrators and tools, since each serves one client at a time.
 pub(super) const QMP2: &str = "qmp2.sock";
-/// The serial console.
 pub(super) const SERIAL: &str = "serial.sock";
 const RECORD: &str = "spec.json";
 const PID: &str = "pid";
@@ -39,7 +38,6 @@ pub(super) struct Record {
 }
 
 impl RunDir {
-    /// Returns the path of a socket in the directory.
     pub(super) fn socket(&self, name: &str) -> PathBuf {
         self.path().join(name)
     }

@@ -75,8 +75,7 @@ pub(super) fn spawn(
     command.spawn().map(|child| child.id() as i32)
 }
 
-/// Marks all descriptors except the standard three as close-on-exec, including any that a library opened without that
-/// flag.
+/// Marks all descriptors except the standard three as close-on-exec, including any that a library left inheritable.
 fn close_others_at_exec() -> nix::Result<()> {
     // SAFETY: the call takes three integers.
     let done = unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC) };

@@ -102,7 +102,6 @@ impl Status {
         }
     }
 
-    /// Returns the run's state.
     pub fn state(&self) -> LiveState {
         self.live.lock().state()
     }
@@ -147,7 +146,6 @@ impl Status {
         self.live.lock().changes
     }
 
-    /// Publishes an event.
     pub fn emit(&self, kind: EventKind) {
         // Having no subscribers is not an error.
         let _ = self.events.send(Event { instance: self.instance.clone(), run: self.run.clone(), kind });

@@ -12,7 +12,6 @@ use crate::machine::{Boot, DiskSpec, MachineSpec, NicModel, NicPort, NicSpec};
 /// What the configuration needs besides the machine specification.
 pub(super) struct DomainContext<'a> {
     pub kind: Kind,
-    /// The domain's name.
     pub name: &'a str,
     pub uuid: Uuid,
     /// The file or block device behind each disk, in the order of the machine's disks.
@@ -28,10 +27,7 @@ pub(super) fn domain_type(kind: Kind, spec: &MachineSpec) -> &'static str {
     }
 }
 
-/// Returns the configuration text.
-///
-/// # Errors
-/// [`Error::BadSpec`] for values that it cannot express.
+/// Returns the configuration text. Fails with [`Error::BadSpec`] for values that it cannot express.
 pub(super) fn write(spec: &MachineSpec, context: &DomainContext<'_>) -> Result<String> {
     let mut text = Text { spec, lines: String::new() };
     let domain_type = domain_type(context.kind, spec);

@@ -27,7 +27,6 @@ const DRBD_DISABLE_SENDPAGE: &str = "/sys/module/drbd/parameters/disable_sendpag
 /// The host device behind a disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Backing {
-    /// The disk's id.
     id: String,
     /// A file or block device.
     pub path: PathBuf,

@@ -128,8 +128,7 @@ impl Domain {
         std::thread::Builder::new().name("destroy-domain".into()).spawn(ending).map(drop)
     }
 
-    /// Whether the guest is stopped or gone, and so executes nothing until it is resumed. False if that cannot be
-    /// determined.
+    /// Whether the guest is stopped or gone, and so executes nothing until it is resumed. False if unknown.
     pub(crate) fn is_stopped_or_gone(&self) -> bool {
         match self.id() {
             Ok(Some(id)) => domctl::info(id).is_ok_and(|info| info.is_none_or(Info::is_stopped)),

@@ -21,7 +21,6 @@ const HEADERS: usize = 16 + 4;
 /// The receive timeout in seconds.
 const RECEIVE_TIMEOUT_SECS: i64 = 10;
 
-/// Attributes of a message.
 #[derive(Debug, Default)]
 pub(super) struct Attributes(Vec<u8>);
 
@@ -53,7 +52,6 @@ impl Attributes {
     }
 }
 
-/// Returns the value of an attribute.
 fn find(mut attributes: &[u8], wanted: u16) -> Option<&[u8]> {
     while let [l0, l1, k0, k1, ..] = *attributes {
         let length = usize::from(u16::from_ne_bytes([l0, l1]));
@@ -73,10 +71,7 @@ pub(super) struct Family {
 }
 
 impl Family {
-    /// Resolves a family by name.
-    ///
-    /// # Errors
-    /// `NotFound` if the kernel has no such family, because its module is not loaded.
+    /// Resolves a family by name. Fails with `NotFound` if its kernel module is not loaded.
     pub fn open(name: &str) -> io::Result<Family> {
         let generic = SockProtocol::NetlinkGeneric;
         let socket = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, generic)?;

@@ -122,7 +122,6 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// Returns the error for a failed migration.
 fn failed(run: &Run, phase: MigrationPhase, reason: impl Into<String>) -> Error {
     let (instance, run) = (run.record.instance.clone(), run.record.run.clone());
     Error::Migration { instance, run, phase, reason: reason.into() }

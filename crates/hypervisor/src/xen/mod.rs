@@ -242,10 +242,8 @@ impl Hypervisor for Xen {
     ) -> Result<()> {
         let run = self.inner.table.get(run)?;
         let (inner, instance) = (Arc::clone(&self.inner), run.record.instance.clone());
-        self.inner
-            .table
-            .detached(instance, async move { inner.send_checkpoints(&run, stream, options, &stored).await })
-            .await
+        let work = async move { inner.send_checkpoints(&run, stream, options, &stored).await };
+        self.inner.table.detached(instance, work).await
     }
 
     async fn destroy(&self, run: &str) -> Result<()> {
@@ -294,10 +292,8 @@ impl Hypervisor for Xen {
         let run = self.inner.table.get(run)?;
         let (inner, options, instance) = (Arc::clone(&self.inner), options.clone(), run.record.instance.clone());
         // Detached, so that the timeout applies even if the caller stops waiting.
-        self.inner
-            .table
-            .detached(instance, async move { inner.migrate_out(&run, stream, &options, &progress).await })
-            .await
+        let work = async move { inner.migrate_out(&run, stream, &options, &progress).await };
+        self.inner.table.detached(instance, work).await
     }
 
     async fn migrate_cancel(&self, run: &str) -> Result<()> {

@@ -56,7 +56,6 @@ mod attribute {
     pub const BACKEND: u16 = 10;
 }
 
-/// An export of a server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Export {
     pub socket: PathBuf,

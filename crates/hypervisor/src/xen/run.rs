@@ -70,7 +70,6 @@ pub(super) enum Moving {
     Sent,
 }
 
-/// A live run.
 #[derive(Debug)]
 pub(super) struct Run {
     pub record: Record,
@@ -104,7 +103,6 @@ impl Entry for Run {
 }
 
 impl Run {
-    /// Creates the run for a directory.
     pub fn new(
         record: Record,
         dir: RunDir,
@@ -152,7 +150,6 @@ impl Run {
         self.domain_info().ok().flatten().is_some_and(|info| info.shutdown == Some(domctl::SUSPENDED))
     }
 
-    /// Returns its role in a migration.
     pub fn moving(&self) -> Option<Moving> {
         *self.moving.lock()
     }
@@ -200,7 +197,6 @@ impl Run {
         self.domain.id()?.map_or(Ok(None), domctl::info)
     }
 
-    /// Publishes an event.
     pub fn emit(&self, kind: EventKind) {
         let Record { instance, run, .. } = &self.record;
         // Having no subscribers is not an error.

@@ -26,15 +26,11 @@ pub(super) fn command(program: &Path, arguments: &[&str]) -> Command {
     command
 }
 
-/// Returns the error for a failed command.
 fn failed(arguments: &[&str], said: impl Into<String>) -> Error {
     Error::Xl { command: arguments.join(" "), said: said.into() }
 }
 
-/// Runs a short command and returns its output.
-///
-/// # Errors
-/// [`Error::Xl`] with its error output if it fails. It is killed after `timeout`.
+/// Runs a short command and returns its output. [`Error::Xl`] has its error output. It is killed after `timeout`.
 pub(super) async fn output(program: &Path, arguments: &[&str], timeout: Duration) -> Result<String> {
     let mut command = command(program, arguments);
     command.kill_on_drop(true);
@@ -51,10 +47,7 @@ pub(super) async fn output(program: &Path, arguments: &[&str], timeout: Duration
 
 /// Runs a command whose children may outlive it and keep its output open, so the output goes to a log. Dropping the
 /// future does not kill it; its process is recorded in the run's directory until it exits. It is killed when `aborted`
-/// resolves.
-///
-/// # Errors
-/// A description of the failure, without the log.
+/// resolves. The error describes the failure, without the log.
 pub(super) async fn run(
     program: &Path,
     arguments: &[&str],

@@ -24,10 +24,7 @@ pub fn group_dir(group: &str) -> PathBuf {
     Path::new("/dev").join(group)
 }
 
-/// Returns the space of the volume group with this [directory](group_dir).
-///
-/// # Errors
-/// [`Error::NoGroup`], or LVM's error.
+/// Returns the space of the group with this [directory](group_dir). Fails with [`Error::NoGroup`] or LVM's error.
 pub async fn group_space(dir: &Path) -> Result<Space> {
     let group = Group::of(dir)?;
     blocking(dir, move || group.space()).await
@@ -44,36 +41,26 @@ pub struct PhysicalVolume {
     pub allocatable: bool,
 }
 
-/// Returns the physical volumes of a volume group.
-///
-/// # Errors
-/// [`Error::NoGroup`], or LVM's error.
+/// Returns the physical volumes of a volume group. Fails with [`Error::NoGroup`], or LVM's error.
 pub async fn physical_volumes(group: &str) -> Result<Vec<PhysicalVolume>> {
     let found = Group::of(&group_dir(group))?;
     blocking(&group_dir(group), move || found.devices()).await
 }
 
-/// Allows or forbids allocation on a physical volume.
-///
-/// # Errors
-/// LVM's error, also if the setting is unchanged.
+/// Allows or forbids allocation on a physical volume. Fails with LVM's error, also if the setting is unchanged.
 pub async fn set_allocatable(device: &str, allocatable: bool) -> Result<()> {
     let (name, how) = (device.to_owned(), if allocatable { "y" } else { "n" });
     change(device.as_ref(), move || volumes::run("pvchange", &["--allocatable", how, "--", &name]).map(drop)).await
 }
 
-/// Removes missing physical volumes from a volume group. It never removes a logical volume.
-///
-/// # Errors
-/// LVM's error, which names the logical volumes on a missing device.
+/// Removes missing physical volumes from a volume group. It never removes a logical volume. Fails with LVM's error,
+/// which names the logical volumes on a missing device.
 pub async fn repair(group: &str) -> Result<()> {
     let found = Group::of(&group_dir(group))?;
     change(&group_dir(group), move || volumes::run("vgreduce", &["--removemissing", found.name()]).map(drop)).await
 }
 
-/// Checks that an existing volume can be adopted as a disk, and returns its size, rounded down to MiB.
-///
-/// # Errors
+/// Checks that an existing volume can be adopted as a disk, and returns its size, rounded down to MiB. Fails with
 /// [`Error::Missing`]; [`Error::NotAdoptable`] if it is a disk already, or not an ordinary volume.
 pub async fn adoptable(dir: &Path, name: &str) -> Result<u64> {
     let volume = Group::of(dir)?.volume(name)?;
@@ -87,29 +74,21 @@ pub async fn adoptable(dir: &Path, name: &str) -> Result<u64> {
     .await
 }
 
-/// Creates the volume for a replica of a mirrored disk, without wiping it. An existing one is left unchanged.
-///
-/// # Errors
-/// As [`Template::create`].
+/// Creates the volume for a replica of a mirrored disk, without wiping it. An existing one is left unchanged. Fails as
+/// [`Template::create`] does.
 pub async fn create_replica(dir: &Path, name: &str, instance: &str, size_mib: u64) -> Result<()> {
     let volume = Group::of(dir)?.volume(name)?;
     let instance = instance.to_owned();
     change(dir, move || volume.create(size_mib, 1, &instance, Contents::Unchanged)).await
 }
 
-/// Removes the volume of a replica. Succeeds if it does not exist.
-///
-/// # Errors
-/// [`Error::Program`] with LVM's message, for example if the volume is in use.
+/// Removes the volume of a replica. Succeeds if it does not exist. Fails if the volume is in use, for example.
 pub async fn remove_replica(dir: &Path, name: &str) -> Result<()> {
     let volume = Group::of(dir)?.volume(name)?;
     change(dir, move || volume.remove()).await
 }
 
-/// Returns the name and the size in bytes of each replica volume.
-///
-/// # Errors
-/// [`Error::NoGroup`], or LVM's error.
+/// Returns the name and the size in bytes of each replica volume. Fails with [`Error::NoGroup`], or LVM's error.
 pub async fn replicas(dir: &Path) -> Result<Vec<(String, u64)>> {
     let group = Group::of(dir)?;
     blocking(dir, move || {
@@ -120,10 +99,7 @@ pub async fn replicas(dir: &Path) -> Result<Vec<(String, u64)>> {
 }
 
 /// Extends the volume of a replica to at least `size_mib`; a cancelled resize may have left it larger. The added range
-/// is not wiped.
-///
-/// # Errors
-/// As [`Template::grow`].
+/// is not wiped. Fails as [`Template::grow`] does.
 pub async fn grow_replica(dir: &Path, name: &str, size_mib: u64) -> Result<()> {
     let volume = Group::of(dir)?.volume(name)?;
     change(dir, move || match volume.grow(size_mib) {

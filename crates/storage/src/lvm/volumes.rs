@@ -16,7 +16,6 @@ const TAG: &str = "cardume";
 /// The number of bytes wiped at each end of a new volume, where signatures are stored.
 const WIPE_BYTES: u64 = MIB;
 
-/// A volume group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Group(String);
 

@@ -149,7 +149,6 @@ impl<'a> PrimaryStep<'a> {
         }
     }
 
-    /// Handles the completion of a copy.
     pub fn on_copy_done(&mut self, block: usize) {
         self.role.copying[block] = None;
     }
@@ -409,7 +408,6 @@ impl<'a> PrimaryStep<'a> {
         self.role.proposal = None;
     }
 
-    /// Reads the Raft log.
     pub fn read_log(&mut self, now: Record) {
         if now.epoch != self.role.epoch || now.primary != Some(self.me as u8) {
             return self.depose();

@@ -114,8 +114,7 @@ impl Role {
         self.writes.iter().all(Option::is_none)
     }
 
-    /// Returns whether the primary serves, has nothing in flight, and is connected to all replicas that must
-    /// acknowledge.
+    /// Whether the primary serves, has nothing in flight, and is connected to all replicas that must acknowledge.
     pub fn is_quiet(&self) -> bool {
         let joins = |stage: &Stage| matches!(stage, Stage::Confirming(_) | Stage::Joined);
         self.serves() && self.has_no_writes() && !self.stage.iter().any(joins) && self.reaches_all()

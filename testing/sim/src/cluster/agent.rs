@@ -34,7 +34,6 @@ pub struct AgentRequest {
     pub term: u64,
     /// The job that sent the request.
     pub job: Option<JobId>,
-    /// The call.
     pub call: Call,
 }
 

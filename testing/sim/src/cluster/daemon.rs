@@ -35,7 +35,6 @@ pub enum Message {
         start: u64,
         /// The request number.
         q: u64,
-        /// The reply.
         answer: Answer,
     },
     /// A master asks a voter to confirm a round.
@@ -61,7 +60,6 @@ pub enum Message {
 /// Identifies a proposal to its proposer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Token {
-    /// A node's join.
     Join,
     /// A disk's command.
     Disk(usize, ProposalId),
@@ -94,14 +92,12 @@ pub struct Daemon {
     /// The master's state, while this node is the master.
     pub master_term: Option<MasterTerm>,
     report_at: u64,
-    /// The node agent.
     pub agent: Agent,
     /// The generation last sent to the replicas.
     announced_generation: Option<Generation>,
 }
 
 impl Daemon {
-    /// Returns a daemon that has just started.
     pub fn new(voter: Voter, now: u64) -> Self {
         Self {
             voter,
@@ -134,17 +130,14 @@ impl World {
         self.machines[node].daemon.as_mut().map(|process| &mut process.inner)
     }
 
-    /// Returns the start number of the node's daemon.
     pub fn daemon_start(&self, node: usize) -> u64 {
         self.machines[node].daemon.as_ref().map_or(0, |process| process.start)
     }
 
-    /// Returns the cluster's incarnation.
     pub fn inc(&self) -> Incarnation {
         self.raft.state.incarnation
     }
 
-    /// Handles one input of the daemon.
     pub fn daemon_input(&mut self, node: usize, input: Input) {
         match input {
             Input::Tick => self.daemon_tick(node),

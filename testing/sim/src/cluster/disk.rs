@@ -29,19 +29,15 @@ const BARRIER_TIMEOUT: u64 = 2_500_000;
 /// An I/O or metadata write in progress.
 #[derive(Debug)]
 pub enum Pending {
-    /// An I/O on the backing device.
     Io(Io, u64),
-    /// A write of the superblock.
     Superblock(Box<Superblock>),
     /// A write of the bitmaps, as they were when it started.
     Marks(BTreeMap<u8, MarkRecord>),
-    /// A write of the activity log.
     Activity(Activity),
 }
 
 /// A replica's storage, and its engine while a daemon has it open.
 pub struct Store {
-    /// The backing device.
     pub backing: SimDevice,
     /// The durable superblock.
     pub superblock: Superblock,
@@ -62,7 +58,6 @@ pub struct Store {
 }
 
 impl Store {
-    /// Returns the storage of a new disk.
     pub fn new(units: usize, superblock: Superblock) -> Self {
         Self {
             backing: SimDevice::new(units),
@@ -422,7 +417,6 @@ pub struct DiskModel {
 }
 
 impl DiskModel {
-    /// Returns an empty history.
     pub fn new(units: usize) -> Self {
         Self {
             oracle: crate::oracle::Oracle::new(units),

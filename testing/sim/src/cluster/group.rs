@@ -34,7 +34,6 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout of a leadership transfer or a read barrier.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A running member.
 struct Member {
     log: Arc<dyn Log>,
     start: u64,
@@ -45,7 +44,6 @@ struct Member {
 struct Inner {
     members: BTreeMap<usize, Member>,
     cut: BTreeSet<(usize, usize)>,
-    /// The paused daemons.
     paused: BTreeSet<usize>,
     /// The nodes whose disk I/O never completes.
     stuck: BTreeSet<usize>,
@@ -143,10 +141,7 @@ fn info(node: usize) -> NodeInfo {
 }
 
 impl Group {
-    /// Bootstraps a group, and returns it with the cluster's initial state.
-    ///
-    /// # Errors
-    /// Any failure, which is a defect of the simulation.
+    /// Bootstraps a group, and returns it with the cluster's initial state. An error is a defect of the simulation.
     pub fn bootstrap(plan: &Plan, size: u64) -> Result<(Self, State), String> {
         let nodes = plan.kinds.len();
         let mut runtime = Rt::with_seed(plan.seed);

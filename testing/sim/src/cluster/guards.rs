@@ -10,9 +10,7 @@ use crate::cluster::members::index;
 use crate::cluster::node::{Input, Local, Role, Signal};
 use crate::cluster::world::{Ev, World};
 
-/// A guard process.
 pub struct GuardProcess {
-    /// The guard's state machine.
     pub guard: Guard,
     /// Runs that an earlier guard, or the daemon in the absence of a guard, may have paused.
     maybe_paused: BTreeSet<RunId>,
@@ -24,14 +22,12 @@ pub struct GuardProcess {
 /// What a guard persists for its successor until the next boot.
 #[derive(Clone, Default)]
 pub struct GuardRecord {
-    /// The registered runs.
     pub runs: BTreeMap<RunId, Protection>,
     /// The identity under which the guard renews the lease, as set by the daemon.
     pub identity: Option<Identity>,
 }
 
 impl World {
-    /// Returns a guard that has just started.
     pub fn new_guard(&self, node: usize) -> GuardProcess {
         let guard = Guard::new(self.times, self.clock(node));
         #[cfg(feature = "mutants")]
@@ -48,7 +44,6 @@ impl World {
         self.guard_step(node, Event::Daemon(identity));
     }
 
-    /// Handles one input of the guard.
     pub fn guard_input(&mut self, node: usize, input: Input) {
         let event = match input {
             Input::Tick => Event::Tick,
@@ -63,8 +58,7 @@ impl World {
                 Event::Daemon(identity.or(self.machines[node].guard_record.identity))
             }
             Input::Local(Local::Register(run)) => {
-                // Read the protection on arrival: the real socket preserves message order, but the simulated one does
-                // not.
+                // Read the protection on arrival: unlike the real socket, the simulated one reorders messages.
                 let protection = self.protection(node);
                 self.send_local(node, Role::Daemon, Local::Registered(run, protection));
                 Event::Register { run, protection }

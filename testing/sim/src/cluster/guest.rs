@@ -18,7 +18,6 @@ const QUEUE_DEPTH: usize = 3;
 /// A VM process.
 #[derive(Debug)]
 pub struct Guest {
-    /// The guest's disk.
     pub disk: usize,
     /// Whether the guest has ever run. It is created paused.
     pub started: bool,
@@ -39,7 +38,6 @@ pub struct Guest {
 /// The transfer of a guest's memory to another node.
 #[derive(Clone, Copy, Debug)]
 pub struct Transfer {
-    /// The migration.
     pub migration: Uuid,
     /// The target node.
     pub to: usize,
@@ -70,12 +68,10 @@ pub struct Request {
     /// The run that sent it.
     pub run: RunId,
     key: u64,
-    /// The operation.
     pub io: GuestIo,
 }
 
 impl Guest {
-    /// Returns a new guest that is not running yet.
     pub fn new(disk: usize, state: RunState, standby: bool) -> Self {
         Self {
             disk,

@@ -22,7 +22,6 @@ const RETRY_INTERVAL: u64 = 250_000;
 pub struct MasterTerm {
     /// The Raft term.
     pub term: u64,
-    /// The lease server's state machine.
     pub grants: Grants,
     detector: Suspicion,
     /// The guards' pending renewals, each with the start number of its guard.
@@ -134,7 +133,6 @@ impl World {
         }
     }
 
-    /// Handles a message to the master.
     pub fn master_receive(&mut self, node: usize, from: usize, message: Message) {
         let Some(master_term) = self.master_term(node) else { return };
         let term = master_term.term;

@@ -31,7 +31,6 @@ pub fn instance_id(disk: usize) -> InstanceId {
     InstanceId(Uuid::from_u128(0x1457_0000 + disk as u128))
 }
 
-/// Returns the id of a disk.
 pub fn disk_id(disk: usize) -> DiskId {
     DiskId(Uuid::from_u128(0xd15c_0000 + disk as u128))
 }
@@ -41,7 +40,6 @@ pub fn rid(disk: usize, node: usize) -> ReplicaId {
     ReplicaId(Uuid::from_u128(0x4e70_0000 + 16 * disk as u128 + node as u128))
 }
 
-/// Returns the node of a replica.
 pub fn node_of(replica: ReplicaId) -> usize {
     (replica.0.as_u128() % 16) as usize
 }
@@ -51,7 +49,6 @@ pub fn disk_named(id: InstanceId) -> usize {
     (id.0.as_u128() - instance_id(0).0.as_u128()) as usize
 }
 
-/// Returns the index of a disk.
 pub fn disk_of(id: DiskId) -> usize {
     (id.0.as_u128() - disk_id(0).0.as_u128()) as usize
 }
@@ -61,7 +58,6 @@ pub fn name(disk: usize) -> String {
     format!("vm{}", disk + 1)
 }
 
-/// Returns an instance's owner and run.
 pub fn owner_of(instance: &Instance) -> Option<(NodeGeneration, RunId)> {
     instance.owner.zip(instance.run)
 }
@@ -79,7 +75,6 @@ pub fn replica_nodes(plan: &Plan, disk: usize) -> [usize; 2] {
     [servers[first % servers.len()], servers[(first + 1) % servers.len()]]
 }
 
-/// Returns whether a node is a witness.
 pub fn is_witness(plan: &Plan, node: usize) -> bool {
     plan.kinds.as_bytes().get(node) == Some(&b'w')
 }

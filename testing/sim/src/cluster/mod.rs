@@ -44,10 +44,7 @@ pub use plan::Flaw;
 pub use plan::{MAX_NODES, Plan};
 pub use world::Tally;
 
-/// Runs a plan. Returns a fingerprint of all events, and statistics.
-///
-/// # Errors
-/// The first violated invariant, or what failed to recover.
+/// Runs a plan. Returns a fingerprint of all events, and statistics. Fails on a violated invariant or no recovery.
 pub fn run(plan: Plan) -> Result<(u64, Tally), String> {
     world::World::new(plan)?.run()
 }

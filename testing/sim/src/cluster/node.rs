@@ -17,16 +17,13 @@ use crate::cluster::world::{Ev, World};
 /// One of a node's two processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// The daemon.
     Daemon,
-    /// The guard.
     Guard,
 }
 
 /// An input to a process.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The process' timer.
     Tick,
     /// A message from a node.
     Message(usize, Message),
@@ -63,12 +60,10 @@ pub enum Local {
 
 /// One start of a process.
 pub struct Process<T> {
-    /// The start number.
     pub start: u64,
     /// Whether it has received SIGSTOP.
     pub paused: bool,
     inbox: VecDeque<Input>,
-    /// The process' state.
     pub inner: T,
 }
 
@@ -86,7 +81,6 @@ pub enum Signal {
 /// The condition of a node's disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskCondition {
-    /// Healthy.
     Good,
     /// No I/O completes, neither of a replica nor of the Raft log.
     Stalled,
@@ -96,7 +90,6 @@ pub enum DiskCondition {
 
 /// A node's hardware, kernel and processes.
 pub struct Machine {
-    /// The node's clock.
     pub clock: Clock,
     /// Whether it is powered on.
     pub up: bool,
@@ -104,18 +97,14 @@ pub struct Machine {
     pub frozen: bool,
     /// Whether its processes are starved of CPU time.
     pub starved: bool,
-    /// Whether it is unable to start guests.
     pub lacks_hypervisor: bool,
-    /// The condition of its disks.
     pub disks: DiskCondition,
     /// The number of consecutive early exits of the daemon because it could not write.
     pub failures: u32,
     /// The number of boots.
     pub boot: u64,
     starts: u64,
-    /// The daemon process.
     pub daemon: Option<Process<Daemon>>,
-    /// The guard process.
     pub guard: Option<Process<GuardProcess>>,
     /// What its guards have persisted in this boot.
     pub guard_record: GuardRecord,
@@ -165,7 +154,6 @@ impl Machine {
 }
 
 impl World {
-    /// Returns the reading of a node's clock.
     pub fn clock(&self, node: usize) -> Now {
         self.machines[node].clock.read_at(self.now)
     }
@@ -298,7 +286,6 @@ impl World {
         self.note(|| format!("node {node}: {role:?} killed"));
     }
 
-    /// Cuts a node's power.
     pub fn cut_power(&mut self, node: usize) {
         let now = self.now;
         let machine = &mut self.machines[node];

@@ -1,5 +1,4 @@
-//! The interface between the master's tasks and the simulated world: the tasks leave requests here and read their
-//! inputs here.
+//! The interface between the master's tasks and the simulated world, for their requests and their inputs.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -20,11 +19,9 @@ const FIXED_NODES_ERROR: &str = "the nodes of a simulated cluster are fixed";
 
 /// A request to the world. If the world drops the sender, the outcome is unknown.
 pub enum PortRequest {
-    /// Proposes a Raft log entry.
     Propose(Vec<Command>, Sender<Result<Vec<Applied>, ProposeError>>),
     /// Sends an RPC to a node, optionally for a job, with a timeout.
     Call(NodeId, Box<Call>, Option<JobId>, Duration, Sender<Result<Reply, CallError>>),
-    /// Sleeps.
     Sleep(Duration, Sender<()>),
     /// Cancels a lease expiry, so that the generation can be granted leases again.
     CancelExpiry(NodeId, Generation),
@@ -60,7 +57,6 @@ pub struct Port {
 }
 
 impl Port {
-    /// Returns the port for a master term.
     pub fn new(term: u64, voters: usize) -> Self {
         Self { term, voters, state_cell: Mutex::default() }
     }

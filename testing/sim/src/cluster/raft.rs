@@ -42,7 +42,6 @@ pub struct Member {
 /// A leader's volatile state.
 #[derive(Debug)]
 pub struct Leader {
-    /// The leader's term.
     pub term: u64,
     /// When a majority last acknowledged the leader.
     pub last_quorum: u64,
@@ -50,7 +49,6 @@ pub struct Leader {
 }
 
 impl Leader {
-    /// Returns a leader with no pending entries.
     pub fn new(term: u64, last_quorum: u64) -> Self {
         Self { term, last_quorum, pending: Vec::new() }
     }
@@ -69,7 +67,6 @@ struct Pending {
 pub struct Raft {
     /// The state after each entry.
     log: Vec<Arc<State>>,
-    /// The voters.
     pub voters: BTreeSet<usize>,
     /// The state after the last entry.
     pub state: Arc<State>,
@@ -358,8 +355,7 @@ impl World {
         }
     }
 
-    /// Returns the index that a node must apply to see everything committed so far, or `None` if no leader can confirm
-    /// it.
+    /// Returns the index that covers everything committed so far, or `None` if no leader can confirm it.
     pub fn barrier(&mut self, node: usize) -> Option<usize> {
         let hint = self.raft.members[node].hint;
         if let Some(group) = &mut self.group {

@@ -1,5 +1,4 @@
-//! A cluster under random faults: the protocol's invariants hold after every step, and the cluster finally recovers by
-//! itself.
+//! A cluster under random faults: the protocol's invariants hold after every step, and it finally recovers by itself.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

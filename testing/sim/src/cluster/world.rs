@@ -25,19 +25,12 @@ pub const UNITS: usize = 16;
 /// How long recovery may take after the faults stop, in microseconds.
 const RECOVERY_TIMEOUT: u64 = 120_000_000;
 
-/// A scheduled event.
 pub enum Ev {
-    /// An input for a process.
     At(usize, Role, Option<u64>, Input),
-    /// The arrival of a message.
     Arrive {
-        /// The sender.
         from: usize,
-        /// The receiving node.
         to: usize,
-        /// The receiving process.
         role: Role,
-        /// The message.
         message: Message,
     },
     /// A node's Raft timer.
@@ -55,21 +48,16 @@ pub enum Ev {
     Guest(usize, RunId),
     /// A signal reaches a guest's process, if its node is still in this boot.
     Signal(usize, u64, RunId, Signal),
-    /// The next random fault.
     Fault,
     /// The operator's next command.
     Operator,
-    /// A process is started.
     Start(usize, Role),
-    /// A process is resumed.
     Resume(usize, Role),
-    /// A machine is powered on.
     Boot(usize),
     /// A starved node's processes are scheduled or descheduled.
     Starve(usize),
     /// One direction of a link is cut.
     Cut(usize, usize),
-    /// A cut is healed.
     Heal(usize, usize),
 }
 
@@ -92,11 +80,8 @@ pub struct Tally {
     pub migrations: u64,
 }
 
-/// The complete state of a simulation.
 pub struct World {
-    /// The run's parameters.
     pub plan: Plan,
-    /// The source of all randomness.
     pub rng: Rng,
     /// Microseconds since the start.
     pub now: u64,
@@ -104,9 +89,7 @@ pub struct World {
     sequence: u64,
     /// The lease timing parameters.
     pub times: Times,
-    /// The nodes.
     pub machines: Vec<Machine>,
-    /// The network.
     pub net: Net,
     /// The ends of connections that get no further events.
     pub closed_ends: BTreeSet<End>,
@@ -130,19 +113,14 @@ pub struct World {
     pub recovering: bool,
     /// The time and node of each declared death.
     pub deaths: Vec<(u64, usize)>,
-    /// The statistics.
     pub tally: Tally,
     /// A fingerprint of all events.
     pub hash: u64,
-    /// The first violated invariant.
     pub violation: Option<String>,
 }
 
 impl World {
     /// Returns the initial world: all nodes are running and have joined, but no instance runs yet.
-    ///
-    /// # Errors
-    /// The plan is invalid.
     pub fn new(plan: Plan) -> Result<Self, String> {
         let mut rng = Rng::scrambled(plan.seed);
         let size = UNITS as u64 * UNIT;
@@ -196,13 +174,11 @@ impl World {
         Ok(world)
     }
 
-    /// Schedules an event.
     pub fn after(&mut self, micros: u64, ev: Ev) {
         self.sequence += 1;
         self.queue.insert((self.now + micros, self.sequence), ev);
     }
 
-    /// Returns a new unique id.
     pub fn next_id(&mut self) -> u64 {
         self.sequence += 1;
         self.sequence
@@ -223,10 +199,7 @@ impl World {
         }
     }
 
-    /// Runs the fault phase and the recovery phase.
-    ///
-    /// # Errors
-    /// The first violated invariant, or what failed to recover.
+    /// Runs the fault phase and the recovery phase. Fails on a violated invariant or no recovery.
     pub fn run(mut self) -> Result<(u64, Tally), String> {
         let until = self.plan.faults_ms * 1000;
         while self.violation.is_none() && self.now < until {

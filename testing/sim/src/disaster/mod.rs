@@ -46,19 +46,13 @@ impl Disaster {
     }
 
     /// Replays the disaster. The seed determines delays, clocks and guest I/O. Each line of the narrative is passed to
-    /// `print`.
-    ///
-    /// # Errors
-    /// A step whose claim did not hold, or a violated invariant.
+    /// `print`. The error is a step whose claim did not hold, or a violated invariant.
     pub fn play(&self, seed: u64, print: &mut dyn FnMut(String)) -> Result<(), String> {
         play(self.steps, seed, print)
     }
 }
 
-/// Replays a script.
-///
-/// # Errors
-/// Those of [`Disaster::play`], and syntax errors.
+/// Replays a script. Fails as [`Disaster::play`] does, or on a syntax error.
 pub fn play(steps: &str, seed: u64, print: &mut dyn FnMut(String)) -> Result<(), String> {
     play::Player::new(&steps::parse(steps)?, seed, print)?.run()
 }

@@ -36,9 +36,6 @@ pub struct Player<'a> {
 
 impl<'a> Player<'a> {
     /// Returns a player at the start of the script.
-    ///
-    /// # Errors
-    /// The cluster can't be created.
     pub fn new(steps: &'a Steps, seed: u64, print: &'a mut dyn FnMut(String)) -> Result<Self, String> {
         let settings = model::HaSettings::default();
         let plan = Plan { kinds: steps.kinds, disks: steps.instances, ha: true, settings, ..Plan::new(seed) };
@@ -49,10 +46,7 @@ impl<'a> Player<'a> {
         Ok(Self { world, steps, holds: Vec::new(), last_step_end: 0, narrator, narrated_at: 0, print })
     }
 
-    /// Executes all steps.
-    ///
-    /// # Errors
-    /// The first claim that does not hold, or a violated invariant.
+    /// Executes all steps. The error is the first claim that does not hold, or a violated invariant.
     pub fn run(mut self) -> Result<(), String> {
         self.block(&self.steps.steps)
     }

@@ -103,7 +103,6 @@ pub struct Step {
     pub line: usize,
     /// The text, with whitespace normalised.
     pub text: String,
-    /// The parsed step.
     pub kind: StepKind,
 }
 
@@ -125,16 +124,12 @@ pub enum StepKind {
 pub struct Steps {
     /// As in [`crate::cluster::Plan::kinds`].
     pub kinds: &'static str,
-    /// The number of instances.
     pub instances: usize,
     /// The steps after the first line.
     pub steps: Vec<Step>,
 }
 
-/// Parses a script.
-///
-/// # Errors
-/// The first invalid line, with its number and what was expected.
+/// Parses a script. An error names the first invalid line and what was expected.
 pub fn parse(text: &str) -> Result<Steps, String> {
     let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default());
     let lines = lines.map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).enumerate();

@@ -90,10 +90,7 @@ pub struct Tally {
     pub forced: u64,
 }
 
-/// Runs a plan. Returns a fingerprint of all events, and statistics.
-///
-/// # Errors
-/// The first violated invariant, or what failed to recover.
+/// Runs a plan. Returns a fingerprint of all events, and statistics. Fails on a violated invariant or no recovery.
 pub fn run(plan: Plan) -> Result<(u64, Tally), String> {
     world::World::new(plan).map_err(|rejection| rejection.to_string())?.run()
 }

@@ -144,7 +144,6 @@ impl World {
         self.close_all(index, true);
     }
 
-    /// Cuts a node's power.
     pub fn cut_power(&mut self, index: usize) {
         let node = &mut self.nodes[index];
         if !node.up {

@@ -26,7 +26,6 @@ impl World {
         world
     }
 
-    /// Runs for the given time.
     pub fn run_for(&mut self, ms: u64) {
         let until = self.now + ms * 1000;
         while self.now < until && self.violation.is_none() {

@@ -1,5 +1,4 @@
-//! A mirrored disk under random faults: the protocol's invariants hold after every step, and the replicas finally
-//! converge.
+//! A mirrored disk under random faults: the protocol's invariants always hold, and the replicas finally converge.
 
 use std::ops::Range;
 

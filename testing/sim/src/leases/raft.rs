@@ -130,7 +130,6 @@ impl World {
         }
     }
 
-    /// Handles a Raft message.
     pub fn raft_receive(&mut self, node: usize, from: usize, message: RaftMessage) {
         let now = self.now;
         let own = self.members[node].term;

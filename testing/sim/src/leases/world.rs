@@ -59,7 +59,6 @@ pub enum Command {
     EndOldLease(u64),
 }
 
-/// A scheduled event.
 pub enum Ev {
     /// A message arrives: sender, receiver, process and message.
     Arrive(usize, usize, Role, Message),
@@ -77,7 +76,6 @@ pub enum Ev {
     PowerOff,
 }
 
-/// A simulated node.
 pub struct Node {
     pub clock: Clock,
     pub guard: Guard,
@@ -108,11 +106,8 @@ pub struct MasterTerm {
     tick_at: u64,
 }
 
-/// The complete state of a simulation.
 pub struct World {
-    /// The run's parameters.
     pub plan: Plan,
-    /// The source of all randomness.
     pub rng: Rng,
     /// Microseconds since the start.
     pub now: u64,
@@ -192,7 +187,6 @@ impl World {
         world
     }
 
-    /// Schedules an event.
     pub fn after(&mut self, micros: u64, ev: Ev) {
         self.sequence += 1;
         self.queue.insert((self.now + micros, self.sequence), ev);
@@ -213,7 +207,6 @@ impl World {
         Tally { micros: self.plan.micros, ..self.tally }
     }
 
-    /// Runs for the given time.
     #[cfg(test)]
     pub fn run_for(&mut self, micros: u64) {
         let end = self.now + micros;
@@ -286,7 +279,6 @@ impl World {
         }
     }
 
-    /// Returns the reading of a node's clock.
     pub fn clock(&self, node: usize) -> Now {
         self.nodes[node].clock.read_at(self.now)
     }

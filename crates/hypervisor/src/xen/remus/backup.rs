@@ -45,9 +45,6 @@ impl<M> Clone for Backup<M> {
 
 impl<M: Send + 'static> Backup<M> {
     /// Creates a backup with no checkpoint. Its anonymous file in `dir` grows to the size of the guest's memory.
-    ///
-    /// # Errors
-    /// A file system error.
     pub fn new(dir: &Path) -> io::Result<Self> {
         let (memory, frames) = (tempfile::tempfile_in(dir)?, BTreeMap::new());
         let empty = Checkpoint { head: Vec::new(), memory, frames, tail: Vec::new(), complete: None };
@@ -56,10 +53,7 @@ impl<M: Send + 'static> Backup<M> {
 
     /// Receives the stream of [`send_checkpoints`](crate::Hypervisor::send_checkpoints). `disks` is called at the start
     /// of each checkpoint, while the guest is paused. A partial checkpoint never counts as complete, even if the future
-    /// is dropped.
-    ///
-    /// # Errors
-    /// Why the stream ended.
+    /// is dropped. The error says why the stream ended.
     pub async fn receive<F: Future<Output = M>>(
         &self,
         mut primary: impl AsyncRead + AsyncWrite + Unpin,
@@ -149,9 +143,6 @@ impl<M> Checkpoint<M> {
     }
 
     /// Writes the checkpoint as a migration stream, for [`accept`](crate::Hypervisor::accept). Blocks.
-    ///
-    /// # Errors
-    /// An error reading its file or writing to `to`.
     pub fn write(self, mut to: impl Write) -> io::Result<()> {
         to.write_all(&self.head)?;
         let frames: Vec<Frame> = self.frames.into_values().collect();

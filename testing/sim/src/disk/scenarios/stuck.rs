@@ -36,8 +36,7 @@ fn until_outdate_is_proposed(world: &mut World, node: usize) {
     world.run_until("the proposal", |world| world.upcoming().any(proposes));
 }
 
-/// Fails the primary's backing device, so that the guest is served from the other replica. Returns the world and the
-/// primary.
+/// Fails the primary's backing device, so that the other replica serves. Returns the world and the primary.
 fn served_by_the_peer() -> (World, usize) {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
     world.nodes[owner].broken = true;
