@@ -124,8 +124,7 @@ fn write_exit_reason(file: &Path, reason: &str) {
     }
 }
 
-/// Raises the limit of open files to the hard limit: each connection and each guest needs some, and the usual 1,024 are
-/// too few.
+/// Raises the limit of open files to the hard limit: the usual 1,024 are too few for many connections and guests.
 fn raise_file_limit() {
     if let Ok((_, hard_limit)) = getrlimit(Resource::RLIMIT_NOFILE)
         && let Err(error) = setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit)

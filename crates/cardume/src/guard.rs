@@ -1,5 +1,4 @@
-//! `cardume guard`: runs this node's guard, which supervises the daemon and pauses guests when the node's lease
-//! expires.
+//! `cardume guard`: runs this node's guard, which supervises the daemon and pauses guests when the lease expires.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -59,7 +58,7 @@ async fn watch(args: GuardArgs) -> anyhow::Result<()> {
         state_dir: daemon.state_dir,
         run_dir: daemon.run_dir,
         daemon: command("daemon", &[]),
-        lookout: command("guard", &["--lookout"]),
+        lease_enforcer: command("guard", &["--lookout"]),
         watchdog: daemon.watchdog,
     };
     guard::run(config).await.context("can't run the guard")

@@ -9,15 +9,13 @@ use anyhow::{Context as _, bail};
 
 const PROGRAM: &str = "cardume-lab";
 
-/// Returns whether a command line, including the program's name, is for `cardume-lab`: `cardume lab …`,
-/// `cardume help sim …`.
+/// Returns whether a command line is for `cardume-lab`: `cardume lab …`, `cardume help sim …`.
 pub fn handles(args: &[OsString]) -> bool {
     let word = args.iter().skip(1).find(|word| *word != "help");
     word.is_some_and(|word| word == "lab" || word == "bench" || word == "sim")
 }
 
-/// Executes `cardume-lab` with this command line, from this program's directory or else from the `PATH`. Returns only
-/// on failure.
+/// Replaces this process with `cardume-lab`, from this program's directory or else from the `PATH`.
 pub fn exec(args: &[OsString]) -> anyhow::Result<ExitCode> {
     let beside = std::env::current_exe().context("can't find this program's file")?.with_file_name(PROGRAM);
     let program = if beside.exists() { beside.as_os_str() } else { PROGRAM.as_ref() };

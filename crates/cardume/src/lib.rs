@@ -17,7 +17,7 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand};
 
 /// A high-availability virtualisation cluster.
 ///
@@ -57,18 +57,10 @@ enum Command {
     Sim,
     /// Users of the remote API (port 5080): add, list, modify, remove, history. See 'cardume user --help'.
     #[command(disable_help_flag = true)]
-    User {
-        /// See 'cardume user --help'.
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
-        args: Vec<OsString>,
-    },
+    User(Forwarded),
     /// API tokens: create, list, revoke. See 'cardume token --help'.
     #[command(disable_help_flag = true)]
-    Token {
-        /// See 'cardume token --help'.
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
-        args: Vec<OsString>,
-    },
+    Token(Forwarded),
     /// Create, change or remove a user in this node's users file. 'cardume user' does this for the whole cluster.
     RapiUser(rapi_user::RapiUserArgs),
     /// The fence-peer handler, through which kernel DRBD asks whether a disk's peer is outdated.
@@ -81,42 +73,29 @@ enum Command {
     },
     /// Mirrored disks: status, verify. See 'cardume disk --help'.
     #[command(disable_help_flag = true)]
-    Disk {
-        /// See 'cardume disk --help'.
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
-        args: Vec<OsString>,
-    },
+    Disk(Forwarded),
     /// What happened to an instance or a node, and why. See 'cardume why --help'.
     #[command(disable_help_flag = true)]
-    Why {
-        /// See 'cardume why --help'.
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
-        args: Vec<OsString>,
-    },
+    Why(Forwarded),
     /// Automatic failover: bound, plan, status, arm, disarm. See 'cardume ha --help'.
     #[command(disable_help_flag = true)]
-    Ha {
-        /// See 'cardume ha --help'.
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
-        args: Vec<OsString>,
-    },
+    Ha(Forwarded),
     /// Directories in which remote API requests may name files: add, remove, list. See 'cardume allowed-path --help'.
     #[command(disable_help_flag = true)]
-    AllowedPath {
-        /// See 'cardume allowed-path --help'.
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
-        args: Vec<OsString>,
-    },
+    AllowedPath(Forwarded),
     /// Join this machine to a cluster, with the token that 'gnt-node add' printed on the master.
     #[command(disable_help_flag = true)]
-    Join {
-        /// See 'cardume join --help'.
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
-        args: Vec<OsString>,
-    },
+    Join(Forwarded),
     /// 'gnt-cluster': the cluster as a whole.
     #[command(external_subcommand)]
     Tool(Vec<OsString>),
+}
+
+/// The arguments of a command that [`cli`] parses.
+#[derive(Args)]
+struct Forwarded {
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
+    args: Vec<OsString>,
 }
 
 /// Returns the definition of all commands, including those of [`cli`] and the subcommands for Ganeti's tools, for
@@ -152,25 +131,21 @@ pub fn main() -> ExitCode {
         Command::Lab | Command::Bench | Command::Sim => report(lab::exec(&args)),
         Command::RapiUser(args) => report(rapi_user::run(args)),
         Command::DrbdFence { socket, disk } => ExitCode::from(drbd::ask(&socket, &disk)),
-        Command::Disk { args } => cli::run("disk", args),
-        Command::User { args } => cli::run("user", args),
-        Command::Token { args } => cli::run("token", args),
-        Command::Why { args } => cli::run("why", args),
-        Command::Ha { args } => cli::run("ha", args),
-        Command::AllowedPath { args } => cli::run("allowed-path", args),
-        Command::Join { args } => cli::join(args),
+        Command::Disk(Forwarded { args }) => cli::run("disk", args),
+        Command::User(Forwarded { args }) => cli::run("user", args),
+        Command::Token(Forwarded { args }) => cli::run("token", args),
+        Command::Why(Forwarded { args }) => cli::run("why", args),
+        Command::Ha(Forwarded { args }) => cli::run("ha", args),
+        Command::AllowedPath(Forwarded { args }) => cli::run("allowed-path", args),
+        Command::Join(Forwarded { args }) => cli::join(args),
         Command::Tool(words) => {
             let tool = words.first().and_then(|word| word.to_str()).and_then(cli::tool);
             match tool {
                 Some(tool) => cli::run(tool, words.into_iter().skip(1).collect()),
                 None => {
                     let word = words.first().map(|word| word.to_string_lossy().into_owned()).unwrap_or_default();
-                    let mut command = Cardume::command();
-                    let error = command.error(
-                        clap::error::ErrorKind::InvalidSubcommand,
-                        format!("there is no command '{word}'; see 'cardume --help'"),
-                    );
-                    error.exit()
+                    let text = format!("there is no command '{word}'; see 'cardume --help'");
+                    Cardume::command().error(clap::error::ErrorKind::InvalidSubcommand, text).exit()
                 }
             }
         }
@@ -179,11 +154,8 @@ pub fn main() -> ExitCode {
 
 /// Prints an error with its causes.
 fn report(outcome: anyhow::Result<ExitCode>) -> ExitCode {
-    match outcome {
-        Ok(code) => code,
-        Err(error) => {
-            eprintln!("cardume: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
+    outcome.unwrap_or_else(|error| {
+        eprintln!("cardume: {error:#}");
+        ExitCode::FAILURE
+    })
 }

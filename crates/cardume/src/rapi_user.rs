@@ -1,7 +1,7 @@
 //! `cardume rapi-user`: manages the users of this node's remote API.
 
 use std::fs::DirBuilder;
-use std::io::{self};
+use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

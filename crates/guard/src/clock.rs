@@ -11,9 +11,6 @@ pub fn boottime() -> Now {
 
 /// Returns the identity of this boot: the kernel's boot id and the start time of process 1. The latter matters in
 /// containers and in the lab, where a restarted node has the same kernel but has lost all its processes.
-///
-/// # Errors
-/// If `/proc` can't be read.
 pub fn boot_id() -> std::io::Result<String> {
     let kernel = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
     let stat = std::fs::read_to_string("/proc/1/stat")?;

@@ -14,7 +14,7 @@ fn lines_are_read_and_written_as_they_were() {
 fn the_file_of_the_previous_guard_is_read_and_written_as_it_was() {
     for path in frozen::paths(&format!("node/run/{}", super::RUNS_FILE)) {
         let sample = frozen::json(&path);
-        let left = SavedState::read(&path, sample["boot"].as_str().unwrap());
-        assert_eq!(serde_json::json!(left), sample);
+        let previous = SavedState::read(&path, sample["boot"].as_str().unwrap());
+        assert_eq!(serde_json::json!(previous), sample);
     }
 }

@@ -20,7 +20,7 @@ pub(super) struct Guests {
     path: PathBuf,
     boot: String,
     identity: Option<WireIdentity>,
-    around: Peers,
+    peers: Peers,
     watchdog: Option<PathBuf>,
     guests: BTreeMap<RunId, Guest>,
     inbox: mpsc::UnboundedSender<Input>,
@@ -34,7 +34,8 @@ pub(super) struct SavedState {
     /// The identity under which the guard renewed.
     pub identity: Option<WireIdentity>,
     /// The possible masters and the master IP.
-    pub around: Peers,
+    #[serde(rename = "around")]
+    pub peers: Peers,
     /// The watched runs, some of which may have exited since.
     pub runs: Vec<Watched>,
     /// The watchdog that it fed.
@@ -47,7 +48,7 @@ impl SavedState {
     pub fn read(path: &Path, boot: &str) -> Self {
         let read = std::fs::read(path).and_then(|text| Ok(serde_json::from_slice::<Self>(&text)?));
         match read {
-            Ok(left) if left.boot == boot => left,
+            Ok(previous) if previous.boot == boot => previous,
             Ok(_) => Self::default(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Self::default(),
             Err(error) => {
@@ -67,15 +68,13 @@ struct Guest {
 }
 
 impl Guests {
-    /// Creates an empty set.
     pub fn new(path: PathBuf, boot: String, watchdog: Option<PathBuf>, inbox: mpsc::UnboundedSender<Input>) -> Self {
-        let around = Peers::default();
-        Self { path, boot, identity: None, around, watchdog, guests: BTreeMap::new(), inbox }
+        Self { path, boot, identity: None, peers: Peers::default(), watchdog, guests: BTreeMap::new(), inbox }
     }
 
     /// Records the node's membership, and returns the identity under which to renew.
-    pub fn identify(&mut self, standing: NodeMembership) -> Option<WireIdentity> {
-        let identity = match standing {
+    pub fn identify(&mut self, membership: NodeMembership) -> Option<WireIdentity> {
+        let identity = match membership {
             NodeMembership::Unknown => self.identity,
             NodeMembership::Outside => None,
             NodeMembership::Inside(identity) => Some(identity),
@@ -89,13 +88,12 @@ impl Guests {
 
     /// Returns the possible masters, and the master IP that may have to be removed.
     pub fn peers(&self) -> &Peers {
-        &self.around
+        &self.peers
     }
 
-    /// Updates the possible masters and the master IP.
-    pub fn set_peers(&mut self, around: Peers) {
-        if self.around != around {
-            self.around = around;
+    pub fn set_peers(&mut self, peers: Peers) {
+        if self.peers != peers {
+            self.peers = peers;
             self.save();
         }
     }
@@ -161,7 +159,7 @@ impl Guests {
     }
 
     pub fn pause(&mut self, runs: &BTreeSet<RunId>) {
-        self.apply_to(runs, "stopped", VmHandle::stop);
+        self.apply_to(runs, "paused", VmHandle::stop);
     }
 
     pub fn resume(&mut self, runs: &BTreeSet<RunId>) {
@@ -205,9 +203,9 @@ impl Guests {
 
     fn save(&self) {
         let runs = self.guests.values().map(|guest| guest.watched.clone()).collect();
-        let (boot, around) = (self.boot.clone(), self.around.clone());
-        let left = SavedState { boot, identity: self.identity, around, runs, watchdog: self.watchdog.clone() };
-        let saved = serde_json::to_vec(&left)
+        let (boot, peers) = (self.boot.clone(), self.peers.clone());
+        let state = SavedState { boot, identity: self.identity, peers, runs, watchdog: self.watchdog.clone() };
+        let saved = serde_json::to_vec(&state)
             .map_err(io::Error::from)
             .and_then(|text| atomic_write(&self.path, text, 0o644, Durability::Volatile));
         if let Err(error) = saved {

@@ -33,17 +33,14 @@ pub(super) fn start(command: &[OsString], until: Now) -> std::io::Result<u32> {
 
 /// Waits for the lease to expire and pauses the previous guard's protected guests, unless a new guard starts first.
 /// `guard` is the previous guard's pid; it may not have exited yet.
-///
-/// # Errors
-/// If the run directory or a timer can't be used.
 pub async fn enforce_lease(run_dir: &Path, until: Now, guard: i32) -> std::io::Result<()> {
     let alarm = Alarm::new()?;
     // Open the handles now, since a pid could be reused by the time the lease expires.
-    let left = SavedState::read(&run_dir.join(RUNS_FILE), &crate::clock::boot_id()?);
-    let protected = left.runs.into_iter().filter(|watched| watched.protected);
+    let previous = SavedState::read(&run_dir.join(RUNS_FILE), &crate::clock::boot_id()?);
+    let protected = previous.runs.into_iter().filter(|watched| watched.protected);
     let guests: Vec<_> = protected.filter_map(|it| Some((it.run, it.vm_id?.open().ok()??))).collect();
     let lock = run_dir.join(LOCK_FILE);
-    let mut watchdog = left.watchdog.map(Watchdog::new);
+    let mut watchdog = previous.watchdog.map(Watchdog::new);
     loop {
         if files::lock_holder(&lock)?.flatten().is_some_and(|holder| holder != guard) {
             // The next guard feeds the watchdog.

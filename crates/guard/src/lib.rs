@@ -1,17 +1,15 @@
-//! The guard: a small process beside the daemon that renews the node's lease and pauses protected guests when it expires
-//! (protocol, section 8); and [`GuardLink`], the daemon's connection to it.
+//! The guard: a small process that owns the node's lease, handles to the watched VMs, the watchdog, the master IP, and
+//! the daemon, which it starts and restarts (protocol, section 8). [`GuardLink`] is the daemon's connection to it.
 //!
-//! The process owns the lease, the list of watched guests, the hardware watchdog, and the daemon, which it starts and restarts.
-//!
-//! One task does all the work ([`run`]). It waits for its timer, a message of the daemon, an answer of the master or the exit of
-//! a guest, passes that to [`ha_rules::guard::Guard`], which takes every decision, and executes the effects.
+//! One task runs the loop ([`run`]). It passes timer ticks, the daemon's messages, the master's answers and VM exits to
+//! [`ha_rules::guard::Guard`], which takes every decision, and executes the effects.
 //!
 //! Invariants:
-//! - A protected guest runs only while the lease is valid. The guard does no I/O on guests' disks, locks its memory and has
-//!   real-time priority, so that it pauses guests in time whatever else hangs on the node.
-//! - The lease is renewed only while the daemon responds (L9).
-//! - The lease is enforced while the guard restarts, too: by [`lookout()`] and by [`GuardLink`]. The next guard reads the list
-//!   of watched guests from the run directory.
+//! - No protected guest runs without a lease (L8). To meet that deadline whatever else hangs, the guard takes no part
+//!   in disk I/O, locks its memory, and runs at real-time priority.
+//! - Renewals stop if the daemon stays silent or keeps crashing (L9).
+//! - While the guard restarts, [`enforce_lease`] and [`GuardLink`] enforce the lease. The watched runs are saved in the
+//!   run directory, so that the next guard enforces it before any daemon connects.
 
 mod clock;
 pub mod files;

@@ -12,7 +12,7 @@ use ha_rules::{Now, Times};
 use hypervisor::{Pidfd, VmHandle, VmId};
 use model::RunId;
 use nix::sys::signal::Signal;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -27,8 +27,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// With longer leases the interval grows, to keep this many heartbeats per lease.
 const HEARTBEATS_PER_LEASE: u32 = 13;
 const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
-/// A guard that stays silent this long after the lease expired has not paused the guests either. It answers every
-/// heartbeat.
+/// The guard answers every heartbeat. If it is silent this long after the lease expired, it has paused no guest.
 const ENFORCEMENT_DELAY: Duration = Duration::from_millis(150);
 /// Delay before reconnecting to the guard.
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);
@@ -61,9 +60,9 @@ pub struct GuardLink {
     /// The lease's expiry time as last reported by the guard; zero before the first report.
     until: watch::Sender<Now>,
     connected: watch::Sender<bool>,
-    standing: watch::Sender<NodeMembership>,
-    around: watch::Sender<Peers>,
-    known: Mutex<LinkState>,
+    membership: watch::Sender<NodeMembership>,
+    peers: watch::Sender<Peers>,
+    state: Mutex<LinkState>,
     numbers: AtomicU64,
 }
 
@@ -96,9 +95,9 @@ impl GuardLink {
             times,
             until: watch::Sender::new(Now::ZERO),
             connected: watch::Sender::new(false),
-            standing: watch::Sender::new(NodeMembership::Unknown),
-            around: watch::Sender::new(Peers::default()),
-            known: Mutex::new(LinkState { last_heard: boottime(), ..LinkState::default() }),
+            membership: watch::Sender::new(NodeMembership::Unknown),
+            peers: watch::Sender::new(Peers::default()),
+            state: Mutex::new(LinkState { last_heard: boottime(), ..LinkState::default() }),
             numbers: AtomicU64::new(0),
         });
         tokio::spawn(connect(Arc::downgrade(&link)));
@@ -113,11 +112,10 @@ impl GuardLink {
 
     /// Returns whether the guard is older than this daemon, and therefore ignores some messages.
     pub fn is_outdated(&self) -> bool {
-        self.connected() && self.lock().version < Some(VERSION)
+        self.connected() && self.state.lock().version < Some(VERSION)
     }
 
-    /// Subscribes to the lease's expiry time, by [`boottime`]. Expiry causes no notification: compare the value with
-    /// the clock.
+    /// Subscribes to the lease's expiry time, by [`boottime`]. The expiry itself causes no notification.
     pub fn lease(&self) -> watch::Receiver<Now> {
         self.until.subscribe()
     }
@@ -136,26 +134,19 @@ impl GuardLink {
     /// Sets the identity under which the guard renews; `None` outside a cluster. Until the first call, the guard keeps
     /// the identity from the previous daemon.
     pub fn identify(&self, identity: Option<ha_rules::guard::Identity>) {
-        let standing = identity.map_or(NodeMembership::Outside, |identity| NodeMembership::Inside(identity.into()));
-        self.standing.send_if_modified(|current| std::mem::replace(current, standing) != standing);
+        let membership = identity.map_or(NodeMembership::Outside, |identity| NodeMembership::Inside(identity.into()));
+        self.membership.send_if_modified(|current| std::mem::replace(current, membership) != membership);
     }
 
     /// Sends the guard the addresses of the possible masters.
-    pub fn set_peers(&self, around: Peers) {
-        self.around.send_if_modified(|current| {
-            let changed = *current != around;
-            *current = around;
-            changed
-        });
+    pub fn set_peers(&self, peers: Peers) {
+        self.peers.send_if_modified(|current| std::mem::replace(current, peers.clone()) != peers);
     }
 
     /// Registers a run with the guard, and returns once it is watched. The VM identity is `None` for a run of the fake
     /// hypervisor. May be repeated, also to change `protection`.
     ///
-    /// The run is remembered even if no guard is connected, and is registered with the next one.
-    ///
-    /// # Errors
-    /// See [`GuardError`]. A protected run must then not be resumed.
+    /// The run is remembered even without a guard, for the next one. On an error, a protected run must not be resumed.
     pub async fn register(
         self: &Arc<Self>,
         run: RunId,
@@ -165,33 +156,29 @@ impl GuardLink {
         await_answer(self.send(Watched::new(run, vm_id, protection))?).await
     }
 
-    /// Asks the guard to add the master IP for the master of `term`.
-    ///
-    /// # Errors
-    /// See [`GuardError`]. The address must then not be added.
+    /// Asks the guard to add the master IP for the master of `term`. On an error, the address must not be added.
     pub async fn add_master_ip(&self, term: u64, address: MasterIp) -> Result<(), GuardError> {
-        let answer = self.request(&mut self.lock(), |number| ToGuard::PutAddressOn { number, term, address })?;
+        let answer = self.request(&mut self.state.lock(), |number| ToGuard::AddMasterIp { number, term, address })?;
         await_answer(answer).await
     }
 
     fn request(
         &self,
-        known: &mut LinkState,
+        state: &mut LinkState,
         message: impl FnOnce(u64) -> ToGuard,
     ) -> Result<oneshot::Receiver<Result<(), String>>, GuardError> {
-        let out = known.out.clone().ok_or(GuardError::NotConnected)?;
+        let out = state.out.clone().ok_or(GuardError::NotConnected)?;
         let (answered, answer) = oneshot::channel();
         let number = self.numbers.fetch_add(1, Ordering::Relaxed);
-        known.waiting.insert(number, answered);
+        state.waiting.insert(number, answered);
         out.send(message(number)).map_err(|_| GuardError::NotConnected)?;
         Ok(answer)
     }
 
-    /// Registers a run without waiting, if anything about it has changed. For runs that continue regardless of the
-    /// guard's answer.
+    /// Registers a run that continues whatever the guard answers, if anything about it has changed. Does not wait.
     pub fn register_async(self: &Arc<Self>, run: RunId, vm_id: Option<VmId>, protection: Protection) {
         let watched = Watched::new(run, vm_id, protection);
-        let has_changed = self.lock().runs.get(&run).is_none_or(|known| known.watched != watched);
+        let has_changed = self.state.lock().runs.get(&run).is_none_or(|it| it.watched != watched);
         if has_changed {
             // Without a guard, the run is registered with the next one.
             let _ = self.send(watched);
@@ -200,27 +187,27 @@ impl GuardLink {
 
     /// Returns the protection with which a run was last registered.
     pub fn protection(&self, run: RunId) -> Option<Protection> {
-        self.lock().runs.get(&run).map(|known| known.watched.protection())
+        self.state.lock().runs.get(&run).map(|it| it.watched.protection())
     }
 
     /// Forgets the runs that are not in `here` and have no process. The exit of a process is detected directly.
     pub fn retain(&self, here: &BTreeSet<RunId>) {
-        let mut known = self.lock();
+        let mut state = self.state.lock();
         let without = |it: &Run| it.handle.as_ref().is_none_or(|handle| handle.process().is_none());
         let is_over = |(run, it): &(&RunId, &Run)| without(it) && !here.contains(run);
-        let over: Vec<RunId> = known.runs.iter().filter(is_over).map(|(run, _)| *run).collect();
+        let over: Vec<RunId> = state.runs.iter().filter(is_over).map(|(run, _)| *run).collect();
         for run in over {
-            known.runs.remove(&run);
-            if let Some(out) = &known.out {
+            state.runs.remove(&run);
+            if let Some(out) = &state.out {
                 let _ = out.send(ToGuard::Ended(run));
             }
         }
     }
 
     fn send(self: &Arc<Self>, watched: Watched) -> Result<oneshot::Receiver<Result<(), String>>, GuardError> {
-        let mut known = self.lock();
+        let mut state = self.state.lock();
         let run = watched.run;
-        let same = known.runs.get(&run).filter(|it| it.watched.vm_id == watched.vm_id);
+        let same = state.runs.get(&run).filter(|it| it.watched.vm_id == watched.vm_id);
         let (handle, stopped) = match (same, &watched.vm_id) {
             (Some(same), _) => (same.handle.clone(), same.paused),
             (None, None) => (None, false),
@@ -230,8 +217,8 @@ impl GuardLink {
                 Err(error) => return Err(GuardError::Refused(format!("{vm_id} can't be watched: {error}"))),
             },
         };
-        known.runs.insert(run, Run { watched: watched.clone(), handle, paused: stopped });
-        self.request(&mut known, |number| ToGuard::Register { number, watched })
+        state.runs.insert(run, Run { watched: watched.clone(), handle, paused: stopped });
+        self.request(&mut state, |number| ToGuard::Register { number, watched })
     }
 
     /// Forgets the run when its process exits. The guard detects that independently.
@@ -243,36 +230,32 @@ impl GuardLink {
                 && process.exited().await.is_ok()
                 && let Some(link) = link.upgrade()
             {
-                let mut known = link.lock();
+                let mut state = link.state.lock();
                 let is_it = |it: &Run| it.handle.as_ref().is_some_and(|it| Arc::ptr_eq(it, &watched));
-                if known.runs.get(&run).is_some_and(is_it) {
-                    known.runs.remove(&run);
+                if state.runs.get(&run).is_some_and(is_it) {
+                    state.runs.remove(&run);
                 }
             }
         });
         handle
     }
 
-    fn lock(&self) -> MutexGuard<'_, LinkState> {
-        self.known.lock()
-    }
-
     /// Sends the full state to a newly connected guard.
     fn on_connected(&self, out: mpsc::UnboundedSender<ToGuard>) {
-        let mut known = self.lock();
-        known.last_heard = boottime();
-        known.version = None;
+        let mut state = self.state.lock();
+        state.last_heard = boottime();
+        state.version = None;
         let _ = out.send(ToGuard::Hello(VERSION));
         // Before the runs, so that the guard can request a lease while it processes them.
-        let _ = out.send(ToGuard::Tick(*self.standing.borrow()));
-        let _ = out.send(ToGuard::Surroundings(self.around.borrow().clone()));
-        known.out = Some(out);
-        self.register_again(&mut known, |_| true);
+        let _ = out.send(ToGuard::Tick(*self.membership.borrow()));
+        let _ = out.send(ToGuard::Peers(self.peers.borrow().clone()));
+        state.out = Some(out);
+        self.register_again(&mut state, |_| true);
     }
 
-    fn register_again(&self, known: &mut LinkState, which: impl Fn(&Run) -> bool) {
-        let Some(out) = known.out.clone() else { return };
-        for run in known.runs.values_mut().filter(|run| which(run)) {
+    fn register_again(&self, state: &mut LinkState, which: impl Fn(&Run) -> bool) {
+        let Some(out) = state.out.clone() else { return };
+        for run in state.runs.values_mut().filter(|run| which(run)) {
             run.paused = false;
             let number = self.numbers.fetch_add(1, Ordering::Relaxed);
             let _ = out.send(ToGuard::Register { number, watched: run.watched.clone() });
@@ -280,22 +263,21 @@ impl GuardLink {
     }
 
     fn on_message(&self, message: ToDaemon) {
-        let mut known = self.lock();
-        known.last_heard = boottime();
+        let mut state = self.state.lock();
+        state.last_heard = boottime();
         match message {
-            ToDaemon::Hello(version) => known.version = Some(version),
+            ToDaemon::Hello(version) => state.version = Some(version),
             ToDaemon::Lease(until) => {
                 if boottime() < until {
-                    // The guard was only late. Hand back the guests paused in its place; they resume with the next
-                    // lease.
-                    self.register_again(&mut known, |run| run.paused);
+                    // The guard was only late. Hand back the guests paused in its place; the next lease resumes them.
+                    self.register_again(&mut state, |run| run.paused);
                 }
-                drop(known);
+                drop(state);
                 self.until.send_if_modified(|current| std::mem::replace(current, until) != until);
                 self.connected.send_if_modified(|connected| !std::mem::replace(connected, true));
             }
             ToDaemon::Answered { number, outcome } => {
-                if let Some(waiting) = known.waiting.remove(&number) {
+                if let Some(waiting) = state.waiting.remove(&number) {
                     // The caller may have given up.
                     let _ = waiting.send(outcome);
                 }
@@ -304,21 +286,21 @@ impl GuardLink {
     }
 
     fn on_disconnected(&self) {
-        let mut known = self.lock();
-        known.out = None;
-        known.waiting.clear();
-        drop(known);
+        let mut state = self.state.lock();
+        state.out = None;
+        state.waiting.clear();
+        drop(state);
         self.connected.send_if_modified(|connected| std::mem::replace(connected, false));
     }
 
     /// Pauses the protected guests in the guard's place if the lease has expired and the guard is silent (L9).
     fn enforce_without_guard(&self, now: Now) {
-        let mut known = self.lock();
-        if now < *self.until.borrow() || now < known.last_heard + ENFORCEMENT_DELAY {
+        let mut state = self.state.lock();
+        if now < *self.until.borrow() || now < state.last_heard + ENFORCEMENT_DELAY {
             return;
         }
         let mut stopped = Vec::new();
-        for (number, run) in &mut known.runs {
+        for (number, run) in &mut state.runs {
             let Some(handle) = run.handle.as_ref().filter(|_| run.watched.protected && !run.paused) else {
                 continue;
             };
@@ -329,10 +311,8 @@ impl GuardLink {
             run.paused = true;
         }
         if !stopped.is_empty() {
-            tracing::warn!(
-                runs = stopped.join(", "),
-                "the lease has expired and the guard is not responding: guests are paused"
-            );
+            let runs = stopped.join(", ");
+            tracing::warn!(runs, "the lease has expired and the guard is not responding: guests are paused");
         }
     }
 }
@@ -370,7 +350,7 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
     let (reader, mut writer) = stream.into_split();
     let (out, mut messages) = mpsc::unbounded_channel();
     link.on_connected(out);
-    let (mut standing, mut around) = (link.standing.subscribe(), link.around.subscribe());
+    let (mut membership, mut peers) = (link.membership.subscribe(), link.peers.subscribe());
     let mut ticks = tokio::time::interval(HEARTBEAT_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut lines = BufReader::new(reader).lines();
@@ -380,8 +360,8 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
         let message = tokio::select! {
             biased;
             // Read the guard's messages first, so that a delayed daemon does not take it for dead.
-            said = lines.next_line() => {
-                let Some(text) = said? else { return Ok(()) };
+            received = lines.next_line() => {
+                let Some(text) = received? else { return Ok(()) };
                 match serde_json::from_str(&text) {
                     Ok(message) => link.on_message(message),
                     Err(error) => tracing::error!(%error, "cannot parse a message from the guard"),
@@ -389,8 +369,8 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
                 continue;
             }
             Some(message) = messages.recv() => message,
-            Ok(()) = around.changed() => ToGuard::Surroundings(around.borrow_and_update().clone()),
-            Ok(()) = standing.changed() => ToGuard::Tick(*standing.borrow_and_update()),
+            Ok(()) = peers.changed() => ToGuard::Peers(peers.borrow_and_update().clone()),
+            Ok(()) = membership.changed() => ToGuard::Tick(*membership.borrow_and_update()),
             _ = ticks.tick() => {
                 let now = boottime();
                 // After a stall of its own, the daemon has not yet read the messages sent meanwhile.
@@ -398,11 +378,11 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
                     awake = now;
                 }
                 // Long leases indicate slow machines, so send fewer heartbeats to a responsive guard.
-                if link.lock().last_heard >= last_tick {
+                if link.state.lock().last_heard >= last_tick {
                     ticks.reset_after((link.until.borrow().saturating_sub(now) / HEARTBEATS_PER_LEASE).clamp(HEARTBEAT_INTERVAL, MAX_HEARTBEAT_INTERVAL));
                 }
                 last_tick = now;
-                if now.saturating_sub(link.lock().last_heard.max(awake)) > link.times.guard_silence {
+                if now.saturating_sub(link.state.lock().last_heard.max(awake)) > link.times.guard_silence {
                     tracing::error!("the guard is not responding; killing it so that it is restarted");
                     if let Some(guard) = &guard {
                         guard.signal(Signal::SIGKILL)?;
@@ -411,7 +391,7 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
                 }
                 // Running a task proves that the runtime still schedules work.
                 let _ = tokio::spawn(async {}).await;
-                ToGuard::Tick(*link.standing.borrow())
+                ToGuard::Tick(*link.membership.borrow())
             }
         };
         let message = line(&message);
@@ -429,7 +409,7 @@ async fn run_fallback_enforcer(link: Weak<GuardLink>) {
         let (mut until, now) = (link.lease(), boottime());
         link.enforce_without_guard(now);
         // Nothing to do while the lease is valid. The upper bound covers a suspend, which timers do not count.
-        let due = (link.lock().last_heard + ENFORCEMENT_DELAY).max(*until.borrow());
+        let due = (link.state.lock().last_heard + ENFORCEMENT_DELAY).max(*until.borrow());
         let left = due.saturating_sub(now).clamp(HEARTBEAT_INTERVAL / 4, link.times.guard_silence);
         drop(link);
         let _ = tokio::time::timeout(left, until.changed()).await;

@@ -47,7 +47,7 @@ pub struct GuardConfig {
     /// Program and arguments of the daemon.
     pub daemon: Vec<OsString>,
     /// Program and arguments of the lease enforcer, without the expiry time and pid.
-    pub lookout: Vec<OsString>,
+    pub lease_enforcer: Vec<OsString>,
     /// The lease timing parameters.
     pub times: Times,
     /// The device of a watchdog to feed.
@@ -90,14 +90,9 @@ pub(super) enum Input {
     Exited(RunId, Arc<VmHandle>),
 }
 
-/// Runs this node's guard until a signal stops it. Call it on a single-threaded runtime; see
-/// [`crate::priority::guard`].
-///
-/// On exit, the daemon is shut down cleanly. Protected guests keep running under the lease enforcer until their lease
-/// expires or the next guard adopts them.
-///
-/// # Errors
-/// See [`GuardStartError`].
+/// Runs this node's guard until a signal stops it. Call it on a single-threaded runtime after
+/// [`crate::priority::guard`]. On exit, the daemon is shut down cleanly. Protected guests keep running under the lease
+/// enforcer until their lease expires or the next guard adopts them.
 pub async fn run(config: GuardConfig) -> Result<(), GuardStartError> {
     let files = |source| GuardStartError::Files { path: config.run_dir.clone(), source };
     std::fs::create_dir_all(&config.run_dir).map_err(files)?;
@@ -109,7 +104,7 @@ pub async fn run(config: GuardConfig) -> Result<(), GuardStartError> {
     prefault(config.times);
     let runs = config.run_dir.join(RUNS_FILE);
     let boot = crate::clock::boot_id()?;
-    let left = SavedState::read(&runs, &boot);
+    let previous = SavedState::read(&runs, &boot);
     let mut process = Process {
         machine: Guard::new(config.times, boottime()),
         guests: Guests::new(runs, boot, config.watchdog.clone(), sender.clone()),
@@ -123,14 +118,14 @@ pub async fn run(config: GuardConfig) -> Result<(), GuardStartError> {
         out: Vec::new(),
         config,
     };
-    process.guests.set_peers(left.around);
-    for watched in left.runs {
+    process.guests.set_peers(previous.peers);
+    for watched in previous.runs {
         // A guest that has exited meanwhile is simply dropped.
         let _ = process.watch(watched).await;
     }
     // After the guests, so that the first request follows their pause and its grant resumes them. This also starts the
     // heartbeat timeout, since the daemon may be hung.
-    process.on_message(ToGuard::Tick(left.identity.map_or(NodeMembership::Outside, NodeMembership::Inside))).await;
+    process.on_message(ToGuard::Tick(previous.identity.map_or(NodeMembership::Outside, NodeMembership::Inside))).await;
     tokio::spawn(server::accept(listener, sender));
     process.run_loop(inbox, &alarm, signals).await?;
     process.finish();
@@ -214,8 +209,7 @@ impl Process {
         Ok(())
     }
 
-    /// Feeds the watchdog while the lease is valid or no protected guest is running, so that a merely isolated node is
-    /// not reset.
+    /// Feeds the watchdog while the lease is valid or no protected guest runs: a merely isolated node is not reset.
     fn feed_watchdog(&mut self, now: Now) {
         if let Some(watchdog) = &mut self.watchdog
             && (self.machine.holds(now) || self.guests.are_all_paused())
@@ -265,25 +259,25 @@ impl Process {
     async fn on_message(&mut self, message: ToGuard) {
         match message {
             ToGuard::Hello(_) => self.send_to_daemon(ToDaemon::Hello(super::wire::VERSION)),
-            ToGuard::Tick(standing) => {
-                let identity = self.guests.identify(standing).map(ha_rules::guard::Identity::from);
+            ToGuard::Tick(membership) => {
+                let identity = self.guests.identify(membership).map(ha_rules::guard::Identity::from);
                 if let Some(identity) = identity {
                     self.renewals.prepare((identity.inc, identity.node));
                 }
                 self.step(Event::Daemon(identity)).await;
                 self.send_to_daemon(ToDaemon::Lease(self.machine.until()));
             }
-            ToGuard::Surroundings(around) => {
-                if around.certificates != self.guests.peers().certificates {
+            ToGuard::Peers(peers) => {
+                if peers.certificates != self.guests.peers().certificates {
                     self.renewals.reload();
                 }
-                self.guests.set_peers(around);
+                self.guests.set_peers(peers);
             }
             ToGuard::Register { number, watched } => {
                 let outcome = self.watch(watched).await;
                 self.send_to_daemon(ToDaemon::Answered { number, outcome });
             }
-            ToGuard::PutAddressOn { number, term, address } => {
+            ToGuard::AddMasterIp { number, term, address } => {
                 let outcome = self.add_master_ip(term, &address).await;
                 self.send_to_daemon(ToDaemon::Answered { number, outcome });
             }
@@ -412,7 +406,7 @@ impl Process {
         }
         // Only one process can have it open, and it keeps running when closed.
         drop(watchdog);
-        match lease_enforcer::start(&self.config.lookout, self.machine.until()) {
+        match lease_enforcer::start(&self.config.lease_enforcer, self.machine.until()) {
             Ok(pid) => {
                 tracing::info!(pid, "protected guests keep running until their lease expires or the next guard starts")
             }

@@ -61,13 +61,13 @@ impl Renewals {
     }
 
     /// Handles the result of [`Self::prepare`], and sends any request that was waiting for it.
-    pub fn on_loaded(&mut self, key: IdentityKey, loaded: Result<Client, String>, around: &Peers, within: Duration) {
+    pub fn on_loaded(&mut self, key: IdentityKey, loaded: Result<Client, String>, peers: &Peers, within: Duration) {
         self.loading = self.loading.filter(|loading| *loading != key);
         match loaded {
             Ok(client) => {
                 self.client = Some((key, client));
                 if let Some((renew, master)) = self.waiting.take() {
-                    self.send_renewal(&renew, master, around, within);
+                    self.send_renewal(&renew, master, peers, within);
                 }
             }
             Err(why) => {
@@ -80,15 +80,15 @@ impl Renewals {
     /// Sends a request to the master or, if it is unknown, to every possible master, on both networks. Each call has
     /// its own task, so a hung peer delays nothing. The timeout is one lease duration, since a later grant would
     /// already have expired.
-    pub fn send_renewal(&mut self, renew: &Renew, master: Option<NodeId>, around: &Peers, within: Duration) {
+    pub fn send_renewal(&mut self, renew: &Renew, master: Option<NodeId>, peers: &Peers, within: Duration) {
         let key = (renew.inc, renew.node);
         self.prepare(key);
         let Some((_, client)) = self.client.as_ref().filter(|(loaded, _)| *loaded == key) else {
             self.waiting = Some((renew.clone(), master));
             return;
         };
-        let known = master.filter(|master| around.nodes.contains_key(master));
-        let all = around.nodes.iter().chain(&around.secondary).map(|(node, address)| (*node, *address));
+        let known = master.filter(|master| peers.nodes.contains_key(master));
+        let all = peers.nodes.iter().chain(&peers.secondary).map(|(node, address)| (*node, *address));
         for (node, address) in all.filter(|(node, _)| known.is_none_or(|master| master == *node)) {
             let (client, renew, inbox) = (client.clone(), renew.clone(), self.inbox.clone());
             tokio::spawn(async move {

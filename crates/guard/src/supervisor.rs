@@ -61,8 +61,7 @@ impl Supervisor {
         Self { command, run_dir, daemon, delay: Duration::ZERO, has_responded: false, stopping: false }
     }
 
-    /// Advances supervision by one event: starts a daemon when due, or waits for it to exit. Call it in a loop.
-    /// Cancel-safe.
+    /// Starts a daemon when due, or waits for it to exit. Call it in a loop. Cancel-safe.
     pub async fn step(&mut self) {
         match &mut self.daemon {
             Daemon::None { .. } if self.stopping => std::future::pending().await,
@@ -115,10 +114,7 @@ impl Supervisor {
 
     fn start(&mut self) {
         self.has_responded = false;
-        self.daemon = match self.find_running() {
-            Some(daemon) => daemon,
-            None => self.spawn(),
-        };
+        self.daemon = self.find_running().unwrap_or_else(|| self.spawn());
     }
 
     /// Returns the daemon that holds the run directory's lock, if any.
@@ -192,7 +188,6 @@ impl Supervisor {
         self.signal(Signal::SIGTERM);
     }
 
-    /// Kills the daemon.
     pub fn kill(&mut self) {
         self.signal(Signal::SIGKILL);
     }

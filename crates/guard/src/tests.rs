@@ -1,5 +1,4 @@
-//! Tests with real processes: a guard, a daemon that only talks to it, `sleep` processes as guests, and a scripted
-//! master.
+//! Tests with real processes: a guard, a daemon that only talks to it, `sleep` as guests, and a scripted master.
 //!
 //! The test acts as service manager. Guard, daemon and lease enforcer are this same executable in other roles.
 
@@ -58,14 +57,14 @@ fn another_process() {
                 state_dir: dir.join("state"),
                 run_dir: dir.join("run"),
                 daemon: command("daemon", &dir),
-                lookout: command("lookout", &dir),
+                lease_enforcer: command("enforcer", &dir),
                 times: Times::default(),
                 watchdog: Some(dir.join("watchdog")).filter(|path| path.exists()),
             };
             runtime.block_on(super::run(config)).unwrap();
         }
         "daemon" => runtime.block_on(daemon(&dir)),
-        "lookout" => {
+        "enforcer" => {
             let numbers: Vec<u64> = std::env::args().filter_map(|word| word.parse().ok()).collect();
             let (until, guard) = (Duration::from_millis(numbers[0]), numbers[1] as i32);
             runtime.block_on(super::enforce_lease(&dir.join("run"), until, guard)).unwrap();
@@ -80,16 +79,13 @@ fn command(role: &str, dir: &Path) -> Vec<std::ffi::OsString> {
     let dir = format!("{DIR}={}", dir.display());
     let program = std::env::current_exe().unwrap().into_os_string();
     let test = "tests::another_process";
-    [&"/usr/bin/env".into(), &role.into(), &dir.into(), &program, &test.into(), &"--exact".into()]
-        .into_iter()
-        .cloned()
-        .collect()
+    vec!["/usr/bin/env".into(), role.into(), dir.into(), program, test.into(), "--exact".into()]
 }
 
 async fn daemon(dir: &Path) {
     let run_dir = dir.join("run");
     let _lock = files::try_lock(&files::lock_file(&run_dir)).unwrap().unwrap();
-    let script: DaemonScript = serde_json::from_slice(&std::fs::read(dir.join("orders")).unwrap()).unwrap();
+    let script: DaemonScript = serde_json::from_slice(&std::fs::read(dir.join("script")).unwrap()).unwrap();
     let link = GuardLink::start(&run_dir, Times::default());
     link.set_peers(Peers { nodes: BTreeMap::from([(MASTER, script.master)]), ..Peers::default() });
     link.identify(Some(ha_rules::guard::Identity { inc: Incarnation::default(), node: NODE, generation: GENERATION }));
@@ -164,8 +160,8 @@ impl Node {
     }
 
     async fn start_in(dir: tempfile::TempDir) -> Self {
-        for folder in ["state", "run"] {
-            std::fs::create_dir(dir.path().join(folder)).unwrap();
+        for name in ["state", "run"] {
+            std::fs::create_dir(dir.path().join(name)).unwrap();
         }
         let (ca, cluster) = (ClusterCa::generate("test").unwrap(), uuid::Uuid::new_v4());
         let identity = |number: NodeId| -> Identity {
@@ -186,11 +182,9 @@ impl Node {
         let sleep = |_| Command::new("sleep").arg("1000").stdin(Stdio::null()).spawn().unwrap();
         let guests: BTreeMap<RunId, Child> = [PROTECTED, UNPROTECTED].map(|run| (run, sleep(run))).into();
         let id = |run: &RunId, guest: &Child| (*run, ProcessId::of(guest.id() as i32).unwrap(), *run == PROTECTED);
-        let script = DaemonScript {
-            master: server.local_addr(),
-            runs: guests.iter().map(|(run, guest)| id(run, guest)).collect(),
-        };
-        std::fs::write(dir.path().join("orders"), serde_json::to_vec(&script).unwrap()).unwrap();
+        let runs = guests.iter().map(|(run, guest)| id(run, guest)).collect();
+        let script = DaemonScript { master: server.local_addr(), runs };
+        std::fs::write(dir.path().join("script"), serde_json::to_vec(&script).unwrap()).unwrap();
         let mut node = Self { dir, guard: None, guests, master, _server: server };
         node.start_guard();
         node.settles().await;
@@ -342,7 +336,7 @@ async fn a_dead_or_hung_daemon_is_restarted_under_the_same_lease() {
     assert_ne!(third, first);
     let generations: BTreeSet<Generation> =
         node.master.asked.lock().unwrap().iter().map(|renew| renew.generation).collect();
-    assert_eq!(generations, BTreeSet::from([GENERATION]), "nobody asked as somebody else meanwhile");
+    assert_eq!(generations, BTreeSet::from([GENERATION]), "no renewal was for another generation");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -423,7 +417,7 @@ async fn two_guards_do_not_watch_the_same_node() {
 async fn the_watchdog_is_fed_while_nothing_runs_that_must_not() {
     let mut node = Node::with_watchdog().await;
     let claimed = || node.master.asked.lock().unwrap().last().and_then(|renew| renew.watchdog_s);
-    until("the master hears of it", || claimed() == Some(10)).await;
+    until("it is reported to the master", || claimed() == Some(10)).await;
     node.set_mode(MasterMode::Silent);
     node.stops(PROTECTED).await;
     // Cut off from the master, but nothing runs there: no reason for a reset.

@@ -41,9 +41,8 @@ impl Alarm {
                 let mut count = [0u8; 8];
                 nix::unistd::read(fd.get_ref().0.as_fd(), &mut count).map(drop).map_err(io::Error::from)
             });
-            match read {
-                Ok(result) => return result,
-                Err(_would_block) => continue,
+            if let Ok(result) = read {
+                return result;
             }
         }
     }

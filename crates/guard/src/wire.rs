@@ -27,24 +27,14 @@ pub(super) enum ToGuard {
     /// A heartbeat with the node's membership; answered by [`ToDaemon::Lease`].
     Tick(NodeMembership),
     /// The possible masters and the master IP.
-    Surroundings(Peers),
-    /// Add the master IP for the master of `term`; answered by [`ToDaemon::Answered`]. The guard does this because a
-    /// stalled daemon could add it after another node has taken it.
-    PutAddressOn {
-        /// The request number.
-        number: u64,
-        /// The term.
-        term: u64,
-        /// The address.
-        address: MasterIp,
-    },
+    #[serde(rename = "surroundings")]
+    Peers(Peers),
+    /// Add the master IP for the master of `term`; answered by [`ToDaemon::Answered`] with the same `number`. The guard
+    /// does this because a stalled daemon could add it after another node has taken it.
+    #[serde(rename = "put_address_on")]
+    AddMasterIp { number: u64, term: u64, address: MasterIp },
     /// Watch a run; answered by [`ToDaemon::Answered`].
-    Register {
-        /// The request number.
-        number: u64,
-        /// The run.
-        watched: Watched,
-    },
+    Register { number: u64, watched: Watched },
     /// A run without a process has ended.
     Ended(RunId),
 }
@@ -57,13 +47,8 @@ pub(super) enum ToDaemon {
     Hello(u32),
     /// A heartbeat with the lease's expiry time.
     Lease(Now),
-    /// The result of a request.
-    Answered {
-        /// The request number.
-        number: u64,
-        /// Success, or the reason for the refusal.
-        outcome: Result<(), String>,
-    },
+    /// The result of a request: success, or the reason for the refusal.
+    Answered { number: u64, outcome: Result<(), String> },
 }
 
 /// The node's membership, as far as its daemon knows.
@@ -89,15 +74,13 @@ pub(super) struct WireIdentity {
 }
 
 impl From<ha_rules::guard::Identity> for WireIdentity {
-    fn from(identity: ha_rules::guard::Identity) -> Self {
-        let ha_rules::guard::Identity { inc, node, generation } = identity;
+    fn from(ha_rules::guard::Identity { inc, node, generation }: ha_rules::guard::Identity) -> Self {
         Self { inc, node, generation }
     }
 }
 
 impl From<WireIdentity> for ha_rules::guard::Identity {
-    fn from(identity: WireIdentity) -> Self {
-        let WireIdentity { inc, node, generation } = identity;
+    fn from(WireIdentity { inc, node, generation }: WireIdentity) -> Self {
         Self { inc, node, generation }
     }
 }
@@ -170,21 +153,18 @@ mod tests {
 
     #[test]
     fn messages_round_trip() {
-        let around = Peers {
+        let peers = Peers {
             nodes: BTreeMap::from([(NodeId(1), ([10, 0, 0, 5], 5081).into())]),
             secondary: BTreeMap::from([(NodeId(1), ([10, 1, 0, 5], 5081).into())]),
             address: Some(MasterIp { address: [10, 0, 0, 1].into(), netmask: 32, netdev: "br0".into() }),
             certificates: Some(model::Uuid::nil()),
         };
         let watched = Watched::new(RunId(7), None, Protection::Mirrored);
+        let identity = WireIdentity { inc: Incarnation::default(), node: NodeId(1), generation: Generation(3) };
         for message in [
-            ToGuard::Tick(NodeMembership::Inside(WireIdentity {
-                inc: Incarnation::default(),
-                node: NodeId(1),
-                generation: Generation(3),
-            })),
+            ToGuard::Tick(NodeMembership::Inside(identity)),
             ToGuard::Tick(NodeMembership::Unknown),
-            ToGuard::Surroundings(around),
+            ToGuard::Peers(peers),
             ToGuard::Register { number: 1, watched },
             ToGuard::Ended(RunId(7)),
         ] {
