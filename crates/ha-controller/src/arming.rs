@@ -9,7 +9,7 @@ use model::{Command, Exemption, NodeId, State};
 use protocol::Failure;
 use protocol::agent::calls;
 
-use crate::{Failover, lock};
+use crate::Failover;
 
 /// Interval between checks for nodes to arm or disarm.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -48,7 +48,7 @@ impl Failover<'_> {
                 tracing::info!(failure = failure.text, "nodes are not disarmed yet");
             }
             let unarmed = state.nodes.iter().filter(|(_, node)| node.vm_capable);
-            *lock(&self.memory.unarmed) = unarmed.map(|(id, _)| (*id, why.clone())).collect();
+            *self.memory.unarmed.lock() = unarmed.map(|(id, _)| (*id, why.clone())).collect();
             return;
         }
         if votes.joint {
@@ -63,19 +63,16 @@ impl Failover<'_> {
         for (id, outcome) in futures::future::join_all(asked).await {
             retry_at.remove(&id);
             match outcome {
-                Ok(()) => {
-                    lock(&self.memory.unarmed).remove(&id);
-                }
+                Ok(()) => _ = self.memory.unarmed.lock().remove(&id),
                 Err(why) => {
-                    lock(&self.memory.unarmed).insert(id, why.text);
+                    self.memory.unarmed.lock().insert(id, why.text);
                     retry_at.extend(why.asked.then(|| (id, self.master.uptime() + ARM_RETRY_DELAY)));
                 }
             }
         }
     }
 
-    /// Arms a node that is not armed, or ends its revoked exemption. Both need the same confirmation from the node
-    /// (E4).
+    /// Arms a node, or ends its revoked exemption. Both need the same confirmation from the node (E4).
     async fn arm(&self, state: &State, id: NodeId) -> Result<(), Unarmed> {
         let not_asked = |text: &str| Unarmed { text: text.into(), asked: false };
         let revoked = match state.exemptions.get(id) {
@@ -108,9 +105,6 @@ impl Failover<'_> {
     }
 
     /// Disarms every node: commits the change, then notifies the nodes.
-    ///
-    /// # Errors
-    /// The change could not be committed.
     pub async fn disarm_all(&self) -> Result<(), Failure> {
         let state = self.master.state();
         let armed: Vec<NodeId> = state.nodes.iter().filter(|(_, node)| node.armed).map(|(id, _)| *id).collect();

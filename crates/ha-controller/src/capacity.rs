@@ -7,7 +7,7 @@ use model::{NodeId, State};
 use placement::{Host, Need};
 use protocol::agent::{Facts, calls};
 
-use crate::{Failover, lock};
+use crate::Failover;
 
 /// Interval between polls, or the lease duration if that is longer: a long lease implies slow machines.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -39,15 +39,14 @@ impl Failover<'_> {
                 }
             };
             futures::future::join_all(hosts(&state).map(poll)).await;
-            lock(&self.memory.hosts).retain(|id, _| state.nodes.contains_key(id));
+            self.memory.hosts.lock().retain(|id, _| state.nodes.contains_key(id));
             let lease = state.cluster.as_ref().map_or(0, |cluster| cluster.lease_ms);
             drop(state);
             self.master.sleep(POLL_INTERVAL.max(Duration::from_millis(lease.into()))).await;
         }
     }
 
-    /// Queries all nodes now, for a caller that is about to predict a takeover. Returns the answers that arrive in
-    /// time.
+    /// Queries all nodes now, to predict a takeover. Returns the answers that arrive in time.
     pub async fn refresh_capacity(&self, state: &State, within: Duration) -> Vec<(NodeId, Facts)> {
         let call = survey(state).without_volumes();
         let ask = |node| {
@@ -61,7 +60,7 @@ impl Failover<'_> {
     async fn ask_host(&self, node: NodeId, call: calls::Facts, within: Duration) -> Option<Facts> {
         let facts = self.master.request(node, call, within).await.ok()?;
         let mut host = facts.host();
-        let mut known = lock(&self.memory.hosts);
+        let mut known = self.memory.hosts.lock();
         let earlier = known.get(&node).and_then(|host: &Host| host.inventory.as_ref());
         if let (Some(now), Some(earlier)) = (&mut host.inventory, earlier) {
             now.complete(earlier);

@@ -10,7 +10,7 @@ use jobs::CallError;
 use model::{Level, NodeId};
 use protocol::agent::calls;
 
-use crate::{Failover, lock};
+use crate::Failover;
 
 /// Interval between probes of the voters.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ impl Failover<'_> {
             if let Some(cluster) = state.cluster.as_ref().filter(|_| state.level >= Level::THIRD) {
                 let (started, timeout) = (self.master.uptime(), Duration::from_millis(cluster.lease_ms.into()));
                 let missing = self.unreachable_voters(timeout).await;
-                let mut known = lock(&self.memory.unreachable);
+                let mut known = self.memory.unreachable.lock();
                 let since = |id| known.as_ref().and_then(|known| known.get(&id).copied()).unwrap_or(started);
                 let unreachable: BTreeMap<_, _> = missing.into_iter().map(|id| (id, since(id))).collect();
                 *known = Some(unreachable);
@@ -41,7 +41,7 @@ impl Failover<'_> {
         let answers = join_all(voters.iter().map(|id| self.master.request(*id, calls::Ping, timeout))).await;
         let is_silent = |(_, answer): &(NodeId, _)| matches!(answer, Err(CallError::Unreachable(_)));
         let (silent, reached): (Vec<_>, Vec<_>) = voters.into_iter().zip(answers).partition(is_silent);
-        let master = self.master.state().master_term.map(|master_term| master_term.node);
+        let master = self.master.state().master_term.map(|it| it.node);
         let others: Vec<NodeId> = reached.into_iter().map(|(id, _)| id).filter(|id| Some(*id) != master).collect();
         let confirm = |(node, _): (NodeId, _)| {
             let asked = others.iter().map(move |by| self.master.request(*by, calls::Probe { node }, timeout * 2));
@@ -54,7 +54,7 @@ impl Failover<'_> {
     pub(crate) async fn update_exemptions(&self) {
         loop {
             let (state, votes) = (self.master.state(), self.master.votes());
-            let unreachable = lock(&self.memory.unreachable).clone();
+            let unreachable = self.memory.unreachable.lock().clone();
             if let Some(unreachable) = unreachable.filter(|_| votes.count >= STRICT_VOTERS && !votes.joint) {
                 let voters = self.master.quorum().voters;
                 let commands = ha_rules::exemption::due(&state, &voters, &unreachable, self.master.uptime());

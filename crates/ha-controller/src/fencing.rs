@@ -83,14 +83,11 @@ impl<'a> Failover<'a> {
 
     async fn power_off(&self, id: NodeId, generation: Generation, fence: Fence) -> (NodeId, Generation) {
         let name = self.master.state().node_name(id);
-        tracing::warn!(
-            node = name,
-            agent = fence.agent,
-            "powering off a dead node, so that its instances can be taken over"
-        );
+        let agent = fence.agent.as_str();
+        tracing::warn!(node = name, agent, "powering off a dead node, so that its instances can be taken over");
         // Another node may reach a fence device that this one cannot.
         let state = self.master.state();
-        let own = state.master_term.map(|master_term| master_term.node);
+        let own = state.master_term.map(|it| it.node);
         let others = state.nodes.keys().copied().filter(|by| Some(*by) != own && state.live(*by).is_some());
         let others = others.filter(|by| state.trusts(*by));
         for by in own.into_iter().chain(others) {
@@ -132,19 +129,14 @@ impl<'a> Failover<'a> {
         }
     }
 
-    /// Runs a fence agent on node `by`, and returns whether the target machine is on.
-    ///
-    /// # Errors
-    /// The reason why the power status is unknown.
+    /// Runs a fence agent on node `by`. Returns whether the target machine is on, or why that is unknown.
     pub async fn run_fence_agent(&self, by: NodeId, fence: Fence, action: FenceAction) -> Result<bool, String> {
-        match self.master.request(by, calls::Fence { fence, action }, FENCE_TIMEOUT + Duration::from_secs(5)).await {
-            Ok(on) => Ok(on),
-            Err(CallError::Failed(failure)) => Err(failure.text),
-            Err(CallError::Unreachable(why)) => {
-                Err(format!("the node that should run the agent does not answer: {why}"))
-            }
-            Err(CallError::Deposed) => Err("another node is the master now".into()),
-        }
+        let answer = self.master.request(by, calls::Fence { fence, action }, FENCE_TIMEOUT + Duration::from_secs(5));
+        answer.await.map_err(|error| match error {
+            CallError::Failed(failure) => failure.text,
+            CallError::Unreachable(why) => format!("the node that should run the agent does not answer: {why}"),
+            CallError::Deposed => "another node is the master now".into(),
+        })
     }
 }
 

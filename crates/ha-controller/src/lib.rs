@@ -26,7 +26,7 @@ use jobs::locks::Lock;
 use model::{
     AdminState, Applied, Command, HistoryEvent, Instance, InstanceId, NodeGeneration, NodeId, Provision, RunId, State,
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use placement::Host;
 use protocol::{Failure, Opcode};
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -106,21 +106,17 @@ pub struct FailoverState {
 impl FailoverState {
     /// Returns the capacity of each node, as last reported.
     pub fn hosts(&self) -> BTreeMap<NodeId, Host> {
-        lock(&self.hosts).clone()
+        self.hosts.lock().clone()
     }
 
     /// Returns why a node is not armed, if known.
     pub fn why_unarmed(&self, node: NodeId) -> Option<String> {
-        lock(&self.unarmed).get(&node).cloned()
+        self.unarmed.lock().get(&node).cloned()
     }
 
     fn is_starting(&self, instance: InstanceId) -> bool {
-        lock(&self.starting).contains_key(&instance)
+        self.starting.lock().contains_key(&instance)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 /// Returns whether an instance should be running now.
@@ -157,8 +153,7 @@ fn latest_event(state: &State, id: InstanceId) -> Option<&HistoryEvent> {
     state.history.iter().rev().map(|record| &record.what).find(|event| about(event))
 }
 
-/// Returns the runs that a node generation is entitled to: those that it owns, and those prepared on it for migrations
-/// and takeovers.
+/// Returns the runs that a node generation owns, and those prepared on it for migrations and takeovers.
 pub fn runs_of(state: &State, at: NodeGeneration) -> BTreeSet<RunId> {
     let runs = state.instances.values().flat_map(|instance| {
         let own = instance.run.filter(|_| instance.owner == Some(at));

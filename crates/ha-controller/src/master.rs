@@ -12,13 +12,9 @@ use protocol::agent::{Call, NodeRpc, Reply};
 #[async_trait]
 pub trait Master: jobs::World {
     /// Calls a node outside any job.
-    ///
-    /// # Errors
-    /// See [`CallError`].
     async fn ask(&self, node: NodeId, call: Call, within: Duration) -> Result<Reply, CallError>;
 
-    /// Reports that a [`LeaseExpiry`](crate::LeaseExpiry) was not committed and never will be, so the generation may
-    /// get leases again.
+    /// Reports that a [`LeaseExpiry`](crate::LeaseExpiry) will never be committed, so leases may be granted again.
     async fn cancel_expiry(&self, node: NodeId, generation: Generation);
 
     /// Returns whether the node's guard is being granted leases.

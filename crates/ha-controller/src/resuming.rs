@@ -9,7 +9,7 @@ use protocol::Opcode;
 use protocol::op::InstanceRestart;
 
 use crate::watcher::job;
-use crate::{Failover, latest_event, lock, should_run};
+use crate::{Failover, latest_event, should_run};
 
 /// One master's record of planned absences.
 #[derive(Default)]
@@ -19,8 +19,7 @@ pub(crate) struct Resuming {
 }
 
 impl Resuming {
-    /// Returns whether the node's guests still wait for its return. After the grace period they are started on other
-    /// nodes.
+    /// Returns whether the node's guests still wait for its return. After the grace period they start elsewhere.
     pub(crate) fn awaits(&self, state: &State, node: NodeId, now: Now) -> bool {
         let has_left = state.nodes.get(&node).is_some_and(|it| it.left);
         let grace = Duration::from_secs(state.ha_settings.grace_s.into());
@@ -45,10 +44,9 @@ fn was_shut_down(state: &State, instance: &Instance) -> bool {
 }
 
 impl Failover<'_> {
-    /// Returns whether [`Self::resume`] has yet to queue the instance's start. The watcher steps in only if that start
-    /// fails.
+    /// Returns whether [`Self::resume`] has yet to queue the instance's start. The watcher acts only if that fails.
     pub(crate) fn is_to_be_resumed(&self, state: &State, instance: &Instance) -> bool {
-        was_shut_down(state, instance) && !lock(&self.memory.resumed).contains(&instance.id)
+        was_shut_down(state, instance) && !self.memory.resumed.lock().contains(&instance.id)
     }
 
     /// Queues the starts of the guests whose nodes are back in service, the highest `ha_priority` first.
@@ -57,7 +55,7 @@ impl Failover<'_> {
         let left = state.nodes.iter().filter(|(_, node)| node.left);
         memory.left = left.map(|(id, _)| (*id, memory.left.get(id).copied().unwrap_or(now))).collect();
         let mut due = jobs::ops::by_priority(&state, |it| was_shut_down(&state, it));
-        lock(&self.memory.resumed).retain(|id| due.iter().any(|it| it.id == *id));
+        self.memory.resumed.lock().retain(|id| due.iter().any(|it| it.id == *id));
         due.retain(|it| self.is_to_be_resumed(&state, it) && self.is_free(&state, it));
         for instance in due {
             let (instance_name, target_node) = (instance.name.clone(), state.node_name(instance.primary));
@@ -68,7 +66,7 @@ impl Failover<'_> {
             if self.submit(vec![Command::SubmitJob(job)]).await.is_err() {
                 return;
             }
-            lock(&self.memory.resumed).insert(instance.id);
+            self.memory.resumed.lock().insert(instance.id);
         }
     }
 }

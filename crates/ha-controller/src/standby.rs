@@ -51,13 +51,11 @@ impl<'a> Failover<'a> {
     async fn create_standbys(&self, node: NodeId) {
         let state = self.master.state();
         let commands = preparations(&state, node, &self.memory.hosts());
-        let instances: Vec<(InstanceId, NodeId)> = commands
-            .iter()
-            .filter_map(|command| match command {
-                Command::StandBy { instance, to } => Some((*instance, *to)),
-                _ => None,
-            })
-            .collect();
+        let target = |command: &Command| match command {
+            Command::StandBy { instance, to } => Some((*instance, *to)),
+            _ => None,
+        };
+        let instances: Vec<(InstanceId, NodeId)> = commands.iter().filter_map(target).collect();
         if instances.is_empty() {
             return;
         }
@@ -70,11 +68,8 @@ impl<'a> Failover<'a> {
             _ => None,
         });
         let runs: Vec<AssignedRun> = runs.collect();
-        tracing::info!(
-            node = state.node_name(node),
-            runs = runs.len(),
-            "the node is silent; creating standby VMs for its instances"
-        );
+        let name = state.node_name(node);
+        tracing::info!(node = name, runs = runs.len(), "the node is silent; creating standby VMs for its instances");
         let create = |given: AssignedRun| async move {
             let state = self.master.state();
             let standby =
@@ -90,8 +85,7 @@ impl<'a> Failover<'a> {
         futures::stream::iter(runs).for_each_concurrent(MAX_PARALLEL_STARTS, create).await;
     }
 
-    /// Cancels the standby runs of instances whose owner is not suspected. The nodes stop the processes when they see
-    /// the change.
+    /// Cancels the standby runs of instances whose owner is not suspected. The nodes then stop the processes.
     async fn cancel_standbys(&self, silent: &BTreeSet<NodeId>) {
         let state = self.master.state();
         let is_unneeded = |instance: &&Instance| {

@@ -11,7 +11,7 @@ use jobs::ops::cdroms;
 use model::{Applied, Command, DiskTemplate, HistoryEvent, Instance, InstanceId, NodeId, Params, RunId, State};
 use protocol::agent::calls;
 
-use crate::{Failover, FailoverState, lock};
+use crate::{Failover, FailoverState};
 
 /// Maximum number of guests that start concurrently on one node.
 pub(crate) const MAX_PARALLEL_STARTS: usize = 4;
@@ -61,14 +61,14 @@ pub(crate) type StartQueue<'a> = UnboundedSender<Vec<StartGuard<'a>>>;
 impl<'a> StartGuard<'a> {
     /// Marks the run as starting; `None` if it is starting already.
     fn begin(memory: &'a FailoverState, assigned: AssignedRun) -> Option<Self> {
-        let before = lock(&memory.starting).insert(assigned.instance, assigned.run);
+        let before = memory.starting.lock().insert(assigned.instance, assigned.run);
         (before != Some(assigned.run)).then(|| Self(memory, assigned))
     }
 }
 
 impl Drop for StartGuard<'_> {
     fn drop(&mut self) {
-        let mut starting = lock(&self.0.starting);
+        let mut starting = self.0.starting.lock();
         // Keep the entry if a later run has replaced it, because this run's node has died too.
         if starting.get(&self.1.instance) == Some(&self.1.run) {
             starting.remove(&self.1.instance);
@@ -241,16 +241,8 @@ impl<'a> Failover<'a> {
         ];
         match self.submit(commands).await.as_deref() {
             Ok([_, Applied::Run(run)]) => Some(AssignedRun { node: to, run: *run, ..assigned }),
-            Ok(applied) => {
-                tracing::warn!(instance = instance.name, ?applied, "could not reassign the instance to another node");
-                None
-            }
-            Err(failure) => {
-                tracing::warn!(
-                    instance = instance.name,
-                    failure = failure.text,
-                    "could not reassign the instance to another node"
-                );
+            outcome => {
+                tracing::warn!(instance = instance.name, ?outcome, "could not reassign the instance to another node");
                 None
             }
         }

@@ -5,16 +5,13 @@ use std::time::Duration;
 
 use ha_rules::takeover::{Choice, plan_without};
 use jobs::ProposeError;
-use model::{
-    Applied, Command, Evidence, Generation, HistoryEvent, InstanceId, NodeId, Proposal, Rejection, RunId, State,
-};
+use model::{Applied, Command, Evidence, Generation, HistoryEvent, InstanceId, NodeId, Proposal, Rejection, State};
 use tokio::sync::mpsc;
 
 use crate::starting::{AssignedRun, StartQueue};
 use crate::{Failover, busy_instances, latest_event, should_run};
 
-/// Interval between sweeps for instances whose owner's generation has ended. A sweep also runs whenever a generation
-/// begins or ends.
+/// Interval between sweeps for instances whose owner's generation has ended. Each change of a generation adds one.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// The sweep interval while such an instance waits for a job, a start or a node.
 const BUSY_RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -40,8 +37,7 @@ pub struct LeaseExpiry {
 }
 
 impl<'a> Failover<'a> {
-    /// Acts on lease expiries, and takes over instances whose owner's generation has ended in another way, until
-    /// dropped.
+    /// Acts on lease expiries, and takes over instances whose owner's generation ended otherwise, until dropped.
     pub(crate) async fn run_takeovers(
         &self,
         mut expiries: mpsc::UnboundedReceiver<LeaseExpiry>,
@@ -83,16 +79,16 @@ impl<'a> Failover<'a> {
         for _ in 0..MAX_ATTEMPTS {
             let state = self.master.state();
             let name = state.node_name(*node);
-            let generations = state.nodes.get(node).is_some_and(|it| it.generation == *generation && !it.dead);
+            let is_live = state.nodes.get(node).is_some_and(|it| it.generation == *generation && !it.dead);
             // Plan against the state as it will be after the node's death.
             let mut next = State::clone(&state);
-            let (incarnation, master_term) = (state.incarnation, state.master_term.map(|master_term| master_term.term));
+            let (incarnation, master_term) = (state.incarnation, state.master_term.map(|it| it.term));
             let trial = Proposal { incarnation, master_term, at: self.master.now(), commands: vec![death.clone()] };
             let refused = next.apply(&trial).err();
-            if let (true, Some(why)) = (generations, &refused) {
+            if let (true, Some(why)) = (is_live, &refused) {
                 tracing::warn!(node = name, %generation, %why, "a node whose lease has expired can't be declared dead");
             }
-            if !generations || refused.is_some() {
+            if !is_live || refused.is_some() {
                 break;
             }
             let choices = self.plan(&next);
@@ -175,9 +171,8 @@ impl<'a> Failover<'a> {
         self.note(refused).await;
     }
 
-    /// Takes over the instances of ended generations that are still unassigned: the node rebooted, an administrator
-    /// declared it off, or no node could take them before. Returns whether any has to wait for a job, a start or a
-    /// node.
+    /// Takes over the still unassigned instances of ended generations: the node rebooted, was declared off by an
+    /// administrator, or no node could take them before. Returns whether any has to wait for a job, a start or a node.
     async fn take_over_orphans(&self, starts: &StartQueue<'a>) -> bool {
         let state = self.master.state();
         let orphans: BTreeSet<InstanceId> = {
@@ -202,11 +197,11 @@ impl<'a> Failover<'a> {
                 waits = true;
                 continue;
             }
-            let state_dir = state.live(instance.primary);
+            let is_back = state.live(instance.primary).is_some();
             match &choice.to {
                 _ if busy.contains(&instance.name) => waits = true,
                 // No other node can take it, but its own node is back: leave it to the watcher.
-                Err(_) if state_dir.is_some() => {
+                Err(_) if is_back => {
                     let how = format!("its node '{}' was restarted", state.node_name(instance.primary));
                     self.handle_orphan(instance.id, &how).await;
                 }
@@ -232,8 +227,7 @@ impl<'a> Failover<'a> {
     }
 }
 
-/// Turns a plan into commands: takeovers, and a history note for each instance that stays, unless the note repeats the
-/// last one.
+/// Turns a plan into commands: takeovers, and a history note, unless it is a repeat, for each instance that stays.
 pub(crate) fn takeovers(state: &State, choices: &[Choice]) -> Vec<Command> {
     let commands = choices.iter().filter_map(|choice| match &choice.to {
         Ok((to, reason)) => Some(Command::Takeover { instance: choice.instance, to: *to, reason: reason.clone() }),
@@ -254,20 +248,19 @@ fn is_new_event(state: &State, event: &HistoryEvent) -> bool {
     }
 }
 
-/// Returns the runs that an earlier master assigned but did not report as started: it may have died before starting
-/// them.
+/// Returns the runs that an earlier master assigned but did not report as started, perhaps because it died.
 pub(crate) fn unreported(state: &State) -> Vec<AssignedRun> {
-    let mut runs: Vec<(RunId, AssignedRun)> = Vec::new();
+    let mut runs: Vec<AssignedRun> = Vec::new();
     for record in state.history.iter() {
         match &record.what {
             HistoryEvent::TakenOver { instance, to, run, .. } => {
-                runs.push((*run, AssignedRun { instance: *instance, node: *to, run: *run }));
+                runs.push(AssignedRun { instance: *instance, node: *to, run: *run });
             }
             HistoryEvent::Started { run: known, .. }
             | HistoryEvent::NotStarted { run: known, .. }
-            | HistoryEvent::Crashed { run: known, .. } => runs.retain(|(run, _)| run != known),
+            | HistoryEvent::Crashed { run: known, .. } => runs.retain(|it| it.run != *known),
             _ => {}
         }
     }
-    runs.into_iter().map(|(_, given)| given).collect()
+    runs
 }

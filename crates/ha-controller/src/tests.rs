@@ -13,8 +13,7 @@ use super::starting::{AssignedRun, next_node};
 use super::takeover::{takeovers, unreported};
 use super::{busy_instances, latest_event};
 
-/// Builds two servers and a witness. vm1 is mirrored on both servers, and vm3 has a file on the first. Neither has an
-/// owner.
+/// Builds two servers and a witness, with unowned instances: vm1 is mirrored on both, vm3 has a file on the first.
 fn cluster() -> State {
     let mut state = testing::mirrored("ccw", 2);
     let mut vm3 = find(&state, "vm1").clone();
@@ -69,12 +68,12 @@ fn a_refused_takeover_is_recorded_once() {
     let mut state = cluster();
     let vm1 = find(&state, "vm1").clone();
     let stays = |why: &str| Choice { instance: vm1.id, to: Err(why.to_owned()) };
-    let [Command::Note(what)] = &takeovers(&state, &[stays("no room")])[..] else { panic!("it is not told") };
+    let [Command::Note(what)] = &takeovers(&state, &[stays("no memory")])[..] else { panic!("it is not recorded") };
     note(&mut state, HistoryEvent::clone(what));
-    assert_eq!(takeovers(&state, &[stays("no room")]), []);
-    assert_eq!(takeovers(&state, &[stays("no data")]).len(), 1, "another reason is news");
+    assert_eq!(takeovers(&state, &[stays("no memory")]), []);
+    assert_eq!(takeovers(&state, &[stays("no data")]).len(), 1, "another reason is recorded");
     note(&mut state, taken_over(&vm1, 5));
-    assert_eq!(takeovers(&state, &[stays("no room")]).len(), 1, "so is the same after something else");
+    assert_eq!(takeovers(&state, &[stays("no memory")]).len(), 1, "so is the same after something else");
     let goes = Choice { instance: vm1.id, to: Ok((NodeId(2), "it is there".into())) };
     let takeover = Command::Takeover { instance: vm1.id, to: NodeId(2), reason: "it is there".into() };
     assert_eq!(takeovers(&state, &[goes]), [takeover]);
@@ -99,11 +98,8 @@ fn a_failed_start_moves_to_a_node_with_all_the_data() {
     let vm1 = find(&state, "vm1");
     assert_eq!(next_node(&state, vm1, &[NodeId(1)].into(), &Default::default()), Some(NodeId(2)));
     assert_eq!(next_node(&state, vm1, &[NodeId(1), NodeId(2)].into(), &Default::default()), None, "both were tried");
-    assert_eq!(
-        next_node(&state, find(&state, "vm3"), &[NodeId(1)].into(), &Default::default()),
-        None,
-        "nobody else has its data"
-    );
+    let vm3 = find(&state, "vm3");
+    assert_eq!(next_node(&state, vm3, &[NodeId(1)].into(), &Default::default()), None, "no other node has its data");
     let mut away = state.clone();
     away.nodes.get_mut(&NodeId(2)).unwrap().dead = true;
     assert_eq!(next_node(&away, vm1, &[NodeId(1)].into(), &Default::default()), None);

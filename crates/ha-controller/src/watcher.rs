@@ -97,8 +97,7 @@ impl Failover<'_> {
         instance.migration.is_none() && !starting && !busy_instances(state).contains(&instance.name)
     }
 
-    /// Decides what to do, and commits the history event together with the restart job. Returns whether the incident is
-    /// handled.
+    /// Decides what to do, and commits the history event with the restart job. Returns whether that is done.
     async fn handle_incident(&self, state: &State, incident: &Incident<'_>) -> bool {
         let Incident { instance, run, node, how } = *incident;
         if self.is_to_be_resumed(state, instance) {
@@ -149,11 +148,7 @@ impl Failover<'_> {
         match self.submit(commands).await {
             Ok(_) => true,
             Err(failure) => {
-                tracing::warn!(
-                    instance = instance.name,
-                    failure = failure.text,
-                    "could not commit the watcher's decision yet"
-                );
+                tracing::warn!(instance = instance.name, %failure, "could not commit the watcher's decision yet");
                 false
             }
         }
@@ -182,10 +177,8 @@ impl Failover<'_> {
         let asked = nodes.into_iter().map(|id| {
             let call = call.clone();
             async move {
-                match self.master.request(id, call, QUERY_TIMEOUT).await {
-                    Ok(facts) => Some((id, facts.instances.iter().map(|live| live.run).collect())),
-                    _ => None,
-                }
+                let facts = self.master.request(id, call, QUERY_TIMEOUT).await.ok()?;
+                Some((id, facts.instances.iter().map(|live| live.run).collect()))
             }
         });
         let runs: BTreeMap<NodeId, BTreeSet<RunId>> =
