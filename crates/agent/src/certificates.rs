@@ -10,10 +10,11 @@ use model::{Cluster, Timestamp, Uuid};
 use parking_lot::Mutex;
 use protocol::Failure;
 use protocol::agent::{FilePart, Problem};
-use rpc::{CertResolver, Identity, IdentityError, NodeKey};
+use rpc::{CertResolver, Identity, NodeKey};
 use tokio::sync::watch;
 
 use crate::state_dir::StateDir;
+use crate::to_failure;
 
 /// The certificates that this node presents.
 pub struct Certificates {
@@ -25,10 +26,6 @@ pub struct Certificates {
     pub api: CertResolver,
     /// Changes whenever the identity on disk does, so that the guard reloads it.
     pub changed: watch::Sender<Option<Uuid>>,
-}
-
-fn failed(error: &dyn std::error::Error) -> Failure {
-    Failure::failed(crate::chain(error))
 }
 
 impl Certificates {
@@ -57,24 +54,16 @@ impl Certificates {
             let days = (resolver.expiry()? - (now.0 / 1_000_000).cast_signed()).div_euclid(86_400);
             let when = if days < 0 { "has expired".to_owned() } else { format!("expires in {days} day(s)") };
             let text = format!("the certificate of {of}, or its authority's, {when}; see 'gnt-cluster renew-crypto'");
-            (days < 30).then(|| Problem {
-                code: "ECLUSTERCERT".into(),
-                kind: "node".into(),
-                name: String::new(),
-                text,
-                warning: days >= 7,
-            })
+            let (code, kind) = ("ECLUSTERCERT".into(), "node".into());
+            (days < 30).then_some(Problem { code, kind, name: String::new(), text, warning: days >= 7 })
         };
         all.into_iter().filter_map(problem).collect()
     }
 
     /// Generates a key and returns its signing request in PEM.
     pub fn request(&self, name: &str) -> Result<String, Failure> {
-        let made = || -> Result<_, IdentityError> {
-            let key = NodeKey::generate()?;
-            Ok((key.csr_pem(name)?, key))
-        };
-        let (request, key) = made().map_err(|error| failed(&error))?;
+        let key = NodeKey::generate().map_err(to_failure)?;
+        let request = key.csr_pem(name).map_err(to_failure)?;
         *self.key.lock() = Some(key);
         Ok(request)
     }
@@ -85,7 +74,7 @@ impl Certificates {
         let Some(key) = &*key else {
             return Err(Failure::failed("the daemon was restarted since it asked for a certificate"));
         };
-        let fresh = key.identity(certificate, &self.identity.ca_pem()).map_err(|error| failed(&error))?;
+        let fresh = key.identity(certificate, &self.identity.ca_pem()).map_err(to_failure)?;
         self.install(&fresh)?;
         tracing::info!(target: "audit", "this node has a new certificate");
         Ok(())
@@ -95,15 +84,15 @@ impl Certificates {
     pub fn trust(&self, authority: &str, only: bool) -> Result<(), Failure> {
         // The lock also keeps `install_signed` from changing the files meanwhile.
         let _key = self.key.lock();
-        let current = self.state_dir.identity().map_err(|error| failed(&error))?.ok_or_else(Failure::not_a_cluster)?;
+        let current = self.state_dir.identity().map_err(to_failure)?.ok_or_else(Failure::not_a_cluster)?;
         let kept = if only { String::new() } else { current.ca_pem() };
-        self.install(&current.trusting(&(kept + authority)).map_err(|error| failed(&error))?)?;
+        self.install(&current.trusting(&(kept + authority)).map_err(to_failure)?)?;
         tracing::info!(target: "audit", only, "this node trusts a new CA");
         Ok(())
     }
 
     fn install(&self, fresh: &Identity) -> Result<(), Failure> {
-        self.state_dir.renew_identity(fresh).map_err(|error| failed(&error))?;
+        self.state_dir.renew_identity(fresh).map_err(to_failure)?;
         self.identity.renew(fresh);
         self.changed.send_replace(Some(Uuid::new_v4()));
         Ok(())
@@ -112,13 +101,13 @@ impl Certificates {
     /// Sets the remote API's certificate from a PEM file; `None` reverts to the node's own.
     pub fn set_api_certificate(&self, file: Option<&FilePart>) -> Result<(), Failure> {
         let pem = file.map(|file| {
-            let bytes = STANDARD.decode(&file.data).map_err(|error| failed(&error))?;
-            String::from_utf8(bytes).map_err(|error| failed(&error))
+            let bytes = STANDARD.decode(&file.data).map_err(to_failure)?;
+            String::from_utf8(bytes).map_err(to_failure)
         });
         let pem = pem.transpose()?;
         let resolver = pem.as_deref().map_or_else(|| Ok(CertResolver::default()), CertResolver::from_pem);
-        let resolver = resolver.map_err(|error| failed(&error))?;
-        self.state_dir.save_api_certificate(pem.as_deref()).map_err(|error| failed(&error))?;
+        let resolver = resolver.map_err(to_failure)?;
+        self.state_dir.save_api_certificate(pem.as_deref()).map_err(to_failure)?;
         self.api.replace_with(&resolver);
         tracing::info!(target: "audit", own = pem.is_some(), "the remote API has another certificate");
         Ok(())

@@ -66,9 +66,6 @@ impl Config {
     }
 
     /// Returns the default configuration for this machine.
-    ///
-    /// # Errors
-    /// If the host name or boot id can't be read.
     pub fn new(state_dir: PathBuf) -> std::io::Result<Self> {
         let host_name = nix::unistd::gethostname()?;
         Ok(Self {

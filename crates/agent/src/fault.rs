@@ -22,8 +22,7 @@ const VARIABLE: &str = "CARDUME_FAULT_POINTS";
 /// Interval for polling the file while a task is blocked.
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Returns the directory named in the environment, and creates it, which tells the lab that this build has fault
-/// points.
+/// Returns the directory named in the environment. Creating it shows the lab that this build has fault points.
 pub(crate) fn directory() -> std::io::Result<Option<PathBuf>> {
     let directory = if ENABLED { std::env::var_os(VARIABLE).map(PathBuf::from) } else { None };
     directory.iter().try_for_each(std::fs::create_dir_all)?;

@@ -9,6 +9,8 @@ use protocol::Failure;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use crate::to_failure;
+
 /// Interval for checking that the master IP is still configured. The guard removes it when it starts or the lease
 /// expires, and adds it again only on request.
 const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -44,23 +46,21 @@ impl MasterIpManager {
         if held.as_ref().is_some_and(|held| held.checked_at.elapsed() < ADDRESS_CHECK_INTERVAL) {
             return Ok(());
         }
-        let net = Netlink::open().map_err(failed)?;
+        let net = Netlink::open().map_err(to_failure)?;
         if let Some(held) = &mut *held
-            && address::has(&net, netdev, at).await.map_err(failed)?
+            && address::has(&net, netdev, at).await.map_err(to_failure)?
         {
             held.checked_at = Instant::now();
             return Ok(());
         }
         if guard.connected() || !alone {
             let address = MasterIp { address: at, netmask, netdev: netdev.to_owned() };
-            guard
-                .add_master_ip(term, address)
-                .await
-                .map_err(|error| Failure::failed(format!("Cannot add the master IP {at} to this node: {error}")))?;
+            let added = guard.add_master_ip(term, address).await;
+            added.map_err(|error| Failure::failed(format!("Cannot add the master IP {at} to this node: {error}")))?;
         } else {
-            address::add(&net, netdev, at, netmask).await.map_err(failed)?;
+            address::add(&net, netdev, at, netmask).await.map_err(to_failure)?;
         }
-        let announcement = arp::announce(&net, netdev, at).await.map_err(failed)?;
+        let announcement = arp::announce(&net, netdev, at).await.map_err(to_failure)?;
         *held = Some(Held { at, netmask, netdev: netdev.to_owned(), announcement, checked_at: Instant::now() });
         Ok(())
     }
@@ -77,25 +77,18 @@ impl MasterIpManager {
 
     /// Removes the address that was added, even if the master IP has changed since.
     pub async fn release(&self) -> Result<(), Failure> {
-        match self.held.lock().await.take() {
-            None => Ok(()),
-            Some(held) => {
-                held.announcement.cancel().await;
-                remove(held.at, held.netmask, &held.netdev).await
-            }
-        }
+        let mut guard = self.held.lock().await;
+        let Some(held) = guard.take() else { return Ok(()) };
+        held.announcement.cancel().await;
+        remove(held.at, held.netmask, &held.netdev).await
     }
 }
 
 async fn remove(at: Ipv4Addr, netmask: u8, netdev: &str) -> Result<(), Failure> {
-    let net = Netlink::open().map_err(failed)?;
+    let net = Netlink::open().map_err(to_failure)?;
     match address::remove(&net, netdev, at, netmask).await {
         // Without the interface there is no address on it.
         Err(network::Error::NoSuchInterface(_)) => Ok(()),
-        outcome => outcome.map_err(failed),
+        outcome => outcome.map_err(to_failure),
     }
-}
-
-fn failed(error: network::Error) -> Failure {
-    Failure::failed(crate::chain(&error))
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use hypervisor::{CheckpointOptions, LiveState, Running};
 use model::{Instance, InstanceId, NodeGeneration, NodeId, RunId, State};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rpc::{Fault, FaultKind, Lane, Upgrade};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -87,13 +87,9 @@ pub fn lease(state: &State) -> Duration {
 pub(crate) struct Protections(Mutex<BTreeMap<RunId, watch::Receiver<Option<Instant>>>>);
 
 impl Protections {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<RunId, watch::Receiver<Option<Instant>>>> {
-        self.0.lock()
-    }
-
     /// Returns the age of the checkpoint on the run's backup node; `None` while none are being stored.
     pub fn age(&self, run: RunId) -> Option<Duration> {
-        self.lock().get(&run)?.borrow().map(|stored| stored.elapsed())
+        self.0.lock().get(&run)?.borrow().map(|stored| stored.elapsed())
     }
 }
 
@@ -109,7 +105,7 @@ pub async fn protect(member: Arc<Member>) {
             state.instances.values().filter_map(|it| CheckpointTask::of(&state, it, member.id)).collect();
         for (wanted, task) in begun.extract_if(.., |(wanted, _)| !wanted_tasks.contains(wanted)) {
             task.abort();
-            member.agent.protections.lock().remove(&wanted.run);
+            member.agent.protections.0.lock().remove(&wanted.run);
         }
         for wanted in wanted_tasks {
             if begun.iter().all(|(other, _)| *other != wanted) {
@@ -158,11 +154,11 @@ impl Member {
             self.client.open_stream(node.0, address, Lane::Bulk, PATH, origin.into(), wanted.options.backup_timeout);
         let stream = stream.await.map_err(|error| chain(&error))?;
         let (end, ours) = tunnel::socket_pair().map_err(|error| chain(&error))?;
-        let carrying = tunnel::Tunnel::start(ours, stream, std::future::ready(()));
+        let stream_tunnel = tunnel::Tunnel::start(ours, stream, std::future::ready(()));
         // No pacing, because the guest waits for each checkpoint.
-        carrying.stop_pacing();
+        stream_tunnel.stop_pacing();
         let (stored, stored_at) = watch::channel(None);
-        self.agent.protections.lock().insert(wanted.run, stored_at);
+        self.agent.protections.0.lock().insert(wanted.run, stored_at);
         driver.send_checkpoints(&name, end, wanted.options, stored).await.map_err(|error| chain(&error))
     }
 

@@ -146,12 +146,7 @@ impl StateDir {
     /// Saves the remote API's certificate, or removes it if `None`.
     pub fn save_api_certificate(&self, pem: Option<&str>) -> Result<(), StateDirError> {
         let path = self.api_certificate();
-        let Some(pem) = pem else {
-            return match std::fs::remove_file(&path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", &path)(error)),
-                _ => Ok(()),
-            };
-        };
+        let Some(pem) = pem else { return remove_file(&path).map_err(failed("remove", &path)) };
         make_private(&self.dir.join("rapi"))?;
         atomic_write(&path, pem, 0o600, Durability::Durable).map_err(failed("write", &path))
     }
@@ -246,10 +241,7 @@ impl StateDir {
         remove(&self.log_dir())?;
         remove(&self.job_archive_dir())?;
         for mark in [armed_mark(&self.dir), exemption_mark(&self.dir)] {
-            match std::fs::remove_file(&mark) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed("remove", &mark)(error)),
-                _ => {}
-            }
+            remove_file(&mark).map_err(failed("remove", &mark))?;
         }
         self.save_api_certificate(None)?;
         self.keyring.clear().map_err(failed("remove", &Keyring::path(&self.dir)))?;
@@ -283,6 +275,14 @@ pub fn lock(dir: &Path) -> Result<File, StateDirError> {
 /// Creates a directory that only root can read. An existing one is left unchanged.
 fn make_private(dir: &Path) -> Result<(), StateDirError> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed("create", dir))
+}
+
+/// Removes a file, if it exists.
+pub(crate) fn remove_file(path: &Path) -> io::Result<()> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        outcome => outcome,
+    }
 }
 
 fn remove(dir: &Path) -> Result<(), StateDirError> {

@@ -9,7 +9,7 @@ use consensus::{Committed, ProposeError};
 use mirror::driver::{Authority, outcome_of};
 use mirror::engine::Outcome;
 use model::{Command, Incarnation, KernelDrbd, NodeId, Proposal, Rejection, State, Uuid};
-use rpc::{CallError, Fault, FaultKind, Lane};
+use rpc::{Fault, FaultKind, Lane};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -122,11 +122,8 @@ impl Authority for DiskAuthority {
 /// Asks the leader to propose a command of a disk's primary.
 async fn ask_to_propose(member: &Member, leader: NodeId, request: &ProposeRequest, within: Duration) -> Answer {
     let Some(address) = member.address_of(leader) else { return Answer::NotLeader };
-    let answer: Result<Answer, CallError> = member
-        .client
-        .call_json(leader.0, address, Lane::Control, PROPOSE_PATH, &member.envelope(request), within)
-        .await;
-    match answer {
+    let request = member.envelope(request);
+    match member.client.call_json::<_, Answer>(leader.0, address, Lane::Control, PROPOSE_PATH, &request, within).await {
         Ok(answer) => answer,
         Err(error) if error.never_sent() => Answer::NotLeader,
         Err(error) => {
@@ -138,11 +135,8 @@ async fn ask_to_propose(member: &Member, leader: NodeId, request: &ProposeReques
 
 /// Asks the leader for a Raft log index that covers everything committed so far.
 async fn ask_for_read_index(member: &Member, leader: NodeId, within: Duration) -> Option<u64> {
-    let address = member.address_of(leader)?;
-    let millis = within.as_millis() as u64;
-    let answer: Result<Option<u64>, CallError> =
-        member.client.call_json(leader.0, address, Lane::Control, READ_PATH, &member.envelope(millis), within).await;
-    answer.ok().flatten()
+    let request = member.envelope(within.as_millis() as u64);
+    member.call::<_, Option<u64>>(leader, Lane::Control, READ_PATH, &request, within).await.ok()?
 }
 
 /// Waits until a leader is known, or until `deadline`.
@@ -157,12 +151,8 @@ async fn leader(member: &Member, deadline: Instant) -> Option<NodeId> {
 
 /// Proposes on this node. These commands need no master term (protocol, section 3).
 async fn propose(member: &Member, request: &ProposeRequest) -> Answer {
-    let proposal = Proposal {
-        incarnation: request.incarnation,
-        master_term: None,
-        at: now(),
-        commands: vec![request.command.clone()],
-    };
+    let commands = vec![request.command.clone()];
+    let proposal = Proposal { incarnation: request.incarnation, master_term: None, at: now(), commands };
     match member.log.propose(proposal).await {
         Ok(Committed { .. }) => Answer::Accepted,
         Err(ProposeError::Rejected(why)) => Answer::Rejected(why),

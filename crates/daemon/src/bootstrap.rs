@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use agent::{Config, KeySet, now};
+use agent::{Config, KeySet, now, to_failure};
 use master::{ADDRESS_PROBE_TIMEOUT, resolve};
 use model::policy::{OwnPolicy, Policy};
 use model::{Cluster, Command, DiskTemplate, NewNode, Params, Proposal, Timestamp, Uuid, params};
@@ -39,28 +39,19 @@ pub async fn prepare(config: &Config, init: &Init) -> Result<Bootstrap, Failure>
     };
     let address = lookup(&init.cluster_name).await?;
     let own = lookup(&config.host_name).await?;
+    let (host, name) = (&config.host_name, &init.cluster_name);
     if own.is_loopback() {
-        return Err(Failure::refused(
-            ErrorCode::EnvironmentError,
-            format!(
-                "This host's name ('{}') resolves to the loopback address {own}; give it its real address in /etc/hosts",
-                config.host_name
-            ),
-        ));
+        return Err(environment(format!(
+            "This host's name ('{host}') resolves to the loopback address {own}; give it its real address in /etc/hosts"
+        )));
     }
     if address.is_loopback() || address.is_unspecified() || address.is_multicast() || address.is_broadcast() {
-        return Err(Failure::refused(
-            ErrorCode::EnvironmentError,
-            format!(
-                "The cluster name '{}' resolves to {address}, which can't be used as the master IP",
-                init.cluster_name
-            ),
-        ));
+        let text = format!("The cluster name '{name}' resolves to {address}, which can't be used as the master IP");
+        return Err(environment(text));
     }
     if own == address {
         return Err(refused(format!(
-            "The cluster name '{}' and this host's name resolve to the same address {own}; the cluster needs one of its own",
-            init.cluster_name
+            "The cluster name '{name}' and this host's name resolve to the same address {own}; the cluster needs one of its own"
         )));
     }
     let netdev = init.master_netdev.clone().unwrap_or_else(|| NETDEV.into());
@@ -110,7 +101,7 @@ pub async fn prepare(config: &Config, init: &Init) -> Result<Bootstrap, Failure>
     let volume_group = init.vg_name.clone().unwrap_or_default();
     if !volume_group.is_empty() {
         let space = storage::lvm::group_space(&storage::lvm::group_dir(&volume_group)).await;
-        space.map_err(|error| Failure::refused(ErrorCode::EnvironmentError, crate::chain(&error)))?;
+        space.map_err(|error| environment(crate::chain(&error)))?;
     }
     let default_templates = |template: &DiskTemplate| match template {
         DiskTemplate::SharedFile => !shared_file_storage_dir.is_empty(),
@@ -124,21 +115,17 @@ pub async fn prepare(config: &Config, init: &Init) -> Result<Bootstrap, Failure>
     ipolicy.change(&init.ipolicy, &disk_templates).map_err(refused)?;
     Policy::fill(&disk_templates, &ipolicy, &OwnPolicy::default()).check_cluster().map_err(refused)?;
 
-    let crypto = |error: rpc::IdentityError| Failure::failed(crate::chain(&error));
     let uuid = Uuid::new_v4();
-    let ca = ClusterCa::generate(&init.cluster_name).map_err(crypto)?;
-    let key = NodeKey::generate().map_err(crypto)?;
-    let request = key.csr_pem(&config.host_name).map_err(crypto)?;
+    let ca = ClusterCa::generate(&init.cluster_name).map_err(to_failure)?;
+    let key = NodeKey::generate().map_err(to_failure)?;
+    let request = key.csr_pem(&config.host_name).map_err(to_failure)?;
     let hosts = [config.host_name.clone(), own.to_string(), init.cluster_name.clone(), address.to_string()];
-    let certificate = ca.sign_csr_for(&request, uuid, 1, &hosts).map_err(crypto)?;
-    let identity = key.into_identity(&certificate, &ca.cert_pem()).map_err(crypto)?;
+    let certificate = ca.sign_csr_for(&request, uuid, 1, &hosts).map_err(to_failure)?;
+    let identity = key.into_identity(&certificate, &ca.cert_pem()).map_err(to_failure)?;
 
     let (encryption, key_set) = KeySet::generate()?;
-    let keys = model::Keys {
-        encryption,
-        drbd: Some(encryption),
-        verifying: [consensus::verifying_key(ca.public_key())].into(),
-    };
+    let verifying = [consensus::verifying_key(ca.public_key())].into();
+    let keys = model::Keys { encryption, drbd: Some(encryption), verifying };
 
     let cluster = Cluster {
         name: init.cluster_name.clone(),
@@ -188,6 +175,10 @@ pub async fn prepare(config: &Config, init: &Init) -> Result<Bootstrap, Failure>
     Ok(Bootstrap { identity, proposal, address: own, lease_ms, keys: (key_set, keys) })
 }
 
+fn environment(text: String) -> Failure {
+    Failure::refused(ErrorCode::EnvironmentError, text)
+}
+
 fn check_mac_prefix(prefix: &str) -> Result<(), Failure> {
     let digits = |part: &str| part.len() == 2 && part.bytes().all(|digit| digit.is_ascii_hexdigit());
     let octet = |part| if digits(part) { u8::from_str_radix(part, 16).ok() } else { None };
@@ -203,7 +194,6 @@ fn check_mac_prefix(prefix: &str) -> Result<(), Failure> {
 
 /// Checks that the interface exists and has this host's address, and that the master IP is unused.
 async fn check_address(netdev: &str, own: Ipv4Addr, cluster: Ipv4Addr) -> Result<(), Failure> {
-    let environment = |text: String| Failure::refused(ErrorCode::EnvironmentError, text);
     let failed = |error: network::Error| environment(crate::chain(&error));
     let net = network::Netlink::open().map_err(failed)?;
     let addresses = network::address::list(&net, netdev).await.map_err(|error| match error {
@@ -217,10 +207,8 @@ async fn check_address(netdev: &str, own: Ipv4Addr, cluster: Ipv4Addr) -> Result
     }
     let own_already = addresses.iter().any(|(address, _)| *address == cluster);
     if !own_already && is_taken(cluster, protocol::wire::NODE_PORT).await {
-        return Err(Failure::refused(
-            ErrorCode::ResourceNotUnique,
-            format!("Cluster IP {cluster} already active: a machine answers there"),
-        ));
+        let text = format!("Cluster IP {cluster} already active: a machine answers there");
+        return Err(Failure::refused(ErrorCode::ResourceNotUnique, text));
     }
     Ok(())
 }

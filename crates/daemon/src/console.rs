@@ -10,8 +10,7 @@ use rpc::{CallError, Fault, Lane};
 /// Path on the node port: a console stream; the instance's name follows.
 pub(crate) const CONSOLE_PATH: &str = "/console";
 
-/// Timeout for opening a console.
-const CONSOLE_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Opens a console on the node that runs the instance.
 pub async fn console(member: &Member, instance: &str) -> Result<Box<dyn protocol::handle::Console>, Failure> {
@@ -25,18 +24,14 @@ pub async fn console(member: &Member, instance: &str) -> Result<Box<dyn protocol
     }
     let address = member.address_of(found.primary).ok_or_else(not_running)?;
     let path = format!("{CONSOLE_PATH}/{instance}");
-    match member
-        .client
-        .open_stream(found.primary.0, address, Lane::Bulk, &path, Bytes::new(), CONSOLE_OPEN_TIMEOUT)
-        .await
-    {
+    let stream = member.client.open_stream(found.primary.0, address, Lane::Bulk, &path, Bytes::new(), OPEN_TIMEOUT);
+    match stream.await {
         Ok(stream) => Ok(Box::new(stream)),
         Err(CallError::Refused { fault, .. }) => Err(from_fault(fault)),
-        Err(error) => Err(Failure::failed(format!(
-            "Node '{}' does not answer: {}",
-            state.node_name(found.primary),
-            crate::chain(&error)
-        ))),
+        Err(error) => {
+            let node = state.node_name(found.primary);
+            Err(Failure::failed(format!("Node '{node}' does not answer: {}", crate::chain(&error))))
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use ha_controller::{RunEnded, RunEndedAck};
 use master::ControlPlane;
 use model::{Applied, Command, Generation, NodeId, Proposal, RunId, State};
 use protocol::Failure;
-use rpc::{CallError, Lane};
+use rpc::Lane;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -79,16 +79,15 @@ async fn begin_generation(member: &Arc<Member>, state: &State) -> Result<(), Fai
     }
     let booted = Booted { boot: member.config.boot.clone(), previous: own.generation, runs: member.agent.runs().await };
     let generation = match member.log.status().leader {
-        None => return Err(Failure::no_master("nobody leads")),
-        Some(leader) if leader == member.id => give_life(member, member.id, booted).await?,
+        None => return Err(Failure::no_master("there is no Raft leader")),
+        Some(leader) if leader == member.id => commit_generation(member, member.id, booted).await?,
         Some(leader) => {
-            let unknown = || Failure::no_master("the leader's address is not known yet");
-            let address = member.address_of(leader).ok_or_else(unknown)?;
-            let answer: Result<Result<Generation, Failure>, CallError> = member
-                .client
-                .call_json(leader.0, address, Lane::Control, GENERATION_PATH, &member.envelope(booted), JOIN_TIMEOUT)
-                .await;
-            answer.map_err(|error| Failure::no_master(crate::chain(&error)))??
+            let request = member.envelope(booted);
+            let answer: Result<Generation, Failure> = member
+                .call(leader, Lane::Control, GENERATION_PATH, &request, JOIN_TIMEOUT)
+                .await
+                .map_err(Failure::no_master)?;
+            answer?
         }
     };
     tracing::info!(%generation, boot = member.config.boot, "this node has started a new generation");
@@ -96,14 +95,10 @@ async fn begin_generation(member: &Arc<Member>, state: &State) -> Result<(), Fai
 }
 
 /// Commits a new generation for a node. Runs on the leader.
-pub(crate) async fn give_life(member: &Member, node: NodeId, booted: Booted) -> Result<Generation, Failure> {
+pub(crate) async fn commit_generation(member: &Member, node: NodeId, booted: Booted) -> Result<Generation, Failure> {
     let Booted { boot, previous, runs } = booted;
-    let proposal = Proposal {
-        incarnation: member.incarnation(),
-        master_term: None,
-        at: now(),
-        commands: vec![Command::JoinNode { node, boot, previous, runs }],
-    };
+    let commands = vec![Command::JoinNode { node, boot, previous, runs }];
+    let proposal = Proposal { incarnation: member.incarnation(), master_term: None, at: now(), commands };
     match member.log.propose(proposal).await {
         Ok(committed) => match committed.applied.as_slice() {
             [Applied::Generation(generation)] => Ok(*generation),
@@ -165,8 +160,7 @@ fn owned_runs(member: &Member) -> BTreeSet<RunId> {
     owned.filter_map(|instance| instance.run).collect()
 }
 
-/// Sends the pending reports that still apply, and drops those acknowledged. Returns the delay before retrying the
-/// rest.
+/// Sends the pending reports that still apply, and drops those acknowledged. Returns the delay before a retry.
 async fn send_exit_reports(control: &ControlPlane, pending: &mut BTreeMap<RunId, String>) -> Duration {
     let member = &control.member;
     let missing = missing_runs(member).await;
@@ -174,9 +168,7 @@ async fn send_exit_reports(control: &ControlPlane, pending: &mut BTreeMap<RunId,
     let mut delay = EXIT_REPORT_RETRY_DELAY;
     for (run, how) in pending.clone() {
         match send_exit_report(control, RunEnded { run, how }).await {
-            Some(RunEndedAck::Seen) => {
-                pending.remove(&run);
-            }
+            Some(RunEndedAck::Seen) => _ = pending.remove(&run),
             Some(RunEndedAck::Later) => {}
             None => delay = NO_MASTER_RETRY_DELAY,
         }
@@ -191,9 +183,9 @@ async fn send_exit_report(control: &ControlPlane, ended: RunEnded) -> Option<Run
         let master_term = control.master_term.borrow().clone()?;
         return Some(master_term.failover().on_run_ended(member.id, &ended).await);
     }
-    let address = member.address_of(leader)?;
-    let letter = member.envelope(ended);
-    let answer: Result<Option<RunEndedAck>, CallError> =
-        member.client.call_json(leader.0, address, Lane::Control, ENDED_PATH, &letter, EXIT_REPORT_TIMEOUT).await;
-    answer.ok().flatten()
+    let request = member.envelope(ended);
+    member
+        .call::<_, Option<RunEndedAck>>(leader, Lane::Control, ENDED_PATH, &request, EXIT_REPORT_TIMEOUT)
+        .await
+        .ok()?
 }

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
-use agent::{Config, Member, hosts};
+use agent::{Config, Member, hosts, to_failure};
 use axum::body::Body;
 use axum::extract::{Request, State as Shared};
 use axum::http::StatusCode;
@@ -21,8 +21,7 @@ use rpc::{Fault, FaultKind, Identity, JoinReply, JoinRequest, JoinToken, NodeKey
 use serde::{Deserialize, Serialize};
 use tower_service::Service as _;
 
-/// Timeout for reading a join request. The port is unauthenticated, so a slow sender must not be able to hold a
-/// connection.
+/// Timeout for reading a join request, so that a slow, unauthenticated sender cannot hold a connection.
 const REQUEST_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Details that a joining machine sends with its name. The first release sends none.
@@ -58,17 +57,16 @@ pub async fn join(config: &Config, join: &Join) -> Result<JoinGrant, Failure> {
     let token = JoinToken::parse(&join.token)
         .map_err(|error| Failure::refused(ErrorCode::WrongInput, format!("The join token is not valid: {error}")))?;
     let address = address(&join.address).await?;
-    let failed = |error: &dyn std::error::Error| Failure::failed(crate::chain(error));
-    let key = NodeKey::generate().map_err(|error| failed(&error))?;
+    let key = NodeKey::generate().map_err(to_failure)?;
     let request = JoinRequest {
         secret: token.secret.clone(),
         node_name: config.host_name.clone(),
-        csr_pem: key.csr_pem(&config.host_name).map_err(|error| failed(&error))?,
+        csr_pem: key.csr_pem(&config.host_name).map_err(to_failure)?,
         extra: serde_json::json!(JoinRequestExtra { supported: Level::MAX }),
     };
-    let reply = rpc::join(address, &token, &request).await.map_err(|error| failed(&error))?;
+    let reply = rpc::join(address, &token, &request).await.map_err(to_failure)?;
     let extra: JoinReplyExtra = serde_json::from_value(reply.extra).unwrap_or_default();
-    let identity = key.into_identity(&reply.cert_pem, &reply.ca_pem).map_err(|error| failed(&error))?;
+    let identity = key.into_identity(&reply.cert_pem, &reply.ca_pem).map_err(to_failure)?;
     let JoinReplyExtra { is_witness, lease_ms, candidates } = extra;
     Ok(JoinGrant { identity, is_witness, lease_ms: lease_ms.unwrap_or(model::LEASE_MS), candidates })
 }
@@ -77,13 +75,9 @@ async fn address(text: &str) -> Result<SocketAddr, Failure> {
     if let Ok(address) = text.parse() {
         return Ok(address);
     }
+    let invalid = |_| Failure::refused(ErrorCode::WrongInput, format!("'{text}' is not an address to join"));
     let (host, port) = match text.rsplit_once(':') {
-        Some((host, port)) => match port.parse() {
-            Ok(port) => (host, port),
-            Err(_) => {
-                return Err(Failure::refused(ErrorCode::WrongInput, format!("'{text}' is not an address to join")));
-            }
-        },
+        Some((host, port)) => (host, port.parse::<u16>().map_err(invalid)?),
         None => (text, API_PORT),
     };
     let host = match host.parse::<IpAddr>() {
@@ -119,7 +113,7 @@ async fn serve_pages(member: &Member, pages: &Pages, request: Request) -> Respon
         (status, Json(body)).into_response()
     };
     if state.nodes.get(&member.id).is_some_and(model::Node::is_witness) {
-        let master = state.master_term.map(|master_term| state.node_name(master_term.node)).unwrap_or_default();
+        let master = state.master_term.map(|it| state.node_name(it.node)).unwrap_or_default();
         let text =
             format!("'{}' is a witness and has no remote API; ask another node, such as '{master}'", member.name());
         return refused(StatusCode::MISDIRECTED_REQUEST, text);
@@ -168,24 +162,18 @@ async fn admit(control: &ControlPlane, request: JoinRequest) -> Result<JoinReply
     let member = &control.member;
     let Some(master_term) = control.master_term.borrow().clone() else {
         let state = member.state();
-        let master = state.master_term.map(|master_term| state.node_name(master_term.node)).unwrap_or_default();
-        return Err(Fault::new(
-            FaultKind::Unavailable,
-            format!("'{}' is not the master; join at '{master}'", member.name()),
-        ));
+        let master = state.master_term.map(|it| state.node_name(it.node)).unwrap_or_default();
+        let text = format!("'{}' is not the master; join at '{master}'", member.name());
+        return Err(Fault::new(FaultKind::Unavailable, text));
     };
     let state = member.state();
-    let (token, new) = find_token(&state, &request).ok_or_else(|| {
-        Fault::new(
-            FaultKind::Forbidden,
-            "the join token is not valid here: it was used, has expired, or was never given; run 'gnt-node add' again",
-        )
-    })?;
+    let invalid =
+        "the join token is not valid here: it was used, has expired, or was never given; run 'gnt-node add' again";
+    let (token, new) = find_token(&state, &request).ok_or_else(|| Fault::new(FaultKind::Forbidden, invalid))?;
     if new.name != request.node_name {
-        return Err(Fault::new(
-            FaultKind::Conflict,
-            format!("the join token is for the machine '{}', this one is called '{}'", new.name, request.node_name),
-        ));
+        let text =
+            format!("the join token is for the machine '{}', this one is called '{}'", new.name, request.node_name);
+        return Err(Fault::new(FaultKind::Conflict, text));
     }
     let JoinRequestExtra { supported } = JoinRequestExtra::deserialize(&request.extra).unwrap_or_default();
     if supported < state.level {

@@ -1,11 +1,12 @@
 //! Routes clients' requests: answers them on this node, or forwards them to the master.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use agent::{Member, names, report};
 use consensus::StateFault;
 use master::{ControlPlane, as_master, has_master, job_wait_timeout, no_candidate, no_master, upgrade};
-use model::NodeId;
+use model::{NodeId, State};
 use protocol::handle::{Answer, to_answer};
 use protocol::wire::{NodeStatus, Request};
 use protocol::{ErrorCode, Failure};
@@ -55,8 +56,7 @@ pub async fn answer(control: &ControlPlane, request: Request, user: &str) -> Res
     }
 }
 
-/// Handles a request on the master, forwarding it if necessary. Waits through a change of master as long as nothing has
-/// been sent.
+/// Handles a request on the master. Waits through a change of master as long as nothing has been sent.
 async fn ask_master(control: &ControlPlane, request: &Request, user: &str) -> Result<Answer, Failure> {
     let member = &control.member;
     let within = match request {
@@ -83,7 +83,7 @@ async fn ask_master(control: &ControlPlane, request: &Request, user: &str) -> Re
 async fn find_master(control: &ControlPlane, deadline: Instant) -> Result<NodeId, Failure> {
     let member = &control.member;
     let mut statuses = member.log.watch_status();
-    let mut offices = control.master_term.subscribe();
+    let mut master_terms = control.master_term.subscribe();
     // The Raft leader can be known before the state says whether that node may be master.
     let mut views = member.log.watch_configuration();
     loop {
@@ -97,21 +97,15 @@ async fn find_master(control: &ControlPlane, deadline: Instant) -> Result<NodeId
         if let Some(fault @ StateFault::Newer(_)) = &*member.log.watch_fault().borrow() {
             return Err(Failure::no_master(format!("No master: {fault}")));
         }
-        let in_office = offices.borrow_and_update().is_some();
-        match status.leader {
-            Some(leader) if leader == member.id && in_office => return Ok(leader),
-            Some(leader)
-                if leader != member.id
-                    && member.state().nodes.get(&leader).is_some_and(|node| node.may_be_master()) =>
-            {
-                return Ok(leader);
-            }
-            _ => {}
+        let is_master = master_terms.borrow_and_update().is_some();
+        let may_be_master = |id| member.state().nodes.get(&id).is_some_and(|node| node.may_be_master());
+        if let Some(leader) = status.leader.filter(|id| if *id == member.id { is_master } else { may_be_master(*id) }) {
+            return Ok(leader);
         }
         let news = async {
             tokio::select! {
                 _ = statuses.changed() => {}
-                _ = offices.changed() => {}
+                _ = master_terms.changed() => {}
                 Ok(()) = views.changed() => {}
             }
         };
@@ -121,19 +115,22 @@ async fn find_master(control: &ControlPlane, deadline: Instant) -> Result<NodeId
     }
 }
 
-/// Returns this node's status.
 fn status(member: &Member) -> NodeStatus {
     let state = member.state();
-    let log = member.log.status();
+    NodeStatus { has_master: has_master(member, &state), ..status_of(&state, member.id, &member.log.status().voters) }
+}
+
+/// Returns the status of a node that has this state and no master.
+pub(crate) fn status_of(state: &State, node: NodeId, voters: &BTreeSet<NodeId>) -> NodeStatus {
     NodeStatus {
         version: protocol::VERSION.into(),
-        node: Some(member.name()),
+        node: Some(state.node_name(node)),
         cluster: state.cluster.as_ref().map(|cluster| cluster.name.clone()),
-        master: state.master_term.map(|master_term| state.node_name(master_term.node)),
-        has_master: has_master(member, &state),
+        master: state.master_term.map(|it| state.node_name(it.node)),
+        has_master: false,
         incarnation: state.incarnation.n,
-        term: state.master_term.map_or(0, |master_term| master_term.term),
-        voters: names(&state, &log.voters),
+        term: state.master_term.map_or(0, |it| it.term),
+        voters: names(state, voters),
     }
 }
 
@@ -165,9 +162,9 @@ async fn master_failover(control: &ControlPlane) -> Result<(), Failure> {
         ));
     }
     let deadline = Instant::now() + MASTER_FAILOVER_TIMEOUT;
-    let mut offices = control.master_term.subscribe();
+    let mut master_terms = control.master_term.subscribe();
     ask_for_handover(member, leader, MASTER_FAILOVER_TIMEOUT).await.unwrap_or_else(|| Err(no_master(member)))?;
-    match tokio::time::timeout_at(deadline, offices.wait_for(Option::is_some)).await {
+    match tokio::time::timeout_at(deadline, master_terms.wait_for(Option::is_some)).await {
         Ok(Ok(_)) => Ok(()),
         _ => Err(Failure::failed(format!(
             "'{}' stepped down, but this node did not become master within {} s; check 'gnt-cluster getmaster'",

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use guard::{LEASE_PATH, boottime};
 use ha_controller::RunEnded;
-use ha_rules::message::{Confirm, Renew, TermBarrier};
+use ha_rules::message::{Confirm, TermBarrier};
 use master::leases::{CONFIRM_PATH, FSYNC_PATH, TERM_BARRIER_PATH, time_fsync};
 use master::upgrade::{compare, finish};
 use master::uplinks::{self, UPLINK_PATH};
@@ -18,10 +18,9 @@ use model::NodeId;
 use protocol::agent::Call;
 use rpc::{Envelope, Fault, FaultKind, PeerIdentity, Upgrade};
 
-use crate::authority;
-use crate::authority::{PROPOSE_PATH, READ_PATH};
+use crate::authority::{self, PROPOSE_PATH, READ_PATH};
 use crate::console::CONSOLE_PATH;
-use crate::generations::{ENDED_PATH, GENERATION_PATH, give_life};
+use crate::generations::{ENDED_PATH, GENERATION_PATH, commit_generation};
 use crate::requests::{Forwarded, HANDOVER_PATH, REQUEST_PATH};
 use crate::transport::RAFT_PATH;
 
@@ -41,17 +40,17 @@ impl rpc::Service for PeerService {
                 rpc::server::to_json(&member.log.handle(from, request).await)
             }
             AGENT_PATH => {
-                let order: Envelope<Call> = rpc::server::from_json(&body)?;
+                let request: Envelope<Call> = rpc::server::from_json(&body)?;
                 // Any member may probe another.
-                if order.payload != Call::Ping || order.job.is_some() {
-                    member.check_master_rpc(from, &order).await?;
+                if request.payload != Call::Ping || request.job.is_some() {
+                    member.check_master_rpc(from, &request).await?;
                 }
-                rpc::server::to_json(&member.execute_for_job(order.job, order.payload).await)
+                rpc::server::to_json(&member.execute_for_job(request.job, request.payload).await)
             }
             KEYS_PATH => {
-                let order: Envelope<KeySet> = rpc::server::from_json(&body)?;
-                member.check_master_rpc(from, &order).await?;
-                rpc::server::to_json(&member.store_keys(order.payload).await.map_err(to_fault)?)
+                let request: Envelope<KeySet> = rpc::server::from_json(&body)?;
+                member.check_master_rpc(from, &request).await?;
+                rpc::server::to_json(&member.store_keys(request.payload).await.map_err(to_fault)?)
             }
             REQUEST_PATH => {
                 let Forwarded { request, user } = member.open_envelope(&body)?;
@@ -64,8 +63,7 @@ impl rpc::Service for PeerService {
                 rpc::pool::REQUESTS.run(work).await
             }
             GENERATION_PATH => {
-                let booted = member.open_envelope(&body)?;
-                rpc::server::to_json(&give_life(member, from, booted).await)
+                rpc::server::to_json(&commit_generation(member, from, member.open_envelope(&body)?).await)
             }
             HANDOVER_PATH => {
                 let () = member.open_envelope(&body)?;
@@ -79,10 +77,7 @@ impl rpc::Service for PeerService {
                 member.on_greeting(from, rpc::server::from_json(&body)?);
                 rpc::server::to_json(&Greeting::of(member))
             }
-            LEASE_PATH => {
-                let renew: Renew = rpc::server::from_json(&body)?;
-                rpc::server::to_json(&control.lease(from, renew).await?)
-            }
+            LEASE_PATH => rpc::server::to_json(&control.lease(from, rpc::server::from_json(&body)?).await?),
             CONFIRM_PATH => {
                 let asked: Confirm = rpc::server::from_json(&body)?;
                 let (own, status) = (member.incarnation(), member.log.status());
@@ -99,11 +94,11 @@ impl rpc::Service for PeerService {
             ENDED_PATH => {
                 let ended: RunEnded = member.open_envelope(&body)?;
                 let master_term = control.master_term.borrow().clone();
-                let heard = match master_term {
+                let ack = match master_term {
                     Some(master_term) => Some(master_term.failover().on_run_ended(from, &ended).await),
                     None => None,
                 };
-                rpc::server::to_json(&heard)
+                rpc::server::to_json(&ack)
             }
             READ_PATH => {
                 let millis = member.open_envelope(&body)?;
@@ -152,8 +147,7 @@ impl rpc::Service for PeerService {
                 return Ok(());
             }
         };
-        // Copy until either side closes. A guest never does, so the caller's end of file must suffice. Errors have no
-        // recipient.
+        // Copy until either side closes or fails. A guest never closes, so the caller's end of file must suffice.
         let (mut from_caller, mut to_caller) = tokio::io::split(stream);
         let (mut from_guest, mut to_guest) = tokio::io::split(console);
         tokio::select! {

@@ -80,8 +80,7 @@ struct Shutdown<'a> {
 }
 
 impl Shutdown<'_> {
-    /// Commits that this node is stopping. Returns the generation that will end, or `None` below the feature level that
-    /// records it.
+    /// Commits that this node is stopping. Returns the generation that will end; `None` below feature level 3.
     async fn announce(&self) -> Result<Option<NodeGeneration>, String> {
         let member = self.member;
         let Some(by) = member.generation().filter(|_| member.state().level >= Level::THIRD) else {
@@ -164,7 +163,7 @@ impl Shutdown<'_> {
         };
         let failed = |why: String| format!("The master role was not handed over: {why}");
         self.control.hand_over(next).await.map_err(|failure| failed(failure.text))?;
-        let has_changed = || ready(member.state().master_term.is_some_and(|master_term| master_term.node != member.id));
+        let has_changed = || ready(member.state().master_term.is_some_and(|it| it.node != member.id));
         self.poll(STEP_TIMEOUT, has_changed).await.map_err(failed)
     }
 

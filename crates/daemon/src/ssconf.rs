@@ -73,7 +73,7 @@ fn files(state: &State) -> Vec<(String, String)> {
         ("master_ip", lines([cluster.address])),
         ("master_netdev", lines([&cluster.netdev])),
         ("master_netmask", lines([cluster.netmask])),
-        ("master_node", lines(state.master_term.iter().map(|master_term| state.node_name(master_term.node)))),
+        ("master_node", lines(state.master_term.iter().map(|it| state.node_name(it.node)))),
         ("networks", lines(state.networks.iter().map(|(id, network)| format!("{id} {}", network.name)))),
         ("node_list", names(|_| true)),
         ("node_primary_ips", lines(nodes().map(|node| format!("{} {}", node.name, node.primary_ip)))),

@@ -16,8 +16,7 @@ pub const RAFT_PATH: &str = "/raft";
 /// Sends through the mutually authenticated connections between nodes.
 pub struct RaftTransport {
     pub client: Client,
-    /// The state, once Raft has started. Used for current addresses, since Raft's membership keeps a node's original
-    /// one.
+    /// The state, once Raft has started. It has current addresses; Raft's membership keeps the original ones.
     pub views: OnceLock<tokio::sync::watch::Receiver<consensus::View>>,
 }
 

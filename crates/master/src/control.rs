@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use crate::archive::Archive;
 use crate::leases::Voting;
-use crate::office::MasterTerm;
+use crate::term::MasterTerm;
 
 /// A [`Member`] together with what it keeps for the master role. Every member has one, a witness too.
 pub struct ControlPlane {
@@ -27,15 +27,11 @@ pub struct ControlPlane {
 }
 
 impl ControlPlane {
-    /// Starts as a follower; [`lead`](crate::lead) makes the node master when it wins an election.
+    /// Starts as a follower; [`watch_leadership`](crate::watch_leadership) makes the node master.
     pub fn new(member: Arc<Member>) -> Arc<Self> {
         let archive = Archive::new(&member.state_dir.job_archive_dir());
-        Arc::new(Self {
-            member,
-            master_term: watch::Sender::new(None),
-            voting: Arc::new(Voting::new(boottime())),
-            archive,
-        })
+        let voting = Arc::new(Voting::new(boottime()));
+        Arc::new(Self { member, master_term: watch::Sender::new(None), voting, archive })
     }
 
     /// Transfers the master role to another node.

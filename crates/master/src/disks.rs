@@ -10,7 +10,7 @@ use protocol::agent::calls;
 use protocol::disks::DiskReport;
 use query::disks::{NodeAnswer, report};
 
-use crate::office::MasterTerm;
+use crate::term::MasterTerm;
 
 /// Timeout for a node's replica status, after which the report omits it.
 const NODE_QUERY_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -38,9 +38,9 @@ pub async fn reports(master_term: &MasterTerm, state: &State, names: &[String]) 
         let call = calls::Replicas { disks: disks.clone() };
         async move { (node, query_node(master_term, state, node, call).await) }
     });
-    let said: BTreeMap<NodeId, NodeAnswer> = futures::future::join_all(asked).await.into_iter().collect();
+    let answers: BTreeMap<NodeId, NodeAnswer> = futures::future::join_all(asked).await.into_iter().collect();
     let report = |(instance, index, disk, mirror): (&Instance, usize, &Disk, &Mirror)| {
-        report(state, &said, instance, index, disk, mirror)
+        report(state, &answers, instance, index, disk, mirror)
     };
     Ok(mirrors.into_iter().map(report).collect())
 }
@@ -52,10 +52,9 @@ async fn query_node(master_term: &MasterTerm, state: &State, node: NodeId, call:
     if state.nodes.get(&node).is_some_and(|node| node.dead) {
         return Err("the node was declared dead".into());
     }
-    match master_term.ask(node, call, NODE_QUERY_TIMEOUT).await {
-        Ok(replicas) => Ok(replicas),
-        Err(CallError::Failed(failure)) => Err(failure.text),
-        Err(CallError::Deposed) => Err("this node is no longer the master".into()),
-        Err(CallError::Unreachable(why)) => Err(format!("the node does not answer: {why}")),
-    }
+    master_term.ask(node, call, NODE_QUERY_TIMEOUT).await.map_err(|error| match error {
+        CallError::Failed(failure) => failure.text,
+        CallError::Deposed => "this node is no longer the master".into(),
+        CallError::Unreachable(why) => format!("the node does not answer: {why}"),
+    })
 }

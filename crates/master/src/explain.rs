@@ -6,13 +6,13 @@ use std::time::Duration;
 use model::State;
 use query::explain::Observations;
 
-use crate::office::MasterTerm;
+use crate::term::MasterTerm;
 
 /// Timeout after which a node counts as not answering.
 const NODE_QUERY_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// Returns the observations that are available without querying any node.
-pub fn at_hand(master_term: &MasterTerm, state: &State) -> Observations {
+pub fn local_observations(master_term: &MasterTerm, state: &State) -> Observations {
     let nodes = || state.nodes.keys().copied();
     Observations {
         facts: BTreeMap::new(),
@@ -26,7 +26,7 @@ pub fn at_hand(master_term: &MasterTerm, state: &State) -> Observations {
 }
 
 /// Also queries the nodes' current resources and guests. An unresponsive node costs [`NODE_QUERY_TIMEOUT`].
-pub async fn asked(master_term: &MasterTerm, state: &State) -> Observations {
+pub async fn observe(master_term: &MasterTerm, state: &State) -> Observations {
     let facts = master_term.failover().refresh_capacity(state, NODE_QUERY_TIMEOUT).await.into_iter().collect();
-    Observations { facts, ..at_hand(master_term, state) }
+    Observations { facts, ..local_observations(master_term, state) }
 }

@@ -1,5 +1,6 @@
 //! The master's answers to clients' requests.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,17 +9,17 @@ use consensus::ReadError;
 use ha_rules::STRICT_VOTERS;
 use model::limits::JOB_OPCODES;
 use model::{Applied, Command, Job, JobId, JobStatus, NewJob, NodeId, State};
-use protocol::agent::calls;
+use protocol::agent::{NodeRpc, calls};
 use protocol::handle::{Answer, to_answer};
 use protocol::wire::{Query, Request, Resource, Submit};
 use protocol::{ErrorCode, Failure};
-use query::tables::{self, Asked, Live};
-use query::{explain, trees};
+use query::list::{self, Asked, Live};
+use query::{explain, info};
 use tokio::time::Instant;
 
 use crate::ControlPlane;
-use crate::explain::{asked, at_hand};
-use crate::office::MasterTerm;
+use crate::explain::{local_observations, observe};
+use crate::term::MasterTerm;
 
 /// Timeout for a node's live data, after which a listing omits it.
 const NODE_QUERY_TIMEOUT: Duration = Duration::from_millis(900);
@@ -64,14 +65,12 @@ pub fn no_master(member: &Member) -> Failure {
 pub fn no_candidate(state: &State) -> Failure {
     let candidates: Vec<&str> =
         state.nodes.values().filter(|node| node.may_be_master()).map(|node| node.name.as_str()).collect();
-    Failure::refused(
-        ErrorCode::WrongState,
-        format!(
-            "This node is not among the nodes marked as master candidates. Only these nodes can become masters. \
-             Current list of master candidates is: {}",
-            candidates.join(" ")
-        ),
-    )
+    let text = format!(
+        "This node is not among the nodes marked as master candidates. Only these nodes can become masters. \
+         Current list of master candidates is: {}",
+        candidates.join(" ")
+    );
+    Failure::refused(ErrorCode::WrongState, text)
 }
 
 /// Whether this node is the master, and a majority follows it.
@@ -83,7 +82,7 @@ pub fn is_master(member: &Member) -> bool {
 /// itself leader, so the master itself also checks that a majority has answered recently.
 pub fn has_master(member: &Member, state: &State) -> bool {
     let leader = member.log.status().leader;
-    let is_master_now = leader.is_some() && leader == state.master_term.map(|master_term| master_term.node);
+    let is_master_now = leader.is_some() && leader == state.master_term.map(|it| it.node);
     let followed = leader != Some(member.id) || member.log.quorum_age().is_some_and(|age| age < master_ip_lease(state));
     is_master_now && followed
 }
@@ -120,21 +119,21 @@ pub async fn as_master(control: &ControlPlane, request: Request, user: &str) -> 
             rpc::offload(move || {
                 let seen = (query.what == Resource::Job)
                     .then(|| jobs::visibility::for_job_table(&state, &user, &|text| keys.decrypt(text).ok()));
-                to_answer(&tables::table(seen.as_ref().unwrap_or(&state), &live, &query)?)
+                to_answer(&list::table(seen.as_ref().unwrap_or(&state), &live, &query)?)
             })
             .await
         }
         Request::ClusterInfo => {
             let state = confirmed_state(member).await?;
             let status = member.log.status();
-            to_answer(&trees::cluster_info(&state, &status.voters, &member.config.os_search_path))
+            to_answer(&info::cluster_info(&state, &status.voters, &member.config.os_search_path))
         }
         Request::ClusterSettings => to_answer(&query::settings::of_cluster(&*confirmed_state(member).await?)),
         Request::NodeInfo { names } => {
             let state = confirmed_state(member).await?;
             let named = (!names.is_empty()).then(|| names.clone());
             let query = Query { what: Resource::Node, fields: vec!["mtotal".into()], names: named };
-            to_answer(&trees::node_info(&state, &query_nodes(&master_term, &state, &query).await, &names)?)
+            to_answer(&info::node_info(&state, &query_nodes(&master_term, &state, &query).await, &names)?)
         }
         Request::InstanceInfo { names, is_static } => {
             let state = confirmed_state(member).await?;
@@ -144,7 +143,7 @@ pub async fn as_master(control: &ControlPlane, request: Request, user: &str) -> 
                 names: (!names.is_empty()).then(|| names.clone()),
             };
             let live = query_nodes(&master_term, &state, &query).await;
-            rpc::offload(move || to_answer(&trees::instance_info(&state, &live, &names, is_static)?)).await
+            rpc::offload(move || to_answer(&info::instance_info(&state, &live, &names, is_static)?)).await
         }
         Request::Disks { names } => {
             let state = confirmed_state(member).await?;
@@ -152,21 +151,21 @@ pub async fn as_master(control: &ControlPlane, request: Request, user: &str) -> 
         }
         Request::Why { name } => {
             let state = confirmed_state(member).await?;
-            to_answer(&explain::why(&state, &asked(&master_term, &state).await, &name)?)
+            to_answer(&explain::why(&state, &observe(&master_term, &state).await, &name)?)
         }
         Request::HaBound => {
             let state = confirmed_state(member).await?;
-            let known = asked(&master_term, &state).await;
+            let known = observe(&master_term, &state).await;
             rpc::offload(move || to_answer(&explain::bounds(&state, &known))).await
         }
         Request::HaPlan { names } => {
             let state = confirmed_state(member).await?;
-            let known = asked(&master_term, &state).await;
+            let known = observe(&master_term, &state).await;
             rpc::offload(move || to_answer(&explain::plans(&state, &known, &names)?)).await
         }
         Request::HaStatus => {
             let state = confirmed_state(member).await?;
-            to_answer(&explain::status(&state, &at_hand(&master_term, &state)))
+            to_answer(&explain::status(&state, &local_observations(&master_term, &state)))
         }
         Request::HaFence { node, fence } => master_term.set_fence(&node, fence).await.map(|_| Answer::default()),
         Request::Users => {
@@ -214,15 +213,12 @@ async fn switch_ha(member: &Arc<Member>, master_term: &MasterTerm, on: bool) -> 
     let deadline = Instant::now() + ARMING_TIMEOUT;
     loop {
         let state = Arc::clone(&views.borrow_and_update().state);
-        let follows = |(id, node): (&NodeId, &model::Node)| {
-            let can = node.vm_capable
-                && !node.offline
-                && state.live(*id).is_some()
-                && master_term.lease_server.has_lease(*id);
-            node.armed || !can
+        let is_settled = |(id, node): (&NodeId, &model::Node)| {
+            let is_up = !node.offline && state.live(*id).is_some();
+            node.armed || !(node.vm_capable && is_up && master_term.lease_server.has_lease(*id))
         };
         let changed = tokio::time::timeout_at(deadline, views.changed());
-        if state.nodes.iter().all(follows) || !matches!(changed.await, Ok(Ok(()))) {
+        if state.nodes.iter().all(is_settled) || !matches!(changed.await, Ok(Ok(()))) {
             return Ok(());
         }
     }
@@ -240,7 +236,7 @@ pub async fn confirmed_state(member: &Arc<Member>) -> Result<Arc<State>, Failure
     }
 }
 
-/// Queues a job; with `is_dry_run`, as a dry run.
+/// Queues a job; with `is_dry`, as a dry run.
 async fn queue(master_term: &Arc<MasterTerm>, submit: Submit, user: &str, is_dry: bool) -> Result<JobId, Failure> {
     protocol::reason::Reason::check(&submit.reason)?;
     // Check this before the reason trail is copied into each opcode.
@@ -300,46 +296,38 @@ async fn wait_for_job(
     }
 }
 
-/// Queries the nodes in parallel for the live data that a table needs. An unresponsive node costs
-/// [`NODE_QUERY_TIMEOUT`].
+/// Queries the nodes for the live data that a table needs.
 async fn query_nodes(master_term: &MasterTerm, state: &State, query: &Query) -> Live {
-    let needs = tables::needs(query);
-    let nodes: Vec<NodeId> = tables::nodes_to_ask(state, query).into_iter().collect();
-    let online = |id: &NodeId| state.nodes.get(id).is_some_and(|node| !node.offline);
+    let (needs, nodes) = (list::needs(query), list::nodes_to_ask(state, query));
     let locks = if query.what == Resource::Lock { master_term.lock_rows() } else { Vec::new() };
     let mut live = Live { locks, ..Live::default() };
     if needs.facts {
-        let asked = nodes.iter().map(|id| async move {
-            if !online(id) {
-                return (*id, Asked::Offline);
-            }
-            match master_term.ask(*id, calls::Facts::quick(state), NODE_QUERY_TIMEOUT).await {
-                Ok(facts) => (*id, Asked::Answer(*facts)),
-                _ => (*id, Asked::NoAnswer),
-            }
-        });
-        live.facts = futures::future::join_all(asked).await.into_iter().collect();
+        for (id, facts) in ask_all(master_term, &nodes, calls::Facts::quick(state)).await {
+            live.facts.insert(id, facts.map_or(Asked::NoAnswer, |facts| Asked::Answer(*facts)));
+        }
     }
     if needs.oses {
-        let asked = nodes.iter().map(|id| async move {
-            if !online(id) {
-                return (*id, Asked::Offline);
-            }
-            match master_term.ask(*id, calls::ListOs, NODE_QUERY_TIMEOUT).await {
-                Ok(systems) => (*id, Asked::Answer(systems)),
-                _ => (*id, Asked::NoAnswer),
-            }
-        });
-        live.oses = futures::future::join_all(asked).await.into_iter().collect();
+        for (id, oses) in ask_all(master_term, &nodes, calls::ListOs).await {
+            live.oses.insert(id, oses.map_or(Asked::NoAnswer, Asked::Answer));
+        }
     }
     if needs.exports {
-        let asked = nodes.iter().map(|id| async move {
-            match master_term.ask(*id, calls::Exports, NODE_QUERY_TIMEOUT).await {
-                Ok(names) => Some((*id, names)),
-                _ => None,
-            }
-        });
-        live.exports = futures::future::join_all(asked).await.into_iter().flatten().collect();
+        let answers = ask_all(master_term, &nodes, calls::Exports).await;
+        live.exports = answers.into_iter().filter_map(|(id, names)| Some((id, names?))).collect();
     }
     live
+}
+
+/// Calls nodes in parallel. An unresponsive node costs [`NODE_QUERY_TIMEOUT`].
+async fn ask_all<R: NodeRpc + Clone>(
+    master_term: &MasterTerm,
+    nodes: &BTreeSet<NodeId>,
+    call: R,
+) -> Vec<(NodeId, Option<R::Response>)> {
+    let mut calls = Vec::new();
+    for id in nodes.iter().copied() {
+        let call = call.clone();
+        calls.push(async move { (id, master_term.ask(id, call, NODE_QUERY_TIMEOUT).await.ok()) });
+    }
+    futures::future::join_all(calls).await
 }

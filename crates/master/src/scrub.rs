@@ -48,21 +48,16 @@ fn is_comparable(state: &State, instance: &Instance) -> bool {
     // Kernel DRBD has its own online verification.
     let served =
         |mirror: &Mirror| mirror.kernel.is_none() && mirror.primary.is_some_and(|primary| !state.has_ended(primary));
+    let is_mirrored = |mirror: &Mirror| served(mirror) && mirror.in_sync().len() > 1;
     instance.provision == Provision::Ready
         && instance.migration.is_none()
-        && instance
-            .disks
-            .iter()
-            .all(|disk| disk.mirror.as_ref().is_some_and(|mirror| served(mirror) && mirror.in_sync().len() > 1))
+        && instance.disks.iter().all(|disk| disk.mirror.as_ref().is_some_and(is_mirrored))
 }
 
 /// The job that compares an instance's disks.
 pub fn job(instance: &Instance) -> serde_json::Result<NewJob> {
-    let op = Opcode::InstanceVerifyDisks(InstanceVerifyDisks {
-        instance_name: instance.name.clone(),
-        repair: false,
-        repair_from: None,
-    });
+    let instance_name = instance.name.clone();
+    let op = Opcode::InstanceVerifyDisks(InstanceVerifyDisks { instance_name, repair: false, repair_from: None });
     let ops = vec![(serde_json::to_value(&op)?, op.summary())];
     Ok(NewJob { ops, priority: PRIORITY, depends: Vec::new(), user: "schedule".into() })
 }
@@ -108,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn disks_that_nobody_serves_or_that_have_one_replica_in_sync_wait() {
+    fn disks_without_a_primary_or_with_one_replica_in_sync_wait() {
         let mut state = cluster();
         vm5(&mut state).disks[0].mirror.as_mut().unwrap().replicas.get_mut(&testing::replica(2)).unwrap().member = None;
         assert_eq!(name(&state, days(100)), None);

@@ -8,10 +8,7 @@ use protocol::{ErrorCode, Failure};
 /// Maximum length of a password hash.
 const MAX_HASH_BYTES: usize = 256;
 
-/// Builds the command for a change that `by` requests.
-///
-/// # Errors
-/// If `by` is not root on a node, or the change is malformed.
+/// Builds the command for a change that `by` requests. Only root on a node may do so.
 pub fn command(user: String, mut change: UserChange, by: &str) -> Result<Command, Failure> {
     // A remote API admin who could add users or tokens could retain access after being removed.
     if by != "root" {

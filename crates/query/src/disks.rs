@@ -53,30 +53,8 @@ pub fn report(
 
 #[cfg(test)]
 mod tests {
-    use model::DiskId;
-
     use super::*;
-    use crate::tables::testing;
-
-    fn secondary(disk: DiskId, replica: model::ReplicaId) -> ReplicaReport {
-        ReplicaReport {
-            disk,
-            replica,
-            role: "Secondary".into(),
-            state: "UpToDate".into(),
-            peers: Vec::new(),
-            serving: None,
-            counters: Default::default(),
-            pending: 0,
-            waiting: 0,
-            holding: false,
-            suspended: false,
-            verify: None,
-            failed: None,
-            held: None,
-            generations: None,
-        }
-    }
+    use crate::list::testing;
 
     #[test]
     fn a_report_lists_every_replica_and_explains_missing_ones() {
@@ -90,7 +68,7 @@ mod tests {
         let gone = model::ReplicaId(model::Uuid::from_u128(99));
 
         let answers = BTreeMap::from([
-            (NodeId(1), Ok(vec![secondary(disk.id, own)])),
+            (NodeId(1), Ok(vec![testing::secondary(disk.id, own, "UpToDate")])),
             (NodeId(2), Err("the node does not answer".to_owned())),
         ]);
         let found = report(&state, &answers, instance, 0, disk, mirror);
@@ -101,7 +79,7 @@ mod tests {
         assert_eq!(found.in_sync, ["node01", "node02"]);
 
         // A leftover of an earlier replica does not count.
-        let answers = BTreeMap::from([(NodeId(1), Ok(vec![secondary(disk.id, gone)]))]);
+        let answers = BTreeMap::from([(NodeId(1), Ok(vec![testing::secondary(disk.id, gone, "UpToDate")]))]);
         let found = report(&state, &answers, instance, 0, disk, mirror);
         assert_eq!(found.replicas[1].why.as_deref(), Some("the node has no such replica"));
     }

@@ -1,6 +1,4 @@
-//! The columns that can be asked for, with Ganeti's names and titles.
-//!
-//! A field is defined once, with its getter, in the `FIELDS` of its table under [`tables`](crate::tables).
+//! Query fields, with Ganeti's names and titles. Each is defined once, with its getter, in [`list`](crate::list).
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -9,19 +7,15 @@ use model::params::{HYPERVISORS, ParamKind};
 use protocol::wire::FieldKind::{self, Bool, Number, Text, Unit};
 use protocol::wire::{Cell, CellState, Field, Resource};
 
-use crate::tables::{cluster, group, instance, job, lock, network, node, os};
+use crate::list::{cluster, group, instance, job, lock, network, node, os};
 
 /// A field's description for clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Column {
-    /// Its name in requests.
     name: &'static str,
-    /// Its heading.
     title: &'static str,
-    /// Its kind: sizes are numbers of MiB, times are numbers of seconds since 1970 with a fraction, [`FieldKind::Other`]
-    /// is a list or a dictionary.
+    /// Sizes are in MiB, times in seconds since 1970 with a fraction; [`FieldKind::Other`] is a list or a dictionary.
     kind: FieldKind,
-    /// What it holds.
     doc: &'static str,
 }
 
@@ -187,15 +181,10 @@ pub fn definition(what: Resource, name: &str) -> Option<Field> {
 
 /// Looks up a field for a table header. An unknown name yields a field of kind [`FieldKind::Unknown`].
 pub fn column(what: Resource, name: &str) -> Field {
-    match definition(what, name) {
-        Some(field) => field,
-        None => Field {
-            name: name.into(),
-            title: name.into(),
-            kind: FieldKind::Unknown,
-            doc: format!("Unknown field '{name}'"),
-        },
-    }
+    definition(what, name).unwrap_or_else(|| {
+        let doc = format!("Unknown field '{name}'");
+        Field { name: name.into(), title: name.into(), kind: FieldKind::Unknown, doc }
+    })
 }
 
 /// Returns Ganeti's name for a field kind.

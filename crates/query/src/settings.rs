@@ -32,7 +32,7 @@ pub fn of_cluster(state: &State) -> Value {
         "ctime": timestamp(cluster.ctime),
         "mtime": timestamp(cluster.mtime),
         "serial_no": cluster.serial_no,
-        "master": state.master_term.map(|master_term| state.node_name(master_term.node)),
+        "master": state.master_term.map(|it| state.node_name(it.node)),
         "software_version": protocol::VERSION,
         "os_api_version": OS_API,
         "architecture": [format!("{}bit", usize::BITS), std::env::consts::ARCH],
@@ -78,7 +78,7 @@ pub fn of_cluster(state: &State) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tables::testing;
+    use crate::list::testing;
 
     #[test]
     fn settings_are_filled_and_have_no_secrets() {

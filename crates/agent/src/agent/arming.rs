@@ -6,7 +6,7 @@
 //! shows a later disarming.
 
 use std::collections::BTreeMap;
-use std::io::{self};
+use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use protocol::{ErrorCode, Failure};
 use tokio::sync::watch;
 
-use super::{Agent, mirror_failed, run_number};
+use super::{Agent, run_number, to_failure};
 
 /// Timeout for the replicas to persist strict mode.
 const STRICT_STORE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,13 +54,8 @@ impl Ready {
 
 impl Arming {
     pub fn new(state_dir: &std::path::Path) -> Self {
-        let mark = crate::state_dir::armed_mark(state_dir);
-        let arming = Self {
-            mark,
-            ready: watch::Sender::new(None),
-            strict: watch::Sender::new(false),
-            changing: Mutex::default(),
-        };
+        let (ready, strict) = (watch::Sender::new(None), watch::Sender::new(false));
+        let arming = Self { mark: crate::state_dir::armed_mark(state_dir), ready, strict, changing: Mutex::default() };
         arming.reload();
         arming
     }
@@ -120,10 +115,7 @@ impl Arming {
         }
         tracing::info!("this node is not armed any more");
         self.set(None);
-        match std::fs::remove_file(&self.mark) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            outcome => outcome,
-        }
+        crate::state_dir::remove_file(&self.mark)
     }
 }
 
@@ -142,22 +134,22 @@ impl Agent {
         if !guard.holds() {
             return refused("this node's guard has no lease yet");
         }
-        let replica_manager = self.replica_manager()?;
-        let Some(newest) = replica_manager.barrier_state().await else {
-            return refused("the replicated log can't be reached");
+        let manager = self.replica_manager()?;
+        let Some(newest) = manager.barrier_state().await else {
+            return refused("the Raft log can't be reached");
         };
         self.exemption
-            .follow(&newest, replica_manager.node(), true)
+            .follow(&newest, manager.node(), true)
             .await
             .map_err(|error| Failure::failed(format!("The end of this node's exemption can't be stored: {error}")))?;
         if self.exemption.is_active() {
             return refused("this node is exempt from its lease");
         }
-        self.store_ready(Ready::at(&newest, replica_manager.node()))
+        self.store_ready(Ready::at(&newest, manager.node()))
             .await
             .map_err(|error| Failure::failed(format!("This node cannot record that it is armed: {error}")))?;
-        replica_manager.wait_all_strict(STRICT_STORE_TIMEOUT).await.map_err(mirror_failed)?;
-        let state = replica_manager.state();
+        manager.wait_all_strict(STRICT_STORE_TIMEOUT).await.map_err(to_failure)?;
+        let state = manager.state();
         for (run, vm_id) in self.local_runs().await {
             let protection = self.protection_of(&state, run).unwrap_or(Protection::Unfenced);
             if let Err(error) = guard.register(run, vm_id, protection).await
@@ -174,11 +166,11 @@ impl Agent {
 
     /// Handles being disarmed: disks follow their mode in the state, and runs are no longer protected.
     pub(super) async fn disarm(&self) -> Result<(), Failure> {
-        let replica_manager = self.replica_manager()?;
-        let newest = replica_manager.barrier_state().await.ok_or_else(|| {
-            Failure::failed("Cannot tell whether this node was disarmed: the replicated log can't be reached")
+        let manager = self.replica_manager()?;
+        let newest = manager.barrier_state().await.ok_or_else(|| {
+            Failure::failed("Cannot tell whether this node was disarmed: the Raft log can't be reached")
         })?;
-        self.follow_arming(&newest, replica_manager.node()).await;
+        self.follow_arming(&newest, manager.node()).await;
         self.sync_runs_with_guard(&newest).await;
         Ok(())
     }
@@ -254,9 +246,7 @@ impl Agent {
     /// Registers a run with the guard before its guest resumes. Fails if the guest must not run.
     pub(super) async fn register_with_guard(&self, run: RunId, vm_id: Option<VmId>) -> Result<(), Failure> {
         let protection = match self.replica_manager() {
-            Ok(replica_manager) => {
-                self.protection_of(&replica_manager.state(), run).unwrap_or(self.strongest_protection())
-            }
+            Ok(manager) => self.protection_of(&manager.state(), run).unwrap_or(self.strongest_protection()),
             Err(_) => Protection::None,
         };
         let registered = self.guard.register(run, vm_id, protection).await;

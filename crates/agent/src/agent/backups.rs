@@ -8,19 +8,19 @@ use std::time::{Duration, Instant};
 
 use hypervisor::{Backup, MachineSpec, Running};
 use model::{DiskId, InstanceId, State};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use protocol::Failure;
 use protocol::agent::InstanceSpec;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 
-use super::{Agent, hypervisor_failed};
+use super::{Agent, to_failure};
 use crate::remus::{Origin, lease};
 
 /// Xen's directory for saved domains. Kept apart from the Raft log, for which a full disk is worse.
 const CHECKPOINT_DIR: &str = "/var/lib/xen";
 /// Maximum age of a usable checkpoint, beyond the leases that expire before a takeover. A guest that ran longer without
-/// its backup is booted instead, since nobody expects it to go back that far.
+/// its backup is booted instead, since it is not expected to go back that far.
 const CHECKPOINT_TTL: Duration = Duration::from_secs(30);
 /// Timeout for restoring a domain from a checkpoint.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -40,13 +40,9 @@ struct StoredBackup {
 pub(crate) struct Backups(Mutex<BTreeMap<InstanceId, StoredBackup>>);
 
 impl Backups {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<InstanceId, StoredBackup>> {
-        self.0.lock()
-    }
-
     /// Drops the checkpoints from which no guest can resume here.
     pub fn sweep(&self, state: &State, here: model::NodeId) {
-        self.lock().retain(|id, StoredBackup { origin, .. }| {
+        self.0.lock().retain(|id, StoredBackup { origin, .. }| {
             let Some(instance) = state.instances.get(id) else { return false };
             let Some(tolerance) = state.fault_tolerance(instance) else { return false };
             match instance.owner {
@@ -60,11 +56,9 @@ impl Backups {
 
 impl Agent {
     async fn stamps(&self, disks: &[DiskId]) -> Stamps {
-        let replica_manager = self.replica_manager().ok()?;
-        futures::future::join_all(disks.iter().map(|disk| replica_manager.last_change(*disk)))
-            .await
-            .into_iter()
-            .collect()
+        let manager = self.replica_manager().ok()?;
+        let changes = disks.iter().map(|disk| manager.last_change(*disk));
+        futures::future::join_all(changes).await.into_iter().collect()
     }
 
     /// Receives a guest's checkpoints, replacing any earlier ones, until they are no longer needed.
@@ -76,7 +70,7 @@ impl Agent {
     ) -> io::Result<()> {
         let backup = Backup::new(Path::new(CHECKPOINT_DIR))?;
         let (_receiving, cancelled) = oneshot::channel();
-        self.backups.lock().insert(origin.instance, StoredBackup { origin, backup: backup.clone(), _receiving });
+        self.backups.0.lock().insert(origin.instance, StoredBackup { origin, backup: backup.clone(), _receiving });
         tokio::select! {
             ended = backup.receive(stream, || self.stamps(disks)) => ended.map(drop),
             _ = cancelled => Ok(()),
@@ -90,7 +84,7 @@ impl Agent {
         spec: &InstanceSpec,
         machine: &MachineSpec,
     ) -> Result<Option<Running>, Failure> {
-        let Some(StoredBackup { origin, backup, .. }) = self.backups.lock().remove(&spec.id) else { return Ok(None) };
+        let Some(StoredBackup { origin, backup, .. }) = self.backups.0.lock().remove(&spec.id) else { return Ok(None) };
         let state = self.replica_manager()?.state();
         let tolerance = state.instances.get(&spec.id).and_then(|instance| state.fault_tolerance(instance));
         let Some(tolerance) = tolerance.filter(|_| state.has_ended(origin.owner)) else { return Ok(None) };
@@ -107,16 +101,11 @@ impl Agent {
             return boots("it wrote to a disk after its last checkpoint");
         }
         let driver = self.hypervisor(&spec.hypervisor)?;
-        let (ours, its) = UnixStream::pair().map_err(|error| Failure::failed(crate::chain(&error)))?;
+        let (ours, its) = UnixStream::pair().map_err(to_failure)?;
         let restoring = async {
-            let made = driver
-                .start_incoming(&MachineSpec {
-                    machine: Some(origin.machine),
-                    memory_mib: origin.memory_mib,
-                    vcpus: origin.vcpus,
-                    ..machine.clone()
-                })
-                .await?;
+            let Origin { machine: machine_type, memory_mib, vcpus, .. } = origin;
+            let incoming = MachineSpec { machine: Some(machine_type), memory_mib, vcpus, ..machine.clone() };
+            let made = driver.start_incoming(&incoming).await?;
             // The hypervisor detects a write error here as a truncated stream.
             tokio::task::spawn_blocking(move || checkpoint.write(ours));
             driver.accept(&machine.run, its.into(), RESTORE_TIMEOUT).await.map(|()| made)
@@ -127,7 +116,7 @@ impl Agent {
                 Ok(Some(made))
             }
             Err(error) => {
-                driver.destroy(&machine.run).await.map_err(hypervisor_failed)?;
+                driver.destroy(&machine.run).await.map_err(to_failure)?;
                 boots(&crate::chain(&error))
             }
         }

@@ -15,7 +15,7 @@ use protocol::agent::{DIGEST_CHUNK, DiskRef};
 
 use super::copy::{self, Endpoint};
 use super::volumes::volume_of;
-use super::{Agent, mirror_failed, storage_failed};
+use super::{Agent, to_failure};
 
 /// Timeout for a disk to start serving its committed run, allowing for an election and unresponsive members.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -41,68 +41,67 @@ pub(super) enum Exporting {
 }
 
 /// Returns [`SERVE_TIMEOUT`], extended where long leases indicate slow machines.
-fn serve_timeout(replica_manager: &mirror::manager::ReplicaManager) -> Duration {
-    SERVE_TIMEOUT.max(4 * crate::remus::lease(&replica_manager.state()))
+fn serve_timeout(manager: &ReplicaManager) -> Duration {
+    SERVE_TIMEOUT.max(4 * crate::remus::lease(&manager.state()))
 }
 
 impl Agent {
     pub(super) async fn create_disk(&self, disk: &DiskRef) -> Result<(), Failure> {
         let Some(mirror) = mirror_of(disk)? else {
             let (spec, template) = self.disk(disk)?;
-            return template.create(&spec).await.map_err(storage_failed);
+            return template.create(&spec).await.map_err(to_failure);
         };
-        let replica_manager = self.replica_manager()?;
-        let (replica, born_in_sync) = own_replica(&replica_manager, disk, mirror)?;
-        if replica_manager.has(disk.disk.id, replica) {
+        let manager = self.replica_manager()?;
+        let (replica, born_in_sync) = own_replica(&manager, disk, mirror)?;
+        if manager.has(disk.disk.id, replica) {
             return Ok(());
         }
         let device = self.finish_volume(disk, disk.disk.size_mib).await?;
         if let Some(device) = device.as_deref().filter(|_| mirror.kernel.is_some()) {
-            return replica_manager.create_in_kernel(disk.disk.id, replica, device).map_err(mirror_failed);
+            return manager.create_in_kernel(disk.disk.id, replica, device).map_err(to_failure);
         }
         let new = NewReplica {
             disk: disk.disk.id,
             replica,
             size: disk.disk.size_mib * MIB,
-            incarnation: replica_manager.state().incarnation,
+            incarnation: manager.state().incarnation,
             mode: mirror.mode,
             born_in_sync,
             sparse: disk.sparse,
             device,
         };
-        replica_manager.create(new).await.map_err(mirror_failed)
+        manager.create(new).await.map_err(to_failure)
     }
 
     pub(super) async fn remove_disk(&self, disk: &DiskRef) -> Result<(), Failure> {
         let Some(mirror) = mirror_of(disk)? else {
             let (spec, template) = self.disk(disk)?;
-            return template.remove(&spec).await.map_err(storage_failed);
+            return template.remove(&spec).await.map_err(to_failure);
         };
         self.remove_file_export(disk.disk.id).await;
-        let replica_manager = self.replica_manager()?;
-        let (replica, _) = own_replica(&replica_manager, disk, mirror)?;
-        // The volume is in the group where it was created. If an interrupted attempt has removed the link to it, use
-        // the default group.
-        let device = replica_manager.device_of(disk.disk.id, replica);
+        let manager = self.replica_manager()?;
+        let (replica, _) = own_replica(&manager, disk, mirror)?;
+        // The volume is in the group where it was created, or the default one if an earlier attempt removed the link.
+        let device = manager.device_of(disk.disk.id, replica);
         let dir = device.as_deref().and_then(Path::parent).unwrap_or(Path::new(&disk.file_storage_dir)).to_owned();
-        replica_manager.remove(disk.disk.id, replica).await.map_err(mirror_failed)?;
+        manager.remove(disk.disk.id, replica).await.map_err(to_failure)?;
         if dir.as_os_str().is_empty() {
             return Ok(());
         }
         self.zeroing(&dir, replica).end().await?;
-        storage::lvm::remove_replica(&dir, &volume_of(replica)).await.map_err(storage_failed)
+        storage::lvm::remove_replica(&dir, &volume_of(replica)).await.map_err(to_failure)
     }
 
     pub(super) async fn grow_disk(&self, disk: &DiskRef, size_mib: u64) -> Result<(), Failure> {
         if mirror_of(disk)?.is_some() {
             self.finish_volume(disk, size_mib).await?;
-            return self.replica_manager()?.grow(disk.disk.id, size_mib * MIB).await.map_err(mirror_failed);
+            return self.replica_manager()?.grow(disk.disk.id, size_mib * MIB).await.map_err(to_failure);
         }
         let (spec, template) = self.disk(disk)?;
-        template.grow(&spec, size_mib).await.map_err(storage_failed)
+        template.grow(&spec, size_mib).await.map_err(to_failure)
     }
 
-    /// Tells the NBD server which run a QEMU belongs to. Xen's disks are opened by the daemon itself.
+    /// Returns how the NBD server finds the run of a QEMU. Xen's disks are opened by the daemon itself.
     pub fn run_of_process(&self) -> RunOfProcess {
         let run_dir = self.config.run_dir.join("kvm");
         RunOfProcess::new(move |pid| super::run_number(&hypervisor::run_of_process(&run_dir, pid)?))
@@ -112,24 +111,21 @@ impl Agent {
     pub(super) async fn source(&self, disk: &DiskRef, run: RunId, how: Exporting) -> Result<DiskSource, Failure> {
         if disk.template != DiskTemplate::Drbd {
             let (spec, template) = self.disk(disk)?;
-            let attachment = template.activate(&spec).await.map_err(storage_failed)?;
+            let attachment = template.activate(&spec).await.map_err(to_failure)?;
             let aio = hypervisor::Aio::default();
             return Ok(DiskSource::File { path: attachment.path, direct: attachment.direct, aio });
         }
-        let replica_manager = self.replica_manager()?;
+        let manager = self.replica_manager()?;
         if in_kernel(disk) {
             let standby = how == Exporting::Standby;
-            let path = replica_manager
-                .kernel_device(disk.disk.id, run, standby, serve_timeout(&replica_manager))
-                .await
-                .map_err(mirror_failed)?;
-            return Ok(DiskSource::File { path, direct: true, aio: hypervisor::Aio::default() });
+            let path = manager.kernel_device(disk.disk.id, run, standby, serve_timeout(&manager)).await;
+            return Ok(DiskSource::File { path: path.map_err(to_failure)?, direct: true, aio: Default::default() });
         }
         let export = match how {
-            Exporting::Serving => replica_manager.serving(disk.disk.id, run, serve_timeout(&replica_manager)).await,
-            Exporting::Standby => replica_manager.standby(disk.disk.id, run).await,
+            Exporting::Serving => manager.serving(disk.disk.id, run, serve_timeout(&manager)).await,
+            Exporting::Standby => manager.standby(disk.disk.id, run).await,
         };
-        let export = export.map_err(mirror_failed)?;
+        let export = export.map_err(to_failure)?;
         Ok(DiskSource::Nbd { socket: export.socket, export: export.name, reconnect_delay_s: NBD_RECONNECT_DELAY_S })
     }
 
@@ -143,17 +139,14 @@ impl Agent {
     pub(super) async fn expose_as_file(&self, disk: &DiskRef, run: Option<RunId>) -> Result<PathBuf, Failure> {
         if disk.template != DiskTemplate::Drbd {
             let (spec, template) = self.disk(disk)?;
-            return Ok(template.activate(&spec).await.map_err(storage_failed)?.path);
+            return Ok(template.activate(&spec).await.map_err(to_failure)?.path);
         }
         let (id, run) = (disk.disk.id, run.ok_or_else(|| no_run(disk))?);
-        let replica_manager = self.replica_manager()?;
+        let manager = self.replica_manager()?;
         if in_kernel(disk) {
-            return replica_manager
-                .kernel_device(id, run, false, serve_timeout(&replica_manager))
-                .await
-                .map_err(mirror_failed);
+            return manager.kernel_device(id, run, false, serve_timeout(&manager)).await.map_err(to_failure);
         }
-        replica_manager.serving(id, run, serve_timeout(&replica_manager)).await.map_err(mirror_failed)?;
+        manager.serving(id, run, serve_timeout(&manager)).await.map_err(to_failure)?;
         let mut attached = self.attached.lock().await;
         if let Some((_, mount)) = attached.get(&id).filter(|(mounted_run, _)| *mounted_run == run) {
             return Ok(mount.path());
@@ -162,13 +155,16 @@ impl Agent {
         attached.remove(&id);
         let dir = self.mount_point(id);
         let name = format!("disk{}", disk.index);
-        let made = tokio::fs::create_dir_all(&dir).await;
-        if let Err(error) = made.or_else(|error| already_there(error, &dir)) {
-            return Err(Failure::failed(format!("cannot create {}: {error}", dir.display())));
+        match tokio::fs::create_dir_all(&dir).await {
+            // A mount point left by a dead daemon exists although it can't be inspected.
+            Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => {
+                return Err(Failure::failed(format!("cannot create {}: {error}", dir.display())));
+            }
+            _ => {}
         }
-        let device = replica_manager.device(id, run).map_err(mirror_failed)?;
+        let device = manager.device(id, run).map_err(to_failure)?;
         let mount = Mount::new(dir, name, device).await;
-        let mount = mount.map_err(|error| Failure::failed(crate::chain(&error)))?;
+        let mount = mount.map_err(to_failure)?;
         let path = mount.path();
         attached.insert(id, (run, mount));
         Ok(path)
@@ -178,7 +174,7 @@ impl Agent {
         for disk in disks {
             if disk.template != DiskTemplate::Drbd {
                 let (spec, template) = self.disk(disk)?;
-                template.deactivate(&spec).await.map_err(storage_failed)?;
+                template.deactivate(&spec).await.map_err(to_failure)?;
                 continue;
             }
             let mut attached = self.attached.lock().await;
@@ -187,7 +183,7 @@ impl Agent {
                 continue;
             }
             if !force && let Some((_, mount)) = attached.get_mut(&disk.disk.id) {
-                mount.unmount(UNMOUNT_TIMEOUT).await.map_err(|error| Failure::failed(crate::chain(&error)))?;
+                mount.unmount(UNMOUNT_TIMEOUT).await.map_err(to_failure)?;
             }
             drop(attached);
             self.remove_file_export(disk.disk.id).await;
@@ -211,12 +207,12 @@ impl Agent {
         if disks.is_empty() {
             return Ok(());
         }
-        let replica_manager = self.replica_manager()?;
+        let manager = self.replica_manager()?;
         let ends = disks.iter().map(|disk| async {
-            replica_manager.end_run(*disk, run).await;
+            manager.end_run(*disk, run).await;
             // A disk that was disowned meanwhile is already released, and a late RPC must not release a later run's.
-            if release && replica_manager.is_primary(*disk, run) {
-                replica_manager.release(*disk, RELEASE_TIMEOUT).await.map_err(mirror_failed)?;
+            if release && manager.is_primary(*disk, run) {
+                manager.release(*disk, RELEASE_TIMEOUT).await.map_err(to_failure)?;
             }
             Ok(())
         });
@@ -248,21 +244,16 @@ impl Agent {
     }
 
     async fn copy_endpoint(&self, disk: &DiskRef, run: RunId) -> Result<Endpoint, Failure> {
-        if disk.template != DiskTemplate::Drbd {
-            let (spec, template) = self.disk(disk)?;
-            return Ok(Endpoint::File(template.activate(&spec).await.map_err(storage_failed)?.path));
+        if disk.template != DiskTemplate::Drbd || in_kernel(disk) {
+            return self.expose_as_file(disk, Some(run)).await.map(Endpoint::File);
         }
-        let replica_manager = self.replica_manager()?;
-        if in_kernel(disk) {
-            let path = replica_manager.kernel_device(disk.disk.id, run, false, serve_timeout(&replica_manager)).await;
-            return path.map(Endpoint::File).map_err(mirror_failed);
-        }
-        replica_manager.serving(disk.disk.id, run, serve_timeout(&replica_manager)).await.map_err(mirror_failed)?;
-        Ok(Endpoint::Device(replica_manager.device(disk.disk.id, run).map_err(mirror_failed)?))
+        let manager = self.replica_manager()?;
+        manager.serving(disk.disk.id, run, serve_timeout(&manager)).await.map_err(to_failure)?;
+        Ok(Endpoint::Device(manager.device(disk.disk.id, run).map_err(to_failure)?))
     }
 
     pub(super) async fn digest_disk(&self, disk: &DiskRef) -> Result<Vec<String>, Failure> {
-        self.replica_manager()?.digests(disk.disk.id, DIGEST_CHUNK).await.map_err(mirror_failed)
+        self.replica_manager()?.digests(disk.disk.id, DIGEST_CHUNK).await.map_err(to_failure)
     }
 }
 
@@ -285,11 +276,11 @@ pub(super) fn mirror_of(disk: &DiskRef) -> Result<Option<&Mirror>, Failure> {
 
 /// This node's replica, and whether it is in sync by the record.
 pub(super) fn own_replica(
-    replica_manager: &Arc<ReplicaManager>,
+    manager: &Arc<ReplicaManager>,
     disk: &DiskRef,
     mirror: &Mirror,
 ) -> Result<(ReplicaId, bool), Failure> {
-    let found = mirror.replica_on(replica_manager.node()).map(|(rid, replica)| (rid, replica.member.is_some()));
+    let found = mirror.replica_on(manager.node()).map(|(rid, replica)| (rid, replica.member.is_some()));
     found.ok_or_else(|| {
         Failure::failed(format!("disk {} of instance {} has no replica on this node", disk.index, disk.instance))
     })
@@ -300,15 +291,4 @@ fn no_run(disk: &DiskRef) -> Failure {
         "disk {} of instance {} is mirrored, and can be used only by a committed run",
         disk.index, disk.instance
     ))
-}
-
-/// Accepts a mount point left by a dead daemon, which exists although it can't be inspected.
-fn already_there(error: std::io::Error, dir: &std::path::Path) -> std::io::Result<()> {
-    match error.kind() {
-        std::io::ErrorKind::AlreadyExists => {
-            tracing::debug!(folder = %dir.display(), "left by an earlier daemon");
-            Ok(())
-        }
-        _ => Err(error),
-    }
 }

@@ -1,6 +1,6 @@
 //! This node's own record of its exemption from the lease (protocol, E3).
 
-use std::io::{self};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use fsutil::{Durability, atomic_write};
@@ -47,11 +47,8 @@ impl OwnExemption {
         self.exempt.subscribe()
     }
 
-    /// Adopts the exemption in `state`, unless the node already knows a newer one. `is_current` means that the state
-    /// was read with a barrier.
-    ///
-    /// # Errors
-    /// If the file can't be written. The change still takes effect, but must not be confirmed to the master.
+    /// Adopts the exemption in `state`, unless the node knows a newer one. `is_current`: it was read with a barrier.
+    /// If the file can't be written, the change still takes effect, but must not be confirmed to the master.
     pub async fn follow(&self, state: &State, node: NodeId, is_current: bool) -> io::Result<()> {
         let seen = ExemptionMark::of(state.incarnation.n, &state.exemptions, node);
         let mut record = self.record.lock().await;

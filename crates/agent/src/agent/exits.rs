@@ -7,7 +7,7 @@ use protocol::Failure;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
 
-use super::{Agent, hypervisor_failed, run_number};
+use super::{Agent, run_number, to_failure};
 
 impl Agent {
     /// Subscribes to guest exits, each with its cause as a sentence without a full stop. Events may be missed.
@@ -37,14 +37,12 @@ impl Agent {
         ends
     }
 
-    /// Kills the guests that would wait for their disks for ever. Returns their runs, each with a sentence without a
-    /// full stop.
+    /// Kills the guests that would wait for their disks for ever. Returns their runs and reasons, as [`Self::exits`].
     pub async fn kill_stranded(&self) -> Vec<(RunId, String)> {
-        let Ok(replica_manager) = self.replica_manager() else { return Vec::new() };
-        let stranded = replica_manager.stranded().await;
+        let Ok(manager) = self.replica_manager() else { return Vec::new() };
+        let stranded = manager.stranded().await;
         if !stranded.is_empty()
-            && let Err(failure) =
-                self.kill_runs(&replica_manager.state(), |_, run| stranded.iter().any(|it| it.0 == run)).await
+            && let Err(failure) = self.kill_runs(&manager.state(), |_, run| stranded.iter().any(|it| it.0 == run)).await
         {
             tracing::warn!(%failure, "cannot kill a guest whose disk is unusable");
         }
@@ -64,7 +62,7 @@ impl Agent {
                     continue;
                 }
                 tracing::warn!(instance = running.instance, %run, "killing a guest that must not run here");
-                driver.destroy(&running.run).await.map_err(hypervisor_failed)?;
+                driver.destroy(&running.run).await.map_err(to_failure)?;
                 self.records().forget(run);
                 self.hardware().forget(run);
                 if let Some(instance) = state.instance_by_name(&running.instance) {

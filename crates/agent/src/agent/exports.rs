@@ -1,7 +1,7 @@
 //! Instance exports on this node: one directory each, with the disks and `config.json`.
 
 use std::fs;
-use std::io::{self};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use fsutil::{Durability, atomic_write};

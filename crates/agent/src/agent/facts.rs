@@ -57,7 +57,7 @@ impl Agent {
         })
     }
 
-    /// What this node's log once had and the cluster's has not (protocol, section 11).
+    /// Returns the reports of Raft log entries that this node once had and the cluster lacks (protocol, section 11).
     fn diverged_reports(&self) -> Vec<std::path::PathBuf> {
         let entries = std::fs::read_dir(&self.config.state_dir).into_iter().flatten().flatten();
         let beyond = |name: &str| name.starts_with("log.") && name.ends_with(".beyond");
@@ -193,13 +193,9 @@ impl Agent {
             }
         }
         for (disk, text) in lacking {
-            problems.push(Problem {
-                code: "EINSTANCEMISSINGDISK".into(),
-                kind: "instance".into(),
-                name: disk.instance.clone(),
-                text: format!("disk/{}: {text}", disk.index),
-                warning: false,
-            });
+            let (name, text) = (disk.instance.clone(), format!("disk/{}: {text}", disk.index));
+            let code = "EINSTANCEMISSINGDISK".into();
+            problems.push(Problem { code, kind: "instance".into(), name, text, warning: false });
         }
         Ok(problems)
     }

@@ -13,8 +13,7 @@ use tokio::process::Command;
 /// The exit code of `status` for a machine that is off. Agents also exit with it for bad arguments.
 const OFF: i32 = 2;
 
-/// Runs a fence agent, and returns whether the machine is on. A successful [`FenceAction::Off`] guarantees that it was
-/// off.
+/// Runs a fence agent, and returns whether the machine is on. A successful [`FenceAction::Off`] proves it was off.
 pub async fn run(fence: &Fence, action: FenceAction) -> Result<bool, Failure> {
     let agent = &fence.agent;
     let failed = |why: String| Failure::failed(format!("{agent}: {why}"));
@@ -47,13 +46,7 @@ pub async fn run(fence: &Fence, action: FenceAction) -> Result<bool, Failure> {
         _ => {
             let message =
                 String::from_utf8_lossy(&output.stderr).into_owned() + &String::from_utf8_lossy(&output.stdout);
-            let message = message
-                .lines()
-                .rev()
-                .find(|line| !line.trim().is_empty())
-                .unwrap_or("no error message")
-                .trim()
-                .to_owned();
+            let message = message.lines().map(str::trim).rfind(|line| !line.is_empty()).unwrap_or("no error message");
             Err(failed(format!("failed ({}): {message}", output.status)))
         }
     }

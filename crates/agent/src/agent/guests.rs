@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hypervisor::{LiveState, Shutdown};
 use model::{InstanceId, RunId, State};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use protocol::Failure;
 use protocol::agent::{DiskRef, Hardware, InstanceSpec, Stopped};
 use tokio::sync::OwnedMutexGuard;
@@ -14,7 +14,7 @@ use tokio::sync::OwnedMutexGuard;
 use super::disks::Exporting;
 use super::inventory::without_missing_cdroms;
 use super::machine::disk_spec;
-use super::{Agent, hypervisor_failed, run_name};
+use super::{Agent, run_name, to_failure};
 
 /// The latest run of each instance that was told to stop here. Run ids only increase, so neither that run nor an
 /// earlier one is ever started again, even by a late or in-flight RPC.
@@ -22,19 +22,15 @@ use super::{Agent, hypervisor_failed, run_name};
 pub(super) struct StoppedRuns(Mutex<BTreeMap<InstanceId, RunId>>);
 
 impl StoppedRuns {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<InstanceId, RunId>> {
-        self.0.lock()
-    }
-
     pub(super) fn record(&self, id: InstanceId, run: RunId) {
-        let mut over = self.lock();
+        let mut over = self.0.lock();
         let last = over.entry(id).or_insert(run);
         *last = run.max(*last);
     }
 
     /// Fails if the run was already told to stop.
     pub(super) fn check(&self, spec: &InstanceSpec, run: RunId) -> Result<(), Failure> {
-        match self.lock().get(&spec.id) {
+        match self.0.lock().get(&spec.id) {
             Some(last) if run <= *last => {
                 Err(Failure::failed(format!("run {run} of instance '{}' was already told to stop", spec.name)))
             }
@@ -43,8 +39,7 @@ impl StoppedRuns {
     }
 }
 
-/// Serializes the operations on each run. An RPC keeps executing when its connection breaks, so its retry may overlap
-/// with it.
+/// Serializes the operations on each run. An RPC outlives a broken connection, so its retry may overlap with it.
 #[derive(Default)]
 pub(super) struct RunLocks(Mutex<BTreeMap<RunId, Arc<tokio::sync::Mutex<()>>>>);
 
@@ -74,7 +69,7 @@ impl Agent {
         let vm_id = match existing {
             Some(existing) => {
                 self.wait_until_served(spec, run).await?;
-                self.standbys().remove(&run);
+                self.standbys.lock().remove(&run);
                 existing.vm_id
             }
             None => {
@@ -82,7 +77,7 @@ impl Agent {
                 let machine = self.machine(&without_missing_cdroms(spec).await, run, Exporting::Serving).await?;
                 match self.restore_checkpoint(spec, &machine).await? {
                     Some(revived) => revived.vm_id,
-                    None => driver.start(&machine).await.map_err(hypervisor_failed)?.vm_id,
+                    None => driver.start(&machine).await.map_err(to_failure)?.vm_id,
                 }
             }
         };
@@ -90,7 +85,7 @@ impl Agent {
         self.register_with_guard(run, vm_id).await?;
         self.route(spec, run).await?;
         if !paused {
-            driver.resume(&name).await.map_err(hypervisor_failed)?;
+            driver.resume(&name).await.map_err(to_failure)?;
             super::nics::announce(driver, spec.clone(), name);
         }
         Ok(())
@@ -104,30 +99,26 @@ impl Agent {
         if driver.list().await.iter().any(|running| running.run == run_name(run)) {
             return Ok(());
         }
-        self.standbys().insert(run, spec.name.clone());
+        self.standbys.lock().insert(run, spec.name.clone());
         let machine = self.machine(&without_missing_cdroms(spec).await, run, Exporting::Standby).await?;
-        driver.start(&machine).await.map_err(hypervisor_failed)?;
+        driver.start(&machine).await.map_err(to_failure)?;
         self.destroy_if_stopped(spec, run).await
-    }
-
-    fn standbys(&self) -> MutexGuard<'_, BTreeMap<RunId, String>> {
-        self.standbys.lock()
     }
 
     /// Returns whether any standby VM is waiting here.
     pub(crate) fn has_standbys(&self) -> bool {
-        !self.standbys().is_empty()
+        !self.standbys.lock().is_empty()
     }
 
     /// Kills the standby VMs for which the predicate on instance name and run holds.
     pub(crate) async fn kill_standbys(&self, state: &State, over: impl Fn(&str, RunId) -> bool) -> Result<(), Failure> {
         let ending: Vec<RunId> =
-            self.standbys().iter().filter(|(run, name)| over(name, **run)).map(|(run, _)| *run).collect();
+            self.standbys.lock().iter().filter(|(run, name)| over(name, **run)).map(|(run, _)| *run).collect();
         for run in &ending {
             // Wait for a VM that is still being created.
             let _lock = self.start_locks.acquire(*run).await;
             self.kill_runs(state, |_, it| it == *run).await?;
-            self.standbys().remove(run);
+            self.standbys.lock().remove(run);
         }
         Ok(())
     }
@@ -139,20 +130,18 @@ impl Agent {
         futures::future::try_join_all(serving).await.map(|_| ())
     }
 
-    /// Destroys a new VM, and fails, if its run was told to stop while it was being created. The guest has not executed
-    /// yet.
+    /// Destroys a new VM before its guest executes, and fails, if the run was stopped while the VM was being created.
     pub(super) async fn destroy_if_stopped(&self, spec: &InstanceSpec, run: RunId) -> Result<(), Failure> {
         let Err(over) = self.stopped_runs.check(spec, run) else { return Ok(()) };
         let driver = self.hypervisor(&spec.hypervisor)?;
-        driver.destroy(&run_name(run)).await.map_err(hypervisor_failed)?;
+        driver.destroy(&run_name(run)).await.map_err(to_failure)?;
         if !driver.list().await.iter().any(|other| other.instance == spec.name) {
             self.remove_taps(&spec.id.to_string()).await?;
         }
         Err(over)
     }
 
-    /// Stops a run: by a guest shutdown if that completes within `timeout` seconds, otherwise by force. Returns once
-    /// the process is gone.
+    /// Stops a run by a guest shutdown, or by force after `timeout` seconds. Returns once the process is gone.
     pub(super) async fn stop_guest(
         &self,
         hypervisor: &str,
@@ -165,7 +154,7 @@ impl Agent {
         let running = driver.list().await.into_iter().find(|running| running.run == name);
         if running.is_none() {
             // It may be just starting.
-            driver.destroy(&name).await.map_err(hypervisor_failed)?;
+            driver.destroy(&name).await.map_err(to_failure)?;
             return Ok(Stopped::NotRunning);
         }
         if timeout > 0 {
@@ -178,7 +167,7 @@ impl Agent {
                 }
             }
         }
-        driver.destroy(&name).await.map_err(hypervisor_failed)?;
+        driver.destroy(&name).await.map_err(to_failure)?;
         Ok(Stopped::Forced)
     }
 
@@ -195,7 +184,7 @@ impl Agent {
         let source = self.source(disk, run, Exporting::Serving).await?;
         let driver = self.hypervisor(hypervisor)?;
         let bytes = disk.disk.size_mib << 20;
-        driver.resize_disk(&run_name(run), &disk_spec(disk, source), bytes).await.map_err(hypervisor_failed)
+        driver.resize_disk(&run_name(run), &disk_spec(disk, source), bytes).await.map_err(to_failure)
     }
 }
 

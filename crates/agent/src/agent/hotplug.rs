@@ -15,8 +15,8 @@ use protocol::agent::{Device, DiskRef, Hardware, InstanceSpec, NicRef, Slot};
 
 use super::disks::Exporting;
 use super::machine::{disk_id, disk_spec, number, qemu_options, text, tuned};
-use super::nics::{self, attachment, netlink, network_failed, tap_of};
-use super::{Agent, hypervisor_failed, run_name};
+use super::nics::{self, attachment, netlink, tap_of};
+use super::{Agent, run_name, to_failure};
 
 /// A guest being changed from its current hardware to the wanted one.
 struct Guest<'a> {
@@ -98,11 +98,11 @@ impl Guest<'_> {
     }
 
     async fn plug(&self, what: Plug<'_>) -> Result<(), Failure> {
-        self.driver.plug(&run_name(self.run), what).await.map_err(hypervisor_failed)
+        self.driver.plug(&run_name(self.run), what).await.map_err(to_failure)
     }
 
     async fn unplug(&self, id: String) -> Result<(), Failure> {
-        self.driver.unplug(&run_name(self.run), &id).await.map_err(hypervisor_failed)
+        self.driver.unplug(&run_name(self.run), &id).await.map_err(to_failure)
     }
 
     /// Settles the unsure slot: a NIC or disk is removed, a CPU is added. A NIC that the guest does not release is left
@@ -112,11 +112,11 @@ impl Guest<'_> {
             None => return Ok(()),
             Some(Slot::Nic(slot)) => {
                 let (net, tap) = (netlink()?, tap::name(&self.wanted.id.to_string(), slot));
-                if link::exists(&net, &tap).await.map_err(network_failed)? {
-                    link::set_down(&net, &tap).await.map_err(network_failed)?;
+                if link::exists(&net, &tap).await.map_err(to_failure)? {
+                    link::set_down(&net, &tap).await.map_err(to_failure)?;
                 }
                 self.unplug(nics::id(slot)).await?;
-                tap::delete(&net, &tap).await.map_err(network_failed)?;
+                tap::delete(&net, &tap).await.map_err(to_failure)?;
             }
             Some(Slot::Disk(slot, _)) => self.unplug(disk_id(slot)).await?,
             Some(Slot::Cpu(index)) => {
@@ -139,8 +139,8 @@ impl Guest<'_> {
         if let Some(old) = self.now.nics.iter_mut().find(|old| old.uuid == uuid) {
             let (net, to, tap) = (netlink()?, attachment(new)?, tap_of(self.wanted.id, old));
             // A link that is down was left so by a failed change.
-            if to != attachment(old)? || !link::is_up(&net, &tap).await.map_err(network_failed)? {
-                to.connect(&net, &tap).await.map_err(network_failed)?;
+            if to != attachment(old)? || !link::is_up(&net, &tap).await.map_err(to_failure)? {
+                to.connect(&net, &tap).await.map_err(to_failure)?;
             }
             *old = NicRef { slot: old.slot, ..new.clone() };
             return Ok(());
@@ -166,8 +166,7 @@ impl Guest<'_> {
                 self.settle().await
             }
             (None, Some(new)) => {
-                // Append instead of filling a gap, so that the guest finds its disks in the same order after a
-                // takeover.
+                // Never fill a gap, so that the guest finds its disks in the same order after a takeover.
                 let slot = free_slot(MAX_DISKS, |slot| self.now.disks.iter().any(|it| it.slot >= slot))?;
                 let new = &DiskRef { slot, ..new.clone() };
                 let source = self.agent.source(new, self.run, Exporting::Serving).await?;

@@ -66,10 +66,8 @@ impl Agent {
     /// Refuses a machine with a need that the node does not meet.
     pub(super) async fn check_needs(&self, spec: &InstanceSpec) -> Result<(), Failure> {
         let inventory = self.inventory(&Survey { needs: spec.needs(), running: false }, false).await;
-        inventory
-            .unmet
-            .first()
-            .map_or(Ok(()), |(need, why)| Err(protocol::agent::unmet(&self.config.host_name, need, why)))
+        let Some((need, why)) = inventory.unmet.first() else { return Ok(()) };
+        Err(protocol::agent::unmet(&self.config.host_name, need, why))
     }
 }
 

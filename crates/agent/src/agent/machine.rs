@@ -91,17 +91,8 @@ impl Agent {
         }
         machine.boot = boot(spec, hv, machine.cdrom_ids(), machine.nics.iter().map(|nic| nic.id.clone()).collect());
         let (disks, nics) = (spec.disks.iter().map(Into::into).collect(), spec.nics.clone());
-        self.save_hardware(
-            run,
-            &Hardware {
-                hvparams: spec.hvparams.clone(),
-                nics,
-                disks,
-                added_vcpus: spec.added_vcpus,
-                unsure: None,
-                ejected: spec.ejected.clone(),
-            },
-        )?;
+        let (hvparams, added_vcpus, ejected) = (spec.hvparams.clone(), spec.added_vcpus, spec.ejected.clone());
+        self.save_hardware(run, &Hardware { hvparams, nics, disks, added_vcpus, unsure: None, ejected })?;
         Ok(machine)
     }
 }
@@ -112,10 +103,8 @@ pub(super) fn is_xen(hypervisor: &str) -> bool {
 
 fn check(spec: &InstanceSpec) -> Result<(), String> {
     let hv = &HvParams::decode(&spec.hvparams);
-    spec.needs()
-        .iter()
-        .filter(|need| **need != placement::Need::KernelDrbd)
-        .try_for_each(super::inventory::check_file)?;
+    let needs = spec.needs();
+    needs.iter().filter(|need| **need != placement::Need::KernelDrbd).try_for_each(super::inventory::check_file)?;
     let QemuOptions { topology, disk_bus, max_vcpus, cpus, .. } = qemu_options(hv);
     if (1..number(&spec.beparams, "vcpus")).contains(&max_vcpus) || max_vcpus > 255 {
         return Err(format!("cpu_max={max_vcpus} has to be between its vcpus and 255"));
@@ -123,10 +112,8 @@ fn check(spec: &InstanceSpec) -> Result<(), String> {
     if hv.virtio_net_queues > 32 {
         return Err("virtio_net_queues can be at most 32".into());
     }
-    let (vcpus, given) = (
-        number(&spec.beparams, "vcpus").max(max_vcpus),
-        topology.iter().fold(1u64, |all, it| all.saturating_mul(*it.max(&1))),
-    );
+    let vcpus = number(&spec.beparams, "vcpus").max(max_vcpus);
+    let given = topology.iter().fold(1u64, |all, it| all.saturating_mul(*it.max(&1)));
     if !vcpus.is_multiple_of(given) || !topology.contains(&0) && vcpus != given {
         return Err(format!("cpu_sockets, cpu_cores and cpu_threads don't multiply to its {vcpus} vcpus"));
     }
@@ -228,8 +215,7 @@ pub(super) fn qemu_options(hv: &HvParams) -> QemuOptions {
     }
 }
 
-/// Applies `disk_cache` and `disk_aio`. A disk that another node may write to is never cached, since the cache would go
-/// stale.
+/// Applies `disk_cache` and `disk_aio`. A disk that another node may write is never cached: the cache would go stale.
 pub(super) fn tuned(hv: &HvParams, template: DiskTemplate, mut source: DiskSource) -> DiskSource {
     if let DiskSource::File { direct, aio, .. } = &mut source {
         let is_local = matches!(template, DiskTemplate::File | DiskTemplate::Plain);
@@ -264,7 +250,7 @@ fn boot(spec: &InstanceSpec, hv: &HvParams, cdroms: Vec<String>, nics: Vec<Strin
             }
             args.extend(hv.kernel_args.clone());
             Boot::Kernel {
-                kernel: PathBuf::from(kernel),
+                kernel: kernel.into(),
                 initrd: hv.initrd_path.as_ref().map(PathBuf::from),
                 args: args.join(" "),
             }
@@ -330,12 +316,8 @@ mod tests {
         let given = typed.split(',').filter_map(|pair| pair.split_once('='));
         let given = given.map(|(name, value)| (name.to_owned(), ParamValue::Text(value.into()))).collect();
         let hvparams = params::fill(params::KVM, &[&params::check(params::KVM, &given).unwrap()]);
-        InstanceSpec {
-            hypervisor: "kvm".into(),
-            hvparams,
-            beparams: [("vcpus".into(), ParamValue::Int(4))].into(),
-            ..vm1()
-        }
+        let beparams = [("vcpus".into(), ParamValue::Int(4))].into();
+        InstanceSpec { hypervisor: "kvm".into(), hvparams, beparams, ..vm1() }
     }
 
     fn boot_of(spec: &InstanceSpec, cdroms: Vec<String>, nics: Vec<String>) -> Boot {

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use hypervisor::LiveState;
+use hypervisor::{LiveState, Running};
 use model::{DiskId, RunId, State, Uuid};
 use protocol::Failure;
 use protocol::agent::{InstanceSpec, LiveRun, RunState, Sending};
 use tokio::time::Instant;
 
 use super::disks::Exporting;
-use super::{Agent, hypervisor_failed, mirror_failed, nics, run_name};
+use super::{Agent, nics, run_name, to_failure};
 use crate::migration::{Records, infer_progress};
 
 /// Timeout for all of a guest's disks to quiesce, or to serve its new run. The caller waits longer, so that it receives
@@ -51,36 +51,33 @@ impl Agent {
         Records(self.config.run_dir.join("migrations"))
     }
 
-    async fn live_state(&self, hypervisor: &str, run: RunId) -> Result<Option<LiveState>, Failure> {
+    async fn find_run(&self, hypervisor: &str, run: RunId) -> Result<Option<Running>, Failure> {
         let name = run_name(run);
-        let found = self.hypervisor(hypervisor)?.list().await.into_iter().find(|running| running.run == name);
-        Ok(found.map(|running| running.state))
+        Ok(self.hypervisor(hypervisor)?.list().await.into_iter().find(|running| running.run == name))
+    }
+
+    async fn live_state(&self, hypervisor: &str, run: RunId) -> Result<Option<LiveState>, Failure> {
+        Ok(self.find_run(hypervisor, run).await?.map(|running| running.state))
     }
 
     /// Fails if the run must not resume, for lack of a lease or of a guard that watches it.
     async fn check_may_resume(&self, hypervisor: &str, run: RunId) -> Result<(), Failure> {
-        let name = run_name(run);
-        let found = self.hypervisor(hypervisor)?.list().await.into_iter().find(|running| running.run == name);
-        match found {
-            Some(running) => self.register_with_guard(run, running.vm_id).await,
-            // The VM has exited, which the attempt to resume it will report.
-            None => Ok(()),
-        }
+        // If the VM has exited, the attempt to resume it will report that.
+        let Some(running) = self.find_run(hypervisor, run).await? else { return Ok(()) };
+        self.register_with_guard(run, running.vm_id).await
     }
 
     /// Returns a run's standing according to everything committed so far.
     async fn standing(&self, run: RunId, migration: Uuid) -> Result<MigrationStanding, Failure> {
         let state = self.replica_manager()?.barrier_state().await;
         let state = state.ok_or_else(|| {
-            Failure::failed(format!("cannot tell whether run {run} should resume: the replicated log can't be reached"))
+            Failure::failed(format!("cannot tell whether run {run} should resume: the Raft log can't be reached"))
         })?;
         Ok(MigrationStanding::of(&state, run, migration))
     }
 
     pub(super) async fn query_run(&self, hypervisor: &str, run: RunId) -> Result<Option<LiveRun>, Failure> {
-        let name = run_name(run);
-        let found = self.hypervisor(hypervisor)?.list().await.into_iter().find(|running| running.run == name);
-        Ok(found.map(|running| LiveRun {
+        Ok(self.find_run(hypervisor, run).await?.map(|running| LiveRun {
             state: run_state(running.state),
             machine: running.machine,
             hardware: self.hardware().get(run),
@@ -104,7 +101,7 @@ impl Agent {
         destination.machine = Some(machine);
         nics::hold(spec).await?;
         tracing::info!(instance = spec.name, %run, %migration, "waiting for the memory of a migrating guest");
-        let made = self.hypervisor(&spec.hypervisor)?.start_incoming(&destination).await.map_err(hypervisor_failed)?;
+        let made = self.hypervisor(&spec.hypervisor)?.start_incoming(&destination).await.map_err(to_failure)?;
         self.destroy_if_stopped(spec, run).await?;
         self.register_with_guard(run, made.vm_id).await?;
         nics::wait_until_forwarding(spec).await
@@ -138,9 +135,9 @@ impl Agent {
         if disks.is_empty() {
             return Ok(());
         }
-        let replica_manager = self.replica_manager()?;
-        let all = disks.iter().map(|disk| replica_manager.quiesce(*disk, migration, DISK_HANDOVER_TIMEOUT));
-        try_join_all(all).await.map(drop).map_err(mirror_failed)
+        let manager = self.replica_manager()?;
+        let all = disks.iter().map(|disk| manager.quiesce(*disk, migration, DISK_HANDOVER_TIMEOUT));
+        try_join_all(all).await.map(drop).map_err(to_failure)
     }
 
     /// Resumes the guest on the target, once its disks belong to this node.
@@ -164,15 +161,15 @@ impl Agent {
             Some(_) => {}
         }
         if !disks.is_empty() {
-            let replica_manager = self.replica_manager()?;
-            let all = disks.iter().map(|disk| replica_manager.admits(*disk, run, DISK_HANDOVER_TIMEOUT));
-            try_join_all(all).await.map_err(mirror_failed)?;
+            let manager = self.replica_manager()?;
+            let all = disks.iter().map(|disk| manager.admits(*disk, run, DISK_HANDOVER_TIMEOUT));
+            try_join_all(all).await.map_err(to_failure)?;
         }
         tracing::debug!(%run, elapsed = ?begun.elapsed(), "the disks serve the guest");
         let (driver, name) = (self.hypervisor(hypervisor)?, run_name(run));
         self.check_may_resume(hypervisor, run).await?;
         if !paused {
-            driver.resume(&name).await.map_err(hypervisor_failed)?;
+            driver.resume(&name).await.map_err(to_failure)?;
         }
         tracing::debug!(%run, elapsed = ?begun.elapsed(), "the guest has resumed");
         if let Err(error) = driver.announce(&name).await {
@@ -199,15 +196,15 @@ impl Agent {
         }
         match self.sends.cancel(driver.as_ref(), run, migration).await {
             Ok(()) | Err(hypervisor::Error::NoSuchRun { .. }) => {}
-            Err(error) => return Err(hypervisor_failed(error)),
+            Err(error) => return Err(to_failure(error)),
         }
         if !disks.is_empty() {
-            let replica_manager = self.replica_manager()?;
-            let all = disks.iter().map(|disk| replica_manager.resume(*disk, migration));
+            let manager = self.replica_manager()?;
+            let all = disks.iter().map(|disk| manager.resume(*disk, migration));
             let resumed = try_join_all(all).await;
             // Without the guest, another RPC decides what happens to the disks.
             if self.live_state(hypervisor, run).await?.is_some() {
-                resumed.map_err(mirror_failed)?;
+                resumed.map_err(to_failure)?;
             }
         }
         let should_resume = match self.live_state(hypervisor, run).await? {
@@ -220,7 +217,7 @@ impl Agent {
             self.check_may_resume(hypervisor, run).await?;
             match driver.resume(&name).await {
                 Ok(()) | Err(hypervisor::Error::NoSuchRun { .. }) => {}
-                Err(error) => return Err(hypervisor_failed(error)),
+                Err(error) => return Err(to_failure(error)),
             }
         }
         // Its traffic may already have been redirected to the target.

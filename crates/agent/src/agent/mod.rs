@@ -34,7 +34,7 @@ use std::time::Duration;
 
 use guard::GuardLink;
 use hypervisor::{ConsoleStream, Fake, FakeConfig, Hypervisor, LiveState, Qemu, QemuConfig, Xen, XenConfig};
-use mirror::manager::{ReplicaManager, ReplicaManagerError};
+use mirror::manager::ReplicaManager;
 use model::RunId;
 use parking_lot::Mutex;
 use protocol::agent::{Call, DiskRef, Facts, Reply, StorageUnit};
@@ -44,6 +44,7 @@ use storage::DiskSpec;
 use crate::config::Config;
 use crate::master_ip::MasterIpManager;
 use crate::migration::Sends;
+use crate::to_failure;
 use arming::Arming;
 use disks::Attached;
 use guests::{RunLocks, StoppedRuns};
@@ -99,7 +100,7 @@ impl Agent {
             run_dir: config.run_dir.join("kvm"),
             log_dir: config.log_dir.join("instances"),
         });
-        let facts = qemu.node_info().await.map_err(hypervisor_failed)?;
+        let facts = qemu.node_info().await.map_err(to_failure)?;
         tracing::info!(accelerator = %facts.accelerator.kind, why = facts.accelerator.why, "selected the accelerator");
         let fake = Fake::new(FakeConfig {
             run_dir: config.run_dir.join("fake"),
@@ -130,26 +131,17 @@ impl Agent {
         let hypervisors: BTreeMap<_, _> = drivers.into_iter().map(|driver| (driver.name(), driver)).collect();
         let mut standbys = BTreeMap::new();
         for (name, driver) in &hypervisors {
-            let adopted = driver.adopt().await.map_err(hypervisor_failed)?;
+            let adopted = driver.adopt().await.map_err(to_failure)?;
             for running in &adopted.running {
-                tracing::info!(
-                    hypervisor = name,
-                    instance = running.instance,
-                    run = running.run,
-                    "adopted a running guest"
-                );
+                tracing::info!(hypervisor = name, instance = running.instance, run = running.run, "adopted a guest");
                 if running.state == LiveState::Paused {
                     // It may be a standby VM.
                     standbys.extend(run_number(&running.run).map(|run| (run, running.instance.clone())));
                 }
             }
             for gone in &adopted.gone {
-                tracing::info!(
-                    hypervisor = name,
-                    instance = gone.instance,
-                    run = gone.run,
-                    "the guest exited while no daemon was running"
-                );
+                let (instance, run) = (&gone.instance, &gone.run);
+                tracing::info!(hypervisor = name, %instance, %run, "the guest exited while no daemon was running");
             }
         }
         Ok(Arc::new(Self {
@@ -190,7 +182,7 @@ impl Agent {
                     self.check_instance(&spec, install, force_variant).await
                 },
                 MeasureVolume { volumes, name } => {
-                    storage::lvm::adoptable(Path::new(&volumes), &name).await.map_err(storage_failed)
+                    storage::lvm::adoptable(Path::new(&volumes), &name).await.map_err(to_failure)
                 },
                 CreateDisk(disk) => self.create_disk(&disk).await,
                 RemoveDisk(disk) => self.remove_disk(&disk).await,
@@ -199,7 +191,7 @@ impl Agent {
                 RunOsScript { script, spec, run } => self.run_script(script, &spec, run).await,
                 RenameDisk { disk, to } => {
                     let (spec, template) = self.disk(&disk)?;
-                    template.rename(&spec, &to).await.map_err(storage_failed)
+                    template.rename(&spec, &to).await.map_err(to_failure)
                 },
                 FinishExport { name, config, keep } => {
                     exports::run(move |root| exports::finish(root, &name, &config, &keep)).await
@@ -215,7 +207,7 @@ impl Agent {
                     programs::out_of_band(program.as_ref(), [&command, &node], timeout).await
                 },
                 PhysicalVolumes { group } => {
-                    let found = storage::lvm::physical_volumes(&group).await.map_err(storage_failed)?;
+                    let found = storage::lvm::physical_volumes(&group).await.map_err(to_failure)?;
                     let unit = |storage::lvm::PhysicalVolume { name, space, allocatable }| StorageUnit {
                         name,
                         size_mib: space.total_mib,
@@ -225,9 +217,9 @@ impl Agent {
                     Ok(found.into_iter().map(unit).collect())
                 },
                 SetAllocatable { device, allocatable } => {
-                    storage::lvm::set_allocatable(&device, allocatable).await.map_err(storage_failed)
+                    storage::lvm::set_allocatable(&device, allocatable).await.map_err(to_failure)
                 },
-                RepairGroup { group } => storage::lvm::repair(&group).await.map_err(storage_failed),
+                RepairGroup { group } => storage::lvm::repair(&group).await.map_err(to_failure),
                 RunCommand { command } => remote::command(&command).await,
                 ReadFile { path, offset } => remote::read(path.into(), offset).await,
                 WriteFile { path, copy, offset, part } => remote::write(path.into(), copy, offset, part).await,
@@ -248,15 +240,15 @@ impl Agent {
                     Ok(how)
                 },
                 Reset { hypervisor, run, .. } => {
-                    self.hypervisor(&hypervisor)?.reset(&run_name(run)).await.map_err(hypervisor_failed)
+                    self.hypervisor(&hypervisor)?.reset(&run_name(run)).await.map_err(to_failure)
                 },
                 Hotplug { spec, run, devices } => self.hotplug(&spec, run, &devices).await,
                 Balloon { hypervisor, run, memory_mib } => {
-                    self.hypervisor(&hypervisor)?.balloon(&run_name(run), memory_mib).await.map_err(hypervisor_failed)
+                    self.hypervisor(&hypervisor)?.balloon(&run_name(run), memory_mib).await.map_err(to_failure)
                 },
                 DiscardDiverged { disks } => {
                     let replica_manager = self.replica_manager()?;
-                    disks.into_iter().try_for_each(|disk| replica_manager.discard_diverged_in_kernel(disk)).map_err(mirror_failed)
+                    disks.into_iter().try_for_each(|disk| replica_manager.discard_diverged_in_kernel(disk)).map_err(to_failure)
                 },
                 AddressDown { address, netmask, netdev } => self.address.down(address, netmask, &netdev).await,
                 Delay { millis } => {
@@ -270,8 +262,8 @@ impl Agent {
                 DetachDisks { disks, run, force } => self.detach(&disks, run, force).await,
                 CopyDisk { from, to, run } => self.copy_disk(&from, &to, run).await,
                 Replicas { disks } => self.replicas(&disks).await,
-                VerifyDisk { disk, repair } => self.replica_manager()?.verify(disk, repair).await.map_err(mirror_failed),
-                RepairDisk { disk, from } => self.replica_manager()?.repair_from(disk, from).await.map_err(mirror_failed),
+                VerifyDisk { disk, repair } => self.replica_manager()?.verify(disk, repair).await.map_err(to_failure),
+                RepairDisk { disk, from } => self.replica_manager()?.repair_from(disk, from).await.map_err(to_failure),
                 DigestDisk(disk) => self.digest_disk(&disk).await,
                 Quiesce { migration, disks } => self.quiesce(migration, &disks).await,
                 QueryRun { hypervisor, run } => self.query_run(&hypervisor, run).await,
@@ -309,7 +301,7 @@ impl Agent {
                 ErrorCode::WrongState,
                 format!("Instance {instance} is not running, can't get console"),
             ),
-            error => hypervisor_failed(error),
+            error => to_failure(error),
         })
     }
 
@@ -322,8 +314,7 @@ impl Agent {
         runs
     }
 
-    /// Sets or clears the replica manager when the node enters or leaves a cluster. Disks exposed as files are
-    /// detached.
+    /// Sets or clears the replica manager when the node enters or leaves a cluster. Detaches disks exposed as files.
     pub async fn set_replica_manager(&self, replica_manager: Option<Arc<ReplicaManager>>) {
         self.attached.lock().await.clear();
         *self.replica_manager.lock() = replica_manager;
@@ -369,16 +360,4 @@ pub(crate) fn run_name(run: RunId) -> String {
 
 fn run_number(name: &str) -> Option<RunId> {
     name.strip_prefix("run-")?.parse().ok().map(RunId)
-}
-
-fn hypervisor_failed(error: hypervisor::Error) -> Failure {
-    Failure::failed(crate::chain(&error))
-}
-
-fn mirror_failed(error: ReplicaManagerError) -> Failure {
-    Failure::failed(crate::chain(&error))
-}
-
-fn storage_failed(error: storage::Error) -> Failure {
-    Failure::failed(crate::chain(&error))
 }

@@ -12,7 +12,7 @@ use protocol::agent::{Hardware, InstanceSpec, NicRef};
 use protocol::{ErrorCode, Failure};
 
 use super::machine::{is_xen, text};
-use super::{Agent, hypervisor_failed};
+use super::{Agent, to_failure};
 
 /// Returns the bridge or route to which a NIC attaches.
 pub(super) fn attachment(nic: &NicRef) -> Result<Attachment, Failure> {
@@ -75,7 +75,7 @@ pub(super) async fn create_nic(spec: &InstanceSpec, hv: &HvParams, nic: &NicRef)
     let port = if has_taps(spec) {
         let queues = if model == NicModel::Virtio { hv.virtio_net_queues } else { 1 };
         let device = tap::with_queues(&netlink()?, &interface, &to, &spec.id.to_string(), queues).await;
-        NicPort::Tap(device.map_err(network_failed)?.into())
+        NicPort::Tap(device.map_err(to_failure)?.into())
     } else {
         NicPort::Bridge { bridge: bridge_for_xen(&to)?, interface }
     };
@@ -86,7 +86,7 @@ pub(super) async fn create_nic(spec: &InstanceSpec, hv: &HvParams, nic: &NicRef)
 pub(super) async fn hold(spec: &InstanceSpec) -> Result<(), Failure> {
     for nic in &spec.nics {
         if has_taps(spec) && matches!(attachment(nic)?, Attachment::Bridged { .. }) {
-            steer::exclude_from_flooding(&netlink()?, &tap_of(spec.id, nic)).await.map_err(network_failed)?;
+            steer::exclude_from_flooding(&netlink()?, &tap_of(spec.id, nic)).await.map_err(to_failure)?;
         }
     }
     Ok(())
@@ -95,7 +95,7 @@ pub(super) async fn hold(spec: &InstanceSpec) -> Result<(), Failure> {
 /// Waits until STP lets all of a guest's taps forward.
 pub(super) async fn wait_until_forwarding(spec: &InstanceSpec) -> Result<(), Failure> {
     for nic in spec.nics.iter().filter(|_| has_taps(spec)) {
-        bridge::wait_until_forwarding(&netlink()?, &tap_of(spec.id, nic)).await.map_err(network_failed)?;
+        bridge::wait_until_forwarding(&netlink()?, &tap_of(spec.id, nic)).await.map_err(to_failure)?;
     }
     Ok(())
 }
@@ -107,7 +107,7 @@ pub(super) fn announce(driver: Arc<dyn Hypervisor>, spec: InstanceSpec, run: Str
         let announced = async {
             wait_until_forwarding(&spec).await?;
             if driver.list().await.iter().any(|it| it.run == run && it.state == LiveState::Running) {
-                driver.announce(&run).await.map_err(hypervisor_failed)?;
+                driver.announce(&run).await.map_err(to_failure)?;
             }
             Ok::<(), Failure>(())
         };
@@ -146,7 +146,7 @@ impl Agent {
             if let to @ Attachment::Routed { .. } = attachment(&nic)?
                 && has_taps(spec)
             {
-                to.route(&netlink()?, &tap_of(spec.id, &nic)).await.map_err(network_failed)?;
+                to.route(&netlink()?, &tap_of(spec.id, &nic)).await.map_err(to_failure)?;
             }
         }
         Ok(())
@@ -155,7 +155,7 @@ impl Agent {
     /// Redirects a migrating guest's traffic to this node.
     pub(crate) async fn redirect_traffic(&self, instance: InstanceId, run: RunId) -> Result<(), Failure> {
         let net = netlink()?;
-        let here = tap::list(&net).await.map_err(network_failed)?;
+        let here = tap::list(&net).await.map_err(to_failure)?;
         for nic in self.nics_of(run) {
             let name = tap_of(instance, &nic);
             // A Xen guest has no TAP device, and announces itself.
@@ -171,7 +171,7 @@ impl Agent {
                 }
                 routed => routed.route(&net, &name).await,
             };
-            taken.map_err(network_failed)?;
+            taken.map_err(to_failure)?;
         }
         Ok(())
     }
@@ -179,9 +179,9 @@ impl Agent {
     /// Removes an instance's TAP devices.
     pub(super) async fn remove_taps(&self, instance: &str) -> Result<(), Failure> {
         let net = netlink()?;
-        for found in tap::list(&net).await.map_err(network_failed)? {
+        for found in tap::list(&net).await.map_err(to_failure)? {
             if found.instance.as_deref() == Some(instance) {
-                tap::delete(&net, &found.name).await.map_err(network_failed)?;
+                tap::delete(&net, &found.name).await.map_err(to_failure)?;
             }
         }
         Ok(())
@@ -189,17 +189,13 @@ impl Agent {
 }
 
 pub(super) fn netlink() -> Result<Netlink, Failure> {
-    Netlink::open().map_err(network_failed)
+    Netlink::open().map_err(to_failure)
 }
 
 /// Parses a MAC address such as `aa:00:00:fa:3a:3f`.
 fn parse_mac(text: &str) -> Option<[u8; 6]> {
     let bytes: Result<Vec<u8>, _> = text.split(':').map(|byte| u8::from_str_radix(byte, 16)).collect();
     bytes.ok()?.try_into().ok()
-}
-
-pub(super) fn network_failed(error: network::Error) -> Failure {
-    Failure::failed(crate::chain(&error))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use model::{DiskId, ReplicaId};
 use protocol::Failure;
 use protocol::agent::StoredReplica;
 
-use super::{Agent, mirror_failed, storage_failed};
+use super::{Agent, to_failure};
 
 impl Agent {
     pub(super) async fn stored_replicas(&self, volumes: &str) -> Result<Vec<StoredReplica>, Failure> {
@@ -18,7 +18,7 @@ impl Agent {
         let mut found = files.map_err(io::Error::other).flatten().map_err(failed)?;
         if !volumes.is_empty() {
             // A reinstalled node may have kept its volume group.
-            for (name, bytes) in storage::lvm::replicas(volumes.as_ref()).await.map_err(storage_failed)? {
+            for (name, bytes) in storage::lvm::replicas(volumes.as_ref()).await.map_err(to_failure)? {
                 let Some(replica) = replica_of(name.as_ref()) else { continue };
                 let (disk, path) = (found.get(&replica).and_then(|it| it.disk), format!("{volumes}/{name}"));
                 found.insert(replica, StoredReplica { replica, disk, path, size_mib: bytes >> 20 });
@@ -28,21 +28,19 @@ impl Agent {
     }
 
     pub(super) async fn remove_orphan(&self, orphan: &StoredReplica) -> Result<(), Failure> {
-        let (replica_manager, replica) = (self.replica_manager()?, orphan.replica);
-        let state = replica_manager
-            .barrier_state()
-            .await
-            .ok_or_else(|| Failure::failed("the replicated log can't be reached"))?;
+        let (manager, replica) = (self.replica_manager()?, orphan.replica);
+        let state = manager.barrier_state().await;
+        let state = state.ok_or_else(|| Failure::failed("the Raft log can't be reached"))?;
         let mut mirrors = state.instances.values().flat_map(|it| &it.disks).filter_map(|disk| disk.mirror.as_ref());
         if mirrors.any(|mirror| mirror.replicas.contains_key(&replica)) {
             return Err(Failure::failed(format!("replica {replica} belongs to an instance, and was not deleted")));
         }
         if let Some(disk) = orphan.disk {
-            replica_manager.remove(disk, replica).await.map_err(mirror_failed)?;
+            manager.remove(disk, replica).await.map_err(to_failure)?;
         }
         let (path, volume) = (Path::new(&orphan.path), format!("{replica}.replica"));
         match path.parent().filter(|_| path.ends_with(&volume)) {
-            Some(group) => storage::lvm::remove_replica(group, &volume).await.map_err(storage_failed),
+            Some(group) => storage::lvm::remove_replica(group, &volume).await.map_err(to_failure),
             None => Ok(()),
         }
     }

@@ -5,7 +5,7 @@ use os_install::{DiskEnv, Environment, NicEnv};
 use protocol::agent::{InstanceSpec, OsInfo, OsScript};
 use protocol::{ErrorCode, Failure};
 
-use super::{Agent, storage_failed};
+use super::{Agent, to_failure};
 
 /// Ganeti's name for virtio disks and NICs.
 const FRONTEND: &str = "paravirtual";
@@ -44,26 +44,15 @@ impl Agent {
         }
         if install {
             let find = if force_variant { os_install::find_with_any_variant } else { os_install::find };
+            let node = &self.config.host_name;
             let system = find(&self.config.os_search_path, &spec.os).map_err(|error| {
-                Failure::refused(
-                    ErrorCode::WrongInput,
-                    format!(
-                        "OS '{}' not in supported OS list for node {}: {}",
-                        spec.os,
-                        self.config.host_name,
-                        crate::chain(&error)
-                    ),
-                )
+                let text =
+                    format!("OS '{}' not in supported OS list for node {node}: {}", spec.os, crate::chain(&error));
+                Failure::refused(ErrorCode::WrongInput, text)
             })?;
             os_install::verify(&system, &environment_of(spec, Vec::new())).await.map_err(|error| {
-                Failure::refused(
-                    ErrorCode::WrongInput,
-                    format!(
-                        "OS Parameters validation failed on node {}: {}",
-                        self.config.host_name,
-                        crate::chain(&error)
-                    ),
-                )
+                let text = format!("OS Parameters validation failed on node {node}: {}", crate::chain(&error));
+                Failure::refused(ErrorCode::WrongInput, text)
             })?;
         }
         self.check_nics(spec).await?;
@@ -88,11 +77,8 @@ impl Agent {
             OsScript::Rename { .. } => ("rename", "run OS rename script"),
         };
         let failed = |error: os_install::Error| {
-            let (instance, node) = (&spec.name, &self.config.host_name);
-            Failure::failed(format!(
-                "Could not {attempt} for instance '{instance}' on node '{node}': {}",
-                crate::chain(&error)
-            ))
+            let (instance, node, error) = (&spec.name, &self.config.host_name, crate::chain(&error));
+            Failure::failed(format!("Could not {attempt} for instance '{instance}' on node '{node}': {error}"))
         };
         // Whether an unlisted variant is allowed was checked earlier.
         let system = os_install::find_with_any_variant(&self.config.os_search_path, &spec.os).map_err(failed)?;
@@ -125,7 +111,7 @@ impl Agent {
         done.map_err(failed)?;
         for disk in spec.disks.iter().filter(|disk| disk.template != DiskTemplate::Drbd) {
             let (at, template) = self.disk(disk)?;
-            template.deactivate(&at).await.map_err(storage_failed)?;
+            template.deactivate(&at).await.map_err(to_failure)?;
         }
         Ok(())
     }

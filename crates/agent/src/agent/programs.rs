@@ -33,8 +33,8 @@ pub async fn hooks(
 ) -> Result<Vec<FailedHook>, Failure> {
     let mut failed = Vec::new();
     for name in names {
-        let folder = format!("{name}-{}.d", phase.word());
-        let dir = config.hooks_dir.join(&folder);
+        let dir_name = format!("{name}-{}.d", phase.word());
+        let dir = config.hooks_dir.join(&dir_name);
         let found = scripts(&dir).map_err(|error| Failure::failed(format!("{}: {error}", dir.display())))?;
         for path in found {
             let mut command = program(&path);
@@ -44,7 +44,7 @@ pub async fn hooks(
                 ("GANETI_HOOKS_PATH", name),
             ]);
             command.env("GANETI_DATA_DIR", &config.state_dir);
-            let script = format!("{folder}/{}", path.file_name().unwrap_or_default().to_string_lossy());
+            let script = format!("{dir_name}/{}", path.file_name().unwrap_or_default().to_string_lossy());
             let ended = tokio::time::timeout(HOOK_TIMEOUT, remote::output(&mut command)).await;
             let late =
                 |_| Err(io::Error::other(format!("it was killed after {} minutes", HOOK_TIMEOUT.as_secs() / 60)));
@@ -174,13 +174,6 @@ fn check(path: &Path, is_right: impl FnOnce(&Metadata) -> bool, kind: &str) -> R
 mod tests {
     use super::*;
 
-    fn test_dir(name: &str) -> PathBuf {
-        let dir = std::env::temp_dir().join(format!("cardume-programs-{name}-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&dir);
-        fs::create_dir_all(&dir).unwrap();
-        dir
-    }
-
     fn write(dir: &Path, name: &str, mode: u32, text: &str) {
         fs::create_dir_all(dir).unwrap();
         fs::write(dir.join(name), text).unwrap();
@@ -188,10 +181,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn hooks_run_in_order_and_know_what_it_is_about() {
-        let dir = test_dir("hooks");
-        let config =
-            Config { hooks_dir: dir.clone(), state_dir: "/srv/state".into(), ..Config::new(dir.clone()).unwrap() };
+    async fn hooks_run_in_order_with_their_variables() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        let config = Config { hooks_dir: dir.into(), ..Config::new("/srv/state".into()).unwrap() };
         let pre = dir.join("instance-start-pre.d");
         let said = dir.join("said");
         let say = format!(
@@ -209,30 +202,28 @@ mod tests {
         let line = |name: &str| format!("{} pre vm1 /srv/state\n", pre.join(name).display());
         assert_eq!(fs::read_to_string(said).unwrap(), line("10-a") + &line("20-b"));
         assert_eq!(hooks(&config, &names, HookPhase::Post, &variables).await, Ok(Vec::new()));
-        fs::remove_dir_all(dir).unwrap();
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_hook_that_hangs_has_failed() {
-        let dir = test_dir("hanging");
-        let config = Config { hooks_dir: dir.clone(), ..Config::new(dir.clone()).unwrap() };
-        write(&dir.join("global-pre.d"), "hangs", 0o755, "#!/bin/sh\nexec sleep 60\n");
+        let dir = tempfile::tempdir().unwrap();
+        let config = Config { hooks_dir: dir.path().into(), ..Config::new(dir.path().into()).unwrap() };
+        write(&dir.path().join("global-pre.d"), "hangs", 0o755, "#!/bin/sh\nexec sleep 60\n");
         let failed = hooks(&config, &["global".to_owned()], HookPhase::Pre, &Variables::new()).await.unwrap();
         assert_eq!(failed[0].output, "it was killed after 15 minutes");
-        fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
     fn what_others_may_write_is_not_run() {
-        let dir = test_dir("restricted");
-        write(&dir, "open", 0o777, "");
-        write(&dir, "text", 0o644, "");
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        write(dir, "open", 0o777, "");
+        write(dir, "text", 0o644, "");
         std::os::unix::fs::symlink("/bin/true", dir.join("link")).unwrap();
         let why = |name: &str| check(&dir.join(name), |meta| meta.is_file(), "a program").unwrap_err().text;
         assert!(why("link").ends_with("is not a program"));
         assert!(why("gone").contains("can't be used"));
         // The tests may run without root.
         assert!(why("open").contains("may be written") || why("open").contains("root:root"));
-        fs::remove_dir_all(dir).unwrap();
     }
 }

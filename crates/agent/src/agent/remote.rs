@@ -100,10 +100,7 @@ async fn blocking<T: Send + 'static>(
 ) -> Result<T, Failure> {
     let shown = path.display().to_string();
     let done = tokio::task::spawn_blocking(move || work(&path)).await;
-    match done {
-        Ok(outcome) => outcome.map_err(|error| Failure::failed(format!("{shown}: {error}"))),
-        Err(error) => Err(Failure::failed(format!("{shown}: {error}"))),
-    }
+    done.map_err(io::Error::other).flatten().map_err(|error| Failure::failed(format!("{shown}: {error}")))
 }
 
 /// Reads a part of a file.
@@ -172,7 +169,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_command_tells_how_it_ended_and_what_it_wrote() {
+    async fn a_command_reports_its_exit_code_and_output() {
         let done = command("echo one; echo two >&2; exit 3").await.unwrap();
         assert_eq!(done, Output { code: Some(3), text: "one\ntwo\n".into() });
         let Output { code, text } = command("head -c 200000 /dev/zero | tr '\\0' x").await.unwrap();

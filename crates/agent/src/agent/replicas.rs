@@ -10,10 +10,10 @@ use super::Agent;
 impl Agent {
     /// Reports on the replicas of `disks`, or on all if it is empty.
     pub(super) async fn replicas(&self, disks: &[DiskId]) -> Result<Vec<ReplicaReport>, Failure> {
-        let replica_manager = self.replica_manager()?;
-        let mut found = replica_manager.status().await;
+        let manager = self.replica_manager()?;
+        let mut found = manager.status().await;
         found.retain(|status| disks.is_empty() || disks.contains(&status.disk));
-        let state = replica_manager.state();
+        let state = manager.state();
         Ok(found.into_iter().map(|status| report(&state, status)).collect())
     }
 }

@@ -10,10 +10,9 @@ use parking_lot::Mutex;
 use protocol::Failure;
 use storage::Space;
 
-use super::{Agent, hypervisor_failed, storage_failed};
+use super::{Agent, to_failure};
 
-/// Timeout for querying LVM's free space. LVM waits for its own locks, and is slow while guests boot on a small
-/// machine.
+/// Timeout for querying LVM's free space. LVM waits for its locks, and is slow while guests boot on a small machine.
 const LVM_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a quick query waits before it uses the cached value.
 const QUICK_QUERY_TIMEOUT: Duration = Duration::from_millis(400);
@@ -51,8 +50,7 @@ impl<T> Default for Cached<T> {
 }
 
 impl<T: Clone + Send + 'static> Cached<T> {
-    /// Runs `query`. With `soon`, returns the cached result if the query is slow, and lets it finish for the next
-    /// caller.
+    /// Runs `query`. With `soon`, a slow query yields the cached result, and finishes for the next caller.
     async fn get(
         &self,
         of: &str,
@@ -91,7 +89,7 @@ impl Agent {
         // Under Xen, the local kernel sees only its own share of the machine.
         let lowest = self.hypervisor("xen-pvm").or_else(|_| self.hypervisor("kvm"))?.clone();
         let name = lowest.name();
-        let machine = async move { lowest.node_info().await.map_err(hypervisor_failed) };
+        let machine = async move { lowest.node_info().await.map_err(to_failure) };
         let group = async {
             if volumes.is_empty() {
                 return Ok(None);
@@ -100,7 +98,7 @@ impl Agent {
             self.resources.group.get(volumes, soon, async move { Ok(group_space(&path).await) }).await.map(Some)
         };
         let (info, group) = tokio::try_join!(self.resources.machine.get(name, soon, machine), group)?;
-        let space = |dir| storage::space(dir).map_err(storage_failed);
+        let space = |dir| storage::space(dir).map_err(to_failure);
         let replicas = self.config.replicas();
         Ok(Resources { info, files: space(dir)?, mirrors: group.map_or_else(|| space(&replicas), Ok)?, group })
     }

@@ -10,7 +10,7 @@ use model::{DiskId, NodeId, State};
 use protocol::Failure;
 use protocol::agent::Hardware;
 
-use super::{Agent, hypervisor_failed, run_number};
+use super::{Agent, run_number, to_failure};
 use crate::config::Config;
 
 /// Interval for checking whether the guard has paused a guest that is shutting down.
@@ -47,23 +47,19 @@ impl Progress {
     }
 }
 
-/// Stops this machine's guests without a running daemon, and returns a report for each.
-///
-/// # Errors
-/// If the hypervisors can't be queried, or a guest survives.
+/// Stops this machine's guests without a running daemon, and returns a report for each. Fails if one survives.
 pub async fn without_daemon(config: &Config, timeout: Duration) -> Result<Vec<String>, Failure> {
     // Nothing may be left to pause them when the lease expires.
     kill_protected(config);
     let drivers = Agent::drivers(config).await?;
     for driver in &drivers {
-        driver.adopt().await.map_err(|error| Failure::failed(crate::chain(&error)))?;
+        driver.adopt().await.map_err(to_failure)?;
     }
     // A guest can't shut down without its disks. On an exempt or unarmed node, such a guest was not killed above.
     stop_guests(config, &drivers, |guest| if needs_daemon(config, guest) { Duration::ZERO } else { timeout }).await
 }
 
-/// Kills the guests that must not run without a lease. This is the last step of every shutdown, whether or not the
-/// others succeeded.
+/// Kills the guests that must not run without a lease. This ends every shutdown, even if earlier steps failed.
 pub fn kill_protected(config: &Config) {
     guard::kill_protected(&config.run_dir, &config.boot);
 }
@@ -90,11 +86,8 @@ fn needs_daemon(config: &Config, guest: &Running) -> bool {
     hardware.is_some_and(|hardware| hardware.disks.iter().any(|disk| is_served(disk.id)))
 }
 
-/// Shuts down the guests that run, all at once, and kills those that are paused or exceed their `timeout`. Returns a line about
-/// each.
-///
-/// # Errors
-/// A guest is still there.
+/// Shuts down the running guests concurrently, and kills those that are paused or exceed their `timeout`. Returns a
+/// line about each; fails if one survives.
 async fn stop_guests(
     config: &Config,
     drivers: &[Arc<dyn Hypervisor>],
@@ -123,7 +116,7 @@ async fn stop_guests(
 async fn stop(driver: Arc<dyn Hypervisor>, guest: Running, timeout: Duration) -> Result<String, Failure> {
     let runs = matches!(guest.state, LiveState::Running | LiveState::Migrating);
     if !runs || timeout.is_zero() || !matches!(driver.shutdown(&guest.run, timeout).await, Ok(Shutdown::Clean)) {
-        driver.destroy(&guest.run).await.map_err(hypervisor_failed)?;
+        driver.destroy(&guest.run).await.map_err(to_failure)?;
     }
     Ok(format!("Instance '{}' was not moved away; it was stopped on this node", guest.instance))
 }

@@ -8,7 +8,7 @@ use hypervisor::{Hypervisor, LiveState, Running};
 use model::RunId;
 use protocol::Failure;
 
-use super::{hypervisor_failed, run_number};
+use super::{run_number, to_failure};
 use crate::member::Member;
 
 /// Interval for resuming a guest paused by a disk error, which retries the failed requests.
@@ -61,7 +61,7 @@ async fn resume(member: &Member, driver: &dyn Hypervisor, guest: &Running, run: 
             && instance.owner.is_some_and(|it| Some(it) == member.generation())
     });
     if is_ours {
-        driver.resume(&guest.run).await.map_err(hypervisor_failed)?;
+        driver.resume(&guest.run).await.map_err(to_failure)?;
     }
     Ok(())
 }

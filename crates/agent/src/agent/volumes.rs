@@ -9,7 +9,7 @@ use protocol::agent::DiskRef;
 
 use super::disks::{MIB, mirror_of, own_replica};
 use super::zeroing::Zeroing;
-use super::{Agent, mirror_failed, storage_failed};
+use super::{Agent, to_failure};
 
 impl Agent {
     /// See [`protocol::agent::Call::ZeroVolume`].
@@ -20,8 +20,7 @@ impl Agent {
         }
     }
 
-    /// Creates or extends a replica's volume and zeroes all new space. Returns its device, or `None` for a replica in a
-    /// file.
+    /// Creates or extends a replica's volume and zeroes all new space. Returns its device; `None` for a file.
     pub(super) async fn finish_volume(&self, disk: &DiskRef, size_mib: u64) -> Result<Option<PathBuf>, Failure> {
         let Some((zeroing, new)) = self.extend_volume(disk, size_mib).await? else { return Ok(None) };
         while zeroing.advance(new.clone()).await? > 0 {}
@@ -32,11 +31,11 @@ impl Agent {
     /// Creates or extends a replica's volume. Returns the bytes that may have to be zeroed; `None` for a replica in a file.
     async fn extend_volume(&self, disk: &DiskRef, size_mib: u64) -> Result<Option<(Zeroing, Range<u64>)>, Failure> {
         let Some(mirror) = mirror_of(disk)? else { return Ok(None) };
-        let (replica_manager, id) = (self.replica_manager()?, disk.disk.id);
-        let (replica, _) = own_replica(&replica_manager, disk, mirror)?;
-        let exists = replica_manager.has(id, replica);
+        let (manager, id) = (self.replica_manager()?, disk.disk.id);
+        let (replica, _) = own_replica(&manager, disk, mirror)?;
+        let exists = manager.has(id, replica);
         let dir = match exists {
-            true => replica_manager.device_of(id, replica).as_deref().and_then(Path::parent).map(Path::to_owned),
+            true => manager.device_of(id, replica).as_deref().and_then(Path::parent).map(Path::to_owned),
             false => Some(PathBuf::from(&disk.file_storage_dir)).filter(|_| !disk.file_storage_dir.is_empty()),
         };
         let Some(dir) = dir else { return Ok(None) };
@@ -47,7 +46,7 @@ impl Agent {
             (false, true) => (0, 0..u64::MAX),
             (false, false) => (0, 0..size_mib * MIB),
             (true, true) => (size, disk.disk.size_mib * MIB..u64::MAX),
-            (true, false) => (0, replica_manager.size(id).await.map_err(mirror_failed)?..size_mib * MIB),
+            (true, false) => (0, manager.size(id).await.map_err(to_failure)?..size_mib * MIB),
         };
         if exists && size == 0 {
             return Err(Failure::failed(format!("{} is missing; nothing was changed", zeroing.device.display())));
@@ -60,7 +59,7 @@ impl Agent {
                 true => storage::lvm::grow_replica(&dir, &name, volume_mib).await,
                 false => storage::lvm::create_replica(&dir, &name, &disk.instance, volume_mib).await,
             };
-            extended.map_err(storage_failed)?;
+            extended.map_err(to_failure)?;
         }
         Ok(Some((zeroing, new)))
     }

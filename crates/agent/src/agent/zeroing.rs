@@ -72,8 +72,7 @@ impl Zeroing {
         .await
     }
 
-    /// Waits for any batch in progress, and prevents further ones. Call this before using the new space or removing the
-    /// volume.
+    /// Waits for any batch in progress, and prevents further ones. Must precede use of the new space, or removal.
     pub async fn end(&self) -> Result<(), Failure> {
         self.blocking(|it| {
             if it.progress.exists() {

@@ -9,8 +9,7 @@ use protocol::agent::{Call, FenceAction, HookPhase, Reply};
 
 use super::Member;
 
-/// Returns whether an RPC may take long and can be dropped at any point. None of these is used to roll back a killed
-/// job.
+/// Returns whether an RPC may take long and can be dropped at any point. None of these rolls back a killed job.
 fn is_abortable(call: &Call) -> bool {
     matches!(
         call,

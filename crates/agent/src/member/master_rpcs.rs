@@ -17,8 +17,7 @@ const RUN_ENTRY_TIMEOUT: Duration = Duration::from_secs(10);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Member {
-    /// Rejects an RPC if a newer master has sent one, or is known from the state. Only the latter applies after a
-    /// daemon restart.
+    /// Rejects an RPC if a newer master is known from the state, or has sent one since this daemon started.
     pub(super) fn check_term<T>(&self, request: &Envelope<T>) -> Result<(), rpc::Stale> {
         let state = self.state();
         let mut gate = self.gate.lock();
@@ -43,7 +42,7 @@ impl Member {
                 Leave => {
                     // Durable before the response, because the RPC is not repeated.
                     self.state_dir.mark_removed().map_err(|error| Failure::failed(crate::chain(&error)))?;
-                    self.tell_to_leave();
+                    self.request_leave();
                     Ok(())
                 },
                 Verify(request) => {
@@ -96,12 +95,11 @@ impl Member {
     /// Refuses to create a VM for a run that the state does not assign to this node. The run was committed before the
     /// RPC was sent, but may have ended by the time a late RPC arrives.
     async fn check_run(&self, call: &Call) -> Result<(), Failure> {
-        let (spec, run) = match call {
-            Call::Start { spec, run, .. } | Call::Receive { spec, run, .. } | Call::StandBy { spec, run } => {
-                (spec, *run)
-            }
-            _ => return Ok(()),
+        let (Call::Start { spec, run, .. } | Call::Receive { spec, run, .. } | Call::StandBy { spec, run }) = call
+        else {
+            return Ok(());
         };
+        let run = *run;
         let mut views = self.log.watch();
         let waiting = tokio::time::timeout(RUN_ENTRY_TIMEOUT, views.wait_for(|view| view.state.last_run >= run.0));
         let known = matches!(waiting.await, Ok(Ok(_)));
@@ -121,16 +119,12 @@ impl Member {
         if known && given && !self.shutdown.refuses_guests() {
             return Ok(());
         }
-        Err(Failure::failed(format!(
-            "node '{}' is not, or no longer, assigned run {run} of instance '{}'",
-            self.name(),
-            spec.name
-        )))
+        let (node, instance) = (self.name(), &spec.name);
+        Err(Failure::failed(format!("node '{node}' is not, or no longer, assigned run {run} of instance '{instance}'")))
     }
 
     /// Waits until this node can tell whether a run's disks were released cleanly: it must know the run, and the state
-    /// must know its boot. Otherwise a freshly restarted node could claim that for disks it had served alone (protocol,
-    /// 7.2).
+    /// its boot. Otherwise a freshly restarted node could claim that for disks it had served alone (protocol, 7.2).
     async fn may_release(&self, call: &Call) -> Result<(), Failure> {
         let (Call::Stop { run, release: true, .. } | Call::DetachDisks { run: Some(run), .. }) = call else {
             return Ok(());
@@ -144,8 +138,7 @@ impl Member {
         }
     }
 
-    /// Kills an instance's local VMs whose runs are no longer in the state, such as the target of a migration whose
-    /// source died.
+    /// Kills an instance's local VMs whose runs have ended, such as the target of a migration whose source died.
     async fn kill_stale_runs(&self, instance: &str) -> Result<(), Failure> {
         let state = self.state();
         let Some(at) = self.generation() else { return Ok(()) };

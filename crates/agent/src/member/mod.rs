@@ -15,9 +15,11 @@ use std::time::Duration;
 use consensus::Log;
 use model::{Incarnation, NodeGeneration, NodeId, State, Timestamp};
 use parking_lot::Mutex;
-use protocol::agent::{Call, Reply};
+use protocol::agent::{Call, CallError, Reply};
 use protocol::{ErrorCode, Failure};
-use rpc::{CallError, Client, Envelope, Fault, FaultKind, Gate, Identity, Lane, PeerIdentity};
+use rpc::{Client, Envelope, Fault, FaultKind, Gate, Identity, Lane, PeerIdentity};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
 use self::greeting::{Greeting, Relation};
@@ -28,7 +30,7 @@ use crate::config::Config;
 use crate::secrets::CaSigner;
 use crate::state_dir::StateDir;
 
-/// Paths on the node port.
+/// Path of the master's RPCs on the node port.
 pub const AGENT_PATH: &str = "/agent";
 
 /// A node in a cluster.
@@ -117,15 +119,28 @@ impl Member {
         Some(SocketAddr::from((node.primary_ip, self.config.node_port)))
     }
 
+    /// Calls a path on another node's RPC port. An error is returned as text.
+    pub async fn call<Q: Serialize, A: DeserializeOwned>(
+        &self,
+        node: NodeId,
+        lane: Lane,
+        path: &str,
+        request: &Q,
+        within: Duration,
+    ) -> Result<A, String> {
+        let address = self.address_of(node).ok_or("it is not in the cluster")?;
+        self.client.call_json(node.0, address, lane, path, request, within).await.map_err(|error| crate::chain(&error))
+    }
+
     /// Resolves when this node has to forget the cluster.
-    pub async fn told_to_leave(&self) {
+    pub async fn leave_requested(&self) {
         let mut leave = self.leave.subscribe();
         // The sender lives as long as this member.
         let _ = leave.wait_for(|leave| *leave).await;
     }
 
-    /// Makes [`Self::told_to_leave`] resolve.
-    pub fn tell_to_leave(&self) {
+    /// Makes [`Self::leave_requested`] resolve.
+    pub fn request_leave(&self) {
         self.leave.send_replace(true);
     }
 
@@ -211,59 +226,51 @@ impl Member {
         address: SocketAddr,
         mut request: Envelope<Call>,
         within: Duration,
-    ) -> Result<Reply, protocol::agent::CallError> {
+    ) -> Result<Reply, CallError> {
         let allowed =
             self.state().require(request.payload.since(), format_args!("The call '{}'", request.payload.name()));
-        allowed.map_err(|rejection| protocol::agent::CallError::Failed(rejection.into()))?;
+        allowed.map_err(|rejection| CallError::Failed(rejection.into()))?;
         if let Call::Fence { fence, .. } = &mut request.payload {
             if !self.state().trusts(node) {
-                return Err(protocol::agent::CallError::Failed(Failure::failed("a witness does not run fence agents")));
+                return Err(CallError::Failed(Failure::failed("a witness does not run fence agents")));
             }
             for value in fence.secrets_mut() {
-                *value = self.decrypt(value).map_err(protocol::agent::CallError::Failed)?;
+                *value = self.decrypt(value).map_err(CallError::Failed)?;
             }
         }
         if node == self.id {
-            self.check_term(&request).map_err(|_| protocol::agent::CallError::Deposed)?;
+            self.check_term(&request).map_err(|_| CallError::Deposed)?;
             let execution = self.execute_for_job(request.job, request.payload);
             return match tokio::time::timeout(within, execution).await {
-                Ok(outcome) => outcome.map_err(protocol::agent::CallError::Failed),
-                Err(_) => {
-                    Err(protocol::agent::CallError::Unreachable(format!("no answer within {} s", within.as_secs())))
-                }
+                Ok(outcome) => outcome.map_err(CallError::Failed),
+                Err(_) => Err(CallError::Unreachable(format!("no answer within {} s", within.as_secs()))),
             };
         }
-        let answer: Result<Result<Reply, Failure>, CallError> =
+        let answer: Result<Result<Reply, Failure>, rpc::CallError> =
             self.client.call_json(node.0, address, Lane::Control, AGENT_PATH, &request, within).await;
         match answer {
-            Ok(outcome) => outcome.map_err(protocol::agent::CallError::Failed),
-            Err(CallError::Refused { fault, .. }) if fault.kind == FaultKind::Stale => {
-                Err(protocol::agent::CallError::Deposed)
-            }
-            Err(error) => Err(protocol::agent::CallError::Unreachable(crate::chain(&error))),
+            Ok(outcome) => outcome.map_err(CallError::Failed),
+            Err(rpc::CallError::Refused { fault, .. }) if fault.kind == FaultKind::Stale => Err(CallError::Deposed),
+            Err(error) => Err(CallError::Unreachable(crate::chain(&error))),
         }
     }
 
     /// Wraps a request that needs no master authority, with the incarnation and master term that this node knows.
     pub fn envelope<T>(&self, payload: T) -> Envelope<T> {
         let state = self.state();
-        let term = state.master_term.map_or(0, |master_term| master_term.term);
+        let term = state.master_term.map_or(0, |it| it.term);
         Envelope { inc: state.incarnation, term, job: None, payload }
     }
 
     /// Opens an [envelope](Self::envelope). Another incarnation is refused, but an older term is not, since the sender
     /// may not know the newest master yet.
-    pub fn open_envelope<T: serde::de::DeserializeOwned>(&self, body: &[u8]) -> Result<T, Fault> {
+    pub fn open_envelope<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, Fault> {
         let envelope: Envelope<T> = rpc::server::from_json(body)?;
-        let own = self.incarnation();
-        if envelope.inc != own {
-            return Err(Fault::new(
-                FaultKind::Stale,
-                format!(
-                    "the request is from incarnation {} of the cluster, but this node is in {}",
-                    envelope.inc.n, own.n
-                ),
-            ));
+        let (theirs, own) = (envelope.inc, self.incarnation());
+        if theirs != own {
+            let text =
+                format!("the request is from incarnation {} of the cluster, but this node is in {}", theirs.n, own.n);
+            return Err(Fault::new(FaultKind::Stale, text));
         }
         Ok(envelope.payload)
     }
@@ -305,47 +312,12 @@ pub fn names(state: &State, ids: &BTreeSet<NodeId>) -> BTreeSet<String> {
 
 #[cfg(test)]
 mod tests {
-    use model::Generation;
-
     use super::*;
 
     #[test]
     fn a_removed_node_is_refused_and_a_later_one_is_not() {
-        let mut state = State::default();
-        assert!(is_admitted(&state, NodeId(1)), "nothing is known yet");
-        state.last_node = 3;
-        let node = model::Node {
-            name: "node01".into(),
-            uuid: uuid::Uuid::nil(),
-            primary_ip: [10, 0, 0, 5].into(),
-            secondary_ip: [10, 0, 0, 5].into(),
-            group: model::GroupId(uuid::Uuid::nil()),
-            master_candidate: true,
-            master_capable: true,
-            vm_capable: true,
-            offline: false,
-            drained: false,
-            powered: true,
-            ndparams: Default::default(),
-            ctime: Timestamp(0),
-            mtime: Timestamp(0),
-            serial_no: 1,
-            tags: Default::default(),
-            generation: Generation(1),
-            boot: String::new(),
-            dead: false,
-            armed: false,
-            disarmings: 0,
-            off: false,
-            watchdog_s: None,
-            watchdog_after: Default::default(),
-            fence: None,
-            stopping: false,
-            left: false,
-            halted: false,
-            maintenance: None,
-        };
-        state.nodes.insert(NodeId(1), node);
+        assert!(is_admitted(&State::default(), NodeId(1)), "nothing is known yet");
+        let state = State { last_node: 3, ..model::testing::cluster_of("c") };
         assert!(is_admitted(&state, NodeId(1)));
         assert!(!is_admitted(&state, NodeId(2)), "removed");
         assert!(is_admitted(&state, NodeId(4)), "added later than what this node knows of");

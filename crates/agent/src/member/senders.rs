@@ -1,5 +1,4 @@
-//! Authorization of peers' requests (protocol, A1 and A2). TLS proves only that the sender is a member, which includes
-//! witnesses.
+//! Authorization of peers' requests (protocol, A1 and A2). TLS proves only membership, which witnesses have too.
 
 use std::time::Duration;
 
@@ -35,7 +34,7 @@ fn may_administer(state: &State, peer: NodeId) -> bool {
 
 /// Returns the error for an operation that a witness may not perform.
 fn not_from_a_witness(state: &State) -> Failure {
-    let master = state.master_term.map(|master_term| state.node_name(master_term.node)).unwrap_or_default();
+    let master = state.master_term.map(|it| state.node_name(it.node)).unwrap_or_default();
     let text = format!(
         "A witness may query the cluster, but not change it or open consoles. Nothing was changed; run this on a server, \
          such as {master}"
@@ -56,13 +55,9 @@ impl Member {
 
     /// Checks that an RPC comes from the current master.
     pub async fn check_master_rpc<T>(&self, peer: NodeId, request: &Envelope<T>) -> Result<(), Fault> {
-        let entitles = |state: &State| match state.nodes.contains_key(&self.id) {
-            true => may_send_rpc(state, peer, (request.inc, request.term)),
-            // This node is joining, or was removed.
-            false => {
-                may_send_rpc(state, peer, (request.inc, request.term))
-                    || state.last_node < self.id.0 && self.may_bootstrap(peer)
-            }
+        let is_joining = |state: &State| !state.nodes.contains_key(&self.id) && state.last_node < self.id.0;
+        let entitles = |state: &State| {
+            may_send_rpc(state, peer, (request.inc, request.term)) || is_joining(state) && self.may_bootstrap(peer)
         };
         if !self.is_entitled(entitles).await {
             return Err(self.forbid(peer, "this RPC is accepted only from the master"));

@@ -25,13 +25,12 @@ pub async fn run_guard_updates(member: Arc<Member>) {
         // The state has no nodes before the first entry is applied.
         if let Some(identity) = identity(&state, &member) {
             guard.identify(Some(identity));
-            guard.set_peers(surroundings(&state, member.config.node_port, *certificates.borrow_and_update()));
+            guard.set_peers(peers(&state, member.config.node_port, *certificates.borrow_and_update()));
             member.agent.follow_arming(&state, member.id).await;
             member.kill_unused_standbys(&state).await;
             let begun = Instant::now();
             member.agent.sync_runs_with_guard(&state).await;
-            // With thousands of instances, this would use a whole CPU while jobs run. Starting a run does not wait for
-            // it.
+            // With thousands of instances, this would use a whole CPU while jobs run. Starts do not wait for it.
             if begun.elapsed() > Duration::from_millis(1) {
                 tokio::time::sleep(THROTTLE_DELAY).await;
             }
@@ -50,7 +49,7 @@ fn identity(state: &State, member: &Member) -> Option<ha_rules::guard::Identity>
     Some(ha_rules::guard::Identity { inc: state.incarnation, node: member.id, generation })
 }
 
-fn surroundings(state: &State, port: u16, certificates: Option<Uuid>) -> Peers {
+fn peers(state: &State, port: u16, certificates: Option<Uuid>) -> Peers {
     let masters = state.nodes.iter().filter(|(_, node)| node.may_be_master());
     let with_two = masters.clone().filter(|(_, node)| node.secondary_ip != node.primary_ip);
     Peers {

@@ -129,9 +129,7 @@ impl Member {
         }
         Ok(())
     }
-}
 
-impl Member {
     /// Redirects the guest's traffic to the target as soon as the source signals the pause, before the last memory
     /// arrives. The master requests the same later in any case.
     pub async fn await_frames(&self, frames: Option<Frames>, upgrade: Upgrade) -> Result<(), Fault> {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use hypervisor::{Hypervisor, LiveState, MigrateOptions, Migrated, MigrationProgress};
 use model::params::{HvParams, MigrationCaps};
 use model::{RunId, Uuid};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use protocol::agent::Sending;
 use protocol::op::MigrationMode;
 use protocol::{ErrorCode, Failure};
@@ -109,18 +109,14 @@ fn is_active(sending: &Sending) -> bool {
 }
 
 impl Sends {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<RunId, Arc<Entry>>> {
-        self.0.lock()
-    }
-
     /// Returns a run's transfer for `migration`, if this daemon knows it.
     pub fn find(&self, run: RunId, migration: Uuid) -> Option<Arc<Entry>> {
-        self.lock().get(&run).filter(|entry| entry.migration == migration).cloned()
+        self.0.lock().get(&run).filter(|entry| entry.migration == migration).cloned()
     }
 
     /// Starts a transfer in the background. Idempotent. Entries of runs that are not in `live` are dropped.
     pub fn begin(&self, transfer: Transfer, destination: Destination, live: &[RunId]) -> Result<Sending, Failure> {
-        let mut sends = self.lock();
+        let mut sends = self.0.lock();
         sends.retain(|run, _| live.contains(run));
         transfer.records.retain_runs(live);
         match sends.get(&transfer.run) {
@@ -146,7 +142,7 @@ impl Sends {
     pub async fn cancel(&self, driver: &dyn Hypervisor, run: RunId, migration: Uuid) -> hypervisor::Result<()> {
         let entry = {
             let why = || Sending::Failed { why: "it was cancelled before it began".into() };
-            let mut sends = self.lock();
+            let mut sends = self.0.lock();
             let known = sends.get(&run).filter(|entry| entry.migration == migration).cloned();
             known.unwrap_or_else(|| {
                 let entry = Entry::new(migration, why());

@@ -30,6 +30,7 @@ const NOBODY: u32 = 65534;
 const FROM: RunId = RunId(1);
 const TO: RunId = RunId(2);
 const MIGRATION: Uuid = Uuid::from_u128(7);
+const BEGUN: &str = "node.sending.begun";
 
 async fn within_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
     tokio::time::timeout(TEST_TIMEOUT, future).await.unwrap_or_else(|_| panic!("{what}: not within {TEST_TIMEOUT:?}"))
@@ -39,7 +40,7 @@ async fn within_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
 struct TargetService {
     driver: Arc<dyn Hypervisor>,
     /// Number of pause signals received.
-    turned: watch::Sender<u64>,
+    pause_signals: watch::Sender<u64>,
 }
 
 #[async_trait]
@@ -54,7 +55,7 @@ impl rpc::Service for TargetService {
             (super::PATH, b"a guest") => receive_stream(self.driver.as_ref(), &run_name(TO), stream).await,
             (super::FRAMES_PATH, b"its frames") => {
                 if matches!(stream.read(&mut [0]).await, Ok(1)) {
-                    self.turned.send_modify(|count| *count += 1);
+                    self.pause_signals.send_modify(|count| *count += 1);
                 }
             }
             other => panic!("{other:?}"),
@@ -69,7 +70,7 @@ struct Pair {
     source: Arc<dyn Hypervisor>,
     target: Arc<dyn Hypervisor>,
     sends: Arc<Sends>,
-    turned: watch::Sender<u64>,
+    pause_signals: watch::Sender<u64>,
     server: Option<Server>,
     address: SocketAddr,
     client: Client,
@@ -80,14 +81,14 @@ impl Pair {
         let dir = tempfile::tempdir().unwrap();
         let (source, target) = (make(dir.path().join("source")), make(dir.path().join("target")));
         let (ca, cluster) = (ClusterCa::generate("lab").unwrap(), Uuid::new_v4());
-        let turned = watch::Sender::new(0);
-        let service = Arc::new(TargetService { driver: Arc::clone(&target), turned: turned.clone() });
+        let pause_signals = watch::Sender::new(0);
+        let service = Arc::new(TargetService { driver: Arc::clone(&target), pause_signals: pause_signals.clone() });
         let anywhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let server = Server::bind(anywhere, &identity(&ca, cluster, 2), Arc::new(|_| true), service).await.unwrap();
         let client = Client::new(Arc::new(identity(&ca, cluster, 1)));
         let address = server.local_addr();
         let sends = Arc::new(Sends::default());
-        let pair = Self { dir, source, target, sends, turned, server: Some(server), address, client };
+        let pair = Self { dir, source, target, sends, pause_signals, server: Some(server), address, client };
         let guest = |run| MachineSpec::new("vm1", run_name(run), 64, 1, Boot::Disk { order: Vec::new() });
         let running = within_timeout("the start", pair.source.start(&guest(FROM))).await.unwrap();
         pair.source.resume(&running.run).await.unwrap();
@@ -121,13 +122,15 @@ impl Pair {
         self.dir.path().join("points")
     }
 
-    /// Enables a fault point.
-    fn hold_at(&self, point: &str) {
+    /// Begins a migration, and holds it once the first memory has left.
+    async fn begin_held(&self, mode: MigrationMode) {
         std::fs::create_dir_all(self.points()).unwrap();
-        std::fs::write(self.points().join(point), "").unwrap();
+        std::fs::write(self.points().join(BEGUN), "").unwrap();
+        self.begin(mode);
+        self.reaches(BEGUN).await;
     }
 
-    fn let_go(&self, point: &str) {
+    fn release(&self, point: &str) {
         std::fs::remove_file(self.points().join(point)).unwrap();
     }
 
@@ -176,12 +179,12 @@ impl Pair {
 
     /// Polls until the source's guest is in a state, since not all hypervisors have an event for it.
     async fn source_becomes(&self, want: LiveState) {
-        let look = async {
+        let reached = async {
             while self.states().await.0 != Some(want) {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        within_timeout("the state", look).await;
+        within_timeout("the state", reached).await;
     }
 }
 
@@ -207,7 +210,7 @@ fn identity(ca: &ClusterCa, cluster: Uuid, number: u64) -> Identity {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_guest_s_memory_comes_to_the_other_node_once() {
+async fn a_guests_memory_is_transferred_once() {
     let pair = Pair::with_qemu().await;
     assert!(matches!(pair.begin(MigrationMode::Live), Sending::Active { .. }));
     assert!(matches!(pair.begin(MigrationMode::Live), Sending::Active { .. }), "again");
@@ -216,7 +219,7 @@ async fn a_guest_s_memory_comes_to_the_other_node_once() {
         panic!("{outcome:?}");
     };
     assert!(bytes > 0 && total >= down, "{outcome:?}");
-    within_timeout("the news of the switch", pair.turned.subscribe().wait_for(|count| *count == 1)).await.unwrap();
+    within_timeout("the pause signal", pair.pause_signals.subscribe().wait_for(|count| *count == 1)).await.unwrap();
     assert_eq!(pair.states().await, (Some(LiveState::PostMigrate), Some(LiveState::Paused)));
     assert_eq!(pair.begin(MigrationMode::Live), outcome, "a repetition finds it done");
     pair.cancel().await;
@@ -230,10 +233,8 @@ async fn a_guest_s_memory_comes_to_the_other_node_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_guest_that_is_paused_for_its_migration_was_running() {
     let pair = Pair::with_qemu().await;
-    pair.hold_at("node.sending.begun");
-    pair.begin(MigrationMode::NonLive);
-    pair.reaches("node.sending.begun").await;
-    pair.let_go("node.sending.begun");
+    pair.begin_held(MigrationMode::NonLive).await;
+    pair.release(BEGUN);
     let outcome = pair.outcome().await;
     assert!(matches!(outcome, Sending::Complete { paused: false, .. }), "{outcome:?}");
 }
@@ -253,9 +254,7 @@ async fn a_guest_that_was_paused_stays_so() {
 async fn a_migration_cancelled_midway_resumes_the_guest() {
     for mode in [MigrationMode::Live, MigrationMode::NonLive] {
         let pair = Pair::with_qemu().await;
-        pair.hold_at("node.sending.begun");
-        pair.begin(mode);
-        pair.reaches("node.sending.begun").await;
+        pair.begin_held(mode).await;
         pair.cancel().await;
         let outcome = pair.outcome().await;
         assert!(matches!(outcome, Sending::Failed { .. }), "{outcome:?}");
@@ -275,11 +274,9 @@ async fn what_was_cancelled_before_it_began_does_not_begin() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_guest_resumes_if_the_destinations_daemon_exits() {
     let mut pair = Pair::with_qemu().await;
-    pair.hold_at("node.sending.begun");
-    pair.begin(MigrationMode::Live);
-    pair.reaches("node.sending.begun").await;
+    pair.begin_held(MigrationMode::Live).await;
     pair.server.take().unwrap().shutdown().await;
-    pair.let_go("node.sending.begun");
+    pair.release(BEGUN);
     let outcome = pair.outcome().await;
     assert!(matches!(outcome, Sending::Failed { .. }), "{outcome:?}");
     pair.source_becomes(LiveState::Running).await;

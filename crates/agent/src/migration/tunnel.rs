@@ -40,10 +40,11 @@ impl Drop for Tunnel {
 impl Tunnel {
     /// Forwards each direction until end of file, which is propagated; an error in either stops both. After the
     /// preamble, outgoing data waits for `begun`, and is paced.
-    pub fn start<S>(local: UnixStream, peer: S, begun: impl Future<Output = ()> + Send + 'static) -> Self
-    where
-        S: AsyncRead + AsyncWrite + Send + 'static,
-    {
+    pub fn start(
+        local: UnixStream,
+        peer: impl AsyncRead + AsyncWrite + Send + 'static,
+        begun: impl Future<Output = ()> + Send + 'static,
+    ) -> Self {
         let (paced, pacing) = watch::channel(true);
         let task = tokio::spawn(async move {
             if let Err(error) = forward(local, peer, begun, pacing).await {
@@ -67,26 +68,21 @@ impl Tunnel {
     }
 }
 
-async fn forward<S>(
+async fn forward(
     local: UnixStream,
-    peer: S,
+    peer: impl AsyncRead + AsyncWrite,
     begun: impl Future<Output = ()>,
     paced: watch::Receiver<bool>,
-) -> io::Result<()>
-where
-    S: AsyncRead + AsyncWrite,
-{
-    let (from_local, to_local) = local.into_split();
-    let (from_peer, mut to_peer) = tokio::io::split(peer);
+) -> io::Result<()> {
+    let (mut from_local, mut to_local) = local.into_split();
+    let (mut from_peer, mut to_peer) = tokio::io::split(peer);
     let there = async {
-        let mut from_local = from_local;
         copy_paced(&mut (&mut from_local).take(PREAMBLE_SIZE), &mut to_peer, None).await?;
         begun.await;
         copy_paced(&mut from_local, &mut to_peer, Some(paced)).await?;
         to_peer.shutdown().await
     };
     let back = async {
-        let (mut from_peer, mut to_local) = (from_peer, to_local);
         copy_paced(&mut from_peer, &mut to_local, None).await?;
         to_local.shutdown().await
     };

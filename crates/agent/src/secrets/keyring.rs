@@ -139,10 +139,7 @@ impl Keyring {
     pub fn clear(&self) -> io::Result<()> {
         let _writing = self.writing.lock();
         *self.keys.write() = Arc::default();
-        match std::fs::remove_file(&self.path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        }
+        crate::state_dir::remove_file(&self.path)
     }
 }
 

@@ -110,7 +110,7 @@ impl Daemon {
         tokio::select! {
             biased;
             Ok(_) = known => Ok(()),
-            () = member.told_to_leave() => Err(Failure::failed(
+            () = member.leave_requested() => Err(Failure::failed(
                 "the cluster admitted this node and then removed it again; see 'gnt-job list' on the master for the \
                  reason",
             )),

@@ -12,7 +12,7 @@ pub enum StartError {
     /// The state directory or the run directory cannot be used.
     #[error(transparent)]
     StateDir(#[from] StateDirError),
-    /// The store of the replicated log is damaged, or belongs to something else.
+    /// The store of the Raft log is damaged, or belongs to something else.
     #[error(transparent)]
     Store(#[from] consensus::StoreError),
     /// The Raft log of an older incarnation can't be read or discarded.

@@ -110,17 +110,8 @@ impl Daemon {
 
     async fn mark_diverged(&self, held: &consensus::StoreContents, identity: &Identity, why: String) {
         tracing::error!(why, "this node is excluded from its cluster");
-        let state = &held.state;
-        let status = NodeStatus {
-            version: protocol::VERSION.into(),
-            node: Some(state.node_name(NodeId(identity.node_id()))),
-            cluster: state.cluster.as_ref().map(|cluster| cluster.name.clone()),
-            master: state.master_term.map(|master_term| state.node_name(master_term.node)),
-            has_master: false,
-            incarnation: held.incarnation.n,
-            term: state.master_term.map_or(0, |master_term| master_term.term),
-            voters: held.voters.iter().map(|id| state.node_name(*id)).collect(),
-        };
+        let status = crate::requests::status_of(&held.state, NodeId(identity.node_id()), &held.voters);
+        let status = NodeStatus { incarnation: held.incarnation.n, ..status };
         *self.diverged.lock().await = Some(Diverged { why, status });
     }
 
@@ -133,8 +124,7 @@ impl Daemon {
         let _changing = self.changing.lock().await;
         let status = member.log.status();
         if status.voters.len() > 1 && master::has_master(member, &member.state()) {
-            // A forced recovery elsewhere does not dissolve a working majority. The operator must decide which side
-            // stays.
+            // A forced recovery elsewhere does not dissolve a working majority. The operator decides which side stays.
             member.mark_diverged(met.0);
             return Ok(());
         }
@@ -205,15 +195,13 @@ impl Daemon {
         };
         let member = &control.member;
         let mut master_terms = control.master_term.subscribe();
-        match tokio::time::timeout(BECOME_MASTER_TIMEOUT, master_terms.wait_for(Option::is_some)).await {
-            Ok(Ok(_)) => {}
-            _ => {
-                return Err(Failure::failed(format!(
-                    "This node now runs alone, in incarnation {incarnation} of the cluster, but did not become master \
-                     within {} s; see its daemon log",
-                    BECOME_MASTER_TIMEOUT.as_secs()
-                )));
-            }
+        let became_master = tokio::time::timeout(BECOME_MASTER_TIMEOUT, master_terms.wait_for(Option::is_some));
+        if !matches!(became_master.await, Ok(Ok(_))) {
+            return Err(Failure::failed(format!(
+                "This node now runs alone, in incarnation {incarnation} of the cluster, but did not become master \
+                 within {} s; see its daemon log",
+                BECOME_MASTER_TIMEOUT.as_secs()
+            )));
         }
         let mut views = member.log.watch();
         let holds = views.wait_for(|view| view.state.address_owner == Some(member.id));

@@ -30,9 +30,9 @@ pub use self::error::StartError;
 use self::incarnation::watch_incarnation;
 use self::router::RequestRouter;
 use crate::authority::DiskAuthority;
-use crate::joining;
 use crate::service::PeerService;
 use crate::transport::RaftTransport;
+use crate::{STATE_POOL, generations, joining};
 
 /// Time for an in-flight response to be sent before this node forgets its cluster.
 const LEAVE_DELAY: Duration = Duration::from_millis(300);
@@ -77,10 +77,7 @@ struct Membership {
     watchers: JoinSet<()>,
 }
 
-/// Starts the daemon: adopts running guests, and resumes the node's cluster membership, if any.
-///
-/// # Errors
-/// See [`StartError`]. The node's state is unchanged in that case.
+/// Starts the daemon: adopts running guests, and resumes the node's membership, if any. An error changes nothing.
 pub async fn start(config: Config) -> Result<Arc<Daemon>, StartError> {
     let state_dir = Arc::new(StateDir::open(&config.state_dir)?);
     for dir in [&config.run_dir, &config.log_dir] {
@@ -104,9 +101,7 @@ pub async fn start(config: Config) -> Result<Arc<Daemon>, StartError> {
         _run_dir_lock: run_dir_lock,
     });
     match identity {
-        Some(identity) => {
-            daemon.resume_membership(Arc::new(identity)).await?;
-        }
+        Some(identity) => daemon.resume_membership(Arc::new(identity)).await?,
         // Remove the leftovers of an interrupted `init`, `join` or removal.
         None => {
             daemon.state_dir.wipe()?;
@@ -144,14 +139,9 @@ impl Daemon {
         let id = NodeId(identity.node_id());
         let dir = self.state_dir.make_log_dir()?;
         let opened = tokio::task::spawn_blocking(move || consensus::Store::open(&dir, id, None));
-        match opened.await {
-            Ok(store) => {
-                let store = store?;
-                store.on_writer(guard::priority::daemon_thread);
-                Ok(store)
-            }
-            Err(error) => std::panic::resume_unwind(error.into_panic()),
-        }
+        let store = opened.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
+        store.on_writer(guard::priority::daemon_thread);
+        Ok(store)
     }
 
     async fn open_log(&self, identity: &Arc<Identity>) -> Result<(Arc<dyn Log>, Client), StartError> {
@@ -166,9 +156,8 @@ impl Daemon {
     ) -> Result<(Arc<dyn Log>, Client), StartError> {
         let client = Client::new(Arc::clone(identity));
         store.set_signer(Arc::new(CaSigner::new(Arc::clone(&self.state_dir.keyring), Arc::clone(identity))));
-        let caretaker = self.state_dir.is_witness();
-        let config =
-            consensus::Config { is_witness: caretaker, ..consensus::Config::for_lease(self.state_dir.lease_ms()) };
+        let is_witness = self.state_dir.is_witness();
+        let config = consensus::Config { is_witness, ..consensus::Config::for_lease(self.state_dir.lease_ms()) };
         let wire = Arc::new(RaftTransport { client: client.clone(), views: Default::default() });
         let log = consensus::start(store, config, wire.clone()).await?;
         wire.views.get_or_init(|| log.watch_configuration());
@@ -181,14 +170,8 @@ impl Daemon {
         identity: Arc<Identity>,
         (log, client): (Arc<dyn Log>, Client),
     ) -> Result<(), StartError> {
-        let member = Member::new(
-            Arc::clone(&self.config),
-            Arc::clone(&self.state_dir),
-            Arc::clone(&identity),
-            log,
-            client,
-            Arc::clone(&self.agent),
-        );
+        let (config, state_dir) = (Arc::clone(&self.config), Arc::clone(&self.state_dir));
+        let member = Member::new(config, state_dir, Arc::clone(&identity), log, client, Arc::clone(&self.agent));
         let control = ControlPlane::new(Arc::clone(&member));
         let admit = {
             let member = Arc::clone(&member);
@@ -217,21 +200,17 @@ impl Daemon {
             }
         };
         let mut duties = JoinSet::new();
-        crate::STATE_POOL
-            .spawn_in(&mut duties, self.essential("updating the guard", agent::run_guard_updates(Arc::clone(&member))));
-        crate::STATE_POOL
-            .spawn_in(&mut duties, self.essential("sending checkpoints", agent::remus::protect(Arc::clone(&member))));
-        crate::STATE_POOL
-            .spawn_in(&mut duties, self.essential("resuming guests", agent::run_upkeep(Arc::clone(&member))));
-        duties.spawn(self.essential("archiving jobs", master::archive::write_finished_jobs(Arc::clone(&control))));
-        crate::STATE_POOL.spawn_in(&mut duties, crate::ssconf::run_writer(Arc::clone(&member)));
-        duties.spawn(self.essential("leading", master::watch_leadership(Arc::clone(&control))));
-        duties.spawn(self.essential("reporting this boot", crate::generations::report_boot(Arc::clone(&member))));
-        duties.spawn(self.essential("reporting guest exits", crate::generations::report_exits(Arc::clone(&control))));
-        duties.spawn(
-            self.essential("tracking the lease duration", master::leases::watch_lease_duration(Arc::clone(&member))),
-        );
-        duties.spawn(self.essential("tracking node addresses", crate::transport::follow_routes(Arc::clone(&member))));
+        STATE_POOL
+            .spawn_in(&mut duties, self.essential("updating the guard", agent::run_guard_updates(member.clone())));
+        STATE_POOL.spawn_in(&mut duties, self.essential("sending checkpoints", agent::remus::protect(member.clone())));
+        STATE_POOL.spawn_in(&mut duties, self.essential("resuming guests", agent::run_upkeep(member.clone())));
+        duties.spawn(self.essential("archiving jobs", master::archive::write_finished_jobs(control.clone())));
+        STATE_POOL.spawn_in(&mut duties, crate::ssconf::run_writer(member.clone()));
+        duties.spawn(self.essential("leading", master::watch_leadership(control.clone())));
+        duties.spawn(self.essential("reporting this boot", generations::report_boot(member.clone())));
+        duties.spawn(self.essential("reporting guest exits", generations::report_exits(control.clone())));
+        duties.spawn(self.essential("tracking the lease", master::leases::watch_lease_duration(member.clone())));
+        duties.spawn(self.essential("tracking node addresses", crate::transport::follow_routes(member.clone())));
         duties.spawn(self.essential("monitoring its vote", Arc::clone(&control).watch_vote()));
         let check_state = master::upgrade::compare::check_own_state(Arc::clone(&control));
         duties.spawn(self.essential("comparing its state", check_state));
@@ -293,8 +272,7 @@ impl Daemon {
         Ok(forgotten?)
     }
 
-    /// Stops the daemon cleanly: aborts work in progress, removes the master IP and closes the Raft log. Guests keep
-    /// running.
+    /// Stops the daemon: aborts work in progress, removes the master IP and closes the Raft log. Guests keep running.
     pub async fn shutdown(&self) {
         self.stopping.send_replace(true);
         let _changing = self.changing.lock().await;
@@ -380,12 +358,8 @@ async fn watch_membership(daemon: Weak<Daemon>, member: Arc<Member>) {
         }
         drop(state);
         tokio::select! {
-            changed = views.changed() => {
-                if changed.is_err() {
-                    return;
-                }
-            }
-            () = member.told_to_leave() => break,
+            changed = views.changed() => if changed.is_err() { return },
+            () = member.leave_requested() => break,
         }
     }
     tokio::time::sleep(LEAVE_DELAY).await;

@@ -16,10 +16,7 @@ use tokio::net::TcpStream;
 /// Timeout for another machine to answer a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Assesses a forced recovery on this node, without changing anything.
-///
-/// # Errors
-/// This node cannot be master, or is master already.
+/// Assesses a forced recovery on this node, without changing anything. Fails if it cannot be master, or already is.
 pub async fn assess(member: &Arc<Member>) -> Result<Recovery, Failure> {
     let state = member.state();
     let own = state.nodes.get(&member.id).ok_or_else(|| Failure::unknown("Node", member.name()))?;
@@ -27,19 +24,15 @@ pub async fn assess(member: &Arc<Member>) -> Result<Recovery, Failure> {
         return Err(master::no_candidate(&state));
     }
     if !member.signer.has_key(&state) {
-        return Err(Failure::refused(
-            ErrorCode::WrongState,
-            format!("Nothing was changed: {}", consensus::RecoverError::NoKey),
-        ));
+        let text = format!("Nothing was changed: {}", consensus::RecoverError::NoKey);
+        return Err(Failure::refused(ErrorCode::WrongState, text));
     }
     if master::is_master(member) {
-        return Err(Failure::refused(
-            ErrorCode::WrongInput,
-            format!(
-                "Node '{}' is the master already, and a majority follows it; there is nothing to recover",
-                own.name
-            ),
-        ));
+        let text = format!(
+            "Node '{}' is the master already, and a majority follows it; there is nothing to recover",
+            own.name
+        );
+        return Err(Failure::refused(ErrorCode::WrongInput, text));
     }
     let others = state.nodes.iter().filter(|(id, _)| **id != member.id);
     let probes = others.clone().flat_map(|(_, node)| {
@@ -56,7 +49,7 @@ pub async fn assess(member: &Arc<Member>) -> Result<Recovery, Failure> {
         _ => Vec::new(),
     };
     Ok(Recovery {
-        master: state.master_term.map(|master_term| state.node_name(master_term.node)),
+        master: state.master_term.map(|it| state.node_name(it.node)),
         others: others.map(|(_, node)| node.name.clone()).collect(),
         answering,
         risks: risks(&state, member.id, &replicas),
@@ -77,10 +70,7 @@ async fn probe(name: &str, address: Ipv4Addr, which: &str, port: u16) -> Option<
     }
 }
 
-/// Checks that this node may continue alone, and returns the nodes that the administrator has confirmed to be off.
-///
-/// # Errors
-/// Another node answers, `off` omits a node, or `off` names something that is not another node.
+/// Checks that no other node answers, and that `off` names exactly the other nodes. Returns their IDs.
 pub fn check_preconditions(state: &State, found: &Recovery, off: &[String]) -> Result<Vec<NodeId>, Failure> {
     let refused = |text: String| Err(Failure::refused(ErrorCode::WrongState, text));
     if !found.answering.is_empty() {
@@ -122,11 +112,8 @@ fn risks(state: &State, me: NodeId, replicas: &[ReplicaReport]) -> Vec<String> {
         });
         let mut texts: Vec<String> = mirrored.collect();
         if texts.is_empty() && instance.primary != me {
-            texts.push(format!(
-                "Instance '{}' is not mirrored and waits until node '{}' is back.",
-                instance.name,
-                state.node_name(instance.primary)
-            ));
+            let node = state.node_name(instance.primary);
+            texts.push(format!("Instance '{}' is not mirrored and waits until node '{node}' is back.", instance.name));
         }
         texts
     };
@@ -134,13 +121,8 @@ fn risks(state: &State, me: NodeId, replicas: &[ReplicaReport]) -> Vec<String> {
 }
 
 fn risk(state: &State, me: NodeId, disk: &Disk, mirror: &Mirror, replicas: &[ReplicaReport]) -> String {
-    let others: Vec<String> = mirror
-        .replicas
-        .values()
-        .filter(|it| it.node != me)
-        .map(|it| format!("'{}'", state.node_name(it.node)))
-        .collect();
-    let others = others.join(", ");
+    let others = mirror.replicas.values().filter(|it| it.node != me);
+    let others = others.map(|it| format!("'{}'", state.node_name(it.node))).collect::<Vec<_>>().join(", ");
     let Some((rid, replica)) = mirror.replica_on(me) else {
         return format!(
             "has no replica on this node; its data is only on {others}, and the instance cannot start without it"
@@ -220,23 +202,7 @@ mod tests {
         let vm5 = state.instance_by_name("vm5").unwrap();
         let mirror = vm5.disks[0].mirror.as_ref().unwrap();
         let rid = mirror.replica_on(NodeId(2)).unwrap().0;
-        let report = |held: &str| ReplicaReport {
-            disk: vm5.disks[0].id,
-            replica: rid,
-            role: "Secondary".into(),
-            state: held.into(),
-            peers: Vec::new(),
-            serving: None,
-            counters: Default::default(),
-            pending: 0,
-            waiting: 0,
-            holding: false,
-            suspended: false,
-            verify: None,
-            failed: None,
-            held: None,
-            generations: None,
-        };
+        let report = |disk_state: &str| testing::secondary(vm5.disks[0].id, rid, disk_state);
         let of_vm5 = |state: &State, me: u64, replicas: &[ReplicaReport]| {
             let risks = risks(state, NodeId(me), replicas);
             risks.into_iter().find(|text| text.contains("'vm5'")).unwrap()

@@ -1,10 +1,9 @@
-//! Forced recovery: one node goes on alone (`gnt-cluster master-failover --no-voting`), and who comes back from before that
-//! (protocol, section 11).
+//! Forced recovery (`gnt-cluster master-failover --no-voting`), and the return of nodes that missed it (protocol, 11).
 //!
-//! Members tell one another which incarnation of the cluster they belong to ([`agent::greeting`]). The node that goes on alone
-//! looks first whether any other is there, and what may be lost ([`assessment`]). The master welcomes members that
-//! are in no log of its incarnation; one that finds itself in an older incarnation than the others gives up its own end
-//! of the log, or, if it may have acted in it, does nothing any more and says so ([`rejoin`]).
+//! Members exchange their incarnations ([`agent::greeting`]). Before a node continues alone, it checks that no other
+//! node answers, and reports what may be lost ([`assessment`]). The master readmits nodes that are not Raft members of
+//! its incarnation. A node that finds itself in an older incarnation discards the diverged tail of its Raft log or, if
+//! it may have acted on that tail, stops acting and reports the conflict ([`rejoin`]).
 
 pub mod assessment;
 pub mod rejoin;

@@ -97,9 +97,6 @@ fn stop(vm_id: &VmId) -> io::Result<()> {
 }
 
 /// Saves the Raft entries beyond the fork point to `path`, one per line. Creates no file if there are none.
-///
-/// # Errors
-/// The file cannot be written.
 pub fn report(path: &Path, surplus: &[Surplus]) -> io::Result<()> {
     if surplus.is_empty() {
         return Ok(());
@@ -111,14 +108,8 @@ pub fn report(path: &Path, surplus: &[Surplus]) -> io::Result<()> {
     }
     file.sync_all()?;
     let (first, last) = (surplus[0].index, surplus[surplus.len() - 1].index);
-    tracing::warn!(
-        entries = surplus.len(),
-        first,
-        last,
-        path = %path.display(),
-        "this node's Raft log had entries that the recovered cluster does not have; they were discarded and saved to \
-         this file"
-    );
+    let (entries, path) = (surplus.len(), path.display());
+    tracing::warn!(entries, first, last, %path, "Raft entries that the recovered cluster lacks were moved to a file");
     Ok(())
 }
 

@@ -16,8 +16,7 @@ const MAX_BYTES: usize = 16 << 20;
 pub const BATCH: usize = 500;
 
 /// Returns the jobs to archive: those older than [`RETENTION_US`], and the oldest beyond [`MAX_JOBS`] or [`MAX_BYTES`].
-/// Jobs that others depend on stay. Query jobs are counted separately, so that a read-only user cannot evict other
-/// jobs.
+/// Jobs that others depend on stay. Query jobs count separately, so that a read-only user cannot evict other jobs.
 pub fn due(state: &State, now: Timestamp) -> Vec<JobId> {
     let unfinished = state.jobs.values().filter(|job| !job.status.is_final());
     let awaited: BTreeSet<JobId> = unfinished.flat_map(|job| job.depends.iter().map(|(id, _)| *id)).collect();
@@ -77,15 +76,8 @@ mod tests {
     #[test]
     fn jobs_that_ended_long_ago_go_and_others_stay() {
         use JobStatus::{Canceled, Error, Queued, Running, Success};
-        let state = queue([
-            (1, Success, 7),
-            (2, Error, 8),
-            (3, Canceled, 7),
-            (4, Success, 6),
-            (5, Running, 100),
-            (6, Queued, 100),
-            (7, Success, 0),
-        ]);
+        let ended = [(1, Success, 7), (2, Error, 8), (3, Canceled, 7), (4, Success, 6), (7, Success, 0)];
+        let state = queue(ended.into_iter().chain([(5, Running, 100), (6, Queued, 100)]));
         assert_eq!(due(&state, NOW), ids([2, 1, 3]));
     }
 

@@ -117,8 +117,7 @@ impl Series {
 }
 
 impl Writer {
-    /// Appends the jobs that are not in any file yet. Steps are omitted: they may hold secrets, and serve only to
-    /// resume a job.
+    /// Appends the jobs that are in no file yet, without steps: those may hold secrets, and serve only to resume.
     pub fn append(&mut self, jobs: &[&Job]) -> io::Result<()> {
         let mut new: BTreeSet<Key> =
             jobs.iter().map(|job| Key::of(job)).filter(|key| !self.keys.contains(key)).collect();

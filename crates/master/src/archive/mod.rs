@@ -23,7 +23,7 @@ use rpc::Lane;
 
 use self::files::{Key, Series, Writer};
 use crate::ControlPlane;
-use crate::office::MasterTerm;
+use crate::term::MasterTerm;
 
 /// Path on the port between nodes, from feature level 4 on. The request has a job's id, the answer the job or `null`.
 pub const PATH: &str = "/archived-job";
@@ -141,12 +141,7 @@ pub(crate) async fn find(control: &ControlPlane, id: JobId) -> Option<Job> {
     }
     let others = state.nodes.iter().filter(|(other, node)| **other != member.id && node.may_be_master() && !node.dead);
     let ask = |node: model::NodeId| async move {
-        let (address, letter) = (member.address_of(node)?, member.envelope(id));
-        member
-            .client
-            .call_json::<_, Option<Job>>(node.0, address, Lane::Bulk, PATH, &letter, SEARCH_TIMEOUT)
-            .await
-            .ok()?
+        member.call::<_, Option<Job>>(node, Lane::Bulk, PATH, &member.envelope(id), SEARCH_TIMEOUT).await.ok()?
     };
     let mut answers: FuturesUnordered<_> = others.map(|(node, _)| *node).map(ask).collect();
     while let Some(answer) = answers.next().await {

@@ -14,7 +14,7 @@ use model::{Command, NodeId};
 use rpc::Lane;
 use tokio::time::Instant;
 
-use crate::office::{MasterTerm, TICK_INTERVAL};
+use crate::term::{MasterTerm, TICK_INTERVAL};
 
 /// Path of the request to measure a node's fsync latency. The response is in microseconds, or an error message.
 pub const FSYNC_PATH: &str = "/fsync";
@@ -84,10 +84,7 @@ impl MasterTerm {
             })?;
             round_trip = round_trip.min(begun.elapsed());
         }
-        let micros: Result<u64, String> = (member.client)
-            .call_json(node.0, address, Lane::Control, FSYNC_PATH, &(), FSYNC_TIMEOUT)
-            .await
-            .map_err(|error| crate::chain(&error))?;
+        let micros: Result<u64, String> = member.call(node, Lane::Control, FSYNC_PATH, &(), FSYNC_TIMEOUT).await?;
         Ok(Latency { fsync: Duration::from_micros(micros?), round_trip })
     }
 }

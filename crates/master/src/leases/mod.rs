@@ -13,8 +13,7 @@ pub use length::{FSYNC_PATH, time_fsync, watch_lease_duration};
 pub(crate) use server::{Inbox, LeaseServer};
 pub(crate) use voting::Voting;
 
-/// Path of [`ha_rules::message::Confirm`], by which the master checks that it has not been deposed. The response is a
-/// bool.
+/// Path of [`ha_rules::message::Confirm`], by which the master checks that it is not deposed. Returns a bool.
 pub const CONFIRM_PATH: &str = "/confirm";
 /// Path of [`ha_rules::message::TermBarrier`]. The response is an optional [`ha_rules::message::TermBarrierAck`].
 pub const TERM_BARRIER_PATH: &str = "/fence";

@@ -15,7 +15,7 @@ use ha_rules::grants::{Effect, Event, Grants, NodeStanding};
 use ha_rules::message::{Answer, Confirm, Grant, Renew, TermBarrier, TermBarrierAck};
 use ha_rules::{Now, Times};
 use model::{Generation, Incarnation, NodeGeneration, NodeId, State};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
@@ -55,16 +55,15 @@ impl LeaseServer {
 
     /// Returns the lease timing parameters.
     pub fn times(&self) -> Times {
-        self.grants().times()
+        self.grants.lock().times()
     }
 
     /// See [`Grants::old_leases_ended`].
     pub fn old_leases_ended(&self) -> Option<u64> {
-        self.grants().old_leases_ended(boottime())
+        self.grants.lock().old_leases_ended(boottime())
     }
 
-    /// Answers a renewal after a round that began after the request. Returns [`Answer::NotYet`] if that takes too long
-    /// to be useful.
+    /// Answers a renewal after a round that began after the request, or with [`Answer::NotYet`] if that is too slow.
     pub async fn renew(&self, renew: Renew) -> Answer {
         let (answer, answered) = oneshot::channel();
         if self.inbox.try_send(Message::Renew(renew, answer)).is_err() {
@@ -84,33 +83,33 @@ impl LeaseServer {
 
     /// See [`Grants::without_address`].
     pub fn without_address(&self, node: NodeId) -> u64 {
-        self.grants().without_address(node)
+        self.grants.lock().without_address(node)
     }
 
     /// Returns the age of the latest round that could have granted the node a lease.
     pub fn age(&self, node: NodeId) -> Option<Duration> {
-        self.grants().age(node, boottime())
+        self.grants.lock().age(node, boottime())
     }
 
     /// See [`Grants::has_expired`].
     pub fn has_expired(&self, node: NodeId) -> bool {
-        self.grants().has_expired(node, boottime())
+        self.grants.lock().has_expired(node, boottime())
     }
 
     /// See [`Grants::is_awaited`].
     pub fn is_awaited(&self, node: NodeId) -> bool {
-        self.grants().is_awaited(node, boottime())
+        self.grants.lock().is_awaited(node, boottime())
     }
 
     /// See [`Grants::grace_left`].
     pub fn grace_left(&self, node: NodeId) -> Duration {
-        self.grants().grace_left(node, boottime())
+        self.grants.lock().grace_left(node, boottime())
     }
 
     /// Returns whether all leases from earlier masters have expired (L6).
     pub fn older_leases_expired(&self) -> bool {
         // Node 0 never exists, so it has no grant from this master.
-        self.grants().has_expired(NodeId(0), boottime())
+        self.grants.lock().has_expired(NodeId(0), boottime())
     }
 
     /// Returns whether the node's guard is currently being granted leases.
@@ -121,10 +120,6 @@ impl LeaseServer {
     /// Returns how long an answer stays useful; the requester retries meanwhile.
     fn answer_timeout(&self) -> Duration {
         self.times().renew * 4
-    }
-
-    fn grants(&self) -> MutexGuard<'_, Grants> {
-        self.grants.lock()
     }
 
     /// Runs the server until the Raft log closes. Sends lease expiries to `expiries`.
@@ -157,7 +152,7 @@ impl LeaseServer {
                     self.step(Event::Lease { times, change }, &mut effects);
                     detector.set_times(times);
                 }
-                let now_standing = standings_in(&state);
+                let now_standing = node_standings(&state);
                 if standings.as_ref() != Some(&now_standing) {
                     self.step(Event::Nodes(now_standing.clone()), &mut effects);
                     detector.set_nodes(&now_standing);
@@ -170,7 +165,7 @@ impl LeaseServer {
                 }
             }
             self.execute(effects, &member, &voters, &mut waiting, &mut calls, &expiries);
-            let due = [self.grants().next(), detector.next()].into_iter().flatten().min();
+            let due = [self.grants.lock().next(), detector.next()].into_iter().flatten().min();
             let event = tokio::select! {
                 biased;
                 // Process received requests before judging any node silent (L7).
@@ -208,7 +203,7 @@ impl LeaseServer {
     }
 
     fn step(&self, event: Event, effects: &mut Vec<Effect>) {
-        self.grants().step(boottime(), event, effects);
+        self.grants.lock().step(boottime(), event, effects);
     }
 
     fn execute(
@@ -229,11 +224,8 @@ impl LeaseServer {
                     let lease_ms = u32::try_from(self.times().lease.as_millis()).unwrap_or(u32::MAX);
                     let runs = runs_of(&state, NodeGeneration { node, generation });
                     let (inc, term, master) = (self.incarnation, self.term, member.id);
-                    waiting.answer(
-                        node,
-                        q,
-                        Answer::Granted(Grant { inc, term, generation, q, lease_ms, master, runs }),
-                    );
+                    let grant = Grant { inc, term, generation, q, lease_ms, master, runs };
+                    waiting.answer(node, q, Answer::Granted(grant));
                 }
                 Effect::Refuse { node, q, now } => waiting.answer(node, q, Answer::Ended { now, term: self.term }),
                 Effect::Expire { node, generation, evidence } => {
@@ -266,14 +258,14 @@ impl LeaseServer {
 
     fn send_term_barrier(&self, voters: &BTreeSet<NodeId>, member: &Arc<Member>, calls: &mut JoinSet<()>) {
         let barrier = TermBarrier { inc: self.incarnation, term: self.term };
-        let fenced = |voter, fenced: TermBarrierAck| {
-            let answer = Event::TermBarrierAck { voter, age: Duration::from_millis(fenced.age_ms) };
-            fenced.cold.then_some(Event::ColdVoter).into_iter().chain([answer])
+        let events_of = |voter, ack: TermBarrierAck| {
+            let answer = Event::TermBarrierAck { voter, age: Duration::from_millis(ack.age_ms) };
+            ack.cold.then_some(Event::ColdVoter).into_iter().chain([answer])
         };
         for voter in voters.iter().copied() {
             if voter == member.id {
                 let own = self.voting.term_barrier(member.incarnation(), &member.log.status(), &barrier, boottime());
-                own.into_iter().flat_map(|own| fenced(voter, own)).for_each(|event| self.post_event(event));
+                own.into_iter().flat_map(|own| events_of(voter, own)).for_each(|event| self.post_event(event));
                 continue;
             }
             let (inbox, within) = (self.inbox.clone(), self.answer_timeout());
@@ -281,7 +273,7 @@ impl LeaseServer {
                 call_voter::<_, Option<TermBarrierAck>>(Arc::clone(member), voter, TERM_BARRIER_PATH, barrier, within);
             calls.spawn(async move {
                 if let Some(Some(answer)) = call.await {
-                    for event in fenced(voter, answer) {
+                    for event in events_of(voter, answer) {
                         let _ = inbox.send(Message::Event(event)).await;
                     }
                 }
@@ -289,8 +281,7 @@ impl LeaseServer {
         }
     }
 
-    /// Posts an event from the server's own task, which must not block on its inbox. A full inbox drops it, as a
-    /// network might.
+    /// Posts an event from the server's own task, which must not block. A full inbox drops it, as a network might.
     fn post_event(&self, event: Event) {
         let _ = self.inbox.try_send(Message::Event(event));
     }
@@ -329,9 +320,8 @@ async fn call_voter<Q: Serialize, A: DeserializeOwned>(
     question: Q,
     within: Duration,
 ) -> Option<A> {
-    let address = member.address_of(voter)?;
-    let answer = member.client.call_json(voter.0, address, rpc::Lane::Lease, path, &question, within).await;
-    answer.inspect_err(|error| tracing::trace!(%voter, path, error = crate::chain(error), "no answer")).ok()
+    let answer = member.call(voter, rpc::Lane::Lease, path, &question, within).await;
+    answer.inspect_err(|error| tracing::trace!(%voter, path, %error, "no answer")).ok()
 }
 
 async fn until(due: Option<Now>) {
@@ -342,11 +332,9 @@ async fn until(due: Option<Now>) {
 }
 
 /// Extracts the node status that the lease state machine needs.
-fn standings_in(state: &State) -> BTreeMap<NodeId, NodeStanding> {
+fn node_standings(state: &State) -> BTreeMap<NodeId, NodeStanding> {
     // The master can declare neither itself nor an exempt node dead.
-    let other = |id: NodeId| {
-        state.master_term.is_none_or(|master_term| master_term.node != id) && !state.exemptions.contains(id)
-    };
+    let other = |id: NodeId| state.master_term.is_none_or(|it| it.node != id) && !state.exemptions.contains(id);
     let standing = |id: NodeId, node: &model::Node| NodeStanding {
         generation: node.generation,
         dead: node.dead,

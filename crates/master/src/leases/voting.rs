@@ -38,8 +38,7 @@ impl Voting {
         inner.votes && asked.inc == own && inner.voter.confirm(asked.term, status.term, now)
     }
 
-    /// Answers a term barrier with the age of the last confirmation of a lower term; `None` if this node cannot promise
-    /// anything.
+    /// Answers a term barrier with the age of the last confirmation of a lower term; `None` promises nothing.
     pub fn term_barrier(
         &self,
         own: Incarnation,
@@ -104,8 +103,7 @@ mod tests {
     fn a_new_voter_answers_for_the_time_before_its_vote() {
         let voting = Voting::new(at(0));
         let barrier = TermBarrier { inc: INC, term: 4 };
-        let age =
-            |status: &Status, now| voting.term_barrier(INC, status, &barrier, at(now)).map(|fenced| fenced.age_ms);
+        let age = |status: &Status, now| voting.term_barrier(INC, status, &barrier, at(now)).map(|ack| ack.age_ms);
         voting.observe(&status(4, &[2, 3, 4]), at(5000));
         voting.observe(&status(4, &[1, 4, 5]), at(9000));
         assert_eq!(age(&status(4, &[1, 4, 5]), 9200), Some(200));

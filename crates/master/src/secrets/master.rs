@@ -11,7 +11,7 @@ use protocol::Failure;
 use rpc::Lane;
 use tokio::time::Instant;
 
-use crate::office::MasterTerm;
+use crate::term::MasterTerm;
 
 /// Path on the node port. The request carries a [`KeySet`].
 pub const KEYS_PATH: &str = "/keys";
@@ -55,9 +55,7 @@ impl MasterTerm {
             return Ok(());
         }
         let keys = if node.master_candidate { KeySet::clone(&keys) } else { keys.without_encryption() };
-        let (request, address) = (self.envelope(keys, None), member.address_of(id).ok_or("it is not in the cluster")?);
-        let sent = member.client.call_json(id.0, address, Lane::Control, KEYS_PATH, &request, STORE_TIMEOUT).await;
-        sent.map_err(|error| crate::chain(&error))
+        member.call(id, Lane::Control, KEYS_PATH, &self.envelope(keys, None), STORE_TIMEOUT).await
     }
 
     /// Sends all servers their keys. Returns those that have not stored them, with the reason.
@@ -140,10 +138,8 @@ impl MasterTerm {
                         })
                 };
                 let due = recipients(&state, self.member.id).filter(is_due).map(|(id, node)| async move {
-                    self.send_keys(id)
-                        .await
-                        .ok()
-                        .map(|()| (id, (node.generation, node.master_candidate, Instant::now())))
+                    self.send_keys(id).await.ok()?;
+                    Some((id, (node.generation, node.master_candidate, Instant::now())))
                 });
                 let done = futures::future::join_all(due).await;
                 sent.extend(done.into_iter().flatten());
@@ -181,8 +177,7 @@ impl MasterTerm {
         }
     }
 
-    /// Signs the latest checkpoint. Returns whether the members could use the signature: they keep only the latest
-    /// checkpoint's state.
+    /// Signs the latest checkpoint. Returns whether it is still the latest, the only one that members keep.
     async fn sign_snapshot(&self) -> Result<bool, Failure> {
         self.submit(Vec::new()).await?;
         let checkpoints = self.log().watch_checkpoint();

@@ -4,7 +4,7 @@ use model::secret::was_exposed;
 use model::{Level, State};
 use protocol::agent::Problem;
 
-use crate::office::MasterTerm;
+use crate::term::MasterTerm;
 
 fn warning(node: Option<String>, text: String) -> Problem {
     let (code, kind) = if node.is_some() { ("ENODESECRET", "node") } else { ("ECLUSTERSECRET", "cluster") };

@@ -20,7 +20,7 @@ use protocol::Failure;
 use rpc::{Fault, FaultKind, Lane};
 
 use crate::ControlPlane;
-use crate::office::MasterTerm;
+use crate::term::MasterTerm;
 
 /// Path on the node port. The request is the index of a checkpoint, and the response the state at that index.
 pub const STATE_PATH: &str = "/state";
@@ -36,8 +36,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for a member to send the whole state.
 const STATE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Checks this member's state at each checkpoint, including the last one applied before a restart. Runs on every
-/// member.
+/// Checks this member's state at each checkpoint, including the last one applied before a restart.
 pub async fn check_own_state(control: Arc<ControlPlane>) {
     let mut checkpoints = control.member.log.watch_checkpoint();
     loop {
@@ -53,8 +52,7 @@ pub async fn check_own_state(control: Arc<ControlPlane>) {
     }
 }
 
-/// Compares this member's state with the majority's, and repairs it. Returns whether nothing is left to do until the
-/// next checkpoint.
+/// Compares this member's state with the majority's, and repairs it. Returns whether this checkpoint is settled.
 async fn check(control: &ControlPlane) -> Result<bool, String> {
     let member = &*control.member;
     let diverged = || match member.log.watch_fault().borrow().clone() {

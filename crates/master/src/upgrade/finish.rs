@@ -9,7 +9,7 @@ use protocol::{ErrorCode, Failure};
 use rpc::{Fault, FaultKind, Lane};
 
 use super::status::status;
-use crate::office::MasterTerm;
+use crate::term::MasterTerm;
 
 /// Path on the node port. The request is the level with which the member must stamp its store.
 pub const STAMP_PATH: &str = "/stamp";
@@ -26,10 +26,7 @@ async fn ask_to_stamp(member: &Member, node: NodeId, level: Level) -> Result<(),
     if node == member.id {
         return stamp(member, level).await.map_err(|fault| fault.message);
     }
-    let address = member.address_of(node).ok_or("it is not in the cluster")?;
-    let request = member.envelope(level);
-    let answer = member.client.call_json(node.0, address, Lane::Control, STAMP_PATH, &request, STAMP_TIMEOUT).await;
-    answer.map_err(|error| crate::chain(&error))
+    member.call(node, Lane::Control, STAMP_PATH, &member.envelope(level), STAMP_TIMEOUT).await
 }
 
 impl MasterTerm {
@@ -58,13 +55,9 @@ impl MasterTerm {
             ask_to_stamp(member, *node, level).await.map_err(failed)
         });
         futures::future::try_join_all(stamps).await.map_err(|cause| Failure::failed(interrupted(cause)))?;
-        match self.submit(vec![Command::SetLevel { level, stamped }]).await {
-            Ok(_) => {
-                tracing::info!(%level, "the feature level was raised");
-                self.enable_keys().await.map_err(|failure| Failure { text: interrupted(failure.text), ..failure })?;
-                Ok(level)
-            }
-            Err(failure) => Err(Failure { text: interrupted(failure.text), ..failure }),
-        }
+        let unfinished = |failure: Failure| Failure { text: interrupted(failure.text), ..failure };
+        self.submit(vec![Command::SetLevel { level, stamped }]).await.map_err(unfinished)?;
+        tracing::info!(%level, "the feature level was raised");
+        self.enable_keys().await.map(|()| level).map_err(unfinished)
     }
 }

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_hash_is_no_difference_and_without_a_majority_nobody_is_blamed() {
+    fn a_missing_hash_is_no_difference_and_without_a_majority_no_node_is_blamed() {
         use StateCheck::*;
         for (nodes, expected) in [
             ("aa1b", [Same, Same, Unknown, Differs]),

@@ -30,8 +30,9 @@ pub fn describe_event(state: &State, record: &Record, before: &[&Record]) -> Str
         HistoryEvent::NodeJoined { node: id, generation, was_dead: true } => {
             format!("{} rejoined in generation {generation}, after killing any guests left from before.", node(id))
         }
-        HistoryEvent::NodeJoined { node: id, generation, was_dead: false } => {
-            format!("{} joined in generation {generation}: its machine was booted.", node(id))
+        // The record does not say whether the machine rebooted: a cancelled shutdown also begins a generation.
+        HistoryEvent::NodeJoined { node: id, generation, .. } => {
+            format!("{} joined in generation {generation}.", node(id))
         }
         HistoryEvent::Armed { node: id, armed: true } => format!(
             "{} is armed: it pauses its guests when its lease expires, so it may be declared dead without an operator.",
@@ -53,13 +54,11 @@ pub fn describe_event(state: &State, record: &Record, before: &[&Record]) -> Str
             "The cluster state on {} differed from the majority's at Raft log index {index}, and was replaced by it.",
             node(id)
         ),
-        HistoryEvent::TakenOver { name, from, to, run, reason, .. } if from == to => {
-            format!(
-                "{name} was reassigned to {} after that node rejoined (run {run}): {}",
-                node(to),
-                with_full_stop(reason)
-            )
-        }
+        HistoryEvent::TakenOver { name, from, to, run, reason, .. } if from == to => format!(
+            "{name} was reassigned to {} after that node rejoined (run {run}): {}",
+            node(to),
+            with_full_stop(reason)
+        ),
         HistoryEvent::TakenOver { name, from, to, run, reason, .. } => {
             format!("{name} was taken over from {} by {} (run {run}): {}", node(from), node(to), with_full_stop(reason))
         }

@@ -53,16 +53,14 @@ fn bound(state: &State, observed: &Observations, choices: &[Choice], instance: &
     let Some(slowest) = takeovers.iter().max() else {
         let parts = [("commit", bound.commit_ms), ("promote", bound.promote_ms), ("start", bound.start_ms)];
         let terms = head.into_iter().chain(parts).collect();
-        let note = "no takeover of it was measured yet: commit, promotion and start are what is allowed for them";
+        let note = "no takeover of it was measured yet: commit, promotion and start are upper estimates";
         return report(terms, Some(bound.total().as_millis() as u64), Some(note.into()));
     };
     let rest = slowest.as_millis() as u64;
-    let times = if takeovers.len() == 1 {
-        "in one takeover".into()
-    } else {
-        format!("in {} takeovers, the slowest", takeovers.len())
+    let note = match takeovers.len() {
+        1 => "commit, promotion and start as measured in one takeover".to_owned(),
+        count => format!("commit, promotion and start as measured in the slowest of {count} takeovers"),
     };
-    let note = format!("commit, promotion and start as they were measured {times}");
     let terms = head.into_iter().chain([("measured", rest)]).collect();
     report(terms, Some(bound.election_ms.max(bound.wait_ms) + rest), Some(note))
 }
@@ -86,17 +84,11 @@ fn measured(state: &State, instance: &Instance) -> Vec<Duration> {
 }
 
 /// Returns what would happen if each of the named nodes died now; without names, each `vm_capable` node.
-///
-/// # Errors
-/// If a name is unknown.
 pub fn plans(state: &State, observed: &Observations, names: &[String]) -> Result<Vec<NodePlan>, Failure> {
-    let mut nodes: Vec<NodeId> = if names.is_empty() {
-        state.nodes.iter().filter(|(_, node)| node.vm_capable).map(|(id, _)| *id).collect()
-    } else {
-        let find = |name: &String| state.node_by_name(name).ok_or_else(|| Failure::unknown("Node", name));
-        names.iter().map(|name| find(name).map(|(id, _)| id)).collect::<Result<_, _>>()?
-    };
+    let find = |name: &String| state.node_by_name(name).ok_or_else(|| Failure::unknown("Node", name));
+    let mut nodes: Vec<NodeId> = names.iter().map(|name| find(name).map(|(id, _)| id)).collect::<Result<_, _>>()?;
     if names.is_empty() {
+        nodes.extend(state.nodes.iter().filter(|(_, node)| node.vm_capable).map(|(id, _)| *id));
         nodes.sort_by(|one, other| natural_cmp(&state.node_name(*one), &state.node_name(*other)));
     }
     Ok(nodes.into_iter().map(|id| plan_of(state, observed, id)).collect())
@@ -135,20 +127,14 @@ fn why_not_automatic(state: &State, observed: &Observations, id: NodeId) -> Opti
         return Some(why);
     }
     if observed.voters.len() < STRICT_VOTERS {
-        return Some(format!("{} nodes have to vote for that, and {} does", STRICT_VOTERS, observed.voters.len()));
+        return Some(format!("that needs {STRICT_VOTERS} voters, and the cluster has {}", observed.voters.len()));
     }
     let others = observed.voters.iter().copied().filter(|voter| *voter != id);
     let (left, silent): (BTreeSet<NodeId>, BTreeSet<NodeId>) = others.partition(|voter| observed.has_lease(*voter));
-    (left.len() <= observed.voters.len() / 2).then(|| {
-        format!(
-            "without it {} of {} votes are left, which is no majority: {} silent already",
-            left.len(),
-            observed.voters.len(),
-            match silent.len() {
-                1 => format!("{} is", node_names(state, silent)),
-                _ => format!("{} are", node_names(state, silent)),
-            }
-        )
+    let (left, all, verb) = (left.len(), observed.voters.len(), if silent.len() == 1 { "is" } else { "are" });
+    let silent = node_names(state, silent);
+    (left <= all / 2).then(|| {
+        format!("without it {left} of {all} votes are left, which is no majority: {silent} {verb} silent already")
     })
 }
 

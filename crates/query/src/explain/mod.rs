@@ -1,8 +1,5 @@
 //! Explanations for `cardume why` and `cardume ha`: what happened to an instance or node and why, what would happen if
-//! a node died, and how long that would take.
-//!
-//! The texts are built from the state, its history and the master's [observations](Observations). Nothing is decided
-//! here.
+//! a node died, and how long that would take. They are built from the state, its history and [`Observations`].
 
 mod events;
 mod ha;
@@ -69,7 +66,7 @@ impl Observations {
 /// `node01`, `node01 and node02`, `node01, node02 and node03`.
 fn join_names(names: &[String]) -> String {
     match names {
-        [] => "nobody".into(),
+        [] => "no node".into(),
         [one] => one.clone(),
         [most @ .., last] => format!("{} and {last}", most.join(", ")),
     }

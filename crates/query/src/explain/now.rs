@@ -1,12 +1,12 @@
 //! Describes the current status of an instance or a node.
 
 use ha_rules::takeover::plan_without;
-use model::{AdminState, Disk, HistoryEvent, Instance, NodeGeneration, NodeId, Provision, State};
+use model::{AdminState, Disk, DiskTemplate, HistoryEvent, Instance, NodeGeneration, NodeId, Provision, State};
 use placement::{Demand, Purpose, Target};
 use protocol::agent::Facts;
 
 use super::events::with_full_stop;
-use super::{Observations, join_names, node_names, seconds};
+use super::{Observations, join_names, seconds};
 
 /// Describes where an instance runs or why it does not, the status of its disks, and what happens if its node dies.
 pub fn instance(state: &State, observed: &Observations, instance: &Instance) -> Vec<String> {
@@ -42,7 +42,7 @@ pub fn instance(state: &State, observed: &Observations, instance: &Instance) -> 
 fn awaiting(state: &State, instance: &Instance) -> Option<String> {
     let node = state.nodes.get(&instance.primary).filter(|_| instance.want == AdminState::Up)?;
     Some(format!(
-        "{} is started when its node is back in service: {} {}.",
+        "{} starts when its node is back in service: {} {}.",
         instance.name,
         node.name,
         node.why_unavailable()?
@@ -82,11 +82,8 @@ fn last_failure(state: &State, instance: &Instance) -> Option<String> {
     state.history.iter().rev().find_map(|record| match &record.what {
         HistoryEvent::NotStarted { instance: id, node, run, reason, .. } if *id == instance.id => {
             let is_last = instance.run.is_none_or(|newest| newest == *run);
-            Some(
-                is_last.then(|| {
-                    format!("Its last start, on {}, failed: {}", state.node_name(*node), with_full_stop(reason))
-                }),
-            )
+            let text = format!("Its last start, on {}, failed: {}", state.node_name(*node), with_full_stop(reason));
+            Some(is_last.then_some(text))
         }
         HistoryEvent::Started { instance: id, .. } | HistoryEvent::Moved { instance: id, .. } if *id == instance.id => {
             Some(None)
@@ -110,9 +107,7 @@ fn owned(state: &State, observed: &Observations, instance: &Instance, owner: Nod
         ),
         Some(live) => format!("{name} is on {node}{run}, but its guest is not running: it is {}.", live.state),
         None if instance.want == AdminState::Up => {
-            format!(
-                "{name} should run on {node}{run}, but is not there: it has just stopped, or is just being started."
-            )
+            format!("{name} should run on {node}{run}, but has no process there: it has just stopped, or is starting.")
         }
         None => format!("{name} was on {node}{run} and has stopped."),
     }
@@ -125,7 +120,7 @@ fn orphaned(state: &State, observed: &Observations, instance: &Instance, owner: 
         None => "has left the cluster",
         Some(node) if node.left => "was shut down",
         Some(node) if node.dead => "is dead",
-        Some(_) => "has rebooted since",
+        Some(_) => "has since rejoined in a new generation",
     };
     let mut now = vec![format!("{name} does not run: {had}, its last owner, {past}.")];
     if instance.want != AdminState::Up {
@@ -156,9 +151,6 @@ fn recovery_advice(state: &State, instance: &Instance, owner: NodeGeneration) ->
     };
     let to = instance.secondaries.iter().find(|node| has_all(node) && state.live(**node).is_some())?;
     let (had, to, name) = (state.node_name(owner.node), state.node_name(*to), &instance.name);
-    if instance.disks.iter().any(|disk| disk.mirror.is_none()) {
-        return None;
-    }
     Some(format!(
         "It restarts automatically when {had} is back. If {had} is powered off and stays off, 'gnt-instance failover \
          --ignore-consistency {name}' starts it on {to} from the replicas there ('gnt-node failover \
@@ -168,7 +160,12 @@ fn recovery_advice(state: &State, instance: &Instance, owner: NodeGeneration) ->
 
 fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk) -> String {
     let Some(mirror) = &disk.mirror else {
-        return format!("disk/{index} is a file on {} alone.", state.node_name(instance.primary));
+        let node = state.node_name(instance.primary);
+        return match instance.disk_template {
+            DiskTemplate::SharedFile => format!("disk/{index} is a file on shared storage."),
+            DiskTemplate::Plain => format!("disk/{index} is a logical volume on {node}, and is not mirrored."),
+            _ => format!("disk/{index} is a file on {node}, and is not mirrored."),
+        };
     };
     let dead = |node: NodeId| state.nodes.get(&node).is_none_or(|node| node.dead);
     let with_state = |node: NodeId| {
@@ -218,7 +215,7 @@ pub fn node(state: &State, observed: &Observations, id: NodeId) -> Vec<String> {
     let Some(node) = state.nodes.get(&id) else { return Vec::new() };
     let name = &node.name;
     let mut now = Vec::new();
-    if let Some(master_term) = state.master_term.filter(|master_term| master_term.node == id) {
+    if let Some(master_term) = state.master_term.filter(|it| it.node == id) {
         now.push(format!("{name} is the master (term {}).", master_term.term));
     }
     now.push(match state.live(id) {
@@ -258,7 +255,7 @@ pub fn node(state: &State, observed: &Observations, id: NodeId) -> Vec<String> {
     }
     if let Some(left) = observed.grace.get(&id).filter(|left| !left.is_zero() && node.armed && !node.dead) {
         now.push(format!(
-            "It is waited for {} more, because the majority has only just formed; 'cardume ha set --grace' shortens that.",
+            "Its grace period ends in {}: the majority has only just formed. 'cardume ha set --grace' shortens it.",
             seconds(*left)
         ));
     }
@@ -277,7 +274,7 @@ pub fn node(state: &State, observed: &Observations, id: NodeId) -> Vec<String> {
         let instance = state.instances.get(&choice.instance).map_or_else(String::new, |it| it.name.clone());
         now.push(match choice.to {
             Ok((to, why)) => {
-                format!("If it dies, {} takes {instance} over: {}", node_names(state, [to]), with_full_stop(&why))
+                format!("If it dies, {} takes {instance} over: {}", state.node_name(to), with_full_stop(&why))
             }
             Err(why) => format!("If it dies, {instance} is not taken over: {}", with_full_stop(&why)),
         });

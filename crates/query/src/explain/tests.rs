@@ -1,7 +1,5 @@
 //! Tests of the explanations.
 
-use std::collections::BTreeMap;
-
 use model::{
     Applied, Command, DiskId, Evidence, ForkPoint, Generation, HistoryEvent, Incarnation, InstanceId, NodeChange,
     NodeId, Proposal, RunId, State, Timestamp, Uuid,
@@ -9,14 +7,14 @@ use model::{
 use protocol::wire::Why;
 
 use super::*;
-use crate::tables::{self, testing};
+use crate::list::{self, testing};
 
 /// A cluster in which node01 is the master, node02 owns vm5 (mirrored on both), and node03 is a witness. All are armed,
 /// and the clock starts at vm5's creation.
 struct Fixture {
     state: State,
     at: u64,
-    known: Observations,
+    observed: Observations,
 }
 
 impl Fixture {
@@ -24,27 +22,23 @@ impl Fixture {
         let mut state = testing::cluster();
         state.history = Default::default();
         state.nodes.get_mut(&NodeId(3)).unwrap().vm_capable = false;
-        let mut fixture = Self { state, at: testing::CREATED_AT.0, known: Observations::default() };
+        let mut fixture = Self { state, at: testing::CREATED_AT.0, observed: Observations::default() };
         let id = fixture.id("vm5");
+        let change = Box::new(model::InstanceChange::want(model::AdminState::Up));
         fixture.run(Command::Own { instance: id, node: NodeId(2) });
-        fixture.run(Command::ModifyInstance {
-            instance: id,
-            change: Box::new(model::InstanceChange::want(model::AdminState::Up)),
-        });
+        fixture.run(Command::ModifyInstance { instance: id, change });
         fixture.state.history = Default::default();
         let hosts = [(1, 700), (2, 300)].map(|(node, mib)| (NodeId(node), Host::with_memory(mib)));
         let live = testing::live(&fixture.state).facts.into_iter().filter_map(|(id, asked)| match asked {
-            tables::Asked::Answer(facts) => Some((id, facts)),
+            list::Asked::Answer(facts) => Some((id, facts)),
             _ => None,
         });
-        fixture.known = Observations {
+        fixture.observed = Observations {
             facts: live.collect(),
             hosts: hosts.into(),
             ages: [1, 2, 3].map(|node| (NodeId(node), Duration::from_millis(120))).into(),
-            grace: BTreeMap::new(),
-            unarmed: BTreeMap::new(),
             voters: [1, 2, 3].map(NodeId).into(),
-            times: Times::default(),
+            ..Observations::default()
         };
         fixture
     }
@@ -59,7 +53,7 @@ impl Fixture {
 
     /// Applies a command and advances the clock.
     fn run(&mut self, command: Command) -> Applied {
-        let master_term = Some(self.state.master_term.map_or(0, |master_term| master_term.term));
+        let master_term = Some(self.state.master_term.map_or(0, |it| it.term));
         let incarnation = self.state.incarnation;
         let proposal = Proposal { incarnation, master_term, at: Timestamp(self.at), commands: vec![command] };
         self.at += 250_000;
@@ -94,7 +88,7 @@ impl Fixture {
     }
 
     fn why(&self, name: &str) -> Why {
-        why(&self.state, &self.known, name).unwrap()
+        why(&self.state, &self.observed, name).unwrap()
     }
 
     fn texts(&self, name: &str) -> Vec<String> {
@@ -110,7 +104,7 @@ fn a_takeover_is_reported_with_its_evidence() {
     let (instance, name) = (fixture.id("vm5"), "vm5".to_owned());
     fixture.note(HistoryEvent::Started { instance, name, node: NodeId(1), run });
     fixture.run(Command::JoinNode { node: NodeId(2), boot: "boot2".into(), previous: Generation(2), runs: vec![] });
-    let expected_texts = [
+    let texts = [
         "node02 was declared dead: its lease was not renewed for 1.47 s (the limit is 1.45 s), confirmed by node01 and \
          node03."
             .to_owned(),
@@ -118,16 +112,13 @@ fn a_takeover_is_reported_with_its_evidence() {
         format!("vm5 runs on node01 (run {run}), 0.25 s after it was taken over."),
         "node02 rejoined in generation 4, after killing any guests left from before.".to_owned(),
     ];
-    assert_eq!(fixture.texts("vm5"), expected_texts);
-    assert_eq!(
-        fixture.texts("node02"),
-        [expected_texts[0].clone(), expected_texts[1].clone(), expected_texts[3].clone()]
-    );
-    assert_eq!(fixture.texts("node01"), [expected_texts[1].clone(), expected_texts[2].clone()]);
+    assert_eq!(fixture.texts("vm5"), texts);
+    assert_eq!(fixture.texts("node02"), [0, 1, 3].map(|index| texts[index].clone()));
+    assert_eq!(fixture.texts("node01"), texts[1..3]);
     assert_eq!(fixture.texts("vm1"), Vec::<String>::new(), "it has nothing to do with node02");
     let vm5 = fixture.id("vm5");
     fixture.state.instances.get_mut(&vm5).unwrap().ctime = Timestamp(fixture.at);
-    assert_eq!(fixture.texts("vm5"), expected_texts[1..3], "what its nodes did before it was made does not explain it");
+    assert_eq!(fixture.texts("vm5"), texts[1..3], "events from before its creation are omitted");
     let why = fixture.why("vm5");
     assert_eq!((why.kind.as_str(), why.name.as_str()), ("instance", "vm5"));
     assert_eq!(why.events[0].at, why.events[0].record.at);
@@ -155,7 +146,7 @@ fn every_event_has_a_description() {
         (dead(Evidence::AssertedOff), "node02 was declared dead: an operator asserted that it is off."),
         (
             HistoryEvent::NodeJoined { node: two, generation: Generation(9), was_dead: false },
-            "node02 joined in generation 9: its machine was booted.",
+            "node02 joined in generation 9.",
         ),
         (
             HistoryEvent::Armed { node: two, armed: true },
@@ -167,23 +158,12 @@ fn every_event_has_a_description() {
             "node02 is not armed any more: only an operator can declare it dead.",
         ),
         (
-            HistoryEvent::TakenOver {
-                instance,
-                name: name(),
-                from: two,
-                to: two,
-                run,
-                reason: "it has all data".into(),
-            },
-            "vm5 was reassigned to node02 after that node rejoined (run 7): it has all data.",
+            HistoryEvent::TakenOver { instance, name: name(), from: two, to: two, run, reason: "no loss".into() },
+            "vm5 was reassigned to node02 after that node rejoined (run 7): no loss.",
         ),
         (
-            HistoryEvent::NotTakenOver {
-                instance,
-                name: name(),
-                reason: "no other node has a replica of its disks".into(),
-            },
-            "vm5 was not taken over: no other node has a replica of its disks.",
+            HistoryEvent::NotTakenOver { instance, name: name(), reason: "no other node has a replica".into() },
+            "vm5 was not taken over: no other node has a replica.",
         ),
         (HistoryEvent::Started { instance, name: name(), node: one, run }, "vm5 runs on node01 (run 7)."),
         (
@@ -252,27 +232,23 @@ fn a_restart_is_reported_with_its_latency() {
     fixture.note(HistoryEvent::Started { instance, name: name(), node, run: RunId(9) });
     let texts = fixture.texts("vm5");
     assert_eq!(texts[1], "vm5 runs on node02 (run 8), 0.25 s after its exit was detected.");
-    assert_eq!(texts[2], "vm5 runs on node02 (run 9).", "what came before has its answer already");
+    assert_eq!(texts[2], "vm5 runs on node02 (run 9).", "the crash was followed by a start already");
 }
 
 const BOTH: &str = "disk/0 is in sync on node02 and node01.";
+const PROSPECT: &str = "If node02 dies, node01 takes it over: node01 has in-sync replicas and 700 MiB free.";
+const ADVICE: &str = "It restarts automatically when node02 is back. If node02 is powered off and stays off, \
+    'gnt-instance failover --ignore-consistency vm5' starts it on node01 from the replicas there ('gnt-node failover \
+    --ignore-consistency node02' does so for all of its instances). Writes that reached only node02 are then lost.";
 
 /// Each row: a change to the fixture, and the resulting status of vm5.
 #[test]
 fn the_current_status_of_an_instance() {
     type Row = (&'static str, fn(&mut Fixture), &'static [&'static str]);
     let rows: &[Row] = &[
+        ("it runs", |_| {}, &["vm5 runs on node02 (run 3).", BOTH, PROSPECT]),
         (
-            "it runs",
-            |_| {},
-            &[
-                "vm5 runs on node02 (run 3).",
-                BOTH,
-                "If node02 dies, node01 takes it over: node01 has in-sync replicas and 700 MiB free.",
-            ],
-        ),
-        (
-            "its copy elsewhere is old",
+            "its other replica is outdated",
             |fixture| fixture.outdate(1),
             &[
                 "vm5 runs on node02 (run 3).",
@@ -283,24 +259,16 @@ fn the_current_status_of_an_instance() {
         ),
         (
             "its node does not answer",
-            |fixture| fixture.known.facts.clear(),
-            &[
-                "vm5 belongs to node02 (run 3), which does not answer: it is not known whether it runs.",
-                BOTH,
-                "If node02 dies, node01 takes it over: node01 has in-sync replicas and 700 MiB free.",
-            ],
+            |fixture| fixture.observed.facts.clear(),
+            &["vm5 belongs to node02 (run 3), which does not answer: it is not known whether it runs.", BOTH, PROSPECT],
         ),
         (
-            "it was stopped by the guard",
+            "the guard has paused it",
             |fixture| {
-                let facts = fixture.known.facts.get_mut(&NodeId(2)).unwrap();
+                let facts = fixture.observed.facts.get_mut(&NodeId(2)).unwrap();
                 facts.instances.iter_mut().for_each(|live| live.state = "paused".into());
             },
-            &[
-                "vm5 is on node02 (run 3), but its guest is not running: it is paused.",
-                BOTH,
-                "If node02 dies, node01 takes it over: node01 has in-sync replicas and 700 MiB free.",
-            ],
+            &["vm5 is on node02 (run 3), but its guest is not running: it is paused.", BOTH, PROSPECT],
         ),
         (
             "it is not to run",
@@ -311,7 +279,7 @@ fn the_current_status_of_an_instance() {
             &["vm5 is stopped, as configured.", BOTH],
         ),
         (
-            "nobody has it",
+            "it has no owner",
             |fixture| {
                 fixture.run(Command::Disown { instance: fixture.id("vm5"), run: RunId(3), want: None });
             },
@@ -331,7 +299,7 @@ fn the_current_status_of_an_instance() {
             ],
         ),
         (
-            "its only good copy is on a dead node",
+            "its only in-sync replica is on a dead node",
             |fixture| {
                 fixture.outdate(1);
                 fixture.die(2);
@@ -340,10 +308,7 @@ fn the_current_status_of_an_instance() {
                 "vm5 does not run: node02, its last owner, is dead.",
                 "No node takes it over: no other node can run it with its data: the replica of disk/0 on node01 is not \
                  in sync: it left in version 1.2.",
-                "It restarts automatically when node02 is back. If node02 is powered off and stays off, 'gnt-instance \
-                 failover --ignore-consistency vm5' starts it on node01 from the replicas there ('gnt-node failover \
-                 --ignore-consistency node02' does so for all of its instances). Writes that reached only node02 are \
-                 then lost.",
+                ADVICE,
                 "disk/0 is in sync on node02 (dead) only; the replica on node01 is out of sync since version 1.2.",
             ],
         ),
@@ -360,10 +325,7 @@ fn the_current_status_of_an_instance() {
             &[
                 "vm5 does not run: node02, its last owner, is dead.",
                 "No node takes it over: disk/0 is unverified since the forced recovery of the cluster.",
-                "It restarts automatically when node02 is back. If node02 is powered off and stays off, 'gnt-instance \
-                 failover --ignore-consistency vm5' starts it on node01 from the replicas there ('gnt-node failover \
-                 --ignore-consistency node02' does so for all of its instances). Writes that reached only node02 are \
-                 then lost.",
+                ADVICE,
                 "disk/0 is in sync on node01 only; the replica on node02 (dead) is out of sync since version 1.2; this \
                  is unverified after the forced recovery, so it is unknown which replica has the newest writes.",
             ],
@@ -377,18 +339,29 @@ fn the_current_status_of_an_instance() {
 }
 
 #[test]
+fn a_disk_without_replicas_is_described_by_its_template() {
+    let mut fixture = Fixture::new();
+    let id = fixture.id("vm1");
+    for (template, text) in [
+        (model::DiskTemplate::File, "disk/0 is a file on node01, and is not mirrored."),
+        (model::DiskTemplate::Plain, "disk/0 is a logical volume on node01, and is not mirrored."),
+        (model::DiskTemplate::SharedFile, "disk/0 is a file on shared storage."),
+    ] {
+        fixture.state.instances.get_mut(&id).unwrap().disk_template = template;
+        assert!(fixture.why("vm1").now.iter().any(|line| line == text), "{text}");
+    }
+}
+
+#[test]
 fn an_instance_that_was_removed_is_remembered() {
     let mut fixture = Fixture::new();
-    fixture.note(HistoryEvent::NotTakenOver {
-        instance: fixture.id("vm5"),
-        name: "vm5".into(),
-        reason: "no room".into(),
-    });
+    let instance = fixture.id("vm5");
+    fixture.note(HistoryEvent::NotTakenOver { instance, name: "vm5".into(), reason: "no memory".into() });
     fixture.state.instances = Default::default();
     let why = fixture.why("vm5");
     assert_eq!(why.now, ["vm5 is not in the cluster any more."]);
     assert_eq!(why.events.len(), 1);
-    let failure = super::why(&fixture.state, &fixture.known, "vm77").unwrap_err();
+    let failure = super::why(&fixture.state, &fixture.observed, "vm77").unwrap_err();
     assert!(failure.text.contains("Instance or node 'vm77' not known"), "{failure:?}");
 }
 
@@ -410,7 +383,7 @@ fn the_current_status_of_a_node() {
     assert_eq!(fixture.why("node01").now[0], "node01 is the master (term 7).");
     assert_eq!(fixture.why("node03").now, ["node03 is a member in generation 3.", "It runs no instances."]);
     fixture.run(Command::Disarm { node: NodeId(2) });
-    fixture.known.unarmed.insert(NodeId(2), "its guard does not ask for the node's lease".into());
+    fixture.observed.unarmed.insert(NodeId(2), "its guard does not ask for the node's lease".into());
     let now = fixture.why("node02").now;
     assert_eq!(
         now[1],
@@ -427,7 +400,7 @@ fn the_current_status_of_a_node() {
 fn the_bound_takes_what_was_measured_or_else_what_is_allowed() {
     let mut fixture = Fixture::new();
     let of = |fixture: &Fixture, name: &str| {
-        bounds(&fixture.state, &fixture.known).into_iter().find(|bound| bound.instance == name).unwrap()
+        bounds(&fixture.state, &fixture.observed).into_iter().find(|bound| bound.instance == name).unwrap()
     };
     let terms = |terms: &[(&str, u64)]| terms.iter().map(|(name, ms)| ((*name).to_owned(), *ms)).collect::<Vec<_>>();
     let bound = of(&fixture, "vm5");
@@ -436,9 +409,7 @@ fn the_bound_takes_what_was_measured_or_else_what_is_allowed() {
         terms(&[("election", 650), ("wait", 1451), ("commit", 50), ("promote", 50), ("start", 500)])
     );
     assert_eq!((bound.node.as_str(), bound.total_ms), ("node02", Some(2051)));
-    assert!(
-        bound.note.unwrap().contains("not measured") || of(&fixture, "vm5").note.unwrap().starts_with("no takeover")
-    );
+    assert!(bound.note.unwrap().starts_with("no takeover"));
 
     for (name, why) in [
         (
@@ -456,47 +427,35 @@ fn the_bound_takes_what_was_measured_or_else_what_is_allowed() {
     fixture.die(2);
     let run = fixture.take_over(1);
     fixture.note(HistoryEvent::Started { instance, name: name(), node: NodeId(1), run });
-    fixture.note(HistoryEvent::TakenOver {
-        instance,
-        name: name(),
-        from: NodeId(1),
-        to: NodeId(2),
-        run,
-        reason: "x".into(),
-    });
+    let (from, to) = (NodeId(1), NodeId(2));
+    fixture.note(HistoryEvent::TakenOver { instance, name: name(), from, to, run, reason: "x".into() });
     fixture.note(HistoryEvent::NotStarted { instance, name: name(), node: NodeId(2), run, reason: "x".into() });
     fixture.note(HistoryEvent::Started { instance, name: name(), node: NodeId(2), run });
     fixture.run(Command::JoinNode { node: NodeId(2), boot: "boot2".into(), previous: Generation(2), runs: vec![] });
     let mirror = fixture.state.instance_by_name("vm5").unwrap().disks[0].mirror.clone().unwrap();
     let replica = mirror.replica_on(NodeId(2)).unwrap().0;
     let (by, epoch, ver) = (mirror.primary.unwrap(), mirror.epoch, mirror.ver);
-    fixture.run(Command::InSync {
-        disk: fixture.disk(),
-        by,
-        epoch,
-        ver,
-        replica,
-        generation: fixture.state.nodes[&NodeId(2)].generation,
-    });
+    let generation = fixture.state.nodes[&NodeId(2)].generation;
+    fixture.run(Command::InSync { disk: fixture.disk(), by, epoch, ver, replica, generation });
     let bound = of(&fixture, "vm5");
     assert_eq!(bound.terms, terms(&[("election", 650), ("wait", 1451), ("measured", 500)]));
     assert_eq!(
         (bound.total_ms, bound.note.as_deref()),
-        (Some(1951), Some("commit, promotion and start as they were measured in 2 takeovers, the slowest"))
+        (Some(1951), Some("commit, promotion and start as measured in the slowest of 2 takeovers"))
     );
 }
 
 #[test]
 fn the_plan_says_what_goes_where_and_whether_it_happens_by_itself() {
     let fixture = Fixture::new();
-    let all = plans(&fixture.state, &fixture.known, &[]).unwrap();
+    let all = plans(&fixture.state, &fixture.observed, &[]).unwrap();
     assert_eq!(all.iter().map(|plan| plan.node.as_str()).collect::<Vec<_>>(), ["node01", "node02", "node04"]);
     let plan = &all[1];
     assert!(plan.automatic && plan.note.is_none());
     let moves: Vec<_> =
         plan.instances.iter().map(|it| (it.instance.as_str(), it.to.as_deref(), it.memory_mib)).collect();
     assert_eq!(moves, [("vm3", None, 64), ("vm5", Some("node01"), 64)]);
-    assert!(plans(&fixture.state, &fixture.known, &["vm1".into()]).is_err());
+    assert!(plans(&fixture.state, &fixture.observed, &["vm1".into()]).is_err());
 }
 
 /// Each row: a change to the fixture, and the reason why there would be no automatic takeover.
@@ -510,19 +469,19 @@ fn the_plan_says_why_nothing_happens_by_itself() {
             "not armed",
             |fixture| {
                 fixture.run(Command::Disarm { node: NodeId(2) });
-                fixture.known.unarmed.insert(NodeId(2), "it is marked offline".into());
+                fixture.observed.unarmed.insert(NodeId(2), "it is marked offline".into());
             },
             Some("it is not armed: it is marked offline"),
         ),
         (
             "one voter",
-            |fixture| fixture.known.voters = [NodeId(1)].into(),
-            Some("3 nodes have to vote for that, and 1 does"),
+            |fixture| fixture.observed.voters = [NodeId(1)].into(),
+            Some("that needs 3 voters, and the cluster has 1"),
         ),
         (
             "the witness is silent",
             |fixture| {
-                fixture.known.ages.insert(NodeId(3), Duration::from_secs(60));
+                fixture.observed.ages.insert(NodeId(3), Duration::from_secs(60));
             },
             Some("without it 1 of 3 votes are left, which is no majority: node03 is silent already"),
         ),
@@ -530,7 +489,7 @@ fn the_plan_says_why_nothing_happens_by_itself() {
     for (what, make, expected) in rows {
         let mut fixture = Fixture::new();
         make(&mut fixture);
-        let plan = plans(&fixture.state, &fixture.known, &["node02".into()]).unwrap().remove(0);
+        let plan = plans(&fixture.state, &fixture.observed, &["node02".into()]).unwrap().remove(0);
         assert_eq!((plan.note.as_deref(), plan.automatic), (*expected, expected.is_none()), "{what}");
     }
 }
@@ -540,9 +499,9 @@ fn the_lease_of_every_node_is_reported() {
     let mut fixture = Fixture::new();
     let change = NodeChange { offline: Some(true), ..NodeChange::default() };
     fixture.run(Command::ModifyNode { node: NodeId(4), change });
-    fixture.known.unarmed.insert(NodeId(4), "it is marked offline".into());
+    fixture.observed.unarmed.insert(NodeId(4), "it is marked offline".into());
     fixture.die(2);
-    let leases = status(&fixture.state, &fixture.known);
+    let leases = status(&fixture.state, &fixture.observed);
     let shown: Vec<_> =
         leases.iter().map(|it| (it.node.as_str(), it.dead, it.armed, it.age_ms, it.note.as_deref())).collect();
     assert_eq!(

@@ -9,11 +9,7 @@ use protocol::wire::{Why, WhyEvent};
 use super::events::describe_event;
 use super::{Observations, now};
 
-/// Reports the history and current status of the named instance or node. For a removed instance, reports what the
-/// history still holds.
-///
-/// # Errors
-/// If no object has or had that name.
+/// Reports the history and current status of the named node, or of an instance that exists or is in the history.
 pub fn why(state: &State, observed: &Observations, name: &str) -> Result<Why, Failure> {
     if let Some((id, _)) = state.node_by_name(name) {
         let events = events(state, |record| concerns_node(state, &record.what, id));
@@ -46,9 +42,9 @@ pub fn why(state: &State, observed: &Observations, name: &str) -> Result<Why, Fa
 fn events(state: &State, concerned: impl Fn(&Record) -> bool) -> Vec<WhyEvent> {
     let records: Vec<&Record> = state.history.iter().collect();
     let chosen = records.iter().enumerate().filter(|(_, record)| concerned(record));
-    let event = |(place, record): (usize, &&Record)| WhyEvent {
+    let event = |(index, record): (usize, &&Record)| WhyEvent {
         at: record.at,
-        text: describe_event(state, record, &records[..place]),
+        text: describe_event(state, record, &records[..index]),
         record: Record::clone(record),
     };
     chosen.map(event).collect()

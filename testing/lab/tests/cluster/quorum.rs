@@ -83,7 +83,7 @@ fn an_exempt_server_that_died_needs_an_operator_and_a_late_one_is_waited_for() {
     // This takes longer than a lease.
     cluster.wait_for_exempt("node02", &["node02"]);
     let output = cluster.ok("node02", "cardume why node01");
-    assert!(output.contains("It is waited for") && !output.contains("was declared dead"), "{output}");
+    assert!(output.contains("Its grace period ends in") && !output.contains("was declared dead"), "{output}");
     cluster.ok("node02", "cardume ha set --grace 0");
     eventually("vm1 is taken over", || cluster.guests("node02") == ["vm1"]);
 }

@@ -134,8 +134,7 @@ impl World for MasterTerm {
     }
 
     async fn check_members(&self) -> Vec<Problem> {
-        // If the checkpoint can't be committed, neither can the job's next log line, and the next master repeats the
-        // check.
+        // If the checkpoint can't be committed, neither can the job's next log line: the next master repeats this.
         let Ok((index, reports)) = self.compare_states().await else { return Vec::new() };
         let (state, voters) = (self.member.state(), self.log().status().configurations);
         [crate::upgrade::status::problems(&state, &voters, index, &reports), self.check_secrets().await].concat()

@@ -149,182 +149,132 @@ type LiveGetter = fn(&Row<'_>, ObservedState<'_>) -> Cell;
 
 /// The fields of an instance, ordered by name.
 pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
-    def("admin_state", "InstanceState", Text, "What the administrator wants: up, down or offline", |row| {
+    def("admin_state", "InstanceState", Text, "Desired state: up, down or offline", |row| {
         Cell::value(row.instance.want.as_str())
     }),
     no_value("admin_state_source", "InstanceStateSource", Text),
     def("admin_up", "Autostart", Bool, "Whether the administrator wants it to run", |row| {
         Cell::value(row.instance.want == AdminState::Up)
     }),
-    def(
-        "be/always_failover",
-        "be/always_failover",
-        Bool,
-        "Whether it is stopped and started instead of migrated",
-        |row| row.backend("always_failover"),
-    ),
+    def("be/always_failover", "be/always_failover", Bool, "Whether it is restarted instead of migrated", |row| {
+        row.backend("always_failover")
+    }),
     def("be/auto_balance", "Auto_balance", Bool, "Whether memory is kept free for it", |row| {
         row.backend("auto_balance")
     }),
-    def("be/maxmem", "ConfigMaxMem", Unit, "Most memory, as configured", |row| row.backend("maxmem")),
-    def("be/memory", "ConfigMaxMem", Unit, "Most memory, as configured (older name of be/maxmem)", |row| {
-        row.backend("maxmem")
-    }),
-    def("be/minmem", "ConfigMinMem", Unit, "Least memory, as configured", |row| row.backend("minmem")),
-    def(
-        "be/spindle_use",
-        "be/spindle_use",
-        Number,
-        "How much of a node's disk activity it is expected to take",
-        |row| row.backend("spindle_use"),
-    ),
-    def("be/vcpus", "ConfigVCPUs", Number, "Virtual CPUs, as configured", |row| row.backend("vcpus")),
-    def("beparams", "BackendParameters", Other, "Back-end parameters that hold, defaults included", |row| {
+    def("be/maxmem", "ConfigMaxMem", Unit, "Configured maximum memory", |row| row.backend("maxmem")),
+    def("be/memory", "ConfigMaxMem", Unit, "Older name of be/maxmem", |row| row.backend("maxmem")),
+    def("be/minmem", "ConfigMinMem", Unit, "Configured minimum memory", |row| row.backend("minmem")),
+    def("be/spindle_use", "be/spindle_use", Number, "Expected spindle use", |row| row.backend("spindle_use")),
+    def("be/vcpus", "ConfigVCPUs", Number, "Configured number of vCPUs", |row| row.backend("vcpus")),
+    def("beparams", "BackendParameters", Other, "Effective back-end parameters", |row| {
         dictionary(&row.state.filled_beparams(&row.instance.beparams))
     }),
-    def("bridge", "NicBridge/0", Text, "Bridge of the first network interface", |row| row.first_nic(link)),
-    live("console", "Console", Other, "How to get to its console, while it runs", |row, observed| {
+    def("bridge", "NicBridge/0", Text, "Bridge of the first NIC", |row| row.first_nic(link)),
+    live("console", "Console", Other, "Console access, while it runs", |row, observed| {
         observed.cell(|_| console(&row.instance.name, &row.state.node_name(row.instance.primary)))
     }),
-    def("ctime", "CTime", Timestamp, "When it was made", |row| Cell::value(timestamp(row.instance.ctime))),
-    def(
-        "custom_beparams",
-        "CustomBackendParameters",
-        Other,
-        "Back-end parameters that differ from the cluster's",
-        |row| dictionary(&row.instance.beparams),
-    ),
-    def(
-        "custom_hvparams",
-        "CustomHypervisorParameters",
-        Other,
-        "Hypervisor parameters that differ from the cluster's",
-        |row| dictionary(&row.instance.hvparams),
-    ),
-    def(
-        "custom_nicparams",
-        "CustomNicParameters",
-        Other,
-        "Parameters of each network interface that differ from the cluster's",
-        |row| row.nics(|_, _, nic| json!(nic.params)),
-    ),
-    def(
-        "custom_osparams",
-        "CustomOpSysParameters",
-        Other,
-        "Parameters of the operating system that are its own",
-        |row| dictionary(&row.instance.osparams),
-    ),
+    def("ctime", "CTime", Timestamp, "Creation time", |row| Cell::value(timestamp(row.instance.ctime))),
+    def("custom_beparams", "CustomBackendParameters", Other, "Overridden back-end parameters", |row| {
+        dictionary(&row.instance.beparams)
+    }),
+    def("custom_hvparams", "CustomHypervisorParameters", Other, "Overridden hypervisor parameters", |row| {
+        dictionary(&row.instance.hvparams)
+    }),
+    def("custom_nicparams", "CustomNicParameters", Other, "Overridden parameters of each NIC", |row| {
+        row.nics(|_, _, nic| json!(nic.params))
+    }),
+    def("custom_osparams", "CustomOpSysParameters", Other, "Overridden OS parameters", |row| {
+        dictionary(&row.instance.osparams)
+    }),
     def("disk.count", "Disks", Number, "Number of disks", |row| Cell::value(row.instance.disks.len())),
     def("disk.names", "Disk_names", Other, "Name of each disk", |row| row.disks(|disk| json!(disk.name))),
     def("disk.sizes", "Disk_sizes", Other, "Size of each disk, in MiB", |row| {
         list(row.instance.disks.iter().map(|disk| disk.size_mib))
     }),
     no_value("disk.spindles", "Disk_spindles", Other),
-    def("disk.uuids", "Disk_UUIDs", Other, "Identity of each disk", |row| row.disks(|disk| json!(disk.id))),
+    def("disk.uuids", "Disk_UUIDs", Other, "UUID of each disk", |row| row.disks(|disk| json!(disk.id))),
     def("disk_template", "Disk_template", Text, "How its disks are stored", |row| {
         Cell::value(row.instance.disk_template.name())
     }),
     def("disk_usage", "DiskUsage", Unit, "Space that its disks may take on each of its nodes", |row| {
         Cell::value(row.instance.disks.iter().map(|disk| disk.size_mib).sum::<u64>())
     }),
-    def(
-        "disks_active",
-        "DisksActive",
-        Bool,
-        "Whether its disks are in use: by the guest, or shown on its primary node",
-        |row| Cell::value(!row.instance.disks.is_empty() && row.instance.run.is_some()),
-    ),
-    def("forthcoming", "Forthcoming", Bool, "Whether it is only planned; there is no such thing here", |_| {
-        Cell::value(false)
+    def("disks_active", "DisksActive", Bool, "Whether its disks are in use or activated", |row| {
+        Cell::value(!row.instance.disks.is_empty() && row.instance.run.is_some())
     }),
-    def("hvparams", "HypervisorParameters", Other, "Hypervisor parameters that hold, defaults included", |row| {
+    def("forthcoming", "Forthcoming", Bool, "Always false", |_| Cell::value(false)),
+    def("hvparams", "HypervisorParameters", Other, "Effective hypervisor parameters", |row| {
         dictionary(&row.state.hvparams_of(row.instance, &row.instance.hvparams))
     }),
-    def("hypervisor", "Hypervisor", Text, "Hypervisor that runs it", |row| {
-        Cell::value(row.instance.hypervisor.as_str())
-    }),
-    def("ip", "NicIP/0", Text, "Address of the first network interface", |row| row.first_nic(ip)),
-    def("mac", "NicMAC/0", Text, "Hardware address of the first network interface", |row| row.first_nic(mac)),
-    def("mtime", "MTime", Timestamp, "When its configuration was last changed", |row| {
-        Cell::value(timestamp(row.instance.mtime))
-    }),
-    def("name", "Instance", Text, "Its name", |row| Cell::value(row.instance.name.as_str())),
-    def("network_port", "Network_port", Other, "Port of its graphical console, where it has one", |row| {
+    def("hypervisor", "Hypervisor", Text, "Hypervisor", |row| Cell::value(row.instance.hypervisor.as_str())),
+    def("ip", "NicIP/0", Text, "IP address of the first NIC", |row| row.first_nic(ip)),
+    def("mac", "NicMAC/0", Text, "MAC address of the first NIC", |row| row.first_nic(mac)),
+    def("mtime", "MTime", Timestamp, "Modification time", |row| Cell::value(timestamp(row.instance.mtime))),
+    def("name", "Instance", Text, "Name", |row| Cell::value(row.instance.name.as_str())),
+    def("network_port", "Network_port", Other, "Port of its VNC console, if any", |row| {
         row.instance.network_port.map_or(Cell::empty(CellState::Unavailable), Cell::value)
     }),
-    def("nic.bridges", "NIC_bridges", Other, "Bridge of each network interface", |row| row.nics(link)),
-    def("nic.count", "NICs", Number, "Number of network interfaces", |row| Cell::value(row.instance.nics.len())),
-    def("nic.ips", "NIC_IPs", Other, "Address of each network interface", |row| row.nics(ip)),
-    def("nic.links", "NIC_links", Other, "Bridge of each network interface", |row| row.nics(link)),
-    def("nic.macs", "NIC_MACs", Other, "Hardware address of each network interface", |row| row.nics(mac)),
-    def("nic.modes", "NIC_modes", Other, "Mode of each network interface", |row| row.nics(mode)),
-    def("nic.names", "NIC_Names", Other, "Name of each network interface", |row| row.nics(|_, _, nic| json!(nic.name))),
-    def("nic.networks", "NIC_networks", Other, "Identity of the IP network of each network interface", |row| {
+    def("nic.bridges", "NIC_bridges", Other, "Bridge of each NIC", |row| row.nics(link)),
+    def("nic.count", "NICs", Number, "Number of NICs", |row| Cell::value(row.instance.nics.len())),
+    def("nic.ips", "NIC_IPs", Other, "IP address of each NIC", |row| row.nics(ip)),
+    def("nic.links", "NIC_links", Other, "Bridge of each NIC", |row| row.nics(link)),
+    def("nic.macs", "NIC_MACs", Other, "MAC address of each NIC", |row| row.nics(mac)),
+    def("nic.modes", "NIC_modes", Other, "Mode of each NIC", |row| row.nics(mode)),
+    def("nic.names", "NIC_Names", Other, "Name of each NIC", |row| row.nics(|_, _, nic| json!(nic.name))),
+    def("nic.networks", "NIC_networks", Other, "UUID of the IP network of each NIC", |row| {
         row.nics(|_, _, nic| json!(nic.network))
     }),
-    def("nic.networks.names", "NIC_networks_names", Other, "Name of the IP network of each network interface", |row| {
+    def("nic.networks.names", "NIC_networks_names", Other, "Name of the IP network of each NIC", |row| {
         row.nics(network)
     }),
-    def("nic.uuids", "NIC_UUIDs", Other, "Identity of each network interface", |row| {
-        row.nics(|_, _, nic| json!(nic.uuid))
-    }),
-    def("nic.vlans", "NIC_VLANs", Other, "VLAN of each network interface", |row| {
+    def("nic.uuids", "NIC_UUIDs", Other, "UUID of each NIC", |row| row.nics(|_, _, nic| json!(nic.uuid))),
+    def("nic.vlans", "NIC_VLANs", Other, "VLAN of each NIC", |row| {
         row.nics(|state, instance, nic| json!(state.nicparams_of(instance, nic).get("vlan")))
     }),
-    def("nic_link", "NicLink/0", Text, "Bridge of the first network interface", |row| row.first_nic(link)),
-    def("nic_mode", "NicMode/0", Text, "Mode of the first network interface", |row| row.first_nic(mode)),
-    def("nic_network", "NicNetwork/0", Text, "IP network of the first network interface", |row| row.first_nic(network)),
-    live("oper_ram", "Memory", Unit, "Memory that it has now, as its hypervisor says", |_, observed| {
-        observed.cell(|run| run.memory_now_mib().into())
-    }),
-    live("oper_state", "Running", Bool, "Whether it runs now, as its hypervisor says", |_, observed| {
+    def("nic_link", "NicLink/0", Text, "Bridge of the first NIC", |row| row.first_nic(link)),
+    def("nic_mode", "NicMode/0", Text, "Mode of the first NIC", |row| row.first_nic(mode)),
+    def("nic_network", "NicNetwork/0", Text, "IP network of the first NIC", |row| row.first_nic(network)),
+    live("oper_ram", "Memory", Unit, "Current memory", |_, observed| observed.cell(|run| run.memory_now_mib().into())),
+    live("oper_state", "Running", Bool, "Whether it is running", |_, observed| {
         observed.run().map_or_else(Cell::empty, |run| Cell::value(run.is_some()))
     }),
-    live("oper_vcpus", "VCPUs", Number, "Virtual CPUs that it has now, as its hypervisor says", |_, observed| {
-        observed.cell(|run| run.vcpus.into())
-    }),
+    live("oper_vcpus", "VCPUs", Number, "Current number of vCPUs", |_, observed| observed.cell(|run| run.vcpus.into())),
     def("os", "OS", Text, "Operating system and its variant", |row| Cell::value(row.instance.os.as_str())),
-    def("osparams", "OpSysParameters", Other, "Parameters of the operating system that hold", |row| {
+    def("osparams", "OpSysParameters", Other, "Effective OS parameters", |row| {
         dictionary(&row.state.osparams_of(row.instance))
     }),
-    def("pnode", "Primary_node", Text, "Node that has it, running or not", |row| {
-        Cell::value(row.state.node_name(row.instance.primary))
-    }),
+    def("pnode", "Primary_node", Text, "Primary node", |row| Cell::value(row.state.node_name(row.instance.primary))),
     def("pnode.group", "PrimaryNodeGroup", Text, "Group of its primary node", |row| {
         optional(row.group_name(row.instance.primary))
     }),
-    def("pnode.group.uuid", "PrimaryNodeGroupUUID", Text, "Identity of the group of its primary node", |row| {
+    def("pnode.group.uuid", "PrimaryNodeGroupUUID", Text, "UUID of the group of its primary node", |row| {
         optional(row.state.group_of(row.instance.primary).map(|id| id.to_string()))
     }),
     def("sda_size", "Disk/0", Unit, "Size of the first disk", |row| row.size(0)),
     def("sdb_size", "Disk/1", Unit, "Size of the second disk", |row| row.size(1)),
-    def("serial_no", "SerialNo", Number, "Grows with each change of its configuration", |row| {
-        Cell::value(row.instance.serial_no)
-    }),
-    def("snodes", "Secondary_Nodes", Other, "Nodes that hold further replicas of its disks", |row| {
+    def("serial_no", "SerialNo", Number, "Configuration serial number", |row| Cell::value(row.instance.serial_no)),
+    def("snodes", "Secondary_Nodes", Other, "Secondary nodes", |row| {
         list(row.instance.secondaries.iter().map(|id| row.state.node_name(*id)))
     }),
-    def("snodes.group", "SecondaryNodesGroups", Other, "Groups of the nodes that hold further replicas", |row| {
+    def("snodes.group", "SecondaryNodesGroups", Other, "Groups of its secondary nodes", |row| {
         list(row.instance.secondaries.iter().filter_map(|node| row.group_name(*node)))
     }),
-    def("snodes.group.uuid", "SecondaryNodesGroupsUUID", Other, "Identities of these groups", |row| {
+    def("snodes.group.uuid", "SecondaryNodesGroupsUUID", Other, "UUIDs of the groups of its secondary nodes", |row| {
         list(row.instance.secondaries.iter().filter_map(|node| Some(row.state.group_of(*node)?.to_string())))
     }),
     live(
         "status",
         "Status",
         Text,
-        "What is wanted and what is so: running, ADMIN_down or ADMIN_offline where both agree; ERROR_down or ERROR_up where \
-         they don't; ERROR_ioerror while it is paused for a disk error; \
-         ERROR_wrongnode, ERROR_nodedown or ERROR_nodeoffline where its node is the matter",
+        "running, ADMIN_down or ADMIN_offline if desired and actual state agree; ERROR_down or ERROR_up if they \
+         differ; ERROR_ioerror while paused after a disk error; ERROR_wrongnode, ERROR_nodedown or ERROR_nodeoffline \
+         for a problem with its node",
         |row, observed| Cell::value(observed.status(row.instance.want)),
     ),
-    def("tags", "Tags", Other, "Its tags", |row| list(row.instance.tags.iter().map(String::as_str))),
-    def("uuid", "UUID", Text, "Its identity, never given again", |row| Cell::value(row.instance.id.to_string())),
-    def("vcpus", "ConfigVCPUs", Number, "Virtual CPUs, as configured (older name of be/vcpus)", |row| {
-        row.backend("vcpus")
-    }),
+    def("tags", "Tags", Other, "Tags", |row| list(row.instance.tags.iter().map(String::as_str))),
+    def("uuid", "UUID", Text, "UUID, never reused", |row| Cell::value(row.instance.id.to_string())),
+    def("vcpus", "ConfigVCPUs", Number, "Older name of be/vcpus", |row| row.backend("vcpus")),
 ];
 
 /// Returns one field of an instance.
@@ -433,14 +383,11 @@ mod tests {
         });
         assert_eq!(moved, ("ERROR_wrongnode".into(), memory.clone()));
         // A second run elsewhere is ignored while the committed run is on the primary.
-        assert_eq!(
-            status_of(|_, live| {
-                let run = runs_of(live, 1)[0].clone();
-                runs_of(live, 2).push(run);
-            })
-            .0,
-            "running"
-        );
+        let twice = status_of(|_, live| {
+            let run = runs_of(live, 1)[0].clone();
+            runs_of(live, 2).push(run);
+        });
+        assert_eq!(twice.0, "running");
     }
 
     #[test]
@@ -511,24 +458,10 @@ mod tests {
     fn an_unavailable_node_decides_the_status() {
         let down = ("ERROR_nodedown".to_owned(), Cell::empty(CellState::NoData));
         let offline = ("ERROR_nodeoffline".to_owned(), Cell::empty(CellState::Offline));
-        assert_eq!(
-            status_of(|_, live| {
-                live.facts.insert(NodeId(1), Asked::NoAnswer);
-            }),
-            down
-        );
-        assert_eq!(
-            status_of(|_, live| {
-                live.facts.clear();
-            }),
-            down
-        );
-        assert_eq!(
-            status_of(|_, live| {
-                live.facts.insert(NodeId(1), Asked::Offline);
-            }),
-            offline
-        );
+        let answering = |asked| status_of(|_, live| _ = live.facts.insert(NodeId(1), asked));
+        assert_eq!(answering(Asked::NoAnswer), down);
+        assert_eq!(answering(Asked::Offline), offline);
+        assert_eq!(status_of(|_, live| live.facts.clear()), down);
         assert_eq!(status_of(|state, _| state.nodes.get_mut(&NodeId(1)).unwrap().offline = true), offline);
         // The state overrides an earlier answer.
         assert_eq!(status_of(|state, _| state.nodes.get_mut(&NodeId(1)).unwrap().dead = true), down);

@@ -6,17 +6,14 @@ use protocol::format::{Units, size};
 use protocol::wire::Tree;
 
 use super::{entry, inherited, line_or_none, subtree, time};
-use crate::tables::{self, Live, ObservedState, Runs};
+use crate::list::{self, Live, ObservedState, Runs};
 
 /// Builds the output of `gnt-instance info` for the named instances, in that order; for all without names. With
 /// `is_static`, only the configuration is shown.
-///
-/// # Errors
-/// A name is unknown.
 pub fn instance_info(state: &State, live: &Live, names: &[String], is_static: bool) -> Result<Tree, Failure> {
     let names = (!names.is_empty()).then_some(names);
     let runs = Runs::new(live);
-    let chosen = tables::select("Instance", names, tables::instances(state))?;
+    let chosen = list::select("Instance", names, list::instances(state))?;
     let shown = chosen.into_iter().map(|instance| {
         let observed = (!is_static).then(|| runs.observe(state, live, instance));
         instance_tree(state, instance, observed)
@@ -83,17 +80,11 @@ fn nodes(state: &State, instance: &Instance) -> Tree {
         Some((state.groups.get(&node.group)?.name.as_str(), node.group))
     };
     let primary = group(instance.primary).map_or_else(String::new, |(name, uuid)| format!("{name} (UUID {uuid})"));
-    let secondaries: Vec<String> = instance
-        .secondaries
-        .iter()
-        .map(|id| {
-            let node = state.node_name(*id);
-            match group(*id) {
-                Some((name, uuid)) => format!("{node} (group {name}, group UUID {uuid})"),
-                None => node,
-            }
-        })
-        .collect();
+    let secondary = |id: &NodeId| match group(*id) {
+        Some((name, uuid)) => format!("{} (group {name}, group UUID {uuid})", state.node_name(*id)),
+        None => state.node_name(*id),
+    };
+    let secondaries: Vec<String> = instance.secondaries.iter().map(secondary).collect();
     Tree::List(vec![
         Tree::Map(vec![entry("primary", state.node_name(instance.primary)), entry("group", primary)]),
         Tree::Map(vec![entry("secondaries", secondaries.join(", "))]),
@@ -172,8 +163,7 @@ fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk, live: boo
     Tree::Map(entries)
 }
 
-/// Returns the committed state of a mirrored disk. Resync progress is not included: `cardume disk status` queries the
-/// nodes for it.
+/// Returns the committed state of a mirrored disk. Resync progress needs the nodes: see `cardume disk status`.
 fn mirrored(state: &State, instance: &Instance, mirror: &Mirror, live: bool) -> Vec<(String, Tree)> {
     let mut replicas: Vec<&MirrorReplica> = mirror.replicas.values().collect();
     replicas.sort_by_key(|replica| (replica.node != instance.primary, replica.slot));
@@ -220,8 +210,8 @@ fn last_comparison(mirror: &Mirror) -> String {
 mod tests {
     use super::super::yaml;
     use super::*;
-    use crate::tables::Asked;
-    use crate::tables::testing::{self, CREATED_AT};
+    use crate::list::Asked;
+    use crate::list::testing::{self, CREATED_AT};
     use model::AdminState;
     use protocol::format::tree;
 

@@ -119,10 +119,7 @@ pub fn nodes_to_ask(state: &State, query: &Query) -> BTreeSet<NodeId> {
     wanted.into_iter().filter(answers).collect()
 }
 
-/// Builds a table. Rows are in the order of the requested names, or in natural order without names.
-///
-/// # Errors
-/// A name is unknown, or the table is too large.
+/// Builds a table, unless it is too large. Rows are in the order of the requested names, or else in natural order.
 pub fn table(state: &State, live: &Live, query: &Query) -> Result<Table, Failure> {
     let names = query.names.as_deref();
     let data = match query.what {

@@ -26,7 +26,7 @@ type Getter = fn(&str, &LockRow) -> Cell;
 /// The fields of a lock, ordered by name.
 pub const FIELDS: &[FieldDef<Getter>] = &[
     def("mode", "Mode", Other, "How it is held: exclusive or shared", |_, row| optional(row.mode.map(mode_name))),
-    def("name", "Name", Text, "Its name", |name, _| Cell::value(name)),
+    def("name", "Name", Text, "Name", |name, _| Cell::value(name)),
     def("owner", "Owner", Other, "Jobs that hold it", |_, row| list(row.owners.iter().map(|job| job.0))),
     def("pending", "Pending", Other, "Jobs that wait for it, in the order in which they get it", |_, row| {
         list(row.pending.iter().map(|(mode, job)| json!([mode_name(*mode), job])))
@@ -47,20 +47,14 @@ type FilterGetter = fn(Uuid, &JobFilter) -> Cell;
 
 /// The fields of a job filter, ordered by name.
 pub const FILTER_FIELDS: &[FieldDef<FilterGetter>] = &[
-    def("action", "Action", Other, "What becomes of a job that it is about", |_, filter| {
-        Cell::value(Value::from(filter.action))
-    }),
-    def("predicates", "Predicates", Other, "What has to hold of a job", |_, filter| {
+    def("action", "Action", Other, "Action on matching jobs", |_, filter| Cell::value(Value::from(filter.action))),
+    def("predicates", "Predicates", Other, "Conditions that a job must match", |_, filter| {
         Cell::value(filter.predicates.clone())
     }),
-    def("priority", "Priority", Number, "Lower ones are asked first", |_, filter| Cell::value(filter.priority)),
-    def("reason_trail", "ReasonTrail", Other, "Why there is this rule", |_, filter| {
-        Cell::value(filter.reason_trail.clone())
-    }),
-    def("uuid", "UUID", Text, "Its identity", |id, _| Cell::value(id.to_string())),
-    def("watermark", "Watermark", Number, "Number of the newest job when it was made", |_, filter| {
-        Cell::value(filter.watermark.0)
-    }),
+    def("priority", "Priority", Number, "Lower values apply first", |_, filter| Cell::value(filter.priority)),
+    def("reason_trail", "ReasonTrail", Other, "Reason trail", |_, filter| Cell::value(filter.reason_trail.clone())),
+    def("uuid", "UUID", Text, "UUID", |id, _| Cell::value(id.to_string())),
+    def("watermark", "Watermark", Number, "Newest job ID at its creation", |_, filter| Cell::value(filter.watermark.0)),
 ];
 
 /// Returns one field of a job filter.

@@ -32,59 +32,49 @@ fn instances(state: &State, id: NetworkId) -> Vec<&str> {
 
 /// The fields of an IP network, ordered by name.
 pub const FIELDS: &[FieldDef<Getter>] = &[
-    def("ctime", "CTime", Timestamp, "When it was made", |_, _, network| Cell::value(timestamp(network.ctime))),
-    def("external_reservations", "ExternalReservations", Text, "Addresses that others use", |_, _, network| {
+    def("ctime", "CTime", Timestamp, "Creation time", |_, _, network| Cell::value(timestamp(network.ctime))),
+    def("external_reservations", "ExternalReservations", Text, "Externally reserved addresses", |_, _, network| {
         Cell::value(network.settings.reserved.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
     }),
     def("free_count", "FreeCount", Number, "Number of addresses that are free", |state, id, network| {
         Cell::value(map(state, id, network).matches('.').count())
     }),
-    def("gateway", "Gateway", Other, "Address of its router", |_, _, network| {
+    def("gateway", "Gateway", Other, "Gateway", |_, _, network| {
         optional(network.settings.gateway.map(|address| address.to_string()))
     }),
-    def("gateway6", "IPv6Gateway", Other, "IPv6 address of its router", |_, _, network| {
+    def("gateway6", "IPv6Gateway", Other, "IPv6 gateway", |_, _, network| {
         optional(network.settings.gateway6.map(|address| address.to_string()))
     }),
     def("group_cnt", "NodeGroups", Number, "Number of groups that it is connected to", |_, _, network| {
         Cell::value(network.groups.len())
     }),
-    def(
-        "group_list",
-        "GroupList",
-        Other,
-        "Groups that it is connected to, with mode, link and VLAN of interfaces there",
-        |state, _, network| {
-            list(network.groups.iter().filter_map(|(group, params)| {
-                let filled = state.filled_nicparams(params);
-                let name = &state.groups.get(group)?.name;
-                Some(json!([name, filled.get("mode"), filled.get("link"), filled.get("vlan")]))
-            }))
-        },
-    ),
+    def("group_list", "GroupList", Other, "Connected groups, with NIC mode, link and VLAN", |state, _, network| {
+        list(network.groups.iter().filter_map(|(group, params)| {
+            let filled = state.filled_nicparams(params);
+            let name = &state.groups.get(group)?.name;
+            Some(json!([name, filled.get("mode"), filled.get("link"), filled.get("vlan")]))
+        }))
+    }),
     def("inst_cnt", "Instances", Number, "Number of instances that are in it", |state, id, _| {
         Cell::value(instances(state, id).len())
     }),
     def("inst_list", "InstanceList", Other, "Instances that are in it", |state, id, _| list(instances(state, id))),
-    def("mac_prefix", "MacPrefix", Other, "First three octets of the hardware addresses in it", |_, _, network| {
+    def("mac_prefix", "MacPrefix", Other, "First three octets of its MAC addresses", |_, _, network| {
         optional(network.settings.mac_prefix.clone())
     }),
     def("map", "Map", Text, "Its addresses in order: X is taken, a dot is free", |state, id, network| {
         Cell::value(map(state, id, network))
     }),
-    def("mtime", "MTime", Timestamp, "When it was last changed", |_, _, network| Cell::value(timestamp(network.mtime))),
-    def("name", "Network", Text, "Its name", |_, _, network| Cell::value(network.name.as_str())),
+    def("mtime", "MTime", Timestamp, "Modification time", |_, _, network| Cell::value(timestamp(network.mtime))),
+    def("name", "Network", Text, "Name", |_, _, network| Cell::value(network.name.as_str())),
     def("network", "Subnet", Text, "Its addresses", |_, _, network| optional(network.subnet.map(String::from))),
-    def("network6", "IPv6Subnet", Other, "The IPv6 network beside it", |_, _, network| {
-        optional(network.settings.network6.clone())
-    }),
+    def("network6", "IPv6Subnet", Other, "IPv6 subnet", |_, _, network| optional(network.settings.network6.clone())),
     def("reserved_count", "ReservedCount", Number, "Number of addresses that are taken", |state, id, network| {
         Cell::value(map(state, id, network).matches('X').count())
     }),
-    def("serial_no", "SerialNo", Number, "Grows with each change of its configuration", |_, _, network| {
-        Cell::value(network.serial_no)
-    }),
-    def("tags", "Tags", Other, "Its tags", |_, _, network| list(network.tags.iter().map(String::as_str))),
-    def("uuid", "UUID", Text, "Its identity, never given again", |_, id, _| Cell::value(id.to_string())),
+    def("serial_no", "SerialNo", Number, "Configuration serial number", |_, _, network| Cell::value(network.serial_no)),
+    def("tags", "Tags", Other, "Tags", |_, _, network| list(network.tags.iter().map(String::as_str))),
+    def("uuid", "UUID", Text, "UUID, never reused", |_, id, _| Cell::value(id.to_string())),
 ];
 
 /// Returns one field of a network.

@@ -8,7 +8,7 @@ use protocol::Failure;
 use protocol::agent::calls;
 use tokio::time::Instant;
 
-use crate::office::{MasterTerm, TICK_INTERVAL};
+use crate::term::{MasterTerm, TICK_INTERVAL};
 
 /// Timeout for the previous master to drop the master IP.
 const MASTER_IP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);

@@ -9,23 +9,17 @@ use protocol::{ErrorCode, Failure};
 use super::MasterTerm;
 
 impl MasterTerm {
-    /// Sets or removes a node's fence agent.
-    ///
-    /// # Errors
-    /// The node is unknown, the agent's name is invalid, or its options would let it succeed while the machine still
-    /// runs.
+    /// Sets or removes a node's fence agent. Refuses options that would let it succeed while the machine still runs.
     pub(crate) async fn set_fence(&self, name: &str, fence: Option<Fence>) -> Result<(), Failure> {
         if let Some(fence) = &fence
             && !fence.agent.starts_with('/')
             && (!fence.agent.starts_with("fence_") || fence.agent.contains('/'))
         {
-            return Err(Failure::refused(
-                ErrorCode::WrongInput,
-                format!(
-                    "'{}' is not a fence agent. Give a name that begins with 'fence_', or an absolute path",
-                    fence.agent
-                ),
-            ));
+            let text = format!(
+                "'{}' is not a fence agent. Give a name that begins with 'fence_', or an absolute path",
+                fence.agent
+            );
+            return Err(Failure::refused(ErrorCode::WrongInput, text));
         }
         if let Some(reason) = fence.as_ref().and_then(Fence::unsafe_option) {
             let text = format!("This would not prove that node '{name}' is off: {reason}. Nothing was changed");
@@ -47,9 +41,6 @@ impl MasterTerm {
     }
 
     /// Queries the power status of nodes through their fence agents, from every node that may have to fence them.
-    ///
-    /// # Errors
-    /// A node is unknown or has no fence agent.
     pub(crate) async fn test_fences(&self, names: &[String]) -> Result<Vec<FenceTest>, Failure> {
         let state = self.member.state();
         let chosen: Vec<NodeId> = match names {

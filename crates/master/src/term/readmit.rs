@@ -15,8 +15,7 @@ const GREETING_TIMEOUT: Duration = Duration::from_millis(700);
 /// Timeout for a node to catch up with the Raft log.
 const ADD_LEARNER_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Readmits the nodes that a forced recovery left out of Raft, as soon as they are ready. Runs for the whole master
-/// term.
+/// Readmits the nodes that a forced recovery left out of Raft, as soon as they are ready. Runs for the whole term.
 pub async fn readmit_members(member: &Arc<Member>) {
     loop {
         for node in absent(member) {
@@ -55,7 +54,7 @@ async fn invite(member: &Arc<Member>, node: NodeId) {
             tracing::warn!(
                 name,
                 incarnation = theirs.incarnation.n,
-                "the node follows another incarnation of the cluster"
+                "the node is in another incarnation of the cluster"
             );
         }
     }

@@ -99,14 +99,10 @@ pub const FIELDS: &[FieldDef<Getter>] = &[
         Cell::value(os.settings.blacklisted)
     }),
     def("hidden", "Hidden", Bool, "Whether it is left out of lists", |os| Cell::value(os.settings.hidden)),
-    def("name", "Name", Text, "Its name", |os| Cell::value(os.name.as_str())),
-    def(
-        "node_status",
-        "NodeStatus",
-        Other,
-        "Of each node whether it can be used there, and its folder or why not",
-        |os| list(os.nodes.iter().map(|(node, valid, text)| json!([node, valid, text]))),
-    ),
+    def("name", "Name", Text, "Name", |os| Cell::value(os.name.as_str())),
+    def("node_status", "NodeStatus", Other, "Per node: validity, and directory or reason", |os| {
+        list(os.nodes.iter().map(|(node, valid, text)| json!([node, valid, text])))
+    }),
     def("os_hvp", "OsHypervisorParams", Other, "Parameters of hypervisors that are set for its instances", |os| {
         let of = |(name, params): (&String, &Params)| (name.clone(), dictionary(params).1);
         Cell::value(serde_json::Value::Object(os.settings.hvparams.iter().map(of).collect()))

@@ -1,15 +1,15 @@
-//! The master: everything a node does only while it is master.
+//! One master term. A [`MasterTerm`] owns the lease server, the HA controller, the job runner, the master IP, the Raft
+//! membership and the distribution of cluster keys.
 //!
-//! A [`MasterTerm`] owns the lease server, the failover controller, the job runner, the master IP, the membership of
-//! the Raft log and the distribution of cluster keys.
+//! [`watch_leadership`] is the loop. When Raft elects this node, it commits an entry that begins the master term, then
+//! runs those services until leadership or the Raft term changes. They are then dropped in mid-operation.
 //!
-//! [`watch_leadership`] is the outer loop. When Raft elects this node, it commits an entry that begins the master term,
-//! then runs the services above until leadership or the Raft term changes. They are then dropped in mid-operation; the
-//! next master resumes from the replicated state.
-//!
-//! # Invariants
+//! Invariants:
 //! - Raft leadership alone does not permit acting: the node first commits `BeginMasterTerm` in its own term.
-//! - Every proposal and every RPC to a node carries that term. The state machine rejects proposals of an earlier term.
+//! - Every proposal and node RPC carries that term, so the state machine and the nodes reject a deposed master.
+//! - Nothing in memory outlives the term. The next master resumes jobs and takeovers from the replicated state.
+//! - A lease is granted only after a quorum has confirmed the term (L2).
+//! - A leader whose state has a fault, or that lacks the cluster key, transfers the leadership instead (U6).
 //! - The master IP is taken down before the role is handed over, and whenever the term ends.
 //! - Leases and takeovers run in their own tasks, so jobs and clients cannot delay them.
 
@@ -24,7 +24,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use agent::{Member, names, now};
+use agent::{Member, names, now, to_failure};
 use consensus::{Committed, ProposeError};
 use ha_controller::Failover;
 use ha_rules::{STRICT_VOTERS, Times};
@@ -69,15 +69,12 @@ pub struct MasterTerm {
     /// Set when the role is about to be given up, so that the master IP is not brought up again. Held while the IP is
     /// brought up, so that this cannot race with taking it down.
     pub(crate) leaving: Mutex<bool>,
-    /// Grants leases to the guards.
     pub(crate) lease_server: Arc<LeaseServer>,
-    /// The failover controller's in-memory state.
     memory: ha_controller::FailoverState,
     /// Commit latency of the entry that began this term.
     pub(crate) commit: Duration,
     /// The key generated for a cluster that has none yet. Held while that key is being enabled.
     pub(crate) first_key: Mutex<Option<model::Uuid>>,
-    /// The job runner.
     runner: OnceLock<Weak<Runner>>,
 }
 
@@ -214,8 +211,7 @@ async fn become_master(control: &ControlPlane, term: u64) -> Option<(Arc<MasterT
     let state = member.state();
     state.cluster.as_ref()?;
     if !state.nodes.get(&member.id)?.may_be_master() {
-        // The previous master is probably among them, and dead. If none accepts, this node stays Raft leader and
-        // retries.
+        // The previous master is probably among them, and dead. If none accepts, this node stays leader and retries.
         if let Err(error) = member.log.transfer_to_any(&candidates(member), TRANSFER_TIMEOUT).await {
             tracing::info!(%error, "no candidate can become master yet");
         }
@@ -267,11 +263,7 @@ impl MasterTerm {
         Failover { master: self, memory: &self.memory }
     }
 
-    /// Enables or disables automatic failover. Disabling returns once every node is disarmed; after enabling, nodes are
-    /// armed in the background.
-    ///
-    /// # Errors
-    /// The change could not be committed.
+    /// Switches automatic failover. Disabling returns once every node is disarmed; arming happens in the background.
     pub(crate) async fn switch_ha(&self, on: bool) -> Result<(), Failure> {
         let change = ClusterChange { ha: Some(on), ..ClusterChange::default() };
         self.submit(vec![Command::ModifyCluster(change)]).await?;
@@ -279,9 +271,6 @@ impl MasterTerm {
     }
 
     /// Changes the given settings of automatic failover, and returns all settings.
-    ///
-    /// # Errors
-    /// A value is out of range, or the change could not be committed.
     pub(crate) async fn set_ha(
         &self,
         grace_s: Option<u32>,
@@ -305,17 +294,15 @@ impl MasterTerm {
         self.runner.get().and_then(Weak::upgrade).map_or_else(Vec::new, |runner| runner.lock_rows())
     }
 
-    /// Gives up leadership in favour of another node.
+    /// Hands the master role over to another node.
     pub(crate) async fn hand_over(&self, to: NodeId) -> Result<(), Failure> {
         let state = self.member.state();
         let Some(node) = state.nodes.get(&to) else {
             return Err(Failure::unknown("Node", to));
         };
         if !node.may_be_master() {
-            return Err(Failure::refused(
-                ErrorCode::WrongState,
-                format!("Node '{}' is not a master candidate", node.name),
-            ));
+            let text = format!("Node '{}' is not a master candidate", node.name);
+            return Err(Failure::refused(ErrorCode::WrongState, text));
         }
         *self.leaving.lock().await = true;
         let outcome = self.step_down(to).await;
@@ -340,7 +327,6 @@ impl MasterTerm {
                 }
             })?;
         }
-        let failed = |error: &dyn std::error::Error| Failure::failed(crate::chain(error));
         if !self.log().status().voters.contains(&to) {
             let both = BTreeSet::from([self.member.id, to]);
             let wanted = voters(&state, &both, to);
@@ -349,9 +335,9 @@ impl MasterTerm {
             if wanted.len() < STRICT_VOTERS {
                 self.failover().disarm_all().await?;
             }
-            self.log().set_voters(wanted, MEMBERSHIP_TIMEOUT).await.map_err(|error| failed(&error))?;
+            self.log().set_voters(wanted, MEMBERSHIP_TIMEOUT).await.map_err(to_failure)?;
         }
-        self.log().transfer_leader(to, TRANSFER_TIMEOUT).await.map_err(|error| failed(&error))
+        self.log().transfer_leader(to, TRANSFER_TIMEOUT).await.map_err(to_failure)
     }
 
     /// Hands the master role over when writes to the Raft log are slow on this node (L10). A master that is starved of
@@ -363,8 +349,7 @@ impl MasterTerm {
         loop {
             ticks.tick().await;
             let took = self.log().write_time();
-            // Two nodes with slow disks must not pass the role back and forth, and each attempt takes the master IP
-            // down.
+            // Two nodes with slow disks must not pass the role back and forth: each attempt takes the master IP down.
             if took < SLOW_LOG_THRESHOLD || since.elapsed() < MIN_TERM_DURATION {
                 continue;
             }
@@ -375,11 +360,8 @@ impl MasterTerm {
                 **id != self.member.id && node && self.lease_server.has_lease(**id)
             };
             let Some(next) = status.voters.iter().find(able) else { continue };
-            tracing::warn!(
-                ?took,
-                to = state.node_name(*next),
-                "writes to the Raft log are slow; handing the master role over"
-            );
+            let to = state.node_name(*next);
+            tracing::warn!(?took, to, "writes to the Raft log are slow; handing the master role over");
             if let Err(failure) = self.hand_over(*next).await {
                 tracing::warn!(%failure, "the handover failed; this node stays master");
                 since = Instant::now();
@@ -391,9 +373,10 @@ impl MasterTerm {
     pub(crate) async fn destroy(&self) -> Result<(), Failure> {
         let state = self.member.state();
         if let Some(job) = state.jobs.values().find(|job| !job.status.is_final()) {
+            let summary = job.ops.first().map_or("", |op| op.summary.as_str());
             return Err(Failure::refused(
                 ErrorCode::WrongState,
-                format!("Job {} ({}) has not ended yet", job.id, job.ops.first().map_or("", |op| op.summary.as_str())),
+                format!("Job {} ({summary}) has not ended yet", job.id),
             ));
         }
         // Dry run, so that a rejection comes before any side effect.
@@ -409,7 +392,7 @@ impl MasterTerm {
             *self.leaving.lock().await = false;
             return Err(failure);
         }
-        self.member.tell_to_leave();
+        self.member.request_leave();
         Ok(())
     }
 

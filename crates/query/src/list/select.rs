@@ -6,12 +6,9 @@ use protocol::Failure;
 use protocol::format::natural_cmp;
 
 /// Returns the named objects in the order of the names, without duplicates; without names, all objects in natural
-/// order. A name with `*` (any text) or `?` (one character) is a pattern, which may match nothing.
-///
-/// # Errors
-/// A name is unknown. `kind`, such as `Instance`, is used in the message.
-pub fn select<T>(kind: &str, names: Option<&[String]>, objects: Vec<(String, T)>) -> Result<Vec<T>, Failure> {
-    let mut objects = objects;
+/// order. A name with `*` (any text) or `?` (one character) is a pattern, which may match nothing. Any other name
+/// must exist; `kind`, such as `Instance`, is used in that error.
+pub fn select<T>(kind: &str, names: Option<&[String]>, mut objects: Vec<(String, T)>) -> Result<Vec<T>, Failure> {
     objects.sort_by(|(left, _), (right, _)| natural_cmp(left, right));
     let Some(names) = names else {
         return Ok(objects.into_iter().map(|(_, object)| object).collect());

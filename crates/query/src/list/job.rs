@@ -26,16 +26,14 @@ fn ops(job: &Job, value: fn(&Op) -> serde_json::Value) -> Cell {
 
 /// The fields of a job, ordered by name.
 pub const FIELDS: &[FieldDef<Getter>] = &[
-    def("archived", "Archived", Bool, "Whether it was taken out of the queue; such jobs are not listed", |_| {
-        Cell::value(false)
-    }),
+    def("archived", "Archived", Bool, "Always false: archived jobs are not listed", |_| Cell::value(false)),
     def("end_ts", "End", FieldKind::Timestamp, "When it ended", |job| time(job.end)),
     def("id", "ID", Number, "Its number", |job| Cell::value(job.id.0)),
     def("opend", "OpCode_end", Other, "When each opcode ended", |job| ops(job, |op| json!(op.end.map(timestamp)))),
     def("opexec", "OpCode_exec", Other, "When each opcode had its locks", |job| {
         ops(job, |op| json!(op.exec.map(timestamp)))
     }),
-    def("oplog", "OpCode_log", Other, "What each opcode has told: number, time, kind, text", |job| {
+    def("oplog", "OpCode_log", Other, "Log of each opcode: number, time, kind, text", |job| {
         ops(job, |op| {
             op.log.iter().map(|line| json!([line.serial, timestamp(line.at), line.kind, line.message])).collect()
         })
@@ -56,7 +54,7 @@ pub const FIELDS: &[FieldDef<Getter>] = &[
         Cell::value(job.status.as_str())
     }),
     def("summary", "Summary", Other, "One line for each opcode", |job| ops(job, |op| op.summary.as_str().into())),
-    def("user", "User", Text, "Who asked for it", |job| Cell::value(job.user.as_str())),
+    def("user", "User", Text, "Submitting user", |job| Cell::value(job.user.as_str())),
 ];
 
 /// Returns one field of a job.

@@ -15,7 +15,7 @@ pub fn cluster_info(state: &State, voters: &BTreeSet<NodeId>, os_search_path: &[
     let Some(cluster) = &state.cluster else {
         return Tree::Map(Vec::new());
     };
-    let master = state.master_term.map_or_else(|| "(none)".to_owned(), |master_term| state.node_name(master_term.node));
+    let master = state.master_term.map_or_else(|| "(none)".to_owned(), |it| state.node_name(it.node));
     let os_names = |chosen: fn(&OsSettings) -> bool| {
         line(cluster.os.iter().filter(|(_, settings)| chosen(settings)).map(|(name, _)| name.as_str()))
     };
@@ -108,7 +108,7 @@ fn availability(state: &State, voters: &BTreeSet<NodeId>) -> Tree {
         entry("voters", line_or_none(voting.iter().map(String::as_str))),
         entry("witness", line_or_none(witnesses)),
         entry("incarnation", state.incarnation.n),
-        entry("term of office", state.master_term.map_or(0, |master_term| master_term.term)),
+        entry("term of office", state.master_term.map_or(0, |it| it.term)),
         entry("address owner", owner),
     ])
 }
@@ -117,7 +117,7 @@ fn availability(state: &State, voters: &BTreeSet<NodeId>) -> Tree {
 mod tests {
     use super::super::yaml;
     use super::*;
-    use crate::tables::testing::{self, CREATED_AT};
+    use crate::list::testing::{self, CREATED_AT};
     use model::ParamValue;
     use protocol::format::tree;
 

@@ -5,17 +5,14 @@ use protocol::Failure;
 use protocol::wire::Tree;
 
 use super::{entry, inherited, python_bool, subtree};
-use crate::tables::{self, Asked, Instances, Live};
+use crate::list::{self, Asked, Instances, Live};
 
 /// Builds the output of `gnt-node info` for the named nodes, in that order; for all without names.
-///
-/// # Errors
-/// A name is unknown.
 pub fn node_info(state: &State, live: &Live, names: &[String]) -> Result<Tree, Failure> {
     let names = (!names.is_empty()).then_some(names);
     let instances = Instances::new(state);
     let list = |names: &[&str]| Tree::List(names.iter().map(Tree::text).collect());
-    let nodes = tables::select("Node", names, tables::nodes(state))?.into_iter().map(|(id, node)| {
+    let nodes = list::select("Node", names, list::nodes(state))?.into_iter().map(|(id, node)| {
         let mut entries = vec![
             entry("Node name", &node.name),
             entry("primary ip", node.primary_ip),
@@ -46,7 +43,7 @@ pub fn node_info(state: &State, live: &Live, names: &[String]) -> Result<Tree, F
 mod tests {
     use super::super::yaml;
     use super::*;
-    use crate::tables::testing;
+    use crate::list::testing;
     use protocol::format::tree;
 
     fn shown(names: &[&str]) -> Result<String, Failure> {

@@ -15,6 +15,7 @@ use model::{
 };
 use protocol::Opcode;
 use protocol::agent::{Facts, LiveInstance, OsInfo};
+use protocol::disks::ReplicaReport;
 use protocol::op::TestDelay;
 
 use super::{Asked, Live};
@@ -23,7 +24,7 @@ use super::{Asked, Live};
 pub const CREATED_AT: Timestamp = Timestamp(1_700_000_000_000_000);
 
 fn run(state: &mut State, command: Command) -> Applied {
-    let master_term = Some(state.master_term.map_or(0, |master_term| master_term.term));
+    let master_term = Some(state.master_term.map_or(0, |it| it.term));
     let proposal = Proposal { incarnation: state.incarnation, master_term, at: CREATED_AT, commands: vec![command] };
     state.apply(&proposal).unwrap().remove(0)
 }
@@ -38,6 +39,9 @@ fn memory(mib: i64) -> Params {
 
 fn instance(number: u64, primary: u64, mib: i64, disk_mib: u64) -> Instance {
     let unique = |what: u128| Uuid::from_u128(what << 64 | u128::from(number));
+    let (id, access, ctime) = (DiskId(unique(2)), DiskAccess::Rw, CREATED_AT);
+    let disk = Disk { id, name: None, size_mib: disk_mib, access, ctime, mirror: None, volume_group: None };
+    let mac = format!("aa:00:00:00:00:{number:02x}");
     Instance {
         id: InstanceId(unique(1)),
         name: format!("vm{number}"),
@@ -56,26 +60,8 @@ fn instance(number: u64, primary: u64, mib: i64, disk_mib: u64) -> Instance {
         beparams: memory(mib),
         osparams: Params::new(),
         disk_template: if disk_mib == 0 { DiskTemplate::Diskless } else { DiskTemplate::File },
-        disks: (disk_mib > 0)
-            .then(|| Disk {
-                id: DiskId(unique(2)),
-                name: None,
-                size_mib: disk_mib,
-                access: DiskAccess::Rw,
-                ctime: CREATED_AT,
-                mirror: None,
-                volume_group: None,
-            })
-            .into_iter()
-            .collect(),
-        nics: vec![Nic {
-            uuid: unique(3),
-            name: None,
-            mac: format!("aa:00:00:00:00:{number:02x}"),
-            ip: None,
-            network: None,
-            params: Params::new(),
-        }],
+        disks: if disk_mib == 0 { Vec::new() } else { vec![disk] },
+        nics: vec![Nic { uuid: unique(3), name: None, mac, ip: None, network: None, params: Params::new() }],
         ctime: CREATED_AT,
         mtime: CREATED_AT,
         serial_no: 1,
@@ -86,6 +72,27 @@ fn instance(number: u64, primary: u64, mib: i64, disk_mib: u64) -> Instance {
 /// Returns the ID of vm5's replica on a node.
 pub fn replica(node: u8) -> ReplicaId {
     ReplicaId(Uuid::from_u128(0x5000 + u128::from(node)))
+}
+
+/// Returns the report of an idle secondary replica in the disk state `state`.
+pub fn secondary(disk: DiskId, replica: ReplicaId, state: &str) -> ReplicaReport {
+    ReplicaReport {
+        disk,
+        replica,
+        role: "Secondary".into(),
+        state: state.into(),
+        peers: Vec::new(),
+        serving: None,
+        counters: Default::default(),
+        pending: 0,
+        waiting: 0,
+        holding: false,
+        suspended: false,
+        verify: None,
+        failed: None,
+        held: None,
+        generations: None,
+    }
 }
 
 /// Builds the cluster's state.
@@ -196,21 +203,18 @@ pub fn live(state: &State) -> Live {
             cpus_of_node: 4,
             cpu_nodes: 1,
             cpu_sockets: 1,
-            inventory: None,
             memory_total_mib: 8000,
             memory_free_mib: 7000,
             memory_node_mib: 500,
             disk_total_mib: 100_000,
             disk_free_mib: 90_000,
-            mirror_free_mib: 0,
-            volumes_total_mib: 0,
-            volumes_free_mib: 0,
             cpus: 4,
             boot: format!("boot{node}"),
             time: CREATED_AT.0,
             version: "0.1.0".into(),
             accelerator: "tcg".into(),
             instances: instances.collect(),
+            ..Facts::default()
         })
     };
     let busybox = OsInfo {

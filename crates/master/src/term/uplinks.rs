@@ -62,14 +62,9 @@ impl MasterTerm {
         }
         let live: BTreeSet<NodeId> = state.nodes.keys().copied().filter(|id| state.live(*id).is_some()).collect();
         let own = reachable_nodes(member, live.clone()).await;
-        let voters = member.envelope(self.log().status().voters);
-        let ask = |node: NodeId| {
-            let voters = &voters;
-            async move {
-                let address = member.address_of(node)?;
-                let seen = member.client.call_json(node.0, address, Lane::Control, UPLINK_PATH, voters, REPORT_TIMEOUT);
-                Some((node, seen.await.ok()?))
-            }
+        let voters = &member.envelope(self.log().status().voters);
+        let ask = |node: NodeId| async move {
+            Some((node, member.call(node, Lane::Control, UPLINK_PATH, voters, REPORT_TIMEOUT).await.ok()?))
         };
         let others = live.difference(&own).copied().filter(|id| *id != member.id && has_two_networks(id));
         let mut probes: Probes = join_all(others.map(ask)).await.into_iter().flatten().collect();

@@ -31,92 +31,57 @@ fn ndparams(state: &State, group: &Group) -> model::Params {
 
 /// The fields of a node group, ordered by name.
 pub const FIELDS: &[FieldDef<Getter>] = &[
-    def(
-        "alloc_policy",
-        "AllocPolicy",
-        Text,
-        "Whether new instances go there: preferred, last_resort or unallocable",
-        |_, _, group| Cell::value(group.alloc_policy.as_str()),
-    ),
-    def("ctime", "CTime", Timestamp, "When it was made", |_, _, group| Cell::value(timestamp(group.ctime))),
-    def(
-        "custom_diskparams",
-        "CustomDiskParameters",
-        Other,
-        "Parameters of disk templates that differ from the cluster's",
-        |_, _, group| {
-            Cell::value(
-                group
-                    .diskparams
-                    .iter()
-                    .map(|(it, params)| (it.name().to_owned(), json!(params)))
-                    .collect::<Map<_, _>>(),
-            )
-        },
-    ),
-    def(
-        "custom_ipolicy",
-        "CustomInstancePolicy",
-        Other,
-        "Parts of the instance policy that differ from the cluster's",
-        |_, _, group| Cell::value(json!(group.ipolicy)),
-    ),
-    def("custom_ndparams", "CustomNDParams", Other, "Node parameters that differ from the cluster's", |_, _, group| {
+    def("alloc_policy", "AllocPolicy", Text, "preferred, last_resort or unallocable", |_, _, group| {
+        Cell::value(group.alloc_policy.as_str())
+    }),
+    def("ctime", "CTime", Timestamp, "Creation time", |_, _, group| Cell::value(timestamp(group.ctime))),
+    def("custom_diskparams", "CustomDiskParameters", Other, "Overridden disk parameters", |_, _, group| {
+        let templates = group.diskparams.iter().map(|(it, params)| (it.name().to_owned(), json!(params)));
+        Cell::value(templates.collect::<Map<_, _>>())
+    }),
+    def("custom_ipolicy", "CustomInstancePolicy", Other, "Overridden parts of the instance policy", |_, _, group| {
+        Cell::value(json!(group.ipolicy))
+    }),
+    def("custom_ndparams", "CustomNDParams", Other, "Overridden node parameters", |_, _, group| {
         dictionary(&group.ndparams)
     }),
-    def("diskparams", "DiskParameters", Other, "Parameters of disk templates that hold", |state, id, _| {
+    def("diskparams", "DiskParameters", Other, "Effective disk parameters", |state, id, _| {
         let filled = |template: DiskTemplate| json!(state.filled_diskparams(template, Some(id)));
         let all = DiskTemplate::ALL.into_iter().map(|it| (it.name().to_owned(), filled(it)));
         Cell::value(all.collect::<Map<String, Value>>())
     }),
-    def("ipolicy", "InstancePolicy", Other, "The instance policy that holds", |state, id, _| {
+    def("ipolicy", "InstancePolicy", Other, "Effective instance policy", |state, id, _| {
         Cell::value(json!(state.policy(Some(id))))
     }),
-    def("mtime", "MTime", Timestamp, "When it was last changed", |_, _, group| Cell::value(timestamp(group.mtime))),
-    def("name", "Group", Text, "Its name", |_, _, group| Cell::value(group.name.as_str())),
+    def("mtime", "MTime", Timestamp, "Modification time", |_, _, group| Cell::value(timestamp(group.mtime))),
+    def("name", "Group", Text, "Name", |_, _, group| Cell::value(group.name.as_str())),
     no_value("ndp/cpu_speed", "ndp/cpu_speed", Number),
     no_value("ndp/exclusive_storage", "ExclusiveStorage", Bool),
-    def(
-        "ndp/memory_percent",
-        "MemoryPercent",
-        Number,
-        "Percent of a node's memory that may be promised to guests",
-        |state, _, group| parameter(&ndparams(state, group), "memory_percent"),
-    ),
-    def(
-        "ndp/oob_program",
-        "OutOfBandProgram",
-        Other,
-        "Program that switches a node from outside",
-        |state, _, group| parameter(&ndparams(state, group), "oob_program"),
-    ),
+    def("ndp/memory_percent", "MemoryPercent", Number, "Percent of memory available to guests", |state, _, group| {
+        parameter(&ndparams(state, group), "memory_percent")
+    }),
+    def("ndp/oob_program", "OutOfBandProgram", Other, "Power control program", |state, _, group| {
+        parameter(&ndparams(state, group), "oob_program")
+    }),
     no_value("ndp/ovs", "OpenvSwitch", Bool),
     no_value("ndp/ovs_link", "OpenvSwitchLink", Other),
     no_value("ndp/ovs_name", "OpenvSwitchName", Other),
-    def("ndp/spindle_count", "SpindleCount", Number, "Devices for disks in a node", |state, _, group| {
+    def("ndp/spindle_count", "SpindleCount", Number, "Number of spindles", |state, _, group| {
         parameter(&ndparams(state, group), "spindle_count")
     }),
     no_value("ndp/ssh_port", "ndp/ssh_port", Number),
-    def("ndparams", "NDParams", Other, "Node parameters that hold", |state, _, group| {
+    def("ndparams", "NDParams", Other, "Effective node parameters", |state, _, group| {
         dictionary(&ndparams(state, group))
     }),
     def("node_cnt", "Nodes", Number, "Number of its nodes", |state, id, _| Cell::value(nodes(state, id).len())),
     def("node_list", "NodeList", Other, "Its nodes", |state, id, _| list(nodes(state, id))),
-    def(
-        "pinst_cnt",
-        "Instances",
-        Number,
-        "Number of instances that have one of its nodes as primary node",
-        |state, id, _| Cell::value(instances(state, id).len()),
-    ),
-    def("pinst_list", "InstanceList", Other, "Instances that have one of its nodes as primary node", |state, id, _| {
-        list(instances(state, id))
+    def("pinst_cnt", "Instances", Number, "Number of primary instances", |state, id, _| {
+        Cell::value(instances(state, id).len())
     }),
-    def("serial_no", "SerialNo", Number, "Grows with each change of its configuration", |_, _, group| {
-        Cell::value(group.serial_no)
-    }),
-    def("tags", "Tags", Other, "Its tags", |_, _, group| list(group.tags.iter().map(String::as_str))),
-    def("uuid", "UUID", Text, "Its identity, never given again", |_, id, _| Cell::value(id.to_string())),
+    def("pinst_list", "InstanceList", Other, "Primary instances", |state, id, _| list(instances(state, id))),
+    def("serial_no", "SerialNo", Number, "Configuration serial number", |_, _, group| Cell::value(group.serial_no)),
+    def("tags", "Tags", Other, "Tags", |_, _, group| list(group.tags.iter().map(String::as_str))),
+    def("uuid", "UUID", Text, "UUID, never reused", |_, id, _| Cell::value(id.to_string())),
 ];
 
 /// Returns one field of a group.

@@ -78,15 +78,13 @@ type LiveGetter = fn(&Row<'_>, &Facts) -> Value;
 
 /// The fields of a node, ordered by name.
 pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
-    live("bootid", "BootID", Text, "Identity of the present boot of its kernel", |_, facts| facts.boot.as_str().into()),
+    live("bootid", "BootID", Text, "ID of its current boot", |_, facts| facts.boot.as_str().into()),
     live("cnodes", "CNodes", Number, "NUMA nodes", |_, facts| facts.cpu_nodes.into()),
-    live("cnos", "CNOs", Number, "Logical processors that the node itself may use", |_, facts| {
-        facts.cpus_of_node.into()
-    }),
-    live("csockets", "CSockets", Number, "Sockets of processors", |_, facts| facts.cpu_sockets.into()),
+    live("cnos", "CNOs", Number, "Logical CPUs available to the node itself", |_, facts| facts.cpus_of_node.into()),
+    live("csockets", "CSockets", Number, "CPU sockets", |_, facts| facts.cpu_sockets.into()),
     def("ctime", "CTime", Timestamp, "When it was added", |row| Cell::value(timestamp(row.node.ctime))),
-    live("ctotal", "CTotal", Number, "Logical processors", |_, facts| facts.cpus.into()),
-    def("custom_ndparams", "CustomNodeParameters", Other, "Node parameters that are its own", |row| {
+    live("ctotal", "CTotal", Number, "Logical CPUs", |_, facts| facts.cpus.into()),
+    def("custom_ndparams", "CustomNodeParameters", Other, "Overridden node parameters", |row| {
         dictionary(&row.node.ndparams)
     }),
     live("dfree", "DFree", Unit, "Space that is free for disks", |_, facts| space(facts).1.into()),
@@ -96,7 +94,7 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     def("group", "Group", Text, "Its group", |row| {
         optional(row.state.groups.get(&row.node.group).map(|group| group.name.as_str()))
     }),
-    def("group.uuid", "GroupUUID", Text, "Identity of its group", |row| Cell::value(row.node.group.to_string())),
+    def("group.uuid", "GroupUUID", Text, "UUID of its group", |row| Cell::value(row.node.group.to_string())),
     no_value("hv_state", "HypervisorState", Other),
     def("maintenance", "Maintenance", Bool, "Whether it is in maintenance", |row| {
         Cell::value(row.node.maintenance.is_some())
@@ -114,59 +112,51 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
         facts.host().memory.free_mib(row.state, row.id, None).into()
     }),
     live("mnode", "MNode", Unit, "Memory that the node itself uses", |_, facts| facts.memory_node_mib.into()),
-    def("mtime", "MTime", Timestamp, "When its configuration was last changed", |row| {
-        Cell::value(timestamp(row.node.mtime))
-    }),
+    def("mtime", "MTime", Timestamp, "Modification time", |row| Cell::value(timestamp(row.node.mtime))),
     live("mtotal", "MTotal", Unit, "Memory of the machine", |_, facts| facts.memory_total_mib.into()),
-    def("name", "Node", Text, "Its name", |row| Cell::value(row.node.name.as_str())),
+    def("name", "Node", Text, "Name", |row| Cell::value(row.node.name.as_str())),
     no_value("ndp/cpu_speed", "ndp/cpu_speed", Number),
     no_value("ndp/exclusive_storage", "ExclusiveStorage", Bool),
-    def(
-        "ndp/memory_percent",
-        "MemoryPercent",
-        Number,
-        "Percent of a node's memory that may be promised to guests",
-        |row| parameter(&row.ndparams(), "memory_percent"),
-    ),
-    def("ndp/oob_program", "OutOfBandProgram", Other, "Program that switches a node from outside", |row| {
+    def("ndp/memory_percent", "MemoryPercent", Number, "Percent of memory available to guests", |row| {
+        parameter(&row.ndparams(), "memory_percent")
+    }),
+    def("ndp/oob_program", "OutOfBandProgram", Other, "Power control program", |row| {
         parameter(&row.ndparams(), "oob_program")
     }),
     no_value("ndp/ovs", "OpenvSwitch", Bool),
     no_value("ndp/ovs_link", "OpenvSwitchLink", Other),
     no_value("ndp/ovs_name", "OpenvSwitchName", Other),
-    def("ndp/spindle_count", "SpindleCount", Number, "Devices for disks in a node", |row| {
+    def("ndp/spindle_count", "SpindleCount", Number, "Number of spindles", |row| {
         parameter(&row.ndparams(), "spindle_count")
     }),
     no_value("ndp/ssh_port", "ndp/ssh_port", Number),
-    def("ndparams", "NodeParameters", Other, "Node parameters that hold", |row| dictionary(&row.ndparams())),
-    def("offline", "Offline", Bool, "Whether it is marked as away", |row| Cell::value(row.node.offline)),
-    def("pinst_cnt", "Pinst", Number, "Number of instances that have it as primary node", |row| {
+    def("ndparams", "NodeParameters", Other, "Effective node parameters", |row| dictionary(&row.ndparams())),
+    def("offline", "Offline", Bool, "Whether it is marked offline", |row| Cell::value(row.node.offline)),
+    def("pinst_cnt", "Pinst", Number, "Number of primary instances", |row| {
         Cell::value(row.instances.primary(row.id).len())
     }),
-    def("pinst_list", "PriInstances", Other, "Instances that have it as primary node", |row| {
+    def("pinst_list", "PriInstances", Other, "Primary instances", |row| {
         list(row.instances.primary(row.id).iter().copied())
     }),
-    def("pip", "PrimaryIP", Text, "Its address", |row| Cell::value(row.node.primary_ip.to_string())),
-    def("powered", "Powered", Bool, "Whether it is thought to be switched on", |row| Cell::value(row.node.powered)),
+    def("pip", "PrimaryIP", Text, "Primary IP address", |row| Cell::value(row.node.primary_ip.to_string())),
+    def("powered", "Powered", Bool, "Recorded power state", |row| Cell::value(row.node.powered)),
     def("role", "Role", Text, "M: master, C: master candidate, R: regular, D: drained, O: offline", |row| {
         optional(row.state.role(row.id).map(|role| role.letter().to_string()))
     }),
-    def("serial_no", "SerialNo", Number, "Grows with each change of its configuration", |row| {
-        Cell::value(row.node.serial_no)
-    }),
-    def("sinst_cnt", "Sinst", Number, "Number of instances that have a further replica here", |row| {
+    def("serial_no", "SerialNo", Number, "Configuration serial number", |row| Cell::value(row.node.serial_no)),
+    def("sinst_cnt", "Sinst", Number, "Number of secondary instances", |row| {
         Cell::value(row.instances.secondary(row.id).len())
     }),
-    def("sinst_list", "SecInstances", Other, "Instances that have a further replica here", |row| {
+    def("sinst_list", "SecInstances", Other, "Secondary instances", |row| {
         list(row.instances.secondary(row.id).iter().copied())
     }),
-    def("sip", "SecondaryIP", Text, "Its address for replication", |row| {
+    def("sip", "SecondaryIP", Text, "Secondary IP address, for replication", |row| {
         Cell::value(row.node.secondary_ip.to_string())
     }),
     no_value("spfree", "SpFree", Number),
     no_value("sptotal", "SpTotal", Number),
-    def("tags", "Tags", Other, "Its tags", |row| list(row.node.tags.iter().map(String::as_str))),
-    def("uuid", "UUID", Text, "Its identity, never given again", |row| Cell::value(row.node.uuid.to_string())),
+    def("tags", "Tags", Other, "Tags", |row| list(row.node.tags.iter().map(String::as_str))),
+    def("uuid", "UUID", Text, "UUID, never reused", |row| Cell::value(row.node.uuid.to_string())),
     def("vm_capable", "VMCapable", Bool, "Whether it may run instances", |row| Cell::value(row.node.vm_capable)),
 ];
 
