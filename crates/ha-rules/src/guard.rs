@@ -430,9 +430,9 @@ impl Guard {
 
     /// Returns whether the guard may request leases (L9).
     fn may_renew(&self) -> bool {
-        let generations = self.identity.is_some_and(|identity| identity.generation != Generation(0));
+        let has_joined = self.identity.is_some_and(|identity| identity.generation != Generation(0));
         let works = self.now < self.settled + self.times.daemon_unsettled;
-        generations && works && self.last_heartbeat.is_some_and(|heard| self.now < heard + self.times.daemon_silence)
+        has_joined && works && self.last_heartbeat.is_some_and(|heard| self.now < heard + self.times.daemon_silence)
     }
 
     fn renew(&mut self, out: &mut Vec<Effect>) {

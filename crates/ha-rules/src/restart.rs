@@ -50,7 +50,7 @@ pub fn decide(state: &State, instance: InstanceId, now: Timestamp, hosts: &BTree
         ));
     }
     // In manual mode, a node that restarted while serving the disk may have writes that no other node has (7.2).
-    if instance.disks.iter().filter_map(|disk| disk.mirror.as_ref()).any(|it| state.may_be_ahead(it).is_some()) {
+    if instance.mirrors().any(|it| state.may_be_ahead(it).is_some()) {
         return Verdict::Restart;
     }
     let mut others = candidates(state, instance);

@@ -188,9 +188,8 @@ fn why_nowhere(state: &State, instance: &Instance, unable: &[(NodeId, Obstacle)]
 
 /// Returns the nodes with replicas of an instance, except its owner.
 fn other_nodes(instance: &Instance, owner: Option<NodeId>) -> Vec<NodeId> {
-    let mirrors = instance.disks.iter().filter_map(|disk| disk.mirror.as_ref());
     let mut nodes: Vec<NodeId> =
-        mirrors.flat_map(|mirror| mirror.replicas.values().map(|replica| replica.node)).collect();
+        instance.mirrors().flat_map(|mirror| mirror.replicas.values().map(|replica| replica.node)).collect();
     nodes.sort_unstable();
     nodes.dedup();
     nodes.retain(|node| Some(*node) != owner);

@@ -3,8 +3,8 @@
 
 use model::testing;
 use model::{
-    AdminState, Applied, Cluster, Command, Disk, DiskAccess, DiskId, DiskTemplate, Generation, Instance, InstanceId,
-    Mirror, MirrorMode, NewNode, NodeId, ParamValue, Proposal, Provision, ReplicaId, State, Timestamp, Uuid,
+    Applied, Cluster, Command, DiskId, DiskTemplate, Instance, InstanceId, Mirror, MirrorMode, NewNode, NodeId,
+    ParamValue, Proposal, ReplicaId, State, Timestamp, Uuid,
 };
 
 pub fn run(state: &mut State, command: Command) -> Applied {
@@ -12,8 +12,7 @@ pub fn run(state: &mut State, command: Command) -> Applied {
 }
 
 pub fn run_at(state: &mut State, at: Timestamp, command: Command) -> Applied {
-    let master_term = Some(state.master_term.map_or(0, |master_term| master_term.term));
-    let proposal = Proposal { incarnation: state.incarnation, master_term, at, commands: vec![command] };
+    let proposal = Proposal { at, ..testing::proposal(state, vec![command]) };
     state.apply(&proposal).unwrap().remove(0)
 }
 
@@ -46,9 +45,7 @@ pub fn cluster() -> State {
 
 /// Reboots a node, which loses its guests.
 pub fn boot(state: &mut State, number: u64, boot: &str) {
-    let node = NodeId(number);
-    let previous: Generation = state.nodes[&node].generation;
-    run(state, Command::JoinNode { node, boot: boot.into(), previous, runs: Vec::new() });
+    testing::join(state, number, boot, Vec::new());
 }
 
 pub fn vm(number: u64) -> InstanceId {
@@ -63,17 +60,19 @@ fn rid(number: u64, node: u64) -> ReplicaId {
     ReplicaId(Uuid::from_u128(u128::from(number) << 8 | u128::from(node)))
 }
 
+fn instance(number: u64, mib: i64, priority: i64, primary: NodeId) -> Instance {
+    let beparams = [("maxmem", mib), ("ha_priority", priority)];
+    Instance {
+        hypervisor: "fake".into(),
+        beparams: beparams.map(|(name, value)| (name.to_owned(), ParamValue::Int(value))).into(),
+        ..testing::new_instance(vm(number), &format!("vm{number}"), primary)
+    }
+}
+
 /// An instance without disks that runs on node01.
 pub fn add_diskless(state: &mut State, number: u64, unfenced: bool) {
-    add(state, number, 128, 5, &[]);
-    let mut instance = state.instances[&vm(number)].clone();
-    let owned = instance.run.unwrap();
-    run(state, Command::Disown { instance: vm(number), run: owned, want: None });
-    run(state, Command::RemoveInstance { instance: vm(number) });
-    instance.disk_template = DiskTemplate::Diskless;
-    instance.disks.clear();
+    let mut instance = instance(number, 128, 5, NodeId(1));
     instance.beparams.insert("ha_unfenced".into(), ParamValue::Bool(unfenced));
-    (instance.owner, instance.run) = (None, None);
     run(state, Command::AddInstance(Box::new(instance)));
     run(state, Command::Own { instance: vm(number), node: NodeId(1) });
 }
@@ -83,40 +82,11 @@ pub fn add(state: &mut State, number: u64, mib: i64, priority: i64, nodes: &[u64
     let on = NodeId(nodes.first().copied().unwrap_or(1));
     let replicas = nodes.iter().map(|node| (rid(number, *node), NodeId(*node), "first".to_owned()));
     let mirror = (!nodes.is_empty()).then(|| Mirror::new(MirrorMode::Manual, replicas));
-    let template = if nodes.is_empty() { DiskTemplate::File } else { DiskTemplate::Drbd };
-    let beparams = [("maxmem", mib), ("ha_priority", priority)];
     let instance = Instance {
-        id: vm(number),
-        name: format!("vm{number}"),
-        provision: Provision::Ready,
-        primary: on,
         secondaries: nodes.iter().skip(1).copied().map(NodeId).collect(),
-        want: AdminState::Up,
-        owner: None,
-        run: None,
-        migration: None,
-        standby: None,
-        network_port: None,
-        hypervisor: "fake".into(),
-        os: "busybox".into(),
-        hvparams: Default::default(),
-        beparams: beparams.map(|(name, value)| (name.to_owned(), ParamValue::Int(value))).into(),
-        osparams: Default::default(),
-        disk_template: template,
-        disks: vec![Disk {
-            id: disk(number),
-            name: None,
-            size_mib: 1024,
-            access: DiskAccess::Rw,
-            ctime: Timestamp(0),
-            mirror,
-            volume_group: None,
-        }],
-        nics: Vec::new(),
-        ctime: Timestamp(0),
-        mtime: Timestamp(0),
-        serial_no: 0,
-        tags: Default::default(),
+        disk_template: if nodes.is_empty() { DiskTemplate::File } else { DiskTemplate::Drbd },
+        disks: vec![testing::new_disk(disk(number), 1024, mirror)],
+        ..instance(number, mib, priority, on)
     };
     run(state, Command::AddInstance(Box::new(instance)));
     run(state, Command::Own { instance: vm(number), node: on });

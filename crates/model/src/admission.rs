@@ -85,14 +85,14 @@ fn check_job(job: &NewJob, state: &State, queued: &mut usize) -> Result<(), Reje
         limits::QUERY_JOBS.check(unfinished.count() + 1).map_err(full)?;
     }
     *queued += size;
-    let makes_room = |input: &Value| {
+    let frees_capacity = |input: &Value| {
         let id = input["OP_ID"].as_str().unwrap_or_default();
         id.starts_with("OP_QUEUE_")
             || id.ends_with("_REMOVE")
             || id.ends_with("_EVACUATE")
             || id == "OP_CLUSTER_SHUTDOWN"
     };
-    if size <= SMALL_JOB && inputs().all(makes_room) {
+    if size <= SMALL_JOB && inputs().all(frees_capacity) {
         return Ok(());
     }
     limits::QUEUE_SIZE.check(*queued).map_err(full)
@@ -168,13 +168,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::apply::testing::{INSTANCE, cluster_of, mirrored, run};
-    use crate::{AdminState, FilterAction, InstanceChange, JobEnd, JobFilter, NodeId, Timestamp, Uuid};
+    use crate::apply::testing::{INSTANCE, cluster_of, mirrored, proposal, run};
+    use crate::{AdminState, FilterAction, InstanceChange, JobEnd, JobFilter, NodeId, Uuid};
 
     fn check(state: &State, command: Command, pending: usize) -> Result<(), String> {
-        let master_term = Some(state.master_term.map_or(0, |master_term| master_term.term));
-        let proposal =
-            Proposal { incarnation: state.incarnation, master_term, at: Timestamp(0), commands: vec![command] };
+        let proposal = proposal(state, vec![command]);
         let json = serde_json::to_string(&proposal).unwrap();
         proposal.check_limits(&json, state, pending).map_err(|rejection| rejection.to_string())
     }

@@ -1,6 +1,6 @@
 //! Instances (virtual machines), their disks and NICs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::disk::{Migration, Mirror};
 use crate::ids::{DiskId, Generation, InstanceId, JobId, NetworkId, NodeId, RunId, Timestamp, Uuid};
-use crate::params::Params;
+use crate::params::{ParamValue, Params};
 
 /// A node in a specific generation. Instances are owned by these, so ownership lapses when the generation ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -233,6 +233,17 @@ pub struct Instance {
     pub tags: BTreeSet<String>,
 }
 
+impl Instance {
+    /// The records of its mirrored disks.
+    pub fn mirrors(&self) -> impl Iterator<Item = &Mirror> {
+        self.disks.iter().filter_map(|disk| disk.mirror.as_ref())
+    }
+
+    pub(crate) fn mirrors_mut(&mut self) -> impl Iterator<Item = &mut Mirror> {
+        self.disks.iter_mut().filter_map(|disk| disk.mirror.as_mut())
+    }
+}
+
 /// A VM created in advance, which stays paused until a [`Takeover`](crate::Command::Takeover) assigns the instance to
 /// its run. Its disks accept no writes before then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -277,13 +288,13 @@ pub struct InstanceChange {
     pub os: Option<String>,
     /// Hypervisor parameters to set (`Some`) or reset to the cluster's value (`None`).
     #[serde(default)]
-    pub hvparams: std::collections::BTreeMap<String, Option<crate::params::ParamValue>>,
+    pub hvparams: BTreeMap<String, Option<ParamValue>>,
     /// Back-end parameters to set or reset.
     #[serde(default)]
-    pub beparams: std::collections::BTreeMap<String, Option<crate::params::ParamValue>>,
+    pub beparams: BTreeMap<String, Option<ParamValue>>,
     /// OS parameters to set or reset.
     #[serde(default)]
-    pub osparams: std::collections::BTreeMap<String, Option<crate::params::ParamValue>>,
+    pub osparams: BTreeMap<String, Option<ParamValue>>,
     /// The new list of NICs.
     pub nics: Option<Vec<Nic>>,
     /// Tags to add.

@@ -122,19 +122,6 @@ impl Fence {
     }
 }
 
-impl Node {
-    /// Returns the fence agent, unless its options are unsafe. Older versions stored options that are now refused.
-    pub fn usable_fence(&self) -> Option<&Fence> {
-        self.fence.as_ref().filter(|fence| fence.unsafe_option().is_none())
-    }
-
-    /// Returns the seconds after which the watchdog is certain to have reset the node: twice the timeout, as some
-    /// devices (iTCO) count down twice.
-    pub fn watchdog_reset_s(&self) -> Option<u64> {
-        self.watchdog_s.map(|seconds| 2 * u64::from(seconds))
-    }
-}
-
 /// The parameters of `gnt-node add`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewNode {
@@ -229,6 +216,17 @@ impl NodeRole {
 }
 
 impl Node {
+    /// Returns the fence agent, unless its options are unsafe. Older versions stored options that are now refused.
+    pub fn usable_fence(&self) -> Option<&Fence> {
+        self.fence.as_ref().filter(|fence| fence.unsafe_option().is_none())
+    }
+
+    /// Returns the seconds after which the watchdog is certain to have reset the node: twice the timeout, as some
+    /// devices (iTCO) count down twice.
+    pub fn watchdog_reset_s(&self) -> Option<u64> {
+        self.watchdog_s.map(|seconds| 2 * u64::from(seconds))
+    }
+
     /// Returns whether the node is a witness, which only votes.
     pub fn is_witness(&self) -> bool {
         !self.master_capable && !self.vm_capable

@@ -138,10 +138,15 @@ impl State {
         self.jobs.values().filter(|job| job.start.is_some() && !job.status.is_final())
     }
 
+    /// Returns whether `node` is the master.
+    pub(crate) fn is_master(&self, node: NodeId) -> bool {
+        self.master_term.is_some_and(|master_term| master_term.node == node)
+    }
+
     /// Returns a node's role.
     pub fn role(&self, id: NodeId) -> Option<NodeRole> {
         let node = self.nodes.get(&id)?;
-        Some(if self.master_term.is_some_and(|master_term| master_term.node == id) {
+        Some(if self.is_master(id) {
             NodeRole::Master
         } else if node.offline {
             NodeRole::Offline

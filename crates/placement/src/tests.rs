@@ -1,3 +1,5 @@
+//! Table tests of placement: needs, CPU compatibility and memory accounting.
+
 use model::testing::{INSTANCE, mirrored, run};
 use model::{AdminState, Command, Level, ParamValue, RunId};
 
@@ -89,11 +91,11 @@ fn what_is_unknown_is_no_obstacle_and_a_missing_replica_is_one() {
 
 #[test]
 fn a_late_answer_keeps_what_was_known() {
-    let [late, mended] = ["/late", "/mended"].map(|path| Need::Directory(path.into()));
-    let unmet = vec![(late.clone(), "absent".to_owned()), (mended.clone(), "absent".to_owned())];
+    let [late, fixed] = ["/late", "/fixed"].map(|path| Need::Directory(path.into()));
+    let unmet = vec![(late.clone(), "absent".to_owned()), (fixed.clone(), "absent".to_owned())];
     let mut now = Inventory { unknown: vec![late.clone()], ..Inventory::default() };
     now.complete(&Inventory { unmet, ..Inventory::default() });
-    assert_eq!((now.lacks(&late), now.lacks(&mended)), (Some("absent"), None));
+    assert_eq!((now.lacks(&late), now.lacks(&fixed)), (Some("absent"), None));
 }
 
 #[test]

@@ -16,9 +16,8 @@ fn crashed(before: &[(u64, u64)]) -> State {
     for (minutes, node) in before {
         for number in 1..=2 {
             // vm2 crashes constantly, which must not affect vm1.
-            let mut times = if number == 1 { 1 } else { 6 };
-            while times > 0 {
-                times -= 1;
+            let times = if number == 1 { 1 } else { 6 };
+            for _ in 0..times {
                 let crash = HistoryEvent::Crashed {
                     instance: vm(number),
                     name: format!("vm{number}"),
@@ -58,7 +57,7 @@ fn two_restarts_then_the_other_node_and_an_end() {
 }
 
 #[test]
-fn it_moves_only_where_its_data_is_and_it_is_welcome() {
+fn it_moves_only_to_an_undrained_node_with_its_data() {
     let before = &[(2, 1), (1, 1)];
     let mut state = crashed(before);
     outdate(&mut state, 1, 2);

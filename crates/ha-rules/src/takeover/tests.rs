@@ -115,7 +115,7 @@ fn instances_go_where_their_data_and_memory_are() {
                  so writes that the guest had not flushed may be missing"],
         ),
         (
-            "a drained one if there is nobody else",
+            "a drained one if there is no other",
             |state| {
                 add(state, 1, 128, 5, &[1, 2]);
                 drain(state, 2);
@@ -187,7 +187,7 @@ fn instances_go_where_their_data_and_memory_are() {
             ],
         ),
         (
-            "without a fence of its own, nothing before it is proved that its node is off",
+            "an instance without mirrored disks waits until its node is fenced",
             |state| {
                 add_diskless(state, 1, false);
                 die(state, 1);

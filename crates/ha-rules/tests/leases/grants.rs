@@ -1,5 +1,5 @@
 //! Table tests of the master's side (L2, L5 to L7). Events: `renew <node> <generation> <q> [<without
-//! address>]`, `confirmed <voter> <round>`, `fenced <voter> <age>` (a term barrier answer), `nodes
+//! address>]`, `confirmed <voter> <round>`, `acked <voter> <age>` (a term barrier answer), `nodes
 //! <node>:<generation>[a][d]` (armed, dead), `voters <set> [<set>]`.
 
 use ha_rules::Mutant;
@@ -16,7 +16,7 @@ fn caught(mutant: Mutant, table: &str) {
 }
 
 const ROUNDS: &str = "
-       0  voters 1,2,3         | fence 1,2,3
+       0  voters 1,2,3         | barrier 1,2,3
        0  nodes 1:4 2:5 3:6    |
       10  renew 2 5 1          | confirm 1
       11  renew 3 6 1          |
@@ -39,7 +39,7 @@ fn nothing_is_granted_before_the_master_term_begins() {
     caught(
         Mutant::GrantBeforeOffice,
         "
-       0  voters 1             | fence 1
+       0  voters 1             | barrier 1
       10  renew 1 4 1          |
       11  tick                 |
       50  nodes 1:4            | confirm 1
@@ -52,11 +52,11 @@ fn nothing_is_granted_before_the_master_term_begins() {
 fn an_unconfirmed_round_is_restarted_and_late_answers_are_ignored() {
     holds(
         "
-       0  voters 1,2,3         | fence 1,2,3
+       0  voters 1,2,3         | barrier 1,2,3
        0  nodes 1:4 2:5 3:6    |
       10  renew 1 4 1          | confirm 1
       11  confirmed 1 1        |
-     200  tick                 | fence 1,2,3
+     200  tick                 | barrier 1,2,3
      210  tick                 | confirm 2
      211  confirmed 2 1        |
      212  confirmed 3 2        |
@@ -69,11 +69,11 @@ fn an_unconfirmed_round_is_restarted_and_late_answers_are_ignored() {
 fn what_was_asked_for_too_long_ago_is_forgotten() {
     holds(
         "
-       0  voters 1,2,3         | fence 1,2,3
+       0  voters 1,2,3         | barrier 1,2,3
        0  nodes 1:4 2:5 3:6    |
       10  renew 1 4 1          | confirm 1
-     500  renew 1 4 6          | fence 1,2,3; confirm 2
-    1010  tick                 | fence 1,2,3; confirm 3
+     500  renew 1 4 6          | barrier 1,2,3; confirm 2
+    1010  tick                 | barrier 1,2,3; confirm 3
     1020  confirmed 2 3        |
     1021  confirmed 3 3        | grant 1:4 6
     ",
@@ -84,15 +84,15 @@ fn what_was_asked_for_too_long_ago_is_forgotten() {
 fn joint_consensus_needs_both_sets_for_rounds_and_the_barrier() {
     holds(
         "
-       0  voters 1 1,2,3       | fence 1,2,3
+       0  voters 1 1,2,3       | barrier 1,2,3
        0  nodes 1:4 2:5 3:6    |
       10  renew 1 4 1          | confirm 1
       11  confirmed 2 1        |
       12  confirmed 3 1        |
       13  confirmed 1 1        | grant 1:4 1
-      20  fenced 2 5           |
-      21  fenced 3 5           |
-     200  tick                 | fence 1
+      20  acked 2 5            |
+      21  acked 3 5            |
+     200  tick                 | barrier 1
     ",
     );
 }
@@ -101,7 +101,7 @@ fn joint_consensus_needs_both_sets_for_rounds_and_the_barrier() {
 fn an_ended_generation_is_refused_and_an_unknown_one_ignored() {
     holds(
         "
-       0  voters 1             | fence 1
+       0  voters 1             | barrier 1
        0  nodes 1:4 2:5d 3:6   |
       10  renew 2 5 1          | confirm 1
       11  renew 2 4 2          |
@@ -116,10 +116,10 @@ fn an_ended_generation_is_refused_and_an_unknown_one_ignored() {
 /// Node 3 falls silent. Its last lease comes from the round begun at 310, so the round that proves this master's
 /// connectivity must begin after 310 + 1101.
 const SILENCE: &str = "
-       0  voters 1,2,3         | fence 1,2,3
+       0  voters 1,2,3         | barrier 1,2,3
        0  nodes 1:4a 2:5a 3:6a |
-       1  fenced 1 5000        |
-       2  fenced 2 0           |
+       1  acked 1 5000         |
+       2  acked 2 0            |
      310  renew 3 6 1          | confirm 1
      311  confirmed 1 1        |
      312  confirmed 2 1        | grant 3:6 1
@@ -132,11 +132,11 @@ const SILENCE: &str = "
     1411  tick                 |
     1412  tick                 | confirm 4
     1413  confirmed 1 4        |
-    1414  confirmed 3 4        | condemn 3:6 after 1104 of 1101 by 1,3
+    1414  confirmed 3 4        | expire 3:6 after 1104 of 1101 by 1,3
     1415  renew 3 6 9          | confirm 5
     1416  confirmed 1 5        |
     1417  confirmed 2 5        |
-    1420  pardoned 3 6         |
+    1420  cancelled 3 6        |
     1430  renew 3 6 10         | confirm 6
     1431  confirmed 1 6        |
     1432  confirmed 2 6        | grant 3:6 10
@@ -155,13 +155,13 @@ fn a_silent_nodes_lease_expires_only_after_a_confirmed_round() {
 /// Node 3 confirmed the old master 400 ms before the barrier reached it, so no node can be declared dead before 410 −
 /// 400 + W.
 const TERM_BARRIER: &str = "
-     100  voters 1,2,3         | fence 1,2,3
+     100  voters 1,2,3         | barrier 1,2,3
      100  nodes 1:4a 2:5a 3:6a |
-     300  renew 1 4 1          | fence 1,2,3; confirm 1
+     300  renew 1 4 1          | barrier 1,2,3; confirm 1
      302  confirmed 1 1        |
      303  confirmed 3 1        | grant 1:4 1
-     400  fenced 1 900         |
-     410  fenced 3 400         |
+     400  acked 1 900          |
+     410  acked 3 400          |
     1100  renew 3 6 1          | confirm 2
     1101  renew 1 4 2          |
     1108  confirmed 1 2        |
@@ -169,7 +169,7 @@ const TERM_BARRIER: &str = "
     1113  confirmed 1 3        |
     1114  confirmed 3 3        | grant 1:4 2; confirm 4
     1116  confirmed 1 4        |
-    1117  confirmed 3 4        | condemn 2:5 after 1107 of 1101 of an older master by 1,3
+    1117  confirmed 3 4        | expire 2:5 after 1107 of 1101 of an older master by 1,3
     ";
 
 #[test]
@@ -181,17 +181,17 @@ fn what_older_masters_granted_is_waited_out() {
 fn no_lease_expires_before_a_majority_answers_the_barrier() {
     holds(
         "
-       0  voters 1,2,3         | fence 1,2,3
+       0  voters 1,2,3         | barrier 1,2,3
        0  nodes 1:4a 2:5a 3:6a |
-       1  fenced 1 5000        |
-    5000  renew 1 4 1          | fence 2,3; confirm 1
+       1  acked 1 5000         |
+    5000  renew 1 4 1          | barrier 2,3; confirm 1
     5001  confirmed 1 1        |
     5002  confirmed 3 1        | grant 1:4 1
-    5003  fenced 3 0           |
+    5003  acked 3 0            |
     6200  tick                 | confirm 2
     6201  confirmed 1 2        |
     6202  renew 1 4 2          |
-    6203  confirmed 3 2        | condemn 2:5 after 1200 of 1101 of an older master by 1,3; condemn 3:6 after 1200 of 1101 of \
+    6203  confirmed 3 2        | expire 2:5 after 1200 of 1101 of an older master by 1,3; expire 3:6 after 1200 of 1101 of \
          an older master by 1,3; confirm 3
     ",
     );
@@ -202,9 +202,9 @@ fn no_lease_expires_before_a_majority_answers_the_barrier() {
 fn a_new_master_waits_until_it_could_be_found() {
     holds(
         "
-    9000  voters 1             | fence 1
+    9000  voters 1             | barrier 1
     9000  nodes 1:4a 2:5a      |
-    9001  fenced 1 8000        |
+    9001  acked 1 8000         |
     9100  renew 1 4 1          | confirm 1
     9101  confirmed 1 1        | grant 1:4 1
     9299  tick                 |

@@ -1,4 +1,4 @@
-//! Table tests of node 1's guard (L1, L4, L8, L9). Events: `granted <q> <generation> <term> <master> <runs>`, `over <q>
+//! Table tests of node 1's guard (L1, L4, L8, L9). Events: `granted <q> <generation> <term> <master> <runs>`, `refused <q>
 //! <generation> <term>`.
 
 use std::collections::BTreeSet;
@@ -39,15 +39,15 @@ fn a_lease_counts_from_when_it_was_asked_for() {
 
 const A_SHORT_LOSS: &str = "
        0  daemon 7             | drop-address; renew 1 as 7 to all
-       0  run 4                | stop 4
+       0  run 4                | pause 4
        0  run 9 unprotected    |
       10  granted 1 7 5 1 4    | lease 1000
      100  tick                 | renew 2 as 7 to 1
-     110  granted 2 7 5 1 4    | lease 1100; continue 4
+     110  granted 2 7 5 1 4    | lease 1100; resume 4
      900  tick                 | renew 3 as 7 to all
-    1100  tick                 | stop 4; drop-address; lease 1100; renew 4 as 7 to all
+    1100  tick                 | pause 4; drop-address; lease 1100; renew 4 as 7 to all
     1150  granted 3 7 5 1 4    | lease 1900
-    1160  granted 4 7 5 1 4    | lease 2100; continue 4
+    1160  granted 4 7 5 1 4    | lease 2100; resume 4
     ";
 
 #[test]
@@ -63,10 +63,10 @@ fn a_run_that_was_taken_over_meanwhile_is_ended() {
       10  granted 1 7 5 1      | lease 1000
       20  run 4                |
       20  run 5                |
-    1000  tick                 | stop 4,5; drop-address; lease 1000; renew 2 as 7 to all
-    1050  granted 2 7 6 2 5    | drop-address; lease 2000; kill 4; continue 5
+    1000  tick                 | pause 4,5; drop-address; lease 1000; renew 2 as 7 to all
+    1050  granted 2 7 6 2 5    | drop-address; lease 2000; kill 4; resume 5
     1060  ended 4              |
-    2000  tick                 | stop 5; drop-address; lease 2000; renew 3 as 7 to all without 6
+    2000  tick                 | pause 5; drop-address; lease 2000; renew 3 as 7 to all without 6
     ",
     );
 }
@@ -76,11 +76,11 @@ const REGISTERED_TOO_LATE: &str = "
       10  granted 1 7 5 1      | lease 1000
      999  daemon 7             | renew 2 as 7 to all
     1000  tick                 | drop-address; lease 1000
-    1001  run 4                | stop 4
+    1001  run 4                | pause 4
     1002  run 5 unprotected    |
     1003  granted 2 7 5 1      | lease 1999
     1099  tick                 | renew 3 as 7 to 1
-    1105  granted 3 7 5 1 4    | lease 2099; continue 4
+    1105  granted 3 7 5 1 4    | lease 2099; resume 4
     ";
 
 #[test]
@@ -94,10 +94,10 @@ fn a_mirrored_run_stays_paused_until_a_grant_names_it() {
           0  daemon 7             | drop-address; renew 1 as 7 to all
          10  granted 1 7 5 1      | lease 1000
          20  run 4 mirrored       |
-       1000  tick                 | stop 4; drop-address; lease 1000; renew 2 as 7 to all
+       1000  tick                 | pause 4; drop-address; lease 1000; renew 2 as 7 to all
        6000  daemon 7             | renew 3 as 7 to all
     3600000  daemon 7             | renew 4 as 7 to all
-    3600010  granted 4 7 6 1 4    | lease 3601000; continue 4
+    3600010  granted 4 7 6 1 4    | lease 3601000; resume 4
     ";
     caught(Mutant::KilledOnTimeout, table);
 }
@@ -106,7 +106,7 @@ const PARKED: &str = "
        0  daemon 7             | drop-address; renew 1 as 7 to all
       10  granted 1 7 5 1      | lease 1000
       20  run 4                |
-    1000  tick                 | stop 4; drop-address; lease 1000; renew 2 as 7 to all
+    1000  tick                 | pause 4; drop-address; lease 1000; renew 2 as 7 to all
     2000  daemon 7             | renew 3 as 7 to all
     4000  daemon 7             | renew 4 as 7 to all
     5999  daemon 7             | renew 5 as 7 to all
@@ -125,10 +125,10 @@ fn a_run_may_lose_or_gain_protection() {
         "
        0  daemon 7             | drop-address; renew 1 as 7 to all
        0  run 4 unprotected    |
-       1  run 4                | stop 4
+       1  run 4                | pause 4
       50  run 4 unprotected    |
      100  tick                 | renew 2 as 7 to all
-     110  granted 2 7 5 1 4    | lease 1100; continue 4
+     110  granted 2 7 5 1 4    | lease 1100; resume 4
     1100  tick                 | drop-address; lease 1100; renew 3 as 7 to all
     ",
     );
@@ -143,11 +143,11 @@ fn an_ended_generation_kills_its_runs_unless_the_answer_is_stale() {
       20  run 4                |
       30  run 5 unprotected    |
      100  tick                 | renew 2 as 7 to 1
-     110  over 2 6 5           |
-     120  over 2 7 4           |
-     130  over 2 7 5           | kill 4; drop-address; lease 0
+     110  refused 2 6 5        |
+     120  refused 2 7 4        |
+     130  refused 2 7 5        | kill 4; drop-address; lease 0
      200  tick                 | renew 3 as 7 to 1
-     210  over 3 8 5           |
+     210  refused 3 8 5        |
      220  granted 3 7 4 1 4    |
      230  daemon 8             | drop-address; renew 4 as 8 to all
      240  granted 3 7 5 1 4    |
@@ -192,7 +192,7 @@ fn the_master_ip_is_dropped_and_reported_when_another_node_is_master() {
 }
 
 #[test]
-fn the_master_is_looked_for_when_it_does_not_answer() {
+fn the_master_is_searched_for_when_it_does_not_answer() {
     holds(
         "
        0  daemon 7             | drop-address; renew 1 as 7 to all
@@ -236,7 +236,7 @@ fn outside_a_cluster_nothing_is_asked_for_and_what_is_stopped_stays() {
         "
        0  daemon none          |
        0  run 4                |
-      10  daemon 7             | drop-address; stop 4; renew 1 as 7 to all
+      10  daemon 7             | drop-address; pause 4; renew 1 as 7 to all
       20  daemon none          |
    90000  daemon none          |
    90001  daemon 0             | drop-address; kill 4

@@ -172,7 +172,7 @@ proptest! {
     /// A lease is granted only by a majority-confirmed round that began after the request. It expires only after `W`
     /// without a grant from this master or, according to the voters, an earlier one.
     #[test]
-    fn grants_and_deaths_keep_apart(history in prop::collection::vec((0u64..300, to_master()), 1..120)) {
+    fn grants_and_expiries_never_overlap(history in prop::collection::vec((0u64..300, to_master()), 1..120)) {
         let times: Times = times();
         let mut grants = Grants::new(times, inc(), Now::ZERO);
         let mut out = Vec::new();

@@ -106,8 +106,8 @@ impl Machine for GuardTable {
                 };
                 Event::Answer { q: number(q), answer: message::Answer::Granted(grant) }
             }
-            // over <q> <generation> <term>
-            ["over", q, generation, term] => {
+            // refused <q> <generation> <term>
+            ["refused", q, generation, term] => {
                 let answer = message::Answer::Ended { now: Generation(number(generation)), term: number(term) };
                 Event::Answer { q: number(q), answer }
             }
@@ -127,8 +127,8 @@ impl Machine for GuardTable {
                 format!("renew {q} as {} to {to}{without}", identity.generation)
             }
             Effect::Lease(until) => format!("lease {}", until.as_millis()),
-            Effect::Pause(set) => format!("stop {}", runs(set)),
-            Effect::Resume(set) => format!("continue {}", runs(set)),
+            Effect::Pause(set) => format!("pause {}", runs(set)),
+            Effect::Resume(set) => format!("resume {}", runs(set)),
             Effect::Kill(set) => format!("kill {}", runs(set)),
             Effect::DropAddress => "drop-address".to_owned(),
             Effect::ReplaceDaemon => "replace-daemon".to_owned(),
@@ -171,8 +171,8 @@ impl Machine for GrantsTable {
                 watchdog_s: None,
             }),
             ["confirmed", voter, round] => Event::Confirmed { voter: NodeId(number(voter)), round: number(round) },
-            ["fenced", voter, age] => Event::TermBarrierAck { voter: NodeId(number(voter)), age: ms(number(age)) },
-            ["pardoned", node, generation] => {
+            ["acked", voter, age] => Event::TermBarrierAck { voter: NodeId(number(voter)), age: ms(number(age)) },
+            ["cancelled", node, generation] => {
                 Event::ExpiryCancelled { node: NodeId(number(node)), generation: Generation(number(generation)) }
             }
             ["tick"] => Event::Tick,
@@ -182,14 +182,14 @@ impl Machine for GrantsTable {
         self.0.step(now, event, &mut out);
         let said = out.iter().map(|effect| match effect {
             Effect::Confirm { round } => format!("confirm {round}"),
-            Effect::TermBarrier { voters } => format!("fence {}", nodes(voters)),
+            Effect::TermBarrier { voters } => format!("barrier {}", nodes(voters)),
             Effect::Grant { node, generation, q } => format!("grant {node}:{generation} {q}"),
             Effect::Refuse { node, q, now } => format!("refuse {node} {q}, it is {now}"),
             Effect::Expire { node, generation, evidence } => match evidence {
                 Evidence::LeaseEnded { silent_ms, wait_ms, of_older_master, voters } => {
                     let of = if *of_older_master { " of an older master" } else { "" };
                     let voters = nodes(&voters.iter().copied().collect());
-                    format!("condemn {node}:{generation} after {silent_ms} of {wait_ms}{of} by {voters}")
+                    format!("expire {node}:{generation} after {silent_ms} of {wait_ms}{of} by {voters}")
                 }
                 other => panic!("a master's leases know of nothing like {other:?}"),
             },

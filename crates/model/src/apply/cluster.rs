@@ -27,15 +27,10 @@ impl State {
         node: &NewNode,
         at: Timestamp,
     ) -> Result<Applied, Rejection> {
-        // Ids continue from a destroyed cluster's counters; everything else is discarded.
         let mut fresh = State {
             incarnation: Incarnation { n: self.incarnation.n + 1, id: incarnation },
             cluster: Some(Cluster { ctime: at, mtime: at, serial_no: 1, ..cluster.clone() }),
-            last_node: self.last_node,
-            last_job: self.last_job,
-            last_generation: self.last_generation,
-            last_run: self.last_run,
-            ..State::default()
+            ..self.cleared()
         };
         fresh.groups.insert(
             GroupId(group),
@@ -58,43 +53,39 @@ impl State {
 
     pub(super) fn destroy(&mut self) -> Result<Applied, Rejection> {
         if let Some(instance) = self.instances.values().next() {
-            return Err(Rejection::State(format!(
+            reject!(
+                State,
                 "There are still {} instance(s) in this cluster, '{}' for one; remove them first",
                 self.instances.len(),
                 instance.name
-            )));
+            );
         }
         if self.nodes.len() > 1 {
-            return Err(Rejection::State(format!(
+            reject!(
+                State,
                 "There are still {} node(s) in this cluster; remove all but the master first",
                 self.nodes.len()
-            )));
+            );
         }
-        *self = State {
-            incarnation: self.incarnation,
-            last_node: self.last_node,
-            last_job: self.last_job,
-            last_generation: self.last_generation,
-            last_run: self.last_run,
-            ..State::default()
-        };
+        *self = self.cleared();
         Ok(Applied::Done)
     }
 
+    /// Returns an empty state that keeps only the counters, so that a later cluster reuses no id.
+    fn cleared(&self) -> State {
+        let State { incarnation, last_node, last_job, last_generation, last_run, .. } = *self;
+        State { incarnation, last_node, last_job, last_generation, last_run, ..State::default() }
+    }
+
     pub(super) fn modify_cluster(&mut self, change: &ClusterChange, at: Timestamp) -> Result<Applied, Rejection> {
-        let Some(cluster) = &self.cluster else {
-            return Err(Rejection::NoCluster);
-        };
-        let mut next = cluster.clone();
+        let mut next = self.cluster.clone().ok_or(Rejection::NoCluster)?;
         self.change_parameters(&mut next, change)?;
         if let Some(name) = &change.name {
             next.name.clone_from(name);
         }
         if let Some(address) = change.address.filter(|address| *address != next.address) {
             if self.address_owner.is_some() {
-                return Err(Rejection::State(
-                    "the master IP is active, and can't be changed until it is deactivated".into(),
-                ));
+                reject!(State, "the master IP is active, and can't be changed until it is deactivated");
             }
             next.address = address;
         }
@@ -106,20 +97,11 @@ impl State {
         if let Some(pool) = &change.uid_pool {
             next.uid_pool.clone_from(pool);
         }
-        for (number, new) in [
-            (&mut next.candidate_pool_size, change.candidate_pool_size),
-            (&mut next.max_running_jobs, change.max_running_jobs),
-        ] {
-            match new {
-                Some(0) => {
-                    return Err(Rejection::Invalid(
-                        "The candidate pool size and the maximum number of running jobs have to be at least 1".into(),
-                    ));
-                }
-                Some(new) => *number = new,
-                None => {}
-            }
+        if [change.candidate_pool_size, change.max_running_jobs].contains(&Some(0)) {
+            reject!(Invalid, "The candidate pool size and the maximum number of running jobs have to be at least 1");
         }
+        next.candidate_pool_size = change.candidate_pool_size.unwrap_or(next.candidate_pool_size);
+        next.max_running_jobs = change.max_running_jobs.unwrap_or(next.max_running_jobs);
         next.os.extend(change.os.clone());
         next.os.retain(|_, settings| *settings != OsSettings::default());
         tags::change(&mut next.tags, &change.add_tags, &change.remove_tags).map_err(Rejection::Invalid)?;
@@ -144,20 +126,24 @@ impl State {
             }
             let lost = self.instances.values().find(|instance| !names.contains(&instance.hypervisor));
             if let Some(instance) = lost {
-                return Err(Rejection::State(format!(
+                reject!(
+                    State,
                     "Hypervisor '{}' can't be disabled: instance '{}' uses it",
-                    instance.hypervisor, instance.name
-                )));
+                    instance.hypervisor,
+                    instance.name
+                );
             }
             next.hypervisors.clone_from(names);
         }
         if let Some(templates) = &change.disk_templates {
             let lost = self.instances.values().find(|instance| !templates.contains(&instance.disk_template));
             if let Some(instance) = lost {
-                return Err(Rejection::State(format!(
+                reject!(
+                    State,
                     "Disk template '{}' can't be disabled: instance '{}' uses it",
-                    instance.disk_template, instance.name
-                )));
+                    instance.disk_template,
+                    instance.name
+                );
             }
             next.disk_templates.clone_from(templates);
         }
@@ -167,10 +153,10 @@ impl State {
         ] {
             let Some(new) = new.as_ref().filter(|new| *new != dir) else { continue };
             if !new.starts_with('/') {
-                return Err(Rejection::Invalid(format!("The storage directory '{new}' has to be an absolute path")));
+                reject!(Invalid, "The storage directory '{new}' has to be an absolute path");
             }
             if let Some(instance) = self.instances.values().find(|instance| instance.disk_template == template) {
-                return Err(Rejection::State(format!("The disks of instance '{}' are in {dir}", instance.name)));
+                reject!(State, "The disks of instance '{}' are in {dir}", instance.name);
             }
             dir.clone_from(new);
         }
@@ -178,7 +164,7 @@ impl State {
             next.volume_group.clone_from(group);
         }
         if next.hypervisors.is_empty() || next.disk_templates.is_empty() {
-            return Err(Rejection::Invalid("At least one hypervisor and one disk template have to be enabled".into()));
+            reject!(Invalid, "At least one hypervisor and one disk template have to be enabled");
         }
         for (template, changes) in &change.diskparams {
             params::change(params::disk(*template), next.diskparams.entry(*template).or_default(), changes)
@@ -203,14 +189,14 @@ impl State {
 
     pub(super) fn set_level(&mut self, level: Level, stamped: &BTreeSet<NodeId>) -> Result<Applied, Rejection> {
         if level < self.level {
-            return Err(Rejection::State(format!("The feature level is {}, and can't be lowered", self.level)));
+            reject!(State, "The feature level is {}, and can't be lowered", self.level);
         }
         if let Some((_, node)) = self.nodes.iter().find(|(id, _)| !stamped.contains(id)) {
-            return Err(Rejection::State(format!("Node '{}' has not confirmed feature level {level}", node.name)));
+            reject!(State, "Node '{}' has not confirmed feature level {level}", node.name);
         }
         // Names and results of a job's steps may differ between levels.
         if let Some(job) = self.jobs_in_progress().next() {
-            return Err(Rejection::State(format!("Job {} is in progress", job.id)));
+            reject!(State, "Job {} is in progress", job.id);
         }
         // Level 3 limits committed memory. Disable the limit, so that existing instances can still start.
         let has_old_instances = self.level < Level::THIRD && level >= Level::THIRD && !self.instances.is_empty();
@@ -227,11 +213,9 @@ impl State {
         {
             return Err(Rejection::StaleTerm { now: master_term.term, then: term });
         }
-        let Some(candidate) = self.nodes.get(&node) else {
-            return Err(unknown("Node", node));
-        };
+        let candidate = self.nodes.get(&node).ok_or_else(|| unknown("Node", node))?;
         if !candidate.may_be_master() {
-            return Err(Rejection::State(format!("Node '{}' is not a master candidate", candidate.name)));
+            reject!(State, "Node '{}' is not a master candidate", candidate.name);
         }
         let before = self.master_term.replace(MasterTerm { node, term });
         if before.is_none_or(|before| before.node != node) {
@@ -245,12 +229,10 @@ impl State {
         if let (Some(old), Some(new)) = (self.address_owner, owner)
             && old != new
         {
-            return Err(Rejection::State(format!("the master IP is still held by node '{}'", self.node_name(old))));
+            reject!(State, "the master IP is still held by node '{}'", self.node_name(old));
         }
-        if let Some(node) = owner
-            && !self.nodes.contains_key(&node)
-        {
-            return Err(unknown("Node", node));
+        if let Some(node) = owner {
+            self.check_node_exists(node)?;
         }
         self.address_owner = owner;
         Ok(Applied::Done)

@@ -5,11 +5,9 @@ use std::collections::BTreeSet;
 
 use super::unknown;
 use crate::command::{Applied, Rejection};
-use crate::disk::{
-    Comparison, DiskRejection, Epoch, Forced, MAX_REPLICAS, Migration, Mirror, MirrorMode, MirrorReplica, Version,
-};
+use crate::disk::{Comparison, DiskRejection, Epoch, Forced, MAX_REPLICAS, Mirror, MirrorMode, MirrorReplica, Version};
 use crate::history::HistoryEvent;
-use crate::ids::{DiskId, Generation, InstanceId, NodeId, ReplicaId, RunId, Timestamp, Uuid};
+use crate::ids::{DiskId, Generation, InstanceId, NodeId, ReplicaId, RunId, Timestamp};
 use crate::instance::{Disk, DiskTemplate, Instance, NodeGeneration, Provision};
 use crate::state::State;
 
@@ -79,10 +77,7 @@ impl State {
     ) -> Result<Applied, Rejection> {
         let mirror = self.check_primary(&proposer)?;
         if mirror.in_sync().iter().all(|member| replicas.contains(member)) {
-            return Err(Rejection::State(format!(
-                "disk {} would be left without a replica that holds its data",
-                proposer.disk
-            )));
+            reject!(State, "disk {} would be left without a replica that holds its data", proposer.disk);
         }
         let left: Vec<NodeId> = mirror
             .replicas
@@ -108,7 +103,7 @@ impl State {
         at: Timestamp,
     ) -> Result<Applied, Rejection> {
         if self.check_primary(&proposer)?.mode != MirrorMode::Manual {
-            return Err(Rejection::State(format!("disk {} is in strict mode", proposer.disk)));
+            reject!(State, "disk {} is in strict mode", proposer.disk);
         }
         self.outdate(proposer, replicas, at)
     }
@@ -121,15 +116,14 @@ impl State {
         at: Timestamp,
     ) -> Result<Applied, Rejection> {
         let mirror = self.check_primary(&proposer)?;
-        let Some(joining) = mirror.replicas.get(&replica) else {
-            return Err(unknown("Replica", replica));
-        };
+        let joining = mirror.replicas.get(&replica).ok_or_else(|| unknown("Replica", replica))?;
         let (node, joins) = (joining.node, joining.member.is_none());
         if self.has_ended(NodeGeneration { node, generation }) {
-            return Err(Rejection::State(format!(
+            reject!(
+                State,
                 "node '{}' rebooted or was declared dead after its replica was resynchronized",
                 self.node_name(node)
-            )));
+            );
         }
         let boot = self.boot(node);
         let n = self.incarnation.n;
@@ -158,15 +152,12 @@ impl State {
         check_changeable(mirror, disk)?;
         self.check_vm_capable(node)?;
         if usize::from(slot) >= MAX_REPLICAS {
-            return Err(Rejection::Invalid(format!("a disk can have at most {MAX_REPLICAS} replicas")));
+            reject!(Invalid, "a disk can have at most {MAX_REPLICAS} replicas");
         }
         if mirror.replicas.contains_key(&replica)
             || mirror.replicas.values().any(|it| it.node == node || it.slot == slot)
         {
-            return Err(Rejection::State(format!(
-                "disk {disk} has a replica on node '{}' or in slot {slot} already",
-                self.node_name(node)
-            )));
+            reject!(State, "disk {disk} has a replica on node '{}' or in slot {slot} already", self.node_name(node));
         }
         let n = self.incarnation.n;
         let instance = self.instance_of(disk)?;
@@ -191,29 +182,29 @@ impl State {
         let mirror = self.mirror(disk)?;
         check_version(mirror, ver)?;
         check_changeable(mirror, disk)?;
-        let Some(removed) = mirror.replicas.get(&replica) else {
-            return Err(unknown("Replica", replica));
-        };
+        let removed = mirror.replicas.get(&replica).ok_or_else(|| unknown("Replica", replica))?;
         let instance = self.instance_of(disk)?;
         if removed.member.is_some() {
             // The remaining members hold every acknowledged write.
             if mirror.in_sync().len() == 1 {
-                return Err(Rejection::State(format!("replica {replica} is the only one that is in sync")));
+                reject!(State, "replica {replica} is the only one that is in sync");
             }
             if removed.node == instance.primary {
-                return Err(Rejection::State(format!(
+                reject!(
+                    State,
                     "replica {replica} is in sync on node '{}', the primary node of instance '{}'",
                     self.node_name(removed.node),
                     instance.name
-                )));
+                );
             }
         }
         if let Some(migration) = instance.migration.filter(|migration| migration.to.node == removed.node) {
-            return Err(Rejection::State(format!(
+            reject!(
+                State,
                 "instance '{}' is about to move to node '{}', where replica {replica} is",
                 instance.name,
                 self.node_name(migration.to.node)
-            )));
+            );
         }
         let (n, id) = (self.incarnation.n, instance.id);
         let mirror = self.mirror_mut(disk)?;
@@ -238,10 +229,7 @@ impl State {
         let disks = self.instances.values_mut().flat_map(|instance| &mut instance.disks);
         for it in disks.filter(|it| it.id == disk) {
             if size_mib < it.size_mib {
-                return Err(Rejection::Invalid(format!(
-                    "a disk of {} MiB can't shrink to {size_mib} MiB",
-                    it.size_mib
-                )));
+                reject!(Invalid, "a disk of {} MiB can't shrink to {size_mib} MiB", it.size_mib);
             }
             it.size_mib = size_mib;
             if let Some(mirror) = &mut it.mirror {
@@ -259,87 +247,6 @@ impl State {
         Ok(Applied::Done)
     }
 
-    pub(super) fn prepare(&mut self, id: InstanceId, migration: Uuid, to: NodeId) -> Result<Applied, Rejection> {
-        let (_, to) = self.check_destination(id, to)?;
-        let run = self.next_run();
-        if let Some(instance) = self.instances.get_mut(&id) {
-            instance.migration = Some(Migration { id: migration, to, run });
-            instance.standby = None;
-        }
-        Ok(Applied::Run(run))
-    }
-
-    /// Checks that an instance running elsewhere can move to `to`. Returns the instance and the target's generation.
-    pub(super) fn check_destination(
-        &self,
-        id: InstanceId,
-        to: NodeId,
-    ) -> Result<(&Instance, NodeGeneration), Rejection> {
-        let Some(instance) = self.instances.get(&id) else {
-            return Err(unknown("Instance", id));
-        };
-        if !self.nodes.contains_key(&to) {
-            return Err(unknown("Node", to));
-        }
-        let owner = instance.owner.filter(|owner| !self.has_ended(*owner));
-        let refuse = |why: String| Err(Rejection::State(format!("Instance '{}' {why}", instance.name)));
-        if owner.is_none_or(|owner| owner.node == to) {
-            return refuse(format!("is not running on a node other than '{}'", self.node_name(to)));
-        }
-        if instance.migration.is_some() {
-            return refuse("is migrating already".to_owned());
-        }
-        self.check_not_shutting_down(to)?;
-        let Some(destination) = self.live(to) else {
-            return refuse(format!("can't move to node '{}', which is dead or has not joined", self.node_name(to)));
-        };
-        if let Some(why) = why_cannot_serve(instance, to) {
-            return refuse(format!("can't move to node '{}': {why}", self.node_name(to)));
-        }
-        Ok((instance, destination))
-    }
-
-    fn migrating(&self, migration: Uuid) -> Result<(&Instance, Migration), Rejection> {
-        let found = self.instances.values().find_map(|instance| {
-            let current = instance.migration.filter(|current| current.id == migration)?;
-            Some((instance, current))
-        });
-        found.ok_or_else(|| unknown("Migration", migration))
-    }
-
-    pub(super) fn handover(&mut self, migration: Uuid, at: Timestamp) -> Result<Applied, Rejection> {
-        let (instance, Migration { to, run, .. }) = self.migrating(migration)?;
-        if instance.owner.is_none_or(|owner| self.has_ended(owner)) || self.has_ended(to) {
-            return Err(Rejection::State(format!(
-                "Migration of instance '{}' aborted: the source or target node rebooted or was declared dead",
-                instance.name
-            )));
-        }
-        if let Some(why) = why_cannot_serve(instance, to.node) {
-            return Err(Rejection::State(format!(
-                "Instance '{}' can't be handed over to node '{}': {why}",
-                instance.name,
-                self.node_name(to.node)
-            )));
-        }
-        let (id, n, name, from) = (instance.id, self.incarnation.n, instance.name.clone(), instance.owner);
-        if let Some(instance) = self.instances.get_mut(&id) {
-            assign_owner(instance, n, to, run);
-        }
-        if let Some(from) = from.map(|owner| owner.node) {
-            self.record(at, HistoryEvent::Moved { instance: id, name, from, to: to.node, live: true });
-        }
-        Ok(Applied::Done)
-    }
-
-    pub(super) fn cancel(&mut self, migration: Uuid) -> Result<Applied, Rejection> {
-        let id = self.migrating(migration)?.0.id;
-        if let Some(instance) = self.instances.get_mut(&id) {
-            instance.migration = None;
-        }
-        Ok(Applied::Done)
-    }
-
     pub(super) fn force(
         &mut self,
         id: InstanceId,
@@ -348,34 +255,32 @@ impl State {
         asserted_off: bool,
         at: Timestamp,
     ) -> Result<Applied, Rejection> {
-        let Some(instance) = self.instances.get(&id) else {
-            return Err(unknown("Instance", id));
-        };
-        if !self.nodes.contains_key(&node) {
-            return Err(unknown("Node", node));
-        }
+        let instance = self.instances.get(&id).ok_or_else(|| unknown("Instance", id))?;
+        self.check_node_exists(node)?;
         let Some(owner) = self.live(node) else {
-            return Err(Rejection::State(format!("Node '{}' is dead or has not joined", self.node_name(node))));
+            reject!(State, "Node '{}' is dead or has not joined", self.node_name(node));
         };
         if !asserted_off && instance.owner.is_some_and(|owner| !self.has_ended(owner)) {
-            return Err(Rejection::State(format!(
+            reject!(
+                State,
                 "Instance '{}' is owned by a node that is not known to be dead; you have to confirm that the node is \
                  powered off",
                 instance.name
-            )));
+            );
         }
         if matches!(instance.provision, Provision::Removing(_)) {
-            return Err(Rejection::State(format!("Instance '{}' is being removed", instance.name)));
+            reject!(State, "Instance '{}' is being removed", instance.name);
         }
         for disk in &instance.disks {
             let known = bases.iter().any(|(id, _)| *id == disk.id);
             if !known || disk.mirror.as_ref().is_none_or(|mirror| mirror.replica_on(node).is_none()) {
-                return Err(Rejection::State(format!(
+                reject!(
+                    State,
                     "disk {} of instance '{}' has no replica on node '{}' whose version is known",
                     disk.id,
                     instance.name,
                     self.node_name(node)
-                )));
+                );
             }
         }
         let (n, boot) = (self.incarnation.n, self.boot(node));
@@ -404,24 +309,26 @@ impl State {
     /// Checks that `node` may become the primary of all disks of an unowned instance.
     pub(super) fn check_own_mirrors(&self, instance: &Instance, node: NodeId) -> Result<(), Rejection> {
         let held = |mirror: &Mirror| mirror.primary.is_some_and(|primary| !self.has_ended(primary));
-        for mirror in instance.disks.iter().filter_map(|disk| disk.mirror.as_ref()) {
+        for mirror in instance.mirrors() {
             if mirror.unverified {
-                return Err(Rejection::State(format!(
+                reject!(
+                    State,
                     "the disks of instance '{}' are unverified after forced recovery; --ignore-consistency promotes \
                      them",
                     instance.name
-                )));
+                );
             }
             if held(mirror) {
-                return Err(Rejection::State(format!("a disk of instance '{}' has a primary already", instance.name)));
+                reject!(State, "a disk of instance '{}' has a primary already", instance.name);
             }
             if let Some(last) = self.may_be_ahead(mirror).filter(|last| *last != node) {
-                return Err(Rejection::State(format!(
+                reject!(
+                    State,
                     "node '{}' restarted while running instance '{}', and may have writes that no other node has: the \
                      instance has to be started there first",
                     self.node_name(last),
                     instance.name
-                )));
+                );
             }
         }
         match why_cannot_serve(instance, node) {
@@ -457,7 +364,7 @@ impl State {
     /// Assigns an instance and its disks to a new owner.
     pub(super) fn own_mirrors(&mut self, id: InstanceId, owner: NodeGeneration, run: RunId) {
         let Some(mut instance) = self.instances.get(&id).cloned() else { return };
-        for mirror in instance.disks.iter_mut().filter_map(|disk| disk.mirror.as_mut()) {
+        for mirror in instance.mirrors_mut() {
             self.prepare_members(mirror, owner.node);
         }
         assign_owner(&mut instance, self.incarnation.n, owner, run);
@@ -479,7 +386,7 @@ impl State {
     pub(super) fn disown_mirrors(instance: &mut Instance, n: u64) {
         instance.migration = None;
         instance.standby = None;
-        for mirror in instance.disks.iter_mut().filter_map(|disk| disk.mirror.as_mut()) {
+        for mirror in instance.mirrors_mut() {
             mirror.primary = None;
             mirror.run = None;
             mirror.bump_version(n);
@@ -488,7 +395,7 @@ impl State {
 
     /// Transfers the disks of a surviving run to its owner's new generation.
     pub(super) fn renew_mirrors(instance: &mut Instance, n: u64, owner: NodeGeneration) {
-        for mirror in instance.disks.iter_mut().filter_map(|disk| disk.mirror.as_mut()) {
+        for mirror in instance.mirrors_mut() {
             if mirror.primary.is_some_and(|primary| primary.node == owner.node) {
                 mirror.primary = Some(owner);
                 mirror.bump_version(n);
@@ -502,7 +409,7 @@ impl State {
         for disk in &new.disks {
             let Some(mirror) = &disk.mirror else {
                 if new.disk_template == DiskTemplate::Drbd {
-                    return Err(Rejection::Invalid(format!("disk {} of '{}' has no replicas", disk.id, new.name)));
+                    reject!(Invalid, "disk {} of '{}' has no replicas", disk.id, new.name);
                 }
                 continue;
             };
@@ -519,10 +426,7 @@ impl State {
                 && slots.iter().all(|slot| usize::from(*slot) < MAX_REPLICAS)
                 && (unused || old.iter().any(|old| old.id == disk.id));
             if !right {
-                return Err(Rejection::Invalid(format!(
-                    "the replicas of disk {} don't fit the nodes of instance '{}'",
-                    disk.id, new.name
-                )));
+                reject!(Invalid, "the replicas of disk {} don't fit the nodes of instance '{}'", disk.id, new.name);
             }
         }
         Ok(())
@@ -531,8 +435,7 @@ impl State {
     /// Initializes the epoch, version and mode of each disk that is not in `old`, and allocates kernel DRBD minors.
     pub(super) fn init_new_mirrors(&self, new: &mut Instance, old: &[Disk]) -> Result<(), Rejection> {
         let n = self.incarnation.n;
-        let mirrors =
-            self.instances.values().flat_map(|instance| &instance.disks).filter_map(|disk| disk.mirror.as_ref());
+        let mirrors = self.instances.values().flat_map(Instance::mirrors);
         let mut minors: BTreeSet<u32> = mirrors.filter_map(|mirror| Some(mirror.kernel?.minor)).collect();
         let fresh = new.disks.iter_mut().filter(|disk| old.iter().all(|old| old.id != disk.id));
         for mirror in fresh.filter_map(|disk| disk.mirror.as_mut()) {
@@ -568,11 +471,9 @@ impl State {
     }
 
     pub(super) fn check_vm_capable(&self, node: NodeId) -> Result<(), Rejection> {
-        let Some(node) = self.nodes.get(&node) else {
-            return Err(unknown("Node", node));
-        };
+        let node = self.nodes.get(&node).ok_or_else(|| unknown("Node", node))?;
         if !node.vm_capable {
-            return Err(Rejection::State(format!("Node '{}' is not vm_capable", node.name)));
+            reject!(State, "Node '{}' is not vm_capable", node.name);
         }
         Ok(())
     }
@@ -588,15 +489,13 @@ fn check_version(mirror: &Mirror, then: Version) -> Result<(), Rejection> {
 /// Refuses replica changes on kernel DRBD disks, whose two nodes are fixed at creation.
 fn check_changeable(mirror: &Mirror, disk: DiskId) -> Result<(), Rejection> {
     if mirror.kernel.is_some() {
-        return Err(Rejection::State(format!(
-            "disk {disk} is replicated by the kernel's DRBD, between the two nodes on which it was made"
-        )));
+        reject!(State, "disk {disk} is replicated by the kernel's DRBD, between the two nodes on which it was made");
     }
     Ok(())
 }
 
 /// Returns why `node` cannot serve an instance's disks, if it cannot.
-fn why_cannot_serve(instance: &Instance, node: NodeId) -> Option<String> {
+pub(super) fn why_cannot_serve(instance: &Instance, node: NodeId) -> Option<String> {
     if instance.disk_template.runs_on_any_node() {
         return None;
     }
@@ -612,12 +511,12 @@ fn why_cannot_serve(instance: &Instance, node: NodeId) -> Option<String> {
 }
 
 /// Assigns the instance and all its disks to `owner`, and updates its primary and secondary nodes.
-fn assign_owner(instance: &mut Instance, n: u64, owner: NodeGeneration, run: RunId) {
+pub(super) fn assign_owner(instance: &mut Instance, n: u64, owner: NodeGeneration, run: RunId) {
     instance.owner = Some(owner);
     instance.run = Some(run);
     instance.migration = None;
     instance.standby = None;
-    for mirror in instance.disks.iter_mut().filter_map(|disk| disk.mirror.as_mut()) {
+    for mirror in instance.mirrors_mut() {
         mirror.promote(n, owner, run);
     }
     if instance.primary != owner.node {

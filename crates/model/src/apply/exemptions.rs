@@ -37,7 +37,7 @@ impl State {
         let (min, max) = HaSettings::SECONDS.into_inner();
         let mut times = std::iter::once(settings.grace_s).chain(settings.exempt_after_s);
         if let Some(seconds) = times.find(|seconds| !HaSettings::SECONDS.contains(seconds)) {
-            return Err(Rejection::Invalid(format!("{seconds} s is not in range [{min}, {max}]. Nothing was changed")));
+            reject!(Invalid, "{seconds} s is not in range [{min}, {max}]. Nothing was changed");
         }
         self.ha_settings = settings;
         Ok(Applied::Done)
@@ -49,11 +49,9 @@ impl State {
         absent: &BTreeSet<NodeId>,
         at: Timestamp,
     ) -> Result<Applied, Rejection> {
-        let Some(node) = self.nodes.get(&id) else {
-            return Err(unknown("Node", id));
-        };
+        let node = self.nodes.get(&id).ok_or_else(|| unknown("Node", id))?;
         if !node.armed || self.live(id).is_none() {
-            return Err(Rejection::State(format!("node '{}' is dead or not armed, and can't be exempted", node.name)));
+            reject!(State, "node '{}' is dead or not armed, and can't be exempted", node.name);
         }
         self.exemptions.grant(id, absent.clone());
         self.record(at, HistoryEvent::Exempted { node: id, absent: absent.iter().copied().collect() });
@@ -62,7 +60,7 @@ impl State {
 
     pub(super) fn revoke_exemption(&mut self, id: NodeId) -> Result<Applied, Rejection> {
         if !self.exemptions.revoke(id) {
-            return Err(Rejection::State(format!("node '{}' has no active exemption", self.node_name(id))));
+            reject!(State, "node '{}' has no active exemption", self.node_name(id));
         }
         Ok(Applied::Done)
     }
@@ -74,10 +72,11 @@ impl State {
         at: Timestamp,
     ) -> Result<Applied, Rejection> {
         if self.has_ended(by) || !self.exemptions.end(by.node, serial) {
-            return Err(Rejection::State(format!(
+            reject!(
+                State,
                 "node '{}' or its exemption has changed since it confirmed the revocation",
                 self.node_name(by.node)
-            )));
+            );
         }
         self.record(at, HistoryEvent::ExemptionEnded { node: by.node });
         Ok(Applied::Done)

@@ -125,7 +125,7 @@ impl State {
     /// Brings every disk into the mode it should be in. A mode change increments the disk's version like any other
     /// change.
     pub(super) fn update_mirror_modes(&mut self) {
-        let mirrors = || self.instances.values().flat_map(|it| &it.disks).filter_map(|disk| disk.mirror.as_ref());
+        let mirrors = || self.instances.values().flat_map(Instance::mirrors);
         if mirrors().all(|mirror| mirror.mode == self.mode_of(mirror)) {
             return;
         }
@@ -141,14 +141,12 @@ impl State {
 
     /// Every mirrored disk, in the order of the instances.
     pub(super) fn mirrors_mut(&mut self) -> impl Iterator<Item = &mut Mirror> {
-        self.instances.values_mut().flat_map(|it| &mut it.disks).filter_map(|disk| disk.mirror.as_mut())
+        self.instances.values_mut().flat_map(Instance::mirrors_mut)
     }
 
     pub(super) fn record(&mut self, at: Timestamp, what: HistoryEvent) {
-        let (term, master) = (
-            self.master_term.map_or(0, |master_term| master_term.term),
-            self.master_term.map(|master_term| master_term.node),
-        );
+        let term = self.master_term.map_or(0, |it| it.term);
+        let master = self.master_term.map(|it| it.node);
         self.history.add(Record { at, term, master, what });
     }
 
@@ -159,9 +157,7 @@ impl State {
         evidence: &Evidence,
         at: Timestamp,
     ) -> Result<Applied, Rejection> {
-        let Some(node) = self.nodes.get(&id) else {
-            return Err(unknown("Node", id));
-        };
+        let node = self.nodes.get(&id).ok_or_else(|| unknown("Node", id))?;
         let refuse = |why: String| Err(Rejection::State(format!("node '{}' {why}", node.name)));
         if node.generation != generation || generation == Generation(0) {
             return refuse(format!("is in generation {}, not {generation}", node.generation));
@@ -169,7 +165,7 @@ impl State {
         if node.dead {
             return refuse(format!("has already been declared dead in generation {generation}"));
         }
-        if self.master_term.is_some_and(|master_term| master_term.node == id) {
+        if self.is_master(id) {
             return refuse("is the master, which can't declare itself dead".into());
         }
         if self.exemptions.contains(id) && *evidence != Evidence::AssertedOff {
@@ -208,9 +204,7 @@ impl State {
         let owner = NodeGeneration { node: id, generation };
         let owned = self.instances.values().filter(|it| it.owner == Some(owner) && it.disk_template.runs_on_any_node());
         let oldest = owned.filter_map(|it| it.run).min();
-        let Some(node) = self.nodes.get_mut(&id) else {
-            return Err(unknown("Node", id));
-        };
+        let node = self.nodes.get_mut(&id).ok_or_else(|| unknown("Node", id))?;
         let fits = match evidence {
             Evidence::LeaseEnded { .. } => false,
             // The timeout may have changed since the wait began. Also, a node that was cut off before it learned that
@@ -221,10 +215,7 @@ impl State {
             _ => true,
         };
         if node.generation != generation || !node.dead || !fits {
-            return Err(Rejection::State(format!(
-                "node '{}' is not known to be fenced in generation {generation}",
-                node.name
-            )));
+            reject!(State, "node '{}' is not known to be fenced in generation {generation}", node.name);
         }
         if !std::mem::replace(&mut node.off, true) {
             self.record(at, HistoryEvent::NodeOff { node: id, evidence: evidence.clone() });
@@ -233,12 +224,10 @@ impl State {
     }
 
     pub(super) fn set_watchdog(&mut self, id: NodeId, seconds: Option<u32>) -> Result<Applied, Rejection> {
-        let Some(node) = self.nodes.get_mut(&id) else {
-            return Err(unknown("Node", id));
-        };
+        let node = self.nodes.get_mut(&id).ok_or_else(|| unknown("Node", id))?;
         if node.dead {
             // The watchdog setting at the time of death must stay in effect.
-            return Err(Rejection::State(format!("node '{}' was declared dead", node.name)));
+            reject!(State, "node '{}' was declared dead", node.name);
         }
         if node.watchdog_s.is_none() {
             node.watchdog_after = RunId(self.last_run);
@@ -248,9 +237,7 @@ impl State {
     }
 
     pub(super) fn set_fence(&mut self, id: NodeId, fence: Option<&Fence>) -> Result<Applied, Rejection> {
-        let Some(node) = self.nodes.get_mut(&id) else {
-            return Err(unknown("Node", id));
-        };
+        let node = self.nodes.get_mut(&id).ok_or_else(|| unknown("Node", id))?;
         node.fence = fence.cloned();
         Ok(Applied::Done)
     }
@@ -317,18 +304,14 @@ impl State {
     }
 
     pub(super) fn stand_down(&mut self, id: InstanceId) -> Result<Applied, Rejection> {
-        let Some(instance) = self.instances.get_mut(&id) else {
-            return Err(unknown("Instance", id));
-        };
+        let instance = self.instances.get_mut(&id).ok_or_else(|| unknown("Instance", id))?;
         instance.standby = None;
         Ok(Applied::Done)
     }
 
     /// Returns the new owner and the instance, or the reason why the takeover is refused.
     fn check_takeover(&self, id: InstanceId, to: NodeId) -> Result<(NodeGeneration, &Instance), String> {
-        let Some(instance) = self.instances.get(&id) else {
-            return Err(unknown("Instance", id).to_string());
-        };
+        let instance = self.instances.get(&id).ok_or_else(|| unknown("Instance", id).to_string())?;
         let refuse = |why: String| Err(format!("Instance '{}' can't be taken over: {why}", instance.name));
         if let Some(owner) = instance.owner.filter(|owner| !self.has_ended(*owner)) {
             return refuse(format!("its owner, node '{}', is alive", self.node_name(owner.node)));
@@ -355,26 +338,19 @@ impl State {
     }
 
     pub(super) fn arm(&mut self, id: NodeId, generation: Generation, at: Timestamp) -> Result<Applied, Rejection> {
-        let Some(node) = self.nodes.get(&id) else {
-            return Err(unknown("Node", id));
-        };
+        let node = self.nodes.get(&id).ok_or_else(|| unknown("Node", id))?;
         if self.has_ended(NodeGeneration { node: id, generation }) || generation == Generation(0) {
-            return Err(Rejection::State(format!(
-                "node '{}' can't be armed: its generation {generation} has ended",
-                node.name
-            )));
+            reject!(State, "node '{}' can't be armed: its generation {generation} has ended", node.name);
         }
         if !self.wants_ha() {
-            return Err(Rejection::State("automatic failover is switched off, so no node is armed".into()));
+            reject!(State, "automatic failover is switched off, so no node is armed");
         }
         self.set_armed(id, true, at);
         Ok(Applied::Done)
     }
 
     pub(super) fn disarm(&mut self, id: NodeId, at: Timestamp) -> Result<Applied, Rejection> {
-        if !self.nodes.contains_key(&id) {
-            return Err(unknown("Node", id));
-        }
+        self.check_node_exists(id)?;
         self.set_armed(id, false, at);
         Ok(Applied::Done)
     }

@@ -12,7 +12,7 @@ use crate::tags;
 impl State {
     pub(super) fn add_group(&mut self, id: GroupId, new: &Group, at: Timestamp) -> Result<Applied, Rejection> {
         if new.name.is_empty() {
-            return Err(Rejection::Invalid("A group needs a name".into()));
+            reject!(Invalid, "A group needs a name");
         }
         if self.group_by_name(&new.name).is_some() {
             return Err(exists("Group", &new.name));
@@ -30,9 +30,7 @@ impl State {
         change: &GroupChange,
         at: Timestamp,
     ) -> Result<Applied, Rejection> {
-        let Some(group) = self.groups.get(&id) else {
-            return Err(unknown("Group", id));
-        };
+        let group = self.groups.get(&id).ok_or_else(|| unknown("Group", id))?;
         let mut next = group.clone();
         if let Some(name) = &change.name {
             if self.group_by_name(name).is_some_and(|(other, _)| other != id) {
@@ -40,19 +38,17 @@ impl State {
             }
             next.name.clone_from(name);
         }
-        if let Some(policy) = change.alloc_policy {
-            next.alloc_policy = policy;
-        }
+        next.alloc_policy = change.alloc_policy.unwrap_or(next.alloc_policy);
         for (template, changes) in &change.diskparams {
             params::change(params::disk(*template), next.diskparams.entry(*template).or_default(), changes)
                 .map_err(|error| Rejection::Invalid(format!("Disk template '{template}': {error}")))?;
         }
         next.diskparams.retain(|_, params| !params.is_empty());
         if change.ipolicy.std.is_some() {
-            return Err(Rejection::Invalid(
+            reject!(
+                Invalid,
                 "The standard size of instances is that of the cluster; 'gnt-cluster modify --ipolicy-std-specs' changes it"
-                    .into(),
-            ));
+            );
         }
         if let Some(cluster) = &self.cluster {
             next.ipolicy.change(&change.ipolicy, &cluster.disk_templates).map_err(Rejection::Invalid)?;
@@ -68,9 +64,7 @@ impl State {
     }
 
     pub(super) fn remove_group(&mut self, id: GroupId) -> Result<Applied, Rejection> {
-        let Some(group) = self.groups.get(&id) else {
-            return Err(unknown("Group", id));
-        };
+        let group = self.groups.get(&id).ok_or_else(|| unknown("Group", id))?;
         let mut nodes: Vec<&str> =
             self.nodes.values().filter(|node| node.group == id).map(|node| node.name.as_str()).collect();
         nodes.sort_unstable();
@@ -82,13 +76,10 @@ impl State {
             )));
         }
         if let Some(token) = self.tokens.values().find(|token| token.node.group == Some(id)) {
-            return Err(Rejection::State(format!(
-                "Node group '{}' is in use: node '{}' is about to join it",
-                group.name, token.node.name
-            )));
+            reject!(State, "Node group '{}' is in use: node '{}' is about to join it", group.name, token.node.name);
         }
         if self.groups.len() == 1 {
-            return Err(Rejection::State(format!("Group '{}' is the only group, it can't be removed", group.name)));
+            reject!(State, "Group '{}' is the only group, it can't be removed", group.name);
         }
         self.groups.remove(&id);
         for network in self.networks.values_mut() {

@@ -25,7 +25,7 @@ impl State {
 
     pub(super) fn add_instance(&mut self, new: &Instance, at: Timestamp) -> Result<Applied, Rejection> {
         if self.instance_by_name(&new.name).is_some() {
-            return Err(Rejection::Exists { kind: "Instance".into(), name: new.name.clone() });
+            return Err(exists("Instance", &new.name));
         }
         if self.instances.contains_key(&new.id) {
             return Err(exists("Instance", new.id));
@@ -34,11 +34,11 @@ impl State {
             self.check_vm_capable(*node)?;
         }
         if (new.disk_template == DiskTemplate::Diskless) != new.disks.is_empty() {
-            return Err(Rejection::Invalid("No disk information specified".into()));
+            reject!(Invalid, "No disk information specified");
         }
         self.check_new_mirrors(new, &[])?;
         if new.owner.is_some() || new.run.is_some() || new.migration.is_some() {
-            return Err(Rejection::Invalid(format!("a new instance ('{}') can't be running already", new.name)));
+            reject!(Invalid, "a new instance ('{}') can't be running already", new.name);
         }
         let mut instance = Instance { ctime: at, mtime: at, serial_no: 1, tags: BTreeSet::new(), ..new.clone() };
         tags::change(&mut instance.tags, &new.tags, &BTreeSet::new()).map_err(Rejection::Invalid)?;
@@ -56,15 +56,13 @@ impl State {
         change: &InstanceChange,
         at: Timestamp,
     ) -> Result<Applied, Rejection> {
-        let Some(instance) = self.instances.get(&id) else {
-            return Err(unknown("Instance", id));
-        };
+        let instance = self.instances.get(&id).ok_or_else(|| unknown("Instance", id))?;
         let mut next = instance.clone();
         // The standby VM was created from the old configuration.
         next.standby = None;
         if let Some(name) = change.name.as_ref().filter(|name| **name != next.name) {
             if next.owner.is_some_and(|owner| !self.has_ended(owner)) {
-                return Err(Rejection::State(format!("Instance '{}' is running, it can't be renamed", next.name)));
+                reject!(State, "Instance '{}' is running, it can't be renamed", next.name);
             }
             if self.instance_by_name(name).is_some() {
                 return Err(exists("Instance", name));
@@ -73,30 +71,18 @@ impl State {
         }
         if let Some(want) = change.want {
             if want == AdminState::Offline && next.owner.is_some_and(|owner| !self.has_ended(owner)) {
-                return Err(Rejection::State(format!(
-                    "Instance '{}' is running, stop it before it is marked offline",
-                    next.name
-                )));
+                reject!(State, "Instance '{}' is running, stop it before it is marked offline", next.name);
             }
             next.want = want;
         }
-        if let Some(provision) = change.provision {
-            next.provision = provision;
-        }
+        next.provision = change.provision.unwrap_or(next.provision);
         if let Some(node) = change.primary.filter(|node| *node != next.primary) {
             if next.owner.is_some_and(|owner| !self.has_ended(owner)) {
-                return Err(Rejection::State(format!(
-                    "Instance '{}' is running, its primary node can't be changed",
-                    next.name
-                )));
+                reject!(State, "Instance '{}' is running, its primary node can't be changed", next.name);
             }
             let old = next.primary;
             let Some(place) = next.secondaries.iter_mut().find(|secondary| **secondary == node) else {
-                return Err(Rejection::Invalid(format!(
-                    "Node '{}' is not a secondary node of instance '{}'",
-                    self.node_name(node),
-                    next.name
-                )));
+                reject!(Invalid, "Node '{}' is not a secondary node of instance '{}'", self.node_name(node), next.name);
             };
             *place = old;
             next.primary = node;
@@ -113,22 +99,16 @@ impl State {
                 None => owner.is_none(),
             };
             if !is_allowed && change.under.is_some() {
-                return Err(Rejection::State(format!(
-                    "Instance '{}' has stopped or moved meanwhile; try again",
-                    next.name
-                )));
+                reject!(State, "Instance '{}' has stopped or moved meanwhile; try again", next.name);
             }
             if !is_allowed {
-                return Err(Rejection::State(format!(
-                    "Instance '{}' is running, its disks can't be replaced by others",
-                    next.name
-                )));
+                reject!(State, "Instance '{}' is running, its disks can't be replaced by others", next.name);
             }
             for node in storage.primary.iter().chain(&storage.secondaries) {
                 self.check_vm_capable(*node)?;
             }
             if (storage.template == DiskTemplate::Diskless) != storage.disks.is_empty() {
-                return Err(Rejection::Invalid("No disk information specified".into()));
+                reject!(Invalid, "No disk information specified");
             }
             next.primary = storage.primary.unwrap_or(next.primary);
             next.disk_template = storage.template;
@@ -153,9 +133,7 @@ impl State {
                 {
                     self.prepare_members(mirror, owner.node);
                     if mirror.kernel.is_some() && mirror.in_sync().len() < 2 {
-                        return Err(Rejection::State(
-                            "A kernel DRBD disk can be added only while both of its nodes are up".into(),
-                        ));
+                        reject!(State, "A kernel DRBD disk can be added only while both of its nodes are up");
                     }
                     mirror.promote(self.incarnation.n, owner, run);
                 }
@@ -180,17 +158,11 @@ impl State {
     }
 
     pub(super) fn remove_instance(&mut self, id: InstanceId) -> Result<Applied, Rejection> {
-        let Some(instance) = self.instances.get(&id) else {
-            return Err(unknown("Instance", id));
-        };
+        let instance = self.instances.get(&id).ok_or_else(|| unknown("Instance", id))?;
         if let Some(owner) = instance.owner
             && !self.has_ended(owner)
         {
-            return Err(Rejection::State(format!(
-                "Instance '{}' is still running on node '{}'",
-                instance.name,
-                self.node_name(owner.node)
-            )));
+            reject!(State, "Instance '{}' is still running on node '{}'", instance.name, self.node_name(owner.node));
         }
         self.instances.remove(&id);
         self.private_osparams.instances.remove(&id);
@@ -198,51 +170,39 @@ impl State {
     }
 
     pub(super) fn own(&mut self, id: InstanceId, node: NodeId, time: Timestamp) -> Result<Applied, Rejection> {
-        let Some(instance) = self.instances.get(&id) else {
-            return Err(unknown("Instance", id));
-        };
-        let Some(at) = self.nodes.get(&node) else {
-            return Err(unknown("Node", node));
-        };
+        let instance = self.instances.get(&id).ok_or_else(|| unknown("Instance", id))?;
+        let at = self.nodes.get(&node).ok_or_else(|| unknown("Node", node))?;
         if let Some(owner) = instance.owner
             && !self.has_ended(owner)
         {
-            return Err(Rejection::State(format!(
-                "Instance '{}' is already running on node '{}'",
-                instance.name,
-                self.node_name(owner.node)
-            )));
+            reject!(State, "Instance '{}' is already running on node '{}'", instance.name, self.node_name(owner.node));
         }
         if let Some(owner) = instance.owner.filter(|owner| owner.node != node && !self.is_fenced(*owner))
             && instance.disk_template.runs_on_any_node()
         {
             let dead = self.node_name(owner.node);
-            return Err(Rejection::State(format!(
+            reject!(
+                State,
                 "Instance '{}' may still run on node '{dead}', which was declared dead but is not fenced. If you are \
                  certain that the node is powered off, run 'gnt-instance failover --ignore-consistency {}'",
-                instance.name, instance.name
-            )));
+                instance.name,
+                instance.name
+            );
         }
         if instance.disk_template == DiskTemplate::Drbd {
             self.check_own_mirrors(instance, node)?;
         } else if instance.primary != node && !instance.disk_template.runs_on_any_node() {
-            return Err(Rejection::State(format!(
-                "node '{}' does not hold the disks of instance '{}'",
-                at.name, instance.name
-            )));
+            reject!(State, "node '{}' does not hold the disks of instance '{}'", at.name, instance.name);
         }
         if matches!(instance.provision, Provision::Removing(_)) {
-            return Err(Rejection::State(format!("Instance '{}' is being removed", instance.name)));
+            reject!(State, "Instance '{}' is being removed", instance.name);
         }
         self.check_not_shutting_down(node)?;
         if at.left {
-            return Err(Rejection::State(format!("node '{}' was shut down, and has not come back since", at.name)));
+            reject!(State, "node '{}' was shut down, and has not come back since", at.name);
         }
         if at.dead {
-            return Err(Rejection::State(format!(
-                "node '{}' was declared dead, and can't run instances until it has rejoined",
-                at.name
-            )));
+            reject!(State, "node '{}' was declared dead, and can't run instances until it has rejoined", at.name);
         }
         let (from, name) = (instance.primary, instance.name.clone());
         let owner = NodeGeneration { node, generation: at.generation };
@@ -265,11 +225,9 @@ impl State {
         if self.instances.get(&id).is_some_and(|instance| instance.run == Some(run)) {
             self.outdate_if_ahead(id);
         }
-        let Some(instance) = self.instances.get_mut(&id) else {
-            return Err(unknown("Instance", id));
-        };
+        let instance = self.instances.get_mut(&id).ok_or_else(|| unknown("Instance", id))?;
         if instance.run != Some(run) {
-            return Err(Rejection::State(format!("instance '{}' is not in run {run} any more", instance.name)));
+            reject!(State, "instance '{}' is not in run {run} any more", instance.name);
         }
         instance.owner = None;
         instance.run = None;

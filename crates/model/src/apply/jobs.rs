@@ -15,19 +15,20 @@ impl State {
         // Nor can automatic restarts, of which each instance has at most one pending.
         let restarts = self.level >= crate::Level::FOURTH && new.user == crate::WATCHER;
         if drained && !restarts && !evacuates && !is_queue_control(new.ops.iter().map(|(input, _)| input)) {
-            return Err(Rejection::Queue("Job queue is drained, refusing job".into()));
+            reject!(Queue, "Job queue is drained, refusing job");
         }
         let unfinished = self.jobs.values().filter(|job| !job.status.is_final()).count();
         if unfinished >= MAX_QUEUED_JOBS && !restarts {
-            return Err(Rejection::Queue(format!(
+            reject!(
+                Queue,
                 "Job queue is full ({unfinished} unfinished jobs, limit 'queued-jobs'), wait for some to end"
-            )));
+            );
         }
         if new.ops.is_empty() {
-            return Err(Rejection::Invalid("A job needs at least one opcode".into()));
+            reject!(Invalid, "A job needs at least one opcode");
         }
         if !(-20..=19).contains(&new.priority) {
-            return Err(Rejection::Invalid(format!("Priority {} is not in range [-20, 19]", new.priority)));
+            reject!(Invalid, "Priority {} is not in range [-20, 19]", new.priority);
         }
         if let Some((missing, _)) = new.depends.iter().find(|(id, _)| id.0 == 0 || id.0 > self.last_job) {
             return Err(unknown("Job", missing));
@@ -73,11 +74,9 @@ impl State {
         before: &[Applied],
         at: Timestamp,
     ) -> Result<Applied, Rejection> {
-        let Some(job) = self.jobs.get(&id) else {
-            return Err(unknown("Job", id));
-        };
+        let job = self.jobs.get(&id).ok_or_else(|| unknown("Job", id))?;
         if job.status.is_final() {
-            return Err(Rejection::State(format!("Job {id} has ended already ({})", job.status.as_str())));
+            reject!(State, "Job {id} has ended already ({})", job.status.as_str());
         }
         // Works on a copy, so that all changes apply or none. The copy shares the unchanged opcodes and log lines.
         let mut next = job.clone();
@@ -89,9 +88,7 @@ impl State {
     }
 
     pub(super) fn cancel_job(&mut self, id: JobId, at: Timestamp) -> Result<Applied, Rejection> {
-        let Some(job) = self.jobs.get_mut(&id) else {
-            return Err(unknown("Job", id));
-        };
+        let job = self.jobs.get_mut(&id).ok_or_else(|| unknown("Job", id))?;
         match job.status {
             JobStatus::Queued | JobStatus::Waiting => {
                 job.cancel = true;
@@ -116,27 +113,21 @@ impl State {
     }
 
     pub(super) fn archive_job(&mut self, id: JobId) -> Result<Applied, Rejection> {
-        let Some(job) = self.jobs.get(&id) else {
-            return Err(unknown("Job", id));
-        };
+        let job = self.jobs.get(&id).ok_or_else(|| unknown("Job", id))?;
         if !job.status.is_final() {
-            return Err(Rejection::State(format!("Job {id} has not ended yet ({})", job.status.as_str())));
+            reject!(State, "Job {id} has not ended yet ({})", job.status.as_str());
         }
         self.jobs.remove(&id);
         Ok(Applied::Done)
     }
-}
 
-impl State {
     pub(super) fn set_priority(&mut self, id: JobId, priority: i8) -> Result<Applied, Rejection> {
         if !(-20..=19).contains(&priority) {
-            return Err(Rejection::Invalid(format!("Priority {priority} is not in range [-20, 19]")));
+            reject!(Invalid, "Priority {priority} is not in range [-20, 19]");
         }
-        let Some(job) = self.jobs.get_mut(&id) else {
-            return Err(unknown("Job", id));
-        };
+        let job = self.jobs.get_mut(&id).ok_or_else(|| unknown("Job", id))?;
         if job.status.is_final() {
-            return Err(Rejection::State(format!("Job {id} has ended already ({})", job.status.as_str())));
+            reject!(State, "Job {id} has ended already ({})", job.status.as_str());
         }
         job.priority = priority;
         Ok(Applied::Done)
@@ -184,15 +175,15 @@ impl Job {
         };
         let id = self.id;
         let Some(op) = self.ops.get_mut(index) else {
-            return Err(Rejection::Invalid(format!("Job {id} has no opcode {index}")));
+            reject!(Invalid, "Job {id} has no opcode {index}");
         };
         if op.status.is_final() {
-            return Err(Rejection::State(format!("Opcode {index} of job {id} has ended already")));
+            reject!(State, "Opcode {index} of job {id} has ended already");
         }
         match change {
             // A running opcode can no longer be cancelled, so it must never appear as waiting again.
             JobChange::Waiting { .. } if op.status == JobStatus::Running => {
-                return Err(Rejection::State(format!("Opcode {index} of job {id} is running already")));
+                reject!(State, "Opcode {index} of job {id} is running already");
             }
             JobChange::Waiting { .. } => {
                 op.status = JobStatus::Waiting;
@@ -215,7 +206,7 @@ impl Job {
             | JobChange::Committed { step, .. }
                 if op.steps.get(step).is_some_and(|record| record.done.is_some()) =>
             {
-                return Err(Rejection::State(format!("Step '{step}' of job {id} is done already")));
+                reject!(State, "Step '{step}' of job {id} is done already");
             }
             JobChange::StepBegun { step, .. } => {
                 op.steps.insert(step.clone(), Step { begun: at, done: None });
@@ -223,7 +214,7 @@ impl Job {
             JobChange::StepDone { step, output, .. } => match op.steps.get_mut(step) {
                 Some(record) => record.done = Some(StepDone { at, output: output.clone() }),
                 None => {
-                    return Err(Rejection::Invalid(format!("Step '{step}' of job {id} was not begun")));
+                    reject!(Invalid, "Step '{step}' of job {id} was not begun");
                 }
             },
             JobChange::Committed { step, .. } => {

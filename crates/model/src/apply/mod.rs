@@ -1,5 +1,12 @@
 //! Applying proposals: pure, deterministic and atomic.
 
+/// Returns a [`Rejection`] of the given variant, with a formatted message.
+macro_rules! reject {
+    ($variant:ident, $($message:tt)+) => {
+        return Err($crate::Rejection::$variant(format!($($message)+)))
+    };
+}
+
 mod cluster;
 mod disks;
 mod exemptions;
@@ -7,6 +14,7 @@ mod generations;
 mod groups;
 mod instances;
 mod jobs;
+mod migrations;
 mod networks;
 mod nodes;
 mod secrets;

@@ -15,7 +15,7 @@ use crate::tags;
 impl State {
     pub(super) fn add_network(&mut self, id: NetworkId, new: &Network, at: Timestamp) -> Result<Applied, Rejection> {
         if new.name.is_empty() {
-            return Err(Rejection::Invalid("A network needs a name".into()));
+            reject!(Invalid, "A network needs a name");
         }
         if self.network_by_name(&new.name).is_some() {
             return Err(exists("Network", &new.name));
@@ -37,9 +37,7 @@ impl State {
         change: &NetworkChange,
         at: Timestamp,
     ) -> Result<Applied, Rejection> {
-        let Some(network) = self.networks.get(&id) else {
-            return Err(unknown("Network", id));
-        };
+        let network = self.networks.get(&id).ok_or_else(|| unknown("Network", id))?;
         let mut next = network.clone();
         if let Some(name) = &change.name {
             if self.network_by_name(name).is_some_and(|(other, _)| other != id) {
@@ -54,10 +52,12 @@ impl State {
                 let mut used =
                     instance.nics.iter().filter(|nic| nic.network == Some(id)).filter_map(|nic| nic.ip.as_ref());
                 if let Some(address) = used.find(|ip| next.unusable_reason(ip).is_some()) {
-                    return Err(Rejection::State(format!(
+                    reject!(
+                        State,
                         "Address {address} of network '{}' is in use by instance '{}'",
-                        next.name, instance.name
-                    )));
+                        next.name,
+                        instance.name
+                    );
                 }
             }
         }
@@ -66,10 +66,7 @@ impl State {
                 return Err(unknown("Group", group));
             }
             if next.groups.contains_key(group) {
-                return Err(Rejection::State(format!(
-                    "Network '{}' is already mapped to group '{}'",
-                    next.name, self.groups[group].name
-                )));
+                reject!(State, "Network '{}' is already mapped to group '{}'", next.name, self.groups[group].name);
             }
             let netparams =
                 params::check(params::NIC, netparams).map_err(|error| Rejection::Invalid(error.to_string()))?;
@@ -78,17 +75,19 @@ impl State {
         for group in &change.disconnect {
             let name = self.groups.get(group).map_or_else(|| group.to_string(), |group| group.name.clone());
             if next.groups.remove(group).is_none() {
-                return Err(Rejection::State(format!("Network '{}' is not mapped to group '{name}'", next.name)));
+                reject!(State, "Network '{}' is not mapped to group '{name}'", next.name);
             }
             let in_it = |instance: &&Instance| {
                 self.group_of(instance.primary) == Some(*group)
                     && instance.nics.iter().any(|nic| nic.network == Some(id))
             };
             if let Some(instance) = self.instances.values().find(in_it) {
-                return Err(Rejection::State(format!(
+                reject!(
+                    State,
                     "Network '{}' can't be disconnected from group '{name}': instance '{}' uses it there",
-                    next.name, instance.name
-                )));
+                    next.name,
+                    instance.name
+                );
             }
         }
         tags::change(&mut next.tags, &change.add_tags, &change.remove_tags).map_err(Rejection::Invalid)?;
@@ -98,9 +97,7 @@ impl State {
     }
 
     pub(super) fn remove_network(&mut self, id: NetworkId) -> Result<Applied, Rejection> {
-        let Some(network) = self.networks.get(&id) else {
-            return Err(unknown("Network", id));
-        };
+        let network = self.networks.get(&id).ok_or_else(|| unknown("Network", id))?;
         let connected = |group: &GroupId| self.groups.get(group).map(|group| group.name.as_str());
         let groups: Vec<&str> = network.groups.keys().filter_map(connected).collect();
         if !groups.is_empty() {
@@ -113,10 +110,7 @@ impl State {
         }
         let users = self.instances.values().filter(|it| it.nics.iter().any(|nic| nic.network == Some(id)));
         if let Some(instance) = users.into_iter().next() {
-            return Err(Rejection::State(format!(
-                "Cannot remove network '{}': instance '{}' uses it",
-                network.name, instance.name
-            )));
+            reject!(State, "Cannot remove network '{}': instance '{}' uses it", network.name, instance.name);
         }
         self.networks.remove(&id);
         Ok(Applied::Done)
@@ -136,9 +130,7 @@ impl State {
             }
             let found = instance.nics[index].network.and_then(|id| Some((id, self.networks.get(&id)?)));
             let Some((id, network)) = found else {
-                return Err(Rejection::Invalid(
-                    "An address from a pool needs a network; name it as in --net 0:ip=pool,network=NAME".into(),
-                ));
+                reject!(Invalid, "An address from a pool needs a network; name it as in --net 0:ip=pool,network=NAME");
             };
             if network.subnet.is_none() {
                 let nic = &mut instance.nics[index];
@@ -157,7 +149,7 @@ impl State {
             let mut all = network.addresses();
             let free = all.find(|address| !used.contains(address) && network.unusable_reason_v4(*address).is_none());
             let Some(free) = free else {
-                return Err(Rejection::State(format!("Network '{}' has no free address left", network.name)));
+                reject!(State, "Network '{}' has no free address left", network.name);
             };
             instance.nics[index].ip = Some(free.to_string());
         }
@@ -175,8 +167,8 @@ impl State {
                     return Err(exists("MAC address", &nic.mac));
                 }
                 // Different networks may have the same addresses.
-                let apart = other.network.is_some() && nic.network.is_some() && other.network != nic.network;
-                if nic.ip.is_some() && other.ip == nic.ip && !apart {
+                let is_separate = other.network.is_some() && nic.network.is_some() && other.network != nic.network;
+                if nic.ip.is_some() && other.ip == nic.ip && !is_separate {
                     return Err(exists("IP address", nic.ip.as_deref().unwrap_or_default()));
                 }
             }
@@ -188,10 +180,12 @@ impl State {
             let group = self.group_of(instance.primary);
             if !group.is_some_and(|group| network.groups.contains_key(&group)) {
                 let group = group.and_then(|group| self.groups.get(&group)).map_or("", |group| group.name.as_str());
-                return Err(Rejection::State(format!(
+                reject!(
+                    State,
                     "Network '{}' is not connected to group '{group}'; connect it with 'gnt-network connect {} {group}'",
-                    network.name, network.name
-                )));
+                    network.name,
+                    network.name
+                );
             }
             if let Some(why) = nic.ip.as_deref().and_then(|ip| network.unusable_reason(ip)) {
                 return Err(Rejection::Invalid(why));
@@ -209,9 +203,7 @@ fn address_in(network: NetworkId, nic: &Nic) -> Option<Ipv4Addr> {
 /// Rejects a gateway or reserved address outside the network.
 fn check_settings(network: &Network, settings: &NetworkSettings) -> Result<(), Rejection> {
     if network.subnet.is_none() && settings.network6.is_none() {
-        return Err(Rejection::Invalid(
-            "A network needs addresses: --network=10.1.0.0/24, --network6=2001:db8::/64, or both".into(),
-        ));
+        reject!(Invalid, "A network needs addresses: --network=10.1.0.0/24, --network6=2001:db8::/64, or both");
     }
     let foreign =
         settings.gateway.iter().chain(&settings.reserved).find(|address| !network.contains_address(**address));

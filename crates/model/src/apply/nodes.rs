@@ -60,6 +60,10 @@ impl State {
         Ok(id)
     }
 
+    pub(super) fn check_node_exists(&self, id: NodeId) -> Result<(), Rejection> {
+        if self.nodes.contains_key(&id) { Ok(()) } else { Err(unknown("Node", id)) }
+    }
+
     fn check_new_node(&self, new: &NewNode) -> Result<(), Rejection> {
         if self.node_by_name(&new.name).is_some() {
             return Err(exists("Node", &new.name));
@@ -67,10 +71,7 @@ impl State {
         for (id, node) in &self.nodes {
             for address in [new.primary_ip, new.secondary_ip] {
                 if node.primary_ip == address || node.secondary_ip == address {
-                    return Err(Rejection::Invalid(format!(
-                        "Address {address} is already used by node '{}'",
-                        self.node_name(*id)
-                    )));
+                    reject!(Invalid, "Address {address} is already used by node '{}'", self.node_name(*id));
                 }
             }
         }
@@ -103,12 +104,13 @@ impl State {
 
     pub(super) fn add_node(&mut self, token: Uuid, at: Timestamp) -> Result<Applied, Rejection> {
         let Some(permission) = self.tokens.get(&token).cloned() else {
-            return Err(Rejection::Invalid(
-                "the join token is not valid: it was used, withdrawn, or never given; run 'gnt-node add' again".into(),
-            ));
+            reject!(
+                Invalid,
+                "the join token is not valid: it was used, withdrawn, or never given; run 'gnt-node add' again"
+            );
         };
         if at > permission.expires {
-            return Err(Rejection::Invalid("the join token has expired; run 'gnt-node add' again".into()));
+            reject!(Invalid, "the join token has expired; run 'gnt-node add' again");
         }
         let id = self.insert_node(&permission.node, at)?;
         self.tokens.remove(&token);
@@ -117,27 +119,16 @@ impl State {
     }
 
     pub(super) fn modify_node(&mut self, id: NodeId, change: &NodeChange, at: Timestamp) -> Result<Applied, Rejection> {
-        let is_master = self.master_term.is_some_and(|master_term| master_term.node == id);
-        let Some(node) = self.nodes.get(&id) else {
-            return Err(unknown("Node", id));
-        };
+        let node = self.nodes.get(&id).ok_or_else(|| unknown("Node", id))?;
         let mut next = node.clone();
         if let Some(value) = change.master_capable {
             next.master_capable = value;
             next.master_candidate &= value;
         }
-        if let Some(value) = change.vm_capable {
-            next.vm_capable = value;
-        }
-        if let Some(value) = change.master_candidate {
-            next.master_candidate = value;
-        }
-        if let Some(value) = change.offline {
-            next.offline = value;
-        }
-        if let Some(value) = change.drained {
-            next.drained = value;
-        }
+        next.vm_capable = change.vm_capable.unwrap_or(next.vm_capable);
+        next.master_candidate = change.master_candidate.unwrap_or(next.master_candidate);
+        next.offline = change.offline.unwrap_or(next.offline);
+        next.drained = change.drained.unwrap_or(next.drained);
         if next.offline || next.drained {
             next.master_candidate = false;
         } else if (node.offline || node.drained) && next.master_capable && change.master_candidate.is_none() {
@@ -150,46 +141,41 @@ impl State {
         if let Some(address) = change.primary_ip {
             let has_it = |other: &Node| other.primary_ip == address || other.secondary_ip == address;
             if let Some((_, other)) = self.nodes.iter().find(|(other, it)| **other != id && has_it(it)) {
-                return Err(Rejection::Invalid(format!("Address {address} is already used by node '{}'", other.name)));
+                reject!(Invalid, "Address {address} is already used by node '{}'", other.name);
             }
             if next.secondary_ip == next.primary_ip {
                 next.secondary_ip = address;
             }
             next.primary_ip = address;
         }
-        if let Some(address) = change.secondary_ip {
-            next.secondary_ip = address;
-        }
+        next.secondary_ip = change.secondary_ip.unwrap_or(next.secondary_ip);
         if let Some(group) = change.group {
             if !self.groups.contains_key(&group) {
                 return Err(unknown("Group", group));
             }
             next.group = group;
         }
-        if let Some(powered) = change.powered {
-            next.powered = powered;
-        }
+        next.powered = change.powered.unwrap_or(next.powered);
         params::change(params::NODE, &mut next.ndparams, &change.ndparams)
             .map_err(|error| Rejection::Invalid(error.to_string()))?;
         tags::change(&mut next.tags, &change.add_tags, &change.remove_tags).map_err(Rejection::Invalid)?;
 
         if next.master_candidate && !next.master_capable {
-            return Err(Rejection::State(format!(
-                "Node {} is not master capable, so it can't be a master candidate",
-                node.name
-            )));
+            reject!(State, "Node {} is not master capable, so it can't be a master candidate", node.name);
         }
-        if is_master && !next.may_be_master() {
-            return Err(Rejection::State("The master role can be changed only via master-failover".into()));
+        if self.is_master(id) && !next.may_be_master() {
+            reject!(State, "The master role can be changed only via master-failover");
         }
         if !next.vm_capable
             && let Some(instance) =
                 self.instances.values().find(|instance| instance.primary == id || instance.secondaries.contains(&id))
         {
-            return Err(Rejection::State(format!(
+            reject!(
+                State,
                 "Node {} hosts instances ('{}' for one), cannot unset 'vm_capable'",
-                node.name, instance.name
-            )));
+                node.name,
+                instance.name
+            );
         }
         touch(&mut next.serial_no, &mut next.mtime, at);
         self.nodes.insert(id, next);
@@ -197,28 +183,30 @@ impl State {
     }
 
     pub(super) fn remove_node(&mut self, id: NodeId) -> Result<Applied, Rejection> {
-        let Some(node) = self.nodes.get(&id) else {
-            return Err(unknown("Node", id));
-        };
-        if self.master_term.is_some_and(|master_term| master_term.node == id) {
-            return Err(Rejection::Invalid("Node is the master node, failover to another node is required".into()));
+        let node = self.nodes.get(&id).ok_or_else(|| unknown("Node", id))?;
+        if self.is_master(id) {
+            reject!(Invalid, "Node is the master node, failover to another node is required");
         }
         if let Some(instance) =
             self.instances.values().find(|instance| instance.primary == id || instance.secondaries.contains(&id))
         {
-            return Err(Rejection::Invalid(format!(
+            reject!(
+                Invalid,
                 "Instance {} is still on node {}, please remove or move it first",
-                instance.name, node.name
-            )));
+                instance.name,
+                node.name
+            );
         }
         let disks = self.instances.values().flat_map(|instance| &instance.disks);
         if let Some(disk) =
             disks.clone().find(|disk| disk.mirror.as_ref().is_some_and(|it| it.replica_on(id).is_some()))
         {
-            return Err(Rejection::Invalid(format!(
+            reject!(
+                Invalid,
                 "A replica of disk {} is still on node {}, please remove or move it first",
-                disk.id, node.name
-            )));
+                disk.id,
+                node.name
+            );
         }
         self.nodes.remove(&id);
         self.exemptions.remove(id);
@@ -237,14 +225,14 @@ impl State {
         at: Timestamp,
     ) -> Result<Applied, Rejection> {
         let n = self.incarnation.n;
-        let Some(node) = self.nodes.get_mut(&id) else {
-            return Err(unknown("Node", id));
-        };
+        let node = self.nodes.get_mut(&id).ok_or_else(|| unknown("Node", id))?;
         if node.generation != previous {
-            return Err(Rejection::State(format!(
+            reject!(
+                State,
                 "node '{}' is in generation {}, not {previous}: it has already joined after a later boot",
-                node.name, node.generation
-            )));
+                node.name,
+                node.generation
+            );
         }
         node.stopping = false;
         node.halted &= node.boot == boot;

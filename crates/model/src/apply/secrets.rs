@@ -9,7 +9,7 @@ use crate::state::State;
 impl State {
     pub(super) fn set_keys(&mut self, keys: &Keys) -> Result<Applied, Rejection> {
         if self.is_authenticated() && keys.verifying.is_empty() {
-            return Err(Rejection::Invalid("Signing of log entries can't be switched off".into()));
+            reject!(Invalid, "Signing of log entries can't be switched off");
         }
         self.keys = Some(keys.clone());
         self.signed.snapshot = 0;

@@ -48,7 +48,7 @@ impl State {
         let node = self.live_mut(by)?;
         if !node.stopping {
             // Without the announcement, it could have been assigned an instance after stopping its guests.
-            return Err(Rejection::State(format!("node '{}' has not announced its shutdown", node.name)));
+            reject!(State, "node '{}' has not announced its shutdown", node.name);
         }
         node.off = true;
         self.end_as_planned(by.node, at);
@@ -96,7 +96,7 @@ impl State {
 
     pub(super) fn halt(&mut self, on: bool, at: Timestamp) -> Result<Applied, Rejection> {
         if !on && !self.nodes.values().any(|node| node.halted) {
-            return Err(Rejection::State("The cluster is not shut down, so there is nothing to cancel".into()));
+            reject!(State, "The cluster is not shut down, so there is nothing to cancel");
         }
         for node in self.nodes.values_mut() {
             node.halted = on && node.vm_capable;

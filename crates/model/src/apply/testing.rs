@@ -71,6 +71,40 @@ pub fn new_cluster() -> Cluster {
     }
 }
 
+/// Returns a writable disk.
+pub fn new_disk(id: DiskId, size_mib: u64, mirror: Option<Mirror>) -> Disk {
+    Disk { id, name: None, size_mib, access: DiskAccess::Rw, ctime: Timestamp(0), mirror, volume_group: None }
+}
+
+/// Returns an unowned KVM instance that should run, and has neither disks nor NICs.
+pub fn new_instance(id: InstanceId, name: &str, primary: NodeId) -> Instance {
+    Instance {
+        id,
+        name: name.into(),
+        provision: Provision::Ready,
+        primary,
+        secondaries: Vec::new(),
+        want: AdminState::Up,
+        owner: None,
+        run: None,
+        migration: None,
+        standby: None,
+        network_port: None,
+        hypervisor: "kvm".into(),
+        os: "busybox".into(),
+        hvparams: Default::default(),
+        beparams: Default::default(),
+        osparams: Default::default(),
+        disk_template: DiskTemplate::Diskless,
+        disks: Vec::new(),
+        nics: Vec::new(),
+        ctime: Timestamp(0),
+        mtime: Timestamp(0),
+        serial_no: 0,
+        tags: Default::default(),
+    }
+}
+
 /// Returns the command that creates `cluster` with `node` as its first node.
 pub fn init(cluster: Cluster, node: NewNode) -> Command {
     Command::Init { cluster: Box::new(cluster), incarnation: Uuid::from_u128(0x11), group: Uuid::from_u128(0x9), node }
@@ -83,14 +117,15 @@ pub fn add_node(node: NewNode) -> Vec<Command> {
     vec![add, Command::AddNode { token }, Command::DropToken { id: token }]
 }
 
-/// Applies commands in the state's current incarnation and master term.
+/// Returns a proposal in the state's current incarnation and master term.
+pub fn proposal(state: &State, commands: Vec<Command>) -> Proposal {
+    let master_term = Some(state.master_term.map_or(0, |master_term| master_term.term));
+    Proposal { incarnation: state.incarnation, master_term, at: Timestamp(state.last_job + 1), commands }
+}
+
+/// Applies commands as one [`proposal`].
 pub fn run(state: &mut State, commands: Vec<Command>) -> Result<Vec<Applied>, Rejection> {
-    let proposal = Proposal {
-        incarnation: state.incarnation,
-        master_term: Some(state.master_term.map_or(0, |master_term| master_term.term)),
-        at: Timestamp(state.last_job + 1),
-        commands,
-    };
+    let proposal = proposal(state, commands);
     state.apply(&proposal)
 }
 
@@ -131,39 +166,11 @@ pub fn mirrored(nodes: &str, replicas: u64) -> State {
         run(&mut state, vec![Command::Arm { node: NodeId(node), generation }]).unwrap();
     }
     let on = (1..=replicas).map(|node| (rid(node), NodeId(node), format!("boot{node}")));
-    let disk = Disk {
-        id: DISK,
-        name: None,
-        size_mib: 128,
-        access: DiskAccess::Rw,
-        ctime: Timestamp(0),
-        mirror: Some(Mirror::new(MirrorMode::Strict, on)),
-        volume_group: None,
-    };
     let instance = Instance {
-        id: INSTANCE,
-        name: "vm1".into(),
-        provision: Provision::Ready,
-        primary: NodeId(1),
         secondaries: (2..=replicas).map(NodeId).collect(),
-        want: AdminState::Up,
-        owner: None,
-        run: None,
-        migration: None,
-        standby: None,
-        network_port: None,
-        hypervisor: "kvm".into(),
-        os: "busybox".into(),
-        hvparams: Default::default(),
-        beparams: Default::default(),
-        osparams: Default::default(),
         disk_template: DiskTemplate::Drbd,
-        disks: vec![disk],
-        nics: Vec::new(),
-        ctime: Timestamp(0),
-        mtime: Timestamp(0),
-        serial_no: 0,
-        tags: Default::default(),
+        disks: vec![new_disk(DISK, 128, Some(Mirror::new(MirrorMode::Strict, on)))],
+        ..new_instance(INSTANCE, "vm1", NodeId(1))
     };
     run(&mut state, vec![Command::AddInstance(Box::new(instance))]).unwrap();
     state

@@ -202,7 +202,7 @@ fn force_promotes_what_is_there_and_remembers_it() {
         bases: vec![(DISK, Version { n: 1, v: 1 })],
         asserted_off,
     };
-    assert!(one(&mut state, force(false)).is_err(), "the owner lives");
+    assert!(one(&mut state, force(false)).is_err(), "the owner is alive");
     one(&mut state, force(true)).unwrap();
     let mirror = mirror(&state);
     assert_eq!(mirror.in_sync(), BTreeSet::from([rid(2)]));
@@ -280,7 +280,7 @@ enum Step {
     Arm(u64),
     Disarm(u64),
     Ha(bool),
-    Found(Option<u64>, u64),
+    Recover(Option<u64>, u64),
     Add(usize),
     Remove(usize, u64),
     Grow(usize, u64),
@@ -303,7 +303,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (1u64..4).prop_map(Step::Arm),
         1 => (1u64..4).prop_map(Step::Disarm),
         1 => any::<bool>().prop_map(Step::Ha),
-        1 => (prop::option::of(1u64..4), 1u64..4).prop_map(|(node, off)| Step::Found(node, off)),
+        1 => (prop::option::of(1u64..4), 1u64..4).prop_map(|(node, off)| Step::Recover(node, off)),
         1 => age.clone().prop_map(Step::Add),
         1 => (age.clone(), 1u64..4).prop_map(|(age, rid)| Step::Remove(age, rid)),
         1 => (age, 100u64..200).prop_map(|(age, size)| Step::Grow(age, size)),
@@ -353,7 +353,7 @@ fn command(state: &State, known: &[Mirror], migrations: u128, boots: u64, step: 
         Step::Arm(node) => Command::Arm { node: NodeId(*node), generation: state.nodes[&NodeId(*node)].generation },
         Step::Disarm(node) => Command::Disarm { node: NodeId(*node) },
         Step::Ha(on) => Command::ModifyCluster(ClusterChange { ha: Some(*on), ..ClusterChange::default() }),
-        Step::Found(node, off) => Command::ForceRecovery {
+        Step::Recover(node, off) => Command::ForceRecovery {
             incarnation: Incarnation { n: state.incarnation.n + 1, id: Uuid::from_u128(boots.into()) },
             fork_point: ForkPoint { term: 1, index: boots },
             node: node.map(NodeId),
@@ -424,8 +424,8 @@ fn check_step(command: &Command, applied: &Applied, before: &State, after: &Stat
     if let Some(owner) = was.owner
         && is.run != was.run
     {
-        let by_word = matches!(command, Command::Disown { .. } | Command::Handover { .. } | Command::Force { .. });
-        prop_assert!(by_word || before.has_ended(owner), "{:?} took it from its living owner", command);
+        let by_command = matches!(command, Command::Disown { .. } | Command::Handover { .. } | Command::Force { .. });
+        prop_assert!(by_command || before.has_ended(owner), "{:?} took it from its live owner", command);
     }
     if let Command::Takeover { .. } = command
         && !refused
@@ -435,7 +435,7 @@ fn check_step(command: &Command, applied: &Applied, before: &State, after: &Stat
     }
     if let Some(migration) = is.migration {
         let stale = |owner: NodeGeneration| after.nodes[&owner.node].dead;
-        prop_assert!(!stale(migration.to) && !stale(is.owner.unwrap()), "a migration with a dead node goes on");
+        prop_assert!(!stale(migration.to) && !stale(is.owner.unwrap()), "a migration with a dead node continues");
     }
     Ok(())
 }
@@ -461,7 +461,7 @@ proptest! {
             let new = mirror(&state).clone();
             if let Some(primary) = new.primary {
                 let first = *primaries.entry(new.epoch).or_insert(primary.node);
-                prop_assert_eq!(first, primary.node, "one primary an epoch");
+                prop_assert_eq!(first, primary.node, "one primary per epoch");
                 prop_assert_eq!(state.instances[&INSTANCE].owner, Some(primary), "disk and instance move together");
                 prop_assert_eq!(state.instances[&INSTANCE].run, new.run);
             }

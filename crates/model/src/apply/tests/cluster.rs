@@ -5,12 +5,8 @@ use super::*;
 use crate::{ClusterChange, ForkPoint, Incarnation, MasterTerm, Proposal, Rejection};
 
 fn init(id: u128) -> Command {
-    Command::Init {
-        cluster: Box::new(new_cluster()),
-        incarnation: Uuid::from_u128(id),
-        group: Uuid::from_u128(0x9),
-        node: new_node(1),
-    }
+    let (cluster, incarnation) = (Box::new(new_cluster()), Uuid::from_u128(id));
+    Command::Init { cluster, incarnation, group: Uuid::from_u128(0x9), node: new_node(1) }
 }
 
 fn every_command() -> Vec<Command> {
@@ -24,7 +20,7 @@ fn every_command() -> Vec<Command> {
         Command::AddNode { token: TOKEN },
         Command::ModifyNode { node, change: Default::default() },
         Command::RemoveNode { node: NodeId(4) },
-        Command::AddInstance(Box::new(instance(NOBODY, "vm9", 1))),
+        Command::AddInstance(Box::new(instance(UNKNOWN, "vm9", 1))),
         Command::ModifyInstance { instance: VM2, change: Default::default() },
         Command::RemoveInstance { instance: VM2 },
         Command::Own { instance: VM2, node: NodeId(2) },
@@ -55,9 +51,9 @@ fn a_cluster_is_made_once() {
     run(&mut state, vec![init(1)]).unwrap();
     assert_eq!(state.incarnation, Incarnation::first(Uuid::from_u128(1)));
     assert!(state.nodes[&NodeId(1)].master_candidate);
-    let whole = state.clone();
+    let original = state.clone();
     assert_eq!(run(&mut state, vec![init(2)]), Err(Rejection::AlreadyInitialised));
-    assert_eq!(state, whole);
+    assert_eq!(state, original);
 }
 
 #[test]
@@ -143,17 +139,12 @@ fn what_an_old_master_had_under_way_is_rejected() {
 #[test]
 fn only_candidates_become_master_and_terms_ascend() {
     let take = |node: u64, term: u64| Command::BeginMasterTerm { node: NodeId(node), term };
+    let stale = |term: u64| {
+        format!("the request came from the master of term {term}, which has been replaced (the current term is 1)")
+    };
     check_refused(vec![
-        (
-            "the same term",
-            take(2, 1),
-            "the request came from the master of term 1, which has been replaced (the current term is 1)",
-        ),
-        (
-            "an earlier term",
-            take(2, 0),
-            "the request came from the master of term 0, which has been replaced (the current term is 1)",
-        ),
+        ("the same term", take(2, 1), stale(1).as_str()),
+        ("an earlier term", take(2, 0), stale(0).as_str()),
         ("no such node", take(9, 2), "Node '9' not known"),
         ("a witness", take(3, 2), "Node 'node03' is not a master candidate"),
         ("not a candidate", take(4, 2), "Node 'node04' is not a master candidate"),
@@ -174,18 +165,18 @@ fn the_master_ip_is_released_before_it_moves() {
 #[test]
 fn a_new_incarnation_is_higher_than_the_old_one() {
     let fork_point = ForkPoint { term: 3, index: 77 };
-    let found = |n| Command::ForceRecovery {
+    let recovery = |n| Command::ForceRecovery {
         incarnation: Incarnation { n, id: Uuid::from_u128(0x22) },
         fork_point,
         node: None,
         off: vec![],
     };
     check_refused(vec![
-        ("the same", found(1), "the cluster is in incarnation 1, the request was made in incarnation 1"),
-        ("a lower one", found(0), "the cluster is in incarnation 1, the request was made in incarnation 0"),
+        ("the same", recovery(1), "the cluster is in incarnation 1, the request was made in incarnation 1"),
+        ("a lower one", recovery(0), "the cluster is in incarnation 1, the request was made in incarnation 0"),
     ]);
     let old = busy().incarnation;
-    let state = after(vec![found(5)]);
+    let state = after(vec![recovery(5)]);
     assert_eq!(state.incarnation.n, 5);
     assert_eq!(state.lineage, [(old, fork_point)]);
 }
@@ -193,15 +184,15 @@ fn a_new_incarnation_is_higher_than_the_old_one() {
 #[test]
 fn a_batch_cannot_span_incarnations_or_master_terms() {
     let mut state = busy();
-    let whole = state.clone();
-    let found = Command::ForceRecovery {
+    let original = state.clone();
+    let recovery = Command::ForceRecovery {
         incarnation: Incarnation { n: 2, id: Uuid::from_u128(2) },
         fork_point: ForkPoint { term: 1, index: 1 },
         node: None,
         off: Vec::new(),
     };
-    for first in [found, Command::BeginMasterTerm { node: NodeId(2), term: 2 }] {
+    for first in [recovery, Command::BeginMasterTerm { node: NodeId(2), term: 2 }] {
         assert!(run(&mut state, vec![first, submit(1)]).is_err());
-        assert_eq!(state, whole);
+        assert_eq!(state, original);
     }
 }

@@ -9,7 +9,7 @@ use crate::{
     Version,
 };
 
-const EMPTY: InstanceId = InstanceId(Uuid::from_u128(0xf4));
+const FILE1: InstanceId = InstanceId(Uuid::from_u128(0xf4));
 
 fn lease_ended() -> Evidence {
     Evidence::LeaseEnded { silent_ms: 1470, wait_ms: 1451, of_older_master: false, voters: vec![NodeId(1), NodeId(3)] }
@@ -21,11 +21,6 @@ fn dead(node: u64, generation: u64) -> Command {
 
 fn takeover(instance: InstanceId, to: u64) -> Command {
     Command::Takeover { instance, to: NodeId(to), reason: "node01 has in-sync replicas".into() }
-}
-
-fn join(node: u64, boot: &str, previous: u64, runs: &[u64]) -> Command {
-    let runs = runs.iter().copied().map(RunId).collect();
-    Command::JoinNode { node: NodeId(node), boot: boot.into(), previous: Generation(previous), runs }
 }
 
 fn rid(instance: InstanceId, node: u64) -> ReplicaId {
@@ -56,7 +51,7 @@ fn armed() -> State {
     for node in 1..=4 {
         commands.extend([join(node, &format!("boot{node}"), 0, &[]), arm(node, node)]);
     }
-    let mut file = instance(EMPTY, "file1", 2);
+    let mut file = instance(FILE1, "file1", 2);
     file.want = AdminState::Up;
     commands.extend([
         mirrored(VM1, "vm1", [2, 1]),
@@ -64,7 +59,7 @@ fn armed() -> State {
         mirrored(VM3, "vm3", [1, 2]),
         Command::AddInstance(Box::new(file)),
     ]);
-    for (instance, node) in [(VM1, 2), (VM2, 2), (VM3, 1), (EMPTY, 2)] {
+    for (instance, node) in [(VM1, 2), (VM2, 2), (VM3, 1), (FILE1, 2)] {
         commands.push(Command::Own { instance, node: NodeId(node) });
     }
     run(&mut state, commands).unwrap();
@@ -159,7 +154,7 @@ fn a_node_is_declared_dead_only_on_valid_evidence() {
         refused(&mut state, dead(2, 2)),
         "node 'node02' is not armed, so its guests are not stopped when its lease expires"
     );
-    for (what, command) in [("an operator's word", off(2)), ("it was booted", boot("other"))] {
+    for (what, command) in [("an operator's assertion", off(2)), ("it was booted", boot("other"))] {
         let mut state = state.clone();
         run(&mut state, vec![command]).unwrap();
         assert!(state.nodes[&NodeId(2)].dead, "{what}");
@@ -168,7 +163,7 @@ fn a_node_is_declared_dead_only_on_valid_evidence() {
 }
 
 #[test]
-fn a_dead_node_is_in_sync_only_where_nobody_else_is_and_its_migrations_end() {
+fn a_dead_node_is_in_sync_only_as_the_last_member_and_its_migrations_end() {
     let mut state = armed();
     let prepare =
         |instance, id: u128, to| Command::Prepare { instance, migration: Uuid::from_u128(id), to: NodeId(to) };
@@ -185,7 +180,7 @@ fn a_dead_node_is_in_sync_only_where_nobody_else_is_and_its_migrations_end() {
     assert_eq!(mirror(&state, VM1).replicas[&rid(VM1, 2)].left, before[&VM1]);
     assert_eq!([VM1, VM2, VM3].map(|id| mirror(&state, id).ver > before[&id]), [true, false, true]);
     assert!(state.instances.values().all(|instance| instance.migration.is_none()));
-    assert_eq!(run_of(&state, VM1), Some((2, 2, 1)), "whose it was stays known");
+    assert_eq!(run_of(&state, VM1), Some((2, 2, 1)), "the former owner stays recorded");
     assert!(state.has_ended(state.instances[&VM1].owner.unwrap()));
     // Commands from the dead primary are rejected.
     let by = state.instances[&VM1].owner.unwrap();
@@ -201,7 +196,7 @@ fn a_takeover_gives_instance_and_disks_in_a_new_epoch() {
     run(&mut state, vec![join(1, "again", 1, &[3]), Command::Arm { node: NodeId(1), generation: Generation(5) }])
         .unwrap();
     let epoch = mirror(&state, VM1).epoch;
-    let applied = run(&mut state, vec![dead(2, 2), takeover(VM1, 1), takeover(EMPTY, 1), takeover(VM2, 1)]).unwrap();
+    let applied = run(&mut state, vec![dead(2, 2), takeover(VM1, 1), takeover(FILE1, 1), takeover(VM2, 1)]).unwrap();
     let [Applied::Done, Applied::Run(first), Applied::Refused(why), Applied::Run(second)] = &applied[..] else {
         panic!("{applied:?}");
     };
@@ -231,8 +226,8 @@ fn what_may_not_be_taken_over_is_refused_and_the_rest_of_the_batch_is_done() {
     let change = |change: InstanceChange| Command::ModifyInstance { instance: VM1, change: Box::new(change) };
     let vm1 = |why: &str| format!("Instance 'vm1' can't be taken over: {why}");
     for (what, before, command, answer) in [
-        ("unknown", vec![dead(2, 2)], takeover(NOBODY, 1), format!("Instance '{NOBODY}' not known")),
-        ("its owner lives", vec![], takeover(VM1, 1), vm1("its owner, node 'node02', is alive")),
+        ("unknown", vec![dead(2, 2)], takeover(UNKNOWN, 1), format!("Instance '{UNKNOWN}' not known")),
+        ("its owner is alive", vec![], takeover(VM1, 1), vm1("its owner, node 'node02', is alive")),
         ("dead", vec![dead(2, 2)], takeover(VM1, 2), vm1("node 'node02' is dead or has not joined")),
         ("a witness", vec![dead(2, 2)], takeover(VM1, 3), vm1("Node 'node03' is not vm_capable")),
         (
@@ -263,7 +258,7 @@ fn what_may_not_be_taken_over_is_refused_and_the_rest_of_the_batch_is_done() {
             vm1("its admin state is not 'up'"),
         ),
         (
-            "under work",
+            "being removed",
             vec![dead(2, 2), provision(VM1, Provision::Removing(JobId(1)))],
             takeover(VM1, 1),
             vm1("a job is creating, converting or removing it"),
@@ -301,7 +296,7 @@ fn a_new_generation_keeps_the_runs_that_were_not_taken_over() {
         assert_eq!(run(&mut state, vec![join]), Ok(vec![Applied::Generation(Generation(generation))]), "{what}");
         let node = &state.nodes[&NodeId(2)];
         assert!(!node.dead && node.armed, "{what}");
-        assert_eq!((run_of(&state, VM1), run_of(&state, EMPTY)), (vm1, file1), "{what}");
+        assert_eq!((run_of(&state, VM1), run_of(&state, FILE1)), (vm1, file1), "{what}");
         assert_eq!(
             newest(&state),
             &HistoryEvent::NodeJoined { node: NodeId(2), generation: Generation(5), was_dead: true },
@@ -323,7 +318,7 @@ fn a_node_may_take_its_own_instance_over_in_a_new_generation() {
 fn a_dead_node_is_given_nothing() {
     let mut state = armed();
     run(&mut state, vec![dead(2, 2)]).unwrap();
-    let own = Command::Own { instance: EMPTY, node: NodeId(2) };
+    let own = Command::Own { instance: FILE1, node: NodeId(2) };
     assert_eq!(
         refused(&mut state, own),
         "node 'node02' was declared dead, and can't run instances until it has rejoined"
@@ -353,7 +348,7 @@ fn arming_requires_the_current_generation_and_ha() {
 /// After forced recovery, only the in-sync sets of disks that the recovering node serves are trusted.
 #[test]
 fn forced_recovery_trusts_only_the_disks_that_the_node_serves() {
-    let found = |node: Option<u64>, off: &[u64]| Command::ForceRecovery {
+    let recovery = |node: Option<u64>, off: &[u64]| Command::ForceRecovery {
         incarnation: Incarnation { n: 2, id: Uuid::from_u128(0x22) },
         fork_point: ForkPoint { term: 3, index: 77 },
         node: node.map(NodeId),
@@ -361,7 +356,7 @@ fn forced_recovery_trusts_only_the_disks_that_the_node_serves() {
     };
     let mut state = armed();
     let prepare = Command::Prepare { instance: VM3, migration: Uuid::from_u128(7), to: NodeId(2) };
-    run(&mut state, vec![Command::SetAddressOwner(Some(NodeId(2))), prepare, found(Some(1), &[2, 3, 4])]).unwrap();
+    run(&mut state, vec![Command::SetAddressOwner(Some(NodeId(2))), prepare, recovery(Some(1), &[2, 3, 4])]).unwrap();
     assert_eq!((state.master_term, state.address_owner), (None, None));
     assert_eq!(state.nodes.values().map(|node| node.dead).collect::<Vec<_>>(), [false, true, true, true]);
     assert!(state.nodes.values().all(|node| !node.armed));
@@ -387,8 +382,8 @@ fn forced_recovery_trusts_only_the_disks_that_the_node_serves() {
     );
 
     let mut state = armed();
-    run(&mut state, vec![found(None, &[2, 3, 4])]).unwrap();
-    assert!([VM1, VM2, VM3].iter().all(|id| mirror(&state, *id).unverified), "nobody serves in the new incarnation");
+    run(&mut state, vec![recovery(None, &[2, 3, 4])]).unwrap();
+    assert!([VM1, VM2, VM3].iter().all(|id| mirror(&state, *id).unverified), "no disk has a primary now");
 }
 
 /// Returns an `Outdate` from vm3's primary, for the current version.
@@ -409,7 +404,6 @@ type CommandBuilder = Box<dyn Fn(&State) -> Command>;
 #[test]
 fn the_history_has_changes_of_membership_and_moves_and_nothing_twice() {
     let mut state = armed();
-    let tell = |state: &State| newest(state).clone();
     let name = || "vm3".to_owned();
     let mut play = |commands: Vec<CommandBuilder>, expected: HistoryEvent| {
         let mut records = 0;
@@ -419,7 +413,7 @@ fn the_history_has_changes_of_membership_and_moves_and_nothing_twice() {
             run(&mut state, vec![command]).unwrap();
             records += state.history.iter().count() - before;
         }
-        assert_eq!((records, tell(&state)), (1, expected));
+        assert_eq!((records, newest(&state).clone()), (1, expected));
     };
     play(
         vec![
@@ -469,7 +463,7 @@ fn the_history_forgets_the_oldest() {
 
 /// Class C: only its node's lease prevents the instance from running twice.
 #[test]
-fn an_instance_without_a_fence_waits_until_its_node_is_off() {
+fn an_unmirrored_instance_waits_until_its_node_is_fenced() {
     let id = InstanceId(Uuid::from_u128(0xf5));
     let mut before = armed();
     let mut diskless = instance(id, "net1", 2);
@@ -486,7 +480,7 @@ fn an_instance_without_a_fence_waits_until_its_node_is_off() {
         let own = Command::Own { instance: id, node: NodeId(1) };
         assert!(run(state, vec![own]).unwrap_err().to_string().contains("--ignore-consistency"));
     };
-    assert!(run(&mut before.clone(), vec![off(Evidence::AssertedOff)]).is_err(), "it lives");
+    assert!(run(&mut before.clone(), vec![off(Evidence::AssertedOff)]).is_err(), "the node is alive");
 
     let mut state = before.clone();
     run(&mut state, vec![dead(2, 2)]).unwrap();
@@ -528,7 +522,6 @@ fn an_instance_without_a_fence_waits_until_its_node_is_off() {
     assert!(matches!(run(&mut before, vec![takeover(id, 1)]).unwrap()[..], [Applied::Run(_)]));
 }
 
-/// A takeover uses the standby's run.
 #[test]
 fn a_takeover_uses_the_standby_run() {
     let mut state = armed();

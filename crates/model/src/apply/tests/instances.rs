@@ -5,7 +5,7 @@ use super::*;
 use crate::{Applied, DiskId, Mirror, MirrorMode, NewStorage, ParamValue, ReplicaId, Version};
 
 fn add(change: impl FnOnce(&mut Instance)) -> Command {
-    let mut new = instance(NOBODY, "vm9", 1);
+    let mut new = instance(UNKNOWN, "vm9", 1);
     change(&mut new);
     Command::AddInstance(Box::new(new))
 }
@@ -55,14 +55,14 @@ fn a_new_instance_must_be_complete_and_unique() {
         ("running", add(|new| new.run = Some(RunId(1))), "a new instance ('vm9') can't be running already"),
     ]);
     let state = after(vec![add(|_| ())]);
-    assert_eq!((state.instances[&NOBODY].serial_no, run_of(&state, NOBODY)), (1, None));
+    assert_eq!((state.instances[&UNKNOWN].serial_no, run_of(&state, UNKNOWN)), (1, None));
 }
 
 /// vm1 runs on node01, vm2 is stopped, vm3 is being removed. (Batches of `check_refused` own vm2 first.)
 #[test]
 fn the_right_to_run_an_instance_is_given_once() {
     check_refused(vec![
-        ("unknown instance", own(NOBODY, 1), "Instance '00000000-0000-0000-0000-0000000000ff' not known"),
+        ("unknown instance", own(UNKNOWN, 1), "Instance '00000000-0000-0000-0000-0000000000ff' not known"),
         ("unknown node", own(VM1, 9), "Node '9' not known"),
         ("runs", own(VM1, 1), "Instance 'vm1' is already running on node 'node01'"),
         ("runs elsewhere", own(VM1, 2), "Instance 'vm1' is already running on node 'node01'"),
@@ -88,7 +88,7 @@ fn ownership_ends_with_the_owners_generation() {
 #[test]
 fn only_the_current_run_can_release_ownership() {
     check_refused(vec![
-        ("unknown", disown(NOBODY, 1, None), "Instance '00000000-0000-0000-0000-0000000000ff' not known"),
+        ("unknown", disown(UNKNOWN, 1, None), "Instance '00000000-0000-0000-0000-0000000000ff' not known"),
         ("another run", disown(VM1, 7, None), "instance 'vm1' is not in run 7 any more"),
         ("stopped", disown(VM3, 1, None), "instance 'vm3' is not in run 1 any more"),
     ]);
@@ -114,9 +114,9 @@ fn a_running_instance_is_neither_removed_nor_marked_offline() {
     let remove = |instance| Command::RemoveInstance { instance };
     check_refused(vec![
         ("offline", offline(VM1), "Instance 'vm1' is running, stop it before it is marked offline"),
-        ("unknown", offline(NOBODY), "Instance '00000000-0000-0000-0000-0000000000ff' not known"),
+        ("unknown", offline(UNKNOWN), "Instance '00000000-0000-0000-0000-0000000000ff' not known"),
         ("removed", remove(VM1), "Instance 'vm1' is still running on node 'node01'"),
-        ("unknown", remove(NOBODY), "Instance '00000000-0000-0000-0000-0000000000ff' not known"),
+        ("unknown", remove(UNKNOWN), "Instance '00000000-0000-0000-0000-0000000000ff' not known"),
     ]);
     assert!(!after(vec![remove(VM2)]).instances.contains_key(&VM2));
 }
@@ -125,8 +125,7 @@ fn a_running_instance_is_neither_removed_nor_marked_offline() {
 fn a_change_sets_and_resets_single_parameters() {
     let set = |pairs: &[(&str, Option<i64>)]| {
         let beparams = pairs.iter().map(|(name, value)| ((*name).to_owned(), value.map(ParamValue::Int))).collect();
-        let change = InstanceChange { beparams, ..InstanceChange::default() };
-        Command::ModifyInstance { instance: VM2, change: Box::new(change) }
+        modify_instance(VM2, InstanceChange { beparams, ..InstanceChange::default() })
     };
     let state = after(vec![set(&[("vcpus", Some(2)), ("maxmem", Some(512))]), set(&[("vcpus", None)])]);
     let beparams = &state.instances[&VM2].beparams;
@@ -138,8 +137,7 @@ fn a_change_sets_and_resets_single_parameters() {
 #[test]
 fn a_change_of_interfaces_keeps_addresses_unique() {
     let nics = |of: InstanceId| {
-        let change = InstanceChange { nics: Some(instance(of, "", 1).nics), ..InstanceChange::default() };
-        Command::ModifyInstance { instance: VM2, change: Box::new(change) }
+        modify_instance(VM2, InstanceChange { nics: Some(instance(of, "", 1).nics), ..InstanceChange::default() })
     };
     check_refused(vec![("another's", nics(VM1), "MAC address 'aa:00:00:00:00:f1' is already in the cluster")]);
     after(vec![nics(VM2)]);
@@ -148,8 +146,7 @@ fn a_change_of_interfaces_keeps_addresses_unique() {
 #[test]
 fn the_primary_node_of_a_stopped_instance_changes_places_with_a_secondary() {
     let primary = |instance, node| {
-        let change = InstanceChange { primary: Some(NodeId(node)), ..InstanceChange::default() };
-        Command::ModifyInstance { instance, change: Box::new(change) }
+        modify_instance(instance, InstanceChange { primary: Some(NodeId(node)), ..InstanceChange::default() })
     };
     check_refused(vec![("running", primary(VM1, 2), "Instance 'vm1' is running, its primary node can't be changed")]);
     let mut state = after(Vec::new());
@@ -179,8 +176,7 @@ fn converted(id: InstanceId, nodes: [u64; 2], change: impl FnOnce(&mut NewStorag
         secondaries: vec![NodeId(nodes[1])],
     };
     change(&mut storage);
-    let change = InstanceChange { storage: Some(storage), ..InstanceChange::default() };
-    Command::ModifyInstance { instance: id, change: Box::new(change) }
+    modify_instance(id, InstanceChange { storage: Some(storage), ..InstanceChange::default() })
 }
 
 #[test]

@@ -73,7 +73,7 @@ fn a_record_fits_what_was_recorded_before() {
     check_refused(vec![
         ("unknown", record(99, vec![]), "Job '99' not known"),
         ("no such opcode", record(3, vec![JobChange::Running { op: 2 }]), "Job 3 has no opcode 2"),
-        ("ended well", record(4, vec![log("more")]), "Job 4 has ended already (success)"),
+        ("succeeded", record(4, vec![log("more")]), "Job 4 has ended already (success)"),
         ("failed", record(5, vec![JobChange::Running { op: 1 }]), "Job 5 has ended already (error)"),
         ("cancelled", record(6, vec![JobChange::Running { op: 0 }]), "Job 6 has ended already (canceled)"),
         ("an opcode that has ended", record(3, vec![success(0), log("more")]), "Opcode 0 of job 3 has ended already"),

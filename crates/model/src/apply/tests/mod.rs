@@ -9,62 +9,37 @@ mod nodes;
 mod properties;
 mod shutdown;
 
-use super::testing::{cluster_of, new_node, run};
+use super::testing::{cluster_of, new_disk, new_instance, new_node, run};
 use crate::{
-    AdminState, Command, Disk, DiskAccess, DiskId, DiskTemplate, Generation, Instance, InstanceChange, InstanceId,
-    JobChange, JobEnd, JobId, NewJob, Nic, NodeId, Provision, RunId, State, Timestamp, Uuid,
+    AdminState, Command, DiskId, DiskTemplate, Generation, Instance, InstanceChange, InstanceId, JobChange, JobEnd,
+    JobId, NewJob, Nic, NodeId, Provision, RunId, State, Timestamp, Uuid,
 };
 use serde_json::{Value, json};
 
 const VM1: InstanceId = InstanceId(Uuid::from_u128(0xf1));
 const VM2: InstanceId = InstanceId(Uuid::from_u128(0xf2));
 const VM3: InstanceId = InstanceId(Uuid::from_u128(0xf3));
-const NOBODY: InstanceId = InstanceId(Uuid::from_u128(0xff));
+const UNKNOWN: InstanceId = InstanceId(Uuid::from_u128(0xff));
 const TOKEN: Uuid = Uuid::from_u128(0x7001);
 const EXPIRED: Uuid = Uuid::from_u128(0x7002);
 
 fn instance(id: InstanceId, name: &str, primary: u64) -> Instance {
     let number = id.0.as_u128() as u8;
+    let (mac, ip) = (format!("aa:00:00:00:00:{number:02x}"), Some(format!("10.0.0.{number}")));
     Instance {
-        id,
-        name: name.into(),
-        provision: Provision::Ready,
-        primary: NodeId(primary),
-        secondaries: Vec::new(),
         want: AdminState::Down,
-        owner: None,
-        run: None,
-        migration: None,
-        standby: None,
-        network_port: None,
         hypervisor: "fake".into(),
         os: "busybox+default".into(),
-        hvparams: Default::default(),
-        beparams: Default::default(),
-        osparams: Default::default(),
         disk_template: DiskTemplate::File,
-        disks: vec![Disk {
-            id: DiskId(id.0),
-            name: None,
-            size_mib: 1024,
-            access: DiskAccess::Rw,
-            ctime: Timestamp(0),
-            mirror: None,
-            volume_group: None,
-        }],
-        nics: vec![Nic {
-            uuid: id.0,
-            name: None,
-            mac: format!("aa:00:00:00:00:{number:02x}"),
-            ip: Some(format!("10.0.0.{number}")),
-            network: None,
-            params: Default::default(),
-        }],
-        ctime: Timestamp(0),
-        mtime: Timestamp(0),
-        serial_no: 0,
-        tags: Default::default(),
+        disks: vec![new_disk(DiskId(id.0), 1024, None)],
+        nics: vec![Nic { uuid: id.0, name: None, mac, ip, network: None, params: Default::default() }],
+        ..new_instance(id, name, NodeId(primary))
     }
+}
+
+fn join(node: u64, boot: &str, previous: u64, runs: &[u64]) -> Command {
+    let runs = runs.iter().copied().map(RunId).collect();
+    Command::JoinNode { node: NodeId(node), boot: boot.into(), previous: Generation(previous), runs }
 }
 
 fn submit(ops: usize) -> Command {
@@ -80,9 +55,12 @@ fn ended(op: usize, end: JobEnd) -> JobChange {
     JobChange::Ended { op, end }
 }
 
-fn provision(instance: InstanceId, provision: Provision) -> Command {
-    let change = InstanceChange { provision: Some(provision), ..InstanceChange::default() };
+fn modify_instance(instance: InstanceId, change: InstanceChange) -> Command {
     Command::ModifyInstance { instance, change: Box::new(change) }
+}
+
+fn provision(instance: InstanceId, provision: Provision) -> Command {
+    modify_instance(instance, InstanceChange { provision: Some(provision), ..InstanceChange::default() })
 }
 
 /// Returns a cluster with instances, jobs and tokens in various states.
@@ -93,12 +71,6 @@ fn provision(instance: InstanceId, provision: Provision) -> Command {
 /// cancelled. One join token is unused, another has expired.
 fn busy() -> State {
     let mut state = cluster_of("ccwr");
-    let join = |node: u64| Command::JoinNode {
-        node: NodeId(node),
-        boot: format!("boot{node}"),
-        previous: Generation(0),
-        runs: Vec::new(),
-    };
     let token = |id, number, expires| Command::AddToken {
         id,
         secret_sha256: String::new(),
@@ -107,9 +79,9 @@ fn busy() -> State {
     };
     let success = || JobEnd::Success(Value::Null);
     let set_up = vec![
-        join(1),
-        join(2),
-        join(3),
+        join(1, "boot1", 0, &[]),
+        join(2, "boot2", 0, &[]),
+        join(3, "boot3", 0, &[]),
         Command::AddInstance(Box::new(instance(VM1, "vm1", 1))),
         Command::AddInstance(Box::new(instance(VM2, "vm2", 2))),
         Command::AddInstance(Box::new(instance(VM3, "vm3", 2))),
@@ -142,10 +114,10 @@ fn check_refused(rows: Vec<(&str, Command, &str)>) {
             let mut state = busy();
             let mut batch = before;
             batch.push(command.clone());
-            let whole = state.clone();
+            let original = state.clone();
             let rejection = run(&mut state, batch).expect_err(what);
             assert_eq!(rejection.to_string(), answer, "{what}");
-            assert_eq!(state, whole, "{what}: a rejected proposal has changed the state");
+            assert_eq!(state, original, "{what}: a rejected proposal has changed the state");
         }
     }
 }

@@ -14,11 +14,6 @@ fn modify(node: u64, change: NodeChange) -> Command {
     Command::ModifyNode { node: NodeId(node), change }
 }
 
-fn join(node: u64, boot: &str, previous: u64, runs: &[u64]) -> Command {
-    let runs = runs.iter().copied().map(RunId).collect();
-    Command::JoinNode { node: NodeId(node), boot: boot.into(), previous: Generation(previous), runs }
-}
-
 #[test]
 fn a_new_node_must_be_unique() {
     let none = NodeChange::default;
@@ -118,7 +113,7 @@ fn a_node_leaves_when_nothing_is_on_it() {
         ("the master", remove(1), "Node is the master node, failover to another node is required"),
         ("instances", remove(2), "Instance vm2 is still on node node02, please remove or move it first"),
     ]);
-    let mut replica = instance(NOBODY, "vm9", 1);
+    let mut replica = instance(UNKNOWN, "vm9", 1);
     replica.secondaries = vec![NodeId(4)];
     let mut state = after(vec![Command::AddInstance(Box::new(replica))]);
     let rejection = run(&mut state, vec![remove(4)]).unwrap_err();

@@ -142,12 +142,12 @@ fn on_nodes() -> impl Strategy<Value = Command> {
         token().prop_map(|token| Command::AddNode { token }),
         (node(), node_change()).prop_map(|(node, change)| Command::ModifyNode { node, change }),
         node().prop_map(|node| Command::RemoveNode { node }),
-        (node(), generation(), evidence()).prop_map(|(node, life, evidence)| Command::NodeDead {
+        (node(), generation(), evidence()).prop_map(|(node, generation, evidence)| Command::NodeDead {
             node,
-            generation: life,
+            generation,
             evidence
         }),
-        (node(), generation()).prop_map(|(node, life)| Command::Arm { node, generation: life }),
+        (node(), generation()).prop_map(|(node, generation)| Command::Arm { node, generation }),
         node().prop_map(|node| Command::Disarm { node }),
         node().prop_map(|node| Command::Note(Box::new(HistoryEvent::NewMaster { node }))),
         (node(), 0u8..3, 0u64..8, prop::collection::vec((1u64..8).prop_map(RunId), 0..3)).prop_map(
@@ -316,10 +316,10 @@ fn check_step(before: &State, after: &State, commands: &[Command]) {
                 commands.iter().any(|command| matches!(command, Command::Disown { run: ended, .. } if *ended == run));
             let generation_ended = after.has_ended(owner);
             let replaced = commands.iter().any(|command| matches!(command, Command::RemoveInstance { .. }));
-            assert!(given_back || generation_ended || replaced, "{} was taken from its living owner", old.name);
+            assert!(given_back || generation_ended || replaced, "{} was taken from its live owner", old.name);
         }
     }
-    let passes_nobody = commands.iter().any(|command| {
+    let is_released = commands.iter().any(|command| {
         matches!(
             command,
             Command::SetAddressOwner(None)
@@ -330,7 +330,7 @@ fn check_step(before: &State, after: &State, commands: &[Command]) {
         )
     });
     if let (Some(old), Some(new)) = (before.address_owner, after.address_owner) {
-        assert!(old == new || passes_nobody, "the address went from node {old} to {new} directly");
+        assert!(old == new || is_released, "the address went from node {old} to {new} directly");
     }
 }
 
@@ -348,7 +348,7 @@ fn check_state(state: &State) {
         assert_eq!(instance.owner.is_some(), instance.run.is_some(), "a run without an owner, or the reverse");
     }
     for (id, node) in &state.nodes {
-        assert!(!node.dead || state.live(*id).is_none(), "a dead node lives");
+        assert!(!node.dead || state.live(*id).is_none(), "a dead node counts as alive");
     }
     assert!(state.history.iter().count() <= crate::history::MAX_RECORDS);
     for job in state.jobs.values() {
@@ -394,11 +394,11 @@ fn play(mut state: State, history: Vec<(Proposer, Vec<Command>)>) {
         }
         if before.cluster.is_some() && proposer != Proposer::Master && !commands.is_empty() {
             let first = &commands[0];
-            let heard = match proposer {
+            let is_allowed = match proposer {
                 Proposer::Elsewhere => matches!(first, Command::ForceRecovery { .. }),
                 _ => needs_no_master(first),
             };
-            assert!(heard || state == before, "{proposer:?} was heard: {first:?}");
+            assert!(is_allowed || state == before, "{proposer:?} was accepted: {first:?}");
         }
         if let Some(master_term) = state.master_term {
             let highest = highest_term.entry((state.incarnation.n, state.incarnation.id)).or_default();
@@ -413,17 +413,17 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 100, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_history_from_nothing_keeps_every_promise(history in history()) {
+    fn a_history_from_nothing_keeps_the_invariants(history in history()) {
         play(State::default(), history);
     }
 
     #[test]
-    fn a_history_of_a_small_cluster_keeps_every_promise(history in history()) {
+    fn a_history_of_a_small_cluster_keeps_the_invariants(history in history()) {
         play(cluster_of("ccw"), history);
     }
 
     #[test]
-    fn a_history_of_a_busy_cluster_keeps_every_promise(history in history()) {
+    fn a_history_of_a_busy_cluster_keeps_the_invariants(history in history()) {
         play(busy(), history);
     }
 
@@ -457,11 +457,11 @@ proptest! {
                 ));
                 prop_assert!(has_committed || at_once == by_one);
             }
-            (Err(together), Err(apart)) => {
-                prop_assert_eq!(together, apart);
+            (Err(together), Err(singly)) => {
+                prop_assert_eq!(together, singly);
                 prop_assert_eq!(at_once, start);
             }
-            (together, apart) => prop_assert!(false, "{together:?} but {apart:?}"),
+            (together, singly) => prop_assert!(false, "{together:?} but {singly:?}"),
         }
     }
 }
