@@ -91,9 +91,8 @@ pub(crate) fn describe(request: &Request) -> String {
     }
 }
 
-/// Takes out of a reply what only those may see who may change things: the steps and lines of a job that adds a node have the
-/// token in them, with which a machine could be joined. From version 0.4.0 on the master has done that, and more
-/// (`jobs::visibility`); this is for an older one.
+/// Redacts a reply for a read-only caller: the steps and log of a job that adds a node contain its join token. From
+/// version 0.4.0 on the master redacts that and more (`jobs::visibility`); this covers an older master.
 pub(crate) fn redact_reply(request: &Request, reply: Answer) -> Result<Answer, Failure> {
     if !matches!(request, Request::Job { .. }) {
         return Ok(reply);

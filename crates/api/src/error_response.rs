@@ -8,8 +8,8 @@ use protocol::{ErrorCode, Failure, FailureKind};
 /// A failure and its HTTP status.
 #[derive(Debug)]
 pub struct ErrorResponse {
-    status: StatusCode,
-    failure: Failure,
+    pub(crate) status: StatusCode,
+    pub(crate) failure: Failure,
 }
 
 impl ErrorResponse {
@@ -21,16 +21,6 @@ impl ErrorResponse {
     /// Creates the error response to an invalid request.
     pub(crate) fn invalid_request(status: StatusCode, text: impl Into<String>) -> Self {
         Self::new(status, Failure::refused(ErrorCode::WrongInput, text))
-    }
-
-    /// Returns the HTTP status.
-    pub(crate) fn status(&self) -> StatusCode {
-        self.status
-    }
-
-    /// Returns the failure.
-    pub(crate) fn failure(&self) -> &Failure {
-        &self.failure
     }
 }
 

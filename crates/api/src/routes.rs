@@ -122,7 +122,7 @@ pub(crate) async fn handle_request(
         },
     };
     if let Err(refusal) = &result {
-        let failure = format!("{:.LOGGED$}", refusal.failure().text);
+        let failure = format!("{:.LOGGED$}", refusal.failure.text);
         tracing::info!(target: "audit", user = caller.name, request = what, failure, "refused");
     }
     result

@@ -362,39 +362,19 @@ async fn bad_input_is_explained_and_changes_nothing() {
     assert_eq!(server.submitted().len(), 1);
 }
 
+/// Picks one of the words in `list`. Two spaces in a row enclose the empty word.
+fn one_of(list: &'static str) -> impl Strategy<Value = &'static str> + Clone {
+    prop::sample::select(list.split(' ').collect::<Vec<_>>())
+}
+
 /// Generates JSON bodies, in which many parameter names and values are valid.
 fn bodies() -> impl Strategy<Value = Value> {
     let name = prop_oneof![
-        prop::sample::select(vec![
-            "instance_name",
-            "name",
-            "os",
-            "disks",
-            "nics",
-            "size",
-            "amount",
-            "timeout",
-            "force",
-            "mode",
-            "hvparams",
-            "OP_ID",
-            "priority",
-            "depends",
-            "dry_run",
-            "fields",
-            "qfilter",
-            "previous_job_info",
-            "tags",
-            "offline",
-            "drained",
-            "disk_template",
-            "pnode",
-            "__version__",
-            "start",
-            "target_node",
-            "remote_node",
-            "duration",
-        ])
+        one_of(
+            "instance_name name os disks nics size amount timeout force mode hvparams OP_ID priority depends dry_run \
+         fields qfilter previous_job_info tags offline drained disk_template pnode __version__ start target_node \
+         remote_node duration",
+        )
         .prop_map(str::to_owned),
         "[a-z_]{0,8}",
     ];
@@ -418,45 +398,11 @@ fn bodies() -> impl Strategy<Value = Value> {
 
 /// Generates methods and paths, most of which exist.
 fn targets() -> impl Strategy<Value = (Method, String)> {
-    let part = prop::sample::select(vec![
-        "2",
-        "instances",
-        "nodes",
-        "jobs",
-        "query",
-        "groups",
-        "networks",
-        "tags",
-        "filters",
-        "vm1",
-        "node01",
-        "17",
-        "0",
-        "startup",
-        "shutdown",
-        "reboot",
-        "modify",
-        "role",
-        "wait",
-        "disk",
-        "grow",
-        "migrate",
-        "failover",
-        "evacuate",
-        "fields",
-        "instance",
-        "node",
-        "job",
-        "info",
-        "console",
-        "%ff",
-        "%2F",
-        "..",
-        "",
-        "reinstall",
-        "replace-disks",
-        "storage",
-    ]);
+    let part = one_of(
+        "2 instances nodes jobs query groups networks tags filters vm1 node01 17 0 startup shutdown reboot modify \
+         role wait disk grow migrate failover evacuate fields instance node job info console %ff %2F ..  \
+         reinstall replace-disks storage",
+    );
     let known = prop::sample::select(vec![
         (Method::GET, "/2/instances"),
         (Method::POST, "/2/instances"),

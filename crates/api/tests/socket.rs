@@ -26,7 +26,7 @@ use tokio::sync::{Notify, mpsc};
 
 /// A fake daemon with one instance, `vm 1`. It reports its actions on `done`, and the guest end of each console on
 /// `guests`.
-struct Script {
+struct FakeDaemon {
     done: mpsc::UnboundedSender<String>,
     /// A change blocks until this is notified.
     resume: Arc<Notify>,
@@ -34,7 +34,7 @@ struct Script {
 }
 
 #[async_trait]
-impl Handle for Script {
+impl Handle for FakeDaemon {
     async fn call(&self, request: Request, user: &str) -> Result<protocol::handle::Answer, Failure> {
         match request {
             Request::Status => to_answer(&json!({ "user": user })),
@@ -82,10 +82,10 @@ async fn serve(dir: TempDir, path: &Path) -> Result<Daemon, ApiError> {
 }
 
 /// Returns the fake daemon, and the receivers of its actions and of the guest ends of its consoles.
-fn script() -> (Script, mpsc::UnboundedReceiver<String>, mpsc::UnboundedReceiver<DuplexStream>) {
+fn script() -> (FakeDaemon, mpsc::UnboundedReceiver<String>, mpsc::UnboundedReceiver<DuplexStream>) {
     let (done, actions) = mpsc::unbounded_channel();
     let (guest, guests) = mpsc::unbounded_channel();
-    (Script { done, resume: Arc::new(Notify::new()), guests: guest }, actions, guests)
+    (FakeDaemon { done, resume: Arc::new(Notify::new()), guests: guest }, actions, guests)
 }
 
 async fn start() -> Daemon {

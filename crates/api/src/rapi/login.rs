@@ -18,9 +18,8 @@ use axum::http::{HeaderMap, StatusCode};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use data_encoding::HEXLOWER;
-use model::limits::USER_NAME_LENGTH;
-use model::limits::{Exceeded, INPUT_FILE_SIZE, WRONG_LOGINS};
-use parking_lot::{Mutex, MutexGuard};
+use model::limits::{Exceeded, INPUT_FILE_SIZE, USER_NAME_LENGTH, WRONG_LOGINS};
+use parking_lot::Mutex;
 use protocol::Failure;
 use protocol::handle::Handle;
 use protocol::users::{Claim, Credential, TOKEN_PREFIX};
@@ -101,11 +100,6 @@ fn stamp(file: &Metadata) -> FileStamp {
     (file.dev(), file.ino(), file.size(), file.ctime(), file.ctime_nsec())
 }
 
-/// Locks a mutex, ignoring poisoning. The data is consistent between any two statements, so a panic cannot corrupt it.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
-}
-
 impl Authenticator {
     /// Creates an authenticator for the cluster's users and those in `file`, which need not exist yet.
     pub fn new(daemon: Arc<dyn Handle>, file: PathBuf) -> Self {
@@ -155,7 +149,7 @@ impl Authenticator {
         let given = account.as_ref().zip(self.key.as_ref()).map(|(account, key)| {
             hmac::sign(key, &[account.fingerprint().as_slice(), b"\0", password.as_bytes()].concat())
         });
-        if let (Some(login), Some(given), Some(verified)) = (&login, given, lock(&self.verified).get(&name))
+        if let (Some(login), Some(given), Some(verified)) = (&login, given, self.verified.lock().get(&name))
             && given.as_ref().ct_eq(verified.as_ref()).into()
         {
             return Ok(login.clone());
@@ -173,7 +167,7 @@ impl Authenticator {
         let right = tokio::task::spawn_blocking(move || User::verify(user.as_ref(), &who, &password));
         match (right.await, login) {
             (Ok(true), Some(login)) => {
-                lock(&self.verified).extend(given.map(|given| (name, given)));
+                self.verified.lock().extend(given.map(|given| (name, given)));
                 Ok(login)
             }
             (_, login) => {
@@ -200,14 +194,14 @@ impl Authenticator {
         let address = from.map_or_else(|| "unknown".to_owned(), |from| from.to_string());
         tracing::warn!(target: "audit", user, address, "a login to the remote API was refused");
         if let Some(from) = from {
-            lock(&self.failed_logins).record(from, Instant::now());
+            self.failed_logins.lock().record(from, Instant::now());
         }
         Problem::new(StatusCode::UNAUTHORIZED, text)
     }
 
     /// Fails with status 429 if the address is locked out.
     fn check_lockout(&self, from: Option<IpAddr>) -> Result<(), Problem> {
-        match from.and_then(|from| lock(&self.failed_logins).lockout_remaining(from, Instant::now())) {
+        match from.and_then(|from| self.failed_logins.lock().lockout_remaining(from, Instant::now())) {
             None => Ok(()),
             Some(wait) => Err(Problem {
                 status: StatusCode::TOO_MANY_REQUESTS,
@@ -224,7 +218,7 @@ impl Authenticator {
     /// Returns the users in the file, reloading it if it has changed.
     fn users(&self) -> Arc<BTreeMap<String, User>> {
         let found = std::fs::metadata(&self.file).ok().map(|file| stamp(&file));
-        let mut known = lock(&self.file_cache);
+        let mut known = self.file_cache.lock();
         if known.stamp != found {
             let path = self.file.display();
             let users = match found
@@ -233,8 +227,8 @@ impl Authenticator {
                 None => BTreeMap::new(),
                 Some(Ok(text)) => {
                     let parsed = users::parse(&text);
-                    for complaint in parsed.errors {
-                        tracing::error!(file = %path, complaint, "invalid line in the RAPI users file; that user cannot log in");
+                    for error in parsed.errors {
+                        tracing::error!(file = %path, error, "invalid line in the RAPI users file; that user cannot log in");
                     }
                     parsed.users
                 }
@@ -315,10 +309,10 @@ mod tests {
         }
 
         async fn credential(&self, claim: Claim) -> Result<Option<Credential>, Failure> {
-            if *lock(&self.has_no_master) {
+            if *self.has_no_master.lock() {
                 return Err(Failure::in_doubt("node01 did not answer"));
             }
-            Ok(lock(&self.known).clone().filter(|(known, _)| *known == claim).map(|(_, credential)| credential))
+            Ok(self.known.lock().clone().filter(|(known, _)| *known == claim).map(|(_, credential)| credential))
         }
 
         async fn console(&self, _: &str, _: &str) -> Result<Box<dyn protocol::handle::Console>, Failure> {
@@ -376,7 +370,7 @@ mod tests {
         // Even the correct password is refused, or guessing could continue.
         assert_eq!(status(authenticator.login(&basic("alice", "pw"), guesser).await), 429);
         assert_eq!(status(authenticator.login(&basic("alice", "pw"), honest).await), 200);
-        let (now, wrong) = (Instant::now(), lock(&authenticator.failed_logins));
+        let (now, wrong) = (Instant::now(), authenticator.failed_logins.lock());
         assert!(wrong.lockout_remaining(guesser.unwrap(), now).is_some());
         assert_eq!(wrong.lockout_remaining(guesser.unwrap(), now + LOCKOUT_DURATION), None);
     }
@@ -391,19 +385,19 @@ mod tests {
         let role =
             async |password| authenticator.login(&basic("alice", password), None).await.ok().map(|it| it.unwrap().role);
         assert_eq!(role("file").await, Some(Role::Admin));
-        *lock(&cluster.known) = alice(UserRole::Operate, Some("one"));
+        *cluster.known.lock() = alice(UserRole::Operate, Some("one"));
         assert_eq!([role("file").await, role("one").await], [None, Some(Role::Operate)]);
-        lock(&cluster.known).as_mut().unwrap().1.role = UserRole::Read;
+        cluster.known.lock().as_mut().unwrap().1.role = UserRole::Read;
         assert_eq!(role("one").await, Some(Role::Read));
-        *lock(&cluster.known) = alice(UserRole::Read, Some("two"));
+        *cluster.known.lock() = alice(UserRole::Read, Some("two"));
         assert_eq!([role("one").await, role("two").await], [None, Some(Role::Read)]);
-        *lock(&cluster.known) = alice(UserRole::Read, None);
+        *cluster.known.lock() = alice(UserRole::Read, None);
         assert_eq!([role("two").await, role("").await, role("file").await], [None; 3]);
-        *lock(&cluster.known) = None;
+        *cluster.known.lock() = None;
         assert_eq!([role("two").await, role("file").await], [None, Some(Role::Admin)]);
 
         // Without a master, it is unknown whether a cluster user now shadows the file's user.
-        *lock(&cluster.has_no_master) = true;
+        *cluster.has_no_master.lock() = true;
         let problem = authenticator.login(&basic("alice", "file"), None).await.unwrap_err();
         assert!(problem.status == 503 && !problem.explain.contains("node01"), "{problem:?}");
     }

@@ -56,7 +56,7 @@ impl From<Failure> for Problem {
 
 impl From<ErrorResponse> for Problem {
     fn from(refusal: ErrorResponse) -> Self {
-        Self::new(refusal.status(), refusal.failure().text.clone())
+        Self::new(refusal.status, refusal.failure.text)
     }
 }
 

@@ -125,11 +125,11 @@ impl User {
 
     /// Returns a dummy user whose password takes as long to check as a real Argon2 hash.
     fn decoy() -> &'static Self {
-        static NOBODY: LazyLock<User> = LazyLock::new(|| {
+        static DECOY: LazyLock<User> = LazyLock::new(|| {
             let hash = Argon2::default().hash_password(b"").map(|hash: PasswordHash| hash.to_string());
             User { role: Role::Anyone, secret: Secret::Argon2(hash.unwrap_or_default()) }
         });
-        &NOBODY
+        &DECOY
     }
 
     /// Returns bytes that change whenever the stored password does.
@@ -258,8 +258,8 @@ mod tests {
             "# Ganeti's\nalice pw\nbob {{cleartext}}pw write\n\n  carol {{HA1}}{hash} read,write\ndave pw operate\neve pw read\n"
         );
         let text = with_user(&text, "frank", Some(("pw", Role::Operate))).unwrap();
-        let Parsed { users, errors: complaints } = parse(&text);
-        assert_eq!(complaints, Vec::<String>::new());
+        let Parsed { users, errors } = parse(&text);
+        assert_eq!(errors, Vec::<String>::new());
         let roles: Vec<_> = users.iter().map(|(name, user)| (name.as_str(), user.role)).collect();
         let wanted = [
             ("alice", Role::Read),
@@ -302,13 +302,13 @@ mod tests {
     fn a_bad_line_refuses_its_user_only() {
         let text = "good pw write\nalice\nbob pw writes\ncarol {MD4}00 write\ndave {HA1}xyz\neve {ARGON2}pw\nfrank {CLEARTEXT}\n\
                     greg pw write more\nhe:ctor pw\nivan pw read\nivan pw admin\n";
-        let Parsed { users, errors: complaints } = parse(text);
+        let Parsed { users, errors } = parse(text);
         assert_eq!(users.keys().collect::<Vec<_>>(), ["good"]);
-        assert_eq!(complaints.len(), 9, "{complaints:#?}");
-        for (complaint, start) in complaints.iter().zip(["line 2 (user 'alice')", "line 3 (user 'bob')", "line 4 "]) {
-            assert!(complaint.starts_with(start), "{complaint}");
+        assert_eq!(errors.len(), 9, "{errors:#?}");
+        for (error, start) in errors.iter().zip(["line 2 (user 'alice')", "line 3 (user 'bob')", "line 4 "]) {
+            assert!(error.starts_with(start), "{error}");
         }
-        assert!(complaints.iter().all(|complaint| !complaint.contains("pw")), "{complaints:#?}");
+        assert!(errors.iter().all(|error| !error.contains("pw")), "{errors:#?}");
     }
 
     #[test]

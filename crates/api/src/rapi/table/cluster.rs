@@ -4,10 +4,9 @@ use super::Action::{
     CancelJob, ClusterTags, Features, Info, Job, List, Nothing, OpenApi, OperatingSystems, Query, QueryFields, Show,
     Version, WaitForJob,
 };
-use super::Kind::{Flag, List as Texts, Repeated};
+use super::Kind::{Flag, List as Texts};
 use super::Method::{Delete, Post, Put};
-use super::{Argument, Collection, Endpoint, argument, endpoint, get, job, op};
-use crate::rapi::shapes;
+use super::{Argument, Collection, Endpoint, argument, change_tags, endpoint, get, job, op};
 use crate::rapi::users::Role::{Admin, Operate, Read};
 
 const JOBS: Collection = Collection {
@@ -29,7 +28,6 @@ const FILTERS: Collection = Collection {
 };
 
 pub(super) const BULK: &[Argument] = &[argument("bulk", Flag)];
-pub(super) const TAGS: &[Argument] = &[Argument { name: "tag", parameter: "tags", kind: Repeated }];
 const FIELDS: &[Argument] = &[argument("fields", Texts)];
 const RENAMED: &[(&str, &str)] = &[("reason", "reason_trail")];
 
@@ -50,16 +48,8 @@ pub(super) const ALL: &[Endpoint] = &[
     ),
     get("/2/os", "Lists the operating systems available for new instances, with their variants", OperatingSystems),
     get("/2/tags", "Lists the cluster's tags", ClusterTags),
-    job(Put, "/2/tags", Admin, "Adds tags to the cluster", op("OP_TAGS_SET").fixed(CLUSTER).read(shapes::ignored))
-        .with(TAGS),
-    job(
-        Delete,
-        "/2/tags",
-        Admin,
-        "Removes tags from the cluster",
-        op("OP_TAGS_DEL").fixed(CLUSTER).read(shapes::ignored),
-    )
-    .with(TAGS),
+    change_tags(Put, "/2/tags", "Adds tags to the cluster", &[], CLUSTER),
+    change_tags(Delete, "/2/tags", "Removes tags from the cluster", &[], CLUSTER),
     get("/2/query/{resource}", "Returns the given fields of all objects of a resource", Query).with(FIELDS),
     endpoint(
         Put,

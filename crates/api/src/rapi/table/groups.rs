@@ -3,9 +3,8 @@
 use super::Action::{List, Show, Tags};
 use super::Kind::Flag;
 use super::Method::{Delete, Post, Put};
-use super::cluster::{BULK, TAGS};
-use super::{Collection, Endpoint, argument, get, job, op};
-use crate::rapi::shapes;
+use super::cluster::BULK;
+use super::{Collection, Endpoint, argument, change_tags, get, job, op};
 use crate::rapi::users::Role::Admin;
 
 const GROUPS: Collection = Collection {
@@ -87,22 +86,8 @@ pub(super) const ALL: &[Endpoint] = &[
     )
     .with(&[argument("force", Flag)]),
     get("/2/groups/{group}/tags", "Lists a node group's tags", Tags(&GROUPS)),
-    job(
-        Put,
-        "/2/groups/{group}/tags",
-        Admin,
-        "Adds tags to a node group",
-        op("OP_TAGS_SET").on(&["name"]).fixed(GROUP_KIND).read(shapes::ignored),
-    )
-    .with(TAGS),
-    job(
-        Delete,
-        "/2/groups/{group}/tags",
-        Admin,
-        "Removes tags from a node group",
-        op("OP_TAGS_DEL").on(&["name"]).fixed(GROUP_KIND).read(shapes::ignored),
-    )
-    .with(TAGS),
+    change_tags(Put, "/2/groups/{group}/tags", "Adds tags to a node group", &["name"], GROUP_KIND),
+    change_tags(Delete, "/2/groups/{group}/tags", "Removes tags from a node group", &["name"], GROUP_KIND),
     get("/2/networks", "Lists all IP networks", List(&NETWORKS)).with(BULK),
     job(Post, "/2/networks", Admin, "Creates an IP network", op("OP_NETWORK_ADD")),
     get("/2/networks/{network}", "Returns an IP network", Show(&NETWORKS)),
@@ -131,20 +116,6 @@ pub(super) const ALL: &[Endpoint] = &[
         op("OP_NETWORK_SET_PARAMS").on(NETWORK),
     ),
     get("/2/networks/{network}/tags", "Lists an IP network's tags", Tags(&NETWORKS)),
-    job(
-        Put,
-        "/2/networks/{network}/tags",
-        Admin,
-        "Adds tags to an IP network",
-        op("OP_TAGS_SET").on(&["name"]).fixed(NETWORK_KIND).read(shapes::ignored),
-    )
-    .with(TAGS),
-    job(
-        Delete,
-        "/2/networks/{network}/tags",
-        Admin,
-        "Removes tags from an IP network",
-        op("OP_TAGS_DEL").on(&["name"]).fixed(NETWORK_KIND).read(shapes::ignored),
-    )
-    .with(TAGS),
+    change_tags(Put, "/2/networks/{network}/tags", "Adds tags to an IP network", &["name"], NETWORK_KIND),
+    change_tags(Delete, "/2/networks/{network}/tags", "Removes tags from an IP network", &["name"], NETWORK_KIND),
 ];

@@ -3,8 +3,8 @@
 use super::Action::{Console, List, Show, Tags};
 use super::Kind::{Flag, Numbers, Text};
 use super::Method::{Delete, Get, Post, Put};
-use super::cluster::{BULK, TAGS};
-use super::{Argument, Collection, Endpoint, argument, get, job, op};
+use super::cluster::BULK;
+use super::{Argument, Collection, Endpoint, argument, change_tags, get, job, op};
 use crate::rapi::shapes;
 use crate::rapi::users::Role::{Admin, Operate, Read};
 
@@ -91,22 +91,8 @@ pub(super) const ALL: &[Endpoint] = &[
     .with(&[argument("static", Flag)]),
     get("/2/instances/{instance}/console", "Returns how to reach an instance's console", Console),
     get("/2/instances/{instance}/tags", "Lists an instance's tags", Tags(&INSTANCES)),
-    job(
-        Put,
-        "/2/instances/{instance}/tags",
-        Admin,
-        "Adds tags to an instance",
-        op("OP_TAGS_SET").on(&["name"]).fixed(KIND).read(shapes::ignored),
-    )
-    .with(TAGS),
-    job(
-        Delete,
-        "/2/instances/{instance}/tags",
-        Admin,
-        "Removes tags from an instance",
-        op("OP_TAGS_DEL").on(&["name"]).fixed(KIND).read(shapes::ignored),
-    )
-    .with(TAGS),
+    change_tags(Put, "/2/instances/{instance}/tags", "Adds tags to an instance", &["name"], KIND),
+    change_tags(Delete, "/2/instances/{instance}/tags", "Removes tags from an instance", &["name"], KIND),
     job(Put, "/2/instances/{instance}/startup", Operate, "Starts an instance", op("OP_INSTANCE_STARTUP").on(INSTANCE))
         .with(&[NO_REMEMBER, argument("force", Flag)]),
     job(Put, "/2/instances/{instance}/shutdown", Operate, "Stops an instance", op("OP_INSTANCE_SHUTDOWN").on(INSTANCE))

@@ -106,34 +106,28 @@ const fn op(opcode: &'static str) -> Operation {
 }
 
 impl Operation {
-    const fn on(mut self, path: &'static [&'static str]) -> Self {
-        self.path = path;
-        self
+    const fn on(self, path: &'static [&'static str]) -> Self {
+        Self { path, ..self }
     }
 
-    const fn fixed(mut self, fixed: &'static [(&'static str, &'static str)]) -> Self {
-        self.fixed = fixed;
-        self
+    const fn fixed(self, fixed: &'static [(&'static str, &'static str)]) -> Self {
+        Self { fixed, ..self }
     }
 
-    const fn renamed(mut self, renamed: &'static [(&'static str, &'static str)]) -> Self {
-        self.renamed = renamed;
-        self
+    const fn renamed(self, renamed: &'static [(&'static str, &'static str)]) -> Self {
+        Self { renamed, ..self }
     }
 
-    const fn read(mut self, read: fn(Value) -> Result<Parameters, Problem>) -> Self {
-        self.read = read;
-        self
+    const fn read(self, read: fn(Value) -> Result<Parameters, Problem>) -> Self {
+        Self { read, ..self }
     }
 
-    const fn shape(mut self, shape: fn(Parameters) -> Result<Steps, Problem>) -> Self {
-        self.shape = shape;
-        self
+    const fn shape(self, shape: fn(Parameters) -> Result<Steps, Problem>) -> Self {
+        Self { shape, ..self }
     }
 
-    const fn awaited(mut self) -> Self {
-        self.awaited = true;
-        self
+    const fn awaited(self) -> Self {
+        Self { awaited: true, ..self }
     }
 }
 
@@ -226,15 +220,26 @@ const fn job(method: Method, path: &'static str, role: Role, summary: &'static s
     endpoint(method, path, role, summary, Action::Submit(operation))
 }
 
+/// Defines an endpoint that adds (`PUT`) or removes (`DELETE`) the tags named in the URL.
+const fn change_tags(
+    method: Method,
+    path: &'static str,
+    summary: &'static str,
+    object: &'static [&'static str],
+    kind: &'static [(&'static str, &'static str)],
+) -> Endpoint {
+    const TAGS: &[Argument] = &[Argument { name: "tag", parameter: "tags", kind: Kind::Repeated }];
+    let opcode = if matches!(method, Method::Put) { "OP_TAGS_SET" } else { "OP_TAGS_DEL" };
+    job(method, path, Role::Admin, summary, op(opcode).on(object).fixed(kind).read(super::shapes::ignored)).with(TAGS)
+}
+
 impl Endpoint {
-    const fn with(mut self, arguments: &'static [Argument]) -> Self {
-        self.arguments = arguments;
-        self
+    const fn with(self, arguments: &'static [Argument]) -> Self {
+        Self { arguments, ..self }
     }
 
-    const fn for_anyone(mut self) -> Self {
-        self.role = Role::Anyone;
-        self
+    const fn for_anyone(self) -> Self {
+        Self { role: Role::Anyone, ..self }
     }
 
     /// Returns the opcode that the endpoint submits, if any.

@@ -3,8 +3,8 @@
 use super::Action::{List, NodeRole, Show, Tags};
 use super::Kind::{Flag, List as Texts, Text};
 use super::Method::{Delete, Post, Put};
-use super::cluster::{BULK, TAGS};
-use super::{Argument, Collection, Endpoint, argument, get, job, op};
+use super::cluster::BULK;
+use super::{Argument, Collection, Endpoint, argument, change_tags, get, job, op};
 use crate::rapi::shapes;
 use crate::rapi::users::Role::{Admin, Operate, Read};
 
@@ -66,22 +66,8 @@ pub(super) const ALL: &[Endpoint] = &[
     )
     .with(FORCE),
     get("/2/nodes/{node}/tags", "Lists a node's tags", Tags(&NODES)),
-    job(
-        Put,
-        "/2/nodes/{node}/tags",
-        Admin,
-        "Adds tags to a node",
-        op("OP_TAGS_SET").on(&["name"]).fixed(KIND).read(shapes::ignored),
-    )
-    .with(TAGS),
-    job(
-        Delete,
-        "/2/nodes/{node}/tags",
-        Admin,
-        "Removes tags from a node",
-        op("OP_TAGS_DEL").on(&["name"]).fixed(KIND).read(shapes::ignored),
-    )
-    .with(TAGS),
+    change_tags(Put, "/2/nodes/{node}/tags", "Adds tags to a node", &["name"], KIND),
+    change_tags(Delete, "/2/nodes/{node}/tags", "Removes tags from a node", &["name"], KIND),
     get(
         "/2/nodes/{node}/role",
         "Returns a node's role: master, master-candidate, regular, drained or offline",
