@@ -1,6 +1,6 @@
 //! `cardume allowed-path`: the directories in which users of the remote API may name files and programs.
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser};
 use protocol::Opcode;
 use protocol::op::ClusterSetAllowedPaths;
 use protocol::wire::Request;
@@ -22,12 +22,6 @@ EXAMPLES
 
 #[derive(Parser)]
 #[command(after_help = HELP)]
-pub(crate) struct Tool {
-    #[command(subcommand)]
-    pub command: Command,
-}
-
-#[derive(Subcommand)]
 pub(crate) enum Command {
     /// Allow directories, with everything below them
     #[command(after_help = HELP)]
@@ -60,8 +54,7 @@ impl Command {
             Command::Remove(args) => (Vec::new(), args.directories, args.job),
             Command::List { json } => return list(session, json).await.map(|()| 0),
         };
-        follow::one(session, Opcode::ClusterSetAllowedPaths(ClusterSetAllowedPaths { add, remove }), &job).await?;
-        Ok(0)
+        follow::run(session, Opcode::ClusterSetAllowedPaths(ClusterSetAllowedPaths { add, remove }), &job).await
     }
 }
 

@@ -1,6 +1,6 @@
 //! `gnt-backup`.
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser};
 use protocol::Opcode;
 use protocol::op::{BackupExport, BackupRemove};
 use protocol::wire::Resource;
@@ -14,12 +14,6 @@ use crate::session::Session;
 use crate::{follow, listing, usage};
 
 #[derive(Parser)]
-pub(crate) struct Tool {
-    #[command(subcommand)]
-    pub command: Command,
-}
-
-#[derive(Subcommand)]
 pub(crate) enum Command {
     /// Export an instance's disks and configuration to a node
     #[command(
@@ -91,8 +85,7 @@ impl Command {
             Command::ListFields(args) => listing::list_fields(session, Resource::Export, &args.names, &args.options),
             Command::Remove(args) => {
                 let [instance_name] = usage::exactly("remove", args.args)?;
-                follow::one(session, Opcode::BackupRemove(BackupRemove { instance_name }), &args.job).await?;
-                Ok(0)
+                follow::run(session, Opcode::BackupRemove(BackupRemove { instance_name }), &args.job).await
             }
         }
     }

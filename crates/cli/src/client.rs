@@ -153,10 +153,8 @@ impl Client {
         }
         let status = response.status();
         let body = response.into_body().collect().await.map_err(lost)?.to_bytes();
-        match reply::<serde_json::Value>(status, &body) {
-            Ok(_) => Err(CallError::Reply("no console was opened".into())),
-            Err(error) => Err(error),
-        }
+        reply::<serde_json::Value>(status, &body)?;
+        Err(CallError::Reply("no console was opened".into()))
     }
 
     async fn send(

@@ -2,17 +2,17 @@
 //! work.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
 
 use crate::{definition, unsupported_commands, unsupported_options};
 
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+fn page() -> String {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/ganeti-compatibility.md");
+    std::fs::read_to_string(path).unwrap()
 }
 
 /// The rows of the page's tables that are about a tool.
 fn rows() -> Vec<Vec<String>> {
-    let page = std::fs::read_to_string(root().join("docs/reference/ganeti-compatibility.md")).unwrap();
+    let page = page();
     let rows = page.lines().filter(|line| line.starts_with("| gnt-"));
     rows.map(|line| line.trim_matches('|').split('|').map(|cell| cell.trim().to_owned()).collect()).collect()
 }
@@ -35,7 +35,7 @@ fn the_page_lists_every_subcommand_with_its_true_status() {
         assert!(state != "partly" || !remark.is_empty(), "{tool} {command}: what is missing?");
     }
     assert_eq!(listed.values().map(BTreeSet::len).sum::<usize>(), 132, "Ganeti's subcommands");
-    let page = std::fs::read_to_string(root().join("docs/reference/ganeti-compatibility.md")).unwrap();
+    let page = page();
     for (tool, commands) in &listed {
         let all = definition(tool)
             .into_iter()
@@ -94,7 +94,7 @@ fn every_option_is_ours_or_has_an_answer_that_is_on_the_page() {
         whole.debug_assert();
     }
     assert!(unanswered.is_empty(), "{unanswered:#?}");
-    let page = std::fs::read_to_string(root().join("docs/reference/ganeti-compatibility.md")).unwrap();
+    let page = page();
     for answer in unsupported_options::ANSWERS {
         assert!(page.contains(answer.why), "{}", answer.why);
     }

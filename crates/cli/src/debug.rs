@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser};
 use model::{JobId, JobStatus};
 use protocol::Opcode;
 use protocol::op::TestDelay;
@@ -11,17 +11,11 @@ use serde_json::{Map, Value};
 
 use crate::error::Error;
 use crate::listing::ListArgs;
-use crate::options::JobOptions;
+use crate::options::{JobOptions, NoArgs};
 use crate::session::Session;
 use crate::{follow, listing, tags, usage};
 
 #[derive(Parser)]
-pub(crate) struct Tool {
-    #[command(subcommand)]
-    pub command: Command,
-}
-
-#[derive(Subcommand)]
 pub(crate) enum Command {
     /// Run a job that only sleeps
     #[command(after_help = "EXAMPLES\n  gnt-debug delay 0\n  gnt-debug delay --no-master -n node02 1.5")]
@@ -33,7 +27,7 @@ pub(crate) enum Command {
         echo '[{\"OP_ID\": \"OP_TEST_DELAY\", \"duration\": 1}]' | gnt-debug submit-job -")]
     SubmitJob(SubmitArgs),
     /// Test the job queue with jobs that succeed, fail, depend on each other and are cancelled
-    TestJobqueue(TestArgs),
+    TestJobqueue(NoArgs),
 }
 
 #[derive(Args)]
@@ -74,12 +68,6 @@ pub(crate) struct SubmitArgs {
     job: JobOptions,
 }
 
-#[derive(Args)]
-pub(crate) struct TestArgs {
-    #[arg(hide = true)]
-    args: Vec<String>,
-}
-
 fn waiting(duration: f64) -> TestDelay {
     TestDelay { duration, on_master: true, ..TestDelay::default() }
 }
@@ -110,8 +98,7 @@ async fn delay(session: &mut Session, args: DelayArgs) -> Result<u8, Error> {
         return Err(Error::message(format!("'{seconds}' is not a valid number of seconds")));
     };
     let op = Opcode::TestDelay(TestDelay { duration, ..args.op });
-    follow::one(session, op, &args.job).await?;
-    Ok(0)
+    follow::run(session, op, &args.job).await
 }
 
 async fn submit(session: &mut Session, args: SubmitArgs) -> Result<u8, Error> {

@@ -1,18 +1,15 @@
 //! Parsing of disk and NIC options: `--disk 0:size=4g`, `--net 0:ip=10.0.0.10,mac=auto`.
 
 use model::DiskAccess;
+use protocol::Failure;
 use protocol::op::{DiskChange, DiskRequest, DiskUpdate, ListAction, NicChange, NicRequest};
-use protocol::{ErrorCode, Failure};
 
+use crate::error::invalid_input;
 use crate::options;
 use crate::parameters::{Named, Setting, Settings};
 
 /// Above any hypervisor's limit. Keeps a mistyped index from exhausting memory.
 const MAX_DEVICES: usize = 64;
-
-fn invalid_input(text: String) -> Failure {
-    Failure::refused(ErrorCode::WrongInput, text)
-}
 
 /// Orders the settings by index. The highest index determines the length of the list.
 fn by_index<'a>(kind: &str, given: &'a [Named]) -> Result<Vec<Option<&'a Settings>>, Failure> {
@@ -123,7 +120,7 @@ pub(crate) fn disk_changes(given: &[Named]) -> Result<Vec<DiskChange>, Failure> 
                 }
                 ("mode", Some("rw")) => disk.mode = Some(DiskAccess::Rw),
                 ("mode", Some("ro")) => disk.mode = Some(DiskAccess::Ro),
-                ("mode", _) => return Err(invalid_input("Invalid mode for a disk: write rw or ro".into())),
+                ("mode", _) => return Err(invalid_input("Invalid mode for a disk: write rw or ro")),
                 ("name", Some(value)) => disk.name = Some(value.into()),
                 ("vg", Some(value)) => disk.vg = Some(value.into()),
                 ("size" | "name" | "vg", None) => return Err(invalid_input(format!("Missing {key} for a disk"))),
@@ -131,7 +128,7 @@ pub(crate) fn disk_changes(given: &[Named]) -> Result<Vec<DiskChange>, Failure> 
             }
         }
         if action == ListAction::Add && disk.size.is_none() {
-            return Err(invalid_input("Missing size for a disk that is added".into()));
+            return Err(invalid_input("Missing size for a disk that is added"));
         }
         Ok(DiskChange { action, index, disk })
     };
@@ -239,7 +236,7 @@ mod tests {
         ] {
             let failure = disks(&parsed(&[text])).unwrap_err();
             assert!(failure.text.contains(part), "{text}: {}", failure.text);
-            assert_eq!(failure.code, Some(ErrorCode::WrongInput));
+            assert_eq!(failure.code, Some(protocol::ErrorCode::WrongInput));
         }
         assert!(disks(&parsed(&["0:size=1g", "0:size=2g"])).is_err());
     }

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use protocol::Failure;
+use protocol::{ErrorCode, Failure};
 
 use crate::client::CallError;
 
@@ -61,6 +61,11 @@ pub enum Error {
     Runtime(#[source] io::Error),
 }
 
+/// Returns the failure for an invalid argument or option.
+pub(crate) fn invalid_input(text: impl Into<String>) -> Failure {
+    Failure::refused(ErrorCode::WrongInput, text)
+}
+
 impl Error {
     /// A reason in one sentence; exit code 1.
     pub(crate) fn message(text: impl Into<String>) -> Self {
@@ -88,6 +93,11 @@ impl Error {
             Error::Output(cause) => cause.kind() == io::ErrorKind::BrokenPipe,
             _ => false,
         }
+    }
+
+    /// Returns whether the daemon does not know an object that was named.
+    pub(crate) fn is_unknown_object(&self) -> bool {
+        self.failure().is_some_and(|failure| failure.code == Some(ErrorCode::UnknownEntity))
     }
 
     /// The failure that the daemon gave, if it is one.

@@ -1,6 +1,6 @@
 //! `gnt-filter`.
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser};
 use model::{FilterAction, Uuid};
 use protocol::Opcode;
 use protocol::op::{QueueDeleteFilter, QueueReplaceFilter};
@@ -14,12 +14,6 @@ use crate::session::Session;
 use crate::{follow, listing, usage};
 
 #[derive(Parser)]
-pub(crate) struct Tool {
-    #[command(subcommand)]
-    pub command: Command,
-}
-
-#[derive(Subcommand)]
 pub(crate) enum Command {
     /// Create a job filter and print its UUID
     #[command(after_help = "EXAMPLES\n  \
@@ -108,8 +102,7 @@ impl Command {
             Command::Delete(args) => {
                 let [uuid] = usage::exactly("delete", args.args)?;
                 let op = Opcode::QueueDeleteFilter(QueueDeleteFilter { uuid: parse_uuid(&uuid)? });
-                follow::one(session, op, &JobOptions::default()).await?;
-                Ok(0)
+                follow::run(session, op, &JobOptions::default()).await
             }
             Command::List(args) => listing::list(session, Resource::Filter, args.names, &args.options).await,
             Command::ListFields(args) => listing::list_fields(session, Resource::Filter, &args.names, &args.options),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use model::{Job, JobId, JobStatus};
 use protocol::format::ctime;
 use protocol::reason::Reason;
-use protocol::wire::{Request, Submit};
+use protocol::wire::{Request, Submit, timestamp};
 use protocol::{Failure, Opcode};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -164,6 +164,11 @@ pub(crate) async fn send(session: &Session, job: Submit, options: &JobOptions) -
 /// As [`follow`], or the job's failure.
 pub(crate) async fn one(session: &mut Session, op: Opcode, options: &JobOptions) -> Result<Option<Value>, Error> {
     follow_one(session, vec![op], options, false).await
+}
+
+/// Like [`one`], for a command that prints no result. Returns its exit code.
+pub(crate) async fn run(session: &mut Session, op: Opcode, options: &JobOptions) -> Result<u8, Error> {
+    one(session, op, options).await.map(|_| 0)
 }
 
 /// Like [`one`], for several opcodes in one job. Returns the result of the last.
@@ -337,16 +342,16 @@ pub(crate) fn changed(session: &mut Session, kind: &str, name: &str, result: Opt
 /// A job as JSON, for scripts.
 pub(crate) fn job_json(job: &Job) -> Value {
     let line =
-        |line: &model::LogEntry| json!({"serial": line.serial, "time": seconds(line.at), "message": line.message});
+        |line: &model::LogEntry| json!({"serial": line.serial, "time": timestamp(line.at), "message": line.message});
     let op = |op: &model::Op| {
         json!({
             "input": op.input,
             "summary": op.summary,
             "status": op.status,
             "result": op.result,
-            "start": op.start.map(seconds),
-            "exec": op.exec.map(seconds),
-            "end": op.end.map(seconds),
+            "start": op.start.map(timestamp),
+            "exec": op.exec.map(timestamp),
+            "end": op.end.map(timestamp),
             "log": op.log.iter().map(line).collect::<Vec<_>>(),
         })
     };
@@ -355,15 +360,11 @@ pub(crate) fn job_json(job: &Job) -> Value {
         "status": job.status,
         "priority": job.priority,
         "user": job.user,
-        "received": seconds(job.received),
-        "start": job.start.map(seconds),
-        "end": job.end.map(seconds),
+        "received": timestamp(job.received),
+        "start": job.start.map(timestamp),
+        "end": job.end.map(timestamp),
         "ops": job.ops.iter().map(op).collect::<Vec<_>>(),
     })
-}
-
-fn seconds(at: model::Timestamp) -> Value {
-    protocol::wire::timestamp(at)
 }
 
 #[cfg(test)]

@@ -31,9 +31,9 @@ const VALUES: [&str; 14] = [
     r#"[["jobid",["=","id",0]]]"#,
 ];
 
-struct Nobody;
+struct NoAnswers;
 
-impl Answers for Nobody {
+impl Answers for NoAnswers {
     fn ask(&mut self, _: &str) -> Option<String> {
         None
     }
@@ -79,7 +79,7 @@ fn command_lines(fuzzer: Fuzzer) {
             err: Box::new(io::sink()),
             input: Some(Box::new(io::empty())),
             interactive: false,
-            answers: Box::new(Nobody),
+            answers: Box::new(NoAnswers),
             timeout: Duration::ZERO,
             ..Session::standard()
         };

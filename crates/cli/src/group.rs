@@ -1,6 +1,6 @@
 //! `gnt-group`.
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser};
 use model::AllocPolicy;
 use model::policy::OwnPolicy;
 use protocol::Opcode;
@@ -20,12 +20,6 @@ use crate::tags::{self, Change};
 use crate::{follow, listing, usage};
 
 #[derive(Parser)]
-pub(crate) struct Tool {
-    #[command(subcommand)]
-    pub command: Command,
-}
-
-#[derive(Subcommand)]
 pub(crate) enum Command {
     /// Create an empty node group
     #[command(
@@ -157,8 +151,7 @@ impl Command {
                 let ipolicy = args.policy.change()?;
                 let [group_name] = usage::exactly("add", args.args)?;
                 let op = GroupAdd { group_name, alloc_policy, ndparams, diskparams, ipolicy };
-                follow::one(session, Opcode::GroupAdd(op), &args.job).await?;
-                Ok(0)
+                follow::run(session, Opcode::GroupAdd(op), &args.job).await
             }
             Command::Modify(args) => {
                 let (alloc_policy, diskparams) = (args.alloc_policy(), disk_parameters(&args.disk_parameters)?);
@@ -177,20 +170,17 @@ impl Command {
             Command::Rename(args) => {
                 let [group_name, new_name] = usage::exactly("rename", args.args)?;
                 let op = GroupRename { group_name, new_name };
-                follow::one(session, Opcode::GroupRename(op), &args.job).await?;
-                Ok(0)
+                follow::run(session, Opcode::GroupRename(op), &args.job).await
             }
             Command::Remove(args) => {
                 let [group_name] = usage::exactly("remove", args.args)?;
-                follow::one(session, Opcode::GroupRemove(GroupRemove { group_name }), &args.job).await?;
-                Ok(0)
+                follow::run(session, Opcode::GroupRemove(GroupRemove { group_name }), &args.job).await
             }
             Command::AssignNodes(args) => {
                 let mut words = usage::some("assign-nodes", args.args)?.into_iter();
                 let group_name = words.next().unwrap_or_default();
                 let op = GroupAssignNodes { group_name, nodes: words.collect(), force: args.force };
-                follow::one(session, Opcode::GroupAssignNodes(op), &args.job).await?;
-                Ok(0)
+                follow::run(session, Opcode::GroupAssignNodes(op), &args.job).await
             }
             Command::Evacuate(args) => evacuate(session, args).await,
             Command::AddTags(args) => tags::change(session, TagKind::NodeGroup, Change::Add, args).await,
@@ -204,17 +194,8 @@ impl Command {
 async fn evacuate(session: &mut Session, args: EvacuateArgs) -> Result<u8, Error> {
     let [group_name] = usage::exactly("evacuate", args.args)?;
     let op = Opcode::GroupEvacuate(GroupEvacuate { group_name, ..args.op });
-    match follow::submitting(session, op, &args.job).await? {
-        None => Ok(0),
-        Some((_, 0)) => {
-            session.say("All instances evacuated successfully.")?;
-            Ok(0)
-        }
-        Some((_, failed)) => {
-            session.say(format_args!("There were {failed} errors during the evacuation."))?;
-            Ok(1)
-        }
-    }
+    let done = follow::submitting(session, op, &args.job).await?;
+    crate::node::summary(session, done, "evacuated", "evacuation")
 }
 
 async fn show_specs(session: &mut Session, args: SpecsArgs) -> Result<u8, Error> {

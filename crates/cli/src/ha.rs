@@ -1,11 +1,12 @@
 //! `cardume ha`: the status and settings of automatic failover, its plan, and its maximum duration.
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser};
 use model::{Fence, HaSettings};
 use protocol::wire::{ExemptAfter, FenceTest, InstanceBound, NodeLease, NodePlan, Request};
 use serde::Serialize;
 
 use crate::error::Error;
+use crate::options::JsonArgs;
 use crate::session::Session;
 use crate::usage;
 
@@ -15,7 +16,7 @@ After its node dies, an instance is down for at most
   max(election, wait) + commit + promote + start
 
   election  electing a new master, if the dead node was the master
-  wait      waiting until the dead node's lease has surely ended and its guests have stopped; overlaps the election
+  wait      waiting until the dead node's lease has certainly expired and its guests have stopped; overlaps the election
   commit    committing the takeover to the Raft log
   promote   promoting the replicas on the new node
   start     starting the hypervisor there; the guest's boot time comes on top
@@ -43,8 +44,8 @@ it has a quorum. An armed node stops its own guests when its lease expires, so i
 it is unreachable. A node is exempt from this while the other voters have no quorum without it: see
 'cardume ha set --help'.
 
-The column 'Life' is the node's generation, which increases when it rejoins after a reboot or after being declared
-dead. 'Surely off by' is its fencing method: a fence agent or a watchdog.";
+A node's generation increases when it rejoins after a reboot or after being declared dead. 'Fencing' shows what can
+confirm that a dead node is off: a fence agent or a watchdog.";
 
 const SET_HELP: &str = "\
 Without options, this shows the settings.
@@ -72,8 +73,8 @@ fence agent has confirmed that it powered the node off, its watchdog has reset i
 AGENT is a program from Debian's fence-agents package, which must be installed on every node that may become master.
 Its options follow, as listed by 'AGENT --help'; a value that begins with @ is read from that file. The option
 'action' is reboot (the default) or off. Options that let an agent succeed while the node is still running are
-refused: other actions, method=cycle and missing_as_off. Passwords are stored in the cluster configuration, which
-root can read on every node.
+refused: other actions, method=cycle and missing_as_off. Passwords are stored in the cluster configuration, from
+feature level 4 on encrypted with a key that only master candidates have.
 
 EXAMPLES
   cardume ha fence node01 fence_ipmilan ip=10.0.9.1 username=admin password=@/root/ipmi lanplus=1
@@ -90,22 +91,16 @@ Afterwards no node is declared dead automatically, and no guest is stopped when 
 instances of a dead node stay down until you run 'gnt-node failover'. All mirrored disks switch to manual mode.";
 
 #[derive(Parser)]
-pub(crate) struct Tool {
-    #[command(subcommand)]
-    pub command: Command,
-}
-
-#[derive(Subcommand)]
 pub(crate) enum Command {
     /// Show each instance's maximum downtime if its node dies
     #[command(after_help = BOUND_HELP)]
-    Bound(ListArgs),
+    Bound(JsonArgs),
     /// Show where each node's instances would go if it died now, and which would not fit
     #[command(after_help = PLAN_HELP)]
     Plan(PlanArgs),
     /// Show the nodes' leases and whether they are armed for automatic failover
     #[command(after_help = STATUS_HELP)]
-    Status(ListArgs),
+    Status(JsonArgs),
     /// Configure or remove a node's fence agent
     #[command(after_help = FENCE_HELP)]
     Fence(FenceArgs),
@@ -116,19 +111,10 @@ pub(crate) enum Command {
     Set(SetArgs),
     /// Enable automatic failover
     #[command(after_help = ARM_HELP)]
-    Arm(ListArgs),
+    Arm(JsonArgs),
     /// Disable automatic failover
     #[command(after_help = DISARM_HELP)]
-    Disarm(ListArgs),
-}
-
-#[derive(Args)]
-pub(crate) struct ListArgs {
-    #[arg(hide = true)]
-    args: Vec<String>,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
+    Disarm(JsonArgs),
 }
 
 #[derive(Args)]
@@ -182,9 +168,7 @@ impl Command {
             Command::Bound(args) => {
                 usage::none("bound", &args.args)?;
                 let bounds: Vec<InstanceBound> = session.client.call(&Request::HaBound).await?;
-                show(session, args.json, &bounds, "There are no instances.", |bounds| {
-                    bounds.iter().map(bound).collect()
-                })
+                show(session, args.json, &bounds, "There are no instances.", |all| all.iter().map(bound).collect())
             }
             Command::Plan(args) => {
                 let plans: Vec<NodePlan> = session.client.call(&Request::HaPlan { names: args.names }).await?;
@@ -209,20 +193,15 @@ impl Command {
             Command::FenceTest(args) => {
                 let request = Request::HaFenceTest { names: args.names };
                 let tests: Vec<FenceTest> = session.client.call(&request).await?;
-                show(
-                    session,
-                    args.json,
-                    &tests,
-                    "No node has a fence agent; configure one with 'cardume ha fence'.",
-                    |tests| tests.iter().map(fence_test).collect(),
-                )?;
+                let none = "No node has a fence agent; configure one with 'cardume ha fence'.";
+                show(session, args.json, &tests, none, |tests| tests.iter().map(fence_test).collect())?;
                 Ok(u8::from(tests.iter().any(|test| test.on.is_err())))
             }
             Command::Set(args) => {
                 let request = Request::HaSet { grace_s: args.grace, exempt_after: args.exempt_after };
                 let settings: HaSettings = session.client.call(&request).await?;
                 if args.json {
-                    session.json(&serde_json::json!(settings))?;
+                    session.json(&settings)?;
                 } else {
                     let after = settings.exempt_after_s.map_or_else(|| "never".to_owned(), |s| format!("{s} s"));
                     session.say(format!("grace: {} s\nexempt-after: {after}", settings.grace_s))?;
@@ -292,8 +271,7 @@ fn show<T: Serialize>(
     text: impl Fn(&[T]) -> String,
 ) -> Result<u8, Error> {
     if json {
-        let shown = serde_json::to_value(rows).map_err(|error| Error::message(error.to_string()))?;
-        session.json(&shown)?;
+        session.json(&rows)?;
     } else if rows.is_empty() {
         session.say(none)?;
     } else {
@@ -339,21 +317,15 @@ fn plan(plan: &NodePlan) -> String {
     let to = |it: &protocol::wire::PlannedMove| it.to.as_ref().map_or_else(|| "stays".into(), |to| format!("-> {to}"));
     let (name_width, memory_width, to_width) = (width(|it| it.instance.clone()), width(memory), width(to));
     for it in &plan.instances {
-        let line = format!(
-            "  {:name_width$}  {:>memory_width$}  {:to_width$}  {}\n",
-            it.instance,
-            memory(it),
-            to(it),
-            it.reason
-        );
-        text += &line;
+        let (name, memory, to, reason) = (&it.instance, memory(it), to(it), &it.reason);
+        text += &format!("  {name:name_width$}  {memory:>memory_width$}  {to:to_width$}  {reason}\n");
     }
     text
 }
 
 fn table(leases: &[NodeLease]) -> String {
     let row = |lease: &NodeLease| {
-        let newest = match (lease.dead, lease.age_ms) {
+        let renewal = match (lease.dead, lease.age_ms) {
             _ if lease.left => "shut down".to_owned(),
             (true, _) => "dead".to_owned(),
             (false, Some(age)) => format!("{:.2} s ago", age as f64 / 1000.0),
@@ -364,23 +336,18 @@ fn table(leases: &[NodeLease]) -> String {
             (true, false) => "yes",
             (false, _) => "no",
         };
-        let proof = lease.proof.clone().unwrap_or_else(|| "-".into());
-        [
-            lease.node.clone(),
-            lease.generation.to_string(),
-            newest,
-            armed.into(),
-            proof,
-            lease.note.clone().unwrap_or_default(),
-        ]
+        let fencing = lease.proof.clone().unwrap_or_else(|| "-".into());
+        let note = lease.note.clone().unwrap_or_default();
+        [lease.node.clone(), lease.generation.to_string(), renewal, armed.into(), fencing, note]
     };
-    let head = ["Node", "Life", "Newest lease", "Armed", "Surely off by", "Why not armed"].map(str::to_owned);
+    let head = ["Node", "Generation", "Last renewal", "Armed", "Fencing", "Why not armed"].map(str::to_owned);
     let rows: Vec<[String; 6]> = std::iter::once(head).chain(leases.iter().map(row)).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let widths = [width(0), width(1), width(2), width(3), width(4)];
-    let line = |[node, generation, newest, armed, proof, why]: &[String; 6]| {
+    let line = |[node, generation, renewal, armed, fencing, why]: &[String; 6]| {
         let [a, b, c, d, e] = widths;
-        format!("{node:a$}  {generation:>b$}  {newest:c$}  {armed:d$}  {proof:e$}  {why}").trim_end().to_owned() + "\n"
+        let text = format!("{node:a$}  {generation:>b$}  {renewal:c$}  {armed:d$}  {fencing:e$}  {why}");
+        format!("{}\n", text.trim_end())
     };
     rows.iter().map(line).collect()
 }

@@ -1,6 +1,6 @@
 //! `gnt-job`.
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser};
 use jiff::tz::TimeZone;
 use model::{Job, JobId, JobStatus, Op, Timestamp};
 use protocol::format::{date_time_micros, tree_of};
@@ -10,18 +10,13 @@ use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::Value;
 
 use crate::client::CallError;
-use crate::error::Error;
-use crate::options::{JobOptions, ListOptions, TableArgs};
+use crate::error::{Error, invalid_input};
+use crate::listing::ListFieldsArgs;
+use crate::options::{JobOptions, ListOptions};
 use crate::session::Session;
 use crate::{follow, listing, usage};
 
 #[derive(Parser)]
-pub(crate) struct Tool {
-    #[command(subcommand)]
-    pub command: Command,
-}
-
-#[derive(Subcommand)]
 pub(crate) enum Command {
     /// List the jobs
     #[command(after_help = "EXAMPLES\n  gnt-job list --running\n  gnt-job list -o +received_ts,end_ts 17 18")]
@@ -74,15 +69,6 @@ pub(crate) struct ListArgs {
     finished: bool,
     #[command(flatten)]
     options: ListOptions,
-}
-
-#[derive(Args)]
-pub(crate) struct ListFieldsArgs {
-    /// Only these fields
-    #[arg(value_name = "FIELD")]
-    names: Vec<String>,
-    #[command(flatten)]
-    options: TableArgs,
 }
 
 #[derive(Args)]
@@ -193,7 +179,7 @@ impl Command {
                 let _ = args.force;
                 let ids = args.jobs.find(session, "cancel").await?;
                 match args.kill {
-                    true => change(session, "told to abort", ids, |id| Request::KillJob { id }).await,
+                    true => change(session, "asked to abort", ids, |id| Request::KillJob { id }).await,
                     false => change(session, "canceled", ids, |id| Request::CancelJob { id }).await,
                 }
             }
@@ -211,7 +197,7 @@ impl Command {
 fn parse_job_id(text: &str) -> Result<JobId, Error> {
     match text.parse::<u64>() {
         Ok(id) if id > 0 => Ok(JobId(id)),
-        _ => Err(Failure::refused(ErrorCode::WrongInput, format!("Invalid job ID '{text}'")).into()),
+        _ => Err(invalid_input(format!("Invalid job ID '{text}'")).into()),
     }
 }
 
@@ -303,7 +289,7 @@ async fn list(session: &mut Session, args: ListArgs) -> Result<u8, Error> {
 async fn follow_to_end(session: &mut Session, id: JobId, quiet: bool) -> Result<u8, Error> {
     let outcome = match follow::follow(session, id, quiet).await {
         Ok(job) => follow::result(&job),
-        Err(error) if is_unknown(&error) => Err(Failure::failed(format!("Job {id} not found"))),
+        Err(error) if error.is_unknown_object() => Err(Failure::failed(format!("Job {id} not found"))),
         Err(error) => return Err(error),
     };
     match outcome {
@@ -313,10 +299,6 @@ async fn follow_to_end(session: &mut Session, id: JobId, quiet: bool) -> Result<
             Ok(1)
         }
     }
-}
-
-fn is_unknown(error: &Error) -> bool {
-    error.failure().is_some_and(|failure| failure.code == Some(ErrorCode::UnknownEntity))
 }
 
 async fn change(

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser};
 use protocol::Opcode;
 use protocol::op::{
     NetworkAdd, NetworkConnect, NetworkDisconnect, NetworkRemove, NetworkRename, NetworkSetParams, TagKind,
@@ -20,12 +20,6 @@ use crate::tags::{self, Change};
 use crate::{follow, listing, usage};
 
 #[derive(Parser)]
-pub(crate) struct Tool {
-    #[command(subcommand)]
-    pub command: Command,
-}
-
-#[derive(Subcommand)]
 pub(crate) enum Command {
     /// Create an IP network with an address pool for instances
     #[command(after_help = "EXAMPLES\n  gnt-network add --network=10.1.0.0/24 --gateway=10.1.0.1 lan\n  \
@@ -145,19 +139,16 @@ impl Command {
                     remove_reserved_ips: addresses(args.remove_reserved_ips),
                     ..args.op
                 };
-                follow::one(session, Opcode::NetworkSetParams(op), &args.job).await?;
-                Ok(0)
+                follow::run(session, Opcode::NetworkSetParams(op), &args.job).await
             }
             Command::Remove(args) => {
                 let [network_name] = usage::exactly("remove", args.args)?;
-                follow::one(session, Opcode::NetworkRemove(NetworkRemove { network_name }), &args.job).await?;
-                Ok(0)
+                follow::run(session, Opcode::NetworkRemove(NetworkRemove { network_name }), &args.job).await
             }
             Command::Rename(args) => {
                 let [network_name, new_name] = usage::exactly("rename", args.args)?;
                 let op = NetworkRename { network_name, new_name };
-                follow::one(session, Opcode::NetworkRename(op), &args.job).await?;
-                Ok(0)
+                follow::run(session, Opcode::NetworkRename(op), &args.job).await
             }
             Command::Connect(args) => connect(session, args).await,
             Command::Disconnect(args) => {
@@ -186,8 +177,7 @@ async fn add(session: &mut Session, args: AddArgs) -> Result<u8, Error> {
         tags: args.tags.into_iter().filter(|tag| !tag.is_empty()).collect(),
         ..args.op
     };
-    follow::one(session, Opcode::NetworkAdd(op), &args.job).await?;
-    Ok(0)
+    follow::run(session, Opcode::NetworkAdd(op), &args.job).await
 }
 
 async fn connect(session: &mut Session, args: ConnectArgs) -> Result<u8, Error> {
@@ -291,13 +281,8 @@ async fn info(session: &mut Session, args: InfoArgs) -> Result<u8, Error> {
                 session.say("  connected to node groups:")?;
                 for group in groups {
                     let part = |index: usize| group.get(index).map(protocol::format::value).unwrap_or_default();
-                    session.say(format_args!(
-                        "    {} (mode:{} link:{} vlan:{})",
-                        part(0),
-                        part(1),
-                        part(2),
-                        part(3)
-                    ))?;
+                    let [name, mode, link, vlan] = [0, 1, 2, 3].map(part);
+                    session.say(format_args!("    {name} (mode:{mode} link:{link} vlan:{vlan})"))?;
                 }
             }
         }

@@ -11,6 +11,21 @@ use protocol::{ErrorCode, Failure};
 
 use crate::parameters::{self, Settings};
 
+#[derive(Args)]
+pub(crate) struct NoArgs {
+    #[arg(hide = true)]
+    pub args: Vec<String>,
+}
+
+#[derive(Args)]
+pub(crate) struct JsonArgs {
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+    #[arg(hide = true)]
+    pub args: Vec<String>,
+}
+
 /// Options of commands that submit a job.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct JobOptions {

@@ -1,32 +1,23 @@
 //! `gnt-os`.
 
-use std::collections::BTreeMap;
-
-use clap::{Args, Parser, Subcommand};
-use model::params::hypervisor;
+use clap::{Args, Parser};
 use protocol::Opcode;
 use protocol::op::{ClusterSetParams, ListAction};
 use protocol::wire::{Cell, Resource};
 use serde_json::{Value, json};
 
 use crate::error::Error;
-use crate::options::{JobOptions, yes_no};
+use crate::options::{JobOptions, NoArgs, yes_no};
 use crate::parameters::{self, Named, Settings};
 use crate::session::Session;
 use crate::{follow, listing, usage};
 
 #[derive(Parser)]
-pub(crate) struct Tool {
-    #[command(subcommand)]
-    pub command: Command,
-}
-
-#[derive(Subcommand)]
 pub(crate) enum Command {
     /// List the operating systems available for new instances
     List(ListArgs),
     /// Check each OS definition on every node
-    Diagnose(DiagnoseArgs),
+    Diagnose(NoArgs),
     /// Show details of OS definitions
     #[command(visible_alias = "show")]
     Info(InfoArgs),
@@ -45,12 +36,6 @@ pub(crate) struct ListArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    #[arg(hide = true)]
-    args: Vec<String>,
-}
-
-#[derive(Args)]
-pub(crate) struct DiagnoseArgs {
     #[arg(hide = true)]
     args: Vec<String>,
 }
@@ -204,10 +189,7 @@ async fn modify(session: &mut Session, args: ModifyArgs) -> Result<u8, Error> {
         |on: Option<bool>| on.map(|on| vec![(if on { ListAction::Add } else { ListAction::Remove }, name.clone())]);
     let osparams = parameters::all_changes(None, &args.os_parameters)?;
     let private = parameters::private_changes(&args.os_parameters_private)?;
-    let mut hvparams: BTreeMap<String, BTreeMap<_, _>> = BTreeMap::new();
-    for Named { name, settings } in &args.hypervisor_parameters {
-        hvparams.entry(name.clone()).or_default().extend(parameters::changes(hypervisor(name), settings)?);
-    }
+    let hvparams = parameters::hypervisor_changes(&args.hypervisor_parameters)?;
     let op = ClusterSetParams {
         os_hvp: if hvparams.is_empty() { Default::default() } else { [(name.clone(), hvparams)].into() },
         hidden_os: flag(args.hidden),
@@ -223,6 +205,5 @@ async fn modify(session: &mut Session, args: ModifyArgs) -> Result<u8, Error> {
     if op == ClusterSetParams::default() {
         return Err(Error::message("Please give at least one of the parameters."));
     }
-    follow::one(session, Opcode::ClusterSetParams(Box::new(op)), &args.job).await?;
-    Ok(0)
+    follow::run(session, Opcode::ClusterSetParams(Box::new(op)), &args.job).await
 }

@@ -7,6 +7,9 @@ use model::private_params::{PrivateChanges, PrivateParams};
 use model::secret::Secret;
 use model::{ParamValue, Params};
 
+/// Parameters to set (`Some`) or to reset to their inherited value (`None`).
+pub(crate) type Changes = BTreeMap<String, Option<ParamValue>>;
+
 /// The value given for a parameter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Setting {
@@ -123,13 +126,19 @@ pub(crate) fn all(defs: Option<&[ParamDef]>, given: &[Settings]) -> Result<Param
 }
 
 /// As [`changes`], for an option that was given several times: the last one wins.
-pub(crate) fn all_changes(
-    defs: Option<&[ParamDef]>,
-    given: &[Settings],
-) -> Result<BTreeMap<String, Option<ParamValue>>, ParamError> {
+pub(crate) fn all_changes(defs: Option<&[ParamDef]>, given: &[Settings]) -> Result<Changes, ParamError> {
     let mut all = BTreeMap::new();
     for settings in given {
         all.extend(changes(defs, settings)?);
+    }
+    Ok(all)
+}
+
+/// Changes of parameters by hypervisor; the last one for a parameter wins.
+pub(crate) fn hypervisor_changes(given: &[Named]) -> Result<BTreeMap<String, Changes>, ParamError> {
+    let mut all: BTreeMap<String, Changes> = BTreeMap::new();
+    for Named { name, settings } in given {
+        all.entry(name.clone()).or_default().extend(changes(params::hypervisor(name), settings)?);
     }
     Ok(all)
 }
@@ -161,10 +170,7 @@ impl HiddenParameters {
 }
 
 /// Returns parameter changes, where `None` restores the inherited value.
-pub(crate) fn changes(
-    defs: Option<&[ParamDef]>,
-    given: &Settings,
-) -> Result<BTreeMap<String, Option<ParamValue>>, ParamError> {
+pub(crate) fn changes(defs: Option<&[ParamDef]>, given: &Settings) -> Result<Changes, ParamError> {
     given.0.iter().map(|(name, setting)| Ok((name.clone(), value(defs, name, setting)?))).collect()
 }
 

@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use clap::Args;
 use model::params::parse_mib;
 use model::policy::{Bounds, OwnPolicy, Policy, PolicyChange, Ratio, Spec, Specs};
-use protocol::{ErrorCode, Failure};
+use protocol::Failure;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+
+use crate::error::invalid_input;
 
 /// Policy options common to the cluster and groups.
 #[derive(Args, Clone, Debug, Default)]
@@ -58,10 +60,6 @@ pub(crate) struct SplitArgs {
     specs_nic_count: Option<String>,
 }
 
-fn invalid_input(text: String) -> Failure {
-    Failure::refused(ErrorCode::WrongInput, text)
-}
-
 impl PolicyArgs {
     /// Returns the requested policy change.
     pub fn change(&self) -> Result<PolicyChange, Failure> {
@@ -69,7 +67,7 @@ impl PolicyArgs {
             minmax: part(self.ipolicy_bounds_specs.as_deref(), bounds)?,
             std: None,
             disk_templates: part(self.ipolicy_disk_templates.as_deref(), |names| {
-                names.split(',').map(|name| name.parse().map_err(invalid_input)).collect()
+                names.split(',').map(|name| name.parse::<model::DiskTemplate>().map_err(invalid_input)).collect()
             })?,
             vcpu_ratio: part(self.ipolicy_vcpu_ratio.as_deref(), ratio)?,
             spindle_ratio: part(self.ipolicy_spindle_ratio.as_deref(), ratio)?,

@@ -60,7 +60,8 @@ impl Session {
     }
 
     /// Writes a value as JSON to standard output.
-    pub(crate) fn json(&mut self, value: &serde_json::Value) -> Result<(), Error> {
+    pub(crate) fn json(&mut self, value: &impl serde::Serialize) -> Result<(), Error> {
+        let value = serde_json::to_value(value).map_err(|error| Error::message(error.to_string()))?;
         self.say(format_args!("{value:#}"))
     }
 

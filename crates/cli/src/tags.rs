@@ -70,8 +70,7 @@ pub(crate) async fn change(session: &mut Session, kind: TagKind, what: Change, a
     }
     let op = Tags { kind, name, tags };
     let op = if what == Change::Add { Opcode::TagsSet(op) } else { Opcode::TagsDel(op) };
-    follow::one(session, op, &args.job).await?;
-    Ok(0)
+    follow::run(session, op, &args.job).await
 }
 
 /// Reads a file, or standard input for `-`.

@@ -1,6 +1,6 @@
 //! `cardume token`: API tokens for the remote API.
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser};
 use data_encoding::HEXLOWER;
 use model::user::UserChange;
 use protocol::users::TOKEN_PREFIX;
@@ -23,12 +23,6 @@ EXAMPLES
   cardume token create alice dashboard --role read --expires-in 90d";
 
 #[derive(Parser)]
-pub(crate) struct Tool {
-    #[command(subcommand)]
-    pub command: Command,
-}
-
-#[derive(Subcommand)]
 pub(crate) enum Command {
     /// Create an API token for a user and print it
     #[command(after_help = CREATE_HELP)]

@@ -3,7 +3,7 @@
 use argon2::Argon2;
 use argon2::password_hash::PasswordHasher;
 use argon2::password_hash::phc::PasswordHash;
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, Parser, ValueEnum};
 use model::user::{UserChange, UserRole};
 use model::{Rejection, Secret};
 use protocol::Failure;
@@ -34,12 +34,6 @@ EXAMPLES
   cardume user modify alice --password";
 
 #[derive(Parser)]
-pub(crate) struct Tool {
-    #[command(subcommand)]
-    pub command: Command,
-}
-
-#[derive(Subcommand)]
 pub(crate) enum Command {
     /// Add a user of the remote API
     #[command(after_help = ADD_HELP)]

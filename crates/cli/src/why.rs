@@ -39,8 +39,7 @@ impl Tool {
         let [name] = usage::exactly("why", self.args)?;
         let why: Why = session.client.call(&Request::Why { name }).await?;
         if self.json {
-            let shown = serde_json::to_value(&why).map_err(|error| Error::message(error.to_string()))?;
-            session.json(&shown)?;
+            session.json(&why)?;
             return Ok(0);
         }
         let zone = session.zone();
@@ -51,8 +50,8 @@ impl Tool {
 
 fn format_report(why: &Why, zone: &TimeZone) -> String {
     let mut text = format!("{} {} now:\n", if why.kind == "node" { "Node" } else { "Instance" }, why.name);
-    for sentence in &why.now {
-        text += &format!("  {sentence}\n");
+    for line in &why.now {
+        text += &format!("  {line}\n");
     }
     if why.events.is_empty() {
         text += "No events are recorded for it.\n";

@@ -5,14 +5,13 @@
 mod common;
 
 use std::io::Cursor;
-use std::sync::{Arc, Mutex};
 
 use protocol::wire::{Cell, CellState, NodeStatus, Request, Resource, Table, Tree};
 use protocol::{ErrorCode, Failure, Opcode};
 use query::fields;
 use serde_json::{Value, json};
 
-use common::{FakeDaemon, Reply, ScriptedAnswers, run, run_without_daemon, session};
+use common::{FakeDaemon, Reply, run, run_without_daemon, session};
 
 fn table(what: Resource, names: &[&str], data: Vec<Vec<Cell>>) -> Reply {
     let table = Table { fields: names.iter().map(|name| fields::column(what, name)).collect(), data };
@@ -35,22 +34,13 @@ fn status(has_master: bool, cluster: bool) -> Reply {
 
 #[test]
 fn instances_are_listed() {
-    let text = |text: &str| Cell::value(text);
-    let rows = move || {
-        vec![
-            vec![text("vm1"), text("kvm"), text("noop"), text("node1"), text("running"), Cell::value(256)],
-            vec![
-                text("vm2"),
-                text("kvm"),
-                text("noop"),
-                text("node1"),
-                text("ADMIN_down"),
-                Cell::empty(CellState::Unavailable),
-            ],
-        ]
+    let row = |name: &str, status: &str, memory: Cell| -> Vec<Cell> {
+        [name, "kvm", "noop", "node1", status].map(Cell::value).into_iter().chain([memory]).collect()
     };
+    let no_memory = Cell::empty(CellState::Unavailable);
+    let rows = vec![row("vm1", "running", Cell::value(256)), row("vm2", "ADMIN_down", no_memory)];
     let usual = fields::defaults(Resource::Instance);
-    let daemon = FakeDaemon::start(move |_| table(Resource::Instance, usual, rows()));
+    let daemon = FakeDaemon::start(move |_| table(Resource::Instance, usual, rows.clone()));
     daemon.run(&["gnt-instance", "list"]).is(
         0,
         "Instance Hypervisor OS   Primary_node Status     Memory\n\
@@ -70,23 +60,11 @@ fn instances_are_listed() {
 
 #[test]
 fn a_filter_selects_what_is_listed() {
-    let row = |name: &str, role: &str, free: Cell| {
-        vec![Cell::value(name), Cell::value(free.1.clone()), Cell::value(role), free]
+    let row = |name: &str, role: &str, free: u64| {
+        vec![Cell::value(name), Cell::value(free), Cell::value(free), Cell::value(role)]
     };
-    let daemon = FakeDaemon::start(move |_| {
-        let rows =
-            vec![row("n1", "M", Cell::value(100)), row("n2", "C", Cell::value(900)), row("n3", "C", Cell::value(50))];
-        table(
-            Resource::Node,
-            &["name", "mfree", "mfree", "role"],
-            rows.into_iter()
-                .map(|mut row| {
-                    row.swap(2, 3);
-                    row
-                })
-                .collect(),
-        )
-    });
+    let rows = vec![row("n1", "M", 100), row("n2", "C", 900), row("n3", "C", 50)];
+    let daemon = FakeDaemon::start(move |_| table(Resource::Node, &["name", "mfree", "mfree", "role"], rows.clone()));
     let list = |args: &[&str]| daemon.run(&[&["gnt-node", "list", "--no-headers", "-o", "name,mfree"], args].concat());
     list(&["role == \"C\" and mfree > 60"]).is(0, "n2 900M\n", "");
     let Some(Request::Query(query)) = daemon.requests().pop() else { panic!() };
@@ -304,11 +282,8 @@ fn without_a_daemon_the_command_says_what_to_do() {
 fn a_question_is_asked_before_data_is_lost() {
     let remove = |answers: Vec<&'static str>| {
         let daemon = FakeDaemon::script(vec![Reply::Ok(json!(3)), common::success(3)]);
-        let asked = Arc::new(Mutex::new(String::new()));
-        let mut session = session(daemon.socket());
-        session.answers = Box::new(ScriptedAnswers { answers, prompts: asked.clone() });
-        let done = run(session, &["gnt-instance", "remove", "vm1"]);
-        (done.code, daemon.requests().len(), asked.lock().unwrap().clone())
+        let (done, asked) = common::run_with_answers(&daemon, answers, &["gnt-instance", "remove", "vm1"]);
+        (done.code, daemon.requests().len(), asked)
     };
     let question = "Instance vm1 will be removed, and all data on its disks will be lost.\nContinue?\ny/[n]/?: ";
     assert_eq!(remove(vec!["y"]), (0, 2, question.into()));

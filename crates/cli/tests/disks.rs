@@ -160,8 +160,8 @@ fn replicas_are_compared() {
     let same = "All replicas of the disks of vm1 are identical.\n";
     verify(|_| (), &["disk", "verify", "vm1"]).is(0, same, "");
     let two = |disk: &mut DiskComparison| (disk.differing, disk.differing_bytes) = (vec![(0, 4096), (8192, 512)], 4608);
-    let told = "vm1 disk/1: node01 and node02 differ in these bytes: 4096 at 0, 512 at 8192\n";
-    verify(two, &["disk", "verify", "vm1"]).is(1, told, "");
+    let expected = "vm1 disk/1: node01 and node02 differ in these bytes: 4096 at 0, 512 at 8192\n";
+    verify(two, &["disk", "verify", "vm1"]).is(1, expected, "");
     let many = |disk: &mut DiskComparison| {
         disk.differing = (0..20).map(|number| (number * 8192, 512)).collect();
         disk.differing_bytes = 20 * 512;

@@ -4,18 +4,13 @@
 
 mod common;
 
-use common::{FakeDaemon, Reply, run_without_daemon};
+use common::{FakeDaemon, Reply, ok, run_without_daemon};
 use model::{Evidence, Fence, Generation, HistoryEvent, NodeId, Record, Timestamp};
 use protocol::Failure;
 use protocol::wire::{FenceTest, InstanceBound, NodeLease, NodePlan, PlannedMove, Request, Why, WhyEvent};
-use serde::Serialize;
 use serde_json::Value;
 
-fn answers<T: Serialize>(value: &T) -> Reply {
-    Reply::Ok(serde_json::to_value(value).unwrap())
-}
-
-fn story() -> Why {
+fn report() -> Why {
     let at = Timestamp(1_795_410_454_123_456);
     let what = HistoryEvent::NodeDead { node: NodeId(2), generation: Generation(5), evidence: Evidence::AssertedOff };
     Why {
@@ -32,7 +27,7 @@ fn story() -> Why {
 
 #[test]
 fn why_prints_the_current_state_and_the_events() {
-    let daemon = FakeDaemon::script(vec![answers(&story())]);
+    let daemon = FakeDaemon::script(vec![ok(report())]);
     daemon.run(&["why", "vm1"]).is(
         0,
         "Instance vm1 now:\n  \
@@ -44,16 +39,16 @@ fn why_prints_the_current_state_and_the_events() {
     );
     assert_eq!(daemon.requests(), [Request::Why { name: "vm1".into() }]);
 
-    let quiet = Why { kind: "node".into(), name: "node01".into(), events: Vec::new(), ..story() };
-    let done = FakeDaemon::script(vec![answers(&quiet)]).run(&["why", "node01"]);
+    let quiet = Why { kind: "node".into(), name: "node01".into(), events: Vec::new(), ..report() };
+    let done = FakeDaemon::script(vec![ok(quiet)]).run(&["why", "node01"]);
     assert!(done.out.starts_with("Node node01 now:\n"), "{}", done.out);
     assert!(done.out.ends_with("No events are recorded for it.\n"), "{}", done.out);
 }
 
 #[test]
 fn why_as_json_is_what_the_daemon_said() {
-    let done = FakeDaemon::script(vec![answers(&story())]).run(&["why", "vm1", "--json"]);
-    assert_eq!((done.code, serde_json::from_str::<Why>(&done.out).unwrap()), (0, story()));
+    let done = FakeDaemon::script(vec![ok(report())]).run(&["why", "vm1", "--json"]);
+    assert_eq!((done.code, serde_json::from_str::<Why>(&done.out).unwrap()), (0, report()));
 }
 
 #[test]
@@ -85,7 +80,7 @@ fn the_bound_is_printed_as_a_sum() {
         bound("vm2", measured, Some(1863), "as measured in one takeover"),
         bound("vm3", Vec::new(), None, "its disks are local files on its node"),
     ];
-    FakeDaemon::script(vec![answers(&bounds)]).run(&["ha", "bound"]).is(
+    FakeDaemon::script(vec![ok(&bounds)]).run(&["ha", "bound"]).is(
         0,
         "vm1 on node01: at most 2.05 s\n  max(election 650, wait 1451) + commit 50 + promote 50 + start 500 = 2051 \
          ms\n  (no takeover of it was measured yet)\nvm2 on node01: at most 1.86 s\n  max(election 650, wait 1451) + \
@@ -93,13 +88,9 @@ fn the_bound_is_printed_as_a_sum() {
          local files on its node\n",
         "",
     );
-    let done = FakeDaemon::script(vec![answers(&bounds)]).run(&["ha", "bound", "--json"]);
+    let done = FakeDaemon::script(vec![ok(&bounds)]).run(&["ha", "bound", "--json"]);
     assert_eq!(serde_json::from_str::<Vec<InstanceBound>>(&done.out).unwrap(), bounds);
-    FakeDaemon::script(vec![answers(&Vec::<Value>::new())]).run(&["ha", "bound"]).is(
-        0,
-        "There are no instances.\n",
-        "",
-    );
+    FakeDaemon::script(vec![ok(Vec::<Value>::new())]).run(&["ha", "bound"]).is(0, "There are no instances.\n", "");
 }
 
 #[test]
@@ -127,7 +118,7 @@ fn the_plan_has_a_line_for_each_instance() {
             instances: Vec::new(),
         },
     ];
-    let daemon = FakeDaemon::script(vec![answers(&plans)]);
+    let daemon = FakeDaemon::script(vec![ok(&plans)]);
     daemon.run(&["ha", "plan", "node01", "node02"]).is(
         0,
         "If node01 dies, automatic failover does this:\n  vm1        512 MiB  -> node02  node02 has in-sync replicas \
@@ -136,7 +127,7 @@ fn the_plan_has_a_line_for_each_instance() {
         "",
     );
     assert_eq!(daemon.requests(), [Request::HaPlan { names: vec!["node01".into(), "node02".into()] }]);
-    let done = FakeDaemon::script(vec![answers(&plans)]).run(&["ha", "plan", "--json"]);
+    let done = FakeDaemon::script(vec![ok(&plans)]).run(&["ha", "plan", "--json"]);
     assert_eq!(serde_json::from_str::<Vec<NodePlan>>(&done.out).unwrap(), plans);
 }
 
@@ -160,15 +151,15 @@ fn leases() -> Vec<NodeLease> {
 }
 
 const LEASES: &str = "\
-Node     Life  Newest lease  Armed  Surely off by  Why not armed
-node01      4  0.12 s ago    yes    -
-node02     12  dead          yes    fence_ipmilan
-witness     3  none          no     -              it runs no instances
+Node     Generation  Last renewal  Armed  Fencing        Why not armed
+node01            4  0.12 s ago    yes    -
+node02           12  dead          yes    fence_ipmilan
+witness           3  none          no     -              it runs no instances
 ";
 
 #[test]
 fn leases_are_shown_also_after_a_switch() {
-    FakeDaemon::script(vec![answers(&leases())]).run(&["ha", "status"]).is(0, LEASES, "");
+    FakeDaemon::script(vec![ok(leases())]).run(&["ha", "status"]).is(0, LEASES, "");
     for (word, on, said) in [
         ("arm", true, "Automatic failover is on. Nodes are armed as soon as they can be:\n"),
         (
@@ -177,7 +168,7 @@ fn leases_are_shown_also_after_a_switch() {
             "Automatic failover is off: the instances of a node that dies stay down until you fail them over.\n",
         ),
     ] {
-        let script = || vec![Reply::Ok(Value::Null), answers(&leases())];
+        let script = || vec![Reply::Ok(Value::Null), ok(leases())];
         let daemon = FakeDaemon::script(script());
         daemon.run(&["ha", word]).is(0, &format!("{said}{LEASES}"), "");
         assert_eq!(daemon.requests(), [Request::HaSwitch { on }, Request::HaStatus]);
@@ -208,7 +199,7 @@ fn a_node_gets_a_fence_agent_and_it_is_tried() {
 
     let test = |from: &str, on| FenceTest { node: "node01".into(), agent: "fence_x".into(), from: from.into(), on };
     let tests = vec![test("node02", Ok(true)), test("node03", Err("fence_x: can't be run on this node".into()))];
-    FakeDaemon::script(vec![answers(&tests)]).run(&["ha", "fence-test"]).is(
+    FakeDaemon::script(vec![ok(tests)]).run(&["ha", "fence-test"]).is(
         1,
         "node01: on, says fence_x on node02\nnode01: not known on node03: fence_x: can't be run on this node\n",
         "",
@@ -219,7 +210,7 @@ fn a_node_gets_a_fence_agent_and_it_is_tried() {
 fn help_explains_the_concepts() {
     for (line, parts) in [
         (&["why", "--help"][..], &["with its evidence", "cardume why node02"][..]),
-        (&["ha", "bound", "--help"], &["max(election, wait)", "lease has surely ended"]),
+        (&["ha", "bound", "--help"], &["max(election, wait)", "lease has certainly expired"]),
         (&["ha", "plan", "--help"], &["ha_priority", "Nothing is changed"]),
         (&["ha", "status", "--help"], &["the right to run its instances"]),
         (&["ha", "fence", "--help"], &["fence-agents", "ha_unfenced"]),

@@ -6,7 +6,7 @@ mod common;
 
 use std::time::Duration;
 
-use common::{FakeDaemon, Reply, failed, job, run, session, success};
+use common::{FakeDaemon, Reply, failed, job, ok, run, session, success};
 use model::{DiskTemplate, JobStatus};
 use protocol::wire::{Request, Submit};
 use protocol::{ErrorCode, Failure, Opcode};
@@ -14,10 +14,6 @@ use serde_json::{Value, json};
 
 const ADD: &[&str] =
     &["gnt-instance", "add", "-t", "diskless", "-H", "fake", "-o", "noop", "--no-ip-check", "--no-name-check", "fake1"];
-
-fn ok(value: Value) -> Reply {
-    Reply::Ok(value)
-}
 
 fn named(names: &[&str]) -> Reply {
     let fields =
@@ -29,7 +25,7 @@ fn named(names: &[&str]) -> Reply {
 #[test]
 fn the_log_of_a_job_is_written_as_it_comes() {
     let daemon = FakeDaemon::script(vec![
-        ok(json!(10)),
+        ok(10),
         job(
             10,
             JobStatus::Running,
@@ -62,34 +58,34 @@ fn the_log_of_a_job_is_written_as_it_comes() {
 #[test]
 fn a_failed_job_says_why() {
     let failure = Failure::refused(ErrorCode::UnknownEntity, "Node 'nosuchnode' not known");
-    let daemon = FakeDaemon::script(vec![ok(json!(10)), failed(10, &failure)]);
+    let daemon = FakeDaemon::script(vec![ok(10), failed(10, &failure)]);
     daemon.run(ADD).is(
         1,
         "",
         "Failure: prerequisites not met for this operation:\nerror type: unknown_entity, error details:\n\
          Node 'nosuchnode' not known\n",
     );
-    let daemon = FakeDaemon::script(vec![ok(json!(10)), failed(10, &Failure::failed("No space left on device"))]);
+    let daemon = FakeDaemon::script(vec![ok(10), failed(10, &Failure::failed("No space left on device"))]);
     daemon.run(ADD).is(1, "", "Failure: command execution error:\nNo space left on device\n");
-    let daemon = FakeDaemon::script(vec![ok(json!(10)), job(10, JobStatus::Canceled, &[], Value::Null)]);
+    let daemon = FakeDaemon::script(vec![ok(10), job(10, JobStatus::Canceled, &[], Value::Null)]);
     daemon.run(ADD).is(1, "", "Failure: command execution error:\nJob 10 was canceled\n");
 }
 
 #[test]
 fn a_job_can_be_submitted_without_waiting() {
-    let daemon = FakeDaemon::script(vec![ok(json!(10))]);
+    let daemon = FakeDaemon::script(vec![ok(10)]);
     daemon.run(&["gnt-debug", "delay", "--submit", "--priority=high", "0"]).is(0, "JobID: 10\n", "");
     assert!(matches!(&daemon.requests()[0], Request::Submit(Submit { priority: -10, .. })));
-    let daemon = FakeDaemon::script(vec![ok(json!(11)), success(11)]);
+    let daemon = FakeDaemon::script(vec![ok(11), success(11)]);
     daemon.run(&["gnt-debug", "delay", "--print-jobid", "0"]).is(0, "11\n", "");
 }
 
 #[test]
 fn startup_and_shutdown_name_their_jobs() {
-    let daemon = FakeDaemon::script(vec![named(&["fake1.gnt.test"]), ok(json!(98)), success(98)]);
+    let daemon = FakeDaemon::script(vec![named(&["fake1.gnt.test"]), ok(98), success(98)]);
     daemon.run(&["gnt-instance", "startup", "fake1"]).is(0, "Waiting for job 98 for fake1.gnt.test ...\n", "");
     let failure = Failure::refused(ErrorCode::WrongState, "Instance 'fake1' is marked as offline");
-    let daemon = FakeDaemon::script(vec![named(&["fake1"]), ok(json!(97)), failed(97, &failure)]);
+    let daemon = FakeDaemon::script(vec![named(&["fake1"]), ok(97), failed(97, &failure)]);
     daemon.run(&["instance", "stop", "--timeout=0", "fake1"]).is(
         1,
         "Waiting for job 97 for fake1 ...\n",
@@ -103,13 +99,8 @@ fn startup_and_shutdown_name_their_jobs() {
 
 #[test]
 fn several_instances_are_asked_for_and_followed_in_turn() {
-    let daemon = FakeDaemon::script(vec![
-        named(&["vm1", "vm2"]),
-        ok(json!(5)),
-        ok(json!(6)),
-        failed(5, &Failure::failed("no")),
-        success(6),
-    ]);
+    let daemon =
+        FakeDaemon::script(vec![named(&["vm1", "vm2"]), ok(5), ok(6), failed(5, &Failure::failed("no")), success(6)]);
     daemon.run(&["gnt-instance", "reboot", "--force-multiple", "vm1", "vm2"]).is(
         1,
         "Submitted jobs 5, 6\nWaiting for job 5 for vm1 ...\nWaiting for job 6 for vm2 ...\n",
@@ -146,10 +137,10 @@ fn a_verification_follows_the_jobs_that_it_submitted() {
                 Waiting for job 76 ...\n\
                 Mon Nov 23 05:02:48 2026 * Verifying group 'default'\n";
     for sound in [true, false] {
-        let daemon = FakeDaemon::script(vec![ok(json!(74)), first(), config(), group(sound)]);
+        let daemon = FakeDaemon::script(vec![ok(74), first(), config(), group(sound)]);
         daemon.run(&["gnt-cluster", "verify"]).is(u8::from(!sound), text, "");
     }
-    let daemon = FakeDaemon::script(vec![ok(json!(74)), first(), config(), group(false)]);
+    let daemon = FakeDaemon::script(vec![ok(74), first(), config(), group(false)]);
     let done = daemon.run(&["gnt-cluster", "verify", "--json"]);
     let shown: Value = serde_json::from_str(&done.out).unwrap();
     assert_eq!((done.code, &shown["ok"], &shown["jobs"][1]["id"]), (1, &json!(false), &json!(76)));
@@ -159,7 +150,7 @@ fn a_verification_follows_the_jobs_that_it_submitted() {
 #[test]
 fn the_client_reconnects_to_a_restarted_daemon() {
     let daemon = FakeDaemon::script(vec![
-        ok(json!(10)),
+        ok(10),
         job(10, JobStatus::Running, &[(1, "* one")], Value::Null),
         Reply::Disconnect,
         Reply::Refused(Failure::no_master("there is no master just now")),
@@ -176,7 +167,7 @@ fn the_client_reconnects_to_a_restarted_daemon() {
 
 #[test]
 fn a_daemon_that_stays_away_ends_the_command_and_not_the_job() {
-    let daemon = FakeDaemon::script(vec![ok(json!(10)), Reply::Disconnect]);
+    let daemon = FakeDaemon::script(vec![ok(10), Reply::Disconnect]);
     let mut session = session(daemon.socket());
     session.timeout = Duration::ZERO;
     let done = run(session, &["gnt-debug", "delay", "0"]);
@@ -196,8 +187,7 @@ fn a_request_whose_answer_is_lost_is_not_repeated() {
 fn a_job_that_waits_says_so_once() {
     let waiting = || job(10, JobStatus::Waiting, &[], Value::Null);
     let queued = || job(10, JobStatus::Queued, &[], Value::Null);
-    let daemon =
-        FakeDaemon::script(vec![ok(json!(10)), queued(), queued(), waiting(), waiting(), waiting(), success(10)]);
+    let daemon = FakeDaemon::script(vec![ok(10), queued(), queued(), waiting(), waiting(), waiting(), success(10)]);
     daemon.run(&["gnt-debug", "delay", "0"]).is(
         0,
         "",
@@ -208,13 +198,12 @@ fn a_job_that_waits_says_so_once() {
 #[test]
 fn modifications_are_listed() {
     let result = json!([["be/memory", 128], ["offline", true], ["hv/acpi", null]]);
-    let daemon = FakeDaemon::script(vec![ok(json!(100)), job(100, JobStatus::Success, &[], result)]);
+    let daemon = FakeDaemon::script(vec![ok(100), job(100, JobStatus::Success, &[], result)]);
     let done = daemon.run(&["gnt-instance", "modify", "-B", "memory=128", "fake1"]);
     assert!(done.out.starts_with(
         "Modified instance fake1\n - be/memory -> 128\n - offline -> True\n - hv/acpi -> None\nPlease don't forget"
     ));
-    let daemon =
-        FakeDaemon::script(vec![ok(json!(101)), job(101, JobStatus::Success, &[], json!([["offline", true]]))]);
+    let daemon = FakeDaemon::script(vec![ok(101), job(101, JobStatus::Success, &[], json!([["offline", true]]))]);
     daemon.run(&["gnt-node", "modify", "--offline=yes", "node1"]).is(
         0,
         "Modified node node1\n - offline -> True\n",

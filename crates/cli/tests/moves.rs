@@ -4,18 +4,12 @@
 
 mod common;
 
-use std::sync::{Arc, Mutex};
-
-use common::{FakeDaemon, Reply, ScriptedAnswers, failed, job, run, run_without_daemon, session, success};
+use common::{FakeDaemon, Reply, failed, job, ok, run_with_answers, run_without_daemon, success};
 use model::{DiskTemplate, JobStatus};
 use protocol::op::{EvacuationMode, MigrationMode, ReplaceMode};
 use protocol::wire::{Request, Resource};
 use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::{Value, json};
-
-fn ok(value: Value) -> Reply {
-    Reply::Ok(value)
-}
 
 /// Returns the first opcode of each submitted job.
 fn submitted(daemon: &FakeDaemon) -> Vec<Opcode> {
@@ -28,7 +22,7 @@ fn submitted(daemon: &FakeDaemon) -> Vec<Opcode> {
 
 /// Runs a command that must succeed and submit one opcode, and returns that opcode.
 fn opcode(line: &[&str]) -> Opcode {
-    let daemon = FakeDaemon::script(vec![ok(json!(7)), success(7)]);
+    let daemon = FakeDaemon::script(vec![ok(7), success(7)]);
     daemon.run(line).is(0, "", "");
     submitted(&daemon).remove(0)
 }
@@ -37,16 +31,6 @@ fn opcode(line: &[&str]) -> Opcode {
 fn node(primary: &[&str], secondary: &[&str]) -> Reply {
     let fields = ["pinst_list", "sinst_list"].map(|name| query::fields::column(Resource::Node, name));
     ok(json!({"fields": fields, "data": [[[0, primary], [0, secondary]]]}))
-}
-
-/// Runs a command, answering its prompts. Returns its output and the prompts.
-fn run_with_answers(daemon: &FakeDaemon, answers: Vec<&'static str>, line: &[&str]) -> (common::CommandOutput, String) {
-    let asked = Arc::new(Mutex::new(String::new()));
-    let mut session = session(daemon.socket());
-    session.answers = Box::new(ScriptedAnswers { answers, prompts: asked.clone() });
-    let done = run(session, line);
-    let asked = asked.lock().unwrap().clone();
-    (done, asked)
 }
 
 fn refused(text: &str) -> String {
@@ -67,7 +51,7 @@ fn an_instance_is_migrated() {
     assert!(op.cleanup);
 
     let lines = [(1, "Migrating instance vm2"), (2, "* checking disk consistency between source and target")];
-    let daemon = FakeDaemon::script(vec![ok(json!(9)), job(9, JobStatus::Success, &lines, Value::Null)]);
+    let daemon = FakeDaemon::script(vec![ok(9), job(9, JobStatus::Success, &lines, Value::Null)]);
     daemon.run(&["gnt-instance", "migrate", "-f", "vm2"]).is(
         0,
         "Mon Nov 23 05:02:48 2026 Migrating instance vm2\n\
@@ -75,10 +59,10 @@ fn an_instance_is_migrated() {
         "",
     );
     let failure = Failure::refused(ErrorCode::WrongState, "Instance's disk layout 'file' does not allow migrations");
-    let daemon = FakeDaemon::script(vec![ok(json!(9)), failed(9, &failure)]);
+    let daemon = FakeDaemon::script(vec![ok(9), failed(9, &failure)]);
     let done = daemon.run(&["gnt-instance", "migrate", "-f", "vm2"]);
     assert!(done.code == 1 && done.err.ends_with("does not allow migrations\n"), "{done:?}");
-    let daemon = FakeDaemon::script(vec![ok(json!(9))]);
+    let daemon = FakeDaemon::script(vec![ok(9)]);
     daemon.run(&["gnt-instance", "migrate", "-f", "--submit", "vm2"]).is(0, "JobID: 9\n", "");
 }
 
@@ -104,7 +88,7 @@ fn migrate_and_failover_prompt_with_ganetis_text() {
         let daemon = FakeDaemon::script(vec![]);
         let (done, asked) = run_with_answers(&daemon, vec!["n"], line);
         assert_eq!((done.code, asked.as_str(), daemon.requests().len()), (13, question, 0));
-        let daemon = FakeDaemon::script(vec![ok(json!(9)), success(9)]);
+        let daemon = FakeDaemon::script(vec![ok(9), success(9)]);
         assert_eq!(run_with_answers(&daemon, vec!["y"], line).0.code, 0);
     }
     assert_eq!(run_without_daemon(&["gnt-instance", "migrate", "vm2"]).code, 13);
@@ -183,7 +167,7 @@ fn a_disk_grows() {
 #[test]
 fn disks_are_activated_and_deactivated() {
     let result = json!([["node01", "disk/0", "/run/cardume/disks/a/disk"], ["node01", "disk/1", "/run/b"]]);
-    let daemon = FakeDaemon::script(vec![ok(json!(9)), job(9, JobStatus::Success, &[], result)]);
+    let daemon = FakeDaemon::script(vec![ok(9), job(9, JobStatus::Success, &[], result)]);
     daemon.run(&["gnt-instance", "activate-disks", "--wait-for-sync", "vm2"]).is(
         0,
         "node01:disk/0:/run/cardume/disks/a/disk\nnode01:disk/1:/run/b\n",
@@ -195,14 +179,14 @@ fn disks_are_activated_and_deactivated() {
     };
     assert!(op.force);
     let failure = Failure::refused(ErrorCode::WrongState, "Instance 'vm2' is running");
-    let daemon = FakeDaemon::script(vec![ok(json!(9)), failed(9, &failure)]);
+    let daemon = FakeDaemon::script(vec![ok(9), failed(9, &failure)]);
     assert_eq!(daemon.run(&["gnt-instance", "deactivate-disks", "vm2"]).code, 1);
 }
 
 #[test]
 fn disks_are_converted() {
     let result = json!([["disk_template", "drbd"]]);
-    let daemon = FakeDaemon::script(vec![ok(json!(9)), job(9, JobStatus::Success, &[], result)]);
+    let daemon = FakeDaemon::script(vec![ok(9), job(9, JobStatus::Success, &[], result)]);
     let done = daemon.run(&["gnt-instance", "modify", "-t", "drbd", "-n", "node02", "vm3"]);
     assert!(done.code == 0 && done.out.starts_with("Modified instance vm3\n - disk_template -> drbd\n"), "{done:?}");
     let Opcode::InstanceSetParams(op) = submitted(&daemon).remove(0) else { panic!() };
@@ -217,13 +201,7 @@ fn disks_are_converted() {
 
 #[test]
 fn all_instances_of_a_node_fail_over_at_once() {
-    let daemon = FakeDaemon::script(vec![
-        node(&["vm1", "vm2"], &["vm9"]),
-        ok(json!(20)),
-        ok(json!(21)),
-        success(20),
-        success(21),
-    ]);
+    let daemon = FakeDaemon::script(vec![node(&["vm1", "vm2"], &["vm9"]), ok(20), ok(21), success(20), success(21)]);
     daemon.run(&["gnt-node", "failover", "-f", "node01"]).is(
         0,
         "Submitted jobs 20, 21\nWaiting for job 20 for vm1 ...\nWaiting for job 21 for vm2 ...\n\
@@ -243,8 +221,8 @@ fn all_instances_of_a_node_fail_over_at_once() {
 fn a_partly_failed_node_failover_exits_with_an_error() {
     let daemon = FakeDaemon::script(vec![
         node(&["vm1", "vm2"], &[]),
-        ok(json!(20)),
-        ok(json!(21)),
+        ok(20),
+        ok(21),
         failed(20, &Failure::failed("no")),
         success(21),
     ]);
@@ -290,7 +268,7 @@ fn a_node_is_migrated_and_evacuated_by_jobs_that_are_followed() {
     let script = |second: Reply| {
         vec![
             node(&["vm1", "vm2"], &["vm9"]),
-            ok(json!(30)),
+            ok(30),
             job(30, JobStatus::Success, &[], json!({"jobs": [[true, 31], [true, 32]]})),
             success(31),
             second,

@@ -4,9 +4,7 @@
 
 mod common;
 
-use std::sync::{Arc, Mutex};
-
-use common::{CommandOutput, FakeDaemon, Reply, ScriptedAnswers, run, session};
+use common::{CommandOutput, FakeDaemon, Reply, run, session};
 use protocol::wire::{Recovery, Request};
 
 fn situation(answering: &[&str]) -> Recovery {
@@ -39,12 +37,9 @@ const RECOVERED_TEXT: &str = "This node is the master now, in incarnation 2 of t
 
 /// Runs the command, answering its prompts. Returns its output and the prompts.
 fn run_with_answers(daemon: &FakeDaemon, answers: &[&'static str]) -> (CommandOutput, String) {
-    let asked = Arc::new(Mutex::new(String::new()));
-    let mut session = session(daemon.socket());
-    session.answers = Box::new(ScriptedAnswers { answers: answers.to_vec(), prompts: asked.clone() });
-    let done = run(session, &["gnt-cluster", "masterfailover", "--no-voting"]);
-    let asked = asked.lock().unwrap().replace('\n', " ");
-    (done, asked)
+    let line = ["gnt-cluster", "masterfailover", "--no-voting"];
+    let (done, asked) = common::run_with_answers(daemon, answers.to_vec(), &line);
+    (done, asked.replace('\n', " "))
 }
 
 #[test]

@@ -19,10 +19,12 @@ use crate::{confirm, follow, node};
 
 const TAG: &str = "epo";
 const TAGGED: &str = "'epo' in tags";
-/// How long a node may take to boot (Ganeti's value), and the polling interval.
-const BOOT_TIMEOUT_AND_INTERVAL: (Duration, Duration) = (Duration::from_secs(900), Duration::from_secs(5));
-/// How long an offline node may take to lose its vote, and the polling interval.
-const DEMOTION_TIMEOUT_AND_INTERVAL: (Duration, Duration) = (Duration::from_secs(60), Duration::from_millis(100));
+/// How long a node may take to boot (Ganeti's value).
+const BOOT_TIMEOUT: Duration = Duration::from_secs(900);
+const BOOT_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// How long an offline node may take to lose its vote.
+const DEMOTION_TIMEOUT: Duration = Duration::from_secs(60);
+const DEMOTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Args)]
 pub(crate) struct EpoArgs {
@@ -113,25 +115,25 @@ impl EpoArgs {
         }
         let servers = format!("not master and (vm_capable or master_capable) and (not offline or {TAGGED})");
         let servers = matching(session, nodes, Resource::Node, &servers).await?;
-        let going = self.switch(session, &servers, OobAction::PowerStatus).await?;
+        let controllable = self.switch(session, &servers, OobAction::PowerStatus).await?;
         let away = |name: &str| vec![Opcode::TagsSet(tag(TagKind::Node, name)), mark(name, true)];
-        if !self.for_each(session, &going, away).await? {
+        if !self.for_each(session, &controllable, away).await? {
             return Ok(false);
         }
         // Wait until they have lost their votes. Otherwise the quorum would go down with them, and they could not be
         // powered on again.
-        let deadline = Instant::now() + DEMOTION_TIMEOUT_AND_INTERVAL.0;
-        while let Some(voter) = super::status(session).await?.voters.iter().find(|it| going.contains(it)) {
+        let deadline = Instant::now() + DEMOTION_TIMEOUT;
+        while let Some(voter) = super::status(session).await?.voters.iter().find(|it| controllable.contains(it)) {
             if Instant::now() > deadline {
                 return Err(Error::message(format!("Node '{voter}' still has a vote, so no node is switched off")));
             }
-            tokio::time::sleep(DEMOTION_TIMEOUT_AND_INTERVAL.1).await;
+            tokio::time::sleep(DEMOTION_POLL_INTERVAL).await;
         }
-        let there = having(session, Resource::Instance, "pnode", &going).await?;
+        let there = having(session, Resource::Instance, "pnode", &controllable).await?;
         if let Some(late) = matching(session, &there, Resource::Instance, "admin_up").await?.first() {
             return Err(Error::message(format!("Instance '{late}' was started meanwhile, so no node is switched off")));
         }
-        let gone = self.switch(session, &going, OobAction::PowerOff).await?;
+        let gone = self.switch(session, &controllable, OobAction::PowerOff).await?;
         for node in nodes {
             let how = if gone.contains(node) { "switched off" } else { "to be switched off by hand" };
             session.say(format_args!("{node}: {how}"))?;
@@ -144,7 +146,7 @@ impl EpoArgs {
 
     async fn power_on(&self, session: &mut Session, nodes: &[String], instances: &[String]) -> Result<bool, Error> {
         let gone = matching(session, nodes, Resource::Node, TAGGED).await?;
-        let (mut back, deadline) = (0, Instant::now() + BOOT_TIMEOUT_AND_INTERVAL.0);
+        let (mut back, deadline) = (0, Instant::now() + BOOT_TIMEOUT);
         let booting = self.switch(session, &gone, OobAction::PowerOn).await?;
         for node in &gone {
             session.say(format_args!("Waiting for {node} to answer"))?;
@@ -155,7 +157,7 @@ impl EpoArgs {
                     // Try only once if the power-on failed: the node may have been started manually.
                     Err(error) if !booting.contains(node) || Instant::now() > deadline => session.warn(error),
                     Err(_) => {
-                        tokio::time::sleep(BOOT_TIMEOUT_AND_INTERVAL.1).await;
+                        tokio::time::sleep(BOOT_POLL_INTERVAL).await;
                         continue;
                     }
                 }

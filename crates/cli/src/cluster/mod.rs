@@ -11,16 +11,16 @@ mod upgrade;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser};
 use model::params::{BACKEND, NIC, disk, hypervisor};
 use model::{DiskTemplate, JobId, ParamValue, Params};
 use protocol::op::{ClusterRename, OptionalCheck, TagKind, VerifyCluster};
 use protocol::wire::{Init, NodeStatus, Request, Tree};
-use protocol::{ErrorCode, Failure, Opcode};
+use protocol::{Failure, Opcode};
 use serde_json::{Value, json};
 
-use crate::error::Error;
-use crate::options::{JobOptions, NodeParameters};
+use crate::error::{Error, invalid_input};
+use crate::options::{JobOptions, JsonArgs, NoArgs, NodeParameters};
 use crate::parameters::{self, Named, Settings};
 use crate::policy::{self, PolicyArgs, SplitArgs, StandardArgs};
 use crate::session::Session;
@@ -34,12 +34,6 @@ pub(crate) use remote::LINE;
 const INTERFACE: &str = "10000";
 
 #[derive(Parser)]
-pub(crate) struct Tool {
-    #[command(subcommand)]
-    pub command: Command,
-}
-
-#[derive(Subcommand)]
 pub(crate) enum Command {
     /// Initialize a cluster with this node as its first member
     #[command(after_help = "EXAMPLES\n  \
@@ -145,25 +139,10 @@ pub(crate) enum Command {
 }
 
 #[derive(Args)]
-pub(crate) struct NoArgs {
-    #[arg(hide = true)]
-    args: Vec<String>,
-}
-
-#[derive(Args)]
 pub(crate) struct GroupArgs {
     /// Only the disks of this group's instances
     #[arg(short = 'g', long, value_name = "GROUP")]
     node_group: Option<String>,
-    #[arg(hide = true)]
-    args: Vec<String>,
-}
-
-#[derive(Args)]
-pub(crate) struct JsonArgs {
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
     #[arg(hide = true)]
     args: Vec<String>,
 }
@@ -356,8 +335,7 @@ impl Command {
             Command::RedistConf(args) => {
                 usage::none("redist-conf", &args.args)?;
                 let _ = args.yes_do_it;
-                follow::one(session, Opcode::ClusterRedistConf(protocol::op::Nothing {}), &args.job).await?;
-                Ok(0)
+                follow::run(session, Opcode::ClusterRedistConf(protocol::op::Nothing {}), &args.job).await
             }
             Command::Version(args) => version(session, args),
             Command::ShowIspecsCmd(args) => {
@@ -388,9 +366,7 @@ async fn status(session: &Session) -> Result<NodeStatus, Error> {
 }
 
 /// Changes of parameters by disk template; the last one for a parameter wins.
-pub(crate) fn disk_parameters(
-    given: &[Named],
-) -> Result<BTreeMap<DiskTemplate, BTreeMap<String, Option<ParamValue>>>, Error> {
+pub(crate) fn disk_parameters(given: &[Named]) -> Result<BTreeMap<DiskTemplate, parameters::Changes>, Error> {
     let mut all: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
     for Named { name, settings } in given {
         let template = template(name)?;
@@ -400,7 +376,7 @@ pub(crate) fn disk_parameters(
 }
 
 fn template(name: &str) -> Result<DiskTemplate, Error> {
-    name.parse().map_err(|text: String| Failure::refused(ErrorCode::WrongInput, text).into())
+    name.parse().map_err(|text: String| invalid_input(text).into())
 }
 
 async fn init(session: &mut Session, args: InitArgs) -> Result<u8, Error> {

@@ -1,15 +1,12 @@
 //! `gnt-cluster modify`.
 
-use std::collections::BTreeMap;
-
 use clap::Args;
-use model::params::{BACKEND, NIC, hypervisor};
+use model::params::{BACKEND, NIC};
 use protocol::Opcode;
 use protocol::op::ClusterSetParams;
-use protocol::{ErrorCode, Failure};
 
 use super::{disk_parameters, template};
-use crate::error::Error;
+use crate::error::{Error, invalid_input};
 use crate::options::{JobOptions, NodeParameters};
 use crate::parameters::{self, Named, Settings};
 use crate::policy::{PolicyArgs, StandardArgs};
@@ -50,10 +47,7 @@ pub(crate) struct ModifyArgs {
 impl ModifyArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         usage::none("modify", &self.args)?;
-        let mut hvparams: BTreeMap<String, BTreeMap<_, _>> = BTreeMap::new();
-        for Named { name, settings } in &self.hypervisor_parameters {
-            hvparams.entry(name.clone()).or_default().extend(parameters::changes(hypervisor(name), settings)?);
-        }
+        let hvparams = parameters::hypervisor_changes(&self.hypervisor_parameters)?;
         let templates = self.enabled_disk_templates.map(|names| names.iter().map(|name| template(name)).collect());
         let mut ipolicy = self.policy.change()?;
         self.standard.add_to(&mut ipolicy)?;
@@ -69,9 +63,8 @@ impl ModifyArgs {
         };
         if op == ClusterSetParams::default() {
             let text = "Please give at least one of the parameters.";
-            return Err(Failure::refused(ErrorCode::WrongInput, text).into());
+            return Err(invalid_input(text).into());
         }
-        follow::one(session, Opcode::ClusterSetParams(Box::new(op)), &self.job).await?;
-        Ok(0)
+        follow::run(session, Opcode::ClusterSetParams(Box::new(op)), &self.job).await
     }
 }

@@ -34,6 +34,6 @@ impl ShutdownArgs {
         let [] = usage::exactly("shutdown", self.args)?;
         let is_harmless = self.op.cancel || self.job.dry_run;
         confirm::confirm(session, self.force || is_harmless, "Shut down all guests of the cluster?", "--force")?;
-        follow::one(session, Opcode::ClusterShutdown(self.op), &self.job).await.map(|_| 0)
+        follow::run(session, Opcode::ClusterShutdown(self.op), &self.job).await
     }
 }

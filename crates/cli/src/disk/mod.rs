@@ -6,7 +6,7 @@ mod replica;
 mod status;
 mod verify;
 
-use clap::{Parser, Subcommand};
+use clap::Parser;
 
 use crate::error::Error;
 use crate::session::Session;
@@ -14,12 +14,6 @@ use crate::session::Session;
 pub(crate) use verify::all as verify_all;
 
 #[derive(Parser)]
-pub(crate) struct Tool {
-    #[command(subcommand)]
-    pub command: Command,
-}
-
-#[derive(Subcommand)]
 pub(crate) enum Command {
     /// Show the status of mirrored disks: primary, in-sync replicas and resync progress
     #[command(after_help = status::HELP)]

@@ -67,12 +67,8 @@ impl Paint {
 pub(super) fn render_disk(disk: &DiskReport, paint: Paint, zone: &TimeZone) -> String {
     let mut text = header(disk, paint);
     text.push('\n');
-    let members = disk
-        .replicas
-        .iter()
-        .map(|replica| replica.node.as_str())
-        .filter(|node| disk.in_sync.iter().any(|it| it == node));
-    let members: Vec<&str> = members.collect();
+    let nodes = disk.replicas.iter().map(|replica| replica.node.as_str());
+    let members: Vec<&str> = nodes.filter(|node| disk.in_sync.iter().any(|it| it == node)).collect();
     let in_sync = if members.is_empty() { "none".to_owned() } else { members.join(", ") };
     // Writing to a string cannot fail.
     let _ = writeln!(text, "  epoch {}  version {}  mode {}  in sync: {in_sync}", disk.epoch, disk.version, disk.mode);
@@ -188,11 +184,8 @@ fn details(text: &mut String, node: &str, report: &ReplicaReport, paint: Paint) 
             let _ = writeln!(text, "    {}", rate_line(resync));
         }
         if let Some(why) = &peer.refused {
-            let _ = writeln!(
-                text,
-                "    {}",
-                paint.highlight(Severity::Bad, &format!("{} is not being resynchronized: {why}", peer.node))
-            );
+            let why = format!("{} is not being resynchronized: {why}", peer.node);
+            let _ = writeln!(text, "    {}", paint.highlight(Severity::Bad, &why));
         }
     }
     if let Some(verify) = report.verify.as_ref().filter(|verify| !verify.finished) {
@@ -387,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_nobody_serves_is_not_in_use() {
+    fn a_disk_without_a_primary_is_not_in_use() {
         let resting = |other| replica("Secondary", "UpToDate", peer(other, "StandAlone", "Secondary", "UpToDate"));
         let mut shown = disk(resting("node02"), Some(resting("node01")));
         shown.primary = None;

@@ -34,8 +34,7 @@ impl AddArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [instance_name, node_name] = usage::exactly("add-replica", self.args)?;
         let op = Opcode::InstanceAddReplica(InstanceReplica { instance_name, node_name });
-        follow::one(session, op, &self.job).await?;
-        Ok(0)
+        follow::run(session, op, &self.job).await
     }
 }
 
@@ -47,7 +46,6 @@ impl RemoveArgs {
         );
         confirm::confirm(session, self.force, &question, "--force")?;
         let op = Opcode::InstanceRemoveReplica(InstanceReplica { instance_name, node_name });
-        follow::one(session, op, &self.job).await?;
-        Ok(0)
+        follow::run(session, op, &self.job).await
     }
 }

@@ -76,8 +76,7 @@ impl StatusArgs {
         }
         let disks = reports(session, &self.names).await?;
         if self.json {
-            let shown = serde_json::to_value(&disks).map_err(|error| Error::message(error.to_string()))?;
-            session.json(&shown)?;
+            session.json(&disks)?;
         } else {
             let (zone, paint) = (session.zone(), Paint::of(session));
             session.print(&render_all(&disks, paint, &zone))?;

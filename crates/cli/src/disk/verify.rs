@@ -96,18 +96,15 @@ pub(crate) async fn all(session: &mut Session, group: Option<String>) -> Result<
         disks.retain(|disk| there.contains(&disk.instance));
     }
     let mut unanswered: Vec<(&str, &str)> = Vec::new();
-    let mut degraded: Vec<&DiskReport> = Vec::new();
+    let degraded: Vec<&DiskReport> = disks.iter().filter(|disk| is_degraded(disk)).collect();
     for disk in &disks {
         let unknown = disk.replicas.iter().filter(|replica| replica.report.is_none());
         unanswered
             .extend(unknown.map(|replica| (replica.node.as_str(), replica.why.as_deref().unwrap_or("no answer"))));
-        if is_degraded(disk) {
-            degraded.push(disk);
-        }
     }
     unanswered.sort_unstable();
     unanswered.dedup();
-    if disks.iter().all(|disk| !is_degraded(disk)) && unanswered.is_empty() {
+    if degraded.is_empty() && unanswered.is_empty() {
         session.say("No disks need to be activated.")?;
         return Ok(0);
     }
@@ -130,12 +127,8 @@ fn is_degraded(disk: &DiskReport) -> bool {
 
 fn degradation(disk: &DiskReport) -> String {
     let name = format!("Instance {} disk/{}", disk.instance, disk.index);
-    let missing: Vec<&str> = disk
-        .replicas
-        .iter()
-        .filter(|replica| !disk.in_sync.contains(&replica.node))
-        .map(|replica| replica.node.as_str())
-        .collect();
+    let missing = disk.replicas.iter().filter(|replica| !disk.in_sync.contains(&replica.node));
+    let missing: Vec<&str> = missing.map(|replica| replica.node.as_str()).collect();
     if let Some((node, why)) =
         disk.replicas.iter().find_map(|it| Some((&it.node, it.report.as_ref()?.failed.as_ref()?)))
     {

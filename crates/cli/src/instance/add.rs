@@ -6,9 +6,9 @@ use clap::Args;
 use model::params::{BACKEND, hypervisor};
 use model::{DiskTemplate, Params};
 use protocol::op::{CreateMode, DiskRequest, InstanceCreate};
-use protocol::{ErrorCode, Failure, Opcode};
+use protocol::{Failure, Opcode};
 
-use crate::error::Error;
+use crate::error::{Error, invalid_input};
 use crate::options::{JobOptions, disk_template, size, template};
 use crate::parameters::{self, Named, Settings};
 use crate::session::Session;
@@ -72,9 +72,8 @@ pub(crate) struct AddArgs {
 impl AddArgs {
     pub(super) async fn run(mut self: Box<Self>, session: &mut Session) -> Result<u8, Error> {
         let job = std::mem::take(&mut self.job);
-        let op = self.opcode()?;
-        follow::one(session, op, &job).await?;
-        Ok(0)
+        let op = Opcode::InstanceCreate(Box::new(self.create(false)?));
+        follow::run(session, op, &job).await
     }
 
     /// Creates the instance from an export.
@@ -98,13 +97,7 @@ impl AddArgs {
             op.nics.clear();
         }
         let op = InstanceCreate { mode: CreateMode::Import, src_node, src_path, ..op };
-        follow::one(session, Opcode::InstanceCreate(Box::new(op)), &job).await?;
-        Ok(0)
-    }
-
-    /// Builds the opcode.
-    fn opcode(self) -> Result<Opcode, Error> {
-        self.create(false).map(|create| Opcode::InstanceCreate(Box::new(create)))
+        follow::run(session, Opcode::InstanceCreate(Box::new(op)), &job).await
     }
 
     /// Builds the creation parameters. Disks may be omitted only if `imported`, which takes them from the export.
@@ -150,10 +143,6 @@ impl AddArgs {
     }
 }
 
-fn invalid_input(text: &str) -> Failure {
-    Failure::refused(ErrorCode::WrongInput, text)
-}
-
 /// Reads `node` or `node:node`.
 fn nodes(text: Option<&str>) -> Result<(Option<String>, Option<String>), Failure> {
     let Some(text) = text else { return Ok((None, None)) };
@@ -162,7 +151,7 @@ fn nodes(text: Option<&str>) -> Result<(Option<String>, Option<String>), Failure
         None => (text, None),
     };
     if primary.is_empty() || secondary.is_some_and(|node| node.is_empty() || node.contains(':')) {
-        return Err(invalid_input(&format!("Invalid nodes '{text}': write node or primary:secondary")));
+        return Err(invalid_input(format!("Invalid nodes '{text}': write node or primary:secondary")));
     }
     Ok((Some(primary.to_owned()), secondary.map(str::to_owned)))
 }
@@ -181,10 +170,7 @@ mod tests {
 
     fn create(line: &str) -> Result<InstanceCreate, Error> {
         let words = std::iter::once("add").chain(line.split_whitespace());
-        match Line::try_parse_from(words).unwrap().add.opcode()? {
-            Opcode::InstanceCreate(create) => Ok(*create),
-            other => panic!("{other:?}"),
-        }
+        Line::try_parse_from(words).unwrap().add.create(false)
     }
 
     #[test]

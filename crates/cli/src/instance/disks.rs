@@ -92,8 +92,7 @@ impl ReplaceArgs {
             session.warn("The dry run checks only the migration; the later steps cannot be checked before it");
         }
         let op = InstanceReplaceDisks { mode, instance_name, ..self.op };
-        follow::one(session, Opcode::InstanceReplaceDisks(op), &self.job).await?;
-        Ok(0)
+        follow::run(session, Opcode::InstanceReplaceDisks(op), &self.job).await
     }
 }
 
@@ -106,8 +105,7 @@ impl GrowArgs {
         let amount = options::size(&amount)
             .map_err(|why| invalid_input(format!("Invalid amount '{amount}' to grow by: {why}")))?;
         let op = InstanceGrowDisk { disk, amount, instance_name, ..self.op };
-        follow::one(session, Opcode::InstanceGrowDisk(op), &self.job).await?;
-        Ok(0)
+        follow::run(session, Opcode::InstanceGrowDisk(op), &self.job).await
     }
 }
 
@@ -128,7 +126,6 @@ impl DeactivateArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [instance_name] = usage::exactly("deactivate-disks", self.args)?;
         let op = InstanceDeactivateDisks { instance_name, ..self.op };
-        follow::one(session, Opcode::InstanceDeactivateDisks(op), &self.job).await?;
-        Ok(0)
+        follow::run(session, Opcode::InstanceDeactivateDisks(op), &self.job).await
     }
 }

@@ -11,24 +11,19 @@ pub(crate) use add::AddArgs;
 
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser};
 use protocol::Opcode;
 use protocol::op::{InstanceRemove, TagKind};
 use protocol::wire::{Request, Resource, Tree};
 
 use crate::error::Error;
-use crate::options::{JobOptions, ListOptions, TableArgs};
+use crate::listing::ListFieldsArgs;
+use crate::options::{JobOptions, ListOptions};
 use crate::session::Session;
 use crate::tags::{self, Change};
 use crate::{confirm, console, follow, listing, usage};
 
 #[derive(Parser)]
-pub(crate) struct Tool {
-    #[command(subcommand)]
-    pub command: Command,
-}
-
-#[derive(Subcommand)]
 pub(crate) enum Command {
     /// Create an instance, install its operating system and start it
     #[command(after_help = add::EXAMPLES)]
@@ -112,14 +107,14 @@ pub(crate) enum Command {
     /// Replace the lost disks of a stopped instance with new, empty ones
     #[command(
         after_help = "Refused if a disk still exists. Afterwards, install an operating system with 'gnt-instance \
-             reinstall'.        \n\nEXAMPLES\n  gnt-instance recreate-disks vm1\n  gnt-instance recreate-disks -n \
+             reinstall'.\n\nEXAMPLES\n  gnt-instance recreate-disks vm1\n  gnt-instance recreate-disks -n \
              node03:node04 vm2"
     )]
     RecreateDisks(system::RecreateArgs),
     /// Move an instance with unmirrored local disks to another node
     #[command(
         after_help = "The instance is stopped while its disks are copied. Use 'migrate' or 'failover' for mirrored \
-             instances.        \n\nEXAMPLES\n  gnt-instance move -n node02 vm3"
+             instances.\n\nEXAMPLES\n  gnt-instance move -n node02 vm3"
     )]
     Move(system::MoveArgs),
     /// Move an instance to another node group
@@ -150,15 +145,6 @@ pub(crate) struct ListArgs {
     names: Vec<String>,
     #[command(flatten)]
     options: ListOptions,
-}
-
-#[derive(Args)]
-pub(crate) struct ListFieldsArgs {
-    /// Only these fields
-    #[arg(value_name = "FIELD")]
-    names: Vec<String>,
-    #[command(flatten)]
-    options: TableArgs,
 }
 
 #[derive(Args)]
@@ -269,6 +255,5 @@ async fn remove(session: &mut Session, args: RemoveArgs) -> Result<u8, Error> {
         format!("Instance {instance_name} will be removed, and all data on its disks will be lost. Continue?");
     confirm::confirm(session, args.force, &question, "--force")?;
     let op = Opcode::InstanceRemove(InstanceRemove { instance_name, ..args.op });
-    follow::one(session, op, &args.job).await?;
-    Ok(0)
+    follow::run(session, op, &args.job).await
 }

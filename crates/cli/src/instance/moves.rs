@@ -58,8 +58,7 @@ impl MigrateArgs {
             instance_name,
             ..self.op
         });
-        follow::one(session, op, &self.job).await?;
-        Ok(0)
+        follow::run(session, op, &self.job).await
     }
 }
 
@@ -74,7 +73,6 @@ impl FailoverArgs {
             confirm::confirm(session, self.force, &confirm::node_is_off("its node"), "--force")?;
         }
         let op = Opcode::InstanceFailover(InstanceFailover { instance_name, ..self.op });
-        follow::one(session, op, &self.job).await?;
-        Ok(0)
+        follow::run(session, op, &self.job).await
     }
 }

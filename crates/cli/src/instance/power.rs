@@ -2,13 +2,13 @@
 
 use clap::Args;
 use model::params::BACKEND;
+use protocol::Opcode;
 use protocol::op::{InstanceReboot, InstanceShutdown, InstanceStartup};
 use protocol::wire::{Cell, Resource};
-use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::Value;
 
 use crate::confirm;
-use crate::error::Error;
+use crate::error::{Error, invalid_input};
 use crate::options::JobOptions;
 use crate::parameters::{self, Settings};
 use crate::session::Session;
@@ -131,7 +131,7 @@ impl Selection {
         if self.all != self.names.is_empty() {
             let text =
                 if self.all { "Names cannot be combined with --all" } else { "Name the instances, or give --all" };
-            return Err(Failure::refused(ErrorCode::WrongInput, text).into());
+            return Err(invalid_input(text).into());
         }
         let chosen = self.choose(session, by_name).await?;
         if chosen.is_empty() {
@@ -176,7 +176,7 @@ impl Selection {
         let table = match listing::query(session, Resource::Instance, fields.into(), names).await {
             Ok(table) => table,
             // Ganeti's message when a single name was given.
-            Err(error) if by_name && self.names.len() == 1 && is_unknown(&error) => return Err(no_match()),
+            Err(error) if by_name && self.names.len() == 1 && error.is_unknown_object() => return Err(no_match()),
             Err(error) => return Err(error),
         };
         let mut chosen = Vec::new();
@@ -199,10 +199,6 @@ impl Selection {
     }
 }
 
-fn is_unknown(error: &Error) -> bool {
-    error.failure().is_some_and(|failure| failure.code == Some(ErrorCode::UnknownEntity))
-}
-
 fn no_match() -> Error {
-    Failure::refused(ErrorCode::WrongInput, "Selection filter does not match any instances").into()
+    invalid_input("Selection filter does not match any instances").into()
 }

@@ -30,8 +30,7 @@ impl RenameArgs {
         let [instance_name, new_name] = usage::exactly("rename", self.args)?;
         let op =
             InstanceRename { new_name, ip_check: self.op.ip_check && self.op.name_check, instance_name, ..self.op };
-        follow::one(session, Opcode::InstanceRename(op), &self.job).await?;
-        Ok(0)
+        follow::run(session, Opcode::InstanceRename(op), &self.job).await
     }
 }
 
@@ -110,8 +109,7 @@ impl RecreateArgs {
             disks: self.disk.iter().map(recreated).collect::<Result<_, _>>()?,
             nodes: self.node.iter().flat_map(|nodes| nodes.split(':')).map(str::to_owned).collect(),
         };
-        follow::one(session, Opcode::InstanceRecreateDisks(op), &self.job).await?;
-        Ok(0)
+        follow::run(session, Opcode::InstanceRecreateDisks(op), &self.job).await
     }
 }
 
@@ -136,8 +134,7 @@ impl MoveArgs {
             format!("Instance {instance_name} will be moved. This requires a shutdown of the instance. Continue?");
         confirm::confirm(session, self.force, &question, "--force")?;
         let op = InstanceMove { instance_name, ..self.op };
-        follow::one(session, Opcode::InstanceMove(op), &self.job).await?;
-        Ok(0)
+        follow::run(session, Opcode::InstanceMove(op), &self.job).await
     }
 }
 

@@ -286,7 +286,7 @@ impl UnitArgs {
     pub(super) async fn repair(self, session: &mut Session) -> Result<u8, Error> {
         let [node_name, storage_type, name] = usage::exactly("repair-storage", self.args)?;
         let op = RepairNodeStorage { node_name, storage_type, name };
-        follow::one(session, Opcode::RepairNodeStorage(op), &self.job).await.map(|_| 0)
+        follow::run(session, Opcode::RepairNodeStorage(op), &self.job).await
     }
 }
 
@@ -295,7 +295,7 @@ impl ModifyUnitArgs {
         let [node_name, storage_type, name] = usage::exactly("modify-storage", self.unit.args)?;
         let changes = self.allocatable.map(|it| ("allocatable".to_owned(), it)).into_iter().collect();
         let op = NodeModifyStorage { node_name, storage_type, name, changes };
-        follow::one(session, Opcode::NodeModifyStorage(op), &self.unit.job).await.map(|_| 0)
+        follow::run(session, Opcode::NodeModifyStorage(op), &self.unit.job).await
     }
 }
 

@@ -5,26 +5,22 @@ mod maintenance;
 mod moves;
 mod restricted;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser};
 use protocol::Opcode;
 use protocol::op::{NodeAdd, NodeSetParams, TagKind};
 use protocol::wire::{Request, Resource, Tree};
 
 use crate::error::Error;
-use crate::options::{JobOptions, ListOptions, NodeParameters, TableArgs};
+use crate::listing::ListFieldsArgs;
+use crate::options::{JobOptions, ListOptions, NodeParameters};
 use crate::session::Session;
 use crate::tags::{self, Change};
 use crate::{follow, listing, usage};
 
 pub(crate) use machine::out_of_band;
+pub(crate) use moves::summary;
 
 #[derive(Parser)]
-pub(crate) struct Tool {
-    #[command(subcommand)]
-    pub command: Command,
-}
-
-#[derive(Subcommand)]
 pub(crate) enum Command {
     /// Add a node: print the command to run on it, and wait for it to join
     #[command(
@@ -132,15 +128,6 @@ pub(crate) struct ListArgs {
 }
 
 #[derive(Args)]
-pub(crate) struct ListFieldsArgs {
-    /// Only these fields
-    #[arg(value_name = "FIELD")]
-    names: Vec<String>,
-    #[command(flatten)]
-    options: TableArgs,
-}
-
-#[derive(Args)]
 pub(crate) struct InfoArgs {
     /// Only these nodes
     #[arg(value_name = "NODE")]
@@ -185,8 +172,7 @@ impl Command {
             Command::Modify(args) => modify(session, args).await,
             Command::Remove(args) => {
                 let [node_name] = usage::exactly("remove", args.args)?;
-                follow::one(session, Opcode::NodeRemove(protocol::op::NodeRemove { node_name }), &args.job).await?;
-                Ok(0)
+                follow::run(session, Opcode::NodeRemove(protocol::op::NodeRemove { node_name }), &args.job).await
             }
             Command::Migrate(args) => args.run(session).await,
             Command::Failover(args) => args.run(session).await,

@@ -153,7 +153,12 @@ impl EvacuateArgs {
 }
 
 /// Prints the number of failed jobs in Ganeti's wording, and returns the exit code.
-fn summary(session: &mut Session, done: Option<(usize, usize)>, all: &str, during: &str) -> Result<u8, Error> {
+pub(crate) fn summary(
+    session: &mut Session,
+    done: Option<(usize, usize)>,
+    all: &str,
+    during: &str,
+) -> Result<u8, Error> {
     match done {
         None => {}
         Some((_, 0)) => session.say(format_args!("All instances {all} successfully."))?,

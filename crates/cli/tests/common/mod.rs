@@ -29,6 +29,11 @@ pub enum Reply {
     Disconnect,
 }
 
+/// Returns a successful reply.
+pub fn ok(value: impl serde::Serialize) -> Reply {
+    Reply::Ok(json!(value))
+}
+
 /// A daemon that answers from a script.
 pub struct FakeDaemon {
     dir: tempfile::TempDir,
@@ -170,10 +175,10 @@ impl Write for CapturedStream {
     }
 }
 
-/// Answers prompts from a list, and records them.
-pub struct ScriptedAnswers {
-    pub answers: Vec<&'static str>,
-    pub prompts: Arc<Mutex<String>>,
+/// Answers prompts from a list, and records them. At the end of the list it acts as if there were no terminal.
+struct ScriptedAnswers {
+    answers: Vec<&'static str>,
+    prompts: Arc<Mutex<String>>,
 }
 
 impl Answers for ScriptedAnswers {
@@ -183,20 +188,11 @@ impl Answers for ScriptedAnswers {
     }
 }
 
-/// Answers no prompt, as if there were no terminal.
-struct NoAnswers;
-
-impl Answers for NoAnswers {
-    fn ask(&mut self, _text: &str) -> Option<String> {
-        None
-    }
-}
-
 /// Returns a non-interactive session.
 pub fn session(socket: PathBuf) -> Session {
     Session {
         client: Client::new(socket),
-        answers: Box::new(NoAnswers),
+        answers: Box::new(ScriptedAnswers { answers: Vec::new(), prompts: Arc::default() }),
         input: None,
         interactive: false,
         stdout_is_terminal: false,
@@ -217,6 +213,16 @@ pub fn run(mut session: Session, line: &[&str]) -> CommandOutput {
     CommandOutput { code, out: out.text(), err: err.text() }
 }
 
+/// Runs a command, answering its prompts. Returns its output and the prompts.
+pub fn run_with_answers(daemon: &FakeDaemon, answers: Vec<&'static str>, line: &[&str]) -> (CommandOutput, String) {
+    let asked = Arc::new(Mutex::new(String::new()));
+    let mut session = session(daemon.socket());
+    session.answers = Box::new(ScriptedAnswers { answers, prompts: asked.clone() });
+    let done = run(session, line);
+    let asked = asked.lock().unwrap().clone();
+    (done, asked)
+}
+
 /// Runs a command with no daemon listening.
 pub fn run_without_daemon(line: &[&str]) -> CommandOutput {
     run(session("/nonexistent/api.sock".into()), line)
@@ -229,15 +235,13 @@ pub fn at(seconds: u64) -> Timestamp {
 
 /// Builds a job with one opcode. `lines` are its log entries as (serial, text), one second apart.
 pub fn job(id: u64, status: JobStatus, lines: &[(u64, &str)], result: Value) -> Reply {
-    let log: model::shared::SharedList<_> = lines
-        .iter()
-        .map(|(serial, text)| LogEntry {
-            serial: *serial,
-            at: at(*serial),
-            kind: LogKind::Message,
-            message: (*text).to_owned(),
-        })
-        .collect();
+    let entry = |&(serial, text): &(u64, &str)| LogEntry {
+        serial,
+        at: at(serial),
+        kind: LogKind::Message,
+        message: text.into(),
+    };
+    let log = lines.iter().map(entry).collect();
     let log_serial = lines.last().map_or(0, |(serial, _)| *serial);
     let op = Op {
         input: json!({"OP_ID": "OP_TEST_DELAY", "duration": 0.0}),
