@@ -2,8 +2,8 @@
 //! a few flags).
 //!
 //! The file is on a tmpfs and written with plain `pwrite`, so completed writes survive a crash of the process. It is
-//! valid only in the boot that created it. The format may change between releases: a file of another version is treated
-//! like one from another boot.
+//! valid only in the boot that created it. It carries unacknowledged writes across an upgrade, so its format changes
+//! only with the feature level (`frozen/`). A file of an unknown version is treated like one from another boot.
 //!
 //! | offset | content |
 //! |---|---|

@@ -137,19 +137,17 @@ impl Header {
     }
 
     /// Decodes the bitmaps of a disk of `size` bytes from the pages after the header. Missing pages count as torn.
-    pub fn decode(&self, pages: &[u8], size: u64) -> BTreeMap<u8, MarkRecord> {
-        let mut pages = pages.chunks(PAGE);
+    pub fn decode(&self, mut pages: &[u8], size: u64) -> BTreeMap<u8, MarkRecord> {
         let mut marks = BTreeMap::new();
         for head in &self.slots {
-            let mut bits = Some(Bitmap::default());
-            for number in 0..head.pages {
-                let page = pages.next().unwrap_or(&[]);
-                let whole = bits.as_mut().and_then(|bits| self.decode_page(page, head.slot, number, bits));
-                if whole.is_none() {
-                    bits = None;
-                }
-            }
-            let bits = bits.unwrap_or_else(|| Bitmap::full(size));
+            let (own, rest) = pages.split_at((head.pages as usize).saturating_mul(PAGE).min(pages.len()));
+            pages = rest;
+            let (mut own, mut bits) = (own.chunks(PAGE), Bitmap::default());
+            // Stop at the first bad or missing page: the header may claim billions.
+            let intact = (0..head.pages).all(|number| {
+                own.next().and_then(|page| self.decode_page(page, head.slot, number, &mut bits)).is_some()
+            });
+            let bits = if intact { bits } else { Bitmap::full(size) };
             marks.insert(head.slot, MarkRecord { rid: head.rid, since: head.since, bits });
         }
         marks

@@ -7,9 +7,7 @@ use super::*;
 const SIZE: u64 = 16 << 20;
 
 fn load(raw: &[u8]) -> Option<BTreeMap<u8, MarkRecord>> {
-    let head = Header::parse(raw.get(..PAGE)?)?;
-    // `Header::decode` iterates over every page that the header claims, present or not.
-    (head.pages_len() < SIZE).then(|| head.decode(&raw[PAGE..], SIZE))
+    Some(Header::parse(raw.get(..PAGE)?)?.decode(&raw[PAGE..], SIZE))
 }
 
 fn seal_all(mut raw: Vec<u8>) -> Vec<u8> {

@@ -56,6 +56,20 @@ fn finer_blocks_become_coarser_ones_and_lose_nothing() {
     assert!(again != found && covers(&again[&1], &found[&1]));
 }
 
+#[test]
+fn a_slot_that_claims_billions_of_pages_is_all_dirty_and_so_are_later_slots() {
+    let mut bits = Bitmap::default();
+    bits.set(Range::new(0, GRAIN));
+    let record = MarkRecord { rid: ReplicaId(Uuid::nil()), since: Version::default(), bits: bits.clone() };
+    let mut raw = encode(&[0, 1, 2].map(|slot| (slot, record.clone())), 1);
+    // The second slot's page count.
+    raw[76..80].fill(0xff);
+    raw[8..12].fill(0);
+    seal(&mut raw[..PAGE], HEADER_MAGIC.len());
+    let found: Vec<_> = load(&raw).unwrap().into_values().map(|record| record.bits).collect();
+    assert_eq!(found, [bits, Bitmap::full(SIZE), Bitmap::full(SIZE)]);
+}
+
 proptest! {
     #[test]
     fn encoding_round_trips(records in records(), store: u64) {
