@@ -29,6 +29,7 @@ use tempfile::TempDir;
 const MIB: u64 = 1 << 20;
 const SLOT: u64 = 256 << 10;
 const LIMITS: Limits = Limits { concurrency: 4, lock_timeout: Duration::ZERO };
+const WAIT_FOR_LOCK: Limits = Limits { lock_timeout: Duration::from_secs(60), ..LIMITS };
 
 struct Lab {
     directory: TempDir,
@@ -65,10 +66,6 @@ fn data(len: u64, seed: u64) -> Content {
     Content::Data(Bytes::from(noise(len as usize, seed)))
 }
 
-fn range(offset: u64, len: u64) -> Range {
-    Range::new(offset, len)
-}
-
 async fn bytes(backing: &Backing, at: Range) -> Vec<u8> {
     match backing.read(at).await.unwrap() {
         Content::Data(data) => data.to_vec(),
@@ -87,12 +84,12 @@ async fn the_data_file_is_a_plain_sparse_image() {
     assert_eq!(allocated(&lab.paths.data), 0);
     let Opened { backing, stored, .. } = lab.open().await.unwrap();
     assert_eq!((stored.superblock, stored.saved_marks.len(), backing.size()), (new_superblock(64 * MIB), 0, 64 * MIB));
-    assert_eq!(backing.read(range(0, 64 * MIB)).await.unwrap(), Content::Zeroes);
-    backing.write(range(5 * MIB, MIB), data(MIB, 1), false).await.unwrap();
-    backing.write(range(10 * MIB, MIB), Content::Zeroes, false).await.unwrap();
+    assert_eq!(backing.read(Range::new(0, 64 * MIB)).await.unwrap(), Content::Zeroes);
+    backing.write(Range::new(5 * MIB, MIB), data(MIB, 1), false).await.unwrap();
+    backing.write(Range::new(10 * MIB, MIB), Content::Zeroes, false).await.unwrap();
     backing.sync().await.unwrap();
-    assert_eq!(backing.allocated(range(0, 64 * MIB)).await.unwrap(), [range(5 * MIB, MIB)]);
-    assert_eq!(backing.allocated(range(5 * MIB + 4096, 8192)).await.unwrap(), [range(5 * MIB + 4096, 8192)]);
+    assert_eq!(backing.allocated(Range::new(0, 64 * MIB)).await.unwrap(), [Range::new(5 * MIB, MIB)]);
+    assert_eq!(backing.allocated(Range::new(5 * MIB + 4096, 8192)).await.unwrap(), [Range::new(5 * MIB + 4096, 8192)]);
     assert!(allocated(&lab.paths.data) <= MIB + 65536);
     let mut plain = vec![0; 64 * MIB as usize];
     plain[5 * MIB as usize..6 * MIB as usize].copy_from_slice(&noise(MIB as usize, 1));
@@ -104,7 +101,7 @@ async fn concurrent_partial_block_writes_do_not_interfere() {
     let lab = Lab::created(MIB).await;
     let Opened { backing, .. } = lab.open().await.unwrap();
     let mut plain = noise(MIB as usize, 3);
-    backing.write(range(0, MIB), Content::Data(plain.clone().into()), true).await.unwrap();
+    backing.write(Range::new(0, MIB), Content::Data(plain.clone().into()), true).await.unwrap();
     let mut writes = Vec::new();
     // The writes do not overlap, but each shares blocks with its neighbours.
     for number in 0..100u64 {
@@ -113,16 +110,16 @@ async fn concurrent_partial_block_writes_do_not_interfere() {
         plain[offset as usize..(offset + len) as usize].copy_from_slice(&new);
         let backing = backing.clone();
         writes.push(tokio::spawn(async move {
-            backing.write(range(offset, len), Content::Data(new.into()), false).await.unwrap();
+            backing.write(Range::new(offset, len), Content::Data(new.into()), false).await.unwrap();
         }));
     }
     for write in writes {
         write.await.unwrap();
     }
-    assert!(bytes(&backing, range(0, MIB)).await == plain);
+    assert!(bytes(&backing, Range::new(0, MIB)).await == plain);
     for (offset, len) in [(1, 1), (511, 2), (4095, 4098), (100, 8000)] {
         let expected = plain[offset as usize..(offset + len) as usize].to_vec();
-        assert!(bytes(&backing, range(offset, len)).await == expected, "{len} bytes at {offset}");
+        assert!(bytes(&backing, Range::new(offset, len)).await == expected, "{len} bytes at {offset}");
     }
 }
 
@@ -131,20 +128,20 @@ async fn a_discard_gives_space_back_and_reads_as_zeroes() {
     let lab = Lab::created(8 * MIB).await;
     let Opened { backing, .. } = lab.open().await.unwrap();
     let mut plain = noise(8 * MIB as usize, 5);
-    backing.write(range(0, 8 * MIB), Content::Data(plain.clone().into()), false).await.unwrap();
+    backing.write(Range::new(0, 8 * MIB), Content::Data(plain.clone().into()), false).await.unwrap();
     let before = allocated(&lab.paths.data);
-    backing.write(range(MIB + 512, 4 * MIB), Content::Zeroes, false).await.unwrap();
+    backing.write(Range::new(MIB + 512, 4 * MIB), Content::Zeroes, false).await.unwrap();
     assert!(backing.punches_holes());
     plain[(MIB + 512) as usize..(5 * MIB + 512) as usize].fill(0);
-    assert!(bytes(&backing, range(0, 8 * MIB)).await == plain);
+    assert!(bytes(&backing, Range::new(0, 8 * MIB)).await == plain);
     assert!(allocated(&lab.paths.data) <= before - 4 * MIB + 65536);
     let after = allocated(&lab.paths.data);
-    backing.write_zeroes(range(6 * MIB, MIB), false, true).await.unwrap();
+    backing.write_zeroes(Range::new(6 * MIB, MIB), false, true).await.unwrap();
     plain[6 * MIB as usize..7 * MIB as usize].fill(0);
-    assert!(bytes(&backing, range(0, 8 * MIB)).await == plain);
+    assert!(bytes(&backing, Range::new(0, 8 * MIB)).await == plain);
     assert!(allocated(&lab.paths.data) >= after, "space was given back that should have been kept");
-    backing.write_zeroes(range(7 * MIB, 4096), true, false).await.unwrap();
-    assert_eq!(backing.read(range(7 * MIB, 4096)).await.unwrap(), Content::Zeroes);
+    backing.write_zeroes(Range::new(7 * MIB, 4096), true, false).await.unwrap();
+    assert_eq!(backing.read(Range::new(7 * MIB, 4096)).await.unwrap(), Content::Zeroes);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -155,9 +152,8 @@ async fn one_opener_at_a_time_and_the_next_waits() {
     assert!(matches!(second, Err(BackingError::Locked { .. })), "{second:?}");
     let removed = Backing::remove(&lab.paths, false).await;
     assert!(matches!(removed, Err(BackingError::Locked { .. })), "{removed:?}");
-    let patient = Limits { lock_timeout: Duration::from_secs(60), ..LIMITS };
     let (paths, boot) = (lab.paths.clone(), lab.boot.clone());
-    let waiting = tokio::spawn(async move { Backing::open(&paths, &boot, patient).await });
+    let waiting = tokio::spawn(async move { Backing::open(&paths, &boot, WAIT_FOR_LOCK).await });
     drop(first);
     waiting.await.unwrap().unwrap();
 }
@@ -168,8 +164,11 @@ async fn the_lock_is_held_until_abandoned_io_completes() {
     let Opened { backing, .. } = lab.open().await.unwrap();
     let content = noise(32 * MIB as usize, 1);
     for number in 0..4 {
-        let mut write =
-            Box::pin(backing.write(range(number * 32 * MIB, 32 * MIB), Content::Data(content.clone().into()), true));
+        let mut write = Box::pin(backing.write(
+            Range::new(number * 32 * MIB, 32 * MIB),
+            Content::Data(content.clone().into()),
+            true,
+        ));
         // Start the write, then drop its future.
         tokio::select! {
             biased;
@@ -179,11 +178,10 @@ async fn the_lock_is_held_until_abandoned_io_completes() {
     }
     drop(backing);
     // The next lock holder sees data that no longer changes.
-    let patient = Limits { lock_timeout: Duration::from_secs(60), ..LIMITS };
-    let Opened { backing, .. } = Backing::open(&lab.paths, &lab.boot, patient).await.unwrap();
-    let seen = bytes(&backing, range(0, 128 * MIB)).await;
+    let Opened { backing, .. } = Backing::open(&lab.paths, &lab.boot, WAIT_FOR_LOCK).await.unwrap();
+    let seen = bytes(&backing, Range::new(0, 128 * MIB)).await;
     backing.drained().await;
-    assert!(bytes(&backing, range(0, 128 * MIB)).await == seen);
+    assert!(bytes(&backing, Range::new(0, 128 * MIB)).await == seen);
     for piece in seen.chunks(32 * MIB as usize) {
         assert!(piece == content.as_slice(), "an I/O that was begun did not end");
     }
@@ -203,9 +201,9 @@ async fn what_cannot_be_a_disk_is_refused_with_the_reason() {
     assert!(matches!(lab.open().await, Err(BackingError::Io { .. })));
 
     // After a creation that was interrupted before the meta file, the data is neither overwritten nor opened.
-    fs::write(&lab.paths.data, "somebody's").unwrap();
+    fs::write(&lab.paths.data, "foreign").unwrap();
     assert!(matches!(Backing::create(&lab.paths, &new_superblock(MIB)).await, Err(BackingError::Exists { .. })));
-    assert_eq!(fs::read(&lab.paths.data).unwrap(), b"somebody's");
+    assert_eq!(fs::read(&lab.paths.data).unwrap(), b"foreign");
     assert!(!lab.paths.meta.exists());
 }
 
@@ -218,7 +216,7 @@ async fn data_that_exists_is_adopted_and_left_behind() {
     assert!(matches!(large, Err(BackingError::Short { .. })), "{large:?}");
     Backing::adopt(&lab.paths, &new_superblock(MIB)).await.unwrap();
     let Opened { backing, .. } = lab.open().await.unwrap();
-    assert!(bytes(&backing, range(0, MIB)).await == image);
+    assert!(bytes(&backing, Range::new(0, MIB)).await == image);
     drop(backing);
     Backing::remove(&lab.paths, true).await.unwrap();
     assert!(fs::read(&lab.paths.data).unwrap() == image && !lab.paths.meta.exists());
@@ -228,13 +226,13 @@ async fn data_that_exists_is_adopted_and_left_behind() {
 async fn it_grows_and_does_not_shrink() {
     let lab = Lab::created(MIB).await;
     let Opened { backing, .. } = lab.open().await.unwrap();
-    assert!(matches!(backing.read(range(MIB, 512)).await, Err(BackingError::Range { .. })));
-    assert!(matches!(backing.read(range(0, 0)).await, Err(BackingError::Range { .. })));
-    assert!(matches!(backing.read(range(u64::MAX, 2)).await, Err(BackingError::Range { .. })));
+    assert!(matches!(backing.read(Range::new(MIB, 512)).await, Err(BackingError::Range { .. })));
+    assert!(matches!(backing.read(Range::new(0, 0)).await, Err(BackingError::Range { .. })));
+    assert!(matches!(backing.read(Range::new(u64::MAX, 2)).await, Err(BackingError::Range { .. })));
     assert!(matches!(backing.grow(4096).await, Err(BackingError::Shrink { .. })));
     backing.grow(3 * MIB).await.unwrap();
     backing.store_superblock(&new_superblock(3 * MIB)).await.unwrap();
-    assert_eq!(backing.read(range(MIB, 2 * MIB)).await.unwrap(), Content::Zeroes);
+    assert_eq!(backing.read(Range::new(MIB, 2 * MIB)).await.unwrap(), Content::Zeroes);
     drop(backing);
     assert_eq!(lab.open().await.unwrap().backing.size(), 3 * MIB);
     assert!(lab.open().await.unwrap().backing.failure().borrow().is_none());
@@ -345,7 +343,7 @@ const STORED_BLOCK: u64 = 64 << 10;
 fn marks(seed: u64) -> Vec<(u8, MarkRecord)> {
     let mut bits = Bitmap::default();
     for number in 0..200 {
-        bits.set(range((number * 37 + seed) % 1000 * STORED_BLOCK, STORED_BLOCK));
+        bits.set(Range::new((number * 37 + seed) % 1000 * STORED_BLOCK, STORED_BLOCK));
     }
     let record =
         |rid| MarkRecord { rid: ReplicaId(Uuid::from_u128(rid)), since: Version { n: 1, v: seed }, bits: bits.clone() };
@@ -382,14 +380,14 @@ async fn a_torn_activity_log_falls_back_to_the_previous_one() {
     backing.store_activity(log(&[1, 2, 7, 8])).await.unwrap();
     drop(backing);
     let found = lab.open().await.unwrap().stored.activity;
-    assert_eq!(found.ranges(64 * MIB), [range(MIB, 2 * MIB), range(7 * MIB, 2 * MIB)]);
+    assert_eq!(found.ranges(64 * MIB), [Range::new(MIB, 2 * MIB), Range::new(7 * MIB, 2 * MIB)]);
     let meta = fs::OpenOptions::new().write(true).open(&lab.paths.meta).unwrap();
     meta.write_all_at(b"x", (512 << 10) + 100).unwrap();
     assert_eq!(lab.open().await.unwrap().stored.activity, log(&[1, 2, 7]));
     meta.write_all_at(b"x", (576 << 10) + 100).unwrap();
     assert_eq!(
         lab.open().await.unwrap().stored.activity.ranges(64 * MIB),
-        [range(0, 64 * MIB)],
+        [Range::new(0, 64 * MIB)],
         "without a valid log, every extent is active"
     );
 }
@@ -400,25 +398,25 @@ async fn the_boot_scoped_record_outlives_the_process_but_not_the_boot() {
     let Opened { boot, stored, backing } = lab.open().await.unwrap();
     assert!(stored.boot.is_none());
     let session = Session { epoch: Epoch { n: 1, e: 2 }, start: 3 };
-    let entry = |seq| WindowEntry { session, seq, range: range(seq * 4096, 512) };
+    let entry = |seq| WindowEntry { session, seq, range: Range::new(seq * 4096, 512) };
     let mut changes = vec![
         BootChange::Valid(true),
         BootChange::Quiesced(Some(Uuid::from_u128(77))),
         BootChange::Applied(session, 4711),
         BootChange::Marks(1, Some((ReplicaId(Uuid::from_u128(5)), Version { n: 1, v: 6 }))),
-        BootChange::Bits(1, range(0, 100 * BLOCK), true),
-        BootChange::Bits(1, range(10 * BLOCK, 37 * BLOCK), false),
-        BootChange::Bits(1, range(200 * MIB, 56 * MIB), true),
+        BootChange::Bits(1, Range::new(0, 100 * BLOCK), true),
+        BootChange::Bits(1, Range::new(10 * BLOCK, 37 * BLOCK), false),
+        BootChange::Bits(1, Range::new(200 * MIB, 56 * MIB), true),
         BootChange::Marks(2, Some((ReplicaId(Uuid::from_u128(6)), Version { n: 1, v: 7 }))),
-        BootChange::Bits(2, range(0, 256 * MIB), true),
+        BootChange::Bits(2, Range::new(0, 256 * MIB), true),
         // Restarting a bitmap drops the previous owner's bits.
         BootChange::Marks(2, Some((ReplicaId(Uuid::from_u128(7)), Version { n: 1, v: 8 }))),
-        BootChange::Bits(2, range(BLOCK, BLOCK), true),
+        BootChange::Bits(2, Range::new(BLOCK, BLOCK), true),
         BootChange::Marks(0, Some((ReplicaId(Uuid::from_u128(8)), Version { n: 1, v: 9 }))),
         BootChange::Marks(0, None),
     ];
-    changes.extend((0..3000).map(|place| BootChange::Window(place * 7, Some(entry(u64::from(place))))));
-    changes.extend((0..3000).step_by(3).map(|place| BootChange::Window(place * 7, None)));
+    changes.extend((0..3000).map(|index| BootChange::Window(index * 7, Some(entry(u64::from(index))))));
+    changes.extend((0..3000).step_by(3).map(|index| BootChange::Window(index * 7, None)));
     changes.push(BootChange::Window(0, Some(entry(9999))));
     let mut wanted = BootRecord::default();
     for change in &changes {
@@ -447,7 +445,6 @@ async fn the_boot_scoped_record_outlives_the_process_but_not_the_boot() {
     let next = BootLocation { boot: Uuid::from_u128(2), ..lab.boot.clone() };
     assert!(Backing::open(&lab.paths, &next, LIMITS).await.unwrap().stored.boot.is_none());
     next.remove(ReplicaId(Uuid::from_u128(8))).unwrap();
-    assert!(BootLocation::of_this_boot(lab.directory.path()).unwrap().boot != Uuid::nil());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -457,16 +454,20 @@ async fn reserved_space_is_there_from_the_beginning_and_stays() {
     let has = |mib: u64| fs::metadata(&lab.paths.data).unwrap().blocks() * 512 >= mib * MIB;
     assert!(has(16), "space is missing from the beginning");
     let Opened { backing, .. } = lab.open().await.unwrap();
-    assert_eq!(backing.allocated(range(0, 16 * MIB)).await.unwrap(), [], "a resync would copy what was never written");
+    assert_eq!(
+        backing.allocated(Range::new(0, 16 * MIB)).await.unwrap(),
+        [],
+        "a resync would copy what was never written"
+    );
 
     let data = noise(MIB as usize, 1);
-    backing.write(range(0, MIB), Content::Data(data.clone().into()), false).await.unwrap();
-    backing.write(range(MIB, MIB), Content::Data(data.into()), false).await.unwrap();
-    backing.write(range(0, MIB / 2), Content::Zeroes, false).await.unwrap();
-    backing.write_zeroes(range(MIB / 2, MIB / 2 + 512), true, false).await.unwrap();
-    backing.write(range(MIB + 512, MIB - 512), Content::Zeroes, false).await.unwrap();
+    backing.write(Range::new(0, MIB), Content::Data(data.clone().into()), false).await.unwrap();
+    backing.write(Range::new(MIB, MIB), Content::Data(data.into()), false).await.unwrap();
+    backing.write(Range::new(0, MIB / 2), Content::Zeroes, false).await.unwrap();
+    backing.write_zeroes(Range::new(MIB / 2, MIB / 2 + 512), true, false).await.unwrap();
+    backing.write(Range::new(MIB + 512, MIB - 512), Content::Zeroes, false).await.unwrap();
     assert!(!backing.punches_holes());
-    assert!(bytes(&backing, range(0, 16 * MIB)).await.iter().all(|byte| *byte == 0));
+    assert!(bytes(&backing, Range::new(0, 16 * MIB)).await.iter().all(|byte| *byte == 0));
     assert!(has(16), "space was given back");
 
     // Growing beyond the free space changes nothing and does not fail the replica.
@@ -480,7 +481,7 @@ async fn reserved_space_is_there_from_the_beginning_and_stays() {
     // The reservation survives reopening.
     let Opened { backing, .. } = lab.open().await.unwrap();
     backing.grow(32 * MIB).await.unwrap();
-    backing.write_zeroes(range(0, 32 * MIB), true, true).await.unwrap();
+    backing.write_zeroes(Range::new(0, 32 * MIB), true, true).await.unwrap();
     assert!(has(32));
 }
 
@@ -505,7 +506,7 @@ impl Drop for Loop {
 async fn block_devices_work_with_small_and_large_sectors() {
     for sector in ["512", "4096"] {
         let mut lab = Lab::new();
-        let file = lab.directory.path().join("medium");
+        let file = lab.directory.path().join("device");
         fs::write(&file, noise(16 * MIB as usize, 4)).unwrap();
         let device = Loop::new(&file, sector).await;
         lab.paths.data = device.device.clone();
@@ -518,12 +519,12 @@ async fn block_devices_work_with_small_and_large_sectors() {
         for (offset, len) in [(0, 4096), (512, 512), (1536, 3 * 4096), (MIB, 2 * MIB)] {
             let new = noise(len as usize, offset);
             plain[offset as usize..(offset + len) as usize].copy_from_slice(&new);
-            backing.write(range(offset, len), Content::Data(new.into()), true).await.unwrap();
+            backing.write(Range::new(offset, len), Content::Data(new.into()), true).await.unwrap();
         }
-        backing.write(range(MIB + 512, MIB), Content::Zeroes, true).await.unwrap();
+        backing.write(Range::new(MIB + 512, MIB), Content::Zeroes, true).await.unwrap();
         plain[(MIB + 512) as usize..(2 * MIB + 512) as usize].fill(0);
-        assert!(bytes(&backing, range(0, 16 * MIB)).await == plain);
-        assert_eq!(backing.allocated(range(0, MIB)).await.unwrap(), [range(0, MIB)]);
+        assert!(bytes(&backing, Range::new(0, 16 * MIB)).await == plain);
+        assert_eq!(backing.allocated(Range::new(0, MIB)).await.unwrap(), [Range::new(0, MIB)]);
         assert!(matches!(backing.grow(32 * MIB).await, Err(BackingError::Short { .. })));
         drop(backing);
         Backing::remove(&lab.paths, false).await.unwrap();

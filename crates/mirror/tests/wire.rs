@@ -53,62 +53,29 @@ fn placed() -> impl Strategy<Value = (Range, Content)> {
     prop_oneof![data, range().prop_map(|range| (range, Content::Zeroes))]
 }
 
-fn hello() -> impl Strategy<Value = Hello> {
-    (any::<u64>(), uuid(), uuid(), rid(), rid(), epoch(), any::<(u64, u64, bool)>(), ver()).prop_map(
-        |(n, id, disk, from, to, epoch, (start, k, data), ver)| Hello {
-            inc: Incarnation { n, id },
-            disk: DiskId(disk),
-            from,
-            to,
-            epoch,
-            link: Link { start, k },
-            channel: if data { Channel::Data } else { Channel::Resync },
-            ver,
-        },
-    )
+prop_compose! {
+    fn hello()(
+        inc in (any::<u64>(), uuid()).prop_map(|(n, id)| Incarnation { n, id }),
+        (disk, from, to) in (uuid().prop_map(DiskId), rid(), rid()),
+        (epoch, ver) in (epoch(), ver()),
+        link in any::<(u64, u64)>().prop_map(|(start, k)| Link { start, k }),
+        channel in prop::sample::select(vec![Channel::Data, Channel::Resync]),
+    ) -> Hello {
+        Hello { inc, disk, from, to, epoch, link, channel, ver }
+    }
 }
 
-fn state() -> impl Strategy<Value = ReplicaState> {
-    let window = (proptest::option::of(ranges()), ranges());
-    (
-        rid(),
-        any::<(u64, u64)>(),
-        "[a-z0-9-]{0,40}",
-        epoch(),
-        ver(),
-        any::<(bool, bool, bool)>(),
-        mode(),
-        window,
-        any::<Option<(u64, u64)>>(),
-    )
-        .prop_map(
-            |(
-                rid,
-                (size, generation),
-                boot,
-                epoch,
-                ver,
-                (solo, clean, consistent),
-                mode,
-                (window, active),
-                applied,
-            )| {
-                ReplicaState {
-                    rid,
-                    size,
-                    generation: Generation(generation),
-                    boot,
-                    epoch,
-                    hw: HighWater { ver, solo },
-                    mode,
-                    clean,
-                    consistent,
-                    window,
-                    active,
-                    applied,
-                }
-            },
-        )
+prop_compose! {
+    fn state()(
+        (rid, size, generation) in (rid(), any::<u64>(), any::<u64>().prop_map(Generation)),
+        boot in "[a-z0-9-]{0,40}",
+        (epoch, mode) in (epoch(), mode()),
+        hw in (ver(), any::<bool>()).prop_map(|(ver, solo)| HighWater { ver, solo }),
+        (clean, consistent, applied) in any::<(bool, bool, Option<(u64, u64)>)>(),
+        (window, active) in (proptest::option::of(ranges()), ranges()),
+    ) -> ReplicaState {
+        ReplicaState { rid, size, generation, boot, epoch, hw, mode, clean, consistent, window, active, applied }
+    }
 }
 
 fn reason() -> impl Strategy<Value = RefuseReason> {

@@ -52,15 +52,6 @@ pub struct BootLocation {
 }
 
 impl BootLocation {
-    /// Returns the location in `directory` for the current boot.
-    pub fn of_this_boot(directory: impl Into<PathBuf>) -> Result<Self, BackingError> {
-        let path = Path::new("/proc/sys/kernel/random/boot_id");
-        let boot = std::fs::read_to_string(path)
-            .and_then(|text| Uuid::try_parse(text.trim()).map_err(invalid))
-            .map_err(|source| BackingError::io("read the boot ID from", path, source))?;
-        Ok(Self { directory: directory.into(), boot })
-    }
-
     fn file(&self, rid: ReplicaId) -> PathBuf {
         self.directory.join(format!("{rid}.boot"))
     }
@@ -90,33 +81,29 @@ impl BootFile {
     /// Opens the file and loads its record if it is from this boot; otherwise creates an empty file. The caller must
     /// hold the lock on the replica's data.
     pub(super) fn open(
-        place: &BootLocation,
+        location: &BootLocation,
         disk: DiskId,
         rid: ReplicaId,
     ) -> Result<(Self, Option<BootRecord>), BackingError> {
-        let path = place.file(rid);
-        let failed = |attempt: &'static str| {
-            let path = path.clone();
-            move |source| BackingError::io(attempt, &path, source)
-        };
-        let identity = identity(place.boot, disk, rid);
+        let path = location.file(rid);
+        let failed = |attempt: &'static str, source| BackingError::io(attempt, &path, source);
+        let identity = identity(location.boot, disk, rid);
         match OpenOptions::new().read(true).write(true).open(&path) {
             Ok(file) => {
                 let mut found = vec![0; identity.len()];
-                let same = file.read_exact_at(&mut found, 0).is_ok() && found == identity;
-                if same {
+                if file.read_exact_at(&mut found, 0).is_ok() && found == identity {
                     let boot = Self { file, path: path.clone() };
                     match boot.record() {
                         Ok(record) => return Ok((boot, Some(record))),
                         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                             tracing::error!(%error, "ignoring {}: it is corrupt", path.display());
                         }
-                        Err(source) => return Err(failed("read")(source)),
+                        Err(source) => return Err(failed("read", source)),
                     }
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(source) => return Err(failed("open")(source)),
+            Err(source) => return Err(failed("open", source)),
         }
         // Create and rename, so that a crash here cannot leave a partial identity.
         let temp_path = path.with_extension("boot.new");
@@ -127,7 +114,7 @@ impl BootFile {
             std::fs::rename(&temp_path, &path)?;
             Ok(file)
         };
-        let file = make().map_err(failed("make"))?;
+        let file = make().map_err(|source| failed("make", source))?;
         Ok((Self { file, path }, None))
     }
 
@@ -159,13 +146,13 @@ impl BootFile {
     fn apply(&self, change: &BootChange) -> io::Result<()> {
         match change {
             BootChange::Valid(valid) => self.put(VALID, |cell| cell.put_u8(u8::from(*valid))),
-            BootChange::Window(place, Some(entry)) => self.put(window_cell(*place), |cell| {
+            BootChange::Window(index, Some(entry)) => self.put(window_cell(*index), |cell| {
                 put_session(cell, entry.session);
                 cell.put_u64_le(entry.seq);
                 cell.put_u64_le(entry.range.offset);
                 cell.put_u64_le(entry.range.len);
             }),
-            BootChange::Window(place, None) => self.clear(window_cell(*place)),
+            BootChange::Window(index, None) => self.clear(window_cell(*index)),
             BootChange::Quiesced(Some(migration)) => self.put(QUIESCED, |cell| cell.put_slice(migration.as_bytes())),
             BootChange::Quiesced(None) => self.clear(QUIESCED),
             BootChange::Applied(session, seq) => self.put(APPLIED, |cell| {
@@ -201,13 +188,13 @@ impl BootFile {
         }
         self.for_each_chunk(WINDOW, BITMAPS, |at, chunk| {
             for (number, raw) in chunk.chunks_exact(CELL).enumerate() {
-                let place = (at - WINDOW) / CELL as u64 + number as u64;
+                let index = (at - WINDOW) / CELL as u64 + number as u64;
                 if let Some(mut cell) = decode_cell(raw)? {
                     let session = take_session(&mut cell);
                     let seq = cell.get_u64_le();
                     let range = Range::new(cell.get_u64_le(), cell.get_u64_le());
-                    let place = u32::try_from(place).map_err(invalid)?;
-                    record.window.insert(place, WindowEntry { session, seq, range });
+                    let index = u32::try_from(index).map_err(invalid)?;
+                    record.window.insert(index, WindowEntry { session, seq, range });
                 }
             }
             Ok(())
@@ -340,8 +327,8 @@ fn identity(boot: Uuid, disk: DiskId, rid: ReplicaId) -> Vec<u8> {
     out
 }
 
-fn window_cell(place: u32) -> u64 {
-    WINDOW + u64::from(place) * CELL as u64
+fn window_cell(index: u32) -> u64 {
+    WINDOW + u64::from(index) * CELL as u64
 }
 
 fn marks_cell(slot: u8) -> io::Result<u64> {

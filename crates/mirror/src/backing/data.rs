@@ -24,7 +24,7 @@ pub(super) struct BackingDevice {
     pub path: PathBuf,
     /// Required alignment of offsets and lengths.
     align: u64,
-    is_file: bool,
+    pub is_file: bool,
     /// The file is preallocated and must never be deallocated.
     is_reserved: bool,
     /// The file system has refused to punch a hole.
@@ -60,8 +60,7 @@ pub(super) fn create(path: &Path, size: u64, space: Space) -> Result<(), Backing
         file.sync_all()?;
         fsutil::sync_parent(path)
     };
-    let made = fill();
-    made.map_err(|source| {
+    fill().map_err(|source| {
         // Nothing refers to the file yet.
         let _ = std::fs::remove_file(path);
         BackingError::io("make", path, source)
@@ -141,7 +140,7 @@ impl BackingDevice {
             return Ok(Content::Zeroes);
         }
         let outer = self.outer(range);
-        let buffer = self.read_aligned(outer)?;
+        let buffer = Aligned::read(&self.file, outer, self.align)?;
         let start = (range.offset - outer.offset) as usize;
         Ok(Content::Data(buffer.into_bytes(start..start + range.len as usize)))
     }
@@ -158,7 +157,7 @@ impl BackingDevice {
             return self.file.write_all_at(buffer.as_slice(), offset);
         }
         let _guard = self.rmw_lock.lock();
-        let mut buffer = self.read_aligned(outer)?;
+        let mut buffer = Aligned::read(&self.file, outer, self.align)?;
         let start = (offset - outer.offset) as usize;
         buffer.as_mut_slice()[start..start + data.len()].copy_from_slice(data);
         // If the file ends within this block it grows by less than a block, all past the end of the disk.
@@ -187,10 +186,6 @@ impl BackingDevice {
     /// Whether zeroing punches holes, as far as is known.
     pub fn punches_holes(&self) -> bool {
         self.is_file && !self.is_reserved && !self.no_holes.load(Ordering::Relaxed)
-    }
-
-    pub fn is_file(&self) -> bool {
-        self.is_file
     }
 
     /// Zeroes the parts of `range` outside `inner`, since holes consist of whole pages.
@@ -240,25 +235,6 @@ impl BackingDevice {
         let page = PAGE as u64;
         let (start, end) = (range.offset.next_multiple_of(page), range.end() - range.end() % page);
         Range::new(start, end.saturating_sub(start))
-    }
-
-    /// Reads an aligned range. Bytes past the end of the file are zeroes.
-    fn read_aligned(&self, range: Range) -> io::Result<Aligned> {
-        let mut buffer = Aligned::zeroed(range.len as usize);
-        let mut done = 0;
-        while done < buffer.as_slice().len() {
-            match self.file.read_at(&mut buffer.as_mut_slice()[done..], range.offset + done as u64) {
-                Ok(0) => break,
-                Ok(read) => done += read,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-            // An unaligned short read means end of file.
-            if !(done as u64).is_multiple_of(self.align) {
-                break;
-            }
-        }
-        Ok(buffer)
     }
 }
 

@@ -12,10 +12,9 @@ use nix::fcntl::Flock;
 
 use super::data::{self, open_direct};
 use super::error::BackingError;
-use super::invalid;
 use super::layout::{self, MARKS, SLOT, Slot};
 use super::sys::{self, Aligned, PAGE};
-use super::{activity, marks};
+use super::{activity, invalid, marks, with_suffix};
 use crate::engine::{Activity, MarkRecord, Stored, Superblock};
 use crate::wire::Range;
 
@@ -52,12 +51,9 @@ impl Meta {
 
     /// Creates the file atomically and durably.
     pub fn create(path: &Path, superblock: &Superblock) -> Result<(), BackingError> {
-        let mut temp_path = path.to_owned().into_os_string();
-        temp_path.push(".new");
-        let temp_path = PathBuf::from(temp_path);
+        let temp_path = with_suffix(path, ".new");
         let make = || {
-            let options = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path);
-            let file = options?;
+            let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
             // Allocate the slots now, so that storing a superblock cannot run out of space.
             let fixed = activity::SLOTS[1] + PAGE as u64;
             if !sys::reserve(&file, Range::new(0, fixed))? {
@@ -82,9 +78,7 @@ impl Meta {
 
     /// Removes the file, if any, and the leftovers of an interrupted creation.
     pub fn remove(path: &Path) -> Result<(), BackingError> {
-        let mut temp_path = path.to_owned().into_os_string();
-        temp_path.push(".new");
-        data::remove(Path::new(&temp_path))?;
+        data::remove(&with_suffix(path, ".new"))?;
         data::remove(path)
     }
 
@@ -93,10 +87,8 @@ impl Meta {
         let file = sys::lock(open_direct(path)?, path, timeout)?;
         let mut meta = Self { file, path: path.to_owned(), generation: 0, activity: 0, marks: 0 };
         let failed = |source| BackingError::io("read", path, source);
-        let slots =
-            [0, 1].map(|slot| meta.read(slot * SLOT as u64, SLOT as u64).map(|raw| layout::decode(raw.as_slice())));
-        let [first, second] = slots;
-        let (first, second) = (first.map_err(failed)?, second.map_err(failed)?);
+        let slot = |at: usize| meta.read(at as u64, SLOT as u64).map(|raw| layout::decode(raw.as_slice()));
+        let (first, second) = (slot(0).map_err(failed)?, slot(SLOT).map_err(failed)?);
         let newer = if second.generation() > first.generation() { second } else { first };
         let superblock = match newer {
             Slot::Valid(generation, superblock) => {
@@ -177,18 +169,7 @@ impl Meta {
     }
 
     fn read(&self, offset: u64, len: u64) -> io::Result<Aligned> {
-        let mut buffer = Aligned::zeroed((len as usize).next_multiple_of(PAGE));
-        let mut done = 0;
-        while done < buffer.as_slice().len() {
-            match self.file.read_at(&mut buffer.as_mut_slice()[done..], offset + done as u64) {
-                Ok(0) => break,
-                Ok(read) if read % PAGE != 0 => break,
-                Ok(read) => done += read,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(buffer)
+        Aligned::read(&self.file, Range::new(offset, len.next_multiple_of(PAGE as u64)), PAGE as u64)
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {

@@ -46,10 +46,8 @@ pub struct Paths {
 impl Paths {
     /// Returns the paths for a data file whose meta file is `<data>.meta`.
     pub fn beside(data: impl Into<PathBuf>) -> Self {
-        let data = data.into();
-        let mut meta = data.clone().into_os_string();
-        meta.push(".meta");
-        Self { data, meta: meta.into() }
+        let data: PathBuf = data.into();
+        Self { meta: with_suffix(&data, ".meta"), data }
     }
 }
 
@@ -100,11 +98,7 @@ impl Backing {
     }
 
     /// Like [`Self::create`], but preallocates the data file: neither a write nor an accepted resize can run out of
-    /// space, and the space is held until the file is removed.
-    ///
-    /// # Errors
-    /// [`BackingError::Io`] if there is not enough space or the file system cannot reserve it. Nothing is created in
-    /// that case.
+    /// space, which is held until the file is removed. Creates nothing if the space cannot be reserved.
     pub async fn create_reserved(paths: &Paths, superblock: &Superblock) -> Result<(), BackingError> {
         Self::create_with_space(paths, superblock, Space::Reserved).await
     }
@@ -169,11 +163,6 @@ impl Backing {
         self.pool.size()
     }
 
-    /// Returns the path of the data file or device.
-    pub fn data_path(&self) -> &Path {
-        &self.pool.device.path
-    }
-
     /// Reads a range; a hole is [`Content::Zeroes`].
     pub async fn read(&self, range: Range) -> Result<Content, BackingError> {
         self.pool.check(range)?;
@@ -226,7 +215,7 @@ impl Backing {
 
     /// Whether the data is a regular file rather than a block device.
     pub fn is_file(&self) -> bool {
-        self.pool.device.is_file()
+        self.pool.device.is_file
     }
 
     /// Makes every write that completed before this call durable.
@@ -283,6 +272,12 @@ impl Backing {
     pub fn failure(&self) -> watch::Receiver<Option<Failure>> {
         self.pool.failure()
     }
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
 }
 
 fn invalid(what: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {

@@ -64,9 +64,9 @@ enum Part {
 }
 
 impl Pool {
-    pub fn new(backing: BackingDevice, meta: Meta, size: u64, limits: Limits) -> Self {
+    pub fn new(device: BackingDevice, meta: Meta, size: u64, limits: Limits) -> Self {
         Self {
-            device: backing,
+            device,
             meta_path: meta.path.clone(),
             meta: Mutex::new(meta),
             size: AtomicU64::new(size),
@@ -133,9 +133,7 @@ impl Pool {
         F: FnOnce(&Pool) -> io::Result<T> + Send + 'static,
     {
         let in_flight = InFlightGuard::new(self);
-        let Ok(thread) = self.threads.clone().acquire_owned().await else {
-            return Err(self.failed());
-        };
+        let Ok(thread) = self.threads.clone().acquire_owned().await else { return Err(self.failed()) };
         let task = tokio::task::spawn_blocking(move || {
             let pool = in_flight.0.clone();
             // Record a failure on this thread, because the awaiting future may have been dropped.
@@ -209,11 +207,9 @@ where
     T: Send + 'static,
     F: FnOnce() -> Result<T, BackingError> + Send + 'static,
 {
-    match tokio::task::spawn_blocking(work).await {
+    match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(result) => result,
-        Err(error) => match error.try_into_panic() {
-            Ok(panic) => std::panic::resume_unwind(panic),
-            Err(_) => Err(BackingError::ShuttingDown),
-        },
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        Err(Err(_)) => Err(BackingError::ShuttingDown),
     }
 }

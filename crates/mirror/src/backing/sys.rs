@@ -5,6 +5,7 @@ use std::ffi::CStr;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -26,9 +27,7 @@ pub(super) fn direct_alignment(file: &File) -> io::Result<u64> {
     let result = unsafe {
         libc::statx(file.as_raw_fd(), c"".as_ptr(), libc::AT_EMPTY_PATH, libc::STATX_DIOALIGN, found.as_mut_ptr())
     };
-    if result != 0 {
-        return Err(io::Error::last_os_error());
-    }
+    Errno::result(result)?;
     // SAFETY: zeroed memory is a valid statx, and the call has filled it.
     let found = unsafe { found.assume_init() };
     let align = u64::from(found.stx_dio_offset_align.max(found.stx_dio_mem_align));
@@ -83,12 +82,10 @@ const RESERVED: &CStr = c"user.cardume.reserved";
 pub(super) fn mark_reserved(file: &File) -> io::Result<()> {
     // SAFETY: the descriptor is open, the name is a C string, and the value is one readable byte.
     let result = unsafe { libc::fsetxattr(file.as_raw_fd(), RESERVED.as_ptr(), c"1".as_ptr().cast(), 1, 0) };
-    match result {
-        0 => Ok(()),
-        _ => Err(match Errno::last() {
-            Errno::EOPNOTSUPP | Errno::ENOSYS => no_reservation(),
-            error => error.into(),
-        }),
+    match Errno::result(result) {
+        Ok(_) => Ok(()),
+        Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => Err(no_reservation()),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -96,12 +93,10 @@ pub(super) fn mark_reserved(file: &File) -> io::Result<()> {
 pub(super) fn is_reserved(file: &File) -> io::Result<bool> {
     // SAFETY: the descriptor is open, the name is a C string, and with length 0 the buffer is not accessed.
     let len = unsafe { libc::fgetxattr(file.as_raw_fd(), RESERVED.as_ptr(), std::ptr::null_mut(), 0) };
-    match len {
-        0.. => Ok(true),
-        _ => match Errno::last() {
-            Errno::ENODATA | Errno::EOPNOTSUPP | Errno::ENOSYS => Ok(false),
-            error => Err(error.into()),
-        },
+    match Errno::result(len) {
+        Ok(_) => Ok(true),
+        Err(Errno::ENODATA | Errno::EOPNOTSUPP | Errno::ENOSYS) => Ok(false),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -161,6 +156,21 @@ impl Aligned {
         // `align_offset` cannot fail for a byte pointer and a power of two.
         let start = memory.as_ptr().align_offset(PAGE).min(PAGE);
         Self { memory, start, len }
+    }
+
+    /// Reads a range that is aligned to `align`. Bytes past the end of the file are zeroes.
+    pub fn read(file: &File, range: Range, align: u64) -> io::Result<Self> {
+        let (mut buffer, mut done) = (Self::zeroed(range.len as usize), 0_u64);
+        // An unaligned short read means end of file.
+        while done < range.len && done.is_multiple_of(align) {
+            match file.read_at(&mut buffer.as_mut_slice()[done as usize..], range.offset + done) {
+                Ok(0) => break,
+                Ok(read) => done += read as u64,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(buffer)
     }
 
     pub fn as_slice(&self) -> &[u8] {

@@ -8,25 +8,24 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
-use model::{DiskId, Generation, Incarnation, NodeGeneration, NodeId, RunId};
-use tokio::sync::{broadcast, mpsc, oneshot, watch};
+use model::{Incarnation, NodeGeneration, RunId};
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinError, JoinSet};
 
-use super::authority::{self, Authority};
 use super::chain::Chain;
-use super::lease::Lease;
 use super::link::{LINGER_TIMEOUT, Link, LinkError, LinkEvent, Port, Token};
-use super::network::{Connector, Incoming};
+use super::network::Incoming;
 use super::progress::Progress;
 use super::report::{Counters, Report, ResyncMeter};
+use super::{DriverContext, authority};
 use crate::backing::{Backing, BackingError, BootFile};
 use crate::engine::{
     BootChange, BootRecord, Conn, Effect, Event, GuestOp, GuestReply, GuestRequest, Io, IoFailed, IoResult, Micros,
-    Notice, OpenParams, Replica, RequestId, StoreKind,
+    OpenParams, Replica, RequestId, StoreKind,
 };
 use crate::wire::Content;
 
-/// A message to the actor.
+/// A message to the actor. A reply is dropped if the requester is gone.
 pub(super) enum Message {
     /// An event for the engine.
     Event(Event),
@@ -46,24 +45,12 @@ pub(super) enum Message {
     Close,
 }
 
-/// The actor's identity and its links to the rest of the daemon.
-pub(crate) struct ActorContext {
-    pub disk: DiskId,
-    pub node: NodeId,
-    pub generation: Generation,
-    /// Disk size in bytes.
-    pub size: Arc<AtomicU64>,
-    pub authority: Arc<dyn Authority>,
-    pub connector: Arc<Connector>,
-    pub lease: Lease,
-    pub progress: watch::Sender<Progress>,
-    pub notices: broadcast::Sender<(DiskId, Notice)>,
-}
-
 /// The replica's files.
 pub(super) struct Files {
     pub backing: Backing,
     pub boot: BootFile,
+    /// Disk size in bytes, shared with the driver's handles.
+    pub size: Arc<AtomicU64>,
 }
 
 /// The completion of an asynchronous operation.
@@ -82,7 +69,7 @@ pub(super) enum Fault {
 }
 
 pub(super) struct Actor {
-    context: ActorContext,
+    context: DriverContext,
     replica: Replica,
     /// The lease validity last reported to the engine.
     leased: bool,
@@ -108,12 +95,12 @@ pub(super) struct Actor {
 impl Actor {
     /// Opens the replica and runs it until it is closed and all I/O has completed.
     pub async fn run(
-        context: ActorContext,
+        context: DriverContext,
         opening: OpenParams,
         files: Files,
         mut inbox: mpsc::UnboundedReceiver<Message>,
     ) -> Result<(), Fault> {
-        let (link_event, mut reports) = mpsc::unbounded_channel();
+        let (link_events, mut reports) = mpsc::unbounded_channel();
         let mut out = Vec::new();
         let replica = Replica::open(opening, Micros(0), &mut out);
         let mut actor = Self {
@@ -131,7 +118,7 @@ impl Actor {
             links: BTreeMap::new(),
             conns: BTreeMap::new(),
             connections: JoinSet::new(),
-            link_events: link_event,
+            link_events,
             guests: BTreeMap::new(),
             last_id: 0,
             counters: Counters::default(),
@@ -202,13 +189,11 @@ impl Actor {
                 self.resyncs.sample(now, &status);
                 let linked = self.links.keys().any(|conn| matches!(conn, Conn::In(_)));
                 let resyncs = self.resyncs.report(now);
-                // The requester may be gone.
                 let _ =
                     responder.send(Report { status, linked, counters: self.counters, changed: self.changed, resyncs });
                 Ok(())
             }
             Message::Backing(responder) => {
-                // The requester may be gone.
                 let _ = responder.send(self.files.backing.clone());
                 Ok(())
             }
@@ -219,8 +204,8 @@ impl Actor {
             }
             Message::Grow(size, responder) => {
                 let backing = self.files.backing.clone();
-                self.running
-                    .push(Box::pin(async move { Completion::Grown(size, backing.grow(size).await, responder) }));
+                let grow = async move { Completion::Grown(size, backing.grow(size).await, responder) };
+                self.running.push(Box::pin(grow));
                 Ok(())
             }
             Message::Close => Ok(()),
@@ -232,10 +217,9 @@ impl Actor {
             Completion::Event(event) => self.step(event),
             Completion::Grown(size, result, responder) => {
                 if result.is_ok() {
-                    self.context.size.fetch_max(size, Ordering::Relaxed);
+                    self.files.size.fetch_max(size, Ordering::Relaxed);
                     self.step(Event::Grown(size))?;
                 }
-                // The requester may be gone.
                 let _ = responder.send(result);
                 Ok(())
             }
@@ -249,9 +233,8 @@ impl Actor {
             LinkEvent::Open => self.step(Event::Connected(conn)),
             LinkEvent::Frame(frame, permit) => {
                 self.counters.received += permit.num_permits() as u64;
-                let result = self.step(Event::Received(conn, frame));
-                drop(permit);
-                result
+                // The permit is held until the frame is processed.
+                self.step(Event::Received(conn, frame))
             }
             LinkEvent::Lost(error) => self.handle_link_lost(conn, &error),
         }
@@ -351,7 +334,6 @@ impl Actor {
                     self.run_io(async move { Event::Proposed(id, authority.propose(incarnation, command).await) });
                 }
                 Effect::Reply(id, reply) => {
-                    // The requester may be gone.
                     if let Some(guest) = self.guests.remove(&id) {
                         let _ = guest.send(reply);
                     }
@@ -360,7 +342,6 @@ impl Actor {
                 Effect::Notify(notice) => {
                     tracing::info!(disk = %self.context.disk, ?notice, "replica");
                     self.progress(|progress| progress.apply_notice(&notice));
-                    let _ = self.context.notices.send((self.context.disk, notice));
                 }
             }
         }

@@ -17,12 +17,6 @@ impl Lease {
         Self { until, now }
     }
 
-    /// Returns a lease that never expires.
-    pub fn endless() -> Self {
-        let (_, until) = watch::channel(Duration::MAX);
-        Self { until, now: || Duration::ZERO }
-    }
-
     /// Whether the lease is valid now.
     pub fn is_valid(&self) -> bool {
         (self.now)() < *self.until.borrow()
@@ -43,7 +37,6 @@ mod tests {
 
     #[test]
     fn a_lease_expires_by_the_clock_alone() {
-        assert!(Lease::endless().is_valid());
         let (until, watched) = watch::channel(Duration::from_secs(5));
         assert!(Lease::new(watched.clone(), || Duration::from_millis(4_999)).is_valid());
         let lease = Lease::new(watched, || Duration::from_secs(5));

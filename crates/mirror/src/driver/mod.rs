@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use model::{DiskId, Generation, NodeId};
-use tokio::sync::{broadcast, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 pub use authority::{Authority, outcome_of};
@@ -31,8 +31,8 @@ pub(crate) use report::Report;
 pub use report::{Counters, Resync};
 
 use crate::backing::{Backing, BackingError, BootLocation, Limits, Opened, Paths};
-use crate::engine::{Config, Event, Notice, OpenParams};
-use actor::{Actor, ActorContext, Fault, Files, Message};
+use crate::engine::{Config, Event, OpenParams};
+use actor::{Actor, Fault, Files, Message};
 
 /// What a replica needs from the rest of the daemon.
 pub(crate) struct DriverContext {
@@ -48,8 +48,6 @@ pub(crate) struct DriverContext {
     pub lease: Lease,
     /// Publishes the replica's progress.
     pub progress: watch::Sender<Progress>,
-    /// Publishes the replica's notices.
-    pub notices: broadcast::Sender<(DiskId, Notice)>,
 }
 
 /// A handle to a running replica. Clones share the replica.
@@ -69,29 +67,15 @@ impl Driver {
     pub async fn open(
         context: DriverContext,
         paths: &Paths,
-        place: &BootLocation,
+        location: &BootLocation,
     ) -> Result<(Self, DriverTask), BackingError> {
-        let Opened { backing, boot, stored } = Backing::open(paths, place, Limits::default()).await?;
+        let Opened { backing, boot, stored } = Backing::open(paths, location, Limits::default()).await?;
         let size = Arc::new(AtomicU64::new(stored.superblock.size));
-        let DriverContext {
-            disk,
-            node,
-            generation,
-            boot: boot_id,
-            engine,
-            authority,
-            connector,
-            lease,
-            progress,
-            notices,
-        } = context;
-        let opening = OpenParams { config: engine, node, generation, boot: boot_id, stored };
-        let size_of = size.clone();
-        let actor_context =
-            ActorContext { disk, node, generation, size: size_of, authority, connector, lease, progress, notices };
+        let (config, node, generation) = (context.engine.clone(), context.node, context.generation);
+        let opening = OpenParams { config, node, generation, boot: context.boot.clone(), stored };
         let (inbox, messages) = mpsc::unbounded_channel();
         let mut task = JoinSet::new();
-        task.spawn(Actor::run(actor_context, opening, Files { backing, boot }, messages));
+        task.spawn(Actor::run(context, opening, Files { backing, boot, size: size.clone() }, messages));
         Ok((Self { inbox, size }, DriverTask { task }))
     }
 

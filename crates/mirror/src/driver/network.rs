@@ -118,9 +118,7 @@ pub(crate) async fn accept<R>(
                     tracing::warn!(%from, %error, "replication connection refused: the nodes run different versions");
                 }
                 Ok(Err(error)) => tracing::debug!(%from, error = %Chain(&error), "replication connection dropped"),
-                Err(_) => {
-                    tracing::debug!(%from, "replication connection dropped: timed out waiting for its Hello");
-                }
+                Err(_) => tracing::debug!(%from, "replication connection dropped: timed out waiting for its Hello"),
             }
             drop(permit);
         });
@@ -137,8 +135,7 @@ async fn handshake(
     let mut stream = acceptor.accept(rpc::tls::socket(stream)).await?;
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     let peer = certificate.and_then(|certificate| PeerIdentity::of(certificate).ok());
-    let peer = peer.filter(|peer| peer.cluster == identity.cluster_id());
-    let Some(peer) = peer else {
+    let Some(peer) = peer.filter(|peer| peer.cluster == identity.cluster_id()) else {
         return Err(io::Error::other("its certificate does not belong to a node of this cluster").into());
     };
     let mut received = BytesMut::new();

@@ -32,15 +32,11 @@ pub struct Progress {
 impl Progress {
     /// Applies a notice.
     pub fn apply_notice(&mut self, notice: &Notice) {
+        // A change of role clears everything but the state of the backing device.
+        let cleared = Self { backing_failed: self.backing_failed, recovered: self.recovered, ..Self::default() };
         match notice {
-            Notice::Serving { epoch, run } => {
-                *self = Self { backing_failed: self.backing_failed, recovered: self.recovered, ..Self::default() };
-                self.serving = Some((*epoch, *run));
-            }
-            Notice::Deposed { epoch } => {
-                *self = Self { backing_failed: self.backing_failed, recovered: self.recovered, ..Self::default() };
-                self.deposed = Some(*epoch);
-            }
+            Notice::Serving { epoch, run } => *self = Self { serving: Some((*epoch, *run)), ..cleared },
+            Notice::Deposed { epoch } => *self = Self { deposed: Some(*epoch), ..cleared },
             Notice::Quiesced { migration, epoch, seq } => {
                 self.serving = None;
                 self.quiesced = Some((*migration, *epoch, *seq));

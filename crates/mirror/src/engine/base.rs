@@ -1,20 +1,19 @@
 //! State shared by both roles: local I/O, the stored records, the view of the replicated state, and the pending
 //! effects.
 
+mod boot_record;
+
 use std::collections::{BTreeMap, VecDeque};
 
-use model::{Generation, MirrorMode, NodeId, ReplicaId, Version};
+use model::{Generation, MirrorMode, NodeId, Version};
 
 use super::activity::{ActivityLog, ExtentState};
-use super::effect::{BootChange, Effect, Io, Notice, StoreKind};
+use super::effect::{Effect, Io, Notice, StoreKind};
 use super::event::{Conn, IoId, IoResult, RequestId, View};
 use super::mutant::Mutant;
-use super::stored::{Activity, BootRecord, Session, Superblock, WindowEntry};
-use super::{Bitmap, Config, Micros};
+use super::stored::{Activity, BootRecord, Superblock};
+use super::{Config, Micros};
 use crate::wire::{Frame, Range};
-
-/// Maximum number of window ranges stored at a clean shutdown. Beyond that, the closest ranges are merged.
-const MAX_LEFT_WINDOW: usize = 64;
 
 /// The purpose of an I/O or a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,8 +142,8 @@ impl Base {
         activity: Activity,
         boot: BootRecord,
     ) -> Self {
-        let places = boot.window.keys().next_back().map_or(0, |last| last + 1);
-        let free_places = (0..places).filter(|place| !boot.window.contains_key(place)).collect();
+        let window_len = boot.window.keys().next_back().map_or(0, |last| last + 1);
+        let free_window_indexes = (0..window_len).filter(|index| !boot.window.contains_key(index)).collect();
         let log = ActivityLog::new(&cfg, activity, durable.size, durable.clean);
         Self {
             cfg,
@@ -162,8 +161,8 @@ impl Base {
             marks: MarksSaveState { changed: true, ..MarksSaveState::default() },
             finishing: Vec::new(),
             boot,
-            free_window_indexes: free_places,
-            window_len: places,
+            free_window_indexes,
+            window_len,
             view: None,
             lease: true,
             held_strict: false,
@@ -346,7 +345,7 @@ impl Base {
         }
         if self.clean == Clean::Saving {
             self.clean = Clean::Stored;
-            self.sb.left_window = merge_ranges(self.window());
+            self.sb.left_window = boot_record::merge_ranges(self.window());
             self.sb.clean = self.boot.valid;
             self.store();
         }
@@ -378,12 +377,10 @@ impl Base {
 
     /// Detaches the I/O in flight from a role or link that has ended. Reads of a standby export belong to neither.
     pub fn orphan(&mut self) {
-        for (_, purpose) in self
-            .jobs
-            .values_mut()
-            .filter(|(_, purpose)| !purpose.is_store() && !matches!(purpose, IoPurpose::Standby(_)))
-        {
-            *purpose = IoPurpose::Orphan;
+        for (_, purpose) in self.jobs.values_mut() {
+            if !purpose.is_store() && !matches!(purpose, IoPurpose::Standby(_)) {
+                *purpose = IoPurpose::Orphan;
+            }
         }
         // These were never submitted.
         for (id, _) in std::mem::take(&mut self.unlogged) {
@@ -504,82 +501,6 @@ impl Base {
         self.clean == Clean::Stored && self.is_settled()
     }
 
-    pub fn change_boot(&mut self, change: BootChange) {
-        self.marks.changed |= matches!(change, BootChange::Marks(..) | BootChange::Bits(_, _, true));
-        self.boot.change(&change);
-        self.out.push(Effect::Boot(change));
-    }
-
-    /// Adds a write to the window and returns its index.
-    pub fn enter_window(&mut self, session: Session, seq: u64, range: Range) -> u32 {
-        let place = self.free_window_indexes.pop().unwrap_or_else(|| {
-            self.window_len += 1;
-            self.window_len - 1
-        });
-        self.change_boot(BootChange::Window(place, Some(WindowEntry { session, seq, range })));
-        place
-    }
-
-    /// Removes a write from the window.
-    pub fn leave_window(&mut self, place: u32) {
-        if self.boot.window.contains_key(&place) {
-            self.change_boot(BootChange::Window(place, None));
-            self.free_window_indexes.push(place);
-        }
-    }
-
-    /// Removes the writes that match `which` from the window.
-    pub fn prune_window(&mut self, which: impl Fn(&WindowEntry) -> bool) {
-        let places: Vec<u32> =
-            self.boot.window.iter().filter(|(_, entry)| which(entry)).map(|(place, _)| *place).collect();
-        for place in places {
-            self.leave_window(place);
-        }
-    }
-
-    pub fn window(&self) -> Vec<Range> {
-        self.boot.window.values().map(|entry| entry.range).collect()
-    }
-
-    pub fn set_valid(&mut self, valid: bool) {
-        if self.boot.valid != valid {
-            self.change_boot(BootChange::Valid(valid));
-        }
-    }
-
-    /// Starts an empty bitmap. Nothing waits for it to be durable: until then the activity log or a full resync covers
-    /// it.
-    pub fn begin_marks(&mut self, slot: u8, rid: ReplicaId, since: Version) {
-        self.change_boot(BootChange::Marks(slot, Some((rid, since))));
-        self.marks.soon = true;
-    }
-
-    pub fn end_marks(&mut self, slot: u8) {
-        if self.boot.marks.contains_key(&slot) {
-            self.change_boot(BootChange::Marks(slot, None));
-            self.marks.soon = true;
-        }
-    }
-
-    pub fn mark(&mut self, slot: u8, range: Range) {
-        self.change_boot(BootChange::Bits(slot, range, true));
-    }
-
-    pub fn unmark(&mut self, slot: u8, bits: &Bitmap) {
-        for range in bits.ranges() {
-            self.change_boot(BootChange::Bits(slot, range, false));
-        }
-    }
-
-    /// Marks a write as dirty for every replica that is out of sync (S4).
-    pub fn mark_all(&mut self, range: Range) {
-        for slot in 0..model::MAX_REPLICAS as u8 {
-            if self.boot.marks.contains_key(&slot) {
-                self.mark(slot, range);
-            }
-        }
-    }
-
     /// Returns the range of the whole disk.
     pub fn whole_disk(&self) -> Range {
         Range::new(0, self.sb.size)
@@ -589,22 +510,4 @@ impl Base {
     pub fn clip(&self, range: Range) -> Range {
         Range::new(range.offset, range.end().min(self.sb.size).saturating_sub(range.offset))
     }
-}
-
-/// Merges ranges into a covering list of at most [`MAX_LEFT_WINDOW`] entries.
-fn merge_ranges(mut ranges: Vec<Range>) -> Vec<(u64, u64)> {
-    ranges.sort_unstable();
-    let mut list: Vec<Range> = Vec::new();
-    for range in ranges {
-        match list.last_mut() {
-            Some(last) if range.offset <= last.end() => last.len = last.end().max(range.end()) - last.offset,
-            _ => list.push(range),
-        }
-    }
-    while list.len() > MAX_LEFT_WINDOW {
-        let narrow = (1..list.len()).min_by_key(|at| list[*at].offset - list[at - 1].end()).unwrap_or(1);
-        let next = list.remove(narrow);
-        list[narrow - 1].len = next.end() - list[narrow - 1].offset;
-    }
-    list.into_iter().map(|range| (range.offset, range.len)).collect()
 }

@@ -177,7 +177,7 @@ pub enum Effect {
 impl stored::BootRecord {
     /// Returns the changes that rebuild this record from an empty one.
     pub fn changes(&self) -> Vec<BootChange> {
-        let window = self.window.iter().map(|(place, entry)| BootChange::Window(*place, Some(*entry)));
+        let window = self.window.iter().map(|(index, entry)| BootChange::Window(*index, Some(*entry)));
         let marks = self.marks.iter().flat_map(|(slot, marks)| {
             let begin = BootChange::Marks(*slot, Some((marks.rid, marks.since)));
             let bits = marks.bits.ranges().map(|range| BootChange::Bits(*slot, range, true));
@@ -192,11 +192,11 @@ impl stored::BootRecord {
     pub fn change(&mut self, change: &BootChange) {
         match change {
             BootChange::Valid(valid) => self.valid = *valid,
-            BootChange::Window(place, Some(entry)) => {
-                self.window.insert(*place, *entry);
+            BootChange::Window(index, Some(entry)) => {
+                self.window.insert(*index, *entry);
             }
-            BootChange::Window(place, None) => {
-                self.window.remove(place);
+            BootChange::Window(index, None) => {
+                self.window.remove(index);
             }
             BootChange::Quiesced(migration) => self.quiesced = *migration,
             BootChange::Applied(session, seq) => self.applied = Some((*session, *seq)),

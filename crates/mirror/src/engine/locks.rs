@@ -20,21 +20,21 @@ impl<T> Default for Locks<T> {
 
 impl<T: Copy + PartialEq> Locks<T> {
     /// Requests a lock and returns whether it was granted. If not, a later [`Self::release`] grants it.
-    pub fn acquire(&mut self, range: Range, who: T) -> bool {
+    pub fn acquire(&mut self, range: Range, owner: T) -> bool {
         let mut before = self.held.iter().chain(&self.waiting);
         let free = !before.any(|(other, _)| other.overlaps(range));
         if free {
-            self.held.push((range, who));
+            self.held.push((range, owner));
         } else {
-            self.waiting.push_back((range, who));
+            self.waiting.push_back((range, owner));
         }
         free
     }
 
     /// Releases a lock or cancels a request. Returns the holders that are granted their locks as a result.
-    pub fn release(&mut self, who: T) -> Vec<T> {
-        self.held.retain(|(_, holder)| *holder != who);
-        self.waiting.retain(|(_, waiter)| *waiter != who);
+    pub fn release(&mut self, owner: T) -> Vec<T> {
+        self.held.retain(|(_, holder)| *holder != owner);
+        self.waiting.retain(|(_, waiter)| *waiter != owner);
         let mut granted = Vec::new();
         let mut still = VecDeque::new();
         for (range, waiter) in std::mem::take(&mut self.waiting) {

@@ -198,7 +198,9 @@ impl Primary {
                 if let Some(view) = base.view.as_ref().filter(|view| view.mirror.ver == proposal.ver) {
                     let boot = |rid| self.peers.get(&rid).and_then(|peer| Some(peer.state.as_ref()?.boot.clone()));
                     let view = view.after(&proposal.command, boot);
-                    self.apply_own_proposal(base, view);
+                    if base.update_view(&view) {
+                        self.apply_view(base, &view);
+                    }
                 } else if self.ver <= proposal.ver {
                     self.awaited_version = Some(proposal.ver.next());
                 }
@@ -219,12 +221,6 @@ impl Primary {
                 }
             }
             Outcome::Unknown => self.propose_after = retry_at,
-        }
-    }
-
-    fn apply_own_proposal(&mut self, base: &mut Base, view: super::View) {
-        if base.update_view(&view) {
-            self.apply_view(base, &view);
         }
     }
 }

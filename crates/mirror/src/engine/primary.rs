@@ -159,7 +159,7 @@ impl Primary {
         let grew = mirror.ver > self.ver;
         let before = std::mem::replace(&mut self.in_sync, mirror.in_sync());
         self.ver = mirror.ver;
-        if self.awaited_version.is_some_and(|unread| unread <= self.ver) {
+        if self.awaited_version.is_some_and(|awaited| awaited <= self.ver) {
             self.awaited_version = None;
         }
         self.update_peers(base, view);
@@ -333,7 +333,7 @@ impl Primary {
     pub fn io_done(&mut self, base: &mut Base, job: IoPurpose, result: IoResult) {
         let own = self.own;
         match (job, result) {
-            (IoPurpose::GuestRead(id), result) => self.on_local_read(base, id, result),
+            (IoPurpose::GuestRead(id), result) => self.on_read_done(base, own, id, result.ok().flatten()),
             (IoPurpose::CopyRead(id), result) => self.on_copy_read(base, id, result.ok().flatten()),
             (IoPurpose::CopyDigest(id), result) => self.on_copy_digest(base, id, false, digest_in(result)),
             (IoPurpose::CheckDigest(id), result) => self.on_check_digest(base, id, None, digest_in(result)),

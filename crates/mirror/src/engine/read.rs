@@ -6,7 +6,7 @@ use model::ReplicaId;
 
 use super::base::{Base, IoPurpose};
 use super::effect::{Effect, GuestError, GuestReply, Io};
-use super::event::{IoResult, RequestId};
+use super::event::RequestId;
 use super::peer::{Peer, Stage};
 use super::primary::Primary;
 use crate::wire::{Content, Frame, Range};
@@ -55,12 +55,6 @@ impl Primary {
         }
         let must_ack = &self.must_ack;
         self.reads.retain(|_, read| read.asked.is_some() || !must_ack.iter().all(|rid| read.failed.contains(rid)));
-    }
-
-    /// Handles a completed local read.
-    pub fn on_local_read(&mut self, base: &mut Base, id: u64, result: IoResult) {
-        let own = self.own;
-        self.on_read_done(base, own, id, result.ok().flatten());
     }
 
     /// Handles a replica's read result; `None` is a read error.

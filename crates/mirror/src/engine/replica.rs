@@ -6,7 +6,7 @@ use model::{Generation, NodeId, ReplicaId};
 
 use super::base::{Base, IoPurpose};
 use super::effect::{Effect, Notice};
-use super::event::{Event, GuestRequest, View};
+use super::event::{Event, View};
 use super::guest::Guest;
 use super::primary::Primary;
 use super::secondary::{Secondary, refuse};
@@ -130,7 +130,7 @@ impl Replica {
                 base.cfg.max_rate = max;
             }
             Event::Grown(size) => base.set_superblock(|sb| sb.size = sb.size.max(size)),
-            Event::Guest(request) => self.request(request),
+            Event::Guest(request) => self.guest.held.push_back(request),
             Event::Connected(conn) => match &mut self.primary {
                 Some(primary) => primary.connected(base, conn),
                 None => base.close(conn),
@@ -222,10 +222,6 @@ impl Replica {
             self.secondary.end(&mut self.base);
             self.primary = Some(Primary::begin(&mut self.base, own, &view));
         }
-    }
-
-    fn request(&mut self, request: GuestRequest) {
-        self.guest.held.push_back(request);
     }
 
     fn accepted(&mut self, conn: super::Conn, hello: &Hello) {

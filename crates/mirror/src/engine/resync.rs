@@ -229,8 +229,7 @@ impl Primary {
             active: Vec::new(),
             applied: None,
         };
-        let own = self.own;
-        self.begin_join(base, own, Box::new(state));
+        self.begin_join(base, self.own, Box::new(state));
     }
 
     /// Handles the commit of a replica's `InSync`.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use model::{Epoch, Version};
 
-use super::base::{Base, IoPurpose};
+use super::base::{Base, Clean, IoPurpose};
 use super::effect::{BootChange, Io, Notice};
 use super::event::{Conn, IoResult};
 use super::mutant::Mutant;
@@ -61,15 +61,13 @@ impl Secondary {
         if let Some(current) = self.current.take() {
             close(base, &current);
         }
-        let leaving = self.leaving;
-        *self = Self { leaving, ..Self::default() };
+        *self = Self { leaving: self.leaving, ..Self::default() };
         base.orphan();
     }
 
     /// Handles a connection from a primary. The caller has checked that this node is not the primary of that epoch.
     pub fn accepted(&mut self, base: &mut Base, conn: Conn, hello: &Hello) {
-        let reason = self.reason_to_refuse(base, hello);
-        if let Some(reason) = reason {
+        if let Some(reason) = self.reason_to_refuse(base, hello) {
             return refuse(base, conn, reason);
         }
         match hello.channel {
@@ -90,7 +88,7 @@ impl Secondary {
             return Some(RefuseReason::WrongReplica);
         }
         if base.failed || self.leaving {
-            return Some(RefuseReason::Failed).filter(|_| base.failed).or(Some(RefuseReason::Stale));
+            return Some(if base.failed { RefuseReason::Failed } else { RefuseReason::Stale });
         }
         if hello.inc.forks_from(&base.sb.inc) {
             return Some(RefuseReason::Foreign);
@@ -147,7 +145,7 @@ impl Secondary {
         // Writes of this session that arrived on an earlier link are still in the window.
         let session = self.session();
         let known = base.boot.window.iter().filter(|(_, entry)| Some(entry.session) == session);
-        self.window_indexes = known.map(|(place, entry)| (entry.seq, *place)).collect();
+        self.window_indexes = known.map(|(index, entry)| (entry.seq, *index)).collect();
     }
 
     /// Queues a received frame.
@@ -185,20 +183,10 @@ impl Secondary {
     /// Advances every operation as far as possible.
     pub fn advance(&mut self, base: &mut Base) {
         if base.failed {
-            if let Some(current) = self.current.take() {
-                refuse(base, current.data, RefuseReason::Failed);
-                if let Some(resync) = current.resync {
-                    base.close(resync);
-                }
-            }
-            return;
+            return self.refuse_link(base, RefuseReason::Failed);
         }
         self.answer_hello(base);
-        if base.is_settled() {
-            for reply in std::mem::take(&mut self.replies) {
-                self.send(base, reply);
-            }
-        }
+        self.flush_replies(base);
         // A superblock change holds back all later frames until it is durable (S1, S2, S8).
         while base.is_settled() && !self.bye && !self.leaving && self.is_answered() {
             let Some(frame) = self.data_frames.pop_front() else { break };
@@ -299,7 +287,7 @@ impl Secondary {
                 self.send(base, Frame::Pong);
             }
             Frame::Bye => self.bye = true,
-            _ => self.protocol_error(base),
+            _ => self.refuse_link(base, RefuseReason::Protocol),
         }
     }
 
@@ -324,7 +312,7 @@ impl Secondary {
                 }
                 base.submit(Io::Write { range, content, fua: false }, IoPurpose::ApplyCopy(range));
             }
-            _ => self.protocol_error(base),
+            _ => self.refuse_link(base, RefuseReason::Protocol),
         }
     }
 
@@ -339,7 +327,7 @@ impl Secondary {
         let Some(session) = self.session() else { return };
         let fitting = base.is_mutant(Mutant::NoDrainAtHello) || self.fits(base, range);
         if !fitting {
-            return self.protocol_error(base);
+            return self.refuse_link(base, RefuseReason::Protocol);
         }
         self.window_indexes.entry(seq).or_insert_with(|| base.enter_window(session, seq, range));
         if !base.is_mutant(Mutant::MarksOnlyAtPrimary) {
@@ -351,14 +339,14 @@ impl Secondary {
     /// Removes the writes up to `stable`, which are on all members, from the window.
     fn prune_stable(&mut self, base: &mut Base, stable: u64) {
         let later = self.window_indexes.split_off(&(stable + 1));
-        for (_, place) in std::mem::replace(&mut self.window_indexes, later) {
-            base.leave_window(place);
+        for (_, index) in std::mem::replace(&mut self.window_indexes, later) {
+            base.leave_window(index);
         }
     }
 
-    fn protocol_error(&mut self, base: &mut Base) {
+    fn refuse_link(&mut self, base: &mut Base, reason: RefuseReason) {
         if let Some(current) = self.current.take() {
-            refuse(base, current.data, RefuseReason::Protocol);
+            refuse(base, current.data, reason);
             if let Some(resync) = current.resync {
                 base.close(resync);
             }
@@ -401,10 +389,10 @@ impl Secondary {
 
     /// Advances a clean shutdown, whether the primary or this daemon asked for it.
     fn advance_shutdown(&mut self, base: &mut Base) {
-        if self.stopped || !(self.bye || self.leaving) || (base.is_busy() && base.clean == super::base::Clean::No) {
+        if self.stopped || !(self.bye || self.leaving) || (base.is_busy() && base.clean == Clean::No) {
             return;
         }
-        if self.bye && base.clean == super::base::Clean::No {
+        if self.bye && base.clean == Clean::No {
             // `Bye` means that all members are equal and flushed.
             base.prune_window(|_| true);
             self.window_indexes.clear();

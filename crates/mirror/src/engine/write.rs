@@ -90,7 +90,7 @@ impl Primary {
         let Some(write) = self.waiting_writes.remove(&ticket) else { return };
         let seq = self.next_seq;
         self.next_seq += 1;
-        let place = base.enter_window(self.session, seq, write.range);
+        let window_index = base.enter_window(self.session, seq, write.range);
         self.mark_for_non_members(base, write.range);
         let waiting: BTreeSet<ReplicaId> = self
             .peers
@@ -99,7 +99,7 @@ impl Primary {
             .map(|peer| peer.rid)
             .collect();
         let WaitingWrite { request, range, content, fua } = write;
-        let write = Write { request, range, content, fua, waiting, acked: false, window_index: place };
+        let write = Write { request, range, content, fua, waiting, acked: false, window_index };
         let stable = self.stable();
         for peer in self.peers.values_mut().filter(|peer| peer.receives_writes()) {
             send_write(base, peer, seq, &write, stable);

@@ -27,16 +27,12 @@ const MAX_WRITE: u32 = 1 << 20;
 const ATTRIBUTE_TTL: Duration = Duration::ZERO;
 
 /// A flag that cuts off access to the disk.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Gate {
     closed: AtomicBool,
 }
 
 impl Gate {
-    pub fn new() -> Arc<Self> {
-        Arc::new(Self { closed: AtomicBool::new(false) })
-    }
-
     /// Stops all further requests from reaching the disk.
     pub fn close(&self) {
         self.closed.store(true, Ordering::SeqCst);

@@ -93,7 +93,7 @@ impl Mount {
         if Path::new(&name).file_name() != Some(&name) {
             return Err(MountError::Name { name });
         }
-        let gate = Gate::new();
+        let gate = Arc::new(Gate::default());
         let files = DiskFile::new(name.clone(), device, runtime.clone(), gate.clone());
         // Mounting blocks, because the kernel queries the new file system before it returns.
         let mounted = runtime.spawn_blocking(move || {
@@ -135,9 +135,7 @@ impl Mount {
 }
 
 /// Removes a stale mount that a previous daemon left on `mountpoint`, if there is one.
-///
-/// # Errors
-/// [`MountError::InUse`] if the mount is active or not ours; otherwise the error of the system call.
+/// Fails with [`MountError::InUse`] if the mount is active or not ours.
 pub async fn clear(mountpoint: &Path) -> Result<(), MountError> {
     let mountpoint = mountpoint.to_owned();
     let cleared = tokio::task::spawn_blocking(move || {

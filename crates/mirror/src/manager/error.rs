@@ -136,6 +136,12 @@ pub enum ReplicaManagerError {
     },
 }
 
+impl ReplicaManagerError {
+    pub(super) fn files(attempt: &'static str, disk: DiskId, replica: ReplicaId, source: BackingError) -> Self {
+        Self::Files { attempt, disk, replica, source: Box::new(source) }
+    }
+}
+
 fn because(why: &Option<String>) -> String {
     why.as_ref().map_or_else(String::new, |why| format!(": {why}"))
 }

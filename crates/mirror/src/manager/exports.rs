@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use model::{DiskId, RunId};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::ReplicaManagerError;
 use nbd::device::Device;
@@ -40,7 +40,7 @@ impl Exports {
 
     /// Exports a disk to a run, unless the run has ended.
     pub fn offer(&self, disk: DiskId, run: RunId, device: Arc<dyn Device>) -> Result<(), ReplicaManagerError> {
-        let ended = self.ended();
+        let ended = self.ended.lock();
         if ended.get(&disk).is_some_and(|last| run <= *last) {
             return Ok(());
         }
@@ -54,7 +54,7 @@ impl Exports {
     /// requests.
     pub async fn end(&self, disk: DiskId, run: RunId, refuse: impl FnOnce()) {
         let removed = {
-            let mut ended = self.ended();
+            let mut ended = self.ended.lock();
             let last = ended.entry(disk).or_insert(run);
             *last = run.max(*last);
             self.table.remove(&name(disk, run))
@@ -71,10 +71,6 @@ impl Exports {
         for name in self.table.names().iter().filter(|name| name.starts_with(&prefix)) {
             drop(self.table.remove(name));
         }
-    }
-
-    fn ended(&self) -> MutexGuard<'_, BTreeMap<DiskId, RunId>> {
-        self.ended.lock()
     }
 }
 

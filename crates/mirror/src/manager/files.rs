@@ -72,16 +72,11 @@ impl ReplicaDir {
         let make = if born_in_sync { Superblock::new_in_sync } else { Superblock::added };
         let superblock = make(disk, replica, size, incarnation, mode);
         let paths = self.paths(disk, replica);
-        let failed = |source| ReplicaManagerError::Files { attempt: "make", disk, replica, source: Box::new(source) };
+        let failed = |source| ReplicaManagerError::files("make", disk, replica, source);
         // Data without a meta file is the leftover of an interrupted attempt, which never reported success.
         Backing::remove(&paths, false).await.map_err(failed)?;
         if let Some(device) = device {
-            let data = paths.data.clone();
-            link_device(&paths.data, &device).map_err(|source| ReplicaManagerError::Io {
-                attempt: "make",
-                path: data,
-                source,
-            })?;
+            link_device(&paths.data, &device).map_err(|source| cannot_make(&paths.data, source))?;
             return Backing::adopt(&paths, &superblock).await.map_err(failed);
         }
         let created = match sparse {
@@ -114,11 +109,8 @@ impl ReplicaDir {
             join_result(spawn_blocking(move || statvfs(&path).map_err(io::Error::from)).await).map_err(failed)?;
         let available = stat.blocks_available().saturating_mul(stat.fragment_size());
         if bytes > available {
-            return Err(ReplicaManagerError::NoSpace {
-                path: self.0.clone(),
-                needed_mib: bytes.div_ceil(1 << 20),
-                available_mib: available >> 20,
-            });
+            let (needed_mib, available_mib) = (bytes.div_ceil(1 << 20), available >> 20);
+            return Err(ReplicaManagerError::NoSpace { path: self.0.clone(), needed_mib, available_mib });
         }
         Ok(())
     }
@@ -140,13 +132,16 @@ async fn create_dir_durably(path: PathBuf) -> Result<(), ReplicaManagerError> {
         fs::DirBuilder::new().recursive(true).mode(0o750).create(&dir)?;
         fsutil::sync_parent(&dir)
     };
-    join_result(spawn_blocking(make).await).map_err(|source| ReplicaManagerError::Io { attempt: "make", path, source })
+    join_result(spawn_blocking(make).await).map_err(|source| cannot_make(&path, source))
 }
 
 /// Creates a directory for files that do not survive a reboot.
 pub(super) fn create_run_dir(path: &Path) -> Result<(), ReplicaManagerError> {
-    let made = fs::DirBuilder::new().recursive(true).mode(0o755).create(path);
-    made.map_err(|source| ReplicaManagerError::Io { attempt: "make", path: path.to_owned(), source })
+    fs::DirBuilder::new().recursive(true).mode(0o755).create(path).map_err(|source| cannot_make(path, source))
+}
+
+fn cannot_make(path: &Path, source: io::Error) -> ReplicaManagerError {
+    ReplicaManagerError::Io { attempt: "make", path: path.to_owned(), source }
 }
 
 /// Derives a UUID from a boot ID, which may be any string.

@@ -50,24 +50,16 @@ pub trait KernelDisk: Send + Sync {
     fn id(&self) -> DiskId;
 
     /// Waits until the run may use the device, and returns its path.
-    ///
-    /// # Errors
-    /// Fails if that takes longer than `within`.
-    async fn wait_usable(&self, part: RunRole, within: Duration) -> Result<PathBuf, ReplicaManagerError>;
+    async fn wait_usable(&self, role: RunRole, within: Duration) -> Result<PathBuf, ReplicaManagerError>;
 
     /// Demotes the device once all runs up to `run` have ended, before the disk is disowned.
-    ///
-    /// # Errors
-    /// Fails after `within`, typically because the device is still open.
+    /// A timeout typically means that the device is still open.
     async fn release(&self, run: Option<RunId>, within: Duration) -> Result<(), ReplicaManagerError>;
 
     /// Waits until the Raft log records that writes were acknowledged here without the peer (protocol, 7.2).
     async fn wait_solo_recorded(&self, what: &'static str, within: Duration) -> Result<(), ReplicaManagerError>;
 
     /// Returns the hexadecimal SHA-256 of each `chunk` bytes of the local replica. The disk must not be in use.
-    ///
-    /// # Errors
-    /// Fails if the device cannot be read.
     async fn digests(&self, chunk: u64) -> Result<Vec<String>, ReplicaManagerError>;
 
     /// Returns the replica's status, in the terms of `/proc/drbd`.

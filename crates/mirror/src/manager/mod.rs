@@ -13,7 +13,6 @@
 //! - A removed replica is not reopened, even if a stale state still lists it.
 //! - A connection reaches a replica only if it comes from the node that has the replica named in its Hello.
 
-mod digest;
 mod error;
 mod exports;
 mod files;
@@ -22,6 +21,7 @@ mod runs;
 mod status;
 mod stranded;
 mod task;
+mod verify;
 pub mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,7 +34,7 @@ use model::{DiskId, NodeId, ReplicaId, RunId, State};
 use parking_lot::Mutex;
 use rpc::Identity;
 use tokio::net::TcpListener;
-use tokio::sync::{Notify, broadcast, watch};
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
 pub use error::ReplicaManagerError;
@@ -46,7 +46,7 @@ pub use stranded::{Stranded, can_move};
 
 use crate::backing::BootLocation;
 use crate::driver::{Authority, Connector, Driver, Incoming, Lease, Progress, RunDevice, accept};
-use crate::engine::{Config, Event, Notice};
+use crate::engine::{Config, Event};
 use exports::Exports;
 use files::ReplicaDir;
 use nbd::device::Device;
@@ -55,8 +55,6 @@ use task::Slot;
 
 /// The NBD socket's name in the run directory.
 const SOCKET: &str = "disks.nbd";
-/// Capacity of the notice channel.
-const NOTICE_CAPACITY: usize = 1024;
 /// How long to wait for a newly assigned replica to be opened.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long replicas may take for a clean shutdown when the daemon stops.
@@ -103,7 +101,6 @@ struct Shared {
     authority: Arc<dyn Authority>,
     connector: Arc<Connector>,
     exports: Exports,
-    notices: broadcast::Sender<(DiskId, Notice)>,
     slots: watch::Sender<Slots>,
     /// Replicas that were or are being removed. They are not opened even if a stale state still lists them.
     removed: Mutex<BTreeSet<ReplicaId>>,
@@ -129,7 +126,7 @@ pub struct ReplicaManager {
 
 impl std::fmt::Debug for ReplicaManager {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Keeper").field(&self.shared.config).finish()
+        f.debug_tuple("ReplicaManager").field(&self.shared.config).finish()
     }
 }
 
@@ -142,9 +139,6 @@ impl Drop for ReplicaManager {
 impl ReplicaManager {
     /// Starts listening for peers and guests, and opens the replicas assigned to this node. Must be called within a
     /// multi-threaded tokio runtime.
-    ///
-    /// # Errors
-    /// [`ReplicaManagerError`] if a port, socket or directory is unavailable, or the certificate is unusable.
     pub async fn start(
         config: ReplicaManagerConfig,
         identity: Arc<Identity>,
@@ -172,7 +166,6 @@ impl ReplicaManager {
             connector: Arc::new(Connector::new(identity.clone(), Box::new(addresses))),
             authority,
             exports,
-            notices: broadcast::Sender::new(NOTICE_CAPACITY),
             slots: watch::Sender::new(Slots { by_disk: BTreeMap::new(), closed: false }),
             removed: Mutex::default(),
             changed: Notify::new(),
@@ -211,13 +204,10 @@ impl ReplicaManager {
     }
 
     /// Creates a replica's files. Does nothing if they exist, and creates nothing if there is not enough space.
-    ///
-    /// # Errors
-    /// [`ReplicaManagerError::NoSpace`], or a file system error.
     pub async fn create(&self, new: NewReplica) -> Result<(), ReplicaManagerError> {
         let (disk, replica) = (new.disk, new.replica);
         self.shared.dir.create(new).await?;
-        self.shared.removed().remove(&replica);
+        self.shared.removed.lock().remove(&replica);
         if let Some(slot) = self.shared.slot(disk) {
             slot.files.notify_one();
         }
@@ -226,26 +216,17 @@ impl ReplicaManager {
     }
 
     /// Discards the divergent writes of this node's kernel DRBD replica after a split brain.
-    ///
-    /// # Errors
-    /// A file system error.
     pub fn discard_diverged_in_kernel(&self, disk: DiskId) -> Result<(), ReplicaManagerError> {
         self.drbd.discard_diverged(disk)
     }
 
     /// Records a kernel DRBD replica on a zeroed block device.
-    ///
-    /// # Errors
-    /// A file system error.
     pub fn create_in_kernel(&self, disk: DiskId, replica: ReplicaId, device: &Path) -> Result<(), ReplicaManagerError> {
         self.drbd.create(disk, replica, device)
     }
 
     /// Waits until the run may use a kernel DRBD disk, as its owner or, with `standby`, as a migration target. Returns
-    /// the device path.
-    ///
-    /// # Errors
-    /// [`ReplicaManagerError::TimedOut`]; the device may still become usable later.
+    /// the device path. After a timeout the device may still become usable.
     pub async fn kernel_device(
         &self,
         disk: DiskId,
@@ -254,26 +235,22 @@ impl ReplicaManager {
         within: Duration,
     ) -> Result<PathBuf, ReplicaManagerError> {
         let start = tokio::time::Instant::now();
-        let part = if standby { RunRole::Incoming(run) } else { RunRole::Serving(run) };
+        let role = if standby { RunRole::Incoming(run) } else { RunRole::Serving(run) };
         let found = self.drbd.wait_for(disk, within).await?;
-        found.wait_usable(part, within.saturating_sub(start.elapsed())).await
+        found.wait_usable(role, within.saturating_sub(start.elapsed())).await
     }
 
     /// Closes a replica and removes its files. A missing replica is not an error.
-    ///
-    /// # Errors
-    /// A file system error.
     pub async fn remove(&self, disk: DiskId, replica: ReplicaId) -> Result<(), ReplicaManagerError> {
         if self.drbd.has(disk, replica) || self.drbd.disk(disk).is_some() {
             return self.drbd.remove(disk, replica).await;
         }
-        self.shared.removed().insert(replica);
-        let slot = self.shared.slot(disk).filter(|slot| slot.replica == replica);
-        if let Some(slot) = slot {
+        self.shared.removed.lock().insert(replica);
+        if let Some(slot) = self.shared.slot(disk).filter(|slot| slot.replica == replica) {
             slot.stop().await;
         }
         self.shared.changed.notify_one();
-        let failed = |source| ReplicaManagerError::Files { attempt: "remove", disk, replica, source: Box::new(source) };
+        let failed = |source| ReplicaManagerError::files("remove", disk, replica, source);
         self.shared.dir.remove(disk, replica).await.map_err(failed)?;
         self.shared.boot_location.remove(replica).map_err(failed)
     }
@@ -284,9 +261,6 @@ impl ReplicaManager {
     }
 
     /// Returns the size in bytes of this node's replica. During a resize it grows before the replicated state does.
-    ///
-    /// # Errors
-    /// [`ReplicaManagerError::NotOpen`].
     pub async fn size(&self, disk: DiskId) -> Result<u64, ReplicaManagerError> {
         Ok(self.open_slot(disk, OPEN_TIMEOUT).await?.1.size())
     }
@@ -297,9 +271,6 @@ impl ReplicaManager {
     }
 
     /// Grows this node's replica to `size` bytes. A block device must have been resized already.
-    ///
-    /// # Errors
-    /// [`ReplicaManagerError::NoSpace`], [`ReplicaManagerError::NotOpen`], or a file system error.
     pub async fn grow(&self, disk: DiskId, size: u64) -> Result<(), ReplicaManagerError> {
         if self.drbd.disk(disk).is_some() {
             // The DRBD device is resized later, once it is in use and both backing devices have grown.
@@ -310,20 +281,14 @@ impl ReplicaManager {
         if self.device_of(disk, replica).is_none() {
             self.shared.dir.check_free_space(size.saturating_sub(driver.size())).await?;
         }
-        match driver.grow(size).await {
-            Some(Ok(())) => Ok(()),
-            Some(Err(source)) => {
-                Err(ReplicaManagerError::Files { attempt: "enlarge", disk, replica, source: Box::new(source) })
-            }
-            None => Err(ReplicaManagerError::NotOpen { disk, why: slot.progress.borrow().failed.clone() }),
-        }
+        let grown =
+            driver.grow(size).await.ok_or_else(|| ReplicaManagerError::NotOpen { disk, why: slot.failure() })?;
+        grown.map_err(|source| ReplicaManagerError::files("enlarge", disk, replica, source))
     }
 
     /// Waits until all replicas of this node are durably strict, as requested through [`ReplicaManagerConfig::strict`].
     /// Unusable replicas are skipped, unless they may hold writes that the other members lack.
-    ///
-    /// # Errors
-    /// [`ReplicaManagerError::TimedOut`]; they may still become strict later.
+    /// After a timeout the replicas may still become strict.
     pub async fn wait_all_strict(&self, within: Duration) -> Result<(), ReplicaManagerError> {
         let start = tokio::time::Instant::now();
         let (what, state) = ("switched to strict mode", self.state());
@@ -359,85 +324,19 @@ impl ReplicaManager {
                 }
             };
             if tokio::time::timeout_at(start + within, strict).await.is_err() {
-                let why = slot.progress.borrow().failed.clone();
-                return Err(ReplicaManagerError::TimedOut { disk, what, within, why });
+                return Err(ReplicaManagerError::TimedOut { disk, what, within, why: slot.failure() });
             }
         }
-        Ok(())
-    }
-
-    /// Starts an online verification of a disk served by this node, unless one is in progress. With `repair`, differing
-    /// blocks are copied to the other members. [`ReplicaStatus::verify`] reports progress and results.
-    ///
-    /// # Errors
-    /// [`ReplicaManagerError::NotOpen`] or [`ReplicaManagerError::NotServed`].
-    pub async fn verify(&self, disk: DiskId, repair: bool) -> Result<(), ReplicaManagerError> {
-        self.start_verify(disk, Event::Verify(repair)).await
-    }
-
-    /// Like [`Self::verify`], but copies differing blocks from the replica on `node` to all others.
-    ///
-    /// # Errors
-    /// As for [`Self::verify`].
-    pub async fn repair_from(&self, disk: DiskId, node: NodeId) -> Result<(), ReplicaManagerError> {
-        let source = views::find(&self.state(), disk).and_then(|(_, mirror)| Some(mirror.replica_on(node)?.0));
-        let missing =
-            || ReplicaManagerError::NotOpen { disk, why: Some("the node to copy from has no replica".to_owned()) };
-        self.start_verify(disk, Event::RepairFrom(source.ok_or_else(missing)?)).await
-    }
-
-    async fn start_verify(&self, disk: DiskId, event: Event) -> Result<(), ReplicaManagerError> {
-        if self.drbd.disk(disk).is_some() {
-            let why = "use 'drbdadm verify' to compare its replicas".to_owned();
-            return Err(ReplicaManagerError::Drbd { disk, why });
-        }
-        let (slot, driver) = self.open_slot(disk, OPEN_TIMEOUT).await?;
-        if slot.progress.borrow().serving.is_none() {
-            return Err(ReplicaManagerError::NotServed { disk });
-        }
-        driver.event(event);
         Ok(())
     }
 
     /// Returns the disk as the guest of `run` sees it, for use without NBD.
-    ///
-    /// # Errors
-    /// [`ReplicaManagerError::NotOpen`].
     pub fn device(&self, disk: DiskId, run: RunId) -> Result<Arc<dyn Device>, ReplicaManagerError> {
         let slot = self.shared.slot(disk);
-        match slot.as_ref().and_then(|slot| Some((slot.driver.clone(), slot.driver.borrow().clone()?))) {
+        match slot.as_ref().and_then(|slot| Some((slot.driver.clone(), slot.current_driver()?))) {
             Some((drivers, driver)) => Ok(self.shared.device(drivers, &driver, run)),
-            None => {
-                Err(ReplicaManagerError::NotOpen { disk, why: slot.and_then(|it| it.progress.borrow().failed.clone()) })
-            }
+            None => Err(ReplicaManagerError::NotOpen { disk, why: slot.and_then(|it| it.failure()) }),
         }
-    }
-
-    /// Returns the hexadecimal SHA-256 of each `chunk` bytes of this node's replica; the last chunk may be shorter.
-    /// First checks with a barrier that the disk has no primary. Holes are not read.
-    ///
-    /// # Errors
-    /// [`ReplicaManagerError::Served`]; [`ReplicaManagerError::NotOpen`], also without a quorum; or a read error.
-    pub async fn digests(&self, disk: DiskId, chunk: u64) -> Result<Vec<String>, ReplicaManagerError> {
-        let no_quorum =
-            || ReplicaManagerError::NotOpen { disk, why: Some("the cluster's quorum is unreachable".to_owned()) };
-        let state = self.shared.authority.barrier().await.ok_or_else(no_quorum)?;
-        if views::find(&state, disk).is_some_and(|(_, mirror)| mirror.primary.is_some()) {
-            return Err(ReplicaManagerError::Served { disk });
-        }
-        if let Some(found) = self.drbd.disk(disk) {
-            return found.digests(chunk).await;
-        }
-        let (slot, driver) = self.open_slot(disk, OPEN_TIMEOUT).await?;
-        let not_open = || ReplicaManagerError::NotOpen { disk, why: slot.progress.borrow().failed.clone() };
-        let backing = driver.backing().await.ok_or_else(not_open)?;
-        let replica = slot.replica;
-        digest::digests(&backing, chunk).await.map_err(|source| ReplicaManagerError::Files {
-            attempt: "read",
-            disk,
-            replica,
-            source: Box::new(source),
-        })
     }
 
     /// Returns the status of this node's replicas, sorted by disk.
@@ -446,8 +345,7 @@ impl ReplicaManager {
         let slots = self.shared.slots.borrow().by_disk.clone();
         let queries = slots.iter().map(|(disk, slot)| async {
             let (_, mirror) = views::find(&state, *disk)?;
-            let driver = slot.driver.borrow().clone();
-            let report = match &driver {
+            let report = match slot.current_driver() {
                 Some(driver) => tokio::time::timeout(STATUS_TIMEOUT, driver.report()).await.ok().flatten(),
                 None => None,
             };
@@ -462,7 +360,7 @@ impl ReplicaManager {
 
     /// Returns when this node's replica of a disk was last written to or opened, if known.
     pub async fn last_change(&self, disk: DiskId) -> Option<std::time::Instant> {
-        let driver = self.shared.slot(disk)?.driver.borrow().clone()?;
+        let driver = self.shared.slot(disk)?.current_driver()?;
         Some(driver.report().await?.changed)
     }
 
@@ -471,12 +369,7 @@ impl ReplicaManager {
         self.shared.slot(disk).map(|slot| slot.progress.subscribe())
     }
 
-    /// Subscribes to the notices of all replicas. A slow receiver loses the oldest and gets a lag error.
-    pub fn notices(&self) -> broadcast::Receiver<(DiskId, Notice)> {
-        self.shared.notices.subscribe()
-    }
-
-    /// Shuts down cleanly. Secondaries say goodbye to their primaries; primaries keep their role. Running guests are
+    /// Shuts down cleanly. Secondaries send `Bye` to their primaries; primaries keep their role. Running guests are
     /// disconnected without a reply and reconnect to the next daemon.
     pub async fn shutdown(&self) {
         let server = self.server.lock().take();
@@ -488,8 +381,7 @@ impl ReplicaManager {
         self.tasks.lock().await.shutdown().await;
         let slots = self.shared.close();
         let shutdowns = slots.values().map(|slot| async move {
-            let driver = slot.driver.borrow().clone();
-            if let Some(driver) = driver {
+            if let Some(driver) = slot.current_driver() {
                 driver.event(Event::Shutdown);
                 let mut progress = slot.progress.subscribe();
                 let stopped = progress.wait_for(|progress| progress.stopped || progress.failed.is_some());
@@ -517,8 +409,7 @@ impl ReplicaManager {
         if let Ok(Ok(progress)) = waited {
             return Ok((progress.clone(), driver));
         }
-        let why = slot.progress.borrow().failed.clone();
-        Err(ReplicaManagerError::TimedOut { disk, what, within, why })
+        Err(ReplicaManagerError::TimedOut { disk, what, within, why: slot.failure() })
     }
 
     /// Waits until a disk's replica is open.
@@ -544,7 +435,7 @@ impl ReplicaManager {
             }
         };
         let opened = tokio::time::timeout(within, open).await.ok().flatten();
-        let why = || found.and_then(|slot| slot.progress.borrow().failed.clone());
+        let why = || found.and_then(|slot| slot.failure());
         opened.ok_or_else(|| ReplicaManagerError::NotOpen { disk, why: why() })
     }
 }
@@ -569,10 +460,6 @@ impl Shared {
         taken
     }
 
-    fn removed(&self) -> parking_lot::MutexGuard<'_, BTreeSet<ReplicaId>> {
-        self.removed.lock()
-    }
-
     fn me(&self, state: &State) -> Option<model::NodeGeneration> {
         let node = self.config.node;
         views::current_generation(state, node, &self.config.boot)
@@ -588,7 +475,7 @@ impl Shared {
             .and_then(|(_, mirror)| mirror.replicas.get(&hello.from))
             .is_some_and(|replica| replica.node == peer);
         let slot = self.slot(hello.disk).filter(|slot| slot.replica == hello.to);
-        let driver = slot.and_then(|slot| slot.driver.borrow().clone());
+        let driver = slot.and_then(|slot| slot.current_driver());
         match driver {
             Some(driver) if is_peer => driver.incoming(incoming),
             _ => {
@@ -604,7 +491,7 @@ async fn reconcile_replicas(shared: Arc<Shared>) {
     let mut stopping = JoinSet::new();
     loop {
         let mut wanted = views::replicas_on(&states.borrow_and_update(), shared.config.node);
-        wanted.retain(|_, replica| !shared.removed().contains(replica));
+        wanted.retain(|_, replica| !shared.removed.lock().contains(replica));
         let mut gone = Vec::new();
         shared.slots.send_if_modified(|slots| {
             if slots.closed {

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use model::{DiskId, Epoch, RunId, Uuid};
 
-use super::RunRole;
 use super::task::Slot;
-use super::{Export, OPEN_TIMEOUT, ReplicaManager, ReplicaManagerError, views};
+use super::{Export, OPEN_TIMEOUT, ReplicaManager, ReplicaManagerError, RunRole, views};
 use crate::driver::{Driver, Progress};
 use crate::engine::Event;
 
@@ -15,10 +14,7 @@ const RELEASE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 impl ReplicaManager {
     /// Waits until this node's replica admits the run, and returns its export. A committed entry must have assigned the
-    /// run to this node.
-    ///
-    /// # Errors
-    /// [`ReplicaManagerError::TimedOut`]; the run may still be admitted later.
+    /// run to this node. After a timeout the run may still be admitted.
     pub async fn serving(&self, disk: DiskId, run: RunId, within: Duration) -> Result<Export, ReplicaManagerError> {
         let admitted = |progress: &Progress| progress.serving.is_some_and(|(_, served)| served == Some(run));
         self.wait(disk, "served", within, |_, _| {}, admitted).await?;
@@ -27,9 +23,6 @@ impl ReplicaManager {
     }
 
     /// Like [`Self::serving`], but also for kernel DRBD disks, which have no export.
-    ///
-    /// # Errors
-    /// [`ReplicaManagerError::TimedOut`].
     pub async fn admits(&self, disk: DiskId, run: RunId, within: Duration) -> Result<(), ReplicaManagerError> {
         match self.drbd.disk(disk) {
             Some(found) => found.wait_usable(RunRole::Serving(run), within).await.map(drop),
@@ -39,9 +32,6 @@ impl ReplicaManager {
 
     /// Exports the disk to the run on a migration target (protocol, H2): reads are served for probing, flushes succeed,
     /// and writes wait until the run is admitted.
-    ///
-    /// # Errors
-    /// [`ReplicaManagerError::NotOpen`].
     pub async fn standby(&self, disk: DiskId, run: RunId) -> Result<Export, ReplicaManagerError> {
         let (_, driver) = self.open_slot(disk, OPEN_TIMEOUT).await?;
         driver.event(Event::Standby(run));
@@ -50,11 +40,8 @@ impl ReplicaManager {
     }
 
     /// Quiesces the disk for a migration (H4), so that every acknowledged write is flushed on all members. Returns the
-    /// epoch and the last write's sequence number.
-    ///
-    /// # Errors
-    /// [`ReplicaManagerError::TimedOut`]; the disk may still be quiesced later. [`ReplicaManagerError::NotPrepared`] or
-    /// [`ReplicaManagerError::NoQuorum`] if the migration is not known to be pending, since nothing would resume the disk.
+    /// epoch and the last write's sequence number. After a timeout the disk may still be quiesced. Fails unless the
+    /// migration is known to be pending, since nothing would resume the disk.
     pub async fn quiesce(
         &self,
         disk: DiskId,
@@ -90,9 +77,7 @@ impl ReplicaManager {
     }
 
     /// Admits the disk's run again, after checking with a barrier that its migration was cancelled.
-    ///
-    /// # Errors
-    /// [`ReplicaManagerError::NotCancelled`] or [`ReplicaManagerError::NoQuorum`]; the guest must not be resumed.
+    /// After an error the guest must not be resumed.
     pub async fn resume(&self, disk: DiskId, migration: Uuid) -> Result<(), ReplicaManagerError> {
         let state = self.shared.authority.barrier().await.ok_or(ReplicaManagerError::NoQuorum { migration })?;
         let me = self.shared.me(&state);
@@ -117,15 +102,13 @@ impl ReplicaManager {
     /// Permanently removes the export of a run whose hypervisor has exited, and rejects its pending requests.
     /// Idempotent.
     pub async fn end_run(&self, disk: DiskId, run: RunId) {
-        let driver = self.shared.slot(disk).and_then(|slot| slot.driver.borrow().clone());
+        let driver = self.shared.slot(disk).and_then(|slot| slot.current_driver());
         let refuse = || driver.into_iter().for_each(|driver| driver.event(Event::EndRun(run)));
         self.shared.exports.end(disk, run, refuse).await;
     }
 
     /// Releases a disk cleanly after its run has ended (protocol, 5.7), before it is disowned.
-    ///
-    /// # Errors
-    /// [`ReplicaManagerError::TimedOut`]; the disk may still be released later.
+    /// That may still happen after a timeout.
     pub async fn release(&self, disk: DiskId, within: Duration) -> Result<(), ReplicaManagerError> {
         if let Some(found) = self.drbd.disk(disk) {
             let run = views::find(&self.state(), disk).and_then(|(_, mirror)| mirror.run);
@@ -140,8 +123,7 @@ impl ReplicaManager {
         let retry = async {
             loop {
                 tokio::time::sleep(RELEASE_RETRY_INTERVAL).await;
-                let slot = self.shared.slot(disk);
-                let driver = slot.and_then(|slot| slot.driver.borrow().clone());
+                let driver = self.shared.slot(disk).and_then(|slot| slot.current_driver());
                 driver.into_iter().for_each(|driver| driver.event(Event::Release));
             }
         };

@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use crate::driver::{Counters, Progress, Report, Resync};
 use crate::engine::{PeerStatus as Link, RoleStatus, VerifyStatus};
 
-macro_rules! words {
-    ($($word:ident)*) => {
-        $(impl fmt::Display for $word {
+macro_rules! display_as_debug {
+    ($($name:ident)*) => {
+        $(impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 fmt::Debug::fmt(self, f)
             }
@@ -18,7 +18,7 @@ macro_rules! words {
     };
 }
 
-words!(Role DiskState Connection);
+display_as_debug!(Role DiskState Connection);
 
 /// Role of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -45,7 +45,7 @@ impl ReplicaManager {
                 let run = self.outdate_own(*disk, slot).await?;
                 return Some((run, Stranded::Unusable(progress.failed.unwrap_or_default())));
             }
-            let driver = slot.driver.borrow().clone().filter(|_| progress.suspended)?;
+            let driver = slot.current_driver().filter(|_| progress.suspended)?;
             let run = tokio::time::timeout(STATUS_TIMEOUT, driver.report()).await.ok()??.status.stranded?;
             Some((run, Stranded::LostWrites))
         });
@@ -55,8 +55,8 @@ impl ReplicaManager {
     /// Removes a replica that cannot be opened from the in-sync set, as its engine would (O5). Returns the run that
     /// waits for it, if that can be restarted elsewhere.
     async fn outdate_own(&self, disk: DiskId, slot: &Slot) -> Option<RunId> {
-        let (place, replica) = (self.shared.boot_location.clone(), slot.replica);
-        let record = tokio::task::spawn_blocking(move || place.read(disk, replica)).await.ok()?;
+        let (location, replica) = (self.shared.boot_location.clone(), slot.replica);
+        let record = tokio::task::spawn_blocking(move || location.read(disk, replica)).await.ok()?;
         let waiting = |state: &Arc<State>| {
             let (by, (_, mirror)) = (self.shared.me(state)?, views::find(state, disk)?);
             let run = views::run_of(mirror, by).filter(|_| can_move(state, disk, by.node, record.as_ref()))?;

@@ -51,6 +51,16 @@ impl Slot {
         Self { replica, driver: drivers, progress: seen, files, stop, task: task.into() }
     }
 
+    /// Returns the replica's driver, if it is open.
+    pub fn current_driver(&self) -> Option<Driver> {
+        self.driver.borrow().clone()
+    }
+
+    /// Returns why the replica is not running, if that is known.
+    pub fn failure(&self) -> Option<String> {
+        self.progress.borrow().failed.clone()
+    }
+
     /// Closes the replica and waits until its I/O has completed.
     pub async fn stop(&self) {
         self.stop.send_replace(true);
@@ -141,9 +151,9 @@ impl ReplicaTask {
         states: &mut watch::Receiver<Arc<State>>,
         failures: &mut u32,
     ) -> (Driver, DriverTask, Generation) {
-        let Shared { config, .. } = &*self.shared;
+        let config = &self.shared.config;
         loop {
-            let generation = wait_for_generation(states, self.shared.config.node, &self.shared.config.boot).await;
+            let generation = wait_for_generation(states, config.node, &config.boot).await;
             if !self.shared.dir.has(self.disk, self.replica) {
                 // A job is about to create the files, or their file system is not mounted yet.
                 if tokio::time::timeout(REOPEN_DELAY, self.files.notified()).await.is_err() {
@@ -155,7 +165,7 @@ impl ReplicaTask {
             let mut engine = config.engine.clone();
             // Scale with the lease duration; otherwise a node that pauses within its lease would have its replicas
             // outdated repeatedly.
-            engine.t_peer_ms = (engine.t_peer_ms as f64 * super::views::stretch(&states.borrow())) as u64;
+            engine.t_peer_ms = (engine.t_peer_ms as f64 * views::stretch(&states.borrow())) as u64;
             let context = DriverContext {
                 disk: self.disk,
                 node: config.node,
@@ -166,7 +176,6 @@ impl ReplicaTask {
                 connector: self.shared.connector.clone(),
                 lease: config.lease.clone(),
                 progress: self.progress.clone(),
-                notices: self.shared.notices.clone(),
             };
             let paths = self.shared.dir.paths(self.disk, self.replica);
             let mut opening = std::pin::pin!(Driver::open(context, &paths, &self.shared.boot_location));

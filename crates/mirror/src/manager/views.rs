@@ -48,11 +48,8 @@ pub fn rates(state: &State, node: NodeId) -> (u64, u64) {
 
 /// Returns a node's generation, if it joined in this boot and has not been declared dead.
 pub fn current_generation(state: &State, node: NodeId, boot: &str) -> Option<Generation> {
-    state
-        .nodes
-        .get(&node)
-        .filter(|it| it.boot == boot && it.generation != Generation(0) && !it.dead)
-        .map(|it| it.generation)
+    let found = state.nodes.get(&node)?;
+    (found.boot == boot && found.generation != Generation(0) && !found.dead).then_some(found.generation)
 }
 
 /// Returns the run that `me` may serve as the disk's primary.
@@ -72,7 +69,7 @@ pub fn prepared_for(instance: &Instance, me: NodeGeneration) -> Option<RunId> {
     incoming.or(instance.standby.filter(|standby| standby.to == me).map(|standby| standby.run))
 }
 
-/// See [`model::stretch`].
+/// Returns the factor by which the cluster's timeouts are scaled ([`model::timeout_scale`]).
 pub fn stretch(state: &State) -> f64 {
     state.cluster.as_ref().map_or(1.0, |cluster| model::timeout_scale(cluster.lease_ms))
 }

@@ -86,14 +86,9 @@ pub fn encode(frame: &Frame) -> Encoded {
 }
 
 /// Removes the first frame from `received`, or returns `None` if it is incomplete. Never allocates for bytes that have
-/// not arrived.
-///
-/// # Errors
-/// After a [`DecodeError`] the connection must be closed.
+/// not arrived. After an error the connection must be closed.
 pub fn decode(received: &mut BytesMut) -> Result<Option<Frame>, DecodeError> {
-    let Some(header) = received.get(..HEADER_LEN) else {
-        return Ok(None);
-    };
+    let Some(header) = received.get(..HEADER_LEN) else { return Ok(None) };
     let number = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
     if header[..2] != MAGIC {
         return Err(DecodeError::Magic);
@@ -115,10 +110,7 @@ pub fn decode(received: &mut BytesMut) -> Result<Option<Frame>, DecodeError> {
     if checksum(&header[..12], &body, &frame) != crc {
         return Err(DecodeError::Checksum);
     }
-    match Reader::new(&body, frame).frame(kind) {
-        Some(frame) => Ok(Some(frame)),
-        None => Err(DecodeError::Body { kind }),
-    }
+    Reader::new(&body, frame).frame(kind).map(Some).ok_or(DecodeError::Body { kind })
 }
 
 fn checksum(header: &[u8], body: &[u8], data: &[u8]) -> u32 {

@@ -1,6 +1,6 @@
 //! Encoding and decoding of frame bodies.
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use model::{DiskId, Epoch, Generation, Incarnation, MirrorMode, ReplicaId, Uuid, Version};
 
 use super::{
@@ -12,216 +12,130 @@ const MAX_BOOT: usize = 256;
 
 /// Returns the kind, body and data of a frame.
 pub(super) fn body_of(frame: &Frame) -> (u8, Vec<u8>, Bytes) {
-    let mut out = Writer(Vec::new());
-    let mut data = Bytes::new();
-    let kind = match frame {
-        Frame::Hello(hello) => {
-            out.hello(hello);
-            1
-        }
-        Frame::State(state) => {
-            out.state(state);
-            2
-        }
-        Frame::Refused { epoch, reason } => {
-            out.epoch(*epoch);
-            out.u8(*reason as u8);
-            3
-        }
+    let Writer { kind, body, data } = match frame {
+        Frame::Hello(hello) => Writer::new(1).hello(hello),
+        Frame::State(state) => Writer::new(2).state(state),
+        Frame::Refused { epoch, reason } => Writer::new(3).epoch(*epoch).u8(*reason as u8),
         Frame::Write { seq, range, content, fua, stable } => {
-            out.u64(*seq);
-            out.range(*range);
-            data = out.content(content);
-            out.bool(*fua);
-            out.u64(*stable);
-            4
+            Writer::new(4).u64(*seq).range(*range).content(content).bool(*fua).u64(*stable)
         }
-        Frame::Ack { seq } => {
-            out.u64(*seq);
-            5
+        Frame::Ack { seq } => Writer::new(5).u64(*seq),
+        Frame::Flush { upto } => Writer::new(6).u64(*upto),
+        Frame::Flushed { upto } => Writer::new(7).u64(*upto),
+        Frame::Mark(Mark { slot, rid, since, fresh, ranges }) => {
+            Writer::new(8).u8(*slot).uuid(rid.0).option(*since, Writer::version).bool(*fresh).ranges(ranges)
         }
-        Frame::Flush { upto } => {
-            out.u64(*upto);
-            6
-        }
-        Frame::Flushed { upto } => {
-            out.u64(*upto);
-            7
-        }
-        Frame::Mark(mark) => {
-            out.u8(mark.slot);
-            out.uuid(mark.rid.0);
-            out.option(mark.since, Writer::version);
-            out.bool(mark.fresh);
-            out.ranges(&mark.ranges);
-            8
-        }
-        Frame::Adopt { ver, settled } => {
-            out.version(*ver);
-            out.bool(*settled);
-            9
-        }
-        Frame::Adopted { ver } => {
-            out.version(*ver);
-            10
-        }
-        Frame::StartSync { ver } => {
-            out.version(*ver);
-            11
-        }
-        Frame::SyncStarted => 12,
-        Frame::FinishSync { ver, mode } => {
-            out.version(*ver);
-            out.mode(*mode);
-            13
-        }
-        Frame::SyncFinished => 14,
-        Frame::Copy { range, content } => {
-            out.range(*range);
-            data = out.content(content);
-            15
-        }
-        Frame::Copied { range } => {
-            out.range(*range);
-            16
-        }
-        Frame::Read { id, range } => {
-            out.u64(*id);
-            out.range(*range);
-            17
-        }
-        Frame::Data { id, content } => {
-            out.u64(*id);
-            out.bool(content.is_some());
-            if let Some(content) = content {
-                data = out.content(content);
-            }
-            18
-        }
-        Frame::Ping { stable, flushed } => {
-            out.u64(*stable);
-            out.u64(*flushed);
-            19
-        }
-        Frame::Pong => 20,
-        Frame::Barrier { k } => {
-            out.u64(*k);
-            21
-        }
-        Frame::Bye => 22,
-        Frame::Digest { id, range } => {
-            out.u64(*id);
-            out.range(*range);
-            23
-        }
-        Frame::Digested { id, digest } => {
-            out.u64(*id);
-            out.option(*digest, |out, digest| out.0.put_slice(&digest));
-            24
-        }
+        Frame::Adopt { ver, settled } => Writer::new(9).version(*ver).bool(*settled),
+        Frame::Adopted { ver } => Writer::new(10).version(*ver),
+        Frame::StartSync { ver } => Writer::new(11).version(*ver),
+        Frame::SyncStarted => Writer::new(12),
+        Frame::FinishSync { ver, mode } => Writer::new(13).version(*ver).mode(*mode),
+        Frame::SyncFinished => Writer::new(14),
+        Frame::Copy { range, content } => Writer::new(15).range(*range).content(content),
+        Frame::Copied { range } => Writer::new(16).range(*range),
+        Frame::Read { id, range } => Writer::new(17).u64(*id).range(*range),
+        Frame::Data { id, content } => Writer::new(18).u64(*id).option(content.as_ref(), Writer::content),
+        Frame::Ping { stable, flushed } => Writer::new(19).u64(*stable).u64(*flushed),
+        Frame::Pong => Writer::new(20),
+        Frame::Barrier { k } => Writer::new(21).u64(*k),
+        Frame::Bye => Writer::new(22),
+        Frame::Digest { id, range } => Writer::new(23).u64(*id).range(*range),
+        Frame::Digested { id, digest } => Writer::new(24).u64(*id).option(*digest, |out, digest| out.bytes(&digest)),
     };
-    (kind, out.0, data)
+    (kind, body, data)
 }
 
-struct Writer(Vec<u8>);
+/// Builds one frame. Every method appends a field.
+struct Writer {
+    kind: u8,
+    body: Vec<u8>,
+    data: Bytes,
+}
 
 impl Writer {
-    fn u8(&mut self, value: u8) {
-        self.0.put_u8(value);
+    fn new(kind: u8) -> Self {
+        Self { kind, body: Vec::new(), data: Bytes::new() }
     }
 
-    fn bool(&mut self, value: bool) {
-        self.0.put_u8(value.into());
+    fn bytes(mut self, bytes: &[u8]) -> Self {
+        self.body.extend_from_slice(bytes);
+        self
     }
 
-    fn u64(&mut self, value: u64) {
-        self.0.put_u64_le(value);
+    fn u8(self, value: u8) -> Self {
+        self.bytes(&[value])
     }
 
-    fn uuid(&mut self, value: Uuid) {
-        self.0.put_slice(value.as_bytes());
+    fn bool(self, value: bool) -> Self {
+        self.u8(value.into())
     }
 
-    fn epoch(&mut self, epoch: Epoch) {
-        self.u64(epoch.n);
-        self.u64(epoch.e);
+    fn u64(self, value: u64) -> Self {
+        self.bytes(&value.to_le_bytes())
     }
 
-    fn version(&mut self, version: Version) {
-        self.u64(version.n);
-        self.u64(version.v);
+    fn uuid(self, value: Uuid) -> Self {
+        self.bytes(value.as_bytes())
     }
 
-    fn mode(&mut self, mode: MirrorMode) {
+    fn epoch(self, epoch: Epoch) -> Self {
+        self.u64(epoch.n).u64(epoch.e)
+    }
+
+    fn version(self, version: Version) -> Self {
+        self.u64(version.n).u64(version.v)
+    }
+
+    fn mode(self, mode: MirrorMode) -> Self {
         self.u8(match mode {
             MirrorMode::Strict => 0,
             MirrorMode::Manual => 1,
-        });
+        })
     }
 
-    fn range(&mut self, range: Range) {
-        self.u64(range.offset);
-        self.u64(range.len);
+    fn range(self, range: Range) -> Self {
+        self.u64(range.offset).u64(range.len)
     }
 
-    fn ranges(&mut self, ranges: &[Range]) {
-        self.u64(ranges.len() as u64);
-        for range in ranges {
-            self.range(*range);
+    fn ranges(self, ranges: &[Range]) -> Self {
+        ranges.iter().copied().fold(self.u64(ranges.len() as u64), Self::range)
+    }
+
+    fn option<T>(self, value: Option<T>, put: impl FnOnce(Self, T) -> Self) -> Self {
+        match value {
+            Some(value) => put(self.bool(true), value),
+            None => self.bool(false),
         }
     }
 
-    fn option<T>(&mut self, value: Option<T>, put: impl FnOnce(&mut Self, T)) {
-        self.bool(value.is_some());
-        if let Some(value) = value {
-            put(self, value);
-        }
-    }
-
-    fn content(&mut self, content: &Content) -> Bytes {
+    fn content(self, content: &Content) -> Self {
         match content {
-            Content::Zeroes => {
-                self.u8(0);
-                Bytes::new()
-            }
-            Content::Data(data) => {
-                self.u8(1);
-                data.clone()
-            }
+            Content::Zeroes => self.u8(0),
+            Content::Data(data) => Self { data: data.clone(), ..self.u8(1) },
         }
     }
 
-    fn hello(&mut self, hello: &Hello) {
-        self.u64(hello.inc.n);
-        self.uuid(hello.inc.id);
-        self.uuid(hello.disk.0);
-        self.uuid(hello.from.0);
-        self.uuid(hello.to.0);
-        self.epoch(hello.epoch);
-        self.u64(hello.link.start);
-        self.u64(hello.link.k);
-        self.u8(hello.channel as u8);
-        self.version(hello.ver);
+    fn hello(self, hello: &Hello) -> Self {
+        let Hello { inc, disk, from, to, epoch, link, channel, ver } = *hello;
+        let addressed = self.u64(inc.n).uuid(inc.id).uuid(disk.0).uuid(from.0).uuid(to.0);
+        addressed.epoch(epoch).u64(link.start).u64(link.k).u8(channel as u8).version(ver)
     }
 
-    fn state(&mut self, state: &ReplicaState) {
-        self.uuid(state.rid.0);
-        self.u64(state.size);
-        self.u64(state.generation.0);
-        self.u64(state.boot.len() as u64);
-        self.0.put_slice(state.boot.as_bytes());
-        self.epoch(state.epoch);
-        self.version(state.hw.ver);
-        self.bool(state.hw.solo);
-        self.mode(state.mode);
-        self.bool(state.clean);
-        self.bool(state.consistent);
-        self.option(state.window.as_deref(), Writer::ranges);
-        self.ranges(&state.active);
-        self.option(state.applied, |out, (start, seq)| {
-            out.u64(start);
-            out.u64(seq);
-        });
+    fn state(self, state: &ReplicaState) -> Self {
+        self.uuid(state.rid.0)
+            .u64(state.size)
+            .u64(state.generation.0)
+            .u64(state.boot.len() as u64)
+            .bytes(state.boot.as_bytes())
+            .epoch(state.epoch)
+            .version(state.hw.ver)
+            .bool(state.hw.solo)
+            .mode(state.mode)
+            .bool(state.clean)
+            .bool(state.consistent)
+            .option(state.window.as_deref(), Self::ranges)
+            .ranges(&state.active)
+            .option(state.applied, |out, (start, seq)| out.u64(start).u64(seq))
     }
 }
 
@@ -272,11 +186,7 @@ impl<'a> Reader<'a> {
                 // The reply must fit in one frame.
                 (range.len <= MAX_DATA as u64).then_some(Frame::Read { id, range })?
             }
-            18 => {
-                let id = self.u64()?;
-                let content = if self.bool()? { Some(self.content(None)?) } else { None };
-                Frame::Data { id, content }
-            }
+            18 => Frame::Data { id: self.u64()?, content: self.option(|fields| fields.content(None))? },
             19 => Frame::Ping { stable: self.u64()?, flushed: self.u64()? },
             20 => Frame::Pong,
             21 => Frame::Barrier { k: self.u64()? },

@@ -79,15 +79,14 @@ fn the_byte_layout_is_stable() {
     assert_eq!(raw.len(), 176);
 }
 
+fn empty_superblock() -> Superblock {
+    let (disk, rid) = (DiskId(Uuid::from_u128(1)), ReplicaId(Uuid::from_u128(2)));
+    Superblock::new_in_sync(disk, rid, 0, Incarnation::default(), MirrorMode::Manual)
+}
+
 #[test]
 fn a_newer_format_and_unknown_features_are_reported() {
-    let superblock = Superblock::new_in_sync(
-        DiskId(Uuid::from_u128(1)),
-        ReplicaId(Uuid::from_u128(2)),
-        0,
-        Incarnation::default(),
-        MirrorMode::Manual,
-    );
+    let superblock = empty_superblock();
     let sealed = |at: usize, value: u8| {
         let mut raw = encode(&superblock, 5);
         raw[at] = value;
@@ -103,13 +102,7 @@ fn a_newer_format_and_unknown_features_are_reported() {
 
 #[test]
 fn an_oversized_window_is_stored_as_one_enclosing_range() {
-    let mut superblock = Superblock::new_in_sync(
-        DiskId(Uuid::from_u128(1)),
-        ReplicaId(Uuid::from_u128(2)),
-        0,
-        Incarnation::default(),
-        MirrorMode::Manual,
-    );
+    let mut superblock = empty_superblock();
     superblock.left_window = (0..=MAX_WINDOW as u64).map(|n| (4096 * (n + 1), 512)).collect();
     let Slot::Valid(_, found) = decode(&encode(&superblock, 1)) else { panic!("not valid") };
     assert_eq!(found.left_window, [(4096, 4096 * MAX_WINDOW as u64 + 512)]);

@@ -9,7 +9,7 @@ use mirror::manager::Stranded;
 use model::{ClusterChange, Command, MirrorMode, NodeId};
 use tokio::time::timeout;
 
-use crate::lab::{HANG_TIMEOUT, Lab, relaxed_timeouts};
+use crate::lab::{HANG_TIMEOUT, Lab, prompt_outdating, relaxed_timeouts};
 use crate::qemu_io;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -25,7 +25,7 @@ async fn a_discard_makes_holes_or_does_nothing() {
     let change = ClusterChange { volume_group: Some("xenvg".into()), ..ClusterChange::default() };
     lab.log.run(vec![Command::ModifyCluster(change)]);
     qemu_io(&export, &["discard 0 1G", "read -P 7 900M 1M"]).await;
-    assert!(!lab.manager(1).device(disk.disk, run).unwrap().has_holes().await);
+    assert!(!lab.device(1, &disk, run).has_holes().await);
 
     // Unlike a discard, a write of zeroes is always executed.
     qemu_io(&export, &["write -P 7 1M 9M", "write -z 512 1023M", "read -P 0 0 16M", "read -P 0 900M 1M"]).await;
@@ -65,9 +65,8 @@ async fn a_write_completes_after_both_backing_devices_were_too_slow() {
         assert!(run("mkfs.ext4", &["-q"], &image) && run("mount", &["-o", "loop", image.to_str().unwrap()], &dir));
         Mounted(dir)
     });
-    let disk = lab.add_disk(&[1, 2], 16).await;
-    let (started, _) = lab.own(&disk, 1).await;
-    let device = lab.manager(1).device(disk.disk, started).unwrap();
+    let (disk, started, _) = lab.served_disk().await;
+    let device = lab.device(1, &disk, started);
     let frozen = mounts.each_ref().map(|mount| {
         assert!(run("fsfreeze", &["--freeze"], &mount.0));
         Frozen(&mount.0)
@@ -86,10 +85,9 @@ async fn a_write_completes_after_both_backing_devices_were_too_slow() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_whose_task_has_ended_is_opened_again() {
-    let lab = Lab::new(2, Config { t_out_strict_ms: 200, ..relaxed_timeouts() }).await;
-    let disk = lab.add_disk(&[1, 2], 16).await;
-    let (run, _) = lab.own(&disk, 1).await;
-    let device = lab.manager(1).device(disk.disk, run).unwrap();
+    let lab = Lab::new(2, prompt_outdating()).await;
+    let (disk, run, _) = lab.served_disk().await;
+    let device = lab.device(1, &disk, run);
     let mut progress = lab.manager(1).watch(disk.disk).unwrap();
     lab.panic_at_proposal(1);
     lab.kill(2).await;
@@ -102,10 +100,10 @@ async fn a_replica_whose_task_has_ended_is_opened_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_run_whose_replica_cannot_be_opened_is_stranded_only_if_a_member_can_have_it() {
-    let lab = Lab::new(2, Config { t_out_strict_ms: 200, ..relaxed_timeouts() }).await;
+    let lab = Lab::new(2, prompt_outdating()).await;
     let (mirrored, alone) = (lab.add_disk(&[1, 2], 16).await, lab.add_disk(&[1], 16).await);
     let ((run, _), (waits, _)) = (lab.own(&mirrored, 1).await, lab.own(&alone, 1).await);
-    lab.manager(1).device(mirrored.disk, run).unwrap().write(0, Bytes::from(vec![5; 512]), false).await.unwrap();
+    lab.device(1, &mirrored, run).write(0, Bytes::from(vec![5; 512]), false).await.unwrap();
     // This also holds in manual mode, because the boot-scoped record shows that it never continued alone.
     lab.log.run(vec![Command::Disarm { node: NodeId(1) }]);
     assert_eq!(mirrored.mirror(&lab.log.state()).mode, MirrorMode::Manual);
@@ -113,19 +111,19 @@ async fn a_run_whose_replica_cannot_be_opened_is_stranded_only_if_a_member_can_h
     std::fs::write(lab.data(1, &mirrored).with_extension("meta"), [0; 8192]).unwrap();
     let (meta, away) = (lab.data(1, &alone).with_extension("meta"), lab.replica_dir(1).join("away"));
     std::fs::rename(&meta, &away).unwrap();
-    let replica_manager = lab.start(1).await;
+    let manager = lab.start(1).await;
     for disk in [&mirrored, &alone] {
-        while replica_manager.watch(disk.disk).is_none() {
+        while manager.watch(disk.disk).is_none() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        let mut progress = replica_manager.watch(disk.disk).unwrap();
+        let mut progress = manager.watch(disk.disk).unwrap();
         timeout(2 * HANG_TIMEOUT, progress.wait_for(|progress| progress.unusable)).await.unwrap().unwrap();
     }
-    let stranded = replica_manager.stranded().await;
+    let stranded = manager.stranded().await;
     assert!(matches!(&stranded[..], [(it, Stranded::Unusable(why))] if *it == run && why.contains("superblock")));
     lab.disown(&mirrored, 1, run).await;
     let (run, _) = lab.own(&mirrored, 2).await;
-    assert_eq!(lab.manager(2).device(mirrored.disk, run).unwrap().read(0, 512).await.unwrap()[0], 5);
+    assert_eq!(lab.device(2, &mirrored, run).read(0, 512).await.unwrap()[0], 5);
 
     std::fs::rename(&away, &meta).unwrap();
     lab.serving(&alone, 1, waits).await;

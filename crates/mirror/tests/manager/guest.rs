@@ -38,9 +38,9 @@ pub struct Guest {
 impl Guest {
     /// Creates a running guest with no disk attached. It expects the disk to be all zeroes.
     pub fn new(rng: &mut Rng) -> Self {
-        let (device, going, done) = (watch::Sender::new(None), watch::Sender::new(true), watch::Sender::new(0));
+        let (device, running, done) = (watch::Sender::new(None), watch::Sender::new(true), watch::Sender::new(0));
         let parts: Vec<_> = (0..WORKERS).map(|_| Arc::new(Mutex::new(vec![0; PART as usize * SECTOR]))).collect();
-        let mut guest = Self { device, running: going, done, workers: JoinSet::new(), parts };
+        let mut guest = Self { device, running, done, workers: JoinSet::new(), parts };
         guest.spawn_workers(rng);
         guest
     }
@@ -150,8 +150,8 @@ struct Worker {
 }
 
 impl Worker {
-    async fn work(mut self, going: watch::Receiver<bool>) {
-        while *going.borrow() {
+    async fn work(mut self, running: watch::Receiver<bool>) {
+        while *running.borrow() {
             let first = self.rng.range(0, PART - 64);
             let count = 1 + self.rng.range(0, 64);
             let (from, len) = (first as usize * SECTOR, count as usize * SECTOR);

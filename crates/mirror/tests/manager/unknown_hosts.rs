@@ -12,7 +12,7 @@ async fn is_served(mut stream: TcpStream) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn idle_connections_of_strangers_do_not_keep_nodes_out() {
+async fn idle_connections_of_unknown_hosts_do_not_keep_nodes_out() {
     let lab = Lab::new(2, relaxed_timeouts()).await;
     let [first, second] = [1, 2].map(|node| lab.manager(1).state().nodes[&model::NodeId(node)].secondary_ip);
     let connect = async |from: [u8; 4]| {
@@ -22,11 +22,11 @@ async fn idle_connections_of_strangers_do_not_keep_nodes_out() {
     };
     let each = REPLICATION_HANDSHAKES_PER_ADDRESS.value;
     let mut idle = Vec::new();
-    for stranger in 1..=(REPLICATION_HANDSHAKES.value / each) as u8 {
+    for host in 1..=(REPLICATION_HANDSHAKES.value / each) as u8 {
         for _ in 0..each {
-            idle.push(connect([127, 8, 0, stranger]).await);
+            idle.push(connect([127, 8, 0, host]).await);
         }
-        assert!(!is_served(connect([127, 8, 0, stranger]).await).await);
+        assert!(!is_served(connect([127, 8, 0, host]).await).await);
     }
     assert!(!is_served(connect([127, 8, 1, 1]).await).await);
     assert!(is_served(connect(second.octets()).await).await);

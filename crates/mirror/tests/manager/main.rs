@@ -12,6 +12,8 @@
 mod devices;
 mod guest;
 mod lab;
+mod migration;
+mod provisioning;
 mod unknown_hosts;
 
 use std::process::Stdio;
@@ -19,7 +21,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use guest::{Guest, assert_same, seeded_rng};
-use lab::{HANG_TIMEOUT, Lab, TestDisk, identity, relaxed_timeouts};
+use lab::{HANG_TIMEOUT, Lab, TestDisk, identity, prompt_outdating, relaxed_timeouts};
 use mirror::engine::Config;
 use mirror::manager::{Connection, DiskState, Export, NewReplica, ReplicaManagerError, Role};
 use mirror::wire::Frame;
@@ -28,6 +30,7 @@ use nbd::device::{Device, IoRefusal};
 use rpc::ClusterCa;
 use seeded::Rng;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::time::timeout;
 
 fn uri(export: &Export) -> String {
     format!("nbd+unix:///{}?socket={}", export.name, export.socket.display())
@@ -41,7 +44,7 @@ async fn qemu_io(export: &Export, commands: &[&str]) -> String {
     for command in commands {
         qemu.arg("-c").arg(command);
     }
-    let output = tokio::time::timeout(HANG_TIMEOUT, qemu.output()).await.expect("qemu-io hangs").unwrap();
+    let output = timeout(HANG_TIMEOUT, qemu.output()).await.expect("qemu-io hangs").unwrap();
     let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && !text.contains("failed"), "{text}");
     text
@@ -50,8 +53,7 @@ async fn qemu_io(export: &Export, commands: &[&str]) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_disk_is_in_sync_and_what_a_hypervisor_writes_is_on_both_nodes() {
     let lab = Lab::new(2, relaxed_timeouts()).await;
-    let disk = lab.add_disk(&[1, 2], 16).await;
-    let (run, export) = lab.own(&disk, 1).await;
+    let (disk, run, export) = lab.served_disk().await;
     assert_eq!(export.name, format!("{}-{run}", disk.disk));
 
     qemu_io(&export, &["write -P 0xa5 1M 64k", "write -P 0x5a 3584 1024", "flush", "read -P 0xa5 1M 64k"]).await;
@@ -84,7 +86,7 @@ async fn a_strict_disk_answers_nothing_without_a_lease() {
     let disk = lab.add_disk(&[1, 2], 16).await;
     assert_eq!(disk.mirror(&lab.log.state()).mode, MirrorMode::Strict);
     let (run, _) = lab.own(&disk, 1).await;
-    let device = lab.manager(1).device(disk.disk, run).unwrap();
+    let device = lab.device(1, &disk, run);
     device.write(0, Bytes::from_static(&[7; 4096]), false).await.unwrap();
 
     lab.lease(1, false);
@@ -93,8 +95,8 @@ async fn a_strict_disk_answers_nothing_without_a_lease() {
     assert_held(&lab, &disk, &mut read).await;
     assert_held(&lab, &disk, &mut write).await;
     lab.lease(1, true);
-    assert_eq!(tokio::time::timeout(HANG_TIMEOUT, read).await.unwrap().unwrap(), [7; 4096][..]);
-    tokio::time::timeout(HANG_TIMEOUT, write).await.unwrap().unwrap();
+    assert_eq!(timeout(HANG_TIMEOUT, read).await.unwrap().unwrap(), [7; 4096][..]);
+    timeout(HANG_TIMEOUT, write).await.unwrap().unwrap();
     lab.end().await;
 }
 
@@ -130,7 +132,7 @@ async fn a_hypervisor_whose_node_was_declared_dead_is_served_in_its_next_generat
     lab.cut_log(2, false);
     lab.start(1).await;
 
-    let output = tokio::time::timeout(HANG_TIMEOUT, written).await.expect("the write is never answered").unwrap();
+    let output = timeout(HANG_TIMEOUT, written).await.expect("the write is never answered").unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     lab.in_sync(&disk).await;
     assert!(lab.content(2, &disk)[1 << 20..(1 << 20) + 65536].iter().all(|byte| *byte == 0xa5));
@@ -138,15 +140,15 @@ async fn a_hypervisor_whose_node_was_declared_dead_is_served_in_its_next_generat
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_was_told_to_be_strict_is_so_whatever_the_log_says() {
+async fn forced_strict_mode_overrides_the_replicated_state() {
     let lab = Lab::new(2, relaxed_timeouts()).await;
     let disk = lab.add_disk(&[1, 2], 16).await;
     lab.log.run(vec![Command::Disarm { node: NodeId(2) }]);
     assert_eq!(disk.mirror(&lab.log.state()).mode, MirrorMode::Manual);
     let (run, _) = lab.own(&disk, 1).await;
-    let device = lab.manager(1).device(disk.disk, run).unwrap();
+    let device = lab.device(1, &disk, run);
     lab.lease(1, false);
-    tokio::time::timeout(HANG_TIMEOUT, device.read(0, 4096)).await.unwrap().unwrap();
+    timeout(HANG_TIMEOUT, device.read(0, 4096)).await.unwrap().unwrap();
 
     for node in [1, 2] {
         lab.strict(node, true);
@@ -161,16 +163,15 @@ async fn a_node_that_was_told_to_be_strict_is_so_whatever_the_log_says() {
     lab.manager(2).wait_all_strict(HANG_TIMEOUT).await.unwrap();
 
     lab.strict(1, false);
-    tokio::time::timeout(HANG_TIMEOUT, read).await.unwrap().unwrap();
+    timeout(HANG_TIMEOUT, read).await.unwrap().unwrap();
     lab.end().await;
 }
 
 /// Sets up a disk served on node 1, with a replica on node 2 and an active guest.
 async fn start_busy_disk(lab: &Lab, rng: &mut Rng) -> (TestDisk, RunId, Guest) {
-    let disk = lab.add_disk(&[1, 2], 16).await;
-    let (run, _) = lab.own(&disk, 1).await;
+    let (disk, run, _) = lab.served_disk().await;
     let guest = Guest::new(rng);
-    guest.attach(lab.manager(1).device(disk.disk, run).unwrap());
+    guest.attach(lab.device(1, &disk, run));
     guest.wait_for_progress(50).await;
     (disk, run, guest)
 }
@@ -198,7 +199,7 @@ async fn a_killed_daemon_comes_back_and_nothing_acknowledged_is_lost() {
         lab.start(1).await;
         // The run is unchanged and its hypervisor reconnects. The manager has promoted the replica by itself.
         lab.serving(&disk, 1, run).await;
-        guest.attach(lab.manager(1).device(disk.disk, run).unwrap());
+        guest.attach(lab.device(1, &disk, run));
         guest.wait_for_progress(50).await;
     }
     for _ in 0..3 {
@@ -208,20 +209,19 @@ async fn a_killed_daemon_comes_back_and_nothing_acknowledged_is_lost() {
         lab.start(2).await;
         guest.wait_for_progress(50).await;
         lab.in_sync(&disk).await;
-        assert_eq!(disk.mirror(&lab.log.state()).ver, ver, "it was back in time, so nobody had to be outdated");
+        assert_eq!(disk.mirror(&lab.log.state()).ver, ver, "no replica was outdated");
     }
-    let device = lab.manager(1).device(disk.disk, run).unwrap();
-    compare(&lab, &disk, &mut guest, &device, &[1, 2]).await;
+    compare(&lab, &disk, &mut guest, &lab.device(1, &disk, run), &[1, 2]).await;
     lab.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_primary_continues_degraded_and_resyncs_only_new_writes() {
     let mut rng = seeded_rng("away");
-    let lab = Lab::new(2, Config { t_out_strict_ms: 200, ..relaxed_timeouts() }).await;
+    let lab = Lab::new(2, prompt_outdating()).await;
     let disk = lab.add_disk(&[1, 2], 64).await;
     let (run, _) = lab.own(&disk, 1).await;
-    let device = lab.manager(1).device(disk.disk, run).unwrap();
+    let device = lab.device(1, &disk, run);
     for mib in 32..64 {
         device.write(mib << 20, Bytes::from(vec![mib as u8; 1 << 20]), false).await.unwrap();
     }
@@ -248,7 +248,9 @@ async fn the_primary_continues_degraded_and_resyncs_only_new_writes() {
         // Allow for the writes that were in flight when it was lost.
         let copied = lab.status(2, &disk).await.counters.written;
         assert!(copied < peer.out_of_sync + (1 << 20), "{copied} bytes copied for {}", peer.out_of_sync);
-        compare_all(&lab, &disk, &mut guest, &device).await;
+        guest.verify(&device).await;
+        assert_same(&lab.content(1, &disk), &lab.content(2, &disk), 0);
+        assert!(lab.content(2, &disk)[63 << 20..].iter().all(|byte| *byte == 63));
         guest.resume(&mut rng);
         guest.wait_for_progress(50).await;
     }
@@ -256,17 +258,10 @@ async fn the_primary_continues_degraded_and_resyncs_only_new_writes() {
     lab.end().await;
 }
 
-/// Like `compare`, for a disk of which the guest uses only the beginning.
-async fn compare_all(lab: &Lab, disk: &TestDisk, guest: &mut Guest, device: &Arc<dyn Device>) {
-    guest.verify(device).await;
-    assert_same(&lab.content(1, disk), &lab.content(2, disk), 0);
-    assert!(lab.content(2, disk)[63 << 20..].iter().all(|byte| *byte == 63));
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_boot_of_the_secondary_is_outdated_and_brought_in_sync_again() {
     let mut rng = seeded_rng("boot");
-    let lab = Lab::new(2, Config { t_out_strict_ms: 200, ..relaxed_timeouts() }).await;
+    let lab = Lab::new(2, prompt_outdating()).await;
     let (disk, run, mut guest) = start_busy_disk(&lab, &mut rng).await;
     lab.kill(2).await;
     lab.boot(2).await;
@@ -274,8 +269,7 @@ async fn a_new_boot_of_the_secondary_is_outdated_and_brought_in_sync_again() {
     lab.log.until("the rebooted replica is outdated", outdated).await;
     lab.in_sync(&disk).await;
     guest.wait_for_progress(50).await;
-    let device = lab.manager(1).device(disk.disk, run).unwrap();
-    compare(&lab, &disk, &mut guest, &device, &[1, 2]).await;
+    compare(&lab, &disk, &mut guest, &lab.device(1, &disk, run), &[1, 2]).await;
     lab.end().await;
 }
 
@@ -288,15 +282,15 @@ async fn fail_over(rounds: usize) {
     let mut rng = seeded_rng("failover");
     let lab = Lab::new(2, relaxed_timeouts()).await;
     let (disk, mut run, mut guest) = start_busy_disk(&lab, &mut rng).await;
-    let (mut here, mut there) = (1, 2);
+    let (mut primary, mut secondary) = (1, 2);
     for round in 0..rounds {
         guest.wait_for_progress(5).await;
         guest.pause().await;
         guest.detach();
-        lab.disown(&disk, here, run).await;
-        (run, _) = lab.own(&disk, there).await;
-        (here, there) = (there, here);
-        let device = lab.manager(here).device(disk.disk, run).unwrap();
+        lab.disown(&disk, primary, run).await;
+        (run, _) = lab.own(&disk, secondary).await;
+        (primary, secondary) = (secondary, primary);
+        let device = lab.device(primary, &disk, run);
         // The guest's own reads check only part of the disk.
         if round % 10 == 0 {
             guest.verify(&device).await;
@@ -305,103 +299,14 @@ async fn fail_over(rounds: usize) {
         guest.resume(&mut rng);
     }
     assert_eq!(disk.members(&lab.log.state()), 2);
-    let device = lab.manager(here).device(disk.disk, run).unwrap();
-    compare(&lab, &disk, &mut guest, &device, &[1, 2]).await;
-    lab.end().await;
-}
-
-/// Prepares a migration and the destination's export.
-async fn prepare(lab: &Lab, disk: &TestDisk, to: usize) -> (Uuid, RunId, Export) {
-    let migration = Uuid::new_v4();
-    let command = Command::Prepare { instance: disk.instance, migration, to: NodeId(to as u64) };
-    let [Applied::Run(run)] = lab.log.run(vec![command])[..] else { panic!("no run") };
-    let export = lab.manager(to).standby(disk.disk, run).await.unwrap();
-    (migration, run, export)
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_handover_moves_the_right_to_write_and_nothing_else() {
-    let mut rng = seeded_rng("handover");
-    let lab = Lab::new(2, relaxed_timeouts()).await;
-    let (disk, mut run, mut guest) = start_busy_disk(&lab, &mut rng).await;
-    let (mut here, mut there) = (1, 2);
-    for _ in 0..6 {
-        guest.wait_for_progress(20).await;
-        let (migration, next, export) = prepare(&lab, &disk, there).await;
-        // An incoming hypervisor may probe and flush, but its writes wait.
-        qemu_io(&export, &["read 0 512", "flush"]).await;
-        let incoming = lab.manager(there).device(disk.disk, next).unwrap();
-        let marked = Bytes::from(vec![0xee; 4096]);
-        let early = tokio::spawn({
-            let (incoming, marked) = (incoming.clone(), marked.clone());
-            async move { incoming.write(12 << 20, marked, false).await }
-        });
-
-        guest.pause().await;
-        guest.detach();
-        let (epoch, _) = lab.manager(here).quiesce(disk.disk, migration, HANG_TIMEOUT).await.unwrap();
-        assert_eq!(epoch, disk.mirror(&lab.log.state()).epoch);
-        assert!(!early.is_finished());
-        assert_same(&lab.content(here, &disk), &lab.content(there, &disk), 0);
-
-        lab.log.run(vec![Command::Handover { migration }]);
-        lab.serving(&disk, there, next).await;
-        early.await.unwrap().unwrap();
-        incoming.write_zeroes(12 << 20, 4096, false, true).await.unwrap();
-        guest.verify(&incoming).await;
-
-        // The source's run has ended: late requests have no effect and are rejected.
-        let old = lab.manager(here).device(disk.disk, run).unwrap();
-        let late = tokio::spawn(async move { old.write(0, marked, false).await });
-        lab.manager(here).end_run(disk.disk, run).await;
-        assert_eq!(late.await.unwrap(), Err(IoRefusal::Closing));
-        assert!(lab.manager(here).resume(disk.disk, migration).await.is_err(), "it was handed over");
-
-        guest.attach(incoming);
-        guest.resume(&mut rng);
-        (run, here, there) = (next, there, here);
-    }
-    let device = lab.manager(here).device(disk.disk, run).unwrap();
-    compare(&lab, &disk, &mut guest, &device, &[1, 2]).await;
-    lab.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_cancelled_migration_resumes_at_the_source_even_after_a_daemon_restart() {
-    let mut rng = seeded_rng("cancel");
-    let lab = Lab::new(2, relaxed_timeouts()).await;
-    let (disk, run, mut guest) = start_busy_disk(&lab, &mut rng).await;
-    for restart in [false, true] {
-        let (migration, next, _) = prepare(&lab, &disk, 2).await;
-        lab.manager(1).quiesce(disk.disk, migration, HANG_TIMEOUT).await.unwrap();
-        if restart {
-            lab.kill(1).await;
-            lab.start(1).await;
-            // The quiesced state survives the restart, so promotion does not admit the run.
-            lab.manager(1).quiesce(disk.disk, migration, HANG_TIMEOUT).await.unwrap();
-        }
-        let held = guest.answered();
-        assert!(lab.manager(1).resume(disk.disk, migration).await.is_err(), "it is not decided yet");
-        lab.log.run(vec![Command::Cancel { migration }]);
-        lab.manager(2).end_run(disk.disk, next).await;
-        lab.manager(1).resume(disk.disk, migration).await.unwrap();
-        lab.serving(&disk, 1, run).await;
-        // A delayed quiesce request would close the disk permanently.
-        assert!(lab.manager(1).quiesce(disk.disk, migration, HANG_TIMEOUT).await.is_err(), "it was cancelled");
-        guest.attach(lab.manager(1).device(disk.disk, run).unwrap());
-        guest.wait_for_progress(50).await;
-        assert!(guest.answered() >= held + 50);
-    }
-    let device = lab.manager(1).device(disk.disk, run).unwrap();
-    compare(&lab, &disk, &mut guest, &device, &[1, 2]).await;
+    compare(&lab, &disk, &mut guest, &lab.device(primary, &disk, run), &[1, 2]).await;
     lab.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hypervisor_that_is_connected_does_not_notice_a_restart_of_the_daemon() {
     let lab = Lab::new(2, relaxed_timeouts()).await;
-    let disk = lab.add_disk(&[1, 2], 16).await;
-    let (run, export) = lab.own(&disk, 1).await;
+    let (disk, run, export) = lab.served_disk().await;
     let json = format!(
         r#"json:{{"driver":"raw","file":{{"driver":"nbd","server":{{"type":"unix","path":"{}"}},"export":"{}","reconnect-delay":60}}}}"#,
         export.socket.display(),
@@ -419,7 +324,7 @@ async fn a_hypervisor_that_is_connected_does_not_notice_a_restart_of_the_daemon(
     let mut write = async |command: &str| {
         stdin.write_all(command.as_bytes()).await.unwrap();
         loop {
-            let line = tokio::time::timeout(HANG_TIMEOUT, lines.next_line()).await.expect("qemu-io hangs").unwrap();
+            let line = timeout(HANG_TIMEOUT, lines.next_line()).await.expect("qemu-io hangs").unwrap();
             let line = line.expect("qemu-io ended");
             assert!(!line.contains("failed") && !line.contains("error"), "{line}");
             if line.contains("wrote 65536/65536") {
@@ -435,7 +340,7 @@ async fn a_hypervisor_that_is_connected_does_not_notice_a_restart_of_the_daemon(
     lab.start(1).await;
     write("write -P 3 128k 64k\n").await;
     drop(stdin);
-    assert!(tokio::time::timeout(HANG_TIMEOUT, qemu.wait()).await.expect("qemu-io hangs").unwrap().success());
+    assert!(timeout(HANG_TIMEOUT, qemu.wait()).await.expect("qemu-io hangs").unwrap().success());
     lab.serving(&disk, 1, run).await;
     for node in [1, 2] {
         let content = lab.content(node, &disk);
@@ -448,7 +353,7 @@ async fn a_hypervisor_that_is_connected_does_not_notice_a_restart_of_the_daemon(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_the_wrong_certificate_is_no_peer() {
-    let lab = Lab::new(3, Config { t_out_strict_ms: 200, ..relaxed_timeouts() }).await;
+    let lab = Lab::new(3, prompt_outdating()).await;
     let disk = lab.add_disk(&[1, 2], 16).await;
     lab.stop(2).await;
 
@@ -456,8 +361,8 @@ async fn a_node_with_the_wrong_certificate_is_no_peer() {
     let imposter = identity(&lab.ca, lab.cluster, 3);
     lab.start_as(2, Arc::new(imposter)).await;
     let (run, _) = lab.own(&disk, 1).await;
-    assert_eq!(disk.members(&lab.log.state()), 1, "it was outdated as one that is not there");
-    let device = lab.manager(1).device(disk.disk, run).unwrap();
+    assert_eq!(disk.members(&lab.log.state()), 1, "it was outdated as unreachable");
+    let device = lab.device(1, &disk, run);
     device.write(0, Bytes::from(vec![7; 4096]), true).await.unwrap();
     assert!(lab.content(2, &disk)[..4096].iter().all(|byte| *byte == 0));
     lab.stop(2).await;
@@ -465,14 +370,13 @@ async fn a_node_with_the_wrong_certificate_is_no_peer() {
     // Node 3, and a node of another cluster with node 1's number, both claim to be node 1's replica.
     lab.start(2).await;
     lab.in_sync(&disk).await;
-    let stranger = ClusterCa::generate("other").unwrap();
-    for who in [identity(&lab.ca, lab.cluster, 3), identity(&stranger, lab.cluster, 1)] {
-        let answer = tokio::time::timeout(HANG_TIMEOUT, lab.send_hello(&disk, 1, 2, &who)).await.expect("it hangs");
+    let other_ca = ClusterCa::generate("other").unwrap();
+    for presented in [identity(&lab.ca, lab.cluster, 3), identity(&other_ca, lab.cluster, 1)] {
+        let answer = timeout(HANG_TIMEOUT, lab.send_hello(&disk, 1, 2, &presented)).await.expect("it hangs");
         assert!(answer.is_none(), "{answer:?}");
     }
     // With node 1's certificate the same Hello is answered, so the certificate was the reason.
-    let answer =
-        tokio::time::timeout(HANG_TIMEOUT, lab.send_hello(&disk, 1, 2, &identity(&lab.ca, lab.cluster, 1))).await;
+    let answer = timeout(HANG_TIMEOUT, lab.send_hello(&disk, 1, 2, &identity(&lab.ca, lab.cluster, 1))).await;
     assert!(matches!(answer.expect("it hangs"), Some(Frame::State(_))));
     // That Hello claimed a later link, so the real primary is refused until node 2 restarts.
     lab.kill(2).await;
@@ -483,150 +387,23 @@ async fn a_node_with_the_wrong_certificate_is_no_peer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_are_made_once_or_not_at_all_and_removed_once() {
-    let lab = Lab::new(2, relaxed_timeouts()).await;
-    let disk = lab.add_disk(&[1, 2], 16).await;
-    let replica_manager = lab.manager(1);
-    let incarnation = lab.log.state().incarnation;
-    let new = |size| NewReplica {
-        disk: DiskId(Uuid::new_v4()),
-        replica: ReplicaId(Uuid::new_v4()),
-        size,
-        incarnation,
-        mode: MirrorMode::Strict,
-        born_in_sync: true,
-        sparse: true,
-        device: None,
-    };
-    let huge = new(1 << 60);
-    let error = replica_manager.create(huge.clone()).await.unwrap_err();
-    assert!(matches!(error, ReplicaManagerError::NoSpace { .. }), "{error}");
-    assert!(!lab.replica_dir(1).join(huge.disk.to_string()).exists());
-
-    let (run, _) = lab.own(&disk, 1).await;
-    let again = NewReplica { disk: disk.disk, replica: disk.replica(1), ..new(16 << 20) };
-    let device = replica_manager.device(disk.disk, run).unwrap();
-    device.write(0, Bytes::from(vec![7; 4096]), true).await.unwrap();
-    replica_manager.create(again).await.unwrap();
-    assert!(lab.content(1, &disk)[..4096].iter().all(|byte| *byte == 7), "what is there is left alone");
-
-    lab.disown(&disk, 1, run).await;
-    for node in [1, 2] {
-        for _ in 0..2 {
-            lab.manager(node).remove(disk.disk, disk.replica(node)).await.unwrap();
-        }
-        assert!(!lab.replica_dir(node).join(disk.disk.to_string()).exists());
-    }
-    lab.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_cannot_be_opened_leaves_the_others_alone() {
-    let lab = Lab::new(2, Config { t_out_strict_ms: 200, ..relaxed_timeouts() }).await;
-    let (damaged, sound) = (lab.add_disk(&[1, 2], 16).await, lab.add_disk(&[2, 1], 16).await);
-    let (run, _) = lab.own(&damaged, 1).await;
-    lab.stop(2).await;
-    std::fs::write(lab.data(2, &damaged).with_extension("meta"), [0; 8192]).unwrap();
-    lab.start(2).await;
-    lab.manager(1).device(damaged.disk, run).unwrap().write(0, Bytes::from(vec![1; 512]), true).await.unwrap();
-    let (run, _) = lab.own(&sound, 2).await;
-    lab.manager(2).device(sound.disk, run).unwrap().flush().await.unwrap();
-    lab.log.until("the damaged replica is outdated", |state| damaged.members(state) == 1).await;
-    let status = lab.status(2, &damaged).await;
-    assert_eq!(status.state, DiskState::Diskless);
-    assert!(status.failed.unwrap().contains("superblock"));
-    lab.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_disk_grows_while_it_is_in_use() {
-    let mut rng = seeded_rng("grow");
-    let lab = Lab::new(2, relaxed_timeouts()).await;
-    let (disk, run, mut guest) = start_busy_disk(&lab, &mut rng).await;
-    for node in [1, 2] {
-        lab.manager(node).grow(disk.disk, 32 << 20).await.unwrap();
-    }
-    let ver = disk.mirror(&lab.log.state()).ver;
-    lab.log.run(vec![Command::Grow { disk: disk.disk, ver, size_mib: 32 }]);
-    let device = lab.manager(1).device(disk.disk, run).unwrap();
-    assert_eq!(device.size(), 32 << 20);
-    device.write(31 << 20, Bytes::from(vec![9; 1 << 20]), true).await.unwrap();
-    guest.wait_for_progress(20).await;
-    guest.pause().await;
-    guest.verify(&device).await;
-    assert_same(&lab.content(1, &disk), &lab.content(2, &disk), 0);
-    assert!(lab.content(2, &disk)[31 << 20..].iter().all(|byte| *byte == 9));
-    lab.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_replica_is_replaced_by_an_empty_one_on_another_node_while_the_disk_is_in_use() {
-    let mut rng = seeded_rng("replaced");
-    // No replica is outdated by a timeout.
-    let lab = Lab::new(3, Config { t_out_strict_ms: 600_000, ..relaxed_timeouts() }).await;
-    let (mut disk, run, mut guest) = start_busy_disk(&lab, &mut rng).await;
-    // The guest waits for the lost replica until that is removed, although it is in sync.
-    lab.kill(2).await;
-    let old = disk.replicas.pop().unwrap().1;
-    let ver = disk.mirror(&lab.log.state()).ver;
-    lab.log.run(vec![Command::RemoveReplica { disk: disk.disk, ver, replica: old }]);
-    guest.wait_for_progress(50).await;
-
-    let replica = ReplicaId(Uuid::new_v4());
-    let state = lab.log.state();
-    let new = NewReplica {
-        disk: disk.disk,
-        replica,
-        size: 16 << 20,
-        incarnation: state.incarnation,
-        mode: MirrorMode::Strict,
-        born_in_sync: false,
-        sparse: true,
-        device: None,
-    };
-    lab.manager(3).create(new).await.unwrap();
-    let ver = disk.mirror(&state).ver;
-    lab.log.run(vec![Command::AddReplica { disk: disk.disk, ver, replica, node: NodeId(3), slot: 1 }]);
-    disk.replicas.push((3, replica));
-    lab.in_sync(&disk).await;
-    guest.wait_for_progress(50).await;
-    let device = lab.manager(1).device(disk.disk, run).unwrap();
-    compare(&lab, &disk, &mut guest, &device, &[1, 3]).await;
-
-    // The lost node no longer opens the replica and can remove its files.
-    lab.start(2).await;
-    lab.manager(2).remove(disk.disk, old).await.unwrap();
-    assert!(lab.manager(2).status().await.is_empty());
-    assert!(!lab.replica_dir(2).join(disk.disk.to_string()).exists());
-
-    // Both replicas have the same digests, which are refused while the disk is served.
-    assert!(matches!(lab.manager(1).digests(disk.disk, 1 << 20).await, Err(ReplicaManagerError::Served { .. })));
-    lab.disown(&disk, 1, run).await;
-    let (one, three) = (lab.manager(1), lab.manager(3));
-    let digests = one.digests(disk.disk, 5 << 20).await.unwrap();
-    assert_eq!(digests.len(), 4, "the last chunk is shorter");
-    assert_eq!(digests, three.digests(disk.disk, 5 << 20).await.unwrap());
-    lab.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn three_replicas_through_random_restarts() {
     let mut rng = seeded_rng("restarts");
     let lab = Lab::new(3, Config { t_out_strict_ms: 150, t_flap_ms: 0, ..relaxed_timeouts() }).await;
     let disk = lab.add_disk(&[1, 2, 3], 16).await;
     let (mut run, _) = lab.own(&disk, 1).await;
-    let mut here = 1;
+    let mut primary = 1;
     let mut guest = Guest::new(&mut rng);
-    guest.attach(lab.manager(1).device(disk.disk, run).unwrap());
+    guest.attach(lab.device(1, &disk, run));
     for step in 0..12 {
         guest.wait_for_progress(1 + rng.range(0, 40)).await;
         let node = 1 + rng.range(0, 3) as usize;
         let what = rng.range(0, 6);
-        println!("step {step}: {what} on node {node}, served by {here}");
+        println!("step {step}: {what} on node {node}, served by {primary}");
         match what {
             0..3 => {
                 lab.kill(node).await;
-                if rng.range(0, 2) == 0 && node != here {
+                if rng.range(0, 2) == 0 && node != primary {
                     lab.log.until("it is outdated", |state| !disk.mirror(state).is_member(disk.replica(node))).await;
                 }
                 lab.start(node).await;
@@ -635,7 +412,7 @@ async fn three_replicas_through_random_restarts() {
                 lab.stop(node).await;
                 lab.start(node).await;
             }
-            4 if node != here => {
+            4 if node != primary => {
                 lab.kill(node).await;
                 lab.boot(node).await;
             }
@@ -643,27 +420,25 @@ async fn three_replicas_through_random_restarts() {
                 guest.pause().await;
                 guest.detach();
                 lab.in_sync(&disk).await;
-                lab.disown(&disk, here, run).await;
-                here = node;
-                (run, _) = lab.own(&disk, here).await;
+                lab.disown(&disk, primary, run).await;
+                primary = node;
+                (run, _) = lab.own(&disk, primary).await;
                 guest.resume(&mut rng);
             }
         }
-        lab.serving(&disk, here, run).await;
-        guest.attach(lab.manager(here).device(disk.disk, run).unwrap());
+        lab.serving(&disk, primary, run).await;
+        guest.attach(lab.device(primary, &disk, run));
     }
     lab.in_sync(&disk).await;
-    let device = lab.manager(here).device(disk.disk, run).unwrap();
-    compare(&lab, &disk, &mut guest, &device, &[1, 2, 3]).await;
+    compare(&lab, &disk, &mut guest, &lab.device(primary, &disk, run), &[1, 2, 3]).await;
     lab.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_peer_and_log_a_strict_primary_acknowledges_nothing() {
-    let lab = Lab::new(2, Config { t_out_strict_ms: 200, ..relaxed_timeouts() }).await;
-    let disk = lab.add_disk(&[1, 2], 16).await;
-    let (run, _) = lab.own(&disk, 1).await;
-    let device = lab.manager(1).device(disk.disk, run).unwrap();
+    let lab = Lab::new(2, prompt_outdating()).await;
+    let (disk, run, _) = lab.served_disk().await;
+    let device = lab.device(1, &disk, run);
     lab.cut_log(1, true);
     lab.kill(2).await;
     let write = tokio::spawn({

@@ -12,12 +12,9 @@ use mirror::driver::{Authority, Lease, outcome_of};
 use mirror::engine::{Config, Outcome};
 use mirror::manager::{Export, NewReplica, ReplicaManager, ReplicaManagerConfig, ReplicaStatus};
 use mirror::wire::{self, Channel, Frame, Hello, Link};
-use model::testing;
 use model::*;
+use nbd::device::Device;
 use rpc::{ClusterCa, Identity, NodeKey};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{DigitallySignedStruct, SignatureScheme};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
@@ -64,7 +61,7 @@ impl Log {
     pub async fn until(&self, what: &str, is: impl Fn(&State) -> bool) -> Arc<State> {
         let mut newest = self.newest.subscribe();
         let seen = tokio::time::timeout(2 * HANG_TIMEOUT, newest.wait_for(|state| is(state))).await;
-        seen.unwrap_or_else(|_| panic!("the state never came to this: {what}")).unwrap().clone()
+        seen.unwrap_or_else(|_| panic!("timed out waiting until: {what}")).unwrap().clone()
     }
 }
 
@@ -81,7 +78,7 @@ pub struct NodeAuthority {
 #[async_trait]
 impl Authority for NodeAuthority {
     async fn propose(&self, incarnation: Incarnation, command: Command) -> Outcome {
-        assert!(!self.panics.swap(false, Ordering::SeqCst), "as the test wants");
+        assert!(!self.panics.swap(false, Ordering::SeqCst), "injected panic");
         if *self.cut.borrow() {
             self.unanswered.send_modify(|count| *count += 1);
             return Outcome::Unknown;
@@ -170,6 +167,11 @@ pub const PORT: u16 = 25_082;
 /// Returns timeouts long enough that a busy machine does not make live peers look dead.
 pub fn relaxed_timeouts() -> Config {
     Config { t_peer_ms: 5_000, t_out_strict_ms: 5_000, ..Config::default() }
+}
+
+/// Like [`relaxed_timeouts`], but a lost member is outdated promptly.
+pub fn prompt_outdating() -> Config {
+    Config { t_out_strict_ms: 200, ..relaxed_timeouts() }
 }
 
 impl Lab {
@@ -264,13 +266,10 @@ impl Lab {
         };
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let authority = it.authority.clone();
-        let replica_manager = runtime
-            .spawn(async move { ReplicaManager::start(config, identity, authority, drbd::start).await })
-            .await
-            .unwrap()
-            .unwrap();
-        *it.running.lock().unwrap() = Some((runtime, replica_manager.clone()));
-        replica_manager
+        let started = runtime.spawn(ReplicaManager::start(config, identity, authority, drbd::start));
+        let manager = started.await.unwrap().unwrap();
+        *it.running.lock().unwrap() = Some((runtime, manager.clone()));
+        manager
     }
 
     /// Grants or revokes a node's lease.
@@ -285,22 +284,27 @@ impl Lab {
 
     /// Stops a node's replica manager as SIGKILL would: only I/O already submitted to the kernel completes.
     pub async fn kill(&self, node: usize) {
-        let (runtime, replica_manager) = self.node(node).running.lock().unwrap().take().unwrap();
+        let (runtime, manager) = self.node(node).running.lock().unwrap().take().unwrap();
         tokio::task::spawn_blocking(move || runtime.shutdown_timeout(HANG_TIMEOUT)).await.unwrap();
         // A killed process would not run the destructor.
-        std::mem::forget(replica_manager);
+        std::mem::forget(manager);
     }
 
     /// Shuts a node's replica manager down cleanly.
     pub async fn stop(&self, node: usize) {
-        let (runtime, replica_manager) = self.node(node).running.lock().unwrap().take().unwrap();
-        let ending = runtime.spawn(async move { replica_manager.shutdown().await });
+        let (runtime, manager) = self.node(node).running.lock().unwrap().take().unwrap();
+        let ending = runtime.spawn(async move { manager.shutdown().await });
         tokio::time::timeout(HANG_TIMEOUT, ending).await.unwrap().unwrap();
         tokio::task::spawn_blocking(move || runtime.shutdown_timeout(HANG_TIMEOUT)).await.unwrap();
     }
 
     pub fn manager(&self, node: usize) -> Arc<ReplicaManager> {
         self.node(node).running.lock().unwrap().as_ref().unwrap().1.clone()
+    }
+
+    /// Returns the disk as the guest of `run` sees it on a node.
+    pub fn device(&self, node: usize, disk: &TestDisk, run: RunId) -> Arc<dyn Device> {
+        self.manager(node).device(disk.disk, run).unwrap()
     }
 
     /// Cuts or restores a node's access to the log.
@@ -333,6 +337,12 @@ impl Lab {
         std::fs::read(self.data(node, disk)).unwrap()
     }
 
+    /// Describes a sparse replica of a new disk of `size` bytes.
+    pub fn new_replica(&self, disk: DiskId, replica: ReplicaId, size: u64) -> NewReplica {
+        let (incarnation, mode) = (self.log.state().incarnation, MirrorMode::Strict);
+        NewReplica { disk, replica, size, incarnation, mode, born_in_sync: true, sparse: true, device: None }
+    }
+
     /// Creates a disk with in-sync replicas on these nodes.
     pub async fn add_disk(&self, nodes: &[usize], size_mib: u64) -> TestDisk {
         let disk = TestDisk {
@@ -340,24 +350,20 @@ impl Lab {
             disk: DiskId(Uuid::new_v4()),
             replicas: nodes.iter().map(|node| (*node, ReplicaId(Uuid::new_v4()))).collect(),
         };
-        let incarnation = self.log.state().incarnation;
         for (node, replica) in &disk.replicas {
-            let new = NewReplica {
-                disk: disk.disk,
-                replica: *replica,
-                size: size_mib << 20,
-                incarnation,
-                mode: MirrorMode::Strict,
-                born_in_sync: true,
-                sparse: true,
-                device: None,
-            };
-            self.manager(*node).create(new).await.unwrap();
+            self.manager(*node).create(self.new_replica(disk.disk, *replica, size_mib << 20)).await.unwrap();
         }
         let replicas = disk.replicas.iter().map(|(node, rid)| (*rid, NodeId(*node as u64), self.boot_name(*node)));
         let mirror = Mirror::new(MirrorMode::Strict, replicas);
         self.log.run(vec![Command::AddInstance(Box::new(instance(&disk, nodes, mirror, size_mib)))]);
         disk
+    }
+
+    /// Creates a disk of 16 MiB on nodes 1 and 2, and serves it on node 1.
+    pub async fn served_disk(&self) -> (TestDisk, RunId, Export) {
+        let disk = self.add_disk(&[1, 2], 16).await;
+        let (run, export) = self.own(&disk, 1).await;
+        (disk, run, export)
     }
 
     /// Gives the disk to a node and waits until it is served.
@@ -373,9 +379,9 @@ impl Lab {
 
     /// Ends a run whose hypervisor has exited, then releases and disowns the disk.
     pub async fn disown(&self, disk: &TestDisk, node: usize, run: RunId) {
-        let replica_manager = self.manager(node);
-        replica_manager.end_run(disk.disk, run).await;
-        replica_manager.release(disk.disk, HANG_TIMEOUT).await.unwrap();
+        let manager = self.manager(node);
+        manager.end_run(disk.disk, run).await;
+        manager.release(disk.disk, HANG_TIMEOUT).await.unwrap();
         self.log.run(vec![Command::Disown { instance: disk.instance, run, want: None }]);
     }
 
@@ -394,9 +400,9 @@ impl Lab {
         }
     }
 
-    /// Sends node `to` a Hello from the replica on `from`, with the certificate `who` and a later link. Returns the
+    /// Sends node `to` a Hello from the replica on `from`, with the certificate `identity` and a later link. Returns the
     /// reply, if any.
-    pub async fn send_hello(&self, disk: &TestDisk, from: usize, to: usize, who: &Identity) -> Option<Frame> {
+    pub async fn send_hello(&self, disk: &TestDisk, from: usize, to: usize, identity: &Identity) -> Option<Frame> {
         let state = self.log.state();
         let mirror = disk.mirror(&state);
         let hello = Frame::Hello(Hello {
@@ -409,9 +415,9 @@ impl Lab {
             channel: Channel::Data,
             ver: mirror.ver,
         });
-        // The server's identity is not under test.
-        let mut tls = (*rpc::tls::client_config(who, to as u64).ok()?).clone();
-        tls.dangerous().set_certificate_verifier(Arc::new(AcceptAnyServer));
+        // Trust the server's CA, whichever certificate is presented.
+        let mut tls = (*rpc::tls::client_config(&self.node(to).identity, to as u64).unwrap()).clone();
+        tls.client_auth_cert_resolver = Arc::new(identity.cert_resolver().clone());
         let address = self.network.address(to as u64);
         let stream = tokio::net::TcpStream::connect((address, PORT)).await.unwrap();
         let connector = tokio_rustls::TlsConnector::from(Arc::new(tls));
@@ -446,45 +452,6 @@ impl Drop for Lab {
                 runtime.shutdown_background();
             }
         }
-    }
-}
-
-/// Accepts any server certificate.
-#[derive(Debug)]
-struct AcceptAnyServer;
-
-impl ServerCertVerifier for AcceptAnyServer {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        vec![SignatureScheme::ECDSA_NISTP256_SHA256]
     }
 }
 
