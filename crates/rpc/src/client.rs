@@ -101,13 +101,8 @@ impl fmt::Debug for Client {
 impl Client {
     /// Creates a client that presents `identity`.
     pub fn new(identity: Arc<Identity>) -> Self {
-        Self(Arc::new(Inner {
-            identity,
-            configs: Mutex::default(),
-            idle: Mutex::default(),
-            background_connects: Mutex::default(),
-            routes: Mutex::default(),
-        }))
+        let (configs, idle, background_connects, routes) = Default::default();
+        Self(Arc::new(Inner { identity, configs, idle, background_connects, routes }))
     }
 
     /// Replaces the table of nodes that have two addresses.
@@ -116,7 +111,7 @@ impl Client {
     }
 
     pub(crate) fn routes(&self) -> parking_lot::MutexGuard<'_, Routes> {
-        lock(&self.0.routes)
+        self.0.routes.lock()
     }
 
     /// Like [`call`](Self::call), but uses only `addr`.
@@ -151,11 +146,8 @@ impl Client {
         request: &Req,
         within: Duration,
     ) -> Result<Resp, CallError> {
-        let body = serde_json::to_vec(request).map_err(|e| CallError::Request {
-            node,
-            path: path.to_owned(),
-            source: Box::new(e),
-        })?;
+        let unusable = |e: serde_json::Error| CallError::Request { node, path: path.to_owned(), source: Box::new(e) };
+        let body = serde_json::to_vec(request).map_err(unusable)?;
         let answer = self.call(node, addr, lane, path, body.into(), within).await?;
         serde_json::from_slice(&answer).map_err(|source| CallError::Answer { node, path: path.to_owned(), source })
     }
@@ -191,25 +183,25 @@ impl Client {
 
     /// Closes the idle connections to a node that was removed or changed its address.
     pub fn forget(&self, node: u64) {
-        lock(&self.0.idle).retain(|target, _| target.node != node);
-        lock(&self.0.configs).remove(&node);
+        self.0.idle.lock().retain(|target, _| target.node != node);
+        self.0.configs.lock().remove(&node);
     }
 
     fn config(&self, node: u64) -> Result<Arc<ClientConfig>, ConnectError> {
-        if let Some(config) = lock(&self.0.configs).get(&node) {
+        if let Some(config) = self.0.configs.lock().get(&node) {
             return Ok(config.clone());
         }
         let config = client_config(&self.0.identity, node).map_err(ConnectError::Setup)?;
-        lock(&self.0.configs).insert(node, config.clone());
+        self.0.configs.lock().insert(node, config.clone());
         Ok(config)
     }
 
     fn take_idle(&self, target: Target) -> Option<Connection> {
-        lock(&self.0.idle).get_mut(&target)?.pop()
+        self.0.idle.lock().get_mut(&target)?.pop()
     }
 
     fn return_to_pool(&self, target: Target, connection: Connection) {
-        let mut idle = lock(&self.0.idle);
+        let mut idle = self.0.idle.lock();
         let kept = idle.entry(target).or_default();
         kept.retain(|c| !c.sender.is_closed());
         if kept.len() < MAX_IDLE_CONNECTIONS && !connection.sender.is_closed() {
@@ -220,17 +212,17 @@ impl Client {
     /// Drops a target's idle connections after one has failed. If the peer lost power, each would cost another call its
     /// whole deadline.
     fn discard(&self, target: Target) {
-        lock(&self.0.idle).remove(&target);
+        self.0.idle.lock().remove(&target);
     }
 
     /// Registers a background connection attempt. Returns false if the target already has one.
     fn register_background_connect(&self, target: Target, connecting: AbortHandle) -> bool {
-        let mut connects = lock(&self.0.background_connects);
+        let mut connects = self.0.background_connects.lock();
         connects.retain(|_, task| !task.is_finished());
         match connects.entry(target) {
             Entry::Occupied(_) => false,
-            Entry::Vacant(place) => {
-                place.insert(connecting);
+            Entry::Vacant(entry) => {
+                entry.insert(connecting);
                 true
             }
         }
@@ -278,9 +270,7 @@ impl Call<'_> {
             match timeout_at(deadline, connection.sender.ready()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) if !fresh => continue,
-                Ok(Err(e)) => {
-                    return Err(self.not_sent(identity_or_network(std::io::Error::other(e))));
-                }
+                Ok(Err(e)) => return Err(self.not_sent(identity_or_network(std::io::Error::other(e)))),
                 Err(_) => return Err(self.deadline_error(false)),
             }
             let mut exchange = Box::pin(async move {
@@ -325,10 +315,8 @@ impl Call<'_> {
         let (client, target) = (self.client.clone(), self.target);
         let (sender, receiver) = oneshot::channel();
         let connecting = tokio::spawn(async move {
-            let connected = match timeout(CONNECT_TIMEOUT, client.connect(target)).await {
-                Ok(connected) => connected,
-                Err(_) => Err(ConnectError::Timeout(CONNECT_TIMEOUT)),
-            };
+            let connected = timeout(CONNECT_TIMEOUT, client.connect(target)).await;
+            let connected = connected.unwrap_or(Err(ConnectError::Timeout(CONNECT_TIMEOUT)));
             if let Err(Ok(unwanted)) = sender.send(connected) {
                 client.return_to_pool(target, unwanted);
             }
@@ -387,13 +375,8 @@ impl Call<'_> {
     }
 
     fn deadline_error(&self, sent: bool) -> CallError {
-        CallError::Deadline {
-            node: self.target.node,
-            addr: self.target.addr,
-            path: self.path.to_owned(),
-            within: self.within,
-            sent,
-        }
+        let Target { node, addr, .. } = self.target;
+        CallError::Deadline { node, addr, path: self.path.to_owned(), within: self.within, sent }
     }
 
     /// Classifies a connection failure during a request. In TLS 1.3 the server verifies our certificate after our side
@@ -462,8 +445,4 @@ fn about_certificate(alert: AlertDescription) -> bool {
             | A::AccessDenied
             | A::DecryptError
     )
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> parking_lot::MutexGuard<'_, T> {
-    mutex.lock()
 }

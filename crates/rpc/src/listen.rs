@@ -41,9 +41,7 @@ impl ListenError {
             io::ErrorKind::AddrInUse => {
                 format!("port {port} is taken by another process (\"ss -ltnp sport = :{port}\" shows which)")
             }
-            io::ErrorKind::AddrNotAvailable => {
-                format!("this machine does not have the address {ip}")
-            }
+            io::ErrorKind::AddrNotAvailable => format!("this machine does not have the address {ip}"),
             io::ErrorKind::PermissionDenied => format!("no permission for port {port}"),
             _ => self.source.to_string(),
         }
@@ -143,11 +141,24 @@ async fn handshake(acceptor: TlsAcceptor, stream: TcpStream) -> io::Result<TlsSt
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Identity;
     use tokio::sync::oneshot;
 
     fn one() -> Quota {
         let one = model::limits::Limit { value: 1, ..TLS_HANDSHAKES };
         Quota::new(one, one)
+    }
+
+    async fn set_up() -> (Identity, TcpListener, SocketAddr, Arc<ServerConfig>) {
+        let identity = crate::identity::tests::cluster().node(1);
+        let listener = listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
+        let (addr, tls) = (listener.local_addr().unwrap(), crate::tls::server_config(&identity).unwrap());
+        (identity, listener, addr, tls)
+    }
+
+    async fn connect(identity: &Identity, addr: SocketAddr) -> io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
+        let connector = tokio_rustls::TlsConnector::from(crate::tls::client_config(identity, 1).unwrap());
+        connector.connect(addr.ip().into(), TcpStream::connect(addr).await.unwrap()).await
     }
 
     /// Fails with `EMFILE` a number of times, then accepts connections again.
@@ -171,22 +182,16 @@ mod tests {
 
     #[tokio::test]
     async fn running_out_of_file_descriptors_does_not_end_accepting() {
-        let identity = crate::identity::tests::cluster().node(1);
-        let listener = listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
-        let addr = listener.local_addr().unwrap();
+        let (identity, listener, addr, tls) = set_up().await;
         let (served, seen) = oneshot::channel();
         let served = Arc::new(std::sync::Mutex::new(Some(served)));
         let starved = Starved { failures: 3, then: listener };
-        let server =
-            tokio::spawn(accept_loop(starved, crate::tls::server_config(&identity).unwrap(), one(), move |_, _| {
-                let served = served.lock().unwrap().take();
-                async move { served.map(|s| s.send(())).unwrap().unwrap() }
-            }));
+        let server = tokio::spawn(accept_loop(starved, tls, one(), move |_, _| {
+            let served = served.lock().unwrap().take();
+            async move { served.map(|s| s.send(())).unwrap().unwrap() }
+        }));
 
-        let config = crate::tls::client_config(&identity, 1).unwrap();
-        let stream = TcpStream::connect(addr).await.unwrap();
-        let name = rustls_pki_types::ServerName::IpAddress(addr.ip().into());
-        let _client = tokio_rustls::TlsConnector::from(config).connect(name, stream).await.unwrap();
+        let _client = connect(&identity, addr).await.unwrap();
         seen.await.unwrap();
         server.abort();
     }
@@ -200,11 +205,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_says_nothing_is_hung_up_on() {
-        let identity = crate::identity::tests::cluster().node(1);
-        let listener = listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
-        let addr = listener.local_addr().unwrap();
-        let tls = crate::tls::server_config(&identity).unwrap();
+    async fn a_silent_client_is_disconnected() {
+        let (_, listener, addr, tls) = set_up().await;
         let server =
             tokio::spawn(accept_loop(listener, tls, one(), |_, _| async { panic!("served without a handshake") }));
         let mut silent = TcpStream::connect(addr).await.unwrap();
@@ -214,22 +216,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_over_the_quota_is_dropped_until_another_ends() {
-        let identity = crate::identity::tests::cluster().node(1);
-        let listener = listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
-        let addr = listener.local_addr().unwrap();
-        let tls = crate::tls::server_config(&identity).unwrap();
+        let (identity, listener, addr, tls) = set_up().await;
         let server = tokio::spawn(accept_loop(listener, tls, one(), |mut stream, _| async move {
             while stream.read(&mut [0; 1]).await.is_ok_and(|n| n > 0) {}
         }));
-        let connect = async || {
-            let connector = tokio_rustls::TlsConnector::from(crate::tls::client_config(&identity, 1).unwrap());
-            let name = rustls_pki_types::ServerName::IpAddress(addr.ip().into());
-            connector.connect(name, TcpStream::connect(addr).await.unwrap()).await
-        };
-        let first = connect().await.unwrap();
-        connect().await.unwrap_err();
+        let first = connect(&identity, addr).await.unwrap();
+        connect(&identity, addr).await.unwrap_err();
         drop(first);
-        while connect().await.is_err() {}
+        while connect(&identity, addr).await.is_err() {}
         server.abort();
     }
 }

@@ -11,10 +11,7 @@ pub const MAX_CONCURRENT: usize = 2;
 static PERMITS: Semaphore = Semaphore::const_new(MAX_CONCURRENT);
 
 /// Runs `work` on a blocking thread once a permit is free. Its captured values are dropped there too, which can cost as
-/// much as building them.
-///
-/// # Panics
-/// If `work` panics.
+/// much as building them. A panic is propagated.
 pub async fn offload<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     // The permit moves into the task, which keeps running if the caller is cancelled.
     let permit = PERMITS.acquire().await;

@@ -49,9 +49,11 @@ impl Pool {
             let mut builder = Builder::new_multi_thread();
             builder.worker_threads(self.threads).thread_name(self.name).on_thread_start(self.on_start);
             if self.standalone {
- builder.enable_all();
-}
-            let built = builder.build().inspect_err(|error| tracing::warn!(%error, pool = self.name, "cannot start the thread pool; using the main runtime"));
+                builder.enable_all();
+            }
+            let built = builder.build().inspect_err(|error| {
+                tracing::warn!(%error, pool = self.name, "cannot start the thread pool; using the main runtime");
+            });
             if let Err(surplus) = self.runtime.set(built.ok()?) {
                 surplus.shutdown_background();
             }
@@ -80,10 +82,7 @@ impl Pool {
         drop(self.handle().spawn_blocking(work));
     }
 
-    /// Runs a future, and cancels it if the caller is dropped.
-    ///
-    /// # Panics
-    /// If the future does.
+    /// Runs a future, and cancels it if the caller is dropped. A panic is propagated.
     pub async fn run<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> T {
         let mut task = JoinSet::new();
         self.spawn_in(&mut task, future);

@@ -29,8 +29,8 @@ pub struct PeerAddr(pub SocketAddr);
 /// A running server. Dropping it closes the listener and all connections.
 #[derive(Debug)]
 pub struct TlsServer {
-    addr: SocketAddr,
-    task: JoinHandle<()>,
+    pub(crate) addr: SocketAddr,
+    pub(crate) task: JoinHandle<()>,
 }
 
 impl TlsServer {

@@ -15,12 +15,10 @@ use hyper::service::service_fn;
 use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use model::limits::{Exceeded, PEER_MESSAGE_SIZE};
-use model::limits::{NODE_CONNECTIONS, NODE_CONNECTIONS_PER_ADDRESS};
+use model::limits::{Exceeded, NODE_CONNECTIONS, NODE_CONNECTIONS_PER_ADDRESS, PEER_MESSAGE_SIZE};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{oneshot, watch};
-use tokio::task::JoinHandle;
 use tokio_rustls::server::TlsStream;
 
 use crate::MAX_BODY;
@@ -29,6 +27,7 @@ use crate::identity::{Identity, PeerIdentity};
 use crate::listen::{ListenError, accept_loop, listen};
 use crate::pool;
 use crate::quota::Quota;
+use crate::serve::TlsServer;
 use crate::stream::{ByteStream, PROTOCOL};
 use crate::tls::{TlsError, server_config};
 
@@ -118,8 +117,7 @@ impl Shared {
 /// A running server. Dropping it closes the listener and all connections.
 #[derive(Debug)]
 pub struct Server {
-    addr: SocketAddr,
-    task: JoinHandle<()>,
+    listener: TlsServer,
     recheck: watch::Sender<()>,
 }
 
@@ -138,12 +136,13 @@ impl Server {
         let shared = Arc::new(Shared { cluster: identity.cluster_id(), admit, service, recheck: rechecks });
         let serve = move |stream, from| serve_connection(shared.clone(), stream, from);
         let quota = Quota::new(NODE_CONNECTIONS, NODE_CONNECTIONS_PER_ADDRESS);
-        Ok(Self { addr, task: tokio::spawn(accept_loop(listener, tls, quota, serve)), recheck })
+        let task = tokio::spawn(accept_loop(listener, tls, quota, serve));
+        Ok(Self { listener: TlsServer { addr, task }, recheck })
     }
 
     /// Returns the listening address, with the actual port if 0 was requested.
     pub fn local_addr(&self) -> SocketAddr {
-        self.addr
+        self.listener.addr
     }
 
     /// Closes the connections and streams of peers that are no longer admitted. Call it after removing members;
@@ -153,16 +152,8 @@ impl Server {
     }
 
     /// Stops listening and closes all connections. When this returns the port is free.
-    pub async fn shutdown(mut self) {
-        self.task.abort();
-        // The only possible error is the cancellation just requested.
-        let _ = (&mut self.task).await;
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.task.abort();
+    pub async fn shutdown(self) {
+        self.listener.shutdown().await;
     }
 }
 
@@ -204,7 +195,7 @@ async fn serve_connection(shared: Arc<Shared>, stream: TlsStream<crate::tls::Soc
     }
 }
 
-async fn answer(shared: Arc<Shared>, peer: PeerIdentity, request: Request<Incoming>) -> Response<Full<Bytes>> {
+async fn answer(shared: Arc<Shared>, peer: PeerIdentity, mut request: Request<Incoming>) -> Response<Full<Bytes>> {
     if !(shared.admit)(&peer) {
         let fault = Fault::new(FaultKind::Forbidden, format!("node {} is not a member of this cluster", peer.node));
         return closing(refusal(&fault));
@@ -221,17 +212,14 @@ async fn answer(shared: Arc<Shared>, peer: PeerIdentity, request: Request<Incomi
     }
     let path = request.uri().path().to_owned();
     let wants_stream = request.headers().get(UPGRADE).is_some_and(|wanted| wanted == PROTOCOL);
-    let mut request = request;
     let upgraded = wants_stream.then(|| hyper::upgrade::on(&mut request));
-    let body =
-        match tokio::time::timeout(BODY_READ_TIMEOUT, Limited::new(request.into_body(), MAX_BODY).collect()).await {
-            Ok(Ok(body)) => body.to_bytes(),
-            Ok(Err(e)) if e.is::<LengthLimitError>() => return too_large(),
-            Ok(Err(e)) => return closing(refusal(&Fault::new(FaultKind::BadRequest, e.to_string()))),
-            Err(_) => {
-                return closing(refusal(&Fault::new(FaultKind::BadRequest, "timed out reading the request body")));
-            }
-        };
+    let reading = Limited::new(request.into_body(), MAX_BODY).collect();
+    let body = match tokio::time::timeout(BODY_READ_TIMEOUT, reading).await {
+        Ok(Ok(body)) => body.to_bytes(),
+        Ok(Err(e)) if e.is::<LengthLimitError>() => return too_large(),
+        Ok(Err(e)) => return closing(refusal(&Fault::new(FaultKind::BadRequest, e.to_string()))),
+        Err(_) => return closing(refusal(&Fault::new(FaultKind::BadRequest, "timed out reading the request body"))),
+    };
     match upgraded {
         None => call(shared, peer, path, body).await,
         Some(upgraded) => stream(shared, peer, path, body, upgraded).await,

@@ -4,19 +4,19 @@
 use std::sync::{Arc, LazyLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
+use rustls::client::{Resumption, WantsClientCert, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
 use rustls::server::{NoServerSessionStorage, ParsedCertificate};
 use rustls::version::TLS13;
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, OtherError, RootCertStore, ServerConfig,
-    SignatureScheme,
+    CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, OtherError, RootCertStore,
+    ServerConfig, SignatureScheme,
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::io::BufReader;
 use tokio::net::TcpStream;
 
-use crate::identity::{Identity, PeerIdentity, Trust};
+use crate::identity::{Fingerprint, Identity, PeerIdentity, Trust};
 
 /// Why a TLS configuration can't be built from an identity.
 #[derive(Debug, thiserror::Error)]
@@ -36,6 +36,11 @@ pub struct WrongNode {
     /// The node that answered.
     pub found: PeerIdentity,
 }
+
+/// The server presented no CA with the token's fingerprint.
+#[derive(Debug, thiserror::Error)]
+#[error("no certificate with the token's fingerprint {0} is presented")]
+pub(crate) struct NoSuchCa(pub Fingerprint);
 
 /// The buffered socket under TLS connections that receive bulk data.
 pub type Socket = BufReader<TcpStream>;
@@ -74,29 +79,31 @@ pub fn server_config(identity: &Identity) -> Result<Arc<ServerConfig>, TlsError>
 /// Returns the client configuration: TLS 1.3 with this node's certificate. The server must be node `expect` of this
 /// cluster, at any address.
 pub fn client_config(identity: &Identity, expect: u64) -> Result<Arc<ClientConfig>, TlsError> {
-    let verifier = NodeVerifier {
-        trust: identity.trust().clone(),
-        expect: PeerIdentity { cluster: identity.cluster_id(), node: expect },
-        provider: provider(),
-    };
-    let mut config = ClientConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&TLS13])?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_client_cert_resolver(Arc::new(identity.cert_resolver().clone()));
+    let expected = PeerIdentity { cluster: identity.cluster_id(), node: expect };
+    let builder = ServerVerifier::Node(identity.trust().clone(), expected).into_builder()?;
+    let mut config = builder.with_client_cert_resolver(Arc::new(identity.cert_resolver().clone()));
     config.resumption = Resumption::disabled();
     Ok(Arc::new(config))
 }
 
-/// Accepts one node of one cluster.
+/// The servers that a client accepts.
 #[derive(Debug)]
-struct NodeVerifier {
-    trust: Trust,
-    expect: PeerIdentity,
-    provider: Arc<CryptoProvider>,
+pub(crate) enum ServerVerifier {
+    /// This node, with a certificate from one of these CAs.
+    Node(Trust, PeerIdentity),
+    /// Any node that presents, and was signed by, the CA with this fingerprint.
+    AnyNodeOf(Fingerprint),
 }
 
-impl ServerCertVerifier for NodeVerifier {
+impl ServerVerifier {
+    /// Starts a TLS 1.3 client configuration with this verifier.
+    pub fn into_builder(self) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, TlsError> {
+        let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13])?;
+        Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(self)))
+    }
+}
+
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -105,12 +112,21 @@ impl ServerCertVerifier for NodeVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let cert = ParsedCertificate::try_from(end_entity)?;
-        let algorithms = self.provider.signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&cert, &self.trust.current().roots, intermediates, now, algorithms)?;
-        let found = PeerIdentity::of(end_entity).map_err(bad_certificate)?;
-        if found != self.expect {
-            return Err(bad_certificate(WrongNode { expected: self.expect, found }));
+        match self {
+            Self::Node(trust, expected) => {
+                let cert = ParsedCertificate::try_from(end_entity)?;
+                let (trusted, algorithms) = (trust.current(), provider().signature_verification_algorithms.all);
+                verify_server_cert_signed_by_trust_anchor(&cert, &trusted.roots, intermediates, now, algorithms)?;
+                let found = PeerIdentity::of(end_entity).map_err(bad_certificate)?;
+                if found != *expected {
+                    return Err(bad_certificate(WrongNode { expected: *expected, found }));
+                }
+            }
+            Self::AnyNodeOf(fingerprint) => {
+                let ca = intermediates.iter().find(|cert| Fingerprint::of(cert) == *fingerprint);
+                check_chain(end_entity, ca.ok_or_else(|| bad_certificate(NoSuchCa(*fingerprint)))?, now)?;
+                PeerIdentity::of(end_entity).map_err(bad_certificate)?;
+            }
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -121,7 +137,7 @@ impl ServerCertVerifier for NodeVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
+        verify_tls12_signature(message, cert, dss, &provider().signature_verification_algorithms)
     }
 
     fn verify_tls13_signature(
@@ -130,15 +146,15 @@ impl ServerCertVerifier for NodeVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
+        verify_tls13_signature(message, cert, dss, &provider().signature_verification_algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
+        provider().signature_verification_algorithms.supported_schemes()
     }
 }
 
 /// Builds the error for a certificate that fails our own checks rather than the library's.
-pub(crate) fn bad_certificate(reason: impl std::error::Error + Send + Sync + 'static) -> Error {
+fn bad_certificate(reason: impl std::error::Error + Send + Sync + 'static) -> Error {
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(reason))))
 }

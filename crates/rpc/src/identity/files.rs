@@ -1,7 +1,7 @@
 //! An identity on disk: `node.key` (mode 0600), `ca.crt` and `node.crt` in one directory, which QEMU can also read from.
 
 use std::fs::{self, DirBuilder};
-use std::io::{self};
+use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
@@ -29,9 +29,7 @@ impl Identity {
 
         let cert = dir.join(CERT);
         match fs::remove_file(&cert) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => {
-                return Err(context("remove", &cert)(e));
-            }
+            Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(context("remove", &cert)(e)),
             _ => sync_dir(dir).map_err(context("sync directory", dir))?,
         }
         for (name, pem, mode) in [

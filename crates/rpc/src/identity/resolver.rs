@@ -24,10 +24,7 @@ impl CertResolver {
         Ok(Self(Arc::new(RwLock::new(Some(Arc::new(certified))))))
     }
 
-    /// Parses a certificate chain and its key from PEM.
-    ///
-    /// # Errors
-    /// If either is missing, or they do not match.
+    /// Parses a certificate chain and its key from PEM, and checks that they match.
     pub fn from_pem(pem: &str) -> Result<Self, IdentityError> {
         let unreadable = |what| move |source| IdentityError::Pem { what, source };
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();

@@ -75,10 +75,10 @@ fn a_damaged_request_is_refused() {
 #[test]
 fn certificate_key_and_ca_must_belong_together() {
     let (cluster, other) = (cluster(), cluster());
-    let (key, stranger) = (NodeKey::generate().unwrap(), NodeKey::generate().unwrap());
+    let (key, other_key) = (NodeKey::generate().unwrap(), NodeKey::generate().unwrap());
     let cert = cluster.ca.sign_csr(&key.csr_pem("a").unwrap(), cluster.id, 1).unwrap();
-    let of_stranger = stranger.into_identity(&cert, &cluster.ca.cert_pem());
-    assert!(matches!(of_stranger, Err(IdentityError::KeyMismatch { .. })));
+    let with_other_key = other_key.into_identity(&cert, &cluster.ca.cert_pem());
+    assert!(matches!(with_other_key, Err(IdentityError::KeyMismatch { .. })));
     let under_other_ca = key.into_identity(&cert, &other.ca.cert_pem());
     assert!(matches!(under_other_ca, Err(IdentityError::Chain { .. })));
 }

@@ -10,19 +10,16 @@ use hyper::client::conn::http1;
 use hyper::header::{CONTENT_TYPE, HOST, HeaderValue};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::version::TLS13;
-use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{ClientConfig, Error};
+use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::{JOIN_PATH, JOIN_PROTOCOL, JoinReply, JoinRequest, JoinToken};
 use crate::fault::Fault;
-use crate::identity::{Fingerprint, PeerIdentity, encoding};
+use crate::identity::{Fingerprint, encoding};
 use crate::listen::{HANDSHAKE_TIMEOUT, tune};
-use crate::tls::{TlsError, bad_certificate, check_chain, provider};
+use crate::tls::{NoSuchCa, ServerVerifier, TlsError};
 
 /// Timeout for the cluster's response, which includes committing the new member.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -71,11 +68,6 @@ pub enum JoinError {
     },
 }
 
-/// The server presented no CA with the token's fingerprint.
-#[derive(Debug, thiserror::Error)]
-#[error("no certificate with the token's fingerprint {0} is presented")]
-struct NoSuchCa(Fingerprint);
-
 /// Sends a join request to the cluster at `addr`, a node's API port.
 pub async fn join(addr: SocketAddr, token: &JoinToken, request: &JoinRequest) -> Result<JoinReply, JoinError> {
     let lost = |source: Box<dyn std::error::Error + Send + Sync>| JoinError::Lost { addr, source };
@@ -104,10 +96,8 @@ pub async fn join(addr: SocketAddr, token: &JoinToken, request: &JoinRequest) ->
         // The connection has closed, but the response may already be buffered.
         exchange.await
     };
-    let (status, body) = match tokio::time::timeout(RESPONSE_TIMEOUT, both).await {
-        Ok(answer) => answer.map_err(lost)?,
-        Err(e) => return Err(lost(e.into())),
-    };
+    let (status, body) =
+        tokio::time::timeout(RESPONSE_TIMEOUT, both).await.map_err(|e| lost(e.into()))?.map_err(lost)?;
 
     if status != StatusCode::OK {
         return match serde_json::from_slice(&body) {
@@ -147,60 +137,7 @@ async fn connect(
 
 /// Returns a joining machine's TLS configuration: TLS 1.3 to any node whose CA has the token's fingerprint.
 pub fn join_client_config(token: &JoinToken) -> Result<Arc<ClientConfig>, TlsError> {
-    let verifier = TokenVerifier { ca: token.ca, provider: provider() };
-    let mut config = ClientConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&TLS13])?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_no_client_auth();
+    let mut config = ServerVerifier::AnyNodeOf(token.ca).into_builder()?.with_no_client_auth();
     config.alpn_protocols = vec![JOIN_PROTOCOL.to_vec(), b"http/1.1".to_vec()];
     Ok(Arc::new(config))
-}
-
-/// Accepts any node of the cluster whose CA has this fingerprint.
-#[derive(Debug)]
-struct TokenVerifier {
-    ca: Fingerprint,
-    provider: Arc<CryptoProvider>,
-}
-
-impl ServerCertVerifier for TokenVerifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let ca = intermediates
-            .iter()
-            .find(|cert| Fingerprint::of(cert) == self.ca)
-            .ok_or_else(|| bad_certificate(NoSuchCa(self.ca)))?;
-        check_chain(end_entity, ca, now)?;
-        PeerIdentity::of(end_entity).map_err(bad_certificate)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
 }

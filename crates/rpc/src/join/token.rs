@@ -189,9 +189,9 @@ mod tests {
     proptest! {
         #[test]
         fn what_is_printed_is_read_back(secret: [u8; SECRET], ca: [u8; FINGERPRINT]) {
-            let word = token(secret, ca).to_string();
-            prop_assert!(word.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-' || c == b'_'));
-            let read = JoinToken::parse(&format!(" {word}\n")).unwrap();
+            let text = token(secret, ca).to_string();
+            prop_assert!(text.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-' || c == b'_'));
+            let read = JoinToken::parse(&format!(" {text}\n")).unwrap();
             prop_assert_eq!((read.secret.0, read.ca.0), (secret, ca));
         }
 
@@ -202,11 +202,11 @@ mod tests {
             at: prop::sample::Index,
             other: char,
         ) {
-            let mut word: Vec<char> = token(secret, ca).to_string().chars().collect();
-            let at = at.index(word.len());
-            prop_assume!(word[at] != other);
-            word[at] = other;
-            prop_assert!(JoinToken::parse(&word.iter().collect::<String>()).is_err());
+            let mut text: Vec<char> = token(secret, ca).to_string().chars().collect();
+            let at = at.index(text.len());
+            prop_assume!(text[at] != other);
+            text[at] = other;
+            prop_assert!(JoinToken::parse(&text.iter().collect::<String>()).is_err());
         }
 
         #[test]
@@ -218,7 +218,7 @@ mod tests {
 
     /// Tries every printable character at every position of one token.
     #[test]
-    fn every_typing_error_in_one_word_is_refused() {
+    fn every_typing_error_in_one_token_is_refused() {
         let text = token([0x5a; SECRET], [0xc3; FINGERPRINT]).to_string();
         for at in 0..text.len() {
             for other in (0x21..0x7f_u8).map(char::from).filter(|c| !text[at..].starts_with(*c)) {
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reason_is_told() {
+    fn each_kind_of_typo_has_its_own_error() {
         let text = token([1; SECRET], [2; FINGERPRINT]).to_string();
         let error = |text: &str| JoinToken::parse(text).unwrap_err();
         assert_eq!(error("hello"), TokenError::NotAToken);

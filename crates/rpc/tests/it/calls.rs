@@ -5,12 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use rpc::{CallError, ConnectError, FaultKind, Lane, MAX_BODY};
 
-use crate::support::{AMPLE_TIMEOUT, Cluster, Relay, anywhere, serve, serve_with, slow_link, wait_for_event};
+use crate::support::*;
 
 #[tokio::test]
 async fn a_call_is_answered_and_the_server_knows_who_called() {
-    let cluster = Cluster::new();
-    let (server, probe) = serve(&cluster.node(1)).await;
+    let (cluster, server, probe) = start().await;
     let client = cluster.client(2);
 
     let body = Bytes::from_static(b"hello");
@@ -27,8 +26,7 @@ async fn a_call_is_answered_and_the_server_knows_who_called() {
 
 #[tokio::test]
 async fn a_large_body_travels_both_ways() {
-    let cluster = Cluster::new();
-    let (server, _probe) = serve(&cluster.node(1)).await;
+    let (cluster, server, _probe) = start().await;
     let body = Bytes::from(vec![7; 8 << 20]);
     let answer =
         cluster.client(2).call(1, server.local_addr(), Lane::Bulk, "/echo", body.clone(), AMPLE_TIMEOUT).await.unwrap();
@@ -37,8 +35,7 @@ async fn a_large_body_travels_both_ways() {
 
 #[tokio::test]
 async fn connections_are_used_again_and_lanes_share_none() {
-    let cluster = Cluster::new();
-    let (server, _probe) = serve(&cluster.node(1)).await;
+    let (cluster, server, _probe) = start().await;
     let relay = Relay::to(server.local_addr()).await;
     let client = cluster.client(2);
     for _ in 0..5 {
@@ -51,28 +48,22 @@ async fn connections_are_used_again_and_lanes_share_none() {
 
 #[tokio::test]
 async fn a_slow_call_holds_up_no_other() {
-    let cluster = Cluster::new();
-    let (server, probe) = serve(&cluster.node(1)).await;
+    let (cluster, server, probe) = start().await;
     let (client, addr) = (cluster.client(2), server.local_addr());
     let slow = tokio::spawn({
         let client = client.clone();
-        async move { client.call(1, addr, Lane::Control, "/wait", Bytes::new(), AMPLE_TIMEOUT).await }
+        async move { call(&client, addr, "/wait").await }
     });
     wait_for_event(&probe.entered).await;
-    client.call(1, addr, Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap();
+    call(&client, addr, "/echo").await.unwrap();
     probe.release.notify_one();
     slow.await.unwrap().unwrap();
 }
 
 #[tokio::test]
 async fn a_fault_comes_back_as_it_was_sent() {
-    let cluster = Cluster::new();
-    let (server, _probe) = serve(&cluster.node(1)).await;
-    let error = cluster
-        .client(2)
-        .call(1, server.local_addr(), Lane::Control, "/busy", Bytes::new(), AMPLE_TIMEOUT)
-        .await
-        .unwrap_err();
+    let (cluster, server, _probe) = start().await;
+    let error = call(&cluster.client(2), server.local_addr(), "/busy").await.unwrap_err();
     let fault = error.fault().unwrap();
     assert_eq!((fault.kind, fault.retry_after_ms), (FaultKind::Unavailable, Some(20)));
     assert!(!error.never_sent());
@@ -81,37 +72,34 @@ async fn a_fault_comes_back_as_it_was_sent() {
 
 #[tokio::test]
 async fn a_bug_in_one_call_is_a_fault_and_ends_nothing_else() {
-    let cluster = Cluster::new();
-    let (server, _probe) = serve(&cluster.node(1)).await;
+    let (cluster, server, _probe) = start().await;
     let (client, addr) = (cluster.client(2), server.local_addr());
-    let error = client.call(1, addr, Lane::Control, "/bug", Bytes::new(), AMPLE_TIMEOUT).await.unwrap_err();
+    let error = call(&client, addr, "/bug").await.unwrap_err();
     assert_eq!(error.fault().unwrap().kind, FaultKind::Internal);
-    client.call(1, addr, Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap();
+    call(&client, addr, "/echo").await.unwrap();
 }
 
 #[tokio::test]
-async fn nobody_there_means_never_sent() {
-    let cluster = Cluster::new();
-    let (server, _probe) = serve(&cluster.node(1)).await;
+async fn a_refused_connection_means_never_sent() {
+    let (cluster, server, _probe) = start().await;
     let addr = server.local_addr();
     server.shutdown().await;
-    let error = cluster.client(2).call(1, addr, Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap_err();
+    let error = call(&cluster.client(2), addr, "/echo").await.unwrap_err();
     assert!(matches!(error, CallError::NotSent { source: ConnectError::Network(_), .. }), "{error:?}");
     assert!(error.never_sent());
 }
 
 #[tokio::test]
 async fn a_connection_lost_during_a_call_means_unknown() {
-    let cluster = Cluster::new();
-    let (server, probe) = serve(&cluster.node(1)).await;
+    let (cluster, server, probe) = start().await;
     let relay = Relay::to(server.local_addr()).await;
     let client = cluster.client(2);
-    let call = client.call(1, relay.addr, Lane::Control, "/wait", Bytes::new(), AMPLE_TIMEOUT);
+    let waiting = call(&client, relay.addr, "/wait");
     let cut = async {
         wait_for_event(&probe.entered).await;
         relay.cut().await;
     };
-    let (result, ()) = tokio::join!(call, cut);
+    let (result, ()) = tokio::join!(waiting, cut);
     let error = result.unwrap_err();
     assert!(matches!(error, CallError::Lost { .. }), "{error:?}");
     assert!(!error.never_sent() && error.fault().is_none());
@@ -123,13 +111,12 @@ async fn a_connection_lost_during_a_call_means_unknown() {
 
 #[tokio::test]
 async fn an_idle_connection_that_was_closed_is_replaced_unnoticed() {
-    let cluster = Cluster::new();
-    let (server, probe) = serve(&cluster.node(1)).await;
+    let (cluster, server, probe) = start().await;
     let relay = Relay::to(server.local_addr()).await;
     let client = cluster.client(2);
-    client.call(1, relay.addr, Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap();
+    call(&client, relay.addr, "/echo").await.unwrap();
     relay.cut().await;
-    client.call(1, relay.addr, Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap();
+    call(&client, relay.addr, "/echo").await.unwrap();
     assert_eq!((relay.accepted(), probe.calls()), (2, 2));
 }
 
@@ -140,15 +127,14 @@ async fn a_server_that_comes_back_on_its_port_is_called_again() {
     let (server, probe) = serve(&node).await;
     let (client, addr) = (cluster.client(2), server.local_addr());
     server.shutdown().await;
-    client.call(1, addr, Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap_err();
+    call(&client, addr, "/echo").await.unwrap_err();
     let _server = serve_with(&node, probe, addr).await;
-    client.call(1, addr, Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap();
+    call(&client, addr, "/echo").await.unwrap();
 }
 
 #[tokio::test]
 async fn no_answer_in_time_means_unknown_and_the_call_runs_to_its_end() {
-    let cluster = Cluster::new();
-    let (server, probe) = serve(&cluster.node(1)).await;
+    let (cluster, server, probe) = start().await;
     let (client, addr) = (cluster.client(2), server.local_addr());
     // The connection is made first, so that the short time is spent waiting for the answer.
     client.call(1, addr, Lane::Raft, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap();
@@ -165,8 +151,8 @@ async fn no_answer_in_time_means_unknown_and_the_call_runs_to_its_end() {
 async fn no_connection_in_time_means_never_sent() {
     let cluster = Cluster::new();
     // The kernel accepts the connection, but the TLS handshake is never answered.
-    let deaf = tokio::net::TcpListener::bind(anywhere()).await.unwrap();
-    let (addr, short) = (deaf.local_addr().unwrap(), Duration::from_millis(50));
+    let silent = tokio::net::TcpListener::bind(anywhere()).await.unwrap();
+    let (addr, short) = (silent.local_addr().unwrap(), Duration::from_millis(50));
     let error = cluster.client(2).call(1, addr, Lane::Raft, "/echo", Bytes::new(), short).await.unwrap_err();
     assert!(matches!(error, CallError::Deadline { sent: false, .. }), "{error:?}");
     assert!(error.never_sent());
@@ -175,8 +161,7 @@ async fn no_connection_in_time_means_never_sent() {
 /// This matters for heartbeats, whose deadline is shorter than a handshake with a distant node.
 #[tokio::test]
 async fn a_connection_that_is_late_serves_the_next_call() {
-    let cluster = Cluster::new();
-    let (server, _probe) = serve(&cluster.node(1)).await;
+    let (cluster, server, _probe) = start().await;
     // A call needs 120 ms, the handshake before it twice that.
     let (within, addr) = (Duration::from_millis(230), slow_link(server.local_addr(), Duration::from_millis(60)).await);
     let client = cluster.client(2);
@@ -189,8 +174,7 @@ async fn a_connection_that_is_late_serves_the_next_call() {
 
 #[tokio::test]
 async fn a_body_that_is_too_long_is_not_even_sent() {
-    let cluster = Cluster::new();
-    let (server, probe) = serve(&cluster.node(1)).await;
+    let (cluster, server, probe) = start().await;
     let body = Bytes::from(vec![0; MAX_BODY + 1]);
     let error =
         cluster.client(2).call(1, server.local_addr(), Lane::Bulk, "/echo", body, AMPLE_TIMEOUT).await.unwrap_err();
@@ -200,8 +184,7 @@ async fn a_body_that_is_too_long_is_not_even_sent() {
 
 #[tokio::test]
 async fn an_answer_that_is_not_what_was_expected_is_not_a_refusal() {
-    let cluster = Cluster::new();
-    let (server, _probe) = serve(&cluster.node(1)).await;
+    let (cluster, server, _probe) = start().await;
     let client = cluster.client(2);
     let error = client
         .call_json::<_, u32>(1, server.local_addr(), Lane::Control, "/echo", "text", AMPLE_TIMEOUT)

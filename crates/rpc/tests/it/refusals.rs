@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::support::{AMPLE_TIMEOUT, Cluster, Relay, anywhere, serve};
+use crate::support::*;
 
 fn trust(identity: &Identity) -> RootCertStore {
     let mut roots = RootCertStore::empty();
@@ -26,20 +26,11 @@ fn trust(identity: &Identity) -> RootCertStore {
 /// Connects to node 1, presenting another identity's certificate or none. A [`Client`](rpc::Client) cannot do this: it
 /// rejects a server of another CA before presenting its own certificate.
 async fn connect(addr: SocketAddr, trusted: &Identity, present: Option<&Identity>) -> TlsStream<TcpStream> {
-    let ours = tls::client_config(trusted, 1).unwrap();
-    let mut config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
-        .with_protocol_versions(&[&TLS13])
-        .unwrap()
-        .with_root_certificates(trust(trusted))
-        .with_no_client_auth();
-    if let Some(identity) = present {
-        config.client_auth_cert_resolver = tls::client_config(identity, 1).unwrap().client_auth_cert_resolver.clone();
-    }
-    // Server verification is not under test, so reuse the verifier that ignores host names.
-    let mut checked = (*ours).clone();
-    checked.client_auth_cert_resolver = config.client_auth_cert_resolver;
+    let resolver = present.map(|identity| identity.cert_resolver().clone()).unwrap_or_default();
+    let mut config = ClientConfig::clone(&tls::client_config(trusted, 1).unwrap());
+    config.client_auth_cert_resolver = Arc::new(resolver);
     let name = ServerName::IpAddress(addr.ip().into());
-    TlsConnector::from(Arc::new(checked)).connect(name, TcpStream::connect(addr).await.unwrap()).await.unwrap()
+    TlsConnector::from(Arc::new(config)).connect(name, TcpStream::connect(addr).await.unwrap()).await.unwrap()
 }
 
 /// Sends a raw request and reads until the server closes the connection.
@@ -54,10 +45,9 @@ async fn raw_call(mut stream: TlsStream<TcpStream>, head: &str) -> std::io::Resu
 const ECHO: &str = "POST /echo HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 
 #[tokio::test]
-async fn a_member_by_hand_is_served() {
+async fn a_raw_request_of_a_member_is_served() {
     // Control case: shows that the rejections below have no other cause.
-    let cluster = Cluster::new();
-    let (server, probe) = serve(&cluster.node(1)).await;
+    let (cluster, server, probe) = start().await;
     let me = cluster.node(2);
     let answer = raw_call(connect(server.local_addr(), &me, Some(&me)).await, ECHO).await.unwrap();
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
@@ -80,8 +70,7 @@ async fn a_server_of_another_ca_is_refused() {
     let (cluster, other) = (Cluster::new(), Cluster::new());
     let (server, probe) = serve(&cluster.node(1)).await;
     let client = other.client(2);
-    let error =
-        client.call(1, server.local_addr(), Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap_err();
+    let error = call(&client, server.local_addr(), "/echo").await.unwrap_err();
     assert!(matches!(error, CallError::NotSent { source: ConnectError::Identity(_), .. }), "{error:?}");
     assert_eq!(probe.calls(), 0);
 }
@@ -99,8 +88,7 @@ async fn the_same_ca_but_another_cluster_is_refused() {
 
 #[tokio::test]
 async fn no_certificate_is_refused() {
-    let cluster = Cluster::new();
-    let (server, probe) = serve(&cluster.node(1)).await;
+    let (cluster, server, probe) = start().await;
     let stream = connect(server.local_addr(), &cluster.node(2), None).await;
     let error = raw_call(stream, ECHO).await.unwrap_err().to_string();
     assert!(error.contains("CertificateRequired"), "{error}");
@@ -126,7 +114,7 @@ async fn a_server_that_refuses_our_certificate_has_not_done_the_call() {
         let (_, mut stream) = TlsAcceptor::from(Arc::new(config)).accept(stream).into_fallible().await.err().unwrap();
         while stream.read(&mut [0; 4096]).await.is_ok_and(|n| n > 0) {}
     });
-    let error = cluster.client(2).call(1, addr, Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap_err();
+    let error = call(&cluster.client(2), addr, "/echo").await.unwrap_err();
     assert!(matches!(error, CallError::NotSent { source: ConnectError::Identity(_), .. }), "{error:?}");
     assert!(error.never_sent());
     server.await.unwrap();
@@ -134,13 +122,9 @@ async fn a_server_that_refuses_our_certificate_has_not_done_the_call() {
 
 #[tokio::test]
 async fn another_node_behind_the_address_is_refused() {
-    let cluster = Cluster::new();
-    let (server, probe) = serve(&cluster.node(1)).await;
-    let error = cluster
-        .client(2)
-        .call(3, server.local_addr(), Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT)
-        .await
-        .unwrap_err();
+    let (cluster, server, probe) = start().await;
+    let (client, addr) = (cluster.client(2), server.local_addr());
+    let error = client.call(3, addr, Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap_err();
     let CallError::NotSent { source: ConnectError::WrongNode(wrong), .. } = &error else { panic!("{error:?}") };
     assert_eq!((wrong.expected.node, wrong.found.node), (3, 1));
     assert_eq!(probe.calls(), 0);
@@ -148,15 +132,14 @@ async fn another_node_behind_the_address_is_refused() {
 
 #[tokio::test]
 async fn a_removed_node_is_refused_on_its_open_connection_and_on_a_new_one() {
-    let cluster = Cluster::new();
-    let (server, probe) = serve(&cluster.node(1)).await;
+    let (cluster, server, probe) = start().await;
     let relay = Relay::to(server.local_addr()).await;
     let client = cluster.client(2);
-    client.call(1, relay.addr, Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap();
+    call(&client, relay.addr, "/echo").await.unwrap();
 
     probe.remove_the_caller();
     for connections in [1, 2] {
-        let error = client.call(1, relay.addr, Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap_err();
+        let error = call(&client, relay.addr, "/echo").await.unwrap_err();
         assert_eq!(error.fault().map(|f| f.kind), Some(FaultKind::Forbidden), "{error:?}");
         assert_eq!(relay.accepted(), connections);
         // The server also closes the connection.
@@ -167,15 +150,14 @@ async fn a_removed_node_is_refused_on_its_open_connection_and_on_a_new_one() {
 
 #[tokio::test]
 async fn a_removed_node_loses_its_idle_connections() {
-    let cluster = Cluster::new();
-    let (server, probe) = serve(&cluster.node(1)).await;
+    let (cluster, server, probe) = start().await;
     let relay = Relay::to(server.local_addr()).await;
     let client = cluster.client(2);
-    client.call(1, relay.addr, Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap();
+    call(&client, relay.addr, "/echo").await.unwrap();
 
     // A member keeps its connection.
     server.recheck();
-    client.call(1, relay.addr, Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap();
+    call(&client, relay.addr, "/echo").await.unwrap();
     assert_eq!(relay.accepted(), 1);
 
     probe.remove_the_caller();
@@ -183,14 +165,13 @@ async fn a_removed_node_loses_its_idle_connections() {
     relay.closed_by_caller().await;
 
     // A new connection still gets an explicit error.
-    let again = client.call(1, relay.addr, Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap_err();
+    let again = call(&client, relay.addr, "/echo").await.unwrap_err();
     assert_eq!(again.fault().map(|f| f.kind), Some(FaultKind::Forbidden), "{again:?}");
 }
 
 #[tokio::test]
-async fn a_body_that_is_too_long_is_refused_before_it_comes() {
-    let cluster = Cluster::new();
-    let (server, probe) = serve(&cluster.node(1)).await;
+async fn a_body_that_is_too_long_is_refused_before_it_arrives() {
+    let (cluster, server, probe) = start().await;
     let me = cluster.node(2);
     let head = format!("POST /echo HTTP/1.1\r\nhost: x\r\ncontent-length: {}\r\n\r\n", MAX_BODY + 1);
     let answer = raw_call(connect(server.local_addr(), &me, Some(&me)).await, &head).await.unwrap();
@@ -199,9 +180,8 @@ async fn a_body_that_is_too_long_is_refused_before_it_comes() {
 }
 
 #[tokio::test]
-async fn what_is_not_http_is_hung_up_on() {
-    let cluster = Cluster::new();
-    let (server, probe) = serve(&cluster.node(1)).await;
+async fn what_is_not_http_is_refused_and_disconnected() {
+    let (cluster, server, probe) = start().await;
     let me = cluster.node(2);
     let answer =
         raw_call(connect(server.local_addr(), &me, Some(&me)).await, "\x16\x03 rubbish\r\n\r\n").await.unwrap();

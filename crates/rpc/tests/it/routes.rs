@@ -43,11 +43,8 @@ async fn every_lane_and_streams_get_through_when_either_network_is_silent() {
         client.set_routes([(2, [networks[0].0, networks[1].0])]);
         networks[lost].1.send_replace(true);
         for lane in [Lane::Control, Lane::Raft, Lane::Lease, Lane::Bulk] {
-            assert_eq!(
-                client.call(2, addr, lane, "/echo", Bytes::from("x"), AMPLE_TIMEOUT).await.unwrap(),
-                "x",
-                "{lane:?}"
-            );
+            let answer = client.call(2, addr, lane, "/echo", Bytes::from("x"), AMPLE_TIMEOUT).await.unwrap();
+            assert_eq!(answer, "x", "{lane:?}");
         }
         let mut stream =
             client.open_stream(2, addr, Lane::Bulk, "/echo", Bytes::from("y"), AMPLE_TIMEOUT).await.unwrap();

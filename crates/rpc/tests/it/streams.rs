@@ -4,12 +4,11 @@ use bytes::Bytes;
 use rpc::{FaultKind, Lane};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::support::{AMPLE_TIMEOUT, Cluster, serve};
+use crate::support::*;
 
 #[tokio::test]
 async fn bytes_flow_both_ways_until_one_side_is_done() {
-    let cluster = Cluster::new();
-    let (server, _probe) = serve(&cluster.node(1)).await;
+    let (cluster, server, _probe) = start().await;
     let hello = Bytes::from_static(b"hello ");
     let stream =
         cluster.client(2).open_stream(1, server.local_addr(), Lane::Bulk, "/echo", hello, AMPLE_TIMEOUT).await.unwrap();
@@ -28,8 +27,7 @@ async fn bytes_flow_both_ways_until_one_side_is_done() {
 
 #[tokio::test]
 async fn a_keystroke_comes_back_without_waiting_for_more() {
-    let cluster = Cluster::new();
-    let (server, _probe) = serve(&cluster.node(1)).await;
+    let (cluster, server, _probe) = start().await;
     let client = cluster.client(2);
     let mut stream =
         client.open_stream(1, server.local_addr(), Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap();
@@ -42,19 +40,17 @@ async fn a_keystroke_comes_back_without_waiting_for_more() {
 
 #[tokio::test]
 async fn a_stream_can_be_refused_with_a_reason_and_the_connection_is_no_worse_for_it() {
-    let cluster = Cluster::new();
-    let (server, _probe) = serve(&cluster.node(1)).await;
+    let (cluster, server, _probe) = start().await;
     let (client, addr) = (cluster.client(2), server.local_addr());
     let error = client.open_stream(1, addr, Lane::Control, "/vm9", Bytes::new(), AMPLE_TIMEOUT).await.unwrap_err();
     let fault = error.fault().unwrap();
     assert_eq!((fault.kind, fault.message.as_str()), (FaultKind::NotFound, "no such console: /vm9"));
-    client.call(1, addr, Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap();
+    call(&client, addr, "/echo").await.unwrap();
 }
 
 #[tokio::test]
 async fn a_removed_node_loses_its_streams() {
-    let cluster = Cluster::new();
-    let (server, probe) = serve(&cluster.node(1)).await;
+    let (cluster, server, probe) = start().await;
     let client = cluster.client(2);
     let mut stream =
         client.open_stream(1, server.local_addr(), Lane::Control, "/echo", Bytes::new(), AMPLE_TIMEOUT).await.unwrap();

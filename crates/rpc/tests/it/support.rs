@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use rpc::{Admit, Client, ClusterCa, Fault, FaultKind, Identity, NodeKey, PeerIdentity, Server, Service, Upgrade};
+use rpc::{
+    Admit, CallError, Client, ClusterCa, Fault, FaultKind, Identity, Lane, NodeKey, PeerIdentity, Server, Service,
+    Upgrade,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -112,6 +115,18 @@ pub async fn serve(identity: &Identity) -> (Server, Arc<Probe>) {
     let probe = Arc::new(Probe::default());
     let server = serve_with(identity, probe.clone(), anywhere()).await;
     (server, probe)
+}
+
+/// Starts node 1 of a new cluster.
+pub async fn start() -> (Cluster, Server, Arc<Probe>) {
+    let cluster = Cluster::new();
+    let (server, probe) = serve(&cluster.node(1)).await;
+    (cluster, server, probe)
+}
+
+/// Calls node 1 with an empty body.
+pub async fn call(client: &Client, addr: SocketAddr, path: &str) -> Result<Bytes, CallError> {
+    client.call(1, addr, Lane::Control, path, Bytes::new(), AMPLE_TIMEOUT).await
 }
 
 pub async fn serve_with(identity: &Identity, probe: Arc<Probe>, addr: SocketAddr) -> Server {
