@@ -16,9 +16,6 @@ pub struct StateHash(String);
 
 impl StateHash {
     /// Hashes a state, in time proportional to its size.
-    ///
-    /// # Errors
-    /// If the state cannot be serialized.
     pub fn of(state: &State) -> serde_json::Result<Self> {
         let digest = ring::digest::digest(&ring::digest::SHA256, &serde_json::to_vec(state)?);
         Ok(Self(data_encoding::HEXLOWER.encode(digest.as_ref())))

@@ -77,16 +77,13 @@ pub struct Consensus<Rt: AsyncRuntime> {
 
 impl<Rt: AsyncRuntime> Consensus<Rt> {
     /// Starts this member from its store. A new member waits for [`Log::bootstrap`] or to be added by a leader.
-    ///
-    /// # Errors
-    /// [`StartError`].
     pub async fn start(store: Store, config: Config, transport: Arc<dyn Transport>) -> Result<Arc<Self>, StartError> {
         let settings = config.to_openraft().map_err(|error| StartError::Config(error.to_string()))?;
         let failed = |reason: String| StartError::Store { path: store.path().display().to_string(), reason };
         let machine = Machine::restore(store.clone(), config.clone(), Arc::clone(&transport))
             .map_err(|error| failed(error.to_string()))?;
-        let (view, configuration) = (machine.watch(), machine.watch_configuration());
-        let (checkpoint, signed) = (machine.watch_checkpoint(), machine.watch_signed());
+        let (view, configuration) = (machine.applier.view.subscribe(), machine.applier.configuration.subscribe());
+        let (checkpoint, signed) = (machine.applier.checkpoint.subscribe(), machine.applier.signed.subscribe());
         let (publish, status) = watch::channel(Status::default());
         let timers = Timers::new(config);
         let network = || Network {
@@ -236,6 +233,7 @@ async fn publish_status<Rt: AsyncRuntime>(raft: RaftOf<Rt>, publish: watch::Send
 
 fn status_of<Rt: AsyncRuntime>(metrics: &RaftMetrics<Types<Rt>>) -> Status {
     let membership = metrics.membership_config.membership();
+    let configurations = membership.get_joint_config();
     let members: BTreeMap<NodeId, NodeInfo> =
         membership.nodes().map(|(id, info)| (NodeId(*id), info.clone())).collect();
     Status {
@@ -244,20 +242,16 @@ fn status_of<Rt: AsyncRuntime>(metrics: &RaftMetrics<Types<Rt>>) -> Status {
         leader: metrics.current_leader.map(NodeId),
         is_leader: metrics.state == ServerState::Leader,
         voters: membership.voter_ids().map(NodeId).collect(),
-        configurations: membership
-            .get_joint_config()
-            .iter()
-            .map(|voters| voters.iter().map(|id| NodeId(*id)).collect())
-            .collect(),
+        configurations: configurations.iter().map(|voters| voters.iter().copied().map(NodeId).collect()).collect(),
         learners: membership.learner_ids().map(NodeId).collect(),
         members,
-        joint: membership.get_joint_config().len() > 1,
+        joint: configurations.len() > 1,
         failed: metrics.running_state.as_ref().err().map(ToString::to_string),
     }
 }
 
 /// Converts the error of a membership change.
-fn membership_error<Rt: AsyncRuntime>(error: RaftError<Types<Rt>, ClientWriteError<Types<Rt>>>) -> MembershipError {
+fn membership_error<Rt: AsyncRuntime>(error: WriteError<Rt>) -> MembershipError {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
             MembershipError::NotLeader { leader: forward.leader_id.map(NodeId) }

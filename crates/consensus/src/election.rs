@@ -13,7 +13,7 @@ use futures::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::VoteRequest;
 use openraft::{AsyncRuntime, Instant as _, RaftMetrics, ServerState};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rand::RngExt as _;
 
 use crate::config::Config;
@@ -49,33 +49,29 @@ impl<Rt: AsyncRuntime> Timers<Rt> {
         Arc::new(Self(Mutex::new(inner)))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner<Rt>> {
-        self.0.lock()
-    }
-
     pub(crate) fn config(&self) -> Config {
-        self.lock().config.clone()
+        self.0.lock().config.clone()
     }
 
     pub(crate) fn set_lease(&self, lease_ms: u32) {
-        let config = &mut self.lock().config;
+        let config = &mut self.0.lock().config;
         *config = config.with_lease(lease_ms);
     }
 
     /// Records that a leader's message has arrived. The reply may have to wait for the disk, but the election timer is
     /// reset at once.
     pub(crate) fn record_leader_contact(&self) {
-        let (mut inner, now) = (self.lock(), Some(Rt::Instant::now()));
+        let (mut inner, now) = (self.0.lock(), Some(Rt::Instant::now()));
         (inner.leader, inner.contact) = (now, now);
     }
 
     pub(crate) fn saving_vote(&self) {
-        self.lock().saving = true;
+        self.0.lock().saving = true;
     }
 
     /// Records that a vote is durable. `is_candidacy` means a vote for itself in an election that it has not yet won.
     pub(crate) fn saved_vote(&self, is_candidacy: bool) {
-        let (mut inner, now) = (self.lock(), Rt::Instant::now());
+        let (mut inner, now) = (self.0.lock(), Rt::Instant::now());
         inner.saving = false;
         match is_candidacy {
             true => inner.campaign = now,
@@ -85,7 +81,7 @@ impl<Rt: AsyncRuntime> Timers<Rt> {
 
     /// Records that this member's log is durable and matches this leader's up to `last`.
     pub(crate) fn acknowledge(&self, vote: Vote, last: Option<LogId>) {
-        let known = &mut self.lock().acknowledged;
+        let known = &mut self.0.lock().acknowledged;
         match known {
             Some((same, upto)) if *same == vote => *upto = last.max(*upto),
             _ => *known = Some((vote, last)),
@@ -94,12 +90,12 @@ impl<Rt: AsyncRuntime> Timers<Rt> {
 
     /// Whether this was already acknowledged to that leader.
     pub(crate) fn has_acknowledged(&self, vote: Vote, last: Option<LogId>) -> bool {
-        last.is_none() || self.lock().acknowledged.is_some_and(|(same, upto)| same == vote && last <= upto)
+        last.is_none() || self.0.lock().acknowledged.is_some_and(|(same, upto)| same == vote && last <= upto)
     }
 
     /// Whether a leader, possibly this member, is known to be alive. If so, this member votes for no other.
     pub(crate) fn has_leader(&self, metrics: &RaftMetrics<Types<Rt>>) -> bool {
-        let inner = self.lock();
+        let inner = self.0.lock();
         inner.leader.is_some_and(|at| at.elapsed() < inner.config.lease)
             || quorum_age(metrics).is_some_and(|age| age < inner.config.lease)
     }
@@ -107,14 +103,14 @@ impl<Rt: AsyncRuntime> Timers<Rt> {
     /// Whether an election that this member has voted in may still succeed. If so it grants no pre-vote: a new term
     /// would need another fsync, and a slow voter would never catch up.
     pub(crate) fn is_electing(&self) -> bool {
-        let inner = self.lock();
+        let inner = self.0.lock();
         let is_voting = inner.saving || inner.contact.is_some_and(|at| at.elapsed() < inner.config.lease);
         is_voting && !inner.config.is_mutant(Mutant::PreVoteWhileVoting)
     }
 
     /// Returns the time until this member stands for election. `chance` is a random number from 0 to 1.
     fn until_election(&self, chance: f64) -> Duration {
-        let inner = self.lock();
+        let inner = self.0.lock();
         let config = &inner.config;
         if inner.saving {
             return TIMER_POLL_INTERVAL;
@@ -196,7 +192,7 @@ pub(crate) async fn hold_elections<Rt: AsyncRuntime>(raft: Weak<RaftOf<Rt>>, net
             continue;
         }
         chance = Rt::thread_rng().random_range(0.0..1.0);
-        timers.lock().campaign = Rt::Instant::now();
+        timers.0.lock().campaign = Rt::Instant::now();
         if campaign(&raft, &network).await.is_err() {
             return;
         }

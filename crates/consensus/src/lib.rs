@@ -54,9 +54,6 @@ pub use transport::{Transport, TransportError};
 pub use wire::{RaftReply, RaftRequest};
 
 /// Starts this member on tokio. See [`Consensus::start`].
-///
-/// # Errors
-/// [`StartError`].
 pub fn start(
     store: Store,
     config: Config,

@@ -177,8 +177,7 @@ pub trait Log: Send + Sync {
         self.view().state
     }
 
-    /// Returns a watch on [`Self::view`], updated after each batch of applied entries. Do not hold a borrow across slow
-    /// work.
+    /// Returns a watch on [`Self::view`], updated after each applied batch. Do not hold a borrow across slow work.
     fn watch(&self) -> watch::Receiver<View>;
 
     /// Like [`Self::watch`], but skips entries that are [only about jobs](model::Proposal::affects_only_jobs). A
@@ -217,9 +216,7 @@ pub trait Log: Send + Sync {
     async fn transfer_leader(&self, to: NodeId, within: Duration) -> Result<(), TransferError>;
 
     /// Transfers leadership to the first of these voters that is responsive and up to date, since some may be dead.
-    ///
-    /// # Errors
-    /// That of the last attempt; also if `among` is empty.
+    /// Fails with the error of the last attempt, or if `among` is empty.
     async fn transfer_to_any(&self, among: &BTreeSet<NodeId>, within: Duration) -> Result<(), TransferError> {
         let tries = among.iter().map(|to| self.transfer_leader(*to, within));
         match tries.collect::<Vec<_>>() {

@@ -29,24 +29,24 @@ use crate::types::{Entry, LogId, Request, Response, SnapshotMeta, StoredMembersh
 pub(crate) struct Machine<Rt> {
     store: Store,
     transport: Arc<dyn Transport>,
-    applier: Arc<Applier>,
+    pub(crate) applier: Arc<Applier>,
     position: Position,
     cached_snapshot: SnapshotCache,
     runtime: PhantomData<fn() -> Rt>,
 }
 
 /// Computes states and publishes them.
-struct Applier {
+pub(crate) struct Applier {
     store: Store,
     config: Config,
     /// Owns and publishes the state.
-    view: watch::Sender<View>,
+    pub(crate) view: watch::Sender<View>,
     /// The view after the last batch that was not only about jobs.
-    configuration: watch::Sender<View>,
+    pub(crate) configuration: watch::Sender<View>,
     /// The view at the latest checkpoint.
-    checkpoint: watch::Sender<Option<View>>,
+    pub(crate) checkpoint: watch::Sender<Option<View>>,
     /// A signed snapshot that is waiting to be written. While entries are signed, no other snapshot is made.
-    signed: watch::Sender<Option<SavedSnapshot>>,
+    pub(crate) signed: watch::Sender<Option<SavedSnapshot>>,
 }
 
 /// How far the log has been applied.
@@ -54,8 +54,7 @@ struct Applier {
 struct Position {
     /// Log ID and membership at the newest checkpoint.
     at_checkpoint: (Option<LogId>, StoredMembership),
-    /// Set by an entry that this build cannot apply. That entry and all later ones are skipped, so `last` stays before
-    /// it.
+    /// Set by an entry that this build cannot apply. It and all later ones are skipped, so `last` stays before it.
     halted: bool,
     last: Option<LogId>,
     membership: StoredMembership,
@@ -81,11 +80,11 @@ impl SnapshotCache {
         keep_current: fn(Ordering) -> bool,
     ) -> io::Result<()> {
         let (old, written) = {
-            let mut kept = self.0.lock();
-            if kept.as_ref().is_some_and(|kept| keep_current(kept.last.cmp(&snapshot.last))) {
+            let mut cached = self.0.lock();
+            if cached.as_ref().is_some_and(|cached| keep_current(cached.last.cmp(&snapshot.last))) {
                 return Ok(());
             }
-            (kept.replace(snapshot.clone()), store.write_snapshot(snapshot.clone()))
+            (cached.replace(snapshot.clone()), store.write_snapshot(snapshot.clone()))
         };
         transport.offload(Box::new(move || drop(old)));
         written.await
@@ -182,9 +181,9 @@ impl<Rt: AsyncRuntime> Machine<Rt> {
             checkpoint: watch::Sender::new(None),
             signed: watch::Sender::new(None),
         });
-        let (mut position, kept) = (Position::default(), SnapshotCache(Arc::new(Mutex::new(saved.clone()))));
+        let (mut position, cached_snapshot) = (Position::default(), SnapshotCache(Arc::new(Mutex::new(saved.clone()))));
         applier.replace(&mut position, saved.unwrap_or_default());
-        Ok(Self { store, transport, applier, position, cached_snapshot: kept, runtime: PhantomData })
+        Ok(Self { store, transport, applier, position, cached_snapshot, runtime: PhantomData })
     }
 
     /// Runs `work` off the threads that carry heartbeats. If it panics, this member applies no further entry.
@@ -198,26 +197,6 @@ impl<Rt: AsyncRuntime> Machine<Rt> {
         let (result, position) = done.await.map_err(io::Error::other)?;
         self.position = position;
         Ok(result)
-    }
-
-    /// Returns a watch on the state.
-    pub(crate) fn watch(&self) -> watch::Receiver<View> {
-        self.applier.view.subscribe()
-    }
-
-    /// Returns a watch on the state that skips changes to jobs.
-    pub(crate) fn watch_configuration(&self) -> watch::Receiver<View> {
-        self.applier.configuration.subscribe()
-    }
-
-    /// Returns a watch on the state at checkpoints.
-    pub(crate) fn watch_checkpoint(&self) -> watch::Receiver<Option<View>> {
-        self.applier.checkpoint.subscribe()
-    }
-
-    /// Returns a watch on the signed snapshot that is waiting to be written.
-    pub(crate) fn watch_signed(&self) -> watch::Receiver<Option<SavedSnapshot>> {
-        self.applier.signed.subscribe()
     }
 
     /// See [`crate::Log::repair`].
@@ -267,10 +246,7 @@ impl<Rt: AsyncRuntime> Machine<Rt> {
     }
 }
 
-/// Applies the log entry at `index`.
-///
-/// # Errors
-/// If a newer version wrote it. The state is unchanged.
+/// Applies the log entry at `index`. If a newer version wrote it, fails and leaves the state unchanged.
 pub(crate) fn apply_request(
     state: &mut State,
     index: u64,

@@ -1,5 +1,4 @@
-//! Deliberate protocol bugs, which show that the simulation detects violations. They can be enabled only with the
-//! feature `testing`.
+//! Deliberate protocol bugs, which show that the simulation detects violations. They need the feature `testing`.
 
 /// A protocol rule to disable (protocol, 8.7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -226,8 +226,7 @@ impl<Rt: AsyncRuntime> RaftNetworkV2<Types<Rt>> for Peer<Rt> {
             entries: Own(request.entries),
             commit: Own(request.leader_commit),
         };
-        // A late heartbeat is useless, so it times out quickly. Entries may take longer, over distance or on a busy
-        // disk.
+        // A late heartbeat is useless, so it times out quickly. Entries may take longer, on a slow link or disk.
         let reply = match empty {
             true => self.call(body, self.timers.config().heartbeat * 3 / 4).await,
             false => self.call_to_write(body).await,

@@ -5,7 +5,7 @@
 //! and starts over if the receiver restarts.
 
 use model::limits::SNAPSHOT_SIZE;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::format::Own;
@@ -64,13 +64,9 @@ impl Outgoing {
 pub(crate) struct Incoming(Mutex<(String, String)>);
 
 impl Incoming {
-    fn lock(&self) -> MutexGuard<'_, (String, String)> {
-        self.0.lock()
-    }
-
     /// Frees the data of an unfinished transfer.
     pub(crate) fn discard(&self) {
-        *self.lock() = Default::default();
+        *self.0.lock() = Default::default();
     }
 
     /// Adds a piece. Returns the whole message after the last piece, and until then the reply for the sender as `Err`.
@@ -95,7 +91,7 @@ impl Incoming {
     fn add(&self, piece: Piece) -> Result<String, ReplyBody> {
         let size = piece.total.max(piece.offset.saturating_add(piece.text.len()));
         SNAPSHOT_SIZE.check(size).map_err(|limit| refused(format!("the snapshot {limit}")))?;
-        let mut incoming = self.lock();
+        let mut incoming = self.0.lock();
         if incoming.0 != piece.digest {
             if piece.offset > 0 {
                 return Err(ReplyBody::SnapshotPiece { received: 0 });

@@ -59,7 +59,7 @@ pub struct Surplus {
     pub commands: Vec<Command>,
 }
 
-/// Why forced recovery failed. The store is unchanged.
+/// Why a forced recovery or a discard failed. The store is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     /// The store cannot be opened, e.g. because a running daemon holds it.
@@ -75,7 +75,7 @@ pub enum RecoverError {
     #[error("{0}")]
     Newer(StateFault),
     /// Reading or writing failed.
-    #[error("can't recover from {path}", path = .path)]
+    #[error("can't recover from {path}")]
     Io {
         /// The file.
         path: String,
@@ -90,9 +90,6 @@ pub enum RecoverError {
 /// ensured that the other nodes are off; `off` lists those for which an operator asserts that.
 ///
 /// At its next start the member becomes leader within some tens of milliseconds.
-///
-/// # Errors
-/// [`RecoverError`]; nothing is changed.
 pub async fn recover(
     dir: &Path,
     me: NodeId,
@@ -118,9 +115,6 @@ async fn recover_store(store: &Store, id: Uuid, off: Vec<NodeId>, at: Timestamp)
 }
 
 /// Reads the contents of a store.
-///
-/// # Errors
-/// [`RecoverError::Io`].
 pub fn read_contents(store: &Store) -> Result<StoreContents, RecoverError> {
     let read = || -> io::Result<StoreContents> {
         let saved = store.read_snapshot()?.unwrap_or_default();
@@ -137,9 +131,6 @@ pub fn read_contents(store: &Store) -> Result<StoreContents, RecoverError> {
 /// Empties the closed store of node `me`, so that it can receive the log of `into`, a descendant of its incarnation. It
 /// then accepts only members of `into`. The old store is copied to the file `keep`. Returns the entries after
 /// `fork_point`, the end of the common history.
-///
-/// # Errors
-/// [`RecoverError`]; the store is unchanged.
 pub async fn discard(
     dir: &Path,
     me: NodeId,
@@ -212,13 +203,13 @@ fn plan(store: &Store, id: Uuid, off: Vec<NodeId>, at: Timestamp) -> Result<(Rec
         fork_point: ForkPoint { term: last.committed_leader_id().term, index: last.index },
         others,
     };
-    let found = Command::ForceRecovery {
+    let command = Command::ForceRecovery {
         incarnation: recovered.incarnation,
         fork_point: recovered.fork_point,
         node: Some(me),
         off,
     };
-    let proposal = Proposal { incarnation: state.incarnation, master_term: None, at, commands: vec![found] };
+    let proposal = Proposal { incarnation: state.incarnation, master_term: None, at, commands: vec![command] };
 
     // Act as if this node had elected itself in a new term and appended these two entries.
     let term = last.committed_leader_id().term.max(store.vote().map_or(0, |vote| vote.leader_id.term)) + 1;

@@ -21,8 +21,7 @@ pub trait Signer: Send + Sync {
     /// Signs with the CA that `state` names. Returns `None` if this member lacks its key.
     fn sign(&self, state: &State, message: &[u8]) -> Option<Vec<u8>>;
 
-    /// Returns the public keys of the CAs that this member trusts regardless of its state. Snapshots are verified
-    /// against these.
+    /// Returns the public keys of the CAs that this member trusts regardless of its state. They verify snapshots.
     fn trusted_keys(&self) -> Vec<Vec<u8>>;
 }
 

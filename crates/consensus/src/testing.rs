@@ -21,6 +21,19 @@ struct DiskContent {
     generation: u64,
 }
 
+impl DiskContent {
+    /// Makes the dirty sectors durable for which `kept` returns true.
+    fn write_back(&mut self, mut kept: impl FnMut() -> bool) {
+        self.durable.resize(self.cached.len(), 0);
+        for sector in std::mem::take(&mut self.dirty) {
+            let range = sector * SECTOR..((sector + 1) * SECTOR).min(self.cached.len());
+            if !range.is_empty() && kept() {
+                self.durable[range.clone()].copy_from_slice(&self.cached[range]);
+            }
+        }
+    }
+}
+
 /// A simulated disk, which outlives its node's crashes.
 #[derive(Clone, Debug, Default)]
 pub struct Disk(Arc<Mutex<DiskContent>>);
@@ -33,31 +46,20 @@ pub struct Handle {
 }
 
 impl Disk {
-    fn content(&self) -> MutexGuard<'_, DiskContent> {
-        self.0.lock()
-    }
-
     /// Opens the disk until the next crash or restart.
     pub fn open(&self) -> Handle {
-        Handle { disk: self.clone(), generation: self.content().generation }
+        Handle { disk: self.clone(), generation: self.0.lock().generation }
     }
 
     /// Simulates a process restart: nothing is lost, but open handles stop working.
     pub fn restart(&self) {
-        self.content().generation += 1;
+        self.0.lock().generation += 1;
     }
 
     /// Simulates a power loss. `kept` decides for each unsynced sector whether it survives.
-    pub fn crash(&self, mut kept: impl FnMut() -> bool) {
-        let mut content = self.content();
-        let content = &mut *content;
-        content.durable.resize(content.cached.len(), 0);
-        for sector in std::mem::take(&mut content.dirty) {
-            let range = sector * SECTOR..((sector + 1) * SECTOR).min(content.cached.len());
-            if !range.is_empty() && kept() {
-                content.durable[range.clone()].copy_from_slice(&content.cached[range]);
-            }
-        }
+    pub fn crash(&self, kept: impl FnMut() -> bool) {
+        let content = &mut *self.0.lock();
+        content.write_back(kept);
         content.cached.clone_from(&content.durable);
         content.generation += 1;
     }
@@ -65,7 +67,7 @@ impl Disk {
 
 impl Handle {
     fn content(&self) -> io::Result<MutexGuard<'_, DiskContent>> {
-        let content = self.disk.content();
+        let content = self.disk.0.lock();
         if content.generation != self.generation {
             return Err(io::Error::other("the power has failed"));
         }
@@ -92,15 +94,7 @@ impl StorageBackend for Handle {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let mut content = self.content()?;
-        let content = &mut *content;
-        content.durable.resize(content.cached.len(), 0);
-        for sector in std::mem::take(&mut content.dirty) {
-            let range = sector * SECTOR..((sector + 1) * SECTOR).min(content.cached.len());
-            if !range.is_empty() {
-                content.durable[range.clone()].copy_from_slice(&content.cached[range]);
-            }
-        }
+        self.content()?.write_back(|| true);
         Ok(())
     }
 

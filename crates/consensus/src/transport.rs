@@ -29,9 +29,6 @@ pub trait Transport: Send + Sync + 'static {
     /// reply, which [`crate::Log::handle`] produces on the other side.
     ///
     /// Requests to one member may be reordered, but must not queue behind bulk traffic.
-    ///
-    /// # Errors
-    /// Whenever there is no reply.
     async fn send(
         &self,
         to: NodeId,

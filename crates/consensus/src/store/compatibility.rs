@@ -65,12 +65,8 @@ impl Store {
 
     /// Returns the text of [`StateFault::Newer`], if this member has that fault.
     pub(crate) fn newer(&self) -> Option<String> {
-        self.shared
-            .fault
-            .borrow()
-            .as_ref()
-            .filter(|fault| matches!(fault, StateFault::Newer(_)))
-            .map(ToString::to_string)
+        let fault = self.shared.fault.borrow();
+        fault.as_ref().filter(|fault| matches!(fault, StateFault::Newer(_))).map(ToString::to_string)
     }
 
     pub(crate) fn raise_fault(&self, fault: StateFault) {

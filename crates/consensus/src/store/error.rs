@@ -102,9 +102,7 @@ impl StoreError {
             redb::Error::UpgradeRequired(found) => {
                 Self::Corrupt { path, reason: format!("file format {found} of redb") }
             }
-            redb::Error::Io(source) if source.kind() == io::ErrorKind::InvalidData => {
-                Self::Corrupt { path, reason: source.to_string() }
-            }
+            redb::Error::Io(source) if source.kind() == io::ErrorKind::InvalidData => Self::read(&path, source),
             redb::Error::Io(source) => Self::Io { action, path, source },
             other => Self::Io { action, path, source: io::Error::other(other.to_string()) },
         }

@@ -78,8 +78,7 @@ impl<Rt: AsyncRuntime> RaftLogStorage<Types<Rt>> for LogStore<Rt> {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         if vote.committed && self.store.vote().is_some_and(|stored| stored.leader_id == vote.leader_id) {
-            // The vote itself is already durable. That its candidate won is written with the first entry, or learned
-            // again.
+            // The vote is already durable. That its candidate won is written with the first entry, or learned again.
             self.store.submit(Op::Elected(*vote), Box::new(|_| {}));
         } else {
             self.timers.saving_vote();

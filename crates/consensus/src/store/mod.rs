@@ -125,9 +125,6 @@ impl Store {
     /// received when it joined, and is used only if the store has none.
     ///
     /// Blocks while it reads and verifies the whole file (a few MB).
-    ///
-    /// # Errors
-    /// [`StoreError`], which names the file and what to do.
     pub fn open(dir: &Path, me: NodeId, incarnation: Option<Incarnation>) -> Result<Self, StoreError> {
         let path = dir.join(FILE_NAME);
         let db = open_file(dir, &path)?;
@@ -136,9 +133,6 @@ impl Store {
     }
 
     /// Opens a store on another backend, such as a simulated disk. `execute` runs the writes.
-    ///
-    /// # Errors
-    /// As for [`Self::open`].
     pub fn on_backend(
         backend: impl redb::StorageBackend,
         execute: Executor,
@@ -196,8 +190,7 @@ impl Store {
             txn.open_table(META).map(drop).map_err(queue::io)
         })
         .map_err(written)?;
-        // Opening never raises the stamp: until the upgrade is finished, the older build must be able to reopen the
-        // store.
+        // Opening never raises the stamp: until the upgrade is finished, the older build must be able to run.
         let stamp = self.get::<Level>(key::FORMAT).map_err(read)?.unwrap_or_default();
         if stamp > Level::MAX {
             return Err(StoreError::Newer { path: path.clone(), what: format!("feature level {stamp}") });
@@ -246,9 +239,7 @@ impl Store {
 
     fn last_entry(&self) -> io::Result<Option<LogId>> {
         let table = self.begin_read()?.open_table(LOG).map_err(queue::io)?;
-        let Some((index, bytes)) = table.last().map_err(queue::io)? else {
-            return Ok(None);
-        };
+        let Some((index, bytes)) = table.last().map_err(queue::io)? else { return Ok(None) };
         Ok(Some(self.decode_entry(index.value(), bytes.value())?.log_id))
     }
 
@@ -272,9 +263,7 @@ impl Store {
 
     fn get<T: DeserializeOwned>(&self, key: &str) -> io::Result<Option<T>> {
         let table = self.begin_read()?.open_table(META).map_err(queue::io)?;
-        let Some(bytes) = table.get(key).map_err(queue::io)? else {
-            return Ok(None);
-        };
+        let Some(bytes) = table.get(key).map_err(queue::io)? else { return Ok(None) };
         serde_json::from_slice(bytes.value()).map(Some).map_err(|error| corrupt(&self.shared.path, key, &error))
     }
 
@@ -413,13 +402,8 @@ impl Store {
     /// Queues a write. The future resolves when it is on disk.
     pub(crate) fn write(&self, op: Op) -> impl Future<Output = io::Result<()>> + Send + use<> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
-        self.submit(
-            op,
-            Box::new(move |result| {
-                // The caller may be gone.
-                let _ = sender.send(result);
-            }),
-        );
+        // The caller may be gone.
+        self.submit(op, Box::new(move |result| drop(sender.send(result))));
         async move { receiver.await.unwrap_or_else(|_| Err(io::Error::other("the store was closed"))) }
     }
 
@@ -450,9 +434,7 @@ fn open_file(dir: &Path, path: &Path) -> Result<Database, StoreError> {
         .create_with_backend(backend)
         .map_err(|error| StoreError::database("open", path, error))?;
     if is_new {
-        std::fs::File::open(dir)
-            .and_then(|dir| dir.sync_all())
-            .map_err(|source| StoreError::io("sync", dir, source))?;
+        fsutil::sync_dir(dir).map_err(|source| StoreError::io("sync", dir, source))?;
     }
     Ok(db)
 }

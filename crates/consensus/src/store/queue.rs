@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use model::{Incarnation, Level};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use redb::{Durability, ReadableTable as _, WriteTransaction};
 use serde::Serialize;
 
@@ -78,16 +78,10 @@ pub(super) fn thread() -> io::Result<Executor> {
     }))
 }
 
-impl Queue {
-    fn timing(&self) -> MutexGuard<'_, (Option<Instant>, Duration)> {
-        self.timing.lock()
-    }
-}
-
 impl Store {
     /// Returns the duration of the latest write, or the time so far if it is still in progress.
     pub(crate) fn write_time(&self) -> Duration {
-        let (begun, took) = *self.shared.queue.timing();
+        let (begun, took) = *self.shared.queue.timing.lock();
         begun.map_or(took, |begun| begun.elapsed())
     }
 
@@ -121,13 +115,13 @@ fn drain(shared: &Arc<Shared>) {
     let batch = std::mem::take(&mut *shared.queue.waiting.lock());
     let (ops, done): (Vec<Op>, Vec<Done>) = batch.into_iter().unzip();
     let begun = Instant::now();
-    shared.queue.timing().0 = Some(begun);
+    shared.queue.timing.lock().0 = Some(begun);
     let failed = shared.queue.failed.lock().clone();
     let result = match failed {
         Some(reason) => Err(io::Error::other(reason)),
         None => commit(shared, &ops),
     };
-    *shared.queue.timing() = (None, begun.elapsed());
+    *shared.queue.timing.lock() = (None, begun.elapsed());
     match &result {
         Ok(()) => mark_written(shared, &ops),
         Err(error) => {

@@ -1,7 +1,9 @@
 //! openraft's storage test suite, and the errors that an unusable store reports.
 
-use std::io::{Seek as _, SeekFrom, Write as _};
+use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -17,13 +19,7 @@ struct NoPeers;
 
 #[async_trait::async_trait]
 impl Transport for NoPeers {
-    async fn send(
-        &self,
-        _: NodeId,
-        _: &str,
-        _: RaftRequest,
-        _: std::time::Duration,
-    ) -> Result<RaftReply, TransportError> {
+    async fn send(&self, _: NodeId, _: &str, _: RaftRequest, _: Duration) -> Result<RaftReply, TransportError> {
         Err(TransportError::Timeout)
     }
 }
@@ -36,7 +32,7 @@ impl StoreBuilder<Types<TokioRuntime>, LogStore<TokioRuntime>, Machine<TokioRunt
     ) -> Result<(TempDir, LogStore<TokioRuntime>, Machine<TokioRuntime>), StorageError<Types<TokioRuntime>>> {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path(), NodeId(0), None).unwrap();
-        let transport = std::sync::Arc::new(NoPeers);
+        let transport = Arc::new(NoPeers);
         let machine = Machine::restore(store.clone(), crate::Config::default(), transport.clone()).unwrap();
         Ok((dir, LogStore::new(store, crate::election::Timers::new(crate::Config::default()), transport), machine))
     }
@@ -113,13 +109,8 @@ async fn a_damaged_file_is_refused_with_its_name() {
             file.set_len(0).unwrap();
             file.write_all(b"this is not a database").unwrap();
         }),
-        ("header", |file| {
-            file.write_all(&[0xff; 64]).unwrap();
-        }),
-        ("cut short", |file| {
-            let half = file.metadata().unwrap().len() / 2;
-            file.set_len(half).unwrap();
-        }),
+        ("header", |file| file.write_all(&[0xff; 64]).unwrap()),
+        ("cut short", |file| file.set_len(file.metadata().unwrap().len() / 2).unwrap()),
     ];
     for (name, damage) in damages {
         let dir = tempfile::tempdir().unwrap();
@@ -129,7 +120,6 @@ async fn a_damaged_file_is_refused_with_its_name() {
         drop(store);
         let path = dir.path().join(FILE_NAME);
         let mut file = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
-        file.seek(SeekFrom::Start(0)).unwrap();
         damage(&mut file);
         let error = Store::open(dir.path(), NodeId(1), None).unwrap_err();
         assert!(matches!(error, StoreError::Corrupt { .. }), "{name}: {error:?}");
@@ -144,12 +134,11 @@ fn the_error_names_a_missing_state_directory() {
     assert!(error.to_string().contains("/nonexistent/state"), "{error}");
 }
 
-/// A backend that fails with `StorageFull` beyond `limit`, or while `full` is set.
+/// A backend that fails with `StorageFull` while `full` is set.
 #[derive(Debug)]
 struct FullDisk {
     inner: redb::backends::InMemoryBackend,
-    limit: u64,
-    full: std::sync::Arc<std::sync::atomic::AtomicBool>,
+    full: Arc<AtomicBool>,
 }
 
 impl redb::StorageBackend for FullDisk {
@@ -160,16 +149,13 @@ impl redb::StorageBackend for FullDisk {
         self.inner.read(offset, out)
     }
     fn set_len(&self, len: u64) -> Result<(), io::Error> {
-        if len > self.limit {
-            return Err(io::Error::from(io::ErrorKind::StorageFull));
-        }
         self.inner.set_len(len)
     }
     fn sync_data(&self) -> Result<(), io::Error> {
         self.inner.sync_data()
     }
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
-        if self.full.load(std::sync::atomic::Ordering::Relaxed) {
+        if self.full.load(Ordering::Relaxed) {
             return Err(io::Error::from(io::ErrorKind::StorageFull));
         }
         self.inner.write(offset, data)
@@ -178,15 +164,14 @@ impl redb::StorageBackend for FullDisk {
 
 #[tokio::test]
 async fn a_full_disk_is_reported_and_stops_further_writes() {
-    let full = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
-    let disk =
-        FullDisk { inner: redb::backends::InMemoryBackend::new(), limit: u64::MAX, full: std::sync::Arc::clone(&full) };
+    let full = Arc::new(AtomicBool::new(false));
+    let disk = FullDisk { inner: redb::backends::InMemoryBackend::new(), full: Arc::clone(&full) };
     let store = Store::on_backend(disk, queue::thread().unwrap(), NodeId(1), None).unwrap();
     store.set_incarnation(Incarnation { n: 1, id: uuid::Uuid::nil() }).await.unwrap();
-    full.store(true, std::sync::atomic::Ordering::Relaxed);
+    full.store(true, Ordering::Relaxed);
     let error = store.set_incarnation(Incarnation { n: 2, id: uuid::Uuid::nil() }).await.unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::StorageFull, "{error}");
-    full.store(false, std::sync::atomic::Ordering::Relaxed);
+    full.store(false, Ordering::Relaxed);
     store.set_incarnation(Incarnation { n: 3, id: uuid::Uuid::nil() }).await.unwrap_err();
     assert_eq!(store.incarnation().n, 1);
 }

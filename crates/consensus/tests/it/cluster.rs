@@ -15,14 +15,12 @@ async fn grows_from_one_voter_to_three_through_learners() {
     assert_eq!(one.status().voters, ids([1]));
     let first = submit(&one, "before").await.unwrap();
 
-    let two = lab.start(2).await;
-    one.add_learner(NodeId(2), info(2), HANG_TIMEOUT).await.unwrap();
+    let two = lab.join(&one, 2).await;
     let status = one.status();
     assert_eq!((status.voters, status.learners), (ids([1]), ids([2])));
     assert_eq!(status.members[&NodeId(2)], info(2));
 
-    let three = lab.start(3).await;
-    one.add_learner(NodeId(3), info(3), HANG_TIMEOUT).await.unwrap();
+    let three = lab.join(&one, 3).await;
     one.set_voters(ids([1, 2, 3]), HANG_TIMEOUT).await.unwrap();
     let status = one.status();
     assert_eq!((status.voters, status.learners), (ids([1, 2, 3]), ids([])));
@@ -80,8 +78,7 @@ async fn without_a_quorum_nothing_commits_and_proposals_fail_promptly() {
     let leader = leader_of(&[&logs[1], &logs[2]]).await;
     submit(&leader, "kept").await.unwrap();
     lab.net.heal();
-    until_applied(&logs[0], leader.view().index).await;
-    assert_eq!(logs[0].state(), leader.state());
+    assert_catches_up(&logs[0], &leader).await;
     assert!(users(&leader).contains(&"kept".into()));
 }
 
@@ -149,8 +146,7 @@ async fn a_member_that_is_far_behind_gets_a_snapshot() {
         submit(leader, &format!("user{number}")).await.unwrap();
     }
     let three = lab.start(3).await;
-    until_applied(&three, leader.view().index).await;
-    assert_eq!(three.state(), leader.state());
+    assert_catches_up(&three, leader).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -174,8 +170,7 @@ async fn leadership_is_handed_over_and_back() {
 async fn leadership_is_not_transferred_to_a_learner_or_a_dead_voter() {
     let lab = Lab::new();
     let logs = lab.voters(3).await;
-    let four = lab.start(4).await;
-    logs[0].add_learner(NodeId(4), info(4), HANG_TIMEOUT).await.unwrap();
+    let four = lab.join(&logs[0], 4).await;
     assert_eq!(logs[0].transfer_leader(NodeId(4), HANG_TIMEOUT).await, Err(TransferError::NotVoter(NodeId(4))));
     assert_eq!(logs[0].transfer_leader(NodeId(9), HANG_TIMEOUT).await, Err(TransferError::NotVoter(NodeId(9))));
     lab.stop(3).await;
@@ -205,8 +200,7 @@ async fn several_voters_are_replaced_in_one_change() {
     let lab = Lab::new();
     let logs = lab.voters(3).await;
     for node in [4, 5] {
-        lab.start(node).await;
-        logs[0].add_learner(NodeId(node), info(node), HANG_TIMEOUT).await.unwrap();
+        lab.join(&logs[0], node).await;
     }
     logs[0].set_voters(ids([1, 4, 5]), HANG_TIMEOUT).await.unwrap();
     let status = logs[0].status();
@@ -233,10 +227,8 @@ async fn a_learner_that_is_unreachable_is_reported_in_time() {
     assert!(matches!(error, MembershipError::Unknown(_)), "{error}");
     submit(&one, "still serves").await.unwrap();
     // The retry succeeds once the node is up.
-    let two = lab.start(2).await;
-    one.add_learner(NodeId(2), info(2), HANG_TIMEOUT).await.unwrap();
-    until_applied(&two, one.view().index).await;
-    assert_eq!(two.state(), one.state());
+    let two = lab.join(&one, 2).await;
+    assert_catches_up(&two, &one).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -275,8 +267,7 @@ async fn a_sole_voter_is_its_own_majority() {
 async fn a_learner_gets_every_entry_and_jobs_do_not_wake_configuration_watchers() {
     let lab = Lab::new();
     let one = lab.voters(3).await.remove(0);
-    let four = lab.start(4).await;
-    one.add_learner(NodeId(4), info(4), HANG_TIMEOUT).await.unwrap();
+    let four = lab.join(&one, 4).await;
     submit(&one, "before").await.unwrap();
     let paused = propose(&one, vec![model::Command::PauseWatcher(Some(model::Timestamp(7)))]).await.unwrap();
     let mut configuration = four.watch_configuration();

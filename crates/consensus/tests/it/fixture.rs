@@ -83,13 +83,8 @@ impl Transport for TestTransport {
         if cut(&self.net) {
             return Err(TransportError::Unreachable(format!("{address} is cut off")));
         }
-        if self
-            .net
-            .max_request_bytes
-            .lock()
-            .unwrap()
-            .is_some_and(|largest| model::limits::json_size(&request) > largest)
-        {
+        let max_bytes = *self.net.max_request_bytes.lock().unwrap();
+        if max_bytes.is_some_and(|max| model::limits::json_size(&request) > max) {
             return Err(TransportError::Unreachable("the request is too large".into()));
         }
         let member = self.net.members.lock().unwrap().get(&to).cloned();
@@ -152,6 +147,13 @@ impl Lab {
         log
     }
 
+    /// Starts a member, adds it as a learner and waits until it has the leader's log.
+    pub async fn join(&self, leader: &Arc<dyn Log>, node: u64) -> Arc<dyn Log> {
+        let log = self.start(node).await;
+        leader.add_learner(NodeId(node), info(node), HANG_TIMEOUT).await.unwrap();
+        log
+    }
+
     /// Stops a member. It is unreachable from now on.
     pub async fn stop(&self, node: u64) {
         let log = self.net.members.lock().unwrap().remove(&NodeId(node)).unwrap();
@@ -170,8 +172,7 @@ impl Lab {
     pub async fn voters(&self, n: u64) -> Vec<Arc<dyn Log>> {
         let mut logs = vec![self.bootstrap().await];
         for node in 2..=n {
-            logs.push(self.start(node).await);
-            logs[0].add_learner(NodeId(node), info(node), HANG_TIMEOUT).await.unwrap();
+            logs.push(self.join(&logs[0], node).await);
         }
         logs[0].set_voters(ids(1..=n), HANG_TIMEOUT).await.unwrap();
         logs
@@ -210,6 +211,12 @@ pub async fn until_applied(log: &Arc<dyn Log>, index: u64) {
     let mut view = log.watch();
     let found = tokio::time::timeout(HANG_TIMEOUT, view.wait_for(|view| view.index >= index)).await;
     found.unwrap_or_else(|_| panic!("never applied {index}: {:?}", log.status())).unwrap();
+}
+
+/// Waits until `log` has applied what `leader` has, and asserts that their states are equal.
+pub async fn assert_catches_up(log: &Arc<dyn Log>, leader: &Arc<dyn Log>) {
+    until_applied(log, leader.view().index).await;
+    assert_eq!(log.state(), leader.state());
 }
 
 /// Waits until one of `logs` is the leader, and returns it.

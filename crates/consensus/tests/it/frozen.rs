@@ -188,8 +188,7 @@ async fn freeze_stores() {
         let mut log = record(&member, drafts[0]).await;
         // Learners, a joint configuration and a removal. Node 1 ends as the only voter, so that it can lead alone.
         for node in [2, 3] {
-            lab.start(node).await;
-            member.add_learner(NodeId(node), info(node), HANG_TIMEOUT).await.unwrap();
+            lab.join(&member, node).await;
         }
         member.set_voters(ids(1..=3), HANG_TIMEOUT).await.unwrap();
         member.set_voters(ids([1]), HANG_TIMEOUT).await.unwrap();

@@ -38,8 +38,7 @@ async fn whatever_is_accepted_is_read_back_by_a_learner_and_after_a_restart() {
     for _ in 0..5 {
         propose(&leader, nested(57)).await.unwrap();
     }
-    let learner = lab.start(2).await;
-    leader.add_learner(NodeId(2), info(2), HANG_TIMEOUT).await.unwrap();
+    let learner = lab.join(&leader, 2).await;
     let view = leader.view();
     until_applied(&learner, view.index).await;
     assert_eq!(learner.state(), view.state);
@@ -54,10 +53,8 @@ async fn a_member_that_is_behind_gets_entries_in_small_batches() {
     let lab = lab(Config::for_lease(10_000));
     let leader = lab.bootstrap().await;
     submit_a_megabyte(&leader).await;
-    let learner = lab.start(2).await;
-    leader.add_learner(NodeId(2), info(2), HANG_TIMEOUT).await.unwrap();
-    until_applied(&learner, leader.view().index).await;
-    assert_eq!(learner.state(), leader.state());
+    let learner = lab.join(&leader, 2).await;
+    assert_catches_up(&learner, &leader).await;
 }
 
 /// The first job exceeds this network's request size. It can arrive only in a snapshot, after the log was purged for
@@ -69,10 +66,8 @@ async fn a_log_of_few_large_entries_is_purged_and_the_snapshot_travels_in_pieces
     propose(&leader, vec![Command::SetLevel { level: Level::FOURTH, stamped: ids([1]) }]).await.unwrap();
     propose(&leader, job_with("x".repeat(500_000).into())).await.unwrap();
     submit_a_megabyte(&leader).await;
-    let learner = lab.start(2).await;
-    leader.add_learner(NodeId(2), info(2), HANG_TIMEOUT).await.unwrap();
-    until_applied(&learner, leader.view().index).await;
-    assert_eq!(learner.state(), leader.state());
+    let learner = lab.join(&leader, 2).await;
+    assert_catches_up(&learner, &leader).await;
 }
 
 /// With two voters, each commit and each read barrier needs an answer from node 2.

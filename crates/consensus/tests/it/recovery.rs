@@ -50,10 +50,8 @@ async fn the_last_member_recovers_alone_and_old_members_are_refused() {
     three.remove(NodeId(1), HANG_TIMEOUT).await.unwrap();
 
     // An empty node with a new id can join.
-    let four = lab.start(4).await;
-    three.add_learner(NodeId(4), info(4), HANG_TIMEOUT).await.unwrap();
-    until_applied(&four, three.view().index).await;
-    assert_eq!(four.state(), three.state());
+    let four = lab.join(&three, 4).await;
+    assert_catches_up(&four, &three).await;
     assert_eq!(four.incarnation(), recovered.incarnation);
 }
 
@@ -96,8 +94,7 @@ async fn recovery_refuses_a_running_daemon_and_an_empty_store() {
 async fn a_learner_recovers_alone_and_the_old_voter_rejoins_without_its_divergent_entries() {
     let lab = Lab::new();
     let one = lab.bootstrap().await;
-    let two = lab.start(2).await;
-    one.add_learner(NodeId(2), info(2), HANG_TIMEOUT).await.unwrap();
+    let two = lab.join(&one, 2).await;
     let common = propose(&one, vec![job("both have it")]).await.unwrap();
     until_applied(&two, common.index).await;
     lab.stop(2).await;
@@ -130,7 +127,6 @@ async fn a_learner_recovers_alone_and_the_old_voter_rejoins_without_its_divergen
     let one = lab.start(1).await;
     assert_eq!(one.incarnation(), recovered.incarnation);
     two.add_learner(NodeId(1), info(1), HANG_TIMEOUT).await.unwrap();
-    until_applied(&one, two.view().index).await;
-    assert_eq!(one.state(), two.state());
+    assert_catches_up(&one, &two).await;
     assert_eq!(users(&one), ["both have it", "in the new incarnation"]);
 }

@@ -159,8 +159,7 @@ async fn an_unknown_field_is_replicated_with_its_entry() {
 async fn a_diverged_state_is_repaired_and_later_entries_are_reapplied() {
     let lab = Lab::new();
     let first = lab.bootstrap().await;
-    let second = lab.start(2).await;
-    first.add_learner(NodeId(2), info(2), HANG_TIMEOUT).await.unwrap();
+    let second = lab.join(&first, 2).await;
     *lab.net.edit.lock().unwrap() = Some(|_, message| {
         let users = commands(message).into_iter().filter_map(|command| command.pointer_mut("/submit_job/user"));
         users.filter(|user| **user == "before").for_each(|user| *user = json!("wrong"));

@@ -145,12 +145,8 @@ async fn wait_until(failure: &str, condition: impl Fn() -> bool) {
 
 /// A proposal that `state` accepts, signatures aside.
 fn proposal(state: &State, commands: Vec<Command>) -> Proposal {
-    Proposal {
-        incarnation: state.incarnation,
-        master_term: state.master_term.map(|it| it.term),
-        at: Timestamp(1),
-        commands,
-    }
+    let master_term = state.master_term.map(|it| it.term);
+    Proposal { incarnation: state.incarnation, master_term, at: Timestamp(1), commands }
 }
 
 /// Between jobs of the servers, the witness leads and commits entries of its own. A server that replays its log rejects them too.

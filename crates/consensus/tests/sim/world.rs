@@ -255,7 +255,7 @@ impl World {
         drop(Rt::spawn(async move { member.log.shutdown().await }));
     }
 
-    async fn partition(&self) {
+    fn partition(&self) {
         let (a, b) = (random_in(1..=NODES), random_in(1..=NODES));
         let mut inner = self.inner();
         match random_in(0..=2) {
@@ -332,7 +332,7 @@ impl World {
                     self.start(node).await;
                 }
             }
-            19..=22 => self.partition().await,
+            19..=22 => self.partition(),
             23..=32 => self.inner().cut.clear(),
             33..=36 => self.hand_over(),
             37..=39 => {
@@ -408,10 +408,7 @@ pub async fn submit(log: &Arc<dyn Log>, user: &str) -> Result<(u64, model::JobId
 /// Starts a master term, as a new master does.
 pub async fn begin_master_term(log: &Arc<dyn Log>, node: u64) {
     let status = log.status();
-    let is_master = log
-        .state()
-        .master_term
-        .is_some_and(|master_term| master_term.node.0 == node && master_term.term == status.term);
+    let is_master = log.state().master_term.is_some_and(|it| it.node.0 == node && it.term == status.term);
     if status.is_leader && !is_master {
         // A failure shows in the result of the next proposal.
         let _ = propose(log, Command::BeginMasterTerm { node: NodeId(node), term: status.term }).await;
