@@ -1,8 +1,7 @@
-//! Controls one kernel DRBD disk on this node: applies the replicated state to the kernel, and commits what the kernel
-//! observes.
+//! Controls one DRBD disk on this node: applies the replicated state to the kernel, and commits what it observes.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::fence::FencePeerReply;
-use super::marks::{self, ALONE, LAST, MADE, SERVED, SPLIT, device_of, recorded_version, write};
+use super::markers::{self, ALONE, LAST, MADE, SERVED, SPLIT, device_of, recorded_version, write};
 use super::procfs::{self, DeviceStatus};
 use super::resource::{Config, Resource};
 use super::rules::{self, Facts, Step};
@@ -75,44 +74,44 @@ struct View {
 }
 
 impl View {
-    fn of(state: &State, place: &DrbdContext, disk: DiskId, ended_run: Option<RunId>) -> Option<Self> {
+    fn of(state: &State, context: &DrbdContext, disk: DiskId, ended_run: Option<RunId>) -> Option<Self> {
         let (instance, mirror) = views::find(state, disk)?;
         let size_mib = instance.disks.iter().find(|it| it.id == disk)?.size_mib;
         let kernel = mirror.kernel?;
-        let (own, _) = mirror.replica_on(place.node)?;
+        let (own, _) = mirror.replica_on(context.node)?;
         let (peer, other) = mirror.replicas.iter().find(|(rid, _)| **rid != own)?;
         let peer_node = state.nodes.get(&other.node)?;
-        let me = views::current_generation(state, place.node, &place.boot)
-            .map(|generation| NodeGeneration { node: place.node, generation });
-        let own_part = me.and_then(|me| run_role_of(instance, mirror, me));
-        let part = own_part.filter(|part| match part {
+        let me = views::current_generation(state, context.node, &context.boot)
+            .map(|generation| NodeGeneration { node: context.node, generation });
+        let assigned_role = me.and_then(|me| run_role_of(instance, mirror, me));
+        let run_role = assigned_role.filter(|run_role| match run_role {
             RunRole::Serving(run) | RunRole::Incoming(run) => ended_run.is_none_or(|ended_run| *run > ended_run),
         });
-        let last = recorded_version(place, disk, own);
+        let last = recorded_version(context, disk, own);
         let facts = Facts {
-            owns: matches!(own_part, Some(RunRole::Serving(_))),
-            serves: matches!(part, Some(RunRole::Serving(_))),
-            migration_target: matches!(part, Some(RunRole::Incoming(_))),
+            owns: matches!(assigned_role, Some(RunRole::Serving(_))),
+            serves: matches!(run_role, Some(RunRole::Serving(_))),
+            migration_target: matches!(run_role, Some(RunRole::Incoming(_))),
             migrating: instance.migration.is_some(),
             own_in_sync: mirror.is_member(own),
             peer_in_sync: other.member.is_some(),
             peer_rebooted: other.member.as_ref().is_some_and(|boot| *boot != peer_node.boot),
-            alone: place.file(disk, own, ALONE).exists(),
+            alone: context.file(disk, own, ALONE).exists(),
             forked: last.is_some_and(|last| mirror.forces.iter().any(|force| force.base < last && last < force.at)),
-            served: place.file(disk, own, SERVED).exists(),
-            split: place.file(disk, own, SPLIT).exists(),
+            served: context.file(disk, own, SERVED).exists(),
+            split: context.file(disk, own, SPLIT).exists(),
             grown: device_size(kernel.minor) < size_mib << 20,
         };
         let config = Config {
-            kernel: KernelDrbd { secret: place.authority.drbd_secret(state, &kernel)?, ..kernel },
-            device: device_of(place, disk, own)?,
+            kernel: KernelDrbd { secret: context.authority.drbd_secret(state, &kernel)?, ..kernel },
+            device: device_of(context, disk, own)?,
             size_mib,
-            nodes: [state.nodes.get(&place.node)?.secondary_ip, peer_node.secondary_ip],
+            nodes: [state.nodes.get(&context.node)?.secondary_ip, peer_node.secondary_ip],
             allow_two_primaries: facts.migrating,
-            rates: views::rates(state, place.node),
+            rates: views::rates(state, context.node),
             stretch: views::stretch(state),
-            fence: fence_command(place, disk),
-            split: place.file(disk, own, SPLIT),
+            fence: fence_command(context, disk),
+            split: context.file(disk, own, SPLIT),
         };
         Some(Self {
             mirror: mirror.clone(),
@@ -121,7 +120,7 @@ impl View {
             peer: (*peer, NodeGeneration { node: other.node, generation: peer_node.generation }),
             config,
             me,
-            run_role: part,
+            run_role,
             facts,
             incarnation: state.incarnation,
         })
@@ -130,13 +129,13 @@ impl View {
     /// Commits a command as the disk's primary, conditional on this view's epoch and version.
     async fn commit(
         &self,
-        place: &DrbdContext,
+        context: &DrbdContext,
         disk: DiskId,
         make: impl FnOnce(Proposer) -> Command,
     ) -> Result<(), String> {
         let by = self.me.ok_or("this node has not joined the cluster since it booted")?;
         let (epoch, ver) = (self.mirror.epoch, self.mirror.ver);
-        match place.authority.propose(self.incarnation, make((disk, by, epoch, ver))).await {
+        match context.authority.propose(self.incarnation, make((disk, by, epoch, ver))).await {
             Outcome::Accepted => Ok(()),
             Outcome::Rejected(why) => Err(format!("the disk's configuration has changed: {why}")),
             Outcome::Refused => Err("the cluster rejected the change".to_owned()),
@@ -146,21 +145,28 @@ impl View {
 
     /// Commits that the peer is outdated and records the version from which this replica continues alone. Both must
     /// precede any write acknowledged without the peer.
-    async fn outdate_peer(&self, place: &DrbdContext, disk: DiskId) -> Result<(), String> {
+    async fn outdate_peer(&self, context: &DrbdContext, disk: DiskId) -> Result<(), String> {
         let replicas = vec![self.peer.0];
-        self.commit(place, disk, |(disk, by, epoch, ver)| Command::Outdate { disk, by, epoch, ver, replicas }).await?;
-        let (path, last) = (place.file(disk, self.own, LAST), self.mirror.ver.next());
-        write(&path, &format!("{last}\n")).map_err(|error| format!("{}: {error}", path.display()))
+        self.commit(context, disk, |(disk, by, epoch, ver)| Command::Outdate { disk, by, epoch, ver, replicas })
+            .await?;
+        let (path, last) = (context.file(disk, self.own, LAST), self.mirror.ver.next());
+        write_marker(&path, &format!("{last}\n"))
     }
 }
 
+/// Writes a marker file. The error names it.
+fn write_marker(path: &Path, text: &str) -> Result<(), String> {
+    write(path, text).map_err(|error| format!("{}: {error}", path.display()))
+}
+
+/// The disk, and the primary, epoch and version that a command is conditional on.
 type Proposer = (DiskId, NodeGeneration, model::Epoch, model::Version);
 
 /// Returns the role that this node generation has for a disk.
 fn run_role_of(instance: &Instance, mirror: &Mirror, me: NodeGeneration) -> Option<RunRole> {
-    let coming =
+    let incoming =
         instance.migration.filter(|migration| migration.to == me).map(|migration| RunRole::Incoming(migration.run));
-    views::run_of(mirror, me).map(RunRole::Serving).or(coming)
+    views::run_of(mirror, me).map(RunRole::Serving).or(incoming)
 }
 
 /// Returns a DRBD device's size in bytes, or 0 if it does not exist.
@@ -171,10 +177,10 @@ fn device_size(minor: u32) -> u64 {
 
 /// Returns the fence-peer handler's command line. The executable's path is cached, because it changes when an upgrade
 /// replaces the file.
-fn fence_command(place: &DrbdContext, disk: DiskId) -> String {
+fn fence_command(context: &DrbdContext, disk: DiskId) -> String {
     static PROGRAM: std::sync::LazyLock<PathBuf> =
         std::sync::LazyLock::new(|| std::env::current_exe().unwrap_or_else(|_| "cardume".into()));
-    format!("{} drbd-fence {} {disk}", PROGRAM.display(), place.run_dir.join(SOCKET).display())
+    format!("{} drbd-fence {} {disk}", PROGRAM.display(), context.run_dir.join(SOCKET).display())
 }
 
 impl DrbdContext {
@@ -235,13 +241,13 @@ fn has_data(minor: u32) -> bool {
 
 impl Disk {
     /// Starts the control task of a replica.
-    pub fn start(place: Arc<DrbdContext>, id: DiskId, replica: ReplicaId, minor: u32) -> Arc<Self> {
+    pub fn start(context: Arc<DrbdContext>, id: DiskId, replica: ReplicaId, minor: u32) -> Arc<Self> {
         let (progress, ended_run) = (watch::Sender::default(), watch::Sender::default());
-        let device = place.file(id, replica, "data");
+        let device = context.file(id, replica, "data");
         let (stop, stopped) = watch::channel(false);
         let disk_task = DiskTask {
-            resource: Resource::new(&place.run_dir, id),
-            place,
+            resource: Resource::new(&context.run_dir, id),
+            context,
             id,
             progress: progress.clone(),
             ended_run: ended_run.subscribe(),
@@ -267,9 +273,9 @@ impl Disk {
     }
 
     /// Stops the control task and takes the device down, once the disk is gone from the replicated state.
-    pub async fn take_down(&self, place: &DrbdContext) {
+    pub async fn take_down(&self, context: &DrbdContext) {
         self.stop().await;
-        if let Err(why) = Resource::new(&place.run_dir, self.id).down().await {
+        if let Err(why) = Resource::new(&context.run_dir, self.id).down().await {
             tracing::warn!(disk = %self.id, why, "cannot take down the DRBD device of a removed disk");
         }
     }
@@ -295,8 +301,8 @@ impl KernelDisk for Disk {
         self.id
     }
 
-    async fn wait_usable(&self, part: RunRole, within: Duration) -> Result<PathBuf, ReplicaManagerError> {
-        self.wait("served", within, |progress| progress.is_usable(part)).await?;
+    async fn wait_usable(&self, run_role: RunRole, within: Duration) -> Result<PathBuf, ReplicaManagerError> {
+        self.wait("served", within, |progress| progress.is_usable(run_role)).await?;
         Ok(PathBuf::from(format!("/dev/drbd{}", self.minor)))
     }
 
@@ -319,20 +325,20 @@ impl KernelDisk for Disk {
     }
 
     fn status(&self, mirror: &Mirror) -> ReplicaStatus {
-        let Progress { seen, run_role: part, failed, alone, forked } = self.progress.borrow().clone();
+        let Progress { seen, run_role, failed, alone, forked } = self.progress.borrow().clone();
+        let seen = seen.as_ref();
         let others = mirror.replicas.iter().filter(|(rid, _)| **rid != self.replica);
         let peers = others.map(|(rid, other)| PeerStatus {
             replica: *rid,
             node: other.node,
-            connection: seen.as_ref().map_or(Connection::StandAlone, |seen| seen.connection),
-            role: seen.as_ref().map_or(Role::Unknown, |seen| seen.peer_role),
-            disk: seen.as_ref().map_or(DiskState::DUnknown, |seen| seen.peer_disk),
-            out_of_sync: seen.as_ref().map_or(0, |seen| seen.out_of_sync),
-            resync: seen.as_ref().and_then(|seen| seen.resync),
-            refused: failed
-                .clone()
-                .filter(|_| seen.as_ref().is_some_and(|seen| seen.connection == Connection::StandAlone)),
+            connection: seen.map_or(Connection::StandAlone, |seen| seen.connection),
+            role: seen.map_or(Role::Unknown, |seen| seen.peer_role),
+            disk: seen.map_or(DiskState::DUnknown, |seen| seen.peer_disk),
+            out_of_sync: seen.map_or(0, |seen| seen.out_of_sync),
+            resync: seen.and_then(|seen| seen.resync),
+            refused: failed.clone().filter(|_| seen.is_some_and(|seen| seen.connection == Connection::StandAlone)),
         });
+        let split = fs::read_to_string(self.device.with_extension(SPLIT)).ok();
         let held = match mirror.replicas.get(&self.replica) {
             Some(own) if own.member.is_none() => own.left,
             _ => mirror.ver,
@@ -343,25 +349,25 @@ impl KernelDisk for Disk {
         ReplicaStatus {
             disk: self.id,
             replica: self.replica,
-            role: seen.as_ref().map_or(Role::Unknown, |seen| seen.role),
-            state: seen.as_ref().map_or(DiskState::Diskless, |seen| seen.disk),
+            role: seen.map_or(Role::Unknown, |seen| seen.role),
+            state: seen.map_or(DiskState::Diskless, |seen| seen.disk),
             peers: peers.collect(),
             epoch: mirror.epoch,
             ver: mirror.ver,
             mode: mirror.mode,
             in_sync: mirror.in_sync().into_iter().collect(),
-            serving: match part {
+            serving: match run_role {
                 Some(RunRole::Serving(run)) => Some(run),
                 _ => None,
             },
-            counters: seen.as_ref().map(|seen| seen.counters).unwrap_or_default(),
+            counters: seen.map(|seen| seen.counters).unwrap_or_default(),
             pending: 0,
             waiting: 0,
-            holding: seen.as_ref().is_some_and(|seen| seen.suspended),
+            holding: seen.is_some_and(|seen| seen.suspended),
             suspended: false,
             verify: None,
             failed: match seen {
-                Some(_) if forked || alone && part.is_none() => Some(
+                Some(_) if forked || alone && run_role.is_none() => Some(
                     "split brain: it holds writes that are not part of the disk's history; 'gnt-instance replace-disks \
                      -s' discards them"
                         .to_owned(),
@@ -369,21 +375,21 @@ impl KernelDisk for Disk {
                 Some(_) => None,
                 None => Some(failed.unwrap_or_else(|| "its DRBD device is not configured yet".to_owned())),
             },
-            generations: fs::read_to_string(self.device.with_extension(SPLIT)).ok().map(|it| it.trim().to_owned()).filter(|it| !it.is_empty()),
-            held: seen.as_ref().filter(|seen| is_consistent(seen)).map(|_| held),
+            generations: split.map(|it| it.trim().to_owned()).filter(|it| !it.is_empty()),
+            held: seen.filter(|seen| is_consistent(seen)).map(|_| held),
         }
     }
 }
 
 impl Progress {
-    fn is_usable(&self, part: RunRole) -> bool {
-        self.run_role == Some(part) && self.seen.as_ref().is_some_and(|seen| seen.role == Role::Primary)
+    fn is_usable(&self, run_role: RunRole) -> bool {
+        self.run_role == Some(run_role) && self.seen.as_ref().is_some_and(|seen| seen.role == Role::Primary)
     }
 }
 
 /// The control task of one disk.
 struct DiskTask {
-    place: Arc<DrbdContext>,
+    context: Arc<DrbdContext>,
     resource: Resource,
     id: DiskId,
     progress: watch::Sender<Progress>,
@@ -401,14 +407,14 @@ struct DiskTask {
 
 impl DiskTask {
     async fn run(mut self) {
-        let mut states = self.place.authority.watch();
+        let mut states = self.context.authority.watch();
         let mut retry_delay = STEP_RETRY_DELAY;
         while !*self.stopped.borrow_and_update() {
             // Read the state before the kernel's status: if the peer is lost in between, the version has moved and a
             // commit based on that status is rejected.
             let state = states.borrow_and_update().clone();
             let ended_run = *self.ended_run.borrow_and_update();
-            let view = View::of(&state, &self.place, self.id, ended_run);
+            let view = View::of(&state, &self.context, self.id, ended_run);
             let outcome = match &view {
                 Some(view) => self.step(view).await,
                 // The replica is not recorded yet, or the key for its shared secret has not arrived.
@@ -445,13 +451,8 @@ impl DiskTask {
         let seen = procfs::find(&text, view.kernel.minor);
         let (alone, forked) = (view.facts.alone, view.facts.forked || view.facts.has_unexplained_writes());
         self.progress.send_if_modified(|progress| {
-            let now = Progress {
-                seen: seen.clone(),
-                run_role: view.run_role,
-                failed: progress.failed.clone(),
-                alone,
-                forked,
-            };
+            let (seen, failed) = (seen.clone(), progress.failed.clone());
+            let now = Progress { seen, run_role: view.run_role, failed, alone, forked };
             let changed = *progress != now;
             *progress = now;
             changed
@@ -464,12 +465,12 @@ impl DiskTask {
             self.claim(view.kernel.minor).await?;
             self.is_own = true;
         }
-        let split = self.place.file(self.id, view.own, SPLIT);
+        let split = self.context.file(self.id, view.own, SPLIT);
         if view.facts.split
             && fs::metadata(&split).is_ok_and(|it| it.len() == 0)
             && let Ok(generations) = self.resource.output(&["get-gi"]).await
         {
-            write(&split, &generations).map_err(|error| format!("{}: {error}", split.display()))?;
+            write_marker(&split, &generations)?;
         }
         if self.secret.replace(view.config.kernel.secret) != Some(view.config.kernel.secret) {
             // Force an `AllowTwo` step, which also sets the secret. An open connection stays up.
@@ -499,22 +500,22 @@ impl DiskTask {
         if name == self.id.to_string() {
             return Ok(());
         }
-        let other = name.parse().map(DiskId).ok().filter(|_| file.starts_with(&self.place.run_dir));
-        let state = self.place.authority.watch().borrow().clone();
+        let other = name.parse().map(DiskId).ok().filter(|_| file.starts_with(&self.context.run_dir));
+        let state = self.context.authority.watch().borrow().clone();
         match other.filter(|other| views::find(&state, *other).is_none()) {
-            Some(other) => Resource::new(&self.place.run_dir, other).down().await?,
+            Some(other) => Resource::new(&self.context.run_dir, other).down().await?,
             None => return Err(format!("/dev/drbd{minor} is in use by {}", file.display())),
         }
         Err("its DRBD device had to be reclaimed from a removed disk".to_owned())
     }
 
     async fn bring_up(&mut self, view: &View) -> Result<(), String> {
-        let mark = self.place.file(self.id, view.own, "drbd");
-        let noted = fs::read_to_string(&mark).map_err(|error| format!("{}: {error}", mark.display()))?;
+        let marker = self.context.file(self.id, view.own, "drbd");
+        let recorded = fs::read_to_string(&marker).map_err(|error| format!("{}: {error}", marker.display()))?;
         self.configure(view)?;
-        if noted != MADE {
+        if recorded != MADE {
             self.resource.run(&["create-md", "--force"]).await?;
-            write(&mark, MADE).map_err(|error| format!("{}: {error}", mark.display()))?;
+            write_marker(&marker, MADE)?;
         }
         self.resource.run(&["up"]).await?;
         (self.allow_two_primaries, self.secret) =
@@ -524,10 +525,9 @@ impl DiskTask {
 
     async fn execute(&mut self, step: Step, view: &View, seen: &DeviceStatus) -> Result<(), String> {
         self.configure(view)?;
-        let (place, disk, (peer, peer_generation)) = (self.place.clone(), self.id, view.peer);
+        let (context, disk) = (self.context.clone(), self.id);
         if matches!(step, Step::Promote | Step::PromoteOutdated) && !view.facts.served {
-            let mark = place.file(disk, view.own, SERVED);
-            write(&mark, "").map_err(|error| format!("{}: {error}", mark.display()))?;
+            write_marker(&context.file(disk, view.own, SERVED), "")?;
         }
         match step {
             Step::AllowTwo(two) => {
@@ -542,10 +542,10 @@ impl DiskTask {
                 self.allow_two_primaries = Some(two);
                 Ok(())
             }
-            Step::Begin => self.resource.run(&["new-current-uuid", "--clear-bitmap"]).await,
+            Step::SkipInitialSync => self.resource.run(&["new-current-uuid", "--clear-bitmap"]).await,
             Step::Promote => self.resource.run(&["primary"]).await,
             Step::Demote => self.resource.run(&["secondary"]).await,
-            Step::PromoteOutdated => match place.fence(disk).await {
+            Step::PromoteOutdated => match context.fence(disk).await {
                 FencePeerReply::Outdated => self.resource.run(&["primary", "--force"]).await,
                 FencePeerReply::Deposed => Ok(()),
             },
@@ -554,44 +554,38 @@ impl DiskTask {
             Step::Disconnect => self.resource.run(&["disconnect", "--force"]).await,
             Step::Connect { discard: false } => self.resource.run(&["connect"]).await,
             Step::Connect { discard: true } => self.resource.run(&["connect", "--discard-my-data"]).await,
-            Step::Fence => match place.fence(disk).await {
+            Step::Fence => match context.fence(disk).await {
                 FencePeerReply::Outdated if seen.suspended => self.resource.run(&["resume-io"]).await,
                 FencePeerReply::Outdated | FencePeerReply::Deposed => Ok(()),
             },
             // DRBD resyncs the new area, and does not call the fence-peer handler for a sync target.
             Step::Grow => {
-                view.outdate_peer(&place, disk).await?;
+                view.outdate_peer(&context, disk).await?;
                 self.resource.run(&["resize"]).await
             }
-            Step::LetGo => self.resource.run(&["resume-io"]).await,
+            Step::ResumeDeposed => self.resource.run(&["resume-io"]).await,
             Step::CommitInSync => {
-                let in_sync = |(disk, by, epoch, ver)| Command::InSync {
-                    disk,
-                    by,
-                    epoch,
-                    ver,
-                    replica: peer,
-                    generation: peer_generation.generation,
-                };
-                view.commit(&place, disk, in_sync).await?;
+                let (replica, generation) = (view.peer.0, view.peer.1.generation);
+                let in_sync = |(disk, by, epoch, ver)| Command::InSync { disk, by, epoch, ver, replica, generation };
+                view.commit(&context, disk, in_sync).await?;
                 self.remove_markers(&[LAST], view)
             }
             Step::CommitFailed => {
                 let outdated =
                     |(disk, by, epoch, ver)| Command::Outdate { disk, by, epoch, ver, replicas: vec![view.own] };
-                view.commit(&place, disk, outdated).await
+                view.commit(&context, disk, outdated).await
             }
             Step::CommitAlone => {
-                view.outdate_peer(&place, disk).await?;
+                view.outdate_peer(&context, disk).await?;
                 self.remove_markers(&[ALONE], view)
             }
-            Step::ForgetAlone => self.remove_markers(&[ALONE, LAST], view),
-            Step::ForgetSplit => self.remove_markers(&[SPLIT], view),
-            Step::ForgetServed => self.remove_markers(&[SERVED], view),
+            Step::ClearAlone => self.remove_markers(&[ALONE, LAST], view),
+            Step::ClearSplit => self.remove_markers(&[SPLIT], view),
+            Step::ClearServed => self.remove_markers(&[SERVED], view),
         }
     }
 
     fn remove_markers(&self, kinds: &[&str], view: &View) -> Result<(), String> {
-        marks::remove(&self.place, self.id, view.own, kinds).map_err(|error| error.to_string())
+        markers::remove(&self.context, self.id, view.own, kinds).map_err(|error| error.to_string())
     }
 }

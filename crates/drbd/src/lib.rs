@@ -16,7 +16,7 @@
 mod content;
 mod disk;
 mod fence;
-mod marks;
+mod markers;
 mod procfs;
 mod resource;
 mod rules;
@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use model::{DiskId, NodeId, ReplicaId, State};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
@@ -45,9 +45,6 @@ use mirror::manager::{KernelDisk, KernelDriver, ReplicaManagerConfig, ReplicaMan
 const SOCKET: &str = "drbd.sock";
 
 /// Checks that this node's kernel has a supported DRBD version.
-///
-/// # Errors
-/// [`ModuleError`] if the module is missing or of another version.
 pub fn check() -> Result<(), ModuleError> {
     let text = std::fs::read_to_string(procfs::PROC).map_err(|_| ModuleError::Missing)?;
     procfs::check(&text)
@@ -79,28 +76,19 @@ pub(crate) struct DrbdContext {
     pub removed: Mutex<BTreeSet<ReplicaId>>,
 }
 
-impl DrbdContext {
-    fn removed(&self) -> MutexGuard<'_, BTreeSet<ReplicaId>> {
-        self.removed.lock()
-    }
-}
-
 /// The manager of a node's kernel DRBD disks. Dropping it stops the control tasks; the devices keep running.
 pub(crate) struct Drbd {
-    place: Arc<DrbdContext>,
+    context: Arc<DrbdContext>,
     disks: watch::Sender<BTreeMap<DiskId, Arc<Disk>>>,
     tasks: Mutex<JoinSet<()>>,
 }
 
 /// Starts the driver for this node's kernel DRBD disks. It is a [`mirror::manager::StartKernelDriver`].
-///
-/// # Errors
-/// Fails if the socket of the fence-peer handler cannot be bound.
 pub fn start(
     config: &ReplicaManagerConfig,
     authority: Arc<dyn Authority>,
 ) -> Result<Arc<dyn KernelDriver>, ReplicaManagerError> {
-    let place = DrbdContext {
+    let context = DrbdContext {
         node: config.node,
         boot: config.boot.clone(),
         dir: config.dir.clone(),
@@ -111,19 +99,18 @@ pub fn start(
         solo_delay: config.engine.continue_alone.then(|| Duration::from_millis(config.engine.t_out_manual_ms)),
         removed: Mutex::default(),
     };
-    let path = place.run_dir.join(SOCKET);
+    let path = context.run_dir.join(SOCKET);
     let failed = |source| ReplicaManagerError::Io { attempt: "listen on", path: path.clone(), source };
     match std::fs::remove_file(&path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(error)),
         _ => {}
     }
     let listener = UnixListener::bind(&path).map_err(failed)?;
-    let drbd = Arc::new(Drbd { place: Arc::new(place), disks: watch::Sender::default(), tasks: Mutex::default() });
+    let (context, disks) = (Arc::new(context), watch::Sender::default());
     let mut tasks = JoinSet::new();
-    tasks.spawn(reconcile_disks(drbd.place.clone(), drbd.disks.clone()));
-    tasks.spawn(serve_fence_requests(listener, drbd.place.clone()));
-    *drbd.tasks.lock() = tasks;
-    Ok(drbd)
+    tasks.spawn(reconcile_disks(context.clone(), disks.clone()));
+    tasks.spawn(serve_fence_requests(listener, context.clone()));
+    Ok(Arc::new(Drbd { context, disks, tasks: Mutex::new(tasks) }))
 }
 
 #[async_trait]
@@ -140,17 +127,17 @@ impl KernelDriver for Drbd {
     }
 
     fn has(&self, disk: DiskId, replica: ReplicaId) -> bool {
-        marks::is_recorded(&self.place, disk, replica)
+        markers::is_recorded(&self.context, disk, replica)
     }
 
     fn create(&self, disk: DiskId, replica: ReplicaId, device: &std::path::Path) -> Result<(), ReplicaManagerError> {
-        marks::record_new(&self.place, disk, replica, device)?;
-        self.place.removed().remove(&replica);
+        markers::record_new(&self.context, disk, replica, device)?;
+        self.context.removed.lock().remove(&replica);
         Ok(())
     }
 
     async fn remove(&self, disk: DiskId, replica: ReplicaId) -> Result<(), ReplicaManagerError> {
-        self.place.removed().insert(replica);
+        self.context.removed.lock().insert(replica);
         let mut removed = None;
         self.disks.send_if_modified(|disks| {
             removed = disks.remove(&disk);
@@ -159,13 +146,13 @@ impl KernelDriver for Drbd {
         if let Some(removed) = removed {
             removed.stop().await;
         }
-        marks::forget(&self.place, disk, replica).await
+        markers::forget(&self.context, disk, replica).await
     }
 
     fn discard_diverged(&self, disk: DiskId) -> Result<(), ReplicaManagerError> {
         let missing = || ReplicaManagerError::Drbd { disk, why: "this node has no replica of the disk".to_owned() };
         let replica = self.disks.borrow().get(&disk).ok_or_else(missing)?.replica;
-        marks::discard_diverged(&self.place, disk, replica)
+        markers::discard_diverged(&self.context, disk, replica)
     }
 
     fn all(&self) -> Vec<Arc<dyn KernelDisk>> {
@@ -190,12 +177,12 @@ fn replicas_on(state: &State, node: NodeId) -> BTreeMap<DiskId, (ReplicaId, u32)
 }
 
 /// Starts and stops disk tasks to match the replicated state.
-async fn reconcile_disks(place: Arc<DrbdContext>, disks: watch::Sender<BTreeMap<DiskId, Arc<Disk>>>) {
-    let mut states = place.authority.watch();
+async fn reconcile_disks(context: Arc<DrbdContext>, disks: watch::Sender<BTreeMap<DiskId, Arc<Disk>>>) {
+    let mut states = context.authority.watch();
     let mut stopping = JoinSet::new();
     loop {
-        let mut wanted = replicas_on(&states.borrow_and_update(), place.node);
-        wanted.retain(|_, (replica, _)| !place.removed().contains(replica));
+        let mut wanted = replicas_on(&states.borrow_and_update(), context.node);
+        wanted.retain(|_, (replica, _)| !context.removed.lock().contains(replica));
         disks.send_if_modified(|disks| {
             let stays = |it: &Disk| wanted.get(&it.id).is_some_and(|(replica, _)| *replica == it.replica);
             let (kept, gone): (BTreeMap<_, _>, BTreeMap<_, _>) =
@@ -203,13 +190,13 @@ async fn reconcile_disks(place: Arc<DrbdContext>, disks: watch::Sender<BTreeMap<
             *disks = kept;
             let mut changed = !gone.is_empty();
             for it in gone.into_values() {
-                let place = place.clone();
-                stopping.spawn(async move { it.take_down(&place).await });
+                let context = context.clone();
+                stopping.spawn(async move { it.take_down(&context).await });
             }
             for (disk, (replica, minor)) in wanted {
                 disks.entry(disk).or_insert_with(|| {
                     changed = true;
-                    Disk::start(place.clone(), disk, replica, minor)
+                    Disk::start(context.clone(), disk, replica, minor)
                 });
             }
             changed
@@ -223,7 +210,7 @@ async fn reconcile_disks(place: Arc<DrbdContext>, disks: watch::Sender<BTreeMap<
 }
 
 /// Serves requests from the fence-peer handler.
-async fn serve_fence_requests(listener: UnixListener, place: Arc<DrbdContext>) {
+async fn serve_fence_requests(listener: UnixListener, context: Arc<DrbdContext>) {
     let mut requests = JoinSet::new();
     loop {
         let stream = match listener.accept().await {
@@ -235,21 +222,21 @@ async fn serve_fence_requests(listener: UnixListener, place: Arc<DrbdContext>) {
             }
         };
         while requests.try_join_next().is_some() {}
-        let place = place.clone();
+        let context = context.clone();
         requests.spawn(async move {
             // The handler retries if it gets no reply.
-            if let Err(error) = handle_fence_request(stream, &place).await {
+            if let Err(error) = handle_fence_request(stream, &context).await {
                 tracing::debug!(%error, "cannot reply to DRBD's fence-peer handler");
             }
         });
     }
 }
 
-async fn handle_fence_request(mut stream: UnixStream, place: &DrbdContext) -> std::io::Result<()> {
+async fn handle_fence_request(mut stream: UnixStream, context: &DrbdContext) -> std::io::Result<()> {
     let mut line = String::new();
     BufReader::new(&mut stream).read_line(&mut line).await?;
     let disk = line.trim().parse().map(DiskId).map_err(std::io::Error::other)?;
-    let fenced = place.fence(disk).await;
+    let fenced = context.fence(disk).await;
     tracing::info!(%disk, ?fenced, "kernel DRBD lost its peer");
     stream.write_all(fenced.as_line().as_bytes()).await
 }

@@ -55,9 +55,6 @@ pub fn check(text: &str) -> Result<(), ModuleError> {
 }
 
 /// Returns the minor numbers of all configured DRBD devices on this machine, including those created by other software.
-///
-/// # Errors
-/// Fails if no supported DRBD module is loaded.
 pub fn minors_in_use() -> Result<Vec<u32>, ModuleError> {
     let text = std::fs::read_to_string(PROC).map_err(|_| ModuleError::Missing)?;
     check(&text)?;

@@ -32,7 +32,7 @@ pub(super) struct Config {
     pub allow_two_primaries: bool,
     /// Resync rates in bytes per second: during guest I/O, and the maximum. 0 means unlimited.
     pub rates: (u64, u64),
-    /// The factor by which the cluster's timeouts are scaled ([`model::stretch`]).
+    /// The factor by which the cluster's timeouts are scaled ([`model::timeout_scale`]).
     pub stretch: f64,
     /// The fence-peer handler, which commits that the peer is outdated.
     pub fence: String,
@@ -81,10 +81,7 @@ impl Resource {
         atomic_write(&self.file, config.text(self.disk), 0o600, Durability::Volatile)
     }
 
-    /// Runs `drbdadm` on the resource.
-    ///
-    /// # Errors
-    /// Returns drbdadm's error output.
+    /// Runs `drbdadm` on the resource. The error is its error output.
     pub async fn run(&self, args: &[&str]) -> Result<(), String> {
         self.output(args).await.map(drop)
     }
@@ -107,9 +104,7 @@ impl Resource {
     }
 
     /// Takes the resource down; no configuration file is needed. An unknown resource is not an error.
-    ///
-    /// # Errors
-    /// Returns the error output of `drbdsetup`, e.g. if the device is open.
+    /// Fails with the error output of `drbdsetup`, e.g. if the device is open.
     pub async fn down(&self) -> Result<(), String> {
         let mut command = Command::new("drbdsetup");
         command.arg("down").arg(self.disk.to_string()).env("LC_ALL", "C").stdin(std::process::Stdio::null());

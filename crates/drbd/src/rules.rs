@@ -56,7 +56,7 @@ pub enum Step {
     /// Set whether both nodes may be primary.
     AllowTwo(bool),
     /// Declare two new replicas identical, skipping the initial sync.
-    Begin,
+    SkipInitialSync,
     /// Become primary. If the peer is disconnected, DRBD calls the fence-peer handler.
     Promote,
     /// Force promotion: DRBD considers this node outdated, but the Raft log does not.
@@ -77,7 +77,7 @@ pub enum Step {
     /// Grow the device as far as both replicas allow.
     Grow,
     /// Resume suspended I/O on a deposed primary; no guest sees the result.
-    LetGo,
+    ResumeDeposed,
     /// Commit that the peer is in sync.
     CommitInSync,
     /// Commit that the local replica is out of sync because its backing device failed.
@@ -85,11 +85,11 @@ pub enum Step {
     /// Commit that this node continued without its peer.
     CommitAlone,
     /// Clear the marker: the writes acknowledged alone have reached the peer.
-    ForgetAlone,
+    ClearAlone,
     /// Clear the marker: the split brain is resolved.
-    ForgetSplit,
+    ClearSplit,
     /// Clear the marker: the peer has everything that this node wrote as primary.
-    ForgetServed,
+    ClearServed,
 }
 
 /// Returns the next step, if any. `two` is the kernel's `allow-two-primaries` setting, if known.
@@ -108,7 +108,7 @@ pub fn next(facts: Facts, seen: &DeviceStatus, two: Option<bool>) -> Option<Step
         let stale = seen.is_connected() && seen.peer_role == Role::Primary && !facts.migrating;
         let outdated = seen.disk == DiskState::Outdated && !seen.is_connected() && facts.own_in_sync;
         return Some(match (empty && facts.own_in_sync && facts.peer_in_sync, stale) {
-            (true, _) => Step::Begin,
+            (true, _) => Step::SkipInitialSync,
             (_, true) => Step::Disconnect,
             _ if seen.disk == DiskState::Diskless => Step::Attach,
             _ if outdated && facts.serves => Step::PromoteOutdated,
@@ -117,7 +117,7 @@ pub fn next(facts: Facts, seen: &DeviceStatus, two: Option<bool>) -> Option<Step
     }
     if primary && !facts.serves && !facts.migration_target {
         return Some(match (seen.suspended, seen.connection) {
-            (true, Connection::StandAlone) => Step::LetGo,
+            (true, Connection::StandAlone) => Step::ResumeDeposed,
             (true, _) => Step::Disconnect,
             (false, _) => Step::Demote,
         });
@@ -145,13 +145,13 @@ pub fn next(facts: Facts, seen: &DeviceStatus, two: Option<bool>) -> Option<Step
     }
     let equal = [seen.disk, seen.peer_disk] == [DiskState::UpToDate; 2] && seen.is_connected();
     if (facts.alone || facts.forked) && equal {
-        return Some(Step::ForgetAlone);
+        return Some(Step::ClearAlone);
     }
     if facts.split && equal {
-        return Some(Step::ForgetSplit);
+        return Some(Step::ClearSplit);
     }
     if facts.served && equal && !primary {
-        return Some(Step::ForgetServed);
+        return Some(Step::ClearServed);
     }
     // Writes that only this node has are preserved until an operator discards them.
     let is_fork = (facts.alone || facts.forked || facts.has_unexplained_writes()) && !facts.owns;
@@ -179,11 +179,11 @@ mod tests {
             let facts = Facts {
                 owns: has("serves") || has("owns"),
                 serves: has("serves"),
-                migration_target: has("comes"),
-                migrating: has("moves"),
+                migration_target: has("target"),
+                migrating: has("migrating"),
                 own_in_sync: has("own"),
-                peer_in_sync: has("peer") || has("shaken"),
-                peer_rebooted: has("shaken"),
+                peer_in_sync: has("peer") || has("rebooted"),
+                peer_rebooted: has("rebooted"),
                 alone: has("alone"),
                 forked: has("forked"),
                 grown: has("grown"),
@@ -206,7 +206,7 @@ mod tests {
         check(
             "
             serves own peer | ?   | Connected ro:Secondary/Secondary ds:Inconsistent/Inconsistent C r----- | AllowTwo(false)
-            serves own peer | one | Connected ro:Secondary/Secondary ds:Inconsistent/Inconsistent C r----- | Begin
+            serves own peer | one | Connected ro:Secondary/Secondary ds:Inconsistent/Inconsistent C r----- | SkipInitialSync
             serves own peer | one | Connected ro:Secondary/Secondary ds:UpToDate/UpToDate C r-----         | Promote
             serves own peer | one | Connected ro:Primary/Secondary ds:UpToDate/UpToDate C r-----           | -
             own peer        | one | Connected ro:Secondary/Secondary ds:Inconsistent/Inconsistent C r----- | -
@@ -224,7 +224,7 @@ mod tests {
             serves own      | one | WFConnection ro:Primary/Unknown ds:UpToDate/Outdated C r-----      | -
             serves own      | one | SyncSource ro:Primary/Secondary ds:UpToDate/Inconsistent C r-----  | -
             serves own      | one | Connected ro:Primary/Secondary ds:UpToDate/UpToDate C r-----       | CommitInSync
-            serves own shaken | one | Connected ro:Primary/Secondary ds:UpToDate/UpToDate C r-----     | CommitInSync
+            serves own rebooted | one | Connected ro:Primary/Secondary ds:UpToDate/UpToDate C r-----     | CommitInSync
             serves own peer | one | Connected ro:Primary/Secondary ds:Diskless/UpToDate C r-----       | CommitFailed
             serves own peer grown | one | Connected ro:Primary/Secondary ds:UpToDate/UpToDate C r----- | Grow
             serves own      | one | StandAlone ro:Primary/Unknown ds:UpToDate/DUnknown   r-----        | Connect { discard: false }
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_survivor_gets_rid_of_the_dead_primary_first() {
+    fn a_survivor_disconnects_the_dead_primary_first() {
         check(
             "
             serves own | one | Connected ro:Secondary/Primary ds:UpToDate/UpToDate C r-----      | Disconnect
@@ -250,7 +250,7 @@ mod tests {
         check(
             "
             peer | one | WFConnection ro:Primary/Unknown ds:UpToDate/DUnknown C s----- | Disconnect
-            peer | one | StandAlone ro:Primary/Unknown ds:UpToDate/DUnknown   s-----   | LetGo
+            peer | one | StandAlone ro:Primary/Unknown ds:UpToDate/DUnknown   s-----   | ResumeDeposed
             peer | one | StandAlone ro:Primary/Unknown ds:UpToDate/DUnknown   r-----   | Demote
             peer served | one | StandAlone ro:Secondary/Unknown ds:UpToDate/DUnknown r----- | Connect { discard: true }
             ",
@@ -265,8 +265,8 @@ mod tests {
             peer split              | one | StandAlone ro:Secondary/Unknown ds:UpToDate/DUnknown   r----- | -
             serves own split served | one | StandAlone ro:Primary/Unknown ds:UpToDate/Outdated     r----- | Connect { discard: false }
             peer split served       | one | StandAlone ro:Secondary/Unknown ds:UpToDate/DUnknown   r----- | Connect { discard: true }
-            own peer split served   | one | Connected ro:Secondary/Primary ds:UpToDate/UpToDate C  r----- | ForgetSplit
-            own peer served         | one | Connected ro:Secondary/Primary ds:UpToDate/UpToDate C  r----- | ForgetServed
+            own peer split served   | one | Connected ro:Secondary/Primary ds:UpToDate/UpToDate C  r----- | ClearSplit
+            own peer served         | one | Connected ro:Secondary/Primary ds:UpToDate/UpToDate C  r----- | ClearServed
             ",
         );
     }
@@ -291,7 +291,7 @@ mod tests {
             owns own peer alone   | one | WFConnection ro:Primary/Unknown ds:UpToDate/Outdated C r-----    | CommitAlone
             forked                | one | StandAlone ro:Secondary/Unknown ds:UpToDate/DUnknown   r-----    | -
             own peer alone        | one | SyncSource ro:Secondary/Secondary ds:UpToDate/Inconsistent C r----- | -
-            own peer alone        | one | Connected ro:Secondary/Secondary ds:UpToDate/UpToDate C r-----   | ForgetAlone
+            own peer alone        | one | Connected ro:Secondary/Secondary ds:UpToDate/UpToDate C r-----   | ClearAlone
             ",
         );
     }
@@ -300,13 +300,13 @@ mod tests {
     fn both_are_primary_only_around_a_migration() {
         check(
             "
-            serves moves own peer | one | Connected ro:Primary/Secondary ds:UpToDate/UpToDate C r----- | AllowTwo(true)
-            serves moves own peer | two | Connected ro:Primary/Secondary ds:UpToDate/UpToDate C r----- | -
-            comes moves own peer  | one | Connected ro:Secondary/Primary ds:UpToDate/UpToDate C r----- | AllowTwo(true)
-            comes moves own peer  | two | Connected ro:Secondary/Primary ds:UpToDate/UpToDate C r----- | Promote
-            serves own peer       | two | Connected ro:Primary/Primary ds:UpToDate/UpToDate C r-----   | -
-            own peer              | two | Connected ro:Primary/Primary ds:UpToDate/UpToDate C r-----   | Demote
-            own peer              | two | Connected ro:Secondary/Primary ds:UpToDate/UpToDate C r----- | AllowTwo(false)
+            serves migrating own peer | one | Connected ro:Primary/Secondary ds:UpToDate/UpToDate C r----- | AllowTwo(true)
+            serves migrating own peer | two | Connected ro:Primary/Secondary ds:UpToDate/UpToDate C r----- | -
+            target migrating own peer | one | Connected ro:Secondary/Primary ds:UpToDate/UpToDate C r----- | AllowTwo(true)
+            target migrating own peer | two | Connected ro:Secondary/Primary ds:UpToDate/UpToDate C r----- | Promote
+            serves own peer           | two | Connected ro:Primary/Primary ds:UpToDate/UpToDate C r-----   | -
+            own peer                  | two | Connected ro:Primary/Primary ds:UpToDate/UpToDate C r-----   | Demote
+            own peer                  | two | Connected ro:Secondary/Primary ds:UpToDate/UpToDate C r----- | AllowTwo(false)
             ",
         );
     }

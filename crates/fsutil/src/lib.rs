@@ -19,9 +19,7 @@ pub enum Durability {
 ///
 /// The content is first written to `.NAME.new` in the same directory, with the permissions `mode` less the umask.
 /// Callers must not write the same path concurrently.
-///
-/// # Errors
-/// Returns the first I/O error. The old file is then intact, unless only the final sync of the directory failed.
+/// After an error the old file is intact, unless only the final sync of the directory failed.
 pub fn atomic_write(path: &Path, content: impl AsRef<[u8]>, mode: u32, durability: Durability) -> io::Result<()> {
     write(path, content.as_ref(), mode, durability == Durability::Durable)
 }
@@ -46,17 +44,11 @@ fn write(path: &Path, content: &[u8], mode: u32, sync: bool) -> io::Result<()> {
 }
 
 /// Makes the entries of a directory durable.
-///
-/// # Errors
-/// Fails if the directory cannot be opened or synced.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
 /// Makes the creation, renaming or removal of `path` durable.
-///
-/// # Errors
-/// As [`sync_dir`].
 pub fn sync_parent(path: &Path) -> io::Result<()> {
     sync_dir(path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new(".")))
 }

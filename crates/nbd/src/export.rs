@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use model::RunId;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::peer::RunOfProcess;
@@ -102,7 +102,7 @@ impl ExportTable {
         if !block.is_power_of_two() || block > 1 << 16 || !size.is_multiple_of(u64::from(block)) {
             return Err(ExportError::Geometry { name, size, block });
         }
-        let mut exports = self.lock();
+        let mut exports = self.exports.lock();
         if exports.contains_key(&name) {
             return Err(ExportError::Exists { name });
         }
@@ -113,7 +113,7 @@ impl ExportTable {
     /// Removes an export, so that no new client can open it. The returned value decides what happens to its connected
     /// clients. Returns `None` if there is no such export.
     pub fn remove(&self, name: &str) -> Option<Removed> {
-        self.lock().remove(name).map(|export| Removed { export })
+        self.exports.lock().remove(name).map(|export| Removed { export })
     }
 
     /// Returns an export's client counts, or `None` if there is no such export.
@@ -128,15 +128,11 @@ impl ExportTable {
 
     /// Returns the names of all exports, sorted.
     pub fn names(&self) -> Vec<String> {
-        self.lock().keys().cloned().collect()
+        self.exports.lock().keys().cloned().collect()
     }
 
     pub(super) fn find(&self, name: &str) -> Option<Arc<Export>> {
-        self.lock().get(name).cloned()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Export>>> {
-        self.exports.lock()
+        self.exports.lock().get(name).cloned()
     }
 }
 
@@ -192,13 +188,7 @@ pub(super) struct Export {
 
 impl Export {
     fn new(name: String, device: Arc<dyn Device>, options: ExportOptions) -> Self {
-        Self {
-            name,
-            device,
-            options,
-            ending: watch::Sender::new(Ending::No),
-            clients: watch::Sender::new(Clients::default()),
-        }
+        Self { name, device, options, ending: watch::Sender::new(Ending::No), clients: watch::Sender::default() }
     }
 
     /// Returns the export's transmission flags.

@@ -73,7 +73,7 @@ fn runtime() -> Runtime {
 fn exports() -> ExportTable {
     let exports = ExportTable::new();
     exports.insert("disk0", Arc::new(Stripes), ExportOptions::default()).unwrap();
-    exports.insert("looked-at", Arc::new(Stripes), ExportOptions { read_only: true, run: None }).unwrap();
+    exports.insert("read-only", Arc::new(Stripes), ExportOptions { read_only: true, run: None }).unwrap();
     exports
 }
 

@@ -27,7 +27,7 @@ const NO_EXPORT: &[u8] = b"there is no export of this name";
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectionError {
     #[error("the client breaks the protocol: {0}")]
-    Misbehaviour(#[from] ProtocolViolation),
+    Violation(#[from] ProtocolViolation),
     #[error("the connection failed")]
     Io(#[from] io::Error),
 }
@@ -125,7 +125,7 @@ impl Handshake<'_> {
                 };
                 let admission = if go { self.admit(export.clone()).await? } else { None };
                 if go && admission.is_none() {
-                    option_reply(&mut out, head.code, reply::ERR_UNKNOWN, b"the export was taken away");
+                    option_reply(&mut out, head.code, reply::ERR_UNKNOWN, b"the export was removed");
                 } else {
                     self.describe(&mut out, head.code, &export, block_size);
                     option_reply(&mut out, head.code, reply::ACK, &[]);

@@ -91,18 +91,12 @@ impl Server {
         let path = options.directory.join(&options.name);
         check_replaceable(&path)?;
         let temp_path = options.directory.join(format!(".{}.{}", options.name, std::process::id()));
-        let listener = listening(&temp_path, options.owner).and_then(|listener| {
+        let bound = listening(&temp_path, options.owner).and_then(|listener| {
             let identity = identity(&temp_path).map_err(|source| failed("inspect", &temp_path, source))?;
             fs::rename(&temp_path, &path).map_err(|source| failed("put in place", &path, source))?;
             Ok((listener, identity))
         });
-        let (listener, identity) = match listener {
-            Ok(listener) => listener,
-            Err(error) => {
-                let _ = fs::remove_file(&temp_path);
-                return Err(error);
-            }
-        };
+        let (listener, identity) = bound.inspect_err(|_| drop(fs::remove_file(&temp_path)))?;
         let mut accepting = JoinSet::new();
         accepting.spawn(accept(listener, exports.clone()));
         Ok(Server { path, identity, exports, accepting })
@@ -118,8 +112,7 @@ impl Server {
         &self.exports
     }
 
-    /// Stops listening, closes all connections, waits until their requests have been dropped, and empties the export
-    /// table.
+    /// Stops listening, closes all connections, waits until their requests are dropped, and empties the export table.
     pub async fn close(mut self) {
         self.accepting.shutdown().await;
         for name in self.exports.names() {
@@ -190,7 +183,9 @@ async fn accept(listener: UnixListener, exports: ExportTable) {
     let mut processes: BTreeMap<Option<i32>, Arc<Semaphore>> = BTreeMap::new();
     loop {
         while let Some(ended) = clients.try_join_next() {
-            log_panic(ended);
+            if let Err(error) = ended {
+                tracing::error!(%error, "a task of an NBD client failed");
+            }
         }
         let Ok(permit) = permits.clone().acquire_owned().await else { return };
         match listener.accept().await {
@@ -230,17 +225,11 @@ pub(super) async fn connection(mut stream: UnixStream, exports: ExportTable, tim
     };
     match result {
         Ok(()) => {}
-        Err(ConnectionError::Misbehaviour(what)) => {
+        Err(ConnectionError::Violation(what)) => {
             if let Some(suppressed) = LOG.pass() {
                 tracing::warn!(%what, suppressed, "an NBD client was disconnected");
             }
         }
         Err(ConnectionError::Io(error)) => tracing::debug!(%error, "an NBD client is gone"),
-    }
-}
-
-fn log_panic(ended: Result<(), tokio::task::JoinError>) {
-    if let Err(error) = ended {
-        tracing::error!(%error, "a task of an NBD client failed");
     }
 }

@@ -32,8 +32,12 @@ const COALESCE_BYTES: usize = 64 << 10;
 const LINGER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves a client's requests until it disconnects, violates the protocol, or its export is removed. A client that
-/// stalls for longer than `timeout` in the middle of a request is dropped; it will repeat the request.
-pub(super) async fn serve(stream: UnixStream, client: Negotiated, patience: Duration) -> Result<(), ConnectionError> {
+/// stalls for longer than `stall_timeout` in the middle of a request is dropped; it will repeat the request.
+pub(super) async fn serve(
+    stream: UnixStream,
+    client: Negotiated,
+    stall_timeout: Duration,
+) -> Result<(), ConnectionError> {
     let Negotiated { admission, form, maps } = client;
     let export = admission.export().clone();
     let (read, write) = stream.into_split();
@@ -44,7 +48,7 @@ pub(super) async fn serve(stream: UnixStream, client: Negotiated, patience: Dura
         admission: Arc::new(admission),
         form,
         maps,
-        timeout: patience,
+        stall_timeout,
         replies,
         budget: Arc::new(Semaphore::new(MAX_IN_FLIGHT_BYTES)),
         running: JoinSet::new(),
@@ -62,7 +66,7 @@ pub(super) async fn serve(stream: UnixStream, client: Negotiated, patience: Dura
     let Session { admission, replies, mut running, .. } = session;
     // The writer exits once its queue is empty and all senders are gone.
     drop(replies);
-    let place = drains.then_some(admission);
+    let admission = drains.then_some(admission);
     let answer = async {
         while running.join_next().await.is_some() {}
         match &end {
@@ -77,7 +81,7 @@ pub(super) async fn serve(stream: UnixStream, client: Negotiated, patience: Dura
         () = answer => {}
     }
     // Abort the remaining tasks. Each request holds the admission until its future is dropped.
-    drop((running, writer, place));
+    drop((running, writer, admission));
     end.map(drop)
 }
 
@@ -92,7 +96,7 @@ struct Session {
     admission: Arc<Admission>,
     form: ReplyForm,
     maps: bool,
-    timeout: Duration,
+    stall_timeout: Duration,
     replies: mpsc::UnboundedSender<Reply>,
     budget: Arc<Semaphore>,
     running: JoinSet<()>,
@@ -100,7 +104,7 @@ struct Session {
 
 impl Session {
     async fn take_requests(&mut self, reader: BufReader<OwnedReadHalf>) -> Result<SessionEnd, ConnectionError> {
-        let (budget, timeout) = (self.budget.clone(), self.timeout);
+        let (budget, timeout) = (self.budget.clone(), self.stall_timeout);
         let mut next = pin!(receive(reader, &budget, timeout));
         loop {
             tokio::select! {
@@ -217,14 +221,14 @@ async fn receive(
 async fn receive_from(
     reader: &mut BufReader<OwnedReadHalf>,
     budget: &Arc<Semaphore>,
-    patience: Duration,
+    stall_timeout: Duration,
 ) -> Result<Option<Received>, ConnectionError> {
     let mut head = [0; Request::LEN];
     let first = reader.read(&mut head).await?;
     if first == 0 {
         return Ok(None);
     }
-    let rest = timeout(patience, reader.read_exact(&mut head[first..])).await;
+    let rest = timeout(stall_timeout, reader.read_exact(&mut head[first..])).await;
     rest.map_err(|_| ProtocolViolation::Stalled)??;
     let request = Request::parse(&head)?;
 
@@ -242,7 +246,7 @@ async fn receive_from(
     let mut payload = BytesMut::with_capacity(len);
     while payload.len() < len {
         let missing = len - payload.len();
-        let read = timeout(patience, reader.read_buf(&mut (&mut payload).limit(missing))).await;
+        let read = timeout(stall_timeout, reader.read_buf(&mut (&mut payload).limit(missing))).await;
         if read.map_err(|_| ProtocolViolation::Stalled)?? == 0 {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }

@@ -109,8 +109,7 @@ impl Request {
         })
     }
 
-    /// Validates the request for a disk of `size` bytes with blocks of `block` bytes. Returns the NBD error code on
-    /// failure.
+    /// Validates the request for a disk of `size` bytes with blocks of `block` bytes. Fails with an NBD error code.
     pub fn check(&self, command: Command, size: u64, block: u32, read_only: bool) -> Result<(), u32> {
         let changes = matches!(command, Command::Write { .. } | Command::Trim { .. } | Command::WriteZeroes { .. });
         if changes && read_only {

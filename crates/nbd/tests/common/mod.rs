@@ -14,6 +14,7 @@ use tokio::sync::watch;
 const GRAIN: u64 = 4096;
 
 /// A sparse in-memory disk that counts requests and can hold their replies.
+#[derive(Default)]
 pub struct MemoryDisk {
     pub content: Mutex<Vec<u8>>,
     /// Whether each grain is allocated.
@@ -48,16 +49,8 @@ impl MemoryDisk {
         Arc::new(Self {
             content: Mutex::new(vec![0; size]),
             stored: Mutex::new(vec![false; size.div_ceil(GRAIN as usize)]),
-            read: AtomicUsize::new(0),
-            fast: AtomicBool::new(false),
             multi_conn: AtomicBool::new(true),
-            flushes: AtomicUsize::new(0),
-            fua: AtomicUsize::new(0),
-            trims: AtomicUsize::new(0),
-            zeroes: AtomicUsize::new(0),
-            waiting: watch::Sender::new(0),
-            hold: watch::Sender::new(false),
-            refusal: Mutex::new(None),
+            ..Self::default()
         })
     }
 
@@ -83,10 +76,7 @@ impl MemoryDisk {
         self.waiting.send_modify(|waiting| *waiting += 1);
         let _waiting = Waiting(self);
         self.hold.subscribe().wait_for(|hold| !hold).await.unwrap();
-        match *self.refusal.lock().unwrap() {
-            Some(refusal) => Err(refusal),
-            None => Ok(()),
-        }
+        self.refusal.lock().unwrap().map_or(Ok(()), Err)
     }
 
     fn put(&self, offset: u64, data: &[u8], fua: bool) {

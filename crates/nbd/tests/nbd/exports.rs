@@ -57,7 +57,7 @@ async fn a_reconnecting_client_waits_for_its_old_requests() {
     let mut again = RawClient::greeted(&lab).await;
     again.go("disk0").await;
     // The other export is not affected.
-    RawClient::transmitting(&lab, "looked-at").await;
+    RawClient::transmitting(&lab, "read-only").await;
     assert_eq!(lab.exports().clients("disk0"), Some(clients(0, 1)));
     lab.disk.hold(false);
     again.go_replies().await;

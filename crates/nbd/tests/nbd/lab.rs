@@ -11,7 +11,7 @@ use crate::common::MemoryDisk;
 
 pub const MIB: usize = 1 << 20;
 
-/// A server that exports one disk twice: as `disk0`, and read-only as `looked-at`.
+/// A server that exports one disk twice: as `disk0`, and without write access as `read-only`.
 pub struct Lab {
     pub directory: TempDir,
     pub server: Server,
@@ -24,7 +24,7 @@ impl Lab {
         let disk = MemoryDisk::new(size);
         let exports = ExportTable::new();
         exports.insert("disk0", disk.clone(), ExportOptions::default()).unwrap();
-        exports.insert("looked-at", disk.clone(), ExportOptions { read_only: true, run: None }).unwrap();
+        exports.insert("read-only", disk.clone(), ExportOptions { read_only: true, run: None }).unwrap();
         let server = Server::bind(&options(&directory), exports).unwrap();
         Self { directory, server, disk }
     }
@@ -99,22 +99,32 @@ impl RawClient {
 
     pub async fn transmitting(lab: &Lab, export: &str) -> Self {
         let mut client = Self::greeted(lab).await;
-        client.go(export).await;
-        client.go_replies().await;
+        client.open(export).await;
+        client
+    }
+
+    /// Connects and negotiates structured replies.
+    pub async fn structured(lab: &Lab) -> Self {
+        let mut client = Self::greeted(lab).await;
+        client.option(8, b"").await;
+        assert_eq!(client.option_reply().await.1, ACK);
         client
     }
 
     /// Connects to `disk0` with structured replies and `base:allocation`.
     pub async fn mapping(lab: &Lab) -> Self {
-        let mut client = Self::greeted(lab).await;
-        client.option(8, b"").await;
-        assert_eq!(client.option_reply().await.1, ACK);
+        let mut client = Self::structured(lab).await;
         client.option(10, &contexts("disk0", &["base:allocation"])).await;
         assert_eq!(client.option_reply().await, (10, 4, b"\0\0\0\0base:allocation".to_vec()));
         assert_eq!(client.option_reply().await.1, ACK);
-        client.go("disk0").await;
-        client.go_replies().await;
+        client.open("disk0").await;
         client
+    }
+
+    /// Enters the transmission phase.
+    pub async fn open(&mut self, export: &str) {
+        self.go(export).await;
+        self.go_replies().await;
     }
 
     pub async fn go(&mut self, export: &str) {

@@ -74,7 +74,7 @@ async fn thousands_of_requests_are_taken_in_turn_and_all_are_answered() {
     });
     // The number of requests at the device is bounded, and other clients are still served.
     lab.disk.until_waiting(4096).await;
-    run("nbdcopy", &[&lab.uri("looked-at"), "null:"]).await;
+    run("nbdcopy", &[&lab.uri("read-only"), "null:"]).await;
     assert_eq!(*lab.disk.waiting.borrow(), 4096);
     lab.disk.hold(false);
     let mut received = vec![0; 16 * REQUESTS as usize];
@@ -101,7 +101,6 @@ async fn a_process_that_takes_all_connections_leaves_some_to_others() {
     run("nbdinfo", &["--size", &lab.uri("disk0")]).await;
     // The process's existing connections still work.
     for mut client in all {
-        client.go("disk0").await;
-        client.go_replies().await;
+        client.open("disk0").await;
     }
 }

@@ -20,7 +20,7 @@ async fn a_guest_gets_only_the_disks_of_its_run_and_only_root_lists() {
         let environment = std::fs::read_to_string(format!("/proc/{pid}/environ")).ok()?;
         environment.split('\0').find_map(|variable| variable.strip_prefix("RUN=")?.parse().ok()).map(RunId)
     }));
-    for (name, run) in [("one", Some(RunId(1))), ("two", Some(RunId(2))), ("nobodys", None)] {
+    for (name, run) in [("one", Some(RunId(1))), ("two", Some(RunId(2))), ("unowned", None)] {
         exports.insert(name, MemoryDisk::new(MIB), ExportOptions { read_only: false, run }).unwrap();
     }
     let server = Server::bind(&SocketOptions { owner: Some((USER, USER)), ..options(&directory) }, exports).unwrap();
@@ -32,7 +32,7 @@ async fn a_guest_gets_only_the_disks_of_its_run_and_only_root_lists() {
     };
 
     for (run, own) in [("1", "one"), ("2", "two"), ("none", "")] {
-        for export in ["one", "two", "nobodys"] {
+        for export in ["one", "two", "unowned"] {
             let output = as_guest(run, &["qemu-io", "-f", "raw", "-c", "write 0 512", &uri(export)]).await;
             assert_eq!(output.status.success(), export == own, "run {run}, export {export}: {output:?}");
         }

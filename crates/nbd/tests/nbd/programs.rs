@@ -34,16 +34,16 @@ async fn nbdinfo_sees_what_the_exports_offer() {
         assert!(output.contains(word), "no {word} in {output}");
     }
     lab.disk.multi_conn.store(false, Ordering::SeqCst);
-    let output = run("nbdinfo", &["--json", &lab.uri("looked-at")]).await;
+    let output = run("nbdinfo", &["--json", &lab.uri("read-only")]).await;
     for word in
         [r#""can_multi_conn": false"#, r#""is_read_only": true"#, r#""can_trim": false"#, r#""can_zero": false"#]
     {
         assert!(output.contains(word), "no {word} in {output}");
     }
     let output = run("nbdinfo", &["--list", &lab.uri("")]).await;
-    assert!(output.contains("disk0") && output.contains("looked-at"), "{output}");
-    assert!(!outcome("nbdinfo", &[&lab.uri("nobody")]).await.status.success());
-    assert_eq!(lab.exports().clients("nobody"), None);
+    assert!(output.contains("disk0") && output.contains("read-only"), "{output}");
+    assert!(!outcome("nbdinfo", &[&lab.uri("absent")]).await.status.success());
+    assert_eq!(lab.exports().clients("absent"), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -56,7 +56,7 @@ async fn an_image_copied_in_comes_out_the_same() {
     run("nbdcopy", &["--flush", &original, &lab.uri("disk0")]).await;
     assert!(lab.disk.snapshot() == image, "what arrived differs");
     assert!(lab.disk.flushes.load(Ordering::SeqCst) > 0);
-    run("nbdcopy", &[&lab.uri("looked-at"), &back]).await;
+    run("nbdcopy", &[&lab.uri("read-only"), &back]).await;
     assert!(std::fs::read(&back).unwrap() == image, "what came back differs");
     let output = run("qemu-img", &["compare", "-f", "raw", "-F", "raw", &original, &lab.uri("disk0")]).await;
     assert!(output.contains("identical"), "{output}");
@@ -116,7 +116,7 @@ async fn random_requests_leave_what_they_would_leave_on_a_plain_file() {
         assert!(!output.contains("failed"), "{output}");
     }
     assert!(lab.disk.snapshot() == std::fs::read(&plain).unwrap(), "the two differ after {commands:#?}");
-    let output = run("qemu-img", &["compare", "-f", "raw", "-F", "raw", &plain, &lab.uri("looked-at")]).await;
+    let output = run("qemu-img", &["compare", "-f", "raw", "-F", "raw", &plain, &lab.uri("read-only")]).await;
     assert!(output.contains("identical"), "{output}");
 }
 
@@ -131,8 +131,8 @@ async fn a_refusal_reaches_the_client_as_its_error_and_the_client_stays() {
         *lab.disk.refusal.lock().unwrap() = Some(refusal);
         let output =
             outcome("qemu-io", &["-f", "raw", "-c", "write 0 4k", "-c", "write 4k 4k", &lab.uri("disk0")]).await;
-        let told = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        assert_eq!(told.matches(words).count(), 2, "{told}");
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert_eq!(text.matches(words).count(), 2, "{text}");
     }
 }
 

@@ -23,15 +23,15 @@ async fn options_that_are_unknown_or_invalid_are_refused_one_by_one() {
         (7, b"\xff\xff\xff\xffdisk0\0\0", INVALID),
         (7, b"\0\0\0\x05disk0\0\x01", INVALID),
         (7, b"\0\0\0\x01\xff\0\0", INVALID),
-        (7, b"\0\0\0\x06nobody\0\0", UNKNOWN),
+        (7, b"\0\0\0\x06absent\0\0", UNKNOWN),
         (6, b"\0\0\0\0\0\0", UNKNOWN),
         (9, b"whatever", INVALID),
         (10, b"", INVALID),
         // Structured replies have to come first.
         (10, &contexts("disk0", &["base:allocation"]), INVALID),
         (8, b"", ACK),
-        (9, &contexts("nobody", &[]), UNKNOWN),
-        (10, &contexts("nobody", &["base:allocation"]), UNKNOWN),
+        (9, &contexts("absent", &[]), UNKNOWN),
+        (10, &contexts("absent", &["base:allocation"]), UNKNOWN),
     ] {
         client.option(option, data).await;
         let (of, kind, _) = client.option_reply().await;
@@ -96,7 +96,7 @@ async fn wrong_requests_are_refused_and_the_client_stays() {
         }
         assert_eq!(client.simple_reply().await, (error, number as u64), "command {kind} at {offset} of {len}");
     }
-    let mut reader = RawClient::transmitting(&lab, "looked-at").await;
+    let mut reader = RawClient::transmitting(&lab, "read-only").await;
     for (kind, payload) in [(1, &[1; 512][..]), (4, &[]), (6, &[])] {
         reader.head(0, kind, 5, 0, 512).await;
         reader.send(payload).await;
@@ -110,11 +110,8 @@ async fn wrong_requests_are_refused_and_the_client_stays() {
 async fn structured_replies_carry_data_offsets_and_reasons() {
     let lab = Lab::new(MIB);
     lab.disk.content.lock().unwrap()[4096..8192].fill(6);
-    let mut client = RawClient::greeted(&lab).await;
-    client.option(8, b"").await;
-    assert_eq!(client.option_reply().await.1, ACK);
-    client.go("disk0").await;
-    client.go_replies().await;
+    let mut client = RawClient::structured(&lab).await;
+    client.open("disk0").await;
     client.head(1 << 2, 0, 1, 4096, 4096).await;
     let (kind, cookie, data) = client.chunk().await;
     assert_eq!((kind, cookie, &data[..8]), (1, 1, &4096u64.to_be_bytes()[..]));
@@ -139,9 +136,7 @@ async fn structured_replies_carry_data_offsets_and_reasons() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_metadata_context_is_found_by_its_name_and_by_its_namespace() {
     let lab = Lab::new(MIB);
-    let mut client = RawClient::greeted(&lab).await;
-    client.option(8, b"").await;
-    assert_eq!(client.option_reply().await.1, ACK);
+    let mut client = RawClient::structured(&lab).await;
     const LIST: u32 = 9;
     const SET: u32 = 10;
     for (option, queries, found) in [
@@ -160,8 +155,7 @@ async fn the_metadata_context_is_found_by_its_name_and_by_its_namespace() {
         assert_eq!(client.option_reply().await, (option, ACK, vec![]), "{queries:?}");
     }
     // The last `SET` selected no context.
-    client.go("disk0").await;
-    client.go_replies().await;
+    client.open("disk0").await;
     client.head(0, 7, 1, 0, 512).await;
     assert_eq!(client.chunk().await.0, (1 << 15) | 1);
 }
@@ -169,20 +163,17 @@ async fn the_metadata_context_is_found_by_its_name_and_by_its_namespace() {
 #[tokio::test(flavor = "multi_thread")]
 async fn contexts_of_one_export_are_not_those_of_another() {
     let lab = Lab::new(MIB);
-    let mut client = RawClient::greeted(&lab).await;
-    client.option(8, b"").await;
-    client.option_reply().await;
-    client.option(10, &contexts("looked-at", &["base:allocation"])).await;
+    let mut client = RawClient::structured(&lab).await;
+    client.option(10, &contexts("read-only", &["base:allocation"])).await;
     client.option_reply().await;
     assert_eq!(client.option_reply().await.1, ACK);
-    client.go("disk0").await;
-    client.go_replies().await;
+    client.open("disk0").await;
     client.head(0, 7, 1, 0, 512).await;
     assert_eq!(client.chunk().await.0, (1 << 15) | 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_map_tells_holes_from_data_within_what_was_asked() {
+async fn a_map_distinguishes_holes_from_data_within_the_requested_range() {
     const REQ_ONE: u16 = 1 << 3;
     const NO_HOLE: u16 = 1 << 1;
     let lab = Lab::new(MIB);

@@ -24,8 +24,8 @@ pub(super) const SERVED: &str = "served";
 /// Marks that DRBD detected a split brain, and holds this replica's generation identifiers at that time.
 pub(super) const SPLIT: &str = "split";
 
-pub(super) fn recorded_version(place: &DrbdContext, disk: DiskId, replica: ReplicaId) -> Option<Version> {
-    let text = fs::read_to_string(place.file(disk, replica, LAST)).ok()?;
+pub(super) fn recorded_version(context: &DrbdContext, disk: DiskId, replica: ReplicaId) -> Option<Version> {
+    let text = fs::read_to_string(context.file(disk, replica, LAST)).ok()?;
     let (n, v) = text.trim().split_once('.')?;
     Some(Version { n: n.parse().ok()?, v: v.parse().ok()? })
 }
@@ -43,55 +43,55 @@ pub(super) fn write(path: &Path, text: &str) -> std::io::Result<()> {
 
 /// Records a new replica and its backing device.
 pub(super) fn record_new(
-    place: &DrbdContext,
+    context: &DrbdContext,
     disk: DiskId,
     replica: ReplicaId,
     device: &Path,
 ) -> Result<(), ReplicaManagerError> {
-    let mark = place.file(disk, replica, "drbd");
-    let failed = |source| ReplicaManagerError::Io { attempt: "write", path: mark.clone(), source };
-    let link = place.file(disk, replica, "data");
+    let marker = context.file(disk, replica, "drbd");
+    let failed = |source| ReplicaManagerError::Io { attempt: "write", path: marker.clone(), source };
+    let link = context.file(disk, replica, "data");
     let make = || {
-        fs::create_dir_all(link.parent().unwrap_or(&place.dir))?;
+        fs::create_dir_all(link.parent().unwrap_or(&context.dir))?;
         if link.is_symlink() {
             fs::remove_file(&link)?;
         }
         std::os::unix::fs::symlink(device, &link)?;
-        write(&mark, NEW)
+        write(&marker, NEW)
     };
     make().map_err(failed)
 }
 
 /// Whether the replica is recorded on this node.
-pub(super) fn is_recorded(place: &DrbdContext, disk: DiskId, replica: ReplicaId) -> bool {
-    place.file(disk, replica, "drbd").exists()
+pub(super) fn is_recorded(context: &DrbdContext, disk: DiskId, replica: ReplicaId) -> bool {
+    context.file(disk, replica, "drbd").exists()
 }
 
 /// Returns the backing device of a replica.
-pub(super) fn device_of(place: &DrbdContext, disk: DiskId, replica: ReplicaId) -> Option<PathBuf> {
-    fs::read_link(place.file(disk, replica, "data")).ok()
+pub(super) fn device_of(context: &DrbdContext, disk: DiskId, replica: ReplicaId) -> Option<PathBuf> {
+    fs::read_link(context.file(disk, replica, "data")).ok()
 }
 
 /// Takes a disk's DRBD resource down and removes its marker files.
-pub(super) async fn forget(place: &DrbdContext, disk: DiskId, replica: ReplicaId) -> Result<(), ReplicaManagerError> {
-    let resource = Resource::new(&place.run_dir, disk);
+pub(super) async fn forget(context: &DrbdContext, disk: DiskId, replica: ReplicaId) -> Result<(), ReplicaManagerError> {
+    let resource = Resource::new(&context.run_dir, disk);
     resource.down().await.map_err(|why| ReplicaManagerError::Drbd { disk, why })?;
     resource.remove_config();
-    remove(place, disk, replica, &["drbd", ALONE, LAST, SERVED, SPLIT, "data"])?;
+    remove(context, disk, replica, &["drbd", ALONE, LAST, SERVED, SPLIT, "data"])?;
     // The directory may still hold a user-space replica.
-    let _ = fs::remove_dir(place.dir.join(disk.to_string()));
+    let _ = fs::remove_dir(context.dir.join(disk.to_string()));
     Ok(())
 }
 
 /// Removes those of the given marker files that exist.
 pub(super) fn remove(
-    place: &DrbdContext,
+    context: &DrbdContext,
     disk: DiskId,
     replica: ReplicaId,
     kinds: &[&str],
 ) -> Result<(), ReplicaManagerError> {
     for kind in kinds {
-        let path = place.file(disk, replica, kind);
+        let path = context.file(disk, replica, kind);
         match fs::remove_file(&path) {
             Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
                 return Err(ReplicaManagerError::Io { attempt: "remove", path, source });
@@ -104,13 +104,13 @@ pub(super) fn remove(
 
 /// Declares the writes that only this replica has as never acknowledged, so that they are discarded.
 pub(super) fn discard_diverged(
-    place: &DrbdContext,
+    context: &DrbdContext,
     disk: DiskId,
     replica: ReplicaId,
 ) -> Result<(), ReplicaManagerError> {
-    let path = place.file(disk, replica, SERVED);
+    let path = context.file(disk, replica, SERVED);
     write(&path, "").map_err(|source| ReplicaManagerError::Io { attempt: "write", path, source })?;
-    remove(place, disk, replica, &[ALONE, LAST])
+    remove(context, disk, replica, &[ALONE, LAST])
 }
 
 #[cfg(test)]
