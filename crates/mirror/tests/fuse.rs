@@ -1,5 +1,4 @@
-//! Tests of the FUSE export: with file system tools, through loop devices, and as a backing device that fails on
-//! demand.
+//! Tests of the FUSE export: with file system tools, through loop devices, and as a backing that fails on demand.
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,

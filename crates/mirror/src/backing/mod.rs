@@ -91,8 +91,7 @@ pub struct Backing {
 }
 
 impl Backing {
-    /// Creates the files of a new replica: a sparse data file, then the meta file, atomically. Fails if the data file
-    /// exists.
+    /// Creates a new replica: a sparse data file, then the meta file, atomically. Fails if the data file exists.
     pub async fn create(paths: &Paths, superblock: &Superblock) -> Result<(), BackingError> {
         Self::create_with_space(paths, superblock, Space::Sparse).await
     }
@@ -175,8 +174,7 @@ impl Backing {
         self.pool.read("read", move |pool| Ok(digest::digest(&pool.device.read(range)?, range.len))).await
     }
 
-    /// Writes a range. Zeroes become a hole unless the space is reserved. With `fua` the write is durable on
-    /// completion.
+    /// Writes a range, durably if `fua` is set. Zeroes become a hole unless the space is reserved.
     pub async fn write(&self, range: Range, content: Content, fua: bool) -> Result<(), BackingError> {
         self.pool.check(range)?;
         if let Content::Data(data) = &content
@@ -207,8 +205,7 @@ impl Backing {
             .await
     }
 
-    /// Whether zeroing deallocates space instead of writing (rule W8), i.e. the data is a sparse file that supports
-    /// holes.
+    /// Whether zeroing deallocates space instead of writing (rule W8), as in a sparse file that supports holes.
     pub fn punches_holes(&self) -> bool {
         self.pool.device.punches_holes()
     }

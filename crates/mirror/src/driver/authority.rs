@@ -18,8 +18,7 @@ pub trait Authority: Send + Sync + 'static {
     /// [`Outcome::Unknown`] if there was no definite result. See [`outcome_of`].
     async fn propose(&self, incarnation: Incarnation, command: Command) -> Outcome;
 
-    /// Returns a state that includes everything committed before this call, or `None` if there is no quorum within a
-    /// few seconds.
+    /// Returns a state with everything committed before this call, or `None` without a quorum within a few seconds.
     async fn barrier(&self) -> Option<Arc<State>>;
 
     /// Returns a watch on the latest state that this node has applied.

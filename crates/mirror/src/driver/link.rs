@@ -17,8 +17,7 @@ use crate::wire::{self, DecodeError, Encoded, Frame, HEADER_LEN, MAX_BODY, MAX_D
 
 /// Maximum bytes of frames received but not yet processed.
 const MAX_UNPROCESSED_BYTES: usize = 64 << 20;
-/// Maximum bytes queued for sending. The engine keeps far less in flight, so a connection that exceeds this is treated
-/// as lost.
+/// Maximum bytes queued for sending. The engine keeps far less in flight, so exceeding it drops the connection.
 const MAX_UNSENT_BYTES: usize = 512 << 20;
 /// Frames are coalesced into writes of up to this many bytes.
 const COALESCE_BYTES: usize = 64 << 10;

@@ -108,8 +108,7 @@ impl Driver {
         grown.await.ok()
     }
 
-    /// Returns the replica's backing for inspection, or `None` if it has stopped. The files stay locked while the
-    /// backing is held.
+    /// Returns the backing for inspection, or `None` if the replica has stopped. Holding it keeps the files locked.
     pub async fn backing(&self) -> Option<Backing> {
         let (reply, backing) = oneshot::channel();
         self.send(Message::Backing(reply));

@@ -1,5 +1,4 @@
-//! State shared by both roles: local I/O, the stored records, the view of the replicated state, and the pending
-//! effects.
+//! State shared by both roles: local I/O, stored records, the view of the replicated state, and pending effects.
 
 mod boot_record;
 
@@ -325,8 +324,7 @@ impl Base {
         self.out.push(Effect::Store(id, StoreKind::Marks));
     }
 
-    /// Stores bitmaps that were started or dropped. Called at the end of a step, when a new bitmap has its initial
-    /// bits.
+    /// Stores started or dropped bitmaps. Called at the end of a step, when a new bitmap has its initial bits.
     pub fn store_new_marks(&mut self) {
         if std::mem::take(&mut self.marks.soon) && !self.failed {
             self.store_marks();

@@ -21,8 +21,7 @@ pub enum Io {
         /// Whether the write must be durable on completion.
         fua: bool,
     },
-    /// Reads a range and returns the [`Digest`](crate::wire::Digest) of its content. A hole has the same digest as
-    /// zeroes.
+    /// Reads a range and returns its [`Digest`](crate::wire::Digest). A hole has the same digest as zeroes.
     Digest(Range),
     /// Makes durable every write that completed before the sync started.
     Sync,

@@ -131,8 +131,7 @@ pub enum Event {
     /// Whether the node is preparing for leases (protocol, 7.3), which makes the replica durably strict regardless of
     /// the replicated state. Initially false.
     Strict(bool),
-    /// Whether the node is exempt from its lease (protocol, 7.5), which makes a primary act as in manual mode.
-    /// Initially false.
+    /// Whether the node is exempt from its lease (protocol, 7.5): a primary acts as in manual mode. Initially false.
     Exempt(bool),
     /// The nodes whose replicas are not declared in sync until this node's exemption has been reviewed (E5).
     PostponeSync(BTreeSet<NodeId>),

@@ -34,8 +34,7 @@ impl Primary {
         self.begin_flush(base, Some(request), members);
     }
 
-    /// Starts a flush of these replicas and returns its sequence number. A disconnected member gets it when it
-    /// reconnects.
+    /// Starts a flush of these replicas and returns its sequence number. A member gets a missed one on reconnecting.
     pub fn begin_flush(&mut self, base: &mut Base, request: Option<RequestId>, waiting: BTreeSet<ReplicaId>) -> u64 {
         let covers = (waiting == self.must_ack).then(|| self.stable());
         let upto = self.next_seq;

@@ -1,5 +1,4 @@
-//! Deliberate protocol bugs, which show that the simulator detects violations. They can be enabled only with the
-//! feature `mutants`.
+//! Deliberate protocol bugs, which show that the simulator detects violations. They need the feature `mutants`.
 
 /// A protocol rule to disable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -127,8 +127,7 @@ impl Primary {
     /// Whether operations may be acknowledged under the current version (S2, S5).
     pub fn may_acknowledge(&self, base: &Base) -> bool {
         let hw = self.high_water();
-        // Every replica that may be a member by now must have stored its marks. One that is still resyncing receives
-        // them later.
+        // Every replica that may be a member by now must have stored its marks. A resyncing one receives them later.
         let mut members = self.peers.values().filter(|peer| {
             let begins = peer.stage >= Stage::Starting && peer.stage < Stage::Finishing;
             !peer.local && !begins && self.must_ack.contains(&peer.rid)

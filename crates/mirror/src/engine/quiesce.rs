@@ -139,8 +139,7 @@ impl Primary {
 impl Base {
     /// Whether this replica continued alone while the replicated state may still list others as in sync (7.2).
     pub fn is_ahead_of_log(&self) -> bool {
-        // While this generation is the primary, an `InSync` that it proposed before a restart may still be accepted
-        // (7.6).
+        // While this generation is the primary, an `InSync` proposed before a restart may still be accepted (7.6).
         let is_primary = |view: &View| {
             view.mirror.primary == Some(model::NodeGeneration { node: self.node, generation: self.generation })
         };

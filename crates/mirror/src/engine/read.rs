@@ -28,8 +28,7 @@ impl Primary {
         self.dispatch_reads(base);
     }
 
-    /// Dispatches the pending reads to the local replica, or else to another member (R1). Reads wait while no member is
-    /// available.
+    /// Dispatches the pending reads to the local replica, or else to another member (R1). They wait if there is none.
     pub fn dispatch_reads(&mut self, base: &mut Base) {
         if self.deposed || !self.has_lease(base) {
             return;

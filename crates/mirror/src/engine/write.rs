@@ -136,8 +136,7 @@ impl Primary {
         self.settle_write(base, seq);
     }
 
-    /// Acknowledges the writes and flushes that are complete, and retires the writes that every replica has finished
-    /// (W5).
+    /// Acknowledges the completed writes and flushes, and retires the writes that every replica has finished (W5).
     pub fn acknowledge(&mut self, base: &mut Base) {
         let open: Vec<u64> = self.writes.keys().copied().collect();
         for seq in open {
@@ -179,8 +178,7 @@ impl Primary {
     }
 }
 
-/// Returns what a write counts against `max_write_bytes`. Zeroes count too, because a device may have to write them all
-/// (W8).
+/// Returns what a write counts against `max_write_bytes`. Zeroes count: a device may have to write them all (W8).
 fn cost(base: &Base, range: Range, content: &Content) -> u64 {
     if *content == Content::Zeroes && base.is_mutant(Mutant::ZeroesNotCounted) { 0 } else { range.len }
 }

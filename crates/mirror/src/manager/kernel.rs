@@ -29,8 +29,7 @@ pub trait KernelDriver: Send + Sync {
     /// Records a new replica on a block device. It is initialized once the replicated state has the disk.
     fn create(&self, disk: DiskId, replica: ReplicaId, device: &std::path::Path) -> Result<(), ReplicaManagerError>;
 
-    /// Takes a replica down and removes its records, leaving its block device untouched. A missing replica is not an
-    /// error.
+    /// Takes a replica down, if it exists, and removes its records. Its block device is left untouched.
     async fn remove(&self, disk: DiskId, replica: ReplicaId) -> Result<(), ReplicaManagerError>;
 
     /// Discards this replica's divergent writes, so that it resyncs from the peer.

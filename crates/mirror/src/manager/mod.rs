@@ -466,8 +466,7 @@ impl Shared {
             .map(|generation| model::NodeGeneration { node, generation })
     }
 
-    /// Passes a connection to the replica that it names, provided that the peer node has the replica that it claims to
-    /// be.
+    /// Passes a connection to the replica that it names, if the peer node has the replica that it claims to be.
     fn route(&self, peer: NodeId, incoming: Incoming) {
         let hello = &incoming.hello;
         let states = self.authority.watch();

@@ -99,8 +99,7 @@ impl ReplicaManager {
         Ok(())
     }
 
-    /// Permanently removes the export of a run whose hypervisor has exited, and rejects its pending requests.
-    /// Idempotent.
+    /// Permanently removes the export of a run whose hypervisor exited, and rejects its pending requests. Idempotent.
     pub async fn end_run(&self, disk: DiskId, run: RunId) {
         let driver = self.shared.slot(disk).and_then(|slot| slot.current_driver());
         let refuse = || driver.into_iter().for_each(|driver| driver.event(Event::EndRun(run)));

@@ -35,8 +35,7 @@ pub(crate) fn view(state: &State, disk: DiskId) -> Option<View> {
     })
 }
 
-/// Returns the resync rate limits of the source `node` in bytes per second: while the guest is active, and while it is
-/// idle.
+/// Returns the resync rate limits of the source `node` in bytes per second: with an active guest, and an idle one.
 pub fn rates(state: &State, node: NodeId) -> (u64, u64) {
     let params = state.filled_diskparams(DiskTemplate::Drbd, state.group_of(node));
     let rate = |name| {

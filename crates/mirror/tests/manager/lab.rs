@@ -400,8 +400,7 @@ impl Lab {
         }
     }
 
-    /// Sends node `to` a Hello from the replica on `from`, with the certificate `identity` and a later link. Returns the
-    /// reply, if any.
+    /// Sends `to` a Hello from the replica on `from`, as `identity` and on a later link. Returns the reply, if any.
     pub async fn send_hello(&self, disk: &TestDisk, from: usize, to: usize, identity: &Identity) -> Option<Frame> {
         let state = self.log.state();
         let mirror = disk.mirror(&state);
