@@ -36,8 +36,7 @@ impl IntoResponse for ErrorResponse {
     }
 }
 
-/// Maps a failure to an HTTP status. 503 means that the request can safely be retried; 504 means that it may have been
-/// executed.
+/// Maps a failure to an HTTP status. After 503 a request can safely be retried; after 504 it may have been executed.
 fn status(failure: &Failure) -> StatusCode {
     match (failure.kind, failure.code) {
         (FailureKind::Prerequisite, Some(ErrorCode::UnknownEntity)) => StatusCode::NOT_FOUND,

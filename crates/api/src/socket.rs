@@ -64,8 +64,7 @@ fn cannot(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ApiErr
     move |source| ApiError::Io { action, path, source }
 }
 
-/// A running API server. Dropping it removes the socket and stops accepting connections; requests in progress are still
-/// answered.
+/// A running API server. Dropping it removes the socket and stops accepting connections; requests in progress finish.
 #[derive(Debug)]
 #[must_use = "dropping the server removes the socket"]
 pub struct Server {
@@ -89,9 +88,6 @@ impl Drop for Server {
 ///
 /// Creates the socket's directory if needed, and replaces a stale socket. Callers are identified by their peer
 /// credentials: root and the daemon's own user have full access, and members of [`GROUP`] have read-only access.
-///
-/// # Errors
-/// See [`ApiError`].
 pub async fn serve_socket(handle: Arc<dyn Handle>, path: &Path) -> Result<Server, ApiError> {
     let lock = lock_socket_dir(path)?;
     remove_stale_socket(path).await?;
@@ -203,8 +199,7 @@ impl Connected<IncomingStream<'_, UnixListener>> for Connection {
     }
 }
 
-/// Returns the caller for a local user. The daemon's own user has write access, because it could do anything without
-/// the API.
+/// Returns the caller for a local user. The daemon's own user may write, since it could do anything without the API.
 fn local_caller(uid: u32, daemon: u32) -> Caller {
     let name = if uid == 0 { "root".into() } else { format!("uid:{uid}") };
     Caller { name, may_change: uid == 0 || uid == daemon }

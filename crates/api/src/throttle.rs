@@ -32,8 +32,7 @@ struct Users {
 struct Usage {
     /// The time by which the requests so far would be complete at the allowed rate.
     busy_until: Instant,
-    /// Each [`RequestPermit`] of the user holds a reference, so the reference count gives the number of concurrent
-    /// requests.
+    /// Each [`RequestPermit`] of the user holds a reference, so their count is the number of concurrent requests.
     listings: Arc<Listings>,
 }
 

@@ -24,8 +24,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Notify, mpsc};
 
-/// A fake daemon with one instance, `vm 1`. It reports its actions on `done`, and the guest end of each console on
-/// `guests`.
+/// A fake daemon with one instance, `vm 1`. It reports its actions on `done`, and each console's guest end on `guests`.
 struct FakeDaemon {
     done: mpsc::UnboundedSender<String>,
     /// A change blocks until this is notified.

@@ -99,9 +99,6 @@ impl Client {
     }
 
     /// Sends a request. `T` is the reply type documented at the request; `()` for null.
-    ///
-    /// # Errors
-    /// See [`CallError`].
     pub async fn call<T: DeserializeOwned>(&self, request: &Request) -> Result<T, CallError> {
         let body = serde_json::to_vec(request).map_err(|error| CallError::Reply(error.to_string()))?;
         let request = hyper::Request::builder()
@@ -118,26 +115,16 @@ impl Client {
     }
 
     /// Queues a job.
-    ///
-    /// # Errors
-    /// See [`CallError`].
     pub async fn submit(&self, submit: Submit) -> Result<JobId, CallError> {
         self.call(&Request::Submit(submit)).await
     }
 
-    /// A job, with the lines of its log after `after`; waits up to `wait` seconds for such a line or for another state
-    /// than `status`.
-    ///
-    /// # Errors
-    /// See [`CallError`].
+    /// A job, with its log lines after `after`. Waits up to `wait` seconds for such a line or a change of `status`.
     pub async fn job(&self, id: JobId, after: u64, status: Option<JobStatus>, wait: u32) -> Result<Job, CallError> {
         self.call(&Request::Job { id, after, status, wait }).await
     }
 
     /// Opens an instance's console.
-    ///
-    /// # Errors
-    /// See [`CallError`].
     pub async fn console(&self, instance: &str) -> Result<Console, CallError> {
         let request = hyper::Request::builder()
             .method(Method::POST)

@@ -1,5 +1,4 @@
-//! Checks the Ganeti compatibility page against the command line. scripts/compatibility.sh checks that the commands
-//! work.
+//! Checks the Ganeti compatibility page against the command line. scripts/compatibility.sh runs the commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 

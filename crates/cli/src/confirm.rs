@@ -41,9 +41,7 @@ pub(crate) fn node_is_off(node: &str) -> String {
     )
 }
 
-/// Asks for confirmation, unless `force` is set. `skip` is the option that bypasses the prompt.
-///
-/// # Errors
+/// Asks for confirmation, unless `force` is set. `skip` is the option that bypasses the prompt. Fails with
 /// [`Error::Declined`] if the answer is no or there is no terminal.
 pub(crate) fn confirm(session: &mut Session, force: bool, question: &str, skip: &str) -> Result<(), Error> {
     if force {

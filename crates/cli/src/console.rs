@@ -33,9 +33,6 @@ enum End {
 
 /// Connects the session's streams with an instance's console until it is closed, `^]` is typed on a terminal, or the
 /// guest was silent for `idle` after the end of the input.
-///
-/// # Errors
-/// The instance doesn't run, the daemon doesn't answer, or a stream breaks.
 pub(crate) async fn run(session: &mut Session, instance: &str, idle: Option<Duration>) -> Result<u8, Error> {
     let console = session.client.console(instance).await?;
     let interactive = session.interactive;

@@ -29,9 +29,6 @@ fn by_index<'a>(kind: &str, given: &'a [Named]) -> Result<Vec<Option<&'a Setting
 }
 
 /// Parses the disks of a new instance.
-///
-/// # Errors
-/// A setting is invalid.
 pub(crate) fn disks(given: &[Named]) -> Result<Vec<DiskRequest>, Failure> {
     by_index("disk", given)?
         .into_iter()
@@ -72,9 +69,6 @@ pub(crate) fn disks(given: &[Named]) -> Result<Vec<DiskRequest>, Failure> {
 }
 
 /// Parses the NICs of a new instance. Without any `--net` it gets one NIC with the cluster's defaults.
-///
-/// # Errors
-/// A setting is invalid.
 pub(crate) fn nics(given: &[Named]) -> Result<Vec<NicRequest>, Failure> {
     if given.is_empty() {
         return Ok(vec![NicRequest::default()]);
@@ -92,9 +86,6 @@ pub(crate) fn nics(given: &[Named]) -> Result<Vec<NicRequest>, Failure> {
 }
 
 /// Changes of an instance's network interfaces: `add:ip=…`, `1:add,ip=…`, `-1:remove`, `0:link=br1`.
-///
-/// # Errors
-/// Refused with what is wrong.
 pub(crate) fn nic_changes(given: &[Named]) -> Result<Vec<NicChange>, Failure> {
     let read = |given: &Named| {
         let (action, index, settings) = list_change("network interface", given)?;
@@ -104,9 +95,6 @@ pub(crate) fn nic_changes(given: &[Named]) -> Result<Vec<NicChange>, Failure> {
 }
 
 /// Changes of an instance's disks: `add:size=4g`, `0:add,size=4g`, `-1:remove`, `0:name=data,mode=ro`.
-///
-/// # Errors
-/// Refused with what is wrong.
 pub(crate) fn disk_changes(given: &[Named]) -> Result<Vec<DiskChange>, Failure> {
     let read = |given: &Named| {
         let (action, index, settings) = list_change("disk", given)?;

@@ -21,17 +21,14 @@ const LONG_POLL_SECONDS: u32 = 20;
 /// Delay between attempts to reconnect to the daemon.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long to wait for a daemon that exited with a fatal error. By then its guard has already restarted it without
-/// success.
+/// How long to wait for a daemon that exited with a fatal error. By then its guard has restarted it in vain.
 const FAILED_DAEMON_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Follows a job to its end and prints its log, unless `quiet`.
 ///
 /// The job is independent of this command. If the daemon restarts or the master changes, this reconnects until the
-/// session's timeout expires, or only briefly if the daemon keeps failing.
-///
-/// # Errors
-/// The daemon stays unreachable. A failed job is not an error here; see [`result`].
+/// session's timeout expires, or only briefly if the daemon keeps failing. A failed job is not an error here; see
+/// [`result`].
 pub(crate) async fn follow(session: &mut Session, id: JobId, quiet: bool) -> Result<Job, Error> {
     let mut after = 0;
     // A new job is queued, so the first poll returns when something changes.
@@ -124,10 +121,7 @@ fn merged(before: Job, mut now: Job) -> Job {
     now
 }
 
-/// Returns the results of a job's opcodes.
-///
-/// # Errors
-/// The job failed or was cancelled.
+/// Returns the results of a job's opcodes. Fails if the job failed or was cancelled.
 pub(crate) fn result(job: &Job) -> Result<Vec<Value>, Failure> {
     match job.status {
         JobStatus::Success => Ok(job.ops.iter().map(|op| op.result.clone()).collect()),
@@ -159,9 +153,6 @@ pub(crate) async fn send(session: &Session, job: Submit, options: &JobOptions) -
 }
 
 /// Submits one opcode and follows it. Returns its result, or `None` for `--submit` and dry runs.
-///
-/// # Errors
-/// As [`follow`], or the job's failure.
 pub(crate) async fn one(session: &mut Session, op: Opcode, options: &JobOptions) -> Result<Option<Value>, Error> {
     follow_one(session, vec![op], options, false).await
 }
@@ -204,9 +195,6 @@ async fn follow_one(
 }
 
 /// Submits one job per named object and follows each in turn. Returns the number of failures.
-///
-/// # Errors
-/// As [`follow`].
 pub(crate) async fn each(
     session: &mut Session,
     work: Vec<(String, Vec<Opcode>)>,
@@ -230,9 +218,6 @@ pub(crate) async fn each(
 }
 
 /// Follows queued jobs in turn. Returns the number of failures.
-///
-/// # Errors
-/// As [`follow`].
 pub(crate) async fn all(
     session: &mut Session,
     jobs: Vec<(JobId, Option<String>)>,
@@ -264,9 +249,6 @@ pub(crate) async fn all(
 
 /// Extracts the child jobs from an opcode's result: `{"jobs": [[true, 75], …]}`. A rejected job has the error in place
 /// of its ID.
-///
-/// # Errors
-/// The result has no such list.
 pub(crate) fn submitted(result: &Value) -> Result<Vec<Result<JobId, String>>, Error> {
     let jobs = result.get("jobs").and_then(Value::as_array);
     let jobs = jobs.ok_or_else(|| Error::message(format!("Expected a list of jobs, but got {result}")))?;
@@ -279,9 +261,6 @@ pub(crate) fn submitted(result: &Value) -> Result<Vec<Result<JobId, String>>, Er
 
 /// Submits an opcode that only submits child jobs, and follows those in turn. Returns their number and the number of
 /// failures; `None` for `--submit`.
-///
-/// # Errors
-/// As [`one`].
 pub(crate) async fn submitting(
     session: &mut Session,
     op: Opcode,
@@ -311,9 +290,6 @@ pub(crate) fn announce_jobs(session: &mut Session, ids: impl Iterator<Item = Job
 }
 
 /// Announces and follows one of several jobs. Returns its results, or prints its error and returns `None`.
-///
-/// # Errors
-/// As [`follow`].
 pub(crate) async fn wait(session: &mut Session, id: JobId, name: Option<&str>) -> Result<Option<Vec<Value>>, Error> {
     let of = name.map(|name| format!(" for {name}")).unwrap_or_default();
     session.say(format_args!("Waiting for job {id}{of} ..."))?;

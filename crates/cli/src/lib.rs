@@ -96,8 +96,7 @@ pub fn tool(word: &str) -> Option<&'static str> {
     TOOLS.iter().find(|tool| word == tool.word || word == tool.name).map(|tool| tool.name)
 }
 
-/// Returns each tool's subcommand name and standalone name. Names that begin with `gnt-` are installed as links to the
-/// binary.
+/// Returns each tool's subcommand name and standalone name. The `gnt-` names are installed as links to the binary.
 pub fn tools() -> impl Iterator<Item = (&'static str, &'static str)> {
     TOOLS.iter().map(|tool| (tool.word, tool.name))
 }

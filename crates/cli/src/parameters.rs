@@ -99,8 +99,7 @@ fn value(defs: Option<&[ParamDef]>, name: &str, setting: &Setting) -> Result<Opt
         Setting::Value(text) => Some(ParamValue::Text(text.clone())),
     };
     let Some(defs) = defs else { return Ok(value) };
-    // "memory" stands for two parameters of the same type. It is sent under its own name, which the daemon's reply
-    // repeats.
+    // "memory" stands for two parameters of the same type. It is sent under that name, which the reply repeats.
     let checked = match &value {
         Some(value) => params::check(defs, &Params::from([(name.to_owned(), value.clone())]))?,
         None if name == "memory" => return Ok(None),

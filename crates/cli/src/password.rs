@@ -11,10 +11,8 @@ use crate::session::Session;
 
 const CTRL_C: u8 = 3;
 
-/// Asks twice for the password of `user`; reads one line where standard input is no terminal.
-///
-/// # Errors
-/// It can't be read, is empty or too long, or the two entries differ.
+/// Asks twice for the password of `user`; reads one line where standard input is no terminal. Fails if it is empty or
+/// too long, or the two entries differ.
 pub fn read_password(session: &mut Session, user: &str) -> Result<String, Error> {
     let mut input = BufReader::new(session.input.take().unwrap_or_else(|| Box::new(io::empty())));
     if !session.interactive {

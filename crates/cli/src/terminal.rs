@@ -13,9 +13,6 @@ pub(crate) struct RawMode {
 
 impl RawMode {
     /// Sets the terminal that the process was started on to raw mode.
-    ///
-    /// # Errors
-    /// There is no terminal, or it can't be set.
     pub(crate) fn enter() -> io::Result<Self> {
         let terminal = File::options().read(true).write(true).open("/dev/tty")?;
         Self::of(terminal)

@@ -18,10 +18,7 @@ pub(crate) fn definition<T: CommandFactory>(tool: &str) -> Command {
 }
 
 /// Inserts the default options from `GNT_INSTANCE_LIST`, `GNT_NODE_LIST` or `GNT_GROUP_LIST` before the arguments of
-/// `list`.
-///
-/// # Errors
-/// The variable has an unterminated quote.
+/// `list`. Fails on an unterminated quote.
 pub(crate) fn with_env_defaults(
     tool: &str,
     mut args: Vec<OsString>,
@@ -38,10 +35,7 @@ pub(crate) fn with_env_defaults(
     Ok(args)
 }
 
-/// Parses a command line; `args` follows the tool's name.
-///
-/// # Errors
-/// [`Error::Usage`] with the requested help or the usage error.
+/// Parses a command line; `args` follows the tool's name. Requested help is an [`Error::Usage`] too.
 pub(crate) fn parse<T: Parser>(tool: &str, args: Vec<OsString>) -> Result<T, Error> {
     let mut command = definition::<T>(tool);
     let has_commands = command.has_subcommands();
@@ -209,19 +203,13 @@ const SHORT_FORMS: &[(char, &str)] = &[
     ('t', "type"),
 ];
 
-/// The arguments of a command, if there are `N` of them.
-///
-/// # Errors
-/// Ganeti's message, with exit code 1.
+/// The arguments of a command, if there are `N` of them. Otherwise fails with Ganeti's message.
 pub(crate) fn exactly<const N: usize>(command: &str, args: Vec<String>) -> Result<[String; N], Error> {
     <[String; N]>::try_from(args)
         .map_err(|_| usage(format!("Error: Command {command} expects {N} argument(s)"), false, 1))
 }
 
-/// The arguments of a command that takes at least one.
-///
-/// # Errors
-/// Ganeti's message, with exit code 1.
+/// The arguments of a command that takes at least one. Otherwise fails with Ganeti's message.
 pub(crate) fn some(command: &str, args: Vec<String>) -> Result<Vec<String>, Error> {
     if args.is_empty() {
         return Err(usage(format!("Error: Command {command} expects at least 1 argument(s)"), false, 1));
@@ -229,10 +217,7 @@ pub(crate) fn some(command: &str, args: Vec<String>) -> Result<Vec<String>, Erro
     Ok(args)
 }
 
-/// Makes sure that a command that takes no arguments has none.
-///
-/// # Errors
-/// Ganeti's message, with exit code 1.
+/// Makes sure that a command that takes no arguments has none. Otherwise fails with Ganeti's message.
 pub(crate) fn none(command: &str, args: &[String]) -> Result<(), Error> {
     if args.is_empty() {
         return Ok(());

@@ -65,8 +65,7 @@ pub fn due(state: &State, voters: &[NodeId], unreachable: &BTreeMap<NodeId, Now>
     state.nodes.iter().filter_map(command).collect()
 }
 
-/// Returns whether a node still has to be exempted because voters have left. A departing voter waits for this before it
-/// stops.
+/// Returns whether a node still has to be exempted because voters have left. A departing voter first waits for it.
 pub fn is_pending(state: &State, voters: &[NodeId]) -> bool {
     let is_active = |node: NodeId| matches!(state.exemptions.get(node), Some(Exemption::Active { .. }));
     let due = due(state, voters, &BTreeMap::new(), Now::ZERO);
@@ -92,8 +91,7 @@ mod tests {
         state
     }
 
-    /// Commits and describes the commands that are due once the given voters have been unreachable for the given
-    /// seconds.
+    /// Commits and describes the commands that are due once these voters have been unreachable for these seconds.
     fn commit(state: &mut State, unreachable: &[(u64, u64)]) -> String {
         let voters: Vec<NodeId> = state.nodes.keys().copied().take(5).collect();
         let unreachable = unreachable.iter().map(|(id, s)| (NodeId(*id), NOW - Duration::from_secs(*s))).collect();

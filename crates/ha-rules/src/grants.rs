@@ -1,5 +1,4 @@
-//! The master's side of the lease protocol: granting leases in confirmed rounds, the term barrier, and lease expiry
-//! (L2, L5–L7).
+//! The master's side of the lease protocol: grants in confirmed rounds, the term barrier, and expiry (L2, L5–L7).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -179,8 +178,7 @@ pub struct Grants {
 }
 
 impl Grants {
-    /// Creates the state of a newly elected leader. It grants nothing until the first [`Event::Nodes`] signals that it
-    /// is master.
+    /// Creates the state of a newly elected leader. It grants nothing until the first [`Event::Nodes`] makes it master.
     pub fn new(times: Times, inc: Incarnation, now: Now) -> Self {
         Self {
             times,
@@ -431,8 +429,7 @@ impl Grants {
             out.push(Effect::Refuse { node, q, now: standing.generation });
             return;
         }
-        // A generation that is not yet in the state will retry. One that is about to be declared dead gets nothing
-        // (L7).
+        // A generation that is not in the state will retry. One that is about to be declared dead gets nothing (L7).
         let is_expired = self.expired.get(&node) == Some(&generation) && !self.broken.is(Mutant::GrantToCondemned);
         if generation == standing.generation && !is_expired {
             let renewals = self.renewals.entry(node).or_default();

@@ -2,8 +2,7 @@
 //!
 //! An accrual failure detector, after Hayashibara, Défago, Yared and Katayama, "The φ accrual failure detector" (SRDS
 //! 2004). It tracks the mean and variance of the intervals between heartbeats, so that its threshold adapts to the
-//! network and CPU load. The level is expressed in standard deviations, which is equivalent to φ and needs no
-//! logarithm.
+//! network and CPU load. The level is in standard deviations, which is equivalent to φ and needs no logarithm.
 //!
 //! Suspicion affects only takeover time, never safety: a suspected node keeps everything, and only lease expiry can
 //! declare it dead (L7). A false positive costs a few standby processes.
@@ -202,8 +201,7 @@ mod tests {
             out
         }
 
-        /// Feeds heartbeats at these intervals and asserts that none causes suspicion. Returns the time of the last
-        /// one.
+        /// Feeds heartbeats at these intervals and asserts that none causes suspicion. Returns the last one's time.
         fn hears(&mut self, mut at: u64, gaps: &[u64]) -> u64 {
             for gap in gaps {
                 at += gap;

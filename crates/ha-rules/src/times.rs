@@ -27,8 +27,7 @@ pub struct Times {
     pub daemon_settles: Duration,
     /// How long a guard keeps renewing while no daemon settles, as in a crash loop.
     pub daemon_unsettled: Duration,
-    /// How long the daemon waits for a heartbeat from its guard before it replaces the guard and pauses guests itself
-    /// (L9).
+    /// How long the daemon waits for its guard's heartbeat before it replaces the guard and pauses guests itself (L9).
     pub guard_silence: Duration,
     /// `t_park`: how long paused guests without storage fencing wait for a new lease before they are killed (L8).
     pub park: Duration,
@@ -82,9 +81,6 @@ impl Times {
     /// Checks that a lease outlasts a master failure: `L >= E + commit + 2·h + 2·RTT`. A shorter lease is still safe,
     /// but healthy guests pause until there is a new master. `commit` is the latency of one Raft log entry, and `rtt`
     /// the round trip from the master to a majority of voters.
-    ///
-    /// # Errors
-    /// [`ShortLease`], with all terms of the sum.
     pub fn check(&self, commit: Duration, rtt: Duration) -> Result<(), ShortLease> {
         let needed = self.election + commit + 2 * self.renew + 2 * rtt;
         if self.lease >= needed {

@@ -11,8 +11,7 @@ use crate::mutant::{ActiveMutant, Mutant};
 pub struct Voter {
     /// Highest term that it confirmed, and when it last did.
     newest: Option<(u64, Now)>,
-    /// When it last confirmed a lower term, or else when its process started, since earlier confirmations are
-    /// forgotten.
+    /// When it last confirmed a lower term, or else when its process started, as earlier confirmations are forgotten.
     before: Now,
     /// Whether [`Self::before`] is the time of a confirmation rather than of the start.
     has_older: bool,

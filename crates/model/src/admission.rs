@@ -14,17 +14,13 @@ use crate::state::State;
 
 /// Largest job, in bytes, that a full queue still accepts if it removes something or manages the queue.
 const SMALL_JOB: usize = 4 << 10;
-/// Bytes by which a full configuration may still grow in one change (stopping an instance, say); `RESERVE` bounds the
-/// total.
+/// Bytes by which a full configuration may still grow in one change (stopping an instance, say), up to `RESERVE`.
 const SMALL_CHANGE: usize = 256;
 const RESERVE: usize = 8 << 20;
 
 impl Proposal {
     /// Checks that every member can read this proposal back, and that the state stays within its limits. `json` is the
     /// proposal as it is stored; `pending` is the size of the proposals that were accepted and are not in `state` yet.
-    ///
-    /// # Errors
-    /// A rejection that names the limit.
     pub fn check_limits(&self, json: &str, state: &State, pending: usize) -> Result<(), Rejection> {
         limits::LOG_ENTRY_SIZE.check(json.len()).map_err(invalid("The change"))?;
         limits::LOG_ENTRY_DEPTH.check(limits::json_shape(json.as_bytes()).0).map_err(invalid("The change"))?;
@@ -134,8 +130,7 @@ impl NewJob {
 }
 
 impl Command {
-    /// Returns whether the command stores client-supplied data. Takeovers, leases and mirrors use none of these
-    /// commands.
+    /// Returns whether the command stores client-supplied data. Takeovers, leases and mirrors use no such command.
     fn adds_configuration(&self) -> bool {
         matches!(
             self,

@@ -46,8 +46,7 @@ impl AllowedPaths {
         self.0.iter().map(String::as_str)
     }
 
-    /// Returns whether `path` is in or below a listed directory. The check is lexical: only a node can resolve symbolic
-    /// links.
+    /// Returns whether `path` is in or below a listed directory, lexically: only a node can resolve symbolic links.
     pub fn contains(&self, path: &str) -> bool {
         normalized(path).is_some_and(|path| self.0.iter().any(|directory| Path::new(&path).starts_with(directory)))
     }

@@ -63,8 +63,7 @@ pub struct Cluster {
     pub disk_templates: Vec<DiskTemplate>,
     /// Directory for disks of the template `file`.
     pub file_storage_dir: String,
-    /// Directory for disks of the template `sharedfile`, shared by all nodes over NFS or a cluster file system. Empty
-    /// if unset.
+    /// Directory for disks of the template `sharedfile`, shared over NFS or a cluster file system. Empty if unset.
     #[serde(default)]
     pub shared_file_storage_dir: String,
     /// Volume group for `plain` disks and for replicas of mirrored disks. If empty, replicas are files.
@@ -99,8 +98,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Returns the directory that holds a template's disks (`/dev/<volume group>` for volumes), or an empty string if
-    /// there is none.
+    /// Returns the directory that holds a template's disks (`/dev/<volume group>` for volumes); empty if there is none.
     pub fn storage_dir(&self, template: DiskTemplate) -> String {
         match template {
             DiskTemplate::SharedFile => self.shared_file_storage_dir.clone(),

@@ -136,8 +136,7 @@ pub enum Command {
         node: NodeId,
         /// Kernel boot id.
         boot: String,
-        /// The generation that the node last saw, so that a delayed join from an older boot cannot end a newer
-        /// generation.
+        /// The generation that the node last saw, so that a delayed join from an older boot cannot end a newer one.
         previous: Generation,
         /// The runs still present in its hypervisors. The node loses ownership of all other runs.
         runs: Vec<RunId>,
@@ -184,8 +183,7 @@ pub enum Command {
     },
     /// Begins or cancels the shutdown of the cluster: see [`Node::halted`](crate::Node::halted). Migrations are cancelled.
     Halt(bool),
-    /// Records whether the node's guard feeds a watchdog. Committed before the guard is granted a lease that relies on
-    /// it.
+    /// Records whether the node's guard feeds a watchdog. Committed before any lease that relies on it is granted.
     SetWatchdog {
         /// The node.
         node: NodeId,
@@ -414,8 +412,7 @@ pub enum Command {
         /// Its slot, not taken by another replica.
         slot: u8,
     },
-    /// Removes a replica. An in-sync replica may be removed only if another remains in sync, and never from the primary
-    /// node.
+    /// Removes a replica; an in-sync one only if another remains in sync, and never from the primary node.
     RemoveReplica {
         /// The disk.
         disk: DiskId,
@@ -440,8 +437,7 @@ pub enum Command {
         /// Bytes that differ, and were not repaired.
         differing: u64,
     },
-    /// Force-promotes one node's replicas on an operator's command, regardless of the in-sync sets (protocol, section
-    /// 11).
+    /// Force-promotes one node's replicas on an operator's command, whatever the in-sync sets (protocol, section 11).
     Force {
         /// The instance.
         instance: InstanceId,

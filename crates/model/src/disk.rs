@@ -53,8 +53,7 @@ impl fmt::Display for Version {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MirrorMode {
-    /// With three or more voters: no write is acknowledged without a member until the Raft log has outdated that
-    /// member.
+    /// With three or more voters: no write is acknowledged without a member until the Raft log has outdated it.
     Strict,
     /// Otherwise: the primary may, if so configured, continue alone without the Raft log, and an operator decides what
     /// happens to the instances of a lost node.
@@ -97,8 +96,7 @@ pub struct Comparison {
 /// Parameters of a disk that is replicated by the kernel's DRBD instead of the built-in mirror.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KernelDrbd {
-    /// Minor number of `/dev/drbd<minor>` on both nodes. Unique in the cluster, and assigned when the disk is added to
-    /// the state.
+    /// Minor number of `/dev/drbd<minor>` on both nodes. Unique in the cluster; assigned when the disk is added.
     pub minor: u32,
     /// TCP port for replication.
     pub port: u16,
@@ -132,8 +130,7 @@ pub struct Mirror {
     pub primary: Option<NodeGeneration>,
     /// The run that may write.
     pub run: Option<RunId>,
-    /// Set after forced recovery: the in-sync set cannot be trusted, and only [`Force`](crate::Command::Force) promotes
-    /// a replica.
+    /// Set after forced recovery: the in-sync set is not trusted, and only [`crate::Command::Force`] promotes.
     #[serde(rename = "doubtful")]
     pub unverified: bool,
     /// The replicas.

@@ -31,8 +31,7 @@ impl Default for HaSettings {
     }
 }
 
-/// The nodes that are not declared dead automatically, and therefore need not pause their guests when their lease
-/// expires.
+/// The nodes that are not declared dead automatically, and so need not pause their guests when their lease expires.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Exemptions {
     /// Incremented by every change, so that a node can recognize stale information.

@@ -1,5 +1,4 @@
-//! Fault tolerance: which instances resume from a checkpoint, without rebooting, when their node fails, and on which
-//! node.
+//! Fault tolerance: which instances resume from a checkpoint, without rebooting, when their node fails, and where.
 
 use crate::disk::Mirror;
 use crate::ids::NodeId;

@@ -127,8 +127,7 @@ pub enum HistoryEvent {
         /// The node.
         node: NodeId,
     },
-    /// An instance whose owner's generation had ended was assigned to another node, or to the same node's new
-    /// generation.
+    /// An instance whose owner's generation had ended was assigned to another node, or to its node's new generation.
     TakenOver {
         /// The instance.
         instance: InstanceId,

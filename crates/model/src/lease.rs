@@ -20,10 +20,7 @@ pub struct OldLease {
     pub change: u64,
 }
 
-/// Checks the length of a lease.
-///
-/// # Errors
-/// If it is not in [`LEASE_RANGE`].
+/// Checks the length of a lease. It must be in [`LEASE_RANGE`].
 pub fn check_lease(lease_ms: u32) -> Result<(), String> {
     if LEASE_RANGE.contains(&lease_ms) {
         return Ok(());

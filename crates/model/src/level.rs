@@ -54,9 +54,6 @@ impl fmt::Display for Level {
 
 impl State {
     /// Checks that the cluster's level allows `feature`, which was introduced with level `needed`.
-    ///
-    /// # Errors
-    /// [`Rejection::State`], with the advice to finish the upgrade.
     pub fn require(&self, needed: Level, feature: impl fmt::Display) -> Result<(), Rejection> {
         if needed <= self.level {
             return Ok(());
@@ -72,9 +69,6 @@ impl State {
 impl Proposal {
     /// Checks that every member will apply this proposal in the same way. Called before it is appended to the log: a check
     /// in `apply` would come too late for a member that can't even parse it.
-    ///
-    /// # Errors
-    /// See [`State::require`].
     pub fn check_level(&self, state: &State) -> Result<(), Rejection> {
         self.commands.iter().try_for_each(|command| {
             state.require(command.since(), "This change")?;

@@ -122,17 +122,11 @@ limits! {
 
 impl Limit {
     /// Refuses an amount above the limit.
-    ///
-    /// # Errors
-    /// [`Exceeded`].
     pub fn check(self, amount: usize) -> Result<(), Exceeded> {
         if amount <= self.value { Ok(()) } else { Err(Exceeded(self)) }
     }
 
-    /// Reads `source` to its end, but no further than the limit.
-    ///
-    /// # Errors
-    /// I/O errors from the source, or [`io::ErrorKind::FileTooLarge`].
+    /// Reads `source` to its end, but no further than the limit. More is an [`io::ErrorKind::FileTooLarge`].
     pub fn read_to_string(self, source: impl Read) -> io::Result<String> {
         let mut bytes = Vec::new();
         source.take(self.value as u64 + 1).read_to_end(&mut bytes)?;
@@ -154,9 +148,6 @@ impl fmt::Display for Limit {
 }
 
 /// Checks JSON from a client before it is parsed: parsed, a value takes up to a hundred times the memory of its text.
-///
-/// # Errors
-/// [`JSON_DEPTH`] or [`JSON_VALUES`].
 pub fn check_json(text: &[u8]) -> Result<(), Exceeded> {
     let (depth, values) = json_shape(text);
     JSON_DEPTH.check(depth)?;

@@ -1,5 +1,4 @@
-//! IP networks, as in Ganeti: address ranges to which NICs are attached, and from which the cluster allocates
-//! addresses.
+//! IP networks, as in Ganeti: address ranges to which NICs are attached, and from which they get addresses.
 //!
 //! Allocations are not stored separately; they are derived from the instances' NICs.
 
@@ -90,9 +89,6 @@ impl FromStr for Subnet {
 }
 
 /// Parses an IPv6 network and returns its canonical form.
-///
-/// # Errors
-/// A message if the text is not an IPv6 network.
 pub fn parse_subnet6(text: &str) -> Result<String, String> {
     let (first, prefix) = parts6(text)
         .ok_or_else(|| format!("'{text}' is not an IPv6 network; expected a form such as 2001:db8::/64"))?;
@@ -158,8 +154,7 @@ impl Network {
         self.subnet.is_some_and(|subnet| subnet.offset_of(address).is_some())
     }
 
-    /// Returns the EUI-64 address of a NIC in this network (RFC 4291, appendix A); `None` if the prefix is longer than
-    /// 64 bits.
+    /// Returns the EUI-64 address of a NIC in this network (RFC 4291, appendix A); `None` beyond a /64 prefix.
     pub fn eui64(&self, mac: &str) -> Option<Ipv6Addr> {
         let (first, _) = parts6(self.settings.network6.as_deref()?).filter(|(_, prefix)| *prefix <= 64)?;
         let mac = u128::from_str_radix(&mac.replace(':', ""), 16).ok()? ^ (2 << 40);

@@ -57,8 +57,7 @@ pub struct Node {
     /// across generations.
     #[serde(default)]
     pub armed: bool,
-    /// Number of times it was disarmed. Lets the node distinguish being disarmed from a stale state that predates its
-    /// arming.
+    /// Number of times it was disarmed. Distinguishes a disarming from a stale state that predates the arming.
     #[serde(default)]
     pub disarmings: u64,
     /// The dead generation is fenced: its machine was powered off or reset, or its guard has killed all guests.
@@ -100,8 +99,7 @@ pub struct Fence {
 }
 
 impl Fence {
-    /// Returns why this agent could report success while the machine is still running, as a sentence without a full
-    /// stop.
+    /// Returns why this agent could report success while the machine still runs, as a sentence without a full stop.
     pub fn unsafe_option(&self) -> Option<String> {
         self.options.iter().find_map(|(name, value)| {
             // Normalize as the fence-agents library does.
@@ -257,8 +255,7 @@ impl Node {
         self.is_witness() || self.master_candidate
     }
 
-    /// Returns whether the node may become master. A witness elected Raft leader only serves the log until another node
-    /// can lead.
+    /// Returns whether the node may become master. A witness may lead Raft, but only until another node can.
     pub fn may_be_master(&self) -> bool {
         self.master_capable && self.master_candidate && !self.offline
     }

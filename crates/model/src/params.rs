@@ -228,9 +228,6 @@ pub enum ParamError {
 
 impl ParamDef {
     /// Parses a value as typed by a user.
-    ///
-    /// # Errors
-    /// [`ParamError::Invalid`], describing the valid values.
     pub fn parse(&self, text: &str) -> Result<ParamValue, ParamError> {
         let invalid = |wanted: String| ParamError::Invalid { name: self.name.into(), value: text.into(), wanted };
         match self.kind {
@@ -269,9 +266,6 @@ impl ParamDef {
     }
 
     /// Validates a value from the API and converts it to the parameter's type.
-    ///
-    /// # Errors
-    /// As [`Self::parse`].
     pub fn check(&self, value: &ParamValue) -> Result<ParamValue, ParamError> {
         match (self.kind, value) {
             (Bool, ParamValue::Bool(_)) => Ok(value.clone()),
@@ -305,8 +299,7 @@ pub fn parse_mib(text: &str) -> Option<u64> {
     (mib <= 1 << 50).then_some(mib as u64)
 }
 
-/// Parses a CPU list such as `0-3,5`, each number below 1024. The result is sorted and has no duplicates; `all` gives
-/// an empty list.
+/// Parses a CPU list such as `0-3,5` into sorted, distinct numbers below 1024. `all` gives an empty list.
 pub fn parse_cpus(text: &str) -> Option<Vec<usize>> {
     let mut listed = [false; 1024];
     for part in text.split(',').filter(|_| text != "all") {
@@ -317,10 +310,7 @@ pub fn parse_cpus(text: &str) -> Option<Vec<usize>> {
     Some((0..listed.len()).filter(|cpu| listed[*cpu]).collect())
 }
 
-/// Sets parameters (`Some`) or resets them to their inherited value (`None`).
-///
-/// # Errors
-/// The first parameter that is unknown or has a value of the wrong type.
+/// Sets parameters (`Some`) or resets them to their inherited value (`None`). Fails at the first invalid one.
 pub fn change(
     defs: &[ParamDef],
     params: &mut Params,
@@ -336,10 +326,8 @@ pub fn change(
     Ok(())
 }
 
-/// Checks parameters against their definitions. `memory` stands for both `minmem` and `maxmem` where those exist.
-///
-/// # Errors
-/// The first one that is unknown or has a value of the wrong kind.
+/// Checks parameters against their definitions. `memory` stands for both `minmem` and `maxmem` where those exist. Fails
+/// at the first invalid one.
 pub fn check(defs: &[ParamDef], given: &Params) -> Result<Params, ParamError> {
     let mut checked = Params::new();
     for (name, value) in given {

@@ -247,10 +247,7 @@ impl Bounds {
 }
 
 impl OwnPolicy {
-    /// Applies a change. [`Policy::check`] validates the resulting policy.
-    ///
-    /// # Errors
-    /// If the change allows a template that the cluster has not enabled.
+    /// Applies a change, which may allow only `enabled` templates. [`Policy::check`] validates the resulting policy.
     pub fn change(&mut self, change: &PolicyChange, enabled: &[DiskTemplate]) -> Result<(), String> {
         let mut allowed = change.disk_templates.iter().flatten().flatten();
         if let Some(template) = allowed.find(|template| !enabled.contains(template)) {
@@ -298,9 +295,6 @@ impl Policy {
     }
 
     /// Checks that the policy is consistent.
-    ///
-    /// # Errors
-    /// A message for the administrator.
     pub fn check(&self) -> Result<(), String> {
         if self.minmax.is_empty() {
             return Err("The policy has no bounds for the sizes of instances".into());
@@ -312,9 +306,6 @@ impl Policy {
     }
 
     /// Like [`Self::check`], and also checks the standard size, which only a cluster has.
-    ///
-    /// # Errors
-    /// A message for the administrator.
     pub fn check_cluster(&self) -> Result<(), String> {
         self.check()?;
         let outside =

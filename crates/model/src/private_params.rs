@@ -1,7 +1,6 @@
 //! Private OS parameters: passed to the OS scripts, and never displayed.
 //!
-//! They are stored apart from [`Instance`] and [`OsSettings`](crate::OsSettings), which are copied into job steps and
-//! replies.
+//! They are not part of [`Instance`] and [`crate::OsSettings`], which are copied into job steps and replies.
 
 use std::collections::BTreeMap;
 

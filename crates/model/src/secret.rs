@@ -38,8 +38,7 @@ impl fmt::Debug for Secret {
 pub struct Ciphertext<'a> {
     /// The key that decrypts it.
     pub key: Uuid,
-    /// Whether the secret was once stored in plain text, so that a witness may know it. The flag is `x` if so,
-    /// otherwise `-`.
+    /// Whether the secret was once stored in plain text, so that a witness may know it. The flag is then `x`, else `-`.
     pub was_exposed: bool,
     /// Nonce, data and tag, in Base64.
     pub data: &'a str,
@@ -138,8 +137,7 @@ impl Command {
 }
 
 impl State {
-    /// Returns the secrets to re-encrypt when the key changes. Secrets in jobs can be skipped, because old keys are
-    /// kept.
+    /// Returns the secrets to re-encrypt when the key changes. Those in jobs can be skipped, because old keys are kept.
     pub fn secrets_mut(&mut self) -> Vec<&mut String> {
         let mut secrets = Vec::new();
         secrets.extend(self.cluster.as_mut().map(|cluster| &mut cluster.ca_key));

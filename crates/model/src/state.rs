@@ -189,8 +189,7 @@ impl State {
         filled
     }
 
-    /// Returns the effective hypervisor parameters of an instance: the cluster's, overridden by its OS's, then by
-    /// `own`.
+    /// Returns an instance's effective hypervisor parameters: the cluster's, overridden by its OS's, then by `own`.
     pub fn hvparams_of(&self, instance: &Instance, own: &Params) -> Params {
         let mut params = Params::new();
         for settings in self.os_settings(&instance.os) {

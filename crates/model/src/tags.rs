@@ -8,9 +8,6 @@ use crate::limits::{TAG_LENGTH, TAGS};
 pub const MAX_TAGS: usize = 4096;
 
 /// Validates a tag.
-///
-/// # Errors
-/// A message for the administrator.
 pub fn check(tag: &str) -> Result<(), String> {
     if tag.is_empty() {
         return Err("Tags cannot be empty".into());
@@ -25,10 +22,7 @@ pub fn check(tag: &str) -> Result<(), String> {
     }
 }
 
-/// Adds and removes tags atomically.
-///
-/// # Errors
-/// If a tag is invalid, or there would be too many.
+/// Adds and removes tags atomically. Fails if a tag is invalid, or there would be too many.
 pub(crate) fn change(
     tags: &mut BTreeSet<String>,
     add: &BTreeSet<String>,

@@ -145,9 +145,6 @@ impl UserChange {
     }
 
     /// Checks what does not depend on the state. `user` is the name of the user.
-    ///
-    /// # Errors
-    /// [`Rejection::Invalid`].
     pub fn check(&self, user: &str) -> Result<(), Rejection> {
         check_name("user", user)?;
         let invalid = |text: String| Err(Rejection::Invalid(text));

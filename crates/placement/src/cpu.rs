@@ -70,8 +70,7 @@ impl<'a> CpuType<'a> {
     }
 }
 
-/// Checks CPU compatibility. A migrating guest must keep every feature; a booting guest adapts, unless `enforce` is
-/// set.
+/// Checks CPU compatibility. A migrating guest must keep every feature; a booting one adapts, unless `enforce` is set.
 pub(crate) fn check(cpu_type: &str, purpose: Purpose<'_>, qemu: &Qemu) -> Result<Option<Loss>, Obstacle> {
     if !qemu.kvm && cpu_type.split(',').next() == Some("host") {
         return Err(Obstacle::NoKvm);

@@ -127,10 +127,7 @@ pub enum Loss {
     CpuFeatures(Vec<String>),
 }
 
-/// Checks that the instance can run on the node, and returns what it would lack there.
-///
-/// # Errors
-/// The first obstacle; memory is checked last.
+/// Checks that the instance can run on the node, and returns what it would lack there. Memory is checked last.
 pub fn check(state: &State, demand: &Demand<'_>, target: &Target<'_>) -> Result<Vec<Loss>, Obstacle> {
     if demand.in_sync {
         check_replicas(state, demand.instance, target.node).map_err(|(index, why)| Obstacle::Replica(index, why))?;
@@ -158,9 +155,7 @@ pub fn check(state: &State, demand: &Demand<'_>, target: &Target<'_>) -> Result<
 }
 
 /// Checks that a node's replicas hold every acknowledged write. This part of [`check`] needs no report from the node.
-///
-/// # Errors
-/// The index of the first disk whose replica may be stale, and why.
+/// The error has the index of the first disk whose replica may be stale.
 pub fn check_replicas(state: &State, instance: &Instance, node: NodeId) -> Result<(), (usize, Stale)> {
     for (index, disk) in instance.disks.iter().enumerate() {
         let Some(mirror) = &disk.mirror else { continue };

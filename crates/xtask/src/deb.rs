@@ -173,7 +173,7 @@ fn os_definition(tree: &Tree, root: &Path) -> anyhow::Result<()> {
 /// The manual, so that the runbooks are at hand on every node. It is not compressed, which would break its links.
 fn user_manual(tree: &Tree, root: &Path) -> anyhow::Result<()> {
     let copy = |source: &Path, target: &str| {
-        let content = fs::read(source).with_context(|| format!("can't read {}", source.display()))?;
+        let content = fs::read(source).with_context(|| format!("cannot read {}", source.display()))?;
         tree.file(&format!("usr/share/doc/cardume/{target}"), 0o644, content)
     };
     let docs = Tree::new(&root.join("docs"));

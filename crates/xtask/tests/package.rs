@@ -161,7 +161,7 @@ fn it_is_installed_upgraded_removed_and_purged() {
         "--kill-child",
         "sh",
     ]);
-    lifecycle.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/life.sh")).args([&old, &new, &layer]);
+    lifecycle.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/lifecycle.sh")).args([&old, &new, &layer]);
     let stdout = succeed(&mut lifecycle);
     assert!(stdout.ends_with("--- all is well\n"), "{stdout}");
 }

@@ -15,10 +15,7 @@ pub const DRY_RUN: Argument = Argument { name: "dry-run", parameter: "dry-run", 
 /// The parameters that Ganeti accepts for every opcode. They apply to the job as a whole.
 const JOB_PARAMETERS: &[&str] = &["priority", "depends", "comment", "debug_level", "reason", "dry_run"];
 
-/// Parses the query string.
-///
-/// # Errors
-/// Status 400 for an argument that the endpoint does not accept, or an invalid value.
+/// Parses the query string. An unknown argument or an invalid value gives status 400.
 pub fn parse_query(endpoint: &Endpoint, uri: &Uri) -> Result<Parameters, Problem> {
     let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(uri)
         .map_err(|_| Problem::bad_request("Cannot parse the query string"))?;
@@ -62,10 +59,7 @@ fn convert(kind: Kind, text: &str) -> Option<Value> {
     }
 }
 
-/// Builds the opcodes of a request. Job-level parameters are moved to `common`.
-///
-/// # Errors
-/// Status 400 for unknown or invalid parameters.
+/// Builds the opcodes of a request. Job-level parameters are moved to `common`. Bad parameters give status 400.
 pub fn opcodes(
     operation: &Operation,
     path: &[String],

@@ -31,9 +31,6 @@ pub struct Requester {
 impl Requester {
     /// Sends a request to the daemon. It has already been authorized against the endpoint table; here the role only
     /// determines whether the reply is redacted.
-    ///
-    /// # Errors
-    /// The daemon's error.
     pub async fn call<T: DeserializeOwned>(&self, request: Request) -> Result<T, Problem> {
         Ok(parse_reply(&self.call_raw(request).await?)?)
     }
@@ -46,9 +43,6 @@ impl Requester {
 
     /// Runs a query and converts the reply with `make` on a separate thread, so that a large table cannot delay
     /// heartbeats.
-    ///
-    /// # Errors
-    /// An unknown object name, or another error from the daemon.
     pub async fn table<T: Send + 'static>(
         &self,
         query: Query,
@@ -58,11 +52,7 @@ impl Requester {
         Ok(rpc::offload(move || make(&table)).await?)
     }
 
-    /// Returns objects as maps from field name to value. A field that has no value, or that Cardume does not have, is
-    /// `null`.
-    ///
-    /// # Errors
-    /// As for [`Self::table`].
+    /// Returns objects as maps from field name to value. A field without a value, or unknown to Cardume, is `null`.
     pub async fn objects(
         &self,
         what: Resource,
@@ -75,10 +65,7 @@ impl Requester {
             .await
     }
 
-    /// Returns the object called `name`.
-    ///
-    /// # Errors
-    /// Status 404 if there is no such object.
+    /// Returns the object called `name`. An unknown name gives status 404.
     pub async fn object(
         &self,
         what: Resource,
@@ -112,10 +99,7 @@ pub fn rows<'a, T: Deserialize<'a>>(
     Ok(data.into_iter().map(|row| row.into_iter().map(|(_state, value)| value)))
 }
 
-/// Returns the resource called `name`.
-///
-/// # Errors
-/// Status 501 for a resource that only Ganeti has, and 404 for an unknown one.
+/// Returns the resource called `name`. One that only Ganeti has gives status 501, an unknown one 404.
 pub fn resource(name: &str) -> Result<Resource, Problem> {
     match serde_json::from_value(json!(name)) {
         Ok(what) => Ok(what),

@@ -14,8 +14,7 @@ pub fn object(body: Value) -> Result<Parameters, Problem> {
     }
 }
 
-/// Ignores a body that is empty or a list. Ganeti's client sends tags both in the URL, where they take effect, and in
-/// the body.
+/// Ignores a body that is empty or a list. Ganeti's client repeats there the tags of the URL, which take effect.
 pub fn ignored(body: Value) -> Result<Parameters, Problem> {
     match body {
         Value::Null | Value::Array(_) => Ok(Parameters::new()),

@@ -225,10 +225,7 @@ fn is_name(name: &str) -> bool {
 }
 
 /// Returns the users file `text` with this user's password and role set, or with the user removed if `user` is `None`.
-/// Other lines are preserved.
-///
-/// # Errors
-/// The name is invalid, or the password is empty or cannot be hashed.
+/// Other lines are preserved. Fails for an invalid name or an empty password.
 pub fn with_user(text: &str, name: &str, user: Option<(&str, Role)>) -> Result<String, String> {
     if !is_name(name) {
         return Err(format!("invalid user name '{name}': it may contain only letters, digits and {NAME_PUNCTUATION}"));

@@ -207,8 +207,7 @@ fn details(text: &mut String, node: &str, report: &ReplicaReport, paint: Paint) 
     }
 }
 
-/// Formats a progress bar such as `[=======>............] sync'ed: 41.2% (44032/65536)K`, with the remaining and total
-/// amounts.
+/// Formats a progress bar such as `[=======>............] sync'ed: 41.2% (44032/65536)K`, with the remainder and total.
 fn bar(what: &str, done: u64, total: u64) -> String {
     let done = done.min(total);
     // Tenths of a percent, rounded down, so that 100.0% appears only at completion.

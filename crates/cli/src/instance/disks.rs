@@ -20,12 +20,10 @@ pub(crate) struct ReplaceArgs {
     /// Recreate the replicas on the current secondary node
     #[arg(short = 's', long)]
     on_secondary: bool,
-    /// Recreate the replicas on the primary node. The instance moves to its secondary node meanwhile, live if it is
-    /// running
+    /// Recreate the replicas on the primary node. The instance moves to its secondary node meanwhile, live if it runs
     #[arg(short = 'p', long)]
     on_primary: bool,
-    /// Recreate the secondary's replicas if they have failed. Replicas that are merely out of sync catch up by
-    /// themselves
+    /// Recreate the secondary's replicas if they have failed. Those that are merely out of sync catch up by themselves
     #[arg(short = 'a', long)]
     auto: bool,
     /// Choose the node with the most free space as the new secondary; the allocator name is ignored

@@ -371,8 +371,7 @@ impl State {
         self.instances.insert(id, instance);
     }
 
-    /// Prepares the in-sync set for `node` to become primary: records its current boot, and removes members on dead
-    /// nodes.
+    /// Prepares the in-sync set for `node` to become primary: records its boot, and removes members on dead nodes.
     pub(super) fn prepare_members(&self, mirror: &mut Mirror, node: NodeId) {
         if let Some(own) = mirror.replicas.values_mut().find(|replica| replica.node == node) {
             own.member = Some(self.boot(node));
@@ -403,8 +402,7 @@ impl State {
         }
     }
 
-    /// Checks that an instance's disks match its template and nodes. `old` lists its previous disks, some of which may
-    /// remain.
+    /// Checks that an instance's disks match its template and nodes. `old` lists its previous disks, which may remain.
     pub(super) fn check_new_mirrors(&self, new: &Instance, old: &[Disk]) -> Result<(), Rejection> {
         for disk in &new.disks {
             let Some(mirror) = &disk.mirror else {

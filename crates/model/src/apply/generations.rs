@@ -122,8 +122,7 @@ impl State {
         if self.wants_ha() && self.unarmed_node(mirror).is_none() { MirrorMode::Strict } else { MirrorMode::Manual }
     }
 
-    /// Brings every disk into the mode it should be in. A mode change increments the disk's version like any other
-    /// change.
+    /// Brings every disk into the mode it should be in. A mode change increments the disk's version too.
     pub(super) fn update_mirror_modes(&mut self) {
         let mirrors = || self.instances.values().flat_map(Instance::mirrors);
         if mirrors().all(|mirror| mirror.mode == self.mode_of(mirror)) {
@@ -242,8 +241,7 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Ends a node's generation. Its replicas leave the in-sync sets that have another member, and its migrations are
-    /// cancelled.
+    /// Ends a node's generation and its migrations. Its replicas leave the in-sync sets that have another member.
     pub(super) fn mark_dead(&mut self, id: NodeId) {
         let n = self.incarnation.n;
         let Some(node) = self.nodes.get_mut(&id) else { return };

@@ -31,10 +31,7 @@ use crate::ids::Timestamp;
 use crate::state::State;
 
 impl State {
-    /// Applies a proposal. On rejection the state is as it was.
-    ///
-    /// # Errors
-    /// [`Rejection`], the same on every node.
+    /// Applies a proposal. On rejection the state is as it was. Every node gives the same result.
     pub fn apply(&mut self, proposal: &Proposal) -> Result<Vec<Applied>, Rejection> {
         // Every command validates before it mutates, so a single command needs no copy for rollback.
         if let [command] = proposal.commands.as_slice() {

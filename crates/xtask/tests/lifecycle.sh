@@ -2,7 +2,7 @@
 # Tests the package lifecycle: install, upgrade, remove, purge. Runs the real dpkg on a tmpfs overlay of the host's root
 # file system, in namespaces that disappear when this script exits.
 #
-# usage: unshare --mount --pid --net --uts --fork --kill-child sh life.sh OLD.deb NEW.deb DIR
+# usage: unshare --mount --pid --net --uts --fork --kill-child sh lifecycle.sh OLD.deb NEW.deb DIR
 #
 # DIR must be empty and is left empty. All paths are absolute.
 set -eu
@@ -20,9 +20,9 @@ if [ "${1:-}" != inside ]; then
 	mount -t tmpfs tmpfs tmp
 	cp "$1" tmp/old.deb
 	cp "$2" tmp/new.deb
-	cp "$0" tmp/life.sh
+	cp "$0" tmp/lifecycle.sh
 	export PATH=/usr/sbin:/usr/bin:/sbin:/bin
-	exec chroot . sh /tmp/life.sh inside
+	exec chroot . sh /tmp/lifecycle.sh inside
 fi
 
 step() { echo "--- $*"; }
