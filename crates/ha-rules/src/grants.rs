@@ -204,7 +204,7 @@ impl Grants {
     #[cfg(feature = "mutants")]
     pub fn with(mut self, mutant: Option<Mutant>) -> Self {
         self.broken = mutant.into();
-        if self.broken.is(Mutant::NoFenceWait) {
+        if self.broken.is(Mutant::NoTermBarrier) {
             self.barrier = Barrier::Done(Now::ZERO);
         }
         self
@@ -419,7 +419,7 @@ impl Grants {
     fn grant(&mut self, begun: Now, request: Request, out: &mut Vec<Effect>) {
         let Request { node, generation, q, .. } = request;
         let known = self.nodes.as_ref().and_then(|nodes| nodes.get(&node)).copied();
-        let unknown_is_fine = self.broken.is(Mutant::GrantBeforeOffice) && self.nodes.is_none();
+        let unknown_is_fine = self.broken.is(Mutant::GrantBeforeTerm) && self.nodes.is_none();
         let standing = match known {
             Some(standing) => standing,
             None if unknown_is_fine => NodeStanding { generation, dead: false, armed: false },
@@ -430,7 +430,7 @@ impl Grants {
             return;
         }
         // A generation that is not in the state will retry. One that is about to be declared dead gets nothing (L7).
-        let is_expired = self.expired.get(&node) == Some(&generation) && !self.broken.is(Mutant::GrantToCondemned);
+        let is_expired = self.expired.get(&node) == Some(&generation) && !self.broken.is(Mutant::GrantAfterExpiry);
         if generation == standing.generation && !is_expired {
             let renewals = self.renewals.entry(node).or_default();
             renewals.granted = renewals.granted.max(Some(begun));
@@ -451,7 +451,7 @@ impl Grants {
                 continue;
             }
             match &self.proof {
-                Some((begun, voters)) if *begun >= expiry || self.broken.is(Mutant::CondemnUnproved) => {
+                Some((begun, voters)) if *begun >= expiry || self.broken.is(Mutant::ExpiryUnproved) => {
                     due.push((node, generation, voters.iter().copied().collect()));
                 }
                 _ => unproved = true,
@@ -479,7 +479,7 @@ impl Grants {
 
     /// Starts a round if requests are waiting, or if `needed` for an expiry.
     fn begin_round(&mut self, now: Now, needed: bool, out: &mut Vec<Effect>) {
-        if self.nodes.is_none() && !self.broken.is(Mutant::GrantBeforeOffice) {
+        if self.nodes.is_none() && !self.broken.is(Mutant::GrantBeforeTerm) {
             return self.drop_stale_requests(now);
         }
         if let Some(round) = self.round.take_if(|round| now >= round.begun + self.times.renew * 2) {

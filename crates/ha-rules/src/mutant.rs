@@ -14,13 +14,13 @@ pub enum Mutant {
     /// L2: a request joins the round that is in flight, which began before the request was sent.
     JoinsRoundInFlight,
     /// L5: leases are granted before the entry that begins the master term is applied.
-    GrantBeforeOffice,
+    GrantBeforeTerm,
     /// L6: the term barrier is skipped.
-    NoFenceWait,
+    NoTermBarrier,
     /// L7: a generation that is about to be declared dead still gets leases.
-    GrantToCondemned,
+    GrantAfterExpiry,
     /// L7: nodes are declared dead without a round that proves this master's connectivity.
-    CondemnUnproved,
+    ExpiryUnproved,
     /// L4: a lease is counted from the arrival of the grant.
     RenewedByAnswering,
     /// L8: a paused guest resumes on any new lease.

@@ -37,7 +37,7 @@ fn a_lease_needs_a_round_that_began_after_it_was_asked_for() {
 #[test]
 fn nothing_is_granted_before_the_master_term_begins() {
     caught(
-        Mutant::GrantBeforeOffice,
+        Mutant::GrantBeforeTerm,
         "
        0  voters 1             | barrier 1
       10  renew 1 4 1          |
@@ -148,8 +148,8 @@ const SILENCE: &str = "
 
 #[test]
 fn a_silent_nodes_lease_expires_only_after_a_confirmed_round() {
-    caught(Mutant::CondemnUnproved, SILENCE);
-    caught(Mutant::GrantToCondemned, SILENCE);
+    caught(Mutant::ExpiryUnproved, SILENCE);
+    caught(Mutant::GrantAfterExpiry, SILENCE);
 }
 
 /// Node 3 confirmed the old master 400 ms before the barrier reached it, so no node can be declared dead before 410 −
@@ -174,7 +174,7 @@ const TERM_BARRIER: &str = "
 
 #[test]
 fn what_older_masters_granted_is_waited_out() {
-    caught(Mutant::NoFenceWait, TERM_BARRIER);
+    caught(Mutant::NoTermBarrier, TERM_BARRIER);
 }
 
 #[test]

@@ -84,7 +84,7 @@ fn messages_that_are_late() {
 }
 
 /// Removing any one rule lets a node be declared dead while it has a lease, which shows that these models are large
-/// enough to need it. [`Mutant::CondemnUnproved`] is the exception: that rule spares nodes that a master can't hear,
+/// enough to need it. [`Mutant::ExpiryUnproved`] is the exception: that rule spares nodes that a master can't hear,
 /// and I6 holds without it.
 #[test]
 fn every_rule_is_needed() {
@@ -93,9 +93,9 @@ fn every_rule_is_needed() {
         (Mutant::VoterForgets, Size { restarts: 1, ..election(2, 0) }),
         (Mutant::GrantWithoutRound, election(3, 0)),
         (Mutant::JoinsRoundInFlight, LATE),
-        (Mutant::GrantBeforeOffice, election(3, 0)),
-        (Mutant::NoFenceWait, election(3, 0)),
-        (Mutant::GrantToCondemned, election(3, 0)),
+        (Mutant::GrantBeforeTerm, election(3, 0)),
+        (Mutant::NoTermBarrier, election(3, 0)),
+        (Mutant::GrantAfterExpiry, election(3, 0)),
         (Mutant::RenewedByAnswering, LATE),
     ];
     for (rule, size) in rules {
@@ -106,7 +106,7 @@ fn every_rule_is_needed() {
 
 #[test]
 fn safety_does_not_depend_on_the_proof_of_the_network() {
-    holds("without CondemnUnproved", Size { without: Some(Mutant::CondemnUnproved), ..election(3, 0) });
+    holds("without ExpiryUnproved", Size { without: Some(Mutant::ExpiryUnproved), ..election(3, 0) });
 }
 
 /// Models with about a million states.

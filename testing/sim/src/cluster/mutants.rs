@@ -73,7 +73,7 @@ fn a_voter_that_confirms_any_term() {
 /// The node is reconnected while its death is pending in the Raft log.
 #[test]
 fn a_grant_after_the_lease_expiry() {
-    by_script("I6", Mutant::GrantToCondemned, |world| {
+    by_script("I6", Mutant::GrantAfterExpiry, |world| {
         isolate(world, 1);
         world.log_slow = world.now + 3 * SECOND;
         try_pass(world, 2 * SECOND)?;
@@ -94,7 +94,7 @@ macro_rules! by_chance {
 by_chance! {
     a_voter_that_forgets: mutant = Mutant::VoterForgets, I6;
     a_grant_without_a_round: mutant = Mutant::GrantWithoutRound, I6;
-    a_master_without_a_term_barrier: mutant = Mutant::NoFenceWait, I6;
+    a_master_without_a_term_barrier: mutant = Mutant::NoTermBarrier, I6;
     a_node_that_is_armed_before_it_knows: flaw = Flaw::ArmedBeforeItKnows, I8;
     a_reset_that_is_sent_twice: flaw = Flaw::AnyRpcRepeated, I14;
 }
@@ -103,6 +103,6 @@ mod long {
     use super::*;
 
     by_chance! {
-        a_grant_before_the_master_term: mutant = Mutant::GrantBeforeOffice, I6;
+        a_grant_before_the_master_term: mutant = Mutant::GrantBeforeTerm, I6;
     }
 }
