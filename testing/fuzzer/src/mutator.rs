@@ -67,8 +67,7 @@ impl Mutator {
         &of[self.below(of.len())]
     }
 
-    /// Returns a repetition count for something of `size` bytes. Each order of magnitude up to [`Self::growth`] is
-    /// equally likely.
+    /// Returns how often to repeat `size` bytes. Each order of magnitude up to [`Self::growth`] is equally likely.
     pub fn repetitions(&mut self, size: usize) -> usize {
         (self.growth >> self.below(self.growth.ilog2() as usize)) / size.max(1) + 2
     }

@@ -1,6 +1,7 @@
 //! Access to a node's daemon API from outside the lab.
 
 use cli::client::{CallError, Client};
+use protocol::disks::DiskReport;
 use protocol::wire::{NodeStatus, Request};
 use serde::de::DeserializeOwned;
 use tokio::runtime::Runtime;
@@ -27,8 +28,19 @@ impl Api {
         self.runtime.block_on(self.client.call(request))
     }
 
+    /// Returns the status of the named instances' mirrored disks, or of all.
+    pub fn disks(&self, names: &[&str]) -> Result<Vec<DiskReport>, CallError> {
+        self.call(&Request::Disks { names: names.iter().map(|name| (*name).to_owned()).collect() })
+    }
+
     /// Returns the node's status.
     pub fn status(&self) -> Result<NodeStatus, CallError> {
         self.call(&Request::Status)
     }
+}
+
+/// Returns whether both replicas of a disk are in the in-sync set and up to date.
+pub fn is_in_sync(disk: &DiskReport) -> bool {
+    let mut reports = disk.replicas.iter().map(|replica| replica.report.as_ref());
+    disk.in_sync.len() == 2 && reports.all(|report| report.is_some_and(|report| report.state == "UpToDate"))
 }

@@ -213,8 +213,7 @@ fn faults(fault: Fault, only: &[Operation], by: Duration) -> DiskFaults {
     DiskFaults { read: of(Operation::Read), write: of(Operation::Write), sync: of(Operation::Sync), ..good }
 }
 
-/// Executes a `lab` command. `exec` requires a single-threaded process, because it leaves terminal signals to the
-/// command that it runs.
+/// Executes a `lab` command. `exec` leaves terminal signals to its command, so it needs a single-threaded process.
 pub fn run(args: LabArgs) -> anyhow::Result<ExitCode> {
     let mut config = Config::default();
     if let Some(dir) = args.dir {

@@ -45,8 +45,7 @@ pub struct Config {
     pub binary: PathBuf,
     /// The command that a node's init runs: the guard, which starts the daemon.
     pub daemon: Vec<String>,
-    /// Whether the state directories of the nodes and the witness are on disks with fault injection. A killed node then
-    /// loses its unsynced writes.
+    /// Whether the state directories are on disks with fault injection. A killed node then loses unsynced writes.
     pub faulty_disks: bool,
     /// If set, the nodes (but not the witness) are emulated machines.
     pub emulated: Option<Emulated>,
@@ -73,8 +72,7 @@ pub(crate) fn require_root() -> Result<(), Error> {
     if Uid::effective().is_root() { Ok(()) } else { Err(Error::NotRoot) }
 }
 
-/// A running lab. A lab started with [`up`](Lab::up) is torn down on drop, including on a panic, unless it is
-/// [kept](Lab::keep).
+/// A running lab. One from [`up`](Lab::up) is torn down on drop, also on a panic, unless it is [kept](Lab::keep).
 #[derive(Debug)]
 pub struct Lab {
     files: Files,
@@ -199,7 +197,7 @@ impl Lab {
         };
         if let Some(record) = Record::load(&self.files)? {
             terminate(&record.processes(), Signal::SIGKILL, Duration::ZERO)
-                .map_err(Error::process("end", "the lab"))?;
+                .map_err(Error::process("kill", "the lab"))?;
             clear(&self.files)?;
             fs::remove_dir(self.files.dir()).map_err(Error::file("remove", self.files.dir()))?;
         }
@@ -260,6 +258,16 @@ impl Lab {
         Ok(members.into_iter().filter_map(status).collect())
     }
 
+    /// Returns the names of the nodes and the witness.
+    pub fn members(&self) -> Result<Vec<String>, Error> {
+        Ok(self.status()?.into_iter().map(|status| status.name).filter(|name| name != layout::CLIENT).collect())
+    }
+
+    /// Runs a shell command that must succeed on a node, and returns its output.
+    pub(crate) fn run_checked(&self, node: &str, line: &str) -> Result<String, Error> {
+        Ok(self.node(node)?.command(["sh", "-c", line]).checked()?.stdout)
+    }
+
     /// Kills a node, simulating a power failure. Its files remain, except for unsynced writes to a disk with [fault
     /// injection](Config::faulty_disks).
     pub fn kill(&self, name: &str) -> Result<(), Error> {
@@ -273,18 +281,23 @@ impl Lab {
     }
 
     fn cut_power(&self, name: &str, seed: Option<u64>) -> Result<(), Error> {
-        self.kill_member(name, |switch, member, process| {
+        self.update(|record| {
+            let switch = switch(record)?;
+            let member = record.member_mut(name)?;
+            let process = member.running().ok_or_else(|| Error::NotRunning(name.to_owned()))?;
             let disk = match (member.disk, seed) {
                 (Some(_), seed) => {
                     // Unplug first, so that no peer sees how the node reacts to losing its disk.
-                    links::unplug(switch, name)?;
+                    links::unplug(&switch, name)?;
                     faultfs::send_request(&self.files, name, &DiskRequest::LosePower(seed))
                 }
                 (None, None) => Ok(()),
                 (None, Some(_)) => return Err(Error::NoFaultyDisks),
             };
-            terminate(&[process], Signal::SIGKILL, Duration::ZERO).map_err(Error::process("end", name))?;
-            disk
+            terminate(&[process], Signal::SIGKILL, Duration::ZERO).map_err(Error::process("kill", name))?;
+            disk?;
+            member.process = None;
+            links::unplug(&switch, name)
         })
     }
 
@@ -299,26 +312,11 @@ impl Lab {
         } else {
             let process = member.running().ok_or_else(|| Error::NotRunning(name.to_owned()))?;
             terminate(&[process], Signal::SIGTERM, SHUTDOWN_TIMEOUT + 2 * DAEMON_STOP_TIMEOUT)
-                .map_err(Error::process("end", name))?;
+                .map_err(Error::process("stop", name))?;
         }
         self.update(|record| {
             record.member_mut(name)?.process = None;
             links::unplug(&switch(record)?, name)
-        })
-    }
-
-    fn kill_member(
-        &self,
-        name: &str,
-        how: impl FnOnce(&NetNs, &Member, Process) -> Result<(), Error>,
-    ) -> Result<(), Error> {
-        self.update(|record| {
-            let switch = switch(record)?;
-            let member = record.member_mut(name)?;
-            let process = member.running().ok_or_else(|| Error::NotRunning(name.to_owned()))?;
-            how(&switch, member, process)?;
-            member.process = None;
-            links::unplug(&switch, name)
         })
     }
 
@@ -362,8 +360,8 @@ impl Lab {
             let member = record.member_mut(name)?;
             change(member);
             links::apply(&switch, name, member.public, member.replication)?;
-            let ways = links::delayed_links(member);
-            relay::restart(&self.files, record, name, ways)
+            let delayed = links::delayed_links(member);
+            relay::restart(&self.files, record, name, delayed)
         })
     }
 
@@ -377,12 +375,7 @@ impl Lab {
         // There is no notification when a Unix socket starts listening, so poll.
         while UnixStream::connect(node.api_socket()?).is_err() {
             if Instant::now() > deadline {
-                return Err(Error::Timeout {
-                    what: "daemon listening".to_owned(),
-                    node: name.to_owned(),
-                    after: DAEMON_START_TIMEOUT,
-                    seen: tail(&node.daemon_log()),
-                });
+                return Err(Error::timeout("daemon listening", name, DAEMON_START_TIMEOUT, tail(&node.daemon_log())));
             }
             thread::sleep(POLL_INTERVAL);
         }
@@ -390,11 +383,10 @@ impl Lab {
     }
 
     fn record(&self) -> Result<Record, Error> {
-        Record::load(&self.files)?.ok_or_else(|| Error::NoLab(self.files.dir().to_owned()))
+        Record::require(&self.files)
     }
 
-    /// Updates the record under the lab's lock. The record is saved even if `change` fails, so that partial progress is
-    /// not lost.
+    /// Updates the record under the lab's lock. It is saved even if `change` fails, to keep partial progress.
     fn update<T>(&self, change: impl FnOnce(&mut Record) -> Result<T, Error>) -> Result<T, Error> {
         let none = || Error::NoLab(self.files.dir().to_owned());
         let _lock = DirLock::acquire(self.files.dir())?.ok_or_else(none)?;
@@ -425,11 +417,11 @@ impl Lab {
                 Role::Switch => links::build_switch(&inside)?,
                 Role::Node | Role::Client => links::connect(&switch(record)?, member, &inside)?,
             }
-            let ways = links::delayed_links(member);
+            let delayed = links::delayed_links(member);
             let machine = member.machine.zip(member.address).map(|(machine, address)| machine.command(name, address));
             let restart = machine.is_none();
             let is_node = member.role == Role::Node;
-            relay::restart(&self.files, record, name, ways)?;
+            relay::restart(&self.files, record, name, delayed)?;
             if has_disk {
                 faultfs::send_request(&self.files, name, &DiskRequest::Mount(process.pid))?;
             }
@@ -481,9 +473,8 @@ impl Record {
             relay: None,
             machine: None,
         };
-        let (client, address) = layout::client();
-        let mut members =
-            vec![member(SWITCH.to_owned(), Role::Switch, None), member(client, Role::Client, Some(address))];
+        let client = member(layout::CLIENT.to_owned(), Role::Client, Some(layout::CLIENT_ADDRESS));
+        let mut members = vec![member(SWITCH.to_owned(), Role::Switch, None), client];
         for (index, (name, address)) in layout::nodes(config.nodes, config.witness).into_iter().enumerate() {
             let emulated = config.emulated.as_ref().filter(|_| index < usize::from(config.nodes));
             let machine = emulated.map(|emulated| Machine::new(emulated.xen, index, config.nodes));
@@ -517,12 +508,11 @@ fn clear_leftovers(files: &Files) -> Result<(), Error> {
         _ => {}
     }
     terminate(&record.processes(), Signal::SIGKILL, Duration::ZERO)
-        .map_err(Error::process("end", "the remains of a lab"))?;
+        .map_err(Error::process("kill", "the processes of an earlier lab"))?;
     clear(files)
 }
 
-/// Empties the directory. The record is removed last, so that the directory is still recognised as a lab after an
-/// interruption.
+/// Empties the directory. The record goes last, so that an interruption leaves a recognisable lab.
 fn clear(files: &Files) -> Result<(), Error> {
     let failed = |path: &Path| Error::file("remove", path.to_owned());
     let record = files.record();

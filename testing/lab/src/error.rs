@@ -65,9 +65,6 @@ pub enum Error {
     /// A file that guests need has not been built.
     #[error("{0} is missing; run 'make guest'")]
     NoGuests(PathBuf),
-    /// The operation is supported only on namespace nodes.
-    #[error("{0} is an emulated machine: the lab can't do this with it")]
-    Emulated(String),
     /// A file system operation failed.
     #[error("can't {action} {}", path.display())]
     File {
@@ -156,6 +153,10 @@ impl Error {
     pub(crate) fn process(action: &'static str, node: &str) -> impl FnOnce(io::Error) -> Error {
         let node = node.to_owned();
         move |source| Error::Process { action, node, source }
+    }
+
+    pub(crate) fn timeout(what: impl Into<String>, node: &str, after: Duration, seen: String) -> Error {
+        Error::Timeout { what: what.into(), node: node.to_owned(), after, seen }
     }
 
     pub(crate) fn exec(node: &str, command: &str) -> impl FnOnce(io::Error) -> Error {

@@ -83,6 +83,17 @@ impl Exec {
         self.spawn()?.finish(timeout)
     }
 
+    /// Like [`Self::output`], but a non-zero exit code is an error.
+    pub(crate) fn checked(self) -> Result<Output, Error> {
+        let command = format!("{} on {}", self.line(), self.node.name);
+        let output = self.output()?;
+        if output.status.success() {
+            Ok(output)
+        } else {
+            Err(Error::Program { command, message: output.stdout + &output.stderr })
+        }
+    }
+
     /// Starts the command without waiting for it.
     pub fn spawn(mut self) -> Result<Running, Error> {
         let input = std::mem::take(&mut self.input);
@@ -138,8 +149,7 @@ impl Exec {
     }
 }
 
-/// Returns the environment inside a node. It is fixed, for reproducibility; only the logging and `CARDUME_*` variables
-/// are inherited.
+/// Returns a node's environment. For reproducibility, only the logging and `CARDUME_*` variables are inherited.
 pub(crate) fn environment() -> Vec<(OsString, OsString)> {
     let path = format!("{BIN}:{PATH}");
     let fixed = [("PATH", path.as_str()), ("HOME", "/root"), ("USER", "root"), ("LANG", "C.UTF-8")];
@@ -187,20 +197,15 @@ impl Running {
         // A background child may keep the pipes open, so stop reading when they go idle.
         let received = |from: mpsc::Receiver<Vec<u8>>| {
             let mut bytes = Vec::new();
-            let patience = || OUTPUT_IDLE_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()));
-            while let Ok(more) = from.recv_timeout(patience()) {
+            let idle_timeout = || OUTPUT_IDLE_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()));
+            while let Ok(more) = from.recv_timeout(idle_timeout()) {
                 bytes.extend(more);
             }
             String::from_utf8_lossy(&bytes).into_owned()
         };
         let (stdout, stderr) = (received(stdout), received(stderr));
         if !ended {
-            return Err(Error::Timeout {
-                what: format!("end of '{}'", self.line),
-                node: self.node.clone(),
-                after: timeout,
-                seen: format!("{stdout}{stderr}"),
-            });
+            return Err(Error::timeout(format!("end of '{}'", self.line), &self.node, timeout, stdout + &stderr));
         }
         let status = self.child.wait().map_err(failed)?;
         coverage::record(&self.line, status);

@@ -1,9 +1,11 @@
 //! Forming a cluster from a lab's nodes, with the commands that an administrator would type.
 
+use std::fmt::Debug;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use protocol::wire::{NodeLease, Request};
+use protocol::wire::{NodeLease, NodeStatus, Request};
+use serde::de::DeserializeOwned;
 
 use crate::{Api, Error, Lab};
 
@@ -14,16 +16,14 @@ const VOTERS_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The `gnt-node add` options for a witness.
-pub const WITNESS: [&str; 2] = ["--master-capable=no", "--vm-capable=no"];
+const WITNESS: [&str; 2] = ["--master-capable=no", "--vm-capable=no"];
 
 impl Lab {
     /// Forms a cluster: runs `gnt-cluster init` with these options on node01, then adds the other nodes and the
     /// witness. Disks are mirrored over the replication network. Returns once the voters are assigned and, if there are
     /// at least three, the nodes are armed.
     pub fn form(&self, init: &[&str]) -> Result<(), Error> {
-        let members: Vec<String> =
-            self.status()?.into_iter().map(|s| s.name).filter(|name| *name != crate::layout::CLIENT).collect();
-        self.form_of(&members, init)
+        self.form_of(&self.members()?, init)
     }
 
     /// Like [`Self::form`], but with only the given members.
@@ -35,11 +35,7 @@ impl Lab {
         let replication = node.replication_address().to_string();
         // All nodes share the host's disk, which is too small for preallocated replicas.
         let usual = ["gnt-cluster", "init", "-s", &replication, "-D", "drbd:sparse=yes"];
-        let line = [&usual, init, &["cluster01"]].concat();
-        let output = node.exec(line.iter().copied())?;
-        if !output.status.success() {
-            return Err(Error::Program { command: line.join(" "), message: output.stderr });
-        }
+        node.command([&usual, init, &["cluster01"]].concat()).checked()?;
         for name in members.iter().filter(|name| *name != "node01") {
             let options: &[&str] = if name == "witness" { &WITNESS } else { &[] };
             self.add_node("node01", name, options)?;
@@ -61,10 +57,7 @@ impl Lab {
         adding.read_until("cardume join ", ADD_NODE_TIMEOUT)?;
         let rest = adding.read_until("\n", ADD_NODE_TIMEOUT)?;
         let join = ["cardume", "join"].into_iter().chain(rest.split_whitespace());
-        let joined = self.node(name)?.exec(join)?;
-        if !joined.status.success() {
-            return Err(Error::Program { command: format!("cardume join on {name}"), message: joined.stderr });
-        }
+        self.node(name)?.command(join).checked()?;
         let (status, output) = adding.finish(ADD_NODE_TIMEOUT)?;
         if status.success() { Ok(()) } else { Err(Error::Program { command: line.join(" "), message: output }) }
     }
@@ -77,21 +70,8 @@ impl Lab {
 
     /// Waits until `on` reports every node except the witness as armed.
     pub fn wait_for_arming(&self, on: &str) -> Result<(), Error> {
-        let api = Api::of(&self.node(on)?)?;
-        let deadline = Instant::now() + VOTERS_TIMEOUT;
-        loop {
-            let leases = api.call::<Vec<NodeLease>>(&Request::HaStatus);
-            let is_ready = |lease: &NodeLease| lease.armed || lease.node == "witness";
-            if leases.as_ref().is_ok_and(|leases| leases.iter().all(is_ready)) {
-                return Ok(());
-            }
-            if Instant::now() > deadline {
-                let (what, node) = ("every node armed".to_owned(), on.to_owned());
-                return Err(Error::Timeout { what, node, after: VOTERS_TIMEOUT, seen: format!("{leases:?}") });
-            }
-            // The API has no notification for this, so poll.
-            thread::sleep(POLL_INTERVAL);
-        }
+        let are_armed = |leases: &Vec<NodeLease>| leases.iter().all(|lease| lease.armed || lease.node == "witness");
+        self.poll(on, "every node armed", VOTERS_TIMEOUT, &Request::HaStatus, are_armed)
     }
 
     /// Polls a node's status until `holds` is true, retrying while the daemon does not respond.
@@ -100,18 +80,28 @@ impl Lab {
         name: &str,
         what: &str,
         timeout: Duration,
-        holds: impl Fn(&protocol::wire::NodeStatus) -> bool,
+        holds: impl Fn(&NodeStatus) -> bool,
+    ) -> Result<(), Error> {
+        self.poll(name, what, timeout, &Request::Status, holds)
+    }
+
+    fn poll<T: DeserializeOwned + Debug>(
+        &self,
+        name: &str,
+        what: &str,
+        timeout: Duration,
+        request: &Request,
+        holds: impl Fn(&T) -> bool,
     ) -> Result<(), Error> {
         let api = Api::of(&self.node(name)?)?;
         let deadline = Instant::now() + timeout;
         loop {
-            let status = api.status();
-            if status.as_ref().is_ok_and(&holds) {
+            let reply = api.call::<T>(request);
+            if reply.as_ref().is_ok_and(&holds) {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                let (what, node) = (what.to_owned(), name.to_owned());
-                return Err(Error::Timeout { what, node, after: timeout, seen: format!("{status:?}") });
+                return Err(Error::timeout(what, name, timeout, format!("{reply:?}")));
             }
             thread::sleep(POLL_INTERVAL);
         }

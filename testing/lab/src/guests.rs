@@ -58,8 +58,7 @@ impl Guests {
         ["--os-search-path".to_owned(), self.os_dir.display().to_string()]
     }
 
-    /// Returns the daemon options that search the same directories as [`find`](Self::find), so that a definition built
-    /// later is found too.
+    /// Returns daemon options that search where [`find`](Self::find) does, so that a later build is found too.
     pub(crate) fn search_options() -> [String; 2] {
         let directories: Vec<String> = search_path().iter().map(|directory| directory.display().to_string()).collect();
         ["--os-search-path".to_owned(), directories.join(":")]
@@ -67,8 +66,7 @@ impl Guests {
 
     /// Returns the `-H` value for `gnt-cluster init`: guests boot the lab's kernel with their own disk as root.
     pub fn parameters(&self) -> String {
-        // An emulated Intel CPU is not affected by Meltdown, and page table isolation would flush its TLB on every
-        // system call.
+        // An emulated CPU is immune to Meltdown, and page table isolation would flush its TLB on every system call.
         format!(
             "kvm:kernel_path={KERNEL_DIR}/vmlinuz,initrd_path={KERNEL_DIR}/initrd.img,root_path=/dev/vda,kernel_args=ro quiet nopti"
         )

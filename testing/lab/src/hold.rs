@@ -1,4 +1,4 @@
-//! Holds a daemon at a named fault point, so that a fault can be injected exactly there. `node::fault` lists the names.
+//! Holds a daemon at a named fault point, to inject a fault exactly there. `agent::fault` lists the names.
 
 use std::fs;
 use std::path::PathBuf;
@@ -54,8 +54,7 @@ pub struct Hold {
 }
 
 impl Hold {
-    /// Waits until the daemon reaches the point. Returns false on timeout, or if `command`, which should lead there,
-    /// exits first.
+    /// Waits until the daemon reaches the point. Returns false on timeout, or if `command` exits first.
     pub fn reached(&self, timeout: Duration, mut command: Option<&mut Running>) -> bool {
         let deadline = Instant::now() + timeout;
         while !self.reached.exists() {

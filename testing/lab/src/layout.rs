@@ -11,7 +11,7 @@ pub(crate) const MAX_NODES: u8 = 100;
 pub(crate) const SWITCH: &str = "switch";
 /// The namespace from which a cluster is observed.
 pub(crate) const CLIENT: &str = "client";
-const CLIENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 100);
+pub(crate) const CLIENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 100);
 
 /// Names with an address but no namespace: the master IP and the demo's guests.
 const OTHER_HOSTS: [(&str, Ipv4Addr); 4] = [
@@ -39,14 +39,14 @@ pub(crate) fn nodes(count: u8, witness: bool) -> Vec<(String, Ipv4Addr)> {
     nodes
 }
 
+/// Returns the other of node01 and node02.
+pub fn other_node(node: &str) -> &'static str {
+    if node == "node01" { "node02" } else { "node01" }
+}
+
 /// Returns the address of a name that has no namespace.
 pub(crate) fn other_host(name: &str) -> Option<Ipv4Addr> {
     OTHER_HOSTS.iter().find(|(other, _)| *other == name).map(|(_, address)| *address)
-}
-
-/// Returns the client's name and address.
-pub(crate) fn client() -> (String, Ipv4Addr) {
-    (CLIENT.to_owned(), CLIENT_ADDRESS)
 }
 
 /// Returns a node's address on the replication network.
@@ -93,7 +93,6 @@ impl Files {
     pub fn shared(&self) -> PathBuf {
         self.0.join("shared")
     }
-    /// A member's directory.
     pub fn of(&self, member: &str) -> PathBuf {
         self.0.join(member)
     }

@@ -1,5 +1,4 @@
-//! A complete cluster on one host. Each node is a set of namespaces with its own small init, connected to an isolated
-//! switch.
+//! A complete cluster on one host. Each node is a set of namespaces with its own init, on an isolated switch.
 //!
 //! ```text
 //!   node01            node02            witness           client
@@ -55,6 +54,7 @@ mod machine;
 mod migration;
 mod mounts;
 mod node;
+mod output;
 mod parts;
 mod pdu;
 pub mod probe;
@@ -68,21 +68,23 @@ mod takeover;
 mod thesis;
 pub mod torture;
 mod verify;
+mod wait;
 
-pub use api::Api;
+pub use api::{Api, is_in_sync};
 pub use cluster::{Config, Lab};
 pub use emulated::Emulated;
 pub use error::Error;
 pub use exec::{Exec, Output, Running};
 pub use faultfs::{DiskFault, DiskFaults};
-pub use form::WITNESS;
 pub use forward::Forward;
 pub use guests::Guests;
 pub use hold::Hold;
 pub use launch::entry;
+pub use layout::other_node;
 pub use links::{Link, LinkFault};
 pub use node::Node;
 pub use parts::{Part, Usage};
 pub use pty::Pty;
 pub use record::LabLock;
+pub use takeover::Moment;
 pub use verify::warnings;

@@ -109,7 +109,7 @@ pub(crate) fn connect(switch: &NetNs, member: &Member, inside: &NetNs) -> Result
     let node = member.role == Role::Node;
     let end = if node { "up0" } else { "eth0" };
     unplug(switch, &member.name)?;
-    let lay = |net| async move {
+    let create_ports = |net| async move {
         let net: network::Netlink = net;
         let port = lan_port(&member.name);
         veth::create(&net, &port, end, inside).await?;
@@ -123,7 +123,7 @@ pub(crate) fn connect(switch: &NetNs, member: &Member, inside: &NetNs) -> Result
         }
         Ok(())
     };
-    switch.configure(lay).map_err(Error::network("connect", &member.name))?;
+    switch.configure(create_ports).map_err(Error::network("connect", &member.name))?;
     let configure = |net| async move {
         let net: network::Netlink = net;
         link::set_up(&net, "lo").await?;

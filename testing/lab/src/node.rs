@@ -35,15 +35,8 @@ impl Node {
         Exec::new(self.clone(), args.into_iter().map(Into::into).collect())
     }
 
-    /// Builds a command to run in the node's namespaces, outside its emulated machine.
-    pub(crate) fn command_in_namespaces(&self, args: Vec<OsString>) -> Exec {
-        Exec::in_namespaces(self.clone(), args)
-    }
-
-    /// Returns whether the node is an emulated machine.
     pub(crate) fn is_emulated(&self) -> Result<bool, Error> {
-        let none = || Error::NoLab(self.files.dir().to_owned());
-        let record = Record::load(&self.files)?.ok_or_else(none)?;
+        let record = Record::require(&self.files)?;
         Ok(record.member(&self.name)?.machine.is_some())
     }
 
@@ -103,8 +96,7 @@ impl Node {
     }
 
     fn process(&self) -> Result<Process, Error> {
-        let none = || Error::NoLab(self.files.dir().to_owned());
-        let record = Record::load(&self.files)?.ok_or_else(none)?;
+        let record = Record::require(&self.files)?;
         record.member(&self.name)?.running().ok_or_else(|| Error::NotRunning(self.name.clone()))
     }
 

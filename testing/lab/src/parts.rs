@@ -64,8 +64,7 @@ pub(crate) fn guest(line: &[String]) -> Option<&str> {
     line.iter().find_map(|word| word.strip_prefix("guest=")?.split(',').next())
 }
 
-/// The vCPU time that proves that a guest has started. QEMU's setup takes about 1 ms per vCPU; the firmware's first
-/// steps take much longer.
+/// The vCPU time that proves that a guest has started. QEMU's setup takes about 1 ms, the firmware much longer.
 const STARTED_CPU_THRESHOLD: Duration = Duration::from_millis(5);
 
 /// Returns whether the guest has ever run in this process. An incoming migration or a standby has not.
@@ -76,12 +75,12 @@ pub(crate) fn has_started(pid: i32) -> bool {
     }
     let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else { return false };
     let used = |thread: fs::DirEntry| {
-        let name = fs::read_to_string(thread.path().join("comm")).ok().filter(|name| name.starts_with("CPU "))?;
+        fs::read_to_string(thread.path().join("comm")).ok().filter(|name| name.starts_with("CPU "))?;
         let used = fs::read_to_string(thread.path().join("schedstat")).ok()?;
         let nanos: u64 = used.split(' ').next()?.parse().ok()?;
-        Some((name, Duration::from_nanos(nanos)))
+        Some(Duration::from_nanos(nanos))
     };
-    threads.filter_map(|thread| used(thread.ok()?)).any(|(_, used)| used >= STARTED_CPU_THRESHOLD)
+    threads.filter_map(|thread| used(thread.ok()?)).any(|used| used >= STARTED_CPU_THRESHOLD)
 }
 
 /// The resource usage of one or more processes.
@@ -151,15 +150,12 @@ impl Node {
     }
 
     /// Returns the resident bytes of the daemon and the guard, counting each page once, which is what they would need
-    /// on a dedicated machine. Summed RSS counts the binary twice, and summed PSS attributes most of it to the lab's
-    /// other nodes.
+    /// on a dedicated machine. Summed RSS counts the binary twice; summed PSS attributes most of it to other nodes.
     pub fn resident(&self) -> Result<u64, Error> {
         let mut all = BTreeSet::new();
         for part in [Part::Daemon, Part::Guard] {
-            all.extend(
-                page_frames(self.require_part("measure", &part)?.pid)
-                    .map_err(Error::process("measure", &self.describe_part(&part)))?,
-            );
+            let pid = self.require_part("measure", &part)?.pid;
+            all.extend(page_frames(pid).map_err(Error::process("measure", &self.describe_part(&part)))?);
         }
         Ok(all.len() as u64 * PAGE_SIZE)
     }
@@ -185,11 +181,10 @@ impl Node {
         self.find(part)?.ok_or_else(none)
     }
 
-    /// Finds a process by command line and PID namespace. Parentage is no guide, because guests and daemons outlive
-    /// their parents.
+    /// Finds a process by command line and PID namespace, because guests and daemons outlive their parents.
     fn find(&self, part: &Part) -> Result<Option<Process>, Error> {
         let init = self.pid()?;
-        let failed = || Error::process("look for processes of", &self.name);
+        let failed = || Error::process("list the processes of", &self.name);
         let inside = namespace(init).map_err(failed())?;
         let is_it = |(pid, line): &(i32, Vec<String>)| {
             part.matches_command(line) && namespace(*pid).is_ok_and(|of| of == inside)
@@ -206,18 +201,16 @@ pub(crate) fn namespace(pid: i32) -> io::Result<std::path::PathBuf> {
     fs::read_link(format!("/proc/{pid}/ns/pid"))
 }
 
-/// Returns the command lines of all processes on the host that have one.
+/// Returns the arguments of a process: none if it has exited or is a kernel thread.
+pub(crate) fn command_line(pid: i32) -> Vec<String> {
+    let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    String::from_utf8_lossy(&line).split_terminator('\0').map(str::to_owned).collect()
+}
+
+/// Returns the command lines of all processes on the host.
 pub(crate) fn command_lines() -> io::Result<Vec<(i32, Vec<String>)>> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir("/proc")?.filter_map(Result::ok) {
-        let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
-        let Ok(line) = fs::read(entry.path().join("cmdline")) else { continue };
-        if !line.is_empty() {
-            let words = line.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned());
-            found.push((pid, words.collect()));
-        }
-    }
-    Ok(found)
+    let pids = fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<i32>().ok());
+    Ok(pids.map(|pid| (pid, command_line(pid))).collect())
 }
 
 const PAGE_SIZE: u64 = 4096;

@@ -40,13 +40,10 @@ pub(crate) fn listen(name: &str) -> io::Result<()> {
 
 /// Runs the fence agent, which reads one `name=value` option per line from standard input.
 pub(crate) fn agent() -> ExitCode {
-    match run_agent() {
-        Ok(code) => code,
-        Err(error) => {
-            eprintln!("{AGENT}: {error}");
-            ExitCode::FAILURE
-        }
-    }
+    run_agent().unwrap_or_else(|error| {
+        eprintln!("{AGENT}: {error}");
+        ExitCode::FAILURE
+    })
 }
 
 fn run_agent() -> io::Result<ExitCode> {

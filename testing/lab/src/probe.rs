@@ -10,10 +10,10 @@ use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex};
 
 use crate::exec::Running;
-use crate::{Error, Node};
+use crate::{Error, Lab, Node};
 
 pub use inside::{in_console, lost_writes, workload_status};
 pub use pings::{PingLoss, Pings};
@@ -58,12 +58,6 @@ struct ProbeState {
     stop: bool,
 }
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, ProbeState> {
-        self.seen.lock()
-    }
-}
-
 impl Continuity {
     /// Starts polling `guest` from `observer`.
     pub fn start(observer: &Node, guest: Ipv4Addr) -> Result<Continuity, Error> {
@@ -75,7 +69,7 @@ impl Continuity {
         let thread = thread::spawn(move || {
             // If the namespace can't be entered, callers time out for lack of responses.
             let _ = namespace.run(|| {
-                while !of_thread.lock().stop {
+                while !of_thread.seen.lock().stop {
                     let _ = poll_service(address, &of_thread);
                     thread::sleep(PROBE_INTERVAL);
                 }
@@ -84,20 +78,23 @@ impl Continuity {
         Ok(Continuity { shared, guest, thread: Some(thread) })
     }
 
+    /// Starts polling `guest` from the lab's client, and waits for `count` responses.
+    pub fn responding(lab: &Lab, guest: Ipv4Addr, count: usize, timeout: Duration) -> Result<Continuity, Error> {
+        let probe = Continuity::start(&lab.client()?, guest)?;
+        probe.wait(count, timeout)?;
+        Ok(probe)
+    }
+
     /// Waits for `count` more responses.
     pub fn wait(&self, count: usize, timeout: Duration) -> Result<(), Error> {
         let deadline = Instant::now() + timeout;
-        let mut seen = self.shared.lock();
+        let mut seen = self.shared.seen.lock();
         let wanted = seen.answers.len() + count;
         while seen.answers.len() < wanted {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                return Err(Error::Timeout {
-                    what: format!("answer of the guest at {}", self.guest),
-                    node: "client".to_owned(),
-                    after: timeout,
-                    seen: format!("{} answers before", seen.answers.len()),
-                });
+                let what = format!("answer of the guest at {}", self.guest);
+                return Err(Error::timeout(what, "client", timeout, format!("{} answers before", seen.answers.len())));
             }
             self.shared.changed.wait_for(&mut seen, left);
         }
@@ -106,22 +103,22 @@ impl Continuity {
 
     /// Returns the number of boots observed since the given time.
     pub fn boots_since(&self, since: Instant) -> usize {
-        boots_since(&self.shared.lock().answers, since).len()
+        boots_since(&self.shared.seen.lock().answers, since).len()
     }
 
     /// Takes the responses collected so far. Polling continues.
     pub fn take(&self) -> History {
-        History(std::mem::take(&mut self.shared.lock().answers))
+        History(std::mem::take(&mut self.shared.seen.lock().answers))
     }
 
     /// Stops polling and returns the responses.
     pub fn finish(mut self) -> History {
         self.stop_thread();
-        History(std::mem::take(&mut self.shared.lock().answers))
+        self.take()
     }
 
     fn stop_thread(&mut self) {
-        self.shared.lock().stop = true;
+        self.shared.seen.lock().stop = true;
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
@@ -149,7 +146,7 @@ fn poll_service(guest: SocketAddr, shared: &Shared) -> io::Result<()> {
         let (boot, counter) = line.trim().split_once(' ').ok_or(io::ErrorKind::InvalidData)?;
         let counter = counter.parse().map_err(|_| io::ErrorKind::InvalidData)?;
         let answer = Answer { at: Instant::now(), boot: boot.to_owned(), counter };
-        let mut seen = shared.lock();
+        let mut seen = shared.seen.lock();
         seen.answers.push(answer);
         shared.changed.notify_all();
         if seen.stop {
@@ -181,6 +178,11 @@ impl History {
         booted
             .map(|pair| format!("the guest has booted: boot id {} became {}", pair[0].boot, pair[1].boot))
             .or_else(|| self.lost_write())
+    }
+
+    /// Fails if the history has a [violation](Self::violation).
+    pub(crate) fn unbroken(self) -> anyhow::Result<History> {
+        self.violation().map_or(Ok(self), |violation| Err(anyhow::Error::msg(violation)))
     }
 
     /// Describes a lost acknowledged write, if the history shows one. Reboots are allowed.
@@ -239,24 +241,15 @@ impl FirstPing {
 
     /// Returns the time of the first reply.
     pub fn wait(self, timeout: Duration) -> Result<Instant, Error> {
-        self.first.recv_timeout(timeout).map_err(|_| Error::Timeout {
-            what: format!("answer of {} to a ping", self.address),
-            node: "client".to_owned(),
-            after: timeout,
-            seen: String::new(),
-        })
+        let what = format!("answer of {} to a ping", self.address);
+        self.first.recv_timeout(timeout).map_err(|_| Error::timeout(what, "client", timeout, String::new()))
     }
 }
 
-/// Makes the observer retry ARP every 50 ms instead of every second, so that the retry interval does not dominate the
-/// measurement.
+/// Makes the observer retry ARP every 50 ms. The default of a second would dominate the measurement.
 fn shorten_arp_retry(observer: &Node) -> Result<(), Error> {
     let script = "for f in /proc/sys/net/ipv4/neigh/*/retrans_time_ms; do echo 50 >$f; done";
-    let output = observer.exec(["sh", "-c", script])?;
-    if output.status.success() {
-        return Ok(());
-    }
-    Err(Error::Program { command: script.to_owned(), message: output.stderr })
+    observer.command(["sh", "-c", script]).checked().map(drop)
 }
 
 #[cfg(test)]

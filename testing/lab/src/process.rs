@@ -9,8 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::sys::PidFd;
 
-/// How long a killed process may take to exit. An init exits only after all processes in its PID namespace, which slow
-/// I/O can delay.
+/// How long a killed process may take to exit. An init waits for its whole PID namespace, which I/O can delay.
 const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A process identity that is unique within a boot.
@@ -50,8 +49,7 @@ impl Process {
     }
 }
 
-/// Signals the processes and waits until all have exited. A process that survives a catchable signal for `timeout` is
-/// killed.
+/// Signals the processes and waits until all have exited. One that survives for `timeout` is killed.
 pub(crate) fn terminate(processes: &[Process], signal: Signal, timeout: Duration) -> io::Result<()> {
     let mut open = Vec::new();
     for process in processes {
@@ -93,8 +91,7 @@ fn stat(pid: i32) -> io::Result<Option<(char, u64)>> {
     }
 }
 
-/// Parses `pid (name) state …`, where the name may contain anything, including parentheses and spaces. The start time
-/// is field 22.
+/// Parses `pid (name) state …`. The name may contain parentheses and spaces. The start time is field 22.
 fn parse(stat: &str) -> Option<(char, u64)> {
     let (_, rest) = stat.rsplit_once(')')?;
     let mut fields = rest.split_ascii_whitespace();

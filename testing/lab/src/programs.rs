@@ -28,8 +28,7 @@ const TOOLS: [&str; 11] = [
     "gnt-filter",
 ];
 
-/// Locates the product next to the running program or on the `PATH`. If it is in neither place, returns the first path,
-/// for the error message.
+/// Locates the product next to the running program or on the `PATH`. Defaults to the former, for error messages.
 pub(crate) fn product() -> PathBuf {
     let beside = std::env::current_exe().unwrap_or_default().with_file_name(PRODUCT);
     let path = std::env::var_os("PATH").unwrap_or_default();

@@ -62,12 +62,8 @@ impl Pty {
                 return Ok(String::from_utf8_lossy(&seen).into_owned());
             }
             if !self.read_some(deadline)? {
-                return Err(Error::Timeout {
-                    what: format!("'{wanted}' from '{}'", self.line),
-                    node: self.node.clone(),
-                    after: timeout,
-                    seen: String::from_utf8_lossy(&self.unread).into_owned(),
-                });
+                let seen = String::from_utf8_lossy(&self.unread).into_owned();
+                return Err(Error::timeout(format!("'{wanted}' from '{}'", self.line), &self.node, timeout, seen));
             }
         }
     }
@@ -89,12 +85,7 @@ impl Pty {
         let ended = PidFd::open(self.child.id() as i32).and_then(|fd| fd.wait(left));
         let seen = String::from_utf8_lossy(&self.unread).into_owned();
         if !ended.map_err(|error| self.failed(error))? {
-            return Err(Error::Timeout {
-                what: format!("end of '{}'", self.line),
-                node: self.node.clone(),
-                after: timeout,
-                seen,
-            });
+            return Err(Error::timeout(format!("end of '{}'", self.line), &self.node, timeout, seen));
         }
         let status = self.child.wait().map_err(|error| self.failed(error))?;
         coverage::record(&self.line, status);

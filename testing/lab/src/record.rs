@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
-use nix::unistd::Uid;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
@@ -102,6 +101,10 @@ impl Record {
         Ok(Some(record))
     }
 
+    pub fn require(files: &Files) -> Result<Record, Error> {
+        Record::load(files)?.ok_or_else(|| Error::NoLab(files.dir().to_owned()))
+    }
+
     /// Replaces the record file atomically.
     pub fn save(&self, files: &Files) -> Result<(), Error> {
         let path = files.record();
@@ -189,9 +192,7 @@ impl LabLock {
     }
 
     fn acquire(mode: FlockArg) -> Result<LabLock, Error> {
-        if !Uid::effective().is_root() {
-            return Err(Error::NotRoot);
-        }
+        crate::cluster::require_root()?;
         let open = |path: &str| {
             fs::create_dir_all("/run/lock")
                 .and_then(|()| File::options().create(true).truncate(false).write(true).open(path))

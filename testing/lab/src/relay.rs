@@ -1,5 +1,4 @@
-//! Link delay: all frames of a node's link pass through a process that holds each for a fixed time. This works on
-//! kernels without `netem`.
+//! Link delay for kernels without `netem`: a process holds each frame of a node's link for a fixed time.
 //!
 //! ```text
 //! node ── port ── bridge "….b" ── tap "….0" ── this process ── tap "….1" ── the switch
@@ -45,7 +44,8 @@ pub(crate) struct DelayedLink {
 struct RelayConfig {
     /// The PID of a process in the switch's namespace.
     switch: i32,
-    ways: Vec<DelayedLink>,
+    #[serde(rename = "ways")]
+    links: Vec<DelayedLink>,
 }
 
 /// Returns the names of the interfaces created for a port: a bridge and two taps.
@@ -64,12 +64,12 @@ pub(crate) fn restart(files: &Files, record: &mut Record, node: &str, links: Vec
     let launch = Launch::start(files, node, COMMAND)?;
     member.relay = Some(launch.process);
     record.save(files)?;
-    launch.configure(&RelayConfig { switch, ways: links })
+    launch.configure(&RelayConfig { switch, links })
 }
 
 /// Runs the relay process: creates the interfaces and forwards frames until it is killed.
 pub(crate) fn serve() -> io::Result<()> {
-    let RelayConfig { switch, ways: links } = read_config()?;
+    let RelayConfig { switch, links } = read_config()?;
     let switch = NetNs::of_process(switch).map_err(io::Error::other)?;
     let mut threads = Vec::new();
     for link in links {

@@ -65,8 +65,7 @@ pub(crate) enum Terminal {
 }
 
 /// Makes `command` run inside the namespaces. Only a child can enter a PID namespace, so the caller's child is an
-/// intermediate process that waits for the command and exits with its code (128 + the signal number for a signal, as in
-/// a shell).
+/// intermediate process that waits for the command and exits with its code, or with 128 + its signal number.
 pub(crate) fn enter(command: &mut Command, namespaces: Namespaces, terminal: Terminal) {
     let hook = move || {
         for (fd, kind) in [
@@ -133,8 +132,7 @@ pub(crate) fn unblock_signals(command: &mut Command) {
     unsafe { command.pre_exec(hook) };
 }
 
-/// Marks all descriptors above standard error close-on-exec, so that a lock held by the caller does not live as long as
-/// the lab.
+/// Marks all descriptors above standard error close-on-exec, so that the lab does not inherit the caller's locks.
 pub(crate) fn close_fds_on_exec() -> io::Result<()> {
     // SAFETY: a system call with integer arguments. It only sets flags and closes no descriptor.
     Errno::result(unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) })?;

@@ -1,7 +1,6 @@
 //! Measures a takeover from the moment of the fault, as seen by the guest's clients and in the cluster's event history.
 
 use std::net::Ipv4Addr;
-use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail};
@@ -9,31 +8,31 @@ use model::{Evidence, HistoryEvent, Record};
 use protocol::wire::{Request, Why};
 
 use crate::probe::{Continuity, FirstPing, History, RunWatch};
+use crate::wait::eventually;
 use crate::{Api, Lab};
 
 /// The timeout for each expected event.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of guest responses to wait for before and after the fault.
 const ANSWERS: usize = 10;
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The time of a fault, on the monotonic and the wall clock.
+/// A point in time, on the monotonic and the wall clock.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Fault {
+pub struct Moment {
     /// For comparison with the lab's observations.
     pub at: Instant,
     /// For comparison with the cluster's events: microseconds since the Unix epoch.
     wall: u64,
 }
 
-impl Fault {
-    /// Returns the current time. Call it immediately before injecting the fault.
-    pub fn now() -> Fault {
+impl Moment {
+    /// Returns the current time. For a fault, call it immediately before the injection.
+    pub fn now() -> Moment {
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Fault { at: Instant::now(), wall: u64::try_from(wall.as_micros()).unwrap_or(u64::MAX) }
+        Moment { at: Instant::now(), wall: u64::try_from(wall.as_micros()).unwrap_or(u64::MAX) }
     }
 
-    /// Returns the time from the fault to an event, or `None` if the event came first.
+    /// Returns the time from this moment to an event, or `None` if the event came first.
     pub fn until(self, record: &Record) -> Option<Duration> {
         record.at.0.checked_sub(self.wall).map(Duration::from_micros)
     }
@@ -53,7 +52,7 @@ pub(crate) struct TakeoverTimes {
 /// A guest that is probed while a fault is injected into its node.
 #[derive(Debug)]
 pub(crate) struct WatchedGuest {
-    name: String,
+    pub name: String,
     address: Ipv4Addr,
     service: Continuity,
     /// Started at the fault.
@@ -74,14 +73,8 @@ pub(crate) struct ClientView {
 impl WatchedGuest {
     /// Starts probing a guest and waits until it responds.
     pub fn start(lab: &Lab, name: &str, address: Ipv4Addr) -> anyhow::Result<WatchedGuest> {
-        let service = Continuity::start(&lab.client()?, address)?;
-        service.wait(ANSWERS, WAIT_TIMEOUT)?;
+        let service = Continuity::responding(lab, address, ANSWERS, WAIT_TIMEOUT)?;
         Ok(WatchedGuest { name: name.to_owned(), address, service, ping: None })
-    }
-
-    /// Returns the guest's name.
-    pub fn name(&self) -> &str {
-        &self.name
     }
 
     /// Starts pinging. Call it immediately after the fault, so that any reply comes from the new run.
@@ -91,7 +84,7 @@ impl WatchedGuest {
     }
 
     /// Waits until the guest has rebooted and responds again, and returns the observations.
-    pub fn finish(mut self, fault: Fault) -> anyhow::Result<ClientView> {
+    pub fn finish(mut self, fault: Moment) -> anyhow::Result<ClientView> {
         let ping = self.ping.take().context("the guest is not pinged yet")?.wait(WAIT_TIMEOUT)?;
         let deadline = Instant::now() + WAIT_TIMEOUT;
         // A response that was in flight at the fault does not belong to the new run.
@@ -103,8 +96,8 @@ impl WatchedGuest {
         }
         self.service.wait(ANSWERS, WAIT_TIMEOUT)?;
         let history = self.service.finish();
-        if let Some(forgotten) = history.lost_write() {
-            bail!("{}: {forgotten}", self.name);
+        if let Some(lost) = history.lost_write() {
+            bail!("{}: {lost}", self.name);
         }
         let again = *history.boots_since(fault.at).first().context("the guest was not booted")?;
         Ok(ClientView { ping: ping.saturating_duration_since(fault.at), answer: again - fault.at, history })
@@ -117,7 +110,7 @@ pub(crate) fn recorded(
     seen_by: &str,
     node: &str,
     instance: &str,
-    fault: Fault,
+    fault: Moment,
 ) -> anyhow::Result<TakeoverTimes> {
     let api = Api::of(&lab.node(seen_by)?)?;
     // Requests fail while a new master is being elected.
@@ -125,8 +118,7 @@ pub(crate) fn recorded(
         let events = api.call::<Why>(&Request::Why { name: name.to_owned() }).map_or_else(|_| vec![], |why| why.events);
         events.into_iter().filter_map(|it| Some((fault.until(&it.record)?, it.record.what))).collect()
     };
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
+    eventually("'cardume why' reports the takeover", WAIT_TIMEOUT, || {
         let dead = records(node).into_iter().find_map(|(at, what)| match what {
             HistoryEvent::NodeDead { evidence, .. } => Some((at, evidence)),
             _ => None,
@@ -135,19 +127,14 @@ pub(crate) fn recorded(
             HistoryEvent::Started { .. } => Some(at),
             _ => None,
         });
-        if let (Some((declared, evidence)), Some(started)) = (dead, started) {
-            return Ok(TakeoverTimes { declared, evidence, started });
-        }
-        if Instant::now() > deadline {
-            bail!("'cardume why' does not report that {node} died and that {instance} was started elsewhere");
-        }
-        thread::sleep(POLL_INTERVAL);
-    }
+        let (declared, evidence) = dead.with_context(|| format!("{node} was not declared dead"))?;
+        let started = started.with_context(|| format!("{instance} was not started elsewhere"))?;
+        Ok(TakeoverTimes { declared, evidence, started })
+    })
 }
 
-/// Waits until the guest's process appears on a node after the fault, which implies that its disks have been promoted
-/// there.
-pub(crate) fn promoted(runs: &RunWatch, guest: &str, node: &str, fault: Fault) -> anyhow::Result<Duration> {
+/// Waits until the guest's process appears on a node after the fault, so its disks have been promoted there.
+pub(crate) fn promoted(runs: &RunWatch, guest: &str, node: &str, fault: Moment) -> anyhow::Result<Duration> {
     let what = format!("{guest} starting on {node}");
     let at = runs.wait(&what, WAIT_TIMEOUT, |seen| seen.first(guest, node, true, fault.at))?;
     Ok(at - fault.at)

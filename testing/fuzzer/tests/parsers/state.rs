@@ -8,8 +8,7 @@ use serde_json::Value;
 
 fuzzer::tests!(proposals);
 
-/// `apply` runs on every member and again after each restart, so it must not panic, and a rejection must change
-/// nothing.
+/// `apply` runs on every member and after each restart, so it must not panic. A rejection must change nothing.
 fn proposals(fuzzer: Fuzzer) {
     let (mut states, mut samples) = (Vec::new(), Vec::new());
     for log in frozen::paths("store/log.jsonl") {

@@ -11,7 +11,7 @@ use anyhow::{Context as _, bail, ensure};
 use serde_json::{Value, json};
 
 use crate::exec::Running;
-use crate::{Lab, Node};
+use crate::{Lab, Node, other_node};
 
 /// The timeout for each QEMU operation.
 const QEMU_TIMEOUT: Duration = Duration::from_secs(30);
@@ -57,23 +57,17 @@ impl<'a> BareQemu<'a> {
         let machine = machine_of(like)?;
         for node in ["node01", "node02"] {
             let script = format!("ip tuntap add dev {TAP} mode tap && ip link set {TAP} master br0 up");
-            shell(&lab.node(node)?, &script)?;
+            lab.run_checked(node, &script)?;
         }
-        shell(
-            &lab.node(at)?,
-            &format!(
-                "mkdir -p {folder} && cp --sparse=always {disk} {folder}/disk",
-                folder = dir.display(),
-                disk = disk.display()
-            ),
-        )?;
+        let copy = format!("mkdir -p {0} && cp --sparse=always {1} {0}/disk", dir.display(), disk.display());
+        lab.run_checked(at, &copy)?;
         let (qemu, monitor) = start(&lab.node(at)?, &machine, &dir, 0, false)?;
         Ok(BareQemu { lab, machine, dir, node_name: at.to_owned(), started: 0, qemu, monitor })
     }
 
     /// Migrates the guest to the other node with plain QMP commands.
     pub fn migrate(&mut self) -> anyhow::Result<MigrationTimes> {
-        let to = if self.node_name == "node01" { "node02" } else { "node01" };
+        let to = other_node(&self.node_name);
         let node = self.lab.node(to)?;
         let start_time = Instant::now();
         self.started += 1;
@@ -106,19 +100,11 @@ impl Drop for BareQemu<'_> {
 
 /// Returns the machine options of a running QEMU.
 fn machine_of(pid: i32) -> anyhow::Result<Vec<String>> {
-    let line = fs::read(format!("/proc/{pid}/cmdline")).context("can't read QEMU's command line")?;
-    let line: Vec<String> =
-        line.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned()).collect();
+    let line = crate::parts::command_line(pid);
     let machine: Vec<String> =
         line.windows(2).filter(|pair| MACHINE_OPTIONS.contains(&pair[0].as_str())).flatten().cloned().collect();
-    ensure!(machine.iter().any(|word| word == "-kernel"), "process {pid} does not run a guest with a kernel of ours");
+    ensure!(machine.iter().any(|word| word == "-kernel"), "process {pid} has no -kernel option");
     Ok(machine)
-}
-
-fn shell(node: &Node, script: &str) -> anyhow::Result<()> {
-    let output = node.exec(["sh", "-c", script])?;
-    ensure!(output.status.success(), "'{script}' on {} failed: {}", node.name, output.stderr);
-    Ok(())
 }
 
 fn start(

@@ -1,6 +1,5 @@
 //! `cardume bench control`: the latency of administrative commands and the resource usage of the daemons.
 
-use std::io::Write;
 use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -14,8 +13,9 @@ use serde_json::json;
 
 use super::table::{Measure, PEER, Peer, table};
 use super::{ControlArgs, Hypervisor};
+use crate::output::{print_line, write_json};
 use crate::probe::Continuity;
-use crate::{Api, Config, Guests, Lab, Node, Part};
+use crate::{Api, Lab, Node, Part};
 
 /// The number of samples of each measurement.
 const LISTS: usize = 40;
@@ -33,30 +33,20 @@ pub(super) fn run(args: &ControlArgs) -> anyhow::Result<ExitCode> {
     let measures = if args.nodes.is_none() { measure_small_cluster(args, real)? } else { Vec::new() };
     let scale = super::scale::measure(args)?;
     print_line(&format!("\n{}\nGaneti: {PEER}.\n", table(&scale)));
-    if let Some(path) = &args.json {
-        let report = json!({
-            "machine": crate::machine::describe(),
-            "hypervisor": if real { "kvm" } else { "fake" },
-            "peer": PEER,
-            "measures": measures,
-            "crowd": {"nodes": args.nodes.unwrap_or(super::scale::NODES), "instances": args.instances, "measures": scale},
-        });
-        let text = serde_json::to_string_pretty(&report).context("can't write the results as JSON")?;
-        std::fs::write(path, text + "\n").with_context(|| format!("can't write {}", path.display()))?;
-    }
+    let report = json!({
+        "hypervisor": if real { "kvm" } else { "fake" },
+        "peer": PEER,
+        "measures": measures,
+        "crowd": {"nodes": args.nodes.unwrap_or(super::scale::NODES), "instances": args.instances, "measures": scale},
+    });
+    write_json(args.common.json.as_deref(), report)?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Measures the thesis' cluster: two nodes, a witness and three instances.
 fn measure_small_cluster(args: &ControlArgs, real: bool) -> anyhow::Result<Vec<Measure>> {
-    let mut config = Config { dir: args.dir.clone(), ..Config::default() };
-    let mut parameters = String::new();
-    if real {
-        let guests = Guests::find().map_err(anyhow::Error::msg)?;
-        config.daemon.extend(guests.daemon_options());
-        parameters = guests.parameters();
-    }
-    let lab = Lab::up(config)?;
+    let (lab, parameters) =
+        if real { args.common.lab_with_guests()? } else { (Lab::up(args.common.config())?, String::new()) };
     let what = if real { "three real guests" } else { "three instances of the hypervisor 'fake'" };
     print_line(&format!("Measuring with two nodes, a witness and {what}."));
     let lease = format!("--lease={}", args.lease.unwrap_or(model::LEASE_MS));
@@ -78,10 +68,6 @@ fn measure_small_cluster(args: &ControlArgs, real: bool) -> anyhow::Result<Vec<M
 
     print_line(&format!("\n{}", table(&measures)));
     Ok(measures)
-}
-
-pub(super) fn print_line(text: &str) {
-    let _ = writeln!(std::io::stdout(), "{text}");
 }
 
 /// Runs a command that must succeed and returns its duration in milliseconds. A shell on the node takes the time, which
@@ -108,15 +94,13 @@ fn create_instances(lab: &Lab, real: bool) -> anyhow::Result<()> {
     }
     for host in [10, 11, 12].into_iter().filter(|_| real) {
         // Wait for the boot to finish, so that it does not disturb the measurement.
-        Continuity::start(&lab.client()?, [10, 0, 0, host].into())?.wait(1, WAIT_TIMEOUT)?;
+        Continuity::responding(lab, [10, 0, 0, host].into(), 1, WAIT_TIMEOUT)?;
     }
     Ok(())
 }
 
 fn idle(lab: &Lab) -> anyhow::Result<Vec<Measure>> {
-    let nodes = ["node01", "node02", "witness"].map(|name| lab.node(name));
-    let [master, other, witness] = nodes;
-    let nodes = [master?, other?, witness?];
+    let nodes = [lab.node("node01")?, lab.node("node02")?, lab.node("witness")?];
     let cpu = || nodes.iter().map(|node| Ok(node.usage()?.cpu)).collect::<anyhow::Result<Vec<_>>>();
     thread::sleep(Duration::from_secs(2));
     let (start, before) = (Instant::now(), cpu()?);
@@ -146,19 +130,10 @@ fn jobs(lab: &Lab) -> anyhow::Result<Vec<Measure>> {
     let api = Api::of(&node)?;
     let through_api = (0..JOBS).map(|_| no_op(&api)).collect::<anyhow::Result<_>>()?;
     let through_cli = (0..JOBS).map(|_| timed(&node, "gnt-debug delay 0")).collect::<anyhow::Result<_>>()?;
+    let peer = |remark| Some(Peer { value: 940.0, remark });
     Ok(vec![
-        Measure::of(
-            "no-op job, submitted to success",
-            "ms",
-            through_api,
-            Some(Peer { value: 940.0, remark: "of 1 ms, through luxi" }),
-        ),
-        Measure::of(
-            "gnt-debug delay 0",
-            "ms",
-            through_cli,
-            Some(Peer { value: 940.0, remark: "gnt-debug delay 0.001" }),
-        ),
+        Measure::of("no-op job, submitted to success", "ms", through_api, peer("of 1 ms, through luxi")),
+        Measure::of("gnt-debug delay 0", "ms", through_cli, peer("gnt-debug delay 0.001")),
     ])
 }
 

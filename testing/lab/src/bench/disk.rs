@@ -1,6 +1,5 @@
 //! `cardume bench disk`: compares Cardume's mirror with kernel DRBD, on the same volumes of the same emulated nodes.
 
-use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -9,8 +8,10 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::DiskArgs;
+use super::spread::min_median_max;
 use super::table::columns;
-use crate::takeover::{Fault, recorded};
+use crate::output::{print_line, write_json};
+use crate::takeover::{Moment, recorded};
 use crate::{Config, Emulated, Lab, Link, LinkFault};
 
 /// How long the disks may take to synchronise.
@@ -55,21 +56,21 @@ struct Row {
 pub(super) fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
     ensure!(args.runs > 0, "--runs must be at least 1");
     let emulated = Some(Emulated { xen: false, package: args.package.clone() });
-    let lab = Lab::up(Config { dir: args.dir.clone(), nodes: 2, witness: true, emulated, ..Config::default() })?;
+    let lab = Lab::up(Config { emulated, ..args.common.config() })?;
     print_line(
         "Two emulated machines and a witness. Emulation is about twenty times slower than this host, so only the \
          ratios are meaningful.",
     );
     for node in ["node01", "node02"] {
-        run_checked(&lab, node, "vgcreate xenvg /dev/vdb")?;
+        lab.run_checked(node, "vgcreate xenvg /dev/vdb")?;
     }
     lab.form(&["--lease=15000", "--vg-name=xenvg", "--master-netdev=br0", "--enabled-hypervisors=fake"])?;
     let mut devices = Vec::new();
     for (driver, name) in DRIVERS {
-        run_checked(&lab, "node01", &format!("gnt-cluster modify -D drbd:driver={driver},sparse=no"))?;
+        lab.run_checked("node01", &format!("gnt-cluster modify -D drbd:driver={driver},sparse=no"))?;
         let add = "gnt-instance add -t drbd --no-install --no-start -o none -n node01:node02";
-        run_checked(&lab, "node01", &format!("{add} -s {DISK_MIB}m {name}"))?;
-        let output = run_checked(&lab, "node01", &format!("gnt-instance activate-disks {name}"))?;
+        lab.run_checked("node01", &format!("{add} -s {DISK_MIB}m {name}"))?;
+        let output = lab.run_checked("node01", &format!("gnt-instance activate-disks {name}"))?;
         devices.push(device(&lab, &output)?);
     }
     let bare = bare_server(&lab)?;
@@ -98,23 +99,8 @@ pub(super) fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
     lab.down()?;
     print_line(&table("Mirrored disk", &rows));
     print_line(&table("Cost of a 4 KiB write, queue depth 1", &costs));
-    if let Some(path) = &args.json {
-        let report = json!({"machine": crate::machine::describe(), "runs": args.runs, "rows": rows, "costs": costs});
-        let text = serde_json::to_string_pretty(&report).context("can't write the results as JSON")?;
-        std::fs::write(path, text + "\n").with_context(|| format!("can't write {}", path.display()))?;
-    }
+    write_json(args.common.json.as_deref(), json!({"runs": args.runs, "rows": rows, "costs": costs}))?;
     Ok(ExitCode::SUCCESS)
-}
-
-fn print_line(text: &str) {
-    let _ = writeln!(std::io::stdout(), "{text}");
-}
-
-/// Runs a shell command that must succeed and returns its output.
-fn run_checked(lab: &Lab, node: &str, line: &str) -> anyhow::Result<String> {
-    let output = lab.node(node)?.exec(["sh", "-c", line])?;
-    ensure!(output.status.success(), "'{line}' on {node} failed: {}{}", output.stdout, output.stderr);
-    Ok(output.stdout)
 }
 
 /// Returns the fio options that access a disk as its guest would, given the output of `activate-disks`: a block device,
@@ -126,7 +112,7 @@ fn device(lab: &Lab, output: &str) -> anyhow::Result<String> {
     }
     let disk = path.split('/').rev().nth(1).with_context(|| format!("'{output}' names no disk"))?;
     let socket = "/run/cardume/mirror/disks.nbd";
-    let exports = run_checked(lab, "node01", &format!("qemu-nbd --list --socket={socket}"))?;
+    let exports = lab.run_checked("node01", &format!("qemu-nbd --list --socket={socket}"))?;
     let names = exports.lines().filter_map(|line| line.split('\'').nth(1));
     let export = names.into_iter().find(|name| name.starts_with(disk)).context("the disk is not exported")?;
     Ok(format!("--ioengine=nbd --uri='nbd+unix:///{export}?socket={socket}'"))
@@ -134,12 +120,9 @@ fn device(lab: &Lab, output: &str) -> anyhow::Result<String> {
 
 /// Starts `qemu-nbd` on a plain volume and returns the fio options for it.
 fn bare_server(lab: &Lab) -> anyhow::Result<String> {
-    run_checked(lab, "node01", &format!("lvcreate --yes -Wn -Zn -L {DISK_MIB}m -n bare xenvg"))?;
-    run_checked(
-        lab,
-        "node01",
-        "qemu-nbd --fork -t -e 4 -f raw --cache=none -k /run/bare.nbd /dev/xenvg/bare >/dev/null 2>&1",
-    )?;
+    lab.run_checked("node01", &format!("lvcreate --yes -Wn -Zn -L {DISK_MIB}m -n bare xenvg"))?;
+    let serve = "qemu-nbd --fork -t -e 4 -f raw --cache=none -k /run/bare.nbd /dev/xenvg/bare >/dev/null 2>&1";
+    lab.run_checked("node01", serve)?;
     Ok("--ioengine=nbd --uri='nbd+unix:///?socket=/run/bare.nbd'".to_owned())
 }
 
@@ -148,15 +131,12 @@ fn cost(lab: &Lab, device: &str) -> anyhow::Result<Vec<f64>> {
     // Times are in 10 ms ticks: user + nice, and system + irq + softirq.
     const COUNT: &str = r#"awk '/^cpu /{ print $2+$3 "e4", $4+$7+$8 "e4" } /^ctxt /{ print $2 }' /proc/stat"#;
     let count = || {
-        let output = run_checked(lab, "node01", COUNT)? + &run_checked(lab, "node02", COUNT)?;
+        let output = lab.run_checked("node01", COUNT)? + &lab.run_checked("node02", COUNT)?;
         output.split_whitespace().map(str::parse).collect::<Result<Vec<f64>, _>>().context("can't read /proc/stat")
     };
     let before = count()?;
-    run_checked(
-        lab,
-        "node01",
-        &format!("fio --name=cost {device} {} --size={DISK_MIB}m --number_ios={WRITES}", WORKLOADS[0].1),
-    )?;
+    let write = format!("fio --name=cost {device} {} --size={DISK_MIB}m --number_ios={WRITES}", WORKLOADS[0].1);
+    lab.run_checked("node01", &write)?;
     Ok(count()?.into_iter().zip(before).map(|(after, before)| (after - before) / f64::from(WRITES)).collect())
 }
 
@@ -164,10 +144,10 @@ fn cost(lab: &Lab, device: &str) -> anyhow::Result<Vec<f64>> {
 /// soon as their disks are served.
 fn promotions(lab: &Lab) -> anyhow::Result<[Row; 2]> {
     for (_, name) in DRIVERS {
-        run_checked(lab, "node01", &format!("gnt-instance deactivate-disks {name} && gnt-instance startup {name}"))?;
+        lab.run_checked("node01", &format!("gnt-instance deactivate-disks {name} && gnt-instance startup {name}"))?;
         wait_for_sync(lab, name, true)?;
     }
-    let fault = Fault::now();
+    let fault = Moment::now();
     lab.kill("node01")?;
     let [mirror, kernel] = DRIVERS.map(|(_, name)| recorded(lab, "node02", "node01", name, fault));
     let (mirror, kernel) = (mirror?, kernel?);
@@ -185,7 +165,7 @@ fn promotions(lab: &Lab) -> anyhow::Result<[Row; 2]> {
 fn fio(lab: &Lab, device: &str, options: &str, as_iops: bool) -> anyhow::Result<f64> {
     let line =
         format!("fio --name=bench {device} {options} --size={DISK_MIB}m --runtime=8 --time_based --output-format=json");
-    let output = run_checked(lab, "node01", &line)?;
+    let output = lab.run_checked("node01", &line)?;
     let report: Value = serde_json::from_str(output.get(output.find('{').unwrap_or(0)..).unwrap_or_default())
         .with_context(|| format!("fio's report is not understood: {output}"))?;
     let what = if options.contains("read") { "read" } else { "write" };
@@ -201,7 +181,7 @@ fn resync_rate(lab: &Lab, device: &str, name: &str) -> anyhow::Result<f64> {
     let write = format!(
         "fio --name=missed {device} --rw=write --bs=256k --iodepth=4 --size={RESYNC_MIB}m --output-format=json"
     );
-    run_checked(lab, "node01", &write)?;
+    lab.run_checked("node01", &write)?;
     wait_for_sync(lab, name, false)?;
     lab.heal("node02")?;
     // Start timing when the copy begins, to exclude the reconnect interval.
@@ -214,7 +194,7 @@ fn resync_rate(lab: &Lab, device: &str, name: &str) -> anyhow::Result<f64> {
 /// Waits until both replicas of an instance's disk are in sync or, if `both` is false, until they are not.
 fn wait_for_sync(lab: &Lab, name: &str, both: bool) -> anyhow::Result<()> {
     let in_sync = || {
-        let output = run_checked(lab, "node01", &format!("cardume disk status {name}"))?;
+        let output = lab.run_checked("node01", &format!("cardume disk status {name}"))?;
         Ok(output.contains("in sync: node01, node02") == both)
     };
     wait_until(in_sync).map(drop)
@@ -234,14 +214,13 @@ fn wait_until(mut holds: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result
 }
 
 fn median_text(samples: &[f64]) -> String {
-    super::spread::Spread::of(samples.to_vec()).map_or_else(|| "-".to_owned(), |it| format!("{:.0}", it.median))
+    if samples.is_empty() { "-".to_owned() } else { format!("{:.0}", min_median_max(samples).1) }
 }
 
 fn table(title: &str, rows: &[Row]) -> String {
     let mut lines = vec![[title, "Cardume", "DRBD 8.4", "Ratio", "qemu-nbd, no replica"].map(str::to_owned)];
     for Row { name, mirror, kernel, bare } in rows {
-        let medians = [mirror, kernel].map(|it| super::spread::Spread::of(it.clone()).map_or(f64::NAN, |it| it.median));
-        let ratio = format!("{:.2}", medians[0] / medians[1]);
+        let ratio = format!("{:.2}", min_median_max(mirror).1 / min_median_max(kernel).1);
         lines.push([(*name).to_owned(), median_text(mirror), median_text(kernel), ratio, median_text(bare)]);
     }
     columns(&lines, 1..=4)

@@ -1,11 +1,9 @@
-//! `cardume bench failover`: the recovery time that a guest's clients see after a node failure, a partition, a guest
-//! crash or a daemon crash.
+//! `cardume bench failover`: the recovery time that clients see after a node failure, a partition or a crash.
 
 mod results;
 mod scenario;
 
 use std::fs;
-use std::io::Write as _;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
@@ -14,7 +12,7 @@ use serde_json::json;
 
 use super::FailoverArgs;
 use crate::demo::save_logs;
-use crate::{Config, Guests, Lab};
+use crate::output::{print_line, write_json};
 use results::{PEERS, Results, Target};
 use scenario::Scenario;
 
@@ -62,44 +60,33 @@ impl Row {
 pub(super) fn run(args: &FailoverArgs) -> anyhow::Result<ExitCode> {
     ensure!(args.runs > 0, "--runs must be at least 1");
     let rows = if args.rows.is_empty() { Row::value_variants() } else { &args.rows };
-    let guests = Guests::find().map_err(anyhow::Error::msg)?;
-    let mut config = Config { dir: args.dir.clone(), ..Config::default() };
-    config.daemon.extend(guests.daemon_options());
-    let lab = Lab::up(config)?;
+    let (lab, parameters) = args.common.lab_with_guests()?;
+    let runs = args.runs;
     print_line(&format!(
-        "Measuring with two nodes, a witness and a 128 MB guest with a mirrored disk, {} runs per row.",
-        args.runs
+        "Measuring with two nodes, a witness and a 128 MB guest with a mirrored disk, {runs} runs per row."
     ));
-    lab.form(&["--enabled-hypervisors=kvm", "--master-netdev=br0", "-H", &guests.parameters()])?;
+    lab.form(&["--enabled-hypervisors=kvm", "--master-netdev=br0", "-H", &parameters])?;
 
     let mut scenario = Scenario::start(&lab)?;
     let mut all: Vec<(Row, Results)> = Vec::new();
     // Show the partial results even after a failure.
     let outcome = rows.iter().try_for_each(|row| {
-        all.push((*row, Results::default()));
-        let Some((_, results)) = all.last_mut() else { return Ok(()) };
-        measure(&mut scenario, *row, args.runs, results).with_context(|| format!("'{}'", row.description()))
+        let mut results = Results::default();
+        let outcome = measure(&mut scenario, *row, runs, &mut results);
+        all.push((*row, results));
+        outcome.with_context(|| format!("'{}'", row.description()))
     });
     print_line(&format!("\n{}", results::table(&all)));
     if let Some(dir) = &args.logs {
         fs::create_dir_all(dir).with_context(|| format!("can't create {}", dir.display()))?;
         save_logs(&lab, dir, "");
     }
-    if let Some(path) = &args.json {
-        let rows = all.iter().map(|(row, results)| {
-            let figures = results.spreads().collect::<std::collections::BTreeMap<_, _>>();
-            json!({"row": name(*row), "about": row.description(), "target": row.target(), "figures": figures})
-        });
-        let report = json!({
-            "machine": crate::machine::describe(),
-            "runs": args.runs,
-            "complete": outcome.is_ok(),
-            "rows": rows.collect::<Vec<_>>(),
-            "peers": PEERS,
-        });
-        let text = serde_json::to_string_pretty(&report).context("can't write the results as JSON")?;
-        fs::write(path, text + "\n").with_context(|| format!("can't write {}", path.display()))?;
-    }
+    let rows = all.iter().map(|(row, results)| {
+        let figures = results.spreads().collect::<std::collections::BTreeMap<_, _>>();
+        json!({"row": name(*row), "about": row.description(), "target": row.target(), "figures": figures})
+    });
+    let report = json!({"runs": runs, "complete": outcome.is_ok(), "rows": rows.collect::<Vec<_>>(), "peers": PEERS});
+    write_json(args.common.json.as_deref(), report)?;
     outcome?;
     lab.down()?;
     Ok(ExitCode::SUCCESS)
@@ -117,8 +104,4 @@ fn measure(scenario: &mut Scenario<'_>, row: Row, runs: u32, results: &mut Resul
 /// Returns the row's name in `--rows`.
 fn name(row: Row) -> String {
     row.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
-}
-
-fn print_line(text: &str) {
-    let _ = writeln!(std::io::stdout(), "{text}");
 }

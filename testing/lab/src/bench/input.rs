@@ -14,11 +14,12 @@ use protocol::wire::{Request, Submit};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::InputArgs;
-use super::control::{no_op_opcode, print_line, wait_for_success};
+use super::CommonArgs;
+use super::control::{no_op_opcode, wait_for_success};
 use super::scale::{create_opcode, restart, run_batch};
 use super::table::columns;
-use crate::{Api, Config, Lab, Node, Part};
+use crate::output::{print_line, write_json};
+use crate::{Api, Config, Lab, Node, Output, Part};
 
 /// A request is repeated until the daemon has used this much CPU time, because the kernel counts in 10 ms ticks.
 const MEASURED_CPU: Duration = Duration::from_millis(500);
@@ -64,13 +65,11 @@ struct Row {
     peaks_kib: Vec<u64>,
 }
 
-pub(super) fn run(args: &InputArgs) -> anyhow::Result<ExitCode> {
-    let lab = Lab::up(Config { dir: args.dir.clone(), nodes: 1, witness: false, ..Config::default() })?;
+pub(super) fn run(args: &CommonArgs) -> anyhow::Result<ExitCode> {
+    let lab = Lab::up(Config { nodes: 1, witness: false, ..args.config() })?;
     lab.form(&["--enabled-hypervisors=fake", "--master-netdev=br0", "--node-parameters=memory_percent=0"])?;
     let node = lab.node("node01")?;
-    let user =
-        node.exec(["sh", "-c", "mkdir -p /var/lib/cardume/rapi; echo 'bench pw read' >/var/lib/cardume/rapi/users"])?;
-    ensure!(user.status.success(), "can't create the RAPI user: {}", user.stderr);
+    lab.run_checked("node01", "mkdir -p /var/lib/cardume/rapi; echo 'bench pw read' >/var/lib/cardume/rapi/users")?;
     let (mut rows, mut instances) = (Vec::new(), 0);
     for kind in &KINDS {
         for size in kind.sizes {
@@ -86,10 +85,7 @@ pub(super) fn run(args: &InputArgs) -> anyhow::Result<ExitCode> {
     }
     lab.down()?;
     print_line(&format!("\n{}", table(&rows)));
-    if let Some(path) = &args.json {
-        let report = json!({"machine": crate::machine::describe(), "rows": rows});
-        fs::write(path, format!("{report:#}\n")).with_context(|| format!("can't write {}", path.display()))?;
-    }
+    write_json(args.json.as_deref(), json!({"rows": rows}))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -164,13 +160,8 @@ fn remote(node: &Node, method: &str, path: &str, body: &Value, times: usize, sta
         "curl -sSk -u bench:pw -X {method} -H Content-Type:application/json -d @- -o /dev/null -w %{{http_code}} \
          https://node01:5080{path}#[1-{times}]"
     );
-    let output = node.command(line.split(' ')).input(body.to_string()).output()?;
-    ensure!(
-        output.stdout == status.repeat(times),
-        "the answers are not {status}: {:.30} {}",
-        output.stdout,
-        output.stderr
-    );
+    let Output { stdout, stderr, .. } = node.command(line.split(' ')).input(body.to_string()).output()?;
+    ensure!(stdout == status.repeat(times), "the answers are not {status}: {stdout:.30} {stderr}");
     Ok(())
 }
 
@@ -208,11 +199,8 @@ fn job_opcodes(node: &Node, size: usize, times: usize) -> anyhow::Result<()> {
 
 fn tags(node: &Node, size: usize, times: usize) -> anyhow::Result<()> {
     let tags: Vec<String> = (0..size).map(|index| format!("tag{index}")).collect();
-    jobs(
-        node,
-        ["OP_TAGS_SET", "OP_TAGS_DEL"].map(|id| json!({"OP_ID": id, "kind": "cluster", "tags": tags})).into(),
-        times,
-    )
+    let ops = ["OP_TAGS_SET", "OP_TAGS_DEL"].map(|id| json!({"OP_ID": id, "kind": "cluster", "tags": tags}));
+    jobs(node, ops.into(), times)
 }
 
 fn uid_ranges(node: &Node, size: usize, times: usize) -> anyhow::Result<()> {

@@ -1,23 +1,24 @@
 //! `cardume bench migrate`: planned moves. Measures live migration against plain QEMU between the same nodes, and
 //! failover of one instance and of a whole node.
 
-use std::fs;
-use std::io::Write as _;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use serde::Serialize;
 use serde_json::json;
 
 use super::MigrateArgs;
 use super::bare::BareQemu;
+use super::spread::min_median_max;
 use super::table::columns;
+use crate::bench::ms;
 use crate::migration::{MigrationLoss, MigrationProbe, qemu_downtime};
+use crate::output::{print_line, write_json};
 use crate::probe::{Continuity, PingLoss};
-use crate::{Config, Guests, Lab};
+use crate::{Lab, Part, other_node};
 
 /// How long a guest may take to boot.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,51 +48,33 @@ impl Samples {
 
 pub(super) fn run(args: &MigrateArgs) -> anyhow::Result<ExitCode> {
     ensure!(args.runs > 0, "--runs must be at least 1");
-    let guests = Guests::find().map_err(anyhow::Error::msg)?;
-    let mut config = Config { dir: args.dir.clone(), ..Config::default() };
-    config.daemon.extend(guests.daemon_options());
-    let lab = Lab::up(config)?;
+    let (lab, parameters) = args.common.lab_with_guests()?;
     print_line(&format!("Measuring with two nodes and a witness, {} migrations each of a guest of 128 MB.", args.runs));
-    lab.form(&["--enabled-hypervisors=kvm", "--master-netdev=br0", "-H", &guests.parameters()])?;
+    lab.form(&["--enabled-hypervisors=kvm", "--master-netdev=br0", "-H", &parameters])?;
     let (ours, bare) = migrations(&lab, args)?;
     let failover = failovers(&lab, args.runs)?;
     lab.down()?;
 
     print_line(&format!("\n{}", migration_table(&ours, &bare)));
-    print_line(&format!("Bare QEMU: {}.\n", bare_description()));
+    print_line(&format!("Bare QEMU: {BARE_DESCRIPTION}.\n"));
     print_line(&failover_table(&failover));
-    if let Some(path) = &args.json {
-        let report = json!({
-            "machine": crate::machine::describe(),
-            "runs": args.runs,
-            "bare_qemu": bare_description(),
-            "migrate": {"cardume": ours, "bare": bare},
-            "failover": failover,
-        });
-        let text = serde_json::to_string_pretty(&report).context("can't write the results as JSON")?;
-        fs::write(path, text + "\n").with_context(|| format!("can't write {}", path.display()))?;
-    }
+    let report = json!({
+        "runs": args.runs,
+        "bare_qemu": BARE_DESCRIPTION,
+        "migrate": {"cardume": ours, "bare": bare},
+        "failover": failover,
+    });
+    write_json(args.common.json.as_deref(), report)?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn bare_description() -> &'static str {
-    "the same machine type, kernel and downtime limit, with a copy of the disk in a file that both nodes open, \
-     migrated over unencrypted TCP between the same nodes; the total is counted from the start of the destination QEMU"
-}
-
-fn print_line(text: &str) {
-    let _ = writeln!(std::io::stdout(), "{text}");
-}
-
-fn ms(time: Duration) -> f64 {
-    time.as_secs_f64() * 1000.0
-}
+const BARE_DESCRIPTION: &str = "the same machine type, kernel and downtime limit, with a copy of the disk in a file that \
+     both nodes open, migrated over unencrypted TCP between the same nodes; the total is counted from the start of the \
+     destination QEMU";
 
 /// Runs a command on node01 that must succeed and returns its duration.
 fn run_timed(lab: &Lab, line: &str) -> anyhow::Result<Duration> {
-    let output = lab.node("node01")?.exec(line.split(' '))?;
-    ensure!(output.status.success(), "'{line}' failed: {}{}", output.stdout, output.stderr);
-    Ok(output.elapsed)
+    Ok(lab.node("node01")?.command(line.split(' ')).checked()?.elapsed)
 }
 
 /// Waits until a guest has booted, so that the boot does not disturb the measurement.
@@ -99,17 +82,17 @@ fn wait_for_boot(lab: &Lab, guest: Ipv4Addr) -> anyhow::Result<()> {
     Ok(Continuity::start(&lab.client()?, guest)?.wait(5, BOOT_TIMEOUT)?)
 }
 
+fn add_command(template: &str, nodes: &str, host: u8, name: &str) -> String {
+    let options = format!("-s 1g -o busybox+default -B memory=128 --net 0:ip=10.0.0.{host}");
+    format!("gnt-instance add -t {template} {options} -n {nodes} {name}")
+}
+
 fn migrations(lab: &Lab, args: &MigrateArgs) -> anyhow::Result<(Samples, Samples)> {
-    let add = |template, nodes, host, name| {
-        format!(
-            "gnt-instance add -t {template} -s 1g -o busybox+default -B memory=128 --net 0:ip=10.0.0.{host} -n {nodes} {name}"
-        )
-    };
     // Plain QEMU uses a copy of this instance's disk, which has the right address configured.
-    run_timed(lab, &add("file --no-start", "node01", 11, "vm2"))?;
-    run_timed(lab, &add("drbd", "node01:node02", 10, "vm1"))?;
+    run_timed(lab, &add_command("file --no-start", "node01", 11, "vm2"))?;
+    run_timed(lab, &add_command("drbd", "node01:node02", 10, "vm1"))?;
     wait_for_boot(lab, CARDUME_GUEST)?;
-    let like = qemu_pid(lab, "node01", "vm1")?;
+    let like = lab.node("node01")?.pid_of(&Part::named("vm1"))?.context("vm1 does not run on node01")?;
     let mut bare = BareQemu::boot(lab, "node01", like, &disk_file(lab, "vm2")?, bare_dir(args))?;
     wait_for_boot(lab, BARE_GUEST)?;
 
@@ -128,11 +111,8 @@ fn migrations(lab: &Lab, args: &MigrateArgs) -> anyhow::Result<(Samples, Samples
         let show = |what: &str, total: Duration, fast: &PingLoss| {
             format!("{what} {:.0} ms, gap {:.0} ms, lost {}", ms(total), ms(fast.longest_gap), fast.lost)
         };
-        print_line(&format!(
-            "{run:>3}: {}; {}",
-            show("Cardume", total, &pings.fast),
-            show("bare QEMU", moved.wall, &pings_bare.fast)
-        ));
+        let (first, second) = (show("Cardume", total, &pings.fast), show("bare QEMU", moved.wall, &pings_bare.fast));
+        print_line(&format!("{run:>3}: {first}; {second}"));
     }
     drop(bare);
     run_timed(lab, "gnt-instance remove -f vm2")?;
@@ -141,43 +121,15 @@ fn migrations(lab: &Lab, args: &MigrateArgs) -> anyhow::Result<(Samples, Samples
 
 /// Returns a directory for plain QEMU. It is next to the lab's directory, which is hidden inside the nodes.
 fn bare_dir(args: &MigrateArgs) -> PathBuf {
-    let mut name = args.dir.clone().into_os_string();
+    let mut name = args.common.dir.clone().into_os_string();
     name.push("-bare");
     name.into()
 }
 
-/// Returns the host PID of a guest's QEMU on a node.
-fn qemu_pid(lab: &Lab, node: &str, name: &str) -> anyhow::Result<i32> {
-    // The brackets keep grep from finding itself.
-    let script = format!("grep -l -a 'guest={name}[,]' /proc/[0-9]*/cmdline | grep -o '[0-9]*'");
-    let output = lab.node(node)?.exec(["sh", "-c", &script])?.stdout;
-    let inside: i32 =
-        output.lines().next().unwrap_or_default().parse().with_context(|| format!("{name} does not run on {node}"))?;
-    // Translate the PID from the node's namespace to the host's.
-    for entry in fs::read_dir("/proc")?.filter_map(Result::ok) {
-        let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok()) else { continue };
-        let status = fs::read_to_string(entry.path().join("status")).unwrap_or_default();
-        let numbers = status.lines().find_map(|line| line.strip_prefix("NSpid:")).unwrap_or_default();
-        let is_it = numbers.split_whitespace().nth(1).and_then(|number| number.parse().ok()) == Some(inside);
-        let line = fs::read(entry.path().join("cmdline")).unwrap_or_default();
-        if is_it && String::from_utf8_lossy(&line).contains(&format!("guest={name},")) {
-            return Ok(pid);
-        }
-    }
-    bail!("the process of {name} on {node} is not found")
-}
-
 /// Returns the path, inside node01, of an instance's disk file.
 fn disk_file(lab: &Lab, name: &str) -> anyhow::Result<PathBuf> {
-    let found = lab.node("node01")?.exec([
-        "find",
-        "/srv/ganeti/file-storage",
-        "-type",
-        "f",
-        "-path",
-        &format!("*/{name}/*"),
-    ])?;
-    let file = found.stdout.lines().next().with_context(|| format!("{name} has no disk on node01"))?;
+    let found = lab.run_checked("node01", &format!("find /srv/ganeti/file-storage -type f -path '*/{name}/*'"))?;
+    let file = found.lines().next().with_context(|| format!("{name} has no disk on node01"))?;
     Ok(file.into())
 }
 
@@ -213,15 +165,9 @@ fn failovers(lab: &Lab, runs: u32) -> anyhow::Result<Failovers> {
         wait_for_boot(lab, CARDUME_GUEST)?;
     }
     let primary = primary_node(lab)?;
-    let other = if primary == "node01" { "node02" } else { "node01" };
-    for host in [11, 12] {
-        let name = format!("vm{}", host - 9);
-        run_timed(
-            lab,
-            &format!(
-                "gnt-instance add -t drbd -s 1g -o busybox+default -B memory=128 --net 0:ip=10.0.0.{host} -n {primary}:{other} {name}"
-            ),
-        )?;
+    let other = other_node(&primary);
+    for (host, name) in [(11, "vm2"), (12, "vm3")] {
+        run_timed(lab, &add_command("drbd", &format!("{primary}:{other}"), host, name))?;
         wait_for_boot(lab, Ipv4Addr::new(10, 0, 0, host))?;
     }
     for run in 0..runs {
@@ -240,21 +186,11 @@ fn primary_node(lab: &Lab) -> anyhow::Result<String> {
     Ok(list.stdout.trim().to_owned())
 }
 
-/// Returns the minimum, median and maximum.
-fn spread(samples: &[f64]) -> (f64, f64, f64) {
-    let mut sorted = samples.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    let at = |place: usize| sorted.get(place).copied().unwrap_or(f64::NAN);
-    let half = sorted.len() / 2;
-    let median = if sorted.len() % 2 == 1 { at(half) } else { f64::midpoint(at(half.saturating_sub(1)), at(half)) };
-    (at(0), median, at(sorted.len().saturating_sub(1)))
-}
-
 fn format_spread(samples: &[f64]) -> String {
     if samples.is_empty() {
         return "-".to_owned();
     }
-    let (min, median, max) = spread(samples);
+    let (min, median, max) = min_median_max(samples);
     format!("{median:.0} ({min:.0} to {max:.0})")
 }
 
@@ -262,7 +198,7 @@ fn format_spread(samples: &[f64]) -> String {
 fn migration_table(ours: &Samples, bare: &Samples) -> String {
     let mut rows = vec![["Live migration", "Cardume", "Bare QEMU", "Ratio", "Target"].map(str::to_owned)];
     let mut row = |name: &str, ours: &[f64], bare: &[f64], ratio: bool, target: &str| {
-        let (ours_median, bare_median) = (spread(ours).1, spread(bare).1);
+        let (ours_median, bare_median) = (min_median_max(ours).1, min_median_max(bare).1);
         let ratio =
             if ratio && bare_median > 0.0 { format!("{:.2}", ours_median / bare_median) } else { "-".to_owned() };
         rows.push([name.to_owned(), format_spread(ours), format_spread(bare), ratio, target.to_owned()]);
@@ -277,7 +213,7 @@ fn migration_table(ours: &Samples, bare: &Samples) -> String {
 
 /// Formats the failover results, which have no baseline.
 fn failover_table(failovers: &Failovers) -> String {
-    let three_to_one = spread(&failovers.node_of_three_ms).1 / spread(&failovers.node_of_one_ms).1;
+    let three_to_one = min_median_max(&failovers.node_of_three_ms).1 / min_median_max(&failovers.node_of_one_ms).1;
     let mut rows = vec![["Planned failover", "Cardume", "Target"].map(str::to_owned)];
     let mut row = |name: &str, value: String, target: &str| rows.push([name.to_owned(), value, target.to_owned()]);
     row("one, besides the guest's shutdown and boot, ms", format_spread(&failovers.besides_guest_ms), "under 500");

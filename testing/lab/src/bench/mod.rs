@@ -12,8 +12,11 @@ mod table;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+
+use crate::{Config, Guests, Lab};
 
 /// Measure speed and resource usage on a temporary lab.
 #[derive(Debug, Args)]
@@ -33,14 +36,11 @@ enum BenchCommand {
     /// Recovery from node failures, partitions, guest crashes and daemon crashes
     Failover(FailoverArgs),
     /// CPU time and peak memory of the daemon as the size of a request grows
-    Input(InputArgs),
+    Input(CommonArgs),
 }
 
 #[derive(Debug, Args)]
 struct ControlArgs {
-    /// Also write the results to a file, as JSON
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
     /// Run only the scale test, with this many nodes instead of four
     #[arg(long, value_parser = clap::value_parser!(u8).range(3..))]
     nodes: Option<u8>,
@@ -53,29 +53,21 @@ struct ControlArgs {
     /// Hypervisor for the three instances of the small cluster
     #[arg(long, value_enum, default_value_t = Hypervisor::Kvm)]
     hypervisor: Hypervisor,
-    /// The lab's directory
-    #[arg(long, value_name = "DIR", default_value = "/var/tmp/cardume-bench")]
-    dir: PathBuf,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 #[derive(Debug, Args)]
 struct MigrateArgs {
-    /// Also write the results to a file, as JSON
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
     /// Number of runs of each measurement
     #[arg(long, value_name = "N", default_value_t = 10)]
     runs: u32,
-    /// The lab's directory
-    #[arg(long, value_name = "DIR", default_value = "/var/tmp/cardume-bench")]
-    dir: PathBuf,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 #[derive(Debug, Args)]
 struct DiskArgs {
-    /// Also write the results to a file, as JSON
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
     /// Use emulated nodes (always on: only they have DRBD to compare with)
     #[arg(long)]
     emulated: bool,
@@ -85,16 +77,12 @@ struct DiskArgs {
     /// Install this Debian package on the nodes instead of using the local binary
     #[arg(long, value_name = "FILE")]
     package: Option<PathBuf>,
-    /// The lab's directory
-    #[arg(long, value_name = "DIR", default_value = "/var/tmp/cardume-bench")]
-    dir: PathBuf,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 #[derive(Debug, Args)]
 struct FailoverArgs {
-    /// Also write the results to a file, as JSON
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
     /// Number of runs of each fault
     #[arg(long, value_name = "N", default_value_t = 20)]
     runs: u32,
@@ -104,19 +92,32 @@ struct FailoverArgs {
     /// Save the daemon logs in this directory
     #[arg(long, value_name = "DIR")]
     logs: Option<PathBuf>,
-    /// The lab's directory
-    #[arg(long, value_name = "DIR", default_value = "/var/tmp/cardume-bench")]
-    dir: PathBuf,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 #[derive(Debug, Args)]
-struct InputArgs {
+struct CommonArgs {
     /// Also write the results to a file, as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
     /// The lab's directory
     #[arg(long, value_name = "DIR", default_value = "/var/tmp/cardume-bench")]
     dir: PathBuf,
+}
+
+impl CommonArgs {
+    fn config(&self) -> Config {
+        Config { dir: self.dir.clone(), ..Config::default() }
+    }
+
+    /// Starts a lab that can run real guests. Also returns the `-H` value that boots them.
+    fn lab_with_guests(&self) -> anyhow::Result<(Lab, String)> {
+        let guests = Guests::find().map_err(anyhow::Error::msg)?;
+        let mut config = self.config();
+        config.daemon.extend(guests.daemon_options());
+        Ok((Lab::up(config)?, guests.parameters()))
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -136,4 +137,8 @@ pub fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
         BenchCommand::Failover(args) => failover::run(&args),
         BenchCommand::Input(args) => input::run(&args),
     }
+}
+
+fn ms(time: Duration) -> f64 {
+    time.as_secs_f64() * 1000.0
 }

@@ -8,16 +8,16 @@ use protocol::Opcode;
 use serde_json::json;
 
 use super::ControlArgs;
-use super::control::{no_op, no_op_opcode, print_line, submit, timed, wait_for_success};
+use super::control::{no_op, no_op_opcode, submit, timed, wait_for_success};
 use super::table::{Measure, Peer};
+use crate::output::print_line;
 use crate::{Api, Config, Lab, Link, LinkFault, Node, Part};
 
 /// The number of jobs queued at once, and of instances in the Ganeti measurement.
 const BATCH: usize = 100;
 /// The number of nodes in the Ganeti measurement.
 pub(super) const NODES: u8 = 4;
-/// Above this size, nodes that share one host need long leases, and the all-to-all checks of `verify` overflow the
-/// host's neighbour table.
+/// Above this size, nodes on one host need long leases, and `verify` overflows the host's neighbour table.
 const SMALL_CLUSTER_NODES: u8 = 16;
 /// The number of voters in a large cluster.
 const VOTERS: u8 = 5;
@@ -31,8 +31,7 @@ const CLIENTS: usize = 8;
 /// The number of samples per command.
 const SAMPLES: usize = 10;
 
-/// Pins the key exchange that Debian's curl offers first. On a host configured for P-384, the exchange would take a
-/// third of each request.
+/// Pins the first key exchange of Debian's curl. With a host's P-384, it would take a third of each request.
 const CURL: &str = "curl -fsSk --curves X25519:prime256v1";
 
 /// The measured commands, with Ganeti's time in milliseconds.
@@ -48,7 +47,7 @@ const COMMANDS: [(&str, Option<f64>); 6] = [
 pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
     let nodes = args.nodes.unwrap_or(NODES);
     print_line(&format!("Measuring with {nodes} nodes and {} instances of the hypervisor 'fake'.", args.instances));
-    let lab = Lab::up(Config { dir: args.dir.clone(), nodes, witness: false, ..Config::default() })?;
+    let lab = Lab::up(Config { nodes, witness: false, ..args.common.config() })?;
     let lease =
         format!("--lease={}", args.lease.unwrap_or(if nodes > SMALL_CLUSTER_NODES { 30_000 } else { model::LEASE_MS }));
     let init = [&lease, "--enabled-hypervisors=fake", "--master-netdev=br0", "--node-parameters=memory_percent=0"];
@@ -69,11 +68,8 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
         let created = creations.chunks(BATCH).map(|batch| run_batch(&node, batch)).collect::<anyhow::Result<_>>()?;
         measures.push(ms("instances made 100 at a time, each", created, Some(1927.0)));
     }
-    measures.push(ms(
-        "no-op jobs 100 at a time, each",
-        vec![run_batch(&node, &vec![no_op_opcode(); BATCH])?],
-        Some(632.0),
-    ));
+    let each = run_batch(&node, &vec![no_op_opcode(); BATCH])?;
+    measures.push(ms("no-op jobs 100 at a time, each", vec![each], Some(632.0)));
     let api = Api::of(&node)?;
     let jobs = (0..SAMPLES).map(|_| no_op(&api)).collect::<anyhow::Result<_>>()?;
     measures.push(ms("no-op job, submitted to success", jobs, Some(940.0)));
@@ -86,8 +82,7 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
     let added = (0..SAMPLES)
         .map(|_| timed(&node, add).and_then(|took| timed(&node, "gnt-instance remove -f one").map(|_| took)));
     measures.push(ms("gnt-instance add", added.collect::<Result<_, _>>()?, Some(1800.0)));
-    let user = node.exec(["sh", "-c", "echo 'correct horse' | cardume rapi-user bench --role read"])?;
-    ensure!(user.status.success(), "can't create the RAPI user: {}", user.stderr);
+    lab.run_checked("node01", "echo 'correct horse' | cardume rapi-user bench --role read")?;
     let get = |path: &str| {
         let line = format!("{CURL} -o /dev/null -w %{{time_total}} https://node01:5080{path} -u");
         let output = node.exec(line.split(' ').chain(["bench:correct horse"]))?;
@@ -105,13 +100,8 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
         "{CURL} -u 'bench:correct horse' -H 'Connection: close' -Z --parallel-immediate --parallel-max {CLIENTS} \
          'https://node01:5080/2/instances?bulk=1&reason=[1-{count}]' >/dev/null"
     );
-    let many = node.exec(["sh", "-c", &many])?;
-    ensure!(many.status.success(), "curl says: {}", many.stderr);
-    measures.push(ms(
-        "the same by eight clients, each",
-        vec![many.elapsed.as_secs_f64() * 1000.0 / count as f64],
-        Some(204.0),
-    ));
+    let each = super::ms(node.command(["sh", "-c", &many]).checked()?.elapsed) / count as f64;
+    measures.push(ms("the same by eight clients, each", vec![each], Some(204.0)));
     let mib = |name, bytes: u64| Measure::of(name, "MiB", vec![(bytes >> 20) as f64], None);
     measures.push(mib("memory of the daemon (RSS), master", node.usage_of(&Part::Daemon)?.rss));
     measures.push(mib("memory of daemon and guard, each page once, master", node.resident()?));

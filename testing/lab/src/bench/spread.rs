@@ -26,6 +26,12 @@ impl Spread {
     }
 }
 
+/// Returns the minimum, median and maximum, which are NaN if there are no samples.
+pub(super) fn min_median_max(samples: &[f64]) -> (f64, f64, f64) {
+    let min = samples.iter().copied().fold(f64::NAN, f64::min);
+    Spread::of(samples.to_vec()).map_or((min, min, min), |spread| (min, spread.median, spread.max))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

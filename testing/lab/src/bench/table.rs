@@ -16,7 +16,6 @@ pub(super) struct Peer {
     pub remark: &'static str,
 }
 
-/// One measurement.
 #[derive(Debug, Serialize)]
 pub(super) struct Measure {
     pub name: &'static str,
@@ -32,19 +31,13 @@ pub(super) struct Measure {
 
 impl Measure {
     /// Summarises the samples, of which there must be at least one.
-    pub fn of(name: &'static str, unit: &'static str, mut samples: Vec<f64>, peer: Option<Peer>) -> Measure {
-        samples.sort_by(f64::total_cmp);
-        let at = |place: usize| samples.get(place).copied().unwrap_or(f64::NAN);
-        let half = samples.len() / 2;
-        let median =
-            if samples.len() % 2 == 1 { at(half) } else { f64::midpoint(at(half.saturating_sub(1)), at(half)) };
-        let most = at(samples.len().saturating_sub(1));
+    pub fn of(name: &'static str, unit: &'static str, samples: Vec<f64>, peer: Option<Peer>) -> Measure {
+        let (least, median, most) = super::spread::min_median_max(&samples);
         let ratio = peer.filter(|_| median > 0.0).map(|peer| peer.value / median);
-        Measure { name, unit, median, least: at(0), most, samples: samples.len(), peer, ratio }
+        Measure { name, unit, median, least, most, samples: samples.len(), peer, ratio }
     }
 }
 
-/// Formats the results as a table.
 pub(super) fn table(measures: &[Measure]) -> String {
     let heading = ["Measured", "Median", "Least", "Most", "Samples", "Ganeti", "Ratio", "Ganeti's figure is"];
     let row = |m: &Measure| {

@@ -17,7 +17,6 @@ use std::time::Instant;
 use anyhow::Context as _;
 use clap::Args;
 use nix::sys::signal::{SigSet, Signal};
-use nix::unistd::Uid;
 
 use crate::{Config, Error, Guests, Lab};
 use report::Report;
@@ -40,9 +39,7 @@ pub struct DemoArgs {
 
 /// Runs the demo on a lab with the given configuration. The exit code is 0 if all checks passed.
 pub(crate) fn run(mut config: Config, args: &DemoArgs) -> anyhow::Result<ExitCode> {
-    if !Uid::effective().is_root() {
-        return Err(Error::NotRoot.into());
-    }
+    crate::cluster::require_root()?;
     let guests = Guests::find().map_err(anyhow::Error::msg)?;
     std::fs::create_dir_all(&args.report_dir).with_context(|| format!("can't create {}", args.report_dir.display()))?;
     config.daemon.extend(guests.daemon_options());

@@ -100,7 +100,6 @@ impl Report {
         self.accelerator = accelerator.to_owned();
     }
 
-    /// Adds a note to the report.
     pub fn note(&mut self, text: String) {
         self.notes.push(text);
     }
@@ -124,8 +123,7 @@ impl Report {
         Ok(())
     }
 
-    /// Redraws the previous stage immediately after a fault. The nodes are not queried, because they can't have noticed
-    /// the fault yet.
+    /// Redraws the previous stage right after a fault, without querying the nodes: they can't have noticed it yet.
     pub fn stage_after_fault(&mut self, screen: &mut Screen, lab: &Lab, title: &str) -> anyhow::Result<()> {
         let before = self.stages.last().with_context(|| format!("there is no previous stage: {title}"))?;
         let stage = before.stage.after_fault(lab).with_context(|| format!("can't draw the cluster: {title}"))?;
@@ -138,7 +136,7 @@ impl Report {
     fn add_stage(&mut self, stage: Stage, title: &str) -> String {
         let file = format!("stage-{:02}.svg", self.stages.len() + 1);
         let at_s = round(self.start_time.elapsed().as_secs_f64(), 10.0);
-        let source = match &stage.said_by {
+        let source = match &stage.reported_by {
             Some(node) => format!("as reported by {node}"),
             None => "the last report of the nodes, with the current state of the host".to_owned(),
         };
@@ -153,14 +151,8 @@ impl Report {
         self.steps.iter().find(|other| other.name == step && other.ok).map(|step| &step.figures)
     }
 
-    /// Returns whether the step was run.
     pub fn has(&self, step: &str) -> bool {
         self.steps.iter().any(|other| other.name == step)
-    }
-
-    /// Returns the comparison with the thesis, as text.
-    pub fn closing(&self) -> String {
-        closing::text(self)
     }
 
     /// Records the total run time and the failure that ended the run, if any.
@@ -201,13 +193,8 @@ impl Report {
                 let _ = writeln!(table, "{}", paint(*ok, line.trim_end().to_owned()));
             }
         }
-        let _ = writeln!(
-            table,
-            "\nTotal: {:.1} s; accelerator: {}; {}",
-            self.total.as_secs_f64(),
-            self.accelerator,
-            self.machine
-        );
+        let total = self.total.as_secs_f64();
+        let _ = writeln!(table, "\nTotal: {total:.1} s; accelerator: {}; {}", self.accelerator, self.machine);
         table
     }
 
@@ -343,14 +330,7 @@ mod tests {
         std::fs::write(dir.path().join("stage-07.svg"), "of an earlier run").unwrap();
         std::fs::write(dir.path().join("node01.log"), "not ours").unwrap();
         let mut report = Report::new();
-        let stage = || Stage {
-            cluster: "cluster01".to_owned(),
-            address: None,
-            holders: Vec::new(),
-            nodes: Vec::new(),
-            instances: Vec::new(),
-            said_by: None,
-        };
+        let stage = || Stage { cluster: "cluster01".to_owned(), ..Stage::default() };
         let first = report.add_stage(stage(), "nothing yet");
         assert_eq!((&*first, &*report.add_stage(stage(), "still nothing")), ("stage-01.svg", "stage-02.svg"));
         report.step("migrate", true, Duration::from_secs(1), Figures::from([("total_ms", 300.0)]));

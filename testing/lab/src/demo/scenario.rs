@@ -8,11 +8,11 @@ mod partition;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 
 use super::report::{Figures, Report, ms};
 use super::terminal::{Outcome, Screen};
-use crate::probe::{Continuity, FirstPing};
+use crate::probe::{Continuity, FirstPing, History};
 use crate::{Api, Guests, Lab, Node};
 
 /// The timeout for a guest's boot and every other wait.
@@ -147,31 +147,38 @@ impl<'a> Scenario<'a> {
         self.screen.run(&node, line)
     }
 
+    /// Runs a command that must succeed.
+    fn ok(&mut self, node: &str, line: &str) -> anyhow::Result<Outcome> {
+        self.on(node, line)?.succeeded()
+    }
+
+    fn probe(&self, guest: &Guest) -> anyhow::Result<Continuity> {
+        Ok(Continuity::responding(self.lab, guest.address, ANSWERS, WAIT_TIMEOUT)?)
+    }
+
     fn node(&self, name: &str) -> anyhow::Result<Node> {
         Ok(self.lab.node(name)?)
     }
 
     fn init(&mut self) -> anyhow::Result<Figures> {
-        for node in self.lab.status()?.iter().filter(|node| node.name != "client") {
-            self.lab.wait_for_daemon(&node.name)?;
-        }
+        self.lab.members()?.iter().try_for_each(|name| self.lab.wait_for_daemon(name))?;
         let line = format!(
             "gnt-cluster init -s {} --enabled-hypervisors=kvm --master-netdev=br0 -H '{}' cluster01",
             self.node("node01")?.replication_address(),
             self.guests.parameters()
         );
-        let init = self.on("node01", &line)?.succeeded()?;
+        let init = self.ok("node01", &line)?;
         Ok(Figures::from([("ms", ms(init.elapsed))]))
     }
 
     fn info(&mut self) -> anyhow::Result<Figures> {
-        let info = self.on("node01", "gnt-cluster info")?.succeeded()?;
+        let info = self.ok("node01", "gnt-cluster info")?;
         let info = info.prints("Cluster name: cluster01")?.prints("Master node: node01")?.prints("kvm")?;
         Ok(Figures::from([("wall_ms", ms(info.elapsed))]))
     }
 
     fn verify(&mut self) -> anyhow::Result<Figures> {
-        let verify = self.on("node01", "gnt-cluster verify")?.succeeded()?;
+        let verify = self.ok("node01", "gnt-cluster verify")?;
         let verify = verify.does_not_print("ERROR")?;
         anyhow::ensure!(crate::warnings(&verify.text).next().is_none(), "'gnt-cluster verify' warns");
         Ok(Figures::from([("wall_ms", ms(verify.elapsed))]))
@@ -184,7 +191,7 @@ impl<'a> Scenario<'a> {
         self.lab.wait_for_arming("node01")?;
         self.screen
             .note("there are three voters now: if any one fails, the other two have a quorum and can declare it dead");
-        let list = self.on("node01", "gnt-node list")?.succeeded()?.prints("node01")?;
+        let list = self.ok("node01", "gnt-node list")?.prints("node01")?;
         list.prints("node02")?.prints("witness")?;
         Ok(Figures::from([("node02_ms", ms(node02)), ("witness_ms", ms(witness))]))
     }
@@ -215,7 +222,7 @@ impl<'a> Scenario<'a> {
         self.screen.note(VM3_MEMORY);
         self.report.note(VM3_MEMORY.to_owned());
         let line = format!("{} --no-start vm3", add_command(&VM3, NODES));
-        let vm3 = self.on("node01", &line)?.succeeded()?;
+        let vm3 = self.ok("node01", &line)?;
         figures.insert("no_start_ms", ms(vm3.elapsed));
         let accelerator = accelerator(&self.node("node01")?)?;
         self.report.set_accelerator(&accelerator);
@@ -229,7 +236,7 @@ impl<'a> Scenario<'a> {
         let ping = FirstPing::start(&client, guest.address)?;
         let service = Continuity::start(&client, guest.address)?;
         let start = Instant::now();
-        let add = self.on("node01", &format!("{} {}", add_command(guest, nodes), guest.name))?.succeeded()?;
+        let add = self.ok("node01", &format!("{} {}", add_command(guest, nodes), guest.name))?;
         let ping = ping.wait(WAIT_TIMEOUT)?.saturating_duration_since(start);
         service.wait(1, WAIT_TIMEOUT)?;
         let first = service.finish().0.first().map_or(Duration::ZERO, |answer| answer.at - start);
@@ -243,7 +250,7 @@ impl<'a> Scenario<'a> {
     }
 
     fn list_all_run(&mut self) -> anyhow::Result<Figures> {
-        let figures = self.list_running("node01", ["node01", "node01", "node01"])?;
+        let figures = self.list_running("node01", ["node01"; 3])?;
         self.stage("node01", "Figure 16: all instances run on node01")?;
         Ok(figures)
     }
@@ -261,7 +268,7 @@ impl<'a> Scenario<'a> {
     }
 
     fn list(&mut self, seen_by: &str, wanted: &[(&Guest, &str, &str, &str)]) -> anyhow::Result<Figures> {
-        let list = self.on(seen_by, "gnt-instance list")?.succeeded()?;
+        let list = self.ok(seen_by, "gnt-instance list")?;
         let rows: Vec<Vec<&str>> = list.text.lines().skip(1).map(|line| line.split_whitespace().collect()).collect();
         let wanted: Vec<Vec<&str>> = wanted
             .iter()
@@ -275,7 +282,7 @@ impl<'a> Scenario<'a> {
         let client = self.lab.client()?;
         let ping = FirstPing::start(&client, VM3.address)?;
         let start = Instant::now();
-        let startup = self.on("node01", "gnt-instance startup vm3")?.succeeded()?;
+        let startup = self.ok("node01", "gnt-instance startup vm3")?;
         let ping = ping.wait(WAIT_TIMEOUT)?.saturating_duration_since(start);
         Ok(Figures::from([("ms", ms(startup.elapsed)), ("first_ping_ms", ms(ping))]))
     }
@@ -312,23 +319,18 @@ impl<'a> Scenario<'a> {
     fn daemon_restart(&mut self) -> anyhow::Result<Figures> {
         let node = self.node("node01")?;
         let before = node.daemon_pid()?.context("node01 has no daemon")?;
-        let guest = Continuity::start(&self.lab.client()?, VM1.address)?;
-        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
+        let guest = self.probe(&VM1)?;
         // Kill only the daemon. QEMU keeps running, and a new daemon is started.
         let inside = daemon_pid_inside(&node)?;
-        self.on("node01", &format!("kill -9 {inside}"))?.succeeded()?;
+        self.ok("node01", &format!("kill -9 {inside}"))?;
         let killed = Instant::now();
         self.lab.wait_for_status("node01", "a master that node01 knows", WAIT_TIMEOUT, |status| status.has_master)?;
         let back = killed.elapsed();
         let after = node.daemon_pid()?.context("node01 has no daemon")?;
         ensure!(after != before, "the daemon of node01 was not killed");
         self.screen.note("a new daemon has adopted vm1");
-        self.on("node01", "gnt-instance list -o name,pnode,status vm1")?.succeeded()?.prints("running")?;
-        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
-        let history = guest.finish();
-        if let Some(violation) = history.violation() {
-            bail!(violation);
-        }
+        self.ok("node01", "gnt-instance list -o name,pnode,status vm1")?.prints("running")?;
+        let history = finish_unbroken(guest)?;
         let gap = history.longest_gap().unwrap_or_default();
         self.screen.note(&format!(
             "seen from the client: {} answers, same boot id, counter unbroken, longest gap {:.0} ms",
@@ -342,16 +344,11 @@ impl<'a> Scenario<'a> {
         // node02 may have been elected while node01 had no daemon.
         if self.master("node01")? != "node01" {
             self.screen.note("node02 became master while node01 had no daemon; moving the role back to node01 first");
-            self.on("node01", "gnt-cluster master-failover")?.succeeded()?;
+            self.ok("node01", "gnt-cluster master-failover")?;
         }
-        let guest = Continuity::start(&self.lab.client()?, VM1.address)?;
-        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
-        let failover = self.on("node02", "gnt-cluster master-failover")?.succeeded()?;
-        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
-        let history = guest.finish();
-        if let Some(violation) = history.violation() {
-            bail!(violation);
-        }
+        let guest = self.probe(&VM1)?;
+        let failover = self.ok("node02", "gnt-cluster master-failover")?;
+        let history = finish_unbroken(guest)?;
         self.wait_for_master_ip_on("node02")?;
         let gap = history.longest_gap().unwrap_or_default();
         Ok(Figures::from([("ms", ms(failover.elapsed)), ("guest_gap_ms", ms(gap))]))
@@ -384,21 +381,21 @@ impl<'a> Scenario<'a> {
     }
 
     fn getmaster(&mut self) -> anyhow::Result<Figures> {
-        let asked = self.on("node01", "gnt-cluster getmaster")?.succeeded()?;
+        let asked = self.ok("node01", "gnt-cluster getmaster")?;
         ensure!(asked.text.trim() == "node02", "node02 should be the master");
         Ok(Figures::from([("wall_ms", ms(asked.elapsed))]))
     }
 
     fn redist_conf(&mut self) -> anyhow::Result<Figures> {
-        let redist = self.on("node02", "gnt-cluster redist-conf")?.succeeded()?;
+        let redist = self.ok("node02", "gnt-cluster redist-conf")?;
         Ok(Figures::from([("wall_ms", ms(redist.elapsed))]))
     }
 
     fn shutdown(&mut self) -> anyhow::Result<Figures> {
-        let one = self.on("node02", "gnt-instance shutdown vm1")?.succeeded()?.does_not_print("WARNING")?;
+        let one = self.ok("node02", "gnt-instance shutdown vm1")?.does_not_print("WARNING")?;
         let two = self.on("node02", "gnt-instance shutdown --force-multiple vm2 vm3")?;
         let two = two.succeeded()?.does_not_print("WARNING")?;
-        let list = self.on("node02", "gnt-instance list")?.succeeded()?;
+        let list = self.ok("node02", "gnt-instance list")?;
         ensure!(list.text.matches("ADMIN_down").count() == 3, "not all three are down");
         Ok(Figures::from([("vm1_ms", ms(one.elapsed)), ("vm2_vm3_ms", ms(two.elapsed))]))
     }
@@ -406,23 +403,29 @@ impl<'a> Scenario<'a> {
     fn remove(&mut self) -> anyhow::Result<Figures> {
         let mut figures = Figures::new();
         for (guest, figure) in [(VM1, "vm1_ms"), (VM2, "vm2_ms"), (VM3, "vm3_ms")] {
-            let remove = self.on("node02", &format!("gnt-instance remove -f {}", guest.name))?.succeeded()?;
+            let remove = self.ok("node02", &format!("gnt-instance remove -f {}", guest.name))?;
             figures.insert(figure, ms(remove.elapsed));
         }
-        let list = self.on("node02", "gnt-instance list")?.succeeded()?;
+        let list = self.ok("node02", "gnt-instance list")?;
         ensure!(list.text.lines().count() == 1, "there are still instances");
         Ok(figures)
     }
 
     fn destroy(&mut self) -> anyhow::Result<Figures> {
         let master = self.master("node02")?;
-        let other = if master == "node01" { "node02" } else { "node01" };
-        self.on(&master, "gnt-node remove witness")?.succeeded()?;
-        self.on(&master, &format!("gnt-node remove {other}"))?.succeeded()?;
-        let destroy = self.on(&master, "gnt-cluster destroy --yes-do-it")?.succeeded()?;
+        let other = crate::other_node(&master);
+        self.ok(&master, "gnt-node remove witness")?;
+        self.ok(&master, &format!("gnt-node remove {other}"))?;
+        let destroy = self.ok(&master, "gnt-cluster destroy --yes-do-it")?;
         self.on(&master, "gnt-cluster getmaster")?.exited_with(5)?;
         Ok(Figures::from([("ms", ms(destroy.elapsed))]))
     }
+}
+
+/// Waits for further responses, and fails if the guest has rebooted or lost a write.
+fn finish_unbroken(guest: Continuity) -> anyhow::Result<History> {
+    guest.wait(ANSWERS, WAIT_TIMEOUT)?;
+    guest.finish().unbroken()
 }
 
 /// Returns the command that creates a guest with a mirrored disk, up to but excluding the name.

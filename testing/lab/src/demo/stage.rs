@@ -1,5 +1,4 @@
-//! A snapshot of a cluster for a drawing, combining the cluster's own reports with the links and processes observed on
-//! the host.
+//! A snapshot of a cluster for a drawing: its own reports, and the links and processes observed on the host.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -22,9 +21,8 @@ use crate::{Api, Lab, LinkFault, Node, layout};
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A snapshot of a cluster.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub(crate) struct Stage {
-    /// The cluster's name.
     pub cluster: String,
     /// The master IP.
     pub address: Option<Ipv4Addr>,
@@ -33,7 +31,8 @@ pub(crate) struct Stage {
     pub nodes: Vec<Machine>,
     pub instances: Vec<Instance>,
     /// The node that reported this state, or `None` if an earlier report is reused.
-    pub said_by: Option<String>,
+    #[serde(rename = "said_by")]
+    pub reported_by: Option<String>,
 }
 
 /// A node, or the witness.
@@ -78,7 +77,6 @@ pub(crate) enum Condition {
     Isolated,
 }
 
-/// An instance.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct Instance {
     pub name: String,
@@ -107,7 +105,8 @@ pub(crate) struct Replica {
     /// The worst state among the disks, such as `UpToDate`. `None` if the node does not report.
     pub state: Option<String>,
     pub primary: bool,
-    pub standing: SyncState,
+    #[serde(rename = "standing")]
+    pub sync_state: SyncState,
 }
 
 /// The synchronisation state of a replica.
@@ -129,8 +128,8 @@ impl Stage {
         let members = members(lab)?;
         let mut stage =
             match (query_with_timeout(lab.node(seen_by)?), before.filter(|stage| stage.has_members(&members))) {
-                (Some(reported), _) => Stage { said_by: Some(seen_by.to_owned()), ..reported.stage(&members)? },
-                (None, Some(before)) => Stage { said_by: None, ..before.clone() },
+                (Some(reported), _) => Stage { reported_by: Some(seen_by.to_owned()), ..reported.stage(&members)? },
+                (None, Some(before)) => Stage { reported_by: None, ..before.clone() },
                 (None, None) => Stage::of_machines(&members),
             };
         stage.observe_host(lab, &members)?;
@@ -142,7 +141,7 @@ impl Stage {
     pub fn after_fault(&self, lab: &Lab) -> anyhow::Result<Stage> {
         let members = members(lab)?;
         ensure!(self.has_members(&members), "the previous stage belongs to another lab");
-        let mut stage = Stage { said_by: None, ..self.clone() };
+        let mut stage = Stage { reported_by: None, ..self.clone() };
         stage.observe_host(lab, &members)?;
         Ok(stage)
     }
@@ -174,14 +173,7 @@ impl Stage {
             public: None,
             replication: None,
         };
-        Stage {
-            cluster: String::new(),
-            address: None,
-            holders: Vec::new(),
-            nodes: members.iter().map(node).collect(),
-            instances: Vec::new(),
-            said_by: None,
-        }
+        Stage { nodes: members.iter().map(node).collect(), ..Stage::default() }
     }
 }
 
@@ -237,7 +229,7 @@ impl ClusterReport {
             cluster: status.cluster.context("the node is in no cluster")?,
             nodes: table(Resource::Node, NODE_FIELDS)?,
             instances: table(Resource::Instance, INSTANCE_FIELDS)?,
-            disks: api.call(&Request::Disks { names: Vec::new() })?,
+            disks: api.disks(&[])?,
         })
     }
 
@@ -290,7 +282,7 @@ fn replicas(disks: &[&DiskReport]) -> Vec<Replica> {
         for replica in &disk.replicas {
             let one = replica_of(disk, replica);
             match replicas.iter_mut().find(|other| other.node == one.node) {
-                Some(other) if severity(one.standing) > severity(other.standing) => *other = one,
+                Some(other) if severity(one.sync_state) > severity(other.sync_state) => *other = one,
                 Some(_) => {}
                 None => replicas.push(one),
             }
@@ -299,8 +291,8 @@ fn replicas(disks: &[&DiskReport]) -> Vec<Replica> {
     replicas
 }
 
-fn severity(standing: SyncState) -> f64 {
-    match standing {
+fn severity(sync_state: SyncState) -> f64 {
+    match sync_state {
         SyncState::InSync => 0.0,
         SyncState::Syncing(done) => 200.0 - done,
         SyncState::Outdated => 300.0,
@@ -312,13 +304,13 @@ fn replica_of(disk: &DiskReport, replica: &NodeReplica) -> Replica {
     let reports = || disk.replicas.iter().filter_map(|other| other.report.as_ref());
     let resync = reports().flat_map(|report| &report.peers).filter(|peer| peer.node == replica.node);
     let resync = resync.filter_map(|peer| peer.resync).next();
-    let standing = match (is_member, resync) {
+    let sync_state = match (is_member, resync) {
         (true, _) => SyncState::InSync,
         (false, Some(resync)) => SyncState::Syncing(100.0 * resync.done as f64 / resync.total.max(1) as f64),
         (false, None) => SyncState::Outdated,
     };
     let state = replica.report.as_ref().map(|report: &ReplicaReport| report.state.clone());
-    Replica { node: replica.node.clone(), state, primary: disk.primary.as_ref() == Some(&replica.node), standing }
+    Replica { node: replica.node.clone(), state, primary: disk.primary.as_ref() == Some(&replica.node), sync_state }
 }
 
 /// Returns the nodes that have this address configured.
@@ -387,13 +379,13 @@ mod tests {
     fn the_worst_of_several_disks_is_shown() {
         let good = disk(0, &["node01", "node02"], Value::Null);
         let synced = replicas(&[&good]);
-        assert_eq!(synced[1].standing, SyncState::InSync);
+        assert_eq!(synced[1].sync_state, SyncState::InSync);
         assert_eq!((synced[0].primary, synced[1].primary), (true, false));
         assert_eq!((synced[0].state.as_deref(), synced[1].state.as_deref()), (Some("UpToDate"), None));
         let behind = disk(1, &["node01"], json!({"total": 200, "done": 50, "rate": 1, "eta_s": null}));
-        assert_eq!(replicas(&[&good, &behind])[1].standing, SyncState::Syncing(25.0));
+        assert_eq!(replicas(&[&good, &behind])[1].sync_state, SyncState::Syncing(25.0));
         let gone = disk(2, &["node01"], Value::Null);
-        assert_eq!(replicas(&[&gone, &good, &behind])[1].standing, SyncState::Outdated);
+        assert_eq!(replicas(&[&gone, &good, &behind])[1].sync_state, SyncState::Outdated);
         assert_eq!(replicas(&[]), Vec::new());
     }
 

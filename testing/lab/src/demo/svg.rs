@@ -96,7 +96,6 @@ pub(super) fn lines(text: &str, font: Font, max_width: f64) -> Vec<String> {
 }
 
 impl Svg {
-    /// Creates an empty drawing.
     pub fn new(width: f64, height: f64) -> Svg {
         Svg { width, height, body: String::new() }
     }
@@ -104,23 +103,17 @@ impl Svg {
     /// Draws a rounded box. `class` names what it represents.
     pub fn area(&mut self, class: &str, area: Area, radius: f64, fill: &str, stroke: Stroke) {
         let Area { x, y, width, height } = area;
+        let (class, stroke) = (escaped(class), attributes(stroke));
         let _ = writeln!(
             self.body,
-            r#"<rect class="{}" x="{x}" y="{y}" width="{width}" height="{height}" rx="{radius}" fill="{fill}" {}/>"#,
-            escaped(class),
-            attributes(stroke)
+            r#"<rect class="{class}" x="{x}" y="{y}" width="{width}" height="{height}" rx="{radius}" fill="{fill}" {stroke}/>"#
         );
     }
 
-    /// Draws a line.
     pub fn line(&mut self, class: &str, from: (f64, f64), to: (f64, f64), stroke: Stroke) {
         let ((x1, y1), (x2, y2)) = (from, to);
-        let _ = writeln!(
-            self.body,
-            r#"<line class="{}" x1="{x1}" y1="{y1}" x2="{x2}" y2="{y2}" {}/>"#,
-            escaped(class),
-            attributes(stroke)
-        );
+        let (class, stroke) = (escaped(class), attributes(stroke));
+        let _ = writeln!(self.body, r#"<line class="{class}" x1="{x1}" y1="{y1}" x2="{x2}" y2="{y2}" {stroke}/>"#);
     }
 
     /// Draws a cross, which marks a fault.

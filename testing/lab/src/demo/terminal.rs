@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
+use anyhow::ensure;
 
 use super::report::Report;
 use crate::{Node, Pty};
@@ -21,7 +21,6 @@ pub(crate) struct Screen {
 
 /// A finished command.
 pub(crate) struct Outcome {
-    /// The command line.
     line: String,
     code: i32,
     /// The output, without control sequences.
@@ -31,40 +30,27 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
-    /// Fails unless the command succeeded.
     pub fn succeeded(self) -> anyhow::Result<Outcome> {
         self.exited_with(0)
     }
 
-    /// Fails if the command succeeded.
     pub fn failed(self) -> anyhow::Result<Outcome> {
-        if self.code == 0 {
-            bail!("'{}' succeeded but should have failed", self.line);
-        }
+        ensure!(self.code != 0, "'{}' succeeded but should have failed", self.line);
         Ok(self)
     }
 
-    /// Fails unless the command exited with this code.
     pub fn exited_with(self, code: i32) -> anyhow::Result<Outcome> {
-        if self.code != code {
-            bail!("'{}' exited with code {}, not {code}", self.line, self.code);
-        }
+        ensure!(self.code == code, "'{}' exited with code {}, not {code}", self.line, self.code);
         Ok(self)
     }
 
-    /// Fails unless the output contains this text.
     pub fn prints(self, wanted: &str) -> anyhow::Result<Outcome> {
-        if !self.text.contains(wanted) {
-            bail!("'{}' did not print '{wanted}'", self.line);
-        }
+        ensure!(self.text.contains(wanted), "'{}' did not print '{wanted}'", self.line);
         Ok(self)
     }
 
-    /// Fails if the output contains this text.
     pub fn does_not_print(self, unwanted: &str) -> anyhow::Result<Outcome> {
-        if self.text.contains(unwanted) {
-            bail!("'{}' printed '{unwanted}'", self.line);
-        }
+        ensure!(!self.text.contains(unwanted), "'{}' printed '{unwanted}'", self.line);
         Ok(self)
     }
 }
@@ -75,12 +61,10 @@ impl Screen {
         Screen { colour, transcript: String::new(), timeout: COMMAND_TIMEOUT }
     }
 
-    /// Sets the timeout of commands.
     pub fn with_timeout(self, timeout: Duration) -> Screen {
         Screen { timeout, ..self }
     }
 
-    /// Returns the transcript.
     pub fn transcript(&self) -> &str {
         &self.transcript
     }
@@ -90,12 +74,10 @@ impl Screen {
         self.put(&format!("{text}\n"));
     }
 
-    /// Prints a failure.
     pub fn print_failure(&self, text: &str) {
         self.put(&format!("{}\n", self.paint("1;31", &format!("FAILED: {text}"))));
     }
 
-    /// Prints the heading of a step.
     pub fn heading(&mut self, name: &str, about: &str) {
         self.put(&format!("\n{}\n", self.paint("1;36", &format!("== {name}: {about}"))));
         self.transcript.push_str(&format!("\n## {name}: {about}\n\n"));
@@ -141,7 +123,7 @@ impl Screen {
     /// Prints the closing tables.
     pub(super) fn table(&self, report: &Report) {
         self.put(&format!("\n{}", report.table(|ok, text| if ok { text } else { self.paint("1;31", &text) })));
-        self.put(&format!("\n{}\n", report.closing()));
+        self.put(&format!("\n{}\n", super::closing::text(report)));
     }
 
     fn paint(&self, colour: &str, text: &str) -> String {
@@ -179,13 +161,10 @@ impl RunningCommand<'_> {
                 self.read += at + wanted.len();
                 return Ok(before);
             }
-            if !self.show_more(deadline)? {
-                bail!("'{}' did not print '{wanted}'", self.line);
-            }
+            ensure!(self.show_more(deadline)?, "'{}' did not print '{wanted}'", self.line);
         }
     }
 
-    /// Sends keystrokes.
     pub fn send_keys(&mut self, keys: &[u8]) -> anyhow::Result<()> {
         Ok(self.pty.write(keys)?)
     }

@@ -55,26 +55,26 @@ const fn colour(font: Font, colour: &'static str) -> Font {
 
 /// Draws a stage with a title and a subtitle.
 pub(super) fn draw(stage: &Stage, title: &str, subtitle: &str) -> String {
-    let plan = Layout::of(stage, title);
-    let mut svg = Svg::new(plan.width, plan.height);
-    let max_width = plan.width - 2.0 * MARGIN;
-    for (index, line) in plan.title.iter().enumerate() {
+    let layout = Layout::of(stage, title);
+    let mut svg = Svg::new(layout.width, layout.height);
+    let max_width = layout.width - 2.0 * MARGIN;
+    for (index, line) in layout.title.iter().enumerate() {
         svg.text((MARGIN, TITLE + index as f64 * LINE), Anchor::Start, HEADING, max_width, line);
     }
-    svg.text((MARGIN, plan.below_title + SUBTITLE), Anchor::Start, SMALL, max_width, subtitle);
-    networks(&mut svg, &plan);
-    for (node, area) in stage.nodes.iter().zip(&plan.nodes) {
-        links(&mut svg, &plan, node, *area);
+    svg.text((MARGIN, layout.below_title + SUBTITLE), Anchor::Start, SMALL, max_width, subtitle);
+    networks(&mut svg, &layout);
+    for (node, area) in stage.nodes.iter().zip(&layout.nodes) {
+        links(&mut svg, &layout, node, *area);
         machine(&mut svg, node, *area, stage.instances.is_empty());
     }
-    address(&mut svg, stage, &plan);
+    address(&mut svg, stage, &layout);
     for (row, instance) in stage.instances.iter().enumerate() {
-        mirrors(&mut svg, stage, &plan, row, instance);
-        for (node, area) in stage.nodes.iter().zip(&plan.nodes) {
+        mirrors(&mut svg, stage, &layout, row, instance);
+        for (node, area) in stage.nodes.iter().zip(&layout.nodes) {
             guests(&mut svg, node, instance, cell(*area, row));
         }
     }
-    legend(&mut svg, &plan);
+    legend(&mut svg, &layout);
     svg.finish(title)
 }
 
@@ -126,16 +126,16 @@ fn disk_area(cell: Area) -> Area {
     Area { y: cell.y + GUEST + 8.0, height: DISK, ..cell }
 }
 
-fn networks(svg: &mut Svg, plan: &Layout) {
-    let (from, to) = (MARGIN, plan.width - MARGIN);
-    svg.line("network", (from, plan.public), (to, plan.public), solid(BLUE, 4.0));
-    svg.text((from, plan.public - 10.0), Anchor::Start, colour(SMALL, BLUE), to - from, "public network 10.0.0.0/24");
-    let y = plan.replication;
+fn networks(svg: &mut Svg, layout: &Layout) {
+    let (from, to) = (MARGIN, layout.width - MARGIN);
+    svg.line("network", (from, layout.public), (to, layout.public), solid(BLUE, 4.0));
+    svg.text((from, layout.public - 10.0), Anchor::Start, colour(SMALL, BLUE), to - from, "public network 10.0.0.0/24");
+    let y = layout.replication;
     svg.line("network", (from, y), (to, y), solid(REPLICATION, 4.0));
     svg.text((from, y + 20.0), Anchor::Start, colour(SMALL, REPLICATION), to - from, "replication network 10.1.0.0/24");
 }
 
-fn links(svg: &mut Svg, plan: &Layout, node: &Machine, area: Area) {
+fn links(svg: &mut Svg, layout: &Layout, node: &Machine, area: Area) {
     let x = area.x + 30.0;
     let dead = node.condition == Condition::Dead;
     let mut link = |from: f64, to: f64, alive: &'static str, cut: Option<LinkFault>, label: f64| {
@@ -144,14 +144,14 @@ fn links(svg: &mut Svg, plan: &Layout, node: &Machine, area: Area) {
             (false, None) => solid(alive, 3.0),
             (false, Some(_)) => dashed(RED, 2.0),
         };
-        svg.line("cable", (x, from), (x, to), stroke);
+        svg.line("link", (x, from), (x, to), stroke);
         if let Some(cut) = cut {
             svg.cross(x, label - 4.0, RED);
             svg.text((x + 12.0, label), Anchor::Start, colour(LABEL, RED), area.width - 42.0, &cut.to_string());
         }
     };
-    link(plan.public, area.y, BLUE, node.public, plan.public + 26.0);
-    link(area.bottom(), plan.replication, REPLICATION, node.replication, plan.replication - 24.0);
+    link(layout.public, area.y, BLUE, node.public, layout.public + 26.0);
+    link(area.bottom(), layout.replication, REPLICATION, node.replication, layout.replication - 24.0);
 }
 
 fn machine(svg: &mut Svg, node: &Machine, area: Area, is_empty: bool) {
@@ -205,12 +205,12 @@ fn badge(svg: &mut Svg, word: &str, shade: &'static str, right: f64, y: f64) -> 
 }
 
 /// Draws the master IP on the node that holds it.
-fn address(svg: &mut Svg, stage: &Stage, plan: &Layout) {
+fn address(svg: &mut Svg, stage: &Stage, layout: &Layout) {
     let Some(address) = stage.address else { return };
     let text = format!("{} {address}", stage.cluster);
     let (shade, fill) = if stage.holders.len() == 1 { (BLUE, "#ebf4ff") } else { (RED, "#fff5f5") };
     let font = Font { bold: true, ..colour(LABEL, shade) };
-    for (node, area) in stage.nodes.iter().zip(&plan.nodes) {
+    for (node, area) in stage.nodes.iter().zip(&layout.nodes) {
         if stage.holders.contains(&node.name) {
             let flag = Area { x: area.x + 48.0, y: area.y - 24.0, width: area.width - 58.0, height: 24.0 };
             svg.area("address", flag, 4.0, fill, solid(shade, 1.5));
@@ -219,8 +219,8 @@ fn address(svg: &mut Svg, stage: &Stage, plan: &Layout) {
         }
     }
     if stage.holders.is_empty() {
-        let right = plan.width - MARGIN;
-        svg.text((right, plan.public - 10.0), Anchor::End, font, right - 280.0, &format!("{text}: on no node"));
+        let right = layout.width - MARGIN;
+        svg.text((right, layout.public - 10.0), Anchor::End, font, right - 280.0, &format!("{text}: on no node"));
     }
 }
 
@@ -265,7 +265,7 @@ fn state(guest: Option<&Guest>, instance: &Instance, node: &Machine) -> (String,
 
 fn disk(svg: &mut Svg, node: &Machine, instance: &str, replica: &Replica, area: Area) {
     let known = replica.state.as_deref().filter(|_| node.condition != Condition::Dead);
-    let shade = match (known, replica.standing) {
+    let shade = match (known, replica.sync_state) {
         (None, _) => GREY,
         (Some(_), SyncState::InSync) => GREEN,
         (Some(_), SyncState::Syncing(_)) => AMBER,
@@ -287,17 +287,17 @@ fn disk(svg: &mut Svg, node: &Machine, instance: &str, replica: &Replica, area: 
 }
 
 /// Draws the lines between an instance's replicas on neighbouring nodes.
-fn mirrors(svg: &mut Svg, stage: &Stage, plan: &Layout, row: usize, instance: &Instance) {
+fn mirrors(svg: &mut Svg, stage: &Stage, layout: &Layout, row: usize, instance: &Instance) {
     let of = |node: &Machine| instance.replicas.iter().find(|replica| replica.node == node.name);
     let there: Vec<_> =
-        stage.nodes.iter().zip(&plan.nodes).filter_map(|(node, area)| Some((node, of(node)?, *area))).collect();
+        stage.nodes.iter().zip(&layout.nodes).filter_map(|(node, area)| Some((node, of(node)?, *area))).collect();
     for pair in there.windows(2) {
         let [(left, one, from), (right, other, to)] = pair else { continue };
         let (from, to) = (disk_area(cell(*from, row)), disk_area(cell(*to, row)));
         let (y, ends) = (from.middle(), (from.right(), to.x));
         let disconnected =
             [left, right].into_iter().any(|node| node.condition == Condition::Dead || node.replication.is_some());
-        let (text, stroke) = match (one.standing, other.standing, disconnected) {
+        let (text, stroke) = match (one.sync_state, other.sync_state, disconnected) {
             (SyncState::InSync, SyncState::InSync, false) => ("in sync".to_owned(), solid(GREEN, 3.0)),
             (SyncState::Syncing(done), _, false) | (_, SyncState::Syncing(done), false) => {
                 (format!("resync {done:.0} %"), dashed(AMBER, 3.0))
@@ -317,9 +317,8 @@ fn mirrors(svg: &mut Svg, stage: &Stage, plan: &Layout, row: usize, instance: &I
     }
 }
 
-/// Draws the legend.
-fn legend(svg: &mut Svg, plan: &Layout) {
-    let y = plan.replication + LEGEND + 22.0;
+fn legend(svg: &mut Svg, layout: &Layout) {
+    let y = layout.replication + LEGEND + 22.0;
     let mut x = MARGIN;
     for (text, stroke) in [
         ("mirrored, in sync", solid(GREEN, 3.0)),

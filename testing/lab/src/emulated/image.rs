@@ -48,8 +48,7 @@ pub(crate) fn require_guest_files() -> Result<(), Error> {
     missing.map_or(Ok(()), |file| Err(Error::NoGuests(file)))
 }
 
-/// Prepares the cache for installing `debootstrap+default` offline, unless it exists. This takes a minute or two and
-/// downloads Debian packages.
+/// Downloads the packages for an offline `debootstrap+default` (a minute or two), unless they are cached.
 pub(crate) fn ensure_debootstrap() -> Result<(), Error> {
     let directory = Path::new(CACHE).join("debootstrap/scripts");
     scripts::run(&directory, &DEBOOTSTRAP, "--cache-only".as_ref(), "the Debian system for the guests")

@@ -11,17 +11,17 @@
 //!                                            └──────────────────────────┘
 //! ```
 //!
-//! Link faults and power failures therefore work the same way. The lab's commands enter by SSH through `ctl`, which no
-//! fault affects.
+//! Link faults and power failures thus work the same way. Commands enter by SSH through `ctl`, which has no faults.
 
 mod image;
 mod scripts;
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
+use std::io::Write as _;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use network::netns::NetNs;
@@ -67,12 +67,11 @@ pub struct Emulated {
 /// One emulated machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Machine {
-    /// Whether it runs Xen.
     pub xen: bool,
     /// Whether its init is systemd rather than a small script.
     pub systemd: bool,
-    /// The number of CPUs.
-    pub processors: u8,
+    #[serde(rename = "processors")]
+    pub cpus: u8,
 }
 
 /// The machine's disk images, in the node's state directory, by their paths inside the node's namespaces.
@@ -83,11 +82,10 @@ impl Machine {
     /// Returns the configuration of machine `index` out of `count`.
     pub fn new(xen: bool, index: usize, count: u8) -> Self {
         // In a Xen cluster, guests need a CPU of their own: while two guests boot on a single CPU, the disk hotplug
-        // scripts exceed xl's timeout. With two CPUs, however, the BIOS of an HVM guest takes minutes instead of
-        // seconds.
-        let processors = if xen && count > 1 { 2 } else { 1 };
+        // scripts exceed xl's timeout. With two CPUs, however, an HVM guest's BIOS takes minutes, not seconds.
+        let cpus = if xen && count > 1 { 2 } else { 1 };
         // Alternate between systemd and a plain init, because Cardume must work with both.
-        Self { xen, systemd: index.is_multiple_of(2), processors }
+        Self { xen, systemd: index.is_multiple_of(2), cpus }
     }
 
     /// Creates the machine's disks, unless they exist.
@@ -117,16 +115,8 @@ impl Machine {
         );
         let mut command: Vec<String> = ["qemu-system-x86_64", "-name", name].map(str::to_owned).to_vec();
         let mut add = |words: &[&str]| command.extend(words.iter().map(|word| (*word).to_owned()));
-        add(&[
-            "-machine",
-            "pc",
-            "-accel",
-            "tcg,thread=multi,tb-size=512",
-            "-smp",
-            &self.processors.to_string(),
-            "-m",
-            &MEMORY_MIB.to_string(),
-        ]);
+        add(&["-machine", "pc", "-accel", "tcg,thread=multi,tb-size=512"]);
+        add(&["-smp", &self.cpus.to_string(), "-m", &MEMORY_MIB.to_string()]);
         add(&["-display", "none", "-nodefaults", "-no-user-config", "-serial", "file:/var/log/cardume/console.log"]);
         if self.xen {
             // Each interrupt flushes the emulator's caches, so coalesce timers to 100 per second.
@@ -191,12 +181,7 @@ pub(crate) fn connect(inside: &NetNs, name: &str) -> Result<(), Error> {
         link set lo up\n\
         address add 169.254.77.1/30 dev tap-ctl\n\
         link set tap-ctl up\n";
-    let result = inside.run(|| {
-        let mut command = Command::new("ip");
-        command.args(["-batch", "-"]);
-        run_with(&mut command, lines)
-    });
-    result.map_err(Error::network("enter", name))?
+    inside.run(|| run_with(Command::new("ip").args(["-batch", "-"]), lines)).map_err(Error::network("enter", name))?
 }
 
 /// Wraps a command in the SSH invocation that runs it inside the machine.
@@ -241,17 +226,13 @@ pub(crate) fn wait_until_up(node: &Node, console: &Path) -> Result<(), Error> {
     connect.extend(ssh(&["-f", "-N", "-M", "-L", &socket, "-o", "ServerAliveInterval=15"]));
     connect.push(format!("root@{CONTROL_ADDRESS}").into());
     loop {
-        let output = node.command_in_namespaces(connect.clone()).timeout(BOOT_TIMEOUT).output()?;
+        let output = exec::Exec::in_namespaces(node.clone(), connect.clone()).timeout(BOOT_TIMEOUT).output()?;
         if output.status.success() {
             return install(node);
         }
         if started.elapsed() > BOOT_TIMEOUT {
-            return Err(Error::Timeout {
-                what: "boot".to_owned(),
-                node: node.name.clone(),
-                after: BOOT_TIMEOUT,
-                seen: format!("{}{}", output.stderr, crate::cluster::tail(console)),
-            });
+            let seen = output.stderr + &crate::cluster::tail(console);
+            return Err(Error::timeout("boot", &node.name, BOOT_TIMEOUT, seen));
         }
         // There is no notification when sshd starts listening, so poll.
         std::thread::sleep(Duration::from_millis(200));
@@ -261,26 +242,19 @@ pub(crate) fn wait_until_up(node: &Node, console: &Path) -> Result<(), Error> {
 /// Installs the Cardume package, if one was given and it is not installed yet.
 fn install(node: &Node) -> Result<(), Error> {
     let script = "[ ! -e /lab/cardume.deb ] || [ -x /usr/bin/cardume ] || dpkg --install /lab/cardume.deb";
-    let output = node.exec(["sh", "-c", script])?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let command = format!("dpkg --install cardume.deb on {}", node.name);
-    Err(Error::Program { command, message: format!("{}{}", output.stdout, output.stderr) })
+    node.command(["sh", "-c", script]).checked().map(drop)
 }
 
 /// Shuts the machine down cleanly and waits until the node has exited.
 pub(crate) fn power_off(node: &Node) -> Result<(), Error> {
-    // Only the package's unit evacuates the node automatically. systemd takes `poweroff`; the script init takes
-    // SIGTERM.
+    // Only the package's unit evacuates the node itself. systemd takes `poweroff`; the script init takes SIGTERM.
     let script = "systemctl --quiet is-active cardume-guests.service 2>/dev/null || cardume prepare-shutdown
         if [ -d /run/systemd/system ]; then systemctl poweroff; else kill -TERM 1; fi";
     node.command(["sh", "-c", script]).timeout(POWER_OFF_TIMEOUT).output()?;
     let started = Instant::now();
     while node.pid().is_ok() {
         if started.elapsed() > POWER_OFF_TIMEOUT {
-            let (what, node) = ("power-off of the machine".to_owned(), node.name.clone());
-            return Err(Error::Timeout { what, node, after: POWER_OFF_TIMEOUT, seen: String::new() });
+            return Err(Error::timeout("power-off of the machine", &node.name, POWER_OFF_TIMEOUT, String::new()));
         }
         std::thread::sleep(Duration::from_millis(100));
     }
@@ -300,9 +274,6 @@ fn run(command: &mut Command) -> Result<(), Error> {
 
 /// Runs a program on the host with the given input.
 fn run_with(command: &mut Command, input: &str) -> Result<(), Error> {
-    use std::io::Write as _;
-    use std::process::Stdio;
-
     let line = format!("{command:?}").replace('"', "");
     let failed = |message: String| Error::Program { command: line.clone(), message };
     let io = |error: std::io::Error| failed(error.to_string());

@@ -8,8 +8,7 @@ use std::process::{Command, Stdio};
 
 use crate::error::Error;
 
-/// Writes `files` (name and content) into `directory` and runs the first with one argument. `what` names the product in
-/// the error message.
+/// Writes `files` (name and content) into `directory` and runs the first. `what` names its product, for errors.
 pub(super) fn run(directory: &Path, files: &[(&str, &str)], argument: &OsStr, what: &str) -> Result<(), Error> {
     fs::create_dir_all(directory).map_err(Error::file("create", directory))?;
     for (name, text) in files {

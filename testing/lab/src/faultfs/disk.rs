@@ -17,7 +17,7 @@ use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, AtFlags, FallocateFlags, fallocate};
 use nix::sys::statvfs::{Statvfs, fstatvfs};
 use nix::unistd::{Whence, linkat, lseek};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -96,10 +96,6 @@ impl Inode {
         format!("/proc/self/fd/{}", self.file.as_raw_fd()).into()
     }
 
-    fn unsynced(&self) -> MutexGuard<'_, Unsynced> {
-        self.unsynced.lock()
-    }
-
     fn attributes(&self, number: INodeNo) -> io::Result<FileAttr> {
         let found = self.file.metadata()?;
         let changed = found.modified()?;
@@ -128,7 +124,7 @@ impl Inode {
             return Ok(());
         }
         let survives = || rng.as_mut().is_some_and(|(rng, probability)| rng.random_bool(*probability));
-        self.unsynced().roll_back(&self.file, self.purpose.sector(), survives)
+        self.unsynced.lock().roll_back(&self.file, self.purpose.sector(), survives)
     }
 }
 
@@ -160,16 +156,12 @@ impl Disk {
                 let probability = rng.random();
                 (rng, probability)
             });
-            self.inodes().values().try_for_each(|cached| cached.inode.roll_back(&mut rng))
+            self.inodes.lock().values().try_for_each(|cached| cached.inode.roll_back(&mut rng))
         })
     }
 
-    fn inodes(&self) -> MutexGuard<'_, BTreeMap<INodeNo, InodeEntry>> {
-        self.inodes.lock()
-    }
-
     fn inode(&self, number: INodeNo) -> io::Result<Arc<Inode>> {
-        self.inodes().get(&number).map(|cached| cached.inode.clone()).ok_or(Errno::ESTALE.into())
+        self.inodes.lock().get(&number).map(|cached| cached.inode.clone()).ok_or(Errno::ESTALE.into())
     }
 
     /// Returns the path of a directory entry.
@@ -181,7 +173,7 @@ impl Disk {
     fn register_lookup(&self, path: &Path) -> io::Result<FileAttr> {
         let handle = OpenOptions::new().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(path)?;
         let number = INodeNo(handle.metadata()?.ino());
-        let mut inodes = self.inodes();
+        let mut inodes = self.inodes.lock();
         let cached = match inodes.entry(number) {
             Entry::Occupied(cached) => cached.into_mut(),
             Entry::Vacant(place) => {
@@ -195,11 +187,11 @@ impl Disk {
 
     /// Handles a FUSE forget request.
     pub fn forget(&self, number: INodeNo, lookups: u64) {
-        let mut inodes = self.inodes();
+        let mut inodes = self.inodes.lock();
         if let Some(cached) = inodes.get_mut(&number) {
             cached.lookups = cached.lookups.saturating_sub(lookups);
             let is_gone = || cached.inode.file.metadata().is_ok_and(|found| found.nlink() == 0);
-            if cached.lookups == 0 && (cached.inode.unsynced().is_empty() || is_gone()) {
+            if cached.lookups == 0 && (cached.inode.unsynced.lock().is_empty() || is_gone()) {
                 inodes.remove(&number);
             }
         }
@@ -285,7 +277,7 @@ impl Disk {
     /// Writes a range. With `durable`, the whole file counts as synced afterwards.
     pub fn write(&self, number: INodeNo, offset: u64, data: &[u8], durable: bool) -> io::Result<()> {
         let (_running, inode) = self.begin(number, |faults| faults.write)?;
-        let mut unsynced = inode.unsynced();
+        let mut unsynced = inode.unsynced.lock();
         self.write_range(&inode, &mut unsynced, offset, data)?;
         if durable {
             unsynced.mark_synced();
@@ -308,7 +300,7 @@ impl Disk {
     /// Implements `fallocate`. Space is allocated by writing zeroes, so that allocated ranges can be told from holes.
     pub fn allocate(&self, number: INodeNo, mode: FallocateFlags, range: Range<u64>) -> io::Result<()> {
         let (_running, inode) = self.begin(number, |faults| faults.write)?;
-        let (file, mut unsynced) = (&inode.file, inode.unsynced());
+        let (file, mut unsynced) = (&inode.file, inode.unsynced.lock());
         let keep_size = mode.contains(FallocateFlags::FALLOC_FL_KEEP_SIZE);
         let overwrites = match mode - FallocateFlags::FALLOC_FL_KEEP_SIZE {
             FallocateFlags::FALLOC_FL_PUNCH_HOLE => {
@@ -336,14 +328,14 @@ impl Disk {
 
     pub fn set_len(&self, number: INodeNo, len: u64) -> io::Result<()> {
         let (_running, inode) = self.begin(number, |faults| faults.write)?;
-        let mut unsynced = inode.unsynced();
+        let mut unsynced = inode.unsynced.lock();
         unsynced.before_zeroes(&inode.file, len..u64::MAX)?;
         inode.file.set_len(len)
     }
 
     pub fn sync(&self, number: INodeNo) -> io::Result<()> {
         let (_running, inode) = self.begin(number, |faults| faults.sync)?;
-        inode.unsynced().mark_synced();
+        inode.unsynced.lock().mark_synced();
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use nix::errno::Errno;
-use parking_lot::{Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard};
+use parking_lot::{Condvar, Mutex, RwLock, RwLockReadGuard};
 use serde::{Deserialize, Serialize};
 
 use super::disk::Purpose;
@@ -87,17 +87,14 @@ struct DiskState {
 
 impl Condition {
     pub fn new(faults: DiskFaults) -> Condition {
-        Condition {
-            state: Mutex::new(DiskState { power: true, faults }),
-            changed: Condvar::new(),
-            running: RwLock::default(),
-        }
+        let state = Mutex::new(DiskState { power: true, faults });
+        Condition { state, changed: Condvar::new(), running: RwLock::default() }
     }
 
     /// Admits an operation after any injected delay, or fails it.
     pub fn begin(&self, kind: FaultSelector, purpose: Purpose) -> io::Result<OperationGuard<'_>> {
         let fault = |state: &DiskState| kind(&state.faults.affecting(purpose));
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         let first = fault(&state);
         if let Some(DiskFault::Slow(by)) = first {
             // A power failure or a change of the fault ends the delay early.
@@ -106,29 +103,25 @@ impl Condition {
         }
         drop(state);
         let running = self.running.read();
-        let state = self.lock_state();
+        let state = self.state.lock();
         if state.power && fault(&state) != Some(DiskFault::Fails) { Ok(running) } else { Err(Errno::EIO.into()) }
     }
 
     /// Returns whether allocations for such a file fail.
     pub fn is_full(&self, purpose: Purpose) -> bool {
-        self.lock_state().faults.affecting(purpose).full
+        self.state.lock().faults.affecting(purpose).full
     }
 
     pub fn set(&self, faults: DiskFaults) {
-        self.lock_state().faults = faults;
+        self.state.lock().faults = faults;
         self.changed.notify_all();
     }
 
     /// Fails all further operations, and runs `then` once none is in progress.
     pub fn power_off<T>(&self, then: impl FnOnce() -> T) -> T {
-        self.lock_state().power = false;
+        self.state.lock().power = false;
         self.changed.notify_all();
         let _alone = self.running.write();
         then()
-    }
-
-    fn lock_state(&self) -> MutexGuard<'_, DiskState> {
-        self.state.lock()
     }
 }

@@ -14,7 +14,7 @@ use fuser::{
 };
 use nix::fcntl::FallocateFlags;
 use nix::unistd::Whence;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::disk::{Disk, ListEntry, Purpose};
 
@@ -40,10 +40,6 @@ impl Mounted {
     pub fn new(disk: Arc<Disk>) -> Mounted {
         Mounted { disk, listings: Mutex::default(), opened: AtomicU64::new(0) }
     }
-
-    fn listings(&self) -> MutexGuard<'_, BTreeMap<FileHandle, Vec<ListEntry>>> {
-        self.listings.lock()
-    }
 }
 
 fn entry(reply: ReplyEntry, found: io::Result<FileAttr>) {
@@ -68,7 +64,7 @@ fn done(reply: ReplyEmpty, result: io::Result<()>) {
 }
 
 impl Filesystem for Mounted {
-    fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> io::Result<()> {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         // Fall back to the nearest allowed value.
         if let Err(nearest) = config.set_max_write(MAX_WRITE) {
             let _ = config.set_max_write(nearest);
@@ -76,22 +72,22 @@ impl Filesystem for Mounted {
         Ok(())
     }
 
-    fn lookup(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+    fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         entry(reply, self.disk.look_up(parent, name));
     }
 
-    fn forget(&self, _request: &Request, inode: INodeNo, lookups: u64) {
+    fn forget(&self, _: &Request, inode: INodeNo, lookups: u64) {
         self.disk.forget(inode, lookups);
     }
 
-    fn getattr(&self, _request: &Request, inode: INodeNo, _handle: Option<FileHandle>, reply: ReplyAttr) {
+    fn getattr(&self, _: &Request, inode: INodeNo, _handle: Option<FileHandle>, reply: ReplyAttr) {
         attributes(reply, self.disk.attributes(inode));
     }
 
     /// Ignores owners and times: everything belongs to root, and nothing reads the times.
     fn setattr(
         &self,
-        _request: &Request,
+        _: &Request,
         inode: INodeNo,
         mode: Option<u32>,
         _uid: Option<u32>,
@@ -115,37 +111,28 @@ impl Filesystem for Mounted {
         attributes(reply, set());
     }
 
-    fn mkdir(&self, _request: &Request, parent: INodeNo, name: &OsStr, mode: u32, _umask: u32, reply: ReplyEntry) {
+    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, _umask: u32, reply: ReplyEntry) {
         entry(reply, self.disk.make_directory(parent, name, mode));
     }
 
-    fn create(
-        &self,
-        _request: &Request,
-        parent: INodeNo,
-        name: &OsStr,
-        mode: u32,
-        _umask: u32,
-        flags: i32,
-        reply: ReplyCreate,
-    ) {
+    fn create(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, flags: i32, reply: ReplyCreate) {
         match self.disk.make_file(parent, name, mode, flags & libc::O_EXCL != 0) {
             Ok(attributes) => reply.created(&ATTRIBUTE_TTL, &attributes, GENERATION, FileHandle(0), OPEN_FLAGS),
             Err(error) => reply.error(error.into()),
         }
     }
 
-    fn unlink(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+    fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         done(reply, self.disk.remove(parent, name));
     }
 
-    fn rmdir(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+    fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         done(reply, self.disk.remove_directory(parent, name));
     }
 
     fn rename(
         &self,
-        _request: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
         new_parent: INodeNo,
@@ -159,22 +146,22 @@ impl Filesystem for Mounted {
         done(reply, self.disk.rename((parent, name), (new_parent, new_name)));
     }
 
-    fn link(&self, _request: &Request, inode: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+    fn link(&self, _: &Request, inode: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         entry(reply, self.disk.link(inode, parent, name));
     }
 
-    fn open(&self, _request: &Request, _inode: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         reply.opened(FileHandle(0), OPEN_FLAGS);
     }
 
     fn read(
         &self,
-        _request: &Request,
+        _: &Request,
         inode: INodeNo,
-        _handle: FileHandle,
+        _: FileHandle,
         offset: u64,
         size: u32,
-        _flags: OpenFlags,
+        _: OpenFlags,
         _owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
@@ -186,9 +173,9 @@ impl Filesystem for Mounted {
 
     fn write(
         &self,
-        _request: &Request,
+        _: &Request,
         inode: INodeNo,
-        _handle: FileHandle,
+        _: FileHandle,
         offset: u64,
         data: &[u8],
         _write_flags: WriteFlags,
@@ -203,19 +190,19 @@ impl Filesystem for Mounted {
         }
     }
 
-    fn fsync(&self, _request: &Request, inode: INodeNo, _handle: FileHandle, _data: bool, reply: ReplyEmpty) {
+    fn fsync(&self, _: &Request, inode: INodeNo, _: FileHandle, _data: bool, reply: ReplyEmpty) {
         done(reply, self.disk.sync(inode));
     }
 
-    fn fsyncdir(&self, _request: &Request, inode: INodeNo, _handle: FileHandle, _data: bool, reply: ReplyEmpty) {
+    fn fsyncdir(&self, _: &Request, inode: INodeNo, _: FileHandle, _data: bool, reply: ReplyEmpty) {
         done(reply, self.disk.sync(inode));
     }
 
     fn fallocate(
         &self,
-        _request: &Request,
+        _: &Request,
         inode: INodeNo,
-        _handle: FileHandle,
+        _: FileHandle,
         offset: u64,
         length: u64,
         mode: i32,
@@ -225,15 +212,7 @@ impl Filesystem for Mounted {
         done(reply, self.disk.allocate(inode, mode, offset..offset + length));
     }
 
-    fn lseek(
-        &self,
-        _request: &Request,
-        inode: INodeNo,
-        _handle: FileHandle,
-        offset: i64,
-        whence: i32,
-        reply: ReplyLseek,
-    ) {
+    fn lseek(&self, _: &Request, inode: INodeNo, _: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
         let whence = match whence {
             libc::SEEK_DATA => Whence::SeekData,
             libc::SEEK_HOLE => Whence::SeekHole,
@@ -245,19 +224,19 @@ impl Filesystem for Mounted {
         }
     }
 
-    fn opendir(&self, _request: &Request, inode: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+    fn opendir(&self, _: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         match self.disk.list(inode) {
             Ok(entries) => {
                 let handle = FileHandle(self.opened.fetch_add(1, Ordering::Relaxed));
-                self.listings().insert(handle, entries);
+                self.listings.lock().insert(handle, entries);
                 reply.opened(handle, FopenFlags::empty());
             }
             Err(error) => reply.error(error.into()),
         }
     }
 
-    fn readdir(&self, _request: &Request, _inode: INodeNo, handle: FileHandle, from: u64, mut reply: ReplyDirectory) {
-        let listings = self.listings();
+    fn readdir(&self, _: &Request, _: INodeNo, handle: FileHandle, from: u64, mut reply: ReplyDirectory) {
+        let listings = self.listings.lock();
         let entries = listings.get(&handle).into_iter().flatten();
         for (next, (inode, kind, name)) in (1..).zip(entries).skip(from as usize) {
             if reply.add(*inode, next, *kind, name) {
@@ -267,19 +246,12 @@ impl Filesystem for Mounted {
         reply.ok();
     }
 
-    fn releasedir(
-        &self,
-        _request: &Request,
-        _inode: INodeNo,
-        handle: FileHandle,
-        _flags: OpenFlags,
-        reply: ReplyEmpty,
-    ) {
-        self.listings().remove(&handle);
+    fn releasedir(&self, _: &Request, _: INodeNo, handle: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
+        self.listings.lock().remove(&handle);
         reply.ok();
     }
 
-    fn statfs(&self, _request: &Request, _inode: INodeNo, reply: ReplyStatfs) {
+    fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
         match self.disk.space() {
             Ok(found) => {
                 let free = |blocks| if self.disk.condition.is_full(Purpose::Data) { 0 } else { blocks };

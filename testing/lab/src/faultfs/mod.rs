@@ -1,5 +1,4 @@
-//! Disk fault injection: a FUSE file system between a node and its state directory, which holds its replicas and its
-//! Raft log.
+//! Disk fault injection: a FUSE file system between a node and its state directory (replicas and Raft log).
 //!
 //! All nodes of a lab share one kernel, so a killed node's unsynced writes survive in the page cache, unlike in a real
 //! power failure. This file system writes through to the real files and keeps an undo log of each file's content at its

@@ -112,13 +112,8 @@ fn mount_in(pid: i32, mount_point: &Path, disk: Mounted) -> io::Result<()> {
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
         let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", fuse.as_raw_fd());
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-        Ok::<_, io::Error>(mount(
-            Some("cardume-lab"),
-            mount_point,
-            Some("fuse.cardume-lab"),
-            flags,
-            Some(options.as_str()),
-        )?)
+        mount(Some("cardume-lab"), mount_point, Some("fuse.cardume-lab"), flags, Some(options.as_str()))?;
+        Ok::<_, io::Error>(())
     };
     thread::scope(|scope| scope.spawn(attach).join()).map_err(|_| io::Error::other("the mount thread panicked"))??;
     let mut config = Config::default();

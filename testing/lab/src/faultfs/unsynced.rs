@@ -38,8 +38,7 @@ impl Unsynced {
         Ok(())
     }
 
-    /// Saves a range that is about to be zeroed or truncated. Holes are skipped, because they may be most of a large
-    /// disk.
+    /// Saves a range that is about to be zeroed or truncated. Skips holes, which may be most of a large disk.
     pub fn before_zeroes(&mut self, file: &File, range: Range<u64>) -> io::Result<()> {
         self.before_resize(file)?;
         let mut at = range.start;

@@ -36,8 +36,7 @@ pub fn in_console(node: &Node, guest: &str, line: &str, begin: &str, timeout: Du
     Err(Error::Program { command: format!("gnt-instance console {guest}"), message: rest })
 }
 
-/// Counts the acknowledged writes that are missing from a guest's disk. Fails with the output of `cardume-guest check`
-/// if it can't be parsed.
+/// Counts the acknowledged writes that `cardume-guest check` does not find on a guest's disk.
 pub fn lost_writes(node: &Node, guest: &str, seen: &History, timeout: Duration) -> Result<usize, Error> {
     // Make the command unique, because the console replays earlier output.
     let question = format!("cardume-guest check # after {}", seen.0.last().map_or(0, |answer| answer.counter));
@@ -45,8 +44,7 @@ pub fn lost_writes(node: &Node, guest: &str, seen: &History, timeout: Duration) 
     seen.missing(&output).ok_or_else(|| Error::Program { command: format!("{question} in {guest}"), message: output })
 }
 
-/// Returns the number of writes of a guest's disk workload, with `ok` or an error. `None` if the guest does not
-/// respond.
+/// Returns the number of writes of a guest's workload, with `ok` or an error. `None` if it does not respond.
 pub fn workload_status(observer: &Node, guest: Ipv4Addr) -> Result<Option<(u64, String)>, Error> {
     let ask = || {
         let mut stream = TcpStream::connect_timeout(&SocketAddr::from((guest, WORK_PORT)), RESPONSE_TIMEOUT)?;

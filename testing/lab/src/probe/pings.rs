@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 use std::net::Ipv4Addr;
-use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -61,17 +61,11 @@ impl Pings {
         self.seen.extend(self.replies.try_iter());
         let deadline = Instant::now() + timeout;
         for _ in 0..count {
-            match self.replies.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
-                Ok(reply) => self.seen.push(reply),
-                Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
-                    return Err(Error::Timeout {
-                        what: format!("answer of {} to a ping", self.guest),
-                        node: "client".to_owned(),
-                        after: timeout,
-                        seen: format!("{} answers before", self.seen.len()),
-                    });
-                }
-            }
+            let Ok(reply) = self.replies.recv_timeout(deadline.saturating_duration_since(Instant::now())) else {
+                let what = format!("answer of {} to a ping", self.guest);
+                return Err(Error::timeout(what, "client", timeout, format!("{} answers before", self.seen.len())));
+            };
+            self.seen.push(reply);
         }
         Ok(())
     }
@@ -95,8 +89,7 @@ fn parse(line: &str) -> Option<Reply> {
 }
 
 fn loss(replies: &[Reply]) -> PingLoss {
-    // Count only the first reply to each ping, because a learning bridge may duplicate frames. Sequence numbers wrap at
-    // 16 bits.
+    // Count only each ping's first reply: a learning bridge may duplicate frames. Sequence numbers wrap at 16 bits.
     let mut wraps = 0;
     let mut before = 0;
     let mut answered = BTreeMap::new();

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex};
 
-use crate::parts::{guest, has_started, namespace};
+use crate::parts::{command_line, guest, has_started, namespace};
 use crate::process::Process;
 use crate::{Error, Lab};
 
@@ -63,22 +63,12 @@ struct Shared {
     changed: Condvar,
 }
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Runs> {
-        self.seen.lock()
-    }
-}
-
 impl RunWatch {
     /// Starts monitoring. Guests that are already running are reported as starting.
     pub fn start(lab: &Lab) -> Result<RunWatch, Error> {
         let (shared, stop) = (Arc::new(Shared::default()), Arc::new(AtomicBool::new(false)));
-        let mut watcher = Watcher {
-            lab: lab.clone_handle(),
-            shared: Arc::clone(&shared),
-            guests: vec![],
-            non_guests: BTreeMap::new(),
-        };
+        let mut watcher =
+            Watcher { lab: lab.clone_handle(), shared: shared.clone(), guests: vec![], non_guests: BTreeMap::new() };
         watcher.scan();
         let end = Arc::clone(&stop);
         let thread = thread::spawn(move || {
@@ -103,7 +93,7 @@ impl RunWatch {
         mut wanted: impl FnMut(&Runs) -> Option<T>,
     ) -> Result<T, Error> {
         let deadline = Instant::now() + timeout;
-        let mut seen = self.shared.lock();
+        let mut seen = self.shared.seen.lock();
         loop {
             if let Some(found) = wanted(&seen) {
                 return Ok(found);
@@ -119,13 +109,13 @@ impl RunWatch {
 
     /// Returns the observations so far.
     pub fn snapshot(&self) -> Runs {
-        self.shared.lock().clone()
+        self.shared.seen.lock().clone()
     }
 
     /// Stops monitoring and returns the observations.
     pub fn finish(mut self) -> Runs {
         self.stop_thread();
-        std::mem::take(&mut self.shared.lock())
+        std::mem::take(&mut self.shared.seen.lock())
     }
 
     fn stop_thread(&mut self) {
@@ -195,25 +185,16 @@ impl Watcher {
             {
                 continue;
             }
-            let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            let words: Vec<String> =
-                line.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned()).collect();
-            let namespaces = match guest(&words) {
-                Some(_) => namespaces.get_or_insert_with(|| self.node_namespaces()),
-                None => {
-                    self.non_guests.entry(pid).or_insert_with(Instant::now);
-                    continue;
-                }
+            let words = command_line(pid);
+            let Some(name) = guest(&words) else {
+                self.non_guests.entry(pid).or_insert_with(Instant::now);
+                continue;
             };
+            let namespaces = namespaces.get_or_insert_with(|| self.node_namespaces());
             let node = namespace(pid).ok().and_then(|of| namespaces.iter().find(|(inside, _)| *inside == of));
-            if let (Some(guest), Some((_, node)), Ok(process)) = (guest(&words), node, Process::of(pid)) {
-                self.guests.push(GuestProcess {
-                    process,
-                    guest: guest.to_owned(),
-                    node: node.clone(),
-                    started: false,
-                    running: false,
-                });
+            if let (Some((_, node)), Ok(process)) = (node, Process::of(pid)) {
+                let (guest, node) = (name.to_owned(), node.clone());
+                self.guests.push(GuestProcess { process, guest, node, started: false, running: false });
             }
         }
         self.poll();
@@ -231,28 +212,21 @@ impl Watcher {
             let running = tracked.started && is_executing(tracked.process);
             if running != tracked.running {
                 tracked.running = running;
-                let (node, guest) = (tracked.node.clone(), tracked.guest.clone());
-                self.shared.lock().changes.push(Change {
-                    at: Instant::now(),
-                    node,
-                    guest,
-                    pid: tracked.process.pid,
-                    running,
-                });
+                let (node, guest, pid) = (tracked.node.clone(), tracked.guest.clone(), tracked.process.pid);
+                self.shared.seen.lock().changes.push(Change { at: Instant::now(), node, guest, pid, running });
                 self.shared.changed.notify_all();
             }
         }
         self.guests.retain(|tracked| tracked.running || tracked.process.is_alive());
         for (index, one) in self.guests.iter().enumerate().filter(|(_, tracked)| tracked.running) {
             for other in self.guests[index + 1..].iter().filter(|other| other.running && other.guest == one.guest) {
-                // The checks are sequential: the runs overlap if one process is running both before and after the other
-                // is.
+                // The checks are sequential: the runs overlap if one runs both before and after the other does.
                 if is_executing(other.process) && is_executing(one.process) && is_executing(other.process) {
                     let message = format!(
                         "{} runs twice: as process {} on {} and as {} on {}",
                         one.guest, one.process.pid, one.node, other.process.pid, other.node
                     );
-                    let mut seen = self.shared.lock();
+                    let mut seen = self.shared.seen.lock();
                     if !seen.double_runs.contains(&message) {
                         seen.double_runs.push(message);
                         self.shared.changed.notify_all();

@@ -1,6 +1,5 @@
 //! `cardume lab thesis`: runs the validation chapter of the thesis that Cardume is based on, with Xen guests installed
-//! by debootstrap on mirrored logical volumes of emulated nodes. The commands are run as printed, except for
-//! corrections, which are shown.
+//! by debootstrap on mirrored volumes of emulated nodes. The commands run as printed; any correction is shown.
 
 mod steps;
 
@@ -75,7 +74,7 @@ fn play(lab: &Lab, screen: &mut Screen, done: &mut Vec<StepResult>) -> anyhow::R
             screen.note(&format!("printed: {}", step.printed));
         }
         if !step.correction.is_empty() {
-            screen.note(&format!("mended: {}", step.correction));
+            screen.note(&format!("corrected: {}", step.correction));
         }
         let start = Instant::now();
         execute_step(lab, screen, step)?;
@@ -86,10 +85,10 @@ fn play(lab: &Lab, screen: &mut Screen, done: &mut Vec<StepResult>) -> anyhow::R
 
 fn execute_step(lab: &Lab, screen: &mut Screen, step: &Step) -> anyhow::Result<()> {
     match step.action {
-        Action::Command { says } => {
+        Action::Command { prints } => {
             let node = lab.node(step.node)?;
             let outcome = screen.spawn(&node, step.typed)?.finish()?.succeeded()?;
-            says.iter().try_fold(outcome, |outcome, word| outcome.prints(word)).map(drop)
+            prints.iter().try_fold(outcome, |outcome, word| outcome.prints(word)).map(drop)
         }
         Action::Join { node } => {
             let (master, machine) = (lab.node(step.node)?, lab.node(node)?);
@@ -97,11 +96,10 @@ fn execute_step(lab: &Lab, screen: &mut Screen, step: &Step) -> anyhow::Result<(
             adding.read_until("cardume join ")?;
             let rest = adding.read_until("\n")?;
             let join = ["cardume", "join"].into_iter().chain(rest.split_whitespace());
-            let joined = machine.exec(join)?;
-            anyhow::ensure!(joined.status.success(), "{node} did not join: {}", joined.stderr);
+            machine.command(join).checked()?;
             adding.finish()?.succeeded().map(drop)
         }
-        Action::Console { line, says } => {
+        Action::Console { line, prints } => {
             let node = lab.node(step.node)?;
             let mut console = screen.spawn(&node, step.typed)?;
             for (prompt, keys) in [("login: ", "root\n"), ("# ", line), ("# ", "")] {
@@ -110,7 +108,7 @@ fn execute_step(lab: &Lab, screen: &mut Screen, step: &Step) -> anyhow::Result<(
                     console.send_keys(b"\n")?;
                 }
                 let before = console.read_until(prompt)?;
-                anyhow::ensure!(!keys.is_empty() || before.contains(says), "'{}' did not print '{says}'", line.trim());
+                anyhow::ensure!(!keys.is_empty() || before.contains(prints), "{line:?} did not print '{prints}'");
                 console.send_keys(keys.as_bytes())?;
             }
             console.send_keys(&[ESCAPE])?;

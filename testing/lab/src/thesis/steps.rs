@@ -21,11 +21,11 @@ pub(super) struct Step {
 /// How a step is executed.
 pub(super) enum Action {
     /// Runs the command, which must succeed and print these words.
-    Command { says: &'static [&'static str] },
+    Command { prints: &'static [&'static str] },
     /// Adds a node, and runs the printed join command on it.
     Join { node: &'static str },
     /// Logs in on a console and runs a line, which must print this text.
-    Console { line: &'static str, says: &'static str },
+    Console { line: &'static str, prints: &'static str },
     /// Cuts the node's power.
     PowerOff,
     /// Powers the node on.
@@ -36,18 +36,10 @@ const fn command(
     reference: &'static str,
     about: &'static str,
     typed: &'static str,
-    says: &'static [&'static str],
+    prints: &'static [&'static str],
 ) -> Step {
-    Step {
-        reference,
-        about,
-        node: "node01",
-        printed: typed,
-        typed,
-        correction: "",
-        thesis_time: "",
-        action: Action::Command { says },
-    }
+    let action = Action::Command { prints };
+    Step { reference, about, node: "node01", printed: typed, typed, correction: "", thesis_time: "", action }
 }
 
 /// Marks a step whose command differs from the printed one.
@@ -136,7 +128,7 @@ pub(super) const CHAPTER: &[Step] = &[
     command("5.2.1, figure 14", "start it", "gnt-instance startup vm3", &[]),
     command("5.2.1, figure 14", "all are running", "gnt-instance list", &["running"]),
     Step {
-        action: Action::Console { line: "df\n", says: "/dev/" },
+        action: Action::Console { line: "df\n", prints: "/dev/" },
         ..command("5.2.1, figure 15", "open the console of vm1", "gnt-instance console vm1", &[])
     },
     Step {

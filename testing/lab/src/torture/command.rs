@@ -1,17 +1,17 @@
 //! The command line and output of `cardume lab torture`.
 
-use std::fs;
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use clap::Args;
 use serde_json::json;
 
 use super::{Report, Torture};
+use crate::Config;
 use crate::demo::tear_down_on_interrupt;
-use crate::{Config, machine};
+use crate::output::write_json;
 
 /// Options of `cardume lab torture`.
 #[derive(Debug, Args)]
@@ -42,20 +42,14 @@ pub(crate) fn run(config: Config, args: &TortureArgs) -> anyhow::Result<ExitCode
     let dir = config.dir.clone();
     tear_down_on_interrupt(vec![dir.clone()])?;
     let seed = args.seed.unwrap_or_else(|| u64::from(rand::random::<u32>()));
+    let faults = args.faults;
     print_now(&format!(
-        "Two nodes, a witness and two guests, in {}; {} faults with --seed {seed}.\n",
-        dir.display(),
-        args.faults
+        "Two nodes, a witness and two guests, in {}; {faults} faults with --seed {seed}.\n",
+        dir.display()
     ));
-    let torture =
-        Torture { config, faults: args.faults, seed, skip: args.skip, logs: args.logs.clone(), keep: args.keep };
+    let torture = Torture { config, faults, seed, skip: args.skip, logs: args.logs.clone(), keep: args.keep };
     let report = torture.run(&mut print_now)?;
-    if let Some(path) = &args.json {
-        let mut all = json!(report);
-        all["machine"] = json!(machine::describe());
-        let text = serde_json::to_string_pretty(&all).context("can't write the report as JSON")?;
-        fs::write(path, text + "\n").with_context(|| format!("can't write {}", path.display()))?;
-    }
+    write_json(args.json.as_deref(), json!(report))?;
     print_now(&summary(&report));
     let Some(failure) = &report.failure else { return Ok(ExitCode::SUCCESS) };
     print_now(&format!("FAILED: {failure}\nThe logs are in {}.\n", args.logs.display()));
@@ -66,7 +60,7 @@ pub(crate) fn run(config: Config, args: &TortureArgs) -> anyhow::Result<ExitCode
 }
 
 fn summary(report: &Report) -> String {
-    let survived = report.faults.iter().filter(|it| it.whole_s.is_some()).count();
+    let survived = report.faults.iter().filter(|it| it.healthy_s.is_some()).count();
     let moved = report.faults.iter().filter(|it| it.outcome.contains("now on")).count();
     let longest = |of: fn(&super::FaultOutcome) -> Option<f64>| report.faults.iter().filter_map(of).fold(0.0, f64::max);
     format!(
@@ -78,7 +72,7 @@ fn summary(report: &Report) -> String {
         report.faults.len(),
         report.lasted_s,
         longest(|it| it.in_service_s),
-        longest(|it| it.whole_s),
+        longest(|it| it.healthy_s),
         report.answers,
         report.faults.iter().map(|it| it.booted.len()).sum::<usize>(),
     )

@@ -7,10 +7,10 @@ use anyhow::{Context as _, bail, ensure};
 use protocol::disks::DiskReport;
 use protocol::wire::{NodeLease, Request};
 
-use super::inject::members;
-use super::monitor::{GuestMonitor, eventually};
-use super::{WAIT_TIMEOUT, run_checked};
-use crate::{Api, Lab, Node};
+use super::WAIT_TIMEOUT;
+use super::monitor::GuestMonitor;
+use crate::wait::eventually;
+use crate::{Api, Lab, Node, is_in_sync};
 
 /// How long replicas may take to resynchronise. One that has reconnected often within ten minutes is backed off.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(420);
@@ -25,7 +25,7 @@ pub(super) fn wait_until_in_service(
     monitor: &mut GuestMonitor<'_>,
     migrated: Option<&str>,
 ) -> anyhow::Result<Vec<String>> {
-    for name in members(lab)? {
+    for name in lab.members()? {
         lab.wait_for_daemon(&name)?;
         lab.wait_for_status(&name, "a master and all votes", WAIT_TIMEOUT, |status| {
             status.has_master && status.voters.len() == VOTERS
@@ -37,10 +37,10 @@ pub(super) fn wait_until_in_service(
         wait_for_jobs(&witness)?;
         if eventually("it runs", SELF_RECOVERY_TIMEOUT, || runs_once(lab, &witness, guest)).is_err() {
             let mut lines = vec![format!("gnt-instance migrate -f --cleanup {guest}")];
-            run_checked(lab, "witness", &lines[0])?;
+            lab.run_checked("witness", &lines[0])?;
             if runs_once(lab, &witness, guest).is_err() {
                 lines.push(format!("gnt-instance startup {guest}"));
-                run_checked(lab, "witness", &lines[1])?;
+                lab.run_checked("witness", &lines[1])?;
             }
             manual_steps.extend(lines);
         }
@@ -63,7 +63,7 @@ pub(super) fn wait_until_in_sync(lab: &Lab, monitor: &mut GuestMonitor<'_>) -> a
     let guests: Vec<&str> = monitor.names().collect();
     for guest in guests {
         let state = || -> anyhow::Result<DiskReport> {
-            let disks: Vec<DiskReport> = Api::of(&witness)?.call(&Request::Disks { names: vec![guest.to_owned()] })?;
+            let disks = Api::of(&witness)?.disks(&[guest])?;
             disks.into_iter().next().with_context(|| format!("{guest} has no disk"))
         };
         let left = || deadline.saturating_duration_since(Instant::now());
@@ -83,7 +83,7 @@ pub(super) fn wait_until_in_sync(lab: &Lab, monitor: &mut GuestMonitor<'_>) -> a
             lines.push(format!("gnt-instance replace-disks -s {guest}"));
             monitor.check_no_double_run()?;
             for line in &lines {
-                run_checked(lab, "witness", line)?;
+                lab.run_checked("witness", line)?;
             }
             monitor.excuse_double_runs();
             manual_steps.extend(lines);
@@ -96,12 +96,6 @@ pub(super) fn wait_until_in_sync(lab: &Lab, monitor: &mut GuestMonitor<'_>) -> a
         missing.map_or(Ok(()), |lease| bail!("{lease:?}"))
     })?;
     Ok(manual_steps)
-}
-
-fn is_in_sync(disk: &DiskReport) -> bool {
-    let is_good = |state: &str| state == "UpToDate";
-    disk.in_sync.len() == 2
-        && disk.replicas.iter().all(|replica| replica.report.as_ref().is_some_and(|report| is_good(&report.state)))
 }
 
 /// Returns the node whose replica has lost its backing device.
@@ -127,12 +121,8 @@ fn runs_once(lab: &Lab, on: &Node, guest: &str) -> anyhow::Result<()> {
     let nodes = lab.nodes_running(guest)?;
     let wanted = nodes.first().map(|node| format!("running|{node}"));
     let is_consistent = nodes.len() == 1 && wanted.is_some_and(|wanted| output.stdout.trim() == wanted);
-    ensure!(
-        is_consistent,
-        "{guest} has processes on {nodes:?}; the cluster says: {}{}",
-        output.stdout.trim(),
-        output.stderr
-    );
+    let listed = output.stdout.trim();
+    ensure!(is_consistent, "{guest} has processes on {nodes:?}; the cluster says: {listed}{}", output.stderr);
     Ok(())
 }
 
@@ -142,8 +132,8 @@ pub(super) fn final_check(lab: &Lab, monitor: GuestMonitor<'_>) -> anyhow::Resul
     let guests: Vec<&str> = monitor.names().collect();
     let answers = monitor.finish()?;
     for guest in guests {
-        run_checked(lab, "witness", &format!("gnt-instance shutdown {guest}"))?;
-        let output = run_checked(lab, "witness", &format!("cardume disk verify {guest}"))?;
+        lab.run_checked("witness", &format!("gnt-instance shutdown {guest}"))?;
+        let output = lab.run_checked("witness", &format!("cardume disk verify {guest}"))?;
         ensure!(output.contains("identical"), "the replicas of {guest}: {output}");
     }
     let mut files = 0;

@@ -1,13 +1,12 @@
 //! Injects faults into a lab and clears them.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use super::FIRST_GUEST;
 use super::plan::{FaultKind, Injection, NodeRole, Target};
-use crate::{DiskFaults, Error, Lab, Part};
+use crate::{DiskFaults, Error, Lab, Part, other_node};
 
 /// The roles of the nodes at the start of a round.
 #[derive(Debug, Clone)]
@@ -20,7 +19,7 @@ impl Roles {
     pub fn node(&self, role: NodeRole) -> &str {
         match role {
             NodeRole::Primary => &self.primary,
-            NodeRole::Peer => other(&self.primary),
+            NodeRole::Peer => other_node(&self.primary),
             NodeRole::Master => &self.master,
             NodeRole::Witness => "witness",
         }
@@ -43,11 +42,6 @@ impl Roles {
         };
         format!("{node}{is}{after}: {}{duration}", injection.fault)
     }
-}
-
-/// Returns the other of the two nodes that can run guests.
-pub(super) fn other(node: &str) -> &'static str {
-    if node == "node01" { "node02" } else { "node01" }
 }
 
 /// Injects and clears each fault at its scheduled time.
@@ -77,7 +71,6 @@ pub(super) fn run_schedule(lab: &Lab, roles: &Roles, injections: &[Injection]) -
     Ok(())
 }
 
-/// Injects a fault.
 pub(super) fn inject_fault(lab: &Lab, node: &str, fault: FaultKind) -> Result<(), Error> {
     match fault {
         FaultKind::Power(None) => lab.kill(node),
@@ -94,7 +87,6 @@ pub(super) fn inject_fault(lab: &Lab, node: &str, fault: FaultKind) -> Result<()
     }
 }
 
-/// Clears a fault.
 pub(super) fn clear_fault(lab: &Lab, node: &str, fault: FaultKind) -> Result<(), Error> {
     match fault {
         FaultKind::Power(_) | FaultKind::Reboot => lab.start(node),
@@ -123,9 +115,4 @@ fn ignore_missing_process(outcome: Result<(), Error>) -> Result<(), Error> {
         Err(Error::Process { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(()),
         outcome => outcome,
     }
-}
-
-/// Returns the names of the nodes and the witness.
-pub(super) fn members(lab: &Lab) -> Result<BTreeSet<String>, Error> {
-    Ok(lab.status()?.into_iter().map(|status| status.name).filter(|name| name != crate::layout::CLIENT).collect())
 }

@@ -1,6 +1,5 @@
 //! `cardume lab torture`: injects a series of random faults into a temporary lab while guests write. After each fault
-//! the cluster must return to health, no acknowledged write may be missing, and no guest may have rebooted without
-//! cause.
+//! the cluster must return to health, with no acknowledged write missing and no guest rebooted without cause.
 //!
 //! ```text
 //!   plan (seed) ─► inject: start, hold, clear a fault ─► health: in service, in sync ─► next round
@@ -29,14 +28,13 @@ pub(crate) use command::run as command;
 pub use plan::{STEPS, Side};
 
 use crate::demo::save_logs;
-use crate::{Api, Config, Guests, Lab, Running};
-use inject::{Roles, other, run_schedule};
+use crate::{Api, Config, Guests, Lab, Running, other_node};
+use inject::{Roles, run_schedule};
 use monitor::GuestMonitor;
 use plan::{FaultKind, Injection, Phase, Plan, Round};
 
 /// The timeout for each expected event.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// If the wait for replicas or leases takes longer than this, the guests are checked again.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 /// The guest that faults target and that is migrated.
@@ -74,9 +72,9 @@ pub struct FaultOutcome {
     pub outcome: String,
     /// Seconds from the end of the fault until all guests responded with no write lost. `None` if they never did.
     pub in_service_s: Option<f64>,
-    /// Seconds from the end of the fault until all replicas were in sync and all nodes armed. `None` if they never
-    /// were.
-    pub whole_s: Option<f64>,
+    /// Seconds from the end of the fault until all replicas were in sync and all nodes armed, if they ever were.
+    #[serde(rename = "whole_s")]
+    pub healthy_s: Option<f64>,
     /// The guests that rebooted, each with the reason.
     pub booted: Vec<String>,
 }
@@ -131,7 +129,7 @@ impl Torture {
         let lease = format!("--lease={}", LEASE_DURATION.as_millis());
         lab.form(&["--enabled-hypervisors=kvm", "--master-netdev=br0", &lease, "-H", &guests.parameters()])?;
         // Commands run on the witness, since either server may be down.
-        run_checked(lab, "node01", "gnt-cluster modify --witness-commands=yes")?;
+        lab.run_checked("node01", "gnt-cluster modify --witness-commands=yes")?;
         let has_fault_points = lab.has_fault_points("node01")?;
         if !has_fault_points {
             print(
@@ -151,19 +149,18 @@ impl Torture {
             let roles = Roles { primary: monitor.current_node(FIRST_GUEST)?, master: master(lab)? };
             let what = describe(&round, &roles);
             print(&format!("{number:>3}/{} {:>6.1} s  {what}", self.faults, start.elapsed().as_secs_f64()));
-            report.faults.push(FaultOutcome {
+            let mut fault = FaultOutcome {
                 number,
                 at_s: start.elapsed().as_secs_f64(),
                 what,
                 outcome: "not survived".to_owned(),
                 in_service_s: None,
-                whole_s: None,
+                healthy_s: None,
                 booted: Vec::new(),
-            });
-            let outcome =
-                report.faults.last_mut().map_or(Ok(()), |it| run_round(lab, &mut monitor, &round, &roles, it));
-            let output = report.faults.last().map_or("", |it| &it.outcome);
-            print(&format!(" -> {output}\n"));
+            };
+            let outcome = run_round(lab, &mut monitor, &round, &roles, &mut fault);
+            print(&format!(" -> {}\n", fault.outcome));
+            report.faults.push(fault);
             report.answers = monitor.answers();
             if outcome.is_err() {
                 for (guest, output) in monitor.diagnostics() {
@@ -193,12 +190,8 @@ fn run_round(
     let ended = Instant::now();
     // The migration may fail, but it must finish.
     let migrated = job.map(|job| job.finish(2 * WAIT_TIMEOUT)).transpose()?;
-    if migrated.is_some()
-        || round
-            .injections
-            .iter()
-            .any(|injection| injection.fault.disables_lease_enforcement() || injection.fault == FaultKind::Reboot)
-    {
+    let may_overlap = |it: &Injection| it.fault.disables_lease_enforcement() || it.fault == FaultKind::Reboot;
+    if migrated.is_some() || round.injections.iter().any(may_overlap) {
         monitor.excuse_double_runs();
     }
     let mut manual_steps = health::wait_until_in_service(lab, monitor, migrated.as_ref().map(|_| FIRST_GUEST))?;
@@ -220,20 +213,13 @@ fn run_round(
         };
         it.booted.push(format!("{guest}: {why}"));
     }
-    it.whole_s = Some(ended.elapsed().as_secs_f64());
+    it.healthy_s = Some(ended.elapsed().as_secs_f64());
 
     let primary = monitor.current_node(FIRST_GUEST)?;
-    let place = if primary == roles.primary {
-        format!("{FIRST_GUEST} still on {primary}")
-    } else {
-        format!("{FIRST_GUEST} now on {primary}")
-    };
-    let seconds = |time: Option<f64>| time.unwrap_or_default();
-    it.outcome = format!(
-        "{place}, in service after {:.1} s, healthy after {:.1} s",
-        seconds(it.in_service_s),
-        seconds(it.whole_s)
-    );
+    let still = if primary == roles.primary { "still" } else { "now" };
+    let [in_service, healthy] = [it.in_service_s, it.healthy_s].map(Option::unwrap_or_default);
+    it.outcome =
+        format!("{FIRST_GUEST} {still} on {primary}, in service after {in_service:.1} s, healthy after {healthy:.1} s");
     if !it.booted.is_empty() {
         it.outcome += &format!(" (booted {})", it.booted.join("; "));
     }
@@ -265,7 +251,7 @@ fn inject_round(lab: &Lab, round: &Round, roles: &Roles) -> anyhow::Result<Optio
             let holder = match side {
                 Side::Master => &roles.master,
                 Side::Source => &roles.primary,
-                Side::Destination => other(&roles.primary),
+                Side::Destination => other_node(&roles.primary),
             };
             let hold = lab.hold_at(holder, point)?;
             let mut migrating = migrate()?;
@@ -282,7 +268,7 @@ fn inject_round(lab: &Lab, round: &Round, roles: &Roles) -> anyhow::Result<Optio
             begin(injections)?;
         }
         (Phase::Takeover(point), [first, others @ ..]) => {
-            let hold = lab.hold_at(other(&roles.primary), point)?;
+            let hold = lab.hold_at(other_node(&roles.primary), point)?;
             begin(std::slice::from_ref(first))?;
             ensure!(hold.reached(WAIT_TIMEOUT, None), "no node was declared dead");
             begin(others)?;
@@ -313,14 +299,7 @@ fn describe(round: &Round, roles: &Roles) -> String {
 }
 
 fn master(lab: &Lab) -> anyhow::Result<String> {
-    Ok(run_checked(lab, "witness", "gnt-cluster getmaster")?.trim().to_owned())
-}
-
-/// Runs a command that must succeed on a node and returns its output.
-fn run_checked(lab: &Lab, node: &str, line: &str) -> anyhow::Result<String> {
-    let output = lab.node(node)?.exec(line.split(' '))?;
-    ensure!(output.status.success(), "'{line}' on {node} failed: {}{}", output.stdout, output.stderr);
-    Ok(output.stdout)
+    Ok(lab.run_checked("witness", "gnt-cluster getmaster")?.trim().to_owned())
 }
 
 /// Saves the daemon logs and the cluster's status reports after a failure.

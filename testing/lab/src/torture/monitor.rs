@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 
-use super::inject::other;
-use super::{FIRST_GUEST, POLL_INTERVAL, WAIT_TIMEOUT, run_checked};
+use super::{FIRST_GUEST, WAIT_TIMEOUT};
 use crate::probe::{Continuity, RunWatch, in_console, lost_writes, workload_status};
-use crate::{Lab, Node};
+use crate::wait::POLL_INTERVAL;
+use crate::{Lab, Node, other_node};
 
 /// Each guest, with its address and initial node.
 const GUESTS: [(&str, Ipv4Addr, &str); 2] =
@@ -61,13 +61,13 @@ impl<'a> GuestMonitor<'a> {
     pub fn create_guests(lab: &'a Lab) -> anyhow::Result<GuestMonitor<'a>> {
         for (name, address, primary) in GUESTS {
             let add = "gnt-instance add -t drbd -s 128m -o busybox+default -B memory=128";
-            run_checked(lab, primary, &format!("{add} --net 0:ip={address} -n {primary}:{} {name}", other(primary)))?;
+            let secondary = other_node(primary);
+            lab.run_checked(primary, &format!("{add} --net 0:ip={address} -n {primary}:{secondary} {name}"))?;
         }
         let runs = RunWatch::start(lab)?;
         let mut guests = Vec::new();
         for (name, address, primary) in GUESTS {
-            let service = Continuity::start(&lab.client()?, address)?;
-            service.wait(ANSWERS, WAIT_TIMEOUT)?;
+            let service = Continuity::responding(lab, address, ANSWERS, WAIT_TIMEOUT)?;
             in_console(&lab.node(primary)?, name, &WORKLOAD_SCRIPT.join("\n"), "sync", WAIT_TIMEOUT)?;
             guests.push(Guest { name, address, service, last: 0, answers: 0, boot: None, rebooted: false });
         }
@@ -76,7 +76,6 @@ impl<'a> GuestMonitor<'a> {
         Ok(monitor)
     }
 
-    /// Returns the guests' names.
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
         self.guests.iter().map(|guest| guest.name)
     }
@@ -110,8 +109,7 @@ impl<'a> GuestMonitor<'a> {
         Ok(())
     }
 
-    /// Checks that each guest responds, has all its acknowledged writes on disk, has never read wrong data, and keeps
-    /// writing.
+    /// Checks that each guest responds, has all acknowledged writes on disk, never read wrong data, and still writes.
     pub fn check(&mut self) -> anyhow::Result<()> {
         for index in 0..self.guests.len() {
             self.check_no_double_run()?;
@@ -146,10 +144,7 @@ impl<'a> GuestMonitor<'a> {
         while Instant::now() < deadline {
             match workload_status(&client, address)? {
                 Some((writes, status)) => {
-                    ensure!(
-                        status == "ok",
-                        "the workload of {name} read back wrong data after {writes} writes: {status}"
-                    );
+                    ensure!(status == "ok", "{name} read back wrong data after {writes} writes: {status}");
                     if before.is_some_and(|before| writes > before) {
                         return Ok(());
                     }
@@ -178,23 +173,5 @@ impl<'a> GuestMonitor<'a> {
         let booted = self.take_rebooted();
         ensure!(booted.is_empty(), "rebooted after the last fault: {booted:?}");
         Ok(self.answers())
-    }
-}
-
-/// Polls until `holds` succeeds. On timeout, the error names the condition and the last failure.
-pub(super) fn eventually(
-    what: &str,
-    timeout: Duration,
-    mut holds: impl FnMut() -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
-    let deadline = Instant::now() + timeout;
-    loop {
-        match holds() {
-            Ok(()) => return Ok(()),
-            Err(seen) if Instant::now() > deadline => {
-                return Err(seen.context(format!("not within {} s: {what}", timeout.as_secs())));
-            }
-            Err(_) => thread::sleep(POLL_INTERVAL),
-        }
     }
 }

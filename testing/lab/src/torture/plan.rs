@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use seeded::Rng;
 
+use self::NodeRole::{Master, Peer, Primary, Witness};
 use crate::{DiskFault, DiskFaults, Link, LinkFault};
 
 /// The range of a fault's duration: from too short to notice to well beyond a takeover.
@@ -14,8 +15,7 @@ const MAX_SECOND_FAULT_DELAY: Duration = Duration::from_secs(4);
 /// The duration ranges of a total partition. The first such round, and every fourth after it, lasts more than a minute.
 const TOTAL_CUT_DURATION: [(Duration, Duration); 2] =
     [(Duration::from_secs(65), Duration::from_secs(75)), (Duration::from_secs(8), Duration::from_secs(12))];
-/// The delay of the second of two consecutive losses. It falls after the exemption, which follows a voter's absence of
-/// 10 s.
+/// The delay of the second of two losses. It falls after the exemption, which follows a voter's absence of 10 s.
 const SECOND_LOSS_DELAY: Duration = Duration::from_secs(16);
 
 /// A node, by its role at the time of the fault.
@@ -25,18 +25,14 @@ pub enum NodeRole {
     Primary,
     /// The other node that can run guests.
     Peer,
-    /// The master.
     Master,
-    /// The witness.
     Witness,
 }
 
 /// The processes that a fault targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Target {
-    /// The daemon.
     Daemon,
-    /// The guard.
     Guard,
     /// Guard and daemon, the guard first.
     Both,
@@ -51,13 +47,11 @@ pub enum FaultKind {
     Power(Option<u64>),
     /// A clean shutdown and restart.
     Reboot,
-    /// A link fault.
     Link(Link, LinkFault),
     /// Processes are paused (SIGSTOP).
     Hang(Target),
     /// Processes are killed.
     Crash(Target),
-    /// A disk fault.
     Disk(DiskFaults),
 }
 
@@ -82,8 +76,7 @@ pub enum Side {
     Destination,
 }
 
-/// The fault points of a migration, at which a daemon can be [held](crate::Lab::hold_at), each with the node that
-/// reaches it.
+/// The [fault points](crate::Lab::hold_at) of a migration, each with the node that reaches it.
 pub const STEPS: [(&str, Side); 9] = [
     ("master.prepare.after", Side::Master),
     ("node.receive.after", Side::Destination),
@@ -127,8 +120,7 @@ const STEP_DELAY: Duration = Duration::from_millis(50);
 const TAKEOVER_DELAY: Duration = Duration::from_millis(150);
 
 impl Round {
-    /// Converts the round for daemons without fault points: each fault is injected at about the time its point would be
-    /// reached.
+    /// Converts the round for daemons without fault points: each fault comes about when its point would be reached.
     pub fn timed(mut self, lease: Duration) -> Round {
         match self.phase {
             Phase::Migration(point, _) => {
@@ -240,36 +232,27 @@ impl Plan {
         match kind {
             RoundKind::InMigration => {
                 let (point, side) = rng.one_of(STEPS);
-                let role = rng.one_of([NodeRole::Master, NodeRole::Master, NodeRole::Primary, NodeRole::Peer]);
+                let role = rng.one_of([Master, Master, Primary, Peer]);
                 let fault = fatal_fault(rng);
                 Round { phase: Phase::Migration(point, side), injections: vec![random_injection(rng, role, fault)] }
             }
             RoundKind::InTakeover => {
                 let point = rng.one_of(TAKEOVER_POINTS);
                 let power = FaultKind::Power(torn(rng));
-                let first = random_injection(rng, NodeRole::Primary, power);
+                let first = random_injection(rng, Primary, power);
                 let fault = fatal_fault(rng);
-                Round {
-                    phase: Phase::Takeover(point),
-                    injections: vec![first, random_injection(rng, NodeRole::Peer, fault)],
-                }
+                Round { phase: Phase::Takeover(point), injections: vec![first, random_injection(rng, Peer, fault)] }
             }
             RoundKind::Two => Round { phase: Phase::Work, injections: two_faults(rng) },
             RoundKind::TotalCut => Round { phase: Phase::TotalCut, injections: total_cut(rng, self.cycles % 4 == 1) },
             RoundKind::SlowWitness => Round { phase: Phase::Work, injections: slow_witness(rng) },
             RoundKind::Reboot => {
-                let role = rng.one_of([NodeRole::Primary, NodeRole::Peer, NodeRole::Master]);
+                let role = rng.one_of([Primary, Peer, Master]);
                 Round { phase: Phase::Work, injections: vec![random_injection(rng, role, FaultKind::Reboot)] }
             }
             RoundKind::TwoLosses => Round { phase: Phase::Work, injections: two_losses(rng, self.cycles % 2 == 1) },
             single => {
-                let role = rng.one_of([
-                    NodeRole::Primary,
-                    NodeRole::Primary,
-                    NodeRole::Peer,
-                    NodeRole::Master,
-                    NodeRole::Witness,
-                ]);
+                let role = rng.one_of([Primary, Primary, Peer, Master, Witness]);
                 Round { phase: Phase::Work, injections: vec![single_fault(rng, single, role)] }
             }
         }
@@ -332,11 +315,7 @@ fn single_fault(rng: &mut Rng, kind: RoundKind, role: NodeRole) -> Injection {
         _ => FaultKind::Power(torn(rng)),
     };
     // A fault of the guest can only target the guest's node.
-    let role = if matches!(fault, FaultKind::Hang(Target::Guest) | FaultKind::Crash(Target::Guest)) {
-        NodeRole::Primary
-    } else {
-        role
-    };
+    let role = if fault.targets_guest() { Primary } else { role };
     random_injection(rng, role, fault)
 }
 
@@ -354,22 +333,16 @@ fn operations(rng: &mut Rng, fault: Option<DiskFault>, only_replicas: bool) -> D
 /// Returns two faults on two nodes that overlap or follow each other closely.
 fn two_faults(rng: &mut Rng) -> Vec<Injection> {
     let kinds = [rng.one_of(SINGLE), rng.one_of(SINGLE)];
-    let roles = rng.one_of([
-        [NodeRole::Primary, NodeRole::Peer],
-        [NodeRole::Peer, NodeRole::Primary],
-        [NodeRole::Primary, NodeRole::Witness],
-        [NodeRole::Witness, NodeRole::Primary],
-        [NodeRole::Peer, NodeRole::Witness],
-    ]);
+    let roles = rng.one_of([[Primary, Peer], [Peer, Primary], [Primary, Witness], [Witness, Primary], [Peer, Witness]]);
     let mut injections: Vec<Injection> =
         kinds.into_iter().zip(roles).map(|(kind, role)| single_fault(rng, kind, role)).collect();
     if injections.iter().any(|it| it.fault.may_fail_a_device()) || injections[0].role == injections[1].role {
         // When one replica's device fails, the other must stay in sync, or the last complete replica would be lost
         // (protocol, G1). Nor can a fault be injected into a node that is off.
         let keep = usize::from(injections[1].fault.may_fail_a_device());
-        injections[1 - keep].role = NodeRole::Witness;
-        if injections[keep].role == NodeRole::Witness {
-            injections[keep].role = NodeRole::Primary;
+        injections[1 - keep].role = Witness;
+        if injections[keep].role == Witness {
+            injections[keep].role = Primary;
         }
         if injections[1 - keep].fault.targets_guest() {
             injections[1 - keep].fault = FaultKind::Power(None);
@@ -389,7 +362,7 @@ fn total_cut(rng: &mut Rng, long: bool) -> Vec<Injection> {
         after: Duration::ZERO,
         duration: duration + spread.mul_f64(rng.fraction()),
     };
-    [NodeRole::Primary, NodeRole::Peer, NodeRole::Witness].map(cut).into()
+    [Primary, Peer, Witness].map(cut).into()
 }
 
 /// Slows the witness' fsync by up to a second and kills the master, so that the election needs the slow vote.
@@ -397,23 +370,18 @@ fn slow_witness(rng: &mut Rng) -> Vec<Injection> {
     let delay = rng.between(Duration::from_millis(200), Duration::from_secs(1));
     let sync = Some(DiskFault::Slow(Duration::from_millis(delay.as_millis() as u64)));
     let (fault, second) = (FaultKind::Disk(DiskFaults { sync, ..DiskFaults::default() }), Duration::from_secs(1));
+    let power = FaultKind::Power(torn(rng));
     vec![
-        Injection { role: NodeRole::Witness, fault, after: Duration::ZERO, duration: FAULT_DURATION.1 },
-        Injection {
-            role: NodeRole::Master,
-            fault: FaultKind::Power(torn(rng)),
-            after: second,
-            duration: FAULT_DURATION.1 - second,
-        },
+        Injection { role: Witness, fault, after: Duration::ZERO, duration: FAULT_DURATION.1 },
+        Injection { role: Master, fault: power, after: second, duration: FAULT_DURATION.1 - second },
     ]
 }
 
 /// Loses the witness and a server, one well after the other. The remaining server has no quorum for a while.
 fn two_losses(rng: &mut Rng, witness_first: bool) -> Vec<Injection> {
     let power = FaultKind::Power(torn(rng));
-    let server = (rng.one_of([NodeRole::Primary, NodeRole::Peer]), rng.one_of([power, FaultKind::Reboot]));
-    let witness =
-        (NodeRole::Witness, rng.one_of([FaultKind::Power(None), FaultKind::Link(Link::Both, LinkFault::Both)]));
+    let server = (rng.one_of([Primary, Peer]), rng.one_of([power, FaultKind::Reboot]));
+    let witness = (Witness, rng.one_of([FaultKind::Power(None), FaultKind::Link(Link::Both, LinkFault::Both)]));
     let (first, second) = if witness_first { (witness, server) } else { (server, witness) };
     // Longer than a lease.
     let duration = rng.between(FAULT_DURATION.1 / 2, FAULT_DURATION.1 * 3 / 4);
@@ -516,9 +484,9 @@ mod tests {
             );
             let witness_first = all.iter().filter_map(|round| match round.injections[..] {
                 [first, second] if second.after == SECOND_LOSS_DELAY => {
-                    assert_eq!(first.duration, second.after + second.duration, "both are away at the same time");
-                    assert_ne!(first.role == NodeRole::Witness, second.role == NodeRole::Witness);
-                    Some(first.role == NodeRole::Witness)
+                    assert_eq!(first.duration, second.after + second.duration, "both return at the same time");
+                    assert_ne!(first.role == Witness, second.role == Witness);
+                    Some(first.role == Witness)
                 }
                 _ => None,
             });
@@ -535,8 +503,8 @@ mod tests {
             let [one, other] = &round.injections[..] else { continue };
             assert_ne!(one.role, other.role, "{round:?}");
             for (failing, other) in [(one, other), (other, one)] {
-                if failing.fault.may_fail_a_device() && failing.role != NodeRole::Witness {
-                    assert_eq!(other.role, NodeRole::Witness, "{round:?}");
+                if failing.fault.may_fail_a_device() && failing.role != Witness {
+                    assert_eq!(other.role, Witness, "{round:?}");
                 }
             }
         }
@@ -545,10 +513,7 @@ mod tests {
     #[test]
     fn guest_faults_target_its_primary_node() {
         for round in (0..200).flat_map(|seed| rounds(seed, 60)) {
-            assert!(
-                round.injections.iter().all(|it| !it.fault.targets_guest() || it.role == NodeRole::Primary),
-                "{round:?}"
-            );
+            assert!(round.injections.iter().all(|it| !it.fault.targets_guest() || it.role == Primary), "{round:?}");
         }
     }
 

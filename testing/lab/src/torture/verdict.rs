@@ -55,8 +55,7 @@ fn is_fatal(fault: FaultKind) -> bool {
     }
 }
 
-/// Returns whether the fault may isolate a node. Leases are renewed over both networks, so one link fault alone is not
-/// enough.
+/// Returns whether the fault may isolate a node. Leases are renewed over both networks, so one link is not enough.
 fn may_isolate(fault: FaultKind, with_another_fault: bool) -> bool {
     match fault {
         FaultKind::Link(link, _) => link == Link::Both || with_another_fault,

@@ -1,26 +1,25 @@
 //! Injects one fault after another into the same lab. Each run starts from a healthy cluster with the guest and the
 //! master in place, and ends when the cluster is healthy again.
 
-use std::cell::Cell;
 use std::net::Ipv4Addr;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use model::HistoryEvent;
-use protocol::disks::DiskReport;
 use protocol::wire::{NodeLease, Request, Why};
 
 use super::Row;
 use super::results::Figures;
+use crate::bench::ms;
 use crate::migration::MigrationProbe;
-use crate::probe::{Continuity, History, RunWatch};
-use crate::takeover::{Fault, TakeoverTimes, WatchedGuest, promoted, recorded};
-use crate::{Api, Lab, Link, LinkFault};
+use crate::probe::{Continuity, History, RunWatch, lost_writes};
+use crate::takeover::{Moment, TakeoverTimes, WatchedGuest, promoted, recorded};
+use crate::wait::eventually;
+use crate::{Api, Lab, Link, LinkFault, is_in_sync, other_node};
 
 /// The timeout for each expected event.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of guest responses to wait for around a fault that the guest must not notice.
 const ANSWERS: usize = 20;
 
@@ -31,14 +30,11 @@ const NODES: [&str; 2] = ["node01", "node02"];
 /// A guest that crashes a third time within ten minutes is moved, so it is recreated after this many crashes.
 const CRASHES: u32 = 2;
 
-/// The guard backs off its daemon restarts unless the last daemon ran for ten seconds. The previous run accounts for
-/// one of them.
+/// The guard backs off unless the last daemon ran for 10 s, one of which the previous run accounts for.
 const BACKOFF_RESET_DELAY: Duration = Duration::from_secs(9);
 
 pub(super) struct Scenario<'a> {
     lab: &'a Lab,
-    /// The number of disk checks so far.
-    checks: Cell<u32>,
     /// The guests other than the probed one.
     others: Vec<String>,
 }
@@ -46,7 +42,7 @@ pub(super) struct Scenario<'a> {
 impl<'a> Scenario<'a> {
     /// Creates the guest.
     pub fn start(lab: &'a Lab) -> anyhow::Result<Scenario<'a>> {
-        let scenario = Scenario { lab, checks: Cell::new(0), others: Vec::new() };
+        let scenario = Scenario { lab, others: Vec::new() };
         scenario.create_guest("node01")?;
         Ok(scenario)
     }
@@ -59,11 +55,11 @@ impl<'a> Scenario<'a> {
         let master = self.wait_until_healthy()?;
         self.set_extra_guests(&master, 0)?;
         match row {
-            Row::Node | Row::Cut | Row::Ten => self.migrate_guest_to(&master, other(&master))?,
+            Row::Node | Row::Cut | Row::Ten => self.migrate_guest_to(&master, other_node(&master))?,
             Row::Master => self.migrate_guest_to(&master, &master)?,
             Row::Qemu if run > 1 && (run - 1).is_multiple_of(CRASHES) => {
                 let at = self.primary_node(&master)?;
-                self.run_checked(&master, &format!("gnt-instance remove -f --shutdown-timeout=0 {NAME}"))?;
+                self.lab.run_checked(&master, &format!("gnt-instance remove -f --shutdown-timeout=0 {NAME}"))?;
                 self.create_guest(&at)?;
             }
             Row::Daemon if run > 1 => thread::sleep(BACKOFF_RESET_DELAY),
@@ -82,10 +78,10 @@ impl<'a> Scenario<'a> {
 
     /// Kills or partitions the guest's node.
     fn takeover(&self, row: Row, at: &str) -> anyhow::Result<Figures> {
-        let to = other(at);
+        let to = other_node(at);
         let runs = RunWatch::start(self.lab)?;
         let mut guest = WatchedGuest::start(self.lab, NAME, ADDRESS)?;
-        let fault = Fault::now();
+        let fault = Moment::now();
         match row {
             Row::Cut => self.lab.cut(at, Link::Both, LinkFault::Both)?,
             _ => self.lab.kill(at)?,
@@ -119,13 +115,13 @@ impl<'a> Scenario<'a> {
     fn takeover_of_ten(&mut self) -> anyhow::Result<Figures> {
         let master = self.wait_until_settled()?;
         let at = &self.primary_node(&master)?;
-        let to = other(at);
+        let to = other_node(at);
         self.set_extra_guests(to, 9)?;
         if self.wait_until_settled()? != to {
-            self.run_checked(to, "gnt-cluster master-failover")?;
+            self.lab.run_checked(to, "gnt-cluster master-failover")?;
         }
         self.wait_until_settled()?;
-        let fault = Fault::now();
+        let fault = Moment::now();
         self.lab.kill(at)?;
         let names = self.others.iter().map(String::as_str).chain([NAME]);
         let started = |name| -> anyhow::Result<f64> { Ok(ms(recorded(self.lab, to, at, name, fault)?.started)) };
@@ -146,22 +142,22 @@ impl<'a> Scenario<'a> {
 
     /// Ensures that there are `count` extra guests, all on the node that is not the master.
     fn set_extra_guests(&mut self, master: &str, count: usize) -> anyhow::Result<()> {
-        let primary = other(master);
+        let primary = other_node(master);
         while self.others.len() > count {
             if let Some(name) = self.others.pop() {
-                self.run_checked(master, &format!("gnt-instance remove -f --shutdown-timeout=0 {name}"))?;
+                self.lab.run_checked(master, &format!("gnt-instance remove -f --shutdown-timeout=0 {name}"))?;
             }
         }
         while self.others.len() < count {
             let name = format!("other{}", self.others.len() + 1);
             let line = "gnt-instance add -t drbd -s 64m -o busybox+default -B memory=64 --no-nics --no-name-check --no-ip-check";
-            self.run_checked(master, &format!("{line} -n {primary}:{master} {name}"))?;
+            self.lab.run_checked(master, &format!("{line} -n {primary}:{master} {name}"))?;
             self.others.push(name);
         }
         for name in &self.others {
-            let output = self.run_checked(master, &format!("gnt-instance list --no-headers -o pnode {name}"))?;
+            let output = self.lab.run_checked(master, &format!("gnt-instance list --no-headers -o pnode {name}"))?;
             if output.trim() != primary {
-                self.run_checked(master, &format!("gnt-instance failover -f --shutdown-timeout=0 {name}"))?;
+                self.lab.run_checked(master, &format!("gnt-instance failover -f --shutdown-timeout=0 {name}"))?;
             }
         }
         Ok(())
@@ -171,7 +167,7 @@ impl<'a> Scenario<'a> {
     fn crash(&self, master: &str, at: &str) -> anyhow::Result<Figures> {
         let runs = RunWatch::start(self.lab)?;
         let mut guest = WatchedGuest::start(self.lab, NAME, ADDRESS)?;
-        let fault = Fault::now();
+        let fault = Moment::now();
         self.lab.node(at)?.kill_guest(NAME)?;
         guest.start_ping(self.lab)?;
         let clients = guest.finish(fault)?;
@@ -186,7 +182,7 @@ impl<'a> Scenario<'a> {
     }
 
     /// Returns the time from the fault until the crash was recorded.
-    fn crash_recorded_after(&self, seen_by: &str, fault: Fault) -> anyhow::Result<Duration> {
+    fn crash_recorded_after(&self, seen_by: &str, fault: Moment) -> anyhow::Result<Duration> {
         let why: Why = Api::of(&self.lab.node(seen_by)?)?.call(&Request::Why { name: NAME.to_owned() })?;
         let is_crash = |what: &HistoryEvent| matches!(what, HistoryEvent::Crashed { .. });
         let crashes = why.events.iter().filter(|event| is_crash(&event.record.what));
@@ -196,8 +192,7 @@ impl<'a> Scenario<'a> {
     /// Kills the daemon of the guest's node. The guest must keep running.
     fn daemon(&self, at: &str) -> anyhow::Result<Figures> {
         let node = self.lab.node(at)?;
-        let guest = Continuity::start(&self.lab.client()?, ADDRESS)?;
-        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
+        let guest = Continuity::responding(self.lab, ADDRESS, ANSWERS, WAIT_TIMEOUT)?;
         let pings = MigrationProbe::start(self.lab, ADDRESS)?;
         let start = Instant::now();
         node.kill_daemon()?;
@@ -205,10 +200,7 @@ impl<'a> Scenario<'a> {
         let back = start.elapsed();
         guest.wait(5 * ANSWERS, WAIT_TIMEOUT)?;
         let pings = pings.finish()?;
-        let history = guest.finish();
-        if let Some(violation) = history.violation() {
-            bail!(violation);
-        }
+        let history = guest.finish().unbroken()?;
         let gap = history.longest_gap().unwrap_or_default();
         let mut figures = vec![("back_ms", ms(back)), ("gap_ms", ms(gap))];
         figures.extend([
@@ -222,37 +214,23 @@ impl<'a> Scenario<'a> {
 
     /// Counts the values that the guest acknowledged, and fails if any is missing from its disk.
     fn check_acknowledged(&self, node: &str, history: &History) -> anyhow::Result<Figures> {
-        let mut console = self.lab.node(node)?.command(["gnt-instance", "console", NAME]).pty()?;
-        console.read_until("Connected to the console", WAIT_TIMEOUT)?;
-        console.write(b"\n")?;
-        console.read_until(&format!("root@{NAME}:"), WAIT_TIMEOUT)?;
-        // The console replays earlier output and echoes input, so the end marker must be unique and differ from the
-        // typed text.
-        self.checks.set(self.checks.get() + 1);
-        let number = self.checks.get();
-        console.write(format!("cardume-guest check; echo checked $(({number}))\n").as_bytes())?;
-        let output = console.read_until(&format!("checked {number}\r\n"), WAIT_TIMEOUT)?;
-        console.write(b"\x1d")?;
-        console.finish(WAIT_TIMEOUT)?;
-        let output = output.rfind("last=").map_or("", |at| &output[at..]);
-        let missing = history.missing(output).with_context(|| format!("'cardume-guest check' says: {output}"))?;
+        let missing = lost_writes(&self.lab.node(node)?, NAME, history, WAIT_TIMEOUT)?;
         let acked = history.0.len();
-        ensure!(missing == 0, "{missing} of {acked} acknowledged numbers are not on the disk: {output}");
+        ensure!(missing == 0, "{missing} of {acked} acknowledged numbers are not on the disk");
         Ok(vec![("acked", acked as f64), ("lost", missing as f64)])
     }
 
     /// Like [`Self::wait_until_settled`], but also waits until the guest responds.
     fn wait_until_healthy(&self) -> anyhow::Result<String> {
         let master = self.wait_until_settled()?;
-        Continuity::start(&self.lab.client()?, ADDRESS)?.wait(5, WAIT_TIMEOUT)?;
+        Continuity::responding(self.lab, ADDRESS, 5, WAIT_TIMEOUT)?;
         Ok(master)
     }
 
-    /// Waits until all nodes know the master, both nodes are armed, both replicas are up to date and the guest is
-    /// running. Returns the master.
+    /// Returns the master once all nodes know it, both are armed, both replicas are up to date and the guest runs.
     fn wait_until_settled(&self) -> anyhow::Result<String> {
         let mut master = String::new();
-        self.wait_until("the cluster is healthy", || {
+        eventually("the cluster is healthy", WAIT_TIMEOUT, || {
             for node in NODES {
                 let status = Api::of(&self.lab.node(node)?)?.status()?;
                 ensure!(status.has_master && status.voters.len() == 3, "{node}: {status:?}");
@@ -262,67 +240,32 @@ impl<'a> Scenario<'a> {
             let leases: Vec<NodeLease> = api.call(&Request::HaStatus)?;
             let is_armed = |node: &str| leases.iter().any(|lease| lease.node == node && lease.armed && !lease.dead);
             ensure!(NODES.into_iter().all(is_armed), "{leases:?}");
-            let disks: Vec<DiskReport> = api.call(&Request::Disks { names: Vec::new() })?;
-            let is_good = |disk: &DiskReport| {
-                let state = |node: &str| {
-                    let replica = disk.replicas.iter().find(|replica| replica.node == node)?;
-                    Some(replica.report.as_ref()?.state.clone())
-                };
-                disk.in_sync.len() == 2 && NODES.into_iter().all(|node| state(node).as_deref() == Some("UpToDate"))
-            };
-            ensure!(!disks.is_empty() && disks.iter().all(is_good), "{disks:?}");
-            let status = self.run_checked(&master, &format!("gnt-instance list --no-headers -o status {NAME}"))?;
+            let disks = api.disks(&[])?;
+            ensure!(!disks.is_empty() && disks.iter().all(is_in_sync), "{disks:?}");
+            let status = self.lab.run_checked(&master, &format!("gnt-instance list --no-headers -o status {NAME}"))?;
             ensure!(status.trim() == "running", "{NAME}: {status}");
             Ok(())
         })?;
         Ok(master)
     }
 
-    fn wait_until(&self, what: &str, mut holds: impl FnMut() -> anyhow::Result<()>) -> anyhow::Result<()> {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        while let Err(error) = holds() {
-            ensure!(Instant::now() < deadline, "not within {WAIT_TIMEOUT:?}: {what}: {error:#}");
-            thread::sleep(POLL_INTERVAL);
-        }
-        Ok(())
-    }
-
     /// Returns the guest's primary node.
     fn primary_node(&self, seen_by: &str) -> anyhow::Result<String> {
-        let output = self.run_checked(seen_by, &format!("gnt-instance list --no-headers -o pnode {NAME}"))?;
+        let output = self.lab.run_checked(seen_by, &format!("gnt-instance list --no-headers -o pnode {NAME}"))?;
         Ok(output.trim().to_owned())
     }
 
     fn migrate_guest_to(&self, master: &str, node: &str) -> anyhow::Result<()> {
         if self.primary_node(master)? != node {
-            self.run_checked(master, &format!("gnt-instance migrate -f {NAME}"))?;
+            self.lab.run_checked(master, &format!("gnt-instance migrate -f {NAME}"))?;
         }
         Ok(())
     }
 
     /// Creates the guest on a node, with its disk mirrored to the other node.
     fn create_guest(&self, node: &str) -> anyhow::Result<()> {
-        let [_, _, _, host] = ADDRESS.octets();
-        let nodes = format!("{node}:{}", other(node));
-        let line = format!(
-            "gnt-instance add -t drbd -s 1g -o busybox+default -B memory=128 --net 0:ip=10.0.0.{host} -n {nodes} {NAME}"
-        );
-        self.run_checked(node, &line)?;
+        let add = "gnt-instance add -t drbd -s 1g -o busybox+default -B memory=128";
+        self.lab.run_checked(node, &format!("{add} --net 0:ip={ADDRESS} -n {node}:{} {NAME}", other_node(node)))?;
         Ok(())
     }
-
-    /// Runs a command that must succeed on a node and returns its output.
-    fn run_checked(&self, node: &str, line: &str) -> anyhow::Result<String> {
-        let output = self.lab.node(node)?.exec(line.split(' '))?;
-        ensure!(output.status.success(), "'{line}' on {node} failed: {}{}", output.stdout, output.stderr);
-        Ok(output.stdout)
-    }
-}
-
-fn other(node: &str) -> &'static str {
-    if node == NODES[0] { NODES[1] } else { NODES[0] }
-}
-
-fn ms(time: Duration) -> f64 {
-    time.as_secs_f64() * 1000.0
 }

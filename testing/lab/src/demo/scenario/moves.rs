@@ -4,34 +4,27 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use protocol::disks::{DiskReport, ReplicaReport};
-use protocol::wire::Request;
 
-use super::{ANSWERS, Figures, Guest, Scenario, VM1, VM2, VM3, WAIT_TIMEOUT, ms};
+use super::{ANSWERS, Figures, Guest, Scenario, VM1, VM2, VM3, WAIT_TIMEOUT, finish_unbroken, ms};
 use crate::Api;
 use crate::migration::{MigrationProbe, qemu_downtime};
 use crate::probe::Continuity;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+use crate::wait::eventually;
 
 impl Scenario<'_> {
     pub(super) fn disk_status(&mut self) -> anyhow::Result<Figures> {
-        let status = self.on("node01", "cardume disk status")?.succeeded()?;
+        let status = self.ok("node01", "cardume disk status")?;
         self.all_up_to_date("node01")?;
         Ok(Figures::from([("wall_ms", ms(status.elapsed))]))
     }
 
     pub(super) fn migrate(&mut self) -> anyhow::Result<Figures> {
         let master = self.master("node01")?;
-        let guest = Continuity::start(&self.lab.client()?, VM2.address)?;
-        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
+        let guest = self.probe(&VM2)?;
         let pings = MigrationProbe::start(self.lab, VM2.address)?;
-        let migrate = self.on("node01", "gnt-instance migrate -f vm2")?.succeeded()?;
+        let migrate = self.ok("node01", "gnt-instance migrate -f vm2")?;
         let pings = pings.finish()?;
-        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
-        let history = guest.finish();
-        if let Some(violation) = history.violation() {
-            bail!(violation);
-        }
+        let history = finish_unbroken(guest)?;
         let downtime = qemu_downtime(&self.node(&master)?)?;
         // Compare the disk with what the guest acknowledged.
         let (check, _) = self.in_console("node01", &VM2, "cardume-guest check", "check\n")?;
@@ -69,7 +62,7 @@ impl Scenario<'_> {
             guest.wait(ANSWERS, WAIT_TIMEOUT)?;
         }
         let start = Instant::now();
-        let failover = self.on("node01", "gnt-node failover -f node01")?.succeeded()?;
+        let failover = self.ok("node01", "gnt-node failover -f node01")?;
         for guest in moved.iter().chain([&stays]) {
             guest.wait(ANSWERS, WAIT_TIMEOUT)?;
         }
@@ -85,11 +78,9 @@ impl Scenario<'_> {
             until = until.max(again.saturating_duration_since(start));
             down = down.max(history.longest_gap().unwrap_or_default());
         }
-        if let Some(violation) = stays.finish().violation() {
-            bail!("vm2, which was not moved: {violation}");
-        }
+        stays.finish().unbroken().context("vm2, which was not moved")?;
         self.screen.note(&format!("both respond again {:.1} s after the start of the command", until.as_secs_f64()));
-        self.list_running("node01", ["node02", "node02", "node02"])?;
+        self.list_running("node01", ["node02"; 3])?;
         Ok(Figures::from([
             ("total_ms", ms(failover.elapsed)),
             ("all_answer_ms", ms(until)),
@@ -98,26 +89,21 @@ impl Scenario<'_> {
     }
 
     pub(super) fn node_restart(&mut self) -> anyhow::Result<Figures> {
-        let guest = Continuity::start(&self.lab.client()?, VM1.address)?;
-        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
+        let guest = self.probe(&VM1)?;
         self.screen.note("node01 is shut down cleanly");
         self.lab.stop("node01")?;
         // The guest keeps writing, and node01 must receive those writes later.
         guest.wait(5 * ANSWERS, WAIT_TIMEOUT)?;
-        self.on("node02", "cardume disk status vm1")?.succeeded()?;
+        self.ok("node02", "cardume disk status vm1")?;
         self.stage("node02", "Figure 22: node01 is powered off; node02 is the master and runs all instances")?;
         self.screen.note("node01 is powered on");
         let start = Instant::now();
         self.lab.start("node01")?;
         self.all_up_to_date("node02")?;
         let back = start.elapsed();
-        self.on("node02", "gnt-node list")?.succeeded()?;
-        self.on("node02", "cardume disk status")?.succeeded()?;
-        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
-        let history = guest.finish();
-        if let Some(violation) = history.violation() {
-            bail!(violation);
-        }
+        self.ok("node02", "gnt-node list")?;
+        self.ok("node02", "cardume disk status")?;
+        let history = finish_unbroken(guest)?;
         let gap = history.longest_gap().unwrap_or_default();
         self.screen.note(&format!(
             "all disks are in sync {:.1} s after power-on; seen from the client, vm1's longest gap was {:.0} ms",
@@ -130,9 +116,8 @@ impl Scenario<'_> {
     /// Waits until both replicas of all three disks are up to date, and connected where the disk is in use.
     pub(super) fn all_up_to_date(&self, seen_by: &str) -> anyhow::Result<()> {
         let api = Api::of(&self.node(seen_by)?)?;
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        loop {
-            let disks = api.call::<Vec<DiskReport>>(&Request::Disks { names: Vec::new() });
+        eventually("the disks are up to date and connected on both nodes", WAIT_TIMEOUT, || {
+            let disks = api.disks(&[])?;
             let is_connected = |report: &ReplicaReport| report.peers.iter().all(|peer| peer.connection == "Connected");
             let good = |disk: &DiskReport| {
                 let reports: Vec<_> = disk.replicas.iter().filter_map(|replica| replica.report.as_ref()).collect();
@@ -141,14 +126,8 @@ impl Scenario<'_> {
                 let connected = disk.primary.is_none() || reports.into_iter().all(is_connected);
                 disk.in_sync.len() == 2 && up_to_date && connected
             };
-            match disks {
-                Ok(disks) if disks.len() == 3 && disks.iter().all(good) => return Ok(()),
-                disks => ensure!(
-                    Instant::now() < deadline,
-                    "the disks are not up to date and connected on both nodes after {WAIT_TIMEOUT:?}: {disks:?}"
-                ),
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
+            ensure!(disks.len() == 3 && disks.iter().all(good), "{disks:?}");
+            Ok(())
+        })
     }
 }

@@ -1,25 +1,23 @@
-//! Two nodes without a witness. The survivor can't tell whether its peer is off, so an operator must confirm it. The
-//! steps follow the thesis.
+//! The thesis' two nodes without a witness. The survivor can't know that its peer is off; an operator confirms it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::Context as _;
 
 use super::{ANSWERS, Figures, Guest, Scenario, VM1, VM2, VM3, WAIT_TIMEOUT, ms};
-use crate::probe::{Continuity, RunWatch};
-use crate::takeover::Fault;
+use crate::probe::RunWatch;
+use crate::takeover::Moment;
 
 impl Scenario<'_> {
     pub(super) fn no_voting(&mut self) -> anyhow::Result<Figures> {
         self.set_up_two_nodes()?;
         let runs = RunWatch::start(self.lab)?;
-        let stays = Continuity::start(&self.lab.client()?, VM2.address)?;
-        stays.wait(ANSWERS, WAIT_TIMEOUT)?;
+        let stays = self.probe(&VM2)?;
         let dead: [&Guest; 2] = [&VM1, &VM3];
         let mut guests = self.watch(&dead)?;
 
         self.screen.note("node02, the master with vm1 and vm3, fails");
-        let fault = Fault::now();
+        let fault = Moment::now();
         self.lab.kill("node02")?;
         self.start_pings(&mut guests)?;
         self.stage_after_fault("Figure 24, without a witness: node02 has failed, and node01 has no quorum")?;
@@ -38,34 +36,24 @@ impl Scenario<'_> {
         self.list("node01", &[gone(&VM1), (&VM2, "node01", "running", "128M"), gone(&VM3)])?;
 
         self.screen.note("their disks are mirrored on node01, so they can be failed over (figure 27)");
-        let failover = self.on("node01", "gnt-node failover -f --ignore-consistency node02")?.succeeded()?;
+        let failover = self.ok("node01", "gnt-node failover -f --ignore-consistency node02")?;
         let (mut answer, mut histories) = (Duration::ZERO, Vec::new());
         for guest in guests {
             let clients = guest.finish(fault)?;
             answer = answer.max(clients.answer);
             histories.push(clients.history);
         }
-        self.list_running("node01", ["node01", "node01", "node01"])?;
+        self.list_running("node01", ["node01"; 3])?;
         self.screen.note(&format!(
             "manual recovery left the clients of vm1 and vm3 waiting for {:.1} s; vm2 kept running",
             answer.as_secs_f64()
         ));
 
         self.screen.note("node02 is powered on again and rejoins as a follower (figure 28)");
-        let start = Instant::now();
-        self.lab.start("node02")?;
-        self.lab.wait_for_status("node02", "a master that node02 knows", WAIT_TIMEOUT, |status| status.has_master)?;
-        let joined = start.elapsed();
-        self.all_up_to_date("node01")?;
-        let back = start.elapsed();
-        let master = self.on("node02", "gnt-cluster getmaster")?.succeeded()?;
-        ensure!(master.text.trim() == "node01", "node02 should follow node01");
-        self.on("node02", "cardume disk status")?.succeeded()?;
+        let (joined, back) = self.start_node02()?;
         self.stage("node01", "Figure 28, without a witness: node02 has rejoined, and node01 is the master")?;
         stays.wait(ANSWERS, WAIT_TIMEOUT)?;
-        if let Some(violation) = stays.finish().violation() {
-            bail!("vm2, which was not touched: {violation}");
-        }
+        stays.finish().unbroken().context("vm2, which was not touched")?;
         self.check_no_double_run(runs)?;
         let lost = self.check_no_lost_writes("node01", &dead, &histories)?;
         let acked: usize = histories.iter().map(|history| history.0.len()).sum();
@@ -89,7 +77,7 @@ impl Scenario<'_> {
             self.create(guest, nodes)?;
         }
         self.all_up_to_date("node01")?;
-        self.on("node02", "gnt-cluster master-failover")?.succeeded()?;
+        self.ok("node02", "gnt-cluster master-failover")?;
         self.wait_for_master_ip_on("node02")?;
         self.list_running("node02", ["node02", "node01", "node02"])?;
         self.stage("node02", "Figure 23, without a witness: node02 is the master and has vm1 and vm3, node01 has vm2")

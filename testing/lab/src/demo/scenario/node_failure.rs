@@ -5,14 +5,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use model::Evidence;
 
-use super::{ANSWERS, Figures, Guest, Scenario, VM1, VM2, VM3, WAIT_TIMEOUT, ms};
-use crate::probe::{Continuity, History, RunWatch};
-use crate::takeover::{Fault, TakeoverTimes, WatchedGuest, promoted, recorded};
+use super::{Figures, Guest, Scenario, VM1, VM2, VM3, WAIT_TIMEOUT, finish_unbroken, ms};
+use crate::probe::{History, RunWatch};
+use crate::takeover::{Moment, TakeoverTimes, WatchedGuest, promoted, recorded};
 
 /// The thesis' three guests.
 pub(super) const ALL_GUESTS: [&Guest; 3] = [&VM1, &VM2, &VM3];
 
 /// The takeover of several guests. Each time is the maximum among them, counted from the fault.
+#[derive(Default)]
 pub(super) struct TakeoverSummary {
     pub declared: Duration,
     pub promoted: Duration,
@@ -40,14 +41,14 @@ impl TakeoverSummary {
 impl Scenario<'_> {
     pub(super) fn automatic_failover(&mut self) -> anyhow::Result<Figures> {
         self.screen.note("what would happen if node02 failed, and how long it could take:");
-        self.on("node01", "cardume ha plan node02")?.succeeded()?.prints("node01")?;
-        self.on("node01", "cardume ha bound")?.succeeded()?.prints("vm1")?;
+        self.ok("node01", "cardume ha plan node02")?.prints("node01")?;
+        self.ok("node01", "cardume ha bound")?.prints("vm1")?;
         let runs = RunWatch::start(self.lab)?;
         let mut guests = self.watch(&ALL_GUESTS)?;
         self.stage("node01", "Figure 23: node02 is the master and runs all instances")?;
 
         self.screen.note("node02 loses power; no operator intervenes from here on");
-        let fault = Fault::now();
+        let fault = Moment::now();
         self.lab.kill("node02")?;
         self.start_pings(&mut guests)?;
         self.stage_after_fault("Figure 24: node02 has failed, and the cluster has not reacted yet")?;
@@ -55,11 +56,11 @@ impl Scenario<'_> {
         self.check_no_double_run(runs)?;
 
         self.screen.note("afterwards, an operator asks what happened:");
-        self.list_running("node01", ["node01", "node01", "node01"])?;
-        let master = self.on("node01", "gnt-cluster getmaster")?.succeeded()?;
+        self.list_running("node01", ["node01"; 3])?;
+        let master = self.ok("node01", "gnt-cluster getmaster")?;
         ensure!(master.text.trim() == "node01", "node01 should be the master");
         self.wait_for_master_ip_on("node01")?;
-        self.on("node01", "cardume why vm1")?.succeeded()?.prints("node02")?;
+        self.ok("node01", "cardume why vm1")?.prints("node02")?;
         let lost = self.check_no_lost_writes("node01", &ALL_GUESTS, &histories)?;
         self.stage("node01", "After the takeover: node01 is the master and runs all instances")?;
         let mut figures = taken.figures();
@@ -69,23 +70,12 @@ impl Scenario<'_> {
 
     pub(super) fn rejoin(&mut self) -> anyhow::Result<Figures> {
         let runs = RunWatch::start(self.lab)?;
-        let guest = Continuity::start(&self.lab.client()?, VM1.address)?;
-        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
+        let guest = self.probe(&VM1)?;
         self.screen.note("node02 is powered on again");
-        let start = Instant::now();
-        self.lab.start("node02")?;
-        self.lab.wait_for_status("node02", "a master that node02 knows", WAIT_TIMEOUT, |status| status.has_master)?;
-        let joined = start.elapsed();
-        self.all_up_to_date("node01")?;
-        let back = start.elapsed();
-        let master = self.on("node02", "gnt-cluster getmaster")?.succeeded()?;
-        ensure!(master.text.trim() == "node01", "node02 should have come back as a follower of node01");
-        self.on("node02", "cardume disk status")?.succeeded()?;
-        self.list_running("node02", ["node01", "node01", "node01"])?;
-        self.on("node02", "cardume why node02")?.succeeded()?.prints("node02")?;
-        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
-        let history = guest.finish();
-        ensure!(history.violation().is_none(), "{}", history.violation().unwrap_or_default());
+        let (joined, back) = self.start_node02()?;
+        self.list_running("node02", ["node01"; 3])?;
+        self.ok("node02", "cardume why node02")?.prints("node02")?;
+        let history = finish_unbroken(guest)?;
         self.check_no_double_run(runs)?;
         let gap = history.longest_gap().unwrap_or_default();
         self.screen.note(&format!(
@@ -95,6 +85,20 @@ impl Scenario<'_> {
         ));
         self.stage("node01", "Figure 28: node02 has rejoined as a follower, without operator action")?;
         Ok(Figures::from([("joined_ms", ms(joined)), ("in_sync_ms", ms(back)), ("guest_gap_ms", ms(gap))]))
+    }
+
+    /// Starts node02, which must follow node01. Returns the times until it has joined and until its disks are in sync.
+    pub(super) fn start_node02(&mut self) -> anyhow::Result<(Duration, Duration)> {
+        let start = Instant::now();
+        self.lab.start("node02")?;
+        self.lab.wait_for_status("node02", "a master that node02 knows", WAIT_TIMEOUT, |status| status.has_master)?;
+        let joined = start.elapsed();
+        self.all_up_to_date("node01")?;
+        let in_sync = start.elapsed();
+        let master = self.ok("node02", "gnt-cluster getmaster")?;
+        ensure!(master.text.trim() == "node01", "node02 should follow node01");
+        self.ok("node02", "cardume disk status")?;
+        Ok((joined, in_sync))
     }
 
     /// Starts probing the guests and waits until all respond.
@@ -113,23 +117,18 @@ impl Scenario<'_> {
         guests: Vec<WatchedGuest>,
         from: &str,
         to: &str,
-        fault: Fault,
+        fault: Moment,
     ) -> anyhow::Result<(TakeoverSummary, Vec<History>)> {
-        let zero = Duration::ZERO;
-        let mut all =
-            TakeoverSummary { declared: zero, promoted: zero, started: zero, ping: zero, answer: zero, acked: 0 };
+        let mut all = TakeoverSummary::default();
         let mut histories = Vec::new();
         for guest in guests {
-            let name = guest.name().to_owned();
+            let name = guest.name.clone();
             let clients = guest.finish(fault)?;
             let promoted = promoted(runs, &name, to, fault)?;
             let TakeoverTimes { declared, evidence, started } = recorded(self.lab, to, from, &name, fault)?;
             if histories.is_empty() {
-                self.screen.note(&format!(
-                    "{from} was declared dead {}: {}",
-                    after(declared),
-                    describe_evidence(&evidence)
-                ));
+                let evidence = describe_evidence(&evidence);
+                self.screen.note(&format!("{from} was declared dead {}: {evidence}", after(declared)));
             }
             self.screen.note(&format!(
                 "{name}: disk promoted on {to} {}, started {}, first ping reply {}, first service response {}",

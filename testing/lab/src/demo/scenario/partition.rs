@@ -5,13 +5,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use protocol::disks::DiskReport;
-use protocol::wire::Request;
 
 use super::node_failure::ALL_GUESTS;
-use super::{ANSWERS, Figures, Guest, Scenario, VM1, WAIT_TIMEOUT, ms};
-use crate::probe::{Continuity, RunWatch, Runs};
-use crate::takeover::Fault;
+use super::{ANSWERS, Figures, Guest, Scenario, VM1, WAIT_TIMEOUT, finish_unbroken, ms};
+use crate::probe::{RunWatch, Runs};
+use crate::takeover::Moment;
+use crate::wait::eventually;
 use crate::{Api, Link, LinkFault, Part};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -19,16 +18,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 impl Scenario<'_> {
     pub(super) fn partition(&mut self) -> anyhow::Result<Figures> {
         self.screen.note("vm1 is migrated to node02, which is not the master");
-        self.on("node01", "gnt-instance migrate -f vm1")?.succeeded()?;
+        self.ok("node01", "gnt-instance migrate -f vm1")?;
         self.all_up_to_date("node01")?;
         let figures = self.partition_and_heal("node02", "node01", &[&VM1])?;
-        self.list_running("node01", ["node01", "node01", "node01"])?;
+        self.list_running("node01", ["node01"; 3])?;
         Ok(figures)
     }
 
     pub(super) fn partition_master(&mut self) -> anyhow::Result<Figures> {
         let figures = self.partition_and_heal("node01", "node02", &ALL_GUESTS)?;
-        self.list_running("node02", ["node02", "node02", "node02"])?;
+        self.list_running("node02", ["node02"; 3])?;
         self.wait_for_master_ip_on("node02")?;
         Ok(figures)
     }
@@ -39,7 +38,7 @@ impl Scenario<'_> {
         let mut guests = self.watch(on_it)?;
         self.stage(to, &format!("{node} before the partition"))?;
         self.screen.note(&format!("both links of {node} are unplugged; no operator intervenes"));
-        let fault = Fault::now();
+        let fault = Moment::now();
         self.lab.cut(node, Link::Both, LinkFault::Both)?;
         self.start_pings(&mut guests)?;
         self.stage_after_fault(&format!("{node} is isolated but running, and the cluster has not reacted yet"))?;
@@ -51,7 +50,7 @@ impl Scenario<'_> {
         ));
         self.on(node, "gnt-instance list")?.failed()?;
         self.stage(to, &format!("{node} is isolated: its guests are paused there and run on {to}"))?;
-        self.on(to, &format!("cardume why {node}"))?.succeeded()?.prints(node)?;
+        self.ok(to, &format!("cardume why {node}"))?.prints(node)?;
 
         self.screen.note(&format!("the links of {node} are restored; no operator intervenes"));
         let start = Instant::now();
@@ -75,8 +74,7 @@ impl Scenario<'_> {
     /// Disconnects node01's replicas for a while. The guests on node02 keep running.
     pub(super) fn replication_cut(&mut self) -> anyhow::Result<Figures> {
         let runs = RunWatch::start(self.lab)?;
-        let guest = Continuity::start(&self.lab.client()?, VM1.address)?;
-        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
+        let guest = self.probe(&VM1)?;
         self.screen.note("node01's replication link is unplugged");
         let start = Instant::now();
         self.lab.cut("node01", Link::Replication, LinkFault::Both)?;
@@ -84,18 +82,16 @@ impl Scenario<'_> {
         self.wait_for_in_sync_set("node02", VM1.name, &["node02"])?;
         let outdated = start.elapsed();
         guest.wait(5 * ANSWERS, WAIT_TIMEOUT)?;
-        self.on("node02", "cardume disk status vm1")?.succeeded()?.prints("Outdated")?;
-        self.list_running("node02", ["node02", "node02", "node02"])?;
+        self.ok("node02", "cardume disk status vm1")?.prints("Outdated")?;
+        self.list_running("node02", ["node02"; 3])?;
         self.stage("node02", "node01 has lost the replication network: nothing moves")?;
         self.screen.note("the link is restored");
         let start = Instant::now();
         self.lab.heal("node01")?;
         self.all_up_to_date("node02")?;
         let back = start.elapsed();
-        self.on("node02", "cardume disk status vm1")?.succeeded()?;
-        guest.wait(ANSWERS, WAIT_TIMEOUT)?;
-        let history = guest.finish();
-        ensure!(history.violation().is_none(), "{}", history.violation().unwrap_or_default());
+        self.ok("node02", "cardume disk status vm1")?;
+        let history = finish_unbroken(guest)?;
         let gap = history.longest_gap().unwrap_or_default();
         let seen = runs.snapshot();
         let moved = seen.changes.iter().find(|change| change.running && change.at >= start);
@@ -113,12 +109,10 @@ impl Scenario<'_> {
     /// Waits until a node has no process for a guest.
     fn wait_until_gone(&self, node: &str, guest: &Guest) -> anyhow::Result<()> {
         let (node, part) = (self.node(node)?, Part::Guest(guest.name.to_owned()));
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        while node.pid_of(&part)?.is_some() {
-            ensure!(Instant::now() < deadline, "{} is still on {}", guest.name, node.name);
-            thread::sleep(POLL_INTERVAL);
-        }
-        Ok(())
+        eventually("the paused guest is gone", WAIT_TIMEOUT, || {
+            ensure!(node.pid_of(&part)?.is_none(), "{} is still on {}", guest.name, node.name);
+            Ok(())
+        })
     }
 
     /// Waits until the in-sync set of an instance's first disk is exactly these nodes.
@@ -126,8 +120,7 @@ impl Scenario<'_> {
         let api = Api::of(&self.node(seen_by)?)?;
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
-            let disks = api.call::<Vec<DiskReport>>(&Request::Disks { names: vec![instance.to_owned()] });
-            match disks {
+            match api.disks(&[instance]) {
                 Ok(disks) if disks.first().is_some_and(|disk| disk.in_sync == nodes) => return Ok(()),
                 disks => ensure!(Instant::now() < deadline, "only {nodes:?} should be in sync: {disks:?}"),
             }

@@ -19,8 +19,8 @@ fn node(name: &str, host: u8, role: Role) -> Machine {
     }
 }
 
-fn replica(node: &str, primary: bool, standing: SyncState) -> Replica {
-    Replica { node: node.to_owned(), state: Some("UpToDate".to_owned()), primary, standing }
+fn replica(node: &str, primary: bool, sync_state: SyncState) -> Replica {
+    Replica { node: node.to_owned(), state: Some("UpToDate".to_owned()), primary, sync_state }
 }
 
 /// Returns an instance that runs on `at`, with a second replica on `other`.
@@ -41,7 +41,7 @@ fn stage(nodes: Vec<Machine>, instances: Vec<Instance>) -> Stage {
         holders: vec!["node01".to_owned()],
         nodes,
         instances,
-        said_by: Some("node01".to_owned()),
+        reported_by: Some("node01".to_owned()),
     }
 }
 
@@ -106,8 +106,8 @@ fn full() -> Stage {
         .chain([(4, "node03", "node01"), (5, "node02", "node01"), (6, "node03", "node02")])
         .map(|(number, at, other)| instance(&format!("vm{number}"), at, other))
         .collect();
-    instances[0].replicas[1].standing = SyncState::Syncing(41.7);
-    instances[1].replicas[1].standing = SyncState::Outdated;
+    instances[0].replicas[1].sync_state = SyncState::Syncing(41.7);
+    instances[1].replicas[1].sync_state = SyncState::Outdated;
     instances[3].status = "ERROR_nodeoffline".to_owned();
     instances[3].guests.clear();
     instances[4].guests[0].stopped = true;
@@ -123,7 +123,7 @@ fn full() -> Stage {
 /// One replica is being resynchronised.
 fn resyncing() -> Stage {
     let mut stage = healthy();
-    stage.instances[0].replicas[1].standing = SyncState::Syncing(41.7);
+    stage.instances[0].replicas[1].sync_state = SyncState::Syncing(41.7);
     stage.instances[0].replicas[1].state = Some("Inconsistent".to_owned());
     stage
 }
@@ -135,7 +135,7 @@ fn all() -> Vec<(Stage, &'static str)> {
         (dead(), "node01 is dead (figure 24)"),
         (
             partitioned(),
-            "node01 has lost both its links, but lives: vm1 and vm3 were stopped there, and run on node02 before anybody has typed anything",
+            "node01 has lost both its links, but is running: vm1 and vm3 were paused there, and run on node02 without operator action",
         ),
         (resyncing(), "the links are restored"),
         (full(), "three nodes, a witness, six instances"),
