@@ -24,9 +24,9 @@ for offer, answer in [
 ]:
     assert read(len(offer)) == offer, offer
     server.sendall(answer)
-tls = ssl.create_default_context(cafile="/run/screen/ca-cert.pem")
+tls = ssl.create_default_context(cafile="/run/vnc/ca-cert.pem")
 if certified:
-    tls.load_cert_chain("/run/screen/server-cert.pem", "/run/screen/server-key.pem")
+    tls.load_cert_chain("/run/vnc/server-cert.pem", "/run/vnc/server-key.pem")
 server = tls.wrap_socket(server, server_hostname="node01")
 
 # DES with the bits of each key byte reversed; 3DES with three equal keys is single DES.

@@ -4,8 +4,7 @@ use serde_json::{Value, json};
 
 use crate::support::*;
 
-/// Creates an OS definition with the parameters `password` and `key`, which its installation writes to a file on the
-/// node.
+/// Creates an OS definition whose installation writes its parameters `password` and `key` to a file on the node.
 const OS_SCRIPT: &str = r#"mkdir probe; cd probe
 echo 20 >ganeti_api_version
 printf 'password a password\nkey a key\n' >parameters.list

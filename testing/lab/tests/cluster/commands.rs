@@ -57,10 +57,10 @@ fn tags_are_added_searched_and_removed() {
     assert_eq!(cell(cluster, "instance", "tags", "web1"), "ssd");
     cluster.ok("node01", "gnt-instance startup --force-multiple --tags ssd");
     assert_mentions(cluster, "gnt-instance startup --force-multiple --sec-node-tags fast", &["web2"]);
-    cluster.refused("node01", "gnt-instance startup --force-multiple --pri-node-tags fast", 1, &["does not match"]);
+    cluster.fails("gnt-instance startup --force-multiple --pri-node-tags fast", &["does not match"]);
     let running = |cluster: &Cluster| cluster.status_of("node01", "web1").as_deref() == Some("running");
     assert!(running(cluster));
-    cluster.refused("node01", "gnt-node remove-tags node02 fast slow", 1, &["Tag(s) 'slow' not found"]);
+    cluster.fails("gnt-node remove-tags node02 fast slow", &["Tag(s) 'slow' not found"]);
     cluster.ok("node01", "gnt-node remove-tags node02 fast");
     assert_prints(cluster, "gnt-node list-tags node02", "ssd\n");
     cluster.ok("node01", "gnt-group remove-tags default ssd");
@@ -68,7 +68,7 @@ fn tags_are_added_searched_and_removed() {
     cluster.ok("node01", "gnt-instance remove-tags web1 ssd");
     assert_prints(cluster, "gnt-instance list-tags web1", "");
     cluster.ok("node01", "gnt-cluster remove-tags prod");
-    cluster.refused("node01", "gnt-cluster add-tags 'a b'", 1, &["wrong_input", "Tag 'a b'"]);
+    cluster.fails("gnt-cluster add-tags 'a b'", &["wrong_input", "Tag 'a b'"]);
     shut_down_and_verify(cluster);
 }
 
@@ -77,7 +77,7 @@ fn tags_are_added_searched_and_removed() {
 fn disks_are_added_and_removed_and_the_others_keep_their_data() {
     let cluster = &with_instances();
     let busy = ["'web2' is running, cannot change its disks"];
-    cluster.refused("node01", "gnt-instance modify --disk add:size=16m web2", 1, &busy);
+    cluster.fails("gnt-instance modify --disk add:size=16m web2", &busy);
     cluster.ok("node01", "gnt-instance shutdown web2");
     cluster.ok("node01", "gnt-instance modify --disk add:size=24m,name=data --disk 0:mode=ro web2");
     assert_mentions(cluster, "gnt-instance info web2", &["access mode: ro", "disk/1: drbd, size 24M", "name: data"]);
@@ -106,7 +106,7 @@ fn instance_policies_are_set_and_enforced() {
     assert_mentions(cluster, "gnt-cluster show-ispecs-cmd", &["gnt-cluster init --ipolicy-std-specs ", &small]);
     let big = format!("{ADD_FAKE} -t diskless -n node01 -B memory=600");
     let why = ["group 'default' violates policy: memory-size value 600 is not in range [1, 512]"];
-    cluster.refused("node01", &format!("{big} big"), 1, &why);
+    cluster.fails(&format!("{big} big"), &why);
     cluster.ok("node01", &format!("{big} --ignore-ipolicy big"));
     assert_mentions(
         cluster,
@@ -129,7 +129,7 @@ fn instance_policies_are_set_and_enforced() {
     );
     cluster.ok("node01", "gnt-instance modify -B memory=700 big");
     cluster.ok("node01", "gnt-group modify --ipolicy-bounds-specs=default --ipolicy-vcpu-ratio=default default");
-    cluster.refused("node01", "gnt-instance modify -B memory=800 big", 1, &["memory-size value 800"]);
+    cluster.fails("gnt-instance modify -B memory=800 big", &["memory-size value 800"]);
     cluster.ok("node01", "gnt-instance remove -f big");
     cluster.ok("node01", "gnt-cluster modify --ipolicy-bounds-specs=default");
     shut_down_and_verify(cluster);
@@ -148,7 +148,7 @@ fn verify_finds_too_little_memory_for_a_failover() {
     let left: f64 =
         cluster.ok("node01", "gnt-node list --no-headers --units=m -o mfree node02").trim().parse().unwrap();
     assert!(left < free * 0.7, "{left} of {free} MiB are left");
-    cluster.refused("node01", "gnt-instance failover -f big2", 1, &["Not enough memory", "memory_percent"]);
+    cluster.fails("gnt-instance failover -f big2", &["Not enough memory", "memory_percent"]);
     let output = cluster.run("node01", "gnt-cluster verify --error-codes");
     assert_eq!(output.code(), 1, "{}", output.stdout);
     let words = "ERROR:ENODEN1:node:node02:not enough memory to accomodate instance failovers should node node01 fail";
@@ -173,7 +173,7 @@ fn the_queue_is_drained_filtered_and_archived() {
     let id = cluster.ok("node01", rule).trim().to_owned();
     assert_mentions(cluster, "gnt-filter list", &[&id, "PAUSE"]);
     assert_mentions(cluster, &format!("gnt-filter info {id}"), &["Action: PAUSE", "OP_TEST_DELAY"]);
-    let job = cluster.ok("node01", "gnt-debug delay --submit 0").trim().replace("JobID: ", "");
+    let job = cluster.submit("gnt-debug delay --submit 0");
     cluster.ok("node01", &format!("gnt-job change-priority --priority=-15 {job}"));
     assert_eq!(cell(cluster, "job", "priority,status", &job), "-15 queued");
     cluster.ok("node01", &format!("gnt-filter replace --action='RATE_LIMIT 2' {id}"));
@@ -187,7 +187,7 @@ fn the_queue_is_drained_filtered_and_archived() {
         &format!("gnt-job list --no-headers -o id 'status == \"success\" and id == {job}'"),
         &format!("{job}\n"),
     );
-    let held = cluster.ok("node01", "gnt-debug delay --submit --no-master -n node03 60").trim().replace("JobID: ", "");
+    let held = cluster.submit("gnt-debug delay --submit --no-master -n node03 60");
     eventually("the job has its lock", || {
         let locks = cluster.ok("node01", "gnt-debug locks --no-headers --separator='|'");
         locks.lines().any(|line| line.starts_with("node/") && line.contains("|exclusive|") && line.contains(&held))
@@ -197,13 +197,13 @@ fn the_queue_is_drained_filtered_and_archived() {
     let both = format!(
         "echo '{after}' >/run/b; echo '[{{\"OP_ID\": \"OP_CLUSTER_REDIST_CONF\"}}]' | gnt-debug submit-job - /run/b"
     );
-    cluster.refused("node01", &both, 1, &["for /run/b has failed", "ended with status success"]);
+    cluster.fails(&both, &["for /run/b has failed", "ended with status success"]);
     for (opcode, why) in [
         ("OP_TEST_DELAY", "does not take the parameter 'repaet'"),
         ("OP_QUERY", "is not available as a job in Cardume"),
     ] {
         let job = format!(r#"[{{"OP_ID": "{opcode}", "duration": 0, "repaet": 2}}]"#);
-        cluster.refused("node01", &format!("echo '{job}' | gnt-debug submit-job -"), 1, &[why]);
+        cluster.fails(&format!("echo '{job}' | gnt-debug submit-job -"), &[why]);
     }
     let tried = cluster.ok("node01", "gnt-debug test-jobqueue");
     assert_eq!(tried.lines().filter(|line| line.starts_with("ok: ")).count(), 6, "{tried}");
@@ -226,19 +226,19 @@ fn networks_hand_out_their_addresses() {
     cluster.ok("node01", &format!("{ADD_FAKE} -t diskless -n node01 --no-start --net 0:ip=pool,network=lan net1"));
     assert_eq!(cell(cluster, "instance", "ip,nic_network", "net1"), "10.9.0.3 lan");
     let taken = format!("{ADD_FAKE} -t diskless -n node02 --no-start --net 0:ip=10.9.0.3,network=lan net2");
-    cluster.refused("node01", &taken, 1, &["IP address '10.9.0.3'"]);
+    cluster.fails(&taken, &["IP address '10.9.0.3'"]);
     assert_mentions(
         cluster,
         "gnt-network info lan",
         &["Free: 3", "XXXX...X", "default (mode:bridged link:br0", "net1"],
     );
     assert_eq!(cell(cluster, "network", "name,network,gateway", ""), "lan 10.9.0.0/29 10.9.0.1");
-    cluster.refused("node01", "gnt-network disconnect lan", 1, &["instance 'net1' uses it there"]);
+    cluster.fails("gnt-network disconnect lan", &["instance 'net1' uses it there"]);
     cluster.ok("node01", "gnt-network modify --gateway=none --remove-reserved-ips=10.9.0.2 lan");
     assert_mentions(cluster, "gnt-network info lan", &["Free: 5"]);
-    cluster.ok("node01", "gnt-network add-tags lan office");
-    assert_prints(cluster, "gnt-network list-tags lan", "office\n");
-    cluster.ok("node01", "gnt-network remove-tags lan office");
+    cluster.ok("node01", "gnt-network add-tags lan dmz");
+    assert_prints(cluster, "gnt-network list-tags lan", "dmz\n");
+    cluster.ok("node01", "gnt-network remove-tags lan dmz");
     cluster.ok("node01", "gnt-network rename lan wan");
     cluster.ok("node01", "gnt-instance remove -f net1");
     cluster.ok("node01", "gnt-network disconnect wan");
@@ -251,19 +251,19 @@ fn networks_hand_out_their_addresses() {
 #[test]
 fn a_network_may_have_only_ipv6() {
     let cluster = &with_instances();
-    cluster.refused("node01", "gnt-network add six", 1, &["needs addresses"]);
+    cluster.fails("gnt-network add six", &["needs addresses"]);
     cluster
         .ok("node01", "gnt-network add --network6=2001:db8::/64 --gateway6=2001:db8::1 six && gnt-network connect six");
     let add =
         "gnt-instance add -H fake -o busybox+default --no-start -t file -s 128m -n node01 vm1 --net 0:network=six";
     for (ip, why) in [("10.9.0.3", "only IPv6"), ("2001:db9::2", "is not in network"), ("2001:db8:0::1", "gateway")] {
-        cluster.refused("node01", &format!("{add},ip={ip}"), 1, &[why]);
+        cluster.fails(&format!("{add},ip={ip}"), &[why]);
     }
     cluster.ok("node01", &format!("{add},ip=pool,mac=aa:00:00:12:34:56"));
     assert_eq!(cell(cluster, "instance", "nic.network.name/0,nic.ip/1,disk.size/0 --separator=:", "vm1"), "six:-:128");
-    let told = "debugfs -R 'cat /etc/network/interfaces' /srv/ganeti/file-storage/vm1/*.disk0";
-    assert_mentions(cluster, told, &["address 2001:db8::a800:ff:fe12:3456", "netmask 64", "gateway 2001:db8::1"]);
-    cluster.refused("node01", "gnt-network modify --network6=2001:db9::/64 six", 1, &["in use by instance 'vm1'"]);
+    let interfaces = "debugfs -R 'cat /etc/network/interfaces' /srv/ganeti/file-storage/vm1/*.disk0";
+    assert_mentions(cluster, interfaces, &["address 2001:db8::a800:ff:fe12:3456", "netmask 64", "gateway 2001:db8::1"]);
+    cluster.fails("gnt-network modify --network6=2001:db9::/64 six", &["in use by instance 'vm1'"]);
     cluster.ok("node01", "gnt-instance remove -f vm1");
     shut_down_and_verify(cluster);
 }
@@ -290,12 +290,7 @@ fn storage_and_os_definitions_are_listed_and_defaults_changed() {
     assert_eq!(cell(cluster, "instance", "be/vcpus", "web1"), "3");
     cluster.ok("node01", "gnt-cluster modify -B vcpus=default --shared-file-storage-dir=/mnt/all");
     assert_mentions(cluster, "gnt-cluster info", &["/mnt/all"]);
-    cluster.refused(
-        "node01",
-        "gnt-cluster modify --file-storage-dir=/mnt/own",
-        1,
-        &["The disks of instance 'web1' are in"],
-    );
+    cluster.fails("gnt-cluster modify --file-storage-dir=/mnt/own", &["The disks of instance 'web1' are in"]);
     cluster.refused(
         "node01",
         "gnt-instance modify -c yes web1",
@@ -311,8 +306,8 @@ fn groups_get_nodes_and_instances() {
     cluster.ok("node01", "gnt-group add --alloc-policy=last_resort rack2");
     cluster.ok("node01", "gnt-group assign-nodes rack2 node03");
     assert_eq!(cell(cluster, "group", "node_list,alloc_policy", "rack2"), "node03 last_resort");
-    cluster.refused("node01", "gnt-group assign-nodes rack2 node02", 1, &["different groups: web2"]);
-    cluster.refused("node01", "gnt-group remove rack2", 1, &["has the following nodes: node03"]);
+    cluster.fails("gnt-group assign-nodes rack2 node02", &["different groups: web2"]);
+    cluster.fails("gnt-group remove rack2", &["has the following nodes: node03"]);
     cluster.ok("node01", "gnt-group modify --alloc-policy=preferred -D drbd:sparse=yes rack2");
     assert_mentions(cluster, "gnt-group info rack2", &["Allocation policy: preferred", "sparse: True", "- node03"]);
     assert!(!cluster.ok("node01", "gnt-cluster verify -g rack2").contains("'default'"));
@@ -345,25 +340,20 @@ fn instances_are_renamed_moved_and_reinstalled() {
     assert_eq!(host_name(cluster, "node01", "app1"), "app1");
     cluster.ok("node01", "gnt-instance rename --no-name-check app1 app2");
     assert_eq!(host_name(cluster, "node01", "app2"), "app2");
-    cluster.refused(
-        "node01",
-        "gnt-instance rename --no-name-check app2 web1",
-        1,
-        &["'web1' is already in the cluster"],
-    );
+    cluster.fails("gnt-instance rename --no-name-check app2 web1", &["'web1' is already in the cluster"]);
 
     cluster.ok("node01", "gnt-instance move -f -n node02 app2");
     assert_eq!(cell(cluster, "instance", "pnode,status", "app2"), "node02 ADMIN_down");
     assert_eq!(host_name(cluster, "node02", "app2"), "app2");
 
-    cluster.refused("node01", "gnt-instance recreate-disks app2", 1, &["is still there on node 'node02'"]);
+    cluster.fails("gnt-instance recreate-disks app2", &["is still there on node 'node02'"]);
     cluster.ok("node02", "rm /srv/ganeti/file-storage/app2/*.disk0");
     assert_eq!(cluster.run("node01", "gnt-cluster verify").code(), 1, "a disk is lost");
     cluster.ok("node01", "gnt-instance recreate-disks app2");
     assert_eq!(host_name(cluster, "node02", "app2"), "");
     cluster.ok("node01", "gnt-instance reinstall -f app2");
     assert_eq!(host_name(cluster, "node02", "app2"), "app2");
-    cluster.refused("node01", "gnt-instance reinstall -f web1", 1, &["'web1' is marked to be up, cannot reinstall"]);
+    cluster.fails("gnt-instance reinstall -f web1", &["'web1' is marked to be up, cannot reinstall"]);
     cluster.ok("node01", "gnt-instance remove -f app2");
 
     let batch = "[{\"instance_name\": \"b1\", \"disk_template\": \"diskless\", \"hypervisor\": \"fake\", \"no_install\": true, \
@@ -381,7 +371,7 @@ fn an_export_is_imported_on_another_node() {
     let cluster = &with_instances();
     let add = "gnt-instance add -H fake -o busybox+default --no-name-check --no-ip-check -t drbd -s 128m";
     cluster.ok("node01", &format!("{add} -n node01:node02 app1"));
-    cluster.refused("node01", "gnt-backup export --noshutdown -n node03 app1", 1, &["Snapshots are not supported"]);
+    cluster.fails("gnt-backup export --noshutdown -n node03 app1", &["Snapshots are not supported"]);
     cluster.ok("node01", "gnt-backup export -n node03 app1");
     assert_eq!(cell(cluster, "instance", "status", "app1"), "running");
     assert_prints(cluster, "gnt-backup list --no-headers -n node02 -n node03", "node03 app1\n");
@@ -426,9 +416,8 @@ fn listings_aliases_and_job_commands_work() {
     cluster.ok("node01", "gnt-instance reboot web1");
     assert_eq!(cell(cluster, "instance", "status", "web1"), "running");
 
-    let job = |line: &str| cluster.ok("node01", line).trim().replace("JobID: ", "");
-    let running = job("gnt-debug delay --submit --no-master -n node03 1");
-    let waiting = job("gnt-debug delay --submit --no-master -n node03 0");
+    let running = cluster.submit("gnt-debug delay --submit --no-master -n node03 1");
+    let waiting = cluster.submit("gnt-debug delay --submit --no-master -n node03 0");
     cluster.ok("node01", &format!("gnt-job cancel {waiting}"));
     assert_mentions(cluster, &format!("gnt-job watch {running}"), &["Output from job"]);
     assert_mentions(cluster, &format!("gnt-job info {waiting}"), &["Status: canceled"]);
@@ -437,7 +426,7 @@ fn listings_aliases_and_job_commands_work() {
     assert_eq!(cluster.run("node01", &format!("gnt-job list {running}")).code(), 1);
     assert_mentions(cluster, &format!("gnt-job info {running}"), &["Status: success", "OP_TEST_DELAY"]);
     assert_eq!(cluster.run("node01", "gnt-job info 99999").code(), 1);
-    cluster.refused("node01", "gnt-debug submit-job /dev/zero", 1, &["'input-file-size'"]);
+    cluster.fails("gnt-debug submit-job /dev/zero", &["'input-file-size'"]);
 
     cluster.ok("node02", "gnt-cluster masterfailover");
     assert_eq!(cluster.master("node03"), "node02");
@@ -476,7 +465,7 @@ fn commands_and_files_reach_every_node() {
         ("gnt-storage diagnose", "There are no external storage providers"),
         ("gnt-debug allocator", "the cluster chooses the nodes"),
     ] {
-        cluster.refused("node01", line, 1, &["does not exist in Cardume", why]);
+        cluster.fails(line, &["does not exist in Cardume", why]);
     }
     shut_down_and_verify(cluster);
 }
@@ -487,7 +476,7 @@ fn a_node_is_powered_off_only_when_it_is_offline() {
     cluster.ok("node01", "cardume ha fence node03 fence_lab port=node03 action=off");
     assert_prints(cluster, "gnt-node power status --no-headers node03", "node03 on\n");
     assert_prints(cluster, "gnt-node health --no-headers node03", "node03 OK\n");
-    cluster.refused("node01", "gnt-node power off -f node03", 1, &["because it is not marked offline"]);
+    cluster.fails("gnt-node power off -f node03", &["because it is not marked offline"]);
     cluster.ok("node01", "gnt-node modify --offline=yes node03");
     cluster.ok("node01", "gnt-node power off -f node03");
     assert_prints(cluster, "gnt-node power status --no-headers node03", "node03 off\n");

@@ -1,5 +1,4 @@
-//! Tests `cardume lab demo`, which checks each of its own steps. Its cluster has the default lease, so it needs the
-//! host to itself.
+//! Tests `cardume lab demo`, which checks its own steps. With the default lease, it needs the host to itself.
 
 use std::process::Command;
 

@@ -12,12 +12,12 @@ const INIT: &str = "gnt-cluster init --master-netdev=br0 --enabled-hypervisors=f
 #[test]
 fn a_taken_port_a_damaged_store_and_a_full_disk_are_named() {
     let cluster = up(1, false);
-    let log = || fs::read_to_string(cluster.at("node01").daemon_log()).unwrap();
+    let log = || cluster.daemon_log("node01");
 
     // The port is in use: init leaves nothing behind and can be repeated.
     let mut listener = cluster.at("node01").command(["socat", "-d", "-d", "TCP-LISTEN:5081", "STDOUT"]).pty().unwrap();
     listener.read_until("listening on", WAIT_TIMEOUT).unwrap();
-    cluster.refused("node01", INIT, 1, &["cannot listen on 0.0.0.0:5081", "port 5081 is taken by another process"]);
+    cluster.fails(INIT, &["cannot listen on 0.0.0.0:5081", "port 5081 is taken by another process"]);
     cluster.refused("node01", "gnt-cluster info", 5, &["This node is not part of a cluster yet"]);
     drop(listener);
     cluster.ok("node01", INIT);
@@ -25,8 +25,7 @@ fn a_taken_port_a_damaged_store_and_a_full_disk_are_named() {
 
     // The Raft log store is corrupt: the daemon refuses to start, and names the file and the remedy.
     let store = cluster.at("node01").state_dir().join("raft/raft.redb");
-    // Rename instead of copying: the daemon is still writing to the file, and its successor may start at any moment
-    // while it is restored.
+    // Rename, do not copy: the daemon still writes to the file, and its successor may start while it is restored.
     let good = store.with_extension("good");
     fs::rename(&store, &good).unwrap();
     fs::write(&store, vec![0x5a; 100_000]).unwrap();
@@ -64,7 +63,7 @@ fn an_installation_that_runs_out_of_space_leaves_no_instance() {
     let before = cluster.configuration("node01");
     // The OS is assembled in /tmp before it is written to the disk.
     cluster.ok("node01", "mount -o remount,size=64k /tmp");
-    cluster.refused("node01", &format!("{ADD} -n node01 vm1"), 1, &["Failure", "No space left on device"]);
+    cluster.fails(&format!("{ADD} -n node01 vm1"), &["Failure", "No space left on device"]);
     assert_eq!(cluster.configuration("node01"), before);
     cluster.assert_healthy("node01");
     cluster.ok("node01", "mount -o remount,size=100m /tmp");

@@ -25,8 +25,7 @@ fn add_node(cluster: &Cluster, command: &str) {
     assert!(status.success(), "'{command}' failed:\n{output}");
 }
 
-/// Follows the page until vm1 has booted on node01. Returns the remaining commands, which begin with its migration, as one
-/// shell line.
+/// Follows the page until vm1 has booted on node01. Returns the rest, from its migration on, as one shell line.
 pub fn run_until_migration() -> (Cluster, String) {
     let commands = commands();
     let migration = commands.iter().position(|command| command.starts_with("cardume instance migrate")).unwrap();

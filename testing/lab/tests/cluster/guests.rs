@@ -6,8 +6,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use lab::probe::Continuity;
-
 use crate::support::*;
 
 /// The number of guest responses to wait for between two faults.
@@ -19,8 +17,7 @@ fn a_guest_outlives_its_daemon_and_the_master_ip_is_never_on_two_nodes() {
     let watch = MasterIpWatch::start(&cluster);
     eventually("the address is on the master", || watch.holders() == ["node01"]);
     cluster.ok("node01", &format!("{ADD} --net 0:ip=10.0.0.10 -n node01 vm1"));
-    let guest = Continuity::start(&cluster.client().unwrap(), [10, 0, 0, 10].into()).unwrap();
-    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
+    let guest = cluster.probe(ANSWERS);
 
     // Kill the guest's daemon, first while it is the master and then while it is not.
     for master in ["node01", "node02"] {
@@ -51,7 +48,7 @@ fn a_guest_outlives_its_daemon_and_the_master_ip_is_never_on_two_nodes() {
     // The master is killed, with no chance to release the master IP.
     cluster.ok("node02", "gnt-instance shutdown --timeout=0 vm1");
     let master = cluster.master("witness");
-    let other = if master == "node01" { "node02" } else { "node01" };
+    let other = other_node(&master);
     cluster.kill(&master).unwrap();
     eventually("the address is on the node that is left", || watch.holders() == [other]);
     cluster.start(&master).unwrap();
@@ -96,8 +93,7 @@ impl<'a> MasterIpWatch<'a> {
             while !end.load(Ordering::Relaxed) {
                 let [one, two] =
                     nodes.each_ref().map(|node| node.as_ref().and_then(|node| node.pid().ok()).unwrap_or(-1));
-                // The checks are sequential: both nodes had the address at once if the first has it before and after
-                // the second.
+                // The checks are sequential: both had it at once if the first has it before and after the second.
                 if has_master_ip(one) && has_master_ip(two) && has_master_ip(one) {
                     seen.store(true, Ordering::Relaxed);
                 }
@@ -141,8 +137,8 @@ mod long {
         let has =
             |mib| eventually("the balloon has its size", || cluster.table("node01", "instance", "oper_ram") == [[mib]]);
         cluster.ok("node01", &format!("{ADD_MIRRORED} -n node01:node02 vm1"));
-        cluster.refused("node01", "gnt-instance modify -m 120 vm1", 1, &["between 128 and 128 MiB"]);
-        cluster.refused("node01", "gnt-instance modify -B maxmem=256 -m 200 vm1", 1, &["after its next start"]);
+        cluster.fails("gnt-instance modify -m 120 vm1", &["between 128 and 128 MiB"]);
+        cluster.fails("gnt-instance modify -B maxmem=256 -m 200 vm1", &["after its next start"]);
         cluster.ok("node01", "gnt-instance modify -B minmem=96 -m 120 vm1");
         has("120");
         cluster.ok("node01", "gnt-instance migrate -f vm1");

@@ -4,7 +4,7 @@ use crate::support::*;
 
 /// Runs a command in vm1 and returns its output.
 fn run_in_guest(cluster: &Cluster, line: &str) -> String {
-    cluster.in_console("node01", "vm1", &format!("echo said-$((40+2)); {line}"), "said-42")
+    cluster.in_console("node01", "vm1", &format!("echo answer-$((40+2)); {line}"), "answer-42")
 }
 
 /// Waits for the guest's NIC with this MAC address and assigns it an IP address.
@@ -31,13 +31,13 @@ fn each_guest_gets_a_uid_until_the_pool_is_exhausted() {
     let ok = |line: &str| cluster.ok("node01", line);
     let users = || ok("grep -l '^Name:.qemu' /proc/[0-9]*/status | xargs sed -n 's/^Uid:.//p' | cut -f1 | sort");
     let add = "gnt-instance add -t diskless -o none --no-install --no-nics -H kvm:security_model=pool -n node01";
-    cluster.refused("node01", &format!("{add} vm1"), 1, &["--uid-pool"]);
+    cluster.fails(&format!("{add} vm1"), &["--uid-pool"]);
     cluster.refused("node01", "gnt-cluster modify --uid-pool=0-9", 2, &["not a range of user ids"]);
     ok("gnt-cluster modify --uid-pool=4000-4001 && gnt-cluster modify --add-uids=4002 --remove-uids=4001");
     assert!(ok("gnt-cluster info").contains("uid pool: 4000, 4002"));
     ok(&format!("{add} vm1 && {add} vm2 && {add} vm3 && gnt-instance startup --paused --force-multiple vm1 vm2"));
     assert_eq!(users(), "4000\n4002\n");
-    cluster.refused("node01", "gnt-instance startup --paused vm3", 1, &["all user ids of the pool are in use"]);
+    cluster.fails("gnt-instance startup --paused vm3", &["all user ids of the pool are in use"]);
     ok("gnt-instance shutdown --timeout=0 vm1 && gnt-instance startup --paused vm3");
     assert_eq!(users(), "4000\n4002\n");
 }
@@ -69,7 +69,7 @@ mod long {
             ("vlan=7", "vlan_filtering"),
             ("mode=routed", "needs an IPv4 address"),
         ] {
-            cluster.refused("node01", &format!("gnt-instance modify --net add:{nic} vm1"), 1, &[why]);
+            cluster.fails(&format!("gnt-instance modify --net add:{nic} vm1"), &[why]);
         }
         cluster.ok("node02", bridge);
         plug("add:mac=aa:00:00:00:00:07");
@@ -92,10 +92,9 @@ mod long {
         hotplug(&cluster, "--disk add:size=8m --disk add:size=16m -B vcpus=3");
         run_in_guest(&cluster, "until echo 1 >/sys/devices/system/cpu/cpu2/online; do sleep 0.1; done");
         run_in_guest(&cluster, &format!("{}; echo precious | dd of=$d conv=fsync", wait_for_disk(16)));
-        cluster.refused("node01", "gnt-instance modify --no-hotplug --disk 1:remove vm1", 1, &["is running"]);
-        cluster.refused("node01", "gnt-instance modify --disk 0:add,size=4m vm1", 1, &["is running"]);
-        // Removing the grown disk also closes its second connection, and leaves the other disk in a slot that does not
-        // match its index.
+        cluster.fails("gnt-instance modify --no-hotplug --disk 1:remove vm1", &["is running"]);
+        cluster.fails("gnt-instance modify --disk 0:add,size=4m vm1", &["is running"]);
+        // Removing the grown disk closes its second connection too, and the other's slot no longer matches its index.
         ok("gnt-instance grow-disk vm1 1 4m");
         hotplug(&cluster, "--disk 1:remove");
         ok("gnt-instance grow-disk vm1 1 8m");
@@ -136,14 +135,14 @@ mod long {
             let seen = viewer.input(include_str!("../viewer.py")).output().unwrap();
             seen.stdout + &seen.stderr
         };
-        ok(include_str!("screen.sh"));
-        let vnc = "vnc_bind_address=0.0.0.0,vnc_password_file=/run/screen/password,vnc_tls,vnc_x509_path=/run/screen,keymap=pt";
+        ok(include_str!("vnc.sh"));
+        let vnc =
+            "vnc_bind_address=0.0.0.0,vnc_password_file=/run/vnc/password,vnc_tls,vnc_x509_path=/run/vnc,keymap=pt";
         ok(&format!(
             "gnt-instance add -t file -s 16m -o none --no-install --no-start -B memory=256 -H kvm:kernel_path=,{vnc} -n node01 vm1"
         ));
         for (disk, seen_as) in [("ide", "QEMU HARDDISK"), ("scsi-hd", "Scsi(0x0,0x0)")] {
-            let once =
-                format!("boot_order=cdrom,cdrom_image_path=/run/screen/empty.iso,disk_type={disk},disk_aio=native");
+            let once = format!("boot_order=cdrom,cdrom_image_path=/run/vnc/empty.iso,disk_type={disk},disk_aio=native");
             let verifies = disk == "ide";
             let once = format!("{once},vnc_x509_verify={verifies}");
             ok(&format!("gnt-instance startup -H {once},uefi_firmware_path=/usr/share/ovmf/OVMF.fd vm1"));
@@ -156,12 +155,7 @@ mod long {
             let added = ok("gnt-instance modify --disk add:size=8m vm1");
             assert_eq!(added.contains("hotplug -> done"), disk != "ide", "{added}");
             if disk == "ide" {
-                cluster.refused(
-                    "node01",
-                    "gnt-instance modify --disk 0:remove vm1",
-                    1,
-                    &["can't be plugged in or out"],
-                );
+                cluster.fails("gnt-instance modify --disk 0:remove vm1", &["can't be plugged in or out"]);
             }
             hotplug(&cluster, "--disk 1:remove");
             assert_eq!(cluster.table("node01", "instance", "disk.sizes"), [["16"]]);

@@ -45,7 +45,7 @@ fn interrupt(cluster: &Cluster, line: &str, point: &str) {
 /// Returns the master, or the other server.
 fn node_for(cluster: &Cluster, on_master: bool) -> String {
     let master = cluster.master("witness");
-    if on_master { master } else { crate::monitor::other(&master).to_owned() }
+    if on_master { master } else { other_node(&master).to_owned() }
 }
 
 fn interrupt_add(points: &[&str]) {

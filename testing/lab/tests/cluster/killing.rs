@@ -17,15 +17,14 @@ fn kill(cluster: &Cluster, command: &str, rest: &str, has_started: impl Fn(&str)
     });
     let killed = Instant::now();
     cluster.ok("node01", &format!("gnt-job cancel --kill {job}"));
-    cluster.refused("node01", &format!("gnt-job wait {job}"), 1, &["was ended by request"]);
+    cluster.fails(&format!("gnt-job wait {job}"), &["was ended by request"]);
     println!("'{command}' ended {:?} after it was killed", killed.elapsed());
 }
 
 /// Starts a guest on node02 that continuously rewrites 20 MiB of its memory.
 fn busy_guest(cluster: &Cluster, hvparams: &str) -> Continuity {
     cluster.ok("node01", &format!("{ADD_MIRRORED} --net 0:ip=10.0.0.10 -n node02:node01 vm1"));
-    let guest = Continuity::start(&cluster.client().unwrap(), [10, 0, 0, 10].into()).unwrap();
-    guest.wait(1, WAIT_TIMEOUT).unwrap();
+    let guest = cluster.probe(1);
     cluster.in_console("node02", "vm1", "dd if=/dev/urandom of=/dev/null bs=20M &", "20M &");
     cluster.ok("node01", &format!("gnt-instance modify -H {hvparams} vm1"));
     guest
@@ -145,7 +144,7 @@ mod long {
     fn a_busy_guest_migrates_only_with_throttling() {
         let cluster = formed(2, true);
         let guest = busy_guest(&cluster, "migration_bandwidth=4,migration_throttle=false,migration_max_downtime=40");
-        cluster.refused("node01", "gnt-instance migrate -f vm1", 1, &["does not converge", "within 40 ms"]);
+        cluster.fails("gnt-instance migrate -f vm1", &["does not converge", "within 40 ms"]);
         cluster.ok("node01", "gnt-instance modify -H migration_throttle=default,migration_max_downtime=default vm1");
         println!("{}", cluster.ok("node01", "gnt-instance migrate -f vm1"));
         assert_keeps_running(&cluster, guest, "node01");

@@ -1,7 +1,5 @@
-//! Tests on emulated nodes, which have what the host may lack: LVM, KVM, Xen and DRBD. One node has systemd and the
-//! other does not.
+//! Tests on emulated nodes, which have what the host may lack: LVM, KVM, Xen and DRBD. Only node01 has systemd.
 
-use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use lab::probe::Continuity;
@@ -9,18 +7,15 @@ use lab::{Link, LinkFault};
 
 use crate::hardware::{configure, hotplug};
 use crate::long::os_definitions::{SIZE, log_in};
-use crate::monitor::Moment;
 use crate::support::*;
 use crate::volumes::{SECOND_DEVICE, cut_replication, devices_of_node02, volumes};
 
 /// The number of guest responses to wait for around an event.
 const ANSWERS: usize = 10;
-/// Longer than a lease plus the time for which the guard keeps paused guests, so that it has tried to destroy them by
-/// then.
+/// Longer than a lease plus the time for which the guard keeps paused guests before it tries to destroy them.
 const LONG_PARTITION_DURATION: Duration = Duration::from_secs(120);
 
-/// Kills the guest's node and waits until the guest boots on the other. Then restarts the node and waits for the
-/// resync.
+/// Kills the guest's node, waits until the guest boots on the other, restarts the node and waits for the resync.
 fn kill_and_await_takeover(cluster: &Cluster, guest: &Continuity, primary: &str) {
     cluster.wait_for_sync("witness");
     let died = Moment::now();
@@ -31,8 +26,7 @@ fn kill_and_await_takeover(cluster: &Cluster, guest: &Continuity, primary: &str)
     cluster.wait_for_sync("witness");
 }
 
-/// Uses Ganeti's RAPI client to make a physical volume unallocatable, repair the volume group after its loss, and adopt
-/// a logical volume.
+/// With Ganeti's RAPI client, makes a physical volume unallocatable, repairs its loss, and adopts a logical volume.
 fn check_storage_via_rapi(cluster: &Cluster) {
     let ask = |call: &str| {
         let client =
@@ -85,8 +79,7 @@ fn check_vlans(cluster: &Cluster) {
 fn emulated_nodes_have_volumes_and_kvm_and_lose_their_page_cache_and_nothing_else() {
     let cluster = emulated(false);
     check_storage_via_rapi(&cluster);
-    let address = Ipv4Addr::new(10, 0, 0, 10);
-    cluster.ok("node01", &format!("{ADD_MIRRORED} -n node02:node01 --net 0:ip={address} vm1"));
+    cluster.ok("node01", &format!("{ADD_MIRRORED} -n node02:node01 --net 0:ip={VM1} vm1"));
     for node in ["node01", "node02"] {
         let replicas = volumes(&cluster, node);
         assert!(replicas.len() == 1 && replicas[0].ends_with(".replica"), "{replicas:?} on {node}");
@@ -94,8 +87,7 @@ fn emulated_nodes_have_volumes_and_kvm_and_lose_their_page_cache_and_nothing_els
     let qemu =
         cluster.run("node02", "cat /proc/[0-9]*/cmdline | tr '\\0' ' '; grep accelerator /var/log/cardume.log").stdout;
     assert!(qemu.contains("-accel kvm"), "{qemu}");
-    let guest = Continuity::start(&cluster.client().unwrap(), address).unwrap();
-    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
+    let guest = cluster.probe(ANSWERS);
     check_vlans(&cluster);
 
     kill_and_await_takeover(&cluster, &guest, "node02");
@@ -108,11 +100,10 @@ fn emulated_nodes_have_volumes_and_kvm_and_lose_their_page_cache_and_nothing_els
 }
 
 /// Boots vm1 on node01.
-fn boot_xen_guest(cluster: &Cluster, address: Ipv4Addr) -> Continuity {
-    cluster.ok("node01", &format!("{ADD_MIRRORED} -n node01:node02 --net 0:ip={address} vm1"));
+fn boot_xen_guest(cluster: &Cluster) -> Continuity {
+    cluster.ok("node01", &format!("{ADD_MIRRORED} -n node01:node02 --net 0:ip={VM1} vm1"));
     assert!(cluster.ok("node01", "xl list").contains("vm1"));
-    let guest = Continuity::start(&cluster.client().unwrap(), address).unwrap();
-    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
+    let guest = cluster.probe(ANSWERS);
     cluster.wait_for_sync("witness");
     guest
 }
@@ -148,8 +139,7 @@ fn wait_for_checkpoint(cluster: &Cluster, backup: &str) {
 #[test]
 fn a_guest_of_xen_outlives_its_node_without_a_boot_unless_its_disk_is_newer_than_its_checkpoint() {
     let cluster = emulated(true);
-    let address = Ipv4Addr::new(10, 0, 0, 10);
-    let guest = boot_xen_guest(&cluster, address);
+    let guest = boot_xen_guest(&cluster);
     let typed =
         |line: &str| cluster.in_console("witness", "vm1", &format!("{line}; echo done-$((40+2)) $KEPT"), "done-42");
 
@@ -163,8 +153,7 @@ fn a_guest_of_xen_outlives_its_node_without_a_boot_unless_its_disk_is_newer_than
     cluster.ok("witness", "gnt-instance modify -H ft=on,ft_interval=3000 vm1");
     wait_for_checkpoint(&cluster, "node02");
 
-    // Checkpointing resumes automatically: in the other direction after a migration, and after the sending daemon is
-    // killed.
+    // Checkpointing resumes by itself: reversed after a migration, and after the sending daemon is killed.
     migrate_unnoticed(&cluster, &guest);
     assert_eq!(guest.finish().lost_write(), None);
     wait_for_checkpoint(&cluster, "node01");
@@ -186,8 +175,7 @@ fn a_guest_of_xen_outlives_its_node_without_a_boot_unless_its_disk_is_newer_than
     eventually("node02 has a checkpoint", || {
         cluster.run("witness", "gnt-instance info vm1").stdout.contains("ago on node02")
     });
-    let guest = Continuity::start(&cluster.client().unwrap(), address).unwrap();
-    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
+    let guest = cluster.probe(ANSWERS);
     kill_and_await_takeover(&cluster, &guest, "node01");
     let why = cluster.ok("node02", "grep 'although it has ft=on' /var/log/cardume.log");
     assert!(why.contains("it wrote to a disk after its last checkpoint"), "{why}");
@@ -218,8 +206,7 @@ fn debootstrap_installs_guests_of_xen_on_a_volume_and_on_the_kernels_drbd() {
     assert!(cluster.ok("node01", "cat /run/asked").contains("online"));
 }
 
-/// Runs the Xen driver's own tests, which need a dom0: all domain types, guest termination, adoption and failed
-/// migrations.
+/// Runs the Xen driver's own tests, which need a dom0: domain types, termination, adoption and failed migrations.
 #[test]
 fn the_driver_for_xen_passes_its_tests() {
     let tests =
@@ -238,7 +225,7 @@ fn the_driver_for_xen_passes_its_tests() {
 fn the_kernels_drbd_has_two_primaries_during_a_migration_and_at_no_other_time() {
     let cluster = emulated(true);
     cluster.ok("node01", "gnt-cluster modify -D drbd:driver=kernel");
-    let guest = boot_xen_guest(&cluster, Ipv4Addr::new(10, 0, 0, 10));
+    let guest = boot_xen_guest(&cluster);
     migrate_unnoticed(&cluster, &guest);
     let roles = |node: &str| cluster.ok(node, "grep -o 'ro:[A-Za-z]*' /proc/drbd").trim().to_owned();
     eventually("node01 is secondary", || roles("node01") == "ro:Secondary");

@@ -74,7 +74,7 @@ fn run_malformed(commands: usize) {
             cluster.ok("node02", left),
         ]
     };
-    let (before, mut rng, mut accepted) = (all(), seeded_rng(), Vec::new());
+    let (before, mut rng, mut accepted) = (all(), seeded::Rng::new(seed()), Vec::new());
     for line in LINES.iter().cycle().take(commands) {
         let word =
             [rng.one_of(FILLING), rng.one_of(POISON), rng.one_of(FILLING)].concat().repeat(rng.one_of([1, 1, 1, 300]));

@@ -34,7 +34,7 @@ fn a_cluster_grows_and_a_removed_node_is_locked_out() {
     cluster.ok("node03", "gnt-cluster init --master-netdev=br0 --enabled-hypervisors=fake vm3");
     copy_identity(&cluster, "node03", keys.path());
     assert_eq!(try_rpc(&cluster, keys.path()), RpcAccess::Refused);
-    cluster.refused("node01", "gnt-node add node02", 1, &["already_exists"]);
+    cluster.fails("gnt-node add node02", &["already_exists"]);
 
     // The node rejoins under a new node id.
     cluster.ok("node03", "gnt-cluster destroy --yes-do-it");
@@ -86,8 +86,8 @@ fn one_machine_is_the_witness_of_two_clusters() {
 fn a_node_that_was_removed_while_it_was_down_does_no_harm() {
     let cluster = formed(2, true);
     cluster.kill("node02").unwrap();
-    let said = cluster.ok("node01", "gnt-node remove node02");
-    assert!(said.contains("WARNING") && said.contains("could not be notified"), "{said}");
+    let output = cluster.ok("node01", "gnt-node remove node02");
+    assert!(output.contains("WARNING") && output.contains("could not be notified"), "{output}");
     let before = cluster.configuration("node01");
 
     cluster.start("node02").unwrap();

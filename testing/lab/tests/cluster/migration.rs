@@ -1,5 +1,4 @@
-//! Live migration. Whichever process or node is killed along the way, exactly one guest remains, with all its
-//! acknowledged writes.
+//! Live migration. Whichever process or node is killed, exactly one guest remains, with all acknowledged writes.
 
 use std::time::Instant;
 
@@ -7,10 +6,8 @@ use lab::Part;
 use lab::probe::Continuity;
 use lab::torture::{STEPS, Side};
 
-use crate::monitor::other;
 use crate::support::*;
 
-const VM1: [u8; 4] = [10, 0, 0, 10];
 const ANSWERS: usize = 10;
 
 /// What is killed.
@@ -28,18 +25,15 @@ enum Victim {
 fn with_guest() -> (Cluster, Continuity) {
     let cluster = formed(2, true);
     cluster.ok("node01", &format!("{ADD_MIRRORED} --net 0:ip=10.0.0.10 -n node01:node02 vm1"));
-    let guest = Continuity::start(&cluster.client().unwrap(), VM1.into()).unwrap();
-    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
+    let guest = cluster.probe(ANSWERS);
     (cluster, guest)
 }
 
 #[test]
 fn a_writing_guest_migrates_without_losing_writes() {
     let (cluster, rest_of_the_page) = crate::getting_started::run_until_migration();
-    let guest = Continuity::start(&cluster.client().unwrap(), VM1.into()).unwrap();
-    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
-    cluster.in_console("node01", "vm1", "cardume-guest work &", "work &");
-    let mut writes = wait_for_writes(&cluster, VM1.into(), 0);
+    let guest = cluster.probe(ANSWERS);
+    let mut writes = start_workload(&cluster, "node01");
     for (line, primary) in [
         (rest_of_the_page.as_str(), "node02"),
         ("gnt-instance migrate -f --non-live vm1", "node01"),
@@ -50,7 +44,7 @@ fn a_writing_guest_migrates_without_losing_writes() {
         assert!(!output.contains("dual-master"), "{output}");
         assert_eq!(cluster.nodes_running("vm1"), [primary], "after '{line}'");
         guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
-        writes = wait_for_writes(&cluster, VM1.into(), writes);
+        writes = wait_for_writes(&cluster, writes);
     }
     let history = guest.finish();
     assert_eq!(history.violation(), None);
@@ -90,7 +84,7 @@ fn interrupt(cluster: &Cluster, guest: &Continuity, (step, side): (&str, Side), 
     let nodes = cluster.nodes_running("vm1");
     let [source] = &*nodes else { panic!("the guest is on {nodes:?}") };
     let source = source.as_str();
-    let destination = other(source);
+    let destination = other_node(source);
     at_step(cluster, source, (step, side), || match victim {
         Victim::SourceDaemon => cluster.at(source).kill_daemon().unwrap(),
         Victim::DestinationDaemon => cluster.at(destination).kill_daemon().unwrap(),
@@ -119,13 +113,12 @@ fn interrupt(cluster: &Cluster, guest: &Continuity, (step, side): (&str, Side), 
     }
 }
 
-/// Migrates the guest away from `source`, calls `inject` at the fault point, and waits for the command to finish.
-/// Returns its output.
+/// Migrates the guest away from `source`, calls `inject` at the fault point, and returns the command's output.
 pub fn at_step(cluster: &Cluster, source: &str, (step, side): (&str, Side), inject: impl FnOnce()) -> String {
     let holder = match side {
         Side::Master => cluster.master("witness"),
         Side::Source => source.to_owned(),
-        Side::Destination => other(source).to_owned(),
+        Side::Destination => other_node(source).to_owned(),
     };
     let hold = cluster.hold_at(&holder, step).unwrap();
     let mut migrating = cluster.at("witness").command(["gnt-instance", "migrate", "-f", "vm1"]).spawn().unwrap();
@@ -141,8 +134,7 @@ fn runs_on(cluster: &Cluster, node: &str) -> bool {
     cluster.nodes_running("vm1") == [node] && cluster.status_of("witness", "vm1").as_deref() == Some("running")
 }
 
-/// Waits until the cluster has recovered by itself: the guest runs only on its primary node, and its replicas are in
-/// sync.
+/// Waits for an unaided recovery: the guest runs only on its primary node, and its replicas are in sync.
 pub fn wait_for_recovery(cluster: &Cluster) {
     for node in ["node01", "node02", "witness"] {
         cluster.wait_for_master(node);
@@ -212,8 +204,7 @@ mod long {
             cluster.kill("node02").unwrap();
             cluster.start("node02").unwrap();
         });
-        // The error must name the lost memory. The disks of the ended run are not served either, but reporting that
-        // would take longer.
+        // The error must name the lost memory. The ended run's disks are not served either, but that shows later.
         assert!(output.contains("its guest's memory is lost"), "{output}");
         guest.wait(1, WAIT_TIMEOUT).unwrap();
         assert_no_write_lost(&cluster, guest);

@@ -4,21 +4,18 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-use lab::probe::Continuity;
 use lab::{Link, LinkFault};
 use protocol::disks::DiskReport;
 
 use crate::support::*;
 
-const VM1: [u8; 4] = [10, 0, 0, 10];
 const ANSWERS: usize = 20;
 
 #[test]
 fn a_peer_that_goes_away_is_never_noticed_and_gets_what_it_missed() {
     let cluster = formed(2, true);
     cluster.ok("node01", &format!("{ADD_MIRRORED} --net 0:ip=10.0.0.10 -n node01:node02 vm1"));
-    let guest = Continuity::start(&cluster.client().unwrap(), VM1.into()).unwrap();
-    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
+    let guest = cluster.probe(ANSWERS);
     // A new disk starts in sync on both nodes.
     cluster.wait_for_sync("witness");
     for node in ["node01", "node02"] {
@@ -26,27 +23,21 @@ fn a_peer_that_goes_away_is_never_noticed_and_gets_what_it_missed() {
     }
     let output = cluster.ok("node02", "cardume disk status");
     assert!(output.contains("node01 Primary/UpToDate <-> node02 Secondary/UpToDate"), "{output}");
-    cluster.in_console("node01", "vm1", "cardume-guest work &", "work &");
-    let mut writes = wait_for_writes(&cluster, VM1.into(), 0);
+    let mut writes = start_workload(&cluster, "node01");
 
     only_its_own_qemu_gets_the_disk(&cluster);
 
     // The peer is shut down, then unplugged. Each time it resyncs only what it missed. A third absence within ten
     // minutes would trigger the backoff.
-    let all = cluster
-        .at("node01")
-        .replicas()
-        .unwrap()
-        .iter()
-        .map(|file| fs::metadata(file).unwrap().blocks() * 512)
-        .sum::<u64>();
+    let replicas = cluster.at("node01").replicas().unwrap();
+    let all: u64 = replicas.iter().map(|file| fs::metadata(file).unwrap().blocks() * 512).sum();
     for unplug in [false, true] {
         if unplug {
             cluster.cut("node02", Link::Both, LinkFault::Both).unwrap();
         } else {
             cluster.stop("node02").unwrap();
         }
-        writes = wait_for_writes(&cluster, VM1.into(), writes);
+        writes = wait_for_writes(&cluster, writes);
         guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
         if unplug {
             cluster.heal("node02").unwrap();
@@ -54,7 +45,7 @@ fn a_peer_that_goes_away_is_never_noticed_and_gets_what_it_missed() {
             cluster.start("node02").unwrap();
             cluster.wait_for_master("node02");
         }
-        writes = wait_for_writes(&cluster, VM1.into(), writes);
+        writes = wait_for_writes(&cluster, writes);
         cluster.wait_for_sync("witness");
         if !unplug {
             let disks = cluster.disk_reports("node02").unwrap();
@@ -106,13 +97,13 @@ fn what_can_not_be_moved_is_refused_with_the_reason() {
         ("no secondary", add("-n node01", "vm4"), 1, &["node"]),
         ("secondary unknown", add("-n node01:nosuch", "vm4"), 1, &["Node 'nosuch' not known"]),
         ("witness", add("-n node01:witness", "vm4"), 1, &["witness"]),
-        ("no room", "gnt-instance grow-disk vm1 0 900t".into(), 1, &["Not enough disk space"]),
+        ("no space", "gnt-instance grow-disk vm1 0 900t".into(), 1, &["Not enough disk space"]),
         ("no such disk", "gnt-instance grow-disk vm1 7 1g".into(), 1, &["7"]),
         ("not the secondary", "gnt-instance replace-disks -n node02 vm1".into(), 1, &["already the secondary node"]),
         ("stopped", "cardume disk verify --repair vm1".into(), 1, &["vm1", "only while their disks are in use"]),
         ("runs", "gnt-instance deactivate-disks vm3".into(), 1, &["vm3"]),
         (
-            "no room",
+            "no space",
             "gnt-instance add -t drbd -s 900t -o busybox+default -n node01:node02 --no-name-check vm4".into(),
             1,
             &["Not enough disk space"],
@@ -128,7 +119,7 @@ fn what_can_not_be_moved_is_refused_with_the_reason() {
 
     // Migration to a peer that is down is refused.
     cluster.stop("node02").unwrap();
-    cluster.refused("node01", "gnt-instance migrate -f vm3", 1, &["node02"]);
+    cluster.fails("gnt-instance migrate -f vm3", &["node02"]);
     assert_eq!(cluster.status_of("node01", "vm3").as_deref(), Some("running"));
     cluster.start("node02").unwrap();
     cluster.wait_for_master("node02");
@@ -154,6 +145,6 @@ fn only_its_own_qemu_gets_the_disk(cluster: &Cluster) {
         "gnt-instance add -t diskless --no-install --no-name-check --no-ip-check --no-nics -n node01 other",
     );
     let start = format!("gnt-instance startup -H 'kvm_extra=-blockdev {drive}' other");
-    cluster.refused("node01", &start, 1, &["export not available"]);
+    cluster.fails(&start, &["export not available"]);
     cluster.ok("node01", "gnt-instance remove -f other");
 }

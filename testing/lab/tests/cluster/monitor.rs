@@ -1,7 +1,6 @@
 //! Monitors one guest with a mirrored disk: its acknowledged writes, its processes and its events in `cardume why`.
 
-use std::net::Ipv4Addr;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use lab::Api;
 use lab::probe::{Continuity, RunWatch};
@@ -13,25 +12,8 @@ use crate::support::*;
 /// The number of guest responses to wait for around an event.
 const ANSWERS: usize = 10;
 
-/// A point in time, on the monotonic and the wall clock.
-#[derive(Clone, Copy, Debug)]
-pub struct Moment {
-    pub at: Instant,
-    /// Microseconds since the Unix epoch, as in the cluster's events.
-    wall: u64,
-}
-
-impl Moment {
-    pub fn now() -> Moment {
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_micros() as u64;
-        Moment { at: Instant::now(), wall }
-    }
-}
-
 pub struct GuestMonitor<'a> {
     cluster: &'a Cluster,
-    name: &'static str,
-    address: Ipv4Addr,
     guest: Continuity,
     pub runs: RunWatch,
 }
@@ -39,18 +21,14 @@ pub struct GuestMonitor<'a> {
 impl<'a> GuestMonitor<'a> {
     /// Creates `vm1` on `primary`, with its disk on both nodes.
     pub fn create_guest(cluster: &'a Cluster, primary: &str) -> GuestMonitor<'a> {
-        Self::create_with(cluster, primary, &format!("{ADD_MIRRORED} -n {primary}:{}", other(primary)))
+        Self::create_with(cluster, primary, &format!("{ADD_MIRRORED} -n {primary}:{}", other_node(primary)))
     }
 
     /// Creates `vm1` on `primary` with this command, to which address and name are appended.
     pub fn create_with(cluster: &'a Cluster, primary: &str, add: &str) -> GuestMonitor<'a> {
-        let address = Ipv4Addr::new(10, 0, 0, 10);
-        cluster.ok(primary, &format!("{add} --net 0:ip={address} vm1"));
+        cluster.ok(primary, &format!("{add} --net 0:ip={VM1} vm1"));
         let runs = RunWatch::start(cluster).unwrap();
-        let guest = Continuity::start(&cluster.client().unwrap(), address).unwrap();
-        let monitor = GuestMonitor { cluster, name: "vm1", address, guest, runs };
-        monitor.wait_for_responses();
-        monitor
+        GuestMonitor { cluster, guest: cluster.probe(ANSWERS), runs }
     }
 
     /// Waits until the guest responds.
@@ -65,7 +43,7 @@ impl<'a> GuestMonitor<'a> {
     pub fn run_migration(&mut self, node: &str, migrate: impl FnOnce()) {
         assert_eq!(self.runs.snapshot().double_runs, Vec::<String>::new());
         migrate();
-        eventually("its only process is on the target", || self.cluster.nodes_running(self.name) == [node]);
+        eventually("its only process is on the target", || self.cluster.nodes_running("vm1") == [node]);
         self.runs = RunWatch::start(self.cluster).unwrap();
         eventually("it runs there", || self.current_node().as_deref() == Some(node));
         self.wait_for_responses();
@@ -78,21 +56,21 @@ impl<'a> GuestMonitor<'a> {
 
     /// Returns the node on which the guest currently runs.
     pub fn current_node(&self) -> Option<String> {
-        self.runs.snapshot().current_node(self.name)
+        self.runs.snapshot().current_node("vm1")
     }
 
     /// Waits until the guest has started on `node` after `since` and responds. Returns the time until it started.
     #[track_caller]
     pub fn wait_for_restart_on(&self, node: &str, since: Moment) -> Duration {
-        let what = format!("{} running on {node}", self.name);
-        let ran = self.runs.wait(&what, WAIT_TIMEOUT, |seen| seen.first(self.name, node, true, since.at)).unwrap();
+        let what = format!("vm1 running on {node}");
+        let ran = self.runs.wait(&what, WAIT_TIMEOUT, |seen| seen.first("vm1", node, true, since.at)).unwrap();
         let deadline = Instant::now() + WAIT_TIMEOUT;
         while self.guest.boots_since(since.at) == 0 {
-            assert!(Instant::now() < deadline, "{} does not answer on {node}", self.name);
+            assert!(Instant::now() < deadline, "vm1 does not answer on {node}");
             self.guest.wait(1, WAIT_TIMEOUT).unwrap();
         }
         self.wait_for_responses();
-        println!("{} runs on {node} after {:?}", self.name, ran - since.at);
+        println!("vm1 runs on {node} after {:?}", ran - since.at);
         ran - since.at
     }
 
@@ -112,12 +90,12 @@ impl<'a> GuestMonitor<'a> {
             let why = Api::of(&node).map(|api| api.call::<Why>(&Request::Why { name: of.to_owned() }));
             if let Ok(Ok(why)) = why {
                 seen = why.events;
-                seen.retain(|event| event.record.at.0 >= since.wall);
+                seen.retain(|event| since.until(&event.record).is_some());
                 if let Some(found) = seen.iter().find(|event| wanted(&event.record.what)) {
                     return found.clone();
                 }
             }
-            assert!(Instant::now() < deadline, "'cardume why {of}' does not tell it: {seen:#?}");
+            assert!(Instant::now() < deadline, "'cardume why {of}' does not report it: {seen:#?}");
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -130,11 +108,11 @@ impl<'a> GuestMonitor<'a> {
             |what: &HistoryEvent| matches!(what, HistoryEvent::NodeDead { .. } | HistoryEvent::NodeJoined { .. });
         let dead = self.wait_for_event(to, from, since, has_ended);
         assert!(dead.text.contains(from), "{}", dead.text);
-        let taken = self.wait_for_event(to, self.name, since, |what| matches!(what, HistoryEvent::TakenOver { .. }));
+        let taken = self.wait_for_event(to, "vm1", since, |what| matches!(what, HistoryEvent::TakenOver { .. }));
         assert!(taken.text.contains(from) && taken.text.contains(to), "{}", taken.text);
-        let started = self.wait_for_event(to, self.name, since, |what| matches!(what, HistoryEvent::Started { .. }));
+        let started = self.wait_for_event(to, "vm1", since, |what| matches!(what, HistoryEvent::Started { .. }));
         assert!(started.text.contains(to), "{}", started.text);
-        let output = self.cluster.ok(to, &format!("cardume why {}", self.name));
+        let output = self.cluster.ok(to, "cardume why vm1");
         assert!(output.contains(&taken.text) && output.contains(&started.text), "{output}");
         println!("{}\n{}\n{}", dead.text, taken.text, started.text);
     }
@@ -144,16 +122,11 @@ impl<'a> GuestMonitor<'a> {
     pub fn assert_sound(&mut self) {
         self.wait_for_responses();
         assert_eq!(self.runs.snapshot().double_runs, Vec::<String>::new());
-        let again = Continuity::start(&self.cluster.client().unwrap(), self.address).unwrap();
+        let again = Continuity::start(&self.cluster.client().unwrap(), VM1).unwrap();
         let history = std::mem::replace(&mut self.guest, again).finish();
         assert_eq!(history.lost_write(), None);
         let primary = self.current_node().expect("it runs");
-        self.cluster.assert_on_disk(&primary, self.name, &history);
+        self.cluster.assert_on_disk(&primary, "vm1", &history);
         self.wait_for_responses();
     }
-}
-
-/// Returns the other of the two nodes that can run guests.
-pub fn other(node: &str) -> &'static str {
-    if node == "node01" { "node02" } else { "node01" }
 }

@@ -11,13 +11,12 @@ fn failovers_under_load_leave_no_difference() {
 fn fail_over(times: usize) {
     let cluster = formed(2, true);
     cluster.ok("node01", &format!("{ADD_MIRRORED} --no-start --no-nics -n node01:node02 vm1"));
-    // No guest is booted, to save time. The node writes to the disk itself and checks that the other node reads it
-    // back.
+    // To save time, no guest is booted. One node writes to the disk, and the other must read it back.
     let mut primary = "node01";
     for round in 1..=times {
-        let said = cluster.ok("node01", "gnt-instance activate-disks vm1");
-        let (on, path) = (said.trim().split(':').next().unwrap(), said.trim().rsplit(':').next().unwrap());
-        assert_eq!(on, primary, "{said}");
+        let output = cluster.ok("node01", "gnt-instance activate-disks vm1");
+        let (on, path) = (output.trim().split(':').next().unwrap(), output.trim().rsplit(':').next().unwrap());
+        assert_eq!(on, primary, "{output}");
         let before = round - 1;
         let script = format!(
             "set -e
@@ -32,11 +31,11 @@ fn fail_over(times: usize) {
         assert!(output.status.success(), "round {round} on {primary}: {}", output.stderr);
         cluster.ok("node01", "gnt-instance deactivate-disks vm1");
         cluster.ok("node01", "gnt-instance failover -f vm1");
-        primary = if primary == "node01" { "node02" } else { "node01" };
+        primary = other_node(primary);
     }
     cluster.wait_for_sync("node01");
-    let said = cluster.ok("node01", "cardume disk verify vm1");
-    assert!(said.contains("identical"), "{said}");
+    let output = cluster.ok("node01", "cardume disk verify vm1");
+    assert!(output.contains("identical"), "{output}");
     cluster.assert_healthy("node01");
 }
 
@@ -65,7 +64,7 @@ mod long {
 
         // An instance that can't be moved makes the command fail, but the others are still moved.
         cluster.ok("node01", "gnt-instance add -t file -s 64m -o busybox+default -B memory=128 --no-start --no-nics --no-name-check -n node01 vm4");
-        cluster.refused("node01", "gnt-node failover -f node01", 1, &["vm4"]);
+        cluster.fails("gnt-node failover -f node01", &["vm4"]);
         assert_eq!(primaries(), ["node02", "node02", "node02"]);
         all_answer();
         cluster.ok("node01", "gnt-instance remove -f vm4");

@@ -43,8 +43,8 @@ fn a_takeover_follows_the_plan() {
         &["instance net could not be started", "instance cd could not be started"],
     );
     for command in ["migrate", "failover"] {
-        cluster.refused("node01", &format!("gnt-instance {command} -f cd"), 1, &["'/run/seed.iso' is not a file"]);
-        cluster.refused("node01", &format!("gnt-instance {command} -f net"), 1, &["Missing bridges br7"]);
+        cluster.fails(&format!("gnt-instance {command} -f cd"), &["'/run/seed.iso' is not a file"]);
+        cluster.fails(&format!("gnt-instance {command} -f net"), &["Missing bridges br7"]);
     }
 
     cluster.kill("node02").unwrap();
@@ -60,10 +60,10 @@ fn a_takeover_follows_the_plan() {
 
     // A manual start is refused, and a reboot is refused before the guest is stopped.
     let missing = ["can't run on node 'node01'", "'/run/seed.iso' is not a file"];
-    cluster.refused("node01", "gnt-instance reboot --shutdown-timeout=0 cd", 1, &missing);
+    cluster.fails("gnt-instance reboot --shutdown-timeout=0 cd", &missing);
     assert_eq!(cluster.status_of("node01", "cd").unwrap(), "running");
     ok("gnt-cluster watcher pause 1h && gnt-instance shutdown --timeout=0 --no-remember cd");
-    cluster.refused("node01", "gnt-instance startup cd", 1, &missing);
+    cluster.fails("gnt-instance startup cd", &missing);
     wait_for_output(&cluster, "cardume why cd", &["It can't be started on node01: cdrom_image_path '/run/seed.iso'"]);
     ok("gnt-instance startup -H cdrom_image_path= cd");
 }
@@ -81,12 +81,7 @@ fn a_cd_is_ejected_from_a_running_guest_and_its_drive_migrates() {
     let finding =
         "ERROR: node node02: instance vm1 could not be migrated here as it runs: cdrom2_image_path '/run/a.iso'";
     assert!(verify.stdout.contains(finding) && verify.code() == 1, "{}", verify.stdout);
-    cluster.refused(
-        "node01",
-        "gnt-instance migrate -f vm1",
-        1,
-        &["can't run on target node", "'/run/a.iso' is not a file"],
-    );
+    cluster.fails("gnt-instance migrate -f vm1", &["can't run on target node", "'/run/a.iso' is not a file"]);
 
     assert!(qemu_of(&cluster, "node01", "vm1").contains("open /run/a.iso"));
     assert!(ok("gnt-instance modify -H cdrom2_image_path= vm1").contains("hotplug -> done"));
@@ -120,7 +115,7 @@ fn new_instances_get_what_unequal_nodes_have_in_common() {
     wait_for_output(&cluster, "cardume ha plan node01", &["no node that has its data can run it", lacking]);
     let verify = cluster.run("node01", "gnt-cluster verify");
     assert!(verify.stdout.contains(lacking) && verify.code() == 1, "{}", verify.stdout);
-    cluster.refused("node01", "gnt-instance migrate -f before", 1, &[lacking]);
+    cluster.fails("gnt-instance migrate -f before", &[lacking]);
     ok("gnt-instance remove -f --shutdown-timeout=0 before");
 
     add("", "pinned");
@@ -132,7 +127,7 @@ fn new_instances_get_what_unequal_nodes_have_in_common() {
 
     // Like an instance from an earlier release, it gets all CPU features of its node.
     add(",cpu_type=", "open");
-    cluster.refused("node01", "gnt-instance migrate -f open", 1, &["its CPU lacks aes", "gnt-instance failover open"]);
+    cluster.fails("gnt-instance migrate -f open", &["its CPU lacks aes", "gnt-instance failover open"]);
     let warning = "WARNING: node node02: instance open could not be migrated here as it runs: its CPU lacks aes";
     assert!(ok("gnt-cluster verify").contains(warning));
     ok("gnt-instance failover -f --shutdown-timeout=0 open && gnt-instance migrate -f open");

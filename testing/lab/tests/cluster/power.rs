@@ -45,14 +45,14 @@ fn a_cluster_is_powered_off_and_on_and_readds_a_reinstalled_node() {
     cluster.start("node03").unwrap();
     cluster.wait_for_daemon("node03").unwrap();
     let taken = "gnt-node add --readd --reinstalled --primary-ip=10.0.0.6 node03";
-    cluster.refused("node01", taken, 1, &["already used by node 'node02'"]);
+    cluster.fails(taken, &["already used by node 'node02'"]);
     cluster.add_node("node01", "node03", &["--readd", "--reinstalled"]).unwrap();
     ok("gnt-node modify --drained=yes node02 && gnt-node add --readd node02");
     assert_eq!(column("node", "role,ndp/spindle_count"), ["M", "3", "C", "3", "C", "4"]);
     ok("gnt-node modify -C no node03 && gnt-node modify --auto-promote -C no node02");
     assert_eq!(column("node", "role"), ["M", "R", "C"]);
 
-    cluster.refused("node01", "gnt-node powercycle --yes node02", 1, &["has no fence agent"]);
+    cluster.fails("gnt-node powercycle --yes node02", &["has no fence agent"]);
     install_power_cycle_agent(&cluster, "node02");
     assert!(!is_off(&cluster, "node02"));
     ok("gnt-node powercycle --yes node02");

@@ -1,9 +1,8 @@
-//! Loss of quorum does not stop guests: exemptions, restarts without the Raft log, long partitions and the grace
-//! period.
+//! Guests survive the loss of quorum: exemptions, restarts without the Raft log, long partitions, the grace period.
 
 use lab::{Link, LinkFault};
 
-use crate::monitor::{GuestMonitor, Moment};
+use crate::monitor::GuestMonitor;
 use crate::support::*;
 
 /// Waits until the node's guard has logged more than `before` lease expiries.
@@ -12,7 +11,7 @@ fn wait_for_lease_expiry(cluster: &Cluster, node: &str, before: usize) {
 }
 
 pub fn lease_expiries(cluster: &Cluster, node: &str) -> usize {
-    std::fs::read_to_string(cluster.at(node).daemon_log()).unwrap().matches("this node has no lease any more").count()
+    cluster.daemon_log(node).matches("this node has no lease any more").count()
 }
 
 #[track_caller]
@@ -26,7 +25,7 @@ fn assert_never_paused(monitor: &GuestMonitor<'_>, node: &str, since: Moment) {
 fn a_guest_survives_the_loss_of_witness_then_master_and_a_daemon_restart() {
     let cluster = formed_for_failover(2, true);
     assert_eq!(cluster.ok("node01", "cardume ha set"), "grace: 120 s\nexempt-after: 10 s\n");
-    cluster.refused("node01", "cardume ha set --grace 3601", 1, &["not in range [0, 3600]"]);
+    cluster.fails("cardume ha set --grace 3601", &["not in range [0, 3600]"]);
     assert_eq!(cluster.ok("node02", "cardume ha set --exempt-after 1"), "grace: 120 s\nexempt-after: 1 s\n");
     let mut monitor = GuestMonitor::create_guest(&cluster, "node02");
 
@@ -67,7 +66,7 @@ fn an_exempt_server_that_died_needs_an_operator_and_a_late_one_is_waited_for() {
     cluster.start("witness").unwrap();
     let why = |name: &str| cluster.run("node01", &format!("cardume why {name}")).stdout;
     eventually("node02's exemption is revoked", || why("node02").contains("has not confirmed the end of that"));
-    cluster.refused("node01", "gnt-instance failover -f vm1", 1, &["--ignore-consistency"]);
+    cluster.fails("gnt-instance failover -f vm1", &["--ignore-consistency"]);
     cluster.ok("node01", "gnt-node failover -f --ignore-consistency node02");
     assert_eq!(cluster.guests("node01"), ["vm1"]);
     cluster.start("node02").unwrap();

@@ -20,8 +20,7 @@ fn ganetis_client_works_unchanged() {
     cluster.ok("node01", "rm /srv/ganeti/file-storage/lost/*.disk0");
     install_power_cycle_agent(&cluster, "node02");
     // This job uses no node and takes no locks, so it affects nothing else.
-    let said = cluster.ok("node01", "gnt-debug delay --submit --no-locks 3600");
-    let delay: String = said.chars().filter(char::is_ascii_digit).collect();
+    let delay = cluster.submit("gnt-debug delay --submit --no-locks 3600");
     let ca = std::fs::read_to_string(cluster.at("node01").state_dir().join("identity/ca.crt")).unwrap();
 
     let client = cluster.client().unwrap().command(["/usr/bin/python3", "-"]).input(SCRIPT);
@@ -32,7 +31,7 @@ fn ganetis_client_works_unchanged() {
     println!("{}", output.stdout);
     assert!(is_off(&cluster, "node02"));
 
-    let log = std::fs::read_to_string(cluster.at("node02").daemon_log()).unwrap();
+    let log = cluster.daemon_log("node02");
     let is_audited = |line: &str| ["audit", "tester", "INSTANCE_REMOVE(vm1)"].iter().all(|word| line.contains(word));
     assert!(log.lines().any(is_audited), "{log}");
 }

@@ -27,11 +27,8 @@ fn a_server_loses_its_orphans_changes_its_address_and_is_reinstalled() {
     cluster.wait_for_master("node02");
     cluster.wait_for_sync("node01");
     let verify = cluster.ok("node01", "gnt-cluster verify --error-codes");
-    assert_eq!(
-        verify.matches("WARNING:ENODEORPHANLV:node:node02:replica /var/lib/cardume/disks/").count(),
-        1,
-        "{verify}"
-    );
+    let orphan = "WARNING:ENODEORPHANLV:node:node02:replica /var/lib/cardume/disks/";
+    assert_eq!(verify.matches(orphan).count(), 1, "{verify}");
     assert!(cluster.ok("node01", "cardume disk remove-orphans --dry-run node02").contains("(16 MiB)"));
     assert_eq!(replicas().len(), 3);
     cluster.ok("node01", "cardume disk remove-orphans -f node02");
@@ -39,8 +36,8 @@ fn a_server_loses_its_orphans_changes_its_address_and_is_reinstalled() {
     assert_eq!(kept.len(), 2);
 
     let readd = "gnt-node add --readd";
-    cluster.refused("node01", &format!("{readd} --primary-ip=10.0.0.5 node02"), 1, &["already used by node 'node01'"]);
-    cluster.refused("node01", &format!("{readd} --primary-ip=10.0.0.66 node02"), 1, &["keeps the address 10.0.0.6."]);
+    cluster.fails(&format!("{readd} --primary-ip=10.0.0.5 node02"), &["already used by node 'node01'"]);
+    cluster.fails(&format!("{readd} --primary-ip=10.0.0.66 node02"), &["keeps the address 10.0.0.6."]);
     renumber(cluster, "10.0.0.6", "10.0.0.66");
     let output = cluster.ok("node01", &format!("{readd} node02"));
     assert!(output.contains("has the address 10.0.0.66") && !output.contains("WARNING"), "{output}");
@@ -60,7 +57,7 @@ fn a_server_loses_its_orphans_changes_its_address_and_is_reinstalled() {
     cluster.start("node02").unwrap();
     cluster.wait_for_daemon("node02").unwrap();
     let remove = "gnt-instance remove --ignore-failures local";
-    cluster.refused("node01", &format!("{readd} --reinstalled node02"), 1, &["nothing was changed", remove]);
+    cluster.fails(&format!("{readd} --reinstalled node02"), &["nothing was changed", remove]);
     cluster.ok("node01", &format!("{remove} -f"));
     // The restart has restored the node's original address.
     cluster.add_node("node01", "node02", &["--readd", "--reinstalled", "--primary-ip=10.0.0.6"]).unwrap();

@@ -1,7 +1,5 @@
 //! Conditions of real servers: a full file system, a bridge with STP, and switches that must learn MAC addresses.
 
-use lab::probe::Continuity;
-
 use crate::support::*;
 
 #[test]
@@ -11,8 +9,7 @@ fn a_guest_that_is_paused_for_a_full_disk_is_shown_so_and_resumes() {
     on_node("mount -t tmpfs -o size=160m none /srv/ganeti/file-storage");
     let add = ADD.replace("1g", "128m");
     on_node(&format!("{add} -H kvm:disk_cache=writeback --net 0:ip=10.0.0.10 -n node01 vm1"));
-    let guest = Continuity::start(&cluster.client().unwrap(), [10, 0, 0, 10].into()).unwrap();
-    guest.wait(1, WAIT_TIMEOUT).unwrap();
+    let guest = cluster.probe(1);
 
     let console = "/var/log/cardume/instances/vm1.console";
     on_node(&format!("head -c 3M /dev/zero >>{console}"));

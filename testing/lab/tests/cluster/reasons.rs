@@ -20,21 +20,11 @@ fn dry_runs_change_nothing_and_reasons_throttle_or_reject_jobs() {
         let output = ok(&format!("{line} --dry-run"));
         assert!(output.ends_with("nothing was changed\n"), "{line}: {output}");
     }
-    cluster.refused("node01", "gnt-node remove --dry-run node02", 1, &["vm1"]);
-    cluster.refused(
-        "node01",
-        &format!("gnt-instance shutdown --reason={} vm1", "x".repeat(2000)),
-        1,
-        &["'reason-length'"],
-    );
+    cluster.fails("gnt-node remove --dry-run node02", &["vm1"]);
+    cluster.fails(&format!("gnt-instance shutdown --reason={} vm1", "x".repeat(2000)), &["'reason-length'"]);
     assert_eq!(cluster.configuration("node01"), before);
 
-    let submit = |reason: &str| {
-        ok(&format!("gnt-debug delay --submit --no-locks --reason={reason} 3600"))
-            .replace("JobID:", "")
-            .trim()
-            .to_owned()
-    };
+    let submit = |reason: &str| cluster.submit(&format!("gnt-debug delay --submit --no-locks --reason={reason} 3600"));
     let status = |job: &str| ok(&format!("gnt-job list --no-headers -o status {job}")).trim().to_owned();
     let [first, second, other] = ["rate-limit:1:night", "rate-limit:1:night", "rate-limit:1:day"].map(submit);
     eventually("a later job has passed it", || status(&first) == "running" && status(&other) == "running");
@@ -46,6 +36,6 @@ fn dry_runs_change_nothing_and_reasons_throttle_or_reject_jobs() {
     let rule = r#"[["reason", ["=", "reason", "a whim"]], ["opcode", ["=", "OP_ID", "OP_INSTANCE_MIGRATE"]]]"#;
     ok(&format!("gnt-filter add --action=REJECT --reason=exams --predicates='{rule}'"));
     assert!(ok("gnt-filter list").contains("exams"));
-    cluster.refused("node01", "gnt-node migrate -f --reason='a whim' node01", 1, &["Rejected by job filter"]);
+    cluster.fails("gnt-node migrate -f --reason='a whim' node01", &["Rejected by job filter"]);
     ok("gnt-node migrate -f --reason=smoke node01");
 }

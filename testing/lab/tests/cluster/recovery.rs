@@ -1,29 +1,21 @@
-//! Forced recovery of two nodes without a witness, including an operator's wrong claim that a node is off (protocol,
-//! 11).
+//! Forced recovery of two nodes without a witness, also after a wrong claim that a node is off (protocol, 11).
 
-use lab::probe::Continuity;
 use lab::{Link, LinkFault};
 
 use crate::support::*;
 
-const VM1: [u8; 4] = [10, 0, 0, 10];
 const ANSWERS: usize = 20;
 const FORCE_RECOVERY: &str = "gnt-cluster master-failover --no-voting --off=node02 --yes-do-it";
 
 /// Returns a cluster in which node02 is the master and runs vm1, which is writing.
 fn cluster_with_guest_on_master() -> (Cluster, u64) {
     let cluster = formed(2, false);
-    assert!(
-        cluster
-            .ok("node01", "gnt-cluster verify")
-            .contains("there is no automatic failover: it needs 3 voters and this cluster has 2 voters")
-    );
+    let verify = cluster.ok("node01", "gnt-cluster verify");
+    assert!(verify.contains("there is no automatic failover: it needs 3 voters and this cluster has 2 voters"));
     cluster.ok("node01", &format!("{ADD_MIRRORED} --net 0:ip=10.0.0.10 -n node02:node01 vm1"));
-    let guest = Continuity::start(&cluster.client().unwrap(), VM1.into()).unwrap();
-    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
+    let guest = cluster.probe(ANSWERS);
     cluster.ok("node02", "gnt-cluster master-failover");
-    cluster.in_console("node02", "vm1", "cardume-guest work &", "work &");
-    let writes = wait_for_writes(&cluster, VM1.into(), 0);
+    let writes = start_workload(&cluster, "node02");
     cluster.wait_for_sync("node02");
     drop(guest);
     (cluster, writes)
@@ -35,11 +27,10 @@ fn force_recovery(cluster: &Cluster) {
     assert_eq!(cluster.master("node01"), "node01");
     assert_eq!(cluster.status_of("node01", "vm1").as_deref(), Some("ERROR_nodedown"));
     let to_type = "'gnt-node failover --ignore-consistency node02'";
-    cluster.refused("node01", "gnt-instance failover -f vm1", 1, &["'node02', which has instance 'vm1'", to_type]);
+    cluster.fails("gnt-instance failover -f vm1", &["'node02', which has instance 'vm1'", to_type]);
     cluster.ok("node01", "gnt-node failover -f --ignore-consistency node02");
     assert_eq!(cluster.status_of("node01", "vm1").as_deref(), Some("running"));
-    let guest = Continuity::start(&cluster.client().unwrap(), VM1.into()).unwrap();
-    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
+    cluster.probe(ANSWERS);
 }
 
 #[test]
@@ -67,23 +58,13 @@ mod long {
     fn forced_recovery_promotes_the_survivor_and_the_dead_node_rejoins() {
         let (cluster, _) = cluster_with_guest_on_master();
         // Forced recovery is refused while the other node responds.
-        cluster.refused(
-            "node01",
-            FORCE_RECOVERY,
-            1,
-            &["node02 at its primary address", "node02 at its secondary address"],
-        );
+        cluster.fails(FORCE_RECOVERY, &["node02 at its primary address", "node02 at its secondary address"]);
         cluster.kill("node02").unwrap();
         let way_out = ["No master: the last one, 'node02', does not answer", "gnt-cluster master-failover --no-voting"];
         for line in ["gnt-instance list", "gnt-cluster master-failover"] {
             cluster.refused("node01", line, 11, &way_out);
         }
-        cluster.refused(
-            "node01",
-            "gnt-cluster master-failover --no-voting --yes-do-it </dev/null",
-            1,
-            &["--off=node02"],
-        );
+        cluster.fails("gnt-cluster master-failover --no-voting --yes-do-it </dev/null", &["--off=node02"]);
         force_recovery(&cluster);
 
         cluster.start("node02").unwrap();
@@ -116,9 +97,7 @@ mod long {
         // node02 pauses its guest and leaves the cluster, without disturbing node01.
         let stopped = "for p in /proc/[0-9]*; do grep -q qemu $p/comm && grep -q 'State:.T' $p/status && echo stopped; done; true";
         assert_eq!(cluster.ok("node02", stopped).trim(), "stopped");
-        let guest = Continuity::start(&cluster.client().unwrap(), VM1.into()).unwrap();
-        guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
-        drop(guest);
+        cluster.probe(ANSWERS);
         assert_eq!(cluster.status_of("node01", "vm1").as_deref(), Some("running"));
 
         // After a restart node02 rejoins, and its diverged data is preserved.
@@ -141,7 +120,7 @@ mod long {
         cluster.ok("node01", "gnt-instance replace-disks -s vm1");
         cluster.wait_for_sync("node01");
         cluster.in_console("node01", "vm1", "cardume-guest work &", "work &");
-        wait_for_writes(&cluster, VM1.into(), writes);
+        wait_for_writes(&cluster, writes);
         cluster.ok("node01", "gnt-cluster verify");
         cluster.stop_and_compare("node01", "vm1");
     }

@@ -38,9 +38,9 @@ fn assert_witness_rpcs_are_refused(cluster: &Cluster) {
     let inc = call(cluster, &witness, "node02", "/greet", &greeting).unwrap()["incarnation"].clone();
     let status: protocol::wire::NodeStatus =
         lab::Api::of(&cluster.at("node02")).unwrap().call(&protocol::wire::Request::Status).unwrap();
-    let touch = json!({ "do": "run_command", "command": "touch /run/ordered" });
+    let touch = json!({ "do": "run_command", "command": "touch /run/executed" });
     let request = |term: u64, payload: &Value| json!({ "inc": inc, "term": term, "job": null, "payload": payload });
-    let was_executed = || cluster.run("node02", "test -e /run/ordered").status.success();
+    let was_executed = || cluster.run("node02", "test -e /run/executed").status.success();
     std::thread::scope(|scope| {
         for (path, request) in [
             ("/agent", request(status.term, &touch)),
@@ -63,12 +63,12 @@ fn assert_witness_rpcs_are_refused(cluster: &Cluster) {
 fn a_witness_is_not_root_on_the_servers_and_new_keys_leave_it_nothing() {
     let cluster = formed_with_defaults();
     cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m -n node02:node01 web1"));
-    let agent = "printf '#!/bin/sh\\ncat >/run/told\\necho Status: ON\\n' >/tmp/agent && chmod +x /tmp/agent";
+    let agent = "printf '#!/bin/sh\\ncat >/run/received\\necho Status: ON\\n' >/tmp/agent && chmod +x /tmp/agent";
     cluster.ok("node02", agent);
     cluster.ok("node02", &format!("cardume ha fence node01 /tmp/agent password={PASSWORD}"));
     let agent_gets_the_password = || {
-        cluster.ok("node02", "rm -f /run/told; cardume ha fence-test node01");
-        assert!(cluster.ok("node02", "cat /run/told").contains(&format!("password={PASSWORD}")));
+        cluster.ok("node02", "rm -f /run/received; cardume ha fence-test node01");
+        assert!(cluster.ok("node02", "cat /run/received").contains(&format!("password={PASSWORD}")));
     };
     agent_gets_the_password();
 
@@ -85,7 +85,7 @@ fn a_witness_is_not_root_on_the_servers_and_new_keys_leave_it_nothing() {
 
     assert!(cluster.ok("witness", "gnt-instance list").contains("web1"));
     assert!(!cluster.ok("witness", "gnt-job info 1").contains("--token"));
-    for line in ["gnt-cluster command touch /run/ordered", "gnt-instance console web1", "cardume ha disarm"] {
+    for line in ["gnt-cluster command touch /run/executed", "gnt-instance console web1", "cardume ha disarm"] {
         cluster.refused("witness", line, 1, &["A witness may query the cluster, but not change it"]);
     }
     assert_witness_rpcs_are_refused(&cluster);

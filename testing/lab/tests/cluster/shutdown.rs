@@ -56,9 +56,9 @@ fn a_node_that_shuts_down_or_goes_into_maintenance_is_evacuated_first() {
     assert_eq!(cluster.master("witness"), "node01");
     assert_eq!(cluster.guests("node01"), ["db", "files"]);
     assert_eq!(cluster.table("witness", "node", "maintenance"), [["N"], ["Y"], ["N"]]);
-    cluster.refused("node01", "cardume node maintenance on witness", 1, &["no majority", "node02", "--ignore-quorum"]);
-    cluster.refused("node01", "gnt-instance migrate -f db", 1, &["is in maintenance"]);
-    cluster.refused("node01", "cardume node maintenance off node01", 1, &["is not in maintenance"]);
+    cluster.fails("cardume node maintenance on witness", &["no majority", "node02", "--ignore-quorum"]);
+    cluster.fails("gnt-instance migrate -f db", &["is in maintenance"]);
+    cluster.fails("cardume node maintenance off node01", &["is not in maintenance"]);
     cluster.stop("node02").unwrap();
     cluster.start("node02").unwrap();
     cluster.ok("witness", "cardume node maintenance off node02");
@@ -95,7 +95,7 @@ fn guests_are_not_moved_when_all_servers_shut_down_and_return_to_their_own_nodes
     assert!(output.find("ha_priority 5").unwrap() < output.find("ha_priority 9").unwrap(), "{output}");
     assert!(cluster.guests("node01").is_empty() && cluster.guests("node02").is_empty());
     cluster.ok("node01", "gnt-job cancel --kill --yes-do-it $(gnt-job list --running --no-headers -o id)");
-    cluster.refused("node01", "gnt-instance startup db", 1, &["cardume cluster shutdown --cancel"]);
+    cluster.fails("gnt-instance startup db", &["cardume cluster shutdown --cancel"]);
     cluster.ok("witness", "cardume cluster shutdown --cancel");
     wait_until_running(cluster, "node02", "node01");
 

@@ -15,15 +15,15 @@ fn hooks_see_the_operation_and_may_refuse_it() {
     let cluster = formed(3, false);
     let refuse = "[ \"$GANETI_INSTANCE_DISK_TEMPLATE\" != diskless ] || { echo no disks; exit 1; }";
     install_script(&cluster, "node02", "/run/hooks/instance-add-pre.d/10-disks", refuse);
-    install_script(&cluster, "node01", "/run/hooks/global-post.d/told", "env >>/run/told");
+    install_script(&cluster, "node01", "/run/hooks/global-post.d/record", "env >>/run/received");
     install_script(&cluster, "node03", "/run/hooks/cluster-verify-post.d/raid", "echo disk 3 is broken; exit 1");
 
     let words = ["hooks execution failed", "node: node02, script: instance-add-pre.d/10-disks, output: no disks"];
-    cluster.refused("node01", &format!("{ADD_FAKE} -t diskless -n node02 web1"), 1, &words);
+    cluster.fails(&format!("{ADD_FAKE} -t diskless -n node02 web1"), &words);
     assert_eq!(cluster.status_of("node01", "web1"), None);
 
     cluster.ok("node01", &format!("{ADD_FAKE} -t file -s 16m -n node02 web1"));
-    let environment = cluster.ok("node01", "cat /run/told");
+    let environment = cluster.ok("node01", "cat /run/received");
     for line in ["OP_CODE=OP_INSTANCE_CREATE", "INSTANCE_PRIMARY=node02", "POST_STATUS=success", "HOOKS_PHASE=post"] {
         assert!(
             environment.lines().any(|output| output == format!("GANETI_{line}")),
@@ -53,9 +53,9 @@ fn restricted_commands_run_on_nodes_and_jobs_can_be_killed() {
     for node in ["node01", "node02"] {
         install_script(&cluster, node, "/run/restricted/raid", "echo sound on $(hostname)");
     }
-    let said = cluster.ok("node01", "gnt-node restricted-command raid node01 node02");
+    let output = cluster.ok("node01", "gnt-node restricted-command raid node01 node02");
     let line = "------------------------------------------------";
-    assert_eq!(said, format!("{line}\nNode: node01\nsound on node01\n{line}\nNode: node02\nsound on node02\n"));
+    assert_eq!(output, format!("{line}\nNode: node01\nsound on node01\n{line}\nNode: node02\nsound on node02\n"));
     let failed = |text: &str| {
         let output = cluster.run("node01", "gnt-node restricted-command -g default raid");
         assert!(output.code() == 1 && output.stdout.contains(text), "{}", output.stdout);
@@ -65,13 +65,13 @@ fn restricted_commands_run_on_nodes_and_jobs_can_be_killed() {
     failed("failed on node node02: '/run/restricted/raid' may be written by others than root");
 
     // A running job is killed while it waits.
-    let job = cluster.ok("node01", "gnt-debug delay --submit --no-master -n node02 3600").trim().replace("JobID: ", "");
+    let job = cluster.submit("gnt-debug delay --submit --no-master -n node02 3600");
     eventually("the job runs", || {
         cluster.ok("node01", &format!("gnt-job list --no-headers -o status {job}")).trim() == "running"
     });
-    cluster.refused("node01", &format!("gnt-job cancel {job}"), 1, &["can't be cancelled any more"]);
+    cluster.fails(&format!("gnt-job cancel {job}"), &["can't be cancelled any more"]);
     cluster.ok("node02", &format!("gnt-job cancel --kill {job}"));
-    cluster.refused("node01", &format!("gnt-job wait {job}"), 1, &["was ended by request"]);
+    cluster.fails(&format!("gnt-job wait {job}"), &["was ended by request"]);
     cluster.assert_healthy("node01");
 }
 

@@ -27,10 +27,10 @@ fn an_export_to_a_shared_directory_survives_and_so_does_an_older_one() {
 
     // The export fails once while the disk is copied and once while it is sent.
     ok("mv /srv/ganeti/file-storage/a /run/a");
-    cluster.refused("node01", "gnt-backup export -n node02 a", 1, &["is missing"]);
+    cluster.fails("gnt-backup export -n node02 a", &["is missing"]);
     ok("mv /run/a /srv/ganeti/file-storage/a");
     cluster.ok("node03", "mount -t tmpfs -o size=1m none /srv/ganeti/export");
-    cluster.refused("node01", "gnt-backup export -n node03 a", 1, &["MiB"]);
+    cluster.fails("gnt-backup export -n node03 a", &["MiB"]);
     assert_eq!(exported("node02"), "a\n2\nthird\n");
 
     // An import on another node must not mistake the export for its own temporary copy.

@@ -8,20 +8,22 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use lab::probe::{History, in_console, lost_writes, workload_status};
+use lab::probe::{Continuity, History, in_console, lost_writes, workload_status};
 use lab::{Api, Config, Emulated, Guests, Lab, LabLock, Node, Output};
 use protocol::disks::DiskReport;
-use protocol::wire::Request;
-use seeded::Rng;
+
+pub use lab::{Moment, other_node};
 
 /// The timeout for each expected event.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
+/// The address of vm1, the guest that tests probe.
+pub const VM1: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 10);
+
 /// A guard counts a daemon as started once it has run for 3 s.
 const STABLE_DAEMON_THRESHOLD: Duration = Duration::from_secs(4);
 
-/// The polling interval for the current lab. It is long for emulated nodes, where polling takes CPU time from the
-/// awaited work.
+/// The current lab's polling interval. It is long for emulated nodes, where polling slows the awaited work.
 static POLL_INTERVAL_MS: AtomicU64 = AtomicU64::new(20);
 
 fn pause() {
@@ -70,11 +72,7 @@ pub fn binary() -> PathBuf {
 
 /// Starts nodes whose daemons are not in a cluster yet.
 pub fn up(nodes: u8, witness: bool) -> Cluster {
-    up_with(nodes, witness, false)
-}
-
-fn up_with(nodes: u8, witness: bool, faulty_disks: bool) -> Cluster {
-    up_configured(nodes, witness, |config| config.faulty_disks = faulty_disks)
+    up_configured(nodes, witness, |_| {})
 }
 
 /// Like [`up`], with a modified configuration.
@@ -88,14 +86,11 @@ pub fn up_configured(nodes: u8, witness: bool, change: impl FnOnce(&mut Config))
     // `/run` is private to each node.
     config.daemon.extend(["--hooks-dir=/run/hooks", "--restricted-commands=/run/restricted"].map(str::to_owned));
     let lab = Lab::up(config.with_fault_points()).expect("a lab");
-    for status in lab.status().unwrap().iter().filter(|status| status.name != "client") {
-        lab.wait_for_daemon(&status.name).expect("a daemon");
-    }
+    lab.members().unwrap().iter().for_each(|name| lab.wait_for_daemon(name).expect("a daemon"));
     Cluster { lab, _lock: lock }
 }
 
-/// Returns a cluster with node01 as master. Its lease is long, so that load on the host is not mistaken for a node
-/// failure.
+/// Returns a cluster with node01 as master. Its long lease keeps load on the host from causing a takeover.
 pub fn formed(nodes: u8, witness: bool) -> Cluster {
     form(up(nodes, witness), &["--lease=5000"])
 }
@@ -107,7 +102,7 @@ pub fn formed_with_defaults() -> Cluster {
 
 /// Like [`formed`], with disk fault injection: a killed node loses its unsynced writes.
 pub fn formed_with_faulty_disks(nodes: u8, witness: bool) -> Cluster {
-    form(up_with(nodes, witness, true), &["--lease=5000"])
+    form(up_configured(nodes, witness, |config| config.faulty_disks = true), &["--lease=5000"])
 }
 
 /// Like [`formed`], with a short lease for failover tests.
@@ -121,13 +116,7 @@ pub fn formed_with_shared_storage(nodes: u8, witness: bool) -> Cluster {
     form(up(nodes, witness), &["--lease=3000", dir])
 }
 
-/// Returns two nodes and a witness with the given lease.
-pub fn formed_with_lease(ms: u32) -> Cluster {
-    form(up(2, true), &[&format!("--lease={ms}")])
-}
-
-/// Starts emulated nodes and a namespace witness. The nodes run the package in `CARDUME_PACKAGE`, or else the test
-/// binary.
+/// Starts emulated nodes and a namespace witness. The nodes run `CARDUME_PACKAGE`, or else the test binary.
 pub fn machines(nodes: u8, xen: bool) -> Cluster {
     let lock = LabLock::exclusive().unwrap_or_else(|error| panic!("the tests of a cluster can't run: {error}"));
     POLL_INTERVAL_MS.store(1500, Ordering::Relaxed);
@@ -201,6 +190,28 @@ impl Cluster {
         }
     }
 
+    /// Like [`Self::refused`], on node01 and with exit code 1.
+    #[track_caller]
+    pub fn fails(&self, line: &str, words: &[&str]) {
+        self.refused("node01", line, 1, words);
+    }
+
+    /// Runs a command that has the option `--submit` on node01 and returns the job's ID.
+    #[track_caller]
+    pub fn submit(&self, line: &str) -> String {
+        self.ok("node01", line).trim().replace("JobID: ", "")
+    }
+
+    pub fn daemon_log(&self, node: &str) -> String {
+        String::from_utf8_lossy(&fs::read(self.at(node).daemon_log()).unwrap()).into_owned()
+    }
+
+    /// Starts probing vm1 and waits for this many responses.
+    #[track_caller]
+    pub fn probe(&self, responses: usize) -> Continuity {
+        Continuity::responding(self, VM1, responses, WAIT_TIMEOUT).unwrap()
+    }
+
     /// Returns the rows of `gnt-WHAT list` with the given columns.
     #[track_caller]
     pub fn table(&self, on: &str, what: &str, columns: &str) -> Vec<Vec<String>> {
@@ -235,7 +246,7 @@ impl Cluster {
 
     /// Returns the status of all mirrored disks, or `None` if the query fails.
     pub fn disk_reports(&self, on: &str) -> Option<Vec<DiskReport>> {
-        Api::of(&self.node(on).ok()?).ok()?.call(&Request::Disks { names: Vec::new() }).ok()
+        Api::of(&self.node(on).ok()?).ok()?.disks(&[]).ok()
     }
 
     /// Waits until both replicas of every mirrored disk are in sync.
@@ -245,7 +256,7 @@ impl Cluster {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             if let Some(disks) = self.disk_reports(on) {
-                if disks.iter().all(is_in_sync) {
+                if disks.iter().all(lab::is_in_sync) {
                     return;
                 }
                 seen = Some(disks);
@@ -312,13 +323,12 @@ impl Cluster {
         Some(exempt.map(|lease| lease["node"].as_str().unwrap().to_owned()).collect())
     }
 
-    /// Asserts that nothing is half done: all jobs have finished, disks and VM processes match the instances exactly,
-    /// and `verify` finds nothing.
+    /// Asserts that all jobs have finished, disks and VM processes match the instances, and `verify` finds nothing.
     #[track_caller]
     pub fn assert_healthy(&self, on: &str) {
         self.wait_for_jobs(on);
         let instances = self.table(on, "instance", "name,pnode,status,disk_template");
-        for node in self.status().unwrap().into_iter().map(|status| status.name).filter(|name| name != "client") {
+        for node in self.members().unwrap() {
             let node = node.as_str();
             let here = |row: &&Vec<String>| row[1] == node;
             let name = |row: &Vec<String>| row[0].clone();
@@ -326,8 +336,7 @@ impl Cluster {
                 instances.iter().filter(here).filter(|row| row[3] == "file").map(name).collect();
             assert_eq!(self.disks(node), with_disks, "disks on {node}, with {instances:?}");
             let running: Vec<_> = instances.iter().filter(here).filter(|row| row[2] == "running").map(name).collect();
-            // On a busy host a node may have been briefly suspected, and another may still have a standby for its
-            // guests.
+            // On a busy host a node may have been briefly suspected, and standbys for its guests may remain.
             eventually(&format!("{node} runs {running:?} and nothing else"), || self.guests(node) == running);
         }
         self.wait_for_exempt(on, &[]);
@@ -370,17 +379,11 @@ fn process_age(pid: i32) -> Option<Duration> {
     Duration::try_from_secs_f64(uptime - started / 100.0).ok()
 }
 
-fn is_in_sync(disk: &DiskReport) -> bool {
-    let state = |replica: &protocol::disks::NodeReplica| Some(replica.report.as_ref()?.state.clone());
-    disk.in_sync.len() == 2 && disk.replicas.iter().all(|it| state(it).as_deref() == Some("UpToDate"))
-}
-
-/// Waits until the guest's workload has made more than `before` writes, and returns their number. Fails if it ever read
-/// wrong data.
+/// Waits until vm1's workload has made more than `before` writes, and returns their number. Fails on a wrong read.
 #[track_caller]
-pub fn wait_for_writes(cluster: &Cluster, guest: Ipv4Addr, before: u64) -> u64 {
+pub fn wait_for_writes(cluster: &Cluster, before: u64) -> u64 {
     let mut writes = 0;
-    eventually("the guest writes", || match workload_status(&cluster.client().unwrap(), guest).unwrap() {
+    eventually("the guest writes", || match workload_status(&cluster.client().unwrap(), VM1).unwrap() {
         Some((now, status)) => {
             assert_eq!(status, "ok", "after {now} writes");
             writes = now;
@@ -389,6 +392,13 @@ pub fn wait_for_writes(cluster: &Cluster, guest: Ipv4Addr, before: u64) -> u64 {
         None => false,
     });
     writes
+}
+
+/// Starts the disk workload in vm1, and returns the number of its first writes.
+#[track_caller]
+pub fn start_workload(cluster: &Cluster, node: &str) -> u64 {
+    cluster.in_console(node, "vm1", "cardume-guest work &", "work &");
+    wait_for_writes(cluster, 0)
 }
 
 /// Polls until the condition holds, and panics on timeout.
@@ -401,14 +411,9 @@ pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// Returns a generator seeded by [`seed`].
-pub fn seeded_rng() -> Rng {
-    Rng::new(seed())
-}
-
 /// Returns the seed in `CARDUME_TEST_SEED`, or a fixed one.
 pub fn seed() -> u64 {
-    let seed = std::env::var("CARDUME_TEST_SEED").map_or(1, |seed| seed.parse().expect("a number as the seed"));
+    let seed = fuzzer::seed();
     println!("CARDUME_TEST_SEED={seed}");
     seed
 }

@@ -4,7 +4,7 @@
 use lab::{Link, LinkFault, Part};
 use model::HistoryEvent;
 
-use crate::monitor::{GuestMonitor, Moment, other};
+use crate::monitor::GuestMonitor;
 use crate::support::*;
 
 /// Waits until a node has rejoined, its replicas are in sync, and it has dropped the guests that were taken over.
@@ -27,7 +27,7 @@ fn kill_nodes_in_turn(primaries: &[&str]) {
     assert_eq!(cluster.master("witness"), "node01");
 
     for &primary in primaries {
-        let survivor = other(primary);
+        let survivor = other_node(primary);
         let died = Moment::now();
         cluster.kill(primary).unwrap();
         monitor.wait_for_restart_on(survivor, died);
@@ -59,15 +59,14 @@ fn a_partitioned_guest_is_paused_before_it_runs_elsewhere() {
     partition_nodes_in_turn(&[false]);
 }
 
-/// Partitions the guest's node once per entry, which says whether its daemon also hangs. The first node is not the
-/// master; the later ones are.
+/// Partitions the guest's node once per entry (true: its daemon also hangs). Only the first node is not the master.
 fn partition_nodes_in_turn(daemon_hangs: &[bool]) {
     let cluster = formed_for_failover(2, true);
     let mut monitor = GuestMonitor::create_guest(&cluster, "node02");
 
     for &hung in daemon_hangs {
         let primary = monitor.current_node().expect("it runs");
-        let survivor = other(&primary);
+        let survivor = other_node(&primary);
         let cut = Moment::now();
         if hung {
             cluster.at(&primary).stop_part(&Part::Daemon).unwrap();
@@ -103,7 +102,7 @@ fn cut_replication_only(cluster: &Cluster, monitor: &mut GuestMonitor<'_>) {
     });
     monitor.wait_for_responses();
     let event = monitor.wait_for_event("witness", "vm1", cut, |what| matches!(what, HistoryEvent::Outdated { .. }));
-    assert!(event.text.contains(other(&primary)), "{}", event.text);
+    assert!(event.text.contains(other_node(&primary)), "{}", event.text);
     cluster.heal(&primary).unwrap();
     cluster.wait_for_sync("witness");
     monitor.wait_for_event("witness", "vm1", cut, |what| matches!(what, HistoryEvent::InSync { .. }));
@@ -158,7 +157,7 @@ mod long {
             let died = Moment::now();
             cluster.kill(gone).unwrap();
             if gone == primary {
-                monitor.wait_for_restart_on(other(&primary), died);
+                monitor.wait_for_restart_on(other_node(&primary), died);
             }
             monitor.wait_for_responses();
             let left = if gone == "node01" { "node02" } else { "node01" };
@@ -245,7 +244,7 @@ mod long {
 
     #[test]
     fn a_fence_agent_shortens_the_wait_for_a_node_that_is_off_and_harms_none_that_is_on() {
-        let cluster = formed_with_lease(10_000);
+        let cluster = form(up(2, true), &["--lease=10000"]);
         let mut monitor = GuestMonitor::create_guest(&cluster, "node02");
         cluster.ok("node01", "cardume ha fence node02 fence_lab port=node02 action=off");
         let died = Moment::now();

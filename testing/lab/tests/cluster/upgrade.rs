@@ -2,7 +2,6 @@
 //! released binary are in `long::upgrade`.
 
 use std::cell::Cell;
-use std::fs;
 
 use redb::{Database, ReadableTable as _, Table, TableDefinition};
 use serde_json::{Value, json};
@@ -34,8 +33,7 @@ fn edit_store(
     txn.commit().unwrap();
 }
 
-/// Replaces a text in a stopped node's Raft log and stamps its store with a feature level. Signatures would reveal the
-/// edit, so they are removed.
+/// Replaces a text in a stopped node's Raft log, removes the now invalid signatures, and stamps a feature level.
 fn replace_in_log(cluster: &Cluster, node: &str, (from, to): (&str, &str), stamp: u32) {
     let is_found = Cell::new(false);
     let unsigned = |json: &str| {
@@ -87,7 +85,7 @@ fn an_upgrade_is_finished_when_all_nodes_answer_and_no_job_is_in_progress() {
 
     start(&cluster, &NODES[2..]);
     assert!(cluster.ok("node01", "gnt-cluster verify --error-codes").contains("WARNING:ECLUSTERUPGRADE"));
-    let job = cluster.ok("node01", "gnt-debug delay --submit 600").trim().trim_start_matches("JobID: ").to_owned();
+    let job = cluster.submit("gnt-debug delay --submit 600");
     eventually("the job is in progress", || status(&cluster, "node02")["blockers"] != json!([]));
     cluster.refused("node02", finish, 1, &[&format!("Jobs are in progress ({job})")]);
     cluster.ok("node01", &format!("gnt-job cancel --kill --yes-do-it {job}"));
@@ -168,7 +166,7 @@ fn a_node_reports_data_from_a_newer_version() {
     cluster.stop("node02").unwrap();
     replace_in_log(&cluster, "node02", (r#"{"teleport":"#, r#"{"pause_watcher":"#), 99);
     cluster.start("node02").unwrap();
-    let log = || fs::read_to_string(cluster.at("node02").daemon_log()).unwrap();
+    let log = || cluster.daemon_log("node02");
     eventually("it says why it does not start", || {
         log().contains("written by a newer version of Cardume (feature level 99")
     });

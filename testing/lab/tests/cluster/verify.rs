@@ -92,8 +92,7 @@ fn each_fault_has_its_code() {
         cluster.ok(node, &format!("{variables}; {repair}"));
     }
 
-    // Plant stray guests for the daemons to find at start, and fake another version by patching the version string of
-    // the debug build.
+    // Plant stray guests for the daemons to find at start, and patch the debug build's version string.
     let run = cluster.ok("node02", "cat /run/cardume/fake/*.json");
     let other = "v=$(cardume --version | cut -d' ' -f2 | sed 's/[.]/[.]/g'); b=$(realpath $(command -v cardume)); sed \"s/$v/0.0.0/g\" $b >/run/old; chmod +x /run/old; mount --bind /run/old $b";
     let stray = |name: &str, run: &str| format!("echo '{}' >/run/cardume/fake/{name}.json", run.replace("vm2", name));

@@ -27,14 +27,14 @@ fn plain(cluster: &Cluster) {
 
     // An existing volume is adopted as a disk and keeps its data.
     cluster.ok("node01", "lvcreate --yes -Wn -Zn -L 32m -n old xenvg && echo precious >/dev/xenvg/old");
-    cluster.refused("node01", &format!("{add} --disk 0:adopt=older vm3"), 1, &["/dev/xenvg/older is missing"]);
+    cluster.fails(&format!("{add} --disk 0:adopt=older vm3"), &["/dev/xenvg/older is missing"]);
     cluster.ok("node01", &format!("{add} --disk 0:adopt=old vm3"));
     let path = cluster.ok("node01", "gnt-instance info vm3 | sed -n 's/.*on primary: \\([^ ]*\\) .*/\\1/p'");
     assert_eq!(cluster.ok("node01", &format!("head -c 8 {}", path.trim())), "precious");
 
     // One volume is missing and one is orphaned.
     cluster.ok("node01", &format!("lvremove --yes {}", path.trim()));
-    cluster.ok("node01", "lvcreate --yes -Wn -Zn -L 4m --addtag cardume -n nobodys.disk xenvg");
+    cluster.ok("node01", "lvcreate --yes -Wn -Zn -L 4m --addtag cardume -n orphan.disk xenvg");
     cluster.ok("node02", "vgrename xenvg other && date -s '10 minutes'");
     let verify = cluster.run("node01", "gnt-cluster verify --error-codes");
     cluster.ok("node02", "vgrename other xenvg && date -s '10 minutes ago'");
@@ -43,9 +43,9 @@ fn plain(cluster: &Cluster) {
         assert!(verify.stdout.contains(code), "{}", verify.stdout);
     }
     assert_ne!(verify.code(), 0);
-    assert!(verify.stdout.contains("volume /dev/xenvg/nobodys.disk is unknown"), "{}", verify.stdout);
+    assert!(verify.stdout.contains("volume /dev/xenvg/orphan.disk is unknown"), "{}", verify.stdout);
     assert!(verify.stdout.contains(&format!("{} is missing", path.trim())), "{}", verify.stdout);
-    cluster.ok("node01", "lvremove --yes xenvg/nobodys.disk");
+    cluster.ok("node01", "lvremove --yes xenvg/orphan.disk");
     for name in ["vm2", "vm3"] {
         cluster.ok("node01", &format!("gnt-instance remove -f {name}"));
     }
@@ -91,13 +91,8 @@ fn devices(cluster: &Cluster) {
 /// The emulated kernels support VLAN filtering, which the host's may not.
 fn vlans(cluster: &Cluster) {
     let ok = |line: &str| cluster.ok("node01", line);
-    let of_tap = || {
-        ok("bridge vlan show dev $(ls /sys/class/net/br7/brif)")
-            .split_whitespace()
-            .skip(3)
-            .collect::<Vec<_>>()
-            .join(" ")
-    };
+    let show = "bridge vlan show dev $(ls /sys/class/net/br7/brif)";
+    let of_tap = || ok(show).split_whitespace().skip(3).collect::<Vec<_>>().join(" ");
     ok("ip link add br7 up type bridge vlan_filtering 1");
     ok("gnt-instance add -t diskless -o none --no-install --no-start --net 0:link=br7,vlan=.7:8 -n node01 vm2");
     ok("gnt-instance startup --paused vm2");

@@ -1,7 +1,5 @@
-//! Quorum survives the loss of one of two networks, elections succeed with slow disks, and the lease can be changed at
-//! run time.
+//! Quorum survives the loss of one network, elections succeed with slow disks, and the lease changes at run time.
 
-use std::fs;
 use std::time::{Duration, Instant};
 
 use lab::{DiskFault, DiskFaults, Link, LinkFault};
@@ -27,11 +25,7 @@ fn add_guests(cluster: &Cluster) {
 
 /// Returns how often each server's lease has expired.
 fn pauses(cluster: &Cluster) -> [usize; 2] {
-    SERVERS.map(|node| log(cluster, node).matches("no lease any more").count())
-}
-
-fn log(cluster: &Cluster, node: &str) -> String {
-    fs::read_to_string(cluster.at(node).daemon_log()).unwrap()
+    SERVERS.map(|node| crate::quorum::lease_expiries(cluster, node))
 }
 
 fn guests_by_server(cluster: &Cluster) -> [Vec<String>; 2] {
@@ -53,10 +47,9 @@ fn assert_stable_for(cluster: &Cluster, time: Duration) {
     }
 }
 
-/// Cuts a server's uplink. Its guests and the master role must move to the other server, without any guest being paused
-/// or rebooted.
+/// Cuts a server's uplink. Its guests and the master role must move to the other one, with no pause or reboot.
 fn cut_uplink(cluster: &Cluster, node: &str, cut: LinkFault) {
-    let (before, other) = (pauses(cluster), crate::monitor::other(node));
+    let (before, other) = (pauses(cluster), other_node(node));
     cluster.cut(node, Link::Public, cut).unwrap();
     eventually("both guests are on the other server", || {
         cluster.guests(node).is_empty() && cluster.guests(other) == ["vm1", "vm2"]
@@ -104,12 +97,14 @@ fn kill_master(cluster: &Cluster) {
 fn a_slow_witness_is_reported_and_elects_and_the_lease_is_changed() {
     let cluster = formed_with_faulty_disks(2, true);
     add_guests(&cluster);
-    cluster.refused("node01", "gnt-cluster modify --lease=499", 1, &["not in range [500, 60000]"]);
+    cluster.fails("gnt-cluster modify --lease=499", &["not in range [500, 60000]"]);
     let before = pauses(&cluster);
     let output = cluster.ok("node01", "gnt-cluster modify --lease=3000");
     assert!(output.contains("old lease of 5000 ms") && output.contains("witness: fsync"), "{output}");
     assert!(cluster.ok("node02", "gnt-cluster info").contains("lease: 3000 ms"));
-    eventually("the second entry", || log(&cluster, "node01").contains("all leases of the old duration have expired"));
+    eventually("the second entry", || {
+        cluster.daemon_log("node01").contains("all leases of the old duration have expired")
+    });
     assert_eq!(pauses(&cluster), before);
 
     slow_down(&cluster, "witness", 1000);

@@ -45,12 +45,12 @@ fn a_command_that_takes_too_long_is_killed_with_what_it_started() {
     let slow = node.command(["sh", "-c", "echo begun; sleep 4711; echo never"]);
     let error = slow.timeout(Duration::from_secs(1)).output().unwrap_err();
     assert!(matches!(error, Error::Timeout { .. }) && error.to_string().contains("begun"), "{error}");
-    eventually("nothing of it runs on", || {
+    eventually("none of its processes is left", || {
         !node.exec(["sh", "-c", "cat /proc/[0-9]*/cmdline"]).unwrap().stdout.contains("4711")
     });
     let running = node.command(["sleep", "4712"]).spawn().unwrap();
     drop(running);
-    eventually("a dropped command does not run on", || {
+    eventually("a dropped command is killed", || {
         !node.exec(["sh", "-c", "cat /proc/[0-9]*/cmdline"]).unwrap().stdout.contains("4712")
     });
 }

@@ -33,8 +33,8 @@ fn a_node_loses_with_its_power_what_it_had_not_synced() {
     log.sync_data().unwrap();
     log.write_all(b"and more").unwrap();
     log.write_all_at(b"changed", 4000).unwrap();
-    fs::create_dir(dir.join("folder")).unwrap();
-    fs::write(dir.join("folder/new"), "never synced").unwrap();
+    fs::create_dir(dir.join("dir")).unwrap();
+    fs::write(dir.join("dir/new"), "never synced").unwrap();
     fs::write(dir.join("replaced"), "old").unwrap();
     File::open(dir.join("replaced")).unwrap().sync_all().unwrap();
     fs::write(dir.join("replaced"), "newer").unwrap();
@@ -47,7 +47,7 @@ fn a_node_loses_with_its_power_what_it_had_not_synced() {
     lab.start("node01").unwrap();
     let read = |name: &str| fs::read_to_string(disk(&lab).join(name)).unwrap();
     assert!(read("log") == kept);
-    assert_eq!((read("folder/new"), read("replaced"), read("durable")), ("".into(), "old".into(), "at once".into()));
+    assert_eq!((read("dir/new"), read("replaced"), read("durable")), ("".into(), "old".into(), "at once".into()));
 
     // A clean shutdown keeps unsynced writes.
     fs::write(disk(&lab).join("log"), "not synced").unwrap();

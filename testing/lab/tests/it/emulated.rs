@@ -35,7 +35,7 @@ fn emulated_nodes_have_their_own_disks_links_and_power() {
     assert!(!reaches(&one, "node02") && reaches(&one, "10.1.0.6"));
     assert_eq!(ok(&two, "hostname"), "node02\n");
     lab.heal("node02").unwrap();
-    eventually("node02 is heard again", || reaches(&one, "node02"));
+    eventually("node02 is reachable again", || reaches(&one, "node02"));
 
     // A power failure loses unsynced writes and nothing else.
     for node in [&one, &two] {

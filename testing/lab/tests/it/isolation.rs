@@ -8,7 +8,7 @@ use lab::{Error, Lab};
 use crate::support::*;
 
 #[test]
-fn a_node_sees_its_own_state_and_nobody_elses() {
+fn a_node_sees_only_its_own_state() {
     let lab = up(config());
     let (one, two) = (lab.node("node01").unwrap(), lab.node("node02").unwrap());
     for (node, secret) in [(&one, "secret-of-one"), (&two, "secret-of-two")] {

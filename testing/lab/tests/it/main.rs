@@ -1,5 +1,4 @@
-//! Tests of the lab itself: nodes are isolated, can be killed and restarted, and nothing is left behind however the lab
-//! ends.
+//! Tests of the lab itself: nodes are isolated, can be killed and restarted, and never leave anything behind.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod commands;

@@ -9,8 +9,7 @@ use crate::support::*;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Starts a process that looks like a guest to the lab. It must not fork, because a child would briefly have the same
-/// command line.
+/// Starts a process that the lab takes for a guest. It must not fork: a child would briefly share its command line.
 fn guest(node: &Node, name: &str) -> Running {
     node.command(["tail", "-f", "/dev/null", &format!("guest={name},debug-threads=on")]).spawn().unwrap()
 }

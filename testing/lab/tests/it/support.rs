@@ -59,8 +59,7 @@ pub fn shared() -> LabLock {
     LabLock::shared().unwrap_or_else(|error| panic!("the tests of `lab` can't run: {error}"))
 }
 
-/// Takes the exclusive lock, for tests that inspect the whole host. They belong in a module `alone`, so that nextest
-/// runs nothing else meanwhile.
+/// Takes the exclusive lock, for tests that inspect the whole host. In a module `alone`, nextest runs them alone.
 pub fn exclusive() -> LabLock {
     LabLock::exclusive().unwrap_or_else(|error| panic!("the tests of `lab` can't run: {error}"))
 }

@@ -10,8 +10,6 @@ use crate::http::{Request, User};
 use crate::monitor::GuestMonitor;
 use crate::support::*;
 
-const VM1: [u8; 4] = [10, 0, 0, 10];
-
 /// The concurrent connections to each server, which exceed its daemon's threads.
 const CONNECTIONS: usize = 3;
 
@@ -48,8 +46,7 @@ fn flood(rounds: usize) {
     let cluster = formed_with_defaults();
     let reader = User::with_role(&cluster, "read");
     let mut monitor = GuestMonitor::create_guest(&cluster, "node01");
-    cluster.in_console("node01", "vm1", "cardume-guest work &", "work &");
-    let mut writes = wait_for_writes(&cluster, VM1.into(), 0);
+    let mut writes = start_workload(&cluster, "node01");
     let (daemons, requests) = (Daemons::watch(&cluster), largest_requests());
 
     let send = |node: &str| {
@@ -73,7 +70,7 @@ fn flood(rounds: usize) {
         let nodes = ["node01", "node02"].repeat(CONNECTIONS);
         let senders: Vec<_> = nodes.into_iter().map(|node| scope.spawn(move || send(node))).collect();
         while !senders.iter().all(|sender| sender.is_finished()) {
-            writes = wait_for_writes(&cluster, VM1.into(), writes);
+            writes = wait_for_writes(&cluster, writes);
             thread::sleep(std::time::Duration::from_millis(200));
         }
     });

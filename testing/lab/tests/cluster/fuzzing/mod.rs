@@ -72,13 +72,11 @@ fn assert_commits_and_agrees(cluster: &Cluster) {
         nodes.iter().filter(|node| node.state == StateCheck::Same).count() == NODES.len()
     });
     for node in NODES {
-        let log = fs::read(cluster.at(node).daemon_log()).unwrap();
-        assert!(!String::from_utf8_lossy(&log).contains("state was replaced"), "the state of {node} was repaired");
+        assert!(!cluster.daemon_log(node).contains("state was replaced"), "the state of {node} was repaired");
     }
 }
 
-/// Returns the commands that create the objects of the requests. An earlier batch may have removed or renamed them, or
-/// may prevent their creation.
+/// Returns the commands that create the requests' objects. An earlier batch may remove, rename or prevent them.
 fn objects() -> [String; 4] {
     [
         format!("{ADD_FAKE} --ignore-ipolicy -t drbd -s 16m -n node01:node02 vm1"),

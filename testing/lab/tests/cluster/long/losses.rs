@@ -11,10 +11,8 @@ use protocol::disks::DiskReport;
 use seeded::Rng;
 
 use crate::migration::{self, wait_for_recovery};
-use crate::monitor::other;
 use crate::support::*;
 
-const VM1: [u8; 4] = [10, 0, 0, 10];
 const ANSWERS: usize = 10;
 
 /// The number of power failures, unless `CARDUME_TEST_LOSSES` is set.
@@ -48,16 +46,16 @@ const CASES: [Activity; 3] = [Activity::Writing, Activity::Resync, Activity::Mig
 fn after_a_loss_of_power_the_guest_has_all_that_it_acknowledged() {
     let losses =
         std::env::var("CARDUME_TEST_LOSSES").map_or(LOSSES, |count| count.parse().expect("a number of losses"));
-    let mut rng = seeded_rng();
+    let mut rng = Rng::new(seed());
     let cluster = formed_with_faulty_disks(2, true);
     cluster.ok("node01", &format!("{ADD_MIRRORED} --net 0:ip=10.0.0.10 -n node01:node02 vm1"));
-    let mut guest = start_probe(&cluster);
+    let mut guest = cluster.probe(ANSWERS);
     cluster.in_console("node01", "vm1", &WORKLOAD_SCRIPT.join("\n"), "sync");
     for (number, activity) in (1..=losses).zip(CASES.into_iter().cycle()) {
         let primary = cluster.nodes_running("vm1").remove(0);
         cluster.in_console(&primary, "vm1", "[ -e /run/load ] || sh /root/load >/run/load 2>&1 &", "2>&1 &");
-        wait_for_writes(&cluster, VM1.into(), 0);
-        let peer = other(&primary);
+        wait_for_writes(&cluster, 0);
+        let peer = other_node(&primary);
         let nodes = [vec![primary.as_str()], vec![peer], vec![&primary, peer], vec![peer, &primary]];
         let victims = &nodes[rng.below(nodes.len())];
         println!("--- loss {number} of {losses}: {victims:?}, vm1 on {primary}, {activity:?}");
@@ -75,7 +73,7 @@ fn after_a_loss_of_power_the_guest_has_all_that_it_acknowledged() {
             Activity::Writing => cut_power(&mut rng),
             Activity::Resync => {
                 cluster.kill_torn(peer, 0).unwrap();
-                wait_for_writes(&cluster, VM1.into(), 0);
+                wait_for_writes(&cluster, 0);
                 // Slow the resync down so that it can be observed.
                 let slow = Some(DiskFault::Slow(Duration::from_millis(200)));
                 cluster
@@ -103,13 +101,6 @@ fn after_a_loss_of_power_the_guest_has_all_that_it_acknowledged() {
     cluster.assert_healthy("witness");
 }
 
-/// Starts probing the guest and waits until it responds.
-fn start_probe(cluster: &Cluster) -> Continuity {
-    let guest = Continuity::start(&cluster.client().unwrap(), VM1.into()).unwrap();
-    guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
-    guest
-}
-
 /// Asserts that all acknowledged writes are on the guest's disk, and returns a new probe.
 #[track_caller]
 fn assert_no_write_lost(cluster: &Cluster, guest: Continuity) -> Continuity {
@@ -117,7 +108,7 @@ fn assert_no_write_lost(cluster: &Cluster, guest: Continuity) -> Continuity {
     let history = guest.finish();
     assert_eq!(history.lost_write(), None);
     cluster.assert_on_disk(&cluster.nodes_running("vm1")[0], "vm1", &history);
-    start_probe(cluster)
+    cluster.probe(ANSWERS)
 }
 
 /// Returns whether one of the disk's replicas is being resynchronised.

@@ -16,8 +16,7 @@ const MOUNT_CACHE: &str = "mount --bind /var/cache/cardume/debootstrap/defaults 
 /// Memory and disk for a small Debian guest. The definition requires 512 MB of disk.
 pub const SIZE: &str = "-s 512m -B memory=192";
 
-/// Waits for a guest's login prompt, logs in, and returns the output of a command. The command must be short, because
-/// the shell wraps its echo.
+/// Logs in to a guest and returns the output of a command, which must be short because the shell wraps its echo.
 pub fn log_in(node: &Node, instance: &str, command: &str) -> String {
     let mut console = node.command(["gnt-instance", "console", instance]).pty().unwrap();
     console.read_until("Connected to the console", WAIT_TIMEOUT).unwrap();
@@ -80,15 +79,15 @@ fn debians_own_definitions_install_what_boots() {
     assert_eq!(host_name(&cluster, disk), "vm3");
 
     // A failure of the definition is reported with its message and the path of its log.
-    cluster.refused("node01", &format!("{on_file} -O filesystem=ntfs vm4"), 1, &["Invalid value 'ntfs'"]);
-    cluster.refused("node01", &format!("{on_file} -O filesytem=ext4 vm4"), 1, &["it has filesystem"]);
+    cluster.fails(&format!("{on_file} -O filesystem=ntfs vm4"), &["Invalid value 'ntfs'"]);
+    cluster.fails(&format!("{on_file} -O filesytem=ext4 vm4"), &["it has filesystem"]);
     let small = format!("{add} -t file -s 64m --no-start --no-name-check -n node01 vm4");
     let log = "/var/log/cardume/os/add-debootstrap+default-vm4-";
-    cluster.refused("node01", &small, 1, &["on node 'node01'", "Device size is too small (64 MB)", log]);
+    cluster.fails(&small, &["on node 'node01'", "Device size is too small (64 MB)", log]);
     cluster.ok("node01", &format!("grep 'too small' {log}*.log"));
 
     // Reinstalling with `noop` leaves the disk unchanged.
-    cluster.refused("node01", "gnt-instance modify -o noop vm3", 1, &["OS noop has no parameter filesystem"]);
+    cluster.fails("gnt-instance modify -o noop vm3", &["OS noop has no parameter filesystem"]);
     cluster.ok("node01", "gnt-instance modify -o noop -O -filesystem vm3 && gnt-instance reinstall -f vm3");
     assert_eq!(host_name(&cluster, disk), "vm3");
     cluster.ok("node01", "gnt-instance add -t file -s 16m -o noop --no-start --no-name-check -n node01 vm5");

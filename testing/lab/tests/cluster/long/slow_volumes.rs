@@ -27,10 +27,10 @@ fn a_slow_volume_is_created_and_grown_with_progress_and_can_be_cancelled() {
     cluster.set_disk("node02", DiskFaults { write, only_replicas: true, ..DiskFaults::default() }).unwrap();
     let add = format!("{ADD_FAKE} -t drbd -n node01:node02 --no-start");
     let cancel = |line: &str| {
-        let job = ok(&format!("{line} --submit")).trim().replace("JobID: ", "");
+        let job = cluster.submit(&format!("{line} --submit"));
         eventually("progress", || ok(&format!("gnt-job info {job}")).contains("on node02: "));
         ok(&format!("gnt-job cancel --kill {job}"));
-        cluster.refused("node01", &format!("gnt-job wait {job}"), 1, &["was ended by request"]);
+        cluster.fails(&format!("gnt-job wait {job}"), &["was ended by request"]);
     };
 
     // Counts the non-zero bytes in a range of MiB, at the places where lvm.sh has put old data.

@@ -7,7 +7,7 @@ use lab::probe::RunWatch;
 use lab::{Link, LinkFault};
 use model::{Evidence, HistoryEvent};
 
-use crate::monitor::{GuestMonitor, Moment, other};
+use crate::monitor::GuestMonitor;
 use crate::support::*;
 
 /// The interval of the master's periodic sweep.
@@ -36,12 +36,7 @@ fn an_instance_on_shared_storage_moves_and_is_taken_over_only_after_fencing() {
     cluster.kill("node02").unwrap();
     let event = monitor.wait_for_event("node01", "vm1", died, |what| matches!(what, HistoryEvent::NotTakenOver { .. }));
     assert!(event.text.contains("neither a fence agent nor a watchdog"), "{}", event.text);
-    cluster.refused(
-        "node01",
-        "gnt-instance failover -f vm1",
-        1,
-        &["may still run on node 'node02'", "--ignore-consistency"],
-    );
+    cluster.fails("gnt-instance failover -f vm1", &["may still run on node 'node02'", "--ignore-consistency"]);
     cluster.ok("node01", "gnt-instance failover -f --ignore-consistency vm1");
     monitor.wait_for_restart_on("node01", died);
     monitor.assert_sound();
@@ -58,7 +53,7 @@ fn an_instance_on_shared_storage_moves_and_is_taken_over_only_after_fencing() {
     let tested = cluster.ok("node01", "cardume ha fence-test");
     assert_eq!(tested, "node01: on, says fence_lab on node02\nnode02: on, says fence_lab on node01\n");
     let primary = monitor.current_node().expect("it runs");
-    let (survivor, cut) = (other(&primary), Moment::now());
+    let (survivor, cut) = (other_node(&primary), Moment::now());
     cluster.cut(&primary, Link::Both, LinkFault::Both).unwrap();
     let took = monitor.wait_for_restart_on(survivor, cut);
     assert!(took < SWEEP_INTERVAL, "it was found by chance, after {took:?}");
@@ -77,17 +72,18 @@ fn a_takeover_counts_on_the_watchdog_after_a_restart_and_waits_for_the_lock() {
     cluster.ok("node02", "touch /run/watchdog");
     let cluster = form(cluster, &["--lease=10000", "--shared-file-storage-dir=/srv/ganeti/shared-file-storage"]);
     let ok = |line: &str| cluster.ok("node01", line);
-    let log = |node: &str| std::fs::read_to_string(cluster.at(node).daemon_log()).unwrap();
     eventually("the watchdog is known", || ok("cardume ha status").contains("watchdog, 10 s"));
     cluster.wait_for_arming("node01").unwrap();
     ok("gnt-instance add -t sharedfile -s 16m -o none --no-install --no-nics -B memory=128 -n node02 --no-start vm1");
     ok("gnt-instance startup vm1");
 
-    let changes = || log("node01").matches("watchdog has changed").count();
+    let changes = || cluster.daemon_log("node01").matches("watchdog has changed").count();
     let before = changes();
     let guard = cluster.at("node02").pid_of(&lab::Part::Guard).unwrap().expect("it has a guard");
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(guard), nix::sys::signal::Signal::SIGTERM).unwrap();
-    eventually("the next guard has a lease", || log("node02").matches("this node has a lease").count() >= 2);
+    eventually("the next guard has a lease", || {
+        cluster.daemon_log("node02").matches("this node has a lease").count() >= 2
+    });
     assert_eq!(changes(), before);
 
     // QEMU locks byte 101 of an image that it writes to.
@@ -96,7 +92,9 @@ fn a_takeover_counts_on_the_watchdog_after_a_restart_and_waits_for_the_lock() {
     let mut server = cluster.at("witness").command(["/usr/bin/python3", "-c", lock]).pty().unwrap();
     server.read_until("held", WAIT_TIMEOUT).unwrap();
     cluster.kill("node02").unwrap();
-    eventually("three starts have met the lock", || log("node01").matches("is still locked").count() >= 3);
+    eventually("three starts have met the lock", || {
+        cluster.daemon_log("node01").matches("is still locked").count() >= 3
+    });
     drop(server);
     eventually("it runs on node01", || cluster.status_of("node01", "vm1").as_deref() == Some("running"));
     let why = ok("cardume why vm1");

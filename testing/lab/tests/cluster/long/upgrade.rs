@@ -8,7 +8,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::monitor::{GuestMonitor, Moment, other};
+use crate::monitor::GuestMonitor;
 use crate::support::*;
 
 const RELEASED: &str = "0.1.0";
@@ -36,8 +36,7 @@ fn released_nodes(nodes: u8) -> Cluster {
     })
 }
 
-/// Returns a cluster of the released version. The lease is long, because the lab restarts a guard more slowly than
-/// systemd does.
+/// Returns a cluster of the released version, with a long lease: the lab restarts a guard more slowly than systemd.
 fn released_cluster() -> Cluster {
     form_with_defaults(released_nodes(2), &["--lease=8000"])
 }
@@ -76,9 +75,9 @@ fn status(cluster: &Cluster, node: &str) -> Value {
 }
 
 fn migrate_and_change_master(cluster: &Cluster, monitor: &mut GuestMonitor<'_>) {
-    let target = other(&monitor.current_node().expect("it runs"));
+    let target = other_node(&monitor.current_node().expect("it runs"));
     monitor.run_migration(target, || drop(command(cluster, target, "instance migrate -f vm1")));
-    let next = other(&cluster.master("witness"));
+    let next = other_node(&cluster.master("witness"));
     command(cluster, next, "cluster master-failover");
     eventually("the master has changed", || cluster.master("witness") == next);
 }
@@ -104,7 +103,7 @@ fn up_and_down(order: [&str; 3], death: usize) {
                 let (primary, died) = (monitor.current_node().expect("it runs"), Moment::now());
                 cluster.wait_for_sync(&primary);
                 cluster.kill(&primary).unwrap();
-                monitor.wait_for_restart_on(other(&primary), died);
+                monitor.wait_for_restart_on(other_node(&primary), died);
                 cluster.start(&primary).unwrap();
                 cluster.wait_for_master(&primary);
                 cluster.wait_for_sync(&primary);
@@ -189,7 +188,7 @@ fn finish_needs_every_node_and_afterwards_the_released_program_is_refused() {
     cluster.assert_healthy("node02");
 
     let logs = |node: &str, words: &str| {
-        let logged = || fs::read_to_string(cluster.at(node).daemon_log()).unwrap().contains(words);
+        let logged = || cluster.daemon_log(node).contains(words);
         eventually(&format!("{node} logs '{words}'"), logged);
     };
     replace_program(&cluster, "witness", RELEASED);
