@@ -5,10 +5,8 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
-
-use parking_lot::Mutex;
 
 /// The block size, which is also the alignment for direct I/O.
 const BLOCK: usize = 4096;
@@ -30,17 +28,17 @@ pub fn run(path: &Path, listen: &str) -> Result<(), String> {
     let mut file = WorkFile::create(path).map_err(|e| format!("{}: {e}", path.display()))?;
     let listener = TcpListener::bind(listen).map_err(|e| format!("{listen}: {e}"))?;
     println!("cardume-guest: workload running, status on {listen}");
-    let told = Arc::new(Mutex::new((0, "ok".to_owned())));
-    let of_worker = Arc::clone(&told);
+    let status = Arc::new(Mutex::new((0, "ok".to_owned())));
+    let of_worker = Arc::clone(&status);
     thread::spawn(move || {
         for number in 1.. {
             let outcome = file.step(number);
-            let mut told = of_worker.lock();
+            let mut status = of_worker.lock().unwrap_or_else(PoisonError::into_inner);
             match outcome {
-                Ok(()) => told.0 = number,
+                Ok(()) => status.0 = number,
                 // Stop, because later results would prove nothing.
                 Err(error) => {
-                    told.1 = error;
+                    status.1 = error;
                     return;
                 }
             }
@@ -50,7 +48,7 @@ pub fn run(path: &Path, listen: &str) -> Result<(), String> {
         let Ok(mut stream) = stream else { continue };
         let Ok(input) = stream.try_clone() else { continue };
         for _ in BufReader::new(input).lines().map_while(Result::ok) {
-            let (number, how) = told.lock().clone();
+            let (number, how) = status.lock().unwrap_or_else(PoisonError::into_inner).clone();
             if writeln!(stream, "{number} {how}").is_err() {
                 break;
             }
