@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent::Config;
-use agent::home::StateDirError;
+use agent::state_dir::StateDirError;
 use daemon::{Daemon, StartError};
 use network::netns::NetNs;
 use network::{Netlink, address, bridge, link};
