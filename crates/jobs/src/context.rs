@@ -291,9 +291,17 @@ impl Context {
 
     /// As [`Self::call`], with an explicit timeout.
     pub async fn call_within<R: NodeRpc>(&self, node: NodeId, call: R, timeout: Duration) -> Result<R::Response, Halt> {
-        match self.ask(node, call, timeout).await {
-            Err(CallError::Failed(failure)) if failure == killed(self.job) => Err(self.record_kill().await),
-            answer => self.map_reply(node, answer),
+        let answer = self.ask(node, call, timeout).await;
+        self.fail_if_aborted(answer.as_ref().err()).await?;
+        self.map_reply(node, answer)
+    }
+
+    /// Fails if a node aborted the RPC because the job was killed. A node may see the kill before the master does, so
+    /// an operation that tolerates failed RPCs must check their answers with this.
+    pub async fn fail_if_aborted(&self, error: Option<&CallError>) -> Result<(), Halt> {
+        match error {
+            Some(CallError::Failed(failure)) if *failure == killed(self.job) => Err(self.record_kill().await),
+            _ => Ok(()),
         }
     }
 

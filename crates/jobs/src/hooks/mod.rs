@@ -178,6 +178,7 @@ async fn run(
     }));
     let mut failed = Vec::new();
     for (node, answer) in ctx.unless_killed(answers).await? {
+        ctx.fail_if_aborted(answer.as_ref().err()).await?;
         match answer {
             Ok(hooks) => failed.extend(hooks.into_iter().map(|hook| (node.clone(), hook))),
             Err(CallError::Deposed) => return Err(Halt::Interrupted),

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::disks::created_mirrored;
 use crate::interruption::{Case, case, success};
-use crate::lab::{Lab, Stop};
+use crate::lab::{Fault, Lab, Stop};
 use crate::operations::*;
 
 const REFUSAL: &str = "  node: node02, script: instance-add-pre.d/check, output: no";
@@ -135,4 +135,13 @@ fn a_failed_pre_hook_prevents_creation() {
             break;
         }
     }
+}
+
+#[test]
+fn a_pre_hook_that_a_node_aborts_for_a_kill_stops_the_operation() {
+    let lab = Lab::new();
+    lab.fault("hooks pre", 1, Fault::Aborted);
+    let failure = lab.run(created("vm1", false)).unwrap_err();
+    assert!(failure.text.ends_with("was ended by request"), "{failure}");
+    assert!(lab.instance("vm1").is_none());
 }

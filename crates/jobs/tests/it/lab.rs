@@ -25,6 +25,8 @@ pub enum Fault {
     Refused,
     /// The node executes it, but reports a failure.
     Failed,
+    /// The node aborts it because it sees that the job was killed, which the master does not see yet.
+    Aborted,
     /// The RPC does not reach the node.
     Unreachable,
     /// The node does it, but the answer is lost.

@@ -67,7 +67,9 @@ pub async fn command(ctx: &Context, op: ClusterRunCommand) -> Result<Value, Halt
         let mut results = Vec::new();
         for (id, name) in &nodes {
             let call = calls::RunCommand { command: command.clone() };
-            results.push(match ctx.unless_killed(ctx.call_once(*id, call, COMMAND_TIMEOUT)).await? {
+            let answer = ctx.unless_killed(ctx.call_once(*id, call, COMMAND_TIMEOUT)).await?;
+            ctx.fail_if_aborted(answer.as_ref().err()).await?;
+            results.push(match answer {
                 Ok(Output { code, text }) => json!([name, code.unwrap_or(-1), text]),
                 Err(CallError::Failed(failure)) => json!([name, Value::Null, failure.text]),
                 Err(CallError::Unreachable(why)) => json!([name, Value::Null, why]),
@@ -94,6 +96,9 @@ pub async fn restricted(ctx: &Context, op: RestrictedCommand) -> Result<Value, H
         let call = calls::RunRestricted { command: command.clone() };
         let answers = join_all(nodes.iter().map(|id| ctx.call_once(*id, call.clone(), COMMAND_TIMEOUT)));
         let answers = ctx.unless_killed(answers).await?;
+        for answer in &answers {
+            ctx.fail_if_aborted(answer.as_ref().err()).await?;
+        }
         let results = answers.into_iter().zip(&op.nodes).map(|(answer, node)| {
             let why = match answer {
                 Ok(Output { code: Some(0), text }) => return Ok(json!([true, text])),
