@@ -133,7 +133,7 @@ mod tests {
         let (dir, (exempt, revoked)) = (tempfile::tempdir().unwrap(), states());
         let own = OwnExemption::new(dir.path());
         own.follow(&exempt, NODE, false).await.unwrap();
-        std::fs::create_dir(dir.path().join("exemption.new")).unwrap();
+        std::fs::create_dir(dir.path().join(".exemption.new")).unwrap();
         for _ in 0..2 {
             own.follow(&revoked, NODE, true).await.unwrap_err();
             assert!(!own.is_active());
