@@ -14,7 +14,7 @@ fn root() -> PathBuf {
 }
 
 /// The repository's text files, by their path below the root. Build output and frozen samples are skipped.
-fn text_files() -> BTreeMap<String, String> {
+pub fn text_files() -> BTreeMap<String, String> {
     let root = root();
     let (mut files, mut directories) = (BTreeMap::new(), vec![root.clone()]);
     while let Some(directory) = directories.pop() {

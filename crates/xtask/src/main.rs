@@ -9,6 +9,8 @@ mod libraries;
 mod manual;
 mod tools;
 mod tree;
+#[cfg(test)]
+mod wording;
 
 use clap::{Parser, Subcommand};
 

@@ -4,7 +4,7 @@
 //! the remaining memory known. A round is *stalled* if a good part of that memory was sent and it has still not shrunk.
 //! Stalled rounds escalate:
 //!
-//! 1. The downtime limit doubles up to [`SHORT_DOWNTIME`], which hurts a guest less than throttling.
+//! 1. The downtime limit doubles up to [`SHORT_DOWNTIME_THRESHOLD`], which hurts a guest less than throttling.
 //! 2. QEMU throttles the vCPUs step by step (auto-converge).
 //! 3. Once throttling is exhausted, the downtime limit doubles up to its maximum.
 //! 4. The migration is aborted.
@@ -19,7 +19,7 @@ pub(super) const THROTTLE_STEPS: (u64, u64) = (30, 20);
 /// QEMU throttles no further than this.
 const MAX_THROTTLE: u64 = 99;
 /// The downtime that is allowed before throttling is exhausted.
-const SHORT_DOWNTIME: Duration = Duration::from_millis(320);
+const SHORT_DOWNTIME_THRESHOLD: Duration = Duration::from_millis(320);
 /// The minimum length of a round. QEMU measures the dirty rate no more often.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// Stalled rounds without a throttling step after which none is expected. QEMU takes one in every second pass.
@@ -111,7 +111,7 @@ impl Convergence {
         self.round_start = now;
         self.stalled = if now.throttle > start.throttle { 0 } else { self.stalled + 1 };
         self.throttled |= now.throttle >= MAX_THROTTLE || self.stalled >= THROTTLE_ROUNDS;
-        let allowed = if self.throttled { self.max_downtime } else { self.max_downtime.min(SHORT_DOWNTIME) };
+        let allowed = if self.throttled { self.max_downtime } else { self.max_downtime.min(SHORT_DOWNTIME_THRESHOLD) };
         if self.downtime < allowed {
             self.downtime = allowed.min(self.downtime.saturating_mul(2));
             self.stalled = 0;

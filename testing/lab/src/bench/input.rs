@@ -22,7 +22,7 @@ use crate::output::{print_line, write_json};
 use crate::{Api, Config, Lab, Node, Output, Part};
 
 /// A request is repeated until the daemon has used this much CPU time, because the kernel counts in 10 ms ticks.
-const MEASURED_CPU: Duration = Duration::from_millis(500);
+const MIN_CPU_DURATION: Duration = Duration::from_millis(500);
 
 /// Peak memory is the median of this many runs, each in a new daemon.
 const MEMORY_RUNS: usize = 3;
@@ -97,7 +97,7 @@ fn measure(node: &Node, kind: &Kind, size: usize) -> anyhow::Result<Row> {
     (kind.send)(node, size, sent)?;
     loop {
         let cpu = node.usage_of(&Part::Daemon)?.cpu - cpu_before;
-        if cpu >= MEASURED_CPU {
+        if cpu >= MIN_CPU_DURATION {
             ensure!(node.daemon_pid()? == Some(pid), "the daemon was replaced");
             let cpu_ms = cpu.as_secs_f64() * 1000.0 / sent as f64;
             return Ok(Row { input: kind.name, size, cpu_ms, peak_kib: peaks_kib[MEMORY_RUNS / 2], peaks_kib });
