@@ -5,6 +5,7 @@
 //! `cardume instance …` is equivalent.
 
 mod daemon;
+mod doctor;
 #[cfg(test)]
 mod frozen;
 mod guard;
@@ -33,6 +34,7 @@ struct Cardume {
 
 const EXAMPLES: &str = "Examples:
   cardume guard --state-dir /var/lib/cardume    run this node's guard and daemon (systemd does this)
+  cardume doctor node02 cluster01               check this machine, and that these names resolve
   gnt-cluster init cluster01                    create a cluster with this node as master
   gnt-node add node02                           add a node; prints the command to run on it
   gnt-instance add --help                       how to create a virtual machine
@@ -49,6 +51,11 @@ enum Command {
     Guard(guard::GuardArgs),
     /// Evacuate this node because its machine is shutting down. The init system runs this before it stops the guard.
     PrepareShutdown(shutdown::ShutdownArgs),
+    /// Check this machine before it creates or joins a cluster: KVM, bridge, names, ports, clock and fsync latency.
+    ///
+    /// It needs no daemon and changes nothing. Each warning or error is followed by its remedy. The exit code is 1 if
+    /// there is an error, otherwise 0.
+    Doctor(doctor::DoctorArgs),
     /// Run a test cluster on this machine, in network namespaces, and inject faults into it.
     Lab,
     /// Benchmark commands, migration, disks and failover on a temporary lab.
@@ -128,6 +135,7 @@ pub fn main() -> ExitCode {
         Command::Daemon(args) => report(daemon::run(args)),
         Command::Guard(args) => report(guard::run(args)),
         Command::PrepareShutdown(args) => report(shutdown::run(args)),
+        Command::Doctor(args) => report(doctor::run(args)),
         Command::Lab | Command::Bench | Command::Sim => report(lab::exec(&args)),
         Command::RapiUser(args) => report(rapi_user::run(args)),
         Command::DrbdFence { socket, disk } => ExitCode::from(drbd::ask(&socket, &disk)),

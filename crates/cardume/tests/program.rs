@@ -1,4 +1,4 @@
-//! A smoke test of the binary. Cargo builds a package's binaries only for its integration tests, so the lab's tests
+//! Tests of the binary alone. Cargo builds a package's binaries only for its integration tests, so the lab's tests
 //! need this file.
 
 #[test]
@@ -6,4 +6,47 @@ fn the_binary_prints_its_version() {
     let output = std::process::Command::new(env!("CARGO_BIN_EXE_cardume")).arg("--version").output().unwrap();
     let stdout = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success() && stdout.contains(env!("CARGO_PKG_VERSION")), "{stdout}");
+}
+
+#[test]
+fn doctor_finds_a_missing_bridge_a_loopback_host_name_and_a_taken_port() {
+    use nix::sched::{CloneFlags, unshare};
+
+    // These namespaces belong to this thread and its children.
+    unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWUTS).unwrap();
+    nix::unistd::sethostname("node01").unwrap();
+    let _taken = std::net::TcpListener::bind(("0.0.0.0", protocol::wire::NODE_PORT)).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("hosts"), "127.0.1.1 node01\n10.0.0.6 node02\n").unwrap();
+    // An empty /dev has no KVM, whose probe can take seconds.
+    let script = r#"mount --bind hosts /etc/hosts && mount -t tmpfs none /dev && exec "$@""#;
+    let doctor = |options: &[&str]| {
+        let output = std::process::Command::new("unshare")
+            .args(["--mount", "--propagation=private", "sh", "-c", script, "sh", env!("CARGO_BIN_EXE_cardume")])
+            .args(["doctor", "--state-dir=state", "node02"])
+            .args(options)
+            .current_dir(dir.path())
+            .output()
+            .unwrap();
+        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+
+    let text = doctor(&[]);
+    for line in [
+        "warning  kvm     guests will be emulated",
+        "error    bridge  there is no bridge br0",
+        "error    host    the host name node01 resolves to the loopback address 127.0.1.1",
+        "ok       name    node02 is 10.0.0.6",
+        "error    ports   can't listen on 5081",
+        "This machine is not ready.",
+    ] {
+        assert!(text.contains(line), "no '{line}' in:\n{text}");
+    }
+    let report: serde_json::Value = serde_json::from_str(&doctor(&["--witness", "--json"])).unwrap();
+    let checks: Vec<&str> =
+        report["checks"].as_array().unwrap().iter().map(|it| it["check"].as_str().unwrap()).collect();
+    assert_eq!(checks, ["host", "name", "ports", "clock", "fsync"]);
+    assert_eq!(report["status"], "error");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "a file was left behind");
 }

@@ -29,6 +29,11 @@ pub struct Bootstrap {
     pub keys: (KeySet, model::Keys),
 }
 
+/// Returns whether other machines could reach a node or the master IP at this address.
+pub fn is_usable_address(address: Ipv4Addr) -> bool {
+    !(address.is_loopback() || address.is_unspecified() || address.is_multicast() || address.is_broadcast())
+}
+
 /// Validates the request and prepares the new cluster, without changing anything.
 pub async fn prepare(config: &Config, init: &Init) -> Result<Bootstrap, Failure> {
     let refused = |text: String| Failure::refused(ErrorCode::WrongInput, text);
@@ -45,7 +50,7 @@ pub async fn prepare(config: &Config, init: &Init) -> Result<Bootstrap, Failure>
             "This host's name ('{host}') resolves to the loopback address {own}; give it its real address in /etc/hosts"
         )));
     }
-    if address.is_loopback() || address.is_unspecified() || address.is_multicast() || address.is_broadcast() {
+    if !is_usable_address(address) {
         let text = format!("The cluster name '{name}' resolves to {address}, which can't be used as the master IP");
         return Err(environment(text));
     }

@@ -102,7 +102,8 @@ pub async fn time_fsync(member: &Member) -> Result<u64, String> {
     Ok(fastest.as_micros() as u64)
 }
 
-fn fastest_fsync(path: &Path) -> io::Result<Duration> {
+/// Returns the shortest of a few synchronous writes to a file, which the caller must remove.
+pub fn fastest_fsync(path: &Path) -> io::Result<Duration> {
     let mut file = std::fs::File::create(path)?;
     let mut fastest = Duration::MAX;
     for _ in 0..SAMPLES {

@@ -9,7 +9,7 @@ mod server;
 mod voting;
 
 pub(crate) use failure_detector::FailureDetector;
-pub use length::{FSYNC_PATH, time_fsync, watch_lease_duration};
+pub use length::{FSYNC_PATH, fastest_fsync, time_fsync, watch_lease_duration};
 pub(crate) use server::{Inbox, LeaseServer};
 pub(crate) use voting::Voting;
 

@@ -1,0 +1,120 @@
+//! Inspects this machine. Nothing is changed, and no other host is contacted except by the system's resolver.
+
+use std::io;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use hypervisor::{Accelerator, AcceleratorKind, Xen};
+use network::{Netlink, address, bridge, link};
+use nix::libc;
+use protocol::wire::{API_PORT, MIRROR_PORT, NODE_PORT};
+
+use super::DoctorArgs;
+
+/// What was found. An `Err` has the reason why something could not be inspected.
+pub struct Facts {
+    /// `None` on a witness.
+    pub accelerator: Option<Accelerator>,
+    /// The bridge's name and state, which is `Ok(None)` if it does not exist. `None` on a witness.
+    pub bridge: Option<(String, Result<Option<Bridge>, String>)>,
+    pub host: Name,
+    /// Whether an interface of this machine has the address of `host`.
+    pub has_host_address: bool,
+    pub names: Vec<Name>,
+    /// The daemon's ports that can't be bound, with the reason. `None` if this node's own daemon is serving them.
+    pub unavailable_ports: Option<Vec<(u16, String)>>,
+    pub clock_is_synchronised: bool,
+    pub fsync: Result<Duration, String>,
+    /// The cluster's lease on a member, otherwise the default.
+    pub lease_ms: u32,
+}
+
+/// A name and what it resolves to.
+pub struct Name {
+    pub name: String,
+    pub address: Result<Ipv4Addr, String>,
+}
+
+/// The state of an existing bridge.
+pub struct Bridge {
+    pub is_up: bool,
+    pub stp_delay: Option<Duration>,
+    pub addresses: Vec<Ipv4Addr>,
+}
+
+/// Inspects the machine. It blocks its thread for up to a few seconds.
+pub async fn gather(args: &DoctorArgs) -> anyhow::Result<Facts> {
+    let host_name = nix::unistd::gethostname().context("can't determine this machine's host name")?;
+    let host = resolve(&host_name.to_string_lossy()).await;
+    let mut names = Vec::new();
+    for name in &args.names {
+        names.push(resolve(name).await);
+    }
+    let bridge = match args.witness {
+        true => None,
+        false => Some(inspect_bridge(&args.bridge).await.map_err(|error| protocol::chain(&error))),
+    };
+    // A daemon opens its ports only while its node is a member.
+    let is_serving = guard::files::identity_dir(&args.state_dir).exists()
+        && UnixStream::connect(cli::client::Client::local().socket()).is_ok();
+    let bind_error = |port: u16| TcpListener::bind((args.listen, port)).err().map(|error| (port, error.to_string()));
+    let ports = [API_PORT, NODE_PORT, MIRROR_PORT];
+    let dir = args.state_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
+    Ok(Facts {
+        accelerator: (!args.witness).then(accelerator),
+        bridge: bridge.map(|found| (args.bridge.clone(), found)),
+        has_host_address: host.address.as_ref().is_ok_and(|own| UdpSocket::bind((*own, 0)).is_ok()),
+        host,
+        names,
+        unavailable_ports: (!is_serving).then(|| ports.into_iter().filter_map(bind_error).collect()),
+        clock_is_synchronised: clock_is_synchronised(),
+        fsync: measure_fsync(dir).map_err(|error| format!("can't write in {}: {error}", dir.display())),
+        lease_ms: guard::files::saved_lease_ms(&args.state_dir),
+    })
+}
+
+async fn resolve(name: &str) -> Name {
+    Name { name: name.to_owned(), address: master::resolve(name).await }
+}
+
+fn accelerator() -> Accelerator {
+    match Xen::is_dom0() {
+        true => Accelerator { kind: AcceleratorKind::Xen, why: "not needed in a Xen dom0".into() },
+        false => hypervisor::accel::probe(),
+    }
+}
+
+async fn inspect_bridge(name: &str) -> Result<Option<Bridge>, network::Error> {
+    let net = Netlink::open()?;
+    if !bridge::exists(&net, name).await? {
+        return Ok(None);
+    }
+    Ok(Some(Bridge {
+        is_up: link::is_up(&net, name).await?,
+        stp_delay: bridge::stp_delay(&net, name).await?,
+        addresses: address::list(&net, name).await?.into_iter().map(|(ip, _)| ip).collect(),
+    }))
+}
+
+/// Returns whether an NTP client has told the kernel that the clock is synchronised.
+#[allow(unsafe_code)] // adjtimex has no safe wrapper in nix.
+fn clock_is_synchronised() -> bool {
+    // SAFETY: `timex` consists of integers, so all zeroes are valid. With `modes` zero, the call only fills it in.
+    let state = unsafe {
+        let mut timex: libc::timex = std::mem::zeroed();
+        libc::adjtimex(&raw mut timex)
+    };
+    state >= 0 && state != libc::TIME_ERROR
+}
+
+fn measure_fsync(dir: &Path) -> io::Result<Duration> {
+    let path = dir.join(format!(".cardume-doctor-{}", std::process::id()));
+    // Never overwrite or remove an existing file.
+    std::fs::File::create_new(&path)?;
+    let fastest = master::leases::fastest_fsync(&path);
+    std::fs::remove_file(&path)?;
+    fastest
+}
