@@ -67,3 +67,25 @@ fn starts_and_migrations_stay_within_the_setting() {
     assert_eq!(at_once(&lab, |name| on(name, "OP_INSTANCE_MIGRATE")), 2);
     lab.check();
 }
+
+#[test]
+fn a_real_guest_with_tiny_memory_gets_a_warning_that_names_the_unit() {
+    for (hypervisor, mib, warnings) in [("kvm", 2, 1), ("kvm", 15, 1), ("kvm", 16, 0), ("fake", 2, 0)] {
+        let lab = lab();
+        lab.change_cluster(|cluster| cluster.hypervisors = vec![hypervisor.into()]);
+        let count = |op: Opcode| {
+            let lines = lab.lines(lab.run_to_success(op));
+            lines.iter().filter(|line| line.contains("WARNING") && line.contains(&format!("memory={mib}g vm1"))).count()
+        };
+        let modify = |beparams: serde_json::Value| -> Opcode {
+            let op = json!({"OP_ID": "OP_INSTANCE_SET_PARAMS", "instance_name": "vm1", "beparams": beparams});
+            serde_json::from_value(op).unwrap()
+        };
+        let mut create = InstanceCreate { start: false, ..mirrored("vm1") };
+        create.beparams.insert("memory".into(), ParamValue::Int(mib));
+        assert_eq!(count(Opcode::InstanceCreate(Box::new(create))), warnings, "{hypervisor} {mib}");
+        assert_eq!(count(modify(json!({"vcpus": 2}))), 0, "{hypervisor} {mib}");
+        assert_eq!(count(modify(json!({"memory": 128}))), 0, "{hypervisor} {mib}");
+        assert_eq!(count(modify(json!({"memory": mib}))), warnings, "{hypervisor} {mib}");
+    }
+}

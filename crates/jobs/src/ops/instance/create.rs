@@ -28,6 +28,9 @@ use crate::ops::{find_node, group, preview_command, wrong_input, wrong_state};
 /// Maximum number of disks of an instance (Ganeti's limit).
 pub const MAX_DISKS: usize = 16;
 
+/// Memory below which no real guest boots, so that the size probably lacks its unit.
+const MIN_PLAUSIBLE_MEMORY_MIB: i64 = 16;
+
 /// Name of the step that records why the creation was aborted. A new master that finds it continues the rollback.
 const ABORT_STEP: &str = "given-up";
 
@@ -269,6 +272,7 @@ async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
     // Also catches what the state machine would reject, such as an address in use.
     preview_command(ctx, &state, Command::AddInstance(Box::new(instance.clone()))).map_err(Failure::from)?;
     fit::pin(ctx, &state, &mut instance).await?;
+    warn_of_tiny_memory(ctx, &state, &instance).await?;
     check_nodes(ctx, &state, &instance, op.start).await?;
     if !op.ignore_ipolicy {
         policy::check(&state, None, &instance)?;
@@ -467,6 +471,20 @@ pub fn check_memory_bounds(filled: &Params) -> Result<(), Failure> {
         return Err(wrong_input("An instance needs at least one virtual CPU"));
     }
     Ok(())
+}
+
+/// Warns if a real guest has so little memory that GiB were probably meant.
+pub async fn warn_of_tiny_memory(ctx: &Context, state: &State, instance: &Instance) -> Result<(), Halt> {
+    let mib = state.filled_beparams(&instance.beparams).get("maxmem").and_then(ParamValue::as_int).unwrap_or(0);
+    if instance.hypervisor == "fake" || mib >= MIN_PLAUSIBLE_MEMORY_MIB {
+        return Ok(());
+    }
+    let name = &instance.name;
+    ctx.warn(format!(
+        "Instance '{name}' gets only {mib} MiB of memory, because a number without a unit is in MiB. For {mib} GiB, \
+         run 'cardume instance modify -B memory={mib}g {name}'"
+    ))
+    .await
 }
 
 /// Fails if a node lacks space for the instance or could not run it.

@@ -14,7 +14,7 @@ use protocol::{ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::create::check_memory_bounds;
+use super::create::{check_memory_bounds, warn_of_tiny_memory};
 use super::nics::{checked_ip, checked_mac, nic_network, nic_params, plan_nics};
 use super::{current_run, find, hotplug};
 use crate::CallError;
@@ -144,6 +144,9 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
     let mut next = Instance { beparams: after, ..instance.clone() };
     overlay(&mut next.hvparams, &hvparams);
     check_running(&state, &next, op)?;
+    if beparams.contains_key("maxmem") {
+        warn_of_tiny_memory(ctx, &state, &next).await?;
+    }
     summary.extend(op.runtime_mem.map(|mib| ("runtime_memory".to_owned(), mib.to_string())));
     for (prefix, changes) in [("hv", &op.hvparams), ("be", &op.beparams), ("os", &op.osparams)] {
         summary.extend(describe_changes(prefix, changes));
