@@ -5,18 +5,20 @@ use regex::Regex;
 use crate::docs::text_files;
 
 /// Words that stood for a term of the field, with that term.
-const BANNED: [(&str, &str); 14] = [
+const BANNED: [(&str, &str); 16] = [
     ("anew", "again"),
-    ("condemn|condemned|pardon|pardoned", "expire"),
+    ("carry out", "execute"),
+    ("condemn", "expire"),
     ("desk", "lease server"),
-    ("folders?", "directory"),
+    ("folder", "directory"),
     ("hardware address", "MAC address"),
-    ("keeper|minder", "replica manager"),
-    ("carry out|carries out", "execute"),
+    ("keeper", "replica manager"),
+    ("minder", "replica task"),
     ("office", "master term"),
+    ("pardon", "cancel the expiry"),
     ("patience", "timeout"),
-    ("processors?", "CPU"),
-    ("stands? still", "paused"),
+    ("processor", "CPU"),
+    ("stand still", "paused"),
     ("surely off", "fenced"),
     ("unless given", "default"),
     ("vigil", "monitor"),
@@ -32,13 +34,16 @@ fn names_comments_and_the_manual_have_no_banned_words() {
     // Released names keep their spelling, in string literals and code spans.
     let quoted = Regex::new(r#""([^"\\]|\\.)*"|`[^`]*`"#).unwrap();
     let word_boundary = Regex::new("([a-z])([A-Z])|_").unwrap();
-    let banned = BANNED.map(|(words, term)| (Regex::new(&format!(r"\b({words})\b")).unwrap(), term));
     let mut found = Vec::new();
     for (path, text) in sources(&[".rs", ".md"]) {
-        let text: Vec<_> = text.lines().map(|line| quoted.replace_all(line, "")).collect();
-        let text = word_boundary.replace_all(&text.join("\n"), "$1 $2").to_lowercase();
-        for (words, term) in &banned {
-            found.extend(words.find(&text).map(|word| format!("{path}: write '{term}' for '{}'", word.as_str())));
+        // A regular expression over the whole tree is slow in a debug build.
+        let lowercase = text.to_ascii_lowercase().replace('_', " ");
+        for (word, term) in BANNED.into_iter().filter(|(word, _)| lowercase.contains(word)) {
+            let unquoted: Vec<_> = text.lines().map(|line| quoted.replace_all(line, "")).collect();
+            let words = word_boundary.replace_all(&unquoted.join("\n"), "$1 $2").to_lowercase();
+            if Regex::new(&format!(r"\b{word}(s|ed)?\b")).unwrap().is_match(&words) {
+                found.push(format!("{path}: write '{term}' for '{word}'"));
+            }
         }
     }
     assert!(found.is_empty(), "{found:#?}");
