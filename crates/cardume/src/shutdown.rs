@@ -65,7 +65,7 @@ async fn prepare(config: &agent::Config, timeout: u32, shutdown_timeout: u32) ->
     let mut last_seen = tokio::time::Instant::now();
     loop {
         match client.call(&Request::PrepareShutdown { timeout, shutdown_timeout }).await {
-            Err(CallError::Lost(_)) => last_seen = tokio::time::Instant::now(),
+            Err(CallError::Lost { .. }) => last_seen = tokio::time::Instant::now(),
             Err(CallError::NoDaemon { .. }) if last_seen.elapsed() < DAEMON_TIMEOUT => {}
             Err(CallError::NoDaemon { .. }) => {
                 tracing::warn!("the daemon is not running; stopping the guests without it");

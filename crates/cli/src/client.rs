@@ -54,9 +54,15 @@ pub enum CallError {
     /// The connection broke, so the outcome of the request is unknown.
     #[error(
         "The connection to the Cardume daemon broke before it replied. The request may have been executed; check with \
-         'gnt-job list'"
+         'gnt-job list'{}",
+        why.as_ref().map(|why| format!(". The daemon stopped with a fatal error ({why})")).unwrap_or_default()
     )]
-    Lost(#[source] Box<dyn std::error::Error + Send + Sync>),
+    Lost {
+        /// The connection error.
+        source: hyper::Error,
+        /// The daemon's fatal error, if it recorded one.
+        why: Option<String>,
+    },
     /// The daemon returned an error.
     #[error(transparent)]
     Refused(Failure),
@@ -69,7 +75,7 @@ impl CallError {
     /// Returns whether a retry may succeed: the daemon is restarting, or the cluster temporarily has no master.
     pub fn is_transient(&self) -> bool {
         match self {
-            CallError::NoDaemon { .. } | CallError::Lost(_) => true,
+            CallError::NoDaemon { .. } | CallError::Lost { .. } => true,
             CallError::Refused(failure) => matches!(failure.kind, FailureKind::NoMaster | FailureKind::InDoubt),
             CallError::Permission { .. } | CallError::Reply(_) => false,
         }
@@ -110,7 +116,7 @@ impl Client {
             .map_err(|error| CallError::Reply(error.to_string()))?;
         let response = self.send(request).await?;
         let status = response.status();
-        let body = response.into_body().collect().await.map_err(lost)?.to_bytes();
+        let body = response.into_body().collect().await.map_err(|error| self.lost(error))?.to_bytes();
         reply(status, &body)
     }
 
@@ -136,10 +142,10 @@ impl Client {
             .map_err(|error| CallError::Reply(error.to_string()))?;
         let response = self.send(request).await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            return Ok(TokioIo::new(hyper::upgrade::on(response).await.map_err(lost)?));
+            return Ok(TokioIo::new(hyper::upgrade::on(response).await.map_err(|error| self.lost(error))?));
         }
         let status = response.status();
-        let body = response.into_body().collect().await.map_err(lost)?.to_bytes();
+        let body = response.into_body().collect().await.map_err(|error| self.lost(error))?.to_bytes();
         reply::<serde_json::Value>(status, &body)?;
         Err(CallError::Reply("no console was opened".into()))
     }
@@ -152,16 +158,24 @@ impl Client {
             let socket = self.socket.clone();
             match source.kind() {
                 io::ErrorKind::PermissionDenied => CallError::Permission { socket, source },
-                _ => {
-                    let words = std::fs::read_to_string(socket.with_file_name(FATAL_ERROR_FILE)).ok();
-                    CallError::NoDaemon { socket, source, why: words.map(|words| words.trim().to_owned()) }
-                }
+                _ => CallError::NoDaemon { socket, source, why: self.fatal_error() },
             }
         })?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(lost)?;
+        let (mut sender, connection) =
+            http1::handshake(TokioIo::new(stream)).await.map_err(|error| self.lost(error))?;
         // Ends with the response's body or the upgraded stream; an error on it is seen there.
         tokio::spawn(connection.with_upgrades());
-        sender.send_request(request).await.map_err(lost)
+        sender.send_request(request).await.map_err(|error| self.lost(error))
+    }
+
+    fn lost(&self, source: hyper::Error) -> CallError {
+        CallError::Lost { source, why: self.fatal_error() }
+    }
+
+    /// Returns the fatal error that a daemon records before it closes its connections.
+    fn fatal_error(&self) -> Option<String> {
+        let text = std::fs::read_to_string(self.socket.with_file_name(FATAL_ERROR_FILE)).ok()?;
+        Some(text.trim().to_owned())
     }
 }
 
@@ -170,10 +184,6 @@ fn no_daemon(source: &io::Error, why: Option<&str>) -> String {
         None => format!("({source}); start it with 'systemctl start cardume'"),
         Some(why) => format!("because it stopped with a fatal error ({why}). The guard restarts it every few seconds"),
     }
-}
-
-fn lost(error: hyper::Error) -> CallError {
-    CallError::Lost(error.into())
 }
 
 fn reply<T: DeserializeOwned>(status: StatusCode, body: &[u8]) -> Result<T, CallError> {
@@ -195,6 +205,20 @@ fn escape(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_request_that_a_failing_daemon_drops_reports_the_fatal_error() {
+        let dir = tempfile::tempdir().unwrap();
+        let client = Client::new(dir.path().join("api.sock"));
+        let listener = tokio::net::UnixListener::bind(client.socket()).unwrap();
+        let daemon = async {
+            let _connection = listener.accept().await.unwrap();
+            std::fs::write(dir.path().join(FATAL_ERROR_FILE), "No space left on device\n").unwrap();
+        };
+        let (outcome, ()) = tokio::join!(client.call::<()>(&Request::Status), daemon);
+        let text = outcome.unwrap_err().to_string();
+        assert!(text.contains("may have been executed") && text.ends_with("(No space left on device)"), "{text}");
+    }
 
     #[test]
     fn names_are_escaped_in_paths() {
