@@ -20,6 +20,7 @@ use crate::state::State;
 /// | 2 | [`State::level`]; members must state their level; store format 2; [`HistoryEvent::StateRepaired`] |
 /// | 3 | exemptions; planned leaves and maintenance; changes of the lease and of addresses; promised memory; see `docs/operating/upgrade.md` |
 /// | 4 | encrypted secrets; authenticated entries; users and API tokens; a state that is bounded in bytes |
+/// | 5 | the image library; cloud-init; the guest agent; UEFI variables and TPMs; `USER_down`; more virtual hardware |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Level(pub u32);
@@ -31,8 +32,10 @@ impl Level {
     pub const THIRD: Self = Self(3);
     /// The level of version 0.4.0.
     pub const FOURTH: Self = Self(4);
+    /// The level of version 0.5.0.
+    pub const FIFTH: Self = Self(5);
     /// The highest level that this build supports.
-    pub const MAX: Self = Self::FOURTH;
+    pub const MAX: Self = Self::FIFTH;
 
     /// For `skip_serializing_if`: at the first level a state is written exactly as the first release wrote it.
     pub(crate) fn is_first(&self) -> bool {
