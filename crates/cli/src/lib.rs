@@ -28,6 +28,7 @@ mod follow;
 mod fuzz;
 mod group;
 mod ha;
+mod image;
 mod instance;
 mod job;
 mod join;

@@ -8,12 +8,12 @@ use model::{DiskAccess, DiskTemplate, ParamValue, Params};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{shutdown_timeout, yes};
+use super::{ImageSource, shutdown_timeout, yes};
 
 /// A disk to create.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskRequest {
-    /// Size in MiB; not needed for an adopted volume.
+    /// Size in MiB; not needed for an adopted volume or with an image.
     #[serde(default)]
     pub size: u64,
     /// Whether the guest may write.
@@ -27,6 +27,9 @@ pub struct DiskRequest {
     /// Existing logical volume to adopt as this disk, with its data and size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopt: Option<String>,
+    /// Image to write to the disk. No OS is installed on an instance that has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<ImageSource>,
 }
 
 /// A NIC to create or modify.

@@ -89,8 +89,13 @@ fn apply(
                 let template = next.disk_template;
                 return Err(wrong_input(format!("'vg' is for disks of the template plain, not {template}")));
             }
-            let request =
-                DiskRequest { size, mode: new.mode.unwrap_or_default(), name, vg: new.vg.clone(), adopt: None };
+            let request = DiskRequest {
+                size,
+                mode: new.mode.unwrap_or_default(),
+                name,
+                vg: new.vg.clone(),
+                ..DiskRequest::default()
+            };
             let disk = new_disk(ctx, state, next.disk_template, &nodes_of(next), &request);
             summary.push((format!("disk/{index}"), format!("add:size={size},mode={}", mode(disk.access))));
             next.disks.insert(index, disk);

@@ -1,28 +1,25 @@
-//! `OP_INSTANCE_CREATE`. It either creates a complete instance, or rolls back and reports why.
+//! The checks of `OP_INSTANCE_CREATE`, which turn the request into the instance to create.
 
 use std::collections::BTreeSet;
 
 use model::private_params::OsScope;
 use model::{
-    AdminState, Command, Disk, DiskId, DiskTemplate, Instance, InstanceChange, InstanceId, Nic, NodeId, ParamValue,
-    Params, Provision, State, Timestamp, params,
+    AdminState, Command, Disk, DiskId, DiskTemplate, Instance, InstanceId, Nic, NodeId, ParamValue, Params, Provision,
+    State, Timestamp, params,
 };
 use placement::{Demand, Purpose};
-use protocol::agent::{DiskRef, OsScript, calls};
-use protocol::format::{Units, size};
+use protocol::agent::calls;
 use protocol::op::{CreateMode, DiskRequest, InstanceCreate};
 use protocol::{ErrorCode, Failure};
-use serde_json::Value;
 
-use super::nics::plan_nics;
-use super::{find_id, start};
+use super::adopts;
 use crate::context::{Context, Halt};
-use crate::ops::backup::{self, Exported};
 use crate::ops::cluster::paths;
 use crate::ops::common::fit::{self, Role};
 use crate::ops::common::place::{self, Need};
-use crate::ops::common::spec::{disks, spec};
-use crate::ops::common::{attachment, mirrors, policy, private, scripts};
+use crate::ops::common::spec::spec;
+use crate::ops::common::{mirrors, policy, private};
+use crate::ops::instance::nics::plan_nics;
 use crate::ops::{find_node, group, preview_command, wrong_input, wrong_state};
 
 /// Maximum number of disks of an instance (Ganeti's limit).
@@ -31,167 +28,9 @@ pub const MAX_DISKS: usize = 16;
 /// Memory below which no real guest boots, so that the size probably lacks its unit.
 const MIN_PLAUSIBLE_MEMORY_MIB: i64 = 16;
 
-/// Name of the step that records why the creation was aborted. A new master that finds it continues the rollback.
-const ABORT_STEP: &str = "given-up";
-
-/// Name of the step that records the planned instance.
-const PLAN: &str = "check";
-
-pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Value, Halt> {
-    let source = match op.mode {
-        CreateMode::Create => None,
-        CreateMode::Import => Some(ctx.step("source", || backup::source(ctx, &op)).await?),
-    };
-    let op = match &source {
-        Some((_, exported)) => backup::fill_from_export(&ctx.state(), &op, exported)?,
-        None if op.no_install && op.start => {
-            ctx.log(" - INFO: No-installation mode selected, disabling startup").await?;
-            InstanceCreate { start: false, ..op }
-        }
-        None => op,
-    };
-    let instance = ctx.step(PLAN, || check(ctx, &op)).await?;
-    let failure = match ctx.recorded::<Failure>(ABORT_STEP)? {
-        Some(failure) => Some(failure),
-        None => match build(ctx, &op, &instance, source.as_ref()).await {
-            Err(Halt::Failed(failure)) => Some(ctx.step(ABORT_STEP, || async { Ok(failure) }).await?),
-            outcome => outcome.map(|()| None)?,
-        },
-    };
-    if let Some(failure) = failure {
-        if let Some((node, exported)) = &source {
-            backup::clear(ctx, &instance, *node, exported).await?;
-        }
-        return undo(ctx, &op, &instance, failure).await;
-    }
-    if op.start {
-        ctx.log("* starting instance...").await?;
-        start(ctx, instance.id, &Params::new(), &Params::new(), false).await?;
-    }
-    let state = ctx.state();
-    Ok(mirrors::nodes_of(&instance).into_iter().map(|id| state.node_name(id)).collect())
-}
-
-/// Returns the planned instance, once it is recorded.
-pub fn planned(ctx: &Context) -> Result<Option<Instance>, Halt> {
-    ctx.recorded(PLAN)
-}
-
-/// Returns the disks to create or roll back, each with the volume that it adopts, if any.
-fn new_disks(state: &State, op: &InstanceCreate, instance: &Instance) -> Vec<DiskRef> {
-    let adopted = |index: usize| op.disks.get(index).and_then(|disk| disk.adopt.clone());
-    disks(state, instance).into_iter().map(|disk| DiskRef { adopt: adopted(disk.index), ..disk }).collect()
-}
-
-/// Returns whether any disk adopts an existing volume, in which case no OS is installed.
-fn adopts(op: &InstanceCreate) -> bool {
-    op.disks.iter().any(|disk| disk.adopt.is_some())
-}
-
-/// Returns the request with the sizes of adopted volumes filled in.
-async fn with_adopted_sizes(
-    ctx: &Context,
-    state: &State,
-    op: &InstanceCreate,
-    template: DiskTemplate,
-    node: NodeId,
-) -> Result<InstanceCreate, Halt> {
-    let mut op = op.clone();
-    if op.disks.iter().any(|disk| disk.adopt.is_some() || disk.vg.is_some()) && template != DiskTemplate::Plain {
-        return Err(wrong_input(format!("'vg' and 'adopt' are for disks of the template plain, not {template}")).into());
-    }
-    for disk in &mut op.disks {
-        let Some(name) = disk.adopt.clone() else { continue };
-        let Some(group) = disk.vg.clone().or_else(|| mirrors::volume_group(state, template)) else { continue };
-        disk.size = ctx.call(node, calls::MeasureVolume { volumes: format!("/dev/{group}"), name }).await?;
-    }
-    Ok(op)
-}
-
-/// Creates the disks, installs the OS and marks the instance ready.
-async fn build(
-    ctx: &Context,
-    op: &InstanceCreate,
-    instance: &Instance,
-    source: Option<&(NodeId, Exported)>,
-) -> Result<(), Halt> {
-    for (index, disk) in instance.disks.iter().enumerate() {
-        ctx.log(format!("* disk {index}, size {}", size(disk.size_mib as f64, Units::Human))).await?;
-    }
-    ctx.log("* creating instance disks...").await?;
-    for disk in new_disks(&ctx.state(), op, instance) {
-        for node in mirrors::holders(instance, &disk.disk) {
-            let name = format!("disk-{}-{node}", disk.index);
-            ctx.step(&name, || crate::ops::common::volumes::create(ctx, node, &disk)).await?;
-        }
-    }
-    ctx.log(format!("adding instance {} to cluster config", instance.name)).await?;
-    let mut private = match source {
-        Some((node, exported)) if !ctx.is_done("add") => backup::private_params(ctx, *node, exported).await?,
-        _ => Default::default(),
-    };
-    private.retain(|name, _| !instance.osparams.contains_key(name));
-    private.extend(op.osparams_private.clone());
-    let private = private::command(OsScope::Instance(instance.id), private::setting(&private));
-    let add = Command::AddInstance(Box::new(instance.clone()));
-    ctx.commit("add", std::iter::once(add).chain(private).collect()).await?;
-    // Reread the instance to get the addresses assigned from network pools.
-    let made = find_id(&ctx.state(), instance.id)?.clone();
-    let instance = &made;
-    ctx.log("adding disks to cluster config").await?;
-    if !op.no_install && !adopts(op) && instance.disk_template != DiskTemplate::Diskless {
-        scripts::run(ctx, instance, OsScript::Create).await?;
-    }
-    if let Some((node, exported)) = source {
-        backup::restore(ctx, instance, *node, exported).await?;
-    }
-    let change = InstanceChange {
-        provision: Some(Provision::Ready),
-        want: Some(if op.start { AdminState::Up } else { AdminState::Down }),
-        ..InstanceChange::default()
-    };
-    ctx.commit("ready", vec![Command::ModifyInstance { instance: instance.id, change: Box::new(change) }]).await?;
-    Ok(())
-}
-
-/// Rolls the creation back and returns `failure`.
-async fn undo(ctx: &Context, op: &InstanceCreate, instance: &Instance, failure: Failure) -> Result<Value, Halt> {
-    let run = ctx.state().instances.get(&instance.id).and_then(|instance| instance.run);
-    if run.is_some()
-        && let Err(halt) = attachment::detach(ctx, instance.id, run, true).await
-    {
-        let Halt::Failed(why) = halt else { return Err(halt) };
-        ctx.warn(format!("Could not detach the disks of '{}': {}", instance.name, why.text)).await?;
-    }
-    for disk in new_disks(&ctx.state(), op, instance) {
-        let index = disk.index;
-        for node in mirrors::holders(instance, &disk.disk) {
-            match ctx.call(node, calls::RemoveDisk(disk.clone())).await {
-                Err(Halt::Failed(why)) => {
-                    let name = ctx.state().node_name(node);
-                    ctx.warn(format!(
-                        "Could not remove disk {index} of '{}' on node '{name}': {}",
-                        instance.name, why.text
-                    ))
-                    .await?;
-                }
-                outcome => outcome?,
-            }
-        }
-    }
-    if ctx.state().instances.contains_key(&instance.id) {
-        // The disks hold nothing of value, so disown them even if they are still open.
-        let mut commands: Vec<Command> =
-            run.and_then(|run| attachment::disown(ctx, instance.id, run)).into_iter().collect();
-        commands.push(Command::RemoveInstance { instance: instance.id });
-        ctx.commit("undo", commands).await?;
-    }
-    Err(failure.into())
-}
-
 /// Validates the request before anything is created. Returns the complete plan, so that a replay creates the same
 /// instance.
-async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
+pub(super) async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
     let state = ctx.state();
     let cluster = state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?;
     check_name(&op.instance_name)?;
@@ -290,6 +129,26 @@ async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
         }
     }
     Ok(instance)
+}
+
+/// Returns the request with the sizes of adopted volumes filled in.
+async fn with_adopted_sizes(
+    ctx: &Context,
+    state: &State,
+    op: &InstanceCreate,
+    template: DiskTemplate,
+    node: NodeId,
+) -> Result<InstanceCreate, Halt> {
+    let mut op = op.clone();
+    if op.disks.iter().any(|disk| disk.adopt.is_some() || disk.vg.is_some()) && template != DiskTemplate::Plain {
+        return Err(wrong_input(format!("'vg' and 'adopt' are for disks of the template plain, not {template}")).into());
+    }
+    for disk in &mut op.disks {
+        let Some(name) = disk.adopt.clone() else { continue };
+        let Some(group) = disk.vg.clone().or_else(|| mirrors::volume_group(state, template)) else { continue };
+        disk.size = ctx.call(node, calls::MeasureVolume { volumes: format!("/dev/{group}"), name }).await?;
+    }
+    Ok(op)
 }
 
 /// Fails if a template is not enabled or its storage is not configured.
