@@ -111,6 +111,29 @@ pub enum DiskAccess {
     Ro,
 }
 
+/// What a state disk stores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DiskRole {
+    /// The UEFI variables.
+    EfiVars,
+    /// The permanent state of the TPM.
+    TpmState,
+}
+
+impl DiskRole {
+    /// The size of every state disk.
+    pub const SIZE_MIB: u64 = 1;
+
+    /// Returns the name used in output and in the API.
+    pub fn name(self) -> &'static str {
+        match self {
+            DiskRole::EfiVars => "efi_vars",
+            DiskRole::TpmState => "tpm_state",
+        }
+    }
+}
+
 /// A virtual disk.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Disk {
@@ -130,6 +153,9 @@ pub struct Disk {
     /// Its volume group, if that is not the cluster's.
     #[serde(default)]
     pub volume_group: Option<String>,
+    /// Set for a state disk, which the guest does not see as a disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<DiskRole>,
 }
 
 impl Disk {
@@ -218,7 +244,7 @@ pub struct Instance {
     pub osparams: Params,
     /// How its disks are stored.
     pub disk_template: DiskTemplate,
-    /// Its disks, in the order in which the guest sees them.
+    /// Its disks, in the order in which the guest sees them, followed by its [state disks](Disk::role).
     pub disks: Vec<Disk>,
     /// Its NICs, in the order in which the guest sees them.
     pub nics: Vec<Nic>,
@@ -234,6 +260,11 @@ pub struct Instance {
 }
 
 impl Instance {
+    /// The disks that the guest sees: all but the state disks.
+    pub fn guest_disks(&self) -> impl Iterator<Item = &Disk> {
+        self.disks.iter().filter(|disk| disk.role.is_none())
+    }
+
     /// The records of its mirrored disks.
     pub fn mirrors(&self) -> impl Iterator<Item = &Mirror> {
         self.disks.iter().filter_map(|disk| disk.mirror.as_ref())

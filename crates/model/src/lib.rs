@@ -57,8 +57,8 @@ pub use history::{Evidence, History, HistoryEvent, Record};
 pub use ids::{DiskId, Generation, GroupId, InstanceId, JobId, NetworkId, NodeId, ReplicaId, RunId, Timestamp, Uuid};
 pub use incarnation::{ForkPoint, Incarnation};
 pub use instance::{
-    AdminState, Disk, DiskAccess, DiskTemplate, Instance, InstanceChange, NewStorage, Nic, NodeGeneration, Provision,
-    Standby,
+    AdminState, Disk, DiskAccess, DiskRole, DiskTemplate, Instance, InstanceChange, NewStorage, Nic, NodeGeneration,
+    Provision, Standby,
 };
 pub use job::{
     Job, JobChange, JobEnd, JobStatus, LogEntry, LogKind, MAX_QUEUED_JOBS, NewJob, Op, OpStatus, Step, StepDone,

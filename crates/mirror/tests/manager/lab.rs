@@ -487,6 +487,7 @@ fn instance(disk: &TestDisk, nodes: &[usize], mirror: Mirror, size_mib: u64) -> 
             ctime: Timestamp(0),
             mirror: Some(mirror),
             volume_group: None,
+            role: None,
         }],
         nics: Vec::new(),
         ctime: Timestamp(0),

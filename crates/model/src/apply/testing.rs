@@ -73,7 +73,16 @@ pub fn new_cluster() -> Cluster {
 
 /// Returns a writable disk.
 pub fn new_disk(id: DiskId, size_mib: u64, mirror: Option<Mirror>) -> Disk {
-    Disk { id, name: None, size_mib, access: DiskAccess::Rw, ctime: Timestamp(0), mirror, volume_group: None }
+    Disk {
+        id,
+        name: None,
+        size_mib,
+        access: DiskAccess::Rw,
+        ctime: Timestamp(0),
+        mirror,
+        volume_group: None,
+        role: None,
+    }
 }
 
 /// Returns an unowned KVM instance that should run, and has neither disks nor NICs.

@@ -29,6 +29,10 @@ pub const KVM: &[ParamDef] = &[
         "writeback: use the node's page cache for local disks",
     ),
     def("disk_type", Choice(&["paravirtual", "ide", "scsi-hd"]), "paravirtual", "emulated disk type"),
+    ParamDef {
+        since: Level::FIFTH,
+        ..def("firmware", Choice(&["bios", "uefi"]), "bios", "uefi: OVMF, with variables that are stored like a disk")
+    },
     def("initrd_path", Text, "", "initial RAM disk for kernel_path"),
     def("kernel_args", Text, "ro", "arguments for kernel_path"),
     def("kernel_path", Text, "", "kernel to boot, a file on the node; empty: boot from the disk"),
@@ -59,6 +63,10 @@ pub const KVM: &[ParamDef] = &[
     def("nic_type", Choice(&["paravirtual", "e1000", "rtl8139"]), "paravirtual", "emulated NIC model"),
     def("reboot_behavior", Choice(&["reboot", "exit"]), "reboot", "what happens when the guest reboots itself"),
     def("root_path", Text, "/dev/vda1", "root device given to kernel_path"),
+    ParamDef {
+        since: Level::FIFTH,
+        ..def("secure_boot", Bool, "false", "with firmware=uefi: boot only loaders signed by Microsoft or Debian")
+    },
     def("security_domain", Text, "", "name of the user for security_model=user"),
     def(
         "security_model",
@@ -67,7 +75,8 @@ pub const KVM: &[ParamDef] = &[
         "the unprivileged user of the sandboxed QEMU; none: one user for all guests; pool: a free id from --uid-pool",
     ),
     def("serial_console", Bool, "true", "the guest has a serial console; gnt-instance console needs it"),
-    def("uefi_firmware_path", Text, "", "UEFI firmware to use instead of a BIOS: /usr/share/ovmf/OVMF.fd"),
+    ParamDef { since: Level::FIFTH, ..def("tpm", Bool, "false", "a TPM 2.0, whose state is stored like a disk") },
+    def("uefi_firmware_path", Text, "", "a firmware image to use instead of the BIOS; its variables are not saved"),
     def("usb_mouse", Choice(&["", "mouse", "tablet"]), "", "pointing device on USB; empty: a tablet with VNC"),
     LOCALTIME,
     def("vga", Choice(&["", "none", "std", "cirrus", "vmware"]), "", "graphics card; empty: std with VNC"),

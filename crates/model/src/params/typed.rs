@@ -68,6 +68,7 @@ choices! {
     DiskCache { Default = "default", None = "none", Writeback = "writeback" }
     DiskType { Paravirtual = "paravirtual", Ide = "ide", ScsiHd = "scsi-hd" }
     DomainType { Pv = "pv", Pvh = "pvh" }
+    Firmware { Bios = "bios", Uefi = "uefi" }
     FtWritten { Boot = "boot", Resume = "resume" }
     MigrationCaps { None = "", AutoConverge = "auto-converge" }
     NicType { Paravirtual = "paravirtual", E1000 = "e1000", Rtl8139 = "rtl8139" }
@@ -122,6 +123,7 @@ hv_params! {
     disk_cache: DiskCache,
     disk_type: DiskType,
     domain_type: DomainType,
+    firmware: Firmware,
     ft: bool,
     ft_interval: u64,
     ft_written: FtWritten,
@@ -141,9 +143,11 @@ hv_params! {
     pae: bool = true,
     reboot_behavior: OnReboot,
     root_path: Option<String>,
+    secure_boot: bool,
     security_domain: Option<String>,
     security_model: SecurityModel,
     serial_console: bool = true,
+    tpm: bool,
     tsc_mode: Option<String>,
     uefi_firmware_path: Option<String>,
     usb_mouse: Option<String>,

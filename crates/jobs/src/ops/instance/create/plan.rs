@@ -313,6 +313,7 @@ pub fn new_disk(ctx: &Context, state: &State, template: DiskTemplate, nodes: &[N
         ctime: ctx.now(),
         mirror: (template == DiskTemplate::Drbd).then(|| mirrors::new_mirror(ctx, state, nodes)),
         volume_group: request.vg.clone().or_else(|| mirrors::volume_group(state, template)),
+        role: None,
     }
 }
 
