@@ -99,6 +99,10 @@ pub struct InstanceCreate {
     #[schemars(with = "BTreeMap<String, String>")]
     #[arg(skip)]
     pub osparams_secret: PrivateParams,
+    /// Settings for cloud-init in the guest; default: none, or those of the export.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(skip)]
+    pub cloud_init: Option<super::CloudInitRequest>,
     /// Hypervisor; default: the cluster's.
     #[arg(skip)]
     pub hypervisor: Option<String>,
@@ -342,6 +346,10 @@ pub struct InstanceSetParams {
     #[schemars(with = "BTreeMap<String, Option<String>>")]
     #[arg(skip)]
     pub osparams_private: PrivateChanges,
+    /// Changes to the settings for cloud-init in the guest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(skip)]
+    pub cloud_init: Option<super::CloudInitRequest>,
     /// Changes to NICs.
     #[serde(default)]
     #[arg(skip)]

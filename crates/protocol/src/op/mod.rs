@@ -5,6 +5,7 @@
 //! `#[arg(skip)]` are positional arguments or have their own syntax, which the `cli` crate parses.
 
 mod backup;
+mod cloud_init;
 mod cluster;
 mod debug;
 mod definition;
@@ -23,6 +24,7 @@ mod table;
 mod tags;
 
 pub use backup::*;
+pub use cloud_init::*;
 pub use cluster::*;
 pub use debug::*;
 pub use definition::Definition;

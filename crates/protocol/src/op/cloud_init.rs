@@ -1,0 +1,29 @@
+//! The cloud-init settings in a request.
+
+use std::net::IpAddr;
+
+use model::Secret;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Settings for cloud-init in the guest. Omitted ones are unchanged, or take their defaults in a new instance.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct CloudInitRequest {
+    /// Whether the instance has cloud-init settings; default: `true`.
+    pub enabled: Option<bool>,
+    /// Users to create, with sudo and the SSH keys; default: the image's default user.
+    pub users: Option<Vec<String>>,
+    /// Public SSH keys, each a line of `authorized_keys`.
+    pub ssh_keys: Option<Vec<String>>,
+    /// User data in Base64; stored encrypted and never displayed. An empty string removes it.
+    #[schemars(with = "Option<String>")]
+    pub user_data: Option<Secret>,
+    /// Name servers for static addresses; default: the primary node's.
+    pub nameservers: Option<Vec<IpAddr>>,
+    /// DNS search domains for static addresses; default: the primary node's.
+    pub search_domains: Option<Vec<String>>,
+    /// Prefix length of IPv4 addresses that are in no network; default: that of the primary node's subnet.
+    pub prefix_length: Option<u8>,
+    /// Gateway of IPv4 addresses that are in no network, or `none`; default: the primary node's.
+    pub gateway: Option<String>,
+}
