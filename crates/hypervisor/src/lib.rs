@@ -35,8 +35,8 @@ pub use error::{Error, QmpError, Result};
 pub use fake::{Fake, FakeConfig};
 pub use logs::cap_logs;
 pub use machine::{
-    Aio, Boot, DiskBus, DiskSource, DiskSpec, MAX_DISKS, MAX_NICS, MachineSpec, NicModel, NicPort, NicSpec, Plug,
-    QemuOptions, QemuUser, RebootBehavior, Vnc, VncTls, XenOptions,
+    Aio, Boot, Chipset, DiskBus, DiskSource, DiskSpec, MAX_DISKS, MAX_NICS, MachineSpec, NicModel, NicPort, NicSpec,
+    Plug, QemuOptions, QemuUser, RebootBehavior, ScsiController, Vnc, VncTls, XenOptions,
 };
 pub use migration::{CheckpointOptions, MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
 pub use process::{Pidfd, ProcessId};

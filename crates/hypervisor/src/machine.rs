@@ -92,6 +92,12 @@ pub enum VncTls {
 pub struct QemuOptions {
     /// Sockets, cores per socket and threads per core; 0 lets QEMU choose.
     pub topology: [u64; 3],
+    /// The chipset, which [`MachineSpec::machine`] must match.
+    pub chipset: Chipset,
+    /// Whether virtio disks are served by a thread of their own instead of QEMU's main loop.
+    pub io_thread: bool,
+    /// Whether the guest has a virtio random number generator.
+    pub rng: bool,
     /// The disk controller that the guest sees.
     pub disk_bus: DiskBus,
     /// Firmware to use instead of the default BIOS.
@@ -132,8 +138,33 @@ pub enum DiskBus {
     Virtio,
     /// IDE, for guests without virtio drivers. It has four slots, including CD-ROM drives.
     Ide,
-    /// One virtio-scsi controller for all disks.
-    Scsi,
+    /// One AHCI controller, with six ports.
+    Sata,
+    /// One SCSI controller for all disks.
+    Scsi(ScsiController),
+}
+
+/// The model of a SCSI controller (Ganeti's `scsi_controller_type`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ScsiController {
+    /// virtio-scsi.
+    Virtio,
+    /// LSI 53C895A, with seven targets.
+    Lsi,
+    /// LSI MegaRAID SAS 1078.
+    Megasas,
+    /// VMware's paravirtual controller.
+    Pvscsi,
+}
+
+/// The chipset of a QEMU guest.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Chipset {
+    /// i440FX and PIIX3.
+    #[default]
+    Pc,
+    /// Q35 and ICH9.
+    Q35,
 }
 
 /// Xen-specific options. Names are those of `xl.cfg`.
@@ -289,8 +320,12 @@ pub enum NicModel {
     Virtio,
     /// Intel 82540EM.
     E1000,
+    /// Intel 82574L.
+    E1000e,
     /// Realtek 8139.
     Rtl8139,
+    /// VMware's paravirtual NIC.
+    Vmxnet3,
 }
 
 /// A device to hot-plug.
@@ -302,9 +337,11 @@ pub enum Plug<'a> {
         nic: &'a NicSpec,
         /// Whether the firmware may boot from it.
         boots: bool,
+        /// The options that the machine was started with.
+        options: &'a QemuOptions,
     },
-    /// A disk, on the machine's disk bus.
-    Disk(&'a DiskSpec, DiskBus),
+    /// A disk, with the options that the machine was started with.
+    Disk(&'a DiskSpec, &'a QemuOptions),
     /// The vCPU with this index, unless it is present.
     Cpu(u32),
     /// A new medium, or none, for the CD-ROM drive with this index.

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{Command, Proposal, Rejection};
 use crate::history::HistoryEvent;
+use crate::params::{ParamDef, ParamValue};
 use crate::state::State;
 
 /// A feature level.
@@ -67,6 +68,12 @@ impl State {
             self.level
         )))
     }
+
+    /// Checks that the cluster's level allows a parameter, and its value if one is given.
+    pub fn require_parameter(&self, def: &ParamDef, value: Option<&ParamValue>) -> Result<(), Rejection> {
+        self.require(def.since, format_args!("Parameter '{}'", def.name))?;
+        value.map_or(Ok(()), |value| self.require(def.level_of(value), format_args!("{}={value}", def.name)))
+    }
 }
 
 impl Proposal {
@@ -76,7 +83,7 @@ impl Proposal {
         self.commands.iter().try_for_each(|command| {
             state.require(command.since(), "This change")?;
             let mut parameters = command.parameters(state).into_iter();
-            parameters.try_for_each(|def| state.require(def.since, format_args!("Parameter '{}'", def.name)))
+            parameters.try_for_each(|(def, value)| state.require_parameter(def, value.as_ref()))
         })
     }
 }

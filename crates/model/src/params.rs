@@ -110,10 +110,17 @@ pub struct ParamDef {
     pub help: &'static str,
     /// The feature level that introduced it; below that it can't be set.
     pub since: Level,
+    /// The words of a [`Choice`] that were added after [`since`](Self::since), each with its level.
+    pub later_choices: &'static [(&'static str, Level)],
 }
 
 const fn def(name: &'static str, kind: ParamKind, default: &'static str, help: &'static str) -> ParamDef {
-    ParamDef { name, kind, default, help, since: Level::FIRST }
+    ParamDef { name, kind, default, help, since: Level::FIRST, later_choices: &[] }
+}
+
+/// Defines a parameter of feature level 5.
+const fn def5(name: &'static str, kind: ParamKind, default: &'static str, help: &'static str) -> ParamDef {
+    ParamDef { since: Level::FIFTH, ..def(name, kind, default, help) }
 }
 
 use ParamKind::{Address, Bool, Choice, Cpus, Int, Mib, Text, Vlan};
@@ -258,6 +265,12 @@ impl ParamDef {
             Choice(words) if words.contains(&text) => Ok(ParamValue::Text(text.into())),
             Choice(words) => Err(invalid(format!("expected one of {}", words.join(", ")))),
         }
+    }
+
+    /// The feature level that setting it to `value` needs.
+    pub fn level_of(&self, value: &ParamValue) -> Level {
+        let later = self.later_choices.iter().find(|(word, _)| value.as_text() == Some(word));
+        later.map_or(self.since, |(_, level)| *level)
     }
 
     /// The built-in default.

@@ -170,7 +170,14 @@ impl State {
     pub fn filled_hvparams(&self, hypervisor: &str, instance: &Params) -> Params {
         let none = Params::new();
         let cluster = self.cluster.as_ref().and_then(|cluster| cluster.hvparams.get(hypervisor)).unwrap_or(&none);
-        params::fill(params::hypervisor(hypervisor).unwrap_or(&[]), &[cluster, instance])
+        let defs = params::hypervisor(hypervisor).unwrap_or(&[]);
+        let mut filled = params::fill(defs, &[cluster, instance]);
+        // Leave out the parameters of later levels: an older node would record them for a run without having their
+        // devices (see `HvParams`). Those up to level 4 add no device, and their defaults apply at every level.
+        for def in defs.iter().filter(|def| def.since > self.level.max(crate::Level::FOURTH)) {
+            filled.remove(def.name);
+        }
+        filled
     }
 
     /// Returns the settings for `os+variant`: first those of the OS, then those of the variant.

@@ -65,6 +65,7 @@ pub fn needs<'a>(
 ) -> Vec<Need> {
     let is_qemu = hypervisor == "kvm";
     let hv = HvParams::decode(hv);
+    let machine = hv.machine_type();
     let mut needs = vec![Need::Hypervisor(hypervisor.to_owned())];
     needs.extend(disks.into_iter().any(Disk::uses_kernel_drbd).then_some(Need::KernelDrbd));
     for nic in nics.into_iter().filter(|nic| text(nic, "mode") != Some("routed")) {
@@ -91,7 +92,7 @@ pub fn needs<'a>(
         needs.extend(hv.security_domain.map(Need::User));
         // The kernel accepts a mask of which any CPU exists.
         needs.extend(hv.cpu_mask.and_then(|mask| parse_cpus(&mask)?.into_iter().min()).map(Need::HostCpu));
-        needs.extend(hv.machine_version.map(Need::Machine));
+        needs.extend(machine.map(Need::Machine));
         needs.push(Need::CpuType(hv.cpu_type.unwrap_or_default()));
     }
     needs

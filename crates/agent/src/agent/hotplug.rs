@@ -149,17 +149,22 @@ impl Guest<'_> {
         self.save_hardware(Some(Slot::Nic(slot)))?;
         let (new, hv) = (NicRef { slot, ..new.clone() }, &HvParams::decode(&self.now.hvparams));
         let nic = &nics::create_nic(self.wanted, hv, &new).await?;
-        self.plug(Plug::Nic { nic, boots: hv.kernel_path.is_none() }).await?;
+        self.plug(Plug::Nic { nic, boots: hv.kernel_path.is_none(), options: &qemu_options(hv) }).await?;
         self.now.nics.push(new);
         Ok(())
     }
 
     async fn disk(&mut self, id: DiskId) -> Result<(), Failure> {
         let hv = HvParams::decode(&self.now.hvparams);
-        let bus = qemu_options(&hv).disk_bus;
+        let options = &qemu_options(&hv);
         match (self.now.disks.iter().position(|it| it.id == id), self.wanted.disks.iter().find(|it| it.disk.id == id)) {
             (None, None) | (Some(_), Some(_)) => Ok(()),
-            _ if bus == DiskBus::Ide => Err(Failure::failed("disks of disk_type=ide can't be plugged in or out")),
+            _ if options.disk_bus == DiskBus::Ide => {
+                Err(Failure::failed("disks of disk_type=ide can't be plugged in or out"))
+            }
+            _ if options.disk_bus == DiskBus::Sata => {
+                Err(Failure::failed("disks of disk_type=sata can't be plugged in or out"))
+            }
             (Some(place), None) => {
                 let old = self.now.disks.remove(place);
                 self.save_hardware(Some(Slot::Disk(old.slot, id)))?;
@@ -171,7 +176,7 @@ impl Guest<'_> {
                 let new = &DiskRef { slot, ..new.clone() };
                 let source = self.agent.source(new, self.run, Exporting::Serving).await?;
                 self.save_hardware(Some(Slot::Disk(slot, id)))?;
-                self.plug(Plug::Disk(&disk_spec(new, tuned(&hv, new.template, source)), bus)).await?;
+                self.plug(Plug::Disk(&disk_spec(new, tuned(&hv, new.template, source)), options)).await?;
                 self.now.disks.push(new.into());
                 Ok(())
             }

@@ -6,10 +6,12 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use hypervisor::{
-    Aio, Boot, DiskBus, DiskSource, DiskSpec, MachineSpec, QemuOptions, QemuUser, RebootBehavior, Vnc, VncTls,
-    XenOptions,
+    Aio, Boot, Chipset, DiskBus, DiskSource, DiskSpec, MachineSpec, QemuOptions, QemuUser, RebootBehavior,
+    ScsiController, Vnc, VncTls, XenOptions,
 };
-use model::params::{BootOrder, DiskAio, DiskCache, DiskType, DomainType, HvParams, OnReboot, SecurityModel};
+use model::params::{
+    BootOrder, DiskAio, DiskCache, DiskType, DomainType, HvParams, OnReboot, ScsiControllerType, SecurityModel,
+};
 use model::{DiskAccess, DiskTemplate, ParamValue, Params, RunId};
 use nix::fcntl::OFlag;
 use placement::CDROMS;
@@ -65,7 +67,7 @@ impl Agent {
         let mut machine = MachineSpec::new(&spec.name, run_name(run), memory, vcpus, Boot::Disk { order: Vec::new() });
         machine.uuid = Some(spec.id.to_string());
         machine.cpu_type = hv.cpu_type.clone();
-        machine.machine = hv.machine_version.clone();
+        machine.machine = hv.machine_type();
         machine.acpi = hv.acpi;
         machine.serial = hv.serial_console;
         machine.localtime = hv.use_localtime;
@@ -203,9 +205,18 @@ pub(super) fn qemu_options(hv: &HvParams) -> QemuOptions {
         added_vcpus: 0,
         cpus: hv.cpu_mask.as_deref().and_then(model::params::parse_cpus).unwrap_or_default(),
         user: QemuUser::Shared,
+        chipset: if hv.is_q35() { Chipset::Q35 } else { Chipset::Pc },
+        io_thread: hv.disk_iothread,
+        rng: hv.virtio_rng,
         disk_bus: match hv.disk_type {
             DiskType::Ide => DiskBus::Ide,
-            DiskType::ScsiHd => DiskBus::Scsi,
+            DiskType::Sata => DiskBus::Sata,
+            DiskType::ScsiHd => DiskBus::Scsi(match hv.scsi_controller_type {
+                ScsiControllerType::Virtio => ScsiController::Virtio,
+                ScsiControllerType::Lsi => ScsiController::Lsi,
+                ScsiControllerType::Megasas => ScsiController::Megasas,
+                ScsiControllerType::Pvscsi => ScsiController::Pvscsi,
+            }),
             DiskType::Paravirtual => DiskBus::Virtio,
         },
         firmware: hv.uefi_firmware_path.as_ref().map(PathBuf::from),

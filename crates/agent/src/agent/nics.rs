@@ -70,6 +70,8 @@ pub(super) async fn create_nic(spec: &InstanceSpec, hv: &HvParams, nic: &NicRef)
     let model = match hv.nic_type {
         NicType::Rtl8139 => NicModel::Rtl8139,
         NicType::E1000 => NicModel::E1000,
+        NicType::E1000e => NicModel::E1000e,
+        NicType::Vmxnet3 => NicModel::Vmxnet3,
         NicType::Paravirtual => NicModel::Virtio,
     };
     let port = if has_taps(spec) {

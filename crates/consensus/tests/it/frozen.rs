@@ -113,12 +113,36 @@ fn raft_messages_are_read_and_written_as_they_were() {
     frozen::assert_messages::<RaftReply>("raft-reply", &[]);
 }
 
+/// Returns a parameter's kind and default as they are at `level`.
+fn describe(def: &ParamDef, level: Level) -> Value {
+    let kind = match def.kind {
+        params::ParamKind::Choice(words) => {
+            let known = words.iter().filter(|word| def.level_of(&model::ParamValue::Text((**word).into())) <= level);
+            format!("Choice({:?})", known.collect::<Vec<_>>())
+        }
+        kind => format!("{kind:?}"),
+    };
+    json!({"kind": kind, "default": def.default})
+}
+
+/// Returns the parameters that `level` added or gave new values.
+fn parameters_of(level: Level) -> Value {
+    let others = [("backend", params::BACKEND), ("node", params::NODE), ("nic", params::NIC)];
+    let all = params::HYPERVISORS
+        .iter()
+        .copied()
+        .chain(others)
+        .flat_map(|(table, all)| all.iter().map(move |it| (table, it)));
+    let new = all.filter(|(_, it)| it.since == level || it.later_choices.iter().any(|(_, since)| *since == level));
+    new.map(|(table, it)| (format!("{table}/{}", it.name), describe(it, level))).collect()
+}
+
 /// Nodes that differ in any of these apply the same entry differently.
 #[test]
 fn the_parameters_defaults_and_limits_of_level_1_are_unchanged() {
     let table = |table: &[ParamDef]| -> Value {
         let of_level_1 = table.iter().filter(|it| it.since == Level::FIRST);
-        of_level_1.map(|it| (it.name, json!({"kind": format!("{:?}", it.kind), "default": it.default}))).collect()
+        of_level_1.map(|it| (it.name, describe(it, Level::FIRST))).collect()
     };
     let current = json!({
         "hypervisor": params::HYPERVISORS.iter().map(|(name, all)| (*name, table(all))).collect::<Value>(),
@@ -140,13 +164,12 @@ fn the_parameters_defaults_and_limits_of_level_1_are_unchanged() {
 
 #[test]
 fn the_parameters_of_level_3_are_unchanged() {
-    let tables = params::HYPERVISORS.iter().copied().chain([("backend", params::BACKEND), ("node", params::NODE)]);
-    let new =
-        tables.flat_map(|(table, all)| all.iter().filter(|it| it.since == Level::THIRD).map(move |it| (table, it)));
-    let entry = |(table, it): (&str, &ParamDef)| {
-        (format!("{table}/{}", it.name), json!({"kind": format!("{:?}", it.kind), "default": it.default}))
-    };
-    frozen::assert_listing_is_unchanged(3, "parameters.json", &new.map(entry).collect());
+    frozen::assert_listing_is_unchanged(3, "parameters.json", &parameters_of(Level::THIRD));
+}
+
+#[test]
+fn the_parameters_of_level_5_are_unchanged() {
+    frozen::assert_listing_is_unchanged(5, "parameters.json", &parameters_of(Level::FIFTH));
 }
 
 /// Expands a draft: a string such as `$/nodes/1/life` is replaced by that part of the current state's JSON.

@@ -13,6 +13,7 @@ use tokio::process::Command;
 
 use super::qmp::Qmp;
 use crate::error::{Error, QmpError, Result};
+use crate::machine::Chipset;
 
 /// How long QEMU may take to answer a query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,6 +28,18 @@ pub(super) struct Capabilities {
     /// The versioned machine type that `pc` is an alias of. A guest keeps it, so that it can migrate across QEMU
     /// versions.
     pub machine: String,
+}
+
+impl Capabilities {
+    /// Returns the newest versioned machine type with this chipset. QEMU releases both under the same version.
+    pub fn newest_machine(&self, chipset: Chipset) -> String {
+        match chipset {
+            Chipset::Pc => self.machine.clone(),
+            Chipset::Q35 => {
+                self.machine.strip_prefix("pc-i440fx-").map_or("q35".into(), |version| format!("pc-q35-{version}"))
+            }
+        }
+    }
 }
 
 #[derive(Deserialize)]

@@ -15,7 +15,7 @@ use super::run::Run;
 use super::rundir::Record;
 use super::status::{Status, stop_reason};
 use super::{capabilities, offer};
-use crate::machine::{DiskBus, DiskSource, DiskSpec, Plug};
+use crate::machine::{DiskSource, DiskSpec, Plug, QemuOptions};
 use crate::migration::{MigrateOptions, MigrationProgress};
 
 fuzzer::tests!(qmp_messages, event_sequences, host_replies, device_replies, migration_replies, run_records);
@@ -158,7 +158,7 @@ fn device_replies(fuzzer: Fuzzer) {
         let results = [
             run.plug(Plug::Cpu(0)).await,
             run.plug(Plug::Cdrom(0, None)).await,
-            run.plug(Plug::Disk(&file, DiskBus::default())).await,
+            run.plug(Plug::Disk(&file, &QemuOptions::default())).await,
             run.resize_disk(&nbd, 1 << 20).await,
             run.unplug("disk0").await,
         ];

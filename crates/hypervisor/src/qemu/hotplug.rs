@@ -34,7 +34,7 @@ impl Run {
     pub async fn plug(&self, what: Plug<'_>) -> Result<()> {
         let instance = &self.record.instance;
         let device = match what {
-            Plug::Nic { nic, boots } => {
+            Plug::Nic { nic, boots, options } => {
                 let mut names = Vec::new();
                 for queue in tap(instance, nic)? {
                     let name = format!("{}-{}", nic.id, names.len());
@@ -44,9 +44,9 @@ impl Run {
                 }
                 let (option, descriptors) = tap_option(&names);
                 self.device_command("netdev_add", json!({"type": "tap", "id": nic.id, option: descriptors})).await?;
-                as_json(&nic_device(nic, names.len(), boots))
+                as_json(&nic_device(nic, options, names.len(), boots))
             }
-            Plug::Disk(disk, bus) => {
+            Plug::Disk(disk, options) => {
                 let (set, is_device) = match open_disk(instance, disk)? {
                     Some((file, is_device)) => {
                         (self.qmp().add_fd(&disk.id, file.into(), HOTPLUG_TIMEOUT).await?, is_device)
@@ -54,7 +54,7 @@ impl Run {
                     None => (Value::Null, false),
                 };
                 self.device_command("blockdev-add", blockdev(disk, set, is_device)).await?;
-                as_json(&disk_device(disk, bus))
+                as_json(&disk_device(disk, options))
             }
             Plug::Cdrom(drive, image) => return self.change_cdrom(&format!("cdrom{drive}"), image).await,
             Plug::Cpu(index) => {

@@ -78,7 +78,7 @@ pub(super) fn launch(
     let inherit = held.iter().map(AsRawFd::as_raw_fd).chain(taps.concat()).collect();
     let context = LaunchContext {
         accelerator: accelerator.kind,
-        machine: spec.machine.clone().unwrap_or_else(|| capabilities.machine.clone()),
+        machine: spec.machine.clone().unwrap_or_else(|| capabilities.newest_machine(spec.qemu.chipset)),
         qmp,
         qmp2,
         serial,

@@ -144,6 +144,8 @@ fn nic_line(spec: &MachineSpec, kind: Kind, nic: &NicSpec) -> Result<String> {
         // No `vifname`: the emulated NIC is a second interface whose derived name would exceed the kernel's limit.
         (Kind::Hvm, NicModel::E1000) => "type=ioemu,model=e1000".into(),
         (Kind::Hvm, NicModel::Rtl8139) => "type=ioemu,model=rtl8139".into(),
+        (Kind::Hvm, NicModel::E1000e) => "type=ioemu,model=e1000e".into(),
+        (Kind::Hvm, NicModel::Vmxnet3) => "type=ioemu,model=vmxnet3".into(),
     };
     Ok(format!("mac={},bridge={bridge},script={script},{model}", nic.mac))
 }

@@ -1,7 +1,7 @@
-//! Parameters of the hypervisor `kvm`. The names are Ganeti's, except for UEFI and `cpu_max`, which it lacks.
+//! Parameters of the hypervisor `kvm`. The names are Ganeti's where it has the parameter.
 
 use super::ParamKind::{Bool, Choice, Cpus, Int, Text};
-use super::{CDROM, LOCALTIME, ParamDef, VNC_ADDRESS, def};
+use super::{CDROM, LOCALTIME, ParamDef, VNC_ADDRESS, def, def5};
 use crate::level::Level;
 
 /// Parameters of the hypervisor `kvm`: QEMU, with KVM where it works and emulation (TCG) otherwise.
@@ -10,6 +10,12 @@ pub const KVM: &[ParamDef] = &[
     def("boot_order", Choice(&["disk", "cdrom", "network"]), "disk", "first boot device, if kernel_path is empty"),
     def("cdrom2_image_path", Text, "", "image of a second CD, such as one with drivers"),
     CDROM,
+    def5(
+        "chipset",
+        Choice(&["", "pc", "q35"]),
+        "",
+        "emulated chipset; empty: q35 with secure_boot or guest_os=windows, else pc",
+    ),
     def("cpu_cores", Int, "0", "cores per socket; 0: derived from vcpus"),
     def("cpu_mask", Cpus, "all", "CPUs of the node on which the guest may run, such as 0-3,5"),
     def("cpu_max", Int, "0", "maximum number of vCPUs for hotplug; 0: no CPU hotplug"),
@@ -22,13 +28,27 @@ pub const KVM: &[ParamDef] = &[
         "threads",
         "asynchronous I/O method for files and volumes",
     ),
+    def5("disk_bandwidth", Int, "0", "limit on the reads and writes of all disks together, in MiB/s; 0: no limit"),
     def(
         "disk_cache",
         Choice(&["default", "none", "writeback"]),
         "default",
         "writeback: use the node's page cache for local disks",
     ),
-    def("disk_type", Choice(&["paravirtual", "ide", "scsi-hd"]), "paravirtual", "emulated disk type"),
+    def5("disk_iops", Int, "0", "limit on the operations per second of all disks together; 0: no limit"),
+    def5("disk_iothread", Bool, "true", "serve virtio disks in an I/O thread instead of QEMU's main loop"),
+    ParamDef {
+        later_choices: &[("sata", Level::FIFTH)],
+        ..def("disk_type", Choice(&["paravirtual", "ide", "scsi-hd", "sata"]), "paravirtual", "emulated disk type")
+    },
+    def5(
+        "guest_os",
+        Choice(&["linux", "windows"]),
+        "linux",
+        "windows: also sets the parameters that suit Windows, unless they are given",
+    ),
+    def5("hpet", Bool, "true", "the guest has a High Precision Event Timer"),
+    def5("hyperv", Bool, "false", "offer the Hyper-V enlightenments, which speed up Windows; no effect without KVM"),
     ParamDef {
         since: Level::FIFTH,
         ..def("firmware", Choice(&["bios", "uefi"]), "bios", "uefi: OVMF, with variables that are stored like a disk")
@@ -42,7 +62,7 @@ pub const KVM: &[ParamDef] = &[
         "machine_version",
         Text,
         "",
-        "QEMU machine type, chosen at creation; empty: the newest versioned 'pc' of the node's QEMU",
+        "QEMU machine type, chosen at creation; empty: the newest version of the chipset in the node's QEMU",
     ),
     def("migration_bandwidth", Int, "0", "migration bandwidth limit in MiB/s; 0: no limit"),
     def(
@@ -60,13 +80,35 @@ pub const KVM: &[ParamDef] = &[
         since: Level::THIRD,
         ..def("migration_throttle", Bool, "true", "slow the guest's CPUs down if a migration does not converge")
     },
-    def("nic_type", Choice(&["paravirtual", "e1000", "rtl8139"]), "paravirtual", "emulated NIC model"),
+    def5("net_bandwidth_in", Int, "0", "limit on what each NIC receives, in Mbit/s; 0: no limit"),
+    def5("net_bandwidth_out", Int, "0", "limit on what each NIC sends, in Mbit/s; 0: no limit"),
+    ParamDef {
+        later_choices: &[("e1000e", Level::FIFTH), ("vmxnet3", Level::FIFTH)],
+        ..def(
+            "nic_type",
+            Choice(&["paravirtual", "e1000", "rtl8139", "e1000e", "vmxnet3"]),
+            "paravirtual",
+            "emulated NIC model",
+        )
+    },
     def("reboot_behavior", Choice(&["reboot", "exit"]), "reboot", "what happens when the guest reboots itself"),
     def("root_path", Text, "/dev/vda1", "root device given to kernel_path"),
     ParamDef {
         since: Level::FIFTH,
         ..def("secure_boot", Bool, "false", "with firmware=uefi: boot only loaders signed by Microsoft or Debian")
     },
+    def5(
+        "rtc_driftfix",
+        Bool,
+        "false",
+        "deliver missed interrupts of the real-time clock later, as Windows needs to keep time",
+    ),
+    def5(
+        "scsi_controller_type",
+        Choice(&["virtio-scsi-pci", "lsi", "megasas", "pvscsi"]),
+        "virtio-scsi-pci",
+        "controller for disk_type=scsi-hd",
+    ),
     def("security_domain", Text, "", "name of the user for security_model=user"),
     def(
         "security_model",
@@ -80,7 +122,9 @@ pub const KVM: &[ParamDef] = &[
     def("usb_mouse", Choice(&["", "mouse", "tablet"]), "", "pointing device on USB; empty: a tablet with VNC"),
     LOCALTIME,
     def("vga", Choice(&["", "none", "std", "cirrus", "vmware"]), "", "graphics card; empty: std with VNC"),
+    def5("vhost_net", Bool, "true", "let the node's kernel move the packets of paravirtual NICs, where it can"),
     def("virtio_net_queues", Int, "1", "queue pairs per paravirtual NIC, at most 32"),
+    def5("virtio_rng", Bool, "true", "the guest has a random number generator, fed by the node"),
     VNC_ADDRESS,
     def(
         "vnc_password_file",

@@ -3,30 +3,47 @@
 
 use std::collections::BTreeMap;
 
-use super::{BACKEND, NIC, NODE, ParamDef, disk, hypervisor};
+use super::{BACKEND, NIC, NODE, ParamDef, ParamValue, disk, hypervisor};
 use crate::cluster::OsSettings;
 use crate::command::Command;
 use crate::instance::{DiskTemplate, Nic};
 use crate::state::State;
 
-/// The definitions found so far. Unknown names are left to `apply`, which rejects them in every build.
+/// A parameter's new value, or a change that may reset it.
+trait Setting {
+    fn value(&self) -> Option<&ParamValue>;
+}
+
+impl Setting for ParamValue {
+    fn value(&self) -> Option<&ParamValue> {
+        Some(self)
+    }
+}
+
+impl Setting for Option<ParamValue> {
+    fn value(&self) -> Option<&ParamValue> {
+        self.as_ref()
+    }
+}
+
+/// The parameters found so far. Unknown names are left to `apply`, which rejects them in every build.
 #[derive(Default)]
-struct ParamCollector(Vec<&'static ParamDef>);
+struct ParamCollector(Vec<(&'static ParamDef, Option<ParamValue>)>);
 
 impl ParamCollector {
-    fn add<V>(&mut self, table: &'static [ParamDef], params: &BTreeMap<String, V>) {
-        self.0.extend(table.iter().filter(|def| params.contains_key(def.name)));
+    fn add<V: Setting>(&mut self, table: &'static [ParamDef], params: &BTreeMap<String, V>) {
+        self.0.extend(table.iter().filter_map(|def| Some((def, params.get(def.name)?.value().cloned()))));
     }
 
-    fn hypervisor<V>(&mut self, name: &str, params: &BTreeMap<String, V>) {
+    fn hypervisor<V: Setting>(&mut self, name: &str, params: &BTreeMap<String, V>) {
         self.add(hypervisor(name).unwrap_or_default(), params);
     }
 
-    fn hypervisors<V>(&mut self, all: &BTreeMap<String, BTreeMap<String, V>>) {
+    fn hypervisors<V: Setting>(&mut self, all: &BTreeMap<String, BTreeMap<String, V>>) {
         all.iter().for_each(|(name, params)| self.hypervisor(name, params));
     }
 
-    fn disks<V>(&mut self, all: &BTreeMap<DiskTemplate, BTreeMap<String, V>>) {
+    fn disks<V: Setting>(&mut self, all: &BTreeMap<DiskTemplate, BTreeMap<String, V>>) {
         all.iter().for_each(|(template, params)| self.add(disk(*template), params));
     }
 
@@ -40,8 +57,8 @@ impl ParamCollector {
 }
 
 impl Command {
-    /// Returns the definitions of the parameters that the command sets or resets.
-    pub(crate) fn parameters(&self, state: &State) -> Vec<&'static ParamDef> {
+    /// Returns the parameters that the command sets, with their values, or resets.
+    pub(crate) fn parameters(&self, state: &State) -> Vec<(&'static ParamDef, Option<ParamValue>)> {
         let mut named = ParamCollector::default();
         match self {
             Command::ModifyCluster(change) => {
@@ -122,7 +139,7 @@ mod tests {
             (json!({"modify_instance": {"instance": id, "change": instance}}), "acpi vcpus link"),
         ] {
             let parsed: Command = serde_json::from_value(command.clone()).unwrap();
-            let names: Vec<&str> = parsed.parameters(&state).iter().map(|def| def.name).collect();
+            let names: Vec<&str> = parsed.parameters(&state).iter().map(|(def, _)| def.name).collect();
             assert_eq!(names.join(" "), expected, "{command}");
         }
     }

@@ -1,4 +1,16 @@
 //! Hypervisor parameters as a struct. They are stored and sent as [`Params`]; code that acts on them reads [`HvParams`].
+//!
+//! # Adding a device
+//!
+//! A run keeps the parameters that it was started with: its node records them, and a migration's destination builds its
+//! machine from that record. A parameter of a later feature level is missing from the record, both if an older build
+//! started the run and if this one did before the upgrade was finished, because
+//! [`State::filled_hvparams`](crate::State::filled_hvparams) leaves it out until then. For a missing parameter a field
+//! holds `false`, 0, its first choice or the `= value` in the list below, and not the parameter's default.
+//!
+//! So define the parameter with its level and the default for new runs, make sure that its field's value when missing
+//! describes the machine of older builds, and let the device depend on that field alone. Never fill the recorded
+//! parameters, and never consult the configuration about what a running guest has.
 
 use super::{ParamValue, Params};
 
@@ -64,20 +76,23 @@ choices! {
         DiskOnly = "c", CdromOnly = "d", NetworkOnly = "n",
         DiskCdrom = "cd", CdromDisk = "dc", DiskNetwork = "cn", NetworkDisk = "nc"
     }
+    Chipset { Auto = "", Pc = "pc", Q35 = "q35" }
     DiskAio { Threads = "threads", Native = "native", IoUring = "io_uring" }
     DiskCache { Default = "default", None = "none", Writeback = "writeback" }
-    DiskType { Paravirtual = "paravirtual", Ide = "ide", ScsiHd = "scsi-hd" }
+    DiskType { Paravirtual = "paravirtual", Ide = "ide", ScsiHd = "scsi-hd", Sata = "sata" }
     DomainType { Pv = "pv", Pvh = "pvh" }
     Firmware { Bios = "bios", Uefi = "uefi" }
     FtWritten { Boot = "boot", Resume = "resume" }
+    GuestOs { Linux = "linux", Windows = "windows" }
     MigrationCaps { None = "", AutoConverge = "auto-converge" }
-    NicType { Paravirtual = "paravirtual", E1000 = "e1000", Rtl8139 = "rtl8139" }
+    NicType { Paravirtual = "paravirtual", E1000 = "e1000", Rtl8139 = "rtl8139", E1000e = "e1000e", Vmxnet3 = "vmxnet3" }
     OnReboot { Reboot = "reboot", Exit = "exit" }
+    ScsiControllerType { Virtio = "virtio-scsi-pci", Lsi = "lsi", Megasas = "megasas", Pvscsi = "pvscsi" }
     SecurityModel { None = "none", User = "user", Pool = "pool" }
 }
 
-/// Generates [`HvParams`]. A field has the name of its parameter. `= value` is what it holds for a hypervisor without that
-/// parameter, if that is not its type's default.
+/// Generates [`HvParams`]. A field has the name of its parameter. `= value` is what it holds where the parameter is
+/// missing, if that is not its type's default.
 macro_rules! hv_params {
     ($($name:ident: $type:ty $(= $absent:expr)?,)*) => {
         /// The parameters of all hypervisors. Their meanings and defaults are in [`HYPERVISORS`](super::HYPERVISORS).
@@ -110,6 +125,7 @@ hv_params! {
     bootloader_path: Option<String>,
     cdrom2_image_path: Option<String>,
     cdrom_image_path: Option<String>,
+    chipset: Chipset,
     cpu_cap: u64,
     cpu_cores: u64,
     cpu_mask: Option<String>,
@@ -120,14 +136,20 @@ hv_params! {
     cpu_weight: u64 = 256,
     cpuid: Option<String>,
     disk_aio: DiskAio,
+    disk_bandwidth: u64,
     disk_cache: DiskCache,
+    disk_iops: u64,
+    disk_iothread: bool,
     disk_type: DiskType,
     domain_type: DomainType,
     firmware: Firmware,
     ft: bool,
     ft_interval: u64,
     ft_written: FtWritten,
+    guest_os: GuestOs,
     hap: bool = true,
+    hpet: bool = true,
+    hyperv: bool,
     initrd_path: Option<String>,
     kernel_args: Option<String>,
     kernel_path: Option<String>,
@@ -139,11 +161,15 @@ hv_params! {
     migration_downtime: u64,
     migration_max_downtime: u64,
     migration_throttle: bool,
+    net_bandwidth_in: u64,
+    net_bandwidth_out: u64,
     nic_type: NicType,
     pae: bool = true,
     reboot_behavior: OnReboot,
     root_path: Option<String>,
     secure_boot: bool,
+    rtc_driftfix: bool,
+    scsi_controller_type: ScsiControllerType,
     security_domain: Option<String>,
     security_model: SecurityModel,
     serial_console: bool = true,
@@ -154,14 +180,38 @@ hv_params! {
     use_bootloader: bool,
     use_localtime: bool,
     vga: Option<String>,
+    vhost_net: bool,
     vif_script: Option<String>,
     viridian: bool,
     virtio_net_queues: u64,
+    virtio_rng: bool,
     vnc_bind_address: Option<String>,
     vnc_password_file: Option<String>,
     vnc_tls: bool,
     vnc_x509_path: Option<String>,
     vnc_x509_verify: bool,
+}
+
+impl HvParams {
+    /// Whether the guest has the chipset q35.
+    pub fn is_q35(&self) -> bool {
+        match self.chipset {
+            Chipset::Auto => self.secure_boot || self.guest_os == GuestOs::Windows,
+            chipset => chipset == Chipset::Q35,
+        }
+    }
+
+    /// Returns QEMU's machine type: `machine_version`, or the same version of the other chipset if that was chosen.
+    pub fn machine_type(&self) -> Option<String> {
+        let given = self.machine_version.as_deref()?;
+        let [(from, from_alias), (to, to_alias)] = match (self.is_q35(), self.chipset) {
+            (true, _) => [("pc-i440fx-", "pc"), ("pc-q35-", "q35")],
+            (false, Chipset::Pc) => [("pc-q35-", "q35"), ("pc-i440fx-", "pc")],
+            (false, _) => return Some(given.to_owned()),
+        };
+        let other = if given == from_alias { to_alias } else { given };
+        Some(given.strip_prefix(from).map_or_else(|| other.to_owned(), |version| format!("{to}{version}")))
+    }
 }
 
 /// The name of a hypervisor parameter as a string, for code that edits or reports [`Params`]. An unknown name does not compile.

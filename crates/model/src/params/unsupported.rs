@@ -1,7 +1,7 @@
 //! Ganeti hypervisor parameters that are unsupported, under some or all hypervisors, with the reasons.
 
 const UNSUPPORTED: &[(&str, &str)] = &[
-    ("cdrom_disk_type", "CDs are always on the IDE bus"),
+    ("cdrom_disk_type", "CDs are always on the chipset's IDE or SATA controller"),
     (
         "device_model kvm_path",
         "the executable is configured on each node: xl finds it itself, and CARDUME_QEMU overrides QEMU's",
@@ -10,17 +10,13 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     ("disk_type vif_type", "under Xen, blockdev_prefix=xvd and nic_type=paravirtual leave out the emulated devices"),
     ("floppy_image_path soundhw", "guests have neither floppies nor sound"),
     ("kvm_flag", "KVM is used automatically wherever it works"),
-    (
-        "kvm_pci_reservations scsi_controller_type serial_speed use_chroot vnet_hdr",
-        "this setting is fixed for all guests",
-    ),
+    ("kvm_pci_reservations serial_speed use_chroot vnet_hdr", "this setting is fixed for all guests"),
     ("mem_path use_guest_agent", "pass the corresponding QEMU options in kvm_extra"),
     ("migration_mode", "a migration is live unless its command says --non-live"),
     ("migration_port", "guests migrate through the cluster's own encrypted channel"),
     ("pci_pass usb_devices", "a guest with a passed-through device could neither migrate nor be taken over"),
     ("spice_", "graphical consoles are shown by VNC; see vnc_bind_address"),
     ("user_shutdown", "a shutdown from inside the guest is always distinguished from a crash"),
-    ("vhost_net", "network traffic always passes through QEMU"),
 ];
 
 /// Returns why a Ganeti parameter is unsupported. A name that ends in `_` matches as a prefix.

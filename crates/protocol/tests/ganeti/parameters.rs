@@ -29,7 +29,7 @@ fn values(kind: ParamKind) -> String {
 fn section(title: &str, option: &str, definitions: &[ParamDef]) -> String {
     let mut text = format!("\n## {title}\n\nSet with `{option}`.\n\n");
     text += "| parameter | values | default | meaning |\n|---|---|---|---|\n";
-    for ParamDef { name, kind, default, help, since } in definitions {
+    for ParamDef { name, kind, default, help, since, .. } in definitions {
         let level = if *since > model::Level::FIRST { format!(" (feature level {since})") } else { String::new() };
         text += &format!("| `{name}` | {} | {} | {help}{level} |\n", values(*kind), code(default));
     }

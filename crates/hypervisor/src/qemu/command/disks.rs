@@ -1,0 +1,101 @@
+//! Disks, their controllers and their block nodes.
+
+use std::fmt::Display;
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use super::{Backing, LaunchContext, Line, boot_index, slots};
+use crate::machine::{Aio, DiskBus, DiskSource, DiskSpec, MachineSpec, QemuOptions, ScsiController};
+
+/// The ID of the I/O thread, which all virtio disks share.
+const IO_THREAD: &str = "io0";
+
+pub(super) fn add(line: &mut Line, spec: &MachineSpec, context: &LaunchContext) {
+    let options = &spec.qemu;
+    if options.io_thread {
+        line.option("-object", format!("iothread,id={IO_THREAD}"));
+    }
+    if let Some(controller) = controller(options) {
+        line.option("-device", controller);
+    }
+    for (disk, backing) in spec.disks.iter().zip(&context.disks) {
+        let set = slots::FIRST_DISK + usize::from(disk.slot);
+        if let Backing::File(fd) | Backing::Device(fd) = backing {
+            line.option("-add-fd", format!("set={set},fd={fd},opaque={}", disk.id));
+        }
+        line.option("-blockdev", blockdev(disk, set, matches!(backing, Backing::Device(_))).to_string());
+        line.option("-device", disk_device(disk, options) + &boot_index(&spec.boot, &disk.id));
+    }
+}
+
+/// Returns the `-device` value for the controller that all disks share, unless they need none or the chipset has it.
+fn controller(options: &QemuOptions) -> Option<String> {
+    let address = slots::address(options.chipset, slots::DISK_CONTROLLER);
+    Some(match options.disk_bus {
+        DiskBus::Virtio | DiskBus::Ide => return None,
+        DiskBus::Sata => format!("ich9-ahci,id=sata,{address}"),
+        DiskBus::Scsi(ScsiController::Virtio) => format!("virtio-scsi-pci,id=scsi,{address}{}", io_thread(options)),
+        DiskBus::Scsi(ScsiController::Lsi) => format!("lsi53c895a,id=scsi,{address}"),
+        DiskBus::Scsi(ScsiController::Megasas) => format!("megasas,id=scsi,{address}"),
+        DiskBus::Scsi(ScsiController::Pvscsi) => format!("pvscsi,id=scsi,{address}"),
+    })
+}
+
+fn io_thread(options: &QemuOptions) -> String {
+    if options.io_thread { format!(",iothread={IO_THREAD}") } else { String::new() }
+}
+
+/// Returns the block node for a connection to an NBD server.
+pub fn nbd(socket: &Path, export: &str, reconnect_delay_s: u32) -> Value {
+    let server = json!({"type": "unix", "path": socket.to_string_lossy()});
+    json!({"driver": "nbd", "server": server, "export": export, "reconnect-delay": reconnect_delay_s})
+}
+
+/// Adds the options that all block nodes of a disk share.
+pub fn node(disk: &DiskSpec, direct: bool, mut node: Value) -> Value {
+    node["read-only"] = disk.read_only.into();
+    node["cache"] = json!({"direct": direct, "no-flush": false});
+    node["discard"] = "unmap".into();
+    node
+}
+
+/// Returns the block nodes of a disk whose file or block device is in the fdset `set`.
+pub fn blockdev(disk: &DiskSpec, set: impl Display, is_device: bool) -> Value {
+    let (source, direct) = match &disk.source {
+        DiskSource::File { direct, aio, .. } => {
+            let driver = if is_device { "host_device" } else { "file" };
+            let aio = match aio {
+                Aio::Threads => "threads",
+                Aio::Native => "native",
+                Aio::IoUring => "io_uring",
+            };
+            (json!({"driver": driver, "filename": format!("/dev/fdset/{set}"), "aio": aio}), *direct)
+        }
+        // Use direct I/O: a client-side cache would only add a copy.
+        DiskSource::Nbd { socket, export, reconnect_delay_s } => (nbd(socket, export, *reconnect_delay_s), true),
+    };
+    let mut raw = node(disk, direct, json!({"driver": "raw", "node-name": disk.id}));
+    raw["file"] = node(disk, direct, source);
+    raw
+}
+
+/// Returns the `-device` value for a disk.
+pub fn disk_device(disk: &DiskSpec, options: &QemuOptions) -> String {
+    let slot = usize::from(disk.slot);
+    let (device, place) = match options.disk_bus {
+        DiskBus::Virtio => {
+            ("virtio-blk-pci", slots::address(options.chipset, slots::FIRST_DISK + slot) + &io_thread(options))
+        }
+        DiskBus::Ide => ("ide-hd", on_ide(slot)),
+        DiskBus::Sata => ("ide-hd", format!("bus=sata.{slot}")),
+        DiskBus::Scsi(_) => ("scsi-hd", format!("bus=scsi.0,scsi-id={slot}")),
+    };
+    // An I/O error pauses the guest instead of reaching it, so the guest can continue once the disk is back.
+    format!("{device},id={0}-dev,drive={0},{place},werror=stop,rerror=stop", disk.id)
+}
+
+/// Returns the properties for one of the four positions on the IDE controller of `pc`.
+pub(super) fn on_ide(place: usize) -> String {
+    format!("bus=ide.{},unit={}", place / 2, place % 2)
+}
