@@ -7,7 +7,7 @@ use std::process::Command;
 const LAYERS: &[&[&str]] = &[
     &["fsutil", "model"],
     &["ha-rules", "placement", "protocol"],
-    &["consensus", "drbd", "hypervisor", "mirror", "nbd", "network", "os-install", "rpc", "storage"],
+    &["consensus", "drbd", "hypervisor", "images", "mirror", "nbd", "network", "os-install", "rpc", "storage"],
     &["ha-controller", "jobs", "query"],
     &["agent", "api", "cli", "daemon", "guard", "master"],
     &["cardume"],

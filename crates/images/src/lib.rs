@@ -1,0 +1,114 @@
+//! Disk images: download, decompression, checks, and conversion by a confined `qemu-img`.
+//!
+//! [`Image::open`] fetches, unpacks and checks an image, and changes no disk. [`Image::write_to`] then writes it to a
+//! disk, and [`Image::save`] to a file that needs no other.
+//!
+//! An image is untrusted. Temporary files have no name, so nothing is left behind by a failure or a crash. Dropping a
+//! future kills the programs that it started, and so does the death of this process. Blocking work runs on threads of
+//! its own. The process must be root.
+
+mod checksum;
+mod error;
+mod format;
+mod image;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+pub use checksum::Checksum;
+pub use error::{Error, Result};
+pub use format::Format;
+pub use image::Image;
+
+/// The default user and group of the programs that read images. It is not QEMU's, and owns no file.
+pub const USER: (u32, u32) = (64_778, 64_778);
+
+/// How images are opened on this node.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The user and group of `qemu-img`, `curl` and the decompressors; normally [`USER`].
+    pub user: (u32, u32),
+    /// An existing directory on a local file system, for downloaded and decompressed images.
+    pub scratch_dir: PathBuf,
+    /// The largest accepted size of the disk in an image, in bytes. The limit `image-size` applies as well. It also
+    /// bounds downloads and decompression, so pass the size of the target disk if that is known.
+    pub max_size: u64,
+}
+
+/// Where an image is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Location {
+    /// A regular file, or a block device, which is always taken as raw. The extents of a VMDK descriptor must be
+    /// regular files in the same directory.
+    File(PathBuf),
+    /// A regular member of a tar file, such as an OVA.
+    Member {
+        /// The tar file.
+        archive: PathBuf,
+        /// The member's name.
+        name: String,
+    },
+    /// An `http` or `https` URL. It needs a checksum.
+    Url(String),
+}
+
+/// An image to open. It may be compressed with gzip, xz, zstd or bzip2, and may be a tar file with a single disk.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Source {
+    /// Where it is.
+    pub location: Location,
+    /// The expected format; `None` detects it. With `Raw` and `Iso` the bytes are taken as they are, without detection
+    /// or decompression. Any other must agree with what is detected.
+    pub format: Option<Format>,
+    /// The checksum of the file, member or download, before decompression.
+    pub checksum: Option<Checksum>,
+}
+
+/// An existing disk that is at least as large as the image.
+///
+/// With `zeroed`, the disk is known to read as zeroes, and only the image's data is written. Otherwise the rest of the
+/// disk is zeroed too, up to its end.
+#[derive(Clone)]
+pub enum Target {
+    /// A regular file or a block device.
+    File {
+        /// Its path.
+        path: PathBuf,
+        /// Whether it reads as zeroes, as a new file does and a new logical volume does not.
+        zeroed: bool,
+    },
+    /// A mirrored disk, which `qemu-img` reaches through an NBD connection that serves nothing else.
+    Device {
+        /// The disk.
+        device: Arc<dyn nbd::device::Device>,
+        /// Whether it reads as zeroes.
+        zeroed: bool,
+    },
+}
+
+/// A stage of the work on an image. Stages that an image does not need are skipped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// Bytes received.
+    Downloading,
+    /// Bytes of a local file whose checksum has been computed.
+    Verifying,
+    /// Bytes of the compressed or archived file that have been read.
+    Unpacking,
+    /// Bytes of the disk, in proportion to the data written.
+    Converting,
+}
+
+/// The progress of a stage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Progress {
+    /// The stage.
+    pub stage: Stage,
+    /// Bytes done.
+    pub done: u64,
+    /// Bytes in all, if known.
+    pub total: Option<u64>,
+}
+
+/// Receives progress, up to several times a second. It must not block.
+pub type OnProgress<'a> = &'a (dyn Fn(Progress) + Send + Sync);
