@@ -7,6 +7,7 @@ set -eu
 . "$top/scripts/test-lib.sh"
 prepare_tests 'make test-long'
 scripts/debootstrap.sh
+scripts/test-images.sh
 if [ -z "${CARDUME_RELEASED_BIN:-}" ]; then
 	# Not in a pipeline, which would hide a failure.
 	released=$(scripts/released.sh)
