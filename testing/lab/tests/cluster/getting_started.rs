@@ -4,8 +4,8 @@ use crate::support::*;
 
 const PAGE: &str = include_str!("../../../../docs/start.md");
 
-/// Added to `cluster init`: a lease that tolerates a busy machine, and a quicker boot.
-const TEST_OPTIONS: &str = "--lease=5000 -H 'kvm:kernel_args=ro quiet nopti'";
+/// Added to `cluster init`: a lease that tolerates a busy machine, and replicas that fit on the one disk of all nodes.
+const TEST_OPTIONS: &str = "--lease=5000 -D drbd:sparse=yes";
 
 /// The `cardume` commands in the page's `sh` blocks, without comments.
 fn commands() -> Vec<String> {
@@ -25,26 +25,24 @@ fn add_node(cluster: &Cluster, command: &str) {
     assert!(status.success(), "'{command}' failed:\n{output}");
 }
 
-/// Follows the page until vm1 has booted on node01. Returns the rest, from its migration on, as one shell line.
-pub fn run_until_migration() -> (Cluster, String) {
+/// Runs the commands that create the cluster. Returns the rest of the page as two shell lines: the creation of web1, and its
+/// migration.
+pub fn create_cluster(cluster: &Cluster) -> [String; 2] {
     let commands = commands();
-    let migration = commands.iter().position(|command| command.starts_with("cardume instance migrate")).unwrap();
-    let cluster = up(2, true);
-    for command in &commands[..migration] {
+    let position = |start: &str| commands.iter().position(|command| command.starts_with(start)).unwrap();
+    let (creation, migration) = (position("cardume instance add"), position("cardume instance migrate"));
+    for command in &commands[..creation] {
         if command.starts_with("cardume cluster init") {
             cluster.ok("node01", &format!("{command} {TEST_OPTIONS}"));
         } else if command.starts_with("cardume node add") {
-            add_node(&cluster, command);
+            add_node(cluster, command);
             if command.ends_with(" witness") {
                 cluster.wait_for_voters("node01", 3).unwrap();
                 cluster.wait_for_arming("node01").unwrap();
             }
-        } else if let Some(instance) = command.strip_prefix("cardume instance console ") {
-            // Waits for the guest's shell, and leaves with Ctrl-].
-            cluster.in_console("node01", instance, "uname", "Linux");
         } else {
             cluster.ok("node01", command);
         }
     }
-    (cluster, commands[migration..].join(" && "))
+    [&commands[creation..migration], &commands[migration..]].map(|commands| commands.join(" && "))
 }

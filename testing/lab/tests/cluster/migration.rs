@@ -31,7 +31,11 @@ fn with_guest() -> (Cluster, Continuity) {
 
 #[test]
 fn a_writing_guest_migrates_without_losing_writes() {
-    let (cluster, rest_of_the_page) = crate::getting_started::run_until_migration();
+    let cluster = up(2, true);
+    let [_, migration] = crate::getting_started::create_cluster(&cluster);
+    let rest_of_the_page = migration.replace("web1", "vm1");
+    let kernel = lab::Guests::find().unwrap().parameters();
+    cluster.ok("node01", &format!("{ADD_MIRRORED} -H '{kernel}' --net 0:ip=10.0.0.10 -n node01:node02 vm1"));
     let guest = cluster.probe(ANSWERS);
     let mut writes = start_workload(&cluster, "node01");
     for (line, primary) in [

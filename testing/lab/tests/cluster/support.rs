@@ -70,6 +70,13 @@ pub fn binary() -> PathBuf {
     path
 }
 
+/// Returns the path of an image that `scripts/test-images.sh` builds.
+pub fn test_image(name: &str) -> String {
+    let path = format!("/var/cache/cardume/images/{name}");
+    assert!(fs::exists(&path).unwrap(), "{path} is missing; run scripts/test-images.sh");
+    path
+}
+
 /// Starts nodes whose daemons are not in a cluster yet.
 pub fn up(nodes: u8, witness: bool) -> Cluster {
     up_configured(nodes, witness, |_| {})

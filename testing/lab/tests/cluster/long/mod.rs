@@ -1,5 +1,7 @@
 //! Modules whose tests all belong to `make test-long`.
 
+mod cloud_image;
+mod installer;
 mod limits;
 mod losses;
 pub mod os_definitions;
