@@ -120,6 +120,17 @@ pub enum Error {
         /// The instance's name.
         instance: String,
     },
+    /// A request to the guest's agent failed.
+    #[error("can't {what} instance {instance}")]
+    GuestAgent {
+        /// The operation.
+        what: &'static str,
+        /// The instance's name.
+        instance: String,
+        /// What went wrong.
+        #[source]
+        source: GuestAgentError,
+    },
     /// A killed process or domain did not exit.
     #[error(
         "{what} of instance {instance} was killed {seconds} s ago and is still there: it is stuck in the kernel; check \
@@ -186,6 +197,35 @@ pub enum QmpError {
         /// The timeout.
         after: Duration,
     },
+}
+
+/// Why a request to a guest's agent failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum GuestAgentError {
+    /// The machine has no channel for an agent.
+    #[error(
+        "it was started without a guest agent channel; set the hypervisor parameter use_guest_agent and restart it"
+    )]
+    NoChannel,
+    /// No program in the guest has the channel open.
+    #[error("its guest agent is not running; install and start qemu-guest-agent in the guest")]
+    NotRunning,
+    /// The agent answered with this error message.
+    #[error("its guest agent refused: {0}")]
+    Refused(String),
+    /// The reply timed out. The command may have been executed, or may still be.
+    #[error("its guest agent did not answer within {0:?}; check qemu-guest-agent in the guest")]
+    TimedOut(Duration),
+    /// The reply is too long, or not of the expected type.
+    #[error("its guest agent sent an invalid reply; check qemu-guest-agent in the guest")]
+    InvalidReply,
+    /// QEMU's end of the channel is closed.
+    #[error("QEMU has closed the channel to its guest agent")]
+    Closed,
+    /// The deadline of a freeze could not be stored.
+    #[error("{0}")]
+    Record(String),
 }
 
 impl Error {

@@ -11,6 +11,7 @@ pub mod accel;
 mod console;
 mod error;
 mod fake;
+mod guest;
 mod host;
 mod logs;
 mod machine;
@@ -31,8 +32,9 @@ use tokio::sync::{broadcast, watch};
 
 pub use accel::{Accelerator, AcceleratorKind};
 pub use console::ConsoleStream;
-pub use error::{Error, QmpError, Result};
+pub use error::{Error, GuestAgentError, QmpError, Result};
 pub use fake::{Fake, FakeConfig};
+pub use guest::{GuestAgentState, GuestReport};
 pub use logs::cap_logs;
 pub use machine::{
     Aio, Boot, Chipset, DiskBus, DiskSource, DiskSpec, MAX_DISKS, MAX_NICS, MachineSpec, NicModel, NicPort, NicSpec,
@@ -40,7 +42,7 @@ pub use machine::{
 };
 pub use migration::{CheckpointOptions, MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
 pub use process::{Pidfd, ProcessId};
-pub use qemu::{Offer, Qemu, QemuConfig, run_of_process};
+pub use qemu::{GUEST_AGENT_PORT, Offer, Qemu, QemuConfig, run_of_process};
 pub use state::{Adopted, Event, EventKind, Gone, LiveState, NodeInfo, Running, Shutdown, StopReason};
 pub use vm::{VmHandle, VmId};
 pub use xen::{Backup, Checkpoint, Domain, Xen, XenConfig};
@@ -76,10 +78,16 @@ pub trait Hypervisor: Send + Sync {
     /// [`Error::WrongState`] during a migration, which must be cancelled first.
     async fn pause(&self, run: &str) -> Result<()>;
 
-    /// Asks the guest to shut down (ACPI power button) and waits up to `timeout` for it to exit.
+    /// Asks the guest to shut down, through its agent or by the ACPI power button, and waits up to `timeout` for it to exit.
     ///
     /// After [`Shutdown::TimedOut`] the guest is still running and may shut down later.
     async fn shutdown(&self, run: &str, timeout: Duration) -> Result<Shutdown>;
+
+    /// Whether a run has ended because its guest powered off without having been asked to. True from before the run
+    /// leaves the [`list`](Self::list) until it is [destroyed](Self::destroy), also for a later daemon.
+    fn has_powered_off(&self, _run: &str) -> bool {
+        false
+    }
 
     /// Resets the machine, as its reset button would.
     async fn reset(&self, run: &str) -> Result<()>;

@@ -114,6 +114,10 @@ pub struct QemuOptions {
     pub added_vcpus: u32,
     /// The host CPUs that it may use; empty means all.
     pub cpus: Vec<usize>,
+    /// Whether it has the channel to a guest agent.
+    pub guest_agent: bool,
+    /// Whether QEMU outlives the guest's power-off until a daemon has seen it, so that it is not taken for a crash.
+    pub awaits_daemon_at_power_off: bool,
     /// The user that QEMU runs as. The group is always the driver's.
     pub user: QemuUser,
 }

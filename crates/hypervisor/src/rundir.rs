@@ -11,6 +11,9 @@ use serde::de::DeserializeOwned;
 
 use crate::error::{Error, Result};
 
+/// The file in a run's directory that exists once its guest was asked to shut down.
+const SHUTDOWN_REQUESTED: &str = "shutdown-requested";
+
 /// A run's directory.
 #[derive(Debug, Clone)]
 pub(crate) struct RunDir {
@@ -52,6 +55,8 @@ impl RunDir {
 
     /// Creates the directory, accessible only to root. Fails if it exists, since it could belong to a live run.
     pub fn create(&self) -> Result<()> {
+        // A new cluster on this machine numbers its runs from the start.
+        self.forget_power_off();
         DirBuilder::new().mode(0o700).create(&self.path).map_err(Error::io(format!("create {}", self.path.display())))
     }
 
@@ -61,6 +66,37 @@ impl RunDir {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
+    }
+
+    /// Records that the guest is about to be asked to shut down.
+    pub fn record_shutdown_request(&self) {
+        // If the directory is gone, so is the run.
+        let _ = fs::write(self.path.join(SHUTDOWN_REQUESTED), "");
+    }
+
+    /// Records that the guest has powered off, unless it was asked to. The record outlives the directory.
+    pub fn record_power_off(&self) {
+        if !self.path.join(SHUTDOWN_REQUESTED).exists()
+            && let Err(error) = fs::write(self.power_off_file(), "")
+        {
+            tracing::warn!("can't write {}: {error}", self.power_off_file().display());
+        }
+    }
+
+    /// See [`Hypervisor::has_powered_off`](crate::Hypervisor::has_powered_off).
+    pub fn has_powered_off(&self) -> bool {
+        self.power_off_file().exists()
+    }
+
+    pub fn forget_power_off(&self) {
+        // There is usually no record.
+        let _ = fs::remove_file(self.power_off_file());
+    }
+
+    fn power_off_file(&self) -> PathBuf {
+        let mut path = self.path.clone().into_os_string();
+        path.push(".powered-off");
+        path.into()
     }
 
     /// Writes a JSON file in the directory.

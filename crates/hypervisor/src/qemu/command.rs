@@ -6,6 +6,7 @@
 mod cdroms;
 mod disks;
 mod display;
+mod guest_agent;
 mod nics;
 mod platform;
 pub(super) mod slots;
@@ -39,6 +40,8 @@ pub(super) struct LaunchContext {
     pub taps: Vec<Vec<RawFd>>,
     /// A file with the VNC password.
     pub password: Option<RawFd>,
+    /// The listening socket of the guest agent's channel, if the machine has one.
+    pub guest_agent: Option<RawFd>,
 }
 
 /// How the guest starts.
@@ -81,6 +84,9 @@ pub(super) fn arguments(spec: &MachineSpec, start_mode: StartMode, context: &Lau
     line.option("-boot", "menu=off,strict=on");
     if spec.reboot == RebootBehavior::Exit {
         line.option("-action", "reboot=shutdown");
+    } else if spec.qemu.awaits_daemon_at_power_off {
+        // Not together with the above: a later daemon could not tell a reboot from a power-off.
+        line.option("-action", "shutdown=pause");
     }
     monitors(&mut line, context);
     display::add(&mut line, spec, context);
@@ -91,6 +97,9 @@ pub(super) fn arguments(spec: &MachineSpec, start_mode: StartMode, context: &Lau
     disks::add(&mut line, spec, context);
     cdroms::add(&mut line, spec);
     nics::add(&mut line, spec, context);
+    if let Some(socket) = context.guest_agent {
+        guest_agent::add(&mut line, spec, socket);
+    }
     if spec.qemu.rng {
         line.option("-device", format!("virtio-rng-pci,id=rng,{}", slots::address(spec.qemu.chipset, slots::RNG)));
     }

@@ -63,6 +63,8 @@ pub(super) fn launch(
     } else {
         None
     };
+    let guest_agent =
+        if spec.qemu.guest_agent { Some(hold(dir.listen(super::guest_agent::SOCKET)?.into())) } else { None };
     let mut disks = Vec::new();
     for disk in &spec.disks {
         disks.push(match open_disk(&spec.instance, disk)? {
@@ -85,6 +87,7 @@ pub(super) fn launch(
         disks,
         taps,
         password,
+        guest_agent,
     };
     let arguments = arguments(spec, start_mode, &context);
     let record = Record {

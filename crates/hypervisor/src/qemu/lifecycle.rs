@@ -18,7 +18,7 @@ use crate::error::{Error, QmpError, Result, with_causes};
 use crate::logs::{self, StartLog};
 use crate::machine::MachineSpec;
 use crate::process::Pidfd;
-use crate::state::{EventKind, Gone};
+use crate::state::{EventKind, Gone, StopReason};
 use crate::table::Found;
 
 /// The file in the run directory that caches the accelerator probe.
@@ -131,6 +131,7 @@ impl Inner {
             tokio::select! {
                 () = inner.supervise(&watched) => {}
                 never = watched.follow() => match never {},
+                never = watched.poll_guest_agent() => match never {},
             }
         });
         run
@@ -146,6 +147,9 @@ impl Inner {
             }
         };
         tracing::info!(instance = run.record.instance, run = run.record.run, ?reason, "the run is over");
+        if reason == StopReason::GuestShutdown {
+            run.dir.record_power_off();
+        }
         if let Err(error) = run.dir.remove() {
             tracing::warn!("can't remove {}: {error}", run.dir.path().display());
         }
@@ -178,6 +182,9 @@ impl Inner {
         let run = Run::connect(record, dir.clone(), process, pidfd, &backlog, log, events).await?;
         if is_stopped {
             tracing::info!(instance = run.record.instance, "adopted a guest that is stopped by a signal");
+            if let Some(agent) = &run.guest_agent {
+                agent.suspect_clock();
+            }
         } else if let Err(error) = run.refresh(ADOPT_TIMEOUT).await {
             tracing::warn!("adopted a guest whose QEMU does not respond: {error}");
         }

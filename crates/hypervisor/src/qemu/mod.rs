@@ -7,6 +7,7 @@ mod convergence;
 mod frozen;
 #[cfg(test)]
 mod fuzz;
+mod guest_agent;
 mod hotplug;
 mod launch;
 mod lifecycle;
@@ -42,6 +43,7 @@ use crate::state::{Adopted, Event, LiveState, NodeInfo, Running, Shutdown};
 use crate::table::Table;
 use crate::{Hypervisor, host, logs};
 
+pub use self::guest_agent::GUEST_AGENT_PORT;
 pub use self::offer::Offer;
 pub use self::owner::run_of_process;
 
@@ -159,6 +161,20 @@ impl Hypervisor for Qemu {
     async fn shutdown(&self, run: &str, timeout: Duration) -> Result<Shutdown> {
         let run = self.inner.table.get(run)?;
         let deadline = Instant::now() + timeout;
+        run.dir.record_shutdown_request();
+        if let Some(agent) = &run.guest_agent {
+            // The power button follows in any case, since the agent does not report success.
+            tokio::select! {
+                has_exited = run.exit.is_within(POWER_BUTTON_INTERVAL.min(timeout / 2)) => {
+                    if has_exited {
+                        return Ok(Shutdown::Clean);
+                    }
+                }
+                Err(error) = agent.shut_down() => {
+                    tracing::debug!(instance = run.record.instance, "cannot shut down through the guest agent: {error}");
+                }
+            }
+        }
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             match run.execute("system_powerdown", left.min(COMMAND_TIMEOUT)).await {
@@ -177,6 +193,10 @@ impl Hypervisor for Qemu {
                 return Ok(Shutdown::TimedOut);
             }
         }
+    }
+
+    fn has_powered_off(&self, run: &str) -> bool {
+        RunDir::of(&self.inner.config.run_dir, run).has_powered_off()
     }
 
     async fn reset(&self, run: &str) -> Result<()> {
@@ -202,6 +222,7 @@ impl Hypervisor for Qemu {
 
     async fn destroy(&self, run: &str) -> Result<()> {
         let Some(run) = self.inner.table.abort_start(run).await else {
+            RunDir::of(&self.inner.config.run_dir, run).forget_power_off();
             return Ok(());
         };
         run.exit.mark_killed();

@@ -14,6 +14,8 @@ use tokio::net::UnixStream;
 use tokio::sync::{broadcast, mpsc};
 use tokio::task::AbortHandle;
 
+use super::QUIT_TIMEOUT;
+use super::guest_agent::GuestAgent;
 use super::qmp::Qmp;
 use super::rundir::{QMP, Record, RunDir, SERIAL};
 use super::status::{QueryOutcome, Status, stop_reason};
@@ -39,6 +41,7 @@ pub(super) struct Run {
     pub process: ProcessId,
     pub pidfd: Pidfd,
     pub console: Option<Arc<Hub>>,
+    pub guest_agent: Option<GuestAgent>,
     /// QEMU's log since this daemon has known the run.
     pub log: StartLog,
     link: Mutex<Link>,
@@ -112,6 +115,7 @@ impl Run {
             console = Some(hub);
         }
         Ok(Run {
+            guest_agent: GuestAgent::of(&dir),
             record,
             dir,
             process,
@@ -168,6 +172,13 @@ impl Run {
                 && let Err(error) = self.kill()
             {
                 tracing::warn!("cannot kill a guest that KVM has stopped: {error}");
+            }
+            // With `shutdown=pause` QEMU waits for this. Otherwise it is exiting already, and may not answer.
+            if self.status.has_powered_off()
+                && matches!(self.execute("quit", QUIT_TIMEOUT).await, Err(QmpError::TimedOut { .. }))
+                && let Err(error) = self.kill()
+            {
+                tracing::warn!("cannot kill the QEMU of a guest that has powered off: {error}");
             }
             let qmp = self.qmp();
             tokio::select! {

@@ -1,7 +1,8 @@
 //! A QEMU run's directory, which holds what a later daemon needs to adopt the guest.
 //!
 //! `<run_dir>/<run>/` has `spec.json` (written before QEMU starts), `pid` (written right after), and the sockets
-//! `qmp.sock` (for the daemon), `qmp2.sock` (for administrators and tools) and `serial.sock`. A directory without `pid`
+//! `qmp.sock` (for the daemon), `qmp2.sock` (for administrators and tools), `serial.sock` and `qga.sock`.
+//! A directory without `pid`
 //! is from an interrupted start, whose guest was never resumed.
 
 use std::os::unix::net::UnixListener;

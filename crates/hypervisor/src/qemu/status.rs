@@ -12,6 +12,8 @@ use crate::state::{Event, EventKind, LiveState, StopReason};
 
 /// QEMU's state after a KVM error, from which a guest cannot be resumed.
 const INTERNAL_ERROR: &str = "internal-error";
+/// The reason of a `SHUTDOWN` event when the guest has powered off.
+const GUEST_SHUTDOWN: &str = "guest-shutdown";
 
 /// The state of a run as QEMU has reported it.
 #[derive(Debug)]
@@ -20,10 +22,14 @@ pub(super) struct Status {
     run: String,
     events: broadcast::Sender<Event>,
     live: Mutex<Live>,
-    /// Counts migration events, and stops without a stated reason.
+    /// Counts migration events, shutdowns, and stops without a stated reason.
     migrations: watch::Sender<u64>,
     /// Counts the stops for switchover.
     switches: watch::Sender<u64>,
+    /// Signals that the guest has opened or closed a virtio-serial port.
+    ports: watch::Sender<()>,
+    /// Signals that the vCPUs have been started.
+    resumes: watch::Sender<()>,
 }
 
 #[derive(Debug)]
@@ -99,6 +105,8 @@ impl Status {
             live: Mutex::new(live),
             migrations: watch::Sender::new(0),
             switches: watch::Sender::new(0),
+            ports: watch::Sender::new(()),
+            resumes: watch::Sender::new(()),
         }
     }
 
@@ -131,7 +139,7 @@ impl Status {
         self.live.lock().shutdown.as_deref() == Some(INTERNAL_ERROR)
     }
 
-    /// Returns a watch that changes on each migration event, and on each stop without a stated reason.
+    /// Returns a watch that changes on each migration event and shutdown, and on each stop without a stated reason.
     pub fn migrations(&self) -> watch::Receiver<u64> {
         self.migrations.subscribe()
     }
@@ -139,6 +147,21 @@ impl Status {
     /// Returns a watch that changes whenever QEMU stops the guest for switchover.
     pub fn switches(&self) -> watch::Receiver<u64> {
         self.switches.subscribe()
+    }
+
+    /// Returns a watch that changes whenever the guest opens or closes a virtio-serial port.
+    pub fn ports(&self) -> watch::Receiver<()> {
+        self.ports.subscribe()
+    }
+
+    /// Returns a watch that changes whenever the vCPUs are started: at boot, after a pause, and after a migration.
+    pub fn resumes(&self) -> watch::Receiver<()> {
+        self.resumes.subscribe()
+    }
+
+    /// Whether the guest has powered off.
+    pub fn has_powered_off(&self) -> bool {
+        self.live.lock().shutdown.as_deref() == Some(GUEST_SHUTDOWN)
     }
 
     /// Returns the event count, for detecting events during a query.
@@ -171,6 +194,9 @@ impl Status {
         }
         if status == INTERNAL_ERROR {
             live.shutdown = Some(status.into());
+        } else if status == "shutdown" {
+            // The event went to an earlier daemon, or to none.
+            live.shutdown.get_or_insert_with(|| GUEST_SHUTDOWN.into());
         }
         QueryOutcome::Settled
     }
@@ -180,12 +206,16 @@ impl Status {
         if event.name == "BALLOON_CHANGE" {
             return self.apply_balloon(&event.data);
         }
+        if event.name == "VSERPORT_CHANGE" {
+            return self.ports.send_replace(());
+        }
         let text = |field: &str| event.data[field].as_str().unwrap_or_default().to_owned();
         let emitted = {
             let mut live = self.live.lock();
             live.changes += 1;
             match event.name.as_str() {
                 "RESUME" => {
+                    self.resumes.send_replace(());
                     let guest = std::mem::replace(&mut live.guest, LiveState::Running);
                     let was_inactive = matches!(live.migration, MigrationRole::Sent | MigrationRole::Receiving);
                     if was_inactive {
@@ -214,7 +244,8 @@ impl Status {
                 "SHUTDOWN" => {
                     live.guest = LiveState::Shutdown;
                     live.migration = MigrationRole::None;
-                    live.shutdown = Some(text("reason"));
+                    // A second one is the result of our `quit`.
+                    live.shutdown.get_or_insert_with(|| text("reason"));
                     None
                 }
                 "GUEST_PANICKED" => {
@@ -226,7 +257,7 @@ impl Status {
                 _ => None,
             }
         };
-        if event.name == "MIGRATION" || emitted == Some(EventKind::Paused) {
+        if matches!(event.name.as_str(), "MIGRATION" | "SHUTDOWN") || emitted == Some(EventKind::Paused) {
             self.migrations.send_modify(|count| *count += 1);
         }
         if let Some(kind) = emitted {
@@ -257,7 +288,7 @@ fn guest_state(status: &str) -> LiveState {
 pub(super) fn stop_reason(shutdown: Option<&str>, killed: bool, exit: Option<WaitStatus>) -> StopReason {
     let crashed = |how: String| StopReason::Crashed { how };
     match shutdown {
-        Some("guest-shutdown") => StopReason::GuestShutdown,
+        Some(GUEST_SHUTDOWN) => StopReason::GuestShutdown,
         Some("guest-reset") => StopReason::GuestReset,
         Some("guest-panic") => crashed("the guest panicked".into()),
         Some(INTERNAL_ERROR) => crashed("KVM stopped the guest with an internal error, see QEMU's log".into()),

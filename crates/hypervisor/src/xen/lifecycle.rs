@@ -284,6 +284,9 @@ impl Inner {
         };
         let Record { instance, run: id, .. } = &run.record;
         tracing::info!(instance, run = id, ?reason, "the run is over");
+        if reason == StopReason::GuestShutdown {
+            run.dir.record_power_off();
+        }
         self.clear_run(run).await;
         self.table.remove(id);
         run.mark_ended(reason);
@@ -357,6 +360,9 @@ impl Inner {
             Some(End::Rebooted) => record.ends_at_reboot,
             Some(_) => true,
         };
+        if End::of(info) == Some(End::PoweredOff) {
+            dir.record_power_off();
+        }
         if ended {
             xl::wait_for_last(dir, START_TIMEOUT).await;
             self.destroy_domain(&record).await;

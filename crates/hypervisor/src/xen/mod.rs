@@ -193,6 +193,7 @@ impl Hypervisor for Xen {
         let run = self.inner.table.get(run)?;
         let _no_checkpoints = run.without_checkpoints().await;
         let deadline = Instant::now() + timeout;
+        run.dir.record_shutdown_request();
         loop {
             // `-F` falls back to the ACPI power button for guests without PV drivers.
             let asked = xl::output(&self.inner.config.xl, &["shutdown", "-F", &run.record.name], XL_TIMEOUT).await;
@@ -204,6 +205,10 @@ impl Hypervisor for Xen {
                 return asked.map(|_| Shutdown::TimedOut);
             }
         }
+    }
+
+    fn has_powered_off(&self, run: &str) -> bool {
+        RunDir::of(&self.inner.config.run_dir, run).has_powered_off()
     }
 
     async fn reset(&self, run: &str) -> Result<()> {
@@ -248,6 +253,7 @@ impl Hypervisor for Xen {
 
     async fn destroy(&self, run: &str) -> Result<()> {
         let Some(run) = self.inner.table.abort_start(run).await else {
+            RunDir::of(&self.inner.config.run_dir, run).forget_power_off();
             return Ok(());
         };
         run.exit.mark_killed();

@@ -5,6 +5,7 @@
 
 mod lab;
 mod migration;
+mod power_off;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

@@ -14,6 +14,7 @@ fn test_context() -> LaunchContext {
         disks: vec![],
         taps: vec![],
         password: None,
+        guest_agent: None,
     }
 }
 

@@ -1,0 +1,40 @@
+//! What a guest's agent has reported. The guest controls all of it: it is for display, and no decision rests on it.
+
+use std::net::IpAddr;
+
+/// The last known state of a guest's agent, and its answers.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct GuestReport {
+    /// The agent's state.
+    pub agent: GuestAgentState,
+    /// The guest's addresses, except loopback and link-local ones.
+    pub addresses: Vec<IpAddr>,
+    /// The name of its OS, without control characters.
+    pub os_name: Option<String>,
+}
+
+/// The state of a guest's agent.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum GuestAgentState {
+    /// No program in the guest has opened the channel.
+    #[default]
+    NotRunning,
+    /// The channel is open, but the last request got no valid answer.
+    Unresponsive,
+    /// It answers.
+    Running,
+    /// It answers, and has frozen the guest's file systems.
+    Frozen,
+}
+
+impl GuestAgentState {
+    /// Returns the state's name in listings.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            GuestAgentState::NotRunning => "not-running",
+            GuestAgentState::Unresponsive => "unresponsive",
+            GuestAgentState::Running => "running",
+            GuestAgentState::Frozen => "frozen",
+        }
+    }
+}
