@@ -161,6 +161,7 @@ pub async fn prepare(config: &Config, init: &Init) -> Result<Bootstrap, Failure>
         drained: false,
         ha: true,
         lease_ms,
+        user_shutdown: init.user_shutdown,
         ca_certificate: ca.cert_pem(),
         ca_key: key_set.encrypt(encryption, &ca.to_pem(), false)?,
     };

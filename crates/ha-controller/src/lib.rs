@@ -145,6 +145,7 @@ fn latest_event(state: &State, id: InstanceId) -> Option<&HistoryEvent> {
         | HistoryEvent::Started { instance, .. }
         | HistoryEvent::NotStarted { instance, .. }
         | HistoryEvent::Crashed { instance, .. }
+        | HistoryEvent::PoweredOff { instance, .. }
         | HistoryEvent::ShutDown { instance, .. }
         | HistoryEvent::Moved { instance, .. }
         | HistoryEvent::Forced { instance, .. } => *instance == id,

@@ -1,13 +1,14 @@
-//! The watcher: when a guest that should be running exits, restarts it, moves it, or eventually gives up.
+//! The watcher: when a guest that should be running exits, restarts it, moves it, or eventually gives up. One that
+//! has powered itself off may stay off instead (protocol, 9.2).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ha_rules::restart::{Verdict, decide};
-use model::{Command, HistoryEvent, Instance, InstanceId, NewJob, NodeId, RunId, State};
+use model::{AdminState, Command, HistoryEvent, Instance, InstanceChange, InstanceId, NewJob, NodeId, RunId, State};
 use protocol::Opcode;
 use protocol::agent::calls;
-use protocol::op::InstanceRestart;
+use protocol::op::{AdminStateSource, InstanceRestart, InstanceShutdown};
 use serde::{Deserialize, Serialize};
 
 use crate::{Failover, busy_instances, latest_event, should_run};
@@ -31,6 +32,9 @@ pub struct RunEnded {
     pub run: RunId,
     /// How it exited, as far as known: one sentence without a full stop.
     pub how: String,
+    /// The guest has powered off without having been asked to.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub powered_off: bool,
 }
 
 /// The master's response to [`RunEnded`].
@@ -68,6 +72,11 @@ impl Failover<'_> {
         if !owned || !should_run(instance) {
             return RunEndedAck::Seen;
         }
+        // Not a restart, so a pause of the watcher does not delay it: a takeover in that time would start the guest.
+        if ended.powered_off && state.allows_user_shutdown(instance) {
+            let is_done = self.is_idle(&state, instance) && self.keep_off(instance, node, ended.run).await;
+            return if is_done { RunEndedAck::Seen } else { RunEndedAck::Later };
+        }
         if !self.is_free(&state, instance) {
             return RunEndedAck::Later;
         }
@@ -93,8 +102,30 @@ impl Failover<'_> {
         if crate::resuming::waits_for_its_node(state, instance) {
             return false;
         }
+        self.is_idle(state, instance)
+    }
+
+    /// Returns whether no job, migration or start works on an instance.
+    fn is_idle(&self, state: &State, instance: &Instance) -> bool {
         let starting = self.memory.is_starting(instance.id);
         instance.migration.is_none() && !starting && !busy_instances(state).contains(&instance.name)
+    }
+
+    /// Commits `USER_down` with the job that releases the run (U2). Returns whether that is done.
+    async fn keep_off(&self, instance: &Instance, node: NodeId, run: RunId) -> bool {
+        let (id, name) = (instance.id, instance.name.clone());
+        let release =
+            InstanceShutdown { admin_state_source: Some(AdminStateSource::User), ..InstanceShutdown::new(&name, 0) };
+        let mut commands = vec![
+            Command::ModifyInstance { instance: id, change: Box::new(InstanceChange::want(AdminState::UserDown)) },
+            Command::Note(Box::new(HistoryEvent::PoweredOff { instance: id, name, node, run })),
+        ];
+        commands.extend(job(&Opcode::InstanceShutdown(release)).map(Command::SubmitJob));
+        tracing::info!(instance = instance.name, "a guest has powered itself off, and stays off");
+        let outcome = self.submit(commands).await;
+        outcome
+            .inspect_err(|failure| tracing::warn!(instance = instance.name, %failure, "could not commit that yet"))
+            .is_ok()
     }
 
     /// Decides what to do, and commits the history event with the restart job. Returns whether that is done.
@@ -191,7 +222,10 @@ impl Failover<'_> {
             let Some(instance) = state.instances.get(&before.id) else { continue };
             let same = instance.run == before.run && instance.owner == before.owner && should_run(instance);
             let gone = match (instance.owner, instance.run) {
-                (Some(owner), Some(run)) => !state.has_ended(owner) && !runs.contains(&run),
+                // Only the node's own report tells a power-off from a crash (U3).
+                (Some(owner), Some(run)) => {
+                    !state.has_ended(owner) && !runs.contains(&run) && !state.allows_user_shutdown(instance)
+                }
                 _ => true,
             };
             if same && gone && self.is_free(&state, instance) {

@@ -91,6 +91,9 @@ pub struct Cluster {
     /// Lease duration in milliseconds. See also [`crate::State::old_lease`].
     #[serde(default = "default_lease_ms")]
     pub lease_ms: u32,
+    /// Whether guests may stay off after powering themselves off. See [`crate::State::allows_user_shutdown`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub user_shutdown: bool,
     /// The cluster's certificate authority, PEM. Every node's certificate is signed by it.
     pub ca_certificate: String,
     /// The CA certificate with its private key, PEM; [encrypted](crate::secret) from feature level 4 on.
@@ -164,6 +167,9 @@ pub struct ClusterChange {
     /// See [`Cluster::lease_ms`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease_ms: Option<u32>,
+    /// See [`Cluster::user_shutdown`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user_shutdown: Option<bool>,
     /// See [`Cluster::uid_pool`].
     #[serde(default)]
     pub uid_pool: Option<UidPool>,

@@ -203,6 +203,17 @@ pub enum HistoryEvent {
         /// One sentence on the action taken.
         decision: String,
     },
+    /// A guest powered itself off, and stays off.
+    PoweredOff {
+        /// The instance.
+        instance: InstanceId,
+        /// Its name.
+        name: String,
+        /// The node.
+        node: NodeId,
+        /// The run.
+        run: RunId,
+    },
     /// An operator's job moved an instance, by live migration or by starting it on another node.
     Moved {
         /// The instance.

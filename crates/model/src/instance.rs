@@ -21,7 +21,7 @@ pub struct NodeGeneration {
     pub generation: Generation,
 }
 
-/// The state that the administrator has requested for an instance.
+/// The state that the administrator, or the guest's user, has requested for an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AdminState {
@@ -31,6 +31,8 @@ pub enum AdminState {
     Down,
     /// Stopped, with no memory reserved.
     Offline,
+    /// Stopped, because the guest has powered itself off.
+    UserDown,
 }
 
 impl AdminState {
@@ -38,7 +40,7 @@ impl AdminState {
     pub fn as_str(self) -> &'static str {
         match self {
             AdminState::Up => "up",
-            AdminState::Down => "down",
+            AdminState::Down | AdminState::UserDown => "down",
             AdminState::Offline => "offline",
         }
     }

@@ -94,6 +94,8 @@ impl Command {
     fn since(&self) -> Level {
         match self {
             Command::Note(what) => what.since(),
+            Command::ModifyCluster(change) if change.user_shutdown.is_some() => Level::FIFTH,
+            Command::ModifyInstance { change, .. } if change.want == Some(crate::AdminState::UserDown) => Level::FIFTH,
             Command::SetAllowedPaths { .. } | Command::SetPrivateOsParams { .. } => Level::FOURTH,
             Command::NodeStopping { .. }
             | Command::NodeLeft { .. }
@@ -175,6 +177,7 @@ impl HistoryEvent {
     pub fn since(&self) -> Level {
         match self {
             HistoryEvent::CdromMissing { .. } => Level::THIRD,
+            HistoryEvent::PoweredOff { .. } => Level::FIFTH,
             HistoryEvent::UserChanged { .. } => Level::FOURTH,
             HistoryEvent::StateRepaired { .. } => Level(2),
             HistoryEvent::NodeLeft { .. }

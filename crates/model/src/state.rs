@@ -206,6 +206,15 @@ impl State {
         self.filled_hvparams(&instance.hypervisor, &params)
     }
 
+    /// Returns whether an instance stays off when its guest powers itself off. As in Ganeti, the cluster must allow it,
+    /// and under `kvm` the hypervisor parameter too.
+    pub fn allows_user_shutdown(&self, instance: &Instance) -> bool {
+        let parameter = || self.hvparams_of(instance, &instance.hvparams).remove(crate::hv_key!(user_shutdown));
+        self.level >= Level::FIFTH
+            && self.cluster.as_ref().is_some_and(|cluster| cluster.user_shutdown)
+            && parameter().is_none_or(|value| value.as_bool() == Some(true))
+    }
+
     /// Returns the effective NIC parameters, ignoring the NIC's network.
     pub fn filled_nicparams(&self, nic: &Params) -> Params {
         let none = Params::new();

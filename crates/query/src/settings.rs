@@ -54,6 +54,7 @@ pub fn of_cluster(state: &State) -> Value {
         "candidate_pool_size": cluster.candidate_pool_size,
         "max_running_jobs": cluster.max_running_jobs,
         "lease_ms": cluster.lease_ms,
+        "enabled_user_shutdown": cluster.user_shutdown,
         "allowed_paths": state.allowed_paths,
         "mac_prefix": cluster.mac_prefix,
         "uid_pool": cluster.uid_pool,

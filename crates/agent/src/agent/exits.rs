@@ -7,7 +7,7 @@ use protocol::Failure;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
 
-use super::{Agent, run_number, to_failure};
+use super::{Agent, run_name, run_number, to_failure};
 
 impl Agent {
     /// Subscribes to guest exits, each with its cause as a sentence without a full stop. Events may be missed.
@@ -35,6 +35,11 @@ impl Agent {
             });
         }
         ends
+    }
+
+    /// Whether a run has ended because its guest powered off without having been asked to.
+    pub fn has_powered_off(&self, run: RunId) -> bool {
+        self.hypervisors.values().any(|driver| driver.has_powered_off(&run_name(run)))
     }
 
     /// Kills the guests that would wait for their disks for ever. Returns their runs and reasons, as [`Self::exits`].

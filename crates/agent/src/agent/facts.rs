@@ -27,6 +27,7 @@ impl Agent {
                 Some(LiveInstance {
                     run,
                     checkpoint_age_ms: self.protections.age(run).map(|age| age.as_millis() as u64),
+                    guest: self.guest_info(run),
                     instance: running.instance,
                     memory_mib: running.memory_mib,
                     balloon_mib: running.balloon_mib,

@@ -204,6 +204,8 @@ pub(super) fn qemu_options(hv: &HvParams) -> QemuOptions {
         max_vcpus: hv.cpu_max,
         added_vcpus: 0,
         cpus: hv.cpu_mask.as_deref().and_then(model::params::parse_cpus).unwrap_or_default(),
+        guest_agent: super::guest_agent::has_channel(hv),
+        awaits_daemon_at_power_off: hv.user_shutdown,
         user: QemuUser::Shared,
         chipset: if hv.is_q35() { Chipset::Q35 } else { Chipset::Pc },
         io_thread: hv.disk_iothread,

@@ -9,6 +9,7 @@ mod exits;
 mod exports;
 mod facts;
 pub(crate) mod fencing;
+mod guest_agent;
 mod guests;
 mod hotplug;
 mod inventory;
@@ -242,6 +243,8 @@ impl Agent {
                 Reset { hypervisor, run, .. } => {
                     self.hypervisor(&hypervisor)?.reset(&run_name(run)).await.map_err(to_failure)
                 },
+                Freeze { run, seconds } => self.freeze(run, seconds).await,
+                Thaw { run } => self.thaw(run).await,
                 Hotplug { spec, run, devices } => self.hotplug(&spec, run, &devices).await,
                 Balloon { hypervisor, run, memory_mib } => {
                     self.hypervisor(&hypervisor)?.balloon(&run_name(run), memory_mib).await.map_err(to_failure)

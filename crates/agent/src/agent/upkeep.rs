@@ -1,4 +1,5 @@
-//! Periodic work for the guests that run here: resuming those that a disk error has paused, and capping their logs.
+//! Periodic work for the guests that run here: resuming those that a disk error has paused, capping their logs, and
+//! correcting their clocks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs while this node is a member.
 pub async fn run(member: Arc<Member>) {
-    tokio::join!(resume_guests(&member), cap_logs(&member));
+    tokio::join!(resume_guests(&member), cap_logs(&member), member.agent.correct_clocks());
 }
 
 async fn cap_logs(member: &Member) {

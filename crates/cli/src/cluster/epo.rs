@@ -99,13 +99,8 @@ impl EpoArgs {
     async fn power_off(&self, session: &mut Session, nodes: &[String], instances: &[String]) -> Result<bool, Error> {
         let wanted = matching(session, instances, Resource::Instance, "admin_state == 'up'").await?;
         let stop = |name: &str| {
-            let op = InstanceShutdown {
-                instance_name: name.to_owned(),
-                timeout: self.shutdown_timeout,
-                no_remember: false,
-                force: false,
-                ignore_offline_nodes: true,
-            };
+            let op =
+                InstanceShutdown { ignore_offline_nodes: true, ..InstanceShutdown::new(name, self.shutdown_timeout) };
             let tagged = wanted.iter().any(|it| it == name).then(|| Opcode::TagsSet(tag(TagKind::Instance, name)));
             tagged.into_iter().chain([Opcode::InstanceShutdown(op)]).collect()
         };

@@ -203,6 +203,9 @@ pub(crate) struct InitArgs {
     /// every takeover by the same amount. Example: --lease=3000
     #[arg(long, value_name = "MILLISECONDS", value_parser = clap::value_parser!(u32).range(500..=60_000))]
     lease: Option<u32>,
+    /// Whether a guest that powers itself off stays off; under kvm it also needs the hypervisor parameter user_shutdown
+    #[arg(long, value_name = "YES/NO", value_parser = protocol::op::yes_no)]
+    user_shutdown: Option<bool>,
     #[command(flatten)]
     policy: PolicyArgs,
     #[command(flatten)]
@@ -413,6 +416,7 @@ async fn init(session: &mut Session, args: InitArgs) -> Result<u8, Error> {
         vg_name: args.vg_name,
         candidate_pool_size: args.candidate_pool_size,
         lease_ms: args.lease,
+        user_shutdown: args.user_shutdown.unwrap_or(false),
         ipolicy,
     };
     session.client.call::<()>(&Request::Init(Box::new(init))).await?;

@@ -2,6 +2,7 @@
 
 mod add;
 mod disks;
+mod freeze;
 mod modify;
 mod moves;
 mod power;
@@ -54,6 +55,13 @@ pub(crate) enum Command {
     /// Reboot instances
     #[command(after_help = "EXAMPLES\n  gnt-instance reboot vm1\n  gnt-instance reboot -t soft vm1")]
     Reboot(power::RebootArgs),
+    /// Freeze a guest's file systems through its agent, for a snapshot of its storage
+    #[command(after_help = "The guest's writes wait until 'thaw', or until --duration has passed.\n\nEXAMPLES\n  \
+        gnt-instance freeze --duration=20 vm1")]
+    Freeze(freeze::FreezeArgs),
+    /// Thaw a guest's file systems; fails if they have not stayed frozen until now
+    #[command(after_help = "EXAMPLES\n  gnt-instance thaw vm1")]
+    Thaw(freeze::ThawArgs),
     /// Open the serial console of an instance; ^] detaches
     #[command(after_help = "EXAMPLES\n  gnt-instance console vm1\n  \
         printf 'root\\ndf\\n' | gnt-instance console --exit-after-idle=2 vm1")]
@@ -206,6 +214,8 @@ impl Command {
             Command::Startup(args) => args.run(session).await,
             Command::Shutdown(args) => args.run(session).await,
             Command::Reboot(args) => args.run(session).await,
+            Command::Freeze(args) => args.run(session).await,
+            Command::Thaw(args) => args.run(session).await,
             Command::Console(args) => {
                 let [name] = usage::exactly("console", args.args)?;
                 if args.show_cmd {

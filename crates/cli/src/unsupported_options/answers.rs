@@ -74,7 +74,6 @@ pub(crate) const ANSWERS: &[OptionRule] = &[
         "the master IP's interface and netmask can be set only by 'gnt-cluster init'",
     ),
     refused("primary-ip-version", "nodes speak IPv4 with each other"),
-    refused("user-shutdown", "a guest's own shutdown is always distinguished from a crash"),
     refused(
         "prealloc-wipe-disks",
         "files and mirrored disks always begin as zeroes; plain volumes are cleared only at both ends",

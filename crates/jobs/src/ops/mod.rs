@@ -68,6 +68,8 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         | Opcode::QueueReplaceFilter(_)
         | Opcode::QueueDeleteFilter(_)
         | Opcode::WatcherSetPause(_)
+        // A frozen guest must not wait for another job.
+        | Opcode::InstanceThaw(_)
         // Each change of tags is one command.
         | Opcode::TagsGet(_)
         | Opcode::TagsSearch(_)
@@ -153,6 +155,7 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         Opcode::InstanceStartup(op::InstanceStartup { instance_name: name, .. })
         | Opcode::InstanceShutdown(op::InstanceShutdown { instance_name: name, .. })
         | Opcode::InstanceReboot(op::InstanceReboot { instance_name: name, .. })
+        | Opcode::InstanceFreeze(op::InstanceFreeze { instance_name: name, .. })
         | Opcode::InstanceRemove(op::InstanceRemove { instance_name: name, .. })
         | Opcode::InstanceMigrate(op::InstanceMigrate { instance_name: name, .. })
         | Opcode::InstanceFailover(op::InstanceFailover { instance_name: name, .. })
@@ -205,6 +208,8 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::InstanceStartup(op) => instance::startup(ctx, op).await,
         Opcode::InstanceShutdown(op) => instance::shutdown(ctx, op).await,
         Opcode::InstanceReboot(op) => instance::reboot(ctx, op).await,
+        Opcode::InstanceFreeze(op) => instance::freeze::freeze(ctx, op).await,
+        Opcode::InstanceThaw(op) => instance::freeze::thaw(ctx, op).await,
         Opcode::InstanceRemove(op) => instance::remove(ctx, op).await,
         Opcode::InstanceSetParams(op) => instance::modify::set_params(ctx, *op).await,
         Opcode::InstanceMigrate(op) => instance::migrate::migrate(ctx, op).await,

@@ -34,11 +34,22 @@ pub struct Guest {
     pub booted: RunId,
     /// Disk sizes that it was notified of, in MiB by disk index.
     pub sizes: BTreeMap<usize, u64>,
+    /// The duration of its freeze in seconds; 0 once it is thawed.
+    pub frozen_s: Option<u32>,
 }
 
 impl Guest {
     pub fn new(spec: &InstanceSpec, paused: bool, phase: Phase, booted: RunId) -> Self {
-        Self { id: spec.id, name: spec.name.clone(), paused, resets: 0, phase, booted, sizes: BTreeMap::new() }
+        Self {
+            id: spec.id,
+            name: spec.name.clone(),
+            paused,
+            resets: 0,
+            phase,
+            booted,
+            sizes: BTreeMap::new(),
+            frozen_s: None,
+        }
     }
 }
 
@@ -283,6 +294,14 @@ impl Machine {
                 Some(guest) => guest.resets += 1,
                 None => return Err(Failure::failed(format!("instance '{instance}' is not running"))),
             },
+            Call::Freeze { run, seconds } => {
+                self.guests.get_mut(run).ok_or_else(|| Failure::failed("it does not run"))?.frozen_s = Some(*seconds);
+            }
+            Call::Thaw { run } => {
+                let guest = self.guests.get_mut(run).ok_or_else(|| Failure::failed("it does not run"))?;
+                guest.frozen_s = guest.frozen_s.map(|_| 0);
+                return Ok(Reply::Thawed(guest.frozen_s.is_some()));
+            }
             Call::Leave => self.left = true,
             Call::Hotplug { spec, run, .. } => {
                 assert_eq!(spec.nics.len(), state.instances[&spec.id].nics.len(), "plugged before it is committed");
@@ -296,6 +315,7 @@ impl Machine {
     fn facts(&self, state: &State) -> Facts {
         let live = |(run, guest): (&RunId, &Guest)| LiveInstance {
             checkpoint_age_ms: None,
+            guest: None,
             balloon_mib: 0,
             instance: guest.name.clone(),
             run: *run,

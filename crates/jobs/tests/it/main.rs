@@ -15,6 +15,7 @@ mod failures;
 mod forcing;
 mod frozen;
 mod groups;
+mod guests;
 mod hooks;
 mod interruption;
 mod lab;

@@ -102,6 +102,7 @@ impl State {
         }
         next.candidate_pool_size = change.candidate_pool_size.unwrap_or(next.candidate_pool_size);
         next.max_running_jobs = change.max_running_jobs.unwrap_or(next.max_running_jobs);
+        next.user_shutdown = change.user_shutdown.unwrap_or(next.user_shutdown);
         next.os.extend(change.os.clone());
         next.os.retain(|_, settings| *settings != OsSettings::default());
         tags::change(&mut next.tags, &change.add_tags, &change.remove_tags).map_err(Rejection::Invalid)?;

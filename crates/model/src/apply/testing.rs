@@ -67,6 +67,7 @@ pub fn new_cluster() -> Cluster {
         ha: true,
         lease_ms: crate::LEASE_MS,
         ca_certificate: String::new(),
+        user_shutdown: false,
         ca_key: String::new(),
     }
 }

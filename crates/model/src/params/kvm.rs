@@ -120,7 +120,20 @@ pub const KVM: &[ParamDef] = &[
     ParamDef { since: Level::FIFTH, ..def("tpm", Bool, "false", "a TPM 2.0, whose state is stored like a disk") },
     def("uefi_firmware_path", Text, "", "a firmware image to use instead of the BIOS; its variables are not saved"),
     def("usb_mouse", Choice(&["", "mouse", "tablet"]), "", "pointing device on USB; empty: a tablet with VNC"),
+    ParamDef {
+        since: Level::FIFTH,
+        ..def("use_guest_agent", Bool, "true", "the guest has a channel for the QEMU guest agent")
+    },
     LOCALTIME,
+    ParamDef {
+        since: Level::FIFTH,
+        ..def(
+            "user_shutdown",
+            Bool,
+            "false",
+            "a guest that powers itself off stays off; needs the cluster's --user-shutdown",
+        )
+    },
     def("vga", Choice(&["", "none", "std", "cirrus", "vmware"]), "", "graphics card; empty: std with VNC"),
     def5("vhost_net", Bool, "true", "let the node's kernel move the packets of paravirtual NICs, where it can"),
     def("virtio_net_queues", Int, "1", "queue pairs per paravirtual NIC, at most 32"),

@@ -11,12 +11,12 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     ("floppy_image_path soundhw", "guests have neither floppies nor sound"),
     ("kvm_flag", "KVM is used automatically wherever it works"),
     ("kvm_pci_reservations serial_speed use_chroot vnet_hdr", "this setting is fixed for all guests"),
-    ("mem_path use_guest_agent", "pass the corresponding QEMU options in kvm_extra"),
+    ("mem_path", "pass the corresponding QEMU options in kvm_extra"),
     ("migration_mode", "a migration is live unless its command says --non-live"),
     ("migration_port", "guests migrate through the cluster's own encrypted channel"),
     ("pci_pass usb_devices", "a guest with a passed-through device could neither migrate nor be taken over"),
     ("spice_", "graphical consoles are shown by VNC; see vnc_bind_address"),
-    ("user_shutdown", "a shutdown from inside the guest is always distinguished from a crash"),
+    ("user_shutdown", "only kvm has it; under Xen, the cluster's --user-shutdown is enough"),
 ];
 
 /// Returns why a Ganeti parameter is unsupported. A name that ends in `_` matches as a prefix.

@@ -451,6 +451,21 @@ node_rpcs! {
     /// Lists the exported instances.
     ["exports", FIRST, ReadOnly -> Names(Vec<String>)]
     Exports,
+    /// Freezes the file systems of a QEMU guest through its agent. If they are frozen, only the deadline changes. After a
+    /// failure the node thaws them.
+    ["freeze", FIFTH, Mutating -> Done]
+    Freeze {
+        /// The guest's run.
+        run: RunId,
+        /// Seconds after which the node thaws them by itself.
+        seconds: u32,
+    },
+    /// Thaws them. Returns whether the last freeze has lasted until a request of this kind.
+    ["thaw", FIFTH, Mutating -> Thawed(bool)]
+    Thaw {
+        /// The guest's run.
+        run: RunId,
+    },
     /// Runs a fence agent against the node that it controls.
     ["fence", FIRST, Mutating -> Powered(bool)]
     Fence {

@@ -42,6 +42,20 @@ pub struct LiveInstance {
     /// Milliseconds since another node stored its last checkpoint; `None` while none are being stored.
     #[serde(default)]
     pub checkpoint_age_ms: Option<u64>,
+    /// What its guest agent has last reported; `None` if it has no channel for one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub guest: Option<GuestInfo>,
+}
+
+/// What a guest says about itself. It is for display only.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct GuestInfo {
+    /// The agent's state: `not-running`, `unresponsive`, `running` or `frozen`.
+    pub agent: String,
+    /// Its addresses, except loopback and link-local ones.
+    pub ips: Vec<std::net::IpAddr>,
+    /// The name of its OS.
+    pub os_name: Option<String>,
 }
 
 impl LiveInstance {
@@ -272,6 +286,8 @@ pub enum Reply {
     Export(Option<String>),
     /// See [`Call::RemoveExport`]: whether there was one.
     Removed(bool),
+    /// See [`Call::Thaw`].
+    Thawed(bool),
     /// See [`Call::Exports`].
     Names(Vec<String>),
     /// See [`Call::Verify`].

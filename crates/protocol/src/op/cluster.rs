@@ -91,6 +91,10 @@ pub struct ClusterSetParams {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "YES/NO", value_parser = super::yes_no)]
     pub witness_commands: Option<bool>,
+    /// Whether a guest that powers itself off stays off; under kvm it also needs the hypervisor parameter user_shutdown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long = "user-shutdown", value_name = "YES/NO", value_parser = super::yes_no)]
+    pub enabled_user_shutdown: Option<bool>,
     /// MAC address prefix (three octets) for new NICs, as in aa:00:01.
     #[arg(short, long, value_name = "OCTETS")]
     pub mac_prefix: Option<String>,

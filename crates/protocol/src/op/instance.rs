@@ -220,12 +220,33 @@ pub struct InstanceShutdown {
     #[serde(default)]
     #[arg(long = "ignore-offline")]
     pub ignore_offline_nodes: bool,
+    /// `user`: only release the resources of an instance that is `USER_down`, as the watcher does; leave any other alone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(skip)]
+    pub admin_state_source: Option<AdminStateSource>,
+}
+
+/// The origin of an instance's requested state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum AdminStateSource {
+    /// An administrator's command.
+    Admin,
+    /// The guest, which has powered itself off.
+    User,
 }
 
 impl InstanceShutdown {
     /// Returns a shutdown with no options set.
     pub fn new(name: &str, timeout: u32) -> Self {
-        Self { instance_name: name.into(), timeout, no_remember: false, force: false, ignore_offline_nodes: false }
+        Self {
+            instance_name: name.into(),
+            timeout,
+            no_remember: false,
+            force: false,
+            ignore_offline_nodes: false,
+            admin_state_source: None,
+        }
     }
 }
 

@@ -81,6 +81,10 @@ opcodes! {
     "OP_INSTANCE_SHUTDOWN" InstanceShutdown(InstanceShutdown), on instance_name => "instance-stop";
     /// Restarts an instance.
     "OP_INSTANCE_REBOOT" InstanceReboot(InstanceReboot), on instance_name => "instance-reboot";
+    /// Freezes a guest's file systems through its agent, for a limited time (not an opcode of Ganeti).
+    [since 5] "OP_INSTANCE_FREEZE" InstanceFreeze(InstanceFreeze), on instance_name;
+    /// Thaws a guest's file systems. Fails if they have not stayed frozen until now (not an opcode of Ganeti).
+    [since 5] "OP_INSTANCE_THAW" InstanceThaw(InstanceThaw), on instance_name;
     /// Removes an instance and its disks.
     "OP_INSTANCE_REMOVE" InstanceRemove(InstanceRemove), on instance_name => "instance-remove";
     /// Changes an instance's parameters.

@@ -274,6 +274,9 @@ pub struct Init {
     /// Parameters of nodes.
     #[serde(default)]
     pub ndparams: Params,
+    /// Whether guests may stay off after powering themselves off.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub user_shutdown: bool,
 }
 
 /// Parameters of [`Request::Join`].

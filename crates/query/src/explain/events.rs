@@ -81,6 +81,9 @@ pub fn describe_event(state: &State, record: &Record, before: &[&Record]) -> Str
             with_full_stop(how),
             capitalize(&with_full_stop(decision))
         ),
+        HistoryEvent::PoweredOff { name, node: id, run, .. } => {
+            format!("The guest of {name} powered itself off on {} (run {run}), and stays off.", node(id))
+        }
         HistoryEvent::Moved { name, from, to, live: true, .. } => {
             format!("{name} was live-migrated from {} to {}.", node(from), node(to))
         }

@@ -57,6 +57,11 @@ fn idle(state: &State, observed: &Observations, instance: &Instance) -> Vec<Stri
         (AdminState::Down, obstacle) => {
             std::iter::once(format!("{name} is stopped, as configured.")).chain(obstacle).collect()
         }
+        (AdminState::UserDown, obstacle) => {
+            let text =
+                format!("{name} is stopped: its guest powered itself off. 'gnt-instance startup {name}' starts it.");
+            std::iter::once(text).chain(obstacle).collect()
+        }
         (AdminState::Offline, _) => vec![format!("{name} is stopped and marked offline.")],
         (AdminState::Up, Some(obstacle)) => {
             vec![format!("{down}."), obstacle, format!("Once that is fixed, 'gnt-instance startup {name}' starts it.")]

@@ -59,6 +59,7 @@ fn instance_of(what: &HistoryEvent) -> Option<(InstanceId, &str)> {
         | HistoryEvent::CdromMissing { instance, name, .. }
         | HistoryEvent::NotStarted { instance, name, .. }
         | HistoryEvent::Crashed { instance, name, .. }
+        | HistoryEvent::PoweredOff { instance, name, .. }
         | HistoryEvent::ShutDown { instance, name, .. }
         | HistoryEvent::Moved { instance, name, .. }
         | HistoryEvent::Forced { instance, name, .. }
@@ -105,6 +106,7 @@ fn involved_nodes(what: &HistoryEvent) -> Vec<NodeId> {
         | HistoryEvent::CdromMissing { node, .. }
         | HistoryEvent::NotStarted { node, .. }
         | HistoryEvent::Crashed { node, .. }
+        | HistoryEvent::PoweredOff { node, .. }
         | HistoryEvent::ShutDown { node, .. }
         | HistoryEvent::InSync { node, .. } => vec![*node],
         HistoryEvent::Forced { from, to, .. } => from.iter().chain([to]).copied().collect(),

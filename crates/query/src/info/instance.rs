@@ -2,6 +2,7 @@
 
 use model::{Comparison, Disk, DiskAccess, Instance, Mirror, MirrorMode, MirrorReplica, Nic, NodeId, State};
 use protocol::Failure;
+use protocol::agent::{GuestInfo, LiveInstance};
 use protocol::format::{Units, size};
 use protocol::wire::Tree;
 
@@ -25,7 +26,7 @@ fn instance_tree(state: &State, instance: &Instance, observed: Option<ObservedSt
     let nics = instance.nics.iter().enumerate().map(|(index, it)| nic(state, instance, index, it));
     let disks = instance.disks.iter().enumerate();
     let disks = disks.map(|(index, it)| disk(state, instance, index, it, observed.is_some()));
-    Tree::Map(vec![
+    let mut entries = vec![
         entry("Instance name", &instance.name),
         entry("UUID", instance.id),
         entry("Serial number", instance.serial_no),
@@ -45,11 +46,25 @@ fn instance_tree(state: &State, instance: &Instance, observed: Option<ObservedSt
         subtree("NICs", Tree::List(nics.collect())),
         entry("Disk template", instance.disk_template),
         subtree("Disks", Tree::List(disks.collect())),
+    ];
+    if let Some(ObservedState::Running(LiveInstance { guest: Some(guest), .. })) = observed {
+        entries.push(subtree("Guest agent", guest_agent(guest)));
+    }
+    Tree::Map(entries)
+}
+
+fn guest_agent(guest: &GuestInfo) -> Tree {
+    let ips: Vec<String> = guest.ips.iter().map(ToString::to_string).collect();
+    Tree::Map(vec![
+        entry("state", &guest.agent),
+        entry("operating system", guest.os_name.as_deref().unwrap_or("None")),
+        entry("IP addresses", line_or_none(ips.iter().map(String::as_str))),
     ])
 }
 
 fn run_state(state: &State, instance: &Instance, observed: Option<ObservedState<'_>>) -> String {
-    let configured = format!("configured to be {}", instance.want.as_str());
+    let origin = if instance.want == model::AdminState::UserDown { " (the guest powered itself off)" } else { "" };
+    let configured = format!("configured to be {}{origin}", instance.want.as_str());
     let actual = match observed {
         // As Ganeti does for an offline node, show only the configured state.
         None | Some(ObservedState::Offline) => return configured,

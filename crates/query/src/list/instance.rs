@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use model::{AdminState, Disk, Instance, Nic, NodeId, State};
-use protocol::agent::LiveInstance;
+use protocol::agent::{GuestInfo, LiveInstance};
 use protocol::wire::FieldKind::{Bool, Number, Other, Text, Timestamp, Unit};
 use protocol::wire::{Cell, CellState, timestamp};
 use serde_json::{Value, json};
@@ -84,9 +84,10 @@ impl<'a> ObservedState<'a> {
             (ObservedState::Elsewhere(..), _) => "ERROR_wrongnode",
             (ObservedState::Running(run), AdminState::Up) if run.has_io_error() => "ERROR_ioerror",
             (ObservedState::Running(_), AdminState::Up) => "running",
-            (ObservedState::Running(_), AdminState::Down | AdminState::Offline) => "ERROR_up",
+            (ObservedState::Running(_), AdminState::Down | AdminState::UserDown | AdminState::Offline) => "ERROR_up",
             (ObservedState::NotRunning, AdminState::Up) => "ERROR_down",
             (ObservedState::NotRunning, AdminState::Down) => "ADMIN_down",
+            (ObservedState::NotRunning, AdminState::UserDown) => "USER_down",
             (ObservedState::NotRunning, AdminState::Offline) => "ADMIN_offline",
         }
     }
@@ -108,6 +109,11 @@ impl<'a> ObservedState<'a> {
             Ok(None) => Cell::empty(CellState::Unavailable),
             Err(state) => Cell::empty(state),
         }
+    }
+
+    /// Returns a cell with a value that only an instance with a guest agent channel has.
+    fn guest(self, value: fn(&GuestInfo) -> Option<Value>) -> Cell {
+        self.run().map_or_else(Cell::empty, |run| optional(run.and_then(|run| run.guest.as_ref()).and_then(value)))
     }
 }
 
@@ -152,7 +158,9 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     def("admin_state", "InstanceState", Text, "Desired state: up, down or offline", |row| {
         Cell::value(row.instance.want.as_str())
     }),
-    no_value("admin_state_source", "InstanceStateSource", Text),
+    def("admin_state_source", "InstanceStateSource", Text, "Origin of the desired state: admin, or user", |row| {
+        Cell::value(if row.instance.want == AdminState::UserDown { "user" } else { "admin" })
+    }),
     def("admin_up", "Autostart", Bool, "Whether the administrator wants it to run", |row| {
         Cell::value(row.instance.want == AdminState::Up)
     }),
@@ -204,6 +212,19 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
         Cell::value(!row.instance.disks.is_empty() && row.instance.run.is_some())
     }),
     def("forthcoming", "Forthcoming", Bool, "Always false", |_| Cell::value(false)),
+    live(
+        "guest_agent",
+        "GuestAgent",
+        Text,
+        "Its guest agent: running, frozen, unresponsive or not-running",
+        |_, observed| observed.guest(|guest| Some(json!(guest.agent))),
+    ),
+    live("guest_ips", "Guest_IPs", Other, "IP addresses that its guest agent reports", |_, observed| {
+        observed.guest(|guest| Some(json!(guest.ips)))
+    }),
+    live("guest_os_name", "GuestOS", Text, "Operating system that its guest agent reports", |_, observed| {
+        observed.guest(|guest| guest.os_name.as_deref().map(Value::from))
+    }),
     def("hvparams", "HypervisorParameters", Other, "Effective hypervisor parameters", |row| {
         dictionary(&row.state.hvparams_of(row.instance, &row.instance.hvparams))
     }),
@@ -267,7 +288,7 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
         "status",
         "Status",
         Text,
-        "running, ADMIN_down or ADMIN_offline if desired and actual state agree; ERROR_down or ERROR_up if they \
+        "running, ADMIN_down, ADMIN_offline or USER_down if desired and actual state agree; ERROR_down or ERROR_up if they \
          differ; ERROR_ioerror while paused after a disk error; ERROR_wrongnode, ERROR_nodedown or ERROR_nodeoffline \
          for a problem with its node",
         |row, observed| Cell::value(observed.status(row.instance.want)),
@@ -371,6 +392,7 @@ mod tests {
             })
         };
         assert_eq!(off(AdminState::Down), ("ADMIN_down".into(), none.clone()));
+        assert_eq!(off(AdminState::UserDown), ("USER_down".into(), none.clone()));
         assert_eq!(off(AdminState::Offline), ("ADMIN_offline".into(), none.clone()));
         // A different run with the same name does not count.
         assert_eq!(status_of(|_, live| runs_of(live, 1)[0].run = RunId(77)).0, "ERROR_down");
@@ -388,6 +410,22 @@ mod tests {
             runs_of(live, 2).push(run);
         });
         assert_eq!(twice.0, "running");
+    }
+
+    #[test]
+    fn the_guest_agents_fields_are_those_of_the_current_run() {
+        let state = testing::cluster();
+        let mut live = testing::live(&state);
+        let fields = |live: &Live| {
+            let vm1 = state.instance_by_name("vm1").unwrap();
+            ["guest_agent", "guest_ips", "guest_os_name"].map(|field| cell(&state, live, &Runs::new(live), vm1, field))
+        };
+        assert_eq!(fields(&live), [CellState::Unavailable; 3].map(Cell::empty));
+        let (ips, os_name) = (vec!["10.0.0.5".parse().unwrap()], Some("Debian 12".into()));
+        runs_of(&mut live, 1)[0].guest = Some(GuestInfo { agent: "running".into(), ips, os_name });
+        assert_eq!(fields(&live), [json!("running"), json!(["10.0.0.5"]), json!("Debian 12")].map(Cell::value));
+        runs_of(&mut live, 1)[0].run = RunId(77);
+        assert_eq!(fields(&live), [CellState::Unavailable; 3].map(Cell::empty));
     }
 
     #[test]

@@ -103,6 +103,7 @@ pub fn cluster() -> State {
         mtime: CREATED_AT,
         serial_no: 1,
         ca_certificate: "the certificate".into(),
+        user_shutdown: false,
         ca_key: "the key".into(),
         ..testing::new_cluster()
     };
@@ -191,6 +192,7 @@ pub fn live(state: &State) -> Live {
         let instances = runs.filter_map(|instance| {
             Some(LiveInstance {
                 checkpoint_age_ms: None,
+                guest: None,
                 balloon_mib: 0,
                 instance: instance.name.clone(),
                 run: instance.run?,

@@ -224,6 +224,7 @@ impl World {
             let state = if guest.state == RunState::Running { "running" } else { "paused" };
             LiveInstance {
                 checkpoint_age_ms: None,
+                guest: None,
                 balloon_mib: 0,
                 instance: name(guest.disk),
                 run: *run,

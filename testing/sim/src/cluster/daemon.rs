@@ -49,8 +49,8 @@ pub enum Message {
     Request(Box<AgentRequest>),
     /// The response to the RPC with this id.
     Response(u64, Box<Result<Reply, CallError>>),
-    /// A run that is assigned to the sender has no process.
-    Ended(RunId),
+    /// A run that is assigned to the sender has no process; and whether its guest has powered itself off.
+    Ended(RunId, bool),
     /// A proposal forwarded to the leader, with the start number of the proposing daemon.
     Propose(Box<Proposal>, u64, Token),
     /// The outcome of a forwarded proposal.
@@ -91,7 +91,7 @@ pub struct Daemon {
     pub proposals: BTreeSet<(usize, ProposalId)>,
     /// The master's state, while this node is the master.
     pub master_term: Option<MasterTerm>,
-    report_at: u64,
+    pub report_at: u64,
     pub agent: Agent,
     /// The generation last sent to the replicas.
     announced_generation: Option<Generation>,
@@ -204,7 +204,7 @@ impl World {
             Message::Proposed(start, token, outcome) => {
                 self.deliver(node, Role::Daemon, Some(start), Input::Outcome(token, outcome));
             }
-            Message::Confirmed(_) | Message::TermBarrierAck(..) | Message::Ended(_) | Message::Response(..) => {
+            Message::Confirmed(_) | Message::TermBarrierAck(..) | Message::Ended(..) | Message::Response(..) => {
                 self.master_receive(node, from, message)
             }
             Message::Answer { .. } => {}
@@ -426,7 +426,9 @@ impl World {
         let mine = state.instances.values().filter(|it| it.owner == Some(own)).filter_map(|it| it.run);
         let ended: Vec<RunId> = mine.filter(|run| !self.machines[node].guests.contains_key(run)).collect();
         for run in ended {
-            self.send(node, master, Role::Daemon, Message::Ended(run));
+            let powered_off = self.machines[node].powered_off == Some(run) && !self.plan.has(Flaw::PowerOffIsACrash);
+            let powered_off = powered_off || self.plan.has(Flaw::CrashIsAPowerOff);
+            self.send(node, master, Role::Daemon, Message::Ended(run, powered_off));
         }
     }
 }

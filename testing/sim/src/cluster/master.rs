@@ -146,7 +146,9 @@ impl World {
                 }
                 self.leases_step(node, Event::TermBarrierAck { voter: node_id(from), age });
             }
-            Message::Ended(run) => self.with_master_tasks(node, |tasks| tasks.on_run_ended(node_id(from), run)),
+            Message::Ended(run, powered_off) => {
+                self.with_master_tasks(node, |tasks| tasks.on_run_ended(node_id(from), run, powered_off))
+            }
             Message::Response(id, answer) => self.with_master_tasks(node, |tasks| tasks.answered(id, *answer)),
             _ => {}
         }

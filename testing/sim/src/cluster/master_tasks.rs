@@ -74,9 +74,9 @@ impl MasterTasks {
     }
 
     /// Handles a node's report that a run has ended. The node repeats the report as long as it applies.
-    pub fn on_run_ended(&self, node: NodeId, run: RunId) {
+    pub fn on_run_ended(&self, node: NodeId, run: RunId, powered_off: bool) {
         let (master, memory) = (Arc::clone(&self.port), Arc::clone(&self.memory));
-        let ended = RunEnded { run, how: "its process is gone".into() };
+        let ended = RunEnded { run, how: "its process is gone".into(), powered_off };
         self.tasks.push(Box::pin(async move {
             Failover { master: &*master, memory: &memory }.on_run_ended(node, &ended).await;
         }));

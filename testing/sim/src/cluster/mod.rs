@@ -37,6 +37,8 @@ mod seeds;
 mod shutdown;
 #[cfg(test)]
 mod uplink;
+#[cfg(test)]
+mod user_shutdown;
 pub(crate) mod world;
 
 #[cfg(feature = "mutants")]

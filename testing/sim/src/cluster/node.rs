@@ -114,6 +114,8 @@ pub struct Machine {
     pub served: (bool, u64),
     /// The VM processes.
     pub guests: BTreeMap<RunId, Guest>,
+    /// The last run whose guest has powered itself off. It outlives the daemon.
+    pub powered_off: Option<RunId>,
     /// Whether the node has declared itself ready to be armed. Durable.
     pub strict: bool,
     /// The node's exemption mark. Durable.
@@ -144,6 +146,7 @@ impl Machine {
             guarded: (false, 0),
             served: (false, 0),
             guests: BTreeMap::new(),
+            powered_off: None,
             strict,
             mark: Default::default(),
             has_master_ip: false,

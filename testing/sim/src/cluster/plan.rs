@@ -52,6 +52,10 @@ pub enum Flaw {
     ResumeTrustsView,
     /// T4: the master does not learn what a node lacks.
     NeedsNotSurveyed,
+    /// U1: a node reports a guest's own power-off as any other exit.
+    PowerOffIsACrash,
+    /// U1: a node reports every exit as a power-off.
+    CrashIsAPowerOff,
 }
 
 /// The size of the largest cluster, including a witness.

@@ -97,6 +97,20 @@ pub(super) const ALL: &[Endpoint] = &[
         .with(&[NO_REMEMBER, argument("force", Flag)]),
     job(Put, "/2/instances/{instance}/shutdown", Operate, "Stops an instance", op("OP_INSTANCE_SHUTDOWN").on(INSTANCE))
         .with(&[NO_REMEMBER]),
+    job(
+        Put,
+        "/2/instances/{instance}/freeze",
+        Operate,
+        "Freezes a guest's file systems for a limited time",
+        op("OP_INSTANCE_FREEZE").on(INSTANCE),
+    ),
+    job(
+        Put,
+        "/2/instances/{instance}/thaw",
+        Operate,
+        "Thaws a guest's file systems",
+        op("OP_INSTANCE_THAW").on(INSTANCE),
+    ),
     job(Post, "/2/instances/{instance}/reboot", Operate, "Reboots an instance", op("OP_INSTANCE_REBOOT").on(INSTANCE))
         .with(&[Argument { name: "type", parameter: "reboot_type", kind: Text }, argument("ignore_secondaries", Flag)]),
     job(

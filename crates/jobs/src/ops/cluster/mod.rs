@@ -39,6 +39,10 @@ pub async fn set_params(ctx: &Context, op: ClusterSetParams) -> Result<Value, Ha
     let private = op.osparams_private_cluster.into_iter();
     let private = private.filter_map(|(name, changes)| private::command(OsScope::System(name), changes));
     ctx.commit("change", std::iter::once(change).chain(private).collect()).await?;
+    if op.enabled_user_shutdown == Some(true) {
+        ctx.log(" - INFO: Instances under kvm stay off only if they also have the hypervisor parameter user_shutdown")
+            .await?;
+    }
     if op.lease_ms.is_some() {
         if let Some(old) = ctx.state().old_lease {
             let ms = old.lease_ms;
@@ -82,8 +86,12 @@ fn planned(state: &State, op: &ClusterSetParams) -> Result<ClusterChange, Failur
     if op.witness_commands.is_some() {
         state.require(model::Level::FOURTH, "The setting 'witness_commands'")?;
     }
+    if op.enabled_user_shutdown.is_some() {
+        state.require(model::Level::FIFTH, "The setting 'user-shutdown'")?;
+    }
     let change = ClusterChange {
         witness_commands: op.witness_commands,
+        user_shutdown: op.enabled_user_shutdown,
         lease_ms: op.lease_ms,
         mac_prefix: op.mac_prefix.as_deref().map(checked_mac_prefix).transpose()?,
         candidate_pool_size: op.candidate_pool_size,

@@ -55,7 +55,7 @@ fn describe(state: &State, instance: &Instance, runs: Option<bool>) -> Value {
         "serial_no": instance.serial_no,
         "ctime": instance.ctime.seconds(),
         "mtime": instance.mtime.seconds(),
-        "config_state": instance.want,
+        "config_state": instance.want.as_str(),
         "run_state": runs.map(|runs| if runs { "up" } else { "down" }),
         "pnode": state.node_name(instance.primary),
         "pnode_group_uuid": state.group_of(instance.primary),

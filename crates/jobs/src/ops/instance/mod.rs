@@ -5,6 +5,7 @@ pub mod create;
 pub mod describe;
 pub mod failover;
 pub mod force;
+pub mod freeze;
 pub mod hotplug;
 pub mod migrate;
 pub mod modify;
@@ -23,7 +24,7 @@ use protocol::Failure;
 #[cfg(doc)]
 use protocol::agent::Call;
 use protocol::agent::{Stopped, calls};
-use protocol::op::{InstanceReboot, InstanceRemove, InstanceShutdown, InstanceStartup, RebootType};
+use protocol::op::{AdminStateSource, InstanceReboot, InstanceRemove, InstanceShutdown, InstanceStartup, RebootType};
 use serde_json::Value;
 
 use crate::CallError;
@@ -305,6 +306,9 @@ pub async fn startup(ctx: &Context, op: InstanceStartup) -> Result<Value, Halt> 
 }
 
 pub async fn shutdown(ctx: &Context, op: InstanceShutdown) -> Result<Value, Halt> {
+    if op.admin_state_source == Some(AdminStateSource::User) {
+        return release_powered_off(ctx, &op.instance_name).await;
+    }
     // Otherwise 'shutdown --all' followed by 'startup --all' would start instances that are marked offline.
     let is_offline = |instance: &Instance| instance.want == AdminState::Offline;
     let stays_offline = !op.force && ctx.state().instance_by_name(&op.instance_name).is_some_and(is_offline);
@@ -329,6 +333,24 @@ pub async fn shutdown(ctx: &Context, op: InstanceShutdown) -> Result<Value, Halt
             op.instance_name, op.timeout
         ))
         .await?;
+    }
+    Ok(Value::Null)
+}
+
+/// Releases the run of a guest that has powered itself off, unless another job has dealt with the instance since.
+async fn release_powered_off(ctx: &Context, name: &str) -> Result<Value, Halt> {
+    let found = ctx
+        .step("check", || async {
+            let state = ctx.state();
+            let instance = state.instance_by_name(name).filter(|instance| instance.want == AdminState::UserDown);
+            let Some((instance, run)) = instance.and_then(|it| Some((it, current_run(&state, it)?))) else {
+                return Ok(None);
+            };
+            Ok((!is_running(ctx, instance, run).await?).then_some((instance.id, run)))
+        })
+        .await?;
+    if let Some((id, run)) = found {
+        stop(ctx, id, Some(run), 0, None).await?;
     }
     Ok(Value::Null)
 }

@@ -46,6 +46,10 @@ pub async fn set_params(ctx: &Context, op: InstanceSetParams) -> Result<Value, H
         Plan::Disks(plan) => swap(ctx, &plan).await.map(|()| plan.id)?,
     };
     private::commit(ctx, OsScope::Instance(instance), op.osparams_private).await?;
+    let is_enabled = ctx.state().cluster.as_ref().is_some_and(|cluster| cluster.user_shutdown);
+    if !is_enabled && op.hvparams.contains_key(model::hv_key!(user_shutdown)) {
+        ctx.warn("user_shutdown has no effect until 'cardume cluster modify --user-shutdown=yes'").await?;
+    }
     if !plugged.is_empty() {
         let done = ctx.step("hotplug", || hotplug::sync_devices(ctx, instance, plugged)).await?;
         summary.push(("hotplug".into(), if done { "done" } else { "failed" }.into()));

@@ -10,3 +10,4 @@ mod third_replica;
 mod torture;
 mod unfenced;
 mod upgrade;
+mod user_shutdown;
