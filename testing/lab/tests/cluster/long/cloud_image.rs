@@ -132,6 +132,64 @@ fn create_guest(cluster: &Cluster, home: &Path, creation: &str) -> Ipv4Addr {
     addresses.find(|address| address.octets()[3] >= 200).expect("the address from DHCP")
 }
 
+/// Checks the real `qemu-ga` on a healthy cluster, and finally shuts the guest down through it.
+fn check_guest_agent(guest: &Guest<'_>) {
+    let cluster = guest.cluster;
+    let field = |name: &str| cluster.table("witness", "instance", name)[0][0].clone();
+    let wait_for_agent = || eventually("the agent answers", || field("guest_agent") == "running");
+    wait_for_agent();
+    assert_eq!(field("guest_ips"), guest.address.to_string());
+    assert!(field("guest_os_name").starts_with("Debian GNU/Linux 12"));
+    assert!(cluster.ok("witness", "cardume instance info web1").contains(&format!("IP addresses: {}", guest.address)));
+
+    // A commit waits for the thaw.
+    cluster.ok("node01", "cardume instance freeze --duration=600 web1");
+    assert_eq!(field("guest_agent"), "frozen");
+    let insert = "INSERT INTO numbers DEFAULT VALUES";
+    assert!(guest.on_client(&format!("timeout 10 {} -c '{insert}'", guest.psql())).is_err());
+    cluster.ok("node01", "cardume instance thaw web1");
+    guest.sql(insert).unwrap();
+
+    // The deadline outlives the daemon.
+    let source = guest.primary();
+    cluster.ok("node01", "cardume instance freeze --duration=10 web1");
+    cluster.at(&source).kill_daemon().unwrap();
+    cluster.wait_for_master(&source);
+    eventually("the guest is thawed", || guest.sql(insert).is_ok());
+    wait_for_agent();
+    cluster.refused("node01", "cardume instance thaw web1", 1, &["has ended early"]);
+
+    let set_clock_back = || guest.ssh("sudo date -s -1hour");
+    let is_clock_right = || {
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+        guest.ssh("date +%s").parse::<u64>().unwrap().abs_diff(now) < 600
+    };
+    // A migration ends a freeze, and the clock is set after it.
+    set_clock_back();
+    assert!(!is_clock_right());
+    cluster.wait_for_sync("witness");
+    cluster.ok("node01", "cardume instance freeze --duration=3600 web1 && cardume instance migrate -f web1");
+    wait_for_agent();
+    assert!(is_clock_right());
+
+    // So it is after the guard has paused the guest.
+    set_clock_back();
+    let (primary, others) = (guest.primary(), [source.as_str(), "witness"]);
+    others.iter().for_each(|node| cluster.kill(node).unwrap());
+    let is_paused = "grep -q '^State:.T' /proc/$(cut -d' ' -f1 /run/cardume/kvm/run-*/pid)/status";
+    eventually("the guest is paused", || cluster.run(&primary, is_paused).status.success());
+    others.iter().for_each(|node| cluster.start(node).unwrap());
+    cluster.wait_for_master(&primary);
+    eventually("the clock is set", is_clock_right);
+
+    guest.ssh(
+        "echo HandlePowerKey=ignore | sudo tee -a /etc/systemd/logind.conf; sudo systemctl try-restart systemd-logind",
+    );
+    wait_for_agent();
+    let said = cluster.ok(&primary, "cardume instance shutdown --timeout=150 web1 2>&1");
+    assert!(!said.contains("was killed"), "{said}");
+}
+
 #[test]
 fn a_database_in_a_cloud_image_keeps_every_committed_row() {
     // Nodes have a private /tmp.
@@ -180,4 +238,8 @@ fn a_database_in_a_cloud_image_keeps_every_committed_row() {
         [&first_identity, &second_identity].map(|ids| ids.split_once('\n').unwrap());
     assert_eq!(instance_id_now, instance_id);
     assert_ne!(boot_id_now, boot_id);
+
+    cluster.start(target).unwrap();
+    cluster.wait_for_master(target);
+    check_guest_agent(&guest);
 }
