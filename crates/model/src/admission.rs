@@ -144,6 +144,7 @@ impl Command {
                 | Command::ModifyNetwork { .. }
                 | Command::AddInstance(_)
                 | Command::ModifyInstance { .. }
+                | Command::SetCloudInit { .. }
                 | Command::SetFilter { .. }
                 | Command::SetPrivateOsParams { .. }
         )
@@ -153,8 +154,9 @@ impl Command {
 impl State {
     /// Returns the size of the state in bytes, without jobs and history. Sizes of unchanged instances are cached.
     pub fn configuration_size(&self) -> usize {
-        let (instances, jobs, history) = Default::default();
-        self.instances.size() + json_size(&State { instances, jobs, history, ..self.clone() })
+        let (instances, cloud_init, jobs, history) = Default::default();
+        let rest = State { instances, cloud_init, jobs, history, ..self.clone() };
+        self.instances.size() + self.cloud_init.size() + json_size(&rest)
     }
 }
 

@@ -289,6 +289,13 @@ pub enum Command {
         /// The changes.
         changes: crate::private_params::PrivateChanges,
     },
+    /// Replaces or removes the cloud-init settings of an instance.
+    SetCloudInit {
+        /// The instance.
+        instance: InstanceId,
+        /// The settings.
+        settings: Option<Box<crate::cloud_init::CloudInit>>,
+    },
     /// Removes an instance, which must have no owner.
     RemoveInstance {
         /// The instance.

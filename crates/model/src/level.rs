@@ -96,6 +96,7 @@ impl Command {
             Command::Note(what) => what.since(),
             Command::ModifyCluster(change) if change.user_shutdown.is_some() => Level::FIFTH,
             Command::ModifyInstance { change, .. } if change.want == Some(crate::AdminState::UserDown) => Level::FIFTH,
+            Command::SetCloudInit { .. } => Level::FIFTH,
             Command::SetAllowedPaths { .. } | Command::SetPrivateOsParams { .. } => Level::FOURTH,
             Command::NodeStopping { .. }
             | Command::NodeLeft { .. }

@@ -11,6 +11,7 @@
 mod admission;
 mod allowed_paths;
 mod apply;
+pub mod cloud_init;
 mod cluster;
 mod command;
 mod disk;

@@ -116,6 +116,11 @@ limits! {
     PEER_MESSAGE_SIZE = "peer-message-size", 64 << 20, Bytes;
     SNAPSHOT_SIZE = "snapshot-size", 512 << 20, Bytes;
 
+    // cloud-init
+    USER_DATA_SIZE = "user-data-size", 64 << 10, Bytes;
+    SSH_KEYS_SIZE = "ssh-keys-size", 32 << 10, Bytes;
+    CLOUD_INIT_LIST_LENGTH = "cloud-init-list-length", 16, Count("entries");
+
     // Files
     INPUT_FILE_SIZE = "input-file-size", 16 << 20, Bytes;
 }

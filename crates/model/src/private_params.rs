@@ -98,11 +98,13 @@ impl State {
     }
 }
 
-/// Whether an opcode's JSON has private parameters.
+/// Whether an opcode's JSON has private parameters. User data for cloud-init counts as one.
 pub fn has_private_params(input: &Value) -> bool {
     // `OP_INSTANCE_MULTI_ALLOC` has several creations.
     let mut parts = input["instances"].as_array().into_iter().flatten().chain([input]);
-    parts.any(|part| IN_OPCODES.iter().any(|name| part.get(name).is_some()))
+    parts.any(|part| {
+        part["cloud_init"]["user_data"].is_string() || IN_OPCODES.iter().any(|name| part.get(name).is_some())
+    })
 }
 
 /// The values of the private parameters in an opcode's JSON.
@@ -117,6 +119,7 @@ pub fn private_values(input: &mut Value) -> Vec<&mut String> {
     let members = input.as_object_mut().into_iter().flatten();
     let values = members.flat_map(|(name, value)| match name.as_str() {
         "instances" => value.as_array_mut().into_iter().flatten().flat_map(private_values).collect(),
+        "cloud_init" => value.get_mut("user_data").map(texts).unwrap_or_default(),
         name if IN_OPCODES.contains(&name) => texts(value),
         _ => Vec::new(),
     });

@@ -130,6 +130,9 @@ impl Command {
             Command::SetAuthority { key, .. } => vec![&mut key.0],
             Command::SetFence { fence: Some(fence), .. } => fence.secrets_mut().collect(),
             Command::SetPrivateOsParams { changes, .. } => changes.values_mut().flatten().map(|it| &mut it.0).collect(),
+            Command::SetCloudInit { settings: Some(settings), .. } => {
+                settings.user_data.iter_mut().map(|it| &mut it.0).collect()
+            }
             Command::SubmitJob(job) => job.ops.iter_mut().flat_map(|(input, _)| private_values(input)).collect(),
             _ => Vec::new(),
         }
@@ -147,6 +150,7 @@ impl State {
         let PrivateOsParams { instances, systems } = &mut self.private_osparams;
         let private = instances.values_mut().chain(systems.values_mut());
         secrets.extend(private.flat_map(|params| params.values_mut()).map(|value| &mut value.0));
+        secrets.extend(self.cloud_init.values_mut().filter_map(|it| it.user_data.as_mut()).map(|value| &mut value.0));
         secrets
     }
 

@@ -66,6 +66,9 @@ pub struct State {
     /// Private parameters of instances and operating systems.
     #[serde(default, skip_serializing_if = "crate::private_params::PrivateOsParams::is_empty")]
     pub private_osparams: crate::private_params::PrivateOsParams,
+    /// The cloud-init settings of the instances that have a seed.
+    #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
+    pub cloud_init: SharedMap<InstanceId, crate::cloud_init::CloudInit>,
     /// Where the remote API may name files and programs.
     #[serde(default, skip_serializing_if = "crate::AllowedPaths::is_default")]
     pub allowed_paths: crate::AllowedPaths,

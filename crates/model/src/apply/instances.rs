@@ -166,6 +166,7 @@ impl State {
         }
         self.instances.remove(&id);
         self.private_osparams.instances.remove(&id);
+        self.cloud_init.remove(&id);
         Ok(Applied::Done)
     }
 

@@ -106,6 +106,7 @@ impl State {
             Command::AddInstance(instance) => self.add_instance(instance, at),
             Command::ModifyInstance { instance, change } => self.modify_instance(*instance, change, at),
             Command::SetPrivateOsParams { scope, changes } => self.set_private_os_params(scope, changes),
+            Command::SetCloudInit { instance, settings } => self.set_cloud_init(*instance, settings.as_deref()),
             Command::RemoveInstance { instance } => self.remove_instance(*instance),
             Command::Own { instance, node } => self.own(*instance, *node, at),
             Command::Disown { instance, run, want } => self.disown(*instance, *run, *want, at),
