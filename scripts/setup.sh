@@ -65,6 +65,9 @@ has socat || want socat
 [ -e /usr/share/ovmf/OVMF.fd ] || want ovmf
 has openssl || want openssl
 has curl || want curl
+# To read cloud-init seeds back.
+has xorriso || want xorriso
+/usr/bin/python3 -c 'import yaml' 2>/dev/null || want python3-yaml
 # For emulated lab nodes: to build their image and their guests' Debian, and to log in.
 has mmdebstrap || want mmdebstrap
 has debootstrap || want debootstrap

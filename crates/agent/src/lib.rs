@@ -8,6 +8,7 @@
 
 mod agent;
 mod certificates;
+mod cloud_init;
 mod config;
 pub mod fault;
 #[cfg(test)]

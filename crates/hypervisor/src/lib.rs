@@ -38,7 +38,7 @@ pub use guest::{GuestAgentState, GuestReport};
 pub use logs::cap_logs;
 pub use machine::{
     Aio, Boot, Chipset, DiskBus, DiskSource, DiskSpec, MAX_DISKS, MAX_NICS, MachineSpec, NicModel, NicPort, NicSpec,
-    Plug, QemuOptions, QemuUser, RebootBehavior, ScsiController, Vnc, VncTls, XenOptions,
+    Plug, QemuOptions, QemuUser, RebootBehavior, ScsiController, Seed, Vnc, VncTls, XenOptions,
 };
 pub use migration::{CheckpointOptions, MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
 pub use process::{Pidfd, ProcessId};

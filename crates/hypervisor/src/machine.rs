@@ -43,6 +43,8 @@ pub struct MachineSpec {
     pub reboot: RebootBehavior,
     /// CD-ROM images, readable by QEMU's user, with the IDs `cdrom0` and so on. `None` is an empty drive.
     pub cdroms: Vec<Option<PathBuf>>,
+    /// The cloud-init seed.
+    pub seed: Option<Seed>,
     /// The VNC console.
     pub vnc: Option<Vnc>,
     /// Whether the guest's clock uses the node's local time instead of UTC.
@@ -53,6 +55,16 @@ pub struct MachineSpec {
     pub extra_args: Vec<String>,
     /// Xen-specific options.
     pub xen: XenOptions,
+}
+
+/// The image of a read-only medium for cloud-init. It may contain passwords, so it stays in memory and is never logged.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Seed(pub Arc<[u8]>);
+
+impl std::fmt::Debug for Seed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Seed({} bytes)", self.0.len())
+    }
 }
 
 /// The settings of a guest's VNC server.
@@ -395,6 +407,7 @@ impl MachineSpec {
             serial: true,
             reboot: RebootBehavior::default(),
             cdroms: Vec::new(),
+            seed: None,
             vnc: None,
             localtime: false,
             qemu: QemuOptions::default(),

@@ -189,12 +189,12 @@ impl Agent {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use model::Params;
 
     use super::*;
 
-    pub(in crate::agent) fn vm1() -> InstanceSpec {
+    pub(crate) fn vm1() -> InstanceSpec {
         InstanceSpec {
             id: InstanceId(uuid::Uuid::nil()),
             name: "vm1".into(),
@@ -211,6 +211,7 @@ pub(super) mod tests {
             uid_pool: Default::default(),
             added_vcpus: 0,
             ejected: Vec::new(),
+            seed: None,
         }
     }
 

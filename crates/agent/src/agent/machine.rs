@@ -81,6 +81,7 @@ impl Agent {
         let user = user(spec, hv).map_err(|why| self.invalid(&why))?;
         machine.qemu = QemuOptions { added_vcpus: spec.added_vcpus, user, ..qemu_options(hv) };
         machine.xen = xen_options(hv);
+        machine.seed = crate::cloud_init::seed(spec)?;
         let sources = spec.disks.iter().map(|disk| self.source(disk, run, how));
         let sources = futures::future::try_join_all(sources).await?;
         for (disk, source) in spec.disks.iter().zip(sources) {
@@ -94,7 +95,10 @@ impl Agent {
         machine.boot = boot(spec, hv, machine.cdrom_ids(), machine.nics.iter().map(|nic| nic.id.clone()).collect());
         let (disks, nics) = (spec.disks.iter().map(Into::into).collect(), spec.nics.clone());
         let (hvparams, added_vcpus, ejected) = (spec.hvparams.clone(), spec.added_vcpus, spec.ejected.clone());
-        self.save_hardware(run, &Hardware { hvparams, nics, disks, added_vcpus, unsure: None, ejected })?;
+        self.save_hardware(
+            run,
+            &Hardware { hvparams, nics, disks, added_vcpus, unsure: None, has_seed: spec.seed.is_some(), ejected },
+        )?;
         Ok(machine)
     }
 }

@@ -10,7 +10,7 @@ mod exports;
 mod facts;
 pub(crate) mod fencing;
 mod guest_agent;
-mod guests;
+pub(crate) mod guests;
 mod hotplug;
 mod inventory;
 mod machine;
@@ -178,6 +178,7 @@ impl Agent {
                     Ok(Box::new(Facts { inventory, ..facts? }))
                 },
                 ResolvePaths { paths } => paths::resolve(paths).await,
+                QueryNetworkDefaults { address } => Ok(crate::cloud_init::defaults::read(address).await),
                 ListOs => self.systems().await,
                 CheckInstance { spec, install, force_variant } => {
                     self.check_instance(&spec, install, force_variant).await

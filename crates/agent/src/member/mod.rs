@@ -238,6 +238,9 @@ impl Member {
                 *value = self.decrypt(value).map_err(CallError::Failed)?;
             }
         }
+        if let Some(user_data) = request.payload.user_data_mut() {
+            user_data.0 = self.decrypt(&user_data.0).map_err(CallError::Failed)?;
+        }
         if node == self.id {
             self.check_term(&request).map_err(|_| CallError::Deposed)?;
             let execution = self.execute_for_job(request.job, request.payload);

@@ -9,6 +9,7 @@ mod display;
 mod guest_agent;
 mod nics;
 mod platform;
+mod seed;
 pub(super) mod slots;
 #[cfg(test)]
 mod tests;
@@ -42,6 +43,8 @@ pub(super) struct LaunchContext {
     pub password: Option<RawFd>,
     /// The listening socket of the guest agent's channel, if the machine has one.
     pub guest_agent: Option<RawFd>,
+    /// A file with the cloud-init seed.
+    pub seed: Option<RawFd>,
 }
 
 /// How the guest starts.
@@ -96,6 +99,7 @@ pub(super) fn arguments(spec: &MachineSpec, start_mode: StartMode, context: &Lau
     boot(&mut line, &spec.boot);
     disks::add(&mut line, spec, context);
     cdroms::add(&mut line, spec);
+    seed::add(&mut line, spec, context);
     nics::add(&mut line, spec, context);
     if let Some(socket) = context.guest_agent {
         guest_agent::add(&mut line, spec, socket);

@@ -73,8 +73,10 @@ pub(super) fn launch(
             Some((file, false)) => Backing::File(hold(file.into())),
         });
     }
-    let password = spec.vnc.as_ref().and_then(|vnc| vnc.password.as_deref()).map(in_memory);
-    let password = password.transpose().map_err(Error::io("pass the VNC password"))?.map(hold);
+    let password = spec.vnc.as_ref().and_then(|vnc| vnc.password.as_deref()).map(str::as_bytes).map(in_memory);
+    let password = password.transpose().map_err(Error::io("pass the VNC password"))?.map(&mut hold);
+    let seed = spec.seed.as_ref().map(|seed| in_memory(&seed.0));
+    let seed = seed.transpose().map_err(Error::io("pass the cloud-init seed"))?.map(&mut hold);
     let taps = spec.nics.iter().map(|nic| Ok(tap(&spec.instance, nic)?.iter().map(AsRawFd::as_raw_fd).collect()));
     let taps = taps.collect::<Result<Vec<Vec<RawFd>>>>()?;
     let inherit = held.iter().map(AsRawFd::as_raw_fd).chain(taps.concat()).collect();
@@ -88,6 +90,7 @@ pub(super) fn launch(
         taps,
         password,
         guest_agent,
+        seed,
     };
     let arguments = arguments(spec, start_mode, &context);
     let record = Record {
@@ -128,9 +131,9 @@ pub(super) fn console_log(config: &QemuConfig, instance: &str) -> PathBuf {
 }
 
 /// Stores a secret in an anonymous file, because any user can read a command line.
-fn in_memory(secret: &str) -> std::io::Result<OwnedFd> {
+fn in_memory(secret: &[u8]) -> std::io::Result<OwnedFd> {
     let mut file = File::from(memfd_create("secret", MFdFlags::MFD_CLOEXEC)?);
-    file.write_all(secret.as_bytes())?;
+    file.write_all(secret)?;
     Ok(file.into())
 }
 

@@ -16,6 +16,8 @@ pub(super) struct DomainContext<'a> {
     pub uuid: Uuid,
     /// The file or block device behind each disk, in the order of the machine's disks.
     pub disks: &'a [PathBuf],
+    /// The file with the cloud-init seed.
+    pub seed: Option<&'a Path>,
 }
 
 /// Returns the domain type, as `xl` names it.
@@ -75,6 +77,10 @@ pub(super) fn write(spec: &MachineSpec, context: &DomainContext<'_>) -> Result<S
     // CD-ROM drives follow the disks, starting no earlier than the second IDE channel.
     for (image, letter) in spec.cdroms.iter().flatten().zip(('a'..='z').skip(spec.disks.len().max(2))) {
         disks.push(format!("format=raw,vdev=hd{letter},devtype=cdrom,access=ro,target={}", path_str(spec, image)?));
+    }
+    // A paravirtual disk beyond all others, so that it takes no emulated drive's place and no disk's name.
+    if let Some(seed) = context.seed {
+        disks.push(format!("format=raw,vdev=xvdz,access=ro,target={}", path_str(spec, seed)?));
     }
     text.list("disk", &disks)?;
     let nics = spec.nics.iter().map(|nic| nic_line(spec, context.kind, nic)).collect::<Result<Vec<_>>>()?;
@@ -213,7 +219,7 @@ mod tests {
 
     fn written(kind: Kind, spec: &MachineSpec) -> Result<String> {
         let disks = [PathBuf::from("/dev/vg0/a")];
-        write(spec, &DomainContext { kind, name: "vm1.run-7", uuid: Uuid::from_u128(5), disks: &disks })
+        write(spec, &DomainContext { kind, name: "vm1.run-7", uuid: Uuid::from_u128(5), disks: &disks, seed: None })
     }
 
     #[test]

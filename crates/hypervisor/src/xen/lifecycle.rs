@@ -23,6 +23,8 @@ use crate::table::Found;
 
 /// A file in the run's directory while a running guest reboots: its new domain must be unpaused.
 const REBOOTING: &str = "rebooting";
+/// The cloud-init seed in the run's directory, which only root can read.
+const SEED: &str = "seed.iso";
 
 /// A guest that has been suspended this long, outside a migration or checkpoint, will never be resumed.
 const ORPHANED_SUSPEND_TIMEOUT: Duration = Duration::from_secs(120);
@@ -97,7 +99,12 @@ impl Inner {
             connections.push(connection);
         }
         let paths: Vec<PathBuf> = disks.iter().map(|disk| disk.path.clone()).collect();
-        let context = DomainContext { kind: self.kind, name: &name, uuid, disks: &paths };
+        let seed_path = dir.path().join(SEED);
+        if let Some(seed) = &spec.seed {
+            std::fs::write(&seed_path, &seed.0).map_err(Error::io(format!("write {}", seed_path.display())))?;
+        }
+        let seed = spec.seed.as_ref().map(|_| seed_path.as_path());
+        let context = DomainContext { kind: self.kind, name: &name, uuid, disks: &paths, seed };
         let text = config::write(spec, &context)?;
         let path = run::config(dir);
         std::fs::write(&path, text).map_err(Error::io(format!("write {}", path.display())))?;

@@ -29,6 +29,12 @@ node_rpcs! {
         /// The paths.
         paths: Vec<String>,
     },
+    /// Returns the node's own network settings, as defaults for a guest with a static address.
+    ["query_network_defaults", FIFTH, ReadOnly -> NetworkDefaults(super::NetworkDefaults)]
+    QueryNetworkDefaults {
+        /// The address whose subnet is wanted.
+        address: Option<std::net::Ipv4Addr>,
+    },
     /// Returns the node's resources and running instances.
     ["facts", FIRST, ReadOnly -> Facts(Box<super::Facts>)]
     Facts {

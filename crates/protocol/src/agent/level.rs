@@ -9,6 +9,11 @@ impl Call {
     /// `skip_serializing_if` its default, and counts as the new level where it is set.
     pub fn since(&self) -> Level {
         match self {
+            Call::Start { spec, .. } | Call::Receive { spec, .. } | Call::StandBy { spec, .. }
+                if spec.seed.is_some() =>
+            {
+                Level::FIFTH
+            }
             Call::Hotplug { devices, .. } if devices.iter().any(|it| matches!(it, Device::Cdrom(_))) => Level::THIRD,
             Call::Receive { spec, .. } if !spec.ejected.is_empty() => Level::THIRD,
             _ => self.base_level(),

@@ -14,7 +14,9 @@ use model::{DiskTemplate, JobId, State};
 pub use self::arguments::*;
 pub use self::calls::Call;
 pub use self::reply::*;
-pub use self::spec::{Device, DiskRef, Hardware, InstanceSpec, NicRef, PluggedDisk, Slot, Survey, unmet};
+pub use self::spec::{
+    Device, DiskRef, Hardware, InstanceSpec, NetworkDefaults, NicRef, PluggedDisk, SeedSpec, Slot, Survey, unmet,
+};
 use crate::Failure;
 
 /// A request of [`calls`] with its response type. [`Call`] and [`Reply`] are their forms on the wire.
@@ -61,6 +63,19 @@ pub fn killed(job: JobId) -> Failure {
 /// Returns the error for a reply of the wrong type.
 pub fn unexpected(reply: &Reply) -> Failure {
     Failure::failed(format!("unexpected reply from a node: {reply:?}"))
+}
+
+impl Call {
+    /// Returns the user data in a call that creates a VM, for the master to decrypt.
+    pub fn user_data_mut(&mut self) -> Option<&mut model::Secret> {
+        let (Call::Start { spec, .. } | Call::Receive { spec, .. } | Call::StandBy { spec, .. }) = self else {
+            return None;
+        };
+        match spec.seed.as_mut()? {
+            SeedSpec::NoCloud(settings) => settings.user_data.as_mut(),
+            SeedSpec::Blank => None,
+        }
+    }
 }
 
 impl calls::Facts {

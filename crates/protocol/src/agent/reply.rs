@@ -274,6 +274,8 @@ pub enum Reply {
     Mib(u64),
     /// See [`Call::Facts`].
     Facts(Box<Facts>),
+    /// See [`Call::QueryNetworkDefaults`].
+    NetworkDefaults(super::NetworkDefaults),
     /// See [`Call::RunHooks`]: those that failed.
     Hooks(Vec<FailedHook>),
     /// See [`Call::RunCommand`] and [`Call::RunRestricted`].

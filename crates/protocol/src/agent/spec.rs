@@ -88,6 +88,32 @@ pub struct InstanceSpec {
     /// See [`Hardware::ejected`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ejected: Vec<String>,
+    /// Its cloud-init seed. The master decrypts the user data only in the RPCs that create a VM.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seed: Option<SeedSpec>,
+}
+
+/// The content of the drive for cloud-init.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SeedSpec {
+    /// A seed with these settings.
+    NoCloud(Box<model::cloud_init::CloudInit>),
+    /// Zeroes: the settings were removed, but a migrating guest still has the drive.
+    Blank,
+}
+
+/// A node's own network settings.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NetworkDefaults {
+    /// The prefix length of its subnet that contains the address in question, if it has one.
+    pub prefix_length: Option<u8>,
+    /// Its default gateway, if that is in the same subnet.
+    pub gateway: Option<std::net::Ipv4Addr>,
+    /// Its name servers, except local ones.
+    pub nameservers: Vec<std::net::IpAddr>,
+    /// Its DNS search domains.
+    pub search_domains: Vec<String>,
 }
 
 /// Requirements that a node is asked to check.
@@ -115,6 +141,9 @@ pub struct Hardware {
     /// The CD drives that are there but empty, by the names of their parameters.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ejected: Vec<String>,
+    /// Whether it has the drive for the cloud-init seed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_seed: bool,
 }
 
 impl Hardware {
@@ -188,7 +217,10 @@ impl InstanceSpec {
 
     /// Returns the spec of a migration destination that matches the source's `hardware`, if that is known.
     pub fn with(self, hardware: Option<Hardware>) -> Self {
-        let Some(Hardware { mut hvparams, nics, disks, added_vcpus, ejected, .. }) = hardware else { return self };
+        let Some(Hardware { mut hvparams, nics, disks, added_vcpus, ejected, has_seed, .. }) = hardware else {
+            return self;
+        };
+        let seed = has_seed.then(|| self.seed.clone().unwrap_or(SeedSpec::Blank));
         // The files that the run was started with may no longer exist.
         for name in REPLACEABLE {
             if let (Some(old), Some(new)) = (hvparams.get_mut(name), self.hvparams.get(name))
@@ -203,7 +235,7 @@ impl InstanceSpec {
             (disk.slot, disk.disk.access) = (it.slot, it.access);
             Some(disk)
         };
-        Self { hvparams, nics, disks: disks.iter().filter_map(plugged).collect(), added_vcpus, ejected, ..self }
+        Self { hvparams, nics, disks: disks.iter().filter_map(plugged).collect(), added_vcpus, ejected, seed, ..self }
     }
 }
 

@@ -27,3 +27,10 @@ pub struct CloudInitRequest {
     /// Gateway of IPv4 addresses that are in no network, or `none`; default: the primary node's.
     pub gateway: Option<String>,
 }
+
+impl CloudInitRequest {
+    /// Returns the request for an instance without cloud-init settings.
+    pub fn disabled() -> Self {
+        Self { enabled: Some(false), ..Self::default() }
+    }
+}

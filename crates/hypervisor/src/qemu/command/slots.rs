@@ -16,7 +16,7 @@ pub const FIRST_DISK: usize = 0x0c;
 pub const DISK_CONTROLLER: usize = FIRST_DISK + crate::MAX_DISKS;
 /// The virtio-serial controller with the guest agent's channel.
 pub const GUEST_AGENT: usize = 0x1d;
-/// The disk with the cloud-init seed.
+/// The SCSI controller of the drive with the cloud-init seed.
 pub const SEED: usize = 0x1e;
 /// The random number generator.
 pub const RNG: usize = 0x1f;

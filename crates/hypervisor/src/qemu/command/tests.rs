@@ -15,6 +15,7 @@ fn test_context() -> LaunchContext {
         taps: vec![],
         password: None,
         guest_agent: None,
+        seed: None,
     }
 }
 

@@ -1,7 +1,7 @@
 //! Builds the description of an instance that is sent to nodes, with all parameters filled in.
 
 use model::{Disk, Instance, NetworkId, ParamValue, Params, State};
-use protocol::agent::{DiskRef, InstanceSpec, NicRef, Variables};
+use protocol::agent::{DiskRef, InstanceSpec, NicRef, SeedSpec, Variables};
 
 pub fn disks(state: &State, instance: &Instance) -> Vec<DiskRef> {
     let dir = |disk: &Disk| match (&disk.volume_group, &state.cluster) {
@@ -50,6 +50,7 @@ pub fn spec(state: &State, instance: &Instance, hvparams: &Params, beparams: &Pa
         disks: disks(state, instance),
         added_vcpus: 0,
         ejected: Vec::new(),
+        seed: state.cloud_init.get(&instance.id).map(|settings| SeedSpec::NoCloud(Box::new(settings.clone()))),
         network_port: instance.network_port,
         uid_pool: state.cluster.as_ref().map(|cluster| cluster.uid_pool.clone()).unwrap_or_default(),
         nics: instance
