@@ -215,6 +215,16 @@ impl Machine {
                     failed.map(|script| FailedHook { script, output: "no".into() }).into_iter().collect(),
                 ));
             }
+            Call::QueryNetworkDefaults { address } => {
+                // Every node is in 10.0.0.0/22.
+                let is_local = address.is_some_and(|address| address.to_bits() >> 10 == 10 << 14);
+                return Ok(Reply::NetworkDefaults(protocol::agent::NetworkDefaults {
+                    prefix_length: is_local.then_some(22),
+                    gateway: is_local.then_some([10, 0, 0, 1].into()),
+                    nameservers: vec![[10, 0, 0, 2].into()],
+                    search_domains: Vec::new(),
+                }));
+            }
             Call::RequestCertificate => return Ok(Reply::Request("key".into())),
             Call::InstallCertificate { certificate } => self.certificate.clone_from(certificate),
             Call::Trust { authority, only } => {

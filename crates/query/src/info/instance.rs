@@ -47,6 +47,7 @@ fn instance_tree(state: &State, instance: &Instance, observed: Option<ObservedSt
         entry("Disk template", instance.disk_template),
         subtree("Disks", Tree::List(disks.collect())),
     ];
+    entries.extend(state.cloud_init.get(&instance.id).map(|it| subtree("cloud-init", super::cloud_init::tree(it))));
     if let Some(ObservedState::Running(LiveInstance { guest: Some(guest), .. })) = observed {
         entries.push(subtree("Guest agent", guest_agent(guest)));
     }

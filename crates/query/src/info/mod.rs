@@ -3,6 +3,7 @@
 //! Tools parse this output as YAML. A Ganeti key that has no meaning here is omitted from the cluster's information
 //! rather than shown with a made-up value.
 
+mod cloud_init;
 mod cluster;
 mod instance;
 mod node;

@@ -3,6 +3,7 @@
 
 pub mod shared_exports;
 
+use model::cloud_init::{CloudInit, decode_user_data};
 use model::private_params::PrivateParams;
 use model::{
     AdminState, Command, Disk, DiskId, DiskTemplate, Instance, InstanceChange, InstanceId, NodeId, RunId, State,
@@ -48,11 +49,20 @@ pub struct Exported {
     /// Whether the file also has the key [`PRIVATE`]. Its value is kept out of this struct, which is recorded in steps.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_osparams_private: bool,
+    /// Its cloud-init settings, without the user data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cloud_init: Option<CloudInit>,
+    /// Whether the file also has the key [`USER_DATA`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_user_data: bool,
 }
 
 /// The key in `config.json` of the instance's private OS parameters. They are in the clear, so that another cluster can
 /// import them.
 const PRIVATE: &str = "osparams_private";
+
+/// The key of the user data for cloud-init, in Base64 and likewise in the clear.
+const USER_DATA: &str = "user_data";
 
 impl Exported {
     /// Reads the `config.json` of the export `name`. Its version is read first: a newer one may have any other fields.
@@ -170,7 +180,16 @@ async fn check(ctx: &Context, op: &BackupExport) -> Result<Plan, Halt> {
     }
     let copies = disks(&state, instance).iter().map(|disk| copy_of(ctx, disk)).collect();
     let has_osparams_private = state.private_osparams.instances.contains_key(&instance.id);
-    let exported = Exported { version: FORMAT, instance: instance.clone(), disks: copies, has_osparams_private };
+    let mut cloud_init = state.cloud_init.get(&instance.id).cloned();
+    let has_user_data = cloud_init.as_mut().and_then(|settings| settings.user_data.take()).is_some();
+    let exported = Exported {
+        version: FORMAT,
+        instance: instance.clone(),
+        disks: copies,
+        has_osparams_private,
+        cloud_init,
+        has_user_data,
+    };
     Ok(Plan { id: instance.id, runs, from: instance.primary, to, exported })
 }
 
@@ -266,14 +285,44 @@ async fn deliver(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
 /// The text of `config.json`.
 fn config(ctx: &Context, exported: &Exported) -> Result<String, Failure> {
     let state = ctx.state();
-    let Some(private) = state.private_osparams.instances.get(&exported.instance.id) else {
+    let private = state.private_osparams.instances.get(&exported.instance.id);
+    let user_data = state.cloud_init.get(&exported.instance.id).and_then(|settings| settings.user_data.as_ref());
+    if private.is_none() && user_data.is_none() {
         return serde_json::to_string(exported).map_err(|error| Failure::failed(error.to_string()));
-    };
+    }
     let mut config = json!(exported);
-    for (name, value) in private {
+    for (name, value) in private.into_iter().flatten() {
         config[PRIVATE][name] = ctx.world().reveal(value)?.into();
     }
+    if let Some(user_data) = user_data {
+        config[USER_DATA] = ctx.world().reveal(user_data)?.into();
+    }
     Ok(config.to_string())
+}
+
+/// Reads a key of an export's `config.json` that holds a secret.
+async fn read_secret<T: serde::de::DeserializeOwned>(
+    ctx: &Context,
+    node: NodeId,
+    exported: &Exported,
+    key: &str,
+) -> Result<T, Halt> {
+    let name = &exported.instance.name;
+    let config = ctx.call(node, calls::ReadExport { name: name.clone() }).await?;
+    let read = config.and_then(|config| serde_json::from_str::<Value>(&config).ok());
+    // Without serde's message, which would quote the value.
+    let value = read.and_then(|config| T::deserialize(&config[key]).ok());
+    Ok(value.ok_or_else(|| Failure::failed(format!("'{key}' in the export of '{name}' can't be read")))?)
+}
+
+/// The user data in an export.
+pub async fn user_data(ctx: &Context, node: NodeId, exported: &Exported) -> Result<Option<model::Secret>, Halt> {
+    if !exported.has_user_data {
+        return Ok(None);
+    }
+    let user_data: model::Secret = read_secret(ctx, node, exported, USER_DATA).await?;
+    decode_user_data(&user_data.0).map_err(Failure::failed)?;
+    Ok(Some(user_data))
 }
 
 /// The private OS parameters in an export.
@@ -281,13 +330,7 @@ pub async fn private_params(ctx: &Context, node: NodeId, exported: &Exported) ->
     if !exported.has_osparams_private {
         return Ok(PrivateParams::new());
     }
-    let name = &exported.instance.name;
-    let config = ctx.call(node, calls::ReadExport { name: name.clone() }).await?;
-    let read = config.and_then(|config| serde_json::from_str::<Value>(&config).ok());
-    // Without serde's message, which would quote the value.
-    let params = read.and_then(|config| PrivateParams::deserialize(&config[PRIVATE]).ok());
-    let params =
-        params.ok_or_else(|| Failure::failed(format!("'{PRIVATE}' in the export of '{name}' can't be read")))?;
+    let params: PrivateParams = read_secret(ctx, node, exported, PRIVATE).await?;
     params.values().try_for_each(|value| crate::ops::common::private::check_plain(&value.0))?;
     Ok(params)
 }

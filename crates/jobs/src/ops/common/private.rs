@@ -93,6 +93,7 @@ pub async fn check_os(
 /// Rejects private parameters that cannot be stored safely. Runs on the node that receives the request, because an
 /// older master would silently drop them. The feature level must support them, and no value may look encrypted.
 pub fn check_submitted(state: &State, ops: &[Opcode]) -> Result<(), Failure> {
+    crate::ops::instance::cloud_init::check_submitted(state, ops)?;
     let may_have_some = |op: &&Opcode| {
         use Opcode::{ClusterSetParams, InstanceCreate, InstanceMultiAlloc, InstanceReinstall, InstanceSetParams};
         matches!(

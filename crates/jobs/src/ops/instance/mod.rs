@@ -1,6 +1,7 @@
 //! Starting, stopping, restarting and removing instances.
 
 pub mod cdroms;
+pub(super) mod cloud_init;
 pub mod create;
 pub mod describe;
 pub mod failover;

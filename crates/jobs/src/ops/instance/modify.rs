@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::create::{check_memory_bounds, warn_of_tiny_memory};
 use super::nics::{checked_ip, checked_mac, nic_network, nic_params, plan_nics};
-use super::{current_run, find, hotplug};
+use super::{cloud_init, current_run, find, hotplug};
 use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::common::spec::spec;
@@ -35,6 +35,11 @@ pub async fn set_params(ctx: &Context, op: InstanceSetParams) -> Result<Value, H
         return crate::ops::disk::convert::convert(ctx, &op, template).await;
     }
     let (plan, plugged, mut summary) = ctx.step("check", || plan(ctx, &op)).await?;
+    let nics = match &plan {
+        Plan::Configuration { change, .. } => change.nics.as_deref(),
+        Plan::Disks(plan) => plan.change.nics.as_deref(),
+    };
+    let cloud_init = cloud_init::plan_change(ctx, &op, nics).await?;
     if let Some(memory_mib) = op.runtime_mem {
         ctx.step("balloon", || balloon(ctx, &op.instance_name, memory_mib)).await?;
     }
@@ -46,6 +51,9 @@ pub async fn set_params(ctx: &Context, op: InstanceSetParams) -> Result<Value, H
         Plan::Disks(plan) => swap(ctx, &plan).await.map(|()| plan.id)?,
     };
     private::commit(ctx, OsScope::Instance(instance), op.osparams_private).await?;
+    if let Some(command) = cloud_init {
+        ctx.commit("set-cloud-init", vec![command]).await?;
+    }
     let is_enabled = ctx.state().cluster.as_ref().is_some_and(|cluster| cluster.user_shutdown);
     if !is_enabled && op.hvparams.contains_key(model::hv_key!(user_shutdown)) {
         ctx.warn("user_shutdown has no effect until 'cardume cluster modify --user-shutdown=yes'").await?;
@@ -162,6 +170,7 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
     for (name, value) in &op.osparams_private {
         summary.push((format!("os_private/{name}"), if value.is_some() { REDACTED } else { "default" }.into()));
     }
+    summary.extend(op.cloud_init.iter().flat_map(cloud_init::describe));
     // Removing a parameter needs no validation.
     let sets = op.osparams.values().any(Option::is_some) || op.osparams_private.values().any(Option::is_some);
     if op.os_name.is_some() || !next.os.is_empty() && sets {

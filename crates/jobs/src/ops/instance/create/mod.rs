@@ -13,7 +13,7 @@ use serde_json::Value;
 pub use self::plan::{
     MAX_DISKS, check_address, check_memory_bounds, check_name, check_template, new_disk, warn_of_tiny_memory,
 };
-use super::{find_id, start};
+use super::{cloud_init, find_id, start};
 use crate::context::{Context, Halt};
 use crate::ops::backup::{self, Exported};
 use crate::ops::common::spec::disks;
@@ -39,6 +39,7 @@ pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Value, Halt> {
         None => op,
     };
     let instance = ctx.step(PLAN, || plan::check(ctx, &op)).await?;
+    cloud_init::plan_creation(ctx, &op, &instance, source.as_ref().map(|(_, exported)| exported)).await?;
     let failure = match ctx.recorded::<Failure>(ABORT_STEP)? {
         Some(failure) => Some(failure),
         None => match build(ctx, &op, &instance, source.as_ref()).await {
@@ -101,8 +102,10 @@ async fn build(
     private.retain(|name, _| !instance.osparams.contains_key(name));
     private.extend(op.osparams_private.clone());
     let private = private::command(OsScope::Instance(instance.id), private::setting(&private));
+    let cloud_init =
+        if ctx.is_done("add") { None } else { cloud_init::creation_command(ctx, op, instance.id, source).await? };
     let add = Command::AddInstance(Box::new(instance.clone()));
-    ctx.commit("add", std::iter::once(add).chain(private).collect()).await?;
+    ctx.commit("add", std::iter::once(add).chain(private).chain(cloud_init).collect()).await?;
     // Reread the instance to get the addresses assigned from network pools.
     let made = find_id(&ctx.state(), instance.id)?.clone();
     let instance = &made;

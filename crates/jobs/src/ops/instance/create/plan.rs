@@ -81,7 +81,13 @@ pub(super) async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance
         .into());
     }
     if op.name_check {
-        check_address(ctx, &op.instance_name, op.ip_check).await?;
+        // Unlike OS scripts, a guest from an image or an installer does not take its address from DNS.
+        let has_cdrom = hvparams.get(model::hv_key!(cdrom_image_path)).is_some_and(|path| path.as_text() != Some(""));
+        let needs_dns = !has_cdrom && op.disks.iter().all(|disk| disk.image.is_none());
+        match check_address(ctx, &op.instance_name, op.ip_check).await {
+            Err(Halt::Failed(failure)) if !needs_dns && failure.code == Some(ErrorCode::ResolverError) => {}
+            outcome => outcome?,
+        }
     }
     let mut instance = Instance {
         id: InstanceId(ctx.new_uuid()),
@@ -201,7 +207,13 @@ pub fn check_name(name: &str) -> Result<(), Failure> {
 
 /// Fails if the name does not resolve or, with `ip_check`, if its address is in use.
 pub async fn check_address(ctx: &Context, name: &str, ip_check: bool) -> Result<(), Halt> {
-    let address = ctx.resolve(name).await?;
+    let address = ctx.resolve(name).await.map_err(|halt| match halt {
+        Halt::Failed(failure) => {
+            let text = format!("{}. Add it to DNS or /etc/hosts, or use --no-name-check", failure.text);
+            Failure { text, ..failure }.into()
+        }
+        halt => halt,
+    })?;
     if ip_check && ctx.world().answers(address, protocol::wire::NODE_PORT).await {
         let text = format!("IP {address} of instance {name} already in use");
         return Err(Failure::refused(ErrorCode::ResourceNotUnique, text).into());
