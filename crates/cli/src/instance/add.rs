@@ -1,13 +1,16 @@
 //! `gnt-instance add`.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use clap::Args;
 use model::params::{BACKEND, hypervisor};
 use model::{DiskTemplate, Params};
-use protocol::op::{CreateMode, DiskRequest, InstanceCreate};
+use protocol::op::{CloudInitRequest, CreateMode, DiskRequest, InstanceCreate};
 use protocol::{Failure, Opcode};
 
+use super::address;
+use super::cloud_init::{self, CloudInitArgs};
 use crate::error::{Error, invalid_input};
 use crate::options::{JobOptions, disk_template, size, template};
 use crate::parameters::{self, Named, Settings};
@@ -64,6 +67,11 @@ pub(crate) struct AddArgs {
     #[arg(long, value_name = "TAGS", value_delimiter = ',')]
     tags: Vec<String>,
     #[command(flatten)]
+    cloud_init: CloudInitArgs,
+    /// How long to wait for the address of a guest made from an image; 0 does not wait
+    #[arg(long, value_name = "SECONDS", default_value_t = 120)]
+    wait: u32,
+    #[command(flatten)]
     op: InstanceCreate,
     #[command(flatten)]
     job: JobOptions,
@@ -72,8 +80,17 @@ pub(crate) struct AddArgs {
 impl AddArgs {
     pub(super) async fn run(mut self: Box<Self>, session: &mut Session) -> Result<u8, Error> {
         let job = std::mem::take(&mut self.job);
-        let op = Opcode::InstanceCreate(Box::new(self.create(false)?));
-        follow::run(session, op, &job).await
+        let wait = Duration::from_secs(self.wait.into());
+        let mut op = self.create(false)?;
+        let has_image = op.disks.iter().any(|disk| disk.image.is_some());
+        let cloud_init = op.cloud_init.take().or_else(|| has_image.then(CloudInitRequest::default));
+        op.cloud_init = cloud_init.filter(|request| *request != CloudInitRequest::disabled());
+        cloud_init::warn_of_unknown_format(session, op.cloud_init.as_ref());
+        let result = follow::one(session, Opcode::InstanceCreate(Box::new(op.clone())), &job).await?;
+        if result.is_some() && !job.dry_run && has_image && op.start && !op.no_install {
+            address::report(session, &op.instance_name, op.cloud_init.as_ref(), wait).await?;
+        }
+        Ok(0)
     }
 
     /// Creates the instance from an export.
@@ -134,6 +151,7 @@ impl AddArgs {
             osparams: parameters::all(None, &self.os_parameters)?,
             osparams_private,
             osparams_secret,
+            cloud_init: self.cloud_init.request()?,
             hypervisor: hypervisor_name,
             hvparams,
             beparams: parameters::all(Some(BACKEND), &self.backend_parameters)?,

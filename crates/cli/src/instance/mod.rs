@@ -1,6 +1,8 @@
 //! `gnt-instance`.
 
 mod add;
+mod address;
+mod cloud_init;
 mod disks;
 mod freeze;
 mod modify;

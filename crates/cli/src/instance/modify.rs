@@ -6,6 +6,7 @@ use model::params::BACKEND;
 use protocol::Opcode;
 use protocol::op::InstanceSetParams;
 
+use super::cloud_init::{self, CloudInitArgs};
 use crate::error::Error;
 use crate::options::{JobOptions, disk_template, template};
 use crate::parameters::{self, Named, Settings};
@@ -57,6 +58,8 @@ pub(crate) struct ModifyArgs {
     #[arg(short = 't', long, value_name = "TEMPLATE", value_parser = template())]
     disk_template: Option<String>,
     #[command(flatten)]
+    cloud_init: CloudInitArgs,
+    #[command(flatten)]
     op: InstanceSetParams,
     #[command(flatten)]
     job: JobOptions,
@@ -71,6 +74,7 @@ impl ModifyArgs {
         let job = std::mem::take(&mut self.job);
         let change = self.change()?;
         let name = change.instance_name.clone();
+        cloud_init::warn_of_unknown_format(session, change.cloud_init.as_ref());
         let result = follow::one(session, Opcode::InstanceSetParams(Box::new(change)), &job).await?;
         if follow::changed(session, "instance", &name, result.as_ref())? {
             session.say(
@@ -96,6 +100,7 @@ impl ModifyArgs {
             beparams: parameters::all_changes(Some(BACKEND), &self.backend_parameters)?,
             osparams: parameters::all_changes(None, &self.os_parameters)?,
             osparams_private: parameters::private_changes(&self.os_parameters_private)?,
+            cloud_init: self.cloud_init.request()?,
             nics: devices::nic_changes(&self.net)?,
             disks: devices::disk_changes(&self.disk)?,
             hotplug: if self.no_hotplug { Some(false) } else { self.hotplug.then_some(true) },

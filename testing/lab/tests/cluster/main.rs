@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod access;
+mod cloud_init;
 mod commands;
 mod demo;
 mod faults;
