@@ -16,6 +16,7 @@ mod host;
 mod logs;
 mod machine;
 mod migration;
+mod nbd;
 mod process;
 mod qemu;
 mod rundir;

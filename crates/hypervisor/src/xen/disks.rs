@@ -12,11 +12,12 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::nbd::{self, Export};
+use super::nbd;
 use super::run::Run;
 use super::{DOMAIN_POLL_INTERVAL, XL_TIMEOUT, xl};
 use crate::error::{Error, Result};
 use crate::machine::{DiskSource, DiskSpec};
+use crate::nbd::Export;
 use crate::rundir::RunDir;
 
 /// Makes DRBD copy the data that it sends (DRBD 8.4 User's Guide, "Setting DRBD module parameters for use with Xen").
