@@ -78,6 +78,12 @@ enum Command {
         /// The disk.
         disk: String,
     },
+    /// The process beside QEMU that stores a guest's UEFI variables and TPM state.
+    #[command(hide = true, name = hypervisor::HELPER_COMMAND)]
+    FirmwareHelper {
+        /// Its descriptors and disks, as JSON.
+        config: String,
+    },
     /// Mirrored disks: status, verify. See 'cardume disk --help'.
     #[command(disable_help_flag = true)]
     Disk(Forwarded),
@@ -139,6 +145,9 @@ pub fn main() -> ExitCode {
         Command::Lab | Command::Bench | Command::Sim => report(lab::exec(&args)),
         Command::RapiUser(args) => report(rapi_user::run(args)),
         Command::DrbdFence { socket, disk } => ExitCode::from(drbd::ask(&socket, &disk)),
+        Command::FirmwareHelper { config } => {
+            report(hypervisor::run_helper(&config).map(|()| ExitCode::SUCCESS).map_err(Into::into))
+        }
         Command::Disk(Forwarded { args }) => cli::run("disk", args),
         Command::User(Forwarded { args }) => cli::run("user", args),
         Command::Token(Forwarded { args }) => cli::run("token", args),

@@ -11,6 +11,7 @@ pub mod accel;
 mod console;
 mod error;
 mod fake;
+mod firmware;
 mod guest;
 mod host;
 mod logs;
@@ -35,6 +36,7 @@ pub use accel::{Accelerator, AcceleratorKind};
 pub use console::ConsoleStream;
 pub use error::{Error, GuestAgentError, QmpError, Result};
 pub use fake::{Fake, FakeConfig};
+pub use firmware::{FirmwareState, HELPER_COMMAND, Ovmf, check_swtpm, run_helper};
 pub use guest::{GuestAgentState, GuestReport};
 pub use logs::cap_logs;
 pub use machine::{

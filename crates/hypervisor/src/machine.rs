@@ -114,6 +114,8 @@ pub struct QemuOptions {
     pub disk_bus: DiskBus,
     /// Firmware to use instead of the default BIOS.
     pub firmware: Option<PathBuf>,
+    /// UEFI with persistent variables, and the TPM.
+    pub firmware_state: crate::FirmwareState,
     /// The graphics adapter, e.g. `std`.
     pub vga: Option<String>,
     /// The USB pointing device: `tablet` or `mouse`.

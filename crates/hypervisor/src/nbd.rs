@@ -1,4 +1,4 @@
-//! The client's side of the NBD handshake.
+//! NBD's constants, and the client's side of its handshake.
 
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -18,6 +18,18 @@ pub(crate) mod option {
     pub const ACKNOWLEDGED: u32 = 1;
     pub const INFO: u32 = 3;
     pub const ERROR: u32 = 1 << 31;
+    pub const UNSUPPORTED: u32 = ERROR | 1;
+}
+
+pub(crate) mod transmission {
+    pub const REQUEST_MAGIC: u32 = 0x2560_9513;
+    pub const REPLY_MAGIC: u32 = 0x6744_6698;
+    pub const READ: u16 = 0;
+    pub const WRITE: u16 = 1;
+    pub const DISCONNECT: u16 = 2;
+    pub const FLUSH: u16 = 3;
+    /// The flag of a write that must be durable before its reply.
+    pub const FUA: u16 = 1;
 }
 
 /// An export of a local NBD server.

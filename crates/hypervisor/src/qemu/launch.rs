@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use super::QemuConfig;
 use super::capabilities::{Capabilities, spawn_error};
 use super::command::{Backing, LaunchContext, StartMode, arguments};
+use super::firmware::Helper;
 use super::owner::LAUNCHING;
 use super::rundir::{QMP, QMP2, Record, RunDir, SERIAL};
 use super::spawn::{Identity, spawn};
@@ -79,7 +80,9 @@ pub(super) fn launch(
     let seed = seed.transpose().map_err(Error::io("pass the cloud-init seed"))?.map(&mut hold);
     let taps = spec.nics.iter().map(|nic| Ok(tap(&spec.instance, nic)?.iter().map(AsRawFd::as_raw_fd).collect()));
     let taps = taps.collect::<Result<Vec<Vec<RawFd>>>>()?;
-    let inherit = held.iter().map(AsRawFd::as_raw_fd).chain(taps.concat()).collect();
+    let helper = Helper::prepare(spec, start_mode, dir)?;
+    let inherit = held.iter().map(AsRawFd::as_raw_fd).chain(taps.concat());
+    let inherit = inherit.chain(helper.iter().flat_map(Helper::qemu_descriptors)).collect();
     let context = LaunchContext {
         accelerator: accelerator.kind,
         machine: spec.machine.clone().unwrap_or_else(|| capabilities.newest_machine(spec.qemu.chipset)),
@@ -92,7 +95,10 @@ pub(super) fn launch(
         guest_agent,
         seed,
     };
-    let arguments = arguments(spec, start_mode, &context);
+    let mut arguments = arguments(spec, start_mode, &context);
+    // Before the user's own arguments, which come last.
+    let end = arguments.len() - spec.extra_args.len();
+    arguments.splice(end..end, helper.iter().flat_map(|helper| helper.arguments.clone()));
     let record = Record {
         instance: spec.instance.clone(),
         run: spec.run.clone(),
@@ -111,6 +117,9 @@ pub(super) fn launch(
     let pool_lock = matches!(spec.qemu.user, QemuUser::Pool(_)).then(|| UID_POOL_LOCK.lock());
     let identity = identity(config, spec, accelerator.kind)?;
     let launching = LAUNCHING.read();
+    if let Some(helper) = &helper {
+        helper.spawn(dir, &output, &identity)?;
+    }
     let pid = spawn(&config.binary, &record.arguments, output, inherit, identity)
         .map_err(|source| spawn_error(&config.binary, source))?;
     drop(pool_lock);

@@ -11,7 +11,7 @@ use super::launch::{self, Launched, launch};
 use super::qmp::Qmp;
 use super::run::Run;
 use super::rundir::{self, RunDir};
-use super::{ADOPT_TIMEOUT, Inner, QUIT_TIMEOUT, START_TIMEOUT, status};
+use super::{ADOPT_TIMEOUT, Inner, QUIT_TIMEOUT, START_TIMEOUT, firmware, status};
 use crate::accel::{self, Accelerator};
 use crate::console::BACKLOG;
 use crate::error::{Error, QmpError, Result, with_causes};
@@ -57,10 +57,11 @@ impl Inner {
         let dir = RunDir::of(&self.config.run_dir, &spec.run);
         dir.create()?;
         let result = self.bring_up_in(&dir, spec, start_mode, capabilities, accelerator).await;
-        if result.is_err()
-            && let Err(error) = dir.remove()
-        {
-            tracing::warn!("can't remove {}: {error}", dir.path().display());
+        if result.is_err() {
+            firmware::stop(&dir).await;
+            if let Err(error) = dir.remove() {
+                tracing::warn!("can't remove {}: {error}", dir.path().display());
+            }
         }
         result
     }
@@ -131,6 +132,7 @@ impl Inner {
             tokio::select! {
                 () = inner.supervise(&watched) => {}
                 never = watched.follow() => match never {},
+                never = firmware::watch(&watched) => match never {},
                 never = watched.poll_guest_agent() => match never {},
             }
         });
@@ -150,6 +152,7 @@ impl Inner {
         if reason == StopReason::GuestShutdown {
             run.dir.record_power_off();
         }
+        firmware::stop(&run.dir).await;
         if let Err(error) = run.dir.remove() {
             tracing::warn!("can't remove {}: {error}", run.dir.path().display());
         }

@@ -3,6 +3,7 @@
 mod capabilities;
 mod command;
 mod convergence;
+mod firmware;
 #[cfg(test)]
 mod frozen;
 #[cfg(test)]

@@ -10,12 +10,15 @@ use crate::process::ProcessId;
 /// Read-locked from spawning a QEMU until its PID file is written.
 pub(super) static LAUNCHING: RwLock<()> = RwLock::new(());
 
-/// Returns the run in `run_dir` whose QEMU has this PID now. A process that has reused the PID of an exited QEMU
-/// belongs to no run. Blocks.
+/// Returns the run in `run_dir` whose QEMU or firmware helper has this PID now. A process that has reused the PID of an
+/// exited one belongs to no run. Blocks.
 pub fn run_of_process(run_dir: &Path, pid: i32) -> Option<String> {
     let process = ProcessId::of(pid).ok()?;
     let find = || {
-        let is_its = |dir: &RunDir| dir.read_process().is_ok_and(|found| found.as_ref() == Some(&process));
+        let is_its = |dir: &RunDir| {
+            dir.read_process().is_ok_and(|found| found.as_ref() == Some(&process))
+                || super::firmware::process_of(dir).as_ref() == Some(&process)
+        };
         let dir = RunDir::all(run_dir).ok()?.into_iter().find(is_its)?;
         Some(dir.path().file_name()?.to_str()?.to_owned())
     };
