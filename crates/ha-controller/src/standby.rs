@@ -113,6 +113,8 @@ pub(crate) fn preparations(state: &State, node: NodeId, hosts: &BTreeMap<NodeId,
             && instance.migration.is_none()
             // Kernel DRBD lets only one of the two nodes open a disk.
             && !instance.disks.iter().any(Disk::uses_kernel_drbd)
+            // UEFI variables and a TPM's state are read when the VM is created, and the owner may still change them.
+            && instance.disks.iter().all(|disk| disk.role.is_none())
             // A fault-tolerant instance resumes from its checkpoint instead.
             && state.fault_tolerance(instance).is_none()
             && !busy.contains(&instance.name);

@@ -117,8 +117,10 @@ pub enum DiskAccess {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DiskRole {
-    /// The UEFI variables.
+    /// The UEFI variables without Secure Boot.
     EfiVars,
+    /// The UEFI variables with Secure Boot. They are a separate store, because that begins with the keys enrolled.
+    SecureBootVars,
     /// The permanent state of the TPM.
     TpmState,
 }
@@ -127,11 +129,12 @@ impl DiskRole {
     /// The size of every state disk.
     pub const SIZE_MIB: u64 = 1;
 
-    /// Returns the name used in output and in the API.
-    pub fn name(self) -> &'static str {
+    /// Describes what the disk holds, for messages.
+    pub fn content(self) -> &'static str {
         match self {
-            DiskRole::EfiVars => "efi_vars",
-            DiskRole::TpmState => "tpm_state",
+            DiskRole::EfiVars => "the UEFI variables",
+            DiskRole::SecureBootVars => "the UEFI variables for Secure Boot",
+            DiskRole::TpmState => "the state of the TPM",
         }
     }
 }

@@ -94,6 +94,12 @@ impl Command {
     fn since(&self) -> Level {
         match self {
             Command::Note(what) => what.since(),
+            Command::AddInstance(instance) if instance.disks.iter().any(|disk| disk.role.is_some()) => Level::FIFTH,
+            Command::ModifyInstance { change, .. }
+                if change.storage.iter().flat_map(|storage| &storage.disks).any(|disk| disk.role.is_some()) =>
+            {
+                Level::FIFTH
+            }
             Command::ModifyCluster(change) if change.user_shutdown.is_some() => Level::FIFTH,
             Command::ModifyInstance { change, .. } if change.want == Some(crate::AdminState::UserDown) => Level::FIFTH,
             Command::SetCloudInit { .. } => Level::FIFTH,

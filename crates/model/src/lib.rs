@@ -18,6 +18,7 @@ mod disk;
 mod exemption;
 mod fault_tolerance;
 mod filter;
+mod firmware;
 mod group;
 pub mod history;
 mod ids;
@@ -53,6 +54,7 @@ pub use disk::{
 pub use exemption::{Exemption, Exemptions, HaSettings};
 pub use fault_tolerance::FaultTolerance;
 pub use filter::{FilterAction, JobFilter};
+pub use firmware::FIRMWARE_PARAMS;
 pub use group::{AllocPolicy, Group, GroupChange};
 pub use history::{Evidence, History, HistoryEvent, Record};
 pub use ids::{DiskId, Generation, GroupId, InstanceId, JobId, NetworkId, NodeId, ReplicaId, RunId, Timestamp, Uuid};

@@ -342,7 +342,7 @@ impl State {
 
     /// Returns the properties of an instance that policies constrain.
     pub fn size_of(&self, instance: &Instance) -> Size {
-        let disks_mib = instance.disks.iter().map(|disk| disk.size_mib).collect();
+        let disks_mib = instance.guest_disks().map(|disk| disk.size_mib).collect();
         self.size(&instance.beparams, disks_mib, instance.nics.len(), instance.disk_template)
     }
 

@@ -200,13 +200,20 @@ impl State {
     }
 
     /// Returns an instance's effective hypervisor parameters: the cluster's, overridden by its OS's, then by `own`.
+    /// The [`FIRMWARE_PARAMS`](crate::FIRMWARE_PARAMS) are not inherited.
     pub fn hvparams_of(&self, instance: &Instance, own: &Params) -> Params {
+        let mut filled = self.inherited_hvparams(&instance.hypervisor, &instance.os, own);
+        crate::firmware::reset_inherited(&mut filled, own);
+        filled
+    }
+
+    pub(crate) fn inherited_hvparams(&self, hypervisor: &str, os: &str, own: &Params) -> Params {
         let mut params = Params::new();
-        for settings in self.os_settings(&instance.os) {
-            params.extend(settings.hvparams.get(&instance.hypervisor).cloned().unwrap_or_default());
+        for settings in self.os_settings(os) {
+            params.extend(settings.hvparams.get(hypervisor).cloned().unwrap_or_default());
         }
         params.extend(own.clone());
-        self.filled_hvparams(&instance.hypervisor, &params)
+        self.filled_hvparams(hypervisor, &params)
     }
 
     /// Returns whether an instance stays off when its guest powers itself off. As in Ganeti, the cluster must allow it,

@@ -1,6 +1,6 @@
 //! The resources that an instance needs on a node. Instances share most of them, so a node has few to check.
 
-use model::params::{HvParams, Vlans, parse_cpus};
+use model::params::{Firmware, HvParams, Vlans, parse_cpus};
 use model::{Disk, DiskTemplate, Instance, Params, Provision, State, hv_key};
 use serde::{Deserialize, Serialize};
 
@@ -46,6 +46,13 @@ pub enum Need {
     VncPassword(String),
     /// A directory: of certificates, or of disks on shared storage.
     Directory(String),
+    /// OVMF, the UEFI firmware.
+    Ovmf {
+        /// Its build for Secure Boot.
+        secure_boot: bool,
+    },
+    /// swtpm, the TPM emulator.
+    Swtpm,
     /// The user of this name.
     User(String),
     /// The node's CPU with this number.
@@ -89,6 +96,8 @@ pub fn needs<'a>(
         needs.extend(hv.vnc_x509_path.map(Need::Directory));
     }
     if is_qemu {
+        needs.extend((hv.firmware == Firmware::Uefi).then_some(Need::Ovmf { secure_boot: hv.secure_boot }));
+        needs.extend(hv.tpm.then_some(Need::Swtpm));
         needs.extend(hv.security_domain.map(Need::User));
         // The kernel accepts a mask of which any CPU exists.
         needs.extend(hv.cpu_mask.and_then(|mask| parse_cpus(&mask)?.into_iter().min()).map(Need::HostCpu));

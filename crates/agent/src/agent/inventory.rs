@@ -122,6 +122,8 @@ pub(super) fn check_file(need: &Need) -> Result<(), String> {
         Need::HostCpu(cpu) if !Path::new(&format!("/sys/devices/system/cpu/cpu{cpu}")).exists() => {
             Err(format!("cpu_mask names CPU {cpu}, which is not there"))
         }
+        Need::Ovmf { secure_boot } => hypervisor::Ovmf { secure_boot: *secure_boot }.check(),
+        Need::Swtpm => hypervisor::check_swtpm(),
         Need::KernelDrbd => drbd::check().map_err(|error| error.to_string()),
         _ => Ok(()),
     }

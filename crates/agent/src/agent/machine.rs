@@ -49,7 +49,7 @@ impl Agent {
         check(spec).map_err(|why| self.invalid(&why))
     }
 
-    fn invalid(&self, why: &str) -> Failure {
+    pub(super) fn invalid(&self, why: &str) -> Failure {
         let text = format!("Hypervisor parameter validation failed on node {}: {why}", self.config.host_name);
         Failure::refused(ErrorCode::EnvironmentError, text)
     }
@@ -61,6 +61,8 @@ impl Agent {
         run: RunId,
         how: Exporting,
     ) -> Result<MachineSpec, Failure> {
+        let firmware_state = self.firmware_state(spec, run, how).await?;
+        let spec = &super::firmware::without_state_disks(spec);
         let memory = number(&spec.beparams, "maxmem");
         let vcpus = u32::try_from(number(&spec.beparams, "vcpus")).unwrap_or(1).saturating_sub(spec.added_vcpus);
         let hv = &HvParams::decode(&spec.hvparams);
@@ -80,6 +82,7 @@ impl Agent {
         machine.extra_args = hv.kvm_extra.clone().unwrap_or_default().split_whitespace().map(str::to_owned).collect();
         let user = user(spec, hv).map_err(|why| self.invalid(&why))?;
         machine.qemu = QemuOptions { added_vcpus: spec.added_vcpus, user, ..qemu_options(hv) };
+        machine.qemu.firmware_state = firmware_state;
         machine.xen = xen_options(hv);
         machine.seed = crate::cloud_init::seed(spec)?;
         let sources = spec.disks.iter().map(|disk| self.source(disk, run, how));
@@ -108,6 +111,8 @@ pub(super) fn is_xen(hypervisor: &str) -> bool {
 }
 
 fn check(spec: &InstanceSpec) -> Result<(), String> {
+    super::firmware::state_disks(spec)?;
+    let spec = &super::firmware::without_state_disks(spec);
     let hv = &HvParams::decode(&spec.hvparams);
     let needs = spec.needs();
     needs.iter().filter(|need| **need != placement::Need::KernelDrbd).try_for_each(super::inventory::check_file)?;
@@ -226,6 +231,7 @@ pub(super) fn qemu_options(hv: &HvParams) -> QemuOptions {
             DiskType::Paravirtual => DiskBus::Virtio,
         },
         firmware: hv.uefi_firmware_path.as_ref().map(PathBuf::from),
+        firmware_state: Default::default(),
         vga: hv.vga.clone().or_else(|| with_vnc("std")),
         pointer: hv.usb_mouse.clone().or_else(|| with_vnc("tablet")),
         keymap: hv.keymap.clone(),

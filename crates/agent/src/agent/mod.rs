@@ -9,6 +9,7 @@ mod exits;
 mod exports;
 mod facts;
 pub(crate) mod fencing;
+mod firmware;
 mod guest_agent;
 pub(crate) mod guests;
 mod hotplug;

@@ -72,6 +72,7 @@ impl Agent {
         spec: &InstanceSpec,
         run: Option<RunId>,
     ) -> Result<(), Failure> {
+        let spec = &super::firmware::without_state_disks(spec);
         let (what, attempt) = match &script {
             OsScript::Create | OsScript::Reinstall => ("add", "add os"),
             OsScript::Rename { .. } => ("rename", "run OS rename script"),

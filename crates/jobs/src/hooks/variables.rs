@@ -78,12 +78,12 @@ fn instance_variables(spec: &InstanceSpec, instance: &Instance) -> Variables {
             ("MEMORY", backend("maxmem")),
             ("VCPUS", backend("vcpus")),
             ("TAGS", instance.tags.iter().map(String::as_str).collect::<Vec<_>>().join(" ")),
-            ("DISK_COUNT", spec.disks.len().to_string()),
+            ("DISK_COUNT", instance.guest_disks().count().to_string()),
             ("NIC_COUNT", spec.nics.len().to_string()),
         ]
         .map(|(name, value)| (format!("INSTANCE_{name}"), value)),
     );
-    for (index, disk) in instance.disks.iter().enumerate() {
+    for (index, disk) in instance.guest_disks().enumerate() {
         let of_disk = [
             ("SIZE", disk.size_mib.to_string()),
             ("MODE", if disk.access == DiskAccess::Ro { "ro" } else { "rw" }.to_owned()),

@@ -178,7 +178,8 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         }
         Opcode::InstanceSetParams(op) => {
             wants.insert(instance(&op.instance_name), Mode::Exclusive);
-            if op.disk_template.is_some() || !op.disks.is_empty() {
+            let may_add_state_disk = model::FIRMWARE_PARAMS.iter().any(|name| op.hvparams.contains_key(*name));
+            if op.disk_template.is_some() || !op.disks.is_empty() || may_add_state_disk {
                 wants.extend(instance_nodes(&op.instance_name));
                 wants.extend(op.remote_node.as_deref().and_then(node).map(|lock| (lock, Mode::Shared)));
             }

@@ -35,6 +35,7 @@ mod replicas;
 mod restarts;
 mod rules;
 mod shutdown;
+mod state_disks;
 mod systems;
 mod tags;
 mod transcript;

@@ -95,7 +95,7 @@ pub const KVM: &[ParamDef] = &[
     def("root_path", Text, "/dev/vda1", "root device given to kernel_path"),
     ParamDef {
         since: Level::FIFTH,
-        ..def("secure_boot", Bool, "false", "with firmware=uefi: boot only loaders signed by Microsoft or Debian")
+        ..def("secure_boot", Bool, "false", "with firmware=uefi: boot only loaders that Microsoft has signed")
     },
     def5(
         "rtc_driftfix",

@@ -132,7 +132,7 @@ pub struct Hardware {
     pub hvparams: Params,
     /// Network interfaces.
     pub nics: Vec<NicRef>,
-    /// Disks.
+    /// Disks, except state disks.
     pub disks: Vec<PluggedDisk>,
     /// Virtual CPUs that were plugged in.
     pub added_vcpus: u32,
@@ -235,7 +235,10 @@ impl InstanceSpec {
             (disk.slot, disk.disk.access) = (it.slot, it.access);
             Some(disk)
         };
-        Self { hvparams, nics, disks: disks.iter().filter_map(plugged).collect(), added_vcpus, ejected, seed, ..self }
+        // The run's parameters decide which of the state disks it uses.
+        let state_disks = self.disks.iter().filter(|disk| disk.disk.role.is_some()).cloned();
+        let disks = disks.iter().filter_map(plugged).chain(state_disks).collect();
+        Self { hvparams, nics, disks, added_vcpus, ejected, seed, ..self }
     }
 }
 

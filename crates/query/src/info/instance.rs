@@ -152,6 +152,7 @@ fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk, live: boo
         entry(&format!("disk/{index}"), format_args!("{}, size {size}", instance.disk_template)),
         entry("access mode", access),
     ];
+    entries.extend(disk.role.map(|role| entry("state disk for", role.content())));
     match &disk.mirror {
         Some(mirror) => entries.extend(mirrored(state, instance, mirror, live)),
         None => {

@@ -138,11 +138,11 @@ impl Row<'_> {
     }
 
     fn disks(&self, value: fn(&Disk) -> Value) -> Cell {
-        list(self.instance.disks.iter().map(value))
+        list(self.instance.guest_disks().map(value))
     }
 
     fn size(&self, index: usize) -> Cell {
-        optional(self.instance.disks.get(index).map(|disk| disk.size_mib))
+        optional(self.instance.guest_disks().nth(index).map(|disk| disk.size_mib))
     }
 
     fn group_name(&self, node: NodeId) -> Option<&str> {
@@ -195,10 +195,10 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     def("custom_osparams", "CustomOpSysParameters", Other, "Overridden OS parameters", |row| {
         dictionary(&row.instance.osparams)
     }),
-    def("disk.count", "Disks", Number, "Number of disks", |row| Cell::value(row.instance.disks.len())),
+    def("disk.count", "Disks", Number, "Number of disks", |row| Cell::value(row.instance.guest_disks().count())),
     def("disk.names", "Disk_names", Other, "Name of each disk", |row| row.disks(|disk| json!(disk.name))),
     def("disk.sizes", "Disk_sizes", Other, "Size of each disk, in MiB", |row| {
-        list(row.instance.disks.iter().map(|disk| disk.size_mib))
+        list(row.instance.guest_disks().map(|disk| disk.size_mib))
     }),
     no_value("disk.spindles", "Disk_spindles", Other),
     def("disk.uuids", "Disk_UUIDs", Other, "UUID of each disk", |row| row.disks(|disk| json!(disk.id))),

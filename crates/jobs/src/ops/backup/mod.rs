@@ -448,10 +448,12 @@ pub fn fill_from_export(state: &State, op: &InstanceCreate, exported: &Exported)
             name: disk.name.clone(),
             ..DiskRequest::default()
         };
-        op.disks = old.disks.iter().map(request).collect();
+        op.disks = old.guest_disks().map(request).collect();
     }
-    if op.disks.len() != old.disks.len() || op.disks.iter().zip(&old.disks).any(|(new, old)| new.size < old.size_mib) {
-        let sizes: Vec<String> = old.disks.iter().map(|disk| format!("{} MiB", disk.size_mib)).collect();
+    if op.disks.len() != old.guest_disks().count()
+        || op.disks.iter().zip(old.guest_disks()).any(|(new, old)| new.size < old.size_mib)
+    {
+        let sizes: Vec<String> = old.guest_disks().map(|disk| format!("{} MiB", disk.size_mib)).collect();
         return Err(wrong_input(format!(
             "The new instance needs the same number of disks as the export, and none may be smaller: {}",
             sizes.join(", ")
@@ -499,8 +501,13 @@ pub async fn restore(ctx: &Context, instance: &Instance, from: NodeId, exported:
         ctx.log(format!("* fetching the export from node {}...", ctx.state().node_name(from))).await?;
         send(ctx, from, to, &exported.disks).await?;
     }
-    let new = disks(&ctx.state(), instance);
-    copy_disks(ctx, instance.id, to, exported.disks.iter().cloned().zip(new).collect()).await?;
+    let pair = |new: DiskRef| {
+        let is_same =
+            |old: &&DiskRef| old.disk.role == new.disk.role && (new.disk.role.is_some() || old.index == new.index);
+        Some((exported.disks.iter().find(is_same)?.clone(), new))
+    };
+    let pairs = disks(&ctx.state(), instance).into_iter().filter_map(pair).collect();
+    copy_disks(ctx, instance.id, to, pairs).await?;
     clear(ctx, instance, from, exported).await?;
     let old = exported.instance.name.clone();
     if old != instance.name && !instance.os.is_empty() && !instance.disks.is_empty() {

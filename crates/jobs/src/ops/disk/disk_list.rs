@@ -1,9 +1,10 @@
 //! Changes to an instance's list of disks: adding, removing, renaming, and changing the access mode.
 
-use model::{DiskAccess, DiskTemplate, Instance, InstanceChange, NewStorage, NodeId, State};
+use model::{DiskAccess, DiskTemplate, Instance, InstanceChange, NewStorage, NodeId, Params, State};
 use protocol::Failure;
 use protocol::op::{DiskChange, DiskRequest, InstanceSetParams, ListAction};
 
+use super::state_disks;
 use crate::context::{Context, Halt};
 use crate::ops::common::mirrors::{self, check_disk_space, holders, nodes_of};
 use crate::ops::common::spec::disks;
@@ -11,11 +12,13 @@ use crate::ops::common::swap::{Plan, check_unused};
 use crate::ops::instance::create::{MAX_DISKS, new_disk};
 use crate::ops::wrong_input;
 
-/// Validates and plans the changes. Appends their descriptions, in Ganeti's format, to `summary`.
+/// Validates and plans the changes, and the state disks that the instance's new `hvparams` need. Appends their
+/// descriptions, in Ganeti's format, to `summary`.
 pub async fn plan(
     ctx: &Context,
     state: &State,
     instance: &Instance,
+    hvparams: &Params,
     op: &InstanceSetParams,
     summary: &mut Vec<(String, String)>,
 ) -> Result<Plan, Halt> {
@@ -25,11 +28,16 @@ pub async fn plan(
             wrong_input(format!("Disk operations not supported for diskless instances, such as '{name}'")).into()
         );
     }
-    let mut next = instance.clone();
+    let mut next = Instance { hvparams: hvparams.clone(), ..instance.clone() };
     for change in &op.disks {
         apply(ctx, state, &mut next, change, summary)?;
     }
-    match next.disks.len() {
+    let given = next.disks.len();
+    state_disks::add_missing(ctx, state, &mut next)?;
+    for (index, disk) in next.disks.iter().enumerate().skip(given) {
+        summary.extend(disk.role.map(|role| (format!("disk/{index}"), format!("add:empty, for {}", role.content()))));
+    }
+    match next.guest_disks().count() {
         0 => return Err(wrong_input(format!("Instance '{name}' needs at least one disk")).into()),
         count if count > MAX_DISKS => {
             return Err(
@@ -41,11 +49,16 @@ pub async fn plan(
     let had = |id| instance.disks.iter().any(|disk| disk.id == id);
     let needs_a_stop = op.disks.iter().any(|change| match change.action {
         // A hot-plugged disk is always placed last, so the guest would find it at another position after a takeover.
-        ListAction::Add => op.hotplug != Some(false) && !next.disks.is_sorted_by_key(|disk| !had(disk.id)),
+        ListAction::Add => op.hotplug != Some(false) && !next.guest_disks().is_sorted_by_key(|disk| !had(disk.id)),
         ListAction::Remove => op.hotplug == Some(false),
         ListAction::Modify => change.disk.mode.is_some(),
     });
-    let under = if needs_a_stop { None } else { crate::ops::instance::hotplug::guest(ctx, state, instance).await? };
+    let removes_state = instance.disks.iter().any(|disk| disk.role.is_some() && !next.disks.contains(disk));
+    let under = if needs_a_stop || removes_state {
+        None
+    } else {
+        crate::ops::instance::hotplug::guest(ctx, state, instance).await?
+    };
     if under.is_none() {
         check_unused(ctx, instance, "change its disks").await?;
     }
@@ -69,7 +82,9 @@ fn apply(
     change: &DiskChange,
     summary: &mut Vec<(String, String)>,
 ) -> Result<(), Failure> {
-    let count = next.disks.len();
+    // The state disks come last, and are meant only by their explicit index.
+    let is_explicit = change.action != ListAction::Add && change.index >= 0;
+    let count = if is_explicit { next.disks.len() } else { next.guest_disks().count() };
     let index = crate::ops::instance::modify::resolve_index(change.action, change.index, count, "disk")?;
     let new = &change.disk;
     let name = new.name.clone().filter(|name| name != "none");
@@ -105,6 +120,7 @@ fn apply(
             summary.push((format!("disk/{index}"), "remove".into()));
         }
         ListAction::Modify => {
+            state_disks::check_modifiable(next, index)?;
             let disk = &mut next.disks[index];
             if let Some(access) = new.mode {
                 disk.access = access;

@@ -5,6 +5,7 @@ pub mod convert;
 pub mod disk_list;
 pub mod recreate;
 pub mod replicas;
+pub mod state_disks;
 
 use std::time::Duration;
 
@@ -105,6 +106,7 @@ async fn check_growth(ctx: &Context, op: &InstanceGrowDisk) -> Result<(InstanceI
     let state = ctx.state();
     let instance = find(&state, &op.instance_name)?;
     let disk = instance.disks.get(op.disk).ok_or_else(|| no_disk(instance, op.disk))?;
+    state_disks::check_modifiable(instance, op.disk)?;
     let old = disk.size_mib;
     let new = match op.absolute {
         true => op.amount,

@@ -42,6 +42,9 @@ async fn check(ctx: &Context, op: &InstanceRecreateDisks) -> Result<Plan, Halt> 
     if !op.nodes.is_empty() && !op.disks.is_empty() && op.disks.len() != instance.disks.len() {
         return Err(wrong_input("To move an instance to other nodes, all of its disks must be recreated").into());
     }
+    for (index, _) in op.disks.iter().filter(|(_, disk)| disk.size.is_some()) {
+        super::state_disks::check_modifiable(instance, *index)?;
+    }
     check_unused(ctx, instance, "recreate its disks").await?;
     let chosen: Vec<usize> = match op.disks.is_empty() {
         true => (0..instance.disks.len()).collect(),

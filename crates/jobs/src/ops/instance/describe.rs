@@ -68,7 +68,7 @@ fn describe(state: &State, instance: &Instance, runs: Option<bool>) -> Value {
         "network_port": instance.network_port,
         "nics": instance.nics.iter().map(nic).collect::<Value>(),
         "disk_template": instance.disk_template,
-        "disks": instance.disks.iter().enumerate().map(disk).collect::<Value>(),
+        "disks": instance.guest_disks().enumerate().map(disk).collect::<Value>(),
         "hv_instance": instance.hvparams,
         "hv_actual": state.hvparams_of(instance, &instance.hvparams),
         "be_instance": instance.beparams,

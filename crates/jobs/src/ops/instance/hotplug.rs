@@ -26,7 +26,8 @@ pub async fn guest(ctx: &Context, state: &State, instance: &Instance) -> Result<
 pub fn differences(state: &State, old: &Instance, new: &Instance) -> Vec<Device> {
     let nics = old.nics.iter().chain(&new.nics).filter(|nic| old.nics.contains(nic) != new.nics.contains(nic));
     let has = |instance: &Instance, id: DiskId| instance.disks.iter().any(|disk| disk.id == id);
-    let disks = old.disks.iter().chain(&new.disks).map(|disk| disk.id).filter(|id| has(old, *id) != has(new, *id));
+    let disks =
+        old.guest_disks().chain(new.guest_disks()).map(|disk| disk.id).filter(|id| has(old, *id) != has(new, *id));
     let has_cpu_slots = HvParams::decode(&state.hvparams_of(old, &old.hvparams)).cpu_max > 0;
     let cpus = (has_cpu_slots && state.size_of(new).cpus > state.size_of(old).cpus).then_some(Device::Cpus);
     nics.map(|nic| Device::Nic(nic.uuid.to_string())).chain(disks.map(Device::Disk)).chain(cpus).collect()

@@ -22,7 +22,7 @@ use crate::context::{Context, Halt};
 use crate::ops::common::spec::spec;
 use crate::ops::common::swap::{self, swap};
 use crate::ops::common::{policy, private};
-use crate::ops::disk::disk_list;
+use crate::ops::disk::{disk_list, state_disks};
 use crate::ops::{wrong_input, wrong_state};
 
 /// Timeout for a node's validation of a change.
@@ -188,9 +188,9 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
         next.nics.clone_from(&nics);
         change.nics = Some(nics);
     }
-    let disks = match op.disks.is_empty() {
+    let disks = match op.disks.is_empty() && state_disks::missing(&state, &next)?.is_empty() {
         true => None,
-        false => Some(disk_list::plan(ctx, &state, instance, op, &mut summary).await?),
+        false => Some(disk_list::plan(ctx, &state, instance, &next.hvparams, op, &mut summary).await?),
     };
     if let Some(plan) = &disks {
         next.disks.clone_from(&plan.storage.disks);

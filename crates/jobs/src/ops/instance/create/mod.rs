@@ -85,7 +85,8 @@ async fn build(
     source: Option<&(NodeId, Exported)>,
 ) -> Result<(), Halt> {
     for (index, disk) in instance.disks.iter().enumerate() {
-        ctx.log(format!("* disk {index}, size {}", size(disk.size_mib as f64, Units::Human))).await?;
+        let content = disk.role.map(|role| format!(", for {}", role.content())).unwrap_or_default();
+        ctx.log(format!("* disk {index}, size {}{content}", size(disk.size_mib as f64, Units::Human))).await?;
     }
     ctx.log("* creating instance disks...").await?;
     for disk in new_disks(&ctx.state(), op, instance) {

@@ -53,7 +53,11 @@ pub(super) async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance
     let template = op.disk_template.or(cluster.disk_templates.first().copied()).unwrap_or(DiskTemplate::File);
     check_template(&state, template)?;
     let refused = |error: params::ParamError| Halt::from(wrong_input(error.to_string()));
-    let hvparams = params::check(params::hypervisor(&hypervisor).unwrap_or(&[]), &op.hvparams).map_err(refused)?;
+    let mut hvparams = params::check(params::hypervisor(&hypervisor).unwrap_or(&[]), &op.hvparams).map_err(refused)?;
+    // An export was installed for the firmware that it names.
+    if op.mode == CreateMode::Create && template != DiskTemplate::Diskless {
+        state.choose_firmware(&hypervisor, op.os_type.as_deref().unwrap_or_default(), &mut hvparams);
+    }
     let beparams = params::check(params::BACKEND, &op.beparams).map_err(refused)?;
     check_memory_bounds(&state.filled_beparams(&beparams))?;
     let nics = plan_nics(ctx, &state, &op.nics)?;
@@ -114,6 +118,7 @@ pub(super) async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance
         serial_no: 0,
         tags: op.tags.clone(),
     };
+    crate::ops::disk::state_disks::add_missing(ctx, &state, &mut instance)?;
     // Also catches what the state machine would reject, such as an address in use.
     preview_command(ctx, &state, Command::AddInstance(Box::new(instance.clone()))).map_err(Failure::from)?;
     fit::pin(ctx, &state, &mut instance).await?;
