@@ -63,6 +63,9 @@ has nbdinfo || want libnbd-bin
 has socat || want socat
 # For UEFI guests and VNC certificates.
 [ -e /usr/share/ovmf/OVMF.fd ] || want ovmf
+has swtpm || want swtpm
+has mkfs.vfat || want dosfstools
+has mcopy || want mtools
 has openssl || want openssl
 has curl || want curl
 # To read cloud-init seeds back.

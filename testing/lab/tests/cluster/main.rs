@@ -8,6 +8,7 @@ mod cloud_init;
 mod commands;
 mod demo;
 mod faults;
+mod firmware;
 mod frozen;
 mod fuzzing;
 mod getting_started;
