@@ -1,5 +1,5 @@
-//! A node's network configuration: bridges, tap devices, redirection of a migrated guest's traffic, the master IP with
-//! its ARP announcement, and network namespaces.
+//! A node's network configuration: bridges, tap devices and their bandwidth limits, redirection of a migrated guest's
+//! traffic, the master IP with its ARP announcement, and network namespaces.
 //!
 //! Everything acts on the network namespace of the calling *thread*, which in a daemon is that of the process. A handle
 //! from [`Netlink::open`] stays bound to the namespace in which it was opened.
@@ -23,6 +23,7 @@ pub mod link;
 mod netlink;
 pub mod netns;
 mod packet;
+pub mod rate;
 pub mod steer;
 pub mod tap;
 mod tun;

@@ -8,7 +8,7 @@ use std::os::fd::OwnedFd;
 use rtnetlink::packet_route::link::InfoKind;
 
 use crate::attachment::Attachment;
-use crate::{Error, Netlink, link, tun};
+use crate::{Error, Netlink, link, rate, tun};
 
 /// The name prefix of all taps that Cardume creates.
 pub const PREFIX: &str = "gnt";
@@ -88,8 +88,12 @@ async fn create_first_queue(
     Ok(tap)
 }
 
-/// Deletes a tap, even if a process still has it open. Idempotent.
+/// Deletes a tap with its [limits](rate), even if a process still has it open. Idempotent.
 pub async fn delete(net: &Netlink, name: &str) -> Result<(), Error> {
+    // The tap goes last, because leftovers are found by it.
+    if name.starts_with(PREFIX) {
+        link::delete(net, &rate::ifb_name(name)).await?;
+    }
     link::delete(net, name).await
 }
 

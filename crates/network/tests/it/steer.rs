@@ -1,4 +1,5 @@
-//! A guest's traffic follows it to another node, and is queued there until it is read.
+//! A guest's traffic follows it to another node, and is queued there until it is read. It also passes the
+//! limits on its bandwidth.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -6,7 +7,7 @@ use std::os::fd::{AsFd, OwnedFd};
 
 use network::attachment::Attachment;
 use network::netns::NetNs;
-use network::{bridge, link, steer, tap, veth};
+use network::{bridge, link, rate, steer, tap, veth};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::{namespace, sh};
@@ -193,4 +194,46 @@ fn a_new_tap_does_not_lower_the_bridges_mtu() {
         let shown = sh(&node, "ip", &["link", "show", name]);
         assert!(shown.contains("mtu 9000"), "{shown}");
     }
+}
+
+#[test]
+fn limits_are_set_changed_and_removed_and_frames_pass() {
+    let (node, mut guests) = bridged("br0", &["gntguest-0", "gntother-0"]);
+    let [guest, other] = &mut guests[..] else { unreachable!() };
+    let mut set = |to_guest, from_guest| {
+        let limits = rate::Limits { to_guest, from_guest };
+        node.configure(|net| async move { rate::set(&net, "gntguest-0", limits).await }).unwrap();
+        guest.send(ALL, GUEST, 1);
+        assert_eq!(other.receive(RECEIVE_TIMEOUT_MS), Some(1));
+        other.send(GUEST, NEIGHBOUR, 2);
+        assert_eq!(guest.receive(RECEIVE_TIMEOUT_MS), Some(2));
+        assert_eq!((guest.receive(0), other.receive(0)), (None, None), "a frame was duplicated or reflected");
+    };
+    // Returns an interface's rate in bytes per second, and the number of frames that its bucket has passed.
+    let bucket = |name: &str| {
+        let shown = sh(&node, "tc", &["-j", "-s", "qdisc", "show", "dev", name, "root"]);
+        let number = |key: &str| {
+            shown.split(&format!("\"{key}\":")).nth(1)?.split([',', '}']).next()?.trim().parse::<u64>().ok()
+        };
+        shown.contains("tbf").then(|| (number("rate").unwrap(), number("packets").unwrap()))
+    };
+    let names = || node.configure(|net| async move { link::names(&net).await }).unwrap();
+
+    set(0, 0);
+    assert_eq!(bucket("gntguest-0"), None);
+    set(125_000, 250_000);
+    let [(to_guest, received), (from_guest, sent)] = ["gntguest-0", "gnoguest-0"].map(|name| bucket(name).unwrap());
+    assert_eq!((to_guest, from_guest), (125_000, 250_000));
+    assert!(received > 0 && sent > 0, "the frames bypassed a bucket");
+    // A rate beyond 32 bits.
+    set(5_000_000_000, 500_000);
+    assert_eq!(["gntguest-0", "gnoguest-0"].map(|name| bucket(name).unwrap().0), [5_000_000_000, 500_000]);
+    set(0, 0);
+    assert_eq!(bucket("gntguest-0"), None);
+    assert_eq!(names(), ["br0", "gntguest-0", "gntother-0", "lo"]);
+
+    set(0, 250_000);
+    node.configure(|net| async move { tap::delete(&net, "gntguest-0").await }).unwrap();
+    assert_eq!(names(), ["br0", "gntother-0", "lo"]);
+    rate::check().unwrap();
 }
