@@ -40,8 +40,8 @@ pub use firmware::{FirmwareState, HELPER_COMMAND, Ovmf, check_swtpm, run_helper}
 pub use guest::{GuestAgentState, GuestReport};
 pub use logs::cap_logs;
 pub use machine::{
-    Aio, Boot, Chipset, DiskBus, DiskSource, DiskSpec, MAX_DISKS, MAX_NICS, MachineSpec, NicModel, NicPort, NicSpec,
-    Plug, QemuOptions, QemuUser, RebootBehavior, ScsiController, Seed, Vnc, VncTls, XenOptions,
+    Aio, Boot, Chipset, DiskBus, DiskLimits, DiskSource, DiskSpec, MAX_DISKS, MAX_NICS, MachineSpec, NicModel, NicPort,
+    NicSpec, Plug, QemuOptions, QemuUser, RebootBehavior, ScsiController, Seed, Vnc, VncTls, XenOptions,
 };
 pub use migration::{CheckpointOptions, MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
 pub use process::{Pidfd, ProcessId};
@@ -116,6 +116,11 @@ pub trait Hypervisor: Send + Sync {
     /// [`Error::Io`] if the guest does not release it or the hypervisor does not support it.
     async fn unplug(&self, _run: &str, _id: &str) -> Result<()> {
         Err(Error::io(format!("remove a device under {}", self.name()))(std::io::ErrorKind::Unsupported.into()))
+    }
+
+    /// Replaces the limits on a guest's disk I/O. Fails with [`Error::Io`] if the hypervisor does not support limits.
+    async fn limit_disks(&self, _run: &str, _limits: DiskLimits) -> Result<()> {
+        Err(Error::io(format!("limit disk I/O under {}", self.name()))(std::io::ErrorKind::Unsupported.into()))
     }
 
     /// Streams checkpoints of the running guest to a [`Backup`] over a connected socket, and updates `stored` whenever

@@ -110,6 +110,16 @@ pub struct QemuOptions {
     pub io_thread: bool,
     /// Whether the guest has a virtio random number generator.
     pub rng: bool,
+    /// Whether the kernel serves virtio NICs, on a node that has KVM and vhost-net. The guest sees no difference.
+    pub vhost_net: bool,
+    /// Whether the guest is offered the Hyper-V enlightenments, on a node that has KVM.
+    pub hyperv: bool,
+    /// Whether the guest lacks the High Precision Event Timer.
+    pub no_hpet: bool,
+    /// Whether the real-time clock delivers missed interrupts later.
+    pub rtc_driftfix: bool,
+    /// The limits on the guest's disk I/O.
+    pub disk_limits: DiskLimits,
     /// The disk controller that the guest sees.
     pub disk_bus: DiskBus,
     /// Firmware to use instead of the default BIOS.
@@ -173,6 +183,15 @@ pub enum ScsiController {
     Megasas,
     /// VMware's paravirtual controller.
     Pvscsi,
+}
+
+/// Limits on the reads and writes of all disks of a guest together; 0 means unlimited.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct DiskLimits {
+    /// Bytes per second.
+    pub bytes: u64,
+    /// Operations per second.
+    pub operations: u64,
 }
 
 /// The chipset of a QEMU guest.

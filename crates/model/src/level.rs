@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{Command, Proposal, Rejection};
 use crate::history::HistoryEvent;
-use crate::params::{ParamDef, ParamValue};
+use crate::params::{self, ParamDef, ParamValue, Params};
 use crate::state::State;
 
 /// A feature level.
@@ -67,6 +67,13 @@ impl State {
              upgrade first ('cardume cluster upgrade status' shows what is left to do)",
             self.level
         )))
+    }
+
+    /// Checks that the cluster's level allows these parameters of a hypervisor, for values that no proposal contains.
+    pub fn require_hvparams(&self, hypervisor: &str, given: &Params) -> Result<(), Rejection> {
+        let defs = params::hypervisor(hypervisor).unwrap_or_default().iter();
+        defs.filter(|def| given.contains_key(def.name))
+            .try_for_each(|def| self.require_parameter(def, given.get(def.name)))
     }
 
     /// Checks that the cluster's level allows a parameter, and its value if one is given.
@@ -262,6 +269,26 @@ mod tests {
         // Job 2 is still queued: it has recorded no step.
         run(&mut state, record(JobChange::Ended { op: 0, end: JobEnd::Success(json!(null)) })).unwrap();
         run(&mut state, set_level(2, &[1])).unwrap();
+    }
+
+    #[test]
+    fn new_parameters_and_new_values_wait_for_their_level() {
+        let mut state = cluster_of("c");
+        let check = |state: &State, hvparams: &serde_json::Value| {
+            let command = serde_json::from_value(json!({"modify_cluster": {"hvparams": {"kvm": hvparams}}})).unwrap();
+            Proposal { incarnation: state.incarnation, master_term: None, at: Timestamp(0), commands: vec![command] }
+                .check_level(state)
+        };
+        let new = [json!({"disk_type": "sata"}), json!({"nic_type": "vmxnet3"}), json!({"virtio_rng": false})];
+        run(&mut state, set_level(4, &[1])).unwrap();
+        check(&state, &json!({"disk_type": "ide", "nic_type": null})).unwrap();
+        for hvparams in &new {
+            assert!(check(&state, hvparams).unwrap_err().to_string().contains("needs feature level 5"), "{hvparams}");
+        }
+        assert!(!state.filled_hvparams("kvm", &Params::new()).contains_key("virtio_rng"));
+        run(&mut state, set_level(5, &[1])).unwrap();
+        new.iter().for_each(|hvparams| check(&state, hvparams).unwrap());
+        assert_eq!(state.filled_hvparams("kvm", &Params::new())["virtio_rng"], ParamValue::Bool(true));
     }
 
     #[test]

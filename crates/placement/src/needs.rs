@@ -61,6 +61,8 @@ pub enum Need {
     Machine(String),
     /// The model of this value of `cpu_type`, which may be empty.
     CpuType(String),
+    /// The kernel's traffic control, for limits on a NIC's bandwidth.
+    TrafficControl,
 }
 
 /// Returns the needs of a VM, given its effective hypervisor and NIC parameters and its disks.
@@ -98,6 +100,7 @@ pub fn needs<'a>(
     if is_qemu {
         needs.extend((hv.firmware == Firmware::Uefi).then_some(Need::Ovmf { secure_boot: hv.secure_boot }));
         needs.extend(hv.tpm.then_some(Need::Swtpm));
+        needs.extend((hv.net_bandwidth_in > 0 || hv.net_bandwidth_out > 0).then_some(Need::TrafficControl));
         needs.extend(hv.security_domain.map(Need::User));
         // The kernel accepts a mask of which any CPU exists.
         needs.extend(hv.cpu_mask.and_then(|mask| parse_cpus(&mask)?.into_iter().min()).map(Need::HostCpu));

@@ -69,6 +69,7 @@ impl Agent {
         let vm_id = match existing {
             Some(existing) => {
                 self.wait_until_served(spec, run).await?;
+                self.restore_disk_limits(&*driver, run).await?;
                 self.standbys.lock().remove(&run);
                 existing.vm_id
             }

@@ -8,15 +8,15 @@ use std::path::Path;
 use hypervisor::{DiskBus, Hypervisor, MAX_DISKS, MAX_NICS, Plug};
 use model::params::HvParams;
 use model::{DiskId, ParamValue, RunId};
-use network::{link, tap};
+use network::{link, rate, tap};
 use placement::CDROMS;
 use protocol::Failure;
-use protocol::agent::{Device, DiskRef, Hardware, InstanceSpec, NicRef, Slot};
+use protocol::agent::{Device, DiskRef, Hardware, InstanceSpec, NicRef, RATE_LIMITS, Slot};
 
 use super::disks::Exporting;
 use super::machine::{disk_id, disk_spec, number, qemu_options, text, tuned};
 use super::nics::{self, attachment, netlink, tap_of};
-use super::{Agent, run_name, to_failure};
+use super::{Agent, limits, run_name, to_failure};
 
 /// A guest being changed from its current hardware to the wanted one.
 struct Guest<'a> {
@@ -73,6 +73,7 @@ impl Guest<'_> {
             match device {
                 Device::Nic(uuid) => self.nic(uuid).await?,
                 Device::Disk(id) => self.disk(*id).await?,
+                Device::RateLimits => self.rate_limits().await?,
                 Device::Cpus => self.cpus().await?,
                 Device::Cdrom(parameter) => self.cdrom(parameter).await?,
             }
@@ -89,6 +90,17 @@ impl Guest<'_> {
         self.now.ejected.retain(|it| it != parameter);
         self.now.ejected.extend(image.is_none().then(|| parameter.to_owned()));
         self.now.hvparams.insert(parameter.to_owned(), ParamValue::Text(image.unwrap_or_default()));
+        Ok(())
+    }
+
+    async fn rate_limits(&mut self) -> Result<(), Failure> {
+        let hv = HvParams::decode(&self.wanted.hvparams);
+        self.driver.limit_disks(&run_name(self.run), limits::of_disks(&hv)).await.map_err(to_failure)?;
+        for nic in &self.now.nics {
+            rate::set(&netlink()?, &tap_of(self.wanted.id, nic), limits::of_nics(&hv)).await.map_err(to_failure)?;
+        }
+        let wanted = self.wanted.hvparams.iter().filter(|(name, _)| RATE_LIMITS.contains(&name.as_str()));
+        self.now.hvparams.extend(wanted.map(|(name, value)| (name.clone(), value.clone())));
         Ok(())
     }
 

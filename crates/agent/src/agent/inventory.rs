@@ -124,6 +124,7 @@ pub(super) fn check_file(need: &Need) -> Result<(), String> {
         }
         Need::Ovmf { secure_boot } => hypervisor::Ovmf { secure_boot: *secure_boot }.check(),
         Need::Swtpm => hypervisor::check_swtpm(),
+        Need::TrafficControl => super::limits::check_traffic_control(),
         Need::KernelDrbd => drbd::check().map_err(|error| error.to_string()),
         _ => Ok(()),
     }

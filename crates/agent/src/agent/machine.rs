@@ -24,6 +24,10 @@ use crate::migration::Records;
 
 /// Number of disks and CDs that fit on a PC's IDE bus.
 const IDE_SLOTS: usize = 4;
+/// Number of disks that fit on the SATA controller.
+const SATA_PORTS: usize = 6;
+/// Number of disks that fit on the SCSI controller `lsi`.
+const LSI_TARGETS: usize = 7;
 /// How much of a `vnc_password_file` is read.
 const VNC_PASSWORD_BYTES: u64 = 4096;
 
@@ -134,6 +138,24 @@ fn check(spec: &InstanceSpec) -> Result<(), String> {
     if disk_bus == DiskBus::Ide && spec.disks.iter().any(|disk| disk.disk.access == DiskAccess::Ro) {
         return Err("disk_type=ide does not support read-only disks".into());
     }
+    if disk_bus == DiskBus::Sata && spec.disks.iter().any(|disk| disk.disk.access == DiskAccess::Ro) {
+        return Err("disk_type=sata does not support read-only disks".into());
+    }
+    let (controller, ports) = match disk_bus {
+        DiskBus::Sata => ("disk_type=sata", SATA_PORTS),
+        DiskBus::Scsi(ScsiController::Lsi) => ("scsi_controller_type=lsi", LSI_TARGETS),
+        _ => ("", usize::MAX),
+    };
+    if spec.disks.iter().filter(|disk| disk.disk.role.is_none()).count() > ports {
+        return Err(format!("{controller} supports at most {ports} disks"));
+    }
+    if hv.is_q35() && disk_bus == DiskBus::Ide {
+        return Err("the chipset q35 has no IDE controller; use disk_type=sata, or chipset=pc".into());
+    }
+    if let Some(machine) = hv.machine_type().filter(|machine| hv.is_q35() && !machine.contains("q35")) {
+        return Err(format!("machine_version={machine} is not a version of the chipset q35"));
+    }
+    super::limits::check(&spec.hvparams)?;
     if hv.boot_order == BootOrder::Cdrom && (cdroms(spec).is_empty() || hv.kernel_path.is_some()) {
         return Err("boot_order=cdrom needs a cdrom_image_path, and an empty kernel_path".into());
     }
@@ -219,6 +241,11 @@ pub(super) fn qemu_options(hv: &HvParams) -> QemuOptions {
         chipset: if hv.is_q35() { Chipset::Q35 } else { Chipset::Pc },
         io_thread: hv.disk_iothread,
         rng: hv.virtio_rng,
+        vhost_net: hv.vhost_net,
+        hyperv: hv.hyperv,
+        no_hpet: !hv.hpet,
+        rtc_driftfix: hv.rtc_driftfix,
+        disk_limits: super::limits::of_disks(hv),
         disk_bus: match hv.disk_type {
             DiskType::Ide => DiskBus::Ide,
             DiskType::Sata => DiskBus::Sata,
@@ -363,6 +390,9 @@ mod tests {
             ("security_model=user,security_domain=root", "never run as root"),
             ("security_model=pool", "--uid-pool"),
             ("cpu_cores=3", "4 vcpus"),
+            ("chipset=q35,disk_type=ide", "no IDE controller"),
+            ("chipset=q35,machine_version=microvm", "not a version of the chipset"),
+            ("disk_iops=10000001", "disk_iops can be at most"),
             ("cpu_max=3", "between its vcpus"),
             ("cpu_sockets=1,cpu_cores=2,cpu_threads=1", "4 vcpus"),
             ("cdrom2_image_path=/", "not a file"),
@@ -387,6 +417,17 @@ mod tests {
         assert_eq!(vnc_password(&path("file")).unwrap().len(), 4096);
         std::fs::write(path("file"), "secret\nmore\n").unwrap();
         assert_eq!(vnc_password(&path("file")).unwrap(), "secret");
+    }
+
+    #[test]
+    fn a_run_from_before_level_5_has_none_of_the_new_devices() {
+        let mut spec = kvm("");
+        let new = qemu_options(&HvParams::decode(&spec.hvparams));
+        assert!(new.rng && new.io_thread && new.vhost_net);
+        let mut hvparams = spec.hvparams.clone();
+        hvparams.retain(|name, _| params::KVM.iter().any(|def| def.name == name && def.since < model::Level::FIFTH));
+        spec = spec.with(Some(Hardware { hvparams, ..Hardware::default() }));
+        assert_eq!(qemu_options(&HvParams::decode(&spec.hvparams)), QemuOptions::default());
     }
 
     #[test]

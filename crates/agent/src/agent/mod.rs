@@ -14,6 +14,7 @@ mod guest_agent;
 pub(crate) mod guests;
 mod hotplug;
 mod inventory;
+mod limits;
 mod machine;
 mod migration;
 mod nics;

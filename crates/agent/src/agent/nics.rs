@@ -7,7 +7,7 @@ use hypervisor::{Hypervisor, LiveState, NicModel, NicPort, NicSpec};
 use model::params::{HvParams, NicType, Vlans};
 use model::{InstanceId, RunId};
 use network::attachment::{Attachment, MAIN_TABLE};
-use network::{Netlink, bridge, steer, tap};
+use network::{Netlink, bridge, rate, steer, tap};
 use protocol::agent::{Hardware, InstanceSpec, NicRef};
 use protocol::{ErrorCode, Failure};
 
@@ -77,7 +77,10 @@ pub(super) async fn create_nic(spec: &InstanceSpec, hv: &HvParams, nic: &NicRef)
     let port = if has_taps(spec) {
         let queues = if model == NicModel::Virtio { hv.virtio_net_queues } else { 1 };
         let device = tap::with_queues(&netlink()?, &interface, &to, &spec.id.to_string(), queues).await;
-        NicPort::Tap(device.map_err(to_failure)?.into())
+        let device = device.map_err(to_failure)?;
+        // Also without limits, because the tap may still have those of an earlier run.
+        rate::set(&netlink()?, &interface, super::limits::of_nics(hv)).await.map_err(to_failure)?;
+        NicPort::Tap(device.into())
     } else {
         NicPort::Bridge { bridge: bridge_for_xen(&to)?, interface }
     };

@@ -17,7 +17,7 @@ mod tests;
 use std::os::fd::RawFd;
 
 pub(super) use self::disks::{blockdev, disk_device, nbd, node};
-pub(super) use self::nics::{nic_device, tap_option};
+pub(super) use self::nics::{nic_device, tap_options};
 use crate::accel::AcceleratorKind;
 use crate::machine::{Boot, MachineSpec, RebootBehavior};
 
@@ -39,6 +39,8 @@ pub(super) struct LaunchContext {
     pub disks: Vec<Backing>,
     /// The tap queues of each NIC, in the order of the machine's NICs.
     pub taps: Vec<Vec<RawFd>>,
+    /// The vhost-net descriptors for those queues; missing or empty for a NIC without them.
+    pub vhosts: Vec<Vec<RawFd>>,
     /// A file with the VNC password.
     pub password: Option<RawFd>,
     /// The listening socket of the guest agent's channel, if the machine has one.

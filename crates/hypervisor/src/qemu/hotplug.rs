@@ -1,13 +1,14 @@
 //! Hot-plugging and unplugging of devices.
 
 use std::io;
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::command::{blockdev, disk_device, nic_device, tap_option};
+use super::command::{blockdev, disk_device, nic_device, tap_options};
 use super::launch::{open_disk, tap};
 use super::run::Run;
 use crate::error::{Error, QmpError, Result};
@@ -23,6 +24,7 @@ const UNPLUG_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 fn as_json(device: &str) -> Value {
     let typed = |value: &str| match value {
         "on" => json!(true),
+        "off" => json!(false),
         _ => value.parse::<u32>().map_or_else(|_| json!(value), Value::from),
     };
     let properties = device.split(',').map(|part| part.split_once('=').unwrap_or(("driver", part)));
@@ -35,16 +37,18 @@ impl Run {
         let instance = &self.record.instance;
         let device = match what {
             Plug::Nic { nic, boots, options } => {
-                let mut names = Vec::new();
-                for queue in tap(instance, nic)? {
-                    let name = format!("{}-{}", nic.id, names.len());
-                    let copy = queue.try_clone().map_err(Error::io(format!("hand over the tap of {}", nic.id)))?;
-                    self.qmp().pass_fd(&name, copy, HOTPLUG_TIMEOUT).await?;
-                    names.push(name);
+                let queues = tap(instance, nic)?.iter().map(OwnedFd::try_clone).collect::<io::Result<Vec<_>>>();
+                let queues = queues.map_err(Error::io(format!("hand over the tap of {}", nic.id)))?;
+                let has_kvm = self.device_command("query-kvm", json!({})).await?["enabled"] == true;
+                let vhosts = if has_kvm { super::vhost::open(nic, options, queues.len()) } else { Vec::new() };
+                let queues = self.pass_fds(&nic.id, queues).await?;
+                let vhosts = self.pass_fds(&format!("{}-vhost", nic.id), vhosts).await?;
+                let mut netdev = json!({"type": "tap", "id": nic.id});
+                for (name, value) in tap_options(&queues, &vhosts) {
+                    netdev[name] = value.into();
                 }
-                let (option, descriptors) = tap_option(&names);
-                self.device_command("netdev_add", json!({"type": "tap", "id": nic.id, option: descriptors})).await?;
-                as_json(&nic_device(nic, options, names.len(), boots))
+                self.device_command("netdev_add", netdev).await?;
+                as_json(&nic_device(nic, options, queues.len(), boots))
             }
             Plug::Disk(disk, options) => {
                 let (set, is_device) = match open_disk(instance, disk)? {
@@ -54,7 +58,8 @@ impl Run {
                     None => (Value::Null, false),
                 };
                 self.device_command("blockdev-add", blockdev(disk, set, is_device)).await?;
-                as_json(&disk_device(disk, options))
+                self.device_command("device_add", as_json(&disk_device(disk, options))).await?;
+                return self.limit_new_disks(options.disk_limits).await;
             }
             Plug::Cdrom(drive, image) => return self.change_cdrom(&format!("cdrom{drive}"), image).await,
             Plug::Cpu(index) => {
@@ -72,6 +77,17 @@ impl Run {
             }
         };
         self.device_command("device_add", device).await.map(drop)
+    }
+
+    /// Passes descriptors to QEMU, and returns the names under which it knows them.
+    async fn pass_fds(&self, prefix: &str, descriptors: Vec<OwnedFd>) -> Result<Vec<String>> {
+        let mut names = Vec::new();
+        for descriptor in descriptors {
+            let name = format!("{prefix}-{}", names.len());
+            self.qmp().pass_fd(&name, descriptor, HOTPLUG_TIMEOUT).await?;
+            names.push(name);
+        }
+        Ok(names)
     }
 
     /// Inserts or ejects a CD, even if the guest has locked the tray. If the image cannot be opened, the old CD stays.

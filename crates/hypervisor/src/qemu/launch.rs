@@ -80,6 +80,10 @@ pub(super) fn launch(
     let seed = seed.transpose().map_err(Error::io("pass the cloud-init seed"))?.map(&mut hold);
     let taps = spec.nics.iter().map(|nic| Ok(tap(&spec.instance, nic)?.iter().map(AsRawFd::as_raw_fd).collect()));
     let taps = taps.collect::<Result<Vec<Vec<RawFd>>>>()?;
+    let mut vhosts = Vec::new();
+    for (nic, queues) in spec.nics.iter().zip(&taps).filter(|_| accelerator.kind == AcceleratorKind::Kvm) {
+        vhosts.push(super::vhost::open(nic, &spec.qemu, queues.len()).into_iter().map(&mut hold).collect());
+    }
     let helper = Helper::prepare(spec, start_mode, dir)?;
     let inherit = held.iter().map(AsRawFd::as_raw_fd).chain(taps.concat());
     let inherit = inherit.chain(helper.iter().flat_map(Helper::qemu_descriptors)).collect();
@@ -91,6 +95,7 @@ pub(super) fn launch(
         serial,
         disks,
         taps,
+        vhosts,
         password,
         guest_agent,
         seed,

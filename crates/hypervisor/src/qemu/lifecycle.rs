@@ -76,7 +76,7 @@ impl Inner {
     ) -> Result<Run> {
         let config = self.config.clone();
         let (instance, name) = (spec.instance.clone(), spec.run.clone());
-        let here = dir.clone();
+        let (here, disk_limits) = (dir.clone(), spec.qemu.disk_limits);
         let launching =
             tokio::task::spawn_blocking(move || launch(&config, &spec, start_mode, &here, &capabilities, &accelerator));
         let interrupted = |_| Error::Interrupted { instance: instance.clone() };
@@ -92,6 +92,7 @@ impl Inner {
                 let first_reply = async {
                     let run = Run::connect(record, dir.clone(), process, second, b"", log.clone(), events).await?;
                     run.refresh(START_TIMEOUT).await?;
+                    run.limit_new_disks(disk_limits).await?;
                     Ok(run)
                 };
                 tokio::select! {

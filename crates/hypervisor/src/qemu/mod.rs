@@ -21,6 +21,8 @@ mod run;
 mod rundir;
 mod spawn;
 mod status;
+mod throttle;
+mod vhost;
 
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
@@ -38,7 +40,7 @@ use self::rundir::RunDir;
 use crate::accel::Accelerator;
 use crate::console::ConsoleStream;
 use crate::error::{Error, QmpError, Result, with_causes};
-use crate::machine::{DiskSpec, MachineSpec, Plug};
+use crate::machine::{DiskLimits, DiskSpec, MachineSpec, Plug};
 use crate::migration::{MigrateOptions, Migrated, MigrationProgress};
 use crate::state::{Adopted, Event, LiveState, NodeInfo, Running, Shutdown};
 use crate::table::Table;
@@ -219,6 +221,10 @@ impl Hypervisor for Qemu {
 
     async fn unplug(&self, run: &str, id: &str) -> Result<()> {
         self.inner.table.get(run)?.unplug(id).await
+    }
+
+    async fn limit_disks(&self, run: &str, limits: DiskLimits) -> Result<()> {
+        self.inner.table.get(run)?.limit_disks(limits).await
     }
 
     async fn destroy(&self, run: &str) -> Result<()> {

@@ -1,5 +1,7 @@
 //! Tests of live migration between two drivers on one machine, with two run directories, one disk and a socket pair.
 
+mod devices;
+
 use std::fs;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;

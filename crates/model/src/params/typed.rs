@@ -243,6 +243,21 @@ mod tests {
     }
 
     #[test]
+    fn the_machine_type_follows_the_chipset() {
+        for (chipset, version, expected) in [
+            ("", "pc-i440fx-7.2", "pc-i440fx-7.2"),
+            ("", "pc-q35-7.2", "pc-q35-7.2"),
+            ("q35", "pc-i440fx-7.2", "pc-q35-7.2"),
+            ("q35", "pc", "q35"),
+            ("pc", "pc-q35-9.0,smm=off", "pc-i440fx-9.0,smm=off"),
+        ] {
+            let given = [("chipset", chipset), ("machine_version", version)];
+            let params = given.map(|(name, value)| (name.to_owned(), ParamValue::Text(value.into())));
+            assert_eq!(HvParams::decode(&params.into()).machine_type().as_deref(), Some(expected));
+        }
+    }
+
+    #[test]
     fn fields_and_parameters_have_the_same_names() {
         let fields: BTreeSet<_> = FIELDS.iter().map(|field| field.name).collect();
         let parameters: BTreeSet<_> = definitions().map(|def| def.name).collect();

@@ -14,6 +14,7 @@ impl Call {
             {
                 Level::FIFTH
             }
+            Call::Hotplug { devices, .. } if devices.contains(&Device::RateLimits) => Level::FIFTH,
             Call::Hotplug { devices, .. } if devices.iter().any(|it| matches!(it, Device::Cdrom(_))) => Level::THIRD,
             Call::Receive { spec, .. } if !spec.ejected.is_empty() => Level::THIRD,
             _ => self.base_level(),

@@ -15,7 +15,8 @@ pub use self::arguments::*;
 pub use self::calls::Call;
 pub use self::reply::*;
 pub use self::spec::{
-    Device, DiskRef, Hardware, InstanceSpec, NetworkDefaults, NicRef, PluggedDisk, SeedSpec, Slot, Survey, unmet,
+    Device, DiskRef, Hardware, InstanceSpec, NetworkDefaults, NicRef, PluggedDisk, RATE_LIMITS, SeedSpec, Slot, Survey,
+    unmet,
 };
 use crate::Failure;
 

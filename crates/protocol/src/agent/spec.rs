@@ -206,7 +206,13 @@ pub enum Device {
     Cpus,
     /// The CD in the drive of that parameter.
     Cdrom(String),
+    /// The values of [`RATE_LIMITS`].
+    RateLimits,
 }
+
+/// The parameters that limit a guest's disk and network rates.
+pub const RATE_LIMITS: [&str; 4] =
+    [hv_key!(disk_bandwidth), hv_key!(disk_iops), hv_key!(net_bandwidth_in), hv_key!(net_bandwidth_out)];
 
 impl InstanceSpec {
     /// What a node must have for this machine.

@@ -125,6 +125,82 @@ mod long {
         cluster.stop_and_compare("node01", "vm1");
     }
 
+    /// Returns the limits of vm1 on a node: those of its disks from QEMU, and those of its NICs from the kernel.
+    fn limits(cluster: &Cluster, node: &str) -> (Vec<[u64; 2]>, Vec<String>) {
+        const QUERY: &str = r#"
+import glob, json, socket
+qmp = socket.socket(socket.AF_UNIX)
+qmp.connect(glob.glob("/run/cardume/kvm/*/qmp2.sock")[0])
+qmp.sendall(b'{"execute": "qmp_capabilities"}{"execute": "query-block", "id": 1}')
+devices = next(it for it in map(json.loads, qmp.makefile()) if "id" in it)["return"]
+print([[it["inserted"]["bps"], it["inserted"]["iops"]] for it in devices if not it["removable"]])
+"#;
+        let disks = cluster.at(node).command(["/usr/bin/python3", "-"]).input(QUERY).output().unwrap();
+        let shown = cluster.ok(node, "tc qdisc show");
+        let bucket = |line: &str| {
+            let after = |word: &str| line.split(word).nth(1)?.split(' ').next();
+            line.starts_with("qdisc tbf").then_some(format!("{} {}", after(" dev ")?.get(..3)?, after(" rate ")?))
+        };
+        let mut nics: Vec<String> = shown.lines().filter_map(bucket).collect();
+        nics.sort();
+        (serde_json::from_str(&disks.stdout).expect(&disks.stderr), nics)
+    }
+
+    #[test]
+    fn q35_has_hotplug_and_limits_survive_migration_and_takeover() {
+        let cluster = formed_for_failover(2, true);
+        let ok = |line: &str| cluster.ok("node01", line);
+        let machine = "kvm:chipset=q35,disk_iops=900,net_bandwidth_in=30";
+        ok(&format!("{ADD_MIRRORED} -H {machine} -n node01:node02 --net 0:ip=10.0.0.10 vm1"));
+        assert!(cluster.table("node01", "instance", "hv/machine_version")[0][0].starts_with("pc-q35-"));
+        // The vendor and device IDs of virtio-rng.
+        let seen = run_in_guest(&cluster, "KEPT=remembered; cat /sys/class/dmi/id/product_name /proc/bus/pci/devices");
+        assert!(seen.contains("Q35") && seen.contains("1af41005"), "{seen}");
+        assert_eq!(limits(&cluster, "node01"), (vec![[0, 900]], vec!["gnt 30Mbit".to_owned()]));
+
+        cluster.fails("gnt-instance modify -H disk_type=ide vm1", &["no IDE controller"]);
+        hotplug(&cluster, "-H disk_bandwidth=40,net_bandwidth_in=default,net_bandwidth_out=20");
+        hotplug(&cluster, "--disk add:size=8m --disk add:size=16m --net add:mac=aa:00:00:00:00:07 --net add");
+        configure(&cluster, "aa:00:00:00:00:07", "10.7.0.2");
+        run_in_guest(&cluster, &format!("{}; echo precious | dd of=$d conv=fsync", wait_for_disk(16)));
+        hotplug(&cluster, "--disk 1:remove --net 2:remove");
+        ok("gnt-instance grow-disk vm1 1 8m");
+        let expected = (vec![[40 << 20, 900]; 2], vec!["gno 20Mbit".to_owned(); 2]);
+        assert_eq!(limits(&cluster, "node01"), expected);
+
+        cluster.wait_for_sync("node01");
+        ok("gnt-instance migrate -f vm1");
+        assert_eq!(limits(&cluster, "node02"), expected);
+        eventually("the source has no interface of the guest", || !ok("ip link").contains(": gn"));
+        let read = "$(dd if=$d bs=4k count=1 iflag=direct status=none | head -n1)";
+        let seen = run_in_guest(&cluster, &format!("{}; echo $KEPT {read}", wait_for_disk(24)));
+        assert!(seen.contains("remembered precious"), "{seen}");
+
+        cluster.wait_for_sync("node01");
+        cluster.kill("node02").unwrap();
+        eventually("it is taken over", || cluster.guests("node01") == ["vm1"]);
+        eventually("it answers", || cluster.run("node01", "ping -c1 -W1 10.0.0.10").status.success());
+        assert_eq!(limits(&cluster, "node01"), expected);
+    }
+
+    #[test]
+    fn a_windows_machine_starts_and_migrates() {
+        let cluster = formed(2, false);
+        let ok = |line: &str| cluster.ok("node01", line);
+        let add = "gnt-instance add -t drbd -s 16m --no-install --no-name-check --no-ip-check -B memory=256";
+        let output = ok(&format!("{add} -H kvm:guest_os=windows -n node01:node02 vm1 2>&1"));
+        assert!(output.contains("Windows 11 needs more") && output.contains("-B vcpus=2"), "{output}");
+        let shown = cluster.table("node01", "instance", "hv/chipset,hv/disk_type,hv/nic_type,hv/firmware");
+        assert_eq!(shown, [["q35", "sata", "e1000e", "uefi"]]);
+        ok("gnt-instance startup vm1");
+        // The firmware names the disk when it fails to boot from it.
+        let mut console = cluster.at("node01").command(["gnt-instance", "console", "vm1"]).pty().unwrap();
+        console.read_until("QEMU HARDDISK", WAIT_TIMEOUT).unwrap();
+        cluster.wait_for_sync("node01");
+        ok("gnt-instance migrate -f vm1");
+        assert_eq!(cluster.table("node01", "instance", "pnode,status"), [["node02", "running"]]);
+    }
+
     #[test]
     fn uefi_boots_the_cd_first_and_vnc_requires_credentials() {
         let cluster = formed(1, false);

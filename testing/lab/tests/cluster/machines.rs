@@ -89,6 +89,9 @@ fn emulated_nodes_have_volumes_and_kvm_and_lose_their_page_cache_and_nothing_els
     assert!(qemu.contains("-accel kvm"), "{qemu}");
     let guest = cluster.probe(ANSWERS);
     check_vlans(&cluster);
+    // One worker for the first NIC, and one for the hotplugged one.
+    let workers = cluster.run("node02", "grep -h ^vhost- /proc/[0-9]*/task/*/comm").stdout;
+    assert_eq!(workers.lines().count(), 2, "{workers}");
 
     kill_and_await_takeover(&cluster, &guest, "node02");
     let history = guest.finish();

@@ -4,18 +4,29 @@ use super::{LaunchContext, Line, slots};
 use crate::accel::AcceleratorKind;
 use crate::machine::{Chipset, MachineSpec};
 
+/// The Hyper-V enlightenments that KVM implements in software, so that every node has them. Of those that QEMU's manual
+/// recommends, this leaves out what depends on the node's CPU or its time stamp counter, and what serves only nested
+/// guests. A running guest can migrate only to the same list.
+const HYPERV: &str = "hv-relaxed=on,hv-vapic=on,hv-spinlocks=0xfff,hv-vpindex=on,hv-runtime=on,hv-time=on,hv-synic=on,\
+                      hv-stimer=on,hv-tlbflush=on,hv-ipi=on";
+
 pub(super) fn add(line: &mut Line, spec: &MachineSpec, context: &LaunchContext) {
     // A crash of QEMU must not write the guest's memory to the node's disk.
     let acpi = if spec.acpi { "" } else { ",acpi=off" };
+    let hpet = if spec.qemu.no_hpet { ",hpet=off" } else { "" };
     let usb = if spec.qemu.pointer.is_some() { "on" } else { "off" };
-    line.option("-machine", format!("{},usb={usb},dump-guest-core=off{acpi}", context.machine));
+    line.option("-machine", format!("{},usb={usb},dump-guest-core=off{acpi}{hpet}", context.machine));
     let (accel, best_cpu) = match context.accelerator {
         AcceleratorKind::Kvm => ("kvm", "host"),
         AcceleratorKind::Tcg | AcceleratorKind::Xen => ("tcg,thread=multi", "max"),
     };
     line.option("-accel", accel);
     let cpu = spec.cpu_type.as_deref().unwrap_or(best_cpu);
-    line.option("-cpu", cpu);
+    if spec.qemu.hyperv && context.accelerator == AcceleratorKind::Kvm {
+        line.option("-cpu", format!("{cpu},{HYPERV}"));
+    } else {
+        line.option("-cpu", cpu);
+    }
     let (max_vcpus, [sockets, mut cores, mut threads]) = (spec.qemu.max_vcpus, spec.qemu.topology);
     if max_vcpus > 0 {
         // Spell out the topology, because each hot-plugged vCPU needs its exact position.
@@ -48,5 +59,7 @@ pub(super) fn add(line: &mut Line, spec: &MachineSpec, context: &LaunchContext) 
         "-device",
         format!("virtio-balloon-pci,id=balloon,{}", slots::address(spec.qemu.chipset, slots::BALLOON)),
     );
-    line.option("-rtc", if spec.localtime { "base=localtime" } else { "base=utc" });
+    let base = if spec.localtime { "localtime" } else { "utc" };
+    let driftfix = if spec.qemu.rtc_driftfix { ",driftfix=slew" } else { "" };
+    line.option("-rtc", format!("base={base}{driftfix}"));
 }

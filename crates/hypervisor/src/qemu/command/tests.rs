@@ -13,6 +13,7 @@ fn test_context() -> LaunchContext {
         serial: Some((12, 13)),
         disks: vec![],
         taps: vec![],
+        vhosts: vec![],
         password: None,
         guest_agent: None,
         seed: None,
@@ -129,4 +130,26 @@ fn optional_settings_appear_on_the_command_line() {
     // A migration's destination differs only in `-incoming`.
     let incoming = arguments(&spec, StartMode::Incoming, &context).join(" ").replace(" -", "\n-");
     assert_eq!(incoming, text.replace("-S\n", "-S\n-incoming defer\n"));
+}
+
+#[test]
+fn hyperv_enlightenments_need_kvm() {
+    let mut spec = MachineSpec::new("vm1", "r1", 64, 1, Boot::Disk { order: Vec::new() });
+    (spec.cpu_type, spec.qemu.hyperv) = (Some("EPYC-v1,+ibpb".into()), true);
+    assert!(lines(&spec, &test_context()).contains("-cpu EPYC-v1,+ibpb\n"));
+    let text = lines(&spec, &LaunchContext { accelerator: AcceleratorKind::Kvm, ..test_context() });
+    assert!(text.contains("-cpu EPYC-v1,+ibpb,hv-relaxed=on,") && text.contains("hv-synic=on,hv-stimer=on"), "{text}");
+}
+
+#[test]
+fn a_nic_is_the_same_device_with_and_without_vhost_net() {
+    let mut spec = MachineSpec::new("vm1", "r1", 64, 1, Boot::Disk { order: Vec::new() });
+    (spec.nics, spec.qemu.vhost_net) = (vec![nic(0), nic(1)], true);
+    let without = LaunchContext { taps: vec![vec![15], vec![16, 17]], ..test_context() };
+    let with = LaunchContext { vhosts: vec![vec![18], vec![19, 20]], ..without.clone() };
+    let without = lines(&spec, &without);
+    assert_eq!(without.matches("queue_reset=off").count(), 2, "{without}");
+    let expected = without.replace("fd=15", "fd=15,vhostfd=18").replace("fds=16:17", "fds=16:17,vhostfds=19:20");
+    assert_ne!(expected, without);
+    assert_eq!(lines(&spec, &with), expected);
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use model::params::HvParams;
 use model::{Instance, Level, NodeId, ParamValue, Params, State, hv_key};
 use placement::{Demand, Host, Loss, Need, Obstacle, Purpose, Stale, Target};
 use protocol::agent::{Facts, calls, unmet};
@@ -90,6 +91,20 @@ pub async fn warn_of(ctx: &Context, instance: &Instance, node: NodeId, losses: &
 /// Pins a new QEMU guest to the best CPU model and the newest machine type common to its nodes, unless they are set
 /// explicitly. For an instance that can run anywhere, these are the reachable nodes of its group.
 pub async fn pin(ctx: &Context, state: &State, instance: &mut Instance) -> Result<(), Halt> {
+    pin_baseline(ctx, state, instance).await?;
+    let hv = HvParams::decode(&state.hvparams_of(instance, &instance.hvparams));
+    let machine = hv.machine_type();
+    if state.level >= Level::FIFTH && (hv.is_q35() || machine.as_ref().is_some_and(|it| it.contains("q35"))) {
+        instance.hvparams.insert(hv_key!(chipset).to_owned(), ParamValue::Text("q35".into()));
+    }
+    // The baseline is a version of `pc`. Store the name under which the guest runs.
+    if let (Some(own), Some(machine)) = (instance.hvparams.get_mut(hv_key!(machine_version)), machine) {
+        *own = ParamValue::Text(machine);
+    }
+    Ok(())
+}
+
+async fn pin_baseline(ctx: &Context, state: &State, instance: &mut Instance) -> Result<(), Halt> {
     let filled = state.hvparams_of(instance, &instance.hvparams);
     let is_open = |name: &str| {
         !instance.hvparams.contains_key(name) && filled.get(name).and_then(ParamValue::as_text) == Some("")

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use model::params::HvParams;
 use model::{DiskId, Instance, InstanceId, Params, RunId, State};
-use protocol::agent::{Device, RunState, calls};
+use protocol::agent::{Device, RATE_LIMITS, RunState, calls};
 
 use super::{current_run, find_id};
 use crate::context::{Context, Halt};
@@ -20,6 +20,11 @@ pub async fn guest(ctx: &Context, state: &State, instance: &Instance) -> Result<
     let Some(run) = current_run(state, instance).filter(|_| instance.hypervisor == "kvm") else { return Ok(None) };
     let seen = ctx.call(instance.primary, calls::QueryRun { hypervisor: instance.hypervisor.clone(), run }).await?;
     Ok(seen.is_some_and(|live| live.hardware.is_some() && live.state == RunState::Running).then_some(run))
+}
+
+/// Returns [`Device::RateLimits`] if a change of an instance names a limit.
+pub fn rate_limits(is_named: impl Fn(&str) -> bool) -> Vec<Device> {
+    RATE_LIMITS.into_iter().any(is_named).then_some(Device::RateLimits).into_iter().collect()
 }
 
 /// Returns the changed devices that can be hot-plugged.

@@ -7,6 +7,7 @@ pub mod describe;
 pub mod failover;
 pub mod force;
 pub mod freeze;
+mod guest_os;
 pub mod hotplug;
 pub mod migrate;
 pub mod modify;
@@ -254,6 +255,7 @@ fn checked(state: &State, op: InstanceStartup) -> Result<InstanceStartup, Failur
     let instance = find(state, &op.instance_name)?;
     let check = |defs, given| params::check(defs, given).map_err(|error| wrong_input(error.to_string()));
     let hvparams = check(params::hypervisor(&instance.hypervisor).unwrap_or(&[]), &op.hvparams)?;
+    state.require_hvparams(&instance.hypervisor, &hvparams)?;
     let beparams = check(params::BACKEND, &op.beparams)?;
     if !beparams.is_empty() {
         let filled = state.filled_beparams(&instance.beparams);

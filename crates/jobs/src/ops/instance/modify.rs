@@ -156,6 +156,9 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
     let mut next = Instance { beparams: after, ..instance.clone() };
     overlay(&mut next.hvparams, &hvparams);
     check_running(&state, &next, op)?;
+    if hvparams.contains_key(model::hv_key!(guest_os)) {
+        ctx.warn("guest_os selects a guest's devices only when the instance is created. Now it changes nothing but the default of chipset").await?;
+    }
     if beparams.contains_key("maxmem") {
         warn_of_tiny_memory(ctx, &state, &next).await?;
     }
@@ -245,7 +248,8 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
         return Ok((plan, Vec::new(), summary));
     }
     let cdroms = super::cdroms::changes(ctx, &state, &next, |name| op.hvparams.contains_key(name)).await?;
-    Ok((plan, [hotplug::differences(&state, instance, &next), cdroms].concat(), summary))
+    let limits = hotplug::rate_limits(|name| op.hvparams.contains_key(name));
+    Ok((plan, [limits, hotplug::differences(&state, instance, &next), cdroms].concat(), summary))
 }
 
 /// Describes parameter changes for the opcode's result.

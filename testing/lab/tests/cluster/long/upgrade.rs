@@ -225,3 +225,28 @@ fn a_new_cluster_lets_a_machine_of_the_released_version_in_only_after_its_upgrad
     assert!(adding.finish(WAIT_TIMEOUT).unwrap().0.success());
     assert_eq!(status(&cluster, "witness")["nodes"][1]["stamped"], 4);
 }
+
+#[test]
+fn a_guest_keeps_its_devices_until_it_is_restarted() {
+    let cluster = released_cluster();
+    let mut monitor = GuestMonitor::create_guest(&cluster, "node02");
+    let start_time = Moment::now();
+    let has_rng = |node: &str| cluster.run(node, "cat /proc/[0-9]*/cmdline").stdout.contains("virtio-rng-pci");
+    for node in ["node01", "node02", "witness"] {
+        install(&cluster, &monitor, node, CURRENT);
+    }
+    for later in ["startup -H virtio_rng=true", "modify -H nic_type=e1000e"] {
+        cluster.fails(&format!("gnt-instance {later} vm1"), &["needs feature level 5"]);
+    }
+    cluster.wait_for_jobs("node02");
+    cluster.ok("node02", "cardume cluster upgrade finish");
+    cluster.ok("node02", "gnt-instance modify -H disk_iops=5000,net_bandwidth_out=100 vm1");
+    monitor.run_migration("node01", || drop(cluster.ok("node01", "gnt-instance migrate -f vm1")));
+    monitor.wait_for_responses();
+    assert_eq!(monitor.boots_since(start_time), 0);
+    assert!(!has_rng("node01") && cluster.ok("node01", "tc qdisc show").contains("rate 100Mbit"));
+    monitor.assert_sound();
+    drop(monitor);
+    cluster.ok("node01", "gnt-instance shutdown vm1 && gnt-instance startup vm1");
+    assert!(has_rng("node01"));
+}

@@ -19,6 +19,7 @@ use crate::ops::common::fit::{self, Role};
 use crate::ops::common::place::{self, Need};
 use crate::ops::common::spec::spec;
 use crate::ops::common::{mirrors, policy, private};
+use crate::ops::instance::guest_os;
 use crate::ops::instance::nics::plan_nics;
 use crate::ops::{find_node, group, preview_command, wrong_input, wrong_state};
 
@@ -53,7 +54,13 @@ pub(super) async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance
     let template = op.disk_template.or(cluster.disk_templates.first().copied()).unwrap_or(DiskTemplate::File);
     check_template(&state, template)?;
     let refused = |error: params::ParamError| Halt::from(wrong_input(error.to_string()));
-    let mut hvparams = params::check(params::hypervisor(&hypervisor).unwrap_or(&[]), &op.hvparams).map_err(refused)?;
+    let hvparams = params::check(params::hypervisor(&hypervisor).unwrap_or(&[]), &op.hvparams).map_err(refused)?;
+    state.require_hvparams(&hypervisor, &hvparams).map_err(Failure::from)?;
+    // An export has the parameters that its guest was installed with.
+    let mut hvparams = match op.mode {
+        CreateMode::Create => guest_os::with_profile(&state, &hypervisor, op.os_type.as_deref(), hvparams),
+        CreateMode::Import => hvparams,
+    };
     // An export was installed for the firmware that it names.
     if op.mode == CreateMode::Create && template != DiskTemplate::Diskless {
         state.choose_firmware(&hypervisor, op.os_type.as_deref().unwrap_or_default(), &mut hvparams);
@@ -123,6 +130,7 @@ pub(super) async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance
     preview_command(ctx, &state, Command::AddInstance(Box::new(instance.clone()))).map_err(Failure::from)?;
     fit::pin(ctx, &state, &mut instance).await?;
     warn_of_tiny_memory(ctx, &state, &instance).await?;
+    guest_os::warn_of_shortfalls(ctx, &state, &instance).await?;
     check_nodes(ctx, &state, &instance, op.start).await?;
     if !op.ignore_ipolicy {
         policy::check(&state, None, &instance)?;
