@@ -43,7 +43,8 @@ pub fn with_profile(state: &State, hypervisor: &str, os: Option<&str>, given: Pa
     params
 }
 
-/// Returns the profile for Windows, without the values that would contradict the `chosen` ones.
+/// Returns the profile for Windows, without the values that would contradict the `chosen` ones. Its firmware and TPM
+/// come from [`State::choose_firmware`].
 fn windows(hv: &HvParams, chosen: &Params) -> Params {
     let is = |name: &str, word: &str| chosen.get(name).and_then(ParamValue::as_text) == Some(word);
     let text = |word: &str| ParamValue::Text(word.into());
@@ -65,12 +66,6 @@ fn windows(hv: &HvParams, chosen: &Params) -> Params {
     ];
     if hv.vnc_bind_address.is_none() {
         profile.push((hv_key!(vnc_bind_address), text("127.0.0.1")));
-    }
-    // Windows 11 requires these three.
-    if !is(hv_key!(firmware), "bios") && hv.uefi_firmware_path.is_none() {
-        profile.push((hv_key!(firmware), text("uefi")));
-        profile.push((hv_key!(secure_boot), ParamValue::Bool(!needs_pc)));
-        profile.push((hv_key!(tpm), ParamValue::Bool(true)));
     }
     profile.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
@@ -118,17 +113,14 @@ mod tests {
     #[test]
     fn the_profile_fills_in_what_is_not_given() {
         assert_eq!(profile("acpi=true").len(), 1);
-        let hv = HvParams::decode(&profile("guest_os=windows,disk_type=paravirtual,tpm=false"));
+        let hv = HvParams::decode(&profile("guest_os=windows,disk_type=paravirtual"));
         assert_eq!((hv.chipset, hv.disk_type, hv.nic_type), (Chipset::Q35, DiskType::Paravirtual, NicType::E1000e));
-        assert!(hv.hyperv && hv.use_localtime && hv.rtc_driftfix && !hv.hpet && hv.secure_boot && !hv.tpm);
+        assert!(hv.hyperv && hv.use_localtime && hv.rtc_driftfix && !hv.hpet);
     }
 
     #[test]
     fn the_profile_does_not_contradict_what_is_given() {
-        let hv = HvParams::decode(&profile("guest_os=windows,disk_type=ide"));
-        assert!(!hv.is_q35() && !hv.secure_boot);
-        let hv = HvParams::decode(&profile("guest_os=windows,firmware=bios"));
-        assert!(hv.is_q35() && !hv.secure_boot && !hv.tpm);
+        assert_eq!(HvParams::decode(&profile("guest_os=windows,disk_type=ide")).chipset, Chipset::Pc);
     }
 
     #[test]
