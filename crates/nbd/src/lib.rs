@@ -26,5 +26,5 @@ mod wire;
 
 pub use export::{Clients, ExportError, ExportOptions, ExportTable, Removed};
 pub use peer::RunOfProcess;
-pub use server::{BindError, Server, SocketOptions};
+pub use server::{BindError, Server, SocketOptions, serve_connection};
 pub use wire::{MAX_NAME, MAX_PAYLOAD};

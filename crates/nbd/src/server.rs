@@ -216,6 +216,12 @@ async fn accept(listener: UnixListener, exports: ExportTable) {
     }
 }
 
+/// Serves `exports` on a connection that needs no listening socket, until the client disconnects. The client of a socket
+/// pair has the rights of the process that created the pair.
+pub async fn serve_connection(stream: UnixStream, exports: ExportTable) {
+    connection(stream, exports, CLIENT_TIMEOUT).await;
+}
+
 /// Serves one client until it disconnects.
 pub(super) async fn connection(mut stream: UnixStream, exports: ExportTable, timeout: Duration) {
     let result = match negotiate(&mut stream, &exports, timeout).await {
