@@ -110,7 +110,9 @@ fn mount_in(pid: i32, mount_point: &Path, disk: Mounted) -> io::Result<()> {
         setns(namespace, CloneFlags::CLONE_NEWNS)?;
         // Keep the following mount from propagating to the host.
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
-        let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", fuse.as_raw_fd());
+        // As on a real disk, the modes decide: QEMU and qemu-img read images here, and are not root.
+        let access = "user_id=0,group_id=0,allow_other,default_permissions";
+        let options = format!("fd={},rootmode=40000,{access}", fuse.as_raw_fd());
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
         mount(Some("cardume-lab"), mount_point, Some("fuse.cardume-lab"), flags, Some(options.as_str()))?;
         Ok::<_, io::Error>(())
@@ -119,6 +121,6 @@ fn mount_in(pid: i32, mount_point: &Path, disk: Mounted) -> io::Result<()> {
     let mut config = Config::default();
     config.n_threads = Some(THREADS);
     // The session runs detached and never unmounts.
-    Session::from_fd(disk, fuse.into(), SessionACL::Owner, config)?.spawn()?;
+    Session::from_fd(disk, fuse.into(), SessionACL::All, config)?.spawn()?;
     Ok(())
 }
