@@ -4,6 +4,7 @@ mod bare;
 mod control;
 mod disk;
 mod failover;
+mod import;
 mod input;
 mod migrate;
 mod scale;
@@ -37,6 +38,20 @@ enum BenchCommand {
     Failover(FailoverArgs),
     /// CPU time and peak memory of the daemon as the size of a request grows
     Input(CommonArgs),
+    /// Creation of an instance from a qcow2 image, compared with qemu-img convert
+    Import(ImportArgs),
+}
+
+#[derive(Debug, Args)]
+struct ImportArgs {
+    /// Number of runs of each measurement
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
+    runs: u32,
+    /// Amount of data in the image, whose disk is twice as large
+    #[arg(long, value_name = "MIB", default_value_t = 2048, value_parser = clap::value_parser!(u64).range(1..=65_536))]
+    data_mib: u64,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 #[derive(Debug, Args)]
@@ -136,6 +151,7 @@ pub fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
         BenchCommand::Disk(args) => disk::run(&args),
         BenchCommand::Failover(args) => failover::run(&args),
         BenchCommand::Input(args) => input::run(&args),
+        BenchCommand::Import(args) => import::run(&args),
     }
 }
 
