@@ -54,4 +54,24 @@ impl Error {
     pub fn is_wrong_input(&self) -> bool {
         !matches!(self, Self::Download(_) | Self::Environment(_) | Self::Io { .. })
     }
+
+    pub(crate) fn killed(program: &str, status: std::process::ExitStatus) -> Self {
+        Self::Environment(format!("{program} was killed ({status}). Check the image, and this node's free memory"))
+    }
+}
+
+/// Turns the failure of a system call into [`Error::Io`].
+pub(crate) trait IoContext<T> {
+    fn context(self, attempt: &str) -> Result<T>;
+}
+
+impl<T, E: Into<io::Error>> IoContext<T> for std::result::Result<T, E> {
+    fn context(self, attempt: &str) -> Result<T> {
+        self.map_err(|cause| Error::Io { attempt: attempt.to_owned(), cause: cause.into() })
+    }
+}
+
+/// Formats a size in MiB, as disks are sized, rounding up.
+pub(crate) fn size_text(bytes: u64) -> String {
+    format!("{} MiB", bytes.div_ceil(1 << 20))
 }

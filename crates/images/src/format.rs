@@ -1,4 +1,4 @@
-//! The formats of images, and their detection.
+//! The formats of images.
 
 use std::fmt;
 use std::str::FromStr;

@@ -8,37 +8,34 @@
 //! its own. The process must be root.
 
 mod checksum;
+mod config;
+mod download;
 mod error;
 mod format;
 mod image;
+mod inspect;
+mod qemu_img;
+mod sandbox;
+mod scratch;
+mod tar;
+mod task;
+mod unpack;
+mod window;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 pub use checksum::Checksum;
+pub use config::{Config, USER};
+pub use download::check_url;
 pub use error::{Error, Result};
 pub use format::Format;
 pub use image::Image;
 
-/// The default user and group of the programs that read images. It is not QEMU's, and owns no file.
-pub const USER: (u32, u32) = (64_778, 64_778);
-
-/// How images are opened on this node.
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// The user and group of `qemu-img`, `curl` and the decompressors; normally [`USER`].
-    pub user: (u32, u32),
-    /// An existing directory on a local file system, for downloaded and decompressed images.
-    pub scratch_dir: PathBuf,
-    /// The largest accepted size of the disk in an image, in bytes. The limit `image-size` applies as well. It also
-    /// bounds downloads and decompression, so pass the size of the target disk if that is known.
-    pub max_size: u64,
-}
-
 /// Where an image is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Location {
-    /// A regular file, or a block device, which is always taken as raw. The extents of a VMDK descriptor must be
+    /// A regular file, or a block device, which is taken as raw by default. The extents of a VMDK descriptor must be
     /// regular files in the same directory.
     File(PathBuf),
     /// A regular member of a tar file, such as an OVA.

@@ -121,6 +121,12 @@ limits! {
     SSH_KEYS_SIZE = "ssh-keys-size", 32 << 10, Bytes;
     CLOUD_INIT_LIST_LENGTH = "cloud-init-list-length", 16, Count("entries");
 
+    // Images
+    IMAGE_SIZE = "image-size", 16 << 40, Bytes;
+    ARCHIVE_MEMBERS = "archive-members", 1000, Count("members");
+    VMDK_DESCRIPTOR_SIZE = "vmdk-descriptor-size", 1 << 20, Bytes;
+    VMDK_EXTENTS = "vmdk-extents", 1000, Count("extents");
+
     // Files
     INPUT_FILE_SIZE = "input-file-size", 16 << 20, Bytes;
 }
@@ -144,6 +150,7 @@ impl Limit {
 impl fmt::Display for Limit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.unit, self.value) {
+            (Bytes, value) if value.is_multiple_of(1 << 40) => write!(f, "{} TiB", value >> 40),
             (Bytes, value) if value.is_multiple_of(1 << 20) => write!(f, "{} MiB", value >> 20),
             (Bytes, value) if value.is_multiple_of(1 << 10) => write!(f, "{} KiB", value >> 10),
             (Bytes, value) => write!(f, "{value} bytes"),

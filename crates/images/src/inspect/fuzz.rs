@@ -1,0 +1,83 @@
+//! Fuzzes the parsers of headers and tables, with mutations of what `qemu-img` and `tar` write.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use fuzzer::{Fuzzer, Mutator};
+
+use super::*;
+use crate::scratch::memory_file;
+
+/// Bytes that are mutated together.
+const PIECE: usize = 512;
+
+/// A valid file, with the offsets of the pieces that are not zero.
+struct Sample {
+    file: Window,
+    pieces: Vec<u64>,
+}
+
+/// Runs a command that writes `out`, given the raw disk `disk`, which has little data so that most pieces are metadata.
+fn sample(dir: &Path, command: &str) -> Sample {
+    let disk = File::create(dir.join("disk")).unwrap();
+    disk.set_len(256 << 10).unwrap();
+    (0..7).for_each(|index| disk.write_all_at(b"data", index * 40_000).unwrap());
+    assert!(Command::new("sh").args(["-c", command]).current_dir(dir).status().unwrap().success(), "{command}");
+    let bytes = fs::read(dir.join("out")).unwrap();
+    let pieces = bytes.chunks(PIECE).enumerate().filter(|(_, piece)| **piece != [0; PIECE]);
+    let pieces = pieces.map(|(index, _)| (index * PIECE) as u64).collect();
+    Sample { file: Window::whole(memory_file(&bytes).unwrap()).unwrap(), pieces }
+}
+
+/// Passes the sample to `parse` with one piece mutated, and sometimes truncated.
+fn mutated(mutator: &mut Mutator, sample: &Sample, parse: impl FnOnce(&Window) -> bool) -> bool {
+    let Sample { file, pieces } = sample;
+    let at = if mutator.once_in(3) { 0 } else { *mutator.pick(pieces) };
+    let original = file.read_padded(at, PIECE as u64).unwrap();
+    let mut piece = mutator.bytes(std::slice::from_ref(&original));
+    piece.resize(PIECE, 0);
+    file.file.write_all_at(&piece, at).unwrap();
+    let len = if mutator.once_in(10) { mutator.number() % file.len } else { file.len };
+    let accepted = parse(&Window { len, ..file.clone() });
+    file.file.write_all_at(&original, at).unwrap();
+    accepted
+}
+
+fn fuzz_samples(fuzzer: Fuzzer, commands: &[String], parse: impl Fn(&Window) -> bool) {
+    let dir = tempfile::tempdir().unwrap();
+    let samples: Vec<_> = commands.iter().map(|command| sample(dir.path(), command)).collect();
+    assert!(samples.iter().all(|sample| parse(&sample.file)));
+    let (mut accepted, mut refused) = (0, 0);
+    fuzzer.times(10).cases(|mutator| {
+        let sample = mutator.pick(&samples);
+        if mutated(mutator, sample, &parse) { accepted += 1 } else { refused += 1 }
+    });
+    assert!(accepted > 0 && refused > 0, "{accepted} were accepted and {refused} refused");
+}
+
+fn headers(fuzzer: Fuzzer) {
+    let formats = [
+        "qcow2 -o cluster_size=4k",
+        "qcow2 -o extended_l2=on",
+        "qcow2 -c",
+        "vmdk",
+        "vmdk -o subformat=streamOptimized",
+        "vhdx -o block_size=1M",
+        "vpc",
+        "vpc -o subformat=fixed",
+        "vdi",
+    ];
+    let config = Config { user: crate::USER, scratch_dir: "/nonexistent".into(), max_size: u64::MAX };
+    let commands = formats.map(|format| format!("qemu-img convert -f raw -O {format} disk out"));
+    fuzz_samples(fuzzer, &commands, |file| inspect(&Task::default(), &config, file, None).is_ok());
+}
+
+fn tar_files(fuzzer: Fuzzer) {
+    let formats = ["ustar", "gnu --sparse", "pax", "pax --sparse"];
+    let commands = formats.map(|format| format!("tar -cf out --format={format} disk ./disk"));
+    fuzz_samples(fuzzer, &commands, |file| crate::tar::members(file).is_ok());
+}
+
+fuzzer::tests!(headers, tar_files);

@@ -1,0 +1,141 @@
+//! Detects the format of an image, and checks its headers and tables before `qemu-img` reads it.
+//!
+//! These checks do not protect the node; the sandbox does. They give a reason for a refusal, and they find truncation:
+//! `qemu-img` reads zeroes beyond the end of a file, and `qemu-img check` often does not report that.
+
+mod descriptor;
+#[cfg(test)]
+mod fuzz;
+mod qcow2;
+mod raw;
+mod vdi;
+mod vhd;
+mod vhdx;
+mod vmdk;
+
+use std::cell::Cell;
+use std::path::Path;
+
+use crate::task::Task;
+use crate::window::{SECTOR, Window};
+use crate::{Config, Error, Format, Result};
+
+/// The first bytes of formats that we do not read, and that must not be taken for a raw disk.
+const UNSUPPORTED: [(&[u8], &str); 9] = [
+    (b"QED\0", "a QED image"),
+    (b"WithoutFreeSpace", "a Parallels image"),
+    (b"WithouFreSpacExt", "a Parallels image"),
+    (b"VMA\0", "a Proxmox backup"),
+    (b"PK\x03\x04", "a ZIP archive"),
+    (b"7z\xbc\xaf\x27\x1c", "a 7-Zip archive"),
+    (b"Rar!\x1a\x07", "a RAR archive"),
+    (b"\x04\x22\x4d\x18", "compressed with LZ4"),
+    (b"\x89LZO\0", "compressed with lzop"),
+];
+
+/// A checked image, as `qemu-img` is to read it.
+#[derive(Clone, Debug)]
+pub(crate) struct Disk {
+    pub format: Format,
+    /// QEMU's block driver.
+    pub driver: &'static str,
+    pub file: Window,
+    /// The files that `file` names, if it is a VMDK descriptor. We have then written it ourselves.
+    pub extents: Vec<Window>,
+    /// The size of the disk in bytes.
+    pub size: u64,
+    /// Whether `qemu-img check` can judge it.
+    pub checkable: bool,
+    /// Whether it has a log that must be replayed before it can be read.
+    pub has_log: bool,
+}
+
+impl Disk {
+    fn new(format: Format, driver: &'static str, file: &Window, size: u64) -> Self {
+        Self { format, driver, file: file.clone(), extents: Vec::new(), size, checkable: false, has_log: false }
+    }
+
+    /// Takes the bytes of a file as they are.
+    pub fn raw(format: Format, file: &Window) -> Self {
+        Self::new(format, "raw", file, file.len)
+    }
+}
+
+/// Inspects a file. `path` is given if it is the user's file itself, beside which a VMDK's extents may be.
+pub(crate) fn inspect(task: &Task, config: &Config, file: &Window, path: Option<&Path>) -> Result<Disk> {
+    let inspector = Inspector { task, config, file, table_bytes: Cell::new(0) };
+    let head = file.read_padded(0, SECTOR)?;
+    if let Some((_, what)) = UNSUPPORTED.iter().find(|(magic, _)| head.starts_with(magic)) {
+        return Err(unsupported(what));
+    }
+    match &head[..] {
+        [b'Q', b'F', b'I', 0xfb, ..] => qcow2::inspect(&inspector),
+        [b'K', b'D', b'M', b'V', ..] => vmdk::inspect(&inspector),
+        // ESXi's two formats of snapshots.
+        [b'C', b'O', b'W', b'D', ..] | [0xbe, 0xba, 0xfe, 0xca, 0, 0, 0, 0, ..] => Err(differencing()),
+        [b'L', b'U', b'K', b'S', 0xba, 0xbe, ..] => Err(Error::Encrypted),
+        _ if head.starts_with(b"vhdxfile") => vhdx::inspect(&inspector),
+        _ if head.starts_with(vhd::COOKIE) => vhd::inspect_dynamic(&inspector),
+        _ if head[64..].starts_with(vdi::SIGNATURE) => vdi::inspect(&inspector),
+        _ if descriptor::is_descriptor(&head) => vmdk::inspect_descriptor(&inspector, path),
+        _ => vhd::inspect_fixed(file)?.map_or_else(|| raw::inspect(file), Ok),
+    }
+}
+
+/// A file that is being inspected.
+struct Inspector<'a> {
+    task: &'a Task,
+    config: &'a Config,
+    file: &'a Window,
+    table_bytes: Cell<u64>,
+}
+
+impl Inspector<'_> {
+    /// Calls `visit` with the index and the bytes of each entry of a table.
+    fn table(
+        &self,
+        at: u64,
+        entries: u64,
+        entry_size: u64,
+        mut visit: impl FnMut(u64, &[u8]) -> Result<()>,
+    ) -> Result<()> {
+        const ENTRIES_AT_A_TIME: u64 = 1 << 16;
+        let len = entries.saturating_mul(entry_size);
+        self.file.require(at, len, "a table")?;
+        // This bounds the work on an image whose entries all point to one table.
+        self.table_bytes.set(self.table_bytes.get().saturating_add(len));
+        if self.table_bytes.get() > self.file.len {
+            return Err(Error::Damaged("its tables overlap".into()));
+        }
+        for first in (0..entries).step_by(ENTRIES_AT_A_TIME as usize) {
+            self.task.check()?;
+            let len = ENTRIES_AT_A_TIME.min(entries - first) * entry_size;
+            let bytes = self.file.read(at + first * entry_size, len, "a table")?;
+            (first..)
+                .zip(bytes.chunks_exact(entry_size as usize))
+                .try_for_each(|(index, entry)| visit(index, entry))?;
+        }
+        Ok(())
+    }
+
+    /// Fails unless the file contains a range of the disk's data.
+    fn data(&self, at: u64, len: u64) -> Result<()> {
+        self.file.require(at, len, "its data")
+    }
+}
+
+fn unsupported(what: &str) -> Error {
+    Error::Invalid(format!("it is {what}, which is not supported. Extract or convert it to raw or qcow2"))
+}
+
+fn differencing() -> Error {
+    Error::References(
+        "it holds only the differences from a parent disk. Merge or delete the machine's snapshots, or clone the \
+         disk, then use the result"
+            .into(),
+    )
+}
+
+fn invalid_header() -> Error {
+    Error::Damaged("its header is invalid".into())
+}
