@@ -75,7 +75,7 @@ fn cloud_config(settings: &CloudInit) -> String {
     // By default a `users` list in the user data would hide ours. cloud-init consumes `merge_how` when it reads this
     // part, and `merge_type` when it merges the result into the user data.
     for key in ["merge_how", "merge_type"] {
-        let _ = writeln!(text, "{key}: \"list(append)+dict(no_replace,recurse_list)+str()\"");
+        let _ = writeln!(text, "{key}: \"list(append)+dict(no_replace,recurse_list)\"");
     }
     if settings.users.iter().any(|name| name == "root") {
         text.push_str("disable_root: false\n");
