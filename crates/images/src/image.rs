@@ -19,7 +19,9 @@ use crate::qemu_img::{self, Output};
 use crate::scratch::{Scratch, check_space};
 use crate::task::{self, Task};
 use crate::window::{Window, reopen};
-use crate::{Config, Error, Format, Location, OnProgress, Progress, Result, Source, Stage, Target, unpack};
+use crate::{
+    Checksum, Config, Error, Format, Location, OnProgress, Progress, Result, Source, Stage, Target, chunks, unpack,
+};
 
 /// Bytes read at a time.
 const CHUNK_SIZE: u64 = 1 << 20;
@@ -144,6 +146,9 @@ fn open(task: &Task, config: &Config, source: &Source) -> Result<Disk> {
 
 /// Returns the bytes that the source names, after verifying their checksum.
 fn fetch(task: &Task, config: &Config, source: &Source) -> Result<Window> {
+    if let Some(joined) = chunks::join(task, config, &source.location, source.checksum.as_ref())? {
+        return Ok(joined);
+    }
     let file = match (&source.location, &source.checksum) {
         (Location::Url(url), Some(checksum)) => return download(task, config, url, checksum),
         (Location::Url(_), None) => {
@@ -152,16 +157,20 @@ fn fetch(task: &Task, config: &Config, source: &Source) -> Result<Window> {
         (Location::File(path), _) => Window::open(path, false)?,
         (Location::Member { archive, name }, _) => unpack::member(task, config, &Window::open(archive, false)?, name)?,
     };
-    if let Some(checksum) = &source.checksum {
-        config.check_file_size(file.len)?;
-        let mut verifier = Verifier::new(checksum);
-        read_chunks(task, &file, Stage::Verifying, |_, data| {
-            verifier.update(data);
-            Ok(())
-        })?;
-        verifier.finish()?;
-    }
+    verify(task, config, &file, source.checksum.as_ref())?;
     Ok(file)
+}
+
+/// Compares a file with its checksum, if it has one.
+pub(crate) fn verify(task: &Task, config: &Config, file: &Window, checksum: Option<&Checksum>) -> Result<()> {
+    let Some(checksum) = checksum else { return Ok(()) };
+    config.check_file_size(file.len)?;
+    let mut verifier = Verifier::new(checksum);
+    read_chunks(task, file, Stage::Verifying, |_, data| {
+        verifier.update(data);
+        Ok(())
+    })?;
+    verifier.finish()
 }
 
 /// Replays an image's log in a temporary copy, because the user's file is never changed.
@@ -174,7 +183,7 @@ fn replay_on_copy(task: &Task, config: &Config, disk: Disk) -> Result<Disk> {
 }
 
 /// Calls `consume` with the offset and the bytes of each chunk of a file.
-fn read_chunks(
+pub(crate) fn read_chunks(
     task: &Task,
     file: &Window,
     stage: Stage,

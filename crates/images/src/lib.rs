@@ -8,6 +8,7 @@
 //! its own. The process must be root.
 
 mod checksum;
+mod chunks;
 mod config;
 mod download;
 mod error;
@@ -26,11 +27,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 pub use checksum::Checksum;
+pub use chunks::chunk_name;
 pub use config::{Config, USER};
 pub use download::check_url;
 pub use error::{Error, Result};
 pub use format::Format;
 pub use image::Image;
+pub use tar::archive_members;
 
 /// Where an image is.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,5 +1,8 @@
 //! Finds the members of a tar file, in the ustar, GNU and pax formats. Nothing is extracted under its name.
 
+use std::ops::Range;
+use std::path::Path;
+
 use model::limits::ARCHIVE_MEMBERS;
 
 use crate::window::{Fields as _, SECTOR, Window};
@@ -35,6 +38,15 @@ struct Extensions {
 
 pub(crate) fn is_tar(first_sector: &[u8]) -> bool {
     &first_sector[257..262] == b"ustar" && has_valid_checksum(first_sector)
+}
+
+/// Lists a tar file: each member's name and, for a regular file that is not sparse, the range of its bytes.
+pub fn archive_members(path: &Path) -> Result<Vec<(String, Option<Range<u64>>)>> {
+    let describe = |member: Member| match member.content {
+        Content::Regular(data) => (member.name, Some(data.offset..data.offset + data.len)),
+        Content::Sparse(_) | Content::Other => (member.name, None),
+    };
+    Ok(members(&Window::open(path, false)?)?.into_iter().map(describe).collect())
 }
 
 pub(crate) fn members(archive: &Window) -> Result<Vec<Member>> {
