@@ -129,6 +129,14 @@ limits! {
 
     // Files
     INPUT_FILE_SIZE = "input-file-size", 16 << 20, Bytes;
+
+    // Descriptors of imported machines
+    DESCRIPTOR_SIZE = "descriptor-size", 4 << 20, Bytes;
+    DESCRIPTOR_ITEMS = "descriptor-items", 50_000, Count("items");
+    DESCRIPTOR_DEPTH = "descriptor-depth", 32, Count("levels");
+    DESCRIPTOR_ATTRIBUTES = "descriptor-attributes", 256, Count("attributes");
+    DESCRIPTOR_MACHINES = "descriptor-machines", 64, Count("machines");
+    DESCRIPTOR_DEVICES = "descriptor-devices", 256, Count("devices");
 }
 
 impl Limit {

@@ -1,0 +1,181 @@
+//! The `VirtualHardwareSection`: items of CIM_ResourceAllocationSettingData (RASD), and VMware's `vmw:Config`.
+
+use std::collections::BTreeMap;
+
+use model::limits::DESCRIPTOR_DEVICES;
+
+use super::files::Files;
+use super::units;
+use super::xml::Element;
+use crate::machine;
+use crate::text::{self, quoted};
+use crate::{Controller, Disk, Error, Firmware, Machine, Result};
+
+// Values of ResourceType.
+const OTHER: u16 = 1;
+const CPU: u16 = 3;
+const MEMORY: u16 = 4;
+const IDE_CONTROLLER: u16 = 5;
+const SCSI_CONTROLLER: u16 = 6;
+const ETHERNET_ADAPTER: u16 = 10;
+const CD_DRIVE: u16 = 15;
+const DVD_DRIVE: u16 = 16;
+const DISK_DRIVE: u16 = 17;
+const OTHER_STORAGE: u16 = 20;
+const SERIAL_PORT: u16 = 21;
+const USB_CONTROLLER: u16 = 23;
+const GRAPHICS_CONTROLLER: u16 = 24;
+const LOGICAL_DISK: u16 = 31;
+
+/// What the rest of the descriptor says about the hardware section.
+pub(super) struct Options<'a> {
+    /// The deployment option that applies.
+    pub configuration: Option<&'a str>,
+    /// The instance IDs of the boot devices.
+    pub boot_order: Vec<&'a str>,
+    /// Whether another section describes the NICs.
+    pub skips_nics: bool,
+}
+
+/// The properties of a device, by name.
+struct Item<'a>(BTreeMap<&'a str, &'a str>);
+
+impl<'a> Item<'a> {
+    fn get(&self, name: &str) -> Option<&'a str> {
+        self.0.get(name).copied()
+    }
+
+    fn kind(&self) -> Option<u16> {
+        self.get("ResourceType")?.parse().ok()
+    }
+
+    fn subtype(&self) -> String {
+        self.get("ResourceSubType").unwrap_or_default().to_ascii_lowercase()
+    }
+
+    fn label(&self) -> String {
+        let name = ["ElementName", "Caption", "Description", "InstanceID"].iter().find_map(|name| self.get(name));
+        quoted(name.unwrap_or_default())
+    }
+}
+
+/// Reads the section into `machine`, and returns the names of the settings that it does not know.
+pub(super) fn read<'a>(
+    machine: &mut Machine,
+    section: Element<'a>,
+    files: &Files<'a>,
+    options: &Options<'a>,
+) -> Result<Vec<&'a str>> {
+    let items = items(section, options.configuration)?;
+    for item in &items {
+        let quantity = item.get("VirtualQuantity").unwrap_or_default();
+        match item.kind() {
+            Some(CPU) => {
+                machine.vcpus = text::number("the vCPUs", quantity)?;
+                let cores = item.get("CoresPerSocket").map(|cores| text::number("the cores per socket", cores));
+                machine.set_cores_per_socket(cores.transpose()?.unwrap_or(0));
+            }
+            Some(MEMORY) => {
+                let mib = units::mib("the memory", quantity, item.get("AllocationUnits").unwrap_or("byte * 2^20"))?;
+                machine.memory_mib = mib.try_into().map_err(|_| Error::new("the size of the memory is too large"))?;
+            }
+            Some(ETHERNET_ADAPTER) if !options.skips_nics => {
+                machine.add_nic(
+                    item.get("ResourceSubType").unwrap_or("E1000"),
+                    item.get("Address"),
+                    item.get("Connection"),
+                );
+                if item.get("AutomaticAllocation") == Some("false") {
+                    machine.omit_disconnected_state();
+                }
+            }
+            Some(OTHER) if item.subtype() == "vmware.vtpm" => machine.tpm = true,
+            Some(ETHERNET_ADAPTER | DISK_DRIVE | LOGICAL_DISK | IDE_CONTROLLER | SCSI_CONTROLLER | OTHER_STORAGE) => {}
+            Some(CD_DRIVE | DVD_DRIVE) => machine.omit(format!("CD drive {}", item.label()), machine::NO_CD),
+            Some(SERIAL_PORT) => machine.omit(format!("serial port {}", item.label()), machine::NO_SERIAL_PORT),
+            Some(USB_CONTROLLER) => machine.omit(format!("USB controller {}", item.label()), machine::NO_PASSTHROUGH),
+            Some(GRAPHICS_CONTROLLER) => {
+                machine.omit(format!("graphics card {}", item.label()), "it becomes a VGA card")
+            }
+            _ => machine.omit(format!("device {}", item.label()), machine::NO_DEVICE),
+        }
+        let is_limited = ["Reservation", "Limit"].iter().any(|it| !matches!(item.get(it), None | Some("0" | "-1")));
+        if is_limited && matches!(item.kind(), Some(CPU | MEMORY | ETHERNET_ADAPTER)) {
+            machine.omit(format!("reservation or limit of {}", item.label()), "it no longer applies");
+        }
+    }
+    add_disks(machine, &items, files, &options.boot_order);
+    vmware_settings(machine, section)
+}
+
+/// Returns the items that apply to a deployment option (DSP0243, sections 8.4 and 9.8).
+fn items<'a>(section: Element<'a>, configuration: Option<&str>) -> Result<Vec<Item<'a>>> {
+    let mut items: Vec<Item<'a>> = Vec::new();
+    for element in section.elements().filter(|it| ["Item", "StorageItem", "EthernetPortItem"].contains(&it.name())) {
+        let configurations = element.attribute("configuration");
+        let applies = configurations.is_none_or(|all| all.split_whitespace().any(|it| Some(it) == configuration));
+        // These give the range within which a value may be changed.
+        if !applies || matches!(element.attribute("bound"), Some("min" | "max")) {
+            continue;
+        }
+        let item = Item(element.elements().filter_map(|it| Some((it.name(), it.text()?))).collect());
+        let general =
+            items.iter().position(|it| configurations.is_some() && it.get("InstanceID") == item.get("InstanceID"));
+        match general {
+            Some(index) => items[index].0.extend(item.0),
+            None => items.push(item),
+        }
+        DESCRIPTOR_DEVICES.check(items.len())?;
+    }
+    Ok(items)
+}
+
+/// Adds the boot devices first. The others follow by controller, in the order of the controllers' first disks.
+fn add_disks<'a>(machine: &mut Machine, items: &[Item<'a>], files: &Files<'a>, boot_order: &[&str]) {
+    let disks: Vec<&Item<'a>> =
+        items.iter().filter(|it| matches!(it.kind(), Some(DISK_DRIVE | LOGICAL_DISK))).collect();
+    let mut ordered = disks.clone();
+    ordered.sort_by_cached_key(|disk| {
+        (
+            boot_order.iter().position(|id| Some(*id) == disk.get("InstanceID")).unwrap_or(usize::MAX),
+            disks.iter().position(|other| other.get("Parent") == disk.get("Parent")),
+            disk.get("AddressOnParent").and_then(|address| address.parse::<u32>().ok()),
+        )
+    });
+    for disk in ordered {
+        let parent = disk.get("Parent").and_then(|id| items.iter().find(|item| item.get("InstanceID") == Some(id)));
+        let controller = parent.map_or_else(|| Controller::Other(quoted("unspecified")), controller);
+        let content = files.content(disk.get("HostResource").unwrap_or_default());
+        machine.disks.push(Disk::new(disk.label(), controller, content));
+    }
+}
+
+fn controller(item: &Item<'_>) -> Controller {
+    match item.subtype().as_str() {
+        _ if item.kind() == Some(IDE_CONTROLLER) => Controller::Ide,
+        "ahci" | "vmware.sata.ahci" => Controller::Sata,
+        "virtualscsi" => Controller::Pvscsi,
+        "virtioscsi" | "virtio-scsi" => Controller::VirtioScsi,
+        "virtio" => Controller::VirtioBlock,
+        _ => Controller::Other(item.get("ResourceSubType").map_or_else(|| item.label(), quoted)),
+    }
+}
+
+fn vmware_settings<'a>(machine: &mut Machine, section: Element<'a>) -> Result<Vec<&'a str>> {
+    let mut others = Vec::new();
+    for setting in section.elements().filter(|it| ["Config", "ExtraConfig"].contains(&it.name())) {
+        let (key, value) =
+            (setting.attribute("key").unwrap_or_default(), setting.attribute("value").unwrap_or_default());
+        match key.to_ascii_lowercase().as_str() {
+            "firmware" if value.eq_ignore_ascii_case("efi") => machine.firmware = Firmware::Uefi,
+            "firmware" => {}
+            // vSphere writes the first, Workstation the second.
+            "bootoptions.efisecurebootenabled" | "uefi.secureboot.enabled" => {
+                machine.secure_boot |= text::boolean(key, value)?;
+            }
+            "uuid" => machine.omit("BIOS UUID", machine::NO_UUID),
+            _ => others.extend(key.split('.').next()),
+        }
+    }
+    Ok(others)
+}

@@ -1,0 +1,119 @@
+//! The files that a descriptor may refer to: those below its directory, or the members of its archive.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::Range;
+use std::path::{Component, Path, PathBuf};
+
+use crate::text::{is_unprintable, quoted};
+use crate::{Error, Image, Result, read_limited};
+
+/// A descriptor's directory or archive, by its canonical path.
+pub(crate) enum Package {
+    Directory(PathBuf),
+    Archive { path: PathBuf, members: BTreeMap<String, Range<u64>> },
+}
+
+impl Package {
+    pub fn directory_of(descriptor: &Path) -> Result<Self> {
+        let directory = descriptor.parent().filter(|parent| !parent.as_os_str().is_empty());
+        Ok(Self::Directory(directory.unwrap_or(Path::new(".")).canonicalize()?))
+    }
+
+    /// Lists a tar archive. Refuses one with links or devices, or with two members of one name.
+    pub fn archive(path: &Path) -> Result<Self> {
+        let mut members = BTreeMap::new();
+        for (name, range) in images::archive_members(path).map_err(|error| Error::new(error.to_string()))? {
+            let problem = match range {
+                // A directory.
+                None if name.is_empty() || name.ends_with('/') => continue,
+                None => "is a link, a device or a sparse file. Unpack the archive, and import its .ovf file",
+                Some(_) if members.contains_key(&name) => "occurs twice",
+                Some(range) => {
+                    members.insert(name, range);
+                    continue;
+                }
+            };
+            return Err(Error::new(format!("the archive's member {} {problem}", quoted(&name))));
+        }
+        Ok(Self::Archive { path: path.canonicalize()?, members })
+    }
+
+    /// Returns the names of an archive's members; none for a directory.
+    pub fn members(&self) -> Vec<&str> {
+        match self {
+            Self::Directory(_) => Vec::new(),
+            Self::Archive { members, .. } => members.keys().map(String::as_str).collect(),
+        }
+    }
+
+    /// Looks up a relative path. Returns `None` if there is no such file, and fails if the path leaves the package.
+    pub fn find(&self, reference: &str) -> Result<Option<Image>> {
+        let refused = |why: &str| Error::new(format!("{} {why}", quoted(reference)));
+        let is_inside = |part: Component<'_>| matches!(part, Component::Normal(_) | Component::CurDir);
+        if reference.contains("://") {
+            return Err(refused("is a URL, which an import does not fetch"));
+        }
+        // A backslash marks a path of Windows.
+        if reference.contains('\\') || !Path::new(reference).components().all(is_inside) {
+            return Err(refused("is outside the descriptor's directory"));
+        }
+        if reference.contains(is_unprintable) {
+            return Err(refused("contains a control character"));
+        }
+        match self {
+            Self::Archive { path, members } => {
+                let name = reference.trim_start_matches("./");
+                let image = Image { member: Some(name.to_owned()), ..image_at(path)? };
+                Ok(members.contains_key(name).then_some(image))
+            }
+            Self::Directory(directory) => match directory.join(reference).canonicalize() {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+                Err(error) => Err(refused(&format!("cannot be opened: {error}"))),
+                Ok(path) if !path.starts_with(directory) => {
+                    Err(refused("is a symbolic link to a file outside the descriptor's directory"))
+                }
+                Ok(path) if !fs::metadata(&path)?.is_file() => Err(refused("is not a regular file")),
+                Ok(path) => image_at(&path).map(Some),
+            },
+        }
+    }
+
+    /// Like [`Self::find`], for a file that has to exist.
+    pub fn require(&self, reference: &str) -> Result<Image> {
+        self.find(reference)?.ok_or_else(|| {
+            let place = match self {
+                Self::Directory(_) => "the descriptor's directory",
+                Self::Archive { .. } => "the archive",
+            };
+            Error::new(format!("{} is not in {place}", quoted(reference)))
+        })
+    }
+
+    /// Opens a file that [`Self::find`] returned. The reader's limit is the file's size.
+    pub fn open(&self, image: &Image) -> Result<io::Take<File>> {
+        let mut file = File::open(&image.path)?;
+        let size = match (self, &image.member) {
+            (Self::Archive { members, .. }, Some(name)) => {
+                file.seek(SeekFrom::Start(members[name].start))?;
+                members[name].end - members[name].start
+            }
+            _ => file.metadata()?.len(),
+        };
+        Ok(file.take(size))
+    }
+
+    /// Reads a descriptor or a manifest.
+    pub fn read(&self, image: &Image) -> Result<Vec<u8>> {
+        read_limited(self.open(image)?)
+    }
+}
+
+/// Returns the image at a canonical path.
+pub(crate) fn image_at(path: &Path) -> Result<Image> {
+    match path.to_str().filter(|path| !path.contains(is_unprintable)) {
+        Some(path) => Ok(Image { path: path.to_owned(), ..Image::default() }),
+        None => Err(Error::new(format!("the path {} is not printable UTF-8", quoted(&path.to_string_lossy())))),
+    }
+}

@@ -1,0 +1,258 @@
+//! The configuration of a virtual machine in Proxmox VE (`qm.conf(5)`).
+
+mod volume;
+
+use model::limits::DESCRIPTOR_DEVICES;
+
+use crate::machine::{self, not_x86};
+use crate::package::Package;
+use crate::settings::{self, Settings, numbered};
+use crate::text::{self, quoted};
+use crate::{Chipset, Content, Controller, Disk, Error, Firmware, Machine, Result};
+
+/// The buses of drives, in the order in which Proxmox VE looks for a boot disk.
+const BUSES: [&str; 4] = ["ide", "scsi", "virtio", "sata"];
+
+/// The keys that configure the cloud-init drive, beside `ipconfigN`.
+const CLOUD_INIT_KEYS: [&str; 8] =
+    ["cicustom", "cipassword", "citype", "ciupgrade", "ciuser", "nameserver", "searchdomain", "sshkeys"];
+
+const MBIT_PER_MIB: f64 = 8.388_608;
+
+/// Splits `key: value`.
+pub(crate) fn split_line(line: &str) -> Option<(&str, String)> {
+    let (key, value) = line.split_once(':')?;
+    let is_key = key.starts_with(|it: char| it.is_ascii_alphabetic())
+        && key.chars().all(|it| it.is_ascii_alphanumeric() || it == '_' || it == '-');
+    // "scsi0:0.present = ..." is a line of a .vmx file.
+    let is_vmx = !value.starts_with(' ') && value.contains('"');
+    (is_key && !is_vmx).then(|| (key, value.trim().to_owned()))
+}
+
+/// Parses a property string such as `local:100/disk.raw,size=4G`. A value without a key is that of `default_key`.
+fn properties(text: &str, default_key: &str) -> Result<Settings> {
+    let mut properties = Settings::default();
+    for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+        let (key, value) = part.split_once('=').unwrap_or((default_key, part));
+        properties.insert(key, value.to_owned())?;
+    }
+    Ok(properties)
+}
+
+fn take_properties(settings: &mut Settings, key: &str, default_key: &str) -> Result<Settings> {
+    properties(&settings.take(key).unwrap_or_default(), default_key)
+}
+
+/// Removes a rate limit, which may be fractional, and returns it times `factor`, rounded up. Zero means no limit.
+fn take_rate(properties: &mut Settings, key: &str, factor: f64) -> Result<Option<u32>> {
+    let rate = properties.take(key).map(|rate| text::number::<f64>(key, &rate)).transpose()?;
+    Ok(rate.map(|rate| (rate * factor).ceil() as u32).filter(|rate| *rate > 0))
+}
+
+/// Removes the settings `KIND0`, `KIND1` and so on, and returns their keys and values in numerical order.
+fn take_numbered(settings: &mut Settings, kind: &str) -> Vec<(String, String)> {
+    let number = |key: &str| numbered(key).filter(|(it, _)| *it == kind).map(|(_, number)| (number, key.to_owned()));
+    let mut keys: Vec<(u32, String)> = settings.keys().filter_map(number).collect();
+    keys.sort();
+    keys.into_iter().filter_map(|(_, key)| settings.take(&key).map(|value| (key, value))).collect()
+}
+
+pub(crate) fn read(package: &Package, text: &str) -> Result<Machine> {
+    // The current configuration precedes all sections.
+    let current = settings::lines(text).take_while(|(_, line)| !line.starts_with('['));
+    let mut settings = Settings::parse(current, split_line, "key: value")?;
+    if settings.take("rootfs").is_some() {
+        return Err(Error::new("it describes a container, not a virtual machine"));
+    }
+    if settings.take("arch").is_some_and(|arch| arch == "aarch64") {
+        return Err(not_x86());
+    }
+    let mut machine = platform(&mut settings)?;
+    // The remaining properties of devices, as "scsi0.cache".
+    let mut others = Vec::new();
+    add_disks(&mut machine, package, &mut settings, &mut others)?;
+    add_nics(&mut machine, &mut settings, &mut others)?;
+    omit_sections(&mut machine, text);
+    omit_devices(&mut machine, &mut settings);
+    machine.omit_settings(settings.keys().chain(others.iter().map(String::as_str)));
+    Ok(machine)
+}
+
+/// Reads everything but the disks and NICs.
+fn platform(settings: &mut Settings) -> Result<Machine> {
+    let sockets = settings.take_number("sockets")?.or(settings.take_number("smp")?).unwrap_or(1);
+    let cores = settings.take_number("cores")?.unwrap_or(1);
+    let memory = take_properties(settings, "memory", "current")?.take("current");
+    let is_q35 = take_properties(settings, "machine", "type")?.take("type").is_some_and(|it| it.contains("q35"));
+    let is_uefi = settings.take("bios").is_some_and(|bios| bios == "ovmf");
+    let mut machine = Machine {
+        name: settings.take("name").unwrap_or_default(),
+        // "vcpus" is the number that is plugged in at the start.
+        vcpus: settings.take_number("vcpus")?.filter(|vcpus| *vcpus > 0).unwrap_or(sockets.saturating_mul(cores)),
+        memory_mib: memory.map_or(Ok(512), |memory| text::number("memory", &memory))?,
+        firmware: if is_uefi { Firmware::Uefi } else { Firmware::Bios },
+        // Enrolled keys enable Secure Boot.
+        secure_boot: take_properties(settings, "efidisk0", "file")?.take_boolean("pre-enrolled-keys")? == Some(true),
+        tpm: settings.take("tpmstate0").is_some(),
+        chipset: Some(if is_q35 { Chipset::Q35 } else { Chipset::I440fx }),
+        // wxp, w2k8, wvista, win11 and so on.
+        is_windows: settings.take("ostype").is_some_and(|os| os.starts_with('w')),
+        localtime: settings.take_boolean("localtime")?,
+        ..Machine::default()
+    };
+    machine.set_cores_per_socket(cores);
+    Ok(machine)
+}
+
+fn add_disks(
+    machine: &mut Machine,
+    package: &Package,
+    settings: &mut Settings,
+    others: &mut Vec<String>,
+) -> Result<()> {
+    let scsi = match settings.take("scsihw").as_deref() {
+        Some("virtio-scsi-pci" | "virtio-scsi-single") => Controller::VirtioScsi,
+        Some("pvscsi") => Controller::Pvscsi,
+        Some("megasas") => Controller::Megasas,
+        // One driver serves both chips.
+        Some("lsi" | "lsi53c810") | None => Controller::Lsi53c895a,
+        Some(other) => Controller::Other(quoted(other)),
+    };
+    let mut drives: Vec<(String, String, Controller)> = Vec::new();
+    for (bus, controller) in BUSES.into_iter().zip([Controller::Ide, scsi, Controller::VirtioBlock, Controller::Sata]) {
+        drives.extend(take_numbered(settings, bus).into_iter().map(|(key, value)| (key, value, controller.clone())));
+    }
+    // The older form is "boot: cdn" with "bootdisk: scsi0".
+    let boot_disk = settings.take("bootdisk");
+    let order = take_properties(settings, "boot", "legacy")?.take("order").or(boot_disk).unwrap_or_default();
+    let order: Vec<&str> = order.split([';', ' ']).take(64).collect();
+    drives.sort_by_cached_key(|(key, ..)| order.iter().position(|it| it == key).unwrap_or(usize::MAX));
+    if order.first().is_some_and(|first| first.starts_with("net")) {
+        machine.omit("booting from the network first", "the guest boots from disk 0; see the parameter boot_order");
+    }
+    for (key, value, controller) in drives {
+        let mut drive = properties(&value, "file")?;
+        let volume = drive.take("file").or_else(|| drive.take("volume")).unwrap_or_default();
+        if volume.rsplit([':', '/', '-']).next().is_some_and(|end| end.split('.').next() == Some("cloudinit")) {
+            machine.omit(
+                format!("cloud-init drive {key} and its settings"),
+                "the guest keeps its users and keys, but cloud-init may fall back to DHCP and create new SSH host \
+                 keys; to prevent that, create /etc/cloud/cloud-init.disabled in the guest first",
+            );
+            CLOUD_INIT_KEYS.iter().for_each(|key| drop(settings.take(key)));
+            take_numbered(settings, "ipconfig");
+            continue;
+        }
+        if drive.take("media").is_some_and(|media| media == "cdrom") {
+            machine.omit(format!("CD drive {key}"), machine::NO_CD);
+            continue;
+        }
+        let content = volume::locate(package, &key, &volume, drive.take("format").as_deref()).map(Content::Image);
+        let read_only = drive.take_boolean("ro")?.unwrap_or(false);
+        if drive.take("serial").or(drive.take("wwn")).is_some() {
+            machine.omit(format!("serial number of {key}"), "the disk's name in /dev/disk/by-id changes");
+        }
+        let (bandwidth, iops) = (take_rate(&mut drive, "mbps", 1.0)?, take_rate(&mut drive, "iops", 1.0)?);
+        let limits = [drive.take_prefixed("mbps"), drive.take_prefixed("bps"), drive.take_prefixed("iops")];
+        if limits.iter().any(|limit| limit.keys().next().is_some()) {
+            machine.omit(
+                format!("read, write and burst limits of {key}"),
+                "see the parameters disk_bandwidth and disk_iops",
+            );
+        }
+        others.extend(drive.keys().filter(|name| *name != "size").map(|name| format!("{key}.{name}")));
+        machine.disks.push(Disk { label: key, controller, read_only, bandwidth, iops, content });
+    }
+    Ok(())
+}
+
+fn add_nics(machine: &mut Machine, settings: &mut Settings, others: &mut Vec<String>) -> Result<()> {
+    const MODELS: [&str; 8] = ["e1000", "i8255", "ne2k_", "pcnet", "rtl8139", "virtio", "vmxnet3", "model"];
+    for (key, value) in take_numbered(settings, "net") {
+        DESCRIPTOR_DEVICES.check(machine.nics.len())?;
+        let mut nic = properties(&value, "model")?;
+        // "virtio=MAC" is short for "model=virtio,macaddr=MAC".
+        let model_key = nic.keys().find(|key| MODELS.iter().any(|it| key.starts_with(it))).map(str::to_owned);
+        let (model, mac) = match model_key {
+            Some(model) if model != "model" => (model.clone(), nic.take(&model)),
+            _ => (nic.take("model").unwrap_or_default(), nic.take("macaddr")),
+        };
+        let (tag, trunks) = (nic.take("tag"), nic.take("trunks"));
+        let vlan = vlans(tag.as_deref(), trunks.as_deref())
+            .map_err(|why| Error::new(format!("the VLANs of {key} are invalid: {why}")))?;
+        let added = machine.add_nic(&model, mac.as_deref(), nic.take("bridge").as_deref());
+        (added.vlan, added.bandwidth) = (vlan, take_rate(&mut nic, "rate", MBIT_PER_MIB)?);
+        if nic.take_boolean("link_down")? == Some(true) {
+            machine.omit_disconnected_state();
+        }
+        if nic.take_boolean("firewall")? == Some(true) {
+            machine.omit(format!("firewall of {key}"), "the guest's traffic is not filtered");
+        }
+        others.extend(nic.keys().map(|name| format!("{key}.{name}")));
+    }
+    Ok(())
+}
+
+/// Converts `tag=7,trunks=10;20-22` to `.7:10:20:21:22`.
+fn vlans(tag: Option<&str>, trunks: Option<&str>) -> Result<Option<String>> {
+    let id = |text: &str| match text::number::<u16>("a VLAN", text)? {
+        id @ 1..=4094 => Ok(id),
+        id => Err(Error::new(format!("{id} is not between 1 and 4094"))),
+    };
+    let untagged = tag.map(id).transpose()?;
+    let mut is_tagged = [false; 4095];
+    for range in trunks.into_iter().flat_map(|trunks| trunks.split(';')) {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        let (first, last) = (usize::from(id(first)?), usize::from(id(last)?));
+        is_tagged[first.min(last)..=first.max(last)].fill(true);
+    }
+    let tagged = (1..=4094).filter(|id| is_tagged[usize::from(*id)] && Some(*id) != untagged);
+    let tagged: String = tagged.map(|id| format!(":{id}")).collect();
+    Ok(match untagged {
+        Some(id) if tagged.is_empty() => Some(id.to_string()),
+        Some(id) => Some(format!(".{id}{tagged}")),
+        None => Some(tagged).filter(|tagged| !tagged.is_empty()),
+    })
+}
+
+fn omit_sections(machine: &mut Machine, text: &str) {
+    let sections = settings::lines(text).filter_map(|(_, line)| line.strip_prefix('[')?.strip_suffix(']'));
+    // Sections such as [special:cloudinit] hold internal state.
+    let (pending, snapshots): (Vec<&str>, Vec<&str>) =
+        sections.filter(|name| !name.starts_with("special:")).partition(|name| name.eq_ignore_ascii_case("pending"));
+    if !pending.is_empty() {
+        machine.omit("pending changes", "the configuration that last ran is imported");
+    }
+    if !snapshots.is_empty() {
+        machine.omit(format!("snapshots {}", quoted(&snapshots.join(", "))), "only the current state is imported");
+    }
+}
+
+fn omit_devices(machine: &mut Machine, settings: &mut Settings) {
+    for (kind, what, consequence) in [
+        ("unused", "detached volume", "it is not copied"),
+        ("hostpci", "PCI device", machine::NO_PASSTHROUGH),
+        ("usb", "USB device", machine::NO_PASSTHROUGH),
+        ("virtiofs", "shared directory", machine::NO_SHARED_DIRECTORY),
+        ("parallel", "parallel port", machine::NO_DEVICE),
+        ("audio", "sound card", machine::NO_DEVICE),
+        ("serial", "serial port", machine::NO_SERIAL_PORT),
+    ] {
+        // Every instance has the first serial port.
+        for (key, _) in take_numbered(settings, kind).into_iter().filter(|(key, _)| key != "serial0") {
+            machine.omit(format!("{what} {key}"), consequence);
+        }
+    }
+    for (key, what, consequence) in [
+        ("vmstate", "memory of the hibernated machine", machine::NO_SUSPENDED_STATE),
+        ("args", "extra arguments for QEMU", "they are not passed; review them, and see the parameter kvm_extra"),
+        ("cpu", "CPU model", "the cluster chooses one that its nodes have; see the parameter cpu_type"),
+        ("hookscript", "hook script", "it does not run"),
+        ("smbios1", "SMBIOS data", machine::NO_UUID),
+        ("watchdog", "watchdog", machine::NO_DEVICE),
+    ] {
+        if settings.take(key).is_some() {
+            machine.omit(what, consequence);
+        }
+    }
+}

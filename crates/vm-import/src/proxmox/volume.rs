@@ -1,0 +1,101 @@
+//! Finds the file or block device of a Proxmox VE volume, such as `local-lvm:vm-100-disk-0`.
+
+use std::fs;
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
+
+use crate::package::{Package, image_at};
+use crate::text::quoted;
+use crate::{Error, Image, Result};
+
+const FORMATS: [&str; 3] = ["raw", "qcow2", "vmdk"];
+
+/// Looks for the volume of `drive` beside the configuration, and then where Proxmox VE keeps it by default.
+pub(super) fn locate(package: &Package, drive: &str, volume: &str, format: Option<&str>) -> Result<Image> {
+    let refused = |why: &str| Error::new(format!("the volume {} {why}", quoted(volume)));
+    if volume.starts_with('/') {
+        return Err(refused("is a device or a file of the host"));
+    }
+    let is_name = |name: &str| {
+        name.starts_with(|it: char| it.is_ascii_alphanumeric())
+            && name.chars().all(|it| it.is_ascii_alphanumeric() || "-_.+".contains(it))
+    };
+    let Some((storage, path)) = volume.split_once(':').filter(|(it, path)| is_name(it) && path.split('/').all(is_name))
+    else {
+        return Err(refused("is not of the form STORAGE:NAME"));
+    };
+    // A linked clone is "BASE/NAME". LVM and ZFS show it as a complete disk, whereas a file has only the changes.
+    let name = path.rsplit('/').next().unwrap_or(path);
+    let has_extension = |name: &str| FORMATS.into_iter().find(|format| name.ends_with(&format!(".{format}")));
+    if path.contains("base-") && !name.starts_with("base-") && has_extension(name).is_some() {
+        return Err(refused("is a linked clone. Make a full clone of the machine in Proxmox VE, and import that"));
+    }
+    let declared = FORMATS.into_iter().find(|it| Some(*it) == format);
+    let with_format =
+        |image: Image, name: &str| Image { format: has_extension(name).or(declared).or(Some("raw")), ..image };
+
+    // The last name is that which 'vma extract' gives to a disk.
+    let beside = [
+        format!("{storage}/{name}"),
+        name.to_owned(),
+        format!("{name}.raw"),
+        format!("{name}.qcow2"),
+        path.to_owned(),
+        format!("images/{path}"),
+        format!("disk-drive-{drive}.raw"),
+    ];
+    for candidate in beside {
+        if let Some(image) = package.find(&candidate)? {
+            return Ok(with_format(image, &candidate));
+        }
+    }
+    for place in default_places(storage, path, name) {
+        let Ok(kind) = fs::metadata(&place).map(|it| it.file_type()) else { continue };
+        if if place.starts_with("/dev") { kind.is_block_device() } else { kind.is_file() } {
+            return Ok(with_format(image_at(&place.canonicalize()?)?, name));
+        }
+    }
+    Err(refused(&format!(
+        "is neither beside the configuration, as {}, nor in Proxmox VE's default place for its storage",
+        quoted(name)
+    )))
+}
+
+/// Returns where a volume is if its storage was set up with the defaults. These are outside the package, so only the
+/// names that Proxmox VE gives to guests' disks qualify.
+fn default_places(storage: &str, path: &str, name: &str) -> Vec<PathBuf> {
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    let parts: Vec<&str> = name.splitn(4, '-').collect();
+    let ["vm" | "base", id, "disk", _] = parts[..] else { return Vec::new() };
+    let directories = match (storage, path == format!("{id}/{name}")) {
+        _ if !is_number(id) => Vec::new(),
+        ("local", true) => vec![format!("/var/lib/vz/images/{id}")],
+        (_, true) => vec![format!("/mnt/pve/{storage}/images/{id}")],
+        ("local-lvm", false) => vec!["/dev/pve".to_owned()],
+        ("local-zfs", false) => vec!["/dev/zvol/rpool/data".to_owned()],
+        (_, false) => vec![format!("/dev/{storage}"), format!("/dev/zvol/{storage}")],
+    };
+    directories.iter().map(|directory| Path::new(directory).join(name)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_guest_disks_are_looked_for_outside_the_package() {
+        for (storage, path, expected) in [
+            ("local", "100/vm-100-disk-0.qcow2", &["/var/lib/vz/images/100/vm-100-disk-0.qcow2"][..]),
+            ("nas", "100/vm-100-disk-1.raw", &["/mnt/pve/nas/images/100/vm-100-disk-1.raw"]),
+            ("local-lvm", "vm-100-disk-0", &["/dev/pve/vm-100-disk-0"]),
+            ("local-zfs", "base-9-disk-0/vm-100-disk-0", &["/dev/zvol/rpool/data/vm-100-disk-0"]),
+            ("tank", "vm-100-disk-0", &["/dev/tank/vm-100-disk-0", "/dev/zvol/tank/vm-100-disk-0"]),
+            ("local-lvm", "root", &[]),
+            ("mapper", "vm-root-disk-0", &[]),
+            ("local", "100/notes.raw", &[]),
+        ] {
+            let expected: Vec<PathBuf> = expected.iter().map(PathBuf::from).collect();
+            assert_eq!(default_places(storage, path, path.rsplit('/').next().unwrap()), expected);
+        }
+    }
+}

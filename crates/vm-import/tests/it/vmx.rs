@@ -1,0 +1,78 @@
+//! VMware's `.vmx` files.
+
+use vm_import::{Controller, Firmware, NicModel};
+
+use super::*;
+
+#[test]
+fn a_machine_of_esxi_is_read() {
+    let directory = Directory::new();
+    let machine = directory.read(ESXI);
+    assert_eq!(machine.name, "cafe-db");
+    assert_eq!((machine.vcpus, machine.cores_per_socket, machine.memory_mib), (6, Some(3), 2048));
+    assert!(machine.firmware == Firmware::Bios && !machine.tpm && !machine.is_windows);
+    assert_eq!(labels(&machine), ["scsi0:1", "scsi0:0"]);
+    assert_eq!(image(&machine.disks[0]), directory.image("db_1.vmdk", Some("vmdk")));
+    assert_eq!(image(&machine.disks[1]), directory.image("db.vmdk", Some("vmdk")));
+    assert_eq!(machine.disks[0].controller, Controller::Pvscsi);
+    let nics: Vec<_> = machine.nics.iter().map(|nic| (nic.model.clone(), nic.mac.as_deref())).collect();
+    assert_eq!(nics, [(NicModel::Vmxnet3, Some("00:0c:29:ab:cd:05")), (NicModel::E1000e, Some("00:50:56:00:00:06"))]);
+    assert_eq!(
+        omitted(&machine),
+        ["CD drive sata0:0", "BIOS UUID", "USB controller 'usb'", "other settings (pcibridge, remotedisplay, tools)"]
+    );
+    assert!(!format!("{machine:?}").contains("secret"));
+}
+
+#[test]
+fn windows_11_has_uefi_secure_boot_and_a_tpm() {
+    let machine = Directory::new().read(
+        "#!/usr/bin/vmware\nMEMSIZE=4096 # MiB\nguestos = \"windows11-64\"\nFirmware = \"efi\"\n\
+         uefi.secureBoot.enabled = \"true\"\nvtpm.present = \"TRUE\"\nnvme0.present = \"TRUE\"\n\
+         nvme0:0.present = \"TRUE\"\nnvme0:0.fileName = \"db.vmdk\"\n",
+    );
+    assert!(machine.firmware == Firmware::Uefi && machine.secure_boot && machine.tpm && machine.is_windows);
+    assert_eq!((machine.name.as_str(), machine.vcpus, machine.memory_mib), ("vm", 1, 4096));
+    assert_eq!(machine.disks[0].controller, Controller::Other("'NVMe'".into()));
+}
+
+#[test]
+fn escapes_in_a_file_name_are_bytes() {
+    let directory = Directory::new();
+    directory.write("é#1|.vmdk", FLAT_VMDK);
+    for name in ["|C3|A9|231|7C.vmdk", "|e9#1|.vmdk"] {
+        let machine = directory.read(edit(ESXI, "db_1.vmdk", name));
+        assert_eq!(image(&machine.disks[0]), directory.image("é#1|.vmdk", Some("vmdk")));
+    }
+}
+
+#[test]
+fn a_disk_that_is_not_complete_in_the_directory_is_unavailable() {
+    let directory = Directory::new();
+    let snapshot = "Delete the machine's snapshots";
+    for (descriptor, reason) in [
+        (edit(FLAT_VMDK, "ffffffff", "1234abcd").into_bytes(), snapshot),
+        (sparse_vmdk("parentCID=1234abcd\n"), snapshot),
+        (edit(FLAT_VMDK, "\"vmfs\"", "\"vmfsPassthroughRawDeviceMap\"").into(), "physical disk"),
+        (edit(FLAT_VMDK, "db-flat.vmdk", "../outside").into(), "in another directory"),
+        (edit(FLAT_VMDK, "db-flat", "lost-flat").into(), "'lost-flat.vmdk' is not in the descriptor's directory"),
+        (b"text".into(), "no extents"),
+    ] {
+        directory.write("db_1.vmdk", descriptor);
+        directory.refuses_disk(ESXI, reason);
+    }
+    // A file of the same name beside the descriptor may be another disk.
+    for path in ["/vmfs/volumes/other/db/db.vmdk", "D:\\Machines\\db.vmdk"] {
+        directory.refuses_disk(edit(ESXI, "db_1.vmdk", path), "is outside");
+    }
+}
+
+#[test]
+fn what_is_not_an_x86_machine_in_the_clear_is_refused() {
+    let directory = Directory::new();
+    directory.refuses(".encoding = \"UTF-8\"\nencryption.keySafe = \"vmware:key\"\n", "encrypted");
+    directory.refuses(edit(ESXI, "debian11-64", "arm-debian12-64"), "Arm");
+    directory.refuses(edit(ESXI, "\"2048\"", "\"2 GB\""), "'2 GB' is not a valid number for memsize");
+    directory.refuses(edit(ESXI, "\"6\"", "\"0\""), "without vCPUs");
+    directory.refuses(edit(ESXI, "numvcpus =", "numvcpus"), "line 6 is not of the form");
+}
