@@ -162,7 +162,7 @@ impl AddArgs {
 }
 
 /// Reads `node` or `node:node`.
-fn nodes(text: Option<&str>) -> Result<(Option<String>, Option<String>), Failure> {
+pub(super) fn nodes(text: Option<&str>) -> Result<(Option<String>, Option<String>), Failure> {
     let Some(text) = text else { return Ok((None, None)) };
     let (primary, secondary) = match text.split_once(':') {
         Some((primary, secondary)) => (primary, Some(secondary)),

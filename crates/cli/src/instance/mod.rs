@@ -5,6 +5,7 @@ mod address;
 mod cloud_init;
 mod disks;
 mod freeze;
+mod import;
 mod modify;
 mod moves;
 mod power;
@@ -31,6 +32,9 @@ pub(crate) enum Command {
     /// Create an instance, install its operating system and start it
     #[command(after_help = add::EXAMPLES)]
     Add(Box<add::AddArgs>),
+    /// Create an instance from a machine of VMware, VirtualBox or Proxmox VE
+    #[command(after_help = import::EXAMPLES)]
+    Import(Box<import::ImportArgs>),
     /// List the instances and their status
     #[command(
         after_help = "EXAMPLES\n  gnt-instance list\n  gnt-instance list -o name,status,ip --no-headers --separator=:\n  \
@@ -210,6 +214,7 @@ impl Command {
     pub(crate) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         match self {
             Command::Add(args) => args.run(session).await,
+            Command::Import(args) => args.run(session).await,
             Command::List(args) => listing::list(session, Resource::Instance, args.names, &args.options).await,
             Command::ListFields(args) => listing::list_fields(session, Resource::Instance, &args.names, &args.options),
             Command::Info(args) => info(session, args).await,

@@ -1,0 +1,172 @@
+//! `cardume instance import`: creates an instance from the descriptor of another hypervisor's machine.
+
+mod hardware;
+mod overrides;
+mod report;
+
+use std::path::PathBuf;
+
+use clap::Args;
+use model::params::{BACKEND, KVM};
+use protocol::op::InstanceCreate;
+use protocol::{Failure, Opcode};
+use serde_json::json;
+use vm_import::{Machine, Omission};
+
+use crate::error::{Error, invalid_input};
+use crate::options::{JobOptions, disk_template, template};
+use crate::parameters::{self, Changes, Named, Settings};
+use crate::session::Session;
+use crate::{follow, image};
+
+pub(super) const EXAMPLES: &str =
+    "Shut the machine down first. Its files are only read. The options override what the \
+descriptor says.
+
+EXAMPLES
+  cardume instance import --dry-run web.ova
+  cardume instance import -t drbd -n node01:node02 web.ova web1
+  cardume instance import -B memory=8g --net 0:link=br1 /mnt/datastore/db/db.vmx
+  cardume instance import --disk 1:image=/dev/vg1/vm-100-disk-1 --disk 2:remove 100.conf";
+
+#[derive(Args)]
+pub(crate) struct ImportArgs {
+    /// An OVA, an OVF descriptor, a .vmx file or a configuration of Proxmox VE, on this node
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Name of the new instance (default: the machine's, as a host name)
+    #[arg(value_name = "INSTANCE")]
+    name: Option<String>,
+    /// The machine to import, if the descriptor has several: its name, or its index from 0
+    #[arg(long, value_name = "MACHINE")]
+    system: Option<String>,
+    /// Disk template (default: the cluster's)
+    #[arg(short = 't', long, value_name = "TEMPLATE", value_parser = template())]
+    disk_template: Option<String>,
+    /// Change a disk, by its index in boot order; may be repeated. Parameters: image (a file to use instead), format,
+    /// size, mode, name, vg, or remove. Example: --disk 0:size=40g
+    #[arg(long, value_name = "INDEX:PARAMETERS", value_parser = parameters::named)]
+    disk: Vec<Named>,
+    /// Change a NIC, by index; may be repeated. Parameters: mac (auto or a MAC address), ip, mode, link (a bridge),
+    /// vlan, network, name, or remove. Example: --net 0:link=br1
+    #[arg(long, value_name = "INDEX:PARAMETERS", value_parser = parameters::named)]
+    net: Vec<Named>,
+    /// Create no NICs
+    #[arg(long, conflicts_with = "net")]
+    no_nics: bool,
+    /// Primary node and, after a colon, secondary node (default: chosen automatically). Example: -n node01:node02
+    #[arg(short, long, value_name = "NODE[:NODE]")]
+    node: Option<String>,
+    /// Backend parameters, such as memory (MiB, or with a unit) and vCPUs. Example: -B memory=4g,vcpus=2
+    #[arg(short = 'B', long, value_name = "PARAMETERS", value_parser = parameters::settings)]
+    backend_parameters: Vec<Settings>,
+    /// Hypervisor parameters. Example: -H kvm:disk_type=paravirtual,vnc_bind_address=127.0.0.1
+    #[arg(short = 'H', long, value_name = "kvm:PARAMETERS", value_parser = parameters::named)]
+    hypervisor_parameters: Option<Named>,
+    /// Comma-separated tags. Example: --tags=web,prod
+    #[arg(long, value_name = "TAGS", value_delimiter = ',')]
+    tags: Vec<String>,
+    /// Print the plan and the job's ID as JSON, instead of the plan and the job's log
+    #[arg(long, conflicts_with = "print_jobid")]
+    json: bool,
+    #[command(flatten)]
+    op: InstanceCreate,
+    #[command(flatten)]
+    job: JobOptions,
+}
+
+/// What an import creates, and what it leaves out.
+struct Plan {
+    op: InstanceCreate,
+    /// For each disk of `op`, its name in the descriptor.
+    disk_labels: Vec<String>,
+    omissions: Vec<Omission>,
+}
+
+impl ImportArgs {
+    pub(super) async fn run(self: Box<Self>, session: &mut Session) -> Result<u8, Error> {
+        let machines = vm_import::read(&self.file).map_err(|why| self.refusal(why))?;
+        let machine = choose(machines, self.system.as_deref()).map_err(|why| self.refusal(why))?;
+        let plan = self.plan(machine, &image::local_node(session).await?)?;
+        if self.json {
+            return self.run_with_json(session, plan).await;
+        }
+        session.say(report::text(&plan))?;
+        follow::run(session, Opcode::InstanceCreate(Box::new(plan.op)), &self.job).await
+    }
+
+    /// Prints the plan also if the job fails, so that a script can see what the cluster refused.
+    async fn run_with_json(&self, session: &mut Session, plan: Plan) -> Result<u8, Error> {
+        let mut output = report::json(&plan);
+        let id = follow::submit(session, vec![Opcode::InstanceCreate(Box::new(plan.op))], &self.job).await?;
+        output["job"] = json!(id);
+        session.json(&output)?;
+        if !self.job.submit {
+            follow::result(&follow::follow(session, id, true).await?)?;
+        }
+        Ok(0)
+    }
+
+    fn refusal(&self, why: impl std::fmt::Display) -> Failure {
+        invalid_input(format!("Cannot import {}: {why}.\nNothing was changed.", self.file.display()))
+    }
+
+    /// Combines the descriptor with the options. `node` is where the files are.
+    fn plan(&self, mut machine: Machine, node: &str) -> Result<Plan, Error> {
+        let instance_name = self.name.clone().unwrap_or_else(|| machine.name.clone());
+        if instance_name.is_empty() {
+            return Err(self.refusal("no host name can be derived from its name. Give one after the file").into());
+        }
+        let hv_changes = match &self.hypervisor_parameters {
+            None => Changes::new(),
+            Some(Named { name, settings }) if name == "kvm" => parameters::changes(Some(KVM), settings)?,
+            Some(_) => return Err(self.refusal("a machine can be imported only for the hypervisor kvm").into()),
+        };
+        let be_changes = parameters::all_changes(Some(BACKEND), &self.backend_parameters)?;
+        if self.no_nics {
+            machine.nics.clear();
+        }
+        let disks = overrides::disks(&mut machine, &self.disk, node).map_err(|why| self.refusal(why.text))?;
+        let nics = overrides::nics(&mut machine, &self.net).map_err(|why| self.refusal(why.text))?;
+        let beparams = overrides::backend(&mut machine, be_changes);
+        let hvparams = hardware::parameters(&mut machine, hv_changes);
+        let (pnode, snode) = super::add::nodes(self.node.as_deref())?;
+        let op = InstanceCreate {
+            instance_name,
+            pnode,
+            snode,
+            disk_template: disk_template(self.disk_template.as_deref())?,
+            disks,
+            nics,
+            hypervisor: Some("kvm".into()),
+            hvparams,
+            beparams,
+            tags: self.tags.iter().filter(|tag| !tag.is_empty()).cloned().collect(),
+            // The guest has its own network configuration, whatever the instance's name resolves to.
+            name_check: false,
+            ip_check: false,
+            ..self.op.clone()
+        };
+        let disk_labels = machine.disks.into_iter().map(|disk| disk.label).collect();
+        Ok(Plan { op, disk_labels, omissions: machine.omissions })
+    }
+}
+
+/// Returns the only machine, or the one that `--system` names.
+fn choose(mut machines: Vec<Machine>, wanted: Option<&str>) -> Result<Machine, String> {
+    let matching: Vec<usize> = match wanted {
+        None => (0..machines.len()).collect(),
+        Some(wanted) => match wanted.parse::<usize>() {
+            Ok(index) if index < machines.len() => vec![index],
+            _ => {
+                let name = vm_import::host_name(wanted);
+                (0..machines.len()).filter(|index| Some(&machines[*index].name) == name.as_ref()).collect()
+            }
+        },
+    };
+    if let [index] = matching[..] {
+        return Ok(machines.swap_remove(index));
+    }
+    let all: Vec<String> = machines.iter().enumerate().map(|(index, it)| format!("{index} ({})", it.name)).collect();
+    Err(format!("choose one of its machines with --system: {}", all.join(", ")))
+}
