@@ -13,6 +13,7 @@ mod config;
 pub mod fault;
 #[cfg(test)]
 mod frozen;
+pub mod library;
 mod master_ip;
 mod member;
 pub mod migration;

@@ -240,6 +240,7 @@ impl StateDir {
         remove(&self.old_identity_dir())?;
         remove(&self.log_dir())?;
         remove(&self.job_archive_dir())?;
+        remove(&library_dir(&self.dir))?;
         for mark in [armed_mark(&self.dir), exemption_mark(&self.dir)] {
             remove_file(&mark).map_err(failed("remove", &mark))?;
         }
@@ -250,6 +251,11 @@ impl StateDir {
         self.save_lease_ms(model::LEASE_MS);
         Ok(())
     }
+}
+
+/// Returns the directory of the image library.
+pub(crate) fn library_dir(state_dir: &Path) -> PathBuf {
+    state_dir.join("images")
 }
 
 /// Returns the path of the marker that says that the node may be armed.

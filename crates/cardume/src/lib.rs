@@ -87,6 +87,9 @@ enum Command {
     /// Mirrored disks: status, verify. See 'cardume disk --help'.
     #[command(disable_help_flag = true)]
     Disk(Forwarded),
+    /// The library of disk images and ISO images: add, list, remove. See 'cardume image --help'.
+    #[command(disable_help_flag = true)]
+    Image(Forwarded),
     /// What happened to an instance or a node, and why. See 'cardume why --help'.
     #[command(disable_help_flag = true)]
     Why(Forwarded),
@@ -149,6 +152,7 @@ pub fn main() -> ExitCode {
             report(hypervisor::run_helper(&config).map(|()| ExitCode::SUCCESS).map_err(Into::into))
         }
         Command::Disk(Forwarded { args }) => cli::run("disk", args),
+        Command::Image(Forwarded { args }) => cli::run("image", args),
         Command::User(Forwarded { args }) => cli::run("user", args),
         Command::Token(Forwarded { args }) => cli::run("token", args),
         Command::Why(Forwarded { args }) => cli::run("why", args),

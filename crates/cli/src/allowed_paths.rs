@@ -14,9 +14,11 @@ use crate::session::Session;
 const HELP: &str = "\
 Through the remote API, parameters such as kernel_path, cdrom_image_path and oob_program may only name what lies in these
 directories. While / is listed, as it is after an upgrade, there is no restriction. Root on a node may name any path.
+Images may be downloaded from the web servers in the list.
 
 EXAMPLES
   cardume allowed-path add /srv/iso /boot
+  cardume allowed-path add https://cloud.debian.org
   cardume allowed-path remove /
   cardume allowed-path list";
 
@@ -40,7 +42,7 @@ pub(crate) enum Command {
 
 #[derive(Args)]
 pub(crate) struct ChangeArgs {
-    /// Absolute paths, the same on all nodes
+    /// Absolute paths, the same on all nodes; or web servers, as https://HOST[:PORT]
     #[arg(value_name = "DIRECTORY", required = true)]
     directories: Vec<String>,
     #[command(flatten)]

@@ -37,6 +37,7 @@ pub(crate) fn disks(given: &[Named]) -> Result<Vec<DiskRequest>, Failure> {
             let missing = || invalid_input(format!("Missing size for disk {index}"));
             let settings = settings.ok_or_else(missing)?;
             let mut disk = DiskRequest::default();
+            let checksum = settings.0.get("checksum").and_then(text);
             for (key, setting) in &settings.0 {
                 let value = text(setting);
                 match (key.as_str(), value) {
@@ -51,14 +52,19 @@ pub(crate) fn disks(given: &[Named]) -> Result<Vec<DiskRequest>, Failure> {
                     ("name", Some(value)) => disk.name = Some(value.into()),
                     ("vg", Some(value)) => disk.vg = Some(value.into()),
                     ("adopt", Some(value)) => disk.adopt = Some(value.into()),
-                    ("size" | "name" | "vg" | "adopt", None) => {
+                    ("image", Some(value)) => disk.image = Some(crate::image::source(value, checksum.map(Into::into))?),
+                    ("checksum", Some(_)) if settings.0.contains_key("image") => {}
+                    ("checksum", Some(_)) => {
+                        return Err(invalid_input(format!("Disk {index} has a checksum, but no image")));
+                    }
+                    ("size" | "name" | "vg" | "adopt" | "image" | "checksum", None) => {
                         return Err(invalid_input(format!("Missing {key} for disk {index}")));
                     }
                     _ => return Err(unsupported("Disk", key)),
                 }
             }
             match (disk.size, &disk.adopt) {
-                (0, None) => Err(missing()),
+                (0, None) if disk.image.is_none() => Err(missing()),
                 (0, Some(_)) | (_, None) => Ok(disk),
                 (_, Some(_)) => {
                     Err(invalid_input(format!("Disk {index} adopts a volume that has its own size: omit 'size'")))

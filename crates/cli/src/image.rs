@@ -1,13 +1,191 @@
 //! `cardume image`, and the options that name an image.
 
-use protocol::Failure;
-use protocol::wire::{NodeStatus, Request};
+use std::path::Path;
 
-use crate::error::Error;
+use clap::{Args, Parser};
+use protocol::op::{ImageAdd, ImageRemove, ImageSource, without_credentials};
+use protocol::wire::{NodeStatus, Request, Resource};
+use protocol::{Failure, Opcode};
+
+use crate::error::{Error, invalid_input};
+use crate::listing::{self, ListArgs, ListFieldsArgs};
+use crate::options::JobOptions;
 use crate::session::Session;
+use crate::{confirm, follow};
+
+const HELP: &str = "\
+The library holds disk images and ISO images, and the cluster copies each to all its nodes. A disk image may be raw,
+qcow2, VMDK, VHDX, VHD or VDI, and compressed with gzip, xz, zstd or bzip2.
+
+EXAMPLES
+  cardume image add debian12.qcow2
+  cardume image add --name installer --checksum sha256:HEX https://example.com/netinst.iso
+  cardume image list
+  cardume instance add -t drbd --image debian12 -s 20g web1
+  cardume image remove debian12";
+
+/// Extensions that are dropped from a file's name to name its image.
+const EXTENSIONS: [&str; 15] =
+    ["gz", "xz", "zst", "bz2", "tgz", "tar", "raw", "img", "qcow2", "vmdk", "vhdx", "vhd", "vdi", "iso", "ova"];
+
+#[derive(Parser)]
+#[command(after_help = HELP)]
+pub(crate) enum Command {
+    /// Add a disk image or an ISO image to the library
+    #[command(after_help = HELP)]
+    Add(AddArgs),
+    /// List the images, and the nodes that have a copy
+    #[command(after_help = HELP)]
+    List(ListArgs),
+    /// List the fields that 'list' can show
+    ListFields(ListFieldsArgs),
+    /// Remove an image from the library and from all nodes; disks that were made from it are not affected
+    #[command(after_help = HELP)]
+    Remove(RemoveArgs),
+}
+
+#[derive(Args)]
+pub(crate) struct AddArgs {
+    /// A file on this node, or an http or https URL
+    #[arg(value_name = "FILE|URL")]
+    source: String,
+    /// Checksum of the file as it is, as sha256:HEX or sha512:HEX; required for a URL
+    #[arg(long, value_name = "CHECKSUM")]
+    checksum: Option<String>,
+    /// Name in the library (default: the file's name without its extensions)
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    #[command(flatten)]
+    job: JobOptions,
+}
+
+#[derive(Args)]
+pub(crate) struct RemoveArgs {
+    /// Name of the image
+    #[arg(value_name = "NAME")]
+    name: String,
+    /// Don't ask for confirmation
+    #[arg(short, long)]
+    force: bool,
+    #[command(flatten)]
+    job: JobOptions,
+}
+
+impl Command {
+    pub(crate) async fn run(self, session: &mut Session) -> Result<u8, Error> {
+        match self {
+            Command::Add(AddArgs { source: text, checksum, name, job }) => {
+                let mut source = file_or_url(&text, checksum)?;
+                locate(session, [&mut source]).await?;
+                let image_name = name.unwrap_or_else(|| default_name(&text));
+                follow::run(session, Opcode::ImageAdd(ImageAdd { image_name, source, cdrom: false }), &job).await
+            }
+            Command::List(args) => listing::list(session, Resource::Image, args.names, &args.options).await,
+            Command::ListFields(args) => listing::list_fields(session, Resource::Image, &args.names, &args.options),
+            Command::Remove(RemoveArgs { name, force, job }) => {
+                let question = format!("Image {name} will be deleted from all nodes. Continue?");
+                confirm::confirm(session, force, &question, "--force")?;
+                follow::run(session, Opcode::ImageRemove(ImageRemove { image_name: name }), &job).await
+            }
+        }
+    }
+}
 
 /// Returns the name of the node on which the command runs.
 pub(crate) async fn local_node(session: &mut Session) -> Result<String, Error> {
     let status: NodeStatus = session.client.call(&Request::Status).await?;
     Ok(status.node.ok_or_else(Failure::not_a_cluster)?)
+}
+
+/// Reads `FILE|URL|NAME`. A word without a slash is a name, unless a file of that name exists. A file has no node until
+/// [`locate`] gives it one.
+pub(crate) fn source(text: &str, checksum: Option<String>) -> Result<ImageSource, Failure> {
+    if text.contains('/') || Path::new(text).metadata().is_ok_and(|it| !it.is_dir()) {
+        return file_or_url(text, checksum);
+    }
+    match checksum {
+        Some(_) => {
+            Err(invalid_input(format!("There is no file '{text}', and an image of the library takes no checksum")))
+        }
+        None => Ok(ImageSource::Library { name: text.into() }),
+    }
+}
+
+fn file_or_url(text: &str, checksum: Option<String>) -> Result<ImageSource, Failure> {
+    if text.contains("://") {
+        let missing = "A URL needs the checksum that its publisher gives, as in --checksum sha256:HEX or sha512:HEX";
+        return Ok(ImageSource::Url { url: text.into(), checksum: checksum.ok_or_else(|| invalid_input(missing))? });
+    }
+    let path = std::path::absolute(text).map_err(|error| invalid_input(format!("Invalid path '{text}': {error}")))?;
+    let path = path.into_os_string().into_string();
+    let path = path.map_err(|_| invalid_input(format!("The path of '{text}' is not valid UTF-8")))?;
+    Ok(ImageSource::File { node: String::new(), path, member: None, format: None, checksum })
+}
+
+/// Gives the files among `sources` the node on which the command runs.
+pub(crate) async fn locate(
+    session: &mut Session,
+    sources: impl IntoIterator<Item = &mut ImageSource>,
+) -> Result<(), Error> {
+    for source in sources {
+        if let ImageSource::File { node, .. } = source {
+            *node = local_node(session).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Reads a CD's `NAME|FILE`. Returns its name in the library and, for a file, the opcode that adds it there.
+pub(crate) async fn cdrom(session: &mut Session, text: &str) -> Result<(String, Option<Opcode>), Error> {
+    if text.contains("://") {
+        return Err(invalid_input("Add the URL with 'cardume image add --checksum', then use the image's name").into());
+    }
+    let mut source = source(text, None)?;
+    if let ImageSource::Library { name } = source {
+        return Ok((name, None));
+    }
+    locate(session, [&mut source]).await?;
+    let name = default_name(text);
+    Ok((name.clone(), Some(Opcode::ImageAdd(ImageAdd { image_name: name, source, cdrom: true }))))
+}
+
+/// Derives an image's name from its file or URL.
+fn default_name(text: &str) -> String {
+    let location = if text.contains("://") { without_credentials(text) } else { text.to_owned() };
+    let mut name = location.rsplit('/').next().unwrap_or_default();
+    while let Some((stem, _)) = name.rsplit_once('.').filter(|(_, it)| EXTENSIONS.contains(&&*it.to_lowercase())) {
+        name = stem;
+    }
+    name.replace(|c: char| !c.is_ascii_alphanumeric() && !"._+-".contains(c), "-")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_image_is_named_after_its_file() {
+        for (text, name) in [
+            ("debian-12.9.qcow2", "debian-12.9"),
+            ("../images/disk.raw.tar.xz", "disk"),
+            ("/srv/Windows 11.ISO", "Windows-11"),
+            ("https://user:secret@example.com/cloud.img?token=a/b", "cloud"),
+        ] {
+            assert_eq!(default_name(text), name);
+        }
+    }
+
+    #[test]
+    fn a_word_is_a_file_if_there_is_one_and_otherwise_a_name() {
+        let path = |text| match source(text, None).unwrap() {
+            ImageSource::File { path, .. } => Some(path.into()),
+            _ => None,
+        };
+        let dir = std::env::current_dir().unwrap();
+        assert_eq!(path("Cargo.toml"), Some(dir.join("Cargo.toml")));
+        assert_eq!(path("./absent"), Some(dir.join("absent")));
+        assert_eq!((path("absent"), path("src")), (None, None));
+        assert!(source("https://example.com/a", None).unwrap_err().text.contains("--checksum"));
+        assert!(source("absent", Some("00".into())).is_err());
+    }
 }

@@ -125,6 +125,9 @@ impl rpc::Service for PeerService {
         if path == migration::PATH {
             return member.receive_memory(member.open_envelope(&body)?, upgrade).await;
         }
+        if path == agent::library::PATH {
+            return member.send_image(member.open_envelope(&body)?, upgrade).await;
+        }
         if path == agent::remus::PATH {
             return member.back_up(member.open_envelope(&body)?, upgrade).await;
         }

@@ -43,6 +43,8 @@ pub struct MachineSpec {
     pub reboot: RebootBehavior,
     /// CD-ROM images, readable by QEMU's user, with the IDs `cdrom0` and so on. `None` is an empty drive.
     pub cdroms: Vec<Option<PathBuf>>,
+    /// Those of [`Self::cdroms`] that only root can read. QEMU gets them as descriptors.
+    pub private_cdroms: Vec<PathBuf>,
     /// The cloud-init seed.
     pub seed: Option<Seed>,
     /// The VNC console.
@@ -383,6 +385,8 @@ pub enum Plug<'a> {
     Cpu(u32),
     /// A new medium, or none, for the CD-ROM drive with this index.
     Cdrom(usize, Option<&'a std::path::Path>),
+    /// The same for an image that only root can read.
+    PrivateCdrom(usize, &'a std::path::Path),
 }
 
 /// What a reboot of the guest does (Ganeti's `reboot_behavior`).
@@ -428,6 +432,7 @@ impl MachineSpec {
             serial: true,
             reboot: RebootBehavior::default(),
             cdroms: Vec::new(),
+            private_cdroms: Vec::new(),
             seed: None,
             vnc: None,
             localtime: false,

@@ -24,6 +24,8 @@ pub enum Lock {
     Group(String),
     /// An IP network, by name.
     Network(String),
+    /// An image of the library, by name.
+    Image(String),
 }
 
 impl fmt::Display for Lock {
@@ -34,6 +36,7 @@ impl fmt::Display for Lock {
             Lock::Node(id) => write!(f, "node/{id}"),
             Lock::NodeName(name) => write!(f, "node/{name}"),
             Lock::Group(name) => write!(f, "nodegroup/{name}"),
+            Lock::Image(name) => write!(f, "image/{name}"),
             Lock::Network(name) => write!(f, "network/{name}"),
         }
     }

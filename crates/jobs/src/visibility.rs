@@ -12,6 +12,10 @@ pub const ROOT: &str = "root";
 const FOR_ROOT: [&str; 4] =
     ["OP_CLUSTER_COPY_FILE", "OP_CLUSTER_RUN_COMMAND", "OP_OOB_COMMAND", "OP_RESTRICTED_COMMAND"];
 
+/// Opcodes that can name an image by a URL, which may have credentials.
+const WITH_IMAGES: [&str; 4] =
+    ["OP_IMAGE_ADD", "OP_INSTANCE_CREATE", "OP_INSTANCE_MULTI_ALLOC", "OP_INSTANCE_REINSTALL"];
+
 /// The opcode whose log contains the join token.
 const NODE_ADD: &str = "OP_NODE_ADD";
 
@@ -29,6 +33,9 @@ pub fn conceal(job: &mut Job, user: &str) {
     for op in job.ops.iter_mut().filter(|_| user != ROOT) {
         let id = id(op).to_owned();
         op.steps.clear();
+        if WITH_IMAGES.contains(&id.as_str()) {
+            crate::ops::conceal_urls(&mut op.input);
+        }
         if id == NODE_ADD {
             op.log.clear();
         } else if FOR_ROOT.contains(&id.as_str()) {
@@ -58,7 +65,12 @@ pub fn decrypt_join_token(job: &mut Job, decrypt: &dyn Fn(&str) -> Option<String
 /// Returns the redacted state from which `user`'s job table is built. Tables show no steps, so most jobs need not be
 /// copied.
 pub fn for_job_table(state: &State, user: &str, decrypt: &dyn Fn(&str) -> Option<String>) -> State {
-    let hides = |op: &Op| has_private_params(&op.input) || id(op) == NODE_ADD || FOR_ROOT.contains(&id(op));
+    let hides = |op: &Op| {
+        user != ROOT && WITH_IMAGES.contains(&id(op))
+            || has_private_params(&op.input)
+            || id(op) == NODE_ADD
+            || FOR_ROOT.contains(&id(op))
+    };
     let mut seen = state.clone();
     for job in state.jobs.values().filter(|job| job.ops.iter().any(hides)) {
         if let Some(job) = seen.jobs.get_mut(&job.id) {

@@ -311,6 +311,10 @@ async fn query_nodes(master_term: &MasterTerm, state: &State, query: &Query) -> 
             live.oses.insert(id, oses.map_or(Asked::NoAnswer, Asked::Answer));
         }
     }
+    if needs.images && !state.images.is_empty() {
+        let answers = ask_all(master_term, &nodes, calls::Images).await;
+        live.images = answers.into_iter().filter_map(|(id, names)| Some((id, names?))).collect();
+    }
     if needs.exports {
         let answers = ask_all(master_term, &nodes, calls::Exports).await;
         live.exports = answers.into_iter().filter_map(|(id, names)| Some((id, names?))).collect();

@@ -142,6 +142,7 @@ impl Command {
                 | Command::ModifyGroup { .. }
                 | Command::AddNetwork { .. }
                 | Command::ModifyNetwork { .. }
+                | Command::AddImage { .. }
                 | Command::AddInstance(_)
                 | Command::ModifyInstance { .. }
                 | Command::SetCloudInit { .. }

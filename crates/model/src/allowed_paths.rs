@@ -10,7 +10,7 @@ use crate::limits::{ALLOWED_PATHS, NAME_LENGTH};
 
 const ROOT: &str = "/";
 
-/// Absolute directory paths. The default, which upgraded clusters have, is `/`; a new cluster starts with none.
+/// Absolute directory paths, and web servers as `https://HOST[:PORT]`. The default, which upgraded clusters have, is `/`; a new cluster starts with none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct AllowedPaths(BTreeSet<String>);
@@ -31,6 +31,17 @@ fn normalized(path: &str) -> Option<String> {
     Some(format!("/{}", names.collect::<Option<Vec<_>>>()?.join("/")))
 }
 
+/// Returns the scheme, host and port of an `http` or `https` URL, and what follows the slash after them.
+fn server(url: &str) -> Option<(String, &str)> {
+    let (scheme, rest) = url.split_once("://").filter(|(scheme, _)| ["http", "https"].contains(scheme))?;
+    let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
+    // Only characters on which all parsers of URLs agree.
+    let consists_of = |text: &str, others: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || others.contains(c));
+    let (user, host) = authority.split_once('@').unwrap_or(("", authority));
+    let is_plain = !host.is_empty() && consists_of(host, ".-:[]") && consists_of(user, ".-_~%:");
+    is_plain.then(|| (format!("{scheme}://{}", host.to_ascii_lowercase()), path))
+}
+
 impl AllowedPaths {
     pub(crate) fn is_default(&self) -> bool {
         self.0.len() == 1 && self.is_unrestricted()
@@ -43,7 +54,12 @@ impl AllowedPaths {
 
     /// Returns the directories, sorted.
     pub fn directories(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().map(String::as_str)
+        self.0.iter().map(String::as_str).filter(|entry| entry.starts_with('/'))
+    }
+
+    /// Returns whether the server of a URL is listed.
+    pub fn contains_url(&self, url: &str) -> bool {
+        server(url).is_some_and(|(server, _)| self.0.contains(&server))
     }
 
     /// Returns whether `path` is in or below a listed directory, lexically: only a node can resolve symbolic links.
@@ -54,6 +70,15 @@ impl AllowedPaths {
     pub(crate) fn change(&mut self, add: &[String], remove: &[String]) -> Result<Applied, Rejection> {
         let checked = |path: &String| {
             NAME_LENGTH.check(path.len()).map_err(|limit| Rejection::Invalid(format!("A path {limit}")))?;
+            match server(path) {
+                Some((server, "")) if !path.contains('@') => return Ok(server),
+                Some(_) => {
+                    return Err(Rejection::Invalid(
+                        "Write a server as https://HOST[:PORT], without a user or a path".into(),
+                    ));
+                }
+                None => {}
+            }
             normalized(path).ok_or_else(|| {
                 Rejection::Invalid(format!("{path:?} has to be an absolute path without '..'. Nothing was changed"))
             })
@@ -88,6 +113,27 @@ mod tests {
         }
         for path in ["/srv", "/srv/iso2/a", "/srv/iso/../../etc/shadow", "srv/iso/a", "", "/srv/iso/a\n", "/"] {
             assert!(!allowed.contains(path), "{path}");
+        }
+    }
+
+    #[test]
+    fn a_url_has_to_be_on_a_listed_server() {
+        let mut allowed = AllowedPaths::default();
+        allowed.change(&["https://Example.com/".into()], &["/".into()]).unwrap();
+        allowed.change(&["https://example.org/images".into()], &[]).unwrap_err();
+        assert_eq!(allowed.directories().count(), 0);
+        for url in ["https://example.com/a.img", "https://user:secret@EXAMPLE.com/a?b=@c"] {
+            assert!(allowed.contains_url(url), "{url}");
+        }
+        for url in [
+            "http://example.com/a",
+            "https://example.com:8443/a",
+            "https://example.com.example.org/a",
+            "https://example.com@example.org/a",
+            "https://example.org#@example.com/a",
+            "file:///example.com",
+        ] {
+            assert!(!allowed.contains_url(url), "{url}");
         }
     }
 

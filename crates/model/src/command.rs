@@ -48,6 +48,18 @@ pub enum Command {
         /// Directories to remove, before any are added.
         remove: Vec<String>,
     },
+    /// Lists an image in the library's catalogue.
+    AddImage {
+        /// Its name.
+        name: String,
+        /// The image. Its time is replaced by the proposal's.
+        image: crate::image::Image,
+    },
+    /// Removes an image from the catalogue, unless it is in a CD drive.
+    RemoveImage {
+        /// Its name.
+        name: String,
+    },
     /// Records that all leases granted before the lease duration was shortened have expired.
     EndOldLease {
         /// See [`crate::OldLease::change`].

@@ -101,6 +101,7 @@ impl Command {
     fn since(&self) -> Level {
         match self {
             Command::Note(what) => what.since(),
+            Command::AddImage { .. } | Command::RemoveImage { .. } => Level::FIFTH,
             Command::AddInstance(instance) if instance.disks.iter().any(|disk| disk.role.is_some()) => Level::FIFTH,
             Command::ModifyInstance { change, .. }
                 if change.storage.iter().flat_map(|storage| &storage.disks).any(|disk| disk.role.is_some()) =>
@@ -110,6 +111,9 @@ impl Command {
             Command::ModifyCluster(change) if change.user_shutdown.is_some() => Level::FIFTH,
             Command::ModifyInstance { change, .. } if change.want == Some(crate::AdminState::UserDown) => Level::FIFTH,
             Command::SetCloudInit { .. } => Level::FIFTH,
+            Command::SetAllowedPaths { add, remove } if add.iter().chain(remove).any(|it| it.starts_with("http")) => {
+                Level::FIFTH
+            }
             Command::SetAllowedPaths { .. } | Command::SetPrivateOsParams { .. } => Level::FOURTH,
             Command::NodeStopping { .. }
             | Command::NodeLeft { .. }

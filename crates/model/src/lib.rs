@@ -22,6 +22,7 @@ mod firmware;
 mod group;
 pub mod history;
 mod ids;
+pub mod image;
 mod incarnation;
 mod instance;
 mod job;

@@ -97,6 +97,8 @@ limits! {
     LOG_ENTRY_DEPTH = "log-entry-depth", 64, Count("levels");
     CONFIGURATION_SIZE = "configuration-size", 64 << 20, Bytes;
     ALLOWED_PATHS = "allowed-paths", 100, Count("directories");
+    LIBRARY_IMAGES = "library-images", 1000, Count("images");
+    IMAGE_NAME_LENGTH = "image-name-length", 128, Bytes;
     TAGS = "tags", crate::tags::MAX_TAGS, Count("tags");
     TAG_LENGTH = "tag-length", 128, Count("characters");
 

@@ -126,7 +126,8 @@ const fn def5(name: &'static str, kind: ParamKind, default: &'static str, help: 
 use ParamKind::{Address, Bool, Choice, Cpus, Int, Mib, Text, Vlan};
 
 /// Parameters common to the hypervisors that emulate a full PC.
-const CDROM: ParamDef = def("cdrom_image_path", Text, "", "path of a CD image on the node");
+const CDROM: ParamDef =
+    def("cdrom_image_path", Text, "", "path of a CD image on the node, or image:NAME for one of the library");
 const LOCALTIME: ParamDef =
     def("use_localtime", Bool, "false", "set the guest's clock to the node's local time, as Windows expects");
 const VNC_ADDRESS: ParamDef =
@@ -269,6 +270,9 @@ impl ParamDef {
 
     /// The feature level that setting it to `value` needs.
     pub fn level_of(&self, value: &ParamValue) -> Level {
+        if crate::image::CDROMS.contains(&self.name) && value.as_text().and_then(crate::image::referenced).is_some() {
+            return Level::FIFTH;
+        }
         let later = self.later_choices.iter().find(|(word, _)| value.as_text() == Some(word));
         later.map_or(self.since, |(_, level)| *level)
     }

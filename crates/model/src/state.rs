@@ -72,6 +72,9 @@ pub struct State {
     /// Where the remote API may name files and programs.
     #[serde(default, skip_serializing_if = "crate::AllowedPaths::is_default")]
     pub allowed_paths: crate::AllowedPaths,
+    /// The catalogue of the image library, by name.
+    #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
+    pub images: SharedMap<String, crate::image::Image>,
     /// Jobs that are not archived.
     pub jobs: SharedMap<JobId, Job>,
     /// Highest node id assigned so far.

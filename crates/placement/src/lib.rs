@@ -19,7 +19,8 @@ use model::{Instance, NodeId, Params, State};
 pub use cpu::{Qemu, baseline, cpu_model};
 pub use host::{Host, Inventory};
 pub use memory::{Memory, memory_percent, promised_mib};
-pub use needs::{CDROMS, Need, needs, needs_of};
+pub use model::image::CDROMS;
+pub use needs::{Need, needs, needs_of};
 
 /// Why an instance is to run on a node.
 #[derive(Clone, Copy, Debug)]

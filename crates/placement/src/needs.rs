@@ -1,13 +1,11 @@
 //! The resources that an instance needs on a node. Instances share most of them, so a node has few to check.
 
+use model::image::CDROMS;
 use model::params::{Firmware, HvParams, Vlans, parse_cpus};
 use model::{Disk, DiskTemplate, Instance, Params, Provision, State, hv_key};
 use serde::{Deserialize, Serialize};
 
 use crate::text;
-
-/// The parameters that name a CD image, in the order of the drives.
-pub const CDROMS: [&str; 2] = [hv_key!(cdrom_image_path), hv_key!(cdrom2_image_path)];
 
 /// A requirement that only the node can check.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

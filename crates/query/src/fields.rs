@@ -7,7 +7,7 @@ use model::params::{HYPERVISORS, ParamKind};
 use protocol::wire::FieldKind::{self, Bool, Number, Text, Unit};
 use protocol::wire::{Cell, CellState, Field, Resource};
 
-use crate::list::{cluster, group, instance, job, lock, network, node, os};
+use crate::list::{cluster, group, image, instance, job, lock, network, node, os};
 
 /// A field's description for clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,6 +150,7 @@ fn plain(what: Resource) -> Vec<&'static Column> {
         Resource::Lock => columns(lock::FIELDS),
         Resource::Filter => columns(lock::FILTER_FIELDS),
         Resource::Export => columns(lock::EXPORT_FIELDS),
+        Resource::Image => columns(image::FIELDS),
         Resource::Cluster => columns(cluster::FIELDS),
     }
 }
@@ -166,6 +167,7 @@ pub fn defaults(what: Resource) -> &'static [&'static str] {
         Resource::Lock => &["name", "mode", "owner", "pending"],
         Resource::Filter => &["uuid", "watermark", "priority", "predicates", "action", "reason_trail"],
         Resource::Export => &["node", "export"],
+        Resource::Image => &["name", "format", "size", "file_size", "nodes", "missing"],
         Resource::Cluster => &["name", "master_node", "drain_flag"],
     }
 }

@@ -9,16 +9,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use nbd::device::Device;
 use nix::errno::Errno;
+use nix::fcntl::{FallocateFlags, fallocate};
 use nix::unistd::{Whence, lseek64};
 use tokio::task::spawn_blocking;
 
 /// Bytes copied at a time.
 const CHUNK_SIZE: u64 = 1 << 20;
+/// Bytes zeroed at a time.
+const ZEROES_SIZE: u64 = 16 << 20;
 /// Granularity of zero detection, in bytes.
 const GRAIN: usize = 64 << 10;
 
 /// The source or target of a copy.
-pub(super) enum Endpoint {
+pub(crate) enum Endpoint {
     /// A file or block device.
     File(PathBuf),
     /// A mirrored disk, accessed directly: this process serves its FUSE file, and must not wait for itself.
@@ -26,7 +29,7 @@ pub(super) enum Endpoint {
 }
 
 /// An opened [`Endpoint`].
-enum OpenEndpoint {
+pub(crate) enum OpenEndpoint {
     File(Arc<File>),
     Device(Arc<dyn Device>),
 }
@@ -47,7 +50,8 @@ pub(super) async fn copy(from: Endpoint, to: Endpoint, size: u64) -> io::Result<
     to.sync().await
 }
 
-async fn open(side: Endpoint, write: bool) -> io::Result<OpenEndpoint> {
+/// Opens a disk.
+pub(crate) async fn open(side: Endpoint, write: bool) -> io::Result<OpenEndpoint> {
     match side {
         Endpoint::Device(device) => Ok(OpenEndpoint::Device(device)),
         Endpoint::File(path) => blocking(move || File::options().read(true).write(write).open(path))
@@ -88,7 +92,7 @@ impl OpenEndpoint {
         }
     }
 
-    async fn write(&self, at: u64, data: Bytes) -> io::Result<()> {
+    pub async fn write(&self, at: u64, data: Bytes) -> io::Result<()> {
         match self {
             OpenEndpoint::Device(device) => device.write(at, data, false).await.map_err(Into::into),
             OpenEndpoint::File(file) => {
@@ -98,7 +102,28 @@ impl OpenEndpoint {
         }
     }
 
-    async fn sync(&self) -> io::Result<()> {
+    pub async fn write_zeroes(&self, at: u64, len: u64) -> io::Result<()> {
+        let file = match self {
+            OpenEndpoint::Device(device) => return device.write_zeroes(at, len, false, true).await.map_err(Into::into),
+            OpenEndpoint::File(file) => file,
+        };
+        // In pieces, so that a cancellation waits for only one.
+        for piece in
+            (at..at + len).step_by(ZEROES_SIZE as usize).map(|start| start..(at + len).min(start + ZEROES_SIZE))
+        {
+            let (file, len) = (Arc::clone(file), piece.end - piece.start);
+            blocking(move || {
+                let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+                // A block device accepts this only if it can guarantee zeroes.
+                fallocate(&*file, flags, piece.start as i64, len as i64)
+                    .or_else(|_| file.write_all_at(&vec![0; len as usize], piece.start))
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    pub async fn sync(&self) -> io::Result<()> {
         match self {
             OpenEndpoint::Device(device) => device.flush().await.map_err(Into::into),
             OpenEndpoint::File(file) => {
@@ -125,7 +150,10 @@ fn nonzero_ranges(data: &[u8]) -> Vec<(usize, usize)> {
     parts
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+/// Runs blocking work on a thread.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error)))
 }
 

@@ -237,16 +237,18 @@ impl Agent {
 
     pub(super) async fn copy_disk(&self, from: &DiskRef, to: &DiskRef, run: RunId) -> Result<(), Failure> {
         let _turn = self.copy_locks.acquire(run).await;
-        let (source, target) = tokio::try_join!(self.copy_endpoint(from, run), self.copy_endpoint(to, run))?;
+        let (source, target) =
+            tokio::try_join!(self.copy_endpoint(from, Some(run)), self.copy_endpoint(to, Some(run)))?;
         copy::copy(source, target, from.disk.size_mib * MIB).await.map_err(|error| {
             Failure::failed(format!("disk {} of instance {} can't be copied: {error}", from.index, from.instance))
         })
     }
 
-    async fn copy_endpoint(&self, disk: &DiskRef, run: RunId) -> Result<Endpoint, Failure> {
+    pub(crate) async fn copy_endpoint(&self, disk: &DiskRef, run: Option<RunId>) -> Result<Endpoint, Failure> {
         if disk.template != DiskTemplate::Drbd || in_kernel(disk) {
-            return self.expose_as_file(disk, Some(run)).await.map(Endpoint::File);
+            return self.expose_as_file(disk, run).await.map(Endpoint::File);
         }
+        let run = run.ok_or_else(|| no_run(disk))?;
         let manager = self.replica_manager()?;
         manager.serving(disk.disk.id, run, serve_timeout(&manager)).await.map_err(to_failure)?;
         Ok(Endpoint::Device(manager.device(disk.disk.id, run).map_err(to_failure)?))

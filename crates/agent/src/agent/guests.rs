@@ -12,7 +12,6 @@ use protocol::agent::{DiskRef, Hardware, InstanceSpec, Stopped};
 use tokio::sync::OwnedMutexGuard;
 
 use super::disks::Exporting;
-use super::inventory::without_missing_cdroms;
 use super::machine::disk_spec;
 use super::{Agent, run_name, to_failure};
 
@@ -75,7 +74,7 @@ impl Agent {
             }
             None => {
                 self.stopped_runs.check(spec, run)?;
-                let machine = self.machine(&without_missing_cdroms(spec).await, run, Exporting::Serving).await?;
+                let machine = self.machine(&self.with_startable_cdroms(spec).await, run, Exporting::Serving).await?;
                 match self.restore_checkpoint(spec, &machine).await? {
                     Some(revived) => revived.vm_id,
                     None => driver.start(&machine).await.map_err(to_failure)?.vm_id,
@@ -101,7 +100,7 @@ impl Agent {
             return Ok(());
         }
         self.standbys.lock().insert(run, spec.name.clone());
-        let machine = self.machine(&without_missing_cdroms(spec).await, run, Exporting::Standby).await?;
+        let machine = self.machine(&self.with_startable_cdroms(spec).await, run, Exporting::Standby).await?;
         driver.start(&machine).await.map_err(to_failure)?;
         self.destroy_if_stopped(spec, run).await
     }

@@ -86,7 +86,13 @@ impl Guest<'_> {
         let drive = CDROMS.iter().filter(|it| self.now.has_drive(it)).position(|it| *it == parameter);
         let drive = drive.ok_or_else(|| Failure::failed(format!("it was started without a drive for {parameter}")))?;
         let image = text(&self.wanted.hvparams, parameter);
-        self.plug(Plug::Cdrom(drive, image.as_deref().map(Path::new))).await?;
+        match image.as_deref().and_then(model::image::referenced) {
+            Some(name) => {
+                let file = self.agent.library_cdrom(name).map_err(|why| self.agent.invalid(&why))?;
+                self.plug(Plug::PrivateCdrom(drive, &file)).await?;
+            }
+            None => self.plug(Plug::Cdrom(drive, image.as_deref().map(Path::new))).await?,
+        }
         self.now.ejected.retain(|it| it != parameter);
         self.now.ejected.extend(image.is_none().then(|| parameter.to_owned()));
         self.now.hvparams.insert(parameter.to_owned(), ParamValue::Text(image.unwrap_or_default()));

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use hypervisor::Offer;
+use model::image;
 use network::attachment::Attachment;
 use placement::{Inventory, Need, cpu_model};
 use protocol::Failure;
@@ -41,6 +42,9 @@ impl Agent {
                     Some(Err(crate::chain(error)))
                 }
                 (Need::Hypervisor(name), _) => Some(self.hypervisor(name).map(drop).map_err(|failure| failure.text)),
+                (Need::Cdrom { path, .. }, _) if path.starts_with(image::PREFIX) => {
+                    image::referenced(path).map(|name| self.library_cdrom(name).map(drop))
+                }
                 (Need::Bridge { name, vlans }, _) => check_bridge(name, *vlans).await,
                 (Need::Machine(_) | Need::CpuType(_), Some(Ok(offer))) => Some(check_offer(need, offer)),
                 (Need::Machine(_) | Need::CpuType(_), _) => None,
@@ -105,6 +109,8 @@ async fn missing_files(needs: Vec<Need>, limit: Duration) -> Option<Vec<Result<(
 /// Checks a need against the file system; other needs pass. Blocks.
 pub(super) fn check_file(need: &Need) -> Result<(), String> {
     match need {
+        // Finding its file takes the catalogue.
+        Need::Cdrom { path, .. } if path.starts_with(image::PREFIX) => Ok(()),
         Need::File { parameter, path, unprivileged } | Need::Cdrom { parameter, path, unprivileged } => {
             if !Path::new(path).is_file() {
                 Err(format!("{parameter} '{path}' is not a file there"))

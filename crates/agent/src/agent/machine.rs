@@ -23,7 +23,7 @@ use super::{Agent, nics, run_name};
 use crate::migration::Records;
 
 /// Number of disks and CDs that fit on a PC's IDE bus.
-const IDE_SLOTS: usize = 4;
+pub(super) const IDE_SLOTS: usize = 4;
 /// Number of disks that fit on the SATA controller.
 const SATA_PORTS: usize = 6;
 /// Number of disks that fit on the SCSI controller `lsi`.
@@ -82,6 +82,7 @@ impl Agent {
             OnReboot::Reboot => RebootBehavior::Reboot,
         };
         machine.cdroms = cdroms(spec);
+        self.resolve_cdroms(&mut machine).map_err(|why| self.invalid(&why))?;
         machine.vnc = vnc(hv, spec.network_port).map_err(|why| self.invalid(&why))?;
         machine.extra_args = hv.kvm_extra.clone().unwrap_or_default().split_whitespace().map(str::to_owned).collect();
         let user = user(spec, hv).map_err(|why| self.invalid(&why))?;

@@ -2,7 +2,8 @@
 
 mod arming;
 mod backups;
-mod copy;
+mod cdroms;
+pub(crate) mod copy;
 mod disks;
 mod exemption;
 mod exits;
@@ -75,6 +76,10 @@ pub struct Agent {
     pub(crate) protections: crate::remus::Protections,
     /// Checkpoints of other nodes' guests.
     pub(crate) backups: backups::Backups,
+    /// The files of the image library.
+    pub(crate) library: crate::library::Files,
+    /// The work on images for jobs.
+    pub(crate) image_tasks: crate::library::Tasks,
     /// Mirrored disks that are exposed as files.
     attached: tokio::sync::Mutex<Attached>,
     /// Runs that must not be started any more.
@@ -149,6 +154,8 @@ impl Agent {
         }
         Ok(Arc::new(Self {
             exemption: exemption::OwnExemption::new(&config.state_dir),
+            library: crate::library::Files::open(&config.state_dir),
+            image_tasks: Default::default(),
             config,
             address: MasterIpManager::default(),
             guard,
@@ -292,6 +299,9 @@ impl Agent {
             | Call::Verify(_)
             | Call::CaughtUp { .. }
             | Call::Probe { .. }
+            | Call::InspectImage { .. }
+            | Call::RunImageTask { .. }
+            | Call::Images
             | Call::RequestCertificate
             | Call::InstallCertificate { .. }
             | Call::Trust { .. }

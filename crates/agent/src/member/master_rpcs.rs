@@ -5,7 +5,7 @@ use std::time::Duration;
 use ha_controller::runs_of;
 use model::{RunId, State};
 use protocol::Failure;
-use protocol::agent::{Call, Reply};
+use protocol::agent::{Call, ImageTask, Reply};
 use rpc::Envelope;
 
 use super::{Member, now};
@@ -46,8 +46,12 @@ impl Member {
                     Ok(())
                 },
                 Verify(request) => {
-                    Ok([self.agent.verify(&request).await?, self.certificates.problems(now())].concat())
+                    let images = self.missing_images().await?;
+                    Ok([self.agent.verify(&request).await?, self.certificates.problems(now()), images].concat())
                 },
+                InspectImage { owner, source } => self.poll_image_task(owner, ImageTask::Open(source)).await,
+                RunImageTask { owner, task } => self.poll_image_task(owner, *task).await,
+                Images => self.held_images().await,
                 Probe { node } => self.probe(node).await,
                 RequestCertificate => self.certificates.request(&self.name()),
                 InstallCertificate { certificate } => self.certificates.install_signed(&certificate),

@@ -1,7 +1,7 @@
 //! Transfers a migrating guest's memory (protocol, H3): from QEMU over a Unix socket to this daemon, over TLS to the
 //! target's daemon, and over a Unix socket to its QEMU, with a return path.
 
-mod pacing;
+pub(crate) mod pacing;
 mod record;
 mod sending;
 #[cfg(test)]

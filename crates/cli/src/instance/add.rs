@@ -6,18 +6,20 @@ use std::time::Duration;
 use clap::Args;
 use model::params::{BACKEND, hypervisor};
 use model::{DiskTemplate, Params};
-use protocol::op::{CloudInitRequest, CreateMode, DiskRequest, InstanceCreate};
+use protocol::op::{CloudInitRequest, CreateMode, InstanceCreate};
 use protocol::{Failure, Opcode};
 
 use super::address;
 use super::cloud_init::{self, CloudInitArgs};
 use crate::error::{Error, invalid_input};
 use crate::options::{JobOptions, disk_template, size, template};
-use crate::parameters::{self, Named, Settings};
+use crate::parameters::{self, Named, Setting, Settings};
 use crate::session::Session;
-use crate::{devices, follow, usage};
+use crate::{devices, follow, image, usage};
 
 pub(super) const EXAMPLES: &str = "EXAMPLES
+  cardume instance add -t drbd --image debian12.qcow2 -s 20g -B memory=2g --ssh-key ~/.ssh/id_ed25519.pub web1
+  cardume instance add -t drbd --cdrom netinst.iso -s 20g -B memory=2g -H kvm:vnc_bind_address=127.0.0.1 db1
   gnt-instance add -t drbd -s 4g -B memory=128 -o busybox+default -n node01:node02 vm2
   gnt-instance add -t file -s 4g -B memory=128 -o busybox+default -n node01 vm3
   gnt-instance add -t file --disk 0:size=10g --disk 1:size=512m,mode=ro --net 0:ip=10.0.0.10,mac=auto \\
@@ -33,12 +35,23 @@ pub(crate) struct AddArgs {
     #[arg(short = 't', long, value_name = "TEMPLATE", value_parser = template())]
     disk_template: Option<String>,
     /// A disk, by index; may be repeated. Parameters: size (512m, 4g, 1.5t; a plain number is MiB), mode (rw or ro),
-    /// name. Example: --disk 0:size=4g
+    /// name, image and checksum (as --image and --checksum). Example: --disk 0:size=4g
     #[arg(long, value_name = "INDEX:PARAMETERS", value_parser = parameters::named)]
     disk: Vec<Named>,
     /// Size of a single disk; short for --disk 0:size=SIZE. Example: -s 4g
     #[arg(short = 's', long, value_name = "SIZE", value_parser = size, conflicts_with = "disk")]
     os_size: Option<u64>,
+    /// Fill the first disk from an image instead of installing an OS: a file on this node, a URL, or an image of the
+    /// library. The disk has the image's size by default
+    #[arg(long, value_name = "FILE|URL|NAME")]
+    image: Option<String>,
+    /// Checksum of the --image as it is, as sha256:HEX or sha512:HEX; required for a URL
+    #[arg(long, value_name = "CHECKSUM", requires = "image")]
+    checksum: Option<String>,
+    /// Insert an ISO image, which is booted while the disk is not bootable: an image of the library, or a file on this
+    /// node, which is added to the library first
+    #[arg(long, value_name = "NAME|FILE")]
+    cdrom: Option<String>,
     /// A NIC, by index; may be repeated (default: one NIC with the cluster's settings). Parameters: mac (auto or a MAC
     /// address), ip, mode, link (a bridge), vlan, name. Example: --net 0:ip=10.0.0.10,mac=auto
     #[arg(long, value_name = "INDEX:PARAMETERS", value_parser = parameters::named)]
@@ -81,12 +94,24 @@ impl AddArgs {
     pub(super) async fn run(mut self: Box<Self>, session: &mut Session) -> Result<u8, Error> {
         let job = std::mem::take(&mut self.job);
         let wait = Duration::from_secs(self.wait.into());
+        let cdrom = self.cdrom.take();
         let mut op = self.create(false)?;
+        image::locate(session, op.disks.iter_mut().filter_map(|disk| disk.image.as_mut())).await?;
+        let mut ops = Vec::new();
+        if let Some(text) = cdrom {
+            let (name, add) = image::cdrom(session, &text).await?;
+            // A dry run adds no image that the instance could name.
+            op.no_install |= job.dry_run && add.is_some() && op.os_type.is_none();
+            op.name_check &= !job.dry_run || add.is_none();
+            op.cdrom = (!job.dry_run || add.is_none()).then_some(name);
+            ops.extend(add);
+        }
         let has_image = op.disks.iter().any(|disk| disk.image.is_some());
         let cloud_init = op.cloud_init.take().or_else(|| has_image.then(CloudInitRequest::default));
         op.cloud_init = cloud_init.filter(|request| *request != CloudInitRequest::disabled());
         cloud_init::warn_of_unknown_format(session, op.cloud_init.as_ref());
-        let result = follow::one(session, Opcode::InstanceCreate(Box::new(op.clone())), &job).await?;
+        ops.push(Opcode::InstanceCreate(Box::new(op.clone())));
+        let result = follow::together(session, ops, &job).await?;
         if result.is_some() && !job.dry_run && has_image && op.start && !op.no_install {
             address::report(session, &op.instance_name, op.cloud_init.as_ref(), wait).await?;
         }
@@ -100,6 +125,9 @@ impl AddArgs {
         src_node: Option<String>,
         src_path: Option<String>,
     ) -> Result<u8, Error> {
+        if self.image.is_some() || self.cdrom.is_some() {
+            return Err(Error::message("An import takes its disks from the export, and no --image or --cdrom"));
+        }
         if self.no_nics {
             return Err(Error::message(
                 "An import keeps the NICs of the export; remove them afterwards with 'gnt-instance modify --net \
@@ -121,10 +149,9 @@ impl AddArgs {
     fn create(self, imported: bool) -> Result<InstanceCreate, Error> {
         let [instance_name] = usage::exactly("add", self.args)?;
         let disk_template = disk_template(self.disk_template.as_deref())?;
-        let disks = match self.os_size {
-            Some(size) => vec![DiskRequest { size, ..DiskRequest::default() }],
-            None => devices::disks(&self.disk)?,
-        };
+        let size = self.os_size.map(|mib| mib.to_string());
+        let shorthands = [("size", size), ("image", self.image), ("checksum", self.checksum)];
+        let disks = devices::disks(&with_first_disk(self.disk, shorthands)?)?;
         match disk_template {
             Some(DiskTemplate::Diskless) if !disks.is_empty() => {
                 return Err(invalid_input("Diskless instance, but disk information passed").into());
@@ -161,6 +188,21 @@ impl AddArgs {
     }
 }
 
+/// Adds the parameters that have options of their own to those of disk 0.
+fn with_first_disk(mut disks: Vec<Named>, shorthands: [(&str, Option<String>); 3]) -> Result<Vec<Named>, Failure> {
+    for (key, value) in shorthands {
+        let Some(value) = value else { continue };
+        let index = disks.iter().position(|disk| disk.name == "0").unwrap_or_else(|| {
+            disks.push(Named { name: "0".into(), settings: Settings::default() });
+            disks.len() - 1
+        });
+        if disks[index].settings.0.insert(key.into(), Setting::Value(value)).is_some() {
+            return Err(invalid_input(format!("The {key} of disk 0 is given twice")));
+        }
+    }
+    Ok(disks)
+}
+
 /// Reads `node` or `node:node`.
 pub(super) fn nodes(text: Option<&str>) -> Result<(Option<String>, Option<String>), Failure> {
     let Some(text) = text else { return Ok((None, None)) };
@@ -179,6 +221,7 @@ mod tests {
     use super::*;
     use clap::Parser;
     use model::ParamValue;
+    use protocol::op::{DiskRequest, ImageSource};
 
     #[derive(Parser)]
     struct Line {
@@ -220,6 +263,19 @@ mod tests {
         assert!(!vm.start && vm.no_install && !vm.ip_check && !vm.name_check);
         assert_eq!(vm.tags, ["prod", "web"].map(str::to_owned).into());
         assert!(create("-t diskless --no-nics vm1").unwrap().nics.is_empty());
+    }
+
+    #[test]
+    fn an_image_is_for_the_first_disk_and_needs_no_size() {
+        let library = |name: &str| Some(ImageSource::Library { name: name.into() });
+        let disks =
+            |line: &str| create(line).unwrap().disks.into_iter().map(|it| (it.size, it.image)).collect::<Vec<_>>();
+        assert_eq!(disks("-t file --image debian vm"), [(0, library("debian"))]);
+        assert_eq!(disks("--image debian -s 2g vm"), [(2048, library("debian"))]);
+        assert_eq!(disks("--image a --disk 1:image=b,size=1g vm"), [(0, library("a")), (1024, library("b"))]);
+        let url = ImageSource::Url { url: "https://example.com/a".into(), checksum: "sha256:00".into() };
+        assert_eq!(disks("--disk 0:image=https://example.com/a,checksum=sha256:00 vm"), [(0, Some(url))]);
+        assert!(create("--image a --disk 0:image=b vm").unwrap_err().to_string().contains("given twice"));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 mod add;
 mod address;
+mod cdrom;
 mod cloud_init;
 mod disks;
 mod freeze;
@@ -79,6 +80,9 @@ pub(crate) enum Command {
         gnt-instance modify -t drbd -n node02 vm1"
     )]
     Modify(Box<modify::ModifyArgs>),
+    /// Insert or eject a CD
+    #[command(subcommand, after_help = cdrom::EXAMPLES)]
+    Cdrom(cdrom::Command),
     /// Live-migrate an instance to its secondary node
     #[command(
         after_help = "The guest keeps running while its memory is transferred, and is paused only for the switchover. With the \
@@ -232,6 +236,7 @@ impl Command {
                 console::run(session, &name, args.exit_after_idle).await
             }
             Command::Modify(args) => args.run(session).await,
+            Command::Cdrom(command) => command.run(session).await,
             Command::Migrate(args) => args.run(session).await,
             Command::Failover(args) => args.run(session).await,
             Command::ReplaceDisks(args) => args.run(session).await,

@@ -44,6 +44,12 @@ pub(crate) struct ReinstallArgs {
     /// Parameters for the OS scripts. Example: -O filesystem=ext4
     #[arg(short = 'O', long, value_name = "PARAMETERS", value_parser = parameters::settings)]
     os_parameters: Vec<Settings>,
+    /// Overwrite the first disk with an image instead: a file on this node, a URL, or an image of the library
+    #[arg(long, value_name = "FILE|URL|NAME", conflicts_with = "os_type")]
+    image: Option<String>,
+    /// Checksum of the --image as it is, as sha256:HEX or sha512:HEX; required for a URL
+    #[arg(long, value_name = "CHECKSUM", requires = "image")]
+    checksum: Option<String>,
     #[command(flatten)]
     hidden: parameters::HiddenParameters,
     #[command(flatten)]
@@ -58,8 +64,12 @@ impl ReinstallArgs {
         confirm::confirm(session, self.force, question, "--force")?;
         let osparams = parameters::all(None, &self.os_parameters)?;
         let (private, secret) = self.hidden.values()?;
+        let mut image =
+            self.image.as_deref().map(|text| crate::image::source(text, self.checksum.clone())).transpose()?;
+        crate::image::locate(session, image.as_mut()).await?;
         let op = |instance_name| {
             Opcode::InstanceReinstall(InstanceReinstall {
+                image: image.clone(),
                 osparams: osparams.clone(),
                 osparams_private: private.clone(),
                 osparams_secret: secret.clone(),

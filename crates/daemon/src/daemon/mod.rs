@@ -204,6 +204,7 @@ impl Daemon {
             .spawn_in(&mut duties, self.essential("updating the guard", agent::run_guard_updates(member.clone())));
         STATE_POOL.spawn_in(&mut duties, self.essential("sending checkpoints", agent::remus::protect(member.clone())));
         STATE_POOL.spawn_in(&mut duties, self.essential("resuming guests", agent::run_upkeep(member.clone())));
+        duties.spawn(self.essential("fetching images", agent::library::run_library_sync(member.clone())));
         duties.spawn(self.essential("archiving jobs", master::archive::write_finished_jobs(control.clone())));
         STATE_POOL.spawn_in(&mut duties, crate::ssconf::run_writer(member.clone()));
         duties.spawn(self.essential("leading", master::watch_leadership(control.clone())));

@@ -37,6 +37,8 @@ pub(super) struct LaunchContext {
     pub serial: Option<(RawFd, RawFd)>,
     /// The storage of each disk, in the order of the machine's disks.
     pub disks: Vec<Backing>,
+    /// The opened image of each CD drive, if QEMU can't open that itself.
+    pub cdroms: Vec<Option<RawFd>>,
     /// The tap queues of each NIC, in the order of the machine's NICs.
     pub taps: Vec<Vec<RawFd>>,
     /// The vhost-net descriptors for those queues; missing or empty for a NIC without them.
@@ -100,7 +102,7 @@ pub(super) fn arguments(spec: &MachineSpec, start_mode: StartMode, context: &Lau
     }
     boot(&mut line, &spec.boot);
     disks::add(&mut line, spec, context);
-    cdroms::add(&mut line, spec);
+    cdroms::add(&mut line, spec, context);
     seed::add(&mut line, spec, context);
     nics::add(&mut line, spec, context);
     if let Some(socket) = context.guest_agent {

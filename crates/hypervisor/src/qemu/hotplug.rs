@@ -62,6 +62,11 @@ impl Run {
                 return self.limit_new_disks(options.disk_limits).await;
             }
             Plug::Cdrom(drive, image) => return self.change_cdrom(&format!("cdrom{drive}"), image).await,
+            Plug::PrivateCdrom(drive, image) => {
+                let drive = format!("cdrom{drive}");
+                let set = self.qmp().add_fd(&drive, super::launch::open_cdrom(image)?, HOTPLUG_TIMEOUT).await?;
+                return self.change_cdrom(&drive, Some(Path::new(&format!("/dev/fdset/{set}")))).await;
+            }
             Plug::Cpu(index) => {
                 let mut slots = self.list("query-hotpluggable-cpus").await?;
                 slots.sort_by_key(|place| ["socket-id", "core-id", "thread-id"].map(|id| place["props"][id].as_u64()));
@@ -104,6 +109,13 @@ impl Run {
         // The image from the command line stays open until its block node is deleted.
         if self.list("query-named-block-nodes").await?.iter().any(|node| node["node-name"] == drive) {
             self.device_command("blockdev-del", json!({"node-name": drive})).await?;
+        }
+        // Close the descriptors of the drive's earlier images.
+        for set in self.list("query-fdsets").await? {
+            let is_current = image.is_some_and(|it| it == Path::new(&format!("/dev/fdset/{}", set["fdset-id"])));
+            if set["fds"][0]["opaque"] == drive && !is_current {
+                self.device_command("remove-fd", json!({"fdset-id": set["fdset-id"]})).await?;
+            }
         }
         Ok(())
     }

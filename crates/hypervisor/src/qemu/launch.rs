@@ -74,6 +74,11 @@ pub(super) fn launch(
             Some((file, false)) => Backing::File(hold(file.into())),
         });
     }
+    let mut cdroms = Vec::new();
+    for image in &spec.cdroms {
+        let private = image.as_ref().filter(|image| spec.private_cdroms.contains(image));
+        cdroms.push(private.map(|image| open_cdrom(image)).transpose()?.map(&mut hold));
+    }
     let password = spec.vnc.as_ref().and_then(|vnc| vnc.password.as_deref()).map(str::as_bytes).map(in_memory);
     let password = password.transpose().map_err(Error::io("pass the VNC password"))?.map(&mut hold);
     let seed = spec.seed.as_ref().map(|seed| in_memory(&seed.0));
@@ -94,6 +99,7 @@ pub(super) fn launch(
         qmp2,
         serial,
         disks,
+        cdroms,
         taps,
         vhosts,
         password,
@@ -159,6 +165,11 @@ pub(super) fn tap<'a>(instance: &str, nic: &'a NicSpec) -> Result<&'a [OwnedFd]>
             Err(Error::BadSpec { instance: instance.into(), problem })
         }
     }
+}
+
+/// Opens a CD image that QEMU's user can't.
+pub(super) fn open_cdrom(image: &std::path::Path) -> Result<OwnedFd> {
+    Ok(File::open(image).map_err(Error::io(format!("open the CD image {}", image.display())))?.into())
 }
 
 /// Opens a disk's file, and returns it with whether it is a block device. `None` for an NBD disk.

@@ -5,6 +5,7 @@ mod cluster;
 mod common;
 mod disk;
 mod group;
+mod image;
 mod instance;
 mod network;
 mod node;
@@ -14,6 +15,7 @@ pub use self::common::mirrors::nodes_of;
 pub use self::common::private::check_submitted;
 pub use self::common::spec::spec;
 pub use self::disk::replicas::expand_opcode;
+pub use self::image::conceal_urls;
 pub use self::instance::create::planned;
 pub use self::instance::migrate::unsettled;
 pub use self::instance::{cdroms, current_run, stop_call};
@@ -28,6 +30,7 @@ use crate::locks::{Lock, LockSet, Mode};
 /// Returns the locks that an opcode needs in the given state.
 pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
     let mut wants = LockSet::from([(Lock::Cluster, Mode::Shared)]);
+    wants.extend(image::locks(opcode));
     let node = |name: &str| state.node_by_name(name).map(|(id, _)| Lock::Node(id));
     let instance = |name: &str| Lock::Instance(name.to_owned());
     // Lock all nodes of an instance, so that none is removed from the cluster meanwhile.
@@ -114,6 +117,9 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         | Opcode::NetworkConnect(op::NetworkConnect { network_name, .. })
         | Opcode::NetworkDisconnect(op::NetworkDisconnect { network_name, .. }) => {
             wants.insert(Lock::Network(network_name.clone()), Mode::Exclusive);
+        }
+        Opcode::ImageAdd(op::ImageAdd { image_name, .. }) | Opcode::ImageRemove(op::ImageRemove { image_name }) => {
+            wants.insert(Lock::Image(image_name.clone()), Mode::Exclusive);
         }
         Opcode::NetworkRename(op) => {
             wants.extend([&op.network_name, &op.new_name].map(|name| (Lock::Network(name.clone()), Mode::Exclusive)));
@@ -256,6 +262,8 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::NetworkConnect(op) => network::connect(ctx, op).await,
         Opcode::NetworkDisconnect(op) => network::disconnect(ctx, op).await,
         Opcode::BackupExport(op) => Box::pin(backup::export(ctx, op)).await,
+        Opcode::ImageAdd(op) => image::add(ctx, op).await,
+        Opcode::ImageRemove(op) => image::remove(ctx, op).await,
         Opcode::BackupRemove(op) => backup::remove(ctx, op).await,
         Opcode::InstanceMultiAlloc(op) => node::evacuate::create_all(ctx, op.instances).await,
         Opcode::InstanceRename(op) => instance::rename::rename(ctx, op).await,

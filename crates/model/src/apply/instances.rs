@@ -37,6 +37,7 @@ impl State {
             reject!(Invalid, "No disk information specified");
         }
         self.check_new_mirrors(new, &[])?;
+        self.check_cdroms(&new.hvparams, &Params::new())?;
         if new.owner.is_some() || new.run.is_some() || new.migration.is_some() {
             reject!(Invalid, "a new instance ('{}') can't be running already", new.name);
         }
@@ -144,6 +145,7 @@ impl State {
         }
         self.assign_vnc_port(&mut next);
         overlay(&mut next.hvparams, &change.hvparams);
+        self.check_cdroms(&next.hvparams, &instance.hvparams)?;
         overlay(&mut next.beparams, &change.beparams);
         overlay(&mut next.osparams, &change.osparams);
         if let Some(nics) = &change.nics {

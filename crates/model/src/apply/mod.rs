@@ -103,6 +103,9 @@ impl State {
             Command::ModifyNetwork { network, change } => self.modify_network(*network, change, at),
             Command::RemoveNetwork { network } => self.remove_network(*network),
 
+            Command::AddImage { name, image } => self.add_image(name, image, at),
+            Command::RemoveImage { name } => self.remove_image(name),
+
             Command::AddInstance(instance) => self.add_instance(instance, at),
             Command::ModifyInstance { instance, change } => self.modify_instance(*instance, change, at),
             Command::SetPrivateOsParams { scope, changes } => self.set_private_os_params(scope, changes),

@@ -472,6 +472,25 @@ node_rpcs! {
         /// The guest's run.
         run: RunId,
     },
+    /// Like [`Call::RunImageTask`] with [`super::ImageTask::Open`], for a file on this node. It uses only temporary space.
+    ["inspect_image", FIFTH, ReadOnly -> Image(super::ImageProgress)]
+    InspectImage {
+        /// The opcode that needs the image.
+        owner: super::TaskOwner,
+        /// The file.
+        source: crate::op::ImageSource,
+    },
+    /// Starts work on an image, unless that was done. Returns its result, or after a second its progress.
+    ["run_image_task", FIFTH, Mutating -> Image(super::ImageProgress)]
+    RunImageTask {
+        /// The opcode that the work is for.
+        owner: super::TaskOwner,
+        /// The work.
+        task: Box<super::ImageTask>,
+    },
+    /// Lists the images of the library of which this node has a copy.
+    ["images", FIFTH, ReadOnly -> Names(Vec<String>)]
+    Images,
     /// Runs a fence agent against the node that it controls.
     ["fence", FIRST, Mutating -> Powered(bool)]
     Fence {

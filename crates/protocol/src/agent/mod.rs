@@ -2,6 +2,7 @@
 
 mod arguments;
 pub mod calls;
+mod image;
 mod level;
 mod reply;
 mod spec;
@@ -13,6 +14,7 @@ use model::{DiskTemplate, JobId, State};
 
 pub use self::arguments::*;
 pub use self::calls::Call;
+pub use self::image::{ImageProgress, ImageTask, TaskOwner};
 pub use self::reply::*;
 pub use self::spec::{
     Device, DiskRef, Hardware, InstanceSpec, NetworkDefaults, NicRef, PluggedDisk, RATE_LIMITS, SeedSpec, Slot, Survey,

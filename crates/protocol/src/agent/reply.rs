@@ -290,7 +290,9 @@ pub enum Reply {
     Removed(bool),
     /// See [`Call::Thaw`].
     Thawed(bool),
-    /// See [`Call::Exports`].
+    /// See [`Call::RunImageTask`].
+    Image(super::ImageProgress),
+    /// See [`Call::Exports`] and [`Call::Images`].
     Names(Vec<String>),
     /// See [`Call::Verify`].
     Problems(Vec<Problem>),

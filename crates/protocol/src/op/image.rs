@@ -1,7 +1,11 @@
 //! Disk images and the cluster's image library.
 
+use std::fmt;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use super::{InstanceCreate, Opcode};
 
 /// Where an image comes from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -35,4 +39,90 @@ pub enum ImageSource {
         /// Expected checksum of the download, as `sha256:HEX` or `sha512:HEX`.
         checksum: String,
     },
+}
+
+/// Removes the parts of a URL that may hold credentials: the user and password, the query and the fragment.
+pub fn without_credentials(url: &str) -> String {
+    let (scheme, rest) = url.split_once("://").unwrap_or_default();
+    let (address, more) = rest.split_at(rest.find(['?', '#']).unwrap_or(rest.len()));
+    // A password may contain any character that should have been escaped.
+    let address = if more.contains('@') { "" } else { address.rsplit('@').next().unwrap_or_default() };
+    format!("{scheme}://{address}")
+}
+
+/// Its name in messages, without credentials.
+impl fmt::Display for ImageSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Library { name } => write!(f, "'{name}'"),
+            Self::File { node, path, member: None, .. } => write!(f, "{node}:{path}"),
+            Self::File { node, path, member: Some(member), .. } => write!(f, "'{member}' in {node}:{path}"),
+            Self::Url { url, .. } => f.write_str(&without_credentials(url)),
+        }
+    }
+}
+
+/// Parameters of `OP_IMAGE_ADD`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ImageAdd {
+    /// Name of the image in the library.
+    pub image_name: String,
+    /// The file or URL.
+    pub source: ImageSource,
+    /// Accept only an ISO image, and succeed if the library has the same one under this name already.
+    #[serde(default)]
+    pub cdrom: bool,
+}
+
+/// Parameters of `OP_IMAGE_REMOVE`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ImageRemove {
+    /// Name of the image in the library.
+    pub image_name: String,
+}
+
+impl InstanceCreate {
+    /// Returns the images for its disks, with the disks' indexes.
+    pub fn images(&self) -> Vec<(usize, &ImageSource)> {
+        self.disks.iter().enumerate().filter_map(|(index, disk)| Some((index, disk.image.as_ref()?))).collect()
+    }
+}
+
+impl Opcode {
+    /// Returns the instances that the opcode creates.
+    pub fn creations(&self) -> &[InstanceCreate] {
+        match self {
+            Opcode::InstanceCreate(op) => std::slice::from_ref(&**op),
+            Opcode::InstanceMultiAlloc(op) => &op.instances,
+            _ => &[],
+        }
+    }
+
+    /// Returns the images that the opcode reads.
+    pub fn images(&self) -> Vec<&ImageSource> {
+        match self {
+            Opcode::ImageAdd(op) => vec![&op.source],
+            Opcode::InstanceReinstall(op) => op.image.iter().collect(),
+            _ => self.creations().iter().flat_map(InstanceCreate::images).map(|(_, image)| image).collect(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_are_removed_from_a_url() {
+        for (url, shown) in [
+            ("https://example.com/a.img", "https://example.com/a.img"),
+            ("https://user:secret@example.com:8443/a.img", "https://example.com:8443/a.img"),
+            ("http://example.com/a.img?signature=secret#secret", "http://example.com/a.img"),
+            ("http://user:se/cr@et@example.com/a", "http://example.com/a"),
+            ("http://user:sec?ret@example.com/a", "http://"),
+            ("user:secret@example.com", "://"),
+        ] {
+            assert_eq!(without_credentials(url), shown);
+        }
+    }
 }

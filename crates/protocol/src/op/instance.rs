@@ -74,6 +74,10 @@ pub struct InstanceCreate {
     #[serde(default)]
     #[arg(skip)]
     pub disks: Vec<DiskRequest>,
+    /// ISO image of the library to put into the first CD drive. No OS is needed with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(skip)]
+    pub cdrom: Option<String>,
     /// NICs to create.
     #[serde(default)]
     #[arg(skip)]
@@ -448,6 +452,10 @@ pub struct InstanceReinstall {
     /// Install this operating system and variant instead, as in busybox+default.
     #[arg(short, long, value_name = "OS")]
     pub os_type: Option<String>,
+    /// Write this image to the first disk instead of running OS scripts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(skip)]
+    pub image: Option<ImageSource>,
     /// Parameters for the OS scripts; they are saved for later installations.
     #[serde(default)]
     #[arg(skip)]

@@ -174,6 +174,10 @@ opcodes! {
     "OP_NETWORK_CONNECT" NetworkConnect(NetworkConnect), on network_name => "network-connect";
     /// Disconnects an IP network from a node group.
     "OP_NETWORK_DISCONNECT" NetworkDisconnect(NetworkDisconnect), on network_name => "network-disconnect";
+    /// Adds a disk image or an ISO image to the library, and copies it to all nodes (not an opcode of Ganeti).
+    [since 5] "OP_IMAGE_ADD" ImageAdd(ImageAdd), on image_name;
+    /// Removes an image from the library (not an opcode of Ganeti).
+    [since 5] "OP_IMAGE_REMOVE" ImageRemove(ImageRemove), on image_name;
     /// Exports an instance's disks and configuration to a directory on a node.
     "OP_BACKUP_EXPORT" BackupExport(BackupExport), on instance_name => "instance-export";
     /// Checks that the instance exists; an export within the cluster needs no other preparation.

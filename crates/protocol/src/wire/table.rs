@@ -28,11 +28,13 @@ pub enum Resource {
     Export,
     /// The cluster itself: one row.
     Cluster,
+    /// Images of the library.
+    Image,
 }
 
 impl Resource {
     /// Every kind.
-    pub const ALL: [Resource; 10] = [
+    pub const ALL: [Resource; 11] = [
         Resource::Instance,
         Resource::Node,
         Resource::Job,
@@ -43,6 +45,7 @@ impl Resource {
         Resource::Filter,
         Resource::Export,
         Resource::Cluster,
+        Resource::Image,
     ];
 }
 

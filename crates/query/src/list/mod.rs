@@ -6,6 +6,7 @@
 
 pub(crate) mod cluster;
 pub(crate) mod group;
+pub(crate) mod image;
 pub(crate) mod instance;
 pub(crate) mod job;
 pub(crate) mod lock;
@@ -51,6 +52,8 @@ pub struct Live {
     pub oses: BTreeMap<NodeId, Asked<Vec<OsInfo>>>,
     /// The names of the instances exported on each node.
     pub exports: BTreeMap<NodeId, Vec<String>>,
+    /// The names of the images of which each node has a copy.
+    pub images: BTreeMap<NodeId, Vec<String>>,
     /// The locks that jobs hold or wait for, by name. Only the master knows them.
     pub locks: Vec<(String, LockRow)>,
 }
@@ -80,6 +83,8 @@ pub struct Needs {
     pub oses: bool,
     /// Exports.
     pub exports: bool,
+    /// Copies of images.
+    pub images: bool,
 }
 
 /// Returns the live data that a query needs; none if the state suffices.
@@ -93,6 +98,7 @@ pub fn needs(query: &Query) -> Needs {
         }
         // Only the nodes know which OS definitions exist.
         Resource::Os => Needs { oses: true, ..Needs::default() },
+        Resource::Image => Needs { images: fields::any_live(image::FIELDS, names), ..Needs::default() },
         Resource::Export => Needs { exports: true, ..Needs::default() },
     }
 }
@@ -111,7 +117,7 @@ pub fn nodes_to_ask(state: &State, query: &Query) -> BTreeSet<NodeId> {
         Resource::Node => select("Node", names, node::all(state))
             .map(|chosen| chosen.into_iter().map(|(id, _)| id).collect())
             .unwrap_or_default(),
-        Resource::Os | Resource::Export => state.nodes.keys().copied().collect(),
+        Resource::Os | Resource::Export | Resource::Image => state.nodes.keys().copied().collect(),
         // These need no live data and have returned above.
         _ => BTreeSet::new(),
     };
@@ -147,6 +153,9 @@ pub fn table(state: &State, live: &Live, query: &Query) -> Result<Table, Failure
         Resource::Export => rows(query, select("Export", names, lock::exports(state, live))?, lock::export_cell),
         Resource::Cluster => {
             rows(query, select("Cluster", names, cluster::all(state))?, |it, field| cluster::cell(state, it, field))
+        }
+        Resource::Image => {
+            rows(query, select("Image", names, image::all(state))?, |it, field| image::cell(state, live, it, field))
         }
         Resource::Os => rows(query, select("OS", names, os::all(state, live, query))?, os::cell),
     }?;

@@ -180,6 +180,10 @@ pub fn cluster() -> State {
         reason_trail: Vec::new(),
     };
     run(&mut state, Command::SetFilter { id: Uuid::from_u128(0xf), filter: Box::new(filter) });
+    let format = model::image::ImageFormat::Iso;
+    let image =
+        model::image::Image { sha256: "5e".repeat(32), file_size: 1 << 20, size: 1 << 20, format, ctime: CREATED_AT };
+    run(&mut state, Command::AddImage { name: "installer".into(), image });
     let id = state.instance_by_name("vm10").unwrap().id;
     state.instances.get_mut(&id).unwrap().provision = Provision::Creating(JobId(12));
     state
@@ -231,6 +235,7 @@ pub fn live(state: &State) -> Live {
     Live {
         facts: [1, 2].map(|node| (NodeId(node), facts(node))).into(),
         exports: [(NodeId(1), vec!["vm7".to_owned()])].into(),
+        images: [(NodeId(1), vec!["installer".to_owned()])].into(),
         locks: vec![("cluster/BGL".into(), protocol::locks::LockRow::default())],
         oses: [1, 2].map(|node| (NodeId(node), Asked::Answer(vec![busybox.clone()]))).into(),
     }

@@ -3,6 +3,7 @@
 
 mod cluster;
 mod groups;
+mod images;
 mod instances;
 mod nodes;
 
@@ -258,7 +259,7 @@ impl Endpoint {
 
 /// Returns all endpoints, grouped by subject.
 pub fn all() -> impl Iterator<Item = &'static Endpoint> {
-    [cluster::ALL, nodes::ALL, instances::ALL, groups::ALL].into_iter().flatten()
+    [cluster::ALL, nodes::ALL, instances::ALL, groups::ALL, images::ALL].into_iter().flatten()
 }
 
 #[cfg(test)]
@@ -266,14 +267,14 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// The table has as many paths and methods as Ganeti, plus the OpenAPI document.
+    /// The table has as many paths and methods as Ganeti, plus the OpenAPI document and the image library.
     #[test]
     fn it_has_as_many_endpoints_as_ganeti() {
-        let ours = "/2/openapi.json";
-        let methods: BTreeSet<_> = all().filter(|it| it.path != ours).map(|it| (it.path, it.method)).collect();
+        let is_ours = |path: &str| path == "/2/openapi.json" || path.starts_with("/2/images");
+        let methods: BTreeSet<_> = all().filter(|it| !is_ours(it.path)).map(|it| (it.path, it.method)).collect();
         let paths: BTreeSet<_> = methods.iter().map(|(path, _)| path).collect();
         assert_eq!((paths.len(), methods.len()), (61, 83));
-        assert_eq!(all().count(), 84, "duplicate endpoint");
+        assert_eq!(all().count(), 88, "duplicate endpoint");
     }
 
     #[test]

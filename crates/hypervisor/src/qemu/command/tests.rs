@@ -12,6 +12,7 @@ fn test_context() -> LaunchContext {
         qmp2: 11,
         serial: Some((12, 13)),
         disks: vec![],
+        cdroms: vec![],
         taps: vec![],
         vhosts: vec![],
         password: None,

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use futures::future::try_join_all;
-use model::{Command, NodeId, ParamValue, Params, State};
+use model::{Command, NodeId, ParamValue, Params, State, image};
 use protocol::agent::calls;
-use protocol::op::{ClusterSetAllowedPaths, ClusterSetParams, InstanceCreate};
+use protocol::op::{ClusterSetAllowedPaths, ClusterSetParams, ImageSource, InstanceCreate};
 use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::Value;
 
@@ -102,6 +102,9 @@ pub async fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Halt> {
     if !is_restricted(ctx) || op.is_some_and(|op| op.steps.values().any(|step| step.done.is_some())) {
         return Ok(());
     }
+    for source in opcode.images() {
+        check_image(ctx, &state, source).await?;
+    }
     let of_instance = |name: &str| {
         state.instance_by_name(name).map(|instance| state.hvparams_of(instance, &instance.hvparams)).unwrap_or_default()
     };
@@ -147,12 +150,31 @@ pub async fn check_creation(ctx: &Context, op: &InstanceCreate, hypervisor: &str
     check_given(ctx, &state, given).await
 }
 
+/// Rejects an image in a file outside the allowed directories, or on a server that is not listed. A node can reach
+/// networks that the user can't.
+async fn check_image(ctx: &Context, state: &State, source: &ImageSource) -> Result<(), Halt> {
+    match source {
+        ImageSource::Library { .. } => Ok(()),
+        ImageSource::File { path, .. } if !state.allowed_paths.contains(path) => Err(outside("image", path, "").into()),
+        ImageSource::File { node, path, .. } => {
+            check_links(ctx, state, crate::ops::find_node(state, node)?, &[("image".into(), path.clone())]).await
+        }
+        ImageSource::Url { url, .. } if state.allowed_paths.contains_url(url) => Ok(()),
+        ImageSource::Url { .. } => Err(wrong_input(format!(
+            "The image {source} is not on a server that the remote API may name. Nothing was changed; root can list one \
+             with 'cardume allowed-path add https://HOST'"
+        ))
+        .into()),
+    }
+}
+
 async fn check_given(ctx: &Context, state: &State, Given(mut given): Given) -> Result<(), Halt> {
     if let Some((name, _)) = given.iter().find(|(name, _)| ARGUMENTS.contains(&name.as_str())) {
         let text =
             format!("Parameter '{name}' can name any file of a node, so only root may set it. Nothing was changed");
         return Err(Failure::refused(ErrorCode::WrongInput, text).into());
     }
+    given.retain(|(name, value)| !(image::CDROMS.contains(&name.as_str()) && value.starts_with(image::PREFIX)));
     // QEMU takes a keymap by its name or its path.
     given.retain(|(name, value)| {
         PATHS.contains(&name.as_str()) || name == model::hv_key!(keymap) && value.contains('/')

@@ -19,7 +19,7 @@ const ABORT_STEP: &str = "script-given-up";
 /// Runs a script, with mirrored disks attached to the host meanwhile. After a failure they may still be attached.
 pub async fn run(ctx: &Context, instance: &Instance, script: OsScript) -> Result<(), Halt> {
     let own_run = match instance.disk_template {
-        DiskTemplate::Drbd => Some(attachment::own(ctx, "host-own", instance.id).await?),
+        DiskTemplate::Drbd => Some(attachment::own(ctx, attachment::HOST_OWN, instance.id).await?),
         _ => None,
     };
     let title = match script {
@@ -46,14 +46,23 @@ pub async fn run(ctx: &Context, instance: &Instance, script: OsScript) -> Result
 /// Like [`run`], but detaches the disks after a failure. For instances that outlive the failure.
 pub async fn run_with_cleanup(ctx: &Context, id: InstanceId, script: OsScript) -> Result<(), Halt> {
     let state = ctx.state();
+    with_cleanup(ctx, id, async { run(ctx, find_id(&state, id)?, script).await }).await
+}
+
+/// Awaits work that attaches an instance's disks to the host, and detaches them if it fails.
+pub async fn with_cleanup(
+    ctx: &Context,
+    id: InstanceId,
+    work: impl Future<Output = Result<(), Halt>>,
+) -> Result<(), Halt> {
     let failure = match ctx.recorded::<Failure>(ABORT_STEP)? {
         Some(failure) => failure,
-        None => match run(ctx, find_id(&state, id)?, script).await {
+        None => match work.await {
             Err(Halt::Failed(failure)) => ctx.step(ABORT_STEP, || async { Ok(failure) }).await?,
             outcome => return outcome,
         },
     };
-    if let Some(run) = attachment::owned(ctx, "host-own", id)? {
+    if let Some(run) = attachment::owned(ctx, attachment::HOST_OWN, id)? {
         match attachment::detach(ctx, id, Some(run), true).await {
             Ok(()) => {
                 ctx.commit("let-go", attachment::disown(ctx, id, run).into_iter().collect()).await?;

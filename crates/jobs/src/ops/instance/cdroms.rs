@@ -26,7 +26,7 @@ pub fn hardware_query(spec: &InstanceSpec, run: RunId) -> Option<calls::QueryRun
 /// Returns a history event for each image that the node omitted, according to its reply to [`hardware_query`].
 pub fn missing_images(spec: &InstanceSpec, node: NodeId, run: RunId, answer: &Option<LiveRun>) -> Vec<HistoryEvent> {
     let Some(LiveRun { hardware: Some(hardware), .. }) = answer else { return Vec::new() };
-    let absent = CDROMS.iter().filter(|drive| !hardware.has_drive(drive));
+    let absent = CDROMS.iter().filter(|drive| image(&hardware.hvparams, drive).is_empty());
     let paths = absent.map(|drive| image(&spec.hvparams, drive)).filter(|path| !path.is_empty());
     let (instance, name) = (spec.id, &spec.name);
     paths
@@ -62,13 +62,30 @@ pub async fn changes(
     is_named: impl Fn(&str) -> bool,
 ) -> Result<Vec<Device>, Halt> {
     let named: Vec<&str> = CDROMS.into_iter().filter(|drive| is_named(drive)).collect();
-    let is_possible = !named.is_empty() && next.hypervisor == "kvm" && state.level >= Level::THIRD;
-    let Some(run) = current_run(state, next).filter(|_| is_possible) else { return Ok(Vec::new()) };
+    let Some(run) = current_run(state, next).filter(|_| !named.is_empty() && state.level >= Level::THIRD) else {
+        return Ok(Vec::new());
+    };
+    let name = &next.name;
+    if next.hypervisor != "kvm" {
+        ctx.warn(format!(
+            "The CD changes only at the next start of '{name}', because {} can't change it while the guest runs",
+            next.hypervisor
+        ))
+        .await?;
+        return Ok(Vec::new());
+    }
     let query = calls::QueryRun { hypervisor: next.hypervisor.clone(), run };
     let answer = ctx.call_once(next.primary, query, HARDWARE_TIMEOUT).await;
     // Without a reply, the change takes effect at the next start.
     let Ok(Some(LiveRun { hardware: Some(now), .. })) = answer else { return Ok(Vec::new()) };
     let wanted = state.hvparams_of(next, &next.hvparams);
+    for drive in named.iter().filter(|drive| !now.has_drive(drive) && !image(&wanted, drive).is_empty()) {
+        ctx.warn(format!(
+            "Instance '{name}' was started without a drive for {drive}, and gets the CD only when it is started again \
+             ('cardume instance reboot {name}')"
+        ))
+        .await?;
+    }
     let differs = |drive: &&str| now.has_drive(drive) && image(&now.hvparams, drive) != image(&wanted, drive);
     Ok(named.into_iter().filter(differs).map(|drive| Device::Cdrom(drive.to_owned())).collect())
 }

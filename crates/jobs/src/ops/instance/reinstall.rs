@@ -6,11 +6,11 @@ use protocol::agent::OsScript;
 use protocol::op::{DEFAULT_SHUTDOWN_TIMEOUT, InstanceReinstall, InstanceShutdown};
 use serde_json::Value;
 
-use super::{check_online, find, shutdown};
+use super::{check_online, find, find_id, shutdown};
 use crate::context::{Context, Halt};
 use crate::ops::common::swap::check_unused;
 use crate::ops::common::{private, scripts};
-use crate::ops::{wrong_input, wrong_state};
+use crate::ops::{image, wrong_input, wrong_state};
 
 pub async fn reinstall(ctx: &Context, op: InstanceReinstall) -> Result<Value, Halt> {
     let id = ctx
@@ -21,10 +21,16 @@ pub async fn reinstall(ctx: &Context, op: InstanceReinstall) -> Result<Value, Ha
             if !op.shutdown {
                 check_stopped(ctx, instance).await?;
             }
-            check_installable(ctx, &state, instance, &op).await?;
+            match &op.image {
+                Some(source) => image::disks::check_fits(ctx, instance, source).await?,
+                None => check_installable(ctx, &state, instance, &op).await?,
+            }
             Ok(instance.id)
         })
         .await?;
+    if let Some(source) = &op.image {
+        ctx.step("open", || image::disks::prepare(ctx, id, source)).await?;
+    }
     if op.shutdown {
         shutdown(&ctx.within("stop"), InstanceShutdown::new(&op.instance_name, DEFAULT_SHUTDOWN_TIMEOUT)).await?;
     }
@@ -34,7 +40,14 @@ pub async fn reinstall(ctx: &Context, op: InstanceReinstall) -> Result<Value, Ha
         ctx.commit("system", vec![Command::ModifyInstance { instance: id, change }]).await?;
     }
     private::commit(ctx, OsScope::Instance(id), private::setting(&op.osparams_private)).await?;
-    scripts::run_with_cleanup(ctx, id, OsScript::Reinstall).await?;
+    match &op.image {
+        Some(source) => {
+            let state = ctx.state();
+            let write = async { image::disks::write(ctx, find_id(&state, id)?, &[(0, source)], false).await };
+            scripts::with_cleanup(ctx, id, write).await?;
+        }
+        None => scripts::run_with_cleanup(ctx, id, OsScript::Reinstall).await?,
+    }
     Ok(Value::Null)
 }
 

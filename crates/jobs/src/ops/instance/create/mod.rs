@@ -18,6 +18,7 @@ use crate::context::{Context, Halt};
 use crate::ops::backup::{self, Exported};
 use crate::ops::common::spec::disks;
 use crate::ops::common::{attachment, mirrors, private, scripts};
+use crate::ops::image;
 
 /// Name of the step that records why the creation was aborted. A new master that finds it continues the rollback.
 const ABORT_STEP: &str = "given-up";
@@ -38,7 +39,8 @@ pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Value, Halt> {
         }
         None => op,
     };
-    let instance = ctx.step(PLAN, || plan::check(ctx, &op)).await?;
+    let instance =
+        ctx.step(PLAN, || async { plan::check(ctx, &image::disks::complete(ctx, &op).await?).await }).await?;
     cloud_init::plan_creation(ctx, &op, &instance, source.as_ref().map(|(_, exported)| exported)).await?;
     let failure = match ctx.recorded::<Failure>(ABORT_STEP)? {
         Some(failure) => Some(failure),
@@ -77,6 +79,11 @@ fn adopts(op: &InstanceCreate) -> bool {
     op.disks.iter().any(|disk| disk.adopt.is_some())
 }
 
+/// Returns whether the OS scripts are to fill the disks.
+fn installs(op: &InstanceCreate) -> bool {
+    !op.no_install && !adopts(op) && !image::disks::needs_no_os(op)
+}
+
 /// Creates the disks, installs the OS and marks the instance ready.
 async fn build(
     ctx: &Context,
@@ -84,6 +91,7 @@ async fn build(
     instance: &Instance,
     source: Option<&(NodeId, Exported)>,
 ) -> Result<(), Halt> {
+    let instance = &image::disks::download(ctx, op, instance).await?;
     for (index, disk) in instance.disks.iter().enumerate() {
         let content = disk.role.map(|role| format!(", for {}", role.content())).unwrap_or_default();
         ctx.log(format!("* disk {index}, size {}{content}", size(disk.size_mib as f64, Units::Human))).await?;
@@ -111,7 +119,8 @@ async fn build(
     let made = find_id(&ctx.state(), instance.id)?.clone();
     let instance = &made;
     ctx.log("adding disks to cluster config").await?;
-    if !op.no_install && !adopts(op) && instance.disk_template != DiskTemplate::Diskless {
+    image::disks::write(ctx, instance, &op.images(), true).await?;
+    if installs(op) && instance.disk_template != DiskTemplate::Diskless {
         scripts::run(ctx, instance, OsScript::Create).await?;
     }
     if let Some((node, exported)) = source {

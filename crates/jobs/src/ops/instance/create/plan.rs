@@ -12,7 +12,7 @@ use protocol::agent::calls;
 use protocol::op::{CreateMode, DiskRequest, InstanceCreate};
 use protocol::{ErrorCode, Failure};
 
-use super::adopts;
+use super::{adopts, installs};
 use crate::context::{Context, Halt};
 use crate::ops::cluster::paths;
 use crate::ops::common::fit::{self, Role};
@@ -81,7 +81,7 @@ pub(super) async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance
     let op = &with_adopted_sizes(ctx, &state, op, template, primary).await?;
     let os = match &op.os_type {
         Some(os) => os.clone(),
-        None if op.no_install || adopts(op) => String::new(),
+        None if !installs(op) => String::new(),
         None => return Err(wrong_input("No guest OS or OS image specified").into()),
     };
     // An imported instance may keep a blacklisted OS.
@@ -140,7 +140,7 @@ pub(super) async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance
     let spec = Box::new(spec(&state, &instance, &Params::new(), &Params::new()));
     for node in mirrors::nodes_of(&instance) {
         // The scripts run on the primary node alone.
-        if node == primary && !op.no_install && !adopts(op) && template != DiskTemplate::Diskless {
+        if node == primary && installs(op) && template != DiskTemplate::Diskless {
             private::check_os(ctx, &instance, &private, op.force_variant).await?;
         } else {
             let call = calls::CheckInstance { spec: spec.clone(), install: false, force_variant: op.force_variant };

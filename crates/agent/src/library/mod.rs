@@ -1,0 +1,101 @@
+//! This node's part of the image library, and its work on images for jobs.
+//!
+//! - `files`: the library's files, named by their SHA-256.
+//! - `sync`: makes the files match the catalogue in the replicated state.
+//! - `tasks`: runs an [`ImageTask`](protocol::agent::ImageTask) in the background, for as long as its opcode runs.
+//! - `transfer`: copies a file of the library between nodes.
+//! - `remote_disk`: converts an image on one node straight into a disk on another.
+
+mod files;
+mod remote_disk;
+mod sync;
+mod tasks;
+mod transfer;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use consensus::Log;
+use model::NodeId;
+use protocol::Failure;
+use rpc::{ByteStream, Client, Envelope, Fault, Lane, Upgrade};
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::files::Files;
+pub use self::sync::run as run_library_sync;
+pub(crate) use self::tasks::Tasks;
+use crate::{Agent, Member};
+
+/// Path of the stream through which a node reads an image of another.
+pub const PATH: &str = "/image";
+
+/// Timeout for another node to accept a stream.
+const STREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for the next bytes of a stream. A node that has lost power never closes it.
+const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// What a node asks for on [`PATH`].
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StreamRequest {
+    /// The bytes of a file of the library.
+    File {
+        /// Its SHA-256.
+        sha256: String,
+    },
+    /// The writes that put an opened image on a disk.
+    Disk(remote_disk::Request),
+}
+
+/// The handles of a member that outlive one RPC.
+#[derive(Clone)]
+struct Worker {
+    node: NodeId,
+    agent: Arc<Agent>,
+    log: Arc<dyn Log>,
+    client: Client,
+}
+
+impl Worker {
+    fn of(member: &Member) -> Self {
+        let (agent, log) = (Arc::clone(&member.agent), Arc::clone(&member.log));
+        Self { node: member.id, agent, log, client: member.client.clone() }
+    }
+
+    fn files(&self) -> &Files {
+        &self.agent.library
+    }
+
+    fn name(&self) -> String {
+        self.log.state().node_name(self.node)
+    }
+
+    /// Opens a stream to another node, on the replication network.
+    async fn connect(&self, node: NodeId, request: StreamRequest) -> io::Result<ByteStream> {
+        let state = self.log.state();
+        let peer = state.nodes.get(&node).ok_or_else(|| io::Error::other("it is not in the cluster"))?;
+        let address = (peer.secondary_ip, self.agent.config.node_port).into();
+        let term = state.master_term.map_or(0, |it| it.term);
+        let body = serde_json::to_vec(&Envelope { inc: state.incarnation, term, job: None, payload: request })?;
+        let stream = self.client.open_stream(node.0, address, Lane::Bulk, PATH, body.into(), STREAM_OPEN_TIMEOUT);
+        stream.await.map_err(|error| io::Error::other(crate::chain(&error)))
+    }
+}
+
+impl Member {
+    /// Serves a stream on [`PATH`].
+    pub async fn send_image(&self, request: StreamRequest, upgrade: Upgrade) -> Result<(), Fault> {
+        let worker = Worker::of(self);
+        let sent = match request {
+            StreamRequest::File { sha256 } => transfer::send(&worker, &sha256, upgrade).await,
+            StreamRequest::Disk(request) => remote_disk::send(&worker, request, upgrade).await,
+        };
+        sent.map_err(|error| crate::to_fault(Failure::failed(error.to_string())))
+    }
+}
+
+/// Fails an operation on a stream that makes no progress.
+async fn unless_idle<T>(operation: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    tokio::time::timeout(STREAM_IDLE_TIMEOUT, operation).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+}

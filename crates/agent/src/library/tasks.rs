@@ -1,0 +1,315 @@
+//! Runs the work on images that jobs ask for.
+//!
+//! A task is identified by its owner and its arguments. The first RPC starts it, and each one returns its state, so it
+//! continues across a change of master. After a restart of this daemon, the next RPC starts it again. The task's result,
+//! and with it an opened image, is kept until the owner ends.
+
+use std::fmt::Display;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use images::{Format, Location, Progress, Stage, Target};
+use model::image::{Image, ImageFormat};
+use model::{NodeId, State};
+use parking_lot::Mutex;
+use protocol::agent::{DiskRef, ImageProgress, ImageTask, Problem, TaskOwner, killed};
+use protocol::op::{ImageSource, without_credentials};
+use protocol::{ErrorCode, Failure};
+use tokio::sync::watch;
+
+use super::{Worker, remote_disk, transfer};
+use crate::Member;
+use crate::agent::copy::{Endpoint, blocking};
+
+/// How long an RPC waits for its task to end before it returns the progress.
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What a task has to show.
+#[derive(Clone)]
+struct Status {
+    progress: Result<ImageProgress, Failure>,
+    /// The result of [`ImageTask::Open`].
+    opened: Option<Arc<images::Image>>,
+}
+
+impl Status {
+    fn new(progress: ImageProgress) -> Self {
+        Self { progress: Ok(progress), opened: None }
+    }
+
+    fn running(stage: &str, done: u64, total: Option<u64>) -> Self {
+        Self::new(ImageProgress::Running { stage: stage.into(), done, total })
+    }
+
+    fn has_ended(&self) -> bool {
+        !matches!(self.progress, Ok(ImageProgress::Running { .. }))
+    }
+}
+
+/// The tasks whose owners have not ended.
+#[derive(Default)]
+pub(crate) struct Tasks(Mutex<Vec<(TaskOwner, ImageTask, watch::Receiver<Status>)>>);
+
+impl Tasks {
+    /// Returns an image that the master has had this node open.
+    pub(super) fn opened(&self, owner: TaskOwner, source: &ImageSource) -> Option<Arc<images::Image>> {
+        let (tasks, task) = (self.0.lock(), ImageTask::Open(source.clone()));
+        let (_, _, status) = tasks.iter().find(|it| it.0 == owner && it.1 == task)?;
+        status.borrow().opened.clone()
+    }
+}
+
+impl Member {
+    /// See [`protocol::agent::Call::RunImageTask`].
+    pub(crate) async fn poll_image_task(&self, owner: TaskOwner, task: ImageTask) -> Result<ImageProgress, Failure> {
+        let mut status = Worker::of(self).start(owner, task);
+        // Whichever way the wait ends, the status says the rest.
+        let _ = tokio::time::timeout(POLL_TIMEOUT, status.wait_for(Status::has_ended)).await;
+        status.borrow().progress.clone()
+    }
+
+    /// See [`protocol::agent::Call::Images`].
+    pub(crate) async fn held_images(&self) -> Result<Vec<String>, Failure> {
+        let (files, state) = (self.agent.library.clone(), self.state());
+        blocking(move || Ok(files.held(&state))).await.map_err(crate::to_failure)
+    }
+
+    /// Returns a warning for `verify` if this node lacks images that it should have.
+    pub(crate) async fn missing_images(&self) -> Result<Vec<Problem>, Failure> {
+        let state = self.state();
+        let held = self.held_images().await?;
+        let missing: Vec<&str> = state.images.keys().filter(|name| !held.contains(name)).map(String::as_str).collect();
+        if missing.is_empty() || state.nodes.get(&self.id).is_none_or(|node| !node.vm_capable) {
+            return Ok(Vec::new());
+        }
+        let text = format!(
+            "it has no copy of the image(s) {} of the library; it keeps trying to fetch them, and its daemon log says why \
+             that fails",
+            missing.join(", ")
+        );
+        Ok(vec![Problem {
+            code: "ENODEFILECHECK".into(),
+            kind: "node".into(),
+            name: String::new(),
+            text,
+            warning: true,
+        }])
+    }
+}
+
+/// Returns whether an opcode has ended, as far as a state that may be older than its job can tell.
+fn has_ended(state: &State, owner: TaskOwner) -> bool {
+    match state.jobs.get(&owner.job) {
+        Some(job) => job.status.is_final() || job.ops.get(owner.op).is_none_or(|op| op.status.is_final()),
+        None => state.last_job >= owner.job.0,
+    }
+}
+
+impl Worker {
+    /// Starts a task, unless that was done.
+    fn start(&self, owner: TaskOwner, task: ImageTask) -> watch::Receiver<Status> {
+        let mut tasks = self.agent.image_tasks.0.lock();
+        // A task without a sender has panicked, or its runtime was shut down.
+        tasks.retain(|(_, _, status)| status.has_changed().is_ok());
+        if let Some((_, _, status)) = tasks.iter().find(|it| it.0 == owner && it.1 == task) {
+            return status.clone();
+        }
+        let (sender, status) = watch::channel(Status::running("checking", 0, None));
+        tasks.push((owner, task.clone(), status.clone()));
+        drop(tasks);
+        tokio::spawn(self.clone().supervise(Task { worker: self.clone(), owner, status: sender }, task));
+        status
+    }
+
+    // Boxed, because a task can start another.
+    fn supervise(self, task: Task, work: ImageTask) -> BoxFuture<'static, ()> {
+        let owner = task.owner;
+        async move {
+            let is_killed = |state: &State| state.jobs.get(&owner.job).is_some_and(|job| job.cancel);
+            let outcome = tokio::select! {
+                biased;
+                () = self.wait_for(|state| is_killed(state) || has_ended(state, owner)) => Err(killed(owner.job)),
+                outcome = task.execute(&work) => outcome,
+            };
+            // The work has been dropped by now, so a rollback can begin.
+            task.status.send_replace(outcome.unwrap_or_else(|failure| Status { progress: Err(failure), opened: None }));
+            self.wait_for_end(owner).await;
+            self.agent.image_tasks.0.lock().retain(|it| it.0 != owner || it.1 != work);
+        }
+        .boxed()
+    }
+
+    /// Resolves when an opcode has ended.
+    pub(super) async fn wait_for_end(&self, owner: TaskOwner) {
+        self.wait_for(|state| has_ended(state, owner)).await;
+    }
+
+    /// Resolves when the state meets a condition, or the Raft log is closed.
+    async fn wait_for(&self, condition: impl Fn(&State) -> bool) {
+        let mut views = self.log.watch();
+        let _ = views.wait_for(|view| condition(&view.state)).await;
+    }
+}
+
+/// A running task.
+struct Task {
+    worker: Worker,
+    owner: TaskOwner,
+    status: watch::Sender<Status>,
+}
+
+impl Task {
+    async fn execute(&self, work: &ImageTask) -> Result<Status, Failure> {
+        match work {
+            ImageTask::Open(source) => {
+                let image = self.open(source).await?;
+                let progress = ImageProgress::Opened { format: image.format().to_string(), size: image.size() };
+                Ok(Status { progress: Ok(progress), opened: Some(Arc::new(image)) })
+            }
+            ImageTask::Store(source) => {
+                let image = self.opened(source).await?;
+                let stored = self.store(source, &image).await?;
+                Ok(Status::new(ImageProgress::Stored(stored)))
+            }
+            ImageTask::Fetch { image, from } => {
+                let progress = |done| self.report("copying", done, Some(image.file_size));
+                let fetched = transfer::fetch(&self.worker, image, &[*from], self.owner.job, &progress).await;
+                fetched.map(|()| Status::new(ImageProgress::Done)).map_err(crate::to_failure)
+            }
+            ImageTask::Write { source, from, disk, run, zeroed } => {
+                let endpoint = self.worker.agent.copy_endpoint(disk, *run).await?;
+                self.write(source, *from, disk, endpoint, *zeroed).await?;
+                Ok(Status::new(ImageProgress::Done))
+            }
+        }
+    }
+
+    fn report(&self, stage: &str, done: u64, total: Option<u64>) {
+        self.status.send_replace(Status::running(stage, done, total));
+    }
+
+    fn on_progress(&self, Progress { stage, done, total }: Progress) {
+        let stage = match stage {
+            Stage::Downloading => "downloading",
+            Stage::Verifying => "verifying",
+            Stage::Unpacking => "unpacking",
+            Stage::Converting => "converting",
+        };
+        self.report(stage, done, total);
+    }
+
+    fn failure(&self, source: &ImageSource, code: ErrorCode, why: impl Display) -> Failure {
+        let mut text = format!("Cannot use the image {source} on node '{}': {why}", self.worker.name());
+        if let ImageSource::Url { url, .. } = source {
+            text = text.replace(url, &without_credentials(url));
+        }
+        Failure::refused(code, text)
+    }
+
+    fn io_failure(&self, source: &ImageSource, error: io::Error) -> Failure {
+        self.failure(source, ErrorCode::EnvironmentError, error)
+    }
+
+    fn image_failure(&self, source: &ImageSource, error: images::Error) -> Failure {
+        let code = if error.is_wrong_input() { ErrorCode::WrongInput } else { ErrorCode::EnvironmentError };
+        self.failure(source, code, error)
+    }
+
+    async fn open(&self, source: &ImageSource) -> Result<images::Image, Failure> {
+        let refused = |error: images::Error| self.image_failure(source, error);
+        let (location, format, checksum) = match source {
+            ImageSource::Library { name } => self.library_file(source, name).await?,
+            ImageSource::File { path, member, format, checksum, .. } => {
+                let location = match member {
+                    Some(name) => Location::Member { archive: path.into(), name: name.clone() },
+                    None => Location::File(path.into()),
+                };
+                let format = format.as_deref().map(str::parse::<Format>).transpose().map_err(refused)?;
+                (location, format, checksum.as_deref())
+            }
+            ImageSource::Url { url, checksum } => (Location::Url(url.clone()), None, Some(checksum.as_str())),
+        };
+        let checksum = checksum.map(str::parse::<images::Checksum>).transpose().map_err(refused)?;
+        let files = self.worker.files().clone();
+        let scratch_dir = blocking(move || files.create_dir().map(ToOwned::to_owned)).await;
+        let scratch_dir = scratch_dir.map_err(|error| self.io_failure(source, error))?;
+        let config = images::Config { user: images::USER, scratch_dir, max_size: u64::MAX };
+        let progress = |progress: Progress| self.on_progress(progress);
+        images::Image::open(&config, &images::Source { location, format, checksum }, &progress).await.map_err(refused)
+    }
+
+    /// Returns where an image of the library is, after fetching it if necessary.
+    async fn library_file(
+        &self,
+        source: &ImageSource,
+        name: &str,
+    ) -> Result<(Location, Option<Format>, Option<&'static str>), Failure> {
+        // The catalogue must be the one that the opcode has locked.
+        let TaskOwner { job, op } = self.owner;
+        let has_begun = |it: &model::Job| it.ops.get(op).is_some_and(|op| !op.steps.is_empty());
+        self.worker.wait_for(|state| state.jobs.get(&job).is_some_and(has_begun)).await;
+        let image = self.worker.log.state().image(name)?.clone();
+        let progress = |done| self.report("copying", done, Some(image.file_size));
+        let fetched = transfer::fetch_listed(&self.worker, &image, &progress).await;
+        fetched.map_err(|error| self.io_failure(source, error))?;
+        let format = match image.format {
+            ImageFormat::Iso => Format::Iso,
+            ImageFormat::Qcow2 => Format::Qcow2,
+        };
+        Ok((Location::File(self.worker.files().dir().join(&image.sha256)), Some(format), None))
+    }
+
+    /// Returns the result of [`ImageTask::Open`], which the master has normally awaited already.
+    async fn opened(&self, source: &ImageSource) -> Result<Arc<images::Image>, Failure> {
+        let mut status = self.worker.start(self.owner, ImageTask::Open(source.clone()));
+        let _ = status.wait_for(Status::has_ended).await;
+        let Status { progress, opened } = status.borrow().clone();
+        progress?;
+        opened.ok_or_else(|| Failure::failed(format!("the image {source} was closed meanwhile")))
+    }
+
+    async fn store(&self, source: &ImageSource, image: &images::Image) -> Result<Image, Failure> {
+        let failed = |error: io::Error| self.io_failure(source, error);
+        let files = self.worker.files().clone();
+        let partial = Arc::new(blocking(move || files.begin()).await.map_err(failed)?);
+        let progress = |progress: Progress| self.on_progress(progress);
+        let format = match image.save(&partial.file, &progress).await {
+            Ok(Format::Iso) => ImageFormat::Iso,
+            Ok(_) => ImageFormat::Qcow2,
+            Err(error) => return Err(self.image_failure(source, error)),
+        };
+        let file_size = partial.file.metadata().map_err(failed)?.len();
+        let progress = |done| self.report("hashing", done, Some(file_size));
+        let sha256 = transfer::sha256(&partial, file_size, &progress).await.map_err(failed)?;
+        let (files, name, job) = (self.worker.files().clone(), sha256.clone(), self.owner.job);
+        blocking(move || files.store(&partial, &name, job)).await.map_err(failed)?;
+        Ok(Image { sha256, file_size, size: image.size(), format, ctime: crate::now() })
+    }
+
+    async fn write(
+        &self,
+        source: &ImageSource,
+        from: NodeId,
+        disk: &DiskRef,
+        endpoint: Endpoint,
+        zeroed: bool,
+    ) -> Result<(), Failure> {
+        if from != self.worker.node {
+            let size = disk.disk.size_mib << 20;
+            let request = remote_disk::Request { owner: self.owner, source: source.clone(), size, zeroed };
+            let progress = |done, total| self.report("converting", done, Some(total));
+            let received = remote_disk::receive(&self.worker, from, request, endpoint, &progress).await;
+            return received.map_err(|error| self.io_failure(source, error));
+        }
+        let target = match endpoint {
+            Endpoint::File(path) => Target::File { path, zeroed },
+            Endpoint::Device(device) => Target::Device { device, zeroed },
+        };
+        let progress = |progress: Progress| self.on_progress(progress);
+        let image = self.opened(source).await?;
+        image.write_to(target, &progress).await.map_err(|error| self.image_failure(source, error))
+    }
+}

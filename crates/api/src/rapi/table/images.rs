@@ -1,0 +1,29 @@
+//! The endpoints for the image library, which Ganeti does not have.
+
+use super::Action::{List, Show};
+use super::Method::{Delete, Post};
+use super::cluster::BULK;
+use super::{Collection, Endpoint, get, job, op};
+use crate::rapi::users::Role::Admin;
+
+const IMAGES: Collection = Collection {
+    resource: "image",
+    kind: "Image",
+    path: "/2/images",
+    key: "name",
+    id: "name",
+    fields: &["name", "format", "size", "file_size", "sha256", "ctime", "nodes", "missing", "inst_list"],
+};
+
+pub(super) const ALL: &[Endpoint] = &[
+    get("/2/images", "Lists the images of the library", List(&IMAGES)).with(BULK),
+    job(
+        Post,
+        "/2/images",
+        Admin,
+        "Adds an image to the library",
+        op("OP_IMAGE_ADD").renamed(&[("name", "image_name")]),
+    ),
+    get("/2/images/{image}", "Returns an image", Show(&IMAGES)),
+    job(Delete, "/2/images/{image}", Admin, "Removes an image", op("OP_IMAGE_REMOVE").on(&["image_name"])),
+];

@@ -1,0 +1,74 @@
+//! `cardume instance cdrom`: shorthands for changing `cdrom_image_path` and `cdrom2_image_path`.
+
+use clap::{Args, Subcommand};
+use model::ParamValue;
+use model::image::{CDROMS, PREFIX};
+use protocol::Opcode;
+use protocol::op::InstanceSetParams;
+
+use crate::error::Error;
+use crate::options::JobOptions;
+use crate::session::Session;
+use crate::{follow, image};
+
+pub(super) const EXAMPLES: &str = "\
+A running guest sees the change at once. The CD stays in the drive across restarts, migrations and takeovers.
+
+EXAMPLES
+  cardume instance cdrom insert vm1 installer
+  cardume instance cdrom insert --drive 2 vm1 ./drivers.iso
+  cardume instance cdrom eject vm1";
+
+#[derive(Subcommand)]
+pub(crate) enum Command {
+    /// Put an ISO image into a drive, replacing any CD there
+    #[command(after_help = EXAMPLES)]
+    Insert {
+        /// Name of the instance
+        #[arg(value_name = "INSTANCE")]
+        instance: String,
+        /// An image of the library, or a file on this node, which is added to the library first
+        #[arg(value_name = "NAME|FILE")]
+        image: String,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Empty a drive, even if the guest has locked it
+    #[command(after_help = EXAMPLES)]
+    Eject {
+        /// Name of the instance
+        #[arg(value_name = "INSTANCE")]
+        instance: String,
+        #[command(flatten)]
+        options: Options,
+    },
+}
+
+#[derive(Args)]
+pub(crate) struct Options {
+    /// The drive, 1 or 2
+    #[arg(long, value_name = "NUMBER", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=2))]
+    drive: u8,
+    #[command(flatten)]
+    job: JobOptions,
+}
+
+impl Command {
+    pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
+        let (instance_name, value, add, options) = match self {
+            Command::Insert { instance, image, options } => {
+                let (name, add) = image::cdrom(session, &image).await?;
+                (instance, format!("{PREFIX}{name}"), add, options)
+            }
+            Command::Eject { instance, options } => (instance, String::new(), None, options),
+        };
+        let hvparams = [(CDROMS[usize::from(options.drive) - 1].to_owned(), Some(ParamValue::Text(value)))].into();
+        let change = InstanceSetParams { instance_name, hvparams, ..InstanceSetParams::default() };
+        let mut ops: Vec<Opcode> = add.into_iter().collect();
+        // A dry run adds no image that the change could name.
+        if ops.is_empty() || !options.job.dry_run {
+            ops.push(Opcode::InstanceSetParams(Box::new(change)));
+        }
+        follow::together(session, ops, &options.job).await.map(|_| 0)
+    }
+}

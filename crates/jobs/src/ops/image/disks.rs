@@ -1,0 +1,193 @@
+//! Images on the disks of instances.
+//!
+//! The size of a file or of an image of the library is known before an instance is planned. A URL is downloaded by the
+//! primary node, so a disk that takes its size from one is planned with 1 MiB, and checked again after the download.
+
+use model::{Command, DiskTemplate, Instance, InstanceId, NodeId, ParamValue, RunId, State, hv_key, image};
+use protocol::Failure;
+use protocol::agent::ImageTask;
+use protocol::op::{CreateMode, ImageSource, InstanceCreate};
+
+use super::{source, task};
+use crate::context::{Context, Halt};
+use crate::ops::common::{attachment, mirrors, policy, spec};
+use crate::ops::instance::create::check_name;
+use crate::ops::instance::find_id;
+use crate::ops::wrong_input;
+
+const MIB: u64 = 1 << 20;
+
+/// Returns whether an instance gets its operating system from an image or a CD rather than from OS scripts.
+pub fn needs_no_os(op: &InstanceCreate) -> bool {
+    !op.images().is_empty() || op.cdrom.is_some() && op.os_type.is_none()
+}
+
+/// Returns the size of a disk for an image, in MiB: the requested one, or the image's for 0.
+fn disk_size(index: usize, requested_mib: u64, source: &ImageSource, image_size: u64) -> Result<u64, Failure> {
+    let needed_mib = image_size.div_ceil(MIB).max(1);
+    if (1..needed_mib).contains(&requested_mib) {
+        return Err(wrong_input(format!(
+            "The image {source} needs a disk of {needed_mib} MiB, but disk {index} has only {requested_mib} MiB. \
+             Nothing was changed; use a larger disk"
+        )));
+    }
+    Ok(requested_mib.max(needed_mib))
+}
+
+/// Checks an image, and returns its size in bytes; `None` for a URL, which is not downloaded.
+async fn inspect(ctx: &Context, source: &ImageSource) -> Result<Option<u64>, Halt> {
+    let state = ctx.state();
+    source::check(&state, source)?;
+    match source {
+        ImageSource::Library { name } => Ok(Some(state.image(name).map_err(Failure::from)?.size)),
+        ImageSource::File { .. } => {
+            let node = source::node(&state, source, NodeId::default())?;
+            Ok(Some(task::open(ctx, node, source).await?.size))
+        }
+        ImageSource::Url { .. } => Ok(None),
+    }
+}
+
+/// Returns the request as it is planned: with the sizes of its disks, and the parameters that boot its image or CD.
+pub async fn complete(ctx: &Context, op: &InstanceCreate) -> Result<InstanceCreate, Halt> {
+    let (state, mut planned) = (ctx.state(), op.clone());
+    if op.images().is_empty() && op.cdrom.is_none() {
+        return Ok(planned);
+    }
+    // The plan checks this too, but only after a large file has been read.
+    check_name(&op.instance_name)?;
+    for (index, source) in op.images() {
+        let disk = &mut planned.disks[index];
+        if disk.adopt.is_some() || op.mode == CreateMode::Import {
+            return Err(wrong_input(format!("Disk {index} has data of its own, so it can't be given an image")).into());
+        }
+        match inspect(ctx, source).await? {
+            Some(size) => disk.size = disk_size(index, disk.size, source, size)?,
+            None if disk.size == 0 => (disk.size, planned.ignore_ipolicy) = (1, true),
+            None => {}
+        }
+    }
+    let default = state.cluster.as_ref().and_then(|cluster| cluster.hypervisors.first());
+    let hypervisor = op.hypervisor.as_ref().or(default).map_or("", String::as_str);
+    if let Some(name) = &op.cdrom {
+        insert_cdrom(&state, &mut planned, hypervisor, name)?;
+    }
+    // An image has its own kernel. The cluster's default one is for the OS definitions.
+    let inherited = state.filled_hvparams(hypervisor, &Default::default());
+    let has_kernel = inherited.get(hv_key!(kernel_path)).and_then(ParamValue::as_text).is_some_and(|it| !it.is_empty());
+    if hypervisor == "kvm" && has_kernel && needs_no_os(op) {
+        planned.hvparams.entry(hv_key!(kernel_path).into()).or_insert(ParamValue::Text(String::new()));
+    }
+    Ok(planned)
+}
+
+fn insert_cdrom(state: &State, op: &mut InstanceCreate, hypervisor: &str, name: &str) -> Result<(), Failure> {
+    let drive = image::CDROMS[0];
+    state.cdrom_image(name)?;
+    if model::params::hypervisor(hypervisor).is_some_and(|defs| defs.iter().all(|def| def.name != drive)) {
+        return Err(wrong_input(format!("Instances of the hypervisor {hypervisor} have no CD drive")));
+    }
+    match op.hvparams.insert(drive.into(), ParamValue::Text(format!("{}{name}", image::PREFIX))) {
+        Some(_) => Err(wrong_input(format!("The CD is given twice; use cdrom2_image_path instead of {drive}"))),
+        None => Ok(()),
+    }
+}
+
+/// Downloads the images that are URLs, before any disk exists. Returns the instance with the final sizes of its disks.
+pub async fn download(ctx: &Context, op: &InstanceCreate, planned: &Instance) -> Result<Instance, Halt> {
+    let mut urls = op.images();
+    urls.retain(|(_, source)| matches!(source, ImageSource::Url { .. }));
+    let mut instance = planned.clone();
+    if urls.is_empty() {
+        return Ok(instance);
+    }
+    ctx.step("download", || async move {
+        for (index, source) in urls {
+            ctx.log(format!("* downloading {source}")).await?;
+            let size = task::open(ctx, instance.primary, source).await?.size;
+            instance.disks[index].size_mib = disk_size(index, op.disks[index].size, source, size)?;
+        }
+        let state = ctx.state();
+        if !op.ignore_ipolicy {
+            policy::check(&state, None, &instance)?;
+        }
+        let needed_mib = instance.disks.iter().map(|disk| disk.size_mib).sum();
+        for node in mirrors::nodes_of(&instance) {
+            let facts = mirrors::facts(ctx, &state, node).await?;
+            mirrors::check_disk_space(&state, node, &facts, instance.disk_template, needed_mib)?;
+        }
+        Ok(instance)
+    })
+    .await
+}
+
+/// Checks that an image can replace the content of an instance's first disk. A URL is not downloaded yet.
+pub async fn check_fits(ctx: &Context, instance: &Instance, source: &ImageSource) -> Result<(), Halt> {
+    let disk = instance.disks.first();
+    let disk = disk.ok_or_else(|| wrong_input(format!("Instance '{}' has no disks", instance.name)))?;
+    if let Some(size) = inspect(ctx, source).await? {
+        disk_size(0, disk.size_mib, source, size)?;
+    }
+    let hv = model::params::HvParams::decode(&ctx.state().hvparams_of(instance, &instance.hvparams));
+    if instance.hypervisor == "kvm" && hv.kernel_path.is_some() {
+        let name = &instance.name;
+        ctx.warn(format!("Instance '{name}' boots the kernel in kernel_path. To boot the image's own, run 'cardume instance modify -H kernel_path= {name}'")).await?;
+    }
+    Ok(())
+}
+
+/// Like [`check_fits`], but also downloads a URL.
+pub async fn prepare(ctx: &Context, id: InstanceId, source: &ImageSource) -> Result<(), Halt> {
+    let state = ctx.state();
+    let instance = find_id(&state, id)?;
+    let size = task::open(ctx, source::node(&state, source, instance.primary)?, source).await?.size;
+    disk_size(0, instance.disks.first().map_or(0, |disk| disk.size_mib), source, size)?;
+    Ok(())
+}
+
+/// Writes images to the disks with these indexes, which are `new` or else overwritten to their end. Mirrored disks are
+/// attached to the host meanwhile, and may still be after a failure.
+pub async fn write(
+    ctx: &Context,
+    instance: &Instance,
+    images: &[(usize, &ImageSource)],
+    new: bool,
+) -> Result<(), Halt> {
+    if images.is_empty() {
+        return Ok(());
+    }
+    let run = match instance.disk_template {
+        DiskTemplate::Drbd => Some(attachment::own(ctx, attachment::HOST_OWN, instance.id).await?),
+        _ => None,
+    };
+    // A new logical volume has whatever its extents held before, unless it is a replica.
+    let zeroed = new && instance.disk_template != DiskTemplate::Plain;
+    for (index, source) in images {
+        ctx.log(format!("* writing image {source} to disk {index}")).await?;
+        ctx.step(&format!("image-{index}"), || write_one(ctx, instance, *index, source, run, zeroed)).await?;
+    }
+    ctx.step("host-detach", || attachment::detach(ctx, instance.id, run, true)).await?;
+    if let Some(run) = run {
+        ctx.commit("host-disown", vec![Command::Disown { instance: instance.id, run, want: None }]).await?;
+    }
+    Ok(())
+}
+
+async fn write_one(
+    ctx: &Context,
+    instance: &Instance,
+    index: usize,
+    source: &ImageSource,
+    run: Option<RunId>,
+    zeroed: bool,
+) -> Result<(), Halt> {
+    attachment::check_run_current(ctx, instance.id, run)?;
+    let state = ctx.state();
+    let from = source::node(&state, source, instance.primary)?;
+    // Immediate, unless the image is in the library or the node's daemon was restarted.
+    task::open(ctx, from, source).await?;
+    let disk = Box::new(spec::disks(&state, instance).swap_remove(index));
+    task::run(ctx, instance.primary, ImageTask::Write { source: source.clone(), from, disk, run, zeroed })
+        .await
+        .map(drop)
+}
