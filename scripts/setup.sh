@@ -68,6 +68,8 @@ has mkfs.vfat || want dosfstools
 has mcopy || want mtools
 has openssl || want openssl
 has curl || want curl
+has zstd || want zstd
+has bzip2 || want bzip2
 # To read cloud-init seeds back.
 has xorriso || want xorriso
 /usr/bin/python3 -c 'import yaml' 2>/dev/null || want python3-yaml
