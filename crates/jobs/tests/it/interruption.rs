@@ -265,6 +265,7 @@ pub fn cases() -> Vec<Case> {
     cases.extend(crate::crypto::cases());
     cases.extend(crate::guests::cases());
     cases.extend(crate::hooks::cases());
+    cases.extend(crate::images::cases());
     cases.extend(crate::losses::cases());
     cases.extend(crate::disks::cases());
     cases.extend(crate::disk_list::cases());

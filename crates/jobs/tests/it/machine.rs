@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::{DiskId, DiskTemplate, InstanceId, NodeId, RunId, State};
 use protocol::Failure;
 use protocol::agent::{
-    Call, DiskRef, EXPORTS, Facts, FailedHook, FenceAction, FilePart, InstanceSpec, LiveInstance, OsScript, Output,
-    Problem, Reply, Stopped, Variables,
+    Call, DiskRef, EXPORTS, Facts, FailedHook, FenceAction, FilePart, ImageTask, InstanceSpec, LiveInstance, OsScript,
+    Output, Problem, Reply, Stopped, Variables,
 };
 
 use crate::migration::{Moving, Phase};
@@ -264,6 +264,8 @@ impl Machine {
                 self.disks.retain(|(instance, _), _| *instance != of);
                 return Ok(Reply::Removed(self.exports.remove(name).is_some()));
             }
+            Call::InspectImage { source, .. } => return self.image_task(&ImageTask::Open(source.clone()), state),
+            Call::RunImageTask { task, .. } => return self.image_task(task, state),
             Call::Exports => return Ok(Reply::Names(self.exports.keys().cloned().collect())),
             Call::Fence { fence, action } => {
                 let power = format!("{:?} {}", action, fence.agent);
@@ -384,6 +386,7 @@ pub fn describe_call(call: &Call) -> String {
         Call::Reset { instance, run, .. } => format!("reset {instance} {run}"),
         Call::CaughtUp { .. } => "caught_up".into(),
         Call::Delay { millis } => format!("delay {millis}"),
+        Call::RunImageTask { task, .. } if matches!(**task, ImageTask::Write { .. }) => "write_image".into(),
         Call::Leave => "leave".into(),
         Call::QueryRun { run, .. } => format!("look_at_run {run}"),
         Call::Receive { spec, run, .. } => format!("receive {} {run}", spec.name),

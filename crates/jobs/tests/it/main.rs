@@ -18,6 +18,7 @@ mod frozen;
 mod groups;
 mod guests;
 mod hooks;
+mod images;
 mod interruption;
 mod lab;
 mod losses;

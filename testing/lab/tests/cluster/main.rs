@@ -15,6 +15,7 @@ mod getting_started;
 mod guests;
 mod hardware;
 mod http;
+mod images;
 mod importing;
 mod interruptions;
 mod killing;

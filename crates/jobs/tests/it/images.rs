@@ -1,0 +1,230 @@
+//! Images: the library's opcodes, images on disks, and what users of the remote API may name and see.
+
+use std::sync::Arc;
+
+use jobs::visibility::{conceal, for_job_table};
+use model::image::{Image, ImageFormat};
+use model::{Command, Level, ParamValue, State, Timestamp};
+use protocol::agent::{ImageProgress, ImageTask, Reply};
+use protocol::op::ImageSource;
+use protocol::{Failure, Opcode};
+use serde_json::{Value, json};
+
+use crate::interruption::{Case, case, failure, succeeds};
+use crate::lab::{Fault, Lab};
+use crate::machine::Machine;
+
+/// The size of every image, in MiB.
+const IMAGE_MIB: u64 = 100;
+
+impl Machine {
+    /// Executes a task at once. An image's content is its description, and a path that ends in `.iso` is a CD.
+    pub fn image_task(&mut self, task: &ImageTask, state: &State) -> Result<Reply, Failure> {
+        let size = IMAGE_MIB << 20;
+        let is_iso = |source: &ImageSource| source.to_string().ends_with(".iso");
+        Ok(Reply::Image(match task {
+            ImageTask::Open(source) => {
+                ImageProgress::Opened { format: if is_iso(source) { "iso" } else { "raw" }.into(), size }
+            }
+            ImageTask::Store(source) => {
+                let sha256 = format!("{:064x}", source.to_string().len());
+                self.files.insert(sha256.clone(), String::new());
+                let format = if is_iso(source) { ImageFormat::Iso } else { ImageFormat::Qcow2 };
+                ImageProgress::Stored(Image { sha256, file_size: size, size, format, ctime: Timestamp(0) })
+            }
+            ImageTask::Fetch { image, .. } => {
+                self.files.insert(image.sha256.clone(), String::new());
+                ImageProgress::Done
+            }
+            ImageTask::Write { source, disk, run, zeroed, .. } => {
+                self.attach(std::slice::from_ref(&**disk), *run, state)?;
+                let (content, image) = (self.content(disk)?, source.to_string());
+                assert!(!zeroed || content.is_empty() || *content == image, "old data is taken for zeroes");
+                *content = image;
+                ImageProgress::Done
+            }
+        }))
+    }
+}
+
+fn op(id: &str, parameters: Value) -> Opcode {
+    Opcode::read(id, parameters.as_object().unwrap().clone()).unwrap()
+}
+
+fn file(path: &str) -> Value {
+    json!({"from": "file", "node": "node02", "path": path})
+}
+
+fn url() -> Value {
+    json!({"from": "url", "url": "https://me:hush@example.com/a.img?hush", "checksum": "0".repeat(64)})
+}
+
+fn add(name: &str, source: Value) -> Opcode {
+    op("OP_IMAGE_ADD", json!({"image_name": name, "source": source}))
+}
+
+fn creation(template: &str, disks: Value) -> Opcode {
+    let snode = (template == "drbd").then_some("node02");
+    let all = json!({
+        "instance_name": "vm1", "pnode": "node01", "snode": snode, "disk_template": template, "disks": disks,
+        "start": false, "name_check": false,
+    });
+    op("OP_INSTANCE_CREATE", all)
+}
+
+fn at_level_5(lab: &Arc<Lab>) {
+    let stamped = lab.state().nodes.keys().copied().collect();
+    lab.apply(vec![Command::SetLevel { level: Level::FIFTH, stamped }]).unwrap();
+}
+
+fn with_library(lab: &Arc<Lab>) {
+    at_level_5(lab);
+    lab.run(add("debian", file("/srv/a.img"))).unwrap();
+}
+
+fn sizes(lab: &Lab) -> Vec<u64> {
+    lab.instance("vm1").unwrap().disks.iter().map(|disk| disk.size_mib).collect()
+}
+
+fn contents(lab: &Lab) -> Vec<String> {
+    lab.machine(1).disks.into_values().map(|disk| disk.content).collect()
+}
+
+pub fn cases() -> Vec<Case> {
+    vec![
+        succeeds(
+            "image add",
+            at_level_5,
+            || add("debian", file("/srv/a.img")),
+            |lab| {
+                let sha256 = lab.state().image("debian").unwrap().sha256.clone();
+                assert!([1, 2].iter().all(|node| lab.machine(*node).files.contains_key(&sha256)));
+            },
+        ),
+        succeeds(
+            "image remove",
+            with_library,
+            || op("OP_IMAGE_REMOVE", json!({"image_name": "debian"})),
+            |lab| assert!(lab.state().images.is_empty()),
+        ),
+        succeeds(
+            "create from images",
+            with_library,
+            || {
+                creation(
+                    "file",
+                    json!([{"image": url()}, {"size": 200, "image": {"from": "library", "name": "debian"}}]),
+                )
+            },
+            |lab| {
+                assert_eq!(sizes(lab), [IMAGE_MIB, 200]);
+                assert_eq!(contents(lab), ["https://example.com/a.img", "'debian'"]);
+            },
+        ),
+        succeeds(
+            "create mirrored from an image",
+            at_level_5,
+            || creation("drbd", json!([{"image": file("/srv/a.img")}])),
+            |lab| {
+                assert!(lab.machine(1).mirrored.stored.values().any(|it| it.content == "node02:/srv/a.img"));
+                assert_eq!((sizes(lab), lab.instance("vm1").unwrap().run), (vec![IMAGE_MIB], None));
+            },
+        ),
+        case(
+            "create from an image that fails",
+            |lab| {
+                at_level_5(lab);
+                lab.fault("write_image", 1000, Fault::Failed);
+            },
+            || creation("drbd", json!([{"image": file("/srv/a.img")}])),
+            |lab, job| {
+                failure(lab, job, "no such luck");
+                assert_eq!(lab.instance("vm1"), None);
+            },
+        ),
+        succeeds(
+            "reinstall from an image",
+            |lab| {
+                at_level_5(lab);
+                lab.run(creation("file", json!([{"image": url()}]))).unwrap();
+            },
+            || op("OP_INSTANCE_REINSTALL", json!({"instance_name": "vm1", "image": file("/srv/b.img")})),
+            |lab| assert_eq!(contents(lab), ["node02:/srv/b.img"]),
+        ),
+    ]
+}
+
+#[test]
+fn bad_images_are_refused_before_a_disk_is_created() {
+    let lab = Lab::after(at_level_5);
+    let checksum = "0".repeat(64);
+    for (disk, words) in [
+        (json!({"size": 99, "image": file("/srv/a.img")}), "needs a disk of 100 MiB"),
+        (json!({"size": 99, "image": url()}), "needs a disk of 100 MiB"),
+        (json!({"image": file("a.img")}), "has to be absolute"),
+        (json!({"image": {"from": "url", "url": "file:///srv/a.img", "checksum": checksum}}), "has to begin with http"),
+        (json!({"image": {"from": "url", "url": "https://example.com/a", "checksum": "md5:00"}}), "Invalid checksum"),
+        (json!({"image": {"from": "library", "name": "absent"}}), "no image 'absent'"),
+    ] {
+        let refusal = lab.run(creation("file", json!([disk]))).unwrap_err().text;
+        assert!(refusal.contains(words), "{refusal}");
+        assert!(!lab.take_journal().iter().any(|call| call.contains("create_disk")), "{words}");
+    }
+    let refusal = jobs::ops::check_submitted(&Lab::new().state(), &[creation("file", json!([{"image": url()}]))]);
+    assert!(refusal.unwrap_err().text.contains("feature level 5"));
+}
+
+#[test]
+fn a_cd_is_added_once_and_booted_without_an_os() {
+    let lab = Lab::after(at_level_5);
+    lab.change_cluster(|cluster| {
+        cluster.hypervisors = vec!["kvm".into()];
+        cluster
+            .hvparams
+            .insert("kvm".into(), [("kernel_path".into(), ParamValue::Text("/boot/vmlinuz".into()))].into());
+    });
+    let add =
+        |path: &str| lab.run(op("OP_IMAGE_ADD", json!({"image_name": "cd", "source": file(path), "cdrom": true})));
+    assert!(add("/a.img").unwrap_err().text.contains("not an ISO image"));
+    add("/a.iso").unwrap();
+    add("/a.iso").unwrap();
+    assert!(add("/other.iso").unwrap_err().text.contains("differs"));
+
+    let Opcode::InstanceCreate(mut create) = creation("file", json!([{"size": 64}])) else { unreachable!() };
+    create.cdrom = Some("cd".into());
+    lab.run(Opcode::InstanceCreate(create)).unwrap();
+    let hvparams = json!(lab.instance("vm1").unwrap().hvparams);
+    assert_eq!((&hvparams["cdrom_image_path"], &hvparams["kernel_path"]), (&json!("image:cd"), &json!("")));
+    assert_eq!(contents(&lab), [""]);
+}
+
+#[test]
+fn the_remote_api_names_only_allowed_files_and_servers_and_shows_no_credentials() {
+    let lab = Lab::after(at_level_5);
+    let allow = |change: Value| lab.run(op("OP_CLUSTER_SET_ALLOWED_PATHS", change)).unwrap();
+    allow(json!({"add": ["/srv/images"], "remove": ["/"]}));
+    lab.change_machine(2, |machine| drop(machine.links.insert("/srv/images/link".into(), "/etc".into())));
+    let run = |op: Opcode| {
+        let id = lab.submit_job(&[op], |job| job.user = "rapi:alice".into());
+        lab.become_master(1).settle();
+        lab.outcome(id).map(|_| id)
+    };
+    for (source, words) in [
+        (file("/etc/a.img"), "not in a directory"),
+        (file("/srv/images/link/a.img"), "symbolic links"),
+        (url(), "not on a server"),
+    ] {
+        for op in [add("a", source.clone()), creation("file", json!([{"image": source}]))] {
+            let refusal = run(op).unwrap_err().text;
+            assert!(refusal.contains(words), "{refusal}");
+        }
+    }
+    run(add("a", file("/srv/images/a.img"))).unwrap();
+    allow(json!({"add": ["https://example.com"]}));
+    let mut job = lab.job(run(add("b", url())).unwrap());
+
+    assert!(json!(job).to_string().contains("hush"));
+    conceal(&mut job, "rapi:bob");
+    let table = for_job_table(&lab.state(), "rapi:bob", &|_| None);
+    assert!(!json!([job, table.jobs]).to_string().contains("hush"));
+}
