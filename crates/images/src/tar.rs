@@ -134,7 +134,7 @@ fn has_valid_checksum(header: &[u8]) -> bool {
 /// Parses an octal field, or the binary form of a size of 8 GiB or more.
 fn number(field: &[u8]) -> Option<u64> {
     match field {
-        [0x80, 0, 0, 0, binary @ ..] if binary.len() == 8 => Some(binary.be(0, 8)),
+        [0x80, 0, 0, 0, binary @ ..] if binary.len() == 8 => Some(binary.be_at(0, 8)),
         _ => u64::from_str_radix(text(field).trim(), 8).ok(),
     }
 }

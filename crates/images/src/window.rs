@@ -77,16 +77,16 @@ pub(crate) fn reopen(file: &File, write: bool) -> Result<File> {
 
 /// Integers at fixed offsets of a header that has been read in full.
 pub(crate) trait Fields {
-    fn le(&self, at: usize, len: usize) -> u64;
-    fn be(&self, at: usize, len: usize) -> u64;
+    fn le_at(&self, at: usize, len: usize) -> u64;
+    fn be_at(&self, at: usize, len: usize) -> u64;
 }
 
 impl Fields for [u8] {
-    fn le(&self, at: usize, len: usize) -> u64 {
+    fn le_at(&self, at: usize, len: usize) -> u64 {
         self[at..at + len].iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte))
     }
 
-    fn be(&self, at: usize, len: usize) -> u64 {
+    fn be_at(&self, at: usize, len: usize) -> u64 {
         self[at..at + len].iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
     }
 }

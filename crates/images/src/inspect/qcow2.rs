@@ -17,27 +17,27 @@ const READS_AS_ZEROES: u64 = 1;
 
 pub(super) fn inspect(image: &Inspector<'_>) -> Result<Disk> {
     let header = image.file.read(0, 104, "its header")?;
-    let features = match header.be(4, 4) {
+    let features = match header.be_at(4, 4) {
         2 => 0,
-        3 => header.be(72, 8),
+        3 => header.be_at(72, 8),
         version => return Err(unsupported(&format!("a qcow image of version {version}"))),
     };
     let other_file = |what| {
         Error::References(format!("it has {what}. If you trust it, make one file of it with 'qemu-img convert'"))
     };
-    if header.be(8, 8) != 0 {
+    if header.be_at(8, 8) != 0 {
         return Err(other_file("a backing file"));
     }
     if features & DATA_FILE != 0 {
         return Err(other_file("an external data file"));
     }
-    if header.be(32, 4) != 0 {
+    if header.be_at(32, 4) != 0 {
         return Err(Error::Encrypted);
     }
     if features & CORRUPT != 0 {
         return Err(Error::Damaged("QEMU has marked it as corrupt".into()));
     }
-    let (cluster_bits, size) = (header.be(20, 4), header.be(24, 8));
+    let (cluster_bits, size) = (header.be_at(20, 4), header.be_at(24, 8));
     if !(9..=21).contains(&cluster_bits) {
         return Err(invalid_header());
     }
@@ -47,11 +47,11 @@ pub(super) fn inspect(image: &Inspector<'_>) -> Result<Disk> {
     let entry_size: u64 = if features & EXTENDED_L2 == 0 { 8 } else { 16 };
     let (clusters, per_table) = (size.div_ceil(cluster), cluster / entry_size);
     let tables = clusters.div_ceil(per_table);
-    if header.be(36, 4) < tables {
+    if header.be_at(36, 4) < tables {
         return Err(invalid_header());
     }
-    image.table(header.be(40, 8), tables, 8, |table, entry| {
-        let (at, first) = (entry.be(0, 8) & OFFSET_MASK, table * per_table);
+    image.table(header.be_at(40, 8), tables, 8, |table, entry| {
+        let (at, first) = (entry.be_at(0, 8) & OFFSET_MASK, table * per_table);
         if at == 0 {
             return Ok(());
         }
@@ -66,7 +66,7 @@ pub(super) fn inspect(image: &Inspector<'_>) -> Result<Disk> {
 
 /// Returns the offset and length of what the file must contain for an L2 entry.
 fn stored_range(entry: &[u8], cluster_bits: u64) -> (u64, u64) {
-    let (descriptor, cluster) = (entry.be(0, 8), 1_u64 << cluster_bits);
+    let (descriptor, cluster) = (entry.be_at(0, 8), 1_u64 << cluster_bits);
     if descriptor & COMPRESSED != 0 {
         // The data may end anywhere in its last sector.
         let offset_bits = 70 - cluster_bits;
@@ -75,7 +75,7 @@ fn stored_range(entry: &[u8], cluster_bits: u64) -> (u64, u64) {
         return (at.max((at / SECTOR + further_sectors) * SECTOR), 1);
     }
     let len = match entry.len() {
-        16 => u64::from(32 - (entry.be(12, 4) as u32).leading_zeros()) * (cluster / 32),
+        16 => u64::from(32 - (entry.be_at(12, 4) as u32).leading_zeros()) * (cluster / 32),
         _ if descriptor & READS_AS_ZEROES != 0 => 0,
         _ => cluster,
     };

@@ -12,7 +12,7 @@ pub(super) fn inspect(file: &Window) -> Result<Disk> {
     if matches!(&volume[1..6], b"CD001" | b"BEA01") {
         let is_primary_descriptor = volume[0] == 1;
         if is_primary_descriptor {
-            file.require(0, volume.le(80, 4) * volume.le(128, 2), "its ISO 9660 file system")?;
+            file.require(0, volume.le_at(80, 4) * volume.le_at(128, 2), "its ISO 9660 file system")?;
         }
         return Ok(Disk::raw(Format::Iso, file));
     }
@@ -25,7 +25,7 @@ pub(super) fn inspect(file: &Window) -> Result<Disk> {
     }
     let gpt = file.read_padded(SECTOR, SECTOR)?;
     if gpt.starts_with(b"EFI PART") {
-        file.require(gpt.le(32, 8).saturating_mul(SECTOR), SECTOR, "the disk that its GPT describes")?;
+        file.require(gpt.le_at(32, 8).saturating_mul(SECTOR), SECTOR, "the disk that its GPT describes")?;
     }
     Ok(Disk::raw(Format::Raw, file))
 }

@@ -30,13 +30,13 @@ pub(super) fn inspect_dynamic(image: &Inspector<'_>) -> Result<Disk> {
     let footer = image.file.read(0, SECTOR, "its header")?;
     let size = parse_footer(&footer, DYNAMIC)?;
     image.config.check_size(size)?;
-    let header = image.file.read(footer.be(16, 8), 2 * SECTOR, "its header")?;
-    let block = header.be(32, 4);
-    if !header.starts_with(b"cxsparse") || block < SECTOR || header.be(28, 4) < size.div_ceil(block) {
+    let header = image.file.read(footer.be_at(16, 8), 2 * SECTOR, "its header")?;
+    let block = header.be_at(32, 4);
+    if !header.starts_with(b"cxsparse") || block < SECTOR || header.be_at(28, 4) < size.div_ceil(block) {
         return Err(invalid_header());
     }
     let bitmap = (block / SECTOR).div_ceil(8).next_multiple_of(SECTOR);
-    image.table(header.be(16, 8), size.div_ceil(block), 4, |index, entry| match entry.be(0, 4) {
+    image.table(header.be_at(16, 8), size.div_ceil(block), 4, |index, entry| match entry.be_at(0, 4) {
         UNUSED_BLOCK => Ok(()),
         sector => image.data(sector * SECTOR + bitmap, block.min(size - index * block)),
     })?;
@@ -46,12 +46,12 @@ pub(super) fn inspect_dynamic(image: &Inspector<'_>) -> Result<Disk> {
 /// Returns the size of the disk.
 fn parse_footer(footer: &[u8], expected_type: u64) -> Result<u64> {
     let sum: u32 = footer[..64].iter().chain(&footer[68..]).map(|byte| u32::from(*byte)).sum();
-    if footer.be(64, 4) != u64::from(!sum) {
+    if footer.be_at(64, 4) != u64::from(!sum) {
         return Err(Error::Damaged("the checksum of its VHD footer is wrong".into()));
     }
-    match footer.be(60, 4) {
+    match footer.be_at(60, 4) {
         DIFFERENCING => Err(differencing()),
-        found if found == expected_type => Ok(footer.be(48, 8)),
+        found if found == expected_type => Ok(footer.be_at(48, 8)),
         _ => Err(invalid_header()),
     }
 }

@@ -22,24 +22,24 @@ pub(super) fn inspect(image: &Inspector<'_>) -> Result<Disk> {
         headers.push(file.read(at, 80, "its header")?);
     }
     let valid = headers.iter().filter(|header| header.starts_with(b"head"));
-    let current = valid.max_by_key(|header| header.le(8, 8)).ok_or_else(invalid_header)?;
+    let current = valid.max_by_key(|header| header.le_at(8, 8)).ok_or_else(invalid_header)?;
     let has_log = guid(&current[48..]) != 0;
 
     let regions = file.read(REGION_TABLE_OFFSET, TABLE_BYTES, "its header")?;
-    let metadata_offset = entry(&regions[16..], regions.le(8, 4), METADATA_REGION)?.le(16, 8);
+    let metadata_offset = entry(&regions[16..], regions.le_at(8, 4), METADATA_REGION)?.le_at(16, 8);
     let items = file.read(metadata_offset, TABLE_BYTES, "its metadata")?;
     let item = |id, len| {
-        let at = entry(&items[32..], items.le(10, 2), id)?.le(16, 4);
+        let at = entry(&items[32..], items.le_at(10, 2), id)?.le_at(16, 4);
         file.read(metadata_offset + at, len, "its metadata")
     };
-    if item(FILE_PARAMETERS, 8)?.le(4, 4) & HAS_PARENT != 0 {
+    if item(FILE_PARAMETERS, 8)?.le_at(4, 4) & HAS_PARENT != 0 {
         return Err(differencing());
     }
-    match item(LOGICAL_SECTOR_SIZE, 4)?.le(0, 4) {
+    match item(LOGICAL_SECTOR_SIZE, 4)?.le_at(0, 4) {
         SECTOR => {}
         other => return Err(unsupported(&format!("a VHDX with logical sectors of {other} bytes"))),
     }
-    let size = item(VIRTUAL_DISK_SIZE, 8)?.le(0, 8);
+    let size = item(VIRTUAL_DISK_SIZE, 8)?.le_at(0, 8);
     Ok(Disk { checkable: true, has_log, ..Disk::new(Format::Vhdx, "vhdx", file, size) })
 }
 
@@ -50,6 +50,6 @@ fn entry(entries: &[u8], count: u64, id: u128) -> Result<&[u8]> {
 
 /// Reads a GUID, of which the first three parts are little-endian.
 fn guid(bytes: &[u8]) -> u128 {
-    let first_half = bytes.le(0, 4) << 32 | bytes.le(4, 2) << 16 | bytes.le(6, 2);
-    u128::from(first_half) << 64 | u128::from(bytes.be(8, 8))
+    let first_half = bytes.le_at(0, 4) << 32 | bytes.le_at(4, 2) << 16 | bytes.le_at(6, 2);
+    u128::from(first_half) << 64 | u128::from(bytes.be_at(8, 8))
 }

@@ -26,7 +26,7 @@ const GRAIN_MARKER_BYTES: u64 = 12;
 /// Inspects a sparse extent that is a whole disk: monolithicSparse or streamOptimized.
 pub(super) fn inspect(image: &Inspector<'_>) -> Result<Disk> {
     let header = image.file.read(0, SECTOR, "its header")?;
-    let text = read_descriptor(image.file, bytes(header.le(28, 8)), bytes(header.le(36, 8)))?;
+    let text = read_descriptor(image.file, bytes(header.le_at(28, 8)), bytes(header.le_at(36, 8)))?;
     descriptor::check(&text)?;
     if !text.contains("CID") {
         let text = "it is one extent of a split VMDK. Use the descriptor, the small .vmdk file beside it";
@@ -108,31 +108,31 @@ fn inspect_sparse(image: &Inspector<'_>) -> Result<u64> {
         return Err(invalid_header());
     }
     // QEMU would follow the extents of the embedded descriptor.
-    if header.le(12, 8) == 0 {
+    if header.le_at(12, 8) == 0 {
         return Err(Error::References("it has no data of its own. Export the disk again".into()));
     }
-    if header.le(56, 8) == IN_FOOTER {
+    if header.le_at(56, 8) == IN_FOOTER {
         // The footer is followed by the end-of-stream marker.
         header = image.file.read(image.file.len.saturating_sub(2 * SECTOR), SECTOR, "its footer")?;
         if !header.starts_with(b"KDMV") {
             return Err(Error::Damaged("its VMDK footer is missing".into()));
         }
     }
-    let (flags, size, grain) = (header.le(8, 4), bytes(header.le(12, 8)), bytes(header.le(20, 8)));
-    let per_table = header.le(44, 4);
+    let (flags, size, grain) = (header.le_at(8, 4), bytes(header.le_at(12, 8)), bytes(header.le_at(20, 8)));
+    let per_table = header.le_at(44, 4);
     if grain == 0 || !(1..=512).contains(&per_table) {
         return Err(invalid_header());
     }
     image.config.check_size(size)?;
 
     let (grains, mut last_marker) = (size.div_ceil(grain), 0);
-    image.table(bytes(header.le(56, 8)), grains.div_ceil(per_table), 4, |table, entry| {
+    image.table(bytes(header.le_at(56, 8)), grains.div_ceil(per_table), 4, |table, entry| {
         let is_stored = |sector| sector > u64::from(flags & ZEROED_GRAINS != 0);
-        let (sector, first) = (entry.le(0, 4), table * per_table);
+        let (sector, first) = (entry.le_at(0, 4), table * per_table);
         if !is_stored(sector) {
             return Ok(());
         }
-        image.table(bytes(sector), per_table.min(grains - first), 4, |index, entry| match entry.le(0, 4) {
+        image.table(bytes(sector), per_table.min(grains - first), 4, |index, entry| match entry.le_at(0, 4) {
             sector if !is_stored(sector) => Ok(()),
             sector if flags & MARKERS == 0 => image.data(bytes(sector), grain.min(size - (first + index) * grain)),
             sector => {
@@ -143,7 +143,7 @@ fn inspect_sparse(image: &Inspector<'_>) -> Result<u64> {
     })?;
     if last_marker != 0 {
         let marker = image.file.read(last_marker, GRAIN_MARKER_BYTES, "its data")?;
-        image.data(last_marker + GRAIN_MARKER_BYTES, marker.le(8, 4))?;
+        image.data(last_marker + GRAIN_MARKER_BYTES, marker.le_at(8, 4))?;
     }
     Ok(size)
 }
