@@ -6,6 +6,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -22,8 +23,8 @@ use tokio::sync::mpsc;
 use super::{StreamRequest, Worker, unless_idle};
 use crate::agent::copy::{self, Endpoint};
 
-/// The first frame. Its length is the size of the image.
-const BEGIN: u8 = b'B';
+/// Its length is the size of the image. It is the first frame, and is repeated while there is nothing to write.
+const SIZE: u8 = b'S';
 /// Bytes to write.
 const DATA: u8 = b'D';
 /// A range to fill with zeroes.
@@ -33,6 +34,8 @@ const END: u8 = b'E';
 /// The conversion has failed, with this message.
 const FAILED: u8 = b'F';
 
+/// How often the receiver hears from a sender that is reading a long run of zeroes.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Frames that wait to be sent, or to be written.
 const QUEUE_LENGTH: usize = 4;
 
@@ -123,7 +126,7 @@ pub(super) async fn send(worker: &Worker, request: Request, upgrade: Upgrade) ->
     let image = worker.agent.image_tasks.opened(request.owner, &request.source);
     let image = image.ok_or_else(|| io::Error::other("the node with the file was restarted meanwhile; try again"))?;
     let mut stream = upgrade.accept().await?;
-    Frame::empty(BEGIN, 0, image.size()).write(&mut stream).await?;
+    Frame::empty(SIZE, 0, image.size()).write(&mut stream).await?;
     let (frames, mut queue) = mpsc::channel(QUEUE_LENGTH);
     let convert = async {
         let disk = Arc::new(RemoteDisk { size: request.size, frames });
@@ -135,7 +138,8 @@ pub(super) async fn send(worker: &Worker, request: Request, upgrade: Upgrade) ->
         disk.send(last).await.map_err(io::Error::from)
     };
     let forward = async {
-        while let Some(frame) = queue.recv().await {
+        let keepalive = |_| Some(Frame::empty(SIZE, 0, image.size()));
+        while let Some(frame) = tokio::time::timeout(KEEPALIVE_INTERVAL, queue.recv()).await.unwrap_or_else(keepalive) {
             // No timeout: the receiver may take long to zero a volume. It closes the stream when its job ends.
             frame.write(&mut stream).await?;
             if matches!(frame.kind, END | FAILED) {
@@ -186,7 +190,10 @@ async fn apply(
         let mut image_size = size;
         while let Some(Frame { kind, offset, length, data }) = queue.recv().await {
             match kind {
-                BEGIN => image_size = length,
+                SIZE => {
+                    image_size = length;
+                    continue;
+                }
                 END => return disk.sync().await,
                 FAILED => return Err(io::Error::other(String::from_utf8_lossy(&data).into_owned())),
                 DATA | ZEROES if offset.checked_add(length).is_none_or(|end| end > size) => break,
