@@ -28,7 +28,8 @@ pub enum ImageSource {
         /// Format of the image, such as `raw`; default: detected from its content.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         format: Option<String>,
-        /// Expected checksum of the file or member, as `sha256:HEX` or `sha512:HEX`.
+        /// Expected checksum of the file or member, as `sha1:HEX`, `sha256:HEX` or `sha512:HEX`. A name that ends in
+        /// `.000000000` stands for all chunks of a file of OVF, whose checksums may be listed with commas.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         checksum: Option<String>,
     },

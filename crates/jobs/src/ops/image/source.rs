@@ -21,7 +21,9 @@ pub fn check(state: &State, source: &ImageSource) -> Result<(), Failure> {
             if !path.starts_with('/') {
                 return Err(wrong_input(format!("The image's path {path:?} has to be absolute")));
             }
-            checksum.as_deref().map_or(Ok(()), check_checksum)
+            // The manifest of an OVF package may use SHA-1, and has a checksum for each chunk of a file.
+            let is_sha1 = |it: &&str| it.strip_prefix("sha1:").is_some_and(|digits| is_hex(digits, 40));
+            checksum.iter().flat_map(|all| all.split(',')).filter(|it| !is_sha1(it)).try_for_each(check_checksum)
         }
         ImageSource::Url { url, checksum } => {
             URL_LENGTH.check(url.len()).map_err(|limit| wrong_input(format!("The image's URL {limit}")))?;
@@ -35,12 +37,16 @@ pub fn check(state: &State, source: &ImageSource) -> Result<(), Failure> {
 
 fn check_checksum(checksum: &str) -> Result<(), Failure> {
     let (algorithm, digits) = checksum.split_once(':').unwrap_or(("", checksum));
-    let has_length =
-        matches!((&*algorithm.to_ascii_lowercase(), digits.len()), ("" | "sha256", 64) | ("" | "sha512", 128));
-    if has_length && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+    let is_of =
+        |name: &str, length| (algorithm.is_empty() || algorithm.eq_ignore_ascii_case(name)) && is_hex(digits, length);
+    if is_of("sha256", 64) || is_of("sha512", 128) {
         return Ok(());
     }
     Err(wrong_input("Invalid checksum: write 'sha256:' and 64 hexadecimal digits, or 'sha512:' and 128"))
+}
+
+fn is_hex(digits: &str, length: usize) -> bool {
+    digits.len() == length && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Returns the node that opens an image: a file's own, and otherwise `default`.
