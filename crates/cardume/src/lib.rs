@@ -51,7 +51,7 @@ enum Command {
     Guard(guard::GuardArgs),
     /// Evacuate this node because its machine is shutting down. The init system runs this before it stops the guard.
     PrepareShutdown(shutdown::ShutdownArgs),
-    /// Check this machine before it creates or joins a cluster: KVM, bridge, names, ports, clock and fsync latency.
+    /// Check this machine before it creates or joins a cluster: KVM, tools, bridge, names, ports, clock and fsync latency.
     ///
     /// It needs no daemon and changes nothing. Each warning or error is followed by its remedy. The exit code is 1 if
     /// there is an error, otherwise 0.

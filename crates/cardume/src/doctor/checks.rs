@@ -54,6 +54,7 @@ fn error(message: impl Into<String>, remedy: impl Into<String>) -> Outcome {
 pub fn judge(facts: &Facts) -> Vec<Finding> {
     let mut all: Vec<(&'static str, Outcome)> = Vec::new();
     all.extend(facts.accelerator.as_ref().map(|found| ("kvm", kvm(found))));
+    all.extend(facts.missing_packages.as_ref().map(|missing| ("tools", tools(missing))));
     all.extend(facts.bridge.as_ref().map(|(name, found)| ("bridge", bridge(facts, name, found))));
     all.push(("host", host(facts)));
     all.extend(facts.names.iter().map(|name| ("name", other_name(facts, name))));
@@ -69,6 +70,16 @@ fn kvm(found: &Accelerator) -> Outcome {
             "Enable VT-x or AMD-V in the firmware, or nested virtualisation if this is a virtual machine.",
         ),
     }
+}
+
+fn tools(missing: &[&str]) -> Outcome {
+    if missing.is_empty() {
+        return ok("QEMU and the programs for images, UEFI and TPMs are installed");
+    }
+    warning(
+        format!("some guests or images can't be used without {}", missing.join(", ")),
+        format!("Run 'apt install {}'.", missing.join(" ")),
+    )
 }
 
 fn bridge(facts: &Facts, name: &str, found: &Result<Option<Bridge>, String>) -> Outcome {
@@ -179,6 +190,7 @@ mod tests {
         let br0 = Bridge { is_up: true, stp_delay: None, addresses: vec!["10.0.0.5".parse().unwrap()] };
         Facts {
             accelerator: Some(Accelerator { kind: AcceleratorKind::Kvm, why: String::new() }),
+            missing_packages: Some(Vec::new()),
             bridge: Some(("br0".into(), Ok(Some(br0)))),
             host: name("node01", "10.0.0.5"),
             has_host_address: true,
@@ -202,6 +214,7 @@ mod tests {
             (|_| {}, "", ""),
             (|it| (it.accelerator, it.bridge) = (None, None), "", ""),
             (|it| it.accelerator.as_mut().unwrap().kind = AcceleratorKind::Tcg, "warning kvm", "emulated"),
+            (|it| it.missing_packages = Some(vec!["ovmf", "swtpm"]), "warning tools", "apt install ovmf swtpm"),
             (|it| it.bridge = Some(("br1".into(), Ok(None))), "error bridge", "no bridge br1"),
             (|it| br0(it).is_up = false, "error bridge", "ip link set br0 up"),
             (|it| br0(it).stp_delay = Some(Duration::from_secs(30)), "warning bridge", "30 s"),

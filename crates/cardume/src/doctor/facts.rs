@@ -14,10 +14,21 @@ use protocol::wire::{API_PORT, MIRROR_PORT, NODE_PORT};
 
 use super::DoctorArgs;
 
+/// What a server needs for guests from images: a Debian package, and a file of it.
+const SERVER_PACKAGES: [(&str, &str); 5] = [
+    ("qemu-system-x86", "/usr/bin/qemu-system-x86_64"),
+    ("qemu-utils", "/usr/bin/qemu-img"),
+    ("curl", "/usr/bin/curl"),
+    ("ovmf", "/usr/share/OVMF/OVMF_CODE_4M.fd"),
+    ("swtpm", "/usr/bin/swtpm"),
+];
+
 /// What was found. An `Err` has the reason why something could not be inspected.
 pub struct Facts {
     /// `None` on a witness.
     pub accelerator: Option<Accelerator>,
+    /// `None` on a witness.
+    pub missing_packages: Option<Vec<&'static str>>,
     /// The bridge's name and state, which is `Ok(None)` if it does not exist. `None` on a witness.
     pub bridge: Option<(String, Result<Option<Bridge>, String>)>,
     pub host: Name,
@@ -65,6 +76,7 @@ pub async fn gather(args: &DoctorArgs) -> anyhow::Result<Facts> {
     let dir = args.state_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
     Ok(Facts {
         accelerator: (!args.witness).then(accelerator),
+        missing_packages: (!args.witness).then(missing_packages),
         bridge: bridge.map(|found| (args.bridge.clone(), found)),
         has_host_address: host.address.as_ref().is_ok_and(|own| UdpSocket::bind((*own, 0)).is_ok()),
         host,
@@ -85,6 +97,10 @@ fn accelerator() -> Accelerator {
         true => Accelerator { kind: AcceleratorKind::Xen, why: "not needed in a Xen dom0".into() },
         false => hypervisor::accel::probe(),
     }
+}
+
+fn missing_packages() -> Vec<&'static str> {
+    SERVER_PACKAGES.into_iter().filter(|(_, file)| !Path::new(file).exists()).map(|(package, _)| package).collect()
 }
 
 async fn inspect_bridge(name: &str) -> Result<Option<Bridge>, network::Error> {
