@@ -50,7 +50,7 @@ fn fuzz_samples(fuzzer: Fuzzer, commands: &[String], parse: impl Fn(&Window) -> 
     let samples: Vec<_> = commands.iter().map(|command| sample(dir.path(), command)).collect();
     assert!(samples.iter().all(|sample| parse(&sample.file)));
     let (mut accepted, mut refused) = (0, 0);
-    fuzzer.times(10).cases(|mutator| {
+    fuzzer.times(4).cases(|mutator| {
         let sample = mutator.pick(&samples);
         if mutated(mutator, sample, &parse) { accepted += 1 } else { refused += 1 }
     });

@@ -12,6 +12,7 @@ use nix::errno::Errno;
 const CREATE_RULESET_VERSION: u32 = 1;
 const RULE_PATH_BENEATH: u32 = 1;
 const EXECUTE: u64 = 1;
+const WRITE_FILE: u64 = 1 << 1;
 const READ_FILE: u64 = 1 << 2;
 const READ_DIR: u64 = 1 << 3;
 
@@ -21,7 +22,7 @@ struct PathBeneath {
     parent_fd: RawFd,
 }
 
-/// Rules under which nothing can be written, created or removed, and only the given paths can be read.
+/// Rules under which only the given paths can be read, only `/dev/null` written, and nothing created or removed.
 pub(super) struct Ruleset(OwnedFd);
 
 impl Ruleset {
@@ -45,14 +46,16 @@ impl Ruleset {
         for path in readable {
             match File::options().read(true).custom_flags(libc::O_PATH).open(path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                opened => ruleset.allow_reading(&opened?)?,
+                opened => ruleset.allow(&opened?, EXECUTE | READ_FILE)?,
             }
         }
+        // QEMU tests on it whether locks work, and otherwise ignores those of a running machine.
+        ruleset.allow(&File::open("/dev/null")?, READ_FILE | WRITE_FILE)?;
         Ok(ruleset)
     }
 
-    fn allow_reading(&self, file: &File) -> io::Result<()> {
-        let allowed_access = EXECUTE | READ_FILE | if file.metadata()?.is_dir() { READ_DIR } else { 0 };
+    fn allow(&self, file: &File, access: u64) -> io::Result<()> {
+        let allowed_access = access | if file.metadata()?.is_dir() { READ_DIR } else { 0 };
         let rule = PathBeneath { allowed_access, parent_fd: file.as_raw_fd() };
         // SAFETY: `rule` has the layout of `landlock_path_beneath_attr`.
         let done = unsafe {

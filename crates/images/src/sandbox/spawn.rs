@@ -21,17 +21,8 @@ use crate::error::IoContext as _;
 use crate::{Error, Result};
 
 /// What a program needs in order to start, besides its own file.
-const RUNTIME_PATHS: [&str; 9] = [
-    "/lib",
-    "/lib64",
-    "/usr/lib",
-    "/usr/lib64",
-    "/usr/local/lib",
-    "/etc/ld.so.cache",
-    "/etc/gnutls",
-    "/dev/null",
-    "/dev/urandom",
-];
+const RUNTIME_PATHS: [&str; 8] =
+    ["/lib", "/lib64", "/usr/lib", "/usr/lib64", "/usr/local/lib", "/etc/ld.so.cache", "/etc/gnutls", "/dev/urandom"];
 /// What name resolution and TLS need. `resolv.conf` is often a link that leaves `/etc`.
 const NETWORK_PATHS: [&str; 4] =
     ["/etc", "/etc/resolv.conf", "/usr/share/ca-certificates", "/usr/local/share/ca-certificates"];

@@ -1,10 +1,10 @@
-//! Images that are refused when they are opened, before any disk is changed.
+//! Images that are refused.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Stdio};
 
-use images::{Format, Source};
+use images::{Error, Format, Source, Target};
 
 use super::{Fixture, MIB, SIZE, add_vmdk_footer, find, put, seal_vhd_footer};
 
@@ -121,6 +121,17 @@ async fn a_damaged_image_is_refused() {
         bytes[regions + 4] ^= 1;
     })
     .await;
+}
+
+#[tokio::test]
+async fn damaged_compressed_data_fails_the_conversion() {
+    let fixture = Fixture::new();
+    fixture.sh("convert vmdk -o subformat=streamOptimized image; truncate -s 4M target");
+    // The first grain begins at 64 KiB.
+    fixture.edit("image", |bytes| bytes[(64 << 10) + 100] ^= 1);
+    let image = fixture.open(&fixture.file("image")).await.unwrap();
+    let result = image.write_to(Target::File { path: fixture.path("target"), zeroed: true }, &|_| {}).await;
+    assert!(matches!(result, Err(Error::Damaged(_))), "{result:?}");
 }
 
 #[tokio::test]
