@@ -133,7 +133,8 @@ fn a_copy_has_the_settings_with_its_own_id_and_a_restored_instance_keeps_its_id(
 #[test]
 fn invalid_settings_change_nothing() {
     let lab = Lab::after(with_vm1);
-    let before = (lab.instance("vm1"), settings(&lab, "vm1"));
+    let observed = || (lab.instance("vm1"), settings(&lab, "vm1"), lab.machine(1).disks.len());
+    let before = observed();
     for (request, words) in [
         (json!({"users": ["Root"]}), "Invalid user name"),
         (json!({"gateway": "::1"}), "Invalid IPv4 gateway"),
@@ -143,8 +144,7 @@ fn invalid_settings_change_nothing() {
             assert!(lab.run(op).unwrap_err().text.contains(words), "{words}");
         }
     }
-    assert_eq!((lab.instance("vm1"), settings(&lab, "vm1")), before);
-    assert_eq!(lab.machine(1).disks.len(), 1);
+    assert_eq!(observed(), before);
 }
 
 #[test]

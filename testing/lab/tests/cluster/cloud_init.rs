@@ -6,7 +6,7 @@ const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxARE
 
 /// Runs a command with the seed of the node's only QEMU as its input.
 fn with_seed(cluster: &Cluster, node: &str, command: &str) -> String {
-    let seed = "$(find /proc/[0-9]*/fd -lname '/memfd:secret*' 2>/dev/null)";
+    let seed = "$(find /proc/[0-9]*/fd -lname '/memfd:secret*' -print -quit 2>/dev/null)";
     cluster.ok(node, &format!("{command} <{seed}"))
 }
 
@@ -14,7 +14,7 @@ fn with_seed(cluster: &Cluster, node: &str, command: &str) -> String {
 fn the_seed_is_the_same_on_every_node_and_a_change_does_not_prevent_a_migration() {
     let cluster = formed(2, false);
     cluster.ok("node02", &format!("echo '{KEY} me' >/run/key.pub; printf '#!/bin/sh\\n: hush-1\\n' >/run/user-data"));
-    let add = "cardume instance add -t drbd -s 8m -B memory=32 --no-install -n node02:node01 --net 0:ip=10.0.0.77";
+    let add = "cardume instance add -t drbd -s 8m -B memory=32 -H kvm:kernel_path= --no-install -n node02:node01 --net 0:ip=10.0.0.77";
     cluster.refused("node02", &format!("{add} nowhere"), 1, &["does not resolve", "--no-name-check"]);
     cluster.ok("node02", &format!("{add} --no-name-check --ssh-key /run/key.pub --user-data /run/user-data vm1"));
     cluster.ok("node01", "cardume instance startup vm1");
