@@ -23,19 +23,20 @@ fn release() -> Opcode {
     Opcode::InstanceShutdown(op)
 }
 
-fn upgrade(lab: &Lab) {
+fn prepare(lab: &Lab) {
+    lab.change_cluster(|cluster| cluster.hypervisors = vec!["kvm".into()]);
     let stamped = lab.state().nodes.keys().copied().collect();
     lab.apply(vec![Command::SetLevel { level: Level::FIFTH, stamped }]).unwrap();
 }
 
 fn stopped(lab: &Arc<Lab>) {
+    prepare(lab);
     crate::interruption::stopped(lab);
-    upgrade(lab);
 }
 
 fn running(lab: &Arc<Lab>) {
+    prepare(lab);
     crate::moves::running(lab);
-    upgrade(lab);
 }
 
 fn frozen(lab: &Arc<Lab>) {
