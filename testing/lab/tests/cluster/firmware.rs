@@ -49,8 +49,9 @@ mod long {
         /// Attaches to a running shell, and skips its earlier output. `word` must not occur in that.
         fn again(cluster: &Cluster, node: &str, word: &str) -> Shell {
             let mut console = console(cluster, node);
-            console.write(format!("echo {word}\r").as_bytes()).unwrap();
-            console.read_until(&format!("\n{word}"), WAIT_TIMEOUT).unwrap();
+            // The shell joins the two words with one space, which tells its output from the echo of the input.
+            console.write(format!("echo was  {word}\r").as_bytes()).unwrap();
+            console.read_until(&format!("was {word}"), WAIT_TIMEOUT).unwrap();
             console.read_until("Shell> ", WAIT_TIMEOUT).unwrap();
             Shell(console)
         }
