@@ -267,14 +267,15 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// The table has as many paths and methods as Ganeti, plus the OpenAPI document and the image library.
+    /// The table has as many paths and methods as Ganeti, plus our own.
     #[test]
     fn it_has_as_many_endpoints_as_ganeti() {
-        let is_ours = |path: &str| path == "/2/openapi.json" || path.starts_with("/2/images");
+        let is_ours =
+            |path: &str| ["/2/openapi.json", "/2/images", "/freeze", "/thaw"].iter().any(|it| path.contains(it));
         let methods: BTreeSet<_> = all().filter(|it| !is_ours(it.path)).map(|it| (it.path, it.method)).collect();
         let paths: BTreeSet<_> = methods.iter().map(|(path, _)| path).collect();
         assert_eq!((paths.len(), methods.len()), (61, 83));
-        assert_eq!(all().count(), 88, "duplicate endpoint");
+        assert_eq!(all().count(), 90, "duplicate endpoint");
     }
 
     #[test]
