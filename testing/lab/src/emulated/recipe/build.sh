@@ -100,7 +100,7 @@ closure() {
 modules=$root/lib/modules/$version
 for file in $(closure virtio_pci virtio_blk virtio_net virtio_rng ext4 dm-mod dm-snapshot dm-thin-pool dm-mirror drbd loop nbd \
 	fuse tun bridge veth 8021q xen-evtchn xen-gntdev xen-gntalloc xen-privcmd xenfs xen-blkback xen-netback kvm-amd \
-	kvm-intel overlay iptable_filter softdog); do
+	kvm-intel vhost_net overlay iptable_filter softdog); do
 	mkdir -p "$modules/$(dirname "${file#"$work/kernel/lib/modules/$version/"}")"
 	cp "$file" "$modules/${file#"$work/kernel/lib/modules/$version/"}"
 done
