@@ -123,11 +123,12 @@ fn commands(command: &mut Command, tool: &str) -> String {
 /// Formats an option error below the usage line of its command.
 fn option_error(command: &mut Command, tool: &str, args: &[OsString], error: &clap::Error) -> String {
     command.build();
-    let name = args.first().and_then(|word| word.to_str()).unwrap_or_default();
-    let line = match command.find_subcommand_mut(name) {
-        Some(command) => command.render_usage().to_string(),
-        None => command.render_usage().to_string(),
-    };
+    let mut named = &*command;
+    for word in args {
+        let Some(subcommand) = named.find_subcommand(word) else { break };
+        named = subcommand;
+    }
+    let line = named.clone().render_usage().to_string();
     let mut text = format!("Usage\n=====\n  {}\n\n", line.trim_start_matches("Usage:").trim());
     let word = |kind| match error.get(kind) {
         Some(ContextValue::String(word)) => word.clone(),
@@ -154,6 +155,13 @@ fn option_error(command: &mut Command, tool: &str, args: &[OsString], error: &cl
         ErrorKind::ValueValidation => {
             let reason = std::error::Error::source(error).map(ToString::to_string).unwrap_or_default();
             format!("option {typed}: invalid value: '{}': {reason}", word(ContextKind::InvalidValue))
+        }
+        ErrorKind::MissingRequiredArgument => {
+            format!("the following required arguments were not provided: {}", word(ContextKind::InvalidArg))
+        }
+        ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand if named.has_subcommands() => {
+            let names: Vec<&str> = named.get_subcommands().map(Command::get_name).collect();
+            format!("a command is missing (choose from {})", names.join(", "))
         }
         ErrorKind::ArgumentConflict => {
             format!("option {typed} can't be given together with {}", word(ContextKind::PriorArg))

@@ -55,7 +55,7 @@ pub(crate) struct Options {
 
 impl Command {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
-        let (instance_name, value, add, options) = match self {
+        let (name, value, add, options) = match self {
             Command::Insert { instance, image, options } => {
                 let (name, add) = image::cdrom(session, &image).await?;
                 (instance, format!("{PREFIX}{name}"), add, options)
@@ -63,12 +63,30 @@ impl Command {
             Command::Eject { instance, options } => (instance, String::new(), None, options),
         };
         let hvparams = [(CDROMS[usize::from(options.drive) - 1].to_owned(), Some(ParamValue::Text(value)))].into();
-        let change = InstanceSetParams { instance_name, hvparams, ..InstanceSetParams::default() };
+        let change = InstanceSetParams { instance_name: name.clone(), hvparams, ..InstanceSetParams::default() };
         let mut ops: Vec<Opcode> = add.into_iter().collect();
         // A dry run adds no image that the change could name.
         if ops.is_empty() || !options.job.dry_run {
             ops.push(Opcode::InstanceSetParams(Box::new(change)));
         }
-        follow::together(session, ops, &options.job).await.map(|_| 0)
+        let result = follow::together(session, ops, &options.job).await?;
+        if !options.job.dry_run {
+            follow::changed(session, "instance", &name, result.as_ref())?;
+        }
+        Ok(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_usage_error_names_what_is_missing() {
+        let error = |line: &str| {
+            let args = line.split(' ').map(Into::into).collect();
+            crate::usage::parse::<crate::instance::Command>("gnt-instance", args).err().unwrap().to_string()
+        };
+        assert!(error("cdrom").contains("choose from insert, eject"), "{}", error("cdrom"));
+        let text = error("cdrom insert vm1");
+        assert!(text.contains("gnt-instance cdrom insert ") && text.ends_with("provided: <NAME|FILE>"), "{text}");
     }
 }
