@@ -50,7 +50,8 @@ pub(crate) fn download(task: &Task, config: &Config, url: &str, checksum: &Check
         Ok(())
     })?;
     if !exit.status.success() {
-        return Err(Error::Download(exit.message));
+        // Further lines are advice about curl's options.
+        return Err(Error::Download(exit.message.split("; ").next().unwrap_or_default().to_owned()));
     }
     verifier.finish()?;
     file.finish()
