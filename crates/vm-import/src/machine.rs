@@ -171,7 +171,7 @@ impl Omission {
 
 // Consequences that the formats share.
 pub(crate) const NO_DEVICE: &str = "the guest no longer has this device";
-pub(crate) const NO_CD: &str = "the guest has no CD; -H kvm:cdrom_image_path=FILE gives it one";
+pub(crate) const NO_CD: &str = "its ISO image, if any, is not copied";
 pub(crate) const NO_PASSTHROUGH: &str = "devices of the host are not passed through";
 pub(crate) const NO_SERIAL_PORT: &str = "the guest has one serial port, which 'cardume instance console' opens";
 pub(crate) const NO_SHARED_DIRECTORY: &str = "the guest can no longer mount it";

@@ -60,6 +60,11 @@ impl Settings {
     pub fn keys(&self) -> impl Iterator<Item = &str> {
         self.0.keys().map(String::as_str)
     }
+
+    /// Returns the keys as `DEVICE.KEY`.
+    pub fn keys_of(&self, device: &str) -> Vec<String> {
+        self.keys().map(|key| format!("{device}.{key}")).collect()
+    }
 }
 
 /// Splits the name of a device into its kind and its number: `net10` is `("net", 10)`.

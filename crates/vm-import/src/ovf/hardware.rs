@@ -163,7 +163,7 @@ fn controller(item: &Item<'_>) -> Controller {
 
 fn vmware_settings<'a>(machine: &mut Machine, section: Element<'a>) -> Result<Vec<&'a str>> {
     let mut others = Vec::new();
-    for setting in section.elements().filter(|it| ["Config", "ExtraConfig"].contains(&it.name())) {
+    for setting in section.descendants("Config").chain(section.descendants("ExtraConfig")) {
         let (key, value) =
             (setting.attribute("key").unwrap_or_default(), setting.attribute("value").unwrap_or_default());
         match key.to_ascii_lowercase().as_str() {

@@ -8,13 +8,11 @@ use crate::text::quoted;
 use crate::{Chipset, Firmware, Machine, Result};
 
 /// The elements of `Hardware` that are read here, or that the standard sections repeat.
-const KNOWN: [&str; 13] = [
+const KNOWN: [&str; 11] = [
     "AudioAdapter",
-    "Boot",
     "CPU",
     "Chipset",
     "Firmware",
-    "GuestProperties",
     "Memory",
     "Network",
     "RTC",

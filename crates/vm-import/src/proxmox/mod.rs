@@ -160,7 +160,9 @@ fn add_disks(
                 "see the parameters disk_bandwidth and disk_iops",
             );
         }
-        others.extend(drive.keys().filter(|name| *name != "size").map(|name| format!("{key}.{name}")));
+        // The volume itself has the size.
+        drive.take("size");
+        others.extend(drive.keys_of(&key));
         machine.disks.push(Disk { label: key, controller, read_only, bandwidth, iops, content });
     }
     Ok(())
@@ -188,7 +190,7 @@ fn add_nics(machine: &mut Machine, settings: &mut Settings, others: &mut Vec<Str
         if nic.take_boolean("firewall")? == Some(true) {
             machine.omit(format!("firewall of {key}"), "the guest's traffic is not filtered");
         }
-        others.extend(nic.keys().map(|name| format!("{key}.{name}")));
+        others.extend(nic.keys_of(&key));
     }
     Ok(())
 }

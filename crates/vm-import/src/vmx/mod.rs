@@ -75,8 +75,10 @@ pub(crate) fn read(package: &Package, bytes: &[u8]) -> Result<Machine> {
     };
     machine.set_cores_per_socket(settings.take_number("cpuid.corespersocket")?.unwrap_or(0));
     let mut devices = take_devices(&mut settings)?;
-    add_disks(&mut machine, package, &mut devices, &settings.take("bios.hddorder").unwrap_or_default());
-    add_nics(&mut machine, &mut devices)?;
+    let boot_order = settings.take("bios.hddorder").unwrap_or_default();
+    // The remaining settings of disks and NICs, as "ethernet0.pcislotnumber".
+    let mut others = add_disks(&mut machine, package, &mut devices, &boot_order);
+    others.extend(add_nics(&mut machine, &mut devices)?);
     machine.tpm = devices.remove("vtpm").is_some();
     if settings.take("checkpoint.vmstate").is_some_and(|file| !file.is_empty()) {
         machine.omit("memory of the suspended machine", machine::NO_SUSPENDED_STATE);
@@ -84,7 +86,7 @@ pub(crate) fn read(package: &Package, bytes: &[u8]) -> Result<Machine> {
     if settings.take("uuid.bios").is_some() {
         machine.omit("BIOS UUID", machine::NO_UUID);
     }
-    omit_rest(&mut machine, &devices, &settings);
+    omit_rest(&mut machine, &devices, &settings, &others);
     Ok(machine)
 }
 
@@ -109,7 +111,13 @@ fn drive_address(name: &str) -> Option<(usize, u32, u32)> {
     Some((BUSES.iter().position(|it| *it == bus)?, number, unit.parse().ok()?))
 }
 
-fn add_disks(machine: &mut Machine, package: &Package, devices: &mut BTreeMap<String, Settings>, boot_order: &str) {
+/// Returns the keys that were not read.
+fn add_disks(
+    machine: &mut Machine,
+    package: &Package,
+    devices: &mut BTreeMap<String, Settings>,
+    boot_order: &str,
+) -> Vec<String> {
     let is_controller = |name: &String, _: &mut Settings| numbered(name).is_some_and(|(bus, _)| BUSES.contains(&bus));
     let models: BTreeMap<String, Option<String>> =
         devices.extract_if(.., is_controller).map(|(name, mut it)| (name, it.take("virtualdev"))).collect();
@@ -118,6 +126,7 @@ fn add_disks(machine: &mut Machine, package: &Package, devices: &mut BTreeMap<St
     drives.sort_by_cached_key(|(name, _)| {
         (boot_order.iter().position(|it| it.eq_ignore_ascii_case(name)).unwrap_or(usize::MAX), drive_address(name))
     });
+    let mut others = Vec::new();
     for (name, mut drive) in drives {
         let file = drive.take("filename").unwrap_or_default();
         let kind = drive.take("devicetype").unwrap_or_default().to_ascii_lowercase();
@@ -145,15 +154,19 @@ fn add_disks(machine: &mut Machine, package: &Package, devices: &mut BTreeMap<St
             machine.omit(format!("sharing of {name}"), "the instance has its own copy of the disk");
         }
         let content = vmdk::locate(package, &file).map(Content::Image);
+        others.extend(drive.keys_of(&name));
         machine.disks.push(Disk::new(name, controller, content));
     }
+    others
 }
 
-fn add_nics(machine: &mut Machine, devices: &mut BTreeMap<String, Settings>) -> Result<()> {
+/// Returns the keys that were not read.
+fn add_nics(machine: &mut Machine, devices: &mut BTreeMap<String, Settings>) -> Result<Vec<String>> {
     let is_nic = |name: &String, _: &mut Settings| matches!(numbered(name), Some(("ethernet", _)));
     let mut nics: Vec<_> = devices.extract_if(.., is_nic).collect();
     nics.sort_by_key(|(name, _)| numbered(name).map(|(_, number)| number));
-    for (_, mut nic) in nics {
+    let mut others = Vec::new();
+    for (name, mut nic) in nics {
         let (fixed, generated) = (nic.take("address"), nic.take("generatedaddress"));
         // The other types are "generated" and "vpx" (by vCenter).
         let is_static = nic.take("addresstype").is_some_and(|kind| kind.eq_ignore_ascii_case("static"));
@@ -163,14 +176,16 @@ fn add_nics(machine: &mut Machine, devices: &mut BTreeMap<String, Settings>) -> 
         if nic.take_boolean("startconnected")? == Some(false) {
             machine.omit_disconnected_state();
         }
+        others.extend(nic.keys_of(&name));
     }
-    Ok(())
+    Ok(others)
 }
 
-fn omit_rest(machine: &mut Machine, devices: &BTreeMap<String, Settings>, settings: &Settings) {
+fn omit_rest(machine: &mut Machine, devices: &BTreeMap<String, Settings>, settings: &Settings, of_devices: &[String]) {
     // Keys are listed by their first part: "tools" stands for all of "tools.*".
     let mut others: Vec<&str> = settings.keys().filter_map(|key| key.split('.').next()).collect();
     others.retain(|name| !matches!(*name, "" | "config" | "virtualhw"));
+    others.extend(of_devices.iter().map(String::as_str));
     for name in devices.keys() {
         let kind = numbered(name).map_or(name.as_str(), |(kind, _)| kind);
         let (what, consequence) = match kind {
@@ -182,7 +197,7 @@ fn omit_rest(machine: &mut Machine, devices: &BTreeMap<String, Settings>, settin
             "sound" => ("sound card", machine::NO_DEVICE),
             "usb" | "ehci" | "usb_xhci" => ("USB controller", machine::NO_PASSTHROUGH),
             _ => {
-                others.push(kind);
+                others.push(kind.trim_end_matches(':'));
                 continue;
             }
         };

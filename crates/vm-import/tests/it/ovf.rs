@@ -32,7 +32,7 @@ fn an_export_of_vsphere_is_read() {
             "contents of the TPM",
             "CD drive 'CD/DVD drive 1'",
             "properties of the appliance",
-            "other settings (tools)"
+            "other settings (tools, wakeOnLanEnabled)"
         ]
     );
 }

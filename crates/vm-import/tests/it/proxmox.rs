@@ -27,8 +27,8 @@ fn the_current_configuration_is_read_without_its_sections() {
         [
             "UEFI variables",
             "contents of the TPM",
-            "cloud-init drive ide0 and its settings",
             "CD drive ide2",
+            "cloud-init drive ide0 and its settings",
             "firewall of net0",
             "pending changes",
             "snapshots 'before-upgrade'",

@@ -19,7 +19,12 @@ fn a_machine_of_esxi_is_read() {
     assert_eq!(nics, [(NicModel::Vmxnet3, Some("00:0c:29:ab:cd:05")), (NicModel::E1000e, Some("00:50:56:00:00:06"))]);
     assert_eq!(
         omitted(&machine),
-        ["CD drive sata0:0", "BIOS UUID", "USB controller 'usb'", "other settings (pcibridge, remotedisplay, tools)"]
+        [
+            "CD drive sata0:0",
+            "BIOS UUID",
+            "USB controller 'usb'",
+            "other settings (ethernet0.uptcompatibility, pcibridge, remotedisplay, tools)"
+        ]
     );
     assert!(!format!("{machine:?}").contains("secret"));
 }

@@ -62,7 +62,7 @@ pub(super) fn parameters(machine: &mut Machine, given: Changes) -> Params {
     }
     // Windows gets VNC by default.
     if !choices.is("guest_os", "windows") && !choices.is_given("vnc_bind_address") {
-        choices.omit("graphical console", "unless the cluster enables VNC, -H kvm:vnc_bind_address=127.0.0.1 does");
+        choices.omit("graphical console", "VNC is off by default; -H kvm:vnc_bind_address=127.0.0.1 enables it");
     }
     choose_controller(&mut choices, machine);
     choose_chipset(&mut choices, machine);
