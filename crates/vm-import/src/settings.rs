@@ -50,6 +50,15 @@ impl Settings {
         self.take(key).map(|value| text::boolean(key, &value)).transpose()
     }
 
+    /// Removes a setting that has to be one of two words, and returns whether it is the second.
+    pub fn take_choice(&mut self, key: &str, default: &str, other: &str) -> Result<bool> {
+        match self.take(key).filter(|value| !value.eq_ignore_ascii_case(default)) {
+            None => Ok(false),
+            Some(value) if value.eq_ignore_ascii_case(other) => Ok(true),
+            Some(value) => Err(Error::new(format!("{key} is {}, not {default} or {other}", text::quoted(&value)))),
+        }
+    }
+
     /// Removes the settings whose keys begin with `prefix`, and returns them without it.
     pub fn take_prefixed(&mut self, prefix: &str) -> Self {
         let following = self.0.range(prefix.to_owned()..).map(|(key, _)| key);

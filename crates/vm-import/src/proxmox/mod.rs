@@ -64,7 +64,7 @@ pub(crate) fn read(package: &Package, text: &str) -> Result<Machine> {
     if settings.take("rootfs").is_some() {
         return Err(Error::new("it describes a container, not a virtual machine"));
     }
-    if settings.take("arch").is_some_and(|arch| arch == "aarch64") {
+    if settings.take_choice("arch", "x86_64", "aarch64")? {
         return Err(not_x86());
     }
     let mut machine = platform(&mut settings)?;
@@ -83,8 +83,9 @@ fn platform(settings: &mut Settings) -> Result<Machine> {
     let sockets = settings.take_number("sockets")?.or(settings.take_number("smp")?).unwrap_or(1);
     let cores = settings.take_number("cores")?.unwrap_or(1);
     let memory = take_properties(settings, "memory", "current")?.take("current");
-    let is_q35 = take_properties(settings, "machine", "type")?.take("type").is_some_and(|it| it.contains("q35"));
-    let is_uefi = settings.take("bios").is_some_and(|bios| bios == "ovmf");
+    let is_q35 =
+        take_properties(settings, "machine", "type")?.take("type").is_some_and(|it| it.to_lowercase().contains("q35"));
+    let is_uefi = settings.take_choice("bios", "seabios", "ovmf")?;
     let mut machine = Machine {
         name: settings.take("name").unwrap_or_default(),
         // "vcpus" is the number that is plugged in at the start.
@@ -96,7 +97,7 @@ fn platform(settings: &mut Settings) -> Result<Machine> {
         tpm: settings.take("tpmstate0").is_some(),
         chipset: Some(if is_q35 { Chipset::Q35 } else { Chipset::I440fx }),
         // wxp, w2k8, wvista, win11 and so on.
-        is_windows: settings.take("ostype").is_some_and(|os| os.starts_with('w')),
+        is_windows: settings.take("ostype").is_some_and(|os| os.starts_with(['w', 'W'])),
         localtime: settings.take_boolean("localtime")?,
         ..Machine::default()
     };
@@ -143,7 +144,7 @@ fn add_disks(
             take_numbered(settings, "ipconfig");
             continue;
         }
-        if drive.take("media").is_some_and(|media| media == "cdrom") {
+        if drive.take_choice("media", "disk", "cdrom")? {
             machine.omit(format!("CD drive {key}"), machine::NO_CD);
             continue;
         }

@@ -62,7 +62,7 @@ pub(crate) fn read(package: &Package, bytes: &[u8]) -> Result<Machine> {
     if guest_os.starts_with("arm-") {
         return Err(not_x86());
     }
-    let is_uefi = settings.take("firmware").is_some_and(|firmware| firmware.eq_ignore_ascii_case("efi"));
+    let is_uefi = settings.take_choice("firmware", "bios", "efi")?;
     let mut machine = Machine {
         name: settings.take("displayname").unwrap_or_default(),
         vcpus: settings.take_number("numvcpus")?.unwrap_or(1),

@@ -57,6 +57,13 @@ fn defaults_and_older_forms_are_understood() {
 }
 
 #[test]
+fn a_mistyped_firmware_is_not_taken_for_the_default() {
+    let directory = Directory::new();
+    assert_eq!(directory.read("bios: OVMF").firmware, Firmware::Uefi);
+    directory.refuses("bios: uefi", "bios is 'uefi', not seabios or ovmf");
+}
+
+#[test]
 fn vlans_are_converted() {
     let directory = Directory::new();
     let config = |properties: &str| format!("net0: model=e1000,macaddr=BC:24:11:00:00:01{properties}\n");
