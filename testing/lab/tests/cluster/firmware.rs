@@ -50,7 +50,10 @@ mod long {
         fn again(cluster: &Cluster, node: &str, word: &str) -> Shell {
             let mut console = console(cluster, node);
             // The shell joins the two words with one space, which tells its output from the echo of the input.
-            console.write(format!("echo was  {word}\r").as_bytes()).unwrap();
+            console.write(format!("echo was  {word}").as_bytes()).unwrap();
+            // The terminal turns Enter into a line feed until it is raw, which it is when the guest's output arrives.
+            console.read_until("\x1b[", WAIT_TIMEOUT).unwrap();
+            console.write(b"\r").unwrap();
             console.read_until(&format!("was {word}"), WAIT_TIMEOUT).unwrap();
             console.read_until("Shell> ", WAIT_TIMEOUT).unwrap();
             Shell(console)
