@@ -1,7 +1,7 @@
 //! Writes an ISO 9660 file system (ECMA-119) with a single directory.
 //!
 //! The primary volume allows only short upper-case names, so a Joliet volume has the real ones. All dates are
-//! "unspecified", which makes the image a function of its files.
+//! constant, which makes the image a function of its files.
 
 const SECTOR_SIZE: usize = 2048;
 /// The sector of the primary volume descriptor. The Joliet descriptor and the terminator follow.
@@ -102,7 +102,8 @@ impl Volume {
 /// Returns a directory record (section 9.1).
 fn record(name: &[u8], sector: usize, size: usize, is_directory: bool) -> Vec<u8> {
     let length = (33 + name.len()).next_multiple_of(2);
-    let (date, flags) = ([0; 7], if is_directory { 2 } else { 0 });
+    // Linux would read an unspecified date as one in the future.
+    let (date, flags) = ([70, 1, 1, 0, 0, 0, 0], if is_directory { 2 } else { 0 });
     let mut record = vec![length as u8, 0];
     record.extend(both_orders_32(sector));
     record.extend(both_orders_32(size));

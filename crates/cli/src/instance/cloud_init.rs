@@ -187,6 +187,13 @@ mod tests {
         }
     }
 
+    fuzzer::tests!(key_files);
+
+    fn key_files(fuzzer: fuzzer::Fuzzer) {
+        let samples = [format!("# team\r\nno-pty {KEY} a b\n").into_bytes(), format!("{KEY}\n").into_bytes()];
+        fuzzer.inputs(|mutator| mutator.bytes(&samples), |bytes| parse_ssh_keys(bytes).is_ok());
+    }
+
     #[test]
     fn omitted_settings_are_unchanged_and_none_empties_one() {
         assert_eq!(CloudInitArgs::default().request().unwrap(), None);

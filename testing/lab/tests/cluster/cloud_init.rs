@@ -10,14 +10,22 @@ fn with_seed(cluster: &Cluster, node: &str, command: &str) -> String {
     cluster.ok(node, &format!("{command} <{seed}"))
 }
 
+const ADD_EMPTY: &str =
+    "cardume instance add -t drbd -s 8m -B memory=32 -H kvm:kernel_path= --no-install --net 0:ip=10.0.0.77";
+
+/// Starts vm1 with a key and user data.
+fn start_vm1(cluster: &Cluster, nodes: &str) {
+    cluster.ok("node02", &format!("echo '{KEY} me' >/run/key.pub; printf '#!/bin/sh\\n: hush-1\\n' >/run/user-data"));
+    let settings = "--ssh-key /run/key.pub --user-data /run/user-data";
+    cluster.ok("node02", &format!("{ADD_EMPTY} --no-name-check -n {nodes} {settings} vm1"));
+    cluster.ok("node01", "cardume instance startup vm1");
+}
+
 #[test]
 fn the_seed_is_the_same_on_every_node_and_a_change_does_not_prevent_a_migration() {
     let cluster = formed(2, false);
-    cluster.ok("node02", &format!("echo '{KEY} me' >/run/key.pub; printf '#!/bin/sh\\n: hush-1\\n' >/run/user-data"));
-    let add = "cardume instance add -t drbd -s 8m -B memory=32 -H kvm:kernel_path= --no-install -n node02:node01 --net 0:ip=10.0.0.77";
-    cluster.refused("node02", &format!("{add} nowhere"), 1, &["does not resolve", "--no-name-check"]);
-    cluster.ok("node02", &format!("{add} --no-name-check --ssh-key /run/key.pub --user-data /run/user-data vm1"));
-    cluster.ok("node01", "cardume instance startup vm1");
+    cluster.refused("node02", &format!("{ADD_EMPTY} nowhere"), 1, &["does not resolve", "--no-name-check"]);
+    start_vm1(&cluster, "node02:node01");
     let text = with_seed(&cluster, "node02", "tr -cd '\\n -~'");
     for part in ["local-hostname: \"vm1\"", KEY, "\"10.0.0.77/24\"", "#!/bin/sh\n: hush-1\n"] {
         assert!(text.contains(part), "{part} in {text}");
@@ -38,4 +46,22 @@ fn the_seed_is_the_same_on_every_node_and_a_change_does_not_prevent_a_migration(
     cluster.ok("node01", "cardume instance modify --no-cloud-init --no-hotplug --net add vm1");
     cluster.ok("node01", "cardume instance migrate -f vm1");
     assert_eq!(with_seed(&cluster, "node02", "tr -d '\\0'"), "");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_new_master_gives_a_takeover_the_same_seed_after_the_cluster_key_was_replaced() {
+        let cluster = formed_for_failover(2, true);
+        start_vm1(&cluster, "node01:node02");
+        let digest = with_seed(&cluster, "node01", "sha256sum");
+        cluster.ok("node01", "cardume cluster renew-crypto --new-cluster-key");
+        cluster.wait_for_sync("node01");
+        cluster.kill("node01").unwrap();
+        eventually("vm1 runs on node02", || {
+            cluster.guests("node02") == ["vm1"] && cluster.status_of("node02", "vm1").as_deref() == Some("running")
+        });
+        assert_eq!(with_seed(&cluster, "node02", "sha256sum"), digest);
+    }
 }
