@@ -16,7 +16,7 @@ pub struct GuestReport {
 /// The state of a guest's agent.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum GuestAgentState {
-    /// No program in the guest has opened the channel.
+    /// No program in the guest has opened the channel, or the first poll has not finished.
     #[default]
     NotRunning,
     /// The channel is open, but the last request got no valid answer.

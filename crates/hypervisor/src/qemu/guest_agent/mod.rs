@@ -125,10 +125,10 @@ impl GuestAgent {
             return Ok(());
         }
         if matches!(self.last_freeze(), Some(Freeze::Until(_))) {
+            tracing::warn!(dir = %self.dir.path().display(), "a freeze has ended without a request to thaw");
             self.record_freeze(Freeze::Aborted)?;
         }
         if is_frozen {
-            tracing::warn!(dir = %self.dir.path().display(), "thawing a guest that is frozen beyond its deadline");
             thaw(&mut channel).await?;
         }
         if self.is_clock_suspect.swap(false, Ordering::Relaxed) {

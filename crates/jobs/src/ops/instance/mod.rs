@@ -345,6 +345,8 @@ async fn release_powered_off(ctx: &Context, name: &str) -> Result<Value, Halt> {
     let found = ctx
         .step("check", || async {
             let state = ctx.state();
+            // An older master would take this job for an ordinary shutdown.
+            state.require(model::Level::FIFTH, "admin_state_source=user").map_err(Failure::from)?;
             let instance = state.instance_by_name(name).filter(|instance| instance.want == AdminState::UserDown);
             let Some((instance, run)) = instance.and_then(|it| Some((it, current_run(&state, it)?))) else {
                 return Ok(None);

@@ -138,7 +138,7 @@ fn check_guest_agent(guest: &Guest<'_>) {
     let field = |name: &str| cluster.table("witness", "instance", name)[0][0].clone();
     let wait_for_agent = || eventually("the agent answers", || field("guest_agent") == "running");
     wait_for_agent();
-    assert_eq!(field("guest_ips"), guest.address.to_string());
+    eventually("the agent reports the address", || field("guest_ips") == guest.address.to_string());
     assert!(field("guest_os_name").starts_with("Debian GNU/Linux 12"));
     assert!(cluster.ok("witness", "cardume instance info web1").contains(&format!("IP addresses: {}", guest.address)));
 
@@ -180,6 +180,7 @@ fn check_guest_agent(guest: &Guest<'_>) {
     eventually("the guest is paused", || cluster.run(&primary, is_paused).status.success());
     others.iter().for_each(|node| cluster.start(node).unwrap());
     cluster.wait_for_master(&primary);
+    cluster.wait_for_master("witness");
     eventually("the clock is set", is_clock_right);
 
     guest.ssh(
