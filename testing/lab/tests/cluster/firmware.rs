@@ -135,6 +135,7 @@ mod long {
         Shell::after_boot(&cluster, "node01").assert_recorded(3);
 
         cluster.start("node02").unwrap();
+        cluster.wait_for_sync("node01");
         cluster.ok("node01", "gnt-instance shutdown --timeout=0 vm1");
         eventually("the run's processes have exited", || processes(&cluster, "node01") == "\n");
         cluster.stop_and_compare("node01", "vm1");

@@ -61,7 +61,6 @@ pub(super) async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance
         CreateMode::Create => guest_os::with_profile(&state, &hypervisor, op.os_type.as_deref(), hvparams),
         CreateMode::Import => hvparams,
     };
-    // An export was installed for the firmware that it names.
     if op.mode == CreateMode::Create && template != DiskTemplate::Diskless {
         state.choose_firmware(&hypervisor, op.os_type.as_deref().unwrap_or_default(), &mut hvparams);
     }
