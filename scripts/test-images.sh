@@ -53,6 +53,8 @@ echo 'LABEL=root / ext4 defaults 0 1' >"$root/etc/fstab"
 echo 'source /etc/network/interfaces.d/*' >"$root/etc/network/interfaces"
 # The guest must never query a metadata service.
 echo 'datasource_list: [ NoCloud ]' >"$root/etc/cloud/cloud.cfg.d/90_dpkg.cfg"
+# The image has no locales to generate.
+echo 'locale: false' >"$root/etc/cloud/cloud.cfg.d/91_locale.cfg"
 # The database trusts the lab's network.
 echo "listen_addresses = '*'" >"$root/etc/postgresql/15/main/conf.d/lab.conf"
 echo 'host all postgres 10.0.0.0/24 trust' >>"$root/etc/postgresql/15/main/pg_hba.conf"
