@@ -206,7 +206,7 @@ fn a_database_in_a_cloud_image_keeps_every_committed_row() {
     guest.wait_for_boot();
     assert_eq!(guest.ssh("cloud-init status --wait | tail -n 1"), "status: done");
     assert_eq!(guest.ssh("hostname"), "web1");
-    let root_gib: u32 = guest.ssh("df -BG --output=size / | tr -dc 0-9").parse().unwrap();
+    let root_gib: u32 = guest.ssh("df -BG --output=size / | tail -n 1 | tr -dc 0-9").parse().unwrap();
     assert!((19..=20).contains(&root_gib), "the root file system has {root_gib} GiB");
     let identity = || guest.ssh("cat /var/lib/cloud/data/instance-id /proc/sys/kernel/random/boot_id");
     let first_identity = identity();
