@@ -15,7 +15,7 @@ const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxARE
 /// `#!hush`.
 const USER_DATA: &str = "IyFodXNo";
 
-fn at_level_5(lab: &Arc<Lab>) {
+pub fn at_level_5(lab: &Arc<Lab>) {
     let stamped = lab.state().nodes.keys().copied().collect();
     lab.apply(vec![Command::SetLevel { level: Level::FIFTH, stamped }]).unwrap();
 }

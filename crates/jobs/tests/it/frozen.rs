@@ -107,7 +107,9 @@ fn steps_have_the_names_and_result_types_that_they_had() {
 #[ignore = "makes the transcripts of a new level"]
 fn freeze_transcripts() {
     let path = frozen::to_freeze(TRANSCRIPTS).expect("CARDUME_FREEZE names a level without transcripts");
-    frozen::write(&path, cases().iter().map(recorded).collect::<String>());
+    // Each transcript is replayed from every step, so an unchanged one is not frozen again.
+    let known: String = frozen::paths(TRANSCRIPTS).iter().map(|path| frozen::text(path)).collect();
+    frozen::write(&path, cases().iter().map(recorded).filter(|line| !known.contains(line)).collect::<String>());
 }
 
 #[test]
@@ -117,6 +119,9 @@ fn an_export_is_imported() {
         let old = &config["instance"];
         let name = old["name"].as_str().unwrap();
         lab.change_cluster(|cluster| cluster.hypervisors.push("kvm".into()));
+        if config.get("cloud_init").is_some() {
+            crate::cloud_init::at_level_5(&lab);
+        }
         lab.change_machine(2, |machine| {
             let id = serde_json::from_value(config["disks"][0]["disk"]["id"].clone()).unwrap();
             machine.disks.insert((format!("export:{name}"), 0), StoredDisk { id, content: "data".into() });
@@ -131,6 +136,9 @@ fn an_export_is_imported() {
         for part in ["/os", "/hypervisor", "/hvparams", "/beparams", "/disks/0/size_mib", "/nics/0/params"] {
             assert_eq!(new.pointer(part).unwrap(), old.pointer(part).unwrap(), "{part}");
         }
+        let cloud_init = json!(lab.state().cloud_init.values().next());
+        assert_eq!(cloud_init["ssh_keys"], config["cloud_init"]["ssh_keys"]);
+        assert_eq!(cloud_init["user_data"], config["user_data"]);
         assert_eq!(lab.machine(1).disks[&("new".to_owned(), 0)].content, "data");
     }
 }
