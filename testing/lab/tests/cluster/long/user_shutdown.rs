@@ -31,7 +31,9 @@ fn a_guest_that_powers_itself_off_stays_off_and_one_that_crashes_does_not() {
     eventually("the node is declared dead", || ok("cardume why node02").contains("was declared dead"));
     cluster.start("node02").unwrap();
     eventually("the node is back", || has_status("USER_down"));
-    cluster.wait_for_sync("witness");
+    // The replica on node02 is outdated, and a stopped instance does not resynchronise it.
+    ok("gnt-instance failover -f vm1");
+    assert!(has_status("USER_down"));
     assert_eq!(cluster.nodes_running("vm1"), [""; 0]);
 
     // A shutdown on request is not the guest's own.
@@ -39,6 +41,6 @@ fn a_guest_that_powers_itself_off_stays_off_and_one_that_crashes_does_not() {
     cluster.probe(1).finish();
     ok("gnt-instance reboot vm1");
     assert!(has_status("running"));
-    cluster.ok("node02", "kill -KILL $(cut -d' ' -f1 /run/cardume/kvm/run-*/pid)");
+    cluster.ok("node01", "kill -KILL $(cut -d' ' -f1 /run/cardume/kvm/run-*/pid)");
     eventually("the guest is restarted after a crash", || restarts() == 2 && has_status("running"));
 }
