@@ -108,7 +108,7 @@ pub struct QemuOptions {
     pub topology: [u64; 3],
     /// The chipset, which [`MachineSpec::machine`] must match.
     pub chipset: Chipset,
-    /// Whether virtio disks are served by a thread of their own instead of QEMU's main loop.
+    /// Whether virtio disks are served by a thread of their own instead of QEMU's main loop, from QEMU 9.0.
     pub io_thread: bool,
     /// Whether the guest has a virtio random number generator.
     pub rng: bool,

@@ -31,6 +31,12 @@ pub(super) struct Capabilities {
 }
 
 impl Capabilities {
+    /// Whether an I/O thread is safe to use. Before 9.0 its disks need a lock that QEMU mishandles: 7.2 aborts when an
+    /// NBD disk is resized. A guest can't see the thread, so it migrates between versions with and without one.
+    pub fn has_reliable_io_threads(&self) -> bool {
+        self.release >= (9, 0)
+    }
+
     /// Returns the newest versioned machine type with this chipset. QEMU releases both under the same version.
     pub fn newest_machine(&self, chipset: Chipset) -> String {
         match chipset {

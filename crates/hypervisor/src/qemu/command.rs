@@ -16,7 +16,7 @@ mod tests;
 
 use std::os::fd::RawFd;
 
-pub(super) use self::disks::{blockdev, disk_device, nbd, node};
+pub(super) use self::disks::{blockdev, disk_device, has_io_thread, nbd, node};
 pub(super) use self::nics::{nic_device, tap_options};
 use crate::accel::AcceleratorKind;
 use crate::machine::{Boot, MachineSpec, RebootBehavior};

@@ -8,11 +8,11 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::command::{blockdev, disk_device, nic_device, tap_options};
+use super::command::{blockdev, disk_device, has_io_thread, nic_device, tap_options};
 use super::launch::{open_disk, tap};
 use super::run::Run;
 use crate::error::{Error, QmpError, Result};
-use crate::machine::Plug;
+use crate::machine::{Plug, QemuOptions};
 
 /// Timeout for each hot-plug command, and for the guest to release a device.
 const HOTPLUG_TIMEOUT: Duration = Duration::from_secs(20);
@@ -58,6 +58,7 @@ impl Run {
                     None => (Value::Null, false),
                 };
                 self.device_command("blockdev-add", blockdev(disk, set, is_device)).await?;
+                let options = &QemuOptions { io_thread: has_io_thread(&self.record.arguments), ..options.clone() };
                 self.device_command("device_add", as_json(&disk_device(disk, options))).await?;
                 return self.limit_new_disks(options.disk_limits).await;
             }

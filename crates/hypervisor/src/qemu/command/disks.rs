@@ -14,7 +14,7 @@ const IO_THREAD: &str = "io0";
 pub(super) fn add(line: &mut Line, spec: &MachineSpec, context: &LaunchContext) {
     let options = &spec.qemu;
     if options.io_thread {
-        line.option("-object", format!("iothread,id={IO_THREAD}"));
+        line.option("-object", io_thread_object());
     }
     if let Some(controller) = controller(options) {
         line.option("-device", controller);
@@ -40,6 +40,15 @@ fn controller(options: &QemuOptions) -> Option<String> {
         DiskBus::Scsi(ScsiController::Megasas) => format!("megasas,id=scsi,{address}"),
         DiskBus::Scsi(ScsiController::Pvscsi) => format!("pvscsi,id=scsi,{address}"),
     })
+}
+
+fn io_thread_object() -> String {
+    format!("iothread,id={IO_THREAD}")
+}
+
+/// Whether the QEMU that was started with these arguments has the I/O thread.
+pub fn has_io_thread(arguments: &[String]) -> bool {
+    arguments.contains(&io_thread_object())
 }
 
 fn io_thread(options: &QemuOptions) -> String {

@@ -64,7 +64,7 @@ async fn q35_with_the_devices_for_windows() {
 }
 
 #[tokio::test]
-async fn limits_change_and_cover_a_hotplugged_disk() {
+async fn limits_change_and_cover_hotplugged_and_resized_disks() {
     let lab = Lab::new();
     let (_server, source) = lab.serve_disk();
     let mut spec = lab.spec();
@@ -78,6 +78,11 @@ async fn limits_change_and_cover_a_hotplugged_disk() {
     let disk = DiskSpec { id: "disk1".into(), slot: 1, source, read_only: false };
     driver.plug("run-1", Plug::Disk(&disk, &spec.qemu)).await.unwrap();
     assert_eq!(limits(&lab, "node", "run-1").await, [json!([0, 50, "disks"]), json!([0, 50, "disks"])]);
+    // Once the firmware has started the disk, it is in the I/O thread. QEMU 7.2 would abort here if it had one.
+    driver.resume("run-1").await.unwrap();
+    Counter::attach(&driver, "run-1").await.passes(0).await;
+    driver.resize_disk("run-1", &spec.disks[0], 1 << 20).await.unwrap();
+    assert_eq!(limits(&lab, "node", "run-1").await[0], json!([0, 50, "disks"]));
     driver.limit_disks("run-1", DiskLimits::default()).await.unwrap();
     assert_eq!(limits(&lab, "node", "run-1").await, [none.clone(), none]);
 }
