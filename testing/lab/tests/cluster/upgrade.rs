@@ -8,6 +8,9 @@ use serde_json::{Value, json};
 
 use crate::support::*;
 
+/// The feature level of this build.
+pub const LEVEL: u32 = model::Level::MAX.0;
+
 const NODES: [&str; 3] = ["node01", "node02", "witness"];
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
@@ -72,12 +75,17 @@ fn column(cluster: &Cluster, key: &str) -> Value {
 fn an_upgrade_is_finished_when_all_nodes_answer_and_no_job_is_in_progress() {
     let cluster = formed_with_defaults();
     let finish = "cardume cluster upgrade finish";
-    assert!(cluster.ok("node02", finish).contains("no upgrade to finish: the cluster is at feature level 4"));
+    assert!(
+        cluster
+            .ok("node02", finish)
+            .contains(&format!("no upgrade to finish: the cluster is at feature level {LEVEL}"))
+    );
 
     // Make the cluster look as if the released binary had initialized it.
     for node in NODES {
         cluster.stop(node).unwrap();
-        replace_in_log(&cluster, node, (r#"{"set_level":{"level":4,"stamped":[1]}}"#, r#"{"pause_watcher":null}"#), 1);
+        let set_level = format!(r#"{{"set_level":{{"level":{LEVEL},"stamped":[1]}}}}"#);
+        replace_in_log(&cluster, node, (&set_level, r#"{"pause_watcher":null}"#), 1);
     }
     start(&cluster, &NODES[..2]);
     cluster.refused("node02", finish, 1, &["Nothing was changed", "Node witness does not answer"]);
@@ -100,8 +108,12 @@ fn an_upgrade_is_finished_when_all_nodes_answer_and_no_job_is_in_progress() {
         output.starts_with("Feature level: 1\n") && output.contains("'cardume cluster upgrade finish'"),
         "{output}"
     );
-    assert!(cluster.ok("witness", finish).contains("The upgrade is finished: the cluster is at feature level 4"));
-    assert_eq!(column(&cluster, "stamped"), json!([4, 4, 4]));
+    assert!(
+        cluster
+            .ok("witness", finish)
+            .contains(&format!("The upgrade is finished: the cluster is at feature level {LEVEL}"))
+    );
+    assert_eq!(column(&cluster, "stamped"), json!([LEVEL, LEVEL, LEVEL]));
     assert!(!cluster.ok("node01", "gnt-cluster verify --error-codes").contains("ECLUSTERUPGRADE"));
 
     // The witness has seen this password, so `verify` warns until it is changed.

@@ -52,11 +52,27 @@ fn plain(cluster: &Cluster) {
     assert_eq!(volumes(cluster, "node01"), Vec::<String>::new());
 }
 
+/// Fills the extents that the next volume gets.
+const LEAVE_OLD_DATA: &str =
+    "lvcreate --yes -Wn -Zn -L 64m -n old xenvg && yes | head -c 64M >/dev/xenvg/old && lvremove --yes xenvg/old";
+
+/// Writes a sparse image to a disk on node01, whose holes must not show the volume's old data.
+fn image(cluster: &Cluster, template_and_nodes: &str) {
+    let ok = |line: &str| cluster.ok("node01", &format!("cd /run && {line}"));
+    ok(LEAVE_OLD_DATA);
+    ok("truncate -s 12M image.raw && echo data | dd of=image.raw bs=1M seek=5 conv=notrunc");
+    ok("qemu-img convert -f raw -O qcow2 image.raw image.qcow2");
+    ok(&format!(
+        "cardume instance add {template_and_nodes} -H fake -s 16m --image image.qcow2 --no-cloud-init --no-start vm2"
+    ));
+    let disk = ok("cardume instance activate-disks vm2");
+    ok(&format!("qemu-img compare -f raw -F raw image.raw {}", disk.trim().rsplit(':').next().unwrap()));
+    ok("cardume instance deactivate-disks vm2 && cardume instance remove -f vm2");
+}
+
 /// Tests replicas of the built-in mirror on volumes that contain old data.
 fn mirrored(cluster: &Cluster) {
-    let dirty =
-        "lvcreate --yes -Wn -Zn -L 64m -n old xenvg && yes | head -c 64M >/dev/xenvg/old && lvremove --yes xenvg/old";
-    cluster.ok("node01", dirty);
+    cluster.ok("node01", LEAVE_OLD_DATA);
     cluster.ok("witness", "gnt-instance add -t drbd -s 30m -H fake -o none --no-install -n node01:node02 vm2");
     cluster.ok("witness", "gnt-instance grow-disk vm2 0 30m");
     cluster.ok("node01", "cmp -n 60M /dev/zero /dev/xenvg/*.replica");
@@ -159,6 +175,8 @@ fn kernel_drbd_volumes_migrate_survive_a_node_and_preserve_a_split_brain() {
     let cluster = emulated(false);
     plain(&cluster);
     mirrored(&cluster);
+    image(&cluster, "-t plain -n node01");
+    image(&cluster, "-t drbd -n node01:node02");
     devices(&cluster);
     vlans(&cluster);
     let write = |node, word| cluster.ok(node, &format!("echo {word} | dd of=/dev/drbd0 bs=4k conv=sync,fsync"));
@@ -166,6 +184,7 @@ fn kernel_drbd_volumes_migrate_survive_a_node_and_preserve_a_split_brain() {
 
     cluster.ok("witness", "gnt-cluster modify -D drbd:driver=kernel");
     check_foreign_drbd(&cluster);
+    image(&cluster, "-t drbd -n node01:node02");
     cluster.ok("witness", "gnt-instance add -t drbd -s 32m -H fake -o none --no-install -n node01:node02 vm1");
     cluster.ok("witness", "gnt-instance startup vm1");
     cluster.wait_for_sync("witness");

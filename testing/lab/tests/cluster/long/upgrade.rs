@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::monitor::GuestMonitor;
 use crate::support::*;
+use crate::upgrade::LEVEL;
 
 const RELEASED: &str = "0.1.0";
 const CURRENT: &str = env!("CARGO_PKG_VERSION");
@@ -192,16 +193,19 @@ fn finish_needs_every_node_and_afterwards_the_released_program_is_refused() {
         eventually(&format!("{node} logs '{words}'"), logged);
     };
     replace_program(&cluster, "witness", RELEASED);
-    logs("witness", "has format 4, this version knows formats up to 1");
+    logs("witness", &format!("has format {LEVEL}, this version knows formats up to 1"));
 
     // It is refused even with an old copy of its store, which should never be restored.
     cluster.stop("witness").unwrap();
     fs::write(&store, unstamped).unwrap();
     cluster.start("witness").unwrap();
-    logs(&cluster.master("node02"), "the cluster is at feature level 4, which the version on node 3 does not support");
+    logs(
+        &cluster.master("node02"),
+        &format!("the cluster is at feature level {LEVEL}, which the version on node 3 does not support"),
+    );
 
     monitor.run_migration("node01", || drop(cluster.ok("node01", "gnt-instance migrate -f vm1")));
-    assert_eq!(status(&cluster, "node01")["level"], 4);
+    assert_eq!(status(&cluster, "node01")["level"], LEVEL);
     assert_eq!(monitor.boots_since(start_time), 0);
     monitor.assert_sound();
 }
@@ -217,13 +221,13 @@ fn a_new_cluster_lets_a_machine_of_the_released_version_in_only_after_its_upgrad
     let mut adding = cluster.at("node01").command(add).pty().unwrap();
     adding.read_until("cardume join ", WAIT_TIMEOUT).unwrap();
     let join = format!("cardume join {}", adding.read_until("\n", WAIT_TIMEOUT).unwrap().trim());
-    cluster.refused("witness", &join, 12, &["feature level 4", "The token is still valid"]);
+    cluster.refused("witness", &join, 12, &[&format!("feature level {LEVEL}"), "The token is still valid"]);
 
     replace_program(&cluster, "witness", CURRENT);
     eventually("the daemon has the other version", || version_of(&cluster, "witness").as_deref() == Some(CURRENT));
     cluster.ok("witness", &join);
     assert!(adding.finish(WAIT_TIMEOUT).unwrap().0.success());
-    assert_eq!(status(&cluster, "witness")["nodes"][1]["stamped"], 4);
+    assert_eq!(status(&cluster, "witness")["nodes"][1]["stamped"], LEVEL);
 }
 
 #[test]
