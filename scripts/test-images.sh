@@ -15,13 +15,13 @@ disk_mib=1024
 # The tests' DHCP server and database client.
 command -v dnsmasq >/dev/null || install_packages dnsmasq-base
 command -v psql >/dev/null || install_packages postgresql-client
+# The test of Secure Boot also uses its signed loaders.
+[ -e "$installer/linux" ] || install_packages debian-installer-12-netboot-amd64
 
 # The stamp is a hash of the inputs.
 recipe=$(sha256sum "$top/scripts/test-images.sh" | cut -d' ' -f1)
 [ "$(cat "$dir/recipe" 2>/dev/null)" != "$recipe" ] || exit 0
 
-command -v xorriso >/dev/null || install_packages xorriso
-[ -e "$installer/linux" ] || install_packages debian-installer-12-netboot-amd64
 mkdir -p "$dir"
 work=$(mktemp -d "$dir/.work.XXXXXX")
 trap 'rm -rf "$work"' EXIT
