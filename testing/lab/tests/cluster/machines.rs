@@ -46,6 +46,7 @@ fn check_storage_via_rapi(cluster: &Cluster) {
     assert_eq!(cluster.ok("node02", "vgs --noheadings -o pv_count xenvg").trim(), "1");
 
     cluster.ok("node02", "lvcreate --yes -Wn -Zn -L 12m -n old xenvg");
+    cluster.ok("node01", "cardume allowed-path add /dev/xenvg");
     ask("CreateInstance('create', 'vm2', 'plain', [{'adopt': 'old'}], [], pnode='node02', no_install=True)");
     assert_eq!(cluster.table("node01", "instance", "disk.size/0"), [["12"]]);
     ask("DeleteInstance('vm2')");
