@@ -23,6 +23,7 @@ use crate::state::State;
 /// | 4 | encrypted secrets; authenticated entries; users and API tokens; a state that is bounded in bytes |
 /// | 5 | the image library; cloud-init; the guest agent; UEFI variables and TPMs; `USER_down`; more virtual hardware |
 /// | 6 | open problems; the event log; alerts; availability records; drills |
+/// | 7 | snapshots; changed-block tracking; backups |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Level(pub u32);
@@ -38,8 +39,10 @@ impl Level {
     pub const FIFTH: Self = Self(5);
     /// The level of version 0.6.0.
     pub const SIXTH: Self = Self(6);
+    /// The level of version 0.7.0.
+    pub const SEVENTH: Self = Self(7);
     /// The highest level that this build supports.
-    pub const MAX: Self = Self::SIXTH;
+    pub const MAX: Self = Self::SEVENTH;
 
     /// For `skip_serializing_if`: at the first level a state is written exactly as the first release wrote it.
     pub(crate) fn is_first(&self) -> bool {

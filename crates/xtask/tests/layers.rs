@@ -21,8 +21,8 @@ const LAYERS: &[&[&str]] = &[
         "storage",
         "vm-import",
     ],
-    &["ha-controller", "jobs", "metrics", "query"],
-    &["agent", "api", "cli", "daemon", "disks", "guard", "master"],
+    &["backup", "ha-controller", "jobs", "metrics", "query"],
+    &["agent", "api", "cli", "daemon", "disks", "guard", "master", "web"],
     &["cardume"],
 ];
 
