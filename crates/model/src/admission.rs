@@ -144,6 +144,7 @@ impl Command {
                 | Command::ModifyNetwork { .. }
                 | Command::AddImage { .. }
                 | Command::AddInstance(_)
+                | Command::Snapshot(crate::snapshot::SnapshotChange::Begin { .. })
                 | Command::ModifyInstance { .. }
                 | Command::SetCloudInit { .. }
                 | Command::SetFilter { .. }
@@ -157,8 +158,10 @@ impl State {
     /// instances are cached.
     pub fn configuration_size(&self) -> usize {
         let (instances, availability, cloud_init, jobs, history, events, problems) = Default::default();
-        let rest = State { instances, availability, cloud_init, jobs, history, events, problems, ..self.clone() };
-        self.instances.size() + self.cloud_init.size() + json_size(&rest)
+        let snapshots = Default::default();
+        let rest =
+            State { instances, availability, cloud_init, jobs, history, events, problems, snapshots, ..self.clone() };
+        self.instances.size() + self.cloud_init.size() + self.snapshots.size() + json_size(&rest)
     }
 }
 

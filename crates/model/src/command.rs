@@ -468,6 +468,10 @@ pub enum Command {
         asserted_off: bool,
     },
 
+    /// Changes a snapshot or a baseline, or begins a rollback (protocol, section 17).
+    Snapshot(crate::snapshot::SnapshotChange),
+    /// A node reports on its replica's part of a snapshot or a baseline.
+    ReportCut(crate::snapshot::CutReport),
     /// Adds an event to the history without changing anything else.
     Note(Box<HistoryEvent>),
     /// Schedules drills, or advances one (protocol, 9.3).

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{NodeId, ReplicaId, RunId, Timestamp, Uuid};
 use crate::instance::NodeGeneration;
+use crate::snapshot::{Cut, SnapshotId};
 
 /// Maximum number of replicas of a disk, which is the number of slots.
 pub const MAX_REPLICAS: usize = 3;
@@ -144,6 +145,15 @@ pub struct Mirror {
     /// Set if the kernel's DRBD replicates it.
     #[serde(default)]
     pub kernel: Option<KernelDrbd>,
+    /// Its parts of snapshots and baselines. They change without a new version.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub cuts: BTreeMap<SnapshotId, Cut>,
+    /// The cuts since which changes are tracked for backups, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub baselines: BTreeMap<String, SnapshotId>,
+    /// The cut to which the disk must be rolled back before it is served.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollback: Option<SnapshotId>,
 }
 
 impl Mirror {
@@ -164,6 +174,9 @@ impl Mirror {
             forces: Vec::new(),
             compared: None,
             kernel: None,
+            cuts: BTreeMap::new(),
+            baselines: BTreeMap::new(),
+            rollback: None,
         }
     }
 

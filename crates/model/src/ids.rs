@@ -86,6 +86,10 @@ unique! {
     ReplicaId
 }
 unique! {
+    /// Identity of a snapshot, and of the cuts of its disks.
+    SnapshotId
+}
+unique! {
     /// Identity of a node group.
     GroupId
 }

@@ -110,6 +110,7 @@ impl Command {
             Command::Drill(_) => Level::SIXTH,
             Command::Observe(_) => Level::SIXTH,
             Command::RecordProblems(_) | Command::Alerts(_) => Level::SIXTH,
+            Command::Snapshot(_) | Command::ReportCut(_) => Level::SEVENTH,
             Command::AddImage { .. } | Command::RemoveImage { .. } => Level::FIFTH,
             Command::AddInstance(instance) if instance.disks.iter().any(|disk| disk.role.is_some()) => Level::FIFTH,
             Command::ModifyInstance { change, .. }

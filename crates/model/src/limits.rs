@@ -102,6 +102,9 @@ limits! {
     ALLOWED_PATHS = "allowed-paths", 100, Count("directories");
     LIBRARY_IMAGES = "library-images", 1000, Count("images");
     IMAGE_NAME_LENGTH = "image-name-length", 128, Bytes;
+    INSTANCE_SNAPSHOTS = "instance-snapshots", 16, Count("snapshots");
+    INSTANCE_BASELINES = "instance-baselines", 32, Count("baselines");
+    SNAPSHOT_NAME_LENGTH = "snapshot-name-length", 64, Bytes;
     TAGS = "tags", crate::tags::MAX_TAGS, Count("tags");
     TAG_LENGTH = "tag-length", 128, Count("characters");
 

@@ -63,6 +63,9 @@ pub struct State {
     pub networks: BTreeMap<NetworkId, Network>,
     /// Instances.
     pub instances: SharedMap<InstanceId, Instance>,
+    /// Snapshots of instances.
+    #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
+    pub snapshots: SharedMap<crate::SnapshotId, crate::snapshot::Snapshot>,
     /// Private parameters of instances and operating systems.
     #[serde(default, skip_serializing_if = "crate::private_params::PrivateOsParams::is_empty")]
     pub private_osparams: crate::private_params::PrivateOsParams,

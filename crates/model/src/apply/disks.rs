@@ -45,12 +45,12 @@ impl Mirror {
 }
 
 impl State {
-    fn mirror(&self, disk: DiskId) -> Result<&Mirror, Rejection> {
+    pub(super) fn mirror(&self, disk: DiskId) -> Result<&Mirror, Rejection> {
         let mut disks = self.instances.values().flat_map(|instance| &instance.disks);
         disks.find(|it| it.id == disk).and_then(|it| it.mirror.as_ref()).ok_or_else(|| unknown("Mirrored disk", disk))
     }
 
-    fn mirror_mut(&mut self, disk: DiskId) -> Result<&mut Mirror, Rejection> {
+    pub(super) fn mirror_mut(&mut self, disk: DiskId) -> Result<&mut Mirror, Rejection> {
         let id = self.instance_of(disk)?.id;
         let mut disks = self.instances.get_mut(&id).into_iter().flat_map(|instance| &mut instance.disks);
         disks.find(|it| it.id == disk).and_then(|it| it.mirror.as_mut()).ok_or_else(|| unknown("Mirrored disk", disk))
@@ -216,6 +216,7 @@ impl State {
                 disks.iter().filter_map(|disk| disk.mirror.as_ref()).any(|mirror| mirror.replica_on(*node).is_some())
             });
         }
+        self.settle_snapshots(id);
         self.update_mirror_modes();
         Ok(Applied::Done)
     }
@@ -297,6 +298,8 @@ impl State {
                         replica.member = Some(boot.clone());
                     }
                     mirror.unverified = false;
+                    // The replica has followed versions that the Raft log has lost, so a guest may have written since (C9).
+                    mirror.rollback = mirror.rollback.filter(|_| base <= mirror.ver);
                     mirror.forces.push(Forced { base, at: Version { n, v: mirror.ver.v + 1 } });
                 }
             }
@@ -309,6 +312,7 @@ impl State {
     /// Checks that `node` may become the primary of all disks of an unowned instance.
     pub(super) fn check_own_mirrors(&self, instance: &Instance, node: NodeId) -> Result<(), Rejection> {
         let held = |mirror: &Mirror| mirror.primary.is_some_and(|primary| !self.has_ended(primary));
+        super::snapshots::check_rollback(instance)?;
         for mirror in instance.mirrors() {
             if mirror.unverified {
                 reject!(
@@ -442,6 +446,7 @@ impl State {
                 *kernel = kernel.with_free_minor(&minors).ok_or_else(full)?;
                 minors.insert(kernel.minor);
             }
+            (mirror.cuts, mirror.baselines, mirror.rollback) = Default::default();
             mirror.mode = self.mode_of(mirror);
             mirror.epoch = Epoch { n, e: 0 };
             mirror.ver = Version { n, v: 1 };
@@ -452,7 +457,7 @@ impl State {
         Ok(())
     }
 
-    fn instance_of(&self, disk: DiskId) -> Result<&Instance, Rejection> {
+    pub(super) fn instance_of(&self, disk: DiskId) -> Result<&Instance, Rejection> {
         let has = |instance: &&Instance| instance.disks.iter().any(|it| it.id == disk);
         self.instances.values().find(has).ok_or_else(|| unknown("Disk", disk))
     }

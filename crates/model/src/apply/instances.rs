@@ -162,6 +162,9 @@ impl State {
         let is_created = matches!((instance.provision, next.provision), (Provision::Creating(_), Provision::Ready));
         let renamed = (instance.name != next.name).then(|| InstanceEvent::Renamed { from: instance.name.clone() });
         self.instances.insert(id, next);
+        if change.storage.is_some() {
+            self.settle_snapshots(id);
+        }
         if let Some(event) = is_created.then_some(InstanceEvent::Created).or(renamed) {
             self.add_instance_event(id, event, at);
         }
@@ -180,6 +183,7 @@ impl State {
             self.add_instance_event(id, InstanceEvent::Removed, at);
         }
         self.instances.remove(&id);
+        self.settle_snapshots(id);
         self.availability.remove(&id);
         self.private_osparams.instances.remove(&id);
         self.cloud_init.remove(&id);

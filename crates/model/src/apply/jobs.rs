@@ -83,6 +83,9 @@ impl State {
         for change in changes {
             next.record(change, before, at)?;
         }
+        if next.status.is_final() {
+            self.end_snapshots_of(id);
+        }
         self.jobs.insert(id, next);
         Ok(Applied::Done)
     }
@@ -93,6 +96,7 @@ impl State {
             JobStatus::Queued | JobStatus::Waiting => {
                 job.cancel = true;
                 job.finish_ops_from(0, JobStatus::Canceled, at);
+                self.end_snapshots_of(id);
                 Ok(Applied::Done)
             }
             status if status.is_final() => {

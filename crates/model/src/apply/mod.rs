@@ -22,6 +22,7 @@ mod networks;
 mod nodes;
 mod secrets;
 mod shutdown;
+mod snapshots;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
@@ -143,6 +144,8 @@ impl State {
             Command::RemoveReplica { disk, ver, replica } => self.remove_replica(*disk, *ver, *replica),
             Command::Grow { disk, ver, size_mib } => self.grow(*disk, *ver, *size_mib),
             Command::Compared { disk, differing } => self.compared(*disk, *differing, at),
+            Command::Snapshot(change) => self.change_snapshots(change, at),
+            Command::ReportCut(report) => self.report_cut(report),
             Command::Force { instance, node, bases, asserted_off } => {
                 self.force(*instance, *node, bases, *asserted_off, at)
             }
@@ -185,6 +188,7 @@ impl State {
                 | Command::Outdate { .. }
                 | Command::InSync { .. }
                 | Command::Solo { .. }
+                | Command::ReportCut(_)
                 | Command::Observe(_)
         );
         let now = self.master_term.map_or(0, |master_term| master_term.term);
