@@ -70,8 +70,8 @@ pub struct GuestRequest {
 pub struct View {
     /// Incarnation of the cluster.
     pub inc: Incarnation,
-    /// The disk's record.
-    pub mirror: Mirror,
+    /// The disk's record. Boxed, because every event would be as large.
+    pub mirror: Box<Mirror>,
     /// The current generation of each node that has a replica.
     pub generations: BTreeMap<NodeId, Generation>,
     /// The migration of the disk's instance, with the run that it prepares.

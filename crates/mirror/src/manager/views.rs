@@ -29,7 +29,7 @@ pub(crate) fn view(state: &State, disk: DiskId) -> Option<View> {
     let nodes = mirror.replicas.values().map(|replica| replica.node);
     Some(View {
         inc: state.incarnation,
-        mirror: mirror.clone(),
+        mirror: mirror.clone().into(),
         generations: nodes.filter_map(|node| Some((node, state.nodes.get(&node)?.generation))).collect(),
         migration: instance.migration.map(|migration| (migration.id, migration.run)),
     })

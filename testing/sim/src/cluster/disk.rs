@@ -122,7 +122,7 @@ impl World {
         let mirror = mirror_in(state, disk)?.clone();
         let generations = state.nodes.iter().map(|(id, it)| (*id, it.generation)).collect();
         let migration = state.instances.get(&instance_id(disk))?.migration.map(|it| (it.id, it.run));
-        Some(View { inc: state.incarnation, mirror, generations, migration })
+        Some(View { inc: state.incarnation, mirror: mirror.into(), generations, migration })
     }
 
     /// Opens all of a node's replicas after its disk process has started.

@@ -96,7 +96,7 @@ impl Log {
     pub fn view(&self) -> View {
         View {
             inc: self.state.incarnation,
-            mirror: self.mirror().clone(),
+            mirror: self.mirror().clone().into(),
             generations: self.state.nodes.iter().map(|(id, node)| (*id, node.generation)).collect::<BTreeMap<_, _>>(),
             migration: self.instance().migration.map(|migration| (migration.id, migration.run)),
         }
