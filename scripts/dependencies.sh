@@ -32,5 +32,6 @@ for manifest in Cargo.toml guest/Cargo.toml; do
 	# cargo-deny reads the crates of all targets, which a build does not download.
 	cargo fetch --quiet --locked --manifest-path "$manifest"
 	# The guest program has none of the crates that deny.toml makes an exception for.
-	cargo-deny --frozen --manifest-path "$manifest" check --config deny.toml --allow unused-wrapper licenses bans sources
+	cargo-deny --frozen --manifest-path "$manifest" check --config deny.toml --allow unused-wrapper \
+		--allow license-exception-not-encountered licenses bans sources
 done

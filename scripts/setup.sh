@@ -62,6 +62,10 @@ has ping || want iputils-ping
 # Clients for the tests of the NBD server.
 has nbdinfo || want libnbd-bin
 has socat || want socat
+# To read backups without Cardume.
+has restic || want restic
+# To kill a process at a system call.
+has strace || want strace
 # For UEFI guests and VNC certificates.
 [ -e /usr/share/ovmf/OVMF.fd ] || want ovmf
 has swtpm || want swtpm

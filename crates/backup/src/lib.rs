@@ -1,1 +1,26 @@
 //! Backup repositories in restic's format, in a directory or an S3 bucket.
+//!
+//! Each [`Operation`] runs in a [`worker`] process of its own, which a [`Runner`] starts and a [`Task`] follows. A
+//! target that is slow or hangs, the memory for an index, and cancellation therefore never affect the caller.
+//!
+//! `rustic_core` opens and creates repositories, applies retention, repairs the index and prunes. This crate writes and
+//! reads the disks itself, because the library cannot store a file of which only some ranges were read, skips what it
+//! fails to read, and holds the whole index in memory. `docs/internals/backup-format.md` describes what is stored.
+
+mod disk;
+mod error;
+mod ops;
+mod parallel;
+mod progress;
+mod repository;
+mod request;
+mod store;
+mod target;
+mod task;
+pub mod worker;
+
+pub use error::{Error, ErrorKind};
+pub use progress::{Phase, Progress};
+pub use request::*;
+pub use target::{Bucket, Location, Secret, Target, key_from_file};
+pub use task::{Runner, SUBCOMMAND, Task};

@@ -89,6 +89,9 @@ enum Command {
         /// Its descriptors and disks, as JSON.
         config: String,
     },
+    /// The process that reads or writes a backup repository for the daemon.
+    #[command(hide = true, name = backup::SUBCOMMAND)]
+    BackupWorker,
     /// Mirrored disks: status, verify. See 'cardume disk --help'.
     #[command(disable_help_flag = true)]
     Disk(Forwarded),
@@ -172,6 +175,7 @@ pub fn main() -> ExitCode {
         Command::FirmwareHelper { config } => {
             report(hypervisor::run_helper(&config).map(|()| ExitCode::SUCCESS).map_err(Into::into))
         }
+        Command::BackupWorker => backup::worker::main(),
         Command::Disk(Forwarded { args }) => cli::run("disk", args),
         Command::Image(Forwarded { args }) => cli::run("image", args),
         Command::User(Forwarded { args }) => cli::run("user", args),

@@ -1,0 +1,66 @@
+//! The error of every operation.
+
+use serde::{Deserialize, Serialize};
+
+pub(crate) type Result<T> = std::result::Result<T, Error>;
+
+/// Why an operation failed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{message}")]
+pub struct Error {
+    /// The class of the failure.
+    pub kind: ErrorKind,
+    /// The cause, as a clause for the operator. It contains no secret.
+    pub message: String,
+}
+
+/// The class of an [`Error`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ErrorKind {
+    /// The request is invalid. Nothing was changed.
+    Invalid,
+    /// There is no repository at the location.
+    NoRepository,
+    /// The key does not open the repository.
+    WrongKey,
+    /// The target does not answer, refuses access, or reports an I/O error.
+    Unreachable,
+    /// The target has no space left.
+    Full,
+    /// Stored data is missing or fails its check.
+    Damaged,
+    /// The repository has no such backup, or the backup no such disk.
+    NotFound,
+    /// Another process has locked the repository.
+    Busy,
+    /// The disk that is backed up or restored failed.
+    Disk,
+    /// The worker process could not be started, or died.
+    Worker,
+}
+
+impl ErrorKind {
+    pub(crate) fn because(self, message: impl Into<String>) -> Error {
+        Error { kind: self, message: message.into() }
+    }
+}
+
+impl Error {
+    /// Whether a file of the repository is missing or bad, as opposed to the target failing as a whole.
+    pub(crate) fn is_damage(&self) -> bool {
+        matches!(self.kind, ErrorKind::Damaged | ErrorKind::NotFound)
+    }
+}
+
+/// Returns `None` for a file that is missing or bad.
+pub(crate) fn unless_damaged<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.is_damage() => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// Wraps the failure of something that depends only on the worker's own resources.
+pub(crate) fn internal(error: impl std::fmt::Display) -> Error {
+    ErrorKind::Worker.because(format!("the backup process failed: {error}"))
+}

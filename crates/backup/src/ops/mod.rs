@@ -1,0 +1,8 @@
+//! What a worker does for each request.
+
+pub(crate) mod backup;
+pub(crate) mod prune;
+pub(crate) mod restore;
+pub(crate) mod retention;
+pub(crate) mod serve;
+pub(crate) mod verify;

@@ -1,0 +1,142 @@
+//! Serves the disks of a backup read-only over NBD.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use nbd::device::{Device, Extent, IoRefusal};
+use nbd::{ExportOptions, ExportTable, Server, SocketOptions};
+use parking_lot::Mutex;
+
+use super::restore::Image;
+use crate::Serve;
+use crate::error::{ErrorKind, Result, internal};
+use crate::repository::Repository;
+use crate::repository::blobs::BlobReader;
+use crate::repository::snapshot::Snapshot;
+
+/// How many bytes of recently read chunks are kept, for all disks together.
+const CACHE_SIZE: usize = 64 << 20;
+/// How many requests read from the repository at a time.
+const READERS: usize = 4;
+
+/// Calls `listening`, and serves until the process ends. Damaged data fails only the requests that touch it.
+pub(crate) fn run(repository: &Repository, request: &Serve, listening: impl FnOnce()) -> Result<Infallible> {
+    let (Some(directory), Some(name)) = (request.socket.parent(), request.socket.file_name()) else {
+        return Err(ErrorKind::Invalid.because(format!("{} is no path for a socket", request.socket.display())));
+    };
+    let socket = SocketOptions { directory: directory.into(), name: name.to_string_lossy().into_owned(), owner: None };
+    let snapshot = Snapshot::find(&repository.files, &request.backup)?;
+    let disks: Vec<_> = snapshot.disks.iter().collect();
+    let (images, blobs) = Image::load_all(&repository.files, &snapshot, &disks)?;
+    let backup = Arc::new(OpenBackup { images, blobs, cache: Mutex::default() });
+
+    let exports = ExportTable::new();
+    for (index, disk) in disks.iter().enumerate() {
+        let device = Arc::new(BackupDisk { backup: Arc::clone(&backup), index });
+        exports.insert(&disk.name, device, ExportOptions { read_only: true, run: None }).map_err(internal)?;
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(READERS).enable_all().build();
+    runtime.map_err(internal)?.block_on(async {
+        let _server = Server::bind(&socket, exports).map_err(|error| ErrorKind::Invalid.because(error.to_string()))?;
+        listening();
+        std::future::pending().await
+    })
+}
+
+/// A chunk that is being read, or was. Readers of the same chunk wait for the first.
+type CacheEntry = Arc<Mutex<Option<Bytes>>>;
+
+struct OpenBackup {
+    images: Vec<Image>,
+    blobs: BlobReader,
+    /// By disk and chunk; the most recently used first.
+    cache: Mutex<VecDeque<((usize, usize), CacheEntry)>>,
+}
+
+impl OpenBackup {
+    fn read(&self, disk: usize, offset: u64, len: u32) -> Result<Bytes> {
+        let (image, end) = (&self.images[disk], offset + u64::from(len));
+        let mut data = vec![0; len as usize];
+        for chunk in image.layout.touched(offset..end).filter(|chunk| !image.is_hole(*chunk)) {
+            let base = image.layout.offset(chunk);
+            let (from, to) = (offset.max(base), end.min(base + image.layout.len(chunk)));
+            let part = &self.chunk(disk, chunk)?[(from - base) as usize..(to - base) as usize];
+            data[(from - offset) as usize..][..part.len()].copy_from_slice(part);
+        }
+        Ok(data.into())
+    }
+
+    fn chunk(&self, disk: usize, chunk: usize) -> Result<Bytes> {
+        let entry = self.cache_entry((disk, chunk));
+        let mut entry = entry.lock();
+        match &*entry {
+            Some(content) => Ok(content.clone()),
+            None => Ok(entry.insert(self.images[disk].read(&self.blobs, chunk)?.into()).clone()),
+        }
+    }
+
+    fn cache_entry(&self, key: (usize, usize)) -> CacheEntry {
+        let mut cache = self.cache.lock();
+        let cached = cache.iter().position(|(it, _)| *it == key).and_then(|position| cache.remove(position));
+        let (_, entry) = cached.unwrap_or_default();
+        cache.push_front((key, Arc::clone(&entry)));
+        cache.truncate(CACHE_SIZE / self.images[key.0].layout.chunk_size as usize);
+        entry
+    }
+}
+
+struct BackupDisk {
+    backup: Arc<OpenBackup>,
+    index: usize,
+}
+
+#[async_trait]
+impl Device for BackupDisk {
+    fn size(&self) -> u64 {
+        self.backup.images[self.index].layout.size
+    }
+
+    fn block_size(&self) -> u32 {
+        if self.size().is_multiple_of(512) { 512 } else { 1 }
+    }
+
+    fn multi_conn(&self) -> bool {
+        true
+    }
+
+    async fn read(&self, offset: u64, len: u32) -> std::result::Result<Bytes, IoRefusal> {
+        let (backup, index) = (Arc::clone(&self.backup), self.index);
+        let read = tokio::task::spawn_blocking(move || backup.read(index, offset, len)).await;
+        read.map_err(internal).flatten().map_err(|error| {
+            eprintln!("cardume: cannot read {len} bytes at {offset} of a backup's disk: {error}");
+            IoRefusal::BackingFailed
+        })
+    }
+
+    async fn write(&self, _: u64, _: Bytes, _: bool) -> std::result::Result<(), IoRefusal> {
+        Err(IoRefusal::ReadOnly)
+    }
+
+    async fn flush(&self) -> std::result::Result<(), IoRefusal> {
+        Ok(())
+    }
+
+    async fn trim(&self, _: u64, _: u64, _: bool) -> std::result::Result<(), IoRefusal> {
+        Err(IoRefusal::ReadOnly)
+    }
+
+    async fn write_zeroes(&self, _: u64, _: u64, _: bool, _: bool) -> std::result::Result<(), IoRefusal> {
+        Err(IoRefusal::ReadOnly)
+    }
+
+    async fn map(&self, offset: u64, len: u64) -> std::result::Result<Vec<Extent>, IoRefusal> {
+        let image = &self.backup.images[self.index];
+        let mut chunks = image.layout.touched(offset..offset + len);
+        let hole = image.is_hole(chunks.start);
+        let end = chunks.find(|chunk| image.is_hole(*chunk) != hole).map_or(offset + len, |it| image.layout.offset(it));
+        Ok(vec![Extent { len: end - offset, hole }])
+    }
+}

@@ -1,0 +1,161 @@
+//! An open repository: its key, and its files of encrypted JSON.
+
+pub(crate) mod blobs;
+pub(crate) mod crypto;
+pub(crate) mod index;
+mod library;
+pub(crate) mod lock;
+pub(crate) mod packer;
+pub(crate) mod snapshot;
+pub(crate) mod tree;
+
+use std::sync::Arc;
+
+use rustic_core::repofile::{KeyFile, MasterKey};
+use rustic_core::{ConfigOptions, Credentials, Id, KeyOptions};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use self::crypto::{Cipher, id_of};
+pub(crate) use self::library::Library;
+use self::lock::LockSlot;
+use crate::Target;
+use crate::error::{ErrorKind, Result, internal};
+use crate::progress::Meter;
+use crate::store::{self, File, FileKind, Store};
+
+/// The first byte of a file of compressed JSON.
+const COMPRESSED: u8 = 2;
+/// A key of this many bytes is too long to guess, so its derivation need not be slow.
+const LONG_KEY: usize = 32;
+
+/// A repository's encrypted files. Clones share everything.
+#[derive(Clone)]
+pub(crate) struct Files {
+    pub store: Arc<dyn Store>,
+    pub cipher: Arc<Cipher>,
+}
+
+impl Files {
+    pub fn ids(&self, kind: FileKind) -> Result<Vec<Id>> {
+        let mut ids: Vec<_> = self.store.list(kind)?.into_iter().map(|(id, _)| id).collect();
+        ids.sort_unstable();
+        Ok(ids)
+    }
+
+    pub fn load<T: DeserializeOwned>(&self, file: File) -> Result<T> {
+        let mut sealed = self.store.read(file, None)?;
+        let parsed = match self.cipher.open(&mut sealed) {
+            Some([COMPRESSED, rest @ ..]) => {
+                zstd::decode_all(rest).ok().and_then(|json| serde_json::from_slice(&json).ok())
+            }
+            Some(json) => serde_json::from_slice(json).ok(),
+            None => None,
+        };
+        parsed.ok_or_else(|| file.damaged())
+    }
+
+    pub fn save(&self, kind: FileKind, value: &impl Serialize) -> Result<Id> {
+        let json = serde_json::to_vec(value).map_err(internal)?;
+        let mut plaintext = vec![COMPRESSED];
+        plaintext.extend(zstd::bulk::compress(&json, 0).map_err(internal)?);
+        let sealed = self.cipher.seal(&plaintext)?;
+        let id = id_of(&sealed);
+        self.store.write(kind.file(id), sealed.into()).map(|()| id)
+    }
+}
+
+/// An open repository. Clones share everything.
+#[derive(Clone)]
+pub(crate) struct Repository {
+    /// Reports each access to `meter`, and refuses changes once `lock` is lost or released.
+    pub files: Files,
+    pub meter: Meter,
+    pub lock: LockSlot,
+    pub library: Arc<Library>,
+    /// For the lock's own files.
+    unguarded: Files,
+}
+
+impl Repository {
+    pub fn open(target: &Target, meter: &Meter, lock: &LockSlot) -> Result<Self> {
+        let store = store::open(&target.location, meter)?;
+        if store.list(FileKind::Config)?.is_empty() {
+            return Err(ErrorKind::NoRepository.because(format!("there is no repository at {}", target.location)));
+        }
+        let guarded = lock.guard(Arc::clone(&store), meter);
+        let library = Library::open(Arc::clone(&guarded), target)?;
+        if library.repository.config().version != 2 {
+            return Err(ErrorKind::Invalid.because(format!(
+                "the repository at {} has restic's old format: run 'restic migrate upgrade_repo_v2' on it",
+                target.location
+            )));
+        }
+        let key = library.repository.key();
+        let cipher = Arc::new(Cipher::new(&key.encrypt, &key.mac.k, &key.mac.r)?);
+        Ok(Self {
+            files: Files { store: guarded, cipher: Arc::clone(&cipher) },
+            meter: meter.clone(),
+            lock: lock.clone(),
+            library: Arc::new(library),
+            unguarded: Files { store, cipher },
+        })
+    }
+
+    pub fn init(target: &Target, create: bool, meter: &Meter, lock: &LockSlot) -> Result<crate::Repository> {
+        let (repository, created) = match Self::open(target, meter, lock) {
+            Err(error) if error.kind == ErrorKind::NoRepository && create => {
+                Self::create(target, meter)?;
+                (Self::open(target, meter, lock)?, true)
+            }
+            opened => (opened?, false),
+        };
+        Ok(crate::Repository { id: repository.library.repository.config().id.to_hex().to_string(), created })
+    }
+
+    fn create(target: &Target, meter: &Meter) -> Result<()> {
+        if target.key.0.is_empty() {
+            return Err(ErrorKind::Invalid.because("the key is empty"));
+        }
+        let store = store::open(&target.location, meter)?;
+        store.create()?;
+        if !store.list(FileKind::Pack)?.is_empty() || !store.list(FileKind::Snapshot)?.is_empty() {
+            let location = &target.location;
+            return Err(
+                ErrorKind::Damaged.because(format!("{location} has backups, but their file 'config' is missing"))
+            );
+        }
+        // An interrupted creation may have left a key for another master key.
+        for (id, _) in store.list(FileKind::Key)? {
+            store.remove(FileKind::Key.file(id))?;
+        }
+        let master = MasterKey::new();
+        let key_file = key_file(&master, &target.key.0)?;
+        store.write(FileKind::Key.file(id_of(&key_file)), key_file.into())?;
+
+        // By default the library's packs grow with the repository, and its memory with them.
+        let mut config = ConfigOptions::default().set_datapack_growfactor(0u32).set_treepack_growfactor(0u32);
+        config.set_datapack_size = packer::PACK_SIZE.to_string().parse().ok();
+        let (backend, repository) = library::connect(store, target)?;
+        backend.explain(repository.init(&Credentials::Masterkey(master), &KeyOptions::default(), &config)).map(drop)
+    }
+}
+
+/// Returns a file that holds the master key, encrypted with a key that scrypt derives from the user's.
+fn key_file(master: &MasterKey, key: &str) -> Result<Vec<u8>> {
+    let mut file = KeyFile {
+        hostname: None,
+        username: Some("cardume".into()),
+        created: Some(jiff::Timestamp::now().to_zoned(jiff::tz::TimeZone::UTC)),
+        kdf: "scrypt".into(),
+        // Every operation pays for this, so it bounds the speed of a small incremental backup.
+        n: if key.len() >= LONG_KEY { 1 << 14 } else { 1 << 17 },
+        r: 8,
+        p: 1,
+        data: Vec::new(),
+        salt: crypto::random::<64>()?.into(),
+    };
+    let (encrypt, k, r) = file.kdf_key(&key).map_err(internal)?.to_keys();
+    file.data = Cipher::new(&encrypt, &k, &r)?.seal(&serde_json::to_vec(master).map_err(internal)?)?;
+    serde_json::to_vec(&file).map_err(internal)
+}

@@ -1,0 +1,119 @@
+//! Compresses and encrypts blobs, and stores them in packs and the index.
+//!
+//! Several threads add to one pack. The thread that fills it writes it, while the others begin the next. A pack is
+//! durable before an index file names it.
+
+use parking_lot::Mutex;
+use rustic_core::Id;
+use rustic_core::repofile::BlobType;
+
+use super::Files;
+use super::crypto::id_of;
+use super::index::{Blob, IndexFile, Pack};
+use crate::error::{Result, internal};
+use crate::store::FileKind;
+
+/// The size in bytes from which a pack is full; restic's default.
+pub(crate) const PACK_SIZE: usize = 16 << 20;
+/// The number of blobs from which a pack or an index file is full. An interrupted backup is reused up to its last
+/// index file.
+const MAX_BLOBS: usize = 8192;
+
+pub(crate) struct Packer<'a> {
+    files: &'a Files,
+    /// Whether to leave the space that pruning needs.
+    keeps_reserve: bool,
+    data: Mutex<OpenPack>,
+    trees: Mutex<OpenPack>,
+    written: Mutex<Written>,
+}
+
+#[derive(Default)]
+struct OpenPack {
+    content: Vec<u8>,
+    header: Vec<u8>,
+    blobs: Vec<Blob>,
+}
+
+#[derive(Default)]
+struct Written {
+    unindexed: Vec<Pack>,
+    bytes: u64,
+}
+
+impl<'a> Packer<'a> {
+    pub fn new(files: &'a Files, keeps_reserve: bool) -> Self {
+        Self { files, keeps_reserve, data: Mutex::default(), trees: Mutex::default(), written: Mutex::default() }
+    }
+
+    /// Adds a blob, which is not empty and has the SHA-256 `digest`.
+    pub fn add(&self, kind: BlobType, digest: [u8; 32], content: &[u8]) -> Result<()> {
+        let compressed = zstd::bulk::compress(content, 0).map_err(internal)?;
+        let sealed = self.files.cipher.seal(&compressed)?;
+        drop(compressed);
+        let length = u32::try_from(sealed.len()).map_err(internal)?;
+        let uncompressed_length = u32::try_from(content.len()).map_err(internal)?;
+
+        let (mut pack, compressed_type) = match kind {
+            BlobType::Data => (self.data.lock(), 2),
+            BlobType::Tree => (self.trees.lock(), 3),
+        };
+        let offset = pack.content.len() as u32;
+        pack.blobs.push(Blob {
+            id: Id::new(digest),
+            kind,
+            offset,
+            length,
+            uncompressed_length: Some(uncompressed_length),
+        });
+        pack.header.push(compressed_type);
+        pack.header.extend(length.to_le_bytes().into_iter().chain(uncompressed_length.to_le_bytes()).chain(digest));
+        if offset == 0 {
+            // Memory that is never written costs nothing, unlike growing the buffer.
+            pack.content.reserve(2 * PACK_SIZE);
+        }
+        pack.content.extend_from_slice(&sealed);
+        if pack.content.len() < PACK_SIZE && pack.blobs.len() < MAX_BLOBS {
+            return Ok(());
+        }
+        let full = std::mem::take(&mut *pack);
+        drop((pack, sealed));
+        self.write(full)
+    }
+
+    /// Makes all blobs durable and indexed, and returns the size of all packs.
+    pub fn finish(self) -> Result<u64> {
+        for pack in [&self.data, &self.trees] {
+            self.write(std::mem::take(&mut pack.lock()))?;
+        }
+        let Written { unindexed, bytes } = self.written.into_inner();
+        if !unindexed.is_empty() {
+            self.files.save(FileKind::Index, &IndexFile { packs: unindexed })?;
+        }
+        Ok(bytes)
+    }
+
+    fn write(&self, OpenPack { mut content, header, blobs }: OpenPack) -> Result<()> {
+        if blobs.is_empty() {
+            return Ok(());
+        }
+        if self.keeps_reserve {
+            self.files.store.check_space()?;
+        }
+        let header = self.files.cipher.seal(&header)?;
+        content.extend_from_slice(&header);
+        content.extend((header.len() as u32).to_le_bytes());
+        let (id, size) = (id_of(&content), content.len() as u64);
+        self.files.store.write(FileKind::Pack.file(id), content.into())?;
+
+        let mut written = self.written.lock();
+        written.bytes += size;
+        written.unindexed.push(Pack { id, blobs });
+        if written.unindexed.iter().map(|pack| pack.blobs.len()).sum::<usize>() < MAX_BLOBS {
+            return Ok(());
+        }
+        let packs = std::mem::take(&mut written.unindexed);
+        drop(written);
+        self.files.save(FileKind::Index, &IndexFile { packs }).map(drop)
+    }
+}

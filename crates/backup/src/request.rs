@@ -1,0 +1,318 @@
+//! The operations and their results.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+/// Something that a worker does with a repository. Where it takes the ID of a backup, a unique prefix will do.
+pub trait Operation: Into<Request> {
+    /// Its result.
+    type Output: DeserializeOwned + Send + 'static;
+}
+
+macro_rules! operations {
+    ($($name:ident -> $output:ty,)*) => {
+        /// Any [`Operation`], as it is sent to the worker.
+        #[derive(Debug, Serialize, Deserialize)]
+        pub enum Request {
+            $(#[doc = concat!("See [`", stringify!($name), "`].")] $name($name),)*
+        }
+
+        $(
+            impl Operation for $name {
+                type Output = $output;
+            }
+
+            impl From<$name> for Request {
+                fn from(operation: $name) -> Self {
+                    Self::$name(operation)
+                }
+            }
+        )*
+    };
+}
+
+operations! {
+    Init -> Repository,
+    Backup -> BackupReport,
+    List -> Listing,
+    ReadConfig -> String,
+    Restore -> RestoreReport,
+    Verify -> VerifyReport,
+    Forget -> Vec<BackupInfo>,
+    Remove -> (),
+    Prune -> PruneReport,
+    Serve -> (),
+}
+
+/// Opens a repository, to check its key. No other operation creates one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Init {
+    /// Create the repository if there is none.
+    pub create: bool,
+}
+
+/// The result of [`Init`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Repository {
+    /// The repository's random ID.
+    pub id: String,
+    /// Whether it is new.
+    pub created: bool,
+}
+
+/// Stores a backup. It waits while the repository is being pruned.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backup {
+    /// What is backed up.
+    pub subject: Subject,
+    /// The point in time that it holds, in seconds since 1970.
+    pub time: i64,
+    /// The caller's notes. A key contains no `=`.
+    pub labels: BTreeMap<String, String>,
+    /// The subject's configuration, stored as `config.json`.
+    pub config: String,
+    /// The disks, which must not change meanwhile.
+    pub disks: Vec<DiskSource>,
+}
+
+/// What a backup is of.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Subject {
+    /// Its kind.
+    pub kind: Kind,
+    /// Its name at the time, which restic shows as the host.
+    pub name: String,
+    /// Its UUID.
+    pub id: String,
+}
+
+/// The kind of a [`Subject`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Kind {
+    /// An instance.
+    Instance,
+    /// The cluster's own configuration.
+    Cluster,
+}
+
+/// A disk on this node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Disk {
+    /// An NBD export.
+    Nbd {
+        /// The server's Unix socket.
+        socket: PathBuf,
+        /// The export's name.
+        export: String,
+    },
+    /// A regular file or a block device.
+    File(PathBuf),
+}
+
+/// A disk to back up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskSource {
+    /// Its file name in the backup: letters, digits, `.`, `_` and `-`.
+    pub name: String,
+    /// Where to read it.
+    pub disk: Disk,
+    /// How many bytes to back up, if not all: a logical volume may be larger than its disk.
+    pub size: Option<u64>,
+    /// Identifies this content of the disk, for [`Changes::since`] of a later backup.
+    pub checkpoint: Option<String>,
+    /// What has changed since an earlier backup. If anything about it does not match, the whole disk is read.
+    pub changes: Option<Changes>,
+}
+
+/// The ranges of a disk that differ from an earlier backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Changes {
+    /// The ID of that backup.
+    pub parent: String,
+    /// The checkpoint that the disk must have in it.
+    pub since: String,
+    /// The `NAME` of the export's context `qemu:dirty-bitmap:NAME`.
+    pub bitmap: String,
+}
+
+/// The result of [`Backup`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupReport {
+    /// The new backup.
+    pub backup: BackupInfo,
+    /// How each disk was read, in the order of the request.
+    pub disks: Vec<DiskReport>,
+    /// By how much the repository has grown.
+    pub bytes_stored: u64,
+}
+
+/// How a disk was read.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskReport {
+    /// Its name.
+    pub name: String,
+    /// Its size in bytes.
+    pub size: u64,
+    /// How much of it was read.
+    pub bytes_read: u64,
+    /// Why all its data was read, or `None` if only the changes were.
+    pub full_read: Option<String>,
+}
+
+/// A stored backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupInfo {
+    /// The ID of restic's snapshot.
+    pub id: String,
+    /// What it is of.
+    pub subject: Subject,
+    /// See [`Backup::time`].
+    pub time: i64,
+    /// See [`Backup::labels`].
+    pub labels: BTreeMap<String, String>,
+    /// Its disks, sorted by name.
+    pub disks: Vec<DiskInfo>,
+}
+
+/// A disk in a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskInfo {
+    /// Its name.
+    pub name: String,
+    /// Its size in bytes.
+    pub size: u64,
+}
+
+/// Lists the backups. Snapshots that other programs made are left out.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct List {}
+
+/// The result of [`List`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listing {
+    /// The backups, oldest first.
+    pub backups: Vec<BackupInfo>,
+    /// The IDs of damaged snapshot files.
+    pub unreadable: Vec<String>,
+}
+
+/// Returns the configuration in a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadConfig {
+    /// The backup's ID.
+    pub backup: String,
+}
+
+/// Writes disks of a backup, and flushes them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restore {
+    /// The backup's ID.
+    pub backup: String,
+    /// The disks. None is written unless the index lists the data of all.
+    pub disks: Vec<DiskDestination>,
+}
+
+/// Where to restore a disk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskDestination {
+    /// Its name in the backup.
+    pub name: String,
+    /// An existing disk of at least its size. Anything beyond that size is zeroed.
+    pub disk: Disk,
+    /// The destination reads as zeroes, so none have to be written.
+    pub is_zeroed: bool,
+}
+
+/// The result of [`Restore`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreReport {
+    /// How much data was written, not counting zeroed ranges.
+    pub bytes_written: u64,
+}
+
+/// Checks that backups can be restored. Damaged packs are noted in the repository, so that no later backup relies on
+/// them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Verify {
+    /// The backups' IDs; none means all.
+    pub backups: Vec<String>,
+    /// Read and hash all data, instead of only checking that its packs exist.
+    pub read_data: bool,
+}
+
+/// The result of [`Verify`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VerifyReport {
+    /// How many backups were checked.
+    pub backups: u64,
+    /// How much stored data was read.
+    pub bytes_read: u64,
+    /// The backups that cannot be restored completely.
+    pub damaged: Vec<Damage>,
+}
+
+/// What is wrong with a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Damage {
+    /// The backup's ID.
+    pub backup: String,
+    /// What is missing or bad.
+    pub problem: String,
+}
+
+/// Removes the backups that a retention policy does not keep, and returns them. [`Prune`] frees their space.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Forget {
+    /// The IDs of the subjects. The policy applies to each on its own.
+    pub subjects: Vec<String>,
+    /// Only backups with all of these labels are counted or removed.
+    pub labels: BTreeMap<String, String>,
+    /// The policy.
+    pub keep: Retention,
+    /// Remove nothing.
+    pub dry_run: bool,
+}
+
+/// How many backups to keep. Periods are in UTC, and only those with a backup count. All zeroes keep everything.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retention {
+    /// The newest ones.
+    pub last: u32,
+    /// The last one of so many days.
+    pub daily: u32,
+    /// The last one of so many weeks.
+    pub weekly: u32,
+    /// The last one of so many months.
+    pub monthly: u32,
+}
+
+/// Removes backups, including unreadable ones. [`Prune`] frees their space.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Remove {
+    /// Their IDs.
+    pub backups: Vec<String>,
+}
+
+/// Deletes the data that no snapshot uses. Fails as [`Busy`](crate::ErrorKind::Busy) while the repository is locked.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Prune {}
+
+/// The result of [`Prune`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PruneReport {
+    /// By how much the repository has shrunk.
+    pub bytes_freed: u64,
+}
+
+/// Serves the disks of a backup read-only over NBD, each under its name. The result arrives when the server listens;
+/// it runs until its [`Task`](crate::Task) is dropped.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Serve {
+    /// The backup's ID.
+    pub backup: String,
+    /// The Unix socket to create.
+    pub socket: PathBuf,
+}

@@ -1,0 +1,115 @@
+//! The files of a repository, in a directory or a bucket.
+
+mod directory;
+mod http;
+mod s3;
+
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rustic_core::Id;
+
+use crate::Location;
+use crate::error::{Error, ErrorKind, Result};
+use crate::progress::Meter;
+
+/// The kinds of file. All but the configuration are named by an ID.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FileKind {
+    Config,
+    Key,
+    Snapshot,
+    Index,
+    Pack,
+    Lock,
+    /// A note that the pack with the same ID is damaged. restic does not know these.
+    DamageNote,
+}
+
+impl FileKind {
+    /// Returns the name of the directory, or for the configuration that of the file.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Config => "config",
+            Self::Key => "keys",
+            Self::Snapshot => "snapshots",
+            Self::Index => "index",
+            Self::Pack => "data",
+            Self::Lock => "locks",
+            Self::DamageNote => "damaged",
+        }
+    }
+
+    pub fn file(self, id: Id) -> File {
+        File { kind: self, id }
+    }
+}
+
+/// A file of a repository. It is displayed as its relative path.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct File {
+    pub kind: FileKind,
+    pub id: Id,
+}
+
+impl fmt::Display for File {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (directory, hex) = (self.kind.name(), self.id.to_hex());
+        match self.kind {
+            FileKind::Config => f.write_str(directory),
+            FileKind::Pack => write!(f, "{directory}/{}/{}", &hex[..2], hex.as_str()),
+            _ => write!(f, "{directory}/{}", hex.as_str()),
+        }
+    }
+}
+
+impl File {
+    fn missing(self) -> Error {
+        ErrorKind::NotFound.because(format!("the repository's file {self} is missing"))
+    }
+
+    pub fn damaged(self) -> Error {
+        ErrorKind::Damaged.because(format!("the repository's file {self} is damaged"))
+    }
+}
+
+/// Stores files. Each is written once, and is complete and durable when it becomes visible.
+pub(crate) trait Store: Send + Sync {
+    /// Prepares the location for a new repository.
+    fn create(&self) -> Result<()>;
+
+    /// Returns the IDs and sizes of the files of a kind. The configuration has the null ID.
+    fn list(&self, kind: FileKind) -> Result<Vec<(Id, u32)>>;
+
+    /// Reads a file or a range of it. The error is `NotFound` if it is missing, and `Damaged` if it is too short.
+    fn read(&self, file: File, range: Option<Range<u64>>) -> Result<Vec<u8>>;
+
+    fn write(&self, file: File, content: Bytes) -> Result<()>;
+
+    /// Removes a file durably, if it exists.
+    fn remove(&self, file: File) -> Result<()>;
+
+    /// Fails as `Full` if another pack would leave too little space to prune.
+    fn check_space(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Removes what interrupted writes left behind. The caller holds the exclusive lock.
+    fn remove_partial_files(&self) -> Result<()> {
+        Ok(())
+    }
+}
+
+pub(crate) fn open(location: &Location, meter: &Meter) -> Result<Arc<dyn Store>> {
+    Ok(match location {
+        Location::Directory(path) => Arc::new(directory::Directory::new(path)?),
+        Location::S3(bucket) => Arc::new(s3::S3::new(bucket, meter)?),
+    })
+}
+
+/// Returns the entry of a listing for a file, or `None` if it is not one of the repository's.
+fn entry(name: &str, size: u64) -> Option<(Id, u32)> {
+    Some((name.parse().ok()?, u32::try_from(size).ok()?))
+}

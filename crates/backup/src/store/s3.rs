@@ -1,0 +1,178 @@
+//! A repository in an S3 bucket. Every request is idempotent, and is repeated after a transient failure.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use base64::Engine as _;
+use bytes::Bytes;
+use hyper::{Method, StatusCode};
+use md5::{Digest as _, Md5};
+use rustic_core::Id;
+use rusty_s3::actions::ListObjectsV2;
+use rusty_s3::{Credentials, S3Action as _, UrlStyle};
+use url::Url;
+
+use super::http::Client;
+use super::{File, FileKind, Store};
+use crate::Bucket;
+use crate::error::{Error, ErrorKind, Result};
+use crate::progress::Meter;
+
+/// The first delay between two attempts. It doubles each time.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+const ATTEMPTS: u32 = 7;
+/// How long a signature is valid. It covers all attempts.
+const SIGNATURE_TTL: Duration = Duration::from_secs(3600);
+
+pub(super) struct S3 {
+    client: Client,
+    bucket: rusty_s3::Bucket,
+    credentials: Credentials,
+    /// Empty, or ends with a slash.
+    prefix: String,
+}
+
+impl S3 {
+    pub fn new(config: &Bucket, meter: &Meter) -> Result<Self> {
+        let invalid = |what: &str| ErrorKind::Invalid.because(format!("the S3 {what} is invalid"));
+        let is_plain = |url: &Url| url.username().is_empty() && url.password().is_none() && url.query().is_none();
+        let endpoint = Url::parse(&config.endpoint).ok().filter(is_plain).ok_or_else(|| invalid("endpoint"))?;
+        // A URL would resolve these, and so address other objects than a listing does.
+        let is_name = |part: &str| !["", ".", ".."].contains(&part);
+        let prefix = config.prefix.trim_matches('/');
+        if !prefix.is_empty() && !prefix.split('/').all(is_name) {
+            return Err(invalid("prefix"));
+        }
+        if !is_name(&config.bucket) || !config.bucket.bytes().all(|c| c.is_ascii_alphanumeric() || b"._-".contains(&c))
+        {
+            return Err(invalid("bucket name"));
+        }
+        let bucket =
+            rusty_s3::Bucket::new(endpoint.clone(), UrlStyle::Path, config.bucket.clone(), config.region.clone());
+        Ok(Self {
+            bucket: bucket.map_err(|_| invalid("endpoint"))?,
+            client: Client::new(&endpoint, config.ca_pem.as_deref(), meter)?,
+            credentials: Credentials::new(&config.access_key, &config.secret_key.0),
+            prefix: if prefix.is_empty() { String::new() } else { format!("{prefix}/") },
+        })
+    }
+
+    fn key(&self, file: File) -> String {
+        format!("{}{file}", self.prefix)
+    }
+
+    /// Sends a request about a file, or about the bucket, and returns the body of a successful response.
+    fn request(
+        &self,
+        method: &Method,
+        url: &Url,
+        headers: &[(&str, &str)],
+        body: &Bytes,
+        file: Option<File>,
+    ) -> Result<Vec<u8>> {
+        let mut attempt = 0;
+        loop {
+            let (error, is_transient) = match self.client.send(method, url, headers, body) {
+                Ok((status, content)) if status.is_success() => return Ok(content),
+                Ok((status, content)) => self.refusal(status, &String::from_utf8_lossy(&content), file),
+                Err(cause) => {
+                    // rustls reports a bad certificate as invalid data.
+                    let is_tls = cause
+                        .downcast_ref::<std::io::Error>()
+                        .is_some_and(|it| it.kind() == std::io::ErrorKind::InvalidData);
+                    (
+                        ErrorKind::Unreachable.because(format!("cannot reach {}: {cause}", self.bucket.base_url())),
+                        !is_tls,
+                    )
+                }
+            };
+            attempt += 1;
+            if !is_transient || attempt == ATTEMPTS {
+                return Err(error);
+            }
+            std::thread::sleep(RETRY_DELAY * (1 << (attempt - 1)));
+        }
+    }
+
+    /// Returns the error for a response, and whether another attempt may succeed.
+    fn refusal(&self, status: StatusCode, body: &str, file: Option<File>) -> (Error, bool) {
+        let (code, message) = (element(body, "Code"), element(body, "Message"));
+        let kind = match (status, file) {
+            _ if code == "NoSuchBucket" => ErrorKind::NoRepository,
+            (StatusCode::NOT_FOUND, Some(file)) if code == "NoSuchKey" => return (file.missing(), false),
+            (StatusCode::RANGE_NOT_SATISFIABLE, Some(file)) => return (file.damaged(), false),
+            (StatusCode::INSUFFICIENT_STORAGE, _) => ErrorKind::Full,
+            // Servers have no common code for this.
+            _ if format!("{code} {message}").to_lowercase().contains("quota") => ErrorKind::Full,
+            _ => ErrorKind::Unreachable,
+        };
+        let is_transient = status.is_server_error()
+            || matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS)
+            || ["RequestTimeout", "BadDigest"].contains(&code.as_str());
+        let answer = [status.to_string(), code, message].into_iter().filter(|part| !part.is_empty());
+        let error =
+            kind.because(format!("{} answered {}", self.bucket.base_url(), answer.collect::<Vec<_>>().join(": ")));
+        (error, is_transient && kind == ErrorKind::Unreachable)
+    }
+}
+
+impl Store for S3 {
+    fn create(&self) -> Result<()> {
+        Ok(())
+    }
+
+    fn list(&self, kind: FileKind) -> Result<Vec<(Id, u32)>> {
+        let prefix = format!("{}{}{}", self.prefix, kind.name(), if kind == FileKind::Config { "" } else { "/" });
+        let mut action = self.bucket.list_objects_v2(Some(&self.credentials));
+        action.with_prefix(&prefix);
+        let mut files = Vec::new();
+        loop {
+            let body = self.request(&Method::GET, &action.sign(SIGNATURE_TTL), &[], &Bytes::new(), None)?;
+            let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&body)).map_err(|error| {
+                ErrorKind::Unreachable.because(format!("{} sent no S3 listing: {error}", self.bucket.base_url()))
+            })?;
+            files.extend(page.contents.iter().filter_map(|object| match kind {
+                FileKind::Config => (object.key == prefix).then_some((Id::default(), object.size? as u32)),
+                _ => super::entry(object.key.rsplit('/').next()?, object.size?),
+            }));
+            let Some(token) = page.next_continuation_token else { return Ok(files) };
+            action.with_continuation_token(token);
+        }
+    }
+
+    fn read(&self, file: File, range: Option<Range<u64>>) -> Result<Vec<u8>> {
+        let url = self.bucket.get_object(Some(&self.credentials), &self.key(file)).sign(SIGNATURE_TTL);
+        let Some(range) = range else { return self.request(&Method::GET, &url, &[], &Bytes::new(), Some(file)) };
+        let bytes = format!("bytes={}-{}", range.start, range.end.saturating_sub(1));
+        let content = self.request(&Method::GET, &url, &[("range", &bytes)], &Bytes::new(), Some(file))?;
+        match (content.len() as u64).cmp(&(range.end - range.start)) {
+            std::cmp::Ordering::Less => Err(file.damaged()),
+            std::cmp::Ordering::Equal => Ok(content),
+            std::cmp::Ordering::Greater => {
+                Err(ErrorKind::Unreachable.because(format!("{} ignores byte ranges", self.bucket.base_url())))
+            }
+        }
+    }
+
+    fn write(&self, file: File, content: Bytes) -> Result<()> {
+        // The server refuses content that was changed on the way.
+        let (key, md5) = (self.key(file), base64::engine::general_purpose::STANDARD.encode(Md5::digest(&content)));
+        let mut action = self.bucket.put_object(Some(&self.credentials), &key);
+        action.headers_mut().insert("content-md5", md5.as_str());
+        self.request(&Method::PUT, &action.sign(SIGNATURE_TTL), &[("content-md5", &md5)], &content, None).map(drop)
+    }
+
+    fn remove(&self, file: File) -> Result<()> {
+        let url = self.bucket.delete_object(Some(&self.credentials), &self.key(file)).sign(SIGNATURE_TTL);
+        match self.request(&Method::DELETE, &url, &[], &Bytes::new(), Some(file)) {
+            Err(error) if error.kind != ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns the text of an element in an error document, fit for a message.
+fn element(xml: &str, name: &str) -> String {
+    let text = xml.split_once(&format!("<{name}>")).and_then(|(_, rest)| rest.split('<').next());
+    text.unwrap_or_default().chars().filter(|c| !c.is_control()).take(200).collect()
+}

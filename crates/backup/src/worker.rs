@@ -1,0 +1,127 @@
+//! The process that executes one operation.
+//!
+//! It reads one line of JSON from its standard input, and writes lines of JSON to its standard output: progress, and at
+//! last the result. When its standard input closes, because the operation was cancelled or the parent has died, it
+//! releases its lock and exits. Both sides are the same build, so these lines have no versions.
+
+use std::io::{self, Read as _, Write as _};
+use std::process::ExitCode;
+use std::thread;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::error::{Result, internal};
+use crate::progress::Meter;
+use crate::repository::Repository;
+use crate::repository::lock::LockSlot;
+use crate::{Progress, Request, Target, ops};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a cancelled worker tries to release its lock.
+const UNLOCK_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The nice value. I/O schedulers derive the best-effort priority 6 from it.
+const NICENESS: i32 = 10;
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Input {
+    pub target: Target,
+    pub request: Request,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Event {
+    Progress(Progress),
+    Done(Result<Value>),
+}
+
+/// Runs the worker. Call this before the process has started any thread.
+pub fn main() -> ExitCode {
+    let mut line = String::new();
+    let Some(input) = io::stdin().read_line(&mut line).ok().and_then(|_| serde_json::from_str::<Input>(&line).ok())
+    else {
+        eprintln!("cardume: the backup process got no request; only the daemon starts it");
+        return ExitCode::FAILURE;
+    };
+    drop(line);
+    yield_to_guests(&input.request);
+    // A panic in one of the library's threads could leave the others waiting.
+    let report_panic = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        report_panic(panic);
+        send(&Event::Done(Err(internal(panic))));
+        std::process::exit(1);
+    }));
+
+    let (meter, lock) = (Meter::default(), LockSlot::default());
+    thread::spawn({
+        let meter = meter.clone();
+        move || report_progress(&meter)
+    });
+    thread::spawn({
+        let lock = lock.clone();
+        move || exit_with_parent(&lock)
+    });
+    let result = execute(input, &meter, &lock);
+    lock.release();
+    if let Some(progress) = meter.take() {
+        send(&Event::Progress(progress));
+    }
+    send(&Event::Done(result));
+    ExitCode::SUCCESS
+}
+
+fn execute(Input { target, request }: Input, meter: &Meter, lock: &LockSlot) -> Result<Value> {
+    fn json(output: impl Serialize) -> Result<Value> {
+        serde_json::to_value(output).map_err(internal)
+    }
+    let open = || Repository::open(&target, meter, lock);
+    match request {
+        Request::Init(init) => json(Repository::init(&target, init.create, meter, lock)?),
+        Request::Backup(backup) => json(ops::backup::run(&open()?, &backup)?),
+        Request::List(_) => json(ops::retention::list(&open()?)?),
+        Request::ReadConfig(read) => json(ops::restore::read_config(&open()?, &read.backup)?),
+        Request::Restore(restore) => json(ops::restore::run(&open()?, &restore)?),
+        Request::Verify(verify) => json(ops::verify::run(&open()?, &verify)?),
+        Request::Forget(forget) => json(ops::retention::forget(&open()?, &forget)?),
+        Request::Remove(remove) => json(ops::retention::remove(&open()?, &remove.backups)?),
+        Request::Prune(_) => json(ops::prune::run(&open()?)?),
+        Request::Serve(serve) => match ops::serve::run(&open()?, &serve, || send(&Event::Done(Ok(Value::Null))))? {},
+    }
+}
+
+/// Makes this process the first that the kernel ends for lack of memory, and lowers its priority for long work.
+fn yield_to_guests(request: &Request) {
+    // Neither is needed for a correct result.
+    let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
+    if matches!(request, Request::Backup(_) | Request::Restore(_) | Request::Verify(_) | Request::Prune(_)) {
+        let _ = rustix::process::setpriority_process(None, NICENESS);
+    }
+}
+
+fn send(event: &Event) {
+    if let Ok(line) = serde_json::to_string(event) {
+        // If the parent is gone, `exit_with_parent` notices.
+        let _ = writeln!(io::stdout().lock(), "{line}");
+    }
+}
+
+fn report_progress(meter: &Meter) {
+    loop {
+        thread::sleep(PROGRESS_INTERVAL);
+        if let Some(progress) = meter.take() {
+            send(&Event::Progress(progress));
+        }
+    }
+}
+
+fn exit_with_parent(lock: &LockSlot) {
+    let _ = io::stdin().read(&mut [0]);
+    thread::spawn(|| {
+        thread::sleep(UNLOCK_TIMEOUT);
+        std::process::exit(1);
+    });
+    lock.release();
+    std::process::exit(1);
+}

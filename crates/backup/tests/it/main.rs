@@ -1,0 +1,9 @@
+//! The repositories, through real worker processes, beside restic and QEMU's tools.
+#![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
+
+mod failures;
+mod fixture;
+mod incremental;
+mod long;
+mod retention;
+mod round_trip;

@@ -1,0 +1,5 @@
+//! The worker process of this crate's tests.
+
+fn main() -> std::process::ExitCode {
+    backup::worker::main()
+}
