@@ -9,6 +9,7 @@ const LAYERS: &[&[&str]] = &[
     &["ha-rules", "placement", "protocol"],
     &[
         "alerts",
+        "backup-cipher",
         "consensus",
         "drbd",
         "hypervisor",

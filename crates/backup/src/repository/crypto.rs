@@ -1,67 +1,19 @@
-//! restic's encryption, AES-256-CTR with Poly1305-AES, and its hash.
+//! Keys, random numbers and the hash.
 
-use aes::cipher::{BlockEncrypt as _, KeyInit as _, KeyIvInit as _, StreamCipher as _};
-use aes::{Aes128, Aes256};
-use poly1305::Poly1305;
+use backup_cipher::Cipher;
 use ring::rand::{SecureRandom as _, SystemRandom};
 use rustic_core::Id;
-use subtle::ConstantTimeEq as _;
 
 use crate::error::{ErrorKind, Result, internal};
 
-/// The size of the nonce before a ciphertext, and of the MAC after it.
-const BLOCK: usize = 16;
-
-/// A key for encryption and authentication.
-pub(crate) struct Cipher {
-    encrypt: [u8; 32],
-    mac_k: [u8; BLOCK],
-    mac_r: [u8; BLOCK],
+pub(crate) fn cipher(encrypt: &[u8], mac_k: &[u8], mac_r: &[u8]) -> Result<Cipher> {
+    Cipher::new(encrypt, mac_k, mac_r)
+        .ok_or_else(|| ErrorKind::Damaged.because("the repository's key has the wrong length"))
 }
 
-impl Cipher {
-    pub fn new(encrypt: &[u8], mac_k: &[u8], mac_r: &[u8]) -> Result<Self> {
-        match (encrypt.try_into(), mac_k.try_into(), mac_r.try_into()) {
-            (Ok(encrypt), Ok(mac_k), Ok(mac_r)) => Ok(Self { encrypt, mac_k, mac_r }),
-            _ => Err(ErrorKind::Damaged.because("the repository's master key has the wrong length")),
-        }
-    }
-
-    /// Returns a random nonce, the ciphertext and its MAC.
-    pub fn seal(&self, plaintext: &[u8]) -> Result<Vec<u8>> {
-        let nonce = random()?;
-        let mut sealed = Vec::with_capacity(plaintext.len() + 2 * BLOCK);
-        sealed.extend(nonce);
-        sealed.extend_from_slice(plaintext);
-        self.apply_keystream(nonce, &mut sealed[BLOCK..]);
-        let mac = self.mac(nonce, &sealed[BLOCK..]);
-        sealed.extend(mac);
-        Ok(sealed)
-    }
-
-    /// Decrypts in place. Returns `None` if the MAC is wrong.
-    pub fn open<'a>(&self, sealed: &'a mut [u8]) -> Option<&'a [u8]> {
-        let (nonce, rest) = sealed.split_first_chunk_mut::<BLOCK>()?;
-        let (text, mac) = rest.split_last_chunk_mut::<BLOCK>()?;
-        if !bool::from(self.mac(*nonce, text).ct_eq(mac)) {
-            return None;
-        }
-        self.apply_keystream(*nonce, text);
-        Some(text)
-    }
-
-    fn apply_keystream(&self, nonce: [u8; BLOCK], text: &mut [u8]) {
-        ctr::Ctr128BE::<Aes256>::new(&self.encrypt.into(), &nonce.into()).apply_keystream(text);
-    }
-
-    fn mac(&self, nonce: [u8; BLOCK], ciphertext: &[u8]) -> [u8; BLOCK] {
-        let mut mask = nonce.into();
-        Aes128::new(&self.mac_k.into()).encrypt_block(&mut mask);
-        let mut key = poly1305::Key::default();
-        key[..BLOCK].copy_from_slice(&self.mac_r);
-        key[BLOCK..].copy_from_slice(&mask);
-        Poly1305::new(&key).compute_unpadded(ciphertext).into()
-    }
+/// Encrypts with a new nonce.
+pub(crate) fn seal(cipher: &Cipher, plaintext: &[u8]) -> Result<Vec<u8>> {
+    Ok(cipher.seal(random()?, plaintext))
 }
 
 pub(crate) fn random<const N: usize>() -> Result<[u8; N]> {

@@ -11,12 +11,13 @@ pub(crate) mod tree;
 
 use std::sync::Arc;
 
+use backup_cipher::Cipher;
 use rustic_core::repofile::{KeyFile, MasterKey};
 use rustic_core::{ConfigOptions, Credentials, Id, KeyOptions};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::crypto::{Cipher, id_of};
+use self::crypto::{id_of, seal};
 pub(crate) use self::library::Library;
 use self::lock::LockSlot;
 use crate::Target;
@@ -59,7 +60,7 @@ impl Files {
         let json = serde_json::to_vec(value).map_err(internal)?;
         let mut plaintext = vec![COMPRESSED];
         plaintext.extend(zstd::bulk::compress(&json, 0).map_err(internal)?);
-        let sealed = self.cipher.seal(&plaintext)?;
+        let sealed = seal(&self.cipher, &plaintext)?;
         let id = id_of(&sealed);
         self.store.write(kind.file(id), sealed.into()).map(|()| id)
     }
@@ -92,7 +93,7 @@ impl Repository {
             )));
         }
         let key = library.repository.key();
-        let cipher = Arc::new(Cipher::new(&key.encrypt, &key.mac.k, &key.mac.r)?);
+        let cipher = Arc::new(crypto::cipher(&key.encrypt, &key.mac.k, &key.mac.r)?);
         Ok(Self {
             files: Files { store: guarded, cipher: Arc::clone(&cipher) },
             meter: meter.clone(),
@@ -156,6 +157,6 @@ fn key_file(master: &MasterKey, key: &str) -> Result<Vec<u8>> {
         salt: crypto::random::<64>()?.into(),
     };
     let (encrypt, k, r) = file.kdf_key(&key).map_err(internal)?.to_keys();
-    file.data = Cipher::new(&encrypt, &k, &r)?.seal(&serde_json::to_vec(master).map_err(internal)?)?;
+    file.data = seal(&crypto::cipher(&encrypt, &k, &r)?, &serde_json::to_vec(master).map_err(internal)?)?;
     serde_json::to_vec(&file).map_err(internal)
 }

@@ -8,7 +8,7 @@ use rustic_core::Id;
 use rustic_core::repofile::BlobType;
 
 use super::Files;
-use super::crypto::id_of;
+use super::crypto::{id_of, seal};
 use super::index::{Blob, IndexFile, Pack};
 use crate::error::{Result, internal};
 use crate::store::FileKind;
@@ -49,7 +49,7 @@ impl<'a> Packer<'a> {
     /// Adds a blob, which is not empty and has the SHA-256 `digest`.
     pub fn add(&self, kind: BlobType, digest: [u8; 32], content: &[u8]) -> Result<()> {
         let compressed = zstd::bulk::compress(content, 0).map_err(internal)?;
-        let sealed = self.files.cipher.seal(&compressed)?;
+        let sealed = seal(&self.files.cipher, &compressed)?;
         drop(compressed);
         let length = u32::try_from(sealed.len()).map_err(internal)?;
         let uncompressed_length = u32::try_from(content.len()).map_err(internal)?;
@@ -69,8 +69,8 @@ impl<'a> Packer<'a> {
         pack.header.push(compressed_type);
         pack.header.extend(length.to_le_bytes().into_iter().chain(uncompressed_length.to_le_bytes()).chain(digest));
         if offset == 0 {
-            // Memory that is never written costs nothing, unlike growing the buffer.
-            pack.content.reserve(2 * PACK_SIZE);
+            // Enough for the last blob and the header. glibc would map, and so clear, every buffer of 32 MiB or more.
+            pack.content.reserve(PACK_SIZE + (9 << 20));
         }
         pack.content.extend_from_slice(&sealed);
         if pack.content.len() < PACK_SIZE && pack.blobs.len() < MAX_BLOBS {
@@ -100,7 +100,7 @@ impl<'a> Packer<'a> {
         if self.keeps_reserve {
             self.files.store.check_space()?;
         }
-        let header = self.files.cipher.seal(&header)?;
+        let header = seal(&self.files.cipher, &header)?;
         content.extend_from_slice(&header);
         content.extend((header.len() as u32).to_le_bytes());
         let (id, size) = (id_of(&content), content.len() as u64);
