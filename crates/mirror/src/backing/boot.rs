@@ -31,7 +31,7 @@ use crate::wire::Range;
 
 const MAGIC: [u8; 8] = *b"CARDBOOT";
 const VERSION: u32 = 1;
-const CELL: usize = 64;
+pub(super) const CELL: usize = 64;
 const CELLS: u64 = 256;
 const VALID: u64 = CELLS;
 const QUIESCED: u64 = CELLS + CELL as u64;
@@ -135,6 +135,17 @@ impl BootFile {
         marks_cell(slot).and_then(put).map_err(|source| BackingError::io("write", &self.path, source))
     }
 
+    /// Reads the window's cells from byte `offset` on.
+    pub(super) fn read_window(&self, offset: usize, cells: &mut [u8]) -> Result<(), BackingError> {
+        self.read_padded(cells, WINDOW + offset as u64).map_err(|source| BackingError::io("read", &self.path, source))
+    }
+
+    /// Overwrites the window's cells from byte `offset` on.
+    pub(super) fn write_window(&self, offset: usize, cells: &[u8]) -> Result<(), BackingError> {
+        let written = self.file.write_all_at(cells, WINDOW + offset as u64);
+        written.map_err(|source| BackingError::io("write", &self.path, source))
+    }
+
     fn put_owner(&self, at: u64, rid: ReplicaId, since: Version) -> io::Result<()> {
         self.put(at, |cell| {
             cell.put_slice(rid.0.as_bytes());
@@ -146,13 +157,9 @@ impl BootFile {
     fn apply(&self, change: &BootChange) -> io::Result<()> {
         match change {
             BootChange::Valid(valid) => self.put(VALID, |cell| cell.put_u8(u8::from(*valid))),
-            BootChange::Window(index, Some(entry)) => self.put(window_cell(*index), |cell| {
-                put_session(cell, entry.session);
-                cell.put_u64_le(entry.seq);
-                cell.put_u64_le(entry.range.offset);
-                cell.put_u64_le(entry.range.len);
-            }),
-            BootChange::Window(index, None) => self.clear(window_cell(*index)),
+            BootChange::Window(index, entry) => {
+                self.file.write_all_at(&window_cell_content(*entry), window_cell(*index))
+            }
             BootChange::Quiesced(Some(migration)) => self.put(QUIESCED, |cell| cell.put_slice(migration.as_bytes())),
             BootChange::Quiesced(None) => self.clear(QUIESCED),
             BootChange::Applied(session, seq) => self.put(APPLIED, |cell| {
@@ -293,15 +300,8 @@ impl BootFile {
         Ok(())
     }
 
-    fn put(&self, at: u64, content: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
-        let mut cell = Vec::with_capacity(CELL);
-        cell.put_u32_le(0); // the checksum
-        cell.put_u32_le(1);
-        content(&mut cell);
-        cell.resize(CELL, 0);
-        let checksum = crc32c::crc32c(&cell[4..]);
-        cell[..4].copy_from_slice(&checksum.to_le_bytes());
-        self.file.write_all_at(&cell, at)
+    fn put(&self, at: u64, content: impl FnOnce(&mut &mut [u8])) -> io::Result<()> {
+        self.file.write_all_at(&encode_cell(content), at)
     }
 
     fn clear(&self, at: u64) -> io::Result<()> {
@@ -342,6 +342,28 @@ fn bitmap_start(slot: u8) -> u64 {
     BITMAPS + u64::from(slot) * BITMAPS
 }
 
+/// Encodes a window cell; without an entry it is empty.
+pub(super) fn window_cell_content(entry: Option<WindowEntry>) -> [u8; CELL] {
+    let Some(entry) = entry else { return [0; CELL] };
+    encode_cell(|cell| {
+        put_session(cell, entry.session);
+        cell.put_u64_le(entry.seq);
+        cell.put_u64_le(entry.range.offset);
+        cell.put_u64_le(entry.range.len);
+    })
+}
+
+/// Returns a cell: its checksum, the version 1, and the payload that `content` writes.
+fn encode_cell(content: impl FnOnce(&mut &mut [u8])) -> [u8; CELL] {
+    let mut cell = [0; CELL];
+    let mut rest = &mut cell[4..];
+    rest.put_u32_le(1);
+    content(&mut rest);
+    let checksum = crc32c::crc32c(&cell[4..]);
+    cell[..4].copy_from_slice(&checksum.to_le_bytes());
+    cell
+}
+
 /// Verifies a cell and returns its payload; `None` if it is empty.
 fn decode_cell(raw: &[u8]) -> io::Result<Option<&[u8]>> {
     if raw.iter().all(|byte| *byte == 0) {
@@ -354,7 +376,7 @@ fn decode_cell(raw: &[u8]) -> io::Result<Option<&[u8]>> {
     Ok(Some(&rest[4..]))
 }
 
-fn put_session(cell: &mut Vec<u8>, session: Session) {
+fn put_session(cell: &mut impl BufMut, session: Session) {
     cell.put_u64_le(session.epoch.n);
     cell.put_u64_le(session.epoch.e);
     cell.put_u64_le(session.start);

@@ -13,6 +13,7 @@
 
 mod activity;
 mod boot;
+mod boot_batch;
 mod data;
 mod digest;
 mod error;
@@ -31,6 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use boot::{BootFile, BootLocation};
+pub use boot_batch::BootBatch;
 use bytes::Bytes;
 pub use error::{BackingError, Failure};
 use nbd::buffer::{Buffer, is_zero};

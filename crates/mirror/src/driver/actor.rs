@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
 use model::{Incarnation, NodeGeneration, RunId};
 use tokio::sync::{mpsc, oneshot};
@@ -23,7 +23,7 @@ use super::network::Incoming;
 use super::progress::Progress;
 use super::report::{Counters, Report, ResyncMeter};
 use super::{DriverContext, authority};
-use crate::backing::{Backing, BackingError, BootFile};
+use crate::backing::{Backing, BackingError, BootBatch};
 use crate::engine::{
     BootChange, BootRecord, Conn, Effect, Event, GuestOp, GuestReply, GuestRequest, Io, IoFailed, IoResult, Micros,
     OpenParams, Replica, RequestId, StoreKind,
@@ -56,7 +56,7 @@ pub(super) enum Message {
 /// The replica's files.
 pub(super) struct Files {
     pub backing: Backing,
-    pub boot: BootFile,
+    pub boot: BootBatch,
     /// Disk size in bytes, shared with the driver's handles.
     pub size: Arc<AtomicU64>,
 }
@@ -64,6 +64,8 @@ pub(super) struct Files {
 /// The completion of an asynchronous operation.
 enum Completion {
     Event(Event),
+    /// The lease, which had expired, was renewed.
+    Renewed,
     Grown(u64, Result<(), BackingError>, oneshot::Sender<Result<(), BackingError>>),
 }
 
@@ -81,6 +83,8 @@ pub(super) struct Actor {
     replica: Replica,
     /// The lease validity last reported to the engine.
     leased: bool,
+    /// Whether `running` waits for a renewal. The renewals of a valid lease do not wake this thread.
+    awaits_lease: bool,
     files: Files,
     /// A copy of the boot file's content. The engine replays all of it on opening.
     boot: BootRecord,
@@ -90,6 +94,8 @@ pub(super) struct Actor {
     wake: Option<Pin<Box<Sleep>>>,
     out: Vec<Effect>,
     running: FuturesUnordered<BoxFuture<'static, Completion>>,
+    /// Whether `running` has an I/O that has not started.
+    has_new_io: bool,
     links: BTreeMap<Conn, Link>,
     conns: BTreeMap<Token, Conn>,
     connections: JoinSet<()>,
@@ -118,6 +124,7 @@ impl Actor {
             replica,
             // The engine's initial assumption.
             leased: true,
+            awaits_lease: false,
             files,
             boot: BootRecord::default(),
             incarnation: Incarnation::default(),
@@ -125,6 +132,7 @@ impl Actor {
             wake: None,
             out,
             running: FuturesUnordered::new(),
+            has_new_io: false,
             links: BTreeMap::new(),
             conns: BTreeMap::new(),
             connections: JoinSet::new(),
@@ -137,17 +145,8 @@ impl Actor {
             resyncs: ResyncMeter::default(),
         };
         actor.execute()?;
-        let mut lease = actor.context.lease.clone();
-        loop {
-            // The number of events that can be ready at once is limited by the requests in flight.
-            let closed = unconstrained(poll_fn(|context| actor.poll_events(context, &mut inbox, &mut reports)));
-            tokio::select! {
-                biased;
-                closed = closed => break closed?,
-                // Resume the requests that waited for the lease.
-                () = lease.renewed() => actor.check_lease()?,
-            }
-        }
+        // The number of events that can be ready at once is limited by the requests in flight.
+        unconstrained(poll_fn(|context| actor.poll_events(context, &mut inbox, &mut reports))).await?;
         // Let the last frames go out. Waiting guests get no reply: they repeat their requests wherever the disk is
         // served next.
         actor.links.clear();
@@ -171,7 +170,10 @@ impl Actor {
     ) -> Poll<Result<(), Fault>> {
         while let Poll::Ready(message) = inbox.poll_recv(context) {
             match message {
-                None | Some(Message::Close) => return Poll::Ready(Ok(())),
+                None | Some(Message::Close) => {
+                    self.files.boot.flush()?;
+                    return Poll::Ready(Ok(()));
+                }
                 Some(message) => self.handle_message(message)?,
             }
         }
@@ -180,6 +182,10 @@ impl Actor {
         }
         // Any event can add to these sources, so all of them are polled after the last one.
         loop {
+            // An I/O starts when it is first polled, and must be in the window by then (W3).
+            if std::mem::take(&mut self.has_new_io) {
+                self.files.boot.flush()?;
+            }
             if let Poll::Ready(Some(ended)) = self.running.poll_next_unpin(context) {
                 self.handle_completion(ended)?;
             } else if let Poll::Ready(Some(outcome)) = self.proposals.poll_join_next(context) {
@@ -192,6 +198,8 @@ impl Actor {
                     self.resyncs.sample(Instant::now(), &self.replica.status());
                 }
             } else {
+                // The connections' tasks run on this thread, so no frame has left yet.
+                self.files.boot.flush()?;
                 return Poll::Pending;
             }
         }
@@ -255,6 +263,10 @@ impl Actor {
     fn handle_completion(&mut self, ended: Completion) -> Result<(), Fault> {
         match ended {
             Completion::Event(event) => self.step(event),
+            Completion::Renewed => {
+                self.awaits_lease = false;
+                self.check_lease()
+            }
             Completion::Grown(size, result, responder) => {
                 if result.is_ok() {
                     self.files.size.fetch_max(size, Ordering::Relaxed);
@@ -295,6 +307,10 @@ impl Actor {
 
     fn check_lease(&mut self) -> Result<(), Fault> {
         let holds = self.context.lease.is_valid();
+        if !holds && !std::mem::replace(&mut self.awaits_lease, true) {
+            let lease = self.context.lease.clone();
+            self.running.push(Box::pin(lease.valid().map(|()| Completion::Renewed)));
+        }
         if std::mem::replace(&mut self.leased, holds) == holds {
             return Ok(());
         }
@@ -349,10 +365,10 @@ impl Actor {
                     match change {
                         BootChange::Valid(true) => complete = true,
                         BootChange::Marks(slot, Some(_)) => {
-                            self.files.boot.change(&BootChange::Marks(slot, None))?;
+                            self.files.boot.change(BootChange::Marks(slot, None))?;
                             owned.insert(slot);
                         }
-                        change => self.files.boot.change(&change)?,
+                        change => self.files.boot.change(change)?,
                     }
                 }
                 Effect::Open { conn, node, .. } => {
@@ -393,11 +409,11 @@ impl Actor {
         self.out = effects;
         for slot in owned {
             if let Some(marks) = self.boot.marks.get(&slot) {
-                self.files.boot.set_marks_owner(slot, marks.rid, marks.since)?;
+                self.files.boot.flush()?.set_marks_owner(slot, marks.rid, marks.since)?;
             }
         }
         if complete && self.boot.valid {
-            self.files.boot.change(&BootChange::Valid(true))?;
+            self.files.boot.change(BootChange::Valid(true))?;
         }
         for (conn, error) in lost {
             // Handling an earlier lost connection may have closed this one.
@@ -409,6 +425,7 @@ impl Actor {
     }
 
     fn run_io(&mut self, io: impl Future<Output = Event> + Send + 'static) {
+        self.has_new_io = true;
         self.running.push(Box::pin(async { Completion::Event(io.await) }));
     }
 

@@ -22,9 +22,10 @@ impl Lease {
         (self.now)() < *self.until.borrow()
     }
 
-    /// Waits for the next renewal.
-    pub(super) async fn renewed(&mut self) {
-        if self.until.changed().await.is_err() {
+    /// Waits until the lease is valid.
+    pub(super) async fn valid(mut self) {
+        let now = self.now;
+        if self.until.wait_for(|until| now() < *until).await.is_err() {
             // There will be no more renewals.
             std::future::pending::<()>().await;
         }

@@ -31,7 +31,7 @@ pub use progress::Progress;
 pub(crate) use report::Report;
 pub use report::{Counters, Resync};
 
-use crate::backing::{Backing, BackingError, BootLocation, Limits, Opened, Paths, ReplicaThread};
+use crate::backing::{Backing, BackingError, BootBatch, BootLocation, Limits, Opened, Paths, ReplicaThread};
 use crate::engine::{Config, Event, OpenParams};
 use actor::{Actor, Fault, Files, Message};
 
@@ -80,7 +80,7 @@ impl Driver {
         let opening = OpenParams { config, node, generation, boot: context.boot.clone(), stored };
         let (inbox, messages) = mpsc::unbounded_channel();
         let mut task = JoinSet::new();
-        let files = Files { backing: backing.on(thread), boot, size: size.clone() };
+        let files = Files { backing: backing.on(thread), boot: BootBatch::new(boot), size: size.clone() };
         task.spawn_on(Actor::run(context, opening, files, messages), thread.runtime());
         Ok((Self { inbox, size, runtime: thread.runtime().clone() }, DriverTask { task }))
     }
