@@ -43,6 +43,8 @@ pub enum Mutant {
     NoFlushAtPromotion,
     /// J1: a diverged replica is resynced like any other.
     NoForkTest,
+    /// O1: an idle primary checks its timeouts only at the next ping, even if a request has arrived.
+    StaysIdle,
     /// W1: requests of any run are admitted.
     AnyRun,
     /// W8: writes of zeroes do not count against the limit on bytes in flight.

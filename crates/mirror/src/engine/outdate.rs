@@ -2,11 +2,12 @@
 
 use model::{ReplicaId, Version};
 
+use super::Micros;
 use super::base::Base;
 use super::event::{Outcome, ProposalId};
 use super::mutant::Mutant;
-use super::peer::Stage;
-use super::primary::{Primary, Step, close_link};
+use super::peer::{Peer, Stage};
+use super::primary::{Admission, Primary, Step, close_link};
 use crate::wire::{Frame, Range};
 
 impl Primary {
@@ -37,7 +38,7 @@ impl Primary {
             // It is the promotion's source, so wait for it indefinitely.
             Stage::Ready if self.source == Some(rid) => {
                 self.source = None;
-                self.step = Step::Greet(super::Micros(u64::MAX));
+                self.step = Step::Greet(Micros(u64::MAX));
             }
             Stage::Ready => {
                 self.outdating.insert(rid);
@@ -70,6 +71,25 @@ impl Primary {
     fn is_gating(&self, rid: ReplicaId) -> bool {
         let behind = self.peers.get(&rid).is_some_and(|peer| peer.adopted != self.ver);
         behind && self.must_ack.contains(&rid) && !(self.writes.is_empty() && self.flushes.is_empty())
+    }
+
+    /// Returns when the next ping is due, if the disk is healthy and nothing else depends on time.
+    pub fn idle_until(&self, base: &Base) -> Option<Micros> {
+        let has_work = !(self.writes.is_empty() && self.flushes.is_empty() && self.reads.is_empty())
+            || !(self.copies.is_empty() && self.verify.is_none())
+            || !(self.outdating.is_empty() && self.soloed.is_empty() && self.proposal.is_none())
+            || self.unconfirmed
+            || base.now.ms_since(self.last_guest) < IDLE_PING_INTERVAL_MS;
+        let is_steady = |peer: &Peer| {
+            let is_settled = peer.local || peer.adopted == self.ver && peer.unflushed.is_empty();
+            peer.stage == Stage::Member && peer.todo.is_empty() && is_settled
+        };
+        let is_serving = self.step == Step::Serve && self.admission == Admission::Open;
+        if has_work || !is_serving || !self.peers.values().all(is_steady) {
+            return None;
+        }
+        let last_ping = self.peers.values().filter(|peer| !peer.local).map(|peer| peer.last_ping).min();
+        Some(last_ping.unwrap_or(base.now).plus_ms(IDLE_PING_INTERVAL_MS))
     }
 
     /// Checks the timeouts of all links, reconnects and pings (O1, O3, `t_peer`).

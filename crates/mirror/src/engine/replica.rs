@@ -8,6 +8,7 @@ use super::base::{Base, IoPurpose};
 use super::effect::{Effect, Notice};
 use super::event::{Event, View};
 use super::guest::Guest;
+use super::mutant::Mutant;
 use super::primary::Primary;
 use super::secondary::{Secondary, refuse};
 use super::stored::{Activity, BootRecord, MarkRecord, Session, Stored, Superblock, WindowEntry};
@@ -154,7 +155,8 @@ impl Replica {
     }
 
     fn tick(&mut self) {
-        self.wake_at = None;
+        // A tick that was replaced by an earlier one may still arrive.
+        self.wake_at.take_if(|at| *at <= self.base.now);
         self.base.check_timeouts();
         if let Some(primary) = &mut self.primary {
             primary.check_links(&mut self.base);
@@ -239,9 +241,16 @@ impl Replica {
 
     /// Requests a tick while there are timeouts to check.
     fn wake(&mut self) {
-        let timed = self.primary.is_some() || self.base.has_jobs();
-        if timed && self.wake_at.is_none() {
-            let at = self.base.now.plus_ms(self.base.cfg.t_tick_ms);
+        let soon = self.base.now.plus_ms(self.base.cfg.t_tick_ms);
+        if self.wake_at.is_some_and(|at| at <= soon) {
+            return;
+        }
+        let at = match &self.primary {
+            _ if self.base.has_jobs() => soon,
+            Some(primary) => primary.idle_until(&self.base).map_or(soon, |until| until.max(soon)),
+            None => return,
+        };
+        if self.wake_at.is_none_or(|requested| at < requested && !self.base.is_mutant(Mutant::StaysIdle)) {
             self.wake_at = Some(at);
             self.base.out.push(Effect::Wake(at));
         }

@@ -3,6 +3,7 @@
 mod alone;
 mod devices;
 mod differences;
+mod idle;
 mod stuck;
 
 use mirror::engine::{Event, Mutant, PeerStatus, Replica, RoleStatus, Status};

@@ -76,6 +76,8 @@ pub struct World {
     pub hash: u64,
     /// The bytes sent as copies.
     pub copied: u64,
+    /// The number of timer ticks of all replicas.
+    pub ticks: u64,
     /// The bytes read for digests.
     pub compared: u64,
     /// Whether a replica was force-promoted and its content has not been exposed to a guest yet.
@@ -132,6 +134,7 @@ impl World {
             violation: None,
             hash: 0xcbf2_9ce4_8422_2325,
             copied: 0,
+            ticks: 0,
             compared: 0,
             forced: false,
             forked: BTreeSet::new(),
@@ -255,7 +258,10 @@ impl World {
         self.now = at;
         self.fold(at);
         match ev {
-            Ev::Tick(node, start) => self.step(node, start, Event::Tick),
+            Ev::Tick(node, start) => {
+                self.ticks += 1;
+                self.step(node, start, Event::Tick);
+            }
             Ev::Io(node, start, id) => self.end_io(node, start, id),
             Ev::Net(event) => self.on_net_event(event),
             Ev::Propose { node, start, id, by, epoch, ver, command, reply } => {
