@@ -93,6 +93,16 @@ impl Config {
         self.lease * 2
     }
 
+    /// Returns the age at which a lease round is overdue. Rounds are at most one and a half heartbeats apart.
+    pub(crate) fn round_timeout(&self) -> Duration {
+        self.heartbeat * 9 / 4
+    }
+
+    /// Returns the interval of heartbeats while lease rounds replace them (V4).
+    pub(crate) fn idle_heartbeat(&self) -> Duration {
+        self.heartbeat * 10
+    }
+
     pub(crate) fn to_openraft(&self) -> Result<openraft::Config, openraft::ConfigError> {
         openraft::Config {
             cluster_name: "cardume".into(),

@@ -99,7 +99,7 @@ impl<Rt: AsyncRuntime> Consensus<Rt> {
         publish.send_replace(status_of::<Rt>(&raft.metrics().borrow_watched()));
         drop(Rt::spawn(publish_status::<Rt>(raft.clone(), publish)));
         let raft = Arc::new(raft);
-        drop(Rt::spawn(election::send_heartbeats::<Rt>(Arc::downgrade(&raft), Arc::clone(&timers))));
+        drop(Rt::spawn(election::send_heartbeats::<Rt>(Arc::downgrade(&raft), Arc::clone(&timers), status.clone())));
         drop(Rt::spawn(election::hold_elections::<Rt>(Arc::downgrade(&raft), network())));
         drop(Rt::spawn(write_signed_snapshots::<Rt>(Arc::downgrade(&raft), signed)));
         let network = Arc::new(network());
@@ -133,7 +133,7 @@ impl<Rt: AsyncRuntime> Consensus<Rt> {
         let heard = |metrics: &RaftMetrics<Types<Rt>>| {
             metrics.state != ServerState::Leader
                 || metrics.running_state.is_err()
-                || election::quorum_age(metrics).is_some_and(|age| age < lease)
+                || self.timers.quorum_age(metrics).is_some_and(|age| age < lease)
         };
         match self.wait(lease, heard).await {
             true => Ok(()),
@@ -352,7 +352,15 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
     }
 
     fn quorum_age(&self) -> Option<Duration> {
-        election::quorum_age(&self.raft.metrics().borrow_watched())
+        self.timers.quorum_age(&self.raft.metrics().borrow_watched())
+    }
+
+    fn record_round(&self) {
+        self.timers.record_round();
+    }
+
+    fn record_confirmation(&self, voter: NodeId, term: u64, age: Duration) {
+        self.timers.record_confirmation(voter.0, term, age);
     }
 
     fn has_leader(&self) -> bool {
@@ -432,11 +440,9 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
         // Transfer only to a responsive, up-to-date voter, because no proposals are accepted until it leads.
         let lease = self.timers.config().lease;
         let ready = |metrics: &RaftMetrics<Types<Rt>>| {
-            let Some((replicated, heard)) = metrics.replication.as_ref().zip(metrics.heartbeat.as_ref()) else {
-                return true;
-            };
+            let Some(replicated) = &metrics.replication else { return true };
             let matched = replicated.get(&to.0).copied().flatten().map(|id| id.index);
-            let alive = heard.get(&to.0).copied().flatten().is_some_and(|at| at.elapsed() < lease);
+            let alive = self.timers.silence(to.0, metrics).is_some_and(|silence| silence < lease);
             alive && matched == metrics.last_log_index
         };
         if !self.wait(left(), ready).await {

@@ -3,8 +3,10 @@
 //! openraft's timers are fixed at startup, and it waits for a vote no longer than an election timeout. Ours must scale
 //! with the cluster's lease, and must wait as long as a voter's fsync takes. So openraft's timers are disabled and
 //! replaced by these. They only decide when an election starts; safety does not depend on them.
+//!
+//! The rounds of the lease protocol also show that the leader is alive, and replace most heartbeats (V4).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -15,22 +17,32 @@ use openraft::raft::VoteRequest;
 use openraft::{AsyncRuntime, Instant as _, RaftMetrics, ServerState};
 use parking_lot::Mutex;
 use rand::RngExt as _;
+use tokio::sync::{Notify, watch};
 
 use crate::config::Config;
 use crate::consensus::RaftOf;
+use crate::log::Status;
 use crate::mutant::Mutant;
 use crate::network::Network;
 use crate::types::{LogId, Types, Vote};
 
 /// The longest sleep of a timer, so that a shorter lease takes effect within this time.
-const TIMER_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const TIMER_POLL_INTERVAL: Duration = Duration::from_millis(400);
+/// How long an election waits for a vote that is being stored, before it is considered again.
+const SAVING_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A member's timing settings and the reference times of its timers.
-pub(crate) struct Timers<Rt: AsyncRuntime>(Mutex<Inner<Rt>>);
+pub(crate) struct Timers<Rt: AsyncRuntime> {
+    inner: Mutex<Inner<Rt>>,
+    /// Signals a confirmed round, so that the heartbeat timer is moved before it fires.
+    on_round: Notify,
+}
 
 struct Inner<Rt: AsyncRuntime> {
     config: Config,
-    /// When a leader's message last arrived.
+    /// When a leader's Raft message last arrived.
+    message: Option<Rt::Instant>,
+    /// The same, or when this member last confirmed a leader's lease round.
     leader: Option<Rt::Instant>,
     /// The same, or when this member last stored a vote for another member or its own victory.
     contact: Option<Rt::Instant>,
@@ -40,38 +52,107 @@ struct Inner<Rt: AsyncRuntime> {
     saving: bool,
     /// The leader whose entries this member last acknowledged, and up to which log ID.
     acknowledged: Option<(Vote, Option<LogId>)>,
+    /// On a leader: the term and the start of the last lease round that each other voter has confirmed.
+    confirmed: BTreeMap<u64, (u64, Rt::Instant)>,
 }
 
 impl<Rt: AsyncRuntime> Timers<Rt> {
     pub(crate) fn new(config: Config) -> Arc<Self> {
-        let campaign = Rt::Instant::now();
-        let inner = Inner { config, leader: None, contact: None, campaign, saving: false, acknowledged: None };
-        Arc::new(Self(Mutex::new(inner)))
+        let inner = Inner {
+            config,
+            message: None,
+            leader: None,
+            contact: None,
+            campaign: Rt::Instant::now(),
+            saving: false,
+            acknowledged: None,
+            confirmed: BTreeMap::new(),
+        };
+        Arc::new(Self { inner: Mutex::new(inner), on_round: Notify::new() })
     }
 
     pub(crate) fn config(&self) -> Config {
-        self.0.lock().config.clone()
+        self.inner.lock().config.clone()
     }
 
     pub(crate) fn set_lease(&self, lease_ms: u32) {
-        let config = &mut self.0.lock().config;
+        let config = &mut self.inner.lock().config;
         *config = config.with_lease(lease_ms);
     }
 
     /// Records that a leader's message has arrived. The reply may have to wait for the disk, but the election timer is
     /// reset at once.
     pub(crate) fn record_leader_contact(&self) {
-        let (mut inner, now) = (self.0.lock(), Some(Rt::Instant::now()));
-        (inner.leader, inner.contact) = (now, now);
+        let (mut inner, now) = (self.inner.lock(), Some(Rt::Instant::now()));
+        (inner.message, inner.leader, inner.contact) = (now, now, now);
+    }
+
+    /// See [`crate::Log::record_round`]. Rounds count only while Raft messages still arrive, or a leader whose Raft has
+    /// hung would never be replaced.
+    pub(crate) fn record_round(&self) {
+        let (mut inner, now) = (self.inner.lock(), Some(Rt::Instant::now()));
+        let limit = inner.config.idle_heartbeat() + inner.config.lease;
+        if inner.message.is_some_and(|at| at.elapsed() < limit) || inner.config.is_mutant(Mutant::RoundsAloneCount) {
+            (inner.leader, inner.contact) = (now, now);
+        }
+    }
+
+    /// See [`crate::Log::record_confirmation`].
+    pub(crate) fn record_confirmation(&self, voter: u64, term: u64, age: Duration) {
+        let round = (term, Rt::Instant::now() - age);
+        let mut inner = self.inner.lock();
+        let last = inner.confirmed.entry(voter).or_insert(round);
+        *last = round.max(*last);
+        self.on_round.notify_one();
+    }
+
+    /// On a leader, returns the time since it sent the latest heartbeat or round that this member has answered.
+    pub(crate) fn silence(&self, member: u64, metrics: &RaftMetrics<Types<Rt>>) -> Option<Duration> {
+        heartbeat_age(member, metrics).into_iter().chain(self.round_age(member, metrics)).min()
+    }
+
+    fn round_age(&self, voter: u64, metrics: &RaftMetrics<Types<Rt>>) -> Option<Duration> {
+        let (term, begun) = *self.inner.lock().confirmed.get(&voter)?;
+        (term == metrics.current_term).then(|| begun.elapsed())
+    }
+
+    /// See [`crate::Log::quorum_age`].
+    pub(crate) fn quorum_age(&self, metrics: &RaftMetrics<Types<Rt>>) -> Option<Duration> {
+        if metrics.state != ServerState::Leader {
+            return None;
+        }
+        let of_majority = |voters: &BTreeSet<u64>| {
+            let age = |id: &u64| if *id == metrics.id { Some(Duration::ZERO) } else { self.silence(*id, metrics) };
+            let mut ages: Vec<Duration> = voters.iter().filter_map(age).collect();
+            ages.sort_unstable();
+            ages.get(voters.len() / 2).copied()
+        };
+        let configurations = metrics.membership_config.membership().get_joint_config();
+        let ages: Option<Vec<Duration>> = configurations.iter().map(of_majority).collect();
+        let acknowledged = metrics.last_quorum_acked.map(|at| at.elapsed());
+        ages.into_iter().flatten().max().into_iter().chain(acknowledged).min()
+    }
+
+    /// Returns for how long the lease rounds make a heartbeat unnecessary for every other member (V4).
+    fn heartbeat_delay(&self, metrics: &RaftMetrics<Types<Rt>>) -> Duration {
+        let config = self.config();
+        let round_timeout =
+            if config.is_mutant(Mutant::LateRoundsCount) { Duration::MAX } else { config.round_timeout() };
+        let delay = |member: u64| {
+            let until_round_is_late = round_timeout.checked_sub(self.round_age(member, metrics)?)?;
+            Some(until_round_is_late.min(config.idle_heartbeat().checked_sub(heartbeat_age(member, metrics)?)?))
+        };
+        let others = metrics.membership_config.nodes().map(|(id, _)| *id).filter(|id| *id != metrics.id);
+        others.map(delay).min().flatten().unwrap_or_default()
     }
 
     pub(crate) fn saving_vote(&self) {
-        self.0.lock().saving = true;
+        self.inner.lock().saving = true;
     }
 
     /// Records that a vote is durable. `is_candidacy` means a vote for itself in an election that it has not yet won.
     pub(crate) fn saved_vote(&self, is_candidacy: bool) {
-        let (mut inner, now) = (self.0.lock(), Rt::Instant::now());
+        let (mut inner, now) = (self.inner.lock(), Rt::Instant::now());
         inner.saving = false;
         match is_candidacy {
             true => inner.campaign = now,
@@ -81,7 +162,7 @@ impl<Rt: AsyncRuntime> Timers<Rt> {
 
     /// Records that this member's log is durable and matches this leader's up to `last`.
     pub(crate) fn acknowledge(&self, vote: Vote, last: Option<LogId>) {
-        let known = &mut self.0.lock().acknowledged;
+        let known = &mut self.inner.lock().acknowledged;
         match known {
             Some((same, upto)) if *same == vote => *upto = last.max(*upto),
             _ => *known = Some((vote, last)),
@@ -90,30 +171,30 @@ impl<Rt: AsyncRuntime> Timers<Rt> {
 
     /// Whether this was already acknowledged to that leader.
     pub(crate) fn has_acknowledged(&self, vote: Vote, last: Option<LogId>) -> bool {
-        last.is_none() || self.0.lock().acknowledged.is_some_and(|(same, upto)| same == vote && last <= upto)
+        last.is_none() || self.inner.lock().acknowledged.is_some_and(|(same, upto)| same == vote && last <= upto)
     }
 
     /// Whether a leader, possibly this member, is known to be alive. If so, this member votes for no other.
     pub(crate) fn has_leader(&self, metrics: &RaftMetrics<Types<Rt>>) -> bool {
-        let inner = self.0.lock();
-        inner.leader.is_some_and(|at| at.elapsed() < inner.config.lease)
-            || quorum_age(metrics).is_some_and(|age| age < inner.config.lease)
+        let quorum_age = self.quorum_age(metrics);
+        let inner = self.inner.lock();
+        inner.leader.map(|at| at.elapsed()).into_iter().chain(quorum_age).any(|age| age < inner.config.lease)
     }
 
     /// Whether an election that this member has voted in may still succeed. If so it grants no pre-vote: a new term
     /// would need another fsync, and a slow voter would never catch up.
     pub(crate) fn is_electing(&self) -> bool {
-        let inner = self.0.lock();
+        let inner = self.inner.lock();
         let is_voting = inner.saving || inner.contact.is_some_and(|at| at.elapsed() < inner.config.lease);
         is_voting && !inner.config.is_mutant(Mutant::PreVoteWhileVoting)
     }
 
     /// Returns the time until this member stands for election. `chance` is a random number from 0 to 1.
     fn until_election(&self, chance: f64) -> Duration {
-        let inner = self.0.lock();
+        let inner = self.inner.lock();
         let config = &inner.config;
         if inner.saving {
-            return TIMER_POLL_INTERVAL;
+            return SAVING_POLL_INTERVAL;
         }
         let spread = config.election_spread + config.lease.saturating_sub(config.election_spread).mul_f64(chance);
         let (after_contact, after_campaign) = match config.is_witness {
@@ -125,35 +206,29 @@ impl<Rt: AsyncRuntime> Timers<Rt> {
     }
 }
 
-/// See [`crate::Log::quorum_age`].
-pub(crate) fn quorum_age<Rt: AsyncRuntime>(metrics: &RaftMetrics<Types<Rt>>) -> Option<Duration> {
-    if metrics.state != ServerState::Leader {
-        return None;
-    }
-    if metrics.membership_config.voter_ids().eq([metrics.id]) {
-        // A sole voter is always its own majority, even when there is nothing to replicate.
-        return Some(Duration::ZERO);
-    }
-    Some(metrics.last_quorum_acked?.elapsed())
+/// Returns the time since the leader sent the latest Raft message that this member has acknowledged.
+fn heartbeat_age<Rt: AsyncRuntime>(member: u64, metrics: &RaftMetrics<Types<Rt>>) -> Option<Duration> {
+    metrics.heartbeat.as_ref()?.get(&member).copied().flatten().map(|at| at.elapsed())
 }
 
 /// Sends heartbeats while this member leads, until it is stopped or dropped.
-pub(crate) async fn send_heartbeats<Rt: AsyncRuntime>(raft: Weak<RaftOf<Rt>>, timers: Arc<Timers<Rt>>) {
+pub(crate) async fn send_heartbeats<Rt: AsyncRuntime>(
+    raft: Weak<RaftOf<Rt>>,
+    timers: Arc<Timers<Rt>>,
+    mut status: watch::Receiver<Status>,
+) {
     let mut last = Rt::Instant::now();
-    loop {
-        let left = timers.config().heartbeat.saturating_sub(last.elapsed());
+    while status.wait_for(|status| status.is_leader).await.is_ok() {
+        let Some(raft) = raft.upgrade() else { return };
+        let delay = timers.heartbeat_delay(&raft.metrics().borrow_watched());
+        let left = timers.config().heartbeat.saturating_sub(last.elapsed()).max(delay);
         if !left.is_zero() {
-            Rt::sleep(left.min(TIMER_POLL_INTERVAL)).await;
+            drop(raft);
+            drop(Rt::timeout(left.min(TIMER_POLL_INTERVAL), timers.on_round.notified()).await);
             continue;
         }
         last = Rt::Instant::now();
-        let Some(raft) = raft.upgrade() else { return };
-        let (runs, leads) = {
-            let metrics = raft.metrics();
-            let metrics = metrics.borrow_watched();
-            (metrics.running_state.is_ok(), metrics.state == ServerState::Leader)
-        };
-        if !runs || leads && raft.trigger().heartbeat().await.is_err() {
+        if raft.trigger().heartbeat().await.is_err() {
             return;
         }
     }
@@ -192,7 +267,7 @@ pub(crate) async fn hold_elections<Rt: AsyncRuntime>(raft: Weak<RaftOf<Rt>>, net
             continue;
         }
         chance = Rt::thread_rng().random_range(0.0..1.0);
-        timers.0.lock().campaign = Rt::Instant::now();
+        timers.inner.lock().campaign = Rt::Instant::now();
         if campaign(&raft, &network).await.is_err() {
             return;
         }

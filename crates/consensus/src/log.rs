@@ -194,6 +194,12 @@ pub trait Log: Send + Sync {
     /// members, and before the first round.
     fn quorum_age(&self) -> Option<Duration>;
 
+    /// Records that this member has confirmed a lease round of its leader, which counts as a heartbeat (protocol, V4).
+    fn record_round(&self);
+
+    /// On the leader of `term`, records that `voter` has called [`Self::record_round`] for a round of this age.
+    fn record_confirmation(&self, voter: NodeId, term: u64, age: Duration);
+
     /// Whether a leader, possibly this member, was known to be alive within [`crate::Config::lease`]. [`Status::leader`]
     /// still names a dead leader while no election can succeed.
     fn has_leader(&self) -> bool;

@@ -9,6 +9,10 @@ pub enum Mutant {
     PreVoteWhileVoting,
     /// V3: the reply to a heartbeat waits for pending writes.
     HeartbeatWaitsForFlush,
+    /// V4: heartbeats do not resume when the lease rounds stop.
+    LateRoundsCount,
+    /// V4: a follower accepts lease rounds in place of all Raft messages.
+    RoundsAloneCount,
     /// A3: an entry without a signature is applied.
     UnsignedEntryApplied,
     /// A3: any signature is accepted on an entry.

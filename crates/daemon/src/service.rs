@@ -87,7 +87,11 @@ impl rpc::Service for PeerService {
             CONFIRM_PATH => {
                 let asked: Confirm = rpc::server::from_json(&body)?;
                 let (own, status) = (member.incarnation(), member.log.status());
-                rpc::server::to_json(&control.voting.confirm(own, &status, &asked, boottime()))
+                let is_confirmed = control.voting.confirm(own, &status, &asked, boottime());
+                if is_confirmed && status.leader == Some(from) {
+                    member.log.record_round();
+                }
+                rpc::server::to_json(&is_confirmed)
             }
             TERM_BARRIER_PATH => {
                 let asked: TermBarrier = rpc::server::from_json(&body)?;

@@ -77,9 +77,9 @@ impl Renewals {
         }
     }
 
-    /// Sends a request to the master or, if it is unknown, to every possible master, on both networks. Each call has
-    /// its own task, so a hung peer delays nothing. The timeout is one lease duration, since a later grant would
-    /// already have expired.
+    /// Sends a request to the master or, if it is unknown, to every possible master, on whichever network answers
+    /// (N1). Each call has its own task, so a hung peer delays nothing. The timeout is one lease duration, since a later
+    /// grant would already have expired.
     pub fn send_renewal(&mut self, renew: &Renew, master: Option<NodeId>, peers: &Peers, within: Duration) {
         let key = (renew.inc, renew.node);
         self.prepare(key);
@@ -88,7 +88,9 @@ impl Renewals {
             return;
         };
         let known = master.filter(|master| peers.nodes.contains_key(master));
-        let all = peers.nodes.iter().chain(&peers.secondary).map(|(node, address)| (*node, *address));
+        let all = peers.nodes.iter().map(|(node, address)| (*node, *address));
+        client
+            .set_routes(all.clone().filter_map(|(node, first)| Some((node.0, [first, *peers.secondary.get(&node)?]))));
         for (node, address) in all.filter(|(node, _)| known.is_none_or(|master| master == *node)) {
             let (client, renew, inbox) = (client.clone(), renew.clone(), self.inbox.clone());
             tokio::spawn(async move {

@@ -123,7 +123,8 @@ impl rpc::Service for MasterService {
         let MasterMode::Grants(runs) = mode else { return std::future::pending().await };
         let (term, master) = (5, MASTER);
         let lease_ms = model::LEASE_MS;
-        let grant = Grant { inc: renew.inc, term, generation: renew.generation, q: renew.q, lease_ms, master, runs };
+        let Renew { inc, generation, q, .. } = renew;
+        let grant = Grant { inc, term, generation, q, lease_ms, master, runs, renew_in_ms: None };
         self.0.granted.send_modify(|granted| *granted += 1);
         rpc::server::to_json(&Answer::Granted(grant))
     }

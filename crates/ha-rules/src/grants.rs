@@ -1,4 +1,4 @@
-//! The master's side of the lease protocol: grants in confirmed rounds, the term barrier, and expiry (L2, L5–L7).
+//! The master's side of the lease protocol: grants in confirmed rounds, the term barrier, and expiry (L2, L5–L7, L13).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,6 +8,7 @@ use model::{Evidence, Generation, Incarnation, NodeId};
 use crate::grace::{Grace, is_outage};
 use crate::message::Renew;
 use crate::mutant::{ActiveMutant, Mutant};
+use crate::schedule::Period;
 use crate::{Now, Times};
 
 /// A node's status in the master's state.
@@ -30,6 +31,8 @@ pub enum Event {
     Voters(Vec<BTreeSet<NodeId>>),
     /// The duration of the grace period (L11), which is zero until this event arrives.
     Grace(Duration),
+    /// From now on, renewals follow a common schedule (L13).
+    Schedule,
     /// The next [`Self::TermBarrierAck`] is from a voter that has confirmed no earlier master since it started.
     ColdVoter,
     /// The lease duration changed in the applied state (L12).
@@ -162,6 +165,7 @@ pub struct Grants {
     /// The nodes; `None` until the master term has begun, at `master_since`.
     nodes: Option<BTreeMap<NodeId, NodeStanding>>,
     master_since: Now,
+    is_scheduled: bool,
     renewals: BTreeMap<NodeId, Renewals>,
     waiting: Vec<Request>,
     round: Option<Round>,
@@ -187,6 +191,7 @@ impl Grants {
             voters: Vec::new(),
             nodes: None,
             master_since: now,
+            is_scheduled: false,
             renewals: BTreeMap::new(),
             waiting: Vec::new(),
             round: None,
@@ -218,6 +223,7 @@ impl Grants {
             Event::Voters(voters) => self.voters = voters,
             Event::Grace(_) if self.broken.is(Mutant::NoGrace) => {}
             Event::Grace(length) => self.grace.length = length,
+            Event::Schedule => self.is_scheduled = true,
             Event::ColdVoter if self.barrier_time().is_none() => self.grace.begin(now, Now::ZERO),
             Event::ColdVoter => {}
             Event::Lease { times, change } => (self.times, self.shortened) = (times, change.map(|it| (it, now))),
@@ -262,7 +268,14 @@ impl Grants {
             false if self.round.is_none() => Some(self.now + self.times.renew),
             false => None,
         });
-        [round, barrier, lapses.flatten().min()].into_iter().flatten().min()
+        let window = self.collecting_until().filter(|_| self.round.is_none() && !self.waiting.is_empty());
+        [round, barrier, window, lapses.flatten().min()].into_iter().flatten().min()
+    }
+
+    /// Returns [`Grant::renew_in_ms`](crate::message::Grant::renew_in_ms) for a grant that is sent at `now`.
+    pub fn renew_in_ms(&self, now: Now) -> Option<u32> {
+        // Rounded up, since a request that is early gets a round of its own.
+        u32::try_from((self.period(now)?.end() - now).as_micros().div_ceil(1000)).ok()
     }
 
     /// Returns the term up to which a node has reported that it does not hold the master IP
@@ -307,6 +320,21 @@ impl Grants {
     /// Returns how long to wait for the voters' answers.
     fn voter_timeout(&self) -> Duration {
         self.times.renew * 2
+    }
+
+    fn period(&self, now: Now) -> Option<Period> {
+        self.is_scheduled.then(|| Period::at(now, self.master_since, &self.times))
+    }
+
+    /// Returns until when the next round waits for the requests of other nodes, if it does (L13).
+    fn collecting_until(&self) -> Option<Now> {
+        let period = self.period(self.now)?;
+        let until = if self.broken.is(Mutant::CollectsAllPeriod) { period.end() } else { period.window_end() };
+        let is_missing = |(node, renewals): (&NodeId, &Renewals)| {
+            renewals.granted.is_some_and(|granted| period.expects(granted))
+                && self.waiting.iter().all(|request| request.node != *node)
+        };
+        (self.now < until && self.renewals.iter().any(is_missing)).then_some(until)
     }
 
     fn barrier_time(&self) -> Option<Now> {
@@ -486,7 +514,7 @@ impl Grants {
             self.waiting.extend(round.requests);
         }
         self.drop_stale_requests(now);
-        if self.round.is_some() || self.waiting.is_empty() && !needed {
+        if self.round.is_some() || !needed && (self.waiting.is_empty() || self.collecting_until().is_some()) {
             return;
         }
         self.rounds += 1;

@@ -1,4 +1,4 @@
-//! The guard's state machine: renews the node's lease, and pauses guests when it expires (L1, L4, L8, L9).
+//! The guard's state machine: renews the node's lease, and pauses guests when it expires (L1, L4, L8, L9, L13).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -322,6 +322,10 @@ impl Guard {
             let Times { renew, daemon_silence, daemon_hung, .. } = Times::for_lease(lease);
             self.times = Times { renew, lease, daemon_silence, daemon_hung, ..self.times };
             self.next_renew = self.next_renew.min(sent + renew);
+        }
+        if let Some(scheduled) = grant.renew_in_ms.map(|ms| self.now + Duration::from_millis(ms.into())) {
+            let obeys = self.broken.is(Mutant::RenewsWhenTold);
+            self.next_renew = if obeys { scheduled } else { self.next_renew.min(scheduled) };
         }
         let from = if self.broken.is(Mutant::RenewedByAnswering) { self.now } else { sent };
         let until = from + lease;

@@ -1,7 +1,7 @@
 //! The rules of high availability: which node may run which guest, until when, and which node takes over. Pure decision
 //! code, without clocks, threads or sockets.
 //!
-//! The rules are in the protocol, sections 7 to 9 (`L1` … `L12`, `T1` … `T6`). Every state machine here takes an event
+//! The rules are in the protocol, sections 7 to 9 (`L1` … `L13`, `T1` … `T6`). Every state machine here takes an event
 //! and the current time, and emits effects for the caller to execute. Times are [`Now`] values: the time since the
 //! local node booted, including suspend (`CLOCK_BOOTTIME`).
 
@@ -15,6 +15,7 @@ mod liveness;
 pub mod message;
 mod mutant;
 pub mod restart;
+mod schedule;
 pub mod suspicion;
 pub mod takeover;
 #[cfg(test)]

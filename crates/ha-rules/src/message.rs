@@ -44,6 +44,9 @@ pub struct Grant {
     /// The runs that this generation owns or is a migration target for, read after the round was confirmed. A paused
     /// guest resumes only if it is listed (L8).
     pub runs: BTreeSet<RunId>,
+    /// When the guard should send its next request, in milliseconds from now, to share a round with the others (L13).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub renew_in_ms: Option<u32>,
 }
 
 /// The answer to a [`Renew`].

@@ -37,6 +37,10 @@ pub enum Mutant {
     NoGrace,
     /// L11: every new master waits, also after a plain election.
     GraceAfterEveryElection,
+    /// L13: a round waits for a silent node beyond the window.
+    CollectsAllPeriod,
+    /// L13: a guard follows the master's schedule even where that lengthens its interval.
+    RenewsWhenTold,
     /// N3: guests leave a server as soon as it is found without its uplink.
     UplinkMovesAtOnce,
 }

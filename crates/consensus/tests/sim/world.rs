@@ -65,6 +65,7 @@ struct Inner {
     signers: BTreeMap<u64, Arc<dyn Signer>>,
     /// How many pieces of snapshots the witness has delivered.
     snapshots_from_witness: usize,
+    requests: usize,
     /// The duration of a write on each node with a slow disk.
     fsync: BTreeMap<u64, Duration>,
     oracle: Oracle,
@@ -107,6 +108,7 @@ impl Transport for SimTransport {
         request: RaftRequest,
         within: Duration,
     ) -> Result<RaftReply, TransportError> {
+        self.world.inner().requests += 1;
         let exchange = async {
             self.delay().await;
             let member = self.world.inner().members.get(&to.0).map(|member| Arc::clone(&member.log));
@@ -152,6 +154,11 @@ impl World {
 
     pub fn snapshots_from_witness(&self) -> usize {
         self.inner().snapshots_from_witness
+    }
+
+    /// Returns how many requests all members have sent.
+    pub fn requests(&self) -> usize {
+        self.inner().requests
     }
 
     pub fn member(&self, node: u64) -> Arc<Consensus<Rt>> {

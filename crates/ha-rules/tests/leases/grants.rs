@@ -212,3 +212,28 @@ fn a_new_master_waits_until_it_could_be_found() {
     ",
     );
 }
+
+/// A period lasts 96.7 ms, and its window 3.3 ms. Node 3 falls silent in the third.
+#[test]
+fn scheduled_renewals_share_a_round_and_wait_only_briefly() {
+    caught(
+        Mutant::CollectsAllPeriod,
+        "
+       0  schedule             |
+       0  voters 1             | barrier 1
+       0  acked 1 0            |
+       0  nodes 2:5 3:6        |
+      10  renew 2 5 1          | confirm 1
+      11  confirmed 1 1        | grant 2:5 1 in 86
+      50  renew 3 6 1          | confirm 2
+      51  confirmed 1 2        | grant 3:6 1 in 46
+      97  renew 3 6 2          |
+      98  renew 2 5 2          | confirm 3
+      99  confirmed 1 3        | grant 3:6 2 in 95; grant 2:5 2 in 95
+     194  renew 2 5 3          |
+     197  tick                 | confirm 4
+     198  confirmed 1 4        | grant 2:5 3 in 93
+     291  renew 2 5 4          | confirm 5
+    ",
+    );
+}

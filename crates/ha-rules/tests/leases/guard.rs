@@ -37,6 +37,20 @@ fn a_lease_counts_from_when_it_was_asked_for() {
     caught(Mutant::RenewedByAnswering, A_LEASE);
 }
 
+#[test]
+fn the_masters_schedule_shortens_an_interval_and_never_lengthens_one() {
+    caught(
+        Mutant::RenewsWhenTold,
+        "
+       0  daemon 7                 | drop-address; renew 1 as 7 to all
+      10  granted 1 7 5 1 in 30    | lease 1000
+      40  tick                     | renew 2 as 7 to 1
+     130  granted 2 7 5 1 in 90    | lease 1040
+     140  tick                     | renew 3 as 7 to 1
+    ",
+    );
+}
+
 const A_SHORT_LOSS: &str = "
        0  daemon 7             | drop-address; renew 1 as 7 to all
        0  run 4                | pause 4
@@ -276,7 +290,8 @@ fn the_daemon_timeout_scales_with_the_lease() {
     let hangs_after = |lease_ms: u32| {
         let (mut guard, mut out) = (Guard::new(Times::default(), at(1)), Vec::new());
         guard.step(at(1), Event::Daemon(Some(Identity { inc, node, generation })), &mut out);
-        let grant = Grant { inc, term: 5, generation, q: 1, lease_ms, master: node, runs: BTreeSet::new() };
+        let grant =
+            Grant { inc, term: 5, generation, q: 1, lease_ms, master: node, runs: BTreeSet::new(), renew_in_ms: None };
         guard.step(at(1), Event::Answer { q: 1, answer: Answer::Granted(grant) }, &mut out);
         assert_eq!(guard.lease(), Duration::from_millis(lease_ms.into()));
         guard.step(at(1), Event::Daemon(Some(Identity { inc, node, generation })), &mut out);

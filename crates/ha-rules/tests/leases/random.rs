@@ -66,6 +66,7 @@ proptest! {
                 }
                 ToGuard::Granted(back, generation, term, runs) => {
                     let grant = Grant {
+ renew_in_ms: None,
                         inc: inc(),
                         term,
                         generation: Generation(generation),

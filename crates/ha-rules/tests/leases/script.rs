@@ -93,8 +93,12 @@ impl Machine for GuardTable {
                 Event::Register { run: RunId(number(run)), protection }
             }
             ["ended", run] => Event::Ended(RunId(number(run))),
-            // granted <q> <generation> <term> <master> <runs>
+            // granted <q> <generation> <term> <master> [in <milliseconds>] <runs>
             ["granted", q, generation, term, master, rest @ ..] => {
+                let (renew_in_ms, rest) = match rest {
+                    ["in", ms, rest @ ..] => (Some(number(ms) as u32), rest),
+                    _ => (None, rest),
+                };
                 let grant = message::Grant {
                     inc: inc(),
                     term: number(term),
@@ -103,6 +107,7 @@ impl Machine for GuardTable {
                     lease_ms: 1000,
                     master: NodeId(number(master)),
                     runs: rest.iter().map(|run| RunId(number(run))).collect(),
+                    renew_in_ms,
                 };
                 Event::Answer { q: number(q), answer: message::Answer::Granted(grant) }
             }
@@ -176,6 +181,7 @@ impl Machine for GrantsTable {
             ["cancelled", node, generation] => {
                 Event::ExpiryCancelled { node: NodeId(number(node)), generation: Generation(number(generation)) }
             }
+            ["schedule"] => Event::Schedule,
             ["tick"] => Event::Tick,
             other => panic!("{other:?} is no event of a master"),
         };
@@ -184,7 +190,10 @@ impl Machine for GrantsTable {
         let said = out.iter().map(|effect| match effect {
             Effect::Confirm { round } => format!("confirm {round}"),
             Effect::TermBarrier { voters } => format!("barrier {}", nodes(voters)),
-            Effect::Grant { node, generation, q } => format!("grant {node}:{generation} {q}"),
+            Effect::Grant { node, generation, q } => match self.0.renew_in_ms(now) {
+                Some(ms) => format!("grant {node}:{generation} {q} in {ms}"),
+                None => format!("grant {node}:{generation} {q}"),
+            },
             Effect::Refuse { node, q, now } => format!("refuse {node} {q}, it is {now}"),
             Effect::Expire { node, generation, evidence } => match evidence {
                 Evidence::LeaseEnded { silent_ms, wait_ms, of_older_master, voters } => {

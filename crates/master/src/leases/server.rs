@@ -14,7 +14,7 @@ use ha_controller::{LeaseExpiry, runs_of};
 use ha_rules::grants::{Effect, Event, Grants, NodeStanding};
 use ha_rules::message::{Answer, Confirm, Grant, Renew, TermBarrier, TermBarrierAck};
 use ha_rules::{Now, Times};
-use model::{Generation, Incarnation, NodeGeneration, NodeId, State};
+use model::{Generation, Incarnation, Level, NodeGeneration, NodeId, State};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -136,6 +136,7 @@ impl LeaseServer {
         let mut standings = None;
         let mut grace = None;
         let mut length = None;
+        let mut is_scheduled = false;
         let mut voters = Vec::new();
         let mut waiting = PendingRenewals::default();
         let mut calls = JoinSet::new();
@@ -151,6 +152,9 @@ impl LeaseServer {
                 if length.replace((times, change)) != Some((times, change)) {
                     self.step(Event::Lease { times, change }, &mut effects);
                     detector.set_times(times);
+                }
+                if state.level >= Level::SEVENTH && !std::mem::replace(&mut is_scheduled, true) {
+                    self.step(Event::Schedule, &mut effects);
                 }
                 let now_standing = node_standings(&state);
                 if standings.as_ref() != Some(&now_standing) {
@@ -173,7 +177,7 @@ impl LeaseServer {
                     None => return,
                     Some(Message::Event(event)) => Some(event),
                     Some(Message::Renew(renew, answer)) => {
-                        // Each request arrives once per network.
+                        // A request may arrive on both networks.
                         if waiting.newest.insert(renew.node, renew.q) != Some(renew.q) {
                             detector.on_heartbeat(renew.node);
                         }
@@ -224,7 +228,8 @@ impl LeaseServer {
                     let lease_ms = u32::try_from(self.times().lease.as_millis()).unwrap_or(u32::MAX);
                     let runs = runs_of(&state, NodeGeneration { node, generation });
                     let (inc, term, master) = (self.incarnation, self.term, member.id);
-                    let grant = Grant { inc, term, generation, q, lease_ms, master, runs };
+                    let renew_in_ms = self.grants.lock().renew_in_ms(boottime());
+                    let grant = Grant { inc, term, generation, q, lease_ms, master, runs, renew_in_ms };
                     waiting.answer(node, q, Answer::Granted(grant));
                 }
                 Effect::Refuse { node, q, now } => waiting.answer(node, q, Answer::Ended { now, term: self.term }),
@@ -239,6 +244,8 @@ impl LeaseServer {
     fn confirm(&self, round: u64, member: &Arc<Member>, voters: &[BTreeSet<NodeId>], calls: &mut JoinSet<()>) {
         let confirm = Confirm { inc: self.incarnation, term: self.term, round };
         let all: BTreeSet<NodeId> = voters.iter().flatten().copied().collect();
+        // An older voter does not count a round as a heartbeat.
+        let (begun, is_heartbeat) = (boottime(), member.state().level >= Level::SEVENTH);
         for voter in all {
             if voter == member.id {
                 if self.voting.confirm(member.incarnation(), &member.log.status(), &confirm, boottime()) {
@@ -248,8 +255,12 @@ impl LeaseServer {
             }
             let (inbox, within) = (self.inbox.clone(), self.answer_timeout());
             let call = call_voter::<_, bool>(Arc::clone(member), voter, CONFIRM_PATH, confirm, within);
+            let member = Arc::clone(member);
             calls.spawn(async move {
                 if call.await == Some(true) {
+                    if is_heartbeat {
+                        member.log.record_confirmation(voter, confirm.term, boottime() - begun);
+                    }
                     let _ = inbox.send(Message::Event(Event::Confirmed { voter, round })).await;
                 }
             });

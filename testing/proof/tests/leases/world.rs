@@ -343,6 +343,7 @@ impl World {
             }
             Message::Grant { master, q } => {
                 let grant = Grant {
+                    renew_in_ms: None,
                     inc: incarnation(),
                     term: u64::from(master) + 1,
                     generation: GENERATION,

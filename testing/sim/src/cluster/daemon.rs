@@ -176,6 +176,7 @@ impl World {
             Message::Confirm(confirm) => {
                 let Some(daemon) = self.daemon(node) else { return };
                 if confirm.inc == inc && daemon.voter.confirm(confirm.term, term, now) {
+                    self.group.iter_mut().for_each(|group| group.record_round(node, from));
                     self.send(node, from, Role::Daemon, Message::Confirmed(confirm));
                 }
             }

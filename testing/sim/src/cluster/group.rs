@@ -250,6 +250,22 @@ impl Group {
         });
     }
 
+    /// Counts a lease round that `node` has confirmed as a heartbeat, if it came from its leader (V4).
+    pub fn record_round(&mut self, node: usize, from: usize) {
+        let Some(log) = self.log(node) else { return };
+        self.runtime.block_on(async {
+            if log.status().leader == Some(node_id(from)) {
+                log.record_round();
+            }
+        });
+    }
+
+    /// Tells the leader `node` that a voter has confirmed a round.
+    pub fn record_confirmation(&mut self, node: usize, voter: usize, term: u64, age: Duration) {
+        let Some(log) = self.log(node) else { return };
+        self.runtime.block_on(async { log.record_confirmation(node_id(voter), term, age) });
+    }
+
     /// Submits a proposal. If its fate is unknown, no outcome is delivered.
     pub fn propose(&mut self, node: usize, proposal: Proposal, start: u64, token: Token) {
         let Some(log) = self.log(node) else { return };

@@ -31,6 +31,8 @@ pub struct MasterTerm {
     address_at: u64,
     propose_at: u64,
     tick_at: u64,
+    /// The number and the start of the latest lease round.
+    round: (u64, u64),
 }
 
 impl World {
@@ -58,6 +60,7 @@ impl World {
                     grants,
                     detector: Suspicion::new(times.renew, LEVEL),
                     renewals: BTreeMap::new(),
+                    round: (0, 0),
                     tasks: None,
                     address_at: 0,
                     propose_at: 0,
@@ -72,6 +75,7 @@ impl World {
             }
             let all_voters = voters(&self.raft.state);
             self.leases_step(node, Event::Grace(std::time::Duration::from_secs(self.plan.settings.grace_s.into())));
+            self.leases_step(node, Event::Schedule);
             self.leases_step(node, Event::Voters(vec![all_voters]));
         }
         let Some(master_term) = self.master_term(node) else { return };
@@ -138,6 +142,10 @@ impl World {
         let term = master_term.term;
         match message {
             Message::Confirmed(confirm) if confirm.term == term => {
+                let (round, begun) = master_term.round;
+                if let Some(group) = self.group.as_mut().filter(|_| round == confirm.round) {
+                    group.record_confirmation(node, from, term, std::time::Duration::from_micros(self.now - begun));
+                }
                 self.leases_step(node, Event::Confirmed { voter: node_id(from), round: confirm.round });
             }
             Message::TermBarrierAck(term_barrier, age, cold) if term_barrier.term == term => {
@@ -187,6 +195,8 @@ impl World {
         let inc = self.inc();
         match effect {
             Effect::Confirm { round } => {
+                let now = self.now;
+                self.master_term(node).into_iter().for_each(|it| it.round = (round, now));
                 for voter in self.raft.voters.clone() {
                     self.send(node, voter, Role::Daemon, Message::Confirm(Confirm { inc, term, round }));
                 }
@@ -200,7 +210,9 @@ impl World {
                 let runs =
                     ha_controller::runs_of(&self.raft.members[node].state, NodeGeneration { node: to, generation });
                 let lease_ms = self.times.lease.as_millis() as u32;
-                let grant = Grant { inc, term, generation, q, lease_ms, master: node_id(node), runs };
+                let now = self.clock(node);
+                let renew_in_ms = self.master_term(node).and_then(|it| it.grants.renew_in_ms(now));
+                let grant = Grant { inc, term, generation, q, lease_ms, master: node_id(node), runs, renew_in_ms };
                 self.answer_guard(node, to, q, Answer::Granted(grant));
             }
             Effect::Refuse { node: to, q, now } => self.answer_guard(node, to, q, Answer::Ended { now, term }),

@@ -70,6 +70,10 @@ pub struct Tally {
     pub deaths: u64,
     /// How often the master changed.
     pub changes: u64,
+    /// The number of lease rounds.
+    pub rounds: u64,
+    /// How often the leader sent heartbeats.
+    pub heartbeats: u64,
     /// The results of preparing standbys, for each of [`LEVELS`].
     pub ready: [StandbyStats; LEVELS.len()],
 }
@@ -111,6 +115,8 @@ impl Tally {
             longest: self.longest.max(other.longest),
             deaths: self.deaths + other.deaths,
             changes: self.changes + other.changes,
+            rounds: self.rounds + other.rounds,
+            heartbeats: self.heartbeats + other.heartbeats,
             ready: std::array::from_fn(|level| self.ready[level].plus(other.ready[level])),
         }
     }
@@ -149,7 +155,10 @@ mod tests {
     #[test]
     fn a_good_network_costs_nothing() {
         let tally = hour(0, Cpu::Free);
-        assert_eq!(tally, Tally { micros: HOUR, ..Tally::default() });
+        let Tally { rounds, heartbeats, .. } = tally;
+        assert_eq!(tally, Tally { micros: HOUR, rounds, heartbeats, ..Tally::default() });
+        // One round in 145 ms serves all three guards (L13), and nine heartbeats in ten (V4).
+        assert!(rounds.abs_diff(HOUR / 145_000) < 20 && heartbeats.abs_diff(3600) < 20, "{tally:?}");
     }
 
     /// The simulation can detect the effects that it measures.

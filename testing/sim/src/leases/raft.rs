@@ -5,6 +5,10 @@ use crate::leases::world::{Command, Ev, Message, Role, WITNESS, World};
 
 /// The leader's heartbeat interval, in microseconds.
 const HEARTBEAT_INTERVAL: u64 = 100_000;
+/// The same while lease rounds replace the heartbeats (V4).
+const IDLE_HEARTBEAT_INTERVAL: u64 = 1_000_000;
+/// The age at which a lease round is overdue, in microseconds.
+const ROUND_TIMEOUT: u64 = 225_000;
 /// How long to wait for a heartbeat's reply before its connection is dropped, in microseconds.
 const HEARTBEAT_TIMEOUT: u64 = 75_000;
 /// The TCP and mutual TLS handshake packets of a new connection. All must arrive for it to be ready within that
@@ -24,6 +28,9 @@ pub struct Member {
     pub leader: Option<Leader>,
     /// The leader, as far as this node knows.
     pub hint: Option<usize>,
+    /// When the leader's last heartbeat arrived.
+    last_heartbeat: u64,
+    /// The same, or its last lease round.
     last_contact: u64,
     campaign_at: u64,
     /// Whether the election is real rather than a pre-vote, and the votes received.
@@ -31,12 +38,32 @@ pub struct Member {
 }
 
 /// A leader's state.
+#[derive(Default)]
 pub struct Leader {
     /// The send time of the latest heartbeat that each node has acknowledged.
     answered: [u64; 3],
     /// The send time of the last heartbeat.
     last_heartbeat: u64,
+    /// The number and the start of the latest lease round.
+    round: (u64, u64),
+    /// The start of the latest lease round that each node has confirmed.
+    confirmed: [u64; 3],
     proposals: Vec<(u64, Command)>,
+}
+
+impl Leader {
+    /// Returns when the leader, which is `node`, has to send the next heartbeats.
+    fn heartbeats_due(&self, node: usize) -> u64 {
+        let due =
+            |other: usize| (self.confirmed[other] + ROUND_TIMEOUT).min(self.answered[other] + IDLE_HEARTBEAT_INTERVAL);
+        let others = (0..3).filter(|other| *other != node);
+        others.map(due).min().unwrap_or_default().max(self.last_heartbeat + HEARTBEAT_INTERVAL)
+    }
+
+    /// Returns the send time of the latest heartbeat or round that a majority has answered.
+    fn last_contact(&self) -> u64 {
+        median(std::array::from_fn(|node| self.answered[node].max(self.confirmed[node])))
+    }
 }
 
 /// A Raft message.
@@ -62,8 +89,10 @@ impl World {
     /// Handles a member's Raft timer.
     pub fn raft_tick(&mut self, node: usize) {
         let now = self.now;
-        if self.members[node].leader.is_some() {
-            self.send_heartbeats(node);
+        if let Some(leader) = &self.members[node].leader {
+            if now >= leader.heartbeats_due(node) {
+                self.send_heartbeats(node);
+            }
             if node == WITNESS {
                 self.send(node, 0, Role::Daemon, Message::Raft(RaftMessage::TimeoutNow));
             }
@@ -72,9 +101,33 @@ impl World {
             self.campaign(node, RaftMessage::Vote(term, false));
         }
         let member = &self.members[node];
-        let campaign_at =
-            if member.leader.is_some() { now + HEARTBEAT_INTERVAL } else { member.campaign_at.max(now + 1) };
-        self.after(campaign_at.min(now + HEARTBEAT_INTERVAL) - now, Ev::Raft(node));
+        let due = member.leader.as_ref().map_or(member.campaign_at, |leader| leader.heartbeats_due(node));
+        self.after(due.clamp(now + 1, now + HEARTBEAT_INTERVAL) - now, Ev::Raft(node));
+    }
+
+    /// Notes the start of a lease round on the leader.
+    pub fn begin_round(&mut self, node: usize, round: u64) {
+        self.tally.rounds += 1;
+        if let Some(leader) = &mut self.members[node].leader {
+            leader.round = (round, self.now);
+        }
+    }
+
+    /// Counts a round that `node` has confirmed as a contact with its leader.
+    pub fn record_round(&mut self, node: usize, leader: usize) {
+        let (now, timeout) = (self.now, self.election_timeout(node));
+        let member = &mut self.members[node];
+        let has_heartbeats = now < member.last_heartbeat + IDLE_HEARTBEAT_INTERVAL + LEADER_CONTACT_TIMEOUT;
+        if member.hint == Some(leader) && has_heartbeats {
+            (member.last_contact, member.campaign_at) = (now, now + timeout);
+        }
+    }
+
+    /// Counts a voter's confirmation of the latest round on the leader.
+    pub fn record_confirmation(&mut self, node: usize, voter: usize, round: u64) {
+        if let Some(leader) = self.members[node].leader.as_mut().filter(|leader| leader.round.0 == round) {
+            leader.confirmed[voter] = leader.round.1;
+        }
     }
 
     fn election_timeout(&mut self, node: usize) -> u64 {
@@ -86,6 +139,7 @@ impl World {
     fn send_heartbeats(&mut self, node: usize) {
         let (now, term, loss) = (self.now, self.members[node].term, self.plan.loss);
         let Some(leader) = &mut self.members[node].leader else { return };
+        self.tally.heartbeats += 1;
         let last = std::mem::replace(&mut leader.last_heartbeat, now);
         leader.answered[node] = now;
         let answered = leader.answered;
@@ -144,12 +198,13 @@ impl World {
                 self.follow(node, term);
                 let member = &mut self.members[node];
                 (member.hint, member.last_contact, member.campaign_at) = (Some(from), now, now + timeout);
+                member.last_heartbeat = now;
                 self.send(node, from, Role::Daemon, Message::Raft(RaftMessage::HeartbeatAck(term, sent)));
             }
             RaftMessage::Transfer(term) => self.vote(node, from, term),
             RaftMessage::Vote(term, is_vote) => {
                 // A node in contact with a leader grants no vote.
-                let leads = self.members[node].leader.as_ref().map(|leader| median(leader.answered));
+                let leads = self.members[node].leader.as_ref().map(Leader::last_contact);
                 let last_contact = leads.unwrap_or(self.members[node].last_contact);
                 if term <= own || now < last_contact + LEADER_CONTACT_TIMEOUT {
                     return;
@@ -217,7 +272,7 @@ impl World {
     fn become_leader(&mut self, node: usize) {
         let member = &mut self.members[node];
         member.hint = Some(node);
-        member.leader = Some(Leader { answered: [self.now - 1; 3], last_heartbeat: 0, proposals: Vec::new() });
+        member.leader = Some(Leader { answered: [self.now - 1; 3], ..Leader::default() });
         if node == WITNESS {
             return self.send_heartbeats(node);
         }

@@ -376,6 +376,7 @@ impl World {
             Message::Confirm(confirm) => {
                 let confirmed = self.nodes[node].voter.confirm(confirm.term, term, now);
                 if confirmed {
+                    self.record_round(node, from);
                     self.send(node, from, Role::Daemon, Message::Confirmed(confirm));
                 }
             }
@@ -387,6 +388,7 @@ impl World {
                 }
             }
             Message::Confirmed(Confirm { term: of, round, .. }) if self.is_master_in(node, of) => {
+                self.record_confirmation(node, from, round);
                 self.leases_step(node, grants::Event::Confirmed { voter: node_id(from), round });
             }
             Message::TermBarrierAck(TermBarrier { term: of, .. }, age) if self.is_master_in(node, of) => {
@@ -410,6 +412,7 @@ impl World {
         let detectors = Detectors::new(self.times.renew, self.plan.cpu);
         self.nodes[node].master_term = leads.map(|term| MasterTerm { term, grants, detectors, tick_at: 0 });
         let voters: BTreeSet<NodeId> = (0..3).map(node_id).collect();
+        self.leases_step(node, grants::Event::Schedule);
         self.leases_step(node, grants::Event::Voters(vec![voters]));
     }
 
@@ -435,6 +438,7 @@ impl World {
         let inc = incarnation();
         match effect {
             grants::Effect::Confirm { round } => {
+                self.begin_round(node, round);
                 for voter in 0..3 {
                     self.send(node, voter, Role::Daemon, Message::Confirm(Confirm { inc, term, round }));
                 }
@@ -447,7 +451,9 @@ impl World {
             grants::Effect::Grant { node: to, generation, q } => {
                 let lease_ms = times.lease.as_millis() as u32;
                 let runs = BTreeSet::from([self.nodes[index(to)].run]);
-                let grant = Grant { inc, term, generation, q, lease_ms, master: node_id(node), runs };
+                let master_term = self.nodes[node].master_term.as_ref();
+                let renew_in_ms = master_term.and_then(|it| it.grants.renew_in_ms(self.clock(node)));
+                let grant = Grant { inc, term, generation, q, lease_ms, master: node_id(node), runs, renew_in_ms };
                 self.send(node, index(to), Role::Guard, Message::Answer(q, Answer::Granted(grant)));
             }
             grants::Effect::Refuse { node: to, q, now } => {
