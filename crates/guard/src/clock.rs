@@ -1,5 +1,7 @@
 //! The clock used for leases.
 
+use std::time::Duration;
+
 use ha_rules::Now;
 use nix::time::{ClockId, clock_gettime};
 
@@ -7,6 +9,13 @@ use nix::time::{ClockId, clock_gettime};
 pub fn boottime() -> Now {
     // Cannot fail: the clock has existed since Linux 2.6.39.
     clock_gettime(ClockId::CLOCK_BOOTTIME).map(Now::from).unwrap_or_default()
+}
+
+/// Sleeps until [`boottime`] is a multiple of `interval`. Loops that poll this way wake up together, which costs an idle
+/// node far less than a wake-up for each.
+pub async fn next_tick(interval: Duration) {
+    let elapsed = Duration::from_nanos((boottime().as_nanos() % interval.as_nanos().max(1)) as u64);
+    tokio::time::sleep(interval - elapsed).await;
 }
 
 /// Returns the identity of this boot: the kernel's boot id and the start time of process 1. The latter matters in

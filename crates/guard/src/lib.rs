@@ -37,7 +37,7 @@ mod tests;
 
 use protocol::chain;
 
-pub use clock::{boot_id, boottime};
+pub use clock::{boot_id, boottime, next_tick};
 pub use ha_rules::Times;
 pub use lease_enforcer::enforce_lease;
 pub use link::{GuardError, GuardLink};

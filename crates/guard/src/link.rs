@@ -16,18 +16,18 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::MissedTickBehavior;
 
 use super::SOCKET;
 use super::disks::{DiskLink, Lease};
 use super::wire::{DISKS_VERSION, MasterIp, NodeMembership, Peers, ToDaemon, ToGuard, VERSION, Watched, line};
 use crate::clock::boottime;
 
-/// Interval between the daemon's heartbeats.
+/// Interval between the daemon's heartbeats while the guard is silent.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
-/// With longer leases the interval grows, to keep this many heartbeats per lease.
-const HEARTBEATS_PER_LEASE: u32 = 13;
-const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+/// The guard counts as silent after this fraction of the remaining lease without a message.
+const SILENCES_PER_LEASE: u32 = 5;
+/// The age of the last heartbeat at which a message from the guard causes the next, and the longest such silence.
+const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
 /// The guard answers every heartbeat. If it is silent this long after the lease expired, it has paused no guest.
 const ENFORCEMENT_DELAY: Duration = Duration::from_millis(150);
 /// Delay before reconnecting to the guard.
@@ -397,8 +397,7 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
     let (out, mut messages) = mpsc::unbounded_channel();
     link.on_connected(out);
     let (mut membership, mut peers) = (link.membership.subscribe(), link.peers.subscribe());
-    let mut ticks = tokio::time::interval(HEARTBEAT_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut next_tick = boottime();
     let mut lines = BufReader::new(reader).lines();
     // Time of this daemon's last tick, and since when it has ticked without a stall.
     let (mut last_tick, mut awake) = (boottime(), boottime());
@@ -412,22 +411,25 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
                     Ok(message) => link.on_message(message),
                     Err(error) => tracing::error!(%error, "cannot parse a message from the guard"),
                 }
+                // The reports of renewals keep coming, so an idle daemon needs no timer of its own.
+                let now = boottime();
+                let silence = link.until.borrow().saturating_sub(now) / SILENCES_PER_LEASE;
+                next_tick = match now >= last_tick + MAX_HEARTBEAT_INTERVAL {
+                    true => now,
+                    false => now + silence.clamp(HEARTBEAT_INTERVAL, MAX_HEARTBEAT_INTERVAL),
+                };
                 continue;
             }
             Some(message) = messages.recv() => message,
             Ok(()) = peers.changed() => ToGuard::Peers(peers.borrow_and_update().clone()),
             Ok(()) = membership.changed() => ToGuard::Tick(*membership.borrow_and_update()),
-            _ = ticks.tick() => {
+            () = sleep_until(next_tick) => {
                 let now = boottime();
-                // After a stall of its own, the daemon has not yet read the messages sent meanwhile.
-                if now.saturating_sub(last_tick) > link.times.guard_silence / 2 {
+                // After a stall or a long interval, the guard has had no chance to answer yet.
+                if now.saturating_sub(link.state.lock().last_heard.max(last_tick)) > link.times.guard_silence / 2 {
                     awake = now;
                 }
-                // Long leases indicate slow machines, so send fewer heartbeats to a responsive guard.
-                if link.state.lock().last_heard >= last_tick {
-                    ticks.reset_after((link.until.borrow().saturating_sub(now) / HEARTBEATS_PER_LEASE).clamp(HEARTBEAT_INTERVAL, MAX_HEARTBEAT_INTERVAL));
-                }
-                last_tick = now;
+                (last_tick, next_tick) = (now, now + HEARTBEAT_INTERVAL);
                 if now.saturating_sub(link.state.lock().last_heard.max(awake)) > link.times.guard_silence {
                     tracing::error!("the guard is not responding; killing it so that it is restarted");
                     if let Some(guard) = &guard {
@@ -446,6 +448,12 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
             Ok(written) => written?,
             Err(_) => return Err(io::Error::from(io::ErrorKind::TimedOut)),
         }
+    }
+}
+
+async fn sleep_until(due: Now) {
+    if let Some(left) = due.checked_sub(boottime()) {
+        tokio::time::sleep(left).await;
     }
 }
 

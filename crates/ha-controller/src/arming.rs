@@ -26,7 +26,7 @@ impl Failover<'_> {
         let mut retry_at = BTreeMap::new();
         loop {
             self.reconcile_arming(&mut retry_at).await;
-            self.master.sleep(POLL_INTERVAL).await;
+            self.master.next_tick(POLL_INTERVAL).await;
         }
     }
 

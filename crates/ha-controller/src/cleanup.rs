@@ -26,7 +26,7 @@ impl Failover<'_> {
         let mut retry_at = BTreeMap::new();
         let mut resuming = Resuming::default();
         loop {
-            self.master.sleep(POLL_INTERVAL).await;
+            self.master.next_tick(POLL_INTERVAL).await;
             let (state, now) = (self.master.state(), self.master.uptime());
             self.resume(&mut resuming).await;
             let is_due = |it: &&Instance| is_stranded(&state, it) && !resuming.awaits(&state, it.primary, now);

@@ -46,7 +46,7 @@ impl<'a> Failover<'a> {
         // The due time for which a drill was queued, and when to queue another if that one leaves no result.
         let mut queued = None;
         loop {
-            self.master.sleep(POLL_INTERVAL).await;
+            self.master.next_tick(POLL_INTERVAL).await;
             let (state, now) = (self.master.state(), self.master.uptime());
             if let Some((due, schedule)) = state.drills.due().zip(state.drills.schedule)
                 && due <= self.master.now()

@@ -30,7 +30,7 @@ impl Failover<'_> {
                 let unreachable: BTreeMap<_, _> = missing.into_iter().map(|id| (id, since(id))).collect();
                 *known = Some(unreachable);
             }
-            self.master.sleep(PROBE_INTERVAL).await;
+            self.master.next_tick(PROBE_INTERVAL).await;
         }
     }
 
@@ -66,7 +66,7 @@ impl Failover<'_> {
                     }
                 }
             }
-            let next = self.master.sleep(DECIDE_INTERVAL);
+            let next = self.master.next_tick(DECIDE_INTERVAL);
             tokio::select! {
                 biased;
                 () = self.wait_for_node_to_leave() => {}

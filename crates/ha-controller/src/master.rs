@@ -17,6 +17,11 @@ pub trait Master: jobs::World {
     /// Reports that a [`LeaseExpiry`](crate::LeaseExpiry) will never be committed, so leases may be granted again.
     async fn cancel_expiry(&self, node: NodeId, generation: Generation);
 
+    /// Sleeps until a polling loop's next turn, for at most `interval`.
+    async fn next_tick(&self, interval: Duration) {
+        self.sleep(interval).await;
+    }
+
     /// Returns whether the node's guard is being granted leases.
     fn has_lease(&self, node: NodeId) -> bool;
 

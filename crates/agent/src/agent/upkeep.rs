@@ -32,7 +32,7 @@ async fn cap_logs(member: &Member) {
         let dir = member.config.log_dir.join("instances");
         // It reports its own errors.
         let _ = tokio::task::spawn_blocking(move || hypervisor::cap_logs(&dir)).await;
-        tokio::time::sleep(LOG_CHECK_INTERVAL).await;
+        guard::next_tick(LOG_CHECK_INTERVAL).await;
     }
 }
 

@@ -24,7 +24,7 @@ pub async fn run(member: Arc<Member>) {
     // By SHA-256: when to try again, and the delay that led there.
     let mut retries: BTreeMap<String, (Instant, Duration)> = BTreeMap::new();
     loop {
-        tokio::time::sleep(SYNC_INTERVAL).await;
+        guard::next_tick(SYNC_INTERVAL).await;
         let missing = compare(&worker).await;
         retries.retain(|sha256, _| missing.iter().any(|(_, image)| image.sha256 == *sha256));
         for (name, image) in missing {

@@ -9,7 +9,7 @@ use model::alert::{Channel, TargetId};
 use query::alerts::{Contact, Outage, OutageDetector, Retries, is_leaving_as_planned};
 use rpc::Lane;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 /// Path on the node port. The reply is [`is_master`](crate::is_master).
 pub const IS_MASTER_PATH: &str = "/is-master";
@@ -59,7 +59,7 @@ pub(super) async fn detect(member: &Member, outages: &watch::Sender<Option<Outag
         if let Err(error) = marked {
             tracing::warn!(%error, path = %mark.display(), "cannot record whether this node has a majority");
         }
-        sleep(CHECK_INTERVAL).await;
+        guard::next_tick(CHECK_INTERVAL).await;
     }
 }
 

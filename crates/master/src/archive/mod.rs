@@ -173,7 +173,7 @@ impl MasterTerm {
                     Err(failure) => tracing::info!(failure = failure.text, "jobs were not archived"),
                 }
             }
-            tokio::time::sleep(ARCHIVE_INTERVAL).await;
+            guard::next_tick(ARCHIVE_INTERVAL).await;
         }
     }
 

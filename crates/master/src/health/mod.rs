@@ -132,7 +132,7 @@ async fn track_problems(control: &ControlPlane) {
     let mut views = member.log.watch_configuration();
     let deaths = |state: &State| state.nodes.values().filter(|node| node.dead).count();
     loop {
-        let (next, known) = (Instant::now() + SURVEY_INTERVAL, deaths(&member.state()));
+        let known = deaths(&member.state());
         let master_term = control.master_term.borrow().clone();
         // A follower remembers its leader until there is another one, but only a working master grants leases.
         if master_term.is_none() && (member.agent.guard.holds() || !member.agent.guard.connected()) {
@@ -148,9 +148,10 @@ async fn track_problems(control: &ControlPlane) {
                 tracing::info!(failure = failure.text, "changes of the cluster's health are not recorded yet");
             }
         }
-        let death = tokio::time::timeout_at(next, views.wait_for(|view| deaths(&view.state) > known));
-        if death.await.is_ok() {
-            tokio::time::sleep(TAKEOVER_DELAY).await;
+        let death = async { drop(views.wait_for(|view| deaths(&view.state) > known).await) };
+        tokio::select! {
+            () = guard::next_tick(SURVEY_INTERVAL) => {}
+            () = death => tokio::time::sleep(TAKEOVER_DELAY).await,
         }
     }
 }

@@ -34,7 +34,7 @@ async fn space(member: &Member, facts: &Mutex<StorageFacts>) {
         let fullest = move || dirs.iter().rev().filter_map(|dir| file_system(dir)).max_by_key(FileSystem::used_percent);
         let fullest = tokio::task::spawn_blocking(fullest).await.ok().flatten();
         facts.lock().fullest = fullest;
-        sleep(SHORT_INTERVAL).await;
+        guard::next_tick(SHORT_INTERVAL).await;
     }
 }
 
@@ -93,7 +93,7 @@ async fn fsync(member: &Member, facts: &Mutex<StorageFacts>) {
 async fn replicas(member: &Member, facts: &Mutex<StorageFacts>) {
     let mut due = Instant::now();
     loop {
-        sleep(SHORT_INTERVAL).await;
+        guard::next_tick(SHORT_INTERVAL).await;
         let is_degraded = member.state().instances.values().flat_map(|it| it.mirrors()).any(|mirror| {
             mirror.replica_on(member.id).is_some() && mirror.replicas.values().any(|it| it.member.is_none())
         });

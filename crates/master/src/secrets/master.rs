@@ -175,7 +175,7 @@ impl MasterTerm {
                     }
                 };
             }
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            guard::next_tick(CHECK_INTERVAL).await;
         }
     }
 

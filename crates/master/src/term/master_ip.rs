@@ -31,7 +31,7 @@ impl MasterTerm {
             }
             tokio::select! {
                 _ = views.changed() => {}
-                () = tokio::time::sleep(TICK_INTERVAL) => {}
+                () = guard::next_tick(TICK_INTERVAL) => {}
             }
         }
     }

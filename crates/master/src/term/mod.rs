@@ -345,11 +345,9 @@ impl MasterTerm {
     /// Hands the master role over when writes to the Raft log are slow on this node (L10). A master that is starved of
     /// CPU needs no such help: the others elect a new one before a lease expires.
     async fn hand_over_if_log_is_slow(&self) {
-        let mut ticks = tokio::time::interval(TICK_INTERVAL);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut since = Instant::now();
         loop {
-            ticks.tick().await;
+            guard::next_tick(TICK_INTERVAL).await;
             let took = self.log().write_time();
             // Two nodes with slow disks must not pass the role back and forth: each attempt takes the master IP down.
             if took < SLOW_LOG_THRESHOLD || since.elapsed() < MIN_TERM_DURATION {
@@ -409,7 +407,7 @@ impl MasterTerm {
             tokio::select! {
                 _ = views.changed() => {}
                 _ = statuses.changed() => {}
-                () = tokio::time::sleep(TICK_INTERVAL * 4) => {}
+                () = guard::next_tick(TICK_INTERVAL * 4) => {}
             }
         }
     }

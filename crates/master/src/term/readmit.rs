@@ -21,7 +21,7 @@ pub async fn readmit_members(member: &Arc<Member>) {
         for node in absent(member) {
             invite(member, node).await;
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        guard::next_tick(POLL_INTERVAL).await;
     }
 }
 

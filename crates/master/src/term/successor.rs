@@ -29,7 +29,7 @@ impl MasterTerm {
     /// Hands the master role over whenever this node is in maintenance and its guests are gone.
     pub(super) async fn hand_over_for_maintenance(&self) {
         loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            guard::next_tick(CHECK_INTERVAL).await;
             let (state, own) = (self.member.state(), self.member.id);
             let in_maintenance = |id| state.nodes.get(&id).is_some_and(|node| node.maintenance.is_some());
             if !in_maintenance(own) || is_being_evacuated(&state, own) {

@@ -38,7 +38,7 @@ impl MasterTerm {
         let mut uplinks = Uplinks::default();
         loop {
             // A large cluster has long leases; probe no more often than they are renewed.
-            tokio::time::sleep(PROBE_INTERVAL.max(self.lease_server.times().renew)).await;
+            guard::next_tick(PROBE_INTERVAL.max(self.lease_server.times().renew)).await;
             let probes = self.probe_uplinks().await;
             let state = self.member.state();
             let moves = uplinks.step(boottime(), &probes, &state);

@@ -221,6 +221,10 @@ impl World for MasterTerm {
 
 #[async_trait]
 impl Master for MasterTerm {
+    async fn next_tick(&self, interval: Duration) {
+        guard::next_tick(interval).await;
+    }
+
     async fn ask(&self, node: NodeId, call: Call, within: Duration) -> Result<Reply, jobs::CallError> {
         match self.member.address_of(node) {
             Some(address) => self.member.ask(node, address, self.envelope(call, None), within).await,
