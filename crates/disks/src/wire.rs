@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mirror::manager::NewReplica;
-use model::{Command, DiskId, Incarnation, Instance, InstanceId, NodeId, ReplicaId, RunId, State, Uuid};
+use model::{Command, DiskId, Incarnation, Instance, InstanceId, NodeId, ReplicaId, RunId, SnapshotId, State, Uuid};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -56,6 +56,8 @@ pub(crate) enum Request {
     Follow(Settings),
     /// The rest of the connection is NBD, with this disk as the only export.
     Attach { disk: DiskId, run: RunId },
+    /// Like [`Self::Attach`], for a snapshot of the disk.
+    AttachSnapshot { disk: DiskId, snapshot: SnapshotId },
     /// Answered with a `Result`.
     Call(Call),
 }
@@ -85,6 +87,12 @@ pub(crate) enum Call {
     DiscardDivergedInKernel { disk: DiskId },
     Digests { disk: DiskId, chunk: u64 },
     LastChange { disk: DiskId },
+    Cut { snapshot: SnapshotId, disks: Vec<DiskId>, run: RunId },
+    SnapshotExport { disk: DiskId, snapshot: SnapshotId },
+    SnapshotAllocated { disk: DiskId, snapshot: SnapshotId, offset: u64, len: u64 },
+    SnapshotChanges { disk: DiskId, snapshot: SnapshotId, since: SnapshotId, offset: u64, len: u64 },
+    SnapshotUsage { disk: DiskId },
+    RollbackProgress { disk: DiskId },
     Status,
     Stranded,
 }

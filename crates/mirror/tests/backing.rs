@@ -8,6 +8,7 @@
 
 #[path = "../../nbd/tests/common/mod.rs"]
 mod common;
+mod cuts;
 #[path = "frozen/replica.rs"]
 mod frozen;
 

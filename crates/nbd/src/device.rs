@@ -1,6 +1,7 @@
 //! The block device interface that the exports (NBD, FUSE) are built on.
 
 use std::io;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -77,6 +78,18 @@ pub trait Device: Send + Sync + 'static {
         let _ = offset;
         Ok(vec![Extent { len, hole: false }])
     }
+
+    /// Returns the device's dirty bitmaps, by name. A client keeps those that it has selected.
+    async fn dirty_bitmaps(&self) -> Vec<(String, Arc<dyn DirtyBitmap>)> {
+        Vec::new()
+    }
+}
+
+/// Where a device differs from an earlier state.
+#[async_trait]
+pub trait DirtyBitmap: Send + Sync + 'static {
+    /// Like [`Device::map`] of an overlay on that state: a hole is unchanged. If in doubt, report data.
+    async fn map(&self, offset: u64, len: u64) -> Result<Vec<Extent>, IoRefusal>;
 }
 
 /// An entry in a disk's allocation map.

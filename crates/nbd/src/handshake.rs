@@ -1,6 +1,7 @@
 //! The fixed newstyle handshake, from the greeting to the transmission phase.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BufMut;
@@ -9,11 +10,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, timeout_at};
 
+use super::contexts::{self, Context};
 use super::export::{Admission, Export, ExportTable};
 use super::peer::Peer;
 use super::wire::options::{
-    ALLOCATION, ALLOCATION_ID, ClientOption, INFO_BLOCK_SIZE, INFO_EXPORT, OptionHeader, client_flags, greeting,
-    option_reply, reply,
+    ClientOption, INFO_BLOCK_SIZE, INFO_EXPORT, OptionHeader, client_flags, greeting, option_reply, reply,
 };
 use super::wire::requests::ReplyForm;
 use super::wire::{MAX_PAYLOAD, ProtocolViolation};
@@ -36,8 +37,8 @@ pub(super) enum ConnectionError {
 pub(super) struct Negotiated {
     pub admission: Admission,
     pub form: ReplyForm,
-    /// Whether it negotiated `base:allocation`.
-    pub maps: bool,
+    /// The metadata contexts that it selected.
+    pub maps: Arc<[Context]>,
 }
 
 /// Performs the handshake, which must complete within `timeout`, not counting the wait for admission. Returns `None` if
@@ -65,7 +66,8 @@ pub(super) async fn negotiate(
             Next::Option => {}
             Next::Leave => return Ok(None),
             Next::Transmission(admission) => {
-                let maps = handshake.mapped.as_ref() == Some(&admission.export().name);
+                let maps = handshake.mapped.filter(|(name, _)| *name == admission.export().name);
+                let maps = maps.map(|(_, contexts)| contexts).unwrap_or_default();
                 return Ok(Some(Negotiated { admission, form: handshake.form, maps }));
             }
         }
@@ -84,8 +86,8 @@ struct Handshake<'a> {
     timeout: Duration,
     deadline: Instant,
     form: ReplyForm,
-    /// The export for which the client selected `base:allocation`.
-    mapped: Option<String>,
+    /// The export for which the client selected contexts, and those.
+    mapped: Option<(String, Arc<[Context]>)>,
     no_zeroes: bool,
 }
 
@@ -137,24 +139,25 @@ impl Handshake<'_> {
                 self.form = ReplyForm::Structured;
                 option_reply(&mut out, head.code, reply::ACK, &[]);
             }
-            ClientOption::Contexts { name, allocation, set } => {
+            ClientOption::Contexts { name, allocation, bitmaps, set } => {
                 if set {
                     // The protocol clears the selection even if the option fails.
                     self.mapped = None;
                 }
                 if !self.structured() {
                     option_reply(&mut out, head.code, reply::ERR_INVALID, b"structured replies have to come first");
-                } else if self.find(exports, &name).is_none() {
-                    option_reply(&mut out, head.code, reply::ERR_UNKNOWN, NO_EXPORT);
-                } else {
-                    if allocation {
-                        let context = [&ALLOCATION_ID.to_be_bytes(), ALLOCATION.as_bytes()].concat();
+                } else if let Some(export) = self.find(exports, &name) {
+                    let found = contexts::find(&*export.device, allocation, &bitmaps, set).await;
+                    for (id, (context, _)) in (0_u32..).zip(&found) {
+                        let context = [&(if set { id } else { 0 }).to_be_bytes(), context.as_bytes()].concat();
                         option_reply(&mut out, head.code, reply::META_CONTEXT, &context);
                     }
-                    if set && allocation {
-                        self.mapped = Some(name);
+                    if set {
+                        self.mapped = Some((name, found.into_iter().map(|(_, context)| context).collect()));
                     }
                     option_reply(&mut out, head.code, reply::ACK, &[]);
+                } else {
+                    option_reply(&mut out, head.code, reply::ERR_UNKNOWN, NO_EXPORT);
                 }
             }
             ClientOption::Unknown => option_reply(&mut out, head.code, reply::ERR_UNSUP, &[]),
@@ -165,7 +168,7 @@ impl Handshake<'_> {
     }
 
     /// Finds an export. One that the client may not use appears not to exist.
-    fn find(&self, exports: &ExportTable, name: &str) -> Option<std::sync::Arc<Export>> {
+    fn find(&self, exports: &ExportTable, name: &str) -> Option<Arc<Export>> {
         static LOG: LogThrottle = LogThrottle::new();
         let export = exports.find(name)?;
         if self.peer.may_use(export.options.run) {
@@ -192,7 +195,7 @@ impl Handshake<'_> {
     }
 
     /// Waits for admission to the export, unless the client disconnects first.
-    async fn admit(&mut self, export: std::sync::Arc<Export>) -> Result<Option<Admission>, ConnectionError> {
+    async fn admit(&mut self, export: Arc<Export>) -> Result<Option<Admission>, ConnectionError> {
         let admission = tokio::select! {
             admission = export.admit() => admission,
             () = closed(self.stream) => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),

@@ -1,8 +1,9 @@
 //! An NBD server on a Unix socket, through which QEMU accesses disks.
 //!
 //! A server has several exports, each with its own `Device`. It implements the fixed newstyle handshake, simple and
-//! structured replies, and the `base:allocation` context, but neither TLS nor extended headers. Guests survive its
-//! restart: QEMU, started with `reconnect-delay`, reconnects and repeats its unanswered requests.
+//! structured replies, and the contexts `base:allocation` and `qemu:dirty-bitmap:NAME`, but neither TLS nor extended
+//! headers. Guests survive its restart:
+//! QEMU, started with `reconnect-delay`, reconnects and repeats its unanswered requests.
 //!
 //! Root may list and open all exports. Any other process may open only those of the run whose hypervisor it is.
 //!
@@ -16,6 +17,7 @@
 
 pub mod buffer;
 mod client;
+mod contexts;
 pub mod device;
 mod export;
 #[cfg(test)]

@@ -19,14 +19,15 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::contexts::{Context, block_status};
 use super::export::{Admission, Ending, Export};
 use super::handshake::{ConnectionError, Negotiated};
 use super::wire::requests::{
-    Command, EINVAL, ENOTSUP, MAX_EXTENTS, ReplyForm, Request, device_error, error_message, hole, map, reply_extents,
+    Command, EINVAL, ENOTSUP, MAX_EXTENTS, ReplyForm, Request, device_error, error_message, hole,
 };
 use super::wire::{MAX_PAYLOAD, ProtocolViolation};
 use crate::buffer::{Buffer, is_zero};
-use crate::device::{Extent, IoRefusal};
+use crate::device::IoRefusal;
 
 /// Maximum bytes in flight per client, including replies that it has not read.
 pub(super) const MAX_IN_FLIGHT_BYTES: usize = 2 * MAX_PAYLOAD as usize;
@@ -106,7 +107,7 @@ enum SessionEnd {
 struct Session {
     admission: Arc<Admission>,
     form: ReplyForm,
-    maps: bool,
+    maps: Arc<[Context]>,
     stall_timeout: Duration,
     replies: mpsc::UnboundedSender<Reply>,
     budget: Arc<Semaphore>,
@@ -149,8 +150,9 @@ impl Session {
             }
             Ok(command) => {
                 let (admission, replies, form) = (self.admission.clone(), self.replies.clone(), self.form);
+                let maps = matches!(command, Command::Map { .. }).then(|| self.maps.clone());
                 let answer = async move {
-                    let content = match run(admission.export(), command, request, payload).await {
+                    let content = match run(admission.export(), command, request, payload, maps).await {
                         Ok(Content::Data { offset, data }) if form == ReplyForm::Structured && is_zero(&data) => {
                             Content::Hole { offset, len: request.len }
                         }
@@ -174,14 +176,20 @@ impl Session {
         let command = request.command.ok_or(EINVAL)?;
         request.check(command, device.size(), device.block_size(), export.options.read_only)?;
         match command {
-            Command::Map { .. } if !self.maps => Err(EINVAL),
+            Command::Map { .. } if self.maps.is_empty() => Err(EINVAL),
             Command::WriteZeroes { fast: true, .. } if !device.zeroes_fast() => Err(ENOTSUP),
             _ => Ok(command),
         }
     }
 }
 
-async fn run(export: &Export, command: Command, request: Request, payload: Bytes) -> Result<Content, IoRefusal> {
+async fn run(
+    export: &Export,
+    command: Command,
+    request: Request,
+    payload: Bytes,
+    maps: Option<Arc<[Context]>>,
+) -> Result<Content, IoRefusal> {
     let (device, offset, len) = (&export.device, request.offset, u64::from(request.len));
     match command {
         Command::Read => {
@@ -193,8 +201,8 @@ async fn run(export: &Export, command: Command, request: Request, payload: Bytes
             return Ok(Content::Data { offset, data });
         }
         Command::Map { one } => {
-            let map = device.map(offset, len).await?;
-            return Ok(Content::Map(reply_extents(&map, request.len, if one { 1 } else { MAX_EXTENTS })));
+            let (maps, max_extents) = (maps.unwrap_or_default(), if one { 1 } else { MAX_EXTENTS });
+            return Box::pin(block_status(&**device, &maps, &request, max_extents)).await.map(Content::Map);
         }
         Command::Write { fua } => device.write(offset, payload, fua).await?,
         Command::Flush => device.flush().await?,
@@ -312,7 +320,8 @@ enum Content {
         offset: u64,
         len: u32,
     },
-    Map(Vec<Extent>),
+    /// An encoded reply.
+    Map(Vec<u8>),
     Error(u32, &'static str),
 }
 
@@ -330,7 +339,7 @@ async fn write_replies(
                 Content::Done => form.done(&mut heads, cookie),
                 Content::Error(number, message) => form.error(&mut heads, cookie, *number, message),
                 Content::Hole { offset, len } => hole(&mut heads, cookie, *offset, *len),
-                Content::Map(extents) => map(&mut heads, cookie, extents),
+                Content::Map(reply) => heads.extend_from_slice(reply),
                 Content::Data { offset, data } => {
                     form.data(&mut heads, cookie, *offset, data.len() as u32);
                     payloads.push((heads.len(), data));

@@ -1,10 +1,11 @@
 //! The calls that the daemon makes to the replica manager.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use mirror::manager::{Export, NewReplica, ReplicaStatus, Stranded};
-use model::{DiskId, NodeId, ReplicaId, RunId, Uuid};
+use mirror::manager::{Export, Holders, NewReplica, ReplicaStatus, Stranded};
+use model::{DiskId, NodeId, ReplicaId, RunId, SnapshotId, Uuid};
 
 use super::DiskClient;
 use crate::Result;
@@ -27,8 +28,6 @@ impl DiskClient {
         Has: fn has(disk: DiskId, replica: ReplicaId) -> bool;
         DeviceOf: fn device_of(disk: DiskId, replica: ReplicaId) -> Option<PathBuf>;
         Size: fn size(disk: DiskId) -> u64;
-        Serving: fn serving(disk: DiskId, run: RunId, within: Duration) -> Export;
-        Admits: fn admits(disk: DiskId, run: RunId, within: Duration) -> ();
         Standby: fn standby(disk: DiskId, run: RunId) -> Export;
         KernelDevice: fn kernel_device(disk: DiskId, run: RunId, standby: bool, within: Duration) -> PathBuf;
         Quiesce: fn quiesce(disk: DiskId, migration: Uuid, within: Duration) -> ();
@@ -39,8 +38,28 @@ impl DiskClient {
         DiscardDivergedInKernel: fn discard_diverged_in_kernel(disk: DiskId) -> ();
         Digests: fn digests(disk: DiskId, chunk: u64) -> Vec<String>;
         LastChange: fn last_change(disk: DiskId) -> Option<Duration>;
+        Cut: fn cut(snapshot: SnapshotId, disks: Vec<DiskId>, run: RunId) -> Holders;
+        SnapshotExport: fn snapshot_export(disk: DiskId, snapshot: SnapshotId) -> Export;
+        SnapshotAllocated: fn snapshot_allocated(disk: DiskId, snapshot: SnapshotId, offset: u64, len: u64)
+            -> Vec<(u64, u64)>;
+        SnapshotChanges: fn snapshot_changes(disk: DiskId, snapshot: SnapshotId, since: SnapshotId, offset: u64, len: u64)
+            -> Option<Vec<(u64, u64)>>;
+        SnapshotUsage: fn snapshot_usage(disk: DiskId) -> BTreeMap<SnapshotId, u64>;
+        RollbackProgress: fn rollback_progress(disk: DiskId) -> Option<(u64, u64)>;
         Status: fn status() -> Vec<ReplicaStatus>;
         Stranded: fn stranded() -> Vec<(RunId, Stranded)>;
+    }
+
+    /// See [`mirror::manager::ReplicaManager::serving`].
+    pub async fn serving(&self, disk: DiskId, run: RunId, within: Duration) -> Result<Export> {
+        let export = self.call(Call::Serving { disk, run, within }).await?;
+        self.check_rolled_back(disk).map(|()| export)
+    }
+
+    /// See [`mirror::manager::ReplicaManager::admits`].
+    pub async fn admits(&self, disk: DiskId, run: RunId, within: Duration) -> Result<()> {
+        self.call::<()>(Call::Admits { disk, run, within }).await?;
+        self.check_rolled_back(disk)
     }
 
     /// See [`mirror::manager::ReplicaManager::create`].

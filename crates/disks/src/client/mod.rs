@@ -6,6 +6,7 @@
 
 mod calls;
 mod device;
+mod snapshot;
 mod updates;
 
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mirror::manager::{NewReplica, ReplicaManager, ReplicaManagerError};
-use model::{DiskId, RunId};
+use model::{DiskId, RunId, SnapshotId};
 use nbd::device::Device;
 use serde::Serialize;
 use serde_json::Value;
@@ -69,6 +69,16 @@ impl Server {
                 let (instant, boottime) = self.origin;
                 reply(Ok(manager.last_change(disk).await.map(|changed| boottime + (changed - instant))))
             }
+            Call::Cut { snapshot, disks, run } => reply(manager.cut(snapshot, disks, run).await),
+            Call::SnapshotExport { disk, snapshot } => reply(manager.snapshot_export(disk, snapshot).await),
+            Call::SnapshotAllocated { disk, snapshot, offset, len } => {
+                reply(manager.snapshot_allocated(disk, snapshot, offset, len).await)
+            }
+            Call::SnapshotChanges { disk, snapshot, since, offset, len } => {
+                reply(manager.snapshot_changes(disk, snapshot, since, offset, len).await)
+            }
+            Call::SnapshotUsage { disk } => reply(manager.snapshot_usage(disk).await),
+            Call::RollbackProgress { disk } => reply(Ok(manager.rollback_progress(disk))),
             Call::Status => reply(Ok(manager.status().await)),
             Call::Stranded => reply(Ok(manager.stranded().await)),
         }
@@ -87,8 +97,22 @@ async fn device(manager: &ReplicaManager, disk: DiskId, run: RunId) -> Result<Ar
 
 /// Serves one disk by NBD until the client disconnects.
 pub(super) async fn attach(manager: &ReplicaManager, disk: DiskId, run: RunId, stream: UnixStream) -> Result<()> {
-    let (device, exports) = (device(manager, disk, run).await?, nbd::ExportTable::new());
-    exports.insert(EXPORT, device, nbd::ExportOptions::default()).map_err(Error::of)?;
+    serve(device(manager, disk, run).await?, false, stream).await
+}
+
+/// Like [`attach`], for a snapshot of the disk.
+pub(super) async fn attach_snapshot(
+    manager: &ReplicaManager,
+    disk: DiskId,
+    snapshot: SnapshotId,
+    stream: UnixStream,
+) -> Result<()> {
+    serve(manager.snapshot_device(disk, snapshot).await.map_err(Error::of)?, true, stream).await
+}
+
+async fn serve(device: Arc<dyn Device>, read_only: bool, stream: UnixStream) -> Result<()> {
+    let exports = nbd::ExportTable::new();
+    exports.insert(EXPORT, device, nbd::ExportOptions { read_only, run: None }).map_err(Error::of)?;
     nbd::serve_connection(stream, exports).await;
     Ok(())
 }

@@ -105,6 +105,11 @@ impl Server {
             (Request::Attach { disk, run }, Some((manager, _))) => {
                 calls::attach(manager, disk, run, connection.into_stream()).await.map_err(io::Error::other)
             }
+            (Request::AttachSnapshot { disk, snapshot }, Some((manager, _))) => {
+                calls::attach_snapshot(manager, disk, snapshot, connection.into_stream())
+                    .await
+                    .map_err(io::Error::other)
+            }
             // It was meant for the previous disk process. The daemon repeats it after its first update.
             (_, None) => Ok(()),
         }

@@ -98,6 +98,14 @@ pub enum BackingError {
         #[source]
         source: io::Error,
     },
+    /// A snapshot or a baseline can't be used on this replica.
+    #[error("snapshot {id} can't be used here: {why}")]
+    Cut {
+        /// The cut.
+        id: model::SnapshotId,
+        /// The reason.
+        why: String,
+    },
     /// The process is shutting down.
     #[error("the process is shutting down")]
     ShuttingDown,

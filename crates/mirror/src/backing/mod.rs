@@ -3,6 +3,7 @@
 //! - The *data* file or block device is a plain raw image of the disk, starting at offset 0.
 //! - The *meta* file holds the superblock, the activity log and the bitmaps. `docs/internals/disk-format.md` describes
 //!   its format.
+//! - Each *cut* file holds what a snapshot or a baseline needs: the chunks that have changed since, and their old data.
 //! - The *boot* file, on a tmpfs, holds the state that survives a daemon restart but not a reboot.
 //!
 //! The data and meta files use O_DIRECT, so an error always belongs to the request that reports it, never to an earlier
@@ -14,6 +15,7 @@
 mod activity;
 mod boot;
 mod boot_batch;
+mod cuts;
 mod data;
 mod digest;
 mod error;
@@ -34,6 +36,8 @@ use std::time::Duration;
 pub use boot::{BootFile, BootLocation};
 pub use boot_batch::BootBatch;
 use bytes::Bytes;
+pub(crate) use cuts::NO_SPACE;
+pub use cuts::{CHUNK, ChunkSet, CutState};
 pub use error::{BackingError, Failure};
 use nbd::buffer::{Buffer, is_zero};
 pub use thread::ReplicaThread;
@@ -41,6 +45,7 @@ use tokio::sync::watch;
 
 use crate::engine::{Activity, MarkRecord, Stored, Superblock};
 use crate::wire::{Content, Digest, Range};
+use cuts::Cuts;
 use data::{BackingDevice, Space};
 use meta::Meta;
 use pool::{InFlightGuard, Pool};
@@ -150,6 +155,7 @@ impl Backing {
             };
             let is_file = std::fs::metadata(&paths.data).is_ok_and(|found| found.is_file());
             Meta::remove(&paths.meta)?;
+            Cuts::remove_all(&paths.meta)?;
             if is_file && !keep_data { data::remove(&paths.data) } else { Ok(()) }
         })
         .await
@@ -165,7 +171,8 @@ impl Backing {
             device.check_size(size)?;
             let (boot, record) = BootFile::open(&boot, disk, rid)?;
             stored.boot = record;
-            let pool = Arc::new(Pool::new(device, meta, size, limits));
+            let cuts = Cuts::open(&paths.meta, &stored)?;
+            let pool = Arc::new(Pool::new(device, meta, cuts, size, limits));
             Ok(Opened { backing: Backing { pool, ring: None }, boot, stored })
         })
         .await
@@ -216,6 +223,7 @@ impl Backing {
     /// Writes a range, durably if `fua` is set. Zeroes become a hole unless the space is reserved.
     pub async fn write(&self, range: Range, content: Content, fua: bool) -> Result<(), BackingError> {
         self.pool.check(range)?;
+        let _writing = self.before_write(range).await?;
         match content {
             Content::Data(data) if data.len() as u64 != range.len => return Err(self.pool.wrong_range(range)),
             Content::Data(data) => self.write_data(range, data).await?,
@@ -236,6 +244,7 @@ impl Backing {
     /// not reserved.
     pub async fn write_zeroes(&self, range: Range, may_unmap: bool, fua: bool) -> Result<(), BackingError> {
         self.pool.check(range)?;
+        let _writing = self.before_write(range).await?;
         self.pool.change("write zeroes to", move |pool| pool.device.zero(range, may_unmap)).await?;
         if fua { self.sync().await } else { Ok(()) }
     }
@@ -287,12 +296,14 @@ impl Backing {
 
     /// Stores the superblock durably, overwriting the older slot.
     pub async fn store_superblock(&self, superblock: &Superblock) -> Result<(), BackingError> {
+        self.store_changes(None).await?;
         let superblock = superblock.clone();
         self.pool.change_meta("store the superblock in", move |meta| meta.store_superblock(&superblock)).await
     }
 
     /// Stores the activity log durably, overwriting the older slot.
     pub async fn store_activity(&self, activity: Activity) -> Result<(), BackingError> {
+        self.store_changes(Some(&activity)).await?;
         self.pool.change_meta("store the activity log in", move |meta| meta.store_activity(&activity)).await
     }
 

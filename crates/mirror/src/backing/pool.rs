@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 
 use super::Limits;
+use super::cuts::Cuts;
 use super::data::BackingDevice;
 use super::error::{BackingError, Failure};
 use super::meta::Meta;
@@ -20,6 +21,7 @@ use crate::wire::Range;
 pub(super) struct Pool {
     pub device: BackingDevice,
     pub syncs: Syncs,
+    pub cuts: Cuts,
     meta: Mutex<Meta>,
     meta_path: PathBuf,
     size: AtomicU64,
@@ -79,9 +81,10 @@ enum Part {
 }
 
 impl Pool {
-    pub fn new(device: BackingDevice, meta: Meta, size: u64, limits: Limits) -> Self {
+    pub fn new(device: BackingDevice, meta: Meta, cuts: Cuts, size: u64, limits: Limits) -> Self {
         Self {
             device,
+            cuts,
             meta_path: meta.path.clone(),
             meta: Mutex::new(meta),
             size: AtomicU64::new(size),

@@ -346,6 +346,10 @@ impl Actor {
                     let backing = self.files.backing.clone();
                     self.run_io(async move { Event::IoDone(id, execute(&backing, io).await) });
                 }
+                Effect::Cut(id, snapshot, keeps) => {
+                    let cut = self.files.backing.cut(snapshot, keeps);
+                    self.run_io(async move { Event::IoDone(id, stored(cut).await) });
+                }
                 Effect::Store(id, kind) => {
                     let backing = self.files.backing.clone();
                     match kind {

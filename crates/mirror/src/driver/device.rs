@@ -52,7 +52,7 @@ impl RunDevice {
     }
 
     /// Returns the local backing, if it has all data that the run may read.
-    async fn up_to_date_backing(&self) -> Option<Backing> {
+    pub async fn up_to_date_backing(&self) -> Option<Backing> {
         let (reply, answer) = oneshot::channel();
         self.drivers.borrow().as_ref()?.send(Message::BackingIfUpToDate(self.run, reply));
         answer.await.ok()?
@@ -154,7 +154,7 @@ fn pieces(offset: u64, map: &[Extent]) -> Vec<Range> {
 }
 
 /// Builds the allocation map of `range` from its allocated parts `data`, which must be sorted and inside it.
-fn extents(range: Range, data: &[Range]) -> Vec<Extent> {
+pub(crate) fn extents(range: Range, data: &[Range]) -> Vec<Extent> {
     let mut map = Vec::new();
     let mut at = range.offset;
     let mut add = |end: u64, hole: bool| {

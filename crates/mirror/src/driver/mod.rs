@@ -8,6 +8,7 @@ mod actor;
 mod authority;
 mod chain;
 mod device;
+mod exchange;
 mod lease;
 mod link;
 mod network;
@@ -24,7 +25,8 @@ use tokio::task::JoinSet;
 
 pub use authority::{Authority, outcome_of};
 pub(crate) use chain::Chain;
-pub(crate) use device::RunDevice;
+pub(crate) use device::{RunDevice, extents};
+pub(crate) use exchange::{Exchange, FetchRequest};
 pub use lease::Lease;
 pub(crate) use network::{Connector, Incoming, accept};
 pub use progress::Progress;

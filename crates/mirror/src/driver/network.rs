@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
 use super::chain::Chain;
+use super::exchange::{Exchange, FetchRequest};
 use super::link::{LinkError, read_frame};
 use crate::wire::{self, Frame, Hello};
 
@@ -83,14 +84,21 @@ impl Incoming {
     }
 }
 
-/// Accepts connections forever and passes each to `route` once its Hello has arrived. Unwanted connections are dropped;
-/// the primary retries.
-pub(crate) async fn accept<R>(
+/// What the first frame of an incoming connection asks for.
+enum Accepted {
+    Link(Incoming),
+    Fetch(FetchRequest),
+}
+
+/// Accepts connections forever and passes each to `route` once its Hello has arrived, or to `serve` if it fetches a cut.
+/// Unwanted connections are dropped; the primary retries.
+pub(crate) async fn accept<R, F: Future<Output = ()> + Send>(
     listener: TcpListener,
     identity: Arc<Identity>,
     tls: Arc<ServerConfig>,
     states: watch::Receiver<Arc<State>>,
     route: R,
+    serve: impl Fn(NodeId, FetchRequest) -> F + Clone + Send + Sync + 'static,
 ) where
     R: Fn(NodeId, Incoming) + Clone + Send + Sync + 'static,
 {
@@ -116,18 +124,19 @@ pub(crate) async fn accept<R>(
         let has_address = |node: &Node| node.secondary_ip == from.ip() || node.primary_ip == from.ip();
         let quota = if states.borrow().nodes.values().any(has_address) { &node_quota } else { &other_quota };
         let Some(permit) = quota.admit(from.ip()) else { continue };
-        let (acceptor, identity, route) = (acceptor.clone(), identity.clone(), route.clone());
+        let (acceptor, identity, route, serve) = (acceptor.clone(), identity.clone(), route.clone(), serve.clone());
         handshakes.spawn(async move {
             let result = tokio::time::timeout(HELLO_TIMEOUT, handshake(acceptor, &identity, stream)).await;
+            drop(permit);
             match result {
-                Ok(Ok((node, incoming))) => route(node, incoming),
+                Ok(Ok((node, Accepted::Link(incoming)))) => route(node, incoming),
+                Ok(Ok((node, Accepted::Fetch(request)))) => serve(node, request).await,
                 Ok(Err(LinkError::Decode(error @ wire::DecodeError::Version(_)))) => {
                     tracing::warn!(%from, %error, "replication connection refused: the nodes run different versions");
                 }
                 Ok(Err(error)) => tracing::debug!(%from, error = %Chain(&error), "replication connection dropped"),
                 Err(_) => tracing::debug!(%from, "replication connection dropped: timed out waiting for its Hello"),
             }
-            drop(permit);
         });
     }
 }
@@ -137,7 +146,7 @@ async fn handshake(
     acceptor: TlsAcceptor,
     identity: &Identity,
     stream: TcpStream,
-) -> Result<(NodeId, Incoming), LinkError> {
+) -> Result<(NodeId, Accepted), LinkError> {
     stream.set_nodelay(true)?;
     let mut stream = acceptor.accept(rpc::tls::socket(stream)).await?;
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
@@ -146,7 +155,10 @@ async fn handshake(
         return Err(io::Error::other("its certificate does not belong to a node of this cluster").into());
     };
     match read_frame(&mut stream).await? {
-        (Frame::Hello(hello), _) => Ok((NodeId(peer.node), Incoming { stream, hello })),
+        (Frame::Hello(hello), _) => Ok((NodeId(peer.node), Accepted::Link(Incoming { stream, hello }))),
+        (Frame::Fetch { disk, id, keeps }, _) => {
+            Ok((NodeId(peer.node), Accepted::Fetch(FetchRequest { exchange: Exchange(stream), disk, id, keeps })))
+        }
         _ => Err(io::Error::other("its first frame is not a Hello").into()),
     }
 }

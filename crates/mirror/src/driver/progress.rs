@@ -1,6 +1,6 @@
 //! A replica's notices, accumulated into a state that other tasks can wait on.
 
-use model::{Epoch, RunId, Uuid};
+use model::{Epoch, ReplicaId, RunId, SnapshotId, Uuid};
 
 use crate::engine::Notice;
 
@@ -13,6 +13,10 @@ pub struct Progress {
     pub deposed: Option<Epoch>,
     /// The migration for which it is quiesced, with the epoch and the last write's sequence number.
     pub quiesced: Option<(Uuid, Epoch, u64)>,
+    /// The last cut that has ended, and its holders.
+    pub cut: Option<(SnapshotId, Vec<ReplicaId>)>,
+    /// The bytes that a rollback has restored, and their total.
+    pub rollback: Option<(u64, u64)>,
     /// The requested release has completed.
     pub released: bool,
     /// The replica has shut down cleanly and may be closed.
@@ -32,8 +36,9 @@ pub struct Progress {
 impl Progress {
     /// Applies a notice.
     pub fn apply_notice(&mut self, notice: &Notice) {
-        // A change of role clears everything but the state of the backing device.
-        let cleared = Self { backing_failed: self.backing_failed, recovered: self.recovered, ..Self::default() };
+        // A change of role clears everything but the state of the backing device, and the last cut.
+        let cut = self.cut.clone();
+        let cleared = Self { backing_failed: self.backing_failed, recovered: self.recovered, cut, ..Self::default() };
         match notice {
             Notice::Serving { epoch, run } => *self = Self { serving: Some((*epoch, *run)), ..cleared },
             Notice::Deposed { epoch } => *self = Self { deposed: Some(*epoch), ..cleared },
@@ -41,6 +46,7 @@ impl Progress {
                 self.serving = None;
                 self.quiesced = Some((*migration, *epoch, *seq));
             }
+            Notice::Cut { id, holders } => self.cut = Some((*id, holders.clone())),
             Notice::Released => {
                 self.serving = None;
                 self.released = true;

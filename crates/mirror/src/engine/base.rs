@@ -1,6 +1,7 @@
 //! State shared by both roles: local I/O, stored records, the view of the replicated state, and pending effects.
 
 mod boot_record;
+mod cut;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -55,6 +56,8 @@ pub(super) enum IoPurpose {
     ServeDigest(u64),
     /// Secondary: the sync at the end of a resync.
     ApplyFinish(Version, model::MirrorMode),
+    /// A cut, by its number. Its failure does not fail the replica.
+    Cut(u64),
     /// A read through a standby export.
     Standby(RequestId),
 }

@@ -1,6 +1,7 @@
 //! Effects: the actions that a replica asks its driver to execute.
 
-use model::{Epoch, Generation, NodeId, ReplicaId, RunId, Uuid, Version};
+use model::snapshot::Keeps;
+use model::{Epoch, Generation, NodeId, ReplicaId, RunId, SnapshotId, Uuid, Version};
 
 use super::event::{Conn, IoId, ProposalId, RequestId};
 use super::stored::{Activity, Session, Superblock, WindowEntry};
@@ -110,6 +111,13 @@ pub enum Notice {
         /// Sequence number of the last write.
         seq: u64,
     },
+    /// A cut has ended.
+    Cut {
+        /// The snapshot.
+        id: SnapshotId,
+        /// The replicas that hold it durably; none if it failed.
+        holders: Vec<ReplicaId>,
+    },
     /// The disk has been released cleanly.
     Released,
     /// The replica has shut down cleanly and can be closed.
@@ -135,6 +143,8 @@ pub enum Notice {
 pub enum Effect {
     /// An I/O on the backing device.
     Io(IoId, Io),
+    /// Cuts the data before the next effect starts; no write is in flight. Completes like an I/O once the cut is durable.
+    Cut(IoId, SnapshotId, Keeps),
     /// A durable store.
     Store(IoId, StoreKind),
     /// A change to the boot-scoped record, completed before the next effect.

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use model::{DiskRejection, Generation, Incarnation, Mirror, NodeId, ReplicaId, RunId, Uuid};
+use model::snapshot::Keeps;
+use model::{DiskRejection, Generation, Incarnation, Mirror, NodeId, ReplicaId, RunId, SnapshotId, Uuid};
 
 use super::DiskCommand;
 use crate::wire::{Content, Frame, Hello, Range};
@@ -119,6 +120,10 @@ pub enum Event {
     Quiesce(Uuid),
     /// This migration's cancellation was committed: admit the run again.
     Resume(Uuid),
+    /// Hold the new writes of this run for a cut (C1), until [`Event::Cut`] or for at most a second.
+    Hold(SnapshotId, RunId),
+    /// Cut the disk on all members and admit writes again; answered by [`Notice::Cut`](super::Notice::Cut).
+    Cut(SnapshotId, Keeps),
     /// The run has ended and the disk will be disowned: release it cleanly (5.7). Answered by
     /// [`Notice::Released`](super::Notice::Released).
     Release,

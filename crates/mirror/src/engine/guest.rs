@@ -22,6 +22,9 @@ pub(super) struct Guest {
 impl Guest {
     /// Whether a run has ended. Run IDs increase, so a run has also ended if the disk serves a later one.
     pub fn has_ended(&self, base: &Base, run: RunId) -> bool {
+        if let Some(guest) = super::cut::run_after_rollback(run) {
+            return !base.is_rolling_back() || self.has_ended(base, guest);
+        }
         let later = base.view.as_ref().and_then(|view| view.mirror.run).is_some_and(|now| run < now);
         self.ended.contains(&run) || later
     }

@@ -18,7 +18,7 @@
 //! # What the driver guarantees
 //! - The effects of one step start in order. A change to the *boot-scoped* record ([`Effect::Boot`]) completes before
 //!   the next effect starts: it is a plain write to a file on a tmpfs.
-//! - Every [`Effect::Io`], [`Effect::Store`] and [`Effect::Propose`] completes exactly once, in any order. An I/O is
+//! - Every [`Effect::Io`], [`Effect::Cut`], [`Effect::Store`] and [`Effect::Propose`] completes exactly once, in any order. An I/O is
 //!   never reported as complete while it is still running.
 //! - The frames of one connection are delivered in order, or the connection ends. Nothing is delivered after
 //!   [`Event::Disconnected`] or [`Effect::Close`], and frames sent on a closed connection are dropped.
@@ -31,6 +31,7 @@ mod activity;
 mod base;
 mod bitmap;
 mod config;
+mod cut;
 mod effect;
 mod event;
 mod flush;
@@ -56,6 +57,7 @@ mod write;
 
 pub use bitmap::{BLOCK, Bitmap};
 pub use config::Config;
+pub use cut::rollback_run;
 pub use effect::{BootChange, DiskCommand, Effect, GuestError, GuestReply, Io, Notice, StoreKind};
 pub use event::{Conn, Event, GuestOp, GuestRequest, IoFailed, IoId, IoResult, Outcome, ProposalId, RequestId, View};
 #[cfg(feature = "mutants")]

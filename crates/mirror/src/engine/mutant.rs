@@ -67,4 +67,12 @@ pub enum Mutant {
     MergeForgetsHalf,
     /// S3: when an extent is split, its second half leaves the activity log.
     SplitForgetsHalf,
+    /// C1: new writes are not held for a cut.
+    CutHoldsNothing,
+    /// C1: a cut does not wait for the writes in flight.
+    CutWithoutDrain,
+    /// C1: a replica that is being resynced takes part in a cut.
+    CutOnJoiningReplica,
+    /// C8: the guest is admitted before the rollback has finished.
+    ServesDuringRollback,
 }

@@ -6,6 +6,7 @@ use model::{MirrorMode, ReplicaId, RunId, Uuid, Version};
 
 use super::Micros;
 use super::base::{Base, IoPurpose};
+use super::cut::Cutting;
 use super::effect::{DiskCommand, Effect, Notice};
 use super::event::{IoResult, ProposalId, View};
 use super::flush::FlushOp;
@@ -113,6 +114,7 @@ pub(super) struct Primary {
     /// The internal flush that will make activity log extents evictable.
     pub eviction_flush: Option<u64>,
     pub verify: Option<Verify>,
+    pub cutting: Option<Cutting>,
     pub rate_limiter: RateLimiter,
     /// When the last guest request was admitted.
     pub last_guest: Micros,
@@ -272,6 +274,7 @@ impl Primary {
         self.start_copies(base);
         self.advance_verify(base);
         self.advance_close(base);
+        self.advance_cut(base);
         self.admit(base, guest);
         self.propose(base);
     }
@@ -338,6 +341,7 @@ impl Primary {
             (IoPurpose::CopyRead(id), result) => self.on_copy_read(base, id, result.ok().flatten()),
             (IoPurpose::CopyDigest(id), result) => self.on_copy_digest(base, id, false, digest_in(result)),
             (IoPurpose::CheckDigest(id), result) => self.on_check_digest(base, id, None, digest_in(result)),
+            (IoPurpose::Cut(number), result) => self.on_cut_done(own, number, result.is_ok()),
             (_, Err(_)) => base.fail(),
             (IoPurpose::OwnWrite(seq), Ok(_)) => self.on_write_ack(base, own, seq),
             (IoPurpose::OwnSync(upto), Ok(_)) => self.flushed(base, own, upto),

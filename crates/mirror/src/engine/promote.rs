@@ -80,6 +80,7 @@ impl Primary {
             flushed: 0,
             eviction_flush: None,
             verify: None,
+            cutting: None,
             rate_limiter: RateLimiter::default(),
             last_guest: Micros(0),
             reads: BTreeMap::new(),

@@ -97,6 +97,12 @@ impl Replica {
                     primary.resume(base, migration);
                 }
             }
+            Event::Hold(id, run) => self.primary.iter_mut().for_each(|primary| primary.hold(base, id, run)),
+            Event::Cut(id, keeps) => {
+                if !self.primary.as_mut().is_some_and(|primary| primary.cut(id, keeps)) {
+                    base.notify(Notice::Cut { id, holders: Vec::new() });
+                }
+            }
             Event::Release => match &mut self.primary {
                 Some(primary) => primary.release_disk(),
                 // Solo writes must first be recorded by a promotion. The caller repeats the request.

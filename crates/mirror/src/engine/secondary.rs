@@ -286,6 +286,7 @@ impl Secondary {
                 base.shrink_activity_log();
                 self.send(base, Frame::Pong);
             }
+            Frame::Cut { number, id, keeps } => base.cut(number, id, keeps),
             Frame::Bye => self.bye = true,
             _ => self.refuse_link(base, RefuseReason::Protocol),
         }
@@ -357,6 +358,7 @@ impl Secondary {
         match (job, result) {
             (IoPurpose::Serve(id), result) => self.send(base, Frame::Data { id, content: result.ok().flatten() }),
             (IoPurpose::ServeDigest(id), result) => self.send(base, Frame::Digested { id, digest: digest_in(result) }),
+            (IoPurpose::Cut(number), result) => self.send(base, Frame::CutDone { number, held: result.is_ok() }),
             (_, Err(_)) => base.fail(),
             (IoPurpose::Apply(seq, _), Ok(_)) => {
                 if let Some(session) = self.session() {

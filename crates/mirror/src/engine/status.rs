@@ -154,7 +154,7 @@ impl Replica {
     pub fn is_up_to_date_for(&self, run: RunId) -> bool {
         let served = |primary: &&Primary| {
             let own = primary.peers.get(&primary.own).is_some_and(|own| own.stage == Stage::Member);
-            primary.step == Step::Serve && !primary.deposed && primary.run == Some(run) && own
+            primary.step == Step::Serve && !primary.deposed && primary.admitted_run(&self.base) == Some(run) && own
         };
         self.primary.as_ref().filter(served).is_some_and(|primary| primary.has_lease(&self.base))
     }

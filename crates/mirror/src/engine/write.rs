@@ -40,7 +40,7 @@ impl Primary {
         self.step == Step::Serve
             && self.admission == Admission::Open
             && !self.deposed
-            && (self.run == Some(request.run) || base.is_mutant(Mutant::AnyRun))
+            && (self.admitted_run(base) == Some(request.run) || base.is_mutant(Mutant::AnyRun))
     }
 
     /// Starts the held requests that can be admitted.
@@ -70,11 +70,12 @@ impl Primary {
         }
     }
 
-    /// Whether a limit on writes in flight is reached.
+    /// Whether a limit on writes in flight is reached, or a cut holds them.
     fn is_full(&self, base: &Base) -> bool {
         self.writes.len() + self.waiting_writes.len() >= base.cfg.max_writes
             || self.next_seq - self.stable() > base.cfg.max_span
             || self.write_bytes >= base.cfg.max_write_bytes
+            || self.holds_writes(base)
     }
 
     fn wait_for_range(&mut self, base: &mut Base, request: RequestId, range: Range, content: Content, fua: bool) {

@@ -112,6 +112,16 @@ pub enum ReplicaManagerError {
         /// The reason.
         why: String,
     },
+    /// A snapshot can't be taken or read.
+    #[error("snapshot {snapshot} of disk {disk} is not available: {why}")]
+    Snapshot {
+        /// The disk.
+        disk: DiskId,
+        /// The snapshot.
+        snapshot: model::SnapshotId,
+        /// The reason.
+        why: String,
+    },
     /// There is no quorum, so the outcome of the migration is unknown.
     #[error("the cluster's quorum is unreachable, so the outcome of migration {migration} is unknown")]
     NoQuorum {

@@ -13,6 +13,7 @@
 //! - A removed replica is not reopened, even if a stale state still lists it.
 //! - A connection reaches a replica only if it comes from the node that has the replica named in its Hello.
 
+mod cuts;
 mod error;
 mod exports;
 mod files;
@@ -35,9 +36,10 @@ use model::{DiskId, NodeId, ReplicaId, RunId, State};
 use parking_lot::Mutex;
 use rpc::Identity;
 use tokio::net::TcpListener;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
 
+pub use cuts::{Holders, snapshot_export_name};
 pub use error::ReplicaManagerError;
 pub use exports::Export;
 pub use files::{NewReplica, has_replica};
@@ -110,6 +112,8 @@ struct Shared {
     removed: Mutex<BTreeSet<ReplicaId>>,
     /// Signals that the set of wanted replicas may have changed.
     changed: Notify,
+    /// Limits the cuts that are fetched at a time.
+    fetches: Semaphore,
 }
 
 /// The replicas of the node.
@@ -173,14 +177,15 @@ impl ReplicaManager {
             slots: watch::Sender::new(Slots { by_disk: BTreeMap::new(), closed: false }),
             removed: Mutex::default(),
             changed: Notify::new(),
+            fetches: Semaphore::new(cuts::MAX_FETCHES),
             config,
         });
         let drbd = start_kernel_driver(&shared.config, shared.authority.clone())?;
         let mut tasks = JoinSet::new();
-        let router = shared.clone();
-        tasks.spawn(accept(listener, identity, tls, shared.authority.watch(), move |node, incoming| {
-            router.route(node, incoming)
-        }));
+        let (router, holder) = (shared.clone(), shared.clone());
+        let route = move |node, incoming| router.route(node, incoming);
+        let serve = move |node, request| cuts::serve(holder.clone(), node, request);
+        tasks.spawn(accept(listener, identity, tls, shared.authority.watch(), route, serve));
         tasks.spawn(begin(reconcile_replicas(shared.clone())));
         Ok(Arc::new(Self { shared, drbd, server: Mutex::new(Some(server)), tasks: tasks.into() }))
     }

@@ -17,7 +17,9 @@ impl ReplicaManager {
     /// run to this node. After a timeout the run may still be admitted.
     pub async fn serving(&self, disk: DiskId, run: RunId, within: Duration) -> Result<Export, ReplicaManagerError> {
         let admitted = |progress: &Progress| progress.serving.is_some_and(|(_, served)| served == Some(run));
+        let start = tokio::time::Instant::now();
         self.wait(disk, "served", within, |_, _| {}, admitted).await?;
+        self.rolled_back(disk, within.saturating_sub(start.elapsed())).await?;
         self.shared.exports.offer(disk, run, self.device(disk, run)?)?;
         Ok(self.shared.exports.export(disk, run))
     }

@@ -9,7 +9,7 @@ use model::{DiskId, Epoch, Generation, NodeGeneration, ReplicaId, RunId, State};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
-use super::{Shared, views};
+use super::{Holders, Shared, cuts, views};
 use crate::backing::ReplicaThread;
 use crate::driver::{Chain, Driver, DriverContext, DriverTask, Progress};
 use crate::engine::{Event, View};
@@ -34,6 +34,8 @@ pub(super) struct Slot {
     pub progress: watch::Sender<Progress>,
     /// Signals that the replica's files may exist now.
     pub files: Arc<Notify>,
+    /// The last cut that began with this disk. Locked during a cut.
+    pub last_cut: tokio::sync::Mutex<Option<(model::SnapshotId, Holders)>>,
     stop: watch::Sender<bool>,
     task: tokio::sync::Mutex<JoinSet<()>>,
 }
@@ -49,7 +51,7 @@ impl Slot {
         let replica_task = ReplicaTask { shared, disk, replica, driver, progress, files: files.clone(), stop: stopped };
         let mut task = JoinSet::new();
         task.spawn(replica_task.run());
-        Self { replica, driver: drivers, progress: seen, files, stop, task: task.into() }
+        Self { replica, driver: drivers, progress: seen, files, last_cut: Default::default(), stop, task: task.into() }
     }
 
     /// Returns the replica's driver, if it is open.
@@ -103,6 +105,7 @@ impl ReplicaTask {
                 why = running.wait() => Some(why.unwrap_or_else(|| "it was closed".to_owned())),
                 () = self.recovered(&mut slow) => None,
                 never = self.follow_state(&driver, generation, states) => match never {},
+                never = cuts::keep(&self.shared, self.disk, self.replica, self.driver.subscribe(), &self.progress) => match never {},
             };
             self.driver.send_replace(None);
             // When only a slow device is reopened, the hypervisor stays connected and its requests are repeated.

@@ -1,7 +1,8 @@
 //! Encoding and decoding of frame bodies.
 
 use bytes::Bytes;
-use model::{DiskId, Epoch, Generation, Incarnation, MirrorMode, ReplicaId, Uuid, Version};
+use model::snapshot::Keeps;
+use model::{DiskId, Epoch, Generation, Incarnation, MirrorMode, ReplicaId, SnapshotId, Uuid, Version};
 
 use super::{
     Channel, Content, Frame, Hello, HighWater, Link, MAX_DATA, MAX_RANGES, Mark, Range, RefuseReason, ReplicaState,
@@ -41,6 +42,11 @@ pub(super) fn body_of(frame: &Frame) -> (u8, Vec<u8>, Bytes) {
         Frame::Bye => Writer::new(22),
         Frame::Digest { id, range } => Writer::new(23).u64(*id).range(*range),
         Frame::Digested { id, digest } => Writer::new(24).u64(*id).option(*digest, |out, digest| out.bytes(&digest)),
+        Frame::Cut { number, id, keeps } => Writer::new(25).u64(*number).uuid(id.0).keeps(*keeps),
+        Frame::CutDone { number, held } => Writer::new(26).u64(*number).bool(*held),
+        Frame::Fetch { disk, id, keeps } => Writer::new(27).uuid(disk.0).uuid(id.0).keeps(*keeps),
+        Frame::Changes { range } => Writer::new(28).range(*range),
+        Frame::Changed { ranges } => Writer::new(29).ranges(ranges),
     };
     (kind, body, data)
 }
@@ -90,6 +96,14 @@ impl Writer {
         self.u8(match mode {
             MirrorMode::Strict => 0,
             MirrorMode::Manual => 1,
+        })
+    }
+
+    fn keeps(self, keeps: Keeps) -> Self {
+        self.u8(match keeps {
+            Keeps::Data => 0,
+            Keeps::TemporaryData => 1,
+            Keeps::Changes => 2,
         })
     }
 
@@ -197,6 +211,11 @@ impl<'a> Reader<'a> {
                 (range.len <= MAX_DATA as u64).then_some(Frame::Digest { id, range })?
             }
             24 => Frame::Digested { id: self.u64()?, digest: self.option(Self::take)? },
+            25 => Frame::Cut { number: self.u64()?, id: SnapshotId(self.uuid()?), keeps: self.keeps()? },
+            26 => Frame::CutDone { number: self.u64()?, held: self.bool()? },
+            27 => Frame::Fetch { disk: DiskId(self.uuid()?), id: SnapshotId(self.uuid()?), keeps: self.keeps()? },
+            28 => Frame::Changes { range: self.range()? },
+            29 => Frame::Changed { ranges: self.ranges()? },
             _ => return None,
         };
         (self.body.is_empty() && self.data.is_empty()).then_some(frame)
@@ -242,6 +261,10 @@ impl<'a> Reader<'a> {
             1 => Some(MirrorMode::Manual),
             _ => None,
         }
+    }
+
+    fn keeps(&mut self) -> Option<Keeps> {
+        [Keeps::Data, Keeps::TemporaryData, Keeps::Changes].get(usize::from(self.u8()?)).copied()
     }
 
     fn reason(&mut self) -> Option<RefuseReason> {

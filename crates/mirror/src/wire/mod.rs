@@ -9,7 +9,8 @@ mod fields;
 mod fuzz;
 
 use bytes::Bytes;
-use model::{DiskId, Epoch, Generation, Incarnation, MirrorMode, ReplicaId, Version};
+use model::snapshot::Keeps;
+use model::{DiskId, Epoch, Generation, Incarnation, MirrorMode, ReplicaId, SnapshotId, Version};
 
 pub use codec::{
     DecodeError, Encoded, HEADER_LEN, Header, MAX_BODY, MAX_DATA, MAX_RANGES, PROTOCOL_VERSION, decode, encode,
@@ -33,6 +34,11 @@ impl Range {
     /// Returns the offset just past the range.
     pub fn end(self) -> u64 {
         self.offset.saturating_add(self.len)
+    }
+
+    /// Splits the range into consecutive ones of at most `max_len` bytes.
+    pub fn pieces(self, max_len: u64) -> impl Iterator<Item = Range> {
+        (self.offset..self.end()).step_by(max_len as usize).map(move |at| Range::new(at, max_len.min(self.end() - at)))
     }
 
     /// Whether the ranges share a byte.
@@ -290,4 +296,39 @@ pub enum Frame {
     /// P→X: the disk is being released, and all members are equal and flushed. X→P: the clean shutdown is complete,
     /// whether requested or X's own.
     Bye,
+    /// P→X: cut the data between the writes before and after this frame (protocol, C1). Needs feature level 7.
+    Cut {
+        /// Matches the reply to the request.
+        number: u64,
+        /// The snapshot.
+        id: SnapshotId,
+        /// What to keep.
+        keeps: Keeps,
+    },
+    /// X→P: the outcome of a cut.
+    CutDone {
+        /// The number of the request.
+        number: u64,
+        /// Whether X holds the cut durably.
+        held: bool,
+    },
+    /// Begins a connection of no link, on which a replica fetches a cut (C6) with `Digest`, `Read` and `Changes`.
+    Fetch {
+        /// The disk.
+        disk: DiskId,
+        /// The cut.
+        id: SnapshotId,
+        /// Digests are those of the cut if it is to keep data, and otherwise those of the current data.
+        keeps: Keeps,
+    },
+    /// Asks which parts of a range have changed since the cut that is being fetched.
+    Changes {
+        /// The range.
+        range: Range,
+    },
+    /// The reply to `Changes`.
+    Changed {
+        /// At most [`MAX_RANGES`].
+        ranges: Vec<Range>,
+    },
 }

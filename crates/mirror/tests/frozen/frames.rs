@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use bytes::{Bytes, BytesMut};
 use mirror::wire::{Channel, Content, Frame, Hello, HighWater, Link, Mark, Range, RefuseReason, ReplicaState, decode};
-use model::{DiskId, Epoch, Generation, Incarnation, MirrorMode, ReplicaId, Uuid, Version};
+use model::snapshot::Keeps;
+use model::{DiskId, Epoch, Generation, Incarnation, MirrorMode, ReplicaId, SnapshotId, Uuid, Version};
 
 use crate::bytes_of;
 
@@ -89,18 +90,31 @@ fn frames() -> Vec<(&'static str, Frame)> {
     ]
 }
 
+/// Returns the frames that level 7 added.
+fn snapshot_frames() -> Vec<(&'static str, Frame)> {
+    let (disk, id, range) = (DiskId(Uuid::from_u128(33)), SnapshotId(Uuid::from_u128(34)), Range::new(35 << 20, 36));
+    vec![
+        ("cut", Frame::Cut { number: 37, id, keeps: Keeps::Data }),
+        ("cut-temporary", Frame::Cut { number: 37, id, keeps: Keeps::TemporaryData }),
+        ("cut-done", Frame::CutDone { number: 38, held: true }),
+        ("fetch", Frame::Fetch { disk, id, keeps: Keeps::Changes }),
+        ("changes", Frame::Changes { range }),
+        ("changed", Frame::Changed { ranges: vec![range, Range::new(39 << 30, 40 << 10)] }),
+    ]
+}
+
 fn samples() -> Vec<(String, Vec<u8>)> {
     if let Some(path) = frozen::to_freeze(FRAMES) {
         let line = |(name, frame): (&str, Frame)| format!("{name} {}\n", frozen::hex(&bytes_of(&frame)));
-        frozen::write(&path, frames().into_iter().map(line).collect::<String>());
+        frozen::write(&path, snapshot_frames().into_iter().map(line).collect::<String>());
     }
     let sample = |line: &str| line.split_once(' ').map(|(name, hex)| (name.to_owned(), frozen::unhex(hex))).unwrap();
-    frozen::text(&frozen::path(1, FRAMES)).lines().map(sample).collect()
+    frozen::paths(FRAMES).iter().map(|path| frozen::text(path)).collect::<String>().lines().map(sample).collect()
 }
 
 #[test]
 fn frames_are_read_and_written_as_they_were_and_there_are_no_others() {
-    let (samples, frames) = (samples(), frames());
+    let (samples, frames) = (samples(), [frames(), snapshot_frames()].concat());
     assert_eq!(samples.len(), frames.len());
     for ((name, bytes), (_, frame)) in samples.iter().zip(frames) {
         assert_eq!(bytes_of(&frame), bytes, "{name}");

@@ -117,3 +117,39 @@ async fn a_replica_is_written_as_it_was() {
         assert_eq!(extents(&path), frozen::text(&frozen::path(1, name)), "{name}");
     }
 }
+
+#[tokio::test]
+async fn the_file_of_a_cut_is_written_and_read_as_it_was() {
+    use mirror::backing::CHUNK;
+    use model::snapshot::Keeps;
+
+    use crate::cuts::{ID, at_cut, changes, path};
+
+    let ranges = [Range::new(CHUNK, 64), Range::new(100 * MIB, 64)];
+    for (name, keeps) in [("mirror/cut.extents", Keeps::Data), ("mirror/baseline.extents", Keeps::Changes)] {
+        let lab = Lab::created(SIZE).await;
+        let backing = lab.open().await.unwrap().backing;
+        let fill = async |byte| {
+            for range in ranges {
+                backing.write(range, mirror::wire::Content::Data(vec![byte; 64].into()), false).await.unwrap();
+            }
+        };
+        fill(1).await;
+        backing.cut(ID, keeps).await.unwrap();
+        fill(2).await;
+        backing.store_superblock(&new_superblock(SIZE)).await.unwrap();
+        if let Some(new) = frozen::to_freeze(name) {
+            frozen::write(&new, extents(&path(&lab)));
+        }
+        let sample = frozen::text(&frozen::path(7, name));
+        assert_eq!(extents(&path(&lab)), sample, "{name}");
+
+        let lab = Lab::created(SIZE).await;
+        restore(&sample, &path(&lab));
+        let backing = lab.open().await.unwrap().backing;
+        assert_eq!(changes(&backing), ranges.map(|range| Range::new(range.offset, CHUNK)));
+        for range in ranges.into_iter().filter(|_| keeps == Keeps::Data) {
+            assert_eq!(at_cut(&backing, range).await, [1; 64]);
+        }
+    }
+}

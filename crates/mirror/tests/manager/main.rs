@@ -15,6 +15,7 @@ mod lab;
 mod migration;
 mod provisioning;
 mod seccomp;
+mod snapshots;
 mod threads;
 mod unknown_hosts;
 

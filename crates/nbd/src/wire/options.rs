@@ -32,10 +32,10 @@ pub mod reply {
 pub const INFO_EXPORT: u16 = 0;
 pub const INFO_BLOCK_SIZE: u16 = 3;
 
-/// The only supported metadata context: which parts of a disk are allocated.
+/// The metadata context that says which parts of a disk are allocated.
 pub const ALLOCATION: &str = "base:allocation";
-/// The ID of [`ALLOCATION`] in replies to `BLOCK_STATUS`.
-pub const ALLOCATION_ID: u32 = 0;
+/// The prefix of the contexts that say which parts have changed.
+pub const DIRTY_BITMAP: &str = "qemu:dirty-bitmap:";
 
 /// Properties of an export.
 pub mod transmission_flag {
@@ -110,6 +110,8 @@ pub enum ClientOption {
         name: String,
         /// Whether the queries match [`ALLOCATION`].
         allocation: bool,
+        /// The queries that may match a [`DIRTY_BITMAP`].
+        bitmaps: Vec<String>,
         set: bool,
     },
     /// An unsupported option, such as STARTTLS.
@@ -163,13 +165,17 @@ fn context_request(data: &[u8], set: bool) -> Option<ClientOption> {
     let count = be32(count);
     // When listing, no query matches all contexts, and a bare namespace matches all of its contexts.
     let mut allocation = !set && count == 0;
+    let mut bitmaps = Vec::from_iter(allocation.then(|| DIRTY_BITMAP.to_owned()));
     for _ in 0..count {
         let (query, after) = string(rest)?;
         allocation |= query == ALLOCATION.as_bytes() || (!set && query == b"base:");
+        if query.starts_with(DIRTY_BITMAP.as_bytes()) || query == b"qemu:" {
+            bitmaps.extend(export_name(query));
+        }
         rest = after;
     }
     let name = export_name(name)?;
-    rest.is_empty().then_some(ClientOption::Contexts { name, allocation, set })
+    rest.is_empty().then_some(ClientOption::Contexts { name, allocation, bitmaps, set })
 }
 
 /// Appends a reply to an option.

@@ -2,7 +2,6 @@
 
 use bytes::BufMut;
 
-use super::options::ALLOCATION_ID;
 use super::{MAX_PAYLOAD, ProtocolViolation, be16, be32, be64};
 use crate::device::{Extent, IoRefusal};
 
@@ -28,6 +27,7 @@ const CHUNK_ERROR: u16 = (1 << 15) | 1;
 
 const STATE_HOLE: u32 = 1;
 const STATE_ZERO: u32 = 1 << 1;
+const STATE_DIRTY: u32 = 1;
 
 /// The command of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -233,13 +233,24 @@ pub fn hole(out: &mut Vec<u8>, cookie: u64, offset: u64, len: u32) {
     out.put_u32(len);
 }
 
-/// Appends the reply to [`Command::Map`]. Only for [`ReplyForm::Structured`].
-pub fn map(out: &mut Vec<u8>, cookie: u64, extents: &[Extent]) {
-    chunk(out, CHUNK_BLOCK_STATUS, cookie, 4 + 8 * extents.len() as u32);
-    out.put_u32(ALLOCATION_ID);
+/// What the extents of a context mean.
+#[derive(Clone, Copy)]
+pub enum MapKind {
+    Allocation,
+    Dirty,
+}
+
+/// Appends one context's part of the reply to [`Command::Map`]. Only for [`ReplyForm::Structured`].
+pub fn map(out: &mut Vec<u8>, cookie: u64, (id, kind): (u32, MapKind), extents: &[Extent], is_last: bool) {
+    chunk_with(out, if is_last { CHUNK_DONE } else { 0 }, CHUNK_BLOCK_STATUS, cookie, 4 + 8 * extents.len() as u32);
+    out.put_u32(id);
     for extent in extents {
         out.put_u32(extent.len as u32);
-        out.put_u32(if extent.hole { STATE_HOLE | STATE_ZERO } else { 0 });
+        out.put_u32(match (kind, extent.hole) {
+            (MapKind::Allocation, true) => STATE_HOLE | STATE_ZERO,
+            (MapKind::Dirty, false) => STATE_DIRTY,
+            _ => 0,
+        });
     }
 }
 
@@ -249,10 +260,14 @@ fn simple(out: &mut Vec<u8>, cookie: u64, error: u32) {
     out.put_u64(cookie);
 }
 
-/// Appends a chunk header. Every reply is a single chunk, so the done flag is always set.
+/// Appends the header of a reply's only chunk.
 fn chunk(out: &mut Vec<u8>, kind: u16, cookie: u64, len: u32) {
+    chunk_with(out, CHUNK_DONE, kind, cookie, len);
+}
+
+fn chunk_with(out: &mut Vec<u8>, flags: u16, kind: u16, cookie: u64, len: u32) {
     out.put_u32(STRUCTURED_REPLY_MAGIC);
-    out.put_u16(CHUNK_DONE);
+    out.put_u16(flags);
     out.put_u16(kind);
     out.put_u64(cookie);
     out.put_u32(len);

@@ -96,7 +96,8 @@ proptest! {
         let code = if set { 10 } else { 9 };
         let all = !set && (queries.is_empty() || queries.contains(&"base:"));
         let allocation = all || queries.contains(&"base:allocation");
-        prop_assert_eq!(ClientOption::parse(code, &data), ClientOption::Contexts { name, allocation, set });
+        let bitmaps = Vec::from_iter((!set && queries.is_empty()).then(|| "qemu:dirty-bitmap:".to_owned()));
+        prop_assert_eq!(ClientOption::parse(code, &data), ClientOption::Contexts { name, allocation, bitmaps, set });
         let short = &data[..data.len().saturating_sub(cut)];
         prop_assert_eq!(ClientOption::parse(code, short), ClientOption::Invalid);
         data.push(0);

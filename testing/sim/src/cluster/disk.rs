@@ -273,6 +273,7 @@ impl World {
             let end = |conn: Conn| End { node, disk, start, conn };
             match effect {
                 Effect::Io(id, io) => self.begin_io(node, disk, start, id, io),
+                Effect::Cut(..) => unreachable!("the cluster simulation takes no snapshots"),
                 Effect::Store(id, kind) => {
                     let pending = match kind {
                         StoreKind::Superblock(superblock) => Pending::Superblock(superblock),

@@ -3,6 +3,7 @@
 //! writes, while the instance is failed over, migrated, taken over and force-promoted.
 
 mod agent;
+mod cuts;
 mod faults;
 mod guest;
 mod invariants;
@@ -27,6 +28,8 @@ pub enum Fault {
     Engine(mirror::engine::Mutant),
     /// The oracle does not compare a command's version (no compare-and-swap).
     NoCas,
+    /// C4: change tracking is trusted after a crash during a resync.
+    TrackingAfterResync,
 }
 
 /// The parameters of a run.
@@ -44,6 +47,8 @@ pub struct Plan {
     pub continue_alone: bool,
     /// The maximum bytes of writes in flight.
     pub max_write_bytes: u64,
+    /// Whether the disk is cut and rolled back at random.
+    pub snapshots: bool,
     /// Whether to print a trace.
     pub trace: bool,
     /// A rule to remove.
@@ -61,10 +66,18 @@ impl Plan {
             mode: MirrorMode::Strict,
             continue_alone: true,
             max_write_bytes: 64 << 20,
+            snapshots: false,
             trace: false,
             #[cfg(feature = "mutants")]
             mutant: None,
         }
+    }
+
+    fn trusts_tracking_after_resync(&self) -> bool {
+        #[cfg(feature = "mutants")]
+        return self.mutant == Some(Fault::TrackingAfterResync);
+        #[cfg(not(feature = "mutants"))]
+        false
     }
 
     fn lacks_cas(&self) -> bool {
@@ -88,6 +101,10 @@ pub struct Tally {
     pub promotions: u64,
     /// The number of forced promotions.
     pub forced: u64,
+    /// The number of cuts that several replicas confirmed.
+    pub cuts: u64,
+    /// The number of finished rollbacks.
+    pub rollbacks: u64,
 }
 
 /// Runs a plan. Returns a fingerprint of all events, and statistics. Fails on a violated invariant or no recovery.

@@ -96,6 +96,7 @@ impl World {
         let start = node.start;
         let replica = Replica::open(opening, Micros(self.now), &mut out);
         self.nodes[index].daemon = Some(replica);
+        crate::disk::cuts::open(self, index);
         self.note(|| format!("node {index}: daemon start {start}"));
         self.execute_effects(index, out);
         crate::disk::guest::resend(self, index);

@@ -12,6 +12,7 @@ use seeded::Rng;
 
 use crate::device::{SimDevice, UNIT};
 use crate::disk::agent::Agent;
+use crate::disk::cuts::{self, Cuts};
 use crate::disk::guest::Guest;
 use crate::disk::log::{DISK, Log, index, node_id, rid};
 use crate::disk::node::{Node, Pending};
@@ -42,6 +43,7 @@ pub enum Ev {
     Guest,
     Agent,
     Fault,
+    Cut,
     Restart(usize),
     /// A replica is closed and reopened, which the protocol treats as a daemon restart.
     Reopen(usize),
@@ -65,6 +67,7 @@ pub struct World {
     pub oracle: Oracle,
     pub guest: Guest,
     pub agent: Agent,
+    pub cuts: Cuts,
     pub faults: bool,
     /// The node that served each epoch.
     pub served: BTreeMap<Epoch, usize>,
@@ -127,6 +130,7 @@ impl World {
             oracle,
             guest: Guest::default(),
             agent: Agent::default(),
+            cuts: Cuts::default(),
             faults: true,
             served: BTreeMap::new(),
             admissions: BTreeSet::new(),
@@ -146,6 +150,9 @@ impl World {
         world.after(1_000, Ev::Agent);
         world.after(2_000, Ev::Guest);
         world.after(50_000, Ev::Fault);
+        if world.plan.snapshots {
+            world.after(3_000, Ev::Cut);
+        }
         Ok(world)
     }
 
@@ -283,6 +290,7 @@ impl World {
             Ev::Guest => crate::disk::guest::act(self),
             Ev::Agent => crate::disk::agent::act(self),
             Ev::Fault => crate::disk::faults::inject_fault(self),
+            Ev::Cut => cuts::act(self),
             Ev::Restart(node) => self.start_daemon(node),
             Ev::Reopen(node) => {
                 self.kill_daemon(node);
@@ -338,11 +346,13 @@ impl World {
                 eprintln!("{:>10} node {index} -> {}", self.now, brief(&effect));
             }
             self.schedule_targeted_fault(index, &effect);
+            cuts::observe(self, index, &effect);
             if let Effect::Send(_, Frame::Copy { range, .. }) = &effect {
                 self.copied += range.len;
             }
             match effect {
                 Effect::Io(id, io) => self.begin_io(index, start, id, io),
+                Effect::Cut(id, ..) => self.begin_io(index, start, id, mirror::engine::Io::Sync),
                 Effect::Store(id, kind) => {
                     let pending = match kind {
                         StoreKind::Superblock(superblock) => Pending::Superblock(superblock),

@@ -1,6 +1,8 @@
 //! The protocol's invariants (section 14), checked after every step.
 
 mod acked_write_survives;
+mod changes_cover_difference;
+mod cut_is_one_instant;
 mod dirty_covers_difference;
 mod epoch_never_back;
 mod exposed_is_stable;
@@ -8,6 +10,7 @@ mod fork_is_kept;
 mod handover_once;
 mod must_ack_covers_in_sync;
 mod one_writer_per_epoch;
+mod rollback_comes_first;
 mod strict_is_known;
 
 use mirror::engine::GuestReply;
@@ -26,6 +29,7 @@ pub fn check(world: &mut World) {
         .or_else(|| if strict && !world.forced { members(world) } else { None })
         .or_else(|| dirty_covers_difference::check(world))
         .or_else(|| handover_once::check(world))
+        .or_else(|| changes_cover_difference::check(world))
         .or_else(|| strict_is_known::check(world))
         .or_else(|| epoch_never_back::check(world));
     record_violation(world, violation);
@@ -40,7 +44,15 @@ pub fn serving(world: &mut World, node: usize, epoch: Epoch) {
 
 /// Checks a reply to the guest.
 pub fn reply(world: &mut World, node: usize, asked: &GuestIo) {
-    let violation = one_writer_per_epoch::reply(world, node, asked).or_else(|| handover_once::reply(world, node));
+    let violation = one_writer_per_epoch::reply(world, node, asked)
+        .or_else(|| handover_once::reply(world, node))
+        .or_else(|| rollback_comes_first::reply(world, node));
+    record_violation(world, violation);
+}
+
+/// Checks a cut that a primary has reported.
+pub fn cut(world: &mut World, id: model::SnapshotId, holders: &[usize]) {
+    let violation = cut_is_one_instant::reported(world, id, holders);
     record_violation(world, violation);
 }
 

@@ -1,0 +1,159 @@
+//! The file of a cut: a header, a journal, a bitmap, and the old data (`docs/internals/disk-format.md`). Every call
+//! here may block.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+
+use bytes::{Buf, BufMut};
+use model::{ReplicaId, SnapshotId, Uuid};
+use nbd::buffer::is_zero;
+
+use super::chunks::{CHUNK, ChunkSet, PIECE, clip};
+use crate::wire::Range;
+
+const MAGIC: &[u8; 8] = b"CARDSNAP";
+const VERSION: u32 = 1;
+const HEADER_LEN: usize = 64;
+/// The size of each of the journal's two slots. The first follows a region of this size for the header.
+const SLOT_LEN: usize = 16 << 10;
+/// Maximum number of chunks in a slot of the journal.
+pub(super) const MAX_BATCH: usize = 1024;
+const BITMAP_OFFSET: u64 = 64 << 10;
+
+/// What makes a file valid. It is written last, and erased first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Header {
+    pub replica: ReplicaId,
+    pub id: SnapshotId,
+    /// The size of the disk at the cut, in bytes.
+    pub size: u64,
+    /// Whether the file has the old data of every chunk in its bitmap.
+    pub has_data: bool,
+}
+
+impl Header {
+    fn encode(self) -> Vec<u8> {
+        let mut out = MAGIC.to_vec();
+        out.put_u32_le(0);
+        out.put_u32_le(VERSION);
+        out.put_slice(self.replica.0.as_bytes());
+        out.put_slice(self.id.0.as_bytes());
+        out.put_u64_le(self.size);
+        out.put_u32_le(CHUNK as u32);
+        out.put_u32_le(self.has_data.into());
+        let checksum = crc32c::crc32c(&out);
+        out[8..12].copy_from_slice(&checksum.to_le_bytes());
+        out
+    }
+
+    /// Returns `None` unless the file begins with a valid header of this version.
+    pub fn read(file: &File) -> io::Result<Option<Self>> {
+        let mut raw = [0; HEADER_LEN];
+        read_sparse(file, &mut raw, 0)?;
+        let mut fields = &raw[16..];
+        let (replica, id) = (Uuid::from_u128(fields.get_u128()), Uuid::from_u128(fields.get_u128()));
+        let (size, _chunk, has_data) = (fields.get_u64_le(), fields.get_u32_le(), fields.get_u32_le() == 1);
+        let header = Self { replica: ReplicaId(replica), id: SnapshotId(id), size, has_data };
+        Ok((header.encode() == raw).then_some(header))
+    }
+
+    /// Stores the header durably, after everything else in the file.
+    pub fn write(self, file: &File) -> io::Result<()> {
+        file.sync_data()?;
+        file.write_all_at(&self.encode(), 0)?;
+        file.sync_data()
+    }
+
+    /// Makes the file invalid, durably.
+    pub fn erase(file: &File) -> io::Result<()> {
+        file.write_all_at(&[0; HEADER_LEN], 0)?;
+        file.sync_data()
+    }
+}
+
+/// Opens a file. With `create`, it is empty afterwards.
+pub(super) fn open(path: &Path, create: bool) -> io::Result<File> {
+    OpenOptions::new().read(true).write(true).create(create).truncate(create).mode(0o600).open(path)
+}
+
+/// Returns where the old data of a disk of `size` bytes begins. Each chunk lies at its own offset from there.
+pub(super) fn data_offset(size: u64) -> u64 {
+    (BITMAP_OFFSET + bitmap_len(size)).next_multiple_of(1 << 20)
+}
+
+fn bitmap_len(size: u64) -> u64 {
+    size.div_ceil(CHUNK).div_ceil(8).next_multiple_of(PIECE as u64)
+}
+
+/// Returns the range of a chunk on a disk of `size` bytes.
+pub(super) fn range_of(chunk: u64, size: u64) -> Range {
+    clip(Range::new(chunk.saturating_mul(CHUNK), CHUNK), Range::new(0, size))
+}
+
+/// Fills `buffer`, with zeroes past the end of the file.
+fn read_sparse(file: &File, mut buffer: &mut [u8], mut offset: u64) -> io::Result<()> {
+    while !buffer.is_empty() {
+        match file.read_at(buffer, offset) {
+            Ok(0) => break,
+            Ok(read) => (buffer, offset) = (&mut buffer[read..], offset + read as u64),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    buffer.fill(0);
+    Ok(())
+}
+
+pub(super) fn write_piece(file: &File, piece: u64, bytes: &[u8; PIECE]) -> io::Result<()> {
+    file.write_all_at(bytes, BITMAP_OFFSET + piece * PIECE as u64)
+}
+
+pub(super) fn read_bitmap(file: &File, size: u64) -> io::Result<ChunkSet> {
+    let (mut set, mut buffer) = (ChunkSet::default(), vec![0; 128 * PIECE]);
+    for start in (0..bitmap_len(size)).step_by(buffer.len()) {
+        let len = buffer.len().min((bitmap_len(size) - start) as usize);
+        file.read_exact_at(&mut buffer[..len], BITMAP_OFFSET + start)?;
+        for (piece, bytes) in (start / PIECE as u64..).zip(buffer[..len].chunks(PIECE)) {
+            if !is_zero(bytes) {
+                set.pieces.entry(piece).or_insert_with(|| Box::new([0; PIECE])).copy_from_slice(bytes);
+            }
+        }
+    }
+    Ok(set)
+}
+
+/// Lists the chunks of a batch with their checksums, so that one sync makes both them and their bits durable.
+pub(super) fn write_journal(file: &File, batch: u64, chunks: &[(u64, &[u8])]) -> io::Result<()> {
+    let mut out = vec![0; 4];
+    out.put_u32_le(chunks.len() as u32);
+    for (chunk, data) in chunks {
+        out.put_u64_le(*chunk);
+        out.put_u32_le(crc32c::crc32c(data));
+    }
+    let checksum = crc32c::crc32c(&out[4..]);
+    out[..4].copy_from_slice(&checksum.to_le_bytes());
+    file.write_all_at(&out, (1 + batch % 2) * SLOT_LEN as u64)
+}
+
+/// Returns the chunks of the last two batches whose data is in the file. Any other has not been overwritten.
+pub(super) fn read_journal(file: &File, size: u64) -> io::Result<Vec<u64>> {
+    let (mut found, mut slot, mut data) = (Vec::new(), vec![0; SLOT_LEN], vec![0; CHUNK as usize]);
+    for number in 1..=2 {
+        file.read_exact_at(&mut slot, number * SLOT_LEN as u64)?;
+        let mut fields = slot.as_slice();
+        let (checksum, count) = (fields.get_u32_le(), fields.get_u32_le() as usize);
+        if count > MAX_BATCH || checksum != crc32c::crc32c(&slot[4..8 + 12 * count]) {
+            continue;
+        }
+        for _ in 0..count {
+            let (chunk, checksum) = (fields.get_u64_le(), fields.get_u32_le());
+            let range = range_of(chunk, size);
+            let data = &mut data[..range.len as usize];
+            file.read_exact_at(data, data_offset(size).saturating_add(range.offset))?;
+            found.extend((range.len > 0 && crc32c::crc32c(data) == checksum).then_some(chunk));
+        }
+    }
+    Ok(found)
+}

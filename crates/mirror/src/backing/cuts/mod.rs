@@ -1,0 +1,316 @@
+//! The cuts of a replica: copy-before-write and change tracking, beneath every write to its data (protocol, section 17).
+//!
+//! # Invariants
+//! - A chunk that is not in a cut's bitmap has the content that it had at the cut (C2). No role, link or epoch matters
+//!   for this, so cuts outlive takeovers, migrations and resyncs.
+//! - Old data, or the end of its cut, is durable before the chunk is overwritten (C3).
+//! - The bits of a cut without durable data are stored before the activity log stops covering their chunks (C4).
+
+mod chunks;
+mod cut;
+mod file;
+mod read;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+pub use chunks::{CHUNK, ChunkSet};
+use cut::Cut;
+use model::snapshot::Keeps;
+use model::{ReplicaId, SnapshotId};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, RwLock, RwLockReadGuard};
+
+use super::pool::Pool;
+use super::{Backing, BackingError};
+use crate::engine::{Activity, Stored};
+use crate::wire::{Content, Range};
+
+const EXTENSION: &str = "cut";
+const TEMPORARY_EXTENSION: &str = "temporary";
+/// The reason for giving a cut up when its file system is nearly full.
+pub(crate) const NO_SPACE: &str = "the file system of the replicas ran out of space";
+
+/// The state of a cut on one replica.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CutState {
+    /// It is being taken or fetched, and would not survive a restart.
+    Incomplete,
+    /// It can be read.
+    Complete,
+    /// It was given up, for this reason.
+    Lost(String),
+}
+
+/// The content of a range before a write, and the cuts that lacked it when it was read.
+#[derive(Debug)]
+struct OldData {
+    range: Range,
+    data: Bytes,
+    cuts: Vec<Arc<Cut>>,
+}
+
+#[derive(Debug)]
+pub(super) struct Cuts {
+    /// The meta file, after which the cuts' files are named.
+    meta: PathBuf,
+    replica: ReplicaId,
+    /// Has every cut that has a file.
+    all: Mutex<BTreeMap<SnapshotId, Arc<Cut>>>,
+    /// Whether `all` is not empty.
+    any: AtomicBool,
+    /// Shared by the writes in flight.
+    writes: RwLock<()>,
+    queue: Mutex<Vec<OldData>>,
+    /// Held by the write that stores the queue for all.
+    turn: tokio::sync::Mutex<()>,
+    /// The ranges of the activity log that was last stored, while there are cuts.
+    logged: Mutex<Option<Vec<Range>>>,
+    /// Held during a removal, or a second one could unlink the file of a new cut with that ID.
+    removing: Mutex<()>,
+    begun: Notify,
+}
+
+impl Cuts {
+    /// Opens the cuts of a replica whose files are locked.
+    pub fn open(meta: &Path, stored: &Stored) -> Result<Self, BackingError> {
+        let superblock = &stored.superblock;
+        let active = if superblock.clean { Vec::new() } else { stored.activity.ranges(superblock.size) };
+        // The copies of a resync are not in the activity log.
+        let unrecorded = (superblock.clean || superblock.consistent).then_some(active.as_slice());
+        let mut all = BTreeMap::new();
+        for (id, path) in files(meta)? {
+            let failed = |source| BackingError::io("open", &path, source);
+            if path.extension().is_some_and(|extension| extension == EXTENSION) {
+                all.insert(id, Arc::new(Cut::load(path.clone(), superblock.rid, id, unrecorded).map_err(failed)?));
+            } else {
+                remove_file(&path).map_err(failed)?;
+            }
+        }
+        let (writes, queue, turn, logged, removing, begun) = Default::default();
+        let (meta, replica, any) = (meta.to_owned(), superblock.rid, AtomicBool::new(!all.is_empty()));
+        Ok(Self { meta, replica, all: all.into(), any, writes, queue, turn, logged, removing, begun })
+    }
+
+    /// Removes the cuts of a replica that is not open.
+    pub fn remove_all(meta: &Path) -> Result<(), BackingError> {
+        files(meta)?.iter().try_for_each(|(_, it)| remove_file(it).map_err(|why| BackingError::io("remove", it, why)))
+    }
+
+    /// Starts a cut now, unless its ID has been used.
+    fn begin(&self, id: SnapshotId, size: u64, keeps: Keeps) -> Result<Arc<Cut>, BackingError> {
+        let mut all = self.all.lock();
+        if all.contains_key(&id) {
+            return Err(BackingError::Cut { id, why: "it was taken before".into() });
+        }
+        let path = self.meta.with_extension(format!("{id}.{EXTENSION}"));
+        let cut = Arc::new(Cut::new(path, self.replica, id, size, keeps));
+        all.insert(id, cut.clone());
+        self.any.store(true, Ordering::SeqCst);
+        self.begun.notify_one();
+        Ok(cut)
+    }
+
+    fn get(&self, id: SnapshotId) -> Result<Arc<Cut>, BackingError> {
+        self.all.lock().get(&id).cloned().ok_or_else(|| BackingError::Cut { id, why: "it has no file".into() })
+    }
+
+    /// Records a write. Returns the chunks that must be preserved first, and the cuts that need them.
+    fn mark(&self, range: Range) -> Option<(Range, Vec<Arc<Cut>>)> {
+        let (mut first, mut last, mut cuts) = (u64::MAX, 0, Vec::new());
+        for cut in self.all.lock().values() {
+            if let Some((from, to)) = cut.mark(range) {
+                (first, last) = (first.min(from), last.max(to));
+                cuts.push(cut.clone());
+            }
+        }
+        (!cuts.is_empty()).then(|| (Range::new(first * CHUNK, (last + 1 - first) * CHUNK), cuts))
+    }
+
+    /// Stores the queued old data, with one sync for each cut.
+    fn store_queue(&self) -> io::Result<()> {
+        let queue = std::mem::take(&mut *self.queue.lock());
+        let cuts: BTreeMap<_, _> = queue.iter().flat_map(|old| &old.cuts).map(|it| (Arc::as_ptr(it), it)).collect();
+        cuts.into_values().try_for_each(|cut| {
+            let wanted = queue.iter().filter(|old| old.cuts.iter().any(|other| Arc::ptr_eq(other, cut)));
+            cut.preserve(wanted.map(|old| (old.range, old.data.as_ref())))
+        })
+    }
+}
+
+impl Backing {
+    /// Prepares a write to the data. The guard must be held until that has completed.
+    pub(super) async fn before_write(&self, range: Range) -> Result<RwLockReadGuard<'_, ()>, BackingError> {
+        let cuts = &self.pool.cuts;
+        let writing = cuts.writes.read().await;
+        while cuts.any.load(Ordering::SeqCst)
+            && let Some((chunks, lacking)) = cuts.mark(range)
+        {
+            Box::pin(self.preserve(range, chunks, lacking)).await?;
+        }
+        Ok(writing)
+    }
+
+    async fn preserve(&self, write: Range, chunks: Range, cuts: Vec<Arc<Cut>>) -> Result<(), BackingError> {
+        let range = chunks::clip(chunks, Range::new(0, self.size()));
+        // Another write may overwrite a chunk during this read, but only one that the cuts have by then.
+        let data = match self.read(range).await {
+            Ok(Content::Data(data)) => data,
+            Ok(Content::Zeroes) => Bytes::from(vec![0; range.len as usize]),
+            Err(BackingError::Io { source, .. }) => {
+                let why = format!("the old data could not be read: {source}");
+                return self.change_cuts(move |_| cuts.iter().try_for_each(|cut| cut.give_up(why.clone()))).await;
+            }
+            Err(other) => return Err(other),
+        };
+        self.pool.cuts.queue.lock().push(OldData { range, data, cuts });
+        let _turn = self.pool.cuts.turn.lock().await;
+        match self.pool.cuts.mark(write) {
+            Some(_) => self.change_cuts(|pool| pool.cuts.store_queue()).await,
+            None => Ok(()),
+        }
+    }
+
+    /// An error fails the backing, because a cut could neither be kept nor be given up.
+    async fn change_cuts(&self, io: impl FnOnce(&Pool) -> io::Result<()> + Send + 'static) -> Result<(), BackingError> {
+        self.pool.change("give up a snapshot of", io).await
+    }
+
+    /// Stores the bits that would be lost in a crash once the superblock, or `activity`, has been stored (C4).
+    pub(super) async fn store_changes(&self, activity: Option<&Activity>) -> Result<(), BackingError> {
+        let cuts = &self.pool.cuts;
+        if !cuts.any.load(Ordering::SeqCst) {
+            *cuts.logged.lock() = None;
+            return Ok(());
+        }
+        if let Some(activity) = activity {
+            let new = activity.ranges(self.size());
+            let is_kept = |old: &Range| {
+                let after = new.partition_point(|range| range.offset <= old.offset);
+                new[..after].last().is_some_and(|range| range.end() >= old.end())
+            };
+            if cuts.logged.lock().replace(new.clone()).is_some_and(|old| old.iter().all(is_kept)) {
+                return Ok(());
+            }
+        }
+        // A cut whose bits another task is storing must be waited for too, so this can't skip those without new bits.
+        let tracking: Vec<_> = cuts.all.lock().values().filter(|it| it.state().1 != Keeps::Data).cloned().collect();
+        self.change_cuts(move |_| tracking.iter().try_for_each(|cut| cut.sync_bitmap())).await
+    }
+
+    /// Cuts the data as it is during this call, when no write may be in flight. The future makes the cut durable.
+    pub fn cut(&self, id: SnapshotId, keeps: Keeps) -> impl Future<Output = Result<(), BackingError>> + use<> {
+        let (backing, begun) = (self.clone(), self.pool.cuts.begin(id, self.size(), keeps));
+        async move {
+            begun?;
+            backing.complete_cut(id).await
+        }
+    }
+
+    /// Begins a cut of the first `size` bytes, between two writes. It is then corrected to equal another replica's.
+    pub async fn begin_fetched_cut(&self, id: SnapshotId, size: u64, keeps: Keeps) -> Result<(), BackingError> {
+        self.pool.check(Range::new(0, size))?;
+        self.remove_cut(id).await?;
+        let _no_writes = self.pool.cuts.writes.write().await;
+        self.pool.cuts.begin(id, size, keeps).map(drop)
+    }
+
+    /// Makes a cut durable.
+    pub async fn complete_cut(&self, id: SnapshotId) -> Result<(), BackingError> {
+        let cut = self.pool.cuts.get(id)?;
+        self.sync().await?;
+        let completing = cut.clone();
+        self.change_cuts(move |_| completing.complete()).await?;
+        read::check(&cut, false)
+    }
+
+    /// Returns the state of each cut, and what it keeps.
+    pub fn cuts(&self) -> BTreeMap<SnapshotId, (CutState, Keeps)> {
+        self.pool.cuts.all.lock().iter().map(|(id, cut)| (*id, cut.state())).collect()
+    }
+
+    /// Waits until a cut has been begun since the last such wait.
+    pub async fn cut_begun(&self) {
+        self.pool.cuts.begun.notified().await;
+    }
+
+    /// Frees the old data of a complete cut, which goes on tracking changes.
+    pub async fn drop_cut_data(&self, id: SnapshotId) -> Result<(), BackingError> {
+        let cut = self.pool.cuts.get(id)?;
+        self.change_cuts(move |_| cut.drop_data()).await
+    }
+
+    /// Gives a cut up, and frees its space.
+    pub async fn give_up_cut(&self, id: SnapshotId, why: String) -> Result<(), BackingError> {
+        let cut = self.pool.cuts.get(id)?;
+        self.change_cuts(move |_| cut.give_up(why)).await
+    }
+
+    /// Removes a cut, if it exists.
+    pub async fn remove_cut(&self, id: SnapshotId) -> Result<(), BackingError> {
+        let remove = move |Pool { cuts, .. }: &Pool| {
+            let _removing = cuts.removing.lock();
+            let Ok(cut) = cuts.get(id) else { return Ok(()) };
+            cut.remove()?;
+            let mut all = cuts.all.lock();
+            all.remove(&id);
+            cuts.any.store(!all.is_empty(), Ordering::SeqCst);
+            Ok(())
+        };
+        self.pool.read("remove a snapshot of", remove).await
+    }
+
+    /// Whether the file system of the cuts has less than its reserve free.
+    pub async fn is_short_of_space(&self) -> Result<bool, BackingError> {
+        let space = |pool: &Pool| Space::of(&std::fs::File::open(&pool.cuts.meta)?);
+        self.pool.read("query the free space beside", space).await.map(|space| space.free < space.reserve)
+    }
+}
+
+/// The space of a file system, in bytes.
+struct Space {
+    free: u64,
+    /// What cuts leave to guests and the Raft log.
+    reserve: u64,
+}
+
+impl Space {
+    fn of(file: &std::fs::File) -> io::Result<Self> {
+        let found = nix::sys::statvfs::fstatvfs(file)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
+        Ok(Self { free: bytes(found.blocks_available()), reserve: (bytes(found.blocks()) / 20).min(1 << 30) })
+    }
+
+    /// Fails if `bytes` would take half of the reserve. Before that, the manager gives cuts up one at a time.
+    fn check(&self, bytes: u64) -> io::Result<()> {
+        if self.free < bytes + self.reserve / 2 { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+    }
+}
+
+/// Lists the files of a replica's cuts.
+fn files(meta: &Path) -> Result<Vec<(SnapshotId, PathBuf)>, BackingError> {
+    let dir = meta.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let list = || std::fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>();
+    let paths = match list() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        other => other.map_err(|source| BackingError::io("list", dir, source))?,
+    };
+    let id_of = |path: &Path| {
+        path.extension().filter(|it| *it == EXTENSION || *it == TEMPORARY_EXTENSION)?;
+        let stem = Path::new(path.file_stem()?);
+        stem.extension().filter(|_| stem.file_stem() == meta.file_stem())?.to_str()?.parse().ok().map(SnapshotId)
+    };
+    Ok(paths.into_iter().filter_map(|path| Some((id_of(&path)?, path))).collect())
+}
+
+/// Removes a file durably, if it exists.
+fn remove_file(path: &Path) -> io::Result<()> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other.and_then(|()| fsutil::sync_parent(path)),
+    }
+}

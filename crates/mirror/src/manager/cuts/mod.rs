@@ -1,0 +1,167 @@
+//! Snapshots and change tracking on a node (protocol, section 17).
+//!
+//! Each open replica has a [`Keeper`], which makes its cuts agree with the replicated state: it exports those that it
+//! holds, removes those that the state lacks, reports those that it has lost, fetches those that it lacks, and rolls
+//! the disk back. It acts only on a state read with a barrier, because the node's own may lag behind its files.
+
+mod export;
+mod fetch;
+mod requests;
+mod rollback;
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub use export::snapshot_export_name;
+pub(super) use fetch::serve;
+use model::snapshot::{CutEvent, CutReport, Keeps};
+use model::{Command, DiskId, Mirror, ReplicaId, SnapshotId, State};
+pub use requests::Holders;
+use tokio::sync::watch;
+
+use super::{Shared, views};
+use crate::backing::{Backing, BackingError, CutState, NO_SPACE};
+use crate::driver::{Chain, Driver, Progress};
+use crate::engine::Outcome;
+
+/// Interval at which a replica that has cuts checks them and the free space.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Maximum number of cuts that a node fetches at a time.
+pub(super) const MAX_FETCHES: usize = 2;
+
+/// Looks after the cuts of one open replica.
+struct Keeper<'a> {
+    shared: &'a Arc<Shared>,
+    disk: DiskId,
+    replica: ReplicaId,
+    drivers: watch::Receiver<Option<Driver>>,
+    progress: &'a watch::Sender<Progress>,
+    backing: Backing,
+}
+
+/// Runs the [`Keeper`] of a replica, until this future is dropped to close that.
+pub(super) async fn keep(
+    shared: &Arc<Shared>,
+    disk: DiskId,
+    replica: ReplicaId,
+    drivers: watch::Receiver<Option<Driver>>,
+    progress: &watch::Sender<Progress>,
+) -> Infallible {
+    let Some(backing) = export::backing(&drivers).await else { return std::future::pending().await };
+    let keeper = Keeper { shared, disk, replica, drivers, progress, backing };
+    tokio::select! {
+        never = keeper.follow_state() => never,
+        never = keeper.fetch_missing() => never,
+        never = keeper.roll_back_when_due() => never,
+    }
+}
+
+/// Waits until the state satisfies `is`.
+async fn until(shared: &Shared, is: impl Fn(&State) -> bool) {
+    if shared.authority.watch().wait_for(|state| is(state)).await.is_err() {
+        // The authority is gone, so the process is shutting down.
+        std::future::pending().await
+    }
+}
+
+/// What a replica must do about one cut.
+#[derive(Debug)]
+enum Action {
+    Remove,
+    DropData,
+    ReportLost(String),
+}
+
+type LocalCuts = BTreeMap<SnapshotId, (CutState, Keeps)>;
+
+impl Keeper<'_> {
+    fn mirror<'s>(&self, state: &'s State) -> Option<&'s Mirror> {
+        views::find(state, self.disk).map(|(_, mirror)| mirror)
+    }
+
+    async fn follow_state(&self) -> Infallible {
+        let mut had_cuts = false;
+        loop {
+            let state = self.shared.authority.watch().borrow().clone();
+            let (local, listed) = (self.backing.cuts(), self.mirror(&state).is_some_and(|it| !it.cuts.is_empty()));
+            let has_cuts = listed || !local.is_empty();
+            if std::mem::replace(&mut had_cuts, has_cuts) || has_cuts {
+                self.export(self.mirror(&state));
+            }
+            if let Err(error) = self.settle(&state, &local).await {
+                tracing::warn!(disk = %self.disk, error = %Chain(&error), "cannot update the snapshots of a replica");
+            }
+            tokio::select! {
+                () = until(self.shared, |now| !std::ptr::eq(now, &*state)) => {}
+                () = tokio::time::sleep(CHECK_INTERVAL), if has_cuts => {}
+                // A late cut of a snapshot that has been removed.
+                () = self.backing.cut_begun() => {}
+            }
+        }
+    }
+
+    /// `local` was listed before the barrier, so a cut that the state then lacks has really been removed (C5).
+    async fn settle(&self, known: &State, local: &LocalCuts) -> Result<(), BackingError> {
+        if !self.actions(known, local).is_empty()
+            && let Some(state) = self.shared.authority.barrier().await
+        {
+            for (id, action) in self.actions(&state, &self.backing.cuts()) {
+                match action {
+                    Action::Remove if local.contains_key(&id) => self.backing.remove_cut(id).await?,
+                    Action::Remove => {}
+                    Action::DropData => self.backing.drop_cut_data(id).await?,
+                    Action::ReportLost(why) => {
+                        tracing::warn!(disk = %self.disk, snapshot = %id, why, "a replica has lost a snapshot");
+                        self.report(&state, id, CutEvent::Lost(why)).await;
+                    }
+                }
+            }
+        }
+        self.make_room(known, local).await
+    }
+
+    fn actions(&self, state: &State, local: &LocalCuts) -> Vec<(SnapshotId, Action)> {
+        let Some(mirror) = self.mirror(state) else { return Vec::new() };
+        let removed = local.keys().filter(|id| !mirror.cuts.contains_key(id)).map(|id| (*id, Action::Remove));
+        let held = mirror.cuts.iter().filter(|(_, cut)| cut.holders.contains(&self.replica));
+        let others = held.filter_map(|(id, cut)| {
+            let action = match local.get(id) {
+                Some((CutState::Complete, keeps)) if *keeps == cut.keeps => return None,
+                Some((CutState::Complete, _)) if cut.keeps == Keeps::Changes => Action::DropData,
+                Some((CutState::Complete, _)) => Action::ReportLost("the replica was closed and reopened".into()),
+                Some((CutState::Lost(why), _)) => Action::ReportLost(why.clone()),
+                Some((CutState::Incomplete, _)) | None => Action::ReportLost("its file is missing".into()),
+            };
+            Some((*id, action))
+        });
+        removed.chain(others).collect()
+    }
+
+    /// Gives up one cut while space is short: a temporary one first, and otherwise the largest (C3).
+    async fn make_room(&self, state: &State, local: &LocalCuts) -> Result<(), BackingError> {
+        let pinned = self.mirror(state).and_then(|mirror| mirror.rollback);
+        let has_data = |id: &SnapshotId, (state, keeps): &(CutState, Keeps)| {
+            *state == CutState::Complete && *keeps != Keeps::Changes && pinned != Some(*id)
+        };
+        let cuts: Vec<_> = local.iter().filter(|(id, cut)| has_data(id, cut)).collect();
+        if cuts.is_empty() || !self.backing.is_short_of_space().await.unwrap_or(false) {
+            return Ok(());
+        }
+        let used = |id| self.backing.cut_usage(id).ok().filter(|bytes| *bytes > 0);
+        let ranked = cuts.into_iter().filter_map(|(id, (_, keeps))| Some((*keeps != Keeps::Data, used(*id)?, *id)));
+        let Some((_, _, id)) = ranked.max() else { return Ok(()) };
+        self.backing.give_up_cut(id, NO_SPACE.into()).await?;
+        // The space is freed in the background.
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        Ok(())
+    }
+
+    async fn report(&self, state: &State, id: SnapshotId, what: CutEvent) -> Outcome {
+        let Some(by) = self.shared.me(state) else { return Outcome::Refused };
+        let report = CutReport { by, disk: self.disk, replica: self.replica, id, what };
+        self.shared.authority.propose(state.incarnation, Command::ReportCut(report)).await
+    }
+}

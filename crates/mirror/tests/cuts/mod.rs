@@ -1,0 +1,117 @@
+//! Tests of the files of cuts: what a crash may leave of them, and on a block device.
+
+use mirror::backing::{CHUNK, CutState};
+use model::SnapshotId;
+use model::snapshot::Keeps;
+
+use super::*;
+
+pub const ID: SnapshotId = SnapshotId(Uuid::from_u128(0x51));
+/// Where the bitmap and the old data of a small disk begin in the file.
+const BITMAP: u64 = 64 << 10;
+const DATA: u64 = MIB;
+
+pub fn path(lab: &Lab) -> PathBuf {
+    lab.paths.meta.with_extension(format!("{ID}.cut"))
+}
+
+async fn reopen(lab: &Lab, backing: Backing) -> Backing {
+    backing.drained().await;
+    drop(backing);
+    Backing::open(&lab.paths, &lab.boot, WAIT_FOR_LOCK).await.unwrap().backing
+}
+
+pub async fn at_cut(backing: &Backing, range: Range) -> Vec<u8> {
+    match backing.read_cut(ID, range).await.unwrap() {
+        Content::Data(data) => data.to_vec(),
+        Content::Zeroes => vec![0; range.len as usize],
+    }
+}
+
+pub fn changes(backing: &Backing) -> Vec<Range> {
+    let whole = Range::new(0, backing.size());
+    backing.changed_since(ID, whole).unwrap().runs(whole)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_writes_to_a_block_device_leave_a_cut_as_it_was() {
+    let mut lab = Lab::new();
+    let (file, whole) = (lab.directory.path().join("device"), Range::new(0, 4 * MIB));
+    let old = noise(whole.len as usize, 4);
+    fs::write(&file, &old).unwrap();
+    let device = Loop::new(&file, "4096").await;
+    lab.paths.data = device.device.clone();
+    Backing::adopt(&lab.paths, &new_superblock(whole.len)).await.unwrap();
+    let backing = lab.open().await.unwrap().backing;
+    backing.cut(ID, Keeps::Data).await.unwrap();
+    backing.cut(ID, Keeps::Data).await.unwrap_err();
+    // Neighbours share chunks, and some are not aligned to the device's sectors.
+    let writes = (0..200).map(|number| backing.write(Range::new(number * 10_752, 10_240), data(10_240, number), false));
+    let (written, read) = tokio::join!(futures::future::try_join_all(writes), at_cut(&backing, whole));
+    written.unwrap();
+    backing.write_zeroes(Range::new(3 * MIB, MIB), true, false).await.unwrap();
+    assert!(read == old && bytes(&backing, whole).await != old);
+    let backing = reopen(&lab, backing).await;
+    assert!(at_cut(&backing, whole).await == old);
+    drop(backing);
+    Backing::remove(&lab.paths, false).await.unwrap();
+    assert!(!path(&lab).exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_journal_restores_lost_bits_but_not_those_of_torn_data() {
+    let (lab, whole) = (Lab::created(MIB).await, Range::new(0, MIB));
+    let (backing, old) = (lab.open().await.unwrap().backing, noise(MIB as usize, 1));
+    backing.write(whole, Content::Data(old.clone().into()), true).await.unwrap();
+    backing.cut(ID, Keeps::Data).await.unwrap();
+    backing.write(Range::new(0, 512), data(512, 2), true).await.unwrap();
+    // The power fails during the second batch: its data is torn, the disk is not overwritten, and no bit has arrived.
+    let same = Bytes::copy_from_slice(&old[5 * CHUNK as usize..][..512]);
+    backing.write(Range::new(5 * CHUNK, 512), Content::Data(same), true).await.unwrap();
+    let file = fs::OpenOptions::new().write(true).open(path(&lab)).unwrap();
+    file.write_all_at(&[0; 512], DATA + 5 * CHUNK + 4096).unwrap();
+    file.write_all_at(&[0; 512], BITMAP).unwrap();
+
+    let backing = reopen(&lab, backing).await;
+    assert_eq!(changes(&backing), [Range::new(0, CHUNK)]);
+    // Later batches reuse both slots.
+    for chunk in 1..8 {
+        backing.write(Range::new(chunk * CHUNK, 512), data(512, chunk), true).await.unwrap();
+    }
+    let backing = reopen(&lab, backing).await;
+    assert!(at_cut(&backing, whole).await == old);
+
+    backing.give_up_cut(ID, "a test".into()).await.unwrap();
+    let backing = reopen(&lab, backing).await;
+    backing.read_cut(ID, whole).await.unwrap_err();
+    backing.cut(ID, Keeps::Data).await.unwrap_err();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_crash_the_activity_log_stands_in_for_the_bits_that_were_not_stored() {
+    let lab = Lab::created(8 * MIB).await;
+    let backing = lab.open().await.unwrap().backing;
+    let in_use = Superblock { clean: false, ..new_superblock(8 * MIB) };
+    backing.store_superblock(&in_use).await.unwrap();
+    backing.cut(ID, Keeps::TemporaryData).await.unwrap();
+    for extent in [1, 5] {
+        backing.store_activity(Activity { extent: MIB, active: Some([extent].into()) }).await.unwrap();
+        backing.write(Range::new(extent * MIB, 512), data(512, 1), false).await.unwrap();
+    }
+    let backing = reopen(&lab, backing).await;
+    let expected = [Range::new(MIB, CHUNK), Range::new(5 * MIB, MIB)];
+    assert_eq!(changes(&backing), expected);
+    assert!(backing.read_cut(ID, Range::new(MIB, 512)).await.is_err(), "temporary data is gone");
+
+    // A clean stop is exact.
+    backing.store_activity(Activity { extent: MIB, active: Some([7].into()) }).await.unwrap();
+    backing.write(Range::new(7 * MIB, 512), Content::Zeroes, false).await.unwrap();
+    backing.store_superblock(&new_superblock(8 * MIB)).await.unwrap();
+    let backing = reopen(&lab, backing).await;
+    assert_eq!(changes(&backing), [expected[0], expected[1], Range::new(7 * MIB, CHUNK)]);
+
+    // Nothing covers the copies of a resync.
+    backing.store_superblock(&Superblock { consistent: false, ..in_use }).await.unwrap();
+    let backing = reopen(&lab, backing).await;
+    assert!(matches!(backing.cuts()[&ID].0, CutState::Lost(_)));
+}
