@@ -76,6 +76,7 @@ pub(crate) fn describe(request: &Request) -> String {
         Request::Health => "health".into(),
         Request::Events { .. } => "events".into(),
         Request::Uptime { .. } => "uptime".into(),
+        Request::Load { .. } => "load".into(),
         Request::Drills => "drill list".into(),
         Request::Report { .. } => "report".into(),
         Request::HaBound => "ha bound".into(),

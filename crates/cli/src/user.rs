@@ -45,6 +45,10 @@ pub(crate) enum Command {
     Modify(ModifyArgs),
     /// Remove a user and revoke the user's API tokens
     Remove(Target),
+    /// End all of a user's sessions in the web interface
+    SignOut(Target),
+    /// Turn a user's TOTP off, as after the loss of a phone
+    ResetTotp(Target),
     /// Show who changed which user or API token, and when
     History(ListArgs),
 }
@@ -161,6 +165,14 @@ impl Command {
                      --remove {user}' on that node deletes it."
                 ));
                 Ok(0)
+            }
+            Command::SignOut(Target { args, json }) => {
+                let [user] = usage::exactly("sign-out", args)?;
+                change_and_print(session, &user, UserChange::EndSessions { only: None }, json).await
+            }
+            Command::ResetTotp(Target { args, json }) => {
+                let [user] = usage::exactly("reset-totp", args)?;
+                change_and_print(session, &user, UserChange::SetTotp(None), json).await
             }
             Command::History(args) => history(session, &args).await,
         }

@@ -14,7 +14,15 @@ use serde_json::{Value, json};
 fn daemon() -> FakeDaemon {
     let (user, role, ctime) = ("alice".to_owned(), UserRole::Admin, at(0));
     let report = UserReport {
-        users: vec![UserInfo { name: user.clone(), role, password: true, ctime, mtime: at(1) }],
+        users: vec![UserInfo {
+            name: user.clone(),
+            role,
+            password: true,
+            totp: false,
+            sessions: 0,
+            ctime,
+            mtime: at(1),
+        }],
         tokens: vec![TokenInfo { user, name: "ci".into(), role, ctime, expires: None, expired: false }],
         history: Vec::new(),
     };

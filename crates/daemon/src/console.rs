@@ -4,26 +4,30 @@ use std::time::Duration;
 
 use agent::Member;
 use bytes::Bytes;
+use model::{Instance, RunId};
+use protocol::handle::Console;
 use protocol::{ErrorCode, Failure};
 use rpc::{CallError, Fault, Lane};
 
 /// Path on the node port: a console stream; the instance's name follows.
 pub(crate) const CONSOLE_PATH: &str = "/console";
+/// Path on the node port: a stream to a screen; the instance's name follows.
+pub(crate) const SCREEN_PATH: &str = "/screen";
 
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Opens a console on the node that runs the instance.
-pub async fn console(member: &Member, instance: &str) -> Result<Box<dyn protocol::handle::Console>, Failure> {
+/// Opens the console that `kind` names, [`CONSOLE_PATH`] or [`SCREEN_PATH`], on the node that runs the instance.
+pub async fn console(member: &Member, kind: &str, instance: &str) -> Result<Box<dyn Console>, Failure> {
     let state = member.state();
     let found = state.instance_by_name(instance).ok_or_else(|| Failure::unknown("Instance", instance))?;
     let not_running =
         || Failure::refused(ErrorCode::WrongState, format!("Instance {instance} is not running, can't get console"));
     let run = found.run.ok_or_else(not_running)?;
     if found.primary == member.id {
-        return Ok(Box::new(member.agent.console(&found.hypervisor, instance, run).await?));
+        return open_here(member, kind, found, run).await;
     }
     let address = member.address_of(found.primary).ok_or_else(not_running)?;
-    let path = format!("{CONSOLE_PATH}/{instance}");
+    let path = format!("{kind}/{instance}");
     let stream = member.client.open_stream(found.primary.0, address, Lane::Bulk, &path, Bytes::new(), OPEN_TIMEOUT);
     match stream.await {
         Ok(stream) => Ok(Box::new(stream)),
@@ -33,6 +37,19 @@ pub async fn console(member: &Member, instance: &str) -> Result<Box<dyn protocol
             Err(Failure::failed(format!("Node '{node}' does not answer: {}", crate::chain(&error))))
         }
     }
+}
+
+/// Opens a console of a guest on this node.
+pub async fn open_here(
+    member: &Member,
+    kind: &str,
+    instance: &Instance,
+    run: RunId,
+) -> Result<Box<dyn Console>, Failure> {
+    Ok(match kind {
+        SCREEN_PATH => Box::new(member.agent.screen(&instance.hypervisor, &instance.name, run).await?),
+        _ => Box::new(member.agent.console(&instance.hypervisor, &instance.name, run).await?),
+    })
 }
 
 fn from_fault(fault: Fault) -> Failure {

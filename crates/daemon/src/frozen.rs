@@ -30,6 +30,7 @@ fn other_messages_are_read_and_written_as_they_were() {
     frozen::assert_messages::<remus::Origin>("peer-checkpoints", &[]);
     frozen::assert_messages::<agent::library::StreamRequest>("peer-image", &["source"]);
     frozen::assert_messages::<protocol::health::NodeFacts>("peer-health", &[]);
+    frozen::assert_messages::<protocol::load::LoadSample>("peer-load", &[]);
     frozen::assert_messages::<agent::report::Report>("peer-report", &[]);
 }
 
@@ -43,6 +44,8 @@ fn the_paths_of_calls_are_kept() {
         "ended": generations::ENDED_PATH,
         "handover": requests::HANDOVER_PATH,
         "console": crate::console::CONSOLE_PATH,
+        "screen": crate::console::SCREEN_PATH,
+        "load": crate::load::PATH,
         "propose": authority::PROPOSE_PATH,
         "read": authority::READ_PATH,
         "lease": guard::LEASE_PATH,

@@ -15,6 +15,7 @@ mod frozen;
 mod fuzz;
 mod generations;
 mod joining;
+mod load;
 mod recovery;
 mod report;
 mod requests;

@@ -8,6 +8,7 @@ use consensus::StateFault;
 use master::{ControlPlane, as_master, has_master, job_wait_timeout, no_candidate, no_master, upgrade};
 use model::{Level, NodeId, State};
 use protocol::handle::{Answer, to_answer};
+use protocol::users::Claim;
 use protocol::wire::{NodeStatus, Request};
 use protocol::{ErrorCode, Failure};
 use rpc::{CallError, Lane};
@@ -49,12 +50,16 @@ pub async fn answer(control: &ControlPlane, request: Request, user: &str) -> Res
         Request::Health => health(control, user).await,
         Request::MasterFailover => master_failover(control).await.map(|()| Answer::default()),
         Request::Events { start, wait } => crate::events::read(member, start, wait).await,
+        Request::Load { name } => to_answer(&crate::load::collect(member, &name).await?),
         Request::UpgradeStatus => {
             let reports = report::collect(member, 0).await;
             to_answer(&upgrade::status::status(&member.state(), &member.log.status().configurations, &reports))
         }
         // Below this level there are no cluster users, and the master may not understand this request.
         Request::Credential { .. } if member.state().level < Level::FOURTH => Ok(Answer::default()),
+        Request::Credential { claim: Claim::Session(_) } if member.state().level < Level::SEVENTH => {
+            Ok(Answer::default())
+        }
         request => ask_master(control, &request, user).await,
     }
 }
@@ -62,6 +67,7 @@ pub async fn answer(control: &ControlPlane, request: Request, user: &str) -> Res
 /// Returns the feature level below which the master may not understand a request, and the feature's description.
 fn required_level(request: &Request) -> Option<(Level, &'static str)> {
     match request {
+        Request::ChangeUser { change, .. } if change.is_sign_in() => Some((Level::SEVENTH, "Signing in")),
         Request::Users | Request::ChangeUser { .. } => Some((Level::FOURTH, "Keeping users in the cluster")),
         Request::Alert { .. } => Some((Level::SIXTH, "Sending alerts")),
         Request::Drills => Some((Level::SIXTH, "A drill")),

@@ -19,7 +19,7 @@ use protocol::agent::Call;
 use rpc::{Envelope, Fault, FaultKind, PeerIdentity, Upgrade};
 
 use crate::authority::{self, PROPOSE_PATH, READ_PATH};
-use crate::console::CONSOLE_PATH;
+use crate::console::{CONSOLE_PATH, SCREEN_PATH, open_here};
 use crate::generations::{ENDED_PATH, GENERATION_PATH, commit_generation};
 use crate::requests::{Forwarded, HANDOVER_PATH, REQUEST_PATH};
 use crate::transport::RAFT_PATH;
@@ -102,6 +102,9 @@ impl rpc::Service for PeerService {
                 let () = member.open_envelope(&body)?;
                 rpc::server::to_json(&master::health::own_facts(member, &control.health).await)
             }
+            crate::load::PATH => {
+                rpc::server::to_json(&crate::load::own(member, &member.open_envelope::<String>(&body)?))
+            }
             rpc::PING_PATH => rpc::server::to_json(&()),
             FSYNC_PATH => rpc::server::to_json(&time_fsync(member).await),
             UPLINK_PATH => rpc::server::to_json(&uplinks::reachable_nodes(member, member.open_envelope(&body)?).await),
@@ -155,7 +158,8 @@ impl rpc::Service for PeerService {
         if path == migration::FRAMES_PATH {
             return member.await_frames(member.open_envelope(&body)?, upgrade).await;
         }
-        let Some(instance) = path.strip_prefix(CONSOLE_PATH).and_then(|rest| rest.strip_prefix('/')) else {
+        let named = |kind| Some((kind, path.strip_prefix(kind)?.strip_prefix('/')?));
+        let Some((kind, instance)) = [CONSOLE_PATH, SCREEN_PATH].into_iter().find_map(named) else {
             return Err(Fault::new(FaultKind::NotFound, format!("there is no stream {path}")));
         };
         let state = member.state();
@@ -163,7 +167,7 @@ impl rpc::Service for PeerService {
         let Some((found, run)) = here.and_then(|found| found.run.map(|run| (found, run))) else {
             return Err(Fault::new(FaultKind::Conflict, format!("Instance {instance} does not run on this node")));
         };
-        let console = member.agent.console(&found.hypervisor, instance, run).await.map_err(to_fault)?;
+        let console = open_here(member, kind, found, run).await.map_err(to_fault)?;
         let stream = match upgrade.accept().await {
             Ok(stream) => stream,
             Err(error) => {

@@ -185,8 +185,8 @@ pub async fn as_master(control: &ControlPlane, request: Request, user: &str) -> 
         Request::Credential { claim } => {
             let state = confirmed_state(member).await?;
             let mut credential = crate::users::credential(&state, &claim, jobs::World::now(&*master_term));
-            if let Some(hash) = credential.as_mut().and_then(|it| it.password_hash.as_mut()) {
-                hash.0 = member.decrypt(&hash.0)?;
+            for secret in credential.iter_mut().flat_map(|it| it.password_hash.iter_mut().chain(&mut it.totp_secret)) {
+                secret.0 = member.decrypt(&secret.0)?;
             }
             to_answer(&credential)
         }
@@ -200,6 +200,7 @@ pub async fn as_master(control: &ControlPlane, request: Request, user: &str) -> 
         // These are handled by the receiving node.
         Request::Status
         | Request::Events { .. }
+        | Request::Load { .. }
         | Request::UpgradeStatus
         | Request::Report { .. }
         | Request::Init(_)

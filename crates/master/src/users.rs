@@ -8,10 +8,12 @@ use protocol::{ErrorCode, Failure};
 /// Maximum length of a password hash.
 const MAX_HASH_BYTES: usize = 256;
 
-/// Builds the command for a change that `by` requests. Only root on a node may do so.
+/// Builds the command for a change that `by` requests. Only root on a node may do so, except for a user's own sessions
+/// and TOTP, for which the remote API has verified the password.
 pub fn command(user: String, mut change: UserChange, by: &str) -> Result<Command, Failure> {
     // A remote API admin who could add users or tokens could retain access after being removed.
-    if by != "root" {
+    let is_own = change.is_sign_in() && by.strip_prefix("rapi:") == Some(user.as_str());
+    if by != "root" && !is_own {
         let text = "Only root on a node may change users and API tokens. Nothing was changed";
         return Err(Failure::refused(ErrorCode::WrongState, text));
     }
@@ -27,19 +29,26 @@ pub fn command(user: String, mut change: UserChange, by: &str) -> Result<Command
     Ok(Command::ChangeUser { user, change, by: by.to_owned() })
 }
 
-/// Looks up the credential for a claim. Returns `None` for an unknown user, or an unknown or expired token.
+/// Looks up the credential for a claim. Returns `None` for an unknown user, or an unknown or expired token or session.
 pub fn credential(state: &State, claim: &Claim, now: Timestamp) -> Option<Credential> {
     let accounts = &state.accounts;
     match claim {
         Claim::User(name) => {
             let user = accounts.users.get(name)?;
             let password_hash = user.password_hash.clone();
-            Some(Credential { user: name.clone(), role: user.role, password_hash, token: None })
+            let totp_secret = user.totp.as_ref().map(|totp| totp.secret.clone());
+            Some(Credential { user: name.clone(), role: user.role, password_hash, token: None, totp_secret })
+        }
+        Claim::Session(sha256) => {
+            let session = accounts.sessions.get(sha256).filter(|session| session.expires > now)?;
+            let role = accounts.users.get(&session.user)?.role;
+            Some(Credential { user: session.user.clone(), role, password_hash: None, token: None, totp_secret: None })
         }
         Claim::Token(sha256) => {
             let token = accounts.tokens.get(sha256).filter(|token| !token.is_expired(now))?;
             let role = accounts.role_of(token)?;
-            Some(Credential { user: token.user.clone(), role, password_hash: None, token: Some(token.name.clone()) })
+            let (user, token) = (token.user.clone(), Some(token.name.clone()));
+            Some(Credential { user, role, password_hash: None, token, totp_secret: None })
         }
     }
 }
@@ -51,6 +60,8 @@ pub fn report(state: &State, now: Timestamp) -> UserReport {
         name: name.clone(),
         role: user.role,
         password: user.password_hash.is_some(),
+        totp: user.totp.is_some(),
+        sessions: accounts.sessions.values().filter(|it| it.user == *name && it.expires > now).count(),
         ctime: user.ctime,
         mtime: user.mtime,
     });
@@ -81,6 +92,15 @@ mod tests {
     use model::user::UserRole;
 
     use super::*;
+
+    #[test]
+    fn users_change_only_their_own_sessions_and_totp() {
+        for change in [UserChange::EndSessions { only: None }, UserChange::SetTotp(None)] {
+            let allowed = ["rapi:alice", "root", "rapi:bob", "alice"]
+                .map(|by| command("alice".into(), change.clone(), by).is_ok());
+            assert_eq!(allowed, [true, true, false, false]);
+        }
+    }
 
     #[test]
     fn only_root_changes_users_and_only_with_a_hash_of_the_usual_cost() {

@@ -143,6 +143,7 @@ impl Command {
             | Command::SetAuthority { .. }
             | Command::Reencrypt(_)
             | Command::SignSnapshot { .. } => Level::FOURTH,
+            Command::ChangeUser { change, .. } if change.is_sign_in() => Level::SEVENTH,
             Command::ChangeUser { .. } => Level::FOURTH,
             Command::Init { .. }
             | Command::Destroy

@@ -111,6 +111,7 @@ limits! {
     // Users
     USERS = "users", 1000, Count("users");
     API_TOKENS = "api-tokens", 2000, Count("tokens");
+    SESSIONS_PER_USER = "sessions-per-user", 16, Count("sessions");
     USER_NAME_LENGTH = "user-name-length", 64, Bytes;
     PASSWORD_LENGTH = "password-length", 1024, Bytes;
     TOKEN_LIFETIME = "token-lifetime", 3650, Count("days");

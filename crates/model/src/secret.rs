@@ -125,9 +125,7 @@ impl Command {
     pub fn secrets_mut(&mut self) -> Vec<&mut String> {
         match self {
             Command::Init { cluster, .. } => vec![&mut cluster.ca_key],
-            Command::ChangeUser { change, .. } => {
-                change.password_hash_mut().map(|hash| &mut hash.0).into_iter().collect()
-            }
+            Command::ChangeUser { change, .. } => change.secret_mut().map(|it| &mut it.0).into_iter().collect(),
             Command::Alerts(AlertChange::Add { channel, .. }) => channel.secret_mut().into_iter().collect(),
             Command::SetAuthority { key, .. } => vec![&mut key.0],
             Command::SetFence { fence: Some(fence), .. } => fence.secrets_mut().collect(),
@@ -148,7 +146,10 @@ impl State {
         secrets.extend(self.alerts.secrets_mut());
         secrets.extend(self.cluster.as_mut().map(|cluster| &mut cluster.ca_key));
         let users = std::sync::Arc::make_mut(&mut self.accounts).users.values_mut();
-        secrets.extend(users.filter_map(|user| user.password_hash.as_mut()).map(|hash| &mut hash.0));
+        for user in users {
+            let totp = user.totp.as_mut().map(|totp| &mut totp.secret);
+            secrets.extend(user.password_hash.as_mut().into_iter().chain(totp).map(|it| &mut it.0));
+        }
         secrets.extend(self.nodes.values_mut().filter_map(|node| node.fence.as_mut()).flat_map(Fence::secrets_mut));
         let PrivateOsParams { instances, systems } = &mut self.private_osparams;
         let private = instances.values_mut().chain(systems.values_mut());

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::command::Rejection;
 use crate::ids::Timestamp;
+use crate::image::is_sha256;
 use crate::limits::{TOKEN_LIFETIME, USER_NAME_LENGTH};
 use crate::secret::Secret;
 
@@ -15,6 +17,9 @@ use crate::secret::Secret;
 const NAME_PUNCTUATION: &str = "._-@+";
 /// Owners of jobs that are not users of the remote API.
 const RESERVED_NAMES: [&str; 4] = ["root", "watcher", "schedule", "uplink"];
+
+/// How long a session lasts.
+pub const SESSION_TTL: Duration = Duration::from_secs(12 * 3600);
 
 /// What a user may do. Each role includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -45,6 +50,9 @@ pub struct Accounts {
     pub users: BTreeMap<String, User>,
     /// By the SHA-256 of the token, in hexadecimal. A token has 256 random bits, so its hash is no secret.
     pub tokens: BTreeMap<String, ApiToken>,
+    /// By the SHA-256 of the session's token, like `tokens`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sessions: BTreeMap<String, Session>,
 }
 
 /// A user of the remote API.
@@ -58,6 +66,27 @@ pub struct User {
     pub ctime: Timestamp,
     /// When the user was last modified.
     pub mtime: Timestamp,
+    /// The second factor. With it, the password alone is no login.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub totp: Option<Totp>,
+}
+
+/// A user's key for time-based one-time passwords.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Totp {
+    /// The key, in Base32.
+    pub secret: Secret,
+    /// The time step of the last code that was used. No code of it or of an earlier one is accepted again.
+    pub last_step: u64,
+}
+
+/// A login of the web interface.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Session {
+    /// The user's name.
+    pub user: String,
+    /// Expiry time.
+    pub expires: Timestamp,
 }
 
 /// An API token.
@@ -133,14 +162,41 @@ pub enum UserChange {
         /// Its name.
         name: String,
     },
+    /// Adds a session.
+    OpenSession {
+        /// See [`Accounts::sessions`].
+        sha256: String,
+        /// The time step of the code that was verified, for a user with TOTP.
+        totp_step: Option<u64>,
+    },
+    /// Ends the user's sessions.
+    EndSessions {
+        /// The SHA-256 of the one to end; `None` for all.
+        only: Option<String>,
+    },
+    /// Sets or removes the second factor.
+    SetTotp(Option<Totp>),
 }
 
 impl UserChange {
+    /// Whether it concerns sessions or TOTP, which users may change for themselves.
+    pub fn is_sign_in(&self) -> bool {
+        matches!(self, UserChange::OpenSession { .. } | UserChange::EndSessions { .. } | UserChange::SetTotp(_))
+    }
+
+    /// The secret that it sets.
+    pub fn secret_mut(&mut self) -> Option<&mut Secret> {
+        match self {
+            UserChange::SetTotp(totp) => totp.as_mut().map(|totp| &mut totp.secret),
+            other => other.password_hash_mut(),
+        }
+    }
+
     /// The password hash that it sets.
     pub fn password_hash_mut(&mut self) -> Option<&mut Secret> {
         match self {
             UserChange::Add { password_hash, .. } | UserChange::Modify { password_hash, .. } => password_hash.as_mut(),
-            UserChange::Remove | UserChange::CreateToken { .. } | UserChange::RevokeToken { .. } => None,
+            _ => None,
         }
     }
 
@@ -159,7 +215,7 @@ impl UserChange {
                 invalid("A password can't be set and removed at once".into())
             }
             UserChange::CreateToken { name, sha256, lifetime_s, .. } => {
-                if sha256.len() != 64 || !sha256.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f')) {
+                if !is_sha256(sha256) {
                     return invalid("The hash of an API token has 64 lower-case hexadecimal digits".into());
                 }
                 if *lifetime_s == Some(0) {
@@ -172,7 +228,12 @@ impl UserChange {
                 check_name("token", name)
             }
             UserChange::RevokeToken { name } => check_name("token", name),
-            UserChange::Add { .. } | UserChange::Modify { .. } | UserChange::Remove => Ok(()),
+            UserChange::OpenSession { sha256, .. } | UserChange::EndSessions { only: Some(sha256) }
+                if !is_sha256(sha256) =>
+            {
+                invalid("The hash of a session has 64 lower-case hexadecimal digits".into())
+            }
+            _ => Ok(()),
         }
     }
 }
@@ -194,6 +255,11 @@ impl fmt::Display for UserChange {
             UserChange::Remove => f.write_str("removed"),
             UserChange::CreateToken { name, .. } => write!(f, "token '{name}' created"),
             UserChange::RevokeToken { name } => write!(f, "token '{name}' revoked"),
+            UserChange::OpenSession { .. } => f.write_str("signed in"),
+            UserChange::EndSessions { only: Some(_) } => f.write_str("signed out"),
+            UserChange::EndSessions { only: None } => f.write_str("signed out everywhere"),
+            UserChange::SetTotp(Some(_)) => f.write_str("TOTP turned on"),
+            UserChange::SetTotp(None) => f.write_str("TOTP turned off"),
         }
     }
 }

@@ -5,6 +5,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::Failure;
+use crate::op::ImageSource;
 use crate::users::{Claim, Credential};
 use crate::wire::Request;
 
@@ -22,6 +23,16 @@ pub fn to_answer(reply: &impl serde::Serialize) -> Result<Answer, Failure> {
     to_raw_value(reply).map_err(|error| Failure::failed(format!("the reply can't be serialized: {error}")))
 }
 
+/// The file for an image that a client uploads. It is deleted when this is dropped.
+pub struct Upload {
+    /// The open file.
+    pub file: std::fs::File,
+    /// How a job names it.
+    pub source: ImageSource,
+    /// Deletes it.
+    pub _owner: Box<dyn Send + Sync>,
+}
+
 /// The daemon, as seen by the `api` crate.
 #[async_trait]
 pub trait Handle: Send + Sync + 'static {
@@ -37,6 +48,21 @@ pub trait Handle: Send + Sync + 'static {
     /// Finds the valid API token with this SHA-256 in this node's state, which may lack the newest changes.
     async fn local_token(&self, _sha256: String) -> Option<Credential> {
         None
+    }
+
+    /// Like [`Self::local_token`], for a session.
+    async fn local_session(&self, _sha256: String) -> Option<Credential> {
+        None
+    }
+
+    /// Creates a file on this node for an upload of `size` bytes.
+    async fn begin_upload(&self, _size: u64) -> Result<Upload, Failure> {
+        Err(Failure::not_a_cluster())
+    }
+
+    /// Connects to an instance's screen, wherever it runs. The stream speaks RFB.
+    async fn screen(&self, _instance: &str) -> Result<Box<dyn Console>, Failure> {
+        Err(Failure::not_a_cluster())
     }
 
     /// Returns this node's metrics in Prometheus's text format, without asking any other node.

@@ -207,6 +207,9 @@ pub struct InstanceHealth {
     pub name: String,
     /// Its primary node.
     pub node: String,
+    /// Its secondary nodes.
+    #[serde(default)]
+    pub secondaries: Vec<String>,
     /// What its guest is doing.
     pub state: GuestState,
     /// Its copies, if it is mirrored.

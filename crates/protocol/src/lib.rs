@@ -13,6 +13,7 @@ pub mod format;
 pub mod handle;
 pub mod health;
 mod limits;
+pub mod load;
 pub mod locks;
 pub mod op;
 pub mod reason;

@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 pub const PASSWORD_HASH_PREFIX: &str = "$argon2id$v=19$m=19456,t=2,p=1$";
 /// How an API token begins; 64 hexadecimal digits follow. It is thus longer than any name of a user or token.
 pub const TOKEN_PREFIX: &str = "cardume_api_";
+/// How the token of a session begins; 64 hexadecimal digits follow.
+pub const SESSION_PREFIX: &str = "cardume_session_";
 
 /// Reply to [`Request::Users`](crate::wire::Request::Users). Has no secrets.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -29,6 +31,12 @@ pub struct UserInfo {
     pub role: UserRole,
     /// Whether the user has a password.
     pub password: bool,
+    /// Whether the user has a second factor.
+    #[serde(default)]
+    pub totp: bool,
+    /// The number of sessions that have not expired.
+    #[serde(default)]
+    pub sessions: usize,
     /// When the user was added.
     pub ctime: Timestamp,
     /// When the user was last modified.
@@ -73,6 +81,8 @@ pub enum Claim {
     User(String),
     /// The holder of the token with this SHA-256.
     Token(String),
+    /// The holder of the session's token with this SHA-256.
+    Session(String),
 }
 
 /// What the cluster knows about a [`Claim`].
@@ -86,4 +96,7 @@ pub struct Credential {
     pub password_hash: Option<Secret>,
     /// For [`Claim::Token`]: the token's name.
     pub token: Option<String>,
+    /// For [`Claim::User`]: the TOTP key, decrypted by the master, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub totp_secret: Option<Secret>,
 }

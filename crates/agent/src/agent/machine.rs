@@ -260,7 +260,7 @@ pub(super) fn qemu_options(hv: &HvParams) -> QemuOptions {
         },
         firmware: hv.uefi_firmware_path.as_ref().map(PathBuf::from),
         firmware_state: Default::default(),
-        vga: hv.vga.clone().or_else(|| with_vnc("std")),
+        vga: hv.vga.clone().or_else(|| with_vnc("std")).or_else(|| hv.graphical_console.then(|| "std".to_owned())),
         pointer: hv.usb_mouse.clone().or_else(|| with_vnc("tablet")),
         keymap: hv.keymap.clone(),
     }

@@ -69,6 +69,8 @@ pub struct Agent {
     pub arming: Arc<Arming>,
     /// This node's exemption from the lease.
     pub exemption: exemption::OwnExemption,
+    /// The recent load of the guests that ran here, by instance name. The daemon samples it.
+    pub load: Mutex<BTreeMap<String, std::collections::VecDeque<protocol::load::LoadSample>>>,
     hypervisors: BTreeMap<&'static str, Arc<dyn Hypervisor>>,
     /// The `kvm` driver, which is also in `hypervisors`.
     qemu: Arc<Qemu>,
@@ -176,6 +178,7 @@ impl Agent {
             standbys: Mutex::new(standbys),
             start_locks: RunLocks::default(),
             copy_locks: RunLocks::default(),
+            load: Mutex::default(),
             observer: observer::Observer::default(),
             resources: resources::ResourceCache::default(),
         }))
@@ -329,6 +332,21 @@ impl Agent {
             ),
             error => to_failure(error),
         })
+    }
+
+    /// Connects to a guest's screen.
+    pub async fn screen(
+        &self,
+        hypervisor: &str,
+        instance: &str,
+        run: RunId,
+    ) -> Result<tokio::net::UnixStream, Failure> {
+        let refused = |why: &str| Failure::refused(ErrorCode::WrongState, format!("Instance {instance} {why}"));
+        if hypervisor != "kvm" {
+            return Err(refused("has no graphical console: that needs the hypervisor kvm"));
+        }
+        let screen = self.qemu.screen(&run_name(run)).await.map_err(to_failure)?;
+        screen.ok_or_else(|| refused("was started without a screen; restart it with graphical_console=true"))
     }
 
     /// The runs that this node's hypervisors have.

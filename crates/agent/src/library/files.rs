@@ -32,6 +32,7 @@ pub(crate) struct Files {
 /// An incomplete file, which is deleted when this is dropped.
 pub(super) struct Partial {
     pub file: File,
+    pub id: uuid::Uuid,
     path: PathBuf,
 }
 
@@ -90,9 +91,15 @@ impl Files {
 
     /// Creates an incomplete file.
     pub(super) fn begin(&self) -> io::Result<Partial> {
-        let path = self.create_dir()?.join(format!("{PARTIAL}{}", uuid::Uuid::new_v4()));
+        self.create_dir()?;
+        let id = uuid::Uuid::new_v4();
+        let path = self.partial_path(id);
         let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-        Ok(Partial { file, path })
+        Ok(Partial { file, id, path })
+    }
+
+    pub(super) fn partial_path(&self, id: uuid::Uuid) -> PathBuf {
+        self.dir.join(format!("{PARTIAL}{id}"))
     }
 
     fn last_job(&self) -> u64 {

@@ -4,6 +4,7 @@
 //! - `sync`: makes the files match the catalogue in the replicated state.
 //! - `tasks`: runs an [`ImageTask`](protocol::agent::ImageTask) in the background, for as long as its opcode runs.
 //! - `transfer`: copies a file of the library between nodes.
+//! - `upload`: holds a file that a client sends, until its job has ended.
 //! - `remote_disk`: converts an image on one node straight into a disk on another.
 
 mod files;
@@ -11,6 +12,7 @@ mod remote_disk;
 mod sync;
 mod tasks;
 mod transfer;
+mod upload;
 
 use std::io;
 use std::sync::Arc;

@@ -227,7 +227,10 @@ impl Task {
             ImageSource::File { path, member, format, checksum, .. } => {
                 let location = match member {
                     Some(name) => Location::Member { archive: path.into(), name: name.clone() },
-                    None => Location::File(path.into()),
+                    None => match protocol::op::upload_id(path) {
+                        Some(id) => Location::File(self.worker.files().partial_path(id)),
+                        None => Location::File(path.into()),
+                    },
                 };
                 let format = format.as_deref().map(str::parse::<Format>).transpose().map_err(refused)?;
                 (location, format, checksum.as_deref())

@@ -3,7 +3,7 @@
 //!
 //! The user or token is looked up on the master for every request, and the file is reloaded when it changes. Only the
 //! result of verifying a password is cached, and it is tied to the stored hash, so every change applies to the next
-//! request. The exception is [`Authenticator::login_locally`].
+//! request. The exceptions are [`Authenticator::login_locally`] and [`Authenticator::local_session`].
 
 use std::collections::BTreeMap;
 use std::fs::Metadata;
@@ -22,7 +22,7 @@ use model::limits::{Exceeded, INPUT_FILE_SIZE, USER_NAME_LENGTH, WRONG_LOGINS};
 use parking_lot::Mutex;
 use protocol::Failure;
 use protocol::handle::Handle;
-use protocol::users::{Claim, Credential, TOKEN_PREFIX};
+use protocol::users::{Claim, Credential, SESSION_PREFIX, TOKEN_PREFIX};
 use ring::digest::{SHA256, digest};
 use ring::hmac;
 use ring::rand::SystemRandom;
@@ -52,7 +52,7 @@ pub struct Login {
 
 /// A user who can log in with a password.
 enum Account {
-    Cluster { role: Role, password_hash: model::Secret },
+    Cluster { role: Role, password_hash: model::Secret, has_totp: bool },
     File(User),
 }
 
@@ -84,6 +84,8 @@ pub struct Authenticator {
     /// Serializes password checks, so that guesses can neither exhaust the CPUs nor race past the lockout.
     hash_permit: Semaphore,
     failed_logins: Mutex<FailedLogins>,
+    /// Wrong one-time codes by user: a code is short enough to be guessed from many addresses.
+    failed_codes: Mutex<FailedLogins<String>>,
 }
 
 #[derive(Default)]
@@ -111,6 +113,7 @@ impl Authenticator {
             key: hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new()).ok(),
             hash_permit: Semaphore::new(1),
             failed_logins: Mutex::default(),
+            failed_codes: Mutex::default(),
         }
     }
 
@@ -120,6 +123,12 @@ impl Authenticator {
     /// Status 401 for a wrong name, password or token, 429 after too many failures, and 503 if there is no master.
     pub async fn login(&self, headers: &HeaderMap, from: Option<IpAddr>) -> Result<Option<Login>, Problem> {
         let Some(header) = headers.get(AUTHORIZATION) else { return Ok(None) };
+        // An open page keeps sending a session that has ended, so that is no guess. Nor does a lockout end sessions.
+        if let Some(token) = session_token(headers) {
+            let found = self.daemon.credential(Claim::Session(sha256(token))).await.map_err(unavailable)?;
+            let found = found.ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "The session has ended"))?;
+            return Ok(Some(Login { name: found.user, role: found.role.into(), token: None }));
+        }
         self.check_lockout(from)?;
         let header = header.to_str().unwrap_or_default();
         if let Some(token) = bearer(header) {
@@ -129,7 +138,36 @@ impl Authenticator {
             let text = "Use HTTP basic authentication, or send 'Authorization: Bearer TOKEN'";
             return Err(Problem::new(StatusCode::UNAUTHORIZED, text));
         };
-        self.by_password(name, password, from).await.map(Some)
+        match self.by_password(name, password, from).await? {
+            (login, false) => Ok(Some(login)),
+            (_, true) => {
+                let text = "This user has TOTP, so the password alone is no login. Use an API token";
+                Err(Problem::new(StatusCode::UNAUTHORIZED, text))
+            }
+        }
+    }
+
+    /// Returns the login of a session that is valid in this node's state, which may lack the newest sign-out.
+    pub async fn local_session(&self, headers: &HeaderMap) -> Option<Login> {
+        let found = self.daemon.local_session(sha256(session_token(headers)?)).await?;
+        Some(Login { name: found.user, role: found.role.into(), token: None })
+    }
+
+    /// Checks a one-time code with `verify`. A wrong one counts against both the address and the user.
+    pub fn check_code(
+        &self,
+        user: &str,
+        from: Option<IpAddr>,
+        verify: impl Fn() -> Option<u64>,
+    ) -> Result<u64, Problem> {
+        let mut failed = self.failed_codes.lock();
+        if let Some(wait) = failed.lockout_remaining(user.to_owned(), Instant::now()) {
+            return Err(locked_out("user", wait));
+        }
+        verify().ok_or_else(|| {
+            failed.record(user.to_owned(), Instant::now());
+            self.refuse(Some(user.to_owned()), from, "The one-time code is wrong")
+        })
     }
 
     /// Like [`Self::login`], but checks an API token against this node's state. That needs no master, and misses a
@@ -157,8 +195,16 @@ impl Authenticator {
         Ok(Login { name: user, role: role.into(), token })
     }
 
-    async fn by_password(&self, name: String, password: String, from: Option<IpAddr>) -> Result<Login, Problem> {
+    /// Verifies a password. Also returns whether the user needs a one-time code.
+    pub async fn by_password(
+        &self,
+        name: String,
+        password: String,
+        from: Option<IpAddr>,
+    ) -> Result<(Login, bool), Problem> {
         let account = self.account(&name).await?;
+        self.check_lockout(from)?;
+        let has_totp = matches!(account, Some(Account::Cluster { has_totp: true, .. }));
         let login = account.as_ref().map(|account| Login { name: name.clone(), role: account.role(), token: None });
         let given = account.as_ref().zip(self.key.as_ref()).map(|(account, key)| {
             hmac::sign(key, &[account.fingerprint().as_slice(), b"\0", password.as_bytes()].concat())
@@ -166,11 +212,11 @@ impl Authenticator {
         if let (Some(login), Some(given), Some(verified)) = (&login, given, self.verified.lock().get(&name))
             && given.as_ref().ct_eq(verified.as_ref()).into()
         {
-            return Ok(login.clone());
+            return Ok((login.clone(), has_totp));
         }
 
         let user = match account {
-            Some(Account::Cluster { role, password_hash }) => Some(User::with_hash(role, password_hash.0)),
+            Some(Account::Cluster { role, password_hash, .. }) => Some(User::with_hash(role, password_hash.0)),
             Some(Account::File(user)) => Some(user),
             None => None,
         };
@@ -182,7 +228,7 @@ impl Authenticator {
         match (right.await, login) {
             (Ok(true), Some(login)) => {
                 self.verified.lock().extend(given.map(|given| (name, given)));
-                Ok(login)
+                Ok((login, has_totp))
             }
             (_, login) => {
                 let text = "The user name or password is wrong. Users are created with 'cardume user add'";
@@ -197,8 +243,8 @@ impl Authenticator {
         if name.len() <= USER_NAME_LENGTH.value
             && let Some(found) = self.daemon.credential(Claim::User(name.to_owned())).await.map_err(unavailable)?
         {
-            let role = found.role.into();
-            return Ok(found.password_hash.map(|password_hash| Account::Cluster { role, password_hash }));
+            let (role, has_totp) = (found.role.into(), found.totp_secret.is_some());
+            return Ok(found.password_hash.map(|password_hash| Account::Cluster { role, password_hash, has_totp }));
         }
         Ok(self.users().get(name).cloned().map(Account::File))
     }
@@ -217,15 +263,7 @@ impl Authenticator {
     fn check_lockout(&self, from: Option<IpAddr>) -> Result<(), Problem> {
         match from.and_then(|from| self.failed_logins.lock().lockout_remaining(from, Instant::now())) {
             None => Ok(()),
-            Some(wait) => Err(Problem {
-                status: StatusCode::TOO_MANY_REQUESTS,
-                explain: format!(
-                    "Too many failed logins: this address {}; try again in {} s",
-                    Exceeded(WRONG_LOGINS),
-                    wait.as_secs() + 1
-                ),
-                retry_after: Some(wait + Duration::from_secs(1)),
-            }),
+            Some(wait) => Err(locked_out("address", wait)),
         }
     }
 
@@ -258,6 +296,17 @@ impl Authenticator {
     }
 }
 
+fn locked_out(who: &str, wait: Duration) -> Problem {
+    let (limit, wait) = (Exceeded(WRONG_LOGINS), wait + Duration::from_secs(1));
+    let explain = format!("Too many failed logins: this {who} {limit}; try again in {} s", wait.as_secs());
+    Problem { status: StatusCode::TOO_MANY_REQUESTS, explain, retry_after: Some(wait) }
+}
+
+/// Returns the session's token, if the request has one.
+pub(super) fn session_token(headers: &HeaderMap) -> Option<&str> {
+    bearer(headers.get(AUTHORIZATION)?.to_str().ok()?).filter(|token| token.starts_with(SESSION_PREFIX))
+}
+
 /// Returns a generic 503 error. The daemon's own message is not shown to unauthenticated clients.
 fn unavailable(failure: Failure) -> Problem {
     tracing::debug!(failure = failure.text, "cannot verify a RAPI login");
@@ -265,7 +314,7 @@ fn unavailable(failure: Failure) -> Problem {
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, text)
 }
 
-fn sha256(token: &str) -> String {
+pub(super) fn sha256(token: &str) -> String {
     HEXLOWER.encode(digest(&SHA256, token.as_bytes()).as_ref())
 }
 
@@ -283,15 +332,20 @@ fn credentials(header: &str) -> Option<(String, String)> {
     Some((name.to_owned(), password.to_owned()))
 }
 
-/// The number of failed logins from each address, and the time of the last one.
-#[derive(Default)]
-struct FailedLogins(BTreeMap<IpAddr, (u32, Instant)>);
+/// The number of failed logins of each address or user, and the time of the last one.
+struct FailedLogins<K = IpAddr>(BTreeMap<K, (u32, Instant)>);
 
-impl FailedLogins {
-    fn record(&mut self, from: IpAddr, now: Instant) {
+impl<K> Default for FailedLogins<K> {
+    fn default() -> Self {
+        Self(BTreeMap::new())
+    }
+}
+
+impl<K: Ord + Clone> FailedLogins<K> {
+    fn record(&mut self, from: K, now: Instant) {
         self.0.retain(|_, (_, last)| now.duration_since(*last) < LOCKOUT_DURATION);
         if self.0.len() >= MAX_TRACKED_ADDRESSES
-            && let Some(oldest) = self.0.iter().min_by_key(|(_, (_, last))| *last).map(|(address, _)| *address)
+            && let Some(oldest) = self.0.iter().min_by_key(|(_, (_, last))| *last).map(|(key, _)| key.clone())
         {
             self.0.remove(&oldest);
         }
@@ -300,7 +354,7 @@ impl FailedLogins {
     }
 
     /// Returns the remaining lockout time of an address, if it is locked out.
-    fn lockout_remaining(&self, from: IpAddr, now: Instant) -> Option<Duration> {
+    fn lockout_remaining(&self, from: K, now: Instant) -> Option<Duration> {
         let (count, last) = self.0.get(&from)?;
         let left = LOCKOUT_DURATION.checked_sub(now.duration_since(*last)).filter(|left| !left.is_zero())?;
         (*count >= MAX_FAILED_LOGINS).then_some(left)
@@ -343,7 +397,13 @@ mod tests {
             let line = users::with_user("", "alice", Some((password, Role::Read))).unwrap();
             model::Secret::new(line.split([' ', '}']).nth(2).unwrap().to_owned())
         };
-        let credential = Credential { user: "alice".into(), role, password_hash: password.map(hash), token: None };
+        let credential = Credential {
+            user: "alice".into(),
+            role,
+            password_hash: password.map(hash),
+            token: None,
+            totp_secret: None,
+        };
         Some((Claim::User("alice".into()), credential))
     }
 

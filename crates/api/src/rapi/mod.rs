@@ -9,11 +9,13 @@
 //! | changes: submitting opcodes as a job | `jobs` |
 //! | reads: querying the daemon | `objects` |
 //! | the event log and its streams | `events` |
+//! | sessions, consoles and uploads | `sessions`, `totp`, `consoles`, `upload` |
 //! | error responses | `problem` |
 //!
 //! `openapi` and `page` generate documentation from the table.
 
 mod arguments;
+mod consoles;
 mod events;
 mod jobs;
 mod login;
@@ -23,8 +25,11 @@ mod openapi;
 mod page;
 mod problem;
 mod requester;
+mod sessions;
 mod shapes;
 mod table;
+mod totp;
+mod upload;
 mod users;
 
 use std::path::PathBuf;
@@ -58,6 +63,9 @@ use table::{Action, Endpoint, Method, Parameters};
 
 /// The time allowed for receiving a request body, so that a slow client cannot hold a connection open.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What a session may read on this node's word alone, so that an open page can show the loss of the master.
+const WITHOUT_MASTER: [&str; 4] = ["/2/session", "/2/health", "/2/events", "/2/events/stream"];
 
 /// The configuration of the remote API.
 #[derive(Clone, Debug)]
@@ -131,6 +139,13 @@ async fn serve(rapi: &Arc<Rapi>, endpoint: &'static Endpoint, request: Request) 
     let arguments = arguments::parse_query(endpoint, &parts.uri)?;
     // Public endpoints take no body, and read-only endpoints have a lower size limit.
     let body = match endpoint.role {
+        _ if matches!(endpoint.action, Action::Upload) => {
+            let id = upload::receive(requester, &path.concat(), arguments, &parts.headers, body).await?;
+            return Ok(respond(id, Some(permit)));
+        }
+        _ if matches!(endpoint.action, Action::Session(_)) => {
+            read_json_body(&parts.headers, body, READ_REQUEST_SIZE).await?
+        }
         Role::Anyone => Value::Null,
         Role::Read => read_json_body(&parts.headers, body, READ_REQUEST_SIZE).await?,
         _ => read_json_body(&parts.headers, body, REQUEST_SIZE).await?,
@@ -141,6 +156,13 @@ async fn serve(rapi: &Arc<Rapi>, endpoint: &'static Endpoint, request: Request) 
     }
     if matches!(endpoint.action, Action::EventStream) {
         return events::stream(rapi, endpoint, parts, requester, &user, &arguments).await;
+    }
+    if let Action::WebSocket(kind) = endpoint.action {
+        return consoles::open(rapi, (endpoint, kind), parts, requester, path.concat(), permit).await;
+    }
+    if let Action::Session(action) = endpoint.action {
+        let reply = sessions::serve(rapi, action, &requester, &parts, body).await?;
+        return Ok(respond(to_answer(&reply)?, Some(permit)));
     }
     Ok(respond(dispatch(&requester, endpoint, &path, arguments, body).await?, Some(permit)))
 }
@@ -162,7 +184,12 @@ async fn authorize(rapi: &Rapi, endpoint: &Endpoint, parts: &Parts) -> Result<Re
         return Err(Problem::new(StatusCode::FORBIDDEN, text));
     }
     let from = parts.extensions.get::<PeerAddr>().map(|PeerAddr(address)| address.ip());
-    match rapi.authenticator.login(&parts.headers, from).await? {
+    let login = match endpoint.method == Method::Get && WITHOUT_MASTER.contains(&endpoint.path) {
+        true => rapi.authenticator.local_session(&parts.headers).await,
+        false => None,
+    };
+    let login = if login.is_some() { login } else { rapi.authenticator.login(&parts.headers, from).await? };
+    match login {
         Some(login) if login.role >= endpoint.role => {
             let user = format!("rapi:{}", login.name);
             if let Some(token) = login.token.filter(|_| endpoint.role > Role::Read) {
@@ -224,7 +251,8 @@ async fn dispatch(
     // The table guarantees that each action's path has the parameters that the action needs.
     let name = path.first().map_or("", String::as_str);
     let reply = match &endpoint.action {
-        Action::Nothing => Ok(Value::Null),
+        // `serve` answers the last three itself.
+        Action::Nothing | Action::Session(_) | Action::WebSocket(_) | Action::Upload => Ok(Value::Null),
         Action::Version => Ok(json!(2)),
         Action::Features => {
             Ok(json!(["instance-create-reqv1", "instance-reinstall-reqv1", "node-evac-res1", "node-migrate-reqv1"]))

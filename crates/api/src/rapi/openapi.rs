@@ -152,7 +152,7 @@ mod tests {
     fn the_document_matches_the_endpoint_table() {
         let document = document();
         let paths = document["paths"].as_object().unwrap();
-        assert_eq!(paths.len(), 78);
+        assert_eq!(paths.len(), table::all().map(|it| it.path).collect::<BTreeSet<_>>().len());
         let methods: Vec<&Value> = paths.values().flat_map(|path| path.as_object().unwrap().values()).collect();
         assert_eq!(methods.len(), table::all().count());
         let ids: BTreeSet<_> = methods.iter().map(|method| method["operationId"].as_str().unwrap()).collect();

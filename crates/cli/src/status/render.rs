@@ -57,7 +57,7 @@ fn node_row(node: &NodeHealth) -> Row {
 }
 
 fn instance_row(instance: &InstanceHealth) -> Row {
-    let InstanceHealth { name, node, state, copies, protection } = instance;
+    let InstanceHealth { name, node, state, copies, protection, .. } = instance;
     let style = match (state, protection) {
         (GuestState::Down | GuestState::Paused | GuestState::IoError, _) => Some(Style::Bad),
         (GuestState::Unknown, _) | (_, Protection::Degraded) => Some(Style::Warning),

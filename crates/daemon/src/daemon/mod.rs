@@ -225,6 +225,7 @@ impl Daemon {
         duties.spawn(self.essential("reporting guest exits", generations::report_exits(control.clone())));
         let observations = crate::events::report_observations(member.clone());
         STATE_POOL.spawn_in(&mut duties, self.essential("reporting outages", observations));
+        STATE_POOL.spawn_in(&mut duties, crate::load::record(member.clone()));
         duties.spawn(self.essential("tracking the lease", master::leases::watch_lease_duration(member.clone())));
         duties.spawn(self.essential("tracking node addresses", crate::transport::follow_routes(member.clone())));
         duties.spawn(self.essential("monitoring its vote", Arc::clone(&control).watch_vote()));

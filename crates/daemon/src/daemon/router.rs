@@ -75,6 +75,21 @@ impl Handle for RequestRouter {
         master::credential(&self.0.member().await?.state(), &Claim::Token(sha256), agent::now())
     }
 
+    async fn local_session(&self, sha256: String) -> Option<Credential> {
+        master::credential(&self.0.member().await?.state(), &Claim::Session(sha256), agent::now())
+    }
+
+    async fn begin_upload(&self, size: u64) -> Result<protocol::handle::Upload, Failure> {
+        let member = self.0.member().await.ok_or_else(Failure::not_a_cluster)?;
+        member.state().require(model::Level::SEVENTH, "Uploading an image")?;
+        member.begin_upload(size).await
+    }
+
+    async fn screen(&self, instance: &str) -> Result<Box<dyn protocol::handle::Console>, Failure> {
+        let member = self.0.member().await.ok_or_else(Failure::not_a_cluster)?;
+        crate::console::console(&member, crate::console::SCREEN_PATH, instance).await
+    }
+
     async fn metrics(&self) -> Result<String, Failure> {
         let member = self.0.member().await.ok_or_else(Failure::not_a_cluster)?;
         crate::scrape::scrape(&member).await
@@ -82,7 +97,7 @@ impl Handle for RequestRouter {
 
     async fn console(&self, instance: &str, _user: &str) -> Result<Box<dyn protocol::handle::Console>, Failure> {
         match self.0.member().await {
-            Some(member) => crate::console::console(&member, instance).await,
+            Some(member) => crate::console::console(&member, crate::console::CONSOLE_PATH, instance).await,
             None => Err(Failure::not_a_cluster()),
         }
     }

@@ -62,6 +62,7 @@ pub struct Redactor {
 impl Redactor {
     /// Removes the secrets from `state`, except from its [jobs](job), and returns a redactor that knows them.
     pub fn take_secrets(state: &mut State, decrypt: impl Fn(&str) -> Option<String>) -> Self {
+        Arc::make_mut(&mut state.accounts).sessions.clear();
         let tokens = &mut Arc::make_mut(&mut state.accounts).tokens;
         // They are stored under their hashes.
         *tokens = tokens.values().map(|token| (format!("{}/{}", token.user, token.name), token.clone())).collect();

@@ -20,6 +20,7 @@ mod qmp;
 mod resize;
 mod run;
 mod rundir;
+mod screen;
 mod spawn;
 mod status;
 mod throttle;

@@ -21,6 +21,7 @@ mod migrations;
 mod networks;
 mod nodes;
 mod secrets;
+mod sessions;
 mod shutdown;
 mod snapshots;
 #[cfg(any(test, feature = "testing"))]

@@ -26,20 +26,22 @@ impl State {
             (UserChange::Add { .. }, Some(_)) => return Err(exists("User", user)),
             (UserChange::Add { role, password_hash }, None) => {
                 within_limit.map_err(|limit| Rejection::State(format!("Another user {limit}; remove one first")))?;
-                let new = User { role: *role, password_hash: password_hash.clone(), ctime: at, mtime: at };
+                let new = User { role: *role, password_hash: password_hash.clone(), ctime: at, mtime: at, totp: None };
                 accounts.users.insert(user.to_owned(), new);
             }
             (_, None) => return Err(unknown("User", user)),
             (UserChange::Modify { role, password_hash, remove_password }, Some(found)) => {
                 found.role = role.unwrap_or(found.role);
+                found.mtime = at;
                 if password_hash.is_some() || *remove_password {
                     found.password_hash = password_hash.clone();
+                    accounts.end_sessions(user, None);
                 }
-                found.mtime = at;
             }
             (UserChange::Remove, Some(_)) => {
                 accounts.users.remove(user);
                 accounts.tokens.retain(|_, token| token.user != user);
+                accounts.end_sessions(user, None);
             }
             (UserChange::CreateToken { name, sha256, max_role, lifetime_s }, Some(_)) => {
                 if accounts.tokens.iter().any(|(hash, token)| hash == sha256 || is_named(token, name)) {
@@ -60,6 +62,17 @@ impl State {
                 }
                 accounts.tokens.retain(|_, token| !is_named(token, name));
             }
+            // Single sessions are too frequent for the history; the audit log has them.
+            (UserChange::OpenSession { sha256, totp_step }, Some(_)) => {
+                return accounts.open_session(user, sha256, *totp_step, at).map(|()| Applied::Done);
+            }
+            (UserChange::EndSessions { only }, Some(_)) => {
+                accounts.end_sessions(user, only.as_deref());
+                if only.is_some() {
+                    return Ok(Applied::Done);
+                }
+            }
+            (UserChange::SetTotp(totp), Some(found)) => (found.totp, found.mtime) = (totp.clone(), at),
         }
         self.record(at, HistoryEvent::UserChanged { user: user.into(), change: change.to_string(), by: by.into() });
         Ok(Applied::Done)

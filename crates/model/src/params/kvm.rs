@@ -41,6 +41,15 @@ pub const KVM: &[ParamDef] = &[
         later_choices: &[("sata", Level::FIFTH)],
         ..def("disk_type", Choice(&["paravirtual", "ide", "scsi-hd", "sata"]), "paravirtual", "emulated disk type")
     },
+    ParamDef {
+        since: Level::SEVENTH,
+        ..def(
+            "graphical_console",
+            Bool,
+            "true",
+            "the guest has a graphics card for the web interface, even without VNC",
+        )
+    },
     def5(
         "guest_os",
         Choice(&["linux", "windows"]),

@@ -146,6 +146,7 @@ hv_params! {
     ft: bool,
     ft_interval: u64,
     ft_written: FtWritten,
+    graphical_console: bool,
     guest_os: GuestOs,
     hap: bool = true,
     hpet: bool = true,

@@ -42,6 +42,14 @@ pub enum ImageSource {
     },
 }
 
+/// How the path of an [`ImageSource::File`] begins that a client has uploaded to the node. A UUID follows.
+pub const UPLOAD_PREFIX: &str = "upload:";
+
+/// Returns the ID of the upload that a path names.
+pub fn upload_id(path: &str) -> Option<model::Uuid> {
+    path.strip_prefix(UPLOAD_PREFIX)?.parse().ok()
+}
+
 /// Removes the parts of a URL that may hold credentials: the user and password, the query and the fragment.
 pub fn without_credentials(url: &str) -> String {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();

@@ -91,6 +91,12 @@ pub enum Request {
         /// Also list the single outages.
         outages: bool,
     },
+    /// Returns an instance's recent load. Answered by the node that gets it. Reply: a list of
+    /// [`LoadSample`](crate::load::LoadSample), oldest first.
+    Load {
+        /// The instance's name.
+        name: String,
+    },
     /// Returns each instance's maximum takeover time. Reply: a list of [`InstanceBound`].
     HaBound,
     /// The schedule and the results of drills. Reply: [`DrillReport`](crate::drill::DrillReport).
@@ -130,7 +136,8 @@ pub enum Request {
     },
     /// The cluster's users, their tokens, and who changed them. Reply: [`UserReport`](crate::users::UserReport).
     Users,
-    /// Changes a user of the remote API or one of the user's tokens. Only for root. Reply: null.
+    /// Changes a user of the remote API or one of the user's tokens. Only for root, except that users change their
+    /// own sessions and TOTP. Reply: null.
     ChangeUser {
         /// The user's name.
         user: String,
@@ -231,6 +238,7 @@ impl Request {
             | Request::Why { .. }
             | Request::Events { .. }
             | Request::Uptime { .. }
+            | Request::Load { .. }
             | Request::Health
             | Request::HaBound
             | Request::Drills

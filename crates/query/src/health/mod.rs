@@ -204,6 +204,7 @@ fn instance_rows(found: &Findings<'_>, manual: &BTreeSet<NodeId>) -> Vec<Instanc
         InstanceHealth {
             name: instance.name.clone(),
             node: found.state.node_name(instance.primary),
+            secondaries: instance.secondaries.iter().map(|node| found.state.node_name(*node)).collect(),
             state: guests::state_of(found, instance),
             copies,
             protection: failover::protection_of(found.state, instance, copies, is_blocked),

@@ -9,6 +9,7 @@ mod groups;
 mod images;
 mod instances;
 mod nodes;
+mod web;
 
 use serde_json::{Map, Value};
 
@@ -197,6 +198,12 @@ pub enum Action {
     Uptime,
     /// Builds a request from the path's first placeholder, the query arguments and the body, and returns the reply.
     Call(fn(&str, Parameters, Value) -> Result<protocol::wire::Request, Problem>),
+    /// Concerns the caller's login.
+    Session(super::sessions::SessionAction),
+    /// Opens a console.
+    WebSocket(super::consoles::ConsoleKind),
+    /// Adds the body to the image library.
+    Upload,
     /// Submits a job.
     Submit(Operation),
 }
@@ -272,6 +279,7 @@ impl Endpoint {
 pub fn all() -> impl Iterator<Item = &'static Endpoint> {
     [cluster::ALL, nodes::ALL, instances::ALL, groups::ALL, images::ALL, events::ALL, alerts::ALL, drills::ALL]
         .into_iter()
+        .chain([web::ALL])
         .flatten()
 }
 
@@ -297,11 +305,12 @@ mod tests {
             ]
             .iter()
             .any(|it| path.contains(it))
+                || web::ALL.iter().any(|it| it.path == path)
         };
         let methods: BTreeSet<_> = all().filter(|it| !is_ours(it.path)).map(|it| (it.path, it.method)).collect();
         let paths: BTreeSet<_> = methods.iter().map(|(path, _)| path).collect();
         assert_eq!((paths.len(), methods.len()), (61, 83));
-        assert_eq!(all().count(), 104, "duplicate endpoint");
+        assert_eq!(all().count() - web::ALL.len(), 104, "duplicate endpoint");
     }
 
     #[test]
@@ -319,6 +328,8 @@ mod tests {
     fn read_only_endpoints_change_nothing() {
         for endpoint in all().filter(|endpoint| endpoint.role < Role::Operate) {
             let asks = endpoint.method == Method::Get || endpoint.path == "/2/query/{resource}";
+            // Users sign in and out, whatever their role.
+            let asks = asks || matches!(endpoint.action, Action::Session(_));
             assert!(asks, "{} {}", endpoint.method.as_str(), endpoint.path);
             let harmless = ["OP_NODE_QUERY_STORAGE", "OP_INSTANCE_QUERY_DATA"];
             assert!(endpoint.opcode().is_none_or(|opcode| harmless.contains(&opcode)), "{}", endpoint.path);

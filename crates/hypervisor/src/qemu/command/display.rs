@@ -12,7 +12,13 @@ pub(super) fn add(line: &mut Line, spec: &MachineSpec, context: &LaunchContext) 
     if let Some(pointer) = &spec.qemu.pointer {
         line.option("-device", format!("usb-{pointer}"));
     }
-    let Some(vnc) = &spec.vnc else { return };
+    let Some(vnc) = &spec.vnc else {
+        // A server that listens nowhere, for the clients that the daemon adds. The guest does not see it.
+        if spec.qemu.vga.as_ref().is_some_and(|vga| vga != "none") {
+            line.option("-vnc", "none");
+        }
+        return;
+    };
     let mut server = vnc.display();
     if let Some(fd) = context.password {
         line.option("-object", format!("secret,id=vnc-password,file=/proc/self/fd/{fd}"));

@@ -155,6 +155,7 @@ pub async fn check_creation(ctx: &Context, op: &InstanceCreate, hypervisor: &str
 async fn check_image(ctx: &Context, state: &State, source: &ImageSource) -> Result<(), Halt> {
     match source {
         ImageSource::Library { .. } => Ok(()),
+        ImageSource::File { path, member: None, .. } if protocol::op::upload_id(path).is_some() => Ok(()),
         ImageSource::File { path, .. } if !state.allowed_paths.contains(path) => Err(outside("image", path, "").into()),
         ImageSource::File { node, path, .. } => {
             check_links(ctx, state, crate::ops::find_node(state, node)?, &[("image".into(), path.clone())]).await

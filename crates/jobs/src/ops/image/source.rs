@@ -1,9 +1,9 @@
 //! What the master checks of an image's source, and what it hides.
 
 use model::limits::{NAME_LENGTH, URL_LENGTH};
-use model::{NodeId, State};
+use model::{Level, NodeId, State};
 use protocol::Failure;
-use protocol::op::{ImageSource, without_credentials};
+use protocol::op::{ImageSource, upload_id, without_credentials};
 use serde_json::Value;
 
 use crate::ops::{find_node, wrong_input, wrong_state};
@@ -18,7 +18,7 @@ pub fn check(state: &State, source: &ImageSource) -> Result<(), Failure> {
         }),
         ImageSource::File { path, checksum, .. } => {
             NAME_LENGTH.check(path.len()).map_err(|limit| wrong_input(format!("The image's path {limit}")))?;
-            if !path.starts_with('/') {
+            if !path.starts_with('/') && (upload_id(path).is_none() || state.level < Level::SEVENTH) {
                 return Err(wrong_input(format!("The image's path {path:?} has to be absolute")));
             }
             // The manifest of an OVF package may use SHA-1, and has a checksum for each chunk of a file.

@@ -98,7 +98,9 @@ impl Generator {
         calls.retain(|call| CALLS.split(' ').any(|name| call["call"] == name));
         let mut routes = Vec::new();
         // A stream's response never ends. It has the arguments of `/2/events`.
-        for (path, methods) in openapi["paths"].as_object().unwrap().iter().filter(|it| it.0 != "/2/events/stream") {
+        // Wrong passwords would lock the fuzzer out.
+        let is_sent_to = |path: &str| path != "/2/events/stream" && !path.starts_with("/2/session");
+        for (path, methods) in openapi["paths"].as_object().unwrap().iter().filter(|it| is_sent_to(it.0)) {
             let sent =
                 methods.as_object().unwrap().iter().filter(|(_, route)| route.get("x-opcode").is_none_or(is_sent));
             routes.extend(sent.map(|(method, route)| (method.clone(), path.clone(), route.clone())));

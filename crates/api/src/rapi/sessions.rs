@@ -1,0 +1,154 @@
+//! Login sessions and TOTP, as the web interface uses them. A session is a bearer token in the replicated state.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use data_encoding::HEXLOWER;
+use model::Secret;
+use model::user::{SESSION_TTL, Totp, UserChange};
+use protocol::users::{Claim, SESSION_PREFIX, UserReport};
+use protocol::wire::{NodeStatus, Request};
+use ring::rand::{SecureRandom, SystemRandom};
+use rpc::PeerAddr;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::login::{session_token, sha256};
+use super::problem::Problem;
+use super::requester::Requester;
+use super::{Rapi, Role, totp};
+
+/// What an endpoint does with the caller's session.
+#[derive(Clone, Copy, Debug)]
+pub enum SessionAction {
+    /// Tells anyone whether a session can be opened.
+    Readiness,
+    /// Checks a password and a code, and returns a new session's token.
+    Open,
+    /// Returns who the caller is, and the status of this node.
+    Show,
+    /// Ends the caller's session.
+    End,
+    /// Turns the caller's TOTP on or off.
+    SetTotp,
+    /// Lists the users that the caller may see.
+    Users,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SignIn {
+    user: String,
+    password: String,
+    code: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TotpChange {
+    password: String,
+    /// The new key in Base32; `None` turns TOTP off.
+    secret: Option<String>,
+    /// A code of the new key, or of the current one when that is removed.
+    code: String,
+}
+
+pub(super) async fn serve(
+    rapi: &Rapi,
+    action: SessionAction,
+    requester: &Requester,
+    parts: &Parts,
+    body: Value,
+) -> Result<Value, Problem> {
+    let from = parts.extensions.get::<PeerAddr>().map(|PeerAddr(address)| address.ip());
+    let user = requester.name.strip_prefix("rapi:");
+    let named = || user.ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "Authentication required"));
+    match action {
+        SessionAction::Readiness => {
+            let report: UserReport = requester.call(Request::Users).await.map_err(|problem| {
+                Problem::new(problem.status, "No master is responding, or the cluster is not ready for sessions")
+            })?;
+            Ok(json!({ "has_users": report.users.iter().any(|user| user.password) }))
+        }
+        SessionAction::Open => open(rapi, parse(body, "'user', 'password' and, with TOTP, 'code'")?, from).await,
+        SessionAction::Show => {
+            let status: NodeStatus = requester.call(Request::Status).await?;
+            Ok(json!({ "user": named()?, "role": requester.role.as_str(), "status": status }))
+        }
+        SessionAction::End => {
+            let token =
+                session_token(&parts.headers).ok_or_else(|| Problem::bad_request("This login is no session"))?;
+            change(rapi, named()?, UserChange::EndSessions { only: Some(sha256(token)) }).await
+        }
+        SessionAction::Users => {
+            let (caller, mut report) = (named()?, requester.call::<UserReport>(Request::Users).await?);
+            if requester.role < Role::Admin {
+                report.users.retain(|user| user.name == caller);
+                report.tokens.retain(|token| token.user == caller);
+            }
+            Ok(json!({ "users": report.users, "tokens": report.tokens }))
+        }
+        SessionAction::SetTotp => set_totp(rapi, named()?, parse(body, "'password', 'secret' and 'code'")?, from).await,
+    }
+}
+
+/// The parser's own error could quote a password.
+fn parse<T: serde::de::DeserializeOwned>(body: Value, keys: &str) -> Result<T, Problem> {
+    serde_json::from_value(body).map_err(|_| Problem::bad_request(format!("The body must have {keys}")))
+}
+
+async fn change(rapi: &Rapi, user: &str, change: UserChange) -> Result<Value, Problem> {
+    let requester = Requester { handle: Arc::clone(&rapi.handle), name: format!("rapi:{user}"), role: Role::Read };
+    requester.call(Request::ChangeUser { user: user.to_owned(), change }).await
+}
+
+async fn open(rapi: &Rapi, SignIn { user, password, code }: SignIn, from: Option<IpAddr>) -> Result<Value, Problem> {
+    let totp_step = match verify_password(rapi, &user, password, from).await? {
+        Some(secret) => {
+            let code = code.filter(|code| !code.is_empty());
+            let code = code.ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "A one-time code is required"))?;
+            Some(rapi.authenticator.check_code(&user, from, || totp::verify(&secret.0, &code, SystemTime::now()))?)
+        }
+        None => None,
+    };
+    let mut random = [0; 32];
+    let filled = SystemRandom::new().fill(&mut random);
+    filled.map_err(|_| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "The system supplies no random numbers"))?;
+    let token = format!("{SESSION_PREFIX}{}", HEXLOWER.encode(&random));
+    change(rapi, &user, UserChange::OpenSession { sha256: sha256(&token), totp_step }).await?;
+    tracing::info!(target: "audit", user = format!("rapi:{user}"), address = ?from, "signed in");
+    Ok(json!({ "token": token, "expires_in": SESSION_TTL.as_secs() }))
+}
+
+async fn set_totp(rapi: &Rapi, user: &str, asked: TotpChange, from: Option<IpAddr>) -> Result<Value, Problem> {
+    // The login itself is valid, which status 401 would deny.
+    let forbidden = |problem: Problem| match problem.status {
+        StatusCode::UNAUTHORIZED => Problem::new(StatusCode::FORBIDDEN, problem.explain),
+        _ => problem,
+    };
+    let current = verify_password(rapi, user, asked.password, from).await.map_err(forbidden)?;
+    let key = match (&current, &asked.secret) {
+        (Some(Secret(key)), None) | (None, Some(key)) => key,
+        (Some(_), Some(_)) => return Err(Problem::new(StatusCode::CONFLICT, "TOTP is already on; turn it off first")),
+        (None, None) => return Err(Problem::new(StatusCode::CONFLICT, "TOTP is already off")),
+    };
+    let verify = || totp::verify(key, &asked.code, SystemTime::now());
+    let last_step = rapi.authenticator.check_code(user, from, verify).map_err(forbidden)?;
+    change(rapi, user, UserChange::SetTotp(asked.secret.map(|key| Totp { secret: Secret::new(key), last_step }))).await
+}
+
+/// Checks a cluster user's password, and returns the user's TOTP key.
+async fn verify_password(
+    rapi: &Rapi,
+    user: &str,
+    password: String,
+    from: Option<IpAddr>,
+) -> Result<Option<Secret>, Problem> {
+    rapi.authenticator.by_password(user.to_owned(), password, from).await?;
+    let credential = rapi.handle.credential(Claim::User(user.to_owned())).await?;
+    let text = "A user of a node's users file cannot sign in. Add the user to the cluster with 'cardume user add'";
+    Ok(credential.ok_or_else(|| Problem::new(StatusCode::FORBIDDEN, text))?.totp_secret)
+}

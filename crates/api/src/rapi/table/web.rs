@@ -1,0 +1,78 @@
+//! The endpoints that the web interface needs beyond Ganeti's.
+
+use model::JobId;
+use protocol::wire::Request;
+use serde_json::{Value, json};
+
+use super::Action::{Call, Session, Upload, WebSocket};
+use super::Method::{Delete, Get, Post, Put};
+use super::{Endpoint, Parameters, endpoint, get, job, op};
+use crate::rapi::consoles::ConsoleKind::{Graphical, Serial};
+use crate::rapi::problem::Problem;
+use crate::rapi::sessions::SessionAction::{End, Open, Readiness, SetTotp, Show, Users};
+use crate::rapi::users::Role::{Admin, Anyone, Read};
+
+pub(super) const ALL: &[Endpoint] = &[
+    get("/2/session/readiness", "Returns whether a user with a password exists", Session(Readiness)).for_anyone(),
+    endpoint(Post, "/2/session", Anyone, "Opens a session; the body has user, password and code", Session(Open)),
+    get("/2/session", "Returns the caller's name and role, and the node's status", Session(Show)),
+    endpoint(Delete, "/2/session", Read, "Ends the caller's session", Session(End)),
+    endpoint(
+        Put,
+        "/2/session/totp",
+        Read,
+        "Turns the caller's TOTP on or off; the body has password, secret and code",
+        Session(SetTotp),
+    ),
+    get("/2/users", "Lists the users and tokens: all for an admin, else the caller's", Session(Users)),
+    get(
+        "/2/instances/{instance}/why",
+        "Returns an instance's state and history, in sentences",
+        Call(|name, _, _| Ok(Request::Why { name: name.into() })),
+    ),
+    get(
+        "/2/instances/{instance}/replicas",
+        "Returns the state of an instance's mirrored disks",
+        Call(|name, _, _| Ok(Request::Disks { names: vec![name.into()] })),
+    ),
+    get(
+        "/2/instances/{instance}/load",
+        "Returns an instance's load in the last 30 minutes",
+        Call(|name, _, _| Ok(Request::Load { name: name.into() })),
+    ),
+    endpoint(
+        Get,
+        "/2/instances/{instance}/serial",
+        Admin,
+        "Opens the serial console, as a WebSocket",
+        WebSocket(Serial),
+    ),
+    endpoint(
+        Get,
+        "/2/instances/{instance}/screen",
+        Admin,
+        "Opens the screen, as RFB in a WebSocket",
+        WebSocket(Graphical),
+    ),
+    get(
+        "/2/nodes/{node}/why",
+        "Returns a node's state and history, in sentences",
+        Call(|name, _, _| Ok(Request::Why { name: name.into() })),
+    ),
+    job(
+        Put,
+        "/2/nodes/{node}/maintenance",
+        Admin,
+        "Begins or ends a node's maintenance",
+        op("OP_NODE_MAINTENANCE").on(&["node_name"]),
+    ),
+    endpoint(Put, "/2/images/{image}", Admin, "Adds the file in the body to the library, and returns a job ID", Upload),
+    endpoint(Post, "/2/jobs/{job}/kill", Admin, "Aborts a running job, which then rolls back", Call(kill)),
+];
+
+fn kill(id: &str, arguments: Parameters, _: Value) -> Result<Request, Problem> {
+    if arguments.get("dry-run") == Some(&json!(true)) {
+        return Err(Problem::bad_request("Killing a job does not support 'dry-run'"));
+    }
+    Ok(Request::KillJob { id: id.parse().map(JobId).map_err(|_| Problem::unknown("Job", id))? })
+}

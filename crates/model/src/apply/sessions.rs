@@ -1,0 +1,116 @@
+//! Login sessions, and the second factor that opens them.
+
+use super::unknown;
+use crate::command::Rejection;
+use crate::ids::Timestamp;
+use crate::limits::SESSIONS_PER_USER;
+use crate::user::{Accounts, SESSION_TTL, Session};
+
+impl Accounts {
+    /// Adds a session. It also drops all expired ones, and the user's oldest if there are too many.
+    pub(super) fn open_session(
+        &mut self,
+        name: &str,
+        sha256: &str,
+        totp_step: Option<u64>,
+        at: Timestamp,
+    ) -> Result<(), Rejection> {
+        let user = self.users.get_mut(name).ok_or_else(|| unknown("User", name))?;
+        if let Some(totp) = &mut user.totp {
+            match totp_step {
+                Some(step) if step > totp.last_step => totp.last_step = step,
+                _ => reject!(State, "This one-time code was already used; wait for the next one"),
+            }
+        }
+        self.sessions.retain(|_, session| session.expires > at);
+        let own = || self.sessions.iter().filter(|(_, session)| session.user == name);
+        if SESSIONS_PER_USER.check(own().count() + 1).is_err()
+            && let Some(oldest) = own().min_by_key(|(_, session)| session.expires).map(|(hash, _)| hash.clone())
+        {
+            self.sessions.remove(&oldest);
+        }
+        let expires = Timestamp(at.0.saturating_add(SESSION_TTL.as_secs() * 1_000_000));
+        self.sessions.insert(sha256.to_owned(), Session { user: name.to_owned(), expires });
+        Ok(())
+    }
+
+    /// Ends one of a user's sessions, or all.
+    pub(super) fn end_sessions(&mut self, name: &str, only: Option<&str>) {
+        self.sessions.retain(|hash, session| session.user != name || only.is_some_and(|only| only != hash));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::apply::testing::{cluster_of, run};
+    use crate::user::{Totp, UserChange, UserRole};
+    use crate::{Command, Proposal, Secret, State};
+
+    fn command(user: &str, change: UserChange) -> Command {
+        Command::ChangeUser { user: user.into(), change, by: "root".into() }
+    }
+
+    fn change(state: &mut State, user: &str, change: UserChange) -> bool {
+        run(state, vec![command(user, change)]).is_ok()
+    }
+
+    fn open(number: usize, totp_step: Option<u64>) -> UserChange {
+        UserChange::OpenSession { sha256: format!("{number:064x}"), totp_step }
+    }
+
+    fn with_users() -> State {
+        let mut state = cluster_of("c");
+        for user in ["alice", "bob"] {
+            assert!(change(&mut state, user, UserChange::Add { role: UserRole::Read, password_hash: None }));
+        }
+        state
+    }
+
+    #[test]
+    fn a_session_ends_with_a_sign_out_a_new_password_or_its_user() {
+        let modify = |role, password_hash| UserChange::Modify { role, password_hash, remove_password: false };
+        for (event, left) in [
+            (UserChange::EndSessions { only: Some(format!("{:064x}", 1)) }, &["alice", "bob"][..]),
+            (UserChange::EndSessions { only: Some(format!("{:064x}", 3)) }, &["alice", "alice", "bob"]),
+            (UserChange::EndSessions { only: None }, &["bob"]),
+            (modify(None, Some(Secret::new("new".into()))), &["bob"]),
+            (modify(Some(UserRole::Admin), None), &["alice", "alice", "bob"]),
+            (UserChange::Remove, &["bob"]),
+        ] {
+            let mut state = with_users();
+            for (user, number) in [("alice", 1), ("alice", 2), ("bob", 3)] {
+                assert!(change(&mut state, user, open(number, None)));
+            }
+            assert!(change(&mut state, "alice", event.clone()));
+            let users: Vec<&str> = state.accounts.sessions.values().map(|it| it.user.as_str()).collect();
+            assert_eq!(users, left, "{event}");
+        }
+    }
+
+    #[test]
+    fn the_oldest_and_the_expired_sessions_are_dropped() {
+        let mut accounts = Accounts::clone(&with_users().accounts);
+        for number in 0..=SESSIONS_PER_USER.value {
+            accounts.open_session("alice", &number.to_string(), None, Timestamp(number as u64)).unwrap();
+        }
+        assert_eq!(accounts.sessions.len(), SESSIONS_PER_USER.value);
+        assert!(!accounts.sessions.contains_key("0"));
+        accounts.open_session("bob", "late", None, Timestamp((SESSION_TTL.as_secs() + 1) * 1_000_000)).unwrap();
+        assert_eq!(accounts.sessions.len(), 1);
+    }
+
+    #[test]
+    fn a_one_time_code_opens_one_session() {
+        let mut state = with_users();
+        let enrol = UserChange::SetTotp(Some(Totp { secret: Secret::new("key".into()), last_step: 5 }));
+        assert_eq!(command("alice", enrol.clone()).secrets_mut(), ["key"]);
+        let commands = vec![command("alice", enrol.clone())];
+        let proposal = Proposal { incarnation: state.incarnation, master_term: None, at: Timestamp(0), commands };
+        assert!(proposal.check_level(&state).unwrap_err().to_string().contains("feature level 7"));
+        assert!(change(&mut state, "alice", enrol));
+        assert!(state.secrets_mut().iter().any(|secret| *secret == "key"));
+        let opened = [None, Some(5), Some(6), Some(6), Some(7)].map(|step| change(&mut state, "alice", open(1, step)));
+        assert_eq!(opened, [false, false, true, false, true]);
+    }
+}
