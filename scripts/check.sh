@@ -16,6 +16,7 @@ find .ci crates os scripts testing -type f \( -name '*.sh' -o ! -name '*.*' -exe
 	-exec shellcheck --external-sources --source-path=SCRIPTDIR {} +
 command -v pyflakes3 >/dev/null || die 'make check needs pyflakes3: run scripts/setup.sh as root'
 pyflakes3 crates testing
+scripts/eslint.sh
 cargo clippy --quiet --locked --workspace --all-targets -- -D warnings
 # These tests run only in a Xen dom0, so --all-targets omits them.
 cargo clippy --quiet --locked --workspace --test xen -- -D warnings

@@ -28,6 +28,8 @@ has strip || want binutils
 # Computes the dependencies of the Debian package.
 has dpkg-shlibdeps || want dpkg-dev
 has xz || want xz-utils
+# Fetches the libraries of the web interface.
+has npm || want npm
 [ -e /etc/ssl/certs/ca-certificates.crt ] || want ca-certificates
 install_wanted
 
@@ -82,6 +84,10 @@ has xorriso || want xorriso
 /usr/bin/python3 -c 'import yaml' 2>/dev/null || want python3-yaml
 # The mail server that receives the tests' alerts.
 /usr/bin/python3 -c 'import aiosmtpd' 2>/dev/null || want python3-aiosmtpd
+# The browser of the web tests, its certificate store, and a font for the screenshots.
+has chromium || want chromium
+has certutil || want libnss3-tools
+[ -d /usr/share/fonts/opentype/inter ] || want fonts-inter
 # For emulated lab nodes: to build their image and their guests' Debian, and to log in.
 has mmdebstrap || want mmdebstrap
 has debootstrap || want debootstrap
@@ -101,6 +107,8 @@ else
 fi
 install_wanted
 "$top/scripts/prometheus.sh"
+"$top/scripts/web-libraries.sh" --tests "$cache/web"
+"$top/scripts/eslint.sh" --install
 [ -n "$backports" ] || exit 0
 
 # --- QEMU on Debian 12 --------------------------------------------------------------------------------

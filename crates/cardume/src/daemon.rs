@@ -50,6 +50,9 @@ pub struct DaemonArgs {
     /// Allow read-only access to the remote API (port 5080) without logging in, as Ganeti does.
     #[arg(long, env = "CARDUME_RAPI_OPEN_READS")]
     rapi_open_reads: bool,
+    /// Directory with xterm.js and noVNC, which the consoles of the web interface need.
+    #[arg(long, value_name = "DIR", default_value = "/usr/share/cardume/web", env = "CARDUME_WEB_LIBRARIES")]
+    web_libraries: PathBuf,
     /// Format of the log on standard error.
     #[arg(long, value_enum, default_value_t = LogFormat::Text, env = "CARDUME_LOG_FORMAT")]
     pub log_format: LogFormat,
@@ -76,6 +79,7 @@ async fn serve(args: DaemonArgs) -> anyhow::Result<ExitCode> {
     let socket = args.run_dir.join("api.sock");
     let rapi =
         api::rapi::Settings { users: api::rapi::users_file(&config.state_dir), open_reads: args.rapi_open_reads };
+    let web_libraries = args.web_libraries;
     let exit_reason_file = args.run_dir.join(protocol::wire::FATAL_ERROR_FILE);
     config.run_dir = args.run_dir;
     config.log_dir = args.log_dir;
@@ -95,7 +99,7 @@ async fn serve(args: DaemonArgs) -> anyhow::Result<ExitCode> {
         let daemon = daemon::start(config).await.context("can't start the daemon")?;
         let api = api::serve_socket(daemon.handle(), &socket).await.context("can't open the API's socket")?;
         let handle = daemon.handle();
-        daemon.serve_pages(move || api::rapi::router(handle, rapi));
+        daemon.serve_pages(move || web::router(api::rapi::router(handle, rapi), web_libraries));
         anyhow::Ok((daemon, api))
     };
     let (daemon, api) = start.await.inspect_err(|error| write_exit_reason(&exit_reason_file, &format!("{error:#}")))?;

@@ -104,6 +104,7 @@ pub fn run(args: &DebArgs) -> anyhow::Result<()> {
     let tree = Tree::new(&work.path().join("debian/cardume"));
     programs(&tree, &program)?;
     os_definition(&tree, &root)?;
+    web_libraries(&tree, &root)?;
     for name in ["prometheus/cardume.rules.yml", "grafana/cardume.json"] {
         let content =
             fs::read(root.join("contrib").join(name)).with_context(|| format!("cannot read contrib/{name}"))?;
@@ -173,6 +174,14 @@ fn os_definition(tree: &Tree, root: &Path) -> anyhow::Result<()> {
     strip(&guest, &tree.prepare_path(GUEST)?)?;
     fs::remove_file(&guest).with_context(|| format!("cannot remove {}", guest.display()))?;
     tree.link("../../../../lib/cardume/cardume-guest", &link)
+}
+
+/// Installs xterm.js and noVNC. If they can't be fetched, the script warns and the package has no web consoles.
+fn web_libraries(tree: &Tree, root: &Path) -> anyhow::Result<()> {
+    let mut script = Command::new(root.join("scripts/web-libraries.sh"));
+    let status = script.arg(tree.prepare_path("usr/share/cardume/web")?).status();
+    ensure!(status.context("cannot run scripts/web-libraries.sh")?.success(), "cannot unpack the web libraries");
+    Ok(())
 }
 
 /// The manual, so that the runbooks are at hand on every node. It is not compressed, which would break its links.

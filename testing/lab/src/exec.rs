@@ -157,7 +157,8 @@ pub(crate) fn environment() -> Vec<(OsString, OsString)> {
         let name = name.to_string_lossy();
         name.starts_with("RUST_LOG") || name.starts_with("RUST_BACKTRACE") || name.starts_with("CARDUME_")
     });
-    fixed.into_iter().map(|(name, value)| (name.into(), value.into())).chain(passed).collect()
+    let fixed = fixed.into_iter().chain([("CARDUME_WEB_LIBRARIES", crate::WEB_LIBRARIES)]);
+    fixed.map(|(name, value)| (name.into(), value.into())).chain(passed).collect()
 }
 
 /// A command running inside a node. It is killed on drop.

@@ -34,6 +34,7 @@
 
 mod api;
 pub mod bench;
+mod browser;
 pub mod cli;
 mod cluster;
 mod coverage;
@@ -71,6 +72,7 @@ mod verify;
 mod wait;
 
 pub use api::{Api, is_in_sync};
+pub use browser::{Browser, WEB_LIBRARIES};
 pub use cluster::{Config, Lab};
 pub use emulated::Emulated;
 pub use error::Error;

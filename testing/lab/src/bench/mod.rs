@@ -12,6 +12,7 @@ mod scale;
 mod scrape;
 mod spread;
 mod table;
+mod web;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -44,6 +45,8 @@ enum BenchCommand {
     Import(ImportArgs),
     /// A scrape of /metrics, compared with Prometheus's node exporter
     Metrics(scrape::MetricsArgs),
+    /// The time until Chromium shows the list of instances and the overview
+    Web(web::WebArgs),
 }
 
 #[derive(Debug, Args)]
@@ -176,6 +179,7 @@ pub fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
         BenchCommand::Input(args) => input::run(&args),
         BenchCommand::Import(args) => import::run(&args),
         BenchCommand::Metrics(args) => scrape::run(&args),
+        BenchCommand::Web(args) => web::run(&args),
     }
 }
 

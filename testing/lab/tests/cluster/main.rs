@@ -54,3 +54,4 @@ mod users;
 mod verify;
 mod volumes;
 mod voters;
+mod web;

@@ -1,0 +1,160 @@
+//! Backups, their targets and their schedules.
+
+use serde_json::json;
+
+use super::instances::ON_INSTANCE;
+use crate::forms::definition::Kind::{Duration, Flag, Hidden, Number, Object, Repeated, Secret, Text};
+use crate::forms::definition::{ACTION, ARGUMENT, Action, Field, Source, field};
+use crate::forms::draft::{Draft, Invalid};
+use crate::i18n::t;
+use crate::values::Values;
+
+const ON_BACKUPS: Action = Action { back: "/ui/backups", ..ACTION };
+const ADD_TARGET: Action = Action {
+    effect: "Creates an encrypted repository there, or opens the one that exists. Root must have allowed the place with 'cardume allowed-path add'.",
+    request: "POST /2/backups/targets",
+    ..ON_BACKUPS
+};
+
+const NAME: Field = field("target", "Name", Text).sets("name", "").errors(&["already"]);
+const KEY: Field = field("key_file", "Encryption key", Secret)
+    .sets("repository/key", "--key-file")
+    .hint("Keep a copy outside the cluster. Without it, no backup can be restored.")
+    .errors(&["key"]);
+const TARGET: Field =
+    field("target", "Target", Object(Source::BackupTargets)).sets("target", "--target").errors(&["target"]);
+const OF_TARGET: Field = field("target", "", Hidden).sets("", "--target");
+const BACKUP: Field = field("id", "", Hidden).sets("backup_id", "--id");
+const INSTANCE: Field = field("name", "", Hidden).sets("instance_name", "");
+const START: Field = field("start", "Start it when it is ready", Flag).sets("start", "--start");
+
+pub(super) const ALL: &[Action] = &[
+    Action {
+        id: "backup-run",
+        label: "Back up",
+        effect: "Copies the disks and the settings of {name} to a backup target. A guest keeps running.",
+        request: "POST /2/instances/{name}/backup",
+        command: "backup run {options} {name}",
+        fields: &[TARGET],
+        ..ON_INSTANCE
+    },
+    Action {
+        id: "backup-restore",
+        label: "Restore",
+        effect: "Replaces the disks of {name} with this backup, or recreates the instance. Everything written since the backup is lost.",
+        is_dangerous: true,
+        request: "POST /2/backups/targets/{target}/restore",
+        body: r#"{"replace": true}"#,
+        command: "backup restore -f {options} {name}",
+        fields: &[INSTANCE, OF_TARGET, BACKUP, START],
+        ..ON_INSTANCE
+    },
+    Action {
+        id: "backup-restore-copy",
+        label: "Restore as a copy",
+        effect: "Creates a new instance from this backup. {name} is not changed.",
+        request: "POST /2/backups/targets/{target}/restore",
+        command: "backup restore {options} {name}",
+        fields: &[
+            INSTANCE,
+            OF_TARGET,
+            BACKUP,
+            field("instance", "Name of the copy", Text).sets("new_name", "--as").errors(&["already", "name"]),
+            field("isolated", "Without a network", Flag).sets("no_nics", "--no-nics"),
+            START,
+        ],
+        back: "/ui/instances/{instance}",
+        ..ACTION
+    },
+    Action {
+        id: "backup-verify",
+        label: "Verify",
+        effect: "Reads the backups on {name}, and checks that they are intact.",
+        request: "POST /2/backups/targets/{name}/verify",
+        command: "backup verify --target {name}",
+        ..ON_BACKUPS
+    },
+    Action {
+        id: "target-directory",
+        label: "Add directory",
+        command: "backup target add {options} {target} {directory}",
+        fields: &[
+            NAME,
+            field("directory", "Directory", Text)
+                .sets("repository/location/directory", "")
+                .hint("The same storage must be mounted there on all servers.")
+                .errors(&["directory"]),
+            KEY,
+        ],
+        ..ADD_TARGET
+    },
+    Action {
+        id: "target-s3",
+        label: "Add S3 bucket",
+        command: "backup target add {options} --s3-credentials-file FILE {target} s3://{bucket}",
+        fields: &[
+            NAME,
+            field("endpoint", "URL", Text)
+                .sets("repository/location/s3/endpoint", "--s3-endpoint")
+                .errors(&["endpoint", "server"]),
+            field("bucket", "Bucket", Text).sets("repository/location/s3/bucket", "").errors(&["bucket"]),
+            field("region", "Region", Text).sets("repository/location/s3/region", "--s3-region").default("us-east-1"),
+            field("access", "Access key", Secret).sets("repository/location/s3/access_key", ""),
+            field("secret", "Secret key", Secret).sets("repository/location/s3/secret_key", ""),
+            KEY,
+        ],
+        ..ADD_TARGET
+    },
+    Action {
+        id: "target-remove",
+        label: "Remove",
+        effect: "Makes the cluster forget the target {name} and its key. The backups stay where they are.",
+        is_dangerous: true,
+        request: "DELETE /2/backups/targets/{name}",
+        command: "backup target remove -f {name}",
+        ..ON_BACKUPS
+    },
+    Action {
+        id: "schedule-set",
+        label: "Add schedule",
+        effect: "Backs instances up regularly, and deletes the backups that it need not keep. It replaces a schedule of the same name.",
+        request: "PUT /2/backups/schedules/{schedule}",
+        command: "backup schedule set {schedule} {options}",
+        fields: &[
+            field("schedule", "Name", Text).default("nightly"),
+            TARGET,
+            field("every", "Interval", Duration).sets("interval_s", "--every").default("1d").errors(&["interval"]),
+            field("at", "Time of day", Text).sets("", "--at").default("02:00").hint("In the server's time zone."),
+            field("daily", "Days to keep", Number).sets("keep/daily", "--keep-daily").default("7"),
+            field("weekly", "Weeks to keep", Number).sets("keep/weekly", "--keep-weekly").default("4"),
+            field("monthly", "Months to keep", Number).sets("keep/monthly", "--keep-monthly").default("6"),
+            field("tags", "Instances with these tags", Repeated)
+                .sets("tags", "--tag")
+                .optional("Separated by commas")
+                .errors(&["tag"]),
+            field("instances", "Further instances", Repeated)
+                .sets("instances", ARGUMENT)
+                .optional("Separated by commas")
+                .errors(&["instance"]),
+        ],
+        finish: set_start,
+        ..ON_BACKUPS
+    },
+    Action {
+        id: "schedule-remove",
+        label: "Remove",
+        effect: "Ends the schedule {name}. Its backups are kept.",
+        is_dangerous: true,
+        request: "DELETE /2/backups/schedules/{name}",
+        command: "backup schedule remove {name}",
+        ..ON_BACKUPS
+    },
+];
+
+fn set_start(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
+    let time = jiff::civil::Time::strptime("%H:%M", values.get("at").trim());
+    let start = time.and_then(|time| jiff::Zoned::now().with().time(time).build());
+    let start = start.map_err(|_| Invalid { field: "at", text: t("Enter a time such as 02:00.").into() })?;
+    draft.set("start", json!(start.timestamp().as_second()));
+    Ok(())
+}

@@ -1,0 +1,122 @@
+//! Creating an instance.
+
+use serde_json::json;
+
+use crate::forms::definition::Kind::{Flag, Lines, Number, Object, Size, Text, Words};
+use crate::forms::definition::{ACTION, Action, Source, field};
+use crate::forms::draft::{Draft, Invalid};
+use crate::i18n::t;
+use crate::values::Values;
+
+pub(super) const ALL: &[Action] = &[Action {
+    id: "instance-create",
+    label: "Create instance",
+    effect: "Creates a virtual machine on servers that have the capacity for it.",
+    request: "POST /2/instances",
+    body: r#"{"disks": [{}], "nics": [{}], "name_check": false, "ip_check": false}"#,
+    command: "instance add --no-name-check --no-ip-check {options} {instance}",
+    fields: &[
+        field("instance", "Name", Text).sets("instance_name", "").errors(&[
+            "already",
+            "instance name",
+            "hostname",
+            "host name",
+        ]),
+        field("system", "Install from", Object(Source::Systems))
+            .hint("To offer a cloud image or an installer CD here, upload it under Images.")
+            .errors(&["the image", "operating system"]),
+        field("vcpus", "vCPUs", Number).sets("beparams/vcpus", "-B vcpus").default("1").errors(&["cpu-count", "vcpus"]),
+        field("memory", "Memory (GiB)", Size)
+            .sets("beparams/memory", "-B memory")
+            .default("2")
+            .errors(&["memory", "maxmem"]),
+        field("disk", "Disk (GiB)", Size).sets("disks/0/size", "-s").default("20").errors(&[
+            "disk-size",
+            "disk space",
+            "smaller",
+        ]),
+        field("template", "Storage", Object(Source::Templates))
+            .sets("disk_template", "-t")
+            .hint("A mirrored instance restarts on another server if its own fails.")
+            .errors(&["disk template"]),
+        field("network", "Network", Object(Source::Networks))
+            .sets("nics/0/network", "--net 0:network")
+            .optional("Default bridge, with DHCP")
+            .errors(&["network '"]),
+        field("keys", "SSH public keys", Lines)
+            .sets("cloud_init/ssh_keys", "--ssh-key")
+            .optional("ssh-ed25519 AAAA…")
+            .hint("One on each line. A cloud image has no password, so you log in with a key.")
+            .errors(&["ssh"]),
+        field("ip", "IP address", Text).optional("Automatic").errors(&["ip address"]).advanced(),
+        field("node", "Primary node", Object(Source::Servers)).sets("pnode", "").optional("Automatic").advanced(),
+        field("secondary", "Secondary node", Object(Source::Servers))
+            .sets("snode", "")
+            .optional("Automatic")
+            .errors(&["secondary node"])
+            .advanced(),
+        field("hypervisor", "Hypervisor", Object(Source::Hypervisors))
+            .sets("hypervisor", "")
+            .optional("The cluster's default")
+            .advanced(),
+        field("tags", "Tags", Words)
+            .sets("tags", "--tags")
+            .optional("Separated by commas")
+            .errors(&["tag "])
+            .advanced(),
+        field("uefi", "Boot with UEFI", Flag).advanced(),
+        field("start", "Start it when it is ready", Flag).sets("start", "--no-start").default("on").advanced(),
+    ],
+    back: "/ui/instances/{instance}",
+    finish,
+    ..ACTION
+}];
+
+fn finish(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
+    let ip = match values.get("ip").trim() {
+        "" if !values.get("network").is_empty() => "pool",
+        ip => ip,
+    };
+    if !ip.is_empty() {
+        draft.set("nics/0/ip", json!(ip));
+        draft.option("--net 0:ip", ip.into());
+    }
+    let mut hvparams = Vec::new();
+    match values.get("system").split_once(':') {
+        Some(("image", name)) => {
+            draft.set("disks/0/image", json!({ "from": "library", "name": name }));
+            if draft.body["cloud_init"].is_null() {
+                draft.set("cloud_init", json!({}));
+            }
+            draft.option("--image", name.into());
+        }
+        Some(("cdrom", name)) => {
+            draft.set("cdrom", json!(name));
+            draft.option("--cdrom", name.into());
+            // A browser can't capture the pointer for a relative mouse.
+            hvparams.extend(["", "kvm"].contains(&values.get("hypervisor")).then_some(("usb_mouse", "tablet")));
+        }
+        Some(("os", name)) => {
+            draft.set("os_type", json!(name));
+            draft.option("-o", name.into());
+        }
+        _ => {}
+    }
+    hvparams.extend((!values.get("uefi").is_empty()).then_some(("firmware", "uefi")));
+    if !hvparams.is_empty() {
+        let hypervisor = Some(values.get("hypervisor")).filter(|it| !it.is_empty()).unwrap_or("kvm");
+        let list: Vec<String> = hvparams.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        draft.set("hypervisor", json!(hypervisor));
+        draft.set("hvparams", hvparams.into_iter().collect());
+        draft.option("-H", format!("{hypervisor}:{}", list.join(",")));
+    } else if !values.get("hypervisor").is_empty() {
+        draft.option("-H", values.get("hypervisor").into());
+    }
+    match (values.get("node"), values.get("secondary")) {
+        ("", "") => {}
+        ("", _) => return Err(Invalid { field: "node", text: t("Choose the primary node too.").into() }),
+        (primary, "") => draft.option("-n", primary.into()),
+        (primary, secondary) => draft.option("-n", format!("{primary}:{secondary}")),
+    }
+    Ok(())
+}

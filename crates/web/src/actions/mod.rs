@@ -1,0 +1,68 @@
+//! The table of everything that a user can do. A page offers an action with `forms::button`.
+
+mod backups;
+mod cluster;
+mod create;
+mod instances;
+mod snapshots;
+
+use crate::forms::definition::Action;
+
+fn all() -> impl Iterator<Item = &'static Action> {
+    [create::ALL, instances::ALL, snapshots::ALL, backups::ALL, cluster::ALL].into_iter().flatten()
+}
+
+pub fn find(id: &str) -> Option<&'static Action> {
+    all().find(|action| action.id == id)
+}
+
+/// Returns the texts of the table that are translated.
+#[cfg(test)]
+pub fn texts() -> Vec<&'static str> {
+    use crate::forms::definition::Kind;
+
+    let mut texts: Vec<&str> = all().flat_map(|action| [action.label, action.effect]).collect();
+    for field in all().flat_map(|action| action.fields).chain(crate::pages::account::FIELDS) {
+        texts.extend([field.label, field.hint, field.if_empty.unwrap_or_default()]);
+        if let Kind::Choice(choices) = field.kind {
+            texts.extend(choices.iter().map(|(_, label)| label));
+        }
+    }
+    texts.retain(|text| !text.is_empty());
+    texts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::forms::draft::{Draft, fill};
+    use crate::values::Values;
+
+    /// The page is generated from the API's own table.
+    #[test]
+    fn each_action_has_a_route_of_the_api_and_its_role() {
+        let methods = include_str!("../../../../docs/reference/rapi-methods.md");
+        let routes: Vec<String> = methods.lines().map(|line| fill(line, |_| "*".into())).collect();
+        for action in all() {
+            let (method, path) = action.request.split_once(' ').unwrap();
+            let path = fill(path.split('?').next().unwrap(), |_| "*".into());
+            let row = format!("| {method} | `{path}` | {} |", action.role);
+            assert!(routes.iter().any(|line| line.starts_with(&row)), "{row}");
+        }
+    }
+
+    #[test]
+    fn each_placeholder_is_a_field_and_each_parameter_has_a_place() {
+        for action in all() {
+            assert!(std::ptr::eq(find(action.id).unwrap(), action), "{} is defined twice", action.id);
+            let is_known =
+                |key: &str| ["name", "options"].contains(&key) || action.fields.iter().any(|it| it.name == key);
+            for template in [action.effect, action.request, action.command, action.back] {
+                fill(template, |key| is_known(key).then(String::new).unwrap_or_else(|| panic!("{}: {key}", action.id)));
+            }
+            let mut values = Values::default();
+            action.fields.iter().for_each(|field| values.set(field.name, "1"));
+            assert!(Draft::new(action, &values).body.is_object(), "{}", action.id);
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Snapshots and clones.
+
+use model::user::UserRole::Operate;
+
+use super::instances::ON_INSTANCE;
+use crate::forms::definition::Kind::{Flag, Hidden, Text};
+use crate::forms::definition::{ACTION, Action, Field, field};
+
+const SNAPSHOT: Field = field("snapshot", "", Hidden);
+
+pub(super) const ALL: &[Action] = &[
+    Action {
+        id: "snapshot-take",
+        label: "Take snapshot",
+        effect: "Records the disks of {name} as they are now. A guest keeps running; its memory is not saved.",
+        role: Operate,
+        request: "POST /2/instances/{name}/snapshots",
+        command: "snapshot create {name} {snapshot}",
+        fields: &[field("snapshot", "Name", Text).sets("snapshot_name", "").errors(&["already", "name"])],
+        ..ON_INSTANCE
+    },
+    Action {
+        id: "snapshot-rollback",
+        label: "Roll back",
+        effect: "Returns the disks of {name} to the snapshot {snapshot}. Everything written since then is lost. The instance must be stopped.",
+        is_dangerous: true,
+        request: "POST /2/instances/{name}/snapshots/{snapshot}/rollback",
+        command: "snapshot rollback -f {name} {snapshot}",
+        fields: &[SNAPSHOT],
+        ..ON_INSTANCE
+    },
+    Action {
+        id: "snapshot-remove",
+        label: "Remove",
+        effect: "Deletes the snapshot {snapshot}. The disks of {name} stay as they are.",
+        is_dangerous: true,
+        request: "DELETE /2/instances/{name}/snapshots/{snapshot}",
+        command: "snapshot remove -f {name} {snapshot}",
+        fields: &[SNAPSHOT],
+        ..ON_INSTANCE
+    },
+    Action {
+        id: "instance-clone",
+        label: "Clone",
+        effect: "Creates an independent copy of {name}, with new MAC addresses.",
+        request: "POST /2/instances/{name}/clone",
+        command: "instance clone {options} {name} {instance}",
+        fields: &[
+            field("instance", "Name of the copy", Text).sets("instance_name", "").errors(&["already", "name"]),
+            field("snapshot", "Snapshot", Text)
+                .sets("snapshot_name", "--snapshot")
+                .optional("The disks as they are now")
+                .errors(&["snapshot"]),
+            field("start", "Start it when it is ready", Flag).sets("start", "--start"),
+        ],
+        back: "/ui/instances/{instance}",
+        ..ACTION
+    },
+];

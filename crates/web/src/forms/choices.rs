@@ -1,0 +1,77 @@
+//! What the cluster offers for a field.
+
+use protocol::alerts::AlertReport;
+use serde_json::Value;
+
+use super::definition::Source;
+use crate::client::{Client, Error, items, text, texts};
+use crate::i18n::t;
+
+/// The values of a field, each with its label. The first is the default of a required field.
+pub type Choices = Vec<(String, String)>;
+
+pub async fn load(api: &Client, source: Source, instance: &str) -> Result<Choices, Error> {
+    Ok(match source {
+        Source::Servers => unlabelled(servers(api).await?),
+        Source::Destinations => {
+            let instance = api.object("instance", instance, "pnode,snodes").await?;
+            let (secondaries, mut nodes) = (texts(&instance["snodes"]), servers(api).await?);
+            nodes.retain(|node| instance["pnode"] != *node && (secondaries.is_empty() || secondaries.contains(node)));
+            unlabelled(nodes)
+        }
+        Source::Systems => {
+            let (images, systems) =
+                tokio::try_join!(api.list("image", "name,format"), api.get::<Vec<String>>("/2/os"))?;
+            let choice = |prefix, name: &str, kind| (format!("{prefix}:{name}"), format!("{name} ({kind})"));
+            let (cdroms, disks): (Vec<_>, Vec<_>) = images.iter().partition(|image| image["format"] == "iso");
+            let disks = disks.iter().map(|image| choice("image", &text(&image["name"]), t("disk image")));
+            let cdroms = cdroms.iter().map(|image| choice("cdrom", &text(&image["name"]), t("installer CD")));
+            disks.chain(cdroms).chain(systems.iter().map(|name| choice("os", name, t("OS definition")))).collect()
+        }
+        Source::Cdroms => unlabelled(names(api, "image", "name,format", |image| image["format"] == "iso").await?),
+        Source::Templates => {
+            let (info, servers) = tokio::try_join!(api.get::<Value>("/2/info"), servers(api))?;
+            let mut templates = texts(&info["enabled_disk_templates"]);
+            templates.retain(|name| name != "diskless");
+            // Mirroring is the default wherever it is possible.
+            templates.sort_by_key(|name| (name == "drbd") != (servers.len() > 1));
+            templates.into_iter().map(|name| (name.clone(), format!("{} ({name})", template_label(&name)))).collect()
+        }
+        Source::Hypervisors => unlabelled(texts(&api.get::<Value>("/2/info").await?["enabled_hypervisors"])),
+        Source::Networks => unlabelled(names(api, "network", "name,group_cnt", |it| it["group_cnt"] != 0).await?),
+        Source::Groups => unlabelled(names(api, "group", "name", |_| true).await?),
+        Source::BackupTargets => unlabelled(
+            items(&api.get::<Value>("/2/backups").await?["targets"]).iter().map(|it| text(&it["name"])).collect(),
+        ),
+        Source::AlertTargets => {
+            unlabelled(api.get::<AlertReport>("/2/alerts").await?.targets.into_iter().map(|it| it.name).collect())
+        }
+    })
+}
+
+/// Describes a disk template.
+pub fn template_label(template: &str) -> &'static str {
+    match template {
+        "drbd" => t("Mirrored between servers"),
+        "sharedfile" => t("On shared storage"),
+        "diskless" => t("No disks"),
+        _ => t("On one server only"),
+    }
+}
+
+async fn servers(api: &Client) -> Result<Vec<String>, Error> {
+    names(api, "node", "name,vm_capable,state", |node| node["vm_capable"] == true && node["state"] == "up").await
+}
+
+async fn names(
+    api: &Client,
+    resource: &str,
+    fields: &str,
+    is_offered: fn(&Value) -> bool,
+) -> Result<Vec<String>, Error> {
+    Ok(api.list(resource, fields).await?.iter().filter(|it| is_offered(it)).map(|it| text(&it["name"])).collect())
+}
+
+fn unlabelled(names: Vec<String>) -> Choices {
+    names.into_iter().map(|name| (name.clone(), name)).collect()
+}

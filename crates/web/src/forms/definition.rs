@@ -1,0 +1,169 @@
+//! How an action and its fields are described.
+
+use model::user::UserRole;
+
+use super::draft::{Draft, Invalid};
+use crate::values::Values;
+
+type Str = &'static str;
+
+/// Something that a user can do. Its form, confirmation, API request and command line are all generated from this.
+///
+/// In `effect`, `request`, `command` and `back`, `{name}` stands for the object, and `{FIELD}` for a field's value.
+#[derive(Clone, Copy)]
+pub struct Action {
+    /// Its name in URLs. The part before the dash is the object's resource in queries.
+    pub id: Str,
+    /// The text of its buttons.
+    pub label: Str,
+    /// What will happen.
+    pub effect: Str,
+    /// The lowest role that the API accepts for it.
+    pub role: UserRole,
+    /// Whether it destroys data or interrupts a guest.
+    pub is_dangerous: bool,
+    /// The method and the path.
+    pub request: Str,
+    /// The constant part of the request's body, as JSON.
+    pub body: Str,
+    /// The command line without `cardume`. The fields' options replace `{options}`.
+    pub command: Str,
+    pub fields: &'static [Field],
+    /// The page to return to.
+    pub back: Str,
+    /// Adds what the fields can't express.
+    pub finish: fn(&Values, &mut Draft) -> Result<(), Invalid>,
+}
+
+/// The defaults of an [`Action`].
+pub const ACTION: Action = Action {
+    id: "",
+    label: "",
+    effect: "",
+    role: UserRole::Admin,
+    is_dangerous: false,
+    request: "",
+    body: "{}",
+    command: "",
+    fields: &[],
+    back: crate::HOME,
+    finish: |_, _| Ok(()),
+};
+
+/// What a field takes, and what the API gets for it.
+#[derive(Clone, Copy)]
+pub enum Kind {
+    Text,
+    /// Text that is neither shown again nor put into the command line.
+    Secret,
+    /// Comma-separated words, as a list.
+    Words,
+    /// The same, with the option repeated for each.
+    Repeated,
+    /// Lines, as a list.
+    Lines,
+    Number,
+    /// GiB, as MiB.
+    Size,
+    /// A number with the unit `m`, `h` or `d`, as seconds.
+    Duration,
+    /// A checkbox. Its option appears when it differs from its default.
+    Flag,
+    /// One of these values, each with its label.
+    Choice(&'static [(Str, Str)]),
+    /// One of the cluster's objects.
+    Object(Source),
+    /// A value from the link to the form.
+    Hidden,
+}
+
+/// Where the choices of a field come from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Source {
+    /// Nodes that can run instances.
+    Servers,
+    /// The nodes that the instance can move to.
+    Destinations,
+    /// Disk images, CDs and OS definitions, as `image:NAME`, `cdrom:NAME` and `os:NAME`.
+    Systems,
+    Cdroms,
+    Templates,
+    Hypervisors,
+    Networks,
+    Groups,
+    AlertTargets,
+    BackupTargets,
+}
+
+/// The [`Field::option`] of a value that is an optional argument.
+pub const ARGUMENT: Str = "ARGUMENT";
+
+/// One input of a form.
+#[derive(Clone, Copy)]
+pub struct Field {
+    pub name: Str,
+    pub label: Str,
+    pub kind: Kind,
+    /// Its place in the request's body, as keys and list indexes between slashes; empty for none.
+    pub parameter: Str,
+    /// Its option on the command line: `--size`, or `-B vcpus` for a key in a list of settings; empty for none.
+    pub option: Str,
+    pub hint: Str,
+    pub default: Str,
+    /// The object's query field that supplies the default.
+    pub current: Str,
+    /// What an empty value means. A field without this is required.
+    pub if_empty: Option<Str>,
+    /// Words by which an error of the cluster is recognised as being about this field, in lower case.
+    pub errors: &'static [Str],
+    /// Whether it is under "More options".
+    pub is_advanced: bool,
+}
+
+pub const fn field(name: Str, label: Str, kind: Kind) -> Field {
+    let if_empty = if matches!(kind, Kind::Flag) { Some("") } else { None };
+    let errors = &[];
+    Field {
+        name,
+        label,
+        kind,
+        parameter: "",
+        option: "",
+        hint: "",
+        default: "",
+        current: "",
+        if_empty,
+        errors,
+        is_advanced: false,
+    }
+}
+
+impl Field {
+    pub const fn sets(self, parameter: Str, option: Str) -> Self {
+        Self { parameter, option, ..self }
+    }
+
+    pub const fn hint(self, hint: Str) -> Self {
+        Self { hint, ..self }
+    }
+
+    pub const fn default(self, default: Str) -> Self {
+        Self { default, ..self }
+    }
+
+    pub const fn current(self, current: Str) -> Self {
+        Self { current, ..self }
+    }
+
+    pub const fn optional(self, if_empty: Str) -> Self {
+        Self { if_empty: Some(if_empty), ..self }
+    }
+
+    pub const fn errors(self, errors: &'static [Str]) -> Self {
+        Self { errors, ..self }
+    }
+
+    pub const fn advanced(self) -> Self {
+        Self { is_advanced: true, ..self }
+    }
+}

@@ -1,0 +1,197 @@
+//! Turns the values of a form into an API request and the equivalent command line.
+
+use serde_json::{Value, json};
+
+use super::definition::{ARGUMENT, Action, Field, Kind};
+use crate::i18n::t;
+use crate::values::{Values, encode};
+
+/// An error, and the name of the field that it is shown at; empty for the whole form.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Invalid {
+    pub field: &'static str,
+    pub text: String,
+}
+
+/// The body of a request and the options of its command line.
+#[derive(Debug, Default)]
+pub struct Draft {
+    pub body: Value,
+    options: Vec<(&'static str, Option<String>)>,
+    /// The values that are missing or malformed. The rest is filled in, for the command line of an unfinished form.
+    pub errors: Vec<Invalid>,
+}
+
+impl Draft {
+    pub fn new(action: &Action, values: &Values) -> Self {
+        let mut draft = Self { body: serde_json::from_str(action.body).unwrap_or_default(), ..Self::default() };
+        for field in action.fields {
+            if let Err(text) = draft.add(field, values.get(field.name)) {
+                draft.errors.push(Invalid { field: field.name, text: text.to_owned() });
+            }
+        }
+        let finished = (action.finish)(values, &mut draft);
+        draft.errors.extend(finished.err());
+        draft
+    }
+
+    fn add(&mut self, field: &Field, typed: &str) -> Result<(), &'static str> {
+        let text = if matches!(field.kind, Kind::Secret) { typed } else { typed.trim() };
+        if let Kind::Flag = field.kind {
+            self.set(field.parameter, json!(!text.is_empty()));
+            if text.is_empty() != field.default.is_empty() && !field.option.is_empty() {
+                self.options.push((field.option, None));
+            }
+            return Ok(());
+        }
+        if text.is_empty() {
+            return field.if_empty.map(drop).ok_or(t("This is required."));
+        }
+        let list = |separator| text.split(separator).map(str::trim).filter(|it| !it.is_empty()).collect::<Vec<_>>();
+        let (value, shown) = match field.kind {
+            Kind::Secret => (json!(text), field.name.to_uppercase()),
+            Kind::Words => (json!(list(',')), list(',').join(",")),
+            Kind::Repeated => {
+                self.set(field.parameter, json!(list(',')));
+                list(',').into_iter().for_each(|word| self.option(field.option, word.into()));
+                return Ok(());
+            }
+            Kind::Lines => (json!(list('\n')), "FILE".into()),
+            Kind::Number => (json!(text.parse::<u32>().map_err(|_| t("Enter a whole number."))?), text.into()),
+            Kind::Size => mib(text)
+                .map(|mib| (json!(mib), size_option(mib)))
+                .ok_or(t("Enter a size in GiB, such as 2 or 0.5."))?,
+            Kind::Duration => (json!(seconds(text).ok_or(t("Enter a time such as 30m, 12h or 7d."))?), text.into()),
+            _ => (json!(text), text.into()),
+        };
+        self.set(field.parameter, value);
+        self.option(field.option, shown);
+        Ok(())
+    }
+
+    /// Sets a parameter of the body; see [`Field::parameter`].
+    pub fn set(&mut self, parameter: &str, value: Value) {
+        if parameter.is_empty() {
+            return;
+        }
+        let place = parameter.split('/').fold(&mut self.body, |place, key| match key.parse::<usize>() {
+            Ok(index) => &mut place[index],
+            Err(_) => &mut place[key],
+        });
+        *place = value;
+    }
+
+    /// Adds an option; see [`Field::option`]. Keys of the same option are joined, and share a prefix such as `0:`.
+    pub fn option(&mut self, option: &'static str, value: String) {
+        let Some((flag, key)) = option.split_once(' ') else {
+            self.options.extend((!option.is_empty()).then_some((option, Some(value))));
+            return;
+        };
+        match self.options.iter_mut().find(|(known, _)| *known == flag) {
+            Some((_, Some(list))) => *list += &format!(",{}={value}", key.rsplit(':').next().unwrap_or(key)),
+            _ => self.options.push((flag, Some(format!("{key}={value}")))),
+        }
+    }
+
+    /// Returns the command line for the object in `values`.
+    pub fn command(&self, action: &Action, values: &Values) -> String {
+        let options = self.options.iter().flat_map(|(flag, value)| {
+            (*flag != ARGUMENT).then(|| (*flag).to_owned()).into_iter().chain(value.as_deref().map(quote))
+        });
+        let options: Vec<String> = options.collect();
+        let words = action.command.split(' ').flat_map(|word| match word {
+            "{options}" => options.clone(),
+            word => vec![quote(&fill(word, |key| match values.get(key).trim() {
+                "" => key.to_uppercase(),
+                value => value.to_owned(),
+            }))],
+        });
+        format!("cardume {}", words.collect::<Vec<_>>().join(" "))
+    }
+}
+
+/// Replaces each `{KEY}` of a template. What is inserted is not searched again.
+pub fn fill(template: &str, value: impl Fn(&str) -> String) -> String {
+    let parts = template.split(['{', '}']).enumerate();
+    parts.map(|(index, part)| if index % 2 == 0 { part.to_owned() } else { value(part) }).collect()
+}
+
+/// Fills the template of a URL, and leaves out query arguments without a value.
+pub fn fill_url(template: &str, values: &Values) -> String {
+    let url = fill(template, |key| encode(values.get(key).trim()));
+    let Some((path, query)) = url.split_once('?') else { return url };
+    format!("{path}?{}", query.split('&').filter(|pair| !pair.ends_with('=')).collect::<Vec<_>>().join("&"))
+}
+
+/// Quotes a word for a shell, unless that is needless.
+fn quote(word: &str) -> String {
+    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "_-+.,:=/@".contains(c));
+    if is_plain { word.to_owned() } else { shlex::try_quote(&word.replace('\0', "")).unwrap_or_default().into_owned() }
+}
+
+fn mib(gib: &str) -> Option<u64> {
+    let mib = gib.trim().replace(',', ".").parse::<f64>().ok()? * 1024.0;
+    (1.0..1e12).contains(&mib).then(|| mib.round() as u64)
+}
+
+fn size_option(mib: u64) -> String {
+    if mib.is_multiple_of(1024) { format!("{}g", mib / 1024) } else { format!("{mib}m") }
+}
+
+fn seconds(text: &str) -> Option<u64> {
+    let mut units = [('m', 60), ('h', 3600), ('d', 86_400)].into_iter();
+    units.find_map(|(unit, length)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(length))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::actions::find;
+
+    fn draft(id: &str, form: &str) -> (Draft, String) {
+        let (action, values) = (find(id).unwrap(), Values::parse(form.as_bytes()));
+        let draft = Draft::new(action, &values);
+        let command = draft.command(action, &values);
+        (draft, command)
+    }
+
+    #[test]
+    fn a_form_gives_a_request_and_its_command_line() {
+        let form = "instance=web1&system=image:debian&template=drbd&vcpus=2&memory=0,5&disk=20&network=lan&start=on";
+        let (draft, command) = draft("instance-create", form);
+        assert_eq!(draft.errors, []);
+        assert_eq!(
+            draft.body,
+            json!({
+                "instance_name": "web1", "disk_template": "drbd", "beparams": {"vcpus": 2, "memory": 512},
+                "disks": [{"size": 20480, "image": {"from": "library", "name": "debian"}}],
+                "nics": [{"network": "lan", "ip": "pool"}], "cloud_init": {}, "start": true, "name_check": false, "ip_check": false,
+            })
+        );
+        assert_eq!(
+            command,
+            "cardume instance add --no-name-check --no-ip-check -B vcpus=2,memory=512m -s 20g -t drbd \
+             --net 0:network=lan,ip=pool --image debian web1"
+        );
+    }
+
+    #[test]
+    fn bad_values_are_reported_at_their_fields() {
+        for memory in ["-1", "NaN", "1e30", "lots", ""] {
+            let (draft, _) = draft("instance-resize", &format!("name=vm1&vcpus=1.5&memory={memory}"));
+            assert_eq!(draft.errors.iter().map(|it| it.field).collect::<Vec<_>>(), ["vcpus", "memory"], "{memory}");
+        }
+    }
+
+    #[test]
+    fn names_stay_text_in_paths_and_command_lines_and_secrets_stay_out() {
+        let (_, command) = draft("instance-start", "name=a%3B+rm+{name}");
+        assert_eq!(command, "cardume instance start 'a; rm {name}'");
+        assert_eq!(
+            fill_url("/2/instances/{name}/startup", &Values::parse(b"name=a/../b?c")),
+            "/2/instances/a%2F..%2Fb%3Fc/startup"
+        );
+        let (_, command) = draft("alert-webhook", "target=chat&url=https://example.com/secret");
+        assert_eq!(command, "cardume alert add --webhook URL chat");
+    }
+}

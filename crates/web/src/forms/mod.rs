@@ -1,0 +1,176 @@
+//! Shows and submits the form of any [`Action`]. With several `name`s, it is submitted once for each.
+
+pub mod choices;
+pub mod definition;
+pub mod draft;
+pub mod render;
+
+use std::time::Duration;
+
+use axum::extract::Path;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use serde_json::Value;
+
+use self::definition::{Action, Kind};
+use self::draft::{Draft, Invalid, fill_url};
+use crate::actions;
+use crate::client::{Client, Error, text};
+use crate::i18n::t;
+use crate::layout::Page;
+use crate::pages::jobs;
+use crate::session::Session;
+use crate::values::{Values, encode};
+use crate::widgets;
+
+/// How long a form waits for its job, so that a failed check is shown at its field.
+const JOB_TIMEOUT: Duration = Duration::from_secs(2);
+const JOB_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Returns the button that leads to an action's form, or nothing if the user's role is too low.
+pub fn button(session: &Session, id: &str, values: &[(&str, &str)]) -> Markup {
+    let Ok(action) = find(session, id) else { return Markup::default() };
+    let query: Vec<String> = values.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
+    html! {
+        a.button.danger[action.is_dangerous].primary[id.ends_with("-create")]
+            href={ "/ui/do/" (id) "?" (query.join("&")) } {
+            (t(action.label))
+        }
+    }
+}
+
+/// Like [`button`], for the objects that are selected in the surrounding form.
+pub fn bulk_button(session: &Session, id: &str) -> Markup {
+    let Ok(action) = find(session, id) else { return Markup::default() };
+    html! { button.danger[action.is_dangerous] formaction={ "/ui/do/" (id) } { (t(action.label)) } }
+}
+
+fn find(session: &Session, id: &str) -> Result<&'static Action, Error> {
+    let action = actions::find(id).ok_or_else(|| Error::new(StatusCode::NOT_FOUND, t("There is no such page.")))?;
+    session.require(action.role).map(|()| action)
+}
+
+pub async fn show(session: Session, Path(id): Path<String>, mut values: Values) -> Result<Page, Error> {
+    let action = find(&session, &id)?;
+    let resource = id.split('-').next().unwrap_or_default();
+    for field in action.fields {
+        if !values.get(field.name).is_empty() {
+            continue;
+        }
+        let current = match field.current {
+            "" => Value::Null,
+            current => session.api.object(resource, values.get("name"), current).await?[current].take(),
+        };
+        match (field.kind, current) {
+            (_, Value::Null) => values.set(field.name, field.default),
+            (Kind::Size, mib) => values.set(field.name, (mib.as_f64().unwrap_or_default() / 1024.0).to_string()),
+            (_, current) => values.set(field.name, text(&current)),
+        }
+    }
+    render::page(&session, action, values, &[]).await
+}
+
+pub async fn submit(session: Session, Path(id): Path<String>, values: Values) -> Result<Response, Error> {
+    let action = find(&session, &id)?;
+    if !values.get("preview").is_empty() {
+        return Ok(commands(action, &values).into_response());
+    }
+    let mut errors = Draft::new(action, &values).errors;
+    if errors.is_empty() {
+        let outcome = match values.all("name").len() {
+            0 | 1 => submit_one(&session.api, action, &values).await,
+            _ => return Ok(submit_each(&session.api, action, &values).await),
+        };
+        match outcome {
+            Ok(next) => return Ok(Redirect::to(&next).into_response()),
+            Err(error) if [StatusCode::UNAUTHORIZED, StatusCode::GATEWAY_TIMEOUT].contains(&error.status) => {
+                return Err(error);
+            }
+            Err(error) => errors.push(locate(action, error.text)),
+        }
+    }
+    let page = render::page(&session, action, values, &errors).await?;
+    Ok(Page { status: StatusCode::UNPROCESSABLE_ENTITY, ..page }.into_response())
+}
+
+/// Returns the values for each of the form's objects.
+fn each(values: &Values) -> Vec<Values> {
+    let mut shared = values.clone();
+    shared.set("name", "");
+    let for_one = |name: &str| {
+        let mut one = shared.clone();
+        one.set("name", name);
+        one
+    };
+    match values.all("name") {
+        names if names.is_empty() => vec![shared.clone()],
+        names => names.into_iter().map(for_one).collect(),
+    }
+}
+
+fn commands(action: &Action, values: &Values) -> String {
+    each(values).iter().map(|one| Draft::new(action, one).command(action, one)).collect::<Vec<_>>().join("\n")
+}
+
+/// Sends the request, and returns the ID of its job if it has one.
+async fn send(api: &Client, action: &Action, values: &Values) -> Result<Option<u64>, Error> {
+    let (method, path) = action.request.split_once(' ').unwrap_or_default();
+    let body = Some(Draft::new(action, values).body).filter(|body| body.as_object().is_some_and(|it| !it.is_empty()));
+    let reply: Value = api.send(method, &fill_url(path, values), &body.unwrap_or_default()).await?;
+    // Ganeti's way to refuse a cancellation.
+    if reply[0] == false {
+        return Err(Error::new(StatusCode::CONFLICT, text(&reply[1])));
+    }
+    Ok(reply.as_u64())
+}
+
+/// Returns the page to go to: the job's while that is still running.
+async fn submit_one(api: &Client, action: &Action, values: &Values) -> Result<String, Error> {
+    let back = format!("{}#done", fill_url(action.back, values));
+    let Some(id) = send(api, action, values).await? else { return Ok(back) };
+    let ended = async {
+        loop {
+            tokio::time::sleep(JOB_POLL_INTERVAL).await;
+            match api.get::<Value>(&format!("/2/jobs/{id}")).await {
+                Ok(job) if job["status"] == "success" || job["status"] == "error" => return job,
+                _ => {}
+            }
+        }
+    };
+    match tokio::time::timeout(JOB_TIMEOUT, ended).await {
+        Ok(job) => match jobs::failure(&job) {
+            Some(text) => Err(Error::new(StatusCode::CONFLICT, text)),
+            // A message may say that a change waits for a restart, or name further jobs.
+            None if jobs::has_notes(&job) => Ok(format!("/ui/jobs/{id}")),
+            None => Ok(back),
+        },
+        Err(_) => Ok(format!("/ui/jobs/{id}")),
+    }
+}
+
+async fn submit_each(api: &Client, action: &Action, values: &Values) -> Response {
+    let mut refused = Vec::new();
+    for one in each(values) {
+        refused.extend(
+            send(api, action, &one).await.err().map(|error| [one.get("name"), &error.text].map(widgets::plain)),
+        );
+    }
+    if refused.is_empty() {
+        return Redirect::to("/ui/jobs").into_response();
+    }
+    let body = html! { .card.narrow {
+        h1 { (t("Some were refused")) }
+        (widgets::table([t("Name"), t("Error")], refused, ""))
+        a.button href="/ui/jobs" { (t("Jobs")) }
+    } };
+    Page::new(t("Some were refused"), body).into_response()
+}
+
+/// Assigns an error of the cluster to the field whose word comes first in it.
+fn locate(action: &Action, text: String) -> Invalid {
+    let lower = text.to_lowercase();
+    let position = |words: &[&str]| words.iter().filter_map(|word| lower.find(word)).min();
+    let found = action.fields.iter().filter_map(|field| Some((position(field.errors)?, field.name))).min();
+    Invalid { field: found.map_or("", |(_, name)| name), text }
+}

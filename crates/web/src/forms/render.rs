@@ -1,0 +1,126 @@
+//! The markup of forms.
+
+use maud::{Markup, html};
+
+use super::choices::{self, Choices};
+use super::definition::{Action, Field, Kind, Source};
+use super::draft::{Invalid, fill, fill_url};
+use crate::client::{Error, optional};
+use crate::i18n::{t, tf};
+use crate::layout::Page;
+use crate::session::Session;
+use crate::values::Values;
+
+/// Renders an action's form with these values and errors.
+pub async fn page(session: &Session, action: &Action, mut values: Values, errors: &[Invalid]) -> Result<Page, Error> {
+    let names: Vec<String> = values.all("name").into_iter().map(str::to_owned).collect();
+    let (mut basic, mut advanced, mut has_advanced_error) = (Vec::new(), Vec::new(), false);
+    for field in action.fields {
+        let choices = match field.kind {
+            Kind::Object(Source::Destinations) if names.len() > 1 => continue,
+            // An error of the cluster must not be replaced by the failure to list something.
+            Kind::Object(source) if !errors.is_empty() => {
+                let typed = values.get(field.name).to_owned();
+                let loaded = optional(choices::load(&session.api, source, values.get("name"))).await;
+                loaded.unwrap_or_else(|| vec![(typed.clone(), typed)])
+            }
+            Kind::Object(source) => choices::load(&session.api, source, values.get("name")).await?,
+            Kind::Choice(choices) => choices.iter().map(|(value, label)| ((*value).into(), t(label).into())).collect(),
+            _ => Choices::new(),
+        };
+        if let Some((first, _)) =
+            choices.first().filter(|_| field.if_empty.is_none() && values.get(field.name).is_empty())
+        {
+            values.set(field.name, first);
+        }
+        let error = errors.iter().find(|error| error.field == field.name).map(|error| error.text.as_str());
+        has_advanced_error |= field.is_advanced && error.is_some();
+        if field.is_advanced { &mut advanced } else { &mut basic }.push(input(
+            field,
+            values.get(field.name),
+            &choices,
+            error,
+        ));
+    }
+    let subject = match names.as_slice() {
+        [] | [_] => names.concat(),
+        _ => tf("{} instances", &[&names.len()]),
+    };
+    let effect = fill(t(action.effect), |key| if key == "name" { subject.clone() } else { values.get(key).to_owned() });
+    // The page to return to may be that of an object that does not exist yet, or of only one of several.
+    let is_about_one = names.len() == 1 && !action.back.replace("{name}", "").contains('{');
+    let cancel = if is_about_one { fill_url(action.back, &values) } else { action.back.split("/{").take(1).collect() };
+    let body = html! {
+        form.card.narrow method="post" action={ "/ui/do/" (action.id) } data-preview {
+            h1 { (t(action.label)) @if !subject.is_empty() { span.subject { (subject) } } }
+            p.effect.notice[action.is_dangerous].warning[action.is_dangerous] { (effect) }
+            @if names.len() > 1 { p { (crate::widgets::tags(&names)) } }
+            @for error in errors.iter().filter(|error| error.field.is_empty()) {
+                p.notice.bad role="alert" lang="en" { (error.text) }
+            }
+            (session.csrf_field())
+            @for name in &names { input type="hidden" name="name" value=(name); }
+            .fields { @for field in basic { (field) } }
+            @if !advanced.is_empty() {
+                details.more open[has_advanced_error] {
+                    summary { (t("More options")) } .fields { @for field in advanced { (field) } }
+                }
+            }
+            .buttons {
+                button.primary.danger[action.is_dangerous] { (t(action.label)) }
+                a.button href=(cancel) { (t("Back")) }
+            }
+            p.caption { (t("The same on the command line")) }
+            (crate::widgets::command(&super::commands(action, &values)))
+        }
+    };
+    Ok(Page::new(t(action.label), body))
+}
+
+/// Renders one field with its label, hint and error.
+pub fn input(field: &Field, value: &str, choices: &Choices, error: Option<&str>) -> Markup {
+    let (name, id, note) = (field.name, format!("field-{}", field.name), format!("note-{}", field.name));
+    let described = (error.is_some() || !field.hint.is_empty()).then_some(&note);
+    let (invalid, is_required) = (error.map(|_| "true"), field.if_empty.is_none());
+    let if_empty = field.if_empty.map(t);
+    let text_input = |kind: &str, mode: Option<&str>, value: &str| {
+        html! {
+            input #(id) type=(kind) name=(name) value=(value) inputmode=[mode] placeholder=[if_empty]
+                required[is_required]
+                autocomplete="off" autocapitalize="none" spellcheck="false"
+                aria-describedby=[described] aria-invalid=[invalid] autofocus[error.is_some()];
+        }
+    };
+    let control = match field.kind {
+        // The form has the names of its objects already.
+        Kind::Hidden if name == "name" => return Markup::default(),
+        Kind::Hidden => return html! { input type="hidden" name=(name) value=(value); },
+        Kind::Flag => {
+            html! { input #(id) type="checkbox" name=(name) checked[!value.is_empty()] aria-describedby=[described]; }
+        }
+        Kind::Secret => text_input("password", None, ""),
+        Kind::Number => text_input("text", Some("numeric"), value),
+        Kind::Size => text_input("text", Some("decimal"), value),
+        Kind::Text | Kind::Words | Kind::Repeated | Kind::Duration => text_input("text", None, value),
+        Kind::Lines => html! {
+            textarea #(id) name=(name) rows="2" placeholder=[if_empty] required[is_required] spellcheck="false"
+                aria-describedby=[described] aria-invalid=[invalid] autofocus[error.is_some()] { (value) }
+        },
+        Kind::Choice(_) | Kind::Object(_) => html! {
+            select #(id) name=(name) required[is_required] aria-describedby=[described] aria-invalid=[invalid]
+                autofocus[error.is_some()] {
+                @if let Some(label) = if_empty { option value="" { (label) } }
+                @for (choice, label) in choices { option value=(choice) selected[choice == value] { (label) } }
+            }
+        },
+    };
+    let is_short = matches!(field.kind, Kind::Number | Kind::Size) && error.is_none();
+    html! {
+        .field.flag[matches!(field.kind, Kind::Flag)].short[is_short] {
+            label for=(id) { (t(field.label)) }
+            (control)
+            @if let Some(error) = error { p.error #(note) role="alert" { (error) } }
+            @else if !field.hint.is_empty() { p.hint #(note) { (t(field.hint)) } }
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Backup targets and schedules, and the backups on a target.
+
+use axum::extract::Path;
+use maud::{Markup, html};
+use model::Timestamp;
+use serde_json::Value;
+
+use crate::client::{Error, items, text, texts};
+use crate::forms::button;
+use crate::i18n::{t, tf};
+use crate::layout::Page;
+use crate::session::Session;
+use crate::values::{Values, encode};
+use crate::widgets::{Tone, badge, bytes, card, cell, duration, heading, link, plain, table, tags, time};
+
+/// How many backups are listed.
+const SHOWN_BACKUPS: usize = 500;
+
+pub async fn list(session: Session) -> Result<Page, Error> {
+    let report: Value = session.api.get("/2/backups").await?;
+    let action = |id, object: &Value| button(&session, id, &[("name", &text(&object["name"]))]);
+    let targets = items(&report["targets"]).iter().map(|target| {
+        [
+            link("backups", &text(&target["name"])),
+            html! {
+                (cell(&target["location"])) @if let Some(text) = target["problem"].as_str() {
+                    p.error lang="en" { (text) }
+                }
+            },
+            html! { (action("backup-verify", target)) (action("target-remove", target)) },
+        ]
+    });
+    let schedules = items(&report["schedules"]).iter().map(|schedule| {
+        [
+            cell(&schedule["name"]),
+            cell(&schedule["target"]),
+            html! { (tags(&texts(&schedule["tags"]))) (cell(&schedule["instances"])) },
+            plain(duration(schedule["interval_s"].as_f64().unwrap_or_default())),
+            time_of(&schedule["next"]),
+            action("schedule-remove", schedule),
+        ]
+    });
+    let results = items(&report["instances"]).iter().map(|it| {
+        [link("instances", &text(&it["instance"])), history_link(it), outcome(it), time_of(&it["last_success"]["time"])]
+    });
+    let schedules = table(
+        [t("Name"), t("Target"), t("Instances"), t("Interval"), t("Next"), ""],
+        schedules,
+        t("No backups are scheduled."),
+    );
+    let results =
+        table([t("Instance"), t("Target"), t("State"), t("Last backup")], results, t("There are no backups."));
+    let body = html! {
+        (heading(t("Backups"), html! {},
+            html! { (button(&session, "target-directory", &[])) (button(&session, "target-s3", &[])) }))
+        .card {
+            (table([t("Target"), t("Location"), ""], targets,
+                t("There is no place for backups yet. Add a directory or a bucket.")))
+        }
+        @if !items(&report["targets"]).is_empty() {
+            (card(t("Schedules"), button(&session, "schedule-set", &[]), schedules))
+            (card(t("Instances"), html! {}, results))
+        }
+    };
+    Ok(Page::new(t("Backups"), body).live(5))
+}
+
+/// Lists the backups on a target. This reads the repository, so the page is not live.
+pub async fn history(session: Session, Path(target): Path<String>, filter: Values) -> Result<Page, Error> {
+    let instance = filter.get("instance");
+    let query = if instance.is_empty() { String::new() } else { format!("?instance={}", encode(instance)) };
+    let backups: Vec<Value> =
+        session.api.get(&format!("/2/backups/targets/{}/history{query}", encode(&target))).await?;
+    let rows = backups.iter().rev().take(SHOWN_BACKUPS).map(|backup| {
+        let (name, id) = (text(&backup["instance"]), text(&backup["id"]));
+        let action = |action| button(&session, action, &[("name", &name), ("target", &target), ("id", &id)]);
+        [
+            html! { a href={ "?instance=" (encode(&name)) } { (name) } },
+            time_of(&backup["time"]),
+            plain(bytes(items(&backup["disks"]).iter().filter_map(|disk| disk["size"].as_f64()).sum())),
+            cell(&backup["schedule"]),
+            html! { (action("backup-restore-copy")) (action("backup-restore")) },
+        ]
+    });
+    let (title, shown) = (tf("Backups on {}", &[&target]), backups.len().min(SHOWN_BACKUPS));
+    let body = html! {
+        (heading(&title, html! { span.count { (tf("{} of {}", &[&shown, &backups.len()])) } }, html! {}))
+        .card { (table([t("Instance"), t("Created"), t("Size"), t("Schedule"), ""], rows, t("There are no backups."))) }
+    };
+    Ok(Page::new(title, body))
+}
+
+/// The card on an instance's page. `report` is the reply of `GET /2/backups`.
+pub fn of_instance(session: &Session, instance: &str, report: &Value) -> Markup {
+    let results = items(&report["instances"]).iter().filter(|it| it["instance"] == instance);
+    let rows = results.map(|it| [history_link(it), outcome(it), time_of(&it["last_success"]["time"])]);
+    let action = match items(&report["targets"]) {
+        [] => html! { a.button href="/ui/backups" { (t("Set up")) } },
+        _ => button(session, "backup-run", &[("name", instance)]),
+    };
+    card(t("Backups"), action, table([t("Target"), t("State"), t("Last backup")], rows, t("There are no backups.")))
+}
+
+fn history_link(result: &Value) -> Markup {
+    let (target, instance) = (text(&result["target"]), text(&result["instance"]));
+    html! { a href={ "/ui/backups/" (encode(&target)) "?instance=" (encode(&instance)) } { (target) } }
+}
+
+fn outcome(result: &Value) -> Markup {
+    match &result["failure"] {
+        Value::Null if result["overdue"] == true => badge((Tone::Warning, t("Overdue"))),
+        Value::Null if result["last_success"].is_null() => badge((Tone::Off, t("Waiting"))),
+        Value::Null => badge((Tone::Good, t("Done"))),
+        failure => html! { a href={ "/ui/jobs/" (text(&failure["job"])) } { (badge((Tone::Bad, t("Error")))) } },
+    }
+}
+
+fn time_of(micros: &Value) -> Markup {
+    micros.as_u64().map(|micros| time(Timestamp(micros))).unwrap_or_default()
+}

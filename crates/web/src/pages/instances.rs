@@ -1,0 +1,123 @@
+//! The list of instances.
+
+use std::collections::HashMap;
+
+use maud::{Markup, html};
+use model::user::UserRole;
+use protocol::health::{GuestState, HealthReport, InstanceHealth, Protection};
+use serde_json::Value;
+
+use crate::client::{Error, items, text, texts};
+use crate::forms::{bulk_button, button};
+use crate::i18n::{t, tf};
+use crate::layout::Page;
+use crate::session::Session;
+use crate::values::Values;
+use crate::widgets::{badge, guest_state, heading, link, protection, size, tags};
+
+const FIELDS: &str = "name,be/vcpus,be/maxmem,disk.sizes,nic.ips,guest_ips,tags";
+const BULK_ACTIONS: [&str; 8] = [
+    "instance-start",
+    "instance-stop",
+    "instance-reboot",
+    "instance-migrate",
+    "snapshot-take",
+    "backup-run",
+    "instance-tag",
+    "instance-remove",
+];
+
+pub async fn list(session: Session, filter: Values) -> Result<Page, Error> {
+    let api = &session.api;
+    let (health, details) = tokio::try_join!(api.get::<HealthReport>("/2/health"), api.list("instance", FIELDS))?;
+    let details: HashMap<&str, &Value> = details.iter().filter_map(|it| Some((it["name"].as_str()?, it))).collect();
+    let all = health.instances.iter().filter_map(|it| Some((it, *details.get(it.name.as_str())?)));
+    let shown: Vec<_> = all.filter(|(instance, details)| matches(&filter, instance, details)).collect();
+    let may_operate = session.login.role >= UserRole::Operate;
+
+    let option =
+        |name, value: &str, label: &str| html! { option value=(value) selected[filter.get(name) == value] { (label) } };
+    let count = html! { span.count { (tf("{} of {}", &[&shown.len(), &health.instances.len()])) } };
+    let body = html! {
+        (heading(t("Instances"), count, button(&session, "instance-create", &[])))
+        form.filter role="search" data-filter {
+            input type="search" name="q" value=(filter.get("q")) placeholder=(t("Name, tag or address"))
+                aria-label=(t("Search"));
+            select name="state" aria-label=(t("State")) {
+                (option("state", "", t("All states")))
+                (option("state", "running", t("Running")))
+                (option("state", "stopped", t("Stopped")))
+                (option("state", "trouble", t("In trouble")))
+                (option("state", "unprotected", t("No automatic failover")))
+            }
+            select name="node" aria-label=(t("Node")) {
+                (option("node", "", t("All nodes")))
+                @for node in health.nodes.iter().filter(|node| node.role != "witness") {
+                    (option("node", &node.name, &node.name))
+                }
+            }
+            button.unseen tabindex="-1" { (t("Search")) }
+        }
+        form.card.selectable {
+            @if shown.is_empty() {
+                p.empty {
+                    (if health.instances.is_empty() { t("There are no instances yet.") } else { t("No instance matches.") })
+                }
+            } @else {
+                table.instances {
+                    thead { tr {
+                        @if may_operate {
+                            td.select data-label=(t("Select all")) {
+                                input type="checkbox" data-select-all aria-label=(t("Select all"));
+                            }
+                        }
+                        th { (t("Name")) } th { (t("State")) } th { (t("Node")) } th { (t("Protection")) }
+                        th { (t("Size")) } th { (t("Address")) }
+                    } }
+                    tbody { @for (instance, details) in shown { (row(instance, details, may_operate)) } }
+                }
+                .bulk.buttons {
+                    @for action in BULK_ACTIONS { (bulk_button(&session, action)) }
+                }
+            }
+        }
+    };
+    Ok(Page::new(t("Instances"), body).live(3))
+}
+
+fn matches(filter: &Values, instance: &InstanceHealth, details: &Value) -> bool {
+    let is_in_state = match filter.get("state") {
+        "" => true,
+        "trouble" => {
+            !matches!(instance.state, GuestState::Running | GuestState::Stopped | GuestState::Changing)
+                || instance.protection == Protection::Degraded
+        }
+        "unprotected" => instance.protection != Protection::Automatic,
+        state => instance.state.as_str() == state,
+    };
+    let searched =
+        || ["name", "tags", "nic.ips", "guest_ips"].map(|field| text(&details[field])).join(" ").to_lowercase();
+    is_in_state
+        && ["", &instance.node].contains(&filter.get("node"))
+        && filter.get("q").to_lowercase().split_whitespace().all(|word| searched().contains(word))
+}
+
+fn row(instance: &InstanceHealth, details: &Value, is_selectable: bool) -> Markup {
+    let disks: u64 = items(&details["disk.sizes"]).iter().filter_map(Value::as_u64).sum();
+    let address = texts(&details["nic.ips"]).into_iter().chain(texts(&details["guest_ips"])).next();
+    html! {
+        tr id={ "instance-" (instance.name) } {
+            @if is_selectable {
+                td.select { input type="checkbox" name="name" value=(instance.name) aria-label=(instance.name); }
+            }
+            td.name { (link("instances", &instance.name)) " " (tags(&texts(&details["tags"]))) }
+            td { (badge(guest_state(instance.state))) }
+            td { (instance.node) }
+            td.protection.(protection(instance.protection).0.class()) { (protection(instance.protection).1) }
+            td.muted {
+                (text(&details["be/vcpus"])) "\u{a0}vCPU · " (size(&details["be/maxmem"])) " · " (size(&disks.into()))
+            }
+            td.muted { (address.unwrap_or_default()) }
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! The list of jobs, and a job with its log.
+
+use axum::extract::Path;
+use maud::{Markup, html};
+use model::Timestamp;
+use protocol::Failure;
+use serde_json::Value;
+
+use crate::client::{Error, items, text};
+use crate::forms::button;
+use crate::i18n::{t, tf};
+use crate::layout::Page;
+use crate::session::Session;
+use crate::values::encode;
+use crate::widgets::{Tone, badge, card, cell, duration, facts, heading, link, plain, table, time, time_of};
+
+/// How many finished jobs are listed.
+const SHOWN_JOBS: usize = 100;
+
+pub async fn list(session: Session) -> Result<Page, Error> {
+    let jobs = session.api.list("job", "id,status,summary,user,received_ts,start_ts,end_ts").await?;
+    let (active, ended): (Vec<_>, Vec<_>) = jobs.iter().rev().partition(|job| job["end_ts"].is_null());
+    let rows = active.into_iter().chain(ended.into_iter().take(SHOWN_JOBS)).map(|job| {
+        let took = job["end_ts"].as_f64().zip(job["start_ts"].as_f64()).map(|(end, start)| duration(end - start));
+        [
+            html! {
+                a href={ "/ui/jobs/" (text(&job["id"])) } { (summary(job)) } " " span.muted { "#" (text(&job["id"])) }
+            },
+            badge(status(job)),
+            plain(text(&job["user"]).trim_start_matches("rapi:")),
+            time_of(&job["received_ts"]),
+            plain(took.unwrap_or_default()),
+        ]
+    });
+    let body = html! {
+        (heading(t("Jobs"), html! {}, html! {}))
+        .card {
+            (table([t("Job"), t("State"), t("User"), t("Submitted"), t("Duration")], rows, t("There are no jobs.")))
+        }
+    };
+    Ok(Page::new(t("Jobs"), body).live(2))
+}
+
+pub async fn show(session: Session, Path(id): Path<String>) -> Result<Page, Error> {
+    let job: Value = session.api.get(&format!("/2/jobs/{}", encode(&id))).await?;
+    let input = &job["ops"][0];
+    let buttons = html! {
+        @match job["status"].as_str() {
+            Some("queued" | "waiting") => (button(&session, "job-cancel", &[("name", &id)])),
+            Some("running") => (button(&session, "job-kill", &[("name", &id)])),
+            _ => {}
+        }
+        @if let Some((section, name)) = subject(input).filter(|_| job["status"] == "success") {
+            a.button.primary #subject href={ "/ui/" (section) "/" (encode(name)) } { (tf("Go to {}", &[&name])) }
+        }
+    };
+    let further = items(&job["opresult"]).iter().flat_map(|result| items(&result["jobs"])).filter(|it| it[0] == true);
+    let about = facts([
+        (t("Job"), plain(&id)),
+        (t("Submitted"), time_pair(&job["received_ts"])),
+        (t("Ended"), time_pair(&job["end_ts"])),
+        (t("Further jobs"), html! { @for it in further { (link("jobs", &text(&it[1]))) " " } }),
+    ]);
+    let lines = html! { @for line in log(&job) { li { (time_pair(&line[1])) span lang="en" { (cell(&line[3])) } } } };
+    let body = html! {
+        (heading(&summary(&job), badge(status(&job)), buttons))
+        #failure { @if let Some(text) = failure(&job) { p.notice.bad role="alert" lang="en" { (text) } } }
+        .card { (about) }
+        (card(t("Job log"), html! {}, html! {
+            @if lines.0.is_empty() { p.empty { (t("No messages.")) } } @else { ol.log { (lines) } }
+        }))
+    };
+    let page = Page::new(summary(&job), body);
+    Ok(if job["end_ts"].is_null() { page.live(1) } else { page })
+}
+
+/// Returns the error of a failed job.
+pub fn failure(job: &Value) -> Option<String> {
+    let failed = items(&job["opstatus"]).iter().position(|status| status == "error")?;
+    Some(Failure::from_result(&job["opresult"][failed]).text)
+}
+
+/// Whether a job has a warning, or has submitted further jobs.
+pub fn has_notes(job: &Value) -> bool {
+    log(job).any(|line| text(&line[3]).contains("WARNING")) || !items(&job["opresult"][0]["jobs"]).is_empty()
+}
+
+fn log(job: &Value) -> impl Iterator<Item = &Value> {
+    items(&job["oplog"]).iter().flat_map(items)
+}
+
+/// Returns the section and the name of the object that an opcode leaves behind.
+fn subject(input: &Value) -> Option<(&'static str, &str)> {
+    let instance = input["new_name"].as_str().or(input["instance_name"].as_str());
+    let instance = instance.filter(|_| input["instance_name"].is_string() && input["OP_ID"] != "OP_INSTANCE_REMOVE");
+    instance.map(|name| ("instances", name)).or_else(|| Some(("nodes", input["node_name"].as_str()?)))
+}
+
+/// Rewrites `INSTANCE_MIGRATE(vm1)` as `instance migrate vm1`.
+fn summary(job: &Value) -> String {
+    let one = |summary: &Value| {
+        let summary = text(summary);
+        let (opcode, object) = summary.split_once('(').unwrap_or((&summary, ""));
+        format!("{} {}", opcode.to_lowercase().replace('_', " "), object.strip_suffix(')').unwrap_or(object))
+    };
+    items(&job["summary"]).iter().map(one).collect::<Vec<_>>().join(", ")
+}
+
+fn status(job: &Value) -> (Tone, &'static str) {
+    match job["status"].as_str() {
+        Some("success") => (Tone::Good, t("Done")),
+        Some("error") => (Tone::Bad, t("Error")),
+        Some("running") => (Tone::Busy, t("In progress")),
+        Some("queued" | "waiting") => (Tone::Warning, t("Waiting")),
+        _ => (Tone::Off, t("Cancelled")),
+    }
+}
+
+/// Shows a time in Ganeti's form, `[seconds, microseconds]`.
+fn time_pair(at: &Value) -> Markup {
+    at[0].as_u64().map(|seconds| time(Timestamp(seconds * 1_000_000))).unwrap_or_default()
+}

@@ -1,0 +1,60 @@
+//! The pages, and the requests that their scripts make.
+
+pub mod account;
+mod alerts;
+mod backups;
+mod console;
+mod graph;
+mod images;
+mod instance;
+mod instances;
+pub mod jobs;
+mod networks;
+mod nodes;
+mod overview;
+mod picture;
+pub mod sign_in;
+mod snapshots;
+mod users;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::Response;
+use axum::routing::{get, post, put};
+
+use crate::client::Error;
+use crate::i18n::t;
+use crate::session::Session;
+use crate::{HOME, Site};
+
+/// Returns the routes that need a session.
+pub fn routes() -> Router<Arc<Site>> {
+    Router::new()
+        .route(HOME, get(overview::show))
+        .route("/ui/events", get(events))
+        .route("/ui/instances", get(instances::list))
+        .route("/ui/instances/{name}", get(instance::show))
+        .route("/ui/instances/{name}/{console}", get(console::show))
+        .route("/ui/instances/{name}/{console}/socket", get(console::socket))
+        .route("/ui/nodes", get(nodes::list))
+        .route("/ui/nodes/{name}", get(nodes::show))
+        .route("/ui/jobs", get(jobs::list))
+        .route("/ui/jobs/{id}", get(jobs::show))
+        .route("/ui/backups", get(backups::list))
+        .route("/ui/backups/{target}", get(backups::history))
+        .route("/ui/images", get(images::list))
+        .route("/ui/images/{name}", put(images::upload))
+        .route("/ui/networks", get(networks::list))
+        .route("/ui/alerts", get(alerts::list))
+        .route("/ui/users", get(users::list))
+        .route("/ui/account", get(account::show).post(account::set_totp))
+        .route("/ui/sign-out", post(sign_in::sign_out))
+        .fallback(async || Error::new(StatusCode::NOT_FOUND, t("There is no such page.")))
+}
+
+async fn events(session: Session, request: Request) -> Result<Response, Error> {
+    session.api.forward("/2/events/stream", request).await
+}

@@ -1,0 +1,107 @@
+//! The list of nodes, and the page of one.
+
+use axum::extract::Path;
+use axum::http::StatusCode;
+use maud::{Markup, html};
+use model::health::ObjectKind;
+use protocol::health::{HealthReport, NodeHealth};
+use protocol::wire::Why;
+use serde_json::Value;
+
+use crate::client::{Error, optional, texts};
+use crate::forms::button;
+use crate::i18n::t;
+use crate::layout::Page;
+use crate::session::Session;
+use crate::values::encode;
+use crate::widgets::{self, badge, card, cell, facts, heading, link, meter, node_state, plain, table};
+
+const FIELDS: &str = "name,maintenance,pip,sip,group,ctotal,mtotal,mfree,dtotal,dfree,tags";
+
+pub async fn list(session: Session) -> Result<Page, Error> {
+    let (health, details) =
+        tokio::try_join!(session.api.get::<HealthReport>("/2/health"), session.api.list("node", FIELDS))?;
+    let rows = health.nodes.iter().map(|node| {
+        let details = details.iter().find(|it| it["name"] == *node.name).unwrap_or(&Value::Null);
+        let for_server = |markup| if node.role == "witness" { Markup::default() } else { markup };
+        [
+            link("nodes", &node.name),
+            badge(node_state(node.state)),
+            plain(role(node)),
+            for_server(html! { (node.instances) }),
+            for_server(meters(details)),
+            maintenance_button(&session, node, details),
+        ]
+    });
+    let body = html! {
+        (heading(t("Nodes"), html! {}, html! {}))
+        .card { (table([t("Name"), t("State"), t("Role"), t("Instances"), t("Capacity"), ""], rows, "")) }
+    };
+    Ok(Page::new(t("Nodes"), body).live(3))
+}
+
+pub async fn show(session: Session, Path(name): Path<String>) -> Result<Page, Error> {
+    let (api, why) = (&session.api, format!("/2/nodes/{}/why", encode(&name)));
+    let (details, health, why) = tokio::join!(
+        api.object("node", &name, FIELDS),
+        api.get::<HealthReport>("/2/health"),
+        optional(api.get::<Why>(&why))
+    );
+    let (details, health) = (details?, health?);
+    let node = health.nodes.iter().find(|it| it.name == name);
+    let node = node.ok_or_else(|| Error::new(StatusCode::NOT_FOUND, t("There is no such page.")))?;
+    let instances = health.instances.iter().filter(|it| it.node == name).map(|it| {
+        [
+            link("instances", &it.name),
+            badge(widgets::guest_state(it.state)),
+            plain(widgets::protection(it.protection).1),
+        ]
+    });
+    let summary = html! {
+        (facts([
+            (t("Role"), plain(role(node))),
+            (t("Address"), cell(&details["pip"])),
+            (t("Replication address"), cell(&details["sip"])),
+            (t("Node group"), cell(&details["group"])),
+            ("CPUs", cell(&details["ctotal"])),
+            (t("Version"), plain(node.version.as_deref().unwrap_or_default())),
+            (t("Tags"), widgets::tags(&texts(&details["tags"]))),
+        ]))
+        @if node.role != "witness" { (meters(&details)) }
+    };
+    let body = html! {
+        (heading(&name, badge(node_state(node.state)), maintenance_button(&session, node, &details)))
+        #problems {
+            (widgets::problems(health.problems.iter().filter(|it| it.kind == ObjectKind::Node && it.name == name)))
+        }
+        .halves {
+            div {
+                (card(t("Machine"), html! {}, summary))
+                (card(t("Instances"), html! {},
+                    table([t("Name"), t("State"), t("Protection")], instances, t("No instance is on this node."))))
+            }
+            div { (card(t("History"), html! {}, why.as_ref().map(widgets::history).unwrap_or_default())) }
+        }
+    };
+    Ok(Page::new(&name, body).live(3))
+}
+
+fn role(node: &NodeHealth) -> &'static str {
+    match node.role.as_str() {
+        "master" => t("Master"),
+        "witness" => t("Witness"),
+        _ => t("Server"),
+    }
+}
+
+fn meters(details: &Value) -> Markup {
+    html! { .meters {
+        (meter(t("Memory"), &details["mtotal"], &details["mfree"]))
+        (meter(t("Storage"), &details["dtotal"], &details["dfree"]))
+    } }
+}
+
+fn maintenance_button(session: &Session, node: &NodeHealth, details: &Value) -> Markup {
+    let id = if details["maintenance"] == true { "node-maintenance-off" } else { "node-maintenance-on" };
+    button(session, id, &[("name", &node.name)])
+}

@@ -1,0 +1,70 @@
+//! The cluster at a glance. It is also shown without a master.
+
+use maud::html;
+use protocol::events::EventPage;
+use protocol::health::{GuestState, HealthReport, NodeState, Protection, Verdict};
+
+use super::picture;
+use crate::client::{Error, optional};
+use crate::forms::button;
+use crate::i18n::{t, tf};
+use crate::layout::Page;
+use crate::session::Session;
+use crate::widgets::{Icon, Tone, card, icon, problems, timeline};
+
+/// How many problems are shown unfolded. The failure of a node can cause one for each instance.
+const SHOWN_PROBLEMS: usize = 4;
+
+pub async fn show(session: Session) -> Result<Page, Error> {
+    let api = &session.api;
+    let capacity = async {
+        session.login.status.has_master.then_some(())?;
+        optional(api.list("node", "name,mtotal,mfree,dtotal,dfree")).await
+    };
+    let (health, events, capacity) =
+        tokio::join!(api.get::<HealthReport>("/2/health"), api.get::<EventPage>("/2/events?last=8"), capacity);
+    let (health, events) = (health?, events?.events);
+
+    let (tone, symbol, verdict) = match health.verdict {
+        _ if health.master.is_none() => (Tone::Bad, Icon::Cross, t("The cluster has no master")),
+        Verdict::Ok => (Tone::Good, Icon::Check, t("Everything is working")),
+        Verdict::Warning => (Tone::Warning, Icon::Warning, t("Something needs attention")),
+        Verdict::Critical => (Tone::Bad, Icon::Cross, t("There is a critical problem")),
+        Verdict::Unknown => (Tone::Off, Icon::Warning, t("Some facts are missing")),
+    };
+    let (instances, nodes) = (&health.instances, &health.nodes);
+    let up = nodes.iter().filter(|it| matches!(it.state, NodeState::Up | NodeState::Maintenance)).count();
+    let running = instances.iter().filter(|it| it.state == GuestState::Running).count();
+    let protected = instances.iter().filter(|it| it.protection == Protection::Automatic).count();
+    let (urgent, others) = health.problems.split_at(health.problems.len().min(SHOWN_PROBLEMS));
+    let body = html! {
+        .heading {
+            .verdict.(tone.class()) {
+                span.emblem { (icon(symbol)) }
+                div {
+                    h1 aria-live="polite" { (verdict) }
+                    p {
+                        (tf("{} of {} nodes up", &[&up, &nodes.len()])) " · "
+                        (tf("{} of {} instances running", &[&running, &instances.len()])) " · "
+                        (tf("{} with automatic failover", &[&protected]))
+                    }
+                }
+            }
+            .buttons { (button(&session, "instance-create", &[])) }
+        }
+        (picture::render(&health, &capacity.unwrap_or_default()))
+        @if !urgent.is_empty() {
+            (card(t("Problems"), html! {}, html! {
+                (problems(urgent))
+                @if !others.is_empty() {
+                    details.more #more-problems { summary { (tf("{} more", &[&others.len()])) } (problems(others)) }
+                }
+            }))
+        }
+        section.card #events {
+            .heading { h2 { (t("Recent events")) } }
+            (timeline(events.iter().rev().map(|event| (event.at, event.kind.clone(), event.text.as_str()))))
+        }
+    };
+    Ok(Page::new(t("Overview"), body).live(1))
+}

@@ -1,0 +1,71 @@
+//! `cardume bench web`: how long Chromium takes to show the pages of a cluster with many instances.
+
+use std::process::ExitCode;
+
+use anyhow::{Context as _, ensure};
+use clap::Args;
+use serde_json::json;
+
+use super::CommonArgs;
+use super::scale::{create_opcode, run_batch};
+use super::table::{Measure, columns};
+use crate::output::{print_line, write_json};
+use crate::{Browser, Lab};
+
+/// Milliseconds from the start of the navigation until the loaded page has been drawn.
+const SHOWN_AFTER: &str =
+    "new Promise(resolve => { const loaded = performance.getEntriesByType('navigation')[0].loadEventEnd;
+    new PerformanceObserver(list => resolve(Math.max(loaded, list.getEntries().at(-1).startTime)))
+        .observe({type: 'largest-contentful-paint', buffered: true}) })";
+
+#[derive(Debug, Args)]
+pub(super) struct WebArgs {
+    /// Number of instances, of the hypervisor 'fake'
+    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
+    instances: u32,
+    /// Number of runs of each measurement
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    runs: u32,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+pub(super) fn run(args: &WebArgs) -> anyhow::Result<ExitCode> {
+    print_line(&format!("Creating {} instances on two servers.", args.instances));
+    let lab = Lab::up(args.common.config())?;
+    lab.form(&["--enabled-hypervisors=fake", "--master-netdev=br0", "--node-parameters=memory_percent=0"])?;
+    let creations = (1..=args.instances).map(|number| create_opcode(number, 2)).collect::<Result<Vec<_>, _>>()?;
+    for batch in creations.chunks(100) {
+        run_batch(&lab.node("node01")?, batch)?;
+    }
+    lab.run_checked("node01", "echo password | cardume user add bench --role admin")?;
+    let mut browser = Browser::start(&lab)?;
+    browser.sign_in("cluster01", "bench", "password")?;
+
+    let mut measures = Vec::new();
+    for (name, page, selector, expected) in
+        [("List of instances", "instances", "tbody tr", args.instances), ("Overview", "", ".server", 2)]
+    {
+        let mut samples = Vec::new();
+        for _ in 0..args.runs {
+            // A live page would keep fetching while the next one loads.
+            browser.open("about:blank")?;
+            browser.open(&format!("https://cluster01:5080/ui/{page}"))?;
+            samples.push(browser.evaluate(SHOWN_AFTER)?.as_f64().context("the page has no timing")?);
+            let shown = browser.evaluate(&format!("document.querySelectorAll('{selector}').length"))?;
+            ensure!(shown == expected, "the page /ui/{page} has {shown} of '{selector}', not {expected}");
+        }
+        measures.push(Measure::of(name, "ms", samples, None));
+    }
+    drop(browser);
+    lab.down()?;
+
+    let mut rows = vec![["From the click until it is loaded and drawn", "Median", "Least", "Most"].map(str::to_owned)];
+    for measure in &measures {
+        let [median, least, most] = [measure.median, measure.least, measure.most].map(|it| format!("{it:.0} ms"));
+        rows.push([measure.name.to_owned(), median, least, most]);
+    }
+    print_line(&format!("{}{} instances, {} runs.", columns(&rows, 1..=3), args.instances, args.runs));
+    write_json(args.common.json.as_deref(), json!({"instances": args.instances, "measures": measures}))?;
+    Ok(ExitCode::SUCCESS)
+}
