@@ -15,7 +15,7 @@ const PHONE: (u32, u32) = (390, 800);
 /// Saves a picture of the window, or of the whole page. `path` is relative to the repository.
 fn screenshot(browser: &mut Browser, path: &str, is_whole: bool) -> Result<()> {
     let picture = browser.call("Page.captureScreenshot", json!({"captureBeyondViewport": is_whole}))?;
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path);
+    let path = Path::new("../..").join(path);
     std::fs::create_dir_all(path.parent().context("no directory")?)?;
     Ok(std::fs::write(path, base64::prelude::BASE64_STANDARD.decode(picture["data"].as_str().context("no picture")?)?)?)
 }
