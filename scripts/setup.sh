@@ -109,6 +109,7 @@ install_wanted
 "$top/scripts/prometheus.sh"
 "$top/scripts/web-libraries.sh" --tests "$cache/web"
 "$top/scripts/eslint.sh" --install
+"$top/scripts/htools.sh"
 [ -n "$backports" ] || exit 0
 
 # --- QEMU on Debian 12 --------------------------------------------------------------------------------

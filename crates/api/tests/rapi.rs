@@ -1,6 +1,8 @@
 //! Tests of the remote API against a fake daemon: which requests reach the daemon, and which never do.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
+#[path = "rapi/forms.rs"]
+mod forms;
 #[path = "rapi/frozen.rs"]
 mod frozen;
 #[path = "rapi/limits.rs"]
@@ -331,7 +333,7 @@ async fn bad_input_is_explained_and_changes_nothing() {
         ("PUT", "/2/instances/vm1/startup?forse=1", Value::Null, 400, "'forse'"),
         ("PUT", "/2/instances/vm1/startup?force=maybe", Value::Null, 400, "'maybe'"),
         ("DELETE", "/2/jobs/17?dry-run=1", Value::Null, 400, "dry-run"),
-        ("PUT", "/2/instances/vm1/startup", json!({"dry_run": 1}), 400, "dry_run"),
+        ("PUT", "/2/instances/vm1/startup", json!({"dry_run": "maybe"}), 400, "dry_run"),
         ("PUT", "/2/instances/vm1/startup", json!({"priority": 99}), 400, "'priority'"),
         ("PUT", "/2/nodes/node01/role", json!("king"), 400, "drained"),
         ("POST", "/2/instances", json!({"__version__": 0, "name": "vm2"}), 400, "__version__"),
@@ -348,8 +350,8 @@ async fn bad_input_is_explained_and_changes_nothing() {
         ("PATCH", "/2/instances", Value::Null, 405, "PATCH"),
     ] {
         let (found, answer) = server.ask("admin", method, path, body.clone()).await;
-        let explain = answer["explain"].as_str().unwrap_or_default();
-        assert!(found == status && explain.contains(words), "{method} {path} {body}: {found} {answer}");
+        let detail = answer["detail"].as_str().unwrap_or_default();
+        assert!(found == status && detail.contains(words), "{method} {path} {body}: {found} {answer}");
     }
     let request = |kind: &str, body: &str| {
         let request = HttpRequest::builder().method("PUT").uri("/2/instances/vm1/shutdown");

@@ -48,13 +48,13 @@ pub struct DaemonArgs {
     #[arg(long, value_name = "DEVICE", env = "CARDUME_WATCHDOG")]
     pub watchdog: Option<PathBuf>,
     /// Allow read-only access to the remote API (port 5080) without logging in, as Ganeti does.
-    #[arg(long, env = "CARDUME_RAPI_OPEN_READS")]
+    #[arg(long, env = "CARDUME_RAPI_OPEN_READS", value_parser = protocol::op::yes_no)]
     rapi_open_reads: bool,
     /// Directory with xterm.js and noVNC, which the consoles of the web interface need.
     #[arg(long, value_name = "DIR", default_value = "/usr/share/cardume/web", env = "CARDUME_WEB_LIBRARIES")]
     web_libraries: PathBuf,
     /// Format of the log on standard error.
-    #[arg(long, value_enum, default_value_t = LogFormat::Text, env = "CARDUME_LOG_FORMAT")]
+    #[arg(long, value_enum, ignore_case = true, default_value_t = LogFormat::Text, env = "CARDUME_LOG_FORMAT")]
     pub log_format: LogFormat,
 }
 

@@ -13,13 +13,14 @@ mod guard;
 mod lab;
 mod log;
 mod rapi_user;
+mod settings;
 mod shutdown;
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{Args, CommandFactory, Parser, Subcommand};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 /// A high-availability virtualisation cluster.
 ///
@@ -163,7 +164,7 @@ pub fn main() -> ExitCode {
     if lab::handles(&args) {
         return report(lab::exec(&args));
     }
-    match Cardume::parse_from(&args).command {
+    match parse(&args) {
         Command::Daemon(args) => report(daemon::run(args)),
         Command::Guard(args) => report(guard::run(args)),
         Command::DiskProcess(args) => report(disks::run(args)),
@@ -195,10 +196,28 @@ pub fn main() -> ExitCode {
                 Some(tool) => cli::run(tool, words.into_iter().skip(1).collect()),
                 None => {
                     let word = words.first().map(|word| word.to_string_lossy().into_owned()).unwrap_or_default();
-                    let text = format!("there is no command '{word}'; see 'cardume --help'");
+                    let all = definition();
+                    let names = all.get_subcommands().filter(|it| !it.is_hide_set()).map(clap::Command::get_name);
+                    let hint = model::spelling::suggestion(&word, names);
+                    let hint = if hint.is_empty() { "; see 'cardume --help'" } else { &hint };
+                    let text = format!("there is no command '{word}'{hint}");
                     Cardume::command().error(clap::error::ErrorKind::InvalidSubcommand, text).exit()
                 }
             }
+        }
+    }
+}
+
+/// Parses the command line and the settings in the environment, or exits with a usage error.
+fn parse(args: &[OsString]) -> Command {
+    let matches = settings::trimmed(Cardume::command()).try_get_matches_from(args);
+    match matches.and_then(|matches| Cardume::from_arg_matches(&matches)) {
+        Ok(parsed) => parsed.command,
+        Err(error) => {
+            if let Some(variable) = settings::at_fault(&Cardume::command(), &error) {
+                eprintln!("cardume: the variable {variable} is invalid; it is usually set in /etc/default/cardume");
+            }
+            error.exit()
         }
     }
 }

@@ -1,6 +1,6 @@
 //! `cardume rapi-user`: manages the users of this node's remote API.
 
-use std::fs::DirBuilder;
+use std::fs::{DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -10,6 +10,7 @@ use anyhow::{Context as _, bail};
 use api::rapi::{Role, parse, users_file, with_user};
 use clap::{Args, ValueEnum};
 use fsutil::{Durability, atomic_write};
+use model::limits::INPUT_FILE_SIZE;
 
 /// Options of `cardume rapi-user`.
 #[derive(Args)]
@@ -41,7 +42,7 @@ enum Allowed {
 /// Creates or removes a user, or changes its password and role. The daemon sees the change at once.
 pub fn run(args: RapiUserArgs) -> anyhow::Result<ExitCode> {
     let file = users_file(&args.state_dir);
-    let read = || match std::fs::read_to_string(&file) {
+    let read = || match File::open(&file).and_then(|file| INPUT_FILE_SIZE.read_to_string(file)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
         text => text.with_context(|| format!("can't read {}", file.display())),
     };

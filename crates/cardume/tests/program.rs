@@ -50,3 +50,29 @@ fn doctor_finds_a_missing_bridge_a_loopback_host_name_and_a_taken_port() {
     assert_eq!(report["status"], "error");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "a file was left behind");
 }
+
+#[test]
+fn settings_are_read_as_people_write_them() {
+    // A missing state directory ends the guard after its settings were read.
+    let guard = |settings: &[(&str, &str)]| {
+        let output = std::process::Command::new(env!("CARGO_BIN_EXE_cardume"))
+            .args(["guard", "--state-dir=/dev/null/state", "--run-dir=/dev/null/run"])
+            .envs(settings.iter().copied())
+            .output()
+            .unwrap();
+        (output.status.code(), String::from_utf8(output.stderr).unwrap())
+    };
+    for settings in [
+        &[("CARDUME_WATCHDOG", ""), ("CARDUME_LISTEN", ""), ("CARDUME_RESTRICTED_COMMANDS", " ")][..],
+        &[("CARDUME_RAPI_OPEN_READS", "True"), ("CARDUME_LISTEN", "127.0.0.1\r"), ("CARDUME_LOG_FORMAT", "JSON")],
+        &[("CARDUME_RAPI_OPEN_READS", "yes ")],
+        &[("CARDUME_RAPI_OPEN_READS", "")],
+    ] {
+        let (code, errors) = guard(settings);
+        assert!(code == Some(1) && errors.contains("can't run the guard"), "{settings:?}: {errors}");
+    }
+    for (name, value) in [("CARDUME_LISTEN", "node01"), ("CARDUME_RAPI_OPEN_READS", "perhaps")] {
+        let (code, errors) = guard(&[(name, value)]);
+        assert!(code == Some(2) && errors.contains(&format!("the variable {name} is invalid")), "{errors}");
+    }
+}

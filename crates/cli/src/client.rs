@@ -96,7 +96,7 @@ impl Client {
 
     /// Creates a client of the local daemon, on the socket in [`SOCKET_VARIABLE`] or the default one.
     pub fn local() -> Self {
-        Self::new(std::env::var_os(SOCKET_VARIABLE).unwrap_or_else(|| SOCKET.into()))
+        Self::new(std::env::var_os(SOCKET_VARIABLE).filter(|path| !path.is_empty()).unwrap_or_else(|| SOCKET.into()))
     }
 
     /// The socket.

@@ -132,16 +132,17 @@ async fn submit(session: &mut Session, args: SubmitArgs) -> Result<u8, Error> {
 /// Parses a list of opcodes. `earlier` lists the jobs of the preceding files.
 fn job(text: &str, options: &JobOptions, earlier: &[JobId]) -> Result<Submit, String> {
     let mut job = follow::job(options);
-    for mut one in serde_json::from_str::<Vec<Map<String, Value>>>(text).map_err(|error| error.to_string())? {
+    let opcodes: Vec<Map<String, Value>> = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    for (mut one, number) in opcodes.into_iter().zip(1..) {
+        let located = |why: String| format!("opcode {number}: {why}");
         let Some(Value::String(id)) = one.remove("OP_ID") else {
-            return Err("each opcode needs its name as 'OP_ID'".to_owned());
+            return Err(located("each opcode needs its name as 'OP_ID'".into()));
         };
-        one.remove("comment");
         // Queue opcodes have no dependencies, and their 'priority' belongs to a filter or another job.
         if !id.starts_with("OP_QUEUE_") {
-            job.take_from(&mut one, earlier)?;
+            job.take_from(&mut one, earlier).map_err(located)?;
         }
-        job.ops.push(Opcode::read(&id, one)?);
+        job.ops.push(Opcode::read(&id, one).map_err(located)?);
     }
     Ok(job)
 }

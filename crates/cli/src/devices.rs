@@ -1,6 +1,7 @@
 //! Parsing of disk and NIC options: `--disk 0:size=4g`, `--net 0:ip=10.0.0.10,mac=auto`.
 
-use model::DiskAccess;
+use model::params::fixed;
+use model::{DiskAccess, spelling};
 use protocol::Failure;
 use protocol::op::{DiskChange, DiskRequest, DiskUpdate, ListAction, NicChange, NicRequest};
 
@@ -60,7 +61,8 @@ pub(crate) fn disks(given: &[Named]) -> Result<Vec<DiskRequest>, Failure> {
                     ("size" | "name" | "vg" | "adopt" | "image" | "checksum", None) => {
                         return Err(invalid_input(format!("Missing {key} for disk {index}")));
                     }
-                    _ => return Err(unsupported("Disk", key)),
+                    (_, value) if fixed::is_implied(key, &value.into()) => {}
+                    _ => return Err(unsupported("Disk", key, "adopt checksum image mode name size vg")),
                 }
             }
             match (disk.size, &disk.adopt) {
@@ -118,7 +120,8 @@ pub(crate) fn disk_changes(given: &[Named]) -> Result<Vec<DiskChange>, Failure> 
                 ("name", Some(value)) => disk.name = Some(value.into()),
                 ("vg", Some(value)) => disk.vg = Some(value.into()),
                 ("size" | "name" | "vg", None) => return Err(invalid_input(format!("Missing {key} for a disk"))),
-                _ => return Err(unsupported("Disk", key)),
+                (_, value) if fixed::is_implied(key, &value.into()) => {}
+                _ => return Err(unsupported("Disk", key, "mode name size vg")),
             }
         }
         if action == ListAction::Add && disk.size.is_none() {
@@ -172,7 +175,7 @@ fn nic(settings: &Settings) -> Result<NicRequest, Failure> {
             "vlan" => &mut nic.vlan,
             "name" => &mut nic.name,
             "network" => &mut nic.network,
-            _ => return Err(unsupported("Network interface", key)),
+            _ => return Err(unsupported("Network interface", key, "ip link mac mode name network vlan")),
         };
         match setting {
             Setting::Value(value) if !value.is_empty() => *place = Some(value.clone()),
@@ -190,8 +193,13 @@ fn text(setting: &Setting) -> Option<&str> {
     }
 }
 
-fn unsupported(kind: &str, key: &str) -> Failure {
-    invalid_input(format!("{kind} parameter '{key}' is not supported by this version of Cardume"))
+/// Returns the error for a parameter that is not among the words of `known`.
+fn unsupported(kind: &str, key: &str, known: &str) -> Failure {
+    let hint = match spelling::suggestion(key, known.split(' ')) {
+        nearest if !nearest.is_empty() => nearest,
+        _ => format!("; the parameters are {}", known.replace(' ', ", ")),
+    };
+    invalid_input(format!("{kind} parameter '{key}' is not supported{hint}"))
 }
 
 #[cfg(test)]

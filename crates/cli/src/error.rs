@@ -41,6 +41,22 @@ pub enum Error {
         /// The exit code.
         code: u8,
     },
+    /// The command does not exist.
+    #[error("{text}")]
+    UnknownCommand {
+        /// The message.
+        text: String,
+        /// The list of commands, which Ganeti prints on standard output.
+        commands: String,
+    },
+    /// A command has too few or too many arguments.
+    #[error("{text}")]
+    Arguments {
+        /// The message.
+        text: String,
+        /// The arguments that it has.
+        given: Vec<String>,
+    },
     /// A confirmation was declined. This has already been reported.
     #[error("not confirmed")]
     Declined,

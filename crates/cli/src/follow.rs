@@ -1,5 +1,6 @@
 //! Submitting jobs and following them to their end.
 
+use std::io::Write;
 use std::time::Duration;
 
 use model::{Job, JobId, JobStatus};
@@ -12,6 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::client::CallError;
 use crate::error::Error;
+use crate::interrupt;
 use crate::options::JobOptions;
 use crate::session::Session;
 
@@ -30,6 +32,11 @@ const FAILED_DAEMON_TIMEOUT: Duration = Duration::from_secs(5);
 /// session's timeout expires, or only briefly if the daemon keeps failing. A failed job is not an error here; see
 /// [`result`].
 pub(crate) async fn follow(session: &mut Session, id: JobId, quiet: bool) -> Result<Job, Error> {
+    follow_before(session, id, quiet, &[]).await
+}
+
+/// Like [`follow`], for a command that has also submitted the jobs `later`. Ctrl-C names them all.
+async fn follow_before(session: &mut Session, id: JobId, quiet: bool, later: &[JobId]) -> Result<Job, Error> {
     let mut after = 0;
     // A new job is queued, so the first poll returns when something changes.
     let mut known = Some(JobStatus::Queued);
@@ -39,7 +46,8 @@ pub(crate) async fn follow(session: &mut Session, id: JobId, quiet: bool) -> Res
     // The daemon may come back briefly, so keep the error that explains its failure.
     let mut fatal_error: Option<(CallError, Instant)> = None;
     loop {
-        let job = match session.client.job(id, after, known, LONG_POLL_SECONDS).await {
+        let poll = session.client.job(id, after, known, LONG_POLL_SECONDS);
+        let job = match interrupt::reporting(poll, || report_interruption(&mut session.err, id, later)).await {
             Ok(job) => {
                 (lost_since, fatal_error) = (None, None);
                 job
@@ -63,7 +71,8 @@ pub(crate) async fn follow(session: &mut Session, id: JobId, quiet: bool) -> Res
                 if has_failed {
                     fatal_error = Some((error, failed_since));
                 }
-                sleep(RECONNECT_INTERVAL).await;
+                interrupt::reporting(sleep(RECONNECT_INTERVAL), || report_interruption(&mut session.err, id, later))
+                    .await;
                 continue;
             }
             Err(error) => return Err(error.into()),
@@ -83,6 +92,18 @@ pub(crate) async fn follow(session: &mut Session, id: JobId, quiet: bool) -> Res
         }
         accumulated = Some(job);
     }
+}
+
+/// Says that Ctrl-C ends only the command.
+fn report_interruption(err: &mut impl Write, id: JobId, later: &[JobId]) {
+    let all = later.iter().fold(id.to_string(), |all, id| format!("{all} {id}"));
+    let (subject, object) =
+        if later.is_empty() { (format!("Job {id} continues"), "it") } else { (format!("Jobs {all} continue"), "them") };
+    // The command is about to end, so a write error can't be reported.
+    let _ = writeln!(
+        err,
+        "\n{subject} without this command. Follow with 'gnt-job watch {id}', or cancel {object} with 'gnt-job cancel --kill {all}'"
+    );
 }
 
 /// Reports once what a job is waiting for.
@@ -184,14 +205,23 @@ async fn follow_one(
 ) -> Result<Option<Value>, Error> {
     let id = submit(session, ops, options).await?;
     if options.submit {
-        session.say(format_args!("JobID: {id}"))?;
-        return Ok(None);
+        return report_submitted(session, id, options).map(|()| None);
     }
     if options.print_jobid {
         session.say(id)?;
     }
     let job = follow(session, id, quiet && !options.dry_run).await?;
     Ok(Some(result(&job)?.pop().unwrap_or(Value::Null)).filter(|result| !(options.dry_run && result.is_null())))
+}
+
+/// Prints the ID of a job that is not followed. With `--print-jobid`, standard output has only the number.
+fn report_submitted(session: &mut Session, id: JobId, options: &JobOptions) -> Result<(), Error> {
+    if !options.print_jobid {
+        return session.say(format_args!("JobID: {id}"));
+    }
+    session.say(id)?;
+    session.warn(format_args!("JobID: {id}"));
+    Ok(())
 }
 
 /// Submits one job per named object and follows each in turn. Returns the number of failures.
@@ -227,7 +257,7 @@ pub(crate) async fn all(
     let mut failed = 0;
     if options.submit {
         for (id, _) in jobs {
-            session.say(format_args!("JobID: {id}"))?;
+            report_submitted(session, id, options)?;
         }
         return Ok(failed);
     }
@@ -239,10 +269,9 @@ pub(crate) async fn all(
     if announce {
         announce_jobs(session, jobs.iter().map(|(id, _)| *id))?;
     }
-    for (id, name) in jobs {
-        if wait(session, id, name.as_deref()).await?.is_none() {
-            failed += 1;
-        }
+    let ids: Vec<JobId> = jobs.iter().map(|(id, _)| *id).collect();
+    for (index, (id, name)) in jobs.iter().enumerate() {
+        failed += usize::from(result(&wait_before(session, *id, name.as_deref(), &ids[index + 1..]).await?).is_err());
     }
     Ok(failed)
 }
@@ -266,13 +295,14 @@ pub(crate) async fn submitting(
     op: Opcode,
     options: &JobOptions,
 ) -> Result<Option<(usize, usize)>, Error> {
-    let Some(result) = one(session, op, options).await? else { return Ok(None) };
-    let jobs = submitted(&result)?;
+    let Some(children) = one(session, op, options).await? else { return Ok(None) };
+    let jobs = submitted(&children)?;
     announce_jobs(session, jobs.iter().flatten().copied())?;
     let (all, mut failed) = (jobs.len(), 0);
-    for job in jobs {
+    for (index, job) in jobs.iter().enumerate() {
+        let later: Vec<JobId> = jobs[index + 1..].iter().flatten().copied().collect();
         let done = match job {
-            Ok(id) => wait(session, id, None).await?.is_some(),
+            Ok(id) => result(&wait_before(session, *id, None, &later).await?).is_ok(),
             Err(why) => {
                 session.warn(format_args!("Failed to submit job: {why}"));
                 false
@@ -289,16 +319,15 @@ pub(crate) fn announce_jobs(session: &mut Session, ids: impl Iterator<Item = Job
     if ids.is_empty() { Ok(()) } else { session.say(format_args!("Submitted jobs {}", ids.join(", "))) }
 }
 
-/// Announces and follows one of several jobs. Returns its results, or prints its error and returns `None`.
-pub(crate) async fn wait(session: &mut Session, id: JobId, name: Option<&str>) -> Result<Option<Vec<Value>>, Error> {
-    Ok(result(&wait_for_job(session, id, name).await?).ok())
+/// Announces and follows one of several jobs. Prints its error if it fails, and returns it with its log.
+pub(crate) async fn wait_for_job(session: &mut Session, id: JobId, name: Option<&str>) -> Result<Job, Error> {
+    wait_before(session, id, name, &[]).await
 }
 
-/// Like [`wait`], but returns the job with its log.
-pub(crate) async fn wait_for_job(session: &mut Session, id: JobId, name: Option<&str>) -> Result<Job, Error> {
+async fn wait_before(session: &mut Session, id: JobId, name: Option<&str>, later: &[JobId]) -> Result<Job, Error> {
     let of = name.map(|name| format!(" for {name}")).unwrap_or_default();
     session.say(format_args!("Waiting for job {id}{of} ..."))?;
-    let job = follow(session, id, false).await?;
+    let job = follow_before(session, id, false, later).await?;
     if let Err(failure) = result(&job) {
         session.warn(format_args!("Job {id}{of} has failed: {failure}"));
     }

@@ -38,6 +38,7 @@ pub(crate) enum Command {
     Modify(ChangeArgs),
     /// Rename a node group
     #[command(after_help = "EXAMPLES\n  gnt-group rename default rack1")]
+    #[command(mut_arg("args", |arg| arg.value_name("GROUP NAME")))]
     Rename(PlainArgs),
     /// Remove an empty node group
     Remove(PlainArgs),

@@ -31,8 +31,10 @@ mod follow;
 mod fuzz;
 mod group;
 mod ha;
+mod hints;
 mod image;
 mod instance;
+mod interrupt;
 mod job;
 mod join;
 mod listing;
@@ -168,11 +170,16 @@ pub fn run_in(session: &mut Session, tool: &str, args: Vec<OsString>) -> u8 {
         Ok(runtime) => runtime,
         Err(cause) => return session.fail(&Error::Runtime(cause)),
     };
-    let result = runtime.block_on(dispatch(session, tool, args));
+    let result = runtime.block_on(dispatch(session, tool, args.clone()));
     // A thread that waits for standard input must not keep the command from ending.
     runtime.shutdown_background();
     match result.and_then(|code| session.flush().map(|()| code)) {
         Ok(code) => code,
+        Err(Error::Arguments { text, given }) => {
+            let hint = definition(tool).and_then(|tool| hints::arguments(hints::selected(&tool, &args), &given));
+            let text = hint.into_iter().fold(text, |text, hint| format!("{text}\n{hint}"));
+            session.fail(&Error::Arguments { text, given })
+        }
         Err(error) => session.fail(&error),
     }
 }

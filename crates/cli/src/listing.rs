@@ -34,7 +34,9 @@ pub(crate) struct ListFieldsArgs {
 
 /// The columns that `-o` asks for.
 pub(crate) fn columns(what: Resource, output: Option<&str>) -> Vec<String> {
-    let divide = |text: &str| text.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect::<Vec<_>>();
+    let divide = |text: &str| {
+        text.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect::<Vec<_>>()
+    };
     let usual = || fields::defaults(what).iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
     match output {
         None => usual(),
@@ -86,7 +88,10 @@ pub(crate) async fn query_filtered(
     let shown = fields.len();
     for field in condition.fields() {
         if fields::definition(what, field).is_none() {
-            return Err(Error::message(format!("Unknown field '{field}' in the filter")));
+            return Err(Error::message(format!(
+                "Unknown field '{field}' in the filter{}",
+                fields::suggestion(what, field)
+            )));
         }
         fields.push(field.to_owned());
     }
@@ -133,6 +138,12 @@ pub(crate) async fn list(
     let columns = columns(what, options.output.as_deref());
     let table = query_filtered(session, what, columns, given, options.filter).await?;
     let code = show(session, &table, options)?;
+    for name in unknown_fields(&table) {
+        let hint = fields::suggestion(what, name);
+        if !hint.is_empty() {
+            session.warn(format_args!("There is no field '{name}'{hint}"));
+        }
+    }
     let is_for_script = options.table.json || options.table.no_headers || options.table.separator.is_some();
     if matches!(what, Resource::Instance | Resource::Node) && !is_for_script {
         crate::status::hint(session).await?;

@@ -39,6 +39,7 @@ pub(crate) enum Command {
     /// Remove an IP network; it must not be connected to any group
     Remove(PlainArgs),
     /// Rename an IP network
+    #[command(mut_arg("args", |arg| arg.value_name("NETWORK NAME")))]
     Rename(PlainArgs),
     /// Connect an IP network to node groups (default: all groups)
     #[command(

@@ -32,7 +32,7 @@ pub(crate) struct JobOptions {
     /// Submit the job, print "JobID: N" and exit without waiting
     #[arg(long)]
     pub submit: bool,
-    /// Print the job ID on its own line before following the job
+    /// Print the job ID alone on the first line; with --submit, "JobID: N" then goes to standard error
     #[arg(long)]
     pub print_jobid: bool,
     /// Priority of the job: low, normal or high
@@ -114,7 +114,7 @@ impl ListOptions {
 
 /// Reads a size; the result is in MiB.
 pub(crate) fn size(text: &str) -> Result<u64, String> {
-    match model::params::parse_mib(text) {
+    match model::params::input::size(text) {
         Some(0) => Err("the size is zero".into()),
         Some(mib) => Ok(mib),
         None => Err("write a size such as 512m, 4g or 1.5t".into()),

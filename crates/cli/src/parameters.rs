@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use model::params::{self, ParamDef, ParamError};
+use model::params::{self, ParamDef, ParamError, fixed, input};
 use model::private_params::{PrivateChanges, PrivateParams};
 use model::secret::Secret;
 use model::{ParamValue, Params};
+
+use crate::session::Session;
 
 /// Parameters to set (`Some`) or to reset to their inherited value (`None`).
 pub(crate) type Changes = BTreeMap<String, Option<ParamValue>>;
@@ -91,28 +93,53 @@ pub(crate) fn named(text: &str) -> Result<Named, String> {
     Ok(Named { name: name.to_owned(), settings: settings(rest)? })
 }
 
-/// Converts a setting to its wire value. It is validated here if `defs` is given, and otherwise by the daemon.
-fn value(defs: Option<&[ParamDef]>, name: &str, setting: &Setting) -> Result<Option<ParamValue>, ParamError> {
-    let value = match setting {
-        Setting::Default => None,
-        Setting::Switch(on) => Some(ParamValue::Bool(*on)),
-        Setting::Value(text) => Some(ParamValue::Text(text.clone())),
+/// Converts parameters of the built-in tables to their types, and drops those that ask for the existing behaviour.
+fn converted(changes: Changes) -> Changes {
+    let needed = changes.into_iter().filter(|(name, value)| !fixed::is_implied(name, &serde_json::json!(value)));
+    let convert = |(name, value): (String, Option<ParamValue>)| {
+        let value = value.and_then(|value| input::parameter(&name, value));
+        (name, value)
     };
-    let Some(defs) = defs else { return Ok(value) };
+    needed.map(convert).collect()
+}
+
+/// Validates a parameter's new value.
+fn checked(defs: &[ParamDef], name: &str, value: Option<ParamValue>) -> Result<Option<ParamValue>, ParamError> {
     // "memory" stands for two parameters of the same type. It is sent under that name, which the reply repeats.
-    let checked = match &value {
-        Some(value) => params::check(defs, &Params::from([(name.to_owned(), value.clone())]))?,
-        None if name == "memory" => return Ok(None),
-        None if defs.iter().any(|def| def.name == name) => return Ok(None),
-        None => return Err(ParamError::Unknown(name.to_owned())),
-    };
-    Ok(checked.into_values().next())
+    match value {
+        Some(value) => Ok(params::check(defs, &Params::from([(name.to_owned(), value)]))?.into_values().next()),
+        None if name == "memory" || defs.iter().any(|def| def.name == name) => Ok(None),
+        None => Err(ParamError::unknown(defs, name)),
+    }
 }
 
 /// Returns the parameters for a new object, omitting those set to the default.
 pub(crate) fn params(defs: Option<&[ParamDef]>, given: &Settings) -> Result<Params, ParamError> {
-    let changes = changes(defs, given)?;
-    Ok(changes.into_iter().filter_map(|(name, value)| Some((name, value?))).collect())
+    changes(defs, given).map(values)
+}
+
+/// Returns the parameters that are set rather than reset.
+pub(crate) fn values(changes: Changes) -> Params {
+    changes.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+}
+
+/// Returns changes of an instance's hypervisor parameters. The daemon knows the hypervisor, and validates them.
+pub(crate) fn hvparams(given: &[Settings]) -> Result<Changes, ParamError> {
+    all_changes(None, given).map(converted)
+}
+
+/// Warns of a size without a unit that is too small to be meant as MiB.
+pub(crate) fn warn_of_small_sizes<'a>(session: &mut Session, given: impl Iterator<Item = &'a Settings>) {
+    for (name, setting) in given.flat_map(|settings| &settings.0) {
+        let (Setting::Value(text), "maxmem" | "memory" | "minmem" | "size") = (setting, name.as_str()) else {
+            continue;
+        };
+        let plausible_mib = if name == "size" { 128 } else { 64 };
+        if let Some(mib) = text.parse::<u64>().ok().filter(|mib| (1..plausible_mib).contains(mib)) {
+            session
+                .warn(format_args!("Warning: {name} {mib} has no unit, so it means {mib} MiB. For GiB, write {mib}g"));
+        }
+    }
 }
 
 /// As [`params`], for an option that was given several times: the last one wins.
@@ -168,9 +195,17 @@ impl HiddenParameters {
     }
 }
 
-/// Returns parameter changes, where `None` restores the inherited value.
+/// Returns parameter changes, where `None` restores the inherited value. They are validated here if `defs` is given,
+/// and otherwise by the daemon.
 pub(crate) fn changes(defs: Option<&[ParamDef]>, given: &Settings) -> Result<Changes, ParamError> {
-    given.0.iter().map(|(name, setting)| Ok((name.clone(), value(defs, name, setting)?))).collect()
+    let value = |setting: &Setting| match setting {
+        Setting::Default => None,
+        Setting::Switch(on) => Some(ParamValue::Bool(*on)),
+        Setting::Value(text) => Some(ParamValue::Text(text.clone())),
+    };
+    let changes = given.0.iter().map(|(name, setting)| (name.clone(), value(setting))).collect();
+    let Some(defs) = defs else { return Ok(changes) };
+    converted(changes).into_iter().map(|(name, value)| checked(defs, &name, value).map(|value| (name, value))).collect()
 }
 
 #[cfg(test)]
@@ -217,7 +252,7 @@ mod tests {
         assert_eq!(memory["memory"], ParamValue::Int(1024));
         assert_eq!(memory["vcpus"], ParamValue::Int(2));
         let unknown = params(Some(BACKEND), &settings("nosuchparam=1").unwrap()).unwrap_err();
-        assert_eq!(unknown.to_string(), "Unknown parameter 'nosuchparam'");
+        assert!(unknown.to_string().starts_with("Unknown parameter 'nosuchparam'; the parameters are "));
         assert!(params(Some(BACKEND), &settings("memory=lots").unwrap()).is_err());
         assert!(changes(Some(BACKEND), &settings("-nosuchparam").unwrap()).is_err());
         assert_eq!(changes(Some(BACKEND), &settings("-memory").unwrap()).unwrap()["memory"], None);

@@ -10,6 +10,7 @@ use crate::error::Error;
 use crate::session::Session;
 
 const CTRL_C: u8 = 3;
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Asks twice for the password of `user`; reads one line where standard input is no terminal. Fails if it is empty or
 /// too long, or the two entries differ.
@@ -43,6 +44,9 @@ fn line(input: &mut impl BufRead) -> Result<String, Error> {
         }
     }
     line.pop_if(|byte| *byte == b'\r');
+    if line.starts_with(BYTE_ORDER_MARK) {
+        line.drain(..BYTE_ORDER_MARK.len());
+    }
     let refusal = |flaw: &dyn Display| Error::message(format!("The password {flaw}. Nothing was changed"));
     if line.is_empty() {
         return Err(refusal(&"is empty"));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use model::params::parse_mib;
+use model::params::input;
 use model::policy::{Bounds, OwnPolicy, Policy, PolicyChange, Ratio, Spec, Specs};
 use protocol::Failure;
 use serde::de::DeserializeOwned;
@@ -150,7 +150,7 @@ fn pairs(text: &str) -> Result<BTreeMap<&str, &str>, Failure> {
 
 fn amount(spec: Spec, text: &str) -> Result<u64, Failure> {
     let amount = match spec {
-        Spec::DiskSize | Spec::MemorySize => parse_mib(text),
+        Spec::DiskSize | Spec::MemorySize => input::size(text),
         Spec::CpuCount | Spec::DiskCount | Spec::NicCount | Spec::SpindleUse => text.parse().ok(),
     };
     amount.ok_or_else(|| invalid_input(format!("Invalid value '{text}' for {spec}")))

@@ -83,6 +83,10 @@ impl Session {
             Error::Usage { text, stdout: true, .. } => {
                 let _ = self.print(text).and_then(|()| self.flush());
             }
+            Error::UnknownCommand { text, commands } => {
+                let _ = self.print(commands);
+                self.warn(text);
+            }
             error if !error.is_silent() => self.warn(error),
             _ => {}
         }

@@ -9,7 +9,7 @@ use protocol::op::{TagKind, Tags, TagsSearch};
 use protocol::wire::Resource;
 use serde_json::Value;
 
-use crate::error::Error;
+use crate::error::{Error, invalid_input};
 use crate::options::JobOptions;
 use crate::session::Session;
 use crate::{follow, listing, usage};
@@ -61,8 +61,10 @@ pub(crate) async fn change(session: &mut Session, kind: TagKind, what: Change, a
     };
     let mut tags: BTreeSet<String> = words.collect();
     if let Some(file) = &args.from {
-        let lines = read(session, file)?;
-        tags.extend(lines.lines().map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned));
+        for (tag, line) in read(session, file)?.lines().map(str::trim).zip(1..).filter(|(tag, _)| !tag.is_empty()) {
+            model::tags::check(tag).map_err(|why| invalid_input(format!("'{file}', line {line}: {why}")))?;
+            tags.insert(tag.to_owned());
+        }
     }
     if tags.is_empty() {
         let done = if what == Change::Add { "added" } else { "removed" };

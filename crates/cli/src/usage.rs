@@ -6,11 +6,11 @@ use std::ffi::OsString;
 use std::fmt::Write as _;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Command, CommandFactory, Parser};
+use clap::{Arg, ArgMatches, Command, CommandFactory, Parser};
 use protocol::format::wrap;
 
 use crate::error::Error;
-use crate::{unsupported_commands, unsupported_options};
+use crate::{hints, unsupported_commands, unsupported_options};
 
 /// Returns a tool's clap definition under the given name.
 pub(crate) fn definition<T: CommandFactory>(tool: &str) -> Command {
@@ -61,12 +61,17 @@ pub(crate) fn parse<T: Parser>(tool: &str, args: Vec<OsString>) -> Result<T, Err
         // Explicit options override the defaults from the environment.
         *typed = std::mem::take(typed).args(&lacking).args_override_self(first == Some("list"));
     }
-    let line = std::iter::once(OsString::from(tool)).chain(args.iter().cloned());
-    let matches = command.try_get_matches_from_mut(line).map_err(|error| match error.kind() {
+    let mut args = args;
+    let matches = match_abbreviated(&mut command, tool, &mut args).map_err(|error| match error.kind() {
         ErrorKind::DisplayHelp => usage(error.render().to_string(), true, 0),
-        ErrorKind::InvalidSubcommand | ErrorKind::MissingSubcommand if has_commands => {
-            usage(commands(&mut command, tool), true, 1)
-        }
+        ErrorKind::InvalidSubcommand if has_commands => Error::UnknownCommand {
+            text: hints::unknown_command(
+                hints::selected(&command, &args),
+                &word(&error, ContextKind::InvalidSubcommand),
+            ),
+            commands: commands(&mut command, tool),
+        },
+        ErrorKind::MissingSubcommand if has_commands => usage(commands(&mut command, tool), true, 1),
         _ => usage(option_error(&mut command, tool, &args, &error), false, 2),
     })?;
     if let Some(why) =
@@ -74,7 +79,55 @@ pub(crate) fn parse<T: Parser>(tool: &str, args: Vec<OsString>) -> Result<T, Err
     {
         return Err(usage(format!("{tool}: error: {why}"), false, 2));
     }
+    if matches.subcommand().is_some_and(|(name, typed)| {
+        name == "modify" && unsupported_options::changes_nothing(&lacking, hints::selected(&command, &args), typed)
+    }) {
+        return Err(usage("Nothing to change: Cardume always behaves like that\n".into(), true, 0));
+    }
     T::from_arg_matches(&matches).map_err(|error| usage(error.render().to_string(), false, 2))
+}
+
+/// Matches a command line, and completes the abbreviated options in `args`. Only a word that would otherwise be an
+/// error is taken for an abbreviation.
+fn match_abbreviated(command: &mut Command, tool: &str, args: &mut [OsString]) -> Result<ArgMatches, clap::Error> {
+    loop {
+        let line = std::iter::once(OsString::from(tool)).chain(args.iter().cloned());
+        let error = match command.try_get_matches_from_mut(line) {
+            Err(error) if error.kind() == ErrorKind::UnknownArgument => error,
+            result => return result,
+        };
+        let typed = word(&error, ContextKind::InvalidArg);
+        let [long] = &completions(hints::selected(command, args), tool, &typed)[..] else { return Err(error) };
+        let completed = args.iter().enumerate().find_map(|(index, arg)| {
+            let value = arg.to_str()?.strip_prefix(&typed).filter(|rest| rest.is_empty() || rest.starts_with('='))?;
+            Some((index, format!("{long}{value}")))
+        });
+        let Some((index, completed)) = completed else { return Err(error) };
+        args[index] = completed.into();
+    }
+}
+
+/// Returns the options that `typed` abbreviates. Ganeti's take precedence, so that a new option breaks no script.
+fn completions(command: &Command, tool: &str, typed: &str) -> Vec<String> {
+    let Some(start) = typed.strip_prefix("--").filter(|start| !start.is_empty()) else { return Vec::new() };
+    let aliases = command.get_arguments().filter_map(Arg::get_all_aliases).flatten();
+    let longs = command.get_arguments().filter_map(Arg::get_long).chain(aliases);
+    let mut longs: Vec<&str> = longs.filter(|long| long.starts_with(start) && *long != start).collect();
+    let is_ganetis = |long: &&str| unsupported_options::is_ganetis(tool, command.get_name(), long);
+    if longs.iter().any(is_ganetis) {
+        longs.retain(is_ganetis);
+    }
+    longs.sort_unstable();
+    longs.into_iter().map(|long| format!("--{long}")).collect()
+}
+
+/// Returns a detail of an error, such as the option at fault.
+fn word(error: &clap::Error, kind: ContextKind) -> String {
+    match error.get(kind) {
+        Some(ContextValue::String(word)) => word.clone(),
+        Some(ContextValue::Strings(words)) => words.join(", "),
+        _ => String::new(),
+    }
 }
 
 fn usage(text: String, stdout: bool, code: u8) -> Error {
@@ -123,24 +176,20 @@ fn commands(command: &mut Command, tool: &str) -> String {
 /// Formats an option error below the usage line of its command.
 fn option_error(command: &mut Command, tool: &str, args: &[OsString], error: &clap::Error) -> String {
     command.build();
-    let mut named = &*command;
-    for word in args {
-        let Some(subcommand) = named.find_subcommand(word) else { break };
-        named = subcommand;
-    }
+    let named = hints::selected(command, args);
     let line = named.clone().render_usage().to_string();
     let mut text = format!("Usage\n=====\n  {}\n\n", line.trim_start_matches("Usage:").trim());
-    let word = |kind| match error.get(kind) {
-        Some(ContextValue::String(word)) => word.clone(),
-        Some(ContextValue::Strings(words)) => words.join(", "),
-        _ => String::new(),
-    };
+    let word = |kind| word(error, kind);
     let typed = typed(args, &word(ContextKind::InvalidArg));
     let what = match error.kind() {
-        ErrorKind::UnknownArgument => match word(ContextKind::SuggestedArg) {
-            near if near.is_empty() => format!("no such option: {typed}"),
-            near => format!("no such option: {typed} (did you mean {near}?)"),
-        },
+        ErrorKind::UnknownArgument => {
+            let near = hints::as_parameter(named, &typed).unwrap_or_else(|| word(ContextKind::SuggestedArg));
+            match &completions(named, tool, &typed)[..] {
+                several @ [_, _, ..] => format!("ambiguous option: {typed} ({}?)", several.join(", ")),
+                _ if near.is_empty() => format!("no such option: {typed}"),
+                _ => format!("no such option: {typed} (did you mean {near}?)"),
+            }
+        }
         ErrorKind::InvalidValue if word(ContextKind::InvalidValue).is_empty() => {
             format!("option {typed} requires 1 argument")
         }
@@ -214,13 +263,14 @@ const SHORT_FORMS: &[(char, &str)] = &[
 /// The arguments of a command, if there are `N` of them. Otherwise fails with Ganeti's message.
 pub(crate) fn exactly<const N: usize>(command: &str, args: Vec<String>) -> Result<[String; N], Error> {
     <[String; N]>::try_from(args)
-        .map_err(|_| usage(format!("Error: Command {command} expects {N} argument(s)"), false, 1))
+        .map_err(|given| Error::Arguments { text: format!("Error: Command {command} expects {N} argument(s)"), given })
 }
 
 /// The arguments of a command that takes at least one. Otherwise fails with Ganeti's message.
 pub(crate) fn some(command: &str, args: Vec<String>) -> Result<Vec<String>, Error> {
     if args.is_empty() {
-        return Err(usage(format!("Error: Command {command} expects at least 1 argument(s)"), false, 1));
+        let text = format!("Error: Command {command} expects at least 1 argument(s)");
+        return Err(Error::Arguments { text, given: args });
     }
     Ok(args)
 }

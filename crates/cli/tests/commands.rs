@@ -322,7 +322,7 @@ fn a_console_works_through_pipes() {
 #[test]
 fn usage_errors_match_ganeti() {
     let list = run_without_daemon(&["gnt-instance", "frobnicate"]);
-    assert_eq!((list.code, list.err.as_str()), (1, ""));
+    assert_eq!((list.code, list.err.as_str()), (1, "Error: Unknown command 'frobnicate'\n"));
     assert!(list.out.starts_with(
         "Usage: gnt-instance {command} [options...] [argument...]\ngnt-instance <command> --help to see details, or \
          man gnt-instance\n\nCommands:\n activate-disks   - Expose the disks"
@@ -344,14 +344,11 @@ fn usage_errors_match_ganeti() {
     assert!(run_without_daemon(&["disk"]).out.starts_with(
         "Usage: cardume disk {command} [options...] [argument...]\ncardume disk <command> --help to see details, or man cardume-disk\n\n"
     ));
-    run_without_daemon(&["gnt-instance", "add", "-H", "fake"]).is(1, "", "Error: Command add expects 1 argument(s)\n");
-    run_without_daemon(&["gnt-job", "info"]).is(1, "", "Error: Command info expects at least 1 argument(s)\n");
-    run_without_daemon(&["gnt-instance", "add", "-B", "nosuchparam=1", "vm"]).is(
-        1,
-        "",
-        "Parameter Error: Unknown parameter 'nosuchparam'\n",
-    );
-    run_without_daemon(&["gnt-node", "add"]).is(1, "", "Error: Command add expects 1 argument(s)\n");
+    run_without_daemon(&["gnt-instance", "add", "-H", "fake"]).fails_with("Error: Command add expects 1 argument(s)\n");
+    run_without_daemon(&["gnt-job", "info"]).fails_with("Error: Command info expects at least 1 argument(s)\n");
+    run_without_daemon(&["gnt-instance", "add", "-B", "nosuchparam=1", "vm"])
+        .fails_with("Parameter Error: Unknown parameter 'nosuchparam'; ");
+    run_without_daemon(&["gnt-node", "add"]).fails_with("Error: Command add expects 1 argument(s)\n");
     for (line, what) in [
         (
             &["gnt-instance", "add", "-t", "nosuchtemplate", "vm"][..],

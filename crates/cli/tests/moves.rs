@@ -123,7 +123,8 @@ fn replicas_are_added_and_removed_by_node() {
     assert_eq!((op.instance_name.as_str(), op.node_name.as_str()), ("vm2", "node03"));
     // Reducing redundancy requires confirmation.
     assert_eq!(run_without_daemon(&["disk", "remove-replica", "vm2", "node03"]).code, 13);
-    run_without_daemon(&["disk", "add-replica", "vm2"]).is(1, "", "Error: Command add-replica expects 2 argument(s)\n");
+    run_without_daemon(&["disk", "add-replica", "vm2"])
+        .fails_with("Error: Command add-replica expects 2 argument(s)\n");
 }
 
 #[test]
@@ -161,7 +162,7 @@ fn a_disk_grows() {
         "",
         &refused("Invalid amount 'lots' to grow by: write a size such as 512m, 4g or 1.5t"),
     );
-    grow(&["vm2", "0"]).is(1, "", "Error: Command grow-disk expects 3 argument(s)\n");
+    grow(&["vm2", "0"]).fails_with("Error: Command grow-disk expects 3 argument(s)\n");
 }
 
 #[test]
@@ -246,7 +247,7 @@ fn a_node_without_instances_has_nothing_to_move() {
     let unknown = || Reply::Refused(Failure::unknown("Node", "node09"));
     let done = FakeDaemon::script(vec![unknown()]).run(&["gnt-node", "failover", "-f", "node09"]);
     assert!(done.code == 1 && done.err.contains("Node 'node09' not known"), "{done:?}");
-    run_without_daemon(&["gnt-node", "failover"]).is(1, "", "Error: Command failover expects 1 argument(s)\n");
+    run_without_daemon(&["gnt-node", "failover"]).fails_with("Error: Command failover expects 1 argument(s)\n");
 }
 
 #[test]

@@ -110,7 +110,8 @@ async fn serve_pages(member: &Member, pages: &Pages, request: Request) -> Respon
     let state = member.state();
     let refused = |status: StatusCode, explain: String| {
         let message = status.canonical_reason();
-        let body = serde_json::json!({ "code": status.as_u16(), "message": message, "explain": explain });
+        let body =
+            serde_json::json!({ "code": status.as_u16(), "message": message, "explain": explain, "detail": explain });
         (status, Json(body)).into_response()
     };
     let is_token = |login: &[u8]| login.to_ascii_lowercase().starts_with(b"bearer ");

@@ -71,7 +71,7 @@ limits! {
     REPLICATION_HANDSHAKES_PER_ADDRESS = "replication-handshakes-per-address", 16, Count("connections");
 
     // Queries
-    QUERY_FIELDS = "query-fields", 256, Count("fields");
+    QUERY_FIELDS = "query-fields", 512, Count("fields");
     QUERY_FIELD_REPEATS = "query-field-repeats", 4, Count("times");
     QUERY_WILDCARDS = "query-wildcards", 64, Count("names");
     NAME_LENGTH = "name-length", 1024, Bytes;
@@ -160,12 +160,20 @@ impl Limit {
         if amount <= self.value { Ok(()) } else { Err(Exceeded(self)) }
     }
 
-    /// Reads `source` to its end, but no further than the limit. More is an [`io::ErrorKind::FileTooLarge`].
+    /// Reads a user's text to its end, but no further than the limit, and [decodes](crate::text::decode) it. More is an
+    /// [`io::ErrorKind::FileTooLarge`].
     pub fn read_to_string(self, source: impl Read) -> io::Result<String> {
         let mut bytes = Vec::new();
         source.take(self.value as u64 + 1).read_to_end(&mut bytes)?;
         self.check(bytes.len()).map_err(|limit| io::Error::new(io::ErrorKind::FileTooLarge, format!("it {limit}")))?;
-        String::from_utf8(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.utf8_error()))
+        let text = crate::text::decode(&bytes);
+        match text.lines().position(|line| line.contains('\0')) {
+            Some(index) => {
+                let why = format!("line {} contains a NUL character; save it as plain text in UTF-8", index + 1);
+                Err(io::Error::new(io::ErrorKind::InvalidData, why))
+            }
+            None => Ok(text),
+        }
     }
 }
 
@@ -254,6 +262,12 @@ mod tests {
         assert_eq!(NAME_LENGTH.read_to_string(io::repeat(b'x').take(1024)).unwrap().len(), 1024);
         let error = NAME_LENGTH.read_to_string(io::repeat(b'x')).unwrap_err();
         assert_eq!(error.to_string(), "it exceeds the limit 'name-length' of 1 KiB");
+    }
+
+    #[test]
+    fn a_binary_file_is_refused_with_its_line() {
+        let error = NAME_LENGTH.read_to_string(&b"web\nPK\x03\x04\0\0x"[..]).unwrap_err();
+        assert!(error.to_string().starts_with("line 2 contains a NUL"), "{error}");
     }
 
     #[test]

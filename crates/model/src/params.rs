@@ -3,6 +3,8 @@
 //! An unset instance parameter inherits the cluster's value, which in turn defaults to the built-in one. Only
 //! parameters that have an effect are defined; other names are rejected, not ignored.
 
+pub mod fixed;
+pub mod input;
 mod kvm;
 mod named;
 mod typed;
@@ -220,8 +222,13 @@ pub fn hypervisor(name: &str) -> Option<&'static [ParamDef]> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParamError {
     /// No parameter of that name.
-    #[error("Unknown parameter '{0}'{why}", why = unsupported::why(.0).map(|why| format!(": {why}")).unwrap_or_default())]
-    Unknown(String),
+    #[error("Unknown parameter '{name}'{hint}")]
+    Unknown {
+        /// The rejected name.
+        name: String,
+        /// The rest of the message: why it does not exist, the nearest name, or all names.
+        hint: String,
+    },
     /// The value is not of its kind.
     #[error("Invalid value '{value}' for parameter '{name}': {wanted}")]
     Invalid {
@@ -234,16 +241,28 @@ pub enum ParamError {
     },
 }
 
+impl ParamError {
+    /// Returns the error for a name that is not in `defs`.
+    pub fn unknown(defs: &[ParamDef], name: &str) -> Self {
+        let mut known: Vec<&str> = defs.iter().map(|def| def.name).collect();
+        known.extend(known.contains(&"maxmem").then_some("memory"));
+        known.sort_unstable();
+        let hint = match (unsupported::why(name), crate::spelling::suggestion(name, known.iter().copied())) {
+            (Some(why), _) => format!(": {why}"),
+            (None, nearest) if !nearest.is_empty() => nearest,
+            _ if known.is_empty() => "; there are none".to_owned(),
+            _ => format!("; the parameters are {}", known.join(", ")),
+        };
+        ParamError::Unknown { name: name.to_owned(), hint }
+    }
+}
+
 impl ParamDef {
     /// Parses a value as typed by a user.
     pub fn parse(&self, text: &str) -> Result<ParamValue, ParamError> {
         let invalid = |wanted: String| ParamError::Invalid { name: self.name.into(), value: text.into(), wanted };
         match self.kind {
-            Bool => match text.to_ascii_lowercase().as_str() {
-                "true" | "yes" | "on" | "1" => Ok(ParamValue::Bool(true)),
-                "false" | "no" | "off" | "0" => Ok(ParamValue::Bool(false)),
-                _ => Err(invalid("expected true or false".into())),
-            },
+            Bool => parse_bool(text).map(ParamValue::Bool).ok_or_else(|| invalid("expected true or false".into())),
             Int => match text.parse::<i64>() {
                 Ok(number) if number >= 0 => Ok(ParamValue::Int(number)),
                 _ => Err(invalid("expected a whole number".into())),
@@ -292,6 +311,14 @@ impl ParamDef {
     }
 }
 
+fn parse_bool(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" | "1" => Some(true),
+        "false" | "no" | "off" | "0" => Some(false),
+        _ => None,
+    }
+}
+
 /// Reads a size in MiB: a number (of MiB), or one with a unit `m`, `g`, `t` (fractions allowed there). `None` if it is
 /// not a size, or is larger than 2^50 MiB.
 pub fn parse_mib(text: &str) -> Option<u64> {
@@ -334,7 +361,7 @@ pub fn change(
     changes: &BTreeMap<String, Option<ParamValue>>,
 ) -> Result<(), ParamError> {
     for (name, value) in changes {
-        let def = defs.iter().find(|def| def.name == name).ok_or_else(|| ParamError::Unknown(name.clone()))?;
+        let def = defs.iter().find(|def| def.name == name).ok_or_else(|| ParamError::unknown(defs, name))?;
         match value {
             Some(value) => params.insert(name.clone(), def.check(value)?),
             None => params.remove(name),
@@ -353,8 +380,7 @@ pub fn check(defs: &[ParamDef], given: &Params) -> Result<Params, ParamError> {
             other => &[other],
         };
         for name in names {
-            let def =
-                defs.iter().find(|def| def.name == *name).ok_or_else(|| ParamError::Unknown((*name).to_owned()))?;
+            let def = defs.iter().find(|def| def.name == *name).ok_or_else(|| ParamError::unknown(defs, name))?;
             checked.insert(def.name.to_owned(), def.check(value)?);
         }
     }
@@ -411,7 +437,9 @@ mod tests {
     #[test]
     fn an_unknown_or_wrong_parameter_is_refused() {
         let given = |name: &str, value: &str| Params::from([(name.to_owned(), ParamValue::Text(value.into()))]);
-        assert_eq!(check(BACKEND, &given("nosuchparam", "1")), Err(ParamError::Unknown("nosuchparam".into())));
+        let unknown = |name| check(BACKEND, &given(name, "1")).unwrap_err().to_string();
+        assert_eq!(unknown("memroy"), "Unknown parameter 'memroy'. Did you mean 'memory'?");
+        assert!(unknown("cores").starts_with("Unknown parameter 'cores'; the parameters are always_failover, "));
         assert!(check(KVM, &given("spice_bind", "::")).unwrap_err().to_string().contains("shown by VNC"));
         let cpus = ["all", "5,0-2,1", "3-1", "", "1024"].map(parse_cpus);
         assert_eq!(cpus, [Some(vec![]), Some(vec![0, 1, 2, 5]), None, None, None]);

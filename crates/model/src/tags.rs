@@ -16,7 +16,9 @@ pub fn check(tag: &str) -> Result<(), String> {
     let allowed = |char: char| char.is_alphanumeric() || "_.+*/:@-".contains(char);
     match tag.chars().find(|char| !allowed(*char)) {
         Some(char) => Err(format!(
-            "Tag '{tag}' contains '{char}'; letters, digits and the characters _ . + * / : @ - are allowed"
+            "Tag '{}' contains '{}'; letters, digits and the characters _ . + * / : @ - are allowed",
+            tag.escape_debug(),
+            char.escape_debug()
         )),
         None => Ok(()),
     }

@@ -15,13 +15,15 @@ impl Submit {
     pub fn take_from(&mut self, parameters: &mut Map<String, Value>, earlier: &[JobId]) -> Result<(), String> {
         let mut take = |name| parameters.remove(name).filter(|value| !value.is_null());
         if let Some(value) = take("priority") {
-            let priority = serde_json::from_value(value).ok().filter(|priority| (-20..=19).contains(priority));
+            let priority =
+                integer(&value).and_then(|it| i8::try_from(it).ok()).filter(|priority| (-20..=19).contains(priority));
             self.priority = priority.ok_or("'priority' has to be a number from -20 (first) to 19 (last)")?;
         }
         if let Some(value) = take("depends") {
-            let depends: Vec<(i64, Vec<JobStatus>)> = serde_json::from_value(value)
-                .map_err(|_| "'depends' has to be a list of jobs and states: [[17, [\"success\"]]]")?;
+            const INVALID: &str = "'depends' has to be a list of jobs and states: [[17, [\"success\"]]]";
+            let depends: Vec<(Value, Vec<JobStatus>)> = serde_json::from_value(value).map_err(|_| INVALID)?;
             for (number, states) in depends {
+                let number = integer(&number).ok_or(INVALID)?;
                 let relative = || earlier.iter().rev().nth(number.unsigned_abs() as usize - 1).copied();
                 let job = u64::try_from(number).map_or_else(|_| relative(), |id| Some(JobId(id)));
                 let none =
@@ -41,6 +43,11 @@ impl Submit {
     }
 }
 
+/// Reads a number that may be written as a string, as Ganeti's clients write job IDs.
+fn integer(value: &Value) -> Option<i64> {
+    value.as_i64().or_else(|| value.as_str()?.trim().parse().ok())
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -54,7 +61,10 @@ mod tests {
             let mut parameters = Map::from_iter([("depends".to_owned(), on)]);
             job.take_from(&mut parameters, &[JobId(7), JobId(9)]).map(|()| json!(job.depends))
         };
-        assert_eq!(depends(json!([[-1, []], [-2, ["error"]], [3, []]])), Ok(json!([[9, []], [7, ["error"]], [3, []]])));
+        assert_eq!(
+            depends(json!([[-1, []], [-2, ["error"]], ["3", []]])),
+            Ok(json!([[9, []], [7, ["error"]], [3, []]]))
+        );
         assert!(depends(json!([[-3, []]])).is_err());
     }
 }

@@ -9,6 +9,7 @@ pub mod disks;
 pub mod events;
 pub mod explain;
 pub mod fields;
+mod fixed;
 pub mod health;
 pub mod info;
 pub mod list;

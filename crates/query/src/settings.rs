@@ -6,8 +6,14 @@ use model::{OsSettings, Params, State};
 use protocol::wire::timestamp;
 use serde_json::{Value, json};
 
+use crate::fixed;
+
 /// Version of the OS script interface.
 const OS_API: u32 = 20;
+
+/// Version of the interface between nodes and of the configuration, in Ganeti's manner: 10000 is 0.1.0. Feature levels
+/// track their changes instead.
+pub const INTERFACE: u32 = 10_000;
 
 /// Returns all settings, with defaults filled in; `null` without a cluster.
 pub fn of_cluster(state: &State) -> Value {
@@ -44,13 +50,20 @@ pub fn of_cluster(state: &State) -> Value {
         "beparams": { "default": state.filled_beparams(&none) },
         "nicparams": { "default": state.filled_nicparams(&none) },
         "diskparams": diskparams,
-        "ndparams": state.filled_ndparams(None, &none),
+        "ndparams": fixed::with_ndparams(state.filled_ndparams(None, &none)),
         "osparams": osparams,
         "os_hvp": os_hvp,
         "hidden_os": os(|settings| settings.hidden),
         "blacklisted_os": os(|settings| settings.blacklisted),
     });
+    let volume_group = Some(&cluster.volume_group).filter(|group| !group.is_empty());
     let more = json!({
+        "protocol_version": INTERFACE,
+        "config_version": INTERFACE,
+        "export_version": 0,
+        "vcs_version": format!("(cardume) version {}", protocol::VERSION),
+        // The master knows the progress of every running job.
+        "max_tracked_jobs": cluster.max_running_jobs,
         "candidate_pool_size": cluster.candidate_pool_size,
         "max_running_jobs": cluster.max_running_jobs,
         "lease_ms": cluster.lease_ms,
@@ -60,18 +73,15 @@ pub fn of_cluster(state: &State) -> Value {
         "uid_pool": cluster.uid_pool,
         "master_netdev": cluster.netdev,
         "master_netmask": cluster.netmask,
-        "primary_ip_version": 4,
         "ipolicy": state.policy(None),
         "file_storage_dir": cluster.file_storage_dir,
         "shared_file_storage_dir": cluster.shared_file_storage_dir,
-        "volume_group_name": Some(&cluster.volume_group).filter(|group| !group.is_empty()),
-        // Ganeti settings that Cardume lacks, but whose keys Ganeti's clients expect.
-        "drbd_usermode_helper": null,
-        "default_iallocator": null,
-        "reserved_lvs": [],
+        "volume_group_name": volume_group,
+        "vg_name": volume_group,
     });
     if let (Value::Object(settings), Value::Object(more)) = (&mut settings, more) {
         settings.extend(more);
+        settings.extend(fixed::settings());
     }
     settings
 }

@@ -2,51 +2,23 @@
 
 use std::str::FromStr;
 
+use model::params::input;
+pub(crate) use model::text::{decode, windows_1252};
+
 use crate::{Error, Result};
 
 /// How many characters of a descriptor's text a message quotes.
 const MAX_QUOTED_LENGTH: usize = 200;
 
-/// The characters 0x80 to 0x9f of Windows-1252. All others are those of Latin-1.
-const WINDOWS_1252: [char; 32] = [
-    '€', '\u{81}', '‚', 'ƒ', '„', '…', '†', '‡', 'ˆ', '‰', 'Š', '‹', 'Œ', '\u{8d}', 'Ž', '\u{8f}', '\u{90}', '‘', '’',
-    '“', '”', '•', '–', '—', '˜', '™', 'š', '›', 'œ', '\u{9d}', 'ž', 'Ÿ',
-];
-
-/// Decodes UTF-8, UTF-16 or, failing those, Windows-1252. A declared encoding is not consulted, because an editor that
-/// converts a file leaves the declaration as it was.
-pub(crate) fn decode(bytes: &[u8]) -> String {
-    let text = unicode(bytes).unwrap_or_else(|| windows_1252(bytes));
-    // Some editors and tools end a file with NUL or with DOS's end-of-file character.
-    text.trim_start_matches('\u{feff}').trim_end_matches(['\0', '\u{1a}']).to_owned()
-}
-
-/// Fails if [`decode`] took `bytes` for Windows-1252 although they declare another legacy encoding.
+/// Fails if [`decode`] took `bytes` for Windows-1252 although they declare another legacy encoding. Otherwise the
+/// declaration is not consulted, because an editor that converts a file leaves it as it was.
 pub(crate) fn check_encoding(bytes: &[u8], declared: Option<&str>) -> Result<()> {
     const DECODED: [&str; 6] = ["utf8", "usascii", "iso88591", "latin1", "windows1252", "cp1252"];
     let is_decoded = |name: &&str| DECODED.contains(&name.to_ascii_lowercase().replace(['-', '_'], "").as_str());
-    match declared.filter(|name| !is_decoded(name) && unicode(bytes).is_none()) {
+    match declared.filter(|name| !is_decoded(name) && !model::text::is_unicode(bytes)) {
         Some(name) => Err(Error::new(format!("its encoding is {}. Convert it to UTF-8 with iconv", quoted(name)))),
         None => Ok(()),
     }
-}
-
-fn unicode(bytes: &[u8]) -> Option<String> {
-    let unit = match bytes {
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes.to_vec()).ok(),
-    };
-    Some(String::from_utf16_lossy(&bytes.as_chunks::<2>().0.iter().map(|pair| unit(*pair)).collect::<Vec<_>>()))
-}
-
-/// Decodes Windows-1252, which includes the printable characters of Latin-1.
-pub(crate) fn windows_1252(bytes: &[u8]) -> String {
-    let character = |&byte: &u8| match byte {
-        0x80..=0x9f => WINDOWS_1252[usize::from(byte - 0x80)],
-        _ => char::from(byte),
-    };
-    bytes.iter().map(character).collect()
 }
 
 /// Returns whether a terminal would act on the character: a control character, or a change of writing direction.
@@ -81,11 +53,8 @@ pub(crate) fn number<T: FromStr>(what: &str, text: &str) -> Result<T> {
 
 /// Parses a Boolean in the spelling of any of the formats.
 pub(crate) fn boolean(what: &str, text: &str) -> Result<bool> {
-    match text.trim().to_ascii_lowercase().as_str() {
-        "true" | "yes" | "on" | "1" => Ok(true),
-        "false" | "no" | "off" | "0" | "" => Ok(false),
-        _ => Err(Error::new(format!("{} is neither true nor false, for {}", quoted(text), quoted(what)))),
-    }
+    let parsed = input::boolean(text).or(text.trim().is_empty().then_some(false));
+    parsed.ok_or_else(|| Error::new(format!("{} is neither true nor false, for {}", quoted(text), quoted(what))))
 }
 
 /// Derives an RFC 1123 host name from a display name. Returns `None` if that has no Latin letter and no digit.

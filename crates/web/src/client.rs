@@ -66,7 +66,7 @@ impl Client {
             return serde_json::from_slice(&bytes).map_err(Error::internal);
         }
         let problem: Value = serde_json::from_slice(&bytes).map_err(Error::internal)?;
-        Err(Error::new(parts.status, text(&problem["explain"])))
+        Err(Error::new(parts.status, text(&problem["detail"])))
     }
 
     /// Returns all objects of a resource, each with the comma-separated `fields`.

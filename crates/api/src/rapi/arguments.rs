@@ -2,6 +2,7 @@
 
 use axum::extract::Query;
 use axum::http::Uri;
+use model::params::input;
 use protocol::Opcode;
 use serde_json::{Value, json};
 
@@ -20,7 +21,8 @@ pub fn parse_query(endpoint: &Endpoint, uri: &Uri) -> Result<Parameters, Problem
     let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(uri)
         .map_err(|_| Problem::bad_request("Cannot parse the query string"))?;
     let mut read = Parameters::new();
-    for (name, value) in pairs {
+    // `lock` makes Ganeti's queries take locks. Here every query reads a consistent state.
+    for (name, value) in pairs.into_iter().filter(|(name, _)| name != "lock") {
         let known = endpoint.arguments.iter().chain([&REASON, &DRY_RUN]).find(|argument| argument.name == name);
         let Some(argument) = known else {
             let names: Vec<&str> = endpoint.arguments.iter().map(|argument| argument.name).collect();
@@ -46,16 +48,23 @@ pub fn parse_query(endpoint: &Endpoint, uri: &Uri) -> Result<Parameters, Problem
 }
 
 fn convert(kind: Kind, text: &str) -> Option<Value> {
-    let items = || text.split(',').filter(|item| !item.is_empty());
+    let items = || text.split(',').map(str::trim).filter(|item| !item.is_empty());
     match kind {
-        Kind::Flag => match text {
-            "1" | "true" | "True" => Some(json!(true)),
-            "0" | "false" | "False" | "" => Some(json!(false)),
-            _ => None,
-        },
+        Kind::Flag => flag(&text.into()).map(Value::from),
         Kind::Text | Kind::Repeated => Some(json!(text)),
         Kind::List => Some(items().collect()),
         Kind::Numbers => items().map(|item| item.parse::<u32>().ok().map(Value::from)).collect(),
+    }
+}
+
+/// Reads a boolean, which may be a word or a number. An empty string is false.
+pub fn flag(value: &Value) -> Option<bool> {
+    match value {
+        Value::Bool(flag) => Some(*flag),
+        Value::Number(number) => Some(number.as_i64()? != 0),
+        Value::String(text) if text.is_empty() => Some(false),
+        Value::String(text) => input::boolean(text).or_else(|| Some(text.parse::<i64>().ok()? != 0)),
+        _ => None,
     }
 }
 
@@ -83,7 +92,8 @@ pub fn opcodes(
     for name in JOB_PARAMETERS.iter().filter(|_| !operation.awaited) {
         common.extend(parameters.remove_entry(*name));
     }
-    match (dry_run, common.remove("dry_run").unwrap_or_default()) {
+    let in_body = common.remove("dry_run").unwrap_or_default();
+    match (dry_run, flag(&in_body).map_or(in_body, Value::from)) {
         (None, Value::Null) => {}
         (dry_run, Value::Null | Value::Bool(false)) => {
             common.extend(dry_run.map(|dry_run| ("dry_run".into(), dry_run)))

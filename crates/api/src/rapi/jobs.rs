@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use model::{Job, JobId, JobStatus, Op, Timestamp};
+use model::{Job, JobId, JobStatus, Op};
 use protocol::wire::{Request, Submit};
 use protocol::{Failure, Opcode};
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
 use super::Role;
+use super::answers::time;
 use super::problem::Problem;
 use super::requester::Requester;
 use super::table::Parameters;
@@ -24,27 +25,13 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a request for an awaited operation waits for the job's result.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Converts a time to Ganeti's `[seconds, microseconds]` format.
-fn time(at: Timestamp) -> Value {
-    json!([at.0 / 1_000_000, at.0 % 1_000_000])
-}
-
-/// Converts the fractional timestamps in a job listing to Ganeti's `[seconds, microseconds]` format.
-pub fn split_times(job: &mut Map<String, Value>) {
-    for (_, value) in job.iter_mut().filter(|(name, _)| name.ends_with("_ts")) {
-        if let Some(seconds) = value.as_f64() {
-            *value = time(Timestamp((seconds * 1e6).round() as u64));
-        }
-    }
-}
-
 /// Returns the value of one of [`FIELDS`], or `None` for any other name.
 fn field(job: &Job, name: &str) -> Option<Value> {
     let each = |value: fn(&Op) -> Value| job.ops.iter().map(value).collect::<Value>();
     Some(match name {
         "id" => json!(job.id),
         "status" => json!(job.status.as_str()),
-        "ops" => each(|op| op.input.clone()),
+        "ops" => query::list::opcodes(job),
         "summary" => each(|op| json!(op.summary)),
         "opstatus" => each(|op| json!(op.status.as_str())),
         "opresult" => each(|op| op.result.clone()),

@@ -299,7 +299,7 @@ impl Authenticator {
 fn locked_out(who: &str, wait: Duration) -> Problem {
     let (limit, wait) = (Exceeded(WRONG_LOGINS), wait + Duration::from_secs(1));
     let explain = format!("Too many failed logins: this {who} {limit}; try again in {} s", wait.as_secs());
-    Problem { status: StatusCode::TOO_MANY_REQUESTS, explain, retry_after: Some(wait) }
+    Problem { retry_after: Some(wait), ..Problem::new(StatusCode::TOO_MANY_REQUESTS, explain) }
 }
 
 /// Returns the session's token, if the request has one.

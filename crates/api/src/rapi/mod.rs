@@ -7,13 +7,14 @@
 //! | authentication and authorization | `login`, `users` |
 //! | parsing the body and the query string | `arguments`, `shapes` |
 //! | changes: submitting opcodes as a job | `jobs` |
-//! | reads: querying the daemon | `objects` |
+//! | reads: querying the daemon | `objects`, `answers` |
 //! | the event log and its streams | `events` |
 //! | sessions, consoles and uploads | `sessions`, `totp`, `consoles`, `upload` |
 //! | error responses | `problem` |
 //!
 //! `openapi` and `page` generate documentation from the table.
 
+mod answers;
 mod arguments;
 mod consoles;
 mod events;
@@ -164,7 +165,10 @@ async fn serve(rapi: &Arc<Rapi>, endpoint: &'static Endpoint, request: Request) 
         let reply = sessions::serve(rapi, action, &requester, &parts, body).await?;
         return Ok(respond(to_answer(&reply)?, Some(permit)));
     }
-    Ok(respond(dispatch(&requester, endpoint, &path, arguments, body).await?, Some(permit)))
+    let answer = dispatch(&requester, endpoint, &path, arguments, body).await;
+    // Ganeti has none of the endpoints with these actions, so no client expects its wording there.
+    let is_ours = matches!(endpoint.action, Action::Call(_) | Action::Uptime);
+    Ok(respond(answer.map_err(|problem| if is_ours { problem } else { problem.with_ganeti_text() })?, Some(permit)))
 }
 
 fn too_many_requests(user: &str, limit: Exceeded) -> Problem {
@@ -238,7 +242,13 @@ async fn read_json_body(headers: &HeaderMap, body: Body, limit: Limit) -> Result
             "The body must be JSON, with a matching content type (with curl: -H 'Content-Type: application/json')";
         return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
     }
-    serde_json::from_slice(&bytes).map_err(|error| Problem::bad_request(format!("The body is not valid JSON: {error}")))
+    if let Ok(value) = serde_json::from_slice(&bytes) {
+        return Ok(value);
+    }
+    // The body may be a file as an editor saved it. Its limits must hold for the decoded text too.
+    let text = model::text::decode(&bytes);
+    model::limits::check_json(text.as_bytes()).map_err(|limit| Problem::bad_request(format!("The request {limit}")))?;
+    serde_json::from_str(&text).map_err(|error| Problem::bad_request(format!("The body is not valid JSON: {error}")))
 }
 
 async fn dispatch(
@@ -308,7 +318,7 @@ fn admin_only_parameter(op: &Opcode) -> Option<&'static str> {
 }
 
 async fn no_such_path(request: Request) -> Problem {
-    Problem::new(StatusCode::NOT_FOUND, format!("No such path: '{}'", request.uri().path()))
+    Problem::new(StatusCode::NOT_FOUND, format!("No such path: '{}'", request.uri().path())).with_ganeti_text()
 }
 
 async fn wrong_method(request: Request) -> Problem {

@@ -11,7 +11,7 @@ use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 
-use super::jobs;
+use super::answers;
 use super::problem::Problem;
 use super::requester::{Requester, query_all, resource, rows};
 use super::table::{Collection, Parameters};
@@ -32,15 +32,15 @@ pub async fn list(
         let write = move |table: &Answer| to_answer(&Vec::from_iter(rows(table)?.flatten().map(short)));
         return requester.table(query_all(what, &[collection.key]), write).await;
     }
-    let write = move |table: &Answer| match what {
-        Resource::Job => {
-            let mut jobs: Vec<Map<_, _>> = rows(table)?
-                .map(|row| collection.fields.iter().map(|name| (*name).to_owned()).zip(row).collect())
-                .collect();
-            jobs.iter_mut().for_each(jobs::split_times);
-            to_answer(&jobs)
+    let write = move |table: &Answer| {
+        if !answers::differs(what) {
+            return to_answer(&Vec::from_iter(rows(table)?.map(|row| Object(collection.fields, row.collect()))));
         }
-        _ => to_answer(&Vec::from_iter(rows(table)?.map(|row| Object(collection.fields, row.collect())))),
+        let mut objects: Vec<Map<_, _>> = rows(table)?
+            .map(|row| collection.fields.iter().map(|name| (*name).to_owned()).zip(row).collect())
+            .collect();
+        objects.iter_mut().for_each(|object| answers::object(what, object));
+        to_answer(&objects)
     };
     requester.table(query_all(what, collection.fields), write).await
 }
@@ -56,7 +56,10 @@ impl Serialize for Object<'_> {
 
 /// Returns one object.
 pub async fn show(requester: &Requester, collection: &Collection, name: &str) -> Result<Value, Problem> {
-    requester.object(resource(collection.resource)?, collection.kind, collection.fields, name).await.map(Value::Object)
+    let what = resource(collection.resource)?;
+    let mut object = requester.object(what, collection.kind, collection.fields, name).await?;
+    answers::object(what, &mut object);
+    Ok(Value::Object(object))
 }
 
 /// Returns an object's tags.
@@ -106,7 +109,7 @@ pub async fn console(requester: &Requester, name: &str) -> Result<Value, Problem
     let instance = requester.object(Resource::Instance, "Instance", &["console", "oper_state"], name).await?;
     if instance["oper_state"] != true {
         let text = format!("Instance '{name}' is not running, so it has no console");
-        return Err(Problem::new(StatusCode::NOT_FOUND, text));
+        return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, text));
     }
     Ok(instance["console"].clone())
 }
@@ -139,14 +142,17 @@ pub async fn query(
     if let Some(filter) = &filter {
         let wanted: BTreeSet<&str> = filter.fields();
         if let Some(unknown) = wanted.iter().find(|name| fields::definition(what, name).is_none()) {
-            return Err(Problem::bad_request(format!("The filter uses the unknown field '{unknown}'")));
+            let hint = fields::suggestion(what, unknown);
+            return Err(Problem::bad_request(format!("The filter uses the unknown field '{unknown}'{hint}")));
         }
         asked.extend(wanted.into_iter().map(str::to_owned));
     }
     let query = Query { what, fields: asked.clone(), names: None };
     requester
         .table(query, move |table| {
-            to_answer(&filter_table(parse_reply(table)?, &asked, filter.as_ref(), columns.len()))
+            let mut table = filter_table(parse_reply(table)?, &asked, filter.as_ref(), columns.len());
+            answers::table(what, &mut table);
+            to_answer(&table)
         })
         .await
 }
@@ -177,5 +183,7 @@ pub fn query_fields(name: &str, arguments: &Parameters) -> Result<Value, Problem
         None => fields::all(what),
         Some(names) => names.iter().filter_map(Value::as_str).map(|name| fields::column(what, name)).collect(),
     };
-    Ok(json!({ "fields": fields }))
+    let mut table = Table { fields, data: Vec::new() };
+    answers::table(what, &mut table);
+    Ok(json!({ "fields": table.fields }))
 }

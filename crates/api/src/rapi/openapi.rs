@@ -43,7 +43,8 @@ fn build_document() -> Value {
                     "properties": {
                         "code": { "type": "integer", "description": "The HTTP status code" },
                         "message": { "type": "string", "description": "The HTTP reason phrase" },
-                        "explain": { "type": "string", "description": "What went wrong, and what to do" },
+                        "explain": { "type": "string", "description": "As 'detail', or Ganeti's text for a missing object" },
+                        "detail": { "type": "string", "description": "What went wrong, and what to do" },
                     },
                 },
             },

@@ -1,5 +1,5 @@
-//! Error responses in the format that Ganeti's clients expect: `{"code": 404, "message": "Not Found", "explain":
-//! "Instance 'vm9' not known"}`.
+//! Error responses in the format that Ganeti's clients expect: `{"code": 400, "message": "Bad Request", "explain":
+//! "…", "detail": "…"}`.
 
 use std::time::Duration;
 
@@ -22,6 +22,8 @@ pub struct Problem {
     pub status: StatusCode,
     /// What went wrong, with which object, and what to do.
     pub explain: String,
+    /// Ganeti's text, if clients compare it. The response then has it as `explain`, and ours only as `detail`.
+    pub ganeti_text: Option<&'static str>,
     /// The delay for the `Retry-After` header.
     pub retry_after: Option<Duration>,
 }
@@ -29,7 +31,12 @@ pub struct Problem {
 impl Problem {
     /// Creates an error with this status.
     pub fn new(status: StatusCode, explain: impl Into<String>) -> Self {
-        Self { status, explain: explain.into(), retry_after: None }
+        Self { status, explain: explain.into(), ganeti_text: None, retry_after: None }
+    }
+
+    /// Gives a 404 error Ganeti's text, by which clients learn that they have to create an object.
+    pub fn with_ganeti_text(self) -> Self {
+        Self { ganeti_text: (self.status == StatusCode::NOT_FOUND).then_some("Nothing matches the given URI"), ..self }
     }
 
     /// Creates a 400 error for an invalid request.
@@ -63,7 +70,8 @@ impl From<ErrorResponse> for Problem {
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let message = self.status.canonical_reason().unwrap_or("Error");
-        let body = Json(json!({ "code": self.status.as_u16(), "message": message, "explain": self.explain }));
+        let (code, explain) = (self.status.as_u16(), self.ganeti_text.unwrap_or(&self.explain));
+        let body = Json(json!({ "code": code, "message": message, "explain": explain, "detail": self.explain }));
         let mut response = (self.status, body).into_response();
         if self.status == StatusCode::UNAUTHORIZED
             && let Ok(value) = HeaderValue::from_str(&format!("Basic realm=\"{REALM}\""))

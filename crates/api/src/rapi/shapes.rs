@@ -75,7 +75,7 @@ pub fn storage_changes(mut parameters: Parameters) -> Result<Steps, Problem> {
 pub fn creation(mut parameters: Parameters) -> Result<Steps, Problem> {
     match parameters.remove("__version__") {
         None => {}
-        Some(version) if version == json!(1) => {}
+        Some(version) if version == 1 || version == "1" => {}
         Some(version) => {
             return Err(Problem::bad_request(format!("Unsupported '__version__' {version}; only 1 is supported")));
         }
@@ -123,8 +123,9 @@ pub fn export(mut parameters: Parameters) -> Result<Steps, Problem> {
 pub fn reinstallation(mut parameters: Parameters) -> Result<Steps, Problem> {
     let flag = |value: Option<Value>, name: &str| match value {
         None | Some(Value::Null) => Ok(None),
-        Some(Value::Bool(flag)) => Ok(Some(flag)),
-        Some(_) => Err(Problem::bad_request(format!("Parameter '{name}' must be true or false"))),
+        Some(value) => super::arguments::flag(&value)
+            .map(Some)
+            .ok_or_else(|| Problem::bad_request(format!("Parameter '{name}' must be true or false"))),
     };
     let start = flag(parameters.remove("start"), "start")?;
     let nostartup = flag(parameters.remove("nostartup"), "nostartup")?;

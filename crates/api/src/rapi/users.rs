@@ -180,17 +180,16 @@ pub fn parse(text: &str) -> Parsed {
 }
 
 fn user(words: &[&str]) -> Result<User, String> {
-    let (name, password, options) = match words {
-        [name, password] => (*name, *password, ""),
-        [name, password, options] => (*name, *password, *options),
-        _ => return Err("expected a name, a password and an optional role".into()),
+    let [name, password, options @ ..] = words else {
+        return Err("expected a name, a password and an optional role".into());
     };
+    let options = options.iter().copied().take_while(|word| !word.starts_with('#')).collect::<Vec<_>>().join(" ");
     if !is_name(name) {
         return Err(format!("a name may contain only letters, digits and {NAME_PUNCTUATION}"));
     }
     let mut role = Role::Read;
-    for word in options.split(',').filter(|word| !word.is_empty()) {
-        let given = Role::from_name(word);
+    for word in options.split(',').map(str::trim).filter(|word| !word.is_empty()) {
+        let given = Role::from_name(&word.to_ascii_lowercase());
         role = role.max(given.ok_or("the role must be read, operate or admin (or Ganeti's write)")?);
     }
     Ok(User { role, secret: secret(password)? })

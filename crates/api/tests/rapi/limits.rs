@@ -10,7 +10,7 @@ async fn a_request_above_a_limit_is_refused_with_its_name() {
     let storage = "/2/nodes/node01/storage";
     let keys: Value = (0..18_000).map(|key| (format!("k{key}"), 0)).collect();
     let nested = (0..122).fold(Value::Null, |inner, _| json!([inner]));
-    let fields: Vec<_> = (0..257).map(|number| format!("f{number}")).collect();
+    let fields: Vec<_> = (0..513).map(|number| format!("f{number}")).collect();
     let long = |bytes| "x".repeat(bytes);
     let (long_url, long_name) = (format!("/2/jobs/{}", long(33 << 10)), format!("/2/instances/{}", long(1025)));
     for (user, method, path, body, status, limit) in [

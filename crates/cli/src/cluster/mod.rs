@@ -30,9 +30,6 @@ use crate::{confirm, follow, listing, recovery, usage};
 pub(crate) use queue::duration;
 pub(crate) use remote::LINE;
 
-/// Version of the interface between nodes and of the configuration, in Ganeti's manner: 10000 is 0.1.0, 3000000 would be 3.0.0.
-const INTERFACE: &str = "10000";
-
 #[derive(Parser)]
 pub(crate) enum Command {
     /// Initialize a cluster with this node as its first member
@@ -442,10 +439,11 @@ fn version(session: &mut Session, args: JsonArgs) -> Result<u8, Error> {
     usage::none("version", &args.args)?;
     let software = env!("CARGO_PKG_VERSION");
     let vcs = format!("(cardume) version {software}");
+    let interface = query::settings::INTERFACE.to_string();
     let lines = [
         ("Software version", software),
-        ("Internode protocol", INTERFACE),
-        ("Configuration format", INTERFACE),
+        ("Internode protocol", &interface),
+        ("Configuration format", &interface),
         ("OS api version", "20"),
         ("Export interface", "0"),
         ("VCS version", &vcs),

@@ -39,8 +39,8 @@ pub(crate) struct AddArgs {
     #[arg(long, value_name = "INDEX:PARAMETERS", value_parser = parameters::named)]
     disk: Vec<Named>,
     /// Size of a single disk; short for --disk 0:size=SIZE. Example: -s 4g
-    #[arg(short = 's', long, value_name = "SIZE", value_parser = size, conflicts_with = "disk")]
-    os_size: Option<u64>,
+    #[arg(short = 's', long, value_name = "SIZE", value_parser = |text: &str| size(text).map(|_| text.to_owned()), conflicts_with = "disk")]
+    os_size: Option<String>,
     /// Fill the first disk from an image instead of installing an OS: a file on this node, a URL, or an image of the
     /// library. The disk has the image's size by default
     #[arg(long, value_name = "FILE|URL|NAME")]
@@ -95,6 +95,9 @@ impl AddArgs {
         let job = std::mem::take(&mut self.job);
         let wait = Duration::from_secs(self.wait.into());
         let cdrom = self.cdrom.take();
+        let os_size = Settings(self.os_size.iter().map(|size| ("size".into(), Setting::Value(size.clone()))).collect());
+        let disks = self.disk.iter().map(|disk| &disk.settings).chain([&os_size]);
+        parameters::warn_of_small_sizes(session, self.backend_parameters.iter().chain(disks));
         let mut op = self.create(false)?;
         image::locate(session, op.disks.iter_mut().filter_map(|disk| disk.image.as_mut())).await?;
         let mut ops = Vec::new();
@@ -149,8 +152,7 @@ impl AddArgs {
     fn create(self, imported: bool) -> Result<InstanceCreate, Error> {
         let [instance_name] = usage::exactly("add", self.args)?;
         let disk_template = disk_template(self.disk_template.as_deref())?;
-        let size = self.os_size.map(|mib| mib.to_string());
-        let shorthands = [("size", size), ("image", self.image), ("checksum", self.checksum)];
+        let shorthands = [("size", self.os_size), ("image", self.image), ("checksum", self.checksum)];
         let disks = devices::disks(&with_first_disk(self.disk, shorthands)?)?;
         match disk_template {
             Some(DiskTemplate::Diskless) if !disks.is_empty() => {

@@ -63,7 +63,7 @@ impl CloudInitArgs {
         };
         let user_data = self.user_data.as_deref().map(|path| match path == Path::new(NONE) {
             true => Ok(Vec::new()),
-            false => read(path, USER_DATA_SIZE),
+            false => read(path, USER_DATA_SIZE).map(decode_user_data),
         });
         let request = CloudInitRequest {
             enabled: self.cloud_init.then_some(true),
@@ -85,19 +85,30 @@ pub(super) fn warn_of_unknown_format(session: &mut Session, request: Option<&Clo
     if user_data.is_some_and(|bytes| !has_known_format(&bytes)) {
         session.warn(
             "Warning: cloud-init will probably ignore this user data: it must begin with a header such as \
-             '#cloud-config' or '#!/bin/sh', without a byte order mark",
+             '#cloud-config' or '#!/bin/sh'",
         );
     }
 }
 
-fn has_known_format(user_data: &[u8]) -> bool {
+/// Converts user data from the form that an editor saved to the one that cloud-init reads. Other formats than text with
+/// a header stay as they are, and so does a script whose first line works, because binary data may follow it.
+fn decode_user_data(bytes: Vec<u8>) -> Vec<u8> {
+    let text = model::text::decode(&bytes);
+    let first_line = text.split_inclusive('\n').next().unwrap_or_default();
+    let is_working_script = first_line.starts_with("#!") && bytes.starts_with(first_line.as_bytes());
+    if has_header(&text) && !is_working_script { text.into_bytes() } else { bytes }
+}
+
+fn has_header(text: &str) -> bool {
     const HEADERS: [&str; 5] = ["#cloud-", "#!", "#include", "#part-handler", "## template:"];
+    let text = text.trim_start().to_lowercase();
+    HEADERS.iter().any(|header| text.starts_with(header))
+}
+
+fn has_known_format(user_data: &[u8]) -> bool {
     const GZIP: &[u8] = &[0x1f, 0x8b];
     let text = String::from_utf8_lossy(user_data).to_lowercase();
-    user_data.is_empty()
-        || user_data.starts_with(GZIP)
-        || text.contains("mime-version:")
-        || HEADERS.iter().any(|header| text.trim_start().starts_with(header))
+    user_data.is_empty() || user_data.starts_with(GZIP) || text.contains("mime-version:") || has_header(&text)
 }
 
 /// Returns the distinct values of a repeated option; `None` if it is not given.
@@ -132,21 +143,14 @@ fn ssh_keys(path: &Path) -> Result<Vec<String>, Error> {
 
 /// Returns the keys in a file like `authorized_keys`. An error quotes nothing, because the file may be a secret.
 fn parse_ssh_keys(bytes: &[u8]) -> Result<Vec<String>, String> {
-    let text = match bytes.strip_prefix(&[0xff, 0xfe]) {
-        // Windows PowerShell redirects output as UTF-16.
-        Some(rest) => {
-            let units: Vec<u16> = rest.chunks_exact(2).map(|pair| u16::from_le_bytes([pair[0], pair[1]])).collect();
-            String::from_utf16_lossy(&units)
-        }
-        None => String::from_utf8_lossy(bytes).into_owned(),
-    };
+    let text = model::text::decode(bytes);
     if text.contains("PRIVATE KEY-----") || text.contains("PuTTY-User-Key-File") {
         return Err("is a private key; name the public one, which usually ends in '.pub'".into());
     }
     if text.contains("BEGIN SSH2 PUBLIC KEY") {
         return Err("is in the format of RFC 4716; convert it with 'ssh-keygen -i -f FILE'".into());
     }
-    let lines = text.lines().map(|line| line.trim_start_matches('\u{feff}').trim()).zip(1..);
+    let lines = text.lines().map(str::trim).zip(1..);
     let keys = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')).map(|(line, number)| {
         let key = parse_ssh_key(line).map(|_| line.to_owned());
         key.ok_or_else(|| format!("has no complete public key in line {number}, such as 'ssh-ed25519 AAAA... comment'"))
@@ -213,6 +217,23 @@ mod tests {
     fn an_endless_file_is_refused() {
         let args = CloudInitArgs { user_data: Some("/dev/zero".into()), ..CloudInitArgs::default() };
         assert!(args.request().unwrap_err().to_string().contains("'user-data-size'"));
+    }
+
+    #[test]
+    fn user_data_is_converted_only_where_it_is_text() {
+        let utf16 = "\u{feff}#cloud-config\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for (saved, clean) in [
+            (utf16, "#cloud-config\n"),
+            (b"#cloud-config\n# Jos\xe9\n".to_vec(), "#cloud-config\n# José\n"),
+            (b"#!/bin/sh\r\ntrue\r\n".to_vec(), "#!/bin/sh\ntrue\n"),
+            ("\u{feff}#!/bin/sh\n".into(), "#!/bin/sh\n"),
+        ] {
+            assert_eq!(decode_user_data(saved), clean.as_bytes());
+        }
+        for binary in [&b"#!/bin/sh\nexit\n\xff\r\n\0"[..], b"\x1f\x8b\x08\r\n", b"MIME-Version: 1.0\r\n", b"#ps1\r\n"]
+        {
+            assert_eq!(decode_user_data(binary.to_vec()), binary);
+        }
     }
 
     #[test]

@@ -66,12 +66,16 @@ pub(crate) struct ModifyArgs {
 }
 
 fn memory(text: &str) -> Result<u64, &'static str> {
-    model::params::parse_mib(text).ok_or("expected a size such as 256, 256m or 1g")
+    model::params::input::size(text).ok_or("expected a size such as 256, 256m or 1g")
 }
 
 impl ModifyArgs {
     pub(super) async fn run(mut self: Box<Self>, session: &mut Session) -> Result<u8, Error> {
         let job = std::mem::take(&mut self.job);
+        parameters::warn_of_small_sizes(
+            session,
+            self.backend_parameters.iter().chain(self.disk.iter().map(|it| &it.settings)),
+        );
         let change = self.change()?;
         let name = change.instance_name.clone();
         cloud_init::warn_of_unknown_format(session, change.cloud_init.as_ref());
@@ -96,7 +100,7 @@ impl ModifyArgs {
         }
         let change = InstanceSetParams {
             instance_name: instance_name.clone(),
-            hvparams: parameters::all_changes(None, &self.hypervisor_parameters)?,
+            hvparams: parameters::hvparams(&self.hypervisor_parameters)?,
             beparams: parameters::all_changes(Some(BACKEND), &self.backend_parameters)?,
             osparams: parameters::all_changes(None, &self.os_parameters)?,
             osparams_private: parameters::private_changes(&self.os_parameters_private)?,

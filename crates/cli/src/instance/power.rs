@@ -90,7 +90,7 @@ pub(crate) struct RebootArgs {
 
 impl StartupArgs {
     pub(super) async fn run(self: Box<Self>, session: &mut Session) -> Result<u8, Error> {
-        let hvparams = parameters::all(None, &self.hypervisor_parameters)?;
+        let hvparams = parameters::values(parameters::hvparams(&self.hypervisor_parameters)?);
         let beparams = parameters::all(Some(BACKEND), &self.backend_parameters)?;
         let op = |instance_name| {
             Opcode::InstanceStartup(InstanceStartup {

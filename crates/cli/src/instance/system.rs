@@ -185,7 +185,7 @@ impl BatchArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [file] = usage::exactly("batch-create", self.args)?;
         let text = tags::read(session, &file)?;
-        let wrong = |why: String| Error::message(format!("Can't parse the instance definition file: {why}"));
+        let wrong = |why: String| Error::message(format!("Can't parse the instance definition file: '{file}': {why}"));
         let list: Value = serde_json::from_str(&text).map_err(|error| wrong(error.to_string()))?;
         let parameters = [("instances".to_owned(), list)].into_iter().collect();
         let op = Opcode::read("OP_INSTANCE_MULTI_ALLOC", parameters).map_err(wrong)?;

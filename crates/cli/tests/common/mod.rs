@@ -152,6 +152,12 @@ impl CommandOutput {
     pub fn is(&self, code: u8, out: &str, err: &str) {
         assert_eq!((self.out.as_str(), self.err.as_str(), self.code), (out, err, code));
     }
+
+    /// Asserts exit code 1, no output, and the start of the message.
+    #[track_caller]
+    pub fn fails_with(&self, start: &str) {
+        assert!(self.code == 1 && self.out.is_empty() && self.err.starts_with(start), "{self:?}");
+    }
 }
 
 /// An output stream that captures what is written to it.

@@ -7,6 +7,7 @@
 mod backup;
 mod cloud_init;
 mod cluster;
+mod convert;
 mod debug;
 mod definition;
 mod disks;
@@ -47,11 +48,7 @@ pub use tags::*;
 
 /// Parses yes or no.
 pub fn yes_no(text: &str) -> Result<bool, String> {
-    match text.to_ascii_lowercase().as_str() {
-        "yes" | "true" => Ok(true),
-        "no" | "false" => Ok(false),
-        _ => Err("expected yes or no".into()),
-    }
+    model::params::input::boolean(text).ok_or_else(|| "expected yes or no".into())
 }
 
 fn yes() -> bool {

@@ -1,9 +1,12 @@
 //! Strict parsing of user-supplied opcodes: an unknown parameter is an error unless it is known to have no effect.
 
 use model::limits::OPCODE_PARAMETERS;
+use model::params::{fixed, input};
+use model::spelling;
 use serde_json::{Map, Value};
 
-use super::{ABSENT, Definition, Opcode};
+use super::convert::{self, Invalid};
+use super::{ABSENT, DEFINITIONS, Definition, Opcode};
 
 type Parameters = Map<String, Value>;
 
@@ -11,7 +14,9 @@ type Parameters = Map<String, Value>;
 /// checks that Cardume does not make.
 const WITHOUT_EFFECT: &[&str] = &[
     "allow_runtime_changes",
+    "comment",
     "conflicts_check",
+    "debug_level",
     "early_release",
     "force",
     "iallocator",
@@ -32,14 +37,13 @@ const ONLY_EMPTY: &[&str] = &[
     "cleanup",
     "commit",
     "disks",
-    "file_driver",
+    "dry_run",
     "file_storage_dir",
     "forthcoming",
     "hotplug",
     "identify_defaults",
     "ignore_consistency",
     "ignore_remove_failures",
-    "instance_communication",
     "osparams_private",
     "osparams_private_cluster",
     "osparams_secret",
@@ -58,17 +62,20 @@ fn read(opcode: &str, parameters: &Parameters) -> Result<Opcode, String> {
 }
 
 impl Opcode {
-    /// Parses the opcode `id` from its parameters. A `null` parameter counts as omitted.
+    /// Parses the opcode `id` from its parameters. A `null` parameter counts as omitted, and values may have any form
+    /// that Ganeti takes.
     ///
     /// # Errors
     /// The opcode does not exist, or a parameter is unknown, missing or of the wrong type.
     pub fn read(id: &str, mut parameters: Map<String, Value>) -> Result<Self, String> {
-        if Definition::of(id).is_none() {
+        let Some(schema) = Definition::cached_schema(id) else {
             return Err(match ABSENT.iter().find(|(absent, _)| *absent == id) {
                 Some((_, why)) => format!("{id} is not available as a job in Cardume: {why}"),
-                None => format!("There is no opcode '{id}'"),
+                None => {
+                    format!("There is no opcode '{id}'{}", spelling::suggestion(id, DEFINITIONS.iter().map(|it| it.id)))
+                }
             });
-        }
+        };
         parameters.retain(|_, value| !value.is_null());
         OPCODE_PARAMETERS.check(parameters.len()).map_err(|limit| format!("{id} {limit}"))?;
         if parameters.contains_key("OP_ID") {
@@ -84,21 +91,28 @@ impl Opcode {
         if id == "OP_INSTANCE_MIGRATE" || id == "OP_NODE_MIGRATE" {
             // `live` is the deprecated form of `mode`.
             if let Some(live) = parameters.remove("live") {
-                let mode = live.as_bool().map_or(live, |live| if live { "live" } else { "non-live" }.into());
+                let flag = live.as_bool().or_else(|| live.as_str().and_then(input::boolean));
+                let mode = flag.map_or(live, |live| if live { "live" } else { "non-live" }.into());
                 parameters.entry("mode").or_insert(mode);
             }
         }
+        convert::members(schema, &mut parameters).map_err(|Invalid { mut path, cause }| {
+            let name = path.pop().unwrap_or_default();
+            let steps: Vec<String> = path.into_iter().rev().chain([cause]).collect();
+            format!("Parameter '{name}' of {id} is invalid: {}", steps.join(": "))
+        })?;
+        parameters.retain(|_, value| !value.is_null());
         let built = read(id, &parameters).map_err(|error| locate_error(id, &parameters, &error))?;
         let known = serde_json::to_value(&built).unwrap_or_default();
         for (name, value) in &parameters {
-            match known.get(name).map(|understood| unknown_key(value, understood)) {
-                None if !is_harmless(name, value) => {
-                    return Err(format!("{id} does not take the parameter '{name}' here; {}", list_parameters(&known)));
-                }
-                Some(Some(extra)) => {
-                    return Err(format!("Parameter '{name}' of {id} has '{extra}', which is not known here"));
-                }
-                _ => {}
+            let is_known = schema["properties"].get(name).is_some();
+            if !is_known && !is_harmless(name, value) {
+                let hint = list_parameters(name, schema);
+                return Err(format!("{id} does not take the parameter '{name}' here{hint}"));
+            }
+            if let Some(UnknownKey { key, path, hint }) = known.get(name).and_then(|known| unknown_key(value, known)) {
+                let place = if path.is_empty() { String::new() } else { format!(" in {}", path.join(": ")) };
+                return Err(format!("Parameter '{name}' of {id} has '{key}'{place}, which is not known here{hint}"));
             }
         }
         Ok(built)
@@ -107,33 +121,53 @@ impl Opcode {
 
 /// Returns whether an unknown parameter can safely be ignored.
 fn is_harmless(name: &str, value: &Value) -> bool {
-    let is_empty = matches!(value, Value::Bool(false))
-        || value.as_str() == Some("")
-        || value.as_array().is_some_and(Vec::is_empty)
-        || value.as_object().is_some_and(Map::is_empty);
-    let is_plain = name == "compress" && value == "none";
-    value.is_null() || is_plain || WITHOUT_EFFECT.contains(&name) || (is_empty && ONLY_EMPTY.contains(&name))
+    value.is_null()
+        || WITHOUT_EFFECT.contains(&name)
+        || (ONLY_EMPTY.contains(&name) && fixed::is_empty(value))
+        || fixed::is_implied(name, value)
 }
 
-/// Lists the parameters of an opcode, as the last clause of an error message.
-fn list_parameters(known: &Value) -> String {
-    let names = known.as_object().into_iter().flat_map(|known| known.keys()).filter(|name| *name != "OP_ID");
-    let names: Vec<&str> = names.map(String::as_str).collect();
-    if names.is_empty() { "it takes none".into() } else { format!("it takes {}", names.join(", ")) }
+/// Returns the end of the message about an unknown parameter: the nearest parameter of the opcode, or all of them.
+fn list_parameters(unknown: &str, schema: &Value) -> String {
+    let names: Vec<&str> =
+        schema["properties"].as_object().into_iter().flat_map(Map::keys).map(String::as_str).collect();
+    match spelling::suggestion(unknown, names.iter().copied()) {
+        nearest if !nearest.is_empty() => nearest,
+        _ if names.is_empty() => "; it takes none".into(),
+        _ => format!("; it takes {}", names.join(", ")),
+    }
+}
+
+/// A key inside a parameter that the opcode does not have.
+struct UnknownKey {
+    key: String,
+    /// The way to the object that has the key, outermost first.
+    path: Vec<String>,
+    /// The suggestion of a similar key.
+    hint: String,
 }
 
 /// Returns the first key that is in `given` but not in `understood`.
-fn unknown_key(given: &Value, understood: &Value) -> Option<String> {
+fn unknown_key(given: &Value, understood: &Value) -> Option<UnknownKey> {
+    let within = |step: String, mut unknown: UnknownKey| {
+        unknown.path.insert(0, step);
+        unknown
+    };
     match (given, understood) {
         (Value::Object(given), Value::Object(understood)) => {
             given.iter().find_map(|(name, value)| match understood.get(name) {
-                Some(understood) => unknown_key(value, understood),
+                Some(understood) => unknown_key(value, understood).map(|unknown| within(name.clone(), unknown)),
                 None if is_harmless(name, value) => None,
-                None => Some(name.clone()),
+                None => {
+                    let hint = spelling::suggestion(name, understood.keys().map(String::as_str));
+                    Some(UnknownKey { key: name.clone(), path: Vec::new(), hint })
+                }
             })
         }
         (Value::Array(given), Value::Array(understood)) if given.len() == understood.len() => {
-            given.iter().zip(understood).find_map(|(given, understood)| unknown_key(given, understood))
+            given.iter().zip(understood).zip(1..).find_map(|((given, understood), number)| {
+                unknown_key(given, understood).map(|unknown| within(format!("item {number}"), unknown))
+            })
         }
         _ => None,
     }
@@ -157,7 +191,12 @@ fn locate_error(opcode: &str, parameters: &Parameters, error: &str) -> String {
         read(opcode, &alone).err().as_deref() == Some(error)
     };
     match parameters.iter().find(is_at_fault) {
-        Some((name, _)) => format!("Parameter '{name}' of {opcode} is invalid: {}", error.replace('`', "'")),
+        Some((name, value)) => {
+            let mut items = value.as_array().into_iter().flatten();
+            let item = items.position(|item| is_at_fault(&(name, &Value::Array(vec![item.clone()]))));
+            let item = item.map(|index| format!("item {}: ", index + 1)).unwrap_or_default();
+            format!("Parameter '{name}' of {opcode} is invalid: {item}{}", error.replace('`', "'"))
+        }
         None => format!("The parameters of {opcode} are invalid: {}", error.replace('`', "'")),
     }
 }
@@ -179,11 +218,12 @@ mod tests {
         assert_eq!(shutdown(json!({"instance_name": "vm1", "timeout": null})), "INSTANCE_SHUTDOWN(vm1)");
         assert_eq!(
             shutdown(json!({"instance_name": "vm1", "tmeout": 5})),
-            "OP_INSTANCE_SHUTDOWN does not take the parameter 'tmeout' here; it takes force, ignore_offline_nodes, instance_name, no_remember, \
-             timeout"
+            "OP_INSTANCE_SHUTDOWN does not take the parameter 'tmeout' here. Did you mean 'timeout'?"
         );
+        assert!(shutdown(json!({"instance_name": "vm1", "wait": 5})).ends_with("instance_name, no_remember, timeout"));
+        assert!(explain("OP_INSTANCE_SHUTDWN", json!({})).ends_with("Did you mean 'OP_INSTANCE_SHUTDOWN'?"));
         assert_eq!(shutdown(json!({})), "OP_INSTANCE_SHUTDOWN needs the parameter 'instance_name'");
-        assert!(shutdown(json!({"instance_name": "vm1", "timeout": "5"})).starts_with("Parameter 'timeout' of"));
+        assert!(shutdown(json!({"instance_name": "vm1", "timeout": "soon"})).starts_with("Parameter 'timeout' of"));
         assert!(shutdown(json!({"instance_name": 1})).starts_with("Parameter 'instance_name' of"));
         assert!(shutdown(json!({"instance_name": "vm1", "OP_ID": "OP_NODE_REMOVE"})).contains("'OP_ID'"));
         assert_eq!(explain("OP_NO_SUCH", json!({})), "There is no opcode 'OP_NO_SUCH'");

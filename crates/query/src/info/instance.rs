@@ -4,7 +4,7 @@ use model::{Comparison, Disk, DiskAccess, Instance, Mirror, MirrorMode, MirrorRe
 use protocol::Failure;
 use protocol::agent::{GuestInfo, LiveInstance};
 use protocol::format::{Units, size};
-use protocol::wire::Tree;
+use protocol::wire::{MIRROR_PORT, Tree};
 
 use super::{entry, inherited, line_or_none, subtree, time};
 use crate::list::{self, Live, ObservedState, Runs};
@@ -42,7 +42,7 @@ fn instance_tree(state: &State, instance: &Instance, observed: Option<ObservedSt
             "Hypervisor parameters",
             inherited(&instance.hvparams, &state.hvparams_of(instance, &instance.hvparams)),
         ),
-        subtree("Back-end parameters", backend(state, instance)),
+        subtree("Back-end parameters", inherited(&instance.beparams, &list::instance::beparams(state, instance))),
         subtree("NICs", Tree::List(nics.collect())),
         entry("Disk template", instance.disk_template),
         subtree("Disks", Tree::List(disks.collect())),
@@ -115,15 +115,6 @@ fn osparams(state: &State, instance: &Instance) -> Tree {
     inherited(&own, &filled)
 }
 
-/// Returns the backend parameters. Like Ganeti, includes `memory`, the older name of `maxmem`.
-fn backend(state: &State, instance: &Instance) -> Tree {
-    let mut filled = state.filled_beparams(&instance.beparams);
-    if let Some(memory) = filled.get("maxmem").cloned() {
-        filled.insert("memory".to_owned(), memory);
-    }
-    inherited(&instance.beparams, &filled)
-}
-
 fn nic(state: &State, instance: &Instance, index: usize, nic: &Nic) -> Tree {
     let filled = state.nicparams_of(instance, nic);
     let network = nic.network.and_then(|id| state.networks.get(&id)).map(|network| network.name.clone());
@@ -177,6 +168,11 @@ fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk, live: boo
     }
     entries.push(entry("name", disk.name.as_deref().unwrap_or("None")));
     entries.push(entry("UUID", disk.id));
+    if disk.mirror.is_some() {
+        let backing = if disk.volume_group.is_some() { "plain" } else { "file" };
+        let child = Tree::Map(vec![entry("child 0", format_args!("{backing}, size {size}"))]);
+        entries.push(subtree("child devices", Tree::List(vec![child])));
+    }
     Tree::Map(entries)
 }
 
@@ -184,10 +180,15 @@ fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk, live: boo
 fn mirrored(state: &State, instance: &Instance, mirror: &Mirror, live: bool) -> Vec<(String, Tree)> {
     let mut replicas: Vec<&MirrorReplica> = mirror.replicas.values().collect();
     replicas.sort_by_key(|replica| (replica.node != instance.primary, replica.slot));
+    // Only kernel DRBD has a device and a port for each disk.
+    let minor = mirror.kernel.as_ref().map_or("N/A".to_owned(), |kernel| kernel.minor.to_string());
+    let port = mirror.kernel.as_ref().map_or(MIRROR_PORT, |kernel| kernel.port);
     let mut entries: Vec<_> = ["nodeA", "nodeB", "nodeC"]
         .iter()
         .zip(&replicas)
-        .map(|(key, replica)| entry(key, format_args!("{}, slot={}", state.node_name(replica.node), replica.slot)))
+        .map(|(key, replica)| {
+            entry(key, format_args!("{}, slot={}, minor={minor}", state.node_name(replica.node), replica.slot))
+        })
         .collect();
     let mode = match mirror.mode {
         MirrorMode::Strict => "strict",
@@ -195,6 +196,7 @@ fn mirrored(state: &State, instance: &Instance, mirror: &Mirror, live: bool) -> 
     };
     let members: Vec<String> =
         replicas.iter().filter(|it| it.member.is_some()).map(|it| state.node_name(it.node)).collect();
+    entries.push(entry("port", port));
     entries.push(entry("mode", mode));
     entries.push(entry("epoch", mirror.epoch));
     entries.push(entry("version", mirror.ver));
@@ -348,8 +350,9 @@ mod tests {
         let healthy = [
             "    - disk/0: drbd, size 4.0G",
             "      access mode: rw",
-            "      nodeA: node01, slot=0",
-            "      nodeB: node02, slot=1",
+            "      nodeA: node01, slot=0, minor=N/A",
+            "      nodeB: node02, slot=1, minor=N/A",
+            "      port: 5082",
             "      mode: strict",
             "      epoch: 1.0",
             "      version: 1.1",
@@ -359,6 +362,8 @@ mod tests {
             "      on secondary: not active, in sync, status ok",
             "      name: None",
             "      UUID: 00000000-0000-0002-0000-000000000005",
+            "      child devices: ",
+            "        - child 0: file, size 4.0G",
             "",
         ];
         assert_eq!(disk(&state, false), healthy.join("\n"));

@@ -1,7 +1,7 @@
 //! The trees that `info` commands show, with Ganeti's keys in Ganeti's order.
 //!
-//! Tools parse this output as YAML. A Ganeti key that has no meaning here is omitted from the cluster's information
-//! rather than shown with a made-up value.
+//! Tools parse this output as YAML. A Ganeti setting that does not exist here is empty, or has the value that describes
+//! the existing behaviour.
 
 mod cloud_init;
 mod cluster;

@@ -32,7 +32,7 @@ pub fn node_info(state: &State, live: &Live, names: &[String]) -> Result<Tree, F
             entries.push(subtree("primary for instances", list(instances.primary(id))));
             entries.push(subtree("secondary for instances", list(instances.secondary(id))));
         }
-        let filled = state.filled_ndparams(Some(node.group), &node.ndparams);
+        let filled = crate::fixed::with_ndparams(state.filled_ndparams(Some(node.group), &node.ndparams));
         entries.push(subtree("node parameters", inherited(&node.ndparams, &filled)));
         Tree::Map(entries)
     });
@@ -67,9 +67,15 @@ mod tests {
                 "  master_capable: False",
                 "  vm_capable: False",
                 "  node parameters: ",
+                "    cpu_speed: default (1)",
+                "    exclusive_storage: default (False)",
                 "    memory_percent: default (100)",
                 "    oob_program: default ()",
+                "    ovs: default (False)",
+                "    ovs_link: default ()",
+                "    ovs_name: default ()",
                 "    spindle_count: default (1)",
+                "    ssh_port: default (22)",
                 "- Node name: node01",
                 "  primary ip: 10.0.0.5",
                 "  secondary ip: 10.1.0.5",
@@ -85,9 +91,15 @@ mod tests {
                 "    - vm10",
                 "  secondary for instances: ",
                 "  node parameters: ",
+                "    cpu_speed: default (1)",
+                "    exclusive_storage: default (False)",
                 "    memory_percent: default (100)",
                 "    oob_program: default ()",
+                "    ovs: default (False)",
+                "    ovs_link: default ()",
+                "    ovs_name: default ()",
                 "    spindle_count: default (1)",
+                "    ssh_port: default (22)",
                 "",
             ]
             .join("\n")

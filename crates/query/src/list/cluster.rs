@@ -5,7 +5,7 @@ use protocol::wire::FieldKind::{Bool, Number, Other, Text, Timestamp};
 use protocol::wire::{Cell, timestamp};
 
 use super::{list, optional};
-use crate::fields::{self, FieldDef, def, no_value};
+use crate::fields::{self, FieldDef, def};
 
 /// Returns the cluster with its name.
 pub fn all(state: &State) -> Vec<(String, &Cluster)> {
@@ -22,10 +22,14 @@ fn setting(state: &State, name: &str) -> Cell {
 pub const FIELDS: &[FieldDef<Getter>] = &[
     def("architecture", "ArchInfo", Other, "The master's word size and CPU", |state, _| setting(state, "architecture")),
     def("cluster_name", "Name", Text, "Name", |_, cluster| Cell::value(cluster.name.as_str())),
-    no_value("config_version", "ConfigVersion", Number),
+    def("config_version", "ConfigVersion", Number, "Version of the configuration format", |state, _| {
+        setting(state, "config_version")
+    }),
     def("ctime", "CTime", Timestamp, "Creation time", |_, cluster| Cell::value(timestamp(cluster.ctime))),
     def("drain_flag", "QueueDrained", Bool, "Whether new jobs are refused", |_, cluster| Cell::value(cluster.drained)),
-    no_value("export_version", "ExportVersion", Number),
+    def("export_version", "ExportVersion", Number, "Version of the export format", |state, _| {
+        setting(state, "export_version")
+    }),
     def("master_node", "Master", Text, "The master", |state, _| {
         optional(state.master_term.map(|it| state.node_name(it.node)))
     }),
@@ -34,13 +38,15 @@ pub const FIELDS: &[FieldDef<Getter>] = &[
     def("os_api_version", "OsApiVersion", Number, "Version of the OS script API", |state, _| {
         setting(state, "os_api_version")
     }),
-    no_value("protocol_version", "ProtocolVersion", Number),
+    def("protocol_version", "ProtocolVersion", Number, "Version of the protocol between nodes", |state, _| {
+        setting(state, "protocol_version")
+    }),
     def("software_version", "SoftwareVersion", Text, "Version of the master's program", |state, _| {
         setting(state, "software_version")
     }),
     def("tags", "Tags", Other, "Tags", |_, cluster| list(cluster.tags.iter().map(String::as_str))),
     def("uuid", "UUID", Text, "UUID", |_, cluster| Cell::value(cluster.uuid.to_string())),
-    no_value("vcs_version", "VCSVersion", Text),
+    def("vcs_version", "VCSVersion", Text, "Name and version of the program", |state, _| setting(state, "vcs_version")),
     def("volume_group_name", "VgName", Text, "Volume group for disks", |_, cluster| {
         optional(Some(cluster.volume_group.as_str()).filter(|name| !name.is_empty()))
     }),

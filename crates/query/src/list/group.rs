@@ -7,7 +7,8 @@ use protocol::wire::{Cell, timestamp};
 use serde_json::{Map, Value, json};
 
 use super::{dictionary, list, parameter};
-use crate::fields::{self, FieldDef, def, no_value};
+use crate::fields::{self, FieldDef, def};
+use crate::fixed;
 
 /// Returns all groups with their names.
 pub fn all(state: &State) -> Vec<(String, (GroupId, &Group))> {
@@ -26,7 +27,7 @@ fn instances(state: &State, id: GroupId) -> Vec<&str> {
 }
 
 fn ndparams(state: &State, group: &Group) -> model::Params {
-    state.filled_ndparams(None, &group.ndparams)
+    fixed::with_ndparams(state.filled_ndparams(None, &group.ndparams))
 }
 
 /// The fields of a node group, ordered by name.
@@ -55,21 +56,31 @@ pub const FIELDS: &[FieldDef<Getter>] = &[
     }),
     def("mtime", "MTime", Timestamp, "Modification time", |_, _, group| Cell::value(timestamp(group.mtime))),
     def("name", "Group", Text, "Name", |_, _, group| Cell::value(group.name.as_str())),
-    no_value("ndp/cpu_speed", "ndp/cpu_speed", Number),
-    no_value("ndp/exclusive_storage", "ExclusiveStorage", Bool),
+    def("ndp/cpu_speed", "ndp/cpu_speed", Number, "Always 1", |state, _, group| {
+        parameter(&ndparams(state, group), "cpu_speed")
+    }),
+    def("ndp/exclusive_storage", "ExclusiveStorage", Bool, "Always false", |state, _, group| {
+        parameter(&ndparams(state, group), "exclusive_storage")
+    }),
     def("ndp/memory_percent", "MemoryPercent", Number, "Percent of memory available to guests", |state, _, group| {
         parameter(&ndparams(state, group), "memory_percent")
     }),
     def("ndp/oob_program", "OutOfBandProgram", Other, "Power control program", |state, _, group| {
         parameter(&ndparams(state, group), "oob_program")
     }),
-    no_value("ndp/ovs", "OpenvSwitch", Bool),
-    no_value("ndp/ovs_link", "OpenvSwitchLink", Other),
-    no_value("ndp/ovs_name", "OpenvSwitchName", Other),
+    def("ndp/ovs", "OpenvSwitch", Bool, "Always false", |state, _, group| parameter(&ndparams(state, group), "ovs")),
+    def("ndp/ovs_link", "OpenvSwitchLink", Other, "Always empty", |state, _, group| {
+        parameter(&ndparams(state, group), "ovs_link")
+    }),
+    def("ndp/ovs_name", "OpenvSwitchName", Other, "Always empty", |state, _, group| {
+        parameter(&ndparams(state, group), "ovs_name")
+    }),
     def("ndp/spindle_count", "SpindleCount", Number, "Number of spindles", |state, _, group| {
         parameter(&ndparams(state, group), "spindle_count")
     }),
-    no_value("ndp/ssh_port", "ndp/ssh_port", Number),
+    def("ndp/ssh_port", "ndp/ssh_port", Number, "Always 22", |state, _, group| {
+        parameter(&ndparams(state, group), "ssh_port")
+    }),
     def("ndparams", "NDParams", Other, "Effective node parameters", |state, _, group| {
         dictionary(&ndparams(state, group))
     }),

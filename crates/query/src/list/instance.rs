@@ -9,7 +9,7 @@ use protocol::wire::{Cell, CellState, timestamp};
 use serde_json::{Value, json};
 
 use super::{Asked, Live, dictionary, list, optional, parameter};
-use crate::fields::{self, FieldDef, Source, def, live, no_value};
+use crate::fields::{self, FieldDef, Source, def, live};
 
 /// Returns all instances with their names.
 pub fn all(state: &State) -> Vec<(String, &Instance)> {
@@ -176,7 +176,7 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     def("be/spindle_use", "be/spindle_use", Number, "Expected spindle use", |row| row.backend("spindle_use")),
     def("be/vcpus", "ConfigVCPUs", Number, "Configured number of vCPUs", |row| row.backend("vcpus")),
     def("beparams", "BackendParameters", Other, "Effective back-end parameters", |row| {
-        dictionary(&row.state.filled_beparams(&row.instance.beparams))
+        dictionary(&beparams(row.state, row.instance))
     }),
     def("bridge", "NicBridge/0", Text, "Bridge of the first NIC", |row| row.first_nic(link)),
     live("console", "Console", Other, "Console access, while it runs", |row, observed| {
@@ -203,7 +203,7 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     def("disk.sizes", "Disk_sizes", Other, "Size of each disk, in MiB", |row| {
         list(row.instance.guest_disks().map(|disk| disk.size_mib))
     }),
-    no_value("disk.spindles", "Disk_spindles", Other),
+    def("disk.spindles", "Disk_spindles", Other, "Null for each disk", |row| row.disks(|_| Value::Null)),
     def("disk.uuids", "Disk_UUIDs", Other, "UUID of each disk", |row| row.disks(|disk| json!(disk.id))),
     def("disk_template", "Disk_template", Text, "How its disks are stored", |row| {
         Cell::value(row.instance.disk_template.name())
@@ -316,6 +316,13 @@ pub fn cell(state: &State, live: &Live, runs: &Runs<'_>, instance: &Instance, fi
             optional(whole.pointer(&format!("/{key}")).filter(|value| !value.is_null()).cloned())
         }),
     }
+}
+
+/// Returns the effective back-end parameters. Like Ganeti, includes `memory`, the older name of `maxmem`.
+pub fn beparams(state: &State, instance: &Instance) -> model::Params {
+    let mut filled = state.filled_beparams(&instance.beparams);
+    filled.extend(filled.get("maxmem").cloned().map(|mib| ("memory".to_owned(), mib)));
+    filled
 }
 
 /// Returns Ganeti's console description: SSH to the node, and the command to run there.

@@ -24,6 +24,19 @@ fn ops(job: &Job, value: fn(&Op) -> serde_json::Value) -> Cell {
     list(job.ops.iter().map(value))
 }
 
+/// Returns a job's opcodes, each with the parameters that every opcode has in Ganeti.
+pub fn opcodes(job: &Job) -> serde_json::Value {
+    let common = json!({
+        "comment": null, "debug_level": 0, "depends": job.depends, "dry_run": false, "priority": job.priority, "reason": [],
+    });
+    let opcode = |op: &Op| {
+        let mut all = common.as_object().cloned().unwrap_or_default();
+        all.extend(op.input.as_object().cloned().unwrap_or_default());
+        all
+    };
+    job.ops.iter().map(opcode).collect()
+}
+
 /// The fields of a job, ordered by name.
 pub const FIELDS: &[FieldDef<Getter>] = &[
     def("archived", "Archived", Bool, "Always false: archived jobs are not listed", |_| Cell::value(false)),
@@ -42,7 +55,7 @@ pub const FIELDS: &[FieldDef<Getter>] = &[
         list(job.ops.iter().map(|_| job.priority))
     }),
     def("opresult", "OpCode_result", Other, "Result of each opcode", |job| ops(job, |op| op.result.clone())),
-    def("ops", "OpCodes", Other, "Its opcodes, with their parameters", |job| ops(job, |op| op.input.clone())),
+    def("ops", "OpCodes", Other, "Its opcodes, with their parameters", |job| Cell::value(opcodes(job))),
     def("opstart", "OpCode_start", Other, "When each opcode was taken from the queue", |job| {
         ops(job, |op| json!(op.start.map(timestamp)))
     }),

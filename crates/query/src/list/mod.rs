@@ -29,6 +29,7 @@ use protocol::{ErrorCode, Failure};
 use crate::fields;
 
 pub(crate) use instance::{ObservedState, Runs, all as instances};
+pub use job::opcodes;
 pub(crate) use node::{Instances, all as nodes};
 pub(crate) use select::select;
 

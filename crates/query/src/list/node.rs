@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::{Asked, Live, dictionary, list, optional, parameter};
 use crate::fields::{self, FieldDef, Source, def, live, no_value};
+use crate::fixed;
 
 /// Returns all nodes with their names.
 pub fn all(state: &State) -> Vec<(String, (NodeId, &Node))> {
@@ -69,7 +70,7 @@ pub struct Row<'a> {
 
 impl Row<'_> {
     fn ndparams(&self) -> model::Params {
-        self.state.filled_ndparams(Some(self.node.group), &self.node.ndparams)
+        fixed::with_ndparams(self.state.filled_ndparams(Some(self.node.group), &self.node.ndparams))
     }
 }
 
@@ -115,21 +116,23 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     def("mtime", "MTime", Timestamp, "Modification time", |row| Cell::value(timestamp(row.node.mtime))),
     live("mtotal", "MTotal", Unit, "Memory of the machine", |_, facts| facts.memory_total_mib.into()),
     def("name", "Node", Text, "Name", |row| Cell::value(row.node.name.as_str())),
-    no_value("ndp/cpu_speed", "ndp/cpu_speed", Number),
-    no_value("ndp/exclusive_storage", "ExclusiveStorage", Bool),
+    def("ndp/cpu_speed", "ndp/cpu_speed", Number, "Always 1", |row| parameter(&row.ndparams(), "cpu_speed")),
+    def("ndp/exclusive_storage", "ExclusiveStorage", Bool, "Always false", |row| {
+        parameter(&row.ndparams(), "exclusive_storage")
+    }),
     def("ndp/memory_percent", "MemoryPercent", Number, "Percent of memory available to guests", |row| {
         parameter(&row.ndparams(), "memory_percent")
     }),
     def("ndp/oob_program", "OutOfBandProgram", Other, "Power control program", |row| {
         parameter(&row.ndparams(), "oob_program")
     }),
-    no_value("ndp/ovs", "OpenvSwitch", Bool),
-    no_value("ndp/ovs_link", "OpenvSwitchLink", Other),
-    no_value("ndp/ovs_name", "OpenvSwitchName", Other),
+    def("ndp/ovs", "OpenvSwitch", Bool, "Always false", |row| parameter(&row.ndparams(), "ovs")),
+    def("ndp/ovs_link", "OpenvSwitchLink", Other, "Always empty", |row| parameter(&row.ndparams(), "ovs_link")),
+    def("ndp/ovs_name", "OpenvSwitchName", Other, "Always empty", |row| parameter(&row.ndparams(), "ovs_name")),
     def("ndp/spindle_count", "SpindleCount", Number, "Number of spindles", |row| {
         parameter(&row.ndparams(), "spindle_count")
     }),
-    no_value("ndp/ssh_port", "ndp/ssh_port", Number),
+    def("ndp/ssh_port", "ndp/ssh_port", Number, "Always 22", |row| parameter(&row.ndparams(), "ssh_port")),
     def("ndparams", "NodeParameters", Other, "Effective node parameters", |row| dictionary(&row.ndparams())),
     def("offline", "Offline", Bool, "Whether it is marked offline", |row| Cell::value(row.node.offline)),
     def("pinst_cnt", "Pinst", Number, "Number of primary instances", |row| {
@@ -153,8 +156,8 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     def("sip", "SecondaryIP", Text, "Secondary IP address, for replication", |row| {
         Cell::value(row.node.secondary_ip.to_string())
     }),
-    no_value("spfree", "SpFree", Number),
-    no_value("sptotal", "SpTotal", Number),
+    live("spfree", "SpFree", Number, "Always 0: no spindles are exclusive", |_, _| 0.into()),
+    live("sptotal", "SpTotal", Number, "Always 0: no spindles are exclusive", |_, _| 0.into()),
     def("state", "State", Text, "up, maintenance, shut_down, offline, unreachable or dead", |row| {
         Cell::value(crate::health::node_state(row.state, row.node).as_str())
     }),

@@ -12,7 +12,7 @@ use crate::i18n::{t, tf};
 use crate::layout::Page;
 use crate::session::Session;
 use crate::values::encode;
-use crate::widgets::{Tone, badge, card, cell, duration, facts, heading, link, plain, table, time, time_of};
+use crate::widgets::{Tone, badge, card, cell, duration, facts, heading, link, plain, table, time};
 
 /// How many finished jobs are listed.
 const SHOWN_JOBS: usize = 100;
@@ -21,14 +21,15 @@ pub async fn list(session: Session) -> Result<Page, Error> {
     let jobs = session.api.list("job", "id,status,summary,user,received_ts,start_ts,end_ts").await?;
     let (active, ended): (Vec<_>, Vec<_>) = jobs.iter().rev().partition(|job| job["end_ts"].is_null());
     let rows = active.into_iter().chain(ended.into_iter().take(SHOWN_JOBS)).map(|job| {
-        let took = job["end_ts"].as_f64().zip(job["start_ts"].as_f64()).map(|(end, start)| duration(end - start));
+        let seconds = |at: &Value| Some(at[0].as_f64()? + at[1].as_f64()? / 1e6);
+        let took = seconds(&job["end_ts"]).zip(seconds(&job["start_ts"])).map(|(end, start)| duration(end - start));
         [
             html! {
                 a href={ "/ui/jobs/" (text(&job["id"])) } { (summary(job)) } " " span.muted { "#" (text(&job["id"])) }
             },
             badge(status(job)),
             plain(text(&job["user"]).trim_start_matches("rapi:")),
-            time_of(&job["received_ts"]),
+            time_pair(&job["received_ts"]),
             plain(took.unwrap_or_default()),
         ]
     });

@@ -15,6 +15,7 @@ mod faults;
 mod firmware;
 mod frozen;
 mod fuzzing;
+mod ganeti;
 mod getting_started;
 mod guests;
 mod hardware;

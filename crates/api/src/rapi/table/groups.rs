@@ -74,7 +74,11 @@ pub(super) const ALL: &[Endpoint] = &[
         "/2/groups/{group}/modify",
         Admin,
         "Changes a node group's parameters",
-        op("OP_GROUP_SET_PARAMS").on(GROUP),
+        op("OP_GROUP_SET_PARAMS").on(GROUP).renamed(&[
+            ("custom_diskparams", "diskparams"),
+            ("custom_ipolicy", "ipolicy"),
+            ("custom_ndparams", "ndparams"),
+        ]),
     ),
     job(Put, "/2/groups/{group}/rename", Admin, "Renames a node group", op("OP_GROUP_RENAME").on(GROUP)),
     job(
@@ -89,7 +93,7 @@ pub(super) const ALL: &[Endpoint] = &[
     change_tags(Put, "/2/groups/{group}/tags", "Adds tags to a node group", &["name"], GROUP_KIND),
     change_tags(Delete, "/2/groups/{group}/tags", "Removes tags from a node group", &["name"], GROUP_KIND),
     get("/2/networks", "Lists all IP networks", List(&NETWORKS)).with(BULK),
-    job(Post, "/2/networks", Admin, "Creates an IP network", op("OP_NETWORK_ADD")),
+    job(Post, "/2/networks", Admin, "Creates an IP network", op("OP_NETWORK_ADD").renamed(&[("name", "network_name")])),
     get("/2/networks/{network}", "Returns an IP network", Show(&NETWORKS)),
     job(Delete, "/2/networks/{network}", Admin, "Removes an IP network", op("OP_NETWORK_REMOVE").on(NETWORK))
         .with(&[argument("force", Flag)]),

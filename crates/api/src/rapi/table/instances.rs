@@ -45,6 +45,7 @@ const INSTANCES: Collection = Collection {
         "custom_hvparams",
         "custom_beparams",
         "custom_nicparams",
+        "custom_osparams",
         "ctime",
         "mtime",
         "uuid",
@@ -148,7 +149,10 @@ pub(super) const ALL: &[Endpoint] = &[
         "/2/instances/{instance}/modify",
         Admin,
         "Changes an instance's parameters",
-        op("OP_INSTANCE_SET_PARAMS").on(INSTANCE).shape(shapes::device_changes),
+        op("OP_INSTANCE_SET_PARAMS")
+            .on(INSTANCE)
+            .renamed(&[("custom_beparams", "beparams"), ("custom_hvparams", "hvparams")])
+            .shape(shapes::device_changes),
     ),
     job(Put, "/2/instances/{instance}/rename", Admin, "Renames an instance", op("OP_INSTANCE_RENAME").on(INSTANCE)),
     job(

@@ -95,7 +95,7 @@ pub(super) const ALL: &[Endpoint] = &[
         "Migrates all instances that run on a node",
         op("OP_NODE_MIGRATE").on(NODE),
     )
-    .with(&[argument("mode", Text)]),
+    .with(&[argument("mode", Text), argument("live", Flag)]),
     job(Post, "/2/nodes/{node}/modify", Admin, "Changes a node's flags", op("OP_NODE_SET_PARAMS").on(NODE)),
     job(
         super::Method::Get,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use model::{Disk, Instance, Nic, NodeId, State};
 use protocol::agent::calls;
 use protocol::op::InstanceQueryData;
+use protocol::wire::MIRROR_PORT;
 use serde_json::{Value, json};
 
 use super::{current_run, find};
@@ -44,9 +45,18 @@ fn describe(state: &State, instance: &Instance, runs: Option<bool>) -> Value {
         json!([nic.name, nic.uuid, nic.ip, nic.mac, mode, link, vlan, nic.network, network])
     };
     let disk = |(index, disk): (usize, &Disk)| {
+        let drbd_info = disk.mirror.as_ref().map(|mirror| {
+            let minor = mirror.kernel.as_ref().map(|kernel| kernel.minor);
+            json!({
+                "primary_node": state.node_name(instance.primary), "primary_minor": minor,
+                "secondary_node": instance.secondaries.first().map(|node| state.node_name(*node)),
+                "secondary_minor": minor, "port": mirror.kernel.as_ref().map_or(MIRROR_PORT, |kernel| kernel.port),
+            })
+        });
         json!({
             "iv_name": format!("disk/{index}"), "dev_type": instance.disk_template, "size": disk.size_mib,
-            "mode": disk.access, "name": disk.name, "uuid": disk.id, "children": [],
+            "mode": disk.access, "name": disk.name, "uuid": disk.id, "children": [], "spindles": null,
+            "drbd_info": drbd_info, "logical_id": [], "pstatus": null, "sstatus": null,
         })
     };
     json!({

@@ -270,7 +270,7 @@ pub fn checked(defs: &[ParamDef], changes: &Changes) -> Result<Changes, Failure>
         let names: &[&str] = if name == "memory" { &["maxmem", "minmem"] } else { &[name] };
         for name in names {
             if !defs.iter().any(|def| def.name == *name) {
-                return Err(refused(params::ParamError::Unknown((*name).to_owned())));
+                return Err(refused(params::ParamError::unknown(defs, name)));
             }
             all.insert((*name).to_owned(), None);
         }

@@ -1,0 +1,57 @@
+//! What to add to a usage error, so that the next attempt succeeds.
+
+use std::ffi::OsString;
+
+use clap::Command;
+use model::params::{BACKEND, HYPERVISORS};
+use model::spelling;
+
+/// Returns the command that the first words of `args` select.
+pub(crate) fn selected<'a>(tool: &'a Command, args: &[OsString]) -> &'a Command {
+    let mut command = tool;
+    for word in args {
+        let Some(subcommand) = command.find_subcommand(word) else { break };
+        command = subcommand;
+    }
+    command
+}
+
+/// Names an unknown command of `parent`, and the one that was probably meant.
+pub(crate) fn unknown_command(parent: &Command, word: &str) -> String {
+    let names = || parent.get_subcommands().filter(|it| !it.is_hide_set()).map(Command::get_name);
+    let hint = match spelling::nearest(word, names()).or_else(|| names().find(|name| name.starts_with(word))) {
+        _ if crate::tool(word).is_some() => format!(". Did you mean 'cardume {word}'?"),
+        Some(name) => format!(". Did you mean '{name}'?"),
+        None => String::new(),
+    };
+    format!("Error: Unknown command '{word}'{hint}")
+}
+
+/// Returns how to set the parameter that an unknown option is named after: `-B memory=VALUE` for `--memory`.
+pub(crate) fn as_parameter(command: &Command, option: &str) -> Option<String> {
+    let name = option.strip_prefix("--")?.replace('-', "_");
+    let name = match name.as_str() {
+        "mem" | "ram" => "memory",
+        "cores" | "cpus" => "vcpus",
+        name => name,
+    };
+    let long = match name {
+        _ if name == "memory" || BACKEND.iter().any(|def| def.name == name) => "backend-parameters",
+        _ if HYPERVISORS.iter().flat_map(|(_, defs)| *defs).any(|def| def.name == name) => "hypervisor-parameters",
+        _ => return None,
+    };
+    let option = command.get_arguments().find(|it| it.get_long() == Some(long))?;
+    let takes_name = option.get_value_names().is_some_and(|names| names.iter().any(|it| it.contains(':')));
+    Some(format!("-{} {}{name}=VALUE", option.get_short()?, if takes_name { "HYPERVISOR:" } else { "" }))
+}
+
+/// Names and describes the arguments that `command` expects, for a command line that has `given`.
+pub(crate) fn arguments(command: &Command, given: &[String]) -> Option<String> {
+    let argument = command.get_positionals().find(|it| !it.is_hide_set())?;
+    let names = argument.get_value_names()?.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(" ");
+    let help = argument.get_help().map(|help| format!("\n  {names}: {help}")).unwrap_or_default();
+    Some(match given {
+        [] => format!("Missing {names}{help}"),
+        _ => format!("Expected {names}, but got '{}'{help}", given.join("' '")),
+    })
+}
