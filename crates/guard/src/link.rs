@@ -62,6 +62,7 @@ pub struct GuardLink {
     times: Times,
     /// The lease's expiry time as last reported by the guard; zero before the first report.
     until: watch::Sender<Now>,
+    regained: watch::Sender<()>,
     connected: watch::Sender<bool>,
     membership: watch::Sender<NodeMembership>,
     peers: watch::Sender<Peers>,
@@ -107,6 +108,7 @@ impl GuardLink {
             socket: run_dir.join(SOCKET),
             times,
             until: watch::Sender::new(Now::ZERO),
+            regained: watch::Sender::new(()),
             connected: watch::Sender::new(false),
             membership: watch::Sender::new(NodeMembership::Unknown),
             peers: watch::Sender::new(Peers::default()),
@@ -161,6 +163,11 @@ impl GuardLink {
     /// Subscribes to the lease's expiry time, by [`boottime`]. The expiry itself causes no notification.
     pub fn lease(&self) -> watch::Receiver<Now> {
         self.until.subscribe()
+    }
+
+    /// Subscribes to the renewals of a lease that had expired.
+    pub fn regained(&self) -> watch::Receiver<()> {
+        self.regained.subscribe()
     }
 
     /// Returns whether the lease is valid now.
@@ -319,7 +326,11 @@ impl GuardLink {
                     self.register_again(&mut state, |run| run.paused);
                 }
                 drop(state);
+                let before = *self.until.borrow();
                 self.until.send_if_modified(|current| std::mem::replace(current, until) != until);
+                if !before.is_zero() && (before..until).contains(&boottime()) {
+                    self.regained.send_replace(());
+                }
                 self.connected.send_if_modified(|connected| !std::mem::replace(connected, true));
             }
             ToDaemon::Answered { number, outcome } => {

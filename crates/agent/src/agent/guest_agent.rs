@@ -33,14 +33,8 @@ impl Agent {
     /// Has the guests' clocks corrected whenever the lease is renewed after it had expired. The guard pauses guests by
     /// a signal, which QEMU does not report.
     pub(super) async fn correct_clocks(&self) {
-        let mut lease = self.guard.lease();
-        let mut until = *lease.borrow_and_update();
-        while lease.changed().await.is_ok() {
-            let before = std::mem::replace(&mut until, *lease.borrow_and_update());
-            let now = guard::boottime();
-            if before.is_zero() || !(before..until).contains(&now) {
-                continue;
-            }
+        let mut regained = self.guard.regained();
+        while regained.changed().await.is_ok() {
             for guest in self.qemu.list().await {
                 if run_number(&guest.run).and_then(|run| self.guard.protection(run)).is_some_and(|it| it.needs_lease())
                 {

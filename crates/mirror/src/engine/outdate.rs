@@ -76,7 +76,7 @@ impl Primary {
     /// Returns when the next ping is due, if the disk is healthy and nothing else depends on time.
     pub fn idle_until(&self, base: &Base) -> Option<Micros> {
         let has_work = !(self.writes.is_empty() && self.flushes.is_empty() && self.reads.is_empty())
-            || !(self.copies.is_empty() && self.verify.is_none())
+            || !(self.copies.is_empty() && self.verify.is_none() && self.cutting.is_none())
             || !(self.outdating.is_empty() && self.soloed.is_empty() && self.proposal.is_none())
             || self.unconfirmed
             || base.now.ms_since(self.last_guest) < IDLE_PING_INTERVAL_MS;

@@ -187,7 +187,7 @@ async fn follow_lease(agent: &Agent) {
         let renewed =
             async { lease.wait_for(|next| *next != until && (until.is_zero() || boottime() < *next)).await.is_ok() };
         tokio::select! {
-            true = renewed => {}
+            true = renewed, if until <= now => {}
             () = next_check => {}
         }
     }
