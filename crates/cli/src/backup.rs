@@ -17,8 +17,8 @@ use crate::{follow, listing, usage};
 pub(crate) enum Command {
     /// Export an instance's disks and configuration to a node
     #[command(
-        after_help = "The instance is stopped while its disks are copied. Exports are stored in /srv/ganeti/export; an older \
-             export of the instance is replaced.\n\nEXAMPLES\n  gnt-backup export -n node02 vm1"
+        after_help = "The instance is stopped while its disks are copied, unless --noshutdown is given. Exports are stored \
+             in\n/srv/ganeti/export; an older export of the instance is replaced.\n\nEXAMPLES\n  gnt-backup export -n node02 vm1"
     )]
     Export(ExportArgs),
     /// Create an instance from an export

@@ -49,6 +49,7 @@ mod recovery;
 mod report;
 mod screen;
 mod session;
+mod snapshot;
 mod status;
 mod tags;
 mod terminal;
@@ -93,6 +94,7 @@ const TOOLS: &[Tool] = &[
     entry("storage", "gnt-storage", "External storage providers (not supported; this tool has no commands)"),
     entry("debug", "gnt-debug", "Inspect jobs and locks, and test the job queue"),
     entry("disk", "disk", "Show and verify mirrored disks, and manage their replicas"),
+    entry("snapshot", "snapshot", "Take, list, roll back and remove snapshots of instances"),
     entry("image", "image", "Add, list and remove the disk images and ISO images of the library"),
     entry("ha", "ha", "Automatic failover: status, plan, maximum takeover time and fencing"),
     entry("alert", "alert", "Have problems and takeovers reported by webhook, mail or a program"),
@@ -131,6 +133,7 @@ pub fn definition(name: &str) -> Option<clap::Command> {
         "gnt-storage" => clap::Command::new("gnt-storage"),
         "gnt-debug" => usage::definition::<debug::Command>(name),
         "disk" => usage::definition::<disk::Command>("cardume disk"),
+        "snapshot" => usage::definition::<snapshot::Command>("cardume snapshot"),
         "image" => usage::definition::<image::Command>("cardume image"),
         "ha" => usage::definition::<ha::Command>("cardume ha"),
         "alert" => usage::definition::<alert::Command>("cardume alert"),
@@ -199,6 +202,7 @@ async fn dispatch(session: &mut Session, tool: &str, args: Vec<OsString>) -> Res
         "gnt-storage" => Err(usage::unsupported_tool(tool, &args)),
         "gnt-debug" => Box::pin(usage::parse::<debug::Command>(tool, args)?.run(session)).await,
         "disk" => Box::pin(usage::parse::<disk::Command>("cardume disk", args)?.run(session)).await,
+        "snapshot" => Box::pin(usage::parse::<snapshot::Command>("cardume snapshot", args)?.run(session)).await,
         "image" => Box::pin(usage::parse::<image::Command>("cardume image", args)?.run(session)).await,
         "ha" => Box::pin(usage::parse::<ha::Command>("cardume ha", args)?.run(session)).await,
         "alert" => Box::pin(usage::parse::<alert::Command>("cardume alert", args)?.run(session)).await,

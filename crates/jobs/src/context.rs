@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 use crate::entry::Entry;
 use crate::reservations::{Locked, Reservation, Reservations};
+use crate::runner::Locks;
 use crate::world::{ProposeError, World, decode_reply};
 
 /// How long an operation retries an RPC to an unreachable node. A restarting daemon is back within a second.
@@ -58,6 +59,7 @@ pub struct Context {
     quiet: bool,
     earlier: Arc<Mutex<Option<EarlierLog>>>,
     reservations: Arc<Reservations>,
+    locks: Arc<Mutex<Locks>>,
 }
 
 /// The job log lines written by earlier attempts.
@@ -68,8 +70,18 @@ struct EarlierLog {
 }
 
 impl Context {
-    pub(crate) fn new(world: Arc<dyn World>, job: JobId, op: usize, reservations: Arc<Reservations>) -> Self {
-        Self { world, job, op, part: String::new(), quiet: false, earlier: Arc::default(), reservations }
+    pub(crate) fn new(
+        world: Arc<dyn World>,
+        job: JobId,
+        op: usize,
+        reservations: Arc<Reservations>,
+        locks: Arc<Mutex<Locks>>,
+    ) -> Self {
+        Self { world, job, op, part: String::new(), quiet: false, earlier: Arc::default(), reservations, locks }
+    }
+
+    pub(crate) fn locks(&self) -> &Arc<Mutex<Locks>> {
+        &self.locks
     }
 
     /// Locks the memory reservations and returns them with a matching snapshot of the state.

@@ -5,6 +5,7 @@
 //! recorded in the replicated state before and after they run. A new master replays the function from the start: it
 //! skips completed steps and repeats the one that was in progress. Every node RPC must therefore be idempotent.
 
+mod brief_lock;
 mod context;
 mod entry;
 mod filters;

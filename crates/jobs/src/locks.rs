@@ -26,6 +26,10 @@ pub enum Lock {
     Network(String),
     /// An image of the library, by name.
     Image(String),
+    /// The capture of an instance's disks, by the instance's name.
+    Capture(String),
+    /// The exports of an instance, by its name.
+    Export(String),
 }
 
 impl fmt::Display for Lock {
@@ -37,6 +41,8 @@ impl fmt::Display for Lock {
             Lock::NodeName(name) => write!(f, "node/{name}"),
             Lock::Group(name) => write!(f, "nodegroup/{name}"),
             Lock::Image(name) => write!(f, "image/{name}"),
+            Lock::Capture(name) => write!(f, "capture/{name}"),
+            Lock::Export(name) => write!(f, "export/{name}"),
             Lock::Network(name) => write!(f, "network/{name}"),
         }
     }
@@ -83,6 +89,26 @@ impl LockTable {
     pub fn release(&mut self, job: JobId) -> Vec<JobId> {
         self.held.remove(&job);
         self.waiting.retain(|waiting| waiting.job != job);
+        self.grant()
+    }
+
+    /// Whether a job holds a lock exclusively.
+    pub(crate) fn holds(&self, job: JobId, lock: &Lock) -> bool {
+        self.held.get(&job).and_then(|held| held.get(lock)) == Some(&Mode::Exclusive)
+    }
+
+    /// Gives a running job one more exclusive lock if no job holds it, ahead of those that wait.
+    pub(crate) fn try_add(&mut self, job: JobId, lock: &Lock) -> bool {
+        let is_free = self.held.values().all(|held| !held.contains_key(lock));
+        if is_free {
+            self.held.entry(job).or_default().insert(lock.clone(), Mode::Exclusive);
+        }
+        is_free
+    }
+
+    /// Reverses [`Self::try_add`]. Returns the jobs that are granted their locks as a result.
+    pub(crate) fn release_one(&mut self, job: JobId, lock: &Lock) -> Vec<JobId> {
+        self.held.get_mut(&job).map(|held| held.remove(lock));
         self.grant()
     }
 
@@ -189,6 +215,19 @@ mod tests {
         assert_eq!(table.rows()[&lock], row);
         assert_eq!(table.reorder(|job| (job == JobId(3)).then_some(-10)), []);
         assert_eq!(table.release(JobId(1)), [JobId(3)]);
+    }
+
+    #[test]
+    fn an_added_lock_waits_only_for_holders() {
+        let (mut table, lock) = (LockTable::default(), Lock::Instance("b".into()));
+        assert!(table.request(JobId(1), 0, wants(&[("a", X)])));
+        assert!(table.request(JobId(2), 0, wants(&[("b", S)])));
+        assert!(!table.request(JobId(3), 0, wants(&[("a", X), ("b", X)])));
+        assert!(!table.try_add(JobId(1), &lock));
+        assert_eq!(table.release(JobId(2)), []);
+        assert!(table.try_add(JobId(1), &lock), "job 3 waits for job 1");
+        assert!(!table.request(JobId(4), -10, wants(&[("b", S)])));
+        assert_eq!(table.release_one(JobId(1), &lock), [JobId(4)]);
     }
 
     #[test]

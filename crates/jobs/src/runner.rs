@@ -40,19 +40,19 @@ const REPLAY_DELAY: Duration = Duration::from_secs(1);
 /// from there.
 pub struct Runner {
     world: Arc<dyn World>,
-    locks: Mutex<Locks>,
+    locks: Arc<Mutex<Locks>>,
     reservations: Arc<Reservations>,
 }
 
 #[derive(Default)]
-struct Locks {
-    table: LockTable,
+pub(crate) struct Locks {
+    pub table: LockTable,
     waiting: BTreeMap<JobId, oneshot::Sender<()>>,
 }
 
 impl Locks {
     /// Wakes the jobs that were granted their locks.
-    fn wake(&mut self, granted: Vec<JobId>) {
+    pub fn wake(&mut self, granted: Vec<JobId>) {
         for waiter in granted.iter().filter_map(|job| self.waiting.remove(job)) {
             // If the waiter is gone, its own guard releases the locks.
             let _ = waiter.send(());
@@ -92,7 +92,7 @@ impl Runner {
     /// Creates a runner for one master term. `world` proposes on behalf of that term, and is rejected once the term has
     /// ended.
     pub fn new(world: Arc<dyn World>) -> Arc<Self> {
-        Arc::new(Self { world, locks: Mutex::default(), reservations: Arc::default() })
+        Arc::new(Self { world, locks: Arc::default(), reservations: Arc::default() })
     }
 
     /// Runs jobs until it is dropped.
@@ -202,7 +202,8 @@ impl Runner {
     /// Executes one opcode and records its result.
     async fn run_op(&self, scheduled: &mut ScheduledOp) -> Result<(), Halt> {
         let op = scheduled.op;
-        let context = Context::new(Arc::clone(&self.world), scheduled.job, op, Arc::clone(&self.reservations));
+        let (reservations, locks) = (Arc::clone(&self.reservations), Arc::clone(&self.locks));
+        let context = Context::new(Arc::clone(&self.world), scheduled.job, op, reservations, locks);
         let opcode = match &scheduled.opcode {
             Ok(opcode) => opcode.clone(),
             Err(failure) => {

@@ -325,6 +325,10 @@ async fn query_nodes(master_term: &MasterTerm, state: &State, query: &Query) -> 
         let answers = ask_all(master_term, &nodes, calls::Images).await;
         live.images = answers.into_iter().filter_map(|(id, names)| Some((id, names?))).collect();
     }
+    if needs.snapshots && !state.snapshots.is_empty() {
+        let answers = ask_all(master_term, &nodes, calls::SnapshotUsage).await;
+        live.snapshots = answers.into_iter().filter_map(|(id, usage)| Some((id, usage?))).collect();
+    }
     if needs.exports {
         let answers = ask_all(master_term, &nodes, calls::Exports).await;
         live.exports = answers.into_iter().filter_map(|(id, names)| Some((id, names?))).collect();

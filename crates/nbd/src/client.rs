@@ -31,8 +31,8 @@ const WRITE_ZEROES: u16 = 6;
 /// An export of a device with [`Device::multi_conn`], and what NBD does not tell about it.
 #[async_trait]
 pub trait Remote: Send + Sync + 'static {
-    /// The export's name.
-    const NAME: &'static str;
+    /// Returns the export's name.
+    fn name(&self) -> &str;
 
     /// Waits for a new connection to the server. Returns `None` if the export has ended.
     async fn connect(&self) -> Option<UnixStream>;
@@ -86,7 +86,7 @@ impl<R: Remote> Client<R> {
         }
         loop {
             let mut stream = self.remote.connect().await.ok_or(IoRefusal::Closing)?;
-            if handshake(&mut stream, R::NAME).await.is_ok() {
+            if handshake(&mut stream, self.remote.name()).await.is_ok() {
                 return Ok(stream);
             }
         }

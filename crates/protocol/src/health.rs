@@ -52,6 +52,8 @@ named! {
         SingleCopy = "single_copy",
         /// A replica is being resynchronised, or waits for that.
         Resync = "resync",
+        /// A snapshot has lost its data.
+        SnapshotGivenUp = "snapshot_given_up",
         /// The failure of a server would need an operator.
         NoAutomaticFailover = "no_automatic_failover",
         /// An instance would not fit or start on another node.

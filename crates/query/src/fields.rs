@@ -151,6 +151,7 @@ fn plain(what: Resource) -> Vec<&'static Column> {
         Resource::Filter => columns(lock::FILTER_FIELDS),
         Resource::Export => columns(lock::EXPORT_FIELDS),
         Resource::Image => columns(image::FIELDS),
+        Resource::Snapshot => columns(crate::list::snapshot::FIELDS),
         Resource::Cluster => columns(cluster::FIELDS),
     }
 }
@@ -168,6 +169,7 @@ pub fn defaults(what: Resource) -> &'static [&'static str] {
         Resource::Filter => &["uuid", "watermark", "priority", "predicates", "action", "reason_trail"],
         Resource::Export => &["node", "export"],
         Resource::Image => &["name", "format", "size", "file_size", "nodes", "missing"],
+        Resource::Snapshot => &["instance", "name", "ctime", "status", "frozen", "used", "nodes"],
         Resource::Cluster => &["name", "master_node", "drain_flag"],
     }
 }

@@ -38,16 +38,22 @@ pub(crate) enum OpenEndpoint {
 pub(super) async fn copy(from: Endpoint, to: Endpoint, size: u64) -> io::Result<()> {
     let from = open(from, false).await?;
     let to = open(to, true).await?;
-    let mut at = 0;
-    while let Some(start) = from.next_data(at, size).await? {
-        let len = CHUNK_SIZE.min(size - start);
+    copy_range(&from, &to, 0..size).await?;
+    to.sync().await
+}
+
+/// As [`copy`], for a range and without the flush.
+pub(super) async fn copy_range(from: &OpenEndpoint, to: &OpenEndpoint, range: std::ops::Range<u64>) -> io::Result<()> {
+    let mut at = range.start;
+    while let Some(start) = from.next_data(at, range.end).await? {
+        let len = CHUNK_SIZE.min(range.end - start);
         let data = from.read(start, len).await?;
         for (begin, end) in nonzero_ranges(&data) {
             to.write(start + begin as u64, data.slice(begin..end)).await?;
         }
         at = start + len;
     }
-    to.sync().await
+    Ok(())
 }
 
 /// Opens a disk.

@@ -102,6 +102,7 @@ impl Agent {
 
     /// Returns the source through which a hypervisor opens the disk.
     pub(super) async fn source(&self, disk: &DiskRef, run: RunId, how: Exporting) -> Result<DiskSource, Failure> {
+        self.captures.note_use(disk.disk.id);
         if disk.template != DiskTemplate::Drbd {
             let (spec, template) = self.disk(disk)?;
             let attachment = template.activate(&spec).await.map_err(to_failure)?;
@@ -130,6 +131,7 @@ impl Agent {
 
     /// Exposes a disk as a file, and returns its path.
     pub(super) async fn expose_as_file(&self, disk: &DiskRef, run: Option<RunId>) -> Result<PathBuf, Failure> {
+        self.captures.note_use(disk.disk.id);
         if disk.template != DiskTemplate::Drbd {
             let (spec, template) = self.disk(disk)?;
             return Ok(template.activate(&spec).await.map_err(to_failure)?.path);

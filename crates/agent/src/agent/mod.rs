@@ -3,6 +3,7 @@
 mod arming;
 mod backups;
 mod canary;
+pub(crate) mod capture;
 mod cdroms;
 pub(crate) mod copy;
 mod disks;
@@ -86,6 +87,8 @@ pub struct Agent {
     pub(crate) library: crate::library::Files,
     /// The work on images for jobs.
     pub(crate) image_tasks: crate::library::Tasks,
+    /// The captures of disks without snapshots.
+    captures: capture::Captures,
     /// Mirrored disks that are exposed as files.
     attached: tokio::sync::Mutex<Attached>,
     /// Runs that must not be started any more.
@@ -161,6 +164,7 @@ impl Agent {
         }
         Ok(Arc::new(Self {
             exemption: exemption::OwnExemption::new(&config.state_dir),
+            captures: capture::Captures::open(&config.run_dir),
             library: crate::library::Files::open(&config.state_dir),
             image_tasks: Default::default(),
             config,
@@ -264,6 +268,13 @@ impl Agent {
                 },
                 Freeze { run, seconds } => self.freeze(run, seconds).await,
                 Thaw { run } => self.thaw(run).await,
+                OpenCapture { capture, disks } => self.open_capture(capture, &disks).await,
+                CopyCapture { capture, from, to, run, offset_mib } => {
+                    self.copy_capture(capture, &from, &to, run, offset_mib).await
+                },
+                EndCapture { id } => self.end_capture(id, None).await,
+                SnapshotUsage => self.snapshot_usage().await,
+                QueryRollback { disks } => self.rollback_left_mib(&disks).await,
                 Hotplug { spec, run, devices } => self.hotplug(&spec, run, &devices).await,
                 Balloon { hypervisor, run, memory_mib } => {
                     self.hypervisor(&hypervisor)?.balloon(&run_name(run), memory_mib).await.map_err(to_failure)
@@ -312,6 +323,8 @@ impl Agent {
             | Call::Verify(_)
             | Call::CaughtUp { .. }
             | Call::Probe { .. }
+            | Call::CutSnapshot { .. }
+            | Call::BeginCapture { .. }
             | Call::InspectImage { .. }
             | Call::RunImageTask { .. }
             | Call::Images

@@ -23,6 +23,7 @@ pub async fn run(member: Arc<Member>) {
         resume_guests(&member),
         cap_logs(&member),
         member.agent.correct_clocks(),
+        super::capture::remove_leftovers(&member),
         super::observer::run(&member)
     );
 }

@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::files::Files;
 pub use self::sync::run as run_library_sync;
-pub(crate) use self::tasks::Tasks;
+pub(crate) use self::tasks::{Tasks, has_ended};
 use crate::{Agent, Member};
 
 /// Path of the stream through which a node reads an image of another.

@@ -103,7 +103,7 @@ impl Member {
 }
 
 /// Returns whether an opcode has ended, as far as a state that may be older than its job can tell.
-fn has_ended(state: &State, owner: TaskOwner) -> bool {
+pub(crate) fn has_ended(state: &State, owner: TaskOwner) -> bool {
     match state.jobs.get(&owner.job) {
         Some(job) => job.status.is_final() || job.ops.get(owner.op).is_none_or(|op| op.status.is_final()),
         None => state.last_job >= owner.job.0,

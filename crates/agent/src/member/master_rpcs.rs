@@ -9,6 +9,7 @@ use protocol::agent::{Call, ImageTask, Reply};
 use rpc::Envelope;
 
 use super::{Member, now};
+use crate::agent::capture::Begin;
 use crate::migration::SendRequest;
 
 /// Timeout for the Raft log entry that assigns a run to arrive.
@@ -53,6 +54,10 @@ impl Member {
                 RunImageTask { owner, task } => self.poll_image_task(owner, *task).await,
                 Images => self.held_images().await,
                 Probe { node } => self.probe(node).await,
+                CutSnapshot { snapshot, disks, run, freeze } => self.agent.cut_snapshot(snapshot, disks, run, freeze).await,
+                BeginCapture { id, owner, disks, run, store_dir, freeze } => {
+                    self.agent.begin_capture(Begin { id, owner, disks, run, store_dir, freeze }).await
+                },
                 RequestCertificate => self.certificates.request(&self.name()),
                 InstallCertificate { certificate } => self.certificates.install_signed(&certificate),
                 Trust { authority, only } => self.certificates.trust(&authority, only),

@@ -276,6 +276,7 @@ async fn dispatch(
         Action::Tags(of) => objects::tags(requester, of, name).await,
         Action::NodeRole => objects::node_role(requester, name).await,
         Action::Console => objects::console(requester, name).await,
+        Action::Snapshots => objects::snapshots(requester, name).await,
         Action::Job => jobs::show(requester, name).await,
         Action::WaitForJob => jobs::wait_for_change(requester, name, body).await,
         Action::CancelJob if arguments.get("dry-run") == Some(&json!(true)) => {

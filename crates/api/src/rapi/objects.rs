@@ -114,6 +114,14 @@ pub async fn console(requester: &Requester, name: &str) -> Result<Value, Problem
     Ok(instance["console"].clone())
 }
 
+/// Lists an instance's snapshots, oldest first.
+pub async fn snapshots(requester: &Requester, instance: &str) -> Result<Value, Problem> {
+    requester.object(Resource::Instance, "Instance", &["name"], instance).await?;
+    let fields = fields::all(Resource::Snapshot);
+    let fields: Vec<&str> = fields.iter().map(|field| field.name.as_str()).collect();
+    Ok(json!(requester.objects(Resource::Snapshot, &fields, Some(vec![format!("{instance}/*")])).await?))
+}
+
 /// Runs a query, with an optional filter in Ganeti's format.
 pub async fn query(
     requester: &Requester,

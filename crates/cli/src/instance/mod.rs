@@ -3,6 +3,7 @@
 mod add;
 mod address;
 mod cdrom;
+mod clone;
 mod cloud_init;
 mod disks;
 mod freeze;
@@ -37,6 +38,9 @@ pub(crate) enum Command {
     /// Create an instance from a machine of VMware, VirtualBox or Proxmox VE
     #[command(after_help = import::EXAMPLES)]
     Import(Box<import::ImportArgs>),
+    /// Create a copy of an instance, or of one of its snapshots
+    #[command(after_help = clone::HELP)]
+    Clone(Box<clone::CloneArgs>),
     /// List the instances and their status
     #[command(
         after_help = "EXAMPLES\n  gnt-instance list\n  gnt-instance list -o name,status,ip --no-headers --separator=:\n  \
@@ -223,6 +227,7 @@ impl Command {
         match self {
             Command::Add(args) => args.run(session).await,
             Command::Import(args) => args.run(session).await,
+            Command::Clone(args) => args.run(session).await,
             Command::List(args) => listing::list(session, Resource::Instance, args.names, &args.options).await,
             Command::ListFields(args) => listing::list_fields(session, Resource::Instance, &args.names, &args.options),
             Command::Info(args) => info(session, args).await,

@@ -45,7 +45,9 @@ impl Attachment {
 
 #[async_trait]
 impl nbd::Remote for Attachment {
-    const NAME: &'static str = EXPORT;
+    fn name(&self) -> &str {
+        EXPORT
+    }
 
     async fn connect(&self) -> Option<UnixStream> {
         let (disk, run) = (self.disk, self.run);

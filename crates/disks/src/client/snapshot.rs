@@ -44,7 +44,9 @@ impl DiskClient {
 
 #[async_trait]
 impl nbd::Remote for SnapshotAttachment {
-    const NAME: &'static str = EXPORT;
+    fn name(&self) -> &str {
+        EXPORT
+    }
 
     async fn connect(&self) -> Option<UnixStream> {
         let (disk, snapshot) = (self.disk, self.snapshot);

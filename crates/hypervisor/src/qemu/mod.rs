@@ -1,6 +1,7 @@
 //! The QEMU driver, Ganeti's hypervisor `kvm`. It uses KVM where that is usable, and TCG otherwise.
 
 mod capabilities;
+mod capture;
 mod command;
 mod convergence;
 mod disk_usage;
@@ -48,6 +49,7 @@ use crate::state::{Adopted, Event, LiveState, NodeInfo, Running, Shutdown};
 use crate::table::Table;
 use crate::{Hypervisor, host, logs};
 
+pub use self::capture::CapturedDisk;
 pub use self::disk_usage::{DiskUsage, DiskUsages, LATENCY_BOUNDS_US, Latency};
 pub use self::guest_agent::GUEST_AGENT_PORT;
 pub use self::offer::Offer;
@@ -211,7 +213,9 @@ impl Hypervisor for Qemu {
     }
 
     async fn resize_disk(&self, run: &str, disk: &DiskSpec, bytes: u64) -> Result<()> {
-        self.inner.table.get(run)?.resize_disk(disk, bytes).await
+        let run = self.inner.table.get(run)?;
+        let _graph = run.without_capture("resize a disk of").await?;
+        run.resize_disk(disk, bytes).await
     }
 
     async fn balloon(&self, run: &str, mib: u64) -> Result<()> {
@@ -223,7 +227,9 @@ impl Hypervisor for Qemu {
     }
 
     async fn unplug(&self, run: &str, id: &str) -> Result<()> {
-        self.inner.table.get(run)?.unplug(id).await
+        let run = self.inner.table.get(run)?;
+        let _graph = run.without_capture("unplug a device of").await?;
+        run.unplug(id).await
     }
 
     async fn limit_disks(&self, run: &str, limits: DiskLimits) -> Result<()> {
@@ -272,7 +278,11 @@ impl Hypervisor for Qemu {
         let options = options.clone();
         let instance = run.record.instance.clone();
         // Detached, so that the timeout applies even if the caller stops waiting.
-        self.inner.table.detached(instance, async move { run.migrate_out(stream, &options, &progress).await }).await
+        let migration = async move {
+            let _graph = run.without_capture("migrate").await?;
+            run.migrate_out(stream, &options, &progress).await
+        };
+        self.inner.table.detached(instance, migration).await
     }
 
     async fn migrate_cancel(&self, run: &str) -> Result<()> {

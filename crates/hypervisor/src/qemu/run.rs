@@ -44,6 +44,8 @@ pub(super) struct Run {
     pub console: Option<Arc<Hub>>,
     pub guest_agent: Option<GuestAgent>,
     pub sampler: Sampler,
+    /// Excludes a capture from the operations that need the original block graph.
+    pub block_graph: tokio::sync::Mutex<()>,
     /// QEMU's log since this daemon has known the run.
     pub log: StartLog,
     link: Mutex<Link>,
@@ -119,6 +121,7 @@ impl Run {
         Ok(Run {
             guest_agent: GuestAgent::of(&dir),
             sampler: Sampler::default(),
+            block_graph: Default::default(),
             record,
             dir,
             process,

@@ -3,6 +3,7 @@
 //! They need root, because QEMU runs as another user.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // Clippy does not recognize test helpers as tests.
 
+mod capture;
 mod lab;
 mod migration;
 mod power_off;

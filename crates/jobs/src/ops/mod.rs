@@ -9,6 +9,7 @@ mod image;
 mod instance;
 mod network;
 mod node;
+mod snapshot;
 
 pub use self::cluster::drill::{REMOVAL_TIMEOUT, canary_removal};
 pub use self::cluster::shutdown::{by_priority, evacuations};
@@ -136,14 +137,19 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         }
         Opcode::InstanceRecreateDisks(op) => wants.extend(with_nodes(&op.instance_name, &op.nodes)),
         Opcode::InstanceReplaceDisks(op) => wants.extend(with_nodes(&op.instance_name, op.remote_node.as_slice())),
+        Opcode::BackupExport(op) if backup::online::is_requested(state, op) => wants.extend(backup::online::locks(op)),
+        Opcode::BackupExport(op) => {
+            wants.extend(with_nodes(&op.instance_name, std::slice::from_ref(&op.target_node)));
+            wants.insert(Lock::Export(op.instance_name.clone()), Mode::Exclusive);
+        }
         Opcode::InstanceAddReplica(op::InstanceReplica { instance_name: name, node_name: target, .. })
-        | Opcode::BackupExport(op::BackupExport { instance_name: name, target_node: target, .. })
         | Opcode::InstanceMove(op::InstanceMove { instance_name: name, target_node: target, .. }) => {
             wants.extend(with_nodes(name, std::slice::from_ref(target)));
         }
         // Excludes a concurrent export.
         Opcode::BackupRemove(op) => {
             wants.insert(instance(&op.instance_name), Mode::Exclusive);
+            wants.insert(Lock::Export(op.instance_name.clone()), Mode::Exclusive);
         }
         // It only submits other jobs.
         Opcode::InstanceChangeGroup(op) => {
@@ -180,6 +186,15 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         | Opcode::InstanceDeactivateDisks(op::InstanceDeactivateDisks { instance_name: name, .. }) => {
             wants.extend(with_nodes(name, &[]));
         }
+        Opcode::SnapshotCreate(op::SnapshotCreate { instance_name: name, .. })
+        | Opcode::SnapshotRemove(op::SnapshotRemove { instance_name: name, .. })
+        | Opcode::SnapshotRollback(op::SnapshotRollback { instance_name: name, .. })
+        | Opcode::SnapshotAbortRollback(op::SnapshotAbortRollback { instance_name: name })
+        | Opcode::SnapshotRemoveBaseline(op::SnapshotRemoveBaseline { instance_name: name, .. }) => {
+            wants.extend(with_nodes(name, &[]));
+        }
+        Opcode::SnapshotQueryExports(_) => {}
+        Opcode::InstanceClone(op) => wants.extend(snapshot::clone::locks(op, state)),
         Opcode::InstanceVerifyDisks(op) => {
             let found = state.instance_by_name(&op.instance_name);
             // Online verification needs no lock.
@@ -224,6 +239,13 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::InstanceReboot(op) => instance::reboot(ctx, op).await,
         Opcode::InstanceFreeze(op) => instance::freeze::freeze(ctx, op).await,
         Opcode::InstanceThaw(op) => instance::freeze::thaw(ctx, op).await,
+        Opcode::InstanceClone(op) => Box::pin(snapshot::clone::clone(ctx, op)).await,
+        Opcode::SnapshotCreate(op) => snapshot::create(ctx, op).await,
+        Opcode::SnapshotRemove(op) => snapshot::remove(ctx, op).await,
+        Opcode::SnapshotRollback(op) => snapshot::rollback::rollback(ctx, op).await,
+        Opcode::SnapshotAbortRollback(op) => snapshot::rollback::abort(ctx, op).await,
+        Opcode::SnapshotRemoveBaseline(op) => snapshot::remove_baseline(ctx, op).await,
+        Opcode::SnapshotQueryExports(op) => snapshot::exports(ctx, op).await,
         Opcode::InstanceRemove(op) => instance::remove(ctx, op).await,
         Opcode::InstanceSetParams(op) => instance::modify::set_params(ctx, *op).await,
         Opcode::InstanceMigrate(op) => instance::migrate::migrate(ctx, op).await,

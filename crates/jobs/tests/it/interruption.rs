@@ -271,6 +271,7 @@ pub fn cases() -> Vec<Case> {
     cases.extend(crate::disk_list::cases());
     cases.extend(crate::drills::cases());
     cases.extend(crate::forcing::cases());
+    cases.extend(crate::snapshots::cases());
     cases.extend(crate::systems::cases());
     cases
 }

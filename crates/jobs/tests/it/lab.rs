@@ -147,10 +147,11 @@ impl Inner {
         assert_eq!(contents.len(), 1, "replicas of disk {} differ: {contents:?}", disk.id);
     }
 
-    /// Advances each resync by one part. Returns the commands that primaries propose for completed ones.
+    /// Advances each resync by one part. Returns the commands that primaries propose for completed ones, and for
+    /// rollbacks.
     fn advance_resyncs(&mut self) -> Vec<Command> {
         let state = Arc::clone(&self.state);
-        let mut full = Vec::new();
+        let mut full = crate::snapshots::finished_rollbacks(&state);
         for disk in state.instances.values().flat_map(|instance| &instance.disks) {
             let Some(mirror) = disk.mirror.as_ref().filter(|_| !self.no_resync) else { continue };
             let Some(by) = mirror.primary else { continue };

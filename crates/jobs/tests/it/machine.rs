@@ -61,6 +61,7 @@ pub struct Machine {
     pub disks: BTreeMap<(String, usize), StoredDisk>,
     pub mirrored: Replicas,
     pub moving: Moving,
+    pub captures: crate::snapshots::Captures,
     /// It is switched off.
     pub down: bool,
     /// Whether the attached disks are open.
@@ -316,6 +317,12 @@ impl Machine {
                 guest.frozen_s = guest.frozen_s.map(|_| 0);
                 return Ok(Reply::Thawed(guest.frozen_s.is_some()));
             }
+            Call::CutSnapshot { .. }
+            | Call::BeginCapture { .. }
+            | Call::OpenCapture { .. }
+            | Call::CopyCapture { .. }
+            | Call::EndCapture { .. }
+            | Call::QueryRollback { .. } => return self.capture(call, state),
             Call::InstallCanary(it) | Call::AwaitPromotion(it) => self.serve(&it.disk.disk, it.run, state)?,
             Call::ReadCanary(_) => return Ok(Reply::Canary(self.canary)),
             Call::Leave => self.left = true,

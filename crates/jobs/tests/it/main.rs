@@ -37,6 +37,7 @@ mod replicas;
 mod restarts;
 mod rules;
 mod shutdown;
+mod snapshots;
 mod state_disks;
 mod systems;
 mod tags;

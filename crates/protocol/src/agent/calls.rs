@@ -473,6 +473,72 @@ node_rpcs! {
         /// The guest's run.
         run: RunId,
     },
+    /// Takes a snapshot that the state has announced, of disks that this node serves.
+    ["cut_snapshot", SEVENTH, Mutating -> Cut(super::CutResult)]
+    CutSnapshot {
+        /// The snapshot.
+        snapshot: model::SnapshotId,
+        /// All disks of its instance.
+        disks: Vec<DiskId>,
+        /// The run that they are served to.
+        run: RunId,
+        /// Freeze the guest's file systems meanwhile, if its agent runs.
+        freeze: bool,
+    },
+    /// Makes disks without snapshots readable as they are now, until [`Call::EndCapture`] or the end of the opcode.
+    ["begin_capture", SEVENTH, Mutating -> Freezing(super::Freezing)]
+    BeginCapture {
+        /// The capture.
+        id: Uuid,
+        /// The opcode that it is for.
+        owner: super::TaskOwner,
+        /// All disks of the instance.
+        disks: Vec<DiskRef>,
+        /// The instance's run.
+        run: Option<RunId>,
+        /// For a running QEMU, the directory for the data that its guest overwrites. Otherwise the disks are read in
+        /// place.
+        store_dir: Option<String>,
+        /// Freeze the guest's file systems meanwhile, if its agent runs.
+        freeze: bool,
+    },
+    /// Returns where captured disks can be read on this node. Fails if the capture has not stayed intact.
+    ["open_capture", SEVENTH, ReadOnly -> Sources(Vec<super::CaptureSource>)]
+    OpenCapture {
+        /// The capture.
+        capture: super::CaptureRef,
+        /// The disks.
+        disks: Vec<DiskId>,
+    },
+    /// Copies a captured disk to one that reads as zeroes, for about two seconds, and flushes. Returns the next offset.
+    ["copy_capture", SEVENTH, Mutating -> Mib(u64)]
+    CopyCapture {
+        /// The capture.
+        capture: super::CaptureRef,
+        /// The captured disk.
+        from: Box<model::Disk>,
+        /// The destination.
+        to: Box<DiskRef>,
+        /// The run to which the destination is served, if it is mirrored.
+        run: Option<RunId>,
+        /// Where to begin.
+        offset_mib: u64,
+    },
+    /// Reverses [`Call::BeginCapture`].
+    ["end_capture", SEVENTH, Mutating -> Done]
+    EndCapture {
+        /// The capture.
+        id: Uuid,
+    },
+    /// Returns the bytes that each snapshot takes on this node.
+    ["snapshot_usage", SEVENTH, ReadOnly -> SnapshotUsage(std::collections::BTreeMap<model::SnapshotId, u64>)]
+    SnapshotUsage,
+    /// Returns the MiB that a rollback has yet to write.
+    ["query_rollback", SEVENTH, ReadOnly -> Mib(u64)]
+    QueryRollback {
+        /// The disks, which this node serves.
+        disks: Vec<DiskId>,
+    },
     /// Like [`Call::RunImageTask`] with [`super::ImageTask::Open`], for a file on this node. It uses only temporary space.
     ["inspect_image", FIFTH, ReadOnly -> Image(super::ImageProgress)]
     InspectImage {

@@ -2,6 +2,7 @@
 
 mod arguments;
 pub mod calls;
+mod capture;
 mod image;
 mod level;
 mod reply;
@@ -14,6 +15,7 @@ use model::{DiskTemplate, JobId, State};
 
 pub use self::arguments::*;
 pub use self::calls::Call;
+pub use self::capture::{CaptureRef, CaptureSource, CutResult, Freezing};
 pub use self::image::{ImageProgress, ImageTask, TaskOwner};
 pub use self::reply::*;
 pub use self::spec::{

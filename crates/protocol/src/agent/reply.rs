@@ -290,6 +290,14 @@ pub enum Reply {
     Removed(bool),
     /// See [`Call::Thaw`].
     Thawed(bool),
+    /// See [`Call::CutSnapshot`].
+    Cut(super::CutResult),
+    /// See [`Call::BeginCapture`].
+    Freezing(super::Freezing),
+    /// See [`Call::OpenCapture`].
+    Sources(Vec<super::CaptureSource>),
+    /// See [`Call::SnapshotUsage`].
+    SnapshotUsage(std::collections::BTreeMap<model::SnapshotId, u64>),
     /// See [`Call::ReadCanary`].
     Canary(Option<crate::drill::CanaryReport>),
     /// See [`Call::RunImageTask`].

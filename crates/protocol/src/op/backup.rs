@@ -15,10 +15,10 @@ pub struct BackupExport {
     /// Node on which to store the export.
     #[arg(short = 'n', long = "node", value_name = "NODE")]
     pub target_node: String,
-    /// Stop the instance while its disks are copied. Required if it is running.
+    /// Stop the instance while its disks are copied. Otherwise they are copied as they were at one instant.
     #[serde(default = "yes")]
     #[arg(long = "noshutdown", action = clap::ArgAction::SetFalse)]
-    #[arg(help = "Fail if the instance is running, instead of stopping it")]
+    #[arg(help = "Leave the instance running, and copy its disks as they were at one instant")]
     pub shutdown: bool,
     /// Seconds to wait for a clean guest shutdown; 0 stops the guest immediately.
     #[serde(default = "shutdown_timeout")]

@@ -23,6 +23,7 @@ mod paths;
 mod queue;
 mod read;
 mod shutdown;
+mod snapshot;
 mod table;
 mod tags;
 
@@ -43,6 +44,7 @@ pub use node::*;
 pub use paths::*;
 pub use queue::*;
 pub use shutdown::*;
+pub use snapshot::*;
 pub use table::{ABSENT, DEFINITIONS, Opcode};
 pub use tags::*;
 

@@ -85,6 +85,20 @@ opcodes! {
     [since 5] "OP_INSTANCE_FREEZE" InstanceFreeze(InstanceFreeze), on instance_name;
     /// Thaws a guest's file systems. Fails if they have not stayed frozen until now (not an opcode of Ganeti).
     [since 5] "OP_INSTANCE_THAW" InstanceThaw(InstanceThaw), on instance_name;
+    /// Creates a copy of an instance or of one of its snapshots (not an opcode of Ganeti).
+    [since 7] "OP_INSTANCE_CLONE" InstanceClone(InstanceClone), on instance_name => "instance-add";
+    /// Takes a snapshot of all disks of a mirrored instance (not an opcode of Ganeti).
+    [since 7] "OP_SNAPSHOT_CREATE" SnapshotCreate(SnapshotCreate), on instance_name;
+    /// Removes a snapshot (not an opcode of Ganeti).
+    [since 7] "OP_SNAPSHOT_REMOVE" SnapshotRemove(SnapshotRemove), on instance_name;
+    /// Returns the disks of a stopped instance to a snapshot (not an opcode of Ganeti).
+    [since 7] "OP_SNAPSHOT_ROLLBACK" SnapshotRollback(SnapshotRollback), on instance_name;
+    /// Aborts an unfinished rollback, and leaves the disks as they are (not an opcode of Ganeti).
+    [since 7] "OP_SNAPSHOT_ABORT_ROLLBACK" SnapshotAbortRollback(SnapshotAbortRollback), on instance_name;
+    /// Stops tracking an instance's changes since a baseline (not an opcode of Ganeti).
+    [since 7] "OP_SNAPSHOT_REMOVE_BASELINE" SnapshotRemoveBaseline(SnapshotRemoveBaseline), on instance_name;
+    /// Returns the NBD URIs of a snapshot's disks, and the contexts of their changes (not an opcode of Ganeti).
+    [since 7] "OP_SNAPSHOT_QUERY_EXPORTS" SnapshotQueryExports(SnapshotQueryExports), on instance_name;
     /// Removes an instance and its disks.
     "OP_INSTANCE_REMOVE" InstanceRemove(InstanceRemove), on instance_name => "instance-remove";
     /// Changes an instance's parameters.

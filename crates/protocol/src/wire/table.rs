@@ -30,11 +30,13 @@ pub enum Resource {
     Cluster,
     /// Images of the library.
     Image,
+    /// Snapshots, named `INSTANCE/NAME`.
+    Snapshot,
 }
 
 impl Resource {
     /// Every kind.
-    pub const ALL: [Resource; 11] = [
+    pub const ALL: [Resource; 12] = [
         Resource::Instance,
         Resource::Node,
         Resource::Job,
@@ -46,6 +48,7 @@ impl Resource {
         Resource::Export,
         Resource::Cluster,
         Resource::Image,
+        Resource::Snapshot,
     ];
 }
 

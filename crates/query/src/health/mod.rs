@@ -11,6 +11,7 @@ mod failover;
 mod guests;
 mod nodes;
 mod replicas;
+mod snapshots;
 #[cfg(test)]
 mod tests;
 mod tracker;
@@ -137,7 +138,7 @@ fn kind_of(code: Code) -> ObjectKind {
         NodeDown | WitnessAway | NodeMaintenance | DiskFilling | SlowFsync | ClockSkew | CertificateExpiring => {
             ObjectKind::Node
         }
-        GuestDown | GuestPaused | SingleCopy | Resync | NoTakeoverTarget => ObjectKind::Instance,
+        GuestDown | GuestPaused | SingleCopy | Resync | SnapshotGivenUp | NoTakeoverTarget => ObjectKind::Instance,
     }
 }
 
@@ -155,6 +156,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     nodes::check(&mut found);
     guests::check(&mut found);
     replicas::check(&mut found);
+    snapshots::check(&mut found);
     let manual = failover::check(&mut found);
     drill::check(&mut found);
     alerts::check(&mut found);

@@ -14,6 +14,7 @@ pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod os;
 mod select;
+pub(crate) mod snapshot;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
@@ -22,6 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::limits::{TABLE_SIZE, json_size};
 use model::{NodeId, State};
 use protocol::agent::{Facts, OsInfo};
+use protocol::format::natural_cmp;
 use protocol::locks::LockRow;
 use protocol::wire::{Cell, CellState, Field, Query, Resource, Table};
 use protocol::{ErrorCode, Failure};
@@ -55,6 +57,8 @@ pub struct Live {
     pub exports: BTreeMap<NodeId, Vec<String>>,
     /// The names of the images of which each node has a copy.
     pub images: BTreeMap<NodeId, Vec<String>>,
+    /// The bytes that each snapshot takes on each node.
+    pub snapshots: BTreeMap<NodeId, BTreeMap<model::SnapshotId, u64>>,
     /// The locks that jobs hold or wait for, by name. Only the master knows them.
     pub locks: Vec<(String, LockRow)>,
 }
@@ -86,6 +90,8 @@ pub struct Needs {
     pub exports: bool,
     /// Copies of images.
     pub images: bool,
+    /// The space that snapshots take.
+    pub snapshots: bool,
 }
 
 /// Returns the live data that a query needs; none if the state suffices.
@@ -100,6 +106,7 @@ pub fn needs(query: &Query) -> Needs {
         // Only the nodes know which OS definitions exist.
         Resource::Os => Needs { oses: true, ..Needs::default() },
         Resource::Image => Needs { images: fields::any_live(image::FIELDS, names), ..Needs::default() },
+        Resource::Snapshot => Needs { snapshots: fields::any_live(snapshot::FIELDS, names), ..Needs::default() },
         Resource::Export => Needs { exports: true, ..Needs::default() },
     }
 }
@@ -118,7 +125,7 @@ pub fn nodes_to_ask(state: &State, query: &Query) -> BTreeSet<NodeId> {
         Resource::Node => select("Node", names, node::all(state))
             .map(|chosen| chosen.into_iter().map(|(id, _)| id).collect())
             .unwrap_or_default(),
-        Resource::Os | Resource::Export | Resource::Image => state.nodes.keys().copied().collect(),
+        Resource::Os | Resource::Export | Resource::Image | Resource::Snapshot => state.nodes.keys().copied().collect(),
         // These need no live data and have returned above.
         _ => BTreeSet::new(),
     };
@@ -157,6 +164,11 @@ pub fn table(state: &State, live: &Live, query: &Query) -> Result<Table, Failure
         }
         Resource::Image => {
             rows(query, select("Image", names, image::all(state))?, |it, field| image::cell(state, live, it, field))
+        }
+        Resource::Snapshot => {
+            let mut chosen = select("Snapshot", names, snapshot::all(state))?;
+            chosen.sort_by(|(a, one), (b, other)| natural_cmp(&a.name, &b.name).then(one.time.cmp(&other.time)));
+            rows(query, chosen, |it, field| snapshot::cell(state, live, it, field))
         }
         Resource::Os => rows(query, select("OS", names, os::all(state, live, query))?, os::cell),
     }?;
@@ -219,6 +231,7 @@ mod tests {
     #[test]
     fn every_defined_column_has_a_value() {
         let state = testing::cluster();
+        let state = testing::with_snapshot(state);
         let live = testing::live(&state);
         for what in Resource::ALL {
             let all = fields::all(what);

@@ -189,6 +189,20 @@ pub fn cluster() -> State {
     state
 }
 
+/// Gives the mirrored instance the snapshot `one`.
+pub fn with_snapshot(mut state: State) -> State {
+    use model::snapshot::{Purpose, SnapshotChange};
+    state.level = model::Level::SEVENTH;
+    let instance = state.instances.values().find(|it| it.disk_template == DiskTemplate::Drbd).unwrap();
+    let holders = instance.disks.iter().filter_map(|disk| Some((disk.id, disk.mirror.as_ref()?.in_sync()))).collect();
+    let (id, instance) = (model::SnapshotId(Uuid::from_u128(0x5a)), instance.id);
+    let begin = SnapshotChange::Begin { id, instance, name: "one".into(), purpose: Purpose::User, job: None };
+    for change in [begin, SnapshotChange::Taken { id, holders, frozen: true, running: true }] {
+        run(&mut state, Command::Snapshot(change));
+    }
+    state
+}
+
 /// Returns the live data of a healthy cluster.
 pub fn live(state: &State) -> Live {
     let facts = |node: u64| {
@@ -236,6 +250,7 @@ pub fn live(state: &State) -> Live {
         facts: [1, 2].map(|node| (NodeId(node), facts(node))).into(),
         exports: [(NodeId(1), vec!["vm7".to_owned()])].into(),
         images: [(NodeId(1), vec!["installer".to_owned()])].into(),
+        snapshots: Default::default(),
         locks: vec![("cluster/BGL".into(), protocol::locks::LockRow::default())],
         oses: [1, 2].map(|node| (NodeId(node), Asked::Answer(vec![busybox.clone()]))).into(),
     }

@@ -37,6 +37,8 @@ enum BenchCommand {
     Migrate(MigrateArgs),
     /// Mirrored disks, compared with kernel DRBD on emulated nodes, or with qemu-nbd
     Disk(DiskArgs),
+    /// The time for which a snapshot holds I/O, and the rate of random writes with one; needs fio
+    Snapshot(native::snapshot::SnapshotArgs),
     /// Recovery from node failures, partitions, guest crashes and daemon crashes
     Failover(FailoverArgs),
     /// CPU time and peak memory of the daemon as the size of a request grows
@@ -175,6 +177,7 @@ pub fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
         BenchCommand::Control(args) => control::run(&args),
         BenchCommand::Migrate(args) => migrate::run(&args),
         BenchCommand::Disk(args) => disk::run(&args),
+        BenchCommand::Snapshot(args) => native::snapshot::run(&args),
         BenchCommand::Failover(args) => failover::run(&args),
         BenchCommand::Input(args) => input::run(&args),
         BenchCommand::Import(args) => import::run(&args),

@@ -371,7 +371,7 @@ fn an_export_is_imported_on_another_node() {
     let cluster = &with_instances();
     let add = "gnt-instance add -H fake -o busybox+default --no-name-check --no-ip-check -t drbd -s 128m";
     cluster.ok("node01", &format!("{add} -n node01:node02 app1"));
-    cluster.fails("gnt-backup export --noshutdown -n node03 app1", &["Snapshots are not supported"]);
+    cluster.fails("gnt-backup export --noshutdown --remove-instance -n node03 app1", &["without a shutdown"]);
     cluster.ok("node01", "gnt-backup export -n node03 app1");
     assert_eq!(cell(cluster, "instance", "status", "app1"), "running");
     assert_prints(cluster, "gnt-backup list --no-headers -n node02 -n node03", "node03 app1\n");

@@ -46,6 +46,7 @@ mod report;
 mod secrets;
 mod shutdown;
 mod site;
+mod snapshots;
 mod status;
 mod storage;
 mod support;

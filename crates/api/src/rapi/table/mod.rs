@@ -9,6 +9,7 @@ mod groups;
 mod images;
 mod instances;
 mod nodes;
+mod snapshots;
 mod web;
 
 use serde_json::{Map, Value};
@@ -180,6 +181,8 @@ pub enum Action {
     NodeRole,
     /// Returns how to reach an instance's console.
     Console,
+    /// Lists an instance's snapshots.
+    Snapshots,
     /// Returns a job.
     Job,
     /// Waits for a job to change.
@@ -279,7 +282,7 @@ impl Endpoint {
 pub fn all() -> impl Iterator<Item = &'static Endpoint> {
     [cluster::ALL, nodes::ALL, instances::ALL, groups::ALL, images::ALL, events::ALL, alerts::ALL, drills::ALL]
         .into_iter()
-        .chain([web::ALL])
+        .chain([snapshots::ALL, web::ALL])
         .flatten()
 }
 
@@ -297,6 +300,10 @@ mod tests {
                 "/2/images",
                 "/freeze",
                 "/thaw",
+                "/snapshots",
+                "/rollback",
+                "/baselines",
+                "/clone",
                 "/2/health",
                 "/2/events",
                 "/uptime",
@@ -310,7 +317,7 @@ mod tests {
         let methods: BTreeSet<_> = all().filter(|it| !is_ours(it.path)).map(|it| (it.path, it.method)).collect();
         let paths: BTreeSet<_> = methods.iter().map(|(path, _)| path).collect();
         assert_eq!((paths.len(), methods.len()), (61, 83));
-        assert_eq!(all().count() - web::ALL.len(), 104, "duplicate endpoint");
+        assert_eq!(all().count() - web::ALL.len(), 112, "duplicate endpoint");
     }
 
     #[test]

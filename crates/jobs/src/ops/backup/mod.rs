@@ -1,6 +1,7 @@
 //! Export and import of instances. An export is a directory on a node with the instance's configuration and its disks,
 //! stored as for the `file` template.
 
+pub mod online;
 pub mod shared_exports;
 
 use model::cloud_init::{CloudInit, decode_user_data};
@@ -83,7 +84,11 @@ impl Exported {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Plan {
     id: InstanceId,
+    /// Whether the instance is stopped for the copy, and started again.
     runs: bool,
+    /// Whether a capture is copied.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    online: bool,
     from: NodeId,
     to: NodeId,
     exported: Exported,
@@ -160,17 +165,17 @@ async fn check(ctx: &Context, op: &BackupExport) -> Result<Plan, Halt> {
     let name = &instance.name;
     check_online(&state, instance)?;
     let to = usable_node(&state, &op.target_node, "target")?;
-    let run = instance::current_run(&state, instance);
+    let online = online::is_requested(&state, op);
+    let run = instance::current_run(&state, instance).filter(|_| !online);
     let runs = match run {
         Some(run) => instance::is_running(ctx, instance, run).await?,
         None => false,
     };
     if runs && !op.shutdown {
-        return Err(wrong_state(format!(
-            "Instance '{name}' is running. Snapshots are not supported, so it has to be stopped while its disks are \
-             copied"
-        ))
-        .into());
+        state.require(model::Level::SEVENTH, "Exporting a running instance").map_err(Failure::from)?;
+        return Err(
+            wrong_input(format!("Instance '{name}' is running, and can't be removed without a shutdown")).into()
+        );
     }
     if run.is_some() && !runs {
         return Err(wrong_state(format!(
@@ -190,11 +195,15 @@ async fn check(ctx: &Context, op: &BackupExport) -> Result<Plan, Halt> {
         cloud_init,
         has_user_data,
     };
-    Ok(Plan { id: instance.id, runs, from: instance.primary, to, exported })
+    let from = if online { online::reader(instance, to) } else { instance.primary };
+    Ok(Plan { id: instance.id, runs, online, from, to, exported })
 }
 
 /// Copies the disks into the export directory on the instance's primary node.
 async fn copy(ctx: &Context, op: &BackupExport, plan: &Plan) -> Result<(), Halt> {
+    if plan.online {
+        return online::copy(ctx, plan).await;
+    }
     if plan.runs {
         ctx.log(format!(" - INFO: Shutting down instance {}", op.instance_name)).await?;
         let stop = InstanceShutdown::new(&op.instance_name, op.shutdown_timeout);

@@ -107,6 +107,7 @@ async fn check(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) ->
     check_template(&state, template)?;
     check_online(&state, instance)?;
     check_unused(ctx, instance, "change disk template").await?;
+    crate::ops::snapshot::effects::check_conversion(&state, instance)?;
     let secondaries = match (template, &op.remote_node) {
         (DiskTemplate::Drbd, node) => vec![secondary_node(&state, node.as_deref(), instance.primary)?],
         (_, None) => Vec::new(),

@@ -69,8 +69,11 @@ pub async fn plan(
         check_disk_space(state, node, &mirrors::facts(ctx, state, node).await?, template, needed)?;
     }
     let gone = |disk: &protocol::agent::DiskRef| next.disks.iter().all(|it| it.id != disk.disk.id);
-    let old = disks(state, instance).into_iter().filter(gone);
-    let old = old.map(|disk| (disk.clone(), holders(instance, &disk.disk))).collect();
+    let old: Vec<_> = disks(state, instance).into_iter().filter(gone).collect();
+    for disk in &old {
+        crate::ops::snapshot::effects::warn_of_removal(ctx, state, instance.id, disk).await?;
+    }
+    let old = old.into_iter().map(|disk| (disk.clone(), holders(instance, &disk.disk))).collect();
     let storage = NewStorage { template, disks: next.disks, primary: None, secondaries: next.secondaries };
     Ok(Plan { id: instance.id, storage, change: InstanceChange { under, ..InstanceChange::default() }, fresh, old })
 }

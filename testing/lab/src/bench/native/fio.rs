@@ -52,6 +52,7 @@ pub(super) struct Report {
     pub requests: f64,
     pub per_second: f64,
     pub p99_us: f64,
+    pub max_us: f64,
 }
 
 impl Report {
@@ -66,6 +67,7 @@ impl Report {
                 requests: side["total_ios"].as_f64().filter(|count| *count > 0.0)?,
                 per_second: side["iops"].as_f64()?,
                 p99_us: side["lat_ns"]["percentile"]["99.000000"].as_f64()? / 1000.0,
+                max_us: side["lat_ns"]["max"].as_f64()? / 1000.0,
             })
         };
         let found = figures(&job["read"]).or_else(|| figures(&job["write"]));
@@ -81,10 +83,13 @@ mod tests {
     fn only_a_successful_run_has_figures() {
         let output = r#"fio: connected to NBD server
             {"jobs": [{"error": 0, "read": {"total_ios": 0, "iops": 0.0},
-            "write": {"total_ios": 900, "iops": 450.5, "lat_ns": {"percentile": {"99.000000": 2500}}}}]} ready"#;
-        assert_eq!(Report::parse(output).unwrap(), Report { requests: 900.0, per_second: 450.5, p99_us: 2.5 });
+            "write": {"total_ios": 900, "iops": 450.5, "lat_ns": {"max": 9000, "percentile": {"99.000000": 2500}}}}]} ready"#;
+        assert_eq!(
+            Report::parse(output).unwrap(),
+            Report { requests: 900.0, per_second: 450.5, p99_us: 2.5, max_us: 9.0 }
+        );
         assert!(Report::parse(&output.replace(r#""error": 0"#, r#""error": 5"#)).is_err());
-        assert!(Report::parse(&output.replace("900", "0")).is_err());
+        assert!(Report::parse(&output.replace(": 900,", ": 0,")).is_err());
         assert!(Report::parse("sh: fio: not found").is_err());
     }
 }

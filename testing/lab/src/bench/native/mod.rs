@@ -6,6 +6,7 @@ mod disks;
 mod fio;
 mod guest;
 mod report;
+pub(super) mod snapshot;
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -176,7 +177,7 @@ impl Bench<'_> {
             disks.versions().is_ok_and(|now| now == versions),
             "a replica fell out of sync under the load, so the figure is not a mirror's; try again on an idle machine"
         );
-        let fio::Report { requests, per_second, p99_us } = fio::Report::parse(&output)?;
+        let fio::Report { requests, per_second, p99_us, .. } = fio::Report::parse(&output)?;
         Ok(Sample { per_second, p99_us: Some(p99_us), cpu_us: cpu.as_secs_f64() * 1e6 / requests })
     }
 

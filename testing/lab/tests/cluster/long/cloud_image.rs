@@ -150,6 +150,13 @@ fn check_guest_agent(guest: &Guest<'_>) {
     cluster.ok("node01", "cardume instance thaw web1");
     guest.sql(insert).unwrap();
 
+    // A snapshot freezes and thaws by itself.
+    let taken = cluster.ok("node01", "cardume snapshot create --json web1 frozen");
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&taken).unwrap()["frozen"], true, "{taken}");
+    assert_eq!(field("guest_agent"), "running");
+    guest.sql(insert).unwrap();
+    cluster.ok("node01", "cardume snapshot remove -f web1 frozen");
+
     // The deadline outlives the daemon.
     let source = guest.primary();
     cluster.ok("node01", "cardume instance freeze --duration=10 web1");

@@ -11,7 +11,7 @@ fn has_own_check(code: Code) -> bool {
     match code {
         NoQuorum | NodeDown | WitnessAway | NodeMaintenance | GuestDown | SingleCopy | Resync | NoAutomaticFailover
         | NoTakeoverTarget | SlowFsync | CertificateExpiring | UpgradeUnfinished => true,
-        DiskFilling | GuestPaused | ClockSkew | DrillFailed | DrillOverdue | AlertFailing => false,
+        DiskFilling | GuestPaused | SnapshotGivenUp | ClockSkew | DrillFailed | DrillOverdue | AlertFailing => false,
     }
 }
 

@@ -19,6 +19,7 @@ use crate::ops::common::attachment;
 use crate::ops::common::mirrors::{commit_on_newest, wait_for_sync};
 use crate::ops::common::spec::disks;
 use crate::ops::instance::find_id;
+use crate::ops::snapshot::effects::wait_for_transfer;
 
 /// Name of the step that records why the replacement was aborted. A new master that finds it continues the rollback.
 const ABORT_STEP: &str = "given-up";
@@ -125,6 +126,9 @@ async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
         true => None,
         false => Some(attach(ctx, plan.id).await?),
     };
+    if plan.same_node && !ctx.is_done("add") {
+        wait_for_transfer(ctx, plan.id, plan.node).await?;
+    }
     if adds {
         commit_on_newest(ctx, "add", |state| add_commands(state, plan)).await?;
     }
@@ -136,7 +140,8 @@ async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
         stages.next("Sync devices").await?;
         ctx.step("sync", || async { wait_for_sync(ctx, plan.id, &[plan.node]).await }).await?;
     }
-    if removes && !plan.same_node {
+    if let Some((leaving, ..)) = plan.old.first().filter(|_| !plan.same_node) {
+        wait_for_transfer(ctx, plan.id, *leaving).await?;
         commit_on_newest(ctx, "drop", |state| {
             remove_commands(state, plan.id, |rid| plan.old.iter().any(|(_, old, _)| old == &rid))
         })

@@ -1,6 +1,6 @@
 //! `OP_INSTANCE_CREATE`. It either creates a complete instance, or rolls back and reports why.
 
-mod plan;
+pub mod plan;
 
 use model::private_params::OsScope;
 use model::{AdminState, Command, DiskTemplate, Instance, InstanceChange, NodeId, Params, Provision, State};
@@ -25,7 +25,7 @@ use crate::ops::image;
 const ABORT_STEP: &str = "given-up";
 
 /// Name of the step that records the planned instance.
-const PLAN: &str = "check";
+pub const PLAN: &str = "check";
 
 pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Value, Halt> {
     let source = match op.mode {
@@ -137,7 +137,7 @@ async fn build(
 }
 
 /// Rolls the creation back and returns `failure`.
-async fn undo(ctx: &Context, op: &InstanceCreate, instance: &Instance, failure: Failure) -> Result<Value, Halt> {
+pub async fn undo(ctx: &Context, op: &InstanceCreate, instance: &Instance, failure: Failure) -> Result<Value, Halt> {
     let run = ctx.state().instances.get(&instance.id).and_then(|instance| instance.run);
     if run.is_some()
         && let Err(halt) = attachment::detach(ctx, instance.id, run, true).await

@@ -31,7 +31,7 @@ const MIN_PLAUSIBLE_MEMORY_MIB: i64 = 16;
 
 /// Validates the request before anything is created. Returns the complete plan, so that a replay creates the same
 /// instance.
-pub(super) async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
+pub async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
     let state = ctx.state();
     let cluster = state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?;
     check_name(&op.instance_name)?;

@@ -1,0 +1,103 @@
+//! Copies a captured disk to a new disk on this node, a part for each RPC.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use model::{Disk, RunId};
+use protocol::Failure;
+use protocol::agent::{CaptureRef, CaptureSource, DiskRef};
+use tokio::net::UnixStream;
+use tokio::time::Instant;
+
+use crate::agent::Agent;
+use crate::agent::copy::{self, Endpoint, OpenEndpoint};
+use crate::agent::disks::MIB;
+use crate::to_failure;
+
+/// How long one RPC copies before it flushes and returns.
+const PART_DURATION: Duration = Duration::from_secs(2);
+/// Bytes that are copied between two looks at the clock.
+const SLICE_SIZE: u64 = 8 * MIB;
+/// Bytes of a snapshot whose allocation is queried at a time.
+const MAP_SIZE: u64 = 1024 * MIB;
+/// Connections to QEMU after which its export counts as gone. It closes one that asks for an unknown export.
+const MAX_CONNECTIONS: usize = 3;
+
+/// An export of QEMU's NBD server.
+struct QemuExport {
+    socket: String,
+    name: String,
+    size: u64,
+    connections: AtomicUsize,
+}
+
+#[async_trait]
+impl nbd::Remote for QemuExport {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    async fn connect(&self) -> Option<UnixStream> {
+        match self.connections.fetch_add(1, Ordering::Relaxed) < MAX_CONNECTIONS {
+            true => UnixStream::connect(&self.socket).await.ok(),
+            false => None,
+        }
+    }
+
+    fn size(&self) -> u64 {
+        self.size
+    }
+
+    fn has_holes(&self) -> bool {
+        false
+    }
+}
+
+impl Agent {
+    /// See [`protocol::agent::Call::CopyCapture`].
+    pub(in crate::agent) async fn copy_capture(
+        &self,
+        capture: CaptureRef,
+        from: &Disk,
+        to: &DiskRef,
+        run: Option<RunId>,
+        offset_mib: u64,
+    ) -> Result<u64, Failure> {
+        let failed = |error: io::Error| Failure::failed(format!("disk {} can't be copied: {error}", to.index));
+        let size = from.size_mib * MIB;
+        let target = copy::open(self.copy_endpoint(to, run).await?, true).await.map_err(failed)?;
+        let source = match capture {
+            CaptureRef::Snapshot(id) => {
+                OpenEndpoint::Device(self.replica_manager()?.snapshot_device(from.id, id).await.map_err(to_failure)?)
+            }
+            CaptureRef::Local(id) => match self.captures.source(id, from.id)? {
+                CaptureSource::File { path } => copy::open(Endpoint::File(path.into()), false).await.map_err(failed)?,
+                CaptureSource::Nbd { socket, export: name, .. } => {
+                    let export = QemuExport { socket, name, size, connections: AtomicUsize::new(0) };
+                    OpenEndpoint::Device(Arc::new(nbd::Client::new(export)))
+                }
+            },
+        };
+        let _turn = self.captures.copy_lock.lock().await;
+        let (deadline, mut at) = (Instant::now() + PART_DURATION, offset_mib * MIB);
+        while at < size && Instant::now() < deadline {
+            if let CaptureRef::Snapshot(id) = capture {
+                let (manager, len) = (self.replica_manager()?, MAP_SIZE.min(size - at));
+                let allocated = manager.snapshot_allocated(from.id, id, at, len).await.map_err(to_failure)?;
+                let Some((start, _)) = allocated.first() else {
+                    at += len;
+                    continue;
+                };
+                at = at.max(start - start % MIB);
+            }
+            let end = size.min(at + SLICE_SIZE);
+            copy::copy_range(&source, &target, at..end).await.map_err(failed)?;
+            at = end;
+        }
+        target.sync().await.map_err(failed)?;
+        Ok(at / MIB)
+    }
+}

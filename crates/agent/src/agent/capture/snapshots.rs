@@ -1,0 +1,64 @@
+//! Snapshots of mirrored disks.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use model::{DiskId, RunId, SnapshotId};
+use protocol::Failure;
+use protocol::agent::{CaptureSource, CutResult};
+
+use crate::agent::Agent;
+use crate::agent::disks::{MIB, serve_timeout};
+use crate::to_failure;
+
+impl Agent {
+    /// See [`protocol::agent::Call::CutSnapshot`].
+    pub(crate) async fn cut_snapshot(
+        self: &Arc<Self>,
+        snapshot: SnapshotId,
+        disks: Vec<DiskId>,
+        run: RunId,
+        freeze: bool,
+    ) -> Result<CutResult, Failure> {
+        self.detached(|agent| async move {
+            let _turn = agent.captures.run_locks.acquire(run).await;
+            let manager = agent.replica_manager()?;
+            for disk in &disks {
+                manager.serving(*disk, run, serve_timeout(&manager)).await.map_err(to_failure)?;
+            }
+            let cut = async { manager.cut(snapshot, disks, run).await.map_err(to_failure) };
+            let (holders, freezing) = agent.while_frozen(run, freeze, cut).await?;
+            Ok(CutResult { holders, freezing })
+        })
+        .await
+    }
+
+    pub(super) async fn snapshot_source(&self, snapshot: SnapshotId, disk: DiskId) -> Result<CaptureSource, Failure> {
+        let export = self.replica_manager()?.snapshot_export(disk, snapshot).await.map_err(to_failure)?;
+        Ok(CaptureSource::Nbd { socket: export.socket.display().to_string(), export: export.name, bitmap: None })
+    }
+
+    /// See [`protocol::agent::Call::SnapshotUsage`].
+    pub(crate) async fn snapshot_usage(&self) -> Result<BTreeMap<SnapshotId, u64>, Failure> {
+        let manager = self.replica_manager()?;
+        let (state, mut usage) = (manager.state(), BTreeMap::new());
+        let holds_any = |mirror: &model::Mirror| mirror.cuts.keys().any(|id| mirror.holds(*id, manager.node()));
+        let disks = state.instances.values().flat_map(|instance| &instance.disks);
+        for disk in disks.filter(|disk| disk.mirror.as_ref().is_some_and(holds_any)) {
+            for (snapshot, bytes) in manager.snapshot_usage(disk.id).await.map_err(to_failure)? {
+                *usage.entry(snapshot).or_default() += bytes;
+            }
+        }
+        Ok(usage)
+    }
+
+    /// See [`protocol::agent::Call::QueryRollback`].
+    pub(crate) async fn rollback_left_mib(&self, disks: &[DiskId]) -> Result<u64, Failure> {
+        let (manager, mut left) = (self.replica_manager()?, 0);
+        for disk in disks {
+            let (done, total) = manager.rollback_progress(*disk).await.map_err(to_failure)?.unwrap_or_default();
+            left += total.saturating_sub(done);
+        }
+        Ok(left.div_ceil(MIB))
+    }
+}

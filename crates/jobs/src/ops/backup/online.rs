@@ -1,0 +1,47 @@
+//! Exports without a shutdown, which copy a [capture] of the disks.
+
+use model::snapshot::Purpose;
+use model::{Instance, Level, NodeId, State};
+use protocol::Failure;
+use protocol::agent::calls;
+use protocol::op::BackupExport;
+
+use super::Plan;
+use crate::context::{Context, Halt};
+use crate::locks::{Lock, LockSet, Mode};
+use crate::ops::snapshot::{capture, copy, has_snapshots};
+
+/// Whether an export leaves the instance as it is.
+pub fn is_requested(state: &State, op: &BackupExport) -> bool {
+    !op.shutdown && !op.remove_instance && state.level >= Level::SEVENTH
+}
+
+/// Returns the locks of such an export.
+pub fn locks(op: &BackupExport) -> LockSet {
+    let mut locks = capture::locks(&op.instance_name);
+    locks.insert(Lock::Export(op.instance_name.clone()), Mode::Exclusive);
+    locks
+}
+
+/// Returns the node that copies the disks: the export's own if it will hold the snapshot.
+pub(super) fn reader(instance: &Instance, target: NodeId) -> NodeId {
+    let is_holder = has_snapshots(instance) && instance.mirrors().all(|mirror| mirror.is_member_on(target));
+    if is_holder { target } else { instance.primary }
+}
+
+/// Copies the disks into the export directory of the plan's first node.
+pub(super) async fn copy(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
+    let request = capture::Request { instance: plan.id, tracker: None, freeze: true };
+    let capture = capture::begin_for(ctx, request, Purpose::Export).await?;
+    let (planned, captured) = (&plan.exported.instance.disks, &capture.instance.disks);
+    // After a failure, the capture ends with the job.
+    if !planned.iter().map(|it| (it.id, it.size_mib)).eq(captured.iter().map(|it| (it.id, it.size_mib))) {
+        return Err(Failure::failed("The instance's disks were changed meanwhile").into());
+    }
+    for disk in &plan.exported.disks {
+        ctx.step(&format!("disk-{}", disk.index), || ctx.call(plan.from, calls::CreateDisk(disk.clone()))).await?;
+    }
+    let pairs: Vec<_> = captured.iter().zip(plan.exported.disks.clone()).collect();
+    copy::copy(ctx, &capture, plan.from, &pairs, None).await?;
+    capture::end(ctx, &capture, true, Vec::new()).await
+}

@@ -1,0 +1,217 @@
+//! `OP_INSTANCE_CLONE`: creates an instance with a copy of another's disks, or of one of its snapshots. Like any
+//! creation, it either completes or is rolled back.
+
+use model::cloud_init::CloudInit;
+use model::network::POOL;
+use model::private_params::OsScope;
+use model::snapshot::Purpose;
+use model::{AdminState, Command, Disk, DiskTemplate, Instance, InstanceChange, Nic, Params, Provision, State};
+use protocol::Failure;
+use protocol::agent::{DiskRef, OsScript};
+use protocol::op::{InstanceClone, InstanceCreate, NicRequest};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::capture::{self, Capture, Request};
+use super::{copy, find_intact, find_reader, take};
+use crate::context::{Context, Halt};
+use crate::locks::{Lock, LockSet, Mode};
+use crate::ops::common::spec::disks;
+use crate::ops::common::{attachment, mirrors, private, scripts, volumes};
+use crate::ops::instance::{create, find, find_id, start};
+use crate::ops::{find_node, wrong_input};
+
+/// Name of the step that records why the clone was aborted. A new master that finds it continues the rollback.
+const ABORT_STEP: &str = "given-up";
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Source {
+    /// The instance to copy, with a snapshot's configuration if there is one.
+    instance: Instance,
+    snapshot: Option<Capture>,
+    request: InstanceCreate,
+}
+
+pub fn locks(op: &InstanceClone, state: &State) -> LockSet {
+    let named = [&op.pnode, &op.snode].into_iter().flatten().filter_map(|name| find_node(state, name).ok());
+    let own = state.instance_by_name(&op.source_name).into_iter().flat_map(mirrors::nodes_of);
+    let mut locks: LockSet = named.chain(own).map(|node| (Lock::Node(node), Mode::Shared)).collect();
+    locks.insert(Lock::Instance(op.instance_name.clone()), Mode::Exclusive);
+    if op.snapshot_name.is_none() {
+        locks.extend(capture::locks(&op.source_name));
+    }
+    locks
+}
+
+pub async fn clone(ctx: &Context, op: InstanceClone) -> Result<Value, Halt> {
+    let source = ctx.step("source", || plan_source(ctx, &op)).await?;
+    let instance = ctx.step(create::PLAN, || create::plan::check(ctx, &source.request)).await?;
+    let capture = match source.snapshot.clone() {
+        Some(snapshot) => snapshot,
+        None => {
+            let request = Request { instance: source.instance.id, tracker: None, freeze: op.freeze };
+            capture::begin_for(ctx, request, Purpose::Clone).await?
+        }
+    };
+    let failure = match ctx.recorded::<Failure>(ABORT_STEP)? {
+        Some(failure) => Some(failure),
+        None => match build(ctx, &source, &capture, &instance).await {
+            Err(Halt::Failed(failure)) => Some(ctx.step(ABORT_STEP, || async { Ok(failure) }).await?),
+            outcome => outcome.map(|()| None)?,
+        },
+    };
+    if source.snapshot.is_none() {
+        capture::end(ctx, &capture, failure.is_none(), Vec::new()).await?;
+    }
+    if let Some(failure) = failure {
+        return create::undo(ctx, &source.request, &instance, failure).await;
+    }
+    if !instance.os.is_empty() && !instance.disks.is_empty() {
+        let script = OsScript::Rename { old: source.instance.name.clone() };
+        match scripts::run_with_cleanup(&ctx.stage("rename"), instance.id, script).await {
+            Err(Halt::Failed(failure)) => {
+                ctx.warn(format!("The OS rename script failed, so the guest may have its old name: {}", failure.text))
+                    .await?;
+            }
+            outcome => outcome?,
+        }
+    }
+    let want = if op.start { AdminState::Up } else { AdminState::Down };
+    let change = Box::new(InstanceChange { provision: Some(Provision::Ready), ..InstanceChange::want(want) });
+    ctx.commit("ready", vec![Command::ModifyInstance { instance: instance.id, change }]).await?;
+    if op.start {
+        ctx.log("* starting instance...").await?;
+        start(ctx, instance.id, &Params::new(), &Params::new(), false).await?;
+    }
+    let state = ctx.state();
+    Ok(mirrors::nodes_of(&instance).into_iter().map(|id| state.node_name(id)).collect())
+}
+
+/// Turns the request into that of a creation.
+async fn plan_source(ctx: &Context, op: &InstanceClone) -> Result<Source, Halt> {
+    let state = ctx.state();
+    let original = find(&state, &op.source_name)?;
+    let snapshot = op.snapshot_name.as_deref().map(|name| find_intact(&state, original, name)).transpose()?;
+    let snapshot = snapshot.map(|snapshot| Capture::of_snapshot(original, snapshot, None));
+    let old = snapshot.as_ref().map_or(original, |snapshot| &snapshot.instance);
+    let pnode = op.pnode.clone().unwrap_or_else(|| state.node_name(old.primary));
+    let primary = find_node(&state, &pnode)?;
+    let is_reader = match &snapshot {
+        Some(snapshot) => find_reader(&state, snapshot, &pnode).map(|_| true)?,
+        None if take::has_snapshots(old) => old.mirrors().all(|mirror| mirror.is_member_on(primary)),
+        None => primary == old.primary || old.disks.is_empty(),
+    };
+    if !is_reader {
+        return Err(wrong_input(format!(
+            "Node '{pnode}' does not hold the current disks of instance '{}'. Nothing was changed; make the clone on a \
+             node that does, and then move it",
+            old.name
+        ))
+        .into());
+    }
+    let template = op.disk_template.unwrap_or(old.disk_template);
+    let other = mirrors::nodes_of(old).into_iter().find(|node| *node != primary && template == DiskTemplate::Drbd);
+    let nics = match &op.nics {
+        Some(nics) => nics.clone(),
+        None => {
+            for (index, nic) in old.nics.iter().enumerate().filter(|(_, nic)| nic.network.is_none()) {
+                if let Some(ip) = &nic.ip {
+                    ctx.warn(format!("NIC {index} does not get the IP address {ip}; --net gives it another")).await?;
+                }
+            }
+            old.nics.iter().map(|nic| similar_nic(&state, nic)).collect()
+        }
+    };
+    let disk = |disk: &Disk| {
+        let vg = disk.volume_group.as_ref().filter(|_| [template, old.disk_template] == [DiskTemplate::Plain; 2]);
+        json!({"size": disk.size_mib, "mode": disk.access, "name": disk.name, "vg": vg})
+    };
+    let request = json!({
+        "instance_name": op.instance_name,
+        "pnode": pnode,
+        "snode": op.snode.clone().or_else(|| other.map(|node| state.node_name(node))),
+        "disk_template": template,
+        "disks": old.guest_disks().map(disk).collect::<Vec<_>>(),
+        "nics": nics,
+        "os_type": old.os,
+        "force_variant": true,
+        "hypervisor": old.hypervisor,
+        "hvparams": old.hvparams,
+        "beparams": old.beparams,
+        "osparams": old.osparams,
+        "tags": old.tags,
+        "start": op.start,
+        "ignore_ipolicy": op.ignore_ipolicy,
+        "name_check": false,
+        "no_install": true,
+        // The guest keeps the parameters that it was installed with.
+        "mode": "import",
+    });
+    let request = serde_json::from_value(request).map_err(|error| Failure::failed(error.to_string()))?;
+    Ok(Source { instance: old.clone(), snapshot, request })
+}
+
+/// Requests a NIC on the same link, with a new MAC address. In a network it also gets a new IP address.
+fn similar_nic(state: &State, nic: &Nic) -> NicRequest {
+    let network = nic.network.and_then(|id| state.networks.get(&id)).map(|network| network.name.clone());
+    let param = |name: &str| nic.params.get(name).map(ToString::to_string);
+    NicRequest {
+        mac: None,
+        ip: (network.is_some() && nic.ip.is_some()).then(|| POOL.to_owned()),
+        mode: param("mode"),
+        link: param("link"),
+        vlan: param("vlan"),
+        network,
+        name: nic.name.clone(),
+    }
+}
+
+/// Creates the instance and fills its disks.
+async fn build(ctx: &Context, source: &Source, capture: &Capture, instance: &Instance) -> Result<(), Halt> {
+    let (old, id) = (&capture.instance, instance.id);
+    let layout = |it: &Instance| it.disks.iter().map(|disk| (disk.id, disk.size_mib)).collect::<Vec<_>>();
+    if layout(old) != layout(&source.instance) {
+        return Err(Failure::failed(format!("The disks of instance '{}' were changed meanwhile", old.name)).into());
+    }
+    ctx.log("* creating instance disks...").await?;
+    let new_disks = disks(&ctx.state(), instance);
+    for disk in &new_disks {
+        for node in mirrors::holders(instance, &disk.disk) {
+            ctx.step(&format!("disk-{}-{node}", disk.index), || volumes::create(ctx, node, disk)).await?;
+        }
+    }
+    let state = ctx.state();
+    let mut private = state.private_osparams.instances.get(&old.id).cloned().unwrap_or_default();
+    private.retain(|name, _| !instance.osparams.contains_key(name));
+    let cloud_init = state.cloud_init.get(&old.id).map(|settings| {
+        let settings = Some(Box::new(CloudInit { id: id.0, ..settings.clone() }));
+        Command::SetCloudInit { instance: id, settings }
+    });
+    let settings = private::command(OsScope::Instance(id), private::setting(&private)).into_iter().chain(cloud_init);
+    ctx.commit("add", std::iter::once(Command::AddInstance(Box::new(instance.clone()))).chain(settings).collect())
+        .await?;
+
+    let run = match instance.disk_template {
+        DiskTemplate::Drbd => Some(attachment::own(ctx, attachment::HOST_OWN, id).await?),
+        _ => None,
+    };
+    let pair = |new: DiskRef| {
+        let from = match new.disk.role {
+            None => old.guest_disks().nth(new.index),
+            role => old.disks.iter().find(|disk| disk.role == role),
+        };
+        Some((from?, new))
+    };
+    let state = ctx.state();
+    let pairs: Vec<_> = disks(&state, find_id(&state, id)?).into_iter().filter_map(pair).collect();
+    copy::copy(ctx, capture, instance.primary, &pairs, run).await?;
+    if let Some(run) = run {
+        ctx.step("host-detach", || async {
+            attachment::check_run_current(ctx, id, Some(run))?;
+            attachment::detach(ctx, id, Some(run), true).await
+        })
+        .await?;
+        ctx.commit("host-disown", vec![Command::Disown { instance: id, run, want: None }]).await?;
+    }
+    Ok(())
+}

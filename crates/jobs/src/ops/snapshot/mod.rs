@@ -1,0 +1,155 @@
+//! Snapshots, and what is built on them: captures and clones.
+
+pub mod capture;
+pub mod clone;
+pub mod copy;
+pub mod effects;
+pub mod rollback;
+mod take;
+
+use model::snapshot::{Purpose, Snapshot, SnapshotChange};
+use model::{Command, DiskTemplate, Instance, State};
+use protocol::agent::CaptureSource;
+use protocol::op::{SnapshotCreate, SnapshotExport, SnapshotQueryExports, SnapshotRemove, SnapshotRemoveBaseline};
+use protocol::{ErrorCode, Failure};
+use serde_json::{Value, json};
+
+use self::capture::Capture;
+pub use self::take::has_snapshots;
+use crate::context::{Context, Halt};
+use crate::ops::common::mirrors::nodes_of;
+use crate::ops::instance::{find, find_id};
+use crate::ops::{find_node, wrong_input, wrong_state};
+
+/// Looks up a user's snapshot that has been taken.
+fn find_snapshot<'a>(state: &'a State, instance: &Instance, name: &str) -> Result<&'a Snapshot, Failure> {
+    state.snapshot_by_name(instance.id, name).filter(|snapshot| snapshot.taken).ok_or_else(|| {
+        let text = format!("Instance '{0}' has no snapshot '{name}'; see 'cardume snapshot list {0}'", instance.name);
+        Failure::refused(ErrorCode::UnknownEntity, text)
+    })
+}
+
+/// As [`find_snapshot`], for one whose data is needed.
+fn find_intact<'a>(state: &'a State, instance: &Instance, name: &str) -> Result<&'a Snapshot, Failure> {
+    let snapshot = find_snapshot(state, instance, name)?;
+    match &snapshot.given_up {
+        None => Ok(snapshot),
+        Some(why) => Err(wrong_state(format!(
+            "Snapshot '{name}' of instance '{0}' was given up: {why}. Nothing was changed; remove it with 'cardume \
+             snapshot remove {0} {name}'",
+            instance.name
+        ))),
+    }
+}
+
+pub async fn create(ctx: &Context, op: SnapshotCreate) -> Result<Value, Halt> {
+    let SnapshotCreate { instance_name, snapshot_name: name, freeze } = op;
+    let id = ctx
+        .step("check", || async {
+            let state = ctx.state();
+            let instance = find(&state, &instance_name)?;
+            if take::has_snapshots(instance) {
+                return Ok(instance.id);
+            }
+            let storage = match instance.disk_template {
+                DiskTemplate::Drbd => "is replicated by kernel DRBD".to_owned(),
+                other => format!("has the disk template {other}"),
+            };
+            Err(wrong_input(format!(
+                "Instance '{instance_name}' {storage}, and only disks of the built-in mirror have snapshots. Nothing \
+                 was changed; 'cardume instance clone' copies any instance"
+            ))
+            .into())
+        })
+        .await?;
+    let snapshot = take::take(ctx, id, &name, Purpose::User, freeze).await?;
+    let state = ctx.state();
+    let holders = state.snapshot_holders(snapshot);
+    for node in nodes_of(find_id(&state, id)?).into_iter().filter(|node| !holders.contains(node)) {
+        let node = state.node_name(node);
+        ctx.warn(format!("Node '{node}' does not hold the snapshot yet; it fetches it once it is in sync")).await?;
+    }
+    Ok(json!({
+        "instance": instance_name,
+        "name": name,
+        "uuid": snapshot,
+        "frozen": state.snapshots.get(&snapshot).is_some_and(|it| it.frozen),
+        "nodes": holders.into_iter().map(|node| state.node_name(node)).collect::<Vec<_>>(),
+    }))
+}
+
+pub async fn remove(ctx: &Context, op: SnapshotRemove) -> Result<Value, Halt> {
+    let id = ctx
+        .step("check", || async {
+            let state = ctx.state();
+            let instance = find(&state, &op.instance_name)?;
+            let snapshot = match op.baseline {
+                Some(_) => find_intact(&state, instance, &op.snapshot_name)?,
+                None => find_snapshot(&state, instance, &op.snapshot_name)?,
+            };
+            Ok(snapshot.id)
+        })
+        .await?;
+    let baseline = op.baseline.map(|name| SnapshotChange::SetBaseline { name, snapshot: id });
+    let changes = baseline.into_iter().chain([SnapshotChange::Remove { id }]);
+    ctx.commit("remove", changes.map(Command::Snapshot).collect()).await?;
+    Ok(Value::Null)
+}
+
+pub async fn remove_baseline(ctx: &Context, op: SnapshotRemoveBaseline) -> Result<Value, Halt> {
+    let id = ctx
+        .step("check", || async {
+            let state = ctx.state();
+            let instance = find(&state, &op.instance_name)?;
+            instance.baseline(&op.baseline).ok_or_else(|| Failure::unknown("Baseline", &op.baseline))?;
+            Ok(instance.id)
+        })
+        .await?;
+    let change = SnapshotChange::RemoveBaseline { name: op.baseline, instance: Some(id) };
+    ctx.commit("remove", vec![Command::Snapshot(change)]).await?;
+    Ok(Value::Null)
+}
+
+/// `OP_SNAPSHOT_QUERY_EXPORTS`. Every holder exports a snapshot all the time, so this changes nothing.
+pub async fn exports(ctx: &Context, op: SnapshotQueryExports) -> Result<Value, Halt> {
+    let state = ctx.state();
+    let instance = find(&state, &op.instance_name)?;
+    let snapshot = find_intact(&state, instance, &op.snapshot_name)?;
+    let earlier = |name: &str| {
+        let found = instance.baseline(name).or_else(|| Some(state.snapshot_by_name(instance.id, name)?.id));
+        found.ok_or_else(|| Failure::unknown("Baseline or snapshot", name))
+    };
+    let capture = Capture::of_snapshot(instance, snapshot, op.since.as_deref().map(earlier).transpose()?);
+    let opened = match &op.node_name {
+        Some(name) => capture::open_on(ctx, &capture, find_reader(&state, &capture, name)?).await?,
+        None => capture::open(ctx, &capture, &[]).await?,
+    };
+    let describe = |(index, (source, disk)): (usize, (CaptureSource, &model::Disk))| {
+        let CaptureSource::Nbd { socket, export, bitmap } = source else { return None };
+        Some(SnapshotExport {
+            disk: index,
+            role: disk.role,
+            size: disk.size_mib << 20,
+            node: state.node_name(opened.node),
+            uri: format!("nbd+unix:///{export}?socket={socket}"),
+            context: bitmap.map(|name| format!("qemu:dirty-bitmap:{name}")),
+        })
+    };
+    let sources = opened.disks.iter().cloned().zip(&capture.instance.disks);
+    Ok(json!(sources.enumerate().filter_map(describe).collect::<Vec<_>>()))
+}
+
+/// Looks up a node that can read a capture.
+fn find_reader(state: &State, capture: &Capture, name: &str) -> Result<model::NodeId, Failure> {
+    let (node, readers) = (find_node(state, name)?, capture.readers(state));
+    if readers.contains(&node) {
+        return Ok(node);
+    }
+    let readers: Vec<String> = readers.into_iter().map(|node| state.node_name(node)).collect();
+    Err(wrong_state(format!(
+        "Node '{name}' does not hold this data of instance '{}', or is down. Nothing was changed; the nodes that can \
+         read it are: {}",
+        capture.instance.name,
+        if readers.is_empty() { "none".into() } else { readers.join(", ") }
+    )))
+}

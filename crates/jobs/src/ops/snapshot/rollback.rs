@@ -1,0 +1,135 @@
+//! `OP_SNAPSHOT_ROLLBACK`. One Raft entry decides it for all disks, and their next primary finishes it before it serves
+//! them. The job only has the disks served, and waits: if it fails or is killed, the next start does the rest.
+
+use std::time::Duration;
+
+use model::snapshot::SnapshotChange;
+use model::{Command, Instance, InstanceId, RunId, SnapshotId};
+use protocol::Failure;
+use protocol::agent::calls;
+use protocol::op::{SnapshotAbortRollback, SnapshotRollback};
+use serde_json::Value;
+
+use super::find_intact;
+use crate::context::{Context, Halt};
+use crate::ops::common::progress::ProgressLog;
+use crate::ops::common::swap::check_unused;
+use crate::ops::common::{attachment, scripts};
+use crate::ops::instance::{check_online, find, find_id, mirrored};
+use crate::ops::{preview_command, wrong_state};
+
+/// Interval between checks of the progress.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+pub async fn rollback(ctx: &Context, op: SnapshotRollback) -> Result<Value, Halt> {
+    let (id, snapshot) = ctx.step("check", || check(ctx, &op)).await?;
+    ctx.commit("rollback", vec![Command::Snapshot(SnapshotChange::Rollback { id: snapshot })]).await?;
+    let finish = async {
+        let run = attachment::own(ctx, attachment::HOST_OWN, id).await?;
+        ctx.step("wait", || wait(ctx, id, snapshot, run)).await?;
+        ctx.step("host-detach", || attachment::detach(ctx, id, Some(run), true)).await?;
+        ctx.commit("host-disown", attachment::disown(ctx, id, run).into_iter().collect()).await.map(drop)
+    };
+    match scripts::with_cleanup(ctx, id, finish).await {
+        Err(Halt::Failed(failure)) if !ctx.is_done("wait") => {
+            let text = format!(
+                "The rollback of instance '{}' is unfinished: {}. It continues at the instance's next start, or when \
+                 you repeat this command; 'cardume snapshot abort-rollback' leaves the disks as they are",
+                op.instance_name, failure.text
+            );
+            Err(Failure { text, ..failure }.into())
+        }
+        outcome => outcome.map(|()| Value::Null),
+    }
+}
+
+async fn check(ctx: &Context, op: &SnapshotRollback) -> Result<(InstanceId, SnapshotId), Halt> {
+    let state = ctx.state();
+    let instance = find(&state, &op.instance_name)?;
+    let snapshot = find_intact(&state, instance, &op.snapshot_name)?;
+    check_online(&state, instance)?;
+    check_unused(ctx, instance, "roll it back").await?;
+    let (name, node) = (&instance.name, instance.primary);
+    if !state.snapshot_holders(snapshot.id).contains(&node) {
+        return Err(wrong_state(format!(
+            "The primary node '{}' of instance '{name}' does not hold snapshot '{}'. Nothing was changed. Wait until \
+             'cardume snapshot list {name}' names that node, or fail the instance over to one that it names",
+            state.node_name(node),
+            snapshot.name
+        ))
+        .into());
+    }
+    // Once it is committed it can't be taken back, so the disks must be servable too.
+    let rollback = Command::Snapshot(SnapshotChange::Rollback { id: snapshot.id });
+    let decided = preview_command(ctx, &state, rollback).map_err(Failure::from)?;
+    preview_command(ctx, &decided, Command::Own { instance: instance.id, node }).map_err(Failure::from)?;
+    for (index, disk) in instance.disks.iter().enumerate() {
+        match snapshot.config.disks.iter().find(|old| old.id == disk.id) {
+            None => ctx.warn(format!("Disk {index} was added after the snapshot, and keeps its data")).await?,
+            Some(old) if old.size_mib < disk.size_mib => {
+                ctx.log(format!(" - INFO: Disk {index} keeps its size; what was added reads as zeroes")).await?;
+            }
+            Some(_) => {}
+        }
+    }
+    Ok((instance.id, snapshot.id))
+}
+
+async fn wait(ctx: &Context, id: InstanceId, snapshot: SnapshotId, run: RunId) -> Result<(), Halt> {
+    let (world, node) = (ctx.world(), find_id(&ctx.state(), id)?.primary);
+    let (mut progress, mut total_mib) = (ProgressLog::new(ctx, node), 0);
+    let is_unfinished = |instance: &Instance| instance.rollback().is_some();
+    loop {
+        let state = ctx.state();
+        let instance = find_id(&state, id)?;
+        if !is_unfinished(instance) {
+            return Ok(());
+        }
+        attachment::check_run_current(ctx, id, Some(run))?;
+        if let Some(why) = state.snapshots.get(&snapshot).and_then(|it| it.given_up.as_ref()) {
+            return Err(Failure::failed(format!("the snapshot was given up: {why}")).into());
+        }
+        if !state.snapshot_holders(snapshot).contains(&node) {
+            return Err(Failure::failed("its primary node has lost the snapshot").into());
+        }
+        // The disks may not be open yet.
+        if let Ok(left_mib) =
+            ctx.call_once(node, calls::QueryRollback { disks: mirrored(instance) }, POLL_INTERVAL).await
+        {
+            total_mib = left_mib.max(total_mib);
+            progress.report("rolling back", (total_mib - left_mib) << 20, Some(total_mib << 20)).await?;
+        }
+        let finished = async {
+            let mut seen = world.state();
+            while seen.instances.get(&id).is_some_and(is_unfinished) {
+                seen = world.changed(&seen).await;
+            }
+        };
+        ctx.unless_killed(async {
+            tokio::select! {
+                biased;
+                () = finished => {}
+                () = world.sleep(POLL_INTERVAL) => {}
+            }
+        })
+        .await?;
+    }
+}
+
+/// `OP_SNAPSHOT_ABORT_ROLLBACK`.
+pub async fn abort(ctx: &Context, op: SnapshotAbortRollback) -> Result<Value, Halt> {
+    let name = &op.instance_name;
+    let instance = ctx
+        .step("check", || async {
+            let state = ctx.state();
+            let instance = find(&state, name)?;
+            instance.rollback().ok_or_else(|| wrong_state(format!("Instance '{name}' has no unfinished rollback")))?;
+            check_unused(ctx, instance, "abort its rollback").await?;
+            Ok(instance.id)
+        })
+        .await?;
+    ctx.commit("abort", vec![Command::Snapshot(SnapshotChange::AbortRollback { instance })]).await?;
+    ctx.warn(format!("The disks of '{name}' may hold a mix of old and new data; roll them back or restore them"))
+        .await?;
+    Ok(Value::Null)
+}

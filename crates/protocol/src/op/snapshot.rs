@@ -1,0 +1,142 @@
+//! Snapshots and clones.
+
+use clap::Args;
+use model::DiskTemplate;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{NicRequest, yes};
+
+/// Parameters of `OP_SNAPSHOT_CREATE`. The result has the snapshot's `instance`, `name`, `uuid`, `frozen` and `nodes`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
+pub struct SnapshotCreate {
+    /// Name of the instance.
+    #[arg(skip)]
+    pub instance_name: String,
+    /// Name of the new snapshot.
+    #[arg(skip)]
+    pub snapshot_name: String,
+    /// Freeze the guest's file systems, if its agent runs.
+    #[serde(default = "yes")]
+    #[arg(long = "no-freeze", action = clap::ArgAction::SetFalse, help = "Don't freeze the guest's file systems")]
+    pub freeze: bool,
+}
+
+/// Parameters of `OP_SNAPSHOT_REMOVE`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
+pub struct SnapshotRemove {
+    /// Name of the instance.
+    #[arg(skip)]
+    pub instance_name: String,
+    /// Name of the snapshot.
+    #[arg(skip)]
+    pub snapshot_name: String,
+    /// Keep tracking the changes since the snapshot, as the baseline of this name.
+    #[serde(default)]
+    #[arg(long, value_name = "BASELINE")]
+    pub baseline: Option<String>,
+}
+
+/// Parameters of `OP_SNAPSHOT_ROLLBACK`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct SnapshotRollback {
+    /// Name of the instance.
+    pub instance_name: String,
+    /// Name of the snapshot.
+    pub snapshot_name: String,
+}
+
+/// Parameters of `OP_SNAPSHOT_ABORT_ROLLBACK`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct SnapshotAbortRollback {
+    /// Name of the instance.
+    pub instance_name: String,
+}
+
+/// Parameters of `OP_SNAPSHOT_REMOVE_BASELINE`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct SnapshotRemoveBaseline {
+    /// Name of the instance.
+    pub instance_name: String,
+    /// Name of the baseline.
+    pub baseline: String,
+}
+
+/// Parameters of `OP_SNAPSHOT_QUERY_EXPORTS`. The result is a list of [`SnapshotExport`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
+pub struct SnapshotQueryExports {
+    /// Name of the instance.
+    #[arg(skip)]
+    pub instance_name: String,
+    /// Name of the snapshot.
+    #[arg(skip)]
+    pub snapshot_name: String,
+    /// Node to read on; default: a secondary that holds the snapshot.
+    #[serde(default)]
+    #[arg(short, long = "node", value_name = "NODE")]
+    pub node_name: Option<String>,
+    /// A baseline or an earlier snapshot, for the changes since then.
+    #[serde(default)]
+    #[arg(long, value_name = "NAME")]
+    pub since: Option<String>,
+}
+
+/// How to read one disk of a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotExport {
+    /// Index of the disk when the snapshot was taken.
+    pub disk: usize,
+    /// What it holds, if it is a state disk.
+    pub role: Option<model::DiskRole>,
+    /// Its size in bytes.
+    pub size: u64,
+    /// The node on which the URI is valid.
+    pub node: String,
+    /// The NBD URI.
+    pub uri: String,
+    /// The metadata context with the changed ranges; `None` if they were not requested or are unknown.
+    pub context: Option<String>,
+}
+
+/// Parameters of `OP_INSTANCE_CLONE`. The result is the list of the new instance's nodes.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
+pub struct InstanceClone {
+    /// Name of the new instance.
+    #[arg(skip)]
+    pub instance_name: String,
+    /// Name of the instance to copy.
+    #[arg(skip)]
+    pub source_name: String,
+    /// Snapshot to copy; default: the disks as they are now.
+    #[serde(default)]
+    #[arg(long = "snapshot", value_name = "NAME")]
+    pub snapshot_name: Option<String>,
+    /// Primary node, which must hold the source's disks; default: the source's.
+    #[serde(default)]
+    #[arg(skip)]
+    pub pnode: Option<String>,
+    /// Secondary node; default: another node of the source.
+    #[serde(default)]
+    #[arg(skip)]
+    pub snode: Option<String>,
+    /// Disk template; default: the source's.
+    #[serde(default)]
+    #[arg(skip)]
+    pub disk_template: Option<DiskTemplate>,
+    /// NICs; default: the source's, with new MAC addresses.
+    #[serde(default)]
+    #[arg(skip)]
+    pub nics: Option<Vec<NicRequest>>,
+    /// Freeze the source's file systems, if its agent runs.
+    #[serde(default = "yes")]
+    #[arg(long = "no-freeze", action = clap::ArgAction::SetFalse, help = "Don't freeze the source's file systems")]
+    pub freeze: bool,
+    /// Start the new instance.
+    #[serde(default)]
+    #[arg(long)]
+    pub start: bool,
+    /// Ignore instance policy violations.
+    #[serde(default)]
+    #[arg(long)]
+    pub ignore_ipolicy: bool,
+}
