@@ -18,6 +18,7 @@ mod master_ip;
 mod member;
 pub mod migration;
 pub mod remus;
+mod repositories;
 mod secrets;
 pub mod state_dir;
 

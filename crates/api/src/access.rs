@@ -89,6 +89,7 @@ pub(crate) fn describe(request: &Request) -> String {
         }
         Request::HaSet { .. } => "ha set".into(),
         Request::Alert { request } => request.to_string(),
+        Request::Backup { request } => request.to_string(),
         Request::Users => "user list".into(),
         Request::ChangeUser { user, change } if change.check(user).is_ok() => format!("user {user}: {change}"),
         Request::ChangeUser { .. } => "user: a malformed change".into(),

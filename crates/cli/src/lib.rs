@@ -90,7 +90,7 @@ const TOOLS: &[Tool] = &[
     entry("group", "gnt-group", "Create, modify and remove node groups"),
     entry("network", "gnt-network", "Create, modify and remove IP networks and their address pools"),
     entry("filter", "gnt-filter", "Create, replace and delete job filters"),
-    entry("backup", "gnt-backup", "Export and import instances"),
+    entry("backup", "gnt-backup", "Back up and restore instances; export and import them"),
     entry("storage", "gnt-storage", "External storage providers (not supported; this tool has no commands)"),
     entry("debug", "gnt-debug", "Inspect jobs and locks, and test the job queue"),
     entry("disk", "disk", "Show and verify mirrored disks, and manage their replicas"),

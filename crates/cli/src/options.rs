@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use jiff::tz::TimeZone;
 use model::params::{NODE, ParamError};
-use model::{DiskTemplate, ParamValue};
+use model::{DiskTemplate, ParamValue, Timestamp};
 use protocol::format::Units;
 pub(crate) use protocol::op::yes_no;
 use protocol::{ErrorCode, Failure};
 
+use crate::error::Error;
 use crate::parameters::{self, Settings};
 
 #[derive(Args)]
@@ -119,6 +121,19 @@ pub(crate) fn size(text: &str) -> Result<u64, String> {
         Some(mib) => Ok(mib),
         None => Err("write a size such as 512m, 4g or 1.5t".into()),
     }
+}
+
+/// Reads the value of `option`: a date, a date and time, or a duration before `now`.
+pub(crate) fn past_time(option: &str, text: &str, now: jiff::Timestamp, zone: &TimeZone) -> Result<Timestamp, Error> {
+    let micros = |at: jiff::Timestamp| u64::try_from(at.as_microsecond()).unwrap_or(0);
+    // A bare number could be a year or a Unix time.
+    if let (Ok(seconds), true) = (crate::cluster::duration(text), text.ends_with(char::is_alphabetic)) {
+        return Ok(Timestamp(micros(now).saturating_sub(seconds.saturating_mul(1_000_000))));
+    }
+    let at = text.parse().or_else(|_| zone.to_timestamp(text.parse()?));
+    at.map(|at| Timestamp(micros(at))).map_err(|_| {
+        Error::message(format!("Invalid time '{text}' for {option}; write 12h, 30d, 2026-11-01 or '2026-11-01 08:00'"))
+    })
 }
 
 /// Returns a clap parser for disk template names, which lists them on an error.

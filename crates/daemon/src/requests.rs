@@ -70,6 +70,7 @@ fn required_level(request: &Request) -> Option<(Level, &'static str)> {
         Request::ChangeUser { change, .. } if change.is_sign_in() => Some((Level::SEVENTH, "Signing in")),
         Request::Users | Request::ChangeUser { .. } => Some((Level::FOURTH, "Keeping users in the cluster")),
         Request::Alert { .. } => Some((Level::SIXTH, "Sending alerts")),
+        Request::Backup { .. } => Some((Level::SEVENTH, "A backup target")),
         Request::Drills => Some((Level::SIXTH, "A drill")),
         Request::Uptime { .. } => Some((Level::SIXTH, "Reporting availability")),
         _ => None,

@@ -169,6 +169,10 @@ impl World for PreflightGate {
         self.world.reveal(secret)
     }
 
+    fn reveal_alert_secret(&self, secret: &str) -> Result<String, Failure> {
+        self.world.reveal_alert_secret(secret)
+    }
+
     async fn new_key(&self) -> Result<Uuid, Failure> {
         match self.is_open().await {
             true => self.world.new_key().await,

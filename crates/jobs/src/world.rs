@@ -106,6 +106,11 @@ pub trait World: Send + Sync + 'static {
     /// Decrypts a secret of the state. Fails if this node lacks the key.
     fn reveal(&self, secret: &Secret) -> Result<String, Failure>;
 
+    /// Like [`Self::reveal`], for the secret of an alert target, which has another key.
+    fn reveal_alert_secret(&self, secret: &str) -> Result<String, Failure> {
+        self.reveal(&Secret(secret.to_owned()))
+    }
+
     /// Generates a cluster key and distributes it to the nodes that may hold it. Fails unless every online one has
     /// stored it.
     async fn new_key(&self) -> Result<Uuid, Failure>;

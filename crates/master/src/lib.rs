@@ -8,6 +8,7 @@
 
 pub mod alerts;
 pub mod archive;
+mod backups;
 mod control;
 mod disks;
 mod explain;

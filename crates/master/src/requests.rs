@@ -175,6 +175,7 @@ pub async fn as_master(control: &ControlPlane, request: Request, user: &str) -> 
         }
         Request::HaFence { node, fence } => master_term.set_fence(&node, fence).await.map(|_| Answer::default()),
         Request::Alert { request } => crate::alerts::answer(&master_term, request, user).await,
+        Request::Backup { request } => crate::backups::answer(&master_term, request, user).await,
         Request::Users => {
             let (state, now) = (confirmed_state(member).await?, jobs::World::now(&*master_term));
             rpc::offload(move || to_answer(&crate::users::report(&state, now))).await

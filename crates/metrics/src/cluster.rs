@@ -16,6 +16,7 @@ pub fn encode(own: &Snapshot, out: &mut Families<'_>) -> Result {
     nodes(own, out)?;
     instances(&own.state, out)?;
     jobs(&own.state, out)?;
+    backups(&own.state, out)?;
     problems(own, out)
 }
 
@@ -56,6 +57,20 @@ fn instances(state: &State, out: &mut Families<'_>) -> Result {
     out.gauge("instance_copies_in_sync", "Usable replicas of the mirrored disk that has the fewest.", in_sync)?;
     let wanted = copies.iter().map(|(labels, copies)| (*labels, copies.wanted));
     out.gauge("instance_copies_wanted", "Configured replicas of that disk.", wanted)
+}
+
+fn backups(state: &State, out: &mut Families<'_>) -> Result {
+    let records = state.backups.records.iter().filter_map(|(id, record)| Some((state.instances.get(id)?, record)));
+    let last = records.flat_map(|(instance, record)| {
+        let labels = |target| [(INSTANCE, instance.name.as_str()), ("target", target)];
+        record.targets.iter().filter_map(move |(target, it)| Some((labels(target.as_str()), it.success.as_ref()?)))
+    });
+    let times = last.map(|(labels, success)| (labels, success.time.seconds()));
+    out.gauge(
+        "instance_backup_time_seconds",
+        "The instant that its last backup on the target holds, in Unix time.",
+        times,
+    )
 }
 
 fn jobs(state: &State, out: &mut Families<'_>) -> Result {

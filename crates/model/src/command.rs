@@ -482,6 +482,8 @@ pub enum Command {
     RecordProblems(crate::health::ProblemChanges),
     /// Changes an alert target or a silence.
     Alerts(crate::alert::AlertChange),
+    /// Changes a backup target or schedule, or records a result.
+    Backups(crate::backup::BackupChange),
 
     /// Queues a job.
     SubmitJob(NewJob),

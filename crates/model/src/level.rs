@@ -109,6 +109,7 @@ impl Command {
             Command::Note(what) => what.since(),
             Command::Drill(_) => Level::SIXTH,
             Command::Observe(_) => Level::SIXTH,
+            Command::Backups(_) => Level::SEVENTH,
             Command::RecordProblems(_) | Command::Alerts(_) => Level::SIXTH,
             Command::Snapshot(_) | Command::ReportCut(_) => Level::SEVENTH,
             Command::AddImage { .. } | Command::RemoveImage { .. } => Level::FIFTH,

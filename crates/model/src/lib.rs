@@ -13,6 +13,7 @@ pub mod alert;
 mod allowed_paths;
 mod apply;
 pub mod availability;
+pub mod backup;
 pub mod cloud_init;
 mod cluster;
 mod command;

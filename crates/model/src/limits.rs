@@ -122,6 +122,12 @@ limits! {
     ALERT_SILENCES = "alert-silences", 100, Count("silences");
     SILENCE_DURATION = "silence-duration", 366, Count("days");
 
+    // Backups
+    BACKUP_TARGETS = "backup-targets", 16, Count("targets");
+    BACKUP_TARGET_SIZE = "backup-target-size", 64 << 10, Bytes;
+    BACKUP_SCHEDULES = "backup-schedules", 100, Count("schedules");
+    BACKUP_SCHEDULE_SIZE = "backup-schedule-size", 64 << 10, Bytes;
+
     // Peers
     JOIN_REQUEST_SIZE = "join-request-size", 64 << 10, Bytes;
     FRAME_FIELDS_SIZE = "frame-fields-size", 256 << 10, Bytes;

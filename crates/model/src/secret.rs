@@ -1,8 +1,8 @@
 //! Secrets in the replicated state, and the keys that protect it (protocol, section 16).
 //!
 //! Every member has the whole state, a witness too. From feature level 4 on the master therefore encrypts each secret before
-//! it is proposed, with a key that only master candidates have or, for alert targets, all servers. This crate knows where
-//! secrets are and what an encrypted one looks like; it does no cryptography.
+//! it is proposed, with a key that only master candidates have or, for alert and backup targets, all servers. This crate
+//! knows where secrets are and what an encrypted one looks like; it does no cryptography.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,6 +10,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::alert::AlertChange;
+use crate::backup::BackupChange;
 use crate::private_params::{PrivateOsParams, private_values};
 use crate::{Command, Fence, NodeId, State, Uuid};
 
@@ -127,6 +128,7 @@ impl Command {
             Command::Init { cluster, .. } => vec![&mut cluster.ca_key],
             Command::ChangeUser { change, .. } => change.secret_mut().map(|it| &mut it.0).into_iter().collect(),
             Command::Alerts(AlertChange::Add { channel, .. }) => channel.secret_mut().into_iter().collect(),
+            Command::Backups(BackupChange::AddTarget { repository, .. }) => repository.secrets_mut(),
             Command::SetAuthority { key, .. } => vec![&mut key.0],
             Command::SetFence { fence: Some(fence), .. } => fence.secrets_mut().collect(),
             Command::SetPrivateOsParams { changes, .. } => changes.values_mut().flatten().map(|it| &mut it.0).collect(),
@@ -144,6 +146,7 @@ impl State {
     pub fn secrets_mut(&mut self) -> Vec<&mut String> {
         let mut secrets = Vec::new();
         secrets.extend(self.alerts.secrets_mut());
+        secrets.extend(self.backups.secrets_mut());
         secrets.extend(self.cluster.as_mut().map(|cluster| &mut cluster.ca_key));
         let users = std::sync::Arc::make_mut(&mut self.accounts).users.values_mut();
         for user in users {

@@ -116,6 +116,9 @@ pub struct State {
     /// The schedule and the results of drills.
     #[serde(default, skip_serializing_if = "crate::drill::Drills::is_unused")]
     pub drills: Arc<crate::drill::Drills>,
+    /// Backup targets, schedules and results.
+    #[serde(default, skip_serializing_if = "crate::backup::Backups::is_unused")]
+    pub backups: crate::backup::Backups,
     /// The nodes that run their guests without a lease.
     #[serde(default, skip_serializing_if = "Exemptions::is_unused")]
     pub exemptions: Exemptions,

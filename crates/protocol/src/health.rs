@@ -70,6 +70,12 @@ named! {
         DrillFailed = "drill_failed",
         /// A scheduled drill has not run.
         DrillOverdue = "drill_overdue",
+        /// The last backup of an instance failed.
+        BackupFailed = "backup_failed",
+        /// A scheduled backup has not been made.
+        BackupOverdue = "backup_overdue",
+        /// A backup target has damaged backups, or cannot be pruned.
+        BackupTargetFailing = "backup_target_failing",
         /// Alerts cannot be delivered to a target.
         AlertFailing = "alert_failing",
     }

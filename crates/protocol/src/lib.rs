@@ -4,6 +4,7 @@
 
 pub mod agent;
 pub mod alerts;
+pub mod backups;
 pub mod disks;
 pub mod drill;
 pub mod events;

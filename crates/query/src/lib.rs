@@ -5,6 +5,7 @@
 //! Every function is pure: the caller collects the facts, and nothing here uses a clock, a socket or an async runtime.
 
 pub mod alerts;
+pub mod backups;
 pub mod disks;
 pub mod events;
 pub mod explain;

@@ -32,7 +32,7 @@ pub(super) type Attached = BTreeMap<DiskId, (RunId, Mount)>;
 
 /// The role in which a guest attaches to its mirrored disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Exporting {
+pub(crate) enum Exporting {
     /// As primary: the run was committed for this node.
     Serving,
     /// As a migration target, whose writes are held (protocol, H2).
@@ -101,7 +101,7 @@ impl Agent {
     }
 
     /// Returns the source through which a hypervisor opens the disk.
-    pub(super) async fn source(&self, disk: &DiskRef, run: RunId, how: Exporting) -> Result<DiskSource, Failure> {
+    pub(crate) async fn source(&self, disk: &DiskRef, run: RunId, how: Exporting) -> Result<DiskSource, Failure> {
         self.captures.note_use(disk.disk.id);
         if disk.template != DiskTemplate::Drbd {
             let (spec, template) = self.disk(disk)?;
@@ -130,7 +130,7 @@ impl Agent {
     }
 
     /// Exposes a disk as a file, and returns its path.
-    pub(super) async fn expose_as_file(&self, disk: &DiskRef, run: Option<RunId>) -> Result<PathBuf, Failure> {
+    pub(crate) async fn expose_as_file(&self, disk: &DiskRef, run: Option<RunId>) -> Result<PathBuf, Failure> {
         self.captures.note_use(disk.disk.id);
         if disk.template != DiskTemplate::Drbd {
             let (spec, template) = self.disk(disk)?;

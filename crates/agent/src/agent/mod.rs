@@ -6,7 +6,7 @@ mod canary;
 pub(crate) mod capture;
 mod cdroms;
 pub(crate) mod copy;
-mod disks;
+pub(crate) mod disks;
 mod exemption;
 mod exits;
 mod exports;
@@ -89,6 +89,8 @@ pub struct Agent {
     pub(crate) image_tasks: crate::library::Tasks,
     /// The captures of disks without snapshots.
     captures: capture::Captures,
+    /// The work on backup repositories for jobs.
+    pub(crate) backup_tasks: crate::repositories::Tasks,
     /// Mirrored disks that are exposed as files.
     attached: tokio::sync::Mutex<Attached>,
     /// Runs that must not be started any more.
@@ -167,6 +169,7 @@ impl Agent {
             captures: capture::Captures::open(&config.run_dir),
             library: crate::library::Files::open(&config.state_dir),
             image_tasks: Default::default(),
+            backup_tasks: Default::default(),
             config,
             address: MasterIpManager::default(),
             guard,
@@ -328,6 +331,11 @@ impl Agent {
             | Call::InspectImage { .. }
             | Call::RunImageTask { .. }
             | Call::Images
+            | Call::OpenRepository { .. }
+            | Call::ListBackups { .. }
+            | Call::ReadBackupManifest { .. }
+            | Call::ForgetBackups { .. }
+            | Call::RunBackupTask { .. }
             | Call::RequestCertificate
             | Call::InstallCertificate { .. }
             | Call::Trust { .. }

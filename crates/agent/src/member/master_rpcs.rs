@@ -53,6 +53,11 @@ impl Member {
                 InspectImage { owner, source } => self.poll_image_task(owner, ImageTask::Open(source)).await,
                 RunImageTask { owner, task } => self.poll_image_task(owner, *task).await,
                 Images => self.held_images().await,
+                OpenRepository { repository, create } => self.init_repository(&repository, create).await,
+                ListBackups { repository } => self.list_backups(&repository).await,
+                ReadBackupManifest { repository, backup } => self.read_backup_manifest(&repository, backup).await,
+                ForgetBackups { repository, expiry } => self.forget_backups(&repository, expiry).await,
+                RunBackupTask { owner, repository, task } => self.poll_backup_task(owner, &repository, task).await,
                 Probe { node } => self.probe(node).await,
                 CutSnapshot { snapshot, disks, run, freeze } => self.agent.cut_snapshot(snapshot, disks, run, freeze).await,
                 BeginCapture { id, owner, disks, run, store_dir, freeze } => {

@@ -23,7 +23,7 @@ struct Key {
     /// Encrypts secrets. Only master candidates have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     encryption: Option<Secret>,
-    /// Derives the shared secrets of kernel DRBD, and the key for alert targets. All servers have it.
+    /// Derives the shared secrets of kernel DRBD, and the key for alert and backup targets. All servers have it.
     drbd: Secret,
 }
 

@@ -29,9 +29,12 @@ impl Member {
 
     /// Encrypts the secrets in commands that are about to be proposed.
     pub fn encrypt_secrets(&self, commands: &mut [Command]) -> Result<(), Rejection> {
-        let secrets = commands.iter_mut().flat_map(Command::secrets_mut);
-        for secret in secrets.filter(|secret| Ciphertext::parse(secret).is_none()) {
-            *secret = self.encrypt(secret).map_err(|failure| Rejection::State(failure.text))?;
+        for command in commands {
+            let is_of_target = matches!(command, Command::Alerts(_) | Command::Backups(_));
+            let readers = if is_of_target { Readers::Servers } else { Readers::Candidates };
+            for secret in command.secrets_mut().into_iter().filter(|secret| Ciphertext::parse(secret).is_none()) {
+                *secret = self.encrypt_for(readers, secret).map_err(|failure| Rejection::State(failure.text))?;
+            }
         }
         Ok(())
     }

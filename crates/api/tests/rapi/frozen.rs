@@ -26,6 +26,8 @@ fn replies_are_read_and_keep_their_keys() {
     frozen::assert_replies::<wire::NodeLease>("api-ha-status", &[]);
     frozen::assert_replies::<wire::FenceTest>("api-ha-fence-test", &[]);
     frozen::assert_replies::<protocol::drill::DrillReport>("api-drills", &[]);
+    frozen::assert_replies::<protocol::backups::BackupReport>("api-backups", &[]);
+    frozen::assert_replies::<protocol::backups::BackupEntry>("api-backup-history", &[]);
     frozen::assert_replies::<protocol::health::HealthReport>("api-health", &[]);
     frozen::assert_replies::<protocol::users::UserReport>("api-users", &[]);
     frozen::assert_messages::<protocol::users::Credential>("api-credential", &["role"]);

@@ -146,6 +146,14 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         | Opcode::InstanceMove(op::InstanceMove { instance_name: name, target_node: target, .. }) => {
             wants.extend(with_nodes(name, std::slice::from_ref(target)));
         }
+        // These take hours. A job that waited for the cluster's lock meanwhile would hold up every restart behind it.
+        Opcode::BackupRun(op) => wants = snapshot::capture::locks(&op.instance_name),
+        Opcode::BackupVerify(_) | Opcode::BackupForget(_) | Opcode::BackupPrune(_) => wants.clear(),
+        Opcode::BackupRestoreConfig(_) => {}
+        Opcode::BackupRestore(op) => {
+            let nodes: Vec<String> = op.pnode.iter().chain(&op.snode).cloned().collect();
+            wants.extend(with_nodes(op.new_name.as_ref().unwrap_or(&op.instance_name), &nodes));
+        }
         // Excludes a concurrent export.
         Opcode::BackupRemove(op) => {
             wants.insert(instance(&op.instance_name), Mode::Exclusive);
@@ -294,6 +302,12 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::ImageAdd(op) => image::add(ctx, op).await,
         Opcode::ImageRemove(op) => image::remove(ctx, op).await,
         Opcode::BackupRemove(op) => backup::remove(ctx, op).await,
+        Opcode::BackupRun(op) => Box::pin(backup::run::run(ctx, op)).await,
+        Opcode::BackupRestore(op) => Box::pin(backup::restore::restore(ctx, op)).await,
+        Opcode::BackupRestoreConfig(op) => Box::pin(backup::restore::config::restore(ctx, op)).await,
+        Opcode::BackupVerify(op) => backup::maintenance::verify(ctx, op).await,
+        Opcode::BackupForget(op) => backup::maintenance::forget(ctx, op).await,
+        Opcode::BackupPrune(op) => backup::maintenance::prune(ctx, op).await,
         Opcode::InstanceMultiAlloc(op) => node::evacuate::create_all(ctx, op.instances).await,
         Opcode::InstanceRename(op) => instance::rename::rename(ctx, op).await,
         Opcode::InstanceReinstall(op) => instance::reinstall::reinstall(ctx, op).await,

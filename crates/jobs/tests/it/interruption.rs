@@ -261,6 +261,7 @@ pub fn cases() -> Vec<Case> {
             success,
         ),
     ];
+    cases.extend(crate::backups::cases());
     cases.extend(crate::cloud_init::cases());
     cases.extend(crate::crypto::cases());
     cases.extend(crate::guests::cases());

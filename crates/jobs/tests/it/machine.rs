@@ -92,6 +92,8 @@ pub struct Machine {
     pub osparams: model::Params,
     /// Configuration of exported instances.
     pub exports: BTreeMap<String, String>,
+    /// The backup repository.
+    pub repository: crate::backups::Stored,
     /// The fence agent actions that it ran.
     pub fenced: Vec<String>,
     /// Its installed certificate.
@@ -269,6 +271,10 @@ impl Machine {
             }
             Call::InspectImage { source, .. } => return self.image_task(&ImageTask::Open(source.clone()), state),
             Call::RunImageTask { task, .. } => return self.image_task(task, state),
+            Call::ListBackups { .. }
+            | Call::ReadBackupManifest { .. }
+            | Call::ForgetBackups { .. }
+            | Call::RunBackupTask { .. } => return self.repository_call(call, state),
             Call::Exports => return Ok(Reply::Names(self.exports.keys().cloned().collect())),
             Call::Fence { fence, action } => {
                 let power = format!("{:?} {}", action, fence.agent);
@@ -398,6 +404,7 @@ pub fn describe_call(call: &Call) -> String {
         Call::CaughtUp { .. } => "caught_up".into(),
         Call::Delay { millis } => format!("delay {millis}"),
         Call::RunImageTask { task, .. } if matches!(**task, ImageTask::Write { .. }) => "write_image".into(),
+        Call::RunBackupTask { .. } => "backup_task".into(),
         Call::Leave => "leave".into(),
         Call::QueryRun { run, .. } => format!("look_at_run {run}"),
         Call::Receive { spec, run, .. } => format!("receive {} {run}", spec.name),

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod access;
+mod backups;
 mod cloud_init;
 mod comparing;
 mod converting;

@@ -167,6 +167,10 @@ impl World for MasterTerm {
         self.member.decrypt(&secret.0)
     }
 
+    fn reveal_alert_secret(&self, secret: &str) -> Result<String, Failure> {
+        self.member.state_dir.keyring.keys().decrypt_for(agent::Readers::Servers, secret)
+    }
+
     async fn new_key(&self) -> Result<Uuid, Failure> {
         self.make_key().await
     }

@@ -161,6 +161,9 @@ impl State {
         touch(&mut next.serial_no, &mut next.mtime, at);
         let is_created = matches!((instance.provision, next.provision), (Provision::Creating(_), Provision::Ready));
         let renamed = (instance.name != next.name).then(|| InstanceEvent::Renamed { from: instance.name.clone() });
+        if renamed.is_some() {
+            self.backups.rename_instance(&instance.name, &next.name);
+        }
         self.instances.insert(id, next);
         if change.storage.is_some() {
             self.settle_snapshots(id);
@@ -187,6 +190,7 @@ impl State {
         self.availability.remove(&id);
         self.private_osparams.instances.remove(&id);
         self.cloud_init.remove(&id);
+        self.backups.records.remove(&id);
         Ok(Applied::Done)
     }
 

@@ -9,6 +9,7 @@ macro_rules! reject {
 
 mod alerts;
 mod availability;
+mod backups;
 mod cluster;
 mod disks;
 mod drills;
@@ -100,6 +101,7 @@ impl State {
             Command::Note(what) => Ok(self.note(what, at)),
             Command::Observe(report) => self.observe(report, at),
             Command::Alerts(change) => self.change_alerts(change, at),
+            Command::Backups(change) => self.change_backups(change, at),
             Command::Drill(change) => self.change_drills(change, at),
             Command::RecordProblems(changes) => self.record_problems(changes, at),
 

@@ -558,6 +558,46 @@ node_rpcs! {
     /// Lists the images of the library of which this node has a copy.
     ["images", FIFTH, ReadOnly -> Names(Vec<String>)]
     Images,
+    /// Opens a backup repository.
+    ["open_repository", SEVENTH, Mutating -> Repository(super::OpenedRepository)]
+    OpenRepository {
+        /// The repository, with encrypted secrets as in the state.
+        repository: Box<model::backup::Repository>,
+        /// Create it if its location is empty.
+        create: bool,
+    },
+    /// Lists the backups in a repository, oldest first.
+    ["list_backups", SEVENTH, ReadOnly -> Backups(Vec<crate::backups::BackupEntry>)]
+    ListBackups {
+        /// The repository.
+        repository: Box<model::backup::Repository>,
+    },
+    /// Returns the configuration in a backup.
+    ["read_backup_manifest", SEVENTH, ReadOnly -> Manifest(model::Secret)]
+    ReadBackupManifest {
+        /// The repository.
+        repository: Box<model::backup::Repository>,
+        /// The backup's ID.
+        backup: String,
+    },
+    /// Removes backups, but not their data. Returns their IDs.
+    ["forget_backups", SEVENTH, Mutating -> Names(Vec<String>)]
+    ForgetBackups {
+        /// The repository.
+        repository: Box<model::backup::Repository>,
+        /// The backups.
+        expiry: super::Expiry,
+    },
+    /// Starts an opcode's work on a repository, unless that was done. Returns its result, or after a second its progress.
+    ["run_backup_task", SEVENTH, Mutating -> Backup(super::BackupProgress)]
+    RunBackupTask {
+        /// The opcode that the work is for. It has one task on a node.
+        owner: super::TaskOwner,
+        /// The repository.
+        repository: Box<model::backup::Repository>,
+        /// The work.
+        task: super::BackupTask,
+    },
     /// Writes the boot sector of a drill's canary to its disk.
     ["install_canary", SIXTH, Mutating -> Done]
     InstallCanary(CanaryRun),

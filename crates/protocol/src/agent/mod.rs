@@ -1,6 +1,7 @@
 //! RPCs from the master to a node. Every RPC is idempotent.
 
 mod arguments;
+mod backup;
 pub mod calls;
 mod capture;
 mod image;
@@ -14,6 +15,7 @@ use std::time::Duration;
 use model::{DiskTemplate, JobId, State};
 
 pub use self::arguments::*;
+pub use self::backup::{BackupProgress, BackupTask, Expiry, NewBackup, OpenedRepository};
 pub use self::calls::Call;
 pub use self::capture::{CaptureRef, CaptureSource, CutResult, Freezing};
 pub use self::image::{ImageProgress, ImageTask, TaskOwner};

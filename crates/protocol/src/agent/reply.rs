@@ -302,6 +302,14 @@ pub enum Reply {
     Canary(Option<crate::drill::CanaryReport>),
     /// See [`Call::RunImageTask`].
     Image(super::ImageProgress),
+    /// See [`Call::OpenRepository`].
+    Repository(super::OpenedRepository),
+    /// See [`Call::ListBackups`].
+    Backups(Vec<crate::backups::BackupEntry>),
+    /// See [`Call::ReadBackupManifest`].
+    Manifest(model::Secret),
+    /// See [`Call::RunBackupTask`].
+    Backup(super::BackupProgress),
     /// See [`Call::Exports`] and [`Call::Images`].
     Names(Vec<String>),
     /// See [`Call::Verify`].

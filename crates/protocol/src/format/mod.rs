@@ -14,6 +14,6 @@ pub use natural::natural_cmp;
 pub use policy::policy;
 pub use table::{TableOptions, cell, table, unknown_fields};
 pub use text::{value, wrap};
-pub use time::{ctime, date_time, date_time_micros};
+pub use time::{ctime, date_time, date_time_micros, date_time_utc};
 pub use tree::{tree, tree_of};
 pub use units::{Units, size};

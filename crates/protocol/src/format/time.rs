@@ -27,6 +27,11 @@ pub fn date_time(at: Timestamp, zone: &TimeZone) -> String {
     format_timestamp(at, zone, "%Y-%m-%d %H:%M:%S")
 }
 
+/// `2026-11-23 05:02:47 UTC`, for a message whose reader's time zone is not known.
+pub fn date_time_utc(at: Timestamp) -> String {
+    format_timestamp(at, &TimeZone::UTC, "%Y-%m-%d %H:%M:%S UTC")
+}
+
 /// `2026-11-23 05:02:47.842465`, as in information about jobs.
 pub fn date_time_micros(at: Timestamp, zone: &TimeZone) -> String {
     format_timestamp(at, zone, "%Y-%m-%d %H:%M:%S.%6f")

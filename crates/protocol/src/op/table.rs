@@ -202,6 +202,19 @@ opcodes! {
     "OP_BACKUP_PREPARE" BackupPrepare(BackupPrepare), on instance_name;
     /// Removes an instance's exports.
     "OP_BACKUP_REMOVE" BackupRemove(BackupRemove), on instance_name;
+    /// Backs an instance and the cluster's configuration up to a backup target (not an opcode of Ganeti).
+    [since 7] "OP_BACKUP_RUN" BackupRun(BackupRun), on instance_name;
+    /// Restores an instance from a backup target, as a new instance or in place (not an opcode of Ganeti).
+    [since 7] "OP_BACKUP_RESTORE" BackupRestore(BackupRestore), on instance_name;
+    /// Adds the users, networks, schedules, alert targets and defaults of a backup that the cluster lacks (not an opcode
+    /// of Ganeti).
+    [since 7] "OP_BACKUP_RESTORE_CONFIG" BackupRestoreConfig(BackupRestoreConfig), on target;
+    /// Checks that the backups on a target can be restored (not an opcode of Ganeti).
+    [since 7] "OP_BACKUP_VERIFY" BackupVerify(BackupVerify), on target;
+    /// Removes backups from a target (not an opcode of Ganeti).
+    [since 7] "OP_BACKUP_FORGET" BackupForget(BackupForget), on target;
+    /// Deletes the data on a target that no backup needs (not an opcode of Ganeti).
+    [since 7] "OP_BACKUP_PRUNE" BackupPrune(BackupPrune), on target;
     /// Submits a creation job for each of several instances.
     "OP_INSTANCE_MULTI_ALLOC" InstanceMultiAlloc(InstanceMultiAlloc);
     /// Renames a stopped instance.

@@ -154,6 +154,11 @@ pub enum Request {
         /// What to do, which also determines the reply.
         request: crate::alerts::AlertRequest,
     },
+    /// Lists or changes backup targets and schedules, or lists backups.
+    Backup {
+        /// What to do, which also determines the reply.
+        request: crate::backups::BackupRequest,
+    },
     /// Queues a job. Reply: its [`JobId`].
     Submit(Submit),
     /// Queues a dry run, which runs the job's checks and changes nothing. Reply: its [`JobId`].
@@ -247,6 +252,7 @@ impl Request {
             | Request::Users
             | Request::UpgradeStatus => false,
             Request::Alert { request } => *request != crate::alerts::AlertRequest::List,
+            Request::Backup { request } => request.changes(),
             Request::HaSet { grace_s, exempt_after } => grace_s.is_some() || exempt_after.is_some(),
             Request::Init(_)
             | Request::Join(_)

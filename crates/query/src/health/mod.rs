@@ -6,6 +6,7 @@
 //! A check that lacks its facts keeps the recorded problem: a full disk does not recover because its node has died.
 
 mod alerts;
+mod backups;
 mod drill;
 mod failover;
 mod guests;
@@ -139,6 +140,8 @@ fn kind_of(code: Code) -> ObjectKind {
             ObjectKind::Node
         }
         GuestDown | GuestPaused | SingleCopy | Resync | SnapshotGivenUp | NoTakeoverTarget => ObjectKind::Instance,
+        BackupFailed | BackupOverdue => ObjectKind::Instance,
+        BackupTargetFailing => ObjectKind::Cluster,
     }
 }
 
@@ -159,6 +162,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     snapshots::check(&mut found);
     let manual = failover::check(&mut found);
     drill::check(&mut found);
+    backups::check(&mut found);
     alerts::check(&mut found);
 
     let master = survey.master.filter(|_| !found.has(Code::NoQuorum, found.cluster_name()));

@@ -5,6 +5,7 @@
 
 mod access;
 mod alerts;
+mod backups;
 mod cloud_init;
 mod commands;
 mod demo;

@@ -2,6 +2,7 @@
 //! reference page and the OpenAPI document are generated from it.
 
 mod alerts;
+mod backups;
 mod cluster;
 mod drills;
 mod events;
@@ -282,7 +283,7 @@ impl Endpoint {
 pub fn all() -> impl Iterator<Item = &'static Endpoint> {
     [cluster::ALL, nodes::ALL, instances::ALL, groups::ALL, images::ALL, events::ALL, alerts::ALL, drills::ALL]
         .into_iter()
-        .chain([snapshots::ALL, web::ALL])
+        .chain([snapshots::ALL, backups::ALL, web::ALL])
         .flatten()
 }
 
@@ -309,6 +310,7 @@ mod tests {
                 "/uptime",
                 "/2/alerts",
                 "/2/drills",
+                "/backup",
             ]
             .iter()
             .any(|it| path.contains(it))

@@ -4,7 +4,6 @@ mod csv;
 
 use clap::Args;
 use jiff::tz::TimeZone;
-use model::Timestamp;
 use protocol::format::date_time;
 use protocol::uptime::{OutageReport, Uptime};
 use protocol::wire::Request;
@@ -47,7 +46,10 @@ pub(crate) struct UptimeArgs {
 impl UptimeArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let zone = session.zone();
-        let since = self.since.map(|text| parse_since(&text, jiff::Timestamp::now(), &zone)).transpose()?;
+        let since = self
+            .since
+            .map(|text| crate::options::past_time("--since", &text, jiff::Timestamp::now(), &zone))
+            .transpose()?;
         let request = Request::Uptime { names: self.names, since, outages: self.outages };
         let report: Vec<Uptime> = session.client.call(&request).await?;
         match (self.csv, self.outages) {
@@ -61,18 +63,6 @@ impl UptimeArgs {
         }?;
         Ok(0)
     }
-}
-
-fn parse_since(text: &str, now: jiff::Timestamp, zone: &TimeZone) -> Result<Timestamp, Error> {
-    let micros = |at: jiff::Timestamp| u64::try_from(at.as_microsecond()).unwrap_or(0);
-    // A bare number could be a year or a Unix time.
-    if let (Ok(seconds), true) = (crate::cluster::duration(text), text.ends_with(char::is_alphabetic)) {
-        return Ok(Timestamp(micros(now).saturating_sub(seconds.saturating_mul(1_000_000))));
-    }
-    let at = text.parse().or_else(|_| zone.to_timestamp(text.parse()?));
-    at.map(|at| Timestamp(micros(at))).map_err(|_| {
-        Error::message(format!("Invalid time '{text}' for --since; write 12h, 30d, 2026-11-01 or '2026-11-01 08:00'"))
-    })
 }
 
 fn each_outage(report: &[Uptime]) -> impl Iterator<Item = (&str, &OutageReport)> {
@@ -149,7 +139,7 @@ mod tests {
     #[test]
     fn a_period_begins_a_duration_ago_or_at_a_time() {
         let (now, zone) = (jiff::Timestamp::from_second(864_000).unwrap(), TimeZone::fixed(jiff::tz::offset(2)));
-        let hour = |text| parse_since(text, now, &zone).ok().map(|at| at.seconds() / 3600);
+        let hour = |text| crate::options::past_time("--since", text, now, &zone).ok().map(|at| at.seconds() / 3600);
         let valid = ["2d", "9999999999w", "1970-01-02", "1970-01-02 08:00", "1970-01-02T08:00Z"];
         assert_eq!(valid.map(hour), [192, 0, 22, 30, 32].map(Some));
         assert_eq!(["", "2026", "-1d", "yesterday", "2026-13-01"].map(hour), [None; 5]);

@@ -1,7 +1,12 @@
 //! Export and import of instances. An export is a directory on a node with the instance's configuration and its disks,
 //! stored as for the `file` template.
 
+pub mod maintenance;
+mod manifest;
 pub mod online;
+pub mod repository;
+pub mod restore;
+pub mod run;
 pub mod shared_exports;
 
 use model::cloud_init::{CloudInit, decode_user_data};

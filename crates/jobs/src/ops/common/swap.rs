@@ -97,7 +97,8 @@ fn fresh(state: &State, plan: &Plan) -> Result<Vec<(DiskRef, Vec<NodeId>)>, Fail
     Ok(refs.map(|disk| (disk.clone(), holders(&instance, &disk.disk))).collect())
 }
 
-async fn remove(ctx: &Context, disks: Vec<(DiskRef, Vec<NodeId>)>) -> Result<(), Halt> {
+/// Removes disks from their nodes. A failure only causes a warning.
+pub async fn remove(ctx: &Context, disks: Vec<(DiskRef, Vec<NodeId>)>) -> Result<(), Halt> {
     for (disk, nodes) in disks {
         for node in nodes {
             let state = ctx.state();

@@ -5,28 +5,20 @@ use std::time::Duration;
 
 use model::NodeId;
 use protocol::agent::{ImageProgress, ImageTask, NodeRpc, Reply, TaskOwner, calls};
-use protocol::format::{Units, size};
 use protocol::op::ImageSource;
 
 use crate::context::{Context, Halt};
+use crate::ops::common::progress::ProgressLog;
+pub use crate::ops::common::progress::human;
 
 /// Timeout for a node to apply the entry that lists an image.
 pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Shortest time between two lines of progress.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// The interval grows to this fraction of the time so far, which keeps the job log of a task of hours short.
-const PROGRESS_FRACTION: u32 = 20;
 
 /// An image that has passed its checks.
 pub struct Opened {
     pub format: String,
     /// Size of the disk in it, in bytes.
     pub size: u64,
-}
-
-/// Formats a number of bytes.
-pub fn human(bytes: u64) -> String {
-    size(bytes.div_ceil(1 << 20) as f64, Units::Human)
 }
 
 pub fn unexpected(progress: ImageProgress) -> Halt {
@@ -61,23 +53,11 @@ async fn follow(
     node: NodeId,
     call: impl NodeRpc<Response = ImageProgress> + Clone,
 ) -> Result<ImageProgress, Halt> {
-    let clock = || Duration::from_micros(ctx.now().0);
-    let began = clock();
-    let mut logged = began;
+    let mut progress = ProgressLog::new(ctx, node);
     loop {
-        let (stage, done, total) = match ctx.call(node, call.clone()).await? {
-            ImageProgress::Running { stage, done, total } => (stage, done, total),
+        match ctx.call(node, call.clone()).await? {
+            ImageProgress::Running { stage, done, total } => progress.report(&stage, done, total).await?,
             result => return Ok(result),
-        };
-        let now = clock();
-        if now.saturating_sub(logged) < PROGRESS_INTERVAL.max(now.saturating_sub(began) / PROGRESS_FRACTION) {
-            continue;
         }
-        logged = now;
-        let amount = match total {
-            Some(total) => format!("{}% of {}", done.saturating_mul(100) / total.max(1), human(total)),
-            None => human(done),
-        };
-        ctx.log(format!(" - INFO: - {stage} on {}: {amount}", ctx.state().node_name(node))).await?;
     }
 }

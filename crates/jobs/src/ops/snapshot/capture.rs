@@ -147,7 +147,6 @@ pub fn locks(instance_name: &str) -> LockSet {
 }
 
 /// Begins a capture for a backup.
-#[allow(dead_code)]
 pub async fn begin(ctx: &Context, request: Request<'_>) -> Result<Capture, Halt> {
     begin_for(ctx, request, Purpose::Backup).await
 }

@@ -1,20 +1,53 @@
-//! `gnt-backup`.
+//! `gnt-backup`: backups to a target, and Ganeti's exports.
+
+mod repository;
+mod schedules;
+mod targets;
 
 use clap::{Args, Parser};
 use protocol::Opcode;
+use protocol::backups::{BackupReport, BackupRequest};
 use protocol::op::{BackupExport, BackupRemove};
-use protocol::wire::Resource;
+use protocol::wire::{Request, Resource};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::error::Error;
 use crate::instance::AddArgs;
 use crate::listing::{ListArgs, ListFieldsArgs};
-use crate::options::JobOptions;
+use crate::options::{JobOptions, JsonArgs};
 use crate::session::Session;
 use crate::{follow, listing, usage};
 
 #[derive(Parser)]
 pub(crate) enum Command {
+    /// Add, list and remove the targets that hold backups
+    #[command(subcommand)]
+    Target(targets::Command),
+    /// Back instances up to a target, while they run
+    #[command(after_help = "EXAMPLES\n  cardume backup run --target nas vm1 vm2")]
+    Run(repository::RunArgs),
+    /// Back instances up periodically, and let old backups expire
+    #[command(subcommand)]
+    Schedule(schedules::Command),
+    /// Show each instance's last backup, and when the next is due
+    Status(JsonArgs),
+    /// List the backups on a target
+    History(repository::HistoryArgs),
+    /// Restore an instance from a target, as a new one or in place
+    #[command(
+        after_help = "An existing instance keeps its disks until the restore is complete.\n\nEXAMPLES\n  cardume backup \
+        restore --target nas vm1\n  cardume backup restore --target nas --at '2026-11-01 08:00' --as vm1-old --no-nics vm1"
+    )]
+    Restore(Box<repository::RestoreArgs>),
+    /// Add the users, networks, schedules and alert targets of a backup that the cluster lacks
+    RestoreConfig(repository::RestoreConfigArgs),
+    /// Check that the backups on a target can be restored
+    Verify(repository::VerifyArgs),
+    /// Remove backups from a target
+    Forget(repository::ForgetArgs),
+    /// Free the space of removed and expired backups
+    Prune(repository::Common),
     /// Export an instance's disks and configuration to a node
     #[command(
         after_help = "The instance is stopped while its disks are copied, unless --noshutdown is given. Exports are stored \
@@ -33,6 +66,31 @@ pub(crate) enum Command {
     ListFields(ListFieldsArgs),
     /// Remove the exports of an instance
     Remove(RemoveArgs),
+}
+
+#[derive(Args)]
+pub(crate) struct TargetOption {
+    /// The backup target (default: the only one)
+    #[arg(long, value_name = "NAME")]
+    target: Option<String>,
+}
+
+impl TargetOption {
+    async fn name(&self, session: &Session) -> Result<String, Error> {
+        if let Some(name) = &self.target {
+            return Ok(name.clone());
+        }
+        let report: BackupReport = call(session, BackupRequest::List).await?;
+        match &Vec::from_iter(report.targets.into_iter().map(|target| target.name))[..] {
+            [] => Err(Error::message(targets::NO_TARGETS)),
+            [only] => Ok(only.clone()),
+            names => Err(Error::message(format!("Choose a backup target with --target: {}", names.join(", ")))),
+        }
+    }
+}
+
+async fn call<T: DeserializeOwned>(session: &Session, request: BackupRequest) -> Result<T, Error> {
+    Ok(session.client.call(&Request::Backup { request }).await?)
 }
 
 #[derive(Args)]
@@ -79,6 +137,19 @@ pub(crate) struct RemoveArgs {
 impl Command {
     pub(crate) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         match self {
+            Command::Target(command) => command.run(session).await.map(|()| 0),
+            Command::Run(args) => repository::run(session, args).await,
+            Command::Schedule(command) => command.run(session).await.map(|()| 0),
+            Command::Status(args) => {
+                usage::none("status", &args.args)?;
+                schedules::status(session, args.json).await.map(|()| 0)
+            }
+            Command::History(args) => repository::history(session, args).await.map(|()| 0),
+            Command::Restore(args) => repository::restore(session, *args).await,
+            Command::RestoreConfig(args) => repository::restore_config(session, args).await,
+            Command::Verify(args) => repository::verify(session, args).await,
+            Command::Forget(args) => repository::forget(session, args).await,
+            Command::Prune(common) => repository::prune(session, common).await,
             Command::Export(args) => export(session, args).await,
             Command::Import(args) => args.add.import(session, args.src_node, args.src_dir).await,
             Command::List(args) => list(session, args).await,

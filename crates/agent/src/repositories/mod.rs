@@ -1,0 +1,107 @@
+//! This node's work on backup repositories. Each operation is a child process of the crate [`backup`], so a target that
+//! hangs holds no thread of the daemon.
+
+mod labels;
+mod tasks;
+
+use std::collections::BTreeSet;
+
+use backup::{ErrorKind, Operation, Runner};
+use model::Secret;
+use model::backup::{Location, Repository, Retention};
+use protocol::agent::{Expiry, OpenedRepository};
+use protocol::backups::BackupEntry;
+use protocol::{ErrorCode, Failure};
+
+pub(crate) use self::tasks::Tasks;
+use crate::{Member, Readers};
+
+/// A repository with decrypted secrets.
+struct Access {
+    target: backup::Target,
+    /// The name of this node, for messages.
+    node: String,
+}
+
+impl Access {
+    async fn run<O: Operation>(&self, operation: O) -> Result<O::Output, Failure> {
+        Runner::current_exe().run(&self.target, operation).await.map_err(|error| self.failure(&error))
+    }
+
+    fn failure(&self, error: &backup::Error) -> Failure {
+        let text = format!("On node '{}', {error}", self.node);
+        match error.kind {
+            ErrorKind::NoRepository | ErrorKind::WrongKey => Failure::refused(ErrorCode::EnvironmentError, text),
+            _ => Failure::failed(text),
+        }
+    }
+}
+
+impl Member {
+    /// Decrypts a repository of the state.
+    pub(crate) fn open_repository(&self, repository: &Repository) -> Result<backup::Target, Failure> {
+        let keys = self.state_dir.keyring.keys();
+        let decrypt = |secret: &Secret| keys.decrypt_for(Readers::Servers, &secret.0);
+        let location = match &repository.location {
+            Location::Directory(path) => backup::Location::Directory(path.into()),
+            Location::S3(it) => backup::Location::S3(backup::Bucket {
+                endpoint: it.endpoint.clone(),
+                region: it.region.clone(),
+                bucket: it.bucket.clone(),
+                prefix: it.prefix.clone(),
+                access_key: decrypt(&it.access_key)?,
+                secret_key: backup::Secret(decrypt(&it.secret_key)?),
+                ca_pem: it.ca.clone(),
+            }),
+        };
+        Ok(backup::Target { location, key: backup::Secret(decrypt(&repository.key)?) })
+    }
+
+    fn access(&self, repository: &Repository) -> Result<Access, Failure> {
+        Ok(Access { target: self.open_repository(repository)?, node: self.name() })
+    }
+
+    /// See [`protocol::agent::Call::OpenRepository`].
+    pub(crate) async fn init_repository(&self, it: &Repository, create: bool) -> Result<OpenedRepository, Failure> {
+        let opened = self.access(it)?.run(backup::Init { create }).await?;
+        Ok(OpenedRepository { id: opened.id, created: opened.created })
+    }
+
+    /// See [`protocol::agent::Call::ListBackups`]. A snapshot that can't be read is left to `verify`.
+    pub(crate) async fn list_backups(&self, it: &Repository) -> Result<Vec<BackupEntry>, Failure> {
+        let listing = self.access(it)?.run(backup::List {}).await?;
+        let mut entries: Vec<_> = listing.backups.into_iter().filter_map(labels::entry).collect();
+        entries.sort_by_key(|entry| entry.time);
+        Ok(entries)
+    }
+
+    /// See [`protocol::agent::Call::ReadBackupManifest`].
+    pub(crate) async fn read_backup_manifest(&self, it: &Repository, backup: String) -> Result<Secret, Failure> {
+        self.access(it)?.run(backup::ReadConfig { backup }).await.map(Secret)
+    }
+
+    /// See [`protocol::agent::Call::ForgetBackups`].
+    pub(crate) async fn forget_backups(&self, it: &Repository, expiry: Expiry) -> Result<Vec<String>, Failure> {
+        let access = self.access(it)?;
+        match expiry {
+            Expiry::Backups(ids) => {
+                let backup::Listing { backups, unreadable } = access.run(backup::List {}).await?;
+                let stored = backups.into_iter().map(|backup| backup.id).chain(unreadable);
+                let existing: BTreeSet<_> = stored.filter(|it| ids.iter().any(|id| it.starts_with(id))).collect();
+                let backups = Vec::from_iter(existing);
+                access.run(backup::Remove { backups: backups.clone() }).await.map(|()| backups)
+            }
+            Expiry::Retention { instance, series, keep: Retention { last, daily, weekly, monthly } } => {
+                let forget = backup::Forget {
+                    subjects: vec![instance.to_string()],
+                    labels: series
+                        .map(|(cluster, schedule)| labels::series(&cluster, Some(&schedule)))
+                        .unwrap_or_default(),
+                    keep: backup::Retention { last, daily, weekly, monthly },
+                    dry_run: false,
+                };
+                Ok(access.run(forget).await?.into_iter().map(|backup| backup.id).collect())
+            }
+        }
+    }
+}

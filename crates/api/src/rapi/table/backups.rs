@@ -1,0 +1,86 @@
+//! The endpoints for backup targets, which Ganeti does not have.
+
+use protocol::backups::BackupRequest;
+use protocol::wire::Request;
+use serde_json::{Value, json};
+
+use super::Action::Call;
+use super::Method::{Delete, Post, Put};
+use super::{Endpoint, Kind, Parameters, argument, endpoint, get, job, op};
+use crate::rapi::problem::Problem;
+use crate::rapi::users::Role::Admin;
+
+pub(super) const ALL: &[Endpoint] = &[
+    get(
+        "/2/backups",
+        "Lists the backup targets, the schedules and each instance's last results",
+        Call(|_, arguments, _| request(&arguments, BackupRequest::List)),
+    ),
+    endpoint(Post, "/2/backups/targets", Admin, "Adds a backup target", Call(add_target)),
+    endpoint(
+        Delete,
+        "/2/backups/targets/{target}",
+        Admin,
+        "Removes a backup target",
+        Call(|name, arguments, _| request(&arguments, BackupRequest::RemoveTarget { name: name.into() })),
+    ),
+    get("/2/backups/targets/{target}/history", "Lists the backups on a target", Call(history))
+        .with(&[argument("instance", Kind::Text)]),
+    job(
+        Post,
+        "/2/instances/{instance}/backup",
+        Admin,
+        "Backs an instance up to a target",
+        op("OP_BACKUP_RUN").on(&["instance_name"]),
+    ),
+    on_target("/2/backups/targets/{target}/restore", "Restores an instance", "OP_BACKUP_RESTORE"),
+    on_target(
+        "/2/backups/targets/{target}/restore-config",
+        "Restores the cluster's configuration",
+        "OP_BACKUP_RESTORE_CONFIG",
+    ),
+    on_target("/2/backups/targets/{target}/verify", "Checks backups", "OP_BACKUP_VERIFY"),
+    on_target("/2/backups/targets/{target}/forget", "Removes backups", "OP_BACKUP_FORGET"),
+    on_target("/2/backups/targets/{target}/prune", "Deletes the data that no backup needs", "OP_BACKUP_PRUNE"),
+    endpoint(Put, "/2/backups/schedules/{schedule}", Admin, "Adds or replaces a backup schedule", Call(set_schedule)),
+    endpoint(
+        Delete,
+        "/2/backups/schedules/{schedule}",
+        Admin,
+        "Removes a backup schedule",
+        Call(|name, arguments, _| request(&arguments, BackupRequest::RemoveSchedule { name: name.into() })),
+    ),
+];
+
+const fn on_target(path: &'static str, summary: &'static str, opcode: &'static str) -> Endpoint {
+    job(Post, path, Admin, summary, op(opcode).on(&["target"]))
+}
+
+fn add_target(_: &str, arguments: Parameters, body: Value) -> Result<Request, Problem> {
+    // The parser's error would quote a key that is in the wrong place.
+    let parsed = serde_json::from_value(json!({ "add_target": body })).map_err(|_| {
+        Problem::bad_request("The body must have a 'name' and a 'repository', as docs/operating/backup.md describes")
+    })?;
+    request(&arguments, parsed)
+}
+
+fn history(target: &str, arguments: Parameters, _: Value) -> Result<Request, Problem> {
+    let instance = arguments.get("instance").and_then(Value::as_str).map(str::to_owned);
+    request(&arguments, BackupRequest::History { target: target.into(), instance })
+}
+
+fn set_schedule(name: &str, arguments: Parameters, body: Value) -> Result<Request, Problem> {
+    let mut body = crate::rapi::shapes::object(body)?;
+    if body.insert("name".into(), name.into()).is_some() {
+        return Err(Problem::bad_request("'name' is already set by the URL, so it must not be in the body"));
+    }
+    let parsed = serde_json::from_value(json!({ "set_schedule": body }));
+    request(&arguments, parsed.map_err(|error| Problem::bad_request(format!("Invalid body: {error}")))?)
+}
+
+fn request(arguments: &Parameters, request: BackupRequest) -> Result<Request, Problem> {
+    match arguments.get("dry-run") == Some(&json!(true)) {
+        true => Err(Problem::bad_request("Backup targets and schedules do not support 'dry-run'")),
+        false => Ok(Request::Backup { request }),
+    }
+}

@@ -1,0 +1,284 @@
+//! The commands that work on the backups of a target: `run`, `history`, `restore`, `verify` and so on.
+
+use clap::Args;
+use model::JobId;
+use protocol::Opcode;
+use protocol::backups::{BackupEntry, BackupRequest, short_id};
+use protocol::format::{Units, date_time, size};
+use protocol::op::{
+    BackupForget, BackupPrune, BackupRestore, BackupRestoreConfig, BackupRun, BackupVerify, DEFAULT_SHUTDOWN_TIMEOUT,
+};
+use protocol::wire::{Query, Request, Resource, Submit, Table};
+use serde_json::json;
+
+use super::schedules::KeepOptions;
+use super::{TargetOption, call};
+use crate::confirm::confirm;
+use crate::error::Error;
+use crate::follow;
+use crate::options::{self, JobOptions};
+use crate::screen::columns;
+use crate::session::Session;
+
+/// The options of every command that submits a job for a target.
+#[derive(Args)]
+pub(crate) struct Common {
+    #[command(flatten)]
+    target: TargetOption,
+    /// Print the result as JSON
+    #[arg(long, conflicts_with_all = ["submit", "dry_run", "print_jobid"])]
+    json: bool,
+    #[command(flatten)]
+    job: JobOptions,
+}
+
+impl Common {
+    async fn run(&self, session: &mut Session, op: Opcode) -> Result<u8, Error> {
+        if !self.json {
+            return follow::run(session, op, &self.job).await;
+        }
+        let result = follow::quietly(session, op, &self.job).await?;
+        session.json(&result).map(|()| 0)
+    }
+}
+
+#[derive(Args)]
+pub(crate) struct Choice {
+    /// Use the last backup up to this time: '2026-11-01 08:00', or 12h or 3d for that long ago (default: the newest)
+    #[arg(long, value_name = "TIME")]
+    at: Option<String>,
+    /// Use the backup with this ID
+    #[arg(long, value_name = "ID", conflicts_with = "at")]
+    id: Option<String>,
+}
+
+impl Choice {
+    fn at(&self, session: &mut Session) -> Result<Option<u64>, Error> {
+        let parse = |text: &str| crate::options::past_time("--at", text, jiff::Timestamp::now(), &session.zone());
+        Ok(self.at.as_deref().map(parse).transpose()?.map(|at| at.0 / 1_000_000))
+    }
+}
+
+#[derive(Args)]
+pub(crate) struct RunArgs {
+    /// Names of the instances, which are backed up one after another
+    #[arg(value_name = "INSTANCE", required = true)]
+    instances: Vec<String>,
+    /// Read the whole disks, and not only the blocks that have changed
+    #[arg(long)]
+    full: bool,
+    /// Don't freeze the guests' file systems
+    #[arg(long)]
+    no_freeze: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub(super) async fn run(session: &mut Session, args: RunArgs) -> Result<u8, Error> {
+    let RunArgs { instances, full, no_freeze, common } = args;
+    let target = common.target.name(session).await?;
+    let op = |name: &String| {
+        let (instance_name, target) = (name.clone(), target.clone());
+        Opcode::BackupRun(BackupRun { instance_name, target, freeze: !no_freeze, full, schedule: None })
+    };
+    if let ([name], false) = (&instances[..], common.json) {
+        return common.run(session, op(name)).await;
+    }
+    let mut jobs: Vec<(JobId, Option<String>)> = Vec::new();
+    for name in crate::listing::existing(session, Resource::Instance, instances).await? {
+        // Each waits for the one before, however that ends, so that they don't fill the queue's slots.
+        let depends = Vec::from_iter(jobs.last().map(|(id, _)| (*id, Vec::new())));
+        let job = Submit { ops: vec![op(&name)], depends, ..follow::job(&common.job) };
+        jobs.push((follow::send(session, job, &common.job).await?, Some(name)));
+    }
+    if !common.json {
+        return Ok(u8::from(follow::all(session, jobs, &common.job, false).await? > 0));
+    }
+    let mut results = Vec::new();
+    for (id, name) in jobs {
+        let outcome = follow::result(&follow::follow(session, id, true).await?);
+        let (result, error) = (outcome.as_ref().ok().and_then(|it| it.first()), outcome.as_ref().err());
+        results.push(json!({ "instance": name, "job": id, "result": result, "error": error.map(|it| &it.text) }));
+    }
+    session.json(&results)?;
+    Ok(u8::from(results.iter().any(|it| !it["error"].is_null())))
+}
+
+#[derive(Args)]
+pub(crate) struct HistoryArgs {
+    #[command(flatten)]
+    target: TargetOption,
+    /// Only the backups of this instance
+    instance: Option<String>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) async fn history(session: &mut Session, args: HistoryArgs) -> Result<(), Error> {
+    let target = args.target.name(session).await?;
+    let of = args.instance.as_ref().map(|name| format!(" of instance '{name}'")).unwrap_or_default();
+    let request = BackupRequest::History { target: target.clone(), instance: args.instance };
+    let backups: Vec<BackupEntry> = call(session, request).await?;
+    if args.json {
+        return session.json(&backups);
+    }
+    if backups.is_empty() {
+        return session.say(format_args!("Backup target '{target}' has no backups{of}."));
+    }
+    let zone = session.zone();
+    let row = |it: BackupEntry| {
+        let mib = it.disks.iter().map(|disk| disk.size as f64 / f64::from(1 << 20)).sum();
+        let (id, frozen) = (short_id(&it.id).to_owned(), if it.frozen { "yes" } else { "no" }.into());
+        let schedule = it.schedule.unwrap_or("-".into());
+        [id, date_time(it.time, &zone), it.instance, size(mib, Units::Human), frozen, schedule, it.cluster]
+    };
+    let heading = ["ID", "Time", "Instance", "Size", "Frozen", "Schedule", "Cluster"];
+    session.say(columns(heading, backups.into_iter().map(row)).join("\n"))
+}
+
+#[derive(Args)]
+pub(crate) struct RestoreArgs {
+    /// Name of the instance that was backed up
+    instance: String,
+    #[command(flatten)]
+    choice: Choice,
+    /// Restore under this name
+    #[arg(long = "as", value_name = "NAME")]
+    new_name: Option<String>,
+    /// Start the instance afterwards; one that was running is started anyway
+    #[arg(long)]
+    start: bool,
+    /// Restore it without NICs
+    #[arg(long)]
+    no_nics: bool,
+    /// The nodes of a new instance (default: chosen automatically)
+    #[arg(short, long, value_name = "NODE[:SECONDARY]")]
+    node: Option<String>,
+    /// The disk template of a new instance (default: that of the backup)
+    #[arg(short = 't', long, value_name = "TEMPLATE", value_parser = options::template())]
+    disk_template: Option<String>,
+    /// Seconds to wait for a clean shutdown of the guest that is replaced
+    #[arg(long, value_name = "SECONDS", default_value_t = DEFAULT_SHUTDOWN_TIMEOUT)]
+    shutdown_timeout: u32,
+    /// Ignore instance policy violations
+    #[arg(long)]
+    ignore_ipolicy: bool,
+    /// Replace an existing instance without asking
+    #[arg(short, long)]
+    force: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub(super) async fn restore(session: &mut Session, args: RestoreArgs) -> Result<u8, Error> {
+    let (target, at) = (args.common.target.name(session).await?, args.choice.at(session)?);
+    let name = args.new_name.clone().unwrap_or(args.instance.clone());
+    let query = Query { what: Resource::Instance, fields: vec!["name".into()], names: None };
+    let instances: Table = session.client.call(&Request::Query(query)).await?;
+    let exists = instances.data.iter().flatten().any(|cell| cell.1 == *name);
+    if exists {
+        let question = format!(
+            "Instance '{name}' exists. It will be shut down, and its disks and configuration replaced by those of the \
+             backup. What was written since the backup is lost, and so are its snapshots. Continue?"
+        );
+        confirm(session, args.force || args.common.job.dry_run, &question, "--force")?;
+    }
+    let mut nodes = args.node.iter().flat_map(|nodes| nodes.splitn(2, ':')).map(str::to_owned);
+    let op = BackupRestore {
+        instance_name: args.instance,
+        target,
+        at,
+        backup_id: args.choice.id,
+        new_name: args.new_name,
+        replace: exists,
+        start: args.start,
+        no_nics: args.no_nics,
+        pnode: nodes.next(),
+        snode: nodes.next(),
+        disk_template: options::disk_template(args.disk_template.as_deref())?,
+        shutdown_timeout: args.shutdown_timeout,
+        ignore_ipolicy: args.ignore_ipolicy,
+    };
+    let Common { json, job, .. } = &args.common;
+    let code = args.common.run(session, Opcode::BackupRestore(op)).await?;
+    if !(exists || args.start || *json || job.submit || job.dry_run) {
+        session.say(format_args!("Start it with 'cardume instance startup {name}'."))?;
+    }
+    Ok(code)
+}
+
+#[derive(Args)]
+pub(crate) struct RestoreConfigArgs {
+    #[command(flatten)]
+    choice: Choice,
+    /// Don't ask for confirmation
+    #[arg(short, long)]
+    force: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub(super) async fn restore_config(session: &mut Session, args: RestoreConfigArgs) -> Result<u8, Error> {
+    let (target, at) = (args.common.target.name(session).await?, args.choice.at(session)?);
+    let question = "The users, API tokens, networks, schedules, alert targets and defaults that the backup has and this \
+                    cluster lacks will be added, even those that were removed on purpose. Continue?";
+    confirm(session, args.force || args.common.job.dry_run, question, "--force")?;
+    let op = BackupRestoreConfig { target, at, backup_id: args.choice.id };
+    args.common.run(session, Opcode::BackupRestoreConfig(op)).await
+}
+
+#[derive(Args)]
+pub(crate) struct VerifyArgs {
+    /// Only the backups of this instance
+    instance: Option<String>,
+    /// Only the backup with this ID
+    #[arg(long, value_name = "ID")]
+    id: Option<String>,
+    /// Check that all data exists, without reading it
+    #[arg(long)]
+    quick: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub(super) async fn verify(session: &mut Session, args: VerifyArgs) -> Result<u8, Error> {
+    let target = args.common.target.name(session).await?;
+    let op = BackupVerify { target, instance_name: args.instance, backup_id: args.id, quick: args.quick };
+    args.common.run(session, Opcode::BackupVerify(op)).await
+}
+
+#[derive(Args)]
+pub(crate) struct ForgetArgs {
+    /// Remove this instance's backups that no --keep option keeps
+    #[arg(required_unless_present = "ids")]
+    instance: Option<String>,
+    /// Remove the backup with this ID; may be repeated
+    #[arg(long = "id", value_name = "ID", conflicts_with = "instance")]
+    ids: Vec<String>,
+    #[command(flatten)]
+    keep: KeepOptions,
+    /// Don't ask for confirmation
+    #[arg(short, long)]
+    force: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub(super) async fn forget(session: &mut Session, args: ForgetArgs) -> Result<u8, Error> {
+    let (target, keep) = (args.common.target.name(session).await?, args.keep.retention());
+    let which = match &args.instance {
+        Some(_) if keep.keeps_all() => return Err(Error::message("Say how many backups to keep, as in --keep-last 3")),
+        Some(name) => format!("the backups of {name}, except {keep},"),
+        None => format!("the backup(s) {}", args.ids.join(", ")),
+    };
+    let question = format!("This removes {which} from '{target}' for good. Continue?");
+    confirm(session, args.force || args.common.job.dry_run, &question, "--force")?;
+    let op = BackupForget { target, backup_ids: args.ids, instance_name: args.instance, keep };
+    args.common.run(session, Opcode::BackupForget(op)).await
+}
+
+pub(super) async fn prune(session: &mut Session, common: Common) -> Result<u8, Error> {
+    let target = common.target.name(session).await?;
+    common.run(session, Opcode::BackupPrune(BackupPrune { target })).await
+}

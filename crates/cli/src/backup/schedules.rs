@@ -1,0 +1,194 @@
+//! `cardume backup schedule` and `cardume backup status`.
+
+use clap::{Args, Subcommand};
+use jiff::civil::Time;
+use model::Timestamp;
+use model::backup::Retention;
+use protocol::backups::{BackupReport, BackupRequest, InstanceBackups, ScheduleInfo, short_id};
+use protocol::format::date_time;
+use serde_json::json;
+
+use super::{TargetOption, call};
+use crate::error::Error;
+use crate::screen::columns;
+use crate::session::Session;
+
+const SET_HELP: &str = "\
+A backup that was missed is made as soon as possible. Without a --keep option, no backup expires.
+
+EXAMPLES
+  cardume backup schedule set --target nas --every 1d --at 02:00 --tag production --keep-daily 7 --keep-monthly 12 nightly
+  cardume backup schedule set --target nas --every 1h --keep-last 24 hourly db1 db2";
+
+#[derive(Subcommand)]
+pub(crate) enum Command {
+    /// Add or replace a schedule
+    #[command(after_help = SET_HELP, alias = "add")]
+    Set(Box<SetArgs>),
+    /// List the schedules
+    List {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Remove a schedule; its backups stay
+    Remove {
+        /// The name of the schedule
+        name: String,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+#[derive(Args)]
+pub(crate) struct SetArgs {
+    #[command(flatten)]
+    target: TargetOption,
+    /// Time between backups, such as 4h, 1d or 1w
+    #[arg(long, value_name = "DURATION")]
+    every: String,
+    /// The time of the first backups: HH:MM, or a date and time (default: now, or as before)
+    #[arg(long, value_name = "TIME")]
+    at: Option<String>,
+    /// Back up the instances that have this tag; may be repeated
+    #[arg(long = "tag", value_name = "TAG")]
+    tags: Vec<String>,
+    #[command(flatten)]
+    keep: KeepOptions,
+    /// The name of the schedule
+    name: String,
+    /// Back up these instances
+    #[arg(value_name = "INSTANCE")]
+    instances: Vec<String>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Args)]
+pub(crate) struct KeepOptions {
+    /// Keep the N newest backups of an instance
+    #[arg(long, value_name = "N")]
+    keep_last: Option<u32>,
+    /// Keep the newest backup of each of the last N days that have one
+    #[arg(long, value_name = "N")]
+    keep_daily: Option<u32>,
+    /// Likewise for weeks
+    #[arg(long, value_name = "N")]
+    keep_weekly: Option<u32>,
+    /// Likewise for months
+    #[arg(long, value_name = "N")]
+    keep_monthly: Option<u32>,
+}
+
+impl KeepOptions {
+    pub fn retention(&self) -> Retention {
+        let [last, daily, weekly, monthly] =
+            [self.keep_last, self.keep_daily, self.keep_weekly, self.keep_monthly].map(Option::unwrap_or_default);
+        Retention { last, daily, weekly, monthly }
+    }
+}
+
+impl Command {
+    pub(crate) async fn run(self, session: &mut Session) -> Result<(), Error> {
+        match self {
+            Command::Set(args) => {
+                let zone = session.zone();
+                let start =
+                    args.at.map(|text| parse_start(&text, &jiff::Timestamp::now().to_zoned(zone))).transpose()?;
+                let request = BackupRequest::SetSchedule {
+                    name: args.name.clone(),
+                    target: args.target.name(session).await?,
+                    instances: args.instances.into_iter().collect(),
+                    tags: args.tags.into_iter().collect(),
+                    interval_s: crate::cluster::duration(&args.every)?,
+                    start,
+                    keep: args.keep.retention(),
+                };
+                let () = call(session, request).await?;
+                list(session, Some(&args.name), args.json).await
+            }
+            Command::List { json } => list(session, None, json).await,
+            Command::Remove { name, json } => {
+                let () = call(session, BackupRequest::RemoveSchedule { name: name.clone() }).await?;
+                match json {
+                    true => session.json(&json!({ "removed": name })),
+                    false => session.say(format_args!("Schedule '{name}' was removed. Its backups no longer expire.")),
+                }
+            }
+        }
+    }
+}
+
+/// Returns seconds since 1970. A time of day is its next occurrence.
+fn parse_start(text: &str, now: &jiff::Zoned) -> Result<u64, Error> {
+    let start = || match Time::strptime("%H:%M", text) {
+        Ok(time) => {
+            let today = now.with().time(time).build()?;
+            if today < *now { today.tomorrow() } else { Ok(today) }.map(|it| it.timestamp())
+        }
+        Err(_) => text.parse().or_else(|_| now.time_zone().to_timestamp(text.parse()?)),
+    };
+    let seconds = start().ok().and_then(|at| u64::try_from(at.as_second()).ok());
+    seconds.ok_or_else(|| Error::message(format!("Invalid time '{text}' for --at; write 02:00 or '2026-11-01 02:00'")))
+}
+
+async fn list(session: &mut Session, only: Option<&str>, json: bool) -> Result<(), Error> {
+    let BackupReport { mut schedules, .. } = call(session, BackupRequest::List).await?;
+    schedules.retain(|schedule| only.is_none_or(|name| schedule.name == name));
+    if json {
+        return session.json(&schedules);
+    }
+    if schedules.is_empty() {
+        return session.say("No backups are scheduled. See 'cardume backup schedule set --help'.");
+    }
+    let zone = session.zone();
+    let row = |it: ScheduleInfo| {
+        let selected: Vec<_> = it.instances.into_iter().chain(it.tags.iter().map(|tag| format!("tag:{tag}"))).collect();
+        let units = [(604_800, 'w'), (86_400, 'd'), (3600, 'h'), (60, 'm')];
+        let (length, unit) = units.into_iter().find(|unit| it.interval_s.is_multiple_of(unit.0)).unwrap_or((1, 's'));
+        let every = format!("{}{unit}", it.interval_s / length);
+        [it.name, it.target, every, date_time(it.next, &zone), it.keep.to_string(), selected.join(",")]
+    };
+    let heading = ["Schedule", "Target", "Every", "Next", "Keeps", "Instances"];
+    session.say(columns(heading, schedules.into_iter().map(row)).join("\n"))
+}
+
+pub(super) async fn status(session: &mut Session, json: bool) -> Result<(), Error> {
+    let report: BackupReport = call(session, BackupRequest::List).await?;
+    if json {
+        return session.json(&report);
+    }
+    if report.instances.is_empty() {
+        return session.say("No instance has been backed up by this cluster, or is scheduled to be.");
+    }
+    let zone = session.zone();
+    let time = |at: Option<Timestamp>| at.map_or("-".into(), |at| date_time(at, &zone));
+    let row = |it: InstanceBackups| {
+        let state = match (&it.failure, &it.last_success) {
+            (Some(failed), _) => format!("job {} failed: {}", failed.job, failed.text.replace(char::is_control, " ")),
+            _ if it.overdue => "overdue".into(),
+            (None, None) => "no backup yet".into(),
+            (None, Some(_)) => "ok".into(),
+        };
+        let id = it.last_success.as_ref().map_or("-", |last| short_id(&last.backup)).to_owned();
+        [it.instance, it.target, time(it.last_success.map(|last| last.time)), id, time(it.due), state]
+    };
+    let heading = ["Instance", "Target", "Last backup", "ID", "Next due", "State"];
+    session.say(columns(heading, report.instances.into_iter().map(row)).join("\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_of_day_is_its_next_occurrence_in_the_local_zone() {
+        let now =
+            "1970-01-02T10:00:00Z".parse::<jiff::Timestamp>().unwrap().to_zoned(jiff::tz::offset(2).to_time_zone());
+        let hour = |text| parse_start(text, &now).ok().map(|seconds| seconds / 3600);
+        let hours = ["13:00", "2:00", "1970-01-05 02:00", "1970-01-05T02:00Z", "25:00", "soon"].map(hour);
+        assert_eq!(hours, [Some(35), Some(48), Some(96), Some(98), None, None]);
+    }
+}

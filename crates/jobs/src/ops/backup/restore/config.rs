@@ -1,0 +1,150 @@
+//! `OP_BACKUP_RESTORE_CONFIG`: adds what a backup has of the cluster's configuration, and the cluster lacks.
+//!
+//! Nothing is changed or removed, so the job can be repeated, and a new master simply compares again.
+
+use std::collections::BTreeMap;
+
+use model::alert::AlertChange;
+use model::backup::{BackupChange, Schedule};
+use model::drill::DrillChange;
+use model::network::NetworkChange;
+use model::user::UserChange;
+use model::{ClusterChange, Command, ParamValue, Params, State, Timestamp, params};
+use protocol::op::BackupRestoreConfig;
+use serde_json::{Value, json};
+
+use crate::context::{Context, Halt};
+use crate::ops::backup::manifest::{ClusterConfig, Manifest};
+use crate::ops::backup::repository::{self, Selection};
+use crate::visibility::ROOT;
+
+/// An object's description, and the commands that add it or why there are none.
+type Addition = (String, Result<Vec<Command>, String>);
+
+pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<Value, Halt> {
+    let selection = Selection { instance_name: None, at: op.at, backup_id: op.backup_id.as_deref() };
+    let backup = ctx.step("check", || repository::find(ctx, &op.target, &selection)).await?;
+    let saved = Manifest::read(ctx, &op.target, &backup.id).await?.cluster;
+    let (state, now) = (ctx.state(), ctx.now());
+    ctx.log(format!("* reading the configuration of '{}' in {}", backup.cluster, repository::describe(&backup)))
+        .await?;
+    let mut additions = networks(&state, &saved);
+    additions.extend(schedules(&state, &saved, &op.target, now));
+    // Users, programs and paths are root's to choose, and so is the author of a repository that supplies them.
+    if ctx.user() == ROOT && state.backup_target(&op.target).is_ok_and(|target| target.trusted) {
+        additions.extend(users(&state, &saved, now));
+        additions.extend(alert_targets(&state, &saved));
+        additions.extend(defaults(&state, &saved));
+    } else {
+        let why = "only root on a node can restore them, from a target that root has added";
+        additions.push(("users, alert targets and defaults".into(), Err(why.into())));
+    }
+    let (mut restored, mut skipped) = (Vec::new(), Vec::new());
+    for (what, commands) in additions {
+        let why = match commands {
+            Err(why) => why,
+            Ok(commands) => match ctx.propose(commands).await {
+                Ok(_) => {
+                    ctx.log(format!("Restored: {what}")).await?;
+                    restored.push(what);
+                    continue;
+                }
+                Err(Halt::Failed(failure)) => failure.text,
+                Err(halt) => return Err(halt),
+            },
+        };
+        ctx.warn(format!("Not restored: {what}: {why}")).await?;
+        skipped.push(what);
+    }
+    if restored.is_empty() && skipped.is_empty() {
+        ctx.log("The cluster lacks nothing of it").await?;
+    }
+    Ok(json!({ "restored": restored, "skipped": skipped }))
+}
+
+fn networks(state: &State, saved: &ClusterConfig) -> Vec<Addition> {
+    let mut additions = Vec::new();
+    for (id, network) in &saved.networks {
+        if state.networks.contains_key(id) || state.network_by_name(&network.name).is_some() {
+            continue;
+        }
+        let what = format!("network {:?}", network.name);
+        additions.push((what.clone(), Ok(vec![Command::AddNetwork { id: *id, network: Box::new(network.clone()) }])));
+        for (group, nicparams) in &network.groups {
+            let name = saved.groups.get(group).map_or("", String::as_str);
+            let connect = || {
+                let (group, _) = state.group_by_name(name).ok_or("there is no such group")?;
+                let nicparams = params::check(params::NIC, nicparams).map_err(|error| error.to_string())?;
+                let change = NetworkChange { connect: [(group, nicparams)].into(), ..NetworkChange::default() };
+                Ok(vec![Command::ModifyNetwork { network: *id, change: Box::new(change) }])
+            };
+            additions.push((format!("connection of {what} to group {name:?}"), connect()));
+        }
+    }
+    additions
+}
+
+/// `target` is this cluster's name for the repository.
+fn schedules(state: &State, saved: &ClusterConfig, target: &str, now: Timestamp) -> Vec<Addition> {
+    let missing = saved.schedules.iter().filter(|(name, _)| !state.backups.schedules.contains_key(name));
+    let add = |(name, old): (&String, &Schedule)| {
+        let target = if old.target == saved.target { target.to_owned() } else { old.target.clone() };
+        let schedule = Box::new(Schedule { target, start: old.first_from(now), ..old.clone() });
+        let command = Command::Backups(BackupChange::SetSchedule { name: name.clone(), schedule });
+        (format!("backup schedule {name:?}"), Ok(vec![command]))
+    };
+    let mut additions: Vec<Addition> = missing.map(add).collect();
+    if saved.drill_interval_s.is_some() && state.drills.schedule.is_none() {
+        let command = Command::Drill(DrillChange::Schedule(saved.drill_interval_s));
+        additions.push(("the schedule of drills".into(), Ok(vec![command])));
+    }
+    additions
+}
+
+fn users(state: &State, saved: &ClusterConfig, now: Timestamp) -> Vec<Addition> {
+    let mut additions = Vec::new();
+    for (name, user) in saved.accounts.users.iter().filter(|(name, _)| !state.accounts.users.contains_key(*name)) {
+        let tokens = saved.accounts.tokens.iter().filter(|(_, token)| token.user == *name && !token.is_expired(now));
+        let tokens = tokens.map(|(sha256, token)| UserChange::CreateToken {
+            name: token.name.clone(),
+            sha256: sha256.clone(),
+            max_role: token.max_role,
+            lifetime_s: token.expires.map(|expires| expires.0.saturating_sub(now.0).div_ceil(1_000_000)),
+        });
+        let changes = [UserChange::Add { role: user.role, password_hash: user.password_hash.clone() }].into_iter();
+        let command = |change| Command::ChangeUser { user: name.clone(), change, by: ROOT.into() };
+        additions.push((format!("user {name:?}"), Ok(changes.chain(tokens).map(command).collect())));
+    }
+    additions
+}
+
+fn alert_targets(state: &State, saved: &ClusterConfig) -> Vec<Addition> {
+    let missing = saved.alert_targets.iter().filter(|(name, _)| state.alerts.target_by_name(name).is_none());
+    let additions = missing.map(|(name, target)| {
+        let (channel, destination) = (Box::new(target.channel.clone()), target.destination.clone());
+        let command = Command::Alerts(AlertChange::Add { name: name.clone(), channel, destination });
+        (format!("alert target {name:?}"), Ok(vec![command]))
+    });
+    additions.collect()
+}
+
+/// The parameters, OS settings and tags that the cluster does not set itself.
+fn defaults(state: &State, saved: &ClusterConfig) -> Option<Addition> {
+    let cluster = state.cluster.as_ref()?;
+    let unset = |saved: &Params, own: Option<&Params>| -> BTreeMap<String, Option<ParamValue>> {
+        let missing = saved.iter().filter(|(name, _)| own.is_none_or(|own| !own.contains_key(*name)));
+        missing.map(|(name, value)| (name.clone(), Some(value.clone()))).collect()
+    };
+    let hvparams =
+        saved.hvparams.iter().map(|(name, params)| (name.clone(), unset(params, cluster.hvparams.get(name))));
+    let change = ClusterChange {
+        hvparams: hvparams.filter(|(_, params)| !params.is_empty()).collect(),
+        beparams: unset(&saved.beparams, Some(&cluster.beparams)),
+        nicparams: unset(&saved.nicparams, Some(&cluster.nicparams)),
+        os: saved.os.clone().into_iter().filter(|(name, _)| !cluster.os.contains_key(name)).collect(),
+        add_tags: &saved.tags - &cluster.tags,
+        ..ClusterChange::default()
+    };
+    let what = "the cluster's default parameters and tags".to_owned();
+    (change != ClusterChange::default()).then(|| (what, Ok(vec![Command::ModifyCluster(change)])))
+}

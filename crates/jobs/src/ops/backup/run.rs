@@ -1,0 +1,182 @@
+//! `OP_BACKUP_RUN`: captures an instance's disks, and has a node store them in a repository.
+//!
+//! It holds no lock of the instance or the cluster, so nothing waits for it. The baseline of change tracking moves in
+//! the Raft entry that records the backup, and the repository checks that the parent was made from that baseline.
+
+use model::backup::{BackupChange, Maintenance, SCHEDULER, Success};
+use model::{Command, InstanceId, NodeId, Uuid};
+use protocol::Failure;
+use protocol::agent::{BackupProgress, BackupTask, Expiry, NewBackup};
+use protocol::backups::short_id;
+use protocol::op::BackupRun;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::manifest::{Manifest, file_name};
+use super::{ABORT_STEP, repository};
+use crate::context::{Context, Halt};
+use crate::ops::common::progress::human;
+use crate::ops::instance::find;
+use crate::ops::snapshot::capture::{self, Capture, Opened, Request};
+use crate::ops::wrong_input;
+
+/// Name of the step that records the stored backup.
+const STORE: &str = "store";
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct Plan {
+    instance: InstanceId,
+    target: Uuid,
+}
+
+impl Plan {
+    fn new(ctx: &Context, op: &BackupRun) -> Result<Self, Failure> {
+        if op.schedule.is_some() && ctx.user() != SCHEDULER {
+            return Err(wrong_input("Only the cluster may set 'schedule'; see 'cardume backup schedule set'"));
+        }
+        let state = ctx.state();
+        Ok(Self { instance: find(&state, &op.instance_name)?.id, target: state.backup_target(&op.target)?.id })
+    }
+
+    /// Returns the command that records a failure. A cancellation is none.
+    fn failed(self, ctx: &Context, failure: &Failure) -> Vec<Command> {
+        let (Self { instance, target }, text) = (self, failure.text.trim_end_matches('.').to_owned());
+        let change = BackupChange::Failed { instance, target, job: ctx.job(), text };
+        if ctx.was_killed() { Vec::new() } else { vec![Command::Backups(change)] }
+    }
+}
+
+pub async fn run(ctx: &Context, op: BackupRun) -> Result<Value, Halt> {
+    let plan = ctx.step("check", || async { Ok(Plan::new(ctx, &op)?) }).await?;
+    let capture = match begin(ctx, &op, plan).await {
+        // A user sees the refusal, but nobody watches a scheduled job.
+        Err(Halt::Failed(failure)) if op.schedule.is_some() => {
+            ctx.commit("refused", plan.failed(ctx, &failure)).await?;
+            return Err(failure.into());
+        }
+        outcome => outcome?,
+    };
+    let outcome = match ctx.recorded::<Failure>(ABORT_STEP)? {
+        Some(failure) => Err(failure),
+        None => match store_and_confirm(ctx, &op, &capture).await {
+            Err(Halt::Failed(failure)) => Err(ctx.step(ABORT_STEP, || async { Ok(failure) }).await?),
+            outcome => Ok(outcome?),
+        },
+    };
+    let success = match outcome {
+        Ok(success) => success,
+        Err(failure) => {
+            capture::end(ctx, &capture, false, plan.failed(ctx, &failure)).await?;
+            discard(ctx, &op.target).await?;
+            return Err(failure.into());
+        }
+    };
+    let record = BackupChange::Succeeded { instance: plan.instance, target: plan.target, success: success.clone() };
+    capture::end(ctx, &capture, true, vec![Command::Backups(record)]).await?;
+    let (id, read, stored) = (short_id(&success.backup), human(success.bytes_read), human(success.bytes_stored));
+    ctx.log(format!("Backup {id} of {} is complete: {read} read, {stored} stored", op.instance_name)).await?;
+    expire(ctx, &op, plan).await?;
+    Ok(json!(success))
+}
+
+async fn begin(ctx: &Context, op: &BackupRun, plan: Plan) -> Result<Capture, Halt> {
+    if op.schedule.is_some() {
+        // While a target is away, the retries must not freeze the guest.
+        let has_failed = ctx.state().backups.outcome(plan.instance, &op.target).is_some_and(|it| it.failure.is_some());
+        let probe = || async { if has_failed { repository::list(ctx, &op.target).await.map(drop) } else { Ok(()) } };
+        ctx.step("probe", probe).await?;
+    }
+    let tracker = plan.target.to_string();
+    capture::begin(ctx, Request { instance: plan.instance, tracker: Some(&tracker), freeze: op.freeze }).await
+}
+
+async fn store_and_confirm(ctx: &Context, op: &BackupRun, capture: &Capture) -> Result<Success, Halt> {
+    let success = ctx.step(STORE, || store(ctx, op, capture)).await?;
+    ctx.step("confirm", || capture::confirm(ctx, capture)).await?;
+    Ok(success)
+}
+
+/// Stores the capture from one node after another, as far as several can read it.
+async fn store(ctx: &Context, op: &BackupRun, capture: &Capture) -> Result<Success, Halt> {
+    let mut failed: Vec<NodeId> = Vec::new();
+    let mut opened = capture::open(ctx, capture, &failed).await?;
+    loop {
+        failed.push(opened.node);
+        let failure = match store_from(ctx, op, capture, opened).await {
+            Err(Halt::Failed(failure)) if !ctx.was_killed() => failure,
+            outcome => return outcome,
+        };
+        opened = match capture::open(ctx, capture, &failed).await {
+            // A lost capture is the better explanation of a read error.
+            Err(Halt::Failed(_)) => return capture::confirm(ctx, capture).await.and(Err(failure.into())),
+            outcome => outcome?,
+        };
+        ctx.warn(format!("{}. Trying another node", failure.text)).await?;
+    }
+}
+
+async fn store_from(ctx: &Context, op: &BackupRun, capture: &Capture, opened: Opened) -> Result<Success, Halt> {
+    let (state, instance) = (ctx.state(), &capture.instance);
+    let manifest = Manifest::new(ctx, instance, &op.target)?;
+    let last = state.backups.outcome(instance.id, &op.target).and_then(|outcome| outcome.success.as_ref());
+    let disks = instance.disks.iter().enumerate().zip(opened.disks);
+    let new = NewBackup {
+        instance: instance.name.clone(),
+        instance_id: instance.id,
+        cluster: manifest.cluster.name.clone(),
+        time: capture.at,
+        schedule: op.schedule.clone(),
+        frozen: capture.frozen,
+        capture: capture.id,
+        parent: last.map(|last| last.backup.clone()).zip(capture.since).filter(|_| !op.full),
+        manifest: manifest.encode()?,
+        disks: disks.map(|((index, disk), source)| (file_name(index, disk), disk.size_mib, source)).collect(),
+    };
+    ctx.log(format!("* storing {} in '{}' from node {}", instance.name, op.target, state.node_name(opened.node)))
+        .await?;
+    match repository::run_task(ctx, opened.node, &op.target, BackupTask::Store(Box::new(new))).await? {
+        BackupProgress::Stored { backup, bytes_read, bytes_stored, full_reads } => {
+            for (disk, why) in full_reads.into_iter().filter(|_| !op.full) {
+                ctx.log(format!(" - INFO: All of {disk} was read: {why}")).await?;
+            }
+            Ok(Success { backup: backup.id, time: backup.time, job: ctx.job(), bytes_read, bytes_stored })
+        }
+        other => Err(repository::unexpected(other)),
+    }
+}
+
+/// Removes a backup that was stored from a capture which did not stay intact.
+async fn discard(ctx: &Context, target: &str) -> Result<(), Halt> {
+    let Some(Success { backup, .. }) = ctx.recorded(STORE)? else { return Ok(()) };
+    match repository::forget(ctx, target, Expiry::Backups(vec![backup.clone()])).await {
+        Err(Halt::Failed(why)) => {
+            let (id, why) = (short_id(&backup), why.text);
+            let command = format!("cardume backup forget --target {target} --id {id}");
+            ctx.warn(format!("Backup {id} may be inconsistent, and could not be removed: {why}. Run '{command}'")).await
+        }
+        outcome => outcome.map(drop),
+    }
+}
+
+/// Applies the retention of the job's schedule. A failure is the target's, since the backup is complete.
+async fn expire(ctx: &Context, op: &BackupRun, plan: Plan) -> Result<(), Halt> {
+    let state = ctx.state();
+    let Some((name, cluster)) = op.schedule.as_ref().zip(state.cluster.as_ref()) else { return Ok(()) };
+    let schedule = state.backups.schedules.get(name).filter(|it| it.target == op.target && !it.keep.keeps_all());
+    let Some(keep) = schedule.map(|schedule| schedule.keep) else { return Ok(()) };
+    let expiry =
+        Expiry::Retention { instance: plan.instance, series: Some((cluster.name.clone(), name.clone())), keep };
+    match repository::forget(ctx, &op.target, expiry).await {
+        Ok(removed) if removed.is_empty() => Ok(()),
+        Ok(removed) => ctx.log(format!(" - INFO: {} older backup(s) have expired", removed.len())).await,
+        Err(Halt::Failed(_)) if ctx.was_killed() => Ok(()),
+        Err(Halt::Failed(why)) => {
+            let text = format!("expired backups of {} could not be removed: {}", op.instance_name, why.text);
+            ctx.warn(&text).await?;
+            let (work, job, failure) = (Maintenance::Prune, ctx.job(), Some(text));
+            let record = BackupChange::Maintained { target: plan.target, work, job, failure };
+            ctx.commit("not-expired", vec![Command::Backups(record)]).await.map(drop)
+        }
+        Err(halt) => Err(halt),
+    }
+}

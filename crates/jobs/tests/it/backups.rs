@@ -1,0 +1,273 @@
+//! Backups to a target, and restores from it.
+
+use std::sync::Arc;
+
+use model::backup::{BackupChange, Location, Repository};
+use model::user::{UserChange, UserRole};
+use model::{AdminState, Command, Level, Secret, State, Uuid};
+use parking_lot::Mutex;
+use protocol::agent::{BackupProgress, BackupTask, Call, Expiry, Reply};
+use protocol::backups::{BackupDisk, BackupEntry};
+use protocol::{Failure, Opcode};
+use serde_json::{Value, json};
+
+use crate::disks::created_mirrored;
+use crate::interruption::{Case, case, succeeds};
+use crate::lab::{Fault, Lab};
+use crate::machine::Machine;
+use crate::operations::{created, guest, modify, remove, shutdown, startup};
+
+/// The backups of the target that all machines share, each with its manifest.
+pub type Stored = Arc<Mutex<Vec<(BackupEntry, Secret)>>>;
+
+impl Machine {
+    /// Executes an RPC on the repository at once. The content of a restored disk is the name of its file.
+    pub fn repository_call(&mut self, call: &Call, state: &State) -> Result<Reply, Failure> {
+        let repository = Arc::clone(&self.repository);
+        let mut stored = repository.lock();
+        Ok(match call {
+            Call::ListBackups { .. } => Reply::Backups(stored.iter().map(|(entry, _)| entry.clone()).collect()),
+            Call::ReadBackupManifest { backup, .. } => {
+                Reply::Manifest(stored.iter().find(|(entry, _)| entry.id == *backup).unwrap().1.clone())
+            }
+            Call::ForgetBackups { expiry: Expiry::Backups(ids), .. } => {
+                let is_named = |entry: &BackupEntry| ids.iter().any(|id| entry.id.starts_with(id));
+                Reply::Names(stored.extract_if(.., |(entry, _)| is_named(entry)).map(|(entry, _)| entry.id).collect())
+            }
+            Call::RunBackupTask { owner, task: BackupTask::Store(new), .. } => {
+                let disks = new.disks.iter().map(|(name, mib, _)| BackupDisk { name: name.clone(), size: mib << 20 });
+                let backup = BackupEntry {
+                    id: format!("{:08x}{:056}", owner.job.0, 0),
+                    instance: new.instance.clone(),
+                    instance_id: new.instance_id,
+                    cluster: new.cluster.clone(),
+                    time: model::Timestamp(owner.job.0 * 1_000_000),
+                    schedule: new.schedule.clone(),
+                    frozen: new.frozen,
+                    disks: disks.collect(),
+                };
+                stored.retain(|(entry, _)| entry.id != backup.id);
+                stored.push((backup.clone(), new.manifest.clone()));
+                Reply::Backup(BackupProgress::Stored { backup, bytes_read: 1, bytes_stored: 1, full_reads: Vec::new() })
+            }
+            Call::RunBackupTask { task: BackupTask::Restore { disks, run, .. }, .. } => {
+                for (name, disk) in disks {
+                    self.attach(std::slice::from_ref(disk), *run, state)?;
+                    let content = self.content(disk)?;
+                    assert!(content.is_empty() || content == name, "a restore overwrites data");
+                    content.clone_from(name);
+                }
+                Reply::Backup(BackupProgress::Restored)
+            }
+            Call::RunBackupTask { task: BackupTask::Verify { .. }, .. } => {
+                let damaged = stored.iter().filter(|(_, manifest)| manifest.0.is_empty());
+                let damaged = damaged.map(|(entry, _)| (entry.id.clone(), "a pack is missing".into())).collect();
+                Reply::Backup(BackupProgress::Verified { backups: stored.len() as u64, bytes_read: 1, damaged })
+            }
+            Call::RunBackupTask { task: BackupTask::Prune, .. } => {
+                Reply::Backup(BackupProgress::Pruned { bytes_freed: 1 })
+            }
+            other => panic!("{other:?}"),
+        })
+    }
+}
+
+fn op(id: &str, mut parameters: Value) -> Opcode {
+    parameters["target"] = "nas".into();
+    Opcode::read(id, parameters.as_object().unwrap().clone()).unwrap()
+}
+
+fn backup() -> Opcode {
+    op("OP_BACKUP_RUN", json!({"instance_name": "vm1"}))
+}
+
+fn restore(mut parameters: Value) -> Opcode {
+    parameters["instance_name"] = "vm1".into();
+    op("OP_BACKUP_RESTORE", parameters)
+}
+
+fn with_target(lab: &Arc<Lab>) {
+    let (stamped, stored) = (lab.state().nodes.keys().copied().collect(), Stored::default());
+    let repository = Box::new(Repository { location: Location::Directory("/b".into()), key: Secret("k".into()) });
+    let (name, id, repository_id) = ("nas".into(), Uuid::from_u128(7), "r".into());
+    let add = BackupChange::AddTarget { name, id, repository, repository_id, trusted: true };
+    lab.apply(vec![Command::SetLevel { level: Level::SEVENTH, stamped }]).unwrap();
+    lab.apply(vec![Command::Backups(add)]).unwrap();
+    lab.inner().machines.values_mut().for_each(|machine| machine.repository = Arc::clone(&stored));
+}
+
+fn with_mirrored(lab: &Arc<Lab>) {
+    with_target(lab);
+    lab.run(created_mirrored("vm1", true)).unwrap();
+}
+
+/// A running instance that has gained a NIC since its backup.
+fn backed_up(lab: &Arc<Lab>) {
+    with_mirrored(lab);
+    lab.run(backup()).unwrap();
+    lab.run(modify("vm1")).unwrap();
+}
+
+fn change_user(lab: &Lab, change: UserChange) {
+    lab.apply(vec![Command::ChangeUser { user: "alice".into(), change, by: "root".into() }]).unwrap();
+}
+
+fn backups(lab: &Lab) -> usize {
+    lab.machine(1).repository.lock().len()
+}
+
+fn outcome(lab: &Lab) -> model::backup::Outcome {
+    lab.state().backups.outcome(lab.instance("vm1").unwrap().id, "nas").unwrap().clone()
+}
+
+/// Returns the content of an instance's mirrored disks on its primary node.
+fn contents(lab: &Lab, name: &str) -> Vec<String> {
+    let instance = lab.instance(name).unwrap();
+    let stored = lab.machine(instance.primary.0).mirrored.stored;
+    instance.mirrors().map(|mirror| stored[&mirror.replica_on(instance.primary).unwrap().0].content.clone()).collect()
+}
+
+pub fn cases() -> Vec<Case> {
+    vec![
+        succeeds("backup run", with_mirrored, backup, |lab| {
+            assert!(backups(lab) == 1 && outcome(lab).success.is_some() && lab.state().snapshots.is_empty());
+        }),
+        case(
+            "backup run that fails",
+            |lab| {
+                with_mirrored(lab);
+                lab.fault("backup_task", 1000, Fault::Failed);
+            },
+            backup,
+            |lab, _| {
+                assert_eq!(outcome(lab).failure.unwrap().text, "no such luck");
+                assert!(lab.state().snapshots.is_empty() && guest(lab, "vm1").is_some());
+            },
+        ),
+        succeeds(
+            "backup restore under another name",
+            backed_up,
+            || restore(json!({"new_name": "copy", "pnode": "node02", "snode": "node01"})),
+            |lab| {
+                assert_eq!(contents(lab, "copy"), ["disk0.raw", "disk1.raw"]);
+                let [copy, original] = ["copy", "vm1"].map(|name| lab.instance(name).unwrap());
+                assert!(copy.want == AdminState::Down && copy.nics[0].mac != original.nics[0].mac);
+            },
+        ),
+        succeeds(
+            "backup restore in place",
+            backed_up,
+            || restore(json!({"replace": true})),
+            |lab| {
+                assert_eq!(contents(lab, "vm1"), ["disk0.raw", "disk1.raw"]);
+                assert!(lab.instance("vm1").unwrap().nics.len() == 1 && guest(lab, "vm1").is_some());
+            },
+        ),
+        case(
+            "backup restore in place that fails",
+            |lab| {
+                backed_up(lab);
+                for node in [1, 2] {
+                    lab.change_machine(node, |it| {
+                        it.mirrored.stored.values_mut().for_each(|it| it.content = "old".into())
+                    });
+                }
+                lab.fault("backup_task", 1000, Fault::Failed);
+            },
+            || restore(json!({"replace": true})),
+            |lab, job| {
+                assert!(lab.outcome(job).unwrap_err().text.contains("has its former disks"));
+                assert_eq!(contents(lab, "vm1"), ["old", "old"]);
+                assert!(lab.instance("vm1").unwrap().nics.len() == 2 && guest(lab, "vm1").is_some());
+            },
+        ),
+        succeeds(
+            "backup restore-config",
+            |lab| {
+                with_mirrored(lab);
+                change_user(lab, UserChange::Add { role: UserRole::Admin, password_hash: Some(Secret("hash".into())) });
+                lab.run(backup()).unwrap();
+                change_user(lab, UserChange::Remove);
+            },
+            || op("OP_BACKUP_RESTORE_CONFIG", json!({})),
+            |lab| assert_eq!(lab.state().accounts.users["alice"].password_hash, Some(Secret("hash".into()))),
+        ),
+        case(
+            "backup verify that finds damage",
+            |lab| {
+                backed_up(lab);
+                lab.machine(1).repository.lock()[0].1 = Secret::default();
+            },
+            || op("OP_BACKUP_VERIFY", json!({})),
+            |lab, job| {
+                assert!(lab.outcome(job).unwrap_err().text.starts_with("1 of 1 backup(s) are damaged"));
+                assert_eq!(lab.state().backup_target("nas").unwrap().failures.len(), 1);
+            },
+        ),
+        succeeds("backup prune", backed_up, || op("OP_BACKUP_PRUNE", json!({})), |lab| assert_eq!(backups(lab), 1)),
+    ]
+}
+
+#[test]
+fn a_restore_replaces_nothing_unasked_and_takes_the_last_backup_before_its_time() {
+    let lab = Lab::after(backed_up);
+    let first = outcome(&lab).success.unwrap();
+    lab.run(backup()).unwrap();
+    assert!(lab.run(restore(json!({}))).unwrap_err().text.starts_with("Instance 'vm1' exists"));
+    let early = lab.run(restore(json!({"replace": true, "at": first.time.seconds() - 1}))).unwrap_err();
+    assert!(early.text.contains("has no backup of instance 'vm1' from"), "{early}");
+
+    let old = lab.instance("vm1").unwrap();
+    lab.run(remove("vm1", false)).unwrap();
+    let result = lab.run(restore(json!({"at": first.time.seconds(), "pnode": "node01", "snode": "node02"}))).unwrap();
+    let new = lab.instance("vm1").unwrap();
+    assert_eq!((&result["backup"]["id"], new.id, &new.nics[0].mac), (&json!(first.backup), old.id, &old.nics[0].mac));
+    lab.check();
+}
+
+#[test]
+fn a_name_that_two_clusters_have_backed_up_needs_an_id() {
+    let lab = Lab::after(backed_up);
+    let repository = lab.machine(1).repository;
+    let (ours, manifest) = repository.lock()[0].clone();
+    let (id, cluster, instance_id) = ("f".repeat(64), "other".into(), model::InstanceId(Uuid::from_u128(99)));
+    repository.lock().push((BackupEntry { id, cluster, instance_id, ..ours.clone() }, manifest));
+    assert!(lab.run(restore(json!({"replace": true}))).unwrap_err().text.contains("choose a backup with --id"));
+    lab.run(restore(json!({"replace": true, "backup_id": &ours.id[..8]}))).unwrap();
+}
+
+#[test]
+fn a_backup_of_disks_that_were_written_meanwhile_is_removed() {
+    let lab = Lab::after(with_target);
+    lab.run(created("vm1", false)).unwrap();
+    lab.fault("backup_task", 1, Fault::Gate);
+    let (job, master) = (lab.submit(backup()), lab.become_master(1));
+    master.settle();
+    let others = [startup("vm1")].map(|op| lab.submit(op));
+    master.settle();
+    assert!(others.iter().all(|job| lab.outcome(*job).is_ok()), "the start does not wait for the backup");
+    lab.open_gate();
+    master.settle();
+    assert!(lab.outcome(job).unwrap_err().text.contains("can no longer be read as they were"));
+    assert_eq!(backups(&lab), 0);
+    drop(master);
+    lab.run(shutdown("vm1")).unwrap();
+    lab.run(backup()).unwrap();
+    assert_eq!((backups(&lab), outcome(&lab).failure), (1, None));
+}
+
+#[test]
+fn a_manifest_with_an_encrypted_value_or_of_a_newer_format_is_refused() {
+    let lab = Lab::after(backed_up);
+    let repository = lab.machine(1).repository;
+    let original: Value = serde_json::from_str(&repository.lock()[0].1.0).unwrap();
+    let copied = json!({"password": format!("$encrypted${}$-$AAAA", Uuid::from_u128(1))});
+    for (key, value, words) in [("osparams_private", copied, "'$encrypted$'"), ("version", json!(2), "a newer version")]
+    {
+        let mut manifest = original.clone();
+        manifest[key] = value;
+        repository.lock()[0].1 = Secret(manifest.to_string());
+        let failure = lab.run(restore(json!({"replace": true}))).unwrap_err();
+        assert!(failure.text.contains(words), "{failure}");
+    }
+}

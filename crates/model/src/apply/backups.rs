@@ -1,0 +1,168 @@
+//! Backup targets, schedules and results.
+
+use super::unknown;
+use crate::backup::{Attempt, BackupChange, Backups, Failed, INTERVAL_RANGE, Record, Schedule, Target};
+use crate::limits::{BACKUP_SCHEDULE_SIZE, BACKUP_SCHEDULES, BACKUP_TARGETS, json_size};
+use crate::{Applied, InstanceId, JobId, Rejection, State, Timestamp, Uuid};
+
+/// Maximum length of a recorded error, in characters.
+const MAX_FAILURE_CHARS: usize = 500;
+
+impl State {
+    pub(super) fn change_backups(&mut self, change: &BackupChange, at: Timestamp) -> Result<Applied, Rejection> {
+        let failed = |job: JobId, text: &str| Failed { at, job, text: text.chars().take(MAX_FAILURE_CHARS).collect() };
+        match change {
+            BackupChange::AddTarget { name, id, repository, repository_id, trusted } => {
+                let (id, repository, repository_id) = (*id, (**repository).clone(), repository_id.clone());
+                let (prune_queued, failures) = Default::default();
+                let new =
+                    Target { id, repository, repository_id, trusted: *trusted, ctime: at, prune_queued, failures };
+                self.backups.add_target(name, new)?;
+            }
+            BackupChange::RemoveTarget { name } => {
+                self.backup_target(name)?;
+                if let Some((schedule, _)) = self.backups.schedules.iter().find(|(_, it)| it.target == *name) {
+                    reject!(
+                        State,
+                        "Schedule '{schedule}' uses backup target '{name}'. Nothing was changed; run 'cardume backup \
+                         schedule remove {schedule}' first"
+                    );
+                }
+                self.backups.targets.remove(name);
+                self.backups.records.values_mut().for_each(|record| drop(record.targets.remove(name)));
+                // Without a target nothing of this is stored, so nothing may be left.
+                if self.backups.is_unused() {
+                    self.backups = Backups::default();
+                }
+            }
+            BackupChange::SetSchedule { name, schedule } => {
+                self.backup_target(&schedule.target)?;
+                self.backups.set_schedule(name, schedule)?;
+            }
+            BackupChange::RemoveSchedule { name } => {
+                self.backups.schedule(name)?;
+                self.backups.schedules.remove(name);
+                self.backups.forget_attempts(name);
+            }
+            BackupChange::Queued { schedule, instance, previous } => {
+                self.backups.schedule(schedule)?;
+                let last = self.backups.attempt(*instance, schedule).copied();
+                if last.map(|it| it.job) != *previous {
+                    reject!(State, "schedule '{schedule}' has queued this backup already");
+                }
+                let (job, satisfied) = (JobId(self.last_job), last.and_then(|it| it.satisfied));
+                let record = self.backup_record(*instance).ok_or_else(|| unknown("Instance", instance))?;
+                record.schedules.insert(schedule.clone(), Attempt { job, queued: at, failed: None, satisfied });
+            }
+            BackupChange::PruneQueued { target, previous } => {
+                let found = self.backups.targets.get_mut(target).filter(|it| it.prune_queued == *previous);
+                let Some(found) = found else { reject!(State, "no prune of backup target '{target}' is due") };
+                found.prune_queued = Some(at);
+            }
+            BackupChange::Succeeded { instance, target, success } => {
+                if let Some((name, record)) = self.backups.name_of(*target).zip(self.backup_record(*instance)) {
+                    let outcome = record.targets.entry(name).or_default();
+                    (outcome.success, outcome.failure) = (Some(success.clone()), None);
+                    for attempt in record.schedules.values_mut().filter(|it| it.job == success.job) {
+                        attempt.satisfied = Some(attempt.queued);
+                    }
+                }
+            }
+            BackupChange::Failed { instance, target, job, text } => {
+                if let Some((name, record)) = self.backups.name_of(*target).zip(self.backup_record(*instance)) {
+                    record.targets.entry(name).or_default().failure = Some(failed(*job, text));
+                    record.schedules.values_mut().filter(|it| it.job == *job).for_each(|it| it.failed = Some(at));
+                }
+            }
+            BackupChange::Maintained { target, work, job, failure } => {
+                if let Some(target) = self.backups.targets.values_mut().find(|it| it.id == *target) {
+                    match failure {
+                        Some(text) => target.failures.insert(*work, failed(*job, text)),
+                        None => target.failures.remove(work),
+                    };
+                }
+            }
+        }
+        Ok(Applied::Done)
+    }
+
+    /// Returns the record of an instance that exists, after creating it if necessary.
+    fn backup_record(&mut self, instance: InstanceId) -> Option<&mut Record> {
+        let is_needed = self.instances.contains_key(&instance) && !self.backups.is_unused();
+        if is_needed && !self.backups.records.contains_key(&instance) {
+            self.backups.records.insert(instance, Record::default());
+        }
+        self.backups.records.get_mut(&instance)
+    }
+}
+
+impl Backups {
+    fn name_of(&self, id: Uuid) -> Option<String> {
+        self.targets.iter().find(|(_, target)| target.id == id).map(|(name, _)| name.clone())
+    }
+
+    fn schedule(&self, name: &String) -> Result<&Schedule, Rejection> {
+        self.schedules.get(name).ok_or_else(|| unknown("Backup schedule", name))
+    }
+
+    fn add_target(&mut self, name: &String, new: Target) -> Result<(), Rejection> {
+        if let Some((other, _)) = self.targets.iter().find(|it| it.0 != name && it.1.repository_id == new.repository_id)
+        {
+            reject!(State, "This repository is the backup target '{other}' already. Nothing was changed");
+        }
+        match self.targets.get_mut(name) {
+            Some(old) if old.repository_id == new.repository_id => {
+                (old.repository, old.trusted) = (new.repository, new.trusted);
+            }
+            Some(_) => reject!(State, "Backup target '{name}' exists, with another repository. Choose another name"),
+            None => {
+                if let Err(limit) = BACKUP_TARGETS.check(self.targets.len() + 1) {
+                    reject!(Invalid, "One more target {limit}. Nothing was changed; remove one first");
+                }
+                self.targets.insert(name.clone(), new);
+            }
+        }
+        Ok(())
+    }
+
+    fn set_schedule(&mut self, name: &String, schedule: &Schedule) -> Result<(), Rejection> {
+        crate::user::check_name("schedule", name)?;
+        if !INTERVAL_RANGE.contains(&schedule.interval_s) {
+            reject!(Invalid, "The interval between backups has to be from 1 minute to 366 days");
+        }
+        if schedule.instances.is_empty() && schedule.tags.is_empty() {
+            reject!(Invalid, "A schedule needs at least one instance or tag");
+        }
+        if let Err(limit) = BACKUP_SCHEDULE_SIZE.check(json_size(schedule)) {
+            reject!(Invalid, "The schedule {limit}. Nothing was changed; select the instances by a tag");
+        }
+        match self.schedules.get(name) {
+            Some(old) if old.target != schedule.target => self.forget_attempts(name),
+            Some(_) => {}
+            None => {
+                if let Err(limit) = BACKUP_SCHEDULES.check(self.schedules.len() + 1) {
+                    reject!(Invalid, "One more schedule {limit}. Nothing was changed; remove one first");
+                }
+            }
+        }
+        self.schedules.insert(name.clone(), schedule.clone());
+        Ok(())
+    }
+
+    fn forget_attempts(&mut self, schedule: &str) {
+        for record in self.records.values_mut() {
+            record.schedules.remove(schedule);
+        }
+    }
+
+    pub(super) fn rename_instance(&mut self, from: &str, to: &str) {
+        for schedule in self.schedules.values_mut() {
+            if schedule.instances.remove(from) {
+                schedule.instances.insert(to.to_owned());
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

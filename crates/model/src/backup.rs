@@ -1,0 +1,360 @@
+//! Backup targets and schedules, and the last result for each instance.
+//!
+//! The list of backups is only in the repository, where another cluster finds it too. So this state grows with the
+//! number of instances, and not with time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::shared::SharedMap;
+use crate::{Instance, InstanceId, JobId, Provision, Rejection, Secret, State, Timestamp, Uuid};
+
+/// The range of a schedule's interval, in seconds.
+pub const INTERVAL_RANGE: std::ops::RangeInclusive<u64> = 60..=366 * 86_400;
+/// The owner of the jobs that schedules queue.
+pub const SCHEDULER: &str = "schedule";
+
+/// What the cluster knows about backups.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Backups {
+    /// The targets, by name.
+    pub targets: SharedMap<String, Target>,
+    /// The schedules, by name.
+    pub schedules: SharedMap<String, Schedule>,
+    /// The last results of the instances that exist.
+    pub records: SharedMap<InstanceId, Record>,
+}
+
+/// A repository that the cluster uses under a name.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Target {
+    /// Its identity, under which changed blocks are tracked.
+    pub id: Uuid,
+    /// How it is reached and opened.
+    pub repository: Repository,
+    /// The ID in the repository's own configuration.
+    pub repository_id: String,
+    /// Whether root has added it. The key of any other target is known to a user of the remote API, so its backups
+    /// omit the cluster's users and alert targets.
+    pub trusted: bool,
+    /// When it was added.
+    pub ctime: Timestamp,
+    /// When the last scheduled prune was queued.
+    pub prune_queued: Option<Timestamp>,
+    /// What was wrong at the end of each kind of maintenance.
+    pub failures: BTreeMap<Maintenance, Failed>,
+}
+
+/// The place and the key of a repository.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Repository {
+    /// Where it is.
+    pub location: Location,
+    /// The key, which restic calls the password.
+    pub key: Secret,
+}
+
+/// Where a repository is.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Location {
+    /// The absolute path of a directory that all servers share.
+    Directory(String),
+    /// An S3 bucket.
+    S3(Box<Bucket>),
+}
+
+/// A place in an S3 bucket.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Bucket {
+    /// The server, as `https://HOST[:PORT]`.
+    pub endpoint: String,
+    /// The region in signatures.
+    pub region: String,
+    /// The name of the bucket.
+    pub bucket: String,
+    /// The path in the bucket, without a slash at either end; may be empty.
+    #[serde(default)]
+    pub prefix: String,
+    /// The access key ID.
+    pub access_key: Secret,
+    /// The secret access key.
+    pub secret_key: Secret,
+    /// The certificates to trust instead of the system's, in PEM.
+    pub ca: Option<String>,
+}
+
+/// Work on a whole repository.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Maintenance {
+    /// Checking the backups.
+    Verify,
+    /// Deleting the data that no backup needs.
+    Prune,
+}
+
+/// Which backups are kept. One that any rule keeps is kept; if all are 0, all are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Retention {
+    /// This many of the newest backups.
+    pub last: u32,
+    /// The newest backup of each of this many days that have one.
+    pub daily: u32,
+    /// Likewise for weeks.
+    pub weekly: u32,
+    /// Likewise for months.
+    pub monthly: u32,
+}
+
+/// Periodic backups of some instances to one target.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Schedule {
+    /// The name of the target.
+    pub target: String,
+    /// The names of instances. A name follows a rename, and stays when its instance is removed.
+    pub instances: BTreeSet<String>,
+    /// Instances with one of these tags are backed up too.
+    pub tags: BTreeSet<String>,
+    /// Seconds between backups.
+    pub interval_s: u64,
+    /// The first time at which backups are due.
+    pub start: Timestamp,
+    /// Which of its backups of an instance are kept.
+    pub keep: Retention,
+}
+
+/// The last results of one instance.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Record {
+    /// By the name of the target.
+    pub targets: BTreeMap<String, Outcome>,
+    /// By the name of the schedule.
+    pub schedules: BTreeMap<String, Attempt>,
+}
+
+/// The last results of one instance on one target.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Outcome {
+    /// The last backup.
+    pub success: Option<Success>,
+    /// The last failure, unless a backup has succeeded since.
+    pub failure: Option<Failed>,
+}
+
+/// A complete backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Success {
+    /// Its ID in the repository.
+    pub backup: String,
+    /// The instant that it holds.
+    pub time: Timestamp,
+    /// The job that made it.
+    pub job: JobId,
+    /// Bytes that were read from the disks.
+    pub bytes_read: u64,
+    /// Bytes that were added to the repository.
+    pub bytes_stored: u64,
+}
+
+/// A failed job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failed {
+    /// When it failed.
+    pub at: Timestamp,
+    /// The job.
+    pub job: JobId,
+    /// The cause, without a full stop.
+    pub text: String,
+}
+
+/// The last job that a schedule has queued for an instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Attempt {
+    /// The job.
+    pub job: JobId,
+    /// When it was queued.
+    pub queued: Timestamp,
+    /// When it failed. A job that was cancelled has not failed.
+    pub failed: Option<Timestamp>,
+    /// When the last job that succeeded was queued.
+    pub satisfied: Option<Timestamp>,
+}
+
+/// A change of [`Backups`]. The master has checked the user's input, which is partly encrypted here.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupChange {
+    /// Adds a target. If it exists with the same repository, replaces its location and credentials.
+    AddTarget {
+        /// Its name.
+        name: String,
+        /// See [`Target::id`].
+        id: Uuid,
+        /// See [`Target::repository`].
+        repository: Box<Repository>,
+        /// See [`Target::repository_id`].
+        repository_id: String,
+        /// See [`Target::trusted`].
+        trusted: bool,
+    },
+    /// Removes a target that no schedule uses.
+    RemoveTarget {
+        /// Its name.
+        name: String,
+    },
+    /// Adds or replaces a schedule.
+    SetSchedule {
+        /// Its name.
+        name: String,
+        /// The schedule.
+        schedule: Box<Schedule>,
+    },
+    /// Removes a schedule.
+    RemoveSchedule {
+        /// Its name.
+        name: String,
+    },
+    /// Records that the preceding command of the batch has queued a scheduled backup. A batch that is proposed twice,
+    /// by one master or by two, is rejected the second time.
+    Queued {
+        /// The name of the schedule.
+        schedule: String,
+        /// The instance.
+        instance: InstanceId,
+        /// The job of the [`Attempt`] that the proposer has seen.
+        previous: Option<JobId>,
+    },
+    /// Like [`Self::Queued`], for a prune.
+    PruneQueued {
+        /// The name of the target.
+        target: String,
+        /// The [`Target::prune_queued`] that the proposer has seen.
+        previous: Option<Timestamp>,
+    },
+    /// Records a backup. Like the next two, it has no effect if the instance or the target is gone.
+    Succeeded {
+        /// The instance.
+        instance: InstanceId,
+        /// The [`Target::id`].
+        target: Uuid,
+        /// The backup.
+        success: Success,
+    },
+    /// Records that a backup has failed.
+    Failed {
+        /// The instance.
+        instance: InstanceId,
+        /// The [`Target::id`].
+        target: Uuid,
+        /// The job.
+        job: JobId,
+        /// The cause.
+        text: String,
+    },
+    /// Records the result of maintenance.
+    Maintained {
+        /// The [`Target::id`].
+        target: Uuid,
+        /// What was done.
+        work: Maintenance,
+        /// The job.
+        job: JobId,
+        /// What is wrong, if anything.
+        failure: Option<String>,
+    },
+}
+
+impl Backups {
+    /// Returns the targets' secrets. Every server can decrypt these, because any may have to read a disk.
+    pub fn secrets_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        self.targets.values_mut().flat_map(|target| target.repository.secrets_mut())
+    }
+
+    /// Returns the last results of an instance on a target.
+    pub fn outcome(&self, instance: InstanceId, target: &str) -> Option<&Outcome> {
+        self.records.get(&instance)?.targets.get(target)
+    }
+
+    /// Returns the last job that a schedule has queued for an instance.
+    pub fn attempt(&self, instance: InstanceId, schedule: &str) -> Option<&Attempt> {
+        self.records.get(&instance)?.schedules.get(schedule)
+    }
+
+    pub(crate) fn is_unused(&self) -> bool {
+        self.targets.is_empty()
+    }
+}
+
+impl Repository {
+    /// Returns its key and credentials.
+    pub fn secrets_mut(&mut self) -> Vec<&mut String> {
+        match &mut self.location {
+            Location::Directory(_) => vec![&mut self.key.0],
+            Location::S3(bucket) => vec![&mut self.key.0, &mut bucket.access_key.0, &mut bucket.secret_key.0],
+        }
+    }
+}
+
+/// As restic's option `--repo` takes it. Has no secrets.
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Directory(path) => f.write_str(path),
+            Self::S3(it) if it.prefix.is_empty() => write!(f, "s3:{}/{}", it.endpoint, it.bucket),
+            Self::S3(it) => write!(f, "s3:{}/{}/{}", it.endpoint, it.bucket, it.prefix),
+        }
+    }
+}
+
+impl Retention {
+    /// Returns whether no backup expires.
+    pub fn keeps_all(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl fmt::Display for Retention {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rules = [(self.last, "last"), (self.daily, "daily"), (self.weekly, "weekly"), (self.monthly, "monthly")];
+        let rules: Vec<_> = rules.iter().filter(|it| it.0 > 0).map(|(count, rule)| format!("{count} {rule}")).collect();
+        if rules.is_empty() { f.write_str("all") } else { f.write_str(&rules.join(", ")) }
+    }
+}
+
+impl Schedule {
+    /// Returns whether it backs up an instance.
+    pub fn covers(&self, instance: &Instance) -> bool {
+        !matches!(instance.provision, Provision::Creating(_) | Provision::Removing(_))
+            && (self.instances.contains(&instance.name) || !self.tags.is_disjoint(&instance.tags))
+    }
+
+    /// Returns the first of its times that is not before `at`.
+    pub fn first_from(&self, at: Timestamp) -> Timestamp {
+        let interval = self.interval_s.saturating_mul(1_000_000).max(1);
+        let periods = at.0.saturating_sub(self.start.0).div_ceil(interval);
+        Timestamp(self.start.0.saturating_add(periods.saturating_mul(interval)))
+    }
+}
+
+impl State {
+    /// Looks up a backup target.
+    pub fn backup_target(&self, name: &str) -> Result<&Target, Rejection> {
+        let unknown = || Rejection::Unknown { kind: "Backup target".into(), name: name.into() };
+        self.backups.targets.get(&name.to_owned()).ok_or_else(unknown)
+    }
+
+    /// Returns the nodes that work on repositories and are up: the master first, if it is one.
+    pub fn backup_nodes(&self) -> Vec<crate::NodeId> {
+        let able = self.nodes.iter().filter(|(_, it)| it.vm_capable && !it.offline && !it.dead);
+        let mut nodes: Vec<_> = able.map(|(id, _)| *id).collect();
+        nodes.sort_by_key(|id| !self.is_master(*id));
+        nodes
+    }
+}

@@ -1,0 +1,207 @@
+//! Backup targets, schedules and histories in the daemon's API.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use model::backup::{Failed, Repository, Retention, Success};
+use model::{InstanceId, Timestamp};
+use serde::{Deserialize, Serialize};
+
+/// The content of [`Request::Backup`](crate::wire::Request::Backup). The reply is null unless stated otherwise.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum BackupRequest {
+    /// Reply: [`BackupReport`].
+    List,
+    /// Reads the list of backups from a repository. Reply: a list of [`BackupEntry`], oldest first.
+    History {
+        /// The name of the target.
+        target: String,
+        /// Only the backups of this instance.
+        instance: Option<String>,
+    },
+    /// Adds a target, and creates its repository if there is none. It is not a job, so that no job holds the key.
+    /// Reply: [`AddedTarget`].
+    AddTarget {
+        /// Its name.
+        name: String,
+        /// Its place and key.
+        repository: Box<Repository>,
+    },
+    /// Removes a target. Its repository is not changed.
+    RemoveTarget {
+        /// Its name.
+        name: String,
+    },
+    /// Adds or replaces a schedule.
+    SetSchedule {
+        /// Its name.
+        name: String,
+        /// The name of the target.
+        target: String,
+        /// The names of instances.
+        #[serde(default)]
+        instances: BTreeSet<String>,
+        /// Instances with one of these tags are backed up too.
+        #[serde(default)]
+        tags: BTreeSet<String>,
+        /// Seconds between backups.
+        interval_s: u64,
+        /// One of the times at which backups are due, in seconds since 1970; by default now, or as before.
+        start: Option<u64>,
+        /// Which backups are kept; by default all.
+        #[serde(default)]
+        keep: Retention,
+    },
+    /// Removes a schedule. Its backups stay.
+    RemoveSchedule {
+        /// Its name.
+        name: String,
+    },
+}
+
+impl BackupRequest {
+    /// Returns whether it needs write access.
+    pub(crate) fn changes(&self) -> bool {
+        !matches!(self, Self::List | Self::History { .. })
+    }
+
+    /// Returns the names in it, whose length is limited.
+    pub(crate) fn names(&self) -> Vec<&String> {
+        match self {
+            Self::List => Vec::new(),
+            Self::History { target, instance } => instance.iter().chain([target]).collect(),
+            Self::AddTarget { name, .. } | Self::RemoveTarget { name } | Self::RemoveSchedule { name } => vec![name],
+            Self::SetSchedule { name, target, instances, tags, .. } => {
+                instances.iter().chain(tags).chain([name, target]).collect()
+            }
+        }
+    }
+}
+
+/// For the audit log: without secrets, and of bounded length.
+impl fmt::Display for BackupRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::List => write!(f, "backup status"),
+            Self::History { target, .. } => write!(f, "backup history --target {target:.64}"),
+            Self::AddTarget { name, .. } => write!(f, "backup target add {name:.64}"),
+            Self::RemoveTarget { name } => write!(f, "backup target remove {name:.64}"),
+            Self::SetSchedule { name, target, .. } => write!(f, "backup schedule set --target {target:.64} {name:.64}"),
+            Self::RemoveSchedule { name } => write!(f, "backup schedule remove {name:.64}"),
+        }
+    }
+}
+
+/// The result of adding a target.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct AddedTarget {
+    /// Whether the repository was created.
+    pub created: bool,
+    /// The servers that have opened it.
+    pub checked: Vec<String>,
+    /// The servers that are down.
+    pub unchecked: Vec<String>,
+}
+
+/// The targets, the schedules and the last results. Has no secrets.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct BackupReport {
+    /// Sorted by name.
+    pub targets: Vec<TargetInfo>,
+    /// Sorted by name.
+    pub schedules: Vec<ScheduleInfo>,
+    /// One for each instance and target that have a result or a schedule.
+    pub instances: Vec<InstanceBackups>,
+}
+
+/// A target.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TargetInfo {
+    /// Its name.
+    pub name: String,
+    /// Its location, as restic names it.
+    pub location: String,
+    /// When it was added.
+    pub ctime: Timestamp,
+    /// What the last verification or prune has found wrong.
+    pub problem: Option<String>,
+}
+
+/// A schedule.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ScheduleInfo {
+    /// Its name.
+    pub name: String,
+    /// The name of its target.
+    pub target: String,
+    /// The instances that it names.
+    pub instances: BTreeSet<String>,
+    /// The tags that it names.
+    pub tags: BTreeSet<String>,
+    /// Seconds between backups.
+    pub interval_s: u64,
+    /// Which backups are kept.
+    pub keep: Retention,
+    /// The next time at which backups become due.
+    pub next: Timestamp,
+}
+
+/// The backups of one instance on one target.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct InstanceBackups {
+    /// The name of the instance.
+    pub instance: String,
+    /// The name of the target.
+    pub target: String,
+    /// The last backup.
+    pub last_success: Option<Success>,
+    /// The last failure, unless a backup has succeeded since.
+    pub failure: Option<Failed>,
+    /// When the next scheduled backup is or was due.
+    pub due: Option<Timestamp>,
+    /// Whether that is too long ago.
+    pub overdue: bool,
+}
+
+/// A backup in a repository.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupEntry {
+    /// Its ID, which is that of restic's snapshot.
+    pub id: String,
+    /// The name of the instance at that time.
+    pub instance: String,
+    /// The identity of the instance.
+    pub instance_id: InstanceId,
+    /// The name of the cluster that made it.
+    pub cluster: String,
+    /// The instant that it holds.
+    pub time: Timestamp,
+    /// The schedule that made it, and whose retention applies to it.
+    pub schedule: Option<String>,
+    /// Whether the guest's file systems were frozen.
+    pub frozen: bool,
+    /// The disks, including those for UEFI variables and the TPM.
+    pub disks: Vec<BackupDisk>,
+}
+
+/// A disk in a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupDisk {
+    /// The name of its file, such as `disk0.raw`.
+    pub name: String,
+    /// Its size in bytes.
+    pub size: u64,
+}
+
+/// Abbreviates the ID of a backup, as restic does.
+pub fn short_id(id: &str) -> &str {
+    id.get(..8).unwrap_or(id)
+}
+
+impl BackupEntry {
+    /// Returns whether it is a backup of the instance `name`, or of the instance that has this name now.
+    pub fn is_of(&self, state: &model::State, name: &str) -> bool {
+        self.instance == name || state.instances.get(&self.instance_id).is_some_and(|it| it.name == name)
+    }
+}

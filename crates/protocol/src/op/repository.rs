@@ -1,0 +1,109 @@
+//! Operations on backups in a target's repository.
+
+use model::DiskTemplate;
+use model::backup::Retention;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{shutdown_timeout, yes};
+
+/// Parameters of `OP_BACKUP_RUN`. The result has the `backup`'s ID, its `time`, `bytes_read` and `bytes_stored`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupRun {
+    /// Name of the instance.
+    pub instance_name: String,
+    /// Name of the backup target.
+    pub target: String,
+    /// Freeze the guest's file systems for an instant, if it has an agent.
+    #[serde(default = "yes")]
+    pub freeze: bool,
+    /// Read the whole disks, and not only the blocks that have changed.
+    #[serde(default)]
+    pub full: bool,
+    /// The schedule that has queued the job; only the cluster may set it.
+    pub schedule: Option<String>,
+}
+
+/// Parameters of `OP_BACKUP_RESTORE`. The result has the `instance_name` and the `backup`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupRestore {
+    /// Name of the instance that was backed up.
+    pub instance_name: String,
+    /// Name of the backup target.
+    pub target: String,
+    /// Restore the last backup up to this time, in seconds since 1970; default: the newest.
+    pub at: Option<u64>,
+    /// Restore the backup whose ID begins with this.
+    pub backup_id: Option<String>,
+    /// Restore under this name.
+    pub new_name: Option<String>,
+    /// Replace the disks and the configuration of the instance, if it exists.
+    #[serde(default)]
+    pub replace: bool,
+    /// Start the instance afterwards. One that was running is started anyway.
+    #[serde(default)]
+    pub start: bool,
+    /// Restore it without NICs.
+    #[serde(default)]
+    pub no_nics: bool,
+    /// Primary node of a new instance; default: chosen automatically.
+    pub pnode: Option<String>,
+    /// Secondary node of a new instance.
+    pub snode: Option<String>,
+    /// Disk template of a new instance; default: that of the backup.
+    pub disk_template: Option<DiskTemplate>,
+    /// Seconds to wait for a clean shutdown of the guest that is replaced.
+    #[serde(default = "shutdown_timeout")]
+    pub shutdown_timeout: u32,
+    /// Ignore instance policy violations.
+    #[serde(default)]
+    pub ignore_ipolicy: bool,
+}
+
+/// Parameters of `OP_BACKUP_RESTORE_CONFIG`. The result lists what was `restored` and what was `skipped`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupRestoreConfig {
+    /// Name of the backup target.
+    pub target: String,
+    /// Use the last backup up to this time, in seconds since 1970; default: the newest.
+    pub at: Option<u64>,
+    /// Use the backup whose ID begins with this.
+    pub backup_id: Option<String>,
+}
+
+/// Parameters of `OP_BACKUP_VERIFY`. It fails if a backup is damaged. The result has the number of `backups` and
+/// `bytes_read`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupVerify {
+    /// Name of the backup target.
+    pub target: String,
+    /// Only the backups of this instance.
+    pub instance_name: Option<String>,
+    /// Only the backup whose ID begins with this.
+    pub backup_id: Option<String>,
+    /// Check that all data exists, without reading it.
+    #[serde(default)]
+    pub quick: bool,
+}
+
+/// Parameters of `OP_BACKUP_FORGET`. The result lists the IDs of the removed backups.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupForget {
+    /// Name of the backup target.
+    pub target: String,
+    /// Remove the backups whose IDs begin with these.
+    #[serde(default)]
+    pub backup_ids: Vec<String>,
+    /// Instead, remove this instance's backups that `keep` does not keep.
+    pub instance_name: Option<String>,
+    /// How many of the `last`, `daily`, `weekly` and `monthly` backups are kept.
+    #[serde(default)]
+    pub keep: Retention,
+}
+
+/// Parameters of `OP_BACKUP_PRUNE`. The result has `bytes_freed`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupPrune {
+    /// Name of the backup target.
+    pub target: String,
+}

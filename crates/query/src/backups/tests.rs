@@ -1,0 +1,128 @@
+use model::backup::{BackupChange, Location, Repository, Success};
+use model::testing::{INSTANCE, mirrored, new_instance, proposal};
+use model::{Command, InstanceId, JobChange, JobEnd, JobId, NodeId, Proposal, Rejection, Secret, Uuid};
+
+use super::*;
+
+const HOUR: u64 = 60;
+const TARGET: Uuid = Uuid::from_u128(7);
+
+/// A cluster with the schedule `hourly` from minute 60 on, for `vm1` and the tag `prod`. Times are in minutes.
+struct Cluster(State);
+
+fn time(minute: u64) -> Timestamp {
+    Timestamp(minute * 60_000_000)
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let mut cluster = Self(mirrored("cc", 2));
+        let repository = Box::new(Repository { location: Location::Directory("/b".into()), key: Secret("k".into()) });
+        let (name, repository_id) = ("nas".into(), "r".into());
+        let add = BackupChange::AddTarget { name, id: TARGET, repository, repository_id, trusted: true };
+        let (instances, tags, keep) = (["vm1".into()].into(), ["prod".into()].into(), Default::default());
+        let schedule = Schedule { target: "nas".into(), instances, tags, interval_s: 3600, start: time(HOUR), keep };
+        let set = BackupChange::SetSchedule { name: "hourly".into(), schedule: Box::new(schedule) };
+        cluster.apply(0, vec![Command::Backups(add), Command::Backups(set)]).unwrap();
+        cluster
+    }
+
+    fn apply(&mut self, minute: u64, commands: Vec<Command>) -> Result<(), Rejection> {
+        let proposal = Proposal { at: time(minute), ..proposal(&self.0, commands) };
+        self.0.apply(&proposal).map(drop)
+    }
+
+    /// Queues all that is due, and returns the jobs' summaries.
+    fn tick(&mut self, minute: u64) -> Vec<String> {
+        let mut queued = Vec::new();
+        while let Some(commands) = next_job(&self.0, time(minute)) {
+            self.apply(minute, commands).unwrap();
+            queued.push(self.0.jobs[&JobId(self.0.last_job)].ops[0].summary.clone());
+        }
+        queued
+    }
+
+    /// Ends the newest job, which is a backup of `vm1`.
+    fn finish(&mut self, minute: u64, succeeds: bool) {
+        let (job, instance, target) = (JobId(self.0.last_job), INSTANCE, TARGET);
+        let success = Success { backup: "b".into(), time: time(minute), job, bytes_read: 0, bytes_stored: 0 };
+        let record = match succeeds {
+            true => BackupChange::Succeeded { instance, target, success },
+            false => BackupChange::Failed { instance, target, job, text: "it is full".into() },
+        };
+        let changes = vec![JobChange::Running { op: 0 }, JobChange::Ended { op: 0, end: JobEnd::Success(().into()) }];
+        self.apply(minute, vec![Command::Backups(record), Command::RecordJob { job, changes }]).unwrap();
+    }
+
+    fn is_overdue(&self, minute: u64) -> bool {
+        report(&self.0, time(minute)).instances.iter().any(|it| it.overdue)
+    }
+}
+
+const VM1: [&str; 1] = ["BACKUP_RUN(vm1)"];
+
+#[test]
+fn each_time_gets_one_backup_and_missed_times_get_one_together() {
+    let mut cluster = Cluster::new();
+    assert!(cluster.tick(HOUR - 1).is_empty());
+    assert_eq!(cluster.tick(HOUR), VM1);
+    cluster.finish(HOUR + 5, true);
+    assert!(cluster.tick(2 * HOUR - 1).is_empty());
+    assert_eq!([2 * HOUR + 30, 2 * HOUR + 31].map(|minute| cluster.is_overdue(minute)), [false, true]);
+
+    assert_eq!(cluster.tick(9 * HOUR + 40), VM1);
+    assert!(cluster.is_overdue(9 * HOUR + 40));
+    cluster.finish(9 * HOUR + 45, true);
+    assert!(!cluster.is_overdue(9 * HOUR + 45) && cluster.tick(10 * HOUR - 1).is_empty());
+    assert_eq!(cluster.tick(10 * HOUR), VM1);
+    assert!(cluster.tick(12 * HOUR).is_empty(), "its job has not ended");
+}
+
+#[test]
+fn a_backup_that_two_masters_propose_is_queued_once() {
+    let mut cluster = Cluster::new();
+    let commands = next_job(&cluster.0, time(HOUR)).unwrap();
+    cluster.apply(HOUR, commands.clone()).unwrap();
+    cluster.finish(HOUR, true);
+    cluster.apply(HOUR + 1, commands).unwrap_err();
+    assert_eq!(cluster.0.jobs.len(), 1);
+    assert!(cluster.tick(HOUR - 5).is_empty(), "a new master's clock may be behind");
+}
+
+#[test]
+fn a_failed_backup_is_retried_and_a_cancelled_one_is_not() {
+    let mut cluster = Cluster::new();
+    cluster.tick(HOUR);
+    cluster.finish(HOUR + 1, false);
+    assert!(cluster.tick(HOUR + 15).is_empty());
+    assert_eq!(cluster.tick(HOUR + 16), VM1);
+    cluster.apply(HOUR + 17, vec![Command::CancelJob { job: JobId(cluster.0.last_job) }]).unwrap();
+    assert!(cluster.tick(2 * HOUR - 1).is_empty() && cluster.is_overdue(2 * HOUR - 1));
+    assert_eq!(cluster.tick(2 * HOUR), VM1);
+    cluster.finish(2 * HOUR + 1, true);
+    assert_eq!(report(&cluster.0, time(2 * HOUR + 1)).instances[0].failure, None);
+}
+
+#[test]
+fn tagged_instances_are_backed_up_two_at_a_time() {
+    let mut cluster = Cluster::new();
+    for (number, tag) in [(2, "test"), (3, "prod"), (4, "prod")] {
+        let mut instance = new_instance(InstanceId(Uuid::from_u128(number)), &format!("vm{number}"), NodeId(1));
+        instance.tags.insert(tag.into());
+        cluster.apply(1, vec![Command::AddInstance(Box::new(instance))]).unwrap();
+    }
+    assert_eq!(cluster.tick(HOUR), ["BACKUP_RUN(vm1)", "BACKUP_RUN(vm3)"]);
+    cluster.apply(HOUR, vec![Command::CancelJob { job: JobId(1) }]).unwrap();
+    assert_eq!(cluster.tick(HOUR), ["BACKUP_RUN(vm4)"]);
+}
+
+#[test]
+fn a_scheduled_target_is_pruned_once_a_day_between_its_backups() {
+    let mut cluster = Cluster::new();
+    assert_eq!(cluster.tick(23 * HOUR), VM1);
+    assert!(cluster.tick(24 * HOUR).is_empty());
+    cluster.finish(24 * HOUR, true);
+    assert_eq!(cluster.tick(24 * HOUR), ["BACKUP_PRUNE(nas)", VM1[0]]);
+    cluster.finish(24 * HOUR, true);
+    assert_eq!(cluster.tick(47 * HOUR), VM1);
+}
