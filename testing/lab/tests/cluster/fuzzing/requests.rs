@@ -98,8 +98,9 @@ impl Generator {
         calls.retain(|call| CALLS.split(' ').any(|name| call["call"] == name));
         let mut routes = Vec::new();
         // A stream's response never ends. It has the arguments of `/2/events`.
-        // Wrong passwords would lock the fuzzer out.
-        let is_sent_to = |path: &str| path != "/2/events/stream" && !path.starts_with("/2/session");
+        // Wrong passwords would lock the fuzzer out. A backup target names a directory or an address.
+        let is_sent_to =
+            |path: &str| !["/2/events/stream", "/2/backups/targets"].contains(&path) && !path.starts_with("/2/session");
         for (path, methods) in openapi["paths"].as_object().unwrap().iter().filter(|it| is_sent_to(it.0)) {
             let sent =
                 methods.as_object().unwrap().iter().filter(|(_, route)| route.get("x-opcode").is_none_or(is_sent));
