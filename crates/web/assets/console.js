@@ -1,6 +1,9 @@
 // Connects xterm.js or noVNC to the guest, and again whenever the connection ends, as it does in a migration.
 
-const RECONNECT_DELAY_MS = 1000;
+const RECONNECT_DELAY_MS = 500;
+const CHECK_INTERVAL_MS = 3000;
+// Longer than a node waits for a new master.
+const FETCH_TIMEOUT_MS = 10000;
 
 const [area, state, reason, leave] = ["console", "console-state", "console-reason", "leave"].map((id) =>
   document.getElementById(id),
@@ -29,6 +32,7 @@ async function serial() {
   terminal.onData((text) => current?.readyState === WebSocket.OPEN && current.send(text));
   return (socket) => {
     current = socket;
+    // After a refusal, its reason stays until the connection has lasted.
     socket.onopen = () => reason.hidden && showState(true);
     socket.onmessage = ({ data }) => {
       showState(true);
@@ -42,6 +46,7 @@ async function screen() {
   let current;
   document.getElementById("ctrl-alt-del").onclick = () => current.sendCtrlAltDel();
   return (socket) => {
+    area.replaceChildren();
     current = Object.assign(new RFB(area, socket), { scaleViewport: true, background: "transparent" });
     current.addEventListener("connect", () => {
       showState(true);
@@ -52,20 +57,36 @@ async function screen() {
 
 const attach = await { serial, screen }[area.dataset.kind]();
 
-function connect() {
+const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+
+// Returns the instance's node, "" while the cluster can't tell, or null if the page's own node is silent.
+async function findNode() {
+  try {
+    const response = await fetch(location.href, { signal: AbortSignal.timeout(FETCH_TIMEOUT_MS) });
+    if (response.redirected) location.assign(response.url);
+    const page = new DOMParser().parseFromString(await response.text(), "text/html");
+    return page.getElementById("console")?.dataset.node ?? "";
+  } catch {
+    return null;
+  }
+}
+
+// Runs one connection, and returns why it has ended. A node that loses power closes nothing, so this also watches where
+// the instance is.
+async function connect(node) {
   const socket = new WebSocket(`wss://${location.host}${location.pathname}/socket`);
   socket.binaryType = "arraybuffer";
-  // The reason of the last refusal stays until a connection has lasted.
-  let lasted;
-  socket.addEventListener("open", () => (lasted = setTimeout(() => showState(true), RECONNECT_DELAY_MS)));
-  socket.addEventListener("close", async (event) => {
-    clearTimeout(lasted);
-    showState(false, event.reason);
-    setTimeout(connect, RECONNECT_DELAY_MS);
-    const page = await fetch(location.href, { method: "HEAD" }).catch(() => undefined);
-    if (page?.redirected) location.assign(page.url);
-  });
+  const closed = new Promise((resolve) => socket.addEventListener("close", resolve));
   attach(socket);
+  for (;;) {
+    const event = await Promise.race([closed, sleep(CHECK_INTERVAL_MS)]);
+    if (event) return event.reason;
+    if (socket.readyState === WebSocket.OPEN) showState(true);
+    const found = await Promise.race([closed.then(() => ""), findNode()]);
+    if (found !== "" && found !== node) break;
+  }
+  socket.close();
+  return "";
 }
 
 // Both consoles swallow the Tab key.
@@ -78,4 +99,8 @@ area.addEventListener(
   },
   { capture: true },
 );
-connect();
+
+for (let node = area.dataset.node; ; node = await findNode()) {
+  if (node) showState(false, await connect(node));
+  await sleep(RECONNECT_DELAY_MS);
+}

@@ -35,6 +35,7 @@ pub(super) async fn receive(
     if arguments.get("dry-run") == Some(&json!(true)) {
         return Err(Problem::bad_request("An upload does not support 'dry-run'"));
     }
+    model::image::check_name(name).map_err(Failure::from)?;
     let size = headers.get(CONTENT_LENGTH).and_then(|it| it.to_str().ok()?.parse::<u64>().ok()).filter(|it| *it > 0);
     let text = "The body must be the image's file, with a Content-Length (with curl: -T FILE)";
     let size = size.ok_or_else(|| Problem::new(StatusCode::LENGTH_REQUIRED, text))?;

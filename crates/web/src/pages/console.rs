@@ -10,7 +10,7 @@ use model::user::UserRole;
 use serde::Deserialize;
 
 use crate::Site;
-use crate::client::Error;
+use crate::client::{Error, text};
 use crate::i18n::t;
 use crate::layout::Page;
 use crate::session::Session;
@@ -42,7 +42,7 @@ pub async fn show(
     Path((name, console)): Path<(String, Console)>,
 ) -> Result<Page, Error> {
     session.require(UserRole::Admin)?;
-    session.api.object("instance", &name, "name").await?;
+    let node = text(&session.api.object("instance", &name, "pnode").await?["pnode"]);
     let instance = format!("/ui/instances/{}", encode(&name));
     if !tokio::fs::try_exists(site.libraries.join(console.library())).await.unwrap_or(false) {
         let body = html! { .card.narrow {
@@ -75,7 +75,7 @@ pub async fn show(
     let body = html! {
         (heading(&name, state, buttons))
         p #console-reason .notice.warning lang="en" hidden {}
-        #console data-kind=(console.name()) {}
+        #console data-kind=(console.name()) data-node=(node) {}
         p.hint { (t("Ctrl+] moves the keyboard's focus out of the console.")) }
     };
     Ok(Page { is_console: true, ..Page::new(&name, body) })

@@ -4,6 +4,7 @@ use axum::extract::{Path, Request};
 use axum::response::Response;
 use maud::{Markup, html};
 use model::user::UserRole;
+use serde_json::Value;
 
 use crate::client::{Error, text, texts};
 use crate::forms::button;
@@ -38,13 +39,17 @@ pub async fn list(session: Session) -> Result<Page, Error> {
     let body = html! {
         (heading(t("Images"), html! {}, button(&session, "image-download", &[])))
         .card { (table(headings, rows, t("The library has no images yet."))) }
-        @if session.login.role >= UserRole::Admin { (card(t("Upload an image"), html! {}, upload_form(&session))) }
+        @if session.login.role >= UserRole::Admin { (card(t("Upload an image"), html! {}, upload_form(&session, &images))) }
     };
     Ok(Page::new(t("Images"), body).live(5))
 }
 
 /// The script sends the file, to show its progress. `data-keep` shields the form from updates of the page.
-fn upload_form(session: &Session) -> Markup {
+fn upload_form(session: &Session, images: &[Value]) -> Markup {
+    // The browser refuses a bad name before it has sent gigabytes.
+    let taken: Vec<String> =
+        images.iter().map(|it| text(&it["name"]).replace('.', "[.]").replace('+', "[+]")).collect();
+    let pattern = format!(r"(?!({})$)[A-Za-z0-9][\w.+\-]*", taken.join("|"));
     html! { form #upload data-keep data-failed=(t("The upload was interrupted. Nothing was changed.")) {
         (session.csrf_field())
         .fields {
@@ -53,7 +58,11 @@ fn upload_form(session: &Session) -> Markup {
                 input #file type="file" name="file" required aria-describedby="formats";
                 p.hint #formats { (t("ISO, qcow2, VMDK, VHDX, VHD, VDI or raw; also compressed.")) }
             }
-            .field.short { label for="image" { (t("Name")) } input #image name="image" required autocapitalize="none"; }
+            .field.short {
+                label for="image" { (t("Name")) }
+                input #image name="image" required pattern=(pattern) autocapitalize="none" aria-describedby="names";
+                p.hint #names { (t("A new name, without spaces.")) }
+            }
         }
         p.notice.bad role="alert" hidden {}
         progress max="1" value="0" aria-label=(t("Upload")) hidden {}

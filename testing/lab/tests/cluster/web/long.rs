@@ -139,8 +139,14 @@ fn a_guest_is_created_typed_on_migrated_taken_over_and_rolled_back() -> Result<(
     browser.follow("a[href$='/serial']")?;
     type_on_console(browser, "echo again $(cat /note)", "again before")?;
 
+    // This node runs the guest and serves the page.
+    cluster.wait_for_sync("node02");
+    cluster.kill("node02")?;
+    browser.wait_for("#console-state.off", "")?;
+    type_on_console(browser, "echo taken over $((8*9))", "taken over 72")?;
+
     // The end of a session also ends its console.
-    cluster.ok("node02", "cardume user sign-out alice");
+    cluster.ok("node01", "cardume user sign-out alice");
     browser.wait_for("h1", "Sign in")?;
     assert_eq!(browser.errors(), [""; 0]);
     Ok(())
