@@ -34,10 +34,14 @@ pub(crate) enum OpenEndpoint {
     Device(Arc<dyn Device>),
 }
 
-/// Copies the first `size` bytes and flushes them. Zeroes are skipped, so the target must already read as zeroes.
-pub(super) async fn copy(from: Endpoint, to: Endpoint, size: u64) -> io::Result<()> {
+/// Copies the first `size` bytes and flushes them. Zeroes are skipped, so the target is zeroed first unless it
+/// `is_zeroed`.
+pub(super) async fn copy(from: Endpoint, to: Endpoint, size: u64, is_zeroed: bool) -> io::Result<()> {
     let from = open(from, false).await?;
     let to = open(to, true).await?;
+    if !is_zeroed {
+        to.write_zeroes(0, size).await?;
+    }
     copy_range(&from, &to, 0..size).await?;
     to.sync().await
 }
@@ -193,8 +197,13 @@ mod tests {
         file.write_all_at(b"last", size - 4).unwrap();
         // Allocated, but zero.
         file.write_all_at(&vec![0; 8 << 20], 8 << 20).unwrap();
-        copy(Endpoint::File(from.clone()), Endpoint::File(to.clone()), size).await.unwrap();
+        copy(Endpoint::File(from.clone()), Endpoint::File(to.clone()), size, true).await.unwrap();
         assert_eq!(std::fs::read(&from).unwrap(), std::fs::read(&to).unwrap());
         assert!(to.metadata().unwrap().blocks() * 512 < 1 << 20, "holes stay holes");
+
+        file.write_all_at(b"new", 100).unwrap();
+        File::options().write(true).open(&to).unwrap().write_all_at(b"an earlier volume", 20 << 20).unwrap();
+        copy(Endpoint::File(from.clone()), Endpoint::File(to.clone()), size, false).await.unwrap();
+        assert!(std::fs::read(&from).unwrap() == std::fs::read(&to).unwrap(), "old data is left in the target");
     }
 }

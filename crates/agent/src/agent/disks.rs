@@ -227,7 +227,9 @@ impl Agent {
         let _turn = self.copy_locks.acquire(run).await;
         let (source, target) =
             tokio::try_join!(self.copy_endpoint(from, Some(run)), self.copy_endpoint(to, Some(run)))?;
-        copy::copy(source, target, from.disk.size_mib * MIB).await.map_err(|error| {
+        // A new logical volume still has the data of earlier ones.
+        let is_zeroed = to.template != DiskTemplate::Plain;
+        copy::copy(source, target, from.disk.size_mib * MIB, is_zeroed).await.map_err(|error| {
             Failure::failed(format!("disk {} of instance {} can't be copied: {error}", from.index, from.instance))
         })
     }
