@@ -159,8 +159,12 @@ impl Environment {
         Ok(all)
     }
 
-    /// Rejects unknown parameters, because a misspelt one would be silently ignored.
+    /// Rejects unknown parameters, because a misspelt one would be silently ignored. Before API version 20 a definition
+    /// can't list its parameters, so it gets any.
     fn check_parameters(&self, system: &OsVariant) -> Result<()> {
+        if !system.has_parameters() {
+            return Ok(());
+        }
         let known = || system.parameters.iter().map(|(name, _)| name);
         let unknown: Vec<_> =
             self.osparams.keys().filter(|name| !known().any(|known| known == *name)).cloned().collect();

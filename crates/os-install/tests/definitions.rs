@@ -135,8 +135,10 @@ fn a_version_10_definition_needs_no_newer_files() {
     }
     let system = system(&dir, "noop");
     assert_eq!((system.api_version, system.variant.as_str()), (10, ""));
-    let environment = Environment::default().variables(&system).unwrap();
-    assert_eq!(environment["OS_API_VERSION"], "10");
+    // It has no list of parameters, so it gets any.
+    let osparams = [("any".to_owned(), ParamValue::Text("value".to_owned()))].into();
+    let environment = Environment { osparams, ..Environment::default() }.variables(&system).unwrap();
+    assert_eq!([&environment["OS_API_VERSION"], &environment["OSP_ANY"]], ["10", "value"]);
 }
 
 #[test]
