@@ -3,7 +3,7 @@
 use model::params::fixed;
 use model::{DiskAccess, spelling};
 use protocol::Failure;
-use protocol::op::{DiskChange, DiskRequest, DiskUpdate, ListAction, NicChange, NicRequest};
+use protocol::op::{DeviceId, DiskChange, DiskRequest, DiskUpdate, ListAction, NicChange, NicRequest};
 
 use crate::error::invalid_input;
 use crate::options;
@@ -132,34 +132,33 @@ pub(crate) fn disk_changes(given: &[Named]) -> Result<Vec<DiskChange>, Failure> 
     given.iter().map(read).collect()
 }
 
-/// Splits a device change into its action, its index (−1 for the last) and its remaining settings.
-fn list_change(kind: &str, given: &Named) -> Result<(ListAction, i32, Settings), Failure> {
+/// Splits a device change into its action, its device (index −1 for the last) and its remaining settings.
+fn list_change(kind: &str, given: &Named) -> Result<(ListAction, DeviceId, Settings), Failure> {
     let mut settings = given.settings.clone();
     let mut word = |word: &str| settings.0.remove(word).is_some();
-    let (action, index) = match given.name.as_str() {
-        "add" => (ListAction::Add, -1),
-        "remove" => (ListAction::Remove, -1),
-        number => {
-            let index = number.parse::<i32>().ok().filter(|index| *index >= -1).ok_or_else(|| {
-                invalid_input(format!("Invalid {kind} index '{number}': write a number from 0, or -1 for the last"))
-            })?;
-            match (word("add"), word("remove"), word("modify")) {
-                (true, false, false) => (ListAction::Add, index),
-                (false, true, false) => (ListAction::Remove, index),
-                (false, false, _) => (ListAction::Modify, index),
-                _ => {
-                    return Err(invalid_input(format!(
-                        "Only one of add, remove and modify can be done to {kind} {index}"
-                    )));
-                }
+    let typed = given.name.as_str();
+    let (action, index) = match typed {
+        "add" => (ListAction::Add, DeviceId::Index(-1)),
+        "remove" => (ListAction::Remove, DeviceId::Index(-1)),
+        _ => match (word("add"), word("remove"), word("modify")) {
+            (true, false, false) => (ListAction::Add, typed.into()),
+            (false, true, false) => (ListAction::Remove, typed.into()),
+            (false, false, _) => (ListAction::Modify, typed.into()),
+            _ => {
+                return Err(invalid_input(format!("Only one of add, remove and modify can be done to {kind} {typed}")));
             }
-        }
+        },
     };
+    if matches!((action, &index), (_, DeviceId::Index(..-1)) | (ListAction::Add, DeviceId::Name(_))) {
+        return Err(invalid_input(format!(
+            "Invalid {kind} index '{typed}': write a number from 0, or -1 for the last"
+        )));
+    }
     if action == ListAction::Remove && !settings.0.is_empty() {
         return Err(invalid_input(format!("A {kind} that is removed takes no parameters")));
     }
     if action == ListAction::Modify && settings.0.is_empty() {
-        return Err(invalid_input(format!("No change is given for {kind} {index}")));
+        return Err(invalid_input(format!("No change is given for {kind} {typed}")));
     }
     Ok((action, index, settings))
 }
@@ -259,26 +258,37 @@ mod tests {
 
     #[test]
     fn changes_of_interfaces_are_read() {
-        let changes =
-            nic_changes(&parsed(&["add:ip=10.0.0.9", "-1:add,link=br1", "0:remove", "remove", "1:ip=none"])).unwrap();
-        let said: Vec<_> = changes.iter().map(|change| (change.action, change.index)).collect();
+        let changes = nic_changes(&parsed(&[
+            "add:ip=10.0.0.9",
+            "-1:add,link=br1",
+            "0:remove",
+            "remove",
+            "1:ip=none",
+            "lan:remove",
+        ]))
+        .unwrap();
+        let said: Vec<_> = changes.iter().map(|change| (change.action, change.index.clone())).collect();
         use ListAction::{Add, Modify, Remove};
-        assert_eq!(said, [(Add, -1), (Add, -1), (Remove, 0), (Remove, -1), (Modify, 1)]);
+        let expected = [(Add, "-1"), (Add, "-1"), (Remove, "0"), (Remove, "-1"), (Modify, "1"), (Remove, "lan")];
+        assert_eq!(said, expected.map(|(action, id)| (action, id.into())));
         assert_eq!(changes[4].nic.ip.as_deref(), Some("none"));
-        for text in ["x:ip=1", "-2:remove", "0", "0:add,remove", "0:remove,ip=1.2.3.4"] {
+        for text in ["x:add", "-2:remove", "0", "0:add,remove", "0:remove,ip=1.2.3.4"] {
             assert!(nic_changes(&parsed(&[text])).is_err(), "{text}");
         }
     }
 
     #[test]
     fn changes_of_disks_are_read() {
-        let changes = disk_changes(&parsed(&["add:size=1g,mode=ro", "1:remove", "0:name=data"])).unwrap();
+        let changes = disk_changes(&parsed(&["add:size=1g,mode=ro", "data:remove", "0:name=data"])).unwrap();
         use ListAction::{Add, Modify, Remove};
-        let said: Vec<_> = changes.iter().map(|change| (change.action, change.index)).collect();
-        assert_eq!(said, [(Add, -1), (Remove, 1), (Modify, 0)]);
+        let said: Vec<_> = changes.iter().map(|change| (change.action, change.index.clone())).collect();
+        assert_eq!(
+            said,
+            [(Add, DeviceId::Index(-1)), (Remove, DeviceId::Name("data".into())), (Modify, DeviceId::Index(0))]
+        );
         assert_eq!((changes[0].disk.size, changes[0].disk.mode), (Some(1024), Some(DiskAccess::Ro)));
         assert_eq!(changes[2].disk.name.as_deref(), Some("data"));
-        for text in ["add", "add:size=0", "0:mode=wo", "0:remove,size=1g", "0:adopt=old", "x:remove"] {
+        for text in ["add", "add:size=0", "0:mode=wo", "0:remove,size=1g", "0:adopt=old", "x:add,size=1g"] {
             assert!(disk_changes(&parsed(&[text])).is_err(), "{text}");
         }
     }

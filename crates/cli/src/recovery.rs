@@ -73,7 +73,10 @@ fn ask_for_names(session: &mut Session, found: &Recovery) -> Result<Vec<String>,
                 found.others.join(",")
             )));
         };
-        let named: BTreeSet<&str> = answer.split([',', ' ']).map(str::trim).filter(|name| !name.is_empty()).collect();
+        let typed = answer.split([',', ' ']).map(str::trim).filter(|name| !name.is_empty());
+        let stored = |name| wanted.iter().copied().find(|it| model::names::is_same_host(it, name));
+        let named: BTreeSet<&str> =
+            typed.map(|name| if wanted.contains(name) { name } else { stored(name).unwrap_or(name) }).collect();
         if named == wanted {
             return Ok(named.into_iter().map(str::to_owned).collect());
         }

@@ -120,7 +120,7 @@ fn an_empty_selection_is_an_error() {
         1,
         "",
         "Failure: prerequisites not met for this operation:\nerror type: wrong_input, error details:\n\
-         Selection filter does not match any instances\n",
+         Selection filter does not match any instances: Instance 'nosuch' not known\n",
     );
     let daemon = FakeDaemon::script(vec![named(&[])]);
     daemon.run(&["gnt-instance", "startup", "--all"]).is(0, "Cluster is empty, no instances to startup\n", "");

@@ -156,7 +156,6 @@ fn a_disk_grows() {
     let Opcode::InstanceGrowDisk(op) = opcode(&line) else { panic!() };
     assert_eq!((op.disk, op.amount, op.absolute), (1, 512, true));
     let grow = |args: &[&str]| run_without_daemon(&[&["gnt-instance", "grow-disk"], args].concat());
-    grow(&["vm2", "first", "1g"]).is(1, "", &refused("Invalid disk index 'first': write a number from 0"));
     grow(&["vm2", "0", "lots"]).is(
         1,
         "",

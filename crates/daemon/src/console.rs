@@ -19,7 +19,8 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Opens the console that `kind` names, [`CONSOLE_PATH`] or [`SCREEN_PATH`], on the node that runs the instance.
 pub async fn console(member: &Member, kind: &str, instance: &str) -> Result<Box<dyn Console>, Failure> {
     let state = member.state();
-    let found = state.instance_by_name(instance).ok_or_else(|| Failure::unknown("Instance", instance))?;
+    let found = state.find_instance(instance)?;
+    let instance = &found.name;
     let not_running =
         || Failure::refused(ErrorCode::WrongState, format!("Instance {instance} is not running, can't get console"));
     let run = found.run.ok_or_else(not_running)?;

@@ -178,7 +178,7 @@ async fn admit(control: &ControlPlane, request: JoinRequest) -> Result<JoinReply
     let invalid =
         "the join token is not valid here: it was used, has expired, or was never given; run 'gnt-node add' again";
     let (token, new) = find_token(&state, &request).ok_or_else(|| Fault::new(FaultKind::Forbidden, invalid))?;
-    if new.name != request.node_name {
+    if !model::names::is_same_host(&new.name, &request.node_name) {
         let text =
             format!("the join token is for the machine '{}', this one is called '{}'", new.name, request.node_name);
         return Err(Fault::new(FaultKind::Conflict, text));

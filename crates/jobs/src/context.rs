@@ -139,6 +139,11 @@ impl Context {
         Command::SubmitJob(model::NewJob { ops: ops.collect(), priority, depends, user: self.user() })
     }
 
+    /// Returns whether the opcode was submitted as a dry run.
+    pub(crate) fn is_dry_run(&self) -> bool {
+        self.with_op(|op| op.input[crate::DRY_RUN] == true).unwrap_or(false)
+    }
+
     /// Returns the job's ID.
     pub fn job(&self) -> JobId {
         self.job

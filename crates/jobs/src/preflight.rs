@@ -1,12 +1,12 @@
 //! The preflight gate. An operation may read freely, but its first change must pass the gate: a dry run ends there, and
-//! pre hooks may veto the operation.
+//! pre hooks may veto the operation. If that change is a proposal, a dry run tries it on a copy of the state.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use model::{Applied, Command, JobChange, JobId, NodeId, State, Timestamp, Uuid};
+use model::{Applied, Command, JobChange, JobId, NodeId, Proposal, State, Timestamp, Uuid};
 use protocol::agent::{Call, CallError, Effect, Problem, Reply};
 use protocol::{Failure, Opcode};
 use serde_json::Value;
@@ -84,6 +84,15 @@ impl PreflightGate {
     }
 }
 
+/// Fails if the commands would be rejected in this state.
+pub fn preview(state: &State, at: Timestamp, commands: Vec<Command>) -> Result<(), Failure> {
+    let master_term = state.master_term.map(|master_term| master_term.term);
+    let proposal = Proposal { incarnation: state.incarnation, master_term, at, commands };
+    proposal.check_limits(&serde_json::json!(proposal).to_string(), state, 0)?;
+    State::clone(state).apply(&proposal)?;
+    Ok(())
+}
+
 /// Returns whether a command only updates the job's own record.
 fn is_record(command: &Command) -> bool {
     match command {
@@ -105,7 +114,15 @@ impl World for PreflightGate {
     }
 
     async fn propose(&self, commands: Vec<Command>) -> Result<Vec<Applied>, ProposeError> {
-        let allowed = if commands.iter().all(is_record) { !self.is_closed() } else { self.is_open().await };
+        let is_change = !commands.iter().all(is_record);
+        if is_change
+            && self.hooks.is_none()
+            && !self.is_closed()
+            && let Err(failure) = preview(&self.state(), self.now(), commands.clone())
+        {
+            self.decision.get_or_init(|| async { GateState::Refused(failure) }).await;
+        }
+        let allowed = if is_change { self.is_open().await } else { !self.is_closed() };
         match allowed {
             true => self.world.propose(commands).await,
             false => Err(ProposeError::Interrupted),

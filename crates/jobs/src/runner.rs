@@ -28,7 +28,7 @@ use crate::context::{Context, Halt};
 use crate::filters::JobFilters;
 use crate::locks::{LockRow, LockSet, LockTable};
 use crate::ops;
-use crate::preflight::{DRY_RUN, PreflightGate};
+use crate::preflight::PreflightGate;
 use crate::queue::{self, Decision};
 use crate::reservations::Reservations;
 use crate::world::World;
@@ -217,7 +217,7 @@ impl Runner {
         if let Err(halt) = context.record(vec![JobChange::Running { op }]).await {
             return record_refusal(&context, halt).await;
         }
-        let gate = PreflightGate::new(&context, &opcode, self.is_dry_run(scheduled));
+        let gate = PreflightGate::new(&context, &opcode, context.is_dry_run());
         let outcome = ops::execute(&context.in_world(gate.clone()), opcode).await;
         let end = match gate.finish(outcome).await {
             Ok(result) => JobEnd::Success(result),
@@ -228,12 +228,6 @@ impl Runner {
             Ok(()) => Ok(()),
             Err(halt) => record_refusal(&context, halt).await,
         }
-    }
-
-    fn is_dry_run(&self, scheduled: &ScheduledOp) -> bool {
-        let state = self.world.state();
-        let op = state.jobs.get(&scheduled.job).and_then(|job| job.ops.get(scheduled.op));
-        op.is_some_and(|op| op.input[DRY_RUN] == true)
     }
 
     /// Waits for the locks of an opcode. `false`: the job was cancelled meanwhile.

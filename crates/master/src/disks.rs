@@ -21,7 +21,9 @@ pub async fn reports(master_term: &MasterTerm, state: &State, names: &[String]) 
         state.instances.values().collect()
     } else {
         let by_name: BTreeMap<_, _> = state.instances.values().map(|instance| (&instance.name, instance)).collect();
-        let find = |name| by_name.get(name).copied().ok_or_else(|| Failure::unknown("Instance", name));
+        let find = |name: &String| {
+            by_name.get(name).copied().ok_or_else(|| Failure::from(state.instance_names().unknown(name)))
+        };
         names.iter().map(find).collect::<Result<_, _>>()?
     };
     instances.sort_by(|one, other| one.name.cmp(&other.name));

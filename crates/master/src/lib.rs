@@ -15,6 +15,7 @@ mod explain;
 pub mod health;
 pub mod leases;
 mod lookup;
+mod names;
 mod requests;
 mod scrub;
 mod secrets;

@@ -88,13 +88,14 @@ pub fn has_master(member: &Member, state: &State) -> bool {
 }
 
 /// Handles a request as the master.
-pub async fn as_master(control: &ControlPlane, request: Request, user: &str) -> Result<Answer, Failure> {
+pub async fn as_master(control: &ControlPlane, mut request: Request, user: &str) -> Result<Answer, Failure> {
     let member = &control.member;
     let Some(master_term) = control.master_term.borrow().clone() else {
         return Err(Failure::no_master(format!("'{}' is not the master any more; try again", member.name())));
     };
     // Check again, since the forwarding node may run an older version.
     request.check_limits()?;
+    crate::names::resolve(&member.state(), &mut request)?;
     match request {
         Request::Submit(submit) => to_answer(&queue(&master_term, submit, user, false).await?),
         Request::Try(submit) => to_answer(&queue(&master_term, submit, user, true).await?),

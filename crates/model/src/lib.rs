@@ -35,6 +35,7 @@ mod job;
 mod lease;
 mod level;
 pub mod limits;
+pub mod names;
 pub mod network;
 mod node;
 mod outcome;

@@ -194,6 +194,16 @@ impl From<model::Rejection> for Failure {
     }
 }
 
+impl From<model::names::NameError> for Failure {
+    fn from(error: model::names::NameError) -> Self {
+        let code = match error {
+            model::names::NameError::Unknown { .. } => ErrorCode::UnknownEntity,
+            model::names::NameError::Ambiguous { .. } => ErrorCode::WrongInput,
+        };
+        Failure::refused(code, error.to_string())
+    }
+}
+
 /// Formats an error and its sources on one line, for messages that cross a boundary where sources are lost.
 pub fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();

@@ -26,7 +26,7 @@ pub fn report(
     let instances = state.instances.values().filter(|it| !state.is_canary(it.id));
     let mut instances: Vec<_> = instances.filter(|it| names.is_empty() || missing.remove(it.name.as_str())).collect();
     if let Some(name) = missing.first() {
-        return Err(Failure::unknown("Instance", name));
+        return Err(state.instance_names().unknown(name).into());
     }
     instances.sort_by(|one, other| natural_cmp(&one.name, &other.name));
     let outages =

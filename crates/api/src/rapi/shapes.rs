@@ -160,6 +160,9 @@ fn device_change(change: &Value, device: &str) -> Option<Value> {
         [Value::Number(index), changed] => ("modify", json!(index), changed),
         [Value::String(action), changed] => (action.as_str(), json!(-1), changed),
         [Value::String(action), Value::Number(index), changed] => (action.as_str(), json!(index), changed),
+        [Value::String(action), Value::String(id), changed] => {
+            (action.as_str(), json!(protocol::op::DeviceId::from(id.as_str())), changed)
+        }
         _ => return None,
     };
     (matches!(action, "add" | "remove" | "modify") && changed.is_object())
@@ -208,7 +211,10 @@ mod tests {
             assert_eq!(change(json!([theirs])), Ok(ours.clone()));
             assert_eq!(change(ours.clone()), Ok(ours), "the opcode's own format is accepted too");
         }
-        for bad in [json!([[]]), json!([["swap", 0, {}]]), json!([["add", 0, 1]]), json!([["add", "eth0", {}]])] {
+        for (theirs, ours) in [("eth0", json!("eth0")), ("-1", json!(-1))] {
+            assert_eq!(change(json!([["remove", theirs, {}]])).unwrap()[0]["index"], ours);
+        }
+        for bad in [json!([[]]), json!([["swap", 0, {}]]), json!([["add", 0, 1]]), json!([["add", null, {}]])] {
             assert!(change(bad.clone()).is_err(), "{bad}");
         }
     }

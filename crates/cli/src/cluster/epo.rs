@@ -85,6 +85,15 @@ impl EpoArgs {
         if self.groups {
             nodes = having(session, Resource::Node, "group", &nodes).await?;
         }
+        if !self.on
+            && !self.all
+            && let Some(master) = matching(session, &nodes, Resource::Node, "master").await?.first()
+        {
+            return Err(Error::message(format!(
+                "{master} is the master node, please do a master-failover to another node not affected by the EPO or \
+                 use --all if you intend to shutdown the whole cluster"
+            )));
+        }
         let way = if self.on { "on" } else { "off" };
         let question = format!("Power {way} {}, with all instances there?", nodes.join(", "));
         confirm::confirm(session, self.force, &question, "--force")?;
@@ -136,7 +145,11 @@ impl EpoArgs {
         if super::status(session).await?.voters.len() < 3 {
             session.warn("Fewer than three nodes vote, so there is no automatic failover now");
         }
-        Ok(gone.len() == servers.len())
+        // A node without out-of-band management is no failure.
+        let table = listing::query(session, Resource::Node, vec!["name".into(), "powered".into()], None).await?;
+        let managed = table.data.iter().filter(|row| row.get(1).is_some_and(|powered| !powered.1.is_null()));
+        let is_left = |name: &str| servers.iter().any(|it| it == name) && gone.iter().all(|it| it != name);
+        Ok(!managed.filter_map(|row| listing::text(row.first())).any(is_left))
     }
 
     async fn power_on(&self, session: &mut Session, nodes: &[String], instances: &[String]) -> Result<bool, Error> {
@@ -195,7 +208,7 @@ impl EpoArgs {
             power_delay: self.power_delay,
             timeout: self.oob_timeout,
         };
-        let rows = node::out_of_band(session, op, &self.job()).await?;
+        let rows = node::out_of_band(session, Vec::new(), op, &self.job()).await?;
         let answered = rows.iter().filter(|[_, answer]| !answer.1.is_null());
         Ok(answered.filter_map(|[name, _]| name.1.as_str()).map(str::to_owned).collect())
     }

@@ -1,16 +1,18 @@
 //! `gnt-instance replace-disks`, `grow-disk`, `activate-disks` and `deactivate-disks`.
 
 use clap::Args;
+use model::names::Names;
 use protocol::op::{
     InstanceActivateDisks, InstanceDeactivateDisks, InstanceGrowDisk, InstanceReplaceDisks, ReplaceMode,
 };
+use protocol::wire::Resource;
 use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::Value;
 
 use crate::error::Error;
 use crate::options::{self, JobOptions};
 use crate::session::Session;
-use crate::{follow, usage};
+use crate::{follow, listing, usage};
 
 #[derive(Args)]
 pub(crate) struct ReplaceArgs {
@@ -37,7 +39,7 @@ pub(crate) struct ReplaceArgs {
 
 #[derive(Args)]
 pub(crate) struct GrowArgs {
-    /// Name of the instance, disk index (from 0), and the amount to add (512m, 4g; a plain number is MiB)
+    /// Name of the instance, disk (index from 0, name or UUID), and the amount to add (512m, 4g; a plain number is MiB)
     #[arg(value_names = ["INSTANCE", "DISK", "AMOUNT"], num_args = 0..)]
     args: Vec<String>,
     #[command(flatten)]
@@ -97,13 +99,28 @@ impl ReplaceArgs {
 impl GrowArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [instance_name, disk, amount] = usage::exactly("grow-disk", self.args)?;
-        let index = disk.strip_prefix("disk/").unwrap_or(&disk);
-        let disk =
-            index.parse().map_err(|_| invalid_input(format!("Invalid disk index '{disk}': write a number from 0")))?;
         let amount = options::size(&amount)
             .map_err(|why| invalid_input(format!("Invalid amount '{amount}' to grow by: {why}")))?;
+        let disk = disk_index(session, &instance_name, &disk).await?;
         let op = InstanceGrowDisk { disk, amount, instance_name, ..self.op };
         follow::run(session, Opcode::InstanceGrowDisk(op), &self.job).await
+    }
+}
+
+/// Returns the index of the disk that is given by index, name or UUID.
+async fn disk_index(session: &Session, instance: &str, typed: &str) -> Result<usize, Error> {
+    if let Ok(index) = typed.strip_prefix("disk/").unwrap_or(typed).parse() {
+        return Ok(index);
+    }
+    let fields = vec!["disk.names".into(), "disk.uuids".into()];
+    let table = listing::query(session, Resource::Instance, fields, Some(vec![instance.to_owned()])).await?;
+    let lists = table.data.iter().take(1).flatten().filter_map(|cell| cell.1.as_array());
+    let ids: Vec<(usize, &str)> =
+        lists.flat_map(|list| list.iter().enumerate()).filter_map(|(index, id)| Some((index, id.as_str()?))).collect();
+    let stored = Names::new("Disk", ids.iter().map(|(_, id)| *id)).find(typed).map_err(Failure::from)?;
+    match ids.iter().filter(|(_, id)| *id == stored).collect::<Vec<_>>()[..] {
+        [(index, _)] => Ok(*index),
+        _ => Err(invalid_input(format!("Disk name '{typed}' is ambiguous. Give an index or a UUID"))),
     }
 }
 

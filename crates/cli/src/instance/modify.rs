@@ -31,7 +31,7 @@ pub(crate) struct ModifyArgs {
     /// Like -O, but stored encrypted and never displayed. Example: --os-parameters-private root_password=word
     #[arg(long, value_name = "PARAMETERS", value_parser = parameters::settings, allow_hyphen_values = true)]
     os_parameters_private: Vec<Settings>,
-    /// Add, remove or modify a NIC, by index (-1 is the last); may be repeated. Examples: --net add:ip=10.0.0.13, --net
+    /// Add, remove or modify a NIC, by index (-1 is the last), name or UUID; may be repeated. Examples: --net add:ip=10.0.0.13, --net
     /// 0:link=br1, --net 0:remove
     #[arg(long, value_name = "INDEX:CHANGE", value_parser = parameters::named, allow_hyphen_values = true)]
     net: Vec<Named>,
@@ -41,7 +41,7 @@ pub(crate) struct ModifyArgs {
     /// Hot-plug NIC, disk and vCPU changes (the default)
     #[arg(long, conflicts_with = "no_hotplug")]
     hotplug: bool,
-    /// Add (with a size) or remove a disk, or change its name or mode (rw, ro); may be repeated. Examples: --disk
+    /// Add (with a size) or remove a disk, or change its name or mode (rw, ro), by index, name or UUID; may be repeated. Examples: --disk
     /// add:size=4g, --disk 1:remove, --disk 0:name=data,mode=ro
     #[arg(long, value_name = "INDEX:CHANGE", value_parser = parameters::named, allow_hyphen_values = true)]
     disk: Vec<Named>,
@@ -151,7 +151,7 @@ mod tests {
         assert_eq!(changed.beparams["vcpus"], None);
         assert_eq!(changed.hvparams["acpi"], None);
         assert_eq!(changed.hvparams["kernel_args"], Some(ParamValue::Text("ro".into())));
-        assert_eq!(changed.nics[0].index, -1);
+        assert_eq!(changed.nics[0].index, protocol::op::DeviceId::Index(-1));
         assert_eq!(changed.offline, Some(false));
     }
 

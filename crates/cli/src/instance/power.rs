@@ -14,6 +14,8 @@ use crate::parameters::{self, Settings};
 use crate::session::Session;
 use crate::{follow, listing};
 
+const NO_MATCH: &str = "Selection filter does not match any instances";
+
 /// Options that select instances.
 #[derive(Args)]
 pub(crate) struct Selection {
@@ -139,7 +141,7 @@ impl Selection {
                 session.say(format_args!("Cluster is empty, no instances to {what}"))?;
                 return Ok(0);
             }
-            return Err(no_match());
+            return Err(invalid_input(NO_MATCH).into());
         }
         let several = !by_name || chosen.len() > 1;
         if several {
@@ -169,15 +171,21 @@ impl Selection {
         let fields = ["name", "pnode", "snodes", "tags"].map(str::to_owned);
         let nodes = if self.by_node_tags() {
             listing::having(session, Resource::Node, "tags", &self.names).await?
+        } else if self.node || self.primary || self.secondary {
+            listing::existing(session, Resource::Node, self.names.clone()).await?
         } else {
-            self.names.clone()
+            Vec::new()
         };
         let names = by_name.then(|| self.names.clone());
         let table = match listing::query(session, Resource::Instance, fields.into(), names).await {
             Ok(table) => table,
-            // Ganeti's message when a single name was given.
-            Err(error) if by_name && self.names.len() == 1 && error.is_unknown_object() => return Err(no_match()),
-            Err(error) => return Err(error),
+            Err(error) => {
+                return Err(match error.failure().filter(|_| self.names.len() == 1 && error.is_unknown_object()) {
+                    // It begins with Ganeti's message for a single name.
+                    Some(unknown) => invalid_input(format!("{NO_MATCH}: {}", unknown.text)).into(),
+                    None => error,
+                });
+            }
         };
         let mut chosen = Vec::new();
         for row in &table.data {
@@ -197,8 +205,4 @@ impl Selection {
         }
         Ok(chosen)
     }
-}
-
-fn no_match() -> Error {
-    invalid_input("Selection filter does not match any instances").into()
 }

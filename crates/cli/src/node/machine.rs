@@ -4,7 +4,8 @@ use clap::Args;
 use protocol::Opcode;
 use protocol::disks::DiskReport;
 use protocol::op::{
-    NodeModifyStorage, NodePowercycle, NodeQueryStorage, NodeQueryVols, OobAction, OobCommand, RepairNodeStorage,
+    NodeModifyStorage, NodePowercycle, NodeQueryStorage, NodeQueryVols, NodeSetParams, OobAction, OobCommand,
+    RepairNodeStorage,
 };
 use protocol::wire::{Cell, CellState, Field, FieldKind, Request, Table};
 use serde_json::Value;
@@ -45,9 +46,12 @@ pub(crate) struct PowerArgs {
     /// Don't ask for confirmation
     #[arg(short, long)]
     force: bool,
-    /// Power a node off even if it is not marked offline
+    /// Power a node off without marking it offline
     #[arg(long)]
     ignore_status: bool,
+    /// Promote another node to master candidate in place of one that is marked offline
+    #[arg(long)]
+    auto_promote: bool,
     /// Seconds to wait between powering on two nodes
     #[arg(long, value_name = "SECONDS", default_value_t = 2.0)]
     power_delay: f64,
@@ -124,22 +128,29 @@ fn column((name, title, kind): &(&str, &str, FieldKind)) -> Field {
 
 const POWER: [(&str, &str, FieldKind); 2] = [("node", "Node", FieldKind::Text), ("status", "Status", FieldKind::Text)];
 
-/// Runs an out-of-band command, and returns each node's name and result.
+/// Runs an out-of-band command after the opcodes `first`, and returns each node's name and result.
 pub(crate) async fn out_of_band(
     session: &mut Session,
+    first: Vec<Opcode>,
     op: OobCommand,
     job: &JobOptions,
 ) -> Result<Vec<[Cell; 2]>, Error> {
-    let Some(result) = follow::one(session, Opcode::OobCommand(op), job).await? else { return Ok(Vec::new()) };
+    let ops = first.into_iter().chain([Opcode::OobCommand(op)]).collect();
+    let Some(result) = follow::together(session, ops, job).await? else { return Ok(Vec::new()) };
     serde_json::from_value(result).map_err(|error| Error::message(format!("The answer can't be understood: {error}")))
 }
 
 /// Runs an out-of-band command and prints the results. Exits with 1 if a node has no result or is critical.
-async fn run_and_print(session: &mut Session, op: OobCommand, options: &OobOptions) -> Result<u8, Error> {
+async fn run_and_print(
+    session: &mut Session,
+    first: Vec<Opcode>,
+    op: OobCommand,
+    options: &OobOptions,
+) -> Result<u8, Error> {
     let OobOptions { table, job, output, .. } = options;
     // Validate the fields before any power operation.
     selected_columns(&POWER, output.as_deref())?;
-    let rows = out_of_band(session, op, job).await?;
+    let rows = out_of_band(session, first, op, job).await?;
     if rows.is_empty() {
         return Ok(0);
     }
@@ -165,7 +176,7 @@ impl HealthArgs {
             power_delay: 0.0,
             timeout: self.oob.oob_timeout,
         };
-        run_and_print(session, op, &self.oob).await
+        run_and_print(session, Vec::new(), op, &self.oob).await
     }
 }
 
@@ -192,15 +203,40 @@ impl PowerArgs {
             let question = format!("Power {word} for {}. Continue?", node_names.join(", "));
             confirm::confirm(session, self.force || command == OobAction::PowerOn, &question, "--force")?;
         }
+        let mut marks = Vec::new();
+        if command == OobAction::PowerOff && !self.ignore_status {
+            marks = offline_marks(session, &node_names, self.auto_promote).await?;
+        }
         let op = OobCommand {
             node_names,
             command,
-            ignore_status: self.ignore_status,
+            // In a dry run the marks have no effect.
+            ignore_status: self.ignore_status || self.oob.job.dry_run,
             power_delay: self.power_delay,
             timeout: self.oob.oob_timeout,
         };
-        run_and_print(session, op, &self.oob).await
+        run_and_print(session, marks, op, &self.oob).await
     }
+}
+
+/// Returns the opcodes that mark those of the nodes offline that can be switched off. Fails for the master, before any
+/// other node is marked.
+async fn offline_marks(session: &Session, names: &[String], auto_promote: bool) -> Result<Vec<Opcode>, Error> {
+    let fields = ["name", "master", "offline", "powered"].map(str::to_owned).into();
+    let table = listing::query(session, protocol::wire::Resource::Node, fields, Some(names.to_vec())).await?;
+    let mut marks = Vec::new();
+    for row in &table.data {
+        let (Some(name), [_, master, offline, powered]) = (listing::text(row.first()), &row[..]) else { continue };
+        if master.1 == true {
+            let text = format!("Node '{name}' is the master; run 'gnt-cluster master-failover' on another node first");
+            return Err(protocol::Failure::refused(protocol::ErrorCode::WrongState, text).into());
+        }
+        if offline.1 == false && powered.state() == CellState::Normal {
+            let mark = NodeSetParams { offline: Some(true), auto_promote, ..NodeSetParams::default() };
+            marks.push(Opcode::NodeSetParams(NodeSetParams { node_name: name.to_owned(), ..mark }));
+        }
+    }
+    Ok(marks)
 }
 
 impl PowercycleArgs {
@@ -321,7 +357,8 @@ impl DrbdArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [node] = usage::exactly("list-drbd", self.args)?;
         // An unknown node is an error rather than an empty list.
-        listing::query(session, protocol::wire::Resource::Node, vec!["name".into()], Some(vec![node.clone()])).await?;
+        let found = listing::existing(session, protocol::wire::Resource::Node, vec![node.clone()]).await?;
+        let node = found.into_iter().next().unwrap_or(node);
         let disks: Vec<DiskReport> = session.client.call(&Request::Disks { names: Vec::new() }).await?;
         let here = disks.iter().filter(|disk| disk.replicas.iter().any(|replica| replica.node == node));
         let data = here.map(|disk| {

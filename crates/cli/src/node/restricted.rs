@@ -34,13 +34,17 @@ impl RestrictedArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let mut words = usage::some("restricted-command", self.args)?;
         let command = words.remove(0);
-        if let Some(group) = &self.node_group {
+        if !words.is_empty() {
+            words = listing::existing(session, Resource::Node, words).await?;
+        }
+        if let Some(group) = self.node_group {
+            let groups = listing::existing(session, Resource::Group, vec![group]).await?;
             let table =
                 listing::query(session, Resource::Node, ["name", "group", "offline"].map(str::to_owned).into(), None);
             for row in &table.await?.data {
                 let [Some(name), Some(of)] = [0, 1].map(|column| listing::text(row.get(column))) else { continue };
                 let offline = row.get(2).is_some_and(|cell| cell.1 == Value::Bool(true));
-                if of == group && !offline && !words.iter().any(|word| word == name) {
+                if groups.iter().any(|group| group == of) && !offline && !words.iter().any(|word| word == name) {
                     words.push(name.to_owned());
                 }
             }

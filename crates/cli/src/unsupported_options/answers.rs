@@ -44,7 +44,6 @@ pub(crate) const ANSWERS: &[OptionRule] = &[
     accepted("interruptible", "'gnt-job cancel --kill' ends any delay"),
     accepted("identify-defaults", "an export has only the parameters that were the instance's own"),
     accepted("long-sleep", "an instance is stopped for its export anyway"),
-    accepted("power:auto-promote", "a power operation does not change a node's role"),
     refused(
         "ssh-key-bits ssh-key-type new-ssh-keys verify-ssh-clutter modify-etc-hosts",
         "neither /etc/hosts nor SSH is ever touched",

@@ -81,6 +81,8 @@ pub fn check_preconditions(state: &State, found: &Recovery, off: &[String]) -> R
             found.answering.join("; ")
         ));
     }
+    let (names, mut off) = (state.node_names(), off.to_vec());
+    off.iter_mut().try_for_each(|name| names.resolve(name))?;
     if let Some(unknown) = off.iter().find(|name| !found.others.contains(name)) {
         return refused(format!(
             "Nothing was changed: '{unknown}' is not one of the other nodes, which are: {}",

@@ -40,7 +40,7 @@ pub async fn part(control: &ControlPlane, node: Option<&str>) -> Result<ReportPa
     let member = &control.member;
     let Some(name) = node else { return Ok(cluster_part(control).await) };
     let unknown = || Failure::unknown("Node", name);
-    let id = member.state().node_by_name(name).map(|(id, _)| id).ok_or_else(unknown)?;
+    let id = member.state().find_node(name)?.0;
     if id == member.id {
         return Ok(own_part(member).await);
     }

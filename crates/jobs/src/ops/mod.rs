@@ -4,9 +4,11 @@ mod backup;
 mod cluster;
 mod common;
 mod disk;
+mod dry_run;
 mod group;
 mod image;
 mod instance;
+mod names;
 mod network;
 mod node;
 mod snapshot;
@@ -21,6 +23,7 @@ pub use self::image::conceal_urls;
 pub use self::instance::create::planned;
 pub use self::instance::migrate::unsettled;
 pub use self::instance::{cdroms, current_run, stop_call};
+pub use self::names::resolve_names;
 
 use model::{Command, NodeId, Proposal, Rejection, State};
 use protocol::{ErrorCode, Failure, Opcode, op};
@@ -327,9 +330,9 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
     }
 }
 
-/// Looks up a node by name.
+/// Looks up a node by its stored name.
 pub fn find_node(state: &State, name: &str) -> Result<NodeId, Failure> {
-    state.node_by_name(name).map(|(id, _)| id).ok_or_else(|| Failure::unknown("Node", name))
+    state.node_by_name(name).map(|(id, _)| id).ok_or_else(|| state.node_names().unknown(name).into())
 }
 
 /// Returns the state that would result from a command, without proposing it.

@@ -72,7 +72,7 @@ fn a_mirrored_instance_needs_another_node_that_can_take_a_replica() {
         "The networked disk templates need a secondary node; name it as in '-n NODE:SECONDARY'"
     );
     assert_eq!(refused(&lab, with(Some("node01"))), "The secondary node cannot be the primary node.");
-    assert_eq!(refused(&lab, with(Some("node09"))), "Node 'node09' not known");
+    assert_eq!(refused(&lab, with(Some("node09"))), "Node 'node09' not known. Did you mean 'node01'?");
     assert_eq!(refused(&lab, with(Some("node03"))), "Cannot use non-vm_capable secondary node 'node03'");
     lab.mark_drained(4);
     assert_eq!(refused(&lab, with(Some("node04"))), "Cannot use drained secondary node 'node04'");
@@ -281,14 +281,14 @@ fn a_disk_grows_on_all_its_nodes() {
     for create in [created("vm1", true), created_mirrored("vm1", true)] {
         let lab = Lab::with(create);
         let job = lab.run_to_success(grow("vm1", 1, 36));
-        assert_eq!(lab.lines(job), [" - INFO: The guest of 'vm1' sees the new size of disk 1"]);
+        assert_eq!(lab.lines(job)[1..], [" - INFO: The guest of 'vm1' sees the new size of disk 1"]);
         assert_eq!(lab.instance("vm1").unwrap().disks[1].size_mib, 100);
         let guest = lab.machine(1).guests.into_values().next().unwrap();
         assert_eq!(guest.sizes, [(1, 100)].into());
         // The disk grows even if the hypervisor cannot notify the guest.
         lab.fault("show_size", 1000, Fault::Refused);
         let job = lab.run_to_success(grow("vm1", 1, 1));
-        assert!(lab.lines(job)[0].contains("only after 'gnt-instance reboot vm1': "), "{:?}", lab.lines(job));
+        assert!(lab.lines(job)[1].contains("only after 'gnt-instance reboot vm1': "), "{:?}", lab.lines(job));
         lab.run(shutdown("vm1")).unwrap();
         lab.run(grow("vm1", 1, 1)).unwrap();
         assert_eq!(lab.instance("vm1").unwrap().disks[1].size_mib, 102);

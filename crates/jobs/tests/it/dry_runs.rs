@@ -21,7 +21,7 @@ fn machines(lab: &Lab) -> Vec<String> {
     (1..=4).map(|node| format!("{:?}", Machine { term: 0, ..lab.machine(node) })).collect()
 }
 
-fn submit_dry(lab: &Lab, op: &Opcode) -> JobId {
+pub fn submit_dry(lab: &Lab, op: &Opcode) -> JobId {
     lab.submit_job(std::slice::from_ref(op), |job| job.ops[0].0["dry_run"] = json!(true))
 }
 

@@ -273,6 +273,7 @@ pub fn cases() -> Vec<Case> {
     cases.extend(crate::drills::cases());
     cases.extend(crate::forcing::cases());
     cases.extend(crate::snapshots::cases());
+    cases.extend(crate::states::cases());
     cases.extend(crate::systems::cases());
     cases
 }

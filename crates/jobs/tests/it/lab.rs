@@ -13,7 +13,7 @@ use model::{
 use protocol::{Failure, Opcode};
 use tokio::sync::{Notify, oneshot, watch};
 
-use crate::machine::Machine;
+use crate::machine::{Machine, stored_name};
 use crate::master::MasterTerm;
 use crate::replicas;
 use crate::transcript::{Event, Transcript};
@@ -522,7 +522,7 @@ impl Lab {
                 inner.check_replicas(disk);
             }
             for (index, disk) in instance.disks.iter().enumerate().filter(|(_, disk)| disk.mirror.is_none()) {
-                let stored = machine.disks.get(&(instance.name.clone(), index));
+                let stored = machine.disks.get(&(stored_name(instance.disk_template, &instance.name), index));
                 assert_eq!(stored.map(|stored| stored.id), Some(disk.id), "disk {index} of {}", instance.name);
             }
             let alive = |node: NodeId, generation: Generation| {
@@ -546,10 +546,13 @@ impl Lab {
                 assert_eq!(known, Some(*run), "disk {disk} is served to a run that has ended");
             }
             for (name, index) in machine.disks.keys().filter(|(name, _)| !name.starts_with("export:")) {
-                let known = state
-                    .instance_by_name(name)
-                    .filter(|found| found.disk_template == DiskTemplate::File)
-                    .is_some_and(|found| found.primary == machine.id && *index < found.disks.len());
+                let known = state.instances.values().any(|it| {
+                    let is_here = match it.disk_template {
+                        DiskTemplate::Drbd => false,
+                        template => template == DiskTemplate::SharedFile || it.primary == machine.id,
+                    };
+                    is_here && stored_name(it.disk_template, &it.name) == *name && *index < it.disks.len()
+                });
                 assert!(known, "disk {index} of {name} belongs to no instance");
             }
             for (run, guest) in &machine.guests {

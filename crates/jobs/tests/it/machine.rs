@@ -131,6 +131,7 @@ impl Machine {
     }
 
     pub fn runs(&self, instance: &str) -> bool {
+        let instance = instance.trim_start_matches("sharedfile:").trim_start_matches("plain:");
         self.guests.values().any(|guest| guest.name == instance)
     }
 
@@ -205,6 +206,7 @@ impl Machine {
             }
             Call::RenameDisk { disk, to } => {
                 assert!(!self.runs(&disk.instance), "a disk is renamed under a running guest");
+                let to = &stored_name(disk.template, to);
                 if let Some(stored) = self.disks.remove(&place(disk)) {
                     self.disks.insert((to.clone(), disk.index), stored);
                 }
@@ -360,6 +362,7 @@ impl Machine {
             memory_free_mib: self.memory_free_mib,
             disk_free_mib: self.disk_free_mib,
             mirror_free_mib: self.mirror_free_mib,
+            volumes_free_mib: self.disk_free_mib,
             cpus: 8,
             instances: self.guests.iter().map(live).collect(),
             ..Facts::default()
@@ -370,7 +373,26 @@ impl Machine {
 /// Returns the storage key of a file disk. An export's disks have their own keys.
 pub fn place(disk: &DiskRef) -> (String, usize) {
     let exported = if disk.file_storage_dir == EXPORTS { "export:" } else { "" };
-    (format!("{exported}{}", disk.instance), disk.index)
+    (format!("{exported}{}", stored_name(disk.template, &disk.instance)), disk.index)
+}
+
+/// Returns the name under which an instance's disks of a template are stored.
+pub fn stored_name(template: DiskTemplate, instance: &str) -> String {
+    match template {
+        DiskTemplate::SharedFile | DiskTemplate::Plain => format!("{template}:{instance}"),
+        _ => instance.to_owned(),
+    }
+}
+
+/// Makes the shared files of all machines those of `node`.
+pub fn share_files(machines: &mut BTreeMap<NodeId, Machine>, node: NodeId) {
+    let is_shared = |(name, _): &(String, usize)| name.starts_with("sharedfile:");
+    let mut shared = machines[&node].disks.clone();
+    shared.retain(|place, _| is_shared(place));
+    for machine in machines.values_mut() {
+        machine.disks.retain(|place, _| !is_shared(place));
+        machine.disks.extend(shared.clone());
+    }
 }
 
 /// Describes an RPC for fault prefixes and the journal, such as `create_disk vm1/0`.

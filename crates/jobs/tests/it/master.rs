@@ -101,6 +101,7 @@ impl Master {
         }
         machine.term = self.term;
         let outcome = machine.execute(call, &state);
+        crate::machine::share_files(&mut inner.machines, node);
         crate::replicas::replicate(&mut inner.machines, &state);
         crate::migration::deliver(&mut inner.machines);
         crate::migration::check_running(&inner.machines, &state);

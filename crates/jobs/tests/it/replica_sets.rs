@@ -74,7 +74,7 @@ fn replicas_that_can_not_be_added_or_have_to_stay_are_refused() {
         refused(remove_replica("vm1", "node04")),
         "Instance's disk layout 'file' does not allow removing replicas"
     );
-    assert_eq!(refused(add_replica("vm2", "node09")), "Node 'node09' not known");
+    assert_eq!(refused(add_replica("vm2", "node09")), "Node 'node09' not known. Did you mean 'node01'?");
     assert_eq!(refused(add_replica("vm2", "node03")), "Cannot use non-vm_capable secondary node 'node03'");
     for node in ["node01", "node02"] {
         let text = format!("Node '{node}' has a replica of the disks of instance 'vm2' already");

@@ -88,7 +88,7 @@ fn check_silence(state: &State, scope: &Scope, duration_s: u64) -> Result<(), Fa
     }
     match &scope.object {
         Some(name) if state.node_by_name(name).is_none() && state.instance_by_name(name).is_none() => {
-            Err(Failure::unknown("Instance or node", name))
+            Err(state.host_names().unknown(name).into())
         }
         _ => Ok(()),
     }
@@ -104,7 +104,7 @@ async fn test(term: &Arc<MasterTerm>, state: &State, name: &str, node: Option<St
     let member = &term.member;
     let (id, target) = state.alerts.target_by_name(name).ok_or_else(|| Failure::unknown("Alert target", name))?;
     let sender = node.unwrap_or_else(|| member.name());
-    let (from, node) = state.node_by_name(&sender).ok_or_else(|| Failure::unknown("Node", &sender))?;
+    let (from, node) = state.find_node(&sender)?;
     if node.is_witness() {
         return Err(Failure::refused(ErrorCode::WrongInput, "A witness sends no alerts; name a server"));
     }

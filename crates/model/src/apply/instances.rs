@@ -86,10 +86,14 @@ impl State {
                 reject!(State, "Instance '{}' is running, its primary node can't be changed", next.name);
             }
             let old = next.primary;
-            let Some(place) = next.secondaries.iter_mut().find(|secondary| **secondary == node) else {
+            if next.disk_template.runs_on_any_node() && self.level >= crate::Level::SEVENTH {
+                // An ended owner stays on record, so that `own` still waits until it is fenced.
+                self.check_vm_capable(node)?;
+            } else if let Some(place) = next.secondaries.iter_mut().find(|secondary| **secondary == node) {
+                *place = old;
+            } else {
                 reject!(Invalid, "Node '{}' is not a secondary node of instance '{}'", self.node_name(node), next.name);
-            };
-            *place = old;
+            }
             next.primary = node;
         }
         if let Some(storage) = &change.storage {

@@ -47,7 +47,7 @@ pub struct NicRequest {
     pub vlan: Option<String>,
     /// Name of the IP network to join, or `none`.
     pub network: Option<String>,
-    /// Name of the NIC.
+    /// Name of the NIC; `none` removes the name.
     pub name: Option<String>,
 }
 
@@ -216,7 +216,7 @@ pub struct InstanceShutdown {
     #[serde(default)]
     #[arg(long)]
     pub no_remember: bool,
-    /// If the instance is marked offline, mark it down instead.
+    /// Accepted for compatibility; an instance that is marked offline stays so.
     #[serde(default)]
     #[arg(short, long)]
     pub force: bool,
@@ -299,13 +299,29 @@ pub struct InstanceRemove {
     pub ignore_failures: bool,
 }
 
+/// Identifies one of an instance's NICs or disks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(untagged)]
+pub enum DeviceId {
+    /// Its index; −1 means the end of the list.
+    Index(i32),
+    /// Its name or UUID; requires feature level 7.
+    Name(String),
+}
+
+impl From<&str> for DeviceId {
+    fn from(text: &str) -> Self {
+        text.parse().map_or_else(|_| Self::Name(text.to_owned()), Self::Index)
+    }
+}
+
 /// A change to an instance's list of NICs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NicChange {
     /// What to do: `add`, `remove` or `modify`.
     pub action: ListAction,
-    /// NIC index; −1 means the end of the list.
-    pub index: i32,
+    /// Index, name or UUID of the NIC; −1 means the end of the list.
+    pub index: DeviceId,
     /// The NIC's settings.
     #[serde(default)]
     pub nic: NicRequest,
@@ -316,8 +332,8 @@ pub struct NicChange {
 pub struct DiskChange {
     /// What to do: `add`, `remove` or `modify`.
     pub action: ListAction,
-    /// Disk index; −1 means the end of the list.
-    pub index: i32,
+    /// Index, name or UUID of the disk; −1 means the end of the list.
+    pub index: DeviceId,
     /// The disk's settings.
     #[serde(default)]
     pub disk: DiskUpdate,

@@ -80,7 +80,7 @@ fn measured(state: &State, instance: &Instance) -> Vec<Duration> {
 
 /// Returns what would happen if each of the named nodes died now; without names, each `vm_capable` node.
 pub fn plans(state: &State, observed: &Observations, names: &[String]) -> Result<Vec<NodePlan>, Failure> {
-    let find = |name: &String| state.node_by_name(name).ok_or_else(|| Failure::unknown("Node", name));
+    let find = |name: &String| state.find_node(name).map_err(Failure::from);
     let mut nodes: Vec<NodeId> = names.iter().map(|name| find(name).map(|(id, _)| id)).collect::<Result<_, _>>()?;
     if names.is_empty() {
         nodes.extend(state.nodes.iter().filter(|(_, node)| node.vm_capable).map(|(id, _)| *id));

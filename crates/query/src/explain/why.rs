@@ -11,6 +11,8 @@ use super::{Observations, now};
 
 /// Reports the history and current status of the named node, or of an instance that exists or is in the history.
 pub fn why(state: &State, observed: &Observations, name: &str) -> Result<Why, Failure> {
+    let former = state.history.iter().filter_map(|record| Some(instance_of(&record.what)?.1));
+    let name = state.host_names().with(former).find(name)?;
     if let Some((id, _)) = state.node_by_name(name) {
         let events = events(state, |record| concerns_node(state, &record.what, id));
         return Ok(Why { kind: "node".into(), name: name.to_owned(), now: now::node(state, observed, id), events });

@@ -430,6 +430,6 @@ mod tests {
         let names: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("- Instance name: ")).collect();
         assert_eq!(names, ["vm1", "vm2", "vm3", "vm5", "vm10"]);
         let unknown = shown(&state, &Live::default(), &["vm9"], true);
-        assert_eq!(unknown, Err(Failure::unknown("Instance", "vm9")));
+        assert_eq!(unknown.unwrap_err().text, "Instance 'vm9' not known. Did you mean 'vm1'?");
     }
 }

@@ -111,6 +111,6 @@ mod tests {
         let names: Vec<_> =
             shown(&[]).unwrap().lines().filter(|line| line.starts_with('-')).map(str::to_owned).collect();
         assert_eq!(names, [1, 2, 3, 4].map(|number| format!("- Node name: node0{number}")));
-        assert_eq!(shown(&["node01", "node09"]), Err(Failure::unknown("Node", "node09")));
+        assert_eq!(shown(&["NODE01", "node09"]).unwrap_err().text, "Node 'node09' not known. Did you mean 'node01'?");
     }
 }

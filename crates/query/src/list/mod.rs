@@ -294,6 +294,6 @@ mod tests {
         assert_eq!(names(Some(&["vm1?", "vm1", "vm10"])), Ok(vec!["vm10".into(), "vm1".into()]));
         assert_eq!(names(Some(&["nosuch*"])), Ok(vec![]));
         assert_eq!(names(Some(&[])), Ok(vec![]));
-        assert_eq!(names(Some(&["vm1", "vm9"])), Err(Failure::unknown("Instance", "vm9")));
+        assert_eq!(names(Some(&["vm1", "vm9"])).unwrap_err().text, "Instance 'vm9' not known. Did you mean 'vm1'?");
     }
 }

@@ -142,7 +142,10 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
         list(row.instances.primary(row.id).iter().copied())
     }),
     def("pip", "PrimaryIP", Text, "Primary IP address", |row| Cell::value(row.node.primary_ip.to_string())),
-    def("powered", "Powered", Bool, "Recorded power state", |row| Cell::value(row.node.powered)),
+    def("powered", "Powered", Bool, "Recorded power state, if the node has an oob_program or a fence agent", |row| {
+        let has_program = row.state.ndparam(row.id, "oob_program").is_some_and(|path| path.as_text() != Some(""));
+        optional((has_program || row.node.fence.is_some()).then_some(row.node.powered))
+    }),
     def("role", "Role", Text, "M: master, C: master candidate, R: regular, D: drained, O: offline", |row| {
         optional(row.state.role(row.id).map(|role| role.letter().to_string()))
     }),

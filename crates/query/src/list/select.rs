@@ -1,7 +1,9 @@
 //! Selection of objects by name or pattern.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use model::names::Names;
 use protocol::Failure;
 use protocol::format::natural_cmp;
 
@@ -15,6 +17,10 @@ pub fn select<T>(kind: &str, names: Option<&[String]>, mut objects: Vec<(String,
     };
     let places: BTreeMap<&str, usize> =
         objects.iter().enumerate().rev().map(|(index, (name, _))| (name.as_str(), index)).collect();
+    let spellings = LazyCell::new(|| match kind {
+        "Instance" | "Node" | "Export" => Names::of_hosts(kind, places.keys().copied()),
+        _ => Names::new(kind, places.keys().copied()),
+    });
     let mut order = Vec::new();
     let mut taken = BTreeSet::new();
     for name in names {
@@ -22,10 +28,16 @@ pub fn select<T>(kind: &str, names: Option<&[String]>, mut objects: Vec<(String,
             let matching = objects.iter().enumerate().filter(|(_, (known, _))| matches(name, known));
             order.extend(matching.map(|(index, _)| index).filter(|index| taken.insert(*index)));
         } else {
-            let index = *places.get(name.as_str()).ok_or_else(|| Failure::unknown(kind, name))?;
+            let index = match places.get(name.as_str()) {
+                Some(index) => *index,
+                // A similar number is another job.
+                None if kind == "Job" => return Err(Failure::unknown(kind, name)),
+                None => places[spellings.find(name)?],
+            };
             order.extend(taken.insert(index).then_some(index));
         }
     }
+    drop(spellings);
     let mut objects: Vec<Option<T>> = objects.into_iter().map(|(_, object)| Some(object)).collect();
     Ok(order.into_iter().filter_map(|index| objects[index].take()).collect())
 }
@@ -42,7 +54,7 @@ fn matches(pattern: &str, name: &str) -> bool {
                 star = Some((p, n));
                 p += 1;
             }
-            Some(wanted) if *wanted == '?' || *wanted == name[n] => {
+            Some(wanted) if *wanted == '?' || wanted.eq_ignore_ascii_case(&name[n]) => {
                 p += 1;
                 n += 1;
             }
@@ -69,6 +81,7 @@ mod tests {
             ("*", "", true),
             ("*", "vm1", true),
             ("vm?", "vm1", true),
+            ("VM*", "vm1", true),
             ("vm?", "vm10", false),
             ("vm?", "vm", false),
             ("*.example.com", "vm1.example.com", true),

@@ -77,7 +77,7 @@ fn tags_are_added_searched_and_removed() {
 fn disks_are_added_and_removed_and_the_others_keep_their_data() {
     let cluster = &with_instances();
     let busy = ["'web2' is running, cannot change its disks"];
-    cluster.fails("gnt-instance modify --disk add:size=16m web2", &busy);
+    cluster.fails("gnt-instance modify --disk 0:remove --disk add:size=16m web2", &busy);
     cluster.ok("node01", "gnt-instance shutdown web2");
     cluster.ok("node01", "gnt-instance modify --disk add:size=24m,name=data --disk 0:mode=ro web2");
     assert_mentions(cluster, "gnt-instance info web2", &["access mode: ro", "disk/1: drbd, size 24M", "name: data"]);
@@ -471,13 +471,15 @@ fn commands_and_files_reach_every_node() {
 }
 
 #[test]
-fn a_node_is_powered_off_only_when_it_is_offline() {
+fn a_node_is_marked_offline_before_it_is_powered_off() {
     let cluster = &with_instances();
     cluster.ok("node01", "cardume ha fence node03 fence_lab port=node03 action=off");
     assert_prints(cluster, "gnt-node power status --no-headers node03", "node03 on\n");
     assert_prints(cluster, "gnt-node health --no-headers node03", "node03 OK\n");
-    cluster.fails("gnt-node power off -f node03", &["because it is not marked offline"]);
-    cluster.ok("node01", "gnt-node modify --offline=yes node03");
+    cluster.fails("gnt-node power off -f node03 node01", &["'node01' is the master"]);
+    cluster.ok("node01", "gnt-node power off -f --dry-run node03");
+    assert_prints(cluster, "gnt-node list --no-headers -o offline node03", "N\n");
     cluster.ok("node01", "gnt-node power off -f node03");
+    assert_prints(cluster, "gnt-node list --no-headers -o offline,powered node03", "Y N\n");
     assert_prints(cluster, "gnt-node power status --no-headers node03", "node03 off\n");
 }

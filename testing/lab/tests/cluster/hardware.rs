@@ -93,7 +93,6 @@ mod long {
         run_in_guest(&cluster, "until echo 1 >/sys/devices/system/cpu/cpu2/online; do sleep 0.1; done");
         run_in_guest(&cluster, &format!("{}; echo precious | dd of=$d conv=fsync", wait_for_disk(16)));
         cluster.fails("gnt-instance modify --no-hotplug --disk 1:remove vm1", &["is running"]);
-        cluster.fails("gnt-instance modify --disk 0:add,size=4m vm1", &["is running"]);
         // Removing the grown disk closes its second connection too, and the other's slot no longer matches its index.
         ok("gnt-instance grow-disk vm1 1 4m");
         hotplug(&cluster, "--disk 1:remove");

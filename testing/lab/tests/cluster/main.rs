@@ -48,6 +48,7 @@ mod secrets;
 mod shutdown;
 mod site;
 mod snapshots;
+mod states;
 mod status;
 mod storage;
 mod support;

@@ -17,7 +17,7 @@ fn a_cluster_is_powered_off_and_on_and_readds_a_reinstalled_node() {
     assert!(health.contains("Item 'fan'") && health.contains("node02 WARNING"), "{health}");
     let open = ok("m=$(stat -c %a /run); chmod 0777 /run; gnt-node health node02 2>&1; chmod $m /run");
     assert!(open.contains("'/run' may be written by others"), "{open}");
-    let hung = cluster.run("node01", "gnt-node power cycle -f --ignore-status --oob-timeout=1 node02");
+    let hung = cluster.run("node01", "gnt-node power cycle -f --oob-timeout=1 node02");
     assert!(hung.code() == 1 && hung.stdout.contains("has not ended within 1 s"), "{}", hung.stdout);
 
     ok(&format!("{ADD_FAKE} -t drbd -s 16m -n node02:node01 vm1 && {ADD_FAKE} -t diskless --no-start -n node02 vm2"));

@@ -10,6 +10,7 @@ pub mod run;
 pub mod shared_exports;
 
 use model::cloud_init::{CloudInit, decode_user_data};
+use model::names::Names;
 use model::private_params::PrivateParams;
 use model::{
     AdminState, Command, Disk, DiskId, DiskTemplate, Instance, InstanceChange, InstanceId, NodeId, RunId, State,
@@ -121,7 +122,7 @@ pub async fn export(ctx: &Context, op: BackupExport) -> Result<Value, Halt> {
     if failure.is_some() {
         release_disks(ctx, plan.id).await?;
     }
-    if plan.runs && (failure.is_some() || !op.remove_instance) {
+    if plan.runs && plan.exported.instance.want == AdminState::Up && (failure.is_some() || !op.remove_instance) {
         ctx.log(format!(" - INFO: Starting instance {}", op.instance_name)).await?;
         // Record that the instance should be up, even if its node is currently unreachable.
         let up = Box::new(InstanceChange::want(AdminState::Up));
@@ -182,6 +183,8 @@ async fn check(ctx: &Context, op: &BackupExport) -> Result<Plan, Halt> {
             wrong_input(format!("Instance '{name}' is running, and can't be removed without a shutdown")).into()
         );
     }
+    // The shutdown also releases the run of a guest that has crashed.
+    let runs = runs || run.is_some() && op.shutdown && instance.want == AdminState::Up;
     if run.is_some() && !runs {
         return Err(wrong_state(format!(
             "The disks of instance '{name}' are in use on its node; run 'gnt-instance deactivate-disks {name}' first"
@@ -404,6 +407,7 @@ async fn remove_copies(ctx: &Context, node: NodeId, copies: &[DiskRef]) -> Resul
 
 /// Removes an instance's exports, wherever they are.
 pub async fn remove(ctx: &Context, op: BackupRemove) -> Result<Value, Halt> {
+    instance::create::check_name(&op.instance_name)?;
     let state = ctx.state();
     let mut found = false;
     for (id, node) in state.nodes.iter().filter(|(_, node)| node.vm_capable && !node.offline && !node.dead) {
@@ -439,13 +443,24 @@ pub async fn source(ctx: &Context, op: &InstanceCreate) -> Result<(NodeId, Expor
             state.nodes.iter().filter(|(_, it)| it.vm_capable && !it.offline && !it.dead).map(|(id, _)| *id).collect()
         }
     };
+    let mut exports = Vec::new();
     for node in nodes {
         match ctx.call(node, calls::ReadExport { name: name.clone() }).await {
             Ok(Some(config)) => return Ok((node, Exported::parse(&name, &config)?)),
-            Ok(None) => {}
+            Ok(None) => exports.push((node, Vec::new())),
             Err(Halt::Failed(_)) if op.src_node.is_none() => {}
             Err(halt) => return Err(halt),
         }
+    }
+    for (node, names) in &mut exports {
+        *names = ctx.call(*node, calls::Exports).await?;
+    }
+    let known = Names::of_hosts("Export", exports.iter().flat_map(|(_, names)| names).map(String::as_str));
+    if let Some(stored) = known.lookup(&name).map_err(Failure::from)?
+        && let Some((node, _)) = exports.iter().find(|(_, names)| names.iter().any(|it| it == stored))
+        && let Some(config) = ctx.call(*node, calls::ReadExport { name: stored.to_owned() }).await?
+    {
+        return Ok((*node, Exported::parse(stored, &config)?));
     }
     Err(Failure::refused(ErrorCode::UnknownEntity, format!("No export found for instance '{name}'")).into())
 }

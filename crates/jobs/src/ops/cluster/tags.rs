@@ -11,7 +11,9 @@ use regex::Regex;
 use serde_json::{Value, json};
 
 use crate::context::{Context, Halt};
-use crate::ops::wrong_input;
+use crate::ops::group::find_group;
+use crate::ops::network::find_network;
+use crate::ops::{find_node, wrong_input};
 
 type Set = BTreeSet<String>;
 
@@ -26,14 +28,15 @@ fn named(kind: TagKind, name: Option<&str>) -> Result<&str, Failure> {
 
 fn tags_of<'a>(state: &'a State, kind: TagKind, name: Option<&str>) -> Result<&'a Set, Failure> {
     let name = named(kind, name)?;
-    let (what, found) = match kind {
-        TagKind::Cluster => ("Cluster", state.cluster.as_ref().map(|it| &it.tags)),
-        TagKind::NodeGroup => ("Group", state.group_by_name(name).map(|(_, it)| &it.tags)),
-        TagKind::Node => ("Node", state.node_by_name(name).map(|(_, it)| &it.tags)),
-        TagKind::Instance => ("Instance", state.instance_by_name(name).map(|it| &it.tags)),
-        TagKind::Network => ("Network", state.network_by_name(name).map(|(_, it)| &it.tags)),
-    };
-    found.ok_or_else(|| Failure::unknown(what, name))
+    match kind {
+        TagKind::Cluster => state.cluster.as_ref().map(|it| &it.tags).ok_or_else(Failure::not_a_cluster),
+        TagKind::NodeGroup => Ok(&state.groups[&find_group(state, name)?].tags),
+        TagKind::Node => Ok(&state.nodes[&find_node(state, name)?].tags),
+        TagKind::Instance => {
+            state.instance_by_name(name).map(|it| &it.tags).ok_or_else(|| state.instance_names().unknown(name).into())
+        }
+        TagKind::Network => Ok(&state.networks[&find_network(state, name)?].tags),
+    }
 }
 
 /// Builds the command that adds and removes tags.
@@ -42,12 +45,12 @@ fn change(state: &State, op: &Tags, add_tags: Set, remove_tags: Set) -> Result<C
     Ok(match op.kind {
         TagKind::Cluster => Command::ModifyCluster(ClusterChange { add_tags, remove_tags, ..ClusterChange::default() }),
         TagKind::NodeGroup => {
-            let group = state.group_by_name(name).ok_or_else(|| Failure::unknown("Group", name))?.0;
+            let group = find_group(state, name)?;
             let change = Box::new(GroupChange { add_tags, remove_tags, ..GroupChange::default() });
             Command::ModifyGroup { group, change }
         }
         TagKind::Node => {
-            let node = crate::ops::find_node(state, name)?;
+            let node = find_node(state, name)?;
             Command::ModifyNode { node, change: NodeChange { add_tags, remove_tags, ..NodeChange::default() } }
         }
         TagKind::Instance => {
@@ -56,7 +59,7 @@ fn change(state: &State, op: &Tags, add_tags: Set, remove_tags: Set) -> Result<C
             Command::ModifyInstance { instance, change }
         }
         TagKind::Network => {
-            let network = state.network_by_name(name).ok_or_else(|| Failure::unknown("Network", name))?.0;
+            let network = find_network(state, name)?;
             let change = Box::new(NetworkChange { add_tags, remove_tags, ..NetworkChange::default() });
             Command::ModifyNetwork { network, change }
         }

@@ -5,11 +5,11 @@
 //! - To mirrored disks: the instance gets the new disks before the copy, because only disks in the state can be
 //!   attached, and is marked as [converting](Provision::Converting). The old disks are kept until the end and restored
 //!   on failure.
-//! - To files or volumes: the instance keeps its mirrored disks until the copy is complete.
+//! - To files or volumes: the instance keeps its old disks until the copy is complete.
 
 use model::{
     Command, Disk, DiskId, DiskTemplate, Instance, InstanceChange, InstanceId, NewStorage, NodeId, Params, Provision,
-    State,
+    RunId, State,
 };
 use protocol::Failure;
 use protocol::agent::{DiskRef, calls};
@@ -24,7 +24,7 @@ use crate::ops::common::swap::check_unused;
 use crate::ops::common::{attachment, policy};
 use crate::ops::instance::create::check_template;
 use crate::ops::instance::{check_online, find, find_id};
-use crate::ops::wrong_input;
+use crate::ops::{dry_run, wrong_input};
 
 /// How long copying a disk may take: a day.
 const DISK_COPY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(86_400);
@@ -100,9 +100,12 @@ async fn check(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) ->
     if old == template {
         return Err(wrong_input(format!("Instance already has disk template {template}")).into());
     }
-    if old != DiskTemplate::Drbd && template != DiskTemplate::Drbd || [old, template].contains(&DiskTemplate::Diskless)
-    {
+    if [old, template].contains(&DiskTemplate::Diskless) {
         return Err(wrong_input(format!("Unsupported disk template conversion from {old} to {template}")).into());
+    }
+    if ![old, template].contains(&DiskTemplate::Drbd) {
+        let feature = format!("Converting disks from {old} to {template}");
+        state.require(model::Level::SEVENTH, feature).map_err(Failure::from)?;
     }
     check_template(&state, template)?;
     check_online(&state, instance)?;
@@ -144,7 +147,9 @@ async fn check(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) ->
         primary: None,
         secondaries: instance.secondaries.clone(),
     };
-    Ok(Plan { id: instance.id, old, new })
+    let plan = Plan { id: instance.id, old, new };
+    dry_run::check_commands(ctx, vec![plan.swap(&plan.new, Provision::Ready)])?;
+    Ok(plan)
 }
 
 async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
@@ -164,26 +169,33 @@ async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     if mirrored {
         ctx.commit("swap", vec![plan.swap(&plan.new, Provision::Converting(ctx.job()))]).await?;
     }
-    let run = attachment::own(ctx, "host-own", id).await?;
-    ctx.step("host-attach", || async { attachment::attach(ctx, id, Some(run)).await.map(drop) }).await?;
+    // Only mirrored disks need a run.
+    let mut run = None;
+    if mirrored || plan.old.template == DiskTemplate::Drbd {
+        run = Some(attachment::own(ctx, "host-own", id).await?);
+        ctx.step("host-attach", || async { attachment::attach(ctx, id, run).await.map(drop) }).await?;
+    }
     for ((from, _), (to, _)) in from.iter().zip(&to) {
         ctx.log(format!("* copying disk/{}...", from.index)).await?;
         let step = format!("copy-{}", from.index);
         let node = find_id(&ctx.state(), id)?.primary;
-        let call = calls::CopyDisk { from: Box::new(from.clone()), to: Box::new(to.clone()), run };
+        let call =
+            calls::CopyDisk { from: Box::new(from.clone()), to: Box::new(to.clone()), run: run.unwrap_or(RunId(0)) };
         ctx.step(&step, || async {
-            attachment::check_run_current(ctx, id, Some(run))?;
+            attachment::check_run_current(ctx, id, run)?;
             ctx.call_to_completion(node, call, DISK_COPY_TIMEOUT).await
         })
         .await?;
     }
-    ctx.step("host-detach", || async {
-        // The copy is valid only if the run lasted until its end.
-        attachment::check_run_current(ctx, id, Some(run))?;
-        attachment::detach(ctx, id, Some(run), true).await
-    })
-    .await?;
-    let disown = Command::Disown { instance: id, run, want: None };
+    if run.is_some() {
+        ctx.step("host-detach", || async {
+            // The copy is valid only if the run lasted until its end.
+            attachment::check_run_current(ctx, id, run)?;
+            attachment::detach(ctx, id, run, true).await
+        })
+        .await?;
+    }
+    let disown = run.map(|run| Command::Disown { instance: id, run, want: None });
     // The instance already has the new disks if they are mirrored.
     let complete = match mirrored {
         true => {
@@ -192,7 +204,7 @@ async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
         }
         false => plan.swap(&plan.new, Provision::Ready),
     };
-    ctx.commit("done", vec![disown, complete]).await?;
+    ctx.commit("done", disown.into_iter().chain([complete]).collect()).await?;
     ctx.log("* removing old disks...").await?;
     ctx.step("removed", || remove(ctx, from)).await
 }
@@ -220,7 +232,10 @@ async fn undo(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     let instance = find_id(&state, plan.id)?;
     let new = plan.disks(&state, &plan.new)?;
     let mut commands = Vec::new();
-    if let Some(run) = instance.run {
+    // Between files and volumes the conversion has no run of its own.
+    if let Some(run) =
+        instance.run.filter(|_| [&plan.old, &plan.new].iter().any(|it| it.template == DiskTemplate::Drbd))
+    {
         match attachment::detach(ctx, plan.id, Some(run), true).await {
             Ok(()) => commands.extend(attachment::disown(ctx, plan.id, run)),
             Err(Halt::Failed(failure)) => {

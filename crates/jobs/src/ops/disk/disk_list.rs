@@ -1,8 +1,10 @@
 //! Changes to an instance's list of disks: adding, removing, renaming, and changing the access mode.
 
-use model::{DiskAccess, DiskTemplate, Instance, InstanceChange, NewStorage, NodeId, Params, State};
+use model::{
+    AdminState, Disk, DiskAccess, DiskTemplate, Instance, InstanceChange, NewStorage, NodeId, Params, RunId, State,
+};
 use protocol::Failure;
-use protocol::op::{DiskChange, DiskRequest, InstanceSetParams, ListAction};
+use protocol::op::{DeviceId, DiskChange, DiskRequest, InstanceSetParams, ListAction};
 
 use super::state_disks;
 use crate::context::{Context, Halt};
@@ -10,6 +12,7 @@ use crate::ops::common::mirrors::{self, check_disk_space, holders, nodes_of};
 use crate::ops::common::spec::disks;
 use crate::ops::common::swap::{Plan, check_unused};
 use crate::ops::instance::create::{MAX_DISKS, new_disk};
+use crate::ops::instance::{check_online, current_run, devices, hotplug, is_running};
 use crate::ops::wrong_input;
 
 /// Validates and plans the changes, and the state disks that the instance's new `hvparams` need. Appends their
@@ -47,22 +50,19 @@ pub async fn plan(
         _ => {}
     }
     let had = |id| instance.disks.iter().any(|disk| disk.id == id);
-    let needs_a_stop = op.disks.iter().any(|change| match change.action {
-        // A hot-plugged disk is always placed last, so the guest would find it at another position after a takeover.
-        ListAction::Add => op.hotplug != Some(false) && !next.guest_disks().is_sorted_by_key(|disk| !had(disk.id)),
-        ListAction::Remove => op.hotplug == Some(false),
-        ListAction::Modify => change.disk.mode.is_some(),
-    });
-    let removes_state = instance.disks.iter().any(|disk| disk.role.is_some() && !next.disks.contains(disk));
-    let under = if needs_a_stop || removes_state {
-        None
-    } else {
-        crate::ops::instance::hotplug::guest(ctx, state, instance).await?
-    };
+    let under = run_to_keep(ctx, state, instance, &next, op).await?;
     if under.is_none() {
         check_unused(ctx, instance, "change its disks").await?;
     }
+    let changes_mode = op.disks.iter().any(|it| it.action == ListAction::Modify && it.disk.mode.is_some());
+    if under.is_some() && op.hotplug != Some(false) && (changes_mode || !hotplug::appends_disks(instance, &next)) {
+        ctx.warn("A disk's mode, and a disk that is inserted before others, take effect only at the next start")
+            .await?;
+    }
     let fresh: Vec<usize> = (0..next.disks.len()).filter(|index| !had(next.disks[*index].id)).collect();
+    if !fresh.is_empty() {
+        check_online(state, instance)?;
+    }
     let needed: u64 = fresh.iter().map(|index| next.disks[*index].size_mib).sum();
     let holders_of_new: Vec<NodeId> = fresh.first().map_or_else(Vec::new, |index| holders(&next, &next.disks[*index]));
     for node in holders_of_new {
@@ -78,6 +78,28 @@ pub async fn plan(
     Ok(Plan { id: instance.id, storage, change: InstanceChange { under, ..InstanceChange::default() }, fresh, old })
 }
 
+/// Returns the run that continues through the change. Only a removal needs the guest's consent; all else can wait for
+/// its next start.
+async fn run_to_keep(
+    ctx: &Context,
+    state: &State,
+    instance: &Instance,
+    next: &Instance,
+    op: &InstanceSetParams,
+) -> Result<Option<RunId>, Halt> {
+    let removed: Vec<&Disk> = instance.disks.iter().filter(|old| next.disks.iter().all(|it| it.id != old.id)).collect();
+    if !removed.is_empty() {
+        let can_unplug = op.hotplug != Some(false) && removed.iter().all(|disk| disk.role.is_none());
+        return if can_unplug { hotplug::guest(ctx, state, instance).await } else { Ok(None) };
+    }
+    // A checkpoint is restored with the configured disks.
+    let Some(run) = current_run(state, instance).filter(|_| state.fault_tolerance(instance).is_none()) else {
+        return Ok(None);
+    };
+    let is_of_guest = instance.want == AdminState::Up || is_running(ctx, instance, run).await?;
+    Ok(is_of_guest.then_some(run))
+}
+
 fn apply(
     ctx: &Context,
     state: &State,
@@ -85,12 +107,12 @@ fn apply(
     change: &DiskChange,
     summary: &mut Vec<(String, String)>,
 ) -> Result<(), Failure> {
-    // The state disks come last, and are meant only by their explicit index.
-    let is_explicit = change.action != ListAction::Add && change.index >= 0;
+    // The state disks come last, and are meant only by their explicit index or UUID.
+    let is_explicit = change.action != ListAction::Add && change.index != DeviceId::Index(-1);
     let count = if is_explicit { next.disks.len() } else { next.guest_disks().count() };
-    let index = crate::ops::instance::modify::resolve_index(change.action, change.index, count, "disk")?;
+    let index = devices::position(&next.disks[..count], change.action, &change.index)?;
     let new = &change.disk;
-    let name = new.name.clone().filter(|name| name != "none");
+    let name = devices::given_name(new.name.as_deref());
     let mode = |mode| if mode == DiskAccess::Ro { "ro" } else { "rw" };
     if change.action != ListAction::Add && (new.size.is_some() || new.vg.is_some()) {
         return Err(wrong_input(format!(

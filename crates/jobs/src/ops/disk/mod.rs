@@ -21,8 +21,9 @@ use crate::ops::common::attachment::{self, check_not_running};
 use crate::ops::common::mirrors::{self, check_disk_space, commit_on_newest, holders, wait_for_sync};
 use crate::ops::common::policy;
 use crate::ops::common::spec::disks;
+use crate::ops::instance::modify::size_change;
 use crate::ops::instance::{check_online, current_run, find, find_id, is_running};
-use crate::ops::{wrong_input, wrong_state};
+use crate::ops::{dry_run, wrong_input, wrong_state};
 
 /// Timeout for notifying a guest of a disk's new size.
 const RESIZE_NOTIFY_TIMEOUT: Duration = Duration::from_secs(150);
@@ -132,6 +133,9 @@ async fn check_growth(ctx: &Context, op: &InstanceGrowDisk) -> Result<(InstanceI
     if !op.ignore_ipolicy {
         policy::check(&state, Some(instance), &next)?;
     }
+    let ver = disk.mirror.as_ref().map(|mirror| mirror.ver).unwrap_or_default();
+    dry_run::check_commands(ctx, vec![Command::Grow { disk: disk.id, ver, size_mib: new }])?;
+    ctx.log(format!("Growing disk {} of instance '{}' {}", op.disk, instance.name, size_change(old, new))).await?;
     Ok((instance.id, new))
 }
 

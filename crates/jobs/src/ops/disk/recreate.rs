@@ -11,7 +11,8 @@ use crate::ops::common::mirrors::{self, check_disk_space, holders, usable_node};
 use crate::ops::common::spec::disks;
 use crate::ops::common::swap::{self, Plan, check_unused};
 use crate::ops::instance::find;
-use crate::ops::{wrong_input, wrong_state};
+use crate::ops::instance::modify::size_change;
+use crate::ops::{dry_run, wrong_input, wrong_state};
 
 pub async fn recreate(ctx: &Context, op: InstanceRecreateDisks) -> Result<Value, Halt> {
     let plan = ctx.step("check", || check(ctx, &op)).await?;
@@ -99,7 +100,15 @@ async fn check(ctx: &Context, op: &InstanceRecreateDisks) -> Result<Plan, Halt> 
     for node in &nodes {
         check_disk_space(&state, *node, &mirrors::facts(ctx, &state, *node).await?, template, needed)?;
     }
-    Ok(Plan { id: instance.id, storage: new, change: InstanceChange::default(), fresh: chosen, old })
+    for (index, (old, new)) in instance.disks.iter().zip(&new.disks).enumerate() {
+        if old.size_mib != new.size_mib {
+            let change = size_change(old.size_mib, new.size_mib);
+            ctx.log(format!(" - INFO: Changing the size of disk {index} of instance '{name}' {change}")).await?;
+        }
+    }
+    let plan = Plan { id: instance.id, storage: new, change: InstanceChange::default(), fresh: chosen, old };
+    dry_run::check_commands(ctx, vec![plan.command()])?;
+    Ok(plan)
 }
 
 fn other_nodes(state: &State, names: &[String], template: DiskTemplate) -> Result<Vec<NodeId>, Failure> {

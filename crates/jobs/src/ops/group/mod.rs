@@ -16,7 +16,7 @@ use crate::ops::instance::modify::describe_changes;
 use crate::ops::{find_node, wrong_input, wrong_state};
 
 pub fn find_group(state: &State, name: &str) -> Result<GroupId, Failure> {
-    state.group_by_name(name).map(|(id, _)| id).ok_or_else(|| Failure::unknown("Group", name))
+    state.group_by_name(name).map(|(id, _)| id).ok_or_else(|| state.group_names().unknown(name).into())
 }
 
 pub fn check_group_name(name: &str) -> Result<(), Failure> {

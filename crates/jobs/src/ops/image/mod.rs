@@ -126,11 +126,6 @@ async fn announce(ctx: &Context) -> Result<(), Halt> {
 }
 
 pub async fn remove(ctx: &Context, ImageRemove { image_name: name }: ImageRemove) -> Result<Value, Halt> {
-    let command = Command::RemoveImage { name };
-    if !ctx.is_done("remove") {
-        // A dry run ends before the commit could be rejected.
-        super::preview_command(ctx, &ctx.state(), command.clone()).map_err(Failure::from)?;
-    }
-    ctx.commit("remove", vec![command]).await?;
+    ctx.commit("remove", vec![Command::RemoveImage { name }]).await?;
     Ok(Value::Null)
 }

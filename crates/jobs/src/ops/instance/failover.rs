@@ -11,11 +11,11 @@ use protocol::op::InstanceFailover;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{STOP_MARGIN, current_run, find, force, launch, stop_call};
+use super::{STOP_MARGIN, current_run, find, find_id, force, launch, stop_call};
 use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::common::target::{check_can_start, check_in_sync, owner_unreachable, secondary, target};
-use crate::ops::wrong_state;
+use crate::ops::{dry_run, wrong_state};
 
 const SOURCE_QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -57,18 +57,7 @@ pub async fn failover(ctx: &Context, op: InstanceFailover) -> Result<Value, Halt
     }
     let state = ctx.state();
     let to = state.node_name(plan.to);
-    let mut commands = Vec::new();
-    if plan.asserted_off {
-        commands.extend(assertion(&state, plan.from));
-    }
-    commands.extend(plan.run.map(|run| Command::Disown { instance: plan.id, run, want: None }));
-    if plan.start {
-        commands.push(Command::Own { instance: plan.id, node: plan.to });
-    } else {
-        let change = InstanceChange { primary: Some(plan.to), ..InstanceChange::default() };
-        commands.push(Command::ModifyInstance { instance: plan.id, change: Box::new(change) });
-    }
-    let mut entry = ctx.entry("move", commands);
+    let mut entry = ctx.entry("move", move_commands(&state, &plan));
     if plan.run.is_some() {
         entry = entry.log("* deactivating the instance's disks on source node");
     }
@@ -91,6 +80,22 @@ pub async fn failover(ctx: &Context, op: InstanceFailover) -> Result<Value, Halt
         launch(ctx, plan.id, plan.to, run, &Params::new(), &Params::new(), false).await?;
     }
     Ok(Value::Null)
+}
+
+/// Returns the commands that give the stopped instance to the target.
+fn move_commands(state: &State, plan: &Plan) -> Vec<Command> {
+    let mut commands = Vec::new();
+    if plan.asserted_off {
+        commands.extend(assertion(state, plan.from));
+    }
+    commands.extend(plan.run.map(|run| Command::Disown { instance: plan.id, run, want: None }));
+    if plan.start {
+        commands.push(Command::Own { instance: plan.id, node: plan.to });
+    } else {
+        let change = InstanceChange { primary: Some(plan.to), ..InstanceChange::default() };
+        commands.push(Command::ModifyInstance { instance: plan.id, change: Box::new(change) });
+    }
+    commands
 }
 
 /// Returns whether an earlier attempt has begun a failover.
@@ -213,6 +218,13 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<FailoverKind, Hal
 }
 
 async fn record(ctx: &Context, plan: Plan, name: &str, lines: Vec<String>) -> Result<Plan, Halt> {
+    let state = ctx.state();
+    let template = find_id(&state, plan.id)?.disk_template;
+    if !plan.start && template.runs_on_any_node() {
+        let feature = format!("Moving a stopped instance of the template {template}");
+        state.require(model::Level::SEVENTH, feature).map_err(Failure::from)?;
+    }
+    dry_run::check_commands(ctx, move_commands(&state, &plan))?;
     let mut entry = ctx
         .entry("failover-begins", Vec::new())
         .note(PLAN, &plan)?

@@ -27,12 +27,19 @@ pub fn rate_limits(is_named: impl Fn(&str) -> bool) -> Vec<Device> {
     RATE_LIMITS.into_iter().any(is_named).then_some(Device::RateLimits).into_iter().collect()
 }
 
+/// Returns whether the disks that `new` adds come after all others. A hot-plugged disk is always placed last, so the
+/// guest would find any other at another position after a takeover.
+pub fn appends_disks(old: &Instance, new: &Instance) -> bool {
+    new.guest_disks().is_sorted_by_key(|disk| old.disks.iter().all(|it| it.id != disk.id))
+}
+
 /// Returns the changed devices that can be hot-plugged.
 pub fn differences(state: &State, old: &Instance, new: &Instance) -> Vec<Device> {
     let nics = old.nics.iter().chain(&new.nics).filter(|nic| old.nics.contains(nic) != new.nics.contains(nic));
     let has = |instance: &Instance, id: DiskId| instance.disks.iter().any(|disk| disk.id == id);
     let disks =
         old.guest_disks().chain(new.guest_disks()).map(|disk| disk.id).filter(|id| has(old, *id) != has(new, *id));
+    let disks = disks.filter(|id| has(old, *id) || appends_disks(old, new));
     let has_cpu_slots = HvParams::decode(&state.hvparams_of(old, &old.hvparams)).cpu_max > 0;
     let cpus = (has_cpu_slots && state.size_of(new).cpus > state.size_of(old).cpus).then_some(Device::Cpus);
     nics.map(|nic| Device::Nic(nic.uuid.to_string())).chain(disks.map(Device::Disk)).chain(cpus).collect()

@@ -4,6 +4,7 @@ pub mod cdroms;
 pub(super) mod cloud_init;
 pub mod create;
 pub mod describe;
+pub mod devices;
 pub mod failover;
 pub mod force;
 pub mod freeze;
@@ -20,7 +21,8 @@ pub mod restart;
 use std::time::Duration;
 
 use model::{
-    AdminState, Command, DiskId, Instance, InstanceChange, InstanceId, NodeId, Params, Provision, RunId, State, params,
+    AdminState, Command, DiskId, Instance, InstanceChange, InstanceId, Level, NodeId, Params, Provision, RunId, State,
+    params,
 };
 use protocol::Failure;
 #[cfg(doc)]
@@ -33,7 +35,7 @@ use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::common::spec::{disks, spec};
 use crate::ops::common::{attachment, fit, mirrors};
-use crate::ops::{wrong_input, wrong_state};
+use crate::ops::{dry_run, wrong_input, wrong_state};
 
 /// Timeout for starting an instance. Long enough for Xen to report its own failure after two minutes.
 const START_TIMEOUT: Duration = Duration::from_secs(150);
@@ -42,9 +44,9 @@ pub const STOP_MARGIN: Duration = Duration::from_secs(30);
 /// Timeout for resetting a guest within its process.
 const RESET_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Looks up an instance by name. Fails if it is being created, converted or removed.
+/// Looks up an instance by its stored name. Fails if it is being created, converted or removed.
 pub fn find<'a>(state: &'a State, name: &str) -> Result<&'a Instance, Failure> {
-    let instance = state.instance_by_name(name).ok_or_else(|| Failure::unknown("Instance", name))?;
+    let instance = state.instance_by_name(name).ok_or_else(|| state.instance_names().unknown(name))?;
     match instance.provision {
         Provision::Ready => Ok(instance),
         Provision::Creating(job) => Err(wrong_state(format!("Instance '{name}' is still being created by job {job}"))),
@@ -98,6 +100,15 @@ pub async fn start(
     };
     let run = failover::run_of(&applied)?;
     launch(ctx, id, node, run, hvparams, beparams, paused).await
+}
+
+/// In a dry run, fails if [`start`] would be refused once the `old` run has ended.
+fn check_ownable(ctx: &Context, id: InstanceId, old: Option<RunId>) -> Result<(), Failure> {
+    let state = ctx.state();
+    let disown = old.map(|run| Command::Disown { instance: id, run, want: None });
+    let own = Command::Own { instance: id, node: find_id(&state, id)?.primary };
+    dry_run::check_commands(ctx, disown.into_iter().chain([own]).collect())
+        .map_err(|failure| with_recovery_hint(&state, id, failure))
 }
 
 /// Adds a recovery hint to a start failure if the disks are unverified or only a secondary has current data.
@@ -296,6 +307,9 @@ pub async fn startup(ctx: &Context, op: InstanceStartup) -> Result<Value, Halt> 
             }
         })
         .await?;
+    if !runs {
+        check_ownable(ctx, id, old)?;
+    }
     if !op.no_remember {
         let change = Box::new(InstanceChange::want(AdminState::Up));
         ctx.commit("want", vec![Command::ModifyInstance { instance: id, change }]).await?;
@@ -314,7 +328,7 @@ pub async fn shutdown(ctx: &Context, op: InstanceShutdown) -> Result<Value, Halt
     }
     // Otherwise 'shutdown --all' followed by 'startup --all' would start instances that are marked offline.
     let is_offline = |instance: &Instance| instance.want == AdminState::Offline;
-    let stays_offline = !op.force && ctx.state().instance_by_name(&op.instance_name).is_some_and(is_offline);
+    let stays_offline = ctx.state().instance_by_name(&op.instance_name).is_some_and(is_offline);
     let want = (!op.no_remember && !stays_offline).then_some(AdminState::Down);
     if op.ignore_offline_nodes && record_if_offline(ctx, &op.instance_name, want).await? {
         return Ok(Value::Null);
@@ -346,7 +360,7 @@ async fn release_powered_off(ctx: &Context, name: &str) -> Result<Value, Halt> {
         .step("check", || async {
             let state = ctx.state();
             // An older master would take this job for an ordinary shutdown.
-            state.require(model::Level::FIFTH, "admin_state_source=user").map_err(Failure::from)?;
+            state.require(Level::FIFTH, "admin_state_source=user").map_err(Failure::from)?;
             let instance = state.instance_by_name(name).filter(|instance| instance.want == AdminState::UserDown);
             let Some((instance, run)) = instance.and_then(|it| Some((it, current_run(&state, it)?))) else {
                 return Ok(None);
@@ -360,29 +374,53 @@ async fn release_powered_off(ctx: &Context, name: &str) -> Result<Value, Halt> {
     Ok(Value::Null)
 }
 
+/// Restarts a guest, or starts a stopped one.
 pub async fn reboot(ctx: &Context, op: InstanceReboot) -> Result<Value, Halt> {
+    let starts_stopped = ctx.state().level >= Level::SEVENTH;
+    let has_guest = || async {
+        let state = ctx.state();
+        let instance = find(&state, &op.instance_name)?;
+        check_online(&state, instance)?;
+        match current_run(&state, instance) {
+            Some(run) => is_running(ctx, instance, run).await,
+            None => Ok(false),
+        }
+    };
+    let is_soft = op.reboot_type == RebootType::Soft && (!starts_stopped || ctx.step("look", has_guest).await?);
     let (id, run) = ctx
         .step("check", || async {
             let state = ctx.state();
             let instance = find(&state, &op.instance_name)?;
             check_online(&state, instance)?;
-            if instance.want != AdminState::Up {
-                return Err(wrong_state(format!(
-                    "Instance '{}' is marked to be {}, cannot reboot it; start it with 'gnt-instance startup'",
-                    instance.name,
-                    instance.want.as_str()
-                ))
-                .into());
+            let hint = match instance.want {
+                AdminState::Offline => Some("mark it online with 'gnt-instance modify --online'"),
+                AdminState::Down | AdminState::UserDown if !starts_stopped => {
+                    Some("start it with 'gnt-instance startup'")
+                }
+                _ => None,
+            };
+            if let Some(hint) = hint {
+                let (name, want) = (&instance.name, instance.want.as_str());
+                let text = format!("Instance '{name}' is marked to be {want}, cannot reboot it; {hint}");
+                return Err(wrong_state(text).into());
             }
             let run = current_run(&state, instance);
             // Check before the guest is stopped.
-            if !matches!((op.reboot_type, run), (RebootType::Soft, Some(_))) {
+            if !is_soft || run.is_none() {
                 fit::check_start(ctx, &state, instance, (&Params::new(), &Params::new()), true).await?;
+                check_ownable(ctx, instance.id, run)?;
             }
             Ok((instance.id, run))
         })
         .await?;
-    if let (RebootType::Soft, Some(run)) = (op.reboot_type, run) {
+    if run.is_none() {
+        ctx.log(format!(" - INFO: Instance {} was already stopped, starting now", op.instance_name)).await?;
+    }
+    if starts_stopped && find_id(&ctx.state(), id)?.want != AdminState::Up {
+        let change = Box::new(InstanceChange::want(AdminState::Up));
+        ctx.commit("want", vec![Command::ModifyInstance { instance: id, change }]).await?;
+    }
+    if let Some(run) = run.filter(|_| is_soft) {
         reset(ctx, id, run).await?;
         return Ok(Value::Null);
     }
@@ -416,24 +454,23 @@ async fn reset(ctx: &Context, id: InstanceId, run: RunId) -> Result<(), Halt> {
     .await
 }
 
-/// Refuses to begin a removal that would leave a replica behind.
+/// Refuses to begin a removal that would leave a replica behind on a node that is not marked offline.
 async fn check_secondary_answers(ctx: &Context, instance: &Instance, node: NodeId) -> Result<(), Halt> {
     let state = ctx.state();
-    let why = match state.nodes.get(&node) {
-        Some(at) if at.offline => "is marked offline".to_owned(),
-        _ => match ctx.call(node, calls::Ping).await {
-            Ok(_) => return Ok(()),
-            Err(Halt::Failed(failure)) => format!("can't be asked to remove its disks ({})", failure.text),
-            Err(halt) => return Err(halt),
-        },
-    };
-    Err(wrong_state(format!(
-        "Secondary node '{}' of instance '{}' {why}; use --ignore-failures to remove the instance anyway and leave \
-         that node's replicas behind",
-        state.node_name(node),
-        instance.name
-    ))
-    .into())
+    if state.nodes.get(&node).is_some_and(|node| node.offline) {
+        return Ok(());
+    }
+    match ctx.call(node, calls::Ping).await {
+        Err(Halt::Failed(failure)) => Err(wrong_state(format!(
+            "Secondary node '{}' of instance '{}' can't be asked to remove its disks ({}); use --ignore-failures to \
+             remove the instance anyway and leave that node's replicas behind",
+            state.node_name(node),
+            instance.name,
+            failure.text
+        ))
+        .into()),
+        outcome => outcome.map(drop),
+    }
 }
 
 pub async fn remove(ctx: &Context, op: InstanceRemove) -> Result<Value, Halt> {
@@ -476,12 +513,14 @@ pub async fn remove(ctx: &Context, op: InstanceRemove) -> Result<Value, Halt> {
         // Remove the primary's replica last: no data is lost while it exists.
         for node in mirrors::holders(instance, &disk.disk).into_iter().rev() {
             let call = calls::RemoveDisk(disk.clone());
-            let outcome = match op.ignore_failures && state.nodes.get(&node).is_none_or(|node| node.offline) {
+            let is_offline = state.nodes.get(&node).is_none_or(|node| node.offline);
+            let is_skipped = is_offline && (op.ignore_failures || node != instance.primary);
+            let outcome = match is_skipped {
                 true => Err(Failure::failed(format!("node '{}' is offline", state.node_name(node))).into()),
                 false => ctx.call(node, call).await,
             };
             match outcome {
-                Err(Halt::Failed(failure)) if op.ignore_failures => {
+                Err(Halt::Failed(failure)) if op.ignore_failures || is_skipped => {
                     ctx.warn(format!("Could not remove a disk of '{}': {}", op.instance_name, failure.text)).await?;
                 }
                 Err(Halt::Failed(failure)) => {

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::create::{check_memory_bounds, warn_of_tiny_memory};
 use super::nics::{checked_ip, checked_mac, nic_network, nic_params, plan_nics};
-use super::{cloud_init, current_run, find, hotplug};
+use super::{cloud_init, current_run, devices, find, hotplug};
 use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::common::spec::spec;
@@ -100,6 +100,8 @@ async fn balloon(ctx: &Context, name: &str, memory_mib: u64) -> Result<(), Halt>
             format!("Not enough memory on node {node} for instance {name}: needed {more} MiB, available {free} MiB");
         return Err(Failure::refused(ErrorCode::InsufficientResources, text).into());
     }
+    let change = size_change(live.memory_now_mib(), memory_mib);
+    ctx.log(format!(" - INFO: Ballooning the guest of '{name}' {change}")).await?;
     let call = calls::Balloon { hypervisor: instance.hypervisor.clone(), run: live.run, memory_mib };
     ctx.call(instance.primary, call).await
 }
@@ -198,6 +200,7 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
     if let Some(plan) = &disks {
         next.disks.clone_from(&plan.storage.disks);
     }
+    devices::check_names(Some(instance), &next)?;
     let adds = op.nics.iter().any(|nic| nic.action != ListAction::Remove)
         || op.disks.iter().any(|disk| disk.action != ListAction::Remove);
     if adds || !op.hvparams.is_empty() || op.beparams.contains_key("vcpus") {
@@ -215,7 +218,12 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
             .into());
         }
         Some(true) => change.want = Some(AdminState::Offline),
-        Some(false) if instance.want == AdminState::Offline => change.want = Some(AdminState::Down),
+        Some(false) if instance.want != AdminState::Up && current_run(&state, instance).is_none() => {
+            change.want = Some(AdminState::Down)
+        }
+        Some(false) if summary.is_empty() => {
+            return Err(wrong_state(format!("Instance '{}' is not marked offline", instance.name)).into());
+        }
         _ => {}
     }
     if let Some(want) = change.want {
@@ -239,10 +247,15 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
         }
         None => Plan::Configuration { instance: instance.id, change: Box::new(change) },
     };
-    if let Plan::Disks(plan) = &plan {
-        // Catch a rejection before a disk is unplugged from the guest.
-        crate::ops::preview_command(ctx, &state, plan.command()).map_err(Failure::from)?;
-    }
+    // Catch a rejection before the guest loses a disk or memory.
+    let command = match &plan {
+        Plan::Disks(plan) => plan.command(),
+        Plan::Configuration { instance, change } => {
+            Command::ModifyInstance { instance: *instance, change: change.clone() }
+        }
+    };
+    crate::ops::preview_command(ctx, &state, command).map_err(Failure::from)?;
+    log_memory_change(ctx, &state, instance, &next).await?;
     let is_hot = op.hotplug != Some(false) && current_run(&state, instance).is_some();
     if !is_hot {
         return Ok((plan, Vec::new(), summary));
@@ -250,6 +263,21 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
     let cdroms = super::cdroms::changes(ctx, &state, &next, |name| op.hvparams.contains_key(name)).await?;
     let limits = hotplug::rate_limits(|name| op.hvparams.contains_key(name));
     Ok((plan, [limits, hotplug::differences(&state, instance, &next), cdroms].concat(), summary))
+}
+
+/// Logs the old and new memory size, which shows a forgotten unit.
+async fn log_memory_change(ctx: &Context, state: &State, old: &Instance, new: &Instance) -> Result<(), Halt> {
+    let (name, old, new) = (&old.name, state.memory_mib(old), state.memory_mib(new));
+    if old == new {
+        return Ok(());
+    }
+    ctx.log(format!(" - INFO: Changing the memory of instance '{name}' {}", size_change(old, new))).await
+}
+
+/// Describes a change of size. A size is in GiB only if that is exact.
+pub fn size_change(old_mib: u64, new_mib: u64) -> String {
+    let size = |mib: u64| if mib.is_multiple_of(1024) { format!("{} GiB", mib / 1024) } else { format!("{mib} MiB") };
+    format!("from {} to {}", size(old_mib), size(new_mib))
 }
 
 /// Describes parameter changes for the opcode's result.
@@ -307,7 +335,7 @@ fn change_nic(
     request: &NicChange,
     summary: &mut Vec<(String, String)>,
 ) -> Result<(), Failure> {
-    let index = resolve_index(request.action, request.index, nics.len(), "interface")?;
+    let index = devices::position(nics, request.action, &request.index)?;
     match request.action {
         ListAction::Add => {
             let new = plan_nics(ctx, state, std::slice::from_ref(&request.nic))?;
@@ -345,7 +373,7 @@ fn change_nic(
                 }
             }
             if let Some(name) = &request.nic.name {
-                nic.name = Some(name.clone());
+                nic.name = devices::given_name(Some(name));
                 summary.push((format!("nic.name/{index}"), name.clone()));
             }
             for (name, value) in nic_params(&request.nic)? {

@@ -31,7 +31,7 @@ pub fn plan_nics(ctx: &Context, state: &State, requests: &[NicRequest]) -> Resul
         taken.insert(mac.clone());
         nics.push(Nic {
             uuid: ctx.new_uuid(),
-            name: request.name.clone(),
+            name: super::devices::given_name(request.name.as_deref()),
             mac,
             ip: request.ip.clone().map(|ip| checked_ip(&ip)).transpose()?,
             network,

@@ -80,7 +80,8 @@ pub async fn relocate(ctx: &Context, op: InstanceMove) -> Result<Value, Halt> {
 
 async fn execute_move(ctx: &Context, op: &InstanceMove, template: DiskTemplate) -> Result<(), Halt> {
     ctx.log(format!(" - INFO: Shutting down instance {}", op.instance_name)).await?;
-    let stop = InstanceShutdown::new(&op.instance_name, op.shutdown_timeout);
+    let no_remember = ctx.state().instance_by_name(&op.instance_name).is_some_and(|it| it.want == AdminState::UserDown);
+    let stop = InstanceShutdown { no_remember, ..InstanceShutdown::new(&op.instance_name, op.shutdown_timeout) };
     instance::shutdown(&ctx.within("stop"), stop).await?;
     let as_template = |template, remote_node| InstanceSetParams {
         instance_name: op.instance_name.clone(),

@@ -14,7 +14,7 @@ use crate::ops::group::{check_group_name, find_group};
 use crate::ops::{wrong_input, wrong_state};
 
 pub fn find_network(state: &State, name: &str) -> Result<NetworkId, Failure> {
-    state.network_by_name(name).map(|(id, _)| id).ok_or_else(|| Failure::unknown("Network", name))
+    state.network_by_name(name).map(|(id, _)| id).ok_or_else(|| state.network_names().unknown(name).into())
 }
 
 /// Validates a three-octet MAC address prefix.

@@ -1,8 +1,8 @@
 //! Evacuating a node, with one job per instance.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use model::{Applied, DiskTemplate, Instance, NodeId, Provision, State};
+use model::{AdminState, Applied, DiskTemplate, Instance, NodeId, Provision, State};
 use protocol::Opcode;
 use protocol::op::{
     EvacuationMode, InstanceCreate, InstanceMigrate, InstanceReplaceDisks, NodeEvacuate, NodeMigrate, ReplaceMode,
@@ -10,8 +10,9 @@ use protocol::op::{
 use serde_json::{Value, json};
 
 use crate::context::{Context, Halt};
+use crate::ops::common::place::{self, Candidate, Need};
 use crate::ops::common::target::facts;
-use crate::ops::{find_node, wrong_input, wrong_state};
+use crate::ops::{dry_run, find_node, wrong_input, wrong_state};
 
 pub async fn migrate(ctx: &Context, op: NodeMigrate) -> Result<Value, Halt> {
     if let Some(applied) = ctx.recorded("jobs")? {
@@ -39,13 +40,19 @@ pub async fn evacuate(ctx: &Context, op: NodeEvacuate) -> Result<Value, Halt> {
     let state = ctx.state();
     let node = find_node(&state, &op.node_name)?;
     let mut places = places(ctx, &state, &op, node).await?;
+    let runs_anywhere = |it: &Instance| it.primary == node && it.disk_template.runs_on_any_node();
+    let mut hosts = Vec::new();
+    if op.mode != EvacuationMode::SecondaryOnly && ready_instances(&state).any(runs_anywhere) {
+        hosts = place::candidates(ctx, &state).await?;
+        hosts.retain(|host| host.node != node);
+    }
     let (mut jobs, mut stuck) = (Vec::new(), Vec::new());
     for instance in ready_instances(&state) {
         let runs_there = instance.primary == node;
         if !runs_there && !instance.secondaries.contains(&node) {
             continue;
         }
-        match plan(&state, &op, instance, node, &mut places) {
+        match plan(&state, &op, instance, node, &mut places, &mut hosts) {
             Ok(ops) if ops.is_empty() => {}
             Ok(ops) => jobs.push(ops),
             Err(why) => stuck.push(format!("{} ({why})", instance.name)),
@@ -61,6 +68,10 @@ pub async fn evacuate(ctx: &Context, op: NodeEvacuate) -> Result<Value, Halt> {
 pub async fn create_all(ctx: &Context, instances: Vec<InstanceCreate>) -> Result<Value, Halt> {
     if let Some(applied) = ctx.recorded("jobs")? {
         return Ok(submitted(applied));
+    }
+    let mut names = BTreeSet::new();
+    if let Some(twice) = instances.iter().find(|it| !names.insert(&it.instance_name)) {
+        return Err(wrong_input(format!("Instance '{}' is listed twice", twice.instance_name)).into());
     }
     let job = |instance| vec![Opcode::InstanceCreate(Box::new(instance))];
     submit(ctx, instances.into_iter().map(job).collect()).await
@@ -117,6 +128,7 @@ fn plan(
     instance: &Instance,
     from: NodeId,
     places: &mut Places,
+    hosts: &mut [Candidate],
 ) -> Result<Vec<Opcode>, String> {
     let runs_there = instance.primary == from;
     let wanted = match op.mode {
@@ -127,6 +139,17 @@ fn plan(
     if !wanted {
         return Ok(Vec::new());
     }
+    let migrate = |target_node| {
+        Opcode::InstanceMigrate(InstanceMigrate {
+            instance_name: instance.name.clone(),
+            allow_failover: true,
+            target_node,
+            ..InstanceMigrate::default()
+        })
+    };
+    if instance.disk_template.runs_on_any_node() {
+        return Ok(vec![migrate(Some(state.node_name(host(state, instance, hosts)?)))]);
+    }
     if instance.disk_template != DiskTemplate::Drbd {
         return Err(format!("Instances of type {} cannot be relocated", instance.disk_template));
     }
@@ -135,11 +158,7 @@ fn plan(
         if instance.secondaries.is_empty() {
             return Err("it has no secondary node".to_owned());
         }
-        ops.push(Opcode::InstanceMigrate(InstanceMigrate {
-            instance_name: instance.name.clone(),
-            allow_failover: true,
-            ..InstanceMigrate::default()
-        }));
+        ops.push(migrate(None));
     }
     // After the migration, the evacuated node holds a secondary replica.
     if op.mode != EvacuationMode::PrimaryOnly {
@@ -153,6 +172,23 @@ fn plan(
         }));
     }
     Ok(ops)
+}
+
+/// Picks the node of its group with the most free memory for an instance that can run on any.
+fn host(state: &State, instance: &Instance, hosts: &mut [Candidate]) -> Result<NodeId, String> {
+    let mut size = state.size_of(instance);
+    if instance.want != AdminState::Up {
+        size.memory_mib = 0;
+    }
+    let needed = size.memory_mib;
+    // The instance policy does not apply within a group.
+    let need = Need { size, networks: BTreeSet::new(), ignore_ipolicy: true };
+    let group = state.group_of(instance.primary).into_iter().collect();
+    match place::choose(state, hosts, &need, Some(&group)) {
+        Ok(nodes) => Ok(nodes[0]),
+        Err(_) if needed == 0 => Err("no other node of its group can take it".to_owned()),
+        Err(_) => Err(format!("no other node of its group has {needed} MiB of free memory for it")),
+    }
 }
 
 /// Picks the node with the most free space that holds no replica of the instance yet.
@@ -179,6 +215,7 @@ fn ready_instances(state: &State) -> impl Iterator<Item = &Instance> {
 
 /// Submits all child jobs in one Raft entry.
 pub async fn submit(ctx: &Context, jobs: Vec<Vec<Opcode>>) -> Result<Value, Halt> {
+    dry_run::check_jobs(ctx, &jobs).await?;
     let commands = jobs.into_iter().map(|opcodes| ctx.child_job(opcodes, &[])).collect();
     Ok(submitted(ctx.commit("jobs", commands).await?))
 }

@@ -69,7 +69,8 @@ pub async fn oob(ctx: &Context, op: OobCommand) -> Result<Value, Halt> {
                 ))
                 .into());
             }
-            if !node.offline && !op.ignore_status {
+            let can_switch = oob_program(&state, *id).is_some() || node.fence.is_some();
+            if op.command == OobAction::PowerOff && can_switch && !node.offline && !op.ignore_status {
                 return Err(wrong_state(format!(
                     "Cannot power off node '{0}' because it is not marked offline; 'gnt-node modify --offline=yes {0}' marks it",
                     node.name

@@ -19,8 +19,8 @@ use crate::ops::common::fit::{self, Role};
 use crate::ops::common::place::{self, Need};
 use crate::ops::common::spec::spec;
 use crate::ops::common::{mirrors, policy, private};
-use crate::ops::instance::guest_os;
 use crate::ops::instance::nics::plan_nics;
+use crate::ops::instance::{devices, guest_os};
 use crate::ops::{find_node, group, preview_command, wrong_input, wrong_state};
 
 /// Maximum number of disks of an instance (Ganeti's limit).
@@ -125,6 +125,10 @@ pub async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt>
         tags: op.tags.clone(),
     };
     crate::ops::disk::state_disks::add_missing(ctx, &state, &mut instance)?;
+    // An export from an older release may have any names.
+    if op.mode == CreateMode::Create {
+        devices::check_names(None, &instance)?;
+    }
     // Also catches what the state machine would reject, such as an address in use.
     preview_command(ctx, &state, Command::AddInstance(Box::new(instance.clone()))).map_err(Failure::from)?;
     fit::pin(ctx, &state, &mut instance).await?;
@@ -213,7 +217,7 @@ pub fn check_name(name: &str) -> Result<(), Failure> {
         return Ok(());
     }
     Err(wrong_input(format!(
-        "Invalid instance name '{name}': it has to be a host name of lower-case letters, digits, '-' and '.'"
+        "Invalid instance name '{name}': it has to be a host name of letters, digits, '-' and '.'"
     )))
 }
 
@@ -331,7 +335,7 @@ fn plan_disks(
 pub fn new_disk(ctx: &Context, state: &State, template: DiskTemplate, nodes: &[NodeId], request: &DiskRequest) -> Disk {
     Disk {
         id: DiskId(ctx.new_uuid()),
-        name: request.name.clone(),
+        name: devices::given_name(request.name.as_deref()),
         size_mib: request.size,
         access: request.mode,
         ctime: ctx.now(),

@@ -1,0 +1,43 @@
+//! Replaces the names in a client's request by the stored ones ([`model::names`]). An unknown name is left for the
+//! request's handler to refuse.
+
+use model::State;
+use model::names::{NameError, Names};
+use protocol::Failure;
+use protocol::alerts::AlertRequest;
+use protocol::wire::{Query, Request, Resource, Submit};
+
+pub(crate) fn resolve(state: &State, request: &mut Request) -> Result<(), Failure> {
+    let all = |known: Names<'_>, names: &mut [String]| names.iter_mut().try_for_each(|name| known.resolve(name));
+    match request {
+        Request::Submit(Submit { ops, .. }) | Request::Try(Submit { ops, .. }) => jobs::ops::resolve_names(state, ops)?,
+        Request::Query(Query { what: Resource::Instance, names: Some(names), .. })
+        | Request::InstanceInfo { names, .. }
+        | Request::Uptime { names, .. }
+        | Request::Disks { names } => all(state.instance_names(), names)?,
+        Request::Query(Query { what: Resource::Node, names: Some(names), .. })
+        | Request::NodeInfo { names }
+        | Request::HaPlan { names }
+        | Request::HaFenceTest { names } => all(state.node_names(), names)?,
+        Request::HaFence { node, .. } => state.node_names().resolve(node)?,
+        Request::Alert { request } => resolve_alert(state, request)?,
+        _ => {}
+    }
+    Ok(())
+}
+
+fn resolve_alert(state: &State, request: &mut AlertRequest) -> Result<(), NameError> {
+    let targets = Names::new("Alert target", state.alerts.targets.values().map(|target| target.name.as_str()));
+    match request {
+        AlertRequest::List => Ok(()),
+        AlertRequest::Add { name, .. } | AlertRequest::Remove { name } => targets.resolve(name),
+        AlertRequest::Test { name, node } => {
+            node.iter_mut().try_for_each(|node| state.node_names().resolve(node))?;
+            targets.resolve(name)
+        }
+        AlertRequest::Silence { scope, .. } | AlertRequest::EndSilence(scope) => {
+            scope.object.iter_mut().try_for_each(|object| state.host_names().resolve(object))?;
+            scope.target.iter_mut().try_for_each(|target| targets.resolve(target))
+        }
+    }
+}
