@@ -74,7 +74,8 @@ pub(crate) fn own(member: &Member, name: &str) -> Vec<LoadSample> {
 /// Merges the samples of an instance's nodes, so that they continue across a migration. A silent node leaves a gap.
 pub(crate) async fn collect(member: &Member, name: &str) -> Result<Vec<LoadSample>, Failure> {
     let state = member.state();
-    let instance = state.instance_by_name(name).ok_or_else(|| Failure::unknown("Instance", name))?;
+    let instance = state.find_instance(name)?;
+    let name = instance.name.as_str();
     let ask = |node: NodeId| async move {
         if node == member.id {
             return Some(own(member, name));

@@ -5,6 +5,7 @@ use model::State;
 use model::names::{NameError, Names};
 use protocol::Failure;
 use protocol::alerts::AlertRequest;
+use protocol::backups::BackupRequest;
 use protocol::wire::{Query, Request, Resource, Submit};
 
 pub(crate) fn resolve(state: &State, request: &mut Request) -> Result<(), Failure> {
@@ -21,6 +22,17 @@ pub(crate) fn resolve(state: &State, request: &mut Request) -> Result<(), Failur
         | Request::HaFenceTest { names } => all(state.node_names(), names)?,
         Request::HaFence { node, .. } => state.node_names().resolve(node)?,
         Request::Alert { request } => resolve_alert(state, request)?,
+        Request::Backup { request } => resolve_backup(state, request)?,
+        Request::Query(Query { what: Resource::Snapshot, names: Some(names), .. }) => {
+            let instances = state.instance_names();
+            for name in names {
+                if let Some((instance, snapshot)) = name.split_once('/')
+                    && let Some(stored) = instances.lookup(instance)?
+                {
+                    *name = format!("{stored}/{snapshot}");
+                }
+            }
+        }
         _ => {}
     }
     Ok(())
@@ -39,5 +51,28 @@ fn resolve_alert(state: &State, request: &mut AlertRequest) -> Result<(), NameEr
             scope.object.iter_mut().try_for_each(|object| state.host_names().resolve(object))?;
             scope.target.iter_mut().try_for_each(|target| targets.resolve(target))
         }
+    }
+}
+
+fn resolve_backup(state: &State, request: &mut BackupRequest) -> Result<(), NameError> {
+    let targets = Names::new("Backup target", state.backups.targets.keys().map(String::as_str));
+    let schedules = Names::new("Schedule", state.backups.schedules.keys().map(String::as_str));
+    match request {
+        BackupRequest::History { target, instance } => {
+            // The repository may know an instance that the cluster does not.
+            instance.iter_mut().for_each(|name| name.make_ascii_lowercase());
+            targets.resolve(target)
+        }
+        BackupRequest::AddTarget { name, .. } | BackupRequest::RemoveTarget { name } => targets.resolve(name),
+        BackupRequest::SetSchedule { name, target, instances, .. } => {
+            schedules.resolve(name)?;
+            let listed = state.backups.schedules.get(name).into_iter().flat_map(|schedule| &schedule.instances);
+            let known = state.instance_names().with(listed.map(String::as_str));
+            let stored = instances.iter().map(|typed| known.find(typed).map(str::to_owned));
+            *instances = stored.collect::<Result<_, _>>()?;
+            targets.resolve(target)
+        }
+        BackupRequest::RemoveSchedule { name } => schedules.resolve(name),
+        BackupRequest::List => Ok(()),
     }
 }

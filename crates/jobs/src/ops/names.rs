@@ -11,7 +11,11 @@ use serde_json::{Map, Value, json};
 type Parameters = Map<String, Value>;
 
 /// Opcodes that destroy an instance's data, and so must not guess that a domain is the cluster's.
-const DESTRUCTIVE: [&str; 3] = ["OP_INSTANCE_REMOVE", "OP_INSTANCE_REINSTALL", "OP_BACKUP_REMOVE"];
+const DESTRUCTIVE: [&str; 4] =
+    ["OP_INSTANCE_REMOVE", "OP_INSTANCE_REINSTALL", "OP_BACKUP_REMOVE", "OP_SNAPSHOT_ROLLBACK"];
+
+/// Opcodes whose `instance_name` is one in a backup repository, where it may be that of a removed instance.
+const IN_REPOSITORY: [&str; 3] = ["OP_BACKUP_RESTORE", "OP_BACKUP_VERIFY", "OP_BACKUP_FORGET"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -20,6 +24,7 @@ enum Kind {
     Group,
     Network,
     Image,
+    BackupTarget,
 }
 
 /// Resolves the names in the opcodes of one job. Fails if one is ambiguous.
@@ -43,14 +48,15 @@ pub fn resolve_names(state: &State, ops: &mut [Opcode]) -> Result<(), Failure> {
 /// Returns the kind of object to which an opcode gives a name, and the parameter that has the name.
 fn new_name(id: &str, parameters: &Parameters) -> Option<(Kind, &'static str)> {
     match id {
-        "OP_INSTANCE_CREATE" => Some((Kind::Instance, "instance_name")),
+        "OP_INSTANCE_CREATE" | "OP_INSTANCE_CLONE" => Some((Kind::Instance, "instance_name")),
         "OP_NODE_ADD" if parameters.get("readd") != Some(&Value::Bool(true)) => Some((Kind::Node, "node_name")),
         "OP_GROUP_ADD" => Some((Kind::Group, "group_name")),
         "OP_GROUP_RENAME" => Some((Kind::Group, "new_name")),
         "OP_NETWORK_ADD" => Some((Kind::Network, "network_name")),
         "OP_NETWORK_RENAME" => Some((Kind::Network, "new_name")),
         "OP_IMAGE_ADD" => Some((Kind::Image, "image_name")),
-        _ => id.starts_with("OP_INSTANCE_").then_some((Kind::Instance, "new_name")),
+        "OP_INSTANCE_RENAME" | "OP_BACKUP_RESTORE" => Some((Kind::Instance, "new_name")),
+        _ => None,
     }
 }
 
@@ -58,7 +64,8 @@ fn new_name(id: &str, parameters: &Parameters) -> Option<(Kind, &'static str)> {
 fn kind_of(id: &str, key: &str, parameters: &Parameters) -> Option<Kind> {
     let text = |key: &str| parameters.get(key).and_then(Value::as_str);
     match key {
-        "instance_name" | "instances" => Some(Kind::Instance),
+        "instance_name" | "instances" | "source_name" => Some(Kind::Instance),
+        "target" if id.starts_with("OP_BACKUP_") => Some(Kind::BackupTarget),
         "node_name" | "node_names" | "node" | "nodes" | "on_nodes" | "pnode" | "snode" | "remote_node"
         | "source_node" | "src_node" | "target_node" | "old_secondary" | "repair_from" => Some(Kind::Node),
         "source" if matches!(id, "OP_CLUSTER_COPY_FILE" | "OP_CLUSTER_RENEW_CRYPTO") => Some(Kind::Node),
@@ -101,7 +108,10 @@ impl Resolver<'_> {
         for (key, kind) in existing {
             for value in parameters.get_mut(&key).map(elements).unwrap_or_default() {
                 if let Value::String(name) = value {
-                    self.resolve(kind, name, is_destructive)?;
+                    match kind {
+                        Kind::Instance if IN_REPOSITORY.contains(&id) => name.make_ascii_lowercase(),
+                        _ => self.resolve(kind, name, is_destructive)?,
+                    }
                 }
             }
         }
@@ -111,6 +121,7 @@ impl Resolver<'_> {
                 self.resolve_new(kind, name, old.filter(|_| key == "new_name"));
             }
         }
+        self.resolve_snapshot(parameters)?;
         for (key, value) in parameters {
             for nested in elements(value).iter_mut().filter_map(Value::as_object_mut) {
                 match key.as_str() {
@@ -152,6 +163,15 @@ impl Resolver<'_> {
         }
     }
 
+    /// Resolves the name of a snapshot among those of its instance, whose name is resolved already.
+    fn resolve_snapshot(&self, parameters: &mut Parameters) -> Result<(), NameError> {
+        let owner = parameters.get("source_name").or(parameters.get("instance_name")).and_then(Value::as_str);
+        let owner = owner.and_then(|name| self.state.instance_by_name(name)).map(|instance| instance.id);
+        let Some(Value::String(name)) = parameters.get_mut("snapshot_name") else { return Ok(()) };
+        let snapshots = self.state.snapshots.values().filter(|snapshot| Some(snapshot.instance) == owner);
+        Names::new("Snapshot", snapshots.map(|snapshot| snapshot.name.as_str())).resolve(name)
+    }
+
     fn resolve_cdroms(&self, hvparams: &mut Parameters) -> Result<(), NameError> {
         for drive in image::CDROMS {
             if let Some(Value::String(path)) = hvparams.get_mut(drive)
@@ -172,6 +192,7 @@ impl Resolver<'_> {
             Kind::Group => self.state.group_names(),
             Kind::Network => self.state.network_names(),
             Kind::Image => self.state.image_names(),
+            Kind::BackupTarget => Names::new("Backup target", self.state.backups.targets.keys().map(String::as_str)),
         };
         let queued = self.state.jobs.values().filter(|job| !job.status.is_final()).flat_map(|job| &job.ops);
         let inputs = queued.filter(|op| !op.status.is_final()).map(|op| &op.input).chain(&self.earlier);

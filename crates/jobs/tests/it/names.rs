@@ -47,6 +47,11 @@ fn names_are_replaced_by_the_stored_ones() {
             json!({"instances": [creation("App", "NODE01", "LAN")]}),
             json!({"instances": [creation("app", "node01", "lan")]}),
         ),
+        (
+            "OP_INSTANCE_CLONE",
+            json!({"instance_name": "WEB", "source_name": "WEB"}),
+            json!({"instance_name": "web", "source_name": "web.example.com"}),
+        ),
         ("OP_INSTANCE_RENAME", json!({"new_name": "WEB"}), json!({"new_name": "web"})),
         ("OP_TAGS_GET", json!({"kind": "nodegroup", "name": "rack"}), json!({"kind": "nodegroup", "name": "Rack"})),
         ("OP_CLUSTER_RENEW_CRYPTO", certificate("NODE02"), certificate("node02")),
