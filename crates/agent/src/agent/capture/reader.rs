@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use model::{Disk, RunId};
+use model::{Disk, DiskTemplate, RunId};
 use protocol::Failure;
 use protocol::agent::{CaptureRef, CaptureSource, DiskRef};
 use tokio::net::UnixStream;
@@ -81,10 +81,12 @@ impl Agent {
                 }
             },
         };
+        // A new logical volume still has the data of earlier ones.
+        let is_zeroed = to.template != DiskTemplate::Plain;
         let _turn = self.captures.copy_lock.lock().await;
         let (deadline, mut at) = (Instant::now() + PART_DURATION, offset_mib * MIB);
         while at < size && Instant::now() < deadline {
-            if let CaptureRef::Snapshot(id) = capture {
+            if is_zeroed && let CaptureRef::Snapshot(id) = capture {
                 let (manager, len) = (self.replica_manager()?, MAP_SIZE.min(size - at));
                 let allocated = manager.snapshot_allocated(from.id, id, at, len).await.map_err(to_failure)?;
                 let Some((start, _)) = allocated.first() else {
@@ -94,6 +96,9 @@ impl Agent {
                 at = at.max(start - start % MIB);
             }
             let end = size.min(at + SLICE_SIZE);
+            if !is_zeroed {
+                target.write_zeroes(at, end - at).await.map_err(failed)?;
+            }
             copy::copy_range(&source, &target, at..end).await.map_err(failed)?;
             at = end;
         }

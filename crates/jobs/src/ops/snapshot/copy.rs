@@ -12,7 +12,7 @@ use crate::ops::common::progress::ProgressLog;
 /// Timeout for a node to copy and flush a part, which usually takes seconds.
 const PART_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Copies each disk to one that reads as zeroes, and confirms the capture. `run` is that of mirrored targets.
+/// Copies each disk to a new one, and confirms the capture. `run` is that of mirrored targets.
 pub async fn copy(
     ctx: &Context,
     capture: &Capture,
