@@ -269,9 +269,14 @@ pub fn timeline<'a>(events: impl IntoIterator<Item = (Timestamp, String, &'a str
     html! { @if items.0.is_empty() { p.empty { (t("Nothing has happened yet.")) } } @else { ol.timeline { (items) } } }
 }
 
-/// The history of an instance or a node, newest first.
+/// The state of an instance or a node, and its history, newest first.
 pub fn history(why: &protocol::wire::Why) -> Markup {
     let kind = |what: Value| what.as_object().and_then(|it| it.keys().next().cloned()).unwrap_or_default();
     let events = why.events.iter().rev().take(30);
-    timeline(events.map(|event| (event.at, kind(serde_json::json!(event.record.what)), event.text.as_str())))
+    html! {
+        p.muted lang="en" { (why.now.join(" ")) }
+        @if !why.events.is_empty() {
+            (timeline(events.map(|it| (it.at, kind(serde_json::json!(it.record.what)), it.text.as_str()))))
+        }
+    }
 }

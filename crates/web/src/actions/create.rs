@@ -115,6 +115,9 @@ fn finish(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
     match (values.get("node"), values.get("secondary")) {
         ("", "") => {}
         ("", _) => return Err(Invalid { field: "node", text: t("Choose the primary node too.").into() }),
+        (_, "") if values.get("template") == "drbd" => {
+            return Err(Invalid { field: "secondary", text: t("Choose the secondary node too.").into() });
+        }
         (primary, "") => draft.option("-n", primary.into()),
         (primary, secondary) => draft.option("-n", format!("{primary}:{secondary}")),
     }

@@ -96,7 +96,13 @@ fn a_guest_is_created_typed_on_migrated_taken_over_and_rolled_back() -> Result<(
     let browser = &mut Browser::start(&cluster)?;
     browser.sign_in("cluster01", "alice", "secret")?;
     let machine = [("instance", "web1"), ("system", "os:busybox+default"), ("memory", "0.125"), ("disk", "0.125")];
-    act(&cluster, browser, "", "instance-create", &[&machine[..], &[("node", "node02")]].concat())?;
+    act(
+        &cluster,
+        browser,
+        "",
+        "instance-create",
+        &[&machine[..], &[("node", "node02"), ("secondary", "node01")]].concat(),
+    )?;
 
     browser.open(&format!("{SITE}/instances/web1/serial"))?;
     type_on_console(browser, "echo before >/note; sync; echo '<b>'$((6*7))", "<b>42")?;
@@ -192,7 +198,8 @@ fn the_daily_work_is_done_by_the_forms_and_every_page_is_accessible() -> Result<
     let lan = [("network", "lan"), ("subnet", "10.0.0.128/25"), ("gateway", "10.0.0.129")];
     act(cluster, browser, "networks", "network-create", &lan)?;
     act(cluster, browser, "networks", "network-connect", &[("link", "br0")])?;
-    let small = [("hypervisor", "fake"), ("memory", "0.125"), ("disk", "0.0625"), ("node", "node02")];
+    let small =
+        [("hypervisor", "fake"), ("memory", "0.125"), ("disk", "0.0625"), ("node", "node02"), ("secondary", "node01")];
     for (name, system) in [("vm1", "image:cloud"), ("vm2", "os:noop")] {
         let fields = [("instance", name), ("system", system), ("network", "lan"), ("tags", "production")];
         act(cluster, browser, "instances", "instance-create", &[&small[..], &fields].concat())?;
