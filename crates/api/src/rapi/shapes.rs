@@ -139,46 +139,6 @@ pub fn reinstallation(mut parameters: Parameters) -> Result<Steps, Problem> {
     Ok(steps)
 }
 
-/// Converts NIC and disk changes of the forms `["add", {…}]`, `[0, {…}]` and `["modify", 0, {…}]`.
-pub fn device_changes(mut parameters: Parameters) -> Result<Steps, Problem> {
-    for (name, device) in [("nics", "nic"), ("disks", "disk")] {
-        let Some(Value::Array(changes)) = parameters.get_mut(name) else { continue };
-        for change in changes.iter_mut().filter(|change| change.is_array()) {
-            *change = device_change(change, device).ok_or_else(|| {
-                Problem::bad_request(format!(
-                    "Invalid change in parameter '{name}': {change}; write [\"add\", {{…}}], [\"remove\", 0, {{}}] or \
-                     [\"modify\", 0, {{…}}]"
-                ))
-            })?;
-        }
-    }
-    single_opcode(parameters)
-}
-
-fn device_change(change: &Value, device: &str) -> Option<Value> {
-    let (action, index, changed) = match change.as_array()?.as_slice() {
-        [Value::Number(index), changed] => ("modify", json!(index), changed),
-        [Value::String(action), changed] => (action.as_str(), json!(-1), changed),
-        [Value::String(action), Value::Number(index), changed] => (action.as_str(), json!(index), changed),
-        [Value::String(action), Value::String(id), changed] => {
-            (action.as_str(), json!(protocol::op::DeviceId::from(id.as_str())), changed)
-        }
-        _ => return None,
-    };
-    (matches!(action, "add" | "remove" | "modify") && changed.is_object())
-        .then(|| json!({ "action": action, "index": index, device: changed }))
-}
-
-/// Converts the list of disks to recreate. A bare index means a disk with unchanged parameters.
-pub fn recreated_disks(mut parameters: Parameters) -> Result<Steps, Problem> {
-    if let Some(Value::Array(disks)) = parameters.get_mut("disks") {
-        for disk in disks.iter_mut().filter(|disk| disk.is_number()) {
-            *disk = json!([disk, {}]);
-        }
-    }
-    single_opcode(parameters)
-}
-
 /// Parses the disk index in the path.
 pub fn numbered_disk(mut parameters: Parameters) -> Result<Steps, Problem> {
     let number = parameters.get("disk").and_then(|disk| disk.as_str()?.parse::<u32>().ok());
@@ -194,29 +154,6 @@ mod tests {
 
     fn parameters(value: Value) -> Parameters {
         object(value).unwrap()
-    }
-
-    #[test]
-    fn all_of_ganetis_device_change_formats_are_accepted() {
-        let change =
-            |nics: Value| device_changes(parameters(json!({ "nics": nics }))).map(|steps| steps[0].1["nics"].clone());
-        let disk = device_changes(parameters(json!({"disks": [["add", {"size": 128}]]}))).unwrap();
-        assert_eq!(disk[0].1["disks"], json!([{"action": "add", "index": -1, "disk": {"size": 128}}]));
-        for (theirs, action, index) in [
-            (json!(["add", {"link": "br1"}]), "add", -1),
-            (json!([0, {"link": "br1"}]), "modify", 0),
-            (json!(["modify", 2, {"link": "br1"}]), "modify", 2),
-        ] {
-            let ours = json!([{"action": action, "index": index, "nic": {"link": "br1"}}]);
-            assert_eq!(change(json!([theirs])), Ok(ours.clone()));
-            assert_eq!(change(ours.clone()), Ok(ours), "the opcode's own format is accepted too");
-        }
-        for (theirs, ours) in [("eth0", json!("eth0")), ("-1", json!(-1))] {
-            assert_eq!(change(json!([["remove", theirs, {}]])).unwrap()[0]["index"], ours);
-        }
-        for bad in [json!([[]]), json!([["swap", 0, {}]]), json!([["add", 0, 1]]), json!([["add", null, {}]])] {
-            assert!(change(bad.clone()).is_err(), "{bad}");
-        }
     }
 
     #[test]

@@ -10,6 +10,7 @@ mod cluster;
 mod convert;
 mod debug;
 mod definition;
+mod devices;
 mod disks;
 mod drill;
 mod freeze;

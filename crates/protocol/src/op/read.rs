@@ -6,7 +6,7 @@ use model::spelling;
 use serde_json::{Map, Value};
 
 use super::convert::{self, Invalid};
-use super::{ABSENT, DEFINITIONS, Definition, Opcode};
+use super::{ABSENT, DEFINITIONS, Definition, Opcode, devices};
 
 type Parameters = Map<String, Value>;
 
@@ -96,6 +96,7 @@ impl Opcode {
                 parameters.entry("mode").or_insert(mode);
             }
         }
+        devices::convert(id, &mut parameters)?;
         convert::members(schema, &mut parameters).map_err(|Invalid { mut path, cause }| {
             let name = path.pop().unwrap_or_default();
             let steps: Vec<String> = path.into_iter().rev().chain([cause]).collect();

@@ -1,5 +1,7 @@
 //! Compares the answers with Ganeti's, key by key, and runs Ganeti's htools on them.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use serde_json::{Value, json};
 
 use crate::support::*;
@@ -26,11 +28,16 @@ fn ganetis_tools_understand_a_cluster_with_a_witness() {
         });
         run_job(&cluster, "POST", "/2/instances", &instance);
     }
-    answers_have_ganetis_keys(&cluster);
-    resources_can_be_added_up(&cluster);
-    htools_load_the_cluster(&cluster);
-    answers_can_be_sent_back(&cluster);
-    ctrl_c_leaves_the_job_running(&cluster);
+    let checks: [fn(&Cluster); 5] = [
+        answers_have_ganetis_keys,
+        resources_can_be_added_up,
+        htools_load_the_cluster,
+        answers_can_be_sent_back,
+        ctrl_c_leaves_the_job_running,
+    ];
+    // The checks are independent, so one run reports all that fail.
+    let failed = checks.into_iter().filter(|check| catch_unwind(AssertUnwindSafe(|| check(&cluster))).is_err());
+    assert_eq!(failed.count(), 0, "see above");
 }
 
 fn call(cluster: &Cluster, method: &str, path: &str, body: &Value) -> Value {

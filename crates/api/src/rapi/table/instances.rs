@@ -151,8 +151,7 @@ pub(super) const ALL: &[Endpoint] = &[
         "Changes an instance's parameters",
         op("OP_INSTANCE_SET_PARAMS")
             .on(INSTANCE)
-            .renamed(&[("custom_beparams", "beparams"), ("custom_hvparams", "hvparams")])
-            .shape(shapes::device_changes),
+            .renamed(&[("custom_beparams", "beparams"), ("custom_hvparams", "hvparams")]),
     ),
     job(Put, "/2/instances/{instance}/rename", Admin, "Renames an instance", op("OP_INSTANCE_RENAME").on(INSTANCE)),
     job(
@@ -182,7 +181,7 @@ pub(super) const ALL: &[Endpoint] = &[
         "/2/instances/{instance}/recreate-disks",
         Admin,
         "Recreates a stopped instance's disks, empty",
-        op("OP_INSTANCE_RECREATE_DISKS").on(INSTANCE).shape(shapes::recreated_disks),
+        op("OP_INSTANCE_RECREATE_DISKS").on(INSTANCE),
     ),
     job(
         Post,
