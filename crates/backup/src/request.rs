@@ -44,7 +44,7 @@ operations! {
     Forget -> Vec<BackupInfo>,
     Remove -> (),
     Prune -> PruneReport,
-    Serve -> (),
+    Serve -> Vec<PathBuf>,
 }
 
 /// Opens a repository, to check its key. No other operation creates one.
@@ -307,12 +307,27 @@ pub struct PruneReport {
     pub bytes_freed: u64,
 }
 
-/// Serves the disks of a backup read-only over NBD, each under its name. The result arrives when the server listens;
-/// it runs until its [`Task`](crate::Task) is dropped.
+/// Serves the disks of a backup read-only over NBD, each under its name. The result, the paths of the files, arrives
+/// when the server listens; it runs until its [`Task`](crate::Task) is dropped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Serve {
     /// The backup's ID.
     pub backup: String,
     /// The Unix socket to create.
     pub socket: PathBuf,
+    /// A directory in which each disk is also shown as a file, on a FUSE mount of its own.
+    pub files: Option<PathBuf>,
+    /// A hypervisor that may connect, besides root.
+    pub guest: Option<Guest>,
+}
+
+/// The hypervisor of a guest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Guest {
+    /// Its run.
+    pub run: model::RunId,
+    /// Its process ID.
+    pub pid: i32,
+    /// The user and the group that get the socket.
+    pub owner: (u32, u32),
 }

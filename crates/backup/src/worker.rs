@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::error::{Result, internal};
+use crate::ops::serve::Mounts;
 use crate::progress::Meter;
 use crate::repository::Repository;
 use crate::repository::lock::LockSlot;
@@ -54,17 +55,18 @@ pub fn main() -> ExitCode {
         std::process::exit(1);
     }));
 
-    let (meter, lock) = (Meter::default(), LockSlot::default());
+    let (meter, lock, mounts) = (Meter::default(), LockSlot::default(), Mounts::default());
     thread::spawn({
         let meter = meter.clone();
         move || report_progress(&meter)
     });
     thread::spawn({
-        let lock = lock.clone();
-        move || exit_with_parent(&lock)
+        let (lock, mounts) = (lock.clone(), mounts.clone());
+        move || exit_with_parent(&lock, &mounts)
     });
-    let result = execute(input, &meter, &lock);
+    let result = execute(input, &meter, &lock, &mounts);
     lock.release();
+    mounts.lock().clear();
     if let Some(progress) = meter.take() {
         send(&Event::Progress(progress));
     }
@@ -72,7 +74,7 @@ pub fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn execute(Input { target, request }: Input, meter: &Meter, lock: &LockSlot) -> Result<Value> {
+fn execute(Input { target, request }: Input, meter: &Meter, lock: &LockSlot, mounts: &Mounts) -> Result<Value> {
     fn json(output: impl Serialize) -> Result<Value> {
         serde_json::to_value(output).map_err(internal)
     }
@@ -87,7 +89,9 @@ fn execute(Input { target, request }: Input, meter: &Meter, lock: &LockSlot) -> 
         Request::Forget(forget) => json(ops::retention::forget(&open()?, &forget)?),
         Request::Remove(remove) => json(ops::retention::remove(&open()?, &remove.backups)?),
         Request::Prune(_) => json(ops::prune::run(&open()?)?),
-        Request::Serve(serve) => match ops::serve::run(&open()?, &serve, || send(&Event::Done(Ok(Value::Null))))? {},
+        Request::Serve(serve) => {
+            match ops::serve::run(&open()?, &serve, mounts, |paths| send(&Event::Done(json(paths))))? {}
+        }
     }
 }
 
@@ -116,12 +120,13 @@ fn report_progress(meter: &Meter) {
     }
 }
 
-fn exit_with_parent(lock: &LockSlot) {
+fn exit_with_parent(lock: &LockSlot, mounts: &Mounts) {
     let _ = io::stdin().read(&mut [0]);
     thread::spawn(|| {
         thread::sleep(UNLOCK_TIMEOUT);
         std::process::exit(1);
     });
     lock.release();
+    mounts.lock().clear();
     std::process::exit(1);
 }

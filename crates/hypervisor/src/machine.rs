@@ -381,6 +381,9 @@ pub enum Plug<'a> {
     },
     /// A disk, with the options that the machine was started with.
     Disk(&'a DiskSpec, &'a QemuOptions),
+    /// A disk that the guest can do without: its I/O errors reach the guest instead of pausing it. Its ID is also its
+    /// serial number.
+    AuxiliaryDisk(&'a DiskSpec, &'a QemuOptions),
     /// The vCPU with this index, unless it is present.
     Cpu(u32),
     /// A new medium, or none, for the CD-ROM drive with this index.

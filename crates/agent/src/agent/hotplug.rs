@@ -190,7 +190,8 @@ impl Guest<'_> {
             }
             (None, Some(new)) => {
                 // Never fill a gap, so that the guest finds its disks in the same order after a takeover.
-                let slot = free_slot(MAX_DISKS, |slot| self.now.disks.iter().any(|it| it.slot >= slot))?;
+                let end = self.now.backup_slots.iter().min().map_or(MAX_DISKS, |slot| usize::from(*slot));
+                let slot = free_slot(end, |slot| self.now.disks.iter().any(|it| it.slot >= slot))?;
                 let new = &DiskRef { slot, ..new.clone() };
                 let source = self.agent.source(new, self.run, Exporting::Serving).await?;
                 self.save_hardware(Some(Slot::Disk(slot, id)))?;

@@ -105,7 +105,16 @@ impl Agent {
         let (hvparams, added_vcpus, ejected) = (spec.hvparams.clone(), spec.added_vcpus, spec.ejected.clone());
         self.save_hardware(
             run,
-            &Hardware { hvparams, nics, disks, added_vcpus, unsure: None, has_seed: spec.seed.is_some(), ejected },
+            &Hardware {
+                hvparams,
+                nics,
+                disks,
+                added_vcpus,
+                unsure: None,
+                has_seed: spec.seed.is_some(),
+                ejected,
+                backup_slots: Vec::new(),
+            },
         )?;
         Ok(machine)
     }

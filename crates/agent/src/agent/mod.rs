@@ -1,7 +1,9 @@
 //! The agent: executes the master's RPCs on this node's hypervisors, disks and network.
 
 mod arming;
+mod backup_disks;
 mod backups;
+mod boot_signs;
 mod canary;
 pub(crate) mod capture;
 mod cdroms;
@@ -89,6 +91,8 @@ pub struct Agent {
     pub(crate) image_tasks: crate::library::Tasks,
     /// The captures of disks without snapshots.
     captures: capture::Captures,
+    /// The backups that are mounted, or attached to a guest.
+    pub(crate) served_backups: crate::repositories::Served,
     /// The work on backup repositories for jobs.
     pub(crate) backup_tasks: crate::repositories::Tasks,
     /// Mirrored disks that are exposed as files.
@@ -169,6 +173,7 @@ impl Agent {
             captures: capture::Captures::open(&config.run_dir),
             library: crate::library::Files::open(&config.state_dir),
             image_tasks: Default::default(),
+            served_backups: Default::default(),
             backup_tasks: Default::default(),
             config,
             address: MasterIpManager::default(),
@@ -313,6 +318,9 @@ impl Agent {
                 ResumeOnSource { hypervisor, run, migration, disks, .. } => {
                     self.resume_on_source(&hypervisor, run, migration, &disks).await
                 },
+                UnmountBackups { prefix } => self.unmount_backups(&prefix).await,
+                DetachBackup { run } => self.detach_backup(run).await,
+                QueryBoot { hypervisor, run } => self.boot_signs(&hypervisor, run).await,
                 InstallCanary(canary) => self.install_canary(&canary).await,
                 AwaitPromotion(canary) => self.await_promotion(&canary).await,
                 ReadCanary(canary) => self.read_canary(&canary).await,
@@ -336,6 +344,8 @@ impl Agent {
             | Call::ReadBackupManifest { .. }
             | Call::ForgetBackups { .. }
             | Call::RunBackupTask { .. }
+            | Call::MountBackup { .. }
+            | Call::AttachBackup { .. }
             | Call::RequestCertificate
             | Call::InstallCertificate { .. }
             | Call::Trust { .. }

@@ -58,6 +58,8 @@ impl Member {
                 ReadBackupManifest { repository, backup } => self.read_backup_manifest(&repository, backup).await,
                 ForgetBackups { repository, expiry } => self.forget_backups(&repository, expiry).await,
                 RunBackupTask { owner, repository, task } => self.poll_backup_task(owner, &repository, task).await,
+                MountBackup { repository, backup } => self.mount_backup(&repository, backup).await,
+                AttachBackup { repository, backup, disks, run } => self.attach_backup(&repository, backup, &disks, run).await,
                 Probe { node } => self.probe(node).await,
                 CutSnapshot { snapshot, disks, run, freeze } => self.agent.cut_snapshot(snapshot, disks, run, freeze).await,
                 BeginCapture { id, owner, disks, run, store_dir, freeze } => {

@@ -2,6 +2,7 @@
 //! hangs holds no thread of the daemon.
 
 mod labels;
+mod served;
 mod tasks;
 
 use std::collections::BTreeSet;
@@ -13,6 +14,7 @@ use protocol::agent::{Expiry, OpenedRepository};
 use protocol::backups::BackupEntry;
 use protocol::{ErrorCode, Failure};
 
+pub(crate) use self::served::Served;
 pub(crate) use self::tasks::Tasks;
 use crate::{Member, Readers};
 

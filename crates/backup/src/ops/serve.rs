@@ -1,18 +1,21 @@
-//! Serves the disks of a backup read-only over NBD.
+//! Serves the disks of a backup read-only over NBD, and as files.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use mirror::fuse::Mount;
 use nbd::device::{Device, Extent, IoRefusal};
-use nbd::{ExportOptions, ExportTable, Server, SocketOptions};
+use nbd::{ExportOptions, ExportTable, RunOfProcess, Server, SocketOptions};
 use parking_lot::Mutex;
 
 use super::restore::Image;
 use crate::Serve;
-use crate::error::{ErrorKind, Result, internal};
+use crate::error::{Error, ErrorKind, Result, internal};
 use crate::repository::Repository;
 use crate::repository::blobs::BlobReader;
 use crate::repository::snapshot::Snapshot;
@@ -21,29 +24,56 @@ use crate::repository::snapshot::Snapshot;
 const CACHE_SIZE: usize = 64 << 20;
 /// How many requests read from the repository at a time.
 const READERS: usize = 4;
+/// After this long a read fails, so that a target that hangs does not hang a guest or a mounted file system.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Calls `listening`, and serves until the process ends. Damaged data fails only the requests that touch it.
-pub(crate) fn run(repository: &Repository, request: &Serve, listening: impl FnOnce()) -> Result<Infallible> {
+/// The FUSE mounts of the worker. Clearing them unmounts them.
+pub(crate) type Mounts = Arc<Mutex<Vec<Mount>>>;
+
+/// Calls `listening` with the files' paths, and serves until the process ends. Damaged data fails only the requests that
+/// touch it.
+pub(crate) fn run(
+    repository: &Repository,
+    request: &Serve,
+    mounts: &Mounts,
+    listening: impl FnOnce(Vec<PathBuf>),
+) -> Result<Infallible> {
     let (Some(directory), Some(name)) = (request.socket.parent(), request.socket.file_name()) else {
         return Err(ErrorKind::Invalid.because(format!("{} is no path for a socket", request.socket.display())));
     };
-    let socket = SocketOptions { directory: directory.into(), name: name.to_string_lossy().into_owned(), owner: None };
+    let (guest, name) = (request.guest, name.to_string_lossy().into_owned());
+    let socket = SocketOptions { directory: directory.into(), name, owner: guest.map(|guest| guest.owner) };
     let snapshot = Snapshot::find(&repository.files, &request.backup)?;
     let disks: Vec<_> = snapshot.disks.iter().collect();
     let (images, blobs) = Image::load_all(&repository.files, &snapshot, &disks)?;
     let backup = Arc::new(OpenBackup { images, blobs, cache: Mutex::default() });
 
-    let exports = ExportTable::new();
-    for (index, disk) in disks.iter().enumerate() {
-        let device = Arc::new(BackupDisk { backup: Arc::clone(&backup), index });
-        exports.insert(&disk.name, device, ExportOptions { read_only: true, run: None }).map_err(internal)?;
-    }
+    let runs = RunOfProcess::new(move |pid| guest.filter(|guest| guest.pid == pid).map(|guest| guest.run));
+    let exports = ExportTable::for_guests(runs);
+    let options = ExportOptions { read_only: true, run: guest.map(|guest| guest.run) };
     let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(READERS).enable_all().build();
     runtime.map_err(internal)?.block_on(async {
-        let _server = Server::bind(&socket, exports).map_err(|error| ErrorKind::Invalid.because(error.to_string()))?;
-        listening();
+        let mut paths = Vec::new();
+        for (index, disk) in disks.iter().enumerate() {
+            let device = Arc::new(BackupDisk { backup: Arc::clone(&backup), index });
+            exports.insert(&disk.name, device.clone(), options).map_err(internal)?;
+            if let Some(directory) = &request.files {
+                let mountpoint = directory.join(index.to_string());
+                std::fs::create_dir_all(&mountpoint).map_err(|error| cannot_serve(&error))?;
+                let mount = Mount::new(mountpoint, &disk.name, device).await.map_err(|error| cannot_serve(&error))?;
+                paths.push(mount.path());
+                mounts.lock().push(mount);
+            }
+        }
+        let _server = Server::bind(&socket, exports).map_err(|error| cannot_serve(&error))?;
+        listening(paths);
         std::future::pending().await
     })
+}
+
+fn cannot_serve(error: &dyn std::error::Error) -> Error {
+    let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
+    ErrorKind::Disk.because(format!("cannot serve the backup: {error}{cause}"))
 }
 
 /// A chunk that is being read, or was. Readers of the same chunk wait for the first.
@@ -109,8 +139,12 @@ impl Device for BackupDisk {
 
     async fn read(&self, offset: u64, len: u32) -> std::result::Result<Bytes, IoRefusal> {
         let (backup, index) = (Arc::clone(&self.backup), self.index);
-        let read = tokio::task::spawn_blocking(move || backup.read(index, offset, len)).await;
-        read.map_err(internal).flatten().map_err(|error| {
+        let read = tokio::task::spawn_blocking(move || backup.read(index, offset, len));
+        let read = match tokio::time::timeout(READ_TIMEOUT, read).await {
+            Ok(read) => read.map_err(internal).flatten(),
+            Err(_) => Err(ErrorKind::Unreachable.because("the target does not answer")),
+        };
+        read.map_err(|error| {
             eprintln!("cardume: cannot read {len} bytes at {offset} of a backup's disk: {error}");
             IoRefusal::BackingFailed
         })

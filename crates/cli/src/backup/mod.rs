@@ -1,6 +1,7 @@
 //! `gnt-backup`: backups to a target, and Ganeti's exports.
 
 mod repository;
+mod retrieval;
 mod schedules;
 mod targets;
 
@@ -42,6 +43,16 @@ pub(crate) enum Command {
     Restore(Box<repository::RestoreArgs>),
     /// Add the users, networks, schedules and alert targets of a backup that the cluster lacks
     RestoreConfig(repository::RestoreConfigArgs),
+    /// Show the disks of a backup as read-only files on a node, to get single files back
+    #[command(after_help = retrieval::MOUNT_HELP)]
+    Mount(retrieval::MountArgs),
+    /// Remove the files of mounted backups
+    Unmount(retrieval::UnmountArgs),
+    /// Plug the disks of a backup read-only into a running instance, to get single files back
+    #[command(after_help = retrieval::ATTACH_HELP)]
+    Attach(retrieval::AttachArgs),
+    /// Unplug the disks of a backup from an instance
+    Detach(retrieval::DetachArgs),
     /// Check that the backups on a target can be restored
     Verify(repository::VerifyArgs),
     /// Remove backups from a target
@@ -147,6 +158,10 @@ impl Command {
             Command::History(args) => repository::history(session, args).await.map(|()| 0),
             Command::Restore(args) => repository::restore(session, *args).await,
             Command::RestoreConfig(args) => repository::restore_config(session, args).await,
+            Command::Mount(args) => retrieval::mount(session, args).await,
+            Command::Unmount(args) => retrieval::unmount(session, args).await,
+            Command::Attach(args) => retrieval::attach(session, args).await,
+            Command::Detach(args) => retrieval::detach(session, args).await,
             Command::Verify(args) => repository::verify(session, args).await,
             Command::Forget(args) => repository::forget(session, args).await,
             Command::Prune(common) => repository::prune(session, common).await,

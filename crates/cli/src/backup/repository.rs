@@ -6,7 +6,8 @@ use protocol::Opcode;
 use protocol::backups::{BackupEntry, BackupRequest, short_id};
 use protocol::format::{Units, date_time, size};
 use protocol::op::{
-    BackupForget, BackupPrune, BackupRestore, BackupRestoreConfig, BackupRun, BackupVerify, DEFAULT_SHUTDOWN_TIMEOUT,
+    BackupForget, BackupPrune, BackupRestore, BackupRestoreConfig, BackupRun, BackupVerify, BackupVerifyBoot,
+    DEFAULT_BOOT_TIMEOUT, DEFAULT_SHUTDOWN_TIMEOUT,
 };
 use protocol::wire::{Query, Request, Resource, Submit, Table};
 use serde_json::json;
@@ -24,7 +25,7 @@ use crate::session::Session;
 #[derive(Args)]
 pub(crate) struct Common {
     #[command(flatten)]
-    target: TargetOption,
+    pub(super) target: TargetOption,
     /// Print the result as JSON
     #[arg(long, conflicts_with_all = ["submit", "dry_run", "print_jobid"])]
     json: bool,
@@ -33,7 +34,7 @@ pub(crate) struct Common {
 }
 
 impl Common {
-    async fn run(&self, session: &mut Session, op: Opcode) -> Result<u8, Error> {
+    pub(super) async fn run(&self, session: &mut Session, op: Opcode) -> Result<u8, Error> {
         if !self.json {
             return follow::run(session, op, &self.job).await;
         }
@@ -49,11 +50,11 @@ pub(crate) struct Choice {
     at: Option<String>,
     /// Use the backup with this ID
     #[arg(long, value_name = "ID", conflicts_with = "at")]
-    id: Option<String>,
+    pub(super) id: Option<String>,
 }
 
 impl Choice {
-    fn at(&self, session: &mut Session) -> Result<Option<u64>, Error> {
+    pub(super) fn at(&self, session: &mut Session) -> Result<Option<u64>, Error> {
         let parse = |text: &str| crate::options::past_time("--at", text, jiff::Timestamp::now(), &session.zone());
         Ok(self.at.as_deref().map(parse).transpose()?.map(|at| at.0 / 1_000_000))
     }
@@ -238,12 +239,22 @@ pub(crate) struct VerifyArgs {
     /// Check that all data exists, without reading it
     #[arg(long)]
     quick: bool,
+    /// Instead, restore the instance's newest backup, or that of --id, without NICs, and check that it boots
+    #[arg(long, requires = "instance", conflicts_with = "quick")]
+    boot: bool,
+    /// With --boot: how long the guest may take
+    #[arg(long, value_name = "SECONDS", default_value_t = DEFAULT_BOOT_TIMEOUT, requires = "boot")]
+    timeout: u32,
     #[command(flatten)]
     common: Common,
 }
 
 pub(super) async fn verify(session: &mut Session, args: VerifyArgs) -> Result<u8, Error> {
     let target = args.common.target.name(session).await?;
+    if let Some(instance_name) = args.instance.clone().filter(|_| args.boot) {
+        let op = BackupVerifyBoot { instance_name, target, backup_id: args.id, timeout: args.timeout };
+        return args.common.run(session, Opcode::BackupVerifyBoot(op)).await;
+    }
     let op = BackupVerify { target, instance_name: args.instance, backup_id: args.id, quick: args.quick };
     args.common.run(session, Opcode::BackupVerify(op)).await
 }

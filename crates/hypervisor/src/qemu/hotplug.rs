@@ -50,7 +50,7 @@ impl Run {
                 self.device_command("netdev_add", netdev).await?;
                 as_json(&nic_device(nic, options, queues.len(), boots))
             }
-            Plug::Disk(disk, options) => {
+            Plug::Disk(disk, options) | Plug::AuxiliaryDisk(disk, options) => {
                 let (set, is_device) = match open_disk(instance, disk)? {
                     Some((file, is_device)) => {
                         (self.qmp().add_fd(&disk.id, file.into(), HOTPLUG_TIMEOUT).await?, is_device)
@@ -59,7 +59,12 @@ impl Run {
                 };
                 self.device_command("blockdev-add", blockdev(disk, set, is_device)).await?;
                 let options = &QemuOptions { io_thread: has_io_thread(&self.record.arguments), ..options.clone() };
-                self.device_command("device_add", as_json(&disk_device(disk, options))).await?;
+                let mut device = as_json(&disk_device(disk, options));
+                if matches!(what, Plug::AuxiliaryDisk(..)) {
+                    (device["rerror"], device["werror"]) = ("report".into(), "report".into());
+                    device["serial"] = disk.id.as_str().into();
+                }
+                self.device_command("device_add", device).await?;
                 return self.limit_new_disks(options.disk_limits).await;
             }
             Plug::Cdrom(drive, image) => return self.change_cdrom(&format!("cdrom{drive}"), image).await,

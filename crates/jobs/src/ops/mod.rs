@@ -153,6 +153,10 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         Opcode::BackupRun(op) => wants = snapshot::capture::locks(&op.instance_name),
         Opcode::BackupVerify(_) | Opcode::BackupForget(_) | Opcode::BackupPrune(_) => wants.clear(),
         Opcode::BackupRestoreConfig(_) => {}
+        Opcode::BackupMount(_) | Opcode::BackupUnmount(_) => wants.clear(),
+        Opcode::BackupAttach(op) => wants.extend(with_nodes(op.to_instance.as_ref().unwrap_or(&op.instance_name), &[])),
+        Opcode::BackupDetach(op) => wants.extend(with_nodes(&op.instance_name, &[])),
+        Opcode::BackupVerifyBoot(op) => wants.extend(with_nodes(&backup::verify_boot::temporary_name(op), &[])),
         Opcode::BackupRestore(op) => {
             let nodes: Vec<String> = op.pnode.iter().chain(&op.snode).cloned().collect();
             wants.extend(with_nodes(op.new_name.as_ref().unwrap_or(&op.instance_name), &nodes));
@@ -311,6 +315,11 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::BackupVerify(op) => backup::maintenance::verify(ctx, op).await,
         Opcode::BackupForget(op) => backup::maintenance::forget(ctx, op).await,
         Opcode::BackupPrune(op) => backup::maintenance::prune(ctx, op).await,
+        Opcode::BackupVerifyBoot(op) => Box::pin(backup::verify_boot::verify(ctx, op)).await,
+        Opcode::BackupMount(op) => backup::retrieval::mount(ctx, op).await,
+        Opcode::BackupUnmount(op) => backup::retrieval::unmount(ctx, op).await,
+        Opcode::BackupAttach(op) => backup::retrieval::attach(ctx, op).await,
+        Opcode::BackupDetach(op) => backup::retrieval::detach(ctx, op).await,
         Opcode::InstanceMultiAlloc(op) => node::evacuate::create_all(ctx, op.instances).await,
         Opcode::InstanceRename(op) => instance::rename::rename(ctx, op).await,
         Opcode::InstanceReinstall(op) => instance::reinstall::reinstall(ctx, op).await,

@@ -67,6 +67,16 @@ impl Machine {
             Call::RunBackupTask { task: BackupTask::Prune, .. } => {
                 Reply::Backup(BackupProgress::Pruned { bytes_freed: 1 })
             }
+            Call::MountBackup { backup, .. } => Reply::Paths(vec![format!("/run/{backup}")]),
+            Call::UnmountBackups { .. } => Reply::Names(Vec::new()),
+            Call::AttachBackup { disks, .. } => {
+                assert_eq!(disks, &["disk0.raw", "disk1.raw"]);
+                Reply::Done
+            }
+            Call::DetachBackup { .. } => Reply::Removed(true),
+            Call::QueryBoot { .. } => {
+                Reply::Boot(protocol::agent::BootSigns { is_running: true, has_prompt: true, ..Default::default() })
+            }
             other => panic!("{other:?}"),
         })
     }
@@ -125,6 +135,20 @@ fn contents(lab: &Lab, name: &str) -> Vec<String> {
     let instance = lab.instance(name).unwrap();
     let stored = lab.machine(instance.primary.0).mirrored.stored;
     instance.mirrors().map(|mirror| stored[&mirror.replica_on(instance.primary).unwrap().0].content.clone()).collect()
+}
+
+fn verify_boot() -> Opcode {
+    op("OP_BACKUP_VERIFY_BOOT", json!({"instance_name": "vm1"}))
+}
+
+fn assert_vm1_runs(lab: &Arc<Lab>) {
+    assert!(guest(lab, "vm1").is_some());
+}
+
+/// Only the two disks of `vm1` are left.
+fn assert_no_boot_test(lab: &Arc<Lab>) {
+    assert_vm1_runs(lab);
+    assert_eq!((lab.state().instances.len(), lab.machine(1).mirrored.stored.len()), (1, 2));
 }
 
 pub fn cases() -> Vec<Case> {
@@ -204,6 +228,20 @@ pub fn cases() -> Vec<Case> {
                 assert_eq!(lab.state().backup_target("nas").unwrap().failures.len(), 1);
             },
         ),
+        succeeds("backup verify --boot", backed_up, verify_boot, assert_no_boot_test),
+        case(
+            "backup verify --boot that fails",
+            |lab| {
+                backed_up(lab);
+                lab.fault("query_boot", 1000, Fault::Failed);
+            },
+            verify_boot,
+            |lab, job| {
+                assert!(lab.outcome(job).unwrap_err().text.contains("was not seen to boot"));
+                assert_no_boot_test(lab);
+            },
+        ),
+        succeeds("backup mount", backed_up, || op("OP_BACKUP_MOUNT", json!({"instance_name": "vm1"})), assert_vm1_runs),
         succeeds("backup prune", backed_up, || op("OP_BACKUP_PRUNE", json!({})), |lab| assert_eq!(backups(lab), 1)),
     ]
 }

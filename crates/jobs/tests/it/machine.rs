@@ -276,6 +276,11 @@ impl Machine {
             Call::ListBackups { .. }
             | Call::ReadBackupManifest { .. }
             | Call::ForgetBackups { .. }
+            | Call::MountBackup { .. }
+            | Call::UnmountBackups { .. }
+            | Call::AttachBackup { .. }
+            | Call::DetachBackup { .. }
+            | Call::QueryBoot { .. }
             | Call::RunBackupTask { .. } => return self.repository_call(call, state),
             Call::Exports => return Ok(Reply::Names(self.exports.keys().cloned().collect())),
             Call::Fence { fence, action } => {
@@ -427,6 +432,7 @@ pub fn describe_call(call: &Call) -> String {
         Call::Delay { millis } => format!("delay {millis}"),
         Call::RunImageTask { task, .. } if matches!(**task, ImageTask::Write { .. }) => "write_image".into(),
         Call::RunBackupTask { .. } => "backup_task".into(),
+        Call::QueryBoot { .. } => "query_boot".into(),
         Call::Leave => "leave".into(),
         Call::QueryRun { run, .. } => format!("look_at_run {run}"),
         Call::Receive { spec, run, .. } => format!("receive {} {run}", spec.name),

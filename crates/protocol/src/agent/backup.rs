@@ -128,3 +128,16 @@ pub enum BackupProgress {
     /// Nothing was pruned, because other work has locked the repository.
     Busy,
 }
+
+/// What shows from outside how far a guest has booted. The guest controls all of it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BootSigns {
+    /// Whether its VM exists and is not paused.
+    pub is_running: bool,
+    /// Whether its guest agent answers.
+    pub has_agent: bool,
+    /// Whether its serial console shows a login prompt.
+    pub has_prompt: bool,
+    /// Bytes that it has written to its disks; 0 if the hypervisor does not tell.
+    pub bytes_written: u64,
+}

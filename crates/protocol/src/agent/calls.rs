@@ -598,6 +598,47 @@ node_rpcs! {
         /// The work.
         task: super::BackupTask,
     },
+    /// Shows the disks of a backup as read-only files, unless that was done, and returns their paths. They stay until
+    /// they are unmounted or the daemon ends.
+    ["mount_backup", SEVENTH, Mutating -> Paths(Vec<String>)]
+    MountBackup {
+        /// The repository.
+        repository: Box<model::backup::Repository>,
+        /// The backup's ID.
+        backup: String,
+    },
+    /// Removes the files of mounted backups, even if they are open. Returns the backups' IDs.
+    ["unmount_backups", SEVENTH, Mutating -> Names(Vec<String>)]
+    UnmountBackups {
+        /// The beginning of their IDs; empty for all.
+        prefix: String,
+    },
+    /// Plugs disks of a backup read-only into a QEMU guest, in place of any other backup's.
+    ["attach_backup", SEVENTH, Mutating -> Done]
+    AttachBackup {
+        /// The repository.
+        repository: Box<model::backup::Repository>,
+        /// The backup's ID.
+        backup: String,
+        /// The disks' names in the backup. The guest sees the serial numbers `backup0`, `backup1` and so on.
+        disks: Vec<String>,
+        /// The guest's run.
+        run: RunId,
+    },
+    /// Unplugs the disks of a backup from a guest. Returns whether it had any.
+    ["detach_backup", SEVENTH, Mutating -> Removed(bool)]
+    DetachBackup {
+        /// The guest's run.
+        run: RunId,
+    },
+    /// Returns the signs that a guest has booted.
+    ["query_boot", SEVENTH, ReadOnly -> Boot(super::BootSigns)]
+    QueryBoot {
+        /// Its hypervisor.
+        hypervisor: String,
+        /// Its run.
+        run: RunId,
+    },
     /// Writes the boot sector of a drill's canary to its disk.
     ["install_canary", SIXTH, Mutating -> Done]
     InstallCanary(CanaryRun),

@@ -310,6 +310,8 @@ pub enum Reply {
     Manifest(model::Secret),
     /// See [`Call::RunBackupTask`].
     Backup(super::BackupProgress),
+    /// See [`Call::QueryBoot`].
+    Boot(super::BootSigns),
     /// See [`Call::Exports`] and [`Call::Images`].
     Names(Vec<String>),
     /// See [`Call::Verify`].

@@ -144,6 +144,9 @@ pub struct Hardware {
     /// Whether it has the drive for the cloud-init seed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_seed: bool,
+    /// The slots of an attached backup's disks, including any that may be only partly plugged in or out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backup_slots: Vec<u8>,
 }
 
 impl Hardware {

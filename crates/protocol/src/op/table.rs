@@ -215,6 +215,16 @@ opcodes! {
     [since 7] "OP_BACKUP_FORGET" BackupForget(BackupForget), on target;
     /// Deletes the data on a target that no backup needs (not an opcode of Ganeti).
     [since 7] "OP_BACKUP_PRUNE" BackupPrune(BackupPrune), on target;
+    /// Restores a backup as a temporary instance without NICs, and checks that it boots (not an opcode of Ganeti).
+    [since 7] "OP_BACKUP_VERIFY_BOOT" BackupVerifyBoot(BackupVerifyBoot), on instance_name;
+    /// Shows the disks of a backup as read-only files on a node (not an opcode of Ganeti).
+    [since 7] "OP_BACKUP_MOUNT" BackupMount(BackupMount), on instance_name;
+    /// Removes the files of mounted backups from all nodes (not an opcode of Ganeti).
+    [since 7] "OP_BACKUP_UNMOUNT" BackupUnmount(BackupUnmount);
+    /// Plugs the disks of a backup read-only into a running instance (not an opcode of Ganeti).
+    [since 7] "OP_BACKUP_ATTACH" BackupAttach(BackupAttach), on instance_name;
+    /// Unplugs the disks of a backup from an instance (not an opcode of Ganeti).
+    [since 7] "OP_BACKUP_DETACH" BackupDetach(BackupDetach), on instance_name;
     /// Submits a creation job for each of several instances.
     "OP_INSTANCE_MULTI_ALLOC" InstanceMultiAlloc(InstanceMultiAlloc);
     /// Renames a stopped instance.

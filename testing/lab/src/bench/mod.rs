@@ -1,5 +1,6 @@
 //! `cardume bench`: measures Cardume on a lab, and compares it with recorded Ganeti figures or with plain QEMU.
 
+mod backup;
 mod bare;
 mod control;
 mod disk;
@@ -45,6 +46,8 @@ enum BenchCommand {
     Input(CommonArgs),
     /// Creation of an instance from a qcow2 image, compared with qemu-img convert
     Import(ImportArgs),
+    /// Full and incremental backups and restores, compared with restic; needs restic and fio
+    Backup(backup::BackupArgs),
     /// A scrape of /metrics, compared with Prometheus's node exporter
     Metrics(scrape::MetricsArgs),
     /// The time until Chromium shows the list of instances and the overview
@@ -181,6 +184,7 @@ pub fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
         BenchCommand::Failover(args) => failover::run(&args),
         BenchCommand::Input(args) => input::run(&args),
         BenchCommand::Import(args) => import::run(&args),
+        BenchCommand::Backup(args) => backup::run(&args),
         BenchCommand::Metrics(args) => scrape::run(&args),
         BenchCommand::Web(args) => web::run(&args),
     }

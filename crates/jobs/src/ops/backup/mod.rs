@@ -6,8 +6,10 @@ mod manifest;
 pub mod online;
 pub mod repository;
 pub mod restore;
+pub mod retrieval;
 pub mod run;
 pub mod shared_exports;
+pub mod verify_boot;
 
 use model::cloud_init::{CloudInit, decode_user_data};
 use model::names::Names;

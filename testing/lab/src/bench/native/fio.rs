@@ -40,7 +40,7 @@ impl Load {
 }
 
 /// Returns a command that runs one job on each device at once. Each run has other random offsets.
-pub(super) fn command(options: &str, size_mib: u64, devices: &[String]) -> String {
+pub(in crate::bench) fn command(options: &str, size_mib: u64, devices: &[String]) -> String {
     let jobs: Vec<String> = devices.iter().map(|device| format!("--name=bench {device}")).collect();
     let common = "--output-format=json --group_reporting --lat_percentiles=1 --percentile_list=99 --randrepeat=0";
     format!("fio {common} --size={size_mib}m {options} {}", jobs.join(" "))
@@ -48,7 +48,7 @@ pub(super) fn command(options: &str, size_mib: u64, devices: &[String]) -> Strin
 
 /// The reads or the writes of one run. Flushes are not counted.
 #[derive(Debug, PartialEq)]
-pub(super) struct Report {
+pub(in crate::bench) struct Report {
     pub requests: f64,
     pub per_second: f64,
     pub p99_us: f64,

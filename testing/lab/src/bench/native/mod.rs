@@ -3,7 +3,7 @@
 //! The subjects of a comparison take turns in each run, so that a change in the machine's speed affects all alike.
 
 mod disks;
-mod fio;
+pub(super) mod fio;
 mod guest;
 mod report;
 pub(super) mod snapshot;

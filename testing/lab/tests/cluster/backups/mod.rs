@@ -1,6 +1,7 @@
 //! Backups to a directory, and restores that are compared with a reference image.
 
 mod long;
+mod retrieval;
 
 use protocol::backups::BackupEntry;
 use serde_json::Value;

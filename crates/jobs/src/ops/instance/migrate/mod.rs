@@ -163,6 +163,9 @@ async fn check(ctx: &Context, op: &InstanceMigrate) -> Result<Option<Plan>, Halt
     if live.hardware.as_ref().is_some_and(|hardware| hardware.unsure.is_some()) {
         return stopped("in the middle of a hotplug that failed".to_owned());
     }
+    if live.hardware.as_ref().is_some_and(|hardware| !hardware.backup_slots.is_empty()) {
+        return stopped(format!("attached to a backup until 'cardume backup detach {name}'"));
+    }
     let needs = needs_of_run(&state, instance, &live);
     let facts = crate::ops::common::fit::survey(ctx, &state, instance.primary, &needs).await?;
     let (memory_mib, vcpus) = match facts.instances.iter().find(|live| live.run == run) {

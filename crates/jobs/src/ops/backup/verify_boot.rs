@@ -1,0 +1,148 @@
+//! `OP_BACKUP_VERIFY_BOOT`: restores a backup as a temporary instance without NICs, starts it, and removes it again.
+
+use std::time::Duration;
+
+use protocol::Failure;
+use protocol::agent::{BootSigns, calls};
+use protocol::backups::BackupEntry;
+use protocol::op::{BackupRestore, BackupVerifyBoot, InstanceRemove, InstanceStartup};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::repository::{self, Selection};
+use super::restore;
+use crate::context::{Context, Halt};
+use crate::ops::{instance, wrong_input, wrong_state};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a guest that has only written to its disks must go on running, in polls. A better sign may follow meanwhile.
+const SETTLING_POLLS: u32 = 20;
+/// A boot loader writes at most a few sectors; an OS that mounts its root file system writes at least this many bytes.
+const MIN_WRITTEN: u64 = 4096;
+const MAX_TIMEOUT_S: u32 = 3600;
+
+/// Why a guest is taken to have booted.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Evidence {
+    Agent,
+    Prompt,
+    Writes,
+}
+
+impl Evidence {
+    fn describe(self) -> &'static str {
+        match self {
+            Self::Agent => "its guest agent answers",
+            Self::Prompt => "its serial console shows a login prompt",
+            Self::Writes => "it writes to its disks and keeps running; a guest agent would be better evidence",
+        }
+    }
+}
+
+/// Returns the name of the temporary instance.
+pub fn temporary_name(op: &BackupVerifyBoot) -> String {
+    format!("boot-test.{}", op.instance_name)
+}
+
+pub async fn verify(ctx: &Context, op: BackupVerifyBoot) -> Result<Value, Halt> {
+    let name = temporary_name(&op);
+    let backup = ctx.step("check", || check(ctx, &op, &name)).await?;
+    let request = BackupRestore {
+        instance_name: op.instance_name.clone(),
+        target: op.target.clone(),
+        at: None,
+        backup_id: Some(backup.id.clone()),
+        new_name: Some(name.clone()),
+        replace: false,
+        start: false,
+        no_nics: true,
+        pnode: None,
+        snode: None,
+        disk_template: None,
+        shutdown_timeout: 0,
+        // The policy may require a NIC.
+        ignore_ipolicy: true,
+    };
+    // A restore that fails leaves nothing.
+    restore::restore(&ctx.stage("restore"), request).await?;
+
+    let outcome: Result<Evidence, Failure> = match ctx.recorded("outcome")? {
+        Some(outcome) => outcome,
+        None => {
+            let outcome = match boot(ctx, &name, op.timeout).await {
+                Err(Halt::Failed(failure)) => Err(failure),
+                outcome => Ok(outcome?),
+            };
+            ctx.step("outcome", || async { Ok(outcome) }).await?
+        }
+    };
+    ctx.log(format!("* removing {name}")).await?;
+    let removal = InstanceRemove { instance_name: name.clone(), shutdown_timeout: 0, ignore_failures: false };
+    match instance::remove(&ctx.within("remove"), removal).await {
+        Err(Halt::Failed(why)) => {
+            ctx.warn(format!("Could not remove '{name}': {}. Use 'cardume instance remove {name}'", why.text)).await?;
+        }
+        removed => drop(removed?),
+    }
+    let what = repository::describe(&backup);
+    match outcome {
+        Ok(evidence) => {
+            ctx.log(format!("The {what} boots: {}", evidence.describe())).await?;
+            Ok(json!({ "backup": backup, "evidence": evidence }))
+        }
+        Err(failure) if ctx.was_killed() => Err(failure.into()),
+        Err(failure) => Err(Failure::failed(format!(
+            "The {what} was restored, but was not seen to boot: {}. To look at its console, restore it with '--as NAME \
+             --no-nics --start'",
+            failure.text
+        ))
+        .into()),
+    }
+}
+
+async fn check(ctx: &Context, op: &BackupVerifyBoot, name: &str) -> Result<BackupEntry, Halt> {
+    if !(1..=MAX_TIMEOUT_S).contains(&op.timeout) {
+        return Err(wrong_input(format!("The timeout must be between 1 and {MAX_TIMEOUT_S} seconds")).into());
+    }
+    if ctx.state().instance_by_name(name).is_some() {
+        return Err(wrong_state(format!("The test needs the name '{name}'; remove or rename that instance")).into());
+    }
+    let selection = Selection { instance_name: Some(&op.instance_name), at: None, backup_id: op.backup_id.as_deref() };
+    repository::find(ctx, &op.target, &selection).await
+}
+
+async fn boot(ctx: &Context, name: &str, timeout_s: u32) -> Result<Evidence, Halt> {
+    ctx.log(format!("* starting {name}, and waiting up to {timeout_s} s for it to boot")).await?;
+    let startup = InstanceStartup { instance_name: name.to_owned(), ..InstanceStartup::default() };
+    instance::startup(&ctx.within("start"), startup).await?;
+    ctx.step("watch", || async { ctx.unless_killed(watch(ctx, name, timeout_s)).await? }).await
+}
+
+async fn watch(ctx: &Context, name: &str, timeout_s: u32) -> Result<Evidence, Halt> {
+    let (state, stopped) = (ctx.state(), || Failure::failed("the guest has stopped"));
+    let guest = instance::find(&state, name)?;
+    let run = instance::current_run(&state, guest).ok_or_else(stopped)?;
+    let deadline = ctx.now().0 + u64::from(timeout_s) * 1_000_000;
+    let mut polls_since_writing = 0;
+    loop {
+        let query = calls::QueryBoot { hypervisor: guest.hypervisor.clone(), run };
+        match ctx.call(guest.primary, query).await? {
+            BootSigns { is_running: false, .. } => return Err(stopped().into()),
+            BootSigns { has_agent: true, .. } => return Ok(Evidence::Agent),
+            BootSigns { has_prompt: true, .. } => return Ok(Evidence::Prompt),
+            BootSigns { bytes_written: MIN_WRITTEN.., .. } => polls_since_writing += 1,
+            _ => polls_since_writing = 0,
+        }
+        if polls_since_writing > SETTLING_POLLS {
+            return Ok(Evidence::Writes);
+        }
+        if polls_since_writing == 0 && ctx.now().0 >= deadline {
+            let text = format!(
+                "within {timeout_s} s, no guest agent answered, no login prompt appeared, and nothing was written"
+            );
+            return Err(Failure::failed(text).into());
+        }
+        ctx.world().sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,70 @@
+//! Operations that look into a backup without replacing an instance.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The default of [`BackupVerifyBoot::timeout`].
+pub const DEFAULT_BOOT_TIMEOUT: u32 = 300;
+
+fn boot_timeout() -> u32 {
+    DEFAULT_BOOT_TIMEOUT
+}
+
+/// Parameters of `OP_BACKUP_VERIFY_BOOT`. The result has the `backup`, and the `evidence` that it has booted: `agent`,
+/// `prompt` or `writes`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupVerifyBoot {
+    /// Name of the instance that was backed up.
+    pub instance_name: String,
+    /// Name of the backup target.
+    pub target: String,
+    /// Use the backup whose ID begins with this; default: the newest.
+    pub backup_id: Option<String>,
+    /// Seconds that the guest may take to boot, from 1 to 3600.
+    #[serde(default = "boot_timeout")]
+    pub timeout: u32,
+}
+
+/// Parameters of `OP_BACKUP_MOUNT`. The result has the `backup`, the `node` and the `paths` of the files.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupMount {
+    /// Name of the instance that was backed up.
+    pub instance_name: String,
+    /// Name of the backup target.
+    pub target: String,
+    /// Use the last backup up to this time, in seconds since 1970; default: the newest.
+    pub at: Option<u64>,
+    /// Use the backup whose ID begins with this.
+    pub backup_id: Option<String>,
+    /// The node that gets the files; default: the master.
+    pub node_name: Option<String>,
+}
+
+/// Parameters of `OP_BACKUP_UNMOUNT`. The result lists the `node` and the `backup`'s ID of each.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupUnmount {
+    /// Unmount the backup whose ID begins with this; default: all.
+    pub backup_id: Option<String>,
+}
+
+/// Parameters of `OP_BACKUP_ATTACH`. The result has the `backup`, and the `serials` of the disks in the guest.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupAttach {
+    /// Name of the instance that was backed up.
+    pub instance_name: String,
+    /// Name of the backup target.
+    pub target: String,
+    /// Use the last backup up to this time, in seconds since 1970; default: the newest.
+    pub at: Option<u64>,
+    /// Use the backup whose ID begins with this.
+    pub backup_id: Option<String>,
+    /// The instance that gets the disks; default: the one that was backed up.
+    pub to_instance: Option<String>,
+}
+
+/// Parameters of `OP_BACKUP_DETACH`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupDetach {
+    /// Name of the instance that has the disks.
+    pub instance_name: String,
+}

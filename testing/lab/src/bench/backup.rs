@@ -1,0 +1,303 @@
+//! `cardume bench backup`: compares backups and restores of a mirrored disk with restic's of the same image.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use clap::Args;
+use seeded::Rng;
+use serde::Serialize;
+use serde_json::json;
+
+use super::CommonArgs;
+use super::disk::{Export, SYNC_TIMEOUT};
+use super::native::fio;
+use super::spread::min_median_max;
+use super::table::columns;
+use crate::guests::is_program;
+use crate::layout::Files;
+use crate::output::{print_line, write_json};
+use crate::parts::{command_lines, namespace};
+use crate::wait::eventually;
+use crate::{Api, Lab, is_in_sync};
+
+/// The shared directory, as the nodes see it. It is on the same file system as their disks.
+const SHARED_DIR: &str = "/srv/ganeti/shared-file-storage";
+const RESTIC: &str = "restic --quiet --repo restic --password-file key --cache-dir cache";
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(3600);
+const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MIB: u64 = 1 << 20;
+/// Changes begin at multiples of this many bytes.
+const BLOCK: u64 = 4096;
+
+#[derive(Debug, Args)]
+pub(super) struct BackupArgs {
+    /// Number of runs of each measurement
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    runs: u32,
+    /// Size of the disk
+    #[arg(long, value_name = "MIB", default_value_t = 2048, value_parser = clap::value_parser!(u64).range(16..=1 << 20))]
+    size_mib: u64,
+    /// Amount of data on it; the rest is a hole [default: all]
+    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(16..))]
+    data_mib: Option<u64>,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+/// One program's samples of a measurement, in run order.
+#[derive(Default, Serialize)]
+struct Samples {
+    seconds: Vec<f64>,
+    /// The peak resident memory of restic, or of Cardume's worker.
+    memory_mb: Vec<f64>,
+}
+
+#[derive(Serialize)]
+struct Row {
+    name: &'static str,
+    /// The ratio that is aimed at.
+    target: Option<f64>,
+    cardume: Samples,
+    restic: Samples,
+}
+
+const ROWS: [(&str, Option<f64>); 6] = [
+    ("full backup", Some(1.0)),
+    ("1 % changed, in runs of 4 MiB", Some(10.0)),
+    ("the same, after a takeover", Some(10.0)),
+    ("1 % changed, in scattered 64 KiB", None),
+    ("restore to a file", Some(1.0)),
+    ("restore to two replicas", None),
+];
+
+pub(super) fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
+    for (program, package) in [("restic", "restic"), ("fio", "fio"), ("qemu-nbd", "qemu-utils")] {
+        ensure!(is_program(program), "{program} is missing; install Debian's package {package}");
+    }
+    let data_mib = args.data_mib.unwrap_or(args.size_mib);
+    ensure!(data_mib <= args.size_mib, "--data-mib must not exceed --size-mib");
+    let lab = Lab::up(args.common.config())?;
+    lab.form(&["--enabled-hypervisors=fake", "--master-netdev=br0"])?;
+    let shared = Files(args.common.dir.clone()).shared();
+    let mut bench =
+        Bench { lab: &lab, shared, nodes: ["node01", "node02"], size_mib: args.size_mib, data_mib, rng: Rng::new(1) };
+    let version = bench.prepare()?;
+
+    let mut rows =
+        ROWS.map(|(name, target)| Row { name, target, cardume: Samples::default(), restic: Samples::default() });
+    for _ in 0..args.runs {
+        bench.measure(&mut rows)?;
+    }
+    // These writes make the disk differ from the image, so they come last.
+    let (usual, during): (Vec<_>, Vec<_>) = (0..args.runs).map(|_| bench.latencies()).collect::<anyhow::Result<_>>()?;
+    lab.down()?;
+
+    print_line(&format!(
+        "A mirrored disk of {} MiB with {data_mib} MiB of data that compresses to about half; medians of {} run(s).\n\
+         Times are of whole commands, and end with the data flushed. restic reads the image from the page cache, and\n\
+         restores one copy. All nodes and the repositories share this machine's disk and CPUs.\n{}\n",
+        args.size_mib,
+        args.runs,
+        version.trim()
+    ));
+    print_line(&table(&rows));
+    let [usual_us, during_us] = [&usual, &during].map(|samples| min_median_max(samples).1);
+    print_line(&format!(
+        "p99 of 4 KiB random writes at depth 1: {usual_us:.0} µs usually, {during_us:.0} µs during a full backup: {:.2} \
+         times (target: at most 2)",
+        during_us / usual_us
+    ));
+    let report = json!({
+        "runs": args.runs, "size_mib": args.size_mib, "data_mib": data_mib, "restic": version.trim(), "rows": rows,
+        "p99_us": {"usual": usual, "during_backup": during},
+    });
+    write_json(args.common.json.as_deref(), report)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+struct Bench<'a> {
+    lab: &'a Lab,
+    /// The shared directory, as the host sees it.
+    shared: PathBuf,
+    /// The instance's primary and secondary node.
+    nodes: [&'static str; 2],
+    size_mib: u64,
+    data_mib: u64,
+    rng: Rng,
+}
+
+impl Bench<'_> {
+    /// Runs a command line in the shared directory of the primary node.
+    fn run(&self, line: &str) -> anyhow::Result<String> {
+        let command = self.lab.node(self.nodes[0])?.command(["sh", "-c", &format!("cd {SHARED_DIR} && {line}")]);
+        Ok(command.timeout(COMMAND_TIMEOUT).checked()?.stdout)
+    }
+
+    /// Creates the instance and the image, and returns restic's version.
+    fn prepare(&mut self) -> anyhow::Result<String> {
+        let add = "cardume instance add -t drbd --no-install -o none -n node01:node02 --no-name-check --no-ip-check";
+        self.run(&format!("{add} --no-nics --disk 0:size={}m vm1", self.size_mib))?;
+        fs::write(self.shared.join("key"), format!("{:016x}{:016x}", self.rng.next_u64(), self.rng.next_u64()))?;
+        File::create(self.shared.join("image.raw"))?.set_len(self.size_mib * MIB)?;
+        self.write((0..self.data_mib).map(|mib| mib * MIB).collect(), MIB)?;
+        self.run("restic version")
+    }
+
+    fn measure(&mut self, [full, runs, takeover, scattered, to_file, to_mirror]: &mut [Row; 6]) -> anyhow::Result<()> {
+        self.run(&format!("rm -rf restic cache && {RESTIC} init"))?;
+        self.with_new_target()?;
+        self.back_up(full)?;
+        self.change(4 * MIB)?;
+        self.back_up(runs)?;
+
+        self.change(4 * MIB)?;
+        self.lab.kill(self.nodes[0])?;
+        self.nodes.reverse();
+        eventually("the instance is taken over", SYNC_TIMEOUT, || {
+            let line = self.run("cardume instance list --no-headers -o pnode,status vm1")?;
+            ensure!(line.split_whitespace().eq([self.nodes[0], "running"]), "{line}");
+            self.export().map(drop)
+        })?;
+        self.back_up(takeover)?;
+        self.lab.start(self.nodes[1])?;
+        self.lab.wait_for_daemon(self.nodes[1])?;
+        self.wait_for_sync()?;
+        self.lab.wait_for_arming(self.nodes[0])?;
+
+        self.change(64 << 10)?;
+        self.back_up(scattered)?;
+        self.restore(to_file, &format!("-t file -n {}", self.nodes[0]))?;
+        self.restore(to_mirror, &format!("-n {}", self.nodes.join(":")))
+    }
+
+    fn with_new_target(&self) -> anyhow::Result<()> {
+        if self.shared.join("cardume").exists() {
+            self.run("cardume backup target remove --force bench && rm -r cardume")?;
+        }
+        self.run(&format!("cardume backup target add --key-file key bench {SHARED_DIR}/cardume")).map(drop)
+    }
+
+    fn wait_for_sync(&self) -> anyhow::Result<()> {
+        let api = Api::of(&self.lab.node(self.nodes[0])?)?;
+        eventually("the replicas are in sync", SYNC_TIMEOUT, || {
+            ensure!(api.disks(&["vm1"])?.iter().all(is_in_sync), "a replica is out of sync");
+            Ok(())
+        })
+    }
+
+    /// Returns the export through which the guest would write.
+    fn export(&self) -> anyhow::Result<Export> {
+        let socket = "/run/cardume/mirror/disks.nbd".to_owned();
+        let exports = self.run(&format!("qemu-nbd --list --socket={socket}"))?;
+        let mut names = exports.lines().filter(|line| line.contains("export:")).filter_map(|it| it.split('\'').nth(1));
+        let name = names.find(|name| !name.starts_with("snapshot")).context("the disk is not exported")?;
+        Ok(Export { name: name.to_owned(), socket })
+    }
+
+    /// Rewrites 1 % of the data, in ranges that do not overlap.
+    fn change(&mut self, range: u64) -> anyhow::Result<()> {
+        let total = self.data_mib * MIB / 100 / BLOCK * BLOCK;
+        let (range, count) = (range.min(total), (total / range).max(1));
+        let stride = self.data_mib * MIB / count / BLOCK;
+        let offset = |index| (index * stride + self.rng.next_u64() % (stride - range / BLOCK)) * BLOCK;
+        let offsets = (0..count).map(offset).collect();
+        self.write(offsets, range)
+    }
+
+    /// Writes the same new data to the image and to the disk.
+    fn write(&mut self, offsets: Vec<u64>, len: u64) -> anyhow::Result<()> {
+        let image = File::options().write(true).open(self.shared.join("image.raw"))?;
+        let changes = File::create(self.shared.join("changes.raw"))?;
+        changes.set_len(self.size_mib * MIB)?;
+        let mut data = vec![0; len as usize];
+        for offset in offsets {
+            for word in data.as_chunks_mut().0 {
+                // Four random bits in each byte, and no zeroes, which qemu-img would skip.
+                *word = (self.rng.next_u64() & 0x0f0f_0f0f_0f0f_0f0f | 0x4040_4040_4040_4040).to_le_bytes();
+            }
+            [&image, &changes].into_iter().try_for_each(|file| file.write_all_at(&data, offset))?;
+        }
+        let copy = "qemu-img convert -f raw -O raw -t writeback -n --target-is-zero changes.raw";
+        self.run(&format!("{copy} '{}' && rm changes.raw", self.export()?.uri())).map(drop)
+    }
+
+    fn back_up(&self, row: &mut Row) -> anyhow::Result<()> {
+        self.run("sync -f . && cat image.raw >/dev/null")?;
+        self.time(&mut row.restic, &format!("{RESTIC} backup --host vm1 image.raw"))?;
+        self.time(&mut row.cardume, "cardume backup run --target bench vm1")
+    }
+
+    fn restore(&self, row: &mut Row, placement: &str) -> anyhow::Result<()> {
+        self.time(&mut row.restic, &format!("{RESTIC} restore latest --target restored && sync restored/image.raw"))?;
+        self.run("rm -r restored && sync -f .")?;
+        self.time(&mut row.cardume, &format!("cardume backup restore --target bench --as copy {placement} vm1"))?;
+        let disk = self.run("cardume instance activate-disks copy")?;
+        self.run(&format!(
+            "qemu-img compare -f raw -F raw image.raw {}",
+            disk.trim().rsplit(':').next().unwrap_or_default()
+        ))?;
+        self.run("cardume instance deactivate-disks copy && cardume instance remove -f copy && sync -f .").map(drop)
+    }
+
+    fn time(&self, samples: &mut Samples, line: &str) -> anyhow::Result<()> {
+        let nodes: Vec<_> =
+            self.nodes.iter().filter_map(|it| namespace(self.lab.node(it).ok()?.pid().ok()?).ok()).collect();
+        let (done, is_done) = std::sync::mpsc::channel::<()>();
+        std::thread::scope(|scope| {
+            let watcher = scope.spawn(move || {
+                let mut peak = 0;
+                while is_done.recv_timeout(MEMORY_POLL_INTERVAL) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
+                    peak = peak.max(peak_memory_kib(&nodes));
+                }
+                peak
+            });
+            let start = Instant::now();
+            let outcome = self.run(line);
+            samples.seconds.push(start.elapsed().as_secs_f64());
+            drop(done);
+            samples.memory_mb.push(watcher.join().unwrap_or_default() as f64 * 1024.0 / 1e6);
+            outcome.map(drop)
+        })
+    }
+
+    /// Returns the 99th percentile of the guest's write latency in microseconds, without and with a full backup.
+    fn latencies(&self) -> anyhow::Result<(f64, f64)> {
+        self.with_new_target()?;
+        let options = "--rw=randwrite --bs=4k --iodepth=1 --rate_iops=1000 --time_based --runtime=3600";
+        let load = fio::command(options, self.data_mib, &[self.export()?.fio_options()]);
+        let p99_during = |work: &str| {
+            let line =
+                format!("sync -f . && {{ {load} & {work} >/dev/null; status=$?; kill $!; wait; exit $status; }}");
+            fio::Report::parse(&self.run(&line)?).map(|report| report.p99_us)
+        };
+        Ok((p99_during("sleep 5")?, p99_during("sleep 1 && cardume backup run --target bench vm1")?))
+    }
+}
+
+/// Returns the largest peak of resident memory among the processes of restic and Cardume's workers on some nodes.
+fn peak_memory_kib(nodes: &[PathBuf]) -> u64 {
+    let peak = |(pid, line): (i32, Vec<String>)| {
+        line.iter().take(2).find(|word| ["restic", "backup-worker"].contains(&word.as_str()))?;
+        namespace(pid).ok().filter(|it| nodes.contains(it))?;
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+        status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?.split_whitespace().next()?.parse().ok()
+    };
+    command_lines().unwrap_or_default().into_iter().filter_map(peak).max().unwrap_or(0)
+}
+
+fn table(rows: &[Row]) -> String {
+    let heading = ["", "Cardume, s", "restic, s", "Ratio", "Target", "Worker, peak MB", "restic, peak MB"];
+    let mut lines = vec![heading.map(str::to_owned)];
+    for Row { name, target, cardume, restic } in rows {
+        let [ours, theirs] = [cardume, restic].map(|samples| min_median_max(&samples.seconds).1);
+        let [our_mb, their_mb] = [cardume, restic].map(|it| format!("{:.0}", min_median_max(&it.memory_mb).2));
+        let verdict = target.map(|it| format!("{it}: {}", if theirs / ours >= it { "kept" } else { "MISSED" }));
+        let [ratio, ours, theirs] = [theirs / ours, ours, theirs].map(|it| format!("{it:.2}"));
+        lines.push([(*name).to_owned(), ours, theirs, ratio, verdict.unwrap_or_default(), our_mb, their_mb]);
+    }
+    columns(&lines, 1..=6)
+}
