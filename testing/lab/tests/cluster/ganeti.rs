@@ -128,19 +128,21 @@ fn resources_can_be_added_up(cluster: &Cluster) {
 fn htools_load_the_cluster(cluster: &Cluster) {
     assert!(std::fs::exists(format!("{HTOOLS}/htools")).unwrap(), "{HTOOLS} is missing; run scripts/htools.sh");
     for (line, expected) in [
-        (format!("hinfo -v -m {URL}"), "Cluster has 3 node(s) and 2 instance(s)"),
+        (format!("hinfo -v -m {URL}"), "Loaded 3 nodes, 2 instances"),
         // Both instances run on one node, so that one of them should fail over.
         (format!("hbal --no-disk-moves -C -m {URL}"), "node01:node02 => node02:node01"),
         (
             format!("hspace --machine-readable --standard-alloc=1g,4g,1 --tiered-alloc=1g,4g,1 -l 2 -m {URL}"),
             "HTS_INI_INST_CNT=2",
         ),
-        (format!("hcheck --machine-readable -m {URL}"), "HCHECK_INIT_CLUSTER_N1_FAIL=0"),
-        (format!("hroller --no-headers -m {URL}"), "node02\nnode01\n"),
+        // Its exit code is 1 whenever there is a node that runs no instances.
+        (format!("hcheck --machine-readable -m {URL} || [ $? = 1 ]"), "HCHECK_INIT_CLUSTER_N1_FAIL=0"),
+        (format!("hroller --no-headers -m {URL}"), "node02 node01"),
         (format!("hscan -d /run/scan {URL} && cat /run/scan/*.data"), "vm1|1024|16|1|running|Y|node01|node02|drbd"),
     ] {
         let output = cluster.ok("node01", &format!("mkdir -p /run/scan; {HTOOLS}/{line}"));
-        assert!(output.contains(expected), "{line}:\n{output}");
+        let words: Vec<&str> = output.split_whitespace().collect();
+        assert!(words.join(" ").contains(expected), "{line}:\n{output}");
     }
 }
 
