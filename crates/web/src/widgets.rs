@@ -257,9 +257,9 @@ pub fn timeline<'a>(events: impl IntoIterator<Item = (Timestamp, String, &'a str
     let tone = |kind: &str| {
         let has = |words: &[&str]| words.iter().any(|word| kind.contains(word));
         match () {
-            () if has(&["dead", "crashed", "not_", "began"]) => Tone::Bad,
+            () if has(&["dead", "crashed", "not_"]) => Tone::Bad,
             () if has(&["taken_over", "moved", "master", "office"]) => Tone::Busy,
-            () if has(&["outdated", "forced"]) => Tone::Warning,
+            () if has(&["outdated", "forced", "began"]) => Tone::Warning,
             () if has(&["started", "in_sync", "joined", "problem_ended"]) => Tone::Good,
             () => Tone::Off,
         }

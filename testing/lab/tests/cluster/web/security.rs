@@ -65,7 +65,7 @@ impl Visitor<'_> {
 fn cluster() -> Cluster {
     let cluster = up_configured(1, false, |config| config.daemon.push("--web-libraries=/run/missing".into()));
     let cluster = form(cluster, &["--lease=5000"]);
-    cluster.ok("node01", &format!("{ADD_FAKE} -t diskless --no-start vm1"));
+    cluster.ok("node01", &format!("{ADD_FAKE} -t diskless -n node01 --no-start vm1"));
     cluster
 }
 
@@ -78,7 +78,7 @@ fn only_a_current_session_of_a_sufficient_role_changes_anything() {
     let cluster = cluster();
     let [alice, bob] = ["alice", "bob"].map(|jar| Visitor { cluster: &cluster, jar });
     alice.get("/").is(200, "\r\n\r\nnull");
-    alice.send("/", "-L -H 'Accept: text/html,*/*'").is(200, "cardume user add alice --role admin");
+    alice.send("/", "-L -H 'Accept: text/html,*/*'").is(303, "cardume user add alice --role admin");
     cluster.ok("node01", &format!("{ADD_ADMIN} && echo secret | cardume user add bob"));
     alice.get("/ui/instances?q=a").is(303, "location: /ui/sign-in?next=%2Fui%2Finstances%3Fq%3Da");
     alice.send("/ui/sign-in", "-H 'Accept-Language: pt-BR,en;q=0.5'").is(200, "<h1>Entrar</h1>");
@@ -120,7 +120,7 @@ fn only_a_current_session_of_a_sufficient_role_changes_anything() {
 
     // Markup, in a job's error, in a form and in a URL.
     let (markup, escaped) = ("%3Cimg%20src=x%3E%22", "&lt;img src=x&gt;&quot;");
-    cluster.run("node01", "cardume instance start '<img src=x>\"'");
+    alice.post(start, &format!("name={markup}"));
     for reply in [
         alice.get("/ui/jobs"),
         alice.get(&format!("/ui/jobs/{}", jobs + 1)),
