@@ -27,7 +27,7 @@ fn disk_of(cluster: &Cluster, instance: &str) -> (String, String) {
     let rows = cluster.table(on, "instance", "name,pnode,disk_template,disk.uuid/0");
     let [_, node, template, disk] = &rows.iter().find(|row| row[0] == instance).unwrap()[..] else { panic!() };
     if template == "file" {
-        return (node.clone(), format!("/srv/ganeti/file-storage/{instance}/{disk}.disk0"));
+        return (node.clone(), format!("/srv/ganeti/file-storage/{instance}/{disk}.file.disk0"));
     }
     const SOCKET: &str = "/run/cardume/mirror/disks.nbd";
     let mut export = None;
