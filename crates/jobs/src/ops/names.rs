@@ -14,8 +14,8 @@ type Parameters = Map<String, Value>;
 const DESTRUCTIVE: [&str; 4] =
     ["OP_INSTANCE_REMOVE", "OP_INSTANCE_REINSTALL", "OP_BACKUP_REMOVE", "OP_SNAPSHOT_ROLLBACK"];
 
-/// Opcodes whose `instance_name` is one in a backup repository, where it may be that of a removed instance.
-const IN_REPOSITORY: [&str; 3] = ["OP_BACKUP_RESTORE", "OP_BACKUP_VERIFY", "OP_BACKUP_FORGET"];
+/// Opcodes that must not take the name of a removed instance, which a backup repository still has, for a shortened one.
+const IN_REPOSITORY: [&str; 2] = ["OP_BACKUP_RESTORE", "OP_BACKUP_FORGET"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -64,7 +64,7 @@ fn new_name(id: &str, parameters: &Parameters) -> Option<(Kind, &'static str)> {
 fn kind_of(id: &str, key: &str, parameters: &Parameters) -> Option<Kind> {
     let text = |key: &str| parameters.get(key).and_then(Value::as_str);
     match key {
-        "instance_name" | "instances" | "source_name" => Some(Kind::Instance),
+        "instance_name" | "instances" | "source_name" | "to_instance" => Some(Kind::Instance),
         "target" if id.starts_with("OP_BACKUP_") => Some(Kind::BackupTarget),
         "node_name" | "node_names" | "node" | "nodes" | "on_nodes" | "pnode" | "snode" | "remote_node"
         | "source_node" | "src_node" | "target_node" | "old_secondary" | "repair_from" => Some(Kind::Node),

@@ -26,15 +26,20 @@ fn cases() -> Vec<(&'static str, Value, &'static str)> {
     });
     let taken_mac = json!({"action": "add", "index": -1, "nic": {"mac": "aa:00:00:00:00:01"}});
     vec![
+        ("OP_BACKUP_ATTACH", json!({"target": "ghost"}), "does not use the hypervisor kvm"),
+        ("OP_BACKUP_DETACH", json!({"instance_name": "ghost"}), "not known"),
         ("OP_BACKUP_EXPORT", json!({"target_node": "node03"}), "non-vm_capable"),
-        ("OP_BACKUP_PREPARE", json!({"instance_name": "ghost"}), "not known"),
-        ("OP_BACKUP_REMOVE", json!({"instance_name": "../ghost"}), "Invalid instance name"),
         ("OP_BACKUP_FORGET", json!({"target": "ghost", "backup_ids": ["0123456789"]}), "ghost"),
+        ("OP_BACKUP_MOUNT", json!({"target": "ghost", "node_name": "node03"}), "is a witness"),
+        ("OP_BACKUP_PREPARE", json!({"instance_name": "ghost"}), "not known"),
         ("OP_BACKUP_PRUNE", json!({"target": "ghost"}), "ghost"),
+        ("OP_BACKUP_REMOVE", json!({"instance_name": "../ghost"}), "Invalid instance name"),
         ("OP_BACKUP_RESTORE", json!({"target": "ghost", "new_name": "vm3"}), "ghost"),
         ("OP_BACKUP_RESTORE_CONFIG", json!({"target": "ghost"}), "ghost"),
         ("OP_BACKUP_RUN", json!({"target": "ghost"}), "ghost"),
+        ("OP_BACKUP_UNMOUNT", json!({"backup_id": "ghost"}), "hexadecimal digits"),
         ("OP_BACKUP_VERIFY", json!({"target": "ghost"}), "ghost"),
+        ("OP_BACKUP_VERIFY_BOOT", json!({"target": "ghost"}), "ghost"),
         ("OP_CLUSTER_COPY_FILE", json!({"filename": "/none", "source": "node01"}), "is missing"),
         ("OP_CLUSTER_DRILL", json!({"source_node": "node01", "target_node": "node01"}), "two different nodes"),
         ("OP_CLUSTER_RENAME", json!({"name": "ghost"}), "does not resolve"),
