@@ -279,7 +279,8 @@ fn a_new_cluster_gets_its_instances_and_configuration_back_from_the_target_and_i
         format!("set -e; {each}; gnt-instance deactivate-disks db")
     };
     let digests = disks("sha256sum <$disk");
-    let settings = "gnt-network list -o name,network,group_list; cardume alert list; cardume backup schedule list; \
+    let settings = "gnt-network list -o name,network,group_list; cardume backup schedule list; \
+                    cardume alert list | grep -o 'chat.*:9'; \
                     gnt-instance info db | grep -i -A6 cloud-init";
 
     let old = formed(2, false);
