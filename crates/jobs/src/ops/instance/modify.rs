@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::create::{check_memory_bounds, warn_of_tiny_memory};
-use super::nics::{checked_ip, checked_mac, nic_network, nic_params, plan_nics};
+use super::nics::{checked_ip, checked_mac, is_no_ip, nic_network, nic_params, plan_nics};
 use super::{cloud_init, current_run, devices, find, hotplug};
 use crate::CallError;
 use crate::context::{Context, Halt};
@@ -363,7 +363,7 @@ fn change_nic(
             }
             match request.nic.ip.as_deref() {
                 None => {}
-                Some("none" | "") => {
+                Some(ip) if is_no_ip(ip) => {
                     nic.ip = None;
                     summary.push((format!("nic.ip/{index}"), "None".into()));
                 }

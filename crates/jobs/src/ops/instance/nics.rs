@@ -33,7 +33,7 @@ pub fn plan_nics(ctx: &Context, state: &State, requests: &[NicRequest]) -> Resul
             uuid: ctx.new_uuid(),
             name: super::devices::given_name(request.name.as_deref()),
             mac,
-            ip: request.ip.clone().map(|ip| checked_ip(&ip)).transpose()?,
+            ip: request.ip.as_deref().filter(|ip| !is_no_ip(ip)).map(checked_ip).transpose()?,
             network,
             params: nic_params(request)?,
         });
@@ -62,9 +62,14 @@ pub fn nic_params(request: &NicRequest) -> Result<Params, Failure> {
     params::check(params::NIC, &given).map_err(|error| wrong_input(error.to_string()))
 }
 
+/// Returns whether a value stands for no IP address.
+pub fn is_no_ip(ip: &str) -> bool {
+    ip.is_empty() || ip.eq_ignore_ascii_case("none")
+}
+
 /// Validates an IP address, or the keyword that requests one from a network's pool.
 pub fn checked_ip(ip: &str) -> Result<String, Failure> {
-    if ip == POOL {
+    if ip.eq_ignore_ascii_case(POOL) {
         return Ok(POOL.to_owned());
     }
     match ip.parse::<std::net::IpAddr>() {
