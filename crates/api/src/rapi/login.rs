@@ -18,7 +18,7 @@ use axum::http::{HeaderMap, StatusCode};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use data_encoding::HEXLOWER;
-use model::limits::{Exceeded, INPUT_FILE_SIZE, USER_NAME_LENGTH, WRONG_LOGINS};
+use model::limits::{Exceeded, USER_NAME_LENGTH, WRONG_LOGINS};
 use parking_lot::Mutex;
 use protocol::Failure;
 use protocol::handle::Handle;
@@ -273,9 +273,7 @@ impl Authenticator {
         let mut known = self.file_cache.lock();
         if known.stamp != found {
             let path = self.file.display();
-            let users = match found
-                .map(|_| std::fs::File::open(&self.file).and_then(|file| INPUT_FILE_SIZE.read_to_string(file)))
-            {
+            let users = match found.map(|_| users::read(&self.file)) {
                 None => BTreeMap::new(),
                 Some(Ok(text)) => {
                     let parsed = users::parse(&text);

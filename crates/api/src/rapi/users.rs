@@ -2,12 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::io::{self, Read as _};
+use std::path::Path;
 use std::sync::LazyLock;
 
 use argon2::Argon2;
 use argon2::password_hash::phc::PasswordHash;
 use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use md5::{Digest, Md5};
+use model::limits::INPUT_FILE_SIZE;
 use model::user::UserRole;
 use ring::digest::{SHA256, digest};
 use subtle::ConstantTimeEq;
@@ -152,6 +155,15 @@ pub struct Parsed {
     pub users: BTreeMap<String, User>,
     /// One message for each invalid line. They contain no passwords.
     pub errors: Vec<String>,
+}
+
+/// Reads a users file. Unlike other text files, it is not refused for binary data in a line, which must lock out only
+/// that line's user.
+pub fn read(path: &Path) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?.take(INPUT_FILE_SIZE.value as u64 + 1).read_to_end(&mut bytes)?;
+    INPUT_FILE_SIZE.check(bytes.len()).map_err(|limit| io::Error::other(format!("it {limit}")))?;
+    Ok(model::text::decode(&bytes))
 }
 
 /// Parses a users file. A user with an invalid or duplicate line is left out; the others are unaffected.

@@ -59,6 +59,7 @@ async fn the_users_file_is_read_as_editors_save_it() {
     for saved in [
         "\u{feff}ops pw write\r\n".into(),
         b"# Jos\xe9\nops pw write\n".to_vec(),
+        b"broken\0line\nops pw write\n".to_vec(),
         "\u{feff}ops pw write\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect(),
         "ops\tpw\tread, Write  # the deployment\n".into(),
     ] {
