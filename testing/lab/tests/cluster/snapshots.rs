@@ -293,6 +293,20 @@ mod long {
         eventually("the problem has ended", || !has_problem());
     }
 
+    #[test]
+    fn a_migration_goes_ahead_and_fails_the_copy_of_a_shared_file() {
+        let cluster =
+            &form(up(2, false), &["--lease=10000", "--shared-file-storage-dir=/srv/ganeti/shared-file-storage"]);
+        let add = "gnt-instance add -t sharedfile -o none --no-install --no-name-check --no-nics -B memory=128";
+        cluster.ok("node01", &format!("{add} -s 8m -n node01 vm1 && gnt-instance start --paused vm1"));
+        let (job, hold) = held_clone(cluster, "node01", "");
+        cluster.ok("node01", "gnt-instance migrate -f -n node02 vm1");
+        drop(hold);
+        cluster.fails(&format!("gnt-job wait {job}"), &["can no longer be read as they were"]);
+        assert_eq!(cluster.table("node01", "instance", "name,pnode"), [["vm1", "node02"]]);
+        cluster.ok("node01", "cardume instance clone vm1 vm2");
+    }
+
     /// Sends QMP commands to the only QEMU on node01.
     fn monitor(cluster: &Cluster, commands: &[Value]) -> String {
         let lines: Vec<String> = commands.iter().map(|it| format!("'{it}'")).collect();
