@@ -64,13 +64,13 @@ fn act(cluster: &Cluster, browser: &mut Browser, page: &str, action: &str, field
 /// Runs a command on the serial console, whose output must then contain `expected`.
 fn type_on_console(browser: &mut Browser, line: &str, expected: &str) -> Result<()> {
     browser.wait_for("#console-state", "Connected")?;
-    // A guest that is booting discards its input, and one that has migrated shows no prompt until it is asked.
-    eventually("the guest shows a prompt", || {
-        let last =
-            "[...document.querySelectorAll('.xterm-rows > div')].map(it => it.textContent.trim()).findLast(it => it)";
-        browser.press("\n").unwrap();
-        std::thread::sleep(std::time::Duration::from_millis(500));
-        browser.evaluate(last).unwrap().as_str().is_some_and(|row| row.starts_with("root@"))
+    // A guest that is booting discards its input, and a prompt on the screen may be an old one.
+    let number = rand::random::<u32>();
+    let is_answered = format!("document.querySelector('.xterm-rows').textContent.includes('ready {number}')");
+    eventually("the guest's shell answers", || {
+        browser.press(&format!("\necho ready $(({number}))\n")).unwrap();
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        browser.evaluate(&is_answered).unwrap() == true
     });
     browser.press(&format!("{line}\n"))?;
     browser.wait_for(".xterm-rows", expected)
