@@ -179,6 +179,7 @@ async fn undo(ctx: &Context, plan: &Plan, failure: Failure) -> Result<Failure, H
     let was_up = plan.old.as_ref().is_some_and(|old| old.want == AdminState::Up);
     commands.extend(was_up.then(|| modify(new, InstanceChange::want(AdminState::Up))));
     ctx.commit("undo", commands).await?;
+    ctx.step("discarded", || swap::remove(ctx, stored_disks(&state, new))).await?;
     let is_unowned = ctx.state().instances.get(&new.id).is_some_and(|it| it.owner.is_none());
     if was_up && (is_unowned || ctx.within(START).is_done("check")) {
         match start(ctx, &new.name).await {
@@ -186,7 +187,6 @@ async fn undo(ctx: &Context, plan: &Plan, failure: Failure) -> Result<Failure, H
             outcome => outcome?,
         }
     }
-    swap::remove(ctx, stored_disks(&state, new)).await?;
     let left = match plan.old {
         Some(_) => format!("Instance '{}' has its former disks and configuration", new.name),
         None => "No instance was created".into(),
