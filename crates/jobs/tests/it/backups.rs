@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use model::backup::{BackupChange, Location, Repository};
-use model::user::{UserChange, UserRole};
+use model::user::{Totp, UserChange, UserRole};
 use model::{AdminState, Command, Level, Secret, State, Uuid};
 use parking_lot::Mutex;
 use protocol::agent::{BackupProgress, BackupTask, Call, Expiry, Reply};
@@ -210,11 +210,16 @@ pub fn cases() -> Vec<Case> {
             |lab| {
                 with_mirrored(lab);
                 change_user(lab, UserChange::Add { role: UserRole::Admin, password_hash: Some(Secret("hash".into())) });
+                change_user(lab, UserChange::SetTotp(Some(Totp { secret: Secret("KEY".into()), last_step: 1 })));
                 lab.run(backup()).unwrap();
                 change_user(lab, UserChange::Remove);
             },
             || op("OP_BACKUP_RESTORE_CONFIG", json!({})),
-            |lab| assert_eq!(lab.state().accounts.users["alice"].password_hash, Some(Secret("hash".into()))),
+            |lab| {
+                let alice = lab.state().accounts.users["alice"].clone();
+                assert_eq!(alice.password_hash, Some(Secret("hash".into())));
+                assert_eq!(alice.totp.unwrap().secret, Secret("KEY".into()));
+            },
         ),
         case(
             "backup verify that finds damage",

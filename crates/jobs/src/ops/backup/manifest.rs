@@ -81,6 +81,7 @@ impl Manifest {
         let (mut accounts, mut alert_targets) = (Accounts::default(), BTreeMap::new());
         if state.backup_target(target)?.trusted {
             accounts.clone_from(&state.accounts);
+            accounts.sessions.clear();
             for it in state.alerts.targets.values() {
                 let (mut channel, destination) = (it.channel.clone(), it.destination.clone());
                 if let Some(secret) = channel.secret_mut() {
@@ -121,9 +122,11 @@ impl Manifest {
 
     /// Returns the secrets other than those of alert targets.
     fn secrets_mut(&mut self) -> Vec<&mut Secret> {
-        let hashes = self.cluster.accounts.users.values_mut().filter_map(|user| user.password_hash.as_mut());
+        let users = self.cluster.accounts.users.values_mut();
+        let logins =
+            users.flat_map(|user| user.password_hash.iter_mut().chain(user.totp.as_mut().map(|totp| &mut totp.secret)));
         let user_data = self.cloud_init.as_mut().and_then(|settings| settings.user_data.as_mut());
-        hashes.chain(user_data).chain(self.osparams_private.values_mut()).collect()
+        logins.chain(user_data).chain(self.osparams_private.values_mut()).collect()
     }
 
     pub fn encode(&self) -> Result<Secret, Failure> {

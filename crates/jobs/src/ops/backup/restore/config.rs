@@ -112,6 +112,7 @@ fn users(state: &State, saved: &ClusterConfig, now: Timestamp) -> Vec<Addition> 
             lifetime_s: token.expires.map(|expires| expires.0.saturating_sub(now.0).div_ceil(1_000_000)),
         });
         let changes = [UserChange::Add { role: user.role, password_hash: user.password_hash.clone() }].into_iter();
+        let changes = changes.chain(user.totp.clone().map(|totp| UserChange::SetTotp(Some(totp))));
         let command = |change| Command::ChangeUser { user: name.clone(), change, by: ROOT.into() };
         additions.push((format!("user {name:?}"), Ok(changes.chain(tokens).map(command).collect())));
     }
