@@ -122,7 +122,7 @@ fn a_guest_is_created_typed_on_migrated_taken_over_and_rolled_back() -> Result<(
     act(&cluster, browser, "instances/web1", "instance-migrate", &[])?;
     browser.wait_for(".facts", "Runs onnode01")?;
     browser.wait_for(".graph path", "")?;
-    illustrate(browser, "instance")?;
+    inspect(browser, "instance")?;
     browser.open(&format!("{SITE}/"))?;
     browser.wait_for(".verdict", "4 with automatic failover")?;
     illustrate(browser, "overview")?;
