@@ -140,7 +140,7 @@ impl Bench<'_> {
     /// Creates the instance and the image, and returns restic's version.
     fn prepare(&mut self) -> anyhow::Result<String> {
         let add = "cardume instance add -t drbd --no-install -o none -n node01:node02 --no-name-check --no-ip-check";
-        self.run(&format!("{add} --no-nics --disk 0:size={}m vm1", self.size_mib))?;
+        self.run(&format!("{add} --no-nics --disk 0:size={}m vm1 && cardume instance startup vm1", self.size_mib))?;
         fs::write(self.shared.join("key"), format!("{:016x}{:016x}", self.rng.next_u64(), self.rng.next_u64()))?;
         File::create(self.shared.join("image.raw"))?.set_len(self.size_mib * MIB)?;
         self.write((0..self.data_mib).map(|mib| mib * MIB).collect(), MIB)?;

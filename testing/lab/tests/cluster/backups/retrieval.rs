@@ -31,16 +31,15 @@ mod long {
     fn a_guest_gets_a_file_back_from_an_attached_backup_and_survives_its_loss() {
         let cluster = formed(2, false);
         add_target(&cluster, &format!("{SHARED}/repository"));
-        cluster.ok("node01", &format!("{ADD_MIRRORED} -n node01:node02 vm1"));
+        cluster.ok("node01", &format!("{ADD_MIRRORED} -n node01:node02 --no-start vm1"));
+        cluster.ok("node01", "cardume backup run vm1 && cardume instance startup vm1");
         let in_guest = |line: &str| cluster.in_console("node01", "vm1", &format!("echo ou''t=$({line})"), "out=");
-        in_guest("echo precious >/letter && sync");
-        cluster.ok("node01", "cardume backup run vm1");
-        in_guest("rm /letter");
+        in_guest("rm /etc/hostname; mkdir -p /mnt");
 
         assert!(cluster.ok("node01", "cardume backup attach vm1").contains("backup0"));
         eventually("the guest has the disk", || in_guest("cat /sys/block/vdb/serial").contains("backup0"));
-        assert!(in_guest("cat /sys/block/vdb/ro").contains("out=1"));
-        assert!(in_guest("grep -c precious /dev/vdb").contains("out=1"));
+        assert!(in_guest("cat /sys/block/vdb/ro").starts_with('1'));
+        assert!(in_guest("mount -o ro,noload /dev/vdb /mnt && cat /mnt/etc/hostname; umount /mnt").starts_with("vm1"));
         cluster.fails("cardume instance migrate -f vm1", &["cardume backup detach vm1"]);
 
         // Without the target, reads fail and the guest goes on.
