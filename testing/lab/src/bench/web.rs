@@ -33,7 +33,9 @@ pub(super) struct WebArgs {
 pub(super) fn run(args: &WebArgs) -> anyhow::Result<ExitCode> {
     print_line(&format!("Creating {} instances on two servers.", args.instances));
     let lab = Lab::up(args.common.config())?;
-    lab.form(&["--enabled-hypervisors=fake", "--master-netdev=br0", "--node-parameters=memory_percent=0"])?;
+    // The browser competes with the daemons for the CPUs, which must not cause an election.
+    let lease = "--lease=10000";
+    lab.form(&["--enabled-hypervisors=fake", "--master-netdev=br0", "--node-parameters=memory_percent=0", lease])?;
     let creations = (1..=args.instances).map(|number| create_opcode(number, 2)).collect::<Result<Vec<_>, _>>()?;
     for batch in creations.chunks(100) {
         run_batch(&lab.node("node01")?, batch)?;
