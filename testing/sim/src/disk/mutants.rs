@@ -35,6 +35,20 @@ mutants! {
     an_extent_that_leaves_before_the_bitmaps_are_durable: Fault::Engine(Mutant::MarksNotStored), 2;
 }
 
+#[test]
+fn the_rules_of_snapshots() {
+    for (fault, invariant) in [
+        (Fault::Engine(Mutant::CutHoldsNothing), "I15"),
+        (Fault::Engine(Mutant::CutWithoutDrain), "I1"),
+        (Fault::Engine(Mutant::CutOnJoiningReplica), "I15"),
+        (Fault::TrackingAfterResync, "I16"),
+        (Fault::Engine(Mutant::ServesDuringRollback), "I17"),
+    ] {
+        let plan = |seed| Plan { mutant: Some(fault), snapshots: true, ..Plan::new(seed, 2) };
+        must_find(MAX_SEEDS, |seed| run(plan(seed)).err().inspect(|why| assert!(why.contains(invariant), "{why}")));
+    }
+}
+
 /// The mutants that may take more than 50 seeds.
 mod long {
     use super::*;
