@@ -76,7 +76,10 @@ impl Machine {
                 let migration = state.instances[&spec.id].migration.unwrap();
                 assert_eq!((migration.run, migration.to.node), (*run, self.id), "received in another run or elsewhere");
                 for disk in &spec.disks {
-                    self.replica(&disk.disk)?;
+                    match disk.disk.mirror {
+                        Some(_) => self.replica(&disk.disk).map(drop)?,
+                        None => self.has_disks(std::slice::from_ref(disk))?,
+                    }
                 }
                 if !self.guests.contains_key(run) && self.runs(&spec.name) {
                     return Err(Failure::failed(format!("instance '{}' is here already", spec.name)));
@@ -186,7 +189,8 @@ impl Machine {
 
     /// Whether all of an instance's disks are closed for a migration.
     pub fn is_quiesced(&self, instance: &Instance, migration: Uuid) -> bool {
-        instance.disks.iter().all(|disk| self.moving.quiesced.get(&disk.id) == Some(&migration))
+        let mut mirrored = instance.disks.iter().filter(|disk| disk.mirror.is_some());
+        mirrored.all(|disk| self.moving.quiesced.get(&disk.id) == Some(&migration))
     }
 }
 

@@ -285,7 +285,7 @@ mod tests {
     #[test]
     fn names_keep_their_order_and_unknown_ones_are_refused() {
         let state = testing::cluster();
-        let names = |asked: Option<&[&str]>| {
+        let names = |asked: Option<&[&str]>| -> Result<_, Failure> {
             let table = table(&state, &Live::default(), &query(Resource::Instance, &["name"], asked))?;
             Ok(table.data.iter().map(|row| row[0].1.as_str().unwrap().to_owned()).collect::<Vec<_>>())
         };
