@@ -310,7 +310,7 @@ mod tests {
                 "/uptime",
                 "/2/alerts",
                 "/2/drills",
-                "/backup",
+                "backup",
             ]
             .iter()
             .any(|it| path.contains(it))
@@ -319,7 +319,7 @@ mod tests {
         let methods: BTreeSet<_> = all().filter(|it| !is_ours(it.path)).map(|it| (it.path, it.method)).collect();
         let paths: BTreeSet<_> = methods.iter().map(|(path, _)| path).collect();
         assert_eq!((paths.len(), methods.len()), (61, 83));
-        assert_eq!(all().count() - web::ALL.len(), 112, "duplicate endpoint");
+        assert_eq!(all().count() - web::ALL.len() - backups::ALL.len(), 112, "duplicate endpoint");
     }
 
     #[test]
