@@ -83,6 +83,12 @@ impl Run {
         for CapturedDisk { id, export, store } in disks {
             let problem = format!("it has no disk {id}");
             let node = graph.get(&id).ok_or(Error::BadSpec { instance: self.record.instance.clone(), problem })?;
+            if !node.is_active {
+                let why = "it has been paused since its migration, and QEMU takes over the disks only when it resumes";
+                return Err(Error::io(format!("capture {id} of instance {}", self.record.instance))(
+                    std::io::Error::other(why),
+                ));
+            }
             store.set_len(node.size).map_err(Error::io(format!("create the store for old data of {id}")))?;
             let set = self.qmp().add_fd(LABEL, store.into(), COMMAND_TIMEOUT).await?;
             let (store, filter) = (format!("{STORE}{id}"), format!("{FILTER}{id}"));
@@ -158,6 +164,7 @@ impl Run {
                 child: own["parent"]["node-name"].as_str().unwrap_or_default().to_owned(),
                 size: node["image"]["virtual-size"].as_u64()?,
                 direct: node["cache"]["direct"] == true,
+                is_active: node["active"] != false,
             };
             Some((name.to_owned(), node))
         };
@@ -171,6 +178,8 @@ struct BlockNode {
     /// In bytes.
     size: u64,
     direct: bool,
+    /// Whether QEMU may write to it. Versions before 10.0 do not say, and refuse the filter instead.
+    is_active: bool,
 }
 
 impl BlockNode {

@@ -304,7 +304,8 @@ mod long {
         drop(hold);
         cluster.fails(&format!("gnt-job wait {job}"), &["can no longer be read as they were"]);
         assert_eq!(cluster.table("node01", "instance", "name,pnode"), [["vm1", "node02"]]);
-        cluster.ok("node01", "cardume instance clone vm1 vm2");
+        cluster.fails("cardume instance clone vm1 vm2", &["has been paused since its migration"]);
+        cluster.ok("node01", "gnt-instance stop --timeout=0 vm1 && cardume instance clone vm1 vm2");
     }
 
     /// Sends QMP commands to the only QEMU on node01.
