@@ -279,6 +279,9 @@ fn the_daily_work_is_done_by_the_forms_and_every_page_is_accessible() -> Result<
     }
     browser.call("Emulation.setUserAgentOverride", json!({"userAgent": "Chromium", "acceptLanguage": "en"}))?;
 
+    // Only a running instance resynchronises by itself after the failure below.
+    act(cluster, browser, "instances/vm1", "instance-start", &[])?;
+
     // A page that was opened under a node's own name moves to the master when that node dies.
     browser.open("https://node01:5080/ui/")?;
     cluster.kill("node01")?;
