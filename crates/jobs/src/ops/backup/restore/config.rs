@@ -1,6 +1,7 @@
 //! `OP_BACKUP_RESTORE_CONFIG`: adds what a backup has of the cluster's configuration, and the cluster lacks.
 //!
-//! Nothing is changed or removed, so the job can be repeated, and a new master simply compares again.
+//! Nothing is changed or removed, so the job can be repeated. The commands have secrets, so only their descriptions are
+//! recorded, and a new master compares again.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +19,9 @@ use crate::ops::backup::manifest::{ClusterConfig, Manifest};
 use crate::ops::backup::repository::{self, Selection};
 use crate::visibility::ROOT;
 
+/// Name of the step that records the descriptions of what was missing.
+const MISSING: &str = "missing";
+
 /// An object's description, and the commands that add it or why there are none.
 type Addition = (String, Result<Vec<Command>, String>);
 
@@ -28,7 +32,8 @@ pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<Value, Ha
     let (state, now) = (ctx.state(), ctx.now());
     ctx.log(format!("* reading the configuration of '{}' in {}", backup.cluster, repository::describe(&backup)))
         .await?;
-    let mut additions = networks(&state, &saved);
+    let was_missing = ctx.recorded::<Vec<String>>(MISSING)?.unwrap_or_default();
+    let mut additions = networks(&state, &saved, &was_missing);
     additions.extend(schedules(&state, &saved, &op.target, now));
     // Users, programs and paths are root's to choose, and so is the author of a repository that supplies them.
     if ctx.user() == ROOT && state.backup_target(&op.target).is_ok_and(|target| target.trusted) {
@@ -40,21 +45,26 @@ pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<Value, Ha
         additions.push(("users, alert targets and defaults".into(), Err(why.into())));
     }
     let (mut restored, mut skipped) = (Vec::new(), Vec::new());
-    for (what, commands) in additions {
-        let why = match commands {
-            Err(why) => why,
-            Ok(commands) => match ctx.propose(commands).await {
-                Ok(_) => {
-                    ctx.log(format!("Restored: {what}")).await?;
-                    restored.push(what);
-                    continue;
-                }
-                Err(Halt::Failed(failure)) => failure.text,
+    let missing = Vec::from_iter(additions.iter().map(|(what, _)| what.clone()));
+    let mut additions = BTreeMap::from_iter(additions);
+    for what in ctx.step(MISSING, || async { Ok(missing) }).await? {
+        let refusal = match additions.remove(&what) {
+            // An earlier master has added it.
+            None => None,
+            Some(Err(why)) => Some(why),
+            Some(Ok(commands)) => match ctx.propose(commands).await {
+                Ok(_) => None,
+                Err(Halt::Failed(failure)) => Some(failure.text),
                 Err(halt) => return Err(halt),
             },
         };
-        ctx.warn(format!("Not restored: {what}: {why}")).await?;
-        skipped.push(what);
+        if let Some(why) = refusal {
+            ctx.warn(format!("Not restored: {what}: {why}")).await?;
+            skipped.push(what);
+        } else {
+            ctx.log(format!("Restored: {what}")).await?;
+            restored.push(what);
+        }
     }
     if restored.is_empty() && skipped.is_empty() {
         ctx.log("The cluster lacks nothing of it").await?;
@@ -62,16 +72,22 @@ pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<Value, Ha
     Ok(json!({ "restored": restored, "skipped": skipped }))
 }
 
-fn networks(state: &State, saved: &ClusterConfig) -> Vec<Addition> {
+/// A network of `was_missing` that exists by now may still lack its connections.
+fn networks(state: &State, saved: &ClusterConfig, was_missing: &[String]) -> Vec<Addition> {
     let mut additions = Vec::new();
     for (id, network) in &saved.networks {
-        if state.networks.contains_key(id) || state.network_by_name(&network.name).is_some() {
+        let (what, now) = (format!("network {:?}", network.name), state.networks.get(id));
+        if now.is_none() && state.network_by_name(&network.name).is_none() {
+            let add = Command::AddNetwork { id: *id, network: Box::new(network.clone()) };
+            additions.push((what.clone(), Ok(vec![add])));
+        } else if !was_missing.contains(&what) {
             continue;
         }
-        let what = format!("network {:?}", network.name);
-        additions.push((what.clone(), Ok(vec![Command::AddNetwork { id: *id, network: Box::new(network.clone()) }])));
         for (group, nicparams) in &network.groups {
             let name = saved.groups.get(group).map_or("", String::as_str);
+            if now.zip(state.group_by_name(name)).is_some_and(|(now, (group, _))| now.groups.contains_key(&group)) {
+                continue;
+            }
             let connect = || {
                 let (group, _) = state.group_by_name(name).ok_or("there is no such group")?;
                 let nicparams = params::check(params::NIC, nicparams).map_err(|error| error.to_string())?;
