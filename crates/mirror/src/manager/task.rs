@@ -105,7 +105,7 @@ impl ReplicaTask {
                 why = running.wait() => Some(why.unwrap_or_else(|| "it was closed".to_owned())),
                 () = self.recovered(&mut slow) => None,
                 never = self.follow_state(&driver, generation, states) => match never {},
-                never = cuts::keep(&self.shared, self.disk, self.replica, self.driver.subscribe(), &self.progress) => match never {},
+                never = cuts::run(&self.shared, self.disk, self.replica, self.driver.subscribe(), &self.progress) => match never {},
             };
             self.driver.send_replace(None);
             // When only a slow device is reopened, the hypervisor stays connected and its requests are repeated.

@@ -10,7 +10,7 @@ use nbd::ExportOptions;
 use nbd::device::{Device, DirtyBitmap, Extent, IoRefusal};
 use tokio::sync::{Semaphore, watch};
 
-use super::{Keeper, Shared, views};
+use super::{CutTask, Shared, views};
 use crate::backing::{Backing, BackingError};
 use crate::driver::{Chain, Driver, extents};
 use crate::wire::{Content, Range};
@@ -159,7 +159,7 @@ impl DirtyBitmap for Changes {
     }
 }
 
-impl Keeper<'_> {
+impl CutTask<'_> {
     /// Exports exactly the snapshots that this replica holds in the disk's record.
     pub(super) fn export(&self, mirror: Option<&Mirror>) {
         let (table, node) = (&self.shared.exports.table, self.shared.config.node);
@@ -173,7 +173,7 @@ impl Keeper<'_> {
     }
 }
 
-impl Drop for Keeper<'_> {
+impl Drop for CutTask<'_> {
     fn drop(&mut self) {
         self.export(None);
     }

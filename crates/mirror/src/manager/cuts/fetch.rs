@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
 use super::export::{self, Held};
-use super::{Keeper, Shared, until, views};
+use super::{CutTask, Shared, until, views};
 use crate::backing::CHUNK;
 use crate::driver::{Chain, Exchange, FetchRequest};
 use crate::engine::Outcome;
@@ -41,7 +41,7 @@ struct Missing {
     sources: Vec<NodeId>,
 }
 
-impl Keeper<'_> {
+impl CutTask<'_> {
     /// Returns what to fetch, a rollback's snapshot first. A resync has priority, and leaves less to fetch.
     fn missing(&self, state: &State) -> Vec<Missing> {
         let Some(mirror) = self.mirror(state).filter(|mirror| mirror.is_member(self.replica)) else {

@@ -1,6 +1,6 @@
 //! Snapshots and change tracking on a node (protocol, section 17).
 //!
-//! Each open replica has a [`Keeper`], which makes its cuts agree with the replicated state: it exports those that it
+//! Each open replica has a [`CutTask`], which makes its cuts agree with the replicated state: it exports those that it
 //! holds, removes those that the state lacks, reports those that it has lost, fetches those that it lacks, and rolls
 //! the disk back. It acts only on a state read with a barrier, because the node's own may lag behind its files.
 
@@ -33,7 +33,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) const MAX_FETCHES: usize = 2;
 
 /// Looks after the cuts of one open replica.
-struct Keeper<'a> {
+struct CutTask<'a> {
     shared: &'a Arc<Shared>,
     disk: DiskId,
     replica: ReplicaId,
@@ -42,8 +42,8 @@ struct Keeper<'a> {
     backing: Backing,
 }
 
-/// Runs the [`Keeper`] of a replica, until this future is dropped to close that.
-pub(super) async fn keep(
+/// Runs the [`CutTask`] of a replica, until this future is dropped to close that.
+pub(super) async fn run(
     shared: &Arc<Shared>,
     disk: DiskId,
     replica: ReplicaId,
@@ -51,11 +51,11 @@ pub(super) async fn keep(
     progress: &watch::Sender<Progress>,
 ) -> Infallible {
     let Some(backing) = export::backing(&drivers).await else { return std::future::pending().await };
-    let keeper = Keeper { shared, disk, replica, drivers, progress, backing };
+    let task = CutTask { shared, disk, replica, drivers, progress, backing };
     tokio::select! {
-        never = keeper.follow_state() => never,
-        never = keeper.fetch_missing() => never,
-        never = keeper.roll_back_when_due() => never,
+        never = task.follow_state() => never,
+        never = task.fetch_missing() => never,
+        never = task.roll_back_when_due() => never,
     }
 }
 
@@ -77,7 +77,7 @@ enum Action {
 
 type LocalCuts = BTreeMap<SnapshotId, (CutState, Keeps)>;
 
-impl Keeper<'_> {
+impl CutTask<'_> {
     fn mirror<'s>(&self, state: &'s State) -> Option<&'s Mirror> {
         views::find(state, self.disk).map(|(_, mirror)| mirror)
     }
@@ -91,7 +91,7 @@ impl Keeper<'_> {
             if std::mem::replace(&mut had_cuts, has_cuts) || has_cuts {
                 self.export(self.mirror(&state));
             }
-            if let Err(error) = self.settle(&state, &local).await {
+            if let Err(error) = self.reconcile(&state, &local).await {
                 tracing::warn!(disk = %self.disk, error = %Chain(&error), "cannot update the snapshots of a replica");
             }
             tokio::select! {
@@ -104,7 +104,7 @@ impl Keeper<'_> {
     }
 
     /// `local` was listed before the barrier, so a cut that the state then lacks has really been removed (C5).
-    async fn settle(&self, known: &State, local: &LocalCuts) -> Result<(), BackingError> {
+    async fn reconcile(&self, known: &State, local: &LocalCuts) -> Result<(), BackingError> {
         if !self.actions(known, local).is_empty()
             && let Some(state) = self.shared.authority.barrier().await
         {
@@ -120,7 +120,7 @@ impl Keeper<'_> {
                 }
             }
         }
-        self.make_room(known, local).await
+        self.free_space(known, local).await
     }
 
     fn actions(&self, state: &State, local: &LocalCuts) -> Vec<(SnapshotId, Action)> {
@@ -141,7 +141,7 @@ impl Keeper<'_> {
     }
 
     /// Gives up one cut while space is short: a temporary one first, and otherwise the largest (C3).
-    async fn make_room(&self, state: &State, local: &LocalCuts) -> Result<(), BackingError> {
+    async fn free_space(&self, state: &State, local: &LocalCuts) -> Result<(), BackingError> {
         let pinned = self.mirror(state).and_then(|mirror| mirror.rollback);
         let has_data = |id: &SnapshotId, (state, keeps): &(CutState, Keeps)| {
             *state == CutState::Complete && *keeps != Keeps::Changes && pinned != Some(*id)

@@ -13,7 +13,7 @@ use nbd::buffer::is_zero;
 use nbd::device::Device;
 
 use super::export::Held;
-use super::{Keeper, until, views};
+use super::{CutTask, until, views};
 use crate::driver::{Chain, RunDevice};
 use crate::engine::{Outcome, rollback_run};
 use crate::wire::{Content, Range};
@@ -39,7 +39,7 @@ struct Due {
     run: RunId,
 }
 
-impl Keeper<'_> {
+impl CutTask<'_> {
     /// A primary that does not hold the snapshot fetches it first.
     fn due(&self, state: &State) -> Option<Due> {
         let (mirror, by) = (self.mirror(state)?, self.shared.me(state)?);
