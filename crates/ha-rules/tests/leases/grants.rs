@@ -232,7 +232,7 @@ fn scheduled_renewals_share_a_round_and_wait_only_briefly() {
       99  confirmed 1 3        | grant 3:6 2 in 95; grant 2:5 2 in 95
      194  renew 2 5 3          |
      197  tick                 | confirm 4
-     198  confirmed 1 4        | grant 2:5 3 in 93
+     198  confirmed 1 4        | grant 2:5 3 in 92
      291  renew 2 5 4          | confirm 5
     ",
     );
