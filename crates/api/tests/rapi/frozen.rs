@@ -39,7 +39,7 @@ fn replies_are_read_and_keep_their_keys() {
 }
 
 /// Strips descriptions from a schema. The list of required parameters becomes one string, so that adding to it counts
-/// as a change.
+/// as a change. A parameter that has gained further types still counts as having its first.
 fn without_prose(schema: &Value) -> Value {
     let entry = |(key, item): (&String, &Value)| match (key.as_str(), item) {
         ("description" | "title" | "format", Value::String(_)) => None,
@@ -51,6 +51,9 @@ fn without_prose(schema: &Value) -> Value {
             let mut entries: Map<_, _> = entries.iter().filter_map(entry).collect();
             if entries.get("type") == Some(&json!("object")) {
                 entries.entry("required").or_insert("".into());
+            }
+            if let Some(first) = entries.get("anyOf").and_then(|types| types[0].get("type")).cloned() {
+                entries.entry("type").or_insert(first);
             }
             entries.into()
         }
