@@ -75,17 +75,17 @@ impl Primary {
 
     /// Returns when the next ping is due, if the disk is healthy and nothing else depends on time.
     pub fn idle_until(&self, base: &Base) -> Option<Micros> {
-        let has_work = !(self.writes.is_empty() && self.flushes.is_empty() && self.reads.is_empty())
-            || !(self.copies.is_empty() && self.verify.is_none() && self.cutting.is_none())
-            || !(self.outdating.is_empty() && self.soloed.is_empty() && self.proposal.is_none())
-            || self.unconfirmed
-            || base.now.ms_since(self.last_guest) < IDLE_PING_INTERVAL_MS;
+        let is_drained = self.writes.is_empty() && self.flushes.is_empty() && self.reads.is_empty();
+        let is_guest_idle = is_drained && base.now.ms_since(self.last_guest) >= IDLE_PING_INTERVAL_MS;
+        let has_own_work = !self.copies.is_empty() || self.verify.is_some() || self.cutting.is_some();
+        let is_recorded =
+            self.outdating.is_empty() && self.soloed.is_empty() && self.proposal.is_none() && !self.unconfirmed;
         let is_steady = |peer: &Peer| {
             let is_settled = peer.local || peer.adopted == self.ver && peer.unflushed.is_empty();
             peer.stage == Stage::Member && peer.todo.is_empty() && is_settled
         };
         let is_serving = self.step == Step::Serve && self.admission == Admission::Open;
-        if has_work || !is_serving || !self.peers.values().all(is_steady) {
+        if !is_guest_idle || has_own_work || !is_recorded || !is_serving || !self.peers.values().all(is_steady) {
             return None;
         }
         let last_ping = self.peers.values().filter(|peer| !peer.local).map(|peer| peer.last_ping).min();
