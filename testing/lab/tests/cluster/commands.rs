@@ -412,7 +412,9 @@ fn listings_aliases_and_job_commands_work() {
     assert_eq!(cell(cluster, "instance", "status", "web1"), "ADMIN_down");
     cluster.ok("node01", "gnt-instance modify --offline web1 && gnt-instance stop web1");
     assert_eq!(cell(cluster, "instance", "status", "web1"), "ADMIN_offline");
-    cluster.ok("node01", "gnt-instance stop --force web1 && gnt-instance start web1");
+    cluster.ok("node01", "gnt-instance stop --force web1");
+    assert_eq!(cell(cluster, "instance", "status", "web1"), "ADMIN_offline");
+    cluster.ok("node01", "gnt-instance modify --online web1 && gnt-instance start web1");
     cluster.ok("node01", "gnt-instance reboot web1");
     assert_eq!(cell(cluster, "instance", "status", "web1"), "running");
 
