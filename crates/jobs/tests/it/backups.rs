@@ -246,7 +246,12 @@ pub fn cases() -> Vec<Case> {
                 assert_no_boot_test(lab);
             },
         ),
-        succeeds("backup mount", backed_up, || op("OP_BACKUP_MOUNT", json!({"instance_name": "vm1"})), assert_vm1_runs),
+        succeeds(
+            "backup mount",
+            backed_up,
+            || op("OP_BACKUP_MOUNT", json!({"instance_name": "vm1", "node_name": "node01"})),
+            assert_vm1_runs,
+        ),
         succeeds("backup prune", backed_up, || op("OP_BACKUP_PRUNE", json!({})), |lab| assert_eq!(backups(lab), 1)),
     ]
 }
