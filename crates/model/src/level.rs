@@ -24,6 +24,7 @@ use crate::state::State;
 /// | 5 | the image library; cloud-init; the guest agent; UEFI variables and TPMs; `USER_down`; more virtual hardware |
 /// | 6 | open problems; the event log; alerts; availability records; drills |
 /// | 7 | snapshots; changed-block tracking; backups |
+/// | 8 | private networks; DHCP; virtual services; placement rules; start order; balancing |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Level(pub u32);
@@ -41,8 +42,10 @@ impl Level {
     pub const SIXTH: Self = Self(6);
     /// The level of version 0.7.0.
     pub const SEVENTH: Self = Self(7);
+    /// The level of version 0.8.0.
+    pub const EIGHTH: Self = Self(8);
     /// The highest level that this build supports.
-    pub const MAX: Self = Self::SEVENTH;
+    pub const MAX: Self = Self::EIGHTH;
 
     /// For `skip_serializing_if`: at the first level a state is written exactly as the first release wrote it.
     pub(crate) fn is_first(&self) -> bool {
