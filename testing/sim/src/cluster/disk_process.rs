@@ -62,9 +62,9 @@ impl World {
 
     /// Sends lease changes to the replicas, which answer only while the lease holds (R2, K3).
     pub fn apply_lease(&mut self, node: usize) {
-        let now = self.clock(node);
+        let (now, any_holder) = (self.clock(node), self.plan.has(Flaw::DisksIgnoreTheGeneration));
         let Some(process) = self.disk_process(node).filter(|process| process.opened.is_some()) else { return };
-        let holds = process.lease.0 == process.generation && now < process.lease.1;
+        let holds = (any_holder || process.lease.0 == process.generation) && now < process.lease.1;
         if std::mem::replace(&mut process.holds, holds) != holds {
             self.for_each_replica(node, |_| Event::Lease(holds));
         }
@@ -98,7 +98,7 @@ impl World {
         }
         self.for_each_replica(node, |_| Event::Exempt(exempt));
         self.for_each_replica(node, |_| Event::Strict(strict));
-        if is_newest {
+        if is_newest || self.plan.has(Flaw::DisksFollowOlderState) {
             if let Some(own) = self.live_generation(node) {
                 self.disk_process(node).into_iter().for_each(|process| process.generation = Some(own.generation));
                 self.for_each_replica(node, |_| Event::Generation(own.generation));

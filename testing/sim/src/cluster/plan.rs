@@ -41,6 +41,10 @@ pub enum Flaw {
     ArmsWithoutDiskProcess,
     /// K3: the disk process relies on being told that the lease has ended.
     DisksIgnoreTheClock,
+    /// K3: the disk process accepts the lease of any generation.
+    DisksIgnoreTheGeneration,
+    /// K2: the disk process follows a daemon that has applied less than its predecessor.
+    DisksFollowOlderState,
     /// A non-idempotent RPC is retried like any other.
     AnyRpcRepeated,
     /// E1: a node whose lease is about to expire considers itself exempt.

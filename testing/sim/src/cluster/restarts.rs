@@ -1,11 +1,12 @@
 //! The disk process without its daemon, and the daemon without its disk process (protocol, 5.8 and L9).
 
-use ha_rules::Mutant;
-use model::{ClusterChange, Command};
+use ha_rules::{Mutant, Now};
+use model::{ClusterChange, Command, Generation};
+use serde_json::json;
 
 use super::members::node_id;
-use super::node::Role;
-use super::scenarios::{SECOND, isolate, plan, runs_on, start, try_pass, try_until};
+use super::node::{Local, Role};
+use super::scenarios::{SECOND, isolate, plan, runs_on, start, submit, try_pass, try_until};
 use super::world::World;
 use super::{Flaw, Plan, operator};
 use crate::testing::{must_find, seed};
@@ -71,16 +72,54 @@ fn a_node_is_not_armed_until_its_disk_process_confirms() {
 }
 
 /// The guest's reads are still queued when it has been taken over, and only the disk process is left to refuse them.
+fn take_over_from_a_paused_disk_process(world: &mut World) -> Result<(), String> {
+    isolate(world, 1);
+    world.kill(1, Role::Guard);
+    world.kill(1, Role::Daemon);
+    try_pass(world, 1_000)?;
+    world.pause(1, Role::Disks);
+    try_until(world, |world| runs_on(world, 0, 1))?;
+    world.resume_process(1, Role::Disks);
+    Ok(())
+}
+
 #[test]
 fn the_disk_process_checks_the_lease_itself() {
     needs_rule(Flaw::DisksIgnoreTheClock, " I13: ", true, |world| {
-        isolate(world, 1);
-        world.kill(1, Role::Guard);
-        world.kill(1, Role::Daemon);
-        try_pass(world, 1_000)?;
-        world.pause(1, Role::Disks);
-        try_until(world, |world| runs_on(world, 0, 1))?;
-        world.resume_process(1, Role::Disks);
+        take_over_from_a_paused_disk_process(world)?;
         try_pass(world, SECOND)
+    });
+}
+
+/// Lease and state come from different processes, so the lease can arrive first.
+#[test]
+fn the_lease_of_the_next_generation_answers_no_read_of_the_last() {
+    needs_rule(Flaw::DisksIgnoreTheGeneration, " I13: ", true, |world| {
+        take_over_from_a_paused_disk_process(world)?;
+        let next = Generation(world.raft.state.nodes[&node_id(1)].generation.0 + 1);
+        world.send_local(1, Role::Disks, Local::DisksLease(Some(next), Now::MAX));
+        try_pass(world, SECOND)
+    });
+}
+
+#[test]
+fn a_daemon_that_replays_an_earlier_generation_does_not_stall_a_guest() {
+    needs_rule(Flaw::DisksFollowOlderState, "stalled", true, |world| {
+        let earlier = (world.raft.members[1].state.clone(), world.raft.members[1].applied);
+        isolate(world, 1);
+        try_until(world, |world| runs_on(world, 0, 1))?;
+        world.heal();
+        try_until(world, |world| world.health_problem().is_none())?;
+        submit(world, 1, json!({"OP_ID": "OP_INSTANCE_MIGRATE"}));
+        try_until(world, |world| runs_on(world, 1, 1) && world.health_problem().is_none())?;
+
+        let member = &mut world.raft.members[1];
+        (member.state, member.applied) = earlier;
+        world.update_disks(1);
+        world.kill(1, Role::Daemon);
+        try_pass(world, SECOND)?;
+        let since = world.now;
+        try_pass(world, SECOND)?;
+        if world.disk_models[1].answered > since { Ok(()) } else { Err("the guest is stalled".into()) }
     });
 }
