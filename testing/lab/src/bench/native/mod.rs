@@ -46,6 +46,8 @@ pub(super) enum Row {
     Four,
     /// The small disk from inside a guest, one run
     Guest,
+    /// The small disk at depth 16, the limit of QEMU's NBD client, compared with depth 128
+    Depth,
     /// Resync of 512 MiB without other I/O, compared with writes; 1 MiB counts as a request
     Resync,
 }
@@ -83,6 +85,7 @@ pub(super) fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
                 let guest = Guest::boot(&lab, small.iter().flat_map(|disks| &disks.exports).collect())?;
                 bench.compare(row, &by_server(&small), Some(guest))?
             }
+            Row::Depth => bench.compare_depths(&small[0])?,
             Row::Resync => vec![bench.compare_resync(&mut factory)?],
         };
         print_line(&report::table(&comparisons));
@@ -113,7 +116,7 @@ fn check_space(args: &DiskArgs, rows: &[Row]) -> anyhow::Result<()> {
     // Two of the three servers keep two copies.
     const ALL_SERVERS_MIB: u64 = 5 * SMALL_MIB;
     let further_mib = |row: &Row| match row {
-        Row::Small => 0,
+        Row::Small | Row::Depth => 0,
         Row::Large => 2 * LARGE_MIB,
         Row::Four => ALL_SERVERS_MIB,
         Row::Guest => SMALL_MIB,
@@ -154,7 +157,7 @@ impl Bench<'_> {
             let mut samples = vec![Vec::new(); subjects.len()];
             for _ in 0..runs {
                 for ((_, disks), samples) in subjects.iter().zip(&mut samples) {
-                    samples.push(self.measure(disks, load, guest.as_mut())?);
+                    samples.push(self.measure(disks, load.options(), guest.as_mut())?);
                 }
             }
             comparisons.push(Comparison::new(row, load, subjects.iter().map(|(name, _)| *name).zip(samples)));
@@ -162,8 +165,8 @@ impl Bench<'_> {
         Ok(comparisons)
     }
 
-    fn measure(&self, disks: &Disks<'_>, load: Load, guest: Option<&mut Guest<'_>>) -> anyhow::Result<Sample> {
-        let options = format!("{} --time_based --runtime={} --norandommap", load.options(), self.args.seconds);
+    fn measure(&self, disks: &Disks<'_>, load: &str, guest: Option<&mut Guest<'_>>) -> anyhow::Result<Sample> {
+        let options = format!("{load} --time_based --runtime={} --norandommap", self.args.seconds);
         let versions = eventually("replicas in sync", SYNC_TIMEOUT, || disks.versions())?;
         let cpu_before = disks.cpu_time()?;
         let output = match guest {
@@ -181,12 +184,22 @@ impl Bench<'_> {
         Ok(Sample { per_second, p99_us: Some(p99_us), cpu_us: cpu.as_secs_f64() * 1e6 / requests })
     }
 
+    fn compare_depths(&self, disks: &Disks<'_>) -> anyhow::Result<Vec<Comparison>> {
+        let compare = |load: Load| {
+            let at = |depth| self.measure(disks, &format!("{} --iodepth={depth}", load.options()), None);
+            let (limited, deep) =
+                (0..self.args.runs).map(|_| Ok((at(16)?, at(128)?))).collect::<anyhow::Result<_>>()?;
+            Ok(Comparison::new(Row::Depth, load, [("16 instead", limited), ("128 instead", deep)]))
+        };
+        [Load::WriteDeep, Load::ReadDeep].into_iter().map(compare).collect()
+    }
+
     fn compare_resync(&self, factory: &mut Factory<'_>) -> anyhow::Result<Comparison> {
         let (mut resyncs, mut writes) = (Vec::new(), Vec::new());
         for _ in 0..self.args.runs {
             // A new disk each time, because a replica that rejoins repeatedly is delayed.
             let disks = factory.filled(Server::Cardume, 1, SMALL_MIB)?;
-            writes.push(self.measure(&disks, Load::WriteLarge, None)?);
+            writes.push(self.measure(&disks, Load::WriteLarge.options(), None)?);
             resyncs.push(self.resync(&disks)?);
         }
         Ok(Comparison::new(Row::Resync, Load::WriteLarge, [("resync", resyncs), (WRITES, writes)]))

@@ -66,7 +66,7 @@ fn target(row: Row, load: Load) -> Option<(&'static str, f64)> {
         (Row::Small, Load::WriteLarge) => Some((Server::Quorum.name(), 1.0)),
         (Row::Large, _) => Some((SMALL_DISK, 0.8)),
         (Row::Resync, _) => Some((WRITES, 0.7)),
-        (Row::Small, Load::ReadLarge) | (Row::Four | Row::Guest, _) => None,
+        (Row::Small, Load::ReadLarge) | (Row::Four | Row::Guest | Row::Depth, _) => None,
     }
 }
 
