@@ -100,10 +100,14 @@ fn assert_holds(cluster: &Cluster, node: &str, sources: &[String], content: &Con
     }
 }
 
+/// Returns the URIs of the disks in a snapshot of vm1.
+pub fn snapshot_uris(cluster: &Cluster, node: &str, name: &str) -> Vec<String> {
+    texts(&json(cluster, node, &format!("cardume snapshot nbd --json --node {node} vm1 {name}")), "uri")
+}
+
 #[track_caller]
 fn assert_snapshot(cluster: &Cluster, node: &str, name: &str, content: &Content) {
-    let exports = json(cluster, node, &format!("cardume snapshot nbd --json --node {node} vm1 {name}"));
-    assert_holds(cluster, node, &texts(&exports, "uri"), content);
+    assert_holds(cluster, node, &snapshot_uris(cluster, node, name), content);
 }
 
 /// Compares the disks of a stopped instance, and removes it.

@@ -53,7 +53,7 @@ fn plain(cluster: &Cluster) {
 }
 
 /// Fills the extents that the next volume gets.
-const LEAVE_OLD_DATA: &str =
+pub const LEAVE_OLD_DATA: &str =
     "lvcreate --yes -Wn -Zn -L 64m -n old xenvg && yes | head -c 64M >/dev/xenvg/old && lvremove --yes xenvg/old";
 
 /// Writes a sparse image to a disk on node01, whose holes must not show the volume's old data.

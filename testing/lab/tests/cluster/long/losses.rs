@@ -1,4 +1,5 @@
-//! Power failures that lose unsynced writes: a guest keeps every write that was acknowledged to it.
+//! Power failures that lose unsynced writes: a guest keeps every write that was acknowledged to it, and a
+//! snapshot its content.
 
 use std::process::Command;
 use std::thread;
@@ -56,6 +57,10 @@ fn after_a_loss_of_power_the_guest_has_all_that_it_acknowledged() {
     for (number, activity) in (1..=losses).zip(CASES.into_iter().cycle()) {
         let primary = cluster.nodes_running("vm1").remove(0);
         cluster.in_console(&primary, "vm1", "[ -e /run/load ] || sh /root/load >/run/load 2>&1 &", "2>&1 &");
+        let snapshot = (number % 2 == 1).then(|| {
+            cluster.ok("witness", "cardume snapshot create vm1 before");
+            snapshot_checksum(&cluster, &primary)
+        });
         wait_for_writes(&cluster, 0);
         let peer = other_node(&primary);
         let nodes = [vec![primary.as_str()], vec![peer], vec![&primary, peer], vec![peer, &primary]];
@@ -101,6 +106,12 @@ fn after_a_loss_of_power_the_guest_has_all_that_it_acknowledged() {
         wait_for_recovery(&cluster);
         guest = assert_no_write_lost(&cluster, guest);
         cluster.wait_for_sync("witness");
+        if let Some(before) = snapshot {
+            for node in ["node01", "node02"] {
+                assert_eq!(snapshot_checksum(&cluster, node), before, "the snapshot on {node}");
+            }
+            cluster.ok("witness", "cardume snapshot remove -f vm1 before");
+        }
     }
     drop(guest);
     cluster.stop_and_compare("witness", "vm1");
@@ -116,6 +127,13 @@ fn assert_no_write_lost(cluster: &Cluster, guest: Continuity) -> Continuity {
     assert_eq!(history.lost_write(), None);
     cluster.assert_on_disk(&cluster.nodes_running("vm1")[0], "vm1", &history);
     cluster.probe(ANSWERS)
+}
+
+fn snapshot_checksum(cluster: &Cluster, node: &str) -> String {
+    let uri = crate::snapshots::snapshot_uris(cluster, node, "before").remove(0);
+    let checksum = cluster.ok(node, &format!("nbdcopy '{uri}' - | cksum"));
+    assert!(checksum.ends_with(&format!(" {}\n", 128 << 20)), "not all of it was read: {checksum}");
+    checksum
 }
 
 /// Returns whether one of the disk's replicas is being resynchronised.
