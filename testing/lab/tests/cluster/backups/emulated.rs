@@ -39,7 +39,7 @@ fn volumes_are_rolled_back_cloned_backed_up_and_restored() {
     cluster.ok("node02", &format!("{COMPARE} '{}'", snapshot_uris(cluster, "node02", "first")[0]));
     ok("cardume snapshot rollback -f vm1 first");
     for node in ["node01", "node02"] {
-        cluster.ok(node, &format!("{COMPARE} -T none /dev/xenvg/*.replica"));
+        cluster.ok(node, &format!("blockdev --flushbufs /dev/xenvg/*.replica && {COMPARE} /dev/xenvg/*.replica"));
     }
     assert_copy("cardume instance clone vm1 copy");
 
@@ -52,8 +52,7 @@ fn volumes_are_rolled_back_cloned_backed_up_and_restored() {
     // These nodes share no directory, which a target needs among the servers that are up.
     cluster.kill("node02").unwrap();
     let add_target =
-        format!("echo {} >/run/key && cardume backup target add --key-file /run/key nas /run/nas", super::KEY);
-    ok("mkdir /run/nas && mount -t tmpfs -o size=1g nas /run/nas");
+        format!("echo {} >/run/key && cardume backup target add --key-file /run/key nas /dev/shm/nas", super::KEY);
     eventually("node02 is declared dead", || cluster.run("node01", &add_target).status.success());
     ok("cardume backup run vm1 vm2 vm3");
     for name in ["vm1", "vm2", "vm3"] {
