@@ -81,6 +81,8 @@ impl OpenEndpoint {
         let found = blocking(move || match lseek64(&*file, at as i64, Whence::SeekData) {
             Ok(found) => Ok(Some(found as u64)),
             Err(Errno::ENXIO) => Ok(None),
+            // A block device reports no holes.
+            Err(Errno::EINVAL) => Ok(Some(at)),
             Err(error) => Err(error.into()),
         });
         // Align to the sector size.

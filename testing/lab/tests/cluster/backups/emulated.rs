@@ -44,6 +44,7 @@ fn volumes_are_rolled_back_cloned_backed_up_and_restored() {
     assert_copy("cardume instance clone vm1 copy");
 
     add("-t plain -n node01", "vm2");
+    assert_copy("cardume instance clone vm2 copy && cardume instance modify -t drbd -n node02 copy");
     ok("cardume cluster modify -D drbd:driver=kernel");
     add("-t drbd -n node01:node02", "vm3");
     assert_copy("cardume instance clone vm3 copy");
