@@ -36,6 +36,8 @@ use super::users::{self, Role, User};
 const MAX_FAILED_LOGINS: u32 = WRONG_LOGINS.value as u32;
 /// How long a lockout lasts, and how long failed logins are remembered.
 const LOCKOUT_DURATION: Duration = Duration::from_secs(60);
+/// The same for one-time codes. With a minute, one of the three valid codes would be guessed within weeks.
+const CODE_LOCKOUT_DURATION: Duration = Duration::from_secs(3600);
 /// The maximum number of addresses whose failed logins are tracked.
 const MAX_TRACKED_ADDRESSES: usize = 4096;
 
@@ -112,8 +114,8 @@ impl Authenticator {
             verified: Mutex::default(),
             key: hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new()).ok(),
             hash_permit: Semaphore::new(1),
-            failed_logins: Mutex::default(),
-            failed_codes: Mutex::default(),
+            failed_logins: Mutex::new(FailedLogins::new(LOCKOUT_DURATION)),
+            failed_codes: Mutex::new(FailedLogins::new(CODE_LOCKOUT_DURATION)),
         }
     }
 
@@ -330,31 +332,32 @@ fn credentials(header: &str) -> Option<(String, String)> {
     Some((name.to_owned(), password.to_owned()))
 }
 
-/// The number of failed logins of each address or user, and the time of the last one.
-struct FailedLogins<K = IpAddr>(BTreeMap<K, (u32, Instant)>);
-
-impl<K> Default for FailedLogins<K> {
-    fn default() -> Self {
-        Self(BTreeMap::new())
-    }
+struct FailedLogins<K = IpAddr> {
+    /// The number of failed logins of each address or user, and the time of the last one.
+    counts: BTreeMap<K, (u32, Instant)>,
+    lockout: Duration,
 }
 
 impl<K: Ord + Clone> FailedLogins<K> {
+    fn new(lockout: Duration) -> Self {
+        Self { counts: BTreeMap::new(), lockout }
+    }
+
     fn record(&mut self, from: K, now: Instant) {
-        self.0.retain(|_, (_, last)| now.duration_since(*last) < LOCKOUT_DURATION);
-        if self.0.len() >= MAX_TRACKED_ADDRESSES
-            && let Some(oldest) = self.0.iter().min_by_key(|(_, (_, last))| *last).map(|(key, _)| key.clone())
+        self.counts.retain(|_, (_, last)| now.duration_since(*last) < self.lockout);
+        if self.counts.len() >= MAX_TRACKED_ADDRESSES
+            && let Some(oldest) = self.counts.iter().min_by_key(|(_, (_, last))| *last).map(|(key, _)| key.clone())
         {
-            self.0.remove(&oldest);
+            self.counts.remove(&oldest);
         }
-        let (count, last) = self.0.entry(from).or_insert((0, now));
+        let (count, last) = self.counts.entry(from).or_insert((0, now));
         (*count, *last) = (*count + 1, now);
     }
 
     /// Returns the remaining lockout time of an address, if it is locked out.
     fn lockout_remaining(&self, from: K, now: Instant) -> Option<Duration> {
-        let (count, last) = self.0.get(&from)?;
-        let left = LOCKOUT_DURATION.checked_sub(now.duration_since(*last)).filter(|left| !left.is_zero())?;
+        let (count, last) = self.counts.get(&from)?;
+        let left = self.lockout.checked_sub(now.duration_since(*last)).filter(|left| !left.is_zero())?;
         (*count >= MAX_FAILED_LOGINS).then_some(left)
     }
 }
@@ -486,6 +489,18 @@ mod tests {
             let outcome = authenticator.login(&headers, Some(IpAddr::from([10, 0, 0, 1]))).await;
             assert_eq!(status(outcome), if attempt < MAX_FAILED_LOGINS { 401 } else { 429 });
         }
+    }
+
+    #[test]
+    fn wrong_codes_from_any_address_lock_out_their_user_for_an_hour() {
+        let authenticator = Authenticator::new(Arc::new(Cluster::default()), "/nonexistent".into());
+        for last in 0..MAX_FAILED_LOGINS as u8 {
+            let from = Some(IpAddr::from([10, 0, 0, last]));
+            assert_eq!(authenticator.check_code("alice", from, || None).unwrap_err().status, 401);
+        }
+        let problem = authenticator.check_code("alice", None, || Some(1)).unwrap_err();
+        assert!(problem.status == 429 && problem.retry_after > Some(Duration::from_secs(3000)), "{problem:?}");
+        assert_eq!(authenticator.check_code("bob", None, || Some(1)), Ok(1));
     }
 
     #[test]

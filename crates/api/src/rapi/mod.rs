@@ -179,13 +179,13 @@ fn too_many_requests(user: &str, limit: Exceeded) -> Problem {
 /// Authenticates the request and checks that the user's role allows the endpoint.
 async fn authorize(rapi: &Rapi, endpoint: &Endpoint, parts: &Parts) -> Result<Requester, Problem> {
     let requester = |name: String, role| Requester { handle: Arc::clone(&rapi.handle), name, role };
-    if endpoint.role == Role::Anyone {
-        return Ok(requester("anyone".into(), Role::Anyone));
-    }
     if endpoint.method != Method::Get && !is_same_origin(&parts.headers) {
         let text = "Cross-site request refused: a page from another site sent it with your browser's credentials. Nothing was \
              done";
         return Err(Problem::new(StatusCode::FORBIDDEN, text));
+    }
+    if endpoint.role == Role::Anyone {
+        return Ok(requester("anyone".into(), Role::Anyone));
     }
     let from = parts.extensions.get::<PeerAddr>().map(|PeerAddr(address)| address.ip());
     let login = match endpoint.method == Method::Get && WITHOUT_MASTER.contains(&endpoint.path) {

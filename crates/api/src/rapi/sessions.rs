@@ -91,7 +91,10 @@ pub(super) async fn serve(
             }
             Ok(json!({ "users": report.users, "tokens": report.tokens }))
         }
-        SessionAction::SetTotp => set_totp(rapi, named()?, parse(body, "'password', 'secret' and 'code'")?, from).await,
+        SessionAction::SetTotp => {
+            let asked = parse(body, "'password', 'secret' and 'code'")?;
+            set_totp(rapi, named()?, session_token(&parts.headers), asked, from).await
+        }
     }
 }
 
@@ -114,16 +117,27 @@ async fn open(rapi: &Rapi, SignIn { user, password, code }: SignIn, from: Option
         }
         None => None,
     };
-    let mut random = [0; 32];
-    let filled = SystemRandom::new().fill(&mut random);
-    filled.map_err(|_| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "The system supplies no random numbers"))?;
-    let token = format!("{SESSION_PREFIX}{}", HEXLOWER.encode(&random));
+    let token = new_token()?;
     change(rapi, &user, UserChange::OpenSession { sha256: sha256(&token), totp_step }).await?;
     tracing::info!(target: "audit", user = format!("rapi:{user}"), address = ?from, "signed in");
     Ok(json!({ "token": token, "expires_in": SESSION_TTL.as_secs() }))
 }
 
-async fn set_totp(rapi: &Rapi, user: &str, asked: TotpChange, from: Option<IpAddr>) -> Result<Value, Problem> {
+fn new_token() -> Result<String, Problem> {
+    let mut random = [0; 32];
+    let filled = SystemRandom::new().fill(&mut random);
+    filled.map_err(|_| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "The system supplies no random numbers"))?;
+    Ok(format!("{SESSION_PREFIX}{}", HEXLOWER.encode(&random)))
+}
+
+/// `session` is the caller's token, if the login is a session.
+async fn set_totp(
+    rapi: &Rapi,
+    user: &str,
+    session: Option<&str>,
+    asked: TotpChange,
+    from: Option<IpAddr>,
+) -> Result<Value, Problem> {
     // The login itself is valid, which status 401 would deny.
     let forbidden = |problem: Problem| match problem.status {
         StatusCode::UNAUTHORIZED => Problem::new(StatusCode::FORBIDDEN, problem.explain),
@@ -137,6 +151,18 @@ async fn set_totp(rapi: &Rapi, user: &str, asked: TotpChange, from: Option<IpAdd
     };
     let verify = || totp::verify(key, &asked.code, SystemTime::now());
     let last_step = rapi.authenticator.check_code(user, from, verify).map_err(forbidden)?;
+    if current.is_some() {
+        // The state refuses a used code only when it opens a session.
+        let unused = sha256(&new_token()?);
+        change(rapi, user, UserChange::OpenSession { sha256: unused.clone(), totp_step: Some(last_step) }).await?;
+        change(rapi, user, UserChange::EndSessions { only: Some(unused) }).await?;
+    } else {
+        // The other sessions rest on the password alone.
+        change(rapi, user, UserChange::EndSessions { only: None }).await?;
+        if let Some(token) = session {
+            change(rapi, user, UserChange::OpenSession { sha256: sha256(token), totp_step: None }).await?;
+        }
+    }
     change(rapi, user, UserChange::SetTotp(asked.secret.map(|key| Totp { secret: Secret::new(key), last_step }))).await
 }
 

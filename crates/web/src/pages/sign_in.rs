@@ -66,6 +66,9 @@ fn form(values: &Values, error: Option<Error>) -> Page {
             t("Also enter the code from your authenticator app.").into()
         }
         StatusCode::UNAUTHORIZED => t("The code is wrong.").into(),
+        StatusCode::TOO_MANY_REQUESTS if error.text.contains("this user") => {
+            t("Too many wrong codes. Try again in an hour.").into()
+        }
         StatusCode::TOO_MANY_REQUESTS => t("Too many wrong attempts. Try again in a minute.").into(),
         _ => error.text,
     });

@@ -112,6 +112,7 @@ fn only_a_current_session_of_a_sufficient_role_changes_anything() {
     }
     alice.send("/ui/images/new", &format!("{OWN_ORIGIN} -X PUT -d x")).is(403, "Nothing was done");
     alice.send("/ui/sign-in", &format!("{foreign} -d 'user=bob&password=secret'")).is(403, "Nothing was done");
+    alice.send("/2/session", &format!("{foreign} -X POST")).is(403, "Cross-site");
     alice.send("/ui/instances/vm1/serial/socket", foreign).is(403, "Cross-site");
     alice.send("/2/instances/vm1/startup", "-X PUT").is(401, "Authentication required");
     alice.get(&format!("{start}?name=vm1&csrf={csrf}")).is(200, "cardume instance start vm1");
@@ -170,9 +171,12 @@ fn totp_is_a_second_factor_and_wrong_attempts_are_limited() {
     let cluster = cluster();
     cluster.ok("node01", ADD_ADMIN);
     let [alice, other] = ["alice", "other"].map(|jar| Visitor { cluster: &cluster, jar });
-    alice.sign_in("user=alice&password=secret").is(303, "set-cookie");
+    for visitor in [&alice, &other] {
+        visitor.sign_in("user=alice&password=secret").is(303, "set-cookie");
+    }
     let secret = alice.get("/ui/account").is(200, "<svg class=\"qr\"").value_of("secret");
-    let step = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() / 30;
+    let current_step = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() / 30;
+    let step = current_step();
     let [old, code, next] = [step - 5, step, step + 1].map(|step| totp(&cluster, &secret, step));
     alice.post("/ui/account", &format!("secret={secret}&password=wrong&code={code}")).is(403, "password is wrong");
     alice.post("/ui/account", &format!("secret={secret}&password=secret&code={old}")).is(403, "code is wrong");
@@ -185,7 +189,14 @@ fn totp_is_a_second_factor_and_wrong_attempts_are_limited() {
     other.get("/ui/").is(303, "location: /ui/sign-in");
     other.sign_in(&format!("user=alice&password=secret&code={next}")).is(303, "set-cookie");
     other.sign_in(&format!("user=alice&password=secret&code={next}")).is(409, "already used");
+    other.post("/ui/account", &format!("password=secret&code={next}")).is(409, "already used");
     cluster.ok("node01", "cardume user reset-totp alice");
+    other.sign_in("user=alice&password=secret").is(303, "set-cookie");
+
+    // The user turns it on again, and off with an unused code.
+    let [code, next] = [0, 1].map(|ahead| current_step() + ahead).map(|step| totp(&cluster, &secret, step));
+    alice.post("/ui/account", &format!("secret={secret}&password=secret&code={code}")).is(303, "#done");
+    alice.post("/ui/account", &format!("password=secret&code={next}")).is(303, "#done");
     other.sign_in("user=alice&password=secret").is(303, "set-cookie");
 
     let refused = (0..=10).take_while(|_| other.sign_in("user=alice&password=wrong").status == 403).count();
