@@ -4,7 +4,7 @@ use model::user::UserRole::Operate;
 use serde_json::json;
 
 use crate::forms::definition::Kind::{Hidden, Number, Object, Size, Text};
-use crate::forms::definition::{ACTION, Action, Field, Source, field};
+use crate::forms::definition::{ACTION, ARGUMENT, Action, Field, Source, field};
 
 pub(super) const ON_INSTANCE: Action = Action { back: "/ui/instances/{name}", ..ACTION };
 const MODIFY: Action =
@@ -82,10 +82,10 @@ pub(super) const ALL: &[Action] = &[
         effect: "Enlarges disk {disk} of {name}. A disk cannot shrink again. Afterwards, grow the file system in the guest.",
         request: "POST /2/instances/{name}/disk/{disk}/grow",
         body: r#"{"absolute": true}"#,
-        command: "instance grow-disk --absolute {name} {disk} {size}g",
+        command: "instance grow-disk --absolute {name} {disk} {options}",
         fields: &[
             field("disk", "", Hidden),
-            field("size", "New size (GiB)", Size).sets("amount", "").errors(&["size", "space"]),
+            field("size", "New size (GiB)", Size).sets("amount", ARGUMENT).errors(&["size", "space"]),
         ],
         ..ON_INSTANCE
     },

@@ -129,9 +129,10 @@ fn quote(word: &str) -> String {
     if is_plain { word.to_owned() } else { shlex::try_quote(&word.replace('\0', "")).unwrap_or_default().into_owned() }
 }
 
-fn mib(gib: &str) -> Option<u64> {
-    let mib = gib.trim().replace(',', ".").parse::<f64>().ok()? * 1024.0;
-    (1.0..1e12).contains(&mib).then(|| mib.round() as u64)
+/// Reads a size as the command line does, except that a bare number is GiB, and may have a decimal comma.
+fn mib(text: &str) -> Option<u64> {
+    let unit = if text.ends_with(char::is_alphabetic) { "" } else { "g" };
+    model::params::input::size(&format!("{}{unit}", text.replace(',', "."))).filter(|mib| *mib > 0)
 }
 
 fn size_option(mib: u64) -> String {
@@ -173,6 +174,17 @@ mod tests {
             "cardume instance add --no-name-check --no-ip-check -B vcpus=2,memory=512m -s 20g -t drbd \
              --net 0:network=lan,ip=pool --image debian web1"
         );
+    }
+
+    #[test]
+    fn a_size_may_have_a_unit() {
+        // The last is how a form shows a current size of 129 MiB.
+        for (typed, shown) in
+            [("1,5", "1536m"), ("512m", "512m"), ("4+GiB", "4g"), ("1t", "1024g"), ("0.1259765625", "129m")]
+        {
+            let (_, command) = draft("instance-grow", &format!("name=vm1&disk=0&size={typed}"));
+            assert_eq!(command, format!("cardume instance grow-disk --absolute vm1 0 {shown}"));
+        }
     }
 
     #[test]
