@@ -1,6 +1,8 @@
 // Connects xterm.js or noVNC to the guest, and again whenever the connection ends, as it does in a migration.
 
 const RECONNECT_DELAY_MS = 500;
+// The audit log has a line for each attempt, and the page of a stopped guest may stay open for days.
+const MAX_RECONNECT_DELAY_MS = 10000;
 const CHECK_INTERVAL_MS = 3000;
 // Longer than a node waits for a new master.
 const FETCH_TIMEOUT_MS = 10000;
@@ -100,7 +102,11 @@ area.addEventListener(
   { capture: true },
 );
 
-for (let node = area.dataset.node; ; node = await findNode()) {
-  if (node) showState(false, await connect(node));
-  await sleep(RECONNECT_DELAY_MS);
+for (let node = area.dataset.node, refusals = 0; ; node = await findNode()) {
+  if (node) {
+    const why = await connect(node);
+    showState(false, why);
+    refusals = why ? refusals + 1 : 0;
+  }
+  await sleep(Math.min(RECONNECT_DELAY_MS * 1.1 ** refusals, MAX_RECONNECT_DELAY_MS));
 }
