@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use base64::Engine as _;
 use lab::Browser;
 use serde_json::json;
@@ -175,6 +175,35 @@ fn upload(cluster: &Cluster, browser: &mut Browser) -> Result<()> {
     Ok(())
 }
 
+/// Moves the focus to an element with the Tab key alone, and presses Enter. The focus must be visible on the way.
+fn enter(browser: &mut Browser, selector: &str) -> Result<()> {
+    for _ in 0..100 {
+        browser.press("\t")?;
+        let unmarked = browser.evaluate(
+            "{ const it = document.activeElement;
+               it != document.body && getComputedStyle(it).outlineStyle == 'none' && it.outerHTML }",
+        )?;
+        ensure!(unmarked == false, "the focus is invisible on {unmarked}");
+        if browser.evaluate(&format!("document.activeElement.matches({})", json!(selector)))? == true {
+            return browser.press("\n");
+        }
+    }
+    bail!("the Tab key does not reach {selector}")
+}
+
+fn tag_with_the_keyboard(cluster: &Cluster, browser: &mut Browser) -> Result<()> {
+    browser.navigate(|it| enter(it, "nav a[href$=instances]"))?;
+    browser.navigate(|it| enter(it, "#instance-vm1 a"))?;
+    enter(browser, ".menu summary")?;
+    browser.navigate(|it| enter(it, "a[href*=instance-tag]"))?;
+    // The browser does not submit an empty field that is required.
+    enter(browser, "#field-tag")?;
+    browser.navigate(|it| it.press("typed\n"))?;
+    finish(browser, "instances/vm1")?;
+    assert_eq!(field_of(cluster, "tags", "vm1"), "production,typed");
+    Ok(())
+}
+
 fn field_of(cluster: &Cluster, fields: &str, instance: &str) -> String {
     cluster
         .ok("node02", &format!("cardume instance list --no-headers --separator=' ' -o {fields} {instance}"))
@@ -205,6 +234,7 @@ fn the_daily_work_is_done_by_the_forms_and_every_page_is_accessible() -> Result<
         act(cluster, browser, "instances", "instance-create", &[&small[..], &fields].concat())?;
     }
     assert_eq!(field_of(cluster, "status,ip,tags", "vm1"), "running 10.0.0.130 production");
+    tag_with_the_keyboard(cluster, browser)?;
 
     // The cluster's own refusal appears at its field.
     browser.open(&format!("{SITE}/instances"))?;
