@@ -1,6 +1,7 @@
 //! `cardume bench web`: how long Chromium takes to show the pages of a cluster with many instances.
 
 use std::process::ExitCode;
+use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
@@ -59,10 +60,12 @@ pub(super) fn run(args: &WebArgs) -> anyhow::Result<ExitCode> {
         }
         measures.push(Measure::of(name, "ms", samples, None));
     }
+    let samples = (0..args.runs).map(|run| time_change(&lab, &mut browser, args.instances, run % 2 == 1));
+    measures.push(Measure::of("A change, in the open overview", "ms", samples.collect::<Result<_, _>>()?, None));
     drop(browser);
     lab.down()?;
 
-    let mut rows = vec![["From the click until it is loaded and drawn", "Median", "Least", "Most"].map(str::to_owned)];
+    let mut rows = vec![["Time until it is shown", "Median", "Least", "Most"].map(str::to_owned)];
     for measure in &measures {
         let [median, least, most] = [measure.median, measure.least, measure.most].map(|it| format!("{it:.0} ms"));
         rows.push([measure.name.to_owned(), median, least, most]);
@@ -70,4 +73,13 @@ pub(super) fn run(args: &WebArgs) -> anyhow::Result<ExitCode> {
     print_line(&format!("{}{} instances, {} runs.", columns(&rows, 1..=3), args.instances, args.runs));
     write_json(args.common.json.as_deref(), json!({"instances": args.instances, "measures": measures}))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Starts or stops an instance, and returns the milliseconds from the end of that command until the overview counts it.
+fn time_change(lab: &Lab, browser: &mut Browser, instances: u32, starts: bool) -> anyhow::Result<f64> {
+    let (verb, running) = if starts { ("start", instances) } else { ("stop", instances - 1) };
+    lab.run_checked("node01", &format!("cardume instance {verb} guest1"))?;
+    let changed = Instant::now();
+    browser.wait_for(".verdict", &format!(" {running} of {instances} instances running"))?;
+    Ok(super::ms(changed.elapsed()))
 }
