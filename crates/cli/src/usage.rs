@@ -58,8 +58,8 @@ pub(crate) fn parse<T: Parser>(tool: &str, args: Vec<OsString>) -> Result<T, Err
     let mut lacking = Vec::new();
     if let Some(typed) = first.and_then(|name| command.find_subcommand_mut(name)) {
         lacking = unsupported_options::lacking(tool, typed);
-        // Explicit options override the defaults from the environment.
-        *typed = std::mem::take(typed).args(&lacking).args_override_self(first == Some("list"));
+        // The last of a repeated option counts, as in Ganeti. So it also overrides a default from the environment.
+        *typed = std::mem::take(typed).args(&lacking).args_override_self(true);
     }
     let mut args = args;
     let matches = match_abbreviated(&mut command, tool, &mut args).map_err(|error| match error.kind() {

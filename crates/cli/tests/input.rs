@@ -29,6 +29,8 @@ fn other_forms_submit_the_same_job() {
         ("gnt-instance add --ssh-k none -t diskless a", "gnt-instance add --ssh-key none -t diskless a"),
         ("gnt-instance add --file-driver=loop --disk 0:size=1g,spindles=1 a", "gnt-instance add -s 1024m a"),
         ("gnt-instance modify -H no_kernel_path,migration_mode=live a", "gnt-instance modify -H kernel_path= a"),
+        ("gnt-instance add -t file --no-start -t diskless --no-start a", "gnt-instance add -t diskless --no-start a"),
+        ("gnt-instance modify -B vcpus=2 -B memory=2g a", "gnt-instance modify -B vcpus=2,memory=2g a"),
         ("gnt-instance modify -B vcpus=auto a", "gnt-instance modify -B vcpus=default a"),
         ("gnt-cluster modify --prealloc-wipe-disks=no -C 3", "gnt-cluster modify -C 3"),
         ("gnt-node modify --drained=On --node-parameters=exclusive_storage=false n", "gnt-node modify -D yes n"),

@@ -53,13 +53,7 @@ pub(super) async fn queue(session: &mut Session, args: QueueArgs) -> Result<u8, 
 
 /// Reads `90`, `30m`, `12h`, `2d`, `1w` as seconds.
 pub(crate) fn duration(text: &str) -> Result<u64, Error> {
-    let units = [("s", 1), ("m", 60), ("h", 3600), ("d", 86_400), ("w", 604_800)];
-    let (number, unit) = match units.iter().find(|(unit, _)| text.ends_with(unit)) {
-        Some((letter, seconds)) => (text.trim_end_matches(letter), *seconds),
-        None => (text, 1),
-    };
-    let seconds = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
-    seconds
+    protocol::op::duration(text)
         .ok_or_else(|| Error::message(format!("Invalid time specification '{text}'; write seconds, or 30m, 12h, 2d")))
 }
 

@@ -58,6 +58,13 @@ pub fn yes_no(text: &str) -> Result<bool, String> {
     model::params::input::boolean(text).ok_or_else(|| "expected yes or no".into())
 }
 
+/// Parses `90`, `90s`, `30m`, `12h`, `2d` or `1w`, in any case, into seconds.
+pub fn duration(text: &str) -> Option<u64> {
+    let text = text.trim().to_ascii_lowercase();
+    let mut units = [("s", 1), ("m", 60), ("h", 3600), ("d", 86_400), ("w", 604_800), ("", 1)].into_iter();
+    units.find_map(|(unit, seconds)| text.strip_suffix(unit)?.trim_end().parse::<u64>().ok()?.checked_mul(seconds))
+}
+
 fn yes() -> bool {
     true
 }

@@ -65,7 +65,7 @@ pub enum Kind {
     Number,
     /// GiB, as MiB.
     Size,
-    /// A number with the unit `m`, `h` or `d`, as seconds.
+    /// A number with a unit such as `m` or `h`, as seconds.
     Duration,
     /// A checkbox. Its option appears when it differs from its default.
     Flag,

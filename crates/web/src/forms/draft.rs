@@ -140,8 +140,8 @@ fn size_option(mib: u64) -> String {
 }
 
 fn seconds(text: &str) -> Option<u64> {
-    let mut units = [('m', 60), ('h', 3600), ('d', 86_400)].into_iter();
-    units.find_map(|(unit, length)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(length))
+    // Nobody who types a bare number into a form means seconds.
+    protocol::op::duration(text).filter(|_| text.ends_with(char::is_alphabetic))
 }
 
 #[cfg(test)]
@@ -185,6 +185,14 @@ mod tests {
             let (_, command) = draft("instance-grow", &format!("name=vm1&disk=0&size={typed}"));
             assert_eq!(command, format!("cardume instance grow-disk --absolute vm1 0 {shown}"));
         }
+    }
+
+    #[test]
+    fn a_duration_needs_a_unit() {
+        assert_eq!(
+            ["90s", "2 H", "1w", "2", "h", "-1d"].map(seconds),
+            [Some(90), Some(7200), Some(604_800), None, None, None]
+        );
     }
 
     #[test]
