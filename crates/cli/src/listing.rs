@@ -82,7 +82,7 @@ pub(crate) async fn query_filtered(
     given: Vec<String>,
     forced: bool,
 ) -> Result<Table, Error> {
-    let Some(condition) = condition(&given, forced)? else {
+    let Some(mut condition) = condition(&given, forced)? else {
         return query(session, what, fields, names(given)).await;
     };
     let shown = fields.len();
@@ -96,6 +96,7 @@ pub(crate) async fn query_filtered(
         fields.push(field.to_owned());
     }
     let mut table = query(session, what, fields, None).await?;
+    condition.resolve_names(what, &table);
     let names: Vec<String> = table.fields.iter().map(|field| field.name.clone()).collect();
     table.data.retain(|row| {
         condition.holds(&|name| {

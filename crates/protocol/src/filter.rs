@@ -1,5 +1,6 @@
 //! Ganeti's query filters, in wire form (`["=", "role", "M"]`) and in text form (`role == "M"`).
 
+mod names;
 mod text;
 
 use std::borrow::Borrow;

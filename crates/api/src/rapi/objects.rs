@@ -158,7 +158,7 @@ pub async fn query(
     let query = Query { what, fields: asked.clone(), names: None };
     requester
         .table(query, move |table| {
-            let mut table = filter_table(parse_reply(table)?, &asked, filter.as_ref(), columns.len());
+            let mut table = filter_table(what, parse_reply(table)?, &asked, filter, columns.len());
             answers::table(what, &mut table);
             to_answer(&table)
         })
@@ -166,8 +166,9 @@ pub async fn query(
 }
 
 /// Keeps the rows that match `filter`, and the first `columns` columns. `asked` names all columns of `table`.
-fn filter_table(mut table: Table, asked: &[String], filter: Option<&Filter>, columns: usize) -> Table {
-    if let Some(filter) = filter {
+fn filter_table(what: Resource, mut table: Table, asked: &[String], filter: Option<Filter>, columns: usize) -> Table {
+    if let Some(mut filter) = filter {
+        filter.resolve_names(what, &table);
         let places: BTreeMap<&str, usize> = asked.iter().map(String::as_str).zip(0..).collect();
         table.data.retain(|row| {
             let value = |name: &str| {

@@ -40,6 +40,7 @@ pub async fn show(session: Session, Path(name): Path<String>) -> Result<Page, Er
         optional(api.get::<Value>("/2/backups")),
     );
     let (details, health) = (details?, health?);
+    let name = text(&details["name"]);
     let instance = health.instances.iter().find(|it| it.name == name);
     let instance = instance.ok_or_else(|| Error::new(StatusCode::NOT_FOUND, t("There is no such page.")))?;
     let problems = health.problems.iter().filter(|it| it.kind == ObjectKind::Instance && it.name == name);

@@ -8,7 +8,7 @@ use protocol::health::{HealthReport, NodeHealth};
 use protocol::wire::Why;
 use serde_json::Value;
 
-use crate::client::{Error, optional, texts};
+use crate::client::{Error, optional, text, texts};
 use crate::forms::button;
 use crate::i18n::t;
 use crate::layout::Page;
@@ -48,6 +48,7 @@ pub async fn show(session: Session, Path(name): Path<String>) -> Result<Page, Er
         optional(api.get::<Why>(&why))
     );
     let (details, health) = (details?, health?);
+    let name = text(&details["name"]);
     let node = health.nodes.iter().find(|it| it.name == name);
     let node = node.ok_or_else(|| Error::new(StatusCode::NOT_FOUND, t("There is no such page.")))?;
     let instances = health.instances.iter().filter(|it| it.node == name).map(|it| {

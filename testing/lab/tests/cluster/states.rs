@@ -60,6 +60,16 @@ fn instances_are_moved_and_changed_under_any_spelling_of_their_names() {
     ] {
         assert!(ok(line).contains(expected), "{line}");
     }
+    for (filter, names) in [
+        (r#"name == "WEB""#, "web.example.com\n"),
+        (r#"name != "web" and pnode == "Node02""#, "db\n"),
+        (r#""node01.example.com" in snodes"#, "db\n"),
+        (r#"name == "db.old" or name == "we" or "BLUE" in tags"#, ""),
+    ] {
+        assert_eq!(shown(&format!("-F '{filter}'"), "name"), names, "{filter}");
+    }
+    ok("cardume snapshot create db monday");
+    cluster.fails("cardume snapshot remove -f db mondya", &["Did you mean 'monday'?"]);
     cluster.fails("gnt-instance startup dn", &["Instance 'dn' not known. Did you mean 'db'?"]);
     cluster.fails("gnt-instance remove -f db.old", &["not known"]);
 

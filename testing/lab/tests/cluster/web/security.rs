@@ -90,7 +90,7 @@ fn only_a_current_session_of_a_sufficient_role_changes_anything() {
     let jobs = job_count(&cluster);
 
     // A reader.
-    assert!(!bob.get("/ui/instances/vm1").is(200, "Stopped").text.contains("/ui/do/"));
+    assert!(!bob.get("/ui/instances/VM1").is(200, "Stopped").text.contains("/ui/do/"));
     assert!(!bob.get("/ui/users").is(200, "bob").text.contains("alice"));
     for action in ["instance-start", "instance-remove", "node-maintenance-on", "job-kill"] {
         bob.post(&format!("/ui/do/{action}"), "name=vm1").is(403, "requires the role");
