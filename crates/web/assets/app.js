@@ -189,6 +189,5 @@ document.addEventListener("visibilitychange", () => (document.hidden || !main.da
 document.querySelectorAll("[data-filter]").forEach(setUpFilter);
 document.querySelectorAll("[data-preview]").forEach(setUpAction);
 document.querySelectorAll("#upload").forEach(setUpUpload);
-document.querySelector("nav [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
 localiseTimes(document);
 schedule();

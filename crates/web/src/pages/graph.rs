@@ -50,7 +50,7 @@ pub fn render(samples: &[LoadSample], now: Timestamp, memory_bytes: f64) -> Mark
     let rate: fn(f64) -> String = |value| format!("{}/s", bytes(value));
     html! { .graphs #load {
         (graph("CPU", &[("", |it| it.cpu_percent)], 100.0, |value| format!("{}\u{a0}%", number(value, 0))))
-        (graph(t("Memory"), &[("", |it| it.memory)], memory_bytes.max(1.0), bytes))
+        (graph(t("Memory on the node"), &[("", |it| it.memory)], memory_bytes.max(1.0), bytes))
         (graph(t("Disk"), &[(t("Read"), |it| it.read), (t("Written"), |it| it.written)], 1_048_576.0, rate))
         (graph(t("Network"), &[(t("In"), |it| it.received), (t("Out"), |it| it.sent)], 10_240.0, rate))
     } }

@@ -102,7 +102,11 @@ fn summary(job: &Value) -> String {
     let one = |summary: &Value| {
         let summary = text(summary);
         let (opcode, object) = summary.split_once('(').unwrap_or((&summary, ""));
-        format!("{} {}", opcode.to_lowercase().replace('_', " "), object.strip_suffix(')').unwrap_or(object))
+        format!(
+            "{} {}",
+            opcode.replace("SET_PARAMS", "modify").to_lowercase().replace('_', " "),
+            object.strip_suffix(')').unwrap_or(object)
+        )
     };
     items(&job["summary"]).iter().map(one).collect::<Vec<_>>().join(", ")
 }

@@ -98,7 +98,7 @@ fn role(node: &NodeHealth) -> &'static str {
 fn meters(details: &Value) -> Markup {
     html! { .meters {
         (meter(t("Memory"), &details["mtotal"], &details["mfree"]))
-        (meter(t("Storage"), &details["dtotal"], &details["dfree"]))
+        (meter(t("Disk"), &details["dtotal"], &details["dfree"]))
     } }
 }
 

@@ -14,6 +14,7 @@ use crate::widgets::{Icon, Tone, card, icon, problems, timeline};
 
 /// How many problems are shown unfolded. The failure of a node can cause one for each instance.
 const SHOWN_PROBLEMS: usize = 4;
+const SHOWN_EVENTS: usize = 8;
 
 pub async fn show(session: Session) -> Result<Page, Error> {
     let api = &session.api;
@@ -22,8 +23,10 @@ pub async fn show(session: Session) -> Result<Page, Error> {
         optional(api.list("node", "name,mtotal,mfree,dtotal,dfree")).await
     };
     let (health, events, capacity) =
-        tokio::join!(api.get::<HealthReport>("/2/health"), api.get::<EventPage>("/2/events?last=8"), capacity);
+        tokio::join!(api.get::<HealthReport>("/2/health"), api.get::<EventPage>("/2/events?last=100"), capacity);
     let (health, events) = (health?, events?.events);
+    // Problems have their own card, and would displace the takeover that caused them.
+    let events = events.iter().rev().filter(|event| !event.kind.starts_with("problem_")).take(SHOWN_EVENTS);
 
     let (tone, symbol, verdict) = match health.verdict {
         _ if health.master.is_none() => (Tone::Bad, Icon::Cross, t("The cluster has no master")),
@@ -50,7 +53,7 @@ pub async fn show(session: Session) -> Result<Page, Error> {
                     }
                 }
             }
-            .buttons { (button(&session, "instance-create", &[])) }
+            .buttons { @if health.master.is_some() { (button(&session, "instance-create", &[])) } }
         }
         (picture::render(&health, &capacity.unwrap_or_default()))
         @if !urgent.is_empty() {
@@ -63,7 +66,7 @@ pub async fn show(session: Session) -> Result<Page, Error> {
         }
         section.card #events {
             .heading { h2 { (t("Recent events")) } }
-            (timeline(events.iter().rev().map(|event| (event.at, event.kind.clone(), event.text.as_str()))))
+            (timeline(events.map(|event| (event.at, event.kind.clone(), event.text.as_str()))))
         }
     };
     Ok(Page::new(t("Overview"), body).live(1))

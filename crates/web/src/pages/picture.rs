@@ -77,7 +77,7 @@ fn server(node: &NodeHealth, health: &HealthReport, capacity: &Value) -> Markup 
             }
             .meters {
                 (meter(t("Memory"), &capacity["mtotal"], &capacity["mfree"]))
-                (meter(t("Storage"), &capacity["dtotal"], &capacity["dfree"]))
+                (meter(t("Disk"), &capacity["dtotal"], &capacity["dfree"]))
             }
         } }
     }

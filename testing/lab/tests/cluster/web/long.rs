@@ -109,6 +109,9 @@ fn a_guest_is_created_typed_on_migrated_taken_over_and_rolled_back() -> Result<(
     migrate_under_console(&cluster, browser)?;
     type_on_console(browser, "echo moved $((7*8))", "moved 56")?;
     inspect(browser, "serial")?;
+    browser.wait_until(
+        "document.querySelector('.xterm-screen').offsetHeight <= document.querySelector('#console').clientHeight",
+    )?;
 
     browser.follow(".tabs a[href$=screen]")?;
     let has_picture = "[...document.querySelectorAll('#console canvas')].some(it => it.width >= 640 &&
@@ -133,6 +136,7 @@ fn a_guest_is_created_typed_on_migrated_taken_over_and_rolled_back() -> Result<(
     }
     browser.wait_for("#node-node01.absent", "Failed")?;
     illustrate(browser, "takeover")?;
+    browser.wait_for("#events", "taken over")?;
     cluster.start("node01")?;
     browser.wait_for("#instance-web1 .link.good", "")?;
 
