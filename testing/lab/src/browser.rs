@@ -153,8 +153,14 @@ impl Browser {
     /// Clicks with the mouse on the first element that matches a CSS selector, once there is one.
     pub fn click(&mut self, selector: &str) -> anyhow::Result<()> {
         self.wait_for(selector, "")?;
+        eventually(&format!("a click on {selector}"), WAIT_TIMEOUT, || self.try_click(selector))
+    }
+
+    /// A live page can move the element away from under the pointer. The click then has no effect, and this fails.
+    fn try_click(&mut self, selector: &str) -> anyhow::Result<()> {
         let centre = self.evaluate(&format!(
             "{{ const it = document.querySelector({}); it.scrollIntoView({{block: 'center'}});
+                window.isMissed = true; window.onclick = event => !(isMissed &&= !it.contains(event.target));
                 const box = it.getBoundingClientRect(); [box.x + box.width / 2, box.y + box.height / 2] }}",
             json!(selector)
         ))?;
@@ -162,6 +168,8 @@ impl Browser {
             let event = json!({"type": kind, "x": centre[0], "y": centre[1], "button": "left", "clickCount": 1});
             self.call("Input.dispatchMouseEvent", event)?;
         }
+        // A page that is being left may not answer.
+        ensure!(!self.evaluate("window.isMissed").is_ok_and(|it| it == true), "the click hit another element");
         Ok(())
     }
 
