@@ -66,6 +66,8 @@ has nbdinfo || want libnbd-bin
 has socat || want socat
 # To read backups without Cardume.
 has restic || want restic
+# The loads of 'cardume bench overhead'.
+for program in fio iperf3 sysbench; do has $program || want $program; done
 # To kill a process at a system call.
 has strace || want strace
 # For UEFI guests and VNC certificates.

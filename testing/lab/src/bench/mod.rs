@@ -9,8 +9,10 @@ mod import;
 mod input;
 mod migrate;
 mod native;
+mod overhead;
 mod scale;
 mod scrape;
+mod shell_guest;
 mod spread;
 mod table;
 mod web;
@@ -40,6 +42,8 @@ enum BenchCommand {
     Disk(DiskArgs),
     /// The time for which a snapshot holds I/O, and the rate of random writes with one; needs fio
     Snapshot(native::snapshot::SnapshotArgs),
+    /// CPU, memory, disk and network loads in guests, compared with their node; needs sysbench, fio and iperf3
+    Overhead(overhead::OverheadArgs),
     /// Recovery from node failures, partitions, guest crashes and daemon crashes
     Failover(FailoverArgs),
     /// CPU time and peak memory of the daemon as the size of a request grows
@@ -181,6 +185,7 @@ pub fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
         BenchCommand::Migrate(args) => migrate::run(&args),
         BenchCommand::Disk(args) => disk::run(&args),
         BenchCommand::Snapshot(args) => native::snapshot::run(&args),
+        BenchCommand::Overhead(args) => overhead::run(&args),
         BenchCommand::Failover(args) => failover::run(&args),
         BenchCommand::Input(args) => input::run(&args),
         BenchCommand::Import(args) => import::run(&args),

@@ -14,7 +14,7 @@ use crate::parts::{command_lines, namespace};
 use crate::{Api, Lab, is_in_sync};
 
 /// Where a node keeps the benchmark's files.
-pub(super) const FILES_DIR: &str = "/srv/ganeti/file-storage";
+pub(in crate::bench) const FILES_DIR: &str = "/srv/ganeti/file-storage";
 /// The port of the first `qemu-nbd` on node02.
 const FIRST_PORT: u16 = 10809;
 /// How long it may take to write a whole disk.
@@ -150,9 +150,7 @@ impl Disks<'_> {
         if self.server != Server::Cardume {
             return Ok(Vec::new());
         }
-        let disks = Api::of(&self.lab.node("node01")?)?.disks(&[&self.instance])?;
-        ensure!(disks.iter().all(is_in_sync), "a replica of {} is out of sync", self.instance);
-        Ok(disks.into_iter().map(|disk| disk.version).collect())
+        versions_in_sync(self.lab, &self.instance)
     }
 
     /// Returns the number of extents in the primary replica of Cardume's first disk.
@@ -163,4 +161,11 @@ impl Disks<'_> {
         let count = output.split_whitespace().nth(1).and_then(|count| count.parse().ok());
         count.with_context(|| format!("filefrag's output is not understood: {output}"))
     }
+}
+
+/// Returns the versions of an instance's mirrored disks. Fails unless all their replicas are in sync.
+pub(in crate::bench) fn versions_in_sync(lab: &Lab, instance: &str) -> anyhow::Result<Vec<String>> {
+    let disks = Api::of(&lab.node("node01")?)?.disks(&[instance])?;
+    ensure!(disks.iter().all(is_in_sync), "a replica of {instance} is out of sync");
+    Ok(disks.into_iter().map(|disk| disk.version).collect())
 }

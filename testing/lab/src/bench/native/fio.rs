@@ -26,7 +26,7 @@ pub(in crate::bench) enum Load {
 }
 
 impl Load {
-    pub(super) fn options(self) -> &'static str {
+    pub fn options(self) -> &'static str {
         match self {
             Load::Write => "--rw=randwrite --bs=4k --iodepth=1",
             Load::WriteDeep => "--rw=randwrite --bs=4k --iodepth=32",

@@ -18,8 +18,10 @@ use serde::Serialize;
 use serde_json::json;
 
 use self::disks::{Disks, Factory, Server};
+pub(super) use self::disks::{FILES_DIR, versions_in_sync};
 pub(super) use self::fio::Load;
 use self::guest::Guest;
+pub(super) use self::report::describe;
 use self::report::{Comparison, SMALL_DISK, Sample, WRITES};
 use super::DiskArgs;
 use super::disk::SYNC_TIMEOUT;
@@ -70,7 +72,7 @@ pub(super) fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
     let small = on_each_server(&mut factory, 1)?;
     let (mut results, mut extents) = (Vec::new(), None);
     for row in rows {
-        print_line(&report::describe(&row));
+        print_line(&describe(&row));
         let comparisons = match row {
             Row::Small => bench.compare(row, &by_server(&small), None)?,
             Row::Large => {
@@ -98,7 +100,7 @@ pub(super) fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Returns the values that an option names, or all, in the order of their declaration.
-fn chosen<T: ValueEnum + PartialEq>(named: &[T]) -> Vec<T> {
+pub(super) fn chosen<T: ValueEnum + PartialEq>(named: &[T]) -> Vec<T> {
     T::value_variants().iter().filter(|value| named.is_empty() || named.contains(value)).cloned().collect()
 }
 
@@ -170,7 +172,7 @@ impl Bench<'_> {
         let versions = eventually("replicas in sync", SYNC_TIMEOUT, || disks.versions())?;
         let cpu_before = disks.cpu_time()?;
         let output = match guest {
-            Some(guest) => guest.run(&fio::command(&options, disks.size_mib, &guest.devices(&disks.exports)))?,
+            Some(guest) => guest.shell.run(&fio::command(&options, disks.size_mib, &guest.devices(&disks.exports)))?,
             None => self.lab.run_checked("node01", &fio::command(&options, disks.size_mib, &disks.devices()))?,
         };
         let cpu = disks.cpu_time()?.saturating_sub(cpu_before);

@@ -80,7 +80,7 @@ fn median(samples: &[Sample]) -> Sample {
 }
 
 /// Returns the description of a value in `--help`.
-pub(super) fn describe(value: &impl ValueEnum) -> String {
+pub(in crate::bench) fn describe(value: &impl ValueEnum) -> String {
     value.to_possible_value().and_then(|it| it.get_help().map(ToString::to_string)).unwrap_or_default()
 }
 

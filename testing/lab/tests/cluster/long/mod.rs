@@ -5,6 +5,7 @@ mod installer;
 mod limits;
 mod losses;
 pub mod os_definitions;
+mod overhead;
 mod slow_volumes;
 mod third_replica;
 mod torture;
