@@ -8,6 +8,7 @@ set -eu
 prepare_tests 'make test-long'
 scripts/debootstrap.sh
 scripts/test-images.sh
+scripts/beowulf-image.sh "$cache/images"
 scripts/garage.sh
 if [ -z "${CARDUME_RELEASED_BIN:-}" ]; then
 	# Not in a pipeline, which would hide a failure.

@@ -70,10 +70,10 @@ pub fn binary() -> PathBuf {
     path
 }
 
-/// Returns the path of an image that `scripts/test-images.sh` builds.
+/// Returns the path of a file that `scripts/test-images.sh` or `scripts/beowulf-image.sh` builds.
 pub fn test_image(name: &str) -> String {
     let path = format!("/var/cache/cardume/images/{name}");
-    assert!(fs::exists(&path).unwrap(), "{path} is missing; run scripts/test-images.sh");
+    assert!(fs::exists(&path).unwrap(), "{path} is missing; scripts/test-long.sh builds it");
     path
 }
 

@@ -1,5 +1,6 @@
 //! Modules whose tests all belong to `make test-long`.
 
+mod beowulf;
 mod cloud_image;
 mod installer;
 mod limits;
