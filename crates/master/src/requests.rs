@@ -182,7 +182,8 @@ pub async fn as_master(control: &ControlPlane, mut request: Request, user: &str)
             rpc::offload(move || to_answer(&crate::users::report(&state, now))).await
         }
         Request::ChangeUser { user: name, change } => {
-            master_term.submit_for_client(crate::users::command(name, change, user)?).await.map(|_| Answer::default())
+            let command = crate::users::command(&member.state(), name, change, user)?;
+            master_term.submit_for_client(command).await.map(|_| Answer::default())
         }
         Request::Credential { claim } => {
             let state = confirmed_state(member).await?;

@@ -1,6 +1,6 @@
 //! The master's handling of requests about users and API tokens.
 
-use model::user::UserChange;
+use model::user::{UserChange, UserRole};
 use model::{Command, HistoryEvent, State, Timestamp};
 use protocol::users::{Claim, Credential, PASSWORD_HASH_PREFIX, TokenInfo, UserEvent, UserInfo, UserReport};
 use protocol::{ErrorCode, Failure};
@@ -8,13 +8,28 @@ use protocol::{ErrorCode, Failure};
 /// Maximum length of a password hash.
 const MAX_HASH_BYTES: usize = 256;
 
-/// Builds the command for a change that `by` requests. Only root on a node may do so, except for a user's own sessions
-/// and TOTP, for which the remote API has verified the password.
-pub fn command(user: String, mut change: UserChange, by: &str) -> Result<Command, Failure> {
-    // A remote API admin who could add users or tokens could retain access after being removed.
-    let is_own = change.is_sign_in() && by.strip_prefix("rapi:") == Some(user.as_str());
-    if by != "root" && !is_own {
-        let text = "Only root on a node may change users and API tokens. Nothing was changed";
+/// Returns whether a user of the remote API may make a change. An admin who could add admins or tokens would keep that
+/// access after being removed.
+fn may_change(state: &State, caller: &str, user: &str, change: &UserChange) -> bool {
+    if caller == user {
+        // The remote API has verified the password.
+        return change.is_sign_in();
+    }
+    let is_admin = |name| state.accounts.users.get(name).is_some_and(|it| it.role == UserRole::Admin);
+    let is_delegated = match change {
+        UserChange::Add { role, .. } => *role < UserRole::Admin,
+        UserChange::Modify { role, .. } => *role != Some(UserRole::Admin),
+        UserChange::Remove | UserChange::SetTotp(None) => true,
+        _ => false,
+    };
+    is_delegated && is_admin(caller) && !is_admin(user)
+}
+
+/// Builds the command for a change that `by` requests.
+pub fn command(state: &State, user: String, mut change: UserChange, by: &str) -> Result<Command, Failure> {
+    if by != "root" && !by.strip_prefix("rapi:").is_some_and(|caller| may_change(state, caller, &user, &change)) {
+        let text = "Only root on a node may change admins and API tokens, and only an admin of the cluster the \
+                    other users. Nothing was changed";
         return Err(Failure::refused(ErrorCode::WrongState, text));
     }
     change.check(&user)?;
@@ -89,7 +104,7 @@ pub fn report(state: &State, now: Timestamp) -> UserReport {
 #[cfg(test)]
 mod tests {
     use model::Secret;
-    use model::user::UserRole;
+    use model::user::User;
 
     use super::*;
 
@@ -97,16 +112,42 @@ mod tests {
     fn users_change_only_their_own_sessions_and_totp() {
         for change in [UserChange::EndSessions { only: None }, UserChange::SetTotp(None)] {
             let allowed = ["rapi:alice", "root", "rapi:bob", "alice"]
-                .map(|by| command("alice".into(), change.clone(), by).is_ok());
+                .map(|by| command(&State::default(), "alice".into(), change.clone(), by).is_ok());
             assert_eq!(allowed, [true, true, false, false]);
         }
     }
 
     #[test]
-    fn only_root_changes_users_and_only_with_a_hash_of_the_usual_cost() {
+    fn an_admin_manages_only_the_lower_roles() {
+        use UserRole::{Admin, Operate};
+        let mut state = State::default();
+        for (name, role) in [("alice", Admin), ("ana", Admin), ("bob", Operate)] {
+            let user = User { role, password_hash: None, ctime: Timestamp(0), mtime: Timestamp(0), totp: None };
+            std::sync::Arc::make_mut(&mut state.accounts).users.insert(name.into(), user);
+        }
+        let add = |role| UserChange::Add { role, password_hash: None };
+        let modify = |role| UserChange::Modify { role: Some(role), password_hash: None, remove_password: false };
+        for (caller, user, change, expected) in [
+            ("alice", "new", add(Operate), true),
+            ("alice", "bob", modify(Operate), true),
+            ("alice", "bob", UserChange::Remove, true),
+            ("alice", "new", add(Admin), false),
+            ("alice", "bob", modify(Admin), false),
+            ("alice", "bob", UserChange::OpenSession { sha256: String::new(), totp_step: None }, false),
+            ("alice", "ana", modify(Operate), false),
+            ("alice", "ana", UserChange::SetTotp(None), false),
+            ("alice", "alice", UserChange::Remove, false),
+            ("bob", "new", add(Operate), false),
+        ] {
+            assert_eq!(may_change(&state, caller, user, &change), expected, "{caller} on {user}: {change}");
+        }
+    }
+
+    #[test]
+    fn only_root_adds_admins_and_only_with_a_hash_of_the_usual_cost() {
         let add = |hash: &str, by| {
             let change = UserChange::Add { role: UserRole::Admin, password_hash: Some(Secret::new(hash.into())) };
-            command("alice".into(), change, by).is_ok()
+            command(&State::default(), "alice".into(), change, by).is_ok()
         };
         let good = format!("{PASSWORD_HASH_PREFIX}salt$hash");
         assert!(add(&good, "root"));

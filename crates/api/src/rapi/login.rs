@@ -119,6 +119,14 @@ impl Authenticator {
         }
     }
 
+    /// Hashes a new password.
+    pub async fn hash(&self, password: String) -> Result<model::Secret, Problem> {
+        let _permit = self.hash_permit.acquire().await;
+        let hashed = tokio::task::spawn_blocking(move || super::users::hash_password(&password)).await;
+        let hashed = hashed.map_err(|error| error.to_string()).flatten();
+        hashed.map(model::Secret::new).map_err(|text| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, text))
+    }
+
     /// Authenticates a request from the address `from`. Returns `None` if it has no credentials.
     ///
     /// # Errors

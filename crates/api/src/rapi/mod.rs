@@ -14,6 +14,7 @@
 //!
 //! `openapi` and `page` generate documentation from the table.
 
+mod accounts;
 mod answers;
 mod arguments;
 mod consoles;
@@ -162,7 +163,10 @@ async fn serve(rapi: &Arc<Rapi>, endpoint: &'static Endpoint, request: Request) 
         return consoles::open(rapi, (endpoint, kind), parts, requester, path.concat(), permit).await;
     }
     if let Action::Session(action) = endpoint.action {
-        let reply = sessions::serve(rapi, action, &requester, &parts, body).await?;
+        if endpoint.method != Method::Get && arguments.get("dry-run") == Some(&Value::Bool(true)) {
+            return Err(Problem::bad_request("This method does not support 'dry-run'"));
+        }
+        let reply = sessions::serve(rapi, action, &requester, &parts, path.concat(), body).await?;
         return Ok(respond(to_answer(&reply)?, Some(permit)));
     }
     let answer = dispatch(&requester, endpoint, &path, arguments, body).await;

@@ -16,6 +16,7 @@ use rpc::PeerAddr;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::accounts::{self, AccountAction};
 use super::login::{session_token, sha256};
 use super::problem::Problem;
 use super::requester::Requester;
@@ -36,6 +37,8 @@ pub enum SessionAction {
     SetTotp,
     /// Lists the users that the caller may see.
     Users,
+    /// Changes another user.
+    Account(AccountAction),
 }
 
 #[derive(Deserialize)]
@@ -61,6 +64,7 @@ pub(super) async fn serve(
     action: SessionAction,
     requester: &Requester,
     parts: &Parts,
+    object: String,
     body: Value,
 ) -> Result<Value, Problem> {
     let from = parts.extensions.get::<PeerAddr>().map(|PeerAddr(address)| address.ip());
@@ -91,6 +95,7 @@ pub(super) async fn serve(
             }
             Ok(json!({ "users": report.users, "tokens": report.tokens }))
         }
+        SessionAction::Account(action) => accounts::serve(rapi, action, requester, object, body).await,
         SessionAction::SetTotp => {
             let asked = parse(body, "'password', 'secret' and 'code'")?;
             set_totp(rapi, named()?, session_token(&parts.headers), asked, from).await
@@ -99,7 +104,7 @@ pub(super) async fn serve(
 }
 
 /// The parser's own error could quote a password.
-fn parse<T: serde::de::DeserializeOwned>(body: Value, keys: &str) -> Result<T, Problem> {
+pub(super) fn parse<T: serde::de::DeserializeOwned>(body: Value, keys: &str) -> Result<T, Problem> {
     serde_json::from_value(body).map_err(|_| Problem::bad_request(format!("The body must have {keys}")))
 }
 

@@ -128,9 +128,9 @@ impl User {
 
     /// Returns a dummy user whose password takes as long to check as a real Argon2 hash.
     fn decoy() -> &'static Self {
-        static DECOY: LazyLock<User> = LazyLock::new(|| {
-            let hash = Argon2::default().hash_password(b"").map(|hash: PasswordHash| hash.to_string());
-            User { role: Role::Anyone, secret: Secret::Argon2(hash.unwrap_or_default()) }
+        static DECOY: LazyLock<User> = LazyLock::new(|| User {
+            role: Role::Anyone,
+            secret: Secret::Argon2(hash_password("").unwrap_or_default()),
         });
         &DECOY
     }
@@ -245,14 +245,17 @@ pub fn with_user(text: &str, name: &str, user: Option<(&str, Role)>) -> Result<S
         None => None,
         Some(("", _)) => return Err("the password is empty".into()),
         Some((password, role)) => {
-            let hash: PasswordHash = Argon2::default()
-                .hash_password(password.as_bytes())
-                .map_err(|error| format!("cannot hash the password: {error}"))?;
+            let hash = hash_password(password)?;
             Some(format!("{name} {{ARGON2}}{hash} {}", role.as_str()))
         }
     };
     let others = text.lines().filter(|line| line.split_whitespace().next() != Some(name)).map(str::to_owned);
     Ok(others.chain(line).map(|line| line + "\n").collect())
+}
+
+pub(super) fn hash_password(password: &str) -> Result<String, String> {
+    let hash = Argon2::default().hash_password(password.as_bytes());
+    hash.map(|hash: PasswordHash| hash.to_string()).map_err(|error| format!("cannot hash the password: {error}"))
 }
 
 #[cfg(test)]

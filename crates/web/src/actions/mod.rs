@@ -5,11 +5,12 @@ mod cluster;
 mod create;
 mod instances;
 mod snapshots;
+mod users;
 
 use crate::forms::definition::Action;
 
 fn all() -> impl Iterator<Item = &'static Action> {
-    [create::ALL, instances::ALL, snapshots::ALL, backups::ALL, cluster::ALL].into_iter().flatten()
+    [create::ALL, instances::ALL, snapshots::ALL, backups::ALL, cluster::ALL, users::ALL].into_iter().flatten()
 }
 
 pub fn find(id: &str) -> Option<&'static Action> {

@@ -1,17 +1,19 @@
-//! Users and API tokens. Only root changes them, so the page shows the commands.
+//! Users and API tokens. Only root changes admins and tokens, so the page shows those commands.
 
 use maud::html;
+use model::user::UserRole;
 use protocol::users::{TokenInfo, UserInfo};
 use serde::Deserialize;
 
 use crate::client::Error;
+use crate::forms::button;
 use crate::i18n::t;
 use crate::layout::Page;
 use crate::session::Session;
 use crate::widgets::{Tone, badge, card, command, heading, plain, table, time};
 
 const COMMANDS: &str = "\
-cardume user add USER --role operate
+cardume user add USER --role admin
 cardume user modify USER --password
 cardume user sign-out USER
 cardume user reset-totp USER
@@ -33,7 +35,14 @@ pub async fn list(session: Session) -> Result<Page, Error> {
             (true, false) => (Tone::Off, t("Password")),
             (false, _) => (Tone::Off, t("Tokens only")),
         };
-        [plain(&user.name), html! { (user.role) }, badge(login), html! { (user.sessions) }, time(user.ctime)]
+        let name = [("name", user.name.as_str())];
+        let actions = html! { @if user.role < UserRole::Admin {
+            (button(&session, "user-role", &[name[0], ("role", &user.role.to_string())]))
+            (button(&session, "user-password", &name))
+            @if user.totp { (button(&session, "user-reset-totp", &name)) }
+            (button(&session, "user-remove", &name))
+        } };
+        [plain(&user.name), html! { (user.role) }, badge(login), html! { (user.sessions) }, time(user.ctime), actions]
     });
     let tokens = tokens.iter().map(|token| {
         let expires = match token.expires {
@@ -44,12 +53,15 @@ pub async fn list(session: Session) -> Result<Page, Error> {
         [plain(&token.name), plain(&token.user), html! { (token.role) }, expires]
     });
     let body = html! {
-        (heading(t("Users"), html! {}, html! { a.button href="/ui/account" { (t("Two-factor authentication")) } }))
-        .card { (table([t("Name"), t("Role"), t("Signs in with"), t("Sessions"), t("Created")], users, "")) }
+        (heading(t("Users"), html! {}, html! {
+            a.button href="/ui/account" { (t("Two-factor authentication")) }
+            (button(&session, "user-create", &[]))
+        }))
+        .card { (table([t("Name"), t("Role"), t("Signs in with"), t("Sessions"), t("Created"), ""], users, "")) }
         (card(t("API tokens"), html! {},
             table([t("Name"), t("User"), t("Role"), t("Expires")], tokens, t("There are no tokens."))))
-        (card(t("Changing users"), html! {}, html! {
-            p { (t("Only root on a server changes users and tokens, so that a stolen login cannot create another.")) }
+        (card(t("Admins and tokens"), html! {}, html! {
+            p { (t("Only root on a server changes admins and tokens, so that a stolen login cannot create another admin.")) }
             (command(COMMANDS))
         }))
     };

@@ -7,9 +7,10 @@ use serde_json::{Value, json};
 use super::Action::{Call, Session, Upload, WebSocket};
 use super::Method::{Delete, Get, Post, Put};
 use super::{Endpoint, Parameters, endpoint, get, job, op};
+use crate::rapi::accounts::AccountAction::{Add, Modify, Remove, ResetTotp};
 use crate::rapi::consoles::ConsoleKind::{Graphical, Serial};
 use crate::rapi::problem::Problem;
-use crate::rapi::sessions::SessionAction::{End, Open, Readiness, SetTotp, Show, Users};
+use crate::rapi::sessions::SessionAction::{Account, End, Open, Readiness, SetTotp, Show, Users};
 use crate::rapi::users::Role::{Admin, Anyone, Read};
 
 pub(super) const ALL: &[Endpoint] = &[
@@ -25,6 +26,16 @@ pub(super) const ALL: &[Endpoint] = &[
         Session(SetTotp),
     ),
     get("/2/users", "Lists the users and tokens: all for an admin, else the caller's", Session(Users)),
+    endpoint(
+        Post,
+        "/2/users/{user}",
+        Admin,
+        "Adds a user other than an admin; the body has role and password",
+        Session(Account(Add)),
+    ),
+    endpoint(Put, "/2/users/{user}", Admin, "Changes such a user's role or password", Session(Account(Modify))),
+    endpoint(Delete, "/2/users/{user}", Admin, "Removes such a user", Session(Account(Remove))),
+    endpoint(Delete, "/2/users/{user}/totp", Admin, "Turns such a user's TOTP off", Session(Account(ResetTotp))),
     get(
         "/2/instances/{instance}/why",
         "Returns an instance's state and history, in sentences",

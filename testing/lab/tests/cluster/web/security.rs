@@ -210,3 +210,26 @@ fn totp_is_a_second_factor_and_wrong_attempts_are_limited() {
         assert!(text.contains("alice") && !text.contains(&secret) && !text.contains(&alice.token()));
     }
 }
+
+#[test]
+fn an_admin_manages_users_but_no_admins() {
+    let cluster = cluster();
+    let [alice, bob] = ["alice", "bob"].map(|jar| Visitor { cluster: &cluster, jar });
+    cluster.ok("node01", ADD_ADMIN);
+    alice.sign_in("user=alice&password=secret").is(303, "");
+    alice.post("/ui/do/user-create", "user=bob&role=admin&password=one").is(422, "Only root");
+    alice.post("/ui/do/user-create", "user=bob&role=read&password=one").is(303, "/ui/users");
+    bob.sign_in("user=bob&password=one").is(303, "");
+    bob.send("/2/users/carol", "-X POST -u bob:one").is(403, "admin");
+    alice.post("/ui/do/user-role", "name=bob&role=operate").is(303, "/ui/users");
+    bob.get("/ui/do/instance-start?name=vm1").is(200, "vm1");
+    alice.post("/ui/do/user-password", "name=bob&password=two").is(303, "/ui/users");
+    bob.get("/ui/jobs").is(303, "/ui/sign-in");
+    alice.send("/2/users/bob?dry-run=1", "-X DELETE -u alice:secret").is(400, "dry-run");
+    bob.sign_in("user=bob&password=two").is(303, "");
+    alice.post("/ui/do/user-reset-totp", "name=alice").is(422, "your own TOTP");
+    alice.post("/ui/do/user-remove", "name=alice").is(422, "Only root");
+    alice.post("/ui/do/user-remove", "name=bob").is(303, "/ui/users");
+    bob.get("/ui/jobs").is(303, "/ui/sign-in");
+    assert_eq!(cluster.ok("node01", "cardume user history bob | grep -c rapi:alice"), "4\n");
+}

@@ -1,0 +1,57 @@
+//! An admin's changes of cluster users. The master decides which are allowed.
+
+use model::limits::PASSWORD_LENGTH;
+use model::user::{UserChange, UserRole};
+use protocol::wire::Request;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::Rapi;
+use super::problem::Problem;
+use super::requester::Requester;
+use super::sessions::parse;
+
+/// What an endpoint does with the user in its path.
+#[derive(Clone, Copy, Debug)]
+pub enum AccountAction {
+    Add,
+    Modify,
+    ResetTotp,
+    Remove,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Settings {
+    role: Option<UserRole>,
+    password: Option<String>,
+}
+
+pub(super) async fn serve(
+    rapi: &Rapi,
+    action: AccountAction,
+    requester: &Requester,
+    user: String,
+    body: Value,
+) -> Result<Value, Problem> {
+    let settings: Option<Settings> = parse(body, "only 'role', which is 'read' or 'operate', and 'password'")?;
+    let Settings { role, password } = settings.unwrap_or_default();
+    let password_hash = match password {
+        Some(password) if !(1..=PASSWORD_LENGTH.value).contains(&password.len()) => {
+            return Err(Problem::bad_request(format!("A password has 1 to {} bytes", PASSWORD_LENGTH.value)));
+        }
+        Some(password) => Some(rapi.authenticator.hash(password).await?),
+        None => None,
+    };
+    let change = match action {
+        AccountAction::Add => UserChange::Add { role: role.unwrap_or(UserRole::Read), password_hash },
+        AccountAction::Modify => UserChange::Modify { role, password_hash, remove_password: false },
+        AccountAction::ResetTotp => UserChange::SetTotp(None),
+        AccountAction::Remove => UserChange::Remove,
+    };
+    // The master would take this for a change that the user has confirmed with password and code.
+    if change.is_sign_in() && requester.name.strip_prefix("rapi:") == Some(&user) {
+        return Err(Problem::bad_request("Turn your own TOTP off with PUT /2/session/totp"));
+    }
+    requester.call(Request::ChangeUser { user, change }).await
+}
