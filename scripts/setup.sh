@@ -61,6 +61,9 @@ fi
 if ! has mkfs.ext4 || ! has debugfs; then want e2fsprogs; fi
 has ip || want iproute2
 has ping || want iputils-ping
+# For private networks and virtual services.
+has nft || want nftables
+has conntrack || want conntrack
 # Clients for the tests of the NBD server.
 has nbdinfo || want libnbd-bin
 has socat || want socat

@@ -75,6 +75,11 @@ write_interfaces() {
 			echo "	address $ip"
 			echo "	netmask $(netmask "${subnet##*/}")"
 			[ -z "$gateway" ] || echo "	gateway $gateway"
+			mtu=$(nic "$n" NETWORK_MTU)
+			[ -z "$mtu" ] || echo "	pre-up ip link set eth$n mtu $mtu"
+			for server in $(nic "$n" NETWORK_NAMESERVERS); do
+				echo "	up grep -qsw $server /etc/resolv.conf || echo nameserver $server >>/etc/resolv.conf"
+			done
 			;;
 		esac
 		n=$((n + 1))

@@ -99,6 +99,9 @@ enum Command {
     /// The library of disk images and ISO images: add, list, remove. See 'cardume image --help'.
     #[command(disable_help_flag = true)]
     Image(Forwarded),
+    /// Virtual services and published ports: add, list, modify, remove. See 'cardume service --help'.
+    #[command(disable_help_flag = true)]
+    Service(Forwarded),
     /// The cluster's health: nodes, instances, copies and problems. See 'cardume status --help'.
     #[command(disable_help_flag = true)]
     Status(Forwarded),
@@ -179,6 +182,7 @@ pub fn main() -> ExitCode {
         Command::BackupWorker => backup::worker::main(),
         Command::Disk(Forwarded { args }) => cli::run("disk", args),
         Command::Image(Forwarded { args }) => cli::run("image", args),
+        Command::Service(Forwarded { args }) => cli::run("service", args),
         Command::User(Forwarded { args }) => cli::run("user", args),
         Command::Token(Forwarded { args }) => cli::run("token", args),
         Command::Status(Forwarded { args }) => cli::run("status", args),

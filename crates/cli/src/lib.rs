@@ -48,6 +48,7 @@ mod policy;
 mod recovery;
 mod report;
 mod screen;
+mod service;
 mod session;
 mod snapshot;
 mod status;
@@ -96,6 +97,7 @@ const TOOLS: &[Tool] = &[
     entry("disk", "disk", "Show and verify mirrored disks, and manage their replicas"),
     entry("snapshot", "snapshot", "Take, list, roll back and remove snapshots of instances"),
     entry("image", "image", "Add, list and remove the disk images and ISO images of the library"),
+    entry("service", "service", "Distribute connections to one address over instances, and publish ports"),
     entry("ha", "ha", "Automatic failover: status, plan, maximum takeover time and fencing"),
     entry("alert", "alert", "Have problems and takeovers reported by webhook, mail or a program"),
     entry("drill", "drill", "Rehearse a takeover with a small test instance, now or at an interval"),
@@ -135,6 +137,7 @@ pub fn definition(name: &str) -> Option<clap::Command> {
         "disk" => usage::definition::<disk::Command>("cardume disk"),
         "snapshot" => usage::definition::<snapshot::Command>("cardume snapshot"),
         "image" => usage::definition::<image::Command>("cardume image"),
+        "service" => usage::definition::<service::Command>("cardume service"),
         "ha" => usage::definition::<ha::Command>("cardume ha"),
         "alert" => usage::definition::<alert::Command>("cardume alert"),
         "drill" => usage::definition::<drill::Command>("cardume drill"),
@@ -204,6 +207,7 @@ async fn dispatch(session: &mut Session, tool: &str, args: Vec<OsString>) -> Res
         "disk" => Box::pin(usage::parse::<disk::Command>("cardume disk", args)?.run(session)).await,
         "snapshot" => Box::pin(usage::parse::<snapshot::Command>("cardume snapshot", args)?.run(session)).await,
         "image" => Box::pin(usage::parse::<image::Command>("cardume image", args)?.run(session)).await,
+        "service" => Box::pin(usage::parse::<service::Command>("cardume service", args)?.run(session)).await,
         "ha" => Box::pin(usage::parse::<ha::Command>("cardume ha", args)?.run(session)).await,
         "alert" => Box::pin(usage::parse::<alert::Command>("cardume alert", args)?.run(session)).await,
         "drill" => Box::pin(drill::parse(args)?.run(session)).await,

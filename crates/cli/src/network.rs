@@ -24,7 +24,8 @@ pub(crate) enum Command {
     /// Create an IP network with an address pool for instances
     #[command(after_help = "EXAMPLES\n  gnt-network add --network=10.1.0.0/24 --gateway=10.1.0.1 lan\n  \
         gnt-network connect -N link=br1 lan default\n  \
-        gnt-instance add --net 0:ip=pool,network=lan ... vm1")]
+        gnt-instance add --net 0:ip=pool,network=lan ... vm1\n  \
+        gnt-network add --private --network=10.9.0.0/24 backend")]
     Add(Box<AddArgs>),
     /// List the IP networks
     List(ListArgs),
@@ -247,6 +248,11 @@ async fn info(session: &mut Session, args: InfoArgs) -> Result<u8, Error> {
         "external_reservations",
         "group_list",
         "inst_list",
+        "dhcp",
+        "nameservers",
+        "domain",
+        "mtu",
+        "gateway_node",
     ];
     let columns: Vec<String> = columns.map(str::to_owned).into();
     let table = listing::query(session, Resource::Network, columns, listing::names(args.names)).await?;
@@ -259,6 +265,16 @@ async fn info(session: &mut Session, args: InfoArgs) -> Result<u8, Error> {
         let labels = [("Subnet", 3), ("Gateway", 4), ("IPv6 Subnet", 5), ("IPv6 Gateway", 6), ("Mac Prefix", 7)];
         for (label, index) in labels {
             session.say(format_args!("  {label}: {}", text(index)))?;
+        }
+        if value(14) == true {
+            session.say("  DHCP: on")?;
+        }
+        if let Some(servers) = value(15).as_array().filter(|it| !it.is_empty()) {
+            let servers: Vec<&str> = servers.iter().filter_map(Value::as_str).collect();
+            session.say(format_args!("  Name servers: {}", servers.join(", ")))?;
+        }
+        if value(16).is_string() {
+            session.say(format_args!("  Private: domain {}, MTU {}, gateway on {}", text(16), text(17), text(18)))?;
         }
         let count = |index: usize| value(index).as_u64().unwrap_or(0);
         let size = count(8) + count(9);

@@ -24,6 +24,8 @@ pub enum Lock {
     Group(String),
     /// An IP network, by name.
     Network(String),
+    /// A virtual service.
+    Service(String),
     /// An image of the library, by name.
     Image(String),
     /// The capture of an instance's disks, by the instance's name.
@@ -44,6 +46,7 @@ impl fmt::Display for Lock {
             Lock::Capture(name) => write!(f, "capture/{name}"),
             Lock::Export(name) => write!(f, "export/{name}"),
             Lock::Network(name) => write!(f, "network/{name}"),
+            Lock::Service(name) => write!(f, "service/{name}"),
         }
     }
 }

@@ -332,6 +332,9 @@ async fn query_nodes(master_term: &MasterTerm, state: &State, query: &Query) -> 
         let answers = ask_all(master_term, &nodes, calls::SnapshotUsage).await;
         live.snapshots = answers.into_iter().filter_map(|(id, usage)| Some((id, usage?))).collect();
     }
+    if let Some(gateway) = nodes.first().filter(|_| needs.backends && !state.services.is_empty()) {
+        live.gateway = crate::health::network_facts(&master_term.member, *gateway).await;
+    }
     if needs.exports {
         let answers = ask_all(master_term, &nodes, calls::Exports).await;
         live.exports = answers.into_iter().filter_map(|(id, names)| Some((id, names?))).collect();

@@ -142,6 +142,7 @@ impl Command {
                 | Command::ModifyGroup { .. }
                 | Command::AddNetwork { .. }
                 | Command::ModifyNetwork { .. }
+                | Command::SetService { .. }
                 | Command::AddImage { .. }
                 | Command::AddInstance(_)
                 | Command::Snapshot(crate::snapshot::SnapshotChange::Begin { .. })

@@ -279,6 +279,13 @@ pub enum Command {
         /// The change.
         change: Box<NetworkChange>,
     },
+    /// Adds, replaces or removes a virtual service.
+    SetService {
+        /// Its name.
+        name: String,
+        /// The service; `None` removes it.
+        service: Option<Box<crate::service::Service>>,
+    },
     /// Removes an IP network, which must not be connected to any group.
     RemoveNetwork {
         /// The network.

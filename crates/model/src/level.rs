@@ -116,6 +116,9 @@ impl Command {
             Command::RecordProblems(_) | Command::Alerts(_) => Level::SIXTH,
             Command::Snapshot(_) | Command::ReportCut(_) => Level::SEVENTH,
             Command::AddImage { .. } | Command::RemoveImage { .. } => Level::FIFTH,
+            Command::SetService { .. } => Level::EIGHTH,
+            Command::AddNetwork { network, .. } => network.settings.since(),
+            Command::ModifyNetwork { change, .. } => change.settings.as_ref().map_or(Level::FIRST, |it| it.since()),
             Command::AddInstance(instance) if instance.disks.iter().any(|disk| disk.role.is_some()) => Level::FIFTH,
             Command::ModifyInstance { change, .. }
                 if change.storage.iter().flat_map(|storage| &storage.disks).any(|disk| disk.role.is_some()) =>
@@ -170,8 +173,6 @@ impl Command {
             | Command::AddGroup { .. }
             | Command::ModifyGroup { .. }
             | Command::RemoveGroup { .. }
-            | Command::AddNetwork { .. }
-            | Command::ModifyNetwork { .. }
             | Command::RemoveNetwork { .. }
             | Command::AddInstance(_)
             | Command::ModifyInstance { .. }

@@ -43,6 +43,7 @@ pub mod params;
 pub mod policy;
 pub mod private_params;
 pub mod secret;
+pub mod service;
 pub mod shared;
 pub mod snapshot;
 pub mod spelling;

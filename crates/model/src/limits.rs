@@ -93,6 +93,10 @@ limits! {
     QUERY_JOB_SIZE = "query-job-size", 4 << 10, Bytes;
     QUERY_JOBS = "query-jobs", 1000, Count("jobs");
     JOB_FILTERS = "job-filters", 256, Count("filters");
+    PRIVATE_NETWORKS = "private-networks", 64, Unit::Count("networks");
+    NETWORK_NAMESERVERS = "network-nameservers", 3, Unit::Count("addresses");
+    SERVICES = "services", 128, Unit::Count("services");
+    SERVICE_BACKENDS = "service-backends", 64, Unit::Count("instances");
     JOB_FILTER_SIZE = "job-filter-size", 16 << 10, Bytes;
 
     // The replicated state

@@ -201,6 +201,11 @@ impl State {
         Names::new("Network", self.networks.values().map(|it| it.name.as_str()))
     }
 
+    /// The names of the virtual services.
+    pub fn service_names(&self) -> Names<'_> {
+        Names::new("Service", self.services.keys().map(String::as_str))
+    }
+
     /// Returns the names of the images in the library.
     pub fn image_names(&self) -> Names<'_> {
         Names::new("Image", self.images.iter().map(|(name, _)| name.as_str()))

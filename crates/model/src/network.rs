@@ -11,7 +11,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{GroupId, Timestamp};
-use crate::params::Params;
+use crate::params::{ParamValue, Params};
+use crate::{Level, Nic};
 
 /// Valid prefix lengths for an address pool: from 2^16 down to 4 addresses, as in Ganeti.
 const PREFIXES: std::ops::RangeInclusive<u8> = 16..=30;
@@ -28,6 +29,11 @@ pub struct Subnet {
 }
 
 impl Subnet {
+    /// Returns the prefix length.
+    pub fn prefix(self) -> u8 {
+        self.prefix
+    }
+
     /// Returns the number of addresses.
     pub fn size(self) -> u32 {
         1 << (32 - self.prefix)
@@ -118,6 +124,62 @@ pub struct NetworkSettings {
     /// Addresses in external use, which are never allocated.
     #[serde(default)]
     pub reserved: BTreeSet<Ipv4Addr>,
+    /// Set for a private network, when it is added.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub private: Option<Overlay>,
+    /// Whether the nodes answer the DHCP requests of its NICs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dhcp: bool,
+    /// The name servers that DHCP announces; in a private network, those to which the gateway forwards.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nameservers: Vec<Ipv4Addr>,
+}
+
+impl NetworkSettings {
+    /// The feature level that these settings need.
+    pub fn since(&self) -> Level {
+        if self.private.is_some() || self.dhcp || !self.nameservers.is_empty() { Level::EIGHTH } else { Level::FIRST }
+    }
+}
+
+/// The VXLAN segment of a private network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Overlay {
+    /// The low bits of its VXLAN network identifier.
+    pub id: u16,
+    /// The guests' MTU.
+    pub mtu: u16,
+}
+
+impl Overlay {
+    /// The name of its bridge on each server.
+    pub fn bridge(self) -> String {
+        format!("cdbr{:04x}", self.id)
+    }
+
+    /// The parameters of its NICs, which nothing overrides.
+    pub fn nicparams(self) -> Params {
+        let all = [("mode", "bridged".to_owned()), ("link", self.bridge()), ("vlan", String::new())];
+        all.into_iter().map(|(name, value)| (name.to_owned(), ParamValue::Text(value))).collect()
+    }
+}
+
+impl Nic {
+    /// Its address, if that is an IPv4 address.
+    pub fn ipv4(&self) -> Option<Ipv4Addr> {
+        self.ip.as_deref()?.parse().ok()
+    }
+}
+
+/// Returns whether a name is one label of a host name.
+pub(crate) fn is_dns_label(name: &str) -> bool {
+    let is_usual = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    is_usual && (1..64).contains(&name.len()) && name.trim_matches('-') == name
+}
+
+/// Returns whether a router forwards to this address.
+pub(crate) fn is_unicast(address: Ipv4Addr) -> bool {
+    (1..224).contains(&address.octets()[0]) && !address.is_loopback() && !address.is_link_local()
 }
 
 /// An IP network.
@@ -144,6 +206,21 @@ pub struct Network {
 }
 
 impl Network {
+    /// Returns whether the cluster provides the network itself, over VXLAN.
+    pub fn is_private(&self) -> bool {
+        self.settings.private.is_some()
+    }
+
+    /// The DNS domain of a private network.
+    pub fn domain(&self) -> Option<String> {
+        self.is_private().then(|| format!("{}.internal", self.name.to_ascii_lowercase()))
+    }
+
+    /// The name servers for its guests.
+    pub fn guest_nameservers(&self) -> Vec<Ipv4Addr> {
+        if self.is_private() { Vec::from_iter(self.settings.gateway) } else { self.settings.nameservers.clone() }
+    }
+
     /// Its IPv4 addresses, in order.
     pub fn addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
         self.subnet.into_iter().flat_map(|subnet| (0..subnet.size()).map(move |offset| subnet.address(offset)))

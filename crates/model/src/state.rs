@@ -61,6 +61,9 @@ pub struct State {
     /// IP networks.
     #[serde(default)]
     pub networks: BTreeMap<NetworkId, Network>,
+    /// Virtual services, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub services: BTreeMap<String, crate::service::Service>,
     /// Instances.
     pub instances: SharedMap<InstanceId, Instance>,
     /// Snapshots of instances.
@@ -263,6 +266,7 @@ impl State {
         let group = self.nodes.get(&instance.primary).map(|node| node.group);
         let mut params = group.and_then(|group| network?.groups.get(&group)).cloned().unwrap_or_default();
         params.extend(nic.params.clone());
+        params.extend(network.and_then(|it| it.settings.private).into_iter().flat_map(|it| it.nicparams()));
         self.filled_nicparams(&params)
     }
 
@@ -300,6 +304,11 @@ impl State {
     /// Looks up an IP network by name.
     pub fn network_by_name(&self, name: &str) -> Option<(NetworkId, &Network)> {
         self.networks.iter().find(|(_, network)| network.name == name).map(|(id, network)| (*id, network))
+    }
+
+    /// Returns the private network that contains an address.
+    pub fn private_network_of(&self, address: std::net::Ipv4Addr) -> Option<(NetworkId, &Network)> {
+        self.networks.iter().find(|(_, it)| it.is_private() && it.contains_address(address)).map(|(id, it)| (*id, it))
     }
 
     /// Memory that an instance is given when it starts, MiB.

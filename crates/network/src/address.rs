@@ -1,13 +1,68 @@
 //! IPv4 addresses of interfaces, including the master IP (a /32 on the master's interface).
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
 
 use futures::TryStreamExt;
 use rtnetlink::AddressMessageBuilder;
-use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
+use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage, CacheInfo};
 
 use crate::netlink::{ignore_errno, io_error};
 use crate::{Error, Netlink, link};
+
+/// The label by which a new daemon recognises [`Floating`] addresses.
+const FLOATING_LABEL: &str = "cardume";
+
+/// The address of a private network's gateway or of a service, which moves between nodes.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Floating {
+    /// Its interface.
+    pub interface: String,
+    /// The address.
+    pub address: Ipv4Addr,
+    /// Its prefix length.
+    pub prefix: u8,
+}
+
+impl Floating {
+    /// Adds or refreshes the address. The kernel removes it after `ttl`, if that is given.
+    pub async fn add(&self, net: &Netlink, ttl: Option<Duration>) -> Result<(), Error> {
+        let link = link::get(net, &self.interface).await?;
+        let mut request = net.handle().address().add(link.index, self.address.into(), self.prefix).replace();
+        let mut lifetime = CacheInfo::default();
+        lifetime.ifa_valid = ttl.map_or(u32::MAX, |ttl| ttl.as_secs() as u32);
+        lifetime.ifa_preferred = lifetime.ifa_valid;
+        let attributes = &mut request.message_mut().attributes;
+        // rtnetlink would make a /32 its own broadcast address.
+        attributes.retain(|it| !matches!(it, AddressAttribute::Broadcast(_)));
+        attributes.extend([AddressAttribute::Label(FLOATING_LABEL.into()), AddressAttribute::CacheInfo(lifetime)]);
+        request.execute().await.map_err(io_error).map_err(Error::address("add", self.address, &self.interface))
+    }
+}
+
+/// Removes all floating addresses but the wanted ones.
+pub async fn retain_floating(net: &Netlink, wanted: &BTreeSet<Floating>) -> Result<(), Error> {
+    let label = AddressAttribute::Label(FLOATING_LABEL.into());
+    for message in all(net).await?.into_iter().filter(|it| it.attributes.contains(&label)) {
+        if let Some(address) = local_ipv4(&message).filter(|found| wanted.iter().all(|it| it.address != *found)) {
+            let interface = format!("#{}", message.header.index);
+            let answer = net.handle().address().del(message).execute().await;
+            ignore_errno(answer, libc::EADDRNOTAVAIL).map_err(Error::address("remove", address, &interface))?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the MTU of the interface that has an address.
+pub async fn mtu_at(net: &Netlink, address: Ipv4Addr) -> Result<Option<u32>, Error> {
+    let index = all(net).await?.iter().find(|it| local_ipv4(it) == Some(address)).map(|it| it.header.index);
+    Ok(link::all(net).await?.iter().find(|it| Some(it.index) == index).map(|it| it.mtu))
+}
+
+async fn all(net: &Netlink) -> Result<Vec<AddressMessage>, Error> {
+    net.handle().address().get().execute().try_collect().await.map_err(|error| Error::Netlink(io_error(error)))
+}
 
 /// Adds `address/prefix` to an interface. Idempotent.
 pub async fn add(net: &Netlink, interface: &str, address: Ipv4Addr, prefix: u8) -> Result<(), Error> {

@@ -1,11 +1,11 @@
-//! Gratuitous ARP, which announces that an address has moved to this node.
+//! Gratuitous ARP, which announces that an address has moved to this node, and probes for an address.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
-use crate::packet::FrameSocket;
+use crate::packet::{FrameReceiver, FrameSocket};
 use crate::{Error, Netlink, link};
 
 /// The number of frames in an announcement. One is not enough: frames can be lost, and a peer that has just confirmed
@@ -14,6 +14,10 @@ pub const REPEATS: u32 = 5;
 
 /// The time between two frames. A whole announcement takes two seconds.
 pub const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The number of probes for an address, and the timeout of each.
+const PROBES: u32 = 3;
+const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Length of an ARP frame for IPv4 over Ethernet, in bytes.
 const FRAME_LEN: usize = 42;
@@ -73,6 +77,27 @@ pub async fn announce(net: &Netlink, interface: &str, address: Ipv4Addr) -> Resu
         }
         result
     })))
+}
+
+/// Returns whether `interface` or a machine on its link has an address (an ARP probe, RFC 5227).
+pub async fn is_taken(net: &Netlink, interface: &str, address: Ipv4Addr) -> Result<bool, Error> {
+    let link = link::get(net, interface).await?;
+    let probe = async {
+        let mut frame = gratuitous_arp(link.mac.as_slice().try_into().map_err(std::io::Error::other)?, address);
+        // A probe has no sender, and the answer has the address there.
+        frame[28..32].fill(0);
+        let answer = Vec::from_iter([(12, 0x08), (13, 0x06)].into_iter().chain((28..).zip(address.octets())));
+        let (receiver, sender) = (FrameReceiver::open(Some(link.index), &answer)?, FrameSocket::open()?);
+        for _ in 0..PROBES {
+            sender.send(link.index, &frame)?;
+            if let Ok(received) = tokio::time::timeout(PROBE_TIMEOUT, receiver.receive(&mut [0; FRAME_LEN])).await {
+                return received.map(|_| true);
+            }
+        }
+        Ok(false)
+    };
+    Ok(probe.await.map_err(Error::address("probe", address, interface))?
+        || crate::address::has(net, interface, address).await?)
 }
 
 /// Builds a broadcast ARP request for the sender's own address (an ARP announcement, RFC 5227). Peers update their ARP

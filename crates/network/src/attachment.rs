@@ -7,6 +7,7 @@ use rtnetlink::packet_route::route::RouteScope;
 use rtnetlink::{LinkBridgeVlan, RouteMessageBuilder};
 
 use crate::netlink::io_error;
+use crate::overlay::Segment;
 use crate::{Error, Netlink, bridge, link};
 
 /// The kernel's main routing table.
@@ -42,6 +43,12 @@ impl Attachment {
         Self::Bridged { bridge: bridge.to_owned(), untagged: None, tagged: Vec::new() }
     }
 
+    /// Returns the private network, if the bridge is that of one.
+    pub fn segment(&self) -> Option<Segment> {
+        let Self::Bridged { bridge, .. } = self else { return None };
+        Segment::of_bridge(bridge)
+    }
+
     /// Returns whether any VLAN is configured.
     pub fn has_vlans(&self) -> bool {
         matches!(self, Self::Bridged { untagged, tagged, .. } if untagged.is_some() || !tagged.is_empty())
@@ -50,6 +57,9 @@ impl Attachment {
     /// Checks that the bridge exists, and that it filters VLANs if any are configured.
     pub async fn check(&self, net: &Netlink) -> Result<(), Error> {
         let Self::Bridged { bridge, .. } = self else { return Ok(()) };
+        if let Some(segment) = self.segment() {
+            segment.wait_for_creation(net).await;
+        }
         let found = link::get(net, bridge).await?;
         bridge::is_bridge(&found)?;
         if self.has_vlans() && !found.bridge.contains(&InfoBridge::VlanFiltering(true)) {
@@ -70,7 +80,11 @@ impl Attachment {
             Self::Bridged { bridge, untagged, tagged } => {
                 // A bridge takes on the lowest MTU among its ports.
                 let mtu = link::get(net, bridge).await?.mtu;
-                link::change(net, "set the MTU of", &port, |it| it.mtu(mtu)).await?;
+                let group = self.segment().map_or(0, Segment::vni);
+                link::change(net, "set the MTU and group of", &port, |it| it.mtu(mtu).link_group(group)).await?;
+                if self.segment().is_some() {
+                    crate::sysctl::hide_node(tap)?;
+                }
                 bridge::attach(net, bridge, tap).await?;
                 if self.has_vlans() {
                     let set =

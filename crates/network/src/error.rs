@@ -27,6 +27,19 @@ pub enum Error {
     #[error("bridge {0} does not filter VLANs; enable that with 'ip link set {0} type bridge vlan_filtering 1'")]
     NoVlans(String),
 
+    /// `nft` or `conntrack` failed.
+    #[error("{program} failed: {why}")]
+    Program {
+        /// The program.
+        program: &'static str,
+        /// Its message, or why it did not run.
+        why: String,
+    },
+
+    /// See [`crate::sysctl::check_no_bridge_filtering`].
+    #[error("bridged frames pass the IP firewall; set the sysctl net.bridge.bridge-nf-call-iptables to 0")]
+    BridgeFiltering,
+
     /// An operation on an interface failed.
     #[error("can't {action} network interface {interface}")]
     Link {

@@ -1,5 +1,6 @@
 //! A node's network configuration: bridges, tap devices and their bandwidth limits, redirection of a migrated guest's
-//! traffic, the master IP with its ARP announcement, and network namespaces.
+//! traffic, the master IP with its ARP announcement, network namespaces, and the parts of private networks and
+//! virtual services: VXLAN, nftables, DHCP and DNS.
 //!
 //! Everything acts on the network namespace of the calling *thread*, which in a daemon is that of the process. A handle
 //! from [`Netlink::open`] stays bound to the namespace in which it was opened.
@@ -18,14 +19,20 @@ pub mod address;
 pub mod arp;
 pub mod attachment;
 pub mod bridge;
+pub mod dhcp;
+pub mod dns;
 mod error;
 pub mod first_frame;
 pub mod link;
 mod netlink;
 pub mod netns;
+pub mod nft;
+pub mod overlay;
 mod packet;
 pub mod rate;
+pub mod route;
 pub mod steer;
+pub mod sysctl;
 pub mod tap;
 pub mod traffic;
 mod tun;

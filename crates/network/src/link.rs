@@ -2,8 +2,8 @@
 
 use futures::TryStreamExt;
 use rtnetlink::packet_route::link::{
-    BridgePortState, InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoPortData, LinkAttribute, LinkFlags, LinkInfo,
-    LinkMessage,
+    BridgePortState, InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoPortData, InfoVxlan, LinkAttribute, LinkFlags,
+    LinkInfo, LinkMessage,
 };
 use rtnetlink::{LinkMessageBuilder, LinkUnspec};
 
@@ -30,6 +30,8 @@ pub(crate) struct Link {
     pub port_state: Option<BridgePortState>,
     /// Its bridge settings, if it is a bridge.
     pub bridge: Vec<InfoBridge>,
+    /// Its VXLAN settings, if it is a VXLAN port.
+    pub vxlan: Vec<InfoVxlan>,
 }
 
 impl Link {
@@ -52,6 +54,7 @@ impl From<LinkMessage> for Link {
             mtu: 0,
             port_state: None,
             bridge: Vec::new(),
+            vxlan: Vec::new(),
             up: message.header.flags.contains(LinkFlags::Up),
         };
         for attribute in message.attributes {
@@ -66,6 +69,7 @@ impl From<LinkMessage> for Link {
                         match info {
                             LinkInfo::Kind(kind) => link.kind = Some(kind),
                             LinkInfo::Data(InfoData::Bridge(settings)) => link.bridge = settings,
+                            LinkInfo::Data(InfoData::Vxlan(settings)) => link.vxlan = settings,
                             LinkInfo::PortData(InfoPortData::BridgePort(settings)) => {
                                 link.port_state = settings.into_iter().find_map(|setting| match setting {
                                     InfoBridgePort::State(state) => Some(state),

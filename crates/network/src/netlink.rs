@@ -2,7 +2,10 @@
 
 use std::io;
 
+use futures::StreamExt as _;
 use rtnetlink::Handle;
+use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use rtnetlink::packet_route::RouteNetlinkMessage;
 use tokio::task::JoinHandle;
 
 use crate::Error;
@@ -20,6 +23,19 @@ impl Netlink {
     pub fn open() -> Result<Netlink, Error> {
         let (connection, handle, _) = rtnetlink::new_connection().map_err(Error::Netlink)?;
         Ok(Netlink { handle, connection: tokio::spawn(connection) })
+    }
+
+    /// Sends a request for which rtnetlink has no builder, and waits for its acknowledgement.
+    pub(crate) async fn request(&self, message: RouteNetlinkMessage, flags: u16) -> io::Result<()> {
+        let mut request = NetlinkMessage::from(message);
+        request.header.flags = NLM_F_REQUEST | NLM_F_ACK | flags;
+        let mut replies = self.handle.clone().request(request).map_err(io_error)?;
+        while let Some(reply) = replies.next().await {
+            if let NetlinkPayload::Error(error) = reply.payload {
+                return Err(error.to_io());
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn handle(&self) -> &Handle {

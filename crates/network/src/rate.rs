@@ -6,9 +6,7 @@
 
 use std::io;
 
-use futures::StreamExt as _;
-use rtnetlink::packet_core::{DefaultNla, NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE, NLM_F_REQUEST};
-use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
+use rtnetlink::packet_core::{DefaultNla, NLM_F_CREATE, NLM_F_REPLACE};
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::link::InfoKind;
 use rtnetlink::packet_route::tc::{TcAttribute, TcHandle, TcMessage, TcOption};
@@ -95,7 +93,7 @@ async fn set_bucket(net: &Netlink, link: &Link, rate: u64) -> io::Result<()> {
     let options = options.into_iter().map(|(kind, value)| TcOption::Other(DefaultNla::new(kind, value)));
     let mut message = qdisc(link, TcHandle::ROOT, "tbf");
     message.attributes.push(TcAttribute::Options(options.collect()));
-    request(net, RouteNetlinkMessage::NewQueueDiscipline(message), NLM_F_CREATE | NLM_F_REPLACE).await
+    net.request(RouteNetlinkMessage::NewQueueDiscipline(message), NLM_F_CREATE | NLM_F_REPLACE).await
 }
 
 /// Redirects all frames that arrive from `tap` through `ifb`.
@@ -111,7 +109,7 @@ async fn redirect(net: &Netlink, tap: &Link, ifb: &Link) -> io::Result<()> {
 
 /// Removes a qdisc, if the interface has one of this kind at `parent`.
 async fn remove_qdisc(net: &Netlink, link: &Link, parent: TcHandle, kind: &str) -> io::Result<()> {
-    match request(net, RouteNetlinkMessage::DelQueueDiscipline(qdisc(link, parent, kind)), 0).await {
+    match net.request(RouteNetlinkMessage::DelQueueDiscipline(qdisc(link, parent, kind)), 0).await {
         // There is none, there is one of another kind, or the kernel has no traffic control.
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::EINVAL | libc::EOPNOTSUPP)) => Ok(()),
         result => result,
@@ -123,17 +121,4 @@ fn qdisc(link: &Link, parent: TcHandle, kind: &str) -> TcMessage {
     message.header.parent = parent;
     message.attributes.push(TcAttribute::Kind(kind.to_owned()));
     message
-}
-
-/// Sends a request for which rtnetlink has no builder, and waits for the acknowledgement.
-async fn request(net: &Netlink, message: RouteNetlinkMessage, flags: u16) -> io::Result<()> {
-    let mut message = NetlinkMessage::from(message);
-    message.header.flags = NLM_F_REQUEST | NLM_F_ACK | flags;
-    let mut replies = net.handle().clone().request(message).map_err(io_error)?;
-    while let Some(reply) = replies.next().await {
-        if let NetlinkPayload::Error(error) = reply.payload {
-            return Err(error.to_io());
-        }
-    }
-    Ok(())
 }

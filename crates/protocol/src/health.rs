@@ -1,6 +1,6 @@
 //! The cluster's health: the codes of problems, what a node reports about itself, and the reply to `cardume status`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use model::health::Problem;
 use model::{DiskId, Level, RunId, Timestamp};
@@ -44,10 +44,14 @@ named! {
         NodeMaintenance = "node_maintenance",
         /// A file system is nearly full.
         DiskFilling = "disk_filling",
+        /// A node cannot set up private networks, DHCP or virtual services.
+        NetworkFailing = "network_failing",
         /// A guest that should run does not.
         GuestDown = "guest_down",
         /// A guest is paused.
         GuestPaused = "guest_paused",
+        /// Backends of a virtual service fail their health check.
+        BackendDown = "backend_down",
         /// A mirrored instance has only one usable copy.
         SingleCopy = "single_copy",
         /// A replica is being resynchronised, or waits for that.
@@ -187,6 +191,9 @@ pub struct HealthReport {
     pub nodes: Vec<NodeHealth>,
     /// The instances, by name.
     pub instances: Vec<InstanceHealth>,
+    /// The virtual services, by name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<ServiceHealth>,
     /// The problems, the most urgent first.
     pub problems: Vec<Problem>,
 }
@@ -226,6 +233,23 @@ pub struct InstanceHealth {
     pub protection: Protection,
 }
 
+/// A virtual service in a [`HealthReport`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ServiceHealth {
+    /// Its name.
+    pub name: String,
+    /// Its address.
+    pub address: std::net::SocketAddrV4,
+    /// `tcp` or `udp`.
+    pub protocol: String,
+    /// The gateway node.
+    pub node: Option<String>,
+    /// The number of its backends.
+    pub backends: usize,
+    /// How many of them pass the health check, if the gateway node has answered.
+    pub up: Option<usize>,
+}
+
 /// What a node reports about itself. Any member may ask, and the answer waits for no disk.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -242,6 +266,25 @@ pub struct NodeFacts {
     pub guests: BTreeMap<RunId, GuestState>,
     /// The latest measurements of its storage.
     pub storage: StorageFacts,
+    /// The state of its private networks and services.
+    #[serde(skip_serializing_if = "NetworkFacts::is_empty")]
+    pub network: NetworkFacts,
+}
+
+/// The state of a node's private networks and services.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NetworkFacts {
+    /// Why the node cannot set them up.
+    pub error: Option<String>,
+    /// On the gateway node: the backends that pass their health check, by service.
+    pub up: BTreeMap<String, BTreeSet<model::InstanceId>>,
+}
+
+impl NetworkFacts {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// Measurements of a node's storage.

@@ -132,6 +132,8 @@ pub(crate) fn connect(switch: &NetNs, member: &Member, inside: &NetNs) -> Result
             // The emulated machine inside the namespace holds the addresses.
             link::set_up(&net, "rep").await
         } else if node {
+            // As on a server without br_netfilter, where this setting does not exist.
+            let _ = std::fs::write(network::sysctl::BRIDGE_FILTERING, "0");
             bridge::create(&net, "br0", Some(layout::mac(public))).await?;
             bridge::attach(&net, "br0", end).await?;
             address::add(&net, "br0", public, 24).await?;

@@ -22,7 +22,7 @@ mod inventory;
 mod limits;
 mod machine;
 mod migration;
-mod nics;
+pub(crate) mod nics;
 mod observer;
 mod orphans;
 mod os;
@@ -66,6 +66,8 @@ pub struct Agent {
     pub(crate) config: Arc<Config>,
     /// Adds and removes the master IP.
     pub address: MasterIpManager,
+    /// Private networks, DHCP and services.
+    pub networks: crate::networks::Networks,
     /// The connection to this node's guard, which holds the lease.
     pub guard: Arc<GuardLink>,
     /// Whether this node is armed for automatic failover.
@@ -171,6 +173,7 @@ impl Agent {
         Ok(Arc::new(Self {
             exemption: exemption::OwnExemption::new(&config.state_dir),
             captures: capture::Captures::open(&config.run_dir),
+            networks: crate::networks::Networks::new(&config.run_dir),
             library: crate::library::Files::open(&config.state_dir),
             image_tasks: Default::default(),
             served_backups: Default::default(),
@@ -334,6 +337,7 @@ impl Agent {
             | Call::Verify(_)
             | Call::CaughtUp { .. }
             | Call::Probe { .. }
+            | Call::CheckNetwork { .. }
             | Call::CutSnapshot { .. }
             | Call::BeginCapture { .. }
             | Call::InspectImage { .. }

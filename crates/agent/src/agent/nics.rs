@@ -40,8 +40,13 @@ pub(super) fn attachment(nic: &NicRef) -> Result<Attachment, Failure> {
 }
 
 /// Returns the bridge for a Xen NIC. Xen's vif script supports only plain bridges.
-fn bridge_for_xen(to: &Attachment) -> Result<String, Failure> {
+fn bridge_for_xen(hypervisor: &str, to: &Attachment) -> Result<String, Failure> {
     match to {
+        // The script would attach the interface without its anti-spoofing rules.
+        _ if is_xen(hypervisor) && to.segment().is_some() => Err(Failure::refused(
+            ErrorCode::WrongInput,
+            "Xen guests can't be in a private network; use a bridge of the site, or the hypervisor kvm",
+        )),
         Attachment::Bridged { bridge, .. } if !to.has_vlans() => Ok(bridge.clone()),
         _ => Err(Failure::refused(
             ErrorCode::WrongInput,
@@ -82,7 +87,7 @@ pub(super) async fn create_nic(spec: &InstanceSpec, hv: &HvParams, nic: &NicRef)
         rate::set(&netlink()?, &interface, super::limits::of_nics(hv)).await.map_err(to_failure)?;
         NicPort::Tap(device.into())
     } else {
-        NicPort::Bridge { bridge: bridge_for_xen(&to)?, interface }
+        NicPort::Bridge { bridge: bridge_for_xen(&spec.hypervisor, &to)?, interface }
     };
     Ok(NicSpec { id: id(nic.slot), slot: nic.slot, mac: nic.mac.clone(), port, model })
 }
@@ -128,7 +133,7 @@ impl Agent {
         for nic in &spec.nics {
             let to = attachment(nic)?;
             if is_xen(&spec.hypervisor) {
-                bridge_for_xen(&to)?;
+                bridge_for_xen(&spec.hypervisor, &to)?;
             }
             let why = match to.check(&netlink()?).await {
                 Ok(()) => continue,
@@ -193,12 +198,12 @@ impl Agent {
     }
 }
 
-pub(super) fn netlink() -> Result<Netlink, Failure> {
+pub(crate) fn netlink() -> Result<Netlink, Failure> {
     Netlink::open().map_err(to_failure)
 }
 
 /// Parses a MAC address such as `aa:00:00:fa:3a:3f`.
-fn parse_mac(text: &str) -> Option<[u8; 6]> {
+pub(crate) fn parse_mac(text: &str) -> Option<[u8; 6]> {
     let bytes: Result<Vec<u8>, _> = text.split(':').map(|byte| u8::from_str_radix(byte, 16)).collect();
     bytes.ok()?.try_into().ok()
 }

@@ -21,6 +21,9 @@ pub(super) fn config(nics: &[NicRef], settings: &CloudInit) -> String {
     let mut has_default_route = [false; 2];
     for nic in nics {
         let _ = writeln!(text, "- type: physical\n  name: eth{}\n  mac_address: {}", nic.slot, quoted(&nic.mac));
+        if let Some(mtu) = nic.network.get("NETWORK_MTU") {
+            let _ = writeln!(text, "  mtu: {mtu}");
+        }
         let Some(address) = nic.ip.as_ref().and_then(|ip| ip.parse::<IpAddr>().ok()) else {
             text.push_str("  subnets:\n  - type: dhcp\n");
             has_default_route[0] = true;
@@ -34,11 +37,17 @@ pub(super) fn config(nics: &[NicRef], settings: &CloudInit) -> String {
         {
             let _ = writeln!(text, "    gateway: {}", quoted(&gateway));
         }
-        if !settings.nameservers.is_empty() {
-            let _ = writeln!(text, "    dns_nameservers: {}", list(&settings.nameservers));
+        // The instance's settings default to the node's, which know nothing of a private network.
+        let of_network = |name| nic.network.get(name).into_iter().flat_map(|it| it.split(' ')).map(str::to_owned);
+        let mut nameservers = Vec::from_iter(of_network("NETWORK_NAMESERVERS"));
+        if nameservers.is_empty() {
+            nameservers.extend(settings.nameservers.iter().map(ToString::to_string));
         }
-        if !settings.search_domains.is_empty() {
-            let _ = writeln!(text, "    dns_search: {}", list(&settings.search_domains));
+        let domains = Vec::from_iter(of_network("NETWORK_DOMAIN").chain(settings.search_domains.iter().cloned()));
+        for (key, values) in [("dns_nameservers", nameservers), ("dns_search", domains)] {
+            if !values.is_empty() {
+                let _ = writeln!(text, "    {key}: {}", list(&values));
+            }
         }
     }
     text

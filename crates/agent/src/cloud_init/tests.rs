@@ -79,6 +79,16 @@ fn text_stays_text_and_user_data_is_passed_byte_for_byte() {
 }
 
 #[test]
+fn a_private_network_sets_the_mtu_and_the_name_server() {
+    let settings = CloudInit { nameservers: vec![[10, 0, 0, 2].into()], ..CloudInit::default() };
+    let network = [("SUBNET", "10.9.0.0/24"), ("MTU", "1450"), ("NAMESERVERS", "10.9.0.1"), ("DOMAIN", "a.internal")];
+    let (files, _) = read(&instance(settings, vec![nic(0, Some("10.9.0.2"), &network)]));
+    let nic = &files["network-config"]["config"][0];
+    let found = json!([nic["mtu"], nic["subnets"][0]["dns_nameservers"], nic["subnets"][0]["dns_search"]]);
+    assert_eq!(found, json!([1450, ["10.9.0.1"], ["a.internal"]]));
+}
+
+#[test]
 fn each_nic_gets_the_settings_of_its_network_or_of_the_instance_or_dhcp() {
     let settings = CloudInit {
         nameservers: vec![[10, 0, 0, 2].into()],

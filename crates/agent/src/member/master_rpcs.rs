@@ -61,6 +61,7 @@ impl Member {
                 MountBackup { repository, backup } => self.mount_backup(&repository, backup).await,
                 AttachBackup { repository, backup, disks, run } => self.attach_backup(&repository, backup, &disks, run).await,
                 Probe { node } => self.probe(node).await,
+                CheckNetwork { feature } => crate::networks::check(self, feature).await,
                 CutSnapshot { snapshot, disks, run, freeze } => self.agent.cut_snapshot(snapshot, disks, run, freeze).await,
                 BeginCapture { id, owner, disks, run, store_dir, freeze } => {
                     self.agent.begin_capture(Begin { id, owner, disks, run, store_dir, freeze }).await

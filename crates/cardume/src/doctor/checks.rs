@@ -56,6 +56,7 @@ pub fn judge(facts: &Facts) -> Vec<Finding> {
     all.extend(facts.accelerator.as_ref().map(|found| ("kvm", kvm(found))));
     all.extend(facts.missing_packages.as_ref().map(|missing| ("tools", tools(missing))));
     all.extend(facts.bridge.as_ref().map(|(name, found)| ("bridge", bridge(facts, name, found))));
+    all.extend(facts.networks.as_ref().map(|found| ("nft", networks(found))));
     all.push(("host", host(facts)));
     all.extend(facts.names.iter().map(|name| ("name", other_name(facts, name))));
     all.extend([("ports", ports(facts)), ("clock", clock(facts)), ("fsync", fsync(facts))]);
@@ -104,6 +105,16 @@ fn bridge(facts: &Facts, name: &str, found: &Result<Option<Bridge>, String>) -> 
             "Move it to the bridge, or give its interface to 'cardume cluster init' as --master-netdev.",
         ),
         _ => ok(format!("{name} is up, without STP")),
+    }
+}
+
+fn networks(found: &Result<(), String>) -> Outcome {
+    match found {
+        Ok(()) => ok("private networks and virtual services can be used"),
+        Err(why) => warning(
+            format!("private networks or virtual services can't be used: {why}"),
+            "Nothing else needs this. See the requirements in 'Private networks' and 'Virtual services'.",
+        ),
     }
 }
 
@@ -191,6 +202,7 @@ mod tests {
         Facts {
             accelerator: Some(Accelerator { kind: AcceleratorKind::Kvm, why: String::new() }),
             missing_packages: Some(Vec::new()),
+            networks: Some(Ok(())),
             bridge: Some(("br0".into(), Ok(Some(br0)))),
             host: name("node01", "10.0.0.5"),
             has_host_address: true,
@@ -215,6 +227,7 @@ mod tests {
             (|it| (it.accelerator, it.bridge) = (None, None), "", ""),
             (|it| it.accelerator.as_mut().unwrap().kind = AcceleratorKind::Tcg, "warning kvm", "emulated"),
             (|it| it.missing_packages = Some(vec!["ovmf", "swtpm"]), "warning tools", "apt install ovmf swtpm"),
+            (|it| it.networks = Some(Err("no VXLAN".into())), "warning nft", "no VXLAN"),
             (|it| it.bridge = Some(("br1".into(), Ok(None))), "error bridge", "no bridge br1"),
             (|it| br0(it).is_up = false, "error bridge", "ip link set br0 up"),
             (|it| br0(it).stp_delay = Some(Duration::from_secs(30)), "warning bridge", "30 s"),

@@ -10,6 +10,7 @@ use anyhow::Context as _;
 use hypervisor::{Accelerator, AcceleratorKind, Xen};
 use network::{Netlink, address, bridge, link};
 use nix::libc;
+use protocol::agent::NetworkFeature;
 use protocol::wire::{API_PORT, MIRROR_PORT, NODE_PORT};
 
 use super::DoctorArgs;
@@ -31,6 +32,8 @@ pub struct Facts {
     pub missing_packages: Option<Vec<&'static str>>,
     /// The bridge's name and state, which is `Ok(None)` if it does not exist. `None` on a witness.
     pub bridge: Option<(String, Result<Option<Bridge>, String>)>,
+    /// Whether private networks and services would work. `None` on a witness, and without root.
+    pub networks: Option<Result<(), String>>,
     pub host: Name,
     /// Whether an interface of this machine has the address of `host`.
     pub has_host_address: bool,
@@ -78,6 +81,7 @@ pub async fn gather(args: &DoctorArgs) -> anyhow::Result<Facts> {
         accelerator: (!args.witness).then(accelerator),
         missing_packages: (!args.witness).then(missing_packages),
         bridge: bridge.map(|found| (args.bridge.clone(), found)),
+        networks: (!args.witness && nix::unistd::geteuid().is_root()).then(try_networks),
         has_host_address: host.address.as_ref().is_ok_and(|own| UdpSocket::bind((*own, 0)).is_ok()),
         host,
         names,
@@ -90,6 +94,13 @@ pub async fn gather(args: &DoctorArgs) -> anyhow::Result<Facts> {
 
 async fn resolve(name: &str) -> Name {
     Name { name: name.to_owned(), address: master::resolve(name).await }
+}
+
+fn try_networks() -> Result<(), String> {
+    let features =
+        [NetworkFeature::Private("10.9.0.0/24".parse()?), NetworkFeature::Service { udp: true, new_address: None }];
+    let outcome = features.into_iter().try_for_each(agent::networks::check_kernel);
+    outcome.and(network::sysctl::check_no_bridge_filtering()).map_err(|error| protocol::chain(&error))
 }
 
 fn accelerator() -> Accelerator {

@@ -3,7 +3,9 @@
 use jiff::tz::TimeZone;
 use model::health::{Problem, Severity};
 use protocol::format::{date_time, wrap};
-use protocol::health::{GuestState, HealthReport, InstanceHealth, NodeHealth, NodeState, Protection, Verdict};
+use protocol::health::{
+    GuestState, HealthReport, InstanceHealth, NodeHealth, NodeState, Protection, ServiceHealth, Verdict,
+};
 
 use crate::screen::{Paint, Style, columns};
 
@@ -33,6 +35,8 @@ pub(super) fn render(report: &HealthReport, all: bool, paint: Paint, zone: &Time
     lines.extend(table(["Node", "Role", "State", "Instances", "Version"], nodes, rows, paint));
     let instances = report.instances.iter().map(instance_row).collect();
     lines.extend(table(["Instance", "Node", "State", "Copies", "Protection"], instances, rows, paint));
+    let services = report.services.iter().map(service_row).collect();
+    lines.extend(table(["Service", "Address", "Protocol", "Node", "Backends up"], services, rows, paint));
     if !report.problems.is_empty() {
         lines.extend([String::new(), paint.highlight(Style::Heading, "Problems")]);
     }
@@ -65,6 +69,13 @@ fn instance_row(instance: &InstanceHealth) -> Row {
     };
     let copies = copies.map_or_else(|| "-".into(), |it| format!("{} of {}", it.in_sync, it.wanted));
     ([name.clone(), node.clone(), state.as_str().into(), copies, protection.as_str().into()], style)
+}
+
+fn service_row(service: &ServiceHealth) -> Row {
+    let ServiceHealth { name, address, protocol, node, backends, up } = service;
+    let style = if *up == Some(0) { Some(Style::Bad) } else { (*up != Some(*backends)).then_some(Style::Warning) };
+    let up = format!("{} of {backends}", up.map_or_else(|| "?".into(), |up| up.to_string()));
+    ([name.clone(), address.to_string(), protocol.clone(), node.clone().unwrap_or_else(|| "-".into()), up], style)
 }
 
 /// Renders at most `limit` rows. If there are more, the worst come first.

@@ -217,6 +217,7 @@ impl Daemon {
         STATE_POOL.spawn_in(&mut duties, self.essential("resuming guests", agent::run_upkeep(member.clone())));
         STATE_POOL.spawn_in(&mut duties, self.essential("monitoring health", master::health::monitor(control.clone())));
         duties.spawn(self.essential("fetching images", agent::library::run_library_sync(member.clone())));
+        duties.spawn(self.essential("providing networks", agent::networks::run(member.clone())));
         duties.spawn(self.essential("archiving jobs", master::archive::write_finished_jobs(control.clone())));
         STATE_POOL.spawn_in(&mut duties, crate::ssconf::run_writer(member.clone()));
         duties.spawn(self.essential("leading", master::watch_leadership(control.clone())));
@@ -286,6 +287,7 @@ impl Daemon {
         let left = self.phase.write().await.take_if(|membership| Arc::ptr_eq(&membership.control.member, member));
         let Some(membership) = left else { return Ok(()) };
         self.stop(membership, Disks::Close).await;
+        self.agent.networks.clear().await;
         let forgotten = self.state_dir.wipe();
         self.agent.arming.reload();
         self.agent.exemption.forget().await;
@@ -312,6 +314,7 @@ impl Daemon {
             replica_manager.disconnect().await;
         }
         if disks == Disks::Close {
+            self.agent.networks.release().await;
             // Before the Raft log closes, so that it can still commit its changes.
             self.stop_disk_process().await;
         }

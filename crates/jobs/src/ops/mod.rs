@@ -127,6 +127,9 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         | Opcode::NetworkDisconnect(op::NetworkDisconnect { network_name, .. }) => {
             wants.insert(Lock::Network(network_name.clone()), Mode::Exclusive);
         }
+Opcode::ServiceAdd(op::ServiceAdd { service_name, .. }) | Opcode::ServiceSetParams(op::ServiceSetParams { service_name, .. }) | Opcode::ServiceRemove(op::ServiceRemove { service_name }) => {
+ wants.insert(Lock::Service(service_name.clone()), Mode::Exclusive);
+}
         Opcode::ImageAdd(op::ImageAdd { image_name, .. }) | Opcode::ImageRemove(op::ImageRemove { image_name }) => {
             wants.insert(Lock::Image(image_name.clone()), Mode::Exclusive);
         }
@@ -305,6 +308,9 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::NetworkRename(op) => network::rename(ctx, op).await,
         Opcode::NetworkConnect(op) => network::connect(ctx, op).await,
         Opcode::NetworkDisconnect(op) => network::disconnect(ctx, op).await,
+        Opcode::ServiceAdd(op) => network::service::add(ctx, op).await,
+        Opcode::ServiceSetParams(op) => network::service::set_params(ctx, op).await,
+        Opcode::ServiceRemove(op) => network::service::remove(ctx, op).await,
         Opcode::BackupExport(op) => Box::pin(backup::export(ctx, op)).await,
         Opcode::ImageAdd(op) => image::add(ctx, op).await,
         Opcode::ImageRemove(op) => image::remove(ctx, op).await,

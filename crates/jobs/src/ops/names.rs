@@ -23,6 +23,7 @@ enum Kind {
     Node,
     Group,
     Network,
+    Service,
     Image,
     BackupTarget,
 }
@@ -54,6 +55,7 @@ fn new_name(id: &str, parameters: &Parameters) -> Option<(Kind, &'static str)> {
         "OP_GROUP_RENAME" => Some((Kind::Group, "new_name")),
         "OP_NETWORK_ADD" => Some((Kind::Network, "network_name")),
         "OP_NETWORK_RENAME" => Some((Kind::Network, "new_name")),
+        "OP_SERVICE_ADD" => Some((Kind::Service, "service_name")),
         "OP_IMAGE_ADD" => Some((Kind::Image, "image_name")),
         "OP_INSTANCE_RENAME" | "OP_BACKUP_RESTORE" => Some((Kind::Instance, "new_name")),
         _ => None,
@@ -71,6 +73,7 @@ fn kind_of(id: &str, key: &str, parameters: &Parameters) -> Option<Kind> {
         "source" if matches!(id, "OP_CLUSTER_COPY_FILE" | "OP_CLUSTER_RENEW_CRYPTO") => Some(Kind::Node),
         "group_name" | "group" | "target_groups" => Some(Kind::Group),
         "network_name" => Some(Kind::Network),
+        "service_name" => Some(Kind::Service),
         "network" if text(key) != Some("none") => Some(Kind::Network),
         "image_name" | "cdrom" => Some(Kind::Image),
         "name" if text("from") == Some("library") => Some(Kind::Image),
@@ -192,6 +195,7 @@ impl Resolver<'_> {
             Kind::Group => self.state.group_names(),
             Kind::Network => self.state.network_names(),
             Kind::Image => self.state.image_names(),
+            Kind::Service => self.state.service_names(),
             Kind::BackupTarget => Names::new("Backup target", self.state.backups.targets.keys().map(String::as_str)),
         };
         let queued = self.state.jobs.values().filter(|job| !job.status.is_final()).flat_map(|job| &job.ops);

@@ -267,6 +267,7 @@ pub fn cases() -> Vec<Case> {
     cases.extend(crate::guests::cases());
     cases.extend(crate::hooks::cases());
     cases.extend(crate::images::cases());
+    cases.extend(crate::services::cases());
     cases.extend(crate::losses::cases());
     cases.extend(crate::disks::cases());
     cases.extend(crate::disk_list::cases());

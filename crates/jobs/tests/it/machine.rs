@@ -139,6 +139,7 @@ impl Machine {
     pub fn execute(&mut self, call: &Call, state: &State) -> Result<Reply, Failure> {
         match call {
             Call::Ping | Call::CaughtUp { .. } | Call::Delay { .. } | Call::AddressDown { .. } => {}
+            Call::CheckNetwork { .. } => return Ok(Reply::Mtu(1450)),
             Call::Facts { .. } => return Ok(Reply::Facts(Box::new(self.facts(state)))),
             Call::Verify(_) => return Ok(Reply::Problems(self.problems.clone())),
             Call::ResolvePaths { paths } => {

@@ -38,6 +38,7 @@ mod replica_sets;
 mod replicas;
 mod restarts;
 mod rules;
+mod services;
 mod shutdown;
 mod snapshots;
 mod state_disks;

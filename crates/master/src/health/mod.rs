@@ -54,6 +54,15 @@ pub async fn own_facts(member: &Member, cache: &HealthCache) -> NodeFacts {
         certificate_expiry: member.certificates.first_expiry(),
         guests,
         storage: cache.storage.lock().clone(),
+        network: member.agent.networks.facts(),
+    }
+}
+
+/// Returns the state of a node's private networks and services; nothing if it does not answer.
+pub(crate) async fn network_facts(member: &Member, node: NodeId) -> protocol::health::NetworkFacts {
+    match ask(member, &HealthCache::default(), node, NODE_QUERY_TIMEOUT).await {
+        Some(Answer::Facts { facts, .. }) => facts.network,
+        _ => Default::default(),
     }
 }
 

@@ -84,6 +84,7 @@ impl State {
             next.name.clone_from(name);
         }
         if let Some(address) = change.address.filter(|address| *address != next.address) {
+            self.check_unclaimed(address, None)?;
             if self.address_owner.is_some() {
                 reject!(State, "the master IP is active, and can't be changed until it is deactivated");
             }

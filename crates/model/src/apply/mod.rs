@@ -22,6 +22,7 @@ mod migrations;
 mod networks;
 mod nodes;
 mod secrets;
+mod services;
 mod sessions;
 mod shutdown;
 mod snapshots;
@@ -113,6 +114,7 @@ impl State {
             Command::AddNetwork { id, network } => self.add_network(*id, network, at),
             Command::ModifyNetwork { network, change } => self.modify_network(*network, change, at),
             Command::RemoveNetwork { network } => self.remove_network(*network),
+            Command::SetService { name, service } => self.set_service(name, service.as_deref()),
 
             Command::AddImage { name, image } => self.add_image(name, image, at),
             Command::RemoveImage { name } => self.remove_image(name),

@@ -24,6 +24,7 @@ impl State {
             return Err(exists("Network", id));
         }
         check_settings(new, &new.settings)?;
+        self.check_network(id, new)?;
         let mut network = Network { ctime: at, mtime: at, serial_no: 1, groups: Default::default(), ..new.clone() };
         network.tags = BTreeSet::new();
         tags::change(&mut network.tags, &new.tags, &BTreeSet::new()).map_err(Rejection::Invalid)?;
@@ -61,6 +62,7 @@ impl State {
                 }
             }
         }
+        self.check_network(id, &next)?;
         for (group, netparams) in &change.connect {
             if !self.groups.contains_key(group) {
                 return Err(unknown("Group", group));
@@ -70,7 +72,7 @@ impl State {
             }
             let netparams =
                 params::check(params::NIC, netparams).map_err(|error| Rejection::Invalid(error.to_string()))?;
-            next.groups.insert(*group, netparams);
+            next.groups.insert(*group, next.settings.private.map_or(netparams, |it| it.nicparams()));
         }
         for group in &change.disconnect {
             let name = self.groups.get(group).map_or_else(|| group.to_string(), |group| group.name.clone());
@@ -100,7 +102,12 @@ impl State {
         let network = self.networks.get(&id).ok_or_else(|| unknown("Network", id))?;
         let connected = |group: &GroupId| self.groups.get(group).map(|group| group.name.as_str());
         let groups: Vec<&str> = network.groups.keys().filter_map(connected).collect();
-        if !groups.is_empty() {
+        if network.is_private() {
+            if let Some((_, service)) = self.service_addresses().find(|(address, _)| network.contains_address(*address))
+            {
+                reject!(State, "Cannot remove network '{}': service '{service}' has its address in it", network.name);
+            }
+        } else if !groups.is_empty() {
             return Err(Rejection::State(format!(
                 "Cannot remove network '{}': it is connected to the following groups: {}; run 'gnt-network disconnect' \
                  first",
@@ -119,16 +126,19 @@ impl State {
     /// Returns the addresses in use in a network, ignoring the instance `without`.
     pub fn used_addresses(&self, network: NetworkId, without: Option<&Instance>) -> BTreeSet<Ipv4Addr> {
         let others = self.instances.values().filter(|instance| without.is_none_or(|it| it.id != instance.id));
-        others.flat_map(|instance| &instance.nics).filter_map(|nic| address_in(network, nic)).collect()
+        let nics = others.flat_map(|instance| &instance.nics).filter_map(|nic| address_in(network, nic));
+        nics.chain(self.service_addresses().map(|(address, _)| address)).collect()
     }
 
     /// Allocates the lowest free address to each of an instance's NICs that asks for one from a pool.
     pub(super) fn allocate_addresses(&self, instance: &mut Instance) -> Result<(), Rejection> {
         for index in 0..instance.nics.len() {
-            if instance.nics[index].ip.as_deref() != Some(POOL) {
+            let found = instance.nics[index].network.and_then(|id| Some((id, self.networks.get(&id)?)));
+            // In a private network, a NIC without an address could send nothing.
+            let default = found.is_some_and(|(_, network)| network.is_private()).then_some(POOL);
+            if instance.nics[index].ip.as_deref().or(default) != Some(POOL) {
                 continue;
             }
-            let found = instance.nics[index].network.and_then(|id| Some((id, self.networks.get(&id)?)));
             let Some((id, network)) = found else {
                 reject!(Invalid, "An address from a pool needs a network; name it as in --net 0:ip=pool,network=NAME");
             };
@@ -175,6 +185,9 @@ impl State {
             if before.iter().any(|old| old.network == nic.network && old.ip == nic.ip) {
                 continue;
             }
+            if let Some(address) = nic.ipv4() {
+                self.check_unclaimed(address, nic.network)?;
+            }
             let Some(id) = nic.network else { continue };
             let network = self.networks.get(&id).ok_or_else(|| unknown("Network", id))?;
             let group = self.group_of(instance.primary);
@@ -197,7 +210,7 @@ impl State {
 
 /// Returns a NIC's IPv4 address, if the NIC is in `network`.
 fn address_in(network: NetworkId, nic: &Nic) -> Option<Ipv4Addr> {
-    nic.ip.as_deref().filter(|_| nic.network == Some(network))?.parse().ok()
+    nic.ipv4().filter(|_| nic.network == Some(network))
 }
 
 /// Rejects a gateway or reserved address outside the network.

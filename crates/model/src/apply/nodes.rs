@@ -71,6 +71,7 @@ impl State {
         }
         for (id, node) in &self.nodes {
             for address in [new.primary_ip, new.secondary_ip] {
+                self.check_unclaimed(address, None)?;
                 if node.primary_ip == address || node.secondary_ip == address {
                     reject!(Invalid, "Address {address} is already used by node '{}'", self.node_name(*id));
                 }
@@ -141,6 +142,7 @@ impl State {
             next.master_candidate = candidates < pool;
         }
         if let Some(address) = change.primary_ip {
+            self.check_unclaimed(address, None)?;
             let has_it = |other: &Node| other.primary_ip == address || other.secondary_ip == address;
             if let Some((_, other)) = self.nodes.iter().find(|(other, it)| **other != id && has_it(it)) {
                 reject!(Invalid, "Address {address} is already used by node '{}'", other.name);

@@ -115,3 +115,20 @@ pub struct VerifyRequest {
     /// Its kernel DRBD minor numbers; `None` if it does not use kernel DRBD.
     pub drbd_minors: Option<BTreeSet<u32>>,
 }
+
+/// What a node is about to provide for guests' networks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NetworkFeature {
+    /// DHCP on an existing network.
+    Dhcp,
+    /// A private network with this subnet.
+    Private(model::network::Subnet),
+    /// A virtual service.
+    Service {
+        /// Whether it is for UDP.
+        udp: bool,
+        /// Its address, if that is new on the interface of the master IP.
+        new_address: Option<std::net::Ipv4Addr>,
+    },
+}

@@ -688,6 +688,12 @@ node_rpcs! {
         /// Its name.
         group: String,
     },
+    /// Checks that the node can provide a network feature. Returns the MTU that a private network can have there.
+    ["check_network", EIGHTH, ReadOnly -> Mtu(u16)]
+    CheckNetwork {
+        /// The feature.
+        feature: super::NetworkFeature,
+    },
     /// Generates a new node key and a certificate signing request.
     ["request_certificate", FIRST, Mutating -> Request(String)]
     RequestCertificate,

@@ -284,6 +284,8 @@ pub enum Reply {
     File(FilePart),
     /// See [`Call::RequestCertificate`]: PEM.
     Request(String),
+    /// An MTU, in bytes.
+    Mtu(u16),
     /// See [`Call::ReadExport`]; `None`: there is none.
     Export(Option<String>),
     /// See [`Call::RemoveExport`]: whether there was one.

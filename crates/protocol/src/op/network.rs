@@ -22,6 +22,19 @@ pub struct NetworkAdd {
     /// IPv4 gateway.
     #[arg(long, value_name = "ADDRESS")]
     pub gateway: Option<Ipv4Addr>,
+    /// Make it a private network across all servers, with DHCP, DNS and a NAT gateway.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(long)]
+    pub private: bool,
+    /// Whether the nodes answer the DHCP requests of the network's NICs; initially only in a private network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "yes|no", value_parser = super::yes_no)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
+    pub dhcp: Option<bool>,
+    /// Name servers that DHCP announces, or to which a private network's gateway forwards.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
+    pub nameservers: Option<Vec<Ipv4Addr>>,
     /// IPv6 subnet, alone or in addition to the IPv4 one, as in 2001:db8::/64.
     #[arg(long, value_name = "ADDRESS/LENGTH")]
     pub network6: Option<String>,
@@ -55,6 +68,15 @@ pub struct NetworkSetParams {
     /// IPv4 gateway; 'none' removes it.
     #[arg(long, value_name = "ADDRESS")]
     pub gateway: Option<String>,
+    /// Whether the nodes answer the DHCP requests of the network's NICs; initially only in a private network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "yes|no", value_parser = super::yes_no)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
+    pub dhcp: Option<bool>,
+    /// Name servers that DHCP announces, or to which a private network's gateway forwards; 'none' removes them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
+    pub nameservers: Option<Vec<String>>,
     /// IPv6 subnet; 'none' removes it.
     #[arg(long, value_name = "ADDRESS/LENGTH")]
     pub network6: Option<String>,

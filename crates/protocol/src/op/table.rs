@@ -192,6 +192,12 @@ opcodes! {
     "OP_NETWORK_CONNECT" NetworkConnect(NetworkConnect), on network_name => "network-connect";
     /// Disconnects an IP network from a node group.
     "OP_NETWORK_DISCONNECT" NetworkDisconnect(NetworkDisconnect), on network_name => "network-disconnect";
+    /// Adds a virtual service (not an opcode of Ganeti).
+    [since 8] "OP_SERVICE_ADD" ServiceAdd(ServiceAdd), on service_name;
+    /// Changes a virtual service (not an opcode of Ganeti).
+    [since 8] "OP_SERVICE_SET_PARAMS" ServiceSetParams(ServiceSetParams), on service_name;
+    /// Removes a virtual service (not an opcode of Ganeti).
+    [since 8] "OP_SERVICE_REMOVE" ServiceRemove(ServiceRemove), on service_name;
     /// Adds a disk image or an ISO image to the library, and copies it to all nodes (not an opcode of Ganeti).
     [since 5] "OP_IMAGE_ADD" ImageAdd(ImageAdd), on image_name;
     /// Removes an image from the library (not an opcode of Ganeti).

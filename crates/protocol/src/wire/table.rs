@@ -20,6 +20,8 @@ pub enum Resource {
     Group,
     /// IP networks.
     Network,
+    /// Virtual services.
+    Service,
     /// Locks that jobs hold or wait for.
     Lock,
     /// Job filters.
@@ -36,13 +38,14 @@ pub enum Resource {
 
 impl Resource {
     /// Every kind.
-    pub const ALL: [Resource; 12] = [
+    pub const ALL: [Resource; 13] = [
         Resource::Instance,
         Resource::Node,
         Resource::Job,
         Resource::Os,
         Resource::Group,
         Resource::Network,
+        Resource::Service,
         Resource::Lock,
         Resource::Filter,
         Resource::Export,

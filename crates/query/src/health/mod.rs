@@ -10,6 +10,7 @@ mod backups;
 mod drill;
 mod failover;
 mod guests;
+mod networks;
 mod nodes;
 mod replicas;
 mod snapshots;
@@ -142,6 +143,8 @@ fn kind_of(code: Code) -> ObjectKind {
         GuestDown | GuestPaused | SingleCopy | Resync | SnapshotGivenUp | NoTakeoverTarget => ObjectKind::Instance,
         BackupFailed | BackupOverdue => ObjectKind::Instance,
         BackupTargetFailing => ObjectKind::Cluster,
+        BackendDown => ObjectKind::Cluster,
+        NetworkFailing => ObjectKind::Node,
     }
 }
 
@@ -160,6 +163,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     guests::check(&mut found);
     replicas::check(&mut found);
     snapshots::check(&mut found);
+    let services = networks::check(&mut found);
     let manual = failover::check(&mut found);
     drill::check(&mut found);
     backups::check(&mut found);
@@ -180,6 +184,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
         at: survey.now,
         nodes,
         instances,
+        services,
         problems,
     }
 }

@@ -14,6 +14,7 @@ pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod os;
 mod select;
+pub(crate) mod service;
 pub(crate) mod snapshot;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -57,6 +58,8 @@ pub struct Live {
     pub exports: BTreeMap<NodeId, Vec<String>>,
     /// The names of the images of which each node has a copy.
     pub images: BTreeMap<NodeId, Vec<String>>,
+    /// What the gateway node knows of the services.
+    pub gateway: protocol::health::NetworkFacts,
     /// The bytes that each snapshot takes on each node.
     pub snapshots: BTreeMap<NodeId, BTreeMap<model::SnapshotId, u64>>,
     /// The locks that jobs hold or wait for, by name. Only the master knows them.
@@ -90,6 +93,8 @@ pub struct Needs {
     pub exports: bool,
     /// Copies of images.
     pub images: bool,
+    /// The health of backends.
+    pub backends: bool,
     /// The space that snapshots take.
     pub snapshots: bool,
 }
@@ -106,6 +111,7 @@ pub fn needs(query: &Query) -> Needs {
         // Only the nodes know which OS definitions exist.
         Resource::Os => Needs { oses: true, ..Needs::default() },
         Resource::Image => Needs { images: fields::any_live(image::FIELDS, names), ..Needs::default() },
+        Resource::Service => Needs { backends: fields::any_live(service::FIELDS, names), ..Needs::default() },
         Resource::Snapshot => Needs { snapshots: fields::any_live(snapshot::FIELDS, names), ..Needs::default() },
         Resource::Export => Needs { exports: true, ..Needs::default() },
     }
@@ -126,6 +132,7 @@ pub fn nodes_to_ask(state: &State, query: &Query) -> BTreeSet<NodeId> {
             .map(|chosen| chosen.into_iter().map(|(id, _)| id).collect())
             .unwrap_or_default(),
         Resource::Os | Resource::Export | Resource::Image | Resource::Snapshot => state.nodes.keys().copied().collect(),
+        Resource::Service => state.gateway_node().into_iter().collect(),
         // These need no live data and have returned above.
         _ => BTreeSet::new(),
     };
@@ -155,6 +162,10 @@ pub fn table(state: &State, live: &Live, query: &Query) -> Result<Table, Failure
         Resource::Network => {
             let chosen = select("Network", names, network::all(state))?;
             rows(query, chosen, |(id, it), field| network::cell(state, *id, it, field))
+        }
+        Resource::Service => {
+            let chosen = select("Service", names, service::all(state))?;
+            rows(query, chosen, |it, field| service::cell(state, live, it, field))
         }
         Resource::Lock => rows(query, select("Lock", names, lock::all(live))?, lock::cell),
         Resource::Filter => rows(query, select("Filter", names, lock::filters(state))?, lock::filter_cell),
@@ -231,7 +242,10 @@ mod tests {
     #[test]
     fn every_defined_column_has_a_value() {
         let state = testing::cluster();
-        let state = testing::with_snapshot(state);
+        let mut state = testing::with_snapshot(state);
+        let service = serde_json::json!({"address": "10.0.0.80:80", "udp": false, "backends": {"tag": "web"},
+            "backend_port": 80, "weights": {}, "sticky": false, "check": "auto"});
+        state.services.insert("www".into(), serde_json::from_value(service).unwrap());
         let live = testing::live(&state);
         for what in Resource::ALL {
             let all = fields::all(what);

@@ -2,7 +2,7 @@
 
 use model::network::Network;
 use model::{Instance, NetworkId, State};
-use protocol::wire::FieldKind::{Number, Other, Text, Timestamp};
+use protocol::wire::FieldKind::{Bool, Number, Other, Text, Timestamp};
 use protocol::wire::{Cell, timestamp};
 use serde_json::json;
 
@@ -33,6 +33,8 @@ fn instances(state: &State, id: NetworkId) -> Vec<&str> {
 /// The fields of an IP network, ordered by name.
 pub const FIELDS: &[FieldDef<Getter>] = &[
     def("ctime", "CTime", Timestamp, "Creation time", |_, _, network| Cell::value(timestamp(network.ctime))),
+    def("dhcp", "DHCP", Bool, "Whether the nodes answer DHCP", |_, _, network| Cell::value(network.settings.dhcp)),
+    def("domain", "Domain", Text, "DNS domain of a private network", |_, _, network| optional(network.domain())),
     def("external_reservations", "ExternalReservations", Text, "Externally reserved addresses", |_, _, network| {
         Cell::value(network.settings.reserved.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
     }),
@@ -44,6 +46,9 @@ pub const FIELDS: &[FieldDef<Getter>] = &[
     }),
     def("gateway6", "IPv6Gateway", Other, "IPv6 gateway", |_, _, network| {
         optional(network.settings.gateway6.map(|address| address.to_string()))
+    }),
+    def("gateway_node", "GatewayNode", Text, "Node that has a private network's gateway", |state, _, network| {
+        optional(state.gateway_node().filter(|_| network.is_private()).map(|node| state.node_name(node)))
     }),
     def("group_cnt", "NodeGroups", Number, "Number of groups that it is connected to", |_, _, network| {
         Cell::value(network.groups.len())
@@ -66,9 +71,18 @@ pub const FIELDS: &[FieldDef<Getter>] = &[
         Cell::value(map(state, id, network))
     }),
     def("mtime", "MTime", Timestamp, "Modification time", |_, _, network| Cell::value(timestamp(network.mtime))),
+    def("mtu", "MTU", Number, "MTU of a private network", |_, _, network| {
+        optional(network.settings.private.map(|it| it.mtu))
+    }),
     def("name", "Network", Text, "Name", |_, _, network| Cell::value(network.name.as_str())),
+    def("nameservers", "NameServers", Other, "Name servers", |_, _, network| {
+        list(network.settings.nameservers.iter().map(ToString::to_string))
+    }),
     def("network", "Subnet", Text, "Its addresses", |_, _, network| optional(network.subnet.map(String::from))),
     def("network6", "IPv6Subnet", Other, "IPv6 subnet", |_, _, network| optional(network.settings.network6.clone())),
+    def("private", "Private", Bool, "Whether it is a private network", |_, _, network| {
+        Cell::value(network.is_private())
+    }),
     def("reserved_count", "ReservedCount", Number, "Number of addresses that are taken", |state, id, network| {
         Cell::value(map(state, id, network).matches('X').count())
     }),

@@ -251,6 +251,7 @@ pub fn live(state: &State) -> Live {
         exports: [(NodeId(1), vec!["vm7".to_owned()])].into(),
         images: [(NodeId(1), vec!["installer".to_owned()])].into(),
         snapshots: Default::default(),
+        gateway: Default::default(),
         locks: vec![("cluster/BGL".into(), protocol::locks::LockRow::default())],
         oses: [1, 2].map(|node| (NodeId(node), Asked::Answer(vec![busybox.clone()]))).into(),
     }

@@ -129,7 +129,7 @@ pub(super) const ALL: &[Action] = &[
     Action {
         id: "network-remove",
         label: "Remove",
-        effect: "Deletes the network {name}. It must be disconnected first.",
+        effect: "Deletes the network {name}. This is refused while it is in use.",
         is_dangerous: true,
         request: "DELETE /2/networks/{name}",
         command: "network remove {name}",

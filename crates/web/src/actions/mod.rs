@@ -4,13 +4,16 @@ mod backups;
 mod cluster;
 mod create;
 mod instances;
+mod services;
 mod snapshots;
 mod users;
 
 use crate::forms::definition::Action;
 
 fn all() -> impl Iterator<Item = &'static Action> {
-    [create::ALL, instances::ALL, snapshots::ALL, backups::ALL, cluster::ALL, users::ALL].into_iter().flatten()
+    [create::ALL, instances::ALL, snapshots::ALL, backups::ALL, services::ALL, cluster::ALL, users::ALL]
+        .into_iter()
+        .flatten()
 }
 
 pub fn find(id: &str) -> Option<&'static Action> {

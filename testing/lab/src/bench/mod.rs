@@ -12,6 +12,7 @@ mod native;
 mod overhead;
 mod scale;
 mod scrape;
+mod service;
 mod shell_guest;
 mod spread;
 mod table;
@@ -54,6 +55,8 @@ enum BenchCommand {
     Backup(backup::BackupArgs),
     /// A scrape of /metrics, compared with Prometheus's node exporter
     Metrics(scrape::MetricsArgs),
+    /// The throughput of a virtual service, compared with a direct connection
+    Service(service::ServiceArgs),
     /// The time until Chromium shows the list of instances and the overview
     Web(web::WebArgs),
 }
@@ -191,6 +194,7 @@ pub fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
         BenchCommand::Import(args) => import::run(&args),
         BenchCommand::Backup(args) => backup::run(&args),
         BenchCommand::Metrics(args) => scrape::run(&args),
+        BenchCommand::Service(args) => service::run(&args),
         BenchCommand::Web(args) => web::run(&args),
     }
 }

@@ -35,6 +35,7 @@ mod migration;
 mod mirrors;
 mod monitor;
 mod moves;
+mod networks;
 mod placement;
 mod power;
 mod quorum;

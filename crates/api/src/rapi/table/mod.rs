@@ -10,6 +10,7 @@ mod groups;
 mod images;
 mod instances;
 mod nodes;
+mod services;
 mod snapshots;
 mod web;
 
@@ -281,10 +282,20 @@ impl Endpoint {
 
 /// Returns all endpoints, grouped by subject.
 pub fn all() -> impl Iterator<Item = &'static Endpoint> {
-    [cluster::ALL, nodes::ALL, instances::ALL, groups::ALL, images::ALL, events::ALL, alerts::ALL, drills::ALL]
-        .into_iter()
-        .chain([snapshots::ALL, backups::ALL, web::ALL])
-        .flatten()
+    [
+        cluster::ALL,
+        nodes::ALL,
+        instances::ALL,
+        groups::ALL,
+        services::ALL,
+        images::ALL,
+        events::ALL,
+        alerts::ALL,
+        drills::ALL,
+    ]
+    .into_iter()
+    .chain([snapshots::ALL, backups::ALL, web::ALL])
+    .flatten()
 }
 
 #[cfg(test)]
@@ -299,6 +310,7 @@ mod tests {
             [
                 "/2/openapi.json",
                 "/2/images",
+                "/2/services",
                 "/freeze",
                 "/thaw",
                 "/snapshots",
@@ -319,7 +331,7 @@ mod tests {
         let methods: BTreeSet<_> = all().filter(|it| !is_ours(it.path)).map(|it| (it.path, it.method)).collect();
         let paths: BTreeSet<_> = methods.iter().map(|(path, _)| path).collect();
         assert_eq!((paths.len(), methods.len()), (61, 83));
-        assert_eq!(all().count() - web::ALL.len() - backups::ALL.len(), 112, "duplicate endpoint");
+        assert_eq!(all().count() - web::ALL.len() - backups::ALL.len(), 117, "duplicate endpoint");
     }
 
     #[test]

@@ -46,6 +46,8 @@ pub struct ClusterConfig {
     pub accounts: Accounts,
     pub alert_targets: BTreeMap<String, AlertTarget>,
     pub networks: BTreeMap<NetworkId, Network>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub services: BTreeMap<String, model::service::Service>,
     /// The names of the groups to which networks refer.
     pub groups: BTreeMap<GroupId, String>,
     pub schedules: BTreeMap<String, Schedule>,
@@ -104,6 +106,7 @@ impl Manifest {
                 accounts,
                 alert_targets,
                 networks: state.networks.clone(),
+                services: state.services.clone(),
                 groups: state.groups.iter().map(|(id, group)| (*id, group.name.clone())).collect(),
                 schedules: state.backups.schedules.iter().map(|(name, it)| (name.clone(), it.clone())).collect(),
                 drill_interval_s: state.drills.schedule.map(|schedule| schedule.interval_s),

@@ -73,6 +73,7 @@ pub fn spec(state: &State, instance: &Instance, hvparams: &Params, beparams: &Pa
 fn network(state: &State, id: NetworkId) -> Option<Variables> {
     let network = state.networks.get(&id)?;
     let settings = network.settings.clone();
+    let nameservers = Vec::from_iter(network.guest_nameservers().iter().map(ToString::to_string));
     let all = [
         ("NAME", Some(network.name.clone())),
         ("UUID", Some(id.to_string())),
@@ -82,6 +83,9 @@ fn network(state: &State, id: NetworkId) -> Option<Variables> {
         ("SUBNET6", settings.network6),
         ("GATEWAY6", settings.gateway6.map(|it| it.to_string())),
         ("MAC_PREFIX", settings.mac_prefix),
+        ("MTU", settings.private.map(|it| it.mtu.to_string())),
+        ("NAMESERVERS", (!nameservers.is_empty()).then(|| nameservers.join(" "))),
+        ("DOMAIN", network.domain()),
     ];
     Some(all.into_iter().filter_map(|(name, value)| Some((format!("NETWORK_{name}"), value?))).collect())
 }

@@ -1,12 +1,15 @@
 //! Creating, modifying and removing IP networks, and connecting them to node groups.
 
+pub mod service;
+
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use model::network::{Network, NetworkChange, NetworkSettings, parse_subnet6};
+use model::network::{Network, NetworkChange, NetworkSettings, Overlay, parse_subnet6};
 use model::{Command, NetworkId, ParamValue, Params, State, Timestamp};
-use protocol::Failure;
+use protocol::agent::{NetworkFeature, calls};
 use protocol::op::{NetworkAdd, NetworkConnect, NetworkDisconnect, NetworkRename, NetworkSetParams};
+use protocol::{Failure, Opcode};
 use serde_json::Value;
 
 use crate::context::{Context, Halt};
@@ -30,6 +33,29 @@ fn own_addresses(state: &State) -> BTreeSet<Ipv4Addr> {
     nodes.chain(state.cluster.as_ref().map(|cluster| cluster.address)).collect()
 }
 
+/// Refuses parameters that an older master would ignore if it resumed the job.
+pub fn check_level(state: &State, op: &Opcode) -> Result<(), Failure> {
+    let is_new = match op {
+        Opcode::NetworkAdd(op) => op.private || op.dhcp.is_some() || op.nameservers.is_some(),
+        Opcode::NetworkSetParams(op) => op.dhcp.is_some() || op.nameservers.is_some(),
+        _ => false,
+    };
+    if is_new {
+        state.require(model::Level::EIGHTH, "A private network, or one with DHCP or name servers,")?;
+    }
+    Ok(())
+}
+
+/// Checks that every server that is up can provide a feature. Returns the MTU that a private network can have.
+async fn check_servers(ctx: &Context, feature: NetworkFeature) -> Result<u16, Halt> {
+    let state = ctx.state();
+    let servers = state.nodes.iter().filter(|(_, node)| node.vm_capable && !node.offline && !node.dead);
+    let answers =
+        futures::future::join_all(servers.map(|(id, _)| ctx.call(*id, calls::CheckNetwork { feature }))).await;
+    let mtus = answers.into_iter().collect::<Result<Vec<u16>, Halt>>()?;
+    Ok(mtus.into_iter().min().ok_or_else(|| wrong_state("No server is up; start one, and try again"))?)
+}
+
 pub async fn add(ctx: &Context, op: NetworkAdd) -> Result<Value, Halt> {
     let (id, network) = ctx
         .step("check", || async {
@@ -40,7 +66,11 @@ pub async fn add(ctx: &Context, op: NetworkAdd) -> Result<Value, Halt> {
                 reserved.extend(own_addresses(&state).into_iter().filter(|it| subnet.offset_of(*it).is_some()));
             }
             let settings = NetworkSettings {
-                gateway: op.gateway,
+                gateway: op.gateway.or(op.network.filter(|_| op.private).map(|subnet| subnet.address(1))),
+                // The servers determine the MTU, below.
+                private: op.private.then(|| Overlay { id: ctx.new_uuid().as_u128() as u16, mtu: 0 }),
+                dhcp: op.dhcp.unwrap_or(op.private),
+                nameservers: op.nameservers.clone().unwrap_or_default(),
                 network6: op.network6.as_deref().map(parse_subnet6).transpose().map_err(wrong_input)?,
                 gateway6: op.gateway6,
                 mac_prefix: op.mac_prefix.as_deref().map(checked_mac_prefix).transpose()?,
@@ -49,7 +79,7 @@ pub async fn add(ctx: &Context, op: NetworkAdd) -> Result<Value, Halt> {
             if settings.gateway6.is_some() && settings.network6.is_none() {
                 return Err(wrong_input("An IPv6 gateway needs an IPv6 network").into());
             }
-            let network = Network {
+            let mut network = Network {
                 name: op.network_name.clone(),
                 subnet: op.network,
                 settings,
@@ -59,10 +89,23 @@ pub async fn add(ctx: &Context, op: NetworkAdd) -> Result<Value, Halt> {
                 serial_no: 0,
                 tags: op.tags.clone(),
             };
-            Ok((NetworkId(ctx.new_uuid()), network))
+            let id = NetworkId(ctx.new_uuid());
+            state.check_network(id, &network).map_err(Failure::from)?;
+            if let Some((overlay, subnet)) = network.settings.private.as_mut().zip(op.network) {
+                overlay.mtu = check_servers(ctx, NetworkFeature::Private(subnet)).await?;
+            } else if network.settings.dhcp {
+                check_servers(ctx, NetworkFeature::Dhcp).await?;
+            }
+            Ok((id, network))
         })
         .await?;
-    ctx.commit("add", vec![Command::AddNetwork { id, network: Box::new(network) }]).await?;
+    let mut commands = vec![Command::AddNetwork { id, network: Box::new(network) }];
+    if op.private {
+        let connect = ctx.state().groups.keys().map(|group| (*group, Params::new())).collect();
+        let change = Box::new(NetworkChange { connect, ..NetworkChange::default() });
+        commands.push(Command::ModifyNetwork { network: id, change });
+    }
+    ctx.commit("add", commands).await?;
     Ok(Value::Null)
 }
 
@@ -71,6 +114,9 @@ pub async fn set_params(ctx: &Context, op: NetworkSetParams) -> Result<Value, Ha
         .step("check", || async {
             let state = ctx.state();
             let id = find_network(&state, &op.network_name)?;
+            if op.dhcp == Some(true) {
+                check_servers(ctx, NetworkFeature::Dhcp).await?;
+            }
             Ok((id, changed(&state.networks[&id], &op)?))
         })
         .await?;
@@ -103,6 +149,11 @@ fn changed(network: &Network, op: &NetworkSetParams) -> Result<NetworkSettings, 
     set(&mut settings.gateway6, op.gateway6.as_ref(), |text| text.parse().map_err(|_| address(text)))?;
     set(&mut settings.network6, op.network6.as_ref(), |text| parse_subnet6(text).map_err(wrong_input))?;
     set(&mut settings.mac_prefix, op.mac_prefix.as_ref(), checked_mac_prefix)?;
+    settings.dhcp = op.dhcp.unwrap_or(settings.dhcp);
+    if let Some(given) = &op.nameservers {
+        let given = given.iter().filter(|text| !matches!(text.as_str(), "none" | ""));
+        settings.nameservers = given.map(|text| text.parse().map_err(|_| address(text))).collect::<Result<_, _>>()?;
+    }
     for address in op.add_reserved_ips.iter().flatten() {
         if !settings.reserved.insert(*address) {
             return Err(wrong_state(format!("Address {address} of network '{}' is reserved already", network.name)));
@@ -135,6 +186,11 @@ pub async fn connect(ctx: &Context, op: NetworkConnect) -> Result<Value, Halt> {
         .step("check", || async {
             let state = ctx.state();
             let (network, group) = (find_network(&state, &op.network_name)?, find_group(&state, &op.group_name)?);
+            if state.networks[&network].is_private()
+                && [&op.network_mode, &op.network_link, &op.network_vlan].iter().any(|it| it.is_some())
+            {
+                return Err(wrong_input("A private network has its own bridge; omit mode, link and vlan").into());
+            }
             if op.conflicts_check {
                 let instances = state.instances.values().filter(|it| state.group_of(it.primary) == Some(group));
                 let mut nics = instances.flat_map(|it| it.nics.iter().map(move |nic| (it, nic)));

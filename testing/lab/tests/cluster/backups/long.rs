@@ -368,3 +368,18 @@ fn an_s3_bucket_is_a_target_whose_credentials_stay_secret() {
     assert_eq!(cluster.run("node01", &search).stdout, "");
     assert!(sh("grep -r secret_key /run/unpacked").contains("configuration.json"));
 }
+
+#[test]
+fn private_networks_and_services_are_restored_with_the_configuration() {
+    let cluster = formed(2, false);
+    let sh = |line: &str| cluster.ok("node01", line);
+    add_target(&cluster, &format!("{SHARED}/repository"));
+    add_vm1(&cluster, "-t drbd -n node01:node02");
+    sh("cardume network add --private --network 10.9.0.0/24 a");
+    sh("cardume service add --address 10.9.0.80:80 --backends web --sticky www");
+    let list = "cardume network list -o name,mtu,dhcp,group_list; cardume service list -o name,address,tag,sticky";
+    let before = sh(list);
+    back_up(&cluster, "node01");
+    sh("cardume service remove www && cardume network remove a && cardume backup restore-config -f");
+    assert_eq!(sh(list), before);
+}

@@ -358,3 +358,43 @@ fn back_up_and_clone(cluster: &Cluster, browser: &mut Browser) -> Result<()> {
         .into_iter()
         .try_for_each(|it| act(cluster, browser, "backups", it, &[]))
 }
+
+#[test]
+fn private_networks_and_services_are_managed_by_their_forms() -> Result<()> {
+    let cluster = &formed(2, false);
+    cluster.ok("node01", ADD_ADMIN);
+    let browser = &mut Browser::start(cluster)?;
+    browser.sign_in("cluster01", "alice", "secret")?;
+    act(cluster, browser, "networks", "network-create-private", &[("network", "backend"), ("subnet", "10.9.0.0/24")])?;
+    act(cluster, browser, "networks", "network-dhcp", &[("nameservers", "10.0.0.100")])?;
+    assert_eq!(cluster.table("node01", "network", "private,dhcp,nameservers"), [["Y", "Y", "10.0.0.100"]]);
+    let add = ADD_FAKE.replace("--no-nics", "-t diskless -n node01 --tags web --net 0:network=backend");
+    cluster.ok("node01", &format!("{add} web1 && {add} --no-start web2"));
+    act(
+        cluster,
+        browser,
+        "networks",
+        "service-create",
+        &[("service", "www"), ("address", "10.0.0.80:80"), ("tag", "web")],
+    )?;
+    act(
+        cluster,
+        browser,
+        "networks",
+        "service-modify",
+        &[("weights", "web1=3"), ("check", "none"), ("sticky", "true")],
+    )?;
+    act(
+        cluster,
+        browser,
+        "networks",
+        "service-publish",
+        &[("service", "ssh"), ("address", "10.0.0.80:22"), ("instance", "web1")],
+    )?;
+    browser.wait_for("td .good", "web1")?;
+    inspect(browser, "services")?;
+    act(cluster, browser, "networks", "service-remove", &[])?;
+    let list = cluster.ok("node01", "cardume service list --no-headers --separator=' ' -o name,weights,sticky");
+    assert_eq!(list, "www 3,1 Y\n");
+    Ok(())
+}

@@ -34,6 +34,7 @@ pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<Value, Ha
         .await?;
     let was_missing = ctx.recorded::<Vec<String>>(MISSING)?.unwrap_or_default();
     let mut additions = networks(&state, &saved, &was_missing);
+    additions.extend(services(&state, &saved));
     additions.extend(schedules(&state, &saved, &op.target, now));
     // Users, programs and paths are root's to choose, and so is the author of a repository that supplies them.
     if ctx.user() == ROOT && state.backup_target(&op.target).is_ok_and(|target| target.trusted) {
@@ -98,6 +99,15 @@ fn networks(state: &State, saved: &ClusterConfig, was_missing: &[String]) -> Vec
         }
     }
     additions
+}
+
+fn services(state: &State, saved: &ClusterConfig) -> Vec<Addition> {
+    let missing = saved.services.iter().filter(|(name, _)| !state.services.contains_key(*name));
+    let additions = missing.map(|(name, service)| {
+        let command = Command::SetService { name: name.clone(), service: Some(Box::new(service.clone())) };
+        (format!("service {name:?}"), Ok(vec![command]))
+    });
+    additions.collect()
 }
 
 /// `target` is this cluster's name for the repository.

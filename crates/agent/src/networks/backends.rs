@@ -1,0 +1,125 @@
+//! Checks the backends of services from the gateway node, and loads the rules for those that are up.
+//!
+//! All backends are checked at once, in rounds of [`CHECK_INTERVAL`]. A backend is up if it passed one of the last two
+//! rounds, so one that dies is out of the rules within three. Until its first round, a new daemon leaves the rules alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::time::Duration;
+
+use model::InstanceId;
+use model::service::Check;
+use network::nft::{self, Loader, VirtualService};
+use network::sysctl;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::plan::PlannedService;
+use super::{Applied, Networks, REPAIR_INTERVAL};
+use crate::to_failure;
+
+/// The interval between checks, and their timeout.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Pairs of a service's name and a backend.
+type Passed = BTreeSet<(String, InstanceId)>;
+
+pub(super) async fn balance(networks: &Networks, mut plans: Applied) {
+    let (mut rules, mut before) = (Rules::default(), Passed::new());
+    let _ = plans.changed().await;
+    loop {
+        let (plan, next_round) = (plans.borrow_and_update().clone(), Instant::now() + CHECK_INTERVAL);
+        let passed = check_all(&plan.gateway.services).await;
+        let either = &passed | &before;
+        before = passed;
+        let (mut services, mut up) = (Vec::new(), BTreeMap::new());
+        for (name, service) in &plan.gateway.services {
+            let backends = service.backends.iter().filter(|(id, _)| either.contains(&(name.clone(), *id)));
+            let (ids, targets) = backends.copied().unzip();
+            services.push(VirtualService { targets, ..service.rule.clone() });
+            up.insert(name.clone(), ids);
+        }
+        let has_worked = networks.record("services", rules.load(services).await.map_err(to_failure));
+        *networks.up.lock() = up;
+        if has_worked && plan.gateway.services.is_empty() {
+            let _ = plans.changed().await;
+        } else {
+            sleep_until(next_round).await;
+        }
+    }
+}
+
+/// The rules that this daemon has loaded.
+#[derive(Default)]
+struct Rules {
+    loader: Loader,
+    services: Vec<VirtualService>,
+    /// When they were last known to be in the kernel.
+    loaded_at: Option<Instant>,
+}
+
+impl Rules {
+    async fn load(&mut self, services: Vec<VirtualService>) -> Result<(), network::Error> {
+        if services == self.services {
+            if self.loaded_at.is_some_and(|at| at.elapsed() < REPAIR_INTERVAL) {
+                return Ok(());
+            }
+            self.loader.verify().await?;
+        }
+        self.loaded_at = None;
+        self.loader.load(nft::services_script(&services)).await?;
+        for (service, backend) in &udp_paths(&self.services) - &udp_paths(&services) {
+            nft::forget_udp_flows(service, backend).await?;
+        }
+        self.services = services;
+        if !self.services.is_empty() {
+            sysctl::check_no_bridge_filtering()?;
+        }
+        self.loaded_at = Some(Instant::now());
+        Ok(())
+    }
+}
+
+/// Returns the pairs of a UDP service's address and a backend's.
+fn udp_paths(services: &[VirtualService]) -> BTreeSet<(SocketAddrV4, SocketAddrV4)> {
+    let udp = services.iter().filter(|it| it.udp);
+    udp.flat_map(|it| it.targets.iter().map(|to| (it.address, SocketAddrV4::new(to.address, it.backend_port))))
+        .collect()
+}
+
+async fn check_all(services: &BTreeMap<String, PlannedService>) -> Passed {
+    let checks = services.iter().flat_map(|(name, service)| {
+        service.backends.iter().map(move |(id, target)| async move {
+            let outcome = timeout(CHECK_INTERVAL, check(service, target.address)).await;
+            matches!(outcome, Ok(Ok(true))).then(|| (name.clone(), *id))
+        })
+    });
+    futures::future::join_all(checks).await.into_iter().flatten().collect()
+}
+
+async fn check(service: &PlannedService, host: Ipv4Addr) -> io::Result<bool> {
+    match (&service.check, service.rule.backend_port) {
+        (Check::None, _) => Ok(true),
+        (Check::Auto, port) if service.rule.udp => {
+            // An open UDP port need not answer, so silence proves nothing. Any answer over TCP shows that the guest is
+            // alive, and that the ICMP error for a closed UDP port would have arrived by now.
+            let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
+            socket.connect((host, port)).await?;
+            socket.send(&[]).await?;
+            match TcpStream::connect((host, port)).await {
+                Err(error) if error.kind() != ErrorKind::ConnectionRefused => Err(error),
+                _ => Ok(socket.take_error()?.is_none()),
+            }
+        }
+        (Check::Auto, port) | (&Check::Tcp(port), _) => TcpStream::connect((host, port)).await.map(|_| true),
+        (Check::Http(port, path), _) => {
+            let mut stream = TcpStream::connect((host, *port)).await?;
+            stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {host}:{port}\r\n\r\n").as_bytes()).await?;
+            let mut start = [0; "HTTP/1.x 2".len()];
+            stream.read_exact(&mut start).await?;
+            Ok(start.starts_with(b"HTTP/1.") && matches!(start, [.., b' ', b'2' | b'3']))
+        }
+    }
+}

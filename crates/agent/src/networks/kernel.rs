@@ -1,0 +1,60 @@
+//! Brings the node's interfaces, rules and forwarding in line with a plan.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use network::nft::{self, Loader};
+use network::{overlay, route, sysctl};
+use nix::net::if_::if_nametoindex;
+use protocol::Failure;
+
+use super::plan::Plan;
+use crate::agent::nics::netlink;
+use crate::to_failure;
+
+/// Applies a plan. Nothing receives or forwards before its rules are loaded, or after they are gone.
+pub(super) async fn apply(plan: &Plan, rules: &mut Loader, dir: &Path) -> Result<(), Failure> {
+    let (net, networks) = (netlink()?, &plan.filter.networks);
+    let mut uplinks = plan.gateway.uplinks.clone();
+    if !plan.gateway.zones.is_empty() {
+        uplinks
+            .extend(route::list().map_err(to_failure)?.into_iter().filter(|it| it.prefix == 0).map(|it| it.interface));
+    }
+    let ours = claim_forwarding(dir, &uplinks)?;
+    overlay::retain(&net, |segment| networks.iter().any(|it| it.segment == segment)).await.map_err(to_failure)?;
+    let indexes = Vec::from_iter(ours.iter().filter_map(|name| if_nametoindex(name.as_str()).ok()));
+    rules.load(plan.filter.script(&indexes)).await.map_err(to_failure)?;
+    let Some(endpoint) = plan.endpoint else { return Ok(()) };
+    for network in networks {
+        network.segment.ensure(&net, network.mtu, endpoint, &plan.peers).await.map_err(to_failure)?;
+        sysctl::set_forwarding(&network.segment.bridge(), !plan.gateway.zones.is_empty()).map_err(to_failure)?;
+    }
+    ours.iter().try_for_each(|name| sysctl::set_forwarding(name, true)).map_err(to_failure)
+}
+
+/// Undoes every plan.
+pub(super) async fn clear(dir: &Path) -> Result<(), Failure> {
+    super::addresses::remove_all().await?;
+    claim_forwarding(dir, &BTreeSet::new())?;
+    overlay::retain(&netlink()?, |_| false).await.map_err(to_failure)?;
+    nft::clear().await.map_err(to_failure)?;
+    fs::remove_dir(dir).map_err(to_failure)
+}
+
+/// Records and returns those of `wanted` on which the site has not enabled forwarding itself. Disables it again on the
+/// interfaces that were recorded earlier and are no longer wanted.
+fn claim_forwarding(dir: &Path, wanted: &BTreeSet<String>) -> Result<BTreeSet<String>, Failure> {
+    let failed = |error| Failure::failed(format!("cannot update {}: {error}", dir.display()));
+    fs::create_dir_all(dir).map_err(failed)?;
+    for name in wanted.iter().filter(|name| sysctl::is_forwarding(name) == Some(false)) {
+        fs::write(dir.join(name), "").map_err(failed)?;
+    }
+    let files = fs::read_dir(dir).map_err(failed)?.flatten();
+    let recorded: BTreeSet<String> = files.filter_map(|file| file.file_name().into_string().ok()).collect();
+    for name in recorded.difference(wanted) {
+        sysctl::set_forwarding(name, false).map_err(to_failure)?;
+        fs::remove_file(dir.join(name)).map_err(failed)?;
+    }
+    Ok(&recorded & wanted)
+}

@@ -1,0 +1,188 @@
+//! Private networks, DHCP and virtual services on this node.
+//!
+//! [`run`] sleeps until the cluster uses any of them. Then a thread of its own, which keeps guests' requests away from
+//! the Raft heartbeats, computes a [`Plan`] after each change, and the loops in [`work`] bring the node in line with it.
+//! The kernel forwards all traffic, and its configuration stays when the daemon exits.
+
+mod addresses;
+mod backends;
+mod kernel;
+mod plan;
+mod preflight;
+mod servers;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use model::InstanceId;
+use network::nft::Loader;
+use parking_lot::Mutex;
+use protocol::Failure;
+use protocol::health::NetworkFacts;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use self::plan::{Plan, is_needed};
+pub(crate) use self::preflight::check;
+pub use self::preflight::check_kernel;
+use crate::{Member, to_failure};
+
+/// Interval for restoring what another program has removed.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Minimum time between two plans.
+const THROTTLE_DELAY: Duration = Duration::from_millis(20);
+
+/// The plan whose interfaces and rules are in place.
+type Applied = watch::Receiver<Arc<Plan>>;
+
+/// The state of this node's private networks and services.
+pub struct Networks {
+    /// Exists while the kernel may have anything of ours. It has a file for each interface whose forwarding we enabled.
+    dir: PathBuf,
+    /// Held by whoever changes the kernel's configuration.
+    changing: tokio::sync::Mutex<()>,
+    /// The current failure of each loop.
+    errors: Mutex<BTreeMap<&'static str, String>>,
+    up: Mutex<BTreeMap<String, BTreeSet<InstanceId>>>,
+}
+
+impl Networks {
+    pub(crate) fn new(run_dir: &Path) -> Self {
+        let (changing, errors, up) = Default::default();
+        Self { dir: run_dir.join("networks"), changing, errors, up }
+    }
+
+    /// Returns what the node reports about them.
+    pub fn facts(&self) -> NetworkFacts {
+        NetworkFacts { error: self.errors.lock().values().next().cloned(), up: self.up.lock().clone() }
+    }
+
+    /// Removes the gateway's addresses, once [`run`] was cancelled.
+    pub async fn release(&self) {
+        let _changing = self.changing.lock().await;
+        if self.dir.exists() {
+            self.record("addresses", addresses::remove_all().await);
+        }
+    }
+
+    /// Removes everything from the kernel. Waits until the thread has ended.
+    pub async fn clear(&self) {
+        let _changing = self.changing.lock().await;
+        self.errors.lock().clear();
+        self.up.lock().clear();
+        if self.dir.exists()
+            && let Err(failure) = kernel::clear(&self.dir).await
+        {
+            tracing::error!(%failure, "cannot remove the private networks and services from this node");
+        }
+    }
+
+    /// Records the outcome of one part's latest attempt, and returns whether it succeeded.
+    fn record(&self, part: &'static str, outcome: Result<(), Failure>) -> bool {
+        let Err(Failure { text, .. }) = outcome else {
+            self.errors.lock().remove(part);
+            return true;
+        };
+        if self.errors.lock().insert(part, text.clone()).as_ref() != Some(&text) {
+            tracing::error!(part, why = text, "cannot set up private networks, DHCP or services");
+        }
+        false
+    }
+}
+
+/// Provides private networks, DHCP and services for as long as this node is a member.
+pub async fn run(member: Arc<Member>) {
+    let (mut views, networks) = (member.log.watch_configuration(), &member.agent.networks);
+    // A state that does not have this node yet says nothing about what it needs.
+    while views.wait_for(|view| view.state.nodes.contains_key(&member.id)).await.is_ok() {
+        if !is_needed(&member.state(), member.id) {
+            networks.clear().await;
+        }
+        if views.wait_for(|view| is_needed(&view.state, member.id)).await.is_err() {
+            return;
+        }
+        let unused = async { views.wait_for(|view| !is_needed(&view.state, member.id)).await.is_ok() };
+        tokio::select! {
+            is_open = unused => if !is_open { return },
+            outcome = work_in_thread(member.clone()) => {
+                networks.record("rules", outcome.map_err(to_failure));
+                sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+}
+
+/// Runs [`work`] in a thread until this is cancelled.
+async fn work_in_thread(member: Arc<Member>) -> std::io::Result<()> {
+    let (mut done, outcome) = oneshot::channel();
+    std::thread::Builder::new().name("networks".into()).spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let work = async {
+            tokio::select! {
+                biased;
+                () = done.closed() => {}
+                () = work(&member) => {}
+            }
+        };
+        let outcome = runtime.map(|runtime| runtime.block_on(work));
+        let _ = done.send(outcome);
+    })?;
+    outcome.await.map_err(|_| std::io::Error::other("its thread panicked; see the daemon log"))?
+}
+
+async fn work(member: &Member) {
+    let networks = &member.agent.networks;
+    let _changing = networks.changing.lock().await;
+    let (plans, mut applied) = watch::channel(Arc::default());
+    let (holding, held) = watch::channel(Arc::default());
+    let others = async {
+        // Until the first plan, whatever the previous daemon has set up stays.
+        let _ = applied.changed().await;
+        tokio::join!(
+            addresses::hold(member, applied.clone(), holding),
+            servers::dhcp(networks, applied),
+            servers::dns(networks, held.clone()),
+            backends::balance(networks, held),
+        )
+    };
+    tokio::select! {
+        () = follow_state(member, plans) => {}
+        _ = others => {}
+    }
+}
+
+/// Sets up the interfaces and rules of each new plan, and then publishes it. Returns when the Raft log is closed.
+async fn follow_state(member: &Member, plans: watch::Sender<Arc<Plan>>) {
+    let (mut views, networks) = (member.log.watch_configuration(), &member.agent.networks);
+    let (mut rules, mut repair_at) = (Loader::default(), Instant::now());
+    loop {
+        let state = views.borrow_and_update().state.clone();
+        let (plan, is_due) = (Plan::new(&state, member.id), Instant::now() >= repair_at);
+        drop(state);
+        let is_new = plan != **plans.borrow();
+        if is_new || is_due {
+            let outcome = async {
+                if is_due {
+                    rules.verify().await.map_err(to_failure)?;
+                    repair_at = Instant::now() + REPAIR_INTERVAL;
+                }
+                kernel::apply(&plan, &mut rules, &networks.dir).await
+            };
+            if !networks.record("rules", outcome.await) {
+                repair_at = Instant::now() + RETRY_DELAY;
+                if plan.gateway.addresses.is_empty() {
+                    networks.record("addresses", addresses::remove_all().await);
+                }
+            } else if is_new {
+                plans.send_replace(Arc::new(plan));
+            }
+        }
+        sleep(THROTTLE_DELAY).await;
+        if let Ok(Err(_)) = timeout_at(repair_at, views.changed()).await {
+            return;
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Checks that this node can provide a private network, DHCP or a service, without changing it.
+
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+use network::netns::NetNs;
+use network::nft::{self, Filter, Loader, PrivateNetwork, Target, VirtualService};
+use network::overlay::{OVERHEAD, Segment};
+use network::{address, arp, route, sysctl};
+use protocol::agent::NetworkFeature;
+use protocol::{ErrorCode, Failure};
+
+use crate::agent::nics::netlink;
+use crate::{Member, to_failure};
+
+/// Tries a feature's interfaces and rules in a temporary network namespace. Blocks.
+pub fn check_kernel(feature: NetworkFeature) -> Result<(), network::Error> {
+    let ip = Ipv4Addr::new(192, 0, 2, 1);
+    NetNs::create()?.configure(|net| async move {
+        let mut filter = Filter::default();
+        match feature {
+            NetworkFeature::Dhcp => {}
+            NetworkFeature::Private(subnet) => {
+                let network = PrivateNetwork {
+                    segment: Segment(0),
+                    gateway: subnet.address(1),
+                    prefix: subnet.prefix(),
+                    mtu: 1450,
+                };
+                network.segment.ensure(&net, network.mtu, ip, &[].into()).await?;
+                filter.networks.push(network);
+            }
+            NetworkFeature::Service { udp, .. } => {
+                let address = SocketAddrV4::new(ip, 1);
+                let services = [(false, 0), (false, 1), (true, 1)].map(|(sticky, weight)| {
+                    let targets = vec![Target { address: ip, weight }];
+                    VirtualService { address, inside: None, udp, sticky, backend_port: 1, targets }
+                });
+                Loader::default().load(nft::services_script(&services)).await?;
+                if udp {
+                    nft::forget_udp_flows(address, address).await?;
+                }
+                filter.services.insert(ip);
+            }
+        }
+        Loader::default().load(filter.script(&[])).await
+    })
+}
+
+/// Answers `CheckNetwork`.
+pub(crate) async fn check(member: &Member, feature: NetworkFeature) -> Result<u16, Failure> {
+    let what = match feature {
+        NetworkFeature::Dhcp => "DHCP",
+        NetworkFeature::Private(_) => "this private network",
+        NetworkFeature::Service { .. } => "this service",
+    };
+    check_node(member, feature).await.map_err(|why| {
+        let text = format!("Node '{}' cannot provide {what}: {}. Nothing was changed", member.name(), why.text);
+        Failure::refused(ErrorCode::EnvironmentError, text)
+    })
+}
+
+async fn check_node(member: &Member, feature: NetworkFeature) -> Result<u16, Failure> {
+    let (state, net) = (member.state(), netlink()?);
+    let (cluster, own) = state.cluster.as_ref().zip(state.nodes.get(&member.id)).ok_or_else(Failure::not_a_cluster)?;
+    tokio::task::spawn_blocking(move || check_kernel(feature)).await.map_err(to_failure)?.map_err(to_failure)?;
+    let mut routes = route::list().map_err(to_failure)?;
+    // The state has the say on private networks; the bridge of a removed one may still be there.
+    routes.retain(|it| it.prefix > 0 && Segment::of_bridge(&it.interface).is_none());
+    match feature {
+        NetworkFeature::Dhcp => {}
+        NetworkFeature::Private(subnet) => {
+            // A summary route such as 10.0.0.0/8 does not say that the subnet is in use.
+            let mut specific = routes.iter().filter(|it| it.is_direct || it.prefix >= subnet.prefix());
+            if let Some(it) = specific.find(|it| it.overlaps(subnet.address(0), subnet.prefix())) {
+                let route = format!("{}/{} on {}", it.destination, it.prefix, it.interface);
+                return Err(Failure::failed(format!("{subnet} overlaps its route to {route}; choose another subnet")));
+            }
+        }
+        NetworkFeature::Service { new_address, .. } => {
+            sysctl::check_no_bridge_filtering().map_err(to_failure)?;
+            if let Some(ip) = new_address.filter(|_| state.gateway_node() == Some(member.id)) {
+                let netdev = &cluster.netdev;
+                if !routes.iter().any(|it| it.is_direct && it.interface == *netdev && it.overlaps(ip, 32)) {
+                    return Err(Failure::failed(format!(
+                        "{ip} is neither in a subnet of {netdev} nor in a private network"
+                    )));
+                }
+                if arp::is_taken(&net, netdev, ip).await.map_err(to_failure)? {
+                    return Err(Failure::failed(format!(
+                        "{ip} is in use by a machine on {netdev}; choose a free address"
+                    )));
+                }
+            }
+        }
+    }
+    let mtu = address::mtu_at(&net, own.secondary_ip).await.map_err(to_failure)?;
+    let mtu = mtu.ok_or_else(|| Failure::failed(format!("none of its interfaces has {}", own.secondary_ip)))?;
+    Ok(u16::try_from(mtu.saturating_sub(OVERHEAD)).unwrap_or(u16::MAX))
+}

@@ -1,0 +1,94 @@
+//! Adding, changing and removing virtual services.
+
+use model::service::{Check, Selector, Service};
+use model::{Command, State, limits};
+use protocol::Failure;
+use protocol::agent::NetworkFeature;
+use protocol::op::{ServiceAdd, ServiceRemove, ServiceSetParams, ServiceSettings};
+use serde_json::Value;
+
+use super::check_servers;
+use crate::context::{Context, Halt};
+use crate::ops::{wrong_input, wrong_state};
+
+const ONE_SELECTOR: &str = "A service needs either --backends=TAG or --instance=INSTANCE";
+
+pub async fn add(ctx: &Context, op: ServiceAdd) -> Result<Value, Halt> {
+    let ServiceAdd { service_name: name, address, udp, settings } = op;
+    let check = || async {
+        let state = ctx.state();
+        if state.services.contains_key(&name) {
+            return Err(wrong_state(format!("Service '{name}' exists already; see 'cardume service modify'")).into());
+        }
+        let initial = Service {
+            address,
+            udp,
+            backends: selector(&state, &settings)?.ok_or_else(|| wrong_input(ONE_SELECTOR))?,
+            backend_port: address.port(),
+            weights: Default::default(),
+            sticky: false,
+            check: Check::Auto,
+        };
+        let service = changed(&state, &name, initial, &settings)?;
+        let is_ours = |ip| state.private_network_of(ip).is_some() || state.service_addresses().any(|it| it.0 == ip);
+        let new_address = Some(*address.ip()).filter(|ip| !is_ours(*ip));
+        check_servers(ctx, NetworkFeature::Service { udp, new_address }).await?;
+        Ok(service)
+    };
+    let service = ctx.step("check", check).await?;
+    store(ctx, name, service).await
+}
+
+pub async fn set_params(ctx: &Context, op: ServiceSetParams) -> Result<Value, Halt> {
+    let ServiceSetParams { service_name: name, settings } = op;
+    let check = || async {
+        let state = ctx.state();
+        let old = state.services.get(&name).ok_or_else(|| Failure::from(state.service_names().unknown(&name)))?;
+        if settings == ServiceSettings::default() {
+            return Err(wrong_input("Please pass at least one modification").into());
+        }
+        Ok(changed(&state, &name, old.clone(), &settings)?)
+    };
+    let service = ctx.step("check", check).await?;
+    store(ctx, name, service).await
+}
+
+pub async fn remove(ctx: &Context, op: ServiceRemove) -> Result<Value, Halt> {
+    ctx.commit("remove", vec![Command::SetService { name: op.service_name, service: None }]).await?;
+    Ok(Value::Null)
+}
+
+async fn store(ctx: &Context, name: String, service: Service) -> Result<Value, Halt> {
+    let count = ctx.state().backends(&service).len();
+    ctx.commit("set", vec![Command::SetService { name, service: Some(Box::new(service)) }]).await?;
+    if count == 0 {
+        ctx.warn("The service has no backend yet: it selects no instance that has a suitable IPv4 address").await?;
+    } else if count == limits::SERVICE_BACKENDS.value {
+        ctx.warn(format!("A service uses only its first {count} backends, in the order of their names")).await?;
+    }
+    Ok(Value::Null)
+}
+
+fn selector(state: &State, settings: &ServiceSettings) -> Result<Option<Selector>, Failure> {
+    match (&settings.backends, &settings.instance_name) {
+        (Some(_), Some(_)) => Err(wrong_input(ONE_SELECTOR)),
+        (None, Some(name)) => Ok(Some(Selector::Instance(state.find_instance(name)?.id))),
+        (tag, None) => Ok(tag.clone().map(Selector::Tag)),
+    }
+}
+
+fn changed(state: &State, name: &str, old: Service, settings: &ServiceSettings) -> Result<Service, Failure> {
+    let mut service = Service {
+        backends: selector(state, settings)?.unwrap_or(old.backends),
+        backend_port: settings.backend_port.unwrap_or(old.backend_port),
+        sticky: settings.sticky.unwrap_or(old.sticky),
+        check: settings.check.clone().unwrap_or(old.check),
+        ..old
+    };
+    for (instance, weight) in settings.weights.iter().flatten() {
+        service.weights.insert(state.find_instance(instance)?.id, *weight);
+    }
+    service.weights.retain(|id, weight| *weight != 1 && state.instances.contains_key(id));
+    state.check_service(name, &service)?;
+    Ok(service)
+}

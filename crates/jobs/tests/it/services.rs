@@ -1,0 +1,90 @@
+//! Private networks and virtual services in the cluster configuration.
+
+use std::sync::Arc;
+
+use model::Level;
+use protocol::Opcode;
+use serde_json::{Value, json};
+
+use crate::interruption::{Case, succeeds};
+use crate::lab::Lab;
+use crate::operations::create;
+use crate::states::at_level;
+
+fn op(id: &str, mut parameters: Value) -> Opcode {
+    parameters["OP_ID"] = id.into();
+    serde_json::from_value(parameters).unwrap()
+}
+
+fn network(name: &str, subnet: &str, private: bool) -> Opcode {
+    op("OP_NETWORK_ADD", json!({"network_name": name, "network": subnet, "private": private}))
+}
+
+fn service(name: &str, address: &str) -> Opcode {
+    op("OP_SERVICE_ADD", json!({"service_name": name, "address": address, "backends": "web"}))
+}
+
+fn instance(name: &str, nic: Value) -> Opcode {
+    let mut parameters = json!(create(name));
+    parameters["nics"] = json!([nic]);
+    op("OP_INSTANCE_CREATE", parameters)
+}
+
+fn set_up(lab: &Arc<Lab>) {
+    at_level(lab, Level::EIGHTH);
+    lab.run_to_success(network("a", "10.9.0.0/24", true));
+    lab.run_to_success(service("www", "10.9.0.2:80"));
+}
+
+pub fn cases() -> Vec<Case> {
+    vec![
+        succeeds(
+            "private network add",
+            set_up,
+            || network("b", "10.8.0.0/24", true),
+            |lab| assert_eq!(lab.state().network_by_name("b").unwrap().1.groups.len(), 1),
+        ),
+        succeeds(
+            "service add",
+            set_up,
+            || service("tls", "10.9.0.2:443"),
+            |lab| assert_eq!(lab.state().services.len(), 2),
+        ),
+    ]
+}
+
+#[test]
+fn an_address_has_one_user() {
+    let lab = Lab::after(set_up);
+    lab.run_to_success(instance("vm1", json!({"network": "a"})));
+    assert_eq!(lab.instance("vm1").unwrap().nics[0].ip.as_deref(), Some("10.9.0.3"), "after gateway and service");
+    let before = lab.state();
+    for (op, refusal) in [
+        (network("b", "10.9.0.0/16", true), "overlaps network 'a'"),
+        (network("b", "10.9.0.128/25", false), "overlaps network 'a'"),
+        (network("b", "10.0.0.0/24", true), "overlaps the address"),
+        (network("b", "127.0.0.0/24", true), "unicast"),
+        (network("b_c", "10.8.0.0/24", true), "used in DNS"),
+        (service("new", "10.9.0.2:80"), "in use by service 'www'"),
+        (service("new", "10.9.0.3:80"), "in use by 'vm1'"),
+        (service("new", "10.0.0.20:80"), "in use by"),
+        (service("new", "10.9.0.1:80"), "gateway"),
+        (service("new", "10.9.0.9:0"), "ports from 1"),
+        (service("a\"b", "10.9.0.9:80"), "Invalid service name"),
+        (instance("vm2", json!({"network": "a", "ip": "10.9.0.2"})), "in use by service 'www'"),
+        (instance("vm2", json!({"ip": "10.9.0.9"})), "only for NICs in the private network"),
+        (op("OP_SERVICE_SET_PARAMS", json!({"service_name": "www", "weights": {"vm1": 101}})), "0 to 100"),
+        (op("OP_NETWORK_SET_PARAMS", json!({"network_name": "a", "gateway": "none"})), "needs a gateway"),
+        (op("OP_NETWORK_REMOVE", json!({"network_name": "a"})), "service 'www'"),
+    ] {
+        let text = lab.run(op).unwrap_err().text;
+        assert!(text.contains(refusal), "{refusal}: {text}");
+    }
+    assert_eq!((&lab.state().networks, &lab.state().services), (&before.networks, &before.services));
+}
+
+#[test]
+fn a_private_network_waits_for_its_level() {
+    let check = |private| jobs::ops::check_submitted(&Lab::new().state(), &[network("a", "10.9.0.0/24", private)]);
+    assert!(check(false).is_ok() && check(true).unwrap_err().text.contains("needs feature level 8"));
+}

@@ -1,0 +1,186 @@
+//! The name server of a private network. It answers for the network's names and addresses, and relays other queries
+//! without caching them.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hickory_proto::op::{Message, MessageType, Metadata, OpCode, Query, ResponseCode};
+use hickory_proto::rr::rdata::{A, PTR};
+use hickory_proto::rr::{Name, RData, Record, RecordType};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+const PORT: u16 = 53;
+/// How long a client may cache a record, in seconds.
+const RECORD_TTL: u32 = 30;
+const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest life of a client's TCP connection.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// Queries and connections in progress, for each network. Further ones wait in the sockets' queues.
+const MAX_PENDING: usize = 256;
+const MAX_DATAGRAM: usize = 4096;
+
+/// The names of a private network, in lower case and without a final dot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Zone {
+    /// Its domain.
+    pub domain: String,
+    /// The address of the name server.
+    pub server: Ipv4Addr,
+    /// The prefix length of the subnet.
+    pub prefix: u8,
+    /// The addresses, by names relative to the domain.
+    pub hosts: BTreeMap<String, Ipv4Addr>,
+    /// Where other queries go. If it is empty, they go to the node's name servers.
+    pub upstream: Vec<Ipv4Addr>,
+}
+
+impl Zone {
+    /// Returns `None` for a name outside the zone, and otherwise its record if it exists.
+    fn lookup(&self, query: &Query) -> Option<Option<RData>> {
+        let name = query.name().to_ascii().to_ascii_lowercase();
+        let name = name.trim_end_matches('.');
+        if let Some(reversed) = name.strip_suffix(".in-addr.arpa") {
+            let address = reversed.parse::<Ipv4Addr>().ok()?.to_bits().swap_bytes();
+            let host = self.hosts.iter().find(|(_, it)| it.to_bits() == address);
+            let host = host.and_then(|(host, _)| Name::from_ascii(format!("{host}.{}.", self.domain)).ok());
+            let is_ours = (address ^ self.server.to_bits()).leading_zeros() >= self.prefix.into();
+            return is_ours.then(|| host.map(|host| RData::PTR(PTR(host))));
+        }
+        let record = |host: &str| self.hosts.get(host).map(|address| RData::A(A(*address)));
+        match name.strip_suffix(&self.domain) {
+            Some("") => Some(Some(RData::A(A(self.server)))),
+            Some(host) if host.ends_with('.') => Some(record(host.trim_end_matches('.'))),
+            _ => record(name).map(Some),
+        }
+    }
+
+    async fn respond(&self, bytes: &[u8], over_tcp: bool) -> Option<Vec<u8>> {
+        let request = Message::from_vec(bytes).ok().filter(|it| it.metadata.message_type == MessageType::Query)?;
+        let mut reply = Message::response(request.metadata.id, request.metadata.op_code);
+        reply.metadata = Metadata::response_from_request(&request.metadata);
+        reply.metadata.recursion_available = true;
+        // An update must not be relayed: the site's name server may trust the node's address.
+        let ([query], OpCode::Query) = (request.queries.as_slice(), request.metadata.op_code) else {
+            reply.metadata.response_code = ResponseCode::NotImp;
+            return reply.to_vec().ok();
+        };
+        let found = self.lookup(query);
+        reply.add_query(query.clone()).metadata.authoritative = found.is_some();
+        match found {
+            Some(Some(data)) if [data.record_type(), RecordType::ANY].contains(&query.query_type()) => {
+                reply.add_answer(Record::from_rdata(query.name().clone(), RECORD_TTL, data));
+            }
+            Some(Some(_)) => {}
+            Some(None) => reply.metadata.response_code = ResponseCode::NXDomain,
+            None => {
+                for server in self.upstream_servers() {
+                    if let Ok(Ok(answer)) = timeout(UPSTREAM_TIMEOUT, relay(bytes, server, over_tcp)).await {
+                        return Some(answer);
+                    }
+                }
+                reply.metadata.response_code = ResponseCode::ServFail;
+            }
+        }
+        reply.to_vec().ok()
+    }
+
+    fn upstream_servers(&self) -> Vec<IpAddr> {
+        if !self.upstream.is_empty() {
+            return self.upstream.iter().copied().map(IpAddr::V4).collect();
+        }
+        let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+        text.lines()
+            .filter_map(|line| line.strip_prefix("nameserver")?.split_whitespace().next()?.parse().ok())
+            .collect()
+    }
+}
+
+/// Serves a zone on its server's address, which the node must have, until a socket fails.
+pub async fn serve(zones: watch::Receiver<Arc<Zone>>) -> io::Result<std::convert::Infallible> {
+    let address = (zones.borrow().server, PORT);
+    let (udp, tcp) = (Arc::new(UdpSocket::bind(address).await?), TcpListener::bind(address).await?);
+    let (mut pending, mut buffer) = (JoinSet::new(), vec![0; MAX_DATAGRAM]);
+    loop {
+        tokio::select! {
+            Some(_) = pending.join_next() => {}
+            received = udp.recv_from(&mut buffer), if pending.len() < MAX_PENDING => {
+                let (length, client) = received?;
+                let (query, udp, zone) = (buffer[..length].to_vec(), udp.clone(), zones.borrow().clone());
+                pending.spawn(async move { udp.send_to(&zone.respond(&query, false).await?, client).await.ok().map(drop) });
+            }
+            accepted = tcp.accept(), if pending.len() < MAX_PENDING => {
+                let connection = serve_connection(accepted?.0, zones.borrow().clone());
+                pending.spawn(async { timeout(CONNECTION_TIMEOUT, connection).await.ok()? });
+            }
+        }
+    }
+}
+
+async fn serve_connection(mut stream: TcpStream, zone: Arc<Zone>) -> Option<()> {
+    loop {
+        let query = read_message(&mut stream).await.ok().filter(|query| query.len() <= MAX_DATAGRAM)?;
+        write_message(&mut stream, &zone.respond(&query, true).await?).await.ok()?;
+    }
+}
+
+async fn relay(query: &[u8], server: IpAddr, over_tcp: bool) -> io::Result<Vec<u8>> {
+    if over_tcp {
+        let mut stream = TcpStream::connect((server, PORT)).await?;
+        write_message(&mut stream, query).await?;
+        return read_message(&mut stream).await;
+    }
+    // A socket of its own gives each query a random port.
+    let any: IpAddr = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).await?;
+    socket.connect((server, PORT)).await?;
+    socket.send(query).await?;
+    let mut answer = Vec::with_capacity(MAX_DATAGRAM);
+    socket.recv_buf(&mut answer).await?;
+    Ok(answer)
+}
+
+async fn read_message(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+    let mut message = vec![0; stream.read_u16().await?.into()];
+    stream.read_exact(&mut message).await?;
+    Ok(message)
+}
+
+async fn write_message(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
+    stream.write_all(&[&(message.len() as u16).to_be_bytes(), message].concat()).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_zone_has_its_domain_its_subnet_and_its_guests_names() {
+        let hosts = [("vm1".to_owned(), [10, 9, 0, 2].into())].into();
+        let zone =
+            Zone { domain: "a.internal".into(), server: [10, 9, 0, 1].into(), prefix: 24, hosts, upstream: vec![] };
+        for (name, expected) in [
+            ("VM1.a.internal.", Some("10.9.0.2")),
+            ("vm1.", Some("10.9.0.2")),
+            ("vm2.a.internal.", Some("")),
+            ("2.0.9.10.in-addr.arpa.", Some("vm1.a.internal.")),
+            ("3.0.9.10.in-addr.arpa.", Some("")),
+            ("2.1.9.10.in-addr.arpa.", None),
+            ("vm1.beta.internal.", None),
+            (".", None),
+        ] {
+            let found = zone.lookup(&Query::query(Name::from_ascii(name).unwrap(), RecordType::A));
+            assert_eq!(
+                found.map(|it| it.map(|data| data.to_string()).unwrap_or_default()).as_deref(),
+                expected,
+                "{name}"
+            );
+        }
+    }
+}

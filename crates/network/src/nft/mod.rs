@@ -1,0 +1,117 @@
+//! Cardume's nftables tables, which the program `nft` loads.
+//!
+//! A script replaces its tables in one transaction, and connection tracking keeps the established connections. No other
+//! table is touched, and the site's rules still see every packet. Scripts contain no text of users.
+
+mod filter;
+mod services;
+
+use std::fmt::Display;
+use std::net::SocketAddrV4;
+use std::process::{Output, Stdio};
+use std::time::Duration;
+
+use tokio::io::AsyncWriteExt as _;
+
+pub use self::filter::{Filter, Port, PrivateNetwork};
+pub use self::services::{Target, VirtualService, services_script};
+use crate::Error;
+
+const BRIDGE_TABLE: &str = "bridge cardume";
+const IP_TABLE: &str = "ip cardume";
+const SERVICES_TABLE: &str = "ip cardume_services";
+const PROGRAM_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Remembers which script is loaded.
+#[derive(Default)]
+pub struct Loader(String);
+
+impl Loader {
+    /// Loads a script, unless it is the previous one.
+    pub async fn load(&mut self, script: String) -> Result<(), Error> {
+        if script != self.0 {
+            nft("-f -", &script).await?;
+            self.0 = script;
+        }
+        Ok(())
+    }
+
+    /// Forgets the script if one of its tables is gone, as after a reload of the site's firewall.
+    pub async fn verify(&mut self) -> Result<(), Error> {
+        let tables = Vec::from_iter(self.0.lines().filter(|it| it.starts_with("table ")));
+        if !tables.is_empty() {
+            let present = nft("list tables", "").await?;
+            if !tables.iter().all(|table| present.lines().any(|line| Some(line) == table.strip_suffix(" {"))) {
+                tracing::warn!("another program has deleted Cardume's nftables tables");
+                self.0.clear();
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Deletes all of Cardume's tables. Idempotent.
+pub async fn clear() -> Result<(), Error> {
+    nft("-f -", &[BRIDGE_TABLE, IP_TABLE, SERVICES_TABLE].map(delete).concat()).await.map(drop)
+}
+
+/// Forgets the UDP flows from a service to a backend. They would otherwise last for as long as their clients send.
+pub async fn forget_udp_flows(service: SocketAddrV4, backend: SocketAddrV4) -> Result<(), Error> {
+    let original = format!("--orig-dst {} --orig-port-dst {}", service.ip(), service.port());
+    let reply = format!("--reply-src {} --reply-port-src {}", backend.ip(), backend.port());
+    let output = run("conntrack", "conntrack", &format!("-D -p udp {original} {reply}"), "").await?;
+    // It also exits with 1 if there was no such flow.
+    let has_worked = output.status.success() || String::from_utf8_lossy(&output.stderr).contains(" 0 flow entries");
+    if has_worked { Ok(()) } else { Err(failure("conntrack", &output)) }
+}
+
+async fn nft(arguments: &str, input: &str) -> Result<String, Error> {
+    let output = run("nft", "nftables", arguments, input).await?;
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).into())
+    } else {
+        Err(failure("nft", &output))
+    }
+}
+
+fn failure(program: &'static str, output: &Output) -> Error {
+    // The message, and the rule that it is about.
+    let text = String::from_utf8_lossy(&output.stderr);
+    Error::Program { program, why: Vec::from_iter(text.lines().take(2).map(str::trim)).join(": ") }
+}
+
+async fn run(program: &'static str, package: &str, arguments: &str, input: &str) -> Result<Output, Error> {
+    let mut command = tokio::process::Command::new(program);
+    command.args(arguments.split(' ')).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let finished = async {
+        let mut child = command.kill_on_drop(true).spawn()?;
+        if let Some(mut stdin) = child.stdin.take() {
+            // If it has stopped reading, its exit status says why.
+            let _ = stdin.write_all(input.as_bytes()).await;
+        }
+        child.wait_with_output().await
+    };
+    let why = match tokio::time::timeout(PROGRAM_TIMEOUT, finished).await {
+        Ok(Ok(output)) => return Ok(output),
+        Ok(Err(error)) => format!("{error}; install the package {package}"),
+        Err(_) => format!("it did not finish within {} s", PROGRAM_TIMEOUT.as_secs()),
+    };
+    Err(Error::Program { program, why })
+}
+
+/// Returns the commands that delete a table if it exists.
+fn delete(table: &str) -> String {
+    format!("add table {table}\ndelete table {table}\n")
+}
+
+fn join(items: impl IntoIterator<Item = impl Display>, separator: &str) -> String {
+    Vec::from_iter(items.into_iter().map(|item| item.to_string())).join(separator)
+}
+
+/// Returns the declaration of a named set, which may be empty.
+fn set(name: &str, kind: &str, elements: impl IntoIterator<Item = impl Display>) -> String {
+    match join(elements, ", ").as_str() {
+        "" => format!("set {name} {{ type {kind}; }}"),
+        elements => format!("set {name} {{ type {kind}; elements = {{ {elements} }}; }}"),
+    }
+}

@@ -1,0 +1,58 @@
+//! Nodes that cannot set up their networks, and services that lack backends.
+
+use model::health::Severity;
+use model::service::{Backend, Service};
+use protocol::health::{Code, ServiceHealth};
+
+use super::Findings;
+
+/// Adds the problems, and returns a row for each service.
+pub(super) fn check(found: &mut Findings<'_>) -> Vec<ServiceHealth> {
+    let (state, survey, cluster) = (found.state, found.survey, found.cluster_name());
+    for (id, node) in &state.nodes {
+        match survey.facts(*id).map(|facts| &facts.network.error) {
+            None => found.keep(Code::NetworkFailing, &node.name),
+            Some(None) => {}
+            Some(Some(why)) => {
+                let text = format!("{} cannot set up private networks, DHCP or services: {why}.", node.name);
+                let advice = "Remove the cause on that node. It tries again by itself.";
+                found.add(Code::NetworkFailing, &node.name, Severity::Critical, text, advice);
+            }
+        }
+    }
+
+    let gateway = state.gateway_node();
+    let facts = gateway.and_then(|node| survey.facts(node));
+    let (mut texts, mut severity) = (Vec::new(), Severity::Warning);
+    let row = |(name, service): (&String, &Service)| {
+        let (backends, up) = (state.backends(service), facts.and_then(|facts| facts.network.up.get(name)));
+        if let Some(up) = up {
+            // A backend that an operator has stopped or drained is no problem.
+            let wanted = backends.iter().filter(|it| it.weight > 0 && it.instance.want == model::AdminState::Up);
+            let (good, bad): (Vec<&Backend<'_>>, _) = wanted.partition(|it| up.contains(&it.instance.id));
+            let bad = Vec::from_iter(bad.iter().map(|it| it.instance.name.as_str())).join(", ");
+            if !bad.is_empty() && good.is_empty() {
+                severity = Severity::Critical;
+                texts.insert(0, format!("Service {name} has no backend that is up."));
+            } else if !bad.is_empty() {
+                texts.push(format!("Service {name} has backends that are down: {bad}."));
+            }
+        }
+        ServiceHealth {
+            name: name.clone(),
+            address: service.address,
+            protocol: service.protocol().into(),
+            node: gateway.map(|node| state.node_name(node)),
+            backends: backends.len(),
+            up: up.map(|up| up.len()),
+        }
+    };
+    let rows: Vec<ServiceHealth> = state.services.iter().map(row).collect();
+    if !texts.is_empty() {
+        let advice = "Check the servers in the guests that 'cardume service list' shows as down.";
+        found.add(Code::BackendDown, cluster, severity, texts.join(" "), advice);
+    } else if rows.iter().any(|row| row.up.is_none()) {
+        found.keep(Code::BackendDown, cluster);
+    }
+    rows
+}

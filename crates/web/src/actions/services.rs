@@ -1,0 +1,124 @@
+//! Actions on private networks, DHCP and virtual services.
+
+use serde_json::json;
+
+use crate::forms::definition::Kind::{Choice, Flag, Number, Text, Words};
+use crate::forms::definition::{ACTION, Action, Field, field};
+use crate::forms::draft::Invalid;
+use crate::i18n::t;
+
+const ON_NETWORKS: Action = Action { back: "/ui/networks", ..ACTION };
+const ADD_SERVICE: Action =
+    Action { request: "POST /2/services", command: "service add {options} {service}", ..ON_NETWORKS };
+
+const NAMESERVERS: Field =
+    field("nameservers", "Name servers", Words).sets("nameservers", "--nameservers").errors(&["server"]);
+const NAME: Field = field("service", "Name", Text).sets("service_name", "").errors(&["already", "service name"]);
+const ADDRESS: Field = field("address", "Address and port", Text)
+    .sets("address", "--address")
+    .hint("A free address in the cluster's subnet or in a private network, such as 10.0.0.80:443.")
+    .errors(&["address", "subnet"]);
+const UDP: Field = field("udp", "UDP instead of TCP", Flag).sets("udp", "--udp");
+const PORT: Field = field("port", "Port in the guests", Number).sets("backend_port", "--backend-port");
+const CHECK: Field = field("check", "Health check", Text)
+    .sets("check", "--check")
+    .hint("auto, none, tcp:PORT or http:PORT/PATH.")
+    .errors(&["check"]);
+
+pub const ALL: &[Action] = &[
+    Action {
+        id: "network-create-private",
+        label: "Add private network",
+        effect: "Connects guests across all servers, with DHCP, DNS and a NAT gateway. The switch needs no change.",
+        request: "POST /2/networks",
+        body: r#"{"private": true}"#,
+        command: "network add --private {options} {network}",
+        fields: &[
+            field("network", "Name", Text).sets("network_name", "").errors(&["already", "dns"]),
+            field("subnet", "Subnet", Text)
+                .sets("network", "--network")
+                .hint("For example 10.2.0.0/24.")
+                .errors(&["'network'", "subnet"]),
+            NAMESERVERS.optional("Those of the gateway node"),
+        ],
+        ..ON_NETWORKS
+    },
+    Action {
+        id: "network-dhcp",
+        label: "DHCP",
+        effect: "Sets whether the servers answer the DHCP requests of instances in {name}. No other machine gets an answer.",
+        request: "PUT /2/networks/{name}/modify",
+        command: "network modify --dhcp={dhcp} {options} {name}",
+        fields: &[
+            field("dhcp", "DHCP", Choice(&[("true", "On"), ("false", "Off")])).sets("dhcp", "").current("dhcp"),
+            NAMESERVERS.optional("Unchanged"),
+        ],
+        ..ON_NETWORKS
+    },
+    Action {
+        id: "service-create",
+        label: "Add service",
+        effect: "Distributes the connections to one address over the healthy instances that have a tag.",
+        fields: &[
+            NAME,
+            ADDRESS,
+            field("tag", "Tag of the backends", Text).sets("backends", "--backends").errors(&["tag"]),
+            PORT.optional("The same port"),
+            UDP,
+            field("sticky", "Keep each client on one backend", Flag).sets("sticky", "--sticky"),
+            CHECK.default("auto").advanced(),
+        ],
+        ..ADD_SERVICE
+    },
+    Action {
+        id: "service-publish",
+        label: "Publish port",
+        effect: "Forwards the connections to an address and port to one instance.",
+        fields: &[
+            NAME,
+            ADDRESS,
+            field("instance", "Instance", Text).sets("instance_name", "--instance").errors(&["instance"]),
+            PORT.optional("The same port"),
+            UDP,
+        ],
+        ..ADD_SERVICE
+    },
+    Action {
+        id: "service-modify",
+        label: "Change",
+        effect: "Changes how {name} distributes new connections.",
+        request: "PUT /2/services/{name}/modify",
+        command: "service modify --sticky={sticky} {options} {name}",
+        fields: &[
+            field("weights", "Weights", Text)
+                .sets("", "--weights")
+                .hint("For example web1=3,web2=0.")
+                .optional("Unchanged")
+                .errors(&["weight", "instance"]),
+            field("sticky", "Keep each client on one backend", Choice(&[("true", "On"), ("false", "Off")]))
+                .sets("sticky", "")
+                .current("sticky"),
+            PORT.current("backend_port"),
+            CHECK.current("check"),
+        ],
+        finish: |values, draft| {
+            let text = values.get("weights").trim();
+            if !text.is_empty() {
+                let weights = protocol::op::parse_weights(text).ok();
+                let invalid = || Invalid { field: "weights", text: t("Enter a list of INSTANCE=WEIGHT.").into() };
+                draft.set("weights", json!(weights.ok_or_else(invalid)?));
+            }
+            Ok(())
+        },
+        ..ON_NETWORKS
+    },
+    Action {
+        id: "service-remove",
+        label: "Remove",
+        effect: "Deletes the service {name}. Clients can no longer connect; its instances keep running.",
+        is_dangerous: true,
+        request: "DELETE /2/services/{name}",
+        command: "service remove {name}",
+        ..ON_NETWORKS
+    },
+];

@@ -1,0 +1,47 @@
+//! Private networks, DHCP and virtual services. "The outside" is the lab's client.
+
+mod long;
+
+use crate::support::*;
+
+const ADD_PRIVATE: &str = "cardume network add --private --nameservers 10.0.0.100";
+
+/// Returns the addresses of gateways and services that a node has.
+fn floating(cluster: &Cluster, node: &str) -> Vec<String> {
+    cluster.ok(node, "ip -4 -o address show label cardume | awk '{print $4}' | sort").lines().map(Into::into).collect()
+}
+
+/// Returns everything that these features may change in a node's kernel.
+fn footprint(cluster: &Cluster, node: &str) -> String {
+    cluster.run(node, "nft list tables; ip -4 -br address; grep . /proc/sys/net/ipv4/conf/*/forwarding").stdout
+}
+
+#[test]
+fn conflicts_are_refused_and_removal_leaves_the_nodes_as_they_were() {
+    let cluster = formed(2, false);
+    let all = || ["node01", "node02"].map(|node| footprint(&cluster, node));
+    cluster.ok("node01", "nft add table inet site");
+    cluster.ok("node02", "ip route add 10.7.0.0/24 dev br0; ip link set rep mtu 1600");
+    let before = all();
+    let add = "cardume service add --backends web --address";
+
+    cluster.fails(&format!("{ADD_PRIVATE} --network 10.7.0.0/16 a"), &["node02", "overlaps its route"]);
+    cluster.fails(&format!("{add} 10.0.0.100:80 www"), &["in use by a machine on br0"]);
+    cluster.fails(&format!("{add} 10.5.0.1:80 www"), &["neither in a subnet of br0"]);
+    // The mount is only in that node's namespace.
+    cluster.ok("node02", "mount --bind /dev/null /usr/sbin/nft");
+    cluster.fails(&format!("{ADD_PRIVATE} --network 10.9.0.0/24 a"), &["node02", "install the package nftables"]);
+    cluster.ok("node02", "umount /usr/sbin/nft");
+    assert_eq!(all(), before);
+
+    cluster.ok("node01", &format!("{ADD_PRIVATE} --network 10.9.0.0/24 a && {add} 10.0.0.80:80 www"));
+    assert_eq!(cluster.table("node01", "network", "mtu,gateway_node"), [["1450", "node01"]]);
+    eventually("node01 has the addresses", || floating(&cluster, "node01") == ["10.0.0.80/32", "10.9.0.1/24"]);
+    assert_eq!(floating(&cluster, "node02"), [""; 0]);
+    eventually("a service without backends refuses connections", || {
+        cluster.run("node02", "socat - TCP:10.0.0.80:80,connect-timeout=1").stderr.contains("refused")
+    });
+
+    cluster.ok("node01", "cardume service remove www && cardume network remove a");
+    eventually("nothing is left", || all() == before);
+}
