@@ -114,6 +114,12 @@ enum Command {
     /// Rehearse a takeover with a small test instance. See 'cardume drill --help'.
     #[command(disable_help_flag = true)]
     Drill(Forwarded),
+    /// Keep instances apart or together, and order their starts. See 'cardume rule --help'.
+    #[command(disable_help_flag = true)]
+    Rule(Forwarded),
+    /// Show or make the moves that balance the cluster. See 'cardume balance --help'.
+    #[command(disable_help_flag = true)]
+    Balance(Forwarded),
     /// Write an archive without secrets, for asking for help. See 'cardume report --help'.
     #[command(disable_help_flag = true)]
     Report(Forwarded),
@@ -189,6 +195,8 @@ pub fn main() -> ExitCode {
         Command::Alert(Forwarded { args }) => cli::run("alert", args),
         Command::Events(Forwarded { args }) => cli::run("events", args),
         Command::Drill(Forwarded { args }) => cli::run("drill", args),
+        Command::Rule(Forwarded { args }) => cli::run("rule", args),
+        Command::Balance(Forwarded { args }) => cli::run("balance", args),
         Command::Report(Forwarded { args }) => cli::run("report", args),
         Command::Why(Forwarded { args }) => cli::run("why", args),
         Command::Ha(Forwarded { args }) => cli::run("ha", args),

@@ -13,6 +13,7 @@ use std::process::ExitCode;
 mod alert;
 mod allowed_paths;
 mod backup;
+mod balance;
 pub mod client;
 mod cluster;
 #[cfg(test)]
@@ -47,6 +48,7 @@ mod password;
 mod policy;
 mod recovery;
 mod report;
+mod rule;
 mod screen;
 mod service;
 mod session;
@@ -99,6 +101,8 @@ const TOOLS: &[Tool] = &[
     entry("image", "image", "Add, list and remove the disk images and ISO images of the library"),
     entry("service", "service", "Distribute connections to one address over instances, and publish ports"),
     entry("ha", "ha", "Automatic failover: status, plan, maximum takeover time and fencing"),
+    entry("rule", "rule", "Keep instances apart or together, and order their starts"),
+    entry("balance", "balance", "Show or make the moves that balance the cluster"),
     entry("alert", "alert", "Have problems and takeovers reported by webhook, mail or a program"),
     entry("drill", "drill", "Rehearse a takeover with a small test instance, now or at an interval"),
     entry("user", "user", "Add, list, change and remove users of the remote API"),
@@ -139,6 +143,8 @@ pub fn definition(name: &str) -> Option<clap::Command> {
         "image" => usage::definition::<image::Command>("cardume image"),
         "service" => usage::definition::<service::Command>("cardume service"),
         "ha" => usage::definition::<ha::Command>("cardume ha"),
+        "rule" => usage::definition::<rule::Command>("cardume rule"),
+        "balance" => usage::definition::<balance::Tool>("cardume balance"),
         "alert" => usage::definition::<alert::Command>("cardume alert"),
         "drill" => usage::definition::<drill::Command>("cardume drill"),
         "user" => usage::definition::<user::Command>("cardume user"),
@@ -209,6 +215,8 @@ async fn dispatch(session: &mut Session, tool: &str, args: Vec<OsString>) -> Res
         "image" => Box::pin(usage::parse::<image::Command>("cardume image", args)?.run(session)).await,
         "service" => Box::pin(usage::parse::<service::Command>("cardume service", args)?.run(session)).await,
         "ha" => Box::pin(usage::parse::<ha::Command>("cardume ha", args)?.run(session)).await,
+        "rule" => Box::pin(usage::parse::<rule::Command>("cardume rule", args)?.run(session)).await,
+        "balance" => Box::pin(usage::parse::<balance::Tool>("cardume balance", args)?.run(session)).await,
         "alert" => Box::pin(usage::parse::<alert::Command>("cardume alert", args)?.run(session)).await,
         "drill" => Box::pin(drill::parse(args)?.run(session)).await,
         "user" => Box::pin(usage::parse::<user::Command>("cardume user", args)?.run(session)).await,

@@ -72,6 +72,8 @@ fn required_level(request: &Request) -> Option<(Level, &'static str)> {
         Request::Alert { .. } => Some((Level::SIXTH, "Sending alerts")),
         Request::Backup { .. } => Some((Level::SEVENTH, "A backup target")),
         Request::Drills => Some((Level::SIXTH, "A drill")),
+        Request::Rules => Some((Level::EIGHTH, "A placement rule")),
+        Request::Balance(_) | Request::ApplyBalance => Some((Level::EIGHTH, "Balancing")),
         Request::Uptime { .. } => Some((Level::SIXTH, "Reporting availability")),
         _ => None,
     }

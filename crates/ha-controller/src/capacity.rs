@@ -1,10 +1,10 @@
 //! Tracks the nodes' capacity in the background, because there is no time to query it during a takeover.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use model::{NodeId, State};
-use placement::{Host, Need};
+use placement::{Capacity, Host, Need};
 use protocol::agent::{Facts, calls};
 
 use crate::Failover;
@@ -48,7 +48,17 @@ impl Failover<'_> {
 
     /// Queries all nodes now, to predict a takeover. Returns the answers that arrive in time.
     pub async fn refresh_capacity(&self, state: &State, within: Duration) -> Vec<(NodeId, Facts)> {
-        let call = survey(state).without_volumes();
+        self.ask_hosts(state, survey(state).without_volumes(), within).await
+    }
+
+    /// Queries all nodes now, for balancing. Only moves of replicas need their `volumes`.
+    pub async fn capacities(&self, state: &State, volumes: bool) -> BTreeMap<NodeId, Capacity> {
+        let call = if volumes { survey(state) } else { survey(state).without_volumes() };
+        let answers = self.ask_hosts(state, call, QUERY_TIMEOUT).await;
+        answers.into_iter().map(|(node, facts)| (node, facts.capacity())).collect()
+    }
+
+    async fn ask_hosts(&self, state: &State, call: calls::Facts, within: Duration) -> Vec<(NodeId, Facts)> {
         let ask = |node| {
             let call = call.clone();
             async move { Some((node, self.ask_host(node, call, within).await?)) }

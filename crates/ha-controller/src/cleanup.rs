@@ -29,7 +29,9 @@ impl Failover<'_> {
             self.master.next_tick(POLL_INTERVAL).await;
             let (state, now) = (self.master.state(), self.master.uptime());
             self.resume(&mut resuming).await;
-            let is_due = |it: &&Instance| is_stranded(&state, it) && !resuming.awaits(&state, it.primary, now);
+            let is_due = |it: &&Instance| {
+                is_stranded(&state, it) && !resuming.awaits(&state, it.primary, now) && !self.is_delayed(&state, it)
+            };
             for instance in state.instances.values().filter(is_due) {
                 self.handle_orphan(instance.id, "its node died before it was started there").await;
             }
@@ -74,5 +76,5 @@ impl Failover<'_> {
 fn is_stranded(state: &State, instance: &Instance) -> bool {
     let dead = state.nodes.get(&instance.primary).is_some_and(|node| node.dead);
     let waits = dead && instance.owner.is_none() && should_run(instance);
-    waits && state.why_unprotected(instance).is_none() && !ha_rules::takeover::candidates(state, instance).is_empty()
+    waits && state.why_unprotected(instance).is_none() && !placement::candidates(state, instance).is_empty()
 }

@@ -32,7 +32,13 @@ impl<'a> Failover<'a> {
         }
         let depose = Command::Drill(DrillChange::Depose { canary });
         let choices = match self.preview(&state, &depose) {
-            Ok(next) => plan_for(&next, |it| it.id == canary, &self.memory.hosts(), &self.silent_nodes(&next)),
+            Ok(next) => plan_for(
+                &next,
+                |it| it.id == canary,
+                &self.memory.hosts(),
+                &self.silent_nodes(&next),
+                self.memory.broken,
+            ),
             Err(why) => vec![Choice { instance: canary, to: Err(why.to_string()) }],
         };
         let depose = choices.iter().any(|choice| choice.to.is_ok()).then_some(depose);

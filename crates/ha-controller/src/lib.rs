@@ -97,6 +97,9 @@ pub struct FailoverState {
     starting: Mutex<BTreeMap<InstanceId, RunId>>,
     /// Instances that were shut down as planned and whose start has been queued.
     resumed: Mutex<BTreeSet<InstanceId>>,
+    /// The starts that wait for other instances.
+    start_order: Mutex<ha_rules::order::StartOrder>,
+    broken: ha_rules::ActiveMutant,
     /// Held while deciding about a guest that has exited, so that it is not handled twice.
     watcher_lock: tokio::sync::Mutex<()>,
     /// The reason why each unarmed node is not armed.
@@ -106,6 +109,11 @@ pub struct FailoverState {
 }
 
 impl FailoverState {
+    /// Returns the initial state of a controller that violates a rule, for the simulator.
+    pub fn with(broken: ha_rules::ActiveMutant) -> Self {
+        Self { broken, ..Self::default() }
+    }
+
     /// Returns the capacity of each node, as last reported.
     pub fn hosts(&self) -> BTreeMap<NodeId, Host> {
         self.hosts.lock().clone()
@@ -127,7 +135,7 @@ fn should_run(instance: &Instance) -> bool {
 }
 
 /// Returns the names of the instances that unfinished jobs work on, or will.
-fn busy_instances(state: &State) -> BTreeSet<String> {
+pub fn busy_instances(state: &State) -> BTreeSet<String> {
     let jobs = state.jobs.values().filter(|job| !job.status.is_final());
     let ops = jobs.flat_map(|job| &job.ops).filter(|op| !op.status.is_final());
     // An opcode that this version does not know is skipped: its job will be refused.

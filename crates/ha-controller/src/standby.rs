@@ -117,6 +117,8 @@ pub(crate) fn preparations(state: &State, node: NodeId, hosts: &BTreeMap<NodeId,
             && instance.disks.iter().all(|disk| disk.role.is_none())
             // A fault-tolerant instance resumes from its checkpoint instead.
             && state.fault_tolerance(instance).is_none()
+            // It may have to wait for minutes, and would be reported as paused.
+            && !ha_rules::order::is_ordered(state, instance)
             && !busy.contains(&instance.name);
         idle.then_some(Command::StandBy { instance: instance.id, to })
     });

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender};
 use futures::future::BoxFuture;
+use ha_rules::order;
 use jobs::CallError;
 use jobs::ops::cdroms;
 use model::{Applied, Command, DiskTemplate, HistoryEvent, Instance, InstanceId, NodeId, Params, RunId, State};
@@ -29,6 +30,8 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(20);
 const STOP_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Delay before an unreachable node is called again.
 const CALL_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Interval between checks of the instances that a start waits for.
+const ORDER_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long a start waits for the dead node's lock on a shared file. NFSv4 releases it when that node's NFS lease
 /// expires, usually after 90 s; NFSv3 when that node has rebooted.
@@ -92,13 +95,37 @@ impl<'a> Failover<'a> {
     /// Executes the starts that [`Self::start_all`] queues, until dropped.
     pub(crate) fn run_starts(self, queued: UnboundedReceiver<Vec<StartGuard<'a>>>) -> BoxFuture<'a, ()> {
         let on_node = move |runs: Vec<StartGuard<'a>>| {
-            let starts = futures::stream::iter(runs).map(move |run| self.start_or_reassign(run, true));
-            // Starts that wait for a lock don't hold up the others.
+            let due: futures::stream::FuturesUnordered<_> =
+                runs.into_iter().map(|run| self.wait_for_turn(run)).collect();
+            let starts = due.map(move |run| self.start_or_reassign(run, true));
+            // Starts that wait for their turn or for a lock don't hold up the others.
             starts
                 .buffer_unordered(MAX_PARALLEL_STARTS)
                 .for_each_concurrent(None, move |locked| self.wait_for_lock(locked))
         };
         Box::pin(queued.for_each_concurrent(None, on_node))
+    }
+
+    /// Returns whether an instance's start has to wait for another instance (T9).
+    pub(crate) fn is_delayed(&self, state: &State, instance: &Instance) -> bool {
+        if !order::is_ordered(state, instance) {
+            return false;
+        }
+        let awaited = order::awaited(state, instance, self.master.now(), |node| self.master.has_lease(node));
+        let (now, broken) = (self.master.uptime(), self.memory.broken);
+        let is_delayed = self.memory.start_order.lock().delays(now, state, instance, awaited.is_some(), broken);
+        if let Some(other) = awaited.filter(|_| !is_delayed) {
+            tracing::warn!(instance = instance.name, dependency = other.name, "no longer waiting for a dependency");
+        }
+        is_delayed
+    }
+
+    async fn wait_for_turn(self, starting: StartGuard<'a>) -> StartGuard<'a> {
+        let waits = |state: &State| assigned_instance(state, starting.1).is_some_and(|it| self.is_delayed(state, it));
+        while waits(&self.master.state()) {
+            self.master.sleep(ORDER_INTERVAL).await;
+        }
+        starting
     }
 
     /// Retries a start while a disk is locked. That is not a crash, and another node would meet the same lock.
@@ -280,6 +307,5 @@ pub(crate) fn next_node(
     tried: &BTreeSet<NodeId>,
     hosts: &BTreeMap<NodeId, placement::Host>,
 ) -> Option<NodeId> {
-    let mut candidates = ha_rules::takeover::candidates(state, instance).into_iter().map(|candidate| candidate.node);
-    candidates.find(|id| !tried.contains(id) && ha_rules::takeover::fits(state, instance, *id, hosts))
+    placement::boot_node(state, instance, hosts, |it| !tried.contains(&it.node))
 }

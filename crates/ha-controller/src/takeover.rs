@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ha_rules::takeover::{Choice, plan_without};
+use ha_rules::takeover::{Choice, is_orphan, plan_for};
 use jobs::ProposeError;
 use model::{Applied, Command, Evidence, Generation, HistoryEvent, InstanceId, NodeId, Proposal, Rejection, State};
 use tokio::sync::mpsc;
@@ -128,7 +128,7 @@ impl<'a> Failover<'a> {
     }
 
     fn plan(&self, state: &State) -> Vec<Choice> {
-        plan_without(state, &self.memory.hosts(), &self.silent_nodes(state))
+        plan_for(state, |it| is_orphan(state, it), &self.memory.hosts(), &self.silent_nodes(state), self.memory.broken)
     }
 
     /// Returns the nodes that are silent but not about to be declared dead. A plan avoids them: an instance assigned to
@@ -212,6 +212,7 @@ impl<'a> Failover<'a> {
             let is_back = state.live(instance.primary).is_some();
             match &choice.to {
                 _ if busy.contains(&instance.name) => waits = true,
+                Err(_) if is_back && self.is_delayed(&state, instance) => waits = true,
                 // No other node can take it, but its own node is back: leave it to the watcher.
                 Err(_) if is_back => {
                     let how = format!("its node '{}' was restarted", state.node_name(instance.primary));

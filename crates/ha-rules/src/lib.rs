@@ -1,7 +1,7 @@
 //! The rules of high availability: which node may run which guest, until when, and which node takes over. Pure decision
 //! code, without clocks, threads or sockets.
 //!
-//! The rules are in the protocol, sections 7 to 9 (`L1` … `L13`, `T1` … `T6`). Every state machine here takes an event
+//! The rules are in the protocol, sections 7 to 9 (`L1` … `L13`, `T1` … `T9`). Every state machine here takes an event
 //! and the current time, and emits effects for the caller to execute. Times are [`Now`] values: the time since the
 //! local node booted, including suspend (`CLOCK_BOOTTIME`).
 
@@ -14,6 +14,7 @@ mod ha_warning;
 mod liveness;
 pub mod message;
 mod mutant;
+pub mod order;
 pub mod restart;
 mod schedule;
 pub mod suspicion;
@@ -31,6 +32,7 @@ pub const STRICT_VOTERS: usize = 3;
 pub type Now = std::time::Duration;
 
 pub use ha_warning::failover_warning;
+pub use mutant::ActiveMutant;
 #[cfg(feature = "mutants")]
 pub use mutant::Mutant;
 pub use times::Times;

@@ -43,18 +43,24 @@ pub enum Mutant {
     RenewsWhenTold,
     /// N3: guests leave a server as soon as it is found without its uplink.
     UplinkMovesAtOnce,
+    /// T8: an instance is not taken over if that breaks a placement rule.
+    RulesNeverYield,
+    /// T9: an instance does not wait for its dependencies.
+    StartsInAnyOrder,
+    /// T9: the wait for a dependency has no timeout.
+    WaitsForEver,
 }
 
 /// The injected mutant, if any.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct ActiveMutant {
+pub struct ActiveMutant {
     #[cfg(feature = "mutants")]
     mutant: Option<Mutant>,
 }
 
 impl ActiveMutant {
     /// Returns whether `mutant` is injected.
-    pub fn is(self, mutant: Mutant) -> bool {
+    pub(crate) fn is(self, mutant: Mutant) -> bool {
         #[cfg(feature = "mutants")]
         return self.mutant == Some(mutant);
         #[cfg(not(feature = "mutants"))]

@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 
 use model::{HistoryEvent, InstanceId, NodeId, State, Timestamp};
-use placement::Host;
-
-use crate::takeover::{candidates, fits};
+use placement::{Host, boot_node, candidates};
 
 /// Older crashes are not counted.
 const CRASH_WINDOW_US: u64 = 10 * 60 * 1_000_000;
@@ -53,19 +51,16 @@ pub fn decide(state: &State, instance: InstanceId, now: Timestamp, hosts: &BTree
     if instance.mirrors().any(|it| state.may_be_ahead(it).is_some()) {
         return Verdict::Restart;
     }
-    let mut others = candidates(state, instance);
-    others.retain(|it| it.node == here || fits(state, instance, it.node, hosts));
-    if others.iter().all(|it| it.node != here)
-        && let Some(other) = others.iter().min_by_key(|it| (it.drained, it.shaken, it.node))
+    if candidates(state, instance).iter().all(|it| it.node != here)
+        && let Some(other) = boot_node(state, instance, hosts, |_| true)
     {
-        return Verdict::Leave(other.node);
+        return Verdict::Leave(other);
     }
     let bound = instance.owner.is_some_and(|owner| state.has_ended(owner)) && state.why_unprotected(instance).is_some();
     if bound || crashes.iter().rev().take_while(|node| **node == here).count() < RESTARTS_PER_NODE {
         return Verdict::Restart;
     }
-    let other = others.iter().filter(|it| it.node != here && !it.drained).min_by_key(|it| (it.shaken, it.node));
-    other.map_or(Verdict::Restart, |it| Verdict::Move(it.node))
+    boot_node(state, instance, hosts, |it| it.node != here && !it.drained).map_or(Verdict::Restart, Verdict::Move)
 }
 
 #[cfg(test)]

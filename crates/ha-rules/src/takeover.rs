@@ -4,7 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{AdminState, Instance, InstanceId, NodeId, Provision, State};
-use placement::{Demand, Host, Loss, Obstacle, Purpose, Target};
+use placement::{Destination, Destinations, Host, Obstacle, candidates};
+
+use crate::mutant::{ActiveMutant, Mutant};
 
 /// The decision for one instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,7 +26,7 @@ pub fn plan(state: &State, hosts: &BTreeMap<NodeId, Host>) -> Vec<Choice> {
 
 /// Like [`plan`], but also excludes the `silent` nodes, which the master cannot reach.
 pub fn plan_without(state: &State, hosts: &BTreeMap<NodeId, Host>, silent: &BTreeSet<NodeId>) -> Vec<Choice> {
-    plan_for(state, |instance| is_orphan(state, instance), hosts, silent)
+    plan_for(state, |instance| is_orphan(state, instance), hosts, silent, ActiveMutant::default())
 }
 
 /// Like [`plan_without`], for the `chosen` instances, which have no live owner.
@@ -33,21 +35,20 @@ pub fn plan_for(
     chosen: impl Fn(&Instance) -> bool,
     hosts: &BTreeMap<NodeId, Host>,
     silent: &BTreeSet<NodeId>,
+    broken: ActiveMutant,
 ) -> Vec<Choice> {
     let mut orphans: Vec<&Instance> = state.instances.values().filter(|instance| chosen(instance)).collect();
     orphans.sort_by_key(|instance| (Reverse(priority(state, instance)), &instance.name));
-    let target = |node: &NodeId| (*node, Target::new(state, *node, hosts.get(node), None));
-    let mut targets: BTreeMap<NodeId, Target<'_>> = state.nodes.keys().map(target).collect();
-    let place = |instance: &Instance| {
-        let to = place(state, instance, &targets, silent);
-        if let Ok((node, _)) = &to
-            && let Some(memory) = targets.get_mut(node).and_then(|target| target.free_mib.as_mut())
-        {
-            *memory = memory.saturating_sub(state.memory_mib(instance));
+    let mut destinations = Destinations::new(state, hosts);
+    let mut place = |instance| {
+        state.why_unprotected(instance).map_or(Ok(()), Err)?;
+        match destinations.assign(instance, |it| !silent.contains(&it.node)) {
+            Ok(Destination { broken_rules: Some(rules), .. }) if broken.is(Mutant::RulesNeverYield) => Err(rules),
+            Ok(best) => Ok((best.candidate.node, why_there(state, instance, &best))),
+            Err(unable) => Err(why_nowhere(state, instance, &unable, silent)),
         }
-        Choice { instance: instance.id, to }
     };
-    orphans.into_iter().map(place).collect()
+    orphans.into_iter().map(|instance| Choice { instance: instance.id, to: place(instance) }).collect()
 }
 
 /// Returns what [`plan`] would do if `node` died now. Empty if the node is already dead or owns nothing.
@@ -71,39 +72,8 @@ pub fn rehearse_without(
     choices
 }
 
-/// A node that could run an instance without its current or former owner.
-pub struct Candidate {
-    /// The node.
-    pub node: NodeId,
-    /// The node is drained or in maintenance.
-    pub drained: bool,
-    /// The node has rebooted since its replicas joined the in-sync set, so unflushed writes may be missing (protocol,
-    /// section 4).
-    pub shaken: bool,
-}
-
-/// Returns the live, `vm_capable` nodes that have an in-sync replica of each of an instance's disks, or can access them
-/// on shared storage.
-pub fn candidates(state: &State, instance: &Instance) -> Vec<Candidate> {
-    let suits = |(id, node): (&NodeId, &model::Node)| {
-        let anywhere = instance.disk_template.runs_on_any_node();
-        let mirrors = instance.disks.iter().filter(|_| !anywhere).map(|disk| disk.mirror.as_ref());
-        let boots: Option<Vec<&String>> = mirrors.map(|mirror| mirror?.replica_on(*id)?.1.member.as_ref()).collect();
-        let boots = boots.filter(|boots| anywhere || !boots.is_empty())?;
-        let able = node.vm_capable && !node.offline && state.live(*id).is_some() && !node.is_shutting_down();
-        let shaken = boots.iter().any(|boot| **boot != node.boot);
-        able.then_some(Candidate { node: *id, drained: node.drained || node.maintenance.is_some(), shaken })
-    };
-    state.nodes.iter().filter_map(suits).collect()
-}
-
-/// Returns whether the instance could boot on a node now, according to the node's report.
-pub fn fits(state: &State, instance: &Instance, node: NodeId, hosts: &BTreeMap<NodeId, Host>) -> bool {
-    let target = Target::new(state, node, hosts.get(&node), Some(&instance.name));
-    placement::check(state, &Demand::new(state, instance, Purpose::Takeover), &target).is_ok()
-}
-
-fn is_orphan(state: &State, instance: &Instance) -> bool {
+/// Returns whether an instance waits for a takeover.
+pub fn is_orphan(state: &State, instance: &Instance) -> bool {
     instance.want == AdminState::Up
         && instance.provision == Provision::Ready
         && instance.owner.is_some_and(|owner| state.has_ended(owner))
@@ -116,48 +86,20 @@ fn priority(state: &State, instance: &Instance) -> i64 {
     filled.get("ha_priority").and_then(|value| value.as_int()).unwrap_or(0)
 }
 
-fn place(
-    state: &State,
-    instance: &Instance,
-    targets: &BTreeMap<NodeId, Target<'_>>,
-    silent: &BTreeSet<NodeId>,
-) -> Result<(NodeId, String), String> {
-    if let Some(why) = state.why_unprotected(instance) {
-        return Err(why);
-    }
-    let demand = Demand::new(state, instance, Purpose::Takeover);
-    let has = |candidate: &Candidate| targets[&candidate.node].free_mib;
-    let (mut able, mut unable): (Vec<(Candidate, Vec<Loss>)>, _) = (Vec::new(), Vec::new());
-    for candidate in candidates(state, instance).into_iter().filter(|it| !silent.contains(&it.node)) {
-        match placement::check(state, &demand, &targets[&candidate.node]) {
-            Ok(losses) => able.push((candidate, losses)),
-            Err(obstacle) => unable.push((candidate.node, obstacle)),
-        }
-    }
-    let backup = state.fault_tolerance(instance).and_then(|it| it.backup);
-    let emulates = |node: NodeId| Some(!targets.get(&node)?.inventory?.qemu.as_ref()?.kvm);
-    let is_slower = |node: NodeId| {
-        instance.hypervisor == "kvm" && emulates(node) == Some(true) && emulates(instance.primary) == Some(false)
-    };
-    let best = able.iter().min_by_key(|(candidate, losses)| {
-        let memory = has(candidate).unwrap_or(u64::MAX);
-        // After a cluster-wide power loss, prefer the primary node if its data is equally good.
-        let (away, boots) = (candidate.node != instance.primary, Some(candidate.node) != backup);
-        let lacks = (is_slower(candidate.node), losses.len());
-        (candidate.drained, candidate.shaken, away, boots, lacks, Reverse(memory), candidate.node)
-    });
-    let Some((best, losses)) = best else {
-        return Err(why_nowhere(state, instance, &unable, silent));
-    };
+fn why_there(state: &State, instance: &Instance, destination: &Destination) -> String {
+    let Destination { candidate: best, free_mib, losses, is_slower, broken_rules } = destination;
     let has_it = if instance.disk_template.runs_on_any_node() { "can run it" } else { "has in-sync replicas" };
     let mut reason = format!("{} {has_it}", state.node_name(best.node));
-    if let Some(memory) = has(best) {
+    if let Some(memory) = free_mib {
         reason += &format!(" and {memory} MiB free");
     }
     for loss in losses {
         reason += &format!("; it boots there without {loss}");
     }
-    if is_slower(best.node) {
+    if let Some(rules) = broken_rules {
+        reason += &format!("; it breaks {rules}, for lack of a better node");
+    }
+    if *is_slower {
         reason += "; it is emulated there, for lack of KVM";
     }
     if best.drained {
@@ -166,7 +108,7 @@ fn place(
     if best.shaken {
         reason += "; it has rebooted since the last resync, so writes that the guest had not flushed may be missing";
     }
-    Ok((best.node, reason))
+    reason
 }
 
 /// Explains why no node can take an instance. `unable` lists the nodes that have its data but cannot run it.

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use model::{AdminState, Instance, InstanceId, NodeId, ParamValue, Provision, State};
+use model::{Instance, InstanceId, NodeId, State};
+use placement::balance::can_migrate;
+use placement::{MigrationTargets, takes_instances};
 
 use crate::Now;
 use crate::mutant::{ActiveMutant, Mutant};
@@ -60,13 +62,15 @@ impl Uplinks {
         if state.cluster.as_ref().is_none_or(|cluster| !cluster.ha) {
             return moves;
         }
+        let mut targets = None;
         for from in lost {
             if self.tried.contains_key(&from) {
                 continue;
             }
             let before = moves.clone();
             for instance in state.instances.values().filter(|it| it.primary == from && can_migrate(state, it)) {
-                let to = destination(state, instance, &connected, &moves);
+                let nodes = connected.iter().copied().filter(|node| suits(state, instance, *node));
+                let to = targets.get_or_insert_with(|| MigrationTargets::new(state)).assign(instance, nodes, |_| 0);
                 moves.instances.extend(to.map(|to| (instance.id, to)));
             }
             if state.master_term.is_some_and(|master_term| master_term.node == from) {
@@ -86,24 +90,13 @@ fn is_available(node: &model::Node) -> bool {
     !node.dead && !node.offline && node.why_unavailable().is_none()
 }
 
-/// Returns whether an instance is running and can be migrated without a reboot.
-fn can_migrate(state: &State, instance: &Instance) -> bool {
-    let reboots = state.filled_beparams(&instance.beparams).get("always_failover") == Some(&ParamValue::Bool(true));
-    let runs = instance.want == AdminState::Up && instance.provision == Provision::Ready && instance.run.is_some();
-    runs && instance.migration.is_none() && !reboots && !state.is_canary(instance.id)
-}
-
-/// Picks, among the connected nodes that have the instance's disks, the one that receives the fewest other instances.
-fn destination(state: &State, instance: &Instance, connected: &BTreeSet<NodeId>, moves: &Moves) -> Option<NodeId> {
-    let suits = |id: &NodeId| {
-        let usable = state.nodes.get(id).is_some_and(|it| is_available(it) && it.vm_capable && !it.drained);
-        let has_disks = match instance.disk_template.runs_on_any_node() {
-            true => state.group_of(*id) == state.group_of(instance.primary),
-            false => instance.secondaries.contains(id),
-        };
-        usable && has_disks
+/// Returns whether a node may take an instance, and has its disks.
+fn suits(state: &State, instance: &Instance, node: NodeId) -> bool {
+    let has_disks = match instance.disk_template.runs_on_any_node() {
+        true => state.group_of(node) == state.group_of(instance.primary),
+        false => instance.secondaries.contains(&node),
     };
-    connected.iter().copied().filter(suits).min_by_key(|id| moves.instances.iter().filter(|(_, to)| to == id).count())
+    has_disks && state.nodes.get(&node).is_some_and(takes_instances)
 }
 
 #[cfg(test)]

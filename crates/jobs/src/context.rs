@@ -91,7 +91,7 @@ impl Context {
 
     /// A reservation that lasts as long as this opcode.
     pub(crate) fn reservation(&self, instance: &str, node: NodeId, memory_mib: u64) -> Reservation {
-        Reservation { job: self.job, op: self.op, instance: instance.to_owned(), node, memory_mib }
+        Reservation { job: self.job, op: self.op, instance: instance.to_owned(), node, memory_mib, newcomer: None }
     }
 
     /// Returns a copy of this context that uses another [`World`].

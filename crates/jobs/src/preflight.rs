@@ -174,6 +174,10 @@ impl World for PreflightGate {
         self.world.problems().await
     }
 
+    fn hosts(&self) -> std::collections::BTreeMap<NodeId, placement::Host> {
+        self.world.hosts()
+    }
+
     fn check_certificates(&self) -> Vec<String> {
         self.world.check_certificates()
     }

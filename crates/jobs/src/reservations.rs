@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use model::{JobId, NodeId, State};
 use parking_lot::{Mutex, MutexGuard};
+use placement::Newcomer;
 
 /// The reservations of one master.
 #[derive(Default)]
@@ -17,6 +18,8 @@ pub struct Reservation {
     pub instance: String,
     pub node: NodeId,
     pub memory_mib: u64,
+    /// For a creation: the instance and all its nodes.
+    pub newcomer: Option<(Newcomer, Vec<NodeId>)>,
 }
 
 /// Exclusive access to the reservations.
@@ -42,9 +45,16 @@ impl Locked<'_> {
         self.0.iter().filter(|it| it.node == node).map(|it| (it.instance.clone(), it.memory_mib)).collect()
     }
 
-    /// Adds a reservation, replacing any earlier one for the same instance and node.
+    /// Returns the instances that are being created, by name.
+    pub fn newcomers(&self) -> BTreeMap<&String, &(Newcomer, Vec<NodeId>)> {
+        self.0.iter().filter_map(|it| Some((&it.instance, it.newcomer.as_ref()?))).collect()
+    }
+
+    /// Adds a reservation, or updates the one for the same instance and node.
     pub fn add(&mut self, new: Reservation) {
-        self.0.retain(|old| (&old.instance, old.node) != (&new.instance, new.node));
-        self.0.push(new);
+        match self.0.iter_mut().find(|old| (&old.instance, old.node) == (&new.instance, new.node)) {
+            Some(old) => *old = Reservation { newcomer: new.newcomer.or(old.newcomer.take()), ..new },
+            None => self.0.push(new),
+        }
     }
 }

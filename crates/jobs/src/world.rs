@@ -97,6 +97,11 @@ pub trait World: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns the nodes' last reports, which the master collects for takeovers.
+    fn hosts(&self) -> std::collections::BTreeMap<NodeId, placement::Host> {
+        Default::default()
+    }
+
     /// Returns the problems with the certificates of the cluster and of this node.
     fn check_certificates(&self) -> Vec<String>;
 

@@ -9,6 +9,7 @@
 pub mod alerts;
 pub mod archive;
 mod backups;
+mod balance;
 mod control;
 mod disks;
 mod explain;

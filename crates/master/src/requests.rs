@@ -160,6 +160,16 @@ pub async fn as_master(control: &ControlPlane, mut request: Request, user: &str)
         }
         Request::Health => to_answer(&crate::health::local_report(control).await),
         Request::Drills => to_answer(&protocol::drill::DrillReport::of(&*confirmed_state(member).await?)),
+        Request::Rules => {
+            let state = confirmed_state(member).await?;
+            rpc::offload(move || to_answer(&protocol::balance::RuleReport::all(&state))).await
+        }
+        Request::Balance(options) => {
+            to_answer(&crate::balance::report(&master_term, confirmed_state(member).await?, options).await)
+        }
+        Request::ApplyBalance => {
+            to_answer(&crate::balance::apply(&master_term, confirmed_state(member).await?, user).await?)
+        }
         Request::HaBound => {
             let state = confirmed_state(member).await?;
             let known = observe(&master_term, &state).await;
@@ -250,7 +260,12 @@ pub async fn confirmed_state(member: &Arc<Member>) -> Result<Arc<State>, Failure
 }
 
 /// Queues a job; with `is_dry`, as a dry run.
-async fn queue(master_term: &Arc<MasterTerm>, submit: Submit, user: &str, is_dry: bool) -> Result<JobId, Failure> {
+pub(crate) async fn queue(
+    master_term: &Arc<MasterTerm>,
+    submit: Submit,
+    user: &str,
+    is_dry: bool,
+) -> Result<JobId, Failure> {
     protocol::reason::Reason::check(&submit.reason)?;
     // Check this before the reason trail is copied into each opcode.
     JOB_OPCODES

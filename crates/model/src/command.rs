@@ -483,6 +483,8 @@ pub enum Command {
     Note(Box<HistoryEvent>),
     /// Schedules drills, or advances one (protocol, 9.3).
     Drill(crate::drill::DrillChange),
+    /// Changes a placement rule, or automatic balancing.
+    Placement(crate::rules::PlacementChange),
     /// A node reports when its guests ran.
     Observe(crate::availability::Observations),
     /// Records that problems have begun or ended.

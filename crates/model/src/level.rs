@@ -111,6 +111,7 @@ impl Command {
         match self {
             Command::Note(what) => what.since(),
             Command::Drill(_) => Level::SIXTH,
+            Command::Placement(_) => Level::EIGHTH,
             Command::Observe(_) => Level::SIXTH,
             Command::Backups(_) => Level::SEVENTH,
             Command::RecordProblems(_) | Command::Alerts(_) => Level::SIXTH,

@@ -42,6 +42,7 @@ mod outcome;
 pub mod params;
 pub mod policy;
 pub mod private_params;
+pub mod rules;
 pub mod secret;
 pub mod service;
 pub mod shared;

@@ -132,6 +132,11 @@ limits! {
     BACKUP_SCHEDULES = "backup-schedules", 100, Count("schedules");
     BACKUP_SCHEDULE_SIZE = "backup-schedule-size", 64 << 10, Bytes;
 
+    // Placement
+    PLACEMENT_RULES = "placement-rules", 1000, Count("rules");
+    RULE_DEPENDENCIES = "rule-dependencies", 16, Count("tags");
+    BALANCE_MOVES = "balance-moves", 100, Count("moves");
+
     // Peers
     JOIN_REQUEST_SIZE = "join-request-size", 64 << 10, Bytes;
     FRAME_FIELDS_SIZE = "frame-fields-size", 256 << 10, Bytes;

@@ -141,7 +141,7 @@ pub const FAKE: &[ParamDef] = &[];
 /// Back-end parameters: an instance's resources and failover behaviour.
 pub const BACKEND: &[ParamDef] = &[
     def("always_failover", Bool, "false", "stop and start instead of migrating"),
-    def("auto_balance", Bool, "true", "include the instance in the N+1 memory check"),
+    def("auto_balance", Bool, "true", "include the instance in the N+1 memory check and in balancing"),
     def("ha_priority", Int, "5", "takeover order after a node failure: higher values first"),
     def("ha_unfenced", Bool, "false", "without mirrored disks: take the instance over even if its node is not fenced"),
     def("maxmem", Mib, "128", "maximum memory, MiB"),

@@ -119,6 +119,9 @@ pub struct State {
     /// The schedule and the results of drills.
     #[serde(default, skip_serializing_if = "crate::drill::Drills::is_unused")]
     pub drills: Arc<crate::drill::Drills>,
+    /// Placement rules and automatic balancing.
+    #[serde(default, skip_serializing_if = "crate::rules::Placement::is_unused")]
+    pub placement: Arc<crate::rules::Placement>,
     /// Backup targets, schedules and results.
     #[serde(default, skip_serializing_if = "crate::backup::Backups::is_unused")]
     pub backups: crate::backup::Backups,

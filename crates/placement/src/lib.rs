@@ -1,13 +1,24 @@
-//! Decides whether an instance can run on a node (protocol, section 9).
+//! Decides where instances can and should run (protocol, section 9).
 //!
-//! [`check`] is the single place for that decision: for creation, start, migration, failover and takeover, and for the
+//! [`check`] alone says whether one can run on a node: for creation, start, migration, failover and takeover, and for the
 //! commands that predict them. It uses the replicated state and the node's report ([`Host`]). Anything the node has not
 //! reported is assumed to be satisfied.
+//!
+//! [`Allocator`] and [`balance`] choose nodes by the score of a [`layout`]. [`Destinations`] and [`MigrationTargets`]
+//! choose among the nodes that already have an instance's disks, without fresh reports.
 
+mod allocator;
+pub mod balance;
 mod cpu;
+mod damper;
+mod destination;
 mod host;
+pub mod layout;
 mod memory;
+pub mod n_plus_one;
 mod needs;
+mod rules;
+pub mod search;
 #[cfg(test)]
 mod tests;
 
@@ -16,11 +27,15 @@ use std::fmt;
 use model::params::{BootOrder, HvParams};
 use model::{Instance, NodeId, Params, State};
 
+pub use allocator::{Allocator, Capacity, Newcomer, takes_instances};
 pub use cpu::{Qemu, baseline, cpu_model};
+pub use damper::Damper;
+pub use destination::{Candidate, Destination, Destinations, MigrationTargets, boot_node, candidates};
 pub use host::{Host, Inventory};
 pub use memory::{Memory, memory_percent, promised_mib};
 pub use model::image::CDROMS;
 pub use needs::{Need, needs, needs_of};
+pub use rules::Occupancy;
 
 /// Why an instance is to run on a node.
 #[derive(Clone, Copy, Debug)]

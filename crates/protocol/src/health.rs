@@ -62,6 +62,8 @@ named! {
         NoAutomaticFailover = "no_automatic_failover",
         /// An instance would not fit or start on another node.
         NoTakeoverTarget = "no_takeover_target",
+        /// Running instances break a placement rule.
+        RuleBroken = "rule_broken",
         /// A node's Raft log is on a slow disk.
         SlowFsync = "slow_fsync",
         /// A node's clock differs from the master's.

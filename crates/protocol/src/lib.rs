@@ -5,6 +5,7 @@
 pub mod agent;
 pub mod alerts;
 pub mod backups;
+pub mod balance;
 pub mod disks;
 pub mod drill;
 pub mod events;

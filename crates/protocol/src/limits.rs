@@ -26,6 +26,7 @@ impl Request {
             | Request::Uptime { names, .. }
             | Request::HaPlan { names }
             | Request::HaFenceTest { names } => check_names(names),
+            Request::Balance(options) => model::limits::BALANCE_MOVES.check(options.max_moves),
             Request::Alert { request } => request.names().try_for_each(|name| NAME_LENGTH.check(name.len())),
             Request::Backup { request } => request.names().iter().try_for_each(|name| NAME_LENGTH.check(name.len())),
             Request::Why { name } | Request::Load { name } | Request::Report { node: Some(name) } => {

@@ -80,6 +80,7 @@ pub fn with_session(session: &Session, path: &str, master_url: Option<&str>, pag
                     (link(HOME, Icon::Overview, t("Overview")))
                     (link("/ui/instances", Icon::Instance, t("Instances")))
                     (link("/ui/nodes", Icon::Node, t("Nodes")))
+                    (link("/ui/placement", Icon::Sync, t("Placement")))
                     (link("/ui/jobs", Icon::Job, t("Jobs")))
                     (link("/ui/backups", Icon::Disk, t("Backups")))
                     (link("/ui/images", Icon::Image, t("Images")))

@@ -16,6 +16,9 @@ use storage::Template as _;
 use super::resources::Resources;
 use super::{Agent, run_number};
 
+/// The time over which a guest's load is averaged for placement.
+const LOAD_WINDOW_US: u64 = 300 * 1_000_000;
+
 /// The CPUs available to this OS; under Xen, fewer than the machine has.
 static CPUS: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
 
@@ -56,9 +59,19 @@ impl Agent {
             time: crate::member::now().0,
             version: protocol::VERSION.into(),
             accelerator: format!("{} ({})", info.accelerator.kind, info.accelerator.why),
+            loads: instances.iter().filter_map(|it| Some((it.instance.clone(), self.cpu_load(it)?))).collect(),
             instances,
             inventory: None,
         })
+    }
+
+    /// Returns a guest's mean load in the last [`LOAD_WINDOW_US`], in thousandths of a CPU, unless that is zero.
+    fn cpu_load(&self, guest: &LiveInstance) -> Option<u32> {
+        let (samples, now) = (self.load.lock(), crate::member::now());
+        let recent =
+            samples.get(&guest.instance)?.iter().rev().take_while(|it| now.0.abs_diff(it.at.0) < LOAD_WINDOW_US);
+        let percent = recent.clone().map(|it| it.cpu_percent).sum::<f32>() / recent.count().max(1) as f32;
+        Some((percent * 10.0 * guest.vcpus as f32) as u32).filter(|load| *load > 0)
     }
 
     /// Returns what each VM is doing, without asking its hypervisor, which the guard may have stopped.

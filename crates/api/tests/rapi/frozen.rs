@@ -26,6 +26,8 @@ fn replies_are_read_and_keep_their_keys() {
     frozen::assert_replies::<wire::NodeLease>("api-ha-status", &[]);
     frozen::assert_replies::<wire::FenceTest>("api-ha-fence-test", &[]);
     frozen::assert_replies::<protocol::drill::DrillReport>("api-drills", &[]);
+    frozen::assert_replies::<protocol::balance::RuleReport>("api-rules", &[]);
+    frozen::assert_replies::<protocol::balance::BalanceReport>("api-balance", &[]);
     frozen::assert_replies::<protocol::backups::BackupReport>("api-backups", &[]);
     frozen::assert_replies::<protocol::backups::BackupEntry>("api-backup-history", &[]);
     frozen::assert_replies::<protocol::health::HealthReport>("api-health", &[]);

@@ -28,7 +28,7 @@ pub(crate) struct ReplaceArgs {
     /// Recreate the secondary's replicas if they have failed. Those that are merely out of sync catch up by themselves
     #[arg(short = 'a', long)]
     auto: bool,
-    /// Choose the node with the most free space as the new secondary; the allocator name is ignored
+    /// Choose the new secondary node automatically; the allocator name is ignored
     #[arg(short = 'I', long, value_name = "NAME")]
     iallocator: Option<String>,
     #[command(flatten)]

@@ -63,6 +63,9 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         | Opcode::ClusterSetParams(_)
         | Opcode::ClusterSetAllowedPaths(_)
         | Opcode::ClusterScheduleDrill(_)
+        | Opcode::ClusterSetRule(_)
+        | Opcode::ClusterRemoveRule(_)
+        | Opcode::ClusterScheduleBalance(_)
         | Opcode::ClusterRedistConf(_)
         | Opcode::ClusterRenewCrypto(_)
         | Opcode::InstanceMultiAlloc(_)
@@ -248,6 +251,9 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::ClusterRedistConf(_) => cluster::redistribute(ctx).await,
         Opcode::ClusterDrill(op) => Box::pin(cluster::drill::drill(ctx, op)).await,
         Opcode::ClusterScheduleDrill(op) => cluster::drill::schedule(ctx, op).await,
+        Opcode::ClusterSetRule(op) => cluster::rules::set(ctx, op).await,
+        Opcode::ClusterRemoveRule(op) => cluster::rules::remove(ctx, op).await,
+        Opcode::ClusterScheduleBalance(op) => cluster::rules::schedule(ctx, op).await,
         Opcode::NodeAdd(op) => node::add(ctx, op).await,
         Opcode::NodeSetParams(op) => node::set_params(ctx, op).await,
         Opcode::NodeRemove(op) => node::remove(ctx, &op.node_name).await,

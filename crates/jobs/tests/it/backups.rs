@@ -257,6 +257,23 @@ pub fn cases() -> Vec<Case> {
 }
 
 #[test]
+fn placement_rules_and_automatic_balancing_are_restored() {
+    let lab = Lab::after(with_mirrored);
+    let stamped = lab.state().nodes.keys().copied().collect();
+    lab.apply(vec![Command::SetLevel { level: Level::EIGHTH, stamped }]).unwrap();
+    let run = |id, parameters| lab.run(op(id, parameters)).unwrap();
+    run("OP_CLUSTER_SET_RULE", json!({"tag": "web", "affinity": "apart", "after": ["db"], "delay": 5}));
+    run("OP_CLUSTER_SCHEDULE_BALANCE", json!({"interval": 60}));
+    lab.run(backup()).unwrap();
+    let saved = lab.state().placement.clone();
+    run("OP_CLUSTER_REMOVE_RULE", json!({"tag": "web"}));
+    run("OP_CLUSTER_SCHEDULE_BALANCE", json!({"interval": 0}));
+    assert!(lab.state().placement.is_unused() && !saved.is_unused());
+    run("OP_BACKUP_RESTORE_CONFIG", json!({}));
+    assert_eq!(lab.state().placement, saved);
+}
+
+#[test]
 fn a_restore_replaces_nothing_unasked_and_takes_the_last_backup_before_its_time() {
     let lab = Lab::after(backed_up);
     let first = outcome(&lab).success.unwrap();

@@ -32,6 +32,7 @@ mod moves;
 mod names;
 mod networks;
 mod operations;
+mod placement;
 mod policies;
 mod queue;
 mod replica_sets;

@@ -197,6 +197,7 @@ async fn run_term(control: &ControlPlane, term: u64) {
         master_term.check_leases(),
         master_term.end_old_leases(),
         master_term.watch_uplinks(),
+        crate::balance::run(&master_term),
         master_term.hand_over_if_log_is_slow(),
         master_term.hand_over_for_maintenance(),
         readmit::readmit_members(&member),

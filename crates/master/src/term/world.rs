@@ -145,6 +145,10 @@ impl World for MasterTerm {
         crate::health::assess(&self.member, &self.health, Some(self), timeout).await.1.problems
     }
 
+    fn hosts(&self) -> std::collections::BTreeMap<NodeId, placement::Host> {
+        self.memory.hosts()
+    }
+
     fn check_certificates(&self) -> Vec<String> {
         match self.member.signer.authority(&self.member.state()) {
             Ok(ca) if ca.fingerprint() == self.member.identity.ca_fingerprint() => Vec::new(),

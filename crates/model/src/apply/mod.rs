@@ -21,6 +21,7 @@ mod jobs;
 mod migrations;
 mod networks;
 mod nodes;
+mod rules;
 mod secrets;
 mod services;
 mod sessions;
@@ -104,6 +105,7 @@ impl State {
             Command::Alerts(change) => self.change_alerts(change, at),
             Command::Backups(change) => self.change_backups(change, at),
             Command::Drill(change) => self.change_drills(change, at),
+            Command::Placement(change) => self.change_placement(change),
             Command::RecordProblems(changes) => self.record_problems(changes, at),
 
             Command::ChangeUser { user, change, by } => self.change_user(user, change, by, at),

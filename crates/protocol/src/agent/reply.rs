@@ -1,5 +1,7 @@
 //! Replies to node RPCs.
 
+use std::collections::BTreeMap;
+
 use model::{DiskId, ReplicaId, RunId};
 use serde::{Deserialize, Serialize};
 
@@ -116,6 +118,9 @@ pub struct Facts {
     /// The answer to a [`super::Survey`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inventory: Option<placement::Inventory>,
+    /// The recent CPU load of its guests by instance name, in thousandths of a CPU. Older masters ignore it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub loads: BTreeMap<String, u32>,
 }
 
 impl Facts {
@@ -129,6 +134,12 @@ impl Facts {
             reserved: Default::default(),
         };
         placement::Host { memory, inventory: self.inventory.clone() }
+    }
+
+    /// Returns the facts by which nodes are chosen.
+    pub fn capacity(&self) -> placement::Capacity {
+        let free_disk_mib = [self.disk_free_mib, self.mirror_free_mib, self.volumes_free_mib];
+        placement::Capacity { host: self.host(), cpus: self.cpus, free_disk_mib, loads: self.loads.clone() }
     }
 
     /// Returns why QEMU falls back to emulation on the node, if it does.

@@ -142,6 +142,12 @@ opcodes! {
     [since 6] "OP_CLUSTER_DRILL" ClusterDrill(ClusterDrill) => "cluster-drill";
     /// Sets or removes the schedule of drills (not an opcode of Ganeti).
     [since 6] "OP_CLUSTER_SCHEDULE_DRILL" ClusterScheduleDrill(ClusterScheduleDrill);
+    /// Sets or replaces the placement rule of a tag (not an opcode of Ganeti).
+    [since 8] "OP_CLUSTER_SET_RULE" ClusterSetRule(ClusterSetRule);
+    /// Removes a placement rule (not an opcode of Ganeti).
+    [since 8] "OP_CLUSTER_REMOVE_RULE" ClusterRemoveRule(ClusterRemoveRule);
+    /// Switches automatic balancing on or off (not an opcode of Ganeti).
+    [since 8] "OP_CLUSTER_SCHEDULE_BALANCE" ClusterScheduleBalance(ClusterScheduleBalance);
     /// Deletes the replicas on a node that belong to no instance (not an opcode of Ganeti).
     [since 3] "OP_NODE_REMOVE_ORPHANS" NodeRemoveOrphans(NodeRemoveOrphans), on node_name;
     /// Changes the cluster's name and master IP.

@@ -101,6 +101,12 @@ pub enum Request {
     HaBound,
     /// The schedule and the results of drills. Reply: [`DrillReport`](crate::drill::DrillReport).
     Drills,
+    /// The placement rules. Reply: a list of [`RuleReport`](crate::balance::RuleReport).
+    Rules,
+    /// The moves that would balance the cluster. Reply: [`BalanceReport`](crate::balance::BalanceReport).
+    Balance(crate::balance::Options),
+    /// Queues the migrations of a new plan as one job. Reply: its ID, or null if there are none.
+    ApplyBalance,
     /// For each node, what happens if it dies now. Reply: a list of [`NodePlan`].
     HaPlan {
         /// Node names; empty for all.
@@ -247,6 +253,8 @@ impl Request {
             | Request::Health
             | Request::HaBound
             | Request::Drills
+            | Request::Rules
+            | Request::Balance(_)
             | Request::HaPlan { .. }
             | Request::HaStatus
             | Request::Users
@@ -269,6 +277,7 @@ impl Request {
             // Likewise: daemon logs are only for root.
             | Request::Report { .. }
             | Request::UpgradeFinish
+            | Request::ApplyBalance
             | Request::Submit(_)
             | Request::Try(_)
             | Request::CancelJob { .. }

@@ -29,6 +29,7 @@ pub fn instance(state: &State, observed: &Observations, instance: &Instance) -> 
             }
         },
     };
+    now.extend(start_order(state, observed, instance));
     if let Some(migration) = instance.migration {
         let to = state.node_name(migration.to.node);
         now.push(format!("It is migrating to {to}; the source node owns it until the migration completes."));
@@ -36,6 +37,15 @@ pub fn instance(state: &State, observed: &Observations, instance: &Instance) -> 
     now.extend(instance.disks.iter().enumerate().map(|(index, it)| disk(state, instance, index, it)));
     now.extend(owner.and_then(|owner| takeover_prospect(state, observed, instance, owner)));
     now
+}
+
+/// Names the instance for which a start would wait now.
+fn start_order(state: &State, observed: &Observations, instance: &Instance) -> Option<String> {
+    let is_down = |facts: &&Facts| facts.instances.iter().all(|live| Some(live.run) != instance.run);
+    let facts = observed.facts.get(&instance.primary).filter(is_down).filter(|_| instance.want == AdminState::Up)?;
+    let other =
+        ha_rules::order::awaited(state, instance, model::Timestamp(facts.time), |node| observed.has_lease(node))?;
+    Some(format!("Its automatic start waits for {}, at most until the timeout in 'cardume rule list'.", other.name))
 }
 
 /// Describes an instance that should run, but whose node is in a planned outage.

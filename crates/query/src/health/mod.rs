@@ -13,6 +13,7 @@ mod guests;
 mod networks;
 mod nodes;
 mod replicas;
+mod rules;
 mod snapshots;
 #[cfg(test)]
 mod tests;
@@ -142,8 +143,7 @@ fn kind_of(code: Code) -> ObjectKind {
         }
         GuestDown | GuestPaused | SingleCopy | Resync | SnapshotGivenUp | NoTakeoverTarget => ObjectKind::Instance,
         BackupFailed | BackupOverdue => ObjectKind::Instance,
-        BackupTargetFailing => ObjectKind::Cluster,
-        BackendDown => ObjectKind::Cluster,
+        BackupTargetFailing | RuleBroken | BackendDown => ObjectKind::Cluster,
         NetworkFailing => ObjectKind::Node,
     }
 }
@@ -165,6 +165,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     snapshots::check(&mut found);
     let services = networks::check(&mut found);
     let manual = failover::check(&mut found);
+    rules::check(&mut found);
     drill::check(&mut found);
     backups::check(&mut found);
     alerts::check(&mut found);

@@ -223,6 +223,7 @@ pub fn live(state: &State) -> Live {
             cpus_of_node: 4,
             cpu_nodes: 1,
             cpu_sockets: 1,
+            loads: Default::default(),
             memory_total_mib: 8000,
             memory_free_mib: 7000,
             memory_node_mib: 500,

@@ -4,6 +4,7 @@ mod backups;
 mod cluster;
 mod create;
 mod instances;
+mod placement;
 mod services;
 mod snapshots;
 mod users;
@@ -11,7 +12,7 @@ mod users;
 use crate::forms::definition::Action;
 
 fn all() -> impl Iterator<Item = &'static Action> {
-    [create::ALL, instances::ALL, snapshots::ALL, backups::ALL, services::ALL, cluster::ALL, users::ALL]
+    [create::ALL, instances::ALL, snapshots::ALL, backups::ALL, services::ALL, cluster::ALL, placement::ALL, users::ALL]
         .into_iter()
         .flatten()
 }

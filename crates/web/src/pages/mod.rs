@@ -13,6 +13,7 @@ mod networks;
 mod nodes;
 mod overview;
 mod picture;
+mod placement;
 pub mod sign_in;
 mod snapshots;
 mod users;
@@ -41,6 +42,7 @@ pub fn routes() -> Router<Arc<Site>> {
         .route("/ui/instances/{name}/{console}/socket", get(console::socket))
         .route("/ui/nodes", get(nodes::list))
         .route("/ui/nodes/{name}", get(nodes::show))
+        .route("/ui/placement", get(placement::show))
         .route("/ui/jobs", get(jobs::list))
         .route("/ui/jobs/{id}", get(jobs::show))
         .route("/ui/backups", get(backups::list))

@@ -1,6 +1,7 @@
 //! `cardume bench`: measures Cardume on a lab, and compares it with recorded Ganeti figures or with plain QEMU.
 
 mod backup;
+mod balance;
 mod bare;
 mod control;
 mod disk;
@@ -47,6 +48,8 @@ enum BenchCommand {
     Overhead(overhead::OverheadArgs),
     /// Recovery from node failures, partitions, guest crashes and daemon crashes
     Failover(FailoverArgs),
+    /// The quality and CPU time of balancing, compared with Ganeti's hbal
+    Balance(balance::BalanceArgs),
     /// CPU time and peak memory of the daemon as the size of a request grows
     Input(CommonArgs),
     /// Creation of an instance from a qcow2 image, compared with qemu-img convert
@@ -190,6 +193,7 @@ pub fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
         BenchCommand::Snapshot(args) => native::snapshot::run(&args),
         BenchCommand::Overhead(args) => overhead::run(&args),
         BenchCommand::Failover(args) => failover::run(&args),
+        BenchCommand::Balance(args) => balance::run(&args),
         BenchCommand::Input(args) => input::run(&args),
         BenchCommand::Import(args) => import::run(&args),
         BenchCommand::Backup(args) => backup::run(&args),

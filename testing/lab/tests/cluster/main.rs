@@ -6,6 +6,7 @@
 mod access;
 mod alerts;
 mod backups;
+mod balancing;
 mod cloud_init;
 mod commands;
 mod demo;

@@ -103,9 +103,13 @@ impl World {
             (*id, NodeStanding { generation: it.generation, dead: it.dead, armed })
         };
         let nodes: BTreeMap<NodeId, NodeStanding> = state.nodes.iter().map(standing).collect();
+        #[cfg(feature = "mutants")]
+        let broken = self.plan.mutant.into();
+        #[cfg(not(feature = "mutants"))]
+        let broken = ha_rules::ActiveMutant::default();
         let Some(master_term) = self.master_term(node) else { return };
         if committed_term == Some(master_term.term) {
-            master_term.tasks.get_or_insert_with(|| MasterTasks::new(master_term.term, voters));
+            master_term.tasks.get_or_insert_with(|| MasterTasks::new(master_term.term, voters, broken));
             let armed = nodes.iter().filter(|(_, it)| it.armed && !it.dead).map(|(id, _)| *id).collect();
             self.leases_step(node, Event::Nodes(nodes));
             self.detector_step(node, suspicion::Event::Nodes(armed));

@@ -60,8 +60,8 @@ pub struct MasterTasks {
 
 impl MasterTasks {
     /// Starts the tasks of a new master.
-    pub fn new(term: u64, voters: usize) -> Self {
-        let (port, memory) = (Arc::new(Port::new(term, voters)), Arc::<FailoverState>::default());
+    pub fn new(term: u64, voters: usize, broken: ha_rules::ActiveMutant) -> Self {
+        let (port, memory) = (Arc::new(Port::new(term, voters)), Arc::new(FailoverState::with(broken)));
         let ((expiries, expiry_receiver), (suspicions, suspicion_receiver)) =
             (unbounded_channel(), unbounded_channel());
         let tasks = FuturesUnordered::<BoxFuture<'static, ()>>::new();

@@ -35,6 +35,8 @@ mod raft;
 #[cfg(test)]
 mod restarts;
 #[cfg(test)]
+mod rules;
+#[cfg(test)]
 mod scenarios;
 #[cfg(test)]
 mod seeds;

@@ -10,6 +10,7 @@ mod groups;
 mod images;
 mod instances;
 mod nodes;
+mod placement;
 mod services;
 mod snapshots;
 mod web;
@@ -294,7 +295,7 @@ pub fn all() -> impl Iterator<Item = &'static Endpoint> {
         drills::ALL,
     ]
     .into_iter()
-    .chain([snapshots::ALL, backups::ALL, web::ALL])
+    .chain([snapshots::ALL, backups::ALL, placement::ALL, web::ALL])
     .flatten()
 }
 
@@ -322,6 +323,8 @@ mod tests {
                 "/uptime",
                 "/2/alerts",
                 "/2/drills",
+                "/2/rules",
+                "/2/balance",
                 "backup",
             ]
             .iter()
@@ -331,7 +334,7 @@ mod tests {
         let methods: BTreeSet<_> = all().filter(|it| !is_ours(it.path)).map(|it| (it.path, it.method)).collect();
         let paths: BTreeSet<_> = methods.iter().map(|(path, _)| path).collect();
         assert_eq!((paths.len(), methods.len()), (61, 83));
-        assert_eq!(all().count() - web::ALL.len() - backups::ALL.len(), 117, "duplicate endpoint");
+        assert_eq!(all().count() - web::ALL.len() - backups::ALL.len(), 123, "duplicate endpoint");
     }
 
     #[test]

@@ -10,6 +10,7 @@ use model::backup::Schedule;
 use model::cloud_init::CloudInit;
 use model::network::Network;
 use model::private_params::PrivateParams;
+use model::rules::Placement;
 use model::secret::Ciphertext;
 use model::user::Accounts;
 use model::{Disk, DiskRole, GroupId, Instance, NetworkId, OsSettings, Params, Secret};
@@ -52,6 +53,8 @@ pub struct ClusterConfig {
     pub groups: BTreeMap<GroupId, String>,
     pub schedules: BTreeMap<String, Schedule>,
     pub drill_interval_s: Option<u64>,
+    #[serde(default, skip_serializing_if = "Placement::is_unused")]
+    pub placement: Placement,
     pub hvparams: BTreeMap<String, Params>,
     pub beparams: Params,
     pub nicparams: Params,
@@ -110,6 +113,7 @@ impl Manifest {
                 groups: state.groups.iter().map(|(id, group)| (*id, group.name.clone())).collect(),
                 schedules: state.backups.schedules.iter().map(|(name, it)| (name.clone(), it.clone())).collect(),
                 drill_interval_s: state.drills.schedule.map(|schedule| schedule.interval_s),
+                placement: Placement::clone(&state.placement),
                 hvparams: cluster.hvparams.clone(),
                 beparams: cluster.beparams.clone(),
                 nicparams: cluster.nicparams.clone(),

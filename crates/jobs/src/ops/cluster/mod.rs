@@ -7,6 +7,7 @@ pub mod paths;
 pub mod queue;
 pub mod rekey;
 pub mod remote;
+pub mod rules;
 pub mod shutdown;
 pub mod tags;
 pub mod verify;

@@ -3,7 +3,6 @@
 pub mod attachment;
 pub mod fit;
 pub mod mirrors;
-pub mod n_plus_one;
 pub mod place;
 pub mod policy;
 pub mod private;

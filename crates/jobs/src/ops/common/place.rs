@@ -1,10 +1,10 @@
-//! Automatic placement. The primary is the node with the most free memory in the allowed groups; the secondary is the
-//! node with the most free space in the same group.
+//! [`Allocator`] for jobs: queries the nodes, selects the groups, and words refusals and warnings.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use model::policy::Size;
-use model::{AdminState, AllocPolicy, DiskTemplate, GroupId, NetworkId, NodeId, State};
+use model::{AllocPolicy, DiskTemplate, GroupId, Instance, NetworkId, NodeId, State};
+use placement::n_plus_one::{self, Shortage};
+use placement::{Allocator, Host, Newcomer, Occupancy};
 use protocol::agent::Facts;
 use protocol::{ErrorCode, Failure};
 
@@ -12,77 +12,18 @@ use super::policy::refusal;
 use crate::context::{Context, Halt};
 use crate::reservations::Locked;
 
-/// A node that can take instances, with its free capacity.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Candidate {
-    pub node: NodeId,
-    pub group: GroupId,
-    /// Free memory, MiB.
-    pub memory_mib: u64,
-    /// Space for files, MiB.
-    pub disk_mib: u64,
-    /// Space for replicas, MiB.
-    pub mirror_mib: u64,
-    /// Space for volumes, MiB.
-    pub volumes_mib: u64,
-    /// vCPUs that its group's policy still allows on it.
-    pub vcpus: u64,
-    /// Spindle shares that its group's policy still allows on it.
-    pub spindles: u64,
-}
-
 /// What an instance needs.
 #[derive(Clone, Debug)]
 pub struct Need {
-    pub size: Size,
+    pub instance: Newcomer,
     /// The IP networks that it is in: its group has to be connected to them.
     pub networks: BTreeSet<NetworkId>,
     pub ignore_ipolicy: bool,
 }
 
-impl Need {
-    fn disk_mib(&self) -> u64 {
-        self.size.disks_mib.iter().sum()
-    }
-
-    /// Returns whether the group's vCPU and spindle ratios allow the instance on this node.
-    fn is_granted(&self, place: &Candidate, vcpus: u64) -> bool {
-        self.ignore_ipolicy || place.vcpus >= vcpus && place.spindles >= spindles(&self.size)
-    }
-}
-
-/// Returns the spindle shares that an instance uses on each node that holds its disks.
-fn spindles(size: &Size) -> u64 {
-    if size.template.runs_on_any_node() { 0 } else { size.spindles }
-}
-
-/// Returns a node's unallocated vCPUs and spindle shares.
-fn unallocated(state: &State, node: NodeId, cpus: u32) -> (u64, u64) {
-    let policy = state.policy(state.group_of(node));
-    let devices = state.ndparam(node, "spindle_count").and_then(|it| it.as_int()).map_or(1, i64::unsigned_abs);
-    let (mut vcpus, mut shares) = (policy.vcpu_ratio.of(cpus.into()), policy.spindle_ratio.of(devices));
-    let here = state.instances.values().filter(|it| it.primary == node || it.secondaries.contains(&node));
-    for instance in here.filter(|instance| instance.want != AdminState::Offline) {
-        let size = state.size_of(instance);
-        if instance.primary == node {
-            vcpus = vcpus.saturating_sub(size.cpus);
-        }
-        shares = shares.saturating_sub(spindles(&size));
-    }
-    (vcpus, shares)
-}
-
-/// Returns all reachable nodes that can take an instance.
-pub async fn candidates(ctx: &Context, state: &State) -> Result<Vec<Candidate>, Halt> {
-    let answers = survey(ctx, state, &[]).await?;
-    let (reservations, state) = ctx.reservations();
-    Ok(candidates_from(&state, &answers, &reservations))
-}
-
 /// Queries the nodes that may take instances.
 pub async fn survey(ctx: &Context, state: &State, needs: &[placement::Need]) -> Result<Vec<(NodeId, Facts)>, Halt> {
-    let usable = state.nodes.iter().filter(|(_, it)| it.vm_capable && !it.offline && !it.drained && !it.dead);
-    let usable = usable.filter(|(_, it)| it.why_unavailable().is_none());
+    let usable = state.nodes.iter().filter(|(_, it)| placement::takes_instances(it));
     let asked = usable.map(|(id, _)| async move { (*id, super::fit::survey(ctx, state, *id, needs).await) });
     let mut answers = Vec::new();
     for (node, answer) in futures::future::join_all(asked).await {
@@ -97,37 +38,34 @@ pub async fn survey(ctx: &Context, state: &State, needs: &[placement::Need]) -> 
     Ok(answers)
 }
 
-/// Computes each node's free capacity from its facts and the reservations.
-pub fn candidates_from<'a>(
-    state: &State,
-    answers: impl IntoIterator<Item = &'a (NodeId, Facts)>,
+/// Returns an allocator for the nodes that have answered, which knows what other jobs have reserved.
+pub fn allocator<'a, 'b>(
+    state: &'a State,
+    answers: impl IntoIterator<Item = &'b (NodeId, Facts)>,
     reservations: &Locked<'_>,
-) -> Vec<Candidate> {
-    let place = |(node, facts): &(NodeId, Facts)| {
-        let memory = placement::Memory { reserved: reservations.on(*node), ..facts.host().memory };
-        let (vcpus, spindles) = unallocated(state, *node, facts.cpus);
-        Some(Candidate {
-            node: *node,
-            group: state.group_of(*node)?,
-            memory_mib: memory.free_mib(state, *node, None),
-            disk_mib: facts.disk_free_mib,
-            mirror_mib: facts.mirror_free_mib,
-            volumes_mib: facts.volumes_free_mib,
-            vcpus,
-            spindles,
-        })
+) -> Allocator<'a> {
+    let mut newcomers = reservations.newcomers();
+    newcomers.retain(|name, _| state.instance_by_name(name).is_none());
+    let report = |(node, facts): &(NodeId, Facts)| {
+        let mut capacity = facts.capacity();
+        capacity.host.memory.reserved = reservations.on(*node);
+        capacity.host.memory.reserved.retain(|name, _| !newcomers.contains_key(name));
+        (*node, capacity)
     };
-    answers.into_iter().filter_map(place).collect()
+    let mut allocator = Allocator::new(state, &answers.into_iter().map(report).collect());
+    newcomers.values().for_each(|(new, nodes)| allocator.add(new, nodes));
+    allocator
 }
 
 /// Chooses an instance's nodes, the primary first, and deducts its requirements from their capacity. `groups` limits
 /// the choice; `None` means all allocable groups, preferred ones first. Fails if no group has enough capacity.
 pub fn choose(
     state: &State,
-    places: &mut [Candidate],
+    allocator: &mut Allocator<'_>,
     need: &Need,
     groups: Option<&BTreeSet<GroupId>>,
 ) -> Result<Vec<NodeId>, Failure> {
+    let size = &need.instance.size;
     let policy = |id: &GroupId| state.groups.get(id).map_or(AllocPolicy::Unallocable, |group| group.alloc_policy);
     let tiers: Vec<BTreeSet<GroupId>> = match groups {
         Some(groups) => vec![groups.clone()],
@@ -141,7 +79,7 @@ pub fn choose(
     };
     let mut refused = None;
     let mut allowed = |id: &GroupId| {
-        let violations = state.policy(Some(*id)).violations(&need.size);
+        let violations = state.policy(Some(*id)).violations(size);
         let why = if need.ignore_ipolicy { None } else { refusal(state, Some(*id), &violations) };
         let is_allowed = why.is_none();
         refused = refused.take().or(why);
@@ -149,33 +87,17 @@ pub fn choose(
     };
     for tier in tiers {
         let usable: Vec<GroupId> = tier.into_iter().filter(|id| connected(id) && allowed(id)).collect();
-        let fitting = usable.iter().filter_map(|id| fit(places, need, *id));
-        // On a tie, keep the first.
-        let best = fitting.reduce(|best, other| if other.0 > best.0 { other } else { best });
-        if let Some((_, nodes)) = best {
-            for place in places.iter_mut().filter(|place| nodes.contains(&place.node)) {
-                if place.node == nodes[0] {
-                    place.memory_mib = place.memory_mib.saturating_sub(need.size.memory_mib);
-                    place.vcpus = place.vcpus.saturating_sub(need.size.cpus);
-                }
-                place.spindles = place.spindles.saturating_sub(spindles(&need.size));
-                let space = match need.size.template {
-                    DiskTemplate::Drbd => &mut place.mirror_mib,
-                    DiskTemplate::Plain => &mut place.volumes_mib,
-                    DiskTemplate::File | DiskTemplate::SharedFile | DiskTemplate::Diskless => &mut place.disk_mib,
-                };
-                *space = space.saturating_sub(need.disk_mib());
-            }
+        if let Some(nodes) = allocator.allocate(&need.instance, &usable, !need.ignore_ipolicy) {
             return Ok(nodes);
         }
     }
-    let wanted_nodes = if need.size.template == DiskTemplate::Drbd { "two nodes of one group" } else { "a node" };
+    let wanted_nodes = if size.template == DiskTemplate::Drbd { "two nodes of one group" } else { "a node" };
     let mut text = format!(
         "Not enough capacity: the instance needs {wanted_nodes} with {} MiB of free memory, {} MiB of disk space and {} \
          virtual CPU(s) available, in a group that allows allocation",
-        need.size.memory_mib,
-        need.disk_mib(),
-        need.size.cpus
+        size.memory_mib,
+        size.disks_mib.iter().fold(0, |sum, mib| mib.saturating_add(sum)),
+        size.cpus
     );
     if let Some(why) = refused {
         text += &format!(". {}", why.text);
@@ -183,38 +105,39 @@ pub fn choose(
     Err(Failure::refused(ErrorCode::InsufficientResources, text))
 }
 
-/// Returns the primary's free memory and the nodes that an instance would get in a group.
-fn fit(places: &[Candidate], need: &Need, group: GroupId) -> Option<(u64, Vec<NodeId>)> {
-    let space = |place: &Candidate| match need.size.template {
-        DiskTemplate::Drbd => place.mirror_mib,
-        DiskTemplate::File => place.disk_mib,
-        DiskTemplate::Plain => place.volumes_mib,
-        DiskTemplate::Diskless | DiskTemplate::SharedFile => u64::MAX,
-    };
-    let with_space: Vec<&Candidate> = places
-        .iter()
-        .filter(|it| it.group == group && space(it) >= need.disk_mib() && need.is_granted(it, 0))
-        .collect();
-    let able =
-        with_space.iter().filter(|it| it.memory_mib >= need.size.memory_mib && need.is_granted(it, need.size.cpus));
-    let primary = able.max_by_key(|place| (place.memory_mib, std::cmp::Reverse(place.node)))?;
-    let mut nodes = vec![primary.node];
-    if need.size.template == DiskTemplate::Drbd {
-        let others = with_space.iter().filter(|place| place.node != primary.node);
-        nodes.push(others.max_by_key(|place| (space(place), std::cmp::Reverse(place.node)))?.node);
-    }
-    Some((primary.memory_mib, nodes))
+/// Warns if an instance would break a placement rule on a node.
+pub async fn warn_of_rules(ctx: &Context, state: &State, instance: &Instance, node: NodeId) -> Result<(), Halt> {
+    let Some(rules) = Occupancy::new(state).broken_rules(instance, node) else { return Ok(()) };
+    ctx.warn(format!("On node '{}' instance '{}' breaks {rules}", state.node_name(node), instance.name)).await
+}
+
+/// Warns if a new instance leaves too little memory for takeovers. `own` has the reports of its nodes.
+pub async fn warn_of_shortage(ctx: &Context, instance: &Instance, own: BTreeMap<NodeId, Host>) -> Result<(), Halt> {
+    let (state, mut hosts) = (ctx.state(), ctx.world().hosts());
+    hosts.retain(|id, _| state.nodes.get(id).is_some_and(|node| !node.dead && !node.offline));
+    hosts.extend(own);
+    let free = hosts.iter().map(|(id, host)| (*id, host.memory.free_mib(&state, *id, None))).collect();
+    let worst = n_plus_one::caused_by(&state, instance, &free).into_iter().max_by_key(|it| it.needed_mib - it.free_mib);
+    let Some(Shortage { node, lost, needed_mib, free_mib }) = worst else { return Ok(()) };
+    let (name, node, lost) = (&instance.name, state.node_name(node), state.node_name(lost));
+    ctx.warn(format!(
+        "With instance '{name}' the cluster is not N+1 redundant: if {lost} fails, {node} needs {needed_mib} MiB for \
+         takeovers and has {free_mib} MiB. 'cardume ha plan' shows what would stay down"
+    ))
+    .await
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use model::policy::Size;
     use model::{Group, Timestamp, Uuid};
+    use placement::Capacity;
 
     const RACKS: [GroupId; 2] = [GroupId(Uuid::from_u128(1)), GroupId(Uuid::from_u128(2))];
 
     /// Builds two groups of two nodes, with the given free memory per node.
-    fn cluster(policies: [AllocPolicy; 2], memory: [u64; 4]) -> (State, Vec<Candidate>) {
+    fn cluster(policies: [AllocPolicy; 2], memory: [u64; 4]) -> (State, BTreeMap<NodeId, Capacity>) {
         let group = |alloc_policy| Group {
             name: String::new(),
             alloc_policy,
@@ -227,28 +150,26 @@ mod tests {
             tags: Default::default(),
         };
         let groups = RACKS.into_iter().zip(policies.map(group)).collect();
-        let place = |(index, memory_mib): (usize, u64)| Candidate {
-            node: NodeId(index as u64 + 1),
-            group: RACKS[index / 2],
-            memory_mib,
-            disk_mib: 100,
-            mirror_mib: 100,
-            volumes_mib: 0,
-            vcpus: 4,
-            spindles: 32,
-        };
-        (State { groups, ..State::default() }, memory.into_iter().enumerate().map(place).collect())
+        let mut state = State { groups, ..model::testing::cluster_of("cccc") };
+        let mut reports = BTreeMap::new();
+        for (index, (id, node)) in state.nodes.iter_mut().enumerate() {
+            node.group = RACKS[index / 2];
+            let host = Host::with_memory(memory[index]);
+            reports.insert(*id, Capacity { host, cpus: 1, free_disk_mib: [100, 100, 0], loads: BTreeMap::new() });
+        }
+        (state, reports)
     }
 
     fn need(memory_mib: u64, template: DiskTemplate) -> Need {
         let size = Size { cpus: 1, memory_mib, disks_mib: vec![60], nics: 1, spindles: 1, template };
-        Need { size, networks: BTreeSet::new(), ignore_ipolicy: false }
+        Need { instance: Newcomer { size, tags: BTreeSet::new() }, networks: BTreeSet::new(), ignore_ipolicy: false }
     }
 
     #[test]
     fn the_node_with_most_memory_is_chosen_and_charged() {
         use AllocPolicy::Preferred;
-        let (state, mut places) = cluster([Preferred, Preferred], [10, 30, 20, 20]);
+        let (state, reports) = cluster([Preferred, Preferred], [10, 30, 20, 20]);
+        let mut places = Allocator::new(&state, &reports);
         let mut next = |template| choose(&state, &mut places, &need(15, template), None).map(|nodes| nodes[0].0);
         assert_eq!([next(DiskTemplate::File), next(DiskTemplate::File)], [Ok(2), Ok(3)]);
         assert_eq!(next(DiskTemplate::File), Ok(4));
@@ -260,20 +181,19 @@ mod tests {
     #[test]
     fn policy_ratios_limit_overcommitment() {
         use AllocPolicy::{LastResort, Preferred};
-        let (mut state, mut places) = cluster([Preferred, LastResort], [100; 4]);
+        let (mut state, reports) = cluster([Preferred, LastResort], [100; 4]);
+        let mut places = Allocator::new(&state, &reports);
         let mut wide = need(10, DiskTemplate::File);
-        wide.size.cpus = 3;
+        wide.instance.size.cpus = 3;
         let mut next = |state: &State, need: &Need| choose(state, &mut places, need, None).map(|nodes| nodes[0].0);
         assert_eq!([(); 4].map(|()| next(&state, &wide)), [Ok(1), Ok(2), Ok(3), Ok(4)]);
         assert!(next(&state, &wide).unwrap_err().text.contains("3 virtual CPU(s)"));
-        wide.ignore_ipolicy = true;
-        assert!(
-            next(&state, &Need { size: Size { disks_mib: vec![10], ..wide.size.clone() }, ..wide.clone() }).is_ok()
-        );
+        (wide.ignore_ipolicy, wide.instance.size.disks_mib) = (true, vec![10]);
+        assert!(next(&state, &wide).is_ok());
 
-        let (_, mut places) = cluster([Preferred, LastResort], [100; 4]);
         let preferred = state.groups.get_mut(&RACKS[0]).unwrap();
         preferred.ipolicy.disk_templates = Some(vec![DiskTemplate::Drbd]);
+        let mut places = Allocator::new(&state, &reports);
         let mut next = |need: &Need| choose(&state, &mut places, need, None).map(|nodes| nodes[0].0);
         assert_eq!(next(&need(10, DiskTemplate::File)), Ok(3));
         assert_eq!(next(&need(10, DiskTemplate::Drbd)), Ok(1));
@@ -284,8 +204,9 @@ mod tests {
     #[test]
     fn replicas_stay_in_one_group() {
         use AllocPolicy::Preferred;
-        let (state, mut places) = cluster([Preferred, Preferred], [50, 0, 40, 40]);
-        places[1].mirror_mib = 0;
+        let (state, mut reports) = cluster([Preferred, Preferred], [50, 0, 40, 40]);
+        reports.get_mut(&NodeId(2)).unwrap().free_disk_mib = [0; 3];
+        let mut places = Allocator::new(&state, &reports);
         let nodes = choose(&state, &mut places, &need(15, DiskTemplate::Drbd), None).unwrap();
         assert_eq!(nodes, [NodeId(3), NodeId(4)]);
     }
@@ -294,7 +215,8 @@ mod tests {
     fn policies_say_which_groups_come_first() {
         use AllocPolicy::{LastResort, Unallocable};
         let first = |policies, memory: u64, groups: Option<&BTreeSet<GroupId>>| {
-            let (state, mut places) = cluster(policies, [50, 50, 20, 20]);
+            let (state, reports) = cluster(policies, [50, 50, 20, 20]);
+            let mut places = Allocator::new(&state, &reports);
             choose(&state, &mut places, &need(memory, DiskTemplate::File), groups).ok().map(|nodes| nodes[0].0)
         };
         let preferred = AllocPolicy::Preferred;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use model::{Instance, NodeId, ParamValue, Params, State, hv_key};
-use placement::{Demand, Loss, Need, Purpose};
+use placement::{Demand, Loss, MigrationTargets, Need, Purpose};
 use protocol::agent::{Facts, InstanceSpec, LiveRun, NodeRpc, calls};
 use protocol::{ErrorCode, Failure};
 
@@ -57,24 +57,21 @@ pub fn secondary(
         let allowed = if ignore_ipolicy { Ok(()) } else { policy::check_target(state, instance, to) };
         check_usable(state, instance, to).and(allowed)
     };
+    let flaws = |to| (usable(to).is_err(), check_in_sync(state, instance, to).is_err());
     let to = match wanted {
         Some(wanted) => named(state, instance, wanted)?,
-        // Any node can run it, so pick the one with the fewest instances.
         None if anywhere => {
             let others = state.nodes.iter().filter(|(id, node)| **id != instance.primary && node.vm_capable);
-            let runs = |id: &NodeId| state.instances.values().filter(|it| it.primary == *id).count();
-            let best = others.map(|(id, _)| *id).min_by_key(|to| (usable(*to).is_err(), runs(to)));
+            let best = MigrationTargets::new(state).assign(instance, others.map(|(id, _)| *id), flaws);
             best.ok_or_else(|| wrong_state(format!("There is no other node that could run instance '{name}'")))?
         }
-        // On a tie, pick the first.
-        None => {
-            let flaws = |to: &NodeId| (usable(*to).is_err(), check_in_sync(state, instance, *to).is_err());
-            instance.secondaries.iter().copied().min_by_key(flaws).ok_or_else(|| {
+        None => MigrationTargets::new(state).assign(instance, instance.secondaries.iter().copied(), flaws).ok_or_else(
+            || {
                 wrong_state(format!(
                     "Instance '{name}' has no secondary node; 'cardume disk add-replica {name} NODE' gives it one"
                 ))
-            })?
-        }
+            },
+        )?,
     };
     usable(to)?;
     Ok(to)

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use model::{DiskTemplate, GroupId, Instance, NodeId, Provision, State};
+use placement::Newcomer;
 use protocol::Opcode;
 use protocol::op::{
     DEFAULT_SHUTDOWN_TIMEOUT, GroupEvacuate, InstanceChangeGroup, InstanceMigrate, InstanceMove, InstanceReplaceDisks,
@@ -65,15 +66,17 @@ async fn moves(
     if groups.is_empty() {
         return Err(wrong_input("There is no other group to move to; create one with 'gnt-group add'").into());
     }
-    let mut places = place::candidates(ctx, state).await?;
+    let answers = place::survey(ctx, state, &[]).await?;
+    let mut allocator = place::allocator(state, &answers, &ctx.reservations().0);
+    instances.iter().for_each(|instance| allocator.remove(instance.id));
     let (mut jobs, mut stuck) = (Vec::new(), Vec::new());
     for instance in instances {
         let need = Need {
-            size: state.size_of(instance),
+            instance: Newcomer { size: state.size_of(instance), tags: instance.tags.clone() },
             networks: instance.nics.iter().filter_map(|nic| nic.network).collect(),
             ignore_ipolicy: false,
         };
-        let nodes = place::choose(state, &mut places, &need, Some(&groups)).map_err(|failure| failure.text);
+        let nodes = place::choose(state, &mut allocator, &need, Some(&groups)).map_err(|failure| failure.text);
         match nodes.and_then(|nodes| steps(state, instance, &nodes)) {
             Ok(ops) => jobs.push(ops),
             Err(why) => stuck.push(format!("{} ({why})", instance.name)),

@@ -1,16 +1,17 @@
 //! Evacuating a node, with one job per instance.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use model::{AdminState, Applied, DiskTemplate, Instance, NodeId, Provision, State};
-use protocol::Opcode;
+use placement::{Allocator, Newcomer};
 use protocol::op::{
     EvacuationMode, InstanceCreate, InstanceMigrate, InstanceReplaceDisks, NodeEvacuate, NodeMigrate, ReplaceMode,
 };
+use protocol::{Failure, Opcode};
 use serde_json::{Value, json};
 
 use crate::context::{Context, Halt};
-use crate::ops::common::place::{self, Candidate, Need};
+use crate::ops::common::place;
 use crate::ops::common::target::facts;
 use crate::ops::{dry_run, find_node, wrong_input, wrong_state};
 
@@ -39,20 +40,26 @@ pub async fn evacuate(ctx: &Context, op: NodeEvacuate) -> Result<Value, Halt> {
     }
     let state = ctx.state();
     let node = find_node(&state, &op.node_name)?;
-    let mut places = places(ctx, &state, &op, node).await?;
+    let remote = op.remote_node.as_deref().map(|name| remote_node(&state, name, node)).transpose()?;
     let runs_anywhere = |it: &Instance| it.primary == node && it.disk_template.runs_on_any_node();
-    let mut hosts = Vec::new();
-    if op.mode != EvacuationMode::SecondaryOnly && ready_instances(&state).any(runs_anywhere) {
-        hosts = place::candidates(ctx, &state).await?;
-        hosts.retain(|host| host.node != node);
+    let chooses_primaries = op.mode != EvacuationMode::SecondaryOnly && ready_instances(&state).any(runs_anywhere);
+    let chooses_secondaries = op.mode != EvacuationMode::PrimaryOnly && remote.is_none();
+    let mut answers = Vec::new();
+    if chooses_primaries || chooses_secondaries {
+        answers = place::survey(ctx, &state, &[]).await?;
+        answers.retain(|(other, _)| *other != node);
     }
+    if let Some(remote) = remote {
+        answers.push((remote, facts(ctx, &state, remote).await?));
+    }
+    let mut allocator = place::allocator(&state, &answers, &ctx.reservations().0);
     let (mut jobs, mut stuck) = (Vec::new(), Vec::new());
     for instance in ready_instances(&state) {
         let runs_there = instance.primary == node;
         if !runs_there && !instance.secondaries.contains(&node) {
             continue;
         }
-        match plan(&state, &op, instance, node, &mut places, &mut hosts) {
+        match plan(&state, &op, instance, node, remote, &mut allocator) {
             Ok(ops) if ops.is_empty() => {}
             Ok(ops) => jobs.push(ops),
             Err(why) => stuck.push(format!("{} ({why})", instance.name)),
@@ -77,48 +84,18 @@ pub async fn create_all(ctx: &Context, instances: Vec<InstanceCreate>) -> Result
     submit(ctx, instances.into_iter().map(job).collect()).await
 }
 
-/// Nodes that can take secondary replicas, with their free space in MiB.
-type Places = BTreeMap<NodeId, u64>;
-
-async fn places(ctx: &Context, state: &State, op: &NodeEvacuate, from: NodeId) -> Result<Places, Halt> {
-    let is_usable = |it: &model::Node| it.vm_capable && !it.offline && !it.drained && it.why_unavailable().is_none();
-    let usable = |id: &NodeId| state.nodes.get(id).is_some_and(is_usable);
-    let candidates: Vec<NodeId> = match &op.remote_node {
-        Some(name) => {
-            let node = find_node(state, name)?;
-            if node == from {
-                return Err(wrong_input(format!("Node '{name}' can't be evacuated to itself")).into());
-            }
-            if !usable(&node) {
-                return Err(wrong_state(format!(
-                    "Cannot use node '{name}' for secondary replicas: it is offline, drained or not vm_capable"
-                ))
-                .into());
-            }
-            vec![node]
-        }
-        None if op.mode == EvacuationMode::PrimaryOnly => Vec::new(),
-        // Evacuation keeps an instance within its group.
-        None => {
-            let near = |id: &NodeId| *id != from && state.group_of(*id) == state.group_of(from);
-            state.nodes.keys().copied().filter(|id| near(id) && usable(id)).collect()
-        }
-    };
-    let answers = futures::future::join_all(candidates.iter().map(|node| facts(ctx, state, *node))).await;
-    let mut places = Places::new();
-    for (node, answer) in candidates.into_iter().zip(answers) {
-        match answer {
-            Ok(facts) => {
-                places.insert(node, facts.mirror_free_mib);
-            }
-            // Skip an unreachable node.
-            Err(Halt::Failed(failure)) if op.remote_node.is_none() => {
-                tracing::info!(%node, why = failure.text, "node excluded as an evacuation target");
-            }
-            Err(halt) => return Err(halt),
-        }
+/// Resolves the node that was named for the secondary replicas.
+fn remote_node(state: &State, name: &str, from: NodeId) -> Result<NodeId, Failure> {
+    let node = find_node(state, name)?;
+    if node == from {
+        return Err(wrong_input(format!("Node '{name}' can't be evacuated to itself")));
     }
-    Ok(places)
+    if !state.nodes.get(&node).is_some_and(placement::takes_instances) {
+        return Err(wrong_state(format!(
+            "Cannot use node '{name}' for secondary replicas: it is offline, drained or not vm_capable"
+        )));
+    }
+    Ok(node)
 }
 
 /// Returns the opcodes that move an instance off the node, or why that is impossible.
@@ -127,8 +104,8 @@ fn plan(
     op: &NodeEvacuate,
     instance: &Instance,
     from: NodeId,
-    places: &mut Places,
-    hosts: &mut [Candidate],
+    remote: Option<NodeId>,
+    allocator: &mut Allocator<'_>,
 ) -> Result<Vec<Opcode>, String> {
     let runs_there = instance.primary == from;
     let wanted = match op.mode {
@@ -148,21 +125,22 @@ fn plan(
         })
     };
     if instance.disk_template.runs_on_any_node() {
-        return Ok(vec![migrate(Some(state.node_name(host(state, instance, hosts)?)))]);
+        return Ok(vec![migrate(Some(state.node_name(host(state, instance, allocator)?)))]);
     }
     if instance.disk_template != DiskTemplate::Drbd {
         return Err(format!("Instances of type {} cannot be relocated", instance.disk_template));
     }
     let mut ops = Vec::new();
     if runs_there {
-        if instance.secondaries.is_empty() {
-            return Err("it has no secondary node".to_owned());
-        }
+        allocator.migrate(instance.id, *instance.secondaries.first().ok_or("it has no secondary node")?);
         ops.push(migrate(None));
     }
     // After the migration, the evacuated node holds a secondary replica.
     if op.mode != EvacuationMode::PrimaryOnly {
-        let place = place(state, instance, places)?;
+        // Unless a node was named, an instance stays within its group.
+        let admitted = |node| remote.map_or(state.group_of(node) == state.group_of(from), |remote| remote == node);
+        let place = allocator.replace_secondary(instance.id, Some(from), admitted);
+        let place = place.map_err(|largest| why_no_space(state, instance, largest))?;
         ops.push(Opcode::InstanceReplaceDisks(InstanceReplaceDisks {
             instance_name: instance.name.clone(),
             mode: ReplaceMode::NewSecondary,
@@ -174,39 +152,28 @@ fn plan(
     Ok(ops)
 }
 
-/// Picks the node of its group with the most free memory for an instance that can run on any.
-fn host(state: &State, instance: &Instance, hosts: &mut [Candidate]) -> Result<NodeId, String> {
+/// Picks a node of its group for an instance that can run on any.
+fn host(state: &State, instance: &Instance, allocator: &mut Allocator<'_>) -> Result<NodeId, String> {
     let mut size = state.size_of(instance);
     if instance.want != AdminState::Up {
         size.memory_mib = 0;
     }
     let needed = size.memory_mib;
+    let group = Vec::from_iter(state.group_of(instance.primary));
+    allocator.remove(instance.id);
     // The instance policy does not apply within a group.
-    let need = Need { size, networks: BTreeSet::new(), ignore_ipolicy: true };
-    let group = state.group_of(instance.primary).into_iter().collect();
-    match place::choose(state, hosts, &need, Some(&group)) {
-        Ok(nodes) => Ok(nodes[0]),
-        Err(_) if needed == 0 => Err("no other node of its group can take it".to_owned()),
-        Err(_) => Err(format!("no other node of its group has {needed} MiB of free memory for it")),
+    match allocator.allocate(&Newcomer { size, tags: instance.tags.clone() }, &group, false) {
+        Some(nodes) => Ok(nodes[0]),
+        None if needed == 0 => Err("no other node of its group can take it".to_owned()),
+        None => Err(format!("no other node of its group has {needed} MiB of free memory for it")),
     }
 }
 
-/// Picks the node with the most free space that holds no replica of the instance yet.
-fn place(state: &State, instance: &Instance, places: &mut Places) -> Result<NodeId, String> {
-    let needed: u64 = instance.disks.iter().map(|disk| disk.size_mib).sum();
-    let free = |node: &NodeId| *node != instance.primary && !instance.secondaries.contains(node);
-    let best = places.iter_mut().filter(|(node, _)| free(node)).max_by_key(|(_, space)| **space);
-    match best {
-        None => Err("no other node can take its second replica".to_owned()),
-        Some((node, space)) if *space < needed => Err(format!(
-            "its second replica needs {needed} MiB, and node {}, which has most space, has {space} MiB",
-            state.node_name(*node)
-        )),
-        Some((node, space)) => {
-            *space -= needed;
-            Ok(*node)
-        }
-    }
+/// Explains why no node takes a replica, given the one with the most free space.
+fn why_no_space(state: &State, instance: &Instance, largest: Option<(NodeId, u64)>) -> String {
+    let Some((node, space)) = largest else { return "no other node can take its second replica".to_owned() };
+    let (needed, node) = (instance.disks.iter().map(|disk| disk.size_mib).sum::<u64>(), state.node_name(node));
+    format!("its second replica needs {needed} MiB, and node {node}, which has most space, has {space} MiB")
 }
 
 fn ready_instances(state: &State) -> impl Iterator<Item = &Instance> {

@@ -216,6 +216,32 @@ fn field_of(cluster: &Cluster, fields: &str, instance: &str) -> String {
 }
 
 #[test]
+fn rules_are_set_and_the_cluster_is_balanced_by_the_forms() -> Result<()> {
+    let cluster = &formed(2, true);
+    let add = format!("{ADD_FAKE} -t drbd -s 16m -n node01:node02 --tags site/dns");
+    cluster.ok("node01", &format!("{add} dns1 && {add} dns2 && {ADD_ADMIN}"));
+    let browser = &mut Browser::start(cluster)?;
+    browser.sign_in("cluster01", "alice", "secret")?;
+    let rule = [("tag", "site/dns"), ("affinity", "apart"), ("after", "db"), ("delay", "20")];
+    act(cluster, browser, "placement", "rule-set", &rule)?;
+    for (language, words) in [("pt-BR", "Violada em node01"), ("en", "Broken on node01")] {
+        browser.call("Emulation.setUserAgentOverride", json!({"userAgent": "Chromium", "acceptLanguage": language}))?;
+        browser.open(&format!("{SITE}/placement"))?;
+        browser.wait_for("main", words)?;
+        inspect(browser, &format!("placement-{language}"))?;
+    }
+    act(cluster, browser, "placement", "balance-apply", &[])?;
+    assert_ne!(field_of(cluster, "pnode", "dns1"), field_of(cluster, "pnode", "dns2"));
+    for (action, is_on) in [("balance-automatic", true), ("balance-manual", false)] {
+        act(cluster, browser, "placement", action, &[])?;
+        assert_eq!(cluster.ok("node02", "cardume balance").contains("checks every 60 s"), is_on);
+    }
+    act(cluster, browser, "placement", "rule-remove", &[])?;
+    assert_eq!(cluster.ok("node02", "cardume rule list --json").trim(), "[]");
+    Ok(())
+}
+
+#[test]
 fn the_daily_work_is_done_by_the_forms_and_every_page_is_accessible() -> Result<()> {
     let cluster = &formed(2, true);
     let browser = &mut Browser::start(cluster)?;

@@ -9,6 +9,7 @@ use model::alert::AlertChange;
 use model::backup::{BackupChange, Schedule};
 use model::drill::DrillChange;
 use model::network::NetworkChange;
+use model::rules::PlacementChange;
 use model::user::UserChange;
 use model::{ClusterChange, Command, ParamValue, Params, State, Timestamp, params};
 use protocol::op::BackupRestoreConfig;
@@ -36,6 +37,7 @@ pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<Value, Ha
     let mut additions = networks(&state, &saved, &was_missing);
     additions.extend(services(&state, &saved));
     additions.extend(schedules(&state, &saved, &op.target, now));
+    additions.extend(placement(&state, &saved));
     // Users, programs and paths are root's to choose, and so is the author of a repository that supplies them.
     if ctx.user() == ROOT && state.backup_target(&op.target).is_ok_and(|target| target.trusted) {
         additions.extend(users(&state, &saved, now));
@@ -125,6 +127,15 @@ fn schedules(state: &State, saved: &ClusterConfig, target: &str, now: Timestamp)
         additions.push(("the schedule of drills".into(), Ok(vec![command])));
     }
     additions
+}
+
+fn placement(state: &State, saved: &ClusterConfig) -> Vec<Addition> {
+    let missing = saved.placement.rules.iter().filter(|(tag, _)| !state.placement.rules.contains_key(*tag));
+    let rules =
+        missing.map(|(tag, rule)| (format!("rule {tag:?}"), PlacementChange::SetRule(tag.clone(), rule.clone())));
+    let interval = saved.placement.balance_interval_s.filter(|_| state.placement.balance_interval_s.is_none());
+    let schedule = interval.map(|_| ("automatic balancing".to_owned(), PlacementChange::Schedule(interval)));
+    rules.chain(schedule).map(|(what, change)| (what, Ok(vec![Command::Placement(change)]))).collect()
 }
 
 fn users(state: &State, saved: &ClusterConfig, now: Timestamp) -> Vec<Addition> {

@@ -12,7 +12,7 @@ fn has_own_check(code: Code) -> bool {
         NoQuorum | NodeDown | WitnessAway | NodeMaintenance | GuestDown | SingleCopy | Resync | NoAutomaticFailover
         | NoTakeoverTarget | SlowFsync | CertificateExpiring | UpgradeUnfinished => true,
         DiskFilling | GuestPaused | SnapshotGivenUp | ClockSkew | DrillFailed | DrillOverdue | AlertFailing => false,
-        BackupFailed | BackupOverdue | BackupTargetFailing | NetworkFailing | BackendDown => false,
+        BackupFailed | BackupOverdue | BackupTargetFailing | NetworkFailing | BackendDown | RuleBroken => false,
     }
 }
 

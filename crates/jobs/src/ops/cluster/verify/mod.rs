@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use ha_rules::failover_warning;
 use model::{Applied, DiskTemplate, JobId, NodeId, Params, Provision, State, params};
+use placement::n_plus_one;
 use protocol::agent::{Facts, FailedHook, Problem, VerifyRequest, calls};
 use protocol::disks::ReplicaReport;
 use protocol::op::{OptionalCheck, Verify, VerifyCluster, VerifyGroup};
@@ -21,7 +22,6 @@ use self::instances::{instance_status, mirror_status};
 use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::hooks;
-use crate::ops::common::n_plus_one;
 use crate::ops::common::spec::{disks, spec};
 
 /// Timeout for each verification RPC.

@@ -8,7 +8,7 @@ use protocol::op::{InstanceReplaceDisks, InstanceReplica, ReplaceMode};
 use super::Plan;
 use crate::context::{Context, Halt};
 use crate::ops::common::mirrors::{self, check_disk_space, nodes_of, usable_node};
-use crate::ops::common::place::candidates;
+use crate::ops::common::place;
 use crate::ops::common::policy;
 use crate::ops::common::spec::{disks, spec};
 use crate::ops::disk::check_nodes_online;
@@ -91,7 +91,7 @@ pub async fn replacement(ctx: &Context, op: &InstanceReplaceDisks) -> Result<Opt
         }
     };
     let node = match (op.mode, &op.remote_node) {
-        (ReplaceMode::NewSecondary, None) => node_with_most_space(ctx, &state, instance).await?,
+        (ReplaceMode::NewSecondary, None) => new_secondary(ctx, &state, instance, old).await?,
         _ => chosen_node(&state, instance, op, old)?,
     };
     if !op.ignore_ipolicy {
@@ -128,13 +128,13 @@ async fn broken_node(ctx: &Context, state: &State, instance: &Instance) -> Resul
     Ok(None)
 }
 
-/// Returns the eligible node in the instance's group with the most free space for replicas.
-async fn node_with_most_space(ctx: &Context, state: &State, instance: &Instance) -> Result<NodeId, Halt> {
-    let (taken, group) = (nodes_of(instance), state.group_of(instance.primary));
-    let places = candidates(ctx, state).await?.into_iter();
-    let free = places.filter(|place| Some(place.group) == group && !taken.contains(&place.node));
-    let best = free.max_by_key(|place| (place.mirror_mib, std::cmp::Reverse(place.node)));
-    best.map(|place| place.node).ok_or_else(|| {
+/// Chooses a node of the instance's group in place of `old`. If none has the space, the later check of the largest
+/// reports that.
+async fn new_secondary(ctx: &Context, state: &State, instance: &Instance, old: Option<NodeId>) -> Result<NodeId, Halt> {
+    let answers = place::survey(ctx, state, &[]).await?;
+    let is_near = |node| state.group_of(node) == state.group_of(instance.primary);
+    let best = place::allocator(state, &answers, &ctx.reservations().0).replace_secondary(instance.id, old, is_near);
+    best.map_or_else(|largest| largest.map(|(node, _)| node), Some).ok_or_else(|| {
         wrong_state(format!("No other node of its group can take the second replica of instance '{}'", instance.name))
             .into()
     })

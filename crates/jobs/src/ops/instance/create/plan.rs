@@ -1,13 +1,13 @@
 //! The checks of `OP_INSTANCE_CREATE`, which turn the request into the instance to create.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use model::private_params::OsScope;
 use model::{
     AdminState, Command, Disk, DiskId, DiskTemplate, Instance, InstanceId, Nic, NodeId, ParamValue, Params, Provision,
     State, Timestamp, params,
 };
-use placement::{Demand, Purpose};
+use placement::{Demand, Host, Newcomer, Purpose};
 use protocol::agent::calls;
 use protocol::op::{CreateMode, DiskRequest, InstanceCreate};
 use protocol::{ErrorCode, Failure};
@@ -134,7 +134,11 @@ pub async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt>
     fit::pin(ctx, &state, &mut instance).await?;
     warn_of_tiny_memory(ctx, &state, &instance).await?;
     guest_os::warn_of_shortfalls(ctx, &state, &instance).await?;
-    check_nodes(ctx, &state, &instance, op.start).await?;
+    let hosts = check_nodes(ctx, &state, &instance, op.start).await?;
+    place::warn_of_rules(ctx, &state, &instance, primary).await?;
+    if op.start {
+        place::warn_of_shortage(ctx, &instance, hosts).await?;
+    }
     if !op.ignore_ipolicy {
         policy::check(&state, None, &instance)?;
     }
@@ -275,7 +279,7 @@ async fn allocate_nodes(
     }
     let disks_mib = op.disks.iter().map(|disk| disk.size).collect();
     let need = Need {
-        size: state.size(beparams, disks_mib, nics.len(), template),
+        instance: Newcomer { size: state.size(beparams, disks_mib, nics.len(), template), tags: op.tags.clone() },
         networks: nics.iter().filter_map(|nic| nic.network).collect(),
         ignore_ipolicy: op.ignore_ipolicy,
     };
@@ -286,14 +290,18 @@ async fn allocate_nodes(
         let (mut reservations, now) = ctx.reservations();
         let choose = |all: bool| {
             let able = answers.iter().filter(|(_, facts)| all || facts.inventory.iter().all(|it| it.unmet.is_empty()));
-            place::choose(state, &mut place::candidates_from(&now, able, &reservations), &need, group.as_ref())
+            place::choose(state, &mut place::allocator(&now, able, &reservations), &need, group.as_ref())
         };
-        // If no node meets all requirements, pick the one with the most capacity; its check will report what is
+        // If no node meets all requirements, choose among all; its check will report what is
         // missing.
         let nodes = choose(false).or_else(|_| choose(true))?;
-        if op.start {
-            reservations.add(ctx.reservation(&op.instance_name, nodes[0], need.size.memory_mib));
+        let mut new = need.instance;
+        if !op.start {
+            new.size.memory_mib = 0;
         }
+        let mut reservation = ctx.reservation(&op.instance_name, nodes[0], new.size.memory_mib);
+        reservation.newcomer = Some((new, nodes.clone()));
+        reservations.add(reservation);
         nodes
     };
     let names: Vec<String> = nodes.iter().map(|node| state.node_name(*node)).collect();
@@ -375,8 +383,14 @@ pub async fn warn_of_tiny_memory(ctx: &Context, state: &State, instance: &Instan
     .await
 }
 
-/// Fails if a node lacks space for the instance or could not run it.
-pub async fn check_nodes(ctx: &Context, state: &State, instance: &Instance, start: bool) -> Result<(), Halt> {
+/// Fails if a node lacks space for the instance or could not run it. Returns the nodes' reports.
+pub async fn check_nodes(
+    ctx: &Context,
+    state: &State,
+    instance: &Instance,
+    start: bool,
+) -> Result<BTreeMap<NodeId, Host>, Halt> {
+    let mut hosts = BTreeMap::new();
     let needed_mib = instance.disks.iter().map(|disk| disk.size_mib).sum();
     let mut demand = Demand { in_sync: false, ..Demand::new(state, instance, Purpose::Start) };
     let memory_mib = demand.memory_mib;
@@ -386,8 +400,9 @@ pub async fn check_nodes(ctx: &Context, state: &State, instance: &Instance, star
         let losses = fit::admit(ctx, &demand, node, &facts, Role::Creation)?;
         fit::warn_of(ctx, instance, node, &losses).await?;
         mirrors::check_disk_space(state, node, &facts, instance.disk_template, needed_mib)?;
+        hosts.insert(node, facts.host());
     }
-    Ok(())
+    Ok(hosts)
 }
 
 #[cfg(test)]

@@ -149,6 +149,7 @@ async fn check(ctx: &Context, op: &InstanceMigrate) -> Result<Option<Plan>, Halt
         _ => return stopped("not running".to_owned()),
     };
     check_in_sync(&state, instance, to)?;
+    crate::ops::common::place::warn_of_rules(ctx, &state, instance, to).await?;
     let query = calls::QueryRun { hypervisor: instance.hypervisor.clone(), run };
     let live = ask_owner(ctx, &state, instance, query).await?;
     let Some(live) = live.filter(|live| live.state != RunState::Ending) else {

@@ -29,6 +29,19 @@ pub fn shortages(state: &State, free: &BTreeMap<NodeId, u64>) -> Vec<Shortage> {
     free.keys().flat_map(|lost| after_loss(state, free, *lost)).collect()
 }
 
+/// Returns the shortages that a new, running instance would cause or increase.
+pub fn caused_by(state: &State, new: &Instance, free: &BTreeMap<NodeId, u64>) -> Vec<Shortage> {
+    let (mut next, mut left) = (state.clone(), free.clone());
+    next.instances.insert(new.id, Instance { want: AdminState::Up, provision: Provision::Ready, ..new.clone() });
+    left.entry(new.primary).and_modify(|mib| *mib = mib.saturating_sub(state.memory_mib(new)));
+    let lack = |all: &[Shortage]| all.iter().map(|it| it.needed_mib - it.free_mib).sum::<u64>();
+    let worsened = |lost: &NodeId| {
+        let after = after_loss(&next, &left, *lost);
+        (!after.is_empty() && lack(&after) > lack(&after_loss(state, free, *lost))).then_some(after)
+    };
+    free.keys().filter_map(worsened).flatten().collect()
+}
+
 fn after_loss(state: &State, free: &BTreeMap<NodeId, u64>, lost: NodeId) -> Vec<Shortage> {
     let moves = |it: &&Instance| {
         it.primary == lost && it.want == AdminState::Up && it.provision == Provision::Ready && is_balanced(state, it)

@@ -1,0 +1,215 @@
+//! Turns the replicated state and the nodes' reports into a [`Layout`], and chooses nodes in it: for new instances, and
+//! for those that have to leave a node or a group.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use model::policy::Size;
+use model::rules::Affinity;
+use model::{AdminState, DiskTemplate, GroupId, Instance, InstanceId, NodeId, Provision, State};
+
+use crate::Host;
+use crate::layout::{Guest, Layout, POOLS, Position, Server};
+use crate::n_plus_one::is_balanced;
+
+/// What a node reports for the choice of nodes.
+#[derive(Clone, Debug, Default)]
+pub struct Capacity {
+    /// Its memory and inventory.
+    pub host: Host,
+    /// Its CPUs.
+    pub cpus: u32,
+    /// Its free space for files, replicas and volumes, MiB.
+    pub free_disk_mib: [u64; POOLS],
+    /// The recent load of its guests by instance name, in thousandths of a CPU.
+    pub loads: BTreeMap<String, u32>,
+}
+
+/// An instance for which nodes are chosen.
+#[derive(Clone, Debug)]
+pub struct Newcomer {
+    /// Its size.
+    pub size: Size,
+    /// Its tags.
+    pub tags: BTreeSet<String>,
+}
+
+/// Returns whether a node may be given instances or replicas.
+pub fn takes_instances(node: &model::Node) -> bool {
+    node.vm_capable && !node.offline && !node.drained && !node.dead && node.why_unavailable().is_none()
+}
+
+/// Converts an amount from a user or a node, and caps it so that no sum overflows.
+fn amount(value: u64) -> i64 {
+    value.min(1 << 40) as i64
+}
+
+/// A cluster in which nodes are chosen. Each choice is accounted for in the later ones.
+pub struct Allocator<'a> {
+    pub(crate) state: &'a State,
+    /// What the layout's indexes stand for, each list in ascending order.
+    pub(crate) nodes: Vec<NodeId>,
+    pub(crate) instances: Vec<&'a Instance>,
+    pub(crate) tags: Vec<&'a String>,
+    pub(crate) layout: Layout,
+}
+
+impl<'a> Allocator<'a> {
+    /// Describes the cluster. Only nodes with a report are chosen. Rules include the instances that are stopped.
+    pub fn new(state: &'a State, reports: &BTreeMap<NodeId, Capacity>) -> Self {
+        Self::with(state, reports, |_, guest| guest)
+    }
+
+    /// Like [`Self::new`], with each instance's description passed through `adjust`.
+    pub(crate) fn with(
+        state: &'a State,
+        reports: &BTreeMap<NodeId, Capacity>,
+        adjust: impl Fn(&Instance, Guest) -> Guest,
+    ) -> Self {
+        let (tags, rules): (_, Vec<Affinity>) =
+            state.placement.rules.iter().filter_map(|(tag, rule)| Some((tag, rule.affinity?))).unzip();
+        let (nodes, layout) = (state.nodes.keys().copied().collect(), Layout::new(Vec::new(), &[], Vec::new()));
+        let mut this = Self { state, nodes, instances: Vec::new(), tags, layout };
+        let mut guests = Vec::new();
+        for instance in state.instances.values() {
+            let Some(at) = this.position(instance.primary, &instance.secondaries) else { continue };
+            guests.push((adjust(instance, this.existing(instance, reports.get(&instance.primary))), at));
+            this.instances.push(instance);
+        }
+        let server = |it: &model::Node| Server { group: this.group(it.group), ..Server::default() };
+        this.layout = Layout::new(state.nodes.values().map(server).collect(), &rules, guests);
+        for (index, (id, node)) in state.nodes.iter().enumerate() {
+            if let Some(report) = reports.get(id).filter(|_| takes_instances(node)) {
+                this.layout.servers[index] = this.open_server(index, report);
+            }
+        }
+        this.layout.refresh(0..this.nodes.len());
+        this
+    }
+
+    /// A node reports what is free, so its capacity is that plus what its instances use.
+    fn open_server(&self, index: usize, report: &Capacity) -> Server {
+        let (state, node, used) = (self.state, self.nodes[index], &self.layout.usage[index]);
+        let policy = state.policy(state.group_of(node));
+        let devices = state.ndparam(node, "spindle_count").and_then(|it| it.as_int()).map_or(1, i64::unsigned_abs);
+        let max_memory_mib = used.memory_mib + amount(report.host.memory.free_mib(state, node, None));
+        Server {
+            group: self.layout.servers[index].group,
+            is_open: true,
+            memory_mib: report.host.memory.for_guests_mib.map_or(max_memory_mib, amount),
+            max_memory_mib,
+            cpus: report.cpus.into(),
+            max_vcpus: amount(policy.vcpu_ratio.of(report.cpus.into())),
+            max_spindles: amount(policy.spindle_ratio.of(devices)),
+            disk_mib: std::array::from_fn(|pool| used.disk_mib[pool] + amount(report.free_disk_mib[pool])),
+        }
+    }
+
+    fn guest(&self, size: &Size, tags: &BTreeSet<String>) -> Guest {
+        let pools = [DiskTemplate::File, DiskTemplate::Drbd, DiskTemplate::Plain];
+        let pool = pools.iter().position(|it| *it == size.template);
+        Guest {
+            memory_mib: amount(size.memory_mib),
+            reserve_mib: amount(size.memory_mib),
+            vcpus: amount(size.cpus),
+            pool: pool.unwrap_or(0),
+            disk_mib: pool.map_or(0, |_| size.disks_mib.iter().copied().map(amount).sum()),
+            spindles: pool.map_or(0, |_| amount(size.spindles)),
+            rules: tags.iter().filter_map(|tag| self.tags.binary_search(&tag).ok()).collect(),
+            ..Guest::default()
+        }
+    }
+
+    fn existing(&self, instance: &Instance, report: Option<&Capacity>) -> Guest {
+        let disks_mib = instance.disks.iter().map(|disk| disk.size_mib).collect();
+        let guest = self.guest(&Size { disks_mib, ..self.state.size_of(instance) }, &instance.tags);
+        let memory = report.map(|it| &it.host.memory);
+        let memory_mib = match instance.want {
+            AdminState::Offline => return Guest { pool: guest.pool, disk_mib: guest.disk_mib, ..Guest::default() },
+            AdminState::Up => {
+                memory.and_then(|it| it.runs.get(&instance.run?)).map_or(guest.memory_mib, |it| amount(*it))
+            }
+            _ => memory.and_then(|it| it.reserved.get(&instance.name)).map_or(0, |it| amount(*it)),
+        };
+        Guest {
+            memory_mib,
+            reserve_mib: if memory_mib > 0 && is_balanced(self.state, instance) { guest.reserve_mib } else { 0 },
+            is_stopped: memory_mib == 0 && instance.provision == Provision::Ready,
+            load: report.and_then(|it| it.loads.get(&instance.name)).map_or(0, |load| (*load).into()),
+            ..guest
+        }
+    }
+
+    fn group(&self, id: GroupId) -> usize {
+        self.state.groups.range(..id).count()
+    }
+
+    fn node(&self, id: NodeId) -> Option<usize> {
+        self.nodes.binary_search(&id).ok()
+    }
+
+    fn instance(&self, id: InstanceId) -> Option<usize> {
+        self.instances.binary_search_by_key(&id, |it| it.id).ok()
+    }
+
+    fn position(&self, primary: NodeId, secondaries: &[NodeId]) -> Option<Position> {
+        let secondaries = std::array::from_fn(|index| self.node(*secondaries.get(index)?));
+        Some(Position { primary: self.node(primary)?, secondaries })
+    }
+
+    /// Accounts for an instance that has been given its nodes, the primary first, but is not in the state yet.
+    pub fn add(&mut self, new: &Newcomer, nodes: &[NodeId]) {
+        if let Some(at) = nodes.split_first().and_then(|(primary, others)| self.position(*primary, others)) {
+            self.layout.push(self.guest(&new.size, &new.tags), at);
+        }
+    }
+
+    /// Forgets an instance that is about to get other nodes.
+    pub fn remove(&mut self, id: InstanceId) {
+        if let Some(index) = self.instance(id) {
+            self.layout.lift(index);
+            self.layout.guests[index].0 = Guest::default();
+        }
+    }
+
+    /// Chooses an instance's nodes in one of the groups, the primary first. `policy` enforces the vCPU and spindle ratios.
+    pub fn allocate(&mut self, new: &Newcomer, groups: &[GroupId], policy: bool) -> Option<Vec<NodeId>> {
+        let (guest, is_mirrored) = (self.guest(&new.size, &new.tags), new.size.template == DiskTemplate::Drbd);
+        let each =
+            groups.iter().filter_map(|id| self.layout.best_position(&guest, is_mirrored, self.group(*id), policy));
+        // The imbalance within a group does not say how full that is.
+        let (_, at) =
+            each.min_by_key(|(cost, at)| (cost.faults(), Reverse(self.layout.free_memory_mib(at.primary))))?;
+        self.layout.push(guest, at);
+        Some(at.nodes().map(|node| self.nodes[node]).collect())
+    }
+
+    /// Accounts for a migration.
+    pub fn migrate(&mut self, id: InstanceId, to: NodeId) {
+        if let Some((index, to)) = self.instance(id).zip(self.node(to)) {
+            self.layout.shift(index, self.layout.guests[index].1.migrated(to));
+        }
+    }
+
+    /// Chooses an `admitted` node in place of the secondary node `old`, or as the first one. If none has the space, the
+    /// error names the one with most, and its free MiB.
+    pub fn replace_secondary(
+        &mut self,
+        id: InstanceId,
+        old: Option<NodeId>,
+        admitted: impl Fn(NodeId) -> bool,
+    ) -> Result<NodeId, Option<(NodeId, u64)>> {
+        let (index, old) = (self.instance(id).ok_or(None)?, old.and_then(|old| self.node(old)));
+        let from = self.layout.lift(index);
+        let (layout, guest) = (&self.layout, &self.layout.guests[index].0);
+        let with = |node| old.map_or(Position::new(from.primary, Some(node)), |old| from.replaced(old, node));
+        let nodes = (0..self.nodes.len()).filter(|it| layout.servers[*it].is_open && !from.has(*it));
+        let nodes = nodes.filter(|it| admitted(self.nodes[*it]));
+        let spaces = nodes.clone().map(|it| (self.nodes[it], layout.free_disk_mib(it, guest.pool).max(0) as u64));
+        let largest = spaces.max_by_key(|(_, free)| *free);
+        let best =
+            nodes.filter(|it| layout.can_store(guest, *it, false)).min_by_key(|it| layout.cost(guest, with(*it)));
+        self.layout.put(index, best.map_or(from, with));
+        best.map(|node| self.nodes[node]).ok_or(largest)
+    }
+}

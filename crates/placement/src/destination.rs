@@ -1,0 +1,143 @@
+//! Chooses the node on which an instance is to run, where no replica can move and no node can be queried: for a
+//! takeover, a restart, or a migration without a target.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use model::{Instance, NodeId, State};
+
+use crate::{Demand, Host, Loss, Obstacle, Occupancy, Purpose, Target, check};
+
+/// A node that could run an instance without its current or former owner.
+pub struct Candidate {
+    /// The node.
+    pub node: NodeId,
+    /// The node is drained or in maintenance.
+    pub drained: bool,
+    /// The node has rebooted since its replicas joined the in-sync set, so unflushed writes may be missing (protocol,
+    /// section 4).
+    pub shaken: bool,
+}
+
+/// Returns the live, `vm_capable` nodes that have an in-sync replica of each of an instance's disks, or can access them
+/// on shared storage.
+pub fn candidates(state: &State, instance: &Instance) -> Vec<Candidate> {
+    let suits = |(id, node): (&NodeId, &model::Node)| {
+        let anywhere = instance.disk_template.runs_on_any_node();
+        let mirrors = instance.disks.iter().filter(|_| !anywhere).map(|disk| disk.mirror.as_ref());
+        let boots: Option<Vec<&String>> = mirrors.map(|mirror| mirror?.replica_on(*id)?.1.member.as_ref()).collect();
+        let boots = boots.filter(|boots| anywhere || !boots.is_empty())?;
+        let able = node.vm_capable && !node.offline && state.live(*id).is_some() && !node.is_shutting_down();
+        let shaken = boots.iter().any(|boot| **boot != node.boot);
+        able.then_some(Candidate { node: *id, drained: node.drained || node.maintenance.is_some(), shaken })
+    };
+    state.nodes.iter().filter_map(suits).collect()
+}
+
+/// The node chosen for an instance.
+pub struct Destination {
+    /// The node.
+    pub candidate: Candidate,
+    /// Its free memory in MiB, if it has reported any.
+    pub free_mib: Option<u64>,
+    /// What the instance lacks there.
+    pub losses: Vec<Loss>,
+    /// The guest has used KVM, and is emulated there.
+    pub is_slower: bool,
+    /// The rules that it breaks there, as [`Occupancy::broken_rules`] names them.
+    pub broken_rules: Option<String>,
+}
+
+/// Chooses nodes for instances that have to boot, one after another.
+pub struct Destinations<'a> {
+    state: &'a State,
+    targets: BTreeMap<NodeId, Target<'a>>,
+    occupancy: Occupancy<'a>,
+}
+
+impl<'a> Destinations<'a> {
+    /// Begins with the nodes' last reports.
+    pub fn new(state: &'a State, hosts: &'a BTreeMap<NodeId, Host>) -> Self {
+        let target = |node: &NodeId| (*node, Target::new(state, *node, hosts.get(node), None));
+        Self { state, targets: state.nodes.keys().map(target).collect(), occupancy: Occupancy::new(state) }
+    }
+
+    /// Assigns an instance to the best of the `admitted` [`candidates`]. A rule only ranks them (T8). The error lists
+    /// why each of them can't run it.
+    pub fn assign(
+        &mut self,
+        instance: &'a Instance,
+        admitted: impl Fn(&Candidate) -> bool,
+    ) -> Result<Destination, Vec<(NodeId, Obstacle)>> {
+        let (state, targets) = (self.state, &self.targets);
+        let demand = Demand::new(state, instance, Purpose::Takeover);
+        let emulates = |node: NodeId| Some(!targets.get(&node)?.inventory?.qemu.as_ref()?.kvm);
+        let uses_kvm = instance.hypervisor == "kvm" && emulates(instance.primary) == Some(false);
+        let (mut able, mut unable) = (Vec::new(), Vec::new());
+        for candidate in candidates(state, instance).into_iter().filter(admitted) {
+            let target = &targets[&candidate.node];
+            let (free_mib, is_slower) = (target.free_mib, uses_kvm && emulates(target.node) == Some(true));
+            match check(state, &demand, target) {
+                Ok(losses) => able.push(Destination { candidate, free_mib, losses, is_slower, broken_rules: None }),
+                Err(obstacle) => unable.push((target.node, obstacle)),
+            }
+        }
+        let backup = state.fault_tolerance(instance).and_then(|it| it.backup);
+        let best = able.into_iter().min_by_key(|it| {
+            let Candidate { node, drained, shaken } = it.candidate;
+            // After a cluster-wide power loss, prefer the primary node if its data is equally good.
+            let (away, boots) = (node != instance.primary, Some(node) != backup);
+            let (lacks, broken) = ((it.is_slower, it.losses.len()), self.occupancy.broken_pairs(instance, node));
+            (drained, shaken, away, boots, lacks, broken, Reverse(it.free_mib.unwrap_or(u64::MAX)), node)
+        });
+        let best = best.ok_or(unable)?;
+        let node = best.candidate.node;
+        if let Some(free) = self.targets.get_mut(&node).and_then(|target| target.free_mib.as_mut()) {
+            *free = free.saturating_sub(demand.memory_mib);
+        }
+        self.occupancy.assign(instance, node);
+        Ok(Destination { broken_rules: self.occupancy.broken_rules(instance, node), ..best })
+    }
+}
+
+/// Returns the best of the `admitted` nodes for booting a single instance.
+pub fn boot_node(
+    state: &State,
+    instance: &Instance,
+    hosts: &BTreeMap<NodeId, Host>,
+    admitted: impl Fn(&Candidate) -> bool,
+) -> Option<NodeId> {
+    Destinations::new(state, hosts).assign(instance, admitted).ok().map(|it| it.candidate.node)
+}
+
+/// Chooses the targets of migrations from the replicated state alone, one after another.
+pub struct MigrationTargets<'a> {
+    occupancy: Occupancy<'a>,
+    instances: BTreeMap<NodeId, usize>,
+}
+
+impl<'a> MigrationTargets<'a> {
+    /// Counts the instances of each node, including those that are migrating to it.
+    pub fn new(state: &'a State) -> Self {
+        let mut instances = BTreeMap::new();
+        for it in state.instances.values() {
+            *instances.entry(it.migration.map_or(it.primary, |migration| migration.to.node)).or_default() += 1;
+        }
+        Self { occupancy: Occupancy::new(state), instances }
+    }
+
+    /// Assigns an instance to the first of the nodes with the least `flaws`, then broken rules, then instances.
+    pub fn assign<F: Ord>(
+        &mut self,
+        instance: &'a Instance,
+        nodes: impl Iterator<Item = NodeId>,
+        flaws: impl Fn(NodeId) -> F,
+    ) -> Option<NodeId> {
+        let rank =
+            |it: &NodeId| (flaws(*it), self.occupancy.broken_pairs(instance, *it), self.instances.get(it).copied());
+        let best = nodes.min_by_key(rank)?;
+        self.occupancy.assign(instance, best);
+        *self.instances.entry(best).or_default() += 1;
+        Some(best)
+    }
+}

@@ -1,0 +1,72 @@
+//! Actions on placement rules and balancing.
+
+use crate::forms::definition::Kind::{Choice, Duration, Number, Text, Words};
+use crate::forms::definition::{ACTION, ARGUMENT, Action, field};
+
+const ON_PAGE: Action = Action { back: "/ui/placement", ..ACTION };
+const SCHEDULE: Action = Action { request: "PUT /2/balance/schedule", ..ON_PAGE };
+
+pub(super) const ALL: &[Action] = &[
+    Action {
+        id: "rule-set",
+        label: "Set rule",
+        effect: "Sets or replaces the rule for all instances with a tag. Nothing is moved.",
+        request: "PUT /2/rules/{tag}",
+        command: "rule set {options} {tag}",
+        fields: &[
+            field("tag", "Tag", Text),
+            field("affinity", "Keep them", Choice(&[("apart", "On different nodes"), ("together", "On one node")]))
+                .sets("affinity", "")
+                .optional("On any nodes")
+                .errors(&["apart"]),
+            field("after", "Start after", Words)
+                .sets("after", "--after")
+                .optional("Separated by commas")
+                .hint("The tags of the instances that start first at a takeover or a cold start.")
+                .errors(&["start after"]),
+            field("delay", "Seconds that those need to boot", Number).sets("delay", "--delay").optional("None"),
+            field("timeout", "Further seconds to wait at most", Number)
+                .sets("timeout", "--timeout")
+                .optional("Two minutes"),
+        ],
+        finish: |values, draft| {
+            if let affinity @ ("apart" | "together") = values.get("affinity") {
+                draft.option(ARGUMENT, format!("--{affinity}"));
+            }
+            Ok(())
+        },
+        ..ON_PAGE
+    },
+    Action {
+        id: "rule-remove",
+        label: "Remove",
+        effect: "Removes the rule for {name}. Its instances keep the tag.",
+        request: "DELETE /2/rules/{name}",
+        command: "rule remove {name}",
+        ..ON_PAGE
+    },
+    Action {
+        id: "balance-apply",
+        label: "Balance now",
+        effect: "Plans again, and makes the live migrations one after another.",
+        request: "POST /2/balance",
+        command: "balance --apply",
+        ..ON_PAGE
+    },
+    Action {
+        id: "balance-automatic",
+        label: "Balance automatically",
+        effect: "Lets the cluster migrate guests when an imbalance lasts, and return them after a takeover.",
+        command: "balance {options}",
+        fields: &[field("interval", "Time between checks", Duration).sets("interval", "--auto").default("1m")],
+        ..SCHEDULE
+    },
+    Action {
+        id: "balance-manual",
+        label: "Stop balancing automatically",
+        effect: "The cluster no longer migrates guests to balance itself.",
+        body: r#"{"interval": 0}"#,
+        command: "balance --auto never",
+        ..SCHEDULE
+    },
+];
