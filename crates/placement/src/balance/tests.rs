@@ -1,7 +1,7 @@
 //! Plans and choices of nodes, from a replicated state.
 
 use model::rules::{Affinity, Rule};
-use model::testing::{cluster_of, new_instance, run};
+use model::testing::{cluster_of, join, new_instance, run};
 use model::{Command, Uuid};
 
 use super::*;
@@ -14,6 +14,9 @@ fn vm(number: u128) -> InstanceId {
 /// Returns three nodes, with a running diskless instance on each of `nodes`: vm1, vm2 and so on.
 pub fn cluster(nodes: &[u64]) -> State {
     let mut state = cluster_of("ccc");
+    for node in 1..=3 {
+        join(&mut state, node, "boot", Vec::new());
+    }
     for (number, node) in (1..).zip(nodes.iter().copied().map(NodeId)) {
         let instance = Instance { want: AdminState::Up, ..new_instance(vm(number), &format!("vm{number}"), node) };
         state.instances.insert(instance.id, instance);
