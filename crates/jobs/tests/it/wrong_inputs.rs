@@ -95,7 +95,7 @@ fn cases() -> Vec<(&'static str, Value, &'static str)> {
         ("OP_INSTANCE_THAW", json!({}), "no guest agent"),
         ("OP_INSTANCE_VERIFY_DISKS", json!({}), "not mirrored"),
         ("OP_NETWORK_ADD", json!({"network_name": "wan", "network": "10.9.0.0/24", "gateway": "10.8.0.1"}), "10.8.0.1"),
-("OP_SERVICE_ADD", json!({"service_name": "www", "address": "10.0.0.20:80", "backends": "web"}), "in use"),
+("OP_SERVICE_ADD", json!({"service_name": "www", "address": "10.0.0.20:80"}), "in use"),
 ("OP_SERVICE_SET_PARAMS", json!({"service_name": "ghost", "sticky": true}), "ghost"),
 ("OP_SERVICE_REMOVE", json!({"service_name": "ghost"}), "ghost"),
         ("OP_NETWORK_CONNECT", json!({"network_name": "lan", "group_name": "default", "network_mode": "wireless"}), "wireless"),
