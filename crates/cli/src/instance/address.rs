@@ -28,7 +28,8 @@ pub(super) async fn report(
     let (macs, configured) = (field(session, name, "nic.macs").await, field(session, name, "nic.ips").await);
     // The hypervisor `fake` runs no guest that could ask for an address.
     let can_get_one = !macs.is_empty() && field(session, name, "hypervisor").await != ["fake"];
-    let address = match preferred(&configured).filter(|_| cloud_init.is_some()) {
+    let is_told = cloud_init.is_some() || has_dhcp(session, name).await;
+    let address = match preferred(&configured).filter(|_| is_told) {
         Some(address) => Some(address),
         None if can_get_one => wait_for_address(session, name, &macs, wait).await?,
         None => return Ok(()),
@@ -44,6 +45,15 @@ pub(super) async fn report(
              then reboot it"
         )),
     }
+}
+
+/// Returns whether the cluster answers DHCP in all networks of an instance, which has at least one.
+async fn has_dhcp(session: &mut Session, name: &str) -> bool {
+    let networks = field(session, name, "nic.networks.names").await;
+    !networks.is_empty()
+        && listing::query(session, Resource::Network, vec!["dhcp".into()], Some(networks))
+            .await
+            .is_ok_and(|table| table.data.iter().flatten().all(|cell| cell.1 == true))
 }
 
 async fn wait_for_address(
