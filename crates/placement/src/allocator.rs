@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::policy::Size;
 use model::rules::Affinity;
-use model::{AdminState, DiskTemplate, GroupId, Instance, InstanceId, NodeId, Provision, State};
+use model::{AdminState, DiskTemplate, GroupId, Instance, InstanceId, Level, NodeId, Provision, State};
 
 use crate::Host;
 use crate::layout::{Guest, Layout, POOLS, Position, Server};
@@ -175,11 +175,16 @@ impl<'a> Allocator<'a> {
     /// Chooses an instance's nodes in one of the groups, the primary first. `policy` enforces the vCPU and spindle ratios.
     pub fn allocate(&mut self, new: &Newcomer, groups: &[GroupId], policy: bool) -> Option<Vec<NodeId>> {
         let (guest, is_mirrored) = (self.guest(&new.size, &new.tags), new.size.template == DiskTemplate::Drbd);
-        let each =
-            groups.iter().filter_map(|id| self.layout.best_position(&guest, is_mirrored, self.group(*id), policy));
-        // The imbalance within a group does not say how full that is.
-        let (_, at) =
-            each.min_by_key(|(cost, at)| (cost.faults(), Reverse(self.layout.free_memory_mib(at.primary))))?;
+        let each = groups.iter().map(|id| self.layout.positions(&guest, is_mirrored, self.group(*id), policy));
+        let memory = |at: &Position| Reverse(self.layout.free_memory_mib(at.primary));
+        let (_, at) = if self.state.level < Level::EIGHTH {
+            // As an older master chooses.
+            let space = |at: &Position| Reverse(at.secondaries[0].map(|it| self.layout.free_disk_mib(it, guest.pool)));
+            each.flatten().min_by_key(|(_, at)| (memory(at), at.primary, space(at)))?
+        } else {
+            // The imbalance within a group does not say how full that is.
+            each.filter_map(|all| all.into_iter().min()).min_by_key(|(cost, at)| (cost.faults(), memory(at)))?
+        };
         self.layout.push(guest, at);
         Some(at.nodes().map(|node| self.nodes[node]).collect())
     }

@@ -407,18 +407,18 @@ impl Layout {
         Score { imbalance: moments.imbalance() - imbalance, ..cost }
     }
 
-    /// Returns the best position in a group for a new instance, with its cost.
-    pub(crate) fn best_position(
+    /// Returns the positions in a group that a new instance can have, each with its cost.
+    pub(crate) fn positions(
         &self,
         guest: &Guest,
         is_mirrored: bool,
         group: usize,
         policy: bool,
-    ) -> Option<(Score, Position)> {
+    ) -> Vec<(Score, Position)> {
         let nodes: Vec<usize> = self.open_nodes(group).filter(|node| self.can_store(guest, *node, policy)).collect();
         let secondaries = if is_mirrored { nodes.iter().copied().map(Some).collect() } else { vec![None] };
         let primaries = nodes.into_iter().filter(|node| self.can_run(guest, *node, policy));
         let positions = primaries.flat_map(|primary| secondaries.iter().map(move |it| Position::new(primary, *it)));
-        positions.filter(|at| at.secondaries[0] != Some(at.primary)).map(|at| (self.cost(guest, at), at)).min()
+        positions.filter(|at| at.secondaries[0] != Some(at.primary)).map(|at| (self.cost(guest, at), at)).collect()
     }
 }

@@ -261,7 +261,7 @@ fn placement_rules_and_automatic_balancing_are_restored() {
     let lab = Lab::after(with_mirrored);
     let stamped = lab.state().nodes.keys().copied().collect();
     lab.apply(vec![Command::SetLevel { level: Level::EIGHTH, stamped }]).unwrap();
-    let run = |id, parameters| lab.run(op(id, parameters)).unwrap();
+    let run = |id, it: Value| lab.run(Opcode::read(id, it.as_object().unwrap().clone()).unwrap()).unwrap();
     run("OP_CLUSTER_SET_RULE", json!({"tag": "web", "affinity": "apart", "after": ["db"], "delay": 5}));
     run("OP_CLUSTER_SCHEDULE_BALANCE", json!({"interval": 60}));
     lab.run(backup()).unwrap();
@@ -269,7 +269,7 @@ fn placement_rules_and_automatic_balancing_are_restored() {
     run("OP_CLUSTER_REMOVE_RULE", json!({"tag": "web"}));
     run("OP_CLUSTER_SCHEDULE_BALANCE", json!({"interval": 0}));
     assert!(lab.state().placement.is_unused() && !saved.is_unused());
-    run("OP_BACKUP_RESTORE_CONFIG", json!({}));
+    run("OP_BACKUP_RESTORE_CONFIG", json!({"target": "nas"}));
     assert_eq!(lab.state().placement, saved);
 }
 

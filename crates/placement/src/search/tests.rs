@@ -113,7 +113,7 @@ fn a_new_instance_gets_the_optimal_position() {
     for mut layout in cases() {
         let best = optimum(&layout.servers, &mut layout.guests.clone(), 4).unwrap();
         layout.lift(4);
-        let (_, at) = layout.best_position(&layout.guests[4].0, true, 0, true).unwrap();
+        let (_, at) = layout.positions(&layout.guests[4].0, true, 0, true).into_iter().min().unwrap();
         layout.put(4, at);
         assert!(is_same(score(&layout.servers, &layout.guests).unwrap(), best), "{layout:?}");
     }

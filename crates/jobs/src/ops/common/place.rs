@@ -151,6 +151,7 @@ mod tests {
         };
         let groups = RACKS.into_iter().zip(policies.map(group)).collect();
         let mut state = State { groups, ..model::testing::cluster_of("cccc") };
+        state.cluster.as_mut().unwrap().disk_templates.push(DiskTemplate::Drbd);
         let mut reports = BTreeMap::new();
         for (index, (id, node)) in state.nodes.iter_mut().enumerate() {
             node.group = RACKS[index / 2];
