@@ -12,7 +12,7 @@ use crate::search::{Search, Step};
 use crate::{Allocator, Capacity, Demand, Purpose, Target, check, check_replicas, takes_instances};
 
 /// The [`Search::min_gain`] of a plan.
-pub const MIN_GAIN: f64 = 0.01;
+pub const MIN_GAIN: f64 = 0.001;
 
 /// What a plan may contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

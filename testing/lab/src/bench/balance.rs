@@ -48,7 +48,8 @@ pub(super) struct BalanceArgs {
 struct Outcome {
     program: &'static str,
     moves: usize,
-    score: f64,
+    /// `None` if `hbal` was stopped before it printed anything.
+    score: Option<f64>,
     cpu_s: f64,
 }
 
@@ -142,7 +143,8 @@ impl<'a> Cluster<'a> {
         let scores: Vec<&str> =
             text.lines().filter_map(|it| it.split_once("=>")?.1.split_whitespace().nth(1)).collect();
         let score = scores.last().copied().or_else(|| text.lines().find_map(|it| it.strip_prefix("Initial score: ")));
-        let score = score.context("hbal printed no score; give it more --seconds")?.parse()?;
+        let score = score.map(str::parse).transpose()?;
+        ensure!(score.is_some() || was_stopped, "hbal printed no score: {text}");
         Ok(Outcome {
             program: if was_stopped { "hbal, stopped" } else { "hbal" },
             moves: scores.len(),
@@ -167,7 +169,8 @@ impl<'a> Cluster<'a> {
         let mut rows =
             vec![[&format!("{nodes} nodes, {instances} instances"), "Moves", "Score", "CPU"].map(str::to_owned)];
         for Outcome { program, moves, score, cpu_s } in &outcomes {
-            rows.push([program.to_string(), moves.to_string(), format!("{score:.5}"), format!("{cpu_s:.2} s")]);
+            let score = score.map_or("-".to_owned(), |it| format!("{it:.5}"));
+            rows.push([program.to_string(), moves.to_string(), score, format!("{cpu_s:.2} s")]);
         }
         print_line(&columns(&rows, 1..=3));
         Ok(json!({"nodes": nodes, "instances": instances, "outcomes": outcomes}))
