@@ -31,6 +31,12 @@ impl ExemptionMark {
     }
 }
 
+/// Returns whether a node keeps its mark for now (E4). After a loss of quorum, a revocation can arrive before the first
+/// lease, and adopting it then would pause the guests. Waiting is safe, since E2 holds until the node has confirmed.
+pub fn awaits_lease(exemptions: &Exemptions, node: NodeId, has_lease: bool) -> bool {
+    !has_lease && matches!(exemptions.get(node), Some(Exemption::Revoked { .. }))
+}
+
 /// Returns the commands that the master must commit now (E1, E4). `unreachable` maps each voter that no other voter
 /// reaches to the start of its absence.
 pub fn due(state: &State, voters: &[NodeId], unreachable: &BTreeMap<NodeId, Now>, now: Now) -> Vec<Command> {

@@ -177,7 +177,9 @@ impl Agent {
 
     /// Reconciles arming and exemption with the state, since the node may have been disarmed without notification.
     pub(crate) async fn follow_arming(&self, state: &State, node: NodeId) {
-        if let Err(error) = self.exemption.follow(state, node, false).await {
+        if !ha_rules::exemption::awaits_lease(&state.exemptions, node, self.guard.holds())
+            && let Err(error) = self.exemption.follow(state, node, false).await
+        {
             tracing::error!(%error, "the change of this node's exemption can't be stored");
         }
         let now = Ready::at(state, node);

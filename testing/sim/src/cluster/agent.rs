@@ -262,8 +262,12 @@ impl World {
         if self.plan.has(Flaw::ArmedBeforeItKnows) || self.plan.has(Flaw::KeepsExemption) {
             return Ok(());
         }
-        require(!self.machines[node].mark.exempt, "it is exempt")?;
         require(self.has_lease(node), "it has no lease yet")?;
+        if self.machines[node].mark.exempt {
+            self.follow_exemption(node);
+            self.update_disks(node);
+        }
+        require(!self.machines[node].mark.exempt, "it is exempt")?;
         self.become_strict(node);
         if !self.plan.has(Flaw::ArmsWithoutDiskProcess) {
             self.wait_for_disk_process(node)?;

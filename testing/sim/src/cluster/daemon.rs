@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ha_rules::Now;
-use ha_rules::exemption::ExemptionMark;
+use ha_rules::exemption::{ExemptionMark, awaits_lease};
 use ha_rules::guard::{Identity, Protection};
 use ha_rules::message::{Answer, Confirm, Renew, TermBarrier};
 use ha_rules::voter::Voter;
@@ -352,8 +352,12 @@ impl World {
     }
 
     /// Adopts the exemption in the node's state, unless the node has a newer mark (E3).
-    fn follow_exemption(&mut self, node: usize) {
+    pub fn follow_exemption(&mut self, node: usize) {
+        let has_lease = self.has_lease(node) || self.plan.has(Flaw::RevokedWithoutLease);
         let state = &self.raft.members[node].state;
+        if awaits_lease(&state.exemptions, node_id(node), has_lease) {
+            return;
+        }
         let (seen, known) =
             (ExemptionMark::of(state.incarnation.n, &state.exemptions, node_id(node)), self.machines[node].mark);
         if seen > known && !(known.exempt && self.plan.has(Flaw::KeepsExemption)) {

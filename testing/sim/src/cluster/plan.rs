@@ -53,6 +53,8 @@ pub enum Flaw {
     ProbesFail,
     /// E4: a node confirms a revocation but stays exempt.
     KeepsExemption,
+    /// E4: a node adopts a revocation before it has a lease.
+    RevokedWithoutLease,
     /// E5: a returning replica is in sync before the exemption has ended.
     SyncsWhileExempt,
     /// 7.6: [`mirror::engine::Mutant::ResumeTrustsView`].

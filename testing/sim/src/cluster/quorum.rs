@@ -112,6 +112,31 @@ fn either_server_survives_the_loss_of_the_witness_then_the_other() {
     }
 }
 
+/// The new master revokes the exemption at once, which can be before it grants the first lease.
+#[test]
+fn the_return_of_the_quorum_pauses_no_guest() {
+    let scenario = |world: &mut World| {
+        lose_the_witness(world)?;
+        world.cut_power(0);
+        keeps_working(world, 1, 10)?;
+        // Without its disk process, the node requests no lease (L9).
+        for step in 0..300 {
+            if step == 200 {
+                world.boot(WITNESS);
+                world.boot(0);
+            }
+            world.kill(1, Role::Disks);
+            try_pass(world, SECOND / 10)?;
+            ensure(runs_on(world, 1, 1), "the guest was paused")?;
+        }
+        ensure(!is_exempt(world, 1) && !world.has_lease(1), "the revocation has not come first")?;
+        world.start(1, Role::Disks);
+        keeps_working(world, 1, 20)?;
+        ensure(!has_exemptions(world), "an exemption remains")
+    };
+    needs_rule(scenario, flaw(Flaw::RevokedWithoutLease), "the guest was paused");
+}
+
 #[test]
 fn a_server_keeps_both_guests_after_losing_the_other_then_the_witness() {
     let world = &mut start(default_plan(seed()));
