@@ -31,8 +31,11 @@ fn a_guest_that_is_paused_for_a_full_disk_is_shown_so_and_resumes() {
         eventually(&format!("'{line}' says '{words}'"), || cluster.run("node01", line).stdout.contains(words));
     }
     on_node("rm /srv/ganeti/file-storage/ballast");
-    guest.wait(10, WAIT_TIMEOUT).unwrap();
-    assert_eq!(cluster.status_of("node01", "vm1").as_deref(), Some("running"));
+    // The guest also answers during an attempt that began while the disk was full, and is then paused once more.
+    eventually("the guest runs and answers", || {
+        guest.wait(10, WAIT_TIMEOUT).unwrap();
+        cluster.status_of("node01", "vm1").as_deref() == Some("running")
+    });
     assert_eq!(guest.finish().violation(), None);
 }
 
