@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -28,8 +28,18 @@ pub fn run(path: &Path, listen: &str) -> Result<(), String> {
     let boot_id = boot_id.trim();
     let journal = Journal::open(path, boot_id).map_err(|e| format!("{}: {e}", path.display()))?;
     let listener = TcpListener::bind(listen).map_err(|e| format!("{listen}: {e}"))?;
+    let socket = UdpSocket::bind(listen).map_err(|e| format!("{listen}: {e}"))?;
+    let reply = boot_id.to_owned();
+    thread::spawn(move || answer_datagrams(&socket, &reply));
     println!("cardume-guest: serving on {listen}, boot {boot_id}, counter at {}", journal.last());
     accept(&listener, journal, boot_id)
+}
+
+/// Replies to each datagram with the boot ID, which tells a client of a virtual service its backend.
+fn answer_datagrams(socket: &UdpSocket, boot_id: &str) {
+    while let Ok((_, client)) = socket.recv_from(&mut [0]) {
+        let _ = socket.send_to(boot_id.as_bytes(), client);
+    }
 }
 
 fn accept(listener: &TcpListener, journal: Journal, boot_id: &str) -> Result<(), String> {

@@ -14,27 +14,27 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a command in a guest, and returns its output.
-fn guest(cluster: &Cluster, name: &str, line: &str) -> String {
+pub(super) fn guest(cluster: &Cluster, name: &str, line: &str) -> String {
     cluster.in_console("node02", name, &format!("echo begin$((1)); {line}"), "begin1")
 }
 
 #[track_caller]
-fn expect(cluster: &Cluster, name: &str, line: &str, wanted: &str) {
+pub(super) fn expect(cluster: &Cluster, name: &str, line: &str, wanted: &str) {
     let output = guest(cluster, name, line);
     assert!(output.contains(wanted), "{name}: '{line}' lacks '{wanted}': {output}");
 }
 
-fn pings(cluster: &Cluster, name: &str, arguments: &str) -> bool {
+pub(super) fn pings(cluster: &Cluster, name: &str, arguments: &str) -> bool {
     guest(cluster, name, &format!("ping -c 1 -W 2 {arguments}")).contains("1 packets received")
 }
 
-fn add_guest(cluster: &Cluster, name: &str, nodes: &str, nic: &str) {
+pub(super) fn add_guest(cluster: &Cluster, name: &str, nodes: &str, nic: &str) {
     let options = "--no-name-check --no-ip-check --tags web";
     cluster.ok("node01", &format!("{ADD_MIRRORED} -n {nodes} --net 0:{nic} {options} {name}"));
 }
 
 /// Replaces a guest's static configuration by what DHCP says, and returns that.
-fn dhcp(cluster: &Cluster, name: &str) -> String {
+pub(super) fn dhcp(cluster: &Cluster, name: &str) -> String {
     let script = r"#!/bin/sh\n[ $1 = bound ] || exit 0\necho got $hostname $ip/$mask $router $dns $domain $mtu.
 ifconfig eth0 $ip netmask $subnet mtu ${mtu:-1500}; route add default gw $router; echo nameserver $dns >/etc/resolv.conf";
     let write = format!("printf '{}' >/tmp/s; chmod +x /tmp/s", script.replace('\n', "; "));
@@ -45,7 +45,7 @@ fn on_client<T: Send>(cluster: &Cluster, work: impl FnOnce() -> T + Send) -> T {
     cluster.client().unwrap().network().unwrap().run(work).unwrap()
 }
 
-fn connect(cluster: &Cluster, port: u16) -> Option<TcpStream> {
+pub(super) fn connect(cluster: &Cluster, port: u16) -> Option<TcpStream> {
     let stream =
         on_client(cluster, || TcpStream::connect_timeout(&([10, 0, 0, 80], port).into(), REPLY_TIMEOUT)).ok()?;
     stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
@@ -53,13 +53,13 @@ fn connect(cluster: &Cluster, port: u16) -> Option<TcpStream> {
 }
 
 /// Returns the boot ID of the guest whose continuity service is at the other end.
-fn ask(mut stream: &TcpStream) -> Option<String> {
+pub(super) fn ask(mut stream: &TcpStream) -> Option<String> {
     stream.write_all(b"\n").ok()?;
     Some(BufReader::new(stream).lines().next()?.ok()?.split_once(' ')?.0.to_owned())
 }
 
 #[track_caller]
-fn wait_for_backends(cluster: &Cluster, service: &str, up: &str) {
+pub(super) fn wait_for_backends(cluster: &Cluster, service: &str, up: &str) {
     let line = format!("cardume service list --no-headers -o up {service}");
     eventually(&format!("{service} has {up}"), || cluster.run("node02", &line).stdout.trim() == up);
 }
@@ -185,42 +185,34 @@ fn a_service_outlives_a_migration_a_daemon_a_backend_and_its_node() {
     wait_for_backends(cluster, "www", "vm1,vm2");
 }
 
-/// The test guest has no UDP server that names itself, so these backends are servers on addresses of node02.
 #[test]
 fn a_udp_client_leaves_a_dead_backend_and_http_checks_follow_the_status() {
-    let cluster = &formed(2, false);
-    let mut servers = std::collections::BTreeMap::new();
-    for (name, ip) in [("vm1", "10.0.0.10"), ("vm2", "10.0.0.11")] {
-        let add = ADD_FAKE.replace("--no-nics", "-t diskless -n node02 --tags web");
-        cluster.ok("node02", &format!("{add} --net 0:ip={ip} {name} && ip address add {ip}/32 dev br0"));
-        let script = format!(
-            "from socket import *\ns = socket(type=SOCK_DGRAM)\ns.bind(('{ip}', 99))\n\
-             while True: s.sendto(b'{name}', s.recvfrom(9)[1])"
-        );
-        servers.insert(name.to_owned(), cluster.at("node02").command(["python3", "-c", &script]).spawn().unwrap());
-    }
-    cluster.ok("node01", "cardume service add --udp --address 10.0.0.80:99 --backends web udp");
+    let cluster = &form(up(2, false), &["--lease=10000"]);
+    add_guest(cluster, "vm1", "node01:node02", "ip=10.0.0.10");
+    add_guest(cluster, "vm2", "node02:node01", "ip=10.0.0.11");
+    cluster.ok("node01", "cardume service add --udp --address 10.0.0.80:7000 --backends web udp");
     wait_for_backends(cluster, "udp", "vm1,vm2");
     let clients = [(); 2].map(|()| on_client(cluster, || UdpSocket::bind("10.0.0.100:0")).unwrap());
     let ask = |socket: &UdpSocket| {
-        let mut name = [0; 3];
+        let mut boot_id = [0; 36];
         socket.set_read_timeout(Some(REPLY_TIMEOUT)).unwrap();
-        socket.send_to(b"?", "10.0.0.80:99").unwrap();
-        socket.recv(&mut name).unwrap();
-        String::from_utf8(name.into()).unwrap()
+        socket.send_to(b"?", "10.0.0.80:7000").unwrap();
+        socket.recv(&mut boot_id).unwrap();
+        String::from_utf8(boot_id.into()).unwrap()
     };
-    let [first, second] = clients.each_ref().map(ask);
-    assert_ne!(first, second);
-    assert_eq!(ask(&clients[1]), second);
-    servers.remove(&first);
-    wait_for_backends(cluster, "udp", &second);
-    assert_eq!(ask(&clients[0]), second);
+    let backends = clients.each_ref().map(ask);
+    assert_ne!(backends[0], backends[1]);
+    assert_eq!(ask(&clients[1]), backends[1]);
+    guest(cluster, "vm1", "ip link set eth0 down");
+    wait_for_backends(cluster, "udp", "vm2");
+    for client in &clients {
+        expect(cluster, "vm2", "cat /proc/sys/kernel/random/boot_id", &ask(client));
+    }
 
-    cluster.ok("node02", "mkdir /tmp/www && touch /tmp/www/ok");
-    let _httpd = cluster.at("node02").command("busybox httpd -f -p 88 -h /tmp/www".split(' ')).spawn().unwrap();
+    guest(cluster, "vm1", "ip link set eth0 up; touch /tmp/ok; httpd -p 88 -h /tmp");
     cluster.ok("node01", "cardume service modify --check http:88/ok udp");
-    wait_for_backends(cluster, "udp", "vm1,vm2");
-    cluster.ok("node02", "rm /tmp/www/ok");
+    wait_for_backends(cluster, "udp", "vm1");
+    guest(cluster, "vm1", "rm /tmp/ok");
     eventually("status says so", || cluster.run("node01", "cardume status").stdout.contains("no backend that is up"));
 }
 

@@ -1,13 +1,14 @@
 //! Private networks, DHCP and virtual services. "The outside" is the lab's client.
 
 mod long;
+mod machines;
 
 use crate::support::*;
 
 const ADD_PRIVATE: &str = "cardume network add --private --nameservers 10.0.0.100";
 
 /// Returns the addresses of gateways and services that a node has.
-fn floating(cluster: &Cluster, node: &str) -> Vec<String> {
+pub fn floating(cluster: &Cluster, node: &str) -> Vec<String> {
     cluster.ok(node, "ip -4 -o address show label cardume | awk '{print $4}' | sort").lines().map(Into::into).collect()
 }
 
