@@ -43,6 +43,8 @@ pub enum Mutant {
     RenewsWhenTold,
     /// N3: guests leave a server as soon as it is found without its uplink.
     UplinkMovesAtOnce,
+    /// N3: the gateways stay on a server without an uplink.
+    GatewayStaysWithoutUplink,
     /// T8: an instance is not taken over if that breaks a placement rule.
     RulesNeverYield,
     /// T9: an instance does not wait for its dependencies.

@@ -1,9 +1,9 @@
-//! When guests and the master role leave a server that has lost its uplink (protocol, N3).
+//! When guests, the gateways and the master role leave a server that has lost its uplink (protocol, N3).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use model::{Instance, InstanceId, NodeId, State};
+use model::{Instance, InstanceId, Level, NodeGeneration, NodeId, State};
 use placement::balance::can_migrate;
 use placement::{MigrationTargets, takes_instances};
 
@@ -23,6 +23,8 @@ pub type Probes = BTreeMap<NodeId, BTreeSet<NodeId>>;
 pub struct Moves {
     /// Instances to migrate, and where to.
     pub instances: Vec<(InstanceId, NodeId)>,
+    /// The server that is to become the gateway node.
+    pub gateway: Option<NodeGeneration>,
     /// The node that is to become master.
     pub master: Option<NodeId>,
 }
@@ -63,7 +65,7 @@ impl Uplinks {
             return moves;
         }
         let mut targets = None;
-        for from in lost {
+        for &from in &lost {
             if self.tried.contains_key(&from) {
                 continue;
             }
@@ -81,6 +83,12 @@ impl Uplinks {
             if moves != before {
                 self.tried.insert(from, now);
             }
+        }
+        // Not limited by `tried`: a node can become the gateway node after it has lost its uplink.
+        let is_stranded = state.gateway_node().is_some_and(|node| lost.contains(&node));
+        if is_stranded && state.level >= Level::EIGHTH && !self.broken.is(Mutant::GatewayStaysWithoutUplink) {
+            let able = |id: &NodeId| state.nodes.get(id).is_some_and(|node| is_available(node) && node.vm_capable);
+            moves.gateway = connected.iter().copied().filter(able).find_map(|node| state.live(node));
         }
         moves
     }
@@ -106,7 +114,7 @@ mod tests {
 
     /// Node 1 is master and runs vm1, node 2 runs vm2; 4 is the witness.
     fn two_servers() -> State {
-        let mut state = cluster();
+        let mut state = State { level: Level::SEVENTH, ..cluster() };
         state.master_term = Some(model::MasterTerm { node: NodeId(1), term: 1 });
         add(&mut state, 1, 128, 0, &[1, 2]);
         add(&mut state, 2, 128, 0, &[2, 1]);
@@ -135,10 +143,20 @@ mod tests {
 
     #[test]
     fn guests_and_the_master_role_leave_after_the_delay_and_failures_are_retried_slowly() {
-        let all = Moves { instances: vec![(vm(1), NodeId(2))], master: Some(NodeId(2)) };
+        let all = Moves { instances: vec![(vm(1), NodeId(2))], gateway: None, master: Some(NodeId(2)) };
         assert_eq!(play(&two_servers(), &[(5, ALL_WELL), (80, ONE_LOST)]), [(15, all.clone()), (75, all)]);
-        let guests = Moves { instances: vec![(vm(2), NodeId(1))], master: None };
+        let guests = Moves { instances: vec![(vm(2), NodeId(1))], ..Moves::default() };
         assert_eq!(play(&two_servers(), &[(11, TWO_LOST)]), [(10, guests)]);
+    }
+
+    #[test]
+    fn the_gateway_leaves_from_level_8_on_but_not_for_a_witness_or_a_server_in_maintenance() {
+        let mut state = State { level: Level::EIGHTH, ..two_servers() };
+        let gateway = |state: &State, probes| play(state, &[(11, probes)]).pop().and_then(|(_, moves)| moves.gateway);
+        assert_eq!(gateway(&state, ONE_LOST).map(|to| to.node), Some(NodeId(2)));
+        assert_eq!(gateway(&state, TWO_LOST), None);
+        state.nodes.get_mut(&NodeId(2)).unwrap().maintenance = Some(BTreeSet::new());
+        assert_eq!(gateway(&state, ONE_LOST), None);
     }
 
     #[test]

@@ -286,6 +286,11 @@ pub enum Command {
         /// The service; `None` removes it.
         service: Option<Box<crate::service::Service>>,
     },
+    /// Makes a server the gateway node until this generation ends (protocol, 8.9).
+    MoveGateway {
+        /// The server.
+        to: NodeGeneration,
+    },
     /// Removes an IP network, which must not be connected to any group.
     RemoveNetwork {
         /// The network.

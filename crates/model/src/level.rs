@@ -117,7 +117,7 @@ impl Command {
             Command::RecordProblems(_) | Command::Alerts(_) => Level::SIXTH,
             Command::Snapshot(_) | Command::ReportCut(_) => Level::SEVENTH,
             Command::AddImage { .. } | Command::RemoveImage { .. } => Level::FIFTH,
-            Command::SetService { .. } => Level::EIGHTH,
+            Command::SetService { .. } | Command::MoveGateway { .. } => Level::EIGHTH,
             Command::AddNetwork { network, .. } => network.settings.since(),
             Command::ModifyNetwork { change, .. } => change.settings.as_ref().map_or(Level::FIRST, |it| it.since()),
             Command::AddInstance(instance) if instance.disks.iter().any(|disk| disk.role.is_some()) => Level::FIFTH,

@@ -148,10 +148,13 @@ impl State {
 
     /// Returns the node that has the addresses of private networks' gateways and of services (protocol, 8.9).
     ///
-    /// It is the server with the oldest live generation. So it changes in the entry that declares that node dead, and
-    /// neither with the master nor when a node returns.
+    /// It is the preferred server, or else the one with the oldest live generation. So it changes in the entry that
+    /// declares that node dead, and neither with the master nor when a node returns.
     pub fn gateway_node(&self) -> Option<NodeId> {
         let servers = self.nodes.iter().filter(|(id, it)| it.vm_capable && !it.offline && self.live(**id).is_some());
-        servers.min_by_key(|(_, node)| (node.stopping, node.maintenance.is_some(), node.generation)).map(|(id, _)| *id)
+        let first = servers.min_by_key(|(id, node)| {
+            (node.stopping, node.maintenance.is_some(), self.live(**id) != self.preferred_gateway, node.generation)
+        });
+        first.map(|(id, _)| *id)
     }
 }

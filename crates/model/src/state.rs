@@ -64,6 +64,9 @@ pub struct State {
     /// Virtual services, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub services: BTreeMap<String, crate::service::Service>,
+    /// See [`Self::gateway_node`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preferred_gateway: Option<crate::NodeGeneration>,
     /// Instances.
     pub instances: SharedMap<InstanceId, Instance>,
     /// Snapshots of instances.

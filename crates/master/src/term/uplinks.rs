@@ -33,7 +33,7 @@ pub async fn reachable_nodes(member: &Member, nodes: BTreeSet<NodeId>) -> BTreeS
 }
 
 impl MasterTerm {
-    /// Moves guests and the master role off a server that is reachable only on the secondary network.
+    /// Moves guests, the gateways and the master role off a server that is reachable only on the secondary network.
     pub(super) async fn watch_uplinks(&self) {
         let mut uplinks = Uplinks::default();
         loop {
@@ -44,6 +44,12 @@ impl MasterTerm {
             let moves = uplinks.step(boottime(), &probes, &state);
             if let Err(failure) = self.migrate_all(&state, &moves.instances).await {
                 tracing::warn!(%failure, "guests stay on a node without an uplink; trying again in a minute");
+            }
+            if let Some(to) = moves.gateway {
+                tracing::warn!(to = state.node_name(to.node), "the gateway node has lost its uplink; replacing it");
+                if let Err(failure) = self.submit(vec![Command::MoveGateway { to }]).await {
+                    tracing::warn!(%failure, "the gateway node is unchanged; trying again");
+                }
             }
             if let Some(to) = moves.master {
                 tracing::warn!(to = state.node_name(to), "this node has lost its uplink; handing the master role over");

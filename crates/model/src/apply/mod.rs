@@ -117,6 +117,7 @@ impl State {
             Command::ModifyNetwork { network, change } => self.modify_network(*network, change, at),
             Command::RemoveNetwork { network } => self.remove_network(*network),
             Command::SetService { name, service } => self.set_service(name, service.as_deref()),
+            Command::MoveGateway { to } => self.move_gateway(*to),
 
             Command::AddImage { name, image } => self.add_image(name, image, at),
             Command::RemoveImage { name } => self.remove_image(name),

@@ -1,4 +1,4 @@
-//! The command on virtual services, and the rules that keep their addresses and those of private networks unique.
+//! The commands on virtual services and the gateway node, and the rules that keep their addresses unique.
 
 use std::net::Ipv4Addr;
 
@@ -6,7 +6,7 @@ use super::unknown;
 use crate::command::{Applied, Rejection};
 use crate::network::{Network, is_dns_label, is_unicast};
 use crate::service::{MAX_WEIGHT, Selector, Service};
-use crate::{NetworkId, State, limits, tags};
+use crate::{NetworkId, NodeGeneration, State, limits, tags};
 
 impl State {
     pub(super) fn set_service(&mut self, name: &str, service: Option<&Service>) -> Result<Applied, Rejection> {
@@ -17,6 +17,12 @@ impl State {
             }
             None => drop(self.services.remove(name).ok_or_else(|| unknown("Service", name))?),
         }
+        Ok(Applied::Done)
+    }
+
+    pub(super) fn move_gateway(&mut self, to: NodeGeneration) -> Result<Applied, Rejection> {
+        self.live_mut(to)?;
+        self.preferred_gateway = Some(to);
         Ok(Applied::Done)
     }
 

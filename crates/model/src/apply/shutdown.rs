@@ -19,7 +19,7 @@ impl State {
         }
     }
 
-    fn live_mut(&mut self, at: NodeGeneration) -> Result<&mut Node, Rejection> {
+    pub(super) fn live_mut(&mut self, at: NodeGeneration) -> Result<&mut Node, Rejection> {
         let is_live = self.live(at.node) == Some(at);
         let node = self.nodes.get_mut(&at.node).ok_or_else(|| unknown("Node", at.node))?;
         if is_live {

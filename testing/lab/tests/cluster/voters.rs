@@ -67,6 +67,8 @@ fn cut_uplink(cluster: &Cluster, node: &str, cut: LinkFault) {
 #[test]
 fn the_switch_goes_away_and_then_only_the_uplink_of_the_master() {
     let cluster = with_direct_link();
+    cluster.ok("node01", "cardume service add --address 10.0.0.80:80 --backends web www");
+    let service_addresses = || SERVERS.map(|node| crate::networks::floating(&cluster, node).len());
     let before = pauses(&cluster);
     // Drop frames without loss of carrier.
     for node in SERVERS {
@@ -74,8 +76,10 @@ fn the_switch_goes_away_and_then_only_the_uplink_of_the_master() {
     }
     assert_stable_for(&cluster, LEASE_DURATION * 2);
     assert_eq!(pauses(&cluster), before);
+    assert_eq!(service_addresses(), [1, 0]);
     cluster.heal("node02").unwrap();
     cut_uplink(&cluster, "node01", LinkFault::Out);
+    eventually("the service's address has moved", || service_addresses() == [0, 1]);
 }
 
 fn slow_down(cluster: &Cluster, node: &str, fsync_ms: u64) {

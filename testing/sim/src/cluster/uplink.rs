@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 
 use ha_rules::Mutant;
 use ha_rules::uplink::{Probes, Uplinks};
-use model::HaSettings;
+use model::{Command, HaSettings};
 use serde_json::json;
 
 use super::Plan;
 use super::members::{disk_named, index, node_id};
-use super::scenarios::{SECOND, plan, start, submit, try_pass};
+use super::scenarios::{SECOND, isolate, plan, start, submit, try_pass, try_until};
 use super::world::World;
 use crate::net::Network as _;
 use crate::testing::seed;
@@ -28,6 +28,8 @@ struct Outcome {
     migrations: u64,
     /// The node with the master IP at the end.
     master: Option<usize>,
+    /// The gateway node at the end.
+    gateway: Option<usize>,
     /// Whether a guest was rebooted or a server lost its lease.
     disturbed: bool,
 }
@@ -52,13 +54,17 @@ fn play(phases: &[Phase<'_>], uses_direct_link: bool, mutant: Option<Mutant>) ->
         step(world, &mut uplinks, &(0..2).map(|server| (node_id(server), reached(server))).collect());
     }
     let master = (0..2).find(|node| world.machines[*node].has_master_ip);
-    Outcome { migrations: world.tally.migrations, master, disturbed: disturbed || world.tally.takeovers > 0 }
+    let gateway = world.raft.state.gateway_node().map(index);
+    Outcome { migrations: world.tally.migrations, master, gateway, disturbed: disturbed || world.tally.takeovers > 0 }
 }
 
 fn step(world: &mut World, uplinks: &mut Uplinks, probes: &Probes) {
     let moves = uplinks.step(std::time::Duration::from_micros(world.now), probes, &world.raft.state);
     for (instance, _) in moves.instances {
         submit(world, disk_named(instance), json!({"OP_ID": "OP_INSTANCE_MIGRATE"}));
+    }
+    if let Some(to) = moves.gateway {
+        super::operator::submit(world, Command::MoveGateway { to });
     }
     if let Some(next) = moves.master {
         // The jobs are committed first.
@@ -67,7 +73,7 @@ fn step(world: &mut World, uplinks: &mut Uplinks, probes: &Probes) {
     }
 }
 
-const UNDISTURBED: Outcome = Outcome { migrations: 0, master: Some(0), disturbed: false };
+const UNDISTURBED: Outcome = Outcome { migrations: 0, master: Some(0), gateway: Some(0), disturbed: false };
 
 #[test]
 fn the_switch_goes_away_and_no_guest_is_paused() {
@@ -78,8 +84,32 @@ fn the_switch_goes_away_and_no_guest_is_paused() {
 
 #[test]
 fn the_guest_and_the_master_role_leave_a_server_without_an_uplink() {
-    assert_eq!(play(&[(25, &[0])], true, None), Outcome { migrations: 1, master: Some(1), disturbed: false });
+    assert_eq!(
+        play(&[(25, &[0])], true, None),
+        Outcome { migrations: 1, master: Some(1), gateway: Some(1), disturbed: false }
+    );
     assert_eq!(play(&[(25, &[1])], true, None), Outcome { migrations: 1, ..UNDISTURBED });
+}
+
+#[test]
+fn the_gateway_leaves_a_server_without_an_uplink_and_returns_only_if_it_has_to() {
+    let phases = [(25, &[0][..]), (25, &[]), (25, &[1])];
+    assert_eq!(play(&phases[..2], true, None).gateway, Some(1));
+    assert_eq!(play(&phases[..2], true, Some(Mutant::GatewayStaysWithoutUplink)).gateway, Some(0));
+    assert_eq!(play(&phases, true, None).gateway, Some(0));
+}
+
+#[test]
+fn the_gateway_moves_once_its_node_has_no_lease_and_stays_when_that_returns() {
+    let world = &mut start(plan(seed(), 3));
+    let gateway = |world: &World| world.raft.state.gateway_node().map(index);
+    assert_eq!(gateway(world), Some(0));
+    isolate(world, 0);
+    try_until(world, |world| gateway(world) == Some(1)).unwrap();
+    assert!(!world.has_lease(0));
+    world.heal();
+    try_until(world, |world| world.health_problem().is_none()).unwrap();
+    assert_eq!(gateway(world), Some(1));
 }
 
 #[test]
