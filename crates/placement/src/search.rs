@@ -1,5 +1,6 @@
 //! The search for moves that improve a [`Layout`]: steepest descent. Where no single move helps, it tries moving the
-//! instances of a "together" rule at once, and then pairs of moves, such as an exchange.
+//! instances of a "together" rule at once, then pairs of moves, such as an exchange, and then longer sequences in which
+//! each instance moves once, as Kernighan and Lin do.
 
 use std::collections::BinaryHeap;
 
@@ -7,8 +8,10 @@ use model::rules::Affinity;
 
 use crate::layout::{IMBALANCE_UNIT, Layout, Position, Score};
 
-/// The number of pairs of moves that one step examines. That is all of them in a small cluster.
-const PAIR_BUDGET: usize = 1_000_000;
+/// The number of moves that one search for a sequence rates. In a small cluster, that allows every first move.
+const SEQUENCE_BUDGET: usize = 1_000_000;
+/// The maximum lengths of the sequences, in the order in which they are tried.
+const SEQUENCE_LENGTHS: [usize; 2] = [2, 6];
 
 /// The bounds of a search.
 pub struct Search<'a> {
@@ -55,10 +58,11 @@ impl Search<'_> {
             return None;
         }
         let single =
-            self.best_move(layout).and_then(|(change, guest, to)| self.step(layout, vec![(guest, to)], change));
+            self.best_move(layout, &[]).and_then(|(change, guest, to)| self.step(layout, vec![(guest, to)], change));
         // Both compete, or single moves would fill the node to which the instances of a rule are about to return.
         let best = single.into_iter().chain(self.joint_moves(layout, left)).min_by_key(|step| step.change);
-        best.or_else(|| if left > 1 { self.best_pair(layout) } else { None })
+        let mut lengths = SEQUENCE_LENGTHS.into_iter().filter(|length| *length <= left);
+        best.or_else(|| lengths.find_map(|length| self.best_sequence(layout, length)))
     }
 
     /// Returns the moves as a step, if they are worth making.
@@ -105,36 +109,52 @@ impl Search<'_> {
         to.nodes().all(|node| node == from.primary || (self.allows)(guest, node))
     }
 
-    fn best_move(&self, layout: &mut Layout) -> Option<Rated> {
+    /// Returns the best move of an instance that is not in `except`, even if it is harmful.
+    fn best_move(&self, layout: &mut Layout, except: &[(usize, Position)]) -> Option<Rated> {
         let mut best: Option<Rated> = None;
         self.each_move(layout, |rated, from| {
-            if best.is_none_or(|best| rated.0 < best.0) && self.is_allowed(rated, from) {
+            if best.is_none_or(|best| rated.0 < best.0)
+                && except.iter().all(|(guest, _)| *guest != rated.1)
+                && self.is_allowed(rated, from)
+            {
                 best = Some(rated);
             }
         });
         best
     }
 
-    /// Follows each of the least harmful moves with the best one after it.
-    fn best_pair(&self, layout: &mut Layout) -> Option<Step> {
+    /// Follows each of the least harmful moves with the best ones after it.
+    fn best_sequence(&self, layout: &mut Layout, length: usize) -> Option<Step> {
         // Lifting an instance costs about as much as one move for each node.
         let (mut firsts, mut count) = (BinaryHeap::new(), layout.guests.len() * layout.servers.len());
         self.each_move(layout, |rated, from| {
             count += 1;
             firsts.push((rated, from));
-            while firsts.len() * count > PAIR_BUDGET {
+            while firsts.len() * count * (length - 1) > SEQUENCE_BUDGET {
                 firsts.pop();
             }
         });
         let firsts = firsts.into_sorted_vec().into_iter().filter(|(rated, from)| self.is_allowed(*rated, *from));
-        let pairs = firsts.filter_map(|((change, guest, to), from)| {
-            layout.shift(guest, to);
-            let second = self.best_move(layout);
+        firsts.flat_map(|(first, _)| self.continuations(layout, first, length)).min_by_key(|step| step.change)
+    }
+
+    /// Returns the prefixes of one sequence that are worth making. The layout ends as it was.
+    fn continuations(&self, layout: &mut Layout, first: Rated, length: usize) -> Vec<Step> {
+        let (mut steps, mut moves, mut origins) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut change, mut next) = (Score::default(), Some(first));
+        while let Some((_, guest, to)) = next {
+            origins.push((guest, layout.guests[guest].1));
+            change = change + layout.shift(guest, to);
+            moves.push((guest, to));
+            steps.extend(self.step(layout, moves.clone(), change));
+            // A pair may move one instance twice, which replaces both of its nodes.
+            let except = if length > 2 { &moves[..] } else { &[] };
+            next = if moves.len() < length { self.best_move(layout, except) } else { None };
+        }
+        for (guest, from) in origins.into_iter().rev() {
             layout.shift(guest, from);
-            let (further, other, other_to) = second?;
-            self.step(layout, vec![(guest, to), (other, other_to)], change + further)
-        });
-        pairs.min_by_key(|step| step.change)
+        }
+        steps
     }
 
     /// Returns the steps that migrate all instances of a "together" rule to one node.

@@ -151,7 +151,7 @@ fn balancing_stays_within_its_recorded_distance_from_the_optimum() {
         }
     }
     println!("{optimal} of 100 optimal; {faultier} miss an earlier goal; imbalance at most {worst:.2} of the optimum");
-    assert!(optimal >= 39 && faultier <= 3 && worst < 1.61);
+    assert!(optimal >= 83 && faultier <= 1 && worst < 1.34);
 }
 
 #[test]
