@@ -25,6 +25,7 @@ mod fuzz;
 mod handshake;
 mod peer;
 mod server;
+mod socket;
 mod transmission;
 mod wire;
 

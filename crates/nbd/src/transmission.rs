@@ -12,9 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, Interest, Ready};
+use tokio::io::{AsyncReadExt, BufReader, Interest, Ready};
 use tokio::net::UnixStream;
-use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -22,6 +21,7 @@ use tokio::time::timeout;
 use super::contexts::{Context, block_status};
 use super::export::{Admission, Ending, Export};
 use super::handshake::{ConnectionError, Negotiated};
+use super::socket::{self, ReadHalf, WriteHalf};
 use super::wire::requests::{
     Command, EINVAL, ENOTSUP, MAX_EXTENTS, ReplyForm, Request, device_error, error_message, hole,
 };
@@ -52,7 +52,7 @@ pub(super) async fn serve(
 ) -> Result<(), ConnectionError> {
     let Negotiated { admission, form, maps } = client;
     let export = admission.export().clone();
-    let (read, write) = stream.into_split();
+    let (read, write) = socket::split(stream)?;
     let (replies, outbox) = mpsc::unbounded_channel();
     let mut writer = JoinSet::new();
     writer.spawn(write_replies(write, outbox, form));
@@ -115,7 +115,7 @@ struct Session {
 }
 
 impl Session {
-    async fn take_requests(&mut self, reader: BufReader<OwnedReadHalf>) -> Result<SessionEnd, ConnectionError> {
+    async fn take_requests(&mut self, reader: BufReader<ReadHalf>) -> Result<SessionEnd, ConnectionError> {
         let (budget, timeout) = (self.budget.clone(), self.stall_timeout);
         let mut next = pin!(receive(reader, &budget, timeout, false));
         let mut batch = 0;
@@ -228,11 +228,11 @@ struct Received {
 /// Receives one request, once the budget allows it; `None` at end of stream. Returns the reader, so that the next
 /// future does not borrow from this one.
 async fn receive(
-    mut reader: BufReader<OwnedReadHalf>,
+    mut reader: BufReader<ReadHalf>,
     budget: &Arc<Semaphore>,
     timeout: Duration,
     yield_first: bool,
-) -> (BufReader<OwnedReadHalf>, Result<Option<Received>, ConnectionError>) {
+) -> (BufReader<ReadHalf>, Result<Option<Received>, ConnectionError>) {
     if yield_first {
         tokio::task::yield_now().await;
     }
@@ -241,7 +241,7 @@ async fn receive(
 }
 
 async fn receive_from(
-    reader: &mut BufReader<OwnedReadHalf>,
+    reader: &mut BufReader<ReadHalf>,
     budget: &Arc<Semaphore>,
     stall_timeout: Duration,
 ) -> Result<Option<Received>, ConnectionError> {
@@ -275,7 +275,7 @@ async fn receive_from(
 
 /// Fills `missing` with the next bytes of a request that has begun.
 async fn read_rest(
-    reader: &mut BufReader<OwnedReadHalf>,
+    reader: &mut BufReader<ReadHalf>,
     mut missing: &mut [u8],
     stall_timeout: Duration,
 ) -> Result<(), ConnectionError> {
@@ -326,7 +326,7 @@ enum Content {
 }
 
 async fn write_replies(
-    mut stream: OwnedWriteHalf,
+    mut stream: WriteHalf,
     mut outbox: mpsc::UnboundedReceiver<Reply>,
     form: ReplyForm,
 ) -> io::Result<()> {
@@ -352,13 +352,7 @@ async fn write_replies(
             start = end;
         }
         slices.push(IoSlice::new(&heads[start..]));
-        let mut unsent = slices.as_mut_slice();
-        while !unsent.is_empty() {
-            match stream.write_vectored(unsent).await? {
-                0 => return Err(io::ErrorKind::WriteZero.into()),
-                sent => IoSlice::advance_slices(&mut unsent, sent),
-            }
-        }
+        stream.write_all(&mut slices).await?;
         heads.clear();
         batch.clear();
     }
