@@ -27,6 +27,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay after `accept` fails for lack of file descriptors or memory.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Maximum bytes encrypted for one system call. The default of 64 KiB slows large writes.
+const TLS_SEND_BYTES: usize = 256 << 10;
 
 /// Looks up a node's replication address; `None` if the node is unknown.
 pub(crate) type Addresses = Box<dyn Fn(NodeId) -> Option<SocketAddr> + Send + Sync>;
@@ -51,8 +53,9 @@ impl Connector {
         let connect = async {
             let stream = TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
+            let enlarge = |tls: &mut rustls::ClientConnection| tls.set_buffer_limit(Some(TLS_SEND_BYTES));
             // Certificates identify nodes, not addresses, and the configuration already names the node.
-            TlsConnector::from(config).connect(address.ip().into(), stream).await
+            TlsConnector::from(config).connect_with(address.ip().into(), stream, enlarge).await
         };
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, connect).await;
         connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(LinkError::Connect)

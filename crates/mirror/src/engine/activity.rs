@@ -121,7 +121,9 @@ impl ActivityLog {
             self.extents.insert(number, state);
             if number > 0 && self.extents.contains_key(&(number - 1)) {
                 // Sequential writes: activate the next extents too, to avoid a log update for each.
-                for next in number + 1..=number + cfg.extents_ahead {
+                let is_active = |back: &u64| self.extents.contains_key(&(number - back));
+                let behind = (1..=number.min(8 * cfg.extents_ahead)).take_while(is_active).count() as u64;
+                for next in number + 1..=number + behind.max(cfg.extents_ahead) {
                     self.extents.entry(next).or_default();
                 }
             }
@@ -355,6 +357,17 @@ mod tests {
             let fsyncs = load.run(40, 250, area);
             assert!(fsyncs < 500, "{fsyncs} fsyncs for 200,000 writes within {area} bytes");
         }
+    }
+
+    #[test]
+    fn a_sequential_write_misses_the_log_less_often_as_it_goes_on() {
+        let mut log = Load::new().log;
+        let misses = (0..300).filter(|number| {
+            let range = Range::new(number * EXTENT, EXTENT);
+            log.touch(&Config::default(), range, ExtentState::write(number + 1), Micros(0));
+            log.begin_store().inspect(|_| log.end_store()).is_some()
+        });
+        assert_eq!(Vec::from_iter(misses), [0, 1, 10, 21, 43, 87, 152, 217, 282]);
     }
 
     #[test]

@@ -45,10 +45,12 @@ pub struct Config {
     pub t_split_ms: u64,
     /// Capacity of the activity log, in extents.
     pub max_extents: usize,
-    /// Number of extents activated ahead of a sequential write.
+    /// Number of extents activated ahead of a sequential write. A long sequence gets up to eight times as many.
     pub extents_ahead: u64,
     /// After this many milliseconds without a write, all evictable extents leave the activity log.
     pub t_rest_ms: u64,
+    /// Writes get FUA after this many consecutive flushes that each followed one write (W9).
+    pub write_through_after: u64,
     /// Number of joins within [`Self::t_flap_ms`] after which a replica's next join is delayed.
     pub flap_joins: usize,
     /// The window for [`Self::flap_joins`], in milliseconds.
@@ -97,6 +99,7 @@ impl Default for Config {
             max_extents: 896,
             extents_ahead: 8,
             t_rest_ms: 10_000,
+            write_through_after: 4,
             flap_joins: 3,
             t_flap_ms: 600_000,
             #[cfg(feature = "mutants")]

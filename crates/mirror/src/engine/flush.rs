@@ -30,8 +30,15 @@ impl FlushOp {
 
 impl Primary {
     pub fn begin_guest_flush(&mut self, base: &mut Base, request: RequestId) {
-        let members = self.must_ack.clone();
-        self.begin_flush(base, Some(request), members);
+        if !self.write_through.on_flush(&base.cfg, self.flushed) {
+            self.begin_flush(base, Some(request), self.must_ack.clone());
+            return;
+        }
+        // Every acknowledged write is durable on all members already (W9).
+        let flush = FlushOp { request: Some(request), waiting: BTreeSet::new(), covers: Some(self.stable()) };
+        self.flushes.insert(self.next_seq, flush);
+        self.next_seq += 1;
+        self.settle_flushes(base);
     }
 
     /// Starts a flush of these replicas and returns its sequence number. A member gets a missed one on reconnecting.

@@ -54,6 +54,7 @@ mod status;
 mod stored;
 mod verify;
 mod write;
+mod write_through;
 
 pub use bitmap::{BLOCK, Bitmap};
 pub use config::Config;

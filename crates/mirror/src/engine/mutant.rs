@@ -67,6 +67,8 @@ pub enum Mutant {
     MergeForgetsHalf,
     /// S3: when an extent is split, its second half leaves the activity log.
     SplitForgetsHalf,
+    /// W9: an expected flush is answered at once, even after a write without FUA.
+    ExpectedFlushNeverSyncs,
     /// C1: new writes are not held for a cut.
     CutHoldsNothing,
     /// C1: a cut does not wait for the writes in flight.

@@ -20,6 +20,7 @@ use super::resync::Copy;
 use super::stored::Session;
 use super::verify::Verify;
 use super::write::{WaitingWrite, Write};
+use super::write_through::WriteThrough;
 use crate::wire::{Content, Digest, Frame, HighWater};
 
 /// The holder of a range lock.
@@ -111,6 +112,7 @@ pub(super) struct Primary {
     pub flushes: BTreeMap<u64, FlushOp>,
     /// All writes up to this sequence number are flushed on all members.
     pub flushed: u64,
+    pub write_through: WriteThrough,
     /// The internal flush that will make activity log extents evictable.
     pub eviction_flush: Option<u64>,
     pub verify: Option<Verify>,

@@ -78,6 +78,7 @@ impl Primary {
             write_bytes: 0,
             flushes: BTreeMap::new(),
             flushed: 0,
+            write_through: Default::default(),
             eviction_flush: None,
             verify: None,
             cutting: None,

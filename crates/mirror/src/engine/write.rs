@@ -101,6 +101,7 @@ impl Primary {
             .map(|peer| peer.rid)
             .collect();
         let WaitingWrite { request, range, content, fua } = write;
+        let fua = self.write_through.on_write(&base.cfg, seq, fua);
         let write = Write { request, range, content, fua, waiting, acked: false, window_index };
         let stable = self.stable();
         for peer in self.peers.values_mut().filter(|peer| peer.receives_writes()) {

@@ -28,6 +28,7 @@ mutants! {
     marks_only_at_primary: Fault::Engine(Mutant::MarksOnlyAtPrimary), 3;
     no_flush_at_promotion: Fault::Engine(Mutant::NoFlushAtPromotion), 2;
     no_test_for_forks: Fault::Engine(Mutant::NoForkTest), 2;
+    an_expected_flush_that_never_syncs: Fault::Engine(Mutant::ExpectedFlushNeverSyncs), 2;
     any_run: Fault::Engine(Mutant::AnyRun), 2;
     a_write_before_its_extent_is_logged: Fault::Engine(Mutant::WriteBeforeLog), 2;
     an_activity_log_only_at_the_primary: Fault::Engine(Mutant::LogOnlyAtPrimary), 2;

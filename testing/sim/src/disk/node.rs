@@ -113,6 +113,7 @@ impl World {
             max_extent_bytes: if seed.is_multiple_of(8) { 16_384 } else { 4096 },
             t_split_ms: 40,
             extents_ahead: seed % 2,
+            write_through_after: seed / 2 % 4,
             max_extents,
             t_rest_ms,
             #[cfg(feature = "mutants")]
