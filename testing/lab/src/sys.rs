@@ -1,4 +1,4 @@
-//! Raw system calls: pidfds, and the code that runs between fork and exec.
+//! Raw system interfaces: pidfds, the TSC, and the code that runs between fork and exec.
 //!
 //! Code between fork and exec must be async-signal-safe: plain system calls, no allocation, no locks.
 #![allow(unsafe_code)]
@@ -13,6 +13,15 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
 use rustix::process::{Pid, PidfdFlags, pidfd_open, pidfd_send_signal};
+
+/// Reads the CPU's time stamp counter, if it has one.
+pub(crate) fn tsc() -> Option<u64> {
+    #[cfg(target_arch = "x86_64")]
+    // SAFETY: every x86-64 CPU has the instruction, and it accesses no memory.
+    return Some(unsafe { std::arch::x86_64::_rdtsc() });
+    #[cfg(not(target_arch = "x86_64"))]
+    None
+}
 
 /// A pidfd, which is immune to PID reuse.
 #[derive(Debug)]

@@ -15,6 +15,7 @@
 
 mod image;
 mod scripts;
+mod tsc;
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -108,8 +109,9 @@ impl Machine {
         let file = |name: &str| image.join(name).display().to_string();
         let init = if self.systemd { "/sbin/init" } else { "/usr/sbin/lab-node" };
         let console = if self.xen { "hvc0" } else { "ttyS0" };
+        let tsc = tsc::kernel_arguments();
         let arguments = format!(
-            "console={console} quiet panic=5 mitigations=off random.trust_cpu=on net.ifnames=0 tsc=reliable \
+            "console={console} quiet panic=5 mitigations=off random.trust_cpu=on net.ifnames=0 {tsc} \
              init_on_alloc=0 audit=0 systemd.show_status=no root=/dev/vda rw init={init} \
              lab.name={name} lab.address={address}"
         );
