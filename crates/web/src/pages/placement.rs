@@ -38,7 +38,7 @@ fn rules(session: &Session, rules: &[RuleReport]) -> Markup {
                     (tags(&Vec::from_iter(rule.after.clone()))) " " (tf("delay {}, timeout {}", &[&delay, &timeout]))
                 }
             },
-            html! { @for name in instances { (link("instances", name)) " " } },
+            html! { @for (n, name) in instances.iter().enumerate() { @if n > 0 { ", " } (link("instances", name)) } },
             button(session, "rule-remove", &[("name", tag)]),
         ]
     };
