@@ -57,6 +57,8 @@ impl Zone {
         match name.strip_suffix(&self.domain) {
             Some("") => Some(Some(RData::A(A(self.server)))),
             Some(host) if host.ends_with('.') => Some(record(host.trim_end_matches('.'))),
+            // A guest's public name keeps its other records, such as MX.
+            _ if name.contains('.') && !query.query_type().is_ip_addr() => None,
             _ => record(name).map(Some),
         }
     }
@@ -100,6 +102,14 @@ impl Zone {
             .filter_map(|line| line.strip_prefix("nameserver")?.split_whitespace().next()?.parse().ok())
             .collect()
     }
+}
+
+/// Returns whether a program listens on the DNS port of all addresses, by binding it on an unused loopback address.
+pub fn is_port_taken() -> bool {
+    static TEST: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    let (address, _one_at_a_time) = ((Ipv4Addr::new(127, 205, 0, 1), PORT), TEST.lock());
+    let errors = [std::net::UdpSocket::bind(address).err(), std::net::TcpListener::bind(address).err()];
+    errors.iter().flatten().any(|error| error.kind() == io::ErrorKind::AddrInUse)
 }
 
 /// Serves a zone on its server's address, which the node must have, until a socket fails.
@@ -162,7 +172,7 @@ mod tests {
 
     #[test]
     fn the_zone_has_its_domain_its_subnet_and_its_guests_names() {
-        let hosts = [("vm1".to_owned(), [10, 9, 0, 2].into())].into();
+        let hosts = [("vm1".to_owned(), [10, 9, 0, 2].into()), ("mail.example".into(), [10, 9, 0, 4].into())].into();
         let zone =
             Zone { domain: "a.internal".into(), server: [10, 9, 0, 1].into(), prefix: 24, hosts, upstream: vec![] };
         for (name, expected) in [
@@ -173,6 +183,7 @@ mod tests {
             ("3.0.9.10.in-addr.arpa.", Some("")),
             ("2.1.9.10.in-addr.arpa.", None),
             ("vm1.beta.internal.", None),
+            ("mail.example.", Some("10.9.0.4")),
             (".", None),
         ] {
             let found = zone.lookup(&Query::query(Name::from_ascii(name).unwrap(), RecordType::A));
@@ -182,5 +193,6 @@ mod tests {
                 "{name}"
             );
         }
+        assert_eq!(zone.lookup(&Query::query(Name::from_ascii("mail.example.").unwrap(), RecordType::MX)), None);
     }
 }

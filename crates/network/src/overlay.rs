@@ -99,6 +99,22 @@ impl Segment {
     }
 }
 
+/// Returns whether a program has [`PORT`]. The kernel's VXLAN interfaces share it.
+pub async fn is_port_taken(net: &Netlink) -> Result<bool, Error> {
+    // Binding it as a test could get in the way of an interface that is being set up.
+    let sockets = ["udp", "udp6"].map(|file| std::fs::read_to_string(format!("/proc/net/{file}")).unwrap_or_default());
+    let mut addresses = sockets.iter().flat_map(|it| it.lines()).filter_map(|line| line.split_whitespace().nth(1));
+    if !addresses.any(|local| local.ends_with(&format!(":{PORT:04X}"))) {
+        return Ok(false);
+    }
+    for name in link::names(net).await? {
+        if link::find(net, &name).await?.is_some_and(|it| it.vxlan.contains(&InfoVxlan::Port(PORT))) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 /// Deletes the interfaces of all segments but the wanted ones.
 pub async fn retain(net: &Netlink, is_wanted: impl Fn(Segment) -> bool) -> Result<(), Error> {
     for name in link::names(net).await? {

@@ -22,21 +22,58 @@ use crate::to_failure;
 
 /// The interval between checks, and their timeout.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The number of rounds that count as failed after a rejected datagram. Linux sends a peer about one ICMP error a second,
+/// so a closed UDP port looks open in between.
+const REJECTION_ROUNDS: u64 = 10;
 
-/// Pairs of a service's name and a backend.
-type Passed = BTreeSet<(String, InstanceId)>;
+/// A service's name and one of its backends.
+type Key = (String, InstanceId);
+
+#[derive(Clone, Copy, PartialEq)]
+enum Outcome {
+    Passed,
+    Failed,
+    /// An ICMP error says that the UDP port is closed.
+    Rejected,
+}
+
+/// The outcomes of recent rounds.
+#[derive(Default)]
+struct Health {
+    round: u64,
+    passed: BTreeSet<Key>,
+    rejected_in: BTreeMap<Key, u64>,
+}
+
+impl Health {
+    /// Records a round, and returns the backends that are up.
+    fn record(&mut self, outcomes: &[(Key, Outcome)]) -> BTreeSet<Key> {
+        let with = |wanted| outcomes.iter().filter(move |(_, it)| *it == wanted).map(|(key, _)| key.clone());
+        self.round += 1;
+        self.rejected_in.extend(with(Outcome::Rejected).map(|key| (key, self.round)));
+        self.rejected_in.retain(|_, round| self.round < *round + REJECTION_ROUNDS);
+        let passed = with(Outcome::Passed).filter(|key| !self.rejected_in.contains_key(key)).collect();
+        &std::mem::replace(&mut self.passed, passed) | &self.passed
+    }
+}
 
 pub(super) async fn balance(networks: &Networks, mut plans: Applied) {
-    let (mut rules, mut before) = (Rules::default(), Passed::new());
+    let (mut rules, mut health) = (Rules::default(), Health::default());
     let _ = plans.changed().await;
     loop {
         let (plan, next_round) = (plans.borrow_and_update().clone(), Instant::now() + CHECK_INTERVAL);
-        let passed = check_all(&plan.gateway.services).await;
-        let either = &passed | &before;
-        before = passed;
+        let healthy = health.record(&check_all(&plan.gateway.services).await);
+        if rules.services.is_empty() && !plan.gateway.services.is_empty() {
+            // The previous daemon's rules may have sent UDP flows to any of the backends.
+            let with_all = |it: &PlannedService| VirtualService {
+                targets: it.backends.iter().map(|(_, target)| *target).collect(),
+                ..it.rule.clone()
+            };
+            (rules.services, rules.loaded_at) = (plan.gateway.services.values().map(with_all).collect(), None);
+        }
         let (mut services, mut up) = (Vec::new(), BTreeMap::new());
         for (name, service) in &plan.gateway.services {
-            let backends = service.backends.iter().filter(|(id, _)| either.contains(&(name.clone(), *id)));
+            let backends = service.backends.iter().filter(|(id, _)| healthy.contains(&(name.clone(), *id)));
             let (ids, targets) = backends.copied().unzip();
             services.push(VirtualService { targets, ..service.rule.clone() });
             up.insert(name.clone(), ids);
@@ -89,19 +126,19 @@ fn udp_paths(services: &[VirtualService]) -> BTreeSet<(SocketAddrV4, SocketAddrV
         .collect()
 }
 
-async fn check_all(services: &BTreeMap<String, PlannedService>) -> Passed {
+async fn check_all(services: &BTreeMap<String, PlannedService>) -> Vec<(Key, Outcome)> {
     let checks = services.iter().flat_map(|(name, service)| {
         service.backends.iter().map(move |(id, target)| async move {
             let outcome = timeout(CHECK_INTERVAL, check(service, target.address)).await;
-            matches!(outcome, Ok(Ok(true))).then(|| (name.clone(), *id))
+            ((name.clone(), *id), outcome.ok().and_then(Result::ok).unwrap_or(Outcome::Failed))
         })
     });
-    futures::future::join_all(checks).await.into_iter().flatten().collect()
+    futures::future::join_all(checks).await
 }
 
-async fn check(service: &PlannedService, host: Ipv4Addr) -> io::Result<bool> {
+async fn check(service: &PlannedService, host: Ipv4Addr) -> io::Result<Outcome> {
     match (&service.check, service.rule.backend_port) {
-        (Check::None, _) => Ok(true),
+        (Check::None, _) => Ok(Outcome::Passed),
         (Check::Auto, port) if service.rule.udp => {
             // An open UDP port need not answer, so silence proves nothing. Any answer over TCP shows that the guest is
             // alive, and that the ICMP error for a closed UDP port would have arrived by now.
@@ -110,16 +147,32 @@ async fn check(service: &PlannedService, host: Ipv4Addr) -> io::Result<bool> {
             socket.send(&[]).await?;
             match TcpStream::connect((host, port)).await {
                 Err(error) if error.kind() != ErrorKind::ConnectionRefused => Err(error),
-                _ => Ok(socket.take_error()?.is_none()),
+                _ => Ok(socket.take_error()?.map_or(Outcome::Passed, |_| Outcome::Rejected)),
             }
         }
-        (Check::Auto, port) | (&Check::Tcp(port), _) => TcpStream::connect((host, port)).await.map(|_| true),
+        (Check::Auto, port) | (&Check::Tcp(port), _) => TcpStream::connect((host, port)).await.map(|_| Outcome::Passed),
         (Check::Http(port, path), _) => {
             let mut stream = TcpStream::connect((host, *port)).await?;
             stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {host}:{port}\r\n\r\n").as_bytes()).await?;
             let mut start = [0; "HTTP/1.x 2".len()];
             stream.read_exact(&mut start).await?;
-            Ok(start.starts_with(b"HTTP/1.") && matches!(start, [.., b' ', b'2' | b'3']))
+            let is_ok = start.starts_with(b"HTTP/1.") && matches!(start, [.., b' ', b'2' | b'3']);
+            Ok(if is_ok { Outcome::Passed } else { Outcome::Failed })
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_failure_is_tolerated_and_rate_limited_rejections_keep_a_backend_down() {
+        for (rounds, expected) in [("fpfpffp", "-++++-+"), ("prprprppppppppppp", "++-------------++")] {
+            let (mut health, key) = (Health::default(), ("dns".to_owned(), InstanceId(model::Uuid::from_u128(1))));
+            let outcome = |round| [Outcome::Passed, Outcome::Failed, Outcome::Rejected]["pfr".find(round).unwrap()];
+            let is_up = |round| if health.record(&[(key.clone(), outcome(round))]).is_empty() { '-' } else { '+' };
+            assert_eq!(String::from_iter(rounds.chars().map(is_up)), expected);
         }
     }
 }

@@ -149,7 +149,8 @@ impl Gateway {
             let link = state.nicparams_of(it.instance, it.nic).get("link").map(ToString::to_string);
             self.uplinks.extend(link.filter(|link| Segment::of_bridge(link).is_none()));
             if it.instance.owner.is_some_and(|owner| state.live(owner.node) == Some(owner)) {
-                backends.push((it.instance.id, Target { address: it.address, weight: it.weight }));
+                let is_multihomed = it.instance.nics.len() > 1;
+                backends.push((it.instance.id, Target { address: it.address, weight: it.weight, is_multihomed }));
             }
         }
         let rule = VirtualService { address, inside, udp, sticky, backend_port, targets: Vec::new() };

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use network::netns::NetNs;
 use network::nft::{self, Filter, Loader, PrivateNetwork, Target, VirtualService};
 use network::overlay::{OVERHEAD, Segment};
-use network::{address, arp, route, sysctl};
+use network::{address, arp, dns, overlay, route, sysctl};
 use protocol::agent::NetworkFeature;
 use protocol::{ErrorCode, Failure};
 
@@ -32,7 +32,7 @@ pub fn check_kernel(feature: NetworkFeature) -> Result<(), network::Error> {
             NetworkFeature::Service { udp, .. } => {
                 let address = SocketAddrV4::new(ip, 1);
                 let services = [(false, 0), (false, 1), (true, 1)].map(|(sticky, weight)| {
-                    let targets = vec![Target { address: ip, weight }];
+                    let targets = vec![Target { address: ip, weight, is_multihomed: sticky }];
                     VirtualService { address, inside: None, udp, sticky, backend_port: 1, targets }
                 });
                 Loader::default().load(nft::services_script(&services)).await?;
@@ -54,7 +54,7 @@ pub(crate) async fn check(member: &Member, feature: NetworkFeature) -> Result<u1
         NetworkFeature::Service { .. } => "this service",
     };
     check_node(member, feature).await.map_err(|why| {
-        let text = format!("Node '{}' cannot provide {what}: {}. Nothing was changed", member.name(), why.text);
+        let text = format!("Node '{}' cannot provide {what}: {}", member.name(), why.text);
         Failure::refused(ErrorCode::EnvironmentError, text)
     })
 }
@@ -74,6 +74,12 @@ async fn check_node(member: &Member, feature: NetworkFeature) -> Result<u16, Fai
             if let Some(it) = specific.find(|it| it.overlaps(subnet.address(0), subnet.prefix())) {
                 let route = format!("{}/{} on {}", it.destination, it.prefix, it.interface);
                 return Err(Failure::failed(format!("{subnet} overlaps its route to {route}; choose another subnet")));
+            }
+            if dns::is_port_taken() {
+                return Err(Failure::failed("a program listens on port 53 of all addresses; bind it to specific ones"));
+            }
+            if overlay::is_port_taken(&net).await.map_err(to_failure)? {
+                return Err(Failure::failed(format!("a program has VXLAN's UDP port {}; stop it", overlay::PORT)));
             }
         }
         NetworkFeature::Service { new_address, .. } => {

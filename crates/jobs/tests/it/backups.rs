@@ -274,6 +274,21 @@ fn placement_rules_and_automatic_balancing_are_restored() {
 }
 
 #[test]
+fn a_service_is_restored_only_if_the_servers_can_provide_it() {
+    let lab = Lab::after(with_mirrored);
+    crate::states::at_level(&lab, Level::EIGHTH);
+    let run = |id, it: Value| lab.run(Opcode::read(id, it.as_object().unwrap().clone()).unwrap()).unwrap();
+    run("OP_SERVICE_ADD", json!({"service_name": "www", "address": "10.0.0.80:80", "backends": "web"}));
+    lab.run(backup()).unwrap();
+    run("OP_SERVICE_REMOVE", json!({"service_name": "www"}));
+    lab.fault("CheckNetwork", 1, Fault::Refused);
+    for expected in [0, 1] {
+        run("OP_BACKUP_RESTORE_CONFIG", json!({"target": "nas"}));
+        assert_eq!(lab.state().services.len(), expected);
+    }
+}
+
+#[test]
 fn a_restore_replaces_nothing_unasked_and_takes_the_last_backup_before_its_time() {
     let lab = Lab::after(backed_up);
     let first = outcome(&lab).success.unwrap();

@@ -88,3 +88,13 @@ fn a_private_network_waits_for_its_level() {
     let check = |private| jobs::ops::check_submitted(&Lab::new().state(), &[network("a", "10.9.0.0/24", private)]);
     assert!(check(false).is_ok() && check(true).unwrap_err().text.contains("needs feature level 8"));
 }
+
+#[test]
+fn a_clone_does_not_join_the_services_of_its_source() {
+    let lab = Lab::after(set_up);
+    lab.run_to_success(instance("vm1", json!({"network": "a"})));
+    lab.run_to_success(op("OP_TAGS_SET", json!({"kind": "instance", "name": "vm1", "tags": ["web", "shop"]})));
+    lab.run_to_success(op("OP_INSTANCE_SHUTDOWN", json!({"instance_name": "vm1"})));
+    lab.run_to_success(op("OP_INSTANCE_CLONE", json!({"source_name": "vm1", "instance_name": "vm2"})));
+    assert_eq!(lab.instance("vm2").unwrap().tags, ["shop".to_owned()].into());
+}

@@ -32,6 +32,8 @@ pub struct Target {
     pub address: Ipv4Addr,
     /// Its share of new connections, which may be 0.
     pub weight: u32,
+    /// Whether it has another NIC, on which its replies could bypass the gateway.
+    pub is_multihomed: bool,
 }
 
 impl VirtualService {
@@ -90,8 +92,10 @@ pub fn services_script(services: &[VirtualService]) -> String {
         }
     }
     let addresses = join(std::collections::BTreeSet::from_iter(services.iter().map(|it| it.address.ip())), ", ");
+    let multihomed = services.iter().flat_map(|it| &it.targets).filter(|it| it.is_multihomed);
+    let multihomed = join(multihomed.map(|it| format!("ip daddr {} masquerade", it.address)), "\n");
     // The rules apply only while the node has the address. A backend sees the client's address if its replies pass the
-    // gateway anyway: if it is in a private network, and the client is not.
+    // gateway anyway: if its only NIC is in a private network, and the client is not.
     delete(SERVICES_TABLE)
         + &format!(
             r#"table {SERVICES_TABLE} {{
@@ -113,6 +117,7 @@ pub fn services_script(services: &[VirtualService]) -> String {
     chain to_backend {{
         oifname != "{BRIDGE_PREFIX}*" masquerade
         iifname "{BRIDGE_PREFIX}*" masquerade
+        {multihomed}
     }}
     chain postrouting {{
         type nat hook postrouting priority 100;
@@ -131,7 +136,7 @@ mod tests {
         weights
             .iter()
             .zip(0..)
-            .map(|(weight, host)| Target { address: [10, 9, 0, host].into(), weight: *weight })
+            .map(|(weight, host)| Target { address: [10, 9, 0, host].into(), weight: *weight, is_multihomed: false })
             .collect()
     }
 

@@ -1,7 +1,7 @@
 //! Nodes that cannot set up their networks, and services that lack backends.
 
 use model::health::Severity;
-use model::service::{Backend, Service};
+use model::service::{Backend, Selector, Service};
 use protocol::health::{Code, ServiceHealth};
 
 use super::Findings;
@@ -26,6 +26,9 @@ pub(super) fn check(found: &mut Findings<'_>) -> Vec<ServiceHealth> {
     let (mut texts, mut severity) = (Vec::new(), Severity::Warning);
     let row = |(name, service): (&String, &Service)| {
         let (backends, up) = (state.backends(service), facts.and_then(|facts| facts.network.up.get(name)));
+        if matches!(service.backends, Selector::Instance(id) if !state.instances.contains_key(&id)) {
+            texts.push(format!("The instance of service {name} was removed; modify or remove the service."));
+        }
         if let Some(up) = up {
             // A backend that an operator has stopped or drained is no problem.
             let wanted = backends.iter().filter(|it| it.weight > 0 && it.instance.want == model::AdminState::Up);

@@ -1,5 +1,6 @@
 //! Creating, modifying and removing IP networks, and connecting them to node groups.
 
+pub mod preflight;
 pub mod service;
 
 use std::collections::BTreeSet;
@@ -7,11 +8,12 @@ use std::net::Ipv4Addr;
 
 use model::network::{Network, NetworkChange, NetworkSettings, Overlay, parse_subnet6};
 use model::{Command, NetworkId, ParamValue, Params, State, Timestamp};
-use protocol::agent::{NetworkFeature, calls};
+use protocol::agent::NetworkFeature;
 use protocol::op::{NetworkAdd, NetworkConnect, NetworkDisconnect, NetworkRename, NetworkSetParams};
 use protocol::{Failure, Opcode};
 use serde_json::Value;
 
+use self::preflight::check_servers;
 use crate::context::{Context, Halt};
 use crate::ops::group::{check_group_name, find_group};
 use crate::ops::{wrong_input, wrong_state};
@@ -44,16 +46,6 @@ pub fn check_level(state: &State, op: &Opcode) -> Result<(), Failure> {
         state.require(model::Level::EIGHTH, "A private network, or one with DHCP or name servers,")?;
     }
     Ok(())
-}
-
-/// Checks that every server that is up can provide a feature. Returns the MTU that a private network can have.
-async fn check_servers(ctx: &Context, feature: NetworkFeature) -> Result<u16, Halt> {
-    let state = ctx.state();
-    let servers = state.nodes.iter().filter(|(_, node)| node.vm_capable && !node.offline && !node.dead);
-    let answers =
-        futures::future::join_all(servers.map(|(id, _)| ctx.call(*id, calls::CheckNetwork { feature }))).await;
-    let mtus = answers.into_iter().collect::<Result<Vec<u16>, Halt>>()?;
-    Ok(mtus.into_iter().min().ok_or_else(|| wrong_state("No server is up; start one, and try again"))?)
 }
 
 pub async fn add(ctx: &Context, op: NetworkAdd) -> Result<Value, Halt> {
@@ -91,11 +83,7 @@ pub async fn add(ctx: &Context, op: NetworkAdd) -> Result<Value, Halt> {
             };
             let id = NetworkId(ctx.new_uuid());
             state.check_network(id, &network).map_err(Failure::from)?;
-            if let Some((overlay, subnet)) = network.settings.private.as_mut().zip(op.network) {
-                overlay.mtu = check_servers(ctx, NetworkFeature::Private(subnet)).await?;
-            } else if network.settings.dhcp {
-                check_servers(ctx, NetworkFeature::Dhcp).await?;
-            }
+            preflight::prepare_network(ctx, &mut network).await?;
             Ok((id, network))
         })
         .await?;

@@ -3,11 +3,10 @@
 use model::service::{Check, Selector, Service};
 use model::{Command, State, limits};
 use protocol::Failure;
-use protocol::agent::NetworkFeature;
 use protocol::op::{ServiceAdd, ServiceRemove, ServiceSetParams, ServiceSettings};
 use serde_json::Value;
 
-use super::check_servers;
+use super::preflight::check_service;
 use crate::context::{Context, Halt};
 use crate::ops::{wrong_input, wrong_state};
 
@@ -30,9 +29,7 @@ pub async fn add(ctx: &Context, op: ServiceAdd) -> Result<Value, Halt> {
             check: Check::Auto,
         };
         let service = changed(&state, &name, initial, &settings)?;
-        let is_ours = |ip| state.private_network_of(ip).is_some() || state.service_addresses().any(|it| it.0 == ip);
-        let new_address = Some(*address.ip()).filter(|ip| !is_ours(*ip));
-        check_servers(ctx, NetworkFeature::Service { udp, new_address }).await?;
+        check_service(ctx, &service).await?;
         Ok(service)
     };
     let service = ctx.step("check", check).await?;

@@ -20,6 +20,7 @@ use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::group::find_group;
 use crate::ops::instance::modify::{checked, describe_changes};
+use crate::ops::network::preflight::report_on_server;
 use crate::ops::{find_node, wrong_input, wrong_state};
 
 /// Validity period of a join token.
@@ -89,6 +90,7 @@ pub async fn admit(ctx: &Context, op: NodeAdd, change: NodeChange) -> Result<Val
     };
     ctx.log(format!(" - INFO: {note}")).await?;
     crate::latency::report(ctx, Some(node)).await?;
+    report_on_server(ctx, node).await?;
     Ok(Value::Null)
 }
 
@@ -165,6 +167,9 @@ pub async fn set_params(ctx: &Context, op: NodeSetParams) -> Result<Value, Halt>
         commands.extend(promotions(&next, node));
     }
     ctx.commit("modify", commands).await?;
+    if op.vm_capable == Some(true) || op.offline == Some(false) || op.secondary_ip.is_some() {
+        report_on_server(ctx, node).await?;
+    }
     let flags = [
         ("master_capable", op.master_capable),
         ("vm_capable", op.vm_capable),

@@ -122,6 +122,14 @@ async fn plan_source(ctx: &Context, op: &InstanceClone) -> Result<Source, Halt> 
             old.nics.iter().map(|nic| similar_nic(&state, nic)).collect()
         }
     };
+    let mut tags = old.tags.clone();
+    for (name, service) in &state.services {
+        if let model::service::Selector::Tag(tag) = &service.backends
+            && tags.remove(tag)
+        {
+            ctx.warn(format!("The clone does not get the tag '{tag}', which would add it to service '{name}'")).await?;
+        }
+    }
     let disk = |disk: &Disk| {
         let vg = disk.volume_group.as_ref().filter(|_| [template, old.disk_template] == [DiskTemplate::Plain; 2]);
         json!({"size": disk.size_mib, "mode": disk.access, "name": disk.name, "vg": vg})
@@ -139,7 +147,7 @@ async fn plan_source(ctx: &Context, op: &InstanceClone) -> Result<Source, Halt> 
         "hvparams": old.hvparams,
         "beparams": old.beparams,
         "osparams": old.osparams,
-        "tags": old.tags,
+        "tags": tags,
         "start": op.start,
         "ignore_ipolicy": op.ignore_ipolicy,
         "name_check": false,

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use lab::{Link, LinkFault, Part};
 
-use super::{ADD_PRIVATE, floating};
+use super::{ADD_PRIVATE, floating, occupy};
 use crate::support::*;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -94,6 +94,14 @@ fn guests_get_addresses_names_and_a_way_out_and_are_isolated() {
     expect(cluster, "vm2", "nslookup -type=a inner.a.internal", "10.9.0.80");
     let inner = "(echo; sleep 2) | nc -w 2 10.9.0.80 7000 | echo words=$(wc -w)";
     expect(cluster, "vm2", inner, "words=2");
+
+    // With a second NIC, the backend has a shorter way to the client than through the gateway.
+    cluster.ok("node01", "cardume service add --address 10.0.0.80:7000 --instance vm2 outer");
+    cluster.ok("node01", "cardume instance modify --hotplug --net add:link=br0 vm2");
+    guest(cluster, "vm2", "until ifconfig eth1 10.0.0.11 netmask 255.255.255.0; do sleep 1; done");
+    wait_for_backends(cluster, "outer", "vm2");
+    eventually("the port answers", || connect(cluster, 7000).and_then(|it| ask(&it)).is_some());
+    guest(cluster, "vm2", "ip link set eth1 down");
 
     guest(cluster, "vm2", "ip address add 10.9.0.99/24 dev eth0");
     assert!(!pings(cluster, "vm2", "-I 10.9.0.99 10.9.0.2"), "an address outside the lease");
@@ -203,13 +211,26 @@ fn a_udp_client_leaves_a_dead_backend_and_http_checks_follow_the_status() {
     let backends = clients.each_ref().map(ask);
     assert_ne!(backends[0], backends[1]);
     assert_eq!(ask(&clients[1]), backends[1]);
-    guest(cluster, "vm1", "ip link set eth0 down");
+    // It is a new daemon that finds the backend dead.
+    cluster.wait_for_stable_daemons();
+    let tap = cluster.ok("node01", "ip -br link | grep -o '^gnt[^ ]*'");
+    cluster.at("node01").stop_part(&Part::Daemon).unwrap();
+    cluster.ok("node01", &format!("ip link set down {tap}"));
+    cluster.at("node01").kill_daemon().unwrap();
     wait_for_backends(cluster, "udp", "vm2");
     for client in &clients {
         expect(cluster, "vm2", "cat /proc/sys/kernel/random/boot_id", &ask(client));
     }
 
-    guest(cluster, "vm1", "ip link set eth0 up; touch /tmp/ok; httpd -p 88 -h /tmp");
+    // A closed port stays down after the guest has used up its burst of ICMP errors.
+    cluster.ok("node01", "cardume service add --udp --address 10.0.0.80:99 --instance vm2 closed");
+    let since = Instant::now();
+    while since.elapsed() < Duration::from_secs(12) {
+        assert!(!cluster.ok("node01", "cardume service list -o up closed").contains("vm2"), "{:?}", since.elapsed());
+    }
+    cluster.ok("node01", &format!("cardume service remove closed && ip link set up {tap}"));
+
+    guest(cluster, "vm1", "touch /tmp/ok; httpd -p 88 -h /tmp");
     cluster.ok("node01", "cardume service modify --check http:88/ok udp");
     wait_for_backends(cluster, "udp", "vm1");
     guest(cluster, "vm1", "rm /tmp/ok");
@@ -232,18 +253,21 @@ fn a_partitioned_node_gives_up_the_addresses() {
     eventually("node01 is back", || is_without("node_down") && is_without("no_automatic_failover"));
     assert_eq!([floating(cluster, "node01").len(), floating(cluster, "node02").len()], [0, 1]);
 
-    // The gateway node can't serve DNS where another program has the port.
-    let other = cluster.at("node02").command(["socat", "-u", "UDP-RECV:53", "/dev/null"]).spawn().unwrap();
-    eventually("it listens", || cluster.ok("node02", "ss -lun").contains(":53 "));
     cluster.ok("node01", &format!("{ADD_PRIVATE} --network 10.9.0.0/24 a"));
-    eventually("it is reported", || cluster.run("node01", "cardume status").stdout.contains("network_failing"));
-    drop(other);
-    eventually("it recovers", || is_without("network_failing"));
-
+    eventually("node02 has the addresses", || floating(cluster, "node02").len() == 2);
+    let other = occupy(cluster, "node01", 53);
     cluster.wait_for_exempt("node01", &[]);
     for part in [Part::Guard, Part::Daemon] {
         cluster.at("node02").stop_part(&part).unwrap();
     }
     eventually("node01 has the addresses", || floating(cluster, "node01").len() == 2);
     eventually("the kernel of the hung node removes them", || floating(cluster, "node02").is_empty());
+
+    // The gateway node can't serve DNS where another program has the port.
+    let status = || cluster.run("node01", "cardume status").stdout;
+    eventually("it is reported", || status().contains("network_failing"));
+    drop(other);
+    eventually("it recovers", || {
+        Some(status()).is_some_and(|it| it.contains("www") && !it.contains("network_failing"))
+    });
 }

@@ -17,6 +17,13 @@ fn footprint(cluster: &Cluster, node: &str) -> String {
     cluster.run(node, "nft list tables; ip -4 -br address; grep . /proc/sys/net/ipv4/conf/*/forwarding").stdout
 }
 
+/// Has another program listen on a UDP port of all of a node's addresses, until the result is dropped.
+fn occupy(cluster: &Cluster, node: &str, port: u16) -> impl Sized + use<> {
+    let other = cluster.at(node).command(["socat", "-u", &format!("UDP-RECV:{port}"), "/dev/null"]).spawn().unwrap();
+    eventually("it listens", || cluster.ok(node, "ss -lun").contains(&format!(":{port} ")));
+    other
+}
+
 #[test]
 fn conflicts_are_refused_and_removal_leaves_the_nodes_as_they_were() {
     let cluster = formed(2, false);
@@ -33,6 +40,10 @@ fn conflicts_are_refused_and_removal_leaves_the_nodes_as_they_were() {
     cluster.ok("node02", "mount --bind /dev/null /usr/sbin/nft");
     cluster.fails(&format!("{ADD_PRIVATE} --network 10.9.0.0/24 a"), &["node02", "install the package nftables"]);
     cluster.ok("node02", "umount /usr/sbin/nft");
+    for port in [53, 4789] {
+        let _other = occupy(&cluster, "node02", port);
+        cluster.fails(&format!("{ADD_PRIVATE} --network 10.9.0.0/24 a"), &["node02", &format!("port {port}")]);
+    }
     assert_eq!(all(), before);
 
     cluster.ok("node01", &format!("{ADD_PRIVATE} --network 10.9.0.0/24 a && {add} 10.0.0.80:80 www"));
@@ -42,6 +53,13 @@ fn conflicts_are_refused_and_removal_leaves_the_nodes_as_they_were() {
     eventually("a service without backends refuses connections", || {
         cluster.run("node02", "socat - TCP:10.0.0.80:80,connect-timeout=1").stderr.contains("refused")
     });
+
+    cluster.ok("node02", "ip link set rep mtu 1400");
+    let output = cluster.ok("node01", "cardume node modify --vm-capable=yes node02 2>&1");
+    assert!(output.contains("raise the MTU at 10.1.0.6 of node 'node02' by 100"), "{output}");
+    cluster.ok("node01", &format!("{ADD_FAKE} -t diskless -n node01 vm1 && cardume service modify --instance vm1 www"));
+    cluster.ok("node01", "cardume instance remove -f vm1");
+    eventually("status says so", || cluster.run("node01", "cardume status").stdout.contains("service www was removed"));
 
     cluster.ok("node01", "cardume service remove www && cardume network remove a");
     eventually("nothing is left", || all() == before);

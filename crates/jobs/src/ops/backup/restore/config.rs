@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use crate::context::{Context, Halt};
 use crate::ops::backup::manifest::{ClusterConfig, Manifest};
 use crate::ops::backup::repository::{self, Selection};
+use crate::ops::network::preflight;
 use crate::visibility::ROOT;
 
 /// Name of the step that records the descriptions of what was missing.
@@ -55,8 +56,8 @@ pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<Value, Ha
             // An earlier master has added it.
             None => None,
             Some(Err(why)) => Some(why),
-            Some(Ok(commands)) => match ctx.propose(commands).await {
-                Ok(_) => None,
+            Some(Ok(commands)) => match add(ctx, commands).await {
+                Ok(()) => None,
                 Err(Halt::Failed(failure)) => Some(failure.text),
                 Err(halt) => return Err(halt),
             },
@@ -73,6 +74,21 @@ pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<Value, Ha
         ctx.log("The cluster lacks nothing of it").await?;
     }
     Ok(json!({ "restored": restored, "skipped": skipped }))
+}
+
+/// Proposes an addition after the checks of its own job: the cluster that was backed up may still have a service's address.
+async fn add(ctx: &Context, mut commands: Vec<Command>) -> Result<(), Halt> {
+    // Below level 8 the state rejects what would need a check, and a node may not know the call.
+    if ctx.state().level >= model::Level::EIGHTH {
+        for command in &mut commands {
+            match command {
+                Command::AddNetwork { network, .. } => preflight::prepare_network(ctx, network).await?,
+                Command::SetService { service: Some(service), .. } => preflight::check_service(ctx, service).await?,
+                _ => {}
+            }
+        }
+    }
+    ctx.propose(commands).await.map(drop)
 }
 
 /// A network of `was_missing` that exists by now may still lack its connections.
