@@ -73,13 +73,13 @@ fn ends_a_step(event: &Event) -> bool {
 }
 
 /// A finished step cannot be begun again under its name, because the state rejects that. Under another name it would be
-/// a step that the released build did not have.
-#[test]
-fn a_job_that_a_released_build_left_after_any_step_is_finished_without_repeating_one() {
+/// a step that the released build did not have. Each job is left after every `stride`th step.
+fn finish_left_jobs(stride: usize) {
     for_each_transcript(|case, events, first| {
         let (finished, job) = replayed(case, events);
         let (end, all_steps) = (observable_state(&finished), steps(&finished, job));
-        for last in (first..events.len()).filter(|index| ends_a_step(&events[*index])) {
+        for last in (first..events.len()).filter(|index| ends_a_step(&events[*index])).skip(stride / 2).step_by(stride)
+        {
             println!("'{}', stopped after event {last}", case.name);
             let (lab, job) = replayed(case, &[&events[..=last], &events[events.len() - 1..]].concat());
             assert!(lab.become_master(2).settle());
@@ -92,6 +92,18 @@ fn a_job_that_a_released_build_left_after_any_step_is_finished_without_repeating
             lab.check();
         }
     });
+}
+
+#[test]
+fn a_job_that_a_released_build_left_is_finished_without_repeating_a_step() {
+    finish_left_jobs(5);
+}
+
+mod long {
+    #[test]
+    fn a_job_that_a_released_build_left_after_any_step_is_finished_without_repeating_one() {
+        super::finish_left_jobs(1);
+    }
 }
 
 /// An older master has to finish this build's jobs too.

@@ -383,12 +383,12 @@ fn interrupt(stop: Stop, stride: usize) {
 // The strides are odd because points come in pairs, before and after. `long` has every point.
 #[test]
 fn a_master_that_dies_is_replaced_without_a_trace() {
-    interrupt(Stop::Death, 7);
+    interrupt(Stop::Death, 15);
 }
 
 #[test]
 fn an_unknown_outcome_is_replayed_without_a_trace() {
-    interrupt(Stop::UnknownOutcome, 9);
+    interrupt(Stop::UnknownOutcome, 19);
 }
 
 mod long {

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-const CALIBRATION_TIME: Duration = Duration::from_millis(50);
+const CALIBRATION_DURATION: Duration = Duration::from_millis(50);
 
 pub(super) fn kernel_arguments() -> String {
     format!("tsc=reliable{}", frequency_khz().map(|khz| format!(" tsc_early_khz={khz}")).unwrap_or_default())
@@ -13,7 +13,7 @@ pub(super) fn kernel_arguments() -> String {
 
 fn frequency_khz() -> Option<u128> {
     let (start, first) = sample()?;
-    std::thread::sleep(CALIBRATION_TIME);
+    std::thread::sleep(CALIBRATION_DURATION);
     let (end, last) = sample()?;
     Some(u128::from(last.checked_sub(first)?) * 1_000_000 / (end - start).as_nanos())
 }

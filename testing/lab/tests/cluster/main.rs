@@ -57,7 +57,6 @@ mod support;
 mod takeover;
 mod upgrade;
 mod users;
-mod verify;
 mod volumes;
 mod voters;
 mod web;

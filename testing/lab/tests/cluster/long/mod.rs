@@ -13,3 +13,4 @@ mod torture;
 mod unfenced;
 mod upgrade;
 mod user_shutdown;
+mod verify;
