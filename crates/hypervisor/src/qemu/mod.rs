@@ -149,9 +149,12 @@ impl Hypervisor for Qemu {
 
     async fn resume(&self, run: &str) -> Result<()> {
         let run = self.inner.table.get(run)?;
-        // A `cont` during an incoming migration would make QEMU resume by itself on completion.
-        if run.execute("query-status", COMMAND_TIMEOUT).await?["status"] == "inmigrate" {
-            return Err(run.running().wrong_state("resume"));
+        let changes = run.status.changes();
+        match run.execute("query-status", COMMAND_TIMEOUT).await?["status"].as_str() {
+            // A `cont` during an incoming migration would make QEMU resume by itself on completion.
+            Some("inmigrate") => return Err(run.running().wrong_state("resume")),
+            Some("running") => run.status.clear_late_io_error(changes),
+            _ => {}
         }
         run.execute("cont", COMMAND_TIMEOUT).await?;
         Ok(())

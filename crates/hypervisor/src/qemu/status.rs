@@ -201,6 +201,16 @@ impl Status {
         QueryOutcome::Settled
     }
 
+    /// Notes that QEMU ran the guest when the event count was `changes`. QEMU limits the rate of `BLOCK_IO_ERROR`, so
+    /// that event can arrive after the `RESUME` that ended the error, and then no other follows.
+    pub fn clear_late_io_error(&self, changes: u64) {
+        let mut live = self.live.lock();
+        if live.changes == changes && live.guest == LiveState::IoError {
+            live.guest = LiveState::Running;
+            self.emit(EventKind::Resumed);
+        }
+    }
+
     /// Applies an event from QEMU.
     pub fn apply_event(&self, event: &QmpEvent) {
         if event.name == "BALLOON_CHANGE" {
@@ -407,6 +417,21 @@ mod tests {
         assert_eq!(apply(&["MIGRATION completed"]), [EventKind::MigratedIn]);
         assert_eq!(status.state(), LiveState::Paused);
         assert_eq!(apply(&["RESUME"]), [EventKind::Resumed]);
+    }
+
+    #[test]
+    fn a_late_io_error_is_cleared_unless_the_guest_has_stopped_since_the_query() {
+        for (stops, expected) in [(false, LiveState::Running), (true, LiveState::IoError)] {
+            let (status, _seen) = status();
+            status.apply_event(&event("RESUME", json!({})));
+            status.apply_event(&event("BLOCK_IO_ERROR", json!({"action": "stop"})));
+            let changes = status.changes();
+            if stops {
+                status.apply_event(&event("STOP", json!({})));
+            }
+            status.clear_late_io_error(changes);
+            assert_eq!(status.state(), expected);
+        }
     }
 
     #[test]

@@ -31,7 +31,7 @@ fn a_guest_that_is_paused_for_a_full_disk_is_shown_so_and_resumes() {
         eventually(&format!("'{line}' says '{words}'"), || cluster.run("node01", line).stdout.contains(words));
     }
     on_node("rm /srv/ganeti/file-storage/ballast");
-    // The guest also answers during an attempt that began while the disk was full, and is then paused once more.
+    // QEMU can report an error after the guest has resumed, which the next attempt corrects.
     eventually("the guest runs and answers", || {
         guest.wait(10, WAIT_TIMEOUT).unwrap();
         cluster.status_of("node01", "vm1").as_deref() == Some("running")
