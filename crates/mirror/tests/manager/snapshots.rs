@@ -113,7 +113,8 @@ async fn snapshots_and_changes_outlive_crashes_a_takeover_and_a_resync() {
     for node in [1, 2] {
         assert_same(&read(&lab, node, disk.disk, busy).await, &busy_content, 0);
         assert_same(&read(&lab, node, disk.disk, exact).await[..expected.len()], &expected, 0);
-        assert!(check_changes(&lab, node, &disk, latest, &baseline).await < 16 * MIB, "everything counts as changed");
+        // The guest writes within 8 MiB, and the activity log reaches up to 8 MiB further (C4).
+        assert!(check_changes(&lab, node, &disk, latest, &baseline).await <= 16 * MIB, "everything counts as changed");
     }
     compare(&lab, &disk, &mut guest, &lab.device(2, &disk, run), &[1, 2]).await;
 
