@@ -82,7 +82,10 @@ async fn fill(device: &Arc<dyn Device>, offset: u64, len: u64, byte: u8) {
 async fn snapshots_and_changes_outlive_crashes_a_takeover_and_a_resync() {
     let mut rng = seeded_rng("outlive");
     let lab = Lab::new(2, prompt_outdating()).await;
-    let (disk, run, mut guest) = start_busy_disk(&lab, &mut rng).await;
+    let disk = lab.add_disk(&[1, 2], 24).await;
+    let ((run, _), mut guest) = (lab.own(&disk, 1).await, Guest::new(&mut rng));
+    guest.attach(lab.device(1, &disk, run));
+    guest.wait_for_progress(50).await;
     let busy = take(&lab, &disk, Purpose::User).await;
     let busy_content = read(&lab, 2, disk.disk, busy).await;
     guest.pause().await;
