@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use hickory_proto::op::{Message, MessageType, Metadata, OpCode, Query, ResponseCode};
@@ -20,6 +21,8 @@ const PORT: u16 = 53;
 /// How long a client may cache a record, in seconds.
 const RECORD_TTL: u32 = 30;
 const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(2);
+/// After this time the upstream servers are tried in their order again: the first may know names that others don't.
+const PREFERENCE_TTL: Duration = Duration::from_secs(10);
 /// The longest life of a client's TCP connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Queries and connections in progress, for each network. Further ones wait in the sockets' queues.
@@ -63,7 +66,8 @@ impl Zone {
         }
     }
 
-    async fn respond(&self, bytes: &[u8], over_tcp: bool) -> Option<Vec<u8>> {
+    /// `preferred` is the index of the upstream server that is asked first: the one after the last that timed out.
+    async fn respond(&self, bytes: &[u8], over_tcp: bool, preferred: &AtomicUsize) -> Option<Vec<u8>> {
         let request = Message::from_vec(bytes).ok().filter(|it| it.metadata.message_type == MessageType::Query)?;
         let mut reply = Message::response(request.metadata.id, request.metadata.op_code);
         reply.metadata = Metadata::response_from_request(&request.metadata);
@@ -82,9 +86,12 @@ impl Zone {
             Some(Some(_)) => {}
             Some(None) => reply.metadata.response_code = ResponseCode::NXDomain,
             None => {
-                for server in self.upstream_servers() {
-                    if let Ok(Ok(answer)) = timeout(UPSTREAM_TIMEOUT, relay(bytes, server, over_tcp)).await {
-                        return Some(answer);
+                let (servers, first) = (self.upstream_servers(), preferred.load(Ordering::Relaxed));
+                for index in (0..servers.len()).map(|offset| (first + offset) % servers.len()) {
+                    match timeout(UPSTREAM_TIMEOUT, relay(bytes, servers[index], over_tcp)).await {
+                        Ok(Ok(answer)) if !is_server_error(&answer) => return Some(answer),
+                        Ok(_) => {}
+                        Err(_) => preferred.store(index + 1, Ordering::Relaxed),
                     }
                 }
                 reply.metadata.response_code = ResponseCode::ServFail;
@@ -117,27 +124,39 @@ pub async fn serve(zones: watch::Receiver<Arc<Zone>>) -> io::Result<std::convert
     let address = (zones.borrow().server, PORT);
     let (udp, tcp) = (Arc::new(UdpSocket::bind(address).await?), TcpListener::bind(address).await?);
     let (mut pending, mut buffer) = (JoinSet::new(), vec![0; MAX_DATAGRAM]);
+    let (preferred, mut reset) = (Arc::new(AtomicUsize::new(0)), tokio::time::interval(PREFERENCE_TTL));
+    reset.reset();
     loop {
+        let preferred = preferred.clone();
         tokio::select! {
+            _ = reset.tick() => preferred.store(0, Ordering::Relaxed),
             Some(_) = pending.join_next() => {}
             received = udp.recv_from(&mut buffer), if pending.len() < MAX_PENDING => {
                 let (length, client) = received?;
                 let (query, udp, zone) = (buffer[..length].to_vec(), udp.clone(), zones.borrow().clone());
-                pending.spawn(async move { udp.send_to(&zone.respond(&query, false).await?, client).await.ok().map(drop) });
+                pending.spawn(async move {
+                    udp.send_to(&zone.respond(&query, false, &preferred).await?, client).await.ok().map(drop)
+                });
             }
             accepted = tcp.accept(), if pending.len() < MAX_PENDING => {
-                let connection = serve_connection(accepted?.0, zones.borrow().clone());
+                let connection = serve_connection(accepted?.0, zones.borrow().clone(), preferred);
                 pending.spawn(async { timeout(CONNECTION_TIMEOUT, connection).await.ok()? });
             }
         }
     }
 }
 
-async fn serve_connection(mut stream: TcpStream, zone: Arc<Zone>) -> Option<()> {
+async fn serve_connection(mut stream: TcpStream, zone: Arc<Zone>, preferred: Arc<AtomicUsize>) -> Option<()> {
     loop {
         let query = read_message(&mut stream).await.ok().filter(|query| query.len() <= MAX_DATAGRAM)?;
-        write_message(&mut stream, &zone.respond(&query, true).await?).await.ok()?;
+        write_message(&mut stream, &zone.respond(&query, true, &preferred).await?).await.ok()?;
     }
+}
+
+/// Returns whether an answer's response code says that another server should be asked.
+fn is_server_error(answer: &[u8]) -> bool {
+    let code = answer.get(3).map(|flags| ResponseCode::from_low(*flags));
+    matches!(code, None | Some(ResponseCode::ServFail | ResponseCode::Refused))
 }
 
 async fn relay(query: &[u8], server: IpAddr, over_tcp: bool) -> io::Result<Vec<u8>> {

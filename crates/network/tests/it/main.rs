@@ -1,6 +1,7 @@
 //! Tests against the real kernel. Each test uses its own network namespaces, which disappear however it ends.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod dns;
 mod first_frame;
 mod steer;
 
