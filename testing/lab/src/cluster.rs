@@ -125,6 +125,7 @@ impl Lab {
         for path in MOUNT_POINTS {
             fs::create_dir_all(path).map_err(Error::file("create", path))?;
         }
+        crate::accelerator::probe();
         let bin = self.files.bin();
         for dir in [&bin, &self.files.pdu_dir(), &self.files.shared()] {
             fs::create_dir_all(dir).map_err(Error::file("create", dir))?;

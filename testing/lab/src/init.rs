@@ -61,7 +61,9 @@ pub(crate) fn run() -> io::Result<()> {
     let files = Files(config.dir);
     let log = File::options().append(true).create(true).open(files.daemon_log(&config.name))?;
     nix::unistd::sethostname(&config.name)?;
+    let accelerator = crate::accelerator::read();
     mounts::make_private(&files, &config.name)?;
+    accelerator.map(crate::accelerator::write).transpose()?;
 
     let mut signals = SigSet::empty();
     signals.add(Signal::SIGCHLD);

@@ -32,6 +32,7 @@
 //!
 //! The lab's helper processes run the program `cardume-lab`, whose `main` calls [`entry`] first.
 
+mod accelerator;
 mod api;
 pub mod bench;
 mod browser;

@@ -62,7 +62,7 @@ def done(job):
 
 def failed(message, job):
     """Waits for a job to fail with the given message."""
-    assert not rapi.WaitForJobCompletion(job)
+    assert not rapi.WaitForJobCompletion(job, period=0.1)
     status = rapi.GetJobStatus(job)
     assert message in str(status["opresult"]), status
 
@@ -155,7 +155,7 @@ same((instance()["pnode"], instance()["status"]), (primary, "running"))
 assert {made, DELAY} <= set(rapi.GetJobs())
 [first] = [job for job in rapi.GetJobs(bulk=True) if job["id"] == made]
 same((first["status"], first["summary"]), ("success", ["INSTANCE_CREATE(vm1)"]))
-same(rapi.WaitForJobCompletion(made), True)
+same(rapi.WaitForJobCompletion(made, period=0.1), True)
 same(rapi.CancelJob(made)[0], False)
 waiting = rapi.ShutdownInstance("vm1", depends=[[DELAY, ["success"]]])
 same(rapi.CancelJob(waiting)[0], True)

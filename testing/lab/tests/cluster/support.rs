@@ -26,8 +26,13 @@ const STABLE_DAEMON_THRESHOLD: Duration = Duration::from_secs(4);
 /// The current lab's polling interval. It is long for emulated nodes, where polling slows the awaited work.
 static POLL_INTERVAL_MS: AtomicU64 = AtomicU64::new(20);
 
-fn pause() {
-    std::thread::sleep(Duration::from_millis(POLL_INTERVAL_MS.load(Ordering::Relaxed)));
+/// The longest pause after an expensive poll.
+const MAX_POLL_DELAY: Duration = Duration::from_millis(200);
+
+/// Pauses after a poll that `began` then. One that runs commands would otherwise take half a CPU from the awaited work.
+fn pause(began: Instant) {
+    let interval = Duration::from_millis(POLL_INTERVAL_MS.load(Ordering::Relaxed));
+    std::thread::sleep((began.elapsed() * 3).min(MAX_POLL_DELAY).max(interval));
 }
 
 /// Adds an instance with a file disk and an OS. The caller appends node, options and name.
@@ -262,6 +267,7 @@ impl Cluster {
         let mut seen = None;
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
+            let began = Instant::now();
             if let Some(disks) = self.disk_reports(on) {
                 if disks.iter().all(lab::is_in_sync) {
                     return;
@@ -269,7 +275,7 @@ impl Cluster {
                 seen = Some(disks);
             }
             assert!(Instant::now() < deadline, "not in sync within {WAIT_TIMEOUT:?}: {seen:#?}");
-            pause();
+            pause(began);
         }
     }
 
@@ -364,7 +370,7 @@ impl Cluster {
 
     /// Returns the names of the guests on a node, one per QEMU process or fake run.
     pub fn guests(&self, node: &str) -> Vec<String> {
-        let script = "for p in /proc/[0-9]*; do tr '\\0' '\\n' <$p/cmdline; done 2>/dev/null";
+        let script = "cat /proc/[0-9]*/cmdline 2>/dev/null | tr '\\0' '\\n'";
         let output = self.ok(node, script);
         // Matches a QEMU argument. No line of the shell's own command line starts this way.
         let mut names: Vec<String> = output
@@ -414,9 +420,11 @@ pub fn start_workload(cluster: &Cluster, node: &str) -> u64 {
 #[track_caller]
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
+    let mut began = Instant::now();
     while !holds() {
         assert!(Instant::now() < deadline, "not within {WAIT_TIMEOUT:?}: {what}");
-        pause();
+        pause(began);
+        began = Instant::now();
     }
 }
 

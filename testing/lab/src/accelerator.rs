@@ -1,0 +1,26 @@
+//! Probes KVM once for all nodes, which share the host's. Where KVM is too slow, each daemon's own probe would take 0.3 s
+//! of CPU time.
+
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+use std::{fs, io};
+
+/// The result on the host, until it reboots.
+const HOST_CACHE: &str = "/run/cardume-lab-accelerator.json";
+
+/// Probes, unless the host has a result.
+pub(crate) fn probe() {
+    hypervisor::accel::detect_cached(Path::new(HOST_CACHE), false);
+}
+
+/// Returns the host's result, if it was conclusive.
+pub(crate) fn read() -> Option<Vec<u8>> {
+    fs::read(HOST_CACHE).ok()
+}
+
+/// Stores a result where the daemon of the caller's node caches its own.
+pub(crate) fn write(result: Vec<u8>) -> io::Result<()> {
+    fs::create_dir("/run/cardume")?;
+    fs::DirBuilder::new().mode(0o750).create("/run/cardume/kvm")?;
+    fs::write("/run/cardume/kvm/accelerator.json", result)
+}
