@@ -74,7 +74,7 @@ impl Tool {
             lines.push("The plan ends at --max-moves; further moves may help.".into());
         }
         if !skipped_nodes.is_empty() {
-            lines.push(format!("Left out as drained, out of service or not answering: {}.", skipped_nodes.join(", ")));
+            lines.push(format!("Skipped as drained, out of service or unreachable: {}.", skipped_nodes.join(", ")));
         }
         lines.extend(interval_s.map(schedule));
         lines
@@ -98,7 +98,7 @@ impl Tool {
     }
 }
 
-fn schedule(interval_s: u64) -> String {
+pub(crate) fn schedule(interval_s: u64) -> String {
     match interval_s {
         0 => "Automatic balancing is off.".into(),
         _ => format!("Automatic balancing checks every {interval_s} s."),

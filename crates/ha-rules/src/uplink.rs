@@ -46,6 +46,11 @@ impl Uplinks {
         Self { broken: mutant.into(), ..self }
     }
 
+    /// Returns the nodes that had no uplink in the last round.
+    pub fn lost(&self) -> BTreeSet<NodeId> {
+        self.known.iter().filter(|(_, (up, _))| !up).map(|(node, _)| *node).collect()
+    }
+
     /// Handles a round of probes. A node has its uplink if it reached, or was reached by, another node. It has lost the
     /// uplink if it reported and neither is the case.
     pub fn step(&mut self, now: Now, probes: &Probes, state: &State) -> Moves {

@@ -174,6 +174,10 @@ impl World for PreflightGate {
         self.world.problems().await
     }
 
+    fn without_uplink(&self) -> std::collections::BTreeSet<NodeId> {
+        self.world.without_uplink()
+    }
+
     fn hosts(&self) -> std::collections::BTreeMap<NodeId, placement::Host> {
         self.world.hosts()
     }

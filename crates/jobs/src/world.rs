@@ -97,6 +97,11 @@ pub trait World: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns the nodes that answer only on the secondary network.
+    fn without_uplink(&self) -> std::collections::BTreeSet<NodeId> {
+        Default::default()
+    }
+
     /// Returns the nodes' last reports, which the master collects for takeovers.
     fn hosts(&self) -> std::collections::BTreeMap<NodeId, placement::Host> {
         Default::default()

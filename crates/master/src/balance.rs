@@ -1,13 +1,14 @@
 //! Balancing on the master: collects the nodes' reports, has [`placement`] plan off the master's thread, and queues
 //! the moves as ordinary jobs.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ha_controller::busy_instances;
 use jobs::World as _;
-use model::{JobId, State};
-use placement::{Damper, takes_instances};
+use model::{JobId, NodeId, State};
+use placement::{Capacity, Damper, takes_instances};
 use protocol::Failure;
 use protocol::balance::{BalanceReport, Move, Options, opcodes};
 use protocol::reason::Reason;
@@ -23,9 +24,29 @@ const USER: &str = "balancer";
 /// Ganeti's priority "low", so that other jobs go first.
 const PRIORITY: i8 = 10;
 
-pub async fn report(master_term: &MasterTerm, state: Arc<State>, options: Options) -> BalanceReport {
-    let reports = master_term.failover().capacities(&state, options.disk_moves).await;
+/// Held during a search, which takes seconds in a large cluster, so that searches leave [`rpc::offload`] a thread.
+static SEARCHING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
+async fn search<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let turn = SEARCHING.lock().await;
     rpc::offload(move || {
+        let _turn = turn;
+        work()
+    })
+    .await
+}
+
+/// Queries the nodes. One without an uplink answers on the second network and is empty, but must get no guests (N3).
+async fn capacities(master_term: &MasterTerm, state: &State, volumes: bool) -> BTreeMap<NodeId, Capacity> {
+    let mut reports = master_term.failover().capacities(state, volumes).await;
+    let lost = master_term.without_uplink();
+    reports.retain(|node, _| !lost.contains(node));
+    reports
+}
+
+pub async fn report(master_term: &MasterTerm, state: Arc<State>, options: Options) -> BalanceReport {
+    let reports = capacities(master_term, &state, options.disk_moves).await;
+    search(move || {
         let servers = state.nodes.iter().filter(|(_, node)| node.vm_capable);
         let skipped = servers.filter(|(id, node)| !reports.contains_key(id) || !takes_instances(node));
         BalanceReport {
@@ -66,11 +87,10 @@ pub async fn run(master_term: &Arc<MasterTerm>) {
             continue;
         }
         checked = guard::boottime();
-        let reports = master_term.failover().capacities(&state, false).await;
+        let reports = capacities(master_term, &state, false).await;
         let (state, now) = (master_term.state(), master_term.now());
         let moves;
-        (moves, damper) =
-            rpc::offload(move || (damper.check(now, &state, &reports, busy_instances(&state)), damper)).await;
+        (moves, damper) = search(move || (damper.check(now, &state, &reports, busy_instances(&state)), damper)).await;
         let Some(Move { instance, reason, .. }) = moves.first() else { continue };
         match queue(master_term, job(&moves, reason), USER, false).await {
             Ok(job) => tracing::info!(instance, reason, %job, "balancing"),

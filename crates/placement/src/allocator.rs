@@ -8,9 +8,9 @@ use model::policy::Size;
 use model::rules::Affinity;
 use model::{AdminState, DiskTemplate, GroupId, Instance, InstanceId, Level, NodeId, Provision, State};
 
-use crate::Host;
 use crate::layout::{Guest, Layout, POOLS, Position, Server};
 use crate::n_plus_one::is_balanced;
+use crate::{Host, Inventory, Need, needs_of};
 
 /// What a node reports for the choice of nodes.
 #[derive(Clone, Debug, Default)]
@@ -32,6 +32,15 @@ pub struct Newcomer {
     pub size: Size,
     /// Its tags.
     pub tags: BTreeSet<String>,
+    /// What its nodes should have. One that lacks any of it is the last choice.
+    pub needs: Vec<Need>,
+}
+
+impl Newcomer {
+    /// Describes an existing instance that is to get other nodes.
+    pub fn of(state: &State, instance: &Instance) -> Self {
+        Self { size: state.size_of(instance), tags: instance.tags.clone(), needs: needs_of(state, instance) }
+    }
 }
 
 /// Returns whether a node may be given instances or replicas.
@@ -52,6 +61,8 @@ pub struct Allocator<'a> {
     pub(crate) instances: Vec<&'a Instance>,
     pub(crate) tags: Vec<&'a String>,
     pub(crate) layout: Layout,
+    /// By node index.
+    inventories: Vec<Option<Inventory>>,
 }
 
 impl<'a> Allocator<'a> {
@@ -69,7 +80,8 @@ impl<'a> Allocator<'a> {
         let (tags, rules): (_, Vec<Affinity>) =
             state.placement.rules.iter().filter_map(|(tag, rule)| Some((tag, rule.affinity?))).unzip();
         let (nodes, layout) = (state.nodes.keys().copied().collect(), Layout::new(Vec::new(), &[], Vec::new()));
-        let mut this = Self { state, nodes, instances: Vec::new(), tags, layout };
+        let inventories = state.nodes.keys().map(|id| reports.get(id)?.host.inventory.clone()).collect();
+        let mut this = Self { state, nodes, instances: Vec::new(), tags, layout, inventories };
         let mut guests = Vec::new();
         for instance in state.instances.values() {
             let Some(at) = this.position(instance.primary, &instance.secondaries) else { continue };
@@ -87,12 +99,13 @@ impl<'a> Allocator<'a> {
         this
     }
 
-    /// A node reports what is free, so its capacity is that plus what its instances use.
+    /// A node reports what is free, so its capacity is that plus what its instances use, unless it is overcommitted.
     fn open_server(&self, index: usize, report: &Capacity) -> Server {
         let (state, node, used) = (self.state, self.nodes[index], &self.layout.usage[index]);
         let policy = state.policy(state.group_of(node));
         let devices = state.ndparam(node, "spindle_count").and_then(|it| it.as_int()).map_or(1, i64::unsigned_abs);
-        let max_memory_mib = used.memory_mib + amount(report.host.memory.free_mib(state, node, None));
+        let limit = report.host.memory.limit_mib(state, node).map_or(i64::MAX, amount);
+        let max_memory_mib = limit.min(used.memory_mib + amount(report.host.memory.free_mib(state, node, None)));
         Server {
             group: self.layout.servers[index].group,
             is_open: true,
@@ -140,6 +153,12 @@ impl<'a> Allocator<'a> {
         }
     }
 
+    /// Returns for each node whether it lacks one of the needs.
+    fn lacking(&self, needs: &[Need]) -> Vec<bool> {
+        let lacks = |inventory: &Inventory| needs.iter().any(|need| inventory.lacks(need).is_some());
+        self.inventories.iter().map(|it| it.as_ref().is_some_and(lacks)).collect()
+    }
+
     fn group(&self, id: GroupId) -> usize {
         self.state.groups.range(..id).count()
     }
@@ -177,13 +196,16 @@ impl<'a> Allocator<'a> {
         let (guest, is_mirrored) = (self.guest(&new.size, &new.tags), new.size.template == DiskTemplate::Drbd);
         let each = groups.iter().map(|id| self.layout.positions(&guest, is_mirrored, self.group(*id), policy));
         let memory = |at: &Position| Reverse(self.layout.free_memory_mib(at.primary));
+        let lacking = self.lacking(&new.needs);
+        let lacks = |at: &Position| (lacking[at.primary], at.nodes().any(|node| lacking[node]));
         let (_, at) = if self.state.level < Level::EIGHTH {
             // As an older master chooses.
             let space = |at: &Position| Reverse(at.secondaries[0].map(|it| self.layout.free_disk_mib(it, guest.pool)));
-            each.flatten().min_by_key(|(_, at)| (memory(at), at.primary, space(at)))?
+            each.flatten().min_by_key(|(_, at)| (lacks(at), memory(at), at.primary, space(at)))?
         } else {
             // The imbalance within a group does not say how full that is.
-            each.filter_map(|all| all.into_iter().min()).min_by_key(|(cost, at)| (cost.faults(), memory(at)))?
+            let best = each.filter_map(|all| all.into_iter().min_by_key(|(cost, at)| (lacks(at), *cost, *at)));
+            best.min_by_key(|(cost, at)| (lacks(at), cost.faults(), memory(at)))?
         };
         self.layout.push(guest, at);
         Some(at.nodes().map(|node| self.nodes[node]).collect())
@@ -212,8 +234,9 @@ impl<'a> Allocator<'a> {
         let nodes = nodes.filter(|it| admitted(self.nodes[*it]));
         let spaces = nodes.clone().map(|it| (self.nodes[it], layout.free_disk_mib(it, guest.pool).max(0) as u64));
         let largest = spaces.max_by_key(|(_, free)| *free);
-        let best =
-            nodes.filter(|it| layout.can_store(guest, *it, false)).min_by_key(|it| layout.cost(guest, with(*it)));
+        let lacking = self.lacking(&needs_of(self.state, self.instances[index]));
+        let nodes = nodes.filter(|it| layout.can_store(guest, *it, false));
+        let best = nodes.min_by_key(|it| (lacking[*it], layout.cost(guest, with(*it))));
         self.layout.put(index, best.map_or(from, with));
         best.map(|node| self.nodes[node]).ok_or(largest)
     }

@@ -6,7 +6,7 @@ use model::{AdminState, HistoryEvent, Instance, InstanceId, NodeId, ParamValue, 
 use serde::{Deserialize, Serialize};
 
 use crate::layout::{Guest, Layout, Position, RESOURCES, Score};
-use crate::n_plus_one::is_balanced;
+use crate::n_plus_one::{is_balanced, shortages};
 use crate::rules::describe;
 use crate::search::{Search, Step};
 use crate::{Allocator, Capacity, Demand, Purpose, Target, check, check_replicas, takes_instances};
@@ -102,7 +102,9 @@ pub fn plan(state: &State, reports: &BTreeMap<NodeId, Capacity>, pinned: &BTreeS
         check(state, &Demand { in_sync: false, ..Demand::new(state, instance, purpose) }, &target).is_ok()
     };
     let Options { max_moves, disk_moves } = options;
-    let steps = Search { max_moves, disk_moves, min_gain: MIN_GAIN, allows: &allows }.run(&mut cluster.layout.clone());
+    let mut steps =
+        Search { max_moves, disk_moves, min_gain: MIN_GAIN, allows: &allows }.run(&mut cluster.layout.clone());
+    steps.truncate(cluster.steps_that_keep_redundancy(&steps));
     let imbalance = cluster.layout.imbalance();
     let moves = steps.iter().flat_map(|step| cluster.take(step)).collect();
     Plan { imbalance, imbalance_after: cluster.layout.imbalance(), moves, steps }
@@ -150,6 +152,33 @@ pub(crate) fn homes(state: &State) -> BTreeMap<InstanceId, NodeId> {
 impl Allocator<'_> {
     fn name(&self, node: usize) -> String {
         self.state.node_name(self.nodes[node])
+    }
+
+    /// Returns how many steps precede the first that increases an N+1 shortage for the sake of a lesser goal.
+    /// The score reserves memory only on secondary nodes, which instances on shared storage don't have.
+    fn steps_that_keep_redundancy(&self, steps: &[Step]) -> usize {
+        if steps.is_empty() || !self.instances.iter().any(|it| it.disk_template.runs_on_any_node()) {
+            return steps.len();
+        }
+        let lack_mib = |state: &State, layout: &Layout| -> u64 {
+            let open = (0..self.nodes.len()).filter(|node| layout.servers[*node].is_open);
+            let free = open.map(|node| (self.nodes[node], layout.free_memory_mib(node).max(0).unsigned_abs()));
+            shortages(state, &free.collect()).iter().map(|it| it.needed_mib - it.free_mib).sum()
+        };
+        let (mut state, mut layout) = (self.state.clone(), self.layout.clone());
+        let mut lack = lack_mib(&state, &layout);
+        let keeps_it = |step: &&Step| {
+            for &(guest, to) in &step.moves {
+                layout.shift(guest, to);
+                if let Some(instance) = state.instances.get_mut(&self.instances[guest].id) {
+                    instance.primary = self.nodes[to.primary];
+                    instance.secondaries = to.nodes().skip(1).map(|node| self.nodes[node]).collect();
+                }
+            }
+            let before = std::mem::replace(&mut lack, lack_mib(&state, &layout));
+            lack <= before || step.change.broken < 0 || step.change.shortage_mib < 0
+        };
+        steps.iter().take_while(keeps_it).count()
     }
 
     /// Makes the moves of a step in the layout, and describes them.

@@ -18,12 +18,14 @@ pub struct Memory {
 }
 
 impl Memory {
+    /// Returns the memory that may be committed to guests; `None` if unlimited.
+    pub(crate) fn limit_mib(&self, state: &State, node: NodeId) -> Option<u64> {
+        Some(self.for_guests_mib?.saturating_mul(memory_percent(state, node)?) / 100)
+    }
+
     /// Returns the memory left for further guests. Memory committed to the instance `except` counts as free.
     pub fn free_mib(&self, state: &State, node: NodeId, except: Option<&str>) -> u64 {
-        let (Some(for_guests), Some(percent)) = (self.for_guests_mib, memory_percent(state, node)) else {
-            return self.available_mib;
-        };
-        let limit = for_guests.saturating_mul(percent) / 100;
+        let Some(limit) = self.limit_mib(state, node) else { return self.available_mib };
         limit.saturating_sub(promised_mib(state, node, self, except)).min(self.available_mib)
     }
 }

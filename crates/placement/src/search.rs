@@ -61,7 +61,7 @@ impl Search<'_> {
             self.best_move(layout, &[]).and_then(|(change, guest, to)| self.step(layout, vec![(guest, to)], change));
         // Both compete, or single moves would fill the node to which the instances of a rule are about to return.
         let best = single.into_iter().chain(self.joint_moves(layout, left)).min_by_key(|step| step.change);
-        let mut lengths = SEQUENCE_LENGTHS.into_iter().filter(|length| *length <= left);
+        let mut lengths = SEQUENCE_LENGTHS.into_iter().map(|length| length.min(left)).filter(|length| *length > 1);
         best.or_else(|| lengths.find_map(|length| self.best_sequence(layout, length)))
     }
 

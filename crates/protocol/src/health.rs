@@ -196,6 +196,9 @@ pub struct HealthReport {
     /// The virtual services, by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<ServiceHealth>,
+    /// Seconds between two checks of automatic balancing, if that is on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub balance_interval_s: Option<u64>,
     /// The problems, the most urgent first.
     pub problems: Vec<Problem>,
 }

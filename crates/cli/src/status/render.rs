@@ -37,6 +37,9 @@ pub(super) fn render(report: &HealthReport, all: bool, paint: Paint, zone: &Time
     lines.extend(table(["Instance", "Node", "State", "Copies", "Protection"], instances, rows, paint));
     let services = report.services.iter().map(service_row).collect();
     lines.extend(table(["Service", "Address", "Protocol", "Node", "Backends up"], services, rows, paint));
+    if let Some(interval_s) = report.balance_interval_s {
+        lines.extend([String::new(), crate::balance::schedule(interval_s)]);
+    }
     if !report.problems.is_empty() {
         lines.extend([String::new(), paint.highlight(Style::Heading, "Problems")]);
     }

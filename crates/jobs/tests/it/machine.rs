@@ -74,6 +74,10 @@ pub struct Machine {
     pub memory_free_mib: u64,
     pub disk_free_mib: u64,
     pub mirror_free_mib: u64,
+    /// Whether it lacks every bridge.
+    pub lacks_bridges: bool,
+    /// Whether it answers only on the secondary network.
+    pub lacks_uplink: bool,
     /// Whether guests ignore shutdown requests.
     pub ignores_shutdown: bool,
     /// What a drill's canary reports here.
@@ -140,6 +144,12 @@ impl Machine {
         match call {
             Call::Ping | Call::CaughtUp { .. } | Call::Delay { .. } | Call::AddressDown { .. } => {}
             Call::CheckNetwork { .. } => return Ok(Reply::Mtu(1450)),
+            Call::Facts { survey: Some(survey), .. } if self.lacks_bridges => {
+                let bridges = survey.needs.iter().filter(|need| matches!(need, placement::Need::Bridge { .. }));
+                let unmet = bridges.map(|need| (need.clone(), "no such bridge".into())).collect();
+                let inventory = Some(placement::Inventory { unmet, ..Default::default() });
+                return Ok(Reply::Facts(Box::new(Facts { inventory, ..self.facts(state) })));
+            }
             Call::Facts { .. } => return Ok(Reply::Facts(Box::new(self.facts(state)))),
             Call::Verify(_) => return Ok(Reply::Problems(self.problems.clone())),
             Call::ResolvePaths { paths } => {
@@ -349,7 +359,7 @@ impl Machine {
         Ok(Reply::Done)
     }
 
-    fn facts(&self, state: &State) -> Facts {
+    pub fn facts(&self, state: &State) -> Facts {
         let live = |(run, guest): (&RunId, &Guest)| LiveInstance {
             checkpoint_age_ms: None,
             guest: None,

@@ -119,6 +119,16 @@ impl World for Master {
         self.lab.state()
     }
 
+    fn without_uplink(&self) -> std::collections::BTreeSet<NodeId> {
+        self.lab.inner().machines.values().filter(|it| it.lacks_uplink).map(|it| it.id).collect()
+    }
+
+    fn hosts(&self) -> std::collections::BTreeMap<NodeId, placement::Host> {
+        let (state, inner) = (self.state(), self.lab.inner());
+        let servers = inner.machines.values().filter(|it| state.nodes.get(&it.id).is_some_and(|node| node.vm_capable));
+        servers.filter(|it| it.memory_total_mib > 0).map(|it| (it.id, it.facts(&state).host())).collect()
+    }
+
     async fn changed(&self, seen: &Arc<State>) -> Arc<State> {
         let mut states = self.lab.states.subscribe();
         states.wait_for(|state| !Arc::ptr_eq(state, seen)).await.unwrap().clone()

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use model::{Command, DiskTemplate, Level, NodeId, ParamValue};
 use protocol::Opcode;
-use protocol::op::{EvacuationMode, InstanceCreate};
+use protocol::op::{EvacuationMode, InstanceCreate, InstanceEvacuate};
 use serde_json::json;
 
 use crate::disks::mirrored;
 use crate::evacuation::evacuate;
 use crate::lab::Lab;
+use crate::machine::Machine;
 
 /// Returns three servers with 4096 MiB, and a rule for the tag `t`.
 fn lab(affinity: &str) -> Arc<Lab> {
@@ -49,14 +50,39 @@ fn creations_at_the_same_time_follow_a_rule_until_the_nodes_run_out() {
     }
 }
 
+/// Returns a cluster in which vm1 on node01 and vm2 on node02 have the rule's tag, and can run anywhere.
+fn with_diskless(affinity: &str) -> Arc<Lab> {
+    let lab = lab(affinity);
+    for (name, node) in [("vm1", "node01"), ("vm2", "node02")] {
+        let (pnode, disk_template) = (Some(node.into()), Some(DiskTemplate::Diskless));
+        create(&lab, InstanceCreate { pnode, disk_template, disks: Vec::new(), ..tagged(name) });
+    }
+    lab
+}
+
+#[test]
+fn evacuation_and_maintenance_break_a_rule_rather_than_choose_an_unfit_node() {
+    let (instance_name, node_name) = ("vm1".into(), "node01".into());
+    let maintenance = Opcode::InstanceEvacuate(InstanceEvacuate { instance_name, node_name, shutdown_timeout: 1 });
+    let evacuation = evacuate(EvacuationMode::All, None);
+    let chosen = |op: &Opcode, flaw: fn(&mut Machine)| {
+        let lab = with_diskless("apart");
+        lab.change_machine(4, flaw);
+        lab.run(op.clone()).unwrap();
+        lab.instance("vm1").unwrap().primary
+    };
+    assert_eq!(chosen(&evacuation, |it| it.lacks_bridges = true), NodeId(2));
+    for op in [&evacuation, &maintenance] {
+        assert_eq!(chosen(op, |_| {}), NodeId(4));
+        assert_eq!(chosen(op, |it| it.memory_free_mib = 1), NodeId(2));
+        assert_eq!(chosen(op, |it| it.lacks_uplink = true), NodeId(2));
+    }
+}
+
 #[test]
 fn an_evacuation_follows_a_rule() {
     for (affinity, expected) in [("apart", 4), ("together", 2)] {
-        let lab = lab(affinity);
-        for (name, node) in [("vm1", "node01"), ("vm2", "node02")] {
-            let (pnode, disk_template) = (Some(node.into()), Some(DiskTemplate::Diskless));
-            create(&lab, InstanceCreate { pnode, disk_template, disks: Vec::new(), ..tagged(name) });
-        }
+        let lab = with_diskless(affinity);
         lab.run(evacuate(EvacuationMode::All, None)).unwrap();
         assert_eq!(lab.instance("vm1").unwrap().primary, NodeId(expected));
     }

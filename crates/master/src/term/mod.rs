@@ -76,6 +76,8 @@ pub struct MasterTerm {
     pub(crate) commit: Duration,
     /// The key generated for a cluster that has none yet. Held while that key is being enabled.
     pub(crate) first_key: Mutex<Option<model::Uuid>>,
+    /// The nodes that have lost their uplink.
+    without_uplink: parking_lot::Mutex<BTreeSet<NodeId>>,
     runner: OnceLock<Weak<Runner>>,
 }
 
@@ -252,6 +254,7 @@ async fn become_master(control: &ControlPlane, term: u64) -> Option<(Arc<MasterT
         memory: ha_controller::FailoverState::default(),
         commit,
         first_key: Mutex::default(),
+        without_uplink: Default::default(),
         runner: OnceLock::new(),
     };
     Some((Arc::new(master_term), inbox))

@@ -42,6 +42,7 @@ impl MasterTerm {
             let probes = self.probe_uplinks().await;
             let state = self.member.state();
             let moves = uplinks.step(boottime(), &probes, &state);
+            *self.without_uplink.lock() = uplinks.lost();
             if let Err(failure) = self.migrate_all(&state, &moves.instances).await {
                 tracing::warn!(%failure, "guests stay on a node without an uplink; trying again in a minute");
             }

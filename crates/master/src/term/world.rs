@@ -145,6 +145,10 @@ impl World for MasterTerm {
         crate::health::assess(&self.member, &self.health, Some(self), timeout).await.1.problems
     }
 
+    fn without_uplink(&self) -> std::collections::BTreeSet<NodeId> {
+        self.without_uplink.lock().clone()
+    }
+
     fn hosts(&self) -> std::collections::BTreeMap<NodeId, placement::Host> {
         self.memory.hosts()
     }

@@ -29,8 +29,8 @@ pub fn cluster(nodes: &[u64]) -> State {
 pub fn reports(state: &State) -> BTreeMap<NodeId, Capacity> {
     let report = |node: &NodeId| {
         let here = state.instances.values().filter(|it| it.primary == *node);
-        let mut host = Host::with_memory(1280 - 128 * here.clone().count() as u64);
-        host.memory.runs = here.filter_map(|it| Some((it.run?, 128))).collect();
+        let mut host = Host::with_memory(1280 - here.clone().map(|it| state.memory_mib(it)).sum::<u64>());
+        host.memory.runs = here.filter_map(|it| Some((it.run?, state.memory_mib(it)))).collect();
         (*node, Capacity { host, cpus: 2, ..Capacity::default() })
     };
     state.nodes.keys().map(report).collect()
@@ -68,6 +68,21 @@ fn instances_that_belong_together_return_together() {
     run(&mut state, vec![Command::Note(Box::new(what))]).unwrap();
     let expected = [1, 2, 3].map(|it| format!("vm{it} node01: undoes the takeover from node01 (part {it} of 3)"));
     assert_eq!(moves(&state, &reports(&state)), expected);
+}
+
+#[test]
+fn on_shared_storage_a_node_keeps_room_for_the_largest_guest() {
+    let mut state = cluster(&[1, 2, 2, 2, 2]);
+    state.instances.get_mut(&vm(1)).unwrap().beparams.insert("maxmem".into(), ParamValue::Int(1152));
+    assert_eq!(moves(&state, &reports(&state)).len(), 1);
+}
+
+#[test]
+fn an_overcommitted_node_has_no_more_capacity_than_its_limit() {
+    let state = State { level: model::Level::EIGHTH, ..cluster(&[1, 1, 1]) };
+    let mut reports = reports(&state);
+    reports.get_mut(&NodeId(1)).unwrap().host.memory.for_guests_mib = Some(200);
+    assert_eq!(Allocator::new(&state, &reports).layout.free_memory_mib(0), 200 - 3 * 128);
 }
 
 #[test]

@@ -42,7 +42,8 @@ pub fn instance(state: &State, observed: &Observations, instance: &Instance) -> 
 /// Names the instance for which a start would wait now.
 fn start_order(state: &State, observed: &Observations, instance: &Instance) -> Option<String> {
     let is_down = |facts: &&Facts| facts.instances.iter().all(|live| Some(live.run) != instance.run);
-    let facts = observed.facts.get(&instance.primary).filter(is_down).filter(|_| instance.want == AdminState::Up)?;
+    let may_wait = instance.want == AdminState::Up && ha_rules::order::is_ordered(state, instance);
+    let facts = observed.facts.get(&instance.primary).filter(is_down).filter(|_| may_wait)?;
     let other =
         ha_rules::order::awaited(state, instance, model::Timestamp(facts.time), |node| observed.has_lease(node))?;
     Some(format!("Its automatic start waits for {}, at most until the timeout in 'cardume rule list'.", other.name))

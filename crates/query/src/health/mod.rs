@@ -186,6 +186,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
         nodes,
         instances,
         services,
+        balance_interval_s: state.placement.balance_interval_s,
         problems,
     }
 }

@@ -10,7 +10,7 @@ fn nodes_of(cluster: &Cluster, names: &str) -> Vec<String> {
     list.split_whitespace().map(str::to_owned).collect()
 }
 
-fn plan(cluster: &Cluster, options: &str) -> BalanceReport {
+pub fn plan(cluster: &Cluster, options: &str) -> BalanceReport {
     serde_json::from_str(&cluster.ok("witness", &format!("cardume balance --json {options}"))).unwrap()
 }
 
@@ -42,6 +42,8 @@ fn creation_and_balancing_follow_a_rule() {
     assert!(!breaks_a_rule(cluster));
     assert_eq!(plan(cluster, "").plan.moves, []);
     cluster.fails("cardume balance --max-moves 101", &["balance-moves"]);
+    cluster.ok("node01", "cardume balance --auto 1m");
+    assert!(cluster.run("node01", "cardume status").stdout.contains("Automatic balancing checks every 60 s"));
 }
 
 mod long {

@@ -62,6 +62,7 @@ fn cut_uplink(cluster: &Cluster, node: &str, cut: LinkFault) {
     assert!(jobs.iter().any(|job| job[1].contains("INSTANCE_MIGRATE")), "{jobs:?}");
     assert!(!cluster.ok(other, &format!("cardume why {node}")).contains("was declared dead"));
     assert_eq!(pauses(cluster), before);
+    eventually("balancing leaves the server out", || crate::balancing::plan(cluster, "").skipped_nodes == [node]);
 }
 
 #[test]

@@ -89,7 +89,7 @@ pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<Value, Halt
     let found = ctx.step("check", || async {
         let state = ctx.state();
         let instance = instance::find(&state, &name)?;
-        let to = target(&state, instance, None, "migrations", false);
+        let to = target(ctx, &state, instance, None, "migrations", false);
         Ok(runs_on(&state, instance, node).then_some((instance.id, to)))
     });
     let Some((id, to)) = found.await? else { return Ok(Value::Null) };

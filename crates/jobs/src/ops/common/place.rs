@@ -21,7 +21,7 @@ pub struct Need {
     pub ignore_ipolicy: bool,
 }
 
-/// Queries the nodes that may take instances.
+/// Queries the nodes that may take instances. One without an uplink counts as lacking its bridges.
 pub async fn survey(ctx: &Context, state: &State, needs: &[placement::Need]) -> Result<Vec<(NodeId, Facts)>, Halt> {
     let usable = state.nodes.iter().filter(|(_, it)| placement::takes_instances(it));
     let asked = usable.map(|(id, _)| async move { (*id, super::fit::survey(ctx, state, *id, needs).await) });
@@ -35,7 +35,18 @@ pub async fn survey(ctx: &Context, state: &State, needs: &[placement::Need]) -> 
             Err(halt) => return Err(halt),
         }
     }
+    let lost = ctx.world().without_uplink();
+    for (_, facts) in answers.iter_mut().filter(|(node, _)| lost.contains(node)) {
+        let bridges = needs.iter().filter(|need| matches!(need, placement::Need::Bridge { .. }));
+        facts.inventory.get_or_insert_default().unmet.extend(bridges.map(|it| (it.clone(), "it has no uplink".into())));
+    }
     Ok(answers)
+}
+
+/// Like [`survey`], for everything that these instances need.
+pub async fn survey_for(ctx: &Context, state: &State, instances: &[&Instance]) -> Result<Vec<(NodeId, Facts)>, Halt> {
+    let needs = BTreeSet::from_iter(instances.iter().flat_map(|it| placement::needs_of(state, it)));
+    survey(ctx, state, &Vec::from_iter(needs)).await
 }
 
 /// Returns an allocator for the nodes that have answered, which knows what other jobs have reserved.
@@ -163,7 +174,11 @@ mod tests {
 
     fn need(memory_mib: u64, template: DiskTemplate) -> Need {
         let size = Size { cpus: 1, memory_mib, disks_mib: vec![60], nics: 1, spindles: 1, template };
-        Need { instance: Newcomer { size, tags: BTreeSet::new() }, networks: BTreeSet::new(), ignore_ipolicy: false }
+        Need {
+            instance: Newcomer { size, tags: BTreeSet::new(), needs: Vec::new() },
+            networks: BTreeSet::new(),
+            ignore_ipolicy: false,
+        }
     }
 
     #[test]

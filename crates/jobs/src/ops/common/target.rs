@@ -1,9 +1,10 @@
 //! Choosing and validating the target node of a migration or failover.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use model::{Instance, NodeId, ParamValue, Params, State, hv_key};
-use placement::{Demand, Loss, MigrationTargets, Need, Purpose};
+use placement::{Demand, Loss, MigrationTargets, Need, Purpose, Target};
 use protocol::agent::{Facts, InstanceSpec, LiveRun, NodeRpc, calls};
 use protocol::{ErrorCode, Failure};
 
@@ -18,22 +19,24 @@ use crate::ops::{find_node, wrong_input, wrong_state};
 /// Timeout for a node's check that it could run an instance.
 const NODE_CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Chooses the target from the replicated state alone: `wanted` if given, else the most suitable node. `moves` names
+/// Chooses the target without querying a node: `wanted` if given, else the most suitable one. `moves` names
 /// the operation in the plural, for error messages.
 pub fn target(
+    ctx: &Context,
     state: &State,
     instance: &Instance,
     wanted: Option<&str>,
     moves: &str,
     ignore_ipolicy: bool,
 ) -> Result<NodeId, Failure> {
-    let to = secondary(state, instance, wanted, moves, ignore_ipolicy)?;
+    let to = secondary(ctx, state, instance, wanted, moves, ignore_ipolicy)?;
     check_online(state, instance)?;
     Ok(to)
 }
 
 /// Like [`target`], but does not require the primary node to be online.
 pub fn secondary(
+    ctx: &Context,
     state: &State,
     instance: &Instance,
     wanted: Option<&str>,
@@ -57,7 +60,8 @@ pub fn secondary(
         let allowed = if ignore_ipolicy { Ok(()) } else { policy::check_target(state, instance, to) };
         check_usable(state, instance, to).and(allowed)
     };
-    let flaws = |to| (usable(to).is_err(), check_in_sync(state, instance, to).is_err());
+    let unfit = if wanted.is_none() { unfit_nodes(ctx, state, instance) } else { BTreeSet::new() };
+    let flaws = |to| (usable(to).is_err(), check_in_sync(state, instance, to).is_err(), unfit.contains(&to));
     let to = match wanted {
         Some(wanted) => named(state, instance, wanted)?,
         None if anywhere => {
@@ -75,6 +79,18 @@ pub fn secondary(
     };
     usable(to)?;
     Ok(to)
+}
+
+/// Returns the nodes that could not start an instance, according to their last reports, or have no uplink.
+fn unfit_nodes(ctx: &Context, state: &State, instance: &Instance) -> BTreeSet<NodeId> {
+    let demand = Demand { in_sync: false, ..Demand::new(state, instance, Purpose::Start) };
+    let mut hosts = ctx.world().hosts();
+    hosts.retain(|node, _| instance.disk_template.runs_on_any_node() || instance.secondaries.contains(node));
+    hosts.retain(|node, host| {
+        host.memory.reserved = ctx.reservations().0.on(*node);
+        placement::check(state, &demand, &Target::new(state, *node, Some(host), Some(&instance.name))).is_err()
+    });
+    hosts.into_keys().chain(ctx.world().without_uplink()).collect()
 }
 
 /// Resolves an explicit target. It must be a secondary node, unless the instance can run anywhere.

@@ -66,13 +66,13 @@ async fn moves(
     if groups.is_empty() {
         return Err(wrong_input("There is no other group to move to; create one with 'gnt-group add'").into());
     }
-    let answers = place::survey(ctx, state, &[]).await?;
+    let answers = place::survey_for(ctx, state, instances).await?;
     let mut allocator = place::allocator(state, &answers, &ctx.reservations().0);
     instances.iter().for_each(|instance| allocator.remove(instance.id));
     let (mut jobs, mut stuck) = (Vec::new(), Vec::new());
     for instance in instances {
         let need = Need {
-            instance: Newcomer { size: state.size_of(instance), tags: instance.tags.clone() },
+            instance: Newcomer::of(state, instance),
             networks: instance.nics.iter().filter_map(|nic| nic.network).collect(),
             ignore_ipolicy: false,
         };

@@ -117,7 +117,7 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<FailoverKind, Hal
     let (name, from) = (&instance.name, state.node_name(instance.primary));
     let node = state.nodes.get(&instance.primary);
     if let Some(node) = node.filter(|node| node.dead || node.offline) {
-        let to = secondary(&state, instance, op.target_node.as_deref(), "failovers", op.ignore_ipolicy)?;
+        let to = secondary(ctx, &state, instance, op.target_node.as_deref(), "failovers", op.ignore_ipolicy)?;
         if instance.disk_template.runs_on_any_node() {
             let owner_gone = instance.owner.is_none_or(|owner| state.is_fenced(owner));
             if !owner_gone && !op.ignore_consistency {
@@ -169,7 +169,7 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<FailoverKind, Hal
             Err(CallError::Deposed) => return Err(Halt::Interrupted),
         }
     }
-    let to = target(&state, instance, op.target_node.as_deref(), "failovers", op.ignore_ipolicy)?;
+    let to = target(ctx, &state, instance, op.target_node.as_deref(), "failovers", op.ignore_ipolicy)?;
     let in_sync = check_in_sync(&state, instance, to);
     if let (Err(failure), false) = (&in_sync, op.ignore_consistency) {
         return Err(failure.clone().into());

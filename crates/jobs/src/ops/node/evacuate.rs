@@ -44,9 +44,11 @@ pub async fn evacuate(ctx: &Context, op: NodeEvacuate) -> Result<Value, Halt> {
     let runs_anywhere = |it: &Instance| it.primary == node && it.disk_template.runs_on_any_node();
     let chooses_primaries = op.mode != EvacuationMode::SecondaryOnly && ready_instances(&state).any(runs_anywhere);
     let chooses_secondaries = op.mode != EvacuationMode::PrimaryOnly && remote.is_none();
+    let affected =
+        Vec::from_iter(ready_instances(&state).filter(|it| it.primary == node || it.secondaries.contains(&node)));
     let mut answers = Vec::new();
     if chooses_primaries || chooses_secondaries {
-        answers = place::survey(ctx, &state, &[]).await?;
+        answers = place::survey_for(ctx, &state, &affected).await?;
         answers.retain(|(other, _)| *other != node);
     }
     if let Some(remote) = remote {
@@ -54,11 +56,7 @@ pub async fn evacuate(ctx: &Context, op: NodeEvacuate) -> Result<Value, Halt> {
     }
     let mut allocator = place::allocator(&state, &answers, &ctx.reservations().0);
     let (mut jobs, mut stuck) = (Vec::new(), Vec::new());
-    for instance in ready_instances(&state) {
-        let runs_there = instance.primary == node;
-        if !runs_there && !instance.secondaries.contains(&node) {
-            continue;
-        }
+    for instance in affected {
         match plan(&state, &op, instance, node, remote, &mut allocator) {
             Ok(ops) if ops.is_empty() => {}
             Ok(ops) => jobs.push(ops),
@@ -154,15 +152,15 @@ fn plan(
 
 /// Picks a node of its group for an instance that can run on any.
 fn host(state: &State, instance: &Instance, allocator: &mut Allocator<'_>) -> Result<NodeId, String> {
-    let mut size = state.size_of(instance);
+    let mut new = Newcomer::of(state, instance);
     if instance.want != AdminState::Up {
-        size.memory_mib = 0;
+        new.size.memory_mib = 0;
     }
-    let needed = size.memory_mib;
+    let needed = new.size.memory_mib;
     let group = Vec::from_iter(state.group_of(instance.primary));
     allocator.remove(instance.id);
     // The instance policy does not apply within a group.
-    match allocator.allocate(&Newcomer { size, tags: instance.tags.clone() }, &group, false) {
+    match allocator.allocate(&new, &group, false) {
         Some(nodes) => Ok(nodes[0]),
         None if needed == 0 => Err("no other node of its group can take it".to_owned()),
         None => Err(format!("no other node of its group has {needed} MiB of free memory for it")),

@@ -131,7 +131,7 @@ async fn broken_node(ctx: &Context, state: &State, instance: &Instance) -> Resul
 /// Chooses a node of the instance's group in place of `old`. If none has the space, the later check of the largest
 /// reports that.
 async fn new_secondary(ctx: &Context, state: &State, instance: &Instance, old: Option<NodeId>) -> Result<NodeId, Halt> {
-    let answers = place::survey(ctx, state, &[]).await?;
+    let answers = place::survey_for(ctx, state, &[instance]).await?;
     let is_near = |node| state.group_of(node) == state.group_of(instance.primary);
     let best = place::allocator(state, &answers, &ctx.reservations().0).replace_secondary(instance.id, old, is_near);
     best.map_or_else(|largest| largest.map(|(node, _)| node), Some).ok_or_else(|| {

@@ -279,7 +279,11 @@ async fn allocate_nodes(
     }
     let disks_mib = op.disks.iter().map(|disk| disk.size).collect();
     let need = Need {
-        instance: Newcomer { size: state.size(beparams, disks_mib, nics.len(), template), tags: op.tags.clone() },
+        instance: Newcomer {
+            size: state.size(beparams, disks_mib, nics.len(), template),
+            tags: op.tags.clone(),
+            needs: needs.to_vec(),
+        },
         networks: nics.iter().filter_map(|nic| nic.network).collect(),
         ignore_ipolicy: op.ignore_ipolicy,
     };

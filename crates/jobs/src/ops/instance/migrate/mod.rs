@@ -129,7 +129,7 @@ async fn check(ctx: &Context, op: &InstanceMigrate) -> Result<Option<Plan>, Halt
     let state = ctx.state();
     let instance = find(&state, &op.instance_name)?;
     let name = &instance.name;
-    let to = target(&state, instance, op.target_node.as_deref(), "migrations", op.ignore_ipolicy)?;
+    let to = target(ctx, &state, instance, op.target_node.as_deref(), "migrations", op.ignore_ipolicy)?;
     let beparams = state.filled_beparams(&instance.beparams);
     if beparams.get("always_failover") == Some(&ParamValue::Bool(true)) {
         ctx.log(" - INFO: Instance configured to always failover; fallback to failover").await?;
