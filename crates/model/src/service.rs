@@ -118,9 +118,7 @@ impl TryFrom<String> for Check {
 pub struct Backend<'a> {
     /// The instance.
     pub instance: &'a Instance,
-    /// The NIC that gets the connections.
-    pub nic: &'a Nic,
-    /// Its address.
+    /// The address that gets the connections.
     pub address: Ipv4Addr,
     /// Its share of new connections.
     pub weight: u32,
@@ -137,8 +135,8 @@ impl State {
         });
         let backend = |instance: &'a Instance| {
             let mut nics = instance.nics.iter().filter(|nic| inside.is_none() || nic.network == inside);
-            let (nic, address) = nics.find_map(|nic| Some((nic, nic.ipv4()?)))?;
-            Some(Backend { instance, nic, address, weight: service.weights.get(&instance.id).copied().unwrap_or(1) })
+            let address = nics.find_map(Nic::ipv4)?;
+            Some(Backend { instance, address, weight: service.weights.get(&instance.id).copied().unwrap_or(1) })
         };
         let mut backends: Vec<_> = selected.filter_map(backend).collect();
         backends.sort_by_key(|backend| &backend.instance.name);

@@ -31,8 +31,10 @@ pub struct Lease {
     pub address: Ipv4Addr,
     /// The prefix length of its subnet.
     pub prefix: u8,
-    /// The default gateway.
+    /// The subnet's gateway.
     pub gateway: Option<Ipv4Addr>,
+    /// Whether the guest's default route leads to that gateway.
+    pub has_default_route: bool,
     /// The name servers.
     pub nameservers: Vec<Ipv4Addr>,
     /// The guest's host name.
@@ -104,7 +106,7 @@ fn respond(frame: &[u8], find: impl Fn([u8; 6]) -> Option<Lease>) -> Option<Vec<
     if kind != MessageType::Nak {
         options.extend([DhcpOption::SubnetMask(mask), DhcpOption::Hostname(lease.host_name)]);
         options.extend((given != none).then_some(DhcpOption::AddressLeaseTime(LEASE_DURATION.as_secs() as u32)));
-        options.extend(lease.gateway.map(|gateway| DhcpOption::Router(vec![gateway])));
+        options.extend(lease.gateway.filter(|_| lease.has_default_route).map(|it| DhcpOption::Router(vec![it])));
         options.extend(Some(lease.nameservers).filter(|it| !it.is_empty()).map(DhcpOption::DomainNameServer));
         options.extend(lease.domain.map(DhcpOption::DomainName));
         options.extend(lease.mtu.map(DhcpOption::InterfaceMtu));
@@ -148,8 +150,17 @@ mod tests {
     }
 
     fn answer(frame: &[u8]) -> Option<(MessageType, Ipv4Addr)> {
-        let (gateway, nameservers, domain, mtu) = Default::default();
-        let lease = Lease { address: OWN, prefix: 24, host_name: "vm1".into(), gateway, nameservers, domain, mtu };
+        let (gateway, has_default_route, nameservers, domain, mtu) = Default::default();
+        let lease = Lease {
+            address: OWN,
+            prefix: 24,
+            host_name: "vm1".into(),
+            gateway,
+            has_default_route,
+            nameservers,
+            domain,
+            mtu,
+        };
         let reply = respond(frame, |mac| (mac == MAC).then(|| lease.clone()))?;
         let reply = Message::from_bytes(&reply[HEADERS_LEN..]).unwrap();
         Some((reply.opts().msg_type().unwrap(), reply.yiaddr()))

@@ -99,15 +99,18 @@ struct Rules {
 
 impl Rules {
     async fn load(&mut self, services: Vec<VirtualService>) -> Result<(), network::Error> {
-        if services == self.services {
-            if self.loaded_at.is_some_and(|at| at.elapsed() < REPAIR_INTERVAL) {
-                return Ok(());
-            }
-            self.loader.verify().await?;
+        if services == self.services && self.loaded_at.is_some_and(|at| at.elapsed() < REPAIR_INTERVAL) {
+            return Ok(());
+        }
+        self.loader.verify().await?;
+        let mut stale = &udp_paths(&self.services) - &udp_paths(&services);
+        if !self.loader.is_loaded() {
+            // A flow that began without the rules is tracked without translation.
+            stale.extend(services.iter().filter(|it| it.udp).map(|it| (it.address, it.address)));
         }
         self.loaded_at = None;
         self.loader.load(nft::services_script(&services)).await?;
-        for (service, backend) in &udp_paths(&self.services) - &udp_paths(&services) {
+        for (service, backend) in stale {
             nft::forget_udp_flows(service, backend).await?;
         }
         self.services = services;

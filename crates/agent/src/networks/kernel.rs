@@ -1,5 +1,6 @@
 //! Brings the node's interfaces, rules and forwarding in line with a plan.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
@@ -9,19 +10,14 @@ use network::{overlay, route, sysctl};
 use nix::net::if_::if_nametoindex;
 use protocol::Failure;
 
-use super::plan::Plan;
+use super::plan::{Gateway, Plan};
 use crate::agent::nics::netlink;
 use crate::to_failure;
 
 /// Applies a plan. Nothing receives or forwards before its rules are loaded, or after they are gone.
 pub(super) async fn apply(plan: &Plan, rules: &mut Loader, dir: &Path) -> Result<(), Failure> {
     let (net, networks) = (netlink()?, &plan.filter.networks);
-    let mut uplinks = plan.gateway.uplinks.clone();
-    if !plan.gateway.zones.is_empty() {
-        uplinks
-            .extend(route::list().map_err(to_failure)?.into_iter().filter(|it| it.prefix == 0).map(|it| it.interface));
-    }
-    let ours = claim_forwarding(dir, &uplinks)?;
+    let ours = claim_forwarding(dir, &site_interfaces(&plan.gateway)?)?;
     overlay::retain(&net, |segment| networks.iter().any(|it| it.segment == segment)).await.map_err(to_failure)?;
     let indexes = Vec::from_iter(ours.iter().filter_map(|name| if_nametoindex(name.as_str()).ok()));
     rules.load(plan.filter.script(&indexes)).await.map_err(to_failure)?;
@@ -31,6 +27,17 @@ pub(super) async fn apply(plan: &Plan, rules: &mut Loader, dir: &Path) -> Result
         sysctl::set_forwarding(&network.segment.bridge(), !plan.gateway.zones.is_empty()).map_err(to_failure)?;
     }
     ours.iter().try_for_each(|name| sysctl::set_forwarding(name, true)).map_err(to_failure)
+}
+
+/// Returns the site's interfaces on which packets of clients, of backends and of NAT's peers arrive.
+fn site_interfaces(gateway: &Gateway) -> Result<BTreeSet<String>, Failure> {
+    let Some(uplink) = &gateway.uplink else { return Ok(BTreeSet::new()) };
+    let routes = route::list().map_err(to_failure)?;
+    let route_to = |address| routes.iter().filter(|it| it.overlaps(address, 32)).min_by_key(|it| Reverse(it.prefix));
+    let backends = gateway.services.values().flat_map(|it| &it.backends).filter_map(|(_, it)| route_to(it.address));
+    let defaults = routes.iter().filter(|it| it.prefix == 0 && !gateway.zones.is_empty());
+    let names = backends.chain(defaults).map(|it| &it.interface).chain([uplink]);
+    Ok(names.filter(|name| overlay::Segment::of_bridge(name).is_none()).cloned().collect())
 }
 
 /// Undoes every plan.

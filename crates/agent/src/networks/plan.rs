@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use model::network::Network;
 use model::service::{Check, Service};
-use model::{Instance, InstanceId, NetworkId, NodeId, State};
+use model::{Instance, InstanceId, NetworkId, Nic, NodeId, State};
 use network::address::Floating;
 use network::dhcp::Lease;
 use network::dns::Zone;
@@ -36,8 +36,8 @@ pub(super) struct Plan {
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Gateway {
     pub addresses: BTreeSet<Floating>,
-    /// The site's interfaces on which clients and backends are.
-    pub uplinks: BTreeSet<String>,
+    /// The site's interface on which clients are.
+    pub uplink: Option<String>,
     pub zones: Vec<Arc<Zone>>,
     pub services: BTreeMap<String, PlannedService>,
 }
@@ -91,8 +91,12 @@ impl Plan {
     }
 
     fn add_nics(&mut self, state: &State, instance: &Instance) {
-        for nic in &instance.nics {
-            let Some(network) = nic.network.and_then(|id| state.networks.get(&id)) else { continue };
+        let network_of = |nic: &Nic| state.networks.get(&nic.network?);
+        // A NIC outside all networks is assumed to get a gateway from the site.
+        let default =
+            instance.nics.iter().position(|nic| network_of(nic).is_none_or(|it| it.settings.gateway.is_some()));
+        for (index, nic) in instance.nics.iter().enumerate() {
+            let Some(network) = network_of(nic) else { continue };
             let (Some(mac), Some(address), Some(subnet)) = (parse_mac(&nic.mac), nic.ipv4(), network.subnet) else {
                 continue;
             };
@@ -104,6 +108,7 @@ impl Plan {
                     address,
                     prefix: subnet.prefix(),
                     gateway: network.settings.gateway,
+                    has_default_route: default == Some(index),
                     nameservers: network.guest_nameservers(),
                     host_name: first_label(&instance.name).to_owned(),
                     domain: network.domain(),
@@ -123,7 +128,7 @@ impl Gateway {
             return;
         };
         self.addresses.insert(Floating { interface: segment.bridge(), address: gateway, prefix });
-        self.uplinks.insert(netdev.to_owned());
+        self.uplink = Some(netdev.to_owned());
         let guests = state.instances.values().filter_map(|instance| {
             Some((instance.nics.iter().find(|nic| nic.network == Some(id))?.ipv4()?, &instance.name))
         });
@@ -143,11 +148,9 @@ impl Gateway {
         let inside = state.private_network_of(*address.ip()).and_then(|(_, it)| private(it)).map(|it| it.segment);
         let interface = inside.map_or_else(|| netdev.to_owned(), Segment::bridge);
         self.addresses.insert(Floating { interface, address: *address.ip(), prefix: 32 });
-        self.uplinks.insert(netdev.to_owned());
+        self.uplink = Some(netdev.to_owned());
         let mut backends = Vec::new();
         for it in state.backends(service) {
-            let link = state.nicparams_of(it.instance, it.nic).get("link").map(ToString::to_string);
-            self.uplinks.extend(link.filter(|link| Segment::of_bridge(link).is_none()));
             if it.instance.owner.is_some_and(|owner| state.live(owner.node) == Some(owner)) {
                 let is_multihomed = it.instance.nics.len() > 1;
                 backends.push((it.instance.id, Target { address: it.address, weight: it.weight, is_multihomed }));

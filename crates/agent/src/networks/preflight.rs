@@ -84,14 +84,18 @@ async fn check_node(member: &Member, feature: NetworkFeature) -> Result<u16, Fai
         }
         NetworkFeature::Service { new_address, .. } => {
             sysctl::check_no_bridge_filtering().map_err(to_failure)?;
-            if let Some(ip) = new_address.filter(|_| state.gateway_node() == Some(member.id)) {
+            if let Some(ip) = new_address {
                 let netdev = &cluster.netdev;
                 if !routes.iter().any(|it| it.is_direct && it.interface == *netdev && it.overlaps(ip, 32)) {
                     return Err(Failure::failed(format!(
                         "{ip} is neither in a subnet of {netdev} nor in a private network"
                     )));
                 }
-                if arp::is_taken(&net, netdev, ip).await.map_err(to_failure)? {
+                let is_ours = state.service_addresses().any(|(used, _)| used == ip);
+                if !is_ours
+                    && state.gateway_node() == Some(member.id)
+                    && arp::is_taken(&net, netdev, ip).await.map_err(to_failure)?
+                {
                     return Err(Failure::failed(format!(
                         "{ip} is in use by a machine on {netdev}; choose a free address"
                     )));

@@ -306,6 +306,18 @@ fn a_restore_replaces_nothing_unasked_and_takes_the_last_backup_before_its_time(
 }
 
 #[test]
+fn a_restored_nic_gets_another_address_if_a_service_has_taken_its_own() {
+    use crate::services::{instance, service, set_up};
+    let lab = Lab::after(with_target);
+    set_up(&lab);
+    for op in [instance("vm1", json!({"network": "a"})), backup(), remove("vm1", false), service("s", "10.9.0.3:80")] {
+        lab.run(op).unwrap();
+    }
+    lab.run(restore(json!({"pnode": "node01"}))).unwrap();
+    assert_eq!(lab.instance("vm1").unwrap().nics[0].ip.as_deref(), Some("10.9.0.4"));
+}
+
+#[test]
 fn a_name_that_two_clusters_have_backed_up_needs_an_id() {
     let lab = Lab::after(backed_up);
     let repository = lab.machine(1).repository;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use model::Level;
+use model::service::Check;
 use protocol::Opcode;
 use serde_json::{Value, json};
 
@@ -20,17 +21,17 @@ fn network(name: &str, subnet: &str, private: bool) -> Opcode {
     op("OP_NETWORK_ADD", json!({"network_name": name, "network": subnet, "private": private}))
 }
 
-fn service(name: &str, address: &str) -> Opcode {
+pub fn service(name: &str, address: &str) -> Opcode {
     op("OP_SERVICE_ADD", json!({"service_name": name, "address": address, "backends": "web"}))
 }
 
-fn instance(name: &str, nic: Value) -> Opcode {
+pub fn instance(name: &str, nic: Value) -> Opcode {
     let mut parameters = json!(create(name));
     parameters["nics"] = json!([nic]);
     op("OP_INSTANCE_CREATE", parameters)
 }
 
-fn set_up(lab: &Arc<Lab>) {
+pub fn set_up(lab: &Arc<Lab>) {
     at_level(lab, Level::EIGHTH);
     lab.run_to_success(network("a", "10.9.0.0/24", true));
     lab.run_to_success(service("www", "10.9.0.2:80"));
@@ -97,4 +98,38 @@ fn a_clone_does_not_join_the_services_of_its_source() {
     lab.run_to_success(op("OP_INSTANCE_SHUTDOWN", json!({"instance_name": "vm1"})));
     lab.run_to_success(op("OP_INSTANCE_CLONE", json!({"source_name": "vm1", "instance_name": "vm2"})));
     assert_eq!(lab.instance("vm2").unwrap().tags, ["shop".to_owned()].into());
+}
+
+#[test]
+fn a_published_port_is_checked_only_on_request() {
+    let lab = Lab::after(set_up);
+    lab.run_to_success(instance("vm1", json!({"network": "a"})));
+    let publish = json!({"service_name": "ssh", "address": "10.9.0.2:22", "instance_name": "vm1"});
+    lab.run_to_success(op("OP_SERVICE_ADD", publish));
+    assert_eq!(["ssh", "www"].map(|name| lab.state().services[name].check.clone()), [Check::None, Check::Auto]);
+    lab.run_to_success(op("OP_SERVICE_SET_PARAMS", json!({"service_name": "ssh", "backends": "web"})));
+    assert_eq!(lab.state().services["ssh"].check, Check::Auto);
+}
+
+#[test]
+fn a_nic_that_enters_or_leaves_a_private_network_gives_up_its_address() {
+    let lab = Lab::after(set_up);
+    lab.run_to_success(network("b", "10.8.0.0/24", true));
+    lab.run_to_success(instance("vm1", json!({"network": "a", "ip": "10.9.0.9"})));
+    for (network, expected) in [("a", Some("10.9.0.9")), ("b", Some("10.8.0.2")), ("none", None)] {
+        let nics = json!([["modify", 0, {"network": network}]]);
+        lab.run_to_success(op("OP_INSTANCE_SET_PARAMS", json!({"instance_name": "vm1", "nics": nics})));
+        assert_eq!(lab.instance("vm1").unwrap().nics[0].ip.as_deref(), expected);
+    }
+}
+
+#[test]
+fn the_gateway_of_a_private_network_stays_while_guests_use_it() {
+    let lab = Lab::after(set_up);
+    let change = || lab.run(op("OP_NETWORK_SET_PARAMS", json!({"network_name": "a", "gateway": "10.9.0.254"})));
+    lab.run_to_success(instance("vm1", json!({"network": "a"})));
+    lab.run_to_success(op("OP_INSTANCE_STARTUP", json!({"instance_name": "vm1"})));
+    assert!(change().unwrap_err().text.contains("Instance 'vm1' would lose"));
+    lab.run_to_success(op("OP_INSTANCE_SHUTDOWN", json!({"instance_name": "vm1"})));
+    change().unwrap();
 }

@@ -36,6 +36,11 @@ impl Loader {
         Ok(())
     }
 
+    /// Returns whether a script is known to be loaded.
+    pub fn is_loaded(&self) -> bool {
+        !self.0.is_empty()
+    }
+
     /// Forgets the script if one of its tables is gone, as after a reload of the site's firewall.
     pub async fn verify(&mut self) -> Result<(), Error> {
         let tables = Vec::from_iter(self.0.lines().filter(|it| it.starts_with("table ")));

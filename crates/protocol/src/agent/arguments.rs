@@ -128,7 +128,7 @@ pub enum NetworkFeature {
     Service {
         /// Whether it is for UDP.
         udp: bool,
-        /// Its address, if that is new on the interface of the master IP.
+        /// Its address, if that belongs on the interface of the master IP. The gateway node also checks that a new one is free.
         new_address: Option<std::net::Ipv4Addr>,
     },
 }

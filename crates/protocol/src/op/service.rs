@@ -58,7 +58,7 @@ pub struct ServiceSettings {
     #[arg(long, value_name = "yes|no", value_parser = super::yes_no)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
     pub sticky: Option<bool>,
-    /// Health check: auto (the initial one), none, tcp:PORT or http:PORT/PATH.
+    /// Health check: auto, none, tcp:PORT or http:PORT/PATH. Initially auto, or none for a single instance.
     #[arg(long, value_name = "CHECK")]
     pub check: Option<Check>,
 }

@@ -27,7 +27,11 @@ pub(super) fn check(found: &mut Findings<'_>) -> Vec<ServiceHealth> {
     let row = |(name, service): (&String, &Service)| {
         let (backends, up) = (state.backends(service), facts.and_then(|facts| facts.network.up.get(name)));
         if matches!(service.backends, Selector::Instance(id) if !state.instances.contains_key(&id)) {
-            texts.push(format!("The instance of service {name} was removed; modify or remove the service."));
+            texts.push(format!(
+                "The instance of service {name} does not exist; restore it, or modify or remove the service."
+            ));
+        } else if backends.is_empty() {
+            texts.push(format!("Service {name} selects no instance with a suitable IPv4 address."));
         }
         if let Some(up) = up {
             // A backend that an operator has stopped or drained is no problem.
@@ -52,7 +56,7 @@ pub(super) fn check(found: &mut Findings<'_>) -> Vec<ServiceHealth> {
     };
     let rows: Vec<ServiceHealth> = state.services.iter().map(row).collect();
     if !texts.is_empty() {
-        let advice = "Check the servers in the guests that 'cardume service list' shows as down.";
+        let advice = "'cardume service list' shows the backends. Check the servers in those that are down.";
         found.add(Code::BackendDown, cluster, severity, texts.join(" "), advice);
     } else if rows.iter().any(|row| row.up.is_none()) {
         found.keep(Code::BackendDown, cluster);

@@ -80,6 +80,7 @@ pub const ALL: &[Action] = &[
             field("instance", "Instance", Text).sets("instance_name", "--instance").errors(&["instance"]),
             PORT.optional("The same port"),
             UDP,
+            CHECK.default("none").advanced(),
         ],
         ..ADD_SERVICE
     },

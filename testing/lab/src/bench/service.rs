@@ -46,7 +46,9 @@ pub(super) fn run(args: &ServiceArgs) -> anyhow::Result<ExitCode> {
     let mut results = Vec::new();
     for ((backend, direct, service), n) in BACKENDS.into_iter().zip(1..) {
         print_line(&format!("Sending to {backend}."));
-        shell(&format!("cardume service add --address {service} --instance vm{n} --backend-port 9 sink{n}"))?;
+        shell(&format!(
+            "cardume service add --address {service} --instance vm{n} --backend-port 9 --check auto sink{n}"
+        ))?;
         crate::wait::eventually("a healthy backend", BOOT_TIMEOUT, || {
             ensure!(shell(&format!("cardume service list -o up sink{n}"))?.contains("vm"), "it is down");
             Ok(())

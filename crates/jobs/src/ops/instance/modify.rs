@@ -351,7 +351,12 @@ fn change_nic(
         ListAction::Modify => {
             let nic = &mut nics[index];
             if let Some(name) = &request.nic.network {
-                nic.network = nic_network(state, &request.nic)?;
+                let old = std::mem::replace(&mut nic.network, nic_network(state, &request.nic)?);
+                // A private network shares no address with any other.
+                let mut both = [old, nic.network].into_iter().filter_map(|id| state.networks.get(&id?));
+                if old != nic.network && both.any(|it| it.is_private()) {
+                    nic.ip = None;
+                }
                 if nic.network.is_some() {
                     nic.params.retain(|name, _| name == "vlan");
                 }

@@ -105,12 +105,29 @@ pub async fn set_params(ctx: &Context, op: NetworkSetParams) -> Result<Value, Ha
             if op.dhcp == Some(true) {
                 check_servers(ctx, NetworkFeature::Dhcp).await?;
             }
-            Ok((id, changed(&state.networks[&id], &op)?))
+            let settings = changed(&state.networks[&id], &op)?;
+            check_gateway_change(&state, id, &settings)?;
+            Ok((id, settings))
         })
         .await?;
     let change = Box::new(NetworkChange { settings: Some(settings), ..NetworkChange::default() });
     ctx.commit("modify", vec![Command::ModifyNetwork { network, change }]).await?;
     Ok(Value::Null)
+}
+
+/// Refuses a new gateway address for a private network with running guests, which would keep using the old one.
+fn check_gateway_change(state: &State, id: NetworkId, new: &NetworkSettings) -> Result<(), Failure> {
+    let network = &state.networks[&id];
+    let is_changed = network.is_private() && new.gateway.is_some() && new.gateway != network.settings.gateway;
+    let mut running = state.instances.values().filter(|it| is_changed && it.run.is_some());
+    match running.find(|it| it.nics.iter().any(|nic| nic.network == Some(id))) {
+        None => Ok(()),
+        Some(instance) => Err(wrong_state(format!(
+            "Instance '{}' would lose its gateway and name server. Nothing was changed; shut down the instances in \
+             network '{}' first",
+            instance.name, network.name
+        ))),
+    }
 }
 
 /// Returns the network's settings after the change.

@@ -1,8 +1,11 @@
 //! Asks the servers whether they can provide private networks, DHCP and services.
 
-use model::NodeId;
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
 use model::network::Network;
 use model::service::Service;
+use model::{NodeId, State};
 use protocol::Failure;
 use protocol::agent::{NetworkFeature, calls};
 
@@ -36,11 +39,14 @@ pub async fn prepare_network(ctx: &Context, network: &mut Network) -> Result<(),
     Ok(())
 }
 
+/// Returns a service's address, unless that is in a private network.
+fn site_address(state: &State, service: &Service) -> Option<Ipv4Addr> {
+    Some(*service.address.ip()).filter(|ip| state.private_network_of(*ip).is_none())
+}
+
 /// Checks the servers for a new service, and that no other machine has its address.
 pub async fn check_service(ctx: &Context, service: &Service) -> Result<(), Halt> {
-    let state = ctx.state();
-    let is_ours = |ip| state.private_network_of(ip).is_some() || state.service_addresses().any(|it| it.0 == ip);
-    let new_address = Some(*service.address.ip()).filter(|ip| !is_ours(*ip));
+    let new_address = site_address(&ctx.state(), service);
     check_servers(ctx, NetworkFeature::Service { udp: service.udp, new_address }).await.map(drop)
 }
 
@@ -51,11 +57,13 @@ pub async fn report_on_server(ctx: &Context, node: NodeId) -> Result<(), Halt> {
     let networks = state.networks.values().filter_map(|it| {
         Some((format!("Network '{}'", it.name), feature_of(it)?, it.settings.private.map_or(0, |overlay| overlay.mtu)))
     });
-    // UDP needs all that TCP needs, so one service stands for all.
-    let service = state.services.iter().max_by_key(|(_, it)| it.udp);
-    let service = service
-        .map(|(name, it)| (format!("Service '{name}'"), NetworkFeature::Service { udp: it.udp, new_address: None }, 0));
-    for (what, feature, needed) in Vec::from_iter(networks.chain(service)) {
+    // One service stands for all that have its address and protocol.
+    let services =
+        BTreeMap::from_iter(state.services.iter().map(|(name, it)| ((it.udp, site_address(&state, it)), name)));
+    let services = services.into_iter().map(|((udp, new_address), name)| {
+        (format!("Service '{name}'"), NetworkFeature::Service { udp, new_address }, 0)
+    });
+    for (what, feature, needed) in Vec::from_iter(networks.chain(services)) {
         let why = match ctx.call(node, calls::CheckNetwork { feature }).await {
             Ok(mtu) if mtu >= needed => continue,
             Ok(mtu) => {

@@ -19,14 +19,15 @@ pub async fn add(ctx: &Context, op: ServiceAdd) -> Result<Value, Halt> {
         if state.services.contains_key(&name) {
             return Err(wrong_state(format!("Service '{name}' exists already; see 'cardume service modify'")).into());
         }
+        let backends = selector(&state, &settings)?.ok_or_else(|| wrong_input(ONE_SELECTOR))?;
         let initial = Service {
             address,
             udp,
-            backends: selector(&state, &settings)?.ok_or_else(|| wrong_input(ONE_SELECTOR))?,
+            check: default_check(&backends),
+            backends,
             backend_port: address.port(),
             weights: Default::default(),
             sticky: false,
-            check: Check::Auto,
         };
         let service = changed(&state, &name, initial, &settings)?;
         check_service(ctx, &service).await?;
@@ -74,12 +75,20 @@ fn selector(state: &State, settings: &ServiceSettings) -> Result<Option<Selector
     }
 }
 
+/// With one backend a check can't redirect anything, and servers such as OpenSSH ban its source address.
+fn default_check(backends: &Selector) -> Check {
+    if matches!(backends, Selector::Instance(_)) { Check::None } else { Check::Auto }
+}
+
 fn changed(state: &State, name: &str, old: Service, settings: &ServiceSettings) -> Result<Service, Failure> {
+    let had_default_check = old.check == default_check(&old.backends);
+    let backends = selector(state, settings)?.unwrap_or(old.backends);
+    let check = if had_default_check { default_check(&backends) } else { old.check };
     let mut service = Service {
-        backends: selector(state, settings)?.unwrap_or(old.backends),
+        backends,
         backend_port: settings.backend_port.unwrap_or(old.backend_port),
         sticky: settings.sticky.unwrap_or(old.sticky),
-        check: settings.check.clone().unwrap_or(old.check),
+        check: settings.check.clone().unwrap_or(check),
         ..old
     };
     for (instance, weight) in settings.weights.iter().flatten() {

@@ -14,6 +14,7 @@ use super::{admit, evacuate, remove};
 use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::common::mirrors::{commit_on_newest, nodes_of};
+use crate::ops::network::preflight::report_on_server;
 use crate::ops::{find_node, wrong_input, wrong_state};
 
 /// Returns a node to service. A node that still has its state only has its offline and drained flags cleared. A
@@ -37,7 +38,8 @@ pub async fn readd(ctx: &Context, op: NodeAdd) -> Result<Value, Halt> {
         ..NodeChange::default()
     };
     if answers {
-        return ctx.commit("back", vec![Command::ModifyNode { node: id, change }]).await.map(|_| Value::Null);
+        ctx.commit("back", vec![Command::ModifyNode { node: id, change }]).await?;
+        return report_on_server(ctx, id).await.map(|()| Value::Null);
     }
     let mirrored = if is_current { drop_replicas(ctx, id).await? } else { Vec::new() };
     let name = op.node_name.clone();

@@ -89,19 +89,25 @@ fn guests_get_addresses_names_and_a_way_out_and_are_isolated() {
     expect(cluster, "vm2", "sleep 2 | nc 10.0.0.100 8000", "you are 10.0.0.5");
 
     // A service inside the network, whose only client is also its backend.
-    cluster.ok("node01", "cardume service add --address 10.9.0.80:7000 --instance vm2 inner");
+    cluster.ok("node01", "cardume service add --address 10.9.0.80:7000 --instance vm2 --check auto inner");
     wait_for_backends(cluster, "inner", "vm2");
     expect(cluster, "vm2", "nslookup -type=a inner.a.internal", "10.9.0.80");
     let inner = "(echo; sleep 2) | nc -w 2 10.9.0.80 7000 | echo words=$(wc -w)";
     expect(cluster, "vm2", inner, "words=2");
 
     // With a second NIC, the backend has a shorter way to the client than through the gateway.
-    cluster.ok("node01", "cardume service add --address 10.0.0.80:7000 --instance vm2 outer");
+    cluster.ok("node01", "cardume service add --address 10.0.0.80:7000 --instance vm2 --check auto outer");
     cluster.ok("node01", "cardume instance modify --hotplug --net add:link=br0 vm2");
     guest(cluster, "vm2", "until ifconfig eth1 10.0.0.11 netmask 255.255.255.0; do sleep 1; done");
     wait_for_backends(cluster, "outer", "vm2");
     eventually("the port answers", || connect(cluster, 7000).and_then(|it| ask(&it)).is_some());
     guest(cluster, "vm2", "ip link set eth1 down");
+
+    // Only the first NIC gets a default route.
+    cluster.ok("node01", "cardume instance modify --hotplug --net add:network=b,ip=10.8.0.9 vm2");
+    let third = "sed -i s/eth0/eth2/ /tmp/s; until ip link set eth2 up; do sleep 1; done; udhcpc -nq -i eth2 -s /tmp/s";
+    expect(cluster, "vm2", third, "got vm2 10.8.0.9/24 10.8.0.1 b.internal");
+    guest(cluster, "vm2", "ip link set eth2 down");
 
     guest(cluster, "vm2", "ip address add 10.9.0.99/24 dev eth0");
     assert!(!pings(cluster, "vm2", "-I 10.9.0.99 10.9.0.2"), "an address outside the lease");
@@ -118,7 +124,7 @@ fn guests_get_addresses_names_and_a_way_out_and_are_isolated() {
     cluster.ok("node01", "nft flush ruleset");
     eventually("the tables are back", || cluster.ok("node01", "nft list tables").lines().count() == 3);
 
-    cluster.ok("node01", "cardume instance modify --net 0:network=b,ip=pool vm1");
+    cluster.ok("node01", "cardume instance modify --net 0:network=b vm1");
     assert!(dhcp(cluster, "vm1").contains("10.8.0.2/24"));
     assert!(pings(cluster, "vm1", "10.0.0.100") && !pings(cluster, "vm1", "10.9.0.3"));
     expect(cluster, "vm1", inner, "words=0");
@@ -145,7 +151,7 @@ fn a_service_outlives_a_migration_a_daemon_a_backend_and_its_node() {
     let add = "cardume service add --backend-port 7000 --address";
     cluster.ok("node01", &format!("{add} 10.0.0.80:80 --backends web --weights vm2=3 www"));
     cluster.ok("node01", &format!("{add} 10.0.0.80:81 --backends web --sticky sticky"));
-    cluster.ok("node01", &format!("{add} 10.0.0.80:82 --instance vm2 port"));
+    cluster.ok("node01", &format!("{add} 10.0.0.80:82 --instance vm2 --check auto port"));
     for (service, up) in [("www", "vm1,vm2"), ("sticky", "vm1,vm2"), ("port", "vm2")] {
         wait_for_backends(cluster, service, up);
     }
@@ -211,6 +217,14 @@ fn a_udp_client_leaves_a_dead_backend_and_http_checks_follow_the_status() {
     let backends = clients.each_ref().map(ask);
     assert_ne!(backends[0], backends[1]);
     assert_eq!(ask(&clients[1]), backends[1]);
+
+    // While a stateful firewall has replaced the tables, a flow begins without translation.
+    let late = on_client(cluster, || UdpSocket::bind("10.0.0.100:0")).unwrap();
+    let firewall = "table ip site { chain input { type filter hook input priority 0; ct state new accept; }; }";
+    cluster.ok("node01", &format!("nft 'flush ruleset; {firewall}'"));
+    late.set_nonblocking(true).unwrap();
+    eventually("the flow recovers", || late.send_to(b"?", "10.0.0.80:7000").is_ok() && late.recv(&mut [0]).is_ok());
+
     // It is a new daemon that finds the backend dead.
     cluster.wait_for_stable_daemons();
     let tap = cluster.ok("node01", "ip -br link | grep -o '^gnt[^ ]*'");
@@ -223,7 +237,7 @@ fn a_udp_client_leaves_a_dead_backend_and_http_checks_follow_the_status() {
     }
 
     // A closed port stays down after the guest has used up its burst of ICMP errors.
-    cluster.ok("node01", "cardume service add --udp --address 10.0.0.80:99 --instance vm2 closed");
+    cluster.ok("node01", "cardume service add --udp --address 10.0.0.80:99 --instance vm2 --check auto closed");
     let since = Instant::now();
     while since.elapsed() < Duration::from_secs(12) {
         assert!(!cluster.ok("node01", "cardume service list -o up closed").contains("vm2"), "{:?}", since.elapsed());
@@ -235,6 +249,22 @@ fn a_udp_client_leaves_a_dead_backend_and_http_checks_follow_the_status() {
     wait_for_backends(cluster, "udp", "vm1");
     guest(cluster, "vm1", "rm /tmp/ok");
     eventually("status says so", || cluster.run("node01", "cardume status").stdout.contains("no backend that is up"));
+}
+
+#[test]
+fn a_backend_behind_another_interface_is_reached_and_maintenance_moves_the_address() {
+    let cluster = &formed(2, true);
+    // A process stands in for the guest. The gateway node reaches it through another interface than its NIC's link.
+    cluster.ok("node01", "cardume instance add -n node02 -t diskless -H fake -o noop --net 0:ip=10.1.0.99 vm1");
+    cluster.ok("node02", "ip address add 10.1.0.99/32 dev rep");
+    let _server =
+        cluster.at("node02").command(["socat", "TCP-LISTEN:80,fork", "SYSTEM:read _; echo a b"]).spawn().unwrap();
+    cluster.ok("node01", "cardume service add --address 10.0.0.80:80 --instance vm1 --check auto www");
+    wait_for_backends(cluster, "www", "vm1");
+    assert_eq!(connect(cluster, 80).and_then(|it| ask(&it)).as_deref(), Some("a"));
+
+    cluster.ok("node01", "cardume node maintenance on node01");
+    eventually("the address moves", || ["node01", "node02"].map(|node| floating(cluster, node).len()) == [0, 1]);
 }
 
 #[test]

@@ -36,6 +36,8 @@ fn conflicts_are_refused_and_removal_leaves_the_nodes_as_they_were() {
     cluster.fails(&format!("{ADD_PRIVATE} --network 10.7.0.0/16 a"), &["node02", "overlaps its route"]);
     cluster.fails(&format!("{add} 10.0.0.100:80 www"), &["in use by a machine on br0"]);
     cluster.fails(&format!("{add} 10.5.0.1:80 www"), &["neither in a subnet of br0"]);
+    cluster.ok("node01", "ip route add 10.5.0.0/24 dev br0");
+    cluster.fails(&format!("{add} 10.5.0.1:80 www"), &["node02", "neither in a subnet of br0"]);
     // The mount is only in that node's namespace.
     cluster.ok("node02", "mount --bind /dev/null /usr/sbin/nft");
     cluster.fails(&format!("{ADD_PRIVATE} --network 10.9.0.0/24 a"), &["node02", "install the package nftables"]);
@@ -53,13 +55,16 @@ fn conflicts_are_refused_and_removal_leaves_the_nodes_as_they_were() {
     eventually("a service without backends refuses connections", || {
         cluster.run("node02", "socat - TCP:10.0.0.80:80,connect-timeout=1").stderr.contains("refused")
     });
+    assert!(cluster.run("node01", "cardume status").stdout.contains("Service www selects no instance"));
 
     cluster.ok("node02", "ip link set rep mtu 1400");
-    let output = cluster.ok("node01", "cardume node modify --vm-capable=yes node02 2>&1");
-    assert!(output.contains("raise the MTU at 10.1.0.6 of node 'node02' by 100"), "{output}");
+    for command in ["modify --vm-capable=yes", "add --readd"] {
+        let output = cluster.ok("node01", &format!("cardume node {command} node02 2>&1"));
+        assert!(output.contains("raise the MTU at 10.1.0.6 of node 'node02' by 100"), "{output}");
+    }
     cluster.ok("node01", &format!("{ADD_FAKE} -t diskless -n node01 vm1 && cardume service modify --instance vm1 www"));
     cluster.ok("node01", "cardume instance remove -f vm1");
-    eventually("status says so", || cluster.run("node01", "cardume status").stdout.contains("service www was removed"));
+    eventually("status says so", || cluster.run("node01", "cardume status").stdout.contains("www does not exist"));
 
     cluster.ok("node01", "cardume service remove www && cardume network remove a");
     eventually("nothing is left", || all() == before);

@@ -213,7 +213,10 @@ async fn nic_request(
     let others = || state.instances.values().filter(|it| it.name != name).flat_map(|it| &it.nics);
     let is_separate = |other: &Nic| other.network.zip(network).is_some_and(|(theirs, (ours, _))| theirs != ours);
     let mut ip = nic.ip.clone();
-    if let Some(taken) = ip.take_if(|ip| others().any(|it| it.ip.as_ref() == Some(ip) && !is_separate(it))) {
+    let is_claimed = nic.ipv4().is_some_and(|ip| state.check_unclaimed(ip, network.map(|(id, _)| id)).is_err());
+    if let Some(taken) =
+        ip.take_if(|ip| is_claimed || others().any(|it| it.ip.as_ref() == Some(ip) && !is_separate(it)))
+    {
         ip = network.and_then(|(_, network)| network.subnet).map(|_| POOL.to_owned());
         let instead = if ip.is_some() { "one from the pool" } else { "none" };
         ctx.warn(format!("The IP address {taken} is in use, so the NIC gets {instead}. The guest may still use it"))
