@@ -29,7 +29,11 @@ class Client(GanetiRapiClient):
 
 
 def connect(host, password=os.environ["RAPI_PASSWORD"]):
-    config = GenericCurlConfig(cafile=CA.name, verify_hostname=True)
+    def config(curl, logger):
+        GenericCurlConfig(cafile=CA.name, verify_hostname=True)(curl, logger)
+        # Otherwise each request also parses all of the system's CAs.
+        curl.unsetopt(curl.CAPATH)
+
     return Client(host, username=os.environ["RAPI_USER"], password=password, curl_config_fn=config)
 
 

@@ -54,7 +54,7 @@ fn readers_see_no_secret_and_admins_name_only_allowed_paths() {
     }
     assert!(cluster.ok("node02", "gnt-job list -o summary,opresult").contains("hush-command"));
     for node in ["node01", "node02"] {
-        let found = cluster.run(node, "grep -rla 'hush-[123]' /var/lib/cardume /var/log/cardume /run/cardume").stdout;
+        let found = cluster.run(node, "grep -rl 'hush-[123]' /var/lib/cardume /var/log/cardume /run/cardume").stdout;
         assert_eq!(found, "", "on {node}");
     }
 

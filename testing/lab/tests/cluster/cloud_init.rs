@@ -39,7 +39,7 @@ fn the_seed_is_the_same_on_every_node_and_a_change_does_not_prevent_a_migration(
     assert!(info.contains("user data: <redacted>") && info.contains("GxwdHh8g me"), "{info}");
     for node in ["node01", "node02"] {
         // The second pattern is the user data in Base64.
-        let grep = "grep -rla -e hush-1 -e IyEvYmluL3NoCjogaHVzaC0x /var/lib/cardume /var/log/cardume /run/cardume";
+        let grep = "grep -rl -e hush-1 -e IyEvYmluL3NoCjogaHVzaC0x /var/lib/cardume /var/log/cardume /run/cardume";
         assert_eq!(cluster.run(node, grep).stdout, "", "on {node}");
     }
 

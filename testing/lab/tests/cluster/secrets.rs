@@ -28,7 +28,7 @@ fn call(cluster: &Cluster, identity: &Arc<Identity>, to: &str, path: &str, body:
 
 /// Returns whether any file in the node's state directory, except its own identity, contains this text.
 fn stores(cluster: &Cluster, node: &str, text: &str) -> bool {
-    let search = format!("grep -r -l -a -F --exclude-dir=identity -e '{text}' /var/lib/cardume");
+    let search = format!("grep -r -l -F --exclude-dir=identity -e '{text}' /var/lib/cardume");
     cluster.run(node, &search).status.success()
 }
 

@@ -364,7 +364,7 @@ fn an_s3_bucket_is_a_target_whose_credentials_stay_secret() {
     assert_restores(&cluster, "node01", &id);
 
     sh("cd /run && cardume report && mkdir unpacked && tar -C unpacked -xf cardume-report-*");
-    let search = format!("grep -rla -e {KEY} -e {ID} -e {secret} /var/lib/cardume /var/log/cardume /run/unpacked");
+    let search = format!("grep -rl -e {KEY} -e {ID} -e {secret} /var/lib/cardume /var/log/cardume /run/unpacked");
     assert_eq!(cluster.run("node01", &search).stdout, "");
     assert!(sh("grep -r secret_key /run/unpacked").contains("configuration.json"));
 }

@@ -100,7 +100,7 @@ fn a_running_instance_is_backed_up_incrementally_and_restored_beside_itself_and_
     let listed = cluster.ok("node01", "gnt-job list -o ops,opresult,oplog; cardume backup status --json");
     assert!(!listed.contains(KEY));
     for node in ["node01", "node02", "witness"] {
-        let search = format!("grep -rla {KEY} /var/lib/cardume /var/log/cardume /run/cardume");
+        let search = format!("grep -rl {KEY} /var/lib/cardume /var/log/cardume /run/cardume");
         assert_eq!(cluster.run(node, &search).stdout, "", "on {node}");
     }
     cluster.assert_healthy("node01");
