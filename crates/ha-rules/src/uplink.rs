@@ -46,9 +46,10 @@ impl Uplinks {
         Self { broken: mutant.into(), ..self }
     }
 
-    /// Returns the nodes that had no uplink in the last round.
+    /// Returns the nodes that had no uplink in the last round, unless none had one: a node without peers reaches nobody.
     pub fn lost(&self) -> BTreeSet<NodeId> {
-        self.known.iter().filter(|(_, (up, _))| !up).map(|(node, _)| *node).collect()
+        let is_any_up = self.known.values().any(|(up, _)| *up);
+        self.known.iter().filter(|(_, (up, _))| is_any_up && !up).map(|(node, _)| *node).collect()
     }
 
     /// Handles a round of probes. A node has its uplink if it reached, or was reached by, another node. It has lost the
@@ -162,6 +163,16 @@ mod tests {
         assert_eq!(gateway(&state, TWO_LOST), None);
         state.nodes.get_mut(&NodeId(2)).unwrap().maintenance = Some(BTreeSet::new());
         assert_eq!(gateway(&state, ONE_LOST), None);
+    }
+
+    #[test]
+    fn a_node_counts_as_lost_only_beside_one_that_has_its_uplink() {
+        let (mut uplinks, mut probes) = (Uplinks::default(), Probes::from([(NodeId(1), [].into())]));
+        uplinks.step(Duration::ZERO, &probes, &two_servers());
+        assert_eq!(uplinks.lost(), [].into());
+        probes.insert(NodeId(2), [NodeId(4)].into());
+        uplinks.step(Duration::ZERO, &probes, &two_servers());
+        assert_eq!(uplinks.lost(), [NodeId(1)].into());
     }
 
     #[test]
