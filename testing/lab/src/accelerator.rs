@@ -5,12 +5,14 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::{fs, io};
 
+use hypervisor::accel::{AcceleratorKind, detect_cached};
+
 /// The result on the host, until it reboots.
 const HOST_CACHE: &str = "/run/cardume-lab-accelerator.json";
 
-/// Probes, unless the host has a result.
-pub(crate) fn probe() {
-    hypervisor::accel::detect_cached(Path::new(HOST_CACHE), false);
+/// Returns the accelerator. Probes only if the host has no result yet.
+pub(crate) fn probe() -> AcceleratorKind {
+    detect_cached(Path::new(HOST_CACHE), false).kind
 }
 
 /// Returns the host's result, if it was conclusive.

@@ -17,8 +17,9 @@ impl<'a> Guest<'a> {
     /// Boots the guest on node01, with KVM if the host has it.
     pub fn boot(lab: &Lab, exports: Vec<&'a Export>) -> anyhow::Result<Guest<'a>> {
         make_root(lab, FILES_DIR, &["fio"])?;
+        let accelerator = crate::accelerator::probe();
         let mut line = format!(
-            "exec qemu-system-x86_64 -accel kvm -accel tcg -m 512 -nodefaults -display none -serial stdio -no-reboot \
+            "exec qemu-system-x86_64 -accel {accelerator} -m 512 -nodefaults -display none -serial stdio -no-reboot \
              -kernel {KERNEL_DIR}/vmlinuz -initrd {KERNEL_DIR}/initrd.img \
              -append 'console=ttyS0 loglevel=1 nopti panic=-1' -object iothread,id=io \
              -blockdev driver=file,node-name=root,filename={FILES_DIR}/root.raw -device virtio-blk-pci,drive=root"
