@@ -28,7 +28,7 @@ pub(super) async fn report(
     let (macs, configured) = (field(session, name, "nic.macs").await, field(session, name, "nic.ips").await);
     // The hypervisor `fake` runs no guest that could ask for an address.
     let can_get_one = !macs.is_empty() && field(session, name, "hypervisor").await != ["fake"];
-    let is_told = cloud_init.is_some() || has_dhcp(session, name).await;
+    let is_told = cloud_init.is_some() || all_networks_are(session, name, "dhcp").await;
     let address = match preferred(&configured).filter(|_| is_told) {
         Some(address) => Some(address),
         None if can_get_one => wait_for_address(session, name, &macs, wait).await?,
@@ -36,7 +36,14 @@ pub(super) async fn report(
     };
     match address {
         Some(address) => {
-            session.say(format_args!("Instance {name} has the address {address}.{}", login(cloud_init, address)))
+            session.say(format_args!("Instance {name} has the address {address}.{}", login(cloud_init, address)))?;
+            if all_networks_are(session, name, "private").await {
+                session.say(format_args!(
+                    "Only guests in its private network reach that address. To log in from outside, publish its SSH \
+                     port:\n  cardume service add --address FREE_ADDRESS:22 --instance {name} SERVICE_NAME"
+                ))?;
+            }
+            Ok(())
         }
         None => session.say(format_args!(
             "Instance {name} is running, but has reported no address yet. It needs a DHCP server on its link, and \
@@ -47,11 +54,11 @@ pub(super) async fn report(
     }
 }
 
-/// Returns whether the cluster answers DHCP in all networks of an instance, which has at least one.
-async fn has_dhcp(session: &mut Session, name: &str) -> bool {
+/// Returns whether a field is true for all networks of an instance, which has at least one.
+async fn all_networks_are(session: &mut Session, name: &str, flag: &str) -> bool {
     let networks = field(session, name, "nic.networks.names").await;
     !networks.is_empty()
-        && listing::query(session, Resource::Network, vec!["dhcp".into()], Some(networks))
+        && listing::query(session, Resource::Network, vec![flag.into()], Some(networks))
             .await
             .is_ok_and(|table| table.data.iter().flatten().all(|cell| cell.1 == true))
 }

@@ -62,8 +62,13 @@ fn conflicts_are_refused_and_removal_leaves_the_nodes_as_they_were() {
         let output = cluster.ok("node01", &format!("cardume node {command} node02 2>&1"));
         assert!(output.contains("raise the MTU at 10.1.0.6 of node 'node02' by 100"), "{output}");
     }
-    cluster.ok("node01", &format!("{ADD_FAKE} -t diskless -n node01 vm1 && cardume service modify --instance vm1 www"));
-    cluster.ok("node01", "cardume instance remove -f vm1");
+    let create = "cardume instance add -t file -n node01 --image /run/blank.raw --net 0:network=a";
+    let output = cluster.ok("node01", &format!("truncate -s 1M /run/blank.raw && {create} vm1 2>&1"));
+    assert!(output.contains("publish its SSH port") && output.contains("default of 128 MiB"), "{output}");
+    cluster.ok(
+        "node01",
+        "cardume service modify --instance vm1 www && cardume instance remove -f --shutdown-timeout=0 vm1",
+    );
     eventually("status says so", || cluster.run("node01", "cardume status").stdout.contains("www does not exist"));
 
     cluster.ok("node01", "cardume service remove www && cardume network remove a");

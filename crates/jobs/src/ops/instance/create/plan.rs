@@ -28,6 +28,8 @@ pub const MAX_DISKS: usize = 16;
 
 /// Memory below which no real guest boots, so that the size probably lacks its unit.
 const MIN_PLAUSIBLE_MEMORY_MIB: i64 = 16;
+/// Memory below which the kernels of common cloud images don't boot. The initial default, which is Ganeti's, is less.
+const MIN_IMAGE_MEMORY_MIB: u64 = 256;
 
 /// Validates the request before anything is created. Returns the complete plan, so that a replay creates the same
 /// instance.
@@ -133,6 +135,7 @@ pub async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt>
     preview_command(ctx, &state, Command::AddInstance(Box::new(instance.clone()))).map_err(Failure::from)?;
     fit::pin(ctx, &state, &mut instance).await?;
     warn_of_tiny_memory(ctx, &state, &instance).await?;
+    warn_of_default_memory(ctx, &state, op, &instance).await?;
     guest_os::warn_of_shortfalls(ctx, &state, &instance).await?;
     let hosts = check_nodes(ctx, &state, &instance, op.start).await?;
     place::warn_of_rules(ctx, &state, &instance, primary).await?;
@@ -383,6 +386,25 @@ pub async fn warn_of_tiny_memory(ctx: &Context, state: &State, instance: &Instan
     ctx.warn(format!(
         "Instance '{name}' gets only {mib} MiB of memory, because a number without a unit is in MiB. For {mib} GiB, \
          run 'cardume instance modify -B memory={mib}g {name}'"
+    ))
+    .await
+}
+
+/// Warns if a real guest from an image gets a default memory size with which it is unlikely to boot.
+async fn warn_of_default_memory(
+    ctx: &Context,
+    state: &State,
+    op: &InstanceCreate,
+    instance: &Instance,
+) -> Result<(), Halt> {
+    let (name, mib) = (&instance.name, state.memory_mib(instance));
+    let is_chosen = instance.beparams.contains_key("maxmem");
+    if is_chosen || mib >= MIN_IMAGE_MEMORY_MIB || instance.hypervisor == "fake" || op.images().is_empty() {
+        return Ok(());
+    }
+    ctx.warn(format!(
+        "Instance '{name}' gets the cluster's default of {mib} MiB of memory, with which most images don't boot. For \
+         more, run 'cardume instance modify -B memory=2g {name}' and reboot it"
     ))
     .await
 }
