@@ -226,11 +226,6 @@ fn the_table_holds_for_drbd() {
 }
 
 #[test]
-fn the_table_holds_for_all_other_templates() {
-    DiskTemplate::ALL.into_iter().filter(|it| *it != DiskTemplate::Drbd).for_each(check_table);
-}
-
-#[test]
 fn disks_are_converted_between_all_templates() {
     let with_disks = || DiskTemplate::ALL.into_iter().filter(|it| *it != DiskTemplate::Diskless);
     for (from, to) in with_disks().flat_map(|from| with_disks().map(move |to| (from, to))).filter(|(a, b)| a != b) {
@@ -330,4 +325,13 @@ pub fn cases() -> Vec<Case> {
             },
         ),
     ]
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_table_holds_for_all_other_templates() {
+        DiskTemplate::ALL.into_iter().filter(|it| *it != DiskTemplate::Drbd).for_each(check_table);
+    }
 }
