@@ -150,7 +150,7 @@ impl OpenEndpoint {
 fn nonzero_ranges(data: &[u8]) -> Vec<(usize, usize)> {
     let mut parts: Vec<(usize, usize)> = Vec::new();
     for (number, grain) in data.chunks(GRAIN).enumerate() {
-        if grain.iter().all(|byte| *byte == 0) {
+        if nbd::buffer::is_zero(grain) {
             continue;
         }
         let (begin, end) = (number * GRAIN, number * GRAIN + grain.len());
