@@ -82,9 +82,9 @@ async fn check_node(member: &Member, feature: NetworkFeature) -> Result<u16, Fai
                 return Err(Failure::failed(format!("a program has VXLAN's UDP port {}; stop it", overlay::PORT)));
             }
         }
-        NetworkFeature::Service { new_address, .. } => {
+        NetworkFeature::Service { site_address, .. } => {
             sysctl::check_no_bridge_filtering().map_err(to_failure)?;
-            if let Some(ip) = new_address {
+            if let Some(ip) = site_address {
                 let netdev = &cluster.netdev;
                 if !routes.iter().any(|it| it.is_direct && it.interface == *netdev && it.overlaps(ip, 32)) {
                     return Err(Failure::failed(format!(

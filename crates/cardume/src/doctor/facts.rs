@@ -98,7 +98,7 @@ async fn resolve(name: &str) -> Name {
 
 fn try_networks() -> Result<(), String> {
     let features =
-        [NetworkFeature::Private("10.9.0.0/24".parse()?), NetworkFeature::Service { udp: true, new_address: None }];
+        [NetworkFeature::Private("10.9.0.0/24".parse()?), NetworkFeature::Service { udp: true, site_address: None }];
     let outcome = features.into_iter().try_for_each(agent::networks::check_kernel);
     outcome.and(network::sysctl::check_no_bridge_filtering()).map_err(|error| protocol::chain(&error))
 }

@@ -129,6 +129,7 @@ pub enum NetworkFeature {
         /// Whether it is for UDP.
         udp: bool,
         /// Its address, if that belongs on the interface of the master IP. The gateway node also checks that a new one is free.
-        new_address: Option<std::net::Ipv4Addr>,
+        #[serde(rename = "new_address")]
+        site_address: Option<std::net::Ipv4Addr>,
     },
 }

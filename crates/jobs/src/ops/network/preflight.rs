@@ -46,8 +46,8 @@ fn site_address(state: &State, service: &Service) -> Option<Ipv4Addr> {
 
 /// Checks the servers for a new service, and that no other machine has its address.
 pub async fn check_service(ctx: &Context, service: &Service) -> Result<(), Halt> {
-    let new_address = site_address(&ctx.state(), service);
-    check_servers(ctx, NetworkFeature::Service { udp: service.udp, new_address }).await.map(drop)
+    let site_address = site_address(&ctx.state(), service);
+    check_servers(ctx, NetworkFeature::Service { udp: service.udp, site_address }).await.map(drop)
 }
 
 /// Warns of the networks and services that a new or changed server can't provide.
@@ -60,8 +60,8 @@ pub async fn report_on_server(ctx: &Context, node: NodeId) -> Result<(), Halt> {
     // One service stands for all that have its address and protocol.
     let services =
         BTreeMap::from_iter(state.services.iter().map(|(name, it)| ((it.udp, site_address(&state, it)), name)));
-    let services = services.into_iter().map(|((udp, new_address), name)| {
-        (format!("Service '{name}'"), NetworkFeature::Service { udp, new_address }, 0)
+    let services = services.into_iter().map(|((udp, site_address), name)| {
+        (format!("Service '{name}'"), NetworkFeature::Service { udp, site_address }, 0)
     });
     for (what, feature, needed) in Vec::from_iter(networks.chain(services)) {
         let why = match ctx.call(node, calls::CheckNetwork { feature }).await {
