@@ -13,6 +13,8 @@ use crate::{Allocator, Capacity, Demand, Purpose, Target, check, check_replicas,
 
 /// The [`Search::min_gain`] of a plan.
 pub const MIN_GAIN: f64 = 0.001;
+/// A plan ends when this many steps were rejected for the sake of N+1, since each costs another search.
+const MAX_REJECTED_STEPS: usize = 32;
 
 /// What a plan may contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,9 +104,7 @@ pub fn plan(state: &State, reports: &BTreeMap<NodeId, Capacity>, pinned: &BTreeS
         check(state, &Demand { in_sync: false, ..Demand::new(state, instance, purpose) }, &target).is_ok()
     };
     let Options { max_moves, disk_moves } = options;
-    let mut steps =
-        Search { max_moves, disk_moves, min_gain: MIN_GAIN, allows: &allows }.run(&mut cluster.layout.clone());
-    steps.truncate(cluster.steps_that_keep_redundancy(&steps));
+    let steps = cluster.search(&Search { max_moves, disk_moves, min_gain: MIN_GAIN, allows: &allows });
     let imbalance = cluster.layout.imbalance();
     let moves = steps.iter().flat_map(|step| cluster.take(step)).collect();
     Plan { imbalance, imbalance_after: cluster.layout.imbalance(), moves, steps }
@@ -154,31 +154,50 @@ impl Allocator<'_> {
         self.state.node_name(self.nodes[node])
     }
 
-    /// Returns how many steps precede the first that increases an N+1 shortage for the sake of a lesser goal.
-    /// The score reserves memory only on secondary nodes, which instances on shared storage don't have.
-    fn steps_that_keep_redundancy(&self, steps: &[Step]) -> usize {
-        if steps.is_empty() || !self.instances.iter().any(|it| it.disk_template.runs_on_any_node()) {
-            return steps.len();
+    /// Runs the search, without the steps that increase an N+1 shortage for the sake of a lesser goal. The score reserves
+    /// memory only on secondary nodes: for shared storage it would have to pack all instances again for each candidate.
+    fn search(&self, search: &Search<'_>) -> Vec<Step> {
+        let mut layout = self.layout.clone();
+        if !self.instances.iter().any(|it| it.disk_template.runs_on_any_node()) {
+            return search.run(&mut layout);
         }
-        let lack_mib = |state: &State, layout: &Layout| -> u64 {
-            let open = (0..self.nodes.len()).filter(|node| layout.servers[*node].is_open);
-            let free = open.map(|node| (self.nodes[node], layout.free_memory_mib(node).max(0).unsigned_abs()));
-            shortages(state, &free.collect()).iter().map(|it| it.needed_mib - it.free_mib).sum()
-        };
-        let (mut state, mut layout) = (self.state.clone(), self.layout.clone());
-        let mut lack = lack_mib(&state, &layout);
-        let keeps_it = |step: &&Step| {
+        let (mut steps, mut left, mut shortage) = (Vec::new(), search.max_moves, self.shortage_mib(&layout));
+        let (mut excluded, mut rejected) = (BTreeSet::new(), 0);
+        while rejected < MAX_REJECTED_STEPS {
+            let allows = |guest, node| !excluded.contains(&(guest, node)) && (search.allows)(guest, node);
+            let Some(step) = Search { allows: &allows, ..*search }.next_step(&mut layout, left) else { break };
+            let mut next = layout.clone();
             for &(guest, to) in &step.moves {
-                layout.shift(guest, to);
-                if let Some(instance) = state.instances.get_mut(&self.instances[guest].id) {
-                    instance.primary = self.nodes[to.primary];
-                    instance.secondaries = to.nodes().skip(1).map(|node| self.nodes[node]).collect();
-                }
+                next.shift(guest, to);
             }
-            let before = std::mem::replace(&mut lack, lack_mib(&state, &layout));
-            lack <= before || step.change.broken < 0 || step.change.shortage_mib < 0
-        };
-        steps.iter().take_while(keeps_it).count()
+            let after = self.shortage_mib(&next);
+            if after <= shortage || step.change.broken < 0 || step.change.shortage_mib < 0 {
+                (layout, shortage, left) = (next, after, left - step.moves.len());
+                steps.push(step);
+            } else {
+                let new_node = |guest: usize, to: Position| to.nodes().find(|it| !layout.guests[guest].1.has(*it));
+                excluded
+                    .extend(step.moves.iter().map(|&(guest, to)| (guest, new_node(guest, to).unwrap_or(to.primary))));
+                rejected += 1;
+            }
+        }
+        steps
+    }
+
+    /// Returns the sum of the N+1 shortages that the cluster would have in a layout.
+    fn shortage_mib(&self, layout: &Layout) -> u64 {
+        let mut state = self.state.clone();
+        for (index, (_, to)) in layout.guests.iter().enumerate() {
+            if *to != self.layout.guests[index].1
+                && let Some(instance) = state.instances.get_mut(&self.instances[index].id)
+            {
+                instance.primary = self.nodes[to.primary];
+                instance.secondaries = to.nodes().skip(1).map(|node| self.nodes[node]).collect();
+            }
+        }
+        let open = (0..self.nodes.len()).filter(|node| layout.servers[*node].is_open);
+        let free = open.map(|node| (self.nodes[node], layout.free_memory_mib(node).max(0).unsigned_abs()));
+        shortages(&state, &free.collect()).iter().map(|it| it.needed_mib - it.free_mib).sum()
     }
 
     /// Makes the moves of a step in the layout, and describes them.

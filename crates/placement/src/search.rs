@@ -53,7 +53,8 @@ impl Search<'_> {
         steps
     }
 
-    fn next_step(&self, layout: &mut Layout, left: usize) -> Option<Step> {
+    /// Returns the best step of at most `left` moves. The layout ends as it was.
+    pub(crate) fn next_step(&self, layout: &mut Layout, left: usize) -> Option<Step> {
         if left == 0 {
             return None;
         }

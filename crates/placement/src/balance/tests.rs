@@ -75,6 +75,10 @@ fn on_shared_storage_a_node_keeps_room_for_the_largest_guest() {
     let mut state = cluster(&[1, 2, 2, 2, 2]);
     state.instances.get_mut(&vm(1)).unwrap().beparams.insert("maxmem".into(), ParamValue::Int(1152));
     assert_eq!(moves(&state, &reports(&state)).len(), 1);
+    // Now vm2 would be the best to move, but is too large.
+    state.instances.get_mut(&vm(2)).unwrap().beparams.insert("maxmem".into(), ParamValue::Int(256));
+    let moves = moves(&state, &reports(&state));
+    assert!(matches!(&moves[..], [only] if only.starts_with("vm3 node03")), "{moves:?}");
 }
 
 #[test]

@@ -299,8 +299,8 @@ async fn allocate_nodes(
             let able = answers.iter().filter(|(_, facts)| all || facts.inventory.iter().all(|it| it.unmet.is_empty()));
             place::choose(state, &mut place::allocator(&now, able, &reservations), &need, group.as_ref())
         };
-        // If no node meets all requirements, choose among all; its check will report what is
-        // missing.
+        // A node that meets all requirements wins even in a last-resort group. If there is none, choose among all; its
+        // check will report what is missing.
         let nodes = choose(false).or_else(|_| choose(true))?;
         let mut new = need.instance;
         if !op.start {
