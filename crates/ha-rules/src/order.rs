@@ -31,16 +31,54 @@ pub fn awaited<'a>(
 ) -> Option<&'a Instance> {
     state.rules_of(instance).find_map(|(tag, rule)| {
         let is_up = |since: Timestamp| now.0.saturating_sub(since.0) >= rule.delay_s * 1_000_000;
-        // Instances that have both tags would wait for each other.
-        let mut others = dependencies(state, rule).filter(|it| !(it.tags.contains(tag) && is_own(instance, rule)));
+        let mut others = dependencies(state, rule).filter(|it| follows(tag, rule, &instance.tags, &it.tags));
         // After a cold start, the state still has the runs of a node that has not come back.
         others.find(|it| !(has_lease(it.primary) && running_since(state, it).is_some_and(is_up)))
     })
 }
 
-/// Returns whether an instance is among those that its own rule waits for.
-fn is_own(instance: &Instance, rule: &Rule) -> bool {
-    !instance.tags.is_disjoint(&rule.after)
+/// Returns whether the rule of `tag` orders two instances, given by their tags. It does not if each would wait for the other.
+fn follows(tag: &str, rule: &Rule, later: &BTreeSet<String>, earlier: &BTreeSet<String>) -> bool {
+    let waits = |one: &BTreeSet<String>, other: &BTreeSet<String>| one.contains(tag) && !other.is_disjoint(&rule.after);
+    waits(later, earlier) && !waits(earlier, later)
+}
+
+/// Divides stopped instances, given with their tags, into batches that are started one after another, each after a delay.
+/// Instances that wait for each other in a cycle start together.
+pub fn batches(
+    rules: &BTreeMap<String, Rule>,
+    instances: &BTreeMap<String, BTreeSet<String>>,
+) -> Vec<(Duration, Vec<String>)> {
+    let (mut batches, mut now_s) = (Vec::new(), 0);
+    let mut started = BTreeMap::<&String, u64>::new();
+    while started.len() < instances.len() {
+        // How many others must start first, also indirectly, and when the dependencies that were started have booted.
+        let readiness = |name: &String, tags| {
+            let (mut missing, mut at_s) = (BTreeSet::from([name]), now_s);
+            let (mut seen, mut pending) = (BTreeSet::new(), Vec::<&BTreeSet<String>>::from([tags]));
+            while let Some(tags) = pending.pop() {
+                let own = tags.iter().filter_map(|tag| rules.get_key_value(tag));
+                for (tag, rule) in own.filter(|(tag, rule)| !rule.after.is_empty() && seen.insert(*tag)) {
+                    for (other, its_tags) in instances.iter().filter(|(_, other)| follows(tag, rule, tags, other)) {
+                        match started.get(other) {
+                            Some(since_s) => at_s = at_s.max(since_s + rule.delay_s),
+                            None => pending.extend(missing.insert(other).then_some(its_tags)),
+                        }
+                    }
+                }
+            }
+            (missing.len() - 1, at_s)
+        };
+        let mut waiting = BTreeMap::<_, Vec<&String>>::new();
+        for (name, tags) in instances.iter().filter(|(name, _)| !started.contains_key(name)) {
+            waiting.entry(readiness(name, tags)).or_default().push(name);
+        }
+        let Some(((_, at_s), names)) = waiting.pop_first() else { break };
+        started.extend(names.iter().map(|name| (*name, at_s)));
+        batches.push((Duration::from_secs(at_s - now_s), names.into_iter().cloned().collect()));
+        now_s = at_s;
+    }
+    batches
 }
 
 /// Returns when the cluster started an instance's run, or the earliest time if an administrator did. `None` if it does
@@ -132,6 +170,24 @@ mod tests {
         let seconds = |state: State| Vec::from_iter(state.instances.values().map(|it| timeout(&state, it).as_secs()));
         assert_eq!(seconds(tagged(&["a", "b", "cx", "y"])), [0, 10, 20, 30]);
         assert_eq!(seconds(tagged(&["ay", "bx"])), [20, 20]);
+    }
+
+    #[test]
+    fn batches_keep_the_order_and_omit_no_instance() {
+        let mut rules = tagged(&[]).placement.rules.clone();
+        rules.get_mut("y").unwrap().delay_s = 60;
+        for (names, expected) in [
+            ("c b a x y z", "0 a x z, 1 b, 1 c, 58 y"),
+            ("c y", "0 c y"),
+            ("ab ba b", "0 ab ba, 1 b"),
+            ("ay ya bx c", "0 ay bx ya, 1 c"),
+            ("", ""),
+        ] {
+            let instances = names.split_whitespace().map(|it| (it.into(), it.chars().map(String::from).collect()));
+            let all = batches(&rules, &instances.collect());
+            let all = all.iter().map(|(delay, names)| format!("{} {}", delay.as_secs(), names.join(" ")));
+            assert_eq!(Vec::from_iter(all).join(", "), expected);
+        }
     }
 
     #[test]

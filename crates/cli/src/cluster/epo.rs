@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use clap::Args;
 use protocol::Opcode;
+use protocol::balance::RuleReport;
 use protocol::op::{InstanceShutdown, InstanceStartup, NodeSetParams, OobAction, OobCommand, TagKind, Tags};
-use protocol::wire::Resource;
+use protocol::wire::{Request, Resource};
 use tokio::time::Instant;
 
 use crate::error::Error;
@@ -73,6 +74,23 @@ fn mark(node: &str, offline: bool) -> Opcode {
 async fn matching(session: &Session, names: &[String], what: Resource, condition: &str) -> Result<Vec<String>, Error> {
     let table = listing::query_filtered(session, what, vec!["name".into()], vec![condition.into()], true).await?;
     Ok(names.iter().filter(|name| table.data.iter().flatten().any(|cell| cell.1 == **name)).cloned().collect())
+}
+
+/// Returns those of `instances` that this command has stopped, in [batches](ha_rules::order::batches).
+async fn start_order(session: &Session, instances: &[String]) -> Result<Vec<(Duration, Vec<String>)>, Error> {
+    let rules: Vec<RuleReport> = match session.client.call(&Request::Rules).await {
+        // Below feature level 8 there are no rules, and the request is refused.
+        Err(error) if !error.is_transient() => Vec::new(),
+        reply => reply?,
+    };
+    let fields = vec!["name".into(), "tags".into()];
+    let table = listing::query_filtered(session, Resource::Instance, fields, vec![TAGGED.into()], true).await?;
+    let stopped = table.data.iter().filter_map(|row| {
+        let name = instances.iter().find(|name| listing::text(row.first()) == Some(name))?;
+        let tags = row.get(1)?.1.as_array()?.iter().filter_map(|tag| tag.as_str().map(str::to_owned));
+        Some((name.clone(), tags.collect()))
+    });
+    Ok(ha_rules::order::batches(&rules.into_iter().map(|it| (it.tag, it.rule)).collect(), &stopped.collect()))
 }
 
 impl EpoArgs {
@@ -176,8 +194,15 @@ impl EpoArgs {
             let op = InstanceStartup { instance_name: name.to_owned(), ..InstanceStartup::default() };
             vec![Opcode::InstanceStartup(op), Opcode::TagsDel(tag(TagKind::Instance, name))]
         };
-        let stopped = matching(session, instances, Resource::Instance, TAGGED).await?;
-        Ok(self.for_each(session, &stopped, start).await? && back == gone.len())
+        let mut done = back == gone.len();
+        for (delay, names) in start_order(session, instances).await? {
+            if !delay.is_zero() {
+                session.say(format_args!("Waiting {} s before starting {}", delay.as_secs(), names.join(", ")))?;
+                tokio::time::sleep(delay).await;
+            }
+            done &= self.for_each(session, &names, start).await?;
+        }
+        Ok(done)
     }
 
     fn job(&self) -> JobOptions {

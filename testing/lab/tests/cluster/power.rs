@@ -21,15 +21,17 @@ fn a_cluster_is_powered_off_and_on_and_readds_a_reinstalled_node() {
     assert!(hung.code() == 1 && hung.stdout.contains("has not ended within 1 s"), "{}", hung.stdout);
 
     ok(&format!("{ADD_FAKE} -t drbd -s 16m -n node02:node01 vm1 && {ADD_FAKE} -t diskless --no-start -n node02 vm2"));
+    ok(&format!("{ADD_FAKE} -t diskless --tags=db -n node02 vm3 && gnt-instance add-tags vm1 web"));
+    ok("cardume rule set --after db --delay 1s web");
     let output = ok("gnt-cluster epo -f --all");
     assert!(
         output.contains("node01: to be switched off by hand\nnode02: switched off\nnode03: switched off"),
         "{output}"
     );
     // Two of three nodes are off, yet there is still a master.
-    assert_eq!(column("instance", "admin_state"), ["down", "down"]);
+    assert_eq!(column("instance", "admin_state"), ["down", "down", "down"]);
     ok("gnt-instance startup --ignore-offline vm2");
-    assert_eq!(column("instance", "admin_state"), ["down", "up"]);
+    assert_eq!(column("instance", "admin_state"), ["down", "up", "down"]);
     ok("gnt-instance shutdown --ignore-offline vm2");
 
     let mut on = cluster.at("node01").command("gnt-cluster epo -f --on node02".split(' ')).pty().unwrap();
@@ -37,7 +39,10 @@ fn a_cluster_is_powered_off_and_on_and_readds_a_reinstalled_node() {
     cluster.start("node02").unwrap();
     let (status, output) = on.finish(WAIT_TIMEOUT).unwrap();
     assert!(status.success(), "{output}");
-    assert_eq!(column("instance", "status"), ["running", "ADMIN_down"]);
+    assert_eq!(column("instance", "status"), ["running", "ADMIN_down", "running"]);
+    assert!(output.contains("Waiting 1 s before starting vm1"), "{output}");
+    let jobs = ok("gnt-job list --finished -o summary");
+    assert!(jobs.rfind("STARTUP(vm3)").unwrap() < jobs.rfind("STARTUP(vm1)").unwrap(), "{jobs}");
     assert_eq!(ok("gnt-cluster search-tags epo; ls /run/*.off"), "/nodes/node03 epo\n/run/node03.off\n");
 
     let state = cluster.at("node03").state_dir();
