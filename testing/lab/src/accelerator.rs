@@ -5,7 +5,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::{fs, io};
 
-use hypervisor::accel::{AcceleratorKind, detect_cached};
+use hypervisor::accel::{AcceleratorKind, CACHE_FILE, detect_cached};
 
 /// The result on the host, until it reboots.
 const HOST_CACHE: &str = "/run/cardume-lab-accelerator.json";
@@ -23,6 +23,7 @@ pub(crate) fn read() -> Option<Vec<u8>> {
 /// Stores a result where the daemon of the caller's node caches its own.
 pub(crate) fn write(result: Vec<u8>) -> io::Result<()> {
     fs::create_dir("/run/cardume")?;
-    fs::DirBuilder::new().mode(0o750).create("/run/cardume/kvm")?;
-    fs::write("/run/cardume/kvm/accelerator.json", result)
+    let dir = Path::new("/run/cardume/kvm");
+    fs::DirBuilder::new().mode(0o750).create(dir)?;
+    fs::write(dir.join(CACHE_FILE), result)
 }

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use hypervisor::accel::AcceleratorKind;
 use nix::unistd::{AccessFlags, access};
 
 /// Where `scripts/guest-kernel.sh` puts the kernel.
@@ -66,9 +67,14 @@ impl Guests {
 
     /// Returns the `-H` value for `gnt-cluster init`: guests boot the lab's kernel with their own disk as root.
     pub fn parameters(&self) -> String {
-        // An emulated CPU is immune to Meltdown, and page table isolation would flush its TLB on every system call.
+        // An emulated CPU does not speculate, and spends a fifth of the boot on self-tests and on patching the kernel's code.
+        // With KVM the defaults stay, or benchmarks would favour the guest over the node.
+        let tuning = match crate::accelerator::probe() {
+            AcceleratorKind::Kvm => "",
+            _ => " mitigations=off cryptomgr.notests noreplace-smp",
+        };
         format!(
-            "kvm:kernel_path={KERNEL_DIR}/vmlinuz,initrd_path={KERNEL_DIR}/initrd.img,root_path=/dev/vda,kernel_args=ro quiet nopti"
+            "kvm:kernel_path={KERNEL_DIR}/vmlinuz,initrd_path={KERNEL_DIR}/initrd.img,root_path=/dev/vda,kernel_args=ro quiet{tuning}"
         )
     }
 }

@@ -16,6 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use self::kvm::ProbeError;
 
+/// The file in the QEMU driver's run directory that caches the probe's result.
+pub const CACHE_FILE: &str = "accelerator.json";
+
 /// The speed in instructions per second above which KVM is used. An interpreting KVM reaches 1.3 million, hardware a
 /// thousand times that. KVM on emulated hardware reaches 15 to 30 million, which still beats nested TCG.
 const MIN_KVM_SPEED: f64 = 4e6;

@@ -21,9 +21,6 @@ use crate::process::Pidfd;
 use crate::state::{EventKind, Gone, StopReason};
 use crate::table::Found;
 
-/// The file in the run directory that caches the accelerator probe.
-const ACCELERATOR_CACHE_FILE: &str = "accelerator.json";
-
 impl Inner {
     pub(super) async fn capabilities(&self) -> Result<&Capabilities> {
         let ask = || capabilities::query(&self.config.binary);
@@ -37,7 +34,7 @@ impl Inner {
                 // If this fails, the result is merely not cached.
                 let _ = logs::make_dir(&dir);
                 let has_guests = crate::rundir::RunDir::all(&dir).is_ok_and(|runs| !runs.is_empty());
-                accel::detect_cached(&dir.join(ACCELERATOR_CACHE_FILE), has_guests)
+                accel::detect_cached(&dir.join(accel::CACHE_FILE), has_guests)
             });
             let found = found.await;
             found.unwrap_or_else(|error| Accelerator {

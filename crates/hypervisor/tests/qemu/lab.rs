@@ -3,6 +3,7 @@
 
 use std::fs::{self, File};
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Child, Command};
@@ -62,6 +63,11 @@ impl Lab {
     /// Returns the configuration for one of several drivers.
     pub fn config_of(&self, node: &str) -> QemuConfig {
         let dir = self.dir.path().join(node);
+        // One probe for all tests and labs: where KVM is too slow, it takes longer than most of them.
+        let accelerator = hypervisor::accel::detect_cached("/run/cardume-lab-accelerator.json".as_ref(), false);
+        fs::DirBuilder::new().recursive(true).mode(0o750).create(dir.join("run")).unwrap();
+        fs::write(dir.join("run").join(hypervisor::accel::CACHE_FILE), serde_json::to_vec(&accelerator).unwrap())
+            .unwrap();
         QemuConfig {
             binary: PathBuf::from("/usr/bin/qemu-system-x86_64"),
             uid: NOBODY,

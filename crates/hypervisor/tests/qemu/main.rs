@@ -394,7 +394,8 @@ async fn a_second_qmp_socket_is_free_for_others() {
 #[tokio::test]
 async fn the_node_reports_its_resources() {
     let lab = Lab::new();
-    let driver = Qemu::new(lab.config());
+    // Without a cached accelerator.
+    let driver = Qemu::new(QemuConfig { run_dir: lab.dir.path().join("empty"), ..lab.config() });
     let info = driver.node_info().await.unwrap();
     assert!(info.memory_total_mib > info.memory_free_mib && info.cpus > 0);
     assert!(!info.accelerator.why.is_empty());
