@@ -18,5 +18,9 @@ fi
 CARDUME_TEST_SEED=${CARDUME_TEST_SEED:-$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}
 export CARDUME_RELEASED_BIN CARDUME_TEST_SEED
 build_tests
+if [ $# = 0 ]; then
+	say 'doc tests'
+	cargo test --quiet --locked --workspace --doc
+fi
 say "CARDUME_TEST_SEED=$CARDUME_TEST_SEED"
 run_tests long "$@" || die "the run failed; to repeat it: CARDUME_TEST_SEED=$CARDUME_TEST_SEED make test-long"
