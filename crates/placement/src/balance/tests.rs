@@ -72,13 +72,16 @@ fn instances_that_belong_together_return_together() {
 
 #[test]
 fn on_shared_storage_a_node_keeps_room_for_the_largest_guest() {
-    let mut state = cluster(&[1, 2, 2, 2, 2]);
-    state.instances.get_mut(&vm(1)).unwrap().beparams.insert("maxmem".into(), ParamValue::Int(1152));
-    assert_eq!(moves(&state, &reports(&state)).len(), 1);
-    // Now vm2 would be the best to move, but is too large.
-    state.instances.get_mut(&vm(2)).unwrap().beparams.insert("maxmem".into(), ParamValue::Int(256));
-    let moves = moves(&state, &reports(&state));
-    assert!(matches!(&moves[..], [only] if only.starts_with("vm3 node03")), "{moves:?}");
+    // With 256 MiB, vm2 would be the best to move, but is too large.
+    for (vm2_mib, expected) in [(128, "vm2"), (256, "vm3")] {
+        let mut state = cluster(&[1, 2, 2, 2, 2]);
+        for (number, mib) in [(1, 1152), (2, vm2_mib)] {
+            state.instances.get_mut(&vm(number)).unwrap().beparams.insert("maxmem".into(), ParamValue::Int(mib));
+        }
+        let moves = moves(&state, &reports(&state));
+        let to_spare_node = moves.iter().filter_map(|it| Some(it.split_once(" node03:")?.0));
+        assert_eq!(Vec::from_iter(to_spare_node), [expected], "{moves:?}");
+    }
 }
 
 #[test]
