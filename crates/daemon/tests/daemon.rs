@@ -111,6 +111,18 @@ fn only_one_of_two_concurrent_inits_succeeds() {
 }
 
 #[test]
+fn a_stopping_daemon_does_not_deny_its_membership() {
+    Machine::new().run(async |daemon| {
+        init(&daemon).await.unwrap();
+        daemon.shutdown().await;
+        for request in [Request::Status, Request::Health] {
+            assert_eq!(daemon.handle().call(request, "root").await.unwrap_err().kind, FailureKind::NoMaster);
+        }
+        assert_eq!(daemon.handle().metrics().await.unwrap_err().kind, FailureKind::NoMaster);
+    });
+}
+
+#[test]
 fn a_cluster_can_be_destroyed_and_made_again_at_once() {
     let machine = Machine::new();
     machine.run(async |daemon| {

@@ -15,6 +15,25 @@ use crate::requests;
 /// The daemon's implementation of the API's [`Handle`].
 pub(super) struct RequestRouter(pub Arc<Daemon>);
 
+impl RequestRouter {
+    /// Fails if the daemon is stopping. It then has no membership, although the node may be in a cluster.
+    fn check_running(&self) -> Result<(), Failure> {
+        if !*self.0.stopping.borrow() {
+            return Ok(());
+        }
+        Err(Failure::no_master(match &*self.0.failed.borrow() {
+            Some(reason) => format!("The daemon of this node is stopping after a fatal error ({reason})"),
+            None => "The daemon of this node is stopping; try again when it has restarted".to_owned(),
+        }))
+    }
+
+    async fn member(&self) -> Result<Arc<agent::Member>, Failure> {
+        let member = self.0.member().await;
+        self.check_running()?;
+        member.ok_or_else(Failure::not_a_cluster)
+    }
+}
+
 #[async_trait]
 impl Handle for RequestRouter {
     async fn call(&self, request: Request, user: &str) -> Result<Answer, Failure> {
@@ -27,6 +46,7 @@ impl Handle for RequestRouter {
             let task = tokio::spawn(crate::shutdown::prepare(Arc::clone(&daemon.agent), control, timeouts));
             return to_answer(&task.await.map_err(|error| Failure::failed(error.to_string()))??);
         }
+        self.check_running()?;
         if control.is_none()
             && let Some(diverged) = &*daemon.diverged.lock().await
         {
@@ -80,25 +100,23 @@ impl Handle for RequestRouter {
     }
 
     async fn begin_upload(&self, size: u64) -> Result<protocol::handle::Upload, Failure> {
-        let member = self.0.member().await.ok_or_else(Failure::not_a_cluster)?;
+        let member = self.member().await?;
         member.state().require(model::Level::SEVENTH, "Uploading an image")?;
         member.begin_upload(size).await
     }
 
     async fn screen(&self, instance: &str) -> Result<Box<dyn protocol::handle::Console>, Failure> {
-        let member = self.0.member().await.ok_or_else(Failure::not_a_cluster)?;
+        let member = self.member().await?;
         crate::console::console(&member, crate::console::SCREEN_PATH, instance).await
     }
 
     async fn metrics(&self) -> Result<String, Failure> {
-        let member = self.0.member().await.ok_or_else(Failure::not_a_cluster)?;
+        let member = self.member().await?;
         crate::scrape::scrape(&member).await
     }
 
     async fn console(&self, instance: &str, _user: &str) -> Result<Box<dyn protocol::handle::Console>, Failure> {
-        match self.0.member().await {
-            Some(member) => crate::console::console(&member, crate::console::CONSOLE_PATH, instance).await,
-            None => Err(Failure::not_a_cluster()),
-        }
+        let member = self.member().await?;
+        crate::console::console(&member, crate::console::CONSOLE_PATH, instance).await
     }
 }
