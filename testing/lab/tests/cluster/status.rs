@@ -153,7 +153,9 @@ mod long {
     #[test]
     fn a_slow_disk_a_resync_and_a_paused_guest_begin_and_end() {
         let cluster = formed_with_faulty_disks(2, true);
-        cluster.ok("node01", &format!("{ADD_MIRRORED} -n node01:node02 vm1"));
+        cluster.ok("node01", &format!("{ADD_MIRRORED} --net 0:ip={VM1} -n node01:node02 vm1"));
+        // A guest that was never seen running counts as started paused, which is no problem.
+        cluster.probe(1);
         let (node, guest) = (cluster.at("node01"), Part::named("vm1"));
         node.stop_part(&guest).unwrap();
         assert_eq!(wait_for_problem(&cluster, "node01", "guest_paused").name, "vm1");
