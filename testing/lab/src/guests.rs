@@ -67,7 +67,7 @@ impl Guests {
 
     /// Returns the `-H` value for `gnt-cluster init`: guests boot the lab's kernel with their own disk as root.
     pub fn parameters(&self) -> String {
-        // An emulated CPU does not speculate, and spends a fifth of the boot on self-tests and on patching the kernel's code.
+        // An emulated CPU does not speculate, and spends a sixth of the boot on self-tests and on patching the kernel's code.
         // With KVM the defaults stay, or benchmarks would favour the guest over the node.
         let tuning = match crate::accelerator::probe() {
             AcceleratorKind::Kvm => "",

@@ -160,7 +160,7 @@ fn every_rule_is_needed() {
     }
 }
 
-/// Models with a million states or more.
+/// The slower models.
 mod long {
     use super::*;
 
