@@ -21,4 +21,4 @@ CARDUME_PACKAGE=$(realpath "$CARDUME_PACKAGE")
 export CARDUME_BIN CARDUME_PACKAGE CARDUME_XEN_TESTS
 "$CARDUME_BIN" lab image
 say 'tests on emulated machines'
-run_tests emulated "$@"
+run_tier emulated "$@"

@@ -24,24 +24,77 @@ build_tests() {
 	cargo test --quiet --locked --workspace --no-run
 }
 
-# usage: run_tests PROFILE [NEXTEST_ARGUMENT...]
-# Runs a tier and prints its ten slowest tests, also after a failure.
-run_tests() {
-	profile=$1
-	shift
-	times=target/nextest/$profile/junit.xml
-	export CARDUME_TEST_COMMAND_LOG="$top/target/commands-$profile.log"
-	rm -f "$times" "$CARDUME_TEST_COMMAND_LOG"
+# usage: run_nextest PROFILE [NEXTEST_ARGUMENT...]
+# Runs tests and prints the ten slowest, also after a failure.
+run_nextest() {
+	times=target/nextest/$1/junit.xml
+	rm -f "$times"
 	status=0
-	cargo nextest run --cargo-quiet --locked --workspace --profile "$profile" "$@" || status=$?
+	cargo nextest run --cargo-quiet --locked --workspace --profile "$@" || status=$?
 	if [ -f "$times" ]; then
 		say "slowest tests (all timings are in $times)"
 		sed -n 's/^ *<testcase name="\([^"]*\)" classname="\([^"]*\)".* time="\([0-9.]*\)".*/\3 \2 \1/p' "$times" |
 			LC_ALL=C sort -rn | LC_ALL=C awk 'NR <= 10 { printf "%9.1f s  %s %s\n", $1, $2, $3 }'
 	fi
-	# Check command coverage only after a complete, successful run.
-	if [ "$status" = 0 ] && [ $# = 0 ]; then
-		scripts/compatibility.sh "$profile" "$CARDUME_TEST_COMMAND_LOG" || status=$?
-	fi
 	return "$status"
+}
+
+# usage: run_tests PROFILE [NEXTEST_ARGUMENT...]
+# Runs a tier from its beginning, or the selected tests.
+run_tests() {
+	export CARDUME_TEST_COMMAND_LOG="$top/target/commands-$1.log"
+	rm -f "$CARDUME_TEST_COMMAND_LOG"
+	run_nextest "$@" || return
+	# Check command coverage only after a complete, successful run.
+	[ $# -gt 1 ] || scripts/compatibility.sh "$1" "$CARDUME_TEST_COMMAND_LOG"
+}
+
+# Prints a digest of what decides the tests' results, except for the seed. Tests also read scripts, samples and the manual.
+build_digest() {
+	{
+		find . \( -path ./.git -o -path ./target -o -path ./guest/target -o -name __pycache__ \) -prune \
+			-o -type f -exec sha256sum {} +
+		[ -z "${CARDUME_BIN:-}" ] || sha256sum "$CARDUME_BIN"
+		env | grep -E '^(CARDUME_(RELEASES|TEST_FAULTS|TEST_LOSSES)|SEEDS|RUSTFLAGS|CARGO_PROFILE_[A-Z_]*)=' || true
+		cargo --version
+	} | LC_ALL=C sort | sha256sum | cut -c1-16
+}
+
+# usage: run_tier PROFILE [NEXTEST_ARGUMENT...]
+# Like run_tests, with CARDUME_TEST_SEED or a random seed. A run without arguments keeps a record in
+# target/runs/PROFILE/BUILD-SEED until all its tests have passed, and continues the run that it finds there.
+run_tier() {
+	seed=${CARDUME_TEST_SEED:-$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}
+	if [ $# -gt 1 ]; then
+		say "CARDUME_TEST_SEED=$seed"
+		export CARDUME_TEST_SEED="$seed"
+		run_tests "$@" || die "the tests failed with CARDUME_TEST_SEED=$seed"
+		return
+	fi
+
+	runs=$top/target/runs/$1 build=$(build_digest)
+	for record in "$runs/$build"-*; do
+		[ ! -d "$record" ] || seed=${CARDUME_TEST_SEED:-${record##*-}}
+	done
+	record=$runs/$build-$seed
+	[ -d "$record" ] || rm -rf "$runs"
+	mkdir -p "$record"
+	touch "$record/passed"
+	# A power failure may have torn the last line.
+	sed -i '/^(binary_id(=[^()]*) & test(=[^()]*))$/!d' "$record/passed"
+	[ ! -s "$record/passed" ] ||
+		say "continuing a run in which $(wc -l <"$record/passed") tests have passed; to start again, remove $runs"
+	say "CARDUME_TEST_SEED=$seed"
+	export CARDUME_TEST_SEED="$seed" CARDUME_TEST_COMMAND_LOG="$record/commands.log"
+
+	run_nextest "$1" --no-tests=pass -E "not ($(tr '\n' '|' <"$record/passed") none())" \
+		--config "target.'cfg(unix)'.runner = ['$top/scripts/test-record.sh', '$record']" ||
+		die "the run with CARDUME_TEST_SEED=$seed has not passed; 'make test-$1' runs its failed and remaining tests"
+	scripts/compatibility.sh "$1" "$CARDUME_TEST_COMMAND_LOG"
+	if [ -s "$record/failed" ]; then
+		say 'warning: these tests passed only after they had failed:'
+		sort -u "$record/failed"
+	fi
+	rm -rf "$runs"
+	say "all tests passed with CARDUME_TEST_SEED=$seed"
 }

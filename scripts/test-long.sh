@@ -10,17 +10,6 @@ scripts/debootstrap.sh
 scripts/test-images.sh
 scripts/beowulf-image.sh "$cache/images"
 scripts/garage.sh
-if [ -z "${CARDUME_RELEASED_BIN:-}" ]; then
-	# Not in a pipeline, which would hide a failure.
-	released=$(scripts/released.sh)
-	CARDUME_RELEASED_BIN=$(echo "$released" | tail -n 1)
-fi
-CARDUME_TEST_SEED=${CARDUME_TEST_SEED:-$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}
-export CARDUME_RELEASED_BIN CARDUME_TEST_SEED
+scripts/released.sh
 build_tests
-if [ $# = 0 ]; then
-	say 'doc tests'
-	cargo test --quiet --locked --workspace --doc
-fi
-say "CARDUME_TEST_SEED=$CARDUME_TEST_SEED"
-run_tests long "$@" || die "the run failed; to repeat it: CARDUME_TEST_SEED=$CARDUME_TEST_SEED make test-long"
+run_tier long "$@"
