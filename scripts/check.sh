@@ -16,6 +16,8 @@ find .ci crates os scripts testing -type f \( -name '*.sh' -o ! -name '*.*' -exe
 	-exec shellcheck --external-sources --source-path=SCRIPTDIR {} +
 command -v pyflakes3 >/dev/null || die 'make check needs pyflakes3: run scripts/setup.sh as root'
 pyflakes3 crates testing
+command -v cppcheck >/dev/null || die 'make check needs cppcheck: run scripts/setup.sh as root'
+cppcheck --quiet --error-exitcode=1 --enable=warning,portability --library=posix testing
 scripts/eslint.sh
 cargo clippy --quiet --locked --workspace --all-targets -- -D warnings
 # These tests run only in a Xen dom0, so --all-targets omits them.

@@ -53,6 +53,7 @@ for tool in fmt clippy; do
 		say "warning: cargo has no '$tool' command, which 'make test' needs; with rustup: rustup component add rustfmt clippy" >&2
 done
 has shellcheck || want shellcheck
+has cppcheck || want cppcheck
 has pyflakes3 || want pyflakes3
 if ! has busybox || is_dynamic "$(command -v busybox)"; then
 	# Guests need a statically linked busybox.
@@ -82,8 +83,6 @@ has openssl || want openssl
 has curl || want curl
 has zstd || want zstd
 has bzip2 || want bzip2
-# To shift the clock of one lab node.
-[ -e /usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1 ] || want libfaketime
 # To read cloud-init seeds back.
 has xorriso || want xorriso
 /usr/bin/python3 -c 'import yaml' 2>/dev/null || want python3-yaml

@@ -17,5 +17,10 @@ scripts/check.sh
 say 'tests of the guest program'
 (cd guest && cargo test --quiet --locked --target-dir target)
 build_tests
+say 'doc tests'
+cargo test --quiet --locked --workspace --doc >target/doc-tests.log 2>&1 || {
+	cat target/doc-tests.log
+	exit 1
+}
 run_tests default
 say 'all tests passed'

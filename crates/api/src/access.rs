@@ -58,6 +58,9 @@ pub(crate) fn describe(request: &Request) -> String {
             let how = if matches!(request, Request::Try(_)) { "try" } else { "submit" };
             format!("{how} {}", ops.join(", "))
         }
+        Request::Preview(submit) => {
+            format!("preview {}", Vec::from_iter(submit.ops.iter().map(protocol::Opcode::summary)).join(", "))
+        }
         Request::Job { id, .. } => format!("job {id}"),
         Request::CancelJob { id } => format!("cancel job {id}"),
         Request::KillJob { id } => format!("kill job {id}"),

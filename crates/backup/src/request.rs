@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use model::backup::{Doubt, Rotation};
+pub use model::backup::{Gap, Part};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -41,9 +43,9 @@ operations! {
     ReadConfig -> String,
     Restore -> RestoreReport,
     Verify -> VerifyReport,
-    Forget -> Vec<BackupInfo>,
     Remove -> (),
     Prune -> PruneReport,
+    Repair -> VerifyReport,
     Serve -> Vec<PathBuf>,
 }
 
@@ -76,6 +78,10 @@ pub struct Backup {
     pub config: String,
     /// The disks, which must not change meanwhile.
     pub disks: Vec<DiskSource>,
+    /// Compare a part of the unchanged data with the disks. A disk that differs is read entirely.
+    pub compare: Option<Rotation>,
+    /// Read all data of the backup back from the repository, and store again what is unreadable.
+    pub read_back: bool,
 }
 
 /// What a backup is of.
@@ -121,7 +127,7 @@ pub struct DiskSource {
     pub disk: Disk,
     /// How many bytes to back up, if not all: a logical volume may be larger than its disk.
     pub size: Option<u64>,
-    /// Identifies this content of the disk, for [`Changes::since`] of a later backup.
+    /// Identifies both the disk and this content of it, for [`Changes::since`] of a later backup.
     pub checkpoint: Option<String>,
     /// What has changed since an earlier backup. If anything about it does not match, the whole disk is read.
     pub changes: Option<Changes>,
@@ -132,7 +138,7 @@ pub struct DiskSource {
 pub struct Changes {
     /// The ID of that backup.
     pub parent: String,
-    /// The checkpoint that the disk must have in it.
+    /// The checkpoint that the disk must have in it, under any name.
     pub since: String,
     /// The `NAME` of the export's context `qemu:dirty-bitmap:NAME`.
     pub bitmap: String,
@@ -160,6 +166,8 @@ pub struct DiskReport {
     pub bytes_read: u64,
     /// Why all its data was read, or `None` if only the changes were.
     pub full_read: Option<String>,
+    /// The size of the chunks that differed from the parent although they had not changed.
+    pub bytes_differing: u64,
 }
 
 /// A stored backup.
@@ -175,6 +183,8 @@ pub struct BackupInfo {
     pub labels: BTreeMap<String, String>,
     /// Its disks, sorted by name.
     pub disks: Vec<DiskInfo>,
+    /// Why it may hold wrong data. Only [`List`] tells.
+    pub doubt: Option<Doubt>,
 }
 
 /// A disk in a backup.
@@ -193,10 +203,12 @@ pub struct List {}
 /// The result of [`List`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listing {
-    /// The backups, oldest first.
+    /// The backups, in the order in which they were made.
     pub backups: Vec<BackupInfo>,
     /// The IDs of damaged snapshot files.
     pub unreadable: Vec<String>,
+    /// Whether a pack is noted as damaged.
+    pub has_damage: bool,
 }
 
 /// Returns the configuration in a backup.
@@ -211,8 +223,10 @@ pub struct ReadConfig {
 pub struct Restore {
     /// The backup's ID.
     pub backup: String,
-    /// The disks. None is written unless the index lists the data of all.
+    /// The disks. Without `allow_gaps`, none is written unless the index lists the data of all.
     pub disks: Vec<DiskDestination>,
+    /// Restore a chunk that is missing or damaged as zeroes, instead of failing.
+    pub allow_gaps: bool,
 }
 
 /// Where to restore a disk.
@@ -231,6 +245,8 @@ pub struct DiskDestination {
 pub struct RestoreReport {
     /// How much data was written, not counting zeroed ranges.
     pub bytes_written: u64,
+    /// What could not be restored, in the order of the disks and offsets.
+    pub gaps: Vec<Gap>,
 }
 
 /// Checks that backups can be restored. Damaged packs are noted in the repository, so that no later backup relies on
@@ -241,6 +257,8 @@ pub struct Verify {
     pub backups: Vec<String>,
     /// Read and hash all data, instead of only checking that its packs exist.
     pub read_data: bool,
+    /// With `read_data`, read only this part of the data.
+    pub part: Option<Part>,
 }
 
 /// The result of [`Verify`].
@@ -252,6 +270,8 @@ pub struct VerifyReport {
     pub bytes_read: u64,
     /// The backups that cannot be restored completely.
     pub damaged: Vec<Damage>,
+    /// For each damaged pack, a clause with its name and what is wrong.
+    pub packs: Vec<String>,
 }
 
 /// What is wrong with a backup.
@@ -261,32 +281,6 @@ pub struct Damage {
     pub backup: String,
     /// What is missing or bad.
     pub problem: String,
-}
-
-/// Removes the backups that a retention policy does not keep, and returns them. [`Prune`] frees their space.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Forget {
-    /// The IDs of the subjects. The policy applies to each on its own.
-    pub subjects: Vec<String>,
-    /// Only backups with all of these labels are counted or removed.
-    pub labels: BTreeMap<String, String>,
-    /// The policy.
-    pub keep: Retention,
-    /// Remove nothing.
-    pub dry_run: bool,
-}
-
-/// How many backups to keep. Periods are in UTC, and only those with a backup count. All zeroes keep everything.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Retention {
-    /// The newest ones.
-    pub last: u32,
-    /// The last one of so many days.
-    pub daily: u32,
-    /// The last one of so many weeks.
-    pub weekly: u32,
-    /// The last one of so many months.
-    pub monthly: u32,
 }
 
 /// Removes backups, including unreadable ones. [`Prune`] frees their space.
@@ -305,7 +299,14 @@ pub struct Prune {}
 pub struct PruneReport {
     /// By how much the repository has shrunk.
     pub bytes_freed: u64,
+    /// The names of the damaged files that it has removed without loss.
+    pub replaced: Vec<String>,
 }
+
+/// The first stage of [`Prune`]: deletes the damaged packs whose data is safe elsewhere. Then checks all backups, as
+/// [`Verify`] does without `read_data`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Repair {}
 
 /// Serves the disks of a backup read-only over NBD, each under its name. The result, the paths of the files, arrives
 /// when the server listens; it runs until its [`Task`](crate::Task) is dropped.

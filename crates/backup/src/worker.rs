@@ -86,9 +86,9 @@ fn execute(Input { target, request }: Input, meter: &Meter, lock: &LockSlot, mou
         Request::ReadConfig(read) => json(ops::restore::read_config(&open()?, &read.backup)?),
         Request::Restore(restore) => json(ops::restore::run(&open()?, &restore)?),
         Request::Verify(verify) => json(ops::verify::run(&open()?, &verify)?),
-        Request::Forget(forget) => json(ops::retention::forget(&open()?, &forget)?),
         Request::Remove(remove) => json(ops::retention::remove(&open()?, &remove.backups)?),
         Request::Prune(_) => json(ops::prune::run(&open()?)?),
+        Request::Repair(_) => json(ops::repair::run(&open()?)?),
         Request::Serve(serve) => {
             match ops::serve::run(&open()?, &serve, mounts, |paths| send(&Event::Done(json(paths))))? {}
         }
@@ -99,7 +99,10 @@ fn execute(Input { target, request }: Input, meter: &Meter, lock: &LockSlot, mou
 fn yield_to_guests(request: &Request) {
     // Neither is needed for a correct result.
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
-    if matches!(request, Request::Backup(_) | Request::Restore(_) | Request::Verify(_) | Request::Prune(_)) {
+    if matches!(
+        request,
+        Request::Backup(_) | Request::Restore(_) | Request::Verify(_) | Request::Prune(_) | Request::Repair(_)
+    ) {
         let _ = rustix::process::setpriority_process(None, NICENESS);
     }
 }

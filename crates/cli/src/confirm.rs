@@ -4,8 +4,13 @@ use std::fs::OpenOptions;
 use std::io::{BufRead, BufReader, Write};
 
 use protocol::format::wrap;
+use protocol::preview::Preview;
+use protocol::wire::{Request, Submit};
+use protocol::{ErrorCode, Opcode};
 
+use crate::client::CallError;
 use crate::error::Error;
+use crate::options::JobOptions;
 use crate::session::Session;
 
 /// Line width of a prompt (as in Ganeti).
@@ -39,6 +44,41 @@ pub(crate) fn node_is_off(node: &str) -> String {
          running, its guests keep writing there while they are also started elsewhere. In either case, writes that \
          reached only {node} are lost. Is it off?"
     )
+}
+
+/// Shows what the cluster says that `ops` will destroy, asks, and limits `job` to that. `fallback` is the question if
+/// the cluster cannot say it, as during an upgrade. A dry run is not asked about: its log has the same text.
+pub(crate) async fn loss(
+    session: &mut Session,
+    force: bool,
+    ops: impl Into<Vec<Opcode>>,
+    job: &mut JobOptions,
+    fallback: &str,
+) -> Result<(), Error> {
+    if force || job.dry_run {
+        return Ok(());
+    }
+    let request = Request::Preview(Submit { ops: ops.into(), ..Submit::default() });
+    let preview: Option<Preview> = match session.client.call(&request).await {
+        Ok(preview) => preview,
+        // Without a terminal, the exit code is that of the unanswered question.
+        Err(CallError::Refused(failure)) if session.interactive && failure.code == Some(ErrorCode::UnknownEntity) => {
+            return Err(failure.into());
+        }
+        Err(error) => {
+            session.warn(format_args!("Cannot show what will be lost. {}", Error::from(error)));
+            None
+        }
+    };
+    let Some(Preview { lines, objects }) = preview else { return confirm(session, false, fallback, "--force") };
+    job.confirmed = Some(objects);
+    confirm(session, lines.is_empty(), &format!("{}\nContinue?", lines.join("\n")), "--force")
+}
+
+/// Returns whether a person is typing the command and reading its output. A command that scripts run without `--force`
+/// may ask only then.
+pub(crate) fn is_attended(session: &Session) -> bool {
+    session.interactive && session.stdout_is_terminal
 }
 
 /// Asks for confirmation, unless `force` is set. `skip` is the option that bypasses the prompt. Fails with

@@ -165,7 +165,7 @@ pub(crate) async fn submit(session: &Session, ops: Vec<Opcode>, options: &JobOpt
 /// Returns an empty job with the priority and reason from `options`.
 pub(crate) fn job(options: &JobOptions) -> Submit {
     let reason = options.reason.as_deref().map(Reason::of_user).into_iter().collect();
-    Submit { priority: options.priority(), reason, ..Submit::default() }
+    Submit { priority: options.priority(), reason, confirmed: options.confirmed.clone(), ..Submit::default() }
 }
 
 /// Queues a job, or its dry run.

@@ -119,7 +119,7 @@ fn file_or_url(text: &str, checksum: Option<String>) -> Result<ImageSource, Fail
     let path = std::path::absolute(text).map_err(|error| invalid_input(format!("Invalid path '{text}': {error}")))?;
     let path = path.into_os_string().into_string();
     let path = path.map_err(|_| invalid_input(format!("The path of '{text}' is not valid UTF-8")))?;
-    Ok(ImageSource::File { node: String::new(), path, member: None, format: None, checksum })
+    Ok(ImageSource::file(String::new(), path, checksum))
 }
 
 /// Gives the files among `sources` the node on which the command runs.

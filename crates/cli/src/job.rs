@@ -3,7 +3,7 @@
 use clap::{Args, Parser};
 use jiff::tz::TimeZone;
 use model::{Job, JobId, JobStatus, Op, Timestamp};
-use protocol::format::{date_time_micros, tree_of};
+use protocol::format::{date_time_micros, flow_item, tree_of};
 use protocol::op::QueueChangePriority;
 use protocol::wire::{Request, Resource, Tree};
 use protocol::{ErrorCode, Failure, Opcode};
@@ -391,7 +391,7 @@ fn describe_op(op: &Op, zone: &TimeZone) -> Tree {
     let log = op.log.iter().map(|line| {
         Tree::map([
             ("Time", Tree::text(date_time_micros(line.at, zone))),
-            ("Content", Tree::text(format_args!("[{}, message, {}]", line.serial, line.message))),
+            ("Content", Tree::text(format_args!("[{}, message, {}]", line.serial, flow_item(&line.message)))),
         ])
     });
     entries.push(("Execution log", Tree::List(log.collect())));
@@ -466,7 +466,7 @@ mod tests {
       Result: None
       Execution log: 
         - Time: 2026-11-23 05:07:34.700000
-          Content: [1, message, * removing]
+          Content: [1, message, \"* removing\"]
 "
         );
     }

@@ -1,6 +1,6 @@
 //! Options that many commands share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use jiff::tz::TimeZone;
@@ -46,6 +46,9 @@ pub(crate) struct JobOptions {
     /// Reason to record with the job. At most N jobs with the same reason rate-limit:N:LABEL run at once
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
+    /// The objects whose loss the user has confirmed.
+    #[arg(skip)]
+    pub confirmed: Option<BTreeSet<String>>,
 }
 
 impl JobOptions {

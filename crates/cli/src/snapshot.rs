@@ -61,6 +61,9 @@ pub(crate) enum Command {
     Rollback {
         #[command(flatten)]
         names: Names,
+        /// Use this node's copy of a snapshot that is in doubt, and replace the other copies by it
+        #[arg(long, value_name = "NODE")]
+        from: Option<String>,
         /// Don't ask for confirmation
         #[arg(short, long)]
         force: bool,
@@ -141,6 +144,12 @@ impl JobArgs {
         session.json(&result).map(|()| 0)
     }
 
+    /// Like [`Self::run`], after [`confirm::loss`].
+    async fn destroy(mut self, session: &mut Session, force: bool, op: Opcode, question: &str) -> Result<u8, Error> {
+        confirm::loss(session, force, [op.clone()], &mut self.options, question).await?;
+        self.run(session, op).await
+    }
+
     fn confirm(&self, session: &mut Session, force: bool, question: &str) -> Result<(), Error> {
         confirm::confirm(session, force || self.options.dry_run, question, "--force")
     }
@@ -154,12 +163,15 @@ impl Command {
             }
             Command::List { instances, options } => list(session, instances, &options).await,
             Command::ListFields(args) => listing::list_fields(session, Resource::Snapshot, &args.names, &args.options),
-            Command::Rollback { names: Names { instance_name, snapshot_name }, force, job } => {
+            Command::Rollback { names: Names { instance_name, snapshot_name }, from, force, job } => {
+                let copies =
+                    from.as_ref().map(|node| format!(" The snapshot's copy on {node} will replace the others."));
                 let question = format!(
-                    "All that instance {instance_name} has written since snapshot {snapshot_name} will be lost. Continue?"
+                    "All that instance {instance_name} has written since snapshot {snapshot_name} will be lost.{} Continue?",
+                    copies.unwrap_or_default()
                 );
-                job.confirm(session, force, &question)?;
-                job.run(session, Opcode::SnapshotRollback(SnapshotRollback { instance_name, snapshot_name })).await
+                let op = Opcode::SnapshotRollback(SnapshotRollback { instance_name, snapshot_name, source_node: from });
+                job.destroy(session, force, op, &question).await
             }
             Command::AbortRollback { instance: instance_name, force, job } => {
                 let question = format!("The disks of {instance_name} will keep a mix of old and new data. Continue?");
@@ -169,8 +181,8 @@ impl Command {
             Command::Remove { names: Names { instance_name, snapshot_name }, op, force, job } => {
                 let question =
                     format!("Snapshot {snapshot_name} of instance {instance_name} will be deleted. Continue?");
-                job.confirm(session, force, &question)?;
-                job.run(session, Opcode::SnapshotRemove(SnapshotRemove { instance_name, snapshot_name, ..op })).await
+                let op = Opcode::SnapshotRemove(SnapshotRemove { instance_name, snapshot_name, ..op });
+                job.destroy(session, force, op, &question).await
             }
             Command::Nbd { names: Names { instance_name, snapshot_name }, op, json } => {
                 nbd(session, SnapshotQueryExports { instance_name, snapshot_name, ..op }, json).await
@@ -198,6 +210,9 @@ async fn nbd(session: &mut Session, op: SnapshotQueryExports, json: bool) -> Res
     }
     let exports: Vec<SnapshotExport> =
         serde_json::from_value(result.unwrap_or_default()).map_err(|error| Error::message(error.to_string()))?;
+    if exports.iter().any(|export| export.in_doubt) {
+        session.warn("This snapshot is in doubt: the copy on this node may have damaged blocks.");
+    }
     let row = |it: SnapshotExport| [it.disk.to_string(), it.node, it.uri, it.context.unwrap_or_else(|| "-".into())];
     for line in columns(["Disk", "Node", "URI", "Changes"], exports.into_iter().map(row)) {
         session.say(line)?;

@@ -279,18 +279,27 @@ fn without_a_daemon_the_command_says_what_to_do() {
 }
 
 #[test]
+fn the_question_is_the_clusters_preview_and_the_job_is_limited_to_it() {
+    let preview = json!({"lines": ["Lost: disk 0."], "objects": ["d0"]});
+    let daemon = FakeDaemon::script(vec![Reply::Ok(preview), Reply::Ok(json!(3)), common::success(3)]);
+    let (done, asked) = common::run_with_answers(&daemon, vec!["y"], &["gnt-instance", "remove", "vm1"]);
+    assert_eq!((done.code, asked.as_str()), (0, "Lost: disk 0.\nContinue?\ny/[n]/?: "));
+    assert_eq!(json!(daemon.requests()[1])["confirmed"], json!(["d0"]));
+}
+
+#[test]
 fn a_question_is_asked_before_data_is_lost() {
     let remove = |answers: Vec<&'static str>| {
-        let daemon = FakeDaemon::script(vec![Reply::Ok(json!(3)), common::success(3)]);
+        let daemon = FakeDaemon::script(vec![Reply::Ok(json!(null)), Reply::Ok(json!(3)), common::success(3)]);
         let (done, asked) = common::run_with_answers(&daemon, answers, &["gnt-instance", "remove", "vm1"]);
         (done.code, daemon.requests().len(), asked)
     };
     let question = "Instance vm1 will be removed, and all data on its disks will be lost.\nContinue?\ny/[n]/?: ";
-    assert_eq!(remove(vec!["y"]), (0, 2, question.into()));
-    assert_eq!(remove(vec![""]), (13, 0, question.into()));
+    assert_eq!(remove(vec!["y"]), (0, 3, question.into()));
+    assert_eq!(remove(vec![""]), (13, 1, question.into()));
     assert_eq!(remove(vec!["n"]).0, 13);
     let (code, requests, asked) = remove(vec!["?", "maybe", "y"]);
-    assert_eq!((code, requests), (0, 2));
+    assert_eq!((code, requests), (0, 3));
     assert!(asked.matches("y/[n]/?: ").count() == 3 && asked.contains("y - yes"));
     let done = run_without_daemon(&["gnt-instance", "remove", "vm1"]);
     assert_eq!(done.code, 13);

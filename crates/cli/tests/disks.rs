@@ -183,6 +183,26 @@ fn replicas_are_compared() {
 }
 
 #[test]
+fn differing_replicas_are_not_called_in_sync_and_a_repair_asks_only_on_a_terminal() {
+    let compared = Some(model::Comparison { at: common::at(0), differing: 4096 });
+    let differing = || disks(&[DiskReport { compared, ..healthy() }]);
+    let shown = FakeDaemon::script(vec![differing()]).run(&["disk", "status"]).out;
+    assert!(shown.contains("1 of 1 disk(s) differ") && !shown.contains("in sync"), "{shown}");
+
+    let terminal =
+        |daemon: &FakeDaemon| cli::Session { interactive: true, stdout_is_terminal: true, ..session(daemon.socket()) };
+    let daemon = FakeDaemon::script(vec![differing()]);
+    let declined = run(terminal(&daemon), &["disk", "verify", "--repair", "--from", "node02", "vm1"]);
+    assert!(declined.err.contains("on node02 will overwrite the data on node01"), "{}", declined.err);
+    assert_eq!((declined.code, daemon.requests().len()), (13, 1));
+
+    let repairing =
+        || FakeDaemon::script(vec![Reply::Ok(json!(9)), job(9, JobStatus::Success, &[], json!({"disks": []}))]);
+    assert_eq!(repairing().run(&["disk", "verify", "--repair", "vm1"]).code, 0);
+    assert_eq!(run(terminal(&repairing()), &["disk", "verify", "--repair", "-f", "vm1"]).code, 0);
+}
+
+#[test]
 fn disks_that_lost_a_replica_are_found() {
     let verify = |found: &[DiskReport]| FakeDaemon::script(vec![disks(found)]).run(&["gnt-cluster", "verify-disks"]);
     verify(&[healthy()]).is(0, "No disks need to be activated.\n", "");

@@ -27,7 +27,7 @@ fn import(descriptor: &str, options: &str) -> Import {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().canonicalize().unwrap().to_str().unwrap().to_owned();
     for name in ["system.vmdk", "data.vmdk", "vm-100-disk-1", "vm-100-disk-2.qcow2"] {
-        fs::write(format!("{path}/{name}"), "").unwrap();
+        fs::File::create(format!("{path}/{name}")).unwrap().set_len(16 << 20).unwrap();
     }
     let file = format!("{path}/machine");
     fs::write(&file, descriptor).unwrap();

@@ -51,7 +51,7 @@ pub fn majority<'a>(
     reported.values().find(has_majority)
 }
 
-/// Why a member's state is unreliable. The member still votes and stores the log, but must not be master.
+/// Why a member's state is unreliable. It must not be master. Unless it is rewound, it still votes and stores the log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StateFault {
@@ -68,6 +68,9 @@ pub enum StateFault {
         max = Level::MAX
     )]
     Newer(String),
+    /// Its store has lost votes or entries that were durable (protocol, B6).
+    #[error("this node's Raft store went back in time, as after a restore from an older image, so it does not vote")]
+    Rewound,
 }
 
 /// Why a state was not repaired.

@@ -25,7 +25,7 @@ use crate::machine::Machine;
 use crate::network::Network;
 use crate::pending::Pending;
 use crate::pieces::Incoming;
-use crate::store::{LogStore, SavedSnapshot, Store};
+use crate::store::{LogStore, SavedSnapshot, Store, WriteCounts};
 use crate::transport::Transport;
 use crate::types::{Request, Types};
 use crate::wire::{RaftReply, RaftRequest};
@@ -290,6 +290,8 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
         if let Some(reason) = self.store.newer() {
             return Err(ProposeError::Stopped(reason));
         }
+        // A sole voter would commit without any message.
+        self.store.check_not_rewound().map_err(ProposeError::Stopped)?;
         proposal.check_level(&self.state())?;
         let request = Request::new(&proposal)
             .map_err(|error| Rejection::Invalid(format!("The change can't be written to the Raft log: {error}")))?;
@@ -317,6 +319,7 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
     }
 
     async fn read_barrier(&self, within: Duration) -> Result<u64, ReadError> {
+        self.store.check_not_rewound().map_err(ReadError::Stopped)?;
         match Rt::timeout(within, self.raft.ensure_linearizable(ReadPolicy::ReadIndex)).await {
             Ok(Ok(read)) => {
                 self.store.newer().map_or(Ok(read.log_id().index), |reason| Err(ReadError::Stopped(reason)))
@@ -487,6 +490,10 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
         self.store.watch_fault()
     }
 
+    fn write_counts(&self) -> WriteCounts {
+        self.store.write_counts(|_| true)
+    }
+
     async fn set_diverged(&self, majority: Option<Checkpoint>) -> std::io::Result<()> {
         self.store.set_diverged(majority).await
     }
@@ -510,7 +517,8 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
         )
         .await;
         self.compact().await;
-        RaftReply { incarnation: self.store.incarnation(), body, levels: Some(self.store.levels()) }
+        let writes = self.store.write_counts(|node| node == from);
+        RaftReply { incarnation: self.store.incarnation(), body, levels: Some(self.store.levels()), writes }
     }
 
     async fn shutdown(&self) {

@@ -280,6 +280,9 @@ pub(crate) async fn campaign<Rt: AsyncRuntime>(
     network: &Network<Rt>,
 ) -> Result<(), openraft::errors::Fatal<Types<Rt>>> {
     let (store, timers) = (&network.store, &network.timers);
+    if store.is_rewound() {
+        return Ok(());
+    }
     let members = Arc::clone(&raft.metrics().borrow_watched().membership_config);
     let (me, before, last) = (store.owner().0, store.vote(), store.last());
     let vote = Vote::new(before.map_or(0, |vote| vote.leader_id.term) + 1, me);

@@ -8,6 +8,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
 use openraft::storage::Snapshot;
 
+use crate::config::Config;
 use crate::consensus::RaftOf;
 use crate::election::Timers;
 use crate::format::Own;
@@ -28,7 +29,7 @@ pub(crate) async fn handle_request<Rt: AsyncRuntime>(
     incoming: &Incoming,
     transport: &dyn Transport,
 ) -> ReplyBody {
-    if let Err(refusal) = admit(store, from, &request).await {
+    if let Err(refusal) = admit(store, from, &request, &timers.config()).await {
         tracing::debug!(%from, kind = request.kind(), "message refused: {refusal}");
         return ReplyBody::Refused(refusal);
     }
@@ -65,7 +66,7 @@ pub(crate) async fn handle_request<Rt: AsyncRuntime>(
 
 /// Checks that a message is addressed to this member, in its incarnation and at a compatible feature level. A member
 /// that has no incarnation yet adopts the first sender's, who has been authenticated as a member.
-async fn admit(store: &Store, from: NodeId, request: &RaftRequest) -> Result<(), Refusal> {
+async fn admit(store: &Store, from: NodeId, request: &RaftRequest, config: &Config) -> Result<(), Refusal> {
     if request.to != store.owner() {
         return Err(Refusal::NotMe { me: store.owner(), to: request.to });
     }
@@ -82,7 +83,10 @@ async fn admit(store: &Store, from: NodeId, request: &RaftRequest) -> Result<(),
     if mine != theirs {
         store.set_incarnation(theirs).await.map_err(stopped)?;
     }
-    Ok(())
+    if !config.is_mutant(Mutant::WriteCountsIgnored) {
+        store.compare_write_counts(theirs, &request.writes).await.map_err(stopped)?;
+    }
+    store.check_not_rewound().map_err(Refusal::Stopped)
 }
 
 async fn deliver<Rt: AsyncRuntime>(

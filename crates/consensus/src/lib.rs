@@ -10,7 +10,7 @@
 //! - Every message carries the cluster's incarnation, and members of different incarnations reject each other.
 //! - A proposal without a reply has an unknown outcome; it must never be assumed to have failed.
 //! - Nothing is proposed that needs a higher [feature level](model::Level) than the cluster's.
-//! - A member with a [`StateFault`] votes but must not be master.
+//! - A member with a [`StateFault`] must not be master. One whose store went back in time does not even vote.
 //!
 //! [`Consensus`] is generic over its runtime, so the same code runs on tokio in production ([`start`]) and on a
 //! simulated runtime in tests.
@@ -49,7 +49,7 @@ pub use log::{Committed, Log, MembershipError, NodeInfo, ProposeError, ReadError
 pub use mutant::Mutant;
 pub use recover::{RecoverError, Recovered, StoreContents, Surplus, discard, read_contents, recover};
 pub use signing::{Signer, sign_snapshot, verifying_key};
-pub use store::{Executor, FILE_NAME, Store, StoreError, Task};
+pub use store::{Executor, FILE_NAME, Store, StoreError, Task, WriteCounts};
 pub use transport::{Transport, TransportError};
 pub use wire::{RaftReply, RaftRequest};
 

@@ -260,6 +260,14 @@ pub trait Log: Send + Sync {
     /// Returns a watch on this member's state fault.
     fn watch_fault(&self) -> watch::Receiver<Option<StateFault>>;
 
+    /// Whether this member has [`StateFault::Rewound`].
+    fn is_rewound(&self) -> bool {
+        *self.watch_fault().borrow() == Some(StateFault::Rewound)
+    }
+
+    /// Returns the counts that this member knows, for [`crate::Store::compare_write_counts`] on one that starts.
+    fn write_counts(&self) -> crate::WriteCounts;
+
     /// Records durably that this member's state differs from the majority's at this checkpoint. `None` clears that.
     async fn set_diverged(&self, majority: Option<Checkpoint>) -> std::io::Result<()>;
 

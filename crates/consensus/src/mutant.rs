@@ -13,6 +13,10 @@ pub enum Mutant {
     LateRoundsCount,
     /// V4: a follower accepts lease rounds in place of all Raft messages.
     RoundsAloneCount,
+    /// B5: a member learns the counts only of those that it exchanges messages with.
+    WriteCountsNotShared,
+    /// B6: a member takes part although a peer knows a higher count of its store.
+    WriteCountsIgnored,
     /// A3: an entry without a signature is applied.
     UnsignedEntryApplied,
     /// A3: any signature is accepted on an entry.

@@ -21,7 +21,7 @@ use crate::format::Own;
 use crate::log::{NodeInfo, Status};
 use crate::mutant::Mutant;
 use crate::pieces::Outgoing;
-use crate::store::Store;
+use crate::store::{Store, WriteCounts};
 use crate::transport::{Transport, TransportError, offload};
 use crate::types::{LogId, Types, Vote, size};
 use crate::wire::{AppendReply, RaftRequest, ReplyBody, RequestBody};
@@ -96,7 +96,15 @@ impl<Rt: AsyncRuntime> Peer<Rt> {
     async fn call(&self, body: RequestBody, within: Duration) -> Result<ReplyBody, Failure<Rt>> {
         let incarnation = self.store.incarnation();
         let levels = Some(self.store.levels());
-        let request = RaftRequest { incarnation, from: self.store.owner(), to: self.to, body, levels };
+        self.store.check_not_rewound().map_err(unreachable)?;
+        let request = RaftRequest {
+            incarnation,
+            from: self.store.owner(),
+            to: self.to,
+            body,
+            levels,
+            writes: self.write_counts(),
+        };
         let sent = self.transport.send(self.to, &self.address, request, within);
         // Enforce the deadline here too, since a transport that never replied would stall this follower forever.
         let reply = match Rt::timeout(within, sent).await {
@@ -111,6 +119,10 @@ impl<Rt: AsyncRuntime> Peer<Rt> {
         if reply.incarnation == incarnation {
             self.store.admit_peer(self.to, reply.levels).await.map_err(|reason| self.refused(reason))?;
         }
+        if !self.timers.config().is_mutant(Mutant::WriteCountsIgnored) {
+            self.store.compare_write_counts(reply.incarnation, &reply.writes).await.map_err(unreachable)?;
+        }
+        self.store.check_not_rewound().map_err(unreachable)?;
         match reply.body {
             ReplyBody::Refused(refusal) => {
                 // Forced recovery must choose a higher incarnation than any in use (protocol, 11.2).
@@ -127,6 +139,14 @@ impl<Rt: AsyncRuntime> Peer<Rt> {
                 Ok(body)
             }
         }
+    }
+
+    /// Any voter may lead next, so it gets the counts of all members (B5).
+    fn write_counts(&self) -> WriteCounts {
+        let shares = !self.timers.config().is_mutant(Mutant::WriteCountsNotShared);
+        let status = self.status.borrow();
+        let gets_all = shares && status.voters.contains(&self.to);
+        self.store.write_counts(|node| node == self.to || gets_all && status.members.contains_key(&node))
     }
 
     /// Makes a call whose reply waits for the peer's fsync. A lost request looks like a slow disk, so the request is

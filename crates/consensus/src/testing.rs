@@ -51,6 +51,12 @@ impl Disk {
         Handle { disk: self.clone(), generation: self.0.lock().generation }
     }
 
+    /// Returns another disk with what this one has synced.
+    pub fn image(&self) -> Self {
+        let durable = self.0.lock().durable.clone();
+        Self(Arc::new(Mutex::new(DiskContent { cached: durable.clone(), durable, ..DiskContent::default() })))
+    }
+
     /// Simulates a process restart: nothing is lost, but open handles stop working.
     pub fn restart(&self) {
         self.0.lock().generation += 1;

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::format::Own;
 use crate::level::Levels;
 use crate::pieces::{PIECE_SIZE, Piece};
+use crate::store::WriteCounts;
 use crate::types::{Entry, LogId, SnapshotMeta, Vote, size};
 
 /// A message to another member, opaque to the transport.
@@ -20,6 +21,8 @@ pub struct RaftRequest {
     /// The sender's levels; the first release omits them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) levels: Option<Levels>,
+    #[serde(default, skip_serializing_if = "WriteCounts::is_empty")]
+    pub(crate) writes: WriteCounts,
 }
 
 impl RaftRequest {
@@ -68,6 +71,8 @@ pub struct RaftReply {
     /// The sender's levels; the first release omits them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) levels: Option<Levels>,
+    #[serde(default, skip_serializing_if = "WriteCounts::is_empty")]
+    pub(crate) writes: WriteCounts,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

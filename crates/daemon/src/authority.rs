@@ -196,6 +196,7 @@ fn check(peer: NodeId, command: &Command) -> Result<(), Fault> {
         Command::NodeStopping { by } | Command::NodeLeft { by } => by,
         Command::Observe(report) => &report.by,
         Command::ReportCut(report) => &report.by,
+        Command::ReportReplicas(report) => &report.by,
         _ => return Err(Fault::new(FaultKind::Conflict, "this is not a command of a disk's primary")),
     };
     if by.node != peer {

@@ -19,6 +19,7 @@ fn lease_messages_are_read_and_written_as_they_were() {
 #[test]
 fn other_messages_are_read_and_written_as_they_were() {
     frozen::assert_messages::<requests::Forwarded>("peer-request", &["request"]);
+    frozen::assert_messages::<crate::daemon::rewind::Rewound>("peer-rewound", &[]);
     frozen::assert_messages::<generations::Booted>("peer-life", &[]);
     frozen::assert_messages::<authority::ProposeRequest>("peer-propose", &["command"]);
     frozen::assert_messages::<authority::Answer>("peer-propose-answer", &["Rejected"]);
@@ -42,6 +43,7 @@ fn the_paths_of_calls_are_kept() {
         "request": requests::REQUEST_PATH,
         "life": generations::GENERATION_PATH,
         "ended": generations::ENDED_PATH,
+        "rewound": crate::daemon::rewind::PATH,
         "handover": requests::HANDOVER_PATH,
         "console": crate::console::CONSOLE_PATH,
         "screen": crate::console::SCREEN_PATH,

@@ -51,7 +51,8 @@ pub async fn report_boot(member: Arc<Member>) {
         let state = Arc::clone(&views.borrow_and_update().state);
         // A `stopping` flag that this daemon did not set is from a shutdown that was cancelled.
         let is_current = |own: &model::Node| member.generation().is_some() && !own.stopping;
-        if state.nodes.get(&member.id).is_none_or(is_current) || member.shutdown.has_begun() {
+        if state.nodes.get(&member.id).is_none_or(is_current) || member.shutdown.has_begun() || member.log.is_rewound()
+        {
             delay = MIN_JOIN_RETRY_DELAY;
             drop(state);
             if views.changed().await.is_err() {

@@ -65,9 +65,13 @@ pub async fn join(config: &Config, join: &Join) -> Result<JoinGrant, Failure> {
         csr_pem: key.csr_pem(&config.host_name).map_err(to_failure)?,
         extra: serde_json::json!(JoinRequestExtra { supported: Level::MAX }),
     };
-    let reply = rpc::join(address, &token, &request).await.map_err(to_failure)?;
+    read_grant(&key, rpc::join(address, &token, &request).await.map_err(to_failure)?)
+}
+
+/// Combines the cluster's reply with the key that it has certified.
+pub fn read_grant(key: &NodeKey, reply: JoinReply) -> Result<JoinGrant, Failure> {
     let extra: JoinReplyExtra = serde_json::from_value(reply.extra).unwrap_or_default();
-    let identity = key.into_identity(&reply.cert_pem, &reply.ca_pem).map_err(to_failure)?;
+    let identity = key.identity(&reply.cert_pem, &reply.ca_pem).map_err(to_failure)?;
     let JoinReplyExtra { is_witness, lease_ms, candidates } = extra;
     Ok(JoinGrant { identity, is_witness, lease_ms: lease_ms.unwrap_or(model::LEASE_MS), candidates })
 }
@@ -210,10 +214,15 @@ async fn admit(control: &ControlPlane, request: JoinRequest) -> Result<JoinReply
     let cert_pem = ca
         .sign_csr_for(&request.csr_pem, cluster.uuid, *number, &hosts)
         .map_err(|error| internal(crate::chain(&error)))?;
+    reply(member, &state, cert_pem, !new.master_capable && !new.vm_capable)
+}
+
+/// Returns what a node needs, besides its certificate, to start with an empty Raft store.
+pub fn reply(member: &Member, state: &State, cert_pem: String, is_witness: bool) -> Result<JoinReply, Fault> {
     let candidates = state.is_authenticated().then(|| state.candidates().collect());
-    let is_witness = !new.master_capable && !new.vm_capable;
-    let extra = JoinReplyExtra { is_witness, lease_ms: Some(cluster.lease_ms), candidates };
-    let extra = serde_json::to_value(extra).map_err(|error| internal(error.to_string()))?;
+    let lease_ms = state.cluster.as_ref().map(|cluster| cluster.lease_ms);
+    let extra = serde_json::to_value(JoinReplyExtra { is_witness, lease_ms, candidates })
+        .map_err(|error| Fault::new(FaultKind::Internal, error.to_string()))?;
     // Includes the old CA while that is being replaced.
     Ok(JoinReply { cert_pem, ca_pem: member.identity.ca_pem(), extra })
 }

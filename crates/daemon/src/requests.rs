@@ -6,7 +6,8 @@ use std::time::Duration;
 use agent::{Member, names, report};
 use consensus::StateFault;
 use master::{ControlPlane, as_master, has_master, job_wait_timeout, no_candidate, no_master, upgrade};
-use model::{Level, NodeId, State};
+use model::{Level, NodeId, Rejection, State};
+use protocol::backups::BackupRequest;
 use protocol::handle::{Answer, to_answer};
 use protocol::users::Claim;
 use protocol::wire::{NodeStatus, Request};
@@ -37,13 +38,16 @@ pub(crate) struct Forwarded {
 }
 
 /// Handles a request that this node received.
-pub async fn answer(control: &ControlPlane, request: Request, user: &str) -> Result<Answer, Failure> {
+pub async fn answer(control: &ControlPlane, mut request: Request, user: &str) -> Result<Answer, Failure> {
     let member = &control.member;
     if let Request::Submit(submit) | Request::Try(submit) = &request {
         jobs::ops::check_submitted(&member.state(), &submit.ops)?;
     }
     if let Some((level, feature)) = required_level(&request) {
         member.state().require(level, feature)?;
+    }
+    if let Request::Backup { request } = &mut request {
+        apply_no_replace_below_level_9(&member.state(), request)?;
     }
     match request {
         Request::Status => to_answer(&status(member)),
@@ -60,8 +64,27 @@ pub async fn answer(control: &ControlPlane, request: Request, user: &str) -> Res
         Request::Credential { claim: Claim::Session(_) } if member.state().level < Level::SEVENTH => {
             Ok(Answer::default())
         }
+        Request::Preview(_) if member.state().level < Level::NINTH => Ok(Answer::default()),
         request => ask_master(control, &request, user).await,
     }
+}
+
+/// An older master would ignore `no_replace`, so this node checks the name against its own copy of the state.
+fn apply_no_replace_below_level_9(state: &State, request: &mut BackupRequest) -> Result<(), Rejection> {
+    let (kind, is_in_use, name, no_replace) = match request {
+        _ if state.level >= Level::NINTH => return Ok(()),
+        BackupRequest::AddTarget { name, no_replace, .. } => {
+            ("Backup target", state.backup_target(name).is_ok(), name, no_replace)
+        }
+        BackupRequest::SetSchedule { name, no_replace, .. } => {
+            ("Schedule", state.backups.schedules.contains_key(&*name), name, no_replace)
+        }
+        _ => return Ok(()),
+    };
+    if std::mem::take(no_replace) && is_in_use {
+        return Err(Rejection::Exists { kind: kind.into(), name: name.clone() });
+    }
+    Ok(())
 }
 
 /// Returns the feature level below which the master may not understand a request, and the feature's description.
@@ -70,7 +93,13 @@ fn required_level(request: &Request) -> Option<(Level, &'static str)> {
         Request::ChangeUser { change, .. } if change.is_sign_in() => Some((Level::SEVENTH, "Signing in")),
         Request::Users | Request::ChangeUser { .. } => Some((Level::FOURTH, "Keeping users in the cluster")),
         Request::Alert { .. } => Some((Level::SIXTH, "Sending alerts")),
+        Request::Backup { request: BackupRequest::SetSchedule { verify_days: Some(_), .. } } => {
+            Some((Level::NINTH, "Scheduled verification"))
+        }
         Request::Backup { .. } => Some((Level::SEVENTH, "A backup target")),
+        Request::Submit(submit) | Request::Try(submit) if submit.confirmed.is_some() => {
+            Some((Level::NINTH, "Confirming a preview"))
+        }
         Request::Drills => Some((Level::SIXTH, "A drill")),
         Request::Rules => Some((Level::EIGHTH, "A placement rule")),
         Request::Balance(_) | Request::ApplyBalance => Some((Level::EIGHTH, "Balancing")),
@@ -162,7 +191,8 @@ async fn find_master(control: &ControlPlane, deadline: Instant) -> Result<NodeId
 
 fn status(member: &Member) -> NodeStatus {
     let state = member.state();
-    NodeStatus { has_master: has_master(member, &state), ..status_of(&state, member.id, &member.log.status().voters) }
+    let has_master = has_master(member, &state) && !member.log.is_rewound();
+    NodeStatus { has_master, ..status_of(&state, member.id, &member.log.status().voters) }
 }
 
 /// Returns the status of a node that has this state and no master.
@@ -255,5 +285,29 @@ async fn ask_for_handover(member: &Member, leader: NodeId, within: Duration) -> 
             let name = member.state().node_name(leader);
             Some(Err(Failure::failed(format!("The master '{name}' did not hand over: {}", crate::chain(&error)))))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_schedule_is_added_during_an_upgrade_but_replaces_none() {
+        let mut state = State { level: Level::EIGHTH, ..State::default() };
+        let schedule =
+            json!({"target": "nas", "instances": [], "tags": [], "interval_s": 3600, "start": 0, "keep": {}});
+        state.backups.schedules.insert("old".into(), serde_json::from_value(schedule).unwrap());
+        let add = |name: &str| {
+            let body = json!({"set_schedule": {"name": name, "target": "nas", "interval_s": 3600, "no_replace": true}});
+            let mut request = serde_json::from_value(body).unwrap();
+            apply_no_replace_below_level_9(&state, &mut request).map(|()| request)
+        };
+        assert!(matches!(add("old"), Err(Rejection::Exists { .. })));
+        let request = add("new").unwrap();
+        assert!(matches!(request, BackupRequest::SetSchedule { no_replace: false, .. }));
+        assert!(required_level(&Request::Backup { request }).is_some_and(|(level, _)| level <= state.level));
     }
 }

@@ -20,6 +20,7 @@ use rpc::{Envelope, Fault, FaultKind, PeerIdentity, Upgrade};
 
 use crate::authority::{self, PROPOSE_PATH, READ_PATH};
 use crate::console::{CONSOLE_PATH, SCREEN_PATH, open_here};
+use crate::daemon::rewind;
 use crate::generations::{ENDED_PATH, GENERATION_PATH, commit_generation};
 use crate::requests::{Forwarded, HANDOVER_PATH, REQUEST_PATH};
 use crate::transport::RAFT_PATH;
@@ -32,6 +33,11 @@ impl rpc::Service for PeerService {
     async fn call(&self, peer: PeerIdentity, path: &str, body: Bytes) -> Result<Bytes, Fault> {
         let (control, member, from) = (&self.0, &self.0.member, NodeId(peer.node));
         match path {
+            // To its peers a rewound node is down: it confirms no lease, and executes nothing (B6).
+            _ if member.log.is_rewound() && ![RAFT_PATH, greeting::PATH, rpc::PING_PATH].contains(&path) => {
+                Err(Fault::new(FaultKind::Unavailable, rewind::explain(member)))
+            }
+            rewind::PATH => rpc::server::to_json(&rewind::answer(control, from, member.open_envelope(&body)?).await?),
             RAFT_PATH if !member.may_bootstrap(from) => {
                 Err(Fault::new(FaultKind::Unavailable, "this node takes its first log entries from a master candidate"))
             }

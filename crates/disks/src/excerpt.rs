@@ -1,5 +1,5 @@
 //! The part of the replicated state that the disk process gets: the cluster's settings, its groups, nodes and
-//! exemptions, and the instances with a replica on this node. Only what has changed is sent.
+//! exemptions, and this node's replicas with their instances and counters. Only what has changed is sent.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ impl Sent {
         if Arc::ptr_eq(&self.state, state) {
             return changes;
         }
-        let common = State {
+        let mut common = State {
             incarnation: state.incarnation,
             level: state.level,
             cluster: state.cluster.clone(),
@@ -32,6 +32,9 @@ impl Sent {
             exemptions: state.exemptions.clone(),
             ..State::default()
         };
+        if let Some(starts) = state.replica_starts.get(&node) {
+            common.replica_starts.insert(node, starts.clone());
+        }
         changes.common = (common != self.common).then(|| Box::new(common.clone()));
         let mut instances = BTreeSet::new();
         for instance in state.instances.values().filter(|it| it.mirrors().any(|it| it.replica_on(node).is_some())) {

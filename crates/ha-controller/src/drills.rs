@@ -49,17 +49,19 @@ impl<'a> Failover<'a> {
 
     /// Queues scheduled drills and deletes leftovers, until dropped.
     pub(crate) async fn run_drills(&self) {
-        // The due time for which a drill was queued, and when to queue another if that one leaves no result.
+        // The schedule and the last result when a drill was queued, and when to queue another if neither changes.
         let mut queued = None;
         loop {
             self.master.next_tick(POLL_INTERVAL).await;
             let (state, now) = (self.master.state(), self.master.uptime());
-            if let Some((due, schedule)) = state.drills.due().zip(state.drills.schedule)
-                && due <= self.master.now()
-                && queued.is_none_or(|(earlier, retry_at)| earlier != due || retry_at <= now)
+            let (time, basis) =
+                (self.master.now(), (state.drills.schedule, state.drills.results.last().map(|last| last.job)));
+            if let Some((due, schedule)) = state.drills.due(time).zip(state.drills.schedule)
+                && due <= time
+                && queued.is_none_or(|(earlier, retry_at)| earlier != basis || retry_at <= now)
                 && !busy_instances(&state).contains(CANARY_NAME)
             {
-                queued = Some((due, now + MAX_RETRY_DELAY.min(Duration::from_secs(schedule.interval_s / 4))));
+                queued = Some((basis, now + MAX_RETRY_DELAY.min(Duration::from_secs(schedule.interval_s / 4))));
                 self.queue_drill().await;
             }
             for canary in &state.drills.leftovers {

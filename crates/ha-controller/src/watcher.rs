@@ -96,7 +96,7 @@ impl Failover<'_> {
 
     /// Returns whether the watcher may act on an instance: it is not paused, and nothing else works on the instance.
     pub(crate) fn is_free(&self, state: &State, instance: &Instance) -> bool {
-        if state.watcher_pause.is_some_and(|until| self.master.now() < until) {
+        if state.is_watcher_paused(self.master.now()) {
             return false;
         }
         if crate::resuming::waits_for_its_node(state, instance) {

@@ -30,7 +30,7 @@ pub fn awaited<'a>(
     has_lease: impl Fn(NodeId) -> bool,
 ) -> Option<&'a Instance> {
     state.rules_of(instance).find_map(|(tag, rule)| {
-        let is_up = |since: Timestamp| now.0.saturating_sub(since.0) >= rule.delay_s * 1_000_000;
+        let is_up = |since: Timestamp| rule.delay_s == 0 || since.has_elapsed(rule.delay_s, now);
         let mut others = dependencies(state, rule).filter(|it| follows(tag, rule, &instance.tags, &it.tags));
         // After a cold start, the state still has the runs of a node that has not come back.
         others.find(|it| !(has_lease(it.primary) && running_since(state, it).is_some_and(is_up)))

@@ -6,7 +6,7 @@ use model::{HistoryEvent, InstanceId, NodeId, State, Timestamp};
 use placement::{Host, boot_node, candidates};
 
 /// Older crashes are not counted.
-const CRASH_WINDOW_US: u64 = 10 * 60 * 1_000_000;
+const CRASH_WINDOW_S: u64 = 10 * 60;
 /// Restarts on one node before the instance is moved.
 const RESTARTS_PER_NODE: usize = 2;
 /// Number of crashes at which restarts stop.
@@ -31,7 +31,7 @@ pub fn decide(state: &State, instance: InstanceId, now: Timestamp, hosts: &BTree
     let Some(instance) = state.instances.get(&instance) else {
         return Verdict::GiveUp("it is not in the cluster any more".into());
     };
-    let recent = state.history.iter().filter(|record| record.at.0.saturating_add(CRASH_WINDOW_US) > now.0);
+    let recent = state.history.iter().filter(|record| !record.at.has_elapsed(CRASH_WINDOW_S, now));
     let crashes: Vec<NodeId> = recent
         .filter_map(|record| match &record.what {
             HistoryEvent::Crashed { instance: crashed, node, .. } if *crashed == instance.id => Some(*node),

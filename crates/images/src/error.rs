@@ -16,6 +16,14 @@ pub enum Error {
     /// The image needs other files.
     #[error("{0}")]
     References(String),
+    /// An image that this one builds on can't be used.
+    #[error("its parent {name:?} can't be used: {cause}")]
+    Parent {
+        /// The parent's path, or its name in an archive.
+        name: String,
+        /// Why not.
+        cause: Box<Error>,
+    },
     /// The image is encrypted.
     #[error("it is encrypted. Decrypt it with the program that created it, then use the result")]
     Encrypted,
@@ -52,6 +60,9 @@ pub enum Error {
 impl Error {
     /// Whether the image or the request is at fault, rather than this node or its network.
     pub fn is_wrong_input(&self) -> bool {
+        if let Self::Parent { cause, .. } = self {
+            return cause.is_wrong_input();
+        }
         !matches!(self, Self::Download(_) | Self::Environment(_) | Self::Io { .. })
     }
 

@@ -14,13 +14,14 @@ use tokio::sync::oneshot;
 use crate::checksum::Verifier;
 use crate::download::download;
 use crate::error::{IoContext as _, size_text};
-use crate::inspect::{Disk, inspect};
+use crate::inspect::{Disk, check_partitions, inspect};
 use crate::qemu_img::{self, Output};
 use crate::scratch::{Scratch, check_space};
 use crate::task::{self, Task};
 use crate::window::{Window, reopen};
 use crate::{
-    Checksum, Config, Error, Format, Location, OnProgress, Progress, Result, Source, Stage, Target, chunks, unpack,
+    Checksum, Config, Error, Format, Location, OnProgress, Progress, Result, Source, Stage, Target, chain, chunks,
+    unpack, warnings,
 };
 
 /// Bytes read at a time.
@@ -31,8 +32,11 @@ const NBD_BUFFER_BYTES: usize = 4 << 20;
 /// An image that has passed its checks. It holds its files open, including temporary ones, until it is dropped.
 #[derive(Clone, Debug)]
 pub struct Image {
-    config: Config,
-    disk: Disk,
+    pub(crate) config: Config,
+    pub(crate) disk: Disk,
+    /// From the parent of `disk` to the base.
+    pub(crate) parents: Vec<Disk>,
+    warnings: Vec<String>,
 }
 
 impl Image {
@@ -40,7 +44,17 @@ impl Image {
     /// checksum is not copied, and only its metadata is read.
     pub async fn open(config: &Config, source: &Source, progress: OnProgress<'_>) -> Result<Image> {
         let (config, source) = (config.clone(), source.clone());
-        task::run(progress, move |task| Ok(Image { disk: open(task, &config, &source)?, config })).await
+        task::run(progress, move |task| {
+            let disk = open(task, &config, &source)?;
+            let parents = chain::open_parents(task, &config, &disk, &source.parents)?;
+            Ok(Image { warnings: warnings::of(&disk, &parents, &source.location), config, disk, parents })
+        })
+        .await
+    }
+
+    /// Returns the signs that this is not a machine's current, consistent disk, as clauses about "it".
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
     }
 
     /// Returns the format, after unpacking.
@@ -65,14 +79,14 @@ impl Image {
                 // A smaller buffer is only slower.
                 let _ = setsockopt(&socket, sockopt::SndBufForce, &NBD_BUFFER_BYTES);
                 let output = Output::Nbd { socket: socket.try_clone().context("create a socket")?, size, zeroed };
-                task::run(progress, move |task| qemu_img::convert(task, &image.config, &image.disk, output)).await?;
+                task::run(progress, move |task| qemu_img::convert(task, &image, output)).await?;
             }
             Target::Device { device, zeroed } => {
                 let size = device.size();
                 self.check_fit(size)?;
                 let (socket, _server) = serve(Arc::clone(&device))?;
                 let output = Output::Nbd { socket, size, zeroed };
-                task::run(progress, move |task| qemu_img::convert(task, &image.config, &image.disk, output)).await?;
+                task::run(progress, move |task| qemu_img::convert(task, &image, output)).await?;
                 device.flush().await.context("flush the disk")?;
             }
         }
@@ -92,7 +106,7 @@ impl Image {
     fn write_file(&self, task: &Task, path: &Path, zeroed: bool) -> Result<()> {
         let file = Window::open(path, true)?;
         self.check_fit(file.len)?;
-        qemu_img::convert(task, &self.config, &self.disk, Output::File { file: &file, zeroed })?;
+        qemu_img::convert(task, self, Output::File { file: &file, zeroed })?;
         file.file.sync_all().context("flush the disk")
     }
 
@@ -104,7 +118,7 @@ impl Image {
             })?;
             Format::Iso
         } else {
-            qemu_img::convert(task, &self.config, &self.disk, Output::Qcow2(file))?;
+            qemu_img::convert(task, self, Output::Qcow2(file))?;
             Format::Qcow2
         };
         file.sync_all().context("flush the copy")?;
@@ -124,9 +138,15 @@ impl Image {
     }
 }
 
-fn open(task: &Task, config: &Config, source: &Source) -> Result<Disk> {
+/// Opens and checks one image, without its parents.
+pub(crate) fn open(task: &Task, config: &Config, source: &Source) -> Result<Disk> {
     let file = fetch(task, config, source)?;
     let mut disk = match source.format {
+        // A file may be a copy that broke off, which a device is not.
+        Some(Format::Raw) if !file.is_block_device => {
+            check_partitions(&file)?;
+            Disk::raw(Format::Raw, &file)
+        }
         Some(format @ (Format::Raw | Format::Iso)) => Disk::raw(format, &file),
         // A guest has written its first bytes, and could make them look like any format.
         None if file.is_block_device => Disk::raw(Format::Raw, &file),
@@ -182,11 +202,15 @@ pub(crate) fn verify(task: &Task, config: &Config, file: &Window, checksum: Opti
 
 /// Replays an image's log in a temporary copy, because the user's file is never changed.
 fn replay_on_copy(task: &Task, config: &Config, disk: Disk) -> Result<Disk> {
-    let mut copy = Scratch::new(config)?;
-    read_chunks(task, &disk.file, Stage::Unpacking, |_, data| copy.append(data))?;
-    let copy = copy.finish()?;
+    let copy = temporary_copy(task, config, &disk.file)?;
     qemu_img::replay_log(task, config, &Disk { file: Window::whole(reopen(&copy.file, true)?)?, ..disk })?;
     inspect(task, config, &Window::whole(reopen(&copy.file, false)?)?, None)
+}
+
+pub(crate) fn temporary_copy(task: &Task, config: &Config, file: &Window) -> Result<Window> {
+    let mut copy = Scratch::new(config)?;
+    read_chunks(task, file, Stage::Unpacking, |_, data| copy.append(data))?;
+    copy.finish()
 }
 
 /// Calls `consume` with the offset and the bytes of each chunk of a file.

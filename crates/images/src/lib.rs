@@ -7,6 +7,7 @@
 //! future kills the programs that it started, and so does the death of this process. Blocking work runs on threads of
 //! its own. The process must be root.
 
+mod chain;
 mod checksum;
 mod chunks;
 mod config;
@@ -21,6 +22,7 @@ mod scratch;
 mod tar;
 mod task;
 mod unpack;
+mod warnings;
 mod window;
 
 use std::path::PathBuf;
@@ -33,6 +35,7 @@ pub use download::check_url;
 pub use error::{Error, Result};
 pub use format::Format;
 pub use image::Image;
+pub use inspect::{Header, Parent};
 pub use tar::archive_members;
 
 /// Where an image is.
@@ -62,6 +65,8 @@ pub struct Source {
     pub format: Option<Format>,
     /// The checksum of the file, member or download, before decompression.
     pub checksum: Option<Checksum>,
+    /// If it holds only changes: all images below it, from its parent to the base. Their own `parents` are not read.
+    pub parents: Vec<Source>,
 }
 
 /// An existing disk that is at least as large as the image.

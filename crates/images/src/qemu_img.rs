@@ -12,7 +12,7 @@ use crate::sandbox::{Exit, Program, Stdin, passed_name, timeout_for};
 use crate::scratch::check_space;
 use crate::task::Task;
 use crate::window::{SECTOR, Window};
-use crate::{Config, Error, Result, Stage};
+use crate::{Config, Error, Image, Result, Stage};
 
 /// The name of the export on an [`Output::Nbd`] connection.
 pub(crate) const EXPORT: &str = "disk";
@@ -30,10 +30,11 @@ pub(crate) enum Output<'a> {
     Qcow2(&'a File),
 }
 
-/// Opens and checks the image as a conversion would, and returns the size of its disk.
+/// Opens and checks the image without its parents, and returns the size of its disk.
 pub(crate) fn check(task: &Task, config: &Config, disk: &Disk) -> Result<u64> {
+    let input = Input::new(disk, &[])?;
     let mut info = Vec::new();
-    let exit = program(config, disk, &["info", "--output=json"]).run(task, Stdin::Null, &mut |data| {
+    let exit = input.program(config, &["info", "--output=json"]).run(task, Stdin::Null, &mut |data| {
         info.extend_from_slice(data);
         if info.len() <= MAX_INFO_BYTES { Ok(()) } else { Err(Error::Damaged("it has too much metadata".into())) }
     })?;
@@ -41,26 +42,29 @@ pub(crate) fn check(task: &Task, config: &Config, disk: &Disk) -> Result<u64> {
     let info: Value = serde_json::from_slice(&info).unwrap_or_default();
     let size = info["virtual-size"].as_u64().ok_or_else(|| Error::Damaged("qemu-img finds no size in it".into()))?;
     // QEMU's parser may find what ours did not.
-    if info.get("backing-filename").is_some() {
+    if info.get("backing-filename").is_some() && disk.header.parent.is_none() {
         return Err(Error::References("it has a backing file. Export the disk as a single file".into()));
     }
     config.check_size(size)?;
     if disk.checkable {
-        judge(program(config, disk, &["check", "-q"]).run(task, Stdin::Null, &mut |_| Ok(()))?, &[0, LEAKS_ONLY])?;
+        judge(input.program(config, &["check", "-q"]).run(task, Stdin::Null, &mut |_| Ok(()))?, &[0, LEAKS_ONLY])?;
     }
     Ok(size)
 }
 
 /// Replays the log of an image whose file is open for writing.
 pub(crate) fn replay_log(task: &Task, config: &Config, disk: &Disk) -> Result<()> {
-    let mut program = program(config, disk, &["check", "-q", "-r", "all"]);
+    let input = Input::new(disk, &[])?;
+    let mut program = input.program(config, &["check", "-q", "-r", "all"]);
     program.max_file_size = config.max_file_size();
     judge(program.run(task, Stdin::Null, &mut |_| Ok(()))?, &[0])
 }
 
 /// Converts the image. The caller flushes the output.
-pub(crate) fn convert(task: &Task, config: &Config, disk: &Disk, output: Output<'_>) -> Result<()> {
-    let mut program = program(config, disk, &["convert", "-p", "-m", "16"]);
+pub(crate) fn convert(task: &Task, image: &Image, output: Output<'_>) -> Result<()> {
+    let Image { config, disk, parents, .. } = image;
+    let input = Input::new(disk, parents)?;
+    let mut program = input.program(config, &["convert", "-p", "-m", "16"]);
     let name = passed_name(program.files.len());
     let is_new_file = matches!(output, Output::Qcow2(_));
     let (stdin, file, size) = match output {
@@ -121,28 +125,55 @@ fn existing_target(disk: &Disk, options: String, size: u64, zeroed: bool) -> Vec
     args
 }
 
-/// Returns a command with the image as its first operand.
-fn program<'a>(config: &Config, disk: &'a Disk, args: &[&str]) -> Program<'a> {
-    let window = &disk.file;
-    let file = json!({"driver": protocol(window), "filename": passed_name(0)});
-    let size = window.len.next_multiple_of(SECTOR);
-    let range = json!({"driver": "raw", "offset": window.offset, "size": size, "file": file});
-    let mut image = match disk.driver {
-        "raw" => range,
+/// An image as `qemu-img` gets it: the options of its block drivers, and the files that those name.
+struct Input {
+    options: Value,
+    files: Vec<Window>,
+}
+
+impl Input {
+    fn new(disk: &Disk, parents: &[Disk]) -> Result<Self> {
+        let mut input = Self { options: Value::Null, files: Vec::new() };
+        // Unless a backing image has the option `file.filename`, QEMU tries the name in its child's header.
+        for parent in parents.iter().rev() {
+            input.put_on_top(parent, true)?;
+        }
         // A replayed log may extend the file.
-        driver if disk.has_log => json!({"driver": driver, "file": file}),
-        driver => json!({"driver": driver, "file": range}),
-    };
-    match disk.driver {
-        "qcow2" | "vmdk" => image["backing"] = Value::Null,
-        // By default QEMU takes the size from the geometry, which cuts off the end of VirtualBox's disks.
-        "vpc" => image["force_size_calc"] = "current_size".into(),
-        _ => {}
+        input.put_on_top(disk, disk.has_log)?;
+        Ok(input)
     }
-    let mut program = Program::new("qemu-img", "qemu-utils", config.user, args);
-    program.args.push(format!("json:{image}"));
-    program.files = std::iter::once(window).chain(&disk.extents).map(|window| &*window.file).collect();
-    program
+
+    fn put_on_top(&mut self, disk: &Disk, is_whole_file: bool) -> Result<()> {
+        let index = self.files.len();
+        let window = disk.file_to_pass(index + 1)?;
+        let file = json!({"driver": protocol(&window), "filename": passed_name(index)});
+        let size = window.len.next_multiple_of(SECTOR);
+        let range = json!({"driver": "raw", "offset": window.offset, "size": size, "file": file});
+        let mut image = match disk.driver {
+            driver if is_whole_file => json!({"driver": driver, "file": file}),
+            "raw" => range,
+            driver => json!({"driver": driver, "file": range}),
+        };
+        match disk.driver {
+            // Null for the base, so that QEMU looks for no further file.
+            "qcow2" | "vmdk" => image["backing"] = self.options.take(),
+            // By default QEMU takes the size from the geometry, which cuts off the end of VirtualBox's disks.
+            "vpc" => image["force_size_calc"] = "current_size".into(),
+            _ => {}
+        }
+        self.options = image;
+        self.files.push(window);
+        self.files.extend(disk.extents.iter().map(|extent| extent.file.clone()));
+        Ok(())
+    }
+
+    /// Returns a command with the image as its first operand.
+    fn program(&self, config: &Config, args: &[&str]) -> Program<'_> {
+        let mut program = Program::new("qemu-img", "qemu-utils", config.user, args);
+        program.args.push(format!("json:{}", self.options));
+        program.files = self.files.iter().map(|window| &*window.file).collect();
+        program
+    }
 }
 
 fn protocol(file: &Window) -> &'static str {

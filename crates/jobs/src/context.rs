@@ -179,7 +179,7 @@ impl Context {
         &self.world
     }
 
-    fn with_op<T>(&self, read: impl FnOnce(&Op) -> T) -> Option<T> {
+    pub(crate) fn with_op<T>(&self, read: impl FnOnce(&Op) -> T) -> Option<T> {
         self.state().jobs.get(&self.job).and_then(|job| job.ops.get(self.op)).map(read)
     }
 

@@ -218,7 +218,10 @@ impl Runner {
             return record_refusal(&context, halt).await;
         }
         let gate = PreflightGate::new(&context, &opcode, context.is_dry_run());
-        let outcome = ops::execute(&context.in_world(gate.clone()), opcode).await;
+        let outcome = match ops::confirmation::check(&context, &opcode).await {
+            Ok(()) => ops::execute(&context.in_world(gate.clone()), opcode).await,
+            Err(halt) => Err(halt),
+        };
         let end = match gate.finish(outcome).await {
             Ok(result) => JobEnd::Success(result),
             Err(Halt::Failed(failure)) => JobEnd::Error(failure.to_result()),

@@ -69,7 +69,7 @@ pub async fn apply(master_term: &Arc<MasterTerm>, state: Arc<State>, user: &str)
 
 fn job(moves: &[Move], reason: &str) -> Submit {
     let ops = moves.iter().flat_map(opcodes).collect();
-    Submit { ops, priority: PRIORITY, depends: Vec::new(), reason: vec![Reason::of_user(reason)] }
+    Submit { ops, priority: PRIORITY, reason: vec![Reason::of_user(reason)], ..Submit::default() }
 }
 
 /// Balances automatically while that is switched on, until dropped.

@@ -57,7 +57,8 @@ impl ControlPlane {
         let master_term = self.master_term.borrow().clone();
         Ok(match (master_term, self.member.log.status().leader) {
             (Some(master_term), _) => {
-                if !master_term.record_watchdog(&renew).await {
+                // A rewound node no longer follows the state, so its instances must be taken over (B7).
+                if self.member.state().is_rewound(peer) || !master_term.record_watchdog(&renew).await {
                     return Ok(ha_rules::message::Answer::NotYet);
                 }
                 master_term.lease_server.renew(renew).await

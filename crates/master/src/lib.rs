@@ -17,6 +17,7 @@ pub mod health;
 pub mod leases;
 mod lookup;
 mod names;
+mod preview;
 mod requests;
 mod scrub;
 mod secrets;

@@ -11,7 +11,9 @@ use protocol::wire::{Query, Request, Resource, Submit};
 pub(crate) fn resolve(state: &State, request: &mut Request) -> Result<(), Failure> {
     let all = |known: Names<'_>, names: &mut [String]| names.iter_mut().try_for_each(|name| known.resolve(name));
     match request {
-        Request::Submit(Submit { ops, .. }) | Request::Try(Submit { ops, .. }) => jobs::ops::resolve_names(state, ops)?,
+        Request::Submit(Submit { ops, .. })
+        | Request::Try(Submit { ops, .. })
+        | Request::Preview(Submit { ops, .. }) => jobs::ops::resolve_names(state, ops)?,
         Request::Query(Query { what: Resource::Instance, names: Some(names), .. })
         | Request::InstanceInfo { names, .. }
         | Request::Uptime { names, .. }

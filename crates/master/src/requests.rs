@@ -99,6 +99,7 @@ pub async fn as_master(control: &ControlPlane, mut request: Request, user: &str)
     match request {
         Request::Submit(submit) => to_answer(&queue(&master_term, submit, user, false).await?),
         Request::Try(submit) => to_answer(&queue(&master_term, submit, user, true).await?),
+        Request::Preview(submit) => to_answer(&crate::preview::of(&master_term, &submit.ops).await?),
         Request::Job { id, after, status, wait } => {
             let mut job = wait_for_job(control, id, after, status, job_wait_timeout(wait)).await?;
             jobs::visibility::conceal(&mut job, user);
@@ -159,7 +160,7 @@ pub async fn as_master(control: &ControlPlane, mut request: Request, user: &str)
             to_answer(&explain::why(&state, &observe(&master_term, &state).await, &name)?)
         }
         Request::Health => to_answer(&crate::health::local_report(control).await),
-        Request::Drills => to_answer(&protocol::drill::DrillReport::of(&*confirmed_state(member).await?)),
+        Request::Drills => to_answer(&protocol::drill::DrillReport::of(&*confirmed_state(member).await?, agent::now())),
         Request::Rules => {
             let state = confirmed_state(member).await?;
             rpc::offload(move || to_answer(&protocol::balance::RuleReport::all(&state))).await
@@ -289,7 +290,8 @@ pub(crate) async fn queue(
         let summary = op.summary();
         ops.push((input, if is_dry { format!("{summary} (dry run)") } else { summary }));
     }
-    let job = NewJob { ops, priority: submit.priority, depends: submit.depends, user: user.to_owned() };
+    let mut job = NewJob { ops, priority: submit.priority, depends: submit.depends, user: user.to_owned() };
+    jobs::ops::bind(&state, &mut job, submit.confirmed)?;
     let mut command = Command::SubmitJob(job);
     crate::secrets::refuse_ciphertext(&mut command)?;
     match master_term.submit_for_client(command).await?.as_slice() {

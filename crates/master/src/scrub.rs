@@ -25,13 +25,16 @@ pub fn due(state: &State, now: Timestamp) -> Option<&Instance> {
             if !job.status.is_final() {
                 return None;
             }
-            tried.extend(op.input["instance_name"].as_str());
+            // A job that is dated in the future is not archived until then.
+            if !job.end.is_some_and(|end| end.is_future(now)) {
+                tried.extend(op.input["instance_name"].as_str());
+            }
         }
     }
     let oldest = |instance: &Instance| {
         let compared = |disk: &model::Disk| {
             let mirror = disk.mirror.as_ref()?;
-            Some(mirror.compared.map_or(disk.ctime, |compared| compared.at))
+            Some(mirror.compared.map_or(disk.ctime, |compared| compared.at).unless_future(now).unwrap_or_default())
         };
         instance.disks.iter().filter_map(compared).min()
     };
@@ -100,6 +103,16 @@ mod tests {
         let params = state.cluster.as_mut().unwrap().diskparams.entry(DiskTemplate::Drbd).or_default();
         params.insert("verify-interval".into(), ParamValue::Int(0));
         assert_eq!(name(&state, days(1000)), None);
+    }
+
+    #[test]
+    fn a_comparison_that_a_wrong_clock_has_dated_in_the_future_is_repeated() {
+        let mut state = cluster();
+        vm5(&mut state).disks[0].mirror.as_mut().unwrap().compared = Some(Comparison { at: days(400), differing: 0 });
+        let input = job(vm5(&mut state)).unwrap().ops.remove(0).0;
+        let last = state.jobs.get_mut(&JobId(1)).unwrap();
+        (last.status, last.end, last.ops[0].input) = (JobStatus::Success, Some(days(400)), input);
+        assert_eq!(name(&state, days(1)), Some("vm5"));
     }
 
     #[test]

@@ -55,7 +55,7 @@ pub fn credential(state: &State, claim: &Claim, now: Timestamp) -> Option<Creden
             Some(Credential { user: name.clone(), role: user.role, password_hash, token: None, totp_secret })
         }
         Claim::Session(sha256) => {
-            let session = accounts.sessions.get(sha256).filter(|session| session.expires > now)?;
+            let session = accounts.sessions.get(sha256).filter(|session| !session.is_expired(now))?;
             let role = accounts.users.get(&session.user)?.role;
             Some(Credential { user: session.user.clone(), role, password_hash: None, token: None, totp_secret: None })
         }
@@ -76,7 +76,11 @@ pub fn report(state: &State, now: Timestamp) -> UserReport {
         role: user.role,
         password: user.password_hash.is_some(),
         totp: user.totp.is_some(),
-        sessions: accounts.sessions.values().filter(|it| it.user == *name && it.expires > now).count(),
+        sessions: accounts
+            .sessions
+            .values()
+            .filter(|session| session.user == *name && !session.is_expired(now))
+            .count(),
         ctime: user.ctime,
         mtime: user.mtime,
     });

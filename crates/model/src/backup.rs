@@ -3,14 +3,17 @@
 //! The list of backups is only in the repository, where another cluster finds it too. So this state grows with the
 //! number of instances, and not with time.
 
+mod health;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::health::{Condition, DEFAULT_VERIFY_DAYS, Health, HealthChange, MAX_VERIFY_DAYS, MaintenanceJob, Part};
 use crate::shared::SharedMap;
-use crate::{Instance, InstanceId, JobId, Provision, Rejection, Secret, State, Timestamp, Uuid};
+use crate::{Instance, InstanceId, JobId, Level, Provision, Rejection, Secret, State, Timestamp, Uuid};
 
 /// The range of a schedule's interval, in seconds.
 pub const INTERVAL_RANGE: std::ops::RangeInclusive<u64> = 60..=366 * 86_400;
@@ -26,6 +29,9 @@ pub struct Backups {
     pub schedules: SharedMap<String, Schedule>,
     /// The last results of the instances that exist.
     pub records: SharedMap<InstanceId, Record>,
+    /// When each schedule got its start, which shows whether a wrong clock has chosen that. Recorded from level 9.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub starts_set: BTreeMap<String, Timestamp>,
 }
 
 /// A repository that the cluster uses under a name.
@@ -42,10 +48,13 @@ pub struct Target {
     pub trusted: bool,
     /// When it was added.
     pub ctime: Timestamp,
-    /// When the last scheduled prune was queued.
+    /// When the last scheduled prune below level 9 was queued.
     pub prune_queued: Option<Timestamp>,
     /// What was wrong at the end of each kind of maintenance.
     pub failures: BTreeMap<Maintenance, Failed>,
+    /// What was last seen in the repository.
+    #[serde(default, skip_serializing_if = "Health::is_unused")]
+    pub health: Health,
 }
 
 /// The place and the key of a repository.
@@ -128,6 +137,9 @@ pub struct Schedule {
     pub start: Timestamp,
     /// Which of its backups of an instance are kept.
     pub keep: Retention,
+    /// In how many days all data on the target is verified, or 0 for never; by default [`DEFAULT_VERIFY_DAYS`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verify_days: Option<u32>,
 }
 
 /// The last results of one instance.
@@ -161,6 +173,41 @@ pub struct Success {
     pub bytes_read: u64,
     /// Bytes that were added to the repository.
     pub bytes_stored: u64,
+    /// Bytes that differed from the previous backup although nothing had written them, if any. Recorded from level 9.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes_differing: Option<u64>,
+}
+
+/// Why a backup may not restore what the disks held.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Doubt {
+    /// It was built on the backup of another disk, which had the same index before.
+    OtherDisk,
+    /// The next backup found other data on a disk where nothing had been written. Either may be right.
+    Differed,
+    /// Some of its data is known to be missing or unreadable.
+    Damaged,
+}
+
+/// How fast a series of backups compares the unchanged data with the disks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rotation {
+    /// Seconds between two backups.
+    pub interval_s: u64,
+    /// Seconds within which all data is to be compared.
+    pub period_s: u64,
+}
+
+/// A range of a disk that could not be restored, and reads as zeroes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Gap {
+    /// The disk's name in the backup.
+    pub disk: String,
+    /// Its first byte.
+    pub offset: u64,
+    /// Its length in bytes.
+    pub length: u64,
 }
 
 /// A failed job.
@@ -209,6 +256,13 @@ pub enum BackupChange {
         /// Its name.
         name: String,
     },
+    /// Adds a schedule. It is rejected if the name is in use.
+    AddSchedule {
+        /// Its name.
+        name: String,
+        /// The schedule.
+        schedule: Box<Schedule>,
+    },
     /// Adds or replaces a schedule.
     SetSchedule {
         /// Its name.
@@ -231,7 +285,7 @@ pub enum BackupChange {
         /// The job of the [`Attempt`] that the proposer has seen.
         previous: Option<JobId>,
     },
-    /// Like [`Self::Queued`], for a prune.
+    /// Like [`Self::Queued`], for a prune below level 9.
     PruneQueued {
         /// The name of the target.
         target: String,
@@ -269,6 +323,33 @@ pub enum BackupChange {
         /// What is wrong, if anything.
         failure: Option<String>,
     },
+    /// Changes [`Target::health`], unless the target is gone.
+    Health {
+        /// The [`Target::id`].
+        target: Uuid,
+        /// The change.
+        change: HealthChange,
+    },
+}
+
+impl BackupChange {
+    /// Returns the level that it needs.
+    pub(crate) fn since(&self) -> Level {
+        match self {
+            Self::Health { .. } | Self::AddSchedule { .. } => Level::NINTH,
+            Self::Succeeded { success, .. } if success.bytes_differing.is_some() => Level::NINTH,
+            Self::SetSchedule { schedule, .. } if schedule.verify_days.is_some() => Level::NINTH,
+            Self::AddTarget { .. }
+            | Self::RemoveTarget { .. }
+            | Self::SetSchedule { .. }
+            | Self::RemoveSchedule { .. }
+            | Self::Queued { .. }
+            | Self::PruneQueued { .. }
+            | Self::Succeeded { .. }
+            | Self::Failed { .. }
+            | Self::Maintained { .. } => Level::SEVENTH,
+        }
+    }
 }
 
 impl Backups {
@@ -329,6 +410,12 @@ impl fmt::Display for Retention {
 }
 
 impl Schedule {
+    /// Returns how fast its backups compare the unchanged data with the disks, if they do.
+    pub fn rotation(&self) -> Option<Rotation> {
+        let days = self.verify_days.unwrap_or(DEFAULT_VERIFY_DAYS);
+        (days > 0).then_some(Rotation { interval_s: self.interval_s, period_s: u64::from(days) * 86_400 })
+    }
+
     /// Returns whether it backs up an instance.
     pub fn covers(&self, instance: &Instance) -> bool {
         !matches!(instance.provision, Provision::Creating(_) | Provision::Removing(_))

@@ -320,6 +320,14 @@ pub enum Command {
         /// The settings.
         settings: Option<Box<crate::cloud_init::CloudInit>>,
     },
+    /// Replaces an instance's disks and nodes by those of a staging instance, which is removed (protocol, 9.4). The
+    /// disks keep their replication records.
+    TransferDisks {
+        /// The staging instance. It must have no owner.
+        from: InstanceId,
+        /// The instance. Its last run must have provably ended.
+        to: InstanceId,
+    },
     /// Removes an instance, which must have no owner.
     RemoveInstance {
         /// The instance.
@@ -484,6 +492,10 @@ pub enum Command {
     Snapshot(crate::snapshot::SnapshotChange),
     /// A node reports on its replica's part of a snapshot or a baseline.
     ReportCut(crate::snapshot::CutReport),
+    /// A node reports how far its replicas have got, or that one went back in time (protocol, section 18).
+    ReportReplicas(crate::rewind::ReplicasReport),
+    /// Excludes a node whose Raft store went back in time, or adds it again.
+    Rewind(crate::rewind::RewindChange),
     /// Adds an event to the history without changing anything else.
     Note(Box<HistoryEvent>),
     /// Schedules drills, or advances one (protocol, 9.3).
@@ -578,9 +590,12 @@ pub struct Proposal {
 }
 
 impl Proposal {
-    /// Returns whether the proposal changes nothing but jobs, as most Raft log entries do.
+    /// Returns whether the proposal changes nothing but jobs and the counters of replicas, as most Raft log entries do.
     pub fn affects_only_jobs(&self) -> bool {
         use Command::{ArchiveJob, RecordJob, SubmitJob};
-        self.commands.iter().all(|command| matches!(command, SubmitJob(_) | RecordJob { .. } | ArchiveJob { .. }))
+        self.commands.iter().all(|command| match command {
+            Command::ReportReplicas(report) => matches!(report.what, crate::rewind::ReplicaEvent::Starts(_)),
+            other => matches!(other, SubmitJob(_) | RecordJob { .. } | ArchiveJob { .. }),
+        })
     }
 }

@@ -136,6 +136,9 @@ pub struct Mirror {
     pub unverified: bool,
     /// The replicas.
     pub replicas: BTreeMap<ReplicaId, MirrorReplica>,
+    /// The replicas that went back in time and have not been in sync since, each with the version that recorded it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub rewound: BTreeMap<ReplicaId, Version>,
     /// Forced promotions, in order.
     #[serde(default)]
     pub forces: Vec<Forced>,
@@ -171,6 +174,7 @@ impl Mirror {
             run: None,
             unverified: false,
             replicas: replicas.collect(),
+            rewound: BTreeMap::new(),
             forces: Vec::new(),
             compared: None,
             kernel: None,
@@ -188,6 +192,11 @@ impl Mirror {
     /// Whether a replica is in the in-sync set.
     pub fn is_member(&self, rid: ReplicaId) -> bool {
         self.replicas.get(&rid).is_some_and(|replica| replica.member.is_some())
+    }
+
+    /// Whether a replica has ever left the in-sync set, which a new one that is still joining has not.
+    pub fn has_left(&self, rid: ReplicaId) -> bool {
+        self.replicas.get(&rid).is_some_and(|replica| replica.left.v > 0)
     }
 
     /// Returns the replica on `node`.

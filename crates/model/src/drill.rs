@@ -118,14 +118,17 @@ pub enum DrillChange {
 
 impl Drills {
     /// Returns when the next scheduled drill is due.
-    pub fn due(&self) -> Option<Timestamp> {
+    pub fn due(&self, now: Timestamp) -> Option<Timestamp> {
         let Schedule { interval_s, since } = self.schedule?;
-        Some(self.results.last().map_or(since, |last| later(last.ended, interval_s).max(since)))
+        let last = self.results.last().and_then(|last| last.ended.unless_future(now));
+        let next = last.map(|ended| ended.plus_seconds(interval_s));
+        Some(next.max(since.unless_future(now)).unwrap_or(now))
     }
 
     /// Returns whether a drill has been due for half of the interval, or for a day.
     pub fn is_overdue(&self, now: Timestamp) -> bool {
-        self.due().zip(self.schedule).is_some_and(|(due, it)| now > later(due, (it.interval_s / 2).min(DAY_S)))
+        let Some((due, schedule)) = self.due(now).zip(self.schedule) else { return false };
+        now > due.plus_seconds((schedule.interval_s / 2).min(DAY_S))
     }
 
     /// Returns the failed drills that were not repeated in the same direction, newest first.
@@ -137,10 +140,6 @@ impl Drills {
     pub(crate) fn is_unused(&self) -> bool {
         *self == Self::default()
     }
-}
-
-fn later(at: Timestamp, seconds: u64) -> Timestamp {
-    Timestamp(at.0.saturating_add(seconds.saturating_mul(1_000_000)))
 }
 
 impl State {

@@ -4,6 +4,7 @@
 //! misread (a command, a field, a parameter, a file format, a change of [`State::apply`]) belongs to a new level, and is
 //! used only once [`State::level`] has reached it.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -11,7 +12,9 @@ use serde::{Deserialize, Serialize};
 use crate::command::{Command, Proposal, Rejection};
 use crate::history::HistoryEvent;
 use crate::params::{self, ParamDef, ParamValue, Params};
+use crate::snapshot::SnapshotChange;
 use crate::state::State;
+use crate::{ClusterChange, NodeId};
 
 /// A feature level.
 ///
@@ -25,6 +28,7 @@ use crate::state::State;
 /// | 6 | open problems; the event log; alerts; availability records; drills |
 /// | 7 | snapshots; changed-block tracking; backups |
 /// | 8 | private networks; DHCP; virtual services; placement rules; start order; balancing |
+/// | 9 | not released; `docs/operating/upgrade.md` lists what it adds |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Level(pub u32);
@@ -44,8 +48,10 @@ impl Level {
     pub const SEVENTH: Self = Self(7);
     /// The level of version 0.8.0.
     pub const EIGHTH: Self = Self(8);
+    /// The level of the next release.
+    pub const NINTH: Self = Self(9);
     /// The highest level that this build supports.
-    pub const MAX: Self = Self::EIGHTH;
+    pub const MAX: Self = Self::NINTH;
 
     /// For `skip_serializing_if`: at the first level a state is written exactly as the first release wrote it.
     pub(crate) fn is_first(&self) -> bool {
@@ -66,6 +72,16 @@ impl fmt::Display for Level {
 }
 
 impl State {
+    /// Returns the commands that finish an upgrade. They belong in one Raft entry, so that no crash separates them.
+    pub fn raise_level(&self, level: Level, stamped: BTreeSet<NodeId>) -> Vec<Command> {
+        let mut commands = vec![Command::SetLevel { level, stamped }];
+        // Level 4 restricts witnesses, where scripts may run. How `SetLevel` is applied is released, so it can't do this.
+        if self.level < Level::FOURTH && level >= Level::FOURTH {
+            commands.push(Command::ModifyCluster(ClusterChange { witness_commands: Some(true), ..Default::default() }));
+        }
+        commands
+    }
+
     /// Checks that the cluster's level allows `feature`, which was introduced with level `needed`.
     pub fn require(&self, needed: Level, feature: impl fmt::Display) -> Result<(), Rejection> {
         if needed <= self.level {
@@ -96,8 +112,15 @@ impl Proposal {
     /// Checks that every member will apply this proposal in the same way. Called before it is appended to the log: a check
     /// in `apply` would come too late for a member that can't even parse it.
     pub fn check_level(&self, state: &State) -> Result<(), Rejection> {
+        let mut level = state.level;
         self.commands.iter().try_for_each(|command| {
-            state.require(command.since(), "This change")?;
+            // Every member has stamped its store before this is proposed, so it understands the rest of the batch.
+            if let Command::SetLevel { level: raised, .. } = command {
+                level = *raised;
+            }
+            if command.since() > level {
+                state.require(command.since(), "This change")?;
+            }
             let mut parameters = command.parameters(state).into_iter();
             parameters.try_for_each(|(def, value)| state.require_parameter(def, value.as_ref()))
         })
@@ -113,8 +136,9 @@ impl Command {
             Command::Drill(_) => Level::SIXTH,
             Command::Placement(_) => Level::EIGHTH,
             Command::Observe(_) => Level::SIXTH,
-            Command::Backups(_) => Level::SEVENTH,
+            Command::Backups(change) => change.since(),
             Command::RecordProblems(_) | Command::Alerts(_) => Level::SIXTH,
+            Command::Snapshot(SnapshotChange::Judge { .. } | SnapshotChange::Repaired { .. }) => Level::NINTH,
             Command::Snapshot(_) | Command::ReportCut(_) => Level::SEVENTH,
             Command::AddImage { .. } | Command::RemoveImage { .. } => Level::FIFTH,
             Command::SetService { .. } | Command::MoveGateway { .. } => Level::EIGHTH,
@@ -129,6 +153,7 @@ impl Command {
             Command::ModifyCluster(change) if change.user_shutdown.is_some() => Level::FIFTH,
             Command::ModifyInstance { change, .. } if change.want == Some(crate::AdminState::UserDown) => Level::FIFTH,
             Command::SetCloudInit { .. } => Level::FIFTH,
+            Command::TransferDisks { .. } => Level::NINTH,
             Command::SetAllowedPaths { add, remove } if add.iter().chain(remove).any(|it| it.starts_with("http")) => {
                 Level::FIFTH
             }
@@ -146,6 +171,7 @@ impl Command {
             Command::SetLevel { .. } => Level::FIRST,
             Command::ModifyCluster(change) if change.witness_commands.is_some() => Level::FOURTH,
             Command::ModifyCluster(change) if change.lease_ms.is_some() => Level::THIRD,
+            Command::ReportReplicas(_) | Command::Rewind(_) => Level::NINTH,
             Command::EndOldLease { .. } => Level::THIRD,
             Command::SetKeys(_)
             | Command::SetAuthority { .. }
@@ -245,7 +271,7 @@ mod tests {
 
     use super::*;
     use crate::apply::testing::{cluster_of, run};
-    use crate::{JobChange, JobEnd, JobId, NewJob, NodeId, Timestamp};
+    use crate::{JobChange, JobEnd, JobId, NewJob, Timestamp};
 
     fn set_level(level: u32, stamped: &[u64]) -> Vec<Command> {
         vec![Command::SetLevel { level: Level(level), stamped: stamped.iter().copied().map(NodeId).collect() }]
@@ -266,6 +292,19 @@ mod tests {
         let refusal = run(&mut state, set_level(2, &[1, 2])).unwrap_err().to_string();
         assert!(refusal.contains(&state.node_name(NodeId(3))), "{refusal}");
         assert_eq!(state.level, Level::FIRST);
+    }
+
+    #[test]
+    fn an_upgrade_does_not_change_what_a_witness_may_do() {
+        for (from, is_allowed) in [(1, true), (8, false)] {
+            let mut state = cluster_of("cw");
+            run(&mut state, set_level(from, &[1, 2])).unwrap();
+            let commands = state.raise_level(Level::MAX, [NodeId(1), NodeId(2)].into());
+            let proposal = Proposal { incarnation: state.incarnation, master_term: None, at: Timestamp(0), commands };
+            proposal.check_level(&state).unwrap();
+            run(&mut state, proposal.commands).unwrap();
+            assert_eq!((state.level, state.witness_commands), (Level::MAX, is_allowed));
+        }
     }
 
     #[test]

@@ -156,6 +156,7 @@ limits! {
     ARCHIVE_MEMBERS = "archive-members", 1000, Count("members");
     VMDK_DESCRIPTOR_SIZE = "vmdk-descriptor-size", 1 << 20, Bytes;
     VMDK_EXTENTS = "vmdk-extents", 1000, Count("extents");
+    IMAGE_PARENTS = "image-parents", 64, Count("parents");
 
     // Files
     INPUT_FILE_SIZE = "input-file-size", 16 << 20, Bytes;

@@ -26,6 +26,9 @@ pub use typed::*;
 pub use vlan::Vlans;
 pub use xen::{XEN_HVM, XEN_PVM};
 
+/// The OS parameter that names an image for the first disk. The cluster acts on it, whatever the OS definition lists.
+pub const OS_IMAGE: &str = "os-image";
+
 /// Value of a parameter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]

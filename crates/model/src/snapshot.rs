@@ -99,6 +99,20 @@ pub struct Cut {
     pub keeps: Keeps,
     /// The replicas that have it. Empty until the snapshot is taken.
     pub holders: BTreeSet<ReplicaId>,
+    /// Set while a holder's copy may be damaged (C12).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub doubt: Option<Doubt>,
+    /// Set for good once its bitmaps may lack a correction of data that was read from it (C11).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub tracking_ended: bool,
+}
+
+/// What can end the doubt about a [`Cut`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Doubt {
+    /// The holders whose copy is as good as their replica, which a copy that was fetched since is not. Without any,
+    /// only an operator can end the doubt.
+    pub originals: BTreeSet<ReplicaId>,
 }
 
 /// The master's changes to snapshots and baselines.
@@ -151,6 +165,24 @@ pub enum SnapshotChange {
         /// The snapshot.
         snapshot: SnapshotId,
     },
+    /// Decides about the copies of one disk of a snapshot (C12).
+    Judge {
+        /// The snapshot.
+        id: SnapshotId,
+        /// The disk.
+        disk: DiskId,
+        /// The holders that keep their copy. The other replicas fetch it from them.
+        holders: BTreeSet<ReplicaId>,
+        /// Whether that copy is right. If not, it is in doubt until an operator chooses one.
+        trusted: bool,
+    },
+    /// Records that the replicas of a disk were made equal to one of them, whose snapshots the others then fetch.
+    Repaired {
+        /// The disk.
+        disk: DiskId,
+        /// The replica that was copied.
+        source: ReplicaId,
+    },
     /// Removes a baseline, if it exists.
     RemoveBaseline {
         /// The baseline.
@@ -201,6 +233,21 @@ pub fn check_name(name: &str) -> Result<(), String> {
 }
 
 impl Mirror {
+    /// Whether the last comparison found a difference, and there is still more than one replica.
+    pub fn differs(&self) -> bool {
+        self.replicas.len() > 1 && self.compared.is_some_and(|comparison| comparison.differing > 0)
+    }
+
+    /// Whether an incremental copy may build on a cut (C11).
+    pub fn tracks(&self, id: SnapshotId) -> bool {
+        !self.differs() && self.cuts.get(&id).is_some_and(|cut| !cut.tracking_ended)
+    }
+
+    /// Returns the doubt about a cut, if there is one.
+    pub fn doubt(&self, id: SnapshotId) -> Option<&Doubt> {
+        self.cuts.get(&id)?.doubt.as_ref()
+    }
+
     /// Whether the replica on `node` holds a cut.
     pub fn holds(&self, id: SnapshotId, node: NodeId) -> bool {
         self.replica_on(node).zip(self.cuts.get(&id)).is_some_and(|((rid, _), cut)| cut.holders.contains(&rid))
@@ -208,6 +255,16 @@ impl Mirror {
 }
 
 impl Instance {
+    /// Whether the replicas of one of its disks [differ](Mirror::differs).
+    pub fn replicas_differ(&self) -> bool {
+        self.mirrors().any(Mirror::differs)
+    }
+
+    /// Whether a holder's copy of one of its snapshots may be damaged.
+    pub fn is_in_doubt(&self, snapshot: SnapshotId) -> bool {
+        self.mirrors().any(|mirror| mirror.doubt(snapshot).is_some())
+    }
+
     /// Returns the snapshot that was last made the baseline of this name. It may have been removed since.
     pub fn baseline(&self, name: &str) -> Option<SnapshotId> {
         self.mirrors().find_map(|mirror| mirror.baselines.get(name).copied())

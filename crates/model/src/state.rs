@@ -53,6 +53,13 @@ pub struct State {
     pub groups: BTreeMap<GroupId, Group>,
     /// Nodes.
     pub nodes: BTreeMap<NodeId, Node>,
+    /// The IDs whose Raft store went back in time, each with the node's new ID once that is reserved. An entry
+    /// outlasts the change of ID, because the history names the old one.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub rewound: BTreeMap<NodeId, Option<NodeId>>,
+    /// See [`Self::recorded_start`].
+    #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
+    pub replica_starts: SharedMap<NodeId, crate::rewind::Starts>,
     /// Unused join tokens.
     pub tokens: BTreeMap<Uuid, JoinToken>,
     /// The node that each used token created, kept while the job that waits for it exists.
@@ -104,6 +111,9 @@ pub struct State {
     /// Automatic restarts of stopped instances are suspended until this time.
     #[serde(default)]
     pub watcher_pause: Option<Timestamp>,
+    /// When that pause was set. Recorded from level 9.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub watcher_paused_at: Option<Timestamp>,
     /// Recent events, for `cardume why`.
     #[serde(default)]
     pub history: History,
@@ -161,7 +171,8 @@ impl State {
 
     /// Returns a node's name, or `#id` if it has been removed.
     pub fn node_name(&self, id: NodeId) -> String {
-        self.nodes.get(&id).map_or_else(|| format!("#{id}"), |node| node.name.clone())
+        let mut ids = std::iter::successors(Some(id), |old| self.successor(*old));
+        ids.find_map(|id| self.nodes.get(&id)).map_or_else(|| format!("#{id}"), |node| node.name.clone())
     }
 
     /// The master candidates.

@@ -104,6 +104,13 @@ pub struct ApiToken {
     pub expires: Option<Timestamp>,
 }
 
+impl Session {
+    /// Whether it has expired, or was opened at a time in the future and would last too long.
+    pub fn is_expired(&self, now: Timestamp) -> bool {
+        self.expires <= now || self.expires.is_future(now.plus_seconds(SESSION_TTL.as_secs()))
+    }
+}
+
 impl ApiToken {
     /// Whether it has expired.
     pub fn is_expired(&self, now: Timestamp) -> bool {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use model::params::OS_IMAGE;
 use model::{DiskAccess, Params};
 
 use crate::definition::OsVariant;
@@ -166,8 +167,12 @@ impl Environment {
             return Ok(());
         }
         let known = || system.parameters.iter().map(|(name, _)| name);
-        let unknown: Vec<_> =
-            self.osparams.keys().filter(|name| !known().any(|known| known == *name)).cloned().collect();
+        let unknown: Vec<_> = self
+            .osparams
+            .keys()
+            .filter(|name| *name != OS_IMAGE && !known().any(|known| known == *name))
+            .cloned()
+            .collect();
         if unknown.is_empty() {
             return Ok(());
         }

@@ -38,7 +38,7 @@ impl Damper {
         if nodes != self.nodes {
             (self.nodes, self.confirmations) = (nodes, 0);
         }
-        let is_paused = state.watcher_pause.is_some_and(|until| now < until);
+        let is_paused = state.is_watcher_paused(now);
         let Some(interval_s) = state.placement.balance_interval_s.filter(|_| !is_paused) else {
             self.confirmations = 0;
             return Vec::new();
@@ -46,7 +46,7 @@ impl Damper {
         if state.instances.values().any(|it| it.migration.is_some()) {
             return Vec::new();
         }
-        let is_recent = |at: Timestamp| now.0.abs_diff(at.0) < REST_INTERVALS * interval_s * 1_000_000;
+        let is_recent = |at: Timestamp| !at.has_elapsed(REST_INTERVALS * interval_s, now);
         self.tried.retain(|_, at| is_recent(*at));
         let moved = state.history.iter().filter(|it| is_recent(it.at)).filter_map(|record| match &record.what {
             HistoryEvent::Moved { name, .. } => Some(name),

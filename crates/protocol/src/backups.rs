@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use model::backup::{Failed, Repository, Retention, Success};
-use model::{InstanceId, Timestamp};
+use model::backup::{Condition, Doubt, Failed, Health, Repository, Retention, Success};
+use model::{Cluster, InstanceId, State, Timestamp, Uuid};
 use serde::{Deserialize, Serialize};
 
 /// The content of [`Request::Backup`](crate::wire::Request::Backup). The reply is null unless stated otherwise.
@@ -27,6 +27,9 @@ pub enum BackupRequest {
         name: String,
         /// Its place and key.
         repository: Box<Repository>,
+        /// Refuse a name that is in use, instead of replacing its target's location and credentials.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        no_replace: bool,
     },
     /// Removes a target. Its repository is not changed.
     RemoveTarget {
@@ -52,6 +55,12 @@ pub enum BackupRequest {
         /// Which backups are kept; by default all.
         #[serde(default)]
         keep: Retention,
+        /// Refuse a name that is in use, instead of replacing its schedule.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        no_replace: bool,
+        /// In how many days all data on the target is verified, or 0 for never; by default 30.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        verify_days: Option<u32>,
     },
     /// Removes a schedule. Its backups stay.
     RemoveSchedule {
@@ -143,6 +152,9 @@ pub struct ScheduleInfo {
     pub interval_s: u64,
     /// Which backups are kept.
     pub keep: Retention,
+    /// In how many days all data on the target is verified, or 0 for never.
+    #[serde(default)]
+    pub verify_days: u32,
     /// The next time at which backups become due.
     pub next: Timestamp,
 }
@@ -156,6 +168,8 @@ pub struct InstanceBackups {
     pub target: String,
     /// The last backup.
     pub last_success: Option<Success>,
+    /// Why that backup cannot be restored, as far as the cluster has seen.
+    pub condition: Option<Condition>,
     /// The last failure, unless a backup has succeeded since.
     pub failure: Option<Failed>,
     /// When the next scheduled backup is or was due.
@@ -175,6 +189,9 @@ pub struct BackupEntry {
     pub instance_id: InstanceId,
     /// The name of the cluster that made it.
     pub cluster: String,
+    /// The identity of that cluster. Backups that were made below feature level 9 lack it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<Uuid>,
     /// The instant that it holds.
     pub time: Timestamp,
     /// The schedule that made it, and whose retention applies to it.
@@ -183,6 +200,9 @@ pub struct BackupEntry {
     pub frozen: bool,
     /// The disks, including those for UEFI variables and the TPM.
     pub disks: Vec<BackupDisk>,
+    /// Why it may not restore what the disks held.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub doubt: Option<Doubt>,
 }
 
 /// A disk in a backup.
@@ -194,14 +214,51 @@ pub struct BackupDisk {
     pub size: u64,
 }
 
+/// Returns what to say and to advise if backups have vanished from a target. Neither has a full stop.
+pub fn vanished(target: &str, health: &Health) -> Option<(String, String)> {
+    let mut ids = health.backups(Condition::Vanished);
+    let (first, count) = (short_id(ids.next()?), 1 + ids.count());
+    let text = format!("at least {count} backup(s) have vanished or cannot be listed, among them {first}");
+    let advice = format!(
+        "Put their files back into the repository's 'snapshots' and run 'cardume backup verify --target {target}', or \
+         delete their data with 'cardume backup prune --target {target} --accept-vanished'"
+    );
+    Some((text, advice))
+}
+
 /// Abbreviates the ID of a backup, as restic does.
 pub fn short_id(id: &str) -> &str {
     id.get(..8).unwrap_or(id)
 }
 
 impl BackupEntry {
-    /// Returns whether it is a backup of the instance `name`, or of the instance that has this name now.
-    pub fn is_of(&self, state: &model::State, name: &str) -> bool {
-        self.instance == name || state.instances.get(&self.instance_id).is_some_and(|it| it.name == name)
+    /// Returns a sentence about its [doubt](Self::doubt), without a full stop.
+    pub fn warning(&self) -> Option<String> {
+        let why = match self.doubt? {
+            Doubt::OtherDisk => {
+                "may hold another disk's data: version 0.8.0 or older made it after a disk was removed or inserted"
+            }
+            Doubt::Differed => "may hold wrong data: the next backup found other data where nothing had been written",
+            Doubt::Damaged => "is damaged",
+        };
+        Some(format!("Backup {} of {} {why}", short_id(&self.id), self.instance))
+    }
+
+    /// Returns whether it is a backup of the instance that has this name now. Only if there is no such instance does
+    /// the name in the backup count.
+    pub fn is_of(&self, state: &State, name: &str) -> bool {
+        match state.instance_by_name(name) {
+            Some(instance) => self.instance_id == instance.id,
+            None => self.instance == name,
+        }
+    }
+
+    /// Returns whether `cluster` has made it. Without a recorded identity, the name decides, except that no cluster has
+    /// made a backup that is older than itself.
+    pub fn is_from(&self, cluster: &Cluster) -> bool {
+        match self.cluster_id {
+            Some(id) => id == cluster.uuid,
+            None => self.cluster == cluster.name && self.time >= cluster.ctime,
+        }
     }
 }

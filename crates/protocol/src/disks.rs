@@ -1,5 +1,7 @@
 //! Status of mirrored disks: the equivalent of `/proc/drbd`, plus each disk's record in the replicated state.
 
+use std::collections::BTreeMap;
+
 use model::{Comparison, DiskId, ReplicaId, RunId, Version};
 use serde::{Deserialize, Serialize};
 
@@ -151,6 +153,9 @@ pub struct DiskComparison {
     pub unchecked_bytes: u64,
     /// Whether the differing ranges were overwritten from the primary's replica.
     pub repaired: bool,
+    /// The snapshots that keep what a repair has overwritten, by the name of the node that had it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub kept: BTreeMap<String, String>,
 }
 
 /// I/O counters in bytes (DRBD's `nr`, `ns`, `dw`, `dr`).

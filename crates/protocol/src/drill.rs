@@ -19,9 +19,13 @@ pub struct DrillReport {
 
 impl DrillReport {
     /// Returns the report for a state.
-    pub fn of(state: &State) -> Self {
+    pub fn of(state: &State, now: Timestamp) -> Self {
         let drills = &state.drills;
-        Self { interval_s: drills.schedule.map(|it| it.interval_s), due: drills.due(), results: drills.results.clone() }
+        Self {
+            interval_s: drills.schedule.map(|it| it.interval_s),
+            due: drills.due(now),
+            results: drills.results.clone(),
+        }
     }
 }
 

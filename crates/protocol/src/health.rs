@@ -36,6 +36,10 @@ named! {
     Code {
         /// There is no master that a majority follows.
         NoQuorum = "no_quorum",
+        /// A node's Raft store went back in time.
+        NodeRewound = "node_rewound",
+        /// A replica went back in time.
+        ReplicaRewound = "replica_rewound",
         /// A server is dead or unreachable.
         NodeDown = "node_down",
         /// A witness is dead or unreachable.
@@ -54,8 +58,12 @@ named! {
         BackendDown = "backend_down",
         /// A mirrored instance has only one usable copy.
         SingleCopy = "single_copy",
+        /// The replicas of a disk hold different data.
+        ReplicasDiffer = "replicas_differ",
         /// A replica is being resynchronised, or waits for that.
         Resync = "resync",
+        /// A rollback was begun, and no node is working on it.
+        RollbackUnfinished = "rollback_unfinished",
         /// A snapshot has lost its data.
         SnapshotGivenUp = "snapshot_given_up",
         /// The failure of a server would need an operator.
@@ -68,6 +76,10 @@ named! {
         SlowFsync = "slow_fsync",
         /// A node's clock differs from the master's.
         ClockSkew = "clock_skew",
+        /// The master's clock has recently been stepped.
+        ClockJumped = "clock_jumped",
+        /// Something is recorded as having happened in the future.
+        TimeInFuture = "time_in_future",
         /// A certificate expires soon, or has expired.
         CertificateExpiring = "certificate_expiring",
         /// Nodes support a higher feature level than the cluster has.
@@ -78,9 +90,11 @@ named! {
         DrillOverdue = "drill_overdue",
         /// The last backup of an instance failed.
         BackupFailed = "backup_failed",
+        /// A disk differed from its previous backup where nothing had been written.
+        BackupDiffered = "backup_differed",
         /// A scheduled backup has not been made.
         BackupOverdue = "backup_overdue",
-        /// A backup target has damaged backups, or cannot be pruned.
+        /// A backup target has damaged or vanished backups, or cannot be verified or pruned.
         BackupTargetFailing = "backup_target_failing",
         /// Alerts cannot be delivered to a target.
         AlertFailing = "alert_failing",

@@ -3,12 +3,13 @@
 use model::{JobId, JobStatus};
 use serde_json::{Map, Value};
 
+use crate::preview::CONFIRMED;
 use crate::reason::{Reason, TRAIL};
 use crate::wire::Submit;
 
 impl Submit {
-    /// Moves `priority`, `depends` and `reason` from an opcode's parameters to the job. `earlier` lists the preceding
-    /// jobs of the same batch; dependency −1 is the last of them.
+    /// Moves `priority`, `depends`, `confirmed` and `reason` from an opcode's parameters to the job. `earlier` lists
+    /// the preceding jobs of the same batch; dependency −1 is the last of them.
     ///
     /// # Errors
     /// A message that names the invalid parameter.
@@ -30,6 +31,11 @@ impl Submit {
                     || format!("'depends' refers to job {number}, but fewer jobs precede this one in the request");
                 self.depends.push((job.ok_or_else(none)?, states));
             }
+        }
+        if let Some(value) = take(CONFIRMED) {
+            let objects: Vec<String> =
+                serde_json::from_value(value).map_err(|_| "'confirmed' has to be the list 'objects' of a preview")?;
+            self.confirmed.get_or_insert_default().extend(objects);
         }
         match take(TRAIL) {
             None => {}

@@ -4,6 +4,7 @@
 //! Descriptors are untrusted. Their size and nesting are limited, they can name only files of their own package, and
 //! no text that this crate returns contains a control character. Disk images are located here, but not converted.
 
+mod chain;
 mod machine;
 mod ovf;
 mod package;
@@ -16,20 +17,30 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
 
+use images::Format;
 use model::limits::{DESCRIPTOR_SIZE, Exceeded};
 
+pub use chain::Size;
 pub use machine::{Chipset, Content, Controller, Disk, Firmware, Image, Machine, Nic, NicModel, Omission};
 use package::Package;
 pub use text::host_name;
 
 /// Why a descriptor or one of its disks cannot be imported: a clause that may follow a colon.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct Error(String);
+#[error("{text}")]
+pub struct Error {
+    text: String,
+    /// Whether it is about a snapshot, whose base is no substitute for it.
+    pub is_of_snapshot: bool,
+}
 
 impl Error {
     fn new(text: impl AsRef<str>) -> Self {
-        Self(text::printable(text.as_ref()))
+        Self { text: text::printable(text.as_ref()), is_of_snapshot: false }
+    }
+
+    fn of_snapshot(self) -> Self {
+        Self { is_of_snapshot: true, ..self }
     }
 }
 
@@ -68,6 +79,19 @@ pub fn read(path: &Path) -> Result<Vec<Machine>> {
         machine.finish(&path.file_stem().unwrap_or_default().to_string_lossy())?;
     }
     Ok(machines)
+}
+
+/// Returns the image that the user names for a disk of `descriptor`, with its parents in the descriptor's directory.
+pub fn substitute(descriptor: &Path, file: &Path, format: Option<&str>) -> Result<Image> {
+    let format = format.map(str::parse::<Format>).transpose().map_err(|error| Error::new(error.to_string()))?;
+    let image = Image { format: format.map(Format::name), ..package::image_at(&file.canonicalize()?)? };
+    // Any other file may be a raw disk, whose guest has written what looks like a header.
+    let stated = format.or_else(|| file.extension()?.to_str()?.parse().ok());
+    if matches!(stated, Some(Format::Vmdk | Format::Qcow2)) {
+        chain::follow(&Package::directory_of(descriptor)?, image)
+    } else {
+        Ok(image)
+    }
 }
 
 fn read_descriptor(path: &Path) -> Result<Vec<Machine>> {

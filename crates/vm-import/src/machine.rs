@@ -37,6 +37,8 @@ pub struct Machine {
     pub nics: Vec<Nic>,
     /// What the descriptor has beyond these.
     pub omissions: Vec<Omission>,
+    /// Reasons to doubt that the instance will have the right data.
+    pub warnings: Vec<String>,
 }
 
 /// The kind of firmware.
@@ -71,6 +73,8 @@ pub struct Disk {
     pub bandwidth: Option<u32>,
     /// The limit on its operations per second.
     pub iops: Option<u32>,
+    /// Its size in bytes according to the descriptor.
+    pub stated_size: Option<u64>,
     /// Its content, or why that is unavailable. The caller may substitute an image or drop the disk.
     pub content: Result<Content>,
 }
@@ -98,6 +102,8 @@ pub struct Image {
     pub format: Option<&'static str>,
     /// The checksum from the manifest, as `ALGORITHM:HEX`; for a file in chunks, possibly one for each.
     pub checksum: Option<String>,
+    /// If it holds only changes: the images below it, from its parent to the base.
+    pub parents: Vec<Image>,
 }
 
 /// A kind of disk controller. Each needs a different driver in the guest.
@@ -184,7 +190,7 @@ const MAX_LISTED_NAMES: usize = 60;
 
 impl Disk {
     pub(crate) fn new(label: String, controller: Controller, content: Result<Content>) -> Self {
-        Self { label, controller, read_only: false, bandwidth: None, iops: None, content }
+        Self { label, controller, read_only: false, bandwidth: None, iops: None, stated_size: None, content }
     }
 }
 

@@ -48,6 +48,14 @@ impl Package {
         }
     }
 
+    /// Returns the first name with this extension in the descriptor's directory; none for an archive.
+    pub fn name_with_extension(&self, extension: &str) -> Option<String> {
+        let Self::Directory(directory) = self else { return None };
+        let names = fs::read_dir(directory).ok()?.flatten().map(|entry| PathBuf::from(entry.file_name()));
+        let first = names.filter(|name| name.extension() == Some(extension.as_ref())).min()?;
+        Some(first.display().to_string())
+    }
+
     /// Looks up a relative path. Returns `None` if there is no such file, and fails if the path leaves the package.
     pub fn find(&self, reference: &str) -> Result<Option<Image>> {
         let refused = |why: &str| Error::new(format!("{} {why}", quoted(reference)));

@@ -27,12 +27,17 @@ pub fn path(level: u32, name: &str) -> PathBuf {
 
 /// Returns the paths of a sample in every level that has it, oldest first. There is at least one.
 pub fn paths(name: &str) -> Vec<PathBuf> {
+    levels(name).into_iter().map(|level| path(level, name)).collect()
+}
+
+/// Returns the levels that have a sample, in ascending order. There is at least one.
+pub fn levels(name: &str) -> Vec<u32> {
     let directories = fs::read_dir(root()).unwrap().map(|entry| entry.unwrap().file_name());
     let mut levels: Vec<u32> = directories.filter_map(|it| it.to_str()?.strip_prefix("level-")?.parse().ok()).collect();
     levels.sort_unstable();
-    let found: Vec<_> = levels.into_iter().map(|level| path(level, name)).filter(|path| path.exists()).collect();
-    assert!(!found.is_empty(), "no level in frozen/ has the sample {name}");
-    found
+    levels.retain(|level| path(*level, name).exists());
+    assert!(!levels.is_empty(), "no level in frozen/ has the sample {name}");
+    levels
 }
 
 /// Returns the content of a sample, decompressed if its name ends in `.gz`.

@@ -11,6 +11,7 @@ use anyhow::Context;
 use clap::{Args, Subcommand, ValueEnum};
 
 use crate::demo::{self, DemoArgs};
+use crate::lifecycle::{self, LifecycleArgs};
 use crate::thesis::{self, ThesisArgs};
 use crate::torture::{self, TortureArgs};
 use crate::{Config, DiskFault, DiskFaults, Emulated, Error, Forward, Guests, Lab, Link, LinkFault, Part, sys};
@@ -158,6 +159,8 @@ enum LabCommand {
     Thesis(ThesisArgs),
     /// Inject a series of random faults into a temporary lab while guests write, and check the results
     Torture(TortureArgs),
+    /// Run random operations on disks, snapshots and backups in a temporary lab, and compare the data with a model
+    Lifecycle(LifecycleArgs),
     /// Stop the lab and remove its files
     Down,
 }
@@ -286,6 +289,7 @@ pub fn run(args: LabArgs) -> anyhow::Result<ExitCode> {
         LabCommand::Demo(args) => return demo::run(config, &args),
         LabCommand::Thesis(args) => return thesis::run(config, args),
         LabCommand::Torture(args) => return torture::command(config, &args),
+        LabCommand::Lifecycle(args) => return lifecycle::command(config, &args),
         LabCommand::Down => match Lab::open(&dir) {
             Ok(lab) => lab.down()?,
             Err(Error::NoLab(_)) => {}

@@ -13,12 +13,13 @@ pub(crate) const SWITCH: &str = "switch";
 pub(crate) const CLIENT: &str = "client";
 pub(crate) const CLIENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 100);
 
-/// Names with an address but no namespace: the master IP and the demo's guests.
-const OTHER_HOSTS: [(&str, Ipv4Addr); 4] = [
+/// Names with an address but no namespace: the master IPs and the demo's guests.
+const OTHER_HOSTS: [(&str, Ipv4Addr); 5] = [
     ("vm1", Ipv4Addr::new(10, 0, 0, 10)),
     ("vm2", Ipv4Addr::new(10, 0, 0, 11)),
     ("vm3", Ipv4Addr::new(10, 0, 0, 12)),
     ("cluster01", Ipv4Addr::new(10, 0, 0, 20)),
+    ("cluster02", Ipv4Addr::new(10, 0, 0, 21)),
 ];
 
 /// Returns the names and public addresses of a lab's nodes. The first addresses are those of the thesis; from the fifth

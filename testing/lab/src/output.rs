@@ -1,4 +1,4 @@
-//! Output of the benchmarks and the torture test.
+//! Output of the benchmarks, the torture test and the lifecycle test.
 
 use std::io::Write as _;
 use std::path::Path;

@@ -34,6 +34,7 @@ pub fn units(range: Range) -> std::ops::Range<usize> {
     (range.offset / UNIT) as usize..(range.end() / UNIT) as usize
 }
 
+#[derive(Clone)]
 pub struct SimDevice {
     /// What a read returns.
     pub cache: Vec<u64>,

@@ -74,8 +74,7 @@ impl Agent {
 
     pub(super) async fn remove_disk(&self, disk: &DiskRef) -> Result<(), Failure> {
         let Some(mirror) = mirror_of(disk)? else {
-            let (spec, template) = self.disk(disk)?;
-            return template.remove(&spec).await.map_err(to_failure);
+            return self.remove_unmirrored(disk).await;
         };
         self.remove_file_export(disk.disk.id).await;
         let manager = self.replica_manager()?;
@@ -104,8 +103,7 @@ impl Agent {
     pub(crate) async fn source(&self, disk: &DiskRef, run: RunId, how: Exporting) -> Result<DiskSource, Failure> {
         self.captures.note_use(disk.disk.id);
         if disk.template != DiskTemplate::Drbd {
-            let (spec, template) = self.disk(disk)?;
-            let attachment = template.activate(&spec).await.map_err(to_failure)?;
+            let attachment = self.activate_unmirrored(disk).await?;
             let aio = hypervisor::Aio::default();
             return Ok(DiskSource::File { path: attachment.path, direct: attachment.direct, aio });
         }
@@ -133,8 +131,7 @@ impl Agent {
     pub(crate) async fn expose_as_file(&self, disk: &DiskRef, run: Option<RunId>) -> Result<PathBuf, Failure> {
         self.captures.note_use(disk.disk.id);
         if disk.template != DiskTemplate::Drbd {
-            let (spec, template) = self.disk(disk)?;
-            return Ok(template.activate(&spec).await.map_err(to_failure)?.path);
+            return Ok(self.activate_unmirrored(disk).await?.path);
         }
         let (id, run) = (disk.disk.id, run.ok_or_else(|| no_run(disk))?);
         let manager = self.replica_manager()?;
@@ -227,7 +224,7 @@ impl Agent {
         let _turn = self.copy_locks.acquire(run).await;
         let (source, target) =
             tokio::try_join!(self.copy_endpoint(from, Some(run)), self.copy_endpoint(to, Some(run)))?;
-        // A new logical volume still has the data of earlier ones.
+        // A logical volume that was created below feature level 9 still has the data of earlier ones.
         let is_zeroed = to.template != DiskTemplate::Plain;
         copy::copy(source, target, from.disk.size_mib * MIB, is_zeroed).await.map_err(|error| {
             Failure::failed(format!("disk {} of instance {} can't be copied: {error}", from.index, from.instance))

@@ -27,6 +27,7 @@ mod observer;
 mod orphans;
 mod os;
 mod paths;
+mod plain;
 mod programs;
 mod remote;
 mod replicas;
@@ -285,6 +286,9 @@ impl Agent {
                 },
                 EndCapture { id } => self.end_capture(id, None).await,
                 SnapshotUsage => self.snapshot_usage().await,
+                SnapshotSpace => self.snapshot_space_mib().await,
+                MapSnapshot { snapshot, disk, range, changed } => self.map_snapshot(snapshot, disk, range, changed).await,
+                DigestSnapshot { snapshot, disk, ranges } => self.digest_snapshot(snapshot, disk, ranges).await,
                 QueryRollback { disks } => self.rollback_left_mib(&disks).await,
                 Hotplug { spec, run, devices } => self.hotplug(&spec, run, &devices).await,
                 Balloon { hypervisor, run, memory_mib } => {

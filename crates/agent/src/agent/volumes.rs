@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use model::{Mirror, ReplicaId};
+use model::{DiskTemplate, Mirror, ReplicaId};
 use protocol::Failure;
 use protocol::agent::DiskRef;
 
@@ -14,6 +14,9 @@ use super::{Agent, to_failure};
 impl Agent {
     /// See [`protocol::agent::Call::ZeroVolume`].
     pub(super) async fn zero_volume(&self, disk: &DiskRef, size_mib: u64) -> Result<u64, Failure> {
+        if disk.template == DiskTemplate::Plain {
+            return self.zero_plain(disk, size_mib).await;
+        }
         match self.extend_volume(disk, size_mib).await? {
             Some((zeroing, new)) => Ok(zeroing.advance(new).await?.div_ceil(MIB)),
             None => Ok(0),

@@ -1,4 +1,4 @@
-//! Zeroes the new part of a replica's logical volume, in batches.
+//! Zeroes the new part of a logical volume, in batches.
 //!
 //! Progress is stored in the run directory, so a repeated call resumes where the last one stopped, even after a daemon
 //! restart. After a reboot it starts over, because the device's cache may have been lost.

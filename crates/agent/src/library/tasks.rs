@@ -168,7 +168,11 @@ impl Task {
         match work {
             ImageTask::Open(source) => {
                 let image = self.open(source).await?;
-                let progress = ImageProgress::Opened { format: image.format().to_string(), size: image.size() };
+                let progress = ImageProgress::Opened {
+                    format: image.format().to_string(),
+                    size: image.size(),
+                    warnings: image.warnings().to_vec(),
+                };
                 Ok(Status { progress: Ok(progress), opened: Some(Arc::new(image)) })
             }
             ImageTask::Store(source) => {
@@ -220,7 +224,8 @@ impl Task {
         self.failure(source, code, error)
     }
 
-    async fn open(&self, source: &ImageSource) -> Result<images::Image, Failure> {
+    /// Returns where an image is on this node, without its parents.
+    async fn locate(&self, source: &ImageSource) -> Result<images::Source, Failure> {
         let refused = |error: images::Error| self.image_failure(source, error);
         let (location, format, checksum) = match source {
             ImageSource::Library { name } => self.library_file(source, name).await?,
@@ -238,12 +243,20 @@ impl Task {
             ImageSource::Url { url, checksum } => (Location::Url(url.clone()), None, Some(checksum.as_str())),
         };
         let checksum = checksum.map(str::parse::<images::Checksum>).transpose().map_err(refused)?;
+        Ok(images::Source { location, format, checksum, parents: Vec::new() })
+    }
+
+    async fn open(&self, source: &ImageSource) -> Result<images::Image, Failure> {
+        let mut located = self.locate(source).await?;
+        for parent in source.parents() {
+            located.parents.push(self.locate(&parent).await?);
+        }
         let files = self.worker.files().clone();
         let scratch_dir = blocking(move || files.create_dir().map(ToOwned::to_owned)).await;
         let scratch_dir = scratch_dir.map_err(|error| self.io_failure(source, error))?;
         let config = images::Config { user: images::USER, scratch_dir, max_size: u64::MAX };
         let progress = |progress: Progress| self.on_progress(progress);
-        images::Image::open(&config, &images::Source { location, format, checksum }, &progress).await.map_err(refused)
+        images::Image::open(&config, &located, &progress).await.map_err(|error| self.image_failure(source, error))
     }
 
     /// Returns where an image of the library is, after fetching it if necessary.

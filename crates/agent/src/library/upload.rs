@@ -28,7 +28,7 @@ impl Member {
             Failure::refused(ErrorCode::EnvironmentError, text)
         })?;
         let path = format!("{UPLOAD_PREFIX}{}", partial.id);
-        let source = ImageSource::File { node: self.name(), path, member: None, format: None, checksum: None };
+        let source = ImageSource::file(self.name(), path, None);
         Ok(Upload { file, source, _owner: Box::new(partial) })
     }
 }

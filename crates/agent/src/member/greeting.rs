@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use consensus::WriteCounts;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use model::{ForkPoint, Incarnation, NodeId, State};
@@ -24,6 +25,9 @@ pub struct Greeting {
     /// Whether the member knows a Raft leader.
     #[serde(default)]
     pub is_led: bool,
+    /// Lets a member that starts find out whether it went back in time, before it votes (protocol, B6).
+    #[serde(default, skip_serializing_if = "WriteCounts::is_empty")]
+    pub writes: WriteCounts,
 }
 
 /// How another member's incarnation relates to this member's.
@@ -42,13 +46,14 @@ pub enum Relation {
 impl Greeting {
     /// Creates the greeting of a member with this state.
     pub fn new(incarnation: Incarnation, state: &State) -> Self {
-        Self { incarnation, lineage: state.cluster.is_some().then(|| state.lineage.clone()), is_led: false }
+        let lineage = state.cluster.is_some().then(|| state.lineage.clone());
+        Self { incarnation, lineage, is_led: false, writes: WriteCounts::new() }
     }
 
     /// Creates this member's greeting.
     pub fn of(member: &Member) -> Self {
-        let is_led = member.log.status().leader.is_some();
-        Self { is_led, ..Self::new(member.log.incarnation(), &member.state()) }
+        let is_led = member.log.status().leader.is_some() && !member.log.is_rewound();
+        Self { is_led, writes: member.log.write_counts(), ..Self::new(member.log.incarnation(), &member.state()) }
     }
 
     /// Returns how the other member's incarnation relates to this one.
@@ -123,7 +128,12 @@ mod tests {
     fn member(history: &[(u64, u128)]) -> Greeting {
         let (last, before) = history.split_last().unwrap();
         let ended = |at: &(u64, u128)| (inc(at.0, at.1), ForkPoint { term: at.0, index: 10 * at.0 });
-        Greeting { incarnation: inc(last.0, last.1), lineage: Some(before.iter().map(ended).collect()), is_led: true }
+        Greeting {
+            incarnation: inc(last.0, last.1),
+            lineage: Some(before.iter().map(ended).collect()),
+            is_led: true,
+            writes: WriteCounts::new(),
+        }
     }
 
     #[test]

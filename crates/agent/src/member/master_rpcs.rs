@@ -54,7 +54,7 @@ impl Member {
                 RunImageTask { owner, task } => self.poll_image_task(owner, *task).await,
                 Images => self.held_images().await,
                 OpenRepository { repository, create } => self.init_repository(&repository, create).await,
-                ListBackups { repository } => self.list_backups(&repository).await,
+                ListBackups { repository, damage_of } => self.list_backups(&repository, damage_of).await,
                 ReadBackupManifest { repository, backup } => self.read_backup_manifest(&repository, backup).await,
                 ForgetBackups { repository, expiry } => self.forget_backups(&repository, expiry).await,
                 RunBackupTask { owner, repository, task } => self.poll_backup_task(owner, &repository, task).await,

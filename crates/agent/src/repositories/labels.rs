@@ -8,19 +8,16 @@ use protocol::agent::NewBackup;
 use protocol::backups::{BackupDisk, BackupEntry};
 
 const CLUSTER: &str = "cluster";
+const CLUSTER_ID: &str = "cluster-uuid";
 const SCHEDULE: &str = "schedule";
 const FROZEN: &str = "frozen";
-/// The fraction of the backup's time, which orders the backups of one second.
+/// The fraction of the backup's time.
 const MICROSECONDS: &str = "microseconds";
 
-/// Returns the labels that the backups of one schedule share.
-pub(super) fn series(cluster: &str, schedule: Option<&str>) -> BTreeMap<String, String> {
-    let labels = [(CLUSTER, cluster)].into_iter().chain(schedule.map(|name| (SCHEDULE, name)));
-    labels.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
-}
-
 pub(super) fn of(new: &NewBackup) -> BTreeMap<String, String> {
-    let mut labels = series(&new.cluster, new.schedule.as_deref());
+    let mut labels = BTreeMap::from([(CLUSTER.to_owned(), new.cluster.clone())]);
+    labels.extend(new.schedule.clone().map(|name| (SCHEDULE.into(), name)));
+    labels.extend(new.cluster_id.map(|id| (CLUSTER_ID.into(), id.to_string())));
     labels.insert(FROZEN.into(), new.frozen.to_string());
     labels.insert(MICROSECONDS.into(), new.time.subsec_micros().to_string());
     labels
@@ -36,9 +33,11 @@ pub(super) fn entry(mut info: BackupInfo) -> Option<BackupEntry> {
         instance: printable(info.subject.name),
         instance_id: InstanceId(info.subject.id.parse().ok()?),
         cluster: printable(info.labels.remove(CLUSTER).unwrap_or_default()),
+        cluster_id: info.labels.get(CLUSTER_ID).and_then(|id| id.parse().ok()),
         time: Timestamp(time),
         schedule: info.labels.remove(SCHEDULE).map(printable),
         frozen: info.labels.get(FROZEN).is_some_and(|it| it == "true"),
         disks: info.disks.into_iter().map(|disk| BackupDisk { name: disk.name, size: disk.size }).collect(),
+        doubt: info.doubt,
     })
 }

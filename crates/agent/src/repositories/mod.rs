@@ -8,8 +8,8 @@ mod tasks;
 use std::collections::BTreeSet;
 
 use backup::{ErrorKind, Operation, Runner};
-use model::Secret;
-use model::backup::{Location, Repository, Retention};
+use model::backup::{Doubt, Location, Maintenance, Repository};
+use model::{InstanceId, Secret};
 use protocol::agent::{Expiry, OpenedRepository};
 use protocol::backups::BackupEntry;
 use protocol::{ErrorCode, Failure};
@@ -70,10 +70,29 @@ impl Member {
     }
 
     /// See [`protocol::agent::Call::ListBackups`]. A snapshot that can't be read is left to `verify`.
-    pub(crate) async fn list_backups(&self, it: &Repository) -> Result<Vec<BackupEntry>, Failure> {
-        let listing = self.access(it)?.run(backup::List {}).await?;
+    pub(crate) async fn list_backups(
+        &self,
+        repository: &Repository,
+        damage_of: Option<InstanceId>,
+    ) -> Result<Vec<BackupEntry>, Failure> {
+        let access = self.access(repository)?;
+        let listing = access.run(backup::List {}).await?;
         let mut entries: Vec<_> = listing.backups.into_iter().filter_map(labels::entry).collect();
-        entries.sort_by_key(|entry| entry.time);
+        let to_check = entries.iter().filter(|entry| Some(entry.instance_id) == damage_of && entry.doubt.is_none());
+        let backups: Vec<_> = to_check.map(|entry| entry.id.clone()).collect();
+        // A lost index file has no note in the repository, and a repair removes the note of a missing pack.
+        let has_failed = self
+            .state()
+            .backups
+            .targets
+            .values()
+            .any(|target| target.repository == *repository && target.failures.contains_key(&Maintenance::Verify));
+        if (listing.has_damage || has_failed) && !backups.is_empty() {
+            let damaged = access.run(backup::Verify { backups, read_data: false, part: None }).await?.damaged;
+            for entry in entries.iter_mut().filter(|entry| damaged.iter().any(|damage| damage.backup == entry.id)) {
+                entry.doubt = Some(Doubt::Damaged);
+            }
+        }
         Ok(entries)
     }
 
@@ -87,22 +106,21 @@ impl Member {
         let access = self.access(it)?;
         match expiry {
             Expiry::Backups(ids) => {
-                let backup::Listing { backups, unreadable } = access.run(backup::List {}).await?;
+                let backup::Listing { backups, unreadable, .. } = access.run(backup::List {}).await?;
                 let stored = backups.into_iter().map(|backup| backup.id).chain(unreadable);
                 let existing: BTreeSet<_> = stored.filter(|it| ids.iter().any(|id| it.starts_with(id))).collect();
                 let backups = Vec::from_iter(existing);
                 access.run(backup::Remove { backups: backups.clone() }).await.map(|()| backups)
             }
-            Expiry::Retention { instance, series, keep: Retention { last, daily, weekly, monthly } } => {
-                let forget = backup::Forget {
-                    subjects: vec![instance.to_string()],
-                    labels: series
-                        .map(|(cluster, schedule)| labels::series(&cluster, Some(&schedule)))
-                        .unwrap_or_default(),
-                    keep: backup::Retention { last, daily, weekly, monthly },
-                    dry_run: false,
-                };
-                Ok(access.run(forget).await?.into_iter().map(|backup| backup.id).collect())
+            Expiry::Retention { instance, series, keep } => {
+                let mut entries = self.list_backups(it, Some(instance)).await?;
+                entries.retain(|entry| entry.instance_id == instance);
+                if let Some((cluster, schedule)) = &series {
+                    entries.retain(|entry| entry.cluster == *cluster && entry.schedule.as_ref() == Some(schedule));
+                }
+                let expired = protocol::retention::expired(&entries, keep, crate::now());
+                let backups: Vec<_> = expired.into_iter().map(|entry| entry.id.clone()).collect();
+                access.run(backup::Remove { backups: backups.clone() }).await.map(|()| backups)
             }
         }
     }

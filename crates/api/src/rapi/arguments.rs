@@ -4,17 +4,20 @@ use axum::extract::Query;
 use axum::http::Uri;
 use model::params::input;
 use protocol::Opcode;
+use protocol::preview::CONFIRMED;
 use serde_json::{Value, json};
 
 use super::problem::Problem;
-use super::table::{Argument, Endpoint, Kind, Operation, Parameters};
+use super::table::{Action, Argument, Endpoint, Kind, Operation, Parameters};
 
 /// The query arguments that every endpoint accepts: the reason for the request, and the dry-run flag.
 pub const REASON: Argument = Argument { name: "reason", parameter: "reason", kind: Kind::Text };
 pub const DRY_RUN: Argument = Argument { name: "dry-run", parameter: "dry-run", kind: Kind::Flag };
+/// The query argument that asks what a job would destroy, instead of submitting it.
+pub const PREVIEW: Argument = Argument { name: "preview", parameter: "preview", kind: Kind::Flag };
 
-/// The parameters that Ganeti accepts for every opcode. They apply to the job as a whole.
-const JOB_PARAMETERS: &[&str] = &["priority", "depends", "comment", "debug_level", "reason", "dry_run"];
+/// The parameters that every opcode accepts. They apply to the job as a whole.
+const JOB_PARAMETERS: &[&str] = &["priority", "depends", "comment", "debug_level", "reason", "dry_run", CONFIRMED];
 
 /// Parses the query string. An unknown argument or an invalid value gives status 400.
 pub fn parse_query(endpoint: &Endpoint, uri: &Uri) -> Result<Parameters, Problem> {
@@ -23,7 +26,12 @@ pub fn parse_query(endpoint: &Endpoint, uri: &Uri) -> Result<Parameters, Problem
     let mut read = Parameters::new();
     // `lock` makes Ganeti's queries take locks. Here every query reads a consistent state.
     for (name, value) in pairs.into_iter().filter(|(name, _)| name != "lock") {
-        let known = endpoint.arguments.iter().chain([&REASON, &DRY_RUN]).find(|argument| argument.name == name);
+        let known = endpoint
+            .arguments
+            .iter()
+            .chain([&REASON, &DRY_RUN])
+            .chain(preview(endpoint))
+            .find(|argument| argument.name == name);
         let Some(argument) = known else {
             let names: Vec<&str> = endpoint.arguments.iter().map(|argument| argument.name).collect();
             let accepted = if names.is_empty() { "nothing".to_owned() } else { names.join(", ") };
@@ -45,6 +53,11 @@ pub fn parse_query(endpoint: &Endpoint, uri: &Uri) -> Result<Parameters, Problem
         }
     }
     Ok(read)
+}
+
+/// Returns [`PREVIEW`] if the endpoint has it. Any other must refuse it, or it would do what was only asked about.
+pub fn preview(endpoint: &Endpoint) -> Option<&'static Argument> {
+    matches!(&endpoint.action, Action::Submit(operation) if !operation.awaited).then_some(&PREVIEW)
 }
 
 fn convert(kind: Kind, text: &str) -> Option<Value> {
@@ -78,6 +91,7 @@ pub fn opcodes(
 ) -> Result<Vec<Opcode>, Problem> {
     let dry_run = arguments.remove("dry-run");
     common.extend(arguments.remove_entry("reason"));
+    common.extend(arguments.remove_entry(PREVIEW.parameter));
     let mut parameters = (operation.read)(body)?;
     for (rapi_name, opcode_name) in operation.renamed {
         if let Some(value) = parameters.remove(*rapi_name)

@@ -130,7 +130,7 @@ pub async fn wait_for_change(requester: &Requester, id: &str, body: Value) -> Re
     }
 }
 
-/// Submits a job. Returns its ID or, if `awaited`, its result.
+/// Submits a job. Returns its ID or, if `awaited`, its result. A request for its preview submits nothing.
 pub async fn submit(
     requester: &Requester,
     ops: Vec<Opcode>,
@@ -139,6 +139,9 @@ pub async fn submit(
 ) -> Result<Value, Problem> {
     let mut submit = Submit { ops, ..Submit::default() };
     submit.take_from(common, &[]).map_err(Problem::bad_request)?;
+    if common.get(super::arguments::PREVIEW.parameter) == Some(&json!(true)) {
+        return requester.call(Request::Preview(submit)).await;
+    }
     let is_dry = common.get("dry_run") == Some(&json!(true));
     let id: JobId = requester.call(if is_dry { Request::Try(submit) } else { Request::Submit(submit) }).await?;
     if !awaited {

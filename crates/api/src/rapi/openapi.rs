@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use protocol::op::Definition;
 use serde_json::{Map, Value, json};
 
-use super::arguments::{DRY_RUN, REASON};
+use super::arguments::{DRY_RUN, REASON, preview};
 use super::table::{self, Action, Argument, Endpoint, Kind};
 use super::users::Role;
 
@@ -57,7 +57,7 @@ fn method(endpoint: &Endpoint) -> Value {
         .placeholders()
         .map(|name| json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" } }));
     let common = [&REASON, &DRY_RUN].into_iter().take(if endpoint.opcode().is_some() { 2 } else { 1 });
-    let in_url = endpoint.arguments.iter().chain(common).map(argument);
+    let in_url = endpoint.arguments.iter().chain(common).chain(preview(endpoint)).map(argument);
     let problem = |text: &str| {
         let schema = json!({ "$ref": "#/components/schemas/Problem" });
         json!({ "description": text, "content": { "application/json": { "schema": schema } } })

@@ -3,18 +3,23 @@
 //! Each disk becomes one file of equal chunks. A chunk is taken from the parent backup without reading it only if the
 //! dirty bitmap is relative to exactly that backup, does not cover the chunk, and the chunk's pack is intact. The order
 //! of writing is packs, index, snapshot, so an interrupted backup leaves only unused data.
+//!
+//! Nothing else would notice an error in an inherited chunk, so a scheduled backup reads a rotating part of them anyway.
 
 use std::collections::{BTreeSet, HashSet};
 
 use jiff::{SignedDuration, Timestamp};
+use model::backup::{Doubt, Rotation};
 use parking_lot::Mutex;
 use rustic_core::Id;
 use rustic_core::repofile::BlobType;
 
+use super::{doubts, verify};
 use crate::disk::{self, Access, Layout, OpenDisk};
 use crate::error::{ErrorKind, Result, unless_damaged};
 use crate::repository::crypto::sha256;
 use crate::repository::index::{self, IntactPacks};
+use crate::repository::lineage::Lineage;
 use crate::repository::lock::Mode;
 use crate::repository::packer::Packer;
 use crate::repository::snapshot::{Snapshot, StoredDisk};
@@ -33,36 +38,47 @@ pub(crate) fn run(repository: &Repository, request: &Backup) -> Result<BackupRep
     let time = validate(request)?;
     repository.acquire(Mode::Shared)?;
     let files = &repository.files;
-    let mut parents = Parents { files, request, loaded: None };
+    let (mut earlier, _) = Snapshot::all(files)?;
+    let after_newest = earlier.last().and_then(|last| last.order().checked_add(SignedDuration::from_nanos(1)).ok());
+    earlier.retain(|snapshot| snapshot.subject.id == request.subject.id);
+    let mut doubts = doubts::find(files, &earlier)?;
+    let mut parents = Parents { files, earlier: &earlier, loaded: None };
     let mut plans = request.disks.iter().map(|source| Plan::new(source, &mut parents)).collect::<Result<Vec<_>>>()?;
     drop(parents);
-    let writer = Writer { known: Mutex::new(Known::load(files, &plans)?), packer: Packer::new(files, true) };
-    for plan in &mut plans {
-        plan.select(&writer, repository)?;
+    if let Some(rotation) = request.compare {
+        plans.iter_mut().for_each(|plan| plan.compare_next_part(rotation, time));
     }
 
-    repository.meter.begin(Phase::BackingUp, plans.iter().map(Plan::bytes_to_read).sum());
-    let (mut nodes, mut disks, mut reports) = (Vec::new(), Vec::new(), Vec::new());
-    for plan in plans {
-        let (DiskSource { name, checkpoint, .. }, layout) = (plan.source, plan.layout);
-        let (bytes_read, full_read) = (plan.bytes_to_read(), plan.full_read.clone());
-        nodes.push(Node::file(name, layout.size, time, plan.execute(&writer, repository)?));
-        disks.push(StoredDisk { name: name.clone(), layout, checkpoint: checkpoint.clone() });
-        reports.push(DiskReport { name: name.clone(), size: layout.size, bytes_read, full_read });
+    let mut bytes_stored = 0;
+    let mut pass =
+        |plans: &mut [Plan<'_>]| store(repository, request, time, plans).inspect(|stored| bytes_stored += stored.bytes);
+    let mut stored = pass(&mut plans)?;
+    if plans.iter().any(|plan| plan.bytes_differing > 0) {
+        for plan in plans.iter_mut().filter(|plan| plan.bytes_differing > 0) {
+            doubts.extend(plan.parent.map(|parent| (parent.id, Doubt::Differed)));
+            plan.compare(0..plan.layout.chunks());
+            plan.full_read = Some("it differs from the previous backup where nothing was written".into());
+        }
+        stored = pass(&mut plans)?;
     }
-    let config = request.config.as_bytes().chunks(1 << 20).map(|chunk| writer.store(chunk)).collect::<Result<_>>()?;
-    nodes.push(Node::file(CONFIG_FILE, request.config.len() as u64, time, config));
+    // The check notes each bad pack, so the next pass no longer knows its chunks.
+    if request.read_back && !is_readable(repository, &stored, &plans)? {
+        stored = pass(&mut plans)?;
+        if !is_readable(repository, &stored, &plans)? {
+            return Err(ErrorKind::Damaged.because("the backup target does not return the data that was just stored"));
+        }
+    }
 
-    let Writer { packer, known } = writer;
-    drop(known);
-    let json = Tree { nodes }.into_json()?;
-    let digest = sha256(&json);
-    packer.add(BlobType::Tree, digest, &json)?;
-    let bytes_stored = packer.finish()?;
-
+    let time = ordered(time);
+    let lineage = Lineage {
+        order: after_newest.map_or(time, |after| after.max(time)),
+        doubts: doubts::ranges(&earlier, &doubts),
+        cursors: plans.iter().map(|plan| (plan.source.name.clone(), plan.cursor)).collect(),
+    };
+    let (disks, reports) = plans.into_iter().map(Plan::finish).unzip();
     let (subject, labels) = (request.subject.clone(), request.labels.clone());
     let mut snapshot =
-        Snapshot { id: Id::default(), time: ordered(time), tree: Id::new(digest), subject, labels, disks };
+        Snapshot { id: Id::default(), time, tree: stored.tree, subject, labels, disks, lineage: Some(lineage) };
     repository.lock.confirm()?;
     snapshot.id = files.save(FileKind::Snapshot, &snapshot.to_file())?;
     if let Err(error) = repository.lock.confirm() {
@@ -70,6 +86,44 @@ pub(crate) fn run(repository: &Repository, request: &Backup) -> Result<BackupRep
         return Err(error);
     }
     Ok(BackupReport { backup: snapshot.info(), disks: reports, bytes_stored })
+}
+
+/// The result of one pass over the disks.
+struct Stored {
+    tree: Id,
+    config: Vec<Id>,
+    /// By how much the repository has grown.
+    bytes: u64,
+}
+
+/// Stores the chunks that are unknown or in no intact pack, the configuration, and the list of files.
+fn store(repository: &Repository, request: &Backup, time: Timestamp, plans: &mut [Plan<'_>]) -> Result<Stored> {
+    let files = &repository.files;
+    let writer = Writer { known: Mutex::new(Known::load(files, plans)?), packer: Packer::new(files, true) };
+    for plan in &mut *plans {
+        plan.select(&writer, repository)?;
+    }
+    repository.meter.begin(Phase::BackingUp, plans.iter().map(Plan::bytes_to_read).sum());
+    for plan in &mut *plans {
+        plan.execute(&writer, repository)?;
+    }
+    let config: Vec<_> =
+        request.config.as_bytes().chunks(1 << 20).map(|chunk| writer.store(chunk)).collect::<Result<_>>()?;
+
+    let Writer { packer, known } = writer;
+    drop(known);
+    let disks = plans.iter().map(|plan| Node::file(&plan.source.name, plan.layout.size, time, plan.chunks.clone()));
+    let nodes = disks.chain([Node::file(CONFIG_FILE, request.config.len() as u64, time, config.clone())]).collect();
+    let json = Tree { nodes }.into_json()?;
+    let digest = sha256(&json);
+    packer.add(BlobType::Tree, digest, &json)?;
+    Ok(Stored { tree: Id::new(digest), config, bytes: packer.finish()? })
+}
+
+/// Reads all data of the new backup from the repository.
+fn is_readable(repository: &Repository, stored: &Stored, plans: &[Plan<'_>]) -> Result<bool> {
+    let blobs = plans.iter().flat_map(|plan| &plan.chunks).chain(&stored.config).chain([&stored.tree]);
+    verify::are_readable(repository, blobs.copied().collect())
 }
 
 /// Returns the backup's time.
@@ -103,24 +157,35 @@ fn ordered(time: Timestamp) -> Timestamp {
 /// Loads parent backups. The disks of a request usually have the same.
 struct Parents<'a> {
     files: &'a Files,
-    request: &'a Backup,
+    /// The subject's backups.
+    earlier: &'a [Snapshot],
     loaded: Option<(Id, Tree)>,
 }
 
-impl Parents<'_> {
-    /// Returns the chunks that a disk had when its dirty bitmap was empty, or why they are unknown.
-    fn chunks(&mut self, source: &DiskSource, layout: Layout) -> Result<std::result::Result<Vec<Id>, &'static str>> {
+/// A disk as it was when its dirty bitmap was empty.
+struct Baseline<'a> {
+    parent: &'a Snapshot,
+    chunks: Vec<Id>,
+    cursor: usize,
+}
+
+impl<'a> Parents<'a> {
+    /// Returns a disk's baseline, or why it is unknown.
+    fn baseline(
+        &mut self,
+        source: &DiskSource,
+        layout: Layout,
+    ) -> Result<std::result::Result<Baseline<'a>, &'static str>> {
         let Some(changes) = &source.changes else { return Ok(Err("no changes are tracked since an earlier backup")) };
-        let parent = match Snapshot::find(self.files, &changes.parent) {
-            Err(error) if error.is_damage() || error.kind == ErrorKind::Invalid => {
-                return Ok(Err("the previous backup is no longer in the repository"));
-            }
-            parent => parent?,
+        let Some(parent) = self.earlier.iter().find(|snapshot| snapshot.id.to_hex().starts_with(&changes.parent))
+        else {
+            return Ok(Err("the previous backup is no longer in the repository"));
         };
-        let is_baseline = |disk: &&StoredDisk| {
-            parent.subject.id == self.request.subject.id && disk.checkpoint.as_ref() == Some(&changes.since)
+        let Some(lineage) = &parent.lineage else {
+            return Ok(Err("the previous backup is of an older version, and does not record the disk's UUID"));
         };
-        let Some(disk) = parent.disk(&source.name).ok().filter(is_baseline) else {
+        // Not by its name, which changes when another disk is removed or inserted.
+        let Some(disk) = parent.disks.iter().find(|disk| disk.checkpoint.as_ref() == Some(&changes.since)) else {
             return Ok(Err("the tracked changes are not relative to the previous backup"));
         };
         if disk.layout != layout {
@@ -130,7 +195,8 @@ impl Parents<'_> {
             self.loaded = unless_damaged(Tree::load(self.files, parent.tree))?.map(|tree| (parent.id, tree));
         }
         let chunks = self.loaded.as_mut().and_then(|(_, tree)| tree.take_disk(disk).ok());
-        Ok(chunks.ok_or("the previous backup is damaged"))
+        let cursor = lineage.cursors.get(&disk.name).copied().unwrap_or(0);
+        Ok(chunks.map(|chunks| Baseline { parent, chunks, cursor }).ok_or("the previous backup is damaged"))
     }
 }
 
@@ -142,12 +208,19 @@ struct Plan<'a> {
     /// The chunks' IDs; null where they are still unknown.
     chunks: Vec<Id>,
     to_read: Vec<usize>,
+    parent: Option<&'a Snapshot>,
+    /// The chunks that are being compared, with the IDs that they should have.
+    expected: Vec<(usize, Id)>,
+    /// The chunk at which the next comparison begins.
+    cursor: usize,
     full_read: Option<String>,
+    bytes_read: u64,
+    bytes_differing: u64,
 }
 
 impl<'a> Plan<'a> {
     /// Opens the disk, and takes the unchanged chunks from the parent.
-    fn new(source: &'a DiskSource, parents: &mut Parents<'_>) -> Result<Self> {
+    fn new(source: &'a DiskSource, parents: &mut Parents<'a>) -> Result<Self> {
         let bitmap = source.changes.as_ref().map(|changes| changes.bitmap.as_str());
         let disk = disk::open(&source.disk, Access::Read { bitmap })?;
         let layout = Layout::of(source.size.unwrap_or(disk.size()));
@@ -155,8 +228,8 @@ impl<'a> Plan<'a> {
             let error = std::io::Error::other(format!("it has {} bytes instead of {}", disk.size(), layout.size));
             return Err(disk::failed("back up", &source.disk)(error));
         }
-        let mut inherited = parents.chunks(source, layout)?;
-        if let Ok(chunks) = &mut inherited {
+        let mut inherited = parents.baseline(source, layout)?;
+        if let Ok(Baseline { chunks, .. }) = &mut inherited {
             let has_bitmap =
                 disk.find_changes(0..layout.size, &mut |range| chunks[layout.touched(range)].fill(Id::default()));
             if !has_bitmap.map_err(disk::failed("read the changed ranges of", &source.disk))? {
@@ -164,8 +237,42 @@ impl<'a> Plan<'a> {
             }
         }
         let full_read = inherited.as_ref().err().map(|reason| (*reason).to_owned());
-        let chunks = inherited.unwrap_or_else(|_| vec![Id::default(); layout.chunks()]);
-        Ok(Self { source, disk, layout, chunks, to_read: Vec::new(), full_read })
+        let (parent, chunks, cursor) = match inherited {
+            Ok(Baseline { parent, chunks, cursor }) => (Some(parent), chunks, cursor),
+            Err(_) => (None, vec![Id::default(); layout.chunks()], 0),
+        };
+        let (to_read, expected, bytes_read, bytes_differing) = Default::default();
+        Ok(Self {
+            source,
+            disk,
+            layout,
+            parent,
+            chunks,
+            to_read,
+            expected,
+            cursor,
+            full_read,
+            bytes_read,
+            bytes_differing,
+        })
+    }
+
+    /// Compares the chunks after those that the parent has compared. A wrong clock can only make the part larger.
+    fn compare_next_part(&mut self, rotation: Rotation, time: Timestamp) {
+        let Some(parent) = self.parent else { return };
+        let elapsed_s = u64::try_from(time.as_second() - parent.time.as_second()).unwrap_or(0);
+        let parts = (rotation.period_s / rotation.interval_s.max(elapsed_s).max(1)).max(1);
+        let all = self.chunks.len();
+        let first = self.cursor.min(all);
+        let end = first + all.div_ceil(parts as usize);
+        self.compare((first..end).map(|chunk| chunk % all));
+        self.cursor = end % all.max(1);
+    }
+
+    /// Has the next pass read these chunks, and compare those that are known.
+    fn compare(&mut self, chunks: impl Iterator<Item = usize>) {
+        let taken = chunks.map(|chunk| (chunk, std::mem::take(&mut self.chunks[chunk])));
+        self.expected.extend(taken.filter(|(_, id)| !id.is_null()));
     }
 
     /// Decides for each chunk that the repository does not have whether it is a hole or has to be read.
@@ -197,9 +304,9 @@ impl<'a> Plan<'a> {
         self.to_read.iter().map(|chunk| self.layout.len(*chunk)).sum()
     }
 
-    /// Reads and stores the selected chunks, and returns the IDs of all.
-    fn execute(self, writer: &Writer<'_>, repository: &Repository) -> Result<Vec<Id>> {
-        let chunks = Mutex::new(self.chunks);
+    /// Reads and stores the selected chunks, after which all IDs are known.
+    fn execute(&mut self, writer: &Writer<'_>, repository: &Repository) -> Result<()> {
+        let chunks = Mutex::new(&mut self.chunks);
         let threads = parallel::threads(self.layout.chunk_size);
         let buffers: Vec<Mutex<Vec<u8>>> = (0..threads).map(|_| Mutex::default()).collect();
         parallel::for_each(threads, self.to_read.len(), |thread, item| {
@@ -213,7 +320,21 @@ impl<'a> Plan<'a> {
             repository.meter.advance(length);
             Ok(())
         })?;
-        Ok(chunks.into_inner())
+        self.bytes_read += self.bytes_to_read();
+        self.to_read.clear();
+        let differing = self.expected.drain(..).filter(|(chunk, id)| self.chunks[*chunk] != *id);
+        self.bytes_differing += differing.map(|(chunk, _)| self.layout.len(chunk)).sum::<u64>();
+        Ok(())
+    }
+
+    fn finish(self) -> (StoredDisk, DiskReport) {
+        let Self {
+            source: DiskSource { name, checkpoint, .. }, layout, full_read, bytes_read, bytes_differing, ..
+        } = self;
+        (
+            StoredDisk { name: name.clone(), layout, checkpoint: checkpoint.clone() },
+            DiskReport { name: name.clone(), size: layout.size, bytes_read, full_read, bytes_differing },
+        )
     }
 }
 
@@ -228,8 +349,9 @@ struct Known {
 
 impl Known {
     fn load(files: &Files, plans: &[Plan<'_>]) -> Result<Self> {
+        let expected = plans.iter().flat_map(|plan| &plan.expected).map(|(_, id)| id);
         let mut inherited: Vec<_> =
-            plans.iter().flat_map(|plan| &plan.chunks).filter(|id| !id.is_null()).copied().collect();
+            plans.iter().flat_map(|plan| &plan.chunks).chain(expected).filter(|id| !id.is_null()).copied().collect();
         inherited.sort_unstable();
         inherited.dedup();
         let (mut is_stored, mut others) = (vec![false; inherited.len()], HashSet::new());

@@ -1,7 +1,9 @@
 //! What a worker does for each request.
 
 pub(crate) mod backup;
+mod doubts;
 pub(crate) mod prune;
+pub(crate) mod repair;
 pub(crate) mod restore;
 pub(crate) mod retention;
 pub(crate) mod serve;

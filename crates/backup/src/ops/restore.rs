@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use rustic_core::Id;
 use rustic_core::repofile::BlobType;
 
@@ -12,7 +13,7 @@ use crate::repository::blobs::BlobReader;
 use crate::repository::snapshot::{Snapshot, StoredDisk};
 use crate::repository::tree::{CONFIG_FILE, Tree};
 use crate::repository::{Files, Repository};
-use crate::{DiskDestination, Phase, Restore, RestoreReport, parallel};
+use crate::{DiskDestination, Gap, Phase, Restore, RestoreReport, parallel};
 
 /// The unit in bytes in which zeroes within a chunk are skipped on a new disk.
 const SPARSE_UNIT: usize = 64 << 10;
@@ -69,7 +70,9 @@ pub(crate) fn run(repository: &Repository, request: &Restore) -> Result<RestoreR
     let snapshot = Snapshot::find(&repository.files, &request.backup)?;
     let stored = request.disks.iter().map(|it| snapshot.disk(&it.name)).collect::<Result<Vec<_>>>()?;
     let (images, blobs) = Image::load_all(&repository.files, &snapshot, &stored)?;
-    blobs.check_complete()?;
+    if !request.allow_gaps {
+        blobs.check_complete()?;
+    }
     let mut disks = Vec::new();
     for (destination, image) in request.disks.iter().zip(&images) {
         let disk = disk::open(&destination.disk, Access::Write)?;
@@ -84,11 +87,13 @@ pub(crate) fn run(repository: &Repository, request: &Restore) -> Result<RestoreR
 
     let total = images.iter().flat_map(|image| image.data_chunks().map(|chunk| image.layout.len(chunk))).sum();
     repository.meter.begin(Phase::Restoring, total);
-    let mut bytes_written = 0;
+    let mut report = RestoreReport { bytes_written: 0, gaps: Vec::new() };
     for ((destination, image), disk) in request.disks.iter().zip(&images).zip(disks) {
-        bytes_written += write(repository, image, &blobs, destination, &*disk)?;
+        let written = write(repository, image, &blobs, destination, &*disk, request.allow_gaps)?;
+        report.bytes_written += written.bytes_written;
+        report.gaps.extend(written.gaps);
     }
-    Ok(RestoreReport { bytes_written })
+    Ok(report)
 }
 
 fn write(
@@ -97,12 +102,20 @@ fn write(
     blobs: &BlobReader,
     destination: &DiskDestination,
     disk: &dyn OpenDisk,
-) -> Result<u64> {
+    allow_gaps: bool,
+) -> Result<RestoreReport> {
     let (layout, failed) = (image.layout, disk::failed("write", &destination.disk));
     let chunks: Vec<_> = image.data_chunks().collect();
     let written = AtomicU64::new(0);
+    let is_lost = Mutex::new(vec![false; layout.chunks()]);
     parallel::for_each(parallel::threads(layout.chunk_size), chunks.len(), |thread, item| {
-        let content = image.read(blobs, chunks[item])?;
+        let content = match image.read(blobs, chunks[item]) {
+            Err(error) if allow_gaps && error.is_damage() => {
+                is_lost.lock()[chunks[item]] = true;
+                vec![0; layout.len(chunks[item]) as usize]
+            }
+            content => content?,
+        };
         let units: Vec<_> =
             content.chunks(SPARSE_UNIT).map(|unit| !destination.is_zeroed || !disk::is_zero(unit)).collect();
         for run in disk::runs(&units) {
@@ -125,5 +138,8 @@ fn write(
         }
     }
     disk.flush().map_err(&failed)?;
-    Ok(written.into_inner())
+    let lost = disk::runs(&is_lost.into_inner()).into_iter().map(|run| layout.bytes(run));
+    let gaps =
+        lost.map(|Range { start, end }| Gap { disk: destination.name.clone(), offset: start, length: end - start });
+    Ok(RestoreReport { bytes_written: written.into_inner(), gaps: gaps.collect() })
 }

@@ -16,7 +16,7 @@ use crate::store::FileKind;
 pub(crate) fn read(files: &Files, pack: Id, blob: &Blob) -> Result<Vec<u8>> {
     let file = FileKind::Pack.file(pack);
     let start = u64::from(blob.offset);
-    let mut sealed = files.store.read(file, Some(start..start + u64::from(blob.length)))?;
+    let mut sealed = files.store.read_or_diagnose(file, Some(start..start + u64::from(blob.length)))?;
     let content = files.cipher.open(&mut sealed).and_then(|stored| match blob.uncompressed_length {
         Some(length) => zstd::bulk::decompress(stored, length as usize).ok(),
         None => Some(stored.to_vec()),
@@ -85,7 +85,13 @@ impl BlobReader {
             let mut failure = not_indexed(id);
             for (pack, blob) in locations.of(id) {
                 match read(&self.files, pack, blob) {
-                    Err(error) if error.is_damage() => failure = ErrorKind::Damaged.because(error.message),
+                    Err(error) if error.is_damage() => {
+                        // A pack that is gone may have been pruned. A restore must also work on a read-only target.
+                        if error.kind == ErrorKind::Damaged {
+                            let _ = self.files.note_damage(pack);
+                        }
+                        failure = ErrorKind::Damaged.because(error.message);
+                    }
                     result => return result,
                 }
             }
@@ -113,5 +119,5 @@ impl BlobReader {
 }
 
 fn not_indexed(id: Id) -> Error {
-    ErrorKind::Damaged.because(format!("blob {id} is missing from the repository's index"))
+    ErrorKind::Damaged.because(format!("blob {id} is missing from the repository's index, which a prune rebuilds"))
 }

@@ -15,7 +15,7 @@ pub(crate) struct IndexFile {
     pub packs: Vec<Pack>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Pack {
     pub id: Id,
     pub blobs: Vec<Blob>,
@@ -34,11 +34,45 @@ pub(crate) struct Blob {
 }
 
 impl Pack {
+    /// Reads the list of blobs at the end of a pack of `size` bytes.
+    pub fn from_header(files: &Files, id: Id, size: u32) -> Result<Self> {
+        let file = FileKind::Pack.file(id);
+        let read_before = |end: u32, length: u32| match end.checked_sub(length) {
+            Some(start) if length > 0 => files.store.read_or_diagnose(file, Some(start.into()..end.into())),
+            _ => Err(file.damaged()),
+        };
+        let length = read_before(size, 4)?.try_into().map_err(|_| file.damaged())?;
+        let mut sealed = read_before(size - 4, u32::from_le_bytes(length))?;
+        let blobs = files.cipher.open(&mut sealed).and_then(parse_header).ok_or_else(|| file.damaged())?;
+        Ok(Self { id, blobs })
+    }
+
     /// Returns the size of the file: the blobs, the encrypted header with an entry for each, and the header's length.
-    fn size(&self) -> u64 {
+    pub fn size(&self) -> u64 {
         let size = |blob: &Blob| u64::from(blob.length) + if blob.uncompressed_length.is_some() { 41 } else { 37 };
         self.blobs.iter().map(size).sum::<u64>() + 32 + 4
     }
+}
+
+fn parse_header(mut header: &[u8]) -> Option<Vec<Blob>> {
+    fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+        bytes.split_off(..N)?.try_into().ok()
+    }
+    let (mut blobs, mut offset) = (Vec::new(), 0u32);
+    while let Some([entry_type]) = take(&mut header) {
+        let (kind, is_compressed) = match entry_type {
+            0 => (BlobType::Data, false),
+            1 => (BlobType::Tree, false),
+            2 => (BlobType::Data, true),
+            3 => (BlobType::Tree, true),
+            _ => return None,
+        };
+        let length = u32::from_le_bytes(take(&mut header)?);
+        let uncompressed_length = if is_compressed { Some(u32::from_le_bytes(take(&mut header)?)) } else { None };
+        blobs.push(Blob { id: Id::new(take(&mut header)?), kind, offset, length, uncompressed_length });
+        offset = offset.checked_add(length)?;
+    }
+    Some(blobs)
 }
 
 /// Calls `visit` for each pack in the index, and returns the IDs of the index files. A file that is damaged, or that a

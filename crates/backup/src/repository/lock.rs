@@ -34,7 +34,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(20);
 const EXCLUSIVE_TTL: Duration = Duration::from_secs(90);
 /// A lock of ours that a waiting process has seen unchanged for this long is stale. This needs no common clock.
 const UNCHANGED_THRESHOLD: Duration = Duration::from_secs(300);
-/// Any lock of this age is stale, as for restic.
+/// A lock of this age is stale, as for restic, unless a prune of ours holds it.
 const AGE_THRESHOLD: Duration = Duration::from_secs(1800);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -77,8 +77,16 @@ impl LockFile {
     fn is_stale(&self, unchanged_for: Duration) -> bool {
         let is_ours = self.pid_scope.is_some();
         let has_exited = || nix::sys::signal::kill(Pid::from_raw(self.pid), None) == Err(Errno::ESRCH);
-        Timestamp::now().as_second() - self.time.as_second() > AGE_THRESHOLD.as_secs() as i64
+        // One of the two clocks may be wrong. A backup survives the loss of its lock, but a prune would go on deleting.
+        let is_too_old = self.age_s() > AGE_THRESHOLD.as_secs() as i64 && !(is_ours && self.exclusive);
+        is_too_old
+            || unchanged_for > AGE_THRESHOLD
             || is_ours && (unchanged_for > UNCHANGED_THRESHOLD || self.pid_scope == pid_scope() && has_exited())
+    }
+
+    /// Negative if its time is in the future.
+    fn age_s(&self) -> i64 {
+        Timestamp::now().as_second() - self.time.as_second()
     }
 }
 
@@ -116,9 +124,13 @@ impl Repository {
     /// Locks the repository until the worker ends.
     pub fn acquire(&self, mode: Mode) -> Result<()> {
         let mut first_seen = HashMap::new();
-        let mut attempts = 0;
+        let (mut attempts, mut last_time) = (0, None);
         while let Some(other) = self.try_acquire(mode, &mut first_seen)? {
-            attempts += 1;
+            // If its time is far from ours, only watching the lock shows whether its holder lives.
+            let is_unchanged = last_time.replace(other.time) == Some(other.time);
+            if !is_unchanged || other.age_s().unsigned_abs() <= AGE_THRESHOLD.as_secs() {
+                attempts += 1;
+            }
             // Two prunes that start together both back off, so each tries again.
             if mode == Mode::Exclusive && attempts == 2 {
                 let LockFile { hostname, pid, time, .. } = other;
@@ -300,6 +312,13 @@ impl Repository {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_wrong_clock_neither_breaks_the_lock_of_a_prune_nor_keeps_a_dead_lock() {
+        let dated = |time| LockFile { time, ..LockFile::new(Mode::Exclusive) };
+        assert!(!dated(Timestamp::now() - AGE_THRESHOLD * 2).is_stale(Duration::ZERO));
+        assert!(LockFile { pid_scope: None, ..dated(Timestamp::MAX) }.is_stale(AGE_THRESHOLD * 2));
+    }
 
     #[test]
     fn a_lock_is_stale_only_on_evidence() {

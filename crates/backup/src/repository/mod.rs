@@ -4,6 +4,7 @@ pub(crate) mod blobs;
 pub(crate) mod crypto;
 pub(crate) mod index;
 mod library;
+pub(crate) mod lineage;
 pub(crate) mod lock;
 pub(crate) mod packer;
 pub(crate) mod snapshot;
@@ -45,7 +46,7 @@ impl Files {
     }
 
     pub fn load<T: DeserializeOwned>(&self, file: File) -> Result<T> {
-        let mut sealed = self.store.read(file, None)?;
+        let mut sealed = self.store.read_or_diagnose(file, None)?;
         let parsed = match self.cipher.open(&mut sealed) {
             Some([COMPRESSED, rest @ ..]) => {
                 zstd::decode_all(rest).ok().and_then(|json| serde_json::from_slice(&json).ok())
@@ -54,6 +55,11 @@ impl Files {
             None => None,
         };
         parsed.ok_or_else(|| file.damaged())
+    }
+
+    /// Keeps later backups from relying on a pack.
+    pub fn note_damage(&self, pack: Id) -> Result<()> {
+        self.store.write(FileKind::DamageNote.file(pack), "damaged\n".into())
     }
 
     pub fn save(&self, kind: FileKind, value: &impl Serialize) -> Result<Id> {

@@ -9,6 +9,7 @@ use rustic_core::Id;
 use rustic_core::repofile::SnapshotFile;
 
 use super::Files;
+use super::lineage::Lineage;
 use crate::disk::Layout;
 use crate::error::{ErrorKind, Result};
 use crate::store::FileKind;
@@ -24,6 +25,7 @@ pub(crate) struct Snapshot {
     pub subject: Subject,
     pub labels: BTreeMap<String, String>,
     pub disks: Vec<StoredDisk>,
+    pub lineage: Option<Lineage>,
 }
 
 /// A disk in a backup.
@@ -55,7 +57,7 @@ impl Snapshot {
             .ok_or_else(|| ErrorKind::NotFound.because(format!("snapshot {id} was not made by Cardume")))
     }
 
-    /// Returns all backups, oldest first, and the IDs of the damaged snapshot files.
+    /// Returns all backups in the order in which they were made, and the IDs of the damaged snapshot files.
     pub fn all(files: &Files) -> Result<(Vec<Self>, Vec<Id>)> {
         let ids = files.ids(FileKind::Snapshot)?;
         let found = Mutex::new((Vec::new(), Vec::new()));
@@ -70,7 +72,7 @@ impl Snapshot {
             Ok(())
         })?;
         let (mut snapshots, mut damaged) = found.into_inner();
-        snapshots.sort_unstable_by_key(|snapshot: &Self| (snapshot.time, snapshot.id));
+        snapshots.sort_unstable_by_key(|snapshot: &Self| (snapshot.order(), snapshot.id));
         damaged.sort_unstable();
         Ok((snapshots, damaged))
     }
@@ -90,6 +92,7 @@ impl Snapshot {
             subject: Subject { kind, name: stored.hostname.clone(), id: subject_id.to_owned() },
             labels: labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
             disks: tags("disk=").map(StoredDisk::parse).collect::<Option<_>>().ok_or_else(|| file.damaged())?,
+            lineage: Lineage::parse(stored.tags.iter()),
         }))
     }
 
@@ -106,8 +109,14 @@ impl Snapshot {
         let kind = KINDS.into_iter().filter(|(kind, _)| *kind == self.subject.kind).map(|(_, tag)| tag.to_owned());
         let labels = self.labels.iter().map(|(key, value)| format!("label:{key}={value}"));
         let tags = kind.chain([format!("uuid={}", self.subject.id)]).chain(labels);
+        let tags = tags.chain(self.lineage.iter().flat_map(Lineage::tags));
         tags.chain(self.disks.iter().map(StoredDisk::tag)).for_each(|tag| file.tags.add(tag));
         file
+    }
+
+    /// See [`Lineage::order`].
+    pub fn order(&self) -> Timestamp {
+        self.lineage.as_ref().map_or(self.time, |lineage| lineage.order)
     }
 
     pub fn disk(&self, name: &str) -> Result<&StoredDisk> {
@@ -125,6 +134,7 @@ impl Snapshot {
             time: self.time.as_second(),
             labels: self.labels.clone(),
             disks,
+            doubt: None,
         }
     }
 }

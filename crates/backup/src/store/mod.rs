@@ -66,7 +66,7 @@ impl fmt::Display for File {
 }
 
 impl File {
-    fn missing(self) -> Error {
+    pub fn missing(self) -> Error {
         ErrorKind::NotFound.because(format!("the repository's file {self} is missing"))
     }
 
@@ -85,6 +85,29 @@ pub(crate) trait Store: Send + Sync {
 
     /// Reads a file or a range of it. The error is `NotFound` if it is missing, and `Damaged` if it is too short.
     fn read(&self, file: File, range: Option<Range<u64>>) -> Result<Vec<u8>>;
+
+    /// Like [`Self::read`], but the error is also `Damaged` if reading keeps failing while the target works. That is
+    /// how a bad sector shows, and a checksum error of ZFS, btrfs or an S3 server.
+    fn read_or_diagnose(&self, file: File, range: Option<Range<u64>>) -> Result<Vec<u8>> {
+        // A damaged lock is deleted, but one that cannot be read may be held.
+        if !matches!(file.kind, FileKind::Pack | FileKind::Index | FileKind::Snapshot) {
+            return self.read(file, range);
+        }
+        let mut has_failed = false;
+        loop {
+            let error = match self.read(file, range.clone()) {
+                Err(error) if error.kind == ErrorKind::Unreachable => error,
+                result => return result,
+            };
+            if self.read(FileKind::Config.file(Id::default()), Some(0..1)).is_err() {
+                return Err(error);
+            }
+            // The first failure may have been the end of an outage. The second lies between two signs of life.
+            if std::mem::replace(&mut has_failed, true) {
+                return Err(ErrorKind::Damaged.because(format!("{}: {error}", file.damaged())));
+            }
+        }
+    }
 
     fn write(&self, file: File, content: Bytes) -> Result<()>;
 

@@ -1,5 +1,6 @@
 //! A repository in an S3 bucket. Every request is idempotent, and is repeated after a transient failure.
 
+use std::collections::HashSet;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use base64::Engine as _;
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use md5::{Digest as _, Md5};
+use parking_lot::Mutex;
 use rustic_core::Id;
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Credentials, S3Action as _, UrlStyle};
@@ -30,6 +32,8 @@ pub(super) struct S3 {
     credentials: Credentials,
     /// Empty, or ends with a slash.
     prefix: String,
+    /// The packs for which all attempts have failed. Each of their many blobs then gets only one.
+    failing_packs: Mutex<HashSet<Id>>,
 }
 
 impl S3 {
@@ -54,6 +58,7 @@ impl S3 {
             client: Client::new(&endpoint, config.ca_pem.as_deref(), meter)?,
             credentials: Credentials::new(&config.access_key, &config.secret_key.0),
             prefix: if prefix.is_empty() { String::new() } else { format!("{prefix}/") },
+            failing_packs: Mutex::default(),
         })
     }
 
@@ -70,6 +75,7 @@ impl S3 {
         body: &Bytes,
         file: Option<File>,
     ) -> Result<Vec<u8>> {
+        let pack = file.filter(|file| file.kind == FileKind::Pack && method == Method::GET).map(|file| file.id);
         let mut attempt = 0;
         loop {
             let (error, is_transient) = match self.client.send(method, url, headers, body) {
@@ -87,7 +93,11 @@ impl S3 {
                 }
             };
             attempt += 1;
-            if !is_transient || attempt == ATTEMPTS {
+            if !is_transient || pack.is_some_and(|id| self.failing_packs.lock().contains(&id)) {
+                return Err(error);
+            }
+            if attempt == ATTEMPTS {
+                self.failing_packs.lock().extend(pack);
                 return Err(error);
             }
             std::thread::sleep(RETRY_DELAY * (1 << (attempt - 1)));
@@ -175,4 +185,36 @@ impl Store for S3 {
 fn element(xml: &str, name: &str) -> String {
     let text = xml.split_once(&format!("<{name}>")).and_then(|(_, rest)| rest.split('<').next());
     text.unwrap_or_default().chars().filter(|c| !c.is_control()).take(200).collect()
+}
+
+#[cfg(test)]
+mod long {
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::net::TcpListener;
+    use std::sync::mpsc;
+
+    use super::*;
+
+    #[test]
+    fn a_pack_that_keeps_failing_on_a_working_server_is_damaged_and_is_waited_for_once() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        let (refused, refusals) = mpsc::channel();
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let lines = BufReader::new(&stream).lines().map(|line| line.unwrap());
+                let head: String = lines.take_while(|line| !line.is_empty()).collect();
+                let status = if head.contains("/data/") { refused.send(()).map(|()| 500).unwrap() } else { 206 };
+                write!(stream, "HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: 1\r\n\r\nx").unwrap();
+            }
+        });
+        let [region, bucket, prefix, access_key, key] = ["r", "b", "", "a", "s"].map(String::from);
+        let config =
+            Bucket { endpoint, region, bucket, prefix, access_key, secret_key: crate::Secret(key), ca_pem: None };
+        let (store, pack) = (S3::new(&config, &Meter::default()).unwrap(), FileKind::Pack.file(Id::random()));
+        for requests in [ATTEMPTS as usize + 1, 2] {
+            let error = store.read_or_diagnose(pack, Some(0..1)).unwrap_err();
+            assert_eq!((error.kind, refusals.try_iter().count()), (ErrorKind::Damaged, requests), "{error}");
+        }
+    }
 }

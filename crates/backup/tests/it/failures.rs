@@ -11,7 +11,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use crate::fixture::*;
 
-fn flip_byte(path: &Path, offset: u64) {
+pub fn flip_byte(path: &Path, offset: u64) {
     let (file, mut byte) = (fs::File::options().read(true).write(true).open(path).unwrap(), [0]);
     file.read_exact_at(&mut byte, offset).unwrap();
     file.write_all_at(&[!byte[0]], offset).unwrap();
@@ -66,7 +66,7 @@ async fn damaged_data_is_reported_and_the_next_backup_replaces_it() {
     flip_byte(&fixture.files("data")[0], 3 * MIB as u64 / 2);
 
     assert_eq!(fixture.fails(fixture.restore_request(&first.backup.id, content.len())).await.kind, ErrorKind::Damaged);
-    let report = fixture.run(Verify { backups: Vec::new(), read_data: true }).await;
+    let report = fixture.run(Verify { backups: Vec::new(), read_data: true, part: None }).await;
     let problem = "1 of 3 chunks of disk0.raw are missing or damaged".to_owned();
     assert_eq!((report.backups, report.damaged), (2, vec![Damage { backup: first.backup.id.clone(), problem }]));
     assert_eq!(fixture.fails(Prune {}).await.kind, ErrorKind::Damaged);
@@ -104,7 +104,8 @@ async fn a_prune_rebuilds_a_damaged_index_and_deletes_nothing_beside_a_damaged_s
     assert_eq!(fixture.fails(Prune {}).await.kind, ErrorKind::Damaged);
     fs::rename(fixture.path("away"), fixture.path("repo/snapshots")).unwrap();
     flip_byte(&fixture.files("snapshots")[0], 40);
-    assert_eq!(fixture.run(List {}).await, Listing { backups: Vec::new(), unreadable: vec![id.clone()] });
+    let listing = fixture.run(List {}).await;
+    assert_eq!((listing.backups, listing.unreadable), (Vec::new(), vec![id.clone()]));
     assert_eq!(fixture.fails(Prune {}).await.kind, ErrorKind::Damaged);
     assert_eq!(fixture.files("data"), packs);
 

@@ -69,7 +69,7 @@ impl Fixture {
     pub fn restore_request(&self, backup: &str, size: usize) -> Restore {
         fs::File::create(self.path("restored")).unwrap().set_len(size as u64).unwrap();
         let disk = DiskDestination { name: DISK.into(), disk: Disk::File(self.path("restored")), is_zeroed: true };
-        Restore { backup: backup.into(), disks: vec![disk] }
+        Restore { backup: backup.into(), disks: vec![disk], allow_gaps: false }
     }
 
     pub async fn assert_holds(&self, backup: &BackupReport, content: &[u8]) {
@@ -78,7 +78,7 @@ impl Fixture {
     }
 
     pub async fn damaged(&self) -> Vec<String> {
-        let report = self.run(Verify { backups: Vec::new(), read_data: true }).await;
+        let report = self.run(Verify { backups: Vec::new(), read_data: true, part: None }).await;
         report.damaged.into_iter().map(|damage| damage.backup).collect()
     }
 
@@ -126,6 +126,8 @@ pub fn request(disk: Disk) -> Backup {
         labels: BTreeMap::new(),
         config: r#"{"name":"vm1"}"#.into(),
         disks: vec![DiskSource { name: DISK.into(), disk, size: None, checkpoint: None, changes: None }],
+        compare: None,
+        read_back: false,
     }
 }
 

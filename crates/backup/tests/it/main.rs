@@ -1,6 +1,8 @@
 //! The repositories, through real worker processes, beside restic and QEMU's tools.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
+mod chains;
+mod damage;
 mod failures;
 mod fixture;
 mod incremental;

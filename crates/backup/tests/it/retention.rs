@@ -1,38 +1,18 @@
 //! Forgetting and pruning.
 
-use std::collections::BTreeMap;
-
 use backup::*;
 
 use crate::fixture::*;
 
 #[tokio::test]
-async fn retention_keeps_the_last_of_each_period_for_the_named_subjects_and_labels() {
-    let fixture = Fixture::new().await;
-    let labels = BTreeMap::from([("schedule".to_owned(), "nightly".to_owned())]);
-    let add = async |day_and_hour: &str, subject: &str, labels: &BTreeMap<String, String>| {
-        let time = format!("2026-{day_and_hour}:00Z").parse::<jiff::Timestamp>().unwrap().as_second();
-        let mut backup = Backup { time, labels: labels.clone(), disks: Vec::new(), ..request(Disk::File("/".into())) };
-        backup.subject.id = subject.into();
-        fixture.run(backup).await.backup
-    };
-    let mut backups = Vec::new();
-    // 16 March is a Monday.
-    for time in
-        ["01-31T01", "02-27T01", "02-28T01", "03-14T01", "03-15T01", "03-16T01", "03-17T01", "03-17T02", "03-18T01"]
-    {
-        backups.push(add(time, "uuid-1", &labels).await);
+async fn backups_are_listed_as_they_were_made_whatever_the_clock_said() {
+    let (fixture, mut made) = (Fixture::new().await, Vec::new());
+    for days in [0, 30, 0, -30] {
+        let mut backup = Backup { disks: Vec::new(), ..request(Disk::File("/".into())) };
+        backup.time += days * 86_400;
+        made.push(fixture.run(backup).await.backup);
     }
-    add("01-01T01", "uuid-1", &BTreeMap::new()).await;
-    add("01-01T01", "uuid-2", &labels).await;
-
-    let forget = |keep, dry_run| Forget { subjects: vec!["uuid-1".into()], labels: labels.clone(), keep, dry_run };
-    let keep = Retention { last: 0, daily: 2, weekly: 2, monthly: 2 };
-    let expired = [0, 1, 3, 5, 6].map(|index| backups[index].clone());
-    assert_eq!(fixture.run(forget(Retention::default(), false)).await, []);
-    assert_eq!(fixture.run(forget(keep, true)).await, expired);
-    assert_eq!(fixture.run(forget(keep, false)).await, expired);
-    assert_eq!(fixture.run(List {}).await.backups.len(), 6);
+    assert_eq!(fixture.run(List {}).await.backups, made);
 }
 
 #[tokio::test]

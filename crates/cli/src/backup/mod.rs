@@ -58,7 +58,7 @@ pub(crate) enum Command {
     /// Remove backups from a target
     Forget(repository::ForgetArgs),
     /// Free the space of removed and expired backups
-    Prune(repository::Common),
+    Prune(repository::PruneArgs),
     /// Export an instance's disks and configuration to a node
     #[command(
         after_help = "The instance is stopped while its disks are copied, unless --noshutdown is given. Exports are stored \
@@ -164,7 +164,7 @@ impl Command {
             Command::Detach(args) => retrieval::detach(session, args).await,
             Command::Verify(args) => repository::verify(session, args).await,
             Command::Forget(args) => repository::forget(session, args).await,
-            Command::Prune(common) => repository::prune(session, common).await,
+            Command::Prune(args) => repository::prune(session, args).await,
             Command::Export(args) => export(session, args).await,
             Command::Import(args) => args.add.import(session, args.src_node, args.src_dir).await,
             Command::List(args) => list(session, args).await,

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::schedules::KeepOptions;
 use super::{TargetOption, call};
-use crate::confirm::confirm;
+use crate::confirm::{self, confirm};
 use crate::error::Error;
 use crate::follow;
 use crate::options::{self, JobOptions};
@@ -124,6 +124,7 @@ pub(super) async fn history(session: &mut Session, args: HistoryArgs) -> Result<
     if args.json {
         return session.json(&backups);
     }
+    let warnings: Vec<_> = backups.iter().filter_map(BackupEntry::warning).collect();
     if backups.is_empty() {
         return session.say(format_args!("Backup target '{target}' has no backups{of}."));
     }
@@ -135,7 +136,11 @@ pub(super) async fn history(session: &mut Session, args: HistoryArgs) -> Result<
         [id, date_time(it.time, &zone), it.instance, size(mib, Units::Human), frozen, schedule, it.cluster]
     };
     let heading = ["ID", "Time", "Instance", "Size", "Frozen", "Schedule", "Cluster"];
-    session.say(columns(heading, backups.into_iter().map(row)).join("\n"))
+    session.say(columns(heading, backups.into_iter().map(row)).join("\n"))?;
+    for warning in warnings {
+        session.warn(format_args!("Warning: {warning}."));
+    }
+    Ok(())
 }
 
 #[derive(Args)]
@@ -147,13 +152,19 @@ pub(crate) struct RestoreArgs {
     /// Restore under this name
     #[arg(long = "as", value_name = "NAME")]
     new_name: Option<String>,
+    /// Assert that the node of the instance that is replaced is powered off, if it does not answer
+    #[arg(long)]
+    ignore_consistency: bool,
     /// Start the instance afterwards; one that was running is started anyway
     #[arg(long)]
     start: bool,
     /// Restore it without NICs
     #[arg(long)]
     no_nics: bool,
-    /// The nodes of a new instance (default: chosen automatically)
+    /// If the backup is damaged, restore what can be read, fill the gaps with zeroes, and list them
+    #[arg(long)]
+    allow_gaps: bool,
+    /// The nodes of a new instance, or of one whose nodes are all down (default: chosen automatically)
     #[arg(short, long, value_name = "NODE[:SECONDARY]")]
     node: Option<String>,
     /// The disk template of a new instance (default: that of the backup)
@@ -172,19 +183,12 @@ pub(crate) struct RestoreArgs {
     common: Common,
 }
 
-pub(super) async fn restore(session: &mut Session, args: RestoreArgs) -> Result<u8, Error> {
+pub(super) async fn restore(session: &mut Session, mut args: RestoreArgs) -> Result<u8, Error> {
     let (target, at) = (args.common.target.name(session).await?, args.choice.at(session)?);
-    let name = args.new_name.clone().unwrap_or(args.instance.clone());
+    let name = args.new_name.clone().unwrap_or(args.instance.clone()).to_ascii_lowercase();
     let query = Query { what: Resource::Instance, fields: vec!["name".into()], names: None };
     let instances: Table = session.client.call(&Request::Query(query)).await?;
     let exists = instances.data.iter().flatten().any(|cell| cell.1 == *name);
-    if exists {
-        let question = format!(
-            "Instance '{name}' exists. It will be shut down, and its disks and configuration replaced by those of the \
-             backup. What was written since the backup is lost, and so are its snapshots. Continue?"
-        );
-        confirm(session, args.force || args.common.job.dry_run, &question, "--force")?;
-    }
     let mut nodes = args.node.iter().flat_map(|nodes| nodes.splitn(2, ':')).map(str::to_owned);
     let op = BackupRestore {
         instance_name: args.instance,
@@ -193,16 +197,26 @@ pub(super) async fn restore(session: &mut Session, args: RestoreArgs) -> Result<
         backup_id: args.choice.id,
         new_name: args.new_name,
         replace: exists,
+        ignore_consistency: args.ignore_consistency,
         start: args.start,
         no_nics: args.no_nics,
+        allow_gaps: args.allow_gaps,
         pnode: nodes.next(),
         snode: nodes.next(),
         disk_template: options::disk_template(args.disk_template.as_deref())?,
         shutdown_timeout: args.shutdown_timeout,
         ignore_ipolicy: args.ignore_ipolicy,
     };
+    let op = Opcode::BackupRestore(op);
+    if exists {
+        let question = format!(
+            "Instance '{name}' exists. It will be shut down, and its disks and configuration replaced by those of the \
+             backup. What was written since the backup is lost, and so are its snapshots. Continue?"
+        );
+        confirm::loss(session, args.force, [op.clone()], &mut args.common.job, &question).await?;
+    }
     let Common { json, job, .. } = &args.common;
-    let code = args.common.run(session, Opcode::BackupRestore(op)).await?;
+    let code = args.common.run(session, op).await?;
     if !(exists || args.start || *json || job.submit || job.dry_run) {
         session.say(format_args!("Start it with 'cardume instance startup {name}'."))?;
     }
@@ -239,6 +253,9 @@ pub(crate) struct VerifyArgs {
     /// Check that all data exists, without reading it
     #[arg(long)]
     quick: bool,
+    /// Read only the next part of all data, as the daily verification does
+    #[arg(long, conflicts_with_all = ["instance", "id", "quick", "boot"])]
+    next_part: bool,
     /// Instead, restore the instance's newest backup, or that of --id, without NICs, and check that it boots
     #[arg(long, requires = "instance", conflicts_with = "quick")]
     boot: bool,
@@ -255,7 +272,13 @@ pub(super) async fn verify(session: &mut Session, args: VerifyArgs) -> Result<u8
         let op = BackupVerifyBoot { instance_name, target, backup_id: args.id, timeout: args.timeout };
         return args.common.run(session, Opcode::BackupVerifyBoot(op)).await;
     }
-    let op = BackupVerify { target, instance_name: args.instance, backup_id: args.id, quick: args.quick };
+    let op = BackupVerify {
+        target,
+        instance_name: args.instance,
+        backup_id: args.id,
+        quick: args.quick,
+        next_part: args.next_part,
+    };
     args.common.run(session, Opcode::BackupVerify(op)).await
 }
 
@@ -276,7 +299,7 @@ pub(crate) struct ForgetArgs {
     common: Common,
 }
 
-pub(super) async fn forget(session: &mut Session, args: ForgetArgs) -> Result<u8, Error> {
+pub(super) async fn forget(session: &mut Session, mut args: ForgetArgs) -> Result<u8, Error> {
     let (target, keep) = (args.common.target.name(session).await?, args.keep.retention());
     let which = match &args.instance {
         Some(_) if keep.keeps_all() => return Err(Error::message("Say how many backups to keep, as in --keep-last 3")),
@@ -284,12 +307,21 @@ pub(super) async fn forget(session: &mut Session, args: ForgetArgs) -> Result<u8
         None => format!("the backup(s) {}", args.ids.join(", ")),
     };
     let question = format!("This removes {which} from '{target}' for good. Continue?");
-    confirm(session, args.force || args.common.job.dry_run, &question, "--force")?;
-    let op = BackupForget { target, backup_ids: args.ids, instance_name: args.instance, keep };
-    args.common.run(session, Opcode::BackupForget(op)).await
+    let op = Opcode::BackupForget(BackupForget { target, backup_ids: args.ids, instance_name: args.instance, keep });
+    confirm::loss(session, args.force, [op.clone()], &mut args.common.job, &question).await?;
+    args.common.run(session, op).await
 }
 
-pub(super) async fn prune(session: &mut Session, common: Common) -> Result<u8, Error> {
-    let target = common.target.name(session).await?;
-    common.run(session, Opcode::BackupPrune(BackupPrune { target })).await
+#[derive(Args)]
+pub(crate) struct PruneArgs {
+    /// Also if backups have vanished from the repository: delete their data for good
+    #[arg(long)]
+    accept_vanished: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub(super) async fn prune(session: &mut Session, args: PruneArgs) -> Result<u8, Error> {
+    let op = BackupPrune { target: args.common.target.name(session).await?, accept_vanished: args.accept_vanished };
+    args.common.run(session, Opcode::BackupPrune(op)).await
 }

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use jiff::civil::Time;
 use model::Timestamp;
-use model::backup::Retention;
+use model::backup::{Condition, Retention};
 use protocol::backups::{BackupReport, BackupRequest, InstanceBackups, ScheduleInfo, short_id};
 use protocol::format::date_time;
 use serde_json::json;
@@ -56,6 +56,12 @@ pub(crate) struct SetArgs {
     tags: Vec<String>,
     #[command(flatten)]
     keep: KeepOptions,
+    /// Fail if there is a schedule of this name
+    #[arg(long)]
+    no_replace: bool,
+    /// Verify all of the target, and compare all unchanged data with the disks, in N days; 0 for never (default: 30)
+    #[arg(long, value_name = "N")]
+    verify_days: Option<u32>,
     /// The name of the schedule
     name: String,
     /// Back up these instances
@@ -105,6 +111,8 @@ impl Command {
                     interval_s: crate::cluster::duration(&args.every)?,
                     start,
                     keep: args.keep.retention(),
+                    no_replace: args.no_replace,
+                    verify_days: args.verify_days,
                 };
                 let () = call(session, request).await?;
                 list(session, Some(&args.name), args.json).await
@@ -146,9 +154,7 @@ async fn list(session: &mut Session, only: Option<&str>, json: bool) -> Result<(
     let zone = session.zone();
     let row = |it: ScheduleInfo| {
         let selected: Vec<_> = it.instances.into_iter().chain(it.tags.iter().map(|tag| format!("tag:{tag}"))).collect();
-        let units = [(604_800, 'w'), (86_400, 'd'), (3600, 'h'), (60, 'm')];
-        let (length, unit) = units.into_iter().find(|unit| it.interval_s.is_multiple_of(unit.0)).unwrap_or((1, 's'));
-        let every = format!("{}{unit}", it.interval_s / length);
+        let every = protocol::op::duration_text(it.interval_s);
         [it.name, it.target, every, date_time(it.next, &zone), it.keep.to_string(), selected.join(",")]
     };
     let heading = ["Schedule", "Target", "Every", "Next", "Keeps", "Instances"];
@@ -160,6 +166,12 @@ pub(super) async fn status(session: &mut Session, json: bool) -> Result<(), Erro
     if json {
         return session.json(&report);
     }
+    for target in &report.targets {
+        if let Some(problem) = &target.problem {
+            let problem = problem.replace(char::is_control, " ");
+            session.warn(format_args!("Warning: on '{}', {problem}. See 'cardume status'.", target.name));
+        }
+    }
     if report.instances.is_empty() {
         return session.say("No instance has been backed up by this cluster, or is scheduled to be.");
     }
@@ -167,8 +179,11 @@ pub(super) async fn status(session: &mut Session, json: bool) -> Result<(), Erro
     let time = |at: Option<Timestamp>| at.map_or("-".into(), |at| date_time(at, &zone));
     let row = |it: InstanceBackups| {
         let state = match (&it.failure, &it.last_success) {
+            _ if it.condition == Some(Condition::Damaged) => "damaged".into(),
+            _ if it.condition == Some(Condition::Vanished) => "vanished".into(),
             (Some(failed), _) => format!("job {} failed: {}", failed.job, failed.text.replace(char::is_control, " ")),
             _ if it.overdue => "overdue".into(),
+            _ if it.condition == Some(Condition::Forgotten) => "forgotten".into(),
             (None, None) => "no backup yet".into(),
             (None, Some(_)) => "ok".into(),
         };

@@ -70,6 +70,9 @@ pub(crate) struct AddArgs {
     /// Trust the CA certificates in this PEM file instead of the system's
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
+    /// Fail if there is a target of this name
+    #[arg(long)]
+    no_replace: bool,
     /// The name of the target
     name: String,
     /// An absolute path, or s3://BUCKET[/PATH]
@@ -112,7 +115,8 @@ async fn add(session: &mut Session, args: AddArgs) -> Result<(), Error> {
     let key = Secret(read(&args.key_file)?.trim_start_matches('\u{feff}').trim().to_owned());
     let repository = Box::new(Repository { location: args.location()?, key });
     let (name, location) = (args.name, repository.location.to_string());
-    let added: AddedTarget = call(session, BackupRequest::AddTarget { name: name.clone(), repository }).await?;
+    let request = BackupRequest::AddTarget { name: name.clone(), repository, no_replace: args.no_replace };
+    let added: AddedTarget = call(session, request).await?;
     if args.json {
         session.json(&added)?;
     } else {

@@ -26,6 +26,11 @@ impl Paint {
     }
 }
 
+/// See [`model::Mirror::differs`].
+pub(super) fn differs(disk: &DiskReport) -> bool {
+    disk.replicas.len() > 1 && disk.compared.is_some_and(|comparison| comparison.differing > 0)
+}
+
 /// Renders one disk as complete lines.
 pub(super) fn render_disk(disk: &DiskReport, paint: Paint, zone: &TimeZone) -> String {
     let mut text = header(disk, paint);
@@ -33,8 +38,9 @@ pub(super) fn render_disk(disk: &DiskReport, paint: Paint, zone: &TimeZone) -> S
     let nodes = disk.replicas.iter().map(|replica| replica.node.as_str());
     let members: Vec<&str> = nodes.filter(|node| disk.in_sync.iter().any(|it| it == node)).collect();
     let in_sync = if members.is_empty() { "none".to_owned() } else { members.join(", ") };
+    let label = if differs(disk) { "written to" } else { "in sync" };
     // Writing to a string cannot fail.
-    let _ = writeln!(text, "  epoch {}  version {}  mode {}  in sync: {in_sync}", disk.epoch, disk.version, disk.mode);
+    let _ = writeln!(text, "  epoch {}  version {}  mode {}  {label}: {in_sync}", disk.epoch, disk.version, disk.mode);
     if let Some(Comparison { at, differing }) = disk.compared {
         let found = match differing {
             0 => paint.highlight(Style::Good, "equal"),

@@ -5,7 +5,7 @@ use jiff::tz::TimeZone;
 use protocol::disks::DiskReport;
 use protocol::wire::Request;
 
-use super::render::render_disk;
+use super::render::{differs, render_disk};
 use crate::client::CallError;
 use crate::error::Error;
 use crate::screen::{Paint, WatchArgs};
@@ -91,6 +91,13 @@ fn verdict(disks: &[DiskReport]) -> String {
             disk.in_sync.contains(&it.node) && it.report.as_ref().is_some_and(|report| report.failed.is_none())
         })
     };
+    let differing = disks.iter().filter(|disk| differs(disk)).count();
+    if differing > 0 {
+        return format!(
+            "The replicas of {differing} of {} disk(s) differ. 'cardume status' says what to do.\n",
+            disks.len()
+        );
+    }
     match disks.iter().filter(|disk| !is_complete(disk)).count() {
         0 => "All replicas are in sync.\n".into(),
         count => format!("{count} of {} disk(s) lack a copy. 'cardume status' says what to do.\n", disks.len()),

@@ -7,12 +7,13 @@ use protocol::op::InstanceVerifyDisks;
 use protocol::wire::Resource;
 use serde::Deserialize;
 
+use super::render::differs;
 use super::status::reports;
 use crate::error::Error;
 use crate::listing;
 use crate::options::JobOptions;
 use crate::session::Session;
-use crate::{follow, usage};
+use crate::{confirm, follow, usage};
 
 /// Maximum number of differing ranges that are listed.
 const MAX_LISTED_RANGES: usize = 8;
@@ -22,12 +23,16 @@ pub(crate) struct VerifyArgs {
     /// Name of the instance
     #[arg(value_name = "INSTANCE")]
     args: Vec<String>,
-    /// Overwrite differing ranges from the primary node's replicas; requires active disks
+    /// Overwrite differing ranges from the primary node's replicas, and keep the old data in a snapshot; requires
+    /// active disks
     #[arg(long)]
     repair: bool,
     /// With --repair: use this node's replicas as the source instead, also overwriting the primary's
     #[arg(long, value_name = "NODE")]
     from: Option<String>,
+    /// With --repair: don't ask for confirmation
+    #[arg(short, long, requires = "repair")]
+    force: bool,
     #[command(flatten)]
     job: JobOptions,
     /// Print JSON
@@ -46,6 +51,18 @@ impl VerifyArgs {
         let [instance_name] = usage::exactly("verify", self.args)?;
         if self.from.is_some() && !self.repair {
             return Err(Error::message("--from names the source of a repair; give --repair too"));
+        }
+        // Scripts have always repaired without a question.
+        if self.repair && session.interactive && session.stdout_is_terminal && !self.force && !self.job.dry_run {
+            let disks = reports(session, std::slice::from_ref(&instance_name)).await?;
+            if let Some((source, question)) = repair_question(&disks, self.from.as_deref()) {
+                confirm::confirm(session, false, &question, "--force")?;
+                // The instance may have moved during the question, and its new primary is not what was agreed to.
+                let now = reports(session, std::slice::from_ref(&instance_name)).await?;
+                if repair_question(&now, self.from.as_deref()).is_none_or(|(now, _)| now != source) {
+                    return Err(Error::message("The instance was moved or stopped meanwhile. Nothing was changed"));
+                }
+            }
         }
         // Never both: an older master ignores `repair_from`, and would copy in the wrong direction.
         let (repair, repair_from) = (self.repair && self.from.is_none(), self.from);
@@ -73,6 +90,22 @@ impl VerifyArgs {
         }
         Ok(u8::from(!sound))
     }
+}
+
+/// Returns the source of a repair, and the question before it. `None` if the disks are not in use, which the job refuses.
+fn repair_question(disks: &[DiskReport], from: Option<&str>) -> Option<(String, String)> {
+    let first = disks.first()?;
+    let (instance, source) = (&first.instance, from.unwrap_or(first.primary.as_deref()?));
+    let nodes = first.replicas.iter().map(|replica| replica.node.as_str());
+    let targets: Vec<&str> = nodes.filter(|node| !model::names::is_same_host(node, source)).collect();
+    let known: u64 = disks.iter().filter(|disk| differs(disk)).filter_map(|disk| Some(disk.compared?.differing)).sum();
+    let amount = if known > 0 { format!(" ({} KiB when last compared)", known.div_ceil(1024)) } else { String::new() };
+    let question = format!(
+        "Where the replicas of {instance} differ{amount}, the data on {source} will overwrite the data on {}. Nothing \
+         shows which is right; --from chooses another source. Continue?",
+        targets.join(" and ")
+    );
+    Some((source.to_owned(), question))
 }
 
 /// Describes where the replicas of a disk differ.

@@ -281,11 +281,11 @@ async fn info(session: &mut Session, args: InfoArgs) -> Result<u8, Error> {
     listing::info(session, &tree, args.json)
 }
 
-async fn remove(session: &mut Session, args: RemoveArgs) -> Result<u8, Error> {
+async fn remove(session: &mut Session, mut args: RemoveArgs) -> Result<u8, Error> {
     let [instance_name] = usage::exactly("remove", args.args)?;
     let question =
         format!("Instance {instance_name} will be removed, and all data on its disks will be lost. Continue?");
-    confirm::confirm(session, args.force, &question, "--force")?;
     let op = Opcode::InstanceRemove(InstanceRemove { instance_name, ..args.op });
+    confirm::loss(session, args.force, [op.clone()], &mut args.job, &question).await?;
     follow::run(session, op, &args.job).await
 }

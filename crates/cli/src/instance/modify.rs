@@ -4,14 +4,14 @@ use clap::Args;
 use model::DiskTemplate;
 use model::params::BACKEND;
 use protocol::Opcode;
-use protocol::op::InstanceSetParams;
+use protocol::op::{InstanceSetParams, ListAction};
 
 use super::cloud_init::{self, CloudInitArgs};
 use crate::error::Error;
 use crate::options::{JobOptions, disk_template, template};
 use crate::parameters::{self, Named, Settings};
 use crate::session::Session;
-use crate::{devices, follow, usage};
+use crate::{confirm, devices, follow, usage};
 
 #[derive(Args)]
 pub(crate) struct ModifyArgs {
@@ -57,6 +57,9 @@ pub(crate) struct ModifyArgs {
     /// Convert the disks to this template; the instance must be stopped. Example: -t drbd -n node02
     #[arg(short = 't', long, value_name = "TEMPLATE", value_parser = template())]
     disk_template: Option<String>,
+    /// Remove a disk without asking for confirmation on a terminal
+    #[arg(short, long)]
+    force: bool,
     #[command(flatten)]
     cloud_init: CloudInitArgs,
     #[command(flatten)]
@@ -71,7 +74,7 @@ fn memory(text: &str) -> Result<u64, &'static str> {
 
 impl ModifyArgs {
     pub(super) async fn run(mut self: Box<Self>, session: &mut Session) -> Result<u8, Error> {
-        let job = std::mem::take(&mut self.job);
+        let (mut job, force) = (std::mem::take(&mut self.job), self.force);
         parameters::warn_of_small_sizes(
             session,
             self.backend_parameters.iter().chain(self.disk.iter().map(|it| &it.settings)),
@@ -79,7 +82,13 @@ impl ModifyArgs {
         let change = self.change()?;
         let name = change.instance_name.clone();
         cloud_init::warn_of_unknown_format(session, change.cloud_init.as_ref());
-        let result = follow::one(session, Opcode::InstanceSetParams(Box::new(change)), &job).await?;
+        let removes_disk = change.disks.iter().any(|disk| disk.action == ListAction::Remove);
+        let op = Opcode::InstanceSetParams(Box::new(change));
+        if removes_disk && confirm::is_attended(session) {
+            let question = "All data on the removed disks will be lost. Continue?";
+            confirm::loss(session, force, [op.clone()], &mut job, question).await?;
+        }
+        let result = follow::one(session, op, &job).await?;
         if follow::changed(session, "instance", &name, result.as_ref())? {
             session.say(
                 "Please don't forget that most parameters take effect only at the next (re)start of the instance initiated by \

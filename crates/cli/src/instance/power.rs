@@ -129,6 +129,13 @@ impl Selection {
         op: impl Fn(String) -> Opcode,
         job: &JobOptions,
     ) -> Result<u8, Error> {
+        let (chosen, several) = self.confirmed(session, what).await?;
+        let work = chosen.into_iter().map(|name| (name.clone(), vec![op(name)])).collect();
+        Ok(u8::from(follow::each(session, work, job, several).await? > 0))
+    }
+
+    /// Returns the selected instances, and whether they count as several, which needs a confirmation.
+    pub(super) async fn confirmed(&self, session: &mut Session, what: &str) -> Result<(Vec<String>, bool), Error> {
         let by_name = !(self.all || self.node || self.primary || self.secondary || self.tags || self.by_node_tags());
         if self.all != self.names.is_empty() {
             let text =
@@ -139,7 +146,7 @@ impl Selection {
         if chosen.is_empty() {
             if self.all {
                 session.say(format_args!("Cluster is empty, no instances to {what}"))?;
-                return Ok(0);
+                return Ok((chosen, false));
             }
             return Err(invalid_input(NO_MATCH).into());
         }
@@ -152,8 +159,7 @@ impl Selection {
             );
             confirm::confirm(session, self.force_multiple, &question, "--force-multiple")?;
         }
-        let work = chosen.into_iter().map(|name| (name.clone(), vec![op(name)])).collect();
-        Ok(u8::from(follow::each(session, work, job, several).await? > 0))
+        Ok((chosen, several))
     }
 
     fn by_node_tags(&self) -> bool {

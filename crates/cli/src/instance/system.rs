@@ -59,9 +59,7 @@ pub(crate) struct ReinstallArgs {
 }
 
 impl ReinstallArgs {
-    pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
-        let question = "The operating system will be reinstalled, and all data on the disks may be lost. Continue?";
-        confirm::confirm(session, self.force, question, "--force")?;
+    pub(super) async fn run(mut self, session: &mut Session) -> Result<u8, Error> {
         let osparams = parameters::all(None, &self.os_parameters)?;
         let (private, secret) = self.hidden.values()?;
         let mut image =
@@ -77,7 +75,12 @@ impl ReinstallArgs {
                 ..self.op.clone()
             })
         };
-        self.selection.run(session, "reinstall", op, &self.job).await
+        let (names, several) = self.selection.confirmed(session, "reinstall").await?;
+        let ops = Vec::from_iter(names.iter().cloned().map(op));
+        let question = "The operating system will be reinstalled, and all data on the disks may be lost. Continue?";
+        confirm::loss(session, self.force, ops.clone(), &mut self.job, question).await?;
+        let work = names.into_iter().zip(ops).map(|(name, op)| (name, vec![op])).collect();
+        Ok(u8::from(follow::each(session, work, &self.job, several).await? > 0))
     }
 }
 
@@ -92,6 +95,9 @@ pub(crate) struct RecreateArgs {
     /// New nodes for the instance. Example: -n node02:node03
     #[arg(short, long, value_name = "NODE[:NODE]")]
     node: Option<String>,
+    /// Don't ask for confirmation on a terminal
+    #[arg(short, long)]
+    force: bool,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -112,14 +118,19 @@ fn recreated(Named { name, settings }: &Named) -> Result<(usize, RecreatedDisk),
 }
 
 impl RecreateArgs {
-    pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
+    pub(super) async fn run(mut self, session: &mut Session) -> Result<u8, Error> {
         let [instance_name] = usage::exactly("recreate-disks", self.args)?;
         let op = InstanceRecreateDisks {
             instance_name,
             disks: self.disk.iter().map(recreated).collect::<Result<_, _>>()?,
             nodes: self.node.iter().flat_map(|nodes| nodes.split(':')).map(str::to_owned).collect(),
         };
-        follow::run(session, Opcode::InstanceRecreateDisks(op), &self.job).await
+        let op = Opcode::InstanceRecreateDisks(op);
+        if confirm::is_attended(session) {
+            let question = "The disks will be replaced by empty ones. Continue?";
+            confirm::loss(session, self.force, [op.clone()], &mut self.job, question).await?;
+        }
+        follow::run(session, op, &self.job).await
     }
 }
 

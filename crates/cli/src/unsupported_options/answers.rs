@@ -73,10 +73,7 @@ pub(crate) const ANSWERS: &[OptionRule] = &[
         "the master IP's interface and netmask can be set only by 'gnt-cluster init'",
     ),
     refused("primary-ip-version", "nodes speak IPv4 with each other"),
-    refused(
-        "prealloc-wipe-disks",
-        "files and mirrored disks always begin as zeroes; plain volumes are cleared only at both ends",
-    ),
+    refused("prealloc-wipe-disks", "new disks always begin as zeroes; plain volumes do from feature level 9"),
     refused(
         "gluster-storage-dir ext-params",
         "there is no such disk template; 'sharedfile' works on any shared file system",

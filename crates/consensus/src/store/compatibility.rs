@@ -85,10 +85,14 @@ impl Store {
         Ok(())
     }
 
-    /// Publishes a fault. [`StateFault::Newer`] is never replaced, since only another build resolves it.
+    /// Publishes a fault. Only [`StateFault::Diverged`] ends while the store is open.
     fn publish_fault(&self, fault: Option<StateFault>) {
         self.shared.fault.send_if_modified(|known| {
-            let changes = *known != fault && !matches!(known, Some(StateFault::Newer(_)));
+            let changes = match known {
+                Some(StateFault::Rewound) => false,
+                Some(StateFault::Newer(_)) => fault == Some(StateFault::Rewound),
+                Some(StateFault::Diverged(_)) | None => *known != fault,
+            };
             if changes {
                 fault.iter().for_each(|fault| tracing::error!("{fault}"));
                 *known = fault;

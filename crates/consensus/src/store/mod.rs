@@ -7,6 +7,7 @@ mod compatibility;
 mod error;
 mod log_store;
 mod queue;
+mod rewind;
 #[cfg(test)]
 mod tests;
 
@@ -29,6 +30,7 @@ pub(crate) use self::log_store::LogStore;
 pub(crate) use self::queue::Op;
 use self::queue::Queue;
 pub use self::queue::Task;
+pub use self::rewind::WriteCounts;
 use crate::checkpoint::StateFault;
 use crate::format::{self, Own};
 use crate::signing::Signer;
@@ -52,6 +54,10 @@ mod key {
     pub const SNAPSHOT: &str = "snapshot";
     /// The majority's checkpoint from which this member's state differed, until the state is repaired.
     pub const DIVERGED: &str = "diverged";
+    /// The [`WriteCounts`](super::WriteCounts).
+    pub const WRITES: &str = "writes";
+    /// Present once the store is known to have gone back in time.
+    pub const REWOUND: &str = "rewound";
 }
 
 /// Runs tasks promptly, one at a time, in submission order, and never on the caller's stack.
@@ -76,6 +82,8 @@ struct Cached {
     last: Option<LogId>,
     incarnation: Incarnation,
     highest_seen: u64,
+    /// This member's count is durable. Those of the others become so with its next synced transaction.
+    writes: WriteCounts,
     /// See [`key::FORMAT`].
     stamp: Level,
     /// The highest feature level that the cluster is known to have reached.
@@ -220,7 +228,8 @@ impl Store {
     fn load(&self) -> Result<(), StoreError> {
         let read = || -> io::Result<Cached> {
             let purged = self.get(key::PURGED)?.map(|Own::<LogId>(id)| id);
-            self.shared.fault.send_replace(self.get(key::DIVERGED)?.map(StateFault::Diverged));
+            let rewound = self.get::<bool>(key::REWOUND)?.map(|_| StateFault::Rewound);
+            self.shared.fault.send_replace(rewound.or(self.get(key::DIVERGED)?.map(StateFault::Diverged)));
             Ok(Cached {
                 vote: self.get(key::VOTE)?.map(|Own::<Vote>(vote)| vote),
                 committed: self.get(key::COMMITTED)?.and_then(|Own::<Option<LogId>>(id)| id),
@@ -229,6 +238,7 @@ impl Store {
                 purged,
                 incarnation: self.get(key::INCARNATION)?.unwrap_or_default(),
                 highest_seen: self.get(key::HIGHEST_SEEN)?.unwrap_or_default(),
+                writes: self.get(key::WRITES)?.unwrap_or_default(),
                 ..Cached::default()
             })
         };

@@ -42,6 +42,8 @@ pub(crate) enum Op {
     Stamp(Level),
     /// Sets or clears [`key::DIVERGED`].
     Diverged(Option<Checkpoint>),
+    /// Sets [`key::REWOUND`].
+    Rewound,
     /// The writes of a forced recovery, applied atomically.
     Recover {
         entries: Vec<Entry>,
@@ -143,15 +145,23 @@ fn drain(shared: &Arc<Shared>) {
 fn commit(shared: &Arc<Shared>, ops: &[Op]) -> io::Result<()> {
     let with_path =
         |error: io::Error| io::Error::new(error.kind(), format!("can't write {}: {error}", shared.path.display()));
-    let db = Store { shared: Arc::clone(shared) }.database()?;
+    let store = Store { shared: Arc::clone(shared) };
+    let db = store.database()?;
     let mut txn = db.begin_write().map_err(io).map_err(with_path)?;
+    let mut own_count = None;
     if ops.iter().all(|op| matches!(op, Op::Committed(_) | Op::Elected(_) | Op::Close)) {
         txn.set_durability(Durability::None).map_err(io)?;
+    } else if let Some(mut counts) = store.next_write_counts(ops) {
+        put(&txn, key::WRITES, &counts).map_err(with_path)?;
+        own_count = counts.remove_entry(&shared.me);
     }
     for op in ops {
         op.write(&txn).map_err(with_path)?;
     }
-    txn.commit().map_err(io).map_err(with_path)
+    txn.commit().map_err(io).map_err(with_path)?;
+    // After the sync, and before any reply that acknowledges these writes (B5).
+    store.memory().writes.extend(own_count);
+    Ok(())
 }
 
 /// Moves written entries from `pending` to `recent`, and clears `recent` when entries were removed from the disk.
@@ -203,17 +213,19 @@ impl Op {
             }
             Op::Diverged(Some(majority)) => put(txn, key::DIVERGED, majority),
             Op::Diverged(None) => txn.open_table(META).map_err(io)?.remove(key::DIVERGED).map(drop).map_err(io),
+            Op::Rewound => put(txn, key::REWOUND, &true),
             Op::Recover { entries, vote, incarnation } => {
                 append(txn, entries)?;
                 put(txn, key::VOTE, &Own(*vote))?;
                 // The only voter is the majority, so it cannot have diverged.
                 Op::Diverged(None).write(txn)?;
+                txn.open_table(META).map_err(io)?.remove(key::REWOUND).map_err(io)?;
                 put(txn, key::INCARNATION, incarnation)
             }
             Op::Discard(incarnation) => {
                 txn.open_table(LOG).map_err(io)?.retain(|_, _| false).map_err(io)?;
                 let mut meta = txn.open_table(META).map_err(io)?;
-                for key in [key::VOTE, key::COMMITTED, key::PURGED, key::SNAPSHOT, key::DIVERGED] {
+                for key in [key::VOTE, key::COMMITTED, key::PURGED, key::SNAPSHOT, key::DIVERGED, key::REWOUND] {
                     meta.remove(key).map_err(io)?;
                 }
                 drop(meta);

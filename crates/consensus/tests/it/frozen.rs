@@ -88,14 +88,15 @@ async fn a_store_opens_with_its_state_and_members_and_takes_new_entries() {
             assert_eq!((status.voters, status.learners), (ids([1]), ids([2])), "{store}");
             assert_eq!(status.members[&NodeId(2)], info(2), "{store}");
 
-            // The learner has no store, so it receives the frozen entries or the frozen snapshot.
-            let learner = lab.start(2).await;
+            // A new learner receives the frozen entries or the frozen snapshot. Without its store, learner 2 would count
+            // as rewound (B6).
+            let learner = lab.join(&member, 4).await;
             let job = crate::fixture::submit(&member, "root").await.unwrap();
             until_applied(&learner, member.view().index).await;
             assert!(learner.state().jobs.contains_key(&job), "{store}");
             assert_eq!(learner.state(), member.state(), "{store}");
             lab.stop(1).await;
-            lab.stop(2).await;
+            lab.stop(4).await;
         }
     }
 }

@@ -12,6 +12,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 mod oracle;
+mod rewind;
 mod rounds;
 mod slow;
 mod witness;

@@ -262,6 +262,16 @@ impl World {
         drop(Rt::spawn(async move { member.log.shutdown().await }));
     }
 
+    pub fn take_image(&self, node: u64) -> Disk {
+        self.inner().disks[&node].image()
+    }
+
+    /// Powers a node off, and replaces its disk.
+    pub fn restore(&self, node: u64, image: Disk) {
+        self.crash(node);
+        self.inner().disks.insert(node, image);
+    }
+
     fn partition(&self) {
         let (a, b) = (random_in(1..=NODES), random_in(1..=NODES));
         let mut inner = self.inner();
@@ -445,13 +455,26 @@ pub async fn bootstrap(world: &World) {
     world.inner().is_lossless = false;
 }
 
+/// Raises a cluster that was just bootstrapped to the level that a new one has.
+pub async fn raise_level(world: &World) {
+    world.inner().is_lossless = true;
+    for (_, log) in world.logs() {
+        log.stamp(model::Level::MAX).await.unwrap();
+    }
+    let raise = Command::SetLevel { level: model::Level::MAX, stamped: (1..=NODES).map(NodeId).collect() };
+    propose(&world.log(1).unwrap(), raise).await.unwrap();
+    world.inner().is_lossless = false;
+}
+
 /// Runs one history. Panics if an invariant is violated.
 pub async fn history() -> Outcome {
     let began = SimInstant::now();
     let world = World::default();
     bootstrap(&world).await;
+    raise_level(&world).await;
     for _ in 0..STEPS {
         world.step().await;
+        assert!(world.logs().iter().all(|(_, log)| !log.is_rewound()), "a crash counts as going back in time");
         world.check();
     }
     world.converge().await;

@@ -122,7 +122,7 @@ impl Daemon {
         }
     }
 
-    async fn enter_new(self: &Arc<Self>, grant: joining::JoinGrant) -> Result<(), StartError> {
+    pub(super) async fn enter_new(self: &Arc<Self>, grant: joining::JoinGrant) -> Result<(), StartError> {
         self.state_dir.mark_witness(grant.is_witness);
         self.state_dir.save_lease_ms(grant.lease_ms);
         self.state_dir.set_bootstrap_peers(grant.candidates)?;

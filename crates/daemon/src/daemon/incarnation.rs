@@ -50,6 +50,10 @@ impl Daemon {
                 }
                 tokio::time::sleep(GREETING_RETRY_INTERVAL).await;
             };
+            for (_, theirs) in &answers {
+                let compared = store.compare_write_counts(theirs.incarnation, &theirs.writes).await;
+                compared.map_err(state_dir::failed("write", store.path()))?;
+            }
             let verdict = rejoin::decide(&own, &held.state, id, &self.config.boot, held.highest_seen, &answers);
             if verdict != Verdict::Continue {
                 drop(store);
@@ -124,7 +128,7 @@ impl Daemon {
     ) -> Result<(), StartError> {
         let _changing = self.changing.lock().await;
         let status = member.log.status();
-        if status.voters.len() > 1 && master::has_master(member, &member.state()) {
+        if status.voters.len() > 1 && !member.log.is_rewound() && master::has_master(member, &member.state()) {
             // A forced recovery elsewhere does not dissolve a working majority. The operator decides which side stays.
             member.mark_diverged(met.0);
             return Ok(());

@@ -3,6 +3,7 @@
 mod entry;
 mod error;
 mod incarnation;
+pub(crate) mod rewind;
 mod router;
 
 use std::collections::BTreeSet;
@@ -235,6 +236,7 @@ impl Daemon {
         duties.spawn(watch_log(Arc::clone(&member), self.failed.clone()));
         let mut watchers = JoinSet::new();
         watchers.spawn(watch_membership(Arc::downgrade(self), Arc::clone(&member)));
+        watchers.spawn(rewind::watch(Arc::downgrade(self), Arc::clone(&member)));
         watchers.spawn(watch_incarnation(Arc::downgrade(self), Arc::clone(&member)));
         *self.phase.write().await = Some(Membership { control, server, api, replica_manager, duties, watchers });
         Ok(())

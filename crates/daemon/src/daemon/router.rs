@@ -62,6 +62,9 @@ impl Handle for RequestRouter {
             (Request::Report { node }, Some(control)) => {
                 to_answer(&crate::report::part(&control, node.as_deref()).await?)
             }
+            (_, Some(control)) if control.member.log.is_rewound() && !matches!(request, Request::Status) => {
+                Err(Failure::no_master(super::rewind::explain(&control.member)))
+            }
             (Request::Join(join), _) => daemon.unless_stopping(daemon.join(join)).await.map(|()| Answer::default()),
             (Request::Init(_), Some(control)) if !control.member.is_leaving() => Err(already_initialised()),
             (Request::Init(init), _) => daemon.unless_stopping(daemon.init(init)).await.map(|()| Answer::default()),

@@ -124,21 +124,25 @@ mod tests {
         Incarnation { n, id: Uuid::from_u128(u128::from(n)) }
     }
 
+    fn greeting(n: u64, lineage: Vec<(Incarnation, ForkPoint)>) -> Greeting {
+        Greeting { lineage: Some(lineage), ..Greeting::new(inc(n), &State::default()) }
+    }
+
     const END: ForkPoint = ForkPoint { term: 4, index: 40 };
 
     fn verdict(boot: &str, highest_seen: u64, met: &[Greeting]) -> Verdict {
         let mut state = testing::cluster();
         state.nodes.get_mut(&NodeId(1)).unwrap().boot = "now".into();
-        let own = Greeting { incarnation: inc(1), lineage: Some(Vec::new()), is_led: true };
+        let own = greeting(1, Vec::new());
         let answers: Vec<_> = met.iter().map(|greeting| (NodeId(2), greeting.clone())).collect();
         decide(&own, &state, NodeId(1), boot, highest_seen, &answers)
     }
 
     #[test]
     fn a_rebooted_node_rejoins_and_one_that_kept_running_stops() {
-        let same = Greeting { incarnation: inc(1), lineage: Some(Vec::new()), is_led: true };
-        let newer = Greeting { incarnation: inc(2), lineage: Some(vec![(inc(1), END)]), is_led: true };
-        let newest = Greeting { incarnation: inc(3), lineage: Some(vec![(inc(1), END), (inc(2), END)]), is_led: true };
+        let same = greeting(1, Vec::new());
+        let newer = greeting(2, vec![(inc(1), END)]);
+        let newest = greeting(3, vec![(inc(1), END), (inc(2), END)]);
         assert_eq!(verdict("later", 1, &[]), Verdict::Continue);
         assert_eq!(verdict("later", 1, std::slice::from_ref(&same)), Verdict::Continue);
         assert_eq!(
@@ -158,8 +162,8 @@ mod tests {
     fn a_witness_alone_cannot_make_a_node_discard_its_log() {
         let mut state = model::testing::cluster_of("ccw");
         state.keys = Some(model::Keys { encryption: Uuid::nil(), drbd: None, verifying: ["key".into()].into() });
-        let own = Greeting { incarnation: inc(1), lineage: Some(Vec::new()), is_led: false };
-        let newer = |n| Greeting { incarnation: inc(n), lineage: Some(vec![(inc(1), END)]), is_led: true };
+        let own = greeting(1, Vec::new());
+        let newer = |n| greeting(n, vec![(inc(1), END)]);
         let verdict = |answers: &[(NodeId, Greeting)]| decide(&own, &state, NodeId(1), "later", 1, answers);
         assert!(matches!(verdict(&[(NodeId(3), newer(2))]), Verdict::Wait(_)));
         let both = [(NodeId(3), newer(9)), (NodeId(2), newer(2))];

@@ -84,3 +84,9 @@ fn it_waits_for_the_node_that_may_have_written_alone() {
     state.nodes.get_mut(&NodeId(1)).unwrap().offline = true;
     assert_eq!(decide(&state, vm(1), Timestamp(NOW), &BTreeMap::new()), Verdict::Restart);
 }
+
+#[test]
+fn crashes_that_a_wrong_clock_has_dated_in_the_future_do_not_count() {
+    let state = crashed(&[(1, 1); 5]);
+    assert_eq!(decide(&state, vm(1), Timestamp(NOW - 60 * MINUTE), &BTreeMap::new()), Verdict::Restart);
+}

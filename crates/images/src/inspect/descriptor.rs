@@ -2,16 +2,32 @@
 
 use model::limits::VMDK_EXTENTS;
 
-use super::differencing;
-use crate::{Error, Result};
+use super::{Header, Parent};
+use crate::{Error, Format, Result};
+
+/// The `parentCID` of a disk without a parent.
+pub(super) const NO_PARENT: u32 = u32::MAX;
 
 /// A file with a part of the disk.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Extent {
     pub name: String,
     pub sectors: u64,
-    /// The first sector of its data if the file is flat; `None` if it is sparse.
-    pub flat_start: Option<u64>,
+    pub kind: Kind,
+}
+
+/// How an extent stores its data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// As it is, from the sector `start` on.
+    Flat {
+        start: u64,
+    },
+    Sparse,
+    /// A snapshot of ESXi on VMFS 5.
+    VmfsSparse,
+    /// A snapshot of ESXi on VMFS 6.
+    SeSparse,
 }
 
 /// Whether the first sector of a file is the start of a descriptor.
@@ -24,19 +40,22 @@ pub(super) fn is_descriptor(head: &[u8]) -> bool {
         .is_some_and(|line| is_title(line) || line.split_once('=').is_some_and(|(key, _)| key.trim() == "version"))
 }
 
-/// Refuses a disk that has a parent or is encrypted.
-pub(super) fn check(text: &str) -> Result<()> {
+/// Reads everything but the size. Refuses a disk that is encrypted.
+pub(super) fn header(text: &str) -> Result<Header> {
+    let (mut content_id, mut parent_id, mut parent_name) = (None, Some(NO_PARENT), "");
     for (key, value) in lines(text).filter_map(|line| line.split_once('=')) {
+        let value = value.trim().trim_matches('"');
         match key.trim().to_ascii_lowercase().as_str() {
-            "parentfilenamehint" => return Err(differencing()),
-            "parentcid" if !value.trim().trim_matches('"').eq_ignore_ascii_case("ffffffff") => {
-                return Err(differencing());
-            }
+            "cid" => content_id = u32::from_str_radix(value, 16).ok(),
+            "parentcid" => parent_id = u32::from_str_radix(value, 16).ok(),
+            "parentfilenamehint" => parent_name = value,
             "encryption.keysafe" | "encryption.data" => return Err(Error::Encrypted),
             _ => {}
         }
     }
-    Ok(())
+    let (format, has_parent) = (Some(Format::Vmdk), parent_id != Some(NO_PARENT) || !parent_name.is_empty());
+    let parent = has_parent.then(|| Parent { name: parent_name.to_owned(), format, content_id: parent_id });
+    Ok(Header { format, parent, content_id, ..Header::default() })
 }
 
 /// Returns the extents in order, of which there is at least one.
@@ -55,18 +74,19 @@ fn extent(line: &str) -> Result<Extent> {
     let (fields, rest) = line.split_once('"').ok_or_else(invalid)?;
     let (name, start) = rest.rsplit_once('"').ok_or_else(invalid)?;
     let [_, sectors, kind] = fields.split_whitespace().collect::<Vec<_>>()[..] else { return Err(invalid()) };
-    let flat_start = match (kind, start.trim()) {
-        ("SPARSE", _) => None,
-        ("FLAT" | "VMFS", "") => Some(0),
-        ("FLAT" | "VMFS", start) => Some(start.parse().map_err(|_| invalid())?),
-        ("VMFSSPARSE" | "SESPARSE", _) => return Err(differencing()),
+    let kind = match (kind, start.trim()) {
+        ("SPARSE", _) => Kind::Sparse,
+        ("FLAT" | "VMFS", "") => Kind::Flat { start: 0 },
+        ("FLAT" | "VMFS", start) => Kind::Flat { start: start.parse().map_err(|_| invalid())? },
+        ("VMFSSPARSE", _) => Kind::VmfsSparse,
+        ("SESPARSE", _) => Kind::SeSparse,
         ("VMFSRDM" | "VMFSRAW", _) => {
             return Err(Error::References("it maps a physical device. Use the device itself as the image".into()));
         }
         _ => return Err(invalid()),
     };
     let sectors = sectors.parse().ok().filter(|sectors| *sectors > 0).ok_or_else(invalid)?;
-    Ok(Extent { name: name.to_owned(), sectors, flat_start })
+    Ok(Extent { name: name.to_owned(), sectors, kind })
 }
 
 /// Returns the lines without comments and padding.
@@ -84,16 +104,19 @@ mod tests {
 
     #[test]
     fn extents_are_read_in_order() {
-        let extent = |name: &str, sectors, flat_start| Extent { name: name.into(), sectors, flat_start };
-        assert_eq!(extents(ESXI).unwrap(), [extent("my vm-flat.vmdk", 2048, Some(0))]);
-        assert_eq!(extents(SPLIT).unwrap(), [extent("a-s001.vmdk", 8, None), extent("a-f002.vmdk", 16, Some(4))]);
+        let extent = |name: &str, sectors, kind| Extent { name: name.into(), sectors, kind };
+        assert_eq!(extents(ESXI).unwrap(), [extent("my vm-flat.vmdk", 2048, Kind::Flat { start: 0 })]);
+        assert_eq!(
+            extents(SPLIT).unwrap(),
+            [extent("a-s001.vmdk", 8, Kind::Sparse), extent("a-f002.vmdk", 16, Kind::Flat { start: 4 })]
+        );
         assert!(is_descriptor(ESXI.as_bytes()) && is_descriptor(SPLIT.as_bytes()));
         assert!(!is_descriptor(b"# Notes\nnothing\n") && !is_descriptor(&[0; 512]));
     }
 
     fn descriptors(fuzzer: fuzzer::Fuzzer) {
         fuzzer
-            .text(&[ESXI, SPLIT], |text| is_descriptor(text.as_bytes()) & check(text).is_ok() & extents(text).is_ok());
+            .text(&[ESXI, SPLIT], |text| is_descriptor(text.as_bytes()) & header(text).is_ok() & extents(text).is_ok());
     }
 
     fuzzer::tests!(descriptors);

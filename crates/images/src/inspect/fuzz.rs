@@ -62,6 +62,7 @@ fn headers(fuzzer: Fuzzer) {
         "qcow2 -o cluster_size=4k",
         "qcow2 -o extended_l2=on",
         "qcow2 -c",
+        "qcow2 -F raw -B disk",
         "vmdk",
         "vmdk -o subformat=streamOptimized",
         "vhdx -o block_size=1M",

@@ -4,8 +4,10 @@
 //! `qemu-img` reads zeroes beyond the end of a file, and `qemu-img check` often does not report that.
 
 mod descriptor;
+mod esxi;
 #[cfg(test)]
 mod fuzz;
+mod header;
 mod qcow2;
 mod raw;
 mod vdi;
@@ -16,6 +18,8 @@ mod vmdk;
 use std::cell::Cell;
 use std::path::Path;
 
+pub use self::header::{Header, Parent};
+pub(crate) use self::raw::check_partitions;
 use crate::task::Task;
 use crate::window::{SECTOR, Window};
 use crate::{Config, Error, Format, Result};
@@ -40,8 +44,9 @@ pub(crate) struct Disk {
     /// QEMU's block driver.
     pub driver: &'static str,
     pub file: Window,
-    /// The files that `file` names, if it is a VMDK descriptor. We have then written it ourselves.
-    pub extents: Vec<Window>,
+    /// The files that `file` names, if it is a VMDK descriptor.
+    pub extents: Vec<ExtentFile>,
+    pub header: Header,
     /// The size of the disk in bytes.
     pub size: u64,
     /// Whether `qemu-img check` can judge it.
@@ -50,9 +55,31 @@ pub(crate) struct Disk {
     pub has_log: bool,
 }
 
+/// An extent of a VMDK that we have opened.
+#[derive(Clone, Debug)]
+pub(crate) struct ExtentFile {
+    extent: descriptor::Extent,
+    pub file: Window,
+}
+
 impl Disk {
     fn new(format: Format, driver: &'static str, file: &Window, size: u64) -> Self {
-        Self { format, driver, file: file.clone(), extents: Vec::new(), size, checkable: false, has_log: false }
+        Self {
+            format,
+            driver,
+            file: file.clone(),
+            extents: Vec::new(),
+            header: Header::opaque(file),
+            size,
+            checkable: false,
+            has_log: false,
+        }
+    }
+
+    /// Returns the file for `qemu-img` to open. In place of a VMDK descriptor that is one of our own, which names the
+    /// extents as the files that are passed from the index `first_extent` on.
+    pub fn file_to_pass(&self, first_extent: usize) -> Result<Window> {
+        if self.extents.is_empty() { Ok(self.file.clone()) } else { vmdk::own_descriptor(self, first_extent) }
     }
 
     /// Takes the bytes of a file as they are.

@@ -1,7 +1,7 @@
 //! qcow2, as described in QEMU's `docs/interop/qcow2.rst`.
 
-use super::{Disk, Inspector, invalid_header, unsupported};
-use crate::window::{Fields as _, SECTOR};
+use super::{Disk, Header, Inspector, Parent, invalid_header, unsupported};
+use crate::window::{Fields as _, SECTOR, Window};
 use crate::{Error, Format, Result};
 
 /// Incompatible features.
@@ -15,6 +15,43 @@ const OFFSET_MASK: u64 = 0x00ff_ffff_ffff_fe00;
 const COMPRESSED: u64 = 1 << 62;
 const READS_AS_ZEROES: u64 = 1;
 
+/// The type of the header extension with the backing file's format.
+const BACKING_FORMAT: u64 = 0xe279_2aca;
+const MAX_BACKING_NAME_BYTES: u64 = 1023;
+/// The header extensions and the backing file's name are in the first cluster.
+const MAX_CLUSTER_BYTES: u64 = 1 << 21;
+
+pub(super) fn header(file: &Window) -> Result<Header> {
+    let header = file.read(0, 104, "its header")?;
+    let (features, header_len) =
+        if header.be_at(4, 4) == 3 { (header.be_at(72, 8), header.be_at(100, 4)) } else { (0, 72) };
+    let parent = match (header.be_at(8, 8), header.be_at(16, 4)) {
+        (0, _) => None,
+        (name_at @ ..=MAX_CLUSTER_BYTES, name_len @ ..=MAX_BACKING_NAME_BYTES) => Some(Parent {
+            name: String::from_utf8_lossy(&file.read(name_at, name_len, "its header")?).into_owned(),
+            format: backing_format(&file.read(header_len, name_at.saturating_sub(header_len), "its header")?)?,
+            content_id: None,
+        }),
+        _ => return Err(invalid_header()),
+    };
+    let (size, is_unclosed) = (header.be_at(24, 8), features & DIRTY != 0);
+    Ok(Header { format: Some(Format::Qcow2), size, parent, content_id: None, is_unclosed })
+}
+
+fn backing_format(mut extensions: &[u8]) -> Result<Option<Format>> {
+    while let Some((head, rest)) = extensions.split_at_checked(8) {
+        let len = head.be_at(4, 4) as usize;
+        match head.be_at(0, 4) {
+            0 => break,
+            BACKING_FORMAT => {
+                return String::from_utf8_lossy(rest.get(..len.min(16)).ok_or_else(invalid_header)?).parse().map(Some);
+            }
+            _ => extensions = rest.get(len.next_multiple_of(8)..).unwrap_or_default(),
+        }
+    }
+    Ok(None)
+}
+
 pub(super) fn inspect(image: &Inspector<'_>) -> Result<Disk> {
     let header = image.file.read(0, 104, "its header")?;
     let features = match header.be_at(4, 4) {
@@ -22,14 +59,9 @@ pub(super) fn inspect(image: &Inspector<'_>) -> Result<Disk> {
         3 => header.be_at(72, 8),
         version => return Err(unsupported(&format!("a qcow image of version {version}"))),
     };
-    let other_file = |what| {
-        Error::References(format!("it has {what}. If you trust it, make one file of it with 'qemu-img convert'"))
-    };
-    if header.be_at(8, 8) != 0 {
-        return Err(other_file("a backing file"));
-    }
     if features & DATA_FILE != 0 {
-        return Err(other_file("an external data file"));
+        let text = "it has an external data file. If you trust it, make one file of it with 'qemu-img convert'";
+        return Err(Error::References(text.into()));
     }
     if header.be_at(32, 4) != 0 {
         return Err(Error::Encrypted);
@@ -61,7 +93,11 @@ pub(super) fn inspect(image: &Inspector<'_>) -> Result<Disk> {
         })
     })?;
     // The reference counts of a dirty image are wrong by design, and are not needed for reading.
-    Ok(Disk { checkable: features & DIRTY == 0, ..Disk::new(Format::Qcow2, "qcow2", image.file, size) })
+    Ok(Disk {
+        header: self::header(image.file)?,
+        checkable: features & DIRTY == 0,
+        ..Disk::new(Format::Qcow2, "qcow2", image.file, size)
+    })
 }
 
 /// Returns the offset and length of what the file must contain for an L2 entry.

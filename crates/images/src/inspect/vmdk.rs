@@ -8,7 +8,8 @@ use std::path::Path;
 
 use model::limits::VMDK_DESCRIPTOR_SIZE;
 
-use super::{Disk, Inspector, descriptor, invalid_header};
+use super::descriptor::{self, Kind, NO_PARENT};
+use super::{Disk, ExtentFile, Header, Inspector, differencing, esxi, invalid_header};
 use crate::error::IoContext as _;
 use crate::sandbox::passed_name;
 use crate::scratch::memory_file;
@@ -22,23 +23,35 @@ const MARKERS: u64 = 1 << 17;
 const IN_FOOTER: u64 = u64::MAX;
 /// The marker before a compressed grain: its sector, and its length in bytes.
 const GRAIN_MARKER_BYTES: u64 = 12;
+/// The offset of the header's field `uncleanShutdown`.
+const UNCLEAN_SHUTDOWN: usize = 72;
+
+pub(super) fn sparse_header(file: &Window) -> Result<Header> {
+    let header = file.read(0, SECTOR, "its header")?;
+    let (size, is_unclosed) = (bytes(header.le_at(12, 8)), header[UNCLEAN_SHUTDOWN] != 0);
+    Ok(Header { size, is_unclosed, ..descriptor::header(&embedded_descriptor(file)?)? })
+}
+
+pub(super) fn descriptor_header(file: &Window) -> Result<Header> {
+    let text = read_descriptor(file, 0, file.len)?;
+    let header = descriptor::header(&text)?;
+    let sectors = descriptor::extents(&text)?.iter().map(|extent| extent.sectors).fold(0, u64::saturating_add);
+    Ok(Header { size: bytes(sectors), ..header })
+}
 
 /// Inspects a sparse extent that is a whole disk: monolithicSparse or streamOptimized.
 pub(super) fn inspect(image: &Inspector<'_>) -> Result<Disk> {
-    let header = image.file.read(0, SECTOR, "its header")?;
-    let text = read_descriptor(image.file, bytes(header.le_at(28, 8)), bytes(header.le_at(36, 8)))?;
-    descriptor::check(&text)?;
-    if !text.contains("CID") {
+    let header = sparse_header(image.file)?;
+    if !embedded_descriptor(image.file)?.contains("CID") {
         let text = "it is one extent of a split VMDK. Use the descriptor, the small .vmdk file beside it";
         return Err(Error::Invalid(text.into()));
     }
-    Ok(Disk::new(Format::Vmdk, "vmdk", image.file, inspect_sparse(image)?))
+    Ok(Disk { header, ..Disk::new(Format::Vmdk, "vmdk", image.file, inspect_sparse(image)?) })
 }
 
-/// Inspects a descriptor and its extents. `qemu-img` gets a descriptor of our own, which names the files that we opened.
+/// Inspects a descriptor and its extents.
 pub(super) fn inspect_descriptor(image: &Inspector<'_>, path: Option<&Path>) -> Result<Disk> {
-    let text = read_descriptor(image.file, 0, image.file.len)?;
-    descriptor::check(&text)?;
+    let mut header = descriptor_header(image.file)?;
     let path = path.ok_or_else(|| {
         Error::References(
             "it is a VMDK descriptor, whose data is in other files. Put it and its extents, uncompressed, in one \
@@ -46,27 +59,48 @@ pub(super) fn inspect_descriptor(image: &Inspector<'_>, path: Option<&Path>) -> 
                 .into(),
         )
     })?;
-    let mut own = "# Disk DescriptorFile\nversion=1\nCID=fffffffe\nparentCID=ffffffff\n".to_owned();
-    own.push_str("createType=\"twoGbMaxExtentSparse\"\n");
-    let (mut extents, mut size) = (Vec::new(), 0_u64);
-    for extent in descriptor::extents(&text)? {
-        let (file, len) = (open_extent(path, &extent.name)?, bytes(extent.sectors));
-        // The descriptor itself is the first file that is passed.
-        let (sectors, name) = (extent.sectors, passed_name(extents.len() + 1));
-        if let Some(start) = extent.flat_start {
-            file.require(bytes(start), len, &format!("the extent {:?}", extent.name))?;
-            let _ = writeln!(own, "RW {sectors} FLAT \"{name}\" {start}");
-        } else {
-            if inspect_sparse(&Inspector { file: &file, table_bytes: Cell::new(0), ..*image })? != len {
-                return Err(Error::Damaged(format!("the extent {:?} has the wrong size", extent.name)));
-            }
-            let _ = writeln!(own, "RW {sectors} SPARSE \"{name}\"");
+    let mut extents = Vec::new();
+    for extent in descriptor::extents(&read_descriptor(image.file, 0, image.file.len)?)? {
+        if matches!(extent.kind, Kind::VmfsSparse | Kind::SeSparse) && header.parent.is_none() {
+            return Err(differencing());
         }
-        size = size.saturating_add(len);
-        extents.push(file);
+        let (file, len) = (open_extent(path, &extent.name)?, bytes(extent.sectors));
+        let inspector = Inspector { file: &file, table_bytes: Cell::new(0), ..*image };
+        let capacity = match extent.kind {
+            Kind::Flat { start } => file.slice(bytes(start), len, &format!("the extent {:?}", extent.name))?.len,
+            Kind::Sparse => {
+                header.is_unclosed |= file.read(0, SECTOR, "its header")?[UNCLEAN_SHUTDOWN] != 0;
+                inspect_sparse(&inspector)?
+            }
+            Kind::VmfsSparse => esxi::inspect_vmfs_sparse(&inspector)?,
+            Kind::SeSparse => esxi::inspect_se_sparse(&inspector)?,
+        };
+        if capacity != len {
+            return Err(Error::Damaged(format!("the extent {:?} has the wrong size", extent.name)));
+        }
+        extents.push(ExtentFile { extent, file });
     }
-    let own = Window::whole(reopen(&memory_file(own.as_bytes())?, false)?)?;
-    Ok(Disk { extents, ..Disk::new(Format::Vmdk, "vmdk", &own, size) })
+    let size = header.size;
+    Ok(Disk { extents, header, ..Disk::new(Format::Vmdk, "vmdk", image.file, size) })
+}
+
+/// Writes a descriptor that contains no text of the user's. See [`Disk::file_to_pass`].
+pub(super) fn own_descriptor(disk: &Disk, first_extent: usize) -> Result<Window> {
+    // QEMU compares these along a chain.
+    let id = disk.header.content_id.unwrap_or_default();
+    let parent_id = disk.header.parent.as_ref().and_then(|parent| parent.content_id).unwrap_or(NO_PARENT);
+    let mut own = format!("# Disk DescriptorFile\nversion=1\nCID={id:08x}\nparentCID={parent_id:08x}\n");
+    own.push_str("createType=\"twoGbMaxExtentSparse\"\n");
+    for (index, ExtentFile { extent, .. }) in (first_extent..).zip(&disk.extents) {
+        let (sectors, name) = (extent.sectors, passed_name(index));
+        let _ = match extent.kind {
+            Kind::Flat { start } => writeln!(own, "RW {sectors} FLAT \"{name}\" {start}"),
+            Kind::Sparse => writeln!(own, "RW {sectors} SPARSE \"{name}\""),
+            Kind::VmfsSparse => writeln!(own, "RW {sectors} VMFSSPARSE \"{name}\""),
+            Kind::SeSparse => writeln!(own, "RW {sectors} SESPARSE \"{name}\""),
+        };
+    }
+    Window::whole(reopen(&memory_file(own.as_bytes())?, false)?)
 }
 
 /// Opens an extent of `NAME.vmdk`. It must be a regular file `NAME-*.vmdk` in the same directory, as VMware, VirtualBox
@@ -92,6 +126,11 @@ fn open_extent(descriptor: &Path, name: &str) -> Result<Window> {
         return Err(refused());
     }
     Window::whole(reopen(&found, false)?)
+}
+
+fn embedded_descriptor(file: &Window) -> Result<String> {
+    let header = file.read(0, SECTOR, "its header")?;
+    read_descriptor(file, bytes(header.le_at(28, 8)), bytes(header.le_at(36, 8)))
 }
 
 fn read_descriptor(file: &Window, at: u64, len: u64) -> Result<String> {
@@ -148,6 +187,6 @@ fn inspect_sparse(image: &Inspector<'_>) -> Result<u64> {
     Ok(size)
 }
 
-fn bytes(sectors: u64) -> u64 {
+pub(super) fn bytes(sectors: u64) -> u64 {
     sectors.saturating_mul(SECTOR)
 }

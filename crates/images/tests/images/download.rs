@@ -34,7 +34,7 @@ fn serve(fixture: &Fixture) -> String {
 }
 
 fn source(url: String, checksum: &str) -> Source {
-    Source { location: Location::Url(url), format: None, checksum: checksum.parse().ok() }
+    Source { location: Location::Url(url), parents: Vec::new(), format: None, checksum: checksum.parse().ok() }
 }
 
 #[tokio::test]

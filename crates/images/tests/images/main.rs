@@ -1,6 +1,7 @@
 //! Opens and writes images that the real `qemu-img`, `tar` and compressors have made.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
+mod chains;
 mod download;
 mod formats;
 mod refusals;
@@ -62,7 +63,7 @@ impl Fixture {
     }
 
     fn file(&self, name: &str) -> Source {
-        Source { location: Location::File(self.path(name)), format: None, checksum: None }
+        Source { location: Location::File(self.path(name)), parents: Vec::new(), format: None, checksum: None }
     }
 
     fn member(&self, archive: &str, name: &str) -> Source {

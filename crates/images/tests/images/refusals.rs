@@ -105,6 +105,36 @@ async fn a_truncated_image_is_refused() {
 }
 
 #[tokio::test]
+async fn a_raw_disk_must_contain_its_partitions() {
+    let fixture = Fixture::new();
+    let rest = (SIZE / 512 - 2048) as u32;
+    for (case, flag, kind, sectors, is_complete) in [
+        ("to the last sector", 0x80, 0x83, rest, true),
+        ("one sector more", 0x80, 0x83, rest + 1, false),
+        ("protective", 0, 0xee, u32::MAX, true),
+        ("the text of a boot sector", b'T', 0x83, u32::MAX, true),
+    ] {
+        fixture.edit("disk", |bytes| {
+            bytes[446..510].fill(0);
+            put(
+                bytes,
+                462,
+                &[[flag, 0, 0, 0], [kind, 0, 0, 0], 2048_u32.to_le_bytes(), sectors.to_le_bytes()].concat(),
+            );
+            put(bytes, 510, &[0x55, 0xaa]);
+        });
+        for format in [None, Some(Format::Raw)] {
+            let source = Source { format, ..fixture.file("disk") };
+            if is_complete {
+                assert!(fixture.open(&source).await.is_ok(), "{case}");
+            } else {
+                fixture.assert_refused(&source, "a partition in its MBR", case).await;
+            }
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_damaged_image_is_refused() {
     let fixture = Fixture::new();
     let damaged = async |format: &str, expected: &str, change: &dyn Fn(&mut Vec<u8>)| {

@@ -134,7 +134,8 @@ async fn a_block_device_is_read_as_raw() {
     let fixture = Fixture::new();
     fixture.sh("convert qcow2 volume; truncate -s 1M volume");
     let volume = LoopDevice::new(&fixture, "volume");
-    let source = Source { location: Location::File(volume.0.clone()), format: None, checksum: None };
+    let source =
+        Source { location: Location::File(volume.0.clone()), parents: Vec::new(), format: None, checksum: None };
     let image = fixture.open(&source).await.unwrap();
     assert_eq!(image.format(), Format::Raw);
     assert!(fixture.write(&image).await == fs::read(fixture.path("volume")).unwrap());

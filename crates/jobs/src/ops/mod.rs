@@ -3,6 +3,7 @@
 mod backup;
 mod cluster;
 mod common;
+pub(crate) mod confirmation;
 mod disk;
 mod dry_run;
 mod group;
@@ -11,6 +12,7 @@ mod instance;
 mod names;
 mod network;
 mod node;
+pub mod preview;
 mod snapshot;
 
 pub use self::cluster::drill::{REMOVAL_TIMEOUT, canary_removal};
@@ -18,6 +20,7 @@ pub use self::cluster::shutdown::{by_priority, evacuations};
 pub use self::common::mirrors::nodes_of;
 pub use self::common::private::check_submitted;
 pub use self::common::spec::spec;
+pub use self::confirmation::bind;
 pub use self::disk::replicas::expand_opcode;
 pub use self::image::conceal_urls;
 pub use self::instance::create::planned;
@@ -35,7 +38,7 @@ use crate::locks::{Lock, LockSet, Mode};
 /// Returns the locks that an opcode needs in the given state.
 pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
     let mut wants = LockSet::from([(Lock::Cluster, Mode::Shared)]);
-    wants.extend(image::locks(opcode));
+    wants.extend(image::locks(opcode, state));
     let node = |name: &str| state.node_by_name(name).map(|(id, _)| Lock::Node(id));
     let instance = |name: &str| Lock::Instance(name.to_owned());
     // Lock all nodes of an instance, so that none is removed from the cluster meanwhile.
@@ -325,7 +328,7 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::BackupRestore(op) => Box::pin(backup::restore::restore(ctx, op)).await,
         Opcode::BackupRestoreConfig(op) => Box::pin(backup::restore::config::restore(ctx, op)).await,
         Opcode::BackupVerify(op) => backup::maintenance::verify(ctx, op).await,
-        Opcode::BackupForget(op) => backup::maintenance::forget(ctx, op).await,
+        Opcode::BackupForget(op) => backup::forget::forget(ctx, op).await,
         Opcode::BackupPrune(op) => backup::maintenance::prune(ctx, op).await,
         Opcode::BackupVerifyBoot(op) => Box::pin(backup::verify_boot::verify(ctx, op)).await,
         Opcode::BackupMount(op) => backup::retrieval::mount(ctx, op).await,

@@ -3,8 +3,10 @@
 //! This happens once, before the job is queued, so that its locks, its hooks and every replay mean the same object.
 //! Names are recognised by their parameters, which all opcodes share. An unknown name is left for the job to refuse.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use model::names::{NameError, Names};
-use model::{State, image};
+use model::{InstanceId, State, image};
 use protocol::{Failure, Opcode};
 use serde_json::{Map, Value, json};
 
@@ -44,6 +46,49 @@ pub fn resolve_names(state: &State, ops: &mut [Opcode]) -> Result<(), Failure> {
         resolver.earlier.push(input);
     }
     Ok(())
+}
+
+/// Returns, for each opcode of a new job, the existing instances that it names. A name that an earlier opcode or job is
+/// about to give to an instance is left out, since that instance may be meant.
+pub(super) fn named_instances<'a>(
+    state: &'a State,
+    inputs: impl Iterator<Item = &'a Value>,
+) -> Vec<BTreeMap<String, InstanceId>> {
+    let mut pending: BTreeSet<&str> = unfinished(state).flat_map(given_instance_names).collect();
+    let mut all = Vec::new();
+    for input in inputs {
+        let names = ["instance_name", "source_name", "to_instance"].into_iter().filter_map(|key| input[key].as_str());
+        let mut names: BTreeSet<&str> = names.collect();
+        let given = given_instance_names(input);
+        if input["replace"] == true {
+            names.extend(&given);
+        } else {
+            names.retain(|name| !given.contains(name));
+        }
+        let existing = names.difference(&pending).filter_map(|name| state.instance_by_name(name));
+        all.push(existing.map(|instance| (instance.name.clone(), instance.id)).collect());
+        pending.extend(given);
+    }
+    all
+}
+
+/// Returns the names that an opcode gives to instances.
+fn given_instance_names(input: &Value) -> Vec<&str> {
+    match input["OP_ID"].as_str().zip(input.as_object()).and_then(|(id, parameters)| new_name(id, parameters)) {
+        // A restore needs no new name.
+        Some((Kind::Instance, key)) => Vec::from_iter(input[key].as_str().or(input["instance_name"].as_str())),
+        Some(_) => Vec::new(),
+        None => {
+            let batch = input["instances"].as_array().into_iter().flatten();
+            batch.filter_map(|creation| creation["instance_name"].as_str()).collect()
+        }
+    }
+}
+
+/// Returns the parameters of the opcodes that are queued or running.
+fn unfinished(state: &State) -> impl Iterator<Item = &Value> {
+    let queued = state.jobs.values().filter(|job| !job.status.is_final()).flat_map(|job| &job.ops);
+    queued.filter(|op| !op.status.is_final()).map(|op| &op.input)
 }
 
 /// Returns the kind of object to which an opcode gives a name, and the parameter that has the name.
@@ -198,8 +243,7 @@ impl Resolver<'_> {
             Kind::Service => self.state.service_names(),
             Kind::BackupTarget => Names::new("Backup target", self.state.backups.targets.keys().map(String::as_str)),
         };
-        let queued = self.state.jobs.values().filter(|job| !job.status.is_final()).flat_map(|job| &job.ops);
-        let inputs = queued.filter(|op| !op.status.is_final()).map(|op| &op.input).chain(&self.earlier);
+        let inputs = unfinished(self.state).chain(&self.earlier);
         stored.with(inputs.filter_map(|input| {
             let (_, key) = new_name(input["OP_ID"].as_str()?, input.as_object()?).filter(|(of, _)| *of == kind)?;
             input[key].as_str()

@@ -12,15 +12,9 @@ use crate::operations::{create, created, remove};
 
 const ALICE: &str = "rapi:alice";
 
-fn at_level_4(lab: &Lab) {
-    let stamped = lab.state().nodes.keys().copied().collect();
-    lab.apply(vec![Command::SetLevel { level: Level::FOURTH, stamped }]).unwrap();
-}
-
 /// Returns a lab with the stopped instance vm1.
 fn lab() -> Arc<Lab> {
     let lab = Lab::new();
-    at_level_4(&lab);
     lab.change_cluster(|cluster| cluster.hypervisors = vec!["kvm".into()]);
     lab.run(created("vm1", false)).unwrap();
     lab
@@ -177,7 +171,6 @@ fn a_creation_keeps_its_private_parameters_wherever_the_master_is_lost() {
     let hidden = json!({"osparams_private": {"a": "hush-1"}, "osparams_secret": {"b": "hush-2"}, "start": false});
     for point in 0.. {
         let lab = Lab::new();
-        at_level_4(&lab);
         let id = lab.submit(creation("vm1", hidden.clone()));
         lab.stop_at(point, Stop::Death);
         lab.become_master(1).settle();
@@ -209,7 +202,7 @@ fn private_parameters_need_level_4_and_must_not_look_encrypted() {
         let instances = [json!(create("vm2")), json!({"instance_name": "vm3", "osparams_secret": {"a": value}})];
         jobs::ops::check_submitted(&lab.state(), &[op("INSTANCE_MULTI_ALLOC", json!({"instances": instances}))])
     };
-    assert!(check(&Lab::new(), "word").unwrap_err().text.contains("needs feature level 4"));
+    assert!(check(&Lab::at_level(Level::FIRST), "word").unwrap_err().text.contains("needs feature level 4"));
     check(&lab(), "word").unwrap();
     check(&lab(), &format!("$encrypted${}$-$AAAA", model::Uuid::nil())).unwrap_err();
 }
@@ -239,14 +232,14 @@ fn submit_as(lab: &Lab, user: &str) -> bool {
 
 #[test]
 fn the_clusters_restarts_pass_a_drained_or_full_queue() {
-    let drained = Lab::new();
+    let drained = Lab::at_level(Level::FIRST);
     drained.change_cluster(|cluster| cluster.drained = true);
-    let full = Lab::new();
+    let full = Lab::at_level(Level::FIRST);
     (0..MAX_QUEUED_JOBS).for_each(|_| assert!(submit_as(&full, ALICE)));
     for lab in [drained, full] {
         // Older builds reject this, and all members must apply the same result.
         assert!(!submit_as(&lab, WATCHER));
-        at_level_4(&lab);
+        lab.raise_level(Level::FOURTH);
         assert!(!submit_as(&lab, "root") && submit_as(&lab, WATCHER));
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use model::backup::{BackupChange, Location, Repository};
 use model::user::{Totp, UserChange, UserRole};
-use model::{AdminState, Command, Level, Secret, State, Uuid};
+use model::{AdminState, Command, Secret, State, Uuid};
 use parking_lot::Mutex;
 use protocol::agent::{BackupProgress, BackupTask, Call, Expiry, Reply};
 use protocol::backups::{BackupDisk, BackupEntry};
@@ -41,14 +41,22 @@ impl Machine {
                     instance: new.instance.clone(),
                     instance_id: new.instance_id,
                     cluster: new.cluster.clone(),
+                    cluster_id: new.cluster_id,
                     time: model::Timestamp(owner.job.0 * 1_000_000),
                     schedule: new.schedule.clone(),
                     frozen: new.frozen,
                     disks: disks.collect(),
+                    doubt: None,
                 };
                 stored.retain(|(entry, _)| entry.id != backup.id);
                 stored.push((backup.clone(), new.manifest.clone()));
-                Reply::Backup(BackupProgress::Stored { backup, bytes_read: 1, bytes_stored: 1, full_reads: Vec::new() })
+                Reply::Backup(BackupProgress::Stored {
+                    backup,
+                    bytes_read: 1,
+                    bytes_stored: 1,
+                    full_reads: Vec::new(),
+                    differing: Vec::new(),
+                })
             }
             Call::RunBackupTask { task: BackupTask::Restore { disks, run, .. }, .. } => {
                 for (name, disk) in disks {
@@ -62,10 +70,22 @@ impl Machine {
             Call::RunBackupTask { task: BackupTask::Verify { .. }, .. } => {
                 let damaged = stored.iter().filter(|(_, manifest)| manifest.0.is_empty());
                 let damaged = damaged.map(|(entry, _)| (entry.id.clone(), "a pack is missing".into())).collect();
-                Reply::Backup(BackupProgress::Verified { backups: stored.len() as u64, bytes_read: 1, damaged })
+                Reply::Backup(BackupProgress::Verified {
+                    backups: stored.len() as u64,
+                    bytes_read: 1,
+                    damaged,
+                    packs: Vec::new(),
+                })
+            }
+            Call::RunBackupTask { task: BackupTask::Repair, .. } => {
+                let (backups, damaged, packs) = (stored.len() as u64, Vec::new(), Vec::new());
+                Reply::Backup(BackupProgress::Verified { backups, bytes_read: 0, damaged, packs })
+            }
+            Call::RunBackupTask { task: BackupTask::Prune, .. } if self.is_repository_busy => {
+                Reply::Backup(BackupProgress::Busy)
             }
             Call::RunBackupTask { task: BackupTask::Prune, .. } => {
-                Reply::Backup(BackupProgress::Pruned { bytes_freed: 1 })
+                Reply::Backup(BackupProgress::Pruned { bytes_freed: 1, replaced: Vec::new() })
             }
             Call::MountBackup { backup, .. } => Reply::Paths(vec![format!("/run/{backup}")]),
             Call::UnmountBackups { .. } => Reply::Names(Vec::new()),
@@ -82,37 +102,36 @@ impl Machine {
     }
 }
 
-fn op(id: &str, mut parameters: Value) -> Opcode {
+pub fn op(id: &str, mut parameters: Value) -> Opcode {
     parameters["target"] = "nas".into();
     Opcode::read(id, parameters.as_object().unwrap().clone()).unwrap()
 }
 
-fn backup() -> Opcode {
+pub fn backup() -> Opcode {
     op("OP_BACKUP_RUN", json!({"instance_name": "vm1"}))
 }
 
-fn restore(mut parameters: Value) -> Opcode {
+pub fn restore(mut parameters: Value) -> Opcode {
     parameters["instance_name"] = "vm1".into();
     op("OP_BACKUP_RESTORE", parameters)
 }
 
-fn with_target(lab: &Arc<Lab>) {
-    let (stamped, stored) = (lab.state().nodes.keys().copied().collect(), Stored::default());
+pub fn with_target(lab: &Arc<Lab>) {
+    let stored = Stored::default();
     let repository = Box::new(Repository { location: Location::Directory("/b".into()), key: Secret("k".into()) });
     let (name, id, repository_id) = ("nas".into(), Uuid::from_u128(7), "r".into());
     let add = BackupChange::AddTarget { name, id, repository, repository_id, trusted: true };
-    lab.apply(vec![Command::SetLevel { level: Level::SEVENTH, stamped }]).unwrap();
     lab.apply(vec![Command::Backups(add)]).unwrap();
     lab.inner().machines.values_mut().for_each(|machine| machine.repository = Arc::clone(&stored));
 }
 
-fn with_mirrored(lab: &Arc<Lab>) {
+pub fn with_mirrored(lab: &Arc<Lab>) {
     with_target(lab);
     lab.run(created_mirrored("vm1", true)).unwrap();
 }
 
 /// A running instance that has gained a NIC since its backup.
-fn backed_up(lab: &Arc<Lab>) {
+pub fn backed_up(lab: &Arc<Lab>) {
     with_mirrored(lab);
     lab.run(backup()).unwrap();
     lab.run(modify("vm1")).unwrap();
@@ -131,7 +150,7 @@ fn outcome(lab: &Lab) -> model::backup::Outcome {
 }
 
 /// Returns the content of an instance's mirrored disks on its primary node.
-fn contents(lab: &Lab, name: &str) -> Vec<String> {
+pub fn contents(lab: &Lab, name: &str) -> Vec<String> {
     let instance = lab.instance(name).unwrap();
     let stored = lab.machine(instance.primary.0).mirrored.stored;
     instance.mirrors().map(|mirror| stored[&mirror.replica_on(instance.primary).unwrap().0].content.clone()).collect()
@@ -259,8 +278,6 @@ pub fn cases() -> Vec<Case> {
 #[test]
 fn placement_rules_and_automatic_balancing_are_restored() {
     let lab = Lab::after(with_mirrored);
-    let stamped = lab.state().nodes.keys().copied().collect();
-    lab.apply(vec![Command::SetLevel { level: Level::EIGHTH, stamped }]).unwrap();
     let run = |id, it: Value| lab.run(Opcode::read(id, it.as_object().unwrap().clone()).unwrap()).unwrap();
     run("OP_CLUSTER_SET_RULE", json!({"tag": "web", "affinity": "apart", "after": ["db"], "delay": 5}));
     run("OP_CLUSTER_SCHEDULE_BALANCE", json!({"interval": 60}));
@@ -276,7 +293,6 @@ fn placement_rules_and_automatic_balancing_are_restored() {
 #[test]
 fn a_service_is_restored_only_if_the_servers_can_provide_it() {
     let lab = Lab::after(with_mirrored);
-    crate::states::at_level(&lab, Level::EIGHTH);
     let run = |id, it: Value| lab.run(Opcode::read(id, it.as_object().unwrap().clone()).unwrap()).unwrap();
     run("OP_SERVICE_ADD", json!({"service_name": "www", "address": "10.0.0.80:80", "backends": "web"}));
     lab.run(backup()).unwrap();
@@ -315,17 +331,6 @@ fn a_restored_nic_gets_another_address_if_a_service_has_taken_its_own() {
     }
     lab.run(restore(json!({"pnode": "node01"}))).unwrap();
     assert_eq!(lab.instance("vm1").unwrap().nics[0].ip.as_deref(), Some("10.9.0.4"));
-}
-
-#[test]
-fn a_name_that_two_clusters_have_backed_up_needs_an_id() {
-    let lab = Lab::after(backed_up);
-    let repository = lab.machine(1).repository;
-    let (ours, manifest) = repository.lock()[0].clone();
-    let (id, cluster, instance_id) = ("f".repeat(64), "other".into(), model::InstanceId(Uuid::from_u128(99)));
-    repository.lock().push((BackupEntry { id, cluster, instance_id, ..ours.clone() }, manifest));
-    assert!(lab.run(restore(json!({"replace": true}))).unwrap_err().text.contains("choose a backup with --id"));
-    lab.run(restore(json!({"replace": true, "backup_id": &ours.id[..8]}))).unwrap();
 }
 
 #[test]

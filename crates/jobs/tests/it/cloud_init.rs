@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use model::cloud_init::CloudInit;
-use model::{Command, Level, Secret};
+use model::{Level, Secret};
 use protocol::Opcode;
 use serde_json::{Value, json};
 
@@ -15,13 +15,7 @@ const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxARE
 /// `#!hush`.
 const USER_DATA: &str = "IyFodXNo";
 
-pub fn at_level_5(lab: &Arc<Lab>) {
-    let stamped = lab.state().nodes.keys().copied().collect();
-    lab.apply(vec![Command::SetLevel { level: Level::FIFTH, stamped }]).unwrap();
-}
-
 fn with_vm1(lab: &Arc<Lab>) {
-    at_level_5(lab);
     lab.run(vm1()).unwrap();
 }
 
@@ -57,7 +51,7 @@ fn assert_user_data_is_only_in_the_settings(lab: &Lab) {
 
 pub fn cases() -> Vec<Case> {
     vec![
-        succeeds("create with cloud-init", at_level_5, vm1, |lab| assert_user_data_is_only_in_the_settings(lab)),
+        succeeds("create with cloud-init", |_| (), vm1, |lab| assert_user_data_is_only_in_the_settings(lab)),
         succeeds(
             "modify cloud-init",
             with_vm1,
@@ -150,7 +144,7 @@ fn invalid_settings_change_nothing() {
 #[test]
 fn a_submission_needs_level_5_and_user_data_in_base64() {
     let check = |lab: &Lab, op| jobs::ops::check_submitted(&lab.state(), &[op]).unwrap_err().text;
-    assert!(check(&Lab::new(), vm1()).contains("needs feature level 5"));
+    assert!(check(&Lab::at_level(Level::FIRST), vm1()).contains("needs feature level 5"));
     let encrypted = format!("$encrypted${}$-$AAAA", model::Uuid::nil());
-    assert!(check(&Lab::after(at_level_5), modify(json!({"user_data": encrypted}))).contains("Base64"));
+    assert!(check(&Lab::new(), modify(json!({"user_data": encrypted}))).contains("Base64"));
 }

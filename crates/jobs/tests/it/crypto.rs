@@ -18,9 +18,8 @@ fn replace_ca() -> Opcode {
 }
 
 fn with_keys(lab: &Arc<Lab>) {
-    let stamped = lab.state().nodes.keys().copied().collect();
     let keys = Keys { encryption: Uuid::from_u128(1), drbd: None, verifying: ["old".into()].into() };
-    lab.apply(vec![Command::SetLevel { level: Level::FOURTH, stamped }, Command::SetKeys(keys)]).unwrap();
+    lab.apply(vec![Command::SetKeys(keys)]).unwrap();
     (1..=4)
         .for_each(|node| lab.change_machine(node, |machine| drop(machine.files.insert("/ca".into(), "old CA".into()))));
 }
@@ -51,8 +50,9 @@ pub fn cases() -> Vec<Case> {
 
 #[test]
 fn the_old_ca_is_trusted_until_every_node_has_a_certificate_of_the_new_one() {
-    let lab = Lab::new();
+    let lab = Lab::at_level(Level::THIRD);
     assert!(lab.run(replace_ca()).unwrap_err().text.contains("finish the upgrade first"));
+    lab.raise_level(Level::MAX);
     with_keys(&lab);
     lab.change_machine(3, |machine| machine.down = true);
     assert!(lab.run(replace_ca()).unwrap_err().text.contains("Nothing was changed; start node 'node03'"));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use model::drill::DrillChange;
-use model::{Applied, Command, HistoryEvent, InstanceId, Level, NodeId, Params};
+use model::{Applied, Command, HistoryEvent, InstanceId, NodeId, Params};
 use protocol::Opcode;
 use protocol::agent::Call;
 use protocol::drill::CanaryReport;
@@ -31,8 +31,6 @@ fn reports(lab: &Lab, node: u64, found: u16) {
 
 /// Leaves node01 and node02 for drills.
 fn ready(lab: &Arc<Lab>) {
-    let stamped = lab.state().nodes.keys().copied().collect();
-    lab.apply(vec![Command::SetLevel { level: Level::SIXTH, stamped }]).unwrap();
     lab.mark_drained(4);
     (1..=2).for_each(|node| reports(lab, node, 20));
 }

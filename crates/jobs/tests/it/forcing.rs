@@ -53,7 +53,7 @@ fn declare_dead(lab: &Arc<Lab>, evidence: Evidence) {
     lab.apply(vec![Command::NodeDead { node: NodeId(4), generation, evidence }]).unwrap();
 }
 
-fn by_lease() -> Evidence {
+pub fn by_lease() -> Evidence {
     Evidence::LeaseEnded { silent_ms: 1500, wait_ms: 1450, of_older_master: false, voters: vec![NodeId(1), NodeId(3)] }
 }
 

@@ -3,18 +3,22 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use model::{Command, JobChange, JobId};
+use model::{Command, JobChange, JobId, Level};
 use protocol::Failure;
 use protocol::agent::{Call, Reply};
 use serde_json::{Value, json};
 
-use crate::interruption::{Case, cases, observable_state};
+use crate::interruption::{Case, PointReporter, cases, observable_state};
 use crate::lab::Lab;
 use crate::machine::StoredDisk;
 use crate::transcript::{Event, Transcript};
 
-/// On each line the name of a case of [`cases`] and the events of its set-up and its job.
-const TRANSCRIPTS: &str = "jobs.jsonl.gz";
+/// On each line the name of a case of [`cases`] and the events of its set-up and its job, in a cluster at the level
+/// of the file's directory.
+const TRANSCRIPTS: &str = "transcripts.jsonl.gz";
+
+/// Like [`TRANSCRIPTS`], in a cluster at the level of the first directory that has the case.
+const TRANSCRIPTS_AT_FIRST_LEVEL: &str = "jobs.jsonl.gz";
 
 #[test]
 fn calls_and_replies_are_read_and_written_as_they_were() {
@@ -23,33 +27,37 @@ fn calls_and_replies_are_read_and_written_as_they_were() {
 }
 
 /// Sets the case up and runs its job: replayed from the transcript as far as it goes, then executed by this build.
-fn play(case: &Case, transcript: Transcript) -> (Arc<Lab>, JobId) {
-    let lab = Lab::new();
+fn play(case: &Case, level: Level, transcript: Transcript) -> (Arc<Lab>, JobId) {
+    let lab = Lab::at_level(level);
     lab.inner().transcript = transcript;
     (case.set_up)(&lab);
     let job = lab.run_job((case.op)());
     (lab, job)
 }
 
-fn replayed(case: &Case, events: &[Event]) -> (Arc<Lab>, JobId) {
-    play(case, Transcript::Replaying(events.iter().cloned().collect()))
+fn replayed(case: &Case, level: Level, events: &[Event]) -> (Arc<Lab>, JobId) {
+    play(case, level, Transcript::Replaying(events.iter().cloned().collect()))
 }
 
 fn recorded(case: &Case) -> String {
-    let (lab, _) = play(case, Transcript::Recording(Vec::new()));
+    let (lab, _) = play(case, Level::MAX, Transcript::Recording(Vec::new()));
     let Transcript::Recording(events) = &lab.inner().transcript else { unreachable!() };
     serde_json::to_string(&(case.name, events)).unwrap() + "\n"
 }
 
-/// Calls `test` with each frozen case, its events, and the index of the first event of its job.
-fn for_each_transcript(test: impl Fn(&Case, &[Event], usize)) {
+/// Calls `test` with each frozen case, its cluster's level, its events, and the index of the first event of its job.
+fn for_each_transcript(sample: &str, test: impl Fn(&Case, Level, &[Event], usize)) {
     let cases = cases();
-    for path in frozen::paths(TRANSCRIPTS) {
-        for line in frozen::text(&path).lines() {
+    let mut first_levels = BTreeMap::new();
+    for directory in frozen::levels(sample) {
+        for line in frozen::text(&frozen::path(directory, sample)).lines() {
             let (name, events): (String, Vec<Event>) = serde_json::from_str(line).unwrap();
             let case = cases.iter().find(|case| case.name == name).unwrap_or_else(|| panic!("no case '{name}'"));
+            let first_level = *first_levels.entry(name).or_insert(directory);
+            let level = Level(if sample == TRANSCRIPTS { directory } else { first_level });
+            let _place = PointReporter(format!("'{}' of level-{directory}/{sample}", case.name));
             let set_up = events[..events.len() - 1].iter().rposition(|event| matches!(event, Event::Settled { .. }));
-            test(case, &events, set_up.map_or(0, |last| last + 1));
+            test(case, level, &events, set_up.map_or(0, |last| last + 1));
         }
     }
 }
@@ -73,15 +81,14 @@ fn ends_a_step(event: &Event) -> bool {
 }
 
 /// A finished step cannot be begun again under its name, because the state rejects that. Under another name it would be
-/// a step that the released build did not have. Each job is left after every `stride`th step.
-fn finish_left_jobs(stride: usize) {
-    for_each_transcript(|case, events, first| {
-        let (finished, job) = replayed(case, events);
+/// a step that the released build did not have.
+fn finish_left_jobs(sample: &str) {
+    for_each_transcript(sample, |case, level, events, first| {
+        let (finished, job) = replayed(case, level, events);
         let (end, all_steps) = (observable_state(&finished), steps(&finished, job));
-        for last in (first..events.len()).filter(|index| ends_a_step(&events[*index])).skip(stride / 2).step_by(stride)
-        {
-            println!("'{}', stopped after event {last}", case.name);
-            let (lab, job) = replayed(case, &[&events[..=last], &events[events.len() - 1..]].concat());
+        for last in (first..events.len()).filter(|index| ends_a_step(&events[*index])) {
+            println!("'{}' at level {level}, stopped after event {last}", case.name);
+            let (lab, job) = replayed(case, level, &[&events[..=last], &events[events.len() - 1..]].concat());
             assert!(lab.become_master(2).settle());
             let unknown: Vec<_> = steps(&lab, job).into_keys().filter(|step| !all_steps.contains_key(step)).collect();
             assert_eq!(unknown, [""; 0], "steps that the released build did not have");
@@ -96,32 +103,31 @@ fn finish_left_jobs(stride: usize) {
 
 #[test]
 fn a_job_that_a_released_build_left_is_finished_without_repeating_a_step() {
-    finish_left_jobs(5);
+    finish_left_jobs(TRANSCRIPTS);
 }
 
-mod long {
-    #[test]
-    fn a_job_that_a_released_build_left_after_any_step_is_finished_without_repeating_one() {
-        super::finish_left_jobs(1);
-    }
+#[test]
+fn a_job_that_was_left_at_its_first_level_is_finished_without_repeating_a_step() {
+    finish_left_jobs(TRANSCRIPTS_AT_FIRST_LEVEL);
 }
 
 /// An older master has to finish this build's jobs too.
 #[test]
 fn steps_have_the_names_and_result_types_that_they_had() {
     let shapes = |(lab, job): (Arc<Lab>, JobId)| frozen::shape(&json!(steps(&lab, job)));
-    for_each_transcript(|case, events, first| {
-        assert_eq!(shapes(replayed(case, &events[..first])), shapes(replayed(case, events)), "{}", case.name);
-    });
+    for sample in [TRANSCRIPTS, TRANSCRIPTS_AT_FIRST_LEVEL] {
+        for_each_transcript(sample, |case, level, events, first| {
+            assert_eq!(shapes(replayed(case, level, &events[..first])), shapes(replayed(case, level, events)));
+        });
+    }
 }
 
 #[test]
 #[ignore = "makes the transcripts of a new level"]
 fn freeze_transcripts() {
     let path = frozen::to_freeze(TRANSCRIPTS).expect("CARDUME_FREEZE names a level without transcripts");
-    // Each transcript is replayed from every step, so an unchanged one is not frozen again.
-    let known: String = frozen::paths(TRANSCRIPTS).iter().map(|path| frozen::text(path)).collect();
-    frozen::write(&path, cases().iter().map(recorded).filter(|line| !known.contains(line)).collect::<String>());
+    assert_eq!(path, frozen::path(Level::MAX.0, TRANSCRIPTS), "a build freezes only its own level");
+    frozen::write(&path, cases().iter().map(recorded).collect::<String>());
 }
 
 #[test]
@@ -131,9 +137,6 @@ fn an_export_is_imported() {
         let old = &config["instance"];
         let name = old["name"].as_str().unwrap();
         lab.change_cluster(|cluster| cluster.hypervisors.push("kvm".into()));
-        if config.get("cloud_init").is_some() {
-            crate::cloud_init::at_level_5(&lab);
-        }
         lab.change_machine(2, |machine| {
             let id = serde_json::from_value(config["disks"][0]["disk"]["id"].clone()).unwrap();
             machine.disks.insert((format!("export:{name}"), 0), StoredDisk { id, content: "data".into() });

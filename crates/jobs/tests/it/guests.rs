@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use model::{AdminState, Command, InstanceChange, Level};
+use model::{AdminState, Command, InstanceChange};
 use protocol::Opcode;
 use protocol::op::{AdminStateSource, InstanceFreeze, InstanceShutdown, InstanceThaw};
 
@@ -25,8 +25,6 @@ fn release() -> Opcode {
 
 fn prepare(lab: &Lab) {
     lab.change_cluster(|cluster| cluster.hypervisors = vec!["kvm".into()]);
-    let stamped = lab.state().nodes.keys().copied().collect();
-    lab.apply(vec![Command::SetLevel { level: Level::FIFTH, stamped }]).unwrap();
 }
 
 fn stopped(lab: &Arc<Lab>) {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use jobs::visibility::{conceal, for_job_table};
 use model::image::{Image, ImageFormat};
-use model::{Command, Level, ParamValue, State, Timestamp};
+use model::{Level, ParamValue, State, Timestamp};
 use protocol::agent::{ImageProgress, ImageTask, Reply};
 use protocol::op::ImageSource;
 use protocol::{Failure, Opcode};
@@ -24,7 +24,8 @@ impl Machine {
         let is_iso = |source: &ImageSource| source.to_string().ends_with(".iso");
         Ok(Reply::Image(match task {
             ImageTask::Open(source) => {
-                ImageProgress::Opened { format: if is_iso(source) { "iso" } else { "raw" }.into(), size }
+                let format = if is_iso(source) { "iso" } else { "raw" }.into();
+                ImageProgress::Opened { format, size, warnings: Vec::new() }
             }
             ImageTask::Store(source) => {
                 let sha256 = format!("{:064x}", source.to_string().len());
@@ -47,7 +48,7 @@ impl Machine {
     }
 }
 
-fn op(id: &str, parameters: Value) -> Opcode {
+pub fn op(id: &str, parameters: Value) -> Opcode {
     Opcode::read(id, parameters.as_object().unwrap().clone()).unwrap()
 }
 
@@ -72,13 +73,7 @@ fn creation(template: &str, disks: Value) -> Opcode {
     op("OP_INSTANCE_CREATE", all)
 }
 
-fn at_level_5(lab: &Arc<Lab>) {
-    let stamped = lab.state().nodes.keys().copied().collect();
-    lab.apply(vec![Command::SetLevel { level: Level::FIFTH, stamped }]).unwrap();
-}
-
 fn with_library(lab: &Arc<Lab>) {
-    at_level_5(lab);
     lab.run(add("debian", file("/srv/a.img"))).unwrap();
 }
 
@@ -86,7 +81,7 @@ fn sizes(lab: &Lab) -> Vec<u64> {
     lab.instance("vm1").unwrap().disks.iter().map(|disk| disk.size_mib).collect()
 }
 
-fn contents(lab: &Lab) -> Vec<String> {
+pub fn contents(lab: &Lab) -> Vec<String> {
     lab.machine(1).disks.into_values().map(|disk| disk.content).collect()
 }
 
@@ -94,7 +89,7 @@ pub fn cases() -> Vec<Case> {
     vec![
         succeeds(
             "image add",
-            at_level_5,
+            |_| (),
             || add("debian", file("/srv/a.img")),
             |lab| {
                 let sha256 = lab.state().image("debian").unwrap().sha256.clone();
@@ -123,7 +118,7 @@ pub fn cases() -> Vec<Case> {
         ),
         succeeds(
             "create mirrored from an image",
-            at_level_5,
+            |_| (),
             || creation("drbd", json!([{"image": file("/srv/a.img")}])),
             |lab| {
                 assert!(lab.machine(1).mirrored.stored.values().any(|it| it.content == "node02:/srv/a.img"));
@@ -133,7 +128,6 @@ pub fn cases() -> Vec<Case> {
         case(
             "create from an image that fails",
             |lab| {
-                at_level_5(lab);
                 lab.fault("write_image", 1000, Fault::Failed);
             },
             || creation("drbd", json!([{"image": file("/srv/a.img")}])),
@@ -145,7 +139,6 @@ pub fn cases() -> Vec<Case> {
         succeeds(
             "reinstall from an image",
             |lab| {
-                at_level_5(lab);
                 lab.run(creation("file", json!([{"image": url()}]))).unwrap();
             },
             || op("OP_INSTANCE_REINSTALL", json!({"instance_name": "vm1", "image": file("/srv/b.img")})),
@@ -156,7 +149,7 @@ pub fn cases() -> Vec<Case> {
 
 #[test]
 fn bad_images_are_refused_before_a_disk_is_created() {
-    let lab = Lab::after(at_level_5);
+    let lab = Lab::new();
     let checksum = "0".repeat(64);
     for (disk, words) in [
         (json!({"size": 99, "image": file("/srv/a.img")}), "needs a disk of 100 MiB"),
@@ -170,13 +163,16 @@ fn bad_images_are_refused_before_a_disk_is_created() {
         assert!(refusal.contains(words), "{refusal}");
         assert!(!lab.take_journal().iter().any(|call| call.contains("create_disk")), "{words}");
     }
-    let refusal = jobs::ops::check_submitted(&Lab::new().state(), &[creation("file", json!([{"image": url()}]))]);
+    let refusal = jobs::ops::check_submitted(
+        &Lab::at_level(Level::FIRST).state(),
+        &[creation("file", json!([{"image": url()}]))],
+    );
     assert!(refusal.unwrap_err().text.contains("feature level 5"));
 }
 
 #[test]
 fn a_cd_is_added_once_and_booted_without_an_os() {
-    let lab = Lab::after(at_level_5);
+    let lab = Lab::new();
     lab.change_cluster(|cluster| {
         cluster.hypervisors = vec!["kvm".into()];
         cluster
@@ -200,7 +196,7 @@ fn a_cd_is_added_once_and_booted_without_an_os() {
 
 #[test]
 fn the_remote_api_names_only_allowed_files_and_servers_and_shows_no_credentials() {
-    let lab = Lab::after(at_level_5);
+    let lab = Lab::new();
     let allow = |change: Value| lab.run(op("OP_CLUSTER_SET_ALLOWED_PATHS", change)).unwrap();
     allow(json!({"add": ["/srv/images"], "remove": ["/"]}));
     lab.change_machine(2, |machine| drop(machine.links.insert("/srv/images/link".into(), "/etc".into())));

@@ -262,13 +262,17 @@ pub fn cases() -> Vec<Case> {
         ),
     ];
     cases.extend(crate::backups::cases());
+    cases.extend(crate::backup_health::cases());
     cases.extend(crate::cloud_init::cases());
     cases.extend(crate::crypto::cases());
     cases.extend(crate::guests::cases());
     cases.extend(crate::hooks::cases());
     cases.extend(crate::images::cases());
+    cases.extend(crate::os_image::cases());
+    cases.extend(crate::restores::cases());
     cases.extend(crate::services::cases());
     cases.extend(crate::losses::cases());
+    cases.extend(crate::damage::cases());
     cases.extend(crate::disks::cases());
     cases.extend(crate::disk_list::cases());
     cases.extend(crate::drills::cases());
@@ -347,7 +351,9 @@ fn check(case: &Case, lab: &Arc<Lab>, job: JobId, before: &[String], lines: &[St
     assert!(unique(&said), "said twice: {said:?}");
     // The join command names the address of the current master.
     let expected = |line: &String| lines.contains(&line.replace("10.0.0.6", "10.0.0.5")) || line.contains("WARNING");
-    assert!(said.iter().all(expected), "{said:?}");
+    // The allocator leaves out a node whose reply was lost.
+    let names_chosen_nodes = |line: &String| line.starts_with(" - INFO: Selected nodes for instance");
+    assert!(said.iter().all(|line| expected(line) || names_chosen_nodes(line)), "{said:?}");
     lab.check();
 }
 
@@ -362,10 +368,12 @@ impl Drop for PointReporter {
     }
 }
 
-/// Stops each job at every `stride`th of its points.
+/// Stops the first case of each opcode at every point, and the other cases at every `stride`th.
 fn interrupt(stop: Stop, stride: usize) {
     let mut all = 0;
+    let mut opcodes = BTreeSet::new();
     for case in cases() {
+        let stride = if opcodes.insert((case.op)().id()) { 1 } else { stride };
         let (points, before, lines) = undisturbed(&case);
         for point in (1..=points).step_by(stride) {
             let _place = PointReporter(format!("'{}', {stop:?} at {point}", case.name));
@@ -383,12 +391,12 @@ fn interrupt(stop: Stop, stride: usize) {
 // The strides are odd because points come in pairs, before and after. `long` has every point.
 #[test]
 fn a_master_that_dies_is_replaced_without_a_trace() {
-    interrupt(Stop::Death, 15);
+    interrupt(Stop::Death, 7);
 }
 
 #[test]
 fn an_unknown_outcome_is_replayed_without_a_trace() {
-    interrupt(Stop::UnknownOutcome, 19);
+    interrupt(Stop::UnknownOutcome, 9);
 }
 
 mod long {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use model::testing;
 use model::{
-    Applied, Cluster, Command, Disk, DiskId, DiskTemplate, Generation, Instance, Job, JobId, JobStatus, NewJob,
+    Applied, Cluster, Command, Disk, DiskId, DiskTemplate, Generation, Instance, Job, JobId, JobStatus, Level, NewJob,
     NewNode, NodeChange, NodeGeneration, NodeId, Proposal, Provision, Rejection, ReplicaId, State, Timestamp, Uuid,
 };
 use protocol::{Failure, Opcode};
@@ -212,6 +212,11 @@ fn new_cluster() -> Cluster {
 impl Lab {
     /// Creates a cluster without a master: node01 and node02 are candidates, node03 a witness, node04 regular.
     pub fn new() -> Arc<Self> {
+        Self::at_level(Level::MAX)
+    }
+
+    /// Like [`Self::new`], for a cluster whose upgrade from that level is not finished.
+    pub fn at_level(level: Level) -> Arc<Self> {
         let machines: BTreeMap<NodeId, Machine> = (1..=4).map(|id| (NodeId(id), Machine::new(NodeId(id)))).collect();
         let inner =
             Inner { members: machines.keys().copied().collect(), machines, clock: 1_000_000, ..Inner::default() };
@@ -232,7 +237,15 @@ impl Lab {
             lab.boot(node);
             lab.apply(vec![Command::Arm { node, generation: lab.state().nodes[&node].generation }]).unwrap();
         }
+        if level > Level::FIRST {
+            lab.raise_level(level);
+        }
         Arc::new(lab)
+    }
+
+    pub fn raise_level(&self, level: Level) {
+        let stamped = self.state().nodes.keys().copied().collect();
+        self.apply(vec![Command::SetLevel { level, stamped }]).unwrap();
     }
 
     /// Creates a cluster in which `op` has run.
@@ -284,6 +297,7 @@ impl Lab {
             at: Timestamp(inner.clock),
             commands,
         };
+        proposal.check_level(&inner.state)?;
         proposal.check_limits(&serde_json::to_string(&proposal).unwrap(), &inner.state, 0)?;
         let mut next = State::clone(&inner.state);
         let applied = next.apply(&proposal)?;
@@ -341,6 +355,8 @@ impl Lab {
 
     /// Queues a job of these opcodes.
     pub fn submit_job(&self, ops: &[Opcode], change: impl FnOnce(&mut NewJob)) -> JobId {
+        // The master refuses such a job before it is queued.
+        ops.iter().for_each(|op| self.state().require(op.since(), op.id()).unwrap());
         let ops = ops.iter().map(|op| (serde_json::to_value(op).unwrap(), op.summary())).collect();
         let mut job = NewJob { ops, priority: 0, depends: Vec::new(), user: "root".into() };
         change(&mut job);

@@ -98,6 +98,8 @@ pub struct Machine {
     pub exports: BTreeMap<String, String>,
     /// The backup repository.
     pub repository: crate::backups::Stored,
+    /// Whether another process has locked it.
+    pub is_repository_busy: bool,
     /// The fence agent actions that it ran.
     pub fenced: Vec<String>,
     /// Its installed certificate.
@@ -201,6 +203,7 @@ impl Machine {
             Call::Replicas { disks } => return Ok(Reply::Replicas(self.reports(disks, state))),
             Call::VerifyDisk { disk, repair } => self.compare(*disk, *repair)?,
             Call::RepairDisk { disk, .. } => self.compare(*disk, true)?,
+            Call::StoredReplicas { .. } => return Ok(self.mirrored.listing()),
             Call::DigestDisk(disk) => return self.digests(disk),
             Call::RunOsScript { script, spec, run } => {
                 assert!(!self.runs(&spec.name), "an OS is installed under a running guest");
@@ -346,6 +349,9 @@ impl Machine {
             | Call::OpenCapture { .. }
             | Call::CopyCapture { .. }
             | Call::EndCapture { .. }
+            | Call::SnapshotSpace
+            | Call::MapSnapshot { .. }
+            | Call::DigestSnapshot { .. }
             | Call::QueryRollback { .. } => return self.capture(call, state),
             Call::InstallCanary(it) | Call::AwaitPromotion(it) => self.serve(&it.disk.disk, it.run, state)?,
             Call::ReadCanary(_) => return Ok(Reply::Canary(self.canary)),

@@ -4,11 +4,14 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod access;
+mod backup_health;
 mod backups;
 mod cloud_init;
 mod comparing;
+mod confirmations;
 mod converting;
 mod crypto;
+mod damage;
 mod disk_list;
 mod disks;
 mod drills;
@@ -20,6 +23,7 @@ mod frozen;
 mod groups;
 mod guests;
 mod hooks;
+mod identity;
 mod images;
 mod interruption;
 mod lab;
@@ -32,12 +36,14 @@ mod moves;
 mod names;
 mod networks;
 mod operations;
+mod os_image;
 mod placement;
 mod policies;
 mod queue;
 mod replica_sets;
 mod replicas;
 mod restarts;
+mod restores;
 mod rules;
 mod services;
 mod shutdown;

@@ -89,6 +89,7 @@ impl Master {
     fn execute(&self, node: NodeId, call: &Call) -> Result<Reply, CallError> {
         let mut inner = self.lab.inner();
         let state = Arc::clone(&inner.state);
+        assert!(call.since() <= state.level, "a node at level {} may not know {call:?}", state.level);
         let name = state.node_name(node);
         let Some(machine) = inner.machines.get_mut(&node) else {
             return Err(CallError::Unreachable("no route to host".into()));

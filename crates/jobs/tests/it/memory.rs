@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use model::{Command, Level, ParamValue};
+use model::ParamValue;
 use protocol::op::InstanceCreate;
 use protocol::{ErrorCode, Opcode};
 use serde_json::json;
@@ -13,8 +13,6 @@ use crate::lab::Lab;
 /// Nodes with 4096 MiB, all of which stays available: their guests touch nothing.
 fn lab() -> Arc<Lab> {
     let lab = Lab::new();
-    let stamped = lab.state().nodes.keys().copied().collect();
-    lab.apply(vec![Command::SetLevel { level: Level::THIRD, stamped }]).unwrap();
     (1..=4).for_each(|node| lab.change_machine(node, |machine| machine.memory_total_mib = 4096));
     lab
 }

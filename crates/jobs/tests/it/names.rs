@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 
 use crate::lab::Lab;
 use crate::operations::{created, remove, startup};
-use crate::states::{at_level, modification, opcode};
+use crate::states::{modification, opcode, with_all_storage};
 
 fn lab() -> Arc<Lab> {
     let lab = Lab::new();
-    at_level(&lab, Level::MAX);
+    with_all_storage(&lab);
     for name in ["vm1", "web.example.com", "app.a.org", "app.b.org"] {
         lab.run_to_success(created(name, false));
     }
@@ -159,7 +159,7 @@ fn devices_are_identified_by_unique_names_and_by_uuids() {
         let uuid = devices()[count][if key == "nic" { "uuid" } else { "id" }].clone();
         lab.run_to_success(op("modify", uuid, Some("none")));
         assert_eq!(names(), "");
-        let older = check_submitted(&Lab::new().state(), &[op("remove", json!("data"), None)]);
+        let older = check_submitted(&Lab::at_level(Level::FIRST).state(), &[op("remove", json!("data"), None)]);
         assert!(older.unwrap_err().text.contains("needs feature level 7"));
     }
 }

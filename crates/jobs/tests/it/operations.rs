@@ -272,8 +272,8 @@ fn an_instance_is_restarted_as_asked() {
         assert_eq!(guest(&lab, "vm1"), Some((run, false, 0)));
     }
     lab.run(shutdown("vm1")).unwrap();
-    let failure = lab.run(reboot("vm1", RebootType::Hard)).unwrap_err();
-    assert_eq!(failure.code, Some(ErrorCode::WrongState));
+    lab.run(reboot("vm1", RebootType::Hard)).unwrap();
+    assert_eq!(guest(&lab, "vm1"), Some((4, false, 0)));
     lab.check();
 }
 

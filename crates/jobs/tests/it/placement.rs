@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use model::{Command, DiskTemplate, Level, NodeId, ParamValue};
+use model::{DiskTemplate, NodeId, ParamValue};
 use protocol::Opcode;
 use protocol::op::{EvacuationMode, InstanceCreate, InstanceEvacuate};
 use serde_json::json;
@@ -15,8 +15,6 @@ use crate::machine::Machine;
 /// Returns three servers with 4096 MiB, and a rule for the tag `t`.
 fn lab(affinity: &str) -> Arc<Lab> {
     let lab = Lab::new();
-    let stamped = lab.state().nodes.keys().copied().collect();
-    lab.apply(vec![Command::SetLevel { level: Level::EIGHTH, stamped }]).unwrap();
     (1..=4).for_each(|node| lab.change_machine(node, |machine| machine.memory_total_mib = 4096));
     let rule = json!({"OP_ID": "OP_CLUSTER_SET_RULE", "tag": "t", "affinity": affinity});
     lab.run(serde_json::from_value(rule).unwrap()).unwrap();

@@ -37,6 +37,20 @@ pub struct Replicas {
     pub verify: BTreeMap<DiskId, VerifyReport>,
     /// The byte ranges that an online verification will find to differ.
     pub differing: BTreeMap<DiskId, Vec<(u64, u64)>>,
+    /// The disks whose snapshots have a damaged block here.
+    pub damaged_cuts: Vec<DiskId>,
+}
+
+impl Replicas {
+    pub fn listing(&self) -> Reply {
+        let listed = self.stored.iter().map(|(replica, stored)| protocol::agent::StoredReplica {
+            replica: *replica,
+            disk: Some(stored.disk),
+            path: format!("/replicas/{replica}"),
+            size_mib: stored.size_mib,
+        });
+        Reply::StoredReplicas(listed.collect())
+    }
 }
 
 /// A mirrored disk of the state, with its instance.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use model::rewind::{ReplicaEvent, ReplicasReport};
 use model::{Command, Evidence, HistoryEvent, NodeId, RunId};
 use protocol::Opcode;
 use protocol::op::InstanceRestart;
@@ -38,6 +39,21 @@ fn a_guest_that_ended_is_started_on_the_other_node() {
     let lab = Lab::after(crashed);
     lab.run(restart(Some(2), "node02")).unwrap();
     assert_runs(&lab, 2, 3);
+}
+
+#[test]
+fn a_run_ends_although_no_replica_can_serve_the_next() {
+    let lab = Lab::after(crashed);
+    crate::disks::outdate(&lab, "vm1", 2);
+    let disk = lab.instance("vm1").unwrap().disks.remove(0);
+    let what = ReplicaEvent::Rewound(disk.id, disk.mirror.unwrap().replica_on(NodeId(1)).unwrap().0);
+    let by = lab.state().live(NodeId(1)).unwrap();
+    lab.apply(vec![Command::ReportReplicas(ReplicasReport { by, what })]).unwrap();
+    let forced = crate::snapshots::op("OP_INSTANCE_FAILOVER", serde_json::json!({"ignore_consistency": true}));
+    assert!(lab.run(forced).unwrap_err().text.contains("cardume instance shutdown vm1"));
+
+    assert!(lab.run(restart(Some(2), "node01")).unwrap_err().text.contains("went back in time"));
+    assert_eq!(lab.instance("vm1").unwrap().run, None);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::interruption::{Case, succeeds};
 use crate::lab::Lab;
 use crate::operations::create;
-use crate::states::at_level;
+use crate::states::with_all_storage;
 
 fn op(id: &str, mut parameters: Value) -> Opcode {
     parameters["OP_ID"] = id.into();
@@ -32,7 +32,7 @@ pub fn instance(name: &str, nic: Value) -> Opcode {
 }
 
 pub fn set_up(lab: &Arc<Lab>) {
-    at_level(lab, Level::EIGHTH);
+    with_all_storage(lab);
     lab.run_to_success(network("a", "10.9.0.0/24", true));
     lab.run_to_success(service("www", "10.9.0.2:80"));
 }
@@ -86,7 +86,9 @@ fn an_address_has_one_user() {
 
 #[test]
 fn a_private_network_waits_for_its_level() {
-    let check = |private| jobs::ops::check_submitted(&Lab::new().state(), &[network("a", "10.9.0.0/24", private)]);
+    let check = |private| {
+        jobs::ops::check_submitted(&Lab::at_level(Level::FIRST).state(), &[network("a", "10.9.0.0/24", private)])
+    };
     assert!(check(false).is_ok() && check(true).unwrap_err().text.contains("needs feature level 8"));
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use model::snapshot::{CutEvent, CutReport};
-use model::{Command, DiskId, JobId, JobStatus, Level, NodeId, State, Uuid};
+use model::{Command, DiskId, JobId, JobStatus, NodeId, State, Uuid};
 use protocol::agent::{Call, CaptureRef, CaptureSource, CutResult, DiskRef, Freezing, Reply};
 use protocol::{Failure, Opcode};
 use serde_json::{Value, json};
@@ -65,6 +65,9 @@ impl Machine {
                 self.captures.remove(id);
                 Reply::Done
             }
+            Call::SnapshotSpace => Reply::Mib(16),
+            Call::MapSnapshot { range, .. } => Reply::Ranges(Vec::from_iter((range.0 == 0).then_some((0, 4096)))),
+            Call::DigestSnapshot { disk, .. } => Reply::Digest([self.mirrored.damaged_cuts.contains(disk).into(); 32]),
             Call::QueryRollback { .. } => Reply::Mib(1),
             other => panic!("{other:?} is not an RPC of captures"),
         })
@@ -82,7 +85,7 @@ pub fn finished_rollbacks(state: &State) -> Vec<Command> {
     state.instances.values().flat_map(|instance| &instance.disks).filter_map(report).collect()
 }
 
-fn op(id: &str, mut parameters: Value) -> Opcode {
+pub fn op(id: &str, mut parameters: Value) -> Opcode {
     parameters.as_object_mut().unwrap().entry("instance_name").or_insert("vm1".into());
     Opcode::read(id, parameters.as_object().unwrap().clone()).unwrap()
 }
@@ -91,15 +94,15 @@ fn on_snapshot(id: &str) -> Opcode {
     op(id, json!({"snapshot_name": "one"}))
 }
 
-fn take() -> Opcode {
+pub fn take() -> Opcode {
     on_snapshot("OP_SNAPSHOT_CREATE")
 }
 
-fn roll_back() -> Opcode {
+pub fn roll_back() -> Opcode {
     on_snapshot("OP_SNAPSHOT_ROLLBACK")
 }
 
-fn clone_with(mut parameters: Value) -> Opcode {
+pub fn clone_with(mut parameters: Value) -> Opcode {
     (parameters["instance_name"], parameters["source_name"]) = ("vm2".into(), "vm1".into());
     op("OP_INSTANCE_CLONE", parameters)
 }
@@ -110,8 +113,6 @@ fn clone() -> Opcode {
 
 fn prepare(lab: &Lab) {
     lab.change_cluster(|cluster| cluster.hypervisors = vec!["kvm".into()]);
-    let stamped = lab.state().nodes.keys().copied().collect();
-    lab.apply(vec![Command::SetLevel { level: Level::SEVENTH, stamped }]).unwrap();
 }
 
 fn running(lab: &Arc<Lab>) {

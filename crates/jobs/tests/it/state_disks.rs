@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use model::DiskRole::{self, EfiVars, SecureBootVars, TpmState};
+use model::ParamValue;
 use model::params::HvParams;
-use model::{Command, Level, ParamValue};
 use protocol::Opcode;
 use serde_json::{Value, json};
 
@@ -29,8 +29,6 @@ fn creation(template: &str, hvparams: Value) -> Opcode {
 
 fn with_kvm() -> Arc<Lab> {
     let lab = Lab::new();
-    let stamped = lab.state().nodes.keys().copied().collect();
-    lab.apply(vec![Command::SetLevel { level: Level::FIFTH, stamped }]).unwrap();
     lab.change_cluster(|cluster| cluster.hypervisors = vec!["kvm".into()]);
     lab
 }

@@ -25,10 +25,8 @@ pub fn modification(parameters: Value) -> Opcode {
     opcode("OP_INSTANCE_SET_PARAMS", parameters)
 }
 
-/// Raises the cluster to a feature level, and gives it storage for all templates.
-pub fn at_level(lab: &Arc<Lab>, level: Level) {
-    let stamped = lab.state().nodes.keys().copied().collect();
-    lab.apply(vec![Command::SetLevel { level, stamped }]).unwrap();
+/// Gives the cluster storage for all templates.
+pub fn with_all_storage(lab: &Arc<Lab>) {
     lab.change_cluster(|cluster| {
         cluster.shared_file_storage_dir = "/srv/shared".into();
         cluster.volume_group = "vg".into();
@@ -47,7 +45,7 @@ fn create(lab: &Arc<Lab>, template: DiskTemplate) {
 
 fn lab_with(template: DiskTemplate, status: &str) -> Arc<Lab> {
     let lab = Lab::new();
-    at_level(&lab, Level::MAX);
+    with_all_storage(&lab);
     create(&lab, template);
     let want = |want| {
         let (instance, change) = (lab.instance("vm1").unwrap().id, Box::new(InstanceChange::want(want)));
@@ -226,6 +224,11 @@ fn the_table_holds_for_drbd() {
 }
 
 #[test]
+fn the_table_holds_for_all_other_templates() {
+    DiskTemplate::ALL.into_iter().filter(|it| *it != DiskTemplate::Drbd).for_each(check_table);
+}
+
+#[test]
 fn disks_are_converted_between_all_templates() {
     let with_disks = || DiskTemplate::ALL.into_iter().filter(|it| *it != DiskTemplate::Diskless);
     for (from, to) in with_disks().flat_map(|from| with_disks().map(move |to| (from, to))).filter(|(a, b)| a != b) {
@@ -240,8 +243,8 @@ fn disks_are_converted_between_all_templates() {
 
 #[test]
 fn what_an_older_master_could_not_finish_waits_for_level_7() {
-    let lab = Lab::new();
-    at_level(&lab, Level::SIXTH);
+    let lab = Lab::at_level(Level::SIXTH);
+    with_all_storage(&lab);
     create(&lab, DiskTemplate::SharedFile);
     for (command, refusal) in [
         ("reboot", "is marked to be down, cannot reboot it"),
@@ -292,7 +295,7 @@ fn a_change_of_size_logs_the_old_and_the_new_one() {
 /// Interruption cases for these operations; see [`crate::interruption`].
 pub fn cases() -> Vec<Case> {
     fn stopped(lab: &Arc<Lab>) {
-        at_level(lab, Level::SEVENTH);
+        with_all_storage(lab);
         create(lab, DiskTemplate::SharedFile);
     }
     fn op(command: &str) -> Opcode {
@@ -325,13 +328,4 @@ pub fn cases() -> Vec<Case> {
             },
         ),
     ]
-}
-
-mod long {
-    use super::*;
-
-    #[test]
-    fn the_table_holds_for_all_other_templates() {
-        DiskTemplate::ALL.into_iter().filter(|it| *it != DiskTemplate::Drbd).for_each(check_table);
-    }
 }

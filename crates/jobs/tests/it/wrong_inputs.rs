@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use model::Level;
 use protocol::op::DEFINITIONS;
 use serde_json::{Value, json};
 
@@ -11,7 +10,7 @@ use crate::disks::created_mirrored;
 use crate::dry_runs::submit_dry;
 use crate::lab::Lab;
 use crate::operations::created;
-use crate::states::{at_level, finish, opcode};
+use crate::states::{finish, opcode, with_all_storage};
 
 /// The opcodes for which no input is wrong.
 const INFALLIBLE: [&str; 4] =
@@ -141,7 +140,7 @@ pub fn example(id: &str) -> Option<Value> {
 
 /// vm1 has files and runs, and vm2 is mirrored and stopped. The network lan is connected to the group empty.
 fn set_up(lab: &Arc<Lab>) {
-    at_level(lab, Level::MAX);
+    with_all_storage(lab);
     for op in [
         created("vm1", true),
         created_mirrored("vm2", false),

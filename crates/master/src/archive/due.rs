@@ -23,7 +23,8 @@ pub fn due(state: &State, now: Timestamp) -> Vec<JobId> {
     let finished = state.jobs.sizes().filter(|(job, _)| job.status.is_final() && !awaited.contains(&job.id));
     let mut ended: Vec<_> =
         finished.map(|(job, size)| (job.end.unwrap_or(job.received), job.id, size, job.is_query())).collect();
-    ended.sort_by_key(|entry| Reverse(*entry));
+    // Jobs that are dated in the future count as the oldest, or they would evict each new one.
+    ended.sort_by_key(|(end, id, ..)| Reverse((end.unless_future(now), *id)));
     let mut newer = [(0, 0); 2];
     let old = ended.into_iter().filter(|(end, _, size, is_query)| {
         let (count, bytes) = &mut newer[usize::from(*is_query)];
@@ -119,6 +120,13 @@ mod tests {
     fn a_long_queue_goes_in_batches() {
         let state = queue((1..=3 * BATCH as u64).map(|id| (id, JobStatus::Success, 10)));
         assert_eq!(due(&state, NOW), ids(1..=BATCH as u64));
+    }
+
+    #[test]
+    fn jobs_that_a_wrong_clock_has_dated_in_the_future_do_not_evict_newer_ones() {
+        let state =
+            queue((1..=MAX_JOBS as u64).map(|id| (id, JobStatus::Success, 0)).chain([(9000, JobStatus::Success, 3)]));
+        assert_eq!(due(&state, Timestamp(NOW.0 - 2 * 3600 * 1_000_000)), ids([1]));
     }
 
     #[test]

@@ -35,11 +35,14 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, request: BackupRequest, user:
     let change = match request {
         BackupRequest::List => return rpc::offload(move || to_answer(&query::backups::report(&state, now()))).await,
         BackupRequest::History { target, instance } => {
-            let mut backups = in_time(&target, history(term, &state, &target)).await?;
+            let mut backups = in_time(&target, history(term, &state, &target, None)).await?;
             backups.retain(|backup| instance.as_ref().is_none_or(|name| backup.is_of(&state, name)));
             return to_answer(&backups);
         }
-        BackupRequest::AddTarget { name, repository } => {
+        BackupRequest::AddTarget { name, repository, no_replace } => {
+            if no_replace && state.backup_target(&name).is_ok() {
+                return Err(model::Rejection::Exists { kind: "Backup target".into(), name }.into());
+            }
             let (change, added) = in_time(&name, targets::check(term, &state, &name, repository, user)).await?;
             term.submit_for_client(Command::Backups(change)).await?;
             return to_answer(&added);
@@ -50,7 +53,17 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, request: BackupRequest, user:
             let untrack = Command::Snapshot(SnapshotChange::RemoveBaseline { name: tracker, instance: None });
             return term.submit_for_client(untrack).await.map(|_| Answer::default());
         }
-        BackupRequest::SetSchedule { name, target, instances, tags, interval_s, start, keep } => {
+        BackupRequest::SetSchedule {
+            name,
+            target,
+            instances,
+            tags,
+            interval_s,
+            start,
+            keep,
+            no_replace,
+            verify_days,
+        } => {
             let old = state.backups.schedules.get(&name);
             let is_known = |it: &&String| {
                 state.instance_by_name(it).is_some() || old.is_some_and(|old| old.instances.contains(*it))
@@ -67,19 +80,23 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, request: BackupRequest, user:
                 return Err(wrong_input("The schedule has to start within 366 days; 'start' is in seconds since 1970"));
             }
             let start = given.or(old.map(|old| old.start)).unwrap_or(now);
-            let mut schedule = Box::new(Schedule { target, instances, tags, interval_s, start, keep });
+            let mut schedule = Box::new(Schedule { target, instances, tags, interval_s, start, keep, verify_days });
             // No backup is due for a time before the schedule was set.
             if given.is_some() {
                 schedule.start = schedule.first_from(now);
             }
-            BackupChange::SetSchedule { name, schedule }
+            if no_replace {
+                BackupChange::AddSchedule { name, schedule }
+            } else {
+                BackupChange::SetSchedule { name, schedule }
+            }
         }
         BackupRequest::RemoveSchedule { name } => BackupChange::RemoveSchedule { name },
     };
     term.submit_for_client(Command::Backups(change)).await.map(|_| Answer::default())
 }
 
-async fn in_time<T>(target: &str, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+pub(crate) async fn in_time<T>(target: &str, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     tokio::time::timeout(REPOSITORY_TIMEOUT, work).await.unwrap_or_else(|_| {
         let seconds = REPOSITORY_TIMEOUT.as_secs();
         let text = format!("Backup target '{target}' did not answer within {seconds} s. Check its storage and network");
@@ -99,12 +116,17 @@ async fn ask<R: NodeRpc>(term: &MasterTerm, node: NodeId, call: R) -> Result<R::
 }
 
 /// Returns the list of backups from the first server that can read it.
-async fn history(term: &MasterTerm, state: &State, target: &str) -> Result<Vec<BackupEntry>, Failure> {
+pub(crate) async fn history(
+    term: &MasterTerm,
+    state: &State,
+    target: &str,
+    damage_of: Option<model::InstanceId>,
+) -> Result<Vec<BackupEntry>, Failure> {
     let repository = Box::new(state.backup_target(target)?.repository.clone());
     let _permit = LISTINGS.acquire().await;
     let mut first_failure = None;
     for node in state.backup_nodes() {
-        match ask(term, node, calls::ListBackups { repository: repository.clone() }).await {
+        match ask(term, node, calls::ListBackups { repository: repository.clone(), damage_of }).await {
             Ok(backups) => return Ok(backups),
             Err(failure) => first_failure.get_or_insert(failure),
         };

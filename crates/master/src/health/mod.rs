@@ -16,7 +16,7 @@ use model::{Command, Level, NodeId, State};
 use parking_lot::Mutex;
 use protocol::health::{HealthReport, NodeFacts, StorageFacts};
 use protocol::locks::Mode;
-use query::health::{Answer, Survey, Tracker};
+use query::health::{Answer, ClockWatch, Survey, Tracker};
 use rpc::{CallError, FaultKind, Lane};
 use tokio::time::Instant;
 
@@ -42,6 +42,14 @@ const ONLINE_OPCODES: [&str; 4] =
 pub struct HealthCache {
     storage: Mutex<StorageFacts>,
     tracker: Mutex<Tracker>,
+    clock: Mutex<ClockWatch>,
+}
+
+impl HealthCache {
+    /// Returns the seconds by which this node's clock has recently jumped.
+    fn observe_clock(&self) -> Option<i64> {
+        self.clock.lock().observe(now(), guard::boottime())
+    }
 }
 
 /// Returns this node's facts.
@@ -92,7 +100,8 @@ pub(crate) async fn assess(
     let master = state.master_term.map(|it| it.node).filter(|_| has_master(member, &state) && member.log.has_leader());
     let observed = master_term.filter(|_| master.is_some()).map(|it| local_observations(it, &state));
     let voters = member.log.status().voters;
-    let mut survey = Survey { by: member.id, now: now(), master, voters, answers, observed, changing };
+    let clock_jump_s = cache.observe_clock();
+    let mut survey = Survey { by: member.id, now: now(), clock_jump_s, master, voters, answers, observed, changing };
     let (state, mut report) = rpc::offload(move || {
         // The answers may predate these runs.
         let has_new_run = |it: &&model::Instance| before.instances.get(&it.id).is_none_or(|old| old.run != it.run);
@@ -141,6 +150,8 @@ async fn track_problems(control: &ControlPlane) {
     let mut views = member.log.watch_configuration();
     let deaths = |state: &State| state.nodes.values().filter(|node| node.dead).count();
     loop {
+        // A follower too, since it may be the next master.
+        control.health.observe_clock();
         let known = deaths(&member.state());
         let master_term = control.master_term.borrow().clone();
         // A follower remembers its leader until there is another one, but only a working master grants leases.

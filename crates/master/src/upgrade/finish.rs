@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use agent::Member;
-use model::{Command, Level, NodeId};
+use model::{Level, NodeId};
 use protocol::{ErrorCode, Failure};
 use rpc::{Fault, FaultKind, Lane};
 
@@ -56,7 +56,7 @@ impl MasterTerm {
         });
         futures::future::try_join_all(stamps).await.map_err(|cause| Failure::failed(interrupted(cause)))?;
         let unfinished = |failure: Failure| Failure { text: interrupted(failure.text), ..failure };
-        self.submit(vec![Command::SetLevel { level, stamped }]).await.map_err(unfinished)?;
+        self.submit(state.raise_level(level, stamped)).await.map_err(unfinished)?;
         tracing::info!(%level, "the feature level was raised");
         self.enable_keys().await.map(|()| level).map_err(unfinished)
     }

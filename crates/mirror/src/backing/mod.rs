@@ -37,7 +37,7 @@ pub use boot::{BootFile, BootLocation};
 pub use boot_batch::BootBatch;
 use bytes::Bytes;
 pub(crate) use cuts::NO_SPACE;
-pub use cuts::{CHUNK, ChunkSet, CutState};
+pub use cuts::{CHUNK, ChunkSet, CutState, space_for_cuts};
 pub use error::{BackingError, Failure};
 use nbd::buffer::{Buffer, is_zero};
 pub use thread::ReplicaThread;

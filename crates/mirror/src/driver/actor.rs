@@ -334,14 +334,15 @@ impl Actor {
         for effect in effects.drain(..) {
             match effect {
                 Effect::Io(id, io) => {
-                    if matches!(io, Io::Write { .. }) {
+                    if matches!(io, Io::Write { .. } | Io::Copy { .. }) {
                         self.changed = Instant::now();
                     }
                     match &io {
                         Io::Read(range) | Io::Digest(range) => self.counters.read += range.len,
-                        Io::Write { content: Content::Data(data), .. } => self.counters.written += data.len() as u64,
+                        Io::Write { content: Content::Data(data), .. }
+                        | Io::Copy { content: Content::Data(data), .. } => self.counters.written += data.len() as u64,
                         // Zeroes are written as holes.
-                        Io::Write { content: Content::Zeroes, .. } | Io::Sync => {}
+                        Io::Write { .. } | Io::Copy { .. } | Io::Sync => {}
                     }
                     let backing = self.files.backing.clone();
                     self.run_io(async move { Event::IoDone(id, execute(&backing, io).await) });
@@ -350,12 +351,20 @@ impl Actor {
                     let cut = self.files.backing.cut(snapshot, keeps);
                     self.run_io(async move { Event::IoDone(id, stored(cut).await) });
                 }
+                Effect::Track(range) => self.files.backing.track(range),
                 Effect::Store(id, kind) => {
                     let backing = self.files.backing.clone();
                     match kind {
-                        StoreKind::Superblock(superblock) => self.run_io(async move {
-                            Event::IoDone(id, stored(backing.store_superblock(&superblock)).await)
-                        }),
+                        StoreKind::Superblock(superblock) => {
+                            let starts = self.context.starts.clone();
+                            self.run_io(async move {
+                                let result = stored(backing.store_superblock(&superblock)).await;
+                                if result.is_ok() {
+                                    starts.send_modify(|starts| starts.extend([(superblock.rid, superblock.start)]));
+                                }
+                                Event::IoDone(id, result)
+                            });
+                        }
                         StoreKind::Activity(activity) => self
                             .run_io(async move { Event::IoDone(id, stored(backing.store_activity(activity)).await) }),
                         StoreKind::Marks => {
@@ -467,6 +476,7 @@ async fn execute(backing: &Backing, io: Io) -> IoResult {
         Io::Read(range) => backing.read(range).await.map(Some),
         Io::Digest(range) => backing.digest(range).await.map(|it| Some(Content::Data(Bytes::copy_from_slice(&it)))),
         Io::Write { range, content, fua } => backing.write(range, content, fua).await.map(|()| None),
+        Io::Copy { range, content } => backing.write_copy(range, content).await.map(|()| None),
         Io::Sync => backing.sync().await.map(|()| None),
     };
     to_io_result(result).await

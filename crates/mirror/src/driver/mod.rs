@@ -33,8 +33,8 @@ pub use progress::Progress;
 pub(crate) use report::Report;
 pub use report::{Counters, Resync};
 
-use crate::backing::{Backing, BackingError, BootBatch, BootLocation, Limits, Opened, Paths, ReplicaThread};
-use crate::engine::{Config, Event, OpenParams};
+use crate::backing::{Backing, BackingError, BootBatch, Opened, ReplicaThread};
+use crate::engine::{Config, Event, OpenParams, Recorded};
 use actor::{Actor, Fault, Files, Message};
 
 /// What a replica needs from the rest of the daemon.
@@ -53,6 +53,8 @@ pub(crate) struct DriverContext {
     pub lease: Lease,
     /// Publishes the replica's progress.
     pub progress: watch::Sender<Progress>,
+    /// Publishes its counter `start`, once that is durable.
+    pub starts: watch::Sender<model::rewind::Starts>,
 }
 
 /// A handle to a running replica. Clones share the replica.
@@ -69,22 +71,22 @@ pub(crate) struct DriverTask {
 }
 
 impl Driver {
-    /// Locks and opens a replica's files and starts it as an idle secondary (protocol, section 6).
-    pub async fn open(
+    /// Starts a replica whose files are locked and open, as an idle secondary (protocol, section 6).
+    pub fn start(
         context: DriverContext,
         thread: &ReplicaThread,
-        paths: &Paths,
-        location: &BootLocation,
-    ) -> Result<(Self, DriverTask), BackingError> {
-        let Opened { backing, boot, stored } = Backing::open(paths, location, Limits::default()).await?;
+        opened: Opened,
+        recorded: Recorded,
+    ) -> (Self, DriverTask) {
+        let Opened { backing, boot, stored } = opened;
         let size = Arc::new(AtomicU64::new(stored.superblock.size));
         let (config, node, generation) = (context.engine.clone(), context.node, context.generation);
-        let opening = OpenParams { config, node, generation, boot: context.boot.clone(), stored };
+        let opening = OpenParams { config, node, generation, boot: context.boot.clone(), stored, recorded };
         let (inbox, messages) = mpsc::unbounded_channel();
         let mut task = JoinSet::new();
         let files = Files { backing: backing.on(thread), boot: BootBatch::new(boot), size: size.clone() };
         task.spawn_on(Actor::run(context, opening, files, messages), thread.runtime());
-        Ok((Self { inbox, size, runtime: thread.runtime().clone() }, DriverTask { task }))
+        (Self { inbox, size, runtime: thread.runtime().clone() }, DriverTask { task })
     }
 
     /// Returns the runtime of the replica's thread, which stays the same when the replica is reopened.

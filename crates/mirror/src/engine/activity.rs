@@ -185,6 +185,11 @@ impl ActivityLog {
         covers(&self.stored) && self.storing.as_ref().is_none_or(covers)
     }
 
+    /// Returns the log as it is on disk.
+    pub fn stored(&self) -> &Activity {
+        &self.stored
+    }
+
     /// Returns the log to store now, if it has changed and no store is in progress.
     pub fn begin_store(&mut self) -> Option<Activity> {
         if self.storing.is_some() || !std::mem::take(&mut self.changed) {

@@ -2,6 +2,7 @@
 
 mod boot_record;
 mod cut;
+mod rewind;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -106,6 +107,7 @@ pub(super) struct Base {
     /// The superblock as it is on disk.
     durable: Superblock,
     storing: bool,
+    rewind: rewind::Rewind,
     pub log: ActivityLog,
     /// Writes waiting for their extents to be durable in the activity log.
     unlogged: Vec<(IoId, Io)>,
@@ -157,6 +159,7 @@ impl Base {
             sb: durable.clone(),
             durable,
             storing: false,
+            rewind: Default::default(),
             log,
             unlogged: Vec::new(),
             // A previous daemon may have changed them after the last store.
@@ -241,9 +244,10 @@ impl Base {
     /// Starts an I/O on the backing device. A write is held until its extents are durable in the activity log (S3).
     pub fn submit(&mut self, io: Io, purpose: IoPurpose) {
         let id = IoId(self.next_id());
+        self.rewind.has_written |= matches!(io, Io::Write { .. } | Io::Copy { .. } | Io::Sync);
         let extent_state = self.extent_state(&purpose);
         self.jobs.insert(id, (self.now, purpose));
-        if let (Io::Write { range, .. }, Some(extent_state)) = (&io, extent_state) {
+        if let (Io::Write { range, .. } | Io::Copy { range, .. }, Some(extent_state)) = (&io, extent_state) {
             self.log.touch(&self.cfg, *range, extent_state, self.now);
             let covered = self.log.covers(*range) || self.is_mutant(Mutant::WriteBeforeLog);
             self.store_activity();
@@ -294,7 +298,9 @@ impl Base {
         self.log.end_store();
         for (id, io) in std::mem::take(&mut self.unlogged) {
             match &io {
-                Io::Write { range, .. } if !self.log.covers(*range) => self.unlogged.push((id, io)),
+                Io::Write { range, .. } | Io::Copy { range, .. } if !self.log.covers(*range) => {
+                    self.unlogged.push((id, io))
+                }
                 _ => self.out.push(Effect::Io(id, io)),
             }
         }
@@ -349,7 +355,8 @@ impl Base {
             self.clean = Clean::Stored;
             self.sb.left_window = boot_record::merge_ranges(self.window());
             self.sb.clean = self.boot.valid;
-            self.store();
+            self.rewind.has_written = false;
+            self.set_superblock(|sb| sb.start += 1);
         }
     }
 
@@ -451,6 +458,7 @@ impl Base {
     /// Changes the superblock. [`Self::is_settled`] reports when the change is durable.
     pub fn set_superblock(&mut self, change: impl FnOnce(&mut Superblock)) {
         change(&mut self.sb);
+        self.rewind.only_raised = false;
         self.store();
     }
 
@@ -465,9 +473,9 @@ impl Base {
         self.out.push(Effect::Store(id, StoreKind::Superblock(copy)));
     }
 
-    /// Whether the current superblock is durable.
+    /// Whether the current superblock is durable, except for [`Self::raise_start`].
     pub fn is_settled(&self) -> bool {
-        self.sb == self.durable
+        self.rewind.only_raised || self.sb == self.durable
     }
 
     /// Evaluates a predicate on the durable superblock.
@@ -479,6 +487,8 @@ impl Base {
     pub fn begin_use(&mut self) {
         self.clean = Clean::No;
         self.set_superblock(|sb| {
+            // An image of the clean replica must not pass for the current one (B1).
+            sb.start += u64::from(sb.clean);
             sb.clean = false;
             sb.left_window.clear();
         });

@@ -22,6 +22,13 @@ pub enum Io {
         /// Whether the write must be durable on completion.
         fua: bool,
     },
+    /// Writes a range that was read from another replica. Parts that have this content already may be skipped.
+    Copy {
+        /// The range to write.
+        range: Range,
+        /// The data.
+        content: Content,
+    },
     /// Reads a range and returns its [`Digest`](crate::wire::Digest). A hole has the same digest as zeroes.
     Digest(Range),
     /// Makes durable every write that completed before the sync started.
@@ -145,6 +152,8 @@ pub enum Effect {
     Io(IoId, Io),
     /// Cuts the data before the next effect starts; no write is in flight. Completes like an I/O once the cut is durable.
     Cut(IoId, SnapshotId, Keeps),
+    /// Counts a range as changed for the baselines, although this replica has not written it (C10). It has no result.
+    Track(Range),
     /// A durable store.
     Store(IoId, StoreKind),
     /// A change to the boot-scoped record, completed before the next effect.

@@ -131,6 +131,8 @@ pub enum Event {
     /// [`Notice::Stopped`](super::Notice::Stopped). A primary does not, because its run continues when the process is
     /// back.
     Shutdown,
+    /// Raise the counter `start` if the data has changed (B1). Sent regularly while the cluster records the counter.
+    RaiseStart,
     /// Whether the node's lease is valid (R2). Initially true.
     Lease(bool),
     /// Whether the node is preparing for leases (protocol, 7.3), which makes the replica durably strict regardless of
@@ -185,6 +187,7 @@ impl View {
                 }
             }
             DiskCommand::InSync(rid, _) => {
+                mirror.rewound.remove(rid);
                 if let Some(replica) = mirror.replicas.get_mut(rid) {
                     replica.member = Some(boot(*rid).unwrap_or_default());
                 }

@@ -19,7 +19,8 @@ impl Primary {
             false => self.step == Step::Serve && !self.soloed.contains(&rid) && !self.is_releasing(),
         };
         let Some(peer) = self.peers.get_mut(&rid) else { return };
-        if !wanted {
+        // Without a member there is nothing to serve or to copy from (B2).
+        if !wanted || self.in_sync.is_empty() {
             return;
         }
         // Back off from a flapping replica.

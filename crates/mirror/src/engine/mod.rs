@@ -65,7 +65,7 @@ pub use event::{Conn, Event, GuestOp, GuestRequest, IoFailed, IoId, IoResult, Ou
 pub use mutant::Mutant;
 pub use replica::{OpenParams, Replica};
 pub use status::{PeerStatus, ReplicaStatus, RoleStatus, Status, VerifyStatus};
-pub use stored::{Activity, BootRecord, MarkRecord, Session, Stored, Superblock, WindowEntry};
+pub use stored::{Activity, BootRecord, MarkRecord, Recorded, Session, Stored, Superblock, WindowEntry};
 
 /// A time on the driver's monotonic clock, in microseconds from an arbitrary origin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

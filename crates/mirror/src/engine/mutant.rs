@@ -43,6 +43,16 @@ pub enum Mutant {
     NoFlushAtPromotion,
     /// J1: a diverged replica is resynced like any other.
     NoForkTest,
+    /// B1: writes do not raise the counter `start`.
+    StartNotRaised,
+    /// B1: a secondary holds its frames until the raised counter is durable.
+    WaitsForRaisedStart,
+    /// B3: a rewound replica gets only what its bitmap names.
+    RewoundKeepsBitmap,
+    /// B3: a rewound replica answers a primary that does not know of that.
+    RewoundAcceptsAnyHello,
+    /// B4: the last writes before a replica was lost are not compared.
+    RecentWritesNotCompared,
     /// O1: an idle primary checks its timeouts only at the next ping, even if a request has arrived.
     StaysIdle,
     /// W1: requests of any run are admitted.
@@ -75,6 +85,8 @@ pub enum Mutant {
     CutWithoutDrain,
     /// C1: a replica that is being resynced takes part in a cut.
     CutOnJoiningReplica,
+    /// C10: only the target of a copy counts it as a change.
+    CopyNotTracked,
     /// C8: the guest is admitted before the rollback has finished.
     ServesDuringRollback,
 }

@@ -15,6 +15,9 @@ impl Primary {
     pub fn drop_link(&mut self, base: &mut Base, rid: ReplicaId) {
         let Some(peer) = self.peers.get_mut(&rid) else { return };
         let was = peer.stage;
+        if was == Stage::Member {
+            peer.recent = base.recent_writes();
+        }
         close_link(base, peer);
         peer.stage = Stage::Down;
         peer.waiting_since = None;

@@ -104,6 +104,8 @@ pub(super) struct Peer {
     pub unflushed: Unflushed,
     /// The bitmap is known to cover everything that it lacks, even if it loses its unflushed writes.
     pub exact: bool,
+    /// The last writes before it was lost (B4).
+    pub recent: Vec<Range>,
     /// Blocks to copy.
     pub todo: Bitmap,
     /// The blocks of `todo` that may well be equal, and are compared by digest first.
@@ -143,6 +145,7 @@ impl Peer {
             acked: 0,
             unflushed: Unflushed::default(),
             exact: false,
+            recent: Vec::new(),
             todo: Bitmap::default(),
             compare_first: Bitmap::default(),
             cursor: 0,

@@ -163,7 +163,7 @@ impl Primary {
         }
         let grew = mirror.ver > self.ver;
         let before = std::mem::replace(&mut self.in_sync, mirror.in_sync());
-        self.ver = mirror.ver;
+        let known = std::mem::replace(&mut self.ver, mirror.ver);
         if self.awaited_version.is_some_and(|awaited| awaited <= self.ver) {
             self.awaited_version = None;
         }
@@ -173,6 +173,14 @@ impl Primary {
             return;
         }
         self.restarted = false;
+        // A resync that ended just before the replica went back must not make it a member (B3).
+        for (rid, _) in mirror.rewound.iter().filter(|(_, since)| **since > known) {
+            self.drop_link(base, *rid);
+        }
+        if self.in_sync.is_empty() {
+            // The last member went back. It stays in `must_ack`, so that nothing is acknowledged until the run ends.
+            return;
+        }
         // The solo period is now recorded for the replicas that have left the in-sync set.
         self.soloed.retain(|rid| self.in_sync.contains(rid) || self.unconfirmed);
         self.may_have_lost_writes.retain(|rid| self.in_sync.contains(rid));
@@ -205,7 +213,8 @@ impl Primary {
         for (rid, replica) in &view.mirror.replicas {
             let local = *rid == self.own;
             let peer = Peer::new(*rid, replica.slot, replica.node, local, base.now);
-            self.peers.entry(*rid).or_insert(peer);
+            // A rewound node comes back under a new ID (B8).
+            self.peers.entry(*rid).or_insert(peer).node = replica.node;
         }
         let removed: Vec<ReplicaId> =
             self.peers.keys().filter(|rid| !view.mirror.replicas.contains_key(rid)).copied().collect();

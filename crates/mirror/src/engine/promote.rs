@@ -42,6 +42,7 @@ impl Primary {
         base.log.begin_session(session);
         let peer = |(rid, replica): (&ReplicaId, &model::MirrorReplica)| {
             let mut peer = Peer::new(*rid, replica.slot, replica.node, *rid == own, base.now);
+            peer.recent = base.recent_writes();
             if *rid == own && replica.member.is_some() {
                 peer.stage = Stage::Ready;
                 peer.boot = Some(base.boot_id.clone());
@@ -108,7 +109,7 @@ impl Primary {
         match self.step {
             Step::Drain => {
                 let session = self.session;
-                let promised = |sb: &Superblock| sb.epoch == session.epoch && sb.start == session.start && !sb.clean;
+                let promised = |sb: &Superblock| sb.epoch == session.epoch && sb.start >= session.start && !sb.clean;
                 let promised = base.failed || base.durably(promised);
                 if !base.is_busy() && promised && !self.restarted {
                     self.step = Step::Greet(base.now.plus_ms(base.cfg.t_out_strict_ms));
@@ -174,6 +175,10 @@ impl Primary {
             return;
         };
         self.source = Some(source);
+        // Only the source knows the last writes that the local replica had before it lost its window (B4).
+        if let Some(recent) = self.peers.get(&source).and_then(|peer| Some(peer.state.as_ref()?.active.clone())) {
+            self.peers.entry(self.own).and_modify(|own| own.recent = recent);
+        }
         self.reconcile(base, source);
         self.step = Step::Reconcile;
         self.start_copies(base);
@@ -246,8 +251,8 @@ impl Primary {
         }
         // Step 4, for replicas that already have a bitmap; one outdated later is seeded from the local window. The
         // activity log substitutes for a lost window.
-        let active = self.peers.values().filter_map(|peer| peer.state.as_ref()).flat_map(|state| &state.active);
-        for range in active {
+        let states = self.peers.values().filter_map(|peer| peer.state.as_ref());
+        for range in states.filter(|state| state.window.is_none()).flat_map(|state| &state.active) {
             base.mark_all(*range);
         }
         for range in windows.values().flatten().flatten() {

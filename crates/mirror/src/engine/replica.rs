@@ -11,7 +11,7 @@ use super::guest::Guest;
 use super::mutant::Mutant;
 use super::primary::Primary;
 use super::secondary::{Secondary, refuse};
-use super::stored::{Activity, BootRecord, MarkRecord, Session, Stored, Superblock, WindowEntry};
+use super::stored::{Activity, BootRecord, MarkRecord, Recorded, Session, Stored, Superblock, WindowEntry};
 use super::{Config, Micros};
 use crate::wire::{Hello, Range, RefuseReason};
 
@@ -28,6 +28,8 @@ pub struct OpenParams {
     pub boot: String,
     /// The stored state, loaded under the backing's exclusive lock.
     pub stored: Stored,
+    /// The cluster's record, which [admits](Recorded::admits) that state.
+    pub recorded: Recorded,
 }
 
 /// One replica of one disk on one node, in either role. See the [module documentation](super).
@@ -46,7 +48,7 @@ impl Replica {
     /// The first effects rewrite the boot-scoped record and store the superblock with a new `start`. The replica
     /// answers no peer until that is durable.
     pub fn open(opening: OpenParams, now: Micros, out: &mut Vec<Effect>) -> Self {
-        let OpenParams { config, node, generation, boot, stored } = opening;
+        let OpenParams { config, node, generation, boot, stored, recorded } = opening;
         let Stored { superblock, boot: found, saved_marks, activity } = stored;
         let record = found.unwrap_or_else(|| after_boot(&superblock, saved_marks, &activity));
         let mut base = Base::new(config, node, generation, boot, superblock, activity, record);
@@ -54,6 +56,7 @@ impl Replica {
         for change in base.boot.changes() {
             base.out.push(Effect::Boot(change));
         }
+        base.adopt_recorded(recorded);
         base.set_superblock(|sb| sb.start += 1);
         out.append(&mut base.out);
         Self {
@@ -113,6 +116,7 @@ impl Replica {
                 Some(_) => base.notify(Notice::Stopped),
                 None => self.secondary.begin_shutdown(),
             },
+            Event::RaiseStart => base.raise_start(),
             Event::Lease(valid) => base.lease = valid,
             Event::Strict(held) => {
                 base.held_strict = held;

@@ -34,7 +34,7 @@ pub(super) struct Copy {
 impl Primary {
     /// Advances the resync of every replica that is not in sync.
     pub fn advance_joins(&mut self, base: &mut Base) {
-        if self.step != Step::Serve || self.deposed {
+        if self.step != Step::Serve || self.deposed || self.in_sync.is_empty() {
             return;
         }
         let ends = self.is_releasing();
@@ -132,7 +132,9 @@ impl Primary {
         let left = view.mirror.replicas.get(&rid).map(|replica| replica.left).unwrap_or_default();
         // S5: the bitmap is usable only if it goes back to when the replica left.
         let marks = base.boot.marks.get(&slot).filter(|marks| marks.rid == rid && marks.since <= left);
-        let known = marks.map(|marks| marks.bits.clone());
+        // B3: no bitmap says what an image lacks, not even that of an interrupted full resync.
+        let is_rewound = view.mirror.rewound.contains_key(&rid) && !base.is_mutant(Mutant::RewoundKeepsBitmap);
+        let known = if is_rewound { None } else { marks.map(|marks| marks.bits.clone()) };
         let everything = known.is_none();
         let mut extra = base.window();
         if everything {
@@ -141,8 +143,11 @@ impl Primary {
         } else {
             extra.extend(state.window.iter().flatten());
             // Add what it may have lost in a crash or hold alone, unless the bitmap is known to cover that.
-            if !peer.exact {
-                extra.extend(&state.active);
+            if state.window.is_none() {
+                if !peer.exact {
+                    extra.extend(&state.active);
+                }
+                extra.append(&mut peer.recent);
             }
         }
         extra.retain(|range| range.len > 0);
@@ -427,8 +432,12 @@ impl Primary {
             return self.abort_copy(base, id);
         };
         let Some(peer) = self.peers.get(&target) else { return };
+        // No backup has read a replica that was never a member.
+        if base.view.as_ref().is_none_or(|view| view.mirror.is_member(target) || view.mirror.has_left(target)) {
+            base.track_copy(range);
+        }
         if peer.local {
-            base.submit(Io::Write { range, content, fua: false }, IoPurpose::CopyWrite(id));
+            base.submit(Io::Copy { range, content }, IoPurpose::CopyWrite(id));
         } else if let Some((conn, true)) = peer.resync {
             base.send(conn, Frame::Copy { range, content });
         }

@@ -99,6 +99,7 @@ impl Secondary {
             Channel::Data => {
                 hello.inc.n < base.sb.inc.n
                     || hello.epoch < base.sb.epoch
+                    || base.is_rewound_after(hello.ver)
                     || current.is_some_and(|current| named <= current)
             }
             Channel::Resync => {
@@ -223,7 +224,7 @@ impl Secondary {
             clean: before.clean,
             consistent: base.sb.consistent,
             window: base.boot.valid.then(|| base.window()),
-            active: if base.boot.valid { Vec::new() } else { base.window() },
+            active: if base.boot.valid { base.recent_writes() } else { base.window() },
             applied: applied.map(|(session, seq)| (session.start, seq)),
         };
         base.send(current.data, Frame::State(Box::new(state)));
@@ -275,6 +276,8 @@ impl Secondary {
             }
             Frame::FinishSync { ver, mode } => base.submit_finish(IoPurpose::ApplyFinish(ver, mode)),
             Frame::Read { id, range } if range.end() <= base.sb.size => {
+                // The frame does not say whether the primary reads for a copy or for its guest.
+                base.track_copy(range);
                 base.submit(Io::Read(range), IoPurpose::Serve(id))
             }
             Frame::Digest { id, range } if range.end() <= base.sb.size => {
@@ -311,7 +314,7 @@ impl Secondary {
                     // member may lack the range (5.6, step 3).
                     base.enter_window(Session::default(), 0, range);
                 }
-                base.submit(Io::Write { range, content, fua: false }, IoPurpose::ApplyCopy(range));
+                base.submit(Io::Copy { range, content }, IoPurpose::ApplyCopy(range));
             }
             _ => self.refuse_link(base, RefuseReason::Protocol),
         }

@@ -25,7 +25,7 @@ pub struct Superblock {
     pub hw: HighWater,
     /// The last known mode of the disk.
     pub mode: MirrorMode,
-    /// A counter incremented whenever the replica is opened or promoted.
+    /// A counter incremented whenever the replica is opened or promoted, and as its data changes (B1).
     pub start: u64,
     /// It was shut down cleanly: the data is flushed, and `left_window` and the stored bitmaps are exact.
     pub clean: bool,
@@ -56,6 +56,22 @@ impl Superblock {
     /// Returns the superblock of a replica added to an existing disk, which needs a full resync.
     pub fn added(disk: DiskId, rid: ReplicaId, size: u64, inc: Incarnation, mode: MirrorMode) -> Self {
         Self { consistent: false, ..Self::new_in_sync(disk, rid, size, inc, mode) }
+    }
+}
+
+/// What the replicated state knows of a replica's past.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Recorded {
+    /// The highest [`Superblock::start`] that it has reported.
+    pub start: u64,
+    /// The version since which it is known to have gone back in time.
+    pub rewound: Option<Version>,
+}
+
+impl Recorded {
+    /// Whether the replica may be opened. If not, it went back in time, and that must be committed first (B2).
+    pub fn admits(&self, superblock: &Superblock) -> bool {
+        superblock.start >= self.start || self.rewound.is_some()
     }
 }
 

@@ -19,6 +19,7 @@ mod exports;
 mod files;
 mod kernel;
 mod listeners;
+mod rewind;
 mod runs;
 mod status;
 mod stranded;
@@ -114,6 +115,8 @@ struct Shared {
     changed: Notify,
     /// Limits the cuts that are fetched at a time.
     fetches: Semaphore,
+    /// The replicas' durable counters.
+    starts: watch::Sender<model::rewind::Starts>,
 }
 
 /// The replicas of the node.
@@ -178,6 +181,7 @@ impl ReplicaManager {
             removed: Mutex::default(),
             changed: Notify::new(),
             fetches: Semaphore::new(cuts::MAX_FETCHES),
+            starts: watch::Sender::default(),
             config,
         });
         let drbd = start_kernel_driver(&shared.config, shared.authority.clone())?;
@@ -187,6 +191,7 @@ impl ReplicaManager {
         let serve = move |node, request| cuts::serve(holder.clone(), node, request);
         tasks.spawn(accept(listener, identity, tls, shared.authority.watch(), route, serve));
         tasks.spawn(begin(reconcile_replicas(shared.clone())));
+        tasks.spawn(rewind::record_starts(shared.clone()));
         Ok(Arc::new(Self { shared, drbd, server: Mutex::new(Some(server)), tasks: tasks.into() }))
     }
 

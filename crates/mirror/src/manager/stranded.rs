@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::{Command, DiskId, NodeId, RunId, State};
+use model::{Command, DiskId, Mirror, NodeId, RunId, State};
 
 use super::task::Slot;
 use super::{ReplicaManager, STATUS_TIMEOUT, views};
@@ -21,13 +21,20 @@ pub enum Stranded {
     Unusable(String),
 }
 
+/// Whether the replica on `node` may hold acknowledged writes that another member lacks. `record` is its boot-scoped
+/// record.
+fn may_be_ahead(state: &State, mirror: &Mirror, node: NodeId, record: Option<&BootRecord>) -> bool {
+    // Before it continues alone (7.2, 7.5), a primary starts a bitmap for each member that it leaves behind.
+    let never_alone = record.is_some_and(|it| it.valid && !it.marks.values().any(|marks| mirror.is_member(marks.rid)));
+    let members = mirror.replicas.keys().filter(|replica| mirror.is_member(**replica)).count();
+    state.may_write_alone(mirror) && mirror.is_member_on(node) && members > 1 && !never_alone
+}
+
 /// Whether the disk's instance could be restarted on another node, without the replica on `node` and without losing
 /// data. `record` is that replica's boot-scoped record.
 pub fn can_move(state: &State, disk: DiskId, node: NodeId, record: Option<&BootRecord>) -> bool {
     let Some((instance, mirror)) = views::find(state, disk) else { return false };
-    // Before it continues alone (7.2, 7.5), a primary starts a bitmap for each member that it leaves behind.
-    let never_alone = record.is_some_and(|it| it.valid && !it.marks.values().any(|marks| mirror.is_member(marks.rid)));
-    if state.may_write_alone(mirror) && mirror.is_member_on(node) && !never_alone {
+    if may_be_ahead(state, mirror, node, record) {
         return false;
     }
     let has_all = |other| instance.disks.iter().filter_map(|it| it.mirror.as_ref()).all(|it| it.is_member_on(other));
@@ -74,16 +81,26 @@ impl ReplicaManager {
         (outdate.is_none() && slot.progress.borrow().unusable).then_some(run)
     }
 
-    /// Resolves when this node's replica of a disk is unusable and not in the in-sync set.
+    /// Resolves when this node's replica of a disk is unusable, and holds no write that another member lacks.
     pub(super) async fn wait_abandoned(&self, disk: DiskId) {
         loop {
-            if let Some(slot) = self.shared.slot(disk)
-                && slot.progress.borrow().unusable
-                && views::find(&self.state(), disk).is_some_and(|(_, mirror)| !mirror.is_member(slot.replica))
+            if let Some(slot) = self.shared.slot(disk).filter(|slot| slot.progress.borrow().unusable)
+                && self.is_dispensable(disk, &slot).await
             {
                 return;
             }
             tokio::time::sleep(ABANDON_POLL_INTERVAL).await;
         }
+    }
+
+    /// Whether the in-sync set stays true if the run ends without a clean stop of this replica.
+    async fn is_dispensable(&self, disk: DiskId, slot: &Slot) -> bool {
+        let (location, replica) = (self.shared.boot_location.clone(), slot.replica);
+        let Ok(record) = tokio::task::spawn_blocking(move || location.read(disk, replica)).await else { return false };
+        let (state, node) = (self.state(), self.shared.config.node);
+        let Some((_, mirror)) = views::find(&state, disk) else { return false };
+        // If the instance can move, `Outdate(own)` comes first.
+        let stays_member = !can_move(&state, disk, node, record.as_ref());
+        !mirror.is_member(replica) || stays_member && !may_be_ahead(&state, mirror, node, record.as_ref())
     }
 }

@@ -9,8 +9,8 @@ use model::{DiskId, Epoch, Generation, NodeGeneration, ReplicaId, RunId, State};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
-use super::{Holders, Shared, cuts, views};
-use crate::backing::ReplicaThread;
+use super::{Holders, Shared, cuts, rewind, views};
+use crate::backing::{Backing, Limits, ReplicaThread};
 use crate::driver::{Chain, Driver, DriverContext, DriverTask, Progress};
 use crate::engine::{Event, View};
 
@@ -197,9 +197,10 @@ impl ReplicaTask {
                 connector: self.shared.connector.clone(),
                 lease: config.lease.clone(),
                 progress: self.progress.clone(),
+                starts: self.shared.starts.clone(),
             };
             let paths = self.shared.dir.paths(self.disk, self.replica);
-            let mut opening = std::pin::pin!(Driver::open(context, thread, &paths, &self.shared.boot_location));
+            let mut opening = std::pin::pin!(Backing::open(&paths, &self.shared.boot_location, Limits::default()));
             let opened = match tokio::time::timeout(Duration::from_millis(config.engine.t_disk_ms), &mut opening).await
             {
                 Ok(opened) => opened,
@@ -209,10 +210,18 @@ impl ReplicaTask {
                     opening.await
                 }
             };
-            match opened {
+            let started = async { rewind::check_and_start(&self.shared, context, thread, opened?).await };
+            match started.await {
                 Ok((driver, running)) => return (driver, running, generation),
                 Err(error) => {
-                    self.record_failure(Chain(&error).to_string(), failures);
+                    // Such a disk may be recreated. A link to a volume that is only inactive does not count.
+                    let is_missing =
+                        paths.data.symlink_metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound);
+                    let why = match is_missing {
+                        true => format!("{} is missing", paths.data.display()),
+                        false => Chain(&error).to_string(),
+                    };
+                    self.record_failure(why, failures);
                     // The files may be locked for a while yet, or an operator may repair them.
                     let _ = tokio::time::timeout(REOPEN_DELAY, self.files.notified()).await;
                 }

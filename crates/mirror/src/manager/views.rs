@@ -6,7 +6,7 @@ use model::{
     DiskId, DiskTemplate, Generation, Instance, Mirror, NodeGeneration, NodeId, ReplicaId, RunId, State, Uuid,
 };
 
-use crate::engine::View;
+use crate::engine::{Recorded, View};
 
 /// Finds a mirrored disk and its instance.
 pub fn find(state: &State, disk: DiskId) -> Option<(&Instance, &Mirror)> {
@@ -33,6 +33,12 @@ pub(crate) fn view(state: &State, disk: DiskId) -> Option<View> {
         generations: nodes.filter_map(|node| Some((node, state.nodes.get(&node)?.generation))).collect(),
         migration: instance.migration.map(|migration| (migration.id, migration.run)),
     })
+}
+
+/// Returns what the state knows of the past of a node's replica.
+pub fn recorded(state: &State, node: NodeId, disk: DiskId, replica: ReplicaId) -> Recorded {
+    let rewound = find(state, disk).and_then(|(_, mirror)| mirror.rewound.get(&replica)).copied();
+    Recorded { start: state.recorded_start(node, replica), rewound }
 }
 
 /// Returns the resync rate limits of the source `node` in bytes per second: with an active guest, and an idle one.

@@ -131,6 +131,7 @@ pub struct ReplicaState {
     /// The writes that are not yet known to be on all members; `None` if the window was lost in a host crash.
     pub window: Option<Vec<Range>>,
     /// Its activity log if the window was lost: where it may have lost writes, or hold writes that the others lack.
+    /// Otherwise, from feature level 9, its last writes (B4).
     pub active: Vec<Range>,
     /// The `start` of the session, and the highest sequence number applied in it.
     pub applied: Option<(u64, u64)>,

@@ -115,3 +115,34 @@ async fn after_a_crash_the_activity_log_stands_in_for_the_bits_that_were_not_sto
     let backing = reopen(&lab, backing).await;
     assert!(matches!(backing.cuts()[&ID].0, CutState::Lost(_)));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_costs_a_snapshot_only_the_chunks_that_it_changes() {
+    let (lab, whole) = (Lab::created(2 * MIB).await, Range::new(0, MIB));
+    let (backing, old) = (lab.open().await.unwrap().backing, noise(MIB as usize, 1));
+    backing.write(whole, Content::Data(old.clone().into()), true).await.unwrap();
+    backing.cut(ID, Keeps::Data).await.unwrap();
+    let mut new = old.clone();
+    new[4096] ^= 1;
+    new[10 * CHUNK as usize - 1] ^= 1;
+    backing.write_copy(Range::new(4096, MIB - 4096), Content::Data(new[4096..].to_vec().into())).await.unwrap();
+    backing.write_copy(Range::new(MIB, MIB), Content::Zeroes).await.unwrap();
+    backing.write_copy(Range::new(20 * CHUNK, 4096), Content::Zeroes).await.unwrap();
+    new[20 * CHUNK as usize..][..4096].fill(0);
+    assert_eq!(changes(&backing), [0, 9, 20].map(|chunk| Range::new(chunk * CHUNK, CHUNK)));
+    assert!(at_cut(&backing, whole).await == old && bytes(&backing, whole).await == new);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_is_copied_to_another_replica_during_a_backup_or_after_it_counts_as_changed() {
+    let lab = Lab::created(MIB).await;
+    let backing = lab.open().await.unwrap().backing;
+    let [during, after] = [2, 7].map(|chunk| Range::new(chunk * CHUNK, CHUNK));
+    backing.cut(ID, Keeps::TemporaryData).await.unwrap();
+    backing.track(during);
+    assert_eq!(changes(&backing), [], "no old data was kept");
+    backing.drop_cut_data(ID).await.unwrap();
+    backing.track(after);
+    backing.store_superblock(&new_superblock(MIB)).await.unwrap();
+    assert_eq!(changes(&reopen(&lab, backing).await), [during, after]);
+}

@@ -6,9 +6,10 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use mirror::backing::{Backing, Opened};
+use mirror::backing::{Backing, CHUNK, ChunkSet, CutState, Opened, Paths};
 use mirror::engine::{Activity, Bitmap, BootChange, BootRecord, MarkRecord, Session, Superblock, WindowEntry};
-use mirror::wire::{HighWater, Range};
+use mirror::wire::{Content, HighWater, Range};
+use model::snapshot::Keeps;
 use model::{Epoch, MirrorMode, ReplicaId, Uuid, Version};
 use nix::unistd::{Whence, lseek};
 
@@ -120,9 +121,6 @@ async fn a_replica_is_written_as_it_was() {
 
 #[tokio::test]
 async fn the_file_of_a_cut_is_written_and_read_as_it_was() {
-    use mirror::backing::CHUNK;
-    use model::snapshot::Keeps;
-
     use crate::cuts::{ID, at_cut, changes, path};
 
     let ranges = [Range::new(CHUNK, 64), Range::new(100 * MIB, 64)];
@@ -131,7 +129,7 @@ async fn the_file_of_a_cut_is_written_and_read_as_it_was() {
         let backing = lab.open().await.unwrap().backing;
         let fill = async |byte| {
             for range in ranges {
-                backing.write(range, mirror::wire::Content::Data(vec![byte; 64].into()), false).await.unwrap();
+                backing.write(range, Content::Data(vec![byte; 64].into()), false).await.unwrap();
             }
         };
         fill(1).await;
@@ -150,6 +148,48 @@ async fn the_file_of_a_cut_is_written_and_read_as_it_was() {
         assert_eq!(changes(&backing), ranges.map(|range| Range::new(range.offset, CHUNK)));
         for range in ranges.into_iter().filter(|_| keeps == Keeps::Data) {
             assert_eq!(at_cut(&backing, range).await, [1; 64]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_released_replica_keeps_its_snapshots_and_its_tracked_changes() {
+    const REPLICA: &str = "data/replica.tar.gz";
+    for level in frozen::levels(REPLICA) {
+        let mut lab = Lab::new();
+        let mut tar = std::process::Command::new("tar");
+        assert!(
+            tar.arg("-xf").arg(frozen::path(level, REPLICA)).current_dir(&lab.directory).status().unwrap().success()
+        );
+        let mut files = std::fs::read_dir(&lab.directory).unwrap().map(|entry| entry.unwrap().path());
+        let meta = files.find(|path| path.extension() == Some("meta".as_ref())).unwrap();
+        lab.paths = Paths { data: meta.with_extension("data"), meta };
+        let [first, second, mut last] =
+            ["first", "second", "last"].map(|name| frozen::bytes(&frozen::path(level, &format!("data/{name}.raw.gz"))));
+
+        let backing = lab.open().await.unwrap().backing;
+        let whole = Range::new(0, backing.size());
+        // This build goes on writing, to chunks that the cuts have and to chunks that they lack.
+        let written = vec![9; 4 * CHUNK as usize];
+        assert!(crate::bytes(&backing, whole).await == last);
+        last[..written.len()].copy_from_slice(&written);
+        backing.write(Range::new(0, 4 * CHUNK), Content::Data(written.into()), false).await.unwrap();
+
+        // Two snapshots, and the baseline of the second backup.
+        assert_eq!(backing.cuts().len(), 3);
+        for (image, keeps) in [(&first, Keeps::Data), (&second, Keeps::Data), (&second, Keeps::Changes)] {
+            let mut changed = ChunkSet::default();
+            for offset in (0..last.len()).step_by(CHUNK as usize) {
+                if image[offset..][..CHUNK as usize] != last[offset..][..CHUNK as usize] {
+                    changed.insert_range(Range::new(offset as u64, CHUNK));
+                }
+            }
+            let has_these_changes = |id| backing.changed_since(id, whole).unwrap().runs(whole) == changed.runs(whole);
+            let mut cuts = backing.cuts().into_iter().filter(|(_, state)| *state == (CutState::Complete, keeps));
+            let (id, _) = cuts.find(|(id, _)| has_these_changes(*id)).expect("a cut with exactly these changes");
+            if keeps == Keeps::Data {
+                assert!(matches!(backing.read_cut(id, whole).await.unwrap(), Content::Data(data) if data == *image));
+            }
         }
     }
 }

@@ -37,7 +37,13 @@ impl State {
                 alerts.targets.remove(&id);
                 Arc::make_mut(&mut alerts.silences).retain(|silence| silence.scope.target.as_ref() != Some(name));
             }
-            AlertChange::Silence { scope, duration_s, by } => alerts.silence(scope, *duration_s, by, at)?,
+            AlertChange::Silence { scope, duration_s, by } => {
+                // A silence that a wrong clock has dated must not pass its beginning on to the one that replaces it.
+                if self.level >= crate::Level::NINTH {
+                    Arc::make_mut(&mut alerts.silences).retain(|it| it.scope != *scope || !it.since.is_future(at));
+                }
+                alerts.silence(scope, *duration_s, by, at)?;
+            }
             AlertChange::EndSilence(scope) => {
                 let mut silences = Arc::make_mut(&mut alerts.silences).iter_mut();
                 let Some(silence) = silences.find(|it| it.scope == *scope && at < it.until) else {

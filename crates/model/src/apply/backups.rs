@@ -1,7 +1,11 @@
 //! Backup targets, schedules and results.
 
-use super::unknown;
-use crate::backup::{Attempt, BackupChange, Backups, Failed, INTERVAL_RANGE, Record, Schedule, Target};
+mod health;
+
+use super::{exists, unknown};
+use crate::backup::{
+    Attempt, BackupChange, Backups, Failed, INTERVAL_RANGE, MAX_VERIFY_DAYS, Record, Schedule, Target,
+};
 use crate::limits::{BACKUP_SCHEDULE_SIZE, BACKUP_SCHEDULES, BACKUP_TARGETS, json_size};
 use crate::{Applied, InstanceId, JobId, Rejection, State, Timestamp, Uuid};
 
@@ -14,9 +18,17 @@ impl State {
         match change {
             BackupChange::AddTarget { name, id, repository, repository_id, trusted } => {
                 let (id, repository, repository_id) = (*id, (**repository).clone(), repository_id.clone());
-                let (prune_queued, failures) = Default::default();
-                let new =
-                    Target { id, repository, repository_id, trusted: *trusted, ctime: at, prune_queued, failures };
+                let (prune_queued, failures, health) = Default::default();
+                let new = Target {
+                    id,
+                    repository,
+                    repository_id,
+                    trusted: *trusted,
+                    ctime: at,
+                    prune_queued,
+                    failures,
+                    health,
+                };
                 self.backups.add_target(name, new)?;
             }
             BackupChange::RemoveTarget { name } => {
@@ -35,13 +47,21 @@ impl State {
                     self.backups = Backups::default();
                 }
             }
-            BackupChange::SetSchedule { name, schedule } => {
+            BackupChange::AddSchedule { name, .. } if self.backups.schedules.contains_key(name) => {
+                return Err(exists("Schedule", name));
+            }
+            BackupChange::AddSchedule { name, schedule } | BackupChange::SetSchedule { name, schedule } => {
                 self.backup_target(&schedule.target)?;
+                let has_new_start = self.backups.schedules.get(name).is_none_or(|old| old.start != schedule.start);
                 self.backups.set_schedule(name, schedule)?;
+                if has_new_start && self.level >= crate::Level::NINTH {
+                    self.backups.starts_set.insert(name.clone(), at);
+                }
             }
             BackupChange::RemoveSchedule { name } => {
                 self.backups.schedule(name)?;
                 self.backups.schedules.remove(name);
+                self.backups.starts_set.remove(name);
                 self.backups.forget_attempts(name);
             }
             BackupChange::Queued { schedule, instance, previous } => {
@@ -60,6 +80,7 @@ impl State {
                 found.prune_queued = Some(at);
             }
             BackupChange::Succeeded { instance, target, success } => {
+                self.backups.supersede_last_backup(*instance, *target);
                 if let Some((name, record)) = self.backups.name_of(*target).zip(self.backup_record(*instance)) {
                     let outcome = record.targets.entry(name).or_default();
                     (outcome.success, outcome.failure) = (Some(success.clone()), None);
@@ -74,6 +95,7 @@ impl State {
                     record.schedules.values_mut().filter(|it| it.job == *job).for_each(|it| it.failed = Some(at));
                 }
             }
+            BackupChange::Health { target, change } => self.change_health(*target, change, at)?,
             BackupChange::Maintained { target, work, job, failure } => {
                 if let Some(target) = self.backups.targets.values_mut().find(|it| it.id == *target) {
                     match failure {
@@ -129,6 +151,9 @@ impl Backups {
         crate::user::check_name("schedule", name)?;
         if !INTERVAL_RANGE.contains(&schedule.interval_s) {
             reject!(Invalid, "The interval between backups has to be from 1 minute to 366 days");
+        }
+        if schedule.verify_days.is_some_and(|days| days > MAX_VERIFY_DAYS) {
+            reject!(Invalid, "A target is verified in 1 to {MAX_VERIFY_DAYS} days, or with 0 never");
         }
         if schedule.instances.is_empty() && schedule.tags.is_empty() {
             reject!(Invalid, "A schedule needs at least one instance or tag");

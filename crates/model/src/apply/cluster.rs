@@ -263,6 +263,8 @@ impl State {
         self.incarnation = incarnation;
         self.master_term = None;
         self.address_owner = None;
+        // Every other node discards its Raft store before it joins the new incarnation.
+        self.rewound.retain(|id, _| !self.nodes.contains_key(id));
         for id in off.iter().filter(|id| node != Some(**id)) {
             self.mark_dead(*id);
         }

@@ -131,10 +131,12 @@ impl State {
         if let Some(joining) = mirror.replicas.get_mut(&replica) {
             joining.member = Some(boot);
         }
+        mirror.rewound.remove(&replica);
         mirror.bump_version(n);
         if joins {
             let (instance, name, index) = self.locate_disk(proposer.disk)?;
             self.record(at, HistoryEvent::InSync { instance, name, index, node });
+            self.after_resync(proposer.disk, replica)?;
         }
         Ok(Applied::Done)
     }
@@ -207,8 +209,10 @@ impl State {
             );
         }
         let (n, id) = (self.incarnation.n, instance.id);
+        self.before_removal(disk, replica)?;
         let mirror = self.mirror_mut(disk)?;
         mirror.replicas.remove(&replica);
+        mirror.rewound.remove(&replica);
         mirror.bump_version(n);
         if let Some(instance) = self.instances.get_mut(&id) {
             let disks = &instance.disks;
@@ -241,6 +245,7 @@ impl State {
     }
 
     pub(super) fn compared(&mut self, disk: DiskId, differing: u64, at: Timestamp) -> Result<Applied, Rejection> {
+        self.before_comparison_is_recorded(disk, differing)?;
         let n = self.incarnation.n;
         let mirror = self.mirror_mut(disk)?;
         mirror.compared = Some(Comparison { at, differing });
@@ -298,8 +303,11 @@ impl State {
                         replica.member = Some(boot.clone());
                     }
                     mirror.unverified = false;
+                    let was_rewound = to.is_some_and(|rid| mirror.rewound.remove(&rid).is_some());
                     // The replica has followed versions that the Raft log has lost, so a guest may have written since (C9).
                     mirror.rollback = mirror.rollback.filter(|_| base <= mirror.ver);
+                    // An image may lack writes of its own version, so a replica of that version has diverged too (B2).
+                    let base = Version { v: base.v.saturating_sub(u64::from(was_rewound)), ..base };
                     mirror.forces.push(Forced { base, at: Version { n, v: mirror.ver.v + 1 } });
                 }
             }
@@ -507,6 +515,13 @@ pub(super) fn why_cannot_serve(instance: &Instance, node: NodeId) -> Option<Stri
     }
     if let Some(disk) = instance.disks.iter().find(|disk| disk.mirror.as_ref().is_some_and(|it| it.unverified)) {
         return Some(format!("disk {} is unverified since the forced recovery of the cluster", disk.id));
+    }
+    if instance.lacks_current_data() {
+        return Some(format!(
+            "the last in-sync replica of a disk went back in time; 'cardume instance failover --ignore-consistency {}' \
+             continues with the older data",
+            instance.name
+        ));
     }
     let lacking = |disk: &&crate::Disk| disk.mirror.as_ref().is_some_and(|mirror| !mirror.is_member_on(node));
     let disk = instance.disks.iter().find(lacking)?;

@@ -11,6 +11,7 @@ mod alerts;
 mod availability;
 mod backups;
 mod cluster;
+mod damage;
 mod disks;
 mod drills;
 mod exemptions;
@@ -21,6 +22,8 @@ mod jobs;
 mod migrations;
 mod networks;
 mod nodes;
+mod restores;
+mod rewind;
 mod rules;
 mod secrets;
 mod services;
@@ -88,6 +91,8 @@ impl State {
             Command::JoinNode { node, boot, previous, runs } => self.join_node(*node, boot, *previous, runs, at),
             Command::NodeDead { node, generation, evidence } => self.node_dead(*node, *generation, evidence, at),
             Command::NodeOff { node, generation, evidence } => self.node_off(*node, *generation, evidence, at),
+            Command::Rewind(change) => self.change_rewound(*change, at),
+            Command::ReportReplicas(report) => self.report_replicas(report),
             Command::NodeStopping { by } => self.node_stopping(*by),
             Command::NodeLeft { by } => self.node_left(*by, at),
             Command::SetMaintenance { node, on } => self.set_maintenance(*node, *on, at),
@@ -127,6 +132,7 @@ impl State {
             Command::SetPrivateOsParams { scope, changes } => self.set_private_os_params(scope, changes),
             Command::SetCloudInit { instance, settings } => self.set_cloud_init(*instance, settings.as_deref()),
             Command::RemoveInstance { instance } => self.remove_instance(*instance, at),
+            Command::TransferDisks { from, to } => self.transfer_disks(*from, *to, at),
             Command::Own { instance, node } => self.own(*instance, *node, at),
             Command::Disown { instance, run, want } => self.disown(*instance, *run, *want, at),
 
@@ -169,6 +175,7 @@ impl State {
             Command::SetLevel { level, stamped } => self.set_level(*level, stamped, at),
             Command::PauseWatcher(until) => {
                 self.watcher_pause = *until;
+                self.watcher_paused_at = (until.is_some() && self.level >= crate::Level::NINTH).then_some(at);
                 Ok(Applied::Done)
             }
         }
@@ -197,6 +204,7 @@ impl State {
                 | Command::InSync { .. }
                 | Command::Solo { .. }
                 | Command::ReportCut(_)
+                | Command::ReportReplicas(_)
                 | Command::Observe(_)
         );
         let now = self.master_term.map_or(0, |master_term| master_term.term);

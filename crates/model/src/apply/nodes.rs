@@ -212,6 +212,8 @@ impl State {
         }
         self.add_event(at, EventKind::NodeRemoved { name: self.node_name(id) });
         self.nodes.remove(&id);
+        self.rewound.remove(&id);
+        self.replica_starts.remove(&id);
         self.exemptions.remove(id);
         if self.address_owner == Some(id) {
             self.address_owner = None;
@@ -229,6 +231,9 @@ impl State {
     ) -> Result<Applied, Rejection> {
         let n = self.incarnation.n;
         let node = self.nodes.get_mut(&id).ok_or_else(|| unknown("Node", id))?;
+        if self.rewound.contains_key(&id) {
+            reject!(State, "node '{}' went back in time, and has to be added again", node.name);
+        }
         if node.generation != previous {
             reject!(
                 State,

@@ -8,7 +8,9 @@ use crate::disk::{DiskRejection, Mirror};
 use crate::ids::{DiskId, InstanceId, JobId, ReplicaId, SnapshotId, Timestamp};
 use crate::instance::{Disk, Instance, Provision};
 use crate::limits;
-use crate::snapshot::{Cut, CutEvent, CutReport, Keeps, Purpose, Snapshot, SnapshotChange, SnapshotConfig, check_name};
+use crate::snapshot::{
+    Cut, CutEvent, CutReport, Doubt, Keeps, Purpose, Snapshot, SnapshotChange, SnapshotConfig, check_name,
+};
 use crate::state::State;
 
 /// Maximum length of a node's reason for losing a cut, in characters.
@@ -55,6 +57,8 @@ impl State {
             }
             SnapshotChange::AbortRollback { instance } => self.set_rollback(*instance, None)?,
             SnapshotChange::SetBaseline { name, snapshot } => self.set_baseline(name, *snapshot)?,
+            SnapshotChange::Judge { id, disk, holders, trusted } => self.judge_cut(*id, *disk, holders, *trusted)?,
+            SnapshotChange::Repaired { disk, source } => self.after_repair(*disk, *source)?,
             SnapshotChange::RemoveBaseline { name, instance } => {
                 let has = |it: &&Instance| instance.is_none_or(|id| id == it.id) && it.baseline(name).is_some();
                 for id in self.instances.values().filter(has).map(|it| it.id).collect::<Vec<_>>() {
@@ -124,8 +128,11 @@ impl State {
 
     fn add_snapshot(&mut self, snapshot: Snapshot) {
         let keeps = if snapshot.purpose == Purpose::User { Keeps::Data } else { Keeps::TemporaryData };
+        let records_damage = self.records_damage();
         for ((_, mirror), disk) in self.mirrors_of(snapshot.instance).zip(&snapshot.config.disks) {
-            mirror.cuts.insert(snapshot.id, Cut { size_mib: disk.size_mib, keeps, holders: BTreeSet::new() });
+            let tracking_ended = records_damage && mirror.differs();
+            let (holders, doubt) = (BTreeSet::new(), tracking_ended.then(Doubt::default));
+            mirror.cuts.insert(snapshot.id, Cut { size_mib: disk.size_mib, keeps, holders, doubt, tracking_ended });
         }
         self.snapshots.insert(snapshot.id, snapshot);
     }
@@ -152,7 +159,11 @@ impl State {
         }
         for (disk, mirror) in self.mirrors_of(instance.id) {
             let holders = held(disk, mirror);
-            mirror.cuts.entry(id).and_modify(|cut| cut.holders = holders);
+            let Some(cut) = mirror.cuts.get_mut(&id) else { continue };
+            if let Some(doubt) = &mut cut.doubt {
+                doubt.originals.clone_from(&holders);
+            }
+            cut.holders = holders;
         }
         Ok(())
     }
@@ -258,6 +269,9 @@ impl State {
         for (disk, mirror) in self.mirrors_of(instance) {
             for (id, cut) in &mut mirror.cuts {
                 cut.holders.retain(|rid| mirror.replicas.contains_key(rid));
+                if let Some(doubt) = &mut cut.doubt {
+                    doubt.originals.retain(|rid| cut.holders.contains(rid));
+                }
                 held.extend((!cut.holders.is_empty()).then_some((disk, *id)));
             }
         }
@@ -276,7 +290,8 @@ impl State {
             }
         }
         for (disk, mirror) in self.mirrors_of(instance) {
-            mirror.baselines.retain(|_, id| held.contains(&(disk, *id)));
+            let has_ended = |id: &SnapshotId| mirror.cuts.get(id).is_some_and(|cut| cut.tracking_ended);
+            mirror.baselines.retain(|_, id| held.contains(&(disk, *id)) && !has_ended(id));
             mirror.cuts.retain(|id, cut| {
                 if intact.contains(id) || (mirror.rollback == Some(*id) && !cut.holders.is_empty()) {
                     return true;

@@ -1,7 +1,7 @@
 //! A node's work on backup repositories. Long work runs in the background, and the master repeats the RPC to follow it.
 
-use model::backup::Retention;
-use model::{InstanceId, RunId, Secret, Timestamp, Uuid};
+use model::backup::{Gap, Part, Retention, Rotation};
+use model::{InstanceId, Level, RunId, Secret, Timestamp, Uuid};
 use serde::{Deserialize, Serialize};
 
 use super::{CaptureSource, DiskRef};
@@ -30,6 +30,9 @@ pub enum BackupTask {
         disks: Vec<(String, DiskRef)>,
         /// The run that may write to the disks, if they are mirrored.
         run: Option<RunId>,
+        /// Whether damaged data is restored as zeroes. It then ends with [`BackupProgress::RestoredWithGaps`].
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        allow_gaps: bool,
     },
     /// Checks backups. Ends with [`BackupProgress::Verified`].
     Verify {
@@ -37,9 +40,25 @@ pub enum BackupTask {
         backups: Vec<String>,
         /// Whether their data is read.
         read_data: bool,
+        /// The only part of the data that is read.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        part: Option<Part>,
     },
     /// Deletes the data that no backup needs. Ends with [`BackupProgress::Pruned`] or [`BackupProgress::Busy`].
     Prune,
+    /// Deletes the damaged packs whose data is safe elsewhere, and checks all backups for the damage that is left. Ends
+    /// with [`BackupProgress::Verified`] or [`BackupProgress::Busy`].
+    Repair,
+}
+
+impl BackupTask {
+    /// Returns the level that it needs.
+    pub(super) fn since(&self) -> Level {
+        match self {
+            Self::Restore { allow_gaps: true, .. } | Self::Verify { part: Some(_), .. } | Self::Repair => Level::NINTH,
+            Self::Store(_) | Self::Restore { .. } | Self::Verify { .. } | Self::Prune => Level::SEVENTH,
+        }
+    }
 }
 
 /// A backup to store.
@@ -51,6 +70,9 @@ pub struct NewBackup {
     pub instance_id: InstanceId,
     /// See [`BackupEntry::cluster`].
     pub cluster: String,
+    /// See [`BackupEntry::cluster_id`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<Uuid>,
     /// See [`BackupEntry::time`].
     pub time: Timestamp,
     /// See [`BackupEntry::schedule`].
@@ -61,6 +83,18 @@ pub struct NewBackup {
     pub capture: Uuid,
     /// The previous backup, and the capture since which the sources report changes. The node uses those only if that
     /// backup was made from that capture.
+    ///
+    /// Version 0.8.0 ignores this field and the next two, so it reads everything.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub baseline: Option<(String, Uuid)>,
+    /// How fast the unchanged data is compared with the disks, if at all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compare: Option<Rotation>,
+    /// Whether the stored data is read back, and stored again where that fails.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub read_back: bool,
+    /// What a master of version 0.8.0 sends instead of `baseline`. A node of that version would look for each disk's
+    /// previous content by its index, so it is no longer sent.
     pub parent: Option<(String, Uuid)>,
     /// The configuration, as JSON. Its secrets are not encrypted.
     pub manifest: Secret,
@@ -74,7 +108,7 @@ pub struct NewBackup {
 pub enum Expiry {
     /// Those with these IDs, if they exist.
     Backups(Vec<String>),
-    /// Those of an instance that the rules do not keep.
+    /// Those of an instance that the rules do not keep. Masters of version 0.8.0 ask for this.
     Retention {
         /// The instance.
         instance: InstanceId,
@@ -108,9 +142,21 @@ pub enum BackupProgress {
         bytes_stored: u64,
         /// The name of each disk that was read entirely, and why.
         full_reads: Vec<(String, String)>,
+        /// The name of each disk that differed from the previous backup where nothing was written, and in how many bytes.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        differing: Vec<(String, u64)>,
     },
     /// The disks are written and flushed.
     Restored,
+    /// Likewise, where gaps were allowed.
+    RestoredWithGaps {
+        /// The first gaps.
+        gaps: Vec<Gap>,
+        /// The number of all gaps, which may be 0.
+        count: u64,
+        /// Their size.
+        bytes_lost: u64,
+    },
     /// The check has ended.
     Verified {
         /// The number of backups that were checked.
@@ -119,11 +165,17 @@ pub enum BackupProgress {
         bytes_read: u64,
         /// The ID of each damaged backup, and what is wrong with it.
         damaged: Vec<(String, String)>,
+        /// For the first damaged packs, the name and what is wrong. A master of an older version ignores them.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        packs: Vec<String>,
     },
     /// The unused data is deleted.
     Pruned {
         /// Its size.
         bytes_freed: u64,
+        /// The first damaged files that were removed without loss. A master of an older version ignores them.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        replaced: Vec<String>,
     },
     /// Nothing was pruned, because other work has locked the repository.
     Busy,

@@ -101,9 +101,9 @@ node_rpcs! {
         /// The new size.
         size_mib: u64,
     },
-    /// Creates or extends the logical volume of this node's replica, and zeroes what is new for about half a second. It
-    /// is repeated until nothing is left; [`Call::CreateDisk`] and [`Call::GrowDisk`] would do the rest without
-    /// progress. Returns the MiB that are left.
+    /// Creates or extends the logical volume of this node's replica or of a `plain` disk, and zeroes what is new for
+    /// about half a second. It is repeated until nothing is left; for a replica, [`Call::CreateDisk`] and
+    /// [`Call::GrowDisk`] would do the rest without progress. Returns the MiB that are left.
     ["zero_volume", THIRD, Mutating -> Mib(u64)]
     ZeroVolume {
         /// The disk, with its current size.
@@ -533,6 +533,32 @@ node_rpcs! {
     /// Returns the bytes that each snapshot takes on this node.
     ["snapshot_usage", SEVENTH, ReadOnly -> SnapshotUsage(std::collections::BTreeMap<model::SnapshotId, u64>)]
     SnapshotUsage,
+    /// Returns the MiB that snapshots may still take on this node before it gives one up.
+    ["snapshot_space", NINTH, ReadOnly -> Mib(u64)]
+    SnapshotSpace,
+    /// Returns the parts of a range in which this node's copy of a snapshot may have data.
+    ["map_snapshot", NINTH, ReadOnly -> Ranges(Vec<(u64, u64)>)]
+    MapSnapshot {
+        /// The snapshot.
+        snapshot: model::SnapshotId,
+        /// One of its disks.
+        disk: DiskId,
+        /// Offset and length, in bytes.
+        range: (u64, u64),
+        /// Only the parts that a rollback on this node would write.
+        changed: bool,
+    },
+    /// Returns one SHA-256 of ranges of this node's copy of a snapshot.
+    // Not read-only, for the reason of `DigestDisk`.
+    ["digest_snapshot", NINTH, Mutating -> Digest([u8; 32])]
+    DigestSnapshot {
+        /// The snapshot.
+        snapshot: model::SnapshotId,
+        /// One of its disks.
+        disk: DiskId,
+        /// Offsets and lengths, in bytes.
+        ranges: Vec<(u64, u64)>,
+    },
     /// Returns the MiB that a rollback has yet to write.
     ["query_rollback", SEVENTH, ReadOnly -> Mib(u64)]
     QueryRollback {
@@ -566,11 +592,14 @@ node_rpcs! {
         /// Create it if its location is empty.
         create: bool,
     },
-    /// Lists the backups in a repository, oldest first.
+    /// Lists the backups in a repository, in the order in which they were made.
     ["list_backups", SEVENTH, ReadOnly -> Backups(Vec<crate::backups::BackupEntry>)]
     ListBackups {
         /// The repository.
         repository: Box<model::backup::Repository>,
+        /// If the repository has known damage, find the backups of this instance that it affects. That takes longer.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        damage_of: Option<InstanceId>,
     },
     /// Returns the configuration in a backup.
     ["read_backup_manifest", SEVENTH, ReadOnly -> Manifest(model::Secret)]

@@ -67,6 +67,9 @@ pub enum ImageProgress {
         format: String,
         /// Size of the disk in it, in bytes.
         size: u64,
+        /// Signs that it is not the machine's current, consistent disk: clauses about "it".
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        warnings: Vec<String>,
     },
     /// The file is on stable storage.
     Stored(Image),

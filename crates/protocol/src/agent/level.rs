@@ -14,8 +14,10 @@ impl Call {
             {
                 Level::FIFTH
             }
+            Call::RunBackupTask { task, .. } => task.since(),
             Call::Hotplug { devices, .. } if devices.contains(&Device::RateLimits) => Level::FIFTH,
             Call::Hotplug { devices, .. } if devices.iter().any(|it| matches!(it, Device::Cdrom(_))) => Level::THIRD,
+            Call::ZeroVolume { disk, .. } if disk.template == model::DiskTemplate::Plain => Level::NINTH,
             Call::Receive { spec, .. } if !spec.ejected.is_empty() => Level::THIRD,
             _ => self.base_level(),
         }

@@ -341,6 +341,10 @@ pub enum Reply {
     StoredReplicas(Vec<StoredReplica>),
     /// SHA-256 of each [`DIGEST_CHUNK`] bytes of the disk, hexadecimal.
     Digests(Vec<String>),
+    /// See [`Call::DigestSnapshot`].
+    Digest([u8; 32]),
+    /// See [`Call::MapSnapshot`]: offsets and lengths in bytes, ascending.
+    Ranges(Vec<(u64, u64)>),
     /// See [`Call::QueryRun`]; `None`: there is no such run.
     Run(Option<LiveRun>),
     /// See [`Call::Send`].

@@ -9,6 +9,7 @@ mod text;
 mod time;
 mod tree;
 mod units;
+mod yaml;
 
 pub use natural::natural_cmp;
 pub use policy::policy;
@@ -17,3 +18,4 @@ pub use text::{value, wrap};
 pub use time::{ctime, date_time, date_time_micros, date_time_utc};
 pub use tree::{tree, tree_of};
 pub use units::{Units, size};
+pub use yaml::{flow_item, quoted};

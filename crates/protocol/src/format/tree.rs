@@ -1,9 +1,12 @@
-//! Nested information, in the YAML-like form of Ganeti's `info` commands.
+//! Nested information, in the YAML of Ganeti's `info` commands.
 
 use serde_json::Value;
 
-use super::text;
+use super::{text, yaml};
 use crate::wire::Tree;
+
+/// The keys whose value Ganeti writes as a list on one line. In a [`Tree`], which is sent between versions, it is a text.
+const FLOW_SEQUENCE_KEYS: [&str; 2] = ["logical_id", "Content"];
 
 /// Writes nested information. What comes out is YAML; each level is indented by two more spaces, and the space after
 /// `key:` stays also where nothing follows on the line.
@@ -18,8 +21,7 @@ pub fn tree(tree: &Tree) -> String {
 fn write(out: &mut String, tree: &Tree, level: usize, after_key: bool) {
     match tree {
         Tree::Text(text) => {
-            // A line break in a value would end the entry.
-            out.push_str(&text.replace('\n', "\\n"));
+            out.push_str(&yaml::scalar(text));
             out.push('\n');
         }
         Tree::Map(entries) if entries.is_empty() => out.push('\n'),
@@ -28,9 +30,14 @@ fn write(out: &mut String, tree: &Tree, level: usize, after_key: bool) {
             let mut begin = Entries::new(out, after_key);
             for (key, entry) in entries {
                 begin.next(out, level);
-                out.push_str(key);
+                out.push_str(&yaml::key(key));
                 out.push_str(": ");
-                write(out, entry, level + 1, true);
+                match entry {
+                    Tree::Text(text) if FLOW_SEQUENCE_KEYS.contains(&key.as_str()) && yaml::is_flow_sequence(text) => {
+                        out.extend([text, "\n"]);
+                    }
+                    _ => write(out, entry, level + 1, true),
+                }
             }
         }
         Tree::List(items) => {
@@ -144,6 +151,6 @@ mod tests {
             "depends: \nreason: \n  - - gnt:client\n    - remove\n    - 1\n  - - gnt:opcode\n    - True\n    - None\n"
         );
         assert_eq!(tree(&Tree::List(vec![])), "\n");
-        assert_eq!(tree(&Tree::text("two\nlines")), "two\\nlines\n");
+        assert_eq!(tree(&Tree::text("two\nlines")), "\"two\\nlines\"\n");
     }
 }

@@ -32,6 +32,9 @@ pub enum ImageSource {
         /// `.000000000` stands for all chunks of a file of OVF, whose checksums may be listed with commas.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         checksum: Option<String>,
+        /// If it holds only changes: the images below it, from its parent to the base, on the same node.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        parents: Vec<ParentImage>,
     },
     /// A file that a node downloads.
     Url {
@@ -40,6 +43,40 @@ pub enum ImageSource {
         /// Expected checksum of the download, as `sha256:HEX` or `sha512:HEX`.
         checksum: String,
     },
+}
+
+/// An image that another one builds on.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ParentImage {
+    /// Absolute path of the file.
+    pub path: String,
+    /// The image is this member of the tar archive at `path`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member: Option<String>,
+    /// Expected checksum of the file or member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checksum: Option<String>,
+}
+
+impl ImageSource {
+    /// Returns a file that is complete in itself, and whose format is detected.
+    pub fn file(node: String, path: String, checksum: Option<String>) -> Self {
+        Self::File { node, path, member: None, format: None, checksum, parents: Vec::new() }
+    }
+
+    /// Returns the images below this one, each as a source of its own.
+    pub fn parents(&self) -> Vec<Self> {
+        let Self::File { node, parents, .. } = self else { return Vec::new() };
+        let source = |ParentImage { path, member, checksum }| Self::File {
+            node: node.clone(),
+            path,
+            member,
+            format: None,
+            checksum,
+            parents: Vec::new(),
+        };
+        parents.iter().cloned().map(source).collect()
+    }
 }
 
 /// How the path of an [`ImageSource::File`] begins that a client has uploaded to the node. A UUID follows.

@@ -69,6 +69,13 @@ pub fn duration(text: &str) -> Option<u64> {
     units.find_map(|(unit, seconds)| text.strip_suffix(unit)?.trim_end().parse::<u64>().ok()?.checked_mul(seconds))
 }
 
+/// Writes seconds as [`duration`] reads them, in the largest unit that is exact.
+pub fn duration_text(seconds: u64) -> String {
+    let mut units = [(604_800, 'w'), (86_400, 'd'), (3600, 'h'), (60, 'm')].into_iter();
+    let (length, unit) = units.find(|(length, _)| seconds.is_multiple_of(*length)).unwrap_or((1, 's'));
+    format!("{}{unit}", seconds / length)
+}
+
 fn yes() -> bool {
     true
 }

@@ -40,13 +40,19 @@ pub struct BackupRestore {
     /// Replace the disks and the configuration of the instance, if it exists.
     #[serde(default)]
     pub replace: bool,
+    /// Assert that the node of the instance that is replaced is powered off, if it does not answer.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ignore_consistency: bool,
     /// Start the instance afterwards. One that was running is started anyway.
     #[serde(default)]
     pub start: bool,
     /// Restore it without NICs.
     #[serde(default)]
     pub no_nics: bool,
-    /// Primary node of a new instance; default: chosen automatically.
+    /// Restore damaged data as zeroes, instead of failing. The result then has the `gaps` and `bytes_lost`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_gaps: bool,
+    /// Primary node of a new instance, or of one whose nodes are all down; default: chosen automatically.
     pub pnode: Option<String>,
     /// Secondary node of a new instance.
     pub snode: Option<String>,
@@ -71,8 +77,8 @@ pub struct BackupRestoreConfig {
     pub backup_id: Option<String>,
 }
 
-/// Parameters of `OP_BACKUP_VERIFY`. It fails if a backup is damaged. The result has the number of `backups` and
-/// `bytes_read`.
+/// Parameters of `OP_BACKUP_VERIFY`. It fails if a backup is damaged or has vanished. The result has the number of
+/// `backups`, `bytes_read`, the `damaged_packs`, and the IDs of the backups that are `in_doubt`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupVerify {
     /// Name of the backup target.
@@ -84,6 +90,9 @@ pub struct BackupVerify {
     /// Check that all data exists, without reading it.
     #[serde(default)]
     pub quick: bool,
+    /// Read only the next part of all data, as the daily verification does.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub next_part: bool,
 }
 
 /// Parameters of `OP_BACKUP_FORGET`. The result lists the IDs of the removed backups.
@@ -106,4 +115,7 @@ pub struct BackupForget {
 pub struct BackupPrune {
     /// Name of the backup target.
     pub target: String,
+    /// Also if backups have vanished from the repository: delete their data for good.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_vanished: bool,
 }

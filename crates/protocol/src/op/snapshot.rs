@@ -44,6 +44,9 @@ pub struct SnapshotRollback {
     pub instance_name: String,
     /// Name of the snapshot.
     pub snapshot_name: String,
+    /// Use this node's copy of a snapshot that is in doubt, and replace the others by it. Requires feature level 9.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source_node: Option<String>,
 }
 
 /// Parameters of `OP_SNAPSHOT_ABORT_ROLLBACK`.
@@ -96,6 +99,9 @@ pub struct SnapshotExport {
     pub uri: String,
     /// The metadata context with the changed ranges; `None` if they were not requested or are unknown.
     pub context: Option<String>,
+    /// Whether this copy may have damaged blocks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_doubt: bool,
 }
 
 /// Parameters of `OP_INSTANCE_CLONE`. The result is the list of the new instance's nodes.

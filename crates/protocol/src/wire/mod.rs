@@ -169,6 +169,9 @@ pub enum Request {
     Submit(Submit),
     /// Queues a dry run, which runs the job's checks and changes nothing. Reply: its [`JobId`].
     Try(Submit),
+    /// Says what a job would destroy, without queueing it. Reply: [`Preview`](crate::preview::Preview), or null below
+    /// feature level 9.
+    Preview(Submit),
     /// Long-polls a job: waits up to `wait` seconds for a log line after `after`, a status other than `status`, or the
     /// job's end. Reply: [`Job`], whose `ops[].log` has only the lines after `after`.
     Job {
@@ -280,6 +283,7 @@ impl Request {
             | Request::ApplyBalance
             | Request::Submit(_)
             | Request::Try(_)
+            | Request::Preview(_)
             | Request::CancelJob { .. }
             | Request::KillJob { .. }
             | Request::ArchiveJob { .. } => true,
@@ -366,6 +370,9 @@ pub struct Submit {
     /// The reason trail.
     #[serde(default)]
     pub reason: Vec<crate::reason::Reason>,
+    /// The objects of the [preview](crate::preview::Preview) to which the user has agreed. The job destroys no others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confirmed: Option<BTreeSet<String>>,
 }
 
 /// Reply to [`Request::Job`]: the job, its log cut to what is new.

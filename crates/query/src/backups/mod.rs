@@ -1,14 +1,15 @@
 //! Backups: the report on targets and schedules, and the decision which scheduled jobs to queue.
 
+mod maintenance;
 mod schedule;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 
-use model::backup::{Maintenance, Schedule, Target};
-use model::{Instance, State, Timestamp};
-use protocol::backups::{BackupReport, InstanceBackups, ScheduleInfo, TargetInfo};
+use model::backup::{DEFAULT_VERIFY_DAYS, Maintenance, Schedule, Target};
+use model::{Instance, Level, State, Timestamp};
+use protocol::backups::{BackupReport, InstanceBackups, ScheduleInfo, TargetInfo, vanished};
 use protocol::format::natural_cmp;
 
 pub use self::schedule::next_job;
@@ -19,7 +20,7 @@ pub fn report(state: &State, now: Timestamp) -> BackupReport {
         name: name.clone(),
         location: it.repository.location.to_string(),
         ctime: it.ctime,
-        problem: problem_of(it).map(|(_, text)| text),
+        problem: problem_of(name, it).map(|(text, _)| text),
     };
     let schedule = |(name, it): (&String, &Schedule)| ScheduleInfo {
         name: name.clone(),
@@ -28,7 +29,8 @@ pub fn report(state: &State, now: Timestamp) -> BackupReport {
         tags: it.tags.clone(),
         interval_s: it.interval_s,
         keep: it.keep,
-        next: it.first_from(now),
+        verify_days: if state.level >= Level::NINTH { it.verify_days.unwrap_or(DEFAULT_VERIFY_DAYS) } else { 0 },
+        next: schedule::first_from(state, name, it, now, now),
     };
     let mut instances: Vec<_> = state.instances.values().flat_map(|it| of_instance(state, it, now)).collect();
     instances.sort_by(|one, other| natural_cmp(&one.instance, &other.instance));
@@ -40,11 +42,29 @@ pub fn report(state: &State, now: Timestamp) -> BackupReport {
     }
 }
 
-/// Returns the worst failure of a target's maintenance, with a description.
-pub(crate) fn problem_of(target: &Target) -> Option<(Maintenance, String)> {
-    let (work, failed) = target.failures.first_key_value()?;
-    let name = if *work == Maintenance::Verify { "verification" } else { "prune" };
-    Some((*work, format!("the {name} (job {}) failed: {}", failed.job, failed.text)))
+/// Returns the worst that is known of a target, and what to do about it. Neither has a full stop.
+pub(crate) fn problem_of(name: &str, target: &Target) -> Option<(String, String)> {
+    if let Some(problem) = vanished(name, &target.health) {
+        return Some(problem);
+    }
+    let [verify, prune] = ["verify", "prune"].map(|verb| format!("'cardume backup {verb} --target {name}'"));
+    match target.failures.first_key_value() {
+        Some((Maintenance::Verify, failed)) => Some((
+            format!("the verification (job {}) failed: {}", failed.job, failed.text),
+            format!(
+                "Check the storage, make new backups, then run {prune} and {verify}. Remove the backups that stay \
+                 damaged with 'cardume backup forget', and repeat both"
+            ),
+        )),
+        Some((Maintenance::Prune, failed)) => Some((
+            format!("the prune (job {}) failed: {}", failed.job, failed.text),
+            format!("Remove the cause, then run {prune}"),
+        )),
+        None if target.health.has_damaged_packs => {
+            Some(("files of the repository are damaged".into(), format!("Check the storage, then run {prune}")))
+        }
+        None => None,
+    }
 }
 
 /// Returns an instance's results on each target that it has been backed up to, or is to be.
@@ -52,15 +72,17 @@ pub fn of_instance(state: &State, instance: &Instance, now: Timestamp) -> Vec<In
     let row = |target: &String| {
         let outcome = state.backups.outcome(instance.id, target).cloned().unwrap_or_default();
         let (last_success, failure) = (outcome.success, outcome.failure);
+        let conditions = state.backups.targets.get(target).map(|target| &target.health.conditions);
+        let condition = last_success.as_ref().and_then(|last| conditions?.get(&last.backup).copied());
         let (instance, target) = (instance.name.clone(), target.clone());
-        InstanceBackups { instance, target, last_success, failure, due: None, overdue: false }
+        InstanceBackups { instance, target, last_success, condition, failure, due: None, overdue: false }
     };
     let recorded = state.backups.records.get(&instance.id).into_iter().flat_map(|record| record.targets.keys());
     let mut rows: BTreeMap<&String, InstanceBackups> = recorded.map(|target| (target, row(target))).collect();
-    for series in schedule::series_of(state, instance) {
+    for series in schedule::series_of(state, instance, now) {
         let row = rows.entry(&series.schedule.target).or_insert_with(|| row(&series.schedule.target));
         row.due = row.due.into_iter().chain([series.due()]).min();
-        row.overdue |= series.is_overdue(now);
+        row.overdue |= series.is_overdue();
     }
     rows.into_values().collect()
 }

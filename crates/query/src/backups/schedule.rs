@@ -1,27 +1,27 @@
-//! Decides which scheduled backup or prune to queue next.
+//! Decides which scheduled job to queue next.
 //!
 //! A schedule's times are `start + n × interval`. A backup is due from such a time until a job that was queued after
 //! it has succeeded, so any number of missed times is made up for by one backup. A job is queued in one Raft entry with
 //! its record, which names the previous one: no change of master loses or repeats it.
+//!
+//! A record from the future says nothing about when the last backup was, so one is due now (see [`model::clock`]).
 
 use std::collections::BTreeMap;
 
 use model::backup::{Attempt, BackupChange, SCHEDULER, Schedule};
 use model::{Command, Instance, JobId, NewJob, Provision, State, Timestamp};
 use protocol::Opcode;
-use protocol::op::{BackupPrune, BackupRun};
+use protocol::op::BackupRun;
+
+use super::maintenance;
 
 /// Ganeti's priority "low", so that administrators' jobs go first.
 const PRIORITY: i8 = 10;
 /// Maximum number of unfinished scheduled backups for one target.
 const MAX_JOBS_PER_TARGET: usize = 2;
 /// Seconds after which a failed backup is tried again, unless the next one is due earlier.
-const RETRY_DELAY_S: u64 = 900;
-const DAY_S: u64 = 86_400;
-
-fn later(at: Timestamp, seconds: u64) -> Timestamp {
-    Timestamp(at.0.saturating_add(seconds.saturating_mul(1_000_000)))
-}
+pub(super) const RETRY_DELAY_S: u64 = 900;
+pub(super) const DAY_S: u64 = 86_400;
 
 /// The backups of one instance by one schedule.
 pub(super) struct Series<'a> {
@@ -29,21 +29,43 @@ pub(super) struct Series<'a> {
     pub schedule: &'a Schedule,
     instance: &'a Instance,
     attempt: Option<&'a Attempt>,
+    state: &'a State,
+    now: Timestamp,
 }
 
-pub(super) fn series_of<'a>(state: &'a State, instance: &'a Instance) -> impl Iterator<Item = Series<'a>> {
+pub(super) fn series_of<'a>(
+    state: &'a State,
+    instance: &'a Instance,
+    now: Timestamp,
+) -> impl Iterator<Item = Series<'a>> {
     let schedules = state.backups.schedules.iter().filter(|(_, it)| it.covers(instance));
-    schedules.map(|(name, schedule)| Series {
+    schedules.map(move |(name, schedule)| Series {
         name,
         schedule,
         instance,
         attempt: state.backups.attempt(instance.id, name),
+        state,
+        now,
     })
 }
 
+/// Returns the first time of the schedule `name` that is not before `at`.
+pub(super) fn first_from(state: &State, name: &str, schedule: &Schedule, at: Timestamp, now: Timestamp) -> Timestamp {
+    // Below level 9 that time was not recorded, but no schedule is older than its target.
+    let target_added = state.backups.targets.get(&schedule.target).map(|target| target.ctime);
+    let start_set = state.backups.starts_set.get(name).copied().or(target_added);
+    if !start_set.is_some_and(|set| set.is_future(now)) {
+        return schedule.first_from(at);
+    }
+    // Nobody has asked to wait for a start that a wrong clock chose. Only its time of day is kept.
+    let start = Timestamp(schedule.start.0 % schedule.interval_s.saturating_mul(1_000_000).max(1));
+    Schedule { start, ..schedule.clone() }.first_from(at)
+}
+
 impl Series<'_> {
-    fn first_after(&self, at: Timestamp) -> Timestamp {
-        self.schedule.first_from(Timestamp(at.0.saturating_add(1)))
+    fn first_after(&self, recorded: Timestamp) -> Timestamp {
+        let first_from = |at| first_from(self.state, self.name, self.schedule, at, self.now);
+        if recorded.is_future(self.now) { self.now } else { first_from(Timestamp(recorded.0.saturating_add(1))) }
     }
 
     fn satisfied(&self) -> Option<Timestamp> {
@@ -55,18 +77,27 @@ impl Series<'_> {
         self.first_after(self.satisfied().unwrap_or(self.instance.ctime))
     }
 
-    /// Returns whether a backup has been due for half of the interval, or for a day.
-    pub fn is_overdue(&self, now: Timestamp) -> bool {
+    /// Returns whether a backup has been due for half of the interval, for a day, or for an unknown time.
+    pub fn is_overdue(&self) -> bool {
+        if self.satisfied().unwrap_or(self.instance.ctime).is_future(self.now) {
+            return true;
+        }
         // An instance without any backup may have just been given the schedule's tag.
-        let since = if self.satisfied().is_some() { self.due() } else { self.due().max(self.instance.mtime) };
-        now > later(since, (self.schedule.interval_s / 2).min(DAY_S))
+        let tagged = self.instance.mtime.unless_future(self.now).unwrap_or_default();
+        let since = if self.satisfied().is_some() { self.due() } else { self.due().max(tagged) };
+        self.now > since.plus_seconds((self.schedule.interval_s / 2).min(DAY_S))
     }
 
     /// Returns when the next job is to be queued. One that was cancelled is not repeated.
     fn next_attempt(&self) -> Timestamp {
-        let Some(attempt) = self.attempt else { return self.due() };
-        let next = self.first_after(attempt.queued);
-        attempt.failed.map_or(next, |failed| next.min(later(failed, RETRY_DELAY_S)))
+        let next = self.attempt.map_or_else(|| self.due(), |attempt| self.first_after(attempt.queued));
+        let failed = self.attempt.and_then(|attempt| attempt.failed);
+        let queued = self.attempt.map_or(self.instance.ctime, |attempt| attempt.queued);
+        if failed.into_iter().chain([queued]).any(|recorded| recorded.is_future(self.now)) {
+            // Before all others: on a busy target, a time that advances with the clock would never be the earliest.
+            return Timestamp::default();
+        }
+        failed.map_or(next, |failed| next.min(failed.plus_seconds(RETRY_DELAY_S)))
     }
 }
 
@@ -74,7 +105,7 @@ impl Series<'_> {
 pub fn next_job(state: &State, now: Timestamp) -> Option<Vec<Command>> {
     let is_unfinished = |job: JobId| state.jobs.get(&job).is_some_and(|job| !job.status.is_final());
     let (mut running, mut due) = (BTreeMap::<&str, usize>::new(), Vec::new());
-    for series in state.instances.values().flat_map(|instance| series_of(state, instance)) {
+    for series in state.instances.values().flat_map(|instance| series_of(state, instance, now)) {
         if series.attempt.is_some_and(|attempt| is_unfinished(attempt.job)) {
             *running.entry(&series.schedule.target).or_default() += 1;
         } else if series.next_attempt() <= now && series.instance.provision == Provision::Ready {
@@ -83,16 +114,12 @@ pub fn next_job(state: &State, now: Timestamp) -> Option<Vec<Command>> {
     }
     let running_on = |target: &str| running.get(target).copied().unwrap_or(0);
     // A prune needs the repository for itself. It goes first, since short intervals may leave no other gap.
-    let prune = state.backups.targets.iter().find(|(name, target)| {
-        let is_due = later(target.prune_queued.unwrap_or(target.ctime), DAY_S) <= now;
-        is_due && running_on(name) == 0 && state.backups.schedules.values().any(|it| it.target == **name)
-    });
-    if let Some((name, target)) = prune {
-        let record = BackupChange::PruneQueued { target: name.clone(), previous: target.prune_queued };
-        return Some(queue(&Opcode::BackupPrune(BackupPrune { target: name.clone() }), record));
+    if let Some(commands) = maintenance::next_job(state, now, |target| running_on(target) == 0) {
+        return Some(commands);
     }
+    due.retain(|series| !maintenance::delays_backups(state, &series.schedule.target, now));
     let startable = due.into_iter().filter(|series| running_on(&series.schedule.target) < MAX_JOBS_PER_TARGET);
-    let Series { name, schedule, instance, attempt } = startable.min_by_key(Series::next_attempt)?;
+    let Series { name, schedule, instance, attempt, .. } = startable.min_by_key(Series::next_attempt)?;
     let run = BackupRun {
         instance_name: instance.name.clone(),
         target: schedule.target.clone(),
@@ -107,7 +134,7 @@ pub fn next_job(state: &State, now: Timestamp) -> Option<Vec<Command>> {
     ))
 }
 
-fn queue(op: &Opcode, record: BackupChange) -> Vec<Command> {
+pub(super) fn queue(op: &Opcode, record: BackupChange) -> Vec<Command> {
     let ops = vec![(serde_json::json!(op), op.summary())];
     let job = NewJob { ops, priority: PRIORITY, depends: Vec::new(), user: SCHEDULER.into() };
     vec![Command::SubmitJob(job), Command::Backups(record)]

@@ -1,3 +1,5 @@
+mod maintenance;
+
 use model::backup::{BackupChange, Location, Repository, Success};
 use model::testing::{INSTANCE, mirrored, new_instance, proposal};
 use model::{Command, InstanceId, JobChange, JobEnd, JobId, NodeId, Proposal, Rejection, Secret, Uuid};
@@ -21,7 +23,15 @@ impl Cluster {
         let (name, repository_id) = ("nas".into(), "r".into());
         let add = BackupChange::AddTarget { name, id: TARGET, repository, repository_id, trusted: true };
         let (instances, tags, keep) = (["vm1".into()].into(), ["prod".into()].into(), Default::default());
-        let schedule = Schedule { target: "nas".into(), instances, tags, interval_s: 3600, start: time(HOUR), keep };
+        let schedule = Schedule {
+            target: "nas".into(),
+            instances,
+            tags,
+            interval_s: 3600,
+            start: time(HOUR),
+            keep,
+            verify_days: None,
+        };
         let set = BackupChange::SetSchedule { name: "hourly".into(), schedule: Box::new(schedule) };
         cluster.apply(0, vec![Command::Backups(add), Command::Backups(set)]).unwrap();
         cluster
@@ -45,7 +55,14 @@ impl Cluster {
     /// Ends the newest job, which is a backup of `vm1`.
     fn finish(&mut self, minute: u64, succeeds: bool) {
         let (job, instance, target) = (JobId(self.0.last_job), INSTANCE, TARGET);
-        let success = Success { backup: "b".into(), time: time(minute), job, bytes_read: 0, bytes_stored: 0 };
+        let success = Success {
+            backup: "b".into(),
+            time: time(minute),
+            job,
+            bytes_read: 0,
+            bytes_stored: 0,
+            bytes_differing: None,
+        };
         let record = match succeeds {
             true => BackupChange::Succeeded { instance, target, success },
             false => BackupChange::Failed { instance, target, job, text: "it is full".into() },
@@ -87,6 +104,41 @@ fn a_backup_that_two_masters_propose_is_queued_once() {
     cluster.apply(HOUR + 1, commands).unwrap_err();
     assert_eq!(cluster.0.jobs.len(), 1);
     assert!(cluster.tick(HOUR - 5).is_empty(), "a new master's clock may be behind");
+}
+
+#[test]
+fn a_backup_is_due_at_once_after_the_clock_was_ahead() {
+    let mut cluster = Cluster::new();
+    assert_eq!(cluster.tick(20 * HOUR), VM1);
+    cluster.finish(20 * HOUR, true);
+    assert!(cluster.is_overdue(HOUR + 1));
+    assert_eq!(cluster.tick(HOUR + 1), VM1);
+    cluster.finish(20 * HOUR, false);
+    assert_eq!(cluster.tick(HOUR + 2), VM1);
+    cluster.finish(HOUR + 2, true);
+    assert!(!cluster.is_overdue(HOUR + 3) && cluster.tick(2 * HOUR - 1).is_empty());
+    assert_eq!(cluster.tick(2 * HOUR), VM1);
+}
+
+#[test]
+fn a_late_start_is_awaited_unless_a_wrong_clock_has_chosen_it() {
+    for (set_at, backups) in [(0, 0), (20 * HOUR, 1)] {
+        let mut cluster = Cluster::new();
+        cluster.0.level = model::Level::NINTH;
+        let name = "hourly".to_owned();
+        let schedule = Box::new(Schedule { start: time(20 * HOUR), ..cluster.0.backups.schedules[&name].clone() });
+        cluster.apply(set_at, vec![Command::Backups(BackupChange::SetSchedule { name, schedule })]).unwrap();
+        assert_eq!(cluster.tick(HOUR).len(), backups);
+    }
+}
+
+#[test]
+fn a_schedule_from_below_level_9_goes_on_when_the_clock_is_reset() {
+    let mut cluster = Cluster::new();
+    let backups = &mut cluster.0.backups;
+    backups.targets.values_mut().for_each(|target| target.ctime = time(20 * HOUR));
+    backups.schedules.values_mut().for_each(|schedule| schedule.start = time(21 * HOUR));
+    assert_eq!(report(&cluster.0, time(HOUR + 1)).schedules[0].next, time(2 * HOUR));
 }
 
 #[test]

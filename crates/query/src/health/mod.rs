@@ -7,12 +7,14 @@
 
 mod alerts;
 mod backups;
+mod clock;
 mod drill;
 mod failover;
 mod guests;
 mod networks;
 mod nodes;
 mod replicas;
+mod rewind;
 mod rules;
 mod snapshots;
 #[cfg(test)]
@@ -27,6 +29,7 @@ use model::{Instance, NodeId, State, Timestamp};
 use protocol::format::natural_cmp;
 use protocol::health::{Code, GuestState, HealthReport, InstanceHealth, NodeFacts, NodeHealth, NodeState, Verdict};
 
+pub use self::clock::ClockWatch;
 pub use self::failover::protection;
 pub use self::nodes::node_state;
 pub use self::replicas::copies;
@@ -57,6 +60,8 @@ pub struct Survey {
     pub by: NodeId,
     /// Its clock.
     pub now: Timestamp,
+    /// Seconds by which that clock has recently jumped; negative if backwards.
+    pub clock_jump_s: Option<i64>,
     /// The master, if the observer believes that there is one.
     pub master: Option<NodeId>,
     /// The voters.
@@ -135,16 +140,21 @@ impl<'a> Findings<'a> {
 fn kind_of(code: Code) -> ObjectKind {
     use Code::*;
     match code {
+        NodeRewound => ObjectKind::Node,
+        ReplicaRewound => ObjectKind::Instance,
         NoQuorum | NoAutomaticFailover | UpgradeUnfinished | DrillFailed | DrillOverdue | AlertFailing => {
             ObjectKind::Cluster
         }
         NodeDown | WitnessAway | NodeMaintenance | DiskFilling | SlowFsync | ClockSkew | CertificateExpiring => {
             ObjectKind::Node
         }
+        ReplicasDiffer | RollbackUnfinished => ObjectKind::Instance,
         GuestDown | GuestPaused | SingleCopy | Resync | SnapshotGivenUp | NoTakeoverTarget => ObjectKind::Instance,
         BackupFailed | BackupOverdue => ObjectKind::Instance,
         BackupTargetFailing | RuleBroken | BackendDown => ObjectKind::Cluster,
         NetworkFailing => ObjectKind::Node,
+        ClockJumped | TimeInFuture => ObjectKind::Cluster,
+        BackupDiffered => ObjectKind::Instance,
     }
 }
 
@@ -159,6 +169,7 @@ fn cluster_name(state: &State) -> &str {
 /// Assesses the cluster's health.
 pub fn report(state: &State, survey: &Survey) -> HealthReport {
     let mut found = Findings { state, survey, now: survey.now, problems: BTreeMap::new() };
+    rewind::check(&mut found);
     nodes::check(&mut found);
     guests::check(&mut found);
     replicas::check(&mut found);
@@ -166,6 +177,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     let services = networks::check(&mut found);
     let manual = failover::check(&mut found);
     rules::check(&mut found);
+    clock::check(&mut found);
     drill::check(&mut found);
     backups::check(&mut found);
     alerts::check(&mut found);

@@ -26,7 +26,10 @@ const CERTIFICATE_CRITICAL_DAYS: i64 = 7;
 
 /// Returns a node's state according to the replicated state and its recorded problems.
 pub fn node_state(state: &State, node: &Node) -> NodeState {
-    state_of(node, recorded(state, absence_code(node), &node.name).is_none())
+    state_of(
+        node,
+        [absence_code(node), Code::NodeRewound].iter().all(|code| recorded(state, *code, &node.name).is_none()),
+    )
 }
 
 pub(super) fn state_of(node: &Node, is_reachable: bool) -> NodeState {
@@ -87,6 +90,7 @@ fn presence(found: &mut Findings<'_>, id: NodeId, node: &Node) {
     let name = &node.name;
     let (text, advice) = match found.node_state(id) {
         NodeState::Up => return,
+        _ if found.has(Code::NodeRewound, name) => return,
         NodeState::Dead | NodeState::Unreachable if node.is_witness() => {
             let advice = "Start it, or repair its network. Until then the cluster is one vote short.";
             return found.add(

@@ -1,9 +1,9 @@
-//! Mirrored instances that lack a copy.
+//! Mirrored instances that lack a copy, or whose copies differ.
 
 use std::collections::BTreeSet;
 
 use model::health::Severity::{Critical, Warning};
-use model::{DiskId, Instance, MirrorReplica, NodeId, Provision, State};
+use model::{AdminState, DiskId, Instance, MirrorReplica, NodeId, Provision, State};
 use protocol::format::{Units, size};
 use protocol::health::{Code, Copies, NodeState};
 
@@ -31,7 +31,7 @@ fn count(instance: &Instance, is_usable: impl Fn(DiskId, &MirrorReplica) -> bool
     instance.disks.iter().filter_map(of_disk).min()
 }
 
-fn is_up(state: NodeState) -> bool {
+pub(super) fn is_up(state: NodeState) -> bool {
     matches!(state, NodeState::Up | NodeState::Maintenance)
 }
 
@@ -45,6 +45,7 @@ fn failure<'a>(found: &Findings<'a>, disk: DiskId, node: NodeId) -> Option<&'a S
 
 pub(super) fn check(found: &mut Findings<'_>) {
     for instance in found.instances().filter(|it| it.provision == Provision::Ready) {
+        check_equal(found, instance);
         let Some(copies) = observed_copies(found, instance).filter(|it| it.in_sync < it.wanted) else { continue };
         let mirrors = instance.disks.iter().filter_map(|disk| Some((disk.id, disk.mirror.as_ref()?)));
         let replicas = mirrors.flat_map(|(disk, mirror)| mirror.replicas.values().map(move |it| (disk, it)));
@@ -52,11 +53,19 @@ pub(super) fn check(found: &mut Findings<'_>) {
         let nodes = node_names(found.state, missing.iter().map(|(_, it)| it.node).collect::<BTreeSet<_>>());
         let (name, progress) = (&instance.name, resync_progress(found, instance));
         let (cause, advice) = if let Some(why) = missing.iter().find_map(|(disk, it)| failure(found, *disk, it.node)) {
-            (format!("has failed ({why})"), "Repair the storage, then run 'cardume instance replace-disks'.".into())
+            let cure = if copies.in_sync == 0 { "backup restore" } else { "instance replace-disks" };
+            let unless = if copies.in_sync == 0 { "If the data is lost," } else { "Then" };
+            (format!("has failed ({why})"), format!("Repair the storage. {unless} run 'cardume {cure} {name}'."))
+        } else if let Some(advice) = super::rewind::advice(found.state, instance) {
+            let went_back = |it: &MirrorReplica| instance.rewound_nodes().any(|node| node == it.node);
+            let all = missing.iter().all(|(_, it)| went_back(it));
+            (if all { "went back in time" } else { "is out of sync" }.into(), advice)
         } else if missing.iter().any(|(_, it)| !is_up(found.node_state(it.node))) {
             let advice = "It is resynchronised when its node is back. If that is lost for good, make a new replica \
                           with 'cardume instance replace-disks'.";
             ("is unavailable".into(), advice.into())
+        } else if instance.owner.is_none() && instance.want != AdminState::Up {
+            ("is out of sync".into(), advice_while_stopped(instance))
         } else {
             let advice = format!(
                 "Wait for the resync. If 'cardume disk status {name}' shows none, check the replication network."
@@ -84,6 +93,38 @@ pub(super) fn check(found: &mut Findings<'_>) {
             found.keep(Code::Resync, name);
         }
     }
+}
+
+/// Only a primary resynchronises, and a stopped instance has none.
+fn advice_while_stopped(instance: &Instance) -> String {
+    let name = &instance.name;
+    let can_serve = instance.mirrors().all(|mirror| mirror.is_member_on(instance.primary));
+    let first = if can_serve { String::new() } else { format!("'cardume instance failover {name}', then ") };
+    format!(
+        "A stopped instance is not resynchronised. Run {first}'cardume instance activate-disks --wait-for-sync {name}', \
+         then 'cardume instance deactivate-disks {name}'."
+    )
+}
+
+fn check_equal(found: &mut Findings<'_>, instance: &Instance) {
+    let describe = |(index, disk): (usize, &model::Disk)| {
+        let comparison = disk.mirror.as_ref().filter(|mirror| mirror.differs())?.compared?;
+        Some(format!("{} KiB of disk {index}", comparison.differing.div_ceil(1024)))
+    };
+    let differences: Vec<String> = instance.disks.iter().enumerate().filter_map(describe).collect();
+    if differences.is_empty() {
+        return;
+    }
+    let (name, differences) = (&instance.name, differences.join(", "));
+    let text = format!("The replicas of {name} differed when they were last compared: {differences}.");
+    let cure = match instance.disks.iter().any(model::Disk::uses_kernel_drbd) {
+        true => "Restore a backup, or clone the instance while the intact replica is the primary.".to_owned(),
+        false => {
+            format!("Find the node with the right data, and run 'cardume disk verify --repair --from NODE {name}'.")
+        }
+    };
+    let advice = format!("'cardume disk verify {name}' compares them again, and shows where. {cure}");
+    found.add(Code::ReplicasDiffer, name, Critical, text, advice);
 }
 
 fn resync_progress(found: &Findings<'_>, instance: &Instance) -> Option<String> {

@@ -1,14 +1,50 @@
-//! Snapshots that were given up.
+//! Snapshots that were given up, and rollbacks that were left unfinished.
 
 use std::collections::BTreeMap;
 
+use model::Instance;
 use model::health::Severity;
 use model::snapshot::Purpose;
 use protocol::health::Code;
 
 use super::Findings;
+use super::replicas::is_up;
 
 pub(super) fn check(found: &mut Findings<'_>) {
+    check_given_up(found);
+    for instance in found.instances() {
+        check_rollback(found, instance);
+    }
+}
+
+fn check_rollback(found: &mut Findings<'_>, instance: &Instance) {
+    let (state, name) = (found.state, &instance.name);
+    let Some(snapshot) = instance.rollback().and_then(|id| state.snapshots.get(&id)) else { return };
+    let owner = instance.owner.filter(|owner| !state.has_ended(*owner) && is_up(found.node_state(owner.node)));
+    if owner.is_some_and(|owner| state.snapshot_holders(snapshot.id).contains(&owner.node)) {
+        // That node is rolling it back.
+        return;
+    }
+    let to = &snapshot.name;
+    let text = format!("The rollback of {name} to snapshot {to} is unfinished: its disks may mix old and new data.");
+    let (severity, advice) = match snapshot.given_up {
+        None => (
+            Severity::Warning,
+            format!(
+                "Run 'cardume snapshot rollback {name} {to}' again. If its primary node is down, fail it over first."
+            ),
+        ),
+        Some(_) => (
+            Severity::Critical,
+            format!(
+                "Roll back to another snapshot, restore a backup, or run 'cardume snapshot abort-rollback {name}'."
+            ),
+        ),
+    };
+    found.add(Code::RollbackUnfinished, name, severity, text, advice);
+}
+
+fn check_given_up(found: &mut Findings<'_>) {
     let state = found.state;
     let mut lost: BTreeMap<_, (Vec<&str>, &str)> = BTreeMap::new();
     for snapshot in state.snapshots.values().filter(|it| it.purpose == Purpose::User) {

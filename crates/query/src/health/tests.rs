@@ -40,6 +40,7 @@ impl Fixture {
         let survey = Survey {
             by: NodeId(1),
             now: NOW,
+            clock_jump_s: None,
             master: Some(NodeId(1)),
             voters: nodes.into(),
             answers: nodes.map(|id| (id, Answer::Facts { facts: facts.clone(), between: (NOW, NOW) })).into(),
@@ -74,6 +75,35 @@ impl Fixture {
         self.survey.answers.remove(&NodeId(node));
         self.survey.observed.as_mut().unwrap().ages.remove(&NodeId(node));
         self
+    }
+
+    fn begin_rollback(&mut self) -> &mut Self {
+        use model::snapshot::{Purpose, SnapshotChange, SnapshotId};
+        let (id, holders) = (SnapshotId(model::Uuid::max()), [(DISK, [rid(1), rid(2)].into())].into());
+        let current = self.state.instances[&INSTANCE].run.unwrap();
+        let commands = vec![
+            Command::Disown { instance: INSTANCE, run: current, want: Some(AdminState::Down) },
+            Command::Snapshot(SnapshotChange::Begin {
+                id,
+                instance: INSTANCE,
+                name: "one".into(),
+                purpose: Purpose::User,
+                job: None,
+            }),
+            Command::Snapshot(SnapshotChange::Taken { id, holders, frozen: false, running: false }),
+            Command::Snapshot(SnapshotChange::Rollback { id }),
+        ];
+        run(&mut self.state, commands).unwrap();
+        self
+    }
+
+    fn activate(&mut self) {
+        run(&mut self.state, vec![Command::Own { instance: INSTANCE, node: NodeId(1) }]).unwrap();
+    }
+
+    fn compare(&mut self, results: &[u64]) {
+        let commands = results.iter().map(|&differing| Command::Compared { disk: DISK, differing });
+        run(&mut self.state, commands.collect()).unwrap();
     }
 
     fn outdate(&mut self) -> &mut Self {
@@ -134,6 +164,10 @@ fn each_fault_has_its_problems_and_lists_agree_with_the_report() {
             "no_takeover_target",
             Manual,
         ),
+        (|cluster| cluster.compare(&[4096]), "REPLICAS_DIFFER", Automatic),
+        (|cluster| cluster.compare(&[4096, 0]), "", Automatic),
+        (|cluster| _ = cluster.begin_rollback(), "rollback_unfinished", Automatic),
+        (|cluster| cluster.begin_rollback().activate(), "", Automatic),
         (|it| it.fill(89), "", Automatic),
         (|it| it.fill(90), "disk_filling", Automatic),
         (|it| it.fill(97), "DISK_FILLING", Automatic),
@@ -141,6 +175,8 @@ fn each_fault_has_its_problems_and_lists_agree_with_the_report() {
         (|it| it.facts(3).storage.fsync_us = Some(u64::MAX), "slow_fsync", Automatic),
         (|it| it.facts(2).time.0 += 4_000_000, "", Automatic),
         (|it| it.facts(2).time.0 -= 6_000_000, "clock_skew", Automatic),
+        (|fixture| fixture.survey.clock_jump_s = Some(-900), "clock_jumped", Automatic),
+        (|fixture| fixture.state.watcher_paused_at = Some(NOW.plus_seconds(900)), "time_in_future", Automatic),
         (|it| it.facts(2).certificate_expiry = Some(NOW.seconds() + 31 * 86_400), "", Automatic),
         (|it| it.facts(2).certificate_expiry = Some(NOW.seconds() + 20 * 86_400), "certificate_expiring", Automatic),
         (|it| it.facts(2).certificate_expiry = Some(i64::MIN), "CERTIFICATE_EXPIRING", Automatic),
@@ -232,6 +268,17 @@ fn a_lost_copy_is_critical_until_its_resync_is_complete() {
     it.resync();
     assert_eq!(it.codes(), "SINGLE_COPY resync");
     assert_eq!(it.report().problems[1].text, "vm1 is being resynchronised to node02: 25 % of 4M.");
+}
+
+#[test]
+fn nobody_is_told_to_wait_for_the_resync_of_a_stopped_instance() {
+    let mut it = Fixture::new();
+    let instance = it.outdate().state.instances.get_mut(&INSTANCE).unwrap();
+    (instance.want, instance.owner, instance.run) = (model::AdminState::Down, None, None);
+    let advice = |it: &Fixture| it.report().problems.remove(0).advice;
+    assert!(advice(&it).contains("Run 'cardume instance activate-disks --wait-for-sync vm1'"));
+    it.state.instances.get_mut(&INSTANCE).unwrap().primary = NodeId(2);
+    assert!(advice(&it).contains("Run 'cardume instance failover vm1', then"));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use model::{Comparison, Disk, DiskAccess, Instance, Mirror, MirrorMode, MirrorReplica, Nic, NodeId, State};
 use protocol::Failure;
 use protocol::agent::{GuestInfo, LiveInstance};
-use protocol::format::{Units, size};
+use protocol::format::{Units, quoted, size};
 use protocol::wire::{MIRROR_PORT, Tree};
 
 use super::{entry, inherited, line_or_none, subtree, time};
@@ -156,7 +156,7 @@ fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk, live: boo
                 }
                 None => {
                     let path = format!("{dir}/{}/{}.file.disk{index}", instance.name, disk.id);
-                    entries.push(entry("logical_id", format_args!("['file', '{path}']")));
+                    entries.push(entry("logical_id", format_args!("['file', {}]", quoted(&path))));
                     path
                 }
             };

@@ -34,10 +34,11 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     }),
     def("reason", "Reason", Text, "Why it was given up", |_, _, it| optional(it.given_up.clone())),
     def("running", "Running", Bool, "Whether the guest was running", |_, _, it| Cell::value(it.running)),
-    def("status", "Status", Text, "ok, rolling_back or given_up", |_, instance, it| {
+    def("status", "Status", Text, "ok, in_doubt, rolling_back or given_up", |_, instance, it| {
         Cell::value(match it.given_up {
             Some(_) => "given_up",
             None if instance.rollback() == Some(it.id) => "rolling_back",
+            None if instance.is_in_doubt(it.id) => "in_doubt",
             None => "ok",
         })
     }),

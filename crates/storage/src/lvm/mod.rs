@@ -5,6 +5,7 @@
 
 mod volumes;
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
@@ -13,7 +14,10 @@ use model::DiskTemplate;
 use crate::blocking::{blocking, change};
 use crate::error::{Error, Result};
 use crate::{Attachment, DiskSpec, Health, MIB, Space, Template};
-use volumes::{Contents, Group, Volume};
+use volumes::{Contents, Group, Volume, VolumeInfo};
+
+/// How much [`allocate`] adds at a time. It bounds the zeroing that a guest's start waits for after a failed growth.
+const GROWTH_STEP_MIB: u64 = 2048;
 
 /// The `plain` template, which stores disks as logical volumes on one node.
 #[derive(Clone, Copy, Debug)]
@@ -109,6 +113,61 @@ pub async fn grow_replica(dir: &Path, name: &str, size_mib: u64) -> Result<()> {
     .await
 }
 
+/// Creates a disk's volume, or extends it by one step towards `size_mib`, unless it has space left to zero. Returns the
+/// bytes to zero, which stay tagged until [`mark_zeroed`]; `None` if the volume is ready. Fails as [`Template::grow`].
+pub async fn allocate(disk: &DiskSpec, size_mib: u64) -> Result<Option<Range<u64>>> {
+    let (volume, spec) = (locate(disk)?, disk.clone());
+    change(&disk.dir, move || {
+        match volume.info()?.filter(|found| found.is_tagged) {
+            None if size_mib > spec.size_mib => return Err(Error::Missing { path: volume.path() }),
+            None => volume.create(size_mib, spec.stripes, &spec.instance, Contents::Unzeroed)?,
+            Some(found) if found.unzeroed.is_some() || found.bytes / MIB >= size_mib => {
+                return tagged_range(&volume, Some(found));
+            }
+            Some(found) => {
+                // No step can be undone, so all of them must fit.
+                let (needed_mib, available_mib) =
+                    (size_mib - found.bytes / MIB, Group::of(&spec.dir)?.space()?.free_mib);
+                if available_mib < needed_mib {
+                    return Err(Error::NoSpace { path: volume.path(), needed_mib, available_mib });
+                }
+                // LVM has rounded the disk's size up, and the guest may have written to all of it. The tag comes first,
+                // so that no crash leaves old data without one.
+                volume.mark_unzeroed(found.bytes)?;
+                volume.grow(size_mib.min(found.bytes / MIB + GROWTH_STEP_MIB))?;
+            }
+        }
+        tagged_range(&volume, volume.info()?)
+    })
+    .await
+}
+
+/// Returns the bytes that [`allocate`] has left to zero. Fails with LVM's error.
+pub async fn unzeroed(disk: &DiskSpec) -> Result<Option<Range<u64>>> {
+    let volume = locate(disk)?;
+    change(&disk.dir, move || tagged_range(&volume, volume.info()?)).await
+}
+
+/// Records that the range which begins at `offset` is durably zeroed. Fails with LVM's error.
+pub async fn mark_zeroed(disk: &DiskSpec, offset: u64) -> Result<()> {
+    let volume = locate(disk)?;
+    change(&disk.dir, move || volume.unmark_unzeroed(offset)).await
+}
+
+/// Returns the path of a disk's device. Fails with [`Error::BadVolumeName`].
+pub fn device(disk: &DiskSpec) -> Result<PathBuf> {
+    Ok(locate(disk)?.path())
+}
+
+/// Returns the bytes to zero, and activates the volume if there are any.
+fn tagged_range(volume: &Volume, found: Option<VolumeInfo>) -> Result<Option<Range<u64>>> {
+    let range = found.and_then(|found| Some(found.unzeroed?..found.bytes));
+    if range.is_some() && !volume.path().exists() {
+        volume.activate()?;
+    }
+    Ok(range)
+}
+
 fn locate(disk: &DiskSpec) -> Result<Volume> {
     Group::of(&disk.dir)?.volume(&format!("{}.disk", disk.id))
 }
@@ -123,8 +182,8 @@ impl Template for Lvm {
         false
     }
 
-    /// Wipes only the start and the end of a new volume, where file system and partition table signatures are. Wiping
-    /// all of it would take too long.
+    /// Unless [`allocate`] has made the volume, as it does from feature level 9, only its start and its end are wiped,
+    /// where file system and partition table signatures are.
     async fn create(&self, disk: &DiskSpec) -> Result<()> {
         let (volume, disk) = (locate(disk)?, disk.clone());
         change(&disk.dir.clone(), move || match &disk.adopt {

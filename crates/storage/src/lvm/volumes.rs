@@ -13,6 +13,8 @@ use crate::{MIB, Space};
 
 /// The tag of Cardume's volumes.
 const TAG: &str = "cardume";
+/// The start of a tag that ends with an offset in bytes. From there on the volume has old data, and was never in use.
+const UNZEROED_TAG: &str = "cardume_unzeroed=";
 /// The number of bytes wiped at each end of a new volume, where signatures are stored.
 const WIPE_BYTES: u64 = MIB;
 
@@ -37,6 +39,8 @@ pub(super) struct VolumeInfo {
     pub is_ordinary: bool,
     /// The unit to which its size is rounded up, in bytes: the extent size times the number of stripes.
     pub extent: u64,
+    /// The offset from which it still has to be zeroed.
+    pub unzeroed: Option<u64>,
 }
 
 /// The initial content of a new volume.
@@ -46,6 +50,8 @@ pub(super) enum Contents {
     SignaturesWiped,
     /// Old data, unchanged.
     Unchanged,
+    /// Old data, tagged as not yet zeroed.
+    Unzeroed,
 }
 
 /// Returns whether LVM accepts `name` and cannot mistake it for an option or a path.
@@ -129,6 +135,7 @@ fn parse_volume(line: &str) -> Option<VolumeInfo> {
         is_tagged: tags.split(',').any(|tag| tag == TAG),
         is_ordinary: attributes.starts_with('-'),
         extent: extent.checked_mul(stripes.max(1))?,
+        unzeroed: tags.split(',').find_map(|tag| tag.strip_prefix(UNZEROED_TAG)?.parse().ok()),
     })
 }
 
@@ -169,8 +176,10 @@ impl Volume {
         let options =
             ["--yes", "--wipesignatures", "n", "--zero", "n", "--size", &size, "--stripes", &stripes, "--name"];
         run("lvcreate", &[&options[..], &[&self.name, &self.group]].concat())?;
-        if contents == Contents::SignaturesWiped {
-            self.wipe_signatures()?;
+        match contents {
+            Contents::SignaturesWiped => self.wipe_signatures()?,
+            Contents::Unzeroed => self.mark_unzeroed(0)?,
+            Contents::Unchanged => {}
         }
         self.tag(&["--addtag", TAG, "--addtag", instance])
     }
@@ -193,6 +202,14 @@ impl Volume {
 
     fn tag(&self, options: &[&str]) -> Result<()> {
         run("lvchange", &[options, &[&self.qualified_name()]].concat()).map(drop)
+    }
+
+    pub fn mark_unzeroed(&self, offset: u64) -> Result<()> {
+        self.tag(&["--addtag", &format!("{UNZEROED_TAG}{offset}")])
+    }
+
+    pub fn unmark_unzeroed(&self, offset: u64) -> Result<()> {
+        self.tag(&["--deltag", &format!("{UNZEROED_TAG}{offset}")])
     }
 
     pub fn activate(&self) -> Result<()> {
@@ -236,6 +253,10 @@ impl Volume {
         match (self.info()?, volume.info()?) {
             (_, Some(_)) => {}
             (Some(found), None) if !found.is_tagged && found.is_ordinary => {
+                // A former disk may have kept the tag, and been filled since.
+                if let Some(offset) = found.unzeroed {
+                    self.unmark_unzeroed(offset)?;
+                }
                 run("lvrename", &[&self.group, &self.name, &volume.name])?;
             }
             (Some(_), None) => return Err(Error::NotAdoptable { path: self.path() }),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use model::limits::ARCHIVE_MEMBERS;
+use model::limits::{ARCHIVE_MEMBERS, IMAGE_PARENTS};
 use percent_encoding::percent_decode_str;
 
 use super::manifest::Manifest;
@@ -30,39 +30,58 @@ impl<'a> Files<'a> {
         Self { package, manifest, disks, files, properties }
     }
 
-    /// Resolves a `HostResource`: `ovf:/disk/ID` or `ovf:/file/ID`. VirtualBox omits the scheme.
+    /// Returns the content of a `HostResource`.
     pub fn content(&self, resource: &str) -> Result<Content> {
-        let undefined = || Error::new(format!("the descriptor does not define {}", quoted(resource)));
-        let file = match resource.trim_start_matches("ovf:").trim_start_matches('/').split_once('/') {
-            Some(("file", id)) => id,
-            Some(("disk", id)) => {
-                let disk = *self.disks.get(id).ok_or_else(undefined)?;
-                if disk.attribute("parentRef").is_some() {
-                    return Err(Error::new("it holds only the changes to another disk. Export a full clone instead"));
-                }
-                match disk.attribute("fileRef") {
-                    Some(id) => id,
-                    None => return self.empty_disk(disk),
-                }
-            }
-            _ => return Err(undefined()),
-        };
-        let file = self.files.get(file).ok_or_else(|| Error::new(format!("there is no File {}", quoted(file))))?;
-        self.image(*file).map(Content::Image)
+        match split_resource(resource) {
+            Some(("file", id)) => self.image(id).map(Content::Image),
+            Some(("disk", id)) if self.disks.contains_key(id) => self.disk_content(self.disks[id]),
+            _ => Err(undefined(resource)),
+        }
     }
 
-    fn empty_disk(&self, disk: Element<'a>) -> Result<Content> {
-        let capacity = disk.attribute("capacity").unwrap_or_default();
-        // "${key}" stands for the value of a property.
-        let key = capacity.strip_prefix("${").and_then(|rest| rest.strip_suffix('}'));
-        let capacity = key.and_then(|key| self.properties.get(key)?.attribute("value")).unwrap_or(capacity);
-        match units::mib("a disk", capacity, disk.attribute("capacityAllocationUnits").unwrap_or("byte"))? {
+    /// Returns the capacity of a `HostResource` in bytes, if it has a valid one.
+    pub fn stated_size(&self, resource: &str) -> Option<u64> {
+        let ("disk", id) = split_resource(resource)? else { return None };
+        self.capacity_mib(*self.disks.get(id)?).ok()?.checked_mul(1 << 20)
+    }
+
+    fn disk_content(&self, disk: Element<'a>) -> Result<Content> {
+        let mut images = Vec::from_iter(reference(disk, "fileRef").map(|id| self.image(id)).transpose()?);
+        images.extend(self.parents(disk).map_err(Error::of_snapshot)?);
+        if let Some((top, parents)) = images.split_first() {
+            let image = Image { parents: parents.to_vec(), ..top.clone() };
+            // A descriptor that was written beside a machine's files may name only the newest snapshot.
+            let image = if parents.is_empty() { crate::chain::follow(self.package, image)? } else { image };
+            return Ok(Content::Image(image));
+        }
+        match self.capacity_mib(disk)? {
             0 => Err(Error::new("it has neither a file nor a capacity")),
             size_mib => Ok(Content::Empty { size_mib }),
         }
     }
 
-    fn image(&self, file: Element<'a>) -> Result<Image> {
+    /// Returns the images of the disks whose changes `disk` holds, from its parent to the base.
+    fn parents(&self, mut disk: Element<'a>) -> Result<Vec<Image>> {
+        let mut parents = Vec::new();
+        while let Some(id) = reference(disk, "parentRef") {
+            disk = *self.disks.get(id).ok_or_else(|| undefined(id))?;
+            parents.push(self.image(disk.attribute("fileRef").unwrap_or_default())?);
+            // This also ends a cycle.
+            IMAGE_PARENTS.check(parents.len())?;
+        }
+        Ok(parents)
+    }
+
+    fn capacity_mib(&self, disk: Element<'a>) -> Result<u64> {
+        let capacity = disk.attribute("capacity").unwrap_or_default();
+        // "${key}" stands for the value of a property.
+        let key = capacity.strip_prefix("${").and_then(|rest| rest.strip_suffix('}'));
+        let capacity = key.and_then(|key| self.properties.get(key)?.attribute("value")).unwrap_or(capacity);
+        units::mib("a disk", capacity, disk.attribute("capacityAllocationUnits").unwrap_or("byte"))
+    }
+
+    fn image(&self, id: &str) -> Result<Image> {
+        let file = *self.files.get(id).ok_or_else(|| Error::new(format!("there is no File {}", quoted(id))))?;
         let href = file.attribute("href").unwrap_or_default();
         // The converter recognises gzip by its content.
         if let Some(other) = file.attribute("compression").filter(|it| !["", "identity", "gzip"].contains(it)) {
@@ -101,4 +120,18 @@ impl<'a> Files<'a> {
         }
         Ok(parts)
     }
+}
+
+/// Splits `ovf:/disk/ID` or `ovf:/file/ID` into the kind and the ID. VirtualBox omits the scheme.
+fn split_resource(resource: &str) -> Option<(&str, &str)> {
+    resource.trim_start_matches("ovf:").trim_start_matches('/').split_once('/')
+}
+
+/// Returns the ID in an attribute. Some exporters write an empty one for none.
+fn reference<'a>(disk: Element<'a>, attribute: &str) -> Option<&'a str> {
+    disk.attribute(attribute).filter(|id| !id.is_empty())
+}
+
+fn undefined(name: &str) -> Error {
+    Error::new(format!("the descriptor does not define {}", quoted(name)))
 }

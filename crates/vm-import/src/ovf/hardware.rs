@@ -145,8 +145,9 @@ fn add_disks<'a>(machine: &mut Machine, items: &[Item<'a>], files: &Files<'a>, b
     for disk in ordered {
         let parent = disk.get("Parent").and_then(|id| items.iter().find(|item| item.get("InstanceID") == Some(id)));
         let controller = parent.map_or_else(|| Controller::Other(quoted("unspecified")), controller);
-        let content = files.content(disk.get("HostResource").unwrap_or_default());
-        machine.disks.push(Disk::new(disk.label(), controller, content));
+        let resource = disk.get("HostResource").unwrap_or_default();
+        let (content, stated_size) = (files.content(resource), files.stated_size(resource));
+        machine.disks.push(Disk { stated_size, ..Disk::new(disk.label(), controller, content) });
     }
 }
 

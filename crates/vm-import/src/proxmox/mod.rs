@@ -8,7 +8,7 @@ use crate::machine::{self, not_x86};
 use crate::package::Package;
 use crate::settings::{self, Settings, numbered};
 use crate::text::{self, quoted};
-use crate::{Chipset, Content, Controller, Disk, Error, Firmware, Machine, Result};
+use crate::{Chipset, Content, Controller, Disk, Error, Firmware, Machine, Result, chain};
 
 /// The buses of drives, in the order in which Proxmox VE looks for a boot disk.
 const BUSES: [&str; 4] = ["ide", "scsi", "virtio", "sata"];
@@ -47,6 +47,12 @@ fn take_properties(settings: &mut Settings, key: &str, default_key: &str) -> Res
 fn take_rate(properties: &mut Settings, key: &str, factor: f64) -> Result<Option<u32>> {
     let rate = properties.take(key).map(|rate| text::number::<f64>(key, &rate)).transpose()?;
     Ok(rate.map(|rate| (rate * factor).ceil() as u32).filter(|rate| *rate > 0))
+}
+
+/// Reads a drive's size, such as `32G` or `4.5G`. A number without a unit is bytes.
+fn bytes(size: &str) -> Option<u64> {
+    let mut units = [("K", 10), ("M", 20), ("G", 30), ("T", 40), ("", 0)].into_iter();
+    units.find_map(|(unit, bits)| Some((size.strip_suffix(unit)?.parse::<f64>().ok()? * 2_f64.powi(bits)) as u64))
 }
 
 /// Removes the settings `KIND0`, `KIND1` and so on, and returns their keys and values in numerical order.
@@ -148,7 +154,8 @@ fn add_disks(
             machine.omit(format!("CD drive {key}"), machine::NO_CD);
             continue;
         }
-        let content = volume::locate(package, &key, &volume, drive.take("format").as_deref()).map(Content::Image);
+        let image = volume::locate(package, &key, &volume, drive.take("format").as_deref());
+        let content = image.and_then(|image| chain::follow(package, image)).map(Content::Image);
         let read_only = drive.take_boolean("ro")?.unwrap_or(false);
         if drive.take("serial").or(drive.take("wwn")).is_some() {
             machine.omit(format!("serial number of {key}"), "the disk's name in /dev/disk/by-id changes");
@@ -161,10 +168,9 @@ fn add_disks(
                 "see the parameters disk_bandwidth and disk_iops",
             );
         }
-        // The volume itself has the size.
-        drive.take("size");
+        let stated_size = drive.take("size").and_then(|size| bytes(&size));
         others.extend(drive.keys_of(&key));
-        machine.disks.push(Disk { label: key, controller, read_only, bandwidth, iops, content });
+        machine.disks.push(Disk { label: key, controller, read_only, bandwidth, iops, stated_size, content });
     }
     Ok(())
 }

@@ -12,6 +12,15 @@ const FORMATS: [&str; 3] = ["raw", "qcow2", "vmdk"];
 
 /// Looks for the volume of `drive` beside the configuration, and then where Proxmox VE keeps it by default.
 pub(super) fn locate(package: &Package, drive: &str, volume: &str, format: Option<&str>) -> Result<Image> {
+    // A linked clone in a file is "STORAGE:ID/BASE/ID/NAME", and is stored as "ID/NAME".
+    let (storage, path) = volume.split_once(':').unwrap_or_default();
+    match path.split('/').collect::<Vec<_>>()[..] {
+        [_, _, id, name] => find(package, drive, &format!("{storage}:{id}/{name}"), format).map_err(Error::of_snapshot),
+        _ => find(package, drive, volume, format),
+    }
+}
+
+fn find(package: &Package, drive: &str, volume: &str, format: Option<&str>) -> Result<Image> {
     let refused = |why: &str| Error::new(format!("the volume {} {why}", quoted(volume)));
     if volume.starts_with('/') {
         return Err(refused("is a device or a file of the host"));
@@ -24,12 +33,9 @@ pub(super) fn locate(package: &Package, drive: &str, volume: &str, format: Optio
     else {
         return Err(refused("is not of the form STORAGE:NAME"));
     };
-    // A linked clone is "BASE/NAME". LVM and ZFS show it as a complete disk, whereas a file has only the changes.
+    // A linked clone on LVM or ZFS is "BASE/NAME", and a complete disk.
     let name = path.rsplit('/').next().unwrap_or(path);
     let has_extension = |name: &str| FORMATS.into_iter().find(|format| name.ends_with(&format!(".{format}")));
-    if path.contains("base-") && !name.starts_with("base-") && has_extension(name).is_some() {
-        return Err(refused("is a linked clone. Make a full clone of the machine in Proxmox VE, and import that"));
-    }
     let declared = FORMATS.into_iter().find(|it| Some(*it) == format);
     let with_format =
         |image: Image, name: &str| Image { format: has_extension(name).or(declared).or(Some("raw")), ..image };

@@ -80,7 +80,10 @@ pub(crate) fn read(package: &Package, bytes: &[u8]) -> Result<Machine> {
     let mut others = add_disks(&mut machine, package, &mut devices, &boot_order);
     others.extend(add_nics(&mut machine, &mut devices)?);
     machine.tpm = devices.remove("vtpm").is_some();
-    if settings.take("checkpoint.vmstate").is_some_and(|file| !file.is_empty()) {
+    let is_suspended = settings.take("checkpoint.vmstate").is_some_and(|file| !file.is_empty());
+    let is_unclean = settings.take("cleanshutdown").is_some_and(|value| value.eq_ignore_ascii_case("false"));
+    machine.warnings.extend(running_warning(package, is_unclean && !is_suspended));
+    if is_suspended {
         machine.omit("memory of the suspended machine", machine::NO_SUSPENDED_STATE);
     }
     if settings.take("uuid.bios").is_some() {
@@ -88,6 +91,23 @@ pub(crate) fn read(package: &Package, bytes: &[u8]) -> Result<Machine> {
     }
     omit_rest(&mut machine, &devices, &settings, &others);
     Ok(machine)
+}
+
+/// Returns a warning if there is anything that VMware clears at a shutdown. A crashed host leaves the same signs.
+fn running_warning(package: &Package, is_unclean: bool) -> Option<String> {
+    let mut signs = Vec::from_iter(is_unclean.then(|| "cleanShutdown is FALSE".to_owned()));
+    for (extension, what) in [("lck", "lock"), ("vswp", "swap file")] {
+        signs.extend(
+            package.name_with_extension(extension).map(|name| format!("there is the {what} {}", quoted(&name))),
+        );
+    }
+    (!signs.is_empty()).then(|| {
+        format!(
+            "The machine seems to be still running, or has crashed: {}. The disks of a running machine are not \
+             consistent, and the instance gets its MAC addresses. If it runs, shut it down and copy its files again",
+            signs.join(", ")
+        )
+    })
 }
 
 /// Removes the settings of all devices, and returns those of the devices that are present.

@@ -1,20 +1,31 @@
-//! Checks that a VMDK is complete in itself, from its descriptor (VMware's "Virtual Disk Format 5.0").
+//! Checks that a VMDK is complete in its package, from its descriptor (VMware's "Virtual Disk Format 5.0").
 
 use std::io::{self, Read};
 
 use crate::package::Package;
 use crate::text::{self, quoted};
-use crate::{Error, Image, Result, read_limited, settings};
+use crate::{Error, Image, Result, chain, read_limited, settings};
 
 const SECTOR_SIZE: u64 = 512;
 
 /// Returns the image of the disk that a `.vmx` file names.
 pub(super) fn locate(package: &Package, reference: &str) -> Result<Image> {
+    let top = locate_top(package, reference);
+    chain::follow(package, top.map_err(|error| Error { is_of_snapshot: is_snapshot_name(reference), ..error })?)
+}
+
+/// VMware names a snapshot's disk `NAME-000001.vmdk`.
+fn is_snapshot_name(reference: &str) -> bool {
+    let parts = reference.strip_suffix(".vmdk").and_then(|stem| stem.rsplit_once('-'));
+    parts.is_some_and(|(_, number)| number.len() == 6 && number.bytes().all(|byte| byte.is_ascii_digit()))
+}
+
+fn locate_top(package: &Package, reference: &str) -> Result<Image> {
     let refused = |why: &str| Error::new(format!("{} {why}", quoted(reference)));
     let image = package.require(reference)?;
     let (descriptor, is_embedded) =
         read_descriptor(package.open(&image)?).map_err(|why| refused(&format!("is not a valid VMDK: {why}")))?;
-    let (mut extents, mut has_parent) = (Vec::new(), false);
+    let mut extents = Vec::new();
     for (_, line) in settings::lines(&descriptor) {
         if let Some(extent) = extent_file(line) {
             extents.push(extent);
@@ -22,19 +33,12 @@ pub(super) fn locate(package: &Package, reference: &str) -> Result<Image> {
         }
         let Some((key, value)) = super::split_line(line) else { continue };
         match (key.to_ascii_lowercase().as_str(), value.to_ascii_lowercase()) {
-            ("parentcid", id) => has_parent = id != "ffffffff",
             ("createtype", kind) if kind.contains("device") || kind.contains("raw") => {
                 return Err(refused("maps a physical disk of the host"));
             }
             ("encryption.keysafe", _) => return Err(refused("is encrypted. Remove the encryption in VMware first")),
             _ => {}
         }
-    }
-    if has_parent {
-        return Err(refused(
-            "holds only the changes since a snapshot or a linked clone. Delete the machine's snapshots in VMware, \
-             which merges them, or export it as OVF",
-        ));
     }
     // An embedded descriptor names the file that contains it, by the name that it was created with.
     if !is_embedded {

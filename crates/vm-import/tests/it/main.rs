@@ -1,6 +1,7 @@
 //! Reads the descriptors in `tests/descriptors`, and variations of them, from real directories and archives.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
+mod chains;
 mod fuzz;
 mod input;
 mod ovf;

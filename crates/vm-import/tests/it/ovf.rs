@@ -179,7 +179,6 @@ fn a_reference_cannot_leave_the_directory() {
     ] {
         directory.refuses_disk(edit(VIRTUALBOX, "system.vmdk", reference), reason);
     }
-    directory.refuses_disk(edit(VIRTUALBOX, "ovf:diskId", "ovf:parentRef=\"base\" ovf:diskId"), "only the changes");
 }
 
 #[test]

@@ -17,6 +17,7 @@ fn the_current_configuration_is_read_without_its_sections() {
     assert_eq!(image(&machine.disks[1]), directory.image("images/100/vm-100-disk-2.qcow2", Some("qcow2")));
     assert_eq!(machine.disks[0].controller, Controller::VirtioScsi);
     assert_eq!((machine.disks[1].bandwidth, machine.disks[1].iops), (Some(10), Some(300)));
+    assert_eq!(machine.disks[0].stated_size, Some(16 << 20));
     let [nic] = &machine.nics[..] else { panic!("{:?}", machine.nics) };
     assert_eq!(
         (&nic.model, nic.mac.as_deref(), nic.bandwidth),
@@ -95,7 +96,6 @@ fn a_volume_that_is_missing_ambiguous_or_elsewhere_is_unavailable() {
         ("scsi0: /dev/disk/by-id/ata-example", "a device or a file of the host"),
         ("scsi0: local:../outside", "not of the form"),
         ("scsi0: ..:outside", "not of the form"),
-        ("scsi0: local:9/base-9-disk-0.qcow2/100/vm-100-disk-2.qcow2", "linked clone"),
         ("scsi0: fast:vm-100-disk-1\nscsi1: slow:vm-100-disk-1", "another disk also refers to"),
     ] {
         directory.refuses_disk(config, reason);

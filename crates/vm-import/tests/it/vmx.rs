@@ -54,7 +54,7 @@ fn escapes_in_a_file_name_are_bytes() {
 #[test]
 fn a_disk_that_is_not_complete_in_the_directory_is_unavailable() {
     let directory = Directory::new();
-    let snapshot = "Delete the machine's snapshots";
+    let snapshot = "is a snapshot or a linked clone";
     for (descriptor, reason) in [
         (edit(FLAT_VMDK, "ffffffff", "1234abcd").into_bytes(), snapshot),
         (sparse_vmdk("parentCID=1234abcd\n"), snapshot),
@@ -80,4 +80,15 @@ fn what_is_not_an_x86_machine_in_the_clear_is_refused() {
     directory.refuses(edit(ESXI, "\"2048\"", "\"2 GB\""), "'2 GB' is not a valid number for memsize");
     directory.refuses(edit(ESXI, "\"6\"", "\"0\""), "without vCPUs");
     directory.refuses(edit(ESXI, "numvcpus =", "numvcpus"), "line 6 is not of the form");
+}
+
+#[test]
+fn each_sign_of_a_running_machine_gives_a_warning() {
+    assert_eq!(Directory::new().read(format!("{ESXI}cleanShutdown = \"TRUE\"")).warnings, [""; 0]);
+    assert!(Directory::new().read(format!("{ESXI}cleanShutdown = \"FALSE\"")).warnings[0].contains("still running"));
+    for name in ["db.vmx.lck", "db-1a2b.vswp"] {
+        let directory = Directory::new();
+        directory.write(name, "");
+        assert!(directory.read(ESXI).warnings[0].contains(name));
+    }
 }

@@ -1,18 +1,14 @@
-//! Backups, their targets and their schedules.
-
-use serde_json::json;
+//! Backups and their targets.
 
 use super::instances::ON_INSTANCE;
-use crate::forms::definition::Kind::{Duration, Flag, Hidden, Number, Object, Repeated, Secret, Text};
-use crate::forms::definition::{ACTION, ARGUMENT, Action, Field, Source, field};
-use crate::forms::draft::{Draft, Invalid};
-use crate::i18n::t;
-use crate::values::Values;
+use crate::forms::definition::Kind::{Flag, Hidden, Object, Secret, Text};
+use crate::forms::definition::{ACTION, Action, Field, Source, field};
 
-const ON_BACKUPS: Action = Action { back: "/ui/backups", ..ACTION };
+pub(super) const ON_BACKUPS: Action = Action { back: "/ui/backups", ..ACTION };
 const ADD_TARGET: Action = Action {
     effect: "Creates an encrypted repository there, or opens the one that exists. Root must have allowed the place with 'cardume allowed-path add'.",
     request: "POST /2/backups/targets",
+    body: r#"{"no_replace": true}"#,
     ..ON_BACKUPS
 };
 
@@ -21,7 +17,7 @@ const KEY: Field = field("key_file", "Encryption key", Secret)
     .sets("repository/key", "--key-file")
     .hint("Keep a copy outside the cluster. Without it, no backup can be restored.")
     .errors(&["key"]);
-const TARGET: Field =
+pub(super) const TARGET: Field =
     field("target", "Target", Object(Source::BackupTargets)).sets("target", "--target").errors(&["target"]);
 const OF_TARGET: Field = field("target", "", Hidden).sets("", "--target");
 const BACKUP: Field = field("id", "", Hidden).sets("backup_id", "--id");
@@ -43,10 +39,11 @@ pub(super) const ALL: &[Action] = &[
         label: "Restore",
         effect: "Replaces the disks of {name} with this backup, or recreates the instance. Everything written since the backup is lost.",
         is_dangerous: true,
+        has_preview: true,
         request: "POST /2/backups/targets/{target}/restore",
         body: r#"{"replace": true}"#,
         command: "backup restore -f {options} {name}",
-        fields: &[INSTANCE, OF_TARGET, BACKUP, START],
+        fields: &[INSTANCE, OF_TARGET, BACKUP, Field { label: "Start it even if it was not running", ..START }],
         ..ON_INSTANCE
     },
     Action {
@@ -77,7 +74,7 @@ pub(super) const ALL: &[Action] = &[
     Action {
         id: "target-directory",
         label: "Add directory",
-        command: "backup target add {options} {target} {directory}",
+        command: "backup target add --no-replace {options} {target} {directory}",
         fields: &[
             NAME,
             field("directory", "Directory", Text)
@@ -91,7 +88,7 @@ pub(super) const ALL: &[Action] = &[
     Action {
         id: "target-s3",
         label: "Add S3 bucket",
-        command: "backup target add {options} --s3-credentials-file FILE {target} s3://{bucket}",
+        command: "backup target add --no-replace {options} --s3-credentials-file FILE {target} s3://{bucket}",
         fields: &[
             NAME,
             field("endpoint", "URL", Text)
@@ -114,47 +111,4 @@ pub(super) const ALL: &[Action] = &[
         command: "backup target remove -f {name}",
         ..ON_BACKUPS
     },
-    Action {
-        id: "schedule-set",
-        label: "Add schedule",
-        effect: "Backs instances up regularly, and deletes the backups that it need not keep. It replaces a schedule of the same name.",
-        request: "PUT /2/backups/schedules/{schedule}",
-        command: "backup schedule set {schedule} {options}",
-        fields: &[
-            field("schedule", "Name", Text).default("nightly"),
-            TARGET,
-            field("every", "Interval", Duration).sets("interval_s", "--every").default("1d").errors(&["interval"]),
-            field("at", "Time of day", Text).sets("", "--at").default("02:00").hint("In the server's time zone."),
-            field("daily", "Days to keep", Number).sets("keep/daily", "--keep-daily").default("7"),
-            field("weekly", "Weeks to keep", Number).sets("keep/weekly", "--keep-weekly").default("4"),
-            field("monthly", "Months to keep", Number).sets("keep/monthly", "--keep-monthly").default("6"),
-            field("tags", "Instances with these tags", Repeated)
-                .sets("tags", "--tag")
-                .optional("Separated by commas")
-                .errors(&["tag"]),
-            field("instances", "Further instances", Repeated)
-                .sets("instances", ARGUMENT)
-                .optional("Separated by commas")
-                .errors(&["instance"]),
-        ],
-        finish: set_start,
-        ..ON_BACKUPS
-    },
-    Action {
-        id: "schedule-remove",
-        label: "Remove",
-        effect: "Ends the schedule {name}. Its backups are kept.",
-        is_dangerous: true,
-        request: "DELETE /2/backups/schedules/{name}",
-        command: "backup schedule remove {name}",
-        ..ON_BACKUPS
-    },
 ];
-
-fn set_start(values: &Values, draft: &mut Draft) -> Result<(), Invalid> {
-    let time = jiff::civil::Time::strptime("%H:%M", values.get("at").trim());
-    let start = time.and_then(|time| jiff::Zoned::now().with().time(time).build());
-    let start = start.map_err(|_| Invalid { field: "at", text: t("Enter a time such as 02:00.").into() })?;
-    draft.set("start", json!(start.timestamp().as_second()));
-    Ok(())
-}

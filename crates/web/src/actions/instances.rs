@@ -155,6 +155,7 @@ pub(super) const ALL: &[Action] = &[
         label: "Remove",
         effect: "Shuts {name} down and deletes all disks and snapshots. This cannot be undone. Backups are kept.",
         is_dangerous: true,
+        has_preview: true,
         request: "DELETE /2/instances/{name}",
         command: "instance remove -f {name}",
         back: "/ui/instances",

@@ -5,6 +5,7 @@ mod cluster;
 mod create;
 mod instances;
 mod placement;
+pub mod schedules;
 mod services;
 mod snapshots;
 mod users;
@@ -12,9 +13,19 @@ mod users;
 use crate::forms::definition::Action;
 
 fn all() -> impl Iterator<Item = &'static Action> {
-    [create::ALL, instances::ALL, snapshots::ALL, backups::ALL, services::ALL, cluster::ALL, placement::ALL, users::ALL]
-        .into_iter()
-        .flatten()
+    [
+        create::ALL,
+        instances::ALL,
+        snapshots::ALL,
+        backups::ALL,
+        schedules::ALL,
+        services::ALL,
+        cluster::ALL,
+        placement::ALL,
+        users::ALL,
+    ]
+    .into_iter()
+    .flatten()
 }
 
 pub fn find(id: &str) -> Option<&'static Action> {
@@ -53,6 +64,15 @@ mod tests {
             let path = fill(path.split('?').next().unwrap(), |_| "*".into());
             let row = format!("| {method} | `{path}` | {} |", action.role);
             assert!(routes.iter().any(|line| line.starts_with(&row)), "{row}");
+        }
+    }
+
+    /// `PUT` replaces. The lab tests that each `POST` refuses a name that is in use.
+    #[test]
+    fn no_action_that_adds_can_replace() {
+        let appending = ["instance-add-disk", "instance-add-nic", "instance-tag"];
+        for action in all().filter(|action| action.label.starts_with("Add") || action.label.starts_with("Create")) {
+            assert!(action.request.starts_with("POST ") || appending.contains(&action.id), "{}", action.id);
         }
     }
 

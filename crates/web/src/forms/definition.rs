@@ -22,6 +22,8 @@ pub struct Action {
     pub role: UserRole,
     /// Whether it destroys data or interrupts a guest.
     pub is_dangerous: bool,
+    /// Whether the form shows what the cluster says will be lost, and limits the request to that.
+    pub has_preview: bool,
     /// The method and the path.
     pub request: Str,
     /// The constant part of the request's body, as JSON.
@@ -42,6 +44,7 @@ pub const ACTION: Action = Action {
     effect: "",
     role: UserRole::Admin,
     is_dangerous: false,
+    has_preview: false,
     request: "",
     body: "{}",
     command: "",

@@ -3,6 +3,7 @@
 pub mod choices;
 pub mod definition;
 pub mod draft;
+mod preview;
 pub mod render;
 
 use std::time::Duration;
@@ -53,22 +54,28 @@ fn find(session: &Session, id: &str) -> Result<&'static Action, Error> {
 
 pub async fn show(session: Session, Path(id): Path<String>, mut values: Values) -> Result<Page, Error> {
     let action = find(&session, &id)?;
-    let resource = id.split('-').next().unwrap_or_default();
+    let current = current_values(&session.api, action, values.get("name")).await?;
     for field in action.fields {
         if !values.get(field.name).is_empty() {
             continue;
         }
-        let current = match field.current {
-            "" => Value::Null,
-            current => session.api.object(resource, values.get("name"), current).await?[current].take(),
-        };
-        match (field.kind, current) {
+        match (field.kind, &current[field.current]) {
             (_, Value::Null) => values.set(field.name, field.default),
             (Kind::Size, mib) => values.set(field.name, (mib.as_f64().unwrap_or_default() / 1024.0).to_string()),
-            (_, current) => values.set(field.name, text(&current)),
+            (_, current) => values.set(field.name, text(current)),
         }
     }
     render::page(&session, action, values, &[]).await
+}
+
+/// Returns what the action's fields show of the object `name`.
+async fn current_values(api: &Client, action: &Action, name: &str) -> Result<Value, Error> {
+    let keys: Vec<&str> = action.fields.iter().map(|field| field.current).filter(|key| !key.is_empty()).collect();
+    match action.id.split('-').next().unwrap_or_default() {
+        _ if keys.is_empty() => Ok(Value::Null),
+        "schedule" => actions::schedules::current(api, name).await,
+        resource => api.object(resource, name, &keys.join(",")).await,
+    }
 }
 
 pub async fn submit(session: Session, Path(id): Path<String>, values: Values) -> Result<Response, Error> {
@@ -116,7 +123,9 @@ fn commands(action: &Action, values: &Values) -> String {
 /// Sends the request, and returns the ID of its job if it has one.
 async fn send(api: &Client, action: &Action, values: &Values) -> Result<Option<u64>, Error> {
     let (method, path) = action.request.split_once(' ').unwrap_or_default();
-    let body = Some(Draft::new(action, values).body).filter(|body| body.as_object().is_some_and(|it| !it.is_empty()));
+    let mut body = Draft::new(action, values).body;
+    preview::confirm(&mut body, values);
+    let body = Some(body).filter(|body| body.as_object().is_some_and(|it| !it.is_empty()));
     let reply: Value = api.send(method, &fill_url(path, values), &body.unwrap_or_default()).await?;
     // Ganeti's way to refuse a cancellation.
     if reply[0] == false {

@@ -50,6 +50,11 @@ pub async fn page(session: &Session, action: &Action, mut values: Values, errors
     // The page to return to may be that of an object that does not exist yet, or of only one of several.
     let is_about_one = names.len() == 1 && !action.back.replace("{name}", "").contains('{');
     let cancel = if is_about_one { fill_url(action.back, &values) } else { action.back.split("/{").take(1).collect() };
+    let preview = if action.has_preview {
+        super::preview::render(&session.api, action, &values).await
+    } else {
+        html! {}
+    };
     let body = html! {
         form.card.narrow method="post" action={ "/ui/do/" (action.id) } data-preview {
             h1 { (t(action.label)) @if !subject.is_empty() { span.subject { (subject) } } }
@@ -58,6 +63,7 @@ pub async fn page(session: &Session, action: &Action, mut values: Values, errors
             @for error in errors.iter().filter(|error| error.field.is_empty()) {
                 p.notice.bad role="alert" lang="en" { (error.text) }
             }
+            (preview)
             (session.csrf_field())
             @for name in &names { input type="hidden" name="name" value=(name); }
             .fields { @for field in basic { (field) } }

@@ -36,15 +36,16 @@ pub async fn list(session: Session) -> Result<Page, Error> {
             cell(&schedule["target"]),
             html! { (tags(&texts(&schedule["tags"]))) (cell(&schedule["instances"])) },
             plain(duration(schedule["interval_s"].as_f64().unwrap_or_default())),
+            plain(retention(&schedule["keep"])),
             time_of(&schedule["next"]),
-            action("schedule-remove", schedule),
+            html! { (action("schedule-edit", schedule)) (action("schedule-remove", schedule)) },
         ]
     });
     let results = items(&report["instances"]).iter().map(|it| {
         [link("instances", &text(&it["instance"])), history_link(it), outcome(it), time_of(&it["last_success"]["time"])]
     });
     let schedules = table(
-        [t("Name"), t("Target"), t("Instances"), t("Interval"), t("Next"), ""],
+        [t("Name"), t("Target"), t("Instances"), t("Interval"), t("Retention"), t("Next"), ""],
         schedules,
         t("No backups are scheduled."),
     );
@@ -71,12 +72,19 @@ pub async fn history(session: Session, Path(target): Path<String>, filter: Value
     let query = if instance.is_empty() { String::new() } else { format!("?instance={}", encode(instance)) };
     let backups: Vec<Value> =
         session.api.get(&format!("/2/backups/targets/{}/history{query}", encode(&target))).await?;
+    let instances = session.api.list("instance", "name,uuid").await?;
     let rows = backups.iter().rev().take(SHOWN_BACKUPS).map(|backup| {
-        let (name, id) = (text(&backup["instance"]), text(&backup["id"]));
+        // The name in the backup may be another instance's by now.
+        let current = instances.iter().find(|instance| instance["uuid"] == backup["instance_id"]);
+        let name = text(current.map_or(&backup["instance"], |instance| &instance["name"]));
+        let id = text(&backup["id"]);
         let action = |action| button(&session, action, &[("name", &name), ("target", &target), ("id", &id)]);
         [
             html! { a href={ "?instance=" (encode(&name)) } { (name) } },
-            time_of(&backup["time"]),
+            html! {
+                (time_of(&backup["time"]))
+                @if !backup["doubt"].is_null() { " " (badge((Tone::Warning, t("May hold wrong data")))) }
+            },
             plain(bytes(items(&backup["disks"]).iter().filter_map(|disk| disk["size"].as_f64()).sum())),
             cell(&backup["schedule"]),
             html! { (action("backup-restore-copy")) (action("backup-restore")) },
@@ -101,6 +109,18 @@ pub fn of_instance(session: &Session, instance: &str, report: &Value) -> Markup 
     card(t("Backups"), action, table([t("Target"), t("State"), t("Last backup")], rows, t("There are no backups.")))
 }
 
+fn retention(keep: &Value) -> String {
+    let count = |rule: &str| keep[rule].as_u64().filter(|count| *count > 0);
+    let rules = [
+        count("last").map(|count| tf("{} newest", &[&count])),
+        count("daily").map(|count| tf("{} daily", &[&count])),
+        count("weekly").map(|count| tf("{} weekly", &[&count])),
+        count("monthly").map(|count| tf("{} monthly", &[&count])),
+    ];
+    let rules: Vec<String> = rules.into_iter().flatten().collect();
+    if rules.is_empty() { t("All").into() } else { rules.join(", ") }
+}
+
 fn history_link(result: &Value) -> Markup {
     let (target, instance) = (text(&result["target"]), text(&result["instance"]));
     html! { a href={ "/ui/backups/" (encode(&target)) "?instance=" (encode(&instance)) } { (target) } }
@@ -108,7 +128,10 @@ fn history_link(result: &Value) -> Markup {
 
 fn outcome(result: &Value) -> Markup {
     match &result["failure"] {
+        _ if result["condition"] == "damaged" => badge((Tone::Bad, t("Damaged"))),
+        _ if result["condition"] == "vanished" => badge((Tone::Bad, t("Vanished"))),
         Value::Null if result["overdue"] == true => badge((Tone::Warning, t("Overdue"))),
+        Value::Null if result["condition"] == "forgotten" => badge((Tone::Off, t("Removed"))),
         Value::Null if result["last_success"].is_null() => badge((Tone::Off, t("Waiting"))),
         Value::Null => badge((Tone::Good, t("Done"))),
         failure => html! { a href={ "/ui/jobs/" (text(&failure["job"])) } { (badge((Tone::Bad, t("Error")))) } },

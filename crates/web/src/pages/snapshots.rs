@@ -19,6 +19,7 @@ pub fn of_instance(session: &Session, instance: &str, snapshots: &[Value]) -> Ma
             html! {
                 (name) " "
                 @if is_lost { span title=(text(&snapshot["reason"])) { (badge((Tone::Bad, t("Unusable")))) } }
+                @if snapshot["status"] == "in_doubt" { (badge((Tone::Bad, t("May be damaged")))) }
                 @if snapshot["status"] == "rolling_back" { (badge((Tone::Busy, t("Rolling back")))) }
             },
             time_of(&snapshot["ctime"]),

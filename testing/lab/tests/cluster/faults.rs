@@ -71,23 +71,19 @@ fn an_installation_that_runs_out_of_space_leaves_no_instance() {
     cluster.assert_healthy("node01");
 }
 
-mod long {
-    use super::*;
-
-    /// A master with a slow disk delays everything. It steps down, unless the others elect a new master first.
-    #[test]
-    fn a_master_with_a_slow_raft_log_steps_down() {
-        let cluster = formed_with_faulty_disks(2, true);
-        assert_eq!(cluster.master("witness"), "node01");
-        let slow = DiskFaults { sync: Some(DiskFault::Slow(Duration::from_millis(1500))), ..DiskFaults::default() };
-        cluster.set_disk("node01", slow).unwrap();
-        eventually("node02 is master", || {
-            // Generate Raft log writes. The job may fail while the master changes.
-            cluster.run("witness", "gnt-debug delay 0");
-            cluster.master("witness") == "node02"
-        });
-        cluster.set_disk("node01", DiskFaults::default()).unwrap();
-        cluster.ok("witness", "gnt-debug delay 0");
-        cluster.assert_healthy("witness");
-    }
+/// A master with a slow disk delays everything. It steps down, unless the others elect a new master first.
+#[test]
+fn a_master_with_a_slow_raft_log_steps_down() {
+    let cluster = formed_with_faulty_disks(2, true);
+    assert_eq!(cluster.master("witness"), "node01");
+    let slow = DiskFaults { sync: Some(DiskFault::Slow(Duration::from_millis(1500))), ..DiskFaults::default() };
+    cluster.set_disk("node01", slow).unwrap();
+    eventually("node02 is master", || {
+        // Generate Raft log writes. The job may fail while the master changes.
+        cluster.run("witness", "gnt-debug delay 0");
+        cluster.master("witness") == "node02"
+    });
+    cluster.set_disk("node01", DiskFaults::default()).unwrap();
+    cluster.ok("witness", "gnt-debug delay 0");
+    cluster.assert_healthy("witness");
 }

@@ -90,3 +90,74 @@ fn machines_arrive_with_their_data_and_their_hardware() {
     cluster.wait_for_sync("node01");
     assert!(ok("cardume disk verify web1").contains("identical"));
 }
+
+/// One node, whose commands run in a directory with the raw disks `old` and `new` of 4 MiB.
+struct Site(Cluster);
+
+impl Site {
+    fn new() -> Self {
+        let site = Self(formed(1, false));
+        site.ok("yes old | head -c 4M >old && cp old new && qemu-io -f raw -c 'write -P 7 1M 1M' new");
+        site
+    }
+
+    #[track_caller]
+    fn ok(&self, script: &str) -> String {
+        self.0.ok("node01", &format!("set -e; cd /tmp; {script}"))
+    }
+
+    #[track_caller]
+    fn assert_disk(&self, instance: &str, file: &str) {
+        self.ok(&format!("cmp {file} $(cardume instance activate-disks {instance} | cut -d: -f3)"));
+    }
+}
+
+const IMPORT: &str = "cardume instance import --no-start -t file -B memory=128";
+
+#[test]
+fn a_snapshot_arrives_with_its_newest_data_and_its_base_only_with_a_warning() {
+    let site = Site::new();
+    site.ok(r"qemu-img convert -O vmdk old vm.vmdk; qemu-img create -f vmdk -F vmdk -b vm.vmdk vm-000001.vmdk
+        qemu-io -c 'write -P 7 1M 1M' vm-000001.vmdk; mkdir vm.vmx.lck
+        printf 'memsize=128\nsata0:0.present=TRUE\nsata0:0.fileName=vm-000001.vmdk\n' >vm.vmx");
+    let output = site.ok(&format!("{IMPORT} vm.vmx"));
+    assert!(output.contains("on top of /tmp/vm.vmdk") && output.contains("still running"), "{output}");
+    site.assert_disk("vm", "new");
+
+    let output = site.ok(&format!("{IMPORT} --json --dry-run --disk 0:image=vm.vmdk vm.vmx base 2>&1"));
+    assert!(output.contains("since the snapshot") && output.contains("it is the base of"), "{output}");
+    assert!(site.ok("cardume image add vm.vmdk").contains("vm-000001.vmdk"));
+    let refusal = site.ok(&format!("rm vm.vmdk; ! {IMPORT} vm.vmx base 2>&1"));
+    assert!(refusal.contains("its parent 'vm.vmdk'") && !refusal.contains("image=FILE"), "{refusal}");
+}
+
+#[test]
+fn a_disk_is_not_smaller_than_its_descriptor_says() {
+    let site = Site::new();
+    site.ok("echo 'virtio0: tank:vm-100-disk-0,size=16M' >100.conf; cp old vm-100-disk-0");
+    site.0.fails(&format!("{IMPORT} /tmp/100.conf vm1"), &["only 4194304 of 16777216 bytes"]);
+    assert!(site.ok(&format!("{IMPORT} --dry-run --disk 0:image=old 100.conf vm1")).contains("is smaller"));
+    site.ok(&format!(
+        "rm vm-100-disk-0; qemu-img convert -O qcow2 old vm-100-disk-0.qcow2; {IMPORT} 100.conf vm1; truncate -s 16M old"
+    ));
+    site.assert_disk("vm1", "old");
+
+    // OVF does not say whether a file is raw.
+    site.ok(&format!("cp new system.vmdk; cp new data.vmdk; cat >web.ovf <<'END'\n{VSPHERE}\nEND"));
+    let plan = site.ok(&format!("{IMPORT} --dry-run --disk 0:size=32m web.ovf vm2"));
+    assert!(plan.contains("Disk 0 (") && plan.contains("but its file is smaller"), "{plan}");
+}
+
+#[test]
+fn os_image_fills_the_disk_at_a_creation_and_a_reinstallation_only() {
+    let site = Site::new();
+    site.ok(&format!("{ADD_FAKE} -t file -s 4m --no-start -O os-image=/tmp/old vm1"));
+    site.assert_disk("vm1", "old");
+    site.0.fails("gnt-instance reinstall -f -O os-image=/tmp/absent vm1", &["can't be opened"]);
+    site.ok("gnt-instance modify -O os-image=/tmp/new vm1; gnt-backup export -n node01 vm1
+        gnt-backup import --src-dir vm1 -n node01 --no-start --no-name-check vm2");
+    site.assert_disk("vm2", "old");
+    // This definition lists its parameters.
+    site.ok("gnt-instance modify -o busybox+default vm2; gnt-instance reinstall -f vm2");
+    site.assert_disk("vm2", "new");
+}

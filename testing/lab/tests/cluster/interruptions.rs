@@ -24,6 +24,11 @@ fn an_interrupted_add_is_resumed() {
     interrupt_add(&ADD_POINTS[2..3]);
 }
 
+#[test]
+fn an_interrupted_startup_starts_the_guest_once() {
+    interrupt_startup(&STARTUP_POINTS[3..]);
+}
+
 /// Runs a command on the witness and kills the master's daemon when it reaches the fault point.
 fn interrupt(cluster: &Cluster, line: &str, point: &str) {
     cluster.wait_for_stable_daemons();

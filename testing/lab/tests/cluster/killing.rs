@@ -38,6 +38,55 @@ fn assert_keeps_running(cluster: &Cluster, guest: Continuity, primary: &str) {
 }
 
 #[test]
+fn a_killed_job_stops_its_script_its_migration_or_its_wait_for_a_guest() {
+    let cluster = formed(2, true);
+    let sleeps = || cluster.run("node02", "pgrep -x -f 'sleep 3600'").status.success();
+    let script = "printf '#!/bin/sh\\nsleep 3600; true\\n'";
+
+    let [_, os_dir] = Guests::find().unwrap().daemon_options();
+    let create = format!("{os_dir}/busybox/create");
+    cluster.ok("node02", &format!("{script} >/run/slow && chmod +x /run/slow && mount --bind /run/slow {create}"));
+    kill(&cluster, ADD_MIRRORED, "--no-name-check -n node02:node01 vm1", |_| sleeps());
+    assert!(!sleeps());
+    assert_eq!(cluster.status_of("node01", "vm1"), None);
+    cluster.ok("node02", &format!("umount {create}"));
+
+    cluster.ok("node02", "mkdir -p /run/hooks/instance-add-pre.d && cp /run/slow /run/hooks/instance-add-pre.d");
+    kill(&cluster, ADD_FAKE, "-t diskless -n node02 web1", |_| sleeps());
+    eventually("the hook's child is gone", || !sleeps());
+    cluster.ok("node02", "rm -r /run/hooks");
+
+    let guest = busy_guest(&cluster, "migration_bandwidth=1");
+    kill(&cluster, "gnt-instance migrate -f", "vm1", |log| log.contains("MiB remaining") && log.contains("MiB/s"));
+    assert_keeps_running(&cluster, guest, "node02");
+
+    // A paused guest ignores the power button. Killing the wait for it must not remove its disks.
+    cluster.ok("node01", "gnt-instance shutdown --timeout=0 vm1 && gnt-instance startup --paused vm1");
+    for (command, rest) in [
+        ("gnt-instance shutdown", "--timeout=3600 vm1"),
+        ("gnt-instance failover -f", "--shutdown-timeout=3600 vm1"),
+        ("gnt-instance remove -f", "--ignore-failures --shutdown-timeout=3600 vm1"),
+    ] {
+        kill(&cluster, command, rest, |log| log.contains("Status: running"));
+        assert_eq!(cluster.table("node01", "instance", "name,pnode,status"), [["vm1", "node02", "running"]]);
+    }
+    // A paused guest does not release a device either.
+    let has_no_nic = |_: &str| cluster.table("node01", "instance", "nic.count") == [["0"]];
+    kill(&cluster, "gnt-instance modify", "--net 0:remove vm1", has_no_nic);
+    assert_eq!(cluster.status_of("node01", "vm1").as_deref(), Some("running"));
+
+    // QEMU blocks on opening the FIFO before it answers.
+    cluster.ok("node01", "gnt-instance shutdown --timeout=0 vm1");
+    cluster.ok("node02", "mkfifo -m 666 /run/pipe");
+    let hanging = "--no-remember -H 'kvm_extra=-readconfig /run/pipe' vm1";
+    kill(&cluster, "gnt-instance startup", hanging, |_| cluster.guests("node02") == ["vm1"]);
+    assert_eq!(cluster.guests("node02"), [""; 0]);
+    assert_eq!(cluster.status_of("node01", "vm1").as_deref(), Some("ADMIN_down"));
+    cluster.ok("node01", "gnt-instance startup --paused vm1");
+    cluster.assert_healthy("node01");
+}
+
+#[test]
 fn a_killed_job_stops_its_fence_agent_unless_that_is_in_a_power_cycle() {
     let cluster = formed(2, false);
     let agent = "printf '#!/bin/sh\\ncat /run/pipe; touch /run/done\\n' >/run/agent && chmod +x /run/agent";
@@ -99,54 +148,5 @@ mod long {
         cluster.ok("node01", "gnt-instance modify -H migration_throttle=default,migration_max_downtime=default vm1");
         println!("{}", cluster.ok("node01", "gnt-instance migrate -f vm1"));
         assert_keeps_running(&cluster, guest, "node01");
-    }
-
-    #[test]
-    fn a_killed_job_stops_its_script_its_migration_or_its_wait_for_a_guest() {
-        let cluster = formed(2, true);
-        let sleeps = || cluster.run("node02", "pgrep -x -f 'sleep 3600'").status.success();
-        let script = "printf '#!/bin/sh\\nsleep 3600; true\\n'";
-
-        let [_, os_dir] = Guests::find().unwrap().daemon_options();
-        let create = format!("{os_dir}/busybox/create");
-        cluster.ok("node02", &format!("{script} >/run/slow && chmod +x /run/slow && mount --bind /run/slow {create}"));
-        kill(&cluster, ADD_MIRRORED, "--no-name-check -n node02:node01 vm1", |_| sleeps());
-        assert!(!sleeps());
-        assert_eq!(cluster.status_of("node01", "vm1"), None);
-        cluster.ok("node02", &format!("umount {create}"));
-
-        cluster.ok("node02", "mkdir -p /run/hooks/instance-add-pre.d && cp /run/slow /run/hooks/instance-add-pre.d");
-        kill(&cluster, ADD_FAKE, "-t diskless -n node02 web1", |_| sleeps());
-        eventually("the hook's child is gone", || !sleeps());
-        cluster.ok("node02", "rm -r /run/hooks");
-
-        let guest = busy_guest(&cluster, "migration_bandwidth=1");
-        kill(&cluster, "gnt-instance migrate -f", "vm1", |log| log.contains("MiB remaining") && log.contains("MiB/s"));
-        assert_keeps_running(&cluster, guest, "node02");
-
-        // A paused guest ignores the power button. Killing the wait for it must not remove its disks.
-        cluster.ok("node01", "gnt-instance shutdown --timeout=0 vm1 && gnt-instance startup --paused vm1");
-        for (command, rest) in [
-            ("gnt-instance shutdown", "--timeout=3600 vm1"),
-            ("gnt-instance failover -f", "--shutdown-timeout=3600 vm1"),
-            ("gnt-instance remove -f", "--ignore-failures --shutdown-timeout=3600 vm1"),
-        ] {
-            kill(&cluster, command, rest, |log| log.contains("Status: running"));
-            assert_eq!(cluster.table("node01", "instance", "name,pnode,status"), [["vm1", "node02", "running"]]);
-        }
-        // A paused guest does not release a device either.
-        let has_no_nic = |_: &str| cluster.table("node01", "instance", "nic.count") == [["0"]];
-        kill(&cluster, "gnt-instance modify", "--net 0:remove vm1", has_no_nic);
-        assert_eq!(cluster.status_of("node01", "vm1").as_deref(), Some("running"));
-
-        // QEMU blocks on opening the FIFO before it answers.
-        cluster.ok("node01", "gnt-instance shutdown --timeout=0 vm1");
-        cluster.ok("node02", "mkfifo -m 666 /run/pipe");
-        let hanging = "--no-remember -H 'kvm_extra=-readconfig /run/pipe' vm1";
-        kill(&cluster, "gnt-instance startup", hanging, |_| cluster.guests("node02") == ["vm1"]);
-        assert_eq!(cluster.guests("node02"), [""; 0]);
-        assert_eq!(cluster.status_of("node01", "vm1").as_deref(), Some("ADMIN_down"));
-        cluster.ok("node01", "gnt-instance startup --paused vm1");
-        cluster.assert_healthy("node01");
     }
 }

@@ -60,14 +60,16 @@ fn a_writing_guest_migrates_without_losing_writes() {
     cluster.assert_healthy("node01");
 }
 
-/// Kills one daemon, one disk process and one QEMU. `long` tries every victim at every step.
+/// Kills each daemon, each QEMU and one disk process. `long` tries every victim at every step.
 #[test]
 fn an_interrupted_migration_ends_with_one_guest_and_needs_no_administrator() {
     let (cluster, guest) = with_guest();
     for (point, victim) in [
         ("node.quiesce.after", Victim::SourceDaemon),
         ("node.quiesce.after", Victim::SourceDisks),
+        ("node.take_frames.after", Victim::DestinationDaemon),
         ("node.receive.after", Victim::DestinationGuest),
+        ("node.receive.after", Victim::SourceGuest),
     ] {
         interrupt(&cluster, &guest, STEPS.into_iter().find(|step| step.0 == point).unwrap(), victim);
     }

@@ -39,36 +39,28 @@ fn a_guest_that_is_paused_for_a_full_disk_is_shown_so_and_resumes() {
     assert_eq!(guest.finish().violation(), None);
 }
 
-mod long {
-    use super::*;
+#[test]
+fn under_stp_a_guest_migrates_and_is_announced_after_a_takeover() {
+    let cluster = formed(2, true);
+    let add =
+        "gnt-instance add -t drbd -s 16m -B memory=128 --no-install --no-name-check -H kvm:kernel_path=,initrd_path=";
+    cluster
+        .ok("node01", &format!("{add} --net 0:mac=aa:00:00:12:34:56 -n node01:node02 vm1 && gnt-instance startup vm1"));
+    for node in ["node01", "node02"] {
+        cluster.ok(node, "ip link set br0 type bridge forward_delay 200 stp_state 1");
+    }
+    let verify = cluster.ok("node01", "gnt-cluster verify");
+    assert!(verify.contains("WARNING: node node02: bridge br0 runs STP: a guest has no network for 4 s"), "{verify}");
+    cluster.ok("node01", "gnt-instance migrate -f vm1");
+    assert_eq!(cluster.nodes_running("vm1"), ["node02"]);
 
-    #[test]
-    fn under_stp_a_guest_migrates_and_is_announced_after_a_takeover() {
-        let cluster = formed(2, true);
-        let add = "gnt-instance add -t drbd -s 16m -B memory=128 --no-install --no-name-check -H kvm:kernel_path=,initrd_path=";
-        cluster.ok(
-            "node01",
-            &format!("{add} --net 0:mac=aa:00:00:12:34:56 -n node01:node02 vm1 && gnt-instance startup vm1"),
-        );
-        for node in ["node01", "node02"] {
-            cluster.ok(node, "ip link set br0 type bridge forward_delay 200 stp_state 1");
-        }
-        let verify = cluster.ok("node01", "gnt-cluster verify");
-        assert!(
-            verify.contains("WARNING: node node02: bridge br0 runs STP: a guest has no network for 4 s"),
-            "{verify}"
-        );
-        cluster.ok("node01", "gnt-instance migrate -f vm1");
-        assert_eq!(cluster.nodes_running("vm1"), ["node02"]);
-
-        // A guest without an OS sends no RARP itself.
-        cluster.wait_for_sync("node01");
-        cluster.kill("node02").unwrap();
-        let listen = "import socket; \
+    // A guest without an OS sends no RARP itself.
+    cluster.wait_for_sync("node01");
+    cluster.kill("node02").unwrap();
+    let listen = "import socket; \
                   s = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(0x8035)); \
                   print('heard', s.recv(99)[6:12].hex())";
-        let mut client = cluster.client().unwrap().command(["/usr/bin/python3", "-c", listen]).pty().unwrap();
-        client.read_until("heard aa0000123456", WAIT_TIMEOUT).unwrap();
-        assert_eq!(cluster.nodes_running("vm1"), ["node01"]);
-    }
+    let mut client = cluster.client().unwrap().command(["/usr/bin/python3", "-c", listen]).pty().unwrap();
+    client.read_until("heard aa0000123456", WAIT_TIMEOUT).unwrap();
+    assert_eq!(cluster.nodes_running("vm1"), ["node01"]);
 }

@@ -75,7 +75,7 @@ fn texts(list: &Value, key: &str) -> Vec<String> {
 }
 
 /// Returns the URIs of the mirrored disks that `node` serves to an instance.
-fn served(cluster: &Cluster, node: &str, instance: &str) -> Vec<String> {
+pub fn served(cluster: &Cluster, node: &str, instance: &str) -> Vec<String> {
     let ids = json(cluster, node, &format!("cardume instance list --json -o disk.uuids {instance}"));
     let listed = cluster.ok(node, &format!("qemu-nbd -L -k {SOCKET}"));
     let export = |id: &String| listed.lines().filter_map(|it| it.split('\'').nth(1)).find(|it| it.starts_with(id));

@@ -48,7 +48,7 @@ pub fn wait_for_end(cluster: &Cluster, on: &str, code: &str) {
 
 /// Waits until there is no problem, except that the host's own disk may be nearly full.
 #[track_caller]
-fn wait_for_health(cluster: &Cluster, on: &str) {
+pub fn wait_for_health(cluster: &Cluster, on: &str) {
     let is_of_host = |it: &Problem| it.code == "disk_filling" && it.text.contains("/var/lib/cardume");
     wait_for(cluster, on, "health", |it| it.verdict != Verdict::Unknown && it.problems.iter().all(is_of_host));
 }
@@ -94,7 +94,6 @@ fn the_death_of_a_server_and_the_loss_of_the_majority_are_shown_until_they_end()
 }
 
 mod long {
-    use std::os::unix::fs::PermissionsExt as _;
     use std::time::Duration;
 
     use lab::{DiskFault, DiskFaults, Part};
@@ -171,31 +170,17 @@ mod long {
         wait_for_health(&cluster, "node01");
     }
 
-    /// The nodes share the kernel's clock, so libfaketime shifts it by the offset in each node's `/run/offset`.
     #[test]
     fn a_wrong_clock_begins_and_ends_and_keeps_its_beginning_under_a_new_master() {
-        let library = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
-        assert!(std::fs::exists(library).unwrap(), "{library} is missing; run scripts/setup.sh");
-        let dir = tempfile::tempdir_in("/var/tmp").unwrap();
-        let wrapper = dir.path().join("cardume");
-        std::os::unix::fs::symlink(binary().with_file_name("cardume-lab"), dir.path().join("cardume-lab")).unwrap();
-        let variables = "FAKETIME_TIMESTAMP_FILE=/run/offset FAKETIME_CACHE_DURATION=1 FAKETIME_DONT_FAKE_MONOTONIC=1";
-        let script = format!(
-            "#!/bin/bash\n[ \"$1\" != guard ] || {{ echo +0 >/run/offset; export LD_PRELOAD={library} {variables}; }}\n\
-             exec -a \"$0\" {} \"$@\"\n",
-            binary().display()
-        );
-        std::fs::write(&wrapper, script).unwrap();
-        std::fs::set_permissions(&wrapper, std::fs::Permissions::from_mode(0o755)).unwrap();
-        let cluster = form(up_configured(2, true, |config| config.binary = wrapper), &["--lease=5000"]);
+        let cluster = formed_with_clocks(2, true);
 
-        cluster.ok("witness", "echo +60 >/run/offset");
+        cluster.ok("witness", &lab::set_clock_command(60));
         let text = "The clock of witness is 60 s ahead of that of node01.";
         eventually("the problem is recorded", || cluster.ok("node01", "cardume events").contains(text));
         let since = wait_for_problem(&cluster, "node01", "clock_skew").since;
         cluster.ok("node02", "cardume cluster master-failover");
         assert_eq!(wait_for_problem(&cluster, "node02", "clock_skew").since, since);
-        cluster.ok("witness", "echo +0 >/run/offset");
+        cluster.ok("witness", &lab::set_clock_command(0));
         wait_for_end(&cluster, "node02", "clock_skew");
     }
 }

@@ -89,6 +89,15 @@ pub fn up(nodes: u8, witness: bool) -> Cluster {
 
 /// Like [`up`], with a modified configuration.
 pub fn up_configured(nodes: u8, witness: bool, change: impl FnOnce(&mut Config)) -> Cluster {
+    up_by(Lab::up, nodes, witness, change)
+}
+
+fn up_by(
+    start: fn(Config) -> Result<Lab, lab::Error>,
+    nodes: u8,
+    witness: bool,
+    change: impl FnOnce(&mut Config),
+) -> Cluster {
     let lock = LabLock::shared().unwrap_or_else(|error| panic!("the tests of a cluster can't run: {error}"));
     POLL_INTERVAL_MS.store(20, Ordering::Relaxed);
     let guests = Guests::find().unwrap_or_else(|missing| panic!("the tests of a cluster can't run: {missing}"));
@@ -97,7 +106,7 @@ pub fn up_configured(nodes: u8, witness: bool, change: impl FnOnce(&mut Config))
     config.daemon.extend(guests.daemon_options());
     // `/run` is private to each node.
     config.daemon.extend(["--hooks-dir=/run/hooks", "--restricted-commands=/run/restricted"].map(str::to_owned));
-    let lab = Lab::up(config.with_fault_points()).expect("a lab");
+    let lab = start(config.with_fault_points()).expect("a lab");
     lab.members().unwrap().iter().for_each(|name| lab.wait_for_daemon(name).expect("a daemon"));
     Cluster { lab, _lock: lock }
 }
@@ -115,6 +124,11 @@ pub fn formed_with_defaults() -> Cluster {
 /// Like [`formed`], with disk fault injection: a killed node loses its unsynced writes.
 pub fn formed_with_faulty_disks(nodes: u8, witness: bool) -> Cluster {
     form(up_configured(nodes, witness, |config| config.faulty_disks = true), &["--lease=5000"])
+}
+
+/// Like [`formed`], with clocks that follow [`lab::set_clock_command`].
+pub fn formed_with_clocks(nodes: u8, witness: bool) -> Cluster {
+    form(up_by(Lab::up_with_clocks, nodes, witness, |_| {}), &["--lease=5000"])
 }
 
 /// Like [`formed`], with a short lease for failover tests.
@@ -155,12 +169,16 @@ pub fn emulated(xen: bool) -> Cluster {
     let boot = format!("xen-pvm:kernel_path={KERNEL}/vmlinux,initrd_path={KERNEL}/initrd.img,root_path=/dev/xvda");
     let boot = format!("{boot},kernel_args=ro quiet mitigations=off");
     cluster.form(&[&usual[..], &["--enabled-hypervisors=xen-pvm", "-H", &boot]].concat()).expect("a cluster");
-    cluster
+    with_witness_commands(cluster)
 }
 
-/// Forms a cluster and allows commands on the witness, where most tests run them because either server may be down.
+/// Forms a cluster that accepts commands on its witness.
 pub fn form(cluster: Cluster, options: &[&str]) -> Cluster {
-    let cluster = form_with_defaults(cluster, options);
+    with_witness_commands(form_with_defaults(cluster, options))
+}
+
+/// Allows commands on the witness, where most tests run them because either server may be down.
+fn with_witness_commands(cluster: Cluster) -> Cluster {
     if cluster.node("witness").is_ok() {
         cluster.ok("node01", "gnt-cluster modify --witness-commands=yes");
     }

@@ -118,8 +118,14 @@ fn an_upgrade_is_finished_when_all_nodes_answer_and_no_job_is_in_progress() {
     assert_eq!(column(&cluster, "stamped"), json!([LEVEL, LEVEL, LEVEL]));
     assert!(!cluster.ok("node01", "gnt-cluster verify --error-codes").contains("ECLUSTERUPGRADE"));
 
-    // The witness has seen this password, so `verify` warns until it is changed.
+    // Scripts on the witness keep working until the owner follows the warning.
+    let restrict = "cardume cluster modify --witness-commands=no";
+    assert!(cluster.ok("witness", "gnt-cluster verify").contains(restrict));
+    cluster.ok("node01", restrict);
     cluster.refused("witness", fence, 1, &["A witness may query the cluster, but not change it"]);
+    assert!(!cluster.ok("node01", "gnt-cluster verify").contains(restrict));
+
+    // The witness has seen this password, so `verify` warns until it is changed.
     let is_named =
         || cluster.ok("node01", "gnt-cluster verify --error-codes").contains("WARNING:ENODESECRET:node:node02");
     cluster.ok("node02", "gnt-cluster renew-crypto --new-cluster-key");

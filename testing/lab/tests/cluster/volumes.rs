@@ -11,6 +11,9 @@ pub fn volumes(cluster: &Cluster, node: &str) -> Vec<String> {
 
 /// Tests the disk template `plain`.
 fn plain(cluster: &Cluster) {
+    cluster.ok("node01", LEAVE_OLD_DATA);
+    crate::plain::only_new_space_is_zeroed(cluster, "xenvg");
+
     let add = "gnt-instance add -t plain -B memory=128 -n node01 --no-start";
     cluster.ok("node01", &format!("{add} -s 64m -o busybox+default vm2"));
     let disk = volumes(cluster, "node01");

@@ -98,6 +98,27 @@ fn kill_master(cluster: &Cluster) {
     eventually("node02 has both guests", || cluster.guests("node02") == ["vm1", "vm2"]);
 }
 
+#[test]
+fn a_slow_witness_is_reported_and_elects_and_the_lease_is_changed() {
+    let cluster = formed_with_faulty_disks(2, true);
+    add_guests(&cluster);
+    cluster.fails("gnt-cluster modify --lease=499", &["not in range [500, 60000]"]);
+    let before = pauses(&cluster);
+    let output = cluster.ok("node01", "gnt-cluster modify --lease=3000");
+    assert!(output.contains("old lease of 5000 ms") && output.contains("witness: fsync"), "{output}");
+    assert!(cluster.ok("node02", "gnt-cluster info").contains("lease: 3000 ms"));
+    eventually("the second entry", || {
+        cluster.daemon_log("node01").contains("all leases of the old duration have expired")
+    });
+    assert_eq!(pauses(&cluster), before);
+
+    slow_down(&cluster, "witness", 1000);
+    let output = cluster.ok("node01", "gnt-cluster verify");
+    assert!(output.contains("witness: fsync 1") && output.contains("gnt-cluster modify --lease=1"), "{output}");
+    kill_master(&cluster);
+    assert!(pauses(&cluster)[1] > before[1], "the warning was not true");
+}
+
 mod long {
     use super::*;
 
@@ -149,26 +170,5 @@ mod long {
         let before = pauses(&cluster)[1];
         kill_master(&cluster);
         assert_eq!(pauses(&cluster)[1], before);
-    }
-
-    #[test]
-    fn a_slow_witness_is_reported_and_elects_and_the_lease_is_changed() {
-        let cluster = formed_with_faulty_disks(2, true);
-        add_guests(&cluster);
-        cluster.fails("gnt-cluster modify --lease=499", &["not in range [500, 60000]"]);
-        let before = pauses(&cluster);
-        let output = cluster.ok("node01", "gnt-cluster modify --lease=3000");
-        assert!(output.contains("old lease of 5000 ms") && output.contains("witness: fsync"), "{output}");
-        assert!(cluster.ok("node02", "gnt-cluster info").contains("lease: 3000 ms"));
-        eventually("the second entry", || {
-            cluster.daemon_log("node01").contains("all leases of the old duration have expired")
-        });
-        assert_eq!(pauses(&cluster), before);
-
-        slow_down(&cluster, "witness", 1000);
-        let output = cluster.ok("node01", "gnt-cluster verify");
-        assert!(output.contains("witness: fsync 1") && output.contains("gnt-cluster modify --lease=1"), "{output}");
-        kill_master(&cluster);
-        assert!(pauses(&cluster)[1] > before[1], "the warning was not true");
     }
 }

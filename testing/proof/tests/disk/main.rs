@@ -132,6 +132,18 @@ fn three_replicas_with_two_failovers() {
     holds("three, two failovers", size(3, ONE_BLOCK, budget), &[FAILOVER]);
 }
 
+#[test]
+fn three_replicas_with_a_loss_of_power() {
+    let budget = Budget { writes: 2, power: 1, takeovers: 1, ..Budget::default() };
+    holds("three, power", size(3, ONE_BLOCK, budget), &[FAILOVER]);
+}
+
+#[test]
+fn three_replicas_with_a_restart() {
+    let budget = Budget { writes: 1, breaks: 1, restarts: 1, takeovers: 1, ..Budget::default() };
+    holds("three, restart", size(3, ONE_BLOCK, budget), &[FAILOVER]);
+}
+
 /// Removing any one rule violates an invariant, which shows that these models are large enough to need it.
 #[test]
 fn every_rule_is_needed() {
@@ -166,18 +178,6 @@ mod long {
 
     fn all_faults() -> Budget {
         Budget { writes: 2, flushes: 1, breaks: 1, restarts: 1, power: 1, takeovers: 1, ..Budget::default() }
-    }
-
-    #[test]
-    fn three_replicas_with_a_restart() {
-        let budget = Budget { writes: 1, breaks: 1, restarts: 1, takeovers: 1, ..Budget::default() };
-        holds("three, restart", size(3, ONE_BLOCK, budget), &[FAILOVER]);
-    }
-
-    #[test]
-    fn three_replicas_with_a_loss_of_power() {
-        let budget = Budget { writes: 2, power: 1, takeovers: 1, ..Budget::default() };
-        holds("three, power", size(3, ONE_BLOCK, budget), &[FAILOVER]);
     }
 
     #[test]

@@ -84,6 +84,7 @@ impl Store {
             Pending::Io(Io::Read(range), _) => return Some(self.backing.read(range)),
             Pending::Io(Io::Digest(range), _) => return Some(self.backing.digest(range)),
             Pending::Io(Io::Write { range, content, fua }, _) => self.backing.write(range, &content, fua),
+            Pending::Io(Io::Copy { range, content }, _) => self.backing.write(range, &content, false),
             Pending::Io(Io::Sync, covered) => self.backing.end_sync(covered),
             Pending::Superblock(superblock) => self.superblock = *superblock,
             Pending::Marks(marks) => self.saved_marks = marks,
@@ -141,7 +142,8 @@ impl World {
             store.boot_record.get_or_insert_default();
             (store.progress, store.promoted) = (Progress::default(), None);
             let mut out = Vec::new();
-            let opening = OpenParams { config, node: node_id(node), generation, boot, stored };
+            let opening =
+                OpenParams { config, node: node_id(node), generation, boot, stored, recorded: Default::default() };
             store.replica = Some(Replica::open(opening, Micros(now), &mut out));
             self.execute_disk_effects(node, disk, start, out);
             crate::cluster::guest::resend(self, node, disk);
@@ -273,6 +275,7 @@ impl World {
             let end = |conn: Conn| End { node, disk, start, conn };
             match effect {
                 Effect::Io(id, io) => self.begin_io(node, disk, start, id, io),
+                Effect::Track(_) => {}
                 Effect::Cut(..) => unreachable!("the cluster simulation takes no snapshots"),
                 Effect::Store(id, kind) => {
                     let pending = match kind {

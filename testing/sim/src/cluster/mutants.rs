@@ -94,15 +94,8 @@ macro_rules! by_chance {
 by_chance! {
     a_voter_that_forgets: mutant = Mutant::VoterForgets, I6;
     a_grant_without_a_round: mutant = Mutant::GrantWithoutRound, I6;
+    a_grant_before_the_master_term: mutant = Mutant::GrantBeforeTerm, I6;
     a_master_without_a_term_barrier: mutant = Mutant::NoTermBarrier, I6;
     a_node_that_is_armed_before_it_knows: flaw = Flaw::ArmedBeforeItKnows, I8;
     a_reset_that_is_sent_twice: flaw = Flaw::AnyRpcRepeated, I14;
-}
-
-mod long {
-    use super::*;
-
-    by_chance! {
-        a_grant_before_the_master_term: mutant = Mutant::GrantBeforeTerm, I6;
-    }
 }

@@ -27,7 +27,8 @@ pub struct Agent {
     migrations: u128,
     /// The node on which the instance is to start next.
     next_primary: Option<usize>,
-    next_view: u64,
+    /// When the record is next sent to all nodes.
+    pub next_view: u64,
     suspended_since: Option<u64>,
 }
 

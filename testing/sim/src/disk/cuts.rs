@@ -116,7 +116,9 @@ pub fn observe(world: &mut World, index: usize, effect: &Effect) {
             world.tally.cuts += u64::from(holders.len() > 1);
             invariants::cut(world, *id, &holders);
         }
-        (Effect::Io(_, Io::Write { range, .. }), Some(tracked)) => tracked.changed.extend(units(*range)),
+        (Effect::Io(_, Io::Write { range, .. } | Io::Copy { range, .. }) | Effect::Track(range), Some(tracked)) => {
+            tracked.changed.extend(units(*range))
+        }
         (Effect::Store(_, StoreKind::Superblock(_)), Some(tracked)) => tracked.stored.clone_from(&tracked.changed),
         (Effect::Store(_, StoreKind::Activity(new)), Some(tracked)) => {
             let covered = |ranges: Vec<Range>| ranges.into_iter().flat_map(units).collect::<BTreeSet<_>>();

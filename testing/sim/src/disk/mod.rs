@@ -12,6 +12,7 @@ mod log;
 mod mutants;
 mod net;
 mod node;
+mod rewind;
 #[cfg(test)]
 mod scenarios;
 #[cfg(test)]
@@ -49,6 +50,8 @@ pub struct Plan {
     pub max_write_bytes: u64,
     /// Whether the disk is cut and rolled back at random.
     pub snapshots: bool,
+    /// Whether the replicas' counters are raised and recorded (B1).
+    pub records_starts: bool,
     /// Whether to print a trace.
     pub trace: bool,
     /// A rule to remove.
@@ -67,6 +70,7 @@ impl Plan {
             continue_alone: true,
             max_write_bytes: 64 << 20,
             snapshots: false,
+            records_starts: false,
             trace: false,
             #[cfg(feature = "mutants")]
             mutant: None,

@@ -72,10 +72,12 @@ impl World {
     pub fn start_daemon(&mut self, index: usize) {
         let size = self.oracle.size();
         let config = self.config();
-        let node = &mut self.nodes[index];
+        let node = &self.nodes[index];
         if !node.up || node.daemon.is_some() {
             return;
         }
+        let recorded = self.check_start(index);
+        let node = &mut self.nodes[index];
         node.start += 1;
         assert_eq!(node.superblock.size, size);
         let stored = Stored {
@@ -91,6 +93,7 @@ impl World {
             generation: node.generation,
             boot: boot_name(index, node.boot),
             stored,
+            recorded,
         };
         let mut out = Vec::new();
         let start = node.start;
@@ -195,6 +198,7 @@ impl World {
             Io::Read(range) => Pending::Read(range),
             Io::Digest(range) => Pending::Digest(range),
             Io::Write { range, content, fua } => Pending::Write(range, content, fua),
+            Io::Copy { range, content } => Pending::Write(range, content, false),
             Io::Sync => Pending::Sync(node.backing.begin_sync()),
         };
         node.pending.insert(id, pending);

@@ -1,9 +1,11 @@
 //! Scripted single faults and their exact expected outcomes.
 
 mod alone;
+mod damage;
 mod devices;
 mod differences;
 mod idle;
+mod rewind;
 mod stuck;
 
 use mirror::engine::{Event, Mutant, PeerStatus, Replica, RoleStatus, Status};

@@ -18,12 +18,12 @@ fn run_all(replicas: usize, default: Range<u64>) {
 
 #[test]
 fn invariants_hold_with_two_replicas() {
-    run_all(2, 0..150);
+    run_all(2, 0..300);
 }
 
 #[test]
 fn invariants_hold_with_three_replicas() {
-    run_all(3, 0..75);
+    run_all(3, 0..150);
 }
 
 fn run_with_snapshots(replicas: usize, default: Range<u64>) {
@@ -56,8 +56,8 @@ mod long {
 
     #[test]
     fn more_seeds() {
-        run_all(2, 150..2_000);
-        run_all(3, 75..1_000);
+        run_all(2, 300..2_000);
+        run_all(3, 150..1_000);
     }
 
     #[test]

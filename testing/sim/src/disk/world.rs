@@ -44,6 +44,7 @@ pub enum Ev {
     Agent,
     Fault,
     Cut,
+    RecordStarts,
     Restart(usize),
     /// A replica is closed and reopened, which the protocol treats as a daemon restart.
     Reopen(usize),
@@ -87,6 +88,8 @@ pub struct World {
     pub forced: bool,
     /// The diverged replicas, whose writes are no longer part of the disk's history.
     pub forked: BTreeSet<usize>,
+    /// The replica that was restored from an image, until it has been resynchronised.
+    pub restored: Option<usize>,
     pub tally: Tally,
 }
 
@@ -142,6 +145,7 @@ impl World {
             compared: 0,
             forced: false,
             forked: BTreeSet::new(),
+            restored: None,
             tally: Tally::default(),
         };
         for node in 0..world.nodes.len() {
@@ -152,6 +156,9 @@ impl World {
         world.after(50_000, Ev::Fault);
         if world.plan.snapshots {
             world.after(3_000, Ev::Cut);
+        }
+        if world.plan.records_starts {
+            world.after(0, Ev::RecordStarts);
         }
         Ok(world)
     }
@@ -249,6 +256,7 @@ impl World {
     /// Records that a replica has joined the in-sync set. It inherits the relaxed state if all other members lost power
     /// and have not been exposed to a guest since.
     fn on_in_sync(&mut self, joined: ReplicaId) {
+        self.restored.take_if(|node| rid(*node) == joined);
         let mirror = self.log.mirror();
         let mut members = (0..self.nodes.len()).filter(|at| mirror.is_member_on(node_id(*at)) && rid(*at) != joined);
         let lacking = members.all(|at| self.nodes[at].relaxed);
@@ -291,6 +299,7 @@ impl World {
             Ev::Agent => crate::disk::agent::act(self),
             Ev::Fault => crate::disk::faults::inject_fault(self),
             Ev::Cut => cuts::act(self),
+            Ev::RecordStarts => self.record_starts(),
             Ev::Restart(node) => self.start_daemon(node),
             Ev::Reopen(node) => {
                 self.kill_daemon(node);
@@ -352,6 +361,7 @@ impl World {
             }
             match effect {
                 Effect::Io(id, io) => self.begin_io(index, start, id, io),
+                Effect::Track(_) => {}
                 Effect::Cut(id, ..) => self.begin_io(index, start, id, mirror::engine::Io::Sync),
                 Effect::Store(id, kind) => {
                     let pending = match kind {

@@ -52,6 +52,48 @@ impl Agent {
         Ok(usage)
     }
 
+    /// See [`protocol::agent::Call::SnapshotSpace`].
+    pub(crate) async fn snapshot_space_mib(&self) -> Result<u64, Failure> {
+        let bytes = mirror::backing::space_for_cuts(self.config.replicas()).await.map_err(to_failure)?;
+        Ok(bytes / MIB)
+    }
+
+    /// See [`protocol::agent::Call::MapSnapshot`].
+    pub(crate) async fn map_snapshot(
+        &self,
+        snapshot: SnapshotId,
+        disk: DiskId,
+        (offset, len): (u64, u64),
+        changed: bool,
+    ) -> Result<Vec<(u64, u64)>, Failure> {
+        let manager = self.replica_manager()?;
+        if !changed {
+            return manager.snapshot_allocated(disk, snapshot, offset, len).await.map_err(to_failure);
+        }
+        // The union of a cut's bitmap with itself (C7).
+        let changes = manager.snapshot_changes(disk, snapshot, snapshot, offset, len).await.map_err(to_failure)?;
+        Ok(changes.unwrap_or_else(|| vec![(offset, len)]))
+    }
+
+    /// See [`protocol::agent::Call::DigestSnapshot`].
+    pub(crate) async fn digest_snapshot(
+        &self,
+        snapshot: SnapshotId,
+        disk: DiskId,
+        ranges: Vec<(u64, u64)>,
+    ) -> Result<[u8; 32], Failure> {
+        let device = self.replica_manager()?.snapshot_device(disk, snapshot).await.map_err(to_failure)?;
+        let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
+        for (offset, len) in ranges {
+            let end = offset.saturating_add(len);
+            for at in (offset..end).step_by(MIB as usize) {
+                let unreadable = |why| Failure::failed(format!("the snapshot can't be read at offset {at}: {why}"));
+                hash.update(&device.read(at, MIB.min(end - at) as u32).await.map_err(unreadable)?);
+            }
+        }
+        <[u8; 32]>::try_from(hash.finish().as_ref()).map_err(to_failure)
+    }
+
     /// See [`protocol::agent::Call::QueryRollback`].
     pub(crate) async fn rollback_left_mib(&self, disks: &[DiskId]) -> Result<u64, Failure> {
         let (manager, mut left) = (self.replica_manager()?, 0);

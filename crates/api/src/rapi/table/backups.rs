@@ -53,6 +53,7 @@ pub(super) const ALL: &[Endpoint] = &[
     ),
     on_target("/2/backups/targets/{target}/forget", "Removes backups", "OP_BACKUP_FORGET"),
     on_target("/2/backups/targets/{target}/prune", "Deletes the data that no backup needs", "OP_BACKUP_PRUNE"),
+    endpoint(Post, "/2/backups/schedules/{schedule}", Admin, "Adds a backup schedule", Call(add_schedule)),
     endpoint(Put, "/2/backups/schedules/{schedule}", Admin, "Adds or replaces a backup schedule", Call(set_schedule)),
     endpoint(
         Delete,
@@ -78,6 +79,14 @@ fn add_target(_: &str, arguments: Parameters, body: Value) -> Result<Request, Pr
 fn history(target: &str, arguments: Parameters, _: Value) -> Result<Request, Problem> {
     let instance = arguments.get("instance").and_then(Value::as_str).map(str::to_owned);
     request(&arguments, BackupRequest::History { target: target.into(), instance })
+}
+
+fn add_schedule(name: &str, arguments: Parameters, body: Value) -> Result<Request, Problem> {
+    let mut request = set_schedule(name, arguments, body)?;
+    if let Request::Backup { request: BackupRequest::SetSchedule { no_replace, .. } } = &mut request {
+        *no_replace = true;
+    }
+    Ok(request)
 }
 
 fn set_schedule(name: &str, arguments: Parameters, body: Value) -> Result<Request, Problem> {

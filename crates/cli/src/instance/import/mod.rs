@@ -1,5 +1,6 @@
 //! `cardume instance import`: creates an instance from the descriptor of another hypervisor's machine.
 
+mod content;
 mod hardware;
 mod overrides;
 mod report;
@@ -66,7 +67,7 @@ pub(crate) struct ImportArgs {
     /// Comma-separated tags. Example: --tags=web,prod
     #[arg(long, value_name = "TAGS", value_delimiter = ',')]
     tags: Vec<String>,
-    /// Print the plan and the job's ID as JSON, instead of the plan and the job's log
+    /// Print the plan and the job's ID as JSON; the job's log goes to standard error
     #[arg(long, conflicts_with = "print_jobid")]
     json: bool,
     #[command(flatten)]
@@ -81,6 +82,7 @@ struct Plan {
     /// For each disk of `op`, its name in the descriptor.
     disk_labels: Vec<String>,
     omissions: Vec<Omission>,
+    warnings: Vec<String>,
 }
 
 impl ImportArgs {
@@ -102,7 +104,12 @@ impl ImportArgs {
         output["job"] = json!(id);
         session.json(&output)?;
         if !self.job.submit {
-            follow::result(&follow::follow(session, id, true).await?)?;
+            let job = follow::follow(session, id, true).await?;
+            // It has the cluster's warnings about the images.
+            for line in job.ops.iter().flat_map(|op| &op.log) {
+                session.warn(&line.message);
+            }
+            follow::result(&job)?;
         }
         Ok(0)
     }
@@ -126,7 +133,8 @@ impl ImportArgs {
         if self.no_nics {
             machine.nics.clear();
         }
-        let disks = overrides::disks(&mut machine, &self.disk, node).map_err(|why| self.refusal(why.text))?;
+        let disks =
+            overrides::disks(&mut machine, &self.disk, &self.file, node).map_err(|why| self.refusal(why.text))?;
         let nics = overrides::nics(&mut machine, &self.net).map_err(|why| self.refusal(why.text))?;
         let beparams = overrides::backend(&mut machine, be_changes);
         let hvparams = hardware::parameters(&mut machine, hv_changes);
@@ -148,7 +156,7 @@ impl ImportArgs {
             ..self.op.clone()
         };
         let disk_labels = machine.disks.into_iter().map(|disk| disk.label).collect();
-        Ok(Plan { op, disk_labels, omissions: machine.omissions })
+        Ok(Plan { op, disk_labels, omissions: machine.omissions, warnings: machine.warnings })
     }
 }
 

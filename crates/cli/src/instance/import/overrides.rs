@@ -2,11 +2,14 @@
 //!
 //! Each function also removes from the machine what the options remove or contradict.
 
+use std::path::Path;
+
 use model::{DiskAccess, ParamValue, Params};
 use protocol::Failure;
-use protocol::op::{DiskRequest, ImageSource, ListAction, NicRequest};
+use protocol::op::{DiskRequest, ImageSource, ListAction, NicRequest, ParentImage};
 use vm_import::{Content, Disk, Image, Machine, Omission};
 
+use super::content;
 use crate::devices;
 use crate::error::invalid_input;
 use crate::parameters::{Changes, Named, Setting};
@@ -41,10 +44,15 @@ fn retain<T>(elements: &mut Vec<T>, is_kept: &[bool]) {
 }
 
 /// Returns the disks to create. An option beyond the machine's disks adds one.
-pub(super) fn disks(machine: &mut Machine, given: &[Named], node: &str) -> Result<Vec<DiskRequest>, Failure> {
+pub(super) fn disks(
+    machine: &mut Machine,
+    given: &[Named],
+    descriptor: &Path,
+    node: &str,
+) -> Result<Vec<DiskRequest>, Failure> {
     let mut requests = Vec::new();
     for (index, option) in by_index("disk", given, machine.disks.len())?.into_iter().enumerate() {
-        requests.push(disk(index, machine.disks.get(index), option, node)?);
+        requests.push(disk(index, machine.disks.get(index), option, descriptor, node, &mut machine.warnings)?);
     }
     retain(&mut machine.disks, &requests.iter().map(Option::is_some).collect::<Vec<_>>());
     let requests: Vec<DiskRequest> = requests.into_iter().flatten().collect();
@@ -55,13 +63,23 @@ pub(super) fn disks(machine: &mut Machine, given: &[Named], node: &str) -> Resul
 }
 
 /// Returns `None` for a disk that the option removes.
-fn disk(index: usize, disk: Option<&Disk>, option: Option<Named>, node: &str) -> Result<Option<DiskRequest>, Failure> {
+fn disk(
+    index: usize,
+    disk: Option<&Disk>,
+    option: Option<Named>,
+    descriptor: &Path,
+    node: &str,
+    warnings: &mut Vec<String>,
+) -> Result<Option<DiskRequest>, Failure> {
     let mut request = DiskRequest::default();
     if disk.is_some_and(|disk| disk.read_only) {
         request.mode = DiskAccess::Ro;
     }
     if let Some(mut option) = option {
-        request.image = substitute(&mut option, node)?;
+        if let Some(image) = substitute(&mut option, descriptor)? {
+            warnings.extend(disk.and_then(|disk| content::substitute_warning(index, disk, &image)));
+            request.image = Some(source(&image, node));
+        }
         if request.image.is_none() || !option.settings.0.is_empty() {
             for change in devices::disk_changes(&[option])? {
                 match change.action {
@@ -75,11 +93,18 @@ fn disk(index: usize, disk: Option<&Disk>, option: Option<Named>, node: &str) ->
             }
         }
     }
-    match disk.map(|disk| (&disk.label, &disk.content)) {
+    match disk.map(|disk| (disk, &disk.content)) {
         _ if request.image.is_some() => {}
-        Some((_, Ok(Content::Image(image)))) => request.image = Some(source(image, node)),
+        Some((disk, Ok(Content::Image(image)))) => {
+            request.image = Some(source(image, node));
+            warnings.extend(content::apply_stated_size(index, disk, image, &mut request)?);
+        }
         Some((_, Ok(Content::Empty { size_mib }))) if request.size == 0 => request.size = *size_mib,
-        Some((label, Err(why))) => {
+        // Naming another file is no remedy: the only one that would be accepted is the base, which has old data.
+        Some((Disk { label, .. }, Err(why))) if why.is_of_snapshot => {
+            return Err(invalid_input(format!("disk {index} ({label}): {why}")));
+        }
+        Some((Disk { label, .. }, Err(why))) => {
             return Err(invalid_input(format!(
                 "disk {index} ({label}): {why}.\nYou can also name its image with --disk {index}:image=FILE, or leave \
                  it out with --disk {index}:remove"
@@ -92,17 +117,19 @@ fn disk(index: usize, disk: Option<&Disk>, option: Option<Named>, node: &str) ->
 }
 
 fn source(image: &Image, node: &str) -> ImageSource {
+    let parent = |Image { path, member, checksum, .. }| ParentImage { path, member, checksum };
     ImageSource::File {
         node: node.to_owned(),
         path: image.path.clone(),
         member: image.member.clone(),
         format: image.format.map(str::to_owned),
         checksum: image.checksum.clone(),
+        parents: image.parents.iter().cloned().map(parent).collect(),
     }
 }
 
 /// Takes `image` and `format` from a disk's option.
-fn substitute(option: &mut Named, node: &str) -> Result<Option<ImageSource>, Failure> {
+fn substitute(option: &mut Named, descriptor: &Path) -> Result<Option<Image>, Failure> {
     let mut take = |key: &str| match option.settings.0.remove(key) {
         None => Ok(None),
         Some(Setting::Value(value)) if !value.is_empty() => Ok(Some(value)),
@@ -113,9 +140,8 @@ fn substitute(option: &mut Named, node: &str) -> Result<Option<ImageSource>, Fai
         (None, None) => return Ok(None),
         (None, Some(_)) => return Err(invalid_input("'format' of a disk needs 'image'")),
     };
-    let path = std::fs::canonicalize(&file).map_err(|error| invalid_input(format!("{file}: {error}")))?;
-    let path = path.to_str().ok_or_else(|| invalid_input(format!("the path of {file} is not UTF-8")))?.to_owned();
-    Ok(Some(ImageSource::File { node: node.to_owned(), path, member: None, format, checksum: None }))
+    let image = vm_import::substitute(descriptor, file.as_ref(), format.as_deref());
+    image.map(Some).map_err(|why| invalid_input(format!("{file}: {why}")))
 }
 
 /// Returns the NICs to create. An option beyond the machine's NICs adds one.

@@ -26,6 +26,7 @@ pub(super) fn text(plan: &Plan) -> String {
         let text = wrap(&format!("{}: {}", omission.what, omission.consequence), WIDTH);
         lines.push(format!("  - {}", text.replace('\n', "\n    ")));
     }
+    lines.extend(plan.warnings.iter().map(|warning| format!("WARNING: {warning}.")));
     lines.join("\n")
 }
 
@@ -37,8 +38,11 @@ fn parameters(params: &Params) -> String {
 fn disk(disk: &DiskRequest, label: Option<&str>) -> String {
     let mut parts = vec![label.unwrap_or("added").to_owned()];
     match &disk.image {
-        Some(ImageSource::File { path, member, checksum, .. }) => {
+        Some(ImageSource::File { path, member, checksum, parents, .. }) => {
             parts.push(member.as_ref().map_or_else(|| format!("from {path}"), |it| format!("from {it} in {path}")));
+            parts.extend(
+                parents.iter().map(|parent| format!("on top of {}", parent.member.as_ref().unwrap_or(&parent.path))),
+            );
             let algorithm = checksum.as_ref().and_then(|checksum| checksum.split(':').next());
             parts.push(algorithm.map_or_else(|| "no checksum".into(), |it| format!("with {it} checksum")));
         }
@@ -56,7 +60,7 @@ fn nic(nic: &NicRequest) -> String {
     format!("mac={}{}", nic.mac.as_deref().unwrap_or("auto"), others.collect::<String>())
 }
 
-/// The keys, except `not_carried_over` and a disk's `label`, are those of `OP_INSTANCE_CREATE`.
+/// The keys, except `not_carried_over`, `warnings` and a disk's `label`, are those of `OP_INSTANCE_CREATE`.
 pub(super) fn json(plan: &Plan) -> Value {
     let op = &plan.op;
     let disk = |(index, disk): (usize, &DiskRequest)| {
@@ -71,5 +75,6 @@ pub(super) fn json(plan: &Plan) -> Value {
         "disks": op.disks.iter().enumerate().map(disk).collect::<Vec<_>>(),
         "nics": op.nics,
         "not_carried_over": plan.omissions,
+        "warnings": plan.warnings,
     })
 }

@@ -1,128 +1,278 @@
-//! `OP_BACKUP_VERIFY`, `OP_BACKUP_FORGET` and `OP_BACKUP_PRUNE`. The repository's own locks order them.
+//! `OP_BACKUP_VERIFY` and `OP_BACKUP_PRUNE`. The repository's own locks order them.
 
 use std::collections::BTreeSet;
 
-use model::Command;
-use model::backup::{BackupChange, Maintenance, SCHEDULER};
-use protocol::Failure;
-use protocol::agent::{BackupProgress, BackupTask, Expiry};
-use protocol::backups::short_id;
-use protocol::op::{BackupForget, BackupPrune, BackupVerify};
+use model::backup::{BackupChange, Condition, HealthChange, Maintenance, Part, SCHEDULER};
+use model::{Command, Level, State};
+use protocol::agent::{BackupProgress, BackupTask};
+use protocol::backups::{short_id, vanished};
+use protocol::op::{BackupPrune, BackupVerify};
+use protocol::{Failure, Opcode};
 use serde_json::{Value, json};
 
+use super::inventory;
 use super::repository::{self, Selection};
 use crate::context::{Context, Halt};
 use crate::ops::common::progress::human;
 use crate::ops::{wrong_input, wrong_state};
 
-/// Maximum number of damaged backups that the job log names.
+/// Maximum number of damaged backups, and of damaged packs, that the job log names.
 const MAX_DAMAGE_LINES: usize = 100;
+/// How often a scheduled prune may find its target in use before that is a problem: for about a day.
+const MAX_BUSY_RETRIES: u32 = 96;
 
-async fn record(ctx: &Context, target: &str, work: Maintenance, failure: Option<String>) -> Result<(), Halt> {
-    let Ok(target) = ctx.state().backup_target(target).map(|target| target.id) else { return Ok(()) };
-    let change = BackupChange::Maintained { target, work, job: ctx.job(), failure };
-    ctx.commit("record", vec![Command::Backups(change)]).await.map(drop)
+/// Rejects the parameters that an older master would ignore.
+pub fn check_level(state: &State, opcode: &Opcode) -> Result<(), Failure> {
+    let feature = match opcode {
+        Opcode::BackupRestore(op) if op.allow_gaps => "Restoring around damage",
+        Opcode::BackupRestore(op) if op.ignore_consistency => "Restoring while a server is down",
+        Opcode::BackupVerify(op) if op.next_part => "Verifying a part of a backup target",
+        _ => return Ok(()),
+    };
+    Ok(state.require(Level::NINTH, feature)?)
 }
 
-pub async fn verify(ctx: &Context, op: BackupVerify) -> Result<Value, Halt> {
+/// Returns the command that begins or ends a problem of a target, if that still exists.
+fn maintained(ctx: &Context, target: &str, work: Maintenance, failure: Option<String>) -> Option<Command> {
+    let target = ctx.state().backup_target(target).ok()?.id;
+    Some(Command::Backups(BackupChange::Maintained { target, work, job: ctx.job(), failure }))
+}
+
+async fn record(ctx: &Context, step: &str, commands: Vec<Option<Command>>) -> Result<(), Halt> {
+    let commands: Vec<_> = commands.into_iter().flatten().collect();
+    if commands.is_empty() { Ok(()) } else { ctx.commit(step, commands).await.map(drop) }
+}
+
+/// Has a scheduled job repeated soon. `failure` does not replace an earlier one, which may name damage.
+async fn postpone(ctx: &Context, target: &str, work: Maintenance, failure: Option<String>) -> Result<(), Halt> {
+    let mut commands = vec![inventory::command(ctx, target, HealthChange::Postponed(ctx.job()))];
+    if ctx.state().backup_target(target).is_ok_and(|target| !target.failures.contains_key(&work)) {
+        commands.push(failure.and_then(|text| maintained(ctx, target, work, Some(text))));
+    }
+    record(ctx, "postpone", commands).await
+}
+
+/// Returns whether nobody sees this job fail.
+fn is_unattended(ctx: &Context) -> bool {
+    ctx.user() == SCHEDULER && !ctx.was_killed()
+}
+
+/// The result of a verification or a repair; see [`BackupProgress::Verified`].
+struct Findings {
+    /// The IDs of the backups that were checked; empty for all.
+    chosen: Vec<String>,
+    backups: u64,
+    bytes_read: u64,
+    damaged: Vec<(String, String)>,
+    packs: Vec<String>,
+    /// The IDs of the backups that may hold wrong data, which no checksum shows.
+    in_doubt: Vec<String>,
+}
+
+impl Findings {
+    fn new(chosen: Vec<String>, outcome: BackupProgress) -> Result<Self, Halt> {
+        match outcome {
+            BackupProgress::Verified { backups, bytes_read, damaged, packs } => {
+                Ok(Self { chosen, backups, bytes_read, damaged, packs, in_doubt: Vec::new() })
+            }
+            other => Err(repository::unexpected(other)),
+        }
+    }
+
+    fn failure(&self) -> Option<String> {
+        let (first, count) = (short_id(&self.damaged.first()?.0), self.damaged.len());
+        Some(format!("{count} of {} backup(s) are damaged, among them {first}", self.backups))
+    }
+
+    /// Returns the commands that record the damaged backups, and with `may_disprove` those that no longer are.
+    fn commands(&self, ctx: &Context, target: &str, may_disprove: bool) -> Vec<Option<Command>> {
+        let (known, is_whole) = (inventory::health(ctx, target).conditions, self.chosen.is_empty());
+        let damaged = BTreeSet::from_iter(self.damaged.iter().map(|(id, _)| id));
+        let changes = ctx.state().backups.last_backups(target).into_iter().filter_map(|id| {
+            let is_disproved = may_disprove && !damaged.contains(&id) && (is_whole || self.chosen.contains(&id));
+            match known.get(&id) {
+                None => damaged.contains(&id).then_some((id, Some(Condition::Damaged))),
+                Some(Condition::Damaged) => is_disproved.then_some((id, None)),
+                Some(Condition::Vanished | Condition::Forgotten) => None,
+            }
+        });
+        let mut commands = vec![inventory::command(ctx, target, HealthChange::Conditions(changes.collect()))];
+        if !damaged.is_empty() || is_whole && may_disprove {
+            commands.push(maintained(ctx, target, Maintenance::Verify, self.failure()));
+        }
+        commands
+    }
+}
+
+/// Has a node check the backups. Returns the part of the data that it has read too, if that is not all.
+async fn check_backups(ctx: &Context, op: &BackupVerify) -> Result<(Findings, Option<Part>), Halt> {
     let selection =
         Selection { instance_name: op.instance_name.as_deref(), at: None, backup_id: op.backup_id.as_deref() };
     let is_whole = selection.instance_name.is_none() && selection.backup_id.is_none();
-    let (node, backups) = ctx
-        .step("check", || async {
-            let (node, all) = repository::list(ctx, &op.target).await?;
-            let chosen = if is_whole { Vec::new() } else { selection.filter(&ctx.state(), &op.target, all)? };
-            Ok((node, Vec::from_iter(chosen.into_iter().map(|backup| backup.id))))
-        })
-        .await?;
-    let task = BackupTask::Verify { backups, read_data: !op.quick };
-    let (backups, bytes_read, damaged) =
-        match ctx.step("verify", || repository::run_task(ctx, node, &op.target, task)).await? {
-            BackupProgress::Verified { backups, bytes_read, damaged } => (backups, bytes_read, damaged),
-            other => return Err(repository::unexpected(other)),
-        };
-    for (id, problem) in damaged.iter().take(MAX_DAMAGE_LINES) {
+    if op.next_part && (op.quick || !is_whole) {
+        return Err(
+            wrong_input("'next_part' reads a part of all backups; omit the instance, the ID and 'quick'").into()
+        );
+    }
+    // Outside the step, whose result has no room for the doubts.
+    let (node, all) = inventory::list(ctx, &op.target).await?;
+    let chosen = if is_whole { all } else { selection.filter(&ctx.state(), &op.target, all)? };
+    let ids = if is_whole { Vec::new() } else { chosen.iter().map(|backup| backup.id.clone()).collect() };
+    let (node, backups) = ctx.step("check", || async { Ok((node, ids)) }).await?;
+    let doubts: Vec<_> = chosen.iter().filter_map(|backup| Some((backup.id.clone(), backup.warning()?))).collect();
+    for (_, warning) in doubts.iter().take(MAX_DAMAGE_LINES) {
+        ctx.warn(warning).await?;
+    }
+    let choose_part = || async { Ok(ctx.state().backups.next_part(&op.target)) };
+    let part = if op.next_part { ctx.step("part", choose_part).await? } else { None };
+    let task = BackupTask::Verify { backups: backups.clone(), read_data: !op.quick, part };
+    let outcome = ctx.step("verify", || repository::run_task(ctx, node, &op.target, task)).await?;
+    let in_doubt = doubts.into_iter().map(|(id, _)| id).collect();
+    Ok((Findings { in_doubt, ..Findings::new(backups, outcome)? }, part))
+}
+
+/// Returns the error for the vanished backups among those that a verification is about.
+fn vanished_of(ctx: &Context, op: &BackupVerify) -> Option<Failure> {
+    if op.backup_id.is_some() {
+        return None;
+    }
+    let (state, mut health) = (ctx.state(), inventory::health(ctx, &op.target));
+    if let Some(name) = &op.instance_name {
+        let last = state.backups.outcome(state.instance_by_name(name)?.id, &op.target)?.success.as_ref()?;
+        health.conditions.retain(|id, _| *id == last.backup);
+    }
+    let (text, advice) = vanished(&op.target, &health)?;
+    Some(Failure::failed(format!("On the backup target '{}', {text}. {advice}", op.target)))
+}
+
+pub async fn verify(ctx: &Context, op: BackupVerify) -> Result<Value, Halt> {
+    let target = &op.target;
+    let (found, part) = match check_backups(ctx, &op).await {
+        Err(Halt::Failed(failure)) if is_unattended(ctx) => {
+            postpone(ctx, target, Maintenance::Verify, Some(failure.text.clone())).await?;
+            return Err(failure.into());
+        }
+        outcome => outcome?,
+    };
+    for problem in found.packs.iter().take(MAX_DAMAGE_LINES) {
+        ctx.warn(format!("On '{target}', {problem}")).await?;
+    }
+    for (id, problem) in found.damaged.iter().take(MAX_DAMAGE_LINES) {
         ctx.warn(format!("Backup {} is damaged: {problem}", short_id(id))).await?;
     }
-    if let Some((first, _)) = damaged.first() {
-        let count = BTreeSet::from_iter(damaged.iter().map(|(id, _)| id)).len();
-        let text = format!("{count} of {backups} backup(s) are damaged, among them {}", short_id(first));
-        record(ctx, &op.target, Maintenance::Verify, Some(text.clone())).await?;
-        let advice = "Make new backups, and remove the damaged ones with 'cardume backup forget --id'";
+    // The check of a part disproves damage too, since it also reads every pack that is noted as damaged.
+    let mut commands = found.commands(ctx, target, !op.quick);
+    let are_damaged = !found.packs.is_empty();
+    if are_damaged || found.chosen.is_empty() {
+        commands.push(inventory::command(ctx, target, HealthChange::Packs { are_damaged, is_repair_due: are_damaged }));
+    }
+    commands.push(part.and_then(|part| inventory::command(ctx, target, HealthChange::PartVerified(part))));
+    record(ctx, "record", commands).await?;
+
+    if let Some(text) = found.failure() {
+        let advice = "Make new backups, which store the damaged data again if the disks still have it. Then run \
+                      'cardume backup prune', which rebuilds the index, and verify again. Remove only the backups \
+                      that stay damaged with 'cardume backup forget --id'";
         return Err(Failure::failed(format!("{text}. {advice}")).into());
     }
-    // Only a check of all data disproves earlier damage.
-    if is_whole && !op.quick {
-        record(ctx, &op.target, Maintenance::Verify, None).await?;
+    if let Some(failure) = vanished_of(ctx, &op) {
+        return Err(failure.into());
     }
-    let how = if op.quick {
-        "complete; their data was not read".into()
-    } else {
-        format!("intact; {} read", human(bytes_read))
+    let Findings { backups, bytes_read, packs, in_doubt, .. } = found;
+    let read = human(bytes_read);
+    let how = match part {
+        _ if !in_doubt.is_empty() => format!("complete, but {} may hold wrong data; {read} read", in_doubt.len()),
+        Some(Part { index, count }) => format!("complete, and part {} of {count} is intact; {read} read", index + 1),
+        None if op.quick => "complete; their data was not read".into(),
+        None => format!("intact; {read} read"),
     };
     ctx.log(format!("{backups} backup(s) are {how}")).await?;
-    Ok(json!({ "backups": backups, "bytes_read": bytes_read }))
+    if are_damaged {
+        ctx.warn(format!("Run 'cardume backup prune --target {target}' to replace the damaged files")).await?;
+    }
+    Ok(json!({ "backups": backups, "bytes_read": bytes_read, "damaged_packs": packs, "in_doubt": in_doubt }))
 }
 
-pub async fn forget(ctx: &Context, op: BackupForget) -> Result<Value, Halt> {
-    let expiries = ctx.step("check", || plan_expiries(ctx, &op)).await?;
-    let mut removed = Vec::new();
-    for (index, expiry) in expiries.into_iter().enumerate() {
-        removed.extend(ctx.step(&format!("forget-{index}"), || repository::forget(ctx, &op.target, expiry)).await?);
+/// Follows a backup that may have stored damaged data again, and deletes the bad copies: restic's prune could keep them
+/// and delete the good ones. A failure is only logged, since the backup is complete.
+pub(super) async fn repair(ctx: &Context, target: &str, was_full: bool) -> Result<(), Halt> {
+    let is_known = inventory::health(ctx, target).is_repair_due;
+    // A full backup reads the stored data back, so it may have found damage by itself.
+    let is_due = is_known || was_full && ctx.state().level >= Level::NINTH;
+    if !is_due || ctx.is_done("repaired") {
+        return Ok(());
     }
-    for id in op.backup_ids.iter().filter(|id| !removed.iter().any(|it| it.starts_with(*id))) {
-        ctx.warn(format!("Backup target '{}' has no backup {id}", op.target)).await?;
-    }
-    let (count, target) = (removed.len(), &op.target);
-    ctx.log(format!("{count} backup(s) were removed; 'cardume backup prune --target {target}' frees their space"))
-        .await?;
-    Ok(json!(removed))
-}
-
-async fn plan_expiries(ctx: &Context, op: &BackupForget) -> Result<Vec<Expiry>, Halt> {
-    let is_by_id = match (&op.instance_name, op.backup_ids.is_empty(), op.keep.keeps_all()) {
-        (None, false, true) => true,
-        (Some(_), true, false) => false,
-        _ => return Err(wrong_input("Give either the IDs of backups, or an instance and how many to keep").into()),
-    };
-    let (_, all) = repository::list(ctx, &op.target).await?;
-    if is_by_id {
-        // An ID need not be listed, since a damaged backup may not be.
-        for id in &op.backup_ids {
-            repository::check_id(id)?;
-            if all.iter().filter(|backup| backup.id.starts_with(id)).count() > 1 {
-                return Err(wrong_input(format!("The IDs of several backups begin with {id}; give more digits")).into());
-            }
+    let outcome = run_exclusively(ctx, target, BackupTask::Repair, false).await.and_then(|outcome| match outcome {
+        BackupProgress::Busy => Err(Failure::failed("the target is in use").into()),
+        outcome => Findings::new(Vec::new(), outcome),
+    });
+    let left = match outcome {
+        Err(Halt::Failed(why)) => {
+            let advice = format!("Run 'cardume backup prune --target {target}' before any prune by restic");
+            return ctx.warn(format!("'{target}' could not be cleared of damaged files: {}. {advice}", why.text)).await;
         }
-        return Ok(vec![Expiry::Backups(op.backup_ids.clone())]);
+        outcome => outcome?,
+    };
+    let are_damaged = !left.packs.is_empty();
+    match left.failure() {
+        Some(text) => ctx.warn(format!("On '{target}', still {text}; see 'cardume backup verify --quick'")).await?,
+        None if are_damaged => ctx.warn(format!("On '{target}', {}", left.packs[0])).await?,
+        None if !is_known => {}
+        None => ctx.log(format!(" - INFO: The damage on '{target}' is repaired, and its bad files are pruned")).await?,
     }
-    let (state, selection) =
-        (ctx.state(), Selection { instance_name: op.instance_name.as_deref(), ..Selection::default() });
-    // Another cluster may have an instance of the same name.
-    let is_ours = |cluster: &str| state.cluster.as_ref().is_some_and(|it| it.name == cluster);
-    let backups = selection.filter(&state, &op.target, all)?.into_iter();
-    let ours = backups.filter(|it| is_ours(&it.cluster) || state.instances.contains_key(&it.instance_id));
-    let instances: BTreeSet<_> = ours.map(|backup| backup.instance_id).collect();
-    Ok(instances.into_iter().map(|instance| Expiry::Retention { instance, series: None, keep: op.keep }).collect())
+    let mut commands = left.commands(ctx, target, true);
+    commands.push(inventory::command(ctx, target, HealthChange::Packs { are_damaged, is_repair_due: false }));
+    record(ctx, "repaired", commands).await
 }
 
-pub async fn prune(ctx: &Context, BackupPrune { target }: BackupPrune) -> Result<Value, Halt> {
-    let work = || async {
-        let (node, _) = repository::list(ctx, &target).await?;
-        repository::run_task(ctx, node, &target, BackupTask::Prune).await
-    };
-    match ctx.step("prune", work).await {
-        Ok(BackupProgress::Pruned { bytes_freed }) => {
-            record(ctx, &target, Maintenance::Prune, None).await?;
+/// Runs a task that deletes what no listed backup needs.
+async fn run_exclusively(
+    ctx: &Context,
+    target: &str,
+    task: BackupTask,
+    accept_vanished: bool,
+) -> Result<BackupProgress, Halt> {
+    let (node, _) = inventory::list(ctx, target).await?;
+    let health = inventory::health(ctx, target);
+    if let Some((text, advice)) = vanished(target, &health) {
+        let text = format!("On the backup target '{target}', {text}");
+        if !accept_vanished {
+            return Err(wrong_state(format!("{text}. Nothing was deleted. {advice}")).into());
+        }
+        ctx.warn(format!("{text}. Their data is deleted for good")).await?;
+        inventory::forgotten(ctx, target, &Vec::from_iter(health.backups(Condition::Vanished).cloned())).await?;
+    }
+    repository::run_task(ctx, node, target, task).await
+}
+
+pub async fn prune(ctx: &Context, op: BackupPrune) -> Result<Value, Halt> {
+    let (target, work) = (&op.target, Maintenance::Prune);
+    match ctx.step("prune", || run_exclusively(ctx, target, BackupTask::Prune, op.accept_vanished)).await {
+        Ok(BackupProgress::Pruned { bytes_freed, replaced }) => {
+            for file in replaced.iter().take(MAX_DAMAGE_LINES) {
+                ctx.warn(format!("The repository's file {file} was damaged or missing. No backup has lost data"))
+                    .await?;
+            }
+            let packs = HealthChange::Packs { are_damaged: false, is_repair_due: false };
+            let commands = vec![maintained(ctx, target, work, None), inventory::command(ctx, target, packs)];
+            record(ctx, "record", commands).await?;
             ctx.log(format!("{} were freed", human(bytes_freed))).await?;
             Ok(json!({ "bytes_freed": bytes_freed }))
         }
         Ok(BackupProgress::Busy) => {
-            Err(wrong_state(format!("Backup target '{target}' is in use. Nothing was changed; try again later")).into())
+            if is_unattended(ctx) {
+                let retries = inventory::health(ctx, target).jobs.get(&work).map_or(0, |last| last.retries);
+                let failure = (retries >= MAX_BUSY_RETRIES).then(|| format!("the target was in use {retries} times"));
+                postpone(ctx, target, work, failure).await?;
+            }
+            Err(wrong_state(format!("Backup target '{target}' is in use. Nothing was deleted; try again later")).into())
         }
         Ok(other) => Err(repository::unexpected(other)),
-        Err(Halt::Failed(failure)) if ctx.user() == SCHEDULER && !ctx.was_killed() => {
-            record(ctx, &target, Maintenance::Prune, Some(failure.text.clone())).await?;
+        Err(Halt::Failed(failure)) if is_unattended(ctx) => {
+            // Vanished backups are a problem of their own, which ends when they are back.
+            if vanished(target, &inventory::health(ctx, target)).is_none() {
+                record(ctx, "record", vec![maintained(ctx, target, work, Some(failure.text.clone()))]).await?;
+            }
             Err(failure.into())
         }
         Err(halt) => Err(halt),

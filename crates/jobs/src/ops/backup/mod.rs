@@ -1,27 +1,28 @@
 //! Export and import of instances. An export is a directory on a node with the instance's configuration and its disks,
 //! stored as for the `file` template.
 
+pub mod forget;
+mod gaps;
+pub mod inventory;
 pub mod maintenance;
 mod manifest;
 pub mod online;
 pub mod repository;
 pub mod restore;
+mod retention;
 pub mod retrieval;
 pub mod run;
+mod selection;
 pub mod shared_exports;
 pub mod verify_boot;
 
 use model::cloud_init::{CloudInit, decode_user_data};
 use model::names::Names;
 use model::private_params::PrivateParams;
-use model::{
-    AdminState, Command, Disk, DiskId, DiskTemplate, Instance, InstanceChange, InstanceId, NodeId, RunId, State,
-};
+use model::{AdminState, Command, Disk, DiskId, DiskTemplate, Instance, InstanceChange, InstanceId, NodeId, RunId};
 use protocol::agent::{DiskRef, EXPORTS, OsScript, calls};
-use protocol::op::{
-    BackupExport, BackupRemove, DiskRequest, InstanceCreate, InstanceRemove, InstanceShutdown, InstanceStartup,
-    NicRequest,
-};
+use protocol::format::date_time_utc;
+use protocol::op::{BackupExport, BackupRemove, InstanceCreate, InstanceRemove, InstanceShutdown, InstanceStartup};
 use protocol::{ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -36,6 +37,9 @@ use crate::ops::{find_node, instance, wrong_input, wrong_state};
 
 /// How long copying a disk may take: a day.
 const DISK_COPY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(86_400);
+
+/// Timeout for reading an export that is only compared with another.
+const COMPARISON_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Name of the step that records why the export was aborted. A new master that finds it continues the cleanup.
 const ABORT_STEP: &str = "given-up";
@@ -64,6 +68,9 @@ pub struct Exported {
     /// Whether the file also has the key [`USER_DATA`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_user_data: bool,
+    /// The directory that it was read from, if that is a copy under another name than the instance's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    copied_to: Option<String>,
 }
 
 /// The key in `config.json` of the instance's private OS parameters. They are in the clear, so that another cluster can
@@ -84,7 +91,16 @@ impl Exported {
                  up to {FORMAT}). Nothing was changed. Upgrade this cluster, then import it"
             )));
         }
-        serde_json::from_value(config).map_err(unreadable)
+        let mut exported: Self = serde_json::from_value(config).map_err(unreadable)?;
+        // The directory with the instance's name may hold a later export, or another instance's.
+        exported.copied_to = (name != exported.instance.name).then(|| name.to_owned());
+        exported.disks.iter_mut().for_each(|disk| name.clone_into(&mut disk.instance));
+        Ok(exported)
+    }
+
+    /// Returns the name of its directory.
+    fn directory(&self) -> &String {
+        self.copied_to.as_ref().unwrap_or(&self.instance.name)
     }
 }
 
@@ -193,6 +209,11 @@ async fn check(ctx: &Context, op: &BackupExport) -> Result<Plan, Halt> {
         ))
         .into());
     }
+    for (node, other) in exports_named(ctx, name).await?.iter().filter(|(_, other)| other.instance.id != instance.id) {
+        let (node, created) = (state.node_name(*node), date_time_utc(other.instance.ctime));
+        ctx.warn(format!("This replaces the export on node '{node}' of another instance '{name}', created {created}"))
+            .await?;
+    }
     let copies = disks(&state, instance).iter().map(|disk| copy_of(ctx, disk)).collect();
     let has_osparams_private = state.private_osparams.instances.contains_key(&instance.id);
     let mut cloud_init = state.cloud_init.get(&instance.id).cloned();
@@ -204,6 +225,7 @@ async fn check(ctx: &Context, op: &BackupExport) -> Result<Plan, Halt> {
         has_osparams_private,
         cloud_init,
         has_user_data,
+        copied_to: None,
     };
     let from = if online { online::reader(instance, to) } else { instance.primary };
     Ok(Plan { id: instance.id, runs, online, from, to, exported })
@@ -326,7 +348,7 @@ async fn read_secret<T: serde::de::DeserializeOwned>(
     exported: &Exported,
     key: &str,
 ) -> Result<T, Halt> {
-    let name = &exported.instance.name;
+    let name = exported.directory();
     let config = ctx.call(node, calls::ReadExport { name: name.clone() }).await?;
     let read = config.and_then(|config| serde_json::from_str::<Value>(&config).ok());
     // Without serde's message, which would quote the value.
@@ -372,7 +394,7 @@ async fn may_be_finished(ctx: &Context, plan: &Plan) -> Result<bool, Halt> {
 
 /// Whether the export that a node has of an instance consists of the same disks as this one.
 async fn has_export(ctx: &Context, node: NodeId, exported: &Exported) -> Result<bool, Halt> {
-    let name = &exported.instance.name;
+    let name = exported.directory();
     let config = ctx.call(node, calls::ReadExport { name: name.clone() }).await?;
     Ok(config.is_some_and(|config| Exported::parse(name, &config).is_ok_and(|it| it.disks == exported.disks)))
 }
@@ -427,8 +449,38 @@ pub async fn remove(ctx: &Context, op: BackupRemove) -> Result<Value, Halt> {
     Ok(Value::Null)
 }
 
-/// Finds the export to import and the node that holds it.
+/// Returns the readable exports in the directory `name` of the servers that answer.
+async fn exports_named(ctx: &Context, name: &str) -> Result<Vec<(NodeId, Exported)>, Halt> {
+    let mut exports = Vec::new();
+    for node in ctx.state().backup_nodes() {
+        match ctx.call_briefly(node, calls::ReadExport { name: name.to_owned() }, COMPARISON_TIMEOUT).await {
+            Ok(Some(config)) => exports.extend(Exported::parse(name, &config).map(|exported| (node, exported))),
+            Ok(None) | Err(Halt::Failed(_)) => {}
+            Err(halt) => return Err(halt),
+        }
+    }
+    Ok(exports)
+}
+
+/// Finds the export to import and the node that holds it. A node that was down during an export keeps the one before,
+/// so a name may stand for several.
 pub async fn source(ctx: &Context, op: &InstanceCreate) -> Result<(NodeId, Exported), Halt> {
+    let (node, exported) = first_source(ctx, op).await?;
+    let name = exported.directory();
+    if op.src_node.is_none()
+        && let Some((rival, _)) = exports_named(ctx, name).await?.into_iter().find(|(_, other)| *other != exported)
+    {
+        let [one, other] = [node, rival].map(|id| ctx.state().node_name(id));
+        return Err(wrong_state(format!(
+            "The nodes '{one}' and '{other}' have different exports called '{name}'. Nothing was changed; choose one \
+             with --src-node"
+        ))
+        .into());
+    }
+    Ok((node, exported))
+}
+
+async fn first_source(ctx: &Context, op: &InstanceCreate) -> Result<(NodeId, Exported), Halt> {
     let state = ctx.state();
     let name = op.src_path.clone().unwrap_or_else(|| op.instance_name.clone());
     // As in Ganeti, this may be a full path.
@@ -465,64 +517,6 @@ pub async fn source(ctx: &Context, op: &InstanceCreate) -> Result<(NodeId, Expor
         return Ok((*node, Exported::parse(stored, &config)?));
     }
     Err(Failure::refused(ErrorCode::UnknownEntity, format!("No export found for instance '{name}'")).into())
-}
-
-/// Fills in the parameters that an import request omits from the export.
-pub fn fill_from_export(state: &State, op: &InstanceCreate, exported: &Exported) -> Result<InstanceCreate, Failure> {
-    let old = &exported.instance;
-    let mut op = op.clone();
-    op.no_install = true;
-    if op.disks.is_empty() {
-        let request = |disk: &Disk| DiskRequest {
-            size: disk.size_mib,
-            mode: disk.access,
-            name: disk.name.clone(),
-            ..DiskRequest::default()
-        };
-        op.disks = old.guest_disks().map(request).collect();
-    }
-    if op.disks.len() != old.guest_disks().count()
-        || op.disks.iter().zip(old.guest_disks()).any(|(new, old)| new.size < old.size_mib)
-    {
-        let sizes: Vec<String> = old.guest_disks().map(|disk| format!("{} MiB", disk.size_mib)).collect();
-        return Err(wrong_input(format!(
-            "The new instance needs the same number of disks as the export, and none may be smaller: {}",
-            sizes.join(", ")
-        )));
-    }
-    let taken = |mac: &str| state.instances.values().flat_map(|it| &it.nics).any(|nic| nic.mac == mac);
-    if op.nics.is_empty() {
-        let request = |nic: &model::Nic| {
-            let param = |name: &str| nic.params.get(name).map(ToString::to_string);
-            let network = nic.network.and_then(|id| state.networks.get(&id)).map(|network| network.name.clone());
-            NicRequest {
-                mac: Some(nic.mac.clone()).filter(|mac| !taken(mac)),
-                ip: nic.ip.clone(),
-                mode: param("mode"),
-                link: param("link"),
-                vlan: param("vlan"),
-                network,
-                name: nic.name.clone(),
-            }
-        };
-        op.nics = old.nics.iter().map(request).collect();
-    }
-    op.disk_template = op.disk_template.or(Some(old.disk_template));
-    op.os_type = op.os_type.or_else(|| Some(old.os.clone()));
-    op.hypervisor = op.hypervisor.or_else(|| Some(old.hypervisor.clone()));
-    let under = |own: &mut model::Params, old: &model::Params| {
-        for (name, value) in old {
-            own.entry(name.clone()).or_insert_with(|| value.clone());
-        }
-    };
-    under(&mut op.beparams, &old.beparams);
-    let public = old.osparams.clone().into_iter().filter(|(name, _)| !op.osparams_private.contains_key(name)).collect();
-    under(&mut op.osparams, &public);
-    if op.hypervisor.as_deref() == Some(old.hypervisor.as_str()) {
-        under(&mut op.hvparams, &old.hvparams);
-    }
-    op.tags.extend(old.tags.iter().cloned());
-    Ok(op)
 }
 
 /// Copies an export's data to the disks of a new instance.

@@ -23,10 +23,10 @@ pub fn locks(op: &BackupExport) -> LockSet {
     locks
 }
 
-/// Returns the node that copies the disks: the export's own if it will hold the snapshot.
+/// Returns the node that copies the disks: the export's own if it will hold the snapshot, and is not known to differ.
 pub(super) fn reader(instance: &Instance, target: NodeId) -> NodeId {
     let is_holder = has_snapshots(instance) && instance.mirrors().all(|mirror| mirror.is_member_on(target));
-    if is_holder { target } else { instance.primary }
+    if is_holder && !instance.replicas_differ() { target } else { instance.primary }
 }
 
 /// Copies the disks into the export directory of the plan's first node.

@@ -3,8 +3,8 @@
 //! It holds no lock of the instance or the cluster, so nothing waits for it. The baseline of change tracking moves in
 //! the Raft entry that records the backup, and the repository checks that the parent was made from that baseline.
 
-use model::backup::{BackupChange, Maintenance, SCHEDULER, Success};
-use model::{Command, InstanceId, NodeId, Uuid};
+use model::backup::{BackupChange, Maintenance, SCHEDULER, Schedule, Success};
+use model::{Command, InstanceId, Level, NodeId, State, Uuid};
 use protocol::Failure;
 use protocol::agent::{BackupProgress, BackupTask, Expiry, NewBackup};
 use protocol::backups::short_id;
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::manifest::{Manifest, file_name};
-use super::{ABORT_STEP, repository};
+use super::{ABORT_STEP, repository, retention};
 use crate::context::{Context, Halt};
 use crate::ops::common::progress::human;
 use crate::ops::instance::find;
@@ -75,7 +75,8 @@ pub async fn run(ctx: &Context, op: BackupRun) -> Result<Value, Halt> {
     capture::end(ctx, &capture, true, vec![Command::Backups(record)]).await?;
     let (id, read, stored) = (short_id(&success.backup), human(success.bytes_read), human(success.bytes_stored));
     ctx.log(format!("Backup {id} of {} is complete: {read} read, {stored} stored", op.instance_name)).await?;
-    expire(ctx, &op, plan).await?;
+    expire(ctx, &op, plan, &success).await?;
+    super::maintenance::repair(ctx, &op.target, op.full).await?;
     Ok(json!(success))
 }
 
@@ -101,8 +102,13 @@ async fn store(ctx: &Context, op: &BackupRun, capture: &Capture) -> Result<Succe
     let mut failed: Vec<NodeId> = Vec::new();
     let mut opened = capture::open(ctx, capture, &failed).await?;
     loop {
-        failed.push(opened.node);
+        let (node, primary) = (opened.node, capture.instance.primary);
+        failed.push(node);
+        let can_ask_primary = node != primary && capture.readers(&ctx.state()).contains(&primary);
         let failure = match store_from(ctx, op, capture, opened).await {
+            Ok(first) if first.bytes_differing.is_some() && can_ask_primary => {
+                return store_from_primary(ctx, op, capture, first).await;
+            }
             Err(Halt::Failed(failure)) if !ctx.was_killed() => failure,
             outcome => return outcome,
         };
@@ -115,6 +121,16 @@ async fn store(ctx: &Context, op: &BackupRun, capture: &Capture) -> Result<Succe
     }
 }
 
+/// Replaces a backup for which a secondary differed from the previous one. The guest has read the primary (C13).
+async fn store_from_primary(ctx: &Context, op: &BackupRun, capture: &Capture, first: Success) -> Result<Success, Halt> {
+    ctx.warn("That replica may be damaged, so the backup is made again on the primary node").await?;
+    repository::forget(ctx, &op.target, Expiry::Backups(vec![first.backup])).await?;
+    let mut others = capture.readers(&ctx.state());
+    others.retain(|node| *node != capture.instance.primary);
+    let second = store_from(ctx, op, capture, capture::open(ctx, capture, &others).await?).await?;
+    Ok(Success { bytes_differing: first.bytes_differing, ..second })
+}
+
 async fn store_from(ctx: &Context, op: &BackupRun, capture: &Capture, opened: Opened) -> Result<Success, Halt> {
     let (state, instance) = (ctx.state(), &capture.instance);
     let manifest = Manifest::new(ctx, instance, &op.target)?;
@@ -124,25 +140,54 @@ async fn store_from(ctx: &Context, op: &BackupRun, capture: &Capture, opened: Op
         instance: instance.name.clone(),
         instance_id: instance.id,
         cluster: manifest.cluster.name.clone(),
+        cluster_id: repository::cluster_id(&state),
         time: capture.at,
         schedule: op.schedule.clone(),
         frozen: capture.frozen,
         capture: capture.id,
-        parent: last.map(|last| last.backup.clone()).zip(capture.since).filter(|_| !op.full),
+        baseline: last.map(|last| last.backup.clone()).zip(capture.since).filter(|_| !op.full),
+        compare: schedule_of(&state, op).and_then(Schedule::rotation),
+        read_back: op.full,
+        parent: None,
         manifest: manifest.encode()?,
         disks: disks.map(|((index, disk), source)| (file_name(index, disk), disk.size_mib, source)).collect(),
     };
     ctx.log(format!("* storing {} in '{}' from node {}", instance.name, op.target, state.node_name(opened.node)))
         .await?;
     match repository::run_task(ctx, opened.node, &op.target, BackupTask::Store(Box::new(new))).await? {
-        BackupProgress::Stored { backup, bytes_read, bytes_stored, full_reads } => {
+        BackupProgress::Stored { backup, bytes_read, bytes_stored, full_reads, differing } => {
+            if !full_reads.is_empty() {
+                super::inventory::check_before_success(ctx, &op.target).await?;
+            }
             for (disk, why) in full_reads.into_iter().filter(|_| !op.full) {
                 ctx.log(format!(" - INFO: All of {disk} was read: {why}")).await?;
             }
-            Ok(Success { backup: backup.id, time: backup.time, job: ctx.job(), bytes_read, bytes_stored })
+            for (disk, bytes) in &differing {
+                let (size, name) = (human(*bytes), &instance.name);
+                ctx.warn(format!(
+                    "{size} of {disk} differed from the previous backup although nothing had written there. Run \
+                     'cardume disk verify {name}'"
+                ))
+                .await?;
+            }
+            let is_recorded = !differing.is_empty() && state.level >= Level::NINTH;
+            let bytes_differing = is_recorded.then(|| differing.iter().map(|(_, bytes)| bytes).sum());
+            Ok(Success {
+                backup: backup.id,
+                time: backup.time,
+                job: ctx.job(),
+                bytes_read,
+                bytes_stored,
+                bytes_differing,
+            })
         }
         other => Err(repository::unexpected(other)),
     }
+}
+
+/// Returns the job's schedule, unless that was removed or has another target now.
+fn schedule_of<'a>(state: &'a State, op: &BackupRun) -> Option<&'a Schedule> {
+    state.backups.schedules.get(op.schedule.as_ref()?).filter(|schedule| schedule.target == op.target)
 }
 
 /// Removes a backup that was stored from a capture which did not stay intact.
@@ -159,14 +204,13 @@ async fn discard(ctx: &Context, target: &str) -> Result<(), Halt> {
 }
 
 /// Applies the retention of the job's schedule. A failure is the target's, since the backup is complete.
-async fn expire(ctx: &Context, op: &BackupRun, plan: Plan) -> Result<(), Halt> {
+async fn expire(ctx: &Context, op: &BackupRun, plan: Plan, made: &Success) -> Result<(), Halt> {
     let state = ctx.state();
-    let Some((name, cluster)) = op.schedule.as_ref().zip(state.cluster.as_ref()) else { return Ok(()) };
-    let schedule = state.backups.schedules.get(name).filter(|it| it.target == op.target && !it.keep.keeps_all());
-    let Some(keep) = schedule.map(|schedule| schedule.keep) else { return Ok(()) };
-    let expiry =
-        Expiry::Retention { instance: plan.instance, series: Some((cluster.name.clone(), name.clone())), keep };
-    match repository::forget(ctx, &op.target, expiry).await {
+    let Some((name, schedule)) = op.schedule.as_ref().zip(schedule_of(&state, op)) else { return Ok(()) };
+    if schedule.keep.keeps_all() {
+        return Ok(());
+    }
+    match retention::apply(ctx, plan.instance, name, schedule, made).await {
         Ok(removed) if removed.is_empty() => Ok(()),
         Ok(removed) => ctx.log(format!(" - INFO: {} older backup(s) have expired", removed.len())).await,
         Err(Halt::Failed(_)) if ctx.was_killed() => Ok(()),

@@ -55,8 +55,10 @@ pub async fn verify(ctx: &Context, op: BackupVerifyBoot) -> Result<Value, Halt> 
         backup_id: Some(backup.id.clone()),
         new_name: Some(name.clone()),
         replace: false,
+        ignore_consistency: false,
         start: false,
         no_nics: true,
+        allow_gaps: false,
         pnode: None,
         snode: None,
         disk_template: None,
@@ -123,7 +125,7 @@ async fn watch(ctx: &Context, name: &str, timeout_s: u32) -> Result<Evidence, Ha
     let (state, stopped) = (ctx.state(), || Failure::failed("the guest has stopped"));
     let guest = instance::find(&state, name)?;
     let run = instance::current_run(&state, guest).ok_or_else(stopped)?;
-    let deadline = ctx.now().0 + u64::from(timeout_s) * 1_000_000;
+    let began = ctx.now();
     let mut polls_since_writing = 0;
     loop {
         let query = calls::QueryBoot { hypervisor: guest.hypervisor.clone(), run };
@@ -137,7 +139,7 @@ async fn watch(ctx: &Context, name: &str, timeout_s: u32) -> Result<Evidence, Ha
         if polls_since_writing > SETTLING_POLLS {
             return Ok(Evidence::Writes);
         }
-        if polls_since_writing == 0 && ctx.now().0 >= deadline {
+        if polls_since_writing == 0 && began.has_elapsed(timeout_s.into(), ctx.now()) {
             let text = format!(
                 "within {timeout_s} s, no guest agent answered, no login prompt appeared, and nothing was written"
             );

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use futures::future::try_join_all;
+use model::params::OS_IMAGE;
 use model::{Command, NodeId, ParamValue, Params, State, image};
 use protocol::agent::calls;
 use protocol::op::{ClusterSetAllowedPaths, ClusterSetParams, ImageSource, InstanceCreate};
@@ -16,7 +17,7 @@ use crate::ops::wrong_input;
 use crate::visibility::ROOT;
 
 /// Parameters whose value is a path on the node.
-const PATHS: [&str; 12] = [
+const PATHS: [&str; 13] = [
     "bootloader_path",
     "cdrom2_image_path",
     "cdrom_image_path",
@@ -24,6 +25,7 @@ const PATHS: [&str; 12] = [
     "initrd_path",
     "kernel_path",
     "oob_program",
+    OS_IMAGE,
     "shared_file_storage_dir",
     "uefi_firmware_path",
     "vif_script",
@@ -69,6 +71,15 @@ impl Given {
         self.add(changes.iter().filter_map(|(name, value)| Some((name, value.as_ref()?))), current);
     }
 
+    /// Adds a new `os-image` that is a file. Root may be the one who later reinstalls from it.
+    fn add_os_image(&mut self, new: Option<&ParamValue>, current: Option<&Params>) {
+        if new != current.and_then(|params| params.get(OS_IMAGE))
+            && let Some(path) = new.and_then(ParamValue::as_text).filter(|value| value.starts_with('/'))
+        {
+            self.0.push((OS_IMAGE.into(), path.into()));
+        }
+    }
+
     fn add_cluster(&mut self, state: &State, op: &ClusterSetParams) {
         let (Some(cluster), none) = (&state.cluster, Params::new()) else { return };
         for (hypervisor, changes) in &op.hvparams {
@@ -79,6 +90,10 @@ impl Given {
                 let own = cluster.os.get(os).and_then(|settings| settings.hvparams.get(hypervisor));
                 self.add_changes(changes, &state.filled_hvparams(hypervisor, own.unwrap_or(&none)));
             }
+        }
+        for (os, changes) in &op.osparams {
+            let current = cluster.os.get(os).map(|settings| &settings.osparams);
+            self.add_os_image(changes.get(OS_IMAGE).and_then(Option::as_ref), current);
         }
         self.add_changes(&op.ndparams, &state.filled_ndparams(None, &none));
         for (name, new, old) in [
@@ -103,7 +118,7 @@ pub async fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Halt> {
         return Ok(());
     }
     for source in opcode.images() {
-        check_image(ctx, &state, source).await?;
+        check_source(ctx, source).await?;
     }
     let of_instance = |name: &str| {
         state.instance_by_name(name).map(|instance| state.hvparams_of(instance, &instance.hvparams)).unwrap_or_default()
@@ -121,7 +136,11 @@ pub async fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Halt> {
         Opcode::NodeAdd(op) => given.add_changes(&op.ndparams, &of_node(&op.node_name)),
         Opcode::NodeSetParams(op) => given.add_changes(&op.ndparams, &of_node(&op.node_name)),
         Opcode::InstanceStartup(op) => given.add(&op.hvparams, &of_instance(&op.instance_name)),
-        Opcode::InstanceSetParams(op) => given.add_changes(&op.hvparams, &of_instance(&op.instance_name)),
+        Opcode::InstanceSetParams(op) => {
+            given.add_changes(&op.hvparams, &of_instance(&op.instance_name));
+            let current = state.instance_by_name(&op.instance_name).map(|instance| &instance.osparams);
+            given.add_os_image(op.osparams.get(OS_IMAGE).and_then(Option::as_ref), current);
+        }
         // A creation is checked later, once the parameters inherited from an export are known.
         _ => {}
     }
@@ -147,7 +166,22 @@ pub async fn check_creation(ctx: &Context, op: &InstanceCreate, hypervisor: &str
     let of_os = settings.filter_map(|settings| settings.hvparams.get(hypervisor).cloned()).flatten().collect();
     let mut given = Given::default();
     given.add(&op.hvparams, &state.filled_hvparams(hypervisor, &of_os));
+    // The instance exists if it is restored in place.
+    let current = state.instance_by_name(&op.instance_name).map(|instance| &instance.osparams);
+    given.add_os_image(op.osparams.get(OS_IMAGE), current);
     check_given(ctx, &state, given).await
+}
+
+/// Rejects an image that its user may not name, or that has such a parent.
+pub async fn check_source(ctx: &Context, source: &ImageSource) -> Result<(), Halt> {
+    if is_restricted(ctx) {
+        let state = ctx.state();
+        check_image(ctx, &state, source).await?;
+        for parent in source.parents() {
+            check_image(ctx, &state, &parent).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Rejects an image in a file outside the allowed directories, or on a server that is not listed. A node can reach

@@ -95,6 +95,7 @@ pub async fn check_os(
 pub fn check_submitted(state: &State, ops: &[Opcode]) -> Result<(), Failure> {
     crate::ops::instance::cloud_init::check_submitted(state, ops)?;
     ops.iter().try_for_each(|op| crate::ops::image::check_level(state, op))?;
+    ops.iter().try_for_each(|op| crate::ops::backup::maintenance::check_level(state, op))?;
     ops.iter().try_for_each(|op| crate::ops::network::check_level(state, op))?;
     ops.iter().try_for_each(|op| crate::ops::instance::devices::check_level(state, op))?;
     let may_have_some = |op: &&Opcode| {

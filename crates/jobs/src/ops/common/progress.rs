@@ -33,7 +33,7 @@ impl<'a> ProgressLog<'a> {
     /// Logs that `done` bytes of a stage are done, unless the last line is recent.
     pub async fn report(&mut self, stage: &str, done: u64, total: Option<u64>) -> Result<(), Halt> {
         let now = Duration::from_micros(self.ctx.now().0);
-        if now.saturating_sub(self.logged) < PROGRESS_INTERVAL.max(now.saturating_sub(self.began) / PROGRESS_FRACTION) {
+        if now.abs_diff(self.logged) < PROGRESS_INTERVAL.max(now.saturating_sub(self.began) / PROGRESS_FRACTION) {
             return Ok(());
         }
         self.logged = now;

@@ -1,4 +1,4 @@
-//! Creating and growing a disk on one node. A replica on a logical volume is zeroed first, which can take hours.
+//! Creating and growing a disk on one node. The new space of a logical volume is zeroed first, which can take hours.
 
 use std::time::Duration;
 
@@ -37,8 +37,13 @@ pub async fn grow(ctx: &Context, nodes: &[NodeId], disk: &DiskRef, size_mib: u64
     Ok(())
 }
 
-fn is_on_volumes(disk: &DiskRef) -> bool {
-    disk.template == DiskTemplate::Drbd && !disk.file_storage_dir.is_empty()
+/// Returns the feature level from which [`Call::ZeroVolume`] prepares the disk; `None` if it needs no zeroing.
+fn zeroed_since(disk: &DiskRef) -> Option<Level> {
+    match disk.template {
+        DiskTemplate::Drbd => (!disk.file_storage_dir.is_empty()).then_some(Level::THIRD),
+        DiskTemplate::Plain => disk.adopt.is_none().then_some(Level::NINTH),
+        DiskTemplate::File | DiskTemplate::SharedFile | DiskTemplate::Diskless => None,
+    }
 }
 
 /// Sends the final RPC. Below feature level 3 it does all the zeroing, so the timeout allows for 1 MiB/s.
@@ -49,7 +54,7 @@ async fn finish(
     new_mib: u64,
     call: impl NodeRpc<Response = ()>,
 ) -> Result<(), Halt> {
-    match is_on_volumes(disk) {
+    match zeroed_since(disk).is_some() {
         true => ctx.call_within(node, call, LVM_TIMEOUT + Duration::from_secs(new_mib)).await,
         false => ctx.call(node, call).await,
     }
@@ -57,15 +62,21 @@ async fn finish(
 
 /// Has the volume zeroed piece by piece, so that the job shows progress and can be cancelled in between.
 async fn zero(ctx: &Context, node: NodeId, disk: &DiskRef, size_mib: u64, new_mib: u64) -> Result<(), Halt> {
-    if !is_on_volumes(disk) || ctx.state().level < Level::THIRD {
+    if zeroed_since(disk).is_none_or(|level| ctx.state().level < level) {
         return Ok(());
     }
     let name = ctx.state().node_name(node);
+    // A guest sees all of a `plain` volume, but copies take only the recorded size, so the two must not stay apart.
+    let is_cancellable = disk.template != DiskTemplate::Plain || size_mib == disk.disk.size_mib;
     // The time and the remaining MiB at the first reply and at the last progress line.
     let (mut first, mut logged) = (None, None);
     loop {
         let call = calls::ZeroVolume { disk: disk.clone(), size_mib };
-        let left = ctx.call_to_completion(node, call, LVM_TIMEOUT).await?;
+        let left = if is_cancellable {
+            ctx.call_to_completion(node, call, LVM_TIMEOUT).await?
+        } else {
+            ctx.call_within(node, call, LVM_TIMEOUT).await?
+        };
         if left == 0 {
             return Ok(());
         }
@@ -73,7 +84,7 @@ async fn zero(ctx: &Context, node: NodeId, disk: &DiskRef, size_mib: u64, new_mi
         let percent = |left: u64| new_mib.saturating_sub(left) * 100 / new_mib.max(1);
         let (began, left_then) = *first.get_or_insert((now, left));
         let (logged_at, left_logged) = *logged.get_or_insert((now, left));
-        if now.saturating_sub(logged_at) >= PROGRESS_INTERVAL && percent(left) > percent(left_logged) {
+        if now.abs_diff(logged_at) >= PROGRESS_INTERVAL && percent(left) > percent(left_logged) {
             logged = Some((now, left));
             let seconds = now.saturating_sub(began).as_secs() * left / left_then.saturating_sub(left).max(1);
             let (index, done, minutes, seconds) = (disk.index, percent(left), seconds / 60, seconds % 60);

@@ -1,7 +1,8 @@
 //! Changes to an instance's list of disks: adding, removing, renaming, and changing the access mode.
 
 use model::{
-    AdminState, Disk, DiskAccess, DiskTemplate, Instance, InstanceChange, NewStorage, NodeId, Params, RunId, State,
+    AdminState, Disk, DiskAccess, DiskId, DiskTemplate, Instance, InstanceChange, NewStorage, NodeId, Params, RunId,
+    State, Timestamp, Uuid,
 };
 use protocol::Failure;
 use protocol::op::{DeviceId, DiskChange, DiskRequest, InstanceSetParams, ListAction};
@@ -33,7 +34,7 @@ pub async fn plan(
     }
     let mut next = Instance { hvparams: hvparams.clone(), ..instance.clone() };
     for change in &op.disks {
-        apply(ctx, state, &mut next, change, summary)?;
+        apply(&mut next, change, summary, |request| new_disk(ctx, state, template, &nodes_of(instance), request))?;
     }
     let given = next.disks.len();
     state_disks::add_missing(ctx, state, &mut next)?;
@@ -100,12 +101,30 @@ async fn run_to_keep(
     Ok(is_of_guest.then_some(run))
 }
 
+/// Returns the disks that the changes remove. Each change counts positions in the result of those before it.
+pub fn removed(instance: &Instance, changes: &[DiskChange]) -> Result<Vec<DiskId>, Failure> {
+    let placeholder = |request: &DiskRequest| Disk {
+        id: DiskId(Uuid::nil()),
+        name: request.name.clone(),
+        size_mib: request.size,
+        access: request.mode,
+        ctime: Timestamp(0),
+        mirror: None,
+        volume_group: None,
+        role: None,
+    };
+    let mut next = instance.clone();
+    for change in changes {
+        apply(&mut next, change, &mut Vec::new(), placeholder)?;
+    }
+    Ok(instance.disks.iter().map(|disk| disk.id).filter(|id| next.disks.iter().all(|kept| kept.id != *id)).collect())
+}
+
 fn apply(
-    ctx: &Context,
-    state: &State,
     next: &mut Instance,
     change: &DiskChange,
     summary: &mut Vec<(String, String)>,
+    new_disk: impl Fn(&DiskRequest) -> Disk,
 ) -> Result<(), Failure> {
     // The state disks come last, and are meant only by their explicit index or UUID.
     let is_explicit = change.action != ListAction::Add && change.index != DeviceId::Index(-1);
@@ -136,7 +155,7 @@ fn apply(
                 vg: new.vg.clone(),
                 ..DiskRequest::default()
             };
-            let disk = new_disk(ctx, state, next.disk_template, &nodes_of(next), &request);
+            let disk = new_disk(&request);
             summary.push((format!("disk/{index}"), format!("add:size={size},mode={}", mode(disk.access))));
             next.disks.insert(index, disk);
         }

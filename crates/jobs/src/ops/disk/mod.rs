@@ -9,7 +9,7 @@ pub mod state_disks;
 
 use std::time::Duration;
 
-use model::{Command, DiskTemplate, Instance, InstanceId, NodeId, RunId, State};
+use model::{Command, DiskTemplate, Instance, InstanceId, Level, NodeId, RunId, State};
 use protocol::Failure;
 use protocol::agent::calls;
 use protocol::op::{InstanceActivateDisks, InstanceDeactivateDisks, InstanceGrowDisk};
@@ -124,9 +124,13 @@ async fn check_growth(ctx: &Context, op: &InstanceGrowDisk) -> Result<(InstanceI
     }
     let nodes = holders(instance, disk);
     check_nodes_online(&state, &nodes, instance, "grow a disk of")?;
+    // Only the node knows how much a failed growth has already added to a `plain` volume.
+    let is_checked_by_node = instance.disk_template == DiskTemplate::Plain && state.level >= Level::NINTH;
     for node in nodes {
         let facts = mirrors::facts(ctx, &state, node).await?;
-        check_disk_space(&state, node, &facts, instance.disk_template, new - old)?;
+        if ctx.is_dry_run() || !is_checked_by_node {
+            check_disk_space(&state, node, &facts, instance.disk_template, new - old)?;
+        }
     }
     let mut next = instance.clone();
     next.disks[op.disk].size_mib = new;

@@ -56,9 +56,6 @@ async fn check(ctx: &Context, op: &InstanceRecreateDisks) -> Result<Plan, Halt> 
         .filter(|disk| chosen.contains(&disk.index))
         .map(|disk| (disk.clone(), holders(instance, &disk.disk)))
         .collect();
-    for (disk, _) in &old {
-        crate::ops::snapshot::effects::warn_of_removal(ctx, &state, instance.id, disk).await?;
-    }
     let nodes = match op.nodes[..] {
         [] => mirrors::nodes_of(instance),
         _ => other_nodes(&state, &op.nodes, template)?,
@@ -77,6 +74,9 @@ async fn check(ctx: &Context, op: &InstanceRecreateDisks) -> Result<Plan, Halt> 
                 .into());
             }
         }
+    }
+    for (disk, _) in &old {
+        crate::ops::snapshot::effects::warn_of_removal(ctx, &state, instance.id, disk).await?;
     }
     let size = |index: usize| op.disks.iter().find(|(it, _)| *it == index).and_then(|(_, disk)| disk.size);
     let new_disk = |(index, disk): (usize, &Disk)| match chosen.contains(&index) {

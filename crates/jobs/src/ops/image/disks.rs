@@ -42,7 +42,7 @@ async fn inspect(ctx: &Context, source: &ImageSource) -> Result<Option<u64>, Hal
         ImageSource::Library { name } => Ok(Some(state.image(name).map_err(Failure::from)?.size)),
         ImageSource::File { .. } => {
             let node = source::node(&state, source, NodeId::default())?;
-            Ok(Some(task::open(ctx, node, source).await?.size))
+            Ok(Some(task::open_and_warn(ctx, node, source).await?.size))
         }
         ImageSource::Url { .. } => Ok(None),
     }
@@ -104,7 +104,7 @@ pub async fn download(ctx: &Context, op: &InstanceCreate, planned: &Instance) ->
     ctx.step("download", || async move {
         for (index, source) in urls {
             ctx.log(format!("* downloading {source}")).await?;
-            let size = task::open(ctx, instance.primary, source).await?.size;
+            let size = task::open_and_warn(ctx, instance.primary, source).await?.size;
             instance.disks[index].size_mib = disk_size(index, op.disks[index].size, source, size)?;
         }
         let state = ctx.state();
@@ -160,7 +160,7 @@ pub async fn write(
         DiskTemplate::Drbd => Some(attachment::own(ctx, attachment::HOST_OWN, instance.id).await?),
         _ => None,
     };
-    // A new logical volume has whatever its extents held before, unless it is a replica.
+    // A `plain` volume that was created below feature level 9 has whatever its extents held before.
     let zeroed = new && instance.disk_template != DiskTemplate::Plain;
     for (index, source) in images {
         ctx.log(format!("* writing image {source} to disk {index}")).await?;

@@ -2,6 +2,7 @@
 //! unlisted files by themselves. So neither opcode has anything to roll back.
 
 pub mod disks;
+pub mod os_image;
 mod source;
 mod task;
 
@@ -19,8 +20,9 @@ use crate::locks::{Lock, LockSet, Mode};
 use crate::ops::{wrong_input, wrong_state};
 
 /// Returns the locks on the images of the library that an opcode reads.
-pub fn locks(opcode: &Opcode) -> LockSet {
-    let disks = opcode.images().into_iter().filter_map(|source| match source {
+pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
+    let of_parameter = os_image::of(state, opcode);
+    let disks = opcode.images().into_iter().chain(&of_parameter).filter_map(|source| match source {
         ImageSource::Library { name } => Some(name),
         _ => None,
     });
@@ -33,7 +35,10 @@ pub fn check_level(state: &State, opcode: &Opcode) -> Result<(), Failure> {
     if !opcode.images().is_empty() || opcode.creations().iter().any(|op| op.cdrom.is_some()) {
         state.require(model::Level::FIFTH, "An image")?;
     }
-    Ok(())
+    if opcode.images().iter().any(|source| !source.parents().is_empty()) {
+        state.require(model::Level::NINTH, "Importing a snapshot or a linked clone")?;
+    }
+    os_image::check_submitted(state, opcode)
 }
 
 /// Returns the nodes that should have every image, and are up.
@@ -82,7 +87,7 @@ async fn check(ctx: &Context, op: &ImageAdd) -> Result<NodeId, Halt> {
 async fn store(ctx: &Context, op: &ImageAdd, node: NodeId) -> Result<Image, Halt> {
     let source = &op.source;
     ctx.log(format!("* reading image {source}")).await?;
-    let format = task::open(ctx, node, source).await?.format;
+    let format = task::open_and_warn(ctx, node, source).await?.format;
     if op.cdrom && format != "iso" {
         let text = format!("{source} is not an ISO image, but a disk in the format {format}. Nothing was changed");
         return Err(wrong_input(text).into());

@@ -1,6 +1,6 @@
 //! What the master checks of an image's source, and what it hides.
 
-use model::limits::{NAME_LENGTH, URL_LENGTH};
+use model::limits::{IMAGE_PARENTS, NAME_LENGTH, URL_LENGTH};
 use model::{Level, NodeId, State};
 use protocol::Failure;
 use protocol::op::{ImageSource, upload_id, without_credentials};
@@ -16,7 +16,9 @@ pub fn check(state: &State, source: &ImageSource) -> Result<(), Failure> {
                 "{rejection}. If a file is meant, check that it exists on the node where you type this"
             ))
         }),
-        ImageSource::File { path, checksum, .. } => {
+        ImageSource::File { path, checksum, parents, .. } => {
+            IMAGE_PARENTS.check(parents.len()).map_err(|limit| wrong_input(format!("The image {limit}")))?;
+            source.parents().iter().try_for_each(|parent| check(state, parent))?;
             NAME_LENGTH.check(path.len()).map_err(|limit| wrong_input(format!("The image's path {limit}")))?;
             if !path.starts_with('/') && (upload_id(path).is_none() || state.level < Level::SEVENTH) {
                 return Err(wrong_input(format!("The image's path {path:?} has to be absolute")));

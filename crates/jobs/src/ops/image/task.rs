@@ -19,6 +19,7 @@ pub struct Opened {
     pub format: String,
     /// Size of the disk in it, in bytes.
     pub size: u64,
+    warnings: Vec<String>,
 }
 
 pub fn unexpected(progress: ImageProgress) -> Halt {
@@ -38,9 +39,18 @@ pub async fn open(ctx: &Context, node: NodeId, source: &ImageSource) -> Result<O
         _ => run(ctx, node, ImageTask::Open(source.clone())).await,
     };
     match outcome? {
-        ImageProgress::Opened { format, size } => Ok(Opened { format, size }),
+        ImageProgress::Opened { format, size, warnings } => Ok(Opened { format, size, warnings }),
         other => Err(unexpected(other)),
     }
+}
+
+/// Like [`open`], for an opcode's first look at the image: it logs the node's warnings.
+pub async fn open_and_warn(ctx: &Context, node: NodeId, source: &ImageSource) -> Result<Opened, Halt> {
+    let opened = open(ctx, node, source).await?;
+    for warning in &opened.warnings {
+        ctx.warn(format!("Image {source}: {warning}")).await?;
+    }
+    Ok(opened)
 }
 
 /// Runs a task to its end.

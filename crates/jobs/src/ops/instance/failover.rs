@@ -15,7 +15,7 @@ use super::{STOP_MARGIN, current_run, find, find_id, force, launch, stop_call};
 use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::common::target::{check_can_start, check_in_sync, owner_unreachable, secondary, target};
-use crate::ops::{dry_run, wrong_state};
+use crate::ops::{dry_run, find_node, wrong_state};
 
 const SOURCE_QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -160,9 +160,30 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<FailoverKind, Hal
     }
     let run = current_run(&state, instance);
     let unverified = instance.disks.iter().any(|disk| disk.mirror.as_ref().is_some_and(|it| it.unverified));
-    if op.ignore_consistency && unverified && run.is_none() {
+    // The watcher ends such a run, unless it is paused.
+    if op.ignore_consistency
+        && instance.lacks_current_data()
+        && run.is_some()
+        && ctx.ask_briefly(instance.primary, calls::Ping, SOURCE_QUERY_TIMEOUT).await.is_ok()
+    {
+        return Err(wrong_state(format!(
+            "Node '{from}' is still trying to run instance '{name}'. Nothing was changed; run 'cardume instance \
+             shutdown {name}', repeat this command, and start the instance"
+        ))
+        .into());
+    }
+    if op.ignore_consistency && (unverified || instance.lacks_current_data()) && run.is_none() {
+        let named = op.target_node.as_deref().filter(|_| instance.lacks_current_data());
+        let named = named.map(|node| find_node(&state, node)).transpose()?;
         // If the primary node is reachable, its replicas win, whatever the others hold.
         match ctx.ask_briefly(instance.primary, calls::Ping, SOURCE_QUERY_TIMEOUT).await {
+            Ok(_) if named.is_some_and(|node| node != instance.primary) => {
+                return Err(wrong_state(format!(
+                    "Instance '{name}' can only continue with the data on its primary node '{from}' while that node \
+                     answers. Nothing was changed. To use another node's data, power '{from}' off first"
+                ))
+                .into());
+            }
             Ok(_) => return Ok(FailoverKind::Forced(force::begin(ctx, &state, instance, instance.primary).await?)),
             Err(CallError::Unreachable(_)) => {}
             Err(CallError::Failed(failure)) => return Err(failure.into()),
@@ -241,7 +262,7 @@ async fn record(ctx: &Context, plan: Plan, name: &str, lines: Vec<String>) -> Re
 }
 
 /// Returns the command that records an operator's assertion that a node is off.
-fn assertion(state: &State, id: NodeId) -> Option<Command> {
+pub fn assertion(state: &State, id: NodeId) -> Option<Command> {
     let (node, evidence) = (state.nodes.get(&id)?, Evidence::AssertedOff);
     match (node.dead, node.off) {
         (false, _) => Some(Command::NodeDead { node: id, generation: node.generation, evidence }),

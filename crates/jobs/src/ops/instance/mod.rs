@@ -17,6 +17,8 @@ pub mod reinstall;
 pub mod relocate;
 pub mod rename;
 pub mod restart;
+pub mod saved;
+mod unused;
 
 use std::time::Duration;
 

@@ -6,13 +6,18 @@ use protocol::agent::OsScript;
 use protocol::op::{DEFAULT_SHUTDOWN_TIMEOUT, InstanceReinstall, InstanceShutdown};
 use serde_json::Value;
 
-use super::{check_online, find, find_id, shutdown};
+use super::{check_online, find, find_id, shutdown, unused};
 use crate::context::{Context, Halt};
 use crate::ops::common::swap::check_unused;
 use crate::ops::common::{private, scripts};
-use crate::ops::{image, wrong_input, wrong_state};
+use crate::ops::image::{self, os_image};
+use crate::ops::{wrong_input, wrong_state};
 
-pub async fn reinstall(ctx: &Context, op: InstanceReinstall) -> Result<Value, Halt> {
+pub async fn reinstall(ctx: &Context, mut op: InstanceReinstall) -> Result<Value, Halt> {
+    if let Some(image) = os_image::resolve(ctx, "check", |state| os_image::of_reinstallation(state, &op)).await? {
+        op.image = Some(image);
+    }
+    unused::warn_of_reinstallation(ctx, &op).await?;
     let id = ctx
         .step("check", || async {
             let state = ctx.state();

@@ -35,8 +35,11 @@ pub async fn restart(ctx: &Context, op: InstanceRestart) -> Result<Value, Halt> 
     if !ctx.is_done("move") {
         stop(ctx, &plan).await?;
     }
-    let mut commands = Vec::new();
-    commands.extend(plan.run.map(|run| Command::Disown { instance: plan.id, run, want: None }));
+    let mut commands = Vec::from_iter(plan.run.map(|run| Command::Disown { instance: plan.id, run, want: None }));
+    // `Own` will be rejected, but the run must end, or the instance could not be forced (B2).
+    if !ctx.is_done("move") && !commands.is_empty() && find_id(&ctx.state(), plan.id)?.lacks_current_data() {
+        ctx.commit("disown", std::mem::take(&mut commands)).await?;
+    }
     commands.push(Command::Own { instance: plan.id, node: plan.to });
     let applied: Vec<Applied> = ctx.commit("move", commands).await?;
     let run = run_of(&applied)?;

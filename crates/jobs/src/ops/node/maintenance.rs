@@ -91,8 +91,11 @@ async fn end(ctx: &Context, name: &str, node: NodeId) -> Result<Vec<Opcode>, Hal
 
 /// Waits up to [`JOIN_TIMEOUT`] for a node to have a live generation, and returns whether it has.
 pub async fn wait_for_join(ctx: &Context, node: NodeId) -> Result<bool, Halt> {
-    let has_joined =
-        |state: &State| state.nodes.get(&node).is_some_and(|it| !it.stopping) && state.live(node).is_some();
+    let has_joined = |state: &State| {
+        state.nodes.get(&node).is_some_and(|it| !it.stopping)
+            && state.live(node).is_some()
+            && state.awaits_readding(node).is_none()
+    };
     let joined = std::pin::pin!(async {
         let mut state = ctx.state();
         while !has_joined(&state) {

@@ -5,6 +5,7 @@ pub mod maintenance;
 pub mod orphans;
 pub mod power;
 pub mod readd;
+mod rewound;
 pub mod storage;
 
 use std::time::Duration;
@@ -40,6 +41,9 @@ struct Plan {
 
 pub async fn add(ctx: &Context, op: NodeAdd) -> Result<Value, Halt> {
     checked(params::NODE, &op.ndparams)?;
+    if op.readd && rewound::applies(ctx, &op) {
+        return rewound::readd(ctx, &op).await;
+    }
     if op.readd {
         return readd::readd(ctx, op).await;
     }
@@ -132,7 +136,8 @@ async fn wait_for_token_use(ctx: &Context, plan: &Plan) -> Result<Option<NodeId>
             return Ok(Some(node));
         }
         let left = Duration::from_micros(plan.expires.0.saturating_sub(ctx.now().0));
-        if left.is_zero() || !state.tokens.contains_key(&plan.token) {
+        let is_misdated = plan.expires.is_future(ctx.now().plus_seconds(JOIN_TOKEN_TTL.as_secs()));
+        if left.is_zero() || is_misdated || !state.tokens.contains_key(&plan.token) {
             // The machine may have used it at the last moment; only dropping the token settles that.
             ctx.propose(vec![Command::DropToken { id: plan.token }]).await?;
             return Ok(node(&ctx.state()));

@@ -116,20 +116,41 @@ impl Capture {
     }
 
     /// Returns the nodes that can read it, the best first: one that knows the changes, and then one without the guest.
+    /// In doubt, the best is the primary, because the guest has read that replica (C13).
     pub fn readers(&self, state: &State) -> Vec<NodeId> {
         let CaptureRef::Snapshot(id) = self.reference() else { return vec![self.instance.primary] };
         let is_up = |node: &NodeId| state.nodes.get(node).is_some_and(|node| !node.dead && !node.offline);
         let mut nodes: Vec<NodeId> = state.snapshot_holders(id).into_iter().filter(is_up).collect();
         let primary = state.instances.get(&self.instance.id).map(|instance| instance.primary);
+        if self.is_in_doubt(state) {
+            let served = self.instance.primary;
+            if self.is_temporary(state) && state.snapshot_holders(id).contains(&served) {
+                nodes.retain(|node| *node == served);
+            }
+            nodes.sort_by_key(|node| *node != served);
+            return nodes;
+        }
         let unknown = |node| self.instance.disks.iter().filter(|disk| !self.knows_changes(state, disk, node)).count();
         nodes.sort_by_key(|node| (unknown(*node), Some(*node) == primary));
         nodes
     }
 
+    /// Whether a node's copy may have damaged blocks. Below level 9, only the last comparison shows that.
+    pub(super) fn is_in_doubt(&self, state: &State) -> bool {
+        let instance = state.instances.get(&self.instance.id);
+        instance.is_some_and(|instance| instance.is_in_doubt(SnapshotId(self.id)) || instance.replicas_differ())
+    }
+
+    fn is_temporary(&self, state: &State) -> bool {
+        state.snapshots.get(&SnapshotId(self.id)).is_none_or(|snapshot| snapshot.purpose != Purpose::User)
+    }
+
     fn knows_changes(&self, state: &State, disk: &Disk, node: NodeId) -> bool {
         let now = state.instances.get(&self.instance.id).and_then(|it| it.disks.iter().find(|it| it.id == disk.id));
         let mirror = now.and_then(|disk| disk.mirror.as_ref());
-        mirror.zip(self.since).is_some_and(|(mirror, since)| mirror.holds(SnapshotId(since), node))
+        mirror
+            .zip(self.since.map(SnapshotId))
+            .is_some_and(|(mirror, since)| mirror.tracks(since) && mirror.holds(since, node))
     }
 
     fn lost(&self, why: impl std::fmt::Display) -> Halt {
@@ -283,6 +304,15 @@ pub(super) async fn open_on(ctx: &Context, capture: &Capture, node: NodeId) -> R
 
 /// Fails unless everything that was read so far belongs to the capture's instant. It is not a step.
 pub async fn confirm(ctx: &Context, capture: &Capture) -> Result<(), Halt> {
+    // Checked after the reading, because a comparison may have ended during it.
+    if capture.is_in_doubt(&ctx.state()) {
+        let name = &capture.instance.name;
+        ctx.warn(format!(
+            "The replicas of '{name}' were found to differ, so this copy may have damaged blocks; see 'cardume disk \
+             verify {name}'"
+        ))
+        .await?;
+    }
     match capture.method {
         // A read of a lost snapshot fails.
         Method::Snapshot | Method::NoDisks => check_unchanged(&ctx.state(), capture),

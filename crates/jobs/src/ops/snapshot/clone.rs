@@ -2,15 +2,14 @@
 //! creation, it either completes or is rolled back.
 
 use model::cloud_init::CloudInit;
-use model::network::POOL;
 use model::private_params::OsScope;
 use model::snapshot::Purpose;
-use model::{AdminState, Command, Disk, DiskTemplate, Instance, InstanceChange, Nic, Params, Provision, State};
+use model::{AdminState, Command, DiskTemplate, Instance, InstanceChange, Params, Provision, State};
 use protocol::Failure;
 use protocol::agent::{DiskRef, OsScript};
-use protocol::op::{InstanceClone, InstanceCreate, NicRequest};
+use protocol::op::{InstanceClone, InstanceCreate};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::capture::{self, Capture, Request};
 use super::{copy, find_intact, find_reader, take};
@@ -18,6 +17,7 @@ use crate::context::{Context, Halt};
 use crate::locks::{Lock, LockSet, Mode};
 use crate::ops::common::spec::disks;
 use crate::ops::common::{attachment, mirrors, private, scripts, volumes};
+use crate::ops::instance::saved::{Origin, SavedInstance, blank_request};
 use crate::ops::instance::{create, find, find_id, start};
 use crate::ops::{find_node, wrong_input};
 
@@ -111,67 +111,17 @@ async fn plan_source(ctx: &Context, op: &InstanceClone) -> Result<Source, Halt> 
     }
     let template = op.disk_template.unwrap_or(old.disk_template);
     let other = mirrors::nodes_of(old).into_iter().find(|node| *node != primary && template == DiskTemplate::Drbd);
-    let nics = match &op.nics {
-        Some(nics) => nics.clone(),
-        None => {
-            for (index, nic) in old.nics.iter().enumerate().filter(|(_, nic)| nic.network.is_none()) {
-                if let Some(ip) = &nic.ip {
-                    ctx.warn(format!("NIC {index} does not get the IP address {ip}; --net gives it another")).await?;
-                }
-            }
-            old.nics.iter().map(|nic| similar_nic(&state, nic)).collect()
-        }
+    let given = InstanceCreate {
+        pnode: Some(pnode),
+        snode: op.snode.clone().or_else(|| other.map(|node| state.node_name(node))),
+        disk_template: Some(template),
+        start: op.start,
+        ignore_ipolicy: op.ignore_ipolicy,
+        ..blank_request(&op.instance_name)
     };
-    let mut tags = old.tags.clone();
-    for (name, service) in &state.services {
-        if let model::service::Selector::Tag(tag) = &service.backends
-            && tags.remove(tag)
-        {
-            ctx.warn(format!("The clone does not get the tag '{tag}', which would add it to service '{name}'")).await?;
-        }
-    }
-    let disk = |disk: &Disk| {
-        let vg = disk.volume_group.as_ref().filter(|_| [template, old.disk_template] == [DiskTemplate::Plain; 2]);
-        json!({"size": disk.size_mib, "mode": disk.access, "name": disk.name, "vg": vg})
-    };
-    let request = json!({
-        "instance_name": op.instance_name,
-        "pnode": pnode,
-        "snode": op.snode.clone().or_else(|| other.map(|node| state.node_name(node))),
-        "disk_template": template,
-        "disks": old.guest_disks().map(disk).collect::<Vec<_>>(),
-        "nics": nics,
-        "os_type": old.os,
-        "force_variant": true,
-        "hypervisor": old.hypervisor,
-        "hvparams": old.hvparams,
-        "beparams": old.beparams,
-        "osparams": old.osparams,
-        "tags": tags,
-        "start": op.start,
-        "ignore_ipolicy": op.ignore_ipolicy,
-        "name_check": false,
-        "no_install": true,
-        // The guest keeps the parameters that it was installed with.
-        "mode": "import",
-    });
-    let request = serde_json::from_value(request).map_err(|error| Failure::failed(error.to_string()))?;
-    Ok(Source { instance: old.clone(), snapshot, request })
-}
-
-/// Requests a NIC on the same link, with a new MAC address. In a network it also gets a new IP address.
-fn similar_nic(state: &State, nic: &Nic) -> NicRequest {
-    let network = nic.network.and_then(|id| state.networks.get(&id)).map(|network| network.name.clone());
-    let param = |name: &str| nic.params.get(name).map(ToString::to_string);
-    NicRequest {
-        mac: None,
-        ip: (network.is_some() && nic.ip.is_some()).then(|| POOL.to_owned()),
-        mode: param("mode"),
-        link: param("link"),
-        vlan: param("vlan"),
-        network,
-        name: nic.name.clone(),
-    }
+    let planned = SavedInstance { instance: old, origin: Origin::Live }.plan(&state, given, op.nics.clone())?;
+    planned.warn(ctx).await?;
+    Ok(Source { instance: old.clone(), snapshot, request: planned.request })
 }
 
 /// Creates the instance and fills its disks.

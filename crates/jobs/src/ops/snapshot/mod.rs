@@ -2,6 +2,7 @@
 
 pub mod capture;
 pub mod clone;
+pub mod compare;
 pub mod copy;
 pub mod effects;
 pub mod rollback;
@@ -16,13 +17,14 @@ use serde_json::{Value, json};
 
 use self::capture::Capture;
 pub use self::take::has_snapshots;
+pub(crate) use self::take::take;
 use crate::context::{Context, Halt};
 use crate::ops::common::mirrors::nodes_of;
 use crate::ops::instance::{find, find_id};
 use crate::ops::{find_node, wrong_input, wrong_state};
 
 /// Looks up a user's snapshot that has been taken.
-fn find_snapshot<'a>(state: &'a State, instance: &Instance, name: &str) -> Result<&'a Snapshot, Failure> {
+pub(super) fn find_snapshot<'a>(state: &'a State, instance: &Instance, name: &str) -> Result<&'a Snapshot, Failure> {
     state.snapshot_by_name(instance.id, name).filter(|snapshot| snapshot.taken).ok_or_else(|| {
         let own =
             state.snapshots.values().filter(|it| it.instance == instance.id && it.purpose == Purpose::User && it.taken);
@@ -137,6 +139,7 @@ pub async fn exports(ctx: &Context, op: SnapshotQueryExports) -> Result<Value, H
             node: state.node_name(opened.node),
             uri: format!("nbd+unix:///{export}?socket={socket}"),
             context: bitmap.map(|name| format!("qemu:dirty-bitmap:{name}")),
+            in_doubt: capture.is_in_doubt(&state),
         })
     };
     let sources = opened.disks.iter().cloned().zip(&capture.instance.disks);

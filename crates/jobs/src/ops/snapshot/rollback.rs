@@ -4,25 +4,32 @@
 use std::time::Duration;
 
 use model::snapshot::SnapshotChange;
-use model::{Command, Instance, InstanceId, RunId, SnapshotId};
+use model::{Command, Instance, InstanceId, Level, NodeId, RunId, SnapshotId};
 use protocol::Failure;
 use protocol::agent::calls;
 use protocol::op::{SnapshotAbortRollback, SnapshotRollback};
 use serde_json::Value;
 
-use super::find_intact;
+use super::capture::Capture;
+use super::compare::{Copies, Outcome, Scope};
+use super::{find_intact, find_reader};
 use crate::context::{Context, Halt};
 use crate::ops::common::progress::ProgressLog;
 use crate::ops::common::swap::check_unused;
 use crate::ops::common::{attachment, scripts};
 use crate::ops::instance::{check_online, find, find_id, mirrored};
-use crate::ops::{preview_command, wrong_state};
+use crate::ops::{find_node, preview_command, wrong_state};
 
 /// Interval between checks of the progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub async fn rollback(ctx: &Context, op: SnapshotRollback) -> Result<Value, Halt> {
     let (id, snapshot) = ctx.step("check", || check(ctx, &op)).await?;
+    match &op.source_node {
+        Some(node) => adopt_copy(ctx, id, snapshot, node).await?,
+        None if ctx.state().level >= Level::NINTH => ctx.step("compare", || compare(ctx, &op, id, snapshot)).await?,
+        None => {}
+    }
     ctx.commit("rollback", vec![Command::Snapshot(SnapshotChange::Rollback { id: snapshot })]).await?;
     let finish = async {
         let run = attachment::own(ctx, attachment::HOST_OWN, id).await?;
@@ -50,7 +57,16 @@ async fn check(ctx: &Context, op: &SnapshotRollback) -> Result<(InstanceId, Snap
     check_online(&state, instance)?;
     check_unused(ctx, instance, "roll it back").await?;
     let (name, node) = (&instance.name, instance.primary);
-    if !state.snapshot_holders(snapshot.id).contains(&node) {
+    if let Some(source) = &op.source_node {
+        state.require(Level::NINTH, "A rollback to one node's copy").map_err(Failure::from)?;
+        find_reader(&state, &Capture::of_snapshot(instance, snapshot, None), source)?;
+    } else if instance.is_in_doubt(snapshot.id) {
+        return Err(in_doubt(op, "is in doubt: a node's copy of it may have damaged blocks"));
+    } else if state.level < Level::NINTH && instance.replicas_differ() {
+        ctx.warn(format!("The replicas of '{name}' differ: any damage to the primary's snapshot reaches them all"))
+            .await?;
+    }
+    if op.source_node.is_none() && !state.snapshot_holders(snapshot.id).contains(&node) {
         return Err(wrong_state(format!(
             "The primary node '{}' of instance '{name}' does not hold snapshot '{}'. Nothing was changed. Wait until \
              'cardume snapshot list {name}' names that node, or fail the instance over to one that it names",
@@ -73,6 +89,61 @@ async fn check(ctx: &Context, op: &SnapshotRollback) -> Result<(InstanceId, Snap
         }
     }
     Ok((instance.id, snapshot.id))
+}
+
+fn in_doubt(op: &SnapshotRollback, why: &str) -> Halt {
+    let SnapshotRollback { instance_name: instance, snapshot_name: name, .. } = op;
+    wrong_state(format!(
+        "Snapshot '{name}' of instance '{instance}' {why}. The disks were not changed. Inspect each copy with 'cardume \
+         snapshot nbd --node NODE {instance} {name}', then run 'cardume snapshot rollback --from NODE {instance} {name}'"
+    ))
+    .into()
+}
+
+/// A rollback writes one holder's copy to all replicas, after which no comparison could find its damage (C13).
+async fn compare(ctx: &Context, op: &SnapshotRollback, id: InstanceId, snapshot: SnapshotId) -> Result<(), Halt> {
+    let state = ctx.state();
+    for (index, disk) in find_id(&state, id)?.disks.iter().enumerate() {
+        let Some(copies) = Copies::of(disk, snapshot) else { continue };
+        match copies.compare(ctx, Scope::Changes).await? {
+            Outcome::Equal => {}
+            Outcome::Different => {
+                ctx.propose(vec![copies.judge(false)]).await?;
+                return Err(in_doubt(op, &format!("is damaged on a node: the copies of disk {index} differ")));
+            }
+            Outcome::Unknown(why) => {
+                ctx.warn(format!("Disk {index} of the snapshot was not checked for damage: {why}")).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Makes one node's copy the only one, so that no later primary finishes the rollback from another.
+async fn adopt_copy(ctx: &Context, id: InstanceId, snapshot: SnapshotId, source: &str) -> Result<(), Halt> {
+    let state = ctx.state();
+    let (instance, source) = (find_id(&state, id)?, find_node(&state, source)?);
+    let copies = instance.disks.iter().filter_map(|disk| Copies::of(disk, snapshot));
+    ctx.commit("choose", copies.map(|copies| copies.only_on(source).judge(true)).collect()).await?;
+    ctx.step("fetch", || wait_for_fetch(ctx, snapshot, source, instance.primary)).await
+}
+
+async fn wait_for_fetch(ctx: &Context, snapshot: SnapshotId, source: NodeId, primary: NodeId) -> Result<(), Halt> {
+    if source != primary {
+        ctx.log(" - INFO: Waiting until the primary node has fetched that copy").await?;
+    }
+    loop {
+        let state = ctx.state();
+        let holders = state.snapshot_holders(snapshot);
+        if holders.contains(&primary) {
+            return Ok(());
+        }
+        if !holders.contains(&source) || [source, primary].iter().any(|node| state.live(*node).is_none()) {
+            let text = "A node has failed or lost the snapshot. The disks were not changed; see 'cardume status'";
+            return Err(Failure::failed(text).into());
+        }
+        ctx.unless_killed(ctx.world().sleep(POLL_INTERVAL)).await?;
+    }
 }
 
 async fn wait(ctx: &Context, id: InstanceId, snapshot: SnapshotId, run: RunId) -> Result<(), Halt> {

@@ -49,7 +49,7 @@ pub(super) fn check_settled(state: &State, instance: &Instance) -> Result<(), Fa
 }
 
 /// Returns the new snapshot. After a failure, the end of the job removes what is left of it.
-pub(super) async fn take(
+pub(crate) async fn take(
     ctx: &Context,
     id: InstanceId,
     name: &str,

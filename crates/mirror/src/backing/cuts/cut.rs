@@ -27,6 +27,8 @@ struct Tracked {
     changed: ChunkSet,
     /// The pieces of `changed` that the file lacks.
     unwritten: BTreeSet<u64>,
+    /// Chunks that join `changed` when the data is dropped. Until then, a bit there promises old data.
+    copied: ChunkSet,
 }
 
 #[derive(Debug)]
@@ -51,8 +53,8 @@ pub(super) struct Cut {
 impl Cut {
     /// Does not block: the file is created when it is first needed.
     pub fn new(path: PathBuf, replica: ReplicaId, id: SnapshotId, size: u64, keeps: Keeps) -> Self {
-        let (changed, unwritten, writer, file, temporary, is_unsynced, checking) = Default::default();
-        let tracked = Mutex::new(Tracked { state: CutState::Incomplete, keeps, changed, unwritten });
+        let (changed, unwritten, copied, writer, file, temporary, is_unsynced, checking) = Default::default();
+        let tracked = Mutex::new(Tracked { state: CutState::Incomplete, keeps, changed, unwritten, copied });
         Self { id, replica, size, path, tracked, writer, file, temporary, is_unsynced, checking }
     }
 
@@ -116,6 +118,15 @@ impl Cut {
         let mut missing = self.chunks(range).filter(|chunk| !tracked.changed.contains(*chunk));
         let first = missing.next()?;
         Some((first, missing.next_back().unwrap_or(first)))
+    }
+
+    /// Records that a range was copied to another replica (C10). Does not block.
+    pub fn track(&self, range: Range) {
+        let mut tracked = self.tracked.lock();
+        match tracked.keeps {
+            Keeps::Changes => tracked.insert(self.chunks(range)),
+            Keeps::Data | Keeps::TemporaryData => tracked.copied.insert_range(range),
+        }
     }
 
     /// Changes the files, and gives the cut up if that fails. An error means that not even this was possible (C3).
@@ -259,10 +270,15 @@ impl Cut {
     pub fn drop_data(&self) -> io::Result<()> {
         self.change(|file, _| {
             self.write_header(file, false)?;
-            self.tracked.lock().keeps = Keeps::Changes;
+            let mut tracked = self.tracked.lock();
+            tracked.keeps = Keeps::Changes;
+            let copied = std::mem::take(&mut tracked.copied).runs(Range::new(0, self.size));
+            tracked.insert(copied.into_iter().flat_map(chunks));
+            drop(tracked);
             self.truncate(file::data_offset(self.size));
             Ok(())
-        })
+        })?;
+        self.sync_bitmap()
     }
 
     /// Ends the cut durably. Its empty file remains, so that no other cut can take its ID.

@@ -7,6 +7,7 @@
 //! - The bits of a cut without durable data are stored before the activity log stops covering their chunks (C4).
 
 mod chunks;
+mod copies;
 mod cut;
 mod file;
 mod read;
@@ -269,6 +270,16 @@ impl Backing {
         let space = |pool: &Pool| Space::of(&std::fs::File::open(&pool.cuts.meta)?);
         self.pool.read("query the free space beside", space).await.map(|space| space.free < space.reserve)
     }
+}
+
+/// Returns the bytes that cuts may still take in a directory of replicas before one is given up.
+pub async fn space_for_cuts(dir: PathBuf) -> Result<u64, BackingError> {
+    super::pool::blocking(move || {
+        let space = std::fs::File::open(&dir).and_then(|dir| Space::of(&dir));
+        let space = space.map_err(|source| BackingError::io("query the free space in", &dir, source))?;
+        Ok(space.free.saturating_sub(space.reserve))
+    })
+    .await
 }
 
 /// The space of a file system, in bytes.

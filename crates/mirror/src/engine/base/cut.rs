@@ -7,6 +7,7 @@ use super::{Base, IoPurpose};
 use crate::engine::effect::Effect;
 use crate::engine::event::{IoFailed, IoId};
 use crate::engine::mutant::Mutant;
+use crate::wire::Range;
 
 impl Base {
     /// Cuts the local data. That fails while a write is in flight, such as a repair, which may land on either side.
@@ -21,6 +22,13 @@ impl Base {
             self.io_done(io, Err(IoFailed));
         } else {
             self.out.push(Effect::Cut(io, id, keeps));
+        }
+    }
+
+    /// Records that a range is copied to another replica, where it may replace damage that a backup has read (C10).
+    pub fn track_copy(&mut self, range: Range) {
+        if !self.is_mutant(Mutant::CopyNotTracked) {
+            self.out.push(Effect::Track(range));
         }
     }
 

@@ -134,7 +134,8 @@ impl Device for SnapshotDevice {
         let is_id = |name: &str| mirror.cuts.keys().any(|id| id.to_string() == name);
         let by_name = mirror.baselines.iter().filter(|(name, _)| !is_id(name)).map(|(name, id)| (name.clone(), *id));
         let bitmap = |(name, id)| {
-            let since = Held::of(mirror, id, self.node).filter(|_| backing.check_cut(id, false).is_ok())?;
+            let since = Held::of(mirror, id, self.node)
+                .filter(|_| mirror.tracks(id) && backing.check_cut(id, false).is_ok())?;
             let changes: Arc<dyn DirtyBitmap> =
                 Arc::new(Changes { drivers: self.drivers.clone(), cut: self.cut, since });
             Some((name, changes))

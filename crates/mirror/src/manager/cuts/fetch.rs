@@ -47,11 +47,13 @@ impl CutTask<'_> {
         let Some(mirror) = self.mirror(state).filter(|mirror| mirror.is_member(self.replica)) else {
             return Vec::new();
         };
+        // The primary's data is what a new replica has got, and another holder may be about to be replaced for damage.
+        let primary = mirror.primary.map(|primary| primary.node);
         let lacking = mirror.cuts.iter().filter(|(_, it)| !it.holders.contains(&self.replica));
         let missing = lacking.filter(|(_, cut)| cut.keeps != Keeps::TemporaryData).map(|(id, cut)| {
             let holders = cut.holders.iter().filter_map(|rid| Some(mirror.replicas.get(rid)?.node));
             let mut sources: Vec<_> = holders.filter(|node| state.nodes.get(node).is_some_and(|it| !it.dead)).collect();
-            sources.sort_by_key(|node| !mirror.is_member_on(*node));
+            sources.sort_by_key(|node| (!mirror.is_member_on(*node), Some(*node) != primary));
             Missing { id: *id, size: cut.size_mib << 20, keeps: cut.keeps, sources }
         });
         let mut missing: Vec<_> = missing.filter(|it| !it.sources.is_empty()).collect();
@@ -89,7 +91,8 @@ impl CutTask<'_> {
             return Err(super::NO_SPACE.into());
         }
         let _turn = self.shared.fetches.acquire().await;
-        let mut source = self.shared.connector.exchange(cut.sources[attempt % cut.sources.len()]).await?;
+        let holder = cut.sources[attempt % cut.sources.len()];
+        let mut source = self.shared.connector.exchange(holder).await?;
         source.send(&Frame::Fetch { disk: self.disk, id, keeps: cut.keeps }).await?;
         self.backing.begin_fetched_cut(id, cut.size, cut.keeps).await?;
         if let Err(error) = self.copy(&mut source, &cut).await {
@@ -98,6 +101,9 @@ impl CutTask<'_> {
         }
         for _ in 0..REPORT_ATTEMPTS {
             let state = self.shared.authority.watch().borrow().clone();
+            if self.mirror(&state).is_some_and(|mirror| !mirror.holds(id, holder)) {
+                return Err("the holder's copy was discarded meanwhile".into());
+            }
             if self.report(&state, id, CutEvent::Held).await != Outcome::Unknown {
                 break;
             }

@@ -151,8 +151,12 @@ impl CutTask<'_> {
             return Ok(());
         }
         let used = |id| self.backing.cut_usage(id).ok().filter(|bytes| *bytes > 0);
-        let ranked = cuts.into_iter().filter_map(|(id, (_, keeps))| Some((*keeps != Keeps::Data, used(*id)?, *id)));
-        let Some((_, _, id)) = ranked.max() else { return Ok(()) };
+        // A cut in doubt may be all that is left of what a repair has overwritten.
+        let is_trusted = |id| self.mirror(state).is_none_or(|mirror| mirror.doubt(id).is_none());
+        let ranked = cuts
+            .into_iter()
+            .filter_map(|(id, (_, keeps))| Some((*keeps != Keeps::Data, is_trusted(*id), used(*id)?, *id)));
+        let Some((.., id)) = ranked.max() else { return Ok(()) };
         self.backing.give_up_cut(id, NO_SPACE.into()).await?;
         // The space is freed in the background.
         tokio::time::sleep(CHECK_INTERVAL).await;

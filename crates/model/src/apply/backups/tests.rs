@@ -14,7 +14,14 @@ fn add(name: &str, id: u128, path: &str, repository_id: &str) -> BackupChange {
 }
 
 fn succeeded(target: u128) -> BackupChange {
-    let success = Success { backup: "b".into(), time: Timestamp(1), job: JobId(1), bytes_read: 0, bytes_stored: 0 };
+    let success = Success {
+        backup: "b".into(),
+        time: Timestamp(1),
+        job: JobId(1),
+        bytes_read: 0,
+        bytes_stored: 0,
+        bytes_differing: None,
+    };
     BackupChange::Succeeded { instance: INSTANCE, target: Uuid::from_u128(target), success }
 }
 
@@ -22,7 +29,8 @@ fn scheduled() -> State {
     let mut state = mirrored("cc", 2);
     change(&mut state, add("nas", 1, "/a", "r1")).unwrap();
     let (instances, (tags, start, keep)) = (["vm1".to_owned()].into(), Default::default());
-    let schedule = Box::new(Schedule { target: "nas".into(), instances, tags, interval_s: 60, start, keep });
+    let schedule =
+        Box::new(Schedule { target: "nas".into(), instances, tags, interval_s: 60, start, keep, verify_days: None });
     change(&mut state, BackupChange::SetSchedule { name: "often".into(), schedule }).unwrap();
     state
 }

@@ -443,7 +443,7 @@ fn check_step(command: &Command, applied: &Applied, before: &State, after: &Stat
 proptest! {
     #[test]
     fn every_history_preserves_the_disk_invariants(steps in proptest::collection::vec(step(), 1..80)) {
-        let mut state = mirrored();
+        let mut state = State { level: crate::Level::MAX, ..mirrored() };
         let mut known = vec![mirror(&state).clone()];
         let mut primaries: BTreeMap<Epoch, NodeId> = BTreeMap::new();
         let (mut decided, mut migrations) = (BTreeSet::new(), 0);

@@ -70,7 +70,7 @@ fn a_drill_is_due_an_interval_after_the_last_and_a_failure_lasts_until_its_direc
     change(&mut state, DrillChange::Schedule(Some(100))).unwrap();
     let since = state.drills.schedule.unwrap().since;
     let after = |seconds: u64| Timestamp(since.0 + seconds * 1_000_000);
-    assert_eq!(state.drills.due(), Some(since));
+    assert_eq!(state.drills.due(since), Some(since));
     let mut end = |from: &str, to: &str, failure: Option<&str>| {
         let result = DrillResult {
             job: JobId(1),
@@ -88,6 +88,6 @@ fn a_drill_is_due_an_interval_after_the_last_and_a_failure_lasts_until_its_direc
     for _ in 0..MAX_RESULTS {
         assert_eq!([end("a", "b", Some("no")), end("b", "a", None), end("a", "b", None)], [1, 1, 0]);
     }
-    assert_eq!((state.drills.results.len(), state.drills.due()), (MAX_RESULTS, Some(after(110))));
+    assert_eq!((state.drills.results.len(), state.drills.due(after(110))), (MAX_RESULTS, Some(after(110))));
     assert_eq!([160, 161].map(|seconds| state.drills.is_overdue(after(seconds))), [false, true]);
 }

@@ -1,3 +1,5 @@
+mod damage;
+
 use super::*;
 use crate::apply::testing::{DISK, INSTANCE, mirrored, new_disk, rid, run};
 use crate::snapshot::MAX_SNAPSHOTS;

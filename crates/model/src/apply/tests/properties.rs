@@ -1,5 +1,7 @@
 //! Property tests: invariants that hold for any sequence of proposals.
 
+mod every_command;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
@@ -7,8 +9,8 @@ use proptest::prelude::*;
 use super::super::testing::{cluster_of, new_cluster, new_node};
 use super::*;
 use crate::{
-    Applied, ClusterChange, Evidence, ForkPoint, HistoryEvent, Incarnation, JobStatus, NewNode, NodeChange, Proposal,
-    Rejection,
+    Applied, ClusterChange, Evidence, ForkPoint, HistoryEvent, Incarnation, JobStatus, Level, NewNode, NodeChange,
+    Proposal, Rejection,
 };
 
 /// Ids come from small ranges, so that commands often refer to the same objects.
@@ -199,15 +201,20 @@ enum Proposer {
     Elsewhere,
 }
 
-fn history() -> impl Strategy<Value = Vec<(Proposer, Vec<Command>)>> {
-    let proposer = prop_oneof![
+type History = Vec<(Proposer, Vec<Command>)>;
+
+fn proposer() -> impl Strategy<Value = Proposer> {
+    prop_oneof![
         12 => Just(Proposer::Master),
         1 => Just(Proposer::FormerMaster),
         1 => Just(Proposer::NotMaster),
         1 => Just(Proposer::Elsewhere),
-    ];
+    ]
+}
+
+fn history() -> impl Strategy<Value = History> {
     let batch = prop_oneof![4 => prop::collection::vec(command(), 1..2), 1 => prop::collection::vec(command(), 0..5)];
-    prop::collection::vec((proposer, batch), 1..60)
+    prop::collection::vec((proposer(), batch), 1..60)
 }
 
 fn proposal(state: &State, proposer: Proposer, commands: Vec<Command>, at: u64) -> Proposal {
@@ -229,6 +236,14 @@ fn needs_no_master(command: &Command) -> bool {
             | Command::ForceRecovery { .. }
             | Command::BeginMasterTerm { .. }
             | Command::JoinNode { .. }
+            | Command::NodeStopping { .. }
+            | Command::NodeLeft { .. }
+            | Command::Outdate { .. }
+            | Command::InSync { .. }
+            | Command::Solo { .. }
+            | Command::ReportCut(_)
+            | Command::ReportReplicas(_)
+            | Command::Observe(_)
     )
 }
 
@@ -239,11 +254,19 @@ struct HighestIds {
     job: u64,
     generation: u64,
     run: u64,
+    /// The runs of standbys. A takeover may return each once more.
+    reserved: BTreeSet<RunId>,
 }
 
 impl HighestIds {
     fn by(state: &State) -> Self {
-        Self { node: state.last_node, job: state.last_job, generation: state.last_generation, run: state.last_run }
+        Self {
+            node: state.last_node,
+            job: state.last_job,
+            generation: state.last_generation,
+            run: state.last_run,
+            reserved: state.instances.values().filter_map(|instance| Some(instance.standby?.run)).collect(),
+        }
     }
 
     fn check(&mut self, commands: &[Command], applied: &[Applied]) {
@@ -258,6 +281,11 @@ impl HighestIds {
                 (Applied::Generation(generation), _) => (&mut self.generation, generation.0),
                 (Applied::Node(id), _) => (&mut self.node, id.0),
                 (Applied::Job(id), _) => (&mut self.job, id.0),
+                (Applied::Run(id), Command::Takeover { .. }) if self.reserved.remove(id) => continue,
+                (Applied::Run(id), Command::StandBy { .. }) => {
+                    self.reserved.insert(*id);
+                    (&mut self.run, id.0)
+                }
                 (Applied::Run(id), _) => (&mut self.run, id.0),
             };
             assert!(fresh > *highest, "a number was given twice: {applied:?}");
@@ -308,12 +336,22 @@ fn check_step(before: &State, after: &State, commands: &[Command]) {
     }
     for (id, old) in before.instances.iter() {
         let Some(new) = after.instances.get(id) else { continue };
-        // Only a `Disown` of the current run can take an instance from a live owner.
+        // Only a `Disown` of the current run, its migration, a drill or an operator can take an instance from a live owner.
         if let (Some(owner), Some(run)) = (old.owner, old.run)
             && new.run != Some(run)
         {
-            let given_back =
-                commands.iter().any(|command| matches!(command, Command::Disown { run: ended, .. } if *ended == run));
+            let prepared = commands.iter().filter_map(|command| match command {
+                Command::Prepare { instance, migration, .. } if instance == id => Some(*migration),
+                _ => None,
+            });
+            let migrations: Vec<_> = prepared.chain(old.migration.map(|own| own.id)).collect();
+            let given_back = commands.iter().any(|command| match command {
+                Command::Disown { run: ended, .. } => *ended == run,
+                Command::Handover { migration } => migrations.contains(migration),
+                Command::Force { instance, .. } => instance == id,
+                Command::Drill(_) => before.drills.stopped == Some((*id, run)),
+                _ => false,
+            });
             let generation_ended = after.has_ended(owner);
             let replaced = commands.iter().any(|command| matches!(command, Command::RemoveInstance { .. }));
             assert!(given_back || generation_ended || replaced, "{} was taken from its live owner", old.name);
@@ -370,14 +408,21 @@ fn check_state(state: &State) {
     assert_eq!(serde_json::to_vec(&copy).unwrap(), bytes);
 }
 
-fn play(mut state: State, history: Vec<(Proposer, Vec<Command>)>) {
+fn play(state: State, history: History) {
+    play_from(state, Timestamp(0), history);
+}
+
+fn play_from(mut state: State, start: Timestamp, history: History) {
     let mut given = HighestIds::by(&state);
     // A second voter, which is sent each entry as bytes.
     let mut other = state.clone();
     let mut highest_term: BTreeMap<(u64, Uuid), u64> = BTreeMap::new();
     for (at, (proposer, commands)) in history.into_iter().enumerate() {
+        // `Init` resets the level, which the daemon then raises at once.
+        (state.level, other.level) = (Level::MAX, Level::MAX);
         let before = state.clone();
-        let proposal = proposal(&state, proposer, commands.clone(), at as u64);
+        let proposal = proposal(&state, proposer, commands.clone(), start.0 + at as u64);
+        assert_eq!(proposal.check_level(&state), Ok(()));
         let outcome = state.apply(&proposal);
 
         let sent: Proposal = serde_json::from_slice(&serde_json::to_vec(&proposal).unwrap()).unwrap();
@@ -430,7 +475,7 @@ proptest! {
     /// A batch has the same effect as its commands applied one by one, or no effect.
     #[test]
     fn a_batch_is_the_sum_of_its_commands_or_nothing(commands in prop::collection::vec(command(), 2..6)) {
-        let start = busy();
+        let start = State { level: Level::MAX, ..busy() };
         let single = |state: &mut State, command: &Command| {
             let proposal = Proposal {
                 incarnation: start.incarnation,

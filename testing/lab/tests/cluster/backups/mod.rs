@@ -1,7 +1,12 @@
 //! Backups to a directory, and restores that are compared with a reference image.
 
+mod chains;
+mod differing;
 mod emulated;
+mod frozen;
+mod health;
 mod long;
+mod restores;
 mod retrieval;
 
 use protocol::backups::BackupEntry;
@@ -10,12 +15,12 @@ use serde_json::Value;
 use crate::support::*;
 
 /// A directory that the lab's nodes share.
-const SHARED: &str = "/srv/ganeti/shared-file-storage";
+pub const SHARED: &str = "/srv/ganeti/shared-file-storage";
 const KEY: &str = "5b0e6c1f7d3a49e2b8c4f1a7d9e3b6c0aa17";
 const SIZE: u64 = 16 << 20;
 
 /// Adds the target `nas` in a directory.
-fn add_target(cluster: &Cluster, directory: &str) -> lab::Output {
+pub fn add_target(cluster: &Cluster, directory: &str) -> lab::Output {
     let line = format!("cardume backup target add --key-file /dev/stdin nas {directory}");
     let output = cluster.at("node01").command(["sh", "-c", &format!("cat | {line}")]).input(KEY).output().unwrap();
     assert!(output.status.success(), "{}", output.stderr);
@@ -42,7 +47,7 @@ fn disk_of(cluster: &Cluster, instance: &str) -> (String, String) {
 }
 
 /// Adds `vm1`, and fills its disk and the reference image `now` with the same random data.
-fn add_vm1(cluster: &Cluster, options: &str) {
+pub fn add_vm1(cluster: &Cluster, options: &str) {
     cluster.ok("node01", &format!("{ADD_FAKE} -s 16m {options} vm1"));
     let (node, disk) = disk_of(cluster, "vm1");
     let fill = format!("qemu-io -f raw -c 'write -s now 0 12M' -c flush {disk}");
@@ -57,7 +62,7 @@ fn write(cluster: &Cluster, commands: &[String]) {
 }
 
 /// Backs `vm1` up, and keeps the reference image under the backup's ID. Returns the ID and the bytes that were read.
-fn back_up(cluster: &Cluster, on: &str) -> (String, u64) {
+pub fn back_up(cluster: &Cluster, on: &str) -> (String, u64) {
     let results: Value = serde_json::from_str(&cluster.ok(on, "cardume backup run --target nas --json vm1")).unwrap();
     let (id, read) = (results[0]["result"]["backup"].as_str().unwrap(), &results[0]["result"]["bytes_read"]);
     cluster.ok(on, &format!("cp {SHARED}/now {SHARED}/{id}"));
@@ -65,12 +70,12 @@ fn back_up(cluster: &Cluster, on: &str) -> (String, u64) {
 }
 
 #[track_caller]
-fn assert_holds(cluster: &Cluster, instance: &str, reference: &str) {
+pub fn assert_holds(cluster: &Cluster, instance: &str, reference: &str) {
     let (node, disk) = disk_of(cluster, instance);
     cluster.ok(&node, &format!("qemu-img compare -f raw -F raw {SHARED}/{reference} {disk}"));
 }
 
-fn history(cluster: &Cluster, on: &str) -> Vec<BackupEntry> {
+pub fn history(cluster: &Cluster, on: &str) -> Vec<BackupEntry> {
     serde_json::from_str(&cluster.ok(on, "cardume backup history --json")).unwrap()
 }
 

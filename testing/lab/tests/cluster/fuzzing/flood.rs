@@ -82,6 +82,11 @@ fn flood(rounds: usize) {
     monitor.assert_sound();
 }
 
+#[test]
+fn a_guest_keeps_writing_while_a_reader_sends_the_largest_requests() {
+    flood(2);
+}
+
 mod long {
     #[test]
     fn a_guest_keeps_writing_during_a_long_flood() {

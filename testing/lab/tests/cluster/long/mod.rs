@@ -13,4 +13,3 @@ mod torture;
 mod unfenced;
 mod upgrade;
 mod user_shutdown;
-mod verify;

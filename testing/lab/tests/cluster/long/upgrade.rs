@@ -1,9 +1,10 @@
-//! Rolling upgrades between two real binaries: the released one in `CARDUME_RELEASED_BIN`, and this build.
+//! Rolling upgrades between two real binaries: each released one and this build.
+
+mod backups;
 
 use std::fs;
-use std::path::PathBuf;
 
-use lab::{Api, Part};
+use lab::{Api, Node, Part};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -12,57 +13,84 @@ use crate::monitor::GuestMonitor;
 use crate::support::*;
 use crate::upgrade::LEVEL;
 
-const RELEASED: &str = "0.1.0";
-const CURRENT: &str = env!("CARGO_PKG_VERSION");
+/// A binary that a node may have installed.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Build {
+    /// The commit of a release, which `scripts/released.sh` builds.
+    commit: Option<&'static str>,
+    level: u32,
+}
+
+const V0_1_0: Build = Build { commit: Some("daebbe9"), level: 1 };
+const V0_8_0: Build = Build { commit: Some("69aeeeb8"), level: 8 };
+const CURRENT: Build = Build { commit: None, level: LEVEL };
+
+impl Build {
+    fn path(self) -> String {
+        let Some(commit) = self.commit else { return binary().display().to_string() };
+        let releases = std::env::var("CARDUME_RELEASES").unwrap_or("/var/cache/cardume/released".into());
+        let path = format!("{releases}/{commit}/cardume");
+        assert!(fs::exists(&path).unwrap(), "{path} is missing; scripts/released.sh builds it");
+        path
+    }
+
+    fn has_disk_process(self) -> bool {
+        self != V0_1_0
+    }
+
+    /// Compares files, because a build has the version number of the last release until the next one.
+    fn runs_as(self, node: &Node, part: &Part) -> bool {
+        let size = |path: String| fs::metadata(path).ok().map(|file| file.len());
+        node.pid_of(part).unwrap().is_some_and(|pid| size(format!("/proc/{pid}/exe")) == size(self.path()))
+    }
+}
 
 /// The file in a node's state directory that holds the path of its installed binary.
 const INSTALLED: &str = "installed";
 
-fn released_binary() -> PathBuf {
-    std::env::var_os("CARDUME_RELEASED_BIN")
-        .expect("CARDUME_RELEASED_BIN; scripts/released.sh builds that program")
-        .into()
-}
-
 /// Returns a shell expression for a node's installed binary, which is initially the released one.
-fn program() -> String {
-    format!("\"$(cat /var/lib/cardume/{INSTALLED} 2>/dev/null || echo '{}')\"", released_binary().display())
+fn program(release: Build) -> String {
+    format!("\"$(cat /var/lib/cardume/{INSTALLED} 2>/dev/null || echo '{}')\"", release.path())
 }
 
 /// Starts nodes with the released binary that are not in a cluster yet.
-fn released_nodes(nodes: u8) -> Cluster {
+fn released_nodes(release: Build, nodes: u8) -> Cluster {
     up_configured(nodes, true, |config| {
-        let start = ["sh".into(), "-c".into(), format!("exec {} \"$@\"", program()), "sh".into()];
+        let start = ["sh".into(), "-c".into(), format!("exec {} \"$@\"", program(release)), "sh".into()];
         config.daemon.splice(..1, start);
     })
 }
 
 /// Returns a cluster of the released version, with a long lease: the lab restarts a guard more slowly than systemd.
-fn released_cluster() -> Cluster {
-    form_with_defaults(released_nodes(2), &["--lease=8000"])
+fn released_cluster(release: Build) -> Cluster {
+    form_with_defaults(released_nodes(release, 2), &["--lease=8000"])
 }
 
-fn version_of(cluster: &Cluster, node: &str) -> Option<String> {
-    Some(Api::of(&cluster.at(node)).ok()?.status().ok()?.version)
+fn wait_for_daemon_of(cluster: &Cluster, node: &str, version: Build) {
+    let node = cluster.at(node);
+    eventually("the daemon has the other version", || {
+        version.runs_as(&node, &Part::Daemon) && Api::of(&node).is_ok_and(|api| api.status().is_ok())
+    });
 }
 
 /// Does what the package does: replaces the binary and restarts the guard, which restarts the daemon.
-fn replace_program(cluster: &Cluster, node: &str, version: &str) {
-    let program = if version == RELEASED { released_binary() } else { "cardume".into() };
-    fs::write(cluster.at(node).state_dir().join(INSTALLED), program.to_str().unwrap()).unwrap();
+fn replace_program(cluster: &Cluster, node: &str, version: Build) {
+    let program = if version == CURRENT { "cardume".into() } else { version.path() };
+    fs::write(cluster.at(node).state_dir().join(INSTALLED), program).unwrap();
     kill(Pid::from_raw(cluster.at(node).pid_of(&Part::Guard).unwrap().expect("a guard")), Signal::SIGTERM).unwrap();
 }
 
 /// Performs one step of the manual's upgrade procedure.
-fn install(cluster: &Cluster, monitor: &GuestMonitor<'_>, node: &str, version: &str) {
-    println!("installing {version} on {node}");
+fn install(cluster: &Cluster, monitor: &GuestMonitor<'_>, node: &str, version: Build) {
+    println!("installing {version:?} on {node}");
     replace_program(cluster, node, version);
-    eventually("the daemon has the other version", || version_of(cluster, node).as_deref() == Some(version));
+    wait_for_daemon_of(cluster, node, version);
     cluster.wait_for_master(node);
-    let has_disk_process = || cluster.at(node).pid_of(&Part::Disks).unwrap().is_some();
-    eventually("only this version has a disk process", || {
-        has_disk_process() == (version == CURRENT && node != "witness")
-    });
+    if version.has_disk_process() && node != "witness" {
+        eventually("the disk process has the other version", || version.runs_as(&cluster.at(node), &Part::Disks));
+    } else {
+        eventually("there is no disk process", || cluster.at(node).pid_of(&Part::Disks).unwrap().is_none());
+    }
     // Wait for the guest first: once it writes again, any replica that the restart has outdated is recorded as such.
     monitor.wait_for_responses();
     cluster.wait_for_sync(node);
@@ -71,38 +99,38 @@ fn install(cluster: &Cluster, monitor: &GuestMonitor<'_>, node: &str, version: &
 
 /// Runs a command with the node's installed binary.
 #[track_caller]
-fn command(cluster: &Cluster, node: &str, words: &str) -> String {
-    cluster.ok(node, &format!("{} {words}", program()))
+fn command(cluster: &Cluster, release: Build, node: &str, words: &str) -> String {
+    cluster.ok(node, &format!("{} {words}", program(release)))
 }
 
 fn status(cluster: &Cluster, node: &str) -> Value {
     serde_json::from_str(&cluster.ok(node, "cardume cluster upgrade status --json")).unwrap()
 }
 
-fn migrate_and_change_master(cluster: &Cluster, monitor: &mut GuestMonitor<'_>) {
+fn migrate_and_change_master(cluster: &Cluster, release: Build, monitor: &mut GuestMonitor<'_>) {
     let target = other_node(&monitor.current_node().expect("it runs"));
-    monitor.run_migration(target, || drop(command(cluster, target, "instance migrate -f vm1")));
+    monitor.run_migration(target, || drop(command(cluster, release, target, "instance migrate -f vm1")));
     let next = other_node(&cluster.master("witness"));
-    command(cluster, next, "cluster master-failover");
+    command(cluster, release, next, "cluster master-failover");
     eventually("the master has changed", || cluster.master("witness") == next);
 }
 
 /// Upgrades the nodes in this order, then downgrades them in the same order. Each of the four mixed-version stages has
 /// a migration and a master failover; in stage `death`, the guest's node is also killed.
-fn up_and_down(order: [&str; 3], death: usize) {
-    let cluster = released_cluster();
+fn up_and_down(release: Build, order: [&str; 3], death: usize) {
+    let cluster = released_cluster(release);
     let mut monitor = GuestMonitor::create_guest(&cluster, "node02");
     let mut stage = 0;
-    for version in [CURRENT, RELEASED] {
+    for version in [CURRENT, release] {
         for node in order {
             let (start_time, is_mixed) = (Moment::now(), node != order[2]);
             install(&cluster, &monitor, node, version);
             if is_mixed {
-                migrate_and_change_master(&cluster, &mut monitor);
+                migrate_and_change_master(&cluster, release, &mut monitor);
                 stage += 1;
             }
             monitor.wait_for_responses();
-            assert_eq!(monitor.boots_since(start_time), 0, "with {version} on {node}");
+            assert_eq!(monitor.boots_since(start_time), 0, "with {version:?} on {node}");
             monitor.assert_sound();
             if is_mixed && stage == death {
                 let (primary, died) = (monitor.current_node().expect("it runs"), Moment::now());
@@ -122,47 +150,40 @@ fn up_and_down(order: [&str; 3], death: usize) {
             assert!(verify.contains("WARNING:ECLUSTERUPGRADE") && !verify.contains("ENODESTATE"), "{verify}");
             let status = status(&cluster, "witness");
             let nodes = status["nodes"].as_array().unwrap();
-            assert!(nodes.iter().all(|node| node["state"] == "same" && node["stamped"] == 1), "{status}");
+            assert!(nodes.iter().all(|node| node["state"] == "same" && node["stamped"] == release.level), "{status}");
         }
     }
     drop(monitor);
-    cluster.stop_and_compare("witness", "vm1");
-    cluster.assert_healthy("witness");
+    cluster.stop_and_compare("node01", "vm1");
+    cluster.assert_healthy("node01");
 }
 
-#[test]
-fn node01_node02_witness() {
-    up_and_down(["node01", "node02", "witness"], 1);
+fn node01_node02_witness(release: Build) {
+    up_and_down(release, ["node01", "node02", "witness"], 1);
 }
 
-#[test]
-fn node01_witness_node02() {
-    up_and_down(["node01", "witness", "node02"], 2);
+fn node01_witness_node02(release: Build) {
+    up_and_down(release, ["node01", "witness", "node02"], 2);
 }
 
-#[test]
-fn node02_node01_witness() {
-    up_and_down(["node02", "node01", "witness"], 3);
+fn node02_node01_witness(release: Build) {
+    up_and_down(release, ["node02", "node01", "witness"], 3);
 }
 
-#[test]
-fn node02_witness_node01() {
-    up_and_down(["node02", "witness", "node01"], 4);
+fn node02_witness_node01(release: Build) {
+    up_and_down(release, ["node02", "witness", "node01"], 4);
 }
 
-#[test]
-fn witness_node01_node02() {
-    up_and_down(["witness", "node01", "node02"], 1);
+fn witness_node01_node02(release: Build) {
+    up_and_down(release, ["witness", "node01", "node02"], 1);
 }
 
-#[test]
-fn witness_node02_node01() {
-    up_and_down(["witness", "node02", "node01"], 2);
+fn witness_node02_node01(release: Build) {
+    up_and_down(release, ["witness", "node02", "node01"], 2);
 }
 
-#[test]
-fn finish_needs_every_node_and_afterwards_the_released_program_is_refused() {
-    let cluster = released_cluster();
+fn finish_needs_every_node_and_afterwards_the_released_program_is_refused(release: Build) {
+    let cluster = released_cluster(release);
     let mut monitor = GuestMonitor::create_guest(&cluster, "node02");
     let start_time = Moment::now();
     let store = cluster.at("witness").state_dir().join("raft/raft.redb");
@@ -179,25 +200,32 @@ fn finish_needs_every_node_and_afterwards_the_released_program_is_refused() {
         "node02",
         finish,
         1,
-        &["Nothing was changed", "node01 supports feature level 1", "witness supports"],
+        &["Nothing was changed", &format!("node01 supports feature level {}", release.level), "witness supports"],
     );
     install(&cluster, &monitor, "node01", CURRENT);
     install(&cluster, &monitor, "witness", CURRENT);
     cluster.wait_for_jobs("node02");
     assert!(cluster.ok("node02", finish).contains("is finished"));
-    assert!(cluster.ok("node02", "gnt-cluster verify").contains("cardume allowed-path remove /"));
-    cluster.ok("node02", "cardume allowed-path remove /");
-    let renew = "gnt-cluster renew-crypto --new-cluster-certificate";
-    assert!(cluster.ok("node02", "gnt-cluster verify").contains(renew));
-    cluster.ok("node02", renew);
+    if release == V0_1_0 {
+        assert!(cluster.ok("node02", "gnt-cluster verify").contains("cardume allowed-path remove /"));
+        cluster.ok("node02", "cardume allowed-path remove /");
+        let renew = "gnt-cluster renew-crypto --new-cluster-certificate";
+        assert!(cluster.ok("node02", "gnt-cluster verify").contains(renew));
+        cluster.ok("node02", renew);
+    }
     cluster.assert_healthy("node02");
 
     let logs = |node: &str, words: &str| {
         let logged = || cluster.daemon_log(node).contains(words);
         eventually(&format!("{node} logs '{words}'"), logged);
     };
-    replace_program(&cluster, "witness", RELEASED);
-    logs("witness", &format!("has format {LEVEL}, this version knows formats up to 1"));
+    replace_program(&cluster, "witness", release);
+    let refusal = if release == V0_1_0 {
+        format!("has format {LEVEL}, this version knows formats up to 1")
+    } else {
+        format!("feature level {LEVEL}; this version supports feature levels up to {}", release.level)
+    };
+    logs("witness", &refusal);
 
     // It is refused even with an old copy of its store, which should never be restored.
     cluster.stop("witness").unwrap();
@@ -214,11 +242,10 @@ fn finish_needs_every_node_and_afterwards_the_released_program_is_refused() {
     monitor.assert_sound();
 }
 
-#[test]
-fn a_new_cluster_lets_a_machine_of_the_released_version_in_only_after_its_upgrade() {
-    let cluster = released_nodes(1);
+fn a_new_cluster_lets_a_machine_of_the_released_version_in_only_after_its_upgrade(release: Build) {
+    let cluster = released_nodes(release, 1);
     replace_program(&cluster, "node01", CURRENT);
-    eventually("the daemon has the other version", || version_of(&cluster, "node01").as_deref() == Some(CURRENT));
+    wait_for_daemon_of(&cluster, "node01", CURRENT);
     cluster.ok("node01", "gnt-cluster init --enabled-hypervisors=fake --master-netdev=br0 cluster01");
 
     let add = ["gnt-node", "add", "--master-capable=no", "--vm-capable=no", "witness"];
@@ -228,7 +255,7 @@ fn a_new_cluster_lets_a_machine_of_the_released_version_in_only_after_its_upgrad
     cluster.refused("witness", &join, 12, &[&format!("feature level {LEVEL}"), "The token is still valid"]);
 
     replace_program(&cluster, "witness", CURRENT);
-    eventually("the daemon has the other version", || version_of(&cluster, "witness").as_deref() == Some(CURRENT));
+    wait_for_daemon_of(&cluster, "witness", CURRENT);
     cluster.ok("witness", &join);
     assert!(adding.finish(WAIT_TIMEOUT).unwrap().0.success());
     assert_eq!(status(&cluster, "witness")["nodes"][1]["stamped"], LEVEL);
@@ -236,7 +263,7 @@ fn a_new_cluster_lets_a_machine_of_the_released_version_in_only_after_its_upgrad
 
 #[test]
 fn a_guest_keeps_its_devices_until_it_is_restarted() {
-    let cluster = released_cluster();
+    let cluster = released_cluster(V0_1_0);
     let mut monitor = GuestMonitor::create_guest(&cluster, "node02");
     let start_time = Moment::now();
     let has_rng = |node: &str| cluster.run(node, "cat /proc/[0-9]*/cmdline").stdout.contains("virtio-rng-pci");
@@ -260,23 +287,45 @@ fn a_guest_keeps_its_devices_until_it_is_restarted() {
 }
 
 /// A daemon that crashes after its file was replaced is of another version than its guard.
-#[test]
-fn disks_are_served_under_a_guard_of_the_other_version() {
-    let cluster = released_cluster();
+fn disks_are_served_under_a_guard_of_the_other_version(release: Build) {
+    let cluster = released_cluster(release);
     let mut monitor = GuestMonitor::create_guest(&cluster, "node02");
     let (start_time, node) = (Moment::now(), cluster.at("node02"));
-    let (released, current) = (released_binary().display().to_string(), "$(realpath $(command -v cardume))");
-    let restart_daemon_as = |version: &str, file: &str, installed: &str| {
+    let (released, current) = (release.path(), "$(realpath $(command -v cardume))");
+    let restart_daemon_as = |version: Build, file: &str, installed: &str| {
         cluster.ok("node02", &format!("mount --bind {file} {installed}"));
         node.kill_daemon().unwrap();
-        eventually("the daemon has the other version", || version_of(&cluster, "node02").as_deref() == Some(version));
+        wait_for_daemon_of(&cluster, "node02", version);
         monitor.wait_for_responses();
-        assert_eq!(node.pid_of(&Part::Disks).unwrap(), None);
+        assert_eq!(node.pid_of(&Part::Disks).unwrap().is_some(), release.has_disk_process());
         cluster.ok("node02", &format!("umount --lazy {installed}"));
     };
     restart_daemon_as(CURRENT, current, &released);
     install(&cluster, &monitor, "node02", CURRENT);
-    restart_daemon_as(RELEASED, &released, current);
+    restart_daemon_as(release, &released, current);
     assert_eq!(monitor.boots_since(start_time), 0);
     monitor.assert_sound();
+}
+
+macro_rules! from_each_release {
+    ($($test:ident,)*) => {
+        mod from_0_1_0 {
+            $(#[test] fn $test() { super::$test(super::V0_1_0) })*
+        }
+        mod from_0_8_0 {
+            $(#[test] fn $test() { super::$test(super::V0_8_0) })*
+        }
+    };
+}
+
+from_each_release! {
+    node01_node02_witness,
+    node01_witness_node02,
+    node02_node01_witness,
+    node02_witness_node01,
+    witness_node01_node02,
+    witness_node02_node01,
+    finish_needs_every_node_and_afterwards_the_released_program_is_refused,
+    a_new_cluster_lets_a_machine_of_the_released_version_in_only_after_its_upgrade,
+    disks_are_served_under_a_guard_of_the_other_version,
 }

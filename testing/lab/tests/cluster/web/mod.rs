@@ -1,5 +1,6 @@
 //! The web interface in Chromium, on the lab's client.
 
+mod adding;
 mod long;
 mod security;
 

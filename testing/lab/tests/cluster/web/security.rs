@@ -6,25 +6,25 @@ use super::ADD_ADMIN;
 use crate::support::*;
 
 /// A client with a cookie jar.
-struct Visitor<'a> {
-    cluster: &'a Cluster,
-    jar: &'a str,
+pub(super) struct Visitor<'a> {
+    pub cluster: &'a Cluster,
+    pub jar: &'a str,
 }
 
-struct Reply {
-    status: u16,
+pub(super) struct Reply {
+    pub status: u16,
     /// The headers and the body.
-    text: String,
+    pub text: String,
 }
 
 impl Reply {
     #[track_caller]
-    fn is(self, status: u16, words: &str) -> Self {
+    pub fn is(self, status: u16, words: &str) -> Self {
         assert!(self.status == status && self.text.contains(words), "expected {status} with '{words}':\n{}", self.text);
         self
     }
 
-    fn value_of(&self, field: &str) -> String {
+    pub fn value_of(&self, field: &str) -> String {
         self.text.split(&format!("name=\"{field}\" value=\"")).nth(1).unwrap().split('"').next().unwrap().to_owned()
     }
 }
@@ -39,11 +39,11 @@ impl Visitor<'_> {
         Reply { status: text.split(' ').nth(1).unwrap().parse().unwrap(), text }
     }
 
-    fn get(&self, path: &str) -> Reply {
+    pub fn get(&self, path: &str) -> Reply {
         self.send(path, "")
     }
 
-    fn sign_in(&self, form: &str) -> Reply {
+    pub fn sign_in(&self, form: &str) -> Reply {
         self.send("/ui/sign-in", &format!("{OWN_ORIGIN} -d '{form}'"))
     }
 
@@ -51,7 +51,7 @@ impl Visitor<'_> {
         self.get("/ui/account").value_of("csrf")
     }
 
-    fn post(&self, path: &str, form: &str) -> Reply {
+    pub fn post(&self, path: &str, form: &str) -> Reply {
         self.send(path, &format!("{OWN_ORIGIN} -d 'csrf={}&{form}'", self.csrf()))
     }
 
@@ -62,7 +62,7 @@ impl Visitor<'_> {
 }
 
 /// Returns one node without the console libraries, with the stopped instance vm1.
-fn cluster() -> Cluster {
+pub(super) fn cluster() -> Cluster {
     let cluster = up_configured(1, false, |config| config.daemon.push("--web-libraries=/run/missing".into()));
     let cluster = form(cluster, &["--lease=5000"]);
     cluster.ok("node01", &format!("{ADD_FAKE} -t diskless -n node01 --no-start vm1"));
@@ -71,6 +71,22 @@ fn cluster() -> Cluster {
 
 fn job_count(cluster: &Cluster) -> usize {
     cluster.table("node01", "job", "id").len()
+}
+
+#[test]
+fn a_form_destroys_only_what_it_has_shown() {
+    let cluster = cluster();
+    let (alice, form) = (Visitor { cluster: &cluster, jar: "alice" }, "/ui/do/instance-remove");
+    cluster.ok("node01", ADD_ADMIN);
+    alice.sign_in("user=alice&password=secret");
+    let confirm = |page: Reply| alice.post(form, &format!("name=vm1&confirmed-vm1={}", page.value_of("confirmed-vm1")));
+    let stale = alice.get(&format!("{form}?name=vm1"));
+    cluster.ok("node01", &format!("gnt-instance remove -f vm1 && {ADD_FAKE} -t file -s 8m -n node01 --no-start vm1"));
+    confirm(stale);
+    cluster.wait_for_jobs("node01");
+    confirm(alice.get(&format!("{form}?name=vm1")).is(200, "<li>Lost: disk 0 (8M).</li>")).is(303, "");
+    cluster.wait_for_jobs("node01");
+    assert!(cluster.table("node01", "instance", "name").is_empty());
 }
 
 #[test]

@@ -5,7 +5,7 @@ use crate::disk::world::World;
 
 pub fn check(world: &World) -> Option<String> {
     for (index, node) in world.nodes.iter().enumerate() {
-        if !world.log.mirror().is_member_on(node_id(index)) {
+        if !world.log.mirror().is_member_on(node_id(index)) || world.restored == Some(index) {
             continue;
         }
         for unit in 0..world.oracle.units() {

@@ -15,8 +15,8 @@ pub fn check(world: &World) -> Option<String> {
     let members = (0..world.nodes.len()).filter(|node| mirror.is_member_on(node_id(*node)));
     for member in members {
         for other in (0..world.nodes.len()).filter(|node| !mirror.is_member_on(node_id(*node))) {
-            // A diverged replica is preserved, not resynchronised.
-            if world.forked.contains(&other) {
+            // A diverged replica is preserved, not resynchronised. No bitmap covers a restored one.
+            if world.forked.contains(&other) || world.restored == Some(other) {
                 continue;
             }
             let left = mirror.replicas.get(&rid(other)).map(|replica| replica.left).unwrap_or_default();

@@ -1,32 +1,50 @@
 //! `OP_BACKUP_RESTORE`: restores an instance, as a new one or in place.
 //!
 //! The backup is always written to new disks. An instance that exists keeps its disks and configuration until one Raft
-//! entry replaces both. Only a disk in the state can be mirrored, so until then it has the new mirrored disks besides
-//! its own, and is marked as [converting](Provision::Converting), which keeps it from being started.
+//! entry replaces both. Until then it is marked as [converting](Provision::Converting), which keeps it from being
+//! started (protocol, 9.4).
+//!
+//! Only a disk in the state can be mirrored, and a run owns all disks of its instance. So new mirrored disks belong to a
+//! *staging instance* while they are written, and the old ones, which may be lost, are never opened. Below feature level
+//! 9 the instance has both sets instead.
 
 pub mod config;
+mod nodes;
 mod plan;
 
 use model::cloud_init::CloudInit;
 use model::private_params::{OsScope, PrivateChanges};
-use model::{AdminState, Command, Disk, DiskTemplate, Instance, InstanceChange, NewStorage, NodeId, Provision, State};
+use model::{
+    AdminState, Command, Disk, DiskTemplate, Instance, InstanceChange, InstanceId, Level, NewStorage, NodeId,
+    Provision, State,
+};
 use protocol::Failure;
 use protocol::agent::{BackupTask, DiskRef, calls};
-use protocol::op::{BackupRestore, InstanceShutdown, InstanceStartup};
+use protocol::op::{BackupRestore, InstanceFailover, InstanceShutdown, InstanceStartup};
 use serde_json::{Value, json};
 
 use self::plan::Plan;
 use super::manifest::Manifest;
+use super::selection::Selection;
 use super::{ABORT_STEP, repository};
 use crate::context::{Context, Halt};
 use crate::ops::common::mirrors::holders;
 use crate::ops::common::{attachment, private, spec, swap, volumes};
 use crate::ops::instance::{self, find_id};
 
+/// Name of the step that adds the new instance, or marks the old one.
+const ADD: &str = "add";
 /// Name of the step that puts the restored disks and configuration into effect.
 const COMPLETE: &str = "complete";
+/// Name of the step that records whether the old instance must be restarted on another node.
+const PRIMARY_DIED: &str = "primary-died";
 /// Prefix of the steps that start the instance.
 const START: &str = "start";
+
+/// Returns the conditions on the backup to restore.
+pub fn selection(op: &BackupRestore) -> Selection<'_> {
+    Selection { instance_name: Some(&op.instance_name), at: op.at, backup_id: op.backup_id.as_deref() }
+}
 
 pub async fn restore(ctx: &Context, op: BackupRestore) -> Result<Value, Halt> {
     let plan = ctx.step("check", || plan::check(ctx, &op)).await?;
@@ -42,9 +60,11 @@ pub async fn restore(ctx: &Context, op: BackupRestore) -> Result<Value, Halt> {
     }
     let name = &plan.instance.name;
     if let Some(old) = &plan.old {
-        ctx.step("removed", || swap::remove(ctx, stored_disks(&ctx.state(), old))).await?;
+        ctx.step("removed", || remove_old_disks(ctx, &plan, old)).await?;
     }
     ctx.log(format!("Instance {name} is restored")).await?;
+    let result = json!({ "instance_name": name, "backup": plan.backup });
+    let result = super::gaps::report(ctx, ctx.recorded("write")?, result).await?;
     if plan.instance.want == AdminState::Up {
         start(ctx, name).await.map_err(|halt| match halt {
             Halt::Failed(why) => {
@@ -53,12 +73,77 @@ pub async fn restore(ctx: &Context, op: BackupRestore) -> Result<Value, Halt> {
             halt => halt,
         })?;
     }
-    Ok(json!({ "instance_name": name, "backup": plan.backup }))
+    Ok(result)
 }
 
 /// Returns an instance's disks, each with the nodes that hold it.
 fn stored_disks(state: &State, instance: &Instance) -> Vec<(DiskRef, Vec<NodeId>)> {
     spec::disks(state, instance).into_iter().map(|disk| (disk.clone(), holders(instance, &disk.disk))).collect()
+}
+
+/// Removes the replaced disks, except from absent nodes: those may have writes that no backup has.
+async fn remove_old_disks(ctx: &Context, plan: &Plan, old: &Instance) -> Result<(), Halt> {
+    let state = ctx.state();
+    let mut disks = stored_disks(&state, old);
+    for (DiskRef { index, disk, file_storage_dir, .. }, nodes) in &mut disks {
+        for node in nodes.iter().filter(|node| plan.absent.contains(node)) {
+            let (node, id) = (state.node_name(*node), disk.id);
+            let advice = match disk.mirror {
+                Some(_) => format!("'cardume disk remove-orphans {node}' deletes it"),
+                None => format!("delete it by hand, below {file_storage_dir}"),
+            };
+            ctx.warn(format!("Node '{node}' keeps the old disk {index} ({id}). When it is back, {advice}")).await?;
+        }
+        nodes.retain(|node| !plan.absent.contains(node));
+    }
+    swap::remove(ctx, disks).await
+}
+
+/// Returns the staging instance for the disks of `new`. It has nothing that a service, a schedule or a rule could select,
+/// and a name that no user can give.
+fn staging_instance(ctx: &Context, id: InstanceId, new: &Instance) -> Instance {
+    Instance {
+        id,
+        name: format!("restore_{}", ctx.job()),
+        provision: Provision::Creating(ctx.job()),
+        want: AdminState::Down,
+        owner: None,
+        run: None,
+        migration: None,
+        standby: None,
+        network_port: None,
+        hvparams: Default::default(),
+        nics: Vec::new(),
+        tags: Default::default(),
+        ..new.clone()
+    }
+}
+
+/// Ends the run of the instance that is replaced.
+async fn stop(ctx: &Context, op: &BackupRestore, plan: &Plan, old: &Instance) -> Result<(), Halt> {
+    if let Some(owner) = plan.asserted_off {
+        let state = ctx.state();
+        // Together, so that the node's death starts no takeover of the old guest.
+        let mut commands = vec![modify(old, InstanceChange::want(AdminState::Down))];
+        // The assertion is not about a node that has rejoined since.
+        if !state.is_fenced(owner) {
+            commands.extend(instance::failover::assertion(&state, owner.node));
+        }
+        ctx.commit("off", commands).await?;
+        ctx.warn(format!("Please make sure that node {} is off", state.node_name(owner.node))).await?;
+    }
+    if old.want == AdminState::Up {
+        ctx.log(format!(" - INFO: Shutting down instance {}", old.name)).await?;
+    }
+    instance::shutdown(&ctx.within("stop"), InstanceShutdown::new(&old.name, op.shutdown_timeout)).await?;
+    // A shutdown also succeeds if the node was declared dead after the checks.
+    let state = ctx.state();
+    match state.may_still_run_on(find_id(&state, old.id)?) {
+        Some(node) if state.level >= Level::NINTH && !ctx.is_done(ADD) => {
+            Err(nodes::may_still_run(&state, old, node).into())
+        }
+        Some(_) | None => Ok(()),
+    }
 }
 
 fn with_disks(instance: &Instance, disks: Vec<Disk>) -> Option<NewStorage> {
@@ -93,43 +178,50 @@ async fn build(ctx: &Context, op: &BackupRestore, plan: &Plan) -> Result<(), Hal
     }
     let is_mirrored = new.disk_template == DiskTemplate::Drbd;
     let add = match &plan.old {
-        None => Command::AddInstance(Box::new(Instance { want: AdminState::Down, ..new.clone() })),
+        None => vec![Command::AddInstance(Box::new(Instance { want: AdminState::Down, ..new.clone() }))],
         Some(old) => {
-            if old.want == AdminState::Up {
-                ctx.log(format!(" - INFO: Shutting down instance {}", new.name)).await?;
+            stop(ctx, op, plan, old).await?;
+            let mut mark =
+                InstanceChange { provision: Some(Provision::Converting(ctx.job())), ..InstanceChange::default() };
+            if is_mirrored && plan.staging.is_none() {
+                mark.storage = with_disks(find_id(&ctx.state(), new.id)?, [&old.disks[..], &new.disks].concat());
             }
-            instance::shutdown(&ctx.within("stop"), InstanceShutdown::new(&new.name, op.shutdown_timeout)).await?;
-            let both = with_disks(find_id(&ctx.state(), new.id)?, [&old.disks[..], &new.disks].concat());
-            let (storage, provision) = (both.filter(|_| is_mirrored), Some(Provision::Converting(ctx.job())));
-            modify(new, InstanceChange { storage, provision, ..InstanceChange::default() })
+            let staging = plan.staging.map(|id| Command::AddInstance(Box::new(staging_instance(ctx, id, new))));
+            [modify(new, mark)].into_iter().chain(staging).collect()
         }
     };
-    ctx.commit("add", vec![add]).await?;
+    ctx.commit(ADD, add).await?;
 
-    let run = if is_mirrored { Some(attachment::own(ctx, attachment::HOST_OWN, new.id).await?) } else { None };
-    let (node, disks) = (find_id(&ctx.state(), new.id)?.primary, spec::disks(&ctx.state(), new));
+    let holder = plan.holder();
+    let run = if is_mirrored { Some(attachment::own(ctx, attachment::HOST_OWN, holder).await?) } else { None };
+    let node = if is_mirrored { find_id(&ctx.state(), holder)?.primary } else { new.primary };
+    let disks = spec::disks(&ctx.state(), new);
     ctx.log(format!("* restoring {}", repository::describe(&plan.backup))).await?;
     let named = plan.files.iter().cloned().zip(disks.clone()).collect();
-    let task = BackupTask::Restore { backup: plan.backup.id.clone(), disks: named, run };
+    let task = BackupTask::Restore { backup: plan.backup.id.clone(), disks: named, run, allow_gaps: op.allow_gaps };
     ctx.step("write", || async {
-        attachment::check_run_current(ctx, new.id, run)?;
+        attachment::check_run_current(ctx, holder, run)?;
         repository::run_task(ctx, node, &op.target, task).await
     })
     .await?;
     ctx.step("host-detach", || async {
         // The disks are complete only if the run has lasted until now.
-        attachment::check_run_current(ctx, new.id, run)?;
+        attachment::check_run_current(ctx, holder, run)?;
         match run {
-            Some(_) => attachment::detach(ctx, new.id, run, true).await,
+            Some(_) => attachment::detach(ctx, holder, run, true).await,
             None => ctx.call(node, calls::DetachDisks { disks, run, force: true }).await,
         }
     })
     .await?;
 
-    let mut commands = Vec::from_iter(run.map(|run| Command::Disown { instance: new.id, run, want: None }));
+    let mut commands = Vec::from_iter(run.map(|run| Command::Disown { instance: holder, run, want: None }));
     let mut change = InstanceChange { provision: Some(Provision::Ready), want: Some(new.want), ..plan.change() };
-    if plan.old.is_some() {
-        change.storage = with_disks(find_id(&ctx.state(), new.id)?, new.disks.clone());
+    if let Some(from) = plan.staging {
+        commands.push(Command::TransferDisks { from, to: new.id });
+    } else if let Some(old) = &plan.old {
+        let primary = (new.primary != old.primary).then_some(new.primary);
+        let storage = with_disks(find_id(&ctx.state(), new.id)?, new.disks.clone());
+        change.storage = storage.map(|storage| NewStorage { primary, ..storage });
     }
     commands.push(modify(new, change));
     commands.extend(secrets(ctx, &op.target, plan).await?);
@@ -155,34 +247,36 @@ async fn secrets(ctx: &Context, target: &str, plan: &Plan) -> Result<Vec<Command
 
 /// Removes the new disks, and the new instance or restarts the old one. Returns the error for the user.
 async fn undo(ctx: &Context, plan: &Plan, failure: Failure) -> Result<Failure, Halt> {
-    let (state, new) = (ctx.state(), &plan.instance);
+    let (state, new, holder) = (ctx.state(), &plan.instance, plan.holder());
     let own = [Provision::Creating(ctx.job()), Provision::Converting(ctx.job())];
     let mut commands = Vec::new();
-    if let Some(now) = state.instances.get(&new.id).filter(|it| own.contains(&it.provision)) {
+    if let Some(now) = state.instances.get(&holder).filter(|instance| own.contains(&instance.provision)) {
         // An owner that has died stays, so that the instance is taken over.
         if let Some(run) = instance::current_run(&state, now) {
-            match attachment::detach(ctx, new.id, Some(run), true).await {
+            match attachment::detach(ctx, holder, Some(run), true).await {
                 Err(Halt::Failed(why)) => ctx.warn(format!("Could not detach the disks: {}", why.text)).await?,
                 outcome => outcome?,
             }
             // The run has written only to the new disks, so it can be disowned in any case.
-            commands.extend(attachment::disown(ctx, new.id, run));
+            commands.extend(attachment::disown(ctx, holder, run));
         }
-        commands.push(match &plan.old {
-            None => Command::RemoveInstance { instance: new.id },
-            Some(old) => {
-                let storage = with_disks(now, old.disks.clone()).filter(|_| now.disks.len() != old.disks.len());
-                modify(new, InstanceChange { storage, provision: Some(Provision::Ready), ..InstanceChange::default() })
+        let mut ready = InstanceChange { provision: Some(Provision::Ready), ..InstanceChange::default() };
+        match (&plan.old, plan.staging) {
+            (None, _) | (_, Some(_)) => commands.push(Command::RemoveInstance { instance: holder }),
+            (Some(old), None) if now.disks.len() != old.disks.len() => {
+                ready.storage = with_disks(now, old.disks.clone())
             }
-        });
+            (Some(_), None) => {}
+        }
+        commands.extend(plan.old.as_ref().map(|old| modify(old, ready)));
     }
     let was_up = plan.old.as_ref().is_some_and(|old| old.want == AdminState::Up);
     commands.extend(was_up.then(|| modify(new, InstanceChange::want(AdminState::Up))));
     ctx.commit("undo", commands).await?;
     ctx.step("discarded", || swap::remove(ctx, stored_disks(&state, new))).await?;
     let is_unowned = ctx.state().instances.get(&new.id).is_some_and(|it| it.owner.is_none());
-    if was_up && (is_unowned || ctx.within(START).is_done("check")) {
-        match start(ctx, &new.name).await {
+    if was_up && (is_unowned || ctx.within(START).is_done("check") || ctx.is_done(PRIMARY_DIED)) {
+        match restart_old(ctx, plan).await {
             Err(Halt::Failed(why)) => ctx.warn(format!("Could not start '{}' again: {}", new.name, why.text)).await?,
             outcome => outcome?,
         }
@@ -192,4 +286,17 @@ async fn undo(ctx: &Context, plan: &Plan, failure: Failure) -> Result<Failure, H
         None => "No instance was created".into(),
     };
     Ok(Failure::failed(format!("{}. {left}", failure.text)))
+}
+
+/// Starts the old instance again. Beside a staging instance it had no run, so the death of its node causes no takeover.
+async fn restart_old(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
+    let Instance { id, name, .. } = &plan.instance;
+    let has_primary_died = || async {
+        let state = ctx.state();
+        Ok(state.live(find_id(&state, *id)?.primary).is_none())
+    };
+    if plan.staging.is_some() && ctx.step(PRIMARY_DIED, has_primary_died).await? {
+        return instance::failover::failover(&ctx.stage("failover"), InstanceFailover::new(name, 0)).await.map(drop);
+    }
+    start(ctx, name).await
 }

@@ -1,30 +1,31 @@
 //! The checks of `OP_BACKUP_RESTORE`, which fit a backup's configuration to this cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use model::cloud_init::{CloudInit, decode_user_data};
-use model::network::POOL;
 use model::{
-    AdminState, Command, Disk, DiskTemplate, Instance, InstanceChange, NewStorage, Nic, ParamValue, Params, State,
-    image, params,
+    AdminState, Command, Disk, DiskTemplate, Instance, InstanceChange, InstanceId, Level, NewStorage, NodeGeneration,
+    NodeId, ParamValue, Params, State, params,
 };
 use protocol::agent::calls;
 use protocol::backups::BackupEntry;
-use protocol::op::{BackupRestore, CreateMode, DiskRequest, InstanceCreate, NicRequest};
+use protocol::op::{BackupRestore, DiskRequest, InstanceCreate};
 use protocol::{ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
 
+use super::nodes;
 use crate::context::{Context, Halt};
 use crate::ops::backup::manifest::{Manifest, file_name};
-use crate::ops::backup::repository::{self, Selection};
+use crate::ops::backup::repository;
 use crate::ops::cluster::paths;
 use crate::ops::common::mirrors::nodes_of;
 use crate::ops::common::policy;
 use crate::ops::common::spec::spec;
 use crate::ops::instance::create::{self, new_disk};
 use crate::ops::instance::nics::plan_nics;
+use crate::ops::instance::saved::{Identity, Origin, SavedInstance, blank_request, disk_request};
 use crate::ops::instance::{check_online, find};
-use crate::ops::{preview_command, wrong_input, wrong_state};
+use crate::ops::{confirmation, preview, preview_command, wrong_input, wrong_state};
 
 /// The recorded plan. It is complete, so that a replay creates the same disks, and has no secrets.
 #[derive(Serialize, Deserialize)]
@@ -40,9 +41,23 @@ pub(super) struct Plan {
     pub cloud_init: Option<CloudInit>,
     /// Whether the backup has user data or private OS parameters.
     pub has_secrets: bool,
+    /// The staging instance of a mirrored instance that is replaced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub staging: Option<InstanceId>,
+    /// The servers that were down. They keep their old disks, even if they return during the restore.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub absent: BTreeSet<NodeId>,
+    /// The owner of the old run, if the operator asserts that it is off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub asserted_off: Option<NodeGeneration>,
 }
 
 impl Plan {
+    /// Returns the instance that has the new disks while they are written.
+    pub fn holder(&self) -> InstanceId {
+        self.staging.unwrap_or(self.instance.id)
+    }
+
     /// Returns the change from the old configuration to the restored one, except for the disks.
     pub fn change(&self) -> InstanceChange {
         self.old.as_ref().map(|old| change(old, &self.instance)).unwrap_or_default()
@@ -73,19 +88,31 @@ pub(super) async fn check(ctx: &Context, op: &BackupRestore) -> Result<Plan, Hal
             format!("Instance '{name}' exists. Nothing was changed; set 'replace', or restore under another name");
         return Err(Failure::refused(ErrorCode::AlreadyExists, text).into());
     }
-    let selection = Selection { instance_name: Some(&op.instance_name), at: op.at, backup_id: op.backup_id.as_deref() };
-    let backup = repository::find(ctx, &op.target, &selection).await?;
+    let backup = choose(ctx, op).await?;
+    let absent = nodes::absent(ctx).await?;
     let manifest = Manifest::read(ctx, &op.target, &backup.id).await?;
     let (state, saved) = (ctx.state(), &manifest.instance);
     let files = files_of(saved, &backup)?;
     let old = state.instance_by_name(name).map(|_| find(&state, name).cloned()).transpose()?;
-    let request = request(ctx, op, name, &manifest).await?;
-    // A restored instance is the same machine; a copy under another name is a new one.
-    let is_same = saved.name == *name || old.as_ref().is_some_and(|old| old.id == saved.id);
+    let mut asserted_off = None;
+    if let Some(old) = &old
+        && let Some(node) = state.may_still_run_on(old).filter(|node| absent.contains(node))
+    {
+        if !op.ignore_consistency {
+            return Err(nodes::may_still_run(&state, old, node).into());
+        }
+        asserted_off = old.owner;
+    }
+    let (request, identity) = request(ctx, op, name, &manifest).await?;
+    let is_same = identity == Identity::Same;
     let mut instance = match &old {
-        Some(old) => replacement(ctx, op, old, &request, saved).await?,
+        Some(old) => replacement(ctx, op, old, &request, saved, &absent).await?,
         None => {
-            let mut new = create::plan::check(ctx, &request).await?;
+            let only_node = nodes::survivor(&state, &request, &absent)?;
+            if let Some((node, template)) = only_node.zip(request.disk_template) {
+                nodes::check_alone(&state, template, node)?;
+            }
+            let mut new = create::plan::check_on(ctx, &request, only_node).await?;
             new.disks = new_disks(ctx, &state, &new, saved);
             if is_same && !state.instances.contains_key(&saved.id) && !state.is_canary(saved.id) {
                 new.id = saved.id;
@@ -106,7 +133,31 @@ pub(super) async fn check(ctx: &Context, op: &BackupRestore) -> Result<Plan, Hal
         settings.id = if is_same { settings.id } else { ctx.new_uuid() };
     }
     let has_secrets = user_data.is_some() || !manifest.osparams_private.is_empty();
-    Ok(Plan { backup, instance, files, old, cloud_init, has_secrets })
+    let is_mirrored = instance.mirrors().next().is_some();
+    let had_more = old.as_ref().is_some_and(|old| old.secondaries.len() > instance.secondaries.len());
+    if is_mirrored && (instance.secondaries.is_empty() || had_more) {
+        let nodes = Vec::from_iter(nodes_of(&instance).into_iter().map(|node| state.node_name(node))).join(", ");
+        ctx.warn(format!(
+            "The restored disks will be only on {nodes}. When another server is up, run 'cardume disk add-replica \
+             {name} NODE'"
+        ))
+        .await?;
+    }
+    let staging = (is_mirrored && old.is_some() && state.level >= Level::NINTH).then(|| InstanceId(ctx.new_uuid()));
+    Ok(Plan { backup, instance, files, old, cloud_init, has_secrets, staging, absent, asserted_off })
+}
+
+/// Chooses the backup, and logs what restoring it destroys.
+async fn choose(ctx: &Context, op: &BackupRestore) -> Result<BackupEntry, Halt> {
+    let (_, all) = repository::list(ctx, &op.target).await?;
+    // The backup that the user has seen stays the choice, even if a newer one has been made since.
+    let confirmed = confirmation::confirmed(ctx)?.unwrap_or_default();
+    let seen = Vec::from_iter(all.iter().filter(|backup| confirmed.contains(&backup.id)).cloned());
+    let (state, selection) = (ctx.state(), super::selection(op));
+    let backup =
+        selection.choose(&state, &op.target, seen).or_else(|_| selection.choose(&state, &op.target, all.clone()))?;
+    confirmation::announce(ctx, &preview::of_restore(&state, op, &backup, &all)).await?;
+    Ok(backup)
 }
 
 /// Returns the file of each disk, after checking that the backup has them all.
@@ -133,122 +184,41 @@ fn new_disks(ctx: &Context, state: &State, instance: &Instance, saved: &Instance
     saved.disks.iter().map(like).collect()
 }
 
-fn disk_request(disk: &Disk) -> DiskRequest {
-    DiskRequest { size: disk.size_mib, mode: disk.access, name: disk.name.clone(), ..DiskRequest::default() }
-}
-
 /// Returns the request that would create the saved instance in this cluster, and warns of what differs.
-async fn request(ctx: &Context, op: &BackupRestore, name: &str, manifest: &Manifest) -> Result<InstanceCreate, Halt> {
-    let (state, saved) = (ctx.state(), &manifest.instance);
-    let mut hvparams = saved.hvparams.clone();
-    for drive in image::CDROMS {
-        let cd = saved.hvparams.get(drive).and_then(ParamValue::as_text).and_then(image::referenced);
-        if let Some(cd) = cd.filter(|cd| state.cdrom_image(cd).is_err()) {
-            ctx.warn(format!("The library has no image '{cd}', so its CD drive is left empty")).await?;
-            hvparams.remove(drive);
-        }
-    }
-    // The guest keeps its memory and vCPUs where this cluster's defaults differ.
-    let here = state.filled_beparams(&saved.beparams);
-    let mut beparams = saved.beparams.clone();
-    beparams.extend(manifest.beparams.clone().into_iter().filter(|(name, value)| here.get(name) != Some(value)));
-    let mut nics = Vec::new();
-    for nic in saved.nics.iter().filter(|_| !op.no_nics) {
-        nics.push(nic_request(ctx, op, name, manifest, nic).await?);
-    }
-    Ok(InstanceCreate {
-        instance_name: name.to_owned(),
-        pnode: op.pnode.clone(),
-        snode: op.snode.clone(),
-        group_name: None,
-        disk_template: op.disk_template.or(Some(saved.disk_template)),
-        disks: saved.guest_disks().map(disk_request).collect(),
-        cdrom: None,
-        nics,
-        os_type: Some(saved.os.clone()),
-        force_variant: true,
-        osparams: saved.osparams.clone(),
-        osparams_private: Default::default(),
-        osparams_secret: Default::default(),
-        cloud_init: None,
-        hypervisor: Some(saved.hypervisor.clone()),
-        hvparams,
-        beparams,
-        start: op.start,
-        no_install: true,
-        ip_check: false,
-        name_check: false,
-        // A copy must not join the schedules and takeover priorities of its original unasked.
-        tags: if name == op.instance_name { saved.tags.clone() } else { Default::default() },
-        mode: CreateMode::Import,
-        src_node: None,
-        src_path: None,
-        ignore_ipolicy: op.ignore_ipolicy,
-    })
-}
-
-/// Returns the request for a saved NIC. Its addresses are kept unless another instance has them.
-async fn nic_request(
+async fn request(
     ctx: &Context,
     op: &BackupRestore,
     name: &str,
     manifest: &Manifest,
-    nic: &Nic,
-) -> Result<NicRequest, Halt> {
-    let state = ctx.state();
-    let network = match nic.network {
-        None => None,
-        Some(id) => {
-            let saved = manifest.cluster.networks.get(&id).map_or("", |network| &network.name);
-            let found = state.networks.get(&id).map(|network| (id, network)).or(state.network_by_name(saved));
-            Some(found.ok_or_else(|| {
-                wrong_state(format!(
-                    "The instance was in the network '{saved}', which this cluster lacks. Nothing was changed; add it, \
-                     run 'cardume backup restore-config --target {}', or use --no-nics",
-                    op.target
-                ))
-            })?)
-        }
+) -> Result<(InstanceCreate, Identity), Halt> {
+    let origin = Origin::Backup { beparams: &manifest.beparams, networks: &manifest.cluster.networks };
+    let (state, saved) = (ctx.state(), SavedInstance { instance: &manifest.instance, origin });
+    let given = InstanceCreate {
+        pnode: op.pnode.clone(),
+        snode: op.snode.clone(),
+        disk_template: op.disk_template,
+        start: op.start,
+        ignore_ipolicy: op.ignore_ipolicy,
+        ..blank_request(name)
     };
-    let others = || state.instances.values().filter(|it| it.name != name).flat_map(|it| &it.nics);
-    let is_separate = |other: &Nic| other.network.zip(network).is_some_and(|(theirs, (ours, _))| theirs != ours);
-    let mut ip = nic.ip.clone();
-    let is_claimed = nic.ipv4().is_some_and(|ip| state.check_unclaimed(ip, network.map(|(id, _)| id)).is_err());
-    if let Some(taken) =
-        ip.take_if(|ip| is_claimed || others().any(|it| it.ip.as_ref() == Some(ip) && !is_separate(it)))
-    {
-        ip = network.and_then(|(_, network)| network.subnet).map(|_| POOL.to_owned());
-        let instead = if ip.is_some() { "one from the pool" } else { "none" };
-        ctx.warn(format!("The IP address {taken} is in use, so the NIC gets {instead}. The guest may still use it"))
-            .await?;
-    }
-    let is_mac_free = others().all(|other| other.mac != nic.mac);
-    if !is_mac_free {
-        ctx.log(format!(" - INFO: The MAC address {} is in use, so the NIC gets a new one", nic.mac)).await?;
-    }
-    let param = |name: &str| nic.params.get(name).map(ToString::to_string);
-    Ok(NicRequest {
-        mac: is_mac_free.then(|| nic.mac.clone()),
-        ip,
-        mode: param("mode").filter(|_| network.is_none()),
-        link: param("link").filter(|_| network.is_none()),
-        vlan: param("vlan"),
-        network: network.map(|(_, network)| network.name.clone()),
-        name: nic.name.clone(),
-    })
+    let planned = saved.plan(&state, given, op.no_nics.then(Vec::new))?;
+    planned.warn(ctx).await?;
+    Ok((planned.request, saved.identity(&state, name)))
 }
 
-/// Returns an existing instance as it is after the restore. It keeps its identity, its nodes and its disk template.
+/// Returns an existing instance as it is after the restore. It keeps its identity, its disk template, and its nodes as
+/// far as they are up.
 async fn replacement(
     ctx: &Context,
     op: &BackupRestore,
     old: &Instance,
     request: &InstanceCreate,
     saved: &Instance,
+    absent: &BTreeSet<NodeId>,
 ) -> Result<Instance, Halt> {
     let (state, name) = (ctx.state(), &old.name);
-    if op.pnode.is_some() || op.snode.is_some() || op.disk_template.is_some() {
-        return Err(wrong_input(format!("Instance '{name}' exists, and keeps its nodes and its disk template")).into());
+    if op.disk_template.is_some() {
+        return Err(wrong_input(format!("Instance '{name}' exists, and keeps its disk template")).into());
     }
     if saved.hypervisor != old.hypervisor || saved.disks.is_empty() != (old.disk_template == DiskTemplate::Diskless) {
         return Err(wrong_state(format!(
@@ -257,7 +227,12 @@ async fn replacement(
         ))
         .into());
     }
-    check_online(&state, old)?;
+    let (primary, secondaries) = nodes::in_place(&state, old, request, absent)?;
+    if secondaries.is_empty() {
+        nodes::check_alone(&state, old.disk_template, primary)?;
+    }
+    let placed = Instance { primary, secondaries, ..old.clone() };
+    check_online(&state, &placed)?;
     let refused = |error: params::ParamError| wrong_input(error.to_string());
     let hvparams =
         params::check(params::hypervisor(&old.hypervisor).unwrap_or(&[]), &request.hvparams).map_err(refused)?;
@@ -266,10 +241,10 @@ async fn replacement(
         beparams: params::check(params::BACKEND, &request.beparams).map_err(refused)?,
         hvparams,
         osparams: request.osparams.clone(),
-        disks: new_disks(ctx, &state, old, saved),
+        disks: new_disks(ctx, &state, &placed, saved),
         nics: plan_nics(ctx, &state, &request.nics)?,
         tags: &old.tags | &request.tags,
-        ..old.clone()
+        ..placed
     };
     create::check_memory_bounds(&state.filled_beparams(&new.beparams))?;
     let mut changed = InstanceCreate { hvparams: new.hvparams.clone(), ..request.clone() };
@@ -282,7 +257,7 @@ async fn replacement(
     let mut stopped = State::clone(&state);
     stopped.instances.insert(old.id, Instance { owner: None, run: None, ..old.clone() });
     let (template, disks, secondaries) = (new.disk_template, new.disks.clone(), new.secondaries.clone());
-    let storage = Some(NewStorage { template, disks, primary: None, secondaries });
+    let storage = Some(NewStorage { template, disks, primary: Some(primary), secondaries });
     let change = Box::new(InstanceChange { storage, ..change(old, &new) });
     preview_command(ctx, &stopped, Command::ModifyInstance { instance: old.id, change }).map_err(Failure::from)?;
     create::check_nodes(ctx, &state, &new, false).await?;

@@ -9,8 +9,12 @@ use crate::context::Halt;
 fn has_own_check(code: Code) -> bool {
     use Code::*;
     match code {
+        NodeRewound | ReplicaRewound => false,
+        ReplicasDiffer => true,
+        RollbackUnfinished => false,
         NoQuorum | NodeDown | WitnessAway | NodeMaintenance | GuestDown | SingleCopy | Resync | NoAutomaticFailover
         | NoTakeoverTarget | SlowFsync | CertificateExpiring | UpgradeUnfinished => true,
+        ClockJumped | TimeInFuture | BackupDiffered => false,
         DiskFilling | GuestPaused | SnapshotGivenUp | ClockSkew | DrillFailed | DrillOverdue | AlertFailing => false,
         BackupFailed | BackupOverdue | BackupTargetFailing | NetworkFailing | BackendDown | RuleBroken => false,
     }

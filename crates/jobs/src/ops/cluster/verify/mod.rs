@@ -140,6 +140,11 @@ pub async fn config(ctx: &Context, op: Verify) -> Result<Value, Halt> {
     if state.level >= model::Level::FOURTH && state.allowed_paths.is_unrestricted() {
         report.warning("ECLUSTERCFG", "cluster", &cluster.name, super::paths::UNRESTRICTED.into()).await?;
     }
+    if state.witness_commands && state.nodes.values().any(model::Node::is_witness) {
+        let text = "root on a witness may change the cluster, and so is root on all servers; unless a script there needs \
+                    that, run 'cardume cluster modify --witness-commands=no'";
+        report.warning("ECLUSTERCFG", "cluster", &cluster.name, text.into()).await?;
+    }
     health::problems(&mut report).await?;
     cross_node::votes(&mut report, &state, &cluster.name).await?;
     cross_node::lease(&mut report, &state, &cluster.name).await?;

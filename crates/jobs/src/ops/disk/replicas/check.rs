@@ -218,10 +218,20 @@ async fn fresh(ctx: &Context, state: &State, instance: &Instance, node: NodeId) 
     check_disk_space(state, node, &facts, DiskTemplate::Drbd, needed)?;
     let spec = Box::new(spec(state, instance, &Params::new(), &Params::new()));
     ctx.call(node, calls::CheckInstance { spec, install: false, force_variant: false }).await?;
-    let free = |mirror: &model::Mirror| {
-        (0..).find(|slot| mirror.replicas.values().all(|replica| replica.slot != *slot)).unwrap_or_default()
+    let with_slot = |mirror: &model::Mirror| {
+        let free = (0..MAX_REPLICAS as u8).find(|slot| mirror.replicas.values().all(|replica| replica.slot != *slot));
+        // A replica that is recreated on its node goes in the same Raft entry, which frees its slot.
+        let slot = free.or_else(|| Some(mirror.replica_on(node)?.1.slot)).ok_or_else(|| {
+            wrong_state(format!(
+                "Instance '{0}' has {MAX_REPLICAS} replicas of its disks, which is the maximum. Nothing was changed; \
+                 run 'cardume disk remove-replica {0} NODE', then 'cardume disk add-replica {0} {1}'",
+                instance.name,
+                state.node_name(node)
+            ))
+        })?;
+        Ok((ReplicaId(ctx.new_uuid()), slot))
     };
-    Ok(mirrors().map(|mirror| (ReplicaId(ctx.new_uuid()), free(mirror))).collect())
+    mirrors().map(with_slot).collect()
 }
 
 /// The replicas of an instance's disks on a node, with the records that they have.

@@ -4,6 +4,7 @@
 
 mod check;
 mod primary;
+mod rewound;
 mod split;
 
 use model::{Command, Instance, InstanceId, MirrorReplica, NodeId, ReplicaId, RunId, State, Version};
@@ -19,6 +20,7 @@ use crate::ops::common::attachment;
 use crate::ops::common::mirrors::{commit_on_newest, wait_for_sync};
 use crate::ops::common::spec::disks;
 use crate::ops::instance::find_id;
+use crate::ops::preview_command;
 use crate::ops::snapshot::effects::wait_for_transfer;
 
 /// Name of the step that records why the replacement was aborted. A new master that finds it continues the rollback.
@@ -130,7 +132,7 @@ async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
         wait_for_transfer(ctx, plan.id, plan.node).await?;
     }
     if adds {
-        commit_on_newest(ctx, "add", |state| add_commands(state, plan)).await?;
+        commit_on_newest(ctx, "add", |state| add_commands(ctx, state, plan)).await?;
     }
     if plan.same_node {
         stages.next("Removing old storage").await?;
@@ -185,7 +187,7 @@ async fn detach_and_disown(ctx: &Context, id: InstanceId, run: RunId, step: &str
 }
 
 /// Builds the commands that add the new replicas and, in the same entry, remove old ones on the same node.
-fn add_commands(state: &State, plan: &Plan) -> Result<Vec<Command>, Failure> {
+fn add_commands(ctx: &Context, state: &State, plan: &Plan) -> Result<Vec<Command>, Failure> {
     let mut commands = Vec::new();
     for (disk, (replica, slot)) in find_id(state, plan.id)?.disks.iter().zip(&plan.fresh) {
         let Some(mirror) = &disk.mirror else { continue };
@@ -193,8 +195,14 @@ fn add_commands(state: &State, plan: &Plan) -> Result<Vec<Command>, Failure> {
         if plan.same_node
             && let Some((old, _)) = mirror.replica_on(plan.node)
         {
-            commands.push(Command::RemoveReplica { disk: disk.id, ver, replica: old });
-            ver = ver.next();
+            let removal = Command::RemoveReplica { disk: disk.id, ver, replica: old };
+            // If that node is not armed, the removal also changes the disk's mode, which is one more version.
+            let after = preview_command(ctx, state, removal.clone()).ok();
+            let instance = after.as_ref().and_then(|after| after.instances.get(&plan.id));
+            let changed = instance.and_then(|instance| instance.disks.iter().find(|other| other.id == disk.id));
+            // A rejection is left to the commit.
+            ver = changed.and_then(|changed| changed.mirror.as_ref()).map_or(ver.next(), |changed| changed.ver);
+            commands.push(removal);
         }
         let (replica, slot) = (*replica, *slot);
         commands.push(Command::AddReplica { disk: disk.id, ver, replica, node: plan.node, slot });

@@ -8,11 +8,15 @@ use protocol::{Failure, Opcode};
 use crate::ops::instance::{current_run, find};
 use crate::ops::wrong_input;
 
-/// Expands a submitted opcode into the opcodes of its job. Only a replacement on the primary node expands; for a dry
+/// Expands a submitted opcode into the opcodes of its job. Only a replacement of disks expands; for a dry
 /// run, only to the part that can be checked now. Fails if the instance has no secondary node.
 pub fn expand_opcode(state: &State, op: Opcode, is_dry: bool) -> Result<Vec<Opcode>, Failure> {
     let op = match op {
         Opcode::InstanceReplaceDisks(op) if op.mode == ReplaceMode::OnPrimary => op,
+        Opcode::InstanceReplaceDisks(op) if op.mode == ReplaceMode::Auto => {
+            let opcodes = super::rewound::expand(state, op);
+            return Ok(opcodes.into_iter().take(if is_dry { 1 } else { usize::MAX }).collect());
+        }
         other => return Ok(vec![other]),
     };
     let name = &op.instance_name;

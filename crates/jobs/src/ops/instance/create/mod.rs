@@ -14,12 +14,13 @@ pub use self::plan::{
     MAX_DISKS, check_address, check_memory_bounds, check_name, check_nodes, check_template, new_disk,
     warn_of_tiny_memory,
 };
-use super::{cloud_init, find_id, start};
+use super::saved::{Origin, SavedInstance};
+use super::{cloud_init, find_id, start, unused};
 use crate::context::{Context, Halt};
 use crate::ops::backup::{self, Exported};
 use crate::ops::common::spec::disks;
 use crate::ops::common::{attachment, mirrors, private, scripts};
-use crate::ops::image;
+use crate::ops::image::{self, os_image};
 
 /// Name of the step that records why the creation was aborted. A new master that finds it continues the rollback.
 const ABORT_STEP: &str = "given-up";
@@ -32,14 +33,26 @@ pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Value, Halt> {
         CreateMode::Create => None,
         CreateMode::Import => Some(ctx.step("source", || backup::source(ctx, &op)).await?),
     };
-    let op = match &source {
-        Some((_, exported)) => backup::fill_from_export(&ctx.state(), &op, exported)?,
+    let mut op = match &source {
+        Some((_, exported)) => {
+            let saved = SavedInstance { instance: &exported.instance, origin: Origin::Export };
+            let nics = (!op.nics.is_empty()).then(|| op.nics.clone());
+            let planned = saved.plan(&ctx.state(), op, nics)?;
+            if !ctx.is_done(PLAN) {
+                planned.warn(ctx).await?;
+            }
+            planned.request
+        }
         None if op.no_install && op.start => {
             ctx.log(" - INFO: No-installation mode selected, disabling startup").await?;
             InstanceCreate { start: false, ..op }
         }
         None => op,
     };
+    if let Some(image) = os_image::resolve(ctx, PLAN, |state| os_image::of_creation(state, &op)).await? {
+        op.disks[0].image = Some(image);
+    }
+    unused::warn_of_creation(ctx, &op).await?;
     let instance =
         ctx.step(PLAN, || async { plan::check(ctx, &image::disks::complete(ctx, &op).await?).await }).await?;
     cloud_init::plan_creation(ctx, &op, &instance, source.as_ref().map(|(_, exported)| exported)).await?;
@@ -81,7 +94,7 @@ fn adopts(op: &InstanceCreate) -> bool {
 }
 
 /// Returns whether the OS scripts are to fill the disks.
-fn installs(op: &InstanceCreate) -> bool {
+pub(super) fn installs(op: &InstanceCreate) -> bool {
     !op.no_install && !adopts(op) && !image::disks::needs_no_os(op)
 }
 

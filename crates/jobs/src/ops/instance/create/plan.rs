@@ -34,6 +34,11 @@ const MIN_IMAGE_MEMORY_MIB: u64 = 256;
 /// Validates the request before anything is created. Returns the complete plan, so that a replay creates the same
 /// instance.
 pub async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
+    check_on(ctx, op, None).await
+}
+
+/// As [`check`]. With `only_node`, the instance is on that node alone, even if it is mirrored.
+pub async fn check_on(ctx: &Context, op: &InstanceCreate, only_node: Option<NodeId>) -> Result<Instance, Halt> {
     let state = ctx.state();
     let cluster = state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?;
     check_name(&op.instance_name)?;
@@ -69,9 +74,10 @@ pub async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt>
     let beparams = params::check(params::BACKEND, &op.beparams).map_err(refused)?;
     check_memory_bounds(&state.filled_beparams(&beparams))?;
     let nics = plan_nics(ctx, &state, &op.nics)?;
-    let (primary, secondaries) = match &op.pnode {
-        Some(name) => named_nodes(&state, name, op, template)?,
-        None => {
+    let (primary, secondaries) = match (only_node, &op.pnode) {
+        (Some(node), _) => (node, Vec::new()),
+        (None, Some(name)) => named_nodes(&state, name, op, template)?,
+        (None, None) => {
             // Requirements from a network or an OS depend on the chosen node, and are checked afterwards.
             let links = nics.iter().filter(|nic| nic.network.is_none());
             let links: Vec<Params> = links.map(|nic| state.filled_nicparams(&nic.params)).collect();
@@ -245,7 +251,7 @@ pub async fn check_address(ctx: &Context, name: &str, ip_check: bool) -> Result<
 }
 
 /// Resolves the primary and secondary nodes that the request names.
-fn named_nodes(
+pub fn named_nodes(
     state: &State,
     name: &str,
     op: &InstanceCreate,

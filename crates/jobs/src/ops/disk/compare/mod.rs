@@ -1,9 +1,13 @@
 //! Verification of mirrored disks. Active disks are compared online by the node that serves them, without a job lock
 //! however long that takes. For inactive disks, each node computes digests of its whole replica.
 
+mod repair;
+
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use model::{Command, DiskTemplate, Epoch, Instance, InstanceId, Level, NodeId, RunId, State};
+use model::snapshot::SnapshotChange;
+use model::{Command, DiskTemplate, Epoch, Instance, InstanceId, Level, Mirror, NodeId, RunId, State};
 use protocol::Failure;
 use protocol::agent::{DIGEST_CHUNK, DiskRef, calls};
 use protocol::disks::{DiskComparison, VerifyReport};
@@ -15,6 +19,7 @@ use crate::context::{Context, Halt};
 use crate::ops::common::mirrors::{holders, not_in_sync};
 use crate::ops::common::spec::disks;
 use crate::ops::instance::{current_run, find, find_id};
+use crate::ops::snapshot::compare::review;
 use crate::ops::{find_node, wrong_input, wrong_state};
 
 /// How long a node may take to read a whole disk.
@@ -36,24 +41,77 @@ struct Plan {
     source: Option<NodeId>,
 }
 
+/// Why the node that serves a disk reads all its replicas.
+#[derive(Clone, Copy, PartialEq)]
+enum Pass {
+    Compare,
+    Repair,
+    Recheck,
+}
+
+impl Pass {
+    /// Returns the words after a percentage in the job log.
+    fn progress(self) -> &'static str {
+        match self {
+            Pass::Compare => "compared",
+            Pass::Repair => "compared and repaired",
+            Pass::Recheck => "compared again",
+        }
+    }
+}
+
 pub async fn verify(ctx: &Context, op: InstanceVerifyDisks) -> Result<Value, Halt> {
     let plan = ctx.step("check", || async { check(&ctx.state(), &op).map_err(Halt::from) }).await?;
     let state = ctx.state();
+    let (repairs, keeps) = (op.repair || plan.source.is_some(), state.level >= Level::NINTH);
+    let pass = if repairs && !keeps { Pass::Repair } else { Pass::Compare };
+    if pass == Pass::Repair {
+        ctx.warn("Until the cluster's upgrade is finished, a repair keeps no copy of what it overwrites").await?;
+    }
     let mut results = Vec::new();
     for disk in disks(&state, find_id(&state, plan.id)?) {
         let found = match plan.run {
-            Some(run) => verify_online(ctx, &plan, run, &disk, op.repair || plan.source.is_some()).await?,
+            Some(run) => verify_online(ctx, &plan, run, &disk, pass).await?,
             None => verify_offline(ctx, &plan, &disk).await?,
         };
         ctx.log(format!("* disk/{}: {}", disk.index, summary(&found, op.repair_from.as_deref()))).await?;
-        if found.unchecked_bytes == 0 {
-            let differing = if found.repaired { 0 } else { found.differing_bytes };
-            let compared = Command::Compared { disk: disk.disk.id, differing };
-            ctx.commit(&format!("compared-{}", disk.index), vec![compared]).await?;
-        }
-        results.push(found);
+        record(ctx, &plan, &disk, &found).await?;
+        results.push((disk, found));
     }
+    if let Some(run) = plan.run
+        && repairs
+        && keeps
+    {
+        repair::repair(ctx, &plan, run, &mut results).await?;
+    }
+    review(ctx, plan.id).await?;
+    let results: Vec<DiskComparison> = results.into_iter().map(|(_, found)| found).collect();
     Ok(json!({ "disks": results }))
+}
+
+/// Commits the result of a comparison. One that is incomplete can prove a difference, but not that there is none.
+async fn record(ctx: &Context, plan: &Plan, disk: &DiskRef, found: &DiskComparison) -> Result<(), Halt> {
+    let is_complete = found.unchecked_bytes == 0;
+    if !is_complete && found.differing_bytes == 0 {
+        return Ok(());
+    }
+    let differing = if found.repaired && is_complete { 0 } else { found.differing_bytes };
+    let mut commands = vec![Command::Compared { disk: disk.disk.id, differing }];
+    let state = ctx.state();
+    // From level 9 on, `apply` ends the baselines (C11).
+    if state.level < Level::NINTH
+        && let Some(mirror) = mirror_of(&state, plan, disk)
+        && (found.differing_bytes > 0 || mirror.differs())
+    {
+        let remove = |name| Command::Snapshot(SnapshotChange::RemoveBaseline { name, instance: Some(plan.id) });
+        commands.extend(mirror.baselines.keys().cloned().map(remove));
+    }
+    ctx.commit(&format!("compared-{}", disk.index), commands).await.map(drop)
+}
+
+/// Returns the current record of a disk. Its index may have changed, because an online comparison holds no lock.
+fn mirror_of<'a>(state: &'a State, plan: &Plan, disk: &DiskRef) -> Option<&'a Mirror> {
+    state.instances.get(&plan.id)?.disks.iter().find(|now| now.id == disk.disk.id)?.mirror.as_ref()
 }
 
 fn check(state: &State, op: &InstanceVerifyDisks) -> Result<Plan, Failure> {
@@ -132,27 +190,32 @@ async fn verify_online(
     plan: &Plan,
     run: RunId,
     disk: &DiskRef,
-    repair: bool,
+    pass: Pass,
 ) -> Result<DiskComparison, Halt> {
-    let id = disk.disk.id;
-    ctx.step(&format!("begin-{}", disk.index), || async {
+    let (id, repair) = (disk.disk.id, pass == Pass::Repair);
+    let begin = format!("begin-{}", disk.index);
+    // After an interruption, the running verification is likely this job's own, which is no news for its log.
+    let quiet = ctx.within("resumed");
+    let waiting = if ctx.is_open(&begin) { &quiet } else { ctx };
+    ctx.step(&begin, || async {
         // A running verification would be reused, but it may not be a repairing one.
         if repair && poll_verification(ctx, plan, run, disk).await?.is_some_and(|verify| !verify.finished) {
-            ctx.log(format!(
-                " - INFO: disk/{} is being compared already; waiting for that comparison to finish",
-                disk.index
-            ))
-            .await?;
-            wait_for_verification(ctx, plan, run, disk).await?;
+            waiting
+                .log(format!(
+                    " - INFO: disk/{} is being compared already; waiting for that comparison to finish",
+                    disk.index
+                ))
+                .await?;
+            wait_for_verification(waiting, plan, run, disk, "of that comparison done").await?;
         }
         match plan.source {
-            Some(from) => ctx.call(plan.node, calls::RepairDisk { disk: id, from }).await,
-            None => ctx.call(plan.node, calls::VerifyDisk { disk: id, repair }).await,
+            Some(from) if repair => ctx.call(plan.node, calls::RepairDisk { disk: id, from }).await,
+            Some(_) | None => ctx.call(plan.node, calls::VerifyDisk { disk: id, repair }).await,
         }
     })
     .await?;
     let step = format!("disk-{}", disk.index);
-    let verify = ctx.step(&step, || wait_for_verification(ctx, plan, run, disk)).await?;
+    let verify = ctx.step(&step, || wait_for_verification(ctx, plan, run, disk, pass.progress())).await?;
     let state = ctx.state();
     Ok(DiskComparison {
         index: disk.index,
@@ -162,11 +225,18 @@ async fn verify_online(
         differing: verify.differing,
         differing_bytes: verify.differing_bytes,
         unchecked_bytes: verify.unchecked_bytes,
+        kept: BTreeMap::new(),
     })
 }
 
 /// Waits for a verification to finish and logs its progress.
-async fn wait_for_verification(ctx: &Context, plan: &Plan, run: RunId, disk: &DiskRef) -> Result<VerifyReport, Halt> {
+async fn wait_for_verification(
+    ctx: &Context,
+    plan: &Plan,
+    run: RunId,
+    disk: &DiskRef,
+    progress: &str,
+) -> Result<VerifyReport, Halt> {
     let (mut logged_tenths, mut last, mut stalled_polls) = (0, 0, 0);
     loop {
         let ended = |why: &str| {
@@ -185,6 +255,12 @@ async fn wait_for_verification(ctx: &Context, plan: &Plan, run: RunId, disk: &Di
         if verify.finished {
             return Ok(verify);
         }
+        // The rest may take hours, or be interrupted.
+        let state = ctx.state();
+        let is_news = verify.differing_bytes > 0 && mirror_of(&state, plan, disk).is_some_and(|now| !now.differs());
+        if is_news && state.level >= Level::NINTH {
+            ctx.propose(vec![Command::Compared { disk: disk.disk.id, differing: verify.differing_bytes }]).await?;
+        }
         stalled_polls = if verify.done == last { stalled_polls + 1 } else { 0 };
         last = verify.done;
         if stalled_polls > MAX_STALLED_POLLS {
@@ -193,7 +269,7 @@ async fn wait_for_verification(ctx: &Context, plan: &Plan, run: RunId, disk: &Di
         let tenths = verify.done.saturating_mul(10).checked_div(verify.total).unwrap_or(0);
         if tenths > logged_tenths {
             logged_tenths = tenths;
-            ctx.log(format!(" - INFO: - device disk/{}: {}% compared", disk.index, tenths * 10)).await?;
+            ctx.log(format!(" - INFO: - device disk/{}: {}% {progress}", disk.index, tenths * 10)).await?;
         }
         ctx.unless_killed(ctx.world().sleep(PROGRESS_POLL_INTERVAL)).await?;
     }
@@ -215,7 +291,7 @@ async fn poll_verification(
 
 /// The nodes whose replicas of a disk are in sync, the primary one first.
 fn members(instance: &Instance, disk: &DiskRef) -> Vec<NodeId> {
-    let mirror = instance.disks.get(disk.index).and_then(|disk| disk.mirror.as_ref());
+    let mirror = instance.disks.iter().find(|now| now.id == disk.disk.id).and_then(|disk| disk.mirror.as_ref());
     let mut nodes = holders(instance, &disk.disk);
     nodes.retain(|node| mirror.is_some_and(|mirror| mirror.is_member_on(*node)));
     nodes
@@ -249,6 +325,7 @@ async fn verify_offline(ctx: &Context, plan: &Plan, disk: &DiskRef) -> Result<Di
         differing,
         unchecked_bytes: 0,
         repaired: false,
+        kept: BTreeMap::new(),
     })
 }
 

@@ -1,0 +1,116 @@
+//! `OP_BACKUP_FORGET`. It records the IDs of the backups first, so that a replay removes no others.
+
+use model::{InstanceId, State, Timestamp};
+use protocol::agent::{Expiry, calls};
+use protocol::backups::{BackupEntry, short_id};
+use protocol::op::BackupForget;
+use protocol::preview::Preview;
+use protocol::{Failure, retention};
+use serde_json::{Value, json};
+
+use super::repository::{self, describe};
+use super::selection::{Selection, ambiguous_id};
+use crate::context::{Context, Halt};
+use crate::ops::{confirmation, wrong_input};
+
+/// Maximum number of backups that a preview names.
+const MAX_LISTED: usize = 100;
+
+pub async fn forget(ctx: &Context, op: BackupForget) -> Result<Value, Halt> {
+    let expiries = ctx.step("check", || check(ctx, &op)).await?;
+    let mut removed = Vec::new();
+    for (index, expiry) in expiries.into_iter().enumerate() {
+        removed.extend(ctx.step(&format!("forget-{index}"), || repository::forget(ctx, &op.target, expiry)).await?);
+    }
+    for id in op.backup_ids.iter().filter(|id| !removed.iter().any(|whole| whole.starts_with(*id))) {
+        ctx.warn(format!("Backup target '{}' has no backup {id}", op.target)).await?;
+    }
+    let (count, target) = (removed.len(), &op.target);
+    ctx.log(format!("{count} backup(s) were removed; 'cardume backup prune --target {target}' frees their space"))
+        .await?;
+    Ok(json!(removed))
+}
+
+async fn check(ctx: &Context, op: &BackupForget) -> Result<Vec<Expiry>, Halt> {
+    let (_, mut all) = repository::list(ctx, &op.target).await?;
+    if let damage_of @ Some(_) = subject(&ctx.state(), op, &all) {
+        let call = calls::ListBackups { repository: repository::of(ctx, &op.target)?, damage_of };
+        (_, all) = repository::on_any_node(ctx, call).await?;
+    }
+    let mut choice = Choice::new(&ctx.state(), op, &all, ctx.now())?;
+    if let Some(confirmed) = confirmation::confirmed(ctx)? {
+        // A backup that was made since the question lets more of the old ones expire.
+        choice.ids.retain(|id| confirmed.contains(id));
+    }
+    confirmation::announce(ctx, &choice.preview(&op.target, &all)).await?;
+    Ok(vec![Expiry::Backups(choice.ids)])
+}
+
+/// Returns the instance whose backups expire: the one with the name, or else the last removed one that had it. A
+/// [`Choice`] needs a listing with its damage, so that no damaged backup is kept in place of a good one.
+pub fn subject(state: &State, op: &BackupForget, all: &[BackupEntry]) -> Option<InstanceId> {
+    let (name, cluster) = op.instance_name.as_ref().zip(state.cluster.as_ref())?;
+    let own = all.iter().filter(|backup| backup.is_of(state, name) && backup.is_from(cluster));
+    own.map(|backup| backup.instance_id)
+        .rfind(|id| state.instances.get(id).is_none_or(|instance| instance.name == *name))
+}
+
+/// The backups to remove.
+pub struct Choice {
+    /// Oldest first. The ID of a backup that is not listed may be abbreviated.
+    ids: Vec<String>,
+    /// How many backups have the requested name, but belong to another cluster or instance.
+    foreign: usize,
+}
+
+impl Choice {
+    pub fn new(state: &State, op: &BackupForget, all: &[BackupEntry], now: Timestamp) -> Result<Self, Failure> {
+        let name = match (&op.instance_name, op.backup_ids.is_empty(), op.keep.keeps_all()) {
+            (None, false, true) => {
+                let ids = op.backup_ids.iter().map(|id| complete(id, all)).collect::<Result<_, _>>()?;
+                return Ok(Self { ids, foreign: 0 });
+            }
+            (Some(name), true, false) => name,
+            _ => return Err(wrong_input("Give either the IDs of backups, or an instance and how many to keep")),
+        };
+        let cluster = state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?;
+        let selection = Selection { instance_name: Some(name), ..Selection::default() };
+        let subject = subject(state, op, all);
+        let (series, foreign): (Vec<_>, Vec<_>) = selection
+            .filter(state, &op.target, all.to_vec())?
+            .into_iter()
+            .partition(|backup| Some(backup.instance_id) == subject && backup.is_from(cluster));
+        let ids = retention::expired(&series, op.keep, now).into_iter().map(|backup| backup.id.clone()).collect();
+        Ok(Self { ids, foreign: foreign.len() })
+    }
+
+    pub fn preview(&self, target: &str, all: &[BackupEntry]) -> Preview {
+        let mut preview = Preview { lines: Vec::new(), objects: self.ids.iter().cloned().collect() };
+        preview.say(format!("{} backup(s) will be removed from '{target}' for good.", self.ids.len()));
+        let (older, listed) = self.ids.split_at(self.ids.len().saturating_sub(MAX_LISTED));
+        for id in listed.iter().rev() {
+            preview.say(match all.iter().find(|backup| backup.id == *id) {
+                Some(backup) => format!("Lost: {}, made by cluster '{}'.", describe(backup), backup.cluster),
+                None => format!("Lost: backup {}, which is unreadable or does not exist.", short_id(id)),
+            });
+        }
+        if !older.is_empty() {
+            preview.say(format!("Lost: {} more.", older.len()));
+        }
+        if self.foreign > 0 {
+            let count = self.foreign;
+            preview.say(format!("Kept: {count} backup(s) of another cluster or instance, which only --id removes."));
+        }
+        preview
+    }
+}
+
+/// Returns the whole of an abbreviated ID. A damaged backup may not be listed, so an unknown ID stays as it is.
+fn complete(id: &str, all: &[BackupEntry]) -> Result<String, Failure> {
+    repository::check_id(id)?;
+    match Vec::from_iter(all.iter().filter(|backup| backup.id.starts_with(id)))[..] {
+        [] => Ok(id.to_owned()),
+        [backup] => Ok(backup.id.clone()),
+        _ => Err(ambiguous_id(id)),
+    }
+}

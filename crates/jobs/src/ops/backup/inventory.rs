@@ -1,0 +1,85 @@
+//! Compares a repository's list of backups with the last ones that the cluster has made.
+//!
+//! A repository that has lost snapshot files is consistent in itself, and a prune would delete their data. Only the
+//! cluster can tell. It records what it removes on purpose from level 9, and no finding below that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use model::backup::{BackupChange, Condition, Health, HealthChange, Success};
+use model::{Command, InstanceId, Level, NodeId, State};
+use protocol::backups::BackupEntry;
+
+use super::repository;
+use crate::context::{Context, Halt};
+
+/// Returns the findings about a target.
+pub fn health(ctx: &Context, target: &str) -> Health {
+    ctx.state().backup_target(target).map(|target| target.health.clone()).unwrap_or_default()
+}
+
+/// Returns the command for a change of the findings, if the target exists and the level allows it.
+pub fn command(ctx: &Context, target: &str, change: HealthChange) -> Option<Command> {
+    let state = ctx.state();
+    let target = state.backup_target(target).ok()?.id;
+    (state.level >= Level::NINTH).then_some(Command::Backups(BackupChange::Health { target, change }))
+}
+
+/// Returns the IDs of the backups that a target should list.
+fn expected(state: &State, name: &str) -> BTreeSet<String> {
+    let mut ids = state.backups.last_backups(name);
+    if let Ok(target) = state.backup_target(name) {
+        ids.retain(|id| target.health.conditions.get(id) != Some(&Condition::Forgotten));
+        ids.extend(target.health.backups(Condition::Vanished).cloned());
+    }
+    ids
+}
+
+/// Returns an instance's last backup, if a target should list it and `all` lacks it.
+pub fn unlisted_last(state: &State, target: &str, instance: InstanceId, all: &[BackupEntry]) -> Option<Success> {
+    let last = state.backups.outcome(instance, target)?.success.clone()?;
+    let is_listed = all.iter().any(|backup| backup.id == last.backup);
+    (!is_listed && expected(state, target).contains(&last.backup)).then_some(last)
+}
+
+/// Recording conditions twice changes nothing, so this is no step.
+async fn record(ctx: &Context, target: &str, conditions: BTreeMap<String, Option<Condition>>) -> Result<(), Halt> {
+    if !conditions.is_empty()
+        && let Some(command) = command(ctx, target, HealthChange::Conditions(conditions))
+    {
+        ctx.propose(vec![command]).await?;
+    }
+    Ok(())
+}
+
+/// Like [`repository::list`], and records which backups have vanished or come back.
+pub async fn list(ctx: &Context, target: &str) -> Result<(NodeId, Vec<BackupEntry>), Halt> {
+    // A backup that ends during the listing need not be in it.
+    let expected = expected(&ctx.state(), target);
+    let (node, all) = repository::list(ctx, target).await?;
+    let (listed, known) = (BTreeSet::from_iter(all.iter().map(|backup| &backup.id)), health(ctx, target).conditions);
+    let changes = expected.into_iter().filter_map(|id| {
+        let (is_gone, was_gone) = (!listed.contains(&id), known.get(&id) == Some(&Condition::Vanished));
+        (is_gone != was_gone).then_some((id, is_gone.then_some(Condition::Vanished)))
+    });
+    record(ctx, target, changes.collect()).await?;
+    Ok((node, all))
+}
+
+/// Looks for vanished backups before a new one takes the place of an instance's last one, which it has not built on.
+pub async fn check_before_success(ctx: &Context, target: &str) -> Result<(), Halt> {
+    if ctx.state().level < Level::NINTH || expected(&ctx.state(), target).is_empty() {
+        return Ok(());
+    }
+    match list(ctx, target).await {
+        // The new backup is complete all the same.
+        Err(Halt::Failed(why)) => ctx.warn(format!("Could not check that earlier backups exist: {}", why.text)).await,
+        outcome => outcome.map(drop),
+    }
+}
+
+/// Records that the backups whose IDs begin with these are gone on purpose.
+pub async fn forgotten(ctx: &Context, target: &str, prefixes: &[String]) -> Result<(), Halt> {
+    let mut ids = expected(&ctx.state(), target);
+    ids.retain(|id| prefixes.iter().any(|prefix| id.starts_with(prefix)));
+    record(ctx, target, ids.into_iter().map(|id| (id, Some(Condition::Forgotten))).collect()).await
+}

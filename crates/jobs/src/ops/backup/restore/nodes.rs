@@ -1,0 +1,92 @@
+//! The nodes of a restored instance while servers are down.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use model::{DiskTemplate, Instance, Level, NodeId, State};
+use protocol::Failure;
+use protocol::agent::calls;
+use protocol::op::InstanceCreate;
+
+use crate::context::{Context, Halt};
+use crate::ops::common::mirrors::{in_kernel, nodes_of};
+use crate::ops::instance::create::plan::named_nodes;
+use crate::ops::{find_node, wrong_input, wrong_state};
+
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns the servers that a restore has to do without. Below feature level 9 it can't, so there are none.
+pub async fn absent(ctx: &Context) -> Result<BTreeSet<NodeId>, Halt> {
+    let state = ctx.state();
+    if state.level < Level::NINTH {
+        return Ok(BTreeSet::new());
+    }
+    let probes = state.nodes.iter().filter(|(_, node)| node.vm_capable).map(|(id, node)| async move {
+        if node.dead || node.offline {
+            return Ok(Some(*id));
+        }
+        match ctx.call_briefly(*id, calls::Ping, PING_TIMEOUT).await {
+            Ok(_) => Ok(None),
+            Err(Halt::Failed(_)) => Ok(Some(*id)),
+            Err(halt) => Err(halt),
+        }
+    });
+    futures::future::join_all(probes).await.into_iter().filter_map(Result::transpose).collect()
+}
+
+/// Returns the node for a request that has no choice: the other servers of its group are down. A mirrored disk then
+/// gets one replica.
+pub fn survivor(state: &State, request: &InstanceCreate, absent: &BTreeSet<NodeId>) -> Result<Option<NodeId>, Failure> {
+    let named = request.pnode.as_deref().map(|name| find_node(state, name)).transpose()?;
+    let is_near = |id: NodeId| named.is_none_or(|named| state.group_of(named) == state.group_of(id));
+    let usable = state.nodes.iter().filter(|(id, node)| placement::takes_instances(node) && !absent.contains(id));
+    let [node] = Vec::from_iter(usable.map(|(id, _)| *id).filter(|id| is_near(*id)))[..] else { return Ok(None) };
+    let is_allowed = request.snode.is_none() && named.is_none_or(|named| named == node);
+    Ok((is_allowed && absent.iter().any(|id| is_near(*id))).then_some(node))
+}
+
+/// Returns the primary and the secondary nodes for a restore in place: those of `old` that are up, if any.
+pub fn in_place(
+    state: &State,
+    old: &Instance,
+    request: &InstanceCreate,
+    absent: &BTreeSet<NodeId>,
+) -> Result<(NodeId, Vec<NodeId>), Failure> {
+    let name = &old.name;
+    let present = Vec::from_iter(nodes_of(old).into_iter().filter(|node| !absent.contains(node)));
+    if let Some((primary, secondaries)) = present.split_first() {
+        if request.pnode.is_some() || request.snode.is_some() {
+            return Err(wrong_input(format!("Instance '{name}' exists, and keeps its nodes")));
+        }
+        return Ok((*primary, secondaries.to_vec()));
+    }
+    match (survivor(state, request, absent)?, &request.pnode) {
+        (Some(node), _) => Ok((node, Vec::new())),
+        (None, Some(primary)) => named_nodes(state, primary, request, old.disk_template),
+        (None, None) => Err(wrong_state(format!(
+            "No node of instance '{name}' is up. Nothing was changed; say with -n where to restore it"
+        ))),
+    }
+}
+
+/// Refuses disks on `node` alone if their replication needs two nodes.
+pub fn check_alone(state: &State, template: DiskTemplate, node: NodeId) -> Result<(), Failure> {
+    if template != DiskTemplate::Drbd || !in_kernel(state, &[node]) {
+        return Ok(());
+    }
+    Err(wrong_state(format!(
+        "Kernel DRBD needs two servers, and only '{}' is up. Nothing was changed; restore a new instance with '-t \
+         plain', and convert it later",
+        state.node_name(node)
+    )))
+}
+
+/// Returns the refusal to replace an instance whose guest may be running on an absent node.
+pub fn may_still_run(state: &State, instance: &Instance, node: NodeId) -> Failure {
+    let (name, node) = (&instance.name, state.node_name(node));
+    wrong_state(format!(
+        "Instance '{name}' may still run on node '{node}', which can't be asked to stop it. Nothing was replaced. Wait \
+         for that node, restore under another name with --as, or, if you are certain that '{node}' is powered off, \
+         add --ignore-consistency"
+    ))
+}

@@ -1,0 +1,64 @@
+//! Applies a schedule's retention after a backup, unless the dates or the listing can't be trusted.
+
+use model::backup::{Schedule, Success};
+use model::{InstanceId, Level};
+use protocol::Failure;
+use protocol::agent::{Expiry, calls};
+use protocol::backups::BackupEntry;
+use protocol::health::Code;
+
+use super::repository;
+use crate::context::{Context, Halt};
+
+/// Seconds by which a backup may be late. It is long, because on a slow target every backup is late.
+const GAP_THRESHOLD_S: u64 = 2 * 86_400;
+
+/// Removes the backups of an instance that the schedule `name` no longer keeps, and returns their IDs.
+pub async fn apply(
+    ctx: &Context,
+    instance: InstanceId,
+    name: &str,
+    schedule: &Schedule,
+    made: &Success,
+) -> Result<Vec<String>, Halt> {
+    let call = calls::ListBackups { repository: repository::of(ctx, &schedule.target)?, damage_of: Some(instance) };
+    let (node, mut series) = repository::on_any_node(ctx, call).await?;
+    let (state, now) = (ctx.state(), ctx.now());
+    let cluster = state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?;
+    series.retain(|backup| {
+        backup.instance_id == instance && backup.is_from(cluster) && backup.schedule.as_deref() == Some(name)
+    });
+    if let Some(backup) = series.iter().find(|backup| backup.time.is_future(now)) {
+        ctx.warn(format!("The {} is dated in the future, and does not expire", repository::describe(backup))).await?;
+    }
+    let expired = protocol::retention::expired(&series, schedule.keep, now);
+    let ids: Vec<_> = expired.into_iter().map(|backup| backup.id.clone()).filter(|id| *id != made.backup).collect();
+    if ids.is_empty() {
+        return Ok(ids);
+    }
+    let why = if state.level < Level::NINTH && state.master_term.is_none_or(|term| term.node != node) {
+        "the node that has listed them may have a version that does not know which are in doubt"
+    } else if state.instances.get(&instance).is_some_and(|instance| instance.replicas_differ()) {
+        "the instance's replicas differ, so an older backup may have the only good copy of a block"
+    } else if follows_gap(&series, schedule) {
+        "this backup is dated long after the previous one, or before it, so the clock may have jumped"
+    } else if has_clock_problem(ctx).await {
+        "the clocks disagree or have jumped; see 'cardume status'"
+    } else {
+        return repository::forget(ctx, &schedule.target, Expiry::Backups(ids)).await;
+    };
+    ctx.warn(format!("No backups expire this time: {why}")).await?;
+    Ok(Vec::new())
+}
+
+/// A jump while the daemons were not running shows only in the dates, where it looks like an outage.
+fn follows_gap(series: &[BackupEntry], schedule: &Schedule) -> bool {
+    let [.., previous, newest] = series else { return false };
+    previous.time.has_elapsed(schedule.interval_s + GAP_THRESHOLD_S, newest.time)
+}
+
+/// Asks the nodes, since a problem is recorded later than the backup that a jump makes due.
+async fn has_clock_problem(ctx: &Context) -> bool {
+    let codes = [Code::ClockSkew, Code::ClockJumped].map(Code::as_str);
+    ctx.world().problems().await.iter().any(|problem| codes.contains(&problem.code.as_str()))
+}

@@ -1,0 +1,196 @@
+//! Repairs the differences that a comparison has found, and keeps what that overwrites (R3).
+//!
+//! Nothing shows which replica is right, so the operator may choose the wrong one. Each node that is overwritten first
+//! becomes the only holder of a new snapshot, which then has the disks as that node had them. Its old data is durable
+//! before each copy lands (C3), and a rollback undoes the repair.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use model::snapshot::{Keeps, Purpose, SnapshotChange, check_name};
+use model::{Command, NodeId, RunId, SnapshotId};
+use protocol::Failure;
+use protocol::agent::{DiskRef, calls};
+use protocol::disks::DiskComparison;
+
+use super::{Pass, Plan, members, mirror_of, record, summary, verify_online};
+use crate::context::{Context, Halt};
+use crate::locks::Lock;
+use crate::ops::common::progress::human;
+use crate::ops::instance::find_id;
+use crate::ops::snapshot::take;
+use crate::ops::wrong_state;
+
+/// The units in which replicas are compared, and in which snapshots keep old data, in bytes.
+const BLOCK: u64 = 4 << 10;
+const CHUNK: u64 = 16 << 10;
+
+type Compared = (DiskRef, DiskComparison);
+
+/// A snapshot with one node's data.
+struct Kept {
+    id: SnapshotId,
+    name: String,
+    node: String,
+}
+
+impl Plan {
+    fn repair_source(&self) -> NodeId {
+        self.source.unwrap_or(self.node)
+    }
+}
+
+/// Repairs the disks that differ, and updates their results.
+pub(super) async fn repair(ctx: &Context, plan: &Plan, run: RunId, results: &mut [Compared]) -> Result<(), Halt> {
+    let differing: Vec<Compared> = results.iter().filter(|(_, found)| found.differing_bytes > 0).cloned().collect();
+    if differing.is_empty() {
+        return Ok(());
+    }
+    let kept = match keep_all(ctx, plan, &differing).await {
+        Err(Halt::Failed(why)) if !ctx.was_killed() => {
+            let text = format!(
+                "The data that the repair would overwrite can't be kept: {}. No replica was changed. Remove the cause, \
+                 or discard the damaged replica with 'cardume instance replace-disks'",
+                why.text
+            );
+            return Err(Failure { text, ..why }.into());
+        }
+        outcome => outcome?,
+    };
+    for (disk, found) in results.iter_mut().filter(|(_, found)| found.differing_bytes > 0) {
+        ctx.step(&format!("kept-{}", disk.index), || async { check_kept(ctx, &kept) }).await?;
+        repair_disk(ctx, plan, run, disk, found).await?;
+        found.kept = kept.iter().map(|kept| (kept.node.clone(), kept.name.clone())).collect();
+    }
+    check_kept(ctx, &kept)
+}
+
+async fn keep_all(ctx: &Context, plan: &Plan, differing: &[Compared]) -> Result<Vec<Kept>, Halt> {
+    let mut kept = Vec::new();
+    for node in ctx.step("targets", || check_targets(ctx, plan, differing)).await? {
+        kept.push(keep(ctx, plan, differing, node).await?);
+    }
+    Ok(kept)
+}
+
+/// Returns the nodes that may be overwritten. Each needs the space now: without it, it would drop the snapshot midway.
+async fn check_targets(ctx: &Context, plan: &Plan, differing: &[Compared]) -> Result<Vec<NodeId>, Halt> {
+    let (state, mut needed) = (ctx.state(), BTreeMap::<NodeId, u64>::new());
+    for (disk, found) in differing {
+        let mut targets = members(find_id(&state, plan.id)?, disk);
+        targets.retain(|node| *node != plan.repair_source());
+        // Every snapshot keeps its own copy of the old data.
+        let cuts = mirror_of(&state, plan, disk).into_iter().flat_map(|mirror| mirror.cuts.values());
+        let snapshots = (cuts.filter(|cut| cut.keeps != Keeps::Changes).count() + targets.len()) as u64;
+        for node in targets {
+            *needed.entry(node).or_default() += snapshots * max_chunk_bytes(found);
+        }
+    }
+    for (node, bytes) in &needed {
+        let free = ctx.call(*node, calls::SnapshotSpace).await?.saturating_mul(1 << 20);
+        if free < *bytes {
+            let (node, bytes, free) = (state.node_name(*node), human(*bytes), human(free));
+            return Err(wrong_state(format!("node '{node}' needs {bytes} for snapshots, and has {free}")).into());
+        }
+    }
+    Ok(needed.into_keys().collect())
+}
+
+/// Returns a bound on the size of the chunks that differ. Each block beyond the listed ranges may have its own.
+fn max_chunk_bytes(found: &DiskComparison) -> u64 {
+    let listed: u64 = found.differing.iter().map(|(offset, len)| (offset + len).div_ceil(CHUNK) - offset / CHUNK).sum();
+    let unlisted = found.differing_bytes.saturating_sub(found.differing.iter().map(|(_, len)| len).sum());
+    found.bytes.min((listed + unlisted.div_ceil(BLOCK)) * CHUNK)
+}
+
+/// Takes a snapshot of the disks as `node` has them.
+async fn keep(ctx: &Context, plan: &Plan, differing: &[Compared], node: NodeId) -> Result<Kept, Halt> {
+    let state = ctx.state();
+    let (instance, node_name) = (&find_id(&state, plan.id)?.name, state.node_name(node));
+    let mut name = format!("before-repair-{}-{node_name}", ctx.job());
+    if check_name(&name).is_err() {
+        name = format!("before-repair-{}-{node}", ctx.job());
+    }
+    let part = &ctx.within(&format!("keep-{node}"));
+    let _lock = ctx.lock_briefly(Lock::Instance(instance.clone())).await?;
+    let id = take(part, plan.id, &name, Purpose::User, false).await?;
+
+    let state = ctx.state();
+    let only_on_node = |(disk, _): &Compared| {
+        let mirror = mirror_of(&state, plan, disk)?;
+        let own = BTreeSet::from([mirror.replica_on(node)?.0]);
+        // A copy that the node has fetched is another's data. Without any holder, the command is rejected.
+        let holders = mirror.doubt(id).map(|doubt| &doubt.originals & &own).unwrap_or_default();
+        Some(Command::Snapshot(SnapshotChange::Judge { id, disk: disk.disk.id, holders, trusted: false }))
+    };
+    match part.commit("choose", differing.iter().filter_map(only_on_node).collect()).await {
+        Err(Halt::Failed(_)) => {
+            part.commit("remove", vec![Command::Snapshot(SnapshotChange::Remove { id })]).await?;
+            return Err(
+                wrong_state(format!("node '{node_name}' did not store the snapshot; see its daemon log")).into()
+            );
+        }
+        outcome => outcome?,
+    };
+    for line in [
+        format!("* snapshot '{name}' keeps the disks as {node_name} had them"),
+        format!("  to inspect them:   cardume instance clone --no-nics --snapshot {name} {instance} NEW_NAME"),
+        format!("  to return to them: cardume snapshot rollback --from {node_name} {instance} {name}"),
+        format!("  to free the space: cardume snapshot remove {instance} {name}"),
+    ] {
+        ctx.log(line).await?;
+    }
+    Ok(Kept { id, name, node: node_name })
+}
+
+fn check_kept(ctx: &Context, kept: &[Kept]) -> Result<(), Halt> {
+    let state = ctx.state();
+    let Some(Kept { name, node, .. }) = kept.iter().find(|kept| state.snapshot_holders(kept.id).is_empty()) else {
+        return Ok(());
+    };
+    Err(Failure::failed(format!(
+        "Snapshot '{name}' was removed or given up during the repair, with what was overwritten on node '{node}'. No \
+         further disk was repaired; see 'cardume status'"
+    ))
+    .into())
+}
+
+async fn repair_disk(
+    ctx: &Context,
+    plan: &Plan,
+    run: RunId,
+    disk: &DiskRef,
+    found: &mut DiskComparison,
+) -> Result<(), Halt> {
+    let copied = verify_online(&ctx.stage("repair"), plan, run, disk, Pass::Repair).await?;
+    // A repair that a new master has repeated finds nothing, although the replicas did differ.
+    if copied.differing_bytes > found.differing_bytes {
+        *found = copied;
+    }
+    found.repaired = true;
+    // A device that has damaged a block may also lose the write that repairs it.
+    let recheck = &ctx.stage("recheck");
+    let after = verify_online(recheck, plan, run, disk, Pass::Recheck).await?;
+    record(recheck, plan, disk, &after).await?;
+    if after.differing_bytes > 0 {
+        return Err(Failure::failed(format!(
+            "After the repair of disk {}, {}. Check the nodes' storage, then repeat the repair or run 'cardume \
+             instance replace-disks'",
+            disk.index,
+            summary(&after, None)
+        ))
+        .into());
+    }
+    found.unchecked_bytes = after.unchecked_bytes;
+    let state = ctx.state();
+    // This discards the other nodes' copies of older snapshots, which a default direction does not justify.
+    if after.unchecked_bytes == 0
+        && let Some(chosen) = plan.source
+        && let Some((source, _)) = mirror_of(&state, plan, disk).and_then(|now| now.replica_on(chosen))
+    {
+        let repaired = Command::Snapshot(SnapshotChange::Repaired { disk: disk.disk.id, source });
+        ctx.commit(&format!("repaired-{}", disk.index), vec![repaired]).await?;
+    }
+    let source = plan.source.map(|node| state.node_name(node));
+    ctx.log(format!("* disk/{}: {}", disk.index, summary(found, source.as_deref()))).await?;
+    Ok(())
+}

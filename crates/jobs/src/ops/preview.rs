@@ -1,0 +1,185 @@
+//! What an opcode would destroy: the one text for the command line's question, the web form and the dry run.
+
+use model::backup::Condition;
+use model::snapshot::{Purpose, Snapshot};
+use model::{AdminState, Disk, Instance, State, Timestamp};
+use protocol::backups::{BackupEntry, short_id};
+use protocol::format::{Units, date_time_utc, size};
+use protocol::op::{BackupRestore, InstanceReinstall, SnapshotRemove, SnapshotRollback};
+use protocol::preview::Preview;
+use protocol::{Failure, Opcode};
+
+pub use super::backup::forget::subject as forget_subject;
+use super::backup::repository::describe;
+use super::backup::{forget, inventory, restore};
+use super::common::mirrors::nodes_of;
+use super::disk::disk_list;
+use super::image::os_image;
+use super::snapshot::find_snapshot;
+
+/// Returns the backup target whose listing [`of`] needs.
+pub fn target(opcode: &Opcode) -> Option<&str> {
+    match opcode {
+        Opcode::BackupRestore(op) => Some(&op.target),
+        Opcode::BackupForget(op) => Some(&op.target),
+        _ => None,
+    }
+}
+
+/// Returns an opcode's preview, which is empty for most. It fails only if the objects can't be chosen; whether the
+/// operation is possible is for the job to find out.
+pub fn of(state: &State, opcode: &Opcode, backups: &[BackupEntry], now: Timestamp) -> Result<Preview, Failure> {
+    Ok(match opcode {
+        Opcode::BackupRestore(op) => {
+            let chosen = restore::selection(op).choose(state, &op.target, backups.to_vec())?;
+            of_restore(state, op, &chosen, backups)
+        }
+        Opcode::BackupForget(op) => forget::Choice::new(state, op, backups, now)?.preview(&op.target, backups),
+        Opcode::SnapshotRollback(op) => of_rollback(state, op)?,
+        Opcode::SnapshotRemove(op) => of_snapshot_removal(state, op)?,
+        Opcode::InstanceReinstall(op) => of_reinstallation(state, op)?,
+        Opcode::InstanceRemove(op) => of_loss(state, find(state, &op.instance_name)?, "will be removed", |_, _| true),
+        Opcode::InstanceRecreateDisks(op) => {
+            let is_chosen =
+                |index, _: &Disk| op.disks.is_empty() || op.disks.iter().any(|(chosen, _)| *chosen == index);
+            of_loss(state, find(state, &op.instance_name)?, "will get new, empty disks", is_chosen)
+        }
+        Opcode::InstanceSetParams(op) => {
+            let instance = find(state, &op.instance_name)?;
+            let removed = disk_list::removed(instance, &op.disks)?;
+            if removed.is_empty() {
+                return Ok(Preview::default());
+            }
+            let fate = format!("will lose {} disk(s)", removed.len());
+            of_loss(state, instance, &fate, |_, disk| removed.contains(&disk.id))
+        }
+        _ => Preview::default(),
+    })
+}
+
+/// Returns the preview of a restore from `backup`, which is one of `all`.
+pub(super) fn of_restore(state: &State, op: &BackupRestore, backup: &BackupEntry, all: &[BackupEntry]) -> Preview {
+    let mut preview = Preview::default();
+    let is_own = state.cluster.as_ref().is_some_and(|cluster| backup.is_from(cluster));
+    let maker = if is_own { "this cluster".into() } else { format!("another cluster, '{}'", backup.cluster) };
+    preview.about(&backup.id, format!("The {} will be restored. It was made by {maker}.", describe(backup)));
+    preview.lines.extend(backup.warning().map(|warning| format!("WARNING: {warning}.")));
+    let target = state.backups.targets.get(&op.target);
+    if target.is_some_and(|target| target.health.conditions.get(&backup.id) == Some(&Condition::Damaged)) {
+        preview.say("WARNING: The last verification found this backup damaged.");
+    }
+    if op.allow_gaps {
+        preview.say("What is damaged in it will read as zeroes.");
+    }
+    if let Some(last) = inventory::unlisted_last(state, &op.target, backup.instance_id, all) {
+        let (id, time) = (short_id(&last.backup), date_time_utc(last.time));
+        preview.say(format!("WARNING: The instance's last backup, {id} from {time}, has vanished or cannot be read."));
+    }
+    let newest = all.iter().rfind(|other| other.instance_id == backup.instance_id);
+    if let Some(newer) = newest.filter(|newest| newest.id != backup.id) {
+        preview.say(format!("The newest is the {}, made by cluster '{}'.", describe(newer), newer.cluster));
+    }
+    let name = op.new_name.as_ref().unwrap_or(&op.instance_name);
+    let Some(old) = state.instance_by_name(name) else {
+        if let Some(renamed) = state.instances.get(&backup.instance_id).filter(|other| other.name != op.instance_name) {
+            preview.say(format!("WARNING: It is a backup of the instance that is now called {}.", renamed.name));
+        }
+        return preview;
+    };
+    if old.id != backup.instance_id {
+        let now = state.instances.get(&backup.instance_id).map(|other| format!(", which is now called {}", other.name));
+        preview.say(format!("It is a backup of another instance{}.", now.unwrap_or_default()));
+    }
+    preview.append(of_loss(state, old, "will get the disks and the configuration of the backup", |_, _| true));
+    if old.want == AdminState::Up {
+        preview.say("The guest will be shut down first, and started again afterwards.");
+    }
+    if op.ignore_consistency {
+        let node = state.node_name(old.primary);
+        preview.say(format!("If {node} does not answer, it will count as powered off, for all of its instances."));
+    }
+    for node in nodes_of(old).iter().filter_map(|id| state.nodes.get(id)).filter(|node| node.dead || node.offline) {
+        preview.say(format!("Node {} is down. It will keep its old disks, and get no new ones.", node.name));
+    }
+    preview
+}
+
+fn of_rollback(state: &State, op: &SnapshotRollback) -> Result<Preview, Failure> {
+    let instance = find(state, &op.instance_name)?;
+    let snapshot = find_snapshot(state, instance, &op.snapshot_name)?;
+    let mut preview = heading(instance, &format!("will return to the {}", snapshot_label(snapshot)));
+    preview.objects.insert(snapshot.id.to_string());
+    for (index, disk) in instance.disks.iter().enumerate() {
+        if snapshot.config.disks.iter().any(|saved| saved.id == disk.id) {
+            preview.about(disk.id, format!("Lost: all that was written to {} since then.", disk_label(index, disk)));
+        }
+    }
+    if let Some(node) = &op.source_node {
+        preview.say(format!("The snapshot's copy on {node} will replace the others."));
+    }
+    Ok(preview)
+}
+
+fn of_snapshot_removal(state: &State, op: &SnapshotRemove) -> Result<Preview, Failure> {
+    let instance = find(state, &op.instance_name)?;
+    let snapshot = find_snapshot(state, instance, &op.snapshot_name)?;
+    let mut preview = heading(instance, "will keep its disks as they are");
+    preview.about(snapshot.id, format!("Lost: {}.", snapshot_label(snapshot)));
+    Ok(preview)
+}
+
+fn of_reinstallation(state: &State, op: &InstanceReinstall) -> Result<Preview, Failure> {
+    let instance = find(state, &op.instance_name)?;
+    let image = op.image.clone().or_else(|| os_image::of_reinstallation(state, op).ok().flatten());
+    let source = image.as_ref().map(|image| format!(" from {image}")).unwrap_or_default();
+    let mut preview = heading(instance, &format!("will be reinstalled{source}"));
+    for (index, disk) in instance.guest_disks().enumerate() {
+        if index == 0 {
+            preview.about(disk.id, format!("Lost: the data on {}.", disk_label(index, disk)));
+        } else if image.is_none() {
+            preview.about(disk.id, format!("The OS scripts may also overwrite {}.", disk_label(index, disk)));
+        }
+    }
+    Ok(preview)
+}
+
+/// Returns the preview of an operation that deletes disks, and with them their part of each snapshot.
+fn of_loss(state: &State, instance: &Instance, fate: &str, is_lost: impl Fn(usize, &Disk) -> bool) -> Preview {
+    let mut preview = heading(instance, fate);
+    let mut lost = Vec::new();
+    for (index, disk) in instance.disks.iter().enumerate().filter(|(index, disk)| is_lost(*index, disk)) {
+        preview.about(disk.id, format!("Lost: {}.", disk_label(index, disk)));
+        lost.push(disk.id);
+    }
+    for snapshot in state.snapshots_of(instance.id).into_iter().filter(|snapshot| snapshot.purpose == Purpose::User) {
+        let (label, disks) = (snapshot_label(snapshot), &snapshot.config.disks);
+        match disks.iter().filter(|disk| lost.contains(&disk.id)).count() {
+            0 => {}
+            count if count == disks.len() => preview.about(snapshot.id, format!("Lost: {label}.")),
+            count => preview.about(snapshot.id, format!("Lost: {count} of the {} disks in {label}.", disks.len())),
+        }
+    }
+    preview
+}
+
+/// Looks up an instance, even one that another job is working on: the new job would wait for that.
+fn find<'a>(state: &'a State, name: &str) -> Result<&'a Instance, Failure> {
+    Ok(state.instance_by_name(name).ok_or_else(|| state.instance_names().unknown(name))?)
+}
+
+fn heading(instance: &Instance, fate: &str) -> Preview {
+    let mut preview = Preview::default();
+    preview
+        .about(instance.id, format!("Instance {}, created {}, {fate}.", instance.name, date_time_utc(instance.ctime)));
+    preview
+}
+
+fn disk_label(index: usize, disk: &Disk) -> String {
+    let name = disk.name.as_deref().or(disk.role.map(|role| role.content()));
+    let name = name.map(|name| format!("{name}, ")).unwrap_or_default();
+    format!("disk {index} ({name}{})", size(disk.size_mib as f64, Units::Human))
+}
+
+fn snapshot_label(snapshot: &Snapshot) -> String {
+    format!("snapshot {} from {}", snapshot.name, date_time_utc(snapshot.time))
+}

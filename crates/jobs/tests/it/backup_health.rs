@@ -1,0 +1,127 @@
+//! What verify, prune and forget record about a repository.
+
+use std::sync::Arc;
+
+use model::backup::{BackupChange, Condition, Health, HealthChange, Maintenance, SCHEDULER};
+use model::{Command, Secret};
+use protocol::Opcode;
+use serde_json::json;
+
+use crate::backups::{backed_up, backup, op};
+use crate::interruption::{Case, succeeds};
+use crate::lab::{Fault, Lab};
+
+fn health(lab: &Lab) -> Health {
+    lab.state().backup_target("nas").unwrap().health.clone()
+}
+
+fn conditions(lab: &Lab) -> Vec<Condition> {
+    health(lab).conditions.into_values().collect()
+}
+
+fn failures(lab: &Lab) -> Vec<Maintenance> {
+    lab.state().backup_target("nas").unwrap().failures.keys().copied().collect()
+}
+
+fn prune() -> Opcode {
+    op("OP_BACKUP_PRUNE", json!({}))
+}
+
+fn verify_part() -> Opcode {
+    op("OP_BACKUP_VERIFY", json!({"next_part": true}))
+}
+
+/// Runs a job as the scheduler does. Returns whether it is to be repeated.
+fn run_scheduled(lab: &Arc<Lab>, opcode: Opcode, work: Maintenance) -> bool {
+    lab.submit_job(&[opcode], |job| job.user = SCHEDULER.into());
+    let change = HealthChange::Queued { work, previous: health(lab).jobs.get(&work).map(|last| last.job) };
+    let target = lab.state().backup_target("nas").unwrap().id;
+    lab.apply(vec![Command::Backups(BackupChange::Health { target, change })]).unwrap();
+    lab.become_master(1).settle();
+    health(lab).jobs[&work].postponed.is_some()
+}
+
+pub fn cases() -> Vec<Case> {
+    vec![
+        succeeds("backup verify --next-part", backed_up, verify_part, |lab| assert_eq!(health(lab).next_part, 1)),
+        succeeds(
+            "backup prune --accept-vanished",
+            |lab| {
+                backed_up(lab);
+                lab.machine(1).repository.lock().clear();
+            },
+            || op("OP_BACKUP_PRUNE", json!({"accept_vanished": true})),
+            |lab| assert_eq!(conditions(lab), [Condition::Forgotten]),
+        ),
+        succeeds(
+            "backup run that repairs",
+            |lab| {
+                backed_up(lab);
+                lab.machine(1).repository.lock()[0].1 = Secret::default();
+                lab.run(verify_part()).unwrap_err();
+                assert_eq!(conditions(lab), [Condition::Damaged]);
+            },
+            backup,
+            |lab| assert!(conditions(lab).is_empty() && failures(lab).is_empty() && !health(lab).is_repair_due),
+        ),
+    ]
+}
+
+#[test]
+fn a_vanished_backup_stops_prunes_until_it_is_back_or_forgotten() {
+    let lab = Lab::after(backed_up);
+    let repository = lab.machine(1).repository;
+    let first = repository.lock().remove(0);
+    assert!(lab.run(verify_part()).unwrap_err().text.contains("vanished"));
+    lab.run(backup()).unwrap();
+    assert!(lab.run(prune()).unwrap_err().text.contains("--accept-vanished"));
+    repository.lock().insert(0, first);
+    lab.run(prune()).unwrap();
+    assert_eq!(conditions(&lab), []);
+
+    let (second, _) = repository.lock().remove(1);
+    lab.run(prune()).unwrap_err();
+    lab.run(op("OP_BACKUP_FORGET", json!({"backup_ids": [&second.id[..8]]}))).unwrap();
+    lab.run(prune()).unwrap();
+    assert_eq!(conditions(&lab), [Condition::Forgotten]);
+}
+
+#[test]
+fn the_advice_on_damage_rebuilds_the_index_before_it_removes_a_backup() {
+    let lab = Lab::after(backed_up);
+    lab.machine(1).repository.lock()[0].1 = Secret::default();
+    let text = lab.run(verify_part()).unwrap_err().text;
+    assert!(text.find("backup prune").unwrap() < text.find("backup forget").unwrap(), "{text}");
+}
+
+#[test]
+fn a_scheduled_verification_that_fails_is_a_problem_and_skips_no_part() {
+    let lab = Lab::after(backed_up);
+    lab.fault("backup_task", 1, Fault::Failed);
+    assert!(run_scheduled(&lab, verify_part(), Maintenance::Verify));
+    assert_eq!((failures(&lab), health(&lab).next_part), (vec![Maintenance::Verify], 0));
+    assert!(!run_scheduled(&lab, verify_part(), Maintenance::Verify));
+    assert_eq!((failures(&lab), health(&lab).next_part), (vec![], 1));
+}
+
+#[test]
+fn a_busy_scheduled_prune_is_repeated_and_becomes_a_problem_after_a_day() {
+    let lab = Lab::after(backed_up);
+    lab.change_machine(1, |machine| machine.is_repository_busy = true);
+    for _ in 0..=96 {
+        assert!(failures(&lab).is_empty() && run_scheduled(&lab, prune(), Maintenance::Prune));
+    }
+    assert_eq!(failures(&lab), [Maintenance::Prune]);
+    lab.change_machine(1, |machine| machine.is_repository_busy = false);
+    assert!(!run_scheduled(&lab, prune(), Maintenance::Prune) && failures(&lab).is_empty());
+}
+
+#[test]
+fn a_restore_says_that_it_takes_an_older_backup_because_the_last_has_vanished() {
+    let lab = Lab::after(backed_up);
+    lab.run(backup()).unwrap();
+    let (last, _) = lab.machine(1).repository.lock().remove(1);
+    let job = lab.run_to_success(op("OP_BACKUP_RESTORE", json!({"instance_name": "vm1", "replace": true})));
+    let lines = lab.lines(job);
+    assert!(lines.iter().any(|line| line.contains("has vanished") && line.contains(&last.id[..8])), "{lines:?}");
+}

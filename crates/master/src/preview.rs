@@ -1,0 +1,37 @@
+//! Answers the question what a job would destroy. It is not a job itself, so it waits for no queue and no lock.
+
+use model::State;
+use model::limits::JOB_OPCODES;
+use protocol::backups::BackupEntry;
+use protocol::preview::Preview;
+use protocol::{ErrorCode, Failure, Opcode};
+
+use crate::backups::{history, in_time};
+use crate::term::MasterTerm;
+
+pub(crate) async fn of(term: &MasterTerm, ops: &[Opcode]) -> Result<Preview, Failure> {
+    JOB_OPCODES
+        .check(ops.len())
+        .map_err(|limit| Failure::refused(ErrorCode::WrongInput, format!("The job {limit}")))?;
+    let state = crate::confirmed_state(&term.member).await?;
+    let mut preview = Preview::default();
+    for op in ops {
+        let backups = match jobs::ops::preview::target(op) {
+            Some(target) => in_time(target, listing(term, &state, target, op)).await?,
+            None => Vec::new(),
+        };
+        preview.append(jobs::ops::preview::of(&state, op, &backups, jobs::World::now(term))?);
+    }
+    Ok(preview)
+}
+
+/// Lists the backups as the job would.
+async fn listing(term: &MasterTerm, state: &State, target: &str, op: &Opcode) -> Result<Vec<BackupEntry>, Failure> {
+    let all = history(term, state, target, None).await?;
+    if let Opcode::BackupForget(op) = op
+        && let Some(instance) = jobs::ops::preview::forget_subject(state, op, &all)
+    {
+        return history(term, state, target, Some(instance)).await;
+    }
+    Ok(all)
+}

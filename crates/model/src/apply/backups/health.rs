@@ -1,0 +1,73 @@
+//! The findings about a repository, and its scheduled maintenance.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::backup::{Backups, Condition, Health, HealthChange, MaintenanceJob};
+use crate::{InstanceId, JobId, Rejection, State, Timestamp, Uuid};
+
+/// How many vanished backups are remembered besides instances' last ones.
+const MAX_EARLIER_VANISHED: usize = 1000;
+
+impl State {
+    pub(super) fn change_health(&mut self, id: Uuid, change: &HealthChange, at: Timestamp) -> Result<(), Rejection> {
+        let Some(name) = self.backups.name_of(id) else { return Ok(()) };
+        let last_backups = self.backups.last_backups(&name);
+        let Some(health) = self.backups.targets.get_mut(&name).map(|target| &mut target.health) else { return Ok(()) };
+        match change {
+            HealthChange::Conditions(found) => health.set_conditions(found, &last_backups),
+            HealthChange::Packs { are_damaged, is_repair_due } => {
+                (health.has_damaged_packs, health.is_repair_due) = (*are_damaged, *is_repair_due);
+            }
+            HealthChange::PartVerified(part) => health.next_part = part.index.wrapping_add(1) % part.count,
+            HealthChange::Queued { work, previous } => {
+                let last = health.jobs.get(work);
+                if last.map(|last| last.job) != *previous {
+                    reject!(State, "this maintenance of backup target '{name}' has been queued already");
+                }
+                let postponed = last.filter(|last| last.postponed.is_some());
+                let retries = postponed.map_or(0, |last| last.retries.saturating_add(1));
+                let job = MaintenanceJob { job: JobId(self.last_job), queued: at, postponed: None, retries };
+                health.jobs.insert(*work, job);
+            }
+            HealthChange::Postponed(job) => {
+                health.jobs.values_mut().filter(|last| last.job == *job).for_each(|last| last.postponed = Some(at));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Health {
+    fn set_conditions(&mut self, found: &BTreeMap<String, Option<Condition>>, last_backups: &BTreeSet<String>) {
+        for (id, condition) in found {
+            if self.conditions.get(id) == Some(&Condition::Forgotten) {
+                continue;
+            }
+            match condition {
+                Some(condition) if last_backups.contains(id) => drop(self.conditions.insert(id.clone(), *condition)),
+                Some(Condition::Damaged | Condition::Vanished) => {}
+                Some(Condition::Forgotten) | None => drop(self.conditions.remove(id)),
+            }
+        }
+        let mut earlier = 0;
+        self.conditions.retain(|id, condition| {
+            if last_backups.contains(id) {
+                return true;
+            }
+            let has_vanished = *condition == Condition::Vanished;
+            earlier += usize::from(has_vanished);
+            has_vanished && earlier <= MAX_EARLIER_VANISHED
+        });
+    }
+}
+
+impl Backups {
+    /// Makes a repair due if an instance's new backup follows a damaged one, whose data it has probably stored again.
+    pub(super) fn supersede_last_backup(&mut self, instance: InstanceId, target: Uuid) {
+        let Some(name) = self.name_of(target) else { return };
+        let last = self.outcome(instance, &name).and_then(|outcome| outcome.success.clone());
+        if let Some((last, target)) = last.zip(self.targets.get_mut(&name)) {
+            target.health.is_repair_due |= target.health.conditions.get(&last.backup) == Some(&Condition::Damaged);
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Baselines and snapshots of a disk whose replicas differ (C10 to C12).
+
+use super::*;
+use crate::Level;
+
+/// Returns a disk on `nodes`, with the user's snapshot 1, the baseline 2, and snapshot 3 of a running backup.
+fn backed_up(level: Level, nodes: &[u64]) -> State {
+    let mut state = State { level, ..mirrored("ccc", nodes.len() as _) };
+    take(&mut state, 1, Purpose::User, nodes);
+    take(&mut state, 2, Purpose::Backup, nodes);
+    assert!(sets_baseline(&mut state, 2));
+    take(&mut state, 3, Purpose::Backup, nodes);
+    state
+}
+
+/// Ends a backup, and returns whether the next one can build on it.
+fn sets_baseline(state: &mut State, number: u128) -> bool {
+    change(state, SnapshotChange::SetBaseline { name: "nas".into(), snapshot: id(number) }).unwrap();
+    change(state, SnapshotChange::Remove { id: id(number) }).unwrap();
+    !mirror(state).baselines.is_empty()
+}
+
+fn compare(state: &mut State, differing: u64) {
+    apply(state, Command::Compared { disk: DISK, differing }).unwrap();
+}
+
+fn repair(state: &mut State) {
+    change(state, SnapshotChange::Repaired { disk: DISK, source: rid(1) }).unwrap();
+}
+
+fn remove_second(state: &mut State) {
+    apply(state, Command::RemoveReplica { disk: DISK, ver: mirror(state).ver, replica: rid(2) }).unwrap();
+}
+
+#[test]
+fn a_difference_a_repair_and_a_removal_end_the_baselines_even_of_a_running_backup() {
+    let events: [fn(&mut State); 3] = [|state| compare(state, 4096), repair, remove_second];
+    for event in events {
+        let mut state = backed_up(Level::NINTH, &[1, 2]);
+        event(&mut state);
+        assert!(mirror(&state).baselines.is_empty());
+        compare(&mut state, 0);
+        assert!(!sets_baseline(&mut state, 3) && !mirror(&state).tracks(id(1)));
+        take(&mut state, 4, Purpose::Backup, &[1]);
+        compare(&mut state, 0);
+        assert!(sets_baseline(&mut state, 4));
+    }
+}
+
+#[test]
+fn a_difference_from_before_the_upgrade_changes_no_cut_then_and_ends_the_baselines_later() {
+    let mut state = backed_up(Level::EIGHTH, &[1, 2]);
+    let before = mirror(&state).cuts.clone();
+    compare(&mut state, 4096);
+    assert!(mirror(&state).cuts == before && !mirror(&state).tracks(id(2)));
+    state.level = Level::NINTH;
+    compare(&mut state, 0);
+    assert!(mirror(&state).baselines.is_empty());
+}
+
+#[test]
+fn only_an_original_on_the_chosen_replica_ends_the_doubt() {
+    for cure in [repair, remove_second] {
+        let mut state = backed_up(Level::NINTH, &[1, 2]);
+        take(&mut state, 4, Purpose::User, &[2]);
+        compare(&mut state, 4096);
+        report(&mut state, 1, 4, CutEvent::Held).unwrap();
+        take(&mut state, 5, Purpose::User, &[1, 2]);
+        let doubts = |state: &State| [1, 3, 4, 5].map(|number| mirror(state).doubt(id(number)).is_some());
+        assert_eq!(doubts(&state), [true; 4]);
+        cure(&mut state);
+        assert_eq!(doubts(&state), [false, true, true, false]);
+        assert_eq!(state.snapshot_holders(id(1)), [NodeId(1)].into());
+
+        let judge = |number, node| SnapshotChange::Judge {
+            id: id(number),
+            disk: DISK,
+            holders: [rid(node)].into(),
+            trusted: true,
+        };
+        assert!(change(&mut state, judge(1, 2)).unwrap_err().contains("no longer holds"));
+        change(&mut state, judge(4, 1)).unwrap();
+        assert_eq!(mirror(&state).doubt(id(4)), None);
+    }
+}
+
+fn go_back(state: &mut State, node: u64) {
+    let (by, what) = (state.live(NodeId(node)).unwrap(), crate::rewind::ReplicaEvent::Rewound(DISK, rid(node)));
+    apply(state, Command::ReportReplicas(crate::rewind::ReplicasReport { by, what })).unwrap();
+}
+
+#[test]
+fn a_replica_of_the_same_version_as_a_forced_image_has_diverged() {
+    let mut state = backed_up(Level::NINTH, &[1, 2]);
+    compare(&mut state, 0);
+    let shared = mirror(&state).ver;
+    go_back(&mut state, 2);
+    let force = Command::Force { instance: INSTANCE, node: NodeId(2), bases: vec![(DISK, shared)], asserted_off: true };
+    apply(&mut state, force).unwrap();
+    assert!(mirror(&state).forces.iter().any(|force| force.base < shared && shared < force.at));
+}
+
+#[test]
+fn a_rewound_replica_keeps_its_copy_of_a_snapshot_in_doubt() {
+    let mut state = backed_up(Level::NINTH, &[1, 2]);
+    compare(&mut state, 4096);
+    go_back(&mut state, 2);
+    assert_eq!(state.snapshot_holders(id(1)), [NodeId(1), NodeId(2)].into());
+    assert_eq!(mirror(&state).doubt(id(1)).unwrap().originals, [rid(1)].into());
+}

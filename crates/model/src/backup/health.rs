@@ -1,0 +1,122 @@
+//! What the cluster has last seen in a target's repository, and how far the target's scheduled maintenance is.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Backups, Maintenance};
+use crate::{JobId, Timestamp};
+
+/// The default of [`Schedule::verify_days`](super::Schedule::verify_days).
+pub const DEFAULT_VERIFY_DAYS: u32 = 30;
+/// Its maximum.
+pub const MAX_VERIFY_DAYS: u32 = 366;
+
+/// The findings about a repository. They are recorded from level 9.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Health {
+    /// What is wrong with instances' last backups, by their IDs. One that has vanished stays after the next backup,
+    /// since older ones may have gone with it.
+    pub conditions: BTreeMap<String, Condition>,
+    /// Whether a pack is damaged, even if no backup is.
+    pub has_damaged_packs: bool,
+    /// Whether the next backup that ends is followed by a repair.
+    pub is_repair_due: bool,
+    /// The index of the [`Part`] to verify next. It counts verifications, not days, so no clock can skip a part.
+    pub next_part: u32,
+    /// The last scheduled job of each kind.
+    pub jobs: BTreeMap<Maintenance, MaintenanceJob>,
+}
+
+/// Why a backup that has succeeded cannot be restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Condition {
+    /// Some of its data is missing or bad.
+    Damaged,
+    /// The repository does not list it, and this cluster has not removed it.
+    Vanished,
+    /// It was removed on purpose.
+    Forgotten,
+}
+
+/// One of several equal parts of a repository's data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Part {
+    /// Which one, from 0.
+    pub index: u32,
+    /// How many there are.
+    pub count: NonZeroU32,
+}
+
+/// A scheduled prune or verification.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MaintenanceJob {
+    /// The job.
+    pub job: JobId,
+    /// When it was queued.
+    pub queued: Timestamp,
+    /// When it ended without having done its work.
+    pub postponed: Option<Timestamp>,
+    /// How many jobs in a row were postponed before it.
+    pub retries: u32,
+}
+
+/// A change of [`Health`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HealthChange {
+    /// Sets or clears the conditions of backups. A finding may be late, so it is ignored for a backup that has been
+    /// forgotten, or followed by another.
+    Conditions(BTreeMap<String, Option<Condition>>),
+    /// Records whether packs are damaged.
+    Packs {
+        /// See [`Health::has_damaged_packs`].
+        are_damaged: bool,
+        /// See [`Health::is_repair_due`].
+        is_repair_due: bool,
+    },
+    /// Records that a part has been read.
+    PartVerified(Part),
+    /// Like [`BackupChange::Queued`](super::BackupChange::Queued), for maintenance.
+    Queued {
+        /// What the job does.
+        work: Maintenance,
+        /// The last such job that the proposer has seen.
+        previous: Option<JobId>,
+    },
+    /// Has the work of this job repeated soon, if it is a scheduled one.
+    Postponed(JobId),
+}
+
+impl Health {
+    /// Returns the IDs of the backups in a condition.
+    pub fn backups(&self, condition: Condition) -> impl Iterator<Item = &String> {
+        self.conditions.iter().filter(move |(_, found)| **found == condition).map(|(id, _)| id)
+    }
+
+    pub(super) fn is_unused(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl Backups {
+    /// Returns the ID of each instance's last backup on a target.
+    pub fn last_backups(&self, target: &str) -> BTreeSet<String> {
+        let successes = self.records.values().filter_map(|record| record.targets.get(target)?.success.as_ref());
+        successes.map(|success| success.backup.clone()).collect()
+    }
+
+    /// Returns in how many days all of a target is to be verified: the fewest that one of its schedules asks for.
+    pub fn verify_days(&self, target: &str) -> Option<NonZeroU32> {
+        let schedules = self.schedules.values().filter(|schedule| schedule.target == target);
+        schedules.filter_map(|schedule| NonZeroU32::new(schedule.verify_days.unwrap_or(DEFAULT_VERIFY_DAYS))).min()
+    }
+
+    /// Returns the part of a target that is to be verified next.
+    pub fn next_part(&self, target: &String) -> Option<Part> {
+        let count = self.verify_days(target).or(NonZeroU32::new(DEFAULT_VERIFY_DAYS))?;
+        Some(Part { index: self.targets.get(target)?.health.next_part % count, count })
+    }
+}

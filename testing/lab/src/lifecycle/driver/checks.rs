@@ -1,0 +1,187 @@
+//! Compares the clusters with the model after an operation.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use anyhow::{Context as _, ensure};
+use protocol::wire::Resource;
+
+use super::observe::{Listed, ListedSnapshot, NBD_SOCKET};
+use super::{Check, Driver, SETTLE_TIMEOUT, nbd};
+use crate::lifecycle::kinds::KINDS;
+use crate::lifecycle::model::{Backup, Content, Instance, Model};
+use crate::lifecycle::operation::{Action, ClusterAction, InstanceAction, Operation, Site, Template};
+use crate::wait::eventually;
+
+impl Driver {
+    /// Compares what an operation may have changed. Harm to anything else shows when that is next used, or at the end.
+    pub(super) fn check(&mut self, operation: &Operation, before: &Model) -> Result<(), (Check, anyhow::Error)> {
+        use ClusterAction::*;
+        use InstanceAction::{Expire, ScheduledBackup};
+        let (all_instances, all_backups) = match &operation.action {
+            Action::Cluster(CompareAll) => (true, true),
+            Action::Cluster(
+                PowerOff { .. } | PowerOn | Rewind | PowerCycle { .. } | StepClock { .. } | RemoveOrphans { .. },
+            ) => (true, false),
+            Action::Cluster(Prune | DamagePack { .. }) => (false, true),
+            Action::Cluster(Forget { .. } | VerifyBackups | RestoreDamaged { .. } | RestoreWithGaps { .. })
+            | Action::Instance { .. } => (false, false),
+        };
+        let failed = |check| move |error| (check, error);
+        for site in Site::ALL.into_iter().filter(|site| all_instances || *site == operation.site) {
+            for listed in self.check_instances(site).map_err(failed(Check::Instances))? {
+                let instance = self.expected(site, &listed.name).map_err(failed(Check::Instances))?;
+                let is_new = before.instance(site, &listed.name).is_none();
+                if all_instances || is_new || operation.instance() == Some(&listed.name) {
+                    self.check_disks(site, &listed, &instance.contents()).map_err(failed(Check::Disks))?;
+                    self.check_snapshots(site, &listed, instance).map_err(failed(Check::Snapshots))?;
+                }
+            }
+        }
+        let expires =
+            matches!(operation.action, Action::Instance { action: Expire { .. } | ScheduledBackup { .. }, .. });
+        if all_backups || expires || self.model.backups.len() < before.backups.len() {
+            self.check_history(operation.site).map_err(failed(Check::Backups))?;
+        }
+        let due = self.model.backups.iter().filter(|backup| all_backups || before.backup(backup.label).is_none());
+        for backup in Vec::from_iter(due.cloned()) {
+            self.check_backup(operation.site, &backup).map_err(failed(Check::Backups))?;
+        }
+        Ok(())
+    }
+
+    /// Checks that a kind submits the opcodes that it claims to cover.
+    pub(super) fn check_opcodes(&mut self, operation: &Operation) -> anyhow::Result<()> {
+        let name = operation.kind();
+        for opcode in KINDS.iter().filter(|kind| kind.name == name).flat_map(|kind| kind.opcodes) {
+            if !self.seen_opcodes.contains(*opcode) {
+                let jobs: Vec<(Vec<String>,)> = self.query(operation.site, Resource::Job, "summary")?;
+                let summaries = jobs.iter().flat_map(|(summaries,)| summaries);
+                self.seen_opcodes.extend(summaries.filter_map(|summary| summary.split('(').next()).map(str::to_owned));
+            }
+            ensure!(self.seen_opcodes.contains(*opcode), "{name} has submitted no OP_{opcode}");
+        }
+        Ok(())
+    }
+
+    /// Checks a site's list of instances, once each has its status, and returns it.
+    fn check_instances(&mut self, site: Site) -> anyhow::Result<Vec<Listed>> {
+        let all = eventually("the instances have settled", SETTLE_TIMEOUT, || self.settled_instances(site))?;
+        let names = BTreeSet::from_iter(all.iter().map(|listed| &listed.name));
+        let expected = BTreeSet::from_iter(self.model.instances_of(site).map(|(name, _)| name));
+        ensure!(names == expected, "{} has the instances {names:?}, and should have {expected:?}", site.cluster());
+        for listed in &all {
+            let Listed { name, uuid, .. } = listed;
+            let &Instance { identity, template, secondaries, may_lack_replica, .. } = self.expected(site, name)?;
+            let allowed = secondaries - usize::from(may_lack_replica)..=secondaries;
+            ensure!(
+                listed.template == template && allowed.contains(&listed.secondaries.len()),
+                "{name} should have the template {} and {secondaries} secondaries: {listed:?}",
+                template.name()
+            );
+            let known = self.instance_uuids.entry(identity).or_insert_with(|| uuid.clone());
+            ensure!(known == uuid, "{name} has the UUID {uuid}, and should have {known}");
+            let users = self.instance_uuids.values().filter(|known| *known == uuid).count();
+            ensure!(users == 1, "{name} has the UUID {uuid} of another instance");
+        }
+        Ok(all)
+    }
+
+    fn settled_instances(&self, site: Site) -> anyhow::Result<Vec<Listed>> {
+        let all = self.instances(site)?;
+        for Listed { name, status, primary, .. } in &all {
+            let Some(instance) = self.model.instance(site, name) else { continue };
+            if self.is_up(primary) || instance.is_taken_over() {
+                let expected = if instance.running { "running" } else { "ADMIN_down" };
+                ensure!(status == expected && self.is_up(primary), "{name} is {status} on {primary}");
+            }
+        }
+        for disk in self.api(site)?.disks(&[])? {
+            let is_running = self.model.instance(site, &disk.instance).is_some_and(|instance| instance.running);
+            for replica in disk.replicas.iter().filter(|replica| self.is_up(&replica.node)) {
+                let is_current =
+                    !is_running || replica.report.as_ref().is_some_and(|report| report.state == "UpToDate");
+                let (name, node) = (&disk.instance, &replica.node);
+                ensure!(is_current && disk.in_sync.contains(node), "disk {} of {name} is behind on {node}", disk.index);
+            }
+        }
+        Ok(all)
+    }
+
+    pub(super) fn compare(&self, content: &Content, found: &[u8]) -> anyhow::Result<()> {
+        self.compared_bytes.set(self.compared_bytes.get() + found.len());
+        content.compare(found)
+    }
+
+    /// Compares each disk as the guest reads it, and as each node stores it.
+    pub(super) fn check_disks(&self, site: Site, listed: &Listed, contents: &[Content]) -> anyhow::Result<()> {
+        let (name, count) = (&listed.name, listed.disks.len());
+        ensure!(count == contents.len(), "{name} has {count} disks, and should have {}", contents.len());
+        for (disk, content) in contents.iter().enumerate() {
+            if listed.template == Template::Drbd && listed.status == "running" {
+                let export = self.guest_export(listed, disk)?;
+                let found = nbd::read(&self.host_path(&listed.primary, NBD_SOCKET)?, &export);
+                found
+                    .and_then(|found| self.compare(content, &found))
+                    .with_context(|| format!("disk {disk} of {name}"))?;
+            }
+            for node in listed.nodes().filter(|node| self.is_up(node)) {
+                let found = fs::read(self.host_path(node, &self.disk_file(site, listed, disk, node)?)?)?;
+                self.compare(content, &found).with_context(|| format!("disk {disk} of {name} on {node}"))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Compares each snapshot on each node, once the new and the returned replicas have fetched it.
+    fn check_snapshots(&self, site: Site, listed: &Listed, instance: &Instance) -> anyhow::Result<()> {
+        let (name, nodes) = (&listed.name, Vec::from_iter(listed.nodes().filter(|node| self.is_up(node))));
+        let snapshots = eventually(&format!("{nodes:?} hold the snapshots of {name}"), SETTLE_TIMEOUT, || {
+            let snapshots = self.snapshots(site, name)?;
+            let is_held = |snapshot: &ListedSnapshot| nodes.iter().all(|node| snapshot.nodes.contains(node));
+            ensure!(snapshots.iter().all(is_held), "it has {snapshots:?}");
+            Ok(snapshots)
+        })?;
+        let names = BTreeSet::from_iter(snapshots.iter().map(|snapshot| &snapshot.name));
+        let expected = BTreeSet::from_iter(instance.snapshots.keys());
+        ensure!(names == expected, "{name} has the snapshots {names:?}, and should have {expected:?}");
+        for snapshot in &snapshots {
+            for saved in &instance.snapshots[&snapshot.name] {
+                let disk = instance.disks.iter().position(|disk| disk.serial == saved.serial);
+                let disk = disk.context("the model has a snapshot of a removed disk")?;
+                for node in &nodes {
+                    let what = format!("disk {disk} of {name} in snapshot {} on {node}", snapshot.name);
+                    let found = self.read_snapshot(snapshot, &listed.disks[disk], node);
+                    found.and_then(|found| self.compare(&saved.content, &found)).context(what)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn check_history(&self, site: Site) -> anyhow::Result<()> {
+        let mut ids = self.history(site)?;
+        for Backup { label, name, site, .. } in &self.model.backups {
+            let id = &self.backup_ids[label];
+            ensure!(ids.remove(id), "backup {id:.8}, which {} made of {name}, is gone", site.cluster());
+        }
+        ensure!(ids.is_empty(), "the backups {ids:?} should be gone");
+        Ok(())
+    }
+
+    /// Compares a backup. One that may use a damaged pack may be unreadable, unless it was read after that damage.
+    pub(super) fn check_backup(&mut self, site: Site, backup: &Backup) -> anyhow::Result<()> {
+        let what = format!("backup {} of {}", self.backup_id(backup.label)?, backup.name);
+        let found = self.read_backup(site, backup.label);
+        let was_readable = self.readable.insert(backup.label, found.is_ok()) == Some(true);
+        if found.is_err() && backup.at_risk && !was_readable {
+            return Ok(());
+        }
+        let (found, count) = (found.with_context(|| format!("{what} can't be read"))?, backup.disks.len());
+        ensure!(found.len() == count, "{what} has {} disks, and should have {count}", found.len());
+        for (disk, (content, found)) in backup.disks.iter().zip(found).enumerate() {
+            self.compare(content, &found).with_context(|| format!("disk {disk} in {what}"))?;
+        }
+        Ok(())
+    }
+}

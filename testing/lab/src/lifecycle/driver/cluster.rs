@@ -1,0 +1,246 @@
+//! The commands and faults that concern a cluster, its nodes or the backup target.
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::{Context as _, ensure};
+use protocol::wire::{NodeLease, Request};
+use serde::Deserialize;
+
+use super::setup::SHARED;
+use super::{Driver, SETTLE_TIMEOUT};
+use crate::lifecycle::model::{Outcome, SECTOR_SIZE};
+use crate::lifecycle::operation::{ClusterAction, Label, PackDamage, Site, Template};
+use crate::wait::eventually;
+use crate::{Api, other_node};
+
+#[derive(Deserialize)]
+struct Restored {
+    #[serde(default)]
+    gaps: Vec<Gap>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Gap {
+    disk: String,
+    offset: usize,
+    length: usize,
+}
+
+#[derive(Deserialize)]
+struct Health {
+    problems: Vec<Problem>,
+}
+
+#[derive(Deserialize)]
+struct Problem {
+    code: String,
+    name: String,
+}
+
+impl Driver {
+    pub(super) fn act_on_cluster(
+        &mut self,
+        site: Site,
+        action: &ClusterAction,
+        outcome: Outcome,
+    ) -> anyhow::Result<()> {
+        use ClusterAction::*;
+        let arguments = match action {
+            Forget { label } => format!("backup forget -f --id {}", self.backup_id(*label)?),
+            Prune => "backup prune".to_owned(),
+            VerifyBackups => return self.verify_backups(site, outcome),
+            DamagePack { pack, offset, damage } => return self.damage_pack(site, *pack, *offset, *damage),
+            RestoreDamaged { label } => return self.restore_damaged(site, *label, false),
+            RestoreWithGaps { label } => return self.restore_damaged(site, *label, true),
+            RemoveOrphans { node } => format!("disk remove-orphans -f {}", site.node(*node)),
+            PowerOff { node, torn } => {
+                self.power_off(site.node(*node), *torn)?;
+                return self.wait_for_nodes(site, Some(site.node(*node)));
+            }
+            PowerOn => return self.end_outage(site),
+            Rewind => return self.rewind(site),
+            PowerCycle { torn } => {
+                site.nodes().iter().try_for_each(|node| self.power_off(node, *torn))?;
+                return self.power_on(site, site.nodes());
+            }
+            StepClock { node, offset_s } => return self.step_clock(site, *node, *offset_s),
+            CompareAll => return Ok(()),
+        };
+        self.cardume(site, &arguments, outcome).map(drop)
+    }
+
+    /// A verification may succeed only if every backup can be read.
+    fn verify_backups(&mut self, site: Site, outcome: Outcome) -> anyhow::Result<()> {
+        if self.cardume(site, "backup verify", outcome)?.status.success() {
+            // A later backup may have stored the damaged data again.
+            let unreadable = self.model.backups.iter().filter(|backup| self.readable.get(&backup.label) != Some(&true));
+            for backup in Vec::from_iter(unreadable.cloned()) {
+                self.readable.insert(backup.label, true);
+                self.check_backup(site, &backup).context("the verification found no damage")?;
+            }
+        }
+        Ok(())
+    }
+
+    fn damage_pack(&mut self, site: Site, index: usize, offset: usize, damage: PackDamage) -> anyhow::Result<()> {
+        let node = self.console(site);
+        let mut packs = Vec::new();
+        for dir in self.entries(node, &format!("{SHARED}/backups/data"))? {
+            for pack in self.entries(node, &dir)? {
+                packs.push((fs::metadata(self.host_path(node, &pack)?)?.modified()?, pack));
+            }
+        }
+        // Their names are random, so a replay finds the same pack by its age.
+        packs.sort();
+        let Some((_, pack)) = packs.iter().cycle().nth(index) else { return Ok(()) };
+        let line = match damage {
+            PackDamage::Overwrite => {
+                let bytes = fs::read(self.host_path(node, pack)?)?;
+                let offset = offset.checked_rem(bytes.len()).with_context(|| format!("{pack} is empty"))?;
+                format!("printf '\\{:o}' | dd of={pack} bs=1 seek={offset} conv=notrunc", !bytes[offset])
+            }
+            PackDamage::Truncate => format!("truncate -s -1 {pack}"),
+            PackDamage::Remove => format!("rm {pack}"),
+        };
+        self.readable.clear();
+        self.run(node, &line, Outcome::Succeeds).map(drop)
+    }
+
+    /// Restores a backup that may be damaged. That must be exact but for the gaps that it lists, or leave no instance.
+    fn restore_damaged(&mut self, site: Site, label: Label, allow_gaps: bool) -> anyhow::Result<()> {
+        let outcome = if self.readable.get(&label) == Some(&true) { Outcome::Succeeds } else { Outcome::Either };
+        let options = format!("--json{} -t file -n {}", if allow_gaps { " --allow-gaps" } else { "" }, site.node(0));
+        let restore = format!("backup restore {options} --as trial {}", self.backup_choice(label)?);
+        let output = self.cardume(site, &restore, outcome)?;
+        if !output.status.success() {
+            return Ok(());
+        }
+        let Restored { gaps } = serde_json::from_str(&output.stdout)?;
+        ensure!(gaps.is_empty() || (allow_gaps && outcome == Outcome::Either), "the restore has gaps: {gaps:?}");
+        let mut disks = self.model.backup(label).context("the model lacks the backup")?.disks.clone();
+        for (disk, content) in disks.iter_mut().enumerate() {
+            for gap in gaps.iter().filter(|gap| gap.disk == format!("disk{disk}.raw")) {
+                let sectors = gap.offset / SECTOR_SIZE..(gap.offset + gap.length) / SECTOR_SIZE;
+                content.fill(sectors, 0).with_context(|| format!("{gap:?} is beyond its disk"))?;
+            }
+        }
+        self.check_disks(site, &self.listed(site, "trial")?, &disks)?;
+        self.cardume(site, "instance remove -f trial", Outcome::Succeeds).map(drop)
+    }
+
+    /// Runs a shell command in the directory that has a node's state as `var`.
+    fn run_on_host(&mut self, node: &str, line: &str) -> anyhow::Result<()> {
+        let dir = self.lab.node(node)?.files.of(node);
+        self.commands.push(format!("host# cd {} && {line}", dir.display()));
+        let status = Command::new("sh").args(["-c", line]).current_dir(dir).status()?;
+        ensure!(status.success(), "'{line}' ended with {status}");
+        Ok(())
+    }
+
+    /// Restores a node from its image, waits until that is noticed, and follows the runbook.
+    fn rewind(&mut self, site: Site) -> anyhow::Result<()> {
+        let node = self.model.imaged.context("no node has an image")?;
+        let other = other_node(node);
+        self.power_off(node, 0)?;
+        self.run_on_host(node, "rm -r var && mv image var")?;
+        self.commands.push(format!("host# cardume lab start {node}"));
+        self.lab.start(node)?;
+        let api = Api::of(&self.lab.node(other)?)?;
+        let objects_with = |code: &str| {
+            let Health { problems } = api.call(&Request::Health)?;
+            let matching = problems.into_iter().filter(|problem| problem.code == code);
+            anyhow::Ok(Vec::from_iter(matching.map(|problem| problem.name)))
+        };
+        eventually(&format!("the cluster notices that {node} went back in time"), SETTLE_TIMEOUT, || {
+            ensure!(objects_with("node_rewound")? == [node], "it has no problem node_rewound");
+            Ok(())
+        })?;
+        self.run(other, &format!("cardume node add --readd {node}"), Outcome::Succeeds)?;
+        self.wait_for_nodes(site, None)?;
+        for name in objects_with("replica_rewound")? {
+            if !self.expected(site, &name)?.running {
+                self.cardume(site, &format!("instance replace-disks --auto {name}"), Outcome::Succeeds)?;
+            }
+        }
+        self.resync_stopped_instances(site)?;
+        self.cardume(site, &format!("disk remove-orphans -f {node}"), Outcome::Succeeds).map(drop)
+    }
+
+    /// Does what the manual says for the stopped instances that have a replica on a node that was declared dead.
+    fn resync_stopped_instances(&mut self, site: Site) -> anyhow::Result<()> {
+        for listed in self.instances(site)? {
+            let name = &listed.name;
+            if self.expected(site, name)?.running || listed.template != Template::Drbd {
+                continue;
+            }
+            let disks = self.api(site)?.disks(&[])?;
+            let is_in_sync =
+                |node: &&String| disks.iter().all(|disk| disk.instance != *name || disk.in_sync.contains(*node));
+            if listed.nodes().all(|node| is_in_sync(&node)) {
+                continue;
+            }
+            let source = listed.nodes().find(is_in_sync).with_context(|| format!("no node has all disks of {name}"))?;
+            if *source != listed.primary {
+                self.cardume(site, &format!("instance failover -f -n {source} {name}"), Outcome::Succeeds)?;
+            }
+            self.cardume(site, &format!("instance activate-disks --wait-for-sync {name}"), Outcome::Succeeds)?;
+            self.cardume(site, &format!("instance deactivate-disks {name}"), Outcome::Succeeds)?;
+        }
+        Ok(())
+    }
+
+    fn power_off(&mut self, node: &str, torn: u64) -> anyhow::Result<()> {
+        self.commands.push(format!("host# cardume lab kill --torn {torn} {node}"));
+        Ok(self.lab.kill_torn(node, torn)?)
+    }
+
+    fn power_on(&mut self, site: Site, nodes: &[&str]) -> anyhow::Result<()> {
+        for node in nodes {
+            self.commands.push(format!("host# cardume lab start {node}"));
+            self.lab.start(node)?;
+        }
+        self.wait_for_nodes(site, None)?;
+        self.resync_stopped_instances(site)
+    }
+
+    /// Takes an image of the node that is down, starts it, and gives it the replicas that restores have left out.
+    fn end_outage(&mut self, site: Site) -> anyhow::Result<()> {
+        let node = self.model.powered_off.context("no node is down")?;
+        self.run_on_host(node, "rm -rf image && cp -a var image")?;
+        self.power_on(site, &[node])?;
+        for listed in self.instances(site)? {
+            let instance = self.expected(site, &listed.name)?;
+            if instance.may_lack_replica && listed.secondaries.len() < instance.secondaries {
+                self.cardume(site, &format!("disk add-replica {} {node}", listed.name), Outcome::Succeeds)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until every node that is up knows that `down` is dead, or else that any node could be taken over.
+    fn wait_for_nodes(&self, site: Site, down: Option<&str>) -> anyhow::Result<()> {
+        let is_settled = |lease: &NodeLease| match down {
+            Some(down) => lease.dead == (lease.node == down),
+            None => !lease.dead && (site == Site::Second || (lease.armed && !lease.exempt)),
+        };
+        for node in site.nodes().iter().filter(|node| down != Some(node)) {
+            let api = Api::of(&self.lab.node(node)?)?;
+            eventually(&format!("{node} knows which nodes are up"), SETTLE_TIMEOUT, || {
+                let leases: Vec<NodeLease> = api.call(&Request::HaStatus)?;
+                ensure!(api.status()?.has_master && leases.iter().all(is_settled), "it reports {leases:?}");
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Sets the clock of one node, or of all, to the true time plus an offset.
+    fn step_clock(&mut self, site: Site, only: Option<usize>, offset_s: u64) -> anyhow::Result<()> {
+        let line = crate::set_clock_command(offset_s);
+        for node in site.one_or_all(only) {
+            self.run(node, &line, Outcome::Succeeds)?;
+        }
+        Ok(())
+    }
+}

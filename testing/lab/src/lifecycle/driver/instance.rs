@@ -1,0 +1,230 @@
+//! The commands of the operations on an instance.
+
+use std::ops::Range;
+
+use anyhow::{Context as _, ensure};
+use protocol::wire::Resource;
+use serde_json::Value;
+
+use super::observe::NBD_SOCKET;
+use super::{Driver, SETTLE_TIMEOUT};
+use crate::lifecycle::model::{DAMAGE_BYTE, Instance, Outcome, SECTOR_SIZE};
+use crate::lifecycle::operation::{InstanceAction, Label, Placement, Role, Site, Template};
+use crate::wait::eventually;
+
+const NO_CHECKS: &str = "--no-name-check --no-ip-check";
+
+fn placement_options(site: Site, Placement { template, node }: Placement) -> String {
+    let secondary = if template == Template::Drbd { format!(":{}", site.node(node + 1)) } else { String::new() };
+    format!("-t {} -n {}{secondary}", template.name(), site.node(node))
+}
+
+fn qemu_io(verb: &str, sectors: &Range<usize>, image: &str) -> String {
+    let (offset, length) = (sectors.start * SECTOR_SIZE, sectors.len() * SECTOR_SIZE);
+    format!("qemu-io -f raw -c '{verb} {offset} {length}' -c flush '{image}'")
+}
+
+impl Driver {
+    pub(super) fn act_on_instance(
+        &mut self,
+        site: Site,
+        name: &str,
+        action: &InstanceAction,
+        outcome: Outcome,
+    ) -> anyhow::Result<()> {
+        use InstanceAction::*;
+        let node_with = |role| anyhow::Ok(self.listed(site, name)?.node(role)?.to_owned());
+        let spare_node = || self.listed(site, name)?.spare_node();
+        let restore = |placement: &Placement| match self.model.instance(site, name) {
+            Some(_) => "backup restore -f".to_owned(),
+            None => format!("backup restore {}", placement_options(site, *placement)),
+        };
+        let arguments = match action {
+            Add { placement, sizes_mib, byte } => {
+                let disks = sizes_mib.iter().enumerate().map(|(disk, mib)| format!(" --disk {disk}:size={mib}m"));
+                let storage = placement_options(site, *placement) + &String::from_iter(disks);
+                format!("instance add {storage} -o pattern -O byte={byte} --no-nics {NO_CHECKS} {name}")
+            }
+            Remove => format!("instance remove -f {name}"),
+            Rename { to } => format!("instance rename {NO_CHECKS} {name} {to}"),
+            Start => format!("instance startup {name}"),
+            Stop => format!("instance shutdown {name}"),
+            Reboot => format!("instance reboot {name}"),
+            Reinstall { byte } => format!("instance reinstall -f -O byte={byte} {name}"),
+            Write { disk, sectors, byte: 0 } => return self.write(site, name, *disk, "write -z -u", sectors),
+            Write { disk, sectors, byte } => {
+                return self.write(site, name, *disk, &format!("write -P {byte}"), sectors);
+            }
+            Discard { disk, sectors } => return self.write(site, name, *disk, "discard", sectors),
+
+            AddDisk { disk, size_mib } => format!("instance modify --disk {disk}:add,size={size_mib}m {name}"),
+            RemoveDisk { disk } => format!("instance modify --disk {disk}:remove {name}"),
+            GrowDisk { disk } => format!("instance grow-disk {name} {disk} 1m"),
+            RecreateDisk { disk } => {
+                self.lose_disk(site, name, *disk)?;
+                format!("instance recreate-disks --disk {disk} {name}")
+            }
+            Convert { template: Template::Drbd } => format!("instance modify -t drbd -n {} {name}", spare_node()?),
+            Convert { template } => format!("instance modify -t {} {name}", template.name()),
+
+            Migrate => format!("instance migrate -f -n {} {name}", node_with(Role::Secondary)?),
+            Failover => format!("instance failover -f -n {} {name}", node_with(Role::Secondary)?),
+            Move => format!("instance move -f -n {} {name}", spare_node()?),
+            ReplaceReplica { role: Role::Primary } => format!("instance replace-disks -p {name}"),
+            ReplaceReplica { role: Role::Secondary } => format!("instance replace-disks -s {name}"),
+            MoveReplica => format!("instance replace-disks -n {} {name}", spare_node()?),
+            AddReplica => format!("disk add-replica {name} {}", spare_node()?),
+            RemoveReplica => format!("disk remove-replica -f {name} {}", node_with(Role::Secondary)?),
+            DamageReplica { role, disk, sector } => {
+                let node = node_with(*role)?;
+                let file = self.disk_file(site, &self.listed(site, name)?, *disk, &node)?;
+                let line = qemu_io(&format!("write -P {DAMAGE_BYTE}"), &(*sector..sector + 1), &file);
+                return self.run(&node, &line, outcome).map(drop);
+            }
+            VerifyReplicas => format!("disk verify {name}"),
+            RepairReplica => return self.repair(site, name),
+
+            Snapshot { snapshot } => format!("snapshot create {name} {snapshot}"),
+            RemoveSnapshot { snapshot } => format!("snapshot remove -f {name} {snapshot}"),
+            Rollback { snapshot } => format!("snapshot rollback -f {name} {snapshot}"),
+            Clone { to, snapshot, template } => {
+                let mut options = format!("-t {}", template.name());
+                if *template == Template::Drbd {
+                    options += &format!(" -n {}:{}", node_with(Role::Primary)?, node_with(Role::Secondary)?);
+                }
+                options.extend(snapshot.iter().map(|snapshot| format!(" --snapshot {snapshot}")));
+                format!("instance clone {options} {name} {to}")
+            }
+            Export { node, shutdown: true } => format!("backup export -n {} {name}", site.node(*node)),
+            Export { node, shutdown: false } => format!("backup export --noshutdown -n {} {name}", site.node(*node)),
+            RemoveExport => format!("backup remove {name}"),
+            Import { to, placement } => {
+                format!(
+                    "backup import --no-start --src-dir {name} {} {NO_CHECKS} {to}",
+                    placement_options(site, *placement)
+                )
+            }
+
+            Backup { label, full } => return self.back_up(site, name, *label, *full),
+            ScheduledBackup { label } => return self.back_up_by_schedule(site, name, *label),
+            Expire { keep } => format!("backup forget -f --keep-last {keep} {name}"),
+            Restore { placement } => format!("{} {name}", restore(placement)),
+            RestoreId { label, placement } => {
+                format!("{} --as {name} {}", restore(placement), self.backup_choice(*label)?)
+            }
+            RestoreLost { label } => {
+                self.lose_disk(site, name, 0)?;
+                format!("backup restore -f --as {name} {}", self.backup_choice(*label)?)
+            }
+        };
+        self.cardume(site, &arguments, outcome)?;
+        // Until a comparison is clean, new snapshots are in doubt.
+        if matches!(action, ReplaceReplica { .. }) && self.expected(site, name)?.damage.is_some() {
+            self.cardume(site, &format!("disk verify {name}"), Outcome::Succeeds)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn expected(&self, site: Site, name: &str) -> anyhow::Result<&Instance> {
+        self.model.instance(site, name).with_context(|| format!("{name} should not exist"))
+    }
+
+    /// Writes as the guest would, or as an operator does while the instance is stopped.
+    fn write(&mut self, site: Site, name: &str, disk: usize, verb: &str, sectors: &Range<usize>) -> anyhow::Result<()> {
+        let (listed, running) = (self.listed(site, name)?, self.expected(site, name)?.running);
+        let image = if !running {
+            let activated = self.cardume(site, &format!("instance activate-disks {name}"), Outcome::Succeeds)?.stdout;
+            let path =
+                activated.lines().find_map(|line| line.strip_prefix(&format!("{}:disk/{disk}:", listed.primary)));
+            path.with_context(|| format!("disk {disk} was not activated: {activated}"))?.to_owned()
+        } else if listed.template == Template::Drbd {
+            format!("nbd+unix:///{}?socket={NBD_SOCKET}", self.guest_export(&listed, disk)?)
+        } else {
+            self.disk_file(site, &listed, disk, &listed.primary)?
+        };
+        let line = format!("{}    # disk {disk} of {name}", qemu_io(verb, sectors, &image));
+        self.run(&listed.primary, &line, Outcome::Succeeds)?;
+        if !running {
+            self.cardume(site, &format!("instance deactivate-disks {name}"), Outcome::Succeeds)?;
+        }
+        Ok(())
+    }
+
+    /// Removes a disk's data from all of its nodes.
+    fn lose_disk(&mut self, site: Site, name: &str, disk: usize) -> anyhow::Result<()> {
+        let listed = self.listed(site, name)?;
+        for node in listed.nodes() {
+            let file = self.disk_file(site, &listed, disk, node)?;
+            self.run(node, &format!("rm {file}    # disk {disk} of {name}"), Outcome::Succeeds)?;
+            if listed.template == Template::Drbd {
+                // The data is not lost while the disk process has the file open.
+                self.commands.push(format!("host# cardume lab kill {node} disks"));
+                self.lab.node(node)?.kill_disks()?;
+            }
+        }
+        eventually("the nodes have noticed the loss", SETTLE_TIMEOUT, || {
+            let reports = if listed.template == Template::Drbd { self.api(site)?.disks(&[name])? } else { Vec::new() };
+            let mut replicas = reports.get(disk).into_iter().flat_map(|report| &report.replicas);
+            let have_failed =
+                replicas.all(|replica| replica.report.as_ref().is_some_and(|report| report.failed.is_some()));
+            ensure!(have_failed, "they report {reports:?}");
+            Ok(())
+        })
+    }
+
+    /// Repairs the damaged replica. What that overwrites must be kept in a snapshot, which is then removed.
+    fn repair(&mut self, site: Site, name: &str) -> anyhow::Result<()> {
+        let (listed, instance) = (self.listed(site, name)?, self.expected(site, name)?.clone());
+        let (role, disk, content) = instance.damaged_disk().context("no replica is damaged")?;
+        let (damaged, intact) = (listed.node(role)?, listed.node(role.other())?);
+        // The exit code says that the replicas differed.
+        self.cardume(site, &format!("disk verify --repair --from {intact} {name}"), Outcome::Fails)?;
+        let mut snapshots = self.snapshots(site, name)?.into_iter();
+        let kept = snapshots.find(|snapshot| !instance.snapshots.contains_key(&snapshot.name));
+        let kept = kept.context("the repair has kept no snapshot of what it overwrote")?;
+        let found = self.read_snapshot(&kept, &listed.disks[disk], damaged)?;
+        self.compare(&content, &found).with_context(|| format!("disk {disk} of {name} in snapshot {}", kept.name))?;
+        self.cardume(site, &format!("snapshot remove -f {name} {}", kept.name), Outcome::Succeeds).map(drop)
+    }
+
+    /// Has a schedule make one backup. The master may also prune and verify the target meanwhile.
+    fn back_up_by_schedule(&mut self, site: Site, name: &str, label: Label) -> anyhow::Result<()> {
+        let jobs =
+            |driver: &Driver| driver.query::<(u64, String, Vec<String>)>(site, Resource::Job, "id,status,summary");
+        let last_job = jobs(self)?.iter().map(|(id, ..)| *id).max().unwrap_or(0);
+        let wait_for_jobs = |driver: &Driver| {
+            eventually("the scheduled jobs have ended", SETTLE_TIMEOUT, || {
+                let new = Vec::from_iter(jobs(driver)?.into_iter().filter(|(id, ..)| *id > last_job));
+                let has_backup = new.iter().any(|(_, _, summary)| summary.concat().starts_with("BACKUP_RUN"));
+                let have_ended = new.iter().all(|(_, status, _)| status == "success" || status == "error");
+                ensure!(has_backup && have_ended, "they are {new:?}");
+                Ok(())
+            })
+        };
+        // Its retention must spare the backups that it has not made.
+        let schedule = format!("backup schedule set --every 1d --keep-last 1 daily{label} {name}");
+        self.cardume(site, &schedule, Outcome::Succeeds)?;
+        wait_for_jobs(self)?;
+        self.cardume(site, &format!("backup schedule remove daily{label}"), Outcome::Succeeds)?;
+        wait_for_jobs(self)?;
+        let id = self.history(site)?.into_iter().find(|id| self.backup_ids.values().all(|known| known != id));
+        self.note_backup(label, &id.context("the schedule has made no backup")?);
+        Ok(())
+    }
+
+    fn back_up(&mut self, site: Site, name: &str, label: Label, full: bool) -> anyhow::Result<()> {
+        let options = if full { "--json --full" } else { "--json" };
+        let output = self.cardume(site, &format!("backup run {options} {name}"), Outcome::Succeeds)?;
+        let results: Value = serde_json::from_str(&output.stdout)?;
+        let id = results[0]["result"]["backup"].as_str().with_context(|| format!("no backup in {results}"))?;
+        self.note_backup(label, id);
+        Ok(())
+    }
+
+    fn note_backup(&mut self, label: Label, id: &str) {
+        self.backup_ids.insert(label, id.to_owned());
+        if let Some(command) = self.commands.last_mut() {
+            *command += &format!("    # backup {id:.8}");
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Executes operations on real clusters, and compares the result with the model.
+//!
+//! Changes are commands that an operator could type, and are recorded for the report. Observations use the daemons'
+//! sockets and the nodes' files, which is cheaper. The driver waits for what the cluster does in the background, such as
+//! a takeover, but never for bytes to become right.
+
+mod checks;
+mod cluster;
+mod instance;
+mod nbd;
+mod observe;
+mod setup;
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use serde::{Deserialize, Serialize};
+
+use super::model::{Identity, Model, Outcome};
+use super::operation::{Action, Label, Operation, Site};
+use crate::{Config, Lab, Output};
+
+/// How long a command may take, and the cluster's work in the background.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// What has differed from the model.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Check {
+    Command,
+    Instances,
+    Disks,
+    Snapshots,
+    Backups,
+}
+
+pub(super) struct Driver {
+    lab: Lab,
+    /// The state before the current operation while its commands run, and after it during the checks.
+    model: Model,
+    commands: Vec<String>,
+    instance_uuids: BTreeMap<Identity, String>,
+    backup_ids: BTreeMap<Label, String>,
+    /// Whether each backup could be read, as last seen. Damage to a pack clears this.
+    readable: BTreeMap<Label, bool>,
+    seen_opcodes: BTreeSet<String>,
+    compared_bytes: Cell<usize>,
+}
+
+impl Driver {
+    pub fn start(config: Config) -> anyhow::Result<Driver> {
+        Ok(Driver {
+            lab: setup::start(config)?,
+            model: Model::default(),
+            commands: Vec::new(),
+            instance_uuids: BTreeMap::new(),
+            backup_ids: BTreeMap::new(),
+            readable: BTreeMap::new(),
+            seen_opcodes: BTreeSet::new(),
+            compared_bytes: Cell::new(0),
+        })
+    }
+
+    pub fn into_lab(self) -> Lab {
+        self.lab
+    }
+
+    pub fn commands(&self) -> &[String] {
+        &self.commands
+    }
+
+    pub fn compared_bytes(&self) -> usize {
+        self.compared_bytes.get()
+    }
+
+    pub fn execute(&mut self, operation: &Operation) -> Result<(), (Check, anyhow::Error)> {
+        let next = self.perform(operation).map_err(|error| (Check::Command, error))?;
+        let before = std::mem::replace(&mut self.model, next);
+        self.check(operation, &before)
+    }
+
+    /// Runs an operation's commands, and returns the model's next state.
+    fn perform(&mut self, operation: &Operation) -> anyhow::Result<Model> {
+        let (next, outcome) = self.model.after(operation).context("the model does not define this operation")?;
+        match &operation.action {
+            Action::Instance { instance, action } => self.act_on_instance(operation.site, instance, action, outcome)?,
+            Action::Cluster(action) => self.act_on_cluster(operation.site, action, outcome)?,
+        }
+        if outcome == Outcome::Succeeds {
+            self.check_opcodes(operation)?;
+        }
+        Ok(next)
+    }
+
+    fn is_up(&self, node: &str) -> bool {
+        self.model.powered_off != Some(node)
+    }
+
+    /// Returns the node on which a site's commands are typed.
+    fn console(&self, site: Site) -> &'static str {
+        if self.is_up(site.node(0)) { site.node(0) } else { site.node(1) }
+    }
+
+    /// Runs a shell command without recording it.
+    fn shell(&self, node: &str, line: &str, outcome: Outcome) -> anyhow::Result<Output> {
+        let output = self.lab.node(node)?.command(["sh", "-c", line]).timeout(SETTLE_TIMEOUT).output()?;
+        // Any other code is a usage error or a crash, and no refusal.
+        let codes: &[i32] = match outcome {
+            Outcome::Succeeds => &[0],
+            Outcome::Fails => &[1],
+            Outcome::Either => &[0, 1],
+        };
+        let (code, text) = (output.code(), format!("{}{}", output.stdout, output.stderr));
+        ensure!(codes.contains(&code), "'{line}' exited with {code} instead of {}:\n{}", codes[0], text.trim_end());
+        Ok(output)
+    }
+
+    fn run(&mut self, node: &str, line: &str, outcome: Outcome) -> anyhow::Result<Output> {
+        let remark = if outcome == Outcome::Fails { "    # must fail" } else { "" };
+        self.commands.push(format!("{node}# {line}{remark}"));
+        self.shell(node, line, outcome)
+    }
+
+    fn cardume(&mut self, site: Site, arguments: &str, outcome: Outcome) -> anyhow::Result<Output> {
+        self.run(self.console(site), &format!("cardume {arguments}"), outcome)
+    }
+
+    fn backup_id(&self, label: Label) -> anyhow::Result<&str> {
+        self.backup_ids.get(&label).and_then(|id| id.get(..8)).context("the backup has no ID")
+    }
+
+    /// Returns the arguments that choose a backup.
+    fn backup_choice(&self, label: Label) -> anyhow::Result<String> {
+        let backup = self.model.backup(label).context("the model lacks the backup")?;
+        Ok(format!("--id {} {}", self.backup_id(label)?, backup.name))
+    }
+}

@@ -1,0 +1,167 @@
+//! Finds out what the clusters have, and where its bytes are.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, bail};
+use protocol::backups::BackupRequest;
+use protocol::wire::{Query, Request, Resource, Table};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::setup::SHARED;
+use super::{Driver, SETTLE_TIMEOUT, nbd};
+use crate::Api;
+use crate::lifecycle::model::Outcome;
+use crate::lifecycle::operation::{Label, Role, Site, Template};
+use crate::wait::eventually;
+
+pub(super) const NBD_SOCKET: &str = "/run/cardume/mirror/disks.nbd";
+
+/// An instance as its cluster lists it.
+#[derive(Debug, Deserialize)]
+pub(super) struct Listed {
+    pub name: String,
+    pub uuid: String,
+    pub status: String,
+    pub template: Template,
+    pub primary: String,
+    pub secondaries: Vec<String>,
+    /// Their UUIDs.
+    pub disks: Vec<String>,
+}
+
+impl Listed {
+    pub fn nodes(&self) -> impl Iterator<Item = &String> {
+        [&self.primary].into_iter().chain(&self.secondaries)
+    }
+
+    /// Returns a node of the first site that has none of its disks.
+    pub fn spare_node(&self) -> anyhow::Result<&'static str> {
+        let mut nodes = Site::First.nodes().iter().copied();
+        nodes.find(|node| self.nodes().all(|used| used != node)).context("the instance is on all nodes")
+    }
+
+    /// Returns the node with a role. Without a secondary, that is a node that could become one.
+    pub fn node(&self, role: Role) -> anyhow::Result<&str> {
+        match (role, self.secondaries.iter().min()) {
+            (Role::Primary, _) => Ok(&self.primary),
+            (Role::Secondary, Some(secondary)) => Ok(secondary),
+            (Role::Secondary, None) => self.spare_node(),
+        }
+    }
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct ListedSnapshot {
+    instance: String,
+    pub name: String,
+    uuid: String,
+    pub nodes: Vec<String>,
+}
+
+impl Driver {
+    pub(super) fn api(&self, site: Site) -> anyhow::Result<Api> {
+        Ok(Api::of(&self.lab.node(self.console(site))?)?)
+    }
+
+    /// Returns a listing. `T` has the fields in the same order.
+    pub(super) fn query<T: DeserializeOwned>(
+        &self,
+        site: Site,
+        what: Resource,
+        fields: &str,
+    ) -> anyhow::Result<Vec<T>> {
+        let fields = fields.split(',').map(str::to_owned).collect();
+        let table: Table = self.api(site)?.call(&Request::Query(Query { what, fields, names: None }))?;
+        let rows = table.data.into_iter().map(|row| Value::from_iter(row.into_iter().map(|cell| cell.1)));
+        rows.map(|row| T::deserialize(&row).with_context(|| format!("can't understand the row {row}"))).collect()
+    }
+
+    pub(super) fn instances(&self, site: Site) -> anyhow::Result<Vec<Listed>> {
+        self.query(site, Resource::Instance, "name,uuid,status,disk_template,pnode,snodes,disk.uuids")
+    }
+
+    pub(super) fn listed(&self, site: Site, name: &str) -> anyhow::Result<Listed> {
+        let listed = self.instances(site)?.into_iter().find(|listed| listed.name == name);
+        listed.with_context(|| format!("{name} is not listed"))
+    }
+
+    /// Returns the host's path to a file as a node sees it.
+    pub(super) fn host_path(&self, node: &str, path: &str) -> anyhow::Result<PathBuf> {
+        Ok(format!("/proc/{}/root{path}", self.lab.node(node)?.pid()?).into())
+    }
+
+    /// Returns the paths in a directory of a node.
+    pub(super) fn entries(&self, node: &str, dir: &str) -> anyhow::Result<Vec<String>> {
+        let entries =
+            fs::read_dir(self.host_path(node, dir)?).with_context(|| format!("can't list {dir} on {node}"))?;
+        entries.map(|entry| Ok(format!("{dir}/{}", entry?.file_name().display()))).collect()
+    }
+
+    /// Returns the file in which a node stores a disk.
+    pub(super) fn disk_file(&self, site: Site, listed: &Listed, disk: usize, node: &str) -> anyhow::Result<String> {
+        let (name, uuid) = (&listed.name, listed.disks[disk].as_str());
+        let (dir, part) = match listed.template {
+            Template::Drbd => (format!("/var/lib/cardume/disks/{uuid}"), ".data"),
+            Template::File => (format!("/srv/ganeti/file-storage/{name}"), uuid),
+            Template::SharedFile => (format!("{SHARED}/{}/{name}", site.cluster()), uuid),
+        };
+        let files = self.entries(node, &dir)?;
+        match Vec::from_iter(files.iter().filter(|file| file.contains(part)))[..] {
+            [file] => Ok(file.clone()),
+            _ => bail!("{node} should have one file for disk {disk} of {name}, and has {files:?}"),
+        }
+    }
+
+    /// Returns the NBD export through which a running guest uses a mirrored disk.
+    pub(super) fn guest_export(&self, listed: &Listed, disk: usize) -> anyhow::Result<String> {
+        let socket = self.host_path(&listed.primary, NBD_SOCKET)?;
+        eventually(&format!("{} serves disk {disk} of {}", listed.primary, listed.name), SETTLE_TIMEOUT, || {
+            let mut exports = nbd::list(&socket)?.into_iter();
+            exports.find(|export| export.starts_with(&listed.disks[disk])).context("it has no NBD export")
+        })
+    }
+
+    pub(super) fn snapshots(&self, site: Site, name: &str) -> anyhow::Result<Vec<ListedSnapshot>> {
+        let all: Vec<ListedSnapshot> = self.query(site, Resource::Snapshot, "instance,name,uuid,nodes")?;
+        Ok(all.into_iter().filter(|snapshot| snapshot.instance == name).collect())
+    }
+
+    pub(super) fn read_snapshot(
+        &self,
+        snapshot: &ListedSnapshot,
+        disk_uuid: &str,
+        node: &str,
+    ) -> anyhow::Result<Vec<u8>> {
+        let (socket, export) = (self.host_path(node, NBD_SOCKET)?, format!("snapshot-{}-{disk_uuid}", snapshot.uuid));
+        eventually("the node serves it", SETTLE_TIMEOUT, || nbd::read(&socket, &export))
+    }
+
+    /// Returns the IDs of the backups on the target.
+    pub(super) fn history(&self, site: Site) -> anyhow::Result<BTreeSet<String>> {
+        #[derive(Deserialize)]
+        struct Entry {
+            id: String,
+        }
+        let request = BackupRequest::History { target: "nas".to_owned(), instance: None };
+        let entries: Vec<Entry> = self.api(site)?.call(&Request::Backup { request })?;
+        Ok(entries.into_iter().map(|entry| entry.id).collect())
+    }
+
+    /// Reads the disks of a backup.
+    pub(super) fn read_backup(&self, site: Site, label: Label) -> anyhow::Result<Vec<Vec<u8>>> {
+        #[derive(Deserialize)]
+        struct Mounted {
+            paths: Vec<String>,
+        }
+        let node = self.console(site);
+        let mount = format!("cardume backup mount --json --node {node} {}", self.backup_choice(label)?);
+        let mounted: Mounted = serde_json::from_str(&self.shell(node, &mount, Outcome::Succeeds)?.stdout)?;
+        let disks = mounted.paths.iter().map(|path| Ok(fs::read(self.host_path(node, path)?)?)).collect();
+        self.shell(node, "cardume backup unmount", Outcome::Succeeds)?;
+        disks
+    }
+}

@@ -1,0 +1,133 @@
+//! The rules for backups: whose they are, which one a name means, and what damage to the target excuses.
+
+use super::{Content, Identity, Model, Outcome, require};
+use crate::lifecycle::operation::{Label, Site, Template};
+
+#[derive(Clone, Debug)]
+pub struct Backup {
+    pub label: Label,
+    /// The cluster that made it.
+    pub site: Site,
+    pub identity: Identity,
+    /// The name that its instance had then.
+    pub name: String,
+    pub disks: Vec<Content>,
+    /// Whether it may use a damaged pack. It may then be unreadable, but never wrong.
+    pub at_risk: bool,
+    /// Whether a later backup may have found it to differ from a replica, and marked it.
+    may_be_marked: bool,
+    /// By how many seconds its date is ahead, if the clocks agreed.
+    clock_offset: Option<u64>,
+}
+
+impl Model {
+    pub fn backup(&self, label: Label) -> Option<&Backup> {
+        self.backups.iter().find(|backup| backup.label == label)
+    }
+
+    pub(super) fn back_up(&mut self, site: Site, name: &str, label: Label, full: bool) -> Option<()> {
+        let instance = self.instance(site, name)?;
+        let (identity, disks) = (instance.identity, instance.contents());
+        if instance.damage.is_some() {
+            let earlier = self.backups.iter_mut().filter(|backup| backup.identity == identity);
+            earlier.for_each(|backup| backup.may_be_marked = true);
+        }
+        // Only a full backup reads the stored data that it reuses.
+        let at_risk = self.has_unverified_damage && !full;
+        let clock_offset = self.clock_offset(site);
+        self.backups.push(Backup {
+            label,
+            site,
+            identity,
+            name: name.to_owned(),
+            disks,
+            at_risk,
+            may_be_marked: false,
+            clock_offset,
+        });
+        Some(())
+    }
+
+    /// Returns the offset of a site's clocks, if they agree.
+    fn clock_offset(&self, site: Site) -> Option<u64> {
+        let mut offsets = site.nodes().iter().map(|node| self.clock_offsets.get(node).copied().unwrap_or(0));
+        let first = offsets.next()?;
+        offsets.all(|offset| offset == first).then_some(first)
+    }
+
+    /// Returns the backups that a cluster has made of one of its instances, under any name, oldest first.
+    fn own_backups(&self, site: Site, identity: Identity) -> Vec<&Backup> {
+        self.backups.iter().filter(|backup| backup.site == site && backup.identity == identity).collect()
+    }
+
+    pub(super) fn expire(&mut self, site: Site, name: &str, keep: usize) -> Option<()> {
+        let own = self.own_backups(site, self.instance(site, name)?.identity);
+        // Retention keeps more where it knows of damage.
+        require(!own.is_empty() && own.iter().all(|backup| !backup.at_risk && !backup.may_be_marked))?;
+        let by_order: Vec<(u64, Label)> =
+            own.iter().map(|backup| Some((backup.clock_offset?, backup.label))).collect::<Option<_>>()?;
+        let mut by_date = by_order.clone();
+        by_date.sort();
+        // A backup expires only if it is old by both measures, and is not dated in the future.
+        let (old, now) = (own.len().saturating_sub(keep), self.clock_offset(site)?);
+        for &(offset, label) in &by_order[..old] {
+            if offset <= now && by_date[..old].contains(&(offset, label)) {
+                self.backups.retain(|backup| backup.label != label);
+            }
+        }
+        Some(())
+    }
+
+    /// Restores by name alone.
+    pub(super) fn restore_newest(&mut self, site: Site, name: &str, template: Template) -> Option<Outcome> {
+        let named: Vec<&Backup> = self.backups.iter().filter(|backup| backup.name == name).collect();
+        let label = match self.instance(site, name) {
+            Some(instance) if self.backups.iter().all(|backup| backup.identity != instance.identity) => {
+                // Those of an earlier instance of this name must not replace it.
+                require(!named.is_empty())?;
+                return Some(Outcome::Fails);
+            }
+            Some(instance) => {
+                let of_any_site = self.backups.iter().rfind(|backup| backup.identity == instance.identity);
+                self.own_backups(site, instance.identity).pop().or(of_any_site)?.label
+            }
+            None => {
+                let newest = named.last()?;
+                if named.iter().any(|backup| backup.site != newest.site) {
+                    return Some(Outcome::Fails);
+                }
+                newest.label
+            }
+        };
+        self.restore(site, name, label, template).map(|()| Outcome::Succeeds)
+    }
+
+    /// Restores a backup in place, or else as a new instance with `template`.
+    pub(super) fn restore(&mut self, site: Site, name: &str, label: Label, template: Template) -> Option<()> {
+        let backup = self.backup(label).filter(|backup| !backup.at_risk)?.clone();
+        if let Some(instance) = self.instances.get_mut(&(site, name.to_owned())) {
+            instance.replace_disks(backup.disks);
+            return Some(());
+        }
+        let mut instance = self.new_instance(template, backup.disks);
+        if backup.name == name && self.instances_of(site).all(|(_, other)| other.identity != backup.identity) {
+            instance.identity = backup.identity;
+        }
+        self.insert(site, name, instance);
+        Some(())
+    }
+
+    /// Backups share data, and the model does not know their packs, so it is any of them that may be hit.
+    pub(super) fn damage_pack(&mut self) -> Option<()> {
+        self.backups.iter_mut().for_each(|backup| backup.at_risk = true);
+        self.has_unverified_damage = true;
+        require(!self.backups.is_empty())
+    }
+
+    /// Returns how a prune or a verification must end.
+    pub(super) fn maintenance_outcome(&self) -> Option<Outcome> {
+        require(!self.backups.is_empty())?;
+        let has_damage = self.has_unverified_damage || self.backups.iter().any(|backup| backup.at_risk);
+        Some(if has_damage { Outcome::Either } else { Outcome::Succeeds })
+    }
+}

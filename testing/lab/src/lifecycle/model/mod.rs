@@ -1,0 +1,212 @@
+//! What every disk, snapshot, export and backup must hold, and which operations must succeed.
+//!
+//! The model is written from the manual. It uses no code of the product, and learns nothing from the clusters, so a
+//! seed determines the whole run. It therefore does not know on which nodes an instance is, which a takeover decides.
+//!
+//! A rule returns `None` for an operation that has no object, exceeds a limit of the test, or has an outcome that the
+//! manual leaves open. Such an operation is not drawn, and a replay skips it.
+
+mod backups;
+mod content;
+mod instance;
+
+use std::collections::BTreeMap;
+
+pub use self::backups::Backup;
+pub use self::content::{Content, DAMAGE_BYTE, SECTOR_SIZE, SECTORS_PER_MIB};
+pub use self::instance::{INSTALLED_SECTORS, Instance};
+use super::operation::{Action, ClusterAction, InstanceAction, Operation, Site, Template};
+
+/// How an operation's command must end.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Outcome {
+    Succeeds,
+    /// It is refused, or reports damage.
+    Fails,
+    /// It may fail, because the target has damage.
+    Either,
+}
+
+/// Stands for the UUID of an instance.
+pub type Identity = usize;
+
+#[derive(Clone, Debug, Default)]
+pub struct Model {
+    pub instances: BTreeMap<(Site, String), Instance>,
+    exports: BTreeMap<(Site, String), Vec<Content>>,
+    /// In the order in which they were made.
+    pub backups: Vec<Backup>,
+    /// Whether a pack was damaged since the last verification.
+    has_unverified_damage: bool,
+    /// The node of the first site that has no power.
+    pub powered_off: Option<&'static str>,
+    /// The node of the last outage, unless it has been restored from the image that was taken then.
+    pub imaged: Option<&'static str>,
+    /// By how many seconds each node's clock is ahead.
+    clock_offsets: BTreeMap<&'static str, u64>,
+    last_identity: Identity,
+}
+
+fn require(condition: bool) -> Option<()> {
+    condition.then_some(())
+}
+
+impl Model {
+    pub fn instance(&self, site: Site, name: &str) -> Option<&Instance> {
+        self.instances.get(&(site, name.to_owned()))
+    }
+
+    pub fn instances_of(&self, site: Site) -> impl Iterator<Item = (&String, &Instance)> {
+        self.instances.iter().filter(move |((of, _), _)| *of == site).map(|((_, name), instance)| (name, instance))
+    }
+
+    /// Returns the state after an operation, and how its command must end.
+    pub fn after(&self, operation: &Operation) -> Option<(Model, Outcome)> {
+        let mut next = self.clone();
+        let outcome = match &operation.action {
+            Action::Instance { instance, action } => next.apply_to_instance(operation.site, instance, action)?,
+            Action::Cluster(action) => next.apply_to_cluster(operation.site, action)?,
+        };
+        // The second site has one node.
+        require(next.instances_of(Site::Second).all(|(_, instance)| instance.template != Template::Drbd))?;
+        Some((next, outcome))
+    }
+
+    /// Returns the operations of a sequence that have a defined outcome.
+    pub fn defined(operations: impl IntoIterator<Item = Operation>) -> Vec<Operation> {
+        let mut model = Model::default();
+        let mut defined = Vec::new();
+        for operation in operations {
+            if let Some((next, _)) = model.after(&operation) {
+                model = next;
+                defined.push(operation);
+            }
+        }
+        defined
+    }
+
+    pub fn is_degraded(&self, site: Site) -> bool {
+        site == Site::First && self.powered_off.is_some()
+    }
+
+    /// A resync may copy a damaged sector or overwrite it, so no disk process dies while a replica is damaged.
+    fn allows_resync(&self) -> bool {
+        self.instances.values().all(|instance| instance.damage.is_none())
+    }
+
+    fn apply_to_instance(&mut self, site: Site, name: &str, action: &InstanceAction) -> Option<Outcome> {
+        use InstanceAction::*;
+        let key = (site, name.to_owned());
+        if self.is_degraded(site) {
+            let instance = self.instances.get_mut(&key).filter(|instance| instance.is_taken_over())?;
+            match action {
+                Write { .. } | Discard { .. } | Snapshot { .. } | RemoveSnapshot { .. } => {}
+                Backup { .. } | ScheduledBackup { .. } | Expire { .. } => {}
+                Restore { .. } | RestoreId { .. } => instance.may_lack_replica = true,
+                _ => return None,
+            }
+        }
+        if matches!(action, RecreateDisk { .. } | RestoreLost { .. }) {
+            require(self.allows_resync())?;
+        }
+        match action {
+            Add { placement, sizes_mib, byte } => {
+                let disks = sizes_mib.iter().map(|mib| Content::zeroes(mib * SECTORS_PER_MIB)).collect();
+                let mut instance = self.new_instance(placement.template, disks);
+                instance.install(*byte)?;
+                instance.running = true;
+                return Some(self.insert(site, name, instance));
+            }
+            Remove => drop(self.instances.remove(&key)?),
+            Rename { to } => {
+                let instance = self.instances.get(&key)?.clone();
+                require(!instance.running && to != name)?;
+                if self.insert(site, to, instance) == Outcome::Fails {
+                    return Some(Outcome::Fails);
+                }
+                self.instances.remove(&key);
+            }
+            Clone { to, snapshot, template } => {
+                let source = self.instances.get(&key)?;
+                let disks = match snapshot {
+                    Some(snapshot) => instance::contents(source.snapshots.get(snapshot)?),
+                    None => source.contents(),
+                };
+                let clone = self.new_instance(*template, disks);
+                return Some(self.insert(site, to, clone));
+            }
+            Export { .. } => drop(self.exports.insert(key.clone(), self.instances.get(&key)?.contents())),
+            RemoveExport => drop(self.exports.remove(&key)?),
+            Import { to, placement } => {
+                let imported = self.new_instance(placement.template, self.exports.get(&key)?.clone());
+                return Some(self.insert(site, to, imported));
+            }
+            Backup { label, full } => self.back_up(site, name, *label, *full)?,
+            ScheduledBackup { label } => self.back_up(site, name, *label, false)?,
+            Expire { keep } => self.expire(site, name, *keep)?,
+            Restore { placement } => return self.restore_newest(site, name, placement.template),
+            RestoreId { label, placement } => self.restore(site, name, *label, placement.template)?,
+            RestoreLost { label } => {
+                let instance = self.instances.get(&key).filter(|instance| !instance.running)?;
+                self.restore(site, name, *label, instance.template)?;
+            }
+            Migrate | Failover | Move if site == Site::Second => return None,
+            _ => return self.instances.get_mut(&key)?.apply(action),
+        }
+        Some(Outcome::Succeeds)
+    }
+
+    fn apply_to_cluster(&mut self, site: Site, action: &ClusterAction) -> Option<Outcome> {
+        use ClusterAction::*;
+        let may_lose_power = self.powered_off.is_none() && self.allows_resync();
+        match action {
+            Forget { label } => {
+                require(self.backup(*label)?.site == site)?;
+                self.backups.retain(|backup| backup.label != *label);
+            }
+            Prune => return self.maintenance_outcome(),
+            VerifyBackups => {
+                let outcome = self.maintenance_outcome();
+                self.has_unverified_damage = false;
+                return outcome;
+            }
+            DamagePack { .. } => self.damage_pack()?,
+            RestoreDamaged { label } | RestoreWithGaps { label } => {
+                require(self.backup(*label)?.at_risk && !self.is_degraded(site))?;
+                return Some(Outcome::Either);
+            }
+            RemoveOrphans { .. } => require(!self.is_degraded(site))?,
+            PowerOff { node, .. } => {
+                require(may_lose_power && site == Site::First)?;
+                self.powered_off = Some(site.node(*node));
+            }
+            PowerOn => {
+                require(self.is_degraded(site))?;
+                self.imaged = self.powered_off.take();
+                self.instances.values_mut().for_each(|instance| instance.may_lack_replica = false);
+            }
+            Rewind => require(may_lose_power && site == Site::First && self.imaged.take().is_some())?,
+            PowerCycle { .. } => require(may_lose_power)?,
+            StepClock { node, offset_s } => {
+                require(!self.is_degraded(site))?;
+                self.clock_offsets.extend(site.one_or_all(*node).into_iter().map(|node| (node, *offset_s)));
+            }
+            CompareAll => {}
+        }
+        Some(Outcome::Succeeds)
+    }
+
+    fn new_instance(&mut self, template: Template, disks: Vec<Content>) -> Instance {
+        self.last_identity += 1;
+        Instance::new(self.last_identity, template, disks)
+    }
+
+    /// Gives an instance a name, which must be refused if it is in use.
+    fn insert(&mut self, site: Site, name: &str, instance: Instance) -> Outcome {
+        if self.instance(site, name).is_some() {
+            return Outcome::Fails;
+        }
+        self.instances.insert((site, name.to_owned()), instance);
+        Outcome::Succeeds
+    }
+}

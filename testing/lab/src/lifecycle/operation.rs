@@ -1,0 +1,198 @@
+//! The operations of a run.
+//!
+//! An operation names no UUID and no backup ID, and chooses an instance's nodes by their role. It therefore means the
+//! same on another lab, and after other operations were left out.
+
+use std::fmt;
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+/// One of the two clusters, which share a backup target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Site {
+    First,
+    Second,
+}
+
+impl Site {
+    pub const ALL: [Site; 2] = [Site::First, Site::Second];
+
+    pub fn nodes(self) -> &'static [&'static str] {
+        match self {
+            Site::First => &["node01", "node02", "node03"],
+            Site::Second => &["node04"],
+        }
+    }
+
+    /// Returns a node by its index, which wraps around.
+    pub fn node(self, index: usize) -> &'static str {
+        self.nodes()[index % self.nodes().len()]
+    }
+
+    pub fn one_or_all(self, index: Option<usize>) -> Vec<&'static str> {
+        index.map_or_else(|| self.nodes().to_vec(), |index| vec![self.node(index)])
+    }
+
+    pub fn cluster(self) -> &'static str {
+        match self {
+            Site::First => "cluster01",
+            Site::Second => "cluster02",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Template {
+    Drbd,
+    File,
+    SharedFile,
+}
+
+impl Template {
+    pub fn name(self) -> &'static str {
+        match self {
+            Template::Drbd => "drbd",
+            Template::File => "file",
+            Template::SharedFile => "sharedfile",
+        }
+    }
+}
+
+/// Where a new instance goes. A mirrored one has its secondary on the next node.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Placement {
+    pub template: Template,
+    pub node: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Role {
+    Primary,
+    Secondary,
+}
+
+impl Role {
+    pub fn other(self) -> Role {
+        match self {
+            Role::Primary => Role::Secondary,
+            Role::Secondary => Role::Primary,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum PackDamage {
+    Overwrite,
+    Truncate,
+    Remove,
+}
+
+/// Stands for the ID of a backup, which is known only once it is made.
+pub(super) type Label = usize;
+
+/// What is done to an instance, or to its name if there is none.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "kebab-case")]
+pub(super) enum InstanceAction {
+    Add { placement: Placement, sizes_mib: Vec<usize>, byte: u8 },
+    Remove,
+    Rename { to: String },
+    Start,
+    Stop,
+    Reboot,
+    Reinstall { byte: u8 },
+    Write { disk: usize, sectors: Range<usize>, byte: u8 },
+    Discard { disk: usize, sectors: Range<usize> },
+    AddDisk { disk: usize, size_mib: usize },
+    RemoveDisk { disk: usize },
+    GrowDisk { disk: usize },
+    RecreateDisk { disk: usize },
+    Convert { template: Template },
+    Migrate,
+    Failover,
+    Move,
+    ReplaceReplica { role: Role },
+    MoveReplica,
+    AddReplica,
+    RemoveReplica,
+    DamageReplica { role: Role, disk: usize, sector: usize },
+    VerifyReplicas,
+    RepairReplica,
+    Snapshot { snapshot: String },
+    RemoveSnapshot { snapshot: String },
+    Rollback { snapshot: String },
+    Clone { to: String, snapshot: Option<String>, template: Template },
+    Export { node: usize, shutdown: bool },
+    RemoveExport,
+    Import { to: String, placement: Placement },
+    Backup { label: Label, full: bool },
+    ScheduledBackup { label: Label },
+    Expire { keep: usize },
+    Restore { placement: Placement },
+    RestoreId { label: Label, placement: Placement },
+    RestoreLost { label: Label },
+}
+
+/// What is done to a cluster, its nodes or the backup target.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "kebab-case")]
+pub(super) enum ClusterAction {
+    Forget { label: Label },
+    Prune,
+    VerifyBackups,
+    DamagePack { pack: usize, offset: usize, damage: PackDamage },
+    RestoreDamaged { label: Label },
+    RestoreWithGaps { label: Label },
+    RemoveOrphans { node: usize },
+    PowerOff { node: usize, torn: u64 },
+    PowerOn,
+    Rewind,
+    PowerCycle { torn: u64 },
+    StepClock { node: Option<usize>, offset_s: u64 },
+    CompareAll,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(super) enum Action {
+    Instance {
+        instance: String,
+        #[serde(flatten)]
+        action: InstanceAction,
+    },
+    Cluster(ClusterAction),
+}
+
+/// One operation or fault.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Operation {
+    pub(super) site: Site,
+    #[serde(flatten)]
+    pub(super) action: Action,
+}
+
+impl Operation {
+    /// Returns the name of its kind, as `--without` takes it.
+    pub(super) fn kind(&self) -> String {
+        serde_json::to_value(self).unwrap_or_default()["kind"].as_str().unwrap_or_default().to_owned()
+    }
+
+    pub(super) fn instance(&self) -> Option<&str> {
+        match &self.action {
+            Action::Instance { instance, .. } => Some(instance),
+            Action::Cluster(_) => None,
+        }
+    }
+}
+
+impl fmt::Display for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.site.cluster(), self.kind())?;
+        self.instance().map_or(Ok(()), |instance| write!(f, " {instance}"))
+    }
+}

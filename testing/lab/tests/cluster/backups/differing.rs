@@ -1,0 +1,116 @@
+//! Backups and snapshots of a disk that is damaged on one node.
+
+use super::*;
+
+const DATA: &str = "$(echo /var/lib/cardume/disks/*/*.data)";
+
+/// Returns a cluster with `vm1`, whose snapshot `one` equals the reference image `one`.
+fn with_snapshot() -> Cluster {
+    let cluster = formed(2, false);
+    add_vm1(&cluster, "-t drbd -n node01:node02");
+    cluster.ok("node01", &format!("cardume snapshot create vm1 one && cp {SHARED}/now {SHARED}/one"));
+    cluster
+}
+
+/// Overwrites 4 KiB at 1 MiB.
+fn damage(cluster: &Cluster, node: &str) {
+    cluster.ok(node, &format!("dd if=/dev/urandom of={DATA} bs=4k seek=256 count=1 conv=notrunc,fsync"));
+}
+
+fn has_problem(cluster: &Cluster, code: &str) -> bool {
+    cluster.run("node01", "cardume status --json").stdout.contains(code)
+}
+
+fn wait_for_fetches(cluster: &Cluster) {
+    eventually("both nodes hold all snapshots", || {
+        cluster.ok("node01", "cardume snapshot list --no-headers -o nodes").lines().all(|nodes| nodes.contains(','))
+    });
+}
+
+#[track_caller]
+fn assert_replicas_hold(cluster: &Cluster, reference: &str) {
+    for node in ["node01", "node02"] {
+        cluster.ok(node, &format!("cmp {SHARED}/{reference} {DATA}"));
+    }
+}
+
+#[track_caller]
+fn assert_next_backup_is_right(cluster: &Cluster, copy: &str) {
+    let (id, _) = back_up(cluster, "node01");
+    cluster.ok("node01", &format!("cardume backup restore --as {copy} -t file -n node01 vm1"));
+    assert_holds(cluster, copy, &id);
+}
+
+#[test]
+fn damage_on_the_secondary_does_not_outlast_its_replacement_or_repair() {
+    let cluster = &with_snapshot();
+    add_target(cluster, &format!("{SHARED}/repository"));
+    damage(cluster, "node02");
+    back_up(cluster, "node01");
+    cluster.ok("node01", "cardume instance replace-disks -s vm1");
+    assert_next_backup_is_right(cluster, "replaced");
+
+    wait_for_fetches(cluster);
+    damage(cluster, "node02");
+    assert_eq!(cluster.run("node01", "cardume disk verify vm1").code(), 1);
+    assert!(has_problem(cluster, "replicas_differ"));
+    assert!(cluster.ok("node01", "cardume snapshot list").contains("in_doubt"));
+    assert_next_backup_is_right(cluster, "differing");
+
+    assert!(cluster.run("node01", "cardume disk verify --repair --from node01 vm1").stdout.contains("were copied"));
+    assert!(!has_problem(cluster, "replicas_differ"));
+    assert_next_backup_is_right(cluster, "repaired");
+    assert!(back_up(cluster, "node01").1 < SIZE / 2, "backups are incremental again");
+    wait_for_fetches(cluster);
+    write(cluster, &["write 1M 4k".into()]);
+    cluster.ok("node01", "gnt-instance failover -f vm1 && gnt-instance stop vm1");
+    cluster.ok("node01", "cardume snapshot rollback -f vm1 one");
+    assert_replicas_hold(cluster, "one");
+}
+
+#[test]
+fn a_repair_from_the_damaged_replica_is_undone_as_it_advises() {
+    let cluster = &with_snapshot();
+    write(cluster, &["write 1M 64k".into()]);
+    damage(cluster, "node01");
+    let output = cluster.run("node01", "cardume disk verify --repair vm1").stdout;
+    assert_eq!(cluster.run("node02", &format!("cmp {SHARED}/now {DATA}")).code(), 1, "{output}");
+    let (_, undo) = output.lines().find_map(|line| line.split_once("to return to them: ")).expect(&output);
+    cluster.ok("node01", &format!("gnt-instance stop vm1 && {undo} -f"));
+    assert_replicas_hold(cluster, "now");
+}
+
+#[test]
+fn a_rollback_does_not_spread_damage_that_the_guest_has_overwritten() {
+    let cluster = &with_snapshot();
+    damage(cluster, "node01");
+    write(cluster, &["write 1M 4k".into()]);
+    cluster.stop_and_compare("node01", "vm1");
+    cluster.fails("cardume snapshot rollback -f vm1 one", &["copies of disk 0 differ", "--from NODE"]);
+    assert_replicas_hold(cluster, "now");
+    cluster.ok("node01", "cardume snapshot rollback -f --from node02 vm1 one");
+    assert_replicas_hold(cluster, "one");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_power_failure_does_not_inflate_a_snapshot() {
+        let cluster = &with_snapshot();
+        write(cluster, &Vec::from_iter((0..12).map(|mib| format!("write {mib}M 4k"))));
+        // The primary writes on alone, so that its whole activity log goes into the bitmap after its own crash.
+        cluster.kill("node02").unwrap();
+        write(cluster, &Vec::from_iter((0..12).map(|mib| format!("write -P 1 {mib}M 4k"))));
+        cluster.kill("node01").unwrap();
+        for node in ["node01", "node02"] {
+            cluster.start(node).unwrap();
+        }
+        cluster.wait_for_master("node01");
+        eventually("the secondary has the last writes", || {
+            cluster.run("node02", &format!("cmp {SHARED}/now {DATA}")).code() == 0
+        });
+        cluster.wait_for_sync("node01");
+        assert_eq!(cluster.ok("node01", "cardume snapshot list --no-headers -o used").trim(), "1M");
+    }
+}

@@ -1,0 +1,56 @@
+//! Repositories that are damaged, or have lost backups.
+
+use super::*;
+use crate::status::{wait_for_end, wait_for_problem};
+
+#[track_caller]
+fn assert_state(cluster: &Cluster, expected: &str) {
+    let status = cluster.ok("node01", "cardume backup status");
+    assert_eq!(status.split_whitespace().last(), Some(expected), "{status}");
+}
+
+#[test]
+fn vanished_and_damaged_backups_are_reported_until_they_are_back() {
+    let cluster = formed(1, false);
+    let repository = format!("{SHARED}/repository");
+    let sh = |line: &str| cluster.ok("node01", &format!("cd {repository} && {line}"));
+    add_target(&cluster, &repository);
+    add_vm1(&cluster, "-t file -n node01");
+    let first = back_up(&cluster, "node01").0;
+
+    // A new backup does not hide that the last one has gone.
+    sh("mkdir ../away && mv snapshots/* ../away");
+    back_up(&cluster, "node01");
+    cluster.fails("cardume backup prune", &["vanished", &first[..8], "Nothing was deleted"]);
+    sh("mv snapshots/* ../away");
+    cluster.fails("cardume backup verify", &["2 backup(s) have vanished"]);
+    assert_state(&cluster, "vanished");
+    sh("mv ../away/* snapshots && cardume backup verify --quick");
+    assert_state(&cluster, "ok");
+
+    let pack = sh("find data -type f -size +2M").trim().to_owned();
+    // Zeroes are one short blob, so this is in a chunk of random data.
+    sh(&format!("printf damaged | dd of={pack} bs=1 seek=9999 conv=notrunc"));
+    sh("cardume backup schedule set --every 1d --tag none --verify-days 1 daily");
+    let verified = cluster.run("node01", "cardume backup verify --next-part");
+    assert!(!verified.status.success() && verified.stdout.contains(&pack), "{}", verified.stdout);
+    assert_state(&cluster, "damaged");
+    wait_for_problem(&cluster, "node01", "backup_target_failing");
+
+    assert!(sh("cardume backup restore --dry-run vm1").contains("found this backup damaged"));
+    cluster.fails("cardume backup restore --as copy vm1", &["--allow-gaps"]);
+    let result: Value = serde_json::from_str(&sh("cardume backup restore --as copy --allow-gaps --json vm1")).unwrap();
+    assert_eq!(result["bytes_lost"], 1 << 20);
+    let (offset, length) = (&result["gaps"][0]["offset"], &result["gaps"][0]["length"]);
+    sh(&format!("cp ../now ../gaps && qemu-io -f raw -c 'write -z {offset} {length}' ../gaps"));
+    assert_holds(&cluster, "copy", "gaps");
+
+    assert!(sh("cardume backup run vm1").contains("is repaired"));
+    sh(&format!("test ! -e {pack} && cardume backup restore --as repaired --id {first} vm1"));
+    assert_holds(&cluster, "repaired", &first);
+    wait_for_end(&cluster, "node01", "backup_target_failing");
+
+    let last = back_up(&cluster, "node01").0;
+    sh(&format!("cardume backup forget --force --id {last} && cardume backup prune && cardume backup verify"));
+    assert_state(&cluster, "forgotten");
+}

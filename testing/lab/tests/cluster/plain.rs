@@ -1,0 +1,64 @@
+//! What a guest can read on a `plain` disk. Namespaces have no LVM, so a script stands in for it here; `volumes.rs` runs
+//! the same checks with the real one.
+
+use crate::support::*;
+
+const ADD: &str = "cardume instance add -t plain -H fake --no-install --no-name-check --no-nics -n node01";
+
+/// Activates vm2's disk, and returns its path.
+fn device(cluster: &Cluster) -> String {
+    cluster.ok("node01", "cardume instance activate-disks vm2").trim().rsplit(':').next().unwrap().to_owned()
+}
+
+/// Asserts that vm2's whole volume is `data_mib` of the output of `yes mine`, and then `zero_mib` of zeroes.
+#[track_caller]
+fn assert_content(cluster: &Cluster, data_mib: u32, zero_mib: u32) {
+    let expected = format!("{{ yes mine | head -c {data_mib}M; head -c {zero_mib}M /dev/zero; }}");
+    cluster.ok("node01", &format!("{expected} | cmp - {}", device(cluster)));
+}
+
+/// The free extents of node01's `group` must have 4 MiB each, and old data in the first 40 MiB.
+pub fn only_new_space_is_zeroed(cluster: &Cluster, group: &str) {
+    let ok = |line: &str| cluster.ok("node01", line);
+    // LVM rounds the sizes up, and the guest can use that space too.
+    ok(&format!("{ADD} -s 6m vm2"));
+    assert_content(cluster, 0, 8);
+    ok(&format!("yes mine | head -c 8M >{}", device(cluster)));
+    ok("cardume instance grow-disk vm2 0 8m");
+    assert_content(cluster, 8, 8);
+    ok("cardume instance remove -f vm2");
+
+    ok(&format!("lvcreate --yes -Wn -Zn --size 8m --name own {group} && yes mine | head -c 8M >/dev/{group}/own"));
+    ok(&format!("{ADD} --disk 0:adopt=own vm2"));
+    assert_content(cluster, 8, 0);
+    ok("cardume instance grow-disk vm2 0 16m");
+    assert_content(cluster, 8, 16);
+    ok("cardume instance remove -f vm2");
+}
+
+#[test]
+fn a_plain_disk_never_shows_old_data() {
+    let cluster = up(1, false);
+    // The mounts are private to the node.
+    let install = format!(
+        "set -e; mount --bind /srv/ganeti/file-storage /dev/shm
+        mount -t tmpfs none /usr/local/sbin; cd /usr/local/sbin
+        cat >lvs <<'END'\n{}END
+        chmod +x lvs; for tool in vgs lvcreate lvextend lvchange lvrename lvremove; do ln lvs $tool; done",
+        include_str!("lvm-stand-in.sh")
+    );
+    cluster.ok("node01", &install);
+    let cluster = form(cluster, &["--lease=10000", "--vg-name=shm", "--enabled-disk-templates=plain"]);
+    only_new_space_is_zeroed(&cluster, "shm");
+
+    cluster.ok("node01", &format!("{ADD} -s 4m vm2 && touch /run/lvm-fault"));
+    cluster.fails("cardume instance grow-disk vm2 0 4m", &["lvextend"]);
+    assert_content(&cluster, 0, 8);
+    // The guest has seen the space of the failed growth, so the next one must leave it alone.
+    cluster.ok("node01", &format!("yes mine | head -c 8M >{} && rm /run/lvm-fault", device(&cluster)));
+    // The whole growth must fit, but not what the failed one has taken.
+    cluster.ok("node01", "echo 4194304 >/run/lvm-free");
+    cluster.fails("cardume instance grow-disk vm2 0 4g", &["insufficient_resources", "needed 4092 MiB"]);
+    cluster.ok("node01", "cardume instance grow-disk vm2 0 8m");
+    assert_content(&cluster, 8, 4);
+}
