@@ -1,14 +1,11 @@
 //! `cardume why` and `cardume ha`.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
-
-mod common;
-
-use common::{FakeDaemon, Reply, ok, run_without_daemon};
 use model::{Evidence, Fence, Generation, HistoryEvent, NodeId, Record, Timestamp};
 use protocol::Failure;
 use protocol::wire::{FenceTest, InstanceBound, NodeLease, NodePlan, PlannedMove, Request, Why, WhyEvent};
 use serde_json::Value;
+
+use crate::common::{FakeDaemon, Reply, ok, run_without_daemon};
 
 fn report() -> Why {
     let at = Timestamp(1_795_410_454_123_456);

@@ -1,14 +1,11 @@
 //! `cardume events` and `cardume instance uptime`.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
-
-mod common;
-
-use common::{FakeDaemon, Reply, ok};
 use protocol::Failure;
 use protocol::events::{EventId, EventStart};
 use protocol::wire::Request;
 use serde_json::json;
+
+use crate::common::{FakeDaemon, Reply, ok};
 
 fn page(seq: u64, text: &str, more: bool, has_master: bool) -> Reply {
     let id = EventId { incarnation: 1, seq };

@@ -1,11 +1,8 @@
 //! `gnt-cluster master-failover --no-voting`: its output, its prompts and the requests it sends.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
-mod common;
-
-use common::{CommandOutput, FakeDaemon, Reply, run, session};
 use protocol::wire::{Recovery, Request};
+
+use crate::common::{self, CommandOutput, FakeDaemon, Reply, run, session};
 
 fn situation(answering: &[&str]) -> Recovery {
     Recovery {

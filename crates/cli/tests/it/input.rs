@@ -1,11 +1,9 @@
 //! Input in the forms that people type and save, and what a mistake is told.
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
-mod common;
-
-use common::*;
 use protocol::wire::Request;
 use serde_json::{Value, json};
+
+use crate::common::*;
 
 /// Runs a command with `--submit`. Returns the opcodes that it submitted, and its standard error.
 #[track_caller]

@@ -1,5 +1,4 @@
 //! A scripted fake daemon, and a session that captures its output.
-#![allow(dead_code, reason = "each test program uses its own part")]
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

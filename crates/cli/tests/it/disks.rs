@@ -1,15 +1,12 @@
 //! `cardume disk` and `gnt-cluster verify-disks`.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
-
-mod common;
-
-use common::{FakeDaemon, Reply, failed, job, run, session};
 use model::{DiskId, JobStatus, ReplicaId, RunId, Uuid};
 use protocol::disks::{DiskComparison, DiskCounters, DiskReport, NodeReplica, PeerReport, ReplicaReport, ResyncReport};
 use protocol::wire::Request;
 use protocol::{ErrorCode, Failure};
 use serde_json::{Value, json};
+
+use crate::common::{self, FakeDaemon, Reply, failed, job, run, session};
 
 fn replica(role: &str, state: &str, other: &str, connection: &str, peer: (&str, &str)) -> ReplicaReport {
     ReplicaReport {

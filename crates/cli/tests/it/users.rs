@@ -1,14 +1,11 @@
 //! `cardume user` and `cardume token`.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
-
-mod common;
-
-use common::{CommandOutput, FakeDaemon, Reply, at};
 use model::user::{UserChange, UserRole};
 use protocol::users::{PASSWORD_HASH_PREFIX, TokenInfo, UserInfo, UserReport};
 use protocol::wire::Request;
 use serde_json::{Value, json};
+
+use crate::common::{self, CommandOutput, FakeDaemon, Reply, at};
 
 /// Starts a daemon that has the user alice with one token, and accepts every change.
 fn daemon() -> FakeDaemon {

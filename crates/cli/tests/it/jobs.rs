@@ -1,16 +1,13 @@
 //! Commands that submit jobs and follow them, against a daemon that answers from a script.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
-
-mod common;
-
 use std::time::Duration;
 
-use common::{FakeDaemon, Reply, failed, job, ok, run, session, success};
 use model::{DiskTemplate, JobStatus};
 use protocol::wire::{Request, Submit};
 use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::{Value, json};
+
+use crate::common::{self, FakeDaemon, Reply, failed, job, ok, run, session, success};
 
 const ADD: &[&str] =
     &["gnt-instance", "add", "-t", "diskless", "-H", "fake", "-o", "noop", "--no-ip-check", "--no-name-check", "fake1"];

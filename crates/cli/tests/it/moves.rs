@@ -1,15 +1,12 @@
 //! Commands that move instances between nodes and change their mirrored disks.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
-
-mod common;
-
-use common::{FakeDaemon, Reply, failed, job, ok, run_with_answers, run_without_daemon, success};
 use model::{DiskTemplate, JobStatus};
 use protocol::op::{EvacuationMode, MigrationMode, ReplaceMode};
 use protocol::wire::{Request, Resource};
 use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::{Value, json};
+
+use crate::common::{FakeDaemon, Reply, failed, job, ok, run_with_answers, run_without_daemon, success};
 
 /// Returns the first opcode of each submitted job.
 fn submitted(daemon: &FakeDaemon) -> Vec<Opcode> {

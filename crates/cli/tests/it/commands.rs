@@ -1,9 +1,5 @@
 //! Commands that query and print: tables, information, prompts, consoles and usage errors.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
-
-mod common;
-
 use std::io::Cursor;
 
 use protocol::wire::{Cell, CellState, NodeStatus, Request, Resource, Table, Tree};
@@ -11,7 +7,7 @@ use protocol::{ErrorCode, Failure, Opcode};
 use query::fields;
 use serde_json::{Value, json};
 
-use common::{FakeDaemon, Reply, run, run_without_daemon, session};
+use crate::common::{self, FakeDaemon, Reply, run, run_without_daemon, session};
 
 fn table(what: Resource, names: &[&str], data: Vec<Vec<Cell>>) -> Reply {
     let table = Table { fields: names.iter().map(|name| fields::column(what, name)).collect(), data };

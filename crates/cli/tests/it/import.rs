@@ -1,19 +1,16 @@
 //! `cardume instance import`.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
-
-mod common;
-
 use std::fs;
 
-use common::{CommandOutput, FakeDaemon, failed, ok, success};
 use protocol::op::{ImageSource, InstanceCreate};
 use protocol::wire::Request;
 use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::{Value, json};
 
-const VSPHERE: &str = include_str!("../../vm-import/tests/descriptors/vsphere.ovf");
-const PROXMOX: &str = include_str!("../../vm-import/tests/descriptors/100.conf");
+use crate::common::{CommandOutput, FakeDaemon, failed, ok, success};
+
+const VSPHERE: &str = include_str!("../../../vm-import/tests/descriptors/vsphere.ovf");
+const PROXMOX: &str = include_str!("../../../vm-import/tests/descriptors/100.conf");
 
 /// The outcome of a command. Its output has `DIR` for the directory of the files.
 struct Import {
