@@ -47,7 +47,7 @@ pub use files::{NewReplica, has_replica};
 pub use kernel::{KernelDisk, KernelDriver, RunRole, StartKernelDriver};
 pub use listeners::Listeners;
 pub use status::{Connection, DiskState, PeerStatus, ReplicaStatus, Role};
-pub use stranded::{Stranded, can_move};
+pub use stranded::{Stranded, can_abandon, can_move};
 
 use crate::backing::BootLocation;
 use crate::driver::{Authority, Connector, Driver, Incoming, Lease, Progress, RunDevice, accept};

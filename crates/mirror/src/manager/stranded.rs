@@ -42,6 +42,14 @@ pub fn can_move(state: &State, disk: DiskId, node: NodeId, record: Option<&BootR
     others.any(|(id, _)| state.live(*id).is_some() && has_all(*id))
 }
 
+/// Whether the in-sync set stays true if the run ends without a clean stop of the replica on `node`.
+pub fn can_abandon(state: &State, disk: DiskId, node: NodeId, record: Option<&BootRecord>) -> bool {
+    let Some((_, mirror)) = views::find(state, disk) else { return false };
+    // If the instance can move, `Outdate(own)` comes first.
+    let stays_member = !can_move(state, disk, node, record);
+    !mirror.is_member_on(node) || stays_member && !may_be_ahead(state, mirror, node, record)
+}
+
 impl ReplicaManager {
     /// Returns the runs that can never continue on this node. An unusable replica of such a run is outdated first.
     pub async fn stranded(&self) -> Vec<(RunId, Stranded)> {
@@ -93,14 +101,9 @@ impl ReplicaManager {
         }
     }
 
-    /// Whether the in-sync set stays true if the run ends without a clean stop of this replica.
     async fn is_dispensable(&self, disk: DiskId, slot: &Slot) -> bool {
         let (location, replica) = (self.shared.boot_location.clone(), slot.replica);
         let Ok(record) = tokio::task::spawn_blocking(move || location.read(disk, replica)).await else { return false };
-        let (state, node) = (self.state(), self.shared.config.node);
-        let Some((_, mirror)) = views::find(&state, disk) else { return false };
-        // If the instance can move, `Outdate(own)` comes first.
-        let stays_member = !can_move(&state, disk, node, record.as_ref());
-        !mirror.is_member(replica) || stays_member && !may_be_ahead(&state, mirror, node, record.as_ref())
+        can_abandon(&self.state(), disk, self.shared.config.node, record.as_ref())
     }
 }

@@ -1,7 +1,7 @@
 //! Backing devices that are slow (S7, W8), can't be opened (O6), or hold wrong data (R3).
 
 use mirror::engine::{Event, Mutant, VerifyStatus};
-use mirror::manager::can_move;
+use mirror::manager::{can_abandon, can_move};
 use model::{Command, MirrorMode};
 
 use super::{
@@ -137,11 +137,20 @@ fn may_be_given_up(world: &World, node: usize) -> bool {
 
 /// The node outdates its replica and releases the disk, and the guest boots on the other node.
 fn give_up(world: &mut World, owner: usize) {
-    let run = world.guest.run;
     outdate(world, owner);
+    abandon(world);
+    boot_on(world, 1 - owner);
+}
+
+/// Ends the run without a clean stop.
+fn abandon(world: &mut World) {
+    let run = world.guest.run;
     guest::stop(world);
     world.log.apply(Command::Disown { instance: INSTANCE, run, want: None }).expect("it is that run");
-    start_on(world, 1 - owner);
+}
+
+fn boot_on(world: &mut World, node: usize) {
+    start_on(world, node);
     world.broadcast_view();
     assert_progress(world);
 }
@@ -178,10 +187,41 @@ fn a_replica_that_may_have_continued_alone_is_not_given_up() {
 #[test]
 #[should_panic(expected = "I5")]
 fn giving_up_a_replica_that_continued_alone_loses_writes() {
+    let (mut world, owner) = closed_after_continuing_alone();
+    give_up(&mut world, owner);
+}
+
+fn closed_after_continuing_alone() -> (World, usize) {
     let (mut world, owner) = quiet(2, MirrorMode::Manual);
     world.cut_both(0, 1);
     world.log_down = true;
     assert_progress(&mut world);
     world.kill_daemon(owner);
-    give_up(&mut world, owner);
+    (world, owner)
+}
+
+/// O6, and step 1 of a restore in place (9.4) that then fails.
+#[test]
+fn a_replica_that_continued_alone_is_abandoned_only_as_the_last_member() {
+    let (mut world, owner) = closed_after_continuing_alone();
+    let may_be_abandoned =
+        |world: &World| can_abandon(&world.log.state, DISK, node_id(owner), world.nodes[owner].boot_record.as_ref());
+    assert!(!may_be_abandoned(&world));
+    outdate(&mut world, 1 - owner);
+    assert!(may_be_abandoned(&world));
+    abandon(&mut world);
+    world.log_down = false;
+    world.start_daemon(owner);
+    boot_on(&mut world, owner);
+    world.finish();
+}
+
+/// The mutant: the run ends although [`can_abandon`] forbids it, so the stale member can get the instance.
+#[test]
+#[should_panic(expected = "I2")]
+fn abandoning_a_replica_that_continued_alone_loses_writes() {
+    let (mut world, owner) = closed_after_continuing_alone();
+    abandon(&mut world);
+    world.log_down = false;
+    boot_on(&mut world, 1 - owner);
 }

@@ -234,9 +234,20 @@ fn a_write_would_wait_as_for_any_other_change_of_the_superblock() {
 
 #[test]
 fn no_crash_or_power_failure_counts_as_going_back() {
-    for seed in seeds(0..100) {
+    run_with_counters(0..100);
+}
+
+fn run_with_counters(default: std::ops::Range<u64>) {
+    for seed in seeds(default) {
         let plan =
             Plan { records_starts: true, snapshots: seed % 5 == 0, ..Plan::new(seed, 2 + usize::from(seed % 7 < 2)) };
         crate::disk::run(plan).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    }
+}
+
+mod long {
+    #[test]
+    fn no_fault_of_a_fresh_seed_counts_as_going_back() {
+        super::run_with_counters(crate::testing::from_seed(2_000));
     }
 }
