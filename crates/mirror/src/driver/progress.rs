@@ -1,12 +1,14 @@
 //! A replica's notices, accumulated into a state that other tasks can wait on.
 
-use model::{Epoch, ReplicaId, RunId, SnapshotId, Uuid};
+use model::{Epoch, ReplicaId, RunId, SnapshotId, Uuid, Version};
 
 use crate::engine::Notice;
 
 /// The notices of a replica that still apply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
+    /// The version of the disk's record that was last sent to the replica. Later events find it there.
+    pub version: Version,
     /// The epoch and the run that the replica serves.
     pub serving: Option<(Epoch, Option<RunId>)>,
     /// The epoch in which it was serving when it was deposed.

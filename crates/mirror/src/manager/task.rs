@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, OptionFuture};
-use model::{DiskId, Epoch, Generation, NodeGeneration, ReplicaId, RunId, State};
+use model::{DiskId, Epoch, Generation, NodeGeneration, ReplicaId, RunId, State, Version};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
-use super::{Holders, Shared, cuts, rewind, views};
+use super::{Holders, OPEN_TIMEOUT, Shared, cuts, rewind, views};
 use crate::backing::{Backing, Limits, ReplicaThread};
 use crate::driver::{Chain, Driver, DriverContext, DriverTask, Progress};
 use crate::engine::{Event, View};
@@ -62,6 +62,13 @@ impl Slot {
     /// Returns why the replica is not running, if that is known.
     pub fn failure(&self) -> Option<String> {
         self.progress.borrow().failed.clone()
+    }
+
+    /// Waits until the replica has this version of the disk's record. A request that overtook it would leave out a
+    /// member that has just joined. That is safe, so the wait may time out.
+    pub async fn catch_up(&self, version: Version) {
+        let mut progress = self.progress.subscribe();
+        drop(tokio::time::timeout(OPEN_TIMEOUT, progress.wait_for(|progress| progress.version >= version)).await);
     }
 
     /// Closes the replica and waits until its I/O has completed.
@@ -282,6 +289,7 @@ impl ReplicaTask {
                 if view.is_some() && view != last_view {
                     view.clone().into_iter().for_each(|view| driver.event(Event::View(view)));
                     last_view = view;
+                    self.progress.send_modify(|progress| progress.version = mirror.ver);
                 }
                 if let Some(run) = views::run_of(mirror, me) {
                     // Hypervisors that were connected before a restart are waiting for their export.

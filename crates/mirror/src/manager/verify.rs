@@ -27,6 +27,9 @@ impl ReplicaManager {
             return Err(ReplicaManagerError::Drbd { disk, why });
         }
         let (slot, driver) = self.open_slot(disk, OPEN_TIMEOUT).await?;
+        if let Some((_, mirror)) = views::find(&self.state(), disk) {
+            slot.catch_up(mirror.ver).await;
+        }
         if slot.progress.borrow().serving.is_none() {
             return Err(ReplicaManagerError::NotServed { disk });
         }

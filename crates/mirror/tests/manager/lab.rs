@@ -26,14 +26,17 @@ pub const HANG_TIMEOUT: Duration = Duration::from_secs(20);
 pub struct Log {
     state: Mutex<State>,
     newest: watch::Sender<Arc<State>>,
+    /// The state that the nodes have without a barrier.
+    delivered: watch::Sender<Arc<State>>,
+    is_lagging: watch::Sender<bool>,
     /// All accepted commands.
     pub accepted: Mutex<Vec<Command>>,
 }
 
 impl Log {
     fn new() -> Arc<Self> {
-        let newest = watch::Sender::new(Arc::default());
-        Arc::new(Self { state: Mutex::default(), newest, accepted: Mutex::default() })
+        let (newest, delivered, is_lagging) = Default::default();
+        Arc::new(Self { state: Mutex::default(), newest, delivered, is_lagging, accepted: Mutex::default() })
     }
 
     fn apply(&self, incarnation: Incarnation, commands: Vec<Command>) -> Result<Vec<Applied>, Rejection> {
@@ -43,9 +46,23 @@ impl Log {
         let applied = state.apply(&proposal);
         if applied.is_ok() {
             self.accepted.lock().unwrap().extend(proposal.commands);
-            self.newest.send_replace(Arc::new(state.clone()));
+            let next = Arc::new(state.clone());
+            // One step, so that neither a test nor a node's barrier is behind the other's state.
+            self.newest.send_modify(|newest| {
+                if !*self.is_lagging.borrow() {
+                    self.delivered.send_replace(next.clone());
+                }
+                *newest = next;
+            });
         }
         applied
+    }
+
+    /// Keeps new entries and the outcomes of proposals from the nodes, or delivers them again.
+    pub fn set_lagging(&self, is_lagging: bool) {
+        let _no_entries = self.state.lock().unwrap();
+        self.is_lagging.send_replace(is_lagging);
+        self.delivered.send_replace(self.state());
     }
 
     pub fn run(&self, commands: Vec<Command>) -> Vec<Applied> {
@@ -83,7 +100,9 @@ impl Authority for NodeAuthority {
             self.unanswered.send_modify(|count| *count += 1);
             return Outcome::Unknown;
         }
-        outcome_of(&self.log.apply(incarnation, vec![command]))
+        let outcome = outcome_of(&self.log.apply(incarnation, vec![command]));
+        drop(self.log.is_lagging.subscribe().wait_for(|is_lagging| !is_lagging).await);
+        outcome
     }
 
     async fn barrier(&self) -> Option<Arc<State>> {
@@ -91,7 +110,7 @@ impl Authority for NodeAuthority {
     }
 
     fn watch(&self) -> watch::Receiver<Arc<State>> {
-        self.log.newest.subscribe()
+        self.log.delivered.subscribe()
     }
 }
 

@@ -201,6 +201,26 @@ async fn a_replica_fetches_what_it_lacks_under_load_and_while_the_instance_is_st
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_the_primary_has_not_heard_of_yet_holds_the_snapshot() {
+    let lab = Lab::new(2, prompt_outdating()).await;
+    let (disk, run, _) = lab.served_disk().await;
+    lab.stop(2).await;
+    fill(&lab.device(1, &disk, run), 0, MIB, 1).await;
+    lab.log.until("the peer is outdated", |state| disk.members(state) == 1).await;
+    lab.log.set_lagging(true);
+    lab.start(2).await;
+    lab.in_sync(&disk).await;
+
+    let deliver_late = async {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        lab.log.set_lagging(false);
+    };
+    let (id, ()) = tokio::join!(take(&lab, &disk, Purpose::Backup), deliver_late);
+    assert_eq!(lab.log.state().snapshot_holders(id), [NodeId(1), NodeId(2)].into());
+    lab.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_rollback_precedes_the_guest_survives_a_crash_and_reaches_everyone() {
     let mut rng = seeded_rng("rollback");
     let lab = Lab::new(2, prompt_outdating()).await;

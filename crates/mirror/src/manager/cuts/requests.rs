@@ -49,12 +49,14 @@ impl ReplicaManager {
         let disks: BTreeSet<DiskId> = disks.into_iter().collect();
         let (mut slots, mut requests) = (Vec::<(Arc<Slot>, Driver)>::new(), Vec::new());
         for &disk in &disks {
-            let cut = self.find_in(disk, |mirror| mirror.cuts.get(&snapshot).cloned()).await;
-            let cut = cut.filter(|it| it.holders.is_empty());
-            let cut = cut.ok_or_else(|| failed(disk, snapshot, "it has been taken or removed meanwhile"))?;
+            let cut = self.find_in(disk, |mirror| Some((mirror.cuts.get(&snapshot)?.clone(), mirror.ver))).await;
+            let cut = cut.filter(|(cut, _)| cut.holders.is_empty());
+            let (cut, version) = cut.ok_or_else(|| failed(disk, snapshot, "it has been taken or removed meanwhile"))?;
             requests.push(Event::Cut(snapshot, cut.keeps));
             self.admits(disk, run, OPEN_TIMEOUT).await?;
-            slots.push(self.open_slot(disk, OPEN_TIMEOUT).await?);
+            let (slot, driver) = self.open_slot(disk, OPEN_TIMEOUT).await?;
+            slot.catch_up(version).await;
+            slots.push((slot, driver));
         }
         let Some((first, _)) = slots.first() else { return Ok(Holders::new()) };
         let mut last = first.last_cut.lock().await;
