@@ -38,7 +38,21 @@ pub(crate) fn of(disk: &Disk, parents: &[Disk], location: &Location) -> Vec<Stri
                     copy the disk again";
         warnings.push(text.into());
     }
+    if let Location::File(path) = location
+        && let Some(lock) = vmware_lock(path)
+    {
+        warnings.push(format!(
+            "it has VMware's lock {lock:?}, so its machine has crashed or is still running. If it runs, shut it down \
+             and copy the disk again"
+        ));
+    }
     warnings
+}
+
+/// A flat extent has no header that could mark it as open. The lock is named after its descriptor.
+fn vmware_lock(path: &Path) -> Option<PathBuf> {
+    let descriptor = path.file_name()?.to_str()?.replace("-flat.vmdk", ".vmdk");
+    Some(path.with_file_name(descriptor + ".lck")).filter(|lock| lock.symlink_metadata().is_ok())
 }
 
 fn find_child(disk: &Disk, path: &Path) -> Option<PathBuf> {

@@ -150,6 +150,8 @@ async fn a_base_with_a_child_and_an_unclosed_image_get_a_warning() {
         ("qcow2 a.qcow2", "a.qcow2", "qemu-img create -f qcow2 -u -F qcow2 -b /old/a.qcow2 a.monday 4M", "a.monday"),
         ("vhdx -o block_size=1M a.vhdx; touch a_data_1F.avhdx", "a.vhdx", "touch a_2E.avhdx", "a_2E.avhdx"),
         ("vdi a.vdi; convert vdi other.vdi", "a.vdi", vdi_child, "b.vdi"),
+        (flat, "a.vmdk", "mkdir a.vmdk.lck", "still running"),
+        (flat, "a-flat.vmdk", "mkdir a.vmdk.lck", "still running"),
         ("vmdk a", "a", r"printf '\1' | dd of=a bs=1 seek=72 conv=notrunc", "still running"),
         (split, "a.vmdk", r"printf '\1' | dd of=a-s001.vmdk bs=1 seek=72 conv=notrunc", "still running"),
     ] {
