@@ -30,7 +30,13 @@ fn write(out: &mut String, tree: &Tree, level: usize, after_key: bool) {
             let mut begin = Entries::new(out, after_key);
             for (key, entry) in entries {
                 begin.next(out, level);
-                out.push_str(&yaml::key(key));
+                let written = yaml::key(key);
+                if written.chars().count() > yaml::MAX_IMPLICIT_KEY {
+                    out.extend(["? ", &written, "\n"]);
+                    begin.next(out, level);
+                } else {
+                    out.push_str(&written);
+                }
                 out.push_str(": ");
                 match entry {
                     Tree::Text(text) if FLOW_SEQUENCE_KEYS.contains(&key.as_str()) && yaml::is_flow_sequence(text) => {

@@ -3,6 +3,9 @@
 
 use std::borrow::Cow;
 
+/// Maximum number of characters of a key that is not introduced by `?`.
+pub(super) const MAX_IMPLICIT_KEY: usize = 1024;
+
 /// Returns a text as a key in a block, where leading spaces would change the indentation.
 pub(super) fn key(text: &str) -> Cow<'_, str> {
     if !text.is_empty() && !text.starts_with(' ') { scalar(text) } else { double_quoted(text).into() }

@@ -48,6 +48,7 @@ fn awkward_texts() -> Vec<String> {
     let triples = pairs.flat_map(|pair| characters().map(move |third| format!("{pair}{third}")));
     let others = "ro x: y;&a;!a;|;>;%a;@a;`a;=;<<;...;0x_;2026-13-45;a\tb;a\rb;\u{1b}[0m;a\u{85}b;a\u{2028}b;São 🐟";
     let texts = triples.chain(others.split(';').chain(["0000-01-01", "2016-12-31 23:59:60"]).map(String::from));
+    let texts = texts.chain(["a".repeat(1024), "a".repeat(1025), "\t".repeat(600)]);
     texts.filter(|text| !text.is_empty() && !text.starts_with(' ')).collect()
 }
 
