@@ -148,3 +148,15 @@ fn a_stored_image_is_named_in_the_question_and_locked() {
     assert!(question.contains("'debian'") && !question.contains("OS scripts"), "{question}");
     assert!(jobs::ops::locks(&reinstall, &state).contains_key(&jobs::locks::Lock::Image("debian".into())));
 }
+
+#[test]
+fn removing_an_image_names_those_that_would_be_reinstalled_from_it() {
+    let file = json!({"from": "file", "node": "node02", "path": "/srv/given"});
+    let lab = Lab::with(op("OP_IMAGE_ADD", json!({"image_name": "debian", "source": file})));
+    lab.run_to_success(creation(os_image("debian")));
+    lab.run_to_success(set_for_os("debian"));
+    let job = lab.run_job(op("OP_IMAGE_REMOVE", json!({"image_name": "debian"})));
+    lab.outcome(job).unwrap();
+    let log = lab.lines(job).concat();
+    assert!(log.contains("'os-image' of OS busybox, instance vm1"), "{log}");
+}

@@ -131,6 +131,14 @@ async fn announce(ctx: &Context) -> Result<(), Halt> {
 }
 
 pub async fn remove(ctx: &Context, ImageRemove { image_name: name }: ImageRemove) -> Result<Value, Halt> {
-    ctx.commit("remove", vec![Command::RemoveImage { name }]).await?;
+    ctx.commit("remove", vec![Command::RemoveImage { name: name.clone() }]).await?;
+    let users = os_image::users(&ctx.state(), &name).join(", ");
+    if !users.is_empty() {
+        ctx.warn(format!(
+            "Image '{name}' is still the 'os-image' of {users}. Their installations are refused until you change that \
+             parameter, or add an image with this name"
+        ))
+        .await?;
+    }
     Ok(Value::Null)
 }

@@ -136,6 +136,15 @@ pub fn of_reinstallation(state: &State, op: &InstanceReinstall) -> Result<Option
     effective(state, op.os_type.as_ref().unwrap_or(&instance.os), own, state.node_name(instance.primary))
 }
 
+/// Describes the operating systems and instances whose own parameter names an image of the library.
+pub(super) fn users(state: &State, image: &str) -> Vec<String> {
+    let names_image = |params: &Params| params.get(OS_IMAGE).is_some_and(|value| value.to_string() == image);
+    let systems = state.cluster.iter().flat_map(|cluster| &cluster.os).filter(|(_, os)| names_image(&os.osparams));
+    let instances = state.instances.values().filter(|instance| names_image(&instance.osparams));
+    let systems = systems.map(|(name, _)| format!("OS {name}"));
+    systems.chain(instances.map(|instance| format!("instance {}", instance.name))).collect()
+}
+
 /// Chooses the image once, before the step `next_step`, and checks that the job's user may name it.
 pub async fn resolve(
     ctx: &Context,
