@@ -41,7 +41,7 @@ pub(crate) fn run(repository: &Repository, request: &Backup) -> Result<BackupRep
     let (mut earlier, _) = Snapshot::all(files)?;
     let after_newest = earlier.last().and_then(|last| last.order().checked_add(SignedDuration::from_nanos(1)).ok());
     earlier.retain(|snapshot| snapshot.subject.id == request.subject.id);
-    let mut doubts = doubts::find(files, &earlier)?;
+    let (mut doubts, examined) = doubts::find(files, &earlier)?;
     let mut parents = Parents { files, earlier: &earlier, loaded: None };
     let mut plans = request.disks.iter().map(|source| Plan::new(source, &mut parents)).collect::<Result<Vec<_>>>()?;
     drop(parents);
@@ -73,6 +73,7 @@ pub(crate) fn run(repository: &Repository, request: &Backup) -> Result<BackupRep
     let lineage = Lineage {
         order: after_newest.map_or(time, |after| after.max(time)),
         doubts: doubts::ranges(&earlier, &doubts),
+        examined,
         cursors: plans.iter().map(|plan| (plan.source.name.clone(), plan.cursor)).collect(),
     };
     let (disks, reports) = plans.into_iter().map(Plan::finish).unzip();

@@ -4,7 +4,7 @@
 //! removed or inserted, that was another disk, and each later backup inherited the error. The manifests show where this
 //! can have happened. They are expensive to reach and expire with their backups, so each new backup records the result.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::RangeInclusive;
 
 use jiff::Timestamp;
@@ -25,8 +25,9 @@ pub(super) type Doubts = HashMap<Id, Doubt>;
 /// The manifests that were read, by the ID of the backup; `None` if one is damaged.
 type Manifests = HashMap<Id, Option<Storage>>;
 
-/// Returns the doubts about `snapshots`, which are in order.
-pub(super) fn find(files: &Files, snapshots: &[Snapshot]) -> Result<Doubts> {
+/// Returns the doubts about `snapshots`, which are in order, and the count for the next backup's
+/// [`examined`](crate::repository::lineage::Lineage::examined).
+pub(super) fn find(files: &Files, snapshots: &[Snapshot]) -> Result<(Doubts, usize)> {
     let mut chains = BTreeMap::<&str, Vec<&Snapshot>>::new();
     for snapshot in snapshots {
         chains.entry(&snapshot.subject.id).or_default().push(snapshot);
@@ -36,13 +37,17 @@ pub(super) fn find(files: &Files, snapshots: &[Snapshot]) -> Result<Doubts> {
     let affected = unexamined.iter().flat_map(|chain| affected(chain, &manifests));
     let mut doubts: Doubts = affected.map(|id| (id, Doubt::OtherDisk)).collect();
     for chain in chains.values() {
-        let Some(newest) = chain.iter().rev().find_map(|snapshot| snapshot.lineage.as_ref()) else { continue };
-        for (doubt, range) in &newest.doubts {
+        // The newest backup's record lacks those whose files were missing when it was made.
+        let lineages = chain.iter().filter_map(|snapshot| snapshot.lineage.as_ref());
+        let mut seen = HashSet::new();
+        for (doubt, range) in lineages.flat_map(|lineage| &lineage.doubts).filter(|(_, range)| seen.insert(range)) {
             let named = chain.iter().filter(|snapshot| range.contains(&snapshot.order()));
             doubts.extend(named.map(|snapshot| (snapshot.id, *doubt)));
         }
     }
-    Ok(doubts)
+    let old = snapshots.iter().filter(|snapshot| snapshot.lineage.is_none());
+    let is_incomplete = old.clone().any(|snapshot| matches!(manifests.get(&snapshot.id), Some(None)));
+    Ok((doubts, if is_incomplete { 0 } else { old.count() }))
 }
 
 /// Returns the doubts about one subject's backups as the next one records them.
@@ -56,8 +61,9 @@ fn needs_manifests(chain: &[&Snapshot]) -> bool {
     let has_second_disk = |snapshot: &&Snapshot| {
         snapshot.disks.iter().any(|disk| disk.name.starts_with("disk") && disk.name != "disk0.raw")
     };
-    let ends_unrecorded = matches!(chain, [_, .., newest] if newest.lineage.is_none());
-    ends_unrecorded && chain.iter().any(has_second_disk)
+    let old = chain.iter().filter(|snapshot| snapshot.lineage.is_none()).count();
+    let examined = chain.last().and_then(|newest| newest.lineage.as_ref()).map_or(0, |lineage| lineage.examined);
+    old >= 2 && old > examined && chain.iter().any(has_second_disk)
 }
 
 /// Reads enough manifests that each of the others has the disks of the one before it. Each round scans the index once.

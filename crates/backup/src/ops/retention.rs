@@ -9,7 +9,7 @@ use crate::{BackupInfo, Listing};
 
 pub(crate) fn list(repository: &Repository) -> Result<Listing> {
     let (snapshots, damaged) = Snapshot::all(&repository.files)?;
-    let doubts = doubts::find(&repository.files, &snapshots)?;
+    let (doubts, _) = doubts::find(&repository.files, &snapshots)?;
     let info = |snapshot: &Snapshot| BackupInfo { doubt: doubts.get(&snapshot.id).copied(), ..snapshot.info() };
     Ok(Listing {
         backups: snapshots.iter().map(info).collect(),

@@ -13,6 +13,8 @@ pub(crate) struct Lineage {
     pub order: Timestamp,
     /// The subject's earlier backups that are in doubt, by their order. Their IDs change when restic copies them.
     pub doubts: Vec<(Doubt, RangeInclusive<Timestamp>)>,
+    /// How many backups of version 0.8.0 or older the doubts account for; none if one's manifest was unreadable.
+    pub examined: usize,
     /// For each disk's name, the chunk at which the next comparison begins.
     pub cursors: BTreeMap<String, usize>,
 }
@@ -21,9 +23,12 @@ impl Lineage {
     /// Returns `None` for a backup of version 0.8.0 or older.
     pub fn parse<'a>(tags: impl Iterator<Item = &'a String>) -> Option<Self> {
         let (mut order, mut doubts, mut cursors) = (None, Vec::new(), BTreeMap::new());
+        let mut examined = 0;
         for (key, value) in tags.filter_map(|tag| tag.split_once('=')) {
             if key == "order" {
                 order = value.parse().ok();
+            } else if key == "examined" {
+                examined = value.parse().ok()?;
             } else if key == "compare-from" {
                 let (name, chunk) = value.split_once(':')?;
                 cursors.insert(name.to_owned(), chunk.parse().ok()?);
@@ -32,12 +37,15 @@ impl Lineage {
                 doubts.push((doubt, first.parse().ok()?..=last.parse().ok()?));
             }
         }
-        Some(Self { order: order?, doubts, cursors })
+        Some(Self { order: order?, doubts, examined, cursors })
     }
 
     pub fn tags(&self) -> Vec<String> {
         let mut tags = vec![format!("order={}", self.order)];
         tags.extend(self.cursors.iter().map(|(name, chunk)| format!("compare-from={name}:{chunk}")));
+        if self.examined > 0 {
+            tags.push(format!("examined={}", self.examined));
+        }
         for (kind, key) in DOUBTS {
             let ranges = self.doubts.iter().filter(|(doubt, _)| *doubt == kind);
             tags.extend(ranges.map(|(_, range)| format!("{key}={}/{}", range.start(), range.end())));

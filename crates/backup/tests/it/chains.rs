@@ -31,6 +31,14 @@ async fn doubts(fixture: &Fixture) -> Vec<Option<Doubt>> {
     fixture.run(List {}).await.backups.iter().map(|backup| backup.doubt).collect()
 }
 
+/// Runs `work` while the files in a directory of the repository are missing.
+async fn without(fixture: &Fixture, directory: &str, work: impl Future<Output = ()>) {
+    let files = Vec::from_iter(fixture.files(directory).into_iter().map(|path| (fs::read(&path).unwrap(), path)));
+    files.iter().for_each(|(_, path)| fs::remove_file(path).unwrap());
+    work.await;
+    files.iter().for_each(|(content, path)| fs::write(path, content).unwrap());
+}
+
 /// Removes from all backups the tags that version 0.8.0 did not write.
 fn make_old(fixture: &Fixture) {
     let snapshots: Vec<Value> = serde_json::from_slice(&fixture.restic(&["snapshots", "--json"])).unwrap();
@@ -69,10 +77,18 @@ async fn old_backups_are_in_doubt_from_the_move_of_a_disk_until_it_is_read_again
     let doubt = Some(Doubt::OtherDisk);
     assert_eq!(doubts(&fixture).await, [None, None, doubt, doubt, doubt, None]);
 
-    back_up(7, [4, 5], 1024).await;
+    // A backup that can't see the old ones, or their manifests, does not clear them.
+    for (time, directory) in [(7, "snapshots"), (8, "index")] {
+        without(&fixture, directory, back_up(time, [4, 5], 1024)).await;
+        assert_eq!(doubts(&fixture).await[..6], [None, None, doubt, doubt, doubt, None], "{directory}");
+    }
+
+    back_up(9, [4, 5], 1024).await;
     let evidence = fixture.run(List {}).await.backups.into_iter().take(3).map(|backup| backup.id).collect();
     fixture.run(Remove { backups: evidence }).await;
-    assert_eq!(doubts(&fixture).await, [doubt, doubt, None, None]);
+    assert_eq!(doubts(&fixture).await, [doubt, doubt, None, None, None, None]);
+    without(&fixture, "snapshots", back_up(10, [4, 5], 1024)).await;
+    assert_eq!(doubts(&fixture).await[..3], [doubt, doubt, None]);
 }
 
 #[tokio::test]
