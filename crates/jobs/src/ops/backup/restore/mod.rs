@@ -135,6 +135,9 @@ async fn stop(ctx: &Context, op: &BackupRestore, plan: &Plan, old: &Instance) ->
     if old.want == AdminState::Up {
         ctx.log(format!(" - INFO: Shutting down instance {}", old.name)).await?;
     }
+    if ctx.state().level >= Level::NINTH && !ctx.is_done(ADD) {
+        outdate_peers_of_lost_replicas(ctx, old.id).await?;
+    }
     instance::shutdown(&ctx.within("stop"), InstanceShutdown::new(&old.name, op.shutdown_timeout)).await?;
     // A shutdown also succeeds if the node was declared dead after the checks.
     let state = ctx.state();
@@ -144,6 +147,28 @@ async fn stop(ctx: &Context, op: &BackupRestore, plan: &Plan, old: &Instance) ->
         }
         Some(_) | None => Ok(()),
     }
+}
+
+/// A primary that may write alone, and can't open its replica, does not release the disk while it has other members:
+/// they may lack writes (protocol, O6). This outdates them, as the end of its generation would (7.2). A repetition finds
+/// nothing to do, so it is no step.
+async fn outdate_peers_of_lost_replicas(ctx: &Context, id: InstanceId) -> Result<(), Halt> {
+    let state = ctx.state();
+    let instance = find_id(&state, id)?;
+    let Some(by) = instance.owner.filter(|owner| !state.has_ended(*owner)) else { return Ok(()) };
+    for disk in &instance.disks {
+        let Some(mirror) = disk.mirror.as_ref().filter(|mirror| mirror.kernel.is_none()) else { continue };
+        let peers = Vec::from_iter(mirror.in_sync().into_iter().filter(|rid| mirror.replicas[rid].node != by.node));
+        if !state.may_write_alone(mirror) || !mirror.is_member_on(by.node) || peers.is_empty() {
+            continue;
+        }
+        let reports = ctx.call(by.node, calls::Replicas { disks: vec![disk.id] }).await?;
+        if reports.iter().any(|report| report.state == "Diskless" && report.failed.is_some()) {
+            let (disk, epoch, ver) = (disk.id, mirror.epoch, mirror.ver);
+            ctx.propose(vec![Command::Outdate { disk, by, epoch, ver, replicas: peers }]).await?;
+        }
+    }
+    Ok(())
 }
 
 fn with_disks(instance: &Instance, disks: Vec<Disk>) -> Option<NewStorage> {
