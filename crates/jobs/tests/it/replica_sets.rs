@@ -106,6 +106,12 @@ fn replicas_that_can_not_be_added_or_have_to_stay_are_refused() {
     for op in [replace("vm2", None), replace("vm2", Some("node03"))] {
         assert!(refused(op).starts_with("Instance 'vm2' has more than one secondary node (node02, node04); "));
     }
+    let change = model::NodeChange { vm_capable: Some(true), ..Default::default() };
+    lab.apply(vec![Command::ModifyNode { node: NodeId(3), change }]).unwrap();
+    let Opcode::InstanceReplaceDisks(mut moving) = replace("vm2", Some("node03")) else { unreachable!() };
+    moving.old_secondary = Some("node02".into());
+    let refusal = refused(Opcode::InstanceReplaceDisks(moving));
+    assert!(refusal.contains("then 'cardume disk add-replica vm2 node03'"), "{refusal}");
     assert_eq!(in_sync(&lab, "vm2"), [[1, 2, 4], [1, 2, 4]]);
     lab.check();
 }
