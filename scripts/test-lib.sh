@@ -55,7 +55,7 @@ build_digest() {
 		find . \( -path ./.git -o -path ./target -o -path ./guest/target -o -name __pycache__ \) -prune \
 			-o -type f -exec sha256sum {} +
 		[ -z "${CARDUME_BIN:-}" ] || sha256sum "$CARDUME_BIN"
-		env | grep -E '^(CARDUME_(RELEASES|TEST_FAULTS|TEST_LOSSES)|SEEDS|RUSTFLAGS|CARGO_PROFILE_[A-Z_]*)=' || true
+		env | grep -E '^(CARDUME_(RELEASES|TEST_FAULTS|TEST_LOSSES|TEST_OPERATIONS)|SEEDS|RUSTFLAGS|CARGO_PROFILE_[A-Z_]*)=' || true
 		cargo --version
 	} | LC_ALL=C sort | sha256sum | cut -c1-16
 }
