@@ -1,12 +1,13 @@
 //! Answers the question what a job would destroy. It is not a job itself, so it waits for no queue and no lock.
 
+use jobs::ops::preview::orphans;
 use model::State;
 use model::limits::JOB_OPCODES;
 use protocol::backups::BackupEntry;
 use protocol::preview::Preview;
 use protocol::{ErrorCode, Failure, Opcode};
 
-use crate::backups::{history, in_time};
+use crate::backups::{ask, history, in_time};
 use crate::term::MasterTerm;
 
 pub(crate) async fn of(term: &MasterTerm, ops: &[Opcode]) -> Result<Preview, Failure> {
@@ -16,6 +17,11 @@ pub(crate) async fn of(term: &MasterTerm, ops: &[Opcode]) -> Result<Preview, Fai
     let state = crate::confirmed_state(&term.member).await?;
     let mut preview = Preview::default();
     for op in ops {
+        if let Opcode::NodeRemoveOrphans(op) = op {
+            let stored = ask(term, jobs::ops::find_node(&state, &op.node_name)?, orphans::listing(&state)).await?;
+            preview.append(orphans::preview(&op.node_name, &orphans::among(&term.member.state(), stored)));
+            continue;
+        }
         let backups = match jobs::ops::preview::target(op) {
             Some(target) => in_time(target, listing(term, &state, target, op)).await?,
             None => Vec::new(),

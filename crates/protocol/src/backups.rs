@@ -203,6 +203,10 @@ pub struct BackupEntry {
     /// Why it may not restore what the disks held.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub doubt: Option<Doubt>,
+    /// The ID of a backup on the same target that is not listed, because its snapshot file can't be read. Its instance
+    /// and its time are unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unreadable_beside: Option<String>,
 }
 
 /// A disk in a backup.
@@ -224,6 +228,15 @@ pub fn vanished(target: &str, health: &Health) -> Option<(String, String)> {
          delete their data with 'cardume backup prune --target {target} --accept-vanished'"
     );
     Some((text, advice))
+}
+
+/// Returns a sentence, without a full stop, if a listing lacks backups that can't be read.
+pub fn incomplete_listing(listed: &[BackupEntry]) -> Option<String> {
+    let id = short_id(listed.first()?.unreadable_beside.as_ref()?);
+    Some(format!(
+        "The target has backups that cannot be read, among them {id}. They may be newer ones of any instance; check \
+         their files in the repository's 'snapshots'"
+    ))
 }
 
 /// Abbreviates the ID of a backup, as restic does.

@@ -39,5 +39,6 @@ pub(super) fn entry(mut info: BackupInfo) -> Option<BackupEntry> {
         frozen: info.labels.get(FROZEN).is_some_and(|it| it == "true"),
         disks: info.disks.into_iter().map(|disk| BackupDisk { name: disk.name, size: disk.size }).collect(),
         doubt: info.doubt,
+        unreadable_beside: None,
     })
 }

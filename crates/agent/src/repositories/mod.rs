@@ -69,7 +69,7 @@ impl Member {
         Ok(OpenedRepository { id: opened.id, created: opened.created })
     }
 
-    /// See [`protocol::agent::Call::ListBackups`]. A snapshot that can't be read is left to `verify`.
+    /// See [`protocol::agent::Call::ListBackups`].
     pub(crate) async fn list_backups(
         &self,
         repository: &Repository,
@@ -78,6 +78,10 @@ impl Member {
         let access = self.access(repository)?;
         let listing = access.run(backup::List {}).await?;
         let mut entries: Vec<_> = listing.backups.into_iter().filter_map(labels::entry).collect();
+        // The released reply is a bare list, so each entry has to say that the list is incomplete.
+        for entry in &mut entries {
+            entry.unreadable_beside = listing.unreadable.first().cloned();
+        }
         let to_check = entries.iter().filter(|entry| Some(entry.instance_id) == damage_of && entry.doubt.is_none());
         let backups: Vec<_> = to_check.map(|entry| entry.id.clone()).collect();
         // A lost index file has no note in the repository, and a repair removes the note of a missing pack.

@@ -3,7 +3,7 @@
 use clap::Args;
 use model::JobId;
 use protocol::Opcode;
-use protocol::backups::{BackupEntry, BackupRequest, short_id};
+use protocol::backups::{BackupEntry, BackupRequest, incomplete_listing, short_id};
 use protocol::format::{Units, date_time, size};
 use protocol::op::{
     BackupForget, BackupPrune, BackupRestore, BackupRestoreConfig, BackupRun, BackupVerify, BackupVerifyBoot,
@@ -124,7 +124,8 @@ pub(super) async fn history(session: &mut Session, args: HistoryArgs) -> Result<
     if args.json {
         return session.json(&backups);
     }
-    let warnings: Vec<_> = backups.iter().filter_map(BackupEntry::warning).collect();
+    let warnings: Vec<_> =
+        backups.iter().filter_map(BackupEntry::warning).chain(incomplete_listing(&backups)).collect();
     if backups.is_empty() {
         return session.say(format_args!("Backup target '{target}' has no backups{of}."));
     }

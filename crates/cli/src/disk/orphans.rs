@@ -31,16 +31,11 @@ pub(crate) struct RemoveArgs {
 }
 
 impl RemoveArgs {
-    pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
+    pub(super) async fn run(mut self, session: &mut Session) -> Result<u8, Error> {
         let [node_name] = usage::exactly("remove-orphans", self.args)?;
         let question = format!("Delete all replicas on node {node_name} that belong to no instance?");
         let op = Opcode::NodeRemoveOrphans(NodeRemoveOrphans { node_name });
-        // After a restore, an orphan may be the only copy of what was written since the backup.
-        if confirm::is_attended(session) && !(self.force || self.json || self.job.dry_run || self.job.submit) {
-            let listing = JobOptions { dry_run: true, print_jobid: false, ..self.job.clone() };
-            follow::one(session, op.clone(), &listing).await?;
-        }
-        confirm::confirm(session, self.force || self.job.dry_run, &question, "--force")?;
+        confirm::loss(session, self.force, [op.clone()], &mut self.job, &question).await?;
         if !self.json {
             follow::one(session, op, &self.job).await?;
         } else if let Some(deleted) = follow::quietly(session, op, &self.job).await? {

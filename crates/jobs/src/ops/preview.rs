@@ -1,9 +1,8 @@
 //! What an opcode would destroy: the one text for the command line's question, the web form and the dry run.
 
-use model::backup::Condition;
 use model::snapshot::{Purpose, Snapshot};
 use model::{AdminState, Disk, Instance, State, Timestamp};
-use protocol::backups::{BackupEntry, short_id};
+use protocol::backups::BackupEntry;
 use protocol::format::{Units, date_time_utc, size};
 use protocol::op::{BackupRestore, InstanceReinstall, SnapshotRemove, SnapshotRollback};
 use protocol::preview::Preview;
@@ -15,6 +14,7 @@ use super::backup::{forget, inventory, restore};
 use super::common::mirrors::nodes_of;
 use super::disk::disk_list;
 use super::image::os_image;
+pub use super::node::orphans;
 use super::snapshot::find_snapshot;
 
 /// Returns the backup target whose listing [`of`] needs.
@@ -63,17 +63,11 @@ pub(super) fn of_restore(state: &State, op: &BackupRestore, backup: &BackupEntry
     let is_own = state.cluster.as_ref().is_some_and(|cluster| backup.is_from(cluster));
     let maker = if is_own { "this cluster".into() } else { format!("another cluster, '{}'", backup.cluster) };
     preview.about(&backup.id, format!("The {} will be restored. It was made by {maker}.", describe(backup)));
-    preview.lines.extend(backup.warning().map(|warning| format!("WARNING: {warning}.")));
-    let target = state.backups.targets.get(&op.target);
-    if target.is_some_and(|target| target.health.conditions.get(&backup.id) == Some(&Condition::Damaged)) {
-        preview.say("WARNING: The last verification found this backup damaged.");
+    for warning in inventory::warnings(state, &op.target, backup, all) {
+        preview.say(format!("WARNING: {warning}."));
     }
     if op.allow_gaps {
         preview.say("What is damaged in it will read as zeroes.");
-    }
-    if let Some(last) = inventory::unlisted_last(state, &op.target, backup.instance_id, all) {
-        let (id, time) = (short_id(&last.backup), date_time_utc(last.time));
-        preview.say(format!("WARNING: The instance's last backup, {id} from {time}, has vanished or cannot be read."));
     }
     let newest = all.iter().rfind(|other| other.instance_id == backup.instance_id);
     if let Some(newer) = newest.filter(|newest| newest.id != backup.id) {

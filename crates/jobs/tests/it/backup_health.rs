@@ -125,3 +125,25 @@ fn a_restore_says_that_it_takes_an_older_backup_because_the_last_has_vanished() 
     let lines = lab.lines(job);
     assert!(lines.iter().any(|line| line.contains("has vanished") && line.contains(&last.id[..8])), "{lines:?}");
 }
+
+#[test]
+fn every_use_of_a_backup_says_why_it_may_be_the_wrong_one() {
+    for (key, value, warning) in [
+        ("doubt", json!(model::backup::Doubt::OtherDisk), "may hold another disk's data"),
+        ("unreadable_beside", json!("0123456789"), "among them 01234567"),
+    ] {
+        for verb in ["VERIFY", "RESTORE", "MOUNT", "VERIFY_BOOT"] {
+            let lab = Lab::after(backed_up);
+            let repository = lab.machine(1).repository;
+            let mut entry = json!(repository.lock()[0].0);
+            entry[key] = value.clone();
+            repository.lock()[0].0 = serde_json::from_value(entry).unwrap();
+            let mut parameters = json!({"instance_name": "vm1"});
+            if verb == "RESTORE" {
+                parameters["replace"] = true.into();
+            }
+            let lines = lab.lines(lab.run_job(op(&format!("OP_BACKUP_{verb}"), parameters)));
+            assert!(lines.concat().contains(warning), "{verb}: {lines:?}");
+        }
+    }
+}

@@ -47,6 +47,7 @@ impl Machine {
                     frozen: new.frozen,
                     disks: disks.collect(),
                     doubt: None,
+                    unreadable_beside: None,
                 };
                 stored.retain(|(entry, _)| entry.id != backup.id);
                 stored.push((backup.clone(), new.manifest.clone()));
@@ -55,7 +56,7 @@ impl Machine {
                     bytes_read: 1,
                     bytes_stored: 1,
                     full_reads: Vec::new(),
-                    differing: Vec::new(),
+                    differing: self.backup_differences.clone(),
                 })
             }
             Call::RunBackupTask { task: BackupTask::Restore { disks, run, .. }, .. } => {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use model::{JobId, Timestamp};
+use model::{JobId, Timestamp, Uuid};
 use protocol::preview::Preview;
 use protocol::{Failure, Opcode};
 use serde_json::{Value, json};
@@ -13,6 +13,7 @@ use crate::dry_runs::submit_dry;
 use crate::identity::{back_up, keep_last, rename, swap_names, with_two};
 use crate::lab::Lab;
 use crate::operations::{reinstall, remove, startup};
+use crate::replicas::StoredReplica;
 use crate::states::{modification, opcode};
 
 fn preview(lab: &Lab, op: &Opcode) -> Preview {
@@ -147,4 +148,26 @@ fn a_queued_job_may_mean_the_instance_that_an_earlier_job_names() {
     for job in jobs {
         lab.outcome(job).unwrap();
     }
+}
+
+#[test]
+fn an_orphan_that_appears_after_the_question_is_not_deleted() {
+    let lab = Lab::new();
+    let add_orphan = |number| {
+        let (replica, disk) = (model::ReplicaId(Uuid::from_u128(number)), model::DiskId(Uuid::from_u128(number)));
+        let stored = StoredReplica { disk, size_mib: 8, content: "data".into() };
+        lab.change_machine(2, |machine| drop(machine.mirrored.stored.insert(replica, stored)));
+        replica
+    };
+    let op = Opcode::NodeRemoveOrphans(protocol::op::NodeRemoveOrphans { node_name: "node02".into() });
+    let mut seen = Preview::default();
+    seen.about(add_orphan(0xa1), "the first");
+    let second = add_orphan(0xa2);
+    let refusal = confirm(&lab, op.clone(), seen.clone()).unwrap_err();
+    assert!(refusal.text.starts_with("Since the confirmation"), "{refusal}");
+    assert_eq!(lab.machine(2).mirrored.stored.len(), 2);
+
+    seen.about(second, "the second");
+    confirm(&lab, op, seen).unwrap();
+    assert!(lab.machine(2).mirrored.stored.is_empty());
 }

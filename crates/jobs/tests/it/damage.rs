@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
-use model::{Command, NodeId};
+use model::{Command, Level, NodeId};
 use protocol::Opcode;
 use serde_json::json;
 
+use crate::backups::{backup, with_mirrored};
 use crate::disks::{add_replica, created_mirrored, in_sync, replace, verify_disks};
+use crate::identity::keep_last;
 use crate::interruption::{Case, succeeds};
 use crate::lab::{Fault, Lab};
 use crate::snapshots::{clone_with, op, roll_back, take};
@@ -134,4 +136,29 @@ fn a_repair_in_the_default_direction_keeps_both_copies_of_a_snapshot_that_differ
     damage_snapshot(&lab);
     lab.run(op("OP_INSTANCE_VERIFY_DISKS", json!({"repair": true}))).unwrap();
     assert_eq!(snapshots(&lab), [(true, vec![1, 2]), (true, vec![2])]);
+}
+
+#[test]
+fn a_backup_that_differs_on_the_secondary_is_made_again_even_during_an_upgrade() {
+    for (level, recorded) in [(Level::EIGHTH, None), (Level::NINTH, Some(4096))] {
+        let lab = Lab::at_level(level);
+        with_mirrored(&lab);
+        lab.change_machine(2, |machine| machine.backup_differences.push(("disk0.raw".into(), 4096)));
+        let job = lab.run_to_success(backup());
+        let last_attempt = lab.lines(job).into_iter().rfind(|line| line.starts_with("* storing"));
+        assert_eq!(last_attempt.unwrap(), "* storing vm1 in 'nas' from node node01");
+        assert_eq!(lab.outcome(job).unwrap()["bytes_differing"].as_u64(), recorded);
+    }
+}
+
+#[test]
+fn no_backup_is_forgotten_for_its_age_while_the_replicas_differ() {
+    let lab = Lab::after(with_mirrored);
+    let good = lab.run(backup()).unwrap()["backup"].clone();
+    damage(&lab, 4096);
+    lab.run_job(verify_disks("vm1"));
+    lab.run_to_success(backup());
+    assert!(lab.run(keep_last("vm1")).unwrap_err().text.contains("replicas of instance 'vm1' differ"));
+    lab.run_to_success(repair());
+    assert_eq!(lab.run(keep_last("vm1")).unwrap(), json!([good]));
 }

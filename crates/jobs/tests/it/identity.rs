@@ -157,3 +157,14 @@ fn exports_that_only_share_their_name_are_told_apart() {
     lab.change_machine(4, |machine| machine.exports = earlier);
     assert!(lab.run(import("copy", ["node01", ""], "file")).unwrap_err().text.contains("choose one with --src-node"));
 }
+
+#[test]
+fn a_backup_under_another_cluster_name_is_not_called_another_instances() {
+    let lab = with_two();
+    let old = relabelled(&lab, |backup| {
+        (backup.cluster_id, backup.cluster, backup.time) = (None, "former".into(), Timestamp(0));
+    });
+    back_up(&lab, "vm1");
+    let refusal = lab.run(restore(json!({"replace": true, "at": 0}))).unwrap_err().text;
+    assert!(refusal.contains("was made by cluster 'former'") && refusal.contains(&old[..8]), "{refusal}");
+}

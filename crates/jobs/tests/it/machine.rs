@@ -100,6 +100,8 @@ pub struct Machine {
     pub repository: crate::backups::Stored,
     /// Whether another process has locked it.
     pub is_repository_busy: bool,
+    /// What a backup on this machine finds changed although nothing was written: disks' names and bytes.
+    pub backup_differences: Vec<(String, u64)>,
     /// The fence agent actions that it ran.
     pub fenced: Vec<String>,
     /// Its installed certificate.
@@ -204,6 +206,7 @@ impl Machine {
             Call::VerifyDisk { disk, repair } => self.compare(*disk, *repair)?,
             Call::RepairDisk { disk, .. } => self.compare(*disk, true)?,
             Call::StoredReplicas { .. } => return Ok(self.mirrored.listing()),
+            Call::RemoveOrphan(orphan) => drop(self.mirrored.stored.remove(&orphan.replica)),
             Call::DigestDisk(disk) => return self.digests(disk),
             Call::RunOsScript { script, spec, run } => {
                 assert!(!self.runs(&spec.name), "an OS is installed under a running guest");

@@ -104,7 +104,7 @@ pub(crate) async fn in_time<T>(target: &str, work: impl Future<Output = Result<T
     })
 }
 
-async fn ask<R: NodeRpc>(term: &MasterTerm, node: NodeId, call: R) -> Result<R::Response, Failure> {
+pub(crate) async fn ask<R: NodeRpc>(term: &MasterTerm, node: NodeId, call: R) -> Result<R::Response, Failure> {
     term.ask(node, call, 2 * REPOSITORY_TIMEOUT).await.map_err(|error| match error {
         CallError::Failed(failure) => failure,
         CallError::Unreachable(why) => {

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::repository::{self, describe};
 use super::selection::{Selection, ambiguous_id};
 use crate::context::{Context, Halt};
-use crate::ops::{confirmation, wrong_input};
+use crate::ops::{confirmation, wrong_input, wrong_state};
 
 /// Maximum number of backups that a preview names.
 const MAX_LISTED: usize = 100;
@@ -76,6 +76,13 @@ impl Choice {
         let cluster = state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?;
         let selection = Selection { instance_name: Some(name), ..Selection::default() };
         let subject = subject(state, op, all);
+        if subject.and_then(|id| state.instances.get(&id)).is_some_and(|instance| instance.replicas_differ()) {
+            return Err(wrong_state(format!(
+                "The replicas of instance '{name}' differ, so an older backup may have the only good copy of a block. \
+                 Nothing was removed; repair them as 'cardume disk verify {name}' advises and make a new backup, or \
+                 name the backups with --id"
+            )));
+        }
         let (series, foreign): (Vec<_>, Vec<_>) = selection
             .filter(state, &op.target, all.to_vec())?
             .into_iter()

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::backup::{BackupChange, Condition, Health, HealthChange, Success};
 use model::{Command, InstanceId, Level, NodeId, State};
-use protocol::backups::BackupEntry;
+use protocol::backups::{BackupEntry, incomplete_listing, short_id};
+use protocol::format::date_time_utc;
 
 use super::repository;
 use crate::context::{Context, Halt};
@@ -34,8 +35,24 @@ fn expected(state: &State, name: &str) -> BTreeSet<String> {
     ids
 }
 
+/// Returns why `backup`, which was chosen from `all`, may not hold what its user expects. No sentence has a full stop.
+pub fn warnings(state: &State, target: &str, backup: &BackupEntry, all: &[BackupEntry]) -> Vec<String> {
+    let mut warnings = Vec::from_iter(backup.warning());
+    let condition = state.backup_target(target).ok().and_then(|target| target.health.conditions.get(&backup.id));
+    if condition == Some(&Condition::Damaged) {
+        warnings.push("The last verification found this backup damaged".into());
+    }
+    if let Some(last) = unlisted_last(state, target, backup.instance_id, all) {
+        let (id, time) = (short_id(&last.backup), date_time_utc(last.time));
+        warnings.push(format!("The instance's last backup, {id} from {time}, has vanished or cannot be read"));
+    } else {
+        warnings.extend(incomplete_listing(all));
+    }
+    warnings
+}
+
 /// Returns an instance's last backup, if a target should list it and `all` lacks it.
-pub fn unlisted_last(state: &State, target: &str, instance: InstanceId, all: &[BackupEntry]) -> Option<Success> {
+fn unlisted_last(state: &State, target: &str, instance: InstanceId, all: &[BackupEntry]) -> Option<Success> {
     let last = state.backups.outcome(instance, target)?.success.clone()?;
     let is_listed = all.iter().any(|backup| backup.id == last.backup);
     (!is_listed && expected(state, target).contains(&last.backup)).then_some(last)

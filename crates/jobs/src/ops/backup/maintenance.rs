@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use model::backup::{BackupChange, Condition, HealthChange, Maintenance, Part, SCHEDULER};
 use model::{Command, Level, State};
 use protocol::agent::{BackupProgress, BackupTask};
-use protocol::backups::{short_id, vanished};
+use protocol::backups::{incomplete_listing, short_id, vanished};
 use protocol::op::{BackupPrune, BackupVerify};
 use protocol::{Failure, Opcode};
 use serde_json::{Value, json};
@@ -121,6 +121,10 @@ async fn check_backups(ctx: &Context, op: &BackupVerify) -> Result<(Findings, Op
     let (node, backups) = ctx.step("check", || async { Ok((node, ids)) }).await?;
     let doubts: Vec<_> = chosen.iter().filter_map(|backup| Some((backup.id.clone(), backup.warning()?))).collect();
     for (_, warning) in doubts.iter().take(MAX_DAMAGE_LINES) {
+        ctx.warn(warning).await?;
+    }
+    // A verification of the whole target fails for them.
+    if !is_whole && let Some(warning) = incomplete_listing(&chosen) {
         ctx.warn(warning).await?;
     }
     let choose_part = || async { Ok(ctx.state().backups.next_part(&op.target)) };

@@ -92,5 +92,10 @@ pub fn check_id(id: &str) -> Result<(), Failure> {
 /// Returns the one backup that a request means; see [`Selection::choose`].
 pub async fn find(ctx: &Context, target: &str, selection: &Selection<'_>) -> Result<BackupEntry, Halt> {
     let (_, all) = list(ctx, target).await?;
-    Ok(selection.choose(&ctx.state(), target, all)?)
+    let state = ctx.state();
+    let backup = selection.choose(&state, target, all.clone())?;
+    for warning in super::inventory::warnings(&state, target, &backup, &all) {
+        ctx.warn(warning).await?;
+    }
+    Ok(backup)
 }

@@ -92,7 +92,15 @@ async fn begin(ctx: &Context, op: &BackupRun, plan: Plan) -> Result<Capture, Hal
 }
 
 async fn store_and_confirm(ctx: &Context, op: &BackupRun, capture: &Capture) -> Result<Success, Halt> {
-    let success = ctx.step(STORE, || store(ctx, op, capture)).await?;
+    let store = || async {
+        let mut success = store(ctx, op, capture).await?;
+        // An older node would drop the field from its copy of the state.
+        if ctx.state().level < Level::NINTH {
+            success.bytes_differing = None;
+        }
+        Ok(success)
+    };
+    let success = ctx.step(STORE, store).await?;
     ctx.step("confirm", || capture::confirm(ctx, capture)).await?;
     Ok(success)
 }
@@ -170,8 +178,7 @@ async fn store_from(ctx: &Context, op: &BackupRun, capture: &Capture, opened: Op
                 ))
                 .await?;
             }
-            let is_recorded = !differing.is_empty() && state.level >= Level::NINTH;
-            let bytes_differing = is_recorded.then(|| differing.iter().map(|(_, bytes)| bytes).sum());
+            let bytes_differing = (!differing.is_empty()).then(|| differing.iter().map(|(_, bytes)| bytes).sum());
             Ok(Success {
                 backup: backup.id,
                 time: backup.time,

@@ -30,7 +30,7 @@ impl Selection<'_> {
             .filter(|backup| self.backup_id.is_none_or(|id| backup.id.starts_with(id)))
             .partition(|backup| self.is_of_instance(state, backup));
         match (self.backup_id, &matching[..]) {
-            (_, []) => Err(self.not_found(target, &others)),
+            (_, []) => Err(self.not_found(state, target, &others)),
             (Some(id), [_, _, ..]) => Err(ambiguous_id(id)),
             _ => Ok(matching),
         }
@@ -54,7 +54,7 @@ impl Selection<'_> {
             // The listing has the order of making, which a wrong clock can separate from that of the times.
             candidates.sort_by_key(|backup| backup.time);
         }
-        let newest = candidates.pop().ok_or_else(|| self.not_found(target, &foreign))?;
+        let newest = candidates.pop().ok_or_else(|| self.not_found(state, target, &foreign))?;
         let is_rival = |other: &&BackupEntry| {
             !(is_same_cluster(other, &newest) || other.is_from(cluster) && newest.is_from(cluster))
         };
@@ -78,7 +78,7 @@ impl Selection<'_> {
     }
 
     /// `others` are the backups that were passed over because of their instance or their cluster.
-    fn not_found(self, target: &str, others: &[BackupEntry]) -> Failure {
+    fn not_found(self, state: &State, target: &str, others: &[BackupEntry]) -> Failure {
         let id = self.backup_id.map(|id| format!(" {id}")).unwrap_or_default();
         let of = self.instance_name.map(|name| format!(" of instance '{name}'")).unwrap_or_default();
         let until = self.at.map(|at| date_time_utc(Timestamp(at.saturating_mul(1_000_000))));
@@ -88,8 +88,10 @@ impl Selection<'_> {
              its backups"
         );
         if let Some(namesake) = others.iter().rfind(|backup| Some(backup.instance.as_str()) == self.instance_name) {
+            let is_same = namesake.is_of(state, &namesake.instance);
+            let origin = if is_same { "was made by" } else { "is of another instance with that name, in" };
             text += &format!(
-                ". The {} is of another instance with that name, in cluster '{}'; --id {} chooses it",
+                ". The {} {origin} cluster '{}'; --id {} chooses it",
                 describe(namesake),
                 namesake.cluster,
                 short_id(&namesake.id)

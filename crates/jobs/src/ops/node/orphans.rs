@@ -3,19 +3,28 @@
 
 use std::collections::BTreeSet;
 
-use model::{DiskTemplate, NodeId, ReplicaId};
+use model::{DiskTemplate, NodeId, ReplicaId, State};
 use protocol::agent::{Call, StoredReplica, calls};
+use protocol::preview::Preview;
 use serde_json::{Value, json};
 
 use crate::context::{Context, Halt};
-use crate::ops::find_node;
+use crate::ops::{confirmation, find_node};
+
+/// Returns the RPC that lists a node's replicas.
+pub fn listing(state: &State) -> calls::StoredReplicas {
+    let volumes = state.cluster.as_ref().map_or_else(String::new, |cluster| cluster.storage_dir(DiskTemplate::Plain));
+    calls::StoredReplicas { volumes }
+}
 
 async fn find(ctx: &Context, node: NodeId) -> Result<Vec<StoredReplica>, Halt> {
-    let volumes = ctx.state().cluster.as_ref().map_or_else(String::new, |it| it.storage_dir(DiskTemplate::Plain));
-    let mut stored = ctx.call(node, calls::StoredReplicas { volumes }).await?;
-    // Read the state after the reply: a replica is in its job's step records from before its creation until an instance
-    // has it.
-    let state = ctx.state();
+    let stored = ctx.call(node, listing(&ctx.state())).await?;
+    Ok(among(&ctx.state(), stored))
+}
+
+/// Returns the orphans in a listing. `state` must have been read after it: a replica is in its job's step records from
+/// before its creation until an instance has it.
+pub fn among(state: &State, mut stored: Vec<StoredReplica>) -> Vec<StoredReplica> {
     let mirrors = state.instances.values().flat_map(|it| &it.disks).filter_map(|disk| disk.mirror.as_ref());
     let known: BTreeSet<ReplicaId> = mirrors.flat_map(|mirror| mirror.replicas.keys().copied()).collect();
     stored.retain(|it| !known.contains(&it.replica));
@@ -24,11 +33,21 @@ async fn find(ctx: &Context, node: NodeId) -> Result<Vec<StoredReplica>, Halt> {
         let records: String = ops.map(|op| json!(op.steps).to_string()).collect();
         stored.retain(|it| !records.contains(&it.replica.to_string()));
     }
-    Ok(stored)
+    stored
+}
+
+/// Returns what their removal destroys. After a restore, an orphan may have the only copy of the newest writes.
+pub fn preview(node: &str, orphans: &[StoredReplica]) -> Preview {
+    let mut preview = Preview::default();
+    preview.say(format!("Node {node} has {} orphaned replica(s).", orphans.len()));
+    for orphan in orphans {
+        preview.about(orphan.replica, format!("Lost: {} ({} MiB).", orphan.path, orphan.size_mib));
+    }
+    preview
 }
 
 /// Returns the `verify` warnings for a node's orphans.
-pub async fn warnings(ctx: &Context, node: NodeId) -> Result<Vec<String>, Halt> {
+pub(crate) async fn warnings(ctx: &Context, node: NodeId) -> Result<Vec<String>, Halt> {
     let state = ctx.state();
     let is_asked = Call::StoredReplicas { volumes: String::new() }.since() <= state.level;
     let Some(name) = state.nodes.get(&node).filter(|it| is_asked && !it.is_witness()).map(|it| &it.name) else {
@@ -46,13 +65,10 @@ pub async fn warnings(ctx: &Context, node: NodeId) -> Result<Vec<String>, Halt> 
     }
 }
 
-pub async fn remove(ctx: &Context, name: &str) -> Result<Value, Halt> {
+pub(crate) async fn remove(ctx: &Context, name: &str) -> Result<Value, Halt> {
     let node = find_node(&ctx.state(), name)?;
     let orphans = ctx.step("check", || find(ctx, node)).await?;
-    ctx.log(format!("Node {name} has {} orphaned replica(s)", orphans.len())).await?;
-    for orphan in &orphans {
-        ctx.log(format!("* {} ({} MiB)", orphan.path, orphan.size_mib)).await?;
-    }
+    confirmation::announce(ctx, &preview(name, &orphans)).await?;
     for orphan in &orphans {
         ctx.call(node, calls::RemoveOrphan(orphan.clone())).await?;
     }

@@ -29,7 +29,7 @@ pub struct Damage {
     serial: usize,
     sector: usize,
     /// Whether a verification has reported it.
-    is_known: bool,
+    pub is_known: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -143,7 +143,11 @@ impl Model {
             }
             Backup { label, full } => self.back_up(site, name, *label, *full)?,
             ScheduledBackup { label } => self.back_up(site, name, *label, false)?,
-            Expire { keep } => self.expire(site, name, *keep)?,
+            Expire { keep } => match self.instances.get(&key)?.damage {
+                None => self.expire(site, name, *keep)?,
+                // Damage that no command has shown may have been found by the monthly comparison.
+                Some(damage) => return damage.is_known.then_some(Outcome::Fails),
+            },
             Restore { placement } => return self.restore_newest(site, name, placement.template),
             RestoreId { label, placement } => self.restore(site, name, *label, placement.template)?,
             RestoreLost { label } => {

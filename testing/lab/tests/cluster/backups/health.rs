@@ -54,3 +54,17 @@ fn vanished_and_damaged_backups_are_reported_until_they_are_back() {
     sh(&format!("cardume backup forget --force --id {last} && cardume backup prune && cardume backup verify"));
     assert_state(&cluster, "forgotten");
 }
+
+#[test]
+fn a_restore_of_a_removed_instance_warns_that_its_newest_backup_may_be_unreadable() {
+    let cluster = formed(1, false);
+    add_target(&cluster, "/run/nas");
+    add_vm1(&cluster, "-t file -n node01");
+    back_up(&cluster, "node01");
+    let newest = back_up(&cluster, "node01").0;
+    cluster.ok("node01", &format!("gnt-instance remove -f vm1 && truncate -s 9 /run/nas/snapshots/{newest}"));
+    for command in ["history vm1", "restore -t file -n node01 vm1"] {
+        let output = cluster.ok("node01", &format!("cardume backup {command} 2>&1"));
+        assert!(output.contains(&format!("among them {}", &newest[..8])), "{command}: {output}");
+    }
+}

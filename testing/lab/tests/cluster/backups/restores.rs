@@ -53,7 +53,17 @@ fn a_copy_of_an_export_is_imported_after_the_original_was_replaced() {
 
 #[test]
 fn an_instance_whose_replicas_are_all_lost_is_restored_in_place() {
-    let cluster = formed(2, true);
+    restore_over_lost_replicas(true);
+}
+
+/// In manual mode, nothing proves that a lost replica was not ahead of the other.
+#[test]
+fn an_instance_whose_replicas_are_all_lost_is_restored_without_a_witness() {
+    restore_over_lost_replicas(false);
+}
+
+fn restore_over_lost_replicas(has_witness: bool) {
+    let cluster = formed(2, has_witness);
     let id = backed_up(&cluster, "-t drbd -n node01:node02");
     cluster.ok("node01", "gnt-instance shutdown vm1");
     for node in ["node02", "node01"] {
@@ -101,7 +111,7 @@ fn a_mirrored_instance_is_restored_while_one_of_two_servers_is_down() {
         cluster.run("node01", "cardume disk remove-orphans --dry-run node02").stdout.contains("has 1 orphaned")
     });
     let declined = cluster.run("node01", "echo n | script -qec 'cardume disk remove-orphans node02' /dev/null").stdout;
-    assert!(declined.split_once("Delete all").unwrap().0.contains("has 1 orphaned"), "{declined}");
+    assert!(declined.split_once("Continue?").unwrap().0.contains("has 1 orphaned"), "{declined}");
     sh("cardume disk add-replica vm1 node02 && cardume disk remove-orphans -f node02 && gnt-instance failover -f vm1");
     assert_holds(&cluster, "vm1", &id);
 }
