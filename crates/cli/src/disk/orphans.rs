@@ -33,7 +33,8 @@ pub(crate) struct RemoveArgs {
 impl RemoveArgs {
     pub(super) async fn run(mut self, session: &mut Session) -> Result<u8, Error> {
         let [node_name] = usage::exactly("remove-orphans", self.args)?;
-        let question = format!("Delete all replicas on node {node_name} that belong to no instance?");
+        let question =
+            format!("Delete all replicas on node {node_name} that belong to no instance? --dry-run lists them.");
         let op = Opcode::NodeRemoveOrphans(NodeRemoveOrphans { node_name });
         confirm::loss(session, self.force, [op.clone()], &mut self.job, &question).await?;
         if !self.json {

@@ -38,6 +38,19 @@ async fn check(ctx: &Context, op: &BackupForget) -> Result<Vec<Expiry>, Halt> {
         (_, all) = repository::on_any_node(ctx, call).await?;
     }
     let mut choice = Choice::new(&ctx.state(), op, &all, ctx.now())?;
+    // Not a part of the choice: after a failed preview, a client asks without limiting the job to any backups.
+    let state = ctx.state();
+    if let Some(instance) = subject(&state, op, &all).and_then(|id| state.instances.get(&id))
+        && instance.replicas_differ()
+    {
+        let name = &instance.name;
+        return Err(wrong_state(format!(
+            "The replicas of instance '{name}' differ, so an older backup may have the only good copy of a block. \
+             Nothing was removed; repair them as 'cardume disk verify {name}' advises and make a new backup, or name \
+             the backups with --id"
+        ))
+        .into());
+    }
     if let Some(confirmed) = confirmation::confirmed(ctx)? {
         // A backup that was made since the question lets more of the old ones expire.
         choice.ids.retain(|id| confirmed.contains(id));
@@ -76,13 +89,6 @@ impl Choice {
         let cluster = state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?;
         let selection = Selection { instance_name: Some(name), ..Selection::default() };
         let subject = subject(state, op, all);
-        if subject.and_then(|id| state.instances.get(&id)).is_some_and(|instance| instance.replicas_differ()) {
-            return Err(wrong_state(format!(
-                "The replicas of instance '{name}' differ, so an older backup may have the only good copy of a block. \
-                 Nothing was removed; repair them as 'cardume disk verify {name}' advises and make a new backup, or \
-                 name the backups with --id"
-            )));
-        }
         let (series, foreign): (Vec<_>, Vec<_>) = selection
             .filter(state, &op.target, all.to_vec())?
             .into_iter()

@@ -4,7 +4,7 @@
 //! keeps its UUID when a second cluster restores it, and both clusters may then back it up to the same target.
 
 use model::{Cluster, State, Timestamp};
-use protocol::backups::{BackupEntry, short_id};
+use protocol::backups::{BackupEntry, incomplete_listing, short_id};
 use protocol::format::date_time_utc;
 use protocol::{ErrorCode, Failure};
 
@@ -96,6 +96,9 @@ impl Selection<'_> {
                 namesake.cluster,
                 short_id(&namesake.id)
             );
+        }
+        if let Some(warning) = incomplete_listing(others) {
+            text += &format!(". {warning}");
         }
         Failure::refused(ErrorCode::UnknownEntity, text)
     }

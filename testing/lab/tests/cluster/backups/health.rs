@@ -67,4 +67,5 @@ fn a_restore_of_a_removed_instance_warns_that_its_newest_backup_may_be_unreadabl
         let output = cluster.ok("node01", &format!("cardume backup {command} 2>&1"));
         assert!(output.contains(&format!("among them {}", &newest[..8])), "{command}: {output}");
     }
+    cluster.fails("cardume backup restore other", &["has no backup", &newest[..8]]);
 }

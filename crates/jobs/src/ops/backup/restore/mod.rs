@@ -135,10 +135,17 @@ async fn stop(ctx: &Context, op: &BackupRestore, plan: &Plan, old: &Instance) ->
     if old.want == AdminState::Up {
         ctx.log(format!(" - INFO: Shutting down instance {}", old.name)).await?;
     }
-    if ctx.state().level >= Level::NINTH && !ctx.is_done(ADD) {
-        outdate_peers_of_lost_replicas(ctx, old.id).await?;
+    let stopping = ctx.within("stop");
+    let shut_down = || instance::shutdown(&stopping, InstanceShutdown::new(&old.name, op.shutdown_timeout));
+    let mut outcome = shut_down().await;
+    // Only as a last resort: the node may be able to prove that another replica has every write.
+    if matches!(outcome, Err(Halt::Failed(_)))
+        && !ctx.was_killed()
+        && outdate_peers_of_lost_replicas(ctx, old.id).await?
+    {
+        outcome = shut_down().await;
     }
-    instance::shutdown(&ctx.within("stop"), InstanceShutdown::new(&old.name, op.shutdown_timeout)).await?;
+    outcome?;
     // A shutdown also succeeds if the node was declared dead after the checks.
     let state = ctx.state();
     match state.may_still_run_on(find_id(&state, old.id)?) {
@@ -151,11 +158,15 @@ async fn stop(ctx: &Context, op: &BackupRestore, plan: &Plan, old: &Instance) ->
 
 /// A primary that may write alone, and can't open its replica, does not release the disk while it has other members:
 /// they may lack writes (protocol, O6). This outdates them, as the end of its generation would (7.2). A repetition finds
-/// nothing to do, so it is no step.
-async fn outdate_peers_of_lost_replicas(ctx: &Context, id: InstanceId) -> Result<(), Halt> {
+/// nothing to do, so it is no step. Returns whether it has outdated any.
+async fn outdate_peers_of_lost_replicas(ctx: &Context, id: InstanceId) -> Result<bool, Halt> {
     let state = ctx.state();
     let instance = find_id(&state, id)?;
-    let Some(by) = instance.owner.filter(|owner| !state.has_ended(*owner)) else { return Ok(()) };
+    let by = match instance.owner {
+        Some(owner) if state.level >= Level::NINTH && !state.has_ended(owner) => owner,
+        Some(_) | None => return Ok(false),
+    };
+    let mut has_outdated = false;
     for disk in &instance.disks {
         let Some(mirror) = disk.mirror.as_ref().filter(|mirror| mirror.kernel.is_none()) else { continue };
         let peers = Vec::from_iter(mirror.in_sync().into_iter().filter(|rid| mirror.replicas[rid].node != by.node));
@@ -166,9 +177,10 @@ async fn outdate_peers_of_lost_replicas(ctx: &Context, id: InstanceId) -> Result
         if reports.iter().any(|report| report.state == "Diskless" && report.failed.is_some()) {
             let (disk, epoch, ver) = (disk.id, mirror.epoch, mirror.ver);
             ctx.propose(vec![Command::Outdate { disk, by, epoch, ver, replicas: peers }]).await?;
+            has_outdated = true;
         }
     }
-    Ok(())
+    Ok(has_outdated)
 }
 
 fn with_disks(instance: &Instance, disks: Vec<Disk>) -> Option<NewStorage> {
