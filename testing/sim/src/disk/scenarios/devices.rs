@@ -218,7 +218,7 @@ fn a_replica_that_continued_alone_is_abandoned_only_as_the_last_member() {
 
 /// The mutant: the run ends although [`can_abandon`] forbids it, so the stale member can get the instance.
 #[test]
-#[should_panic(expected = "I2")]
+#[should_panic(expected = "I5")]
 fn abandoning_a_replica_that_continued_alone_loses_writes() {
     let (mut world, owner) = closed_after_continuing_alone();
     abandon(&mut world);
