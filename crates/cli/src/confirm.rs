@@ -58,13 +58,17 @@ pub(crate) async fn loss(
     if force || job.dry_run {
         return Ok(());
     }
-    let request = Request::Preview(Submit { ops: ops.into(), ..Submit::default() });
+    let ops = ops.into();
+    // This command names nothing of what it deletes, so without the list there is nothing to agree to.
+    let needs_preview = matches!(ops[..], [Opcode::NodeRemoveOrphans(_)]);
+    let request = Request::Preview(Submit { ops, ..Submit::default() });
     let preview: Option<Preview> = match session.client.call(&request).await {
         Ok(preview) => preview,
         // Without a terminal, the exit code is that of the unanswered question.
         Err(CallError::Refused(failure)) if session.interactive && failure.code == Some(ErrorCode::UnknownEntity) => {
             return Err(failure.into());
         }
+        Err(error) if session.interactive && needs_preview => return Err(error.into()),
         Err(error) => {
             session.warn(format_args!("Cannot show what will be lost. {}", Error::from(error)));
             None

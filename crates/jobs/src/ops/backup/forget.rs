@@ -46,7 +46,7 @@ async fn check(ctx: &Context, op: &BackupForget) -> Result<Vec<Expiry>, Halt> {
         let name = &instance.name;
         return Err(wrong_state(format!(
             "The replicas of instance '{name}' differ, so an older backup may have the only good copy of a block. \
-             Nothing was removed; repair them as 'cardume disk verify {name}' advises and make a new backup, or name \
+             Nothing was removed; repair them as 'cardume status' advises and make a new backup, or name \
              the backups with --id"
         ))
         .into());

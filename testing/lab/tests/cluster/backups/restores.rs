@@ -73,7 +73,8 @@ fn restore_over_lost_replicas(has_witness: bool) {
         cluster.wait_for_master(node);
     }
     assert!(!cluster.run("node01", "gnt-instance startup vm1").status.success());
-    cluster.ok("node01", "cardume backup restore -f --start vm1");
+    let log = cluster.ok("node01", "cardume backup restore -f --start vm1");
+    assert!(has_witness || log.contains("they are now outdated"), "{log}");
     assert_holds(&cluster, "vm1", &id);
     cluster.wait_for_sync("node01");
     cluster.stop_and_compare("node01", "vm1");
@@ -105,6 +106,9 @@ fn a_mirrored_instance_is_restored_while_one_of_two_servers_is_down() {
         assert!(sh(&format!("cardume backup restore --start {options} vm1")).contains("disk add-replica"));
         assert_holds(&cluster, name, &id);
     }
+
+    let unlisted = cluster.run("node01", "echo y | script -qec 'cardume disk remove-orphans node02' /dev/null").stdout;
+    assert!(unlisted.contains("does not answer") && !unlisted.contains("y/[n]"), "{unlisted}");
 
     cluster.start("node02").unwrap();
     eventually("node02 is back with its old replica", || {

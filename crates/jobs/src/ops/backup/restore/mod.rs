@@ -143,6 +143,13 @@ async fn stop(ctx: &Context, op: &BackupRestore, plan: &Plan, old: &Instance) ->
         && !ctx.was_killed()
         && outdate_peers_of_lost_replicas(ctx, old.id).await?
     {
+        let (name, node) = (&old.name, ctx.state().node_name(old.primary));
+        ctx.warn(format!(
+            "The old replica on {node} can't be opened, and may have writes that the others lack, so they are now \
+             outdated. If the restore fails, they keep their data; to use it, power {node} off and run 'cardume \
+             instance failover --ignore-consistency {name}'"
+        ))
+        .await?;
         outcome = shut_down().await;
     }
     outcome?;
