@@ -247,6 +247,11 @@ mod long {
         let cluster = form(up(2, true), &["--lease=10000"]);
         let mut monitor = GuestMonitor::create_guest(&cluster, "node02");
         cluster.ok("node01", "cardume ha fence node02 fence_lab port=node02 action=off");
+        // The installation can slow the Raft log so much that the master hands its role over. After an election, the
+        // lease may expire before the new master suspects node02 and asks the fence agent.
+        if cluster.master("witness") != "node01" {
+            cluster.ok("node01", "cardume cluster master-failover");
+        }
         let died = Moment::now();
         cluster.kill("node02").unwrap();
         monitor.wait_for_restart_on("node01", died);

@@ -86,9 +86,9 @@ fn debians_own_definitions_install_what_boots() {
     cluster.fails(&small, &["on node 'node01'", "Device size is too small (64 MB)", log]);
     cluster.ok("node01", &format!("grep 'too small' {log}*.log"));
 
-    // Reinstalling with `noop` leaves the disk unchanged.
-    cluster.fails("gnt-instance modify -o noop vm3", &["OS noop has no parameter filesystem"]);
-    cluster.ok("node01", "gnt-instance modify -o noop -O -filesystem vm3 && gnt-instance reinstall -f vm3");
+    // Reinstalling with `noop` leaves the disk unchanged. Its API version has no parameters, so it ignores them.
+    cluster.fails("gnt-instance modify -O filesytem=ext4 vm3", &["has no parameter filesytem"]);
+    cluster.ok("node01", "gnt-instance modify -o noop vm3 && gnt-instance reinstall -f vm3");
     assert_eq!(host_name(&cluster, disk), "vm3");
     cluster.ok("node01", "gnt-instance add -t file -s 16m -o noop --no-start --no-name-check -n node01 vm5");
     assert_eq!(cluster.ok("node01", "tr -d '\\0' </srv/ganeti/file-storage/vm5/*.disk0 | wc -c"), "0\n");
