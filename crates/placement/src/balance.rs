@@ -127,6 +127,8 @@ fn is_movable(state: &State, reports: &BTreeMap<NodeId, Capacity>, instance: &In
     (instance.disk_template.runs_on_any_node() || !instance.secondaries.is_empty())
         && instance.secondaries.iter().chain([&instance.primary]).all(is_sound)
         && instance.run.is_some_and(|run| reports[&instance.primary].host.memory.runs.contains_key(&run))
+        // The guest would begin to read a replica that may be the damaged one.
+        && !instance.replicas_differ()
         && can_migrate(state, instance)
         && is_balanced(state, instance)
 }

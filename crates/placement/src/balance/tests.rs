@@ -119,6 +119,18 @@ fn what_must_not_move_stays() {
 }
 
 #[test]
+fn an_instance_whose_replicas_differ_stays() {
+    let mut state = model::testing::mirrored("cc", 2);
+    state.instances.values_mut().for_each(|instance| instance.want = AdminState::Up);
+    let instance = state.instances.values().next().unwrap().clone();
+    run(&mut state, vec![Command::Own { instance: instance.id, node: instance.primary }]).unwrap();
+    for differing in [4096, 0] {
+        run(&mut state, vec![Command::Compared { disk: instance.disks[0].id, differing }]).unwrap();
+        assert_eq!(is_movable(&state, &reports(&state), &state.instances[&instance.id]), differing == 0);
+    }
+}
+
+#[test]
 fn a_replica_is_replaced_only_while_it_is_the_secondary() {
     let state = cluster(&[]);
     let actions = |primary, secondary| {
