@@ -47,13 +47,14 @@ pub(crate) fn node_is_off(node: &str) -> String {
 }
 
 /// Shows what the cluster says that `ops` will destroy, asks, and limits `job` to that. `fallback` is the question if
-/// the cluster cannot say it, as during an upgrade. A dry run is not asked about: its log has the same text.
+/// the cluster cannot say it, as during an upgrade; a command that rarely destroys anything has none. A dry run is not
+/// asked about: its log has the same text.
 pub(crate) async fn loss(
     session: &mut Session,
     force: bool,
     ops: impl Into<Vec<Opcode>>,
     job: &mut JobOptions,
-    fallback: &str,
+    fallback: Option<&str>,
 ) -> Result<(), Error> {
     if force || job.dry_run {
         return Ok(());
@@ -70,11 +71,13 @@ pub(crate) async fn loss(
         }
         Err(error) if session.interactive && needs_preview => return Err(error.into()),
         Err(error) => {
-            session.warn(format_args!("Cannot show what will be lost. {}", Error::from(error)));
+            session.warn(format_args!("Cannot show what will be lost; try --dry-run. {}", Error::from(error)));
             None
         }
     };
-    let Some(Preview { lines, objects }) = preview else { return confirm(session, false, fallback, "--force") };
+    let Some(Preview { lines, objects }) = preview else {
+        return fallback.map_or(Ok(()), |question| confirm(session, false, question, "--force"));
+    };
     job.confirmed = Some(objects);
     confirm(session, lines.is_empty(), &format!("{}\nContinue?", lines.join("\n")), "--force")
 }

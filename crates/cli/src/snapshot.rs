@@ -146,7 +146,7 @@ impl JobArgs {
 
     /// Like [`Self::run`], after [`confirm::loss`].
     async fn destroy(mut self, session: &mut Session, force: bool, op: Opcode, question: &str) -> Result<u8, Error> {
-        confirm::loss(session, force, [op.clone()], &mut self.options, question).await?;
+        confirm::loss(session, force, [op.clone()], &mut self.options, Some(question)).await?;
         self.run(session, op).await
     }
 

@@ -1,8 +1,9 @@
 //! Answers the question what a job would destroy. It is not a job itself, so it waits for no queue and no lock.
 
-use jobs::ops::preview::orphans;
+use jobs::ops::preview::{named_exports, orphans};
 use model::State;
 use model::limits::JOB_OPCODES;
+use protocol::agent::calls;
 use protocol::backups::BackupEntry;
 use protocol::preview::Preview;
 use protocol::{ErrorCode, Failure, Opcode};
@@ -21,6 +22,15 @@ pub(crate) async fn of(term: &MasterTerm, ops: &[Opcode]) -> Result<Preview, Fai
             let stored = ask(term, jobs::ops::find_node(&state, &op.node_name)?, orphans::listing(&state)).await?;
             preview.append(orphans::preview(&op.node_name, &orphans::among(&term.member.state(), stored)));
             continue;
+        }
+        if let Some((name, renewed)) = named_exports::deleted_by(&state, op) {
+            let read = |node| async move {
+                let reply = term.ask(node, calls::ReadExport { name: name.into() }, named_exports::READ_TIMEOUT).await;
+                Some((node, reply.ok()??))
+            };
+            let replies = futures::future::join_all(state.backup_nodes().into_iter().map(read)).await;
+            let configs = Vec::from_iter(replies.into_iter().flatten());
+            preview.append(named_exports::preview(&state, name, renewed, &configs));
         }
         let backups = match jobs::ops::preview::target(op) {
             Some(target) => in_time(target, listing(term, &state, target, op)).await?,

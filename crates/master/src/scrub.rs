@@ -60,7 +60,12 @@ fn is_comparable(state: &State, instance: &Instance) -> bool {
 /// The job that compares an instance's disks.
 pub fn job(instance: &Instance) -> serde_json::Result<NewJob> {
     let instance_name = instance.name.clone();
-    let op = Opcode::InstanceVerifyDisks(InstanceVerifyDisks { instance_name, repair: false, repair_from: None });
+    let op = Opcode::InstanceVerifyDisks(InstanceVerifyDisks {
+        instance_name,
+        repair: false,
+        repair_from: None,
+        replace_snapshots: false,
+    });
     let ops = vec![(serde_json::to_value(&op)?, op.summary())];
     Ok(NewJob { ops, priority: PRIORITY, depends: Vec::new(), user: "schedule".into() })
 }

@@ -152,9 +152,8 @@ pub struct ScheduleInfo {
     pub interval_s: u64,
     /// Which backups are kept.
     pub keep: Retention,
-    /// In how many days all data on the target is verified, or 0 for never.
-    #[serde(default)]
-    pub verify_days: u32,
+    /// In how many days all data on the target is verified, or 0 for never. It is null below feature level 9.
+    pub verify_days: Option<u32>,
     /// The next time at which backups become due.
     pub next: Timestamp,
 }
@@ -198,9 +197,12 @@ pub struct BackupEntry {
     pub schedule: Option<String>,
     /// Whether the guest's file systems were frozen.
     pub frozen: bool,
+    /// Whether the instance's replicas were known to differ, so that it may have been read from the damaged one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replicas_differed: bool,
     /// The disks, including those for UEFI variables and the TPM.
     pub disks: Vec<BackupDisk>,
-    /// Why it may not restore what the disks held.
+    /// What was found later that may keep it from restoring what the disks held.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub doubt: Option<Doubt>,
     /// The ID of a backup on the same target that is not listed, because its snapshot file can't be read. Its instance
@@ -245,14 +247,18 @@ pub fn short_id(id: &str) -> &str {
 }
 
 impl BackupEntry {
-    /// Returns a sentence about its [doubt](Self::doubt), without a full stop.
+    /// Returns a sentence, without a full stop, if it may not restore what the guest had written.
     pub fn warning(&self) -> Option<String> {
-        let why = match self.doubt? {
-            Doubt::OtherDisk => {
+        let why = match self.doubt {
+            Some(Doubt::OtherDisk) => {
                 "may hold another disk's data: version 0.8.0 or older made it after a disk was removed or inserted"
             }
-            Doubt::Differed => "may hold wrong data: the next backup found other data where nothing had been written",
-            Doubt::Damaged => "is damaged",
+            Some(Doubt::Differed) => {
+                "may hold wrong data: the next backup found other data where nothing had been written"
+            }
+            Some(Doubt::Damaged) => "is damaged",
+            None if self.replicas_differed => "may hold wrong data: it was made while the replicas differed",
+            None => return None,
         };
         Some(format!("Backup {} of {} {why}", short_id(&self.id), self.instance))
     }

@@ -20,7 +20,7 @@ pub fn expired(backups: &[BackupEntry], keep: Retention, now: Timestamp) -> Vec<
     // The age of a backup from the future is unknown. One that differed may have the only good copy of a block.
     let can_expire = |backup: &&BackupEntry| !backup.time.is_future(now) && backup.doubt != Some(Doubt::Differed);
     let mut candidates: Vec<_> = backups.iter().filter(can_expire).collect();
-    let good = candidates.iter().copied().filter(|backup| backup.doubt.is_none()).collect();
+    let good = candidates.iter().copied().filter(|backup| backup.warning().is_none()).collect();
     let mut kept = BTreeSet::new();
     for mut view in [candidates.clone(), good] {
         kept.extend(kept_by_rules(&view, keep));

@@ -11,6 +11,7 @@ const CLUSTER: &str = "cluster";
 const CLUSTER_ID: &str = "cluster-uuid";
 const SCHEDULE: &str = "schedule";
 const FROZEN: &str = "frozen";
+const REPLICAS_DIFFERED: &str = "replicas-differed";
 /// The fraction of the backup's time.
 const MICROSECONDS: &str = "microseconds";
 
@@ -19,6 +20,9 @@ pub(super) fn of(new: &NewBackup) -> BTreeMap<String, String> {
     labels.extend(new.schedule.clone().map(|name| (SCHEDULE.into(), name)));
     labels.extend(new.cluster_id.map(|id| (CLUSTER_ID.into(), id.to_string())));
     labels.insert(FROZEN.into(), new.frozen.to_string());
+    if new.replicas_differed {
+        labels.insert(REPLICAS_DIFFERED.into(), true.to_string());
+    }
     labels.insert(MICROSECONDS.into(), new.time.subsec_micros().to_string());
     labels
 }
@@ -37,6 +41,7 @@ pub(super) fn entry(mut info: BackupInfo) -> Option<BackupEntry> {
         time: Timestamp(time),
         schedule: info.labels.remove(SCHEDULE).map(printable),
         frozen: info.labels.get(FROZEN).is_some_and(|it| it == "true"),
+        replicas_differed: info.labels.contains_key(REPLICAS_DIFFERED),
         disks: info.disks.into_iter().map(|disk| BackupDisk { name: disk.name, size: disk.size }).collect(),
         doubt: info.doubt,
         unreadable_beside: None,

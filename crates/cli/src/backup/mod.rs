@@ -18,7 +18,7 @@ use crate::instance::AddArgs;
 use crate::listing::{ListArgs, ListFieldsArgs};
 use crate::options::{JobOptions, JsonArgs};
 use crate::session::Session;
-use crate::{follow, listing, usage};
+use crate::{confirm, follow, listing, usage};
 
 #[derive(Parser)]
 pub(crate) enum Command {
@@ -111,6 +111,9 @@ pub(crate) struct ExportArgs {
     args: Vec<String>,
     #[command(flatten)]
     op: BackupExport,
+    /// Don't ask for confirmation
+    #[arg(short, long)]
+    force: bool,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -141,6 +144,9 @@ pub(crate) struct RemoveArgs {
     /// Name of the exported instance
     #[arg(value_name = "INSTANCE")]
     args: Vec<String>,
+    /// Don't ask for confirmation
+    #[arg(short, long)]
+    force: bool,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -169,12 +175,19 @@ impl Command {
             Command::Import(args) => args.add.import(session, args.src_node, args.src_dir).await,
             Command::List(args) => list(session, args).await,
             Command::ListFields(args) => listing::list_fields(session, Resource::Export, &args.names, &args.options),
-            Command::Remove(args) => {
-                let [instance_name] = usage::exactly("remove", args.args)?;
-                follow::run(session, Opcode::BackupRemove(BackupRemove { instance_name }), &args.job).await
-            }
+            Command::Remove(args) => remove(session, args).await,
         }
     }
+}
+
+async fn remove(session: &mut Session, mut args: RemoveArgs) -> Result<u8, Error> {
+    let [instance_name] = usage::exactly("remove", args.args)?;
+    let question = format!("This deletes the export of {instance_name} for good. Continue?");
+    let op = Opcode::BackupRemove(BackupRemove { instance_name });
+    if confirm::is_attended(session) {
+        confirm::loss(session, args.force, [op.clone()], &mut args.job, Some(&question)).await?;
+    }
+    follow::run(session, op, &args.job).await
 }
 
 async fn list(session: &mut Session, ExportsArgs { node, mut list }: ExportsArgs) -> Result<u8, Error> {
@@ -185,9 +198,13 @@ async fn list(session: &mut Session, ExportsArgs { node, mut list }: ExportsArgs
     listing::list(session, Resource::Export, list.names, &list.options).await
 }
 
-async fn export(session: &mut Session, args: ExportArgs) -> Result<u8, Error> {
+async fn export(session: &mut Session, mut args: ExportArgs) -> Result<u8, Error> {
     let [instance_name] = usage::exactly("export", args.args)?;
+    let question = args.op.remove_instance.then_some("This removes the instance after its export. Continue?");
     let op = Opcode::BackupExport(BackupExport { instance_name, ..args.op });
+    if confirm::is_attended(session) {
+        confirm::loss(session, args.force, [op.clone()], &mut args.job, question).await?;
+    }
     match follow::one(session, op, &args.job).await? {
         None => Ok(0),
         Some(result) => Ok(u8::from(result.get(0) != Some(&Value::Bool(true)))),

@@ -214,7 +214,7 @@ pub(super) async fn restore(session: &mut Session, mut args: RestoreArgs) -> Res
             "Instance '{name}' exists. It will be shut down, and its disks and configuration replaced by those of the \
              backup. What was written since the backup is lost, and so are its snapshots. Continue?"
         );
-        confirm::loss(session, args.force, [op.clone()], &mut args.common.job, &question).await?;
+        confirm::loss(session, args.force, [op.clone()], &mut args.common.job, Some(&question)).await?;
     }
     let Common { json, job, .. } = &args.common;
     let code = args.common.run(session, op).await?;
@@ -309,7 +309,7 @@ pub(super) async fn forget(session: &mut Session, mut args: ForgetArgs) -> Resul
     };
     let question = format!("This removes {which} from '{target}' for good. Continue?");
     let op = Opcode::BackupForget(BackupForget { target, backup_ids: args.ids, instance_name: args.instance, keep });
-    confirm::loss(session, args.force, [op.clone()], &mut args.common.job, &question).await?;
+    confirm::loss(session, args.force, [op.clone()], &mut args.common.job, Some(&question)).await?;
     args.common.run(session, op).await
 }
 
@@ -318,11 +318,19 @@ pub(crate) struct PruneArgs {
     /// Also if backups have vanished from the repository: delete their data for good
     #[arg(long)]
     accept_vanished: bool,
+    /// Don't ask for confirmation
+    #[arg(short, long)]
+    force: bool,
     #[command(flatten)]
     common: Common,
 }
 
-pub(super) async fn prune(session: &mut Session, args: PruneArgs) -> Result<u8, Error> {
+pub(super) async fn prune(session: &mut Session, mut args: PruneArgs) -> Result<u8, Error> {
     let op = BackupPrune { target: args.common.target.name(session).await?, accept_vanished: args.accept_vanished };
-    args.common.run(session, Opcode::BackupPrune(op)).await
+    let op = Opcode::BackupPrune(op);
+    if args.accept_vanished && confirm::is_attended(session) {
+        let question = "This deletes the data of all backups that the target does not list. Continue?";
+        confirm::loss(session, args.force, [op.clone()], &mut args.common.job, Some(question)).await?;
+    }
+    args.common.run(session, op).await
 }

@@ -36,7 +36,7 @@ impl RemoveArgs {
         let question =
             format!("Delete all replicas on node {node_name} that belong to no instance? --dry-run lists them.");
         let op = Opcode::NodeRemoveOrphans(NodeRemoveOrphans { node_name });
-        confirm::loss(session, self.force, [op.clone()], &mut self.job, &question).await?;
+        confirm::loss(session, self.force, [op.clone()], &mut self.job, Some(&question)).await?;
         if !self.json {
             follow::one(session, op, &self.job).await?;
         } else if let Some(deleted) = follow::quietly(session, op, &self.job).await? {

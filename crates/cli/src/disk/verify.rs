@@ -30,6 +30,9 @@ pub(crate) struct VerifyArgs {
     /// With --repair: use this node's replicas as the source instead, also overwriting the primary's
     #[arg(long, value_name = "NODE")]
     from: Option<String>,
+    /// With --from: also replace the other nodes' copies of older snapshots, which can't be undone
+    #[arg(long, requires = "from")]
+    replace_snapshots: bool,
     /// With --repair: don't ask for confirmation
     #[arg(short, long, requires = "repair")]
     force: bool,
@@ -53,10 +56,13 @@ impl VerifyArgs {
             return Err(Error::message("--from names the source of a repair; give --repair too"));
         }
         // Scripts have always repaired without a question.
-        if self.repair && session.interactive && session.stdout_is_terminal && !self.force && !self.job.dry_run {
+        if self.repair && confirm::is_attended(session) && !self.force && !self.job.dry_run {
             let disks = reports(session, std::slice::from_ref(&instance_name)).await?;
-            if let Some((source, question)) = repair_question(&disks, self.from.as_deref()) {
-                confirm::confirm(session, false, &question, "--force")?;
+            if let Some((source, mut question)) = repair_question(&disks, self.from.as_deref()) {
+                if self.replace_snapshots {
+                    question += &format!(" Of all older snapshots, only the copies on {source} will be kept.");
+                }
+                confirm::confirm(session, false, &format!("{question} Continue?"), "--force")?;
                 // The instance may have moved during the question, and its new primary is not what was agreed to.
                 let now = reports(session, std::slice::from_ref(&instance_name)).await?;
                 if repair_question(&now, self.from.as_deref()).is_none_or(|(now, _)| now != source) {
@@ -66,7 +72,12 @@ impl VerifyArgs {
         }
         // Never both: an older master ignores `repair_from`, and would copy in the wrong direction.
         let (repair, repair_from) = (self.repair && self.from.is_none(), self.from);
-        let op = InstanceVerifyDisks { instance_name: instance_name.clone(), repair, repair_from };
+        let op = InstanceVerifyDisks {
+            instance_name: instance_name.clone(),
+            repair,
+            repair_from,
+            replace_snapshots: self.replace_snapshots,
+        };
         let op = Opcode::InstanceVerifyDisks(op);
         let result = if self.json {
             follow::quietly(session, op, &self.job).await?
@@ -102,7 +113,7 @@ fn repair_question(disks: &[DiskReport], from: Option<&str>) -> Option<(String, 
     let amount = if known > 0 { format!(" ({} KiB when last compared)", known.div_ceil(1024)) } else { String::new() };
     let question = format!(
         "Where the replicas of {instance} differ{amount}, the data on {source} will overwrite the data on {}. Nothing \
-         shows which is right; --from chooses another source. Continue?",
+         shows which is right; --from chooses another source.",
         targets.join(" and ")
     );
     Some((source.to_owned(), question))

@@ -286,6 +286,6 @@ async fn remove(session: &mut Session, mut args: RemoveArgs) -> Result<u8, Error
     let question =
         format!("Instance {instance_name} will be removed, and all data on its disks will be lost. Continue?");
     let op = Opcode::InstanceRemove(InstanceRemove { instance_name, ..args.op });
-    confirm::loss(session, args.force, [op.clone()], &mut args.job, &question).await?;
+    confirm::loss(session, args.force, [op.clone()], &mut args.job, Some(&question)).await?;
     follow::run(session, op, &args.job).await
 }

@@ -86,7 +86,7 @@ impl ModifyArgs {
         let op = Opcode::InstanceSetParams(Box::new(change));
         if removes_disk && confirm::is_attended(session) {
             let question = "All data on the removed disks will be lost. Continue?";
-            confirm::loss(session, force, [op.clone()], &mut job, question).await?;
+            confirm::loss(session, force, [op.clone()], &mut job, Some(question)).await?;
         }
         let result = follow::one(session, op, &job).await?;
         if follow::changed(session, "instance", &name, result.as_ref())? {

@@ -78,7 +78,7 @@ impl ReinstallArgs {
         let (names, several) = self.selection.confirmed(session, "reinstall").await?;
         let ops = Vec::from_iter(names.iter().cloned().map(op));
         let question = "The operating system will be reinstalled, and all data on the disks may be lost. Continue?";
-        confirm::loss(session, self.force, ops.clone(), &mut self.job, question).await?;
+        confirm::loss(session, self.force, ops.clone(), &mut self.job, Some(question)).await?;
         let work = names.into_iter().zip(ops).map(|(name, op)| (name, vec![op])).collect();
         Ok(u8::from(follow::each(session, work, &self.job, several).await? > 0))
     }
@@ -128,7 +128,7 @@ impl RecreateArgs {
         let op = Opcode::InstanceRecreateDisks(op);
         if confirm::is_attended(session) {
             let question = "The disks will be replaced by empty ones. Continue?";
-            confirm::loss(session, self.force, [op.clone()], &mut self.job, question).await?;
+            confirm::loss(session, self.force, [op.clone()], &mut self.job, Some(question)).await?;
         }
         follow::run(session, op, &self.job).await
     }

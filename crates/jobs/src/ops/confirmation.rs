@@ -73,7 +73,7 @@ pub fn confirmed(ctx: &Context) -> Result<Option<BTreeSet<String>>, Failure> {
     parameter(ctx, CONFIRMED)
 }
 
-/// Writes a preview to the job log. Fails if it goes beyond what the user has confirmed.
+/// Writes a preview to the job log, if it passes [`check_confirmed`].
 pub async fn announce(ctx: &Context, preview: &Preview) -> Result<(), Halt> {
     check_confirmed(ctx, preview)?;
     for line in &preview.lines {
@@ -82,7 +82,8 @@ pub async fn announce(ctx: &Context, preview: &Preview) -> Result<(), Halt> {
     Ok(())
 }
 
-fn check_confirmed(ctx: &Context, preview: &Preview) -> Result<(), Failure> {
+/// Fails if a preview goes beyond what the user has confirmed.
+pub fn check_confirmed(ctx: &Context, preview: &Preview) -> Result<(), Failure> {
     if confirmed(ctx)?.is_none_or(|objects| preview.objects.is_subset(&objects)) {
         return Ok(());
     }

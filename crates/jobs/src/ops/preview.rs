@@ -9,6 +9,7 @@ use protocol::preview::Preview;
 use protocol::{Failure, Opcode};
 
 pub use super::backup::forget::subject as forget_subject;
+pub use super::backup::named_exports;
 use super::backup::repository::describe;
 use super::backup::{forget, inventory, restore};
 use super::common::mirrors::nodes_of;
@@ -22,6 +23,7 @@ pub fn target(opcode: &Opcode) -> Option<&str> {
     match opcode {
         Opcode::BackupRestore(op) => Some(&op.target),
         Opcode::BackupForget(op) => Some(&op.target),
+        Opcode::BackupPrune(op) if op.accept_vanished => Some(&op.target),
         _ => None,
     }
 }
@@ -35,6 +37,11 @@ pub fn of(state: &State, opcode: &Opcode, backups: &[BackupEntry], now: Timestam
             of_restore(state, op, &chosen, backups)
         }
         Opcode::BackupForget(op) => forget::Choice::new(state, op, backups, now)?.preview(&op.target, backups),
+        Opcode::BackupPrune(op) if op.accept_vanished => inventory::preview_of_prune(state, &op.target, backups),
+        Opcode::BackupExport(op) if op.remove_instance => {
+            let fate = "will be removed after the export, which has its disks but no snapshots";
+            of_loss(state, find(state, &op.instance_name)?, fate, |_, _| true)
+        }
         Opcode::SnapshotRollback(op) => of_rollback(state, op)?,
         Opcode::SnapshotRemove(op) => of_snapshot_removal(state, op)?,
         Opcode::InstanceReinstall(op) => of_reinstallation(state, op)?,

@@ -48,6 +48,7 @@ impl Machine {
                     disks: disks.collect(),
                     doubt: None,
                     unreadable_beside: None,
+                    replicas_differed: new.replicas_differed,
                 };
                 stored.retain(|(entry, _)| entry.id != backup.id);
                 stored.push((backup.clone(), new.manifest.clone()));

@@ -10,7 +10,12 @@ use crate::lab::Lab;
 
 /// A verification that repairs from the primary node.
 fn repair_disks(name: &str) -> Opcode {
-    Opcode::InstanceVerifyDisks(InstanceVerifyDisks { instance_name: name.into(), repair: true, repair_from: None })
+    Opcode::InstanceVerifyDisks(InstanceVerifyDisks {
+        instance_name: name.into(),
+        repair: true,
+        repair_from: None,
+        replace_snapshots: false,
+    })
 }
 
 /// Builds the expected result of verifying one disk.

@@ -14,7 +14,7 @@ use crate::lab::{Fault, Lab};
 use crate::snapshots::{clone_with, op, roll_back, take};
 
 fn repair() -> Opcode {
-    op("OP_INSTANCE_VERIFY_DISKS", json!({"repair_from": "node01"}))
+    op("OP_INSTANCE_VERIFY_DISKS", json!({"repair_from": "node01", "replace_snapshots": true}))
 }
 
 fn damage(lab: &Lab, bytes: u64) {
@@ -131,11 +131,15 @@ fn one_of_three_replicas_is_recreated_in_its_slot() {
 }
 
 #[test]
-fn a_repair_in_the_default_direction_keeps_both_copies_of_a_snapshot_that_differ() {
-    let lab = Lab::after(with_damaged_replica);
-    damage_snapshot(&lab);
-    lab.run(op("OP_INSTANCE_VERIFY_DISKS", json!({"repair": true}))).unwrap();
-    assert_eq!(snapshots(&lab), [(true, vec![1, 2]), (true, vec![2])]);
+fn a_repair_keeps_both_copies_of_a_snapshot_that_differ() {
+    for direction in [json!({"repair": true}), json!({"repair_from": "node01"})] {
+        let lab = Lab::after(with_damaged_replica);
+        damage_snapshot(&lab);
+        lab.run(op("OP_INSTANCE_VERIFY_DISKS", direction)).unwrap();
+        assert_eq!(snapshots(&lab), [(true, vec![1, 2]), (true, vec![2])]);
+        let failure = lab.run(replace("vm1", Some("node04"))).unwrap_err();
+        assert!(failure.text.contains("only intact copy of snapshot"), "{failure}");
+    }
 }
 
 #[test]
@@ -148,6 +152,7 @@ fn a_backup_that_differs_on_the_secondary_is_made_again_even_during_an_upgrade()
         let last_attempt = lab.lines(job).into_iter().rfind(|line| line.starts_with("* storing"));
         assert_eq!(last_attempt.unwrap(), "* storing vm1 in 'nas' from node node01");
         assert_eq!(lab.outcome(job).unwrap()["bytes_differing"].as_u64(), recorded);
+        assert!(lab.instance("vm1").unwrap().replicas_differ());
     }
 }
 
@@ -157,8 +162,10 @@ fn no_backup_is_forgotten_for_its_age_while_the_replicas_differ() {
     let good = lab.run(backup()).unwrap()["backup"].clone();
     damage(&lab, 4096);
     lab.run_job(verify_disks("vm1"));
-    lab.run_to_success(backup());
+    let doubtful = lab.run(backup()).unwrap()["backup"].clone();
     assert!(lab.run(keep_last("vm1")).unwrap_err().text.contains("replicas of instance 'vm1' differ"));
     lab.run_to_success(repair());
-    assert_eq!(lab.run(keep_last("vm1")).unwrap(), json!([good]));
+    assert_eq!(lab.run(keep_last("vm1")).unwrap(), json!([]));
+    lab.run_to_success(backup());
+    assert_eq!(lab.run(keep_last("vm1")).unwrap(), json!([good, doubtful]));
 }

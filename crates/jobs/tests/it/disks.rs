@@ -150,7 +150,12 @@ pub fn grow(name: &str, disk: usize, amount: u64) -> Opcode {
 }
 
 pub fn verify_disks(name: &str) -> Opcode {
-    Opcode::InstanceVerifyDisks(InstanceVerifyDisks { instance_name: name.into(), repair: false, repair_from: None })
+    Opcode::InstanceVerifyDisks(InstanceVerifyDisks {
+        instance_name: name.into(),
+        repair: false,
+        repair_from: None,
+        replace_snapshots: false,
+    })
 }
 
 /// Moves the secondary replicas to `node`, or recreates them in place if it is `None`.

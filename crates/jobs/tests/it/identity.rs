@@ -152,7 +152,7 @@ fn exports_that_only_share_their_name_are_told_apart() {
     lab.run_to_success(remove("vm1", false));
     lab.run_to_success(created("vm1", false));
     let job = lab.run_to_success(export("node02"));
-    assert!(lab.lines(job).concat().contains("replaces the export on node 'node04' of another instance"));
+    assert!(lab.lines(job).concat().contains("Lost: the export 'vm1' on node04"));
     // As if the node had been down.
     lab.change_machine(4, |machine| machine.exports = earlier);
     assert!(lab.run(import("copy", ["node01", ""], "file")).unwrap_err().text.contains("choose one with --src-node"));

@@ -79,6 +79,9 @@ pub struct NewBackup {
     pub schedule: Option<String>,
     /// See [`BackupEntry::frozen`].
     pub frozen: bool,
+    /// See [`BackupEntry::replicas_differed`]. Version 0.8.0 ignores it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replicas_differed: bool,
     /// The capture that is read.
     pub capture: Uuid,
     /// The previous backup, and the capture since which the sources report changes. The node uses those only if that

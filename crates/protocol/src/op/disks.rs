@@ -113,6 +113,9 @@ pub struct InstanceVerifyDisks {
     /// Overwrite differing ranges from this node's replicas. Alternative to `repair`; requires feature level 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repair_from: Option<String>,
+    /// With `repair_from`: that node's copies of older snapshots replace the others for good. Requires feature level 9.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replace_snapshots: bool,
 }
 
 /// Parameters of `OP_INSTANCE_RECREATE_DISKS`.

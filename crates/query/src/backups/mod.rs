@@ -29,7 +29,7 @@ pub fn report(state: &State, now: Timestamp) -> BackupReport {
         tags: it.tags.clone(),
         interval_s: it.interval_s,
         keep: it.keep,
-        verify_days: if state.level >= Level::NINTH { it.verify_days.unwrap_or(DEFAULT_VERIFY_DAYS) } else { 0 },
+        verify_days: (state.level >= Level::NINTH).then(|| it.verify_days.unwrap_or(DEFAULT_VERIFY_DAYS)),
         next: schedule::first_from(state, name, it, now, now),
     };
     let mut instances: Vec<_> = state.instances.values().flat_map(|it| of_instance(state, it, now)).collect();

@@ -106,7 +106,7 @@ pub async fn current(api: &Client, name: &str) -> Result<Value, Error> {
         "every": protocol::op::duration_text(schedule.interval_s),
         "next": next, "at": local_time(next).as_ref().map(time_of_day),
         "last": keep.last, "daily": keep.daily, "weekly": keep.weekly, "monthly": keep.monthly,
-        "verify": (schedule.verify_days != DEFAULT_VERIFY_DAYS).then_some(schedule.verify_days),
+        "verify": schedule.verify_days.filter(|days| *days != DEFAULT_VERIFY_DAYS),
     }))
 }
 

@@ -83,7 +83,9 @@ pub async fn history(session: Session, Path(target): Path<String>, filter: Value
             html! { a href={ "?instance=" (encode(&name)) } { (name) } },
             html! {
                 (time_of(&backup["time"]))
-                @if !backup["doubt"].is_null() { " " (badge((Tone::Warning, t("May hold wrong data")))) }
+                @if !backup["doubt"].is_null() || backup["replicas_differed"] == true {
+                    " " (badge((Tone::Warning, t("May hold wrong data"))))
+                }
             },
             plain(bytes(items(&backup["disks"]).iter().filter_map(|disk| disk["size"].as_f64()).sum())),
             cell(&backup["schedule"]),

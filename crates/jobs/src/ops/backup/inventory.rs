@@ -9,6 +9,7 @@ use model::backup::{BackupChange, Condition, Health, HealthChange, Success};
 use model::{Command, InstanceId, Level, NodeId, State};
 use protocol::backups::{BackupEntry, incomplete_listing, short_id};
 use protocol::format::date_time_utc;
+use protocol::preview::Preview;
 
 use super::repository;
 use crate::context::{Context, Halt};
@@ -56,6 +57,22 @@ fn unlisted_last(state: &State, target: &str, instance: InstanceId, all: &[Backu
     let last = state.backups.outcome(instance, target)?.success.clone()?;
     let is_listed = all.iter().any(|backup| backup.id == last.backup);
     (!is_listed && expected(state, target).contains(&last.backup)).then_some(last)
+}
+
+/// Returns what a prune destroys if it accepts that the backups which `all` lacks have vanished.
+pub fn preview_of_prune(state: &State, target: &str, all: &[BackupEntry]) -> Preview {
+    let mut preview = Preview::default();
+    for id in expected(state, target).iter().filter(|id| all.iter().all(|backup| backup.id != **id)) {
+        let last_of = state.instances.values().find_map(|instance| {
+            let last = state.backups.outcome(instance.id, target)?.success.as_ref()?;
+            (last.backup == *id).then(|| format!(", the last of {}", instance.name))
+        });
+        preview.about(id, format!("Lost: the data of backup {}{}.", short_id(id), last_of.unwrap_or_default()));
+    }
+    if !preview.lines.is_empty() {
+        preview.say(format!("Lost: the data of any older backup that has vanished from '{target}' too."));
+    }
+    preview
 }
 
 /// Recording conditions twice changes nothing, so this is no step.

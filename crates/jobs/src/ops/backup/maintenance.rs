@@ -14,7 +14,7 @@ use super::inventory;
 use super::repository::{self, Selection};
 use crate::context::{Context, Halt};
 use crate::ops::common::progress::human;
-use crate::ops::{wrong_input, wrong_state};
+use crate::ops::{confirmation, wrong_input, wrong_state};
 
 /// Maximum number of damaged backups, and of damaged packs, that the job log names.
 const MAX_DAMAGE_LINES: usize = 100;
@@ -27,6 +27,7 @@ pub fn check_level(state: &State, opcode: &Opcode) -> Result<(), Failure> {
         Opcode::BackupRestore(op) if op.allow_gaps => "Restoring around damage",
         Opcode::BackupRestore(op) if op.ignore_consistency => "Restoring while a server is down",
         Opcode::BackupVerify(op) if op.next_part => "Verifying a part of a backup target",
+        Opcode::InstanceVerifyDisks(op) if op.replace_snapshots => "Replacing the copies of snapshots",
         _ => return Ok(()),
     };
     Ok(state.require(Level::NINTH, feature)?)
@@ -236,13 +237,14 @@ async fn run_exclusively(
     task: BackupTask,
     accept_vanished: bool,
 ) -> Result<BackupProgress, Halt> {
-    let (node, _) = inventory::list(ctx, target).await?;
+    let (node, all) = inventory::list(ctx, target).await?;
     let health = inventory::health(ctx, target);
     if let Some((text, advice)) = vanished(target, &health) {
         let text = format!("On the backup target '{target}', {text}");
         if !accept_vanished {
             return Err(wrong_state(format!("{text}. Nothing was deleted. {advice}")).into());
         }
+        confirmation::check_confirmed(ctx, &inventory::preview_of_prune(&ctx.state(), target, &all))?;
         ctx.warn(format!("{text}. Their data is deleted for good")).await?;
         inventory::forgotten(ctx, target, &Vec::from_iter(health.backups(Condition::Vanished).cloned())).await?;
     }
@@ -251,6 +253,11 @@ async fn run_exclusively(
 
 pub async fn prune(ctx: &Context, op: BackupPrune) -> Result<Value, Halt> {
     let (target, work) = (&op.target, Maintenance::Prune);
+    // A dry run would end where the listing records a vanished backup, before it has shown that.
+    if op.accept_vanished && ctx.is_dry_run() {
+        let (_, all) = repository::list(ctx, target).await?;
+        confirmation::announce(ctx, &inventory::preview_of_prune(&ctx.state(), target, &all)).await?;
+    }
     match ctx.step("prune", || run_exclusively(ctx, target, BackupTask::Prune, op.accept_vanished)).await {
         Ok(BackupProgress::Pruned { bytes_freed, replaced }) => {
             for file in replaced.iter().take(MAX_DAMAGE_LINES) {

@@ -6,6 +6,7 @@ mod gaps;
 pub mod inventory;
 pub mod maintenance;
 mod manifest;
+pub mod named_exports;
 pub mod online;
 pub mod repository;
 pub mod restore;
@@ -21,7 +22,6 @@ use model::names::Names;
 use model::private_params::PrivateParams;
 use model::{AdminState, Command, Disk, DiskId, DiskTemplate, Instance, InstanceChange, InstanceId, NodeId, RunId};
 use protocol::agent::{DiskRef, EXPORTS, OsScript, calls};
-use protocol::format::date_time_utc;
 use protocol::op::{BackupExport, BackupRemove, InstanceCreate, InstanceRemove, InstanceShutdown, InstanceStartup};
 use protocol::{ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
@@ -33,13 +33,10 @@ use crate::ops::common::mirrors::usable_node;
 use crate::ops::common::spec::disks;
 use crate::ops::common::{attachment, scripts};
 use crate::ops::instance::{check_online, find, find_id};
-use crate::ops::{find_node, instance, wrong_input, wrong_state};
+use crate::ops::{confirmation, find_node, instance, wrong_input, wrong_state};
 
 /// How long copying a disk may take: a day.
 const DISK_COPY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(86_400);
-
-/// Timeout for reading an export that is only compared with another.
-const COMPARISON_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Name of the step that records why the export was aborted. A new master that finds it continues the cleanup.
 const ABORT_STEP: &str = "given-up";
@@ -209,11 +206,8 @@ async fn check(ctx: &Context, op: &BackupExport) -> Result<Plan, Halt> {
         ))
         .into());
     }
-    for (node, other) in exports_named(ctx, name).await?.iter().filter(|(_, other)| other.instance.id != instance.id) {
-        let (node, created) = (state.node_name(*node), date_time_utc(other.instance.ctime));
-        ctx.warn(format!("This replaces the export on node '{node}' of another instance '{name}', created {created}"))
-            .await?;
-    }
+    let replaced = named_exports::read(ctx, name).await?;
+    confirmation::announce(ctx, &named_exports::preview(&state, name, Some(instance.id), &replaced)).await?;
     let copies = disks(&state, instance).iter().map(|disk| copy_of(ctx, disk)).collect();
     let has_osparams_private = state.private_osparams.instances.contains_key(&instance.id);
     let mut cloud_init = state.cloud_init.get(&instance.id).cloned();
@@ -433,6 +427,10 @@ async fn remove_copies(ctx: &Context, node: NodeId, copies: &[DiskRef]) -> Resul
 pub async fn remove(ctx: &Context, op: BackupRemove) -> Result<Value, Halt> {
     instance::create::check_name(&op.instance_name)?;
     let state = ctx.state();
+    if ctx.is_dry_run() || confirmation::confirmed(ctx)?.is_some() {
+        let exports = named_exports::read(ctx, &op.instance_name).await?;
+        confirmation::announce(ctx, &named_exports::preview(&state, &op.instance_name, None, &exports)).await?;
+    }
     let mut found = false;
     for (id, node) in state.nodes.iter().filter(|(_, node)| node.vm_capable && !node.offline && !node.dead) {
         match ctx.call(*id, calls::RemoveExport { name: op.instance_name.clone() }).await {
@@ -449,26 +447,14 @@ pub async fn remove(ctx: &Context, op: BackupRemove) -> Result<Value, Halt> {
     Ok(Value::Null)
 }
 
-/// Returns the readable exports in the directory `name` of the servers that answer.
-async fn exports_named(ctx: &Context, name: &str) -> Result<Vec<(NodeId, Exported)>, Halt> {
-    let mut exports = Vec::new();
-    for node in ctx.state().backup_nodes() {
-        match ctx.call_briefly(node, calls::ReadExport { name: name.to_owned() }, COMPARISON_TIMEOUT).await {
-            Ok(Some(config)) => exports.extend(Exported::parse(name, &config).map(|exported| (node, exported))),
-            Ok(None) | Err(Halt::Failed(_)) => {}
-            Err(halt) => return Err(halt),
-        }
-    }
-    Ok(exports)
-}
-
 /// Finds the export to import and the node that holds it. A node that was down during an export keeps the one before,
 /// so a name may stand for several.
 pub async fn source(ctx: &Context, op: &InstanceCreate) -> Result<(NodeId, Exported), Halt> {
     let (node, exported) = first_source(ctx, op).await?;
     let name = exported.directory();
+    let is_other = |config: &str| Exported::parse(name, config).is_ok_and(|other| other != exported);
     if op.src_node.is_none()
-        && let Some((rival, _)) = exports_named(ctx, name).await?.into_iter().find(|(_, other)| *other != exported)
+        && let Some((rival, _)) = named_exports::read(ctx, name).await?.into_iter().find(|(_, config)| is_other(config))
     {
         let [one, other] = [node, rival].map(|id| ctx.state().node_name(id));
         return Err(wrong_state(format!(

@@ -46,6 +46,15 @@ impl Plan {
     }
 }
 
+/// A backup that one node has stored. Disks have their names in the backup.
+struct Stored {
+    success: Success,
+    /// The disks that differed from the previous backup, and by how many bytes.
+    differing: Vec<(String, u64)>,
+    /// The disks that were read entirely, and why. They need not have been compared.
+    full_reads: Vec<(String, String)>,
+}
+
 pub async fn run(ctx: &Context, op: BackupRun) -> Result<Value, Halt> {
     let plan = ctx.step("check", || async { Ok(Plan::new(ctx, &op)?) }).await?;
     let capture = match begin(ctx, &op, plan).await {
@@ -114,11 +123,11 @@ async fn store(ctx: &Context, op: &BackupRun, capture: &Capture) -> Result<Succe
         failed.push(node);
         let can_ask_primary = node != primary && capture.readers(&ctx.state()).contains(&primary);
         let failure = match store_from(ctx, op, capture, opened).await {
-            Ok(first) if first.bytes_differing.is_some() && can_ask_primary => {
+            Ok(first) if !first.differing.is_empty() && can_ask_primary => {
                 return store_from_primary(ctx, op, capture, first).await;
             }
             Err(Halt::Failed(failure)) if !ctx.was_killed() => failure,
-            outcome => return outcome,
+            outcome => return outcome.map(|stored| stored.success),
         };
         opened = match capture::open(ctx, capture, &failed).await {
             // A lost capture is the better explanation of a read error.
@@ -130,16 +139,33 @@ async fn store(ctx: &Context, op: &BackupRun, capture: &Capture) -> Result<Succe
 }
 
 /// Replaces a backup for which a secondary differed from the previous one. The guest has read the primary (C13).
-async fn store_from_primary(ctx: &Context, op: &BackupRun, capture: &Capture, first: Success) -> Result<Success, Halt> {
+async fn store_from_primary(ctx: &Context, op: &BackupRun, capture: &Capture, first: Stored) -> Result<Success, Halt> {
     ctx.warn("That replica may be damaged, so the backup is made again on the primary node").await?;
-    repository::forget(ctx, &op.target, Expiry::Backups(vec![first.backup])).await?;
+    repository::forget(ctx, &op.target, Expiry::Backups(vec![first.success.backup])).await?;
     let mut others = capture.readers(&ctx.state());
     others.retain(|node| *node != capture.instance.primary);
     let second = store_from(ctx, op, capture, capture::open(ctx, capture, &others).await?).await?;
-    Ok(Success { bytes_differing: first.bytes_differing, ..second })
+    // If the primary agrees with the previous backup, the replicas differ. The next backup compares another part, and
+    // would not find that again.
+    for (index, disk) in capture.instance.disks.iter().enumerate() {
+        let name = file_name(index, disk);
+        // The backup holds no lock, so the disk may have been removed, or compared and repaired, since the capture.
+        let state = ctx.state();
+        let now =
+            state.instances.get(&capture.instance.id).and_then(|now| now.disks.iter().find(|now| now.id == disk.id));
+        let Some(mirror) = now.and_then(|now| now.mirror.as_ref()) else { continue };
+        if let Some((_, bytes)) = first.differing.iter().find(|(file, _)| *file == name)
+            && second.differing.iter().all(|(file, _)| *file != name)
+            && second.full_reads.iter().all(|(file, _)| *file != name)
+            && mirror.compared.is_none_or(|last| last.at <= capture.at)
+        {
+            ctx.propose(vec![Command::Compared { disk: disk.id, differing: *bytes }]).await?;
+        }
+    }
+    Ok(Success { bytes_differing: first.success.bytes_differing, ..second.success })
 }
 
-async fn store_from(ctx: &Context, op: &BackupRun, capture: &Capture, opened: Opened) -> Result<Success, Halt> {
+async fn store_from(ctx: &Context, op: &BackupRun, capture: &Capture, opened: Opened) -> Result<Stored, Halt> {
     let (state, instance) = (ctx.state(), &capture.instance);
     let manifest = Manifest::new(ctx, instance, &op.target)?;
     let last = state.backups.outcome(instance.id, &op.target).and_then(|outcome| outcome.success.as_ref());
@@ -152,6 +178,7 @@ async fn store_from(ctx: &Context, op: &BackupRun, capture: &Capture, opened: Op
         time: capture.at,
         schedule: op.schedule.clone(),
         frozen: capture.frozen,
+        replicas_differed: capture.is_in_doubt(&state),
         capture: capture.id,
         baseline: last.map(|last| last.backup.clone()).zip(capture.since).filter(|_| !op.full),
         compare: schedule_of(&state, op).and_then(Schedule::rotation),
@@ -167,7 +194,7 @@ async fn store_from(ctx: &Context, op: &BackupRun, capture: &Capture, opened: Op
             if !full_reads.is_empty() {
                 super::inventory::check_before_success(ctx, &op.target).await?;
             }
-            for (disk, why) in full_reads.into_iter().filter(|_| !op.full) {
+            for (disk, why) in full_reads.iter().filter(|_| !op.full) {
                 ctx.log(format!(" - INFO: All of {disk} was read: {why}")).await?;
             }
             for (disk, bytes) in &differing {
@@ -179,14 +206,15 @@ async fn store_from(ctx: &Context, op: &BackupRun, capture: &Capture, opened: Op
                 .await?;
             }
             let bytes_differing = (!differing.is_empty()).then(|| differing.iter().map(|(_, bytes)| bytes).sum());
-            Ok(Success {
+            let success = Success {
                 backup: backup.id,
                 time: backup.time,
                 job: ctx.job(),
                 bytes_read,
                 bytes_stored,
                 bytes_differing,
-            })
+            };
+            Ok(Stored { success, differing, full_reads })
         }
         other => Err(repository::unexpected(other)),
     }

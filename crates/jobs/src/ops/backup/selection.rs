@@ -24,13 +24,14 @@ impl Selection<'_> {
     /// Returns the matching backups of all clusters, of which there must be one at least.
     pub fn filter(self, state: &State, target: &str, all: Vec<BackupEntry>) -> Result<Vec<BackupEntry>, Failure> {
         self.backup_id.map_or(Ok(()), check_id)?;
+        let unlisted = incomplete_listing(&all);
         let (matching, others): (Vec<_>, Vec<_>) = all
             .into_iter()
             .filter(|backup| self.at.is_none_or(|at| backup.time.0 / 1_000_000 <= at))
             .filter(|backup| self.backup_id.is_none_or(|id| backup.id.starts_with(id)))
             .partition(|backup| self.is_of_instance(state, backup));
         match (self.backup_id, &matching[..]) {
-            (_, []) => Err(self.not_found(state, target, &others)),
+            (_, []) => Err(self.not_found(state, target, &others, unlisted)),
             (Some(id), [_, _, ..]) => Err(ambiguous_id(id)),
             _ => Ok(matching),
         }
@@ -54,7 +55,8 @@ impl Selection<'_> {
             // The listing has the order of making, which a wrong clock can separate from that of the times.
             candidates.sort_by_key(|backup| backup.time);
         }
-        let newest = candidates.pop().ok_or_else(|| self.not_found(state, target, &foreign))?;
+        let newest =
+            candidates.pop().ok_or_else(|| self.not_found(state, target, &foreign, incomplete_listing(&foreign)))?;
         let is_rival = |other: &&BackupEntry| {
             !(is_same_cluster(other, &newest) || other.is_from(cluster) && newest.is_from(cluster))
         };
@@ -77,8 +79,9 @@ impl Selection<'_> {
         self.instance_name.is_none_or(matches)
     }
 
-    /// `others` are the backups that were passed over because of their instance or their cluster.
-    fn not_found(self, state: &State, target: &str, others: &[BackupEntry]) -> Failure {
+    /// `others` are the backups that were passed over because of their instance or their cluster. `unlisted` is the
+    /// warning about unreadable ones.
+    fn not_found(self, state: &State, target: &str, others: &[BackupEntry], unlisted: Option<String>) -> Failure {
         let id = self.backup_id.map(|id| format!(" {id}")).unwrap_or_default();
         let of = self.instance_name.map(|name| format!(" of instance '{name}'")).unwrap_or_default();
         let until = self.at.map(|at| date_time_utc(Timestamp(at.saturating_mul(1_000_000))));
@@ -97,7 +100,7 @@ impl Selection<'_> {
                 short_id(&namesake.id)
             );
         }
-        if let Some(warning) = incomplete_listing(others) {
+        if let Some(warning) = unlisted {
             text += &format!(". {warning}");
         }
         Failure::refused(ErrorCode::UnknownEntity, text)

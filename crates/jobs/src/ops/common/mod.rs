@@ -7,6 +7,7 @@ pub mod place;
 pub mod policy;
 pub mod private;
 pub mod progress;
+pub mod redundancy;
 pub mod scripts;
 pub mod spec;
 pub mod swap;

@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 
 use crate::context::{Context, Halt};
 use crate::ops::common::mirrors::{self, check_disk_space, holders, secondary_node};
+use crate::ops::common::redundancy;
 use crate::ops::common::spec::{disks, spec};
 use crate::ops::common::swap::check_unused;
 use crate::ops::common::{attachment, policy};
@@ -111,6 +112,9 @@ async fn check(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) ->
     check_online(&state, instance)?;
     check_unused(ctx, instance, "change disk template").await?;
     crate::ops::snapshot::effects::check_conversion(&state, instance)?;
+    for node in &instance.secondaries {
+        redundancy::check(&state, instance, *node)?;
+    }
     let secondaries = match (template, &op.remote_node) {
         (DiskTemplate::Drbd, node) => vec![secondary_node(&state, node.as_deref(), instance.primary)?],
         (_, None) => Vec::new(),

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use crate::context::{Context, Halt};
 use crate::ops::common::place;
+use crate::ops::common::redundancy;
 use crate::ops::common::target::facts;
 use crate::ops::{dry_run, find_node, wrong_input, wrong_state};
 
@@ -127,6 +128,10 @@ fn plan(
     }
     if instance.disk_template != DiskTemplate::Drbd {
         return Err(format!("Instances of type {} cannot be relocated", instance.disk_template));
+    }
+    // The replacement checks this too, but by then the guest has moved to what may be the damaged replica.
+    if op.mode != EvacuationMode::PrimaryOnly {
+        redundancy::check(state, instance, from).map_err(|failure| failure.text)?;
     }
     let mut ops = Vec::new();
     if runs_there {

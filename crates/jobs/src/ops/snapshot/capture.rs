@@ -136,7 +136,7 @@ impl Capture {
     }
 
     /// Whether a node's copy may have damaged blocks. Below level 9, only the last comparison shows that.
-    pub(super) fn is_in_doubt(&self, state: &State) -> bool {
+    pub fn is_in_doubt(&self, state: &State) -> bool {
         let instance = state.instances.get(&self.instance.id);
         instance.is_some_and(|instance| instance.is_in_doubt(SnapshotId(self.id)) || instance.replicas_differ())
     }

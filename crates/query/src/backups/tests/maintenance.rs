@@ -69,3 +69,13 @@ fn overlapping_backups_make_way_for_a_prune_that_is_a_day_late() {
     cluster.finish(2 * DAY, true);
     assert_eq!(cluster.tick(2 * DAY), PRUNE);
 }
+
+/// A client that edits a schedule sends the reported value back, and 0 would turn verification off for good.
+#[test]
+fn no_period_of_verification_is_reported_below_level_9() {
+    let mut state = Cluster::new().0;
+    for (level, days) in [(model::Level::EIGHTH, None), (model::Level::NINTH, Some(30))] {
+        state.level = level;
+        assert_eq!(crate::backups::report(&state, time(0)).schedules[0].verify_days, days);
+    }
+}

@@ -178,7 +178,11 @@ impl Driver {
         let (role, disk, content) = instance.damaged_disk().context("no replica is damaged")?;
         let (damaged, intact) = (listed.node(role)?, listed.node(role.other())?);
         // The exit code says that the replicas differed.
-        self.cardume(site, &format!("disk verify --repair --from {intact} {name}"), Outcome::Fails)?;
+        self.cardume(
+            site,
+            &format!("disk verify --repair --from {intact} --replace-snapshots {name}"),
+            Outcome::Fails,
+        )?;
         let mut snapshots = self.snapshots(site, name)?.into_iter();
         let kept = snapshots.find(|snapshot| !instance.snapshots.contains_key(&snapshot.name));
         let kept = kept.context("the repair has kept no snapshot of what it overwrote")?;

@@ -14,7 +14,7 @@ pub struct Backup {
     pub disks: Vec<Content>,
     /// Whether it may use a damaged pack. It may then be unreadable, but never wrong.
     pub at_risk: bool,
-    /// Whether a later backup may have found it to differ from a replica, and marked it.
+    /// Whether it may be marked because a replica was damaged when it, or a later backup, was made.
     may_be_marked: bool,
     /// By how many seconds its date is ahead, if the clocks agreed.
     clock_offset: Option<u64>,
@@ -28,7 +28,8 @@ impl Model {
     pub(super) fn back_up(&mut self, site: Site, name: &str, label: Label, full: bool) -> Option<()> {
         let instance = self.instance(site, name)?;
         let (identity, disks) = (instance.identity, instance.contents());
-        if instance.damage.is_some() {
+        let may_be_marked = instance.damage.is_some();
+        if may_be_marked {
             let earlier = self.backups.iter_mut().filter(|backup| backup.identity == identity);
             earlier.for_each(|backup| backup.may_be_marked = true);
         }
@@ -42,7 +43,7 @@ impl Model {
             name: name.to_owned(),
             disks,
             at_risk,
-            may_be_marked: false,
+            may_be_marked,
             clock_offset,
         });
         Some(())

@@ -32,6 +32,14 @@ pub struct Damage {
     pub is_known: bool,
 }
 
+impl Damage {
+    /// Returns the outcome of a command that could delete the only good copy. It is open while no command has shown the
+    /// damage, because a scheduled comparison or backup may have found it.
+    pub(super) fn refusal(self) -> Option<Outcome> {
+        self.is_known.then_some(Outcome::Fails)
+    }
+}
+
 #[derive(Clone, Debug, PartialEq)]
 pub struct Instance {
     pub identity: Identity,
@@ -127,6 +135,9 @@ impl Instance {
                 if !self.snapshots.is_empty() {
                     return Some(Outcome::Fails);
                 }
+                if let Some(damage) = self.damage {
+                    return damage.refusal();
+                }
                 self.replace_disks(self.contents());
                 self.template = *template;
                 self.secondaries = usize::from(*template == Template::Drbd);
@@ -136,7 +147,8 @@ impl Instance {
             Migrate if !self.running => return None,
             Migrate | Failover => self.damage.iter_mut().for_each(|damage| damage.role = damage.role.other()),
             Move => require(self.template == Template::File)?,
-            MoveReplica => require(is_intact && self.secondaries == 1)?,
+            MoveReplica if is_intact => require(self.secondaries == 1)?,
+            MoveReplica => return self.damage?.refusal(),
             AddReplica if is_intact && self.secondaries == 1 => self.secondaries = 2,
             RemoveReplica if self.secondaries == 2 => self.secondaries = 1,
             ReplaceReplica { .. } if is_intact => require(self.secondaries == 1)?,

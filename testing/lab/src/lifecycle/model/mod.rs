@@ -145,8 +145,7 @@ impl Model {
             ScheduledBackup { label } => self.back_up(site, name, *label, false)?,
             Expire { keep } => match self.instances.get(&key)?.damage {
                 None => self.expire(site, name, *keep)?,
-                // Damage that no command has shown may have been found by the monthly comparison.
-                Some(damage) => return damage.is_known.then_some(Outcome::Fails),
+                Some(damage) => return damage.refusal(),
             },
             Restore { placement } => return self.restore_newest(site, name, placement.template),
             RestoreId { label, placement } => self.restore(site, name, *label, placement.template)?,

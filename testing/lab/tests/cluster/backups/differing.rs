@@ -57,7 +57,8 @@ fn damage_on_the_secondary_does_not_outlast_its_replacement_or_repair() {
     assert!(cluster.ok("node01", "cardume snapshot list").contains("in_doubt"));
     assert_next_backup_is_right(cluster, "differing");
 
-    assert!(cluster.run("node01", "cardume disk verify --repair --from node01 vm1").stdout.contains("were copied"));
+    let repair = "cardume disk verify --repair --from node01 --replace-snapshots vm1";
+    assert!(cluster.run("node01", repair).stdout.contains("were copied"));
     assert!(!has_problem(cluster, "replicas_differ"));
     assert_next_backup_is_right(cluster, "repaired");
     assert!(back_up(cluster, "node01").1 < SIZE / 2, "backups are incremental again");
@@ -72,12 +73,61 @@ fn damage_on_the_secondary_does_not_outlast_its_replacement_or_repair() {
 fn a_repair_from_the_damaged_replica_is_undone_as_it_advises() {
     let cluster = &with_snapshot();
     write(cluster, &["write 1M 64k".into()]);
+    cluster.ok("node01", "cardume snapshot create vm1 two");
     damage(cluster, "node01");
-    let output = cluster.run("node01", "cardume disk verify --repair vm1").stdout;
+    let output = cluster.run("node01", "cardume disk verify --repair --from node01 vm1").stdout;
     assert_eq!(cluster.run("node02", &format!("cmp {SHARED}/now {DATA}")).code(), 1, "{output}");
     let (_, undo) = output.lines().find_map(|line| line.split_once("to return to them: ")).expect(&output);
     cluster.ok("node01", &format!("gnt-instance stop vm1 && {undo} -f"));
     assert_replicas_hold(cluster, "now");
+    wait_for_fetches(cluster);
+    cluster.ok("node01", "cardume snapshot rollback -f --from node02 vm1 two");
+    assert_replicas_hold(cluster, "now");
+}
+
+#[test]
+fn no_move_or_conversion_deletes_a_replica_that_differs() {
+    let cluster = &formed(3, false);
+    add_vm1(cluster, "-t drbd -n node01:node02");
+    damage(cluster, "node01");
+    assert_eq!(cluster.run("node01", "cardume disk verify vm1").code(), 1);
+    cluster.ok("node01", "cardume instance shutdown vm1");
+    for command in [
+        "instance replace-disks -n node03 vm1",
+        "node evacuate -f -s -n node03 node02",
+        "node evacuate -f node01",
+        "instance modify -t file vm1",
+    ] {
+        let output = cluster.run("node01", &format!("cardume {command} 2>&1"));
+        assert!(output.code() != 0 && output.stdout.contains("only intact copy"), "{command}: {}", output.stdout);
+        cluster.ok("node02", &format!("cmp {SHARED}/now {DATA}"));
+    }
+    let log = cluster.ok("node01", "cardume instance replace-disks -p vm1 2>&1");
+    assert!(log.contains("This deletes the copy on node01"), "{log}");
+    assert_replicas_hold(cluster, "now");
+}
+
+#[test]
+fn a_backup_of_differing_replicas_is_marked_and_displaces_no_good_one() {
+    let cluster = &with_snapshot();
+    add_target(cluster, &format!("{SHARED}/repository"));
+    let (good, _) = back_up(cluster, "node01");
+    damage(cluster, "node01");
+    assert_eq!(cluster.run("node01", "cardume disk verify vm1").code(), 1);
+    let (damaged, _) = back_up(cluster, "node01");
+    assert!(cluster.run("node01", "cardume disk verify --repair --from node02 vm1").stdout.contains("were copied"));
+
+    let expire = || {
+        cluster.ok("node01", "cardume backup forget -f --keep-last 1 vm1");
+        Vec::from_iter(history(cluster, "node01").into_iter().map(|backup| backup.id))
+    };
+    assert_eq!(expire(), [good, damaged.clone()]);
+    for command in ["history", "verify", "restore --as damaged -t file -n node01"] {
+        let output = cluster.ok("node01", &format!("cardume backup {command} vm1 2>&1"));
+        assert!(output.contains(&format!("{} of vm1 may hold wrong data", &damaged[..8])), "{command}: {output}");
+    }
+    assert_next_backup_is_right(cluster, "repaired");
+    assert_eq!(expire().len(), 1);
 }
 
 #[test]

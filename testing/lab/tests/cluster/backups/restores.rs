@@ -119,3 +119,31 @@ fn a_mirrored_instance_is_restored_while_one_of_two_servers_is_down() {
     sh("cardume disk add-replica vm1 node02 && cardume disk remove-orphans -f node02 && gnt-instance failover -f vm1");
     assert_holds(&cluster, "vm1", &id);
 }
+
+#[test]
+fn the_loss_of_an_export_or_of_a_vanished_backup_is_shown_and_asked_about() {
+    let cluster = formed(1, false);
+    add_target(&cluster, "/run/nas");
+    add_vm1(&cluster, "-t file -n node01");
+    let (id, _) = back_up(&cluster, "node01");
+    let typed = |answer: &str, command: &str| {
+        cluster.run("node01", &format!("echo {answer} | script -qec 'cardume backup {command}' /dev/null"))
+    };
+    for _ in ["first", "renewed"] {
+        assert_eq!(typed("n", "export -n node01 vm1").code(), 0);
+    }
+    cluster.ok("node01", "gnt-instance shutdown vm1 && gnt-instance rename --no-name-check --no-ip-check vm1 old");
+    cluster.ok("node01", &format!("cardume instance clone old vm1 && rm /run/nas/snapshots/{id}"));
+    for (command, lost) in [
+        ("export -n node01 vm1", "Lost: the export 'vm1' on node01"),
+        ("export -n node01 --remove-instance vm1", "Lost: disk 0"),
+        ("remove vm1", "Lost: the export 'vm1' on node01"),
+        ("prune --accept-vanished", &format!("backup {}, the last of old", &id[..8])),
+    ] {
+        for (answer, option, code) in [("n", "", 13), ("n", "--dry-run", 0), ("y", "", 0)] {
+            let output = typed(answer, &format!("{command} {option}"));
+            assert!(output.code() == code && output.stdout.contains(lost), "{command} {option}: {}", output.stdout);
+        }
+    }
+    assert_eq!(cluster.ok("node01", "cardume backup list --no-headers -o export | grep -c vm1 || true").trim(), "0");
+}

@@ -39,6 +39,9 @@ struct Plan {
     /// The node to repair from, if one was named.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     source: Option<NodeId>,
+    /// Whether its copies of older snapshots replace the others.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    replace_snapshots: bool,
 }
 
 /// Why the node that serves a disk reads all its replicas.
@@ -144,7 +147,10 @@ fn check(state: &State, op: &InstanceVerifyDisks) -> Result<Plan, Failure> {
              'gnt-instance activate-disks {name}'"
         )));
     }
-    Ok(Plan { id: instance.id, node: instance.primary, run, source })
+    if op.replace_snapshots && source.is_none() {
+        return Err(wrong_input("'replace_snapshots' requires 'repair_from', the node whose copies stay"));
+    }
+    Ok(Plan { id: instance.id, node: instance.primary, run, source, replace_snapshots: op.replace_snapshots })
 }
 
 /// The node that a repair is to copy from.

@@ -43,6 +43,9 @@ impl Plan {
 pub(super) async fn repair(ctx: &Context, plan: &Plan, run: RunId, results: &mut [Compared]) -> Result<(), Halt> {
     let differing: Vec<Compared> = results.iter().filter(|(_, found)| found.differing_bytes > 0).cloned().collect();
     if differing.is_empty() {
+        if plan.replace_snapshots {
+            ctx.warn("There is nothing to repair, so no copy of a snapshot is replaced").await?;
+        }
         return Ok(());
     }
     let kept = match keep_all(ctx, plan, &differing).await {
@@ -182,8 +185,9 @@ async fn repair_disk(
     }
     found.unchecked_bytes = after.unchecked_bytes;
     let state = ctx.state();
-    // This discards the other nodes' copies of older snapshots, which a default direction does not justify.
-    if after.unchecked_bytes == 0
+    // This discards the other nodes' copies of older snapshots, which no rollback brings back.
+    if plan.replace_snapshots
+        && after.unchecked_bytes == 0
         && let Some(chosen) = plan.source
         && let Some((source, _)) = mirror_of(&state, plan, disk).and_then(|now| now.replica_on(chosen))
     {

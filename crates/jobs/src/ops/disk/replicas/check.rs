@@ -10,6 +10,7 @@ use crate::context::{Context, Halt};
 use crate::ops::common::mirrors::{self, check_disk_space, nodes_of, usable_node};
 use crate::ops::common::place;
 use crate::ops::common::policy;
+use crate::ops::common::redundancy;
 use crate::ops::common::spec::{disks, spec};
 use crate::ops::disk::check_nodes_online;
 use crate::ops::instance::{check_online, current_run, find, mirrored};
@@ -90,6 +91,9 @@ pub async fn replacement(ctx: &Context, op: &InstanceReplaceDisks) -> Result<Opt
             return Err(wrong_input("The replicas of a primary node are not replaced in place").into());
         }
     };
+    if let (ReplaceMode::NewSecondary, Some(old)) = (op.mode, old) {
+        redundancy::check(&state, instance, old)?;
+    }
     let node = match (op.mode, &op.remote_node) {
         (ReplaceMode::NewSecondary, None) => new_secondary(ctx, &state, instance, old).await?,
         _ => chosen_node(&state, instance, op, old)?,
@@ -254,6 +258,12 @@ async fn plan(
     let run = current_run(state, instance);
     if let Some(run) = run {
         check_served(ctx, instance, run).await?;
+    }
+    if let Some((leaving, ..)) = old.first()
+        && let Some((what, _)) = redundancy::at_stake(state, instance, *leaving)
+    {
+        let leaving = state.node_name(*leaving);
+        ctx.warn(format!("This deletes the copy on {leaving} of {what}, for good")).await?;
     }
     let same_node = !fresh.is_empty() && old.iter().any(|(old, ..)| *old == node);
     Ok(Plan { id: instance.id, node, fresh, old, served: run.is_some(), same_node })
