@@ -68,5 +68,5 @@ fn a_restore_of_a_removed_instance_warns_that_its_newest_backup_may_be_unreadabl
         assert!(output.contains(&format!("among them {}", &newest[..8])), "{command}: {output}");
     }
     cluster.fails("cardume backup restore other", &["has no backup", &newest[..8]]);
-    cluster.fails(&format!("cardume backup restore --id {newest} vm1"), &["has no backup", "cannot be read"]);
+    cluster.fails(&format!("cardume backup restore -f --id {newest} vm1"), &["has no backup", "cannot be read"]);
 }
