@@ -82,8 +82,8 @@ pub(crate) struct TableArgs {
     /// Omit the column headers
     #[arg(long)]
     pub no_headers: bool,
-    /// Separate columns with this text instead of aligning them; sizes are then in MiB. Example: --separator=:
-    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    /// Separate columns with this text (at most 1 KiB) instead of aligning them; sizes are then in MiB. Example: --separator=:
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true, value_parser = separator)]
     pub separator: Option<String>,
     /// Print JSON
     #[arg(long)]
@@ -147,4 +147,14 @@ pub(crate) fn template() -> clap::builder::PossibleValuesParser {
 /// The disk template that was chosen.
 pub(crate) fn disk_template(name: Option<&str>) -> Result<Option<DiskTemplate>, Failure> {
     name.map(|name| name.parse().map_err(|text: String| Failure::refused(ErrorCode::WrongInput, text))).transpose()
+}
+
+/// A table is built in memory, with a copy of the separator for each cell.
+const MAX_SEPARATOR_BYTES: usize = 1024;
+
+fn separator(text: &str) -> Result<String, String> {
+    if text.len() > MAX_SEPARATOR_BYTES {
+        return Err(format!("a separator has at most {MAX_SEPARATOR_BYTES} bytes"));
+    }
+    Ok(text.to_owned())
 }

@@ -77,6 +77,8 @@ fn lists_are_tables_or_json() {
     let daemon = daemon();
     let users = "User|Role|Password|Tokens|Created|Modified\nalice|admin|Y|1|2026-11-23 05:02:47|2026-11-23 05:02:48\n";
     daemon.run(&["user", "list", "--separator=|"]).is(0, users, "");
+    let refused = daemon.run(&["user", "list", "--separator", &"|".repeat(1025)]);
+    assert!(refused.out.is_empty() && refused.err.contains("at most 1024 bytes"), "{}", refused.err);
     let tokens: Value = serde_json::from_str(&daemon.run(&["token", "list", "--json"]).out).unwrap();
     let token = json!({
         "user": "alice", "name": "ci", "role": "admin", "ctime": 1_795_410_167.0, "expires": null, "expired": false,
