@@ -9,7 +9,7 @@ use protocol::alerts::Message;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
 
-use crate::{Error, first_lines, shortened};
+use crate::{Error, SHORT_TEXT_SIZE, first_lines, shortened};
 
 /// The same as for hooks.
 const PATH: &str = "/sbin:/bin:/usr/sbin:/usr/bin";
@@ -43,13 +43,13 @@ pub(crate) async fn run(program: &str, message: &Message) -> Result<(), Error> {
 }
 
 fn variables(message: &Message) -> [(&'static str, String); 7] {
-    let lines = |values: BTreeSet<&str>| first_lines(&Vec::from_iter(values).join("\n")).to_owned();
+    let lines = |values: BTreeSet<&str>| first_lines(&Vec::from_iter(values).join("\n"), SHORT_TEXT_SIZE).to_owned();
     let items = || message.items.iter();
     [
         ("CARDUME_ALERT_CLUSTER", message.cluster.clone()),
         ("CARDUME_ALERT_SEVERITY", message.severity.map_or("", |it| it.as_str()).into()),
         ("CARDUME_ALERT_SUBJECT", message.subject.clone()),
-        ("CARDUME_ALERT_TEXT", shortened(&message.text)),
+        ("CARDUME_ALERT_TEXT", shortened(&message.text, SHORT_TEXT_SIZE)),
         ("CARDUME_ALERT_CODES", lines(items().map(|item| item.code.as_str()).collect())),
         ("CARDUME_ALERT_NAMES", lines(items().map(|item| item.name.as_str()).collect())),
         ("CARDUME_ALERT_TAGS", lines(items().flat_map(|item| &item.tags).map(String::as_str).collect())),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST, USER_AGENT};
 use hyper::http::request::Builder;
-use hyper::{Request, Uri};
+use hyper::{Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use percent_encoding::percent_decode_str;
 use protocol::alerts::Message;
@@ -18,7 +18,11 @@ use tokio_rustls::TlsConnector;
 use url::{Position, Url};
 
 use crate::tls::{Roots, host_of};
-use crate::{Error, shortened};
+use crate::{Error, Form, SHORT_TEXT_SIZE, shortened};
+
+/// The statuses by which a server objects to the size or content of a body.
+const REFUSALS: [StatusCode; 3] =
+    [StatusCode::BAD_REQUEST, StatusCode::PAYLOAD_TOO_LARGE, StatusCode::UNPROCESSABLE_ENTITY];
 
 pub(crate) struct Endpoint {
     url: Url,
@@ -60,8 +64,9 @@ impl Endpoint {
         self.request(Request::get(&self.path), Vec::new()).await
     }
 
-    pub async fn post(&self, message: &Message) -> Result<(), Error> {
-        let body = serde_json::to_vec(&Message { text: chat_text(message), ..message.clone() }).map_err(Error::new)?;
+    pub async fn post(&self, Form { message, text_size }: Form) -> Result<(), Error> {
+        let text = chat_text(&message, text_size.min(SHORT_TEXT_SIZE));
+        let body = serde_json::to_vec(&Message { text, ..message }).map_err(Error::new)?;
         self.request(Request::post(&self.path).header(CONTENT_TYPE, "application/json"), body).await
     }
 
@@ -109,14 +114,16 @@ async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, request: Request<
     };
     match response.map_err(failed)?.status() {
         status if status.is_success() => Ok(()),
-        status => Err(Error::new(format!("the server answered {status}"))),
+        status => {
+            Err(Error { is_refusal: REFUSALS.contains(&status), ..Error::new(format!("the server answered {status}")) })
+        }
     }
 }
 
 /// Formats a message for Slack and Mattermost. In a code block neither reads markup or mentions, except that Slack
 /// needs three characters escaped.
-fn chat_text(message: &Message) -> String {
+fn chat_text(message: &Message, size: usize) -> String {
     let text = format!("{}\n\n{}", message.subject, message.text);
     let escaped = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('`', "'");
-    format!("```\n{}\n```", shortened(escaped.trim_end()))
+    format!("```\n{}\n```", shortened(escaped.trim_end(), size))
 }

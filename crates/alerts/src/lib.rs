@@ -1,7 +1,8 @@
 //! Delivers alerts by webhook, mail and command.
 //!
 //! A [`Transport`] is a target's [`Channel`], decrypted and validated. It makes one attempt, bounded by
-//! [`DELIVERY_TIMEOUT`]. What to send, and when, is decided in `query::alerts`.
+//! [`DELIVERY_TIMEOUT`], in which it shortens a message that the server refuses. What to send, and when, is decided
+//! in `query::alerts`.
 //!
 //! Errors are shown to every reader of the cluster, so none contains a password, the path of a URL or a response body.
 
@@ -25,16 +26,24 @@ pub const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
 const HEARTBEAT_SECONDS: RangeInclusive<u32> = 1..=86_400;
 /// Bytes of text in a chat message or a variable. Mattermost accepts 16,383 characters.
 const SHORT_TEXT_SIZE: usize = 12_000;
+/// The same after a refusal. Discord accepts 2,000 characters, and Telegram 4,096.
+const REFUSED_TEXT_SIZE: usize = 1_800;
+/// Ends a text from which something is left out.
+const SHORTENED_NOTE: &str = "(shortened; 'cardume events' shows the rest)";
 
 /// Why a channel is invalid, or a delivery has failed: one short line without a full stop.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct Error(String);
+#[error("{text}")]
+pub struct Error {
+    text: String,
+    /// Whether the server objects to the message itself, so that sending it again would not help.
+    is_refusal: bool,
+}
 
 impl Error {
     /// The cause may quote a server or a program, so it is cut and loses its control characters.
     fn new(cause: impl ToString) -> Self {
-        Self(format!("{:.300}", cause.to_string().replace(char::is_control, " ").trim()))
+        Self { text: format!("{:.300}", cause.to_string().replace(char::is_control, " ").trim()), is_refusal: false }
     }
 }
 
@@ -79,9 +88,9 @@ impl Transport {
     pub async fn send(&self, message: &Message) -> Result<(), Error> {
         let attempt = async {
             match &self.0 {
-                Kind::Webhook(endpoint) => endpoint.post(message).await,
+                Kind::Webhook(endpoint) => until_accepted(message, |form| endpoint.post(form)).await,
                 Kind::Heartbeat(endpoint) => endpoint.get().await,
-                Kind::Mail(mailer) => mailer.send(message).await,
+                Kind::Mail(mailer) => until_accepted(message, |form| mailer.send(form)).await,
                 Kind::Command(program) => command::run(program, message).await,
             }
         };
@@ -90,17 +99,41 @@ impl Transport {
     }
 }
 
-/// Returns as many whole lines as fit into [`SHORT_TEXT_SIZE`].
-fn first_lines(text: &str) -> &str {
-    if text.len() <= SHORT_TEXT_SIZE {
+/// A message, and the most bytes of its text to send. The transport cuts the text, because escaping may lengthen it.
+struct Form {
+    message: Message,
+    text_size: usize,
+}
+
+/// Sends less each time that the server refuses. Messages are delivered in order, so one that is refused for good
+/// would block all later ones.
+async fn until_accepted<F>(message: &Message, send: impl Fn(Form) -> F) -> Result<(), Error>
+where
+    F: Future<Output = Result<(), Error>>,
+{
+    let subject_only = Message { text: SHORTENED_NOTE.to_owned(), items: Vec::new(), ..message.clone() };
+    // A filter may object to a name or to quoted output in the subject.
+    let fixed_words = Message { subject: format!("[{}] Alert", message.cluster), ..subject_only.clone() };
+    let mut outcome = send(Form { message: message.clone(), text_size: usize::MAX }).await;
+    for message in [message.clone(), subject_only, fixed_words] {
+        if !outcome.as_ref().is_err_and(|error| error.is_refusal) {
+            break;
+        }
+        outcome = send(Form { message, text_size: REFUSED_TEXT_SIZE }).await;
+    }
+    outcome
+}
+
+/// Returns as many whole lines as fit into `size` bytes.
+fn first_lines(text: &str, size: usize) -> &str {
+    if text.len() <= size {
         return text;
     }
-    text[..text.floor_char_boundary(SHORT_TEXT_SIZE)].rsplit_once('\n').map_or("", |(lines, _)| lines)
+    text[..text.floor_char_boundary(size)].rsplit_once('\n').map_or("", |(lines, _)| lines)
 }
 
 /// Like [`first_lines`], with a note if something is left out.
-fn shortened(text: &str) -> String {
-    let lines = first_lines(text);
-    let note = if lines.len() < text.len() { "\n(shortened; 'cardume events' shows the rest)" } else { "" };
-    format!("{lines}{note}")
+fn shortened(text: &str, size: usize) -> String {
+    let lines = first_lines(text, size);
+    if lines.len() < text.len() { format!("{lines}\n{SHORTENED_NOTE}") } else { lines.to_owned() }
 }

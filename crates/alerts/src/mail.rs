@@ -9,11 +9,13 @@ use lettre::transport::smtp::{SMTP_PORT, SUBMISSION_PORT, SUBMISSIONS_PORT};
 use lettre::{Address, AsyncSmtpTransport, AsyncTransport as _, Tokio1Executor};
 use model::Uuid;
 use model::alert::{Mail, MailTls};
-use protocol::alerts::Message;
 use url::Url;
 
-use crate::Error;
 use crate::tls::{Roots, host_of};
+use crate::{Error, Form, shortened};
+
+/// The replies by which a server may object to the size or content of a mail (RFC 5321, 4.2.3).
+const REFUSALS: [u16; 3] = [550, 552, 554];
 
 pub(crate) struct Mailer {
     to: Address,
@@ -61,7 +63,7 @@ impl Mailer {
         format!("{} via {}:{}", self.to, self.server.host_str().unwrap_or_default(), self.port)
     }
 
-    pub async fn send(&self, message: &Message) -> Result<(), Error> {
+    pub async fn send(&self, Form { message, text_size }: Form) -> Result<(), Error> {
         let mail = lettre::Message::builder()
             .from(Mailbox::new(Some("Cardume".into()), self.from.clone()))
             .to(self.to.clone().into())
@@ -71,7 +73,7 @@ impl Mailer {
             .raw_header(HeaderValue::new(HeaderName::new_from_ascii_str("Auto-Submitted"), "auto-generated".into()))
             .header(MIME_VERSION_1_0)
             .header(ContentType::TEXT_PLAIN)
-            .body(message.text.clone())
+            .body(shortened(&message.text, text_size))
             .map_err(Error::new)?;
         let tls = match self.tls {
             MailTls::Starttls => Tls::Required(self.tls_parameters().await?),
@@ -81,11 +83,14 @@ impl Mailer {
         let mut transport = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(host_of(&self.server))
             .port(self.port)
             .tls(tls)
-            .hello_name(ClientId::Domain(message.sender.clone()));
+            .hello_name(hello_name(message.sender));
         if let Some(login) = &self.login {
             transport = transport.credentials(login.clone());
         }
-        transport.build::<Tokio1Executor>().send(mail).await.map(drop).map_err(Error::new)
+        transport.build::<Tokio1Executor>().send(mail).await.map(drop).map_err(|error| Error {
+            is_refusal: error.status().is_some_and(|code| REFUSALS.contains(&code.into())),
+            ..Error::new(error)
+        })
     }
 
     async fn tls_parameters(&self) -> Result<TlsParameters, Error> {
@@ -96,4 +101,10 @@ impl Mailer {
         }
         builder.build().map_err(Error::new)
     }
+}
+
+/// EHLO takes a fully qualified name or an address literal (RFC 5321, 4.1.4). The connection's own address is not
+/// known yet, so the literal is the loopback address, as many mail clients send it.
+fn hello_name(node: String) -> ClientId {
+    if node.contains('.') { ClientId::Domain(node) } else { ClientId::Ipv4(std::net::Ipv4Addr::LOCALHOST) }
 }

@@ -1,4 +1,4 @@
-//! Validation, and delivery to servers on loopback. The lab's tests cover TLS and mail.
+//! Validation, and delivery to servers on loopback. The lab's tests cover TLS, and mail to a real server.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -62,27 +62,91 @@ fn a_channel_is_described_or_refused_without_its_secret() {
         (mail(json!({"server": "u:secret@m.test"})), "HOST:PORT"),
         (mail(json!({"server": ""})), "HOST:PORT"),
     ] {
-        let Err(Error(text)) = transport(channel) else { panic!("accepted in place of '{words}'") };
+        let Err(Error { text, .. }) = transport(channel) else { panic!("accepted in place of '{words}'") };
         assert!(text.contains(words) && !text.contains("secret") && !text.contains('\n'), "{words}: {text}");
     }
 }
 
-/// Posts a message to a server that gives this response. Returns the outcome, and the body that arrived.
-async fn post(message: &Message, response: &str) -> (Result<(), Error>, Message) {
+/// Posts a message to a server that responds by the body. Returns the outcome, and the bodies that arrived.
+async fn post(message: &Message, respond: impl Fn(&Message) -> &'static str) -> (Result<(), Error>, Vec<Message>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let hook =
         transport(json!({"webhook": {"url": format!("http://{}/a?b", listener.local_addr().unwrap())}})).unwrap();
+    let mut received = Vec::new();
     let serve = async {
-        let (mut socket, mut head) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
-        while socket.read_line(&mut head).await.unwrap() > 2 {}
-        assert!(head.starts_with("POST /a?b HTTP/1.1\r\n"), "{head}");
-        let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
-        let mut body = vec![0; length.parse().unwrap()];
-        socket.read_exact(&mut body).await.unwrap();
-        socket.write_all(response.as_bytes()).await.unwrap();
-        serde_json::from_slice(&body).unwrap()
+        loop {
+            let (mut socket, mut head) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
+            while socket.read_line(&mut head).await.unwrap() > 2 {}
+            assert!(head.starts_with("POST /a?b HTTP/1.1\r\n"), "{head}");
+            let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
+            let mut body = vec![0; length.parse().unwrap()];
+            socket.read_exact(&mut body).await.unwrap();
+            received.push(serde_json::from_slice(&body).unwrap());
+            socket.write_all(respond(received.last().unwrap()).as_bytes()).await.unwrap();
+        }
     };
-    tokio::join!(hook.send(message), serve)
+    let outcome = tokio::select! {
+        outcome = hook.send(message) => outcome,
+        never = serve => never,
+    };
+    (outcome, received)
+}
+
+const OK: &str = "HTTP/1.1 200 OK\r\n\r\n";
+const BAD_REQUEST: &str = "HTTP/1.1 400 Bad Request\r\n\r\n";
+
+#[tokio::test]
+async fn a_refused_message_is_shortened_until_it_is_accepted() {
+    let sent = message(&"<&> lengthen when they are escaped\n".repeat(100));
+    let (outcome, got) = post(&sent, |body| if body.text.chars().count() > 2000 { BAD_REQUEST } else { OK }).await;
+    assert_eq!((outcome, got.len(), &got[1].items), (Ok(()), 2, &sent.items));
+    assert!(got[1].text.contains("lengthen") && got[1].text.contains(SHORTENED_NOTE), "{}", got[1].text);
+
+    let (outcome, got) = post(&sent, |body| if json_size(body) > 500 { "HTTP/1.1 413 No\r\n\r\n" } else { OK }).await;
+    assert_eq!((outcome, got.len(), &got[2].subject), (Ok(()), 3, &sent.subject));
+
+    let (outcome, got) = post(&sent, |body| if body.text.contains("echo") { BAD_REQUEST } else { OK }).await;
+    assert_eq!((outcome, got[3].subject.as_str()), (Ok(()), "[c] Alert"));
+
+    for (response, requests) in [(BAD_REQUEST, 4), ("HTTP/1.1 429 No\r\n\r\n", 1), ("HTTP/1.1 503 No\r\n\r\n", 1)] {
+        let (outcome, got) = post(&sent, |_| response).await;
+        assert_eq!((outcome.is_err(), got.len()), (true, requests), "{response}");
+    }
+}
+
+#[tokio::test]
+async fn a_mail_reaches_a_server_that_limits_its_size_and_checks_the_greeting() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let server = listener.local_addr().unwrap().to_string();
+    let mailer = transport(json!({"mail": {"to": "a@b.test", "tls": "none", "server": server}})).unwrap();
+    let (sent, mut mail) = (message(&"line\n".repeat(2000)), String::new());
+    let serve = async {
+        loop {
+            let (mut socket, mut line) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
+            socket.write_all(b"220 ready\r\n").await.unwrap();
+            while socket.read_line(&mut line).await.unwrap() > 0 {
+                let reply = match std::mem::take(&mut line).trim_end() {
+                    "EHLO n" => "504 need a fully qualified name\r\n",
+                    "DATA" => {
+                        socket.write_all(b"354 continue\r\n").await.unwrap();
+                        mail.clear();
+                        while !mail.ends_with("\r\n.\r\n") {
+                            assert_ne!(socket.read_line(&mut mail).await.unwrap(), 0);
+                        }
+                        if mail.len() > 5000 { "552 too large\r\n" } else { "250 accepted\r\n" }
+                    }
+                    _ => "250 ok\r\n",
+                };
+                socket.write_all(reply.as_bytes()).await.unwrap();
+            }
+        }
+    };
+    let outcome = tokio::select! {
+        outcome = mailer.send(&sent) => outcome,
+        never = serve => never,
+    };
+    assert_eq!(outcome, Ok(()));
+    assert!(mail.contains(&format!("line\r\n{SHORTENED_NOTE}")), "{mail}");
 }
 
 #[tokio::test]
@@ -94,14 +158,14 @@ async fn only_a_2xx_status_is_a_delivery() {
         ("HTTP/1.1 404 secret\r\n\r\nsecret", Some("the server answered 404 Not Found")),
         ("", Some("connection closed before message completed")),
     ] {
-        assert_eq!(post(&message(""), response).await.0.err(), error.map(Error::new), "{response}");
+        assert_eq!(post(&message(""), |_| response).await.0.err(), error.map(Error::new), "{response}");
     }
 }
 
 #[tokio::test]
 async fn a_chat_gets_no_markup_and_no_more_than_it_accepts() {
     let sent = message(&format!("{AWKWARD}\n").repeat(2000));
-    let (_, received) = post(&sent, "HTTP/1.1 200 OK\r\n\r\n").await;
+    let received = post(&sent, |_| OK).await.1.remove(0);
     let inner = received.text.strip_prefix("```\n").unwrap().strip_suffix("shows the rest)\n```").unwrap();
     assert!(!inner.contains(['`', '<', '>']) && inner.contains("&lt;!channel&gt; &amp; é") && inner.len() < 16_000);
     assert_eq!((received.subject, received.items), (sent.subject, sent.items));
