@@ -67,7 +67,7 @@ fn bytes<const N: usize>(data: &[u8], offset: usize) -> Option<[u8; N]> {
 }
 
 /// Returns an option of a request. dhcproto's decoder is not used, because it panics on some malformed options.
-fn option<const N: usize>(message: &[u8], wanted: OptionCode) -> Option<[u8; N]> {
+fn option(message: &[u8], wanted: OptionCode) -> Option<&[u8]> {
     let mut rest = message.get(OPTIONS..)?;
     loop {
         rest = match rest {
@@ -75,7 +75,7 @@ fn option<const N: usize>(message: &[u8], wanted: OptionCode) -> Option<[u8; N]>
             [code @ 1..=254, length, rest @ ..] => {
                 let (value, rest) = rest.split_at_checked((*length).into())?;
                 if OptionCode::from(*code) == wanted {
-                    return value.try_into().ok();
+                    return Some(value);
                 }
                 rest
             }
@@ -84,15 +84,19 @@ fn option<const N: usize>(message: &[u8], wanted: OptionCode) -> Option<[u8; N]>
     }
 }
 
+fn fixed_option<const N: usize>(message: &[u8], wanted: OptionCode) -> Option<[u8; N]> {
+    option(message, wanted)?.try_into().ok()
+}
+
 /// Returns the frame that answers a request's frame.
 fn respond(frame: &[u8], find: impl Fn([u8; 6]) -> Option<Lease>) -> Option<Vec<u8>> {
     let request = frame.get(HEADERS_LEN..)?;
     let (xid, flags) = (u32::from_be_bytes(bytes(request, 4)?), Flags::from(u16::from_be_bytes(bytes(request, 10)?)));
     let (current, mac) = (Ipv4Addr::from(bytes::<4>(request, 12)?), bytes(request, 28)?);
     let lease = find(mac)?;
-    let wanted = option::<4>(request, OptionCode::RequestedIpAddress).map_or(current, Ipv4Addr::from);
+    let wanted = fixed_option::<4>(request, OptionCode::RequestedIpAddress).map_or(current, Ipv4Addr::from);
     let none = Ipv4Addr::UNSPECIFIED;
-    let (kind, given) = match MessageType::from(option::<1>(request, OptionCode::MessageType)?[0]) {
+    let (kind, given) = match MessageType::from(fixed_option::<1>(request, OptionCode::MessageType)?[0]) {
         MessageType::Discover => (MessageType::Offer, lease.address),
         MessageType::Request if wanted == lease.address => (MessageType::Ack, lease.address),
         MessageType::Request => (MessageType::Nak, none),
@@ -103,6 +107,8 @@ fn respond(frame: &[u8], find: impl Fn([u8; 6]) -> Option<Lease>) -> Option<Vec<
     // Renewals go to this address, and pass the tap if it answers ARP. Otherwise the client broadcasts them later.
     let server = lease.gateway.unwrap_or(lease.address & mask);
     let mut options = vec![DhcpOption::MessageType(kind), DhcpOption::ServerIdentifier(server)];
+    // RFC 6842: every reply echoes the client identifier.
+    options.extend(option(request, OptionCode::ClientIdentifier).map(|id| DhcpOption::ClientIdentifier(id.to_vec())));
     if kind != MessageType::Nak {
         options.extend([DhcpOption::SubnetMask(mask), DhcpOption::Hostname(lease.host_name)]);
         options.extend((given != none).then_some(DhcpOption::AddressLeaseTime(LEASE_DURATION.as_secs() as u32)));
@@ -138,6 +144,7 @@ mod tests {
     use super::*;
 
     const MAC: [u8; 6] = [0xaa, 0, 0, 0, 0, 1];
+    const CLIENT_ID: &[u8] = b"\0client";
     const OWN: Ipv4Addr = Ipv4Addr::new(10, 9, 0, 2);
     const NONE: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
 
@@ -146,10 +153,11 @@ mod tests {
         message.set_opts(
             wanted.map(DhcpOption::RequestedIpAddress).into_iter().chain([DhcpOption::MessageType(kind)]).collect(),
         );
+        message.opts_mut().insert(DhcpOption::ClientIdentifier(CLIENT_ID.into()));
         udp_frame(MAC, current, Ipv4Addr::BROADCAST, &message.to_vec().unwrap())
     }
 
-    fn answer(frame: &[u8]) -> Option<(MessageType, Ipv4Addr)> {
+    fn reply(frame: &[u8]) -> Option<Message> {
         let (gateway, has_default_route, nameservers, domain, mtu) = Default::default();
         let lease = Lease {
             address: OWN,
@@ -162,8 +170,20 @@ mod tests {
             mtu,
         };
         let reply = respond(frame, |mac| (mac == MAC).then(|| lease.clone()))?;
-        let reply = Message::from_bytes(&reply[HEADERS_LEN..]).unwrap();
-        Some((reply.opts().msg_type().unwrap(), reply.yiaddr()))
+        Some(Message::from_bytes(&reply[HEADERS_LEN..]).unwrap())
+    }
+
+    fn answer(frame: &[u8]) -> Option<(MessageType, Ipv4Addr)> {
+        reply(frame).map(|reply| (reply.opts().msg_type().unwrap(), reply.yiaddr()))
+    }
+
+    #[test]
+    fn an_offer_and_a_refusal_echo_the_client_identifier() {
+        for kind in [MessageType::Discover, MessageType::Request] {
+            let reply = reply(&request(kind, NONE, None)).unwrap();
+            let echoed = reply.opts().get(OptionCode::ClientIdentifier);
+            assert_eq!(echoed, Some(&DhcpOption::ClientIdentifier(CLIENT_ID.into())));
+        }
     }
 
     #[test]

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use hickory_proto::op::{Message, MessageType, Metadata, OpCode, Query, ResponseCode};
-use hickory_proto::rr::rdata::{A, PTR};
+use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
+use hickory_proto::rr::rdata::{A, PTR, SOA};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -20,6 +20,8 @@ use tokio::time::timeout;
 const PORT: u16 = 53;
 /// How long a client may cache a record, in seconds.
 const RECORD_TTL: u32 = 30;
+/// The same for the absence of a record. It is short, so that a new guest is soon found.
+const NEGATIVE_TTL: u32 = 5;
 const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(2);
 /// After this time the upstream servers are tried in their order again: the first may know names that others don't.
 const PREFERENCE_TTL: Duration = Duration::from_secs(10);
@@ -66,12 +68,38 @@ impl Zone {
         }
     }
 
+    /// Returns the SOA record of a negative answer, which says how long that may be cached (RFC 2308). A name outside
+    /// the domain counts as a zone of its own, and an address as part of its /24.
+    fn start_of_authority(&self, name: &Name) -> Option<Record> {
+        let domain = Name::from_ascii(format!("{}.", self.domain)).ok()?;
+        let apex = if domain.zone_of(name) {
+            domain.clone()
+        } else if name.parse_arpa_name().is_ok() {
+            name.base_name()
+        } else {
+            name.clone()
+        };
+        // The serial number and the three intervals are for secondary servers, of which there are none.
+        let soa = SOA::new(domain, Name::root(), 1, 0, 0, 0, NEGATIVE_TTL);
+        Some(Record::from_rdata(apex, NEGATIVE_TTL, RData::SOA(soa)))
+    }
+
     /// `preferred` is the index of the upstream server that is asked first: the one after the last that timed out.
     async fn respond(&self, bytes: &[u8], over_tcp: bool, preferred: &AtomicUsize) -> Option<Vec<u8>> {
         let request = Message::from_vec(bytes).ok().filter(|it| it.metadata.message_type == MessageType::Query)?;
         let mut reply = Message::response(request.metadata.id, request.metadata.op_code);
         reply.metadata = Metadata::response_from_request(&request.metadata);
         reply.metadata.recursion_available = true;
+        // RFC 6891: a client takes a reply without OPT to mean that the server lacks EDNS, also for relayed queries.
+        if let Some(asked) = &request.edns {
+            let mut edns = Edns::new();
+            edns.set_max_payload(MAX_DATAGRAM as u16).set_dnssec_ok(asked.flags().dnssec_ok);
+            reply.set_edns(edns);
+            if asked.version() > 0 {
+                reply.add_queries(request.queries.clone()).metadata.response_code = ResponseCode::BADVERS;
+                return reply.to_vec().ok();
+            }
+        }
         // An update must not be relayed: the site's name server may trust the node's address.
         let ([query], OpCode::Query) = (request.queries.as_slice(), request.metadata.op_code) else {
             reply.metadata.response_code = ResponseCode::NotImp;
@@ -83,8 +111,12 @@ impl Zone {
             Some(Some(data)) if [data.record_type(), RecordType::ANY].contains(&query.query_type()) => {
                 reply.add_answer(Record::from_rdata(query.name().clone(), RECORD_TTL, data));
             }
-            Some(Some(_)) => {}
-            Some(None) => reply.metadata.response_code = ResponseCode::NXDomain,
+            Some(other_type) => {
+                if other_type.is_none() {
+                    reply.metadata.response_code = ResponseCode::NXDomain;
+                }
+                reply.add_authorities(self.start_of_authority(query.name()));
+            }
             None => {
                 let (servers, first) = (self.upstream_servers(), preferred.load(Ordering::Relaxed));
                 for index in (0..servers.len()).map(|offset| (first + offset) % servers.len()) {
@@ -189,11 +221,38 @@ async fn write_message(stream: &mut TcpStream, message: &[u8]) -> io::Result<()>
 mod tests {
     use super::*;
 
+    fn zone() -> Zone {
+        let hosts = [("vm1".to_owned(), [10, 9, 0, 2].into()), ("mail.example".into(), [10, 9, 0, 4].into())].into();
+        Zone { domain: "a.internal".into(), server: [10, 9, 0, 1].into(), prefix: 24, hosts, upstream: vec![] }
+    }
+
+    #[tokio::test]
+    async fn a_reply_has_opt_if_the_query_has_and_soa_if_it_is_negative() {
+        use ResponseCode::*;
+        for (name, kind, edns_version, code, apex) in [
+            ("vm1.a.internal.", RecordType::A, None, NoError, None),
+            ("vm1.a.internal.", RecordType::A, Some(0), NoError, None),
+            ("vm1.a.internal.", RecordType::A, Some(1), BADVERS, None),
+            ("vm1.a.internal.", RecordType::AAAA, Some(0), NoError, Some("a.internal.")),
+            ("vm2.a.internal.", RecordType::A, None, NXDomain, Some("a.internal.")),
+            ("mail.example.", RecordType::AAAA, None, NoError, Some("mail.example.")),
+            ("3.0.9.10.in-addr.arpa.", RecordType::PTR, None, NXDomain, Some("0.9.10.in-addr.arpa.")),
+        ] {
+            let mut request = Message::new(7, MessageType::Query, OpCode::Query);
+            request.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
+            request.edns = edns_version.map(|version| Edns::new().set_version(version).clone());
+            let reply = zone().respond(&request.to_vec().unwrap(), false, &AtomicUsize::new(0)).await.unwrap();
+            let reply = Message::from_vec(&reply).unwrap();
+            assert_eq!(u16::from(reply.metadata.response_code), u16::from(code), "{name}");
+            assert_eq!(reply.edns.as_ref().map(Edns::version), edns_version.and(Some(0)), "{name}");
+            let soa = reply.authorities.iter().find(|record| record.record_type() == RecordType::SOA);
+            assert_eq!(soa.map(|record| record.name.to_ascii()).as_deref(), apex, "{name}");
+        }
+    }
+
     #[test]
     fn the_zone_has_its_domain_its_subnet_and_its_guests_names() {
-        let hosts = [("vm1".to_owned(), [10, 9, 0, 2].into()), ("mail.example".into(), [10, 9, 0, 4].into())].into();
-        let zone =
-            Zone { domain: "a.internal".into(), server: [10, 9, 0, 1].into(), prefix: 24, hosts, upstream: vec![] };
+        let zone = zone();
         for (name, expected) in [
             ("VM1.a.internal.", Some("10.9.0.2")),
             ("vm1.", Some("10.9.0.2")),
