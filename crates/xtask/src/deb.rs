@@ -115,6 +115,7 @@ pub fn run(args: &DebArgs) -> anyhow::Result<()> {
     tree.file("lib/systemd/system/cardume.service", 0o644, include_str!("../debian/cardume.service"))?;
     tree.file("lib/systemd/system/cardume-guests.service", 0o644, include_str!("../debian/cardume-guests.service"))?;
     tree.file("etc/default/cardume", 0o644, include_str!("../debian/default"))?;
+    tree.file("etc/needrestart/conf.d/cardume.conf", 0o644, include_str!("../debian/needrestart.conf"))?;
     tree.file("usr/share/lintian/overrides/cardume", 0o644, include_str!("../debian/lintian-overrides"))?;
     documents(&tree, &root, &version, &maintainer, &date)?;
     user_manual(&tree, &root)?;
@@ -221,7 +222,7 @@ fn control(tree: &Tree, work: &Path, version: &str, maintainer: &str) -> anyhow:
         .sum::<std::io::Result<u64>>()
         .context("cannot compute the installed size")?;
     tree.file("DEBIAN/md5sums", 0o644, sums)?;
-    tree.file("DEBIAN/conffiles", 0o644, "/etc/default/cardume\n")?;
+    tree.file("DEBIAN/conffiles", 0o644, "/etc/default/cardume\n/etc/needrestart/conf.d/cardume.conf\n")?;
     tree.file("DEBIAN/postinst", 0o755, include_str!("../debian/postinst"))?;
     tree.file("DEBIAN/prerm", 0o755, include_str!("../debian/prerm"))?;
     tree.file("DEBIAN/postrm", 0o755, include_str!("../debian/postrm"))?;

@@ -86,6 +86,7 @@ fn the_contents_follow_debian_policy() {
     }
     let needed = [
         "/etc/default/cardume",
+        "/etc/needrestart/conf.d/cardume.conf",
         "/lib/systemd/system/cardume.service",
         "/lib/systemd/system/cardume-guests.service",
         "/usr/share/cardume/os/busybox/create",
