@@ -68,6 +68,24 @@ impl Attachment {
         Ok(())
     }
 
+    /// Connects a tap that is up but has lost its bridge, and returns whether it had to. A tap that is down or in
+    /// another bridge was left so on purpose: by an operator, a hook or a failed hotplug.
+    pub async fn reconnect(&self, net: &Netlink, tap: &str) -> Result<bool, Error> {
+        let port = link::get(net, tap).await?;
+        if matches!(self, Self::Routed { .. }) || !port.up || port.controller.is_some() {
+            return Ok(false);
+        }
+        // In a bridge that no longer filters VLANs, the guest would be in all of them.
+        self.check(net).await?;
+        if let Err(error) = self.connect(net, tap).await {
+            // Leave it as it was, so that the next call tries again.
+            bridge::detach(net, tap).await?;
+            link::set_up(net, tap).await?;
+            return Err(error);
+        }
+        Ok(true)
+    }
+
     /// Replaces a tap's previous attachment with this one and brings the tap up. Idempotent. A routed guest is
     /// reachable only after [`Self::route`].
     pub async fn connect(&self, net: &Netlink, tap: &str) -> Result<(), Error> {

@@ -225,6 +225,8 @@ impl Agent {
             for disk in mirrored {
                 match replicas.iter().find(|replica| replica.disk == disk.disk.id) {
                     None => lacking.push((disk, "its replica is missing".into())),
+                    // It is open, so it is not missing; `verify` has another code for it.
+                    Some(replica) if replica.state == "Failed" => {}
                     Some(replica) => lacking.extend(replica.failed.clone().map(|why| (disk, why))),
                 }
             }

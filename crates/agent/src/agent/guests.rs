@@ -90,7 +90,7 @@ impl Agent {
         self.route(spec, run).await?;
         if !paused {
             driver.resume(&name).await.map_err(to_failure)?;
-            super::nics::announce(driver, spec.clone(), name);
+            super::nics::announce(driver, spec.name.clone(), super::nics::taps(spec), name);
         }
         Ok(())
     }

@@ -94,7 +94,7 @@ impl Agent {
     ) -> Result<(), Failure> {
         let _lock = self.start_locks.acquire(run).await;
         if self.live_state(&spec.hypervisor, run).await?.is_some() {
-            return nics::wait_until_forwarding(spec).await;
+            return nics::wait_until_forwarding(&nics::taps(spec)).await;
         }
         self.stopped_runs.check(spec, run)?;
         let mut destination = self.machine(spec, run, Exporting::Standby).await?;
@@ -104,7 +104,7 @@ impl Agent {
         let made = self.hypervisor(&spec.hypervisor)?.start_incoming(&destination).await.map_err(to_failure)?;
         self.destroy_if_stopped(spec, run).await?;
         self.register_with_guard(run, made.vm_id).await?;
-        nics::wait_until_forwarding(spec).await
+        nics::wait_until_forwarding(&nics::taps(spec)).await
     }
 
     /// Returns the progress of a transfer, once it has ended or after `wait_ms`.

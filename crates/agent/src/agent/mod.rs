@@ -33,6 +33,7 @@ mod remote;
 mod replicas;
 mod resources;
 mod shutdown;
+mod taps;
 pub(crate) mod upkeep;
 mod usage;
 mod volumes;

@@ -102,27 +102,32 @@ pub(super) async fn hold(spec: &InstanceSpec) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Waits until STP lets all of a guest's taps forward.
-pub(super) async fn wait_until_forwarding(spec: &InstanceSpec) -> Result<(), Failure> {
-    for nic in spec.nics.iter().filter(|_| has_taps(spec)) {
-        bridge::wait_until_forwarding(&netlink()?, &tap_of(spec.id, nic)).await.map_err(to_failure)?;
+/// Returns the names of a guest's taps.
+pub(super) fn taps(spec: &InstanceSpec) -> Vec<String> {
+    if has_taps(spec) { spec.nics.iter().map(|nic| tap_of(spec.id, nic)).collect() } else { Vec::new() }
+}
+
+/// Waits until STP lets the taps forward.
+pub(super) async fn wait_until_forwarding(taps: &[String]) -> Result<(), Failure> {
+    for tap in taps {
+        bridge::wait_until_forwarding(&netlink()?, tap).await.map_err(to_failure)?;
     }
     Ok(())
 }
 
-/// Announces a newly started guest to the switches, in the background. They may have learned it on another node, and it
+/// Announces a guest to the switches, in the background. They may have learned it on another node, and it
 /// may not send anything for a long time.
-pub(super) fn announce(driver: Arc<dyn Hypervisor>, spec: InstanceSpec, run: String) {
+pub(super) fn announce(driver: Arc<dyn Hypervisor>, instance: String, taps: Vec<String>, run: String) {
     tokio::spawn(async move {
         let announced = async {
-            wait_until_forwarding(&spec).await?;
+            wait_until_forwarding(&taps).await?;
             if driver.list().await.iter().any(|it| it.run == run && it.state == LiveState::Running) {
                 driver.announce(&run).await.map_err(to_failure)?;
             }
             Ok::<(), Failure>(())
         };
         if let Err(failure) = announced.await {
-            tracing::warn!(instance = spec.name, %failure, "the guest could not be announced");
+            tracing::warn!(instance, %failure, "the guest could not be announced");
         }
     });
 }
@@ -146,7 +151,7 @@ impl Agent {
         Ok(())
     }
 
-    fn nics_of(&self, run: RunId) -> Vec<NicRef> {
+    pub(super) fn nics_of(&self, run: RunId) -> Vec<NicRef> {
         self.hardware().get::<Hardware>(run).unwrap_or_default().nics
     }
 

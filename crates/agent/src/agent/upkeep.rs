@@ -1,5 +1,5 @@
 //! Periodic work for the guests that run here: resuming those that a disk error has paused, capping their logs,
-//! correcting their clocks, and timing their outages.
+//! reconnecting their taps, correcting their clocks, and timing their outages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,6 +22,7 @@ pub async fn run(member: Arc<Member>) {
     tokio::join!(
         resume_guests(&member),
         cap_logs(&member),
+        super::taps::keep_connected(&member),
         member.agent.correct_clocks(),
         super::capture::remove_leftovers(&member),
         super::observer::run(&member)

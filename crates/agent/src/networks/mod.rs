@@ -81,13 +81,13 @@ impl Networks {
     }
 
     /// Records the outcome of one part's latest attempt, and returns whether it succeeded.
-    fn record(&self, part: &'static str, outcome: Result<(), Failure>) -> bool {
+    pub(crate) fn record(&self, part: &'static str, outcome: Result<(), Failure>) -> bool {
         let Err(Failure { text, .. }) = outcome else {
             self.errors.lock().remove(part);
             return true;
         };
         if self.errors.lock().insert(part, text.clone()).as_ref() != Some(&text) {
-            tracing::error!(part, why = text, "cannot set up private networks, DHCP or services");
+            tracing::error!(part, why = text, "cannot set up the networking of guests");
         }
         false
     }

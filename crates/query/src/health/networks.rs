@@ -14,7 +14,7 @@ pub(super) fn check(found: &mut Findings<'_>) -> Vec<ServiceHealth> {
             None => found.keep(Code::NetworkFailing, &node.name),
             Some(None) => {}
             Some(Some(why)) => {
-                let text = format!("{} cannot set up private networks, DHCP or services: {why}.", node.name);
+                let text = format!("{} cannot set up the networking of guests: {why}.", node.name);
                 let advice = "Remove the cause on that node. It tries again by itself.";
                 found.add(Code::NetworkFailing, &node.name, Severity::Critical, text, advice);
             }
