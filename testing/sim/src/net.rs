@@ -48,6 +48,8 @@ pub struct Net {
     by_end: BTreeMap<End, usize>,
     /// The cut directions, as sender and receiver.
     pub cut: BTreeSet<(usize, usize)>,
+    /// Whether a connection stalls at its first frame with disk data, as on a path with a wrong MTU.
+    pub drops_data: bool,
     accepted: u64,
 }
 
@@ -112,7 +114,8 @@ pub trait Network {
     fn post(&mut self, id: usize, side: usize, segment: Segment) {
         let (now, faults, rng) = self.conditions();
         let delay = if faults && rng.chance(2) { rng.range(2_000, 300_000) } else { rng.range(50, 1_000) };
-        let cut = self.net().is_cut(id, side);
+        let has_data = matches!(segment, Segment::Frame(Frame::Write { .. } | Frame::Copy { .. } | Frame::Data { .. }));
+        let cut = self.net().is_cut(id, side) || self.net().drops_data && has_data;
         let connection = &mut self.net().connections[id];
         if cut || !connection.stalled[side].is_empty() {
             return connection.stalled[side].push_back(segment);

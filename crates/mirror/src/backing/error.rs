@@ -19,6 +19,9 @@ pub enum BackingError {
         /// The file.
         path: PathBuf,
     },
+    /// A write of data or bitmaps has found no space. It may have been applied in part, and may be repeated.
+    #[error("there is no space left for the replica")]
+    NoSpace,
     /// The file system or device can't do direct I/O.
     #[error("{path} cannot be opened with O_DIRECT, which mirrored disks require: use another file system")]
     NoDirectIo {
@@ -131,4 +134,13 @@ pub struct Failure {
     pub path: PathBuf,
     /// The operating system's error message.
     pub reason: String,
+}
+
+/// Returns whether a direct write has found space. Never pass it the result of a sync: a failed write loses only
+/// itself and may be repeated, but a failed sync may have lost earlier writes.
+pub(super) fn found_space(write: io::Result<()>) -> io::Result<bool> {
+    match write {
+        Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT)) => Ok(false),
+        write => write.map(|()| true),
+    }
 }

@@ -12,7 +12,7 @@ use nbd::buffer::Buffer;
 use nix::fcntl::Flock;
 
 use super::data::{self, open_direct};
-use super::error::BackingError;
+use super::error::{BackingError, found_space};
 use super::layout::{self, MARKS, SLOT, Slot};
 use super::sys::{self, PAGE};
 use super::{activity, invalid, marks, with_suffix};
@@ -138,7 +138,8 @@ impl Meta {
     }
 
     /// Overwrites the older bitmaps. The header, which commits them, is written once the pages are durable.
-    pub fn store_marks(&mut self, records: &[(u8, MarkRecord)]) -> io::Result<()> {
+    /// Returns false if there is no space: their slots are not allocated in advance.
+    pub fn store_marks(&mut self, records: &[(u8, MarkRecord)]) -> io::Result<bool> {
         let generation = self.marks + 1;
         let encoded = marks::encode(records, generation);
         let (head, pages) = encoded.split_at(PAGE);
@@ -147,13 +148,17 @@ impl Meta {
             return Err(invalid("the disk is too large for its bitmaps"));
         }
         if !pages.is_empty() {
-            self.write(at + PAGE as u64, pages)?;
+            if !found_space(self.write(at + PAGE as u64, pages))? {
+                return Ok(false);
+            }
             self.file.sync_data()?;
         }
-        self.write(at, head)?;
+        if !found_space(self.write(at, head))? {
+            return Ok(false);
+        }
         self.file.sync_data()?;
         self.marks = generation;
-        Ok(())
+        Ok(true)
     }
 
     fn load_marks(&mut self, size: u64) -> io::Result<BTreeMap<u8, MarkRecord>> {

@@ -227,7 +227,7 @@ impl Backing {
         match content {
             Content::Data(data) if data.len() as u64 != range.len => return Err(self.pool.wrong_range(range)),
             Content::Data(data) => self.write_data(range, data).await?,
-            Content::Zeroes => self.pool.change("write", move |pool| pool.device.zero(range, true)).await?,
+            Content::Zeroes => self.pool.write(move |device| device.zero(range, true)).await?,
         }
         if fua { self.sync().await } else { Ok(()) }
     }
@@ -237,7 +237,7 @@ impl Backing {
         if self.pool.device.is_aligned(range) && self.on_ring(write).await?.is_some() {
             return Ok(());
         }
-        self.pool.change("write", move |pool| pool.device.write(range.offset, &data)).await
+        self.pool.write(move |device| device.write(range.offset, &data)).await
     }
 
     /// Makes a range read as zeroes. With `may_unmap` it is deallocated, if the device supports that and the space is
@@ -309,7 +309,8 @@ impl Backing {
 
     /// Stores the peers' bitmaps durably. The previous bitmaps stay valid until the new ones are complete.
     pub async fn store_marks(&self, marks: Vec<(u8, MarkRecord)>) -> Result<(), BackingError> {
-        self.pool.change_meta("store the bitmaps in", move |meta| meta.store_marks(&marks)).await
+        let is_stored = self.pool.change_meta("store the bitmaps in", move |meta| meta.store_marks(&marks)).await?;
+        if is_stored { Ok(()) } else { Err(BackingError::NoSpace) }
     }
 
     /// Waits until no I/O is running or queued. The caller must stop submitting new I/O.

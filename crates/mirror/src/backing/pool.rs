@@ -11,7 +11,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use super::Limits;
 use super::cuts::Cuts;
 use super::data::BackingDevice;
-use super::error::{BackingError, Failure};
+use super::error::{BackingError, Failure, found_space};
 use super::meta::Meta;
 use super::syncs::Syncs;
 use crate::wire::Range;
@@ -132,10 +132,20 @@ impl Pool {
         Box::pin(self.run(attempt, Part::Data, true, io)).await
     }
 
-    /// Runs an I/O that modifies the meta file, one at a time. An error fails the backing.
-    pub async fn change_meta<F>(self: &Arc<Self>, attempt: &'static str, io: F) -> Result<(), BackingError>
+    /// Runs a data write. An error other than lack of space fails the backing.
+    pub async fn write<F>(self: &Arc<Self>, io: F) -> Result<(), BackingError>
     where
-        F: FnOnce(&mut Meta) -> io::Result<()> + Send + 'static,
+        F: FnOnce(&BackingDevice) -> io::Result<()> + Send + 'static,
+    {
+        let is_written = self.change("write", move |pool| found_space(io(&pool.device))).await?;
+        if is_written { Ok(()) } else { Err(BackingError::NoSpace) }
+    }
+
+    /// Runs an I/O that modifies the meta file, one at a time. An error fails the backing.
+    pub async fn change_meta<T, F>(self: &Arc<Self>, attempt: &'static str, io: F) -> Result<T, BackingError>
+    where
+        T: Send + 'static,
+        F: FnOnce(&mut Meta) -> io::Result<T> + Send + 'static,
     {
         let locked = move |pool: &Pool| io(&mut pool.meta.lock());
         self.run(attempt, Part::Meta, true, locked).await

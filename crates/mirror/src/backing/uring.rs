@@ -88,6 +88,8 @@ impl Request {
             // The kernel cancels a request for which it cannot start a worker.
             Err(_) if matches!(-result, libc::EINTR | libc::ECANCELED) => Ok(None),
             Err(_) if -result == libc::EAGAIN && !matches!(op, Op::Sync) => Ok(None),
+            // The pool repeats it, and reports the lack of space.
+            Err(_) if matches!(-result, libc::ENOSPC | libc::EDQUOT) && matches!(op, Op::Write(..)) => Ok(None),
             Err(_) => Err(io::Error::from_raw_os_error(-result)),
         };
         let _ = reply.send(guard.finish(attempt, fatal, result));

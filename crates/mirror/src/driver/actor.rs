@@ -15,7 +15,7 @@ use model::{Incarnation, NodeGeneration, RunId};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::coop::unconstrained;
 use tokio::task::{JoinError, JoinSet};
-use tokio::time::{Sleep, sleep_until};
+use tokio::time::{Sleep, sleep, sleep_until};
 
 use super::chain::Chain;
 use super::link::{LINGER_TIMEOUT, Link, LinkError, LinkEvent, Port, Token};
@@ -25,13 +25,15 @@ use super::report::{Counters, Report, ResyncMeter};
 use super::{DriverContext, authority};
 use crate::backing::{Backing, BackingError, BootBatch};
 use crate::engine::{
-    BootChange, BootRecord, Conn, Effect, Event, GuestOp, GuestReply, GuestRequest, Io, IoFailed, IoResult, Micros,
-    OpenParams, Replica, RequestId, StoreKind,
+    BootChange, BootRecord, Conn, Effect, Event, GuestOp, GuestReply, GuestRequest, Io, IoFailed, IoId, IoResult,
+    MarkRecord, Micros, OpenParams, Replica, RequestId, StoreKind,
 };
 use crate::wire::Content;
 
 /// The capacity that the list of effects keeps between steps.
 const USUAL_EFFECTS: usize = 64;
+/// Delay before a write that has found no space is repeated.
+const NO_SPACE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A message to the actor. A reply is dropped if the requester is gone.
 pub(super) enum Message {
@@ -61,11 +63,20 @@ pub(super) struct Files {
     pub size: Arc<AtomicU64>,
 }
 
+/// An operation on the backing that is repeated if it finds no space.
+#[derive(Clone)]
+enum Work {
+    Data(Io),
+    Marks(Vec<(u8, MarkRecord)>),
+}
+
 /// The completion of an asynchronous operation.
 enum Completion {
     Event(Event),
     /// The lease, which had expired, was renewed.
     Renewed,
+    /// A write has found no space.
+    NoSpace(IoId, Work),
     Grown(u64, Result<(), BackingError>, oneshot::Sender<Result<(), BackingError>>),
 }
 
@@ -237,8 +248,9 @@ impl Actor {
                 self.resyncs.sample(now, &status);
                 let linked = self.links.keys().any(|conn| matches!(conn, Conn::In(_)));
                 let resyncs = self.resyncs.report(now);
-                let _ =
-                    responder.send(Report { status, linked, counters: self.counters, changed: self.changed, resyncs });
+                let failure = status.failed.then(|| self.cause_of_failure());
+                let (counters, changed) = (self.counters, self.changed);
+                let _ = responder.send(Report { status, failure, linked, counters, changed, resyncs });
                 Ok(())
             }
             Message::Backing(responder) => {
@@ -260,12 +272,29 @@ impl Actor {
         }
     }
 
+    fn cause_of_failure(&self) -> String {
+        match &*self.files.backing.failure().borrow() {
+            Some(failure) => failure.to_string(),
+            None if self.context.progress.borrow().full => "its storage is full".to_owned(),
+            None => "an I/O has timed out, or a read has failed".to_owned(),
+        }
+    }
+
     fn handle_completion(&mut self, ended: Completion) -> Result<(), Fault> {
         match ended {
             Completion::Event(event) => self.step(event),
             Completion::Renewed => {
                 self.awaits_lease = false;
                 self.check_lease()
+            }
+            Completion::NoSpace(id, work) => {
+                if !self.context.progress.borrow().full {
+                    tracing::error!(disk = %self.context.disk, "a replica has run out of space, and waits for more");
+                    self.progress(|progress| progress.full = true);
+                }
+                let backing = self.files.backing.clone();
+                self.running.push(Box::pin(sleep(NO_SPACE_RETRY_DELAY).then(move |()| execute(backing, id, work))));
+                self.step(Event::NoSpace(id))
             }
             Completion::Grown(size, result, responder) => {
                 if result.is_ok() {
@@ -344,8 +373,7 @@ impl Actor {
                         // Zeroes are written as holes.
                         Io::Write { .. } | Io::Copy { .. } | Io::Sync => {}
                     }
-                    let backing = self.files.backing.clone();
-                    self.run_io(async move { Event::IoDone(id, execute(&backing, io).await) });
+                    self.run_work(id, Work::Data(io));
                 }
                 Effect::Cut(id, snapshot, keeps) => {
                     let cut = self.files.backing.cut(snapshot, keeps);
@@ -369,7 +397,7 @@ impl Actor {
                             .run_io(async move { Event::IoDone(id, stored(backing.store_activity(activity)).await) }),
                         StoreKind::Marks => {
                             let marks = self.boot.marks.iter().map(|(slot, it)| (*slot, it.clone())).collect();
-                            self.run_io(async move { Event::IoDone(id, stored(backing.store_marks(marks)).await) });
+                            self.run_work(id, Work::Marks(marks));
                         }
                     }
                 }
@@ -437,6 +465,11 @@ impl Actor {
         Ok(())
     }
 
+    fn run_work(&mut self, id: IoId, work: Work) {
+        self.has_new_io = true;
+        self.running.push(Box::pin(execute(self.files.backing.clone(), id, work)));
+    }
+
     fn run_io(&mut self, io: impl Future<Output = Event> + Send + 'static) {
         self.has_new_io = true;
         self.running.push(Box::pin(async { Completion::Event(io.await) }));
@@ -471,15 +504,25 @@ impl Actor {
     }
 }
 
-async fn execute(backing: &Backing, io: Io) -> IoResult {
-    let result = match io {
+async fn execute(backing: Backing, id: IoId, work: Work) -> Completion {
+    let result = match work.clone() {
+        Work::Data(io) => execute_io(&backing, io).await,
+        Work::Marks(marks) => backing.store_marks(marks).await.map(|()| None),
+    };
+    match result {
+        Err(BackingError::NoSpace) => Completion::NoSpace(id, work),
+        result => Completion::Event(Event::IoDone(id, to_io_result(result).await)),
+    }
+}
+
+async fn execute_io(backing: &Backing, io: Io) -> Result<Option<Content>, BackingError> {
+    match io {
         Io::Read(range) => backing.read(range).await.map(Some),
         Io::Digest(range) => backing.digest(range).await.map(|it| Some(Content::Data(Bytes::copy_from_slice(&it)))),
         Io::Write { range, content, fua } => backing.write(range, content, fua).await.map(|()| None),
         Io::Copy { range, content } => backing.write_copy(range, content).await.map(|()| None),
         Io::Sync => backing.sync().await.map(|()| None),
-    };
-    to_io_result(result).await
+    }
 }
 
 async fn stored(store: impl Future<Output = Result<(), BackingError>>) -> IoResult {

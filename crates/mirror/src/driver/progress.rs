@@ -27,7 +27,9 @@ pub struct Progress {
     pub suspended: bool,
     /// The backing device failed.
     pub backing_failed: bool,
-    /// The backing device was only slow and responds again; the replica must be reopened.
+    /// A write has found no space since the replica was opened.
+    pub full: bool,
+    /// The backing device was only slow or full, and works again; the replica must be reopened.
     pub recovered: bool,
     /// The replica has been closed for too long to keep a guest waiting.
     pub unusable: bool,
@@ -40,7 +42,8 @@ impl Progress {
     pub fn apply_notice(&mut self, notice: &Notice) {
         // A change of role clears everything but the state of the backing device, and the last cut.
         let cut = self.cut.clone();
-        let cleared = Self { backing_failed: self.backing_failed, recovered: self.recovered, cut, ..Self::default() };
+        let Self { backing_failed, full, recovered, .. } = *self;
+        let cleared = Self { backing_failed, full, recovered, cut, ..Self::default() };
         match notice {
             Notice::Serving { epoch, run } => *self = Self { serving: Some((*epoch, *run)), ..cleared },
             Notice::Deposed { epoch } => *self = Self { deposed: Some(*epoch), ..cleared },

@@ -4,7 +4,7 @@ mod boot_record;
 mod cut;
 mod rewind;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use model::{Generation, MirrorMode, NodeId, Version};
 
@@ -127,8 +127,10 @@ pub(super) struct Base {
     pub postponed: std::collections::BTreeSet<NodeId>,
     /// The backing device has failed (S7) and gets no more I/O.
     pub failed: bool,
-    /// It failed only by exceeding `t_disk`, and [`Notice::BackingRecovered`] has not been sent yet.
-    only_slow: bool,
+    /// The writes that the driver repeats until there is space.
+    without_space: BTreeSet<IoId>,
+    /// It failed only by exceeding `t_disk` or for lack of space, and [`Notice::BackingRecovered`] is still to come.
+    may_recover: bool,
     pub clean: Clean,
     jobs: BTreeMap<IoId, (Micros, IoPurpose)>,
     next: u64,
@@ -174,7 +176,8 @@ impl Base {
             exempt: false,
             postponed: Default::default(),
             failed: false,
-            only_slow: false,
+            without_space: BTreeSet::new(),
+            may_recover: false,
             clean: Clean::No,
             jobs: BTreeMap::new(),
             next: 0,
@@ -394,9 +397,12 @@ impl Base {
     }
 
     pub fn io_done(&mut self, id: IoId, result: IoResult) {
+        if self.without_space.remove(&id) {
+            self.may_recover &= result.is_ok();
+        }
         let Some((_, purpose)) = self.jobs.remove(&id) else { return };
         match purpose {
-            IoPurpose::Orphan => self.only_slow &= result.is_ok(),
+            IoPurpose::Orphan => self.may_recover &= result.is_ok(),
             IoPurpose::Superblock(stored) => {
                 self.storing = false;
                 match result {
@@ -427,7 +433,7 @@ impl Base {
 
     /// Marks the backing device as failed (S7).
     pub fn fail(&mut self) {
-        self.only_slow &= self.is_mutant(Mutant::ReopenAfterError);
+        self.may_recover &= self.is_mutant(Mutant::ReopenAfterError);
         if !self.failed {
             self.failed = true;
             self.finishing.clear();
@@ -443,16 +449,39 @@ impl Base {
     pub fn check_timeouts(&mut self) {
         if !self.failed && self.jobs.values().any(|(since, _)| self.now.ms_since(*since) >= self.cfg.t_disk_ms) {
             self.fail();
-            self.only_slow = !self.is_mutant(Mutant::SlowFailsForGood);
+            self.may_recover = !self.is_mutant(Mutant::SlowFailsForGood);
         }
     }
 
-    /// Reports when a slow backing device has completed all submitted I/O (S7).
-    pub fn check_recovery(&mut self) {
-        if self.only_slow && self.jobs.len() == self.unlogged.len() {
-            self.only_slow = false;
-            self.notify(Notice::BackingRecovered);
+    /// Fails the backing device until a write has found space (S7), so that the guest continues on the other members.
+    ///
+    /// No drain waits for that write, or this node could neither stop nor be promoted. None has to: a failed device gets no
+    /// later I/O that the write could overtake.
+    pub fn wait_for_space(&mut self, id: IoId) {
+        if self.jobs.remove(&id).is_none() {
+            return;
         }
+        self.without_space.insert(id);
+        if !self.failed {
+            self.fail();
+            self.may_recover = !self.is_mutant(Mutant::FullFailsForGood);
+        }
+    }
+
+    /// Reports when a slow or full backing device has completed all submitted I/O (S7).
+    pub fn check_recovery(&mut self) {
+        if !self.may_recover || !self.without_space.is_empty() || self.jobs.len() != self.unlogged.len() {
+            return;
+        }
+        // It may have been promoted while it could store nothing. Once reopened, it would use that session again, and
+        // its peers would take new writes for ones that they have flushed.
+        let Superblock { inc, epoch, start, .. } = self.sb;
+        let promised = Superblock { inc, epoch, start, ..self.durable.clone() };
+        if promised != self.durable && !self.is_mutant(Mutant::RecoveryForgetsSession) {
+            return self.begin_store(promised);
+        }
+        self.may_recover = false;
+        self.notify(Notice::BackingRecovered);
     }
 
     /// Changes the superblock. [`Self::is_settled`] reports when the change is durable.
@@ -466,9 +495,13 @@ impl Base {
         if self.storing || self.sb == self.durable || self.failed {
             return;
         }
+        self.begin_store(self.sb.clone());
+    }
+
+    fn begin_store(&mut self, superblock: Superblock) {
         self.storing = true;
         let id = IoId(self.next_id());
-        let copy = Box::new(self.sb.clone());
+        let copy = Box::new(superblock);
         self.jobs.insert(id, (self.now, IoPurpose::Superblock(copy.clone())));
         self.out.push(Effect::Store(id, StoreKind::Superblock(copy)));
     }

@@ -11,6 +11,8 @@ pub struct Config {
     pub t_out_manual_ms: u64,
     /// An I/O that takes longer than this many milliseconds fails the replica.
     pub t_disk_ms: u64,
+    /// A link is lost after this many milliseconds without an answer to its copies, while the guest waits.
+    pub t_copy_ms: u64,
     /// Interval of timeout checks and pings, in milliseconds.
     pub t_tick_ms: u64,
     /// Delay before reconnecting a lost link, in milliseconds.
@@ -80,6 +82,7 @@ impl Default for Config {
             t_out_strict_ms: 1_000,
             t_out_manual_ms: 6_000,
             t_disk_ms: 30_000,
+            t_copy_ms: 5_000,
             t_tick_ms: 50,
             t_reconnect_ms: 100,
             t_propose_ms: 200,

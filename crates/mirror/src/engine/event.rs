@@ -153,6 +153,8 @@ pub enum Event {
     Rates(u64, u64),
     /// A new `t_peer` in milliseconds. It scales with the cluster's lease duration.
     PeerTimeout(u64),
+    /// A write has found no space. The driver repeats it, and reports its end with [`Event::IoDone`] (S7).
+    NoSpace(IoId),
     /// The backing has grown to this size in bytes.
     Grown(u64),
     /// A guest's request.

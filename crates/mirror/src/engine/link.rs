@@ -6,6 +6,7 @@ use super::base::Base;
 use super::effect::Effect;
 use super::event::Conn;
 use super::flush::send_flush;
+use super::mutant::Mutant;
 use super::peer::Stage;
 use super::primary::{Primary, Step};
 use super::write::send_write;
@@ -23,11 +24,13 @@ impl Primary {
         if !wanted || self.in_sync.is_empty() {
             return;
         }
-        // Back off from a flapping replica.
+        // Back off from a flapping replica, but not from a member: the guest waits for that (J7).
+        let may_wait = !self.must_ack.contains(&rid) || base.is_mutant(Mutant::MemberBacksOff);
         let joins = peer.joins.iter().filter(|at| base.now.ms_since(**at) < base.cfg.t_flap_ms).count();
-        if joins >= base.cfg.flap_joins
+        if may_wait
+            && joins >= base.cfg.flap_joins
             && let Some(last) = peer.joins.last()
-            && base.now < last.plus_ms(FLAP_DELAY_MS * joins as u64)
+            && base.now < last.plus_ms(FLAP_DELAY_MS)
         {
             return;
         }
@@ -115,6 +118,7 @@ impl Primary {
                 false => self.on_check_digest(base, id, Some(rid), digest),
             },
             (Channel::Resync, Frame::Copied { range }) => {
+                peer.last_copied = base.now;
                 if let Some(id) = self.copy_of(rid, range) {
                     self.on_copy_written(base, id);
                 }
@@ -160,7 +164,6 @@ impl Primary {
         }
         peer.stage = Stage::Member;
         peer.state = Some(state);
-        peer.held_since = None;
         peer.left = false;
         self.suspended = false;
         self.resend(base, rid);
@@ -184,5 +187,5 @@ impl Primary {
     }
 }
 
-/// Extra delay per recent join of a flapping replica, in milliseconds.
-const FLAP_DELAY_MS: u64 = 10_000;
+/// Least time between two joins of a flapping replica, in milliseconds.
+const FLAP_DELAY_MS: u64 = 30_000;

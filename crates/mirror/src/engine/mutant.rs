@@ -89,4 +89,14 @@ pub enum Mutant {
     CopyNotTracked,
     /// C8: the guest is admitted before the rollback has finished.
     ServesDuringRollback,
+    /// O2: a reconnection restarts `t_out`.
+    ReconnectEndsHold,
+    /// J6: a copy may stay unanswered for as long as the data connection works.
+    CopyNeverTimesOut,
+    /// J7: a member's reconnection is delayed like a join.
+    MemberBacksOff,
+    /// S7: a replica that has run out of space is never reopened.
+    FullFailsForGood,
+    /// S7: a replica is reopened without storing the epoch and `start` that it used while it had failed.
+    RecoveryForgetsSession,
 }

@@ -6,17 +6,22 @@ use super::Micros;
 use super::base::Base;
 use super::event::{Outcome, ProposalId};
 use super::mutant::Mutant;
-use super::peer::{Peer, Stage};
+use super::peer::{Hold, Peer, Stage};
 use super::primary::{Admission, Primary, Step, close_link};
 use crate::wire::{Frame, Range};
 
 impl Primary {
     /// Closes a replica's link and handles the consequences.
     pub fn drop_link(&mut self, base: &mut Base, rid: ReplicaId) {
+        self.end_hold_if_answered(base, rid);
         let Some(peer) = self.peers.get_mut(&rid) else { return };
         let was = peer.stage;
         if was == Stage::Member {
             peer.recent = base.recent_writes();
+            // However long the hold has lasted on this link, `Outdate` gets its time before continuing alone (7.2).
+            if let Some(hold) = &mut peer.hold {
+                hold.since = hold.since.max(Micros(base.now.0.saturating_sub(base.cfg.t_out_strict_ms * 1000)));
+            }
         }
         close_link(base, peer);
         peer.stage = Stage::Down;
@@ -99,6 +104,10 @@ impl Primary {
     pub fn check_links(&mut self, base: &mut Base) {
         let rids: Vec<ReplicaId> = self.peers.values().filter(|peer| !peer.local).map(|peer| peer.rid).collect();
         for rid in rids {
+            self.end_hold_if_answered(base, rid);
+            if self.have_copies_stalled(base, rid) {
+                self.drop_link(base, rid);
+            }
             let awaited = self.is_awaited(rid) || self.is_gating(rid);
             let (stable, flushed) = (self.stable(), self.flushed);
             let Some(peer) = self.peers.get_mut(&rid) else { continue };
@@ -134,18 +143,47 @@ impl Primary {
         }
     }
 
+    /// Ends the hold of a member that is back and has answered what was held (O2). The handshake alone proves too
+    /// little: a link with a wrong MTU passes it every time, and never a write.
+    fn end_hold_if_answered(&mut self, base: &Base, rid: ReplicaId) {
+        let Some(peer) = self.peers.get_mut(&rid).filter(|peer| peer.stage == Stage::Member) else { return };
+        let Some(Hold { next_seq, .. }) = peer.hold else { return };
+        let owes_answer = peer.adopted != self.ver
+            || self.writes.range(..next_seq).any(|(_, write)| write.waiting.contains(&rid))
+            || self.flushes.range(..next_seq).any(|(_, flush)| flush.waiting.contains(&rid));
+        if !owes_answer || base.is_mutant(Mutant::ReconnectEndsHold) {
+            peer.hold = None;
+        }
+    }
+
+    /// Whether a replica's resync connection has stopped answering (J6). Pings use the data connection, so they do
+    /// not show that.
+    fn have_copies_stalled(&self, base: &Base, rid: ReplicaId) -> bool {
+        let copies = || self.copies.values().filter(|copy| copy.target == rid);
+        let oldest = copies().filter_map(|copy| copy.sent).min();
+        let (Some(oldest), Some(peer)) = (oldest, self.peers.get(&rid)) else { return false };
+        // A copy holds its range lock. While that delays no guest, a slow device gets all the time that it may take.
+        let guest_waits = self.step < Step::Serve
+            || self.waiting_writes.values().any(|write| copies().any(|copy| copy.range.overlaps(write.range)));
+        let limit = if guest_waits { base.cfg.t_copy_ms } else { base.cfg.t_disk_ms };
+        base.now.ms_since(oldest.max(peer.last_copied)) >= limit && !base.is_mutant(Mutant::CopyNeverTimesOut)
+    }
+
     /// Outdates a disconnected member, or continues without it, once its timeout has expired (O1, O3, 7.2).
     fn check_member_timeout(&mut self, base: &mut Base, rid: ReplicaId, awaited: bool) {
         let member = self.must_ack.contains(&rid);
         let Some(peer) = self.peers.get_mut(&rid) else { return };
-        if !member || peer.stage == Stage::Member || self.step < Step::Adopt {
-            peer.held_since = None;
+        if !member || self.step < Step::Adopt {
+            peer.hold = None;
             return;
         }
-        if peer.held_since.is_none() && (awaited || self.step < Step::Serve || !peer.unflushed.is_empty()) {
-            peer.held_since = Some(base.now);
+        if peer.stage == Stage::Member {
+            return;
         }
-        let Some(since) = peer.held_since else { return };
+        if peer.hold.is_none() && (awaited || self.step < Step::Serve || !peer.unflushed.is_empty()) {
+            peer.hold = Some(Hold { since: base.now, next_seq: self.next_seq });
+        }
+        let Some(Hold { since, .. }) = peer.hold else { return };
         let held = base.now.ms_since(since);
         if held >= base.cfg.t_out_strict_ms || peer.left || base.is_mutant(Mutant::AckBeforeOutdate) {
             self.outdating.insert(rid);
@@ -182,7 +220,7 @@ impl Primary {
             return;
         };
         let slot = peer.slot;
-        peer.held_since = None;
+        peer.hold = None;
         peer.exact = exact;
         let marked = base.boot.marks.get(&slot).is_some_and(|marks| marks.rid == rid);
         // A replica lost before its `InSync` was decided still has the bitmap from before its resync.

@@ -77,6 +77,14 @@ impl Unflushed {
     }
 }
 
+/// Acknowledgements that are held for a member whose link was lost (O1).
+#[derive(Clone, Copy)]
+pub(super) struct Hold {
+    pub since: Micros,
+    /// The hold lasts until the member has answered all writes and flushes with a lower sequence number.
+    pub next_seq: u64,
+}
+
 pub(super) struct Peer {
     pub rid: ReplicaId,
     pub slot: u8,
@@ -92,8 +100,9 @@ pub(super) struct Peer {
     pub last_ping: Micros,
     /// Since when an operation has been waiting for it while connected.
     pub waiting_since: Option<Micros>,
-    /// Since when an acknowledgement has been held for it while disconnected.
-    pub held_since: Option<Micros>,
+    pub hold: Option<Hold>,
+    /// When it last answered a copy.
+    pub last_copied: Micros,
     pub retry_at: Micros,
     /// Its last reply to a Hello.
     pub state: Option<Box<ReplicaState>>,
@@ -138,7 +147,8 @@ impl Peer {
             last_heard: now,
             last_ping: now,
             waiting_since: None,
-            held_since: None,
+            hold: None,
+            last_copied: now,
             retry_at: now,
             state: None,
             boot: None,

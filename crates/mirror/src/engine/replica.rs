@@ -135,6 +135,7 @@ impl Replica {
                     primary.begin_verify(Some(source));
                 }
             }
+            Event::NoSpace(id) => base.wait_for_space(id),
             Event::PeerTimeout(ms) => base.cfg.t_peer_ms = ms,
             Event::Rates(min, max) => {
                 base.cfg.min_rate = min;

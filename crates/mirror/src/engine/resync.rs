@@ -23,6 +23,8 @@ const RESYNC_FLUSH_BYTES: u64 = 64 << 20;
 pub(super) struct Copy {
     pub target: ReplicaId,
     pub range: Range,
+    /// When its data was sent to the target.
+    pub sent: Option<Micros>,
     /// For a repair: the only replica allowed as its source (R3).
     repair_from: Option<ReplicaId>,
     /// The replica that is read, chosen once the range is locked.
@@ -248,7 +250,7 @@ impl Primary {
         }
         peer.stage = Stage::Member;
         peer.boot = peer.state.as_ref().map(|state| state.boot.clone());
-        peer.held_since = None;
+        peer.hold = None;
         peer.left = false;
         base.end_marks(slot);
         for conn in self.member_conns_except(rid) {
@@ -316,7 +318,7 @@ impl Primary {
             base.mark_all(range);
         }
         let id = base.next_id();
-        self.copies.insert(id, Copy { target, range, repair_from, source: None, digests: [None, None] });
+        self.copies.insert(id, Copy { target, range, sent: None, repair_from, source: None, digests: [None, None] });
         if base.is_mutant(Mutant::CopyWithoutLock) || self.locks.acquire(range, Holder::Copy(id)) {
             self.begin_copy(base, id);
         }
@@ -422,7 +424,7 @@ impl Primary {
 
     /// Sends the data read for a copy to its target.
     pub fn on_copy_read(&mut self, base: &mut Base, id: u64, content: Option<Content>) {
-        let Some(copy) = self.copies.get(&id) else { return };
+        let Some(copy) = self.copies.get_mut(&id) else { return };
         let (target, range) = (copy.target, copy.range);
         let Some(content) = content else {
             // A local read error fails the local replica, so it is not chosen as a source again.
@@ -439,6 +441,7 @@ impl Primary {
         if peer.local {
             base.submit(Io::Copy { range, content }, IoPurpose::CopyWrite(id));
         } else if let Some((conn, true)) = peer.resync {
+            copy.sent = Some(base.now);
             base.send(conn, Frame::Copy { range, content });
         }
     }

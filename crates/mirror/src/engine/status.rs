@@ -132,7 +132,7 @@ impl Replica {
                 .filter(|it| it.suspended && it.in_sync.is_subset(&it.may_have_lost_writes))
                 .and_then(|it| it.run),
             suspended: primary.is_some_and(|primary| primary.suspended),
-            holding: primary.is_some_and(|primary| primary.peers.values().any(|peer| peer.held_since.is_some())),
+            holding: primary.is_some_and(|primary| primary.peers.values().any(|peer| peer.hold.is_some())),
             verify: primary.and_then(|primary| primary.verify.as_ref()).map(|verify| VerifyStatus {
                 done: verify.done(),
                 total: base.sb.size,

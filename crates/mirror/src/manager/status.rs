@@ -172,7 +172,7 @@ impl ReplicaStatus {
             holding: status.is_some_and(|status| status.holding),
             suspended: progress.suspended,
             verify: status.and_then(|status| status.verify.clone()),
-            failed: progress.failed.clone(),
+            failed: progress.failed.clone().or_else(|| report?.failure.clone()),
             generations: None,
             held: status.filter(|status| status.consistent && !status.failed).map(|status| status.ver),
         }

@@ -132,10 +132,14 @@ impl ReplicaTask {
         }
     }
 
-    /// Resolves when a replica that failed only by being slow should be reopened (S7). `times` counts the reopenings.
+    /// Resolves when a replica that was only slow or full should be reopened (S7). `times` counts the slow cases.
     async fn recovered(&self, times: &mut u32) {
         // This cannot fail, because the task owns the sender.
         drop(self.progress.subscribe().wait_for(|progress| progress.recovered).await);
+        if self.progress.borrow().full {
+            tracing::warn!(disk = %self.disk, replica = %self.replica, "a replica has space again; reopening it");
+            return;
+        }
         let state = self.shared.authority.watch().borrow().clone();
         if !views::find(&state, self.disk).is_some_and(|(_, mirror)| mirror.is_member(self.replica)) {
             tokio::time::sleep(SLOW_REOPEN_DELAY * *times).await;

@@ -76,15 +76,21 @@ async fn a_short_read_exposes_no_earlier_content_of_its_buffer() {
 }
 
 #[tokio::test]
-async fn a_write_error_fails_the_backing() {
+async fn a_write_error_fails_the_backing_unless_only_space_is_lacking() {
     for thread in threads().await {
         let dir = tempfile::tempdir().unwrap();
         let small = Mounted::new(dir.path().join("small"), 16);
         let backing = create(&small.0).await.on(&thread);
         let large = Range::new(MIB, 32 * MIB);
         let error = backing.write(large, filled(large, 1), false).await.unwrap_err();
+        assert!(matches!(error, BackingError::NoSpace), "{error}");
+        backing.write(large, Content::Zeroes, true).await.unwrap();
+        backing.write(FIRST_BLOCK, filled(FIRST_BLOCK, 2), true).await.unwrap();
+
+        assert!(std::process::Command::new("chattr").arg("+i").arg(small.0.join("disk")).status().unwrap().success());
+        let error = backing.write(FIRST_BLOCK, filled(FIRST_BLOCK, 3), false).await.unwrap_err();
         assert!(
-            matches!(&error, BackingError::Io { source, .. } if source.raw_os_error() == Some(libc::ENOSPC)),
+            matches!(&error, BackingError::Io { source, .. } if source.raw_os_error() == Some(libc::EPERM)),
             "{error}"
         );
         assert!(matches!(backing.sync().await, Err(BackingError::Failed { .. })));

@@ -52,10 +52,9 @@ pub(super) fn check(found: &mut Findings<'_>) {
         let missing: Vec<_> = replicas.filter(|(disk, replica)| !is_usable(found, *disk, replica)).collect();
         let nodes = node_names(found.state, missing.iter().map(|(_, it)| it.node).collect::<BTreeSet<_>>());
         let (name, progress) = (&instance.name, resync_progress(found, instance));
-        let (cause, advice) = if let Some(why) = missing.iter().find_map(|(disk, it)| failure(found, *disk, it.node)) {
-            let cure = if copies.in_sync == 0 { "backup restore" } else { "instance replace-disks" };
-            let unless = if copies.in_sync == 0 { "If the data is lost," } else { "Then" };
-            (format!("has failed ({why})"), format!("Repair the storage. {unless} run 'cardume {cure} {name}'."))
+        let failed = missing.iter().find_map(|(disk, it)| Some((it.node, failure(found, *disk, it.node)?)));
+        let (cause, advice) = if let Some((node, why)) = failed {
+            (format!("has failed ({why})"), advice_for_failed(instance, node, copies))
         } else if let Some(advice) = super::rewind::advice(found.state, instance) {
             let went_back = |it: &MirrorReplica| instance.rewound_nodes().any(|node| node == it.node);
             let all = missing.iter().all(|(_, it)| went_back(it));
@@ -93,6 +92,21 @@ pub(super) fn check(found: &mut Findings<'_>) {
             found.keep(Code::Resync, name);
         }
     }
+}
+
+fn advice_for_failed(instance: &Instance, node: NodeId, copies: Copies) -> String {
+    let (condition, command) = if copies.in_sync == 0 {
+        ("If the data is lost", "backup restore")
+    } else if node == instance.primary {
+        ("Otherwise", "instance replace-disks -p")
+    } else {
+        ("Otherwise", "instance replace-disks -a")
+    };
+    format!(
+        "Repair the storage. If it was only full or slow, the replica recovers by itself. {condition}, run \
+         'cardume {command} {}'.",
+        instance.name
+    )
 }
 
 /// Only a primary resynchronises, and a stopped instance has none.

@@ -48,6 +48,8 @@ pub struct Plan {
     pub continue_alone: bool,
     /// The maximum bytes of writes in flight.
     pub max_write_bytes: u64,
+    /// The number of joins after which a replica counts as flapping (J7).
+    pub flap_joins: usize,
     /// Whether the disk is cut and rolled back at random.
     pub snapshots: bool,
     /// Whether the replicas' counters are raised and recorded (B1).
@@ -69,6 +71,7 @@ impl Plan {
             mode: MirrorMode::Strict,
             continue_alone: true,
             max_write_bytes: 64 << 20,
+            flap_joins: 1_000,
             snapshots: false,
             records_starts: false,
             trace: false,

@@ -129,7 +129,7 @@ impl World {
             max_write_bytes: self.plan.max_write_bytes,
             max_span: 32,
             t_reconnect_ms: 30,
-            flap_joins: 1_000,
+            flap_joins: self.plan.flap_joins,
             t_disk_ms: 20_000,
             continue_alone: self.plan.continue_alone,
             ..mirror::engine::Config::default()

@@ -5,6 +5,7 @@ mod damage;
 mod devices;
 mod differences;
 mod idle;
+mod links;
 mod rewind;
 mod stuck;
 

@@ -216,6 +216,8 @@ impl World {
         self.note(|| "healing".to_owned());
         self.faults = false;
         self.log_down = false;
+        // The connections that have stalled stay so, and must time out.
+        self.net.drops_data = false;
         for (from, to) in std::mem::take(&mut self.net.cut) {
             self.after(0, Ev::Heal(from, to));
         }

@@ -1,4 +1,4 @@
-//! Backing devices that are slow (S7, W8), can't be opened (O6), or hold wrong data (R3).
+//! Backing devices that are slow or full (S7, W8), can't be opened (O6), or hold wrong data (R3).
 
 use mirror::engine::{Event, Mutant, VerifyStatus};
 use mirror::manager::{can_abandon, can_move};
@@ -8,7 +8,8 @@ use super::{
     assert_progress, empty_windows, outdate, plan, quiesce_guest, quiet, serving, start_on, status, write_and_wait,
 };
 use crate::disk::log::{DISK, INSTANCE, node_id, rid};
-use crate::disk::world::World;
+use crate::disk::node::Pending;
+use crate::disk::world::{Ev, World};
 use crate::disk::{Plan, guest};
 
 /// Stalls the devices of these nodes until `t_disk` has failed them.
@@ -55,6 +56,68 @@ fn the_last_member_comes_back_after_it_was_slow() {
         assert_progress(&mut world);
         assert_eq!(world.guest.run, run);
     }
+}
+
+/// Lets the next write on a node find no space, until its device is no longer stalled.
+fn fill(world: &mut World, node: usize) {
+    let write = |world: &World| {
+        world.nodes[node].pending.iter().find(|(_, io)| matches!(io, Pending::Write(..))).map(|(id, _)| *id)
+    };
+    world.run_until("a write", |world| write(world).is_some());
+    world.nodes[node].stalled = true;
+    world.notify(node, Event::NoSpace(write(world).unwrap()));
+}
+
+fn both_devices_fill_up(mutant: Option<Mutant>) {
+    for (first_full, first_freed) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+        let (mut world, _) = serving(plan(2), mutant);
+        let run = world.guest.run;
+        fill(&mut world, first_full);
+        // Long before `t_disk`.
+        world.run_for(200);
+        assert_eq!(world.log.mirror().in_sync(), [rid(1 - first_full)].into());
+        fill(&mut world, 1 - first_full);
+        for node in [first_freed, 1 - first_freed] {
+            // The simulated operator kills a guest that has waited for 3 s.
+            world.run_for(1_000);
+            world.nodes[node].stalled = false;
+        }
+        assert_progress(&mut world);
+        assert_eq!(world.guest.run, run);
+        world.finish();
+    }
+}
+
+#[test]
+fn a_guest_continues_when_there_is_space_again() {
+    both_devices_fill_up(None);
+}
+
+#[test]
+#[should_panic(expected = "timed out waiting for service")]
+fn a_guest_hangs_if_full_replicas_stay_failed() {
+    both_devices_fill_up(Some(Mutant::FullFailsForGood));
+}
+
+/// Returns whether a replica that was promoted while it was full has stored that epoch when it is reopened.
+fn remembers_its_promotion(mutant: Option<Mutant>) -> bool {
+    let (mut world, owner) = serving(plan(2), mutant);
+    let other = 1 - owner;
+    fill(&mut world, other);
+    world.cut_power(owner);
+    world.boot(owner);
+    start_on(&mut world, other);
+    world.broadcast_view();
+    world.run_for(3_000);
+    world.nodes[other].stalled = false;
+    world.run_until("the recovery", |world| world.upcoming().any(|event| matches!(event, Ev::Reopen(_))));
+    world.nodes[other].superblock.epoch == world.log.mirror().epoch
+}
+
+#[test]
+fn a_replica_that_was_promoted_while_it_was_full_repeats_no_session() {
+    assert!(remembers_its_promotion(None));
+    assert!(!remembers_its_promotion(Some(Mutant::RecoveryForgetsSession)));
 }
 
 /// Returns whether a replica is reopened after its slow sync ends with an error.
