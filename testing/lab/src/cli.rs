@@ -114,6 +114,9 @@ enum LabCommand {
         /// Delay each frame by this many milliseconds in each direction instead of unplugging
         #[arg(long, value_name = "MS", conflicts_with_all = ["one_way", "loss", "narrow"])]
         late: Option<u16>,
+        /// Silently drop packets of more than this many bytes instead of unplugging
+        #[arg(long, value_name = "BYTES", conflicts_with_all = ["one_way", "loss", "narrow", "late"])]
+        mtu: Option<u16>,
         /// Only the replication network
         #[arg(long, conflicts_with = "public")]
         replication: bool,
@@ -261,7 +264,7 @@ pub fn run(args: LabArgs) -> anyhow::Result<ExitCode> {
         LabCommand::Resume { node, part } => Lab::open(&dir)?.node(&node)?.continue_part(&Part::named(&part))?,
         LabCommand::Stop { node } => Lab::open(&dir)?.stop(&node)?,
         LabCommand::Start { node } => Lab::open(&dir)?.start(&node)?,
-        LabCommand::Cut { node, one_way, loss, narrow, late, replication, public } => {
+        LabCommand::Cut { node, one_way, loss, narrow, late, mtu, replication, public } => {
             let link = match (public, replication) {
                 (true, _) => Link::Public,
                 (_, true) => Link::Replication,
@@ -272,7 +275,7 @@ pub fn run(args: LabArgs) -> anyhow::Result<ExitCode> {
                 (Some(Direction::In), _) => LinkFault::In,
                 (None, Some(percent)) => LinkFault::Loses(percent),
                 (None, None) if narrow => LinkFault::Narrow,
-                (None, None) => late.map_or(LinkFault::Both, LinkFault::Long),
+                (None, None) => late.map(LinkFault::Long).or(mtu.map(LinkFault::Mtu)).unwrap_or(LinkFault::Both),
             };
             Lab::open(&dir)?.cut(&node, link, cut)?;
         }

@@ -41,6 +41,8 @@ pub enum LinkFault {
     Long(u16),
     /// Traffic to the node is limited to 2 Mbit/s. Frames queue for up to 300 ms and are dropped beyond that.
     Narrow,
+    /// Packets of more than this many bytes are dropped in each direction, without an ICMP message.
+    Mtu(u16),
 }
 
 impl fmt::Display for LinkFault {
@@ -52,6 +54,7 @@ impl fmt::Display for LinkFault {
             LinkFault::Loses(percent) => write!(f, "loses {percent} %"),
             LinkFault::Long(late) => write!(f, "{late} ms long"),
             LinkFault::Narrow => f.write_str("narrow"),
+            LinkFault::Mtu(bytes) => write!(f, "MTU {bytes}"),
         }
     }
 }
@@ -213,6 +216,7 @@ pub(crate) fn apply(
                 Some(LinkFault::Loses(percent)) => {
                     drop_frames(switch, &port, &["ingress", "egress"], &drop_percent(percent))?
                 }
+                Some(LinkFault::Mtu(bytes)) => drop_frames(switch, &port, &["ingress", "egress"], &drop_above(bytes))?,
                 Some(LinkFault::Narrow) => {
                     tc(switch, &[&["qdisc", "add", "dev", &port, "root"], &RATE_LIMIT[..]].concat())?;
                 }
@@ -252,6 +256,13 @@ fn drop_percent(percent: u8) -> String {
     const RANDOM: u32 = 0xffff_f000 + 56;
     let bound = u64::from(u32::MAX) * u64::from(percent.min(100)) / 100;
     format!("4,32 0 0 {RANDOM},53 0 1 {bound},6 0 0 0,6 0 0 2")
+}
+
+/// Returns a `cls_bpf` program that enforces an MTU: "load the frame's length; if it is above the bound, return 2
+/// (drop), else return 0 (pass)".
+fn drop_above(mtu: u16) -> String {
+    const ETHERNET_HEADER: u32 = 14;
+    format!("4,128 0 0 0,37 0 1 {},6 0 0 2,6 0 0 0", u32::from(mtu) + ETHERNET_HEADER)
 }
 
 /// Runs `tc` (iproute2) in the switch's namespace.

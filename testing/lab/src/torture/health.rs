@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use protocol::disks::DiskReport;
+use protocol::disks::{DiskReport, ReplicaReport};
 use protocol::wire::{NodeLease, Request};
 
 use super::WAIT_TIMEOUT;
@@ -98,10 +98,14 @@ pub(super) fn wait_until_in_sync(lab: &Lab, monitor: &mut GuestMonitor<'_>) -> a
     Ok(manual_steps)
 }
 
-/// Returns the node whose replica has lost its backing device.
+/// Returns the node whose replica has lost its backing device. One that was only full must recover by itself.
 fn failed_on(disk: &DiskReport) -> Option<&str> {
-    let has_failed = |state: &str| ["Failed", "Diskless"].contains(&state);
-    let failed = disk.replicas.iter().find(|it| it.report.as_ref().is_some_and(|report| has_failed(&report.state)))?;
+    let has_failed = |report: &ReplicaReport| match report.failed.as_deref() {
+        Some(why) => why != "its storage is full",
+        // Released versions give no reason for an open replica.
+        None => report.state == "Failed",
+    };
+    let failed = disk.replicas.iter().find(|it| it.report.as_ref().is_some_and(has_failed))?;
     Some(&failed.node)
 }
 

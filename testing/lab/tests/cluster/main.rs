@@ -19,6 +19,7 @@ mod frozen;
 mod fuzzing;
 mod ganeti;
 mod getting_started;
+mod grey;
 mod guests;
 mod hardware;
 mod http;
