@@ -127,15 +127,21 @@ fn migrate_unnoticed(cluster: &Cluster, guest: &Continuity) {
 /// Waits until `backup` has a checkpoint of vm1 that was taken after this call.
 fn wait_for_checkpoint(cluster: &Cluster, backup: &str) {
     // One checkpoint may be in transit, and the next may already have been started.
-    for _ in 0..3 {
+    for is_first in [true, false, false] {
         let since = Instant::now();
-        eventually(&format!("{backup} has a new checkpoint"), || {
-            let waited = since.elapsed().as_millis();
+        loop {
+            // A query runs `xl` and `vgs` for seconds, on the one emulated CPU that at first has to send all memory.
+            std::thread::sleep(std::time::Duration::from_secs(if is_first { 40 } else { 10 }));
+            let waited = since.elapsed();
             let output = cluster.run("witness", "gnt-instance info vm1").stdout;
             let age =
                 output.split_once(&format!(" ms ago on {backup}")).and_then(|(before, _)| before.rsplit(' ').next());
-            age.is_some_and(|age| age.parse::<u128>().unwrap() < waited)
-        });
+            if age.is_some_and(|age| age.parse::<u128>().unwrap() < waited.as_millis()) {
+                break;
+            }
+            let logs = || ["node01", "node02"].map(|node| cluster.run(node, "tail /var/log/cardume/instances/*").stdout);
+            assert!(waited < 2 * WAIT_TIMEOUT, "{backup} has no new checkpoint:\n{}", logs().join("\n"));
+        }
     }
 }
 
@@ -143,7 +149,8 @@ fn wait_for_checkpoint(cluster: &Cluster, backup: &str) {
 #[test]
 fn a_guest_of_xen_outlives_its_node_without_a_boot_unless_its_disk_is_newer_than_its_checkpoint() {
     let cluster = emulated(true);
-    let guest = boot_xen_guest(&cluster);
+    // The probe's writes would take much of the CPU time that the first checkpoint needs.
+    drop(boot_xen_guest(&cluster));
     let typed =
         |line: &str| cluster.in_console("witness", "vm1", &format!("{line}; echo done-$((40+2)) $KEPT"), "done-42");
 
@@ -158,6 +165,7 @@ fn a_guest_of_xen_outlives_its_node_without_a_boot_unless_its_disk_is_newer_than
     wait_for_checkpoint(&cluster, "node02");
 
     // Checkpointing resumes by itself: reversed after a migration, and after the sending daemon is killed.
+    let guest = cluster.probe(ANSWERS);
     migrate_unnoticed(&cluster, &guest);
     assert_eq!(guest.finish().lost_write(), None);
     wait_for_checkpoint(&cluster, "node01");
