@@ -178,6 +178,11 @@ fn the_parameters_of_level_7_are_unchanged() {
     frozen::assert_listing_is_unchanged(7, "parameters.json", &parameters_of(Level::SEVENTH));
 }
 
+#[test]
+fn the_parameters_of_level_9_are_unchanged() {
+    frozen::assert_listing_is_unchanged(9, "parameters.json", &parameters_of(Level::NINTH));
+}
+
 /// Expands a draft: a string such as `$/nodes/1/life` is replaced by that part of the current state's JSON.
 fn expand_draft(draft: &Value, state: &Value) -> Value {
     match draft {
