@@ -119,7 +119,12 @@ impl Certificates {
     }
 }
 
-/// Returns the names and addresses under which browsers and `curl` reach a node.
-pub fn hosts(name: &str, address: Ipv4Addr, cluster: &Cluster) -> [String; 4] {
-    [name.to_owned(), address.to_string(), cluster.name.clone(), cluster.address.to_string()]
+/// Returns the names and addresses under which browsers and `curl` reach a node. A witness is trusted only with its
+/// vote, so it can't pose as the site at which administrators type their passwords.
+pub fn hosts(name: &str, address: Ipv4Addr, is_witness: bool, cluster: &Cluster) -> Vec<String> {
+    let mut hosts = vec![name.to_owned(), address.to_string()];
+    if !is_witness {
+        hosts.extend([cluster.name.clone(), cluster.address.to_string()]);
+    }
+    hosts
 }

@@ -201,7 +201,7 @@ async fn admit(control: &ControlPlane, request: JoinRequest) -> Result<JoinReply
     let Some(cluster) = &state.cluster else { return Err(internal("there is no cluster here".into())) };
     let ca = member.signer.authority(&state).map_err(|failure| internal(failure.text))?;
     // A trial signature for a dummy id rejects an invalid request before anything is changed.
-    let hosts = hosts(&new.name, new.primary_ip, cluster);
+    let hosts = hosts(&new.name, new.primary_ip, !new.master_capable && !new.vm_capable, cluster);
     ca.sign_csr_for(&request.csr_pem, cluster.uuid, 0, &hosts)
         .map_err(|error| Fault::new(FaultKind::BadRequest, crate::chain(&error)))?;
     let applied = master_term

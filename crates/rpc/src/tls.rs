@@ -2,6 +2,7 @@
 //! reached the intended node. Addresses prove nothing, because they move between machines.
 
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, WantsClientCert, verify_server_cert_signed_by_trust_anchor};
@@ -17,6 +18,12 @@ use tokio::io::BufReader;
 use tokio::net::TcpStream;
 
 use crate::identity::{Fingerprint, Identity, PeerIdentity, Trust};
+
+/// The time for which members verify each other's certificates: 2 January 2020, when those of every release are valid.
+///
+/// With the real time, a wrong clock would cost the cluster a voter, and an expiry all of its guests and the means to
+/// renew. Access is revoked by removing the node or replacing the CA.
+pub(crate) const VERIFICATION_TIME: UnixTime = UnixTime::since_unix_epoch(Duration::from_secs(1_577_923_200));
 
 /// Why a TLS configuration can't be built from an identity.
 #[derive(Debug, thiserror::Error)]
@@ -56,12 +63,18 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     PROVIDER.clone()
 }
 
-/// Checks that a certificate was signed by `ca`, is valid at `now`, and may be used by a server.
-pub(crate) fn check_chain(leaf: &CertificateDer<'_>, ca: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
+/// Checks that a certificate was signed by `ca`, and may be used by a server.
+pub(crate) fn check_chain(leaf: &CertificateDer<'_>, ca: &CertificateDer<'_>) -> Result<(), Error> {
     let algorithms = provider().signature_verification_algorithms.all;
     let mut roots = RootCertStore::empty();
     roots.add(ca.clone().into_owned())?;
-    verify_server_cert_signed_by_trust_anchor(&ParsedCertificate::try_from(leaf)?, &roots, &[], now, algorithms)
+    verify_server_cert_signed_by_trust_anchor(
+        &ParsedCertificate::try_from(leaf)?,
+        &roots,
+        &[],
+        VERIFICATION_TIME,
+        algorithms,
+    )
 }
 
 /// Returns the server configuration: TLS 1.3, with a mandatory client certificate from a trusted CA.
@@ -110,13 +123,19 @@ impl ServerCertVerifier for ServerVerifier {
         intermediates: &[CertificateDer<'_>],
         _server_name: &ServerName<'_>,
         _ocsp_response: &[u8],
-        now: UnixTime,
+        _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         match self {
             Self::Node(trust, expected) => {
                 let cert = ParsedCertificate::try_from(end_entity)?;
                 let (trusted, algorithms) = (trust.current(), provider().signature_verification_algorithms.all);
-                verify_server_cert_signed_by_trust_anchor(&cert, &trusted.roots, intermediates, now, algorithms)?;
+                verify_server_cert_signed_by_trust_anchor(
+                    &cert,
+                    &trusted.roots,
+                    intermediates,
+                    VERIFICATION_TIME,
+                    algorithms,
+                )?;
                 let found = PeerIdentity::of(end_entity).map_err(bad_certificate)?;
                 if found != *expected {
                     return Err(bad_certificate(WrongNode { expected: *expected, found }));
@@ -124,7 +143,7 @@ impl ServerCertVerifier for ServerVerifier {
             }
             Self::AnyNodeOf(fingerprint) => {
                 let ca = intermediates.iter().find(|cert| Fingerprint::of(cert) == *fingerprint);
-                check_chain(end_entity, ca.ok_or_else(|| bad_certificate(NoSuchCa(*fingerprint)))?, now)?;
+                check_chain(end_entity, ca.ok_or_else(|| bad_certificate(NoSuchCa(*fingerprint)))?)?;
                 PeerIdentity::of(end_entity).map_err(bad_certificate)?;
             }
         }

@@ -55,7 +55,12 @@ pub async fn answer(control: &ControlPlane, peer: NodeId, report: Rewound) -> Re
     };
     let ca = control.member.signer.authority(&state).map_err(to_fault)?;
     let cert_pem = ca
-        .sign_csr_for(&report.csr_pem, cluster.uuid, new.0, &agent::hosts(&node.name, node.primary_ip, cluster))
+        .sign_csr_for(
+            &report.csr_pem,
+            cluster.uuid,
+            new.0,
+            &agent::hosts(&node.name, node.primary_ip, node.is_witness(), cluster),
+        )
         .map_err(|error| Fault::new(FaultKind::BadRequest, crate::chain(&error)))?;
     joining::reply(&control.member, &state, cert_pem, node.is_witness()).map(Some)
 }

@@ -167,7 +167,7 @@ impl World for MasterTerm {
             return Err("it is no longer in the cluster".into());
         };
         let ca = self.member.signer.authority(&state).map_err(|failure| failure.text)?;
-        let hosts = agent::hosts(&named.name, named.primary_ip, cluster);
+        let hosts = agent::hosts(&named.name, named.primary_ip, named.is_witness(), cluster);
         ca.sign_csr_for(request, cluster.uuid, node.0, &hosts).map_err(|error| crate::chain(&error))
     }
 

@@ -16,8 +16,7 @@ use super::{Fingerprint, IdentityError, PeerIdentity, check_key, encoding, read_
 
 /// Validity of the CA and of the certificates that it signs: ten years.
 ///
-/// It is long because an unnoticed expiry takes the whole cluster down, and because access is revoked by removing the
-/// node (each request is checked against the member list), not by expiry. Renewal is a separate command.
+/// Only browsers and other clients enforce it; members do not (see `tls::VERIFICATION_TIME`).
 pub const VALIDITY_DURATION: Duration = Duration::from_secs(10 * 366 * 24 * 60 * 60);
 
 /// The cluster CA's key and certificate. Its holder can issue any node identity.
@@ -129,9 +128,9 @@ fn template(common_name: &str) -> Result<CertificateParams, IdentityError> {
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
     params.serial_number = Some(SerialNumber::from_slice(&serial));
-    // Backdated, because a node with a dead clock battery boots with its software's build date, and must be able to
-    // join before it has synchronized its clock.
-    params.not_before = date_time_ymd(2020, 1, 1);
-    params.not_after = (SystemTime::now() + VALIDITY_DURATION).into();
+    // Valid for a client with any clock. Apple also limits a certificate to 825 days if it begins after 1 July 2019.
+    params.not_before = date_time_ymd(1970, 1, 1);
+    // The clock of a master with a dead battery must not make it expire before it was issued.
+    params.not_after = date_time_ymd(2026, 1, 1).max(SystemTime::now().into()) + VALIDITY_DURATION;
     Ok(params)
 }

@@ -65,7 +65,7 @@ impl Identity {
         let leaf = encoding::certificate("the node certificate", &cert).map_err(damaged(cert_path.clone()))?;
         match Self::assemble(&key, leaf, &ca) {
             Ok(identity) => Ok(Some(identity)),
-            // An expired certificate or a wrong clock is not file damage, and has its own message.
+            // A certificate of another CA is not file damage, and has its own message.
             Err(e @ IdentityError::Chain { .. }) => Err(e),
             Err(e) => Err(damaged(cert_path)(e)),
         }

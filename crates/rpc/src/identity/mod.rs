@@ -83,9 +83,7 @@ pub enum IdentityError {
         source: rustls::Error,
     },
     /// The certificate does not verify against the CA.
-    #[error(
-        "cannot use the node certificate: it does not verify against the cluster CA (is this machine's clock correct?)"
-    )]
+    #[error("cannot use the node certificate: it does not verify against the cluster CA")]
     Chain {
         /// Cause.
         #[source]

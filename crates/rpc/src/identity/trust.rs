@@ -12,7 +12,7 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::IdentityError;
-use crate::tls::{check_chain, provider};
+use crate::tls::{VERIFICATION_TIME, check_chain, provider};
 
 /// A node's trusted CAs. Clones share their contents.
 #[derive(Clone, Debug)]
@@ -46,7 +46,7 @@ impl Trust {
                 continue;
             }
             roots.add(ca.clone()).map_err(|error| unusable(error.to_string()))?;
-            match check_chain(leaf, &ca, UnixTime::now()) {
+            match check_chain(leaf, &ca) {
                 Ok(()) if issuer.is_none() => issuer = Some(ca),
                 outcome => {
                     refusal = refusal.or(outcome.err());
@@ -84,9 +84,9 @@ impl ClientCertVerifier for Trust {
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
+        _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.current().clients.verify_client_cert(end_entity, intermediates, now)
+        self.current().clients.verify_client_cert(end_entity, intermediates, VERIFICATION_TIME)
     }
 
     fn verify_tls12_signature(
