@@ -8,7 +8,7 @@ set -eu
 
 # Each module must come after its dependencies.
 modules='virtio_ring virtio virtio_pci_legacy_dev virtio_pci_modern_dev virtio_pci virtio_blk
-	failover net_failover virtio_net virtio_balloon button evdev'
+	failover net_failover virtio_net virtio_balloon button evdev pvpanic pvpanic-mmio'
 
 kernel_dir=$cache/guest
 

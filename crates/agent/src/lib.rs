@@ -17,6 +17,7 @@ pub mod library;
 mod master_ip;
 mod member;
 pub mod migration;
+pub mod mounts;
 pub mod networks;
 pub mod remus;
 mod repositories;

@@ -148,7 +148,7 @@ impl Member {
             Origin { instance: wanted.instance, owner: wanted.owner, run: wanted.run, machine, memory_mib, vcpus };
         let origin = serde_json::to_vec(&self.envelope(origin)).map_err(|error| chain(&error))?;
         // Guest memory uses the replication network.
-        let address = self.state().nodes.get(&node).ok_or("its backup node has left the cluster")?.secondary_ip;
+        let address = self.state().replication_address(self.id, node).ok_or("its backup node has left the cluster")?;
         let address = (address, self.config.node_port).into();
         let stream =
             self.client.open_stream(node.0, address, Lane::Bulk, PATH, origin.into(), wanted.options.backup_timeout);

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http_body_util::Full;
-use hyper::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST, USER_AGENT};
+use hyper::header::{AUTHORIZATION, CONNECTION, HOST, USER_AGENT};
 use hyper::http::request::Builder;
 use hyper::{Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
+use model::alert::Format;
 use percent_encoding::percent_decode_str;
-use protocol::alerts::Message;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -18,7 +18,7 @@ use tokio_rustls::TlsConnector;
 use url::{Position, Url};
 
 use crate::tls::{Roots, host_of};
-use crate::{Error, Form, SHORT_TEXT_SIZE, shortened};
+use crate::{Error, Form, formats};
 
 /// The statuses by which a server objects to the size or content of a body.
 const REFUSALS: [StatusCode; 3] =
@@ -64,10 +64,14 @@ impl Endpoint {
         self.request(Request::get(&self.path), Vec::new()).await
     }
 
-    pub async fn post(&self, Form { message, text_size }: Form) -> Result<(), Error> {
-        let text = chat_text(&message, text_size.min(SHORT_TEXT_SIZE));
-        let body = serde_json::to_vec(&Message { text, ..message }).map_err(Error::new)?;
-        self.request(Request::post(&self.path).header(CONTENT_TYPE, "application/json"), body).await
+    /// Returns the chat that the URL of a Telegram bot names.
+    pub fn chat_id(&self) -> Option<String> {
+        self.url.query_pairs().find(|(key, value)| key == "chat_id" && !value.is_empty()).map(|(_, id)| id.into())
+    }
+
+    pub async fn post(&self, format: Option<Format>, form: Form) -> Result<(), Error> {
+        let (request, body) = formats::encode(Request::post(&self.path), format, self.chat_id(), form);
+        self.request(request, body).await
     }
 
     async fn request(&self, request: Builder, body: Vec<u8>) -> Result<(), Error> {
@@ -118,12 +122,4 @@ async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, request: Request<
             Err(Error { is_refusal: REFUSALS.contains(&status), ..Error::new(format!("the server answered {status}")) })
         }
     }
-}
-
-/// Formats a message for Slack and Mattermost. In a code block neither reads markup or mentions, except that Slack
-/// needs three characters escaped.
-fn chat_text(message: &Message, size: usize) -> String {
-    let text = format!("{}\n\n{}", message.subject, message.text);
-    let escaped = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('`', "'");
-    format!("```\n{}\n```", shortened(escaped.trim_end(), size))
 }

@@ -7,6 +7,7 @@
 //! Errors are shown to every reader of the cluster, so none contains a password, the path of a URL or a response body.
 
 mod command;
+mod formats;
 mod http;
 mod mail;
 #[cfg(test)]
@@ -16,7 +17,7 @@ mod tls;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use model::alert::Channel;
+use model::alert::{Channel, Format};
 use model::limits::{ALERT_TARGET_SIZE, json_size};
 use protocol::alerts::Message;
 
@@ -51,7 +52,7 @@ impl Error {
 pub struct Transport(Kind);
 
 enum Kind {
-    Webhook(http::Endpoint),
+    Webhook(http::Endpoint, Option<Format>),
     Heartbeat(http::Endpoint),
     Mail(mail::Mailer),
     Command(String),
@@ -62,7 +63,13 @@ impl Transport {
     pub fn new(channel: &Channel) -> Result<Self, Error> {
         ALERT_TARGET_SIZE.check(json_size(channel)).map_err(|limit| Error::new(format!("it {limit}")))?;
         Ok(Self(match channel {
-            Channel::Webhook { url, ca } => Kind::Webhook(http::Endpoint::new(&url.0, ca.as_deref())?),
+            Channel::Webhook { url, ca, format } => {
+                let endpoint = http::Endpoint::new(&url.0, ca.as_deref())?;
+                if *format == Some(Format::Telegram) && endpoint.chat_id().is_none() {
+                    return Err(Error::new("the URL of a Telegram bot must end with /sendMessage?chat_id=CHAT"));
+                }
+                Kind::Webhook(endpoint, *format)
+            }
             Channel::Heartbeat { interval_s, .. } if !HEARTBEAT_SECONDS.contains(interval_s) => {
                 return Err(Error::new("the interval must be between a second and a day"));
             }
@@ -78,7 +85,7 @@ impl Transport {
     /// Describes where messages go, without secrets.
     pub fn destination(&self) -> String {
         match &self.0 {
-            Kind::Webhook(endpoint) | Kind::Heartbeat(endpoint) => endpoint.origin(),
+            Kind::Webhook(endpoint, _) | Kind::Heartbeat(endpoint) => endpoint.origin(),
             Kind::Mail(mailer) => mailer.destination(),
             Kind::Command(program) => program.clone(),
         }
@@ -88,7 +95,7 @@ impl Transport {
     pub async fn send(&self, message: &Message) -> Result<(), Error> {
         let attempt = async {
             match &self.0 {
-                Kind::Webhook(endpoint) => until_accepted(message, |form| endpoint.post(form)).await,
+                Kind::Webhook(endpoint, format) => until_accepted(message, |form| endpoint.post(*format, form)).await,
                 Kind::Heartbeat(endpoint) => endpoint.get().await,
                 Kind::Mail(mailer) => until_accepted(message, |form| mailer.send(form)).await,
                 Kind::Command(program) => command::run(program, message).await,

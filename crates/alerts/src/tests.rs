@@ -45,6 +45,7 @@ fn a_channel_is_described_or_refused_without_its_secret() {
     }
     for (channel, words) in [
         (hook("h.test/secret"), "must begin with"),
+        (json!({"webhook": {"url": "https://h.test/secret", "format": "telegram"}}), "chat_id"),
         (hook("https://h.test:secret/"), "port"),
         (hook("https://h.test/secret\r\nA: b"), "control character"),
         (hook("http://u:secret@h.test/"), "clear text"),
@@ -69,19 +70,29 @@ fn a_channel_is_described_or_refused_without_its_secret() {
 
 /// Posts a message to a server that responds by the body. Returns the outcome, and the bodies that arrived.
 async fn post(message: &Message, respond: impl Fn(&Message) -> &'static str) -> (Result<(), Error>, Vec<Message>) {
+    let parse = |body: &String| serde_json::from_str(body).unwrap();
+    let (outcome, bodies) = post_as(None, message, |body| respond(&parse(body))).await;
+    (outcome, bodies.iter().map(parse).collect())
+}
+
+async fn post_as(
+    format: Option<&str>,
+    message: &Message,
+    respond: impl Fn(&String) -> &'static str,
+) -> (Result<(), Error>, Vec<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let hook =
-        transport(json!({"webhook": {"url": format!("http://{}/a?b", listener.local_addr().unwrap())}})).unwrap();
+    let url = format!("http://{}/a?chat_id=-7", listener.local_addr().unwrap());
+    let hook = transport(json!({"webhook": {"url": url, "format": format}})).unwrap();
     let mut received = Vec::new();
     let serve = async {
         loop {
             let (mut socket, mut head) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
             while socket.read_line(&mut head).await.unwrap() > 2 {}
-            assert!(head.starts_with("POST /a?b HTTP/1.1\r\n"), "{head}");
+            assert!(head.starts_with("POST /a?chat_id=-7 HTTP/1.1\r\n"), "{head}");
             let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
             let mut body = vec![0; length.parse().unwrap()];
             socket.read_exact(&mut body).await.unwrap();
-            received.push(serde_json::from_slice(&body).unwrap());
+            received.push(String::from_utf8(body).unwrap());
             socket.write_all(respond(received.last().unwrap()).as_bytes()).await.unwrap();
         }
     };
@@ -169,6 +180,40 @@ async fn a_chat_gets_no_markup_and_no_more_than_it_accepts() {
     let inner = received.text.strip_prefix("```\n").unwrap().strip_suffix("shows the rest)\n```").unwrap();
     assert!(!inner.contains(['`', '<', '>']) && inner.contains("&lt;!channel&gt; &amp; é") && inner.len() < 16_000);
     assert_eq!((received.subject, received.items), (sent.subject, sent.items));
+}
+
+/// Returns the text that a service would show, or `None` if it would refuse the body or interpret the text.
+fn shown_by(service: &str, body: &str) -> Option<String> {
+    let json: Value = serde_json::from_str(body).unwrap_or_default();
+    let enclosed = |key: &str, limit, start, end, special: &[char]| {
+        let text = json[key].as_str().filter(|text| text.chars().count() <= limit)?;
+        Some(text.strip_prefix(start)?.strip_suffix(end).filter(|inner| !inner.contains(special))?.to_owned())
+    };
+    let card = &json["attachments"][0];
+    match service {
+        "slack" => enclosed("text", 4000, "```", "```", &['`', '<']),
+        "discord" if json["allowed_mentions"]["parse"] == json!([]) => enclosed("content", 2000, "```", "```", &['`']),
+        "telegram" if json["chat_id"] == "-7" => enclosed("text", 4096, "<pre>", "</pre>", &['<']),
+        "teams" if body.len() <= 28_000 && card["contentType"] == "application/vnd.microsoft.card.adaptive" => {
+            card["content"]["body"].as_array()?.iter().map(|block| block["inlines"][0]["text"].as_str()).collect()
+        }
+        "ntfy" if body.len() <= 4096 && json.is_null() => Some(body.into()),
+        _ => None,
+    }
+}
+
+#[tokio::test]
+async fn each_service_accepts_its_format_at_the_first_attempt() {
+    for service in ["slack", "discord", "teams", "telegram", "ntfy"] {
+        for (line, count) in [(AWKWARD, 1), (AWKWARD, 2000), ("\"", 9000)] {
+            let sent = message(&format!("{line}\n").repeat(count));
+            let (outcome, got) =
+                post_as(Some(service), &sent, |body| shown_by(service, body).map_or(BAD_REQUEST, |_| OK)).await;
+            assert_eq!((outcome, got.len()), (Ok(()), 1), "{service}: {}", got[0]);
+            let shown = shown_by(service, &got[0]).unwrap();
+            assert!(shown.contains("$(echo)") && shown.contains(SHORTENED_NOTE) == (count > 1), "{service}: {shown}");
+        }
+    }
 }
 
 fn script(dir: &Path, body: &str) -> Transport {

@@ -23,6 +23,7 @@ A URL of '-' is read from standard input, which keeps it out of the shell's hist
 
 EXAMPLES
   cardume alert add --webhook https://chat.example.com/hooks/KEY chat
+  cardume alert add --webhook https://ntfy.example.com/TOPIC --format ntfy phone
   cardume alert add --mail ops@example.com --smtp-server mail.example.com --smtp-user cardume ops
   cardume alert add --command /usr/local/sbin/page pager
   cardume alert add --heartbeat https://checks.example.com/ping/KEY alive";
@@ -74,9 +75,13 @@ pub(crate) struct Target {
 #[command(group(ArgGroup::new("channel").required(true)))]
 #[command(group(ArgGroup::new("smtp").multiple(true).conflicts_with_all(["webhook", "command", "heartbeat"])))]
 pub(crate) struct AddArgs {
-    /// Post each message to this URL, as JSON that Slack and Mattermost accept
+    /// Post each message to this URL, by default as JSON that Slack and Mattermost accept
     #[arg(long, value_name = "URL", group = "channel")]
     webhook: Option<String>,
+    /// Write the webhook's body for this service
+    #[arg(long, value_name = "SERVICE", value_parser = ["slack", "discord", "teams", "telegram", "ntfy"])]
+    #[arg(conflicts_with_all = ["mail", "command", "heartbeat"])]
+    format: Option<String>,
     /// Mail each message to this address
     #[arg(long, value_name = "ADDRESS", group = "channel", requires = "smtp_server")]
     mail: Option<String>,
@@ -179,7 +184,9 @@ impl AddArgs {
     fn channel(&self, session: &mut Session) -> Result<Channel, Error> {
         let ca = self.ca_file.as_deref().map(read_ca).transpose()?;
         Ok(if let Some(url) = &self.webhook {
-            Channel::Webhook { url: read_url(session, url)?, ca }
+            let format =
+                serde_json::from_value(json!(self.format)).map_err(|error| Error::message(error.to_string()))?;
+            Channel::Webhook { url: read_url(session, url)?, ca, format }
         } else if let Some(url) = &self.heartbeat {
             let interval_s = cluster::duration(&self.interval)?.try_into().unwrap_or(u32::MAX);
             Channel::Heartbeat { url: read_url(session, url)?, ca, interval_s }

@@ -92,6 +92,11 @@ fn required_level(request: &Request) -> Option<(Level, &'static str)> {
     match request {
         Request::ChangeUser { change, .. } if change.is_sign_in() => Some((Level::SEVENTH, "Signing in")),
         Request::Users | Request::ChangeUser { .. } => Some((Level::FOURTH, "Keeping users in the cluster")),
+        Request::Alert { request: protocol::alerts::AlertRequest::Add { channel, .. } }
+            if channel.since() > Level::SIXTH =>
+        {
+            Some((channel.since(), "A webhook's format"))
+        }
         Request::Alert { .. } => Some((Level::SIXTH, "Sending alerts")),
         Request::Backup { request: BackupRequest::SetSchedule { verify_days: Some(_), .. } } => {
             Some((Level::NINTH, "Scheduled verification"))

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use model::links::NodeNetwork;
 use model::{Instance, InstanceId, NodeId, State};
 
 use crate::wire::Changes;
@@ -34,6 +35,11 @@ impl Sent {
         };
         if let Some(starts) = state.replica_starts.get(&node) {
             common.replica_starts.insert(node, starts.clone());
+        }
+        for id in NodeNetwork::ALL.map(NodeNetwork::problem) {
+            if let Some(problem) = state.problems.get(&id) {
+                common.problems.insert(id, problem.clone());
+            }
         }
         changes.common = (common != self.common).then(|| Box::new(common.clone()));
         let mut instances = BTreeSet::new();

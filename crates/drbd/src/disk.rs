@@ -365,6 +365,7 @@ impl KernelDisk for Disk {
             holding: seen.is_some_and(|seen| seen.suspended),
             suspended: false,
             verify: None,
+            delays: None,
             failed: match seen {
                 Some(_) if forked || alone && run_role.is_none() => Some(
                     "split brain: it holds writes that are not part of the disk's history; 'gnt-instance replace-disks \

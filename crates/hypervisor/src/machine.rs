@@ -112,6 +112,10 @@ pub struct QemuOptions {
     pub io_thread: bool,
     /// Whether the guest has a virtio random number generator.
     pub rng: bool,
+    /// Whether the guest has a device by which it reports a kernel panic.
+    pub pvpanic: bool,
+    /// Whether the guest has a watchdog.
+    pub watchdog: bool,
     /// Whether the kernel serves virtio NICs, on a node that has KVM and vhost-net. The guest sees no difference.
     pub vhost_net: bool,
     /// Whether the guest is offered the Hyper-V enlightenments, on a node that has KVM.

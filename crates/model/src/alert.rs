@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::health::{ProblemId, Severity};
 use crate::shared::SharedMap;
-use crate::{Secret, Timestamp};
+use crate::{Level, Secret, Timestamp};
 
 /// The targets and the silences.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -48,12 +48,15 @@ pub struct Target {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Channel {
-    /// Each message is posted as JSON.
+    /// Each message is posted.
     Webhook {
         /// The URL, which is usually also the credential.
         url: Secret,
         /// The certificates to trust instead of the system's, in PEM.
         ca: Option<String>,
+        /// The service for which the body is written; by default the whole message as JSON.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        format: Option<Format>,
     },
     /// Each message is a mail.
     Mail(Mail),
@@ -71,6 +74,22 @@ pub enum Channel {
         /// Seconds between requests.
         interval_s: u32,
     },
+}
+
+/// A service whose webhooks need a body of their own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Format {
+    /// An incoming webhook of Slack or Mattermost.
+    Slack,
+    /// A webhook of Discord.
+    Discord,
+    /// A workflow of Microsoft Teams.
+    Teams,
+    /// The method `sendMessage` of a Telegram bot.
+    Telegram,
+    /// A topic of ntfy.
+    Ntfy,
 }
 
 /// The settings of a mail target.
@@ -214,6 +233,11 @@ impl Alerts {
 }
 
 impl Channel {
+    /// Returns the feature level that it needs.
+    pub fn since(&self) -> Level {
+        if matches!(self, Self::Webhook { format: Some(_), .. }) { Level::NINTH } else { Level::SIXTH }
+    }
+
     /// Its name in JSON.
     pub fn kind(&self) -> &'static str {
         match self {

@@ -34,22 +34,11 @@ pub enum Cause {
     IoError,
     /// Something else paused it in the hypervisor.
     Paused,
+    /// It ran, but failed its health check.
+    CheckFailed,
 }
 
 impl Cause {
-    /// Every cause.
-    pub const ALL: [Self; 9] = [
-        Self::Stop,
-        Self::Failover,
-        Self::Migration,
-        Self::NodeShutdown,
-        Self::NodeFailure,
-        Self::Crash,
-        Self::LeaseLost,
-        Self::IoError,
-        Self::Paused,
-    ];
-
     /// Whether somebody asked for the outage.
     pub fn is_planned(self) -> bool {
         matches!(self, Self::Stop | Self::Failover | Self::Migration | Self::NodeShutdown)
@@ -67,6 +56,7 @@ impl Cause {
             Self::LeaseLost => "lease_lost",
             Self::IoError => "io_error",
             Self::Paused => "paused",
+            Self::CheckFailed => "check_failed",
         }
     }
 }
@@ -241,6 +231,8 @@ pub enum RunChange {
     IoError,
     /// It was paused because the lease expired.
     LeaseLost,
+    /// Its vCPUs run, but it fails its health check.
+    CheckFailed,
     /// All its memory has been sent to another node.
     Sent {
         /// For how long it had been paused by then, if the hypervisor has said so.

@@ -19,6 +19,8 @@ use crate::{Instance, InstanceId, JobId, Level, Provision, Rejection, Secret, St
 pub const INTERVAL_RANGE: std::ops::RangeInclusive<u64> = 60..=366 * 86_400;
 /// The owner of the jobs that schedules queue.
 pub const SCHEDULER: &str = "schedule";
+/// The tag of an instance that needs no backup.
+pub const EXEMPT_TAG: &str = "no-backup";
 
 /// What the cluster knows about backups.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -338,7 +340,9 @@ impl BackupChange {
         match self {
             Self::Health { .. } | Self::AddSchedule { .. } => Level::NINTH,
             Self::Succeeded { success, .. } if success.bytes_differing.is_some() => Level::NINTH,
-            Self::SetSchedule { schedule, .. } if schedule.verify_days.is_some() => Level::NINTH,
+            Self::SetSchedule { schedule, .. } if schedule.verify_days.is_some() || schedule.covers_all() => {
+                Level::NINTH
+            }
             Self::AddTarget { .. }
             | Self::RemoveTarget { .. }
             | Self::SetSchedule { .. }
@@ -416,10 +420,17 @@ impl Schedule {
         (days > 0).then_some(Rotation { interval_s: self.interval_s, period_s: u64::from(days) * 86_400 })
     }
 
+    /// Returns whether it selects nothing in particular, and so every instance without [`EXEMPT_TAG`].
+    pub fn covers_all(&self) -> bool {
+        self.instances.is_empty() && self.tags.is_empty()
+    }
+
     /// Returns whether it backs up an instance.
     pub fn covers(&self, instance: &Instance) -> bool {
         !matches!(instance.provision, Provision::Creating(_) | Provision::Removing(_))
-            && (self.instances.contains(&instance.name) || !self.tags.is_disjoint(&instance.tags))
+            && (self.instances.contains(&instance.name)
+                || !self.tags.is_disjoint(&instance.tags)
+                || self.covers_all() && !instance.tags.contains(EXEMPT_TAG))
     }
 
     /// Returns the first of its times that is not before `at`.

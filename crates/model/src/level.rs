@@ -9,6 +9,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::alert::AlertChange;
+use crate::availability::RunChange;
 use crate::command::{Command, Proposal, Rejection};
 use crate::history::HistoryEvent;
 use crate::params::{self, ParamDef, ParamValue, Params};
@@ -135,6 +137,10 @@ impl Command {
             Command::Note(what) => what.since(),
             Command::Drill(_) => Level::SIXTH,
             Command::Placement(_) => Level::EIGHTH,
+            Command::Observe(report) if report.seen.iter().any(|seen| seen.what == RunChange::CheckFailed) => {
+                Level::NINTH
+            }
+            Command::Alerts(AlertChange::Add { channel, .. }) => channel.since(),
             Command::Observe(_) => Level::SIXTH,
             Command::Backups(change) => change.since(),
             Command::RecordProblems(_) | Command::Alerts(_) => Level::SIXTH,

@@ -36,6 +36,7 @@ mod job;
 mod lease;
 mod level;
 pub mod limits;
+pub mod links;
 pub mod names;
 pub mod network;
 mod node;

@@ -4,6 +4,7 @@
 //! parameters that have an effect are defined; other names are rejected, not ignored.
 
 pub mod fixed;
+mod health_check;
 pub mod input;
 mod kvm;
 mod named;
@@ -21,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use crate::instance::DiskTemplate;
 use crate::level::Level;
 
+pub use health_check::HealthCheck;
 pub use kvm::KVM;
 pub use typed::*;
 pub use vlan::Vlans;
@@ -98,6 +100,8 @@ pub enum ParamKind {
     Vlan,
     /// CPUs of a node; see [`parse_cpus`].
     Cpus,
+    /// A [`HealthCheck`], or empty.
+    Check,
     /// One of these words.
     Choice(&'static [&'static str]),
 }
@@ -128,7 +132,12 @@ const fn def5(name: &'static str, kind: ParamKind, default: &'static str, help: 
     ParamDef { since: Level::FIFTH, ..def(name, kind, default, help) }
 }
 
-use ParamKind::{Address, Bool, Choice, Cpus, Int, Mib, Text, Vlan};
+/// Defines a parameter of feature level 9.
+const fn def9(name: &'static str, kind: ParamKind, default: &'static str, help: &'static str) -> ParamDef {
+    ParamDef { since: Level::NINTH, ..def(name, kind, default, help) }
+}
+
+use ParamKind::{Address, Bool, Check, Choice, Cpus, Int, Mib, Text, Vlan};
 
 /// Parameters common to the hypervisors that emulate a full PC.
 const CDROM: ParamDef =
@@ -190,6 +199,7 @@ pub const DRBD: &[ParamDef] = &[
     ),
     def("c-max-rate", Int, "0", "resync rate limit in KiB/s while the guest is idle; 0: no limit"),
     def("c-min-rate", Int, "32768", "resync rate in KiB/s while the guest uses the disk; 0: no limit"),
+    def9("fallback", Bool, "true", "replicate over the primary network while the secondary one is failing"),
     def(
         "sparse",
         Bool,
@@ -284,7 +294,10 @@ impl ParamDef {
                 Err(invalid("expected numbers from 1 to 4094, as in 7, :7:8 or .7:8".into()))
             }
             Cpus if parse_cpus(text).is_none() => Err(invalid("expected all, or numbers as in 0-3,5".into())),
-            Text | Address | Vlan | Cpus => Ok(ParamValue::Text(text.into())),
+            Check if !text.is_empty() && HealthCheck::parse(text).is_none() => {
+                Err(invalid("expected agent, tcp:PORT, http:PORT/PATH, or nothing".into()))
+            }
+            Text | Address | Vlan | Cpus | Check => Ok(ParamValue::Text(text.into())),
             Choice(words) if words.contains(&text) => Ok(ParamValue::Text(text.into())),
             Choice(words) => Err(invalid(format!("expected one of {}", words.join(", ")))),
         }

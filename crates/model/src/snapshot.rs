@@ -238,6 +238,11 @@ impl Mirror {
         self.replicas.len() > 1 && self.compared.is_some_and(|comparison| comparison.differing > 0)
     }
 
+    /// Returns whether an operator has yet to decide which data is right.
+    pub fn is_in_doubt(&self) -> bool {
+        self.unverified || self.differs() || !self.rewound.is_empty() || self.rollback.is_some()
+    }
+
     /// Whether an incremental copy may build on a cut (C11).
     pub fn tracks(&self, id: SnapshotId) -> bool {
         !self.differs() && self.cuts.get(&id).is_some_and(|cut| !cut.tracking_ended)

@@ -1,5 +1,6 @@
 //! Bridges, which connect guests' tap devices to a node's uplink.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rtnetlink::LinkBridge;
@@ -87,6 +88,39 @@ pub async fn ports(net: &Netlink, bridge: &str) -> Result<Vec<String>, Error> {
         all.into_iter().filter(|l| l.controller == Some(target.index)).map(|l| l.name).collect();
     ports.sort();
     Ok(ports)
+}
+
+/// Whether frames can leave a bridge for other machines.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Uplink {
+    /// One of its uplinks has a carrier.
+    Connected,
+    /// It has no ports but those of guests.
+    Missing,
+    /// It is down.
+    BridgeDown,
+    /// These are its uplinks, and none has a carrier.
+    NoCarrier(Vec<String>),
+}
+
+/// Returns the uplink of each bridge, by its name. Every port is an uplink unless it is a tap or a Xen guest's.
+pub async fn uplinks(net: &Netlink) -> Result<BTreeMap<String, Uplink>, Error> {
+    let all = link::all(net).await?;
+    let state = |bridge: &Link| {
+        let ports = all.iter().filter(|port| port.controller == Some(bridge.index));
+        let uplinks =
+            Vec::from_iter(ports.filter(|port| port.kind != Some(InfoKind::Tun) && !port.name.starts_with("vif")));
+        if !bridge.up {
+            Uplink::BridgeDown
+        } else if uplinks.is_empty() {
+            Uplink::Missing
+        } else if uplinks.iter().any(|port| port.has_carrier) {
+            Uplink::Connected
+        } else {
+            Uplink::NoCarrier(uplinks.iter().map(|port| port.name.clone()).collect())
+        }
+    };
+    Ok(all.iter().filter(|link| is_bridge(link).is_ok()).map(|bridge| (bridge.name.clone(), state(bridge))).collect())
 }
 
 pub(crate) fn is_bridge(link: &Link) -> Result<(), Error> {

@@ -25,6 +25,7 @@ pub(crate) struct Link {
     /// Index of the bridge that it is a port of.
     pub controller: Option<u32>,
     pub up: bool,
+    pub has_carrier: bool,
     pub mtu: u32,
     /// Its spanning tree state, if it is a port of a bridge.
     pub port_state: Option<BridgePortState>,
@@ -56,6 +57,7 @@ impl From<LinkMessage> for Link {
             bridge: Vec::new(),
             vxlan: Vec::new(),
             up: message.header.flags.contains(LinkFlags::Up),
+            has_carrier: message.header.flags.contains(LinkFlags::LowerUp),
         };
         for attribute in message.attributes {
             match attribute {

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 /// The code of the items that give the account of a takeover.
 pub const TAKEOVER: &str = "takeover";
+/// The code of the item for a guest that has stopped unexpectedly.
+pub const CRASH: &str = "crash";
 
 /// The content of [`Request::Alert`](crate::wire::Request::Alert). The reply is null unless stated otherwise.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -130,7 +132,7 @@ pub struct Item {
     pub seq: Option<u64>,
     /// When it began, ended or happened.
     pub at: Timestamp,
-    /// The problem's code, or [`TAKEOVER`].
+    /// The problem's code, [`TAKEOVER`] or [`CRASH`].
     pub code: String,
     /// How urgent it is, or was.
     pub severity: Severity,

@@ -135,6 +135,12 @@ impl Client {
         is_answer(&self.call_at(node, addr, Lane::Control, PING_PATH, Bytes::new(), within).await)
     }
 
+    /// Whether a request that fills a jumbo frame reaches the node at exactly that address.
+    pub async fn receives_large_packets_at(&self, node: u64, addr: SocketAddr, within: Duration) -> bool {
+        static PADDING: [u8; 9216] = [b' '; 9216];
+        is_answer(&self.call_at(node, addr, Lane::Bulk, PING_PATH, Bytes::from_static(&PADDING), within).await)
+    }
+
     /// Chooses the address for a request that must not arrive twice. Also returns the remainder of `within`.
     pub(crate) async fn choose(
         &self,

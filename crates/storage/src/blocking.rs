@@ -1,14 +1,16 @@
 //! Runs blocking work outside the async worker threads.
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 
 use crate::error::{Error, Result};
 
-/// Serialises changes. Work continues after its future is dropped, and a retry must find it either not started or
-/// complete.
-static CHANGE_LOCK: Mutex<()> = Mutex::new(());
+/// Serialises the changes in each directory. Work continues after its future is dropped, and a retry must find it either
+/// not started or complete. With a single lock, a hung mount would block the disks on all others.
+static CHANGE_LOCKS: Mutex<BTreeMap<PathBuf, Arc<Mutex<()>>>> = Mutex::new(BTreeMap::new());
 
 /// Runs `work` on a blocking thread. `path` is used in the error if the runtime is shutting down.
 pub(crate) async fn blocking<T, F>(path: &Path, work: F) -> Result<T>
@@ -25,14 +27,15 @@ where
     }
 }
 
-/// Like [`blocking`], but serialised with all other changes.
+/// Like [`blocking`], but serialised with the other changes in `path`.
 pub(crate) async fn change<T, F>(path: &Path, work: F) -> Result<T>
 where
     T: Send + 'static,
     F: FnOnce() -> Result<T> + Send + 'static,
 {
+    let lock = Arc::clone(CHANGE_LOCKS.lock().entry(path.to_owned()).or_default());
     blocking(path, move || {
-        let _guard = CHANGE_LOCK.lock();
+        let _guard = lock.lock();
         work()
     })
     .await

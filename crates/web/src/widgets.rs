@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use model::Timestamp;
 use model::health::{ObjectKind, Problem, Severity};
-use protocol::health::{Copies, GuestState, NodeState, Protection};
+use protocol::health::{Copies, GuestState, NodeHealth, NodeState, Protection};
 use serde_json::Value;
 
 use crate::i18n::{language, t, tf};
@@ -97,8 +97,9 @@ pub fn guest_state(state: GuestState) -> (Tone, &'static str) {
     }
 }
 
-pub fn node_state(state: NodeState) -> (Tone, &'static str) {
-    match state {
+pub fn node_state(node: &NodeHealth) -> (Tone, &'static str) {
+    match node.state {
+        NodeState::Maintenance if node.emptying => (Tone::Busy, t("Emptying")),
         NodeState::Up => (Tone::Good, t("Up")),
         NodeState::Maintenance => (Tone::Warning, t("Maintenance")),
         NodeState::ShutDown => (Tone::Off, t("Powered off")),

@@ -15,6 +15,7 @@ use storage::Template as _;
 
 use super::resources::Resources;
 use super::{Agent, run_number};
+use crate::mounts;
 
 /// The time over which a guest's load is averaged for placement.
 const LOAD_WINDOW_US: u64 = 300 * 1_000_000;
@@ -123,7 +124,7 @@ impl Agent {
             }
         }
         for spec in &request.instances {
-            if let Err(failure) = self.check_machine(spec) {
+            if let Err(failure) = self.check_machine(spec).await {
                 node("ENODEHV", format!("instance {} could not be started: {}", spec.name, failure.text), false);
             }
         }
@@ -142,9 +143,9 @@ impl Agent {
             }
         }
         if let Some(dir) = request.shared_file_storage_dir.as_deref()
-            && let Err(error) = nix::unistd::access(dir, nix::unistd::AccessFlags::W_OK)
+            && let Err(why) = check_writable(dir.as_ref(), false).await
         {
-            node("ENODESHAREDFILESTORAGEPATHUNUSABLE", format!("{dir}: {}", error.desc()), false);
+            node("ENODESHAREDFILESTORAGEPATHUNUSABLE", why, false);
         }
         let net = Netlink::open().map_err(|error| Failure::failed(crate::chain(&error)))?;
         let mut missing = Vec::new();
@@ -197,15 +198,13 @@ impl Agent {
             let known = files.map(|disk| Ok(self.disk(disk)?.0)).collect::<Result<Vec<_>, Failure>>()?;
             let dir = Path::new(&request.file_storage_dir);
             // A missing directory is created with the first disk.
-            match nix::unistd::access(&dir.join("."), nix::unistd::AccessFlags::W_OK) {
-                Ok(()) | Err(nix::errno::Errno::ENOENT) => {}
-                Err(error) => {
-                    node("ENODEFILESTORAGEPATHUNUSABLE", format!("{}: {}", dir.display(), error.desc()), false)
-                }
-            }
-            match storage::File::LOCAL.orphans(dir, &known).await {
+            let listing = async {
+                check_writable(dir, true).await?;
+                storage::File::LOCAL.orphans(dir, &known).await.map_err(|error| crate::chain(&error))
+            };
+            match listing.await {
                 Ok(found) => orphans.extend(found),
-                Err(error) => node("ENODEFILESTORAGEPATHUNUSABLE", crate::chain(&error), false),
+                Err(why) => node("ENODEFILESTORAGEPATHUNUSABLE", why, false),
             }
         }
         for orphan in orphans {
@@ -214,6 +213,10 @@ impl Agent {
         let mut lacking = Vec::new();
         for disk in disks {
             let (spec, template) = self.disk(disk)?;
+            if let Err(why) = mounts::probe(&spec.dir, storage::space).await {
+                lacking.push((disk, why));
+                continue;
+            }
             match template.check(&spec).await {
                 Ok(storage::Health::Good) => {}
                 Ok(health) => lacking.push((disk, health.to_string())),
@@ -238,4 +241,15 @@ impl Agent {
         }
         Ok(problems)
     }
+}
+
+async fn check_writable(dir: &Path, may_be_missing: bool) -> Result<(), String> {
+    let why = match mounts::probe(dir, |dir| nix::unistd::access(&dir.join("."), nix::unistd::AccessFlags::W_OK)).await
+    {
+        Ok(Ok(())) => return Ok(()),
+        Ok(Err(nix::errno::Errno::ENOENT)) if may_be_missing => return Ok(()),
+        Ok(Err(error)) => error.desc().to_owned(),
+        Err(why) => why,
+    };
+    Err(format!("{}: {why}", dir.display()))
 }

@@ -1,16 +1,18 @@
 //! Checks which needs of instances this node meets. [`placement::check`] draws the conclusions.
 
+use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use futures::StreamExt as _;
+use futures::future::join_all;
 use hypervisor::Offer;
 use model::image;
 use network::attachment::Attachment;
 use placement::{Inventory, Need, cpu_model};
 use protocol::Failure;
 use protocol::agent::{Hardware, InstanceSpec, Survey};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::machine::vnc_password;
@@ -21,8 +23,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The probe timeout for callers that need a quick answer.
 const QUICK_PROBE_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// Limits the threads that a hung network file system can hold.
-static FILE_THREADS: Semaphore = Semaphore::const_new(8);
+/// Limits the threads that one query can leave in a hung file system.
+const MAX_FILE_THREADS: usize = 8;
 
 impl Agent {
     /// Reports the needs that this node does not meet.
@@ -32,7 +34,7 @@ impl Agent {
             let is_wanted = needs.iter().any(|need| matches!(need, Need::CpuType(_)));
             if is_wanted { timeout(limit, self.qemu.offer()).await.ok() } else { None }
         };
-        let (offer, files) = tokio::join!(offer, missing_files(needs.clone(), limit));
+        let (offer, files) = tokio::join!(offer, probe_files(needs, limit));
         let mut inventory = Inventory::default();
         for (index, need) in needs.iter().enumerate() {
             let found = match (need, &offer) {
@@ -48,7 +50,7 @@ impl Agent {
                 (Need::Bridge { name, vlans }, _) => check_bridge(name, *vlans).await,
                 (Need::Machine(_) | Need::CpuType(_), Some(Ok(offer))) => Some(check_offer(need, offer)),
                 (Need::Machine(_) | Need::CpuType(_), _) => None,
-                _ => files.as_ref().map(|files| files[index].clone()),
+                _ => files.get(&index).cloned(),
             };
             match found {
                 Some(Ok(())) => {}
@@ -83,7 +85,7 @@ pub(super) async fn without_missing_cdroms(spec: &InstanceSpec) -> InstanceSpec 
     if cdroms.is_empty() {
         return spec;
     }
-    let found = missing_files(cdroms.clone(), PROBE_TIMEOUT).await.unwrap_or_default();
+    let found = join_all(cdroms.iter().map(probe_file)).await;
     for (need, found) in cdroms.into_iter().zip(found) {
         if let (Need::Cdrom { parameter, .. }, Err(why)) = (need, found) {
             tracing::warn!(instance = spec.name, why, "starting the guest without this CD");
@@ -93,21 +95,30 @@ pub(super) async fn without_missing_cdroms(spec: &InstanceSpec) -> InstanceSpec 
     spec
 }
 
-/// [`check_file`] for each need; `None` if that takes longer than `limit`.
-async fn missing_files(needs: Vec<Need>, limit: Duration) -> Option<Vec<Result<(), String>>> {
-    let all = async {
-        let permit = FILE_THREADS.acquire().await.ok()?;
-        let check_all = move || {
-            let _permit = permit;
-            needs.iter().map(check_file).collect()
-        };
-        tokio::task::spawn_blocking(check_all).await.ok()
+/// Returns by index the results of [`probe_file`] that come within `limit`.
+async fn probe_files(needs: &[Need], limit: Duration) -> BTreeMap<usize, Result<(), String>> {
+    let probes =
+        futures::stream::iter(0..needs.len()).map(|index| async move { (index, probe_file(&needs[index]).await) });
+    probes.buffer_unordered(MAX_FILE_THREADS).take_until(tokio::time::sleep(limit)).collect().await
+}
+
+/// Runs [`check_file`] on another thread. A file on a hung file system counts as missing.
+pub(super) async fn probe_file(need: &Need) -> Result<(), String> {
+    let path = match need {
+        Need::File { path, .. } | Need::Cdrom { path, .. } | Need::VncPassword(path) | Need::Directory(path) => {
+            path.as_str()
+        }
+        // The user database may be on the network too.
+        Need::User(_) => "/etc/passwd",
+        Need::Ovmf { .. } | Need::Swtpm | Need::TrafficControl | Need::KernelDrbd => "/usr",
+        _ => return check_file(need),
     };
-    timeout(limit, all).await.ok()?
+    let owned = need.clone();
+    crate::mounts::probe(path.as_ref(), move |_| check_file(&owned)).await.map_err(|why| format!("'{path}': {why}"))?
 }
 
 /// Checks a need against the file system; other needs pass. Blocks.
-pub(super) fn check_file(need: &Need) -> Result<(), String> {
+fn check_file(need: &Need) -> Result<(), String> {
     match need {
         // Finding its file takes the catalogue.
         Need::Cdrom { path, .. } if path.starts_with(image::PREFIX) => Ok(()),

@@ -49,7 +49,12 @@ impl Agent {
     }
 
     /// Checks that a VM can be built from these parameters on this node.
-    pub(super) fn check_machine(&self, spec: &InstanceSpec) -> Result<(), Failure> {
+    pub(super) async fn check_machine(&self, spec: &InstanceSpec) -> Result<(), Failure> {
+        for need in spec.needs() {
+            if need != placement::Need::KernelDrbd {
+                super::inventory::probe_file(&need).await.map_err(|why| self.invalid(&why))?;
+            }
+        }
         check(spec).map_err(|why| self.invalid(&why))
     }
 
@@ -128,8 +133,6 @@ fn check(spec: &InstanceSpec) -> Result<(), String> {
     super::firmware::state_disks(spec)?;
     let spec = &super::firmware::without_state_disks(spec);
     let hv = &HvParams::decode(&spec.hvparams);
-    let needs = spec.needs();
-    needs.iter().filter(|need| **need != placement::Need::KernelDrbd).try_for_each(super::inventory::check_file)?;
     let QemuOptions { topology, disk_bus, max_vcpus, cpus, .. } = qemu_options(hv);
     if (1..number(&spec.beparams, "vcpus")).contains(&max_vcpus) || max_vcpus > 255 {
         return Err(format!("cpu_max={max_vcpus} has to be between its vcpus and 255"));
@@ -251,6 +254,9 @@ pub(super) fn qemu_options(hv: &HvParams) -> QemuOptions {
         chipset: if hv.is_q35() { Chipset::Q35 } else { Chipset::Pc },
         io_thread: hv.disk_iothread,
         rng: hv.virtio_rng,
+        // One in `kvm_extra` has the same I/O port.
+        pvpanic: hv.pvpanic && !hv.kvm_extra.as_ref().is_some_and(|extra| extra.contains("pvpanic")),
+        watchdog: hv.watchdog,
         vhost_net: hv.vhost_net,
         hyperv: hv.hyperv,
         no_hpet: !hv.hpet,

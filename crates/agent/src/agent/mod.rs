@@ -4,6 +4,7 @@ mod arming;
 mod backup_disks;
 mod backups;
 mod boot_signs;
+mod bridges;
 mod canary;
 pub(crate) mod capture;
 mod cdroms;
@@ -17,6 +18,7 @@ pub(crate) mod fencing;
 mod firmware;
 mod guest_agent;
 pub(crate) mod guests;
+mod health_checks;
 mod hotplug;
 mod inventory;
 mod limits;
@@ -110,6 +112,8 @@ pub struct Agent {
     /// Serializes the disk copies of each run.
     copy_locks: RunLocks,
     observer: observer::Observer,
+    /// The latest results of this node's probes, for the cluster's health.
+    pub probes: parking_lot::Mutex<protocol::health::Probes>,
     resources: resources::ResourceCache,
 }
 
@@ -197,6 +201,7 @@ impl Agent {
             copy_locks: RunLocks::default(),
             load: Mutex::default(),
             observer: observer::Observer::default(),
+            probes: Default::default(),
             resources: resources::ResourceCache::default(),
         }))
     }

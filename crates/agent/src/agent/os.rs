@@ -56,7 +56,7 @@ impl Agent {
             })?;
         }
         self.check_nics(spec).await?;
-        self.check_machine(spec)?;
+        self.check_machine(spec).await?;
         self.check_needs(spec).await
     }
 

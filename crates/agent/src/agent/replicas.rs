@@ -1,9 +1,10 @@
 //! Status reports of this node's replicas.
 
-use mirror::manager::{PeerStatus, ReplicaStatus};
+use mirror::manager::{Delays, PeerStatus, ReplicaStatus};
 use model::{DiskId, State};
 use protocol::Failure;
 use protocol::disks::{DiskCounters, PeerReport, ReplicaReport, ResyncReport, VerifyReport};
+use protocol::health::{DiskDelays, HeldBackReplica};
 
 use super::{Agent, to_failure};
 
@@ -15,6 +16,22 @@ impl Agent {
         found.retain(|status| disks.is_empty() || disks.contains(&status.disk));
         let state = manager.state();
         Ok(found.into_iter().map(|status| report(&state, status)).collect())
+    }
+
+    /// Reports on all replicas, each with what is waiting there now.
+    pub async fn replicas_with_delays(&self) -> Result<Vec<(ReplicaReport, DiskDelays)>, Failure> {
+        let manager = self.replica_manager()?;
+        let (found, state) = (manager.status().await.map_err(to_failure)?, manager.state());
+        let split = |mut status: ReplicaStatus| {
+            let Delays { request_ms, device_ms, held_back } = status.delays.take().unwrap_or_default();
+            let held_back = held_back.into_iter().map(|(node, held)| HeldBackReplica {
+                node,
+                left_s: held.left_ms.div_ceil(1000),
+                was_slow: held.was_slow,
+            });
+            (report(&state, status), DiskDelays { request_ms, device_ms, held_back: held_back.collect() })
+        };
+        Ok(found.into_iter().map(split).collect())
     }
 }
 

@@ -98,10 +98,18 @@ impl Agent {
             self.resources.group.get(volumes, soon, async move { Ok(group_space(&path).await) }).await.map(Some)
         };
         let (info, group) = tokio::try_join!(self.resources.machine.get(name, soon, machine), group)?;
-        let space = |dir| storage::space(dir).map_err(to_failure);
-        let replicas = self.config.replicas();
-        Ok(Resources { info, files: space(dir)?, mirrors: group.map_or_else(|| space(&replicas), Ok)?, group })
+        let mirrors = match group {
+            Some(group) => group,
+            None => directory_space(&self.config.replicas()).await?,
+        };
+        Ok(Resources { info, files: directory_space(dir).await?, mirrors, group })
     }
+}
+
+/// Returns a directory's space, or zero while it hangs: the node can still run the guests that do not need it.
+async fn directory_space(dir: &Path) -> Result<Space, Failure> {
+    let space = crate::mounts::probe(dir, storage::space).await;
+    space.unwrap_or(Ok(Space { total_mib: 0, free_mib: 0 })).map_err(to_failure)
 }
 
 /// Returns a volume group's space, or zero on failure, so that a query for memory does not fail because of LVM.

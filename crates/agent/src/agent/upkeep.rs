@@ -1,5 +1,5 @@
 //! Periodic work for the guests that run here: resuming those that a disk error has paused, capping their logs,
-//! reconnecting their taps, correcting their clocks, and timing their outages.
+//! watching their networks and their health, correcting their clocks, and timing their outages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,6 +23,8 @@ pub async fn run(member: Arc<Member>) {
         resume_guests(&member),
         cap_logs(&member),
         super::taps::keep_connected(&member),
+        super::bridges::watch(&member),
+        super::health_checks::run(&member),
         member.agent.correct_clocks(),
         super::capture::remove_leftovers(&member),
         super::observer::run(&member)

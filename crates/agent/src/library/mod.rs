@@ -76,8 +76,8 @@ impl Worker {
     /// Opens a stream to another node, on the replication network.
     async fn connect(&self, node: NodeId, request: StreamRequest) -> io::Result<ByteStream> {
         let state = self.log.state();
-        let peer = state.nodes.get(&node).ok_or_else(|| io::Error::other("it is not in the cluster"))?;
-        let address = (peer.secondary_ip, self.agent.config.node_port).into();
+        let ip = state.replication_address(node, node).ok_or_else(|| io::Error::other("it is not in the cluster"))?;
+        let address = (ip, self.agent.config.node_port).into();
         let term = state.master_term.map_or(0, |it| it.term);
         let body = serde_json::to_vec(&Envelope { inc: state.incarnation, term, job: None, payload: request })?;
         let stream = self.client.open_stream(node.0, address, Lane::Bulk, PATH, body.into(), STREAM_OPEN_TIMEOUT);

@@ -88,7 +88,7 @@ impl Member {
         }
         let state = self.state();
         // Guest memory uses the replication network.
-        let address = state.nodes.get(&to).map(|node| (node.secondary_ip, self.config.node_port).into());
+        let address = state.replication_address(self.id, to).map(|ip| (ip, self.config.node_port).into());
         let Some(address) = address else {
             return Err(Failure::failed(format!("the memory of {instance} can't be sent: node {to} is not known")));
         };

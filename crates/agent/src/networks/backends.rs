@@ -155,14 +155,18 @@ async fn check(service: &PlannedService, host: Ipv4Addr) -> io::Result<Outcome> 
         }
         (Check::Auto, port) | (&Check::Tcp(port), _) => TcpStream::connect((host, port)).await.map(|_| Outcome::Passed),
         (Check::Http(port, path), _) => {
-            let mut stream = TcpStream::connect((host, *port)).await?;
-            stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {host}:{port}\r\n\r\n").as_bytes()).await?;
-            let mut start = [0; "HTTP/1.x 2".len()];
-            stream.read_exact(&mut start).await?;
-            let is_ok = start.starts_with(b"HTTP/1.") && matches!(start, [.., b' ', b'2' | b'3']);
-            Ok(if is_ok { Outcome::Passed } else { Outcome::Failed })
+            Ok(if answers_http(host, *port, path).await? { Outcome::Passed } else { Outcome::Failed })
         }
     }
+}
+
+/// Returns whether a request has a status of 200 to 399.
+pub(crate) async fn answers_http(host: Ipv4Addr, port: u16, path: &str) -> io::Result<bool> {
+    let mut stream = TcpStream::connect((host, port)).await?;
+    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {host}:{port}\r\n\r\n").as_bytes()).await?;
+    let mut start = [0; "HTTP/1.x 2".len()];
+    stream.read_exact(&mut start).await?;
+    Ok(start.starts_with(b"HTTP/1.") && matches!(start, [.., b' ', b'2' | b'3']))
 }
 
 #[cfg(test)]

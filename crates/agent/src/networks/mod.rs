@@ -24,6 +24,7 @@ use protocol::health::NetworkFacts;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
+pub(crate) use self::backends::answers_http;
 use self::plan::{Plan, is_needed};
 pub(crate) use self::preflight::check;
 pub use self::preflight::check_kernel;

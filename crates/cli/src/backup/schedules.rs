@@ -64,7 +64,7 @@ pub(crate) struct SetArgs {
     verify_days: Option<u32>,
     /// The name of the schedule
     name: String,
-    /// Back up these instances
+    /// Back up these instances (default, without --tag: all that lack the tag no-backup)
     #[arg(value_name = "INSTANCE")]
     instances: Vec<String>,
     /// Print JSON
@@ -153,7 +153,11 @@ async fn list(session: &mut Session, only: Option<&str>, json: bool) -> Result<(
     }
     let zone = session.zone();
     let row = |it: ScheduleInfo| {
-        let selected: Vec<_> = it.instances.into_iter().chain(it.tags.iter().map(|tag| format!("tag:{tag}"))).collect();
+        let mut selected: Vec<_> =
+            it.instances.into_iter().chain(it.tags.iter().map(|tag| format!("tag:{tag}"))).collect();
+        if selected.is_empty() {
+            selected.push("(all)".into());
+        }
         let every = protocol::op::duration_text(it.interval_s);
         [it.name, it.target, every, date_time(it.next, &zone), it.keep.to_string(), selected.join(",")]
     };

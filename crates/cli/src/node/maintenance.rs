@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use crate::error::Error;
 use crate::options::JobOptions;
 use crate::session::Session;
-use crate::{follow, usage};
+use crate::{confirm, follow, usage};
 
 pub(super) const HELP: &str = "\
 'on' migrates the node's guests to other nodes. A guest that cannot be migrated is restarted on another node; one
@@ -34,6 +34,9 @@ pub(crate) struct MaintenanceArgs {
     /// 'on' or 'off', followed by the name of the node
     #[arg(value_name = "on|off NODE")]
     args: Vec<String>,
+    /// Do not ask before guests are stopped
+    #[arg(short, long)]
+    force: bool,
     #[command(flatten)]
     op: NodeMaintenance,
     #[command(flatten)]
@@ -41,12 +44,15 @@ pub(crate) struct MaintenanceArgs {
 }
 
 impl MaintenanceArgs {
-    pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
+    pub(super) async fn run(mut self, session: &mut Session) -> Result<u8, Error> {
         let [word, name] = usage::exactly("maintenance", self.args)?;
         if !["on", "off"].contains(&word.as_str()) {
             return Err(Error::message(format!("Command '{word}' is not valid; there are on and off")));
         }
         let op = NodeMaintenance { node_name: name.clone(), on: word == "on", ..self.op };
+        if op.on && confirm::is_attended(session) {
+            confirm::loss(session, self.force, [Opcode::NodeMaintenance(op.clone())], &mut self.job, None).await?;
+        }
         let done = follow::submitting(session, Opcode::NodeMaintenance(op.clone()), &self.job).await?;
         let Some((all, failed)) = done else { return Ok(0) };
         match (op.on, failed) {

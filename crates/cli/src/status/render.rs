@@ -1,5 +1,7 @@
 //! Renders a health report as text.
 
+use std::collections::BTreeSet;
+
 use jiff::tz::TimeZone;
 use model::health::{Problem, Severity};
 use protocol::format::{date_time, wrap};
@@ -43,8 +45,17 @@ pub(super) fn render(report: &HealthReport, all: bool, paint: Paint, zone: &Time
     if !report.problems.is_empty() {
         lines.extend([String::new(), paint.highlight(Style::Heading, "Problems")]);
     }
-    for group in report.problems.chunk_by(|one, other| (&one.code, one.severity) == (&other.code, other.severity)) {
-        lines.extend(problems(group, alike, paint, zone));
+    let grouped = |problems: &[&Problem]| {
+        let groups = problems.chunk_by(|one, other| is_alike(one, other));
+        Vec::from_iter(groups.flat_map(|group| render_group(group, alike, paint, zone)))
+    };
+    let (effects, roots): (Vec<_>, Vec<_>) =
+        report.problems.iter().partition(|problem| report.causes.contains_key(&problem.id()));
+    for group in roots.chunk_by(|one, other| is_alike(one, other)) {
+        let ids = BTreeSet::from_iter(group.iter().map(|root| root.id()));
+        let own = Vec::from_iter(effects.iter().copied().filter(|effect| ids.contains(&report.causes[&effect.id()])));
+        lines.extend(grouped(group));
+        lines.extend(grouped(&own).iter().map(|line| format!("    {line}")));
     }
     lines.join("\n") + "\n"
 }
@@ -60,7 +71,8 @@ fn node_row(node: &NodeHealth) -> Row {
     };
     let instances = if node.role == "witness" { "-".into() } else { node.instances.to_string() };
     let version = node.version.clone().unwrap_or_else(|| "?".into());
-    ([node.name.clone(), node.role.clone(), node.state.as_str().into(), instances, version], style)
+    let state = if node.emptying { "emptying" } else { node.state.as_str() };
+    ([node.name.clone(), node.role.clone(), state.into(), instances, version], style)
 }
 
 fn instance_row(instance: &InstanceHealth) -> Row {
@@ -100,8 +112,12 @@ fn more(hidden: usize) -> Option<String> {
     (hidden > 0).then(|| format!("... and {hidden} more; --all shows them."))
 }
 
+fn is_alike(one: &Problem, other: &Problem) -> bool {
+    (&one.code, one.severity) == (&other.code, other.severity)
+}
+
 /// Renders problems of one code and severity. Advice that they share is given once.
-fn problems(group: &[Problem], limit: usize, paint: Paint, zone: &TimeZone) -> Vec<String> {
+fn render_group(group: &[&Problem], limit: usize, paint: Paint, zone: &TimeZone) -> Vec<String> {
     let Some(oldest) = group.iter().min_by_key(|it| it.since) else { return Vec::new() };
     let style = if oldest.severity == Severity::Critical { Style::Bad } else { Style::Warning };
     let severity = paint.highlight(style, &oldest.severity.as_str().to_uppercase());

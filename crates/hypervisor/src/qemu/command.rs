@@ -111,6 +111,16 @@ pub(super) fn arguments(spec: &MachineSpec, start_mode: StartMode, context: &Lau
     if spec.qemu.rng {
         line.option("-device", format!("virtio-rng-pci,id=rng,{}", slots::address(spec.qemu.chipset, slots::RNG)));
     }
+    if spec.qemu.pvpanic {
+        // A guest that writes a crash dump sends the second of these two events, at which QEMU lets it run. The default
+        // depends on QEMU's version.
+        line.option("-device", "pvpanic,id=pvpanic,events=3");
+    }
+    if spec.qemu.watchdog {
+        line.option("-device", format!("i6300esb,id=watchdog,{}", slots::watchdog(spec.qemu.chipset)));
+        // Unlike a reset, a pause is also seen by a daemon that starts later.
+        line.option("-action", "watchdog=pause");
+    }
     line.0.extend(spec.extra_args.iter().cloned());
     line.0
 }

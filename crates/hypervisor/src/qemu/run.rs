@@ -174,10 +174,10 @@ impl Run {
                 tracing::debug!("cannot query QEMU's state: {error}");
             }
             // Kill it, so that it is restarted as after any other crash.
-            if self.status.has_internal_error()
+            if self.status.has_crashed()
                 && let Err(error) = self.kill()
             {
-                tracing::warn!("cannot kill a guest that KVM has stopped: {error}");
+                tracing::warn!("cannot kill a guest that has crashed: {error}");
             }
             // With `shutdown=pause` QEMU waits for this. Otherwise it is exiting already, and may not answer.
             if self.status.has_powered_off()

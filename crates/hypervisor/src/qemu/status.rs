@@ -12,6 +12,10 @@ use crate::state::{Event, EventKind, LiveState, StopReason};
 
 /// QEMU's state after a KVM error, from which a guest cannot be resumed.
 const INTERNAL_ERROR: &str = "internal-error";
+/// QEMU's state after a panic, if it is not to exit at a shutdown.
+const PANICKED: &str = "guest-panicked";
+/// QEMU's state after the guest's watchdog has expired.
+const WATCHDOG: &str = "watchdog";
 /// The reason of a `SHUTDOWN` event when the guest has powered off.
 const GUEST_SHUTDOWN: &str = "guest-shutdown";
 
@@ -135,8 +139,8 @@ impl Status {
     }
 
     /// Whether the guest has stopped permanently although QEMU is still running.
-    pub fn has_internal_error(&self) -> bool {
-        self.live.lock().shutdown.as_deref() == Some(INTERNAL_ERROR)
+    pub fn has_crashed(&self) -> bool {
+        matches!(self.live.lock().shutdown.as_deref(), Some(INTERNAL_ERROR | PANICKED | WATCHDOG))
     }
 
     /// Returns a watch that changes on each migration event and shutdown, and on each stop without a stated reason.
@@ -192,7 +196,7 @@ impl Status {
         if !matches!(status, "postmigrate" | "finish-migrate") {
             live.guest = guest_state(status);
         }
-        if status == INTERNAL_ERROR {
+        if guest_state(status) == LiveState::Crashed {
             live.shutdown = Some(status.into());
         } else if status == "shutdown" {
             // The event went to an earlier daemon, or to none.
@@ -258,7 +262,7 @@ impl Status {
                     live.shutdown.get_or_insert_with(|| text("reason"));
                     None
                 }
-                "GUEST_PANICKED" => {
+                "GUEST_PANICKED" | "WATCHDOG" if event.name != "WATCHDOG" || event.data["action"] == "pause" => {
                     live.guest = LiveState::Crashed;
                     None
                 }
@@ -267,7 +271,8 @@ impl Status {
                 _ => None,
             }
         };
-        if matches!(event.name.as_str(), "MIGRATION" | "SHUTDOWN") || emitted == Some(EventKind::Paused) {
+        let has_stopped = emitted == Some(EventKind::Paused) || self.guest() == LiveState::Crashed;
+        if matches!(event.name.as_str(), "MIGRATION" | "SHUTDOWN") || has_stopped {
             self.migrations.send_modify(|count| *count += 1);
         }
         if let Some(kind) = emitted {
@@ -287,7 +292,7 @@ fn guest_state(status: &str) -> LiveState {
         "running" | "colo" => LiveState::Running,
         "io-error" => LiveState::IoError,
         "shutdown" => LiveState::Shutdown,
-        "guest-panicked" | "internal-error" | "watchdog" => LiveState::Crashed,
+        INTERNAL_ERROR | PANICKED | WATCHDOG => LiveState::Crashed,
         // `paused`, `prelaunch`, `inmigrate` and others: the vCPUs are stopped.
         _ => LiveState::Paused,
     }
@@ -300,7 +305,8 @@ pub(super) fn stop_reason(shutdown: Option<&str>, killed: bool, exit: Option<Wai
     match shutdown {
         Some(GUEST_SHUTDOWN) => StopReason::GuestShutdown,
         Some("guest-reset") => StopReason::GuestReset,
-        Some("guest-panic") => crashed("the guest panicked".into()),
+        Some("guest-panic" | PANICKED) => crashed("the guest panicked".into()),
+        Some(WATCHDOG) => crashed("the guest's watchdog expired".into()),
         Some(INTERNAL_ERROR) => crashed("KVM stopped the guest with an internal error, see QEMU's log".into()),
         Some("host-error") => crashed("QEMU stopped after a host error, see its log".into()),
         Some(_) => StopReason::Killed,

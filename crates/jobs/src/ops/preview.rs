@@ -42,6 +42,7 @@ pub fn of(state: &State, opcode: &Opcode, backups: &[BackupEntry], now: Timestam
             let fate = "will be removed after the export, which has its disks but no snapshots";
             of_loss(state, find(state, &op.instance_name)?, fate, |_, _| true)
         }
+        Opcode::NodeMaintenance(op) if op.on => super::node::maintenance::preview(state, &op.node_name)?,
         Opcode::SnapshotRollback(op) => of_rollback(state, op)?,
         Opcode::SnapshotRemove(op) => of_snapshot_removal(state, op)?,
         Opcode::InstanceReinstall(op) => of_reinstallation(state, op)?,

@@ -138,7 +138,11 @@ pub fn outdate(lab: &Lab, name: &str, node: u64) {
 }
 
 pub fn activate(name: &str, wait_for_sync: bool) -> Opcode {
-    Opcode::InstanceActivateDisks(InstanceActivateDisks { instance_name: name.into(), wait_for_sync })
+    Opcode::InstanceActivateDisks(InstanceActivateDisks {
+        instance_name: name.into(),
+        wait_for_sync,
+        resync_only: false,
+    })
 }
 
 pub fn deactivate(name: &str, force: bool) -> Opcode {

@@ -81,6 +81,10 @@ pub(crate) async fn answer(term: &Arc<MasterTerm>, request: BackupRequest, user:
             }
             let start = given.or(old.map(|old| old.start)).unwrap_or(now);
             let mut schedule = Box::new(Schedule { target, instances, tags, interval_s, start, keep, verify_days });
+            // A script whose list of instances came out empty must not widen its schedule.
+            if schedule.covers_all() && old.is_some_and(|old| !old.covers_all()) && !no_replace {
+                return Err(wrong_input("Name the schedule's instances or tags. To cover all, remove it first"));
+            }
             // No backup is due for a time before the schedule was set.
             if given.is_some() {
                 schedule.start = schedule.first_from(now);

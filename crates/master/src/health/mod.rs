@@ -4,6 +4,8 @@
 //! that the [`Tracker`] returns; a cluster whose health does not change commits nothing. A member without a master
 //! surveys too, but only to know since when its problems exist. No lease or takeover depends on any of this.
 
+mod links;
+mod replicas;
 mod storage;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,6 +65,7 @@ pub async fn own_facts(member: &Member, cache: &HealthCache) -> NodeFacts {
         guests,
         storage: cache.storage.lock().clone(),
         network: member.agent.networks.facts(),
+        probes: member.agent.probes.lock().clone(),
     }
 }
 
@@ -140,9 +143,15 @@ fn locked_instances(master_term: Option<&MasterTerm>, state: &State) -> BTreeSet
     held.filter_map(|(lock, _)| lock.strip_prefix("instance/").map(str::to_owned)).collect()
 }
 
-/// Measures this node's storage and tracks the cluster's problems, while the node is a member.
+/// Measures this node's storage and links, and tracks the cluster's problems, while the node is a member.
 pub async fn monitor(control: Arc<ControlPlane>) {
-    tokio::join!(storage::measure(&control.member, &control.health.storage), track_problems(&control));
+    let (member, facts) = (&control.member, &control.health.storage);
+    tokio::join!(
+        storage::measure(member, facts),
+        replicas::watch(member, facts),
+        links::watch(member),
+        track_problems(&control)
+    );
 }
 
 async fn track_problems(control: &ControlPlane) {

@@ -1,5 +1,4 @@
-//! Measures this node's storage in the background, so that a hung disk delays no answer and blocks at most one thread
-//! for each kind of measurement.
+//! Measures this node's storage in the background, so that a hung disk delays no answer.
 
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -7,15 +6,17 @@ use std::time::Duration;
 
 use agent::Member;
 use model::DiskTemplate;
+use nix::errno::Errno;
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, FsType, TMPFS_MAGIC, statfs};
 use parking_lot::Mutex;
-use protocol::health::{FileSystem, StorageFacts};
+use protocol::health::{FileSystem, FileSystemType, Mount, MountContent, StorageFacts};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::leases::time_fsync;
 
-/// Interval between measurements that are cheap, or that follow a problem.
-const SHORT_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between the others.
+/// Interval between measurements of space.
+const SHORT_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval between measurements of fsync.
 const LONG_INTERVAL: Duration = Duration::from_secs(30);
 /// Latency from which fsync is measured again after [`FSYNC_RETRY_DELAY`].
 const FSYNC_THRESHOLD: Duration = Duration::from_millis(25);
@@ -25,42 +26,69 @@ const FSYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps `facts` current, until it is dropped.
 pub(super) async fn measure(member: &Member, facts: &Mutex<StorageFacts>) {
-    tokio::join!(space(member, facts), fsync(member, facts), replicas(member, facts));
+    tokio::join!(space(member, facts), fsync(member, facts));
 }
 
 async fn space(member: &Member, facts: &Mutex<StorageFacts>) {
     loop {
-        let dirs = directories(member);
-        let fullest = move || dirs.iter().rev().filter_map(|dir| file_system(dir)).max_by_key(FileSystem::used_percent);
-        let fullest = tokio::task::spawn_blocking(fullest).await.ok().flatten();
-        facts.lock().fullest = fullest;
+        let (mut mounts, mut spaces) = (Vec::new(), Vec::new());
+        for (content, dir) in directories(member) {
+            let Some(found) = agent::mounts::probe(&dir, file_system).await.flatten().transpose() else { continue };
+            let file_system = found.map(|(kind, space)| {
+                spaces.push(space);
+                kind
+            });
+            mounts.push(Mount { path: dir.display().to_string(), content, file_system });
+        }
+        facts.lock().fullest = spaces.into_iter().rev().max_by_key(FileSystem::used_percent);
+        member.agent.probes.lock().mounts = Some(mounts);
         guard::next_tick(SHORT_INTERVAL).await;
     }
 }
 
 /// Returns the directories in which data grows. Logical volumes are allocated in full, and cannot run out of space.
-fn directories(member: &Member) -> Vec<PathBuf> {
+fn directories(member: &Member) -> Vec<(MountContent, PathBuf)> {
+    use MountContent::{Disks, Logs, State};
     let (state, config) = (member.state(), &member.config);
-    let mut dirs = vec![config.state_dir.clone(), member.state_dir.log_dir(), config.log_dir.clone()];
+    let mut dirs =
+        vec![(State, config.state_dir.clone()), (State, member.state_dir.log_dir()), (Logs, config.log_dir.clone())];
     if let Some(cluster) = &state.cluster
         && state.nodes.get(&member.id).is_some_and(|node| node.vm_capable)
     {
-        dirs.push(config.replicas());
+        dirs.push((Disks(DiskTemplate::Drbd), config.replicas()));
         let in_files =
             cluster.disk_templates.iter().filter(|it| matches!(it, DiskTemplate::File | DiskTemplate::SharedFile));
-        dirs.extend(in_files.map(|template| PathBuf::from(cluster.storage_dir(*template))));
+        dirs.extend(in_files.map(|template| (Disks(*template), cluster.storage_dir(*template).into())));
     }
     dirs
 }
 
-fn file_system(dir: &Path) -> Option<FileSystem> {
-    let stat = nix::sys::statvfs::statvfs(dir).ok()?;
+/// Returns `None` for a missing directory, which is created with its first disk. Blocks.
+fn file_system(dir: &Path) -> Result<Option<(FileSystemType, FileSystem)>, String> {
+    const RAMFS_MAGIC: FsType = FsType(0x8584_58f6);
+    const ZFS_SUPER_MAGIC: FsType = FsType(0x2fc1_2fc1);
+    let (kind, stat) =
+        match statfs(dir).and_then(|found| Ok((found.filesystem_type(), nix::sys::statvfs::statvfs(dir)?))) {
+            Ok(found) => found,
+            Err(Errno::ENOENT) => return Ok(None),
+            Err(error) => return Err(error.desc().to_owned()),
+        };
+    // As ext4 becomes after an error.
+    if stat.flags().contains(nix::sys::statvfs::FsFlags::ST_RDONLY) {
+        return Err("its file system is read-only".into());
+    }
+    let kind = match kind {
+        TMPFS_MAGIC | RAMFS_MAGIC => FileSystemType::Volatile,
+        BTRFS_SUPER_MAGIC | ZFS_SUPER_MAGIC => FileSystemType::CopyOnWrite,
+        _ => FileSystemType::Other,
+    };
     let mib = |blocks: u64| blocks.saturating_mul(stat.fragment_size()) >> 20;
-    Some(FileSystem {
+    let space = FileSystem {
         path: dir.display().to_string(),
         used_mib: mib(stat.blocks().saturating_sub(stat.blocks_free())),
         free_mib: mib(stat.blocks_available()),
-    })
+    };
+    Ok(Some((kind, space)))
 }
 
 /// Measures seldom, to spare a witness's flash memory, unless the Raft log or the last measurement was slow.
@@ -86,26 +114,5 @@ async fn fsync(member: &Member, facts: &Mutex<StorageFacts>) {
                 break;
             }
         }
-    }
-}
-
-/// A query wakes every replica, so it is frequent only while one of this node's disks lacks a copy.
-async fn replicas(member: &Member, facts: &Mutex<StorageFacts>) {
-    let mut due = Instant::now();
-    loop {
-        guard::next_tick(SHORT_INTERVAL).await;
-        let is_degraded = member.state().instances.values().flat_map(|it| it.mirrors()).any(|mirror| {
-            mirror.replica_on(member.id).is_some() && mirror.replicas.values().any(|it| it.member.is_none())
-        });
-        if !is_degraded && Instant::now() < due {
-            continue;
-        }
-        let Ok(reports) = member.agent.replicas(&[]).await else { continue };
-        let mut facts = facts.lock();
-        let resync = |peer: &protocol::disks::PeerReport| peer.resync.filter(|_| peer.connection == "SyncSource");
-        facts.resyncs = reports.iter().filter_map(|it| Some((it.disk, it.peers.iter().find_map(resync)?))).collect();
-        facts.failed = reports.into_iter().filter_map(|it| Some((it.disk, it.failed?))).collect();
-        let is_quiet = facts.resyncs.is_empty() && facts.failed.is_empty();
-        due = Instant::now() + if is_quiet { LONG_INTERVAL } else { Duration::ZERO };
     }
 }

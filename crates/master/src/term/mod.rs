@@ -46,6 +46,8 @@ use crate::{ControlPlane, scrub};
 
 /// Polling interval for conditions that no event signals.
 pub(crate) const TICK_INTERVAL: Duration = Duration::from_millis(250);
+/// Interval between checks for repairs that are due.
+const REPAIR_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between checks for disks that are due for a scrub.
 const SCRUB_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Timeout for a change of Raft membership.
@@ -191,7 +193,7 @@ async fn run_term(control: &ControlPlane, term: u64) {
         master_term.watch_master_ip(),
         master_term.watch_members(),
         master_term.archive_periodically(),
-        master_term.schedule_scrubs(),
+        master_term.schedule_upkeep(),
         master_term.schedule_backups(),
         master_term.compare_states_periodically(),
         master_term.maintain_keys(),
@@ -456,23 +458,28 @@ impl MasterTerm {
         }
     }
 
-    /// Submits a scrub job whenever a mirrored instance is due, one instance at a time.
-    async fn schedule_scrubs(&self) {
+    /// Submits the scrubs and the repairs that are due.
+    async fn schedule_upkeep(&self) {
+        tokio::join!(
+            self.submit_when_due(SCRUB_CHECK_INTERVAL, |state, now| scrub::job(scrub::due(state, now)?).ok()),
+            self.submit_when_due(REPAIR_CHECK_INTERVAL, query::health::due_repair),
+        );
+    }
+
+    async fn submit_when_due(
+        &self,
+        interval: Duration,
+        due: fn(&model::State, model::Timestamp) -> Option<model::NewJob>,
+    ) {
         loop {
             let state = self.member.state();
-            if let Some(instance) = rpc::offload(move || scrub::due(&state, now()).cloned()).await {
-                match scrub::job(&instance) {
-                    Ok(job) => {
-                        tracing::info!(instance = instance.name, "scheduling a comparison of the instance's replicas");
-                        if let Err(failure) = self.submit(vec![Command::SubmitJob(job)]).await {
-                            // The queue is drained, or the term is ending. The next check retries.
-                            tracing::info!(failure = failure.text, "could not submit the job that compares replicas");
-                        }
-                    }
-                    Err(error) => tracing::error!(%error, "could not build the job that compares replicas"),
-                }
+            if let Some(job) = rpc::offload(move || due(&state, now())).await
+                && let Err(failure) = self.submit(vec![Command::SubmitJob(job)]).await
+            {
+                // The queue is drained, or the term is ending. The next check retries.
+                tracing::debug!(failure = failure.text, "could not submit a job that is due");
             }
-            tokio::time::sleep(SCRUB_CHECK_INTERVAL).await;
+            tokio::time::sleep(interval).await;
         }
     }
 

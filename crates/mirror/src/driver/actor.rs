@@ -112,7 +112,8 @@ pub(super) struct Actor {
     connections: JoinSet<()>,
     proposals: JoinSet<Event>,
     link_events: mpsc::UnboundedSender<(Token, LinkEvent)>,
-    guests: BTreeMap<RequestId, oneshot::Sender<GuestReply>>,
+    /// The unanswered requests with their times of arrival, oldest first.
+    guests: BTreeMap<RequestId, (Instant, oneshot::Sender<GuestReply>)>,
     last_id: u64,
     counters: Counters,
     changed: Instant,
@@ -229,7 +230,7 @@ impl Actor {
             }
             Message::Guest(run, op, reply) => {
                 let id = RequestId(self.next_id());
-                self.guests.insert(id, reply);
+                self.guests.insert(id, (Instant::now(), reply));
                 self.step(Event::Guest(GuestRequest { id, run, op }))
             }
             Message::Incoming(mut incoming) => {
@@ -250,7 +251,10 @@ impl Actor {
                 let resyncs = self.resyncs.report(now);
                 let failure = status.failed.then(|| self.cause_of_failure());
                 let (counters, changed) = (self.counters, self.changed);
-                let _ = responder.send(Report { status, failure, linked, counters, changed, resyncs });
+                // Nobody waits for the requests of a hypervisor that has exited.
+                let awaited = self.guests.values().find(|(_, reply)| !reply.is_closed());
+                let oldest_request = awaited.map_or(Duration::ZERO, |(arrived, _)| now - *arrived);
+                let _ = responder.send(Report { status, oldest_request, failure, linked, counters, changed, resyncs });
                 Ok(())
             }
             Message::Backing(responder) => {
@@ -415,7 +419,8 @@ impl Actor {
                 Effect::Open { conn, node, .. } => {
                     let port = self.link(conn);
                     let connector = self.context.connector.clone();
-                    self.connections.spawn(port.connect_and_serve(async move { connector.connect(node).await }));
+                    let moved = connector.address_changed(node);
+                    self.connections.spawn(port.connect_and_serve(async move { connector.connect(node).await }, moved));
                 }
                 Effect::Send(conn, frame) => {
                     let Some(link) = self.links.get(&conn) else { continue };
@@ -433,7 +438,7 @@ impl Actor {
                     self.proposals.spawn_on(propose, &self.context.authority_runtime);
                 }
                 Effect::Reply(id, reply) => {
-                    if let Some(guest) = self.guests.remove(&id) {
+                    if let Some((_, guest)) = self.guests.remove(&id) {
                         let _ = guest.send(reply);
                     }
                 }

@@ -13,6 +13,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use nbd::buffer::Buffer;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::task::JoinSet;
 
 use crate::wire::{self, DecodeError, Encoded, Frame, HEADER_LEN, Header};
 
@@ -52,6 +53,8 @@ pub(super) enum LinkError {
     Connect(#[source] io::Error),
     #[error("the node has no known address")]
     NoAddress,
+    #[error("the node is now to be reached at another address")]
+    Moved,
     #[error("the send queue is full")]
     SendQueueFull,
 }
@@ -98,10 +101,11 @@ impl Link {
 }
 
 impl Port {
-    /// Connects, unless the link is closed first, and then transfers frames.
+    /// Connects, unless the link is closed first, and then transfers frames until the peer has `moved`.
     pub async fn connect_and_serve<S: AsyncRead + AsyncWrite>(
         mut self,
         connect: impl Future<Output = Result<S, LinkError>>,
+        moved: impl Future<Output = ()> + Send + 'static,
     ) {
         let stream = tokio::select! {
             biased;
@@ -111,6 +115,12 @@ impl Port {
         match stream {
             Ok(stream) => {
                 let _ = self.events.send((self.token, LinkEvent::Open));
+                // In a task of its own, so that it is not polled with every frame.
+                let (mut watcher, events, token) = (JoinSet::new(), self.events.clone(), self.token);
+                watcher.spawn(async move {
+                    moved.await;
+                    let _ = events.send((token, LinkEvent::Lost(LinkError::Moved)));
+                });
                 self.serve(stream).await;
             }
             Err(error) => drop(self.events.send((self.token, LinkEvent::Lost(error)))),

@@ -30,25 +30,37 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Maximum bytes encrypted for one system call. The default of 64 KiB slows large writes.
 const TLS_SEND_BYTES: usize = 256 << 10;
 
-/// Looks up a node's replication address; `None` if the node is unknown.
-pub(crate) type Addresses = Box<dyn Fn(NodeId) -> Option<SocketAddr> + Send + Sync>;
-
 /// Opens connections to other nodes.
 pub(crate) struct Connector {
     identity: Arc<Identity>,
-    addresses: Addresses,
+    own: NodeId,
+    states: watch::Receiver<Arc<State>>,
+    port: u16,
     /// One configuration per node, which accepts only that node's certificate.
     configs: Mutex<BTreeMap<NodeId, Arc<ClientConfig>>>,
 }
 
 impl Connector {
-    pub fn new(identity: Arc<Identity>, addresses: Addresses) -> Self {
-        Self { identity, addresses, configs: Mutex::default() }
+    pub fn new(identity: Arc<Identity>, own: NodeId, states: watch::Receiver<Arc<State>>, port: u16) -> Self {
+        Self { identity, own, states, port, configs: Mutex::default() }
+    }
+
+    /// Resolves when a node is to be reached at another address than now, as at the start and end of a fallback.
+    pub(super) fn address_changed(&self, node: NodeId) -> impl Future<Output = ()> + Send + use<> {
+        let (mut states, own) = (self.states.clone(), self.own);
+        let address = states.borrow().replication_address(own, node);
+        async move {
+            let is_closed = states.wait_for(|state| state.replication_address(own, node) != address).await.is_err();
+            if is_closed {
+                std::future::pending().await
+            }
+        }
     }
 
     /// Connects to a node and verifies its identity.
     pub(super) async fn connect(&self, node: NodeId) -> Result<client::TlsStream<TcpStream>, LinkError> {
-        let address = (self.addresses)(node).ok_or(LinkError::NoAddress)?;
+        let ip = self.states.borrow().replication_address(self.own, node).ok_or(LinkError::NoAddress)?;
+        let address = SocketAddr::from((ip, self.port));
         let config = self.config(node).map_err(|error| LinkError::Connect(io::Error::other(error)))?;
         let connect = async {
             let stream = TcpStream::connect(address).await?;

@@ -36,6 +36,8 @@ pub struct Resync {
 #[derive(Clone, Debug)]
 pub(crate) struct Report {
     pub status: Status,
+    /// The age of the guest's oldest unanswered request.
+    pub oldest_request: Duration,
     /// Why its backing device has failed, if it has.
     pub failure: Option<String>,
     /// Whether a primary is connected.

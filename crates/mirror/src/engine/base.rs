@@ -445,9 +445,14 @@ impl Base {
         !self.jobs.is_empty()
     }
 
+    /// Returns the age of the oldest I/O on the backing device, in milliseconds.
+    pub fn oldest_io_ms(&self) -> u64 {
+        self.jobs.values().map(|(since, _)| self.now.ms_since(*since)).max().unwrap_or(0)
+    }
+
     /// Fails the backing device if an I/O has exceeded `t_disk` (S7).
     pub fn check_timeouts(&mut self) {
-        if !self.failed && self.jobs.values().any(|(since, _)| self.now.ms_since(*since) >= self.cfg.t_disk_ms) {
+        if !self.failed && self.oldest_io_ms() >= self.cfg.t_disk_ms {
             self.fail();
             self.may_recover = !self.is_mutant(Mutant::SlowFailsForGood);
         }

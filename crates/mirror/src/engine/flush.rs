@@ -64,6 +64,7 @@ impl Primary {
             flush.waiting.remove(&rid);
         }
         let Some(peer) = self.peers.get_mut(&rid) else { return };
+        peer.lag.on_answer(base.now);
         let mut covered = peer.unflushed.confirm(upto);
         if matches!(peer.stage, Stage::Syncing | Stage::Flushing(_)) {
             // S6: clear the bits of blocks that are confirmed flushed and have not been written since.

@@ -7,8 +7,9 @@ use super::effect::Effect;
 use super::event::Conn;
 use super::flush::send_flush;
 use super::mutant::Mutant;
-use super::peer::Stage;
+use super::peer::{Peer, Stage};
 use super::primary::{Primary, Step};
+use super::status::HeldBack;
 use super::write::send_write;
 use crate::wire::{Channel, Frame, Hello, Link, RefuseReason, ReplicaState};
 
@@ -26,12 +27,7 @@ impl Primary {
         }
         // Back off from a flapping replica, but not from a member: the guest waits for that (J7).
         let may_wait = !self.must_ack.contains(&rid) || base.is_mutant(Mutant::MemberBacksOff);
-        let joins = peer.joins.iter().filter(|at| base.now.ms_since(**at) < base.cfg.t_flap_ms).count();
-        if may_wait
-            && joins >= base.cfg.flap_joins
-            && let Some(last) = peer.joins.last()
-            && base.now < last.plus_ms(FLAP_DELAY_MS)
-        {
+        if may_wait && join_delay(base, peer).is_some() {
             return;
         }
         self.next_link += 1;
@@ -185,6 +181,15 @@ impl Primary {
             send_flush(base, peer, *upto);
         }
     }
+}
+
+/// Returns for how much longer a replica that has flapped (J7) or was slow (O7) may not join.
+pub(super) fn join_delay(base: &Base, peer: &Peer) -> Option<HeldBack> {
+    let joins = peer.joins.iter().filter(|at| base.now.ms_since(**at) < base.cfg.t_flap_ms).count();
+    let after_flapping =
+        if joins >= base.cfg.flap_joins { peer.joins.last().map(|last| last.plus_ms(FLAP_DELAY_MS)) } else { None };
+    let until = after_flapping.max(peer.lag.rejoin_at()).filter(|until| base.now < *until)?;
+    Some(HeldBack { left_ms: until.ms_since(base.now), was_slow: Some(until) == peer.lag.rejoin_at() })
 }
 
 /// Least time between two joins of a flapping replica, in milliseconds.

@@ -49,6 +49,7 @@ mod read;
 mod replica;
 mod resync;
 mod secondary;
+mod slow;
 mod solo;
 mod status;
 mod stored;
@@ -64,7 +65,7 @@ pub use event::{Conn, Event, GuestOp, GuestRequest, IoFailed, IoId, IoResult, Ou
 #[cfg(feature = "mutants")]
 pub use mutant::Mutant;
 pub use replica::{OpenParams, Replica};
-pub use status::{PeerStatus, ReplicaStatus, RoleStatus, Status, VerifyStatus};
+pub use status::{HeldBack, PeerStatus, ReplicaStatus, RoleStatus, Status, VerifyStatus};
 pub use stored::{Activity, BootRecord, MarkRecord, Recorded, Session, Stored, Superblock, WindowEntry};
 
 /// A time on the driver's monotonic clock, in microseconds from an arbitrary origin.

@@ -105,6 +105,7 @@ impl Primary {
         let rids: Vec<ReplicaId> = self.peers.values().filter(|peer| !peer.local).map(|peer| peer.rid).collect();
         for rid in rids {
             self.end_hold_if_answered(base, rid);
+            self.check_lag(base, rid);
             if self.have_copies_stalled(base, rid) {
                 self.drop_link(base, rid);
             }

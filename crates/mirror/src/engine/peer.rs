@@ -3,6 +3,7 @@
 use model::{NodeId, ReplicaId, Version};
 
 use super::event::Conn;
+use super::slow::Lag;
 use super::{Bitmap, Micros};
 use crate::wire::{Link, Range, ReplicaState};
 
@@ -101,6 +102,7 @@ pub(super) struct Peer {
     /// Since when an operation has been waiting for it while connected.
     pub waiting_since: Option<Micros>,
     pub hold: Option<Hold>,
+    pub lag: Lag,
     /// When it last answered a copy.
     pub last_copied: Micros,
     pub retry_at: Micros,
@@ -148,6 +150,7 @@ impl Peer {
             last_ping: now,
             waiting_since: None,
             hold: None,
+            lag: Lag::default(),
             last_copied: now,
             retry_at: now,
             state: None,

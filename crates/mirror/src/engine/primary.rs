@@ -309,6 +309,7 @@ impl Primary {
         let solo: Vec<ReplicaId> = self.soloed.iter().copied().collect();
         let mut lost: Vec<ReplicaId> = self.outdating.intersection(&self.must_ack).copied().collect();
         lost.extend(&solo);
+        lost.extend(self.slow_members(base));
         let last = self.in_sync.iter().all(|rid| lost.contains(rid));
         if last {
             // The in-sync set cannot be empty. Keep a peer rather than the local replica, which is listed only because

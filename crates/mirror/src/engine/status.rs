@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::base::Base;
 use super::bitmap::BLOCK;
+use super::link::join_delay;
 use super::peer::{Peer, Stage};
 use super::primary::{Admission, Primary, Step};
 use super::replica::Replica;
@@ -50,6 +51,17 @@ pub struct ReplicaStatus {
     pub state: PeerStatus,
     /// Bytes that are or may be out of sync.
     pub lacks: u64,
+    /// Set while its next join is delayed.
+    pub held_back: Option<HeldBack>,
+}
+
+/// The delay before a replica may join again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldBack {
+    /// The milliseconds that are left.
+    pub left_ms: u64,
+    /// Whether it was too slow; otherwise it was lost repeatedly.
+    pub was_slow: bool,
 }
 
 /// The status of a replica.
@@ -67,6 +79,8 @@ pub struct Status {
     pub strict: bool,
     /// Whether its backing device has failed.
     pub failed: bool,
+    /// The age of the oldest I/O on its backing device, in milliseconds.
+    pub oldest_io_ms: u64,
     /// Whether a secondary has a link to its primary.
     pub linked: bool,
     /// All replicas, including this one. Empty except on the primary.
@@ -124,6 +138,7 @@ impl Replica {
             consistent: base.sb.consistent,
             strict: base.durably(|sb| sb.mode == model::MirrorMode::Strict) && !base.exempt && !base.is_ahead_of_log(),
             failed: base.failed,
+            oldest_io_ms: base.oldest_io_ms(),
             linked: self.secondary.linked().is_some(),
             replicas: primary.map(|primary| replicas(primary, base)).unwrap_or_default(),
             writes: primary.map_or(0, |primary| primary.writes.len()),
@@ -176,6 +191,7 @@ fn replicas(primary: &Primary, base: &Base) -> Vec<ReplicaStatus> {
             (Stage::Member | Stage::Ready, _) => PeerStatus::InSync,
             _ => PeerStatus::Syncing(peer.todo.count() * BLOCK),
         };
+        let wants_to_join = !peer.local && peer.stage == Stage::Down && !primary.must_ack.contains(&peer.rid);
         let marks = base.boot.marks.get(&peer.slot).filter(|marks| marks.rid == peer.rid);
         ReplicaStatus {
             rid: peer.rid,
@@ -183,6 +199,7 @@ fn replicas(primary: &Primary, base: &Base) -> Vec<ReplicaStatus> {
             member: primary.in_sync.contains(&peer.rid),
             state,
             lacks: marks.map_or(0, |marks| marks.bits.count() * BLOCK),
+            held_back: if wants_to_join { join_delay(base, peer) } else { None },
         }
     };
     primary.peers.values().map(status).collect()

@@ -132,6 +132,7 @@ impl Primary {
         }
         if let Some(peer) = self.peers.get_mut(&rid) {
             peer.acked = peer.acked.max(seq);
+            peer.lag.on_answer(base.now);
             // In a resync, only a confirmed flush clears the bits of a write (S6).
             if !write.fua || peer.stage == Stage::Syncing {
                 peer.unflushed.record_ack(write.range);

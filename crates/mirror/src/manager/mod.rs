@@ -46,7 +46,7 @@ pub use exports::Export;
 pub use files::{NewReplica, has_replica};
 pub use kernel::{KernelDisk, KernelDriver, RunRole, StartKernelDriver};
 pub use listeners::Listeners;
-pub use status::{Connection, DiskState, PeerStatus, ReplicaStatus, Role};
+pub use status::{Connection, Delays, DiskState, PeerStatus, ReplicaStatus, Role};
 pub use stranded::{Stranded, can_abandon, can_move};
 
 use crate::backing::BootLocation;
@@ -166,15 +166,10 @@ impl ReplicaManager {
         let exported = listeners::exported(&config, &authority.watch().borrow(), exports.table.clone());
         let server = Server::adopt(&listeners::nbd_socket(&config), listeners.nbd, exports.table.clone(), exported)?;
 
-        let (states, port) = (authority.watch(), config.port);
-        let addresses = move |node| {
-            let state = states.borrow();
-            state.nodes.get(&node).map(|node| SocketAddr::from((node.secondary_ip, port)))
-        };
         let shared = Arc::new(Shared {
             dir: ReplicaDir(config.dir.clone()),
             boot_location: BootLocation { directory: records, boot: files::boot_uuid(&config.boot) },
-            connector: Arc::new(Connector::new(identity.clone(), Box::new(addresses))),
+            connector: Arc::new(Connector::new(identity.clone(), config.node, authority.watch(), config.port)),
             authority,
             exports,
             slots: watch::Sender::new(Slots { by_disk: BTreeMap::new(), closed: false }),

@@ -6,7 +6,7 @@ use model::{DiskId, Epoch, Mirror, MirrorMode, NodeId, ReplicaId, RunId, Version
 use serde::{Deserialize, Serialize};
 
 use crate::driver::{Counters, Progress, Report, Resync};
-use crate::engine::{PeerStatus as Link, RoleStatus, VerifyStatus};
+use crate::engine::{HeldBack, PeerStatus as Link, RoleStatus, VerifyStatus};
 
 macro_rules! display_as_debug {
     ($($name:ident)*) => {
@@ -127,6 +127,20 @@ pub struct ReplicaStatus {
     pub held: Option<Version>,
     /// After a kernel DRBD split brain: this replica's generation identifiers, from `drbdadm get-gi`.
     pub generations: Option<String>,
+    /// What is waiting; `None` if the replica is not open, does not answer, or is of kernel DRBD.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delays: Option<Delays>,
+}
+
+/// What is waiting at a replica, and for how long.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Delays {
+    /// The age of the guest's oldest unanswered request, in milliseconds.
+    pub request_ms: u64,
+    /// The age of the oldest I/O on the backing device, in milliseconds.
+    pub device_ms: u64,
+    /// On the primary: the replicas whose next join is delayed, by their nodes.
+    pub held_back: Vec<(NodeId, HeldBack)>,
 }
 
 impl ReplicaStatus {
@@ -174,6 +188,16 @@ impl ReplicaStatus {
             verify: status.and_then(|status| status.verify.clone()),
             failed: progress.failed.clone().or_else(|| report?.failure.clone()),
             generations: None,
+            delays: report.map(|report| Delays {
+                request_ms: report.oldest_request.as_millis() as u64,
+                device_ms: report.status.oldest_io_ms,
+                held_back: report
+                    .status
+                    .replicas
+                    .iter()
+                    .filter_map(|peer| Some((peer.node, peer.held_back?)))
+                    .collect(),
+            }),
             held: status.filter(|status| status.consistent && !status.failed).map(|status| status.ver),
         }
     }
@@ -202,7 +226,10 @@ fn seen_by_primary(mirror: &Mirror, rid: ReplicaId, node: NodeId, report: Option
         resync: report.and_then(|report| report.resyncs.get(&rid).copied()),
         refused: seen.and_then(|seen| match seen.state {
             Link::Refused(why) => Some(why.to_owned()),
-            _ => None,
+            _ => seen
+                .held_back
+                .filter(|held| held.was_slow)
+                .map(|held| format!("it was too slow, and is held back for {} s more", held.left_ms.div_ceil(1000))),
         }),
     }
 }

@@ -277,7 +277,7 @@ impl ReplicaTask {
             if peer_timeout.replace(now) != Some(now) {
                 driver.event(Event::PeerTimeout(now));
             }
-            let now = views::rates(&state, node);
+            let now = views::current_rates(&state, node);
             if rates.replace(now) != Some(now) {
                 driver.event(Event::Rates(now.0, now.1));
             }

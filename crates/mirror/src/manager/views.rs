@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use model::links::NodeNetwork;
 use model::{
     DiskId, DiskTemplate, Generation, Instance, Mirror, NodeGeneration, NodeId, ReplicaId, RunId, State, Uuid,
 };
 
-use crate::engine::{Recorded, View};
+use crate::engine::{Config, Recorded, View};
 
 /// Finds a mirrored disk and its instance.
 pub fn find(state: &State, disk: DiskId) -> Option<(&Instance, &Mirror)> {
@@ -49,6 +50,24 @@ pub fn rates(state: &State, node: NodeId) -> (u64, u64) {
         u64::try_from(kib).unwrap_or_default().saturating_mul(1024)
     };
     (rate("c-min-rate"), rate("c-max-rate"))
+}
+
+/// Like [`rates`], but on the primary network all resyncs from `node` together stay within the lower limit, because
+/// guests and heartbeats need that network too.
+pub(crate) fn current_rates(state: &State, node: NodeId) -> (u64, u64) {
+    let (busy, idle) = rates(state, node);
+    if state.replication_network(node) == NodeNetwork::Secondary {
+        return (busy, idle);
+    }
+    let total = [busy, idle].into_iter().filter(|rate| *rate > 0).min().unwrap_or(Config::default().min_rate);
+    let served = state
+        .instances
+        .values()
+        .flat_map(Instance::mirrors)
+        .filter(|mirror| mirror.primary.is_some_and(|primary| primary.node == node));
+    let resyncs = served.filter(|mirror| mirror.in_sync().len() < mirror.replicas.len()).count();
+    let share = total.div_ceil(resyncs.max(1) as u64);
+    (share, share)
 }
 
 /// Returns a node's generation, if it joined in this boot and has not been declared dead.

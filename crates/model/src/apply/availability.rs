@@ -69,7 +69,7 @@ impl State {
     pub(super) fn account_disown(&mut self, id: InstanceId, run: RunId, at: Timestamp) {
         self.account_admin_state(id, at);
         match self.down(id) {
-            None | Some(Cause::Paused | Cause::IoError | Cause::LeaseLost) => {
+            None | Some(Cause::Paused | Cause::IoError | Cause::LeaseLost | Cause::CheckFailed) => {
                 self.begin_outage(id, Cause::Stop, at, false)
             }
             // The guest was lost in the switchover.
@@ -242,6 +242,11 @@ impl State {
             RunChange::Paused => paused(record, Cause::Paused, node, at),
             RunChange::IoError => paused(record, Cause::IoError, node, at),
             RunChange::LeaseLost => paused(record, Cause::LeaseLost, node, at),
+            // The problem `check_failing` has the events of its beginning and end.
+            RunChange::CheckFailed => {
+                record.begin(Cause::CheckFailed, node, at, false);
+                None
+            }
         };
         if let Some(event) = event {
             self.add_instance_event(id, event, now);
@@ -263,7 +268,7 @@ fn running(record: &mut Availability, run: RunId, at: Timestamp) -> Option<Insta
     if record.started.replace(run) != Some(run) {
         return Some(InstanceEvent::Started);
     }
-    down.filter(|cause| !cause.is_planned())
+    down.filter(|cause| !cause.is_planned() && *cause != Cause::CheckFailed)
         .map(|_| InstanceEvent::Resumed { after_ms: at.0.saturating_sub(start.0) / 1000 })
 }
 

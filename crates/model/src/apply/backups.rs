@@ -53,7 +53,7 @@ impl State {
             BackupChange::AddSchedule { name, schedule } | BackupChange::SetSchedule { name, schedule } => {
                 self.backup_target(&schedule.target)?;
                 let has_new_start = self.backups.schedules.get(name).is_none_or(|old| old.start != schedule.start);
-                self.backups.set_schedule(name, schedule)?;
+                self.backups.set_schedule(name, schedule, self.level)?;
                 if has_new_start && self.level >= crate::Level::NINTH {
                     self.backups.starts_set.insert(name.clone(), at);
                 }
@@ -147,7 +147,7 @@ impl Backups {
         Ok(())
     }
 
-    fn set_schedule(&mut self, name: &String, schedule: &Schedule) -> Result<(), Rejection> {
+    fn set_schedule(&mut self, name: &String, schedule: &Schedule, level: crate::Level) -> Result<(), Rejection> {
         crate::user::check_name("schedule", name)?;
         if !INTERVAL_RANGE.contains(&schedule.interval_s) {
             reject!(Invalid, "The interval between backups has to be from 1 minute to 366 days");
@@ -155,7 +155,7 @@ impl Backups {
         if schedule.verify_days.is_some_and(|days| days > MAX_VERIFY_DAYS) {
             reject!(Invalid, "A target is verified in 1 to {MAX_VERIFY_DAYS} days, or with 0 never");
         }
-        if schedule.instances.is_empty() && schedule.tags.is_empty() {
+        if schedule.covers_all() && level < crate::Level::NINTH {
             reject!(Invalid, "A schedule needs at least one instance or tag");
         }
         if let Err(limit) = BACKUP_SCHEDULE_SIZE.check(json_size(schedule)) {

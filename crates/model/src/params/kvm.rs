@@ -1,7 +1,7 @@
 //! Parameters of the hypervisor `kvm`. The names are Ganeti's where it has the parameter.
 
-use super::ParamKind::{Bool, Choice, Cpus, Int, Text};
-use super::{CDROM, LOCALTIME, ParamDef, VNC_ADDRESS, def, def5};
+use super::ParamKind::{Bool, Check, Choice, Cpus, Int, Text};
+use super::{CDROM, LOCALTIME, ParamDef, VNC_ADDRESS, def, def5, def9};
 use crate::level::Level;
 
 /// Parameters of the hypervisor `kvm`: QEMU, with KVM where it works and emulation (TCG) otherwise.
@@ -56,6 +56,9 @@ pub const KVM: &[ParamDef] = &[
         "linux",
         "windows: also sets the parameters that suit Windows, unless they are given",
     ),
+    def9("health_boot_timeout", Int, "300", "seconds in which a booting guest has to pass its first health_check"),
+    def9("health_check", Check, "", "how its node checks the guest: agent, tcp:PORT or http:PORT/PATH; empty: never"),
+    def9("health_restart", Int, "0", "seconds of a failing health_check after which the guest is restarted; 0: never"),
     def5("hpet", Bool, "true", "the guest has a High Precision Event Timer"),
     def5("hyperv", Bool, "false", "offer the Hyper-V enlightenments, which speed up Windows; no effect without KVM"),
     ParamDef {
@@ -100,6 +103,7 @@ pub const KVM: &[ParamDef] = &[
             "emulated NIC model",
         )
     },
+    def9("pvpanic", Bool, "true", "the guest can report a kernel panic, and is then restarted"),
     def("reboot_behavior", Choice(&["reboot", "exit"]), "reboot", "what happens when the guest reboots itself"),
     def("root_path", Text, "/dev/vda1", "root device given to kernel_path"),
     ParamDef {
@@ -157,4 +161,5 @@ pub const KVM: &[ParamDef] = &[
     def("vnc_tls", Bool, "false", "encrypt VNC with TLS"),
     def("vnc_x509_path", Text, "", "directory on the node with ca-cert.pem, server-cert.pem and server-key.pem"),
     def("vnc_x509_verify", Bool, "false", "require a client certificate signed by that CA"),
+    def9("watchdog", Bool, "false", "the guest has an i6300esb watchdog, and is restarted when that expires"),
 ];

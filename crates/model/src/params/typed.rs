@@ -149,6 +149,9 @@ hv_params! {
     graphical_console: bool,
     guest_os: GuestOs,
     hap: bool = true,
+    health_boot_timeout: u64,
+    health_check: Option<String>,
+    health_restart: u64,
     hpet: bool = true,
     hyperv: bool,
     initrd_path: Option<String>,
@@ -166,6 +169,7 @@ hv_params! {
     net_bandwidth_out: u64,
     nic_type: NicType,
     pae: bool = true,
+    pvpanic: bool,
     reboot_behavior: OnReboot,
     root_path: Option<String>,
     secure_boot: bool,
@@ -193,6 +197,7 @@ hv_params! {
     vnc_tls: bool,
     vnc_x509_path: Option<String>,
     vnc_x509_verify: bool,
+    watchdog: bool,
 }
 
 impl HvParams {

@@ -4,6 +4,7 @@
 //! table is touched, and the site's rules still see every packet. Scripts contain no text of users.
 
 mod filter;
+mod firewall;
 mod services;
 
 use std::fmt::Display;
@@ -14,6 +15,7 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 
 pub use self::filter::{Filter, Port, PrivateNetwork};
+pub use self::firewall::Firewall;
 pub use self::services::{Target, VirtualService, services_script};
 use crate::Error;
 

@@ -87,6 +87,10 @@ pub struct InstanceActivateDisks {
     #[serde(default)]
     #[arg(long)]
     pub wait_for_sync: bool,
+    /// Only resynchronise: deactivate the disks again when they are in sync, or when another job has to wait.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(skip)]
+    pub resync_only: bool,
 }
 
 /// Parameters of `OP_INSTANCE_DEACTIVATE_DISKS`.

@@ -3,11 +3,14 @@
 //! The events after the target's cursor come first. Then the problems that the target knows are compared with those
 //! that are open, which covers a new target, the end of a silence, and events that were dropped before their delivery.
 
+use std::collections::BTreeSet;
+
 use model::alert::{Channel, Progress, Target};
 use model::event::{Event, EventKind, MAX_EVENTS};
 use model::health::{ObjectKind, Problem, ProblemId, Severity};
 use model::{HistoryEvent, State, Timestamp};
-use protocol::alerts::{Change, Item, TAKEOVER};
+use protocol::alerts::{CRASH, Change, Item, TAKEOVER};
+use protocol::health::Code;
 
 /// Items in one message. The rest follows in the next.
 pub(super) const MAX_ITEMS: usize = 500;
@@ -29,7 +32,8 @@ pub fn select(state: &State, target: &Target, now: Timestamp) -> Option<Batch> {
         return None;
     }
     let progress = Progress { cursor: target.cursor, ..Progress::default() };
-    let mut selection = Selection { state, target, items: Vec::new(), progress, has_silenced: false };
+    let damped = crate::health::flapping::damped(state, now);
+    let mut selection = Selection { state, target, damped, items: Vec::new(), progress, has_silenced: false };
     selection.add_lost_events(now);
     for event in state.events.after(target.cursor) {
         if selection.is_full() {
@@ -75,6 +79,8 @@ fn happening(code: &str, kind: ObjectKind, name: &str, at: Timestamp, text: Stri
 struct Selection<'a> {
     state: &'a State,
     target: &'a Target,
+    /// The problems that flap. For the target they stay open.
+    damped: BTreeSet<ProblemId>,
     items: Vec<Item>,
     progress: Progress,
     has_silenced: bool,
@@ -92,6 +98,11 @@ impl Selection<'_> {
     /// The severity with which the target knows a problem as open, after the items so far.
     fn known(&self, id: &ProblemId) -> Option<Severity> {
         self.progress.open.get(id).copied().unwrap_or_else(|| self.target.open.get(id).copied())
+    }
+
+    /// Whether a problem flaps, and the target already knows it as at least that severe.
+    fn is_damped(&self, id: &ProblemId, severity: Severity) -> bool {
+        self.damped.contains(id) && self.known(id) >= Some(severity)
     }
 
     fn add_problem(&mut self, id: ProblemId, item: Item) {
@@ -113,20 +124,38 @@ impl Selection<'_> {
             EventKind::ProblemBegan(problem) if self.is_silenced(&problem.code, &problem.name, event.at) => {
                 self.has_silenced = true;
             }
+            EventKind::ProblemBegan(problem) | EventKind::ProblemEnded(problem)
+                if self.is_damped(&problem.id(), problem.severity) =>
+            {
+                self.has_silenced = true;
+            }
             EventKind::ProblemBegan(problem) => self.add_problem(problem.id(), Item { seq, ..item_of(problem, None) }),
             // Even during a silence: a receiver that has opened a ticket has to close it.
             EventKind::ProblemEnded(problem) if self.known(&problem.id()).is_some() => {
                 self.add_problem(problem.id(), Item { seq, ..item_of(problem, Some(event.at)) });
             }
-            EventKind::History(record) => match self.takeover_object(&record.what) {
-                Some((_, name)) if self.is_silenced(TAKEOVER, &name, event.at) => self.has_silenced = true,
-                Some((kind, name)) => {
+            EventKind::History(record) => match self.subject_of(&record.what) {
+                Some((code, _, name)) if self.is_silenced(code, &name, event.at) => self.has_silenced = true,
+                Some((_, ObjectKind::Node, name))
+                    if self.is_damped(&ProblemId::new(Code::NodeDown.as_str(), &name), Severity::Critical) =>
+                {
+                    self.has_silenced = true;
+                }
+                Some((code, kind, name)) => {
                     let text = crate::events::describe(self.state, event);
-                    self.items.push(Item { seq, ..happening(TAKEOVER, kind, &name, event.at, text) });
+                    self.items.push(Item { seq, ..happening(code, kind, &name, event.at, text) });
                 }
                 None => {}
             },
             _ => {}
+        }
+    }
+
+    /// Returns the code and the object of a record that is to be told.
+    fn subject_of(&self, what: &HistoryEvent) -> Option<(&'static str, ObjectKind, String)> {
+        match what {
+            HistoryEvent::Crashed { name, .. } => Some((CRASH, ObjectKind::Instance, name.clone())),
+            _ => self.takeover_object(what).map(|(kind, name)| (TAKEOVER, kind, name)),
         }
     }
 
@@ -155,14 +184,16 @@ impl Selection<'_> {
     fn add_differences(&mut self, now: Timestamp) {
         let (state, target) = (self.state, self.target);
         for (id, problem) in state.problems.iter() {
-            let is_news = self.known(id) != Some(problem.severity);
+            let is_news = self.known(id) != Some(problem.severity) && !self.is_damped(id, problem.severity);
             if is_news && !self.is_full() && !self.is_silenced(&problem.code, &problem.name, now) {
                 self.add_problem(id.clone(), item_of(problem, None));
             }
         }
-        // The event of such an end was dropped, so only the problem's identity is left.
+        // The event of such an end was dropped or damped, so only the problem's identity is left.
         for id in target.open.keys().filter(|id| !state.problems.contains_key(id)) {
-            let Some(severity) = self.known(id).filter(|_| !self.is_full()) else { continue };
+            let Some(severity) = self.known(id).filter(|_| !self.is_full() && !self.damped.contains(id)) else {
+                continue;
+            };
             let key = id.to_string();
             let (code, name) = key.split_once('/').unwrap_or_default();
             let kind = match state.node_by_name(name) {

@@ -75,6 +75,11 @@ impl Scene {
             "takeover" => {
                 note(HistoryEvent::TakenOver { instance, name, from: NodeId(2), to: node, run, reason: "x".into() })
             }
+            "crash" => note(HistoryEvent::Crashed { instance, name, node, run, how: "x".into(), decision: "y".into() }),
+            "flap" => {
+                let cluster = &self.state.cluster.as_ref().unwrap().name;
+                record(vec![Problem { code: "flapping".into(), ..problem(cluster, Severity::Warning) }], Vec::new())
+            }
             "start" => note(HistoryEvent::Started { instance, name, node, run }),
             _ => panic!("{step}"),
         })
@@ -101,6 +106,7 @@ fn a_target_is_told_each_change_once() {
         ("add:ops ? begin:a begin:b ? ? worsen:a ? end:a ?", &["", "+a +b", "", "+a", "-a"][..]),
         ("add:ops begin:a end:a begin:a ?", &["+a -a +a"]),
         ("add:ops takeover:a start:a start:b begin:a ? start:a ?", &["!a !a +a", ""]),
+        ("add:ops crash:a ? silence:/crash crash:a ?", &["!a", ""]),
         // A new target learns what is open, and nothing that is over.
         ("begin:a begin:b end:b takeover:c add:ops ? end:a ?", &["+a", "-a"]),
         ("add:ops begin:a ? remove:ops add:ops ?", &["+a", "+a"]),
@@ -262,4 +268,11 @@ fn the_end_of_an_outage_is_never_told_without_its_beginning() {
         let scene = Scene::after(script);
         assert_eq!(brief(&outage.news(sent, &scene.state, scene.target(), scene.now)), news, "{script}: {outage:?}");
     }
+}
+
+#[test]
+fn a_flapping_problem_stays_open_until_it_is_calm_and_hides_no_other() {
+    let mut scene = Scene::after("add:ops begin:a end:a begin:a end:a begin:a flap ?");
+    let messages = scene.play("end:a ? begin:a begin:b end:b ? worsen:a ? end:a later ? later ?");
+    assert_eq!(messages, ["", "+b -b", "+a", "", "-a"]);
 }

@@ -38,7 +38,8 @@ pub(super) fn series_of<'a>(
     instance: &'a Instance,
     now: Timestamp,
 ) -> impl Iterator<Item = Series<'a>> {
-    let schedules = state.backups.schedules.iter().filter(|(_, it)| it.covers(instance));
+    let schedules =
+        state.backups.schedules.iter().filter(|(_, it)| it.covers(instance) && !state.is_canary(instance.id));
     schedules.map(move |(name, schedule)| Series {
         name,
         schedule,

@@ -178,3 +178,32 @@ fn a_scheduled_target_is_pruned_once_a_day_between_its_backups() {
     cluster.finish(24 * HOUR, true);
     assert_eq!(cluster.tick(47 * HOUR), VM1);
 }
+
+#[test]
+fn a_mistyped_tag_leaves_two_problems_and_a_schedule_for_all_none() {
+    let codes = |cluster: &Cluster, minute| {
+        let report =
+            crate::health::report(&cluster.0, &crate::health::Survey { now: time(minute), ..Default::default() });
+        let codes = report.problems.into_iter().map(|problem| problem.code);
+        Vec::from_iter(codes.filter(|code| code == "schedule_empty" || code == "backup_missing")).join(" ")
+    };
+    let select = |cluster: &mut Cluster, tags: &[&str]| {
+        let tags = tags.iter().map(|tag| tag.to_string()).collect();
+        let schedule = Box::new(Schedule {
+            instances: [].into(),
+            tags,
+            ..cluster.0.backups.schedules[&"hourly".to_owned()].clone()
+        });
+        cluster.apply(0, vec![Command::Backups(BackupChange::SetSchedule { name: "hourly".into(), schedule })])
+    };
+    let mut cluster = Cluster::new();
+    select(&mut cluster, &["prodution"]).unwrap();
+    assert_eq!([codes(&cluster, 1), codes(&cluster, 2 * HOUR)], ["schedule_empty", "schedule_empty backup_missing"]);
+    cluster.0.level = Level::EIGHTH;
+    select(&mut cluster, &[]).unwrap_err();
+    cluster.0.level = Level::NINTH;
+    select(&mut cluster, &[]).unwrap();
+    assert!(codes(&cluster, 2 * HOUR).is_empty() && cluster.is_overdue(2 * HOUR));
+    cluster.0.instances.get_mut(&INSTANCE).unwrap().tags.insert("no-backup".into());
+    assert!(codes(&cluster, 2 * HOUR).is_empty() && !cluster.is_overdue(2 * HOUR));
+}

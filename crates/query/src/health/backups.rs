@@ -1,13 +1,32 @@
-//! Failed and overdue backups, and damaged targets.
+//! Failed, overdue and missing backups, and damaged targets.
 
+use model::backup::EXEMPT_TAG;
 use model::health::Severity;
 use protocol::health::Code;
 
 use super::Findings;
 use crate::backups::{of_instance, problem_of};
 
+/// Seconds in which a new instance, or the first target, may get a schedule.
+const GRACE_S: u64 = 3600;
+/// Seconds for which a backup without a schedule counts, as from a script's weekly run.
+const MANUAL_BACKUP_AGE_S: u64 = 8 * 86_400;
+
 pub(super) fn check(found: &mut Findings<'_>) {
-    let state = found.state;
+    let (state, now) = (found.state, found.now);
+    let expects_backups = state.backups.targets.values().any(|target| target.ctime.has_elapsed(GRACE_S, now));
+    for (name, schedule) in state.backups.schedules.iter() {
+        if !schedule.covers_all() && !found.instances().any(|instance| schedule.covers(instance)) {
+            let advice = "Correct its tags and instances, or remove it; see 'cardume backup schedule list'.";
+            found.add(
+                Code::ScheduleEmpty,
+                name,
+                Severity::Warning,
+                format!("The backup schedule '{name}' covers no instance."),
+                advice,
+            );
+        }
+    }
     for (name, target) in state.backups.targets.iter() {
         let Some((text, advice)) = problem_of(name, target) else { continue };
         let text = format!("On the backup target '{name}', {text}.");
@@ -15,6 +34,24 @@ pub(super) fn check(found: &mut Findings<'_>) {
     }
     for instance in found.instances() {
         let (name, results) = (&instance.name, of_instance(state, instance, found.now));
+        let is_backed_up = results.iter().any(|result| {
+            result.due.is_some()
+                || result.last_success.as_ref().is_some_and(|last| !last.time.has_elapsed(MANUAL_BACKUP_AGE_S, now))
+        });
+        let is_exempt = instance.tags.contains(EXEMPT_TAG)
+            || instance.disks.is_empty()
+            || instance.provision != model::Provision::Ready;
+        if expects_backups && !is_backed_up && !is_exempt && instance.ctime.has_elapsed(GRACE_S, now) {
+            let advice =
+                format!("Add it to a schedule, or exempt it with 'cardume instance add-tags {name} {EXEMPT_TAG}'.");
+            found.add(
+                Code::BackupMissing,
+                name,
+                Severity::Warning,
+                format!("{name} has no recent backup, and no schedule covers it."),
+                advice,
+            );
+        }
         if let Some((target, failed)) = results.iter().find_map(|it| Some((&it.target, it.failure.as_ref()?))) {
             let text = format!("The backup of {name} to '{target}' (job {}) failed: {}.", failed.job, failed.text);
             let advice = format!("Remove the cause, then run 'cardume backup run --target {target} {name}'.");

@@ -1,7 +1,8 @@
-//! Guests that are down or paused.
+//! Guests that are down or paused, or fail their health check.
 
 use model::availability::Cause;
 use model::health::Severity::{Critical, Warning};
+use model::params::HvParams;
 use model::{AdminState, Instance, Level, Provision, State};
 use protocol::health::{Code, GuestState, NodeState};
 
@@ -34,6 +35,7 @@ fn was_started_paused(state: &State, instance: &Instance) -> bool {
 pub(super) fn check(found: &mut Findings<'_>) {
     for instance in found.instances() {
         let (name, node) = (&instance.name, found.state.node_name(instance.primary));
+        health_check(found, instance);
         match state_of(found, instance) {
             GuestState::Running | GuestState::Stopped => {}
             GuestState::Paused if was_started_paused(found.state, instance) => {}
@@ -63,5 +65,27 @@ pub(super) fn check(found: &mut Findings<'_>) {
                 found.add(Code::GuestPaused, name, Critical, format!("{name} is paused on {node}."), advice);
             }
         }
+    }
+}
+
+fn health_check(found: &mut Findings<'_>, instance: &Instance) {
+    let (name, state) = (&instance.name, found.state);
+    let hv = || HvParams::decode(&state.hvparams_of(instance, &instance.hvparams));
+    match found.survey.facts(instance.primary).and_then(|facts| facts.probes.checks.get(&instance.run?)) {
+        _ if instance.want != AdminState::Up || instance.owner.is_none() && !found.survey.changing.contains(name) => {}
+        Some(Err(why)) => {
+            let restart = match hv().health_restart {
+                0 => String::new(),
+                seconds => {
+                    format!(" It is restarted if this lasts for {seconds} s, unless its node or disks have a problem.")
+                }
+            };
+            let advice = format!("Look at the guest with 'cardume instance console {name}'.{restart}");
+            found.add(Code::CheckFailing, name, Critical, format!("{name} fails its health check: {why}."), advice);
+        }
+        None if super::recorded(state, Code::CheckFailing, name).is_some() && hv().health_check.is_some() => {
+            found.keep(Code::CheckFailing, name);
+        }
+        Some(Ok(())) | None => {}
     }
 }

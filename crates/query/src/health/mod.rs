@@ -7,16 +7,22 @@
 
 mod alerts;
 mod backups;
+mod bridges;
+mod causes;
 mod clock;
 mod drill;
 mod failover;
+pub(crate) mod flapping;
 mod guests;
+mod links;
 mod networks;
 mod nodes;
+mod repairs;
 mod replicas;
 mod rewind;
 mod rules;
 mod snapshots;
+mod storage;
 #[cfg(test)]
 mod tests;
 mod tracker;
@@ -24,14 +30,18 @@ mod tracker;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::health::{ObjectKind, Problem, ProblemId, Severity};
+use model::health::{Problem, ProblemId, Severity};
 use model::{Instance, NodeId, State, Timestamp};
 use protocol::format::natural_cmp;
-use protocol::health::{Code, GuestState, HealthReport, InstanceHealth, NodeFacts, NodeHealth, NodeState, Verdict};
+use protocol::health::{
+    Code, GuestState, HealthReport, InstanceHealth, NodeFacts, NodeHealth, NodeState, Probes, Verdict,
+};
 
 pub use self::clock::ClockWatch;
 pub use self::failover::protection;
+pub use self::links::{LinkWatch, Passed};
 pub use self::nodes::node_state;
+pub use self::repairs::due_repair;
 pub use self::replicas::copies;
 pub use self::tracker::Tracker;
 use crate::explain::Observations;
@@ -104,7 +114,7 @@ impl<'a> Findings<'a> {
         let problem = Problem {
             code: code.as_str().into(),
             severity,
-            kind: kind_of(code),
+            kind: code.kind(),
             name: name.into(),
             since: recorded(self.state, code, name).map_or(self.now, |it| it.since),
             text: text.take(MAX_TEXT_CHARS).collect(),
@@ -122,6 +132,18 @@ impl<'a> Findings<'a> {
         self.problems.contains_key(&ProblemId::new(code.as_str(), name))
     }
 
+    /// Returns one probe's result for each node that has one, and keeps the problem `code` of the others.
+    fn probed<T>(&mut self, code: Code, probe: fn(&'a Probes) -> Option<&'a T>) -> Vec<(NodeId, &'a str, &'a T)> {
+        let (state, survey, mut results) = (self.state, self.survey, Vec::new());
+        for (id, node) in &state.nodes {
+            match survey.facts(*id).and_then(|facts| probe(&facts.probes)) {
+                Some(result) => results.push((*id, node.name.as_str(), result)),
+                None => self.keep(code, &node.name),
+            }
+        }
+        results
+    }
+
     fn cluster_name(&self) -> &'a str {
         cluster_name(self.state)
     }
@@ -134,27 +156,6 @@ impl<'a> Findings<'a> {
     fn instances(&self) -> impl Iterator<Item = &'a Instance> + use<'a> {
         let state = self.state;
         state.instances.values().filter(move |instance| !state.is_canary(instance.id))
-    }
-}
-
-fn kind_of(code: Code) -> ObjectKind {
-    use Code::*;
-    match code {
-        NodeRewound => ObjectKind::Node,
-        ReplicaRewound => ObjectKind::Instance,
-        NoQuorum | NoAutomaticFailover | UpgradeUnfinished | DrillFailed | DrillOverdue | AlertFailing => {
-            ObjectKind::Cluster
-        }
-        NodeDown | WitnessAway | NodeMaintenance | DiskFilling | SlowFsync | ClockSkew | CertificateExpiring => {
-            ObjectKind::Node
-        }
-        ReplicasDiffer | RollbackUnfinished => ObjectKind::Instance,
-        GuestDown | GuestPaused | SingleCopy | Resync | SnapshotGivenUp | NoTakeoverTarget => ObjectKind::Instance,
-        BackupFailed | BackupOverdue => ObjectKind::Instance,
-        BackupTargetFailing | RuleBroken | BackendDown => ObjectKind::Cluster,
-        NetworkFailing => ObjectKind::Node,
-        ClockJumped | TimeInFuture => ObjectKind::Cluster,
-        BackupDiffered => ObjectKind::Instance,
     }
 }
 
@@ -171,6 +172,9 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     let mut found = Findings { state, survey, now: survey.now, problems: BTreeMap::new() };
     rewind::check(&mut found);
     nodes::check(&mut found);
+    links::check(&mut found);
+    storage::check(&mut found);
+    bridges::check(&mut found);
     guests::check(&mut found);
     replicas::check(&mut found);
     snapshots::check(&mut found);
@@ -181,6 +185,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     drill::check(&mut found);
     backups::check(&mut found);
     alerts::check(&mut found);
+    flapping::check(&mut found);
 
     let master = survey.master.filter(|_| !found.has(Code::NoQuorum, found.cluster_name()));
     let (nodes, instances) = (node_rows(&found, master), instance_rows(&found, &manual));
@@ -188,6 +193,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
     let rank = |it: &Problem| (Reverse(it.severity), Code::ALL.iter().position(|code| code.as_str() == it.code));
     problems.sort_by(|one, other| rank(one).cmp(&rank(other)).then_with(|| natural_cmp(&one.name, &other.name)));
     let (verdict, summary) = verdict(&problems, &nodes, &instances, master == Some(survey.by));
+    let causes = causes::of(state, &problems);
     HealthReport {
         verdict,
         summary,
@@ -200,6 +206,7 @@ pub fn report(state: &State, survey: &Survey) -> HealthReport {
         services,
         balance_interval_s: state.placement.balance_interval_s,
         problems,
+        causes,
     }
 }
 
@@ -212,6 +219,7 @@ fn node_rows(found: &Findings<'_>, master: Option<NodeId>) -> Vec<NodeHealth> {
             false => "server".into(),
         },
         state: found.node_state(*id),
+        emptying: nodes::is_emptying(found, *id),
         voter: found.survey.voters.contains(id),
         instances: found.instances().filter(|it| it.primary == *id).count(),
         version: found.survey.facts(*id).map(|facts| facts.version.escape_debug().take(32).collect()),

@@ -43,6 +43,20 @@ pub(super) fn state_of(node: &Node, is_reachable: bool) -> NodeState {
     }
 }
 
+/// Whether a node that is to go out of service still has guests, or a master role that another node could take.
+pub(super) fn is_emptying(found: &Findings<'_>, id: NodeId) -> bool {
+    let has_guests = || {
+        found
+            .instances()
+            .any(|instance| instance.owner.is_some_and(|owner| owner.node == id && !found.state.has_ended(owner)))
+    };
+    let has_successor = || {
+        found.state.nodes.iter().any(|(other, node)| node.may_be_master() && found.node_state(*other) == NodeState::Up)
+    };
+    found.node_state(id) == NodeState::Maintenance
+        && (has_guests() || found.survey.master == Some(id) && has_successor())
+}
+
 fn absence_code(node: &Node) -> Code {
     if node.is_witness() { Code::WitnessAway } else { Code::NodeDown }
 }
@@ -51,6 +65,13 @@ pub(super) fn check(found: &mut Findings<'_>) {
     let (state, survey) = (found.state, found.survey);
     quorum(found);
     upgrade(found);
+    for (_, name, failing) in found.probed(Code::ProbeFailing, |probes| Some(&probes.failing)) {
+        if !failing.is_empty() {
+            let all = Vec::from_iter(failing.iter().map(|(what, why)| format!("{what} ({why})"))).join(", ");
+            let text = format!("{name} cannot check {all}, so their state is unknown.");
+            found.add(Code::ProbeFailing, name, Warning, text, "See 'journalctl -u cardume' on that node.");
+        }
+    }
     for (id, node) in &state.nodes {
         presence(found, *id, node);
         let name = &node.name;
@@ -112,7 +133,10 @@ fn presence(found: &mut Findings<'_>, id: NodeId, node: &Node) {
         }
         NodeState::ShutDown | NodeState::Maintenance => {
             let advice = match node.maintenance {
-                Some(_) => format!("When it is ready, run 'cardume node maintenance off {name}'."),
+                Some(_) => format!(
+                    "Do not power it off while it is shown as emptying. When it is ready, run 'cardume node maintenance \
+                     off {name}'."
+                ),
                 None => "Boot it when the work on it is done; it rejoins by itself.".into(),
             };
             (node.why_unavailable().unwrap_or_default(), advice)

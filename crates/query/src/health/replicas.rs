@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use model::health::Severity::{Critical, Warning};
 use model::{AdminState, DiskId, Instance, MirrorReplica, NodeId, Provision, State};
-use protocol::format::{Units, size};
-use protocol::health::{Code, Copies, NodeState};
+use protocol::format::{Units, date_time_utc, size};
+use protocol::health::{Code, Copies, HeldBackReplica, NodeState};
 
 use super::{Findings, node_state, recorded};
 use crate::explain::node_names;
@@ -63,13 +63,21 @@ pub(super) fn check(found: &mut Findings<'_>) {
             let advice = "It is resynchronised when its node is back. If that is lost for good, make a new replica \
                           with 'cardume instance replace-disks'.";
             ("is unavailable".into(), advice.into())
+        } else if let Some(held) = held_back(found, instance) {
+            let reason = if held.was_slow { "was too slow" } else { "was lost repeatedly" };
+            let until = date_time_utc(found.now.plus_seconds(held.left_s));
+            let advice = "Check that node's storage and network. The resync then starts by itself.";
+            (format!("{reason}, and is held back until {until}"), advice.into())
+        } else if super::repairs::resyncs_by_itself(found.state, instance) {
+            let advice = "A job resynchronises it while all its nodes are in service and the watcher is not paused; see \
+                          'cardume job list'.";
+            ("is out of sync".into(), advice.into())
         } else if instance.owner.is_none() && instance.want != AdminState::Up {
             ("is out of sync".into(), advice_while_stopped(instance))
+        } else if progress.is_some() {
+            ("is out of sync".into(), "Wait for the resync.".into())
         } else {
-            let advice = format!(
-                "Wait for the resync. If 'cardume disk status {name}' shows none, check the replication network."
-            );
-            ("is out of sync".to_owned(), advice)
+            ("is out of sync".to_owned(), format!("'cardume disk status {name}' shows the state of each replica."))
         };
         if copies.in_sync < 2 {
             let is_planned =
@@ -94,6 +102,12 @@ pub(super) fn check(found: &mut Findings<'_>) {
     }
 }
 
+fn held_back(found: &Findings<'_>, instance: &Instance) -> Option<HeldBackReplica> {
+    let delays = found.survey.facts(instance.primary)?.probes.delays.as_ref()?;
+    let held = instance.disks.iter().filter_map(|disk| delays.get(&disk.id)).flat_map(|disk| &disk.held_back);
+    held.copied().max_by_key(|held| held.left_s)
+}
+
 fn advice_for_failed(instance: &Instance, node: NodeId, copies: Copies) -> String {
     let (condition, command) = if copies.in_sync == 0 {
         ("If the data is lost", "backup restore")
@@ -115,7 +129,7 @@ fn advice_while_stopped(instance: &Instance) -> String {
     let can_serve = instance.mirrors().all(|mirror| mirror.is_member_on(instance.primary));
     let first = if can_serve { String::new() } else { format!("'cardume instance failover {name}', then ") };
     format!(
-        "A stopped instance is not resynchronised. Run {first}'cardume instance activate-disks --wait-for-sync {name}', \
+        "It is not resynchronised automatically. Run {first}'cardume instance activate-disks --wait-for-sync {name}', \
          then 'cardume instance deactivate-disks {name}'."
     )
 }

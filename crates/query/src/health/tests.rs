@@ -12,6 +12,8 @@ use protocol::health::{FileSystem, Protection, StorageFacts};
 
 use super::*;
 
+mod outcomes;
+
 const NOW: Timestamp = Timestamp(1_000_000_000_000_000);
 
 /// Two servers and a witness without a problem; node01 is the master, and runs vm1.
@@ -276,6 +278,8 @@ fn nobody_is_told_to_wait_for_the_resync_of_a_stopped_instance() {
     let instance = it.outdate().state.instances.get_mut(&INSTANCE).unwrap();
     (instance.want, instance.owner, instance.run) = (model::AdminState::Down, None, None);
     let advice = |it: &Fixture| it.report().problems.remove(0).advice;
+    assert!(advice(&it).contains("A job resynchronises it"));
+    it.state.level = Level::EIGHTH;
     assert!(advice(&it).contains("Run 'cardume instance activate-disks --wait-for-sync vm1'"));
     it.state.instances.get_mut(&INSTANCE).unwrap().primary = NodeId(2);
     assert!(advice(&it).contains("Run 'cardume instance failover vm1', then"));

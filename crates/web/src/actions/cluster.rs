@@ -19,9 +19,10 @@ pub(super) const ALL: &[Action] = &[
     Action {
         id: "node-maintenance-on",
         label: "Begin maintenance",
-        effect: "Migrates all guests away from {name}, and shuts down those that cannot move. The node can then be powered off.",
+        effect: "Migrates all guests away from {name}, and shuts down those that cannot move. Do not power the node off while it is shown as emptying.",
         body: r#"{"on": true}"#,
         command: "node maintenance on {name}",
+        has_preview: true,
         ..MAINTENANCE
     },
     Action {
@@ -145,6 +146,19 @@ pub(super) const ALL: &[Action] = &[
                 .sets("channel/webhook/url", "--webhook")
                 .hint(ALLOWED_SERVER)
                 .errors(&["url", "server"]),
+            field(
+                "format",
+                "Service",
+                Choice(&[
+                    ("slack", "Slack"),
+                    ("discord", "Discord"),
+                    ("teams", "Teams"),
+                    ("telegram", "Telegram"),
+                    ("ntfy", "ntfy"),
+                ]),
+            )
+            .sets("channel/webhook/format", "--format")
+            .optional("Other"),
         ],
         ..ADD_TARGET
     },

@@ -34,6 +34,7 @@ const TAGS: Field = field("tags", "Instances with these tags", Repeated)
     .errors(&["tag"]);
 const INSTANCES: Field = field("instances", "Further instances", Repeated)
     .sets("instances", ARGUMENT)
+    .hint("Without tags and instances, all instances are backed up.")
     .optional("Separated by commas")
     .errors(&["instance"]);
 

@@ -34,7 +34,10 @@ pub async fn list(session: Session) -> Result<Page, Error> {
         [
             cell(&schedule["name"]),
             cell(&schedule["target"]),
-            html! { (tags(&texts(&schedule["tags"]))) (cell(&schedule["instances"])) },
+            html! {
+                (tags(&texts(&schedule["tags"]))) (cell(&schedule["instances"]))
+                @if ["tags", "instances"].iter().all(|key| items(&schedule[key]).is_empty()) { (t("All instances")) }
+            },
             plain(duration(schedule["interval_s"].as_f64().unwrap_or_default())),
             plain(retention(&schedule["keep"])),
             time_of(&schedule["next"]),

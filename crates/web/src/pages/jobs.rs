@@ -55,16 +55,28 @@ pub async fn show(session: Session, Path(id): Path<String>) -> Result<Page, Erro
             a.button.primary #subject href={ "/ui/" (section) "/" (encode(name)) } { (tf("Go to {}", &[&name])) }
         }
     };
-    let further = items(&job["opresult"]).iter().flat_map(|result| items(&result["jobs"])).filter(|it| it[0] == true);
+    let submitted = items(&job["opresult"]).iter().flat_map(|result| items(&result["jobs"]));
+    let ids = Vec::from_iter(submitted.filter(|entry| entry[0] == true).map(|entry| text(&entry[1])));
+    let known = if ids.is_empty() { Vec::new() } else { session.api.list("job", "id,status,summary,end_ts").await? };
+    let find = |id: &String| known.iter().find(|other| text(&other["id"]) == *id);
+    // The work is done only when the further jobs are.
+    let all = || std::iter::once(&job).chain(ids.iter().filter_map(find));
+    let unfinished = all().find(|job| job["end_ts"].is_null());
+    let outcome = status(unfinished.or_else(|| all().find(|job| job["status"] != "success")).unwrap_or(&job));
+    let further = html! {
+        @for id in &ids {
+            div { (link("jobs", id)) @if let Some(other) = find(id) { " " (summary(other)) " " (badge(status(other))) } }
+        }
+    };
     let about = facts([
         (t("Job"), plain(&id)),
         (t("Submitted"), time_pair(&job["received_ts"])),
         (t("Ended"), time_pair(&job["end_ts"])),
-        (t("Further jobs"), html! { @for it in further { (link("jobs", &text(&it[1]))) " " } }),
+        (t("Further jobs"), further),
     ]);
     let lines = html! { @for line in log(&job) { li { (time_pair(&line[1])) span lang="en" { (cell(&line[3])) } } } };
     let body = html! {
-        (heading(&summary(&job), badge(status(&job)), buttons))
+        (heading(&summary(&job), badge(outcome), buttons))
         #failure { @if let Some(text) = failure(&job) { p.notice.bad role="alert" lang="en" { (text) } } }
         .card { (about) }
         (card(t("Job log"), html! {}, html! {
@@ -72,7 +84,7 @@ pub async fn show(session: Session, Path(id): Path<String>) -> Result<Page, Erro
         }))
     };
     let page = Page::new(summary(&job), body);
-    Ok(if job["end_ts"].is_null() { page.live(1) } else { page })
+    Ok(if unfinished.is_some() { page.live(1) } else { page })
 }
 
 /// Returns the error of a failed job.

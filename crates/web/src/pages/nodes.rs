@@ -26,7 +26,7 @@ pub async fn list(session: Session) -> Result<Page, Error> {
         let for_server = |markup| if node.role == "witness" { Markup::default() } else { markup };
         [
             link("nodes", &node.name),
-            badge(node_state(node.state)),
+            badge(node_state(node)),
             plain(role(node)),
             for_server(html! { (node.instances) }),
             for_server(meters(details)),
@@ -71,7 +71,7 @@ pub async fn show(session: Session, Path(name): Path<String>) -> Result<Page, Er
         @if node.role != "witness" { (meters(&details)) }
     };
     let body = html! {
-        (heading(&name, badge(node_state(node.state)), maintenance_button(&session, node, &details)))
+        (heading(&name, badge(node_state(node)), maintenance_button(&session, node, &details)))
         #problems {
             (widgets::problems(health.problems.iter().filter(|it| it.kind == ObjectKind::Node && it.name == name)))
         }

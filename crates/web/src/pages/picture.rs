@@ -34,9 +34,9 @@ pub fn render(health: &HealthReport, capacity: &[Value]) -> Markup {
         section #picture aria-label=(t("Nodes and their instances")) {
             .picture.(layout).witnessed[has_columns && !witnesses.is_empty()] {
                 .witnesses { @for node in &witnesses {
-                    a.witness.(node_state(node.state).0.class()) href=(href("nodes", &node.name)) {
+                    a.witness.(node_state(node).0.class()) href=(href("nodes", &node.name)) {
                         (icon(Icon::Witness)) b { (node.name) } span.role { (t("Witness")) }
-                        (badge(node_state(node.state)))
+                        (badge(node_state(node)))
                     }
                 } }
                 .servers { @for node in &servers {
@@ -69,11 +69,11 @@ fn is_up(node: &NodeHealth) -> bool {
 
 fn server(node: &NodeHealth, health: &HealthReport, capacity: &Value) -> Markup {
     html! {
-        .server.(node_state(node.state).0.class()).absent[!is_up(node)] id={ "node-" (node.name) } { .top {
+        .server.(node_state(node).0.class()).absent[!is_up(node)] id={ "node-" (node.name) } { .top {
             .name {
                 a href=(href("nodes", &node.name)) { (icon(Icon::Node)) (node.name) }
                 @if health.master.as_ref() == Some(&node.name) { span.master { (icon(Icon::Master)) (t("Master")) } }
-                (badge(node_state(node.state)))
+                (badge(node_state(node)))
             }
             .meters {
                 (meter(t("Memory"), &capacity["mtotal"], &capacity["mfree"]))

@@ -7,6 +7,7 @@ mod differences;
 mod idle;
 mod links;
 mod rewind;
+mod slow;
 mod stuck;
 
 use mirror::engine::{Event, Mutant, PeerStatus, Replica, RoleStatus, Status};

@@ -65,6 +65,20 @@ impl Agent {
         self.observer.journal.lock().remove(reported);
     }
 
+    /// Notes whether a guest fails its health check. An outage that has already begun keeps its cause.
+    pub(super) fn observe_check(&self, run: RunId, is_failing: bool) {
+        let (from, to) = if is_failing {
+            (RunChange::Running, RunChange::CheckFailed)
+        } else {
+            (RunChange::CheckFailed, RunChange::Running)
+        };
+        self.observer.update(|journal| {
+            if journal.condition(run) == Some(from) {
+                journal.add(run, to, boottime());
+            }
+        });
+    }
+
     /// The hypervisor tells the length of a pause only after its event.
     fn complete_switchover(&self, journal: &mut Journal, run: RunId) {
         if matches!(journal.condition(run), Some(RunChange::Sent { .. }))
@@ -165,7 +179,9 @@ async fn follow_lease(agent: &Agent) {
                 for (run, condition) in journal.runs() {
                     let is_paused = is_expired && agent.guard.protection(run).is_some_and(|it| it.needs_lease());
                     match condition {
-                        RunChange::Running if is_paused => journal.add(run, RunChange::LeaseLost, until),
+                        RunChange::Running | RunChange::CheckFailed if is_paused => {
+                            journal.add(run, RunChange::LeaseLost, until)
+                        }
                         RunChange::LeaseLost if !is_paused => journal.add(run, RunChange::Running, now),
                         _ => {}
                     }

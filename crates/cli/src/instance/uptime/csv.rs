@@ -9,12 +9,18 @@ use protocol::uptime::Uptime;
 
 use super::{each_outage, percent, status};
 
+/// The causes that have columns. Scripts rely on these, so a later cause counts only in the sums.
+const CAUSE_COLUMNS: [Cause; 9] = {
+    use Cause::*;
+    [Stop, Failover, Migration, NodeShutdown, NodeFailure, Crash, LeaseLost, IoError, Paused]
+};
+
 pub(super) fn summary(report: &[Uptime]) -> String {
-    let causes = Cause::ALL.map(|cause| format!("{0}_count,{0}_ms", cause.as_str())).join(",");
+    let causes = CAUSE_COLUMNS.map(|cause| format!("{0}_count,{0}_ms", cause.as_str())).join(",");
     let mut out =
         format!("instance,now,since_utc,until_utc,availability,up_ms,unplanned_ms,planned_ms,at_least,{causes}\n");
     for it in report {
-        let causes = Cause::ALL.map(|cause| it.causes.get(&cause).copied().unwrap_or_default());
+        let causes = CAUSE_COLUMNS.map(|cause| it.causes.get(&cause).copied().unwrap_or_default());
         out += &line(&[
             text(&it.name),
             status(it).into(),
@@ -24,7 +30,7 @@ pub(super) fn summary(report: &[Uptime]) -> String {
             it.up_ms.to_string(),
             it.unplanned_ms.to_string(),
             it.planned_ms.to_string(),
-            causes.iter().any(|sum| sum.at_least).to_string(),
+            it.causes.values().any(|sum| sum.at_least).to_string(),
             causes.map(|sum| format!("{},{}", sum.count, sum.ms)).join(","),
         ]);
     }

@@ -31,3 +31,11 @@ pub fn address(chipset: Chipset, slot: usize) -> String {
         Chipset::Q35 => format!("bus=pci.1,addr={slot:#04x}"),
     }
 }
+
+/// Returns the place of the watchdog. `pc` has no slot left, so there it is a further function of the south bridge.
+pub(super) fn watchdog(chipset: Chipset) -> &'static str {
+    match chipset {
+        Chipset::Pc => "addr=0x01.4",
+        Chipset::Q35 => "bus=pci.1,addr=0x01",
+    }
+}

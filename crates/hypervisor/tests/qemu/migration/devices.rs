@@ -36,6 +36,8 @@ async fn boots_and_migrates(chipset: Chipset, disk_bus: DiskBus, model: NicModel
         disk_bus,
         io_thread: true,
         rng: true,
+        pvpanic: true,
+        watchdog: true,
         vhost_net: true,
         hyperv: true,
         no_hpet: true,

@@ -181,6 +181,16 @@ pub async fn commit_on_newest(
 /// Waits until the instance's replicas on `nodes` are in sync, and logs the progress. A resync runs only while the
 /// primary serves the disks. Fails if it stops serving them, or after a minute without progress.
 pub async fn wait_for_sync(ctx: &Context, id: InstanceId, nodes: &[NodeId]) -> Result<(), Halt> {
+    wait_for_sync_unless(ctx, id, nodes, |_| false).await
+}
+
+/// Like [`wait_for_sync`], but returns early in a state for which `must_yield` holds.
+pub async fn wait_for_sync_unless(
+    ctx: &Context,
+    id: InstanceId,
+    nodes: &[NodeId],
+    must_yield: impl Fn(&State) -> bool,
+) -> Result<(), Halt> {
     let lacking = |state: &State| -> Vec<(usize, ReplicaId, NodeId)> {
         let disks = state.instances.get(&id).map_or(&[][..], |instance| &instance.disks);
         let mirrors = disks.iter().enumerate().filter_map(|(index, disk)| Some((index, disk.mirror.as_ref()?)));
@@ -198,6 +208,9 @@ pub async fn wait_for_sync(ctx: &Context, id: InstanceId, nodes: &[NodeId]) -> R
         let state = ctx.state();
         let missing = lacking(&state);
         let Some((_, _, node)) = missing.first() else { break };
+        if must_yield(&state) {
+            return ctx.log(" - INFO: Another job is waiting, so the resync continues later").await;
+        }
         let instance = state.instances.get(&id).ok_or_else(|| Failure::unknown("Instance", id))?;
         if current_run(&state, instance).is_none() {
             return Err(wrong_state(format!("the disks of instance '{name}' are no longer active")).into());
@@ -231,7 +244,7 @@ pub async fn wait_for_sync(ctx: &Context, id: InstanceId, nodes: &[NodeId]) -> R
         let world = ctx.world();
         let changed = async {
             let mut seen = world.state();
-            while lacking(&seen) == missing {
+            while lacking(&seen) == missing && !must_yield(&seen) {
                 seen = world.changed(&seen).await;
             }
         };

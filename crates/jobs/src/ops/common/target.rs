@@ -116,7 +116,7 @@ fn named(state: &State, instance: &Instance, wanted: &str) -> Result<NodeId, Fai
 }
 
 /// Fails if a node cannot take an instance, regardless of its replicas.
-fn check_usable(state: &State, instance: &Instance, to: NodeId) -> Result<(), Failure> {
+pub fn check_usable(state: &State, instance: &Instance, to: NodeId) -> Result<(), Failure> {
     let name = &instance.name;
     let to_name = state.node_name(to);
     let node = state.nodes.get(&to).ok_or_else(|| Failure::unknown("Node", &to_name))?;

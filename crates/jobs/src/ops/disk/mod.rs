@@ -9,7 +9,7 @@ pub mod state_disks;
 
 use std::time::Duration;
 
-use model::{Command, DiskTemplate, Instance, InstanceId, Level, NodeId, RunId, State};
+use model::{Command, DiskTemplate, Instance, InstanceId, JobStatus, Level, NodeId, RunId, State};
 use protocol::Failure;
 use protocol::agent::calls;
 use protocol::op::{InstanceActivateDisks, InstanceDeactivateDisks, InstanceGrowDisk};
@@ -150,6 +150,12 @@ pub async fn activate(ctx: &Context, op: InstanceActivateDisks) -> Result<Value,
             let state = ctx.state();
             let instance = find(&state, &op.instance_name)?;
             check_online(&state, instance)?;
+            if op.resync_only {
+                state.require(Level::NINTH, "'resync_only'").map_err(Failure::from)?;
+                if instance.mirrors().any(model::Mirror::is_in_doubt) {
+                    return Err(wrong_state("It is not certain which replica is right; see 'cardume status'").into());
+                }
+            }
             let old = check_not_running(ctx, instance, "activate disks").await?;
             // Don't grant ownership to an unreachable node.
             mirrors::facts(ctx, &state, instance.primary).await?;
@@ -183,12 +189,34 @@ pub async fn activate(ctx: &Context, op: InstanceActivateDisks) -> Result<Value,
             return Err(failure.into());
         }
     };
+    if op.resync_only {
+        let failure = ctx.step("resync", || resync_while_unneeded(ctx, instance)).await?;
+        if old.is_none() {
+            detach_and_disown(ctx, id, run, true).await?;
+        }
+        return failure.map_or(Ok(json!([])), |failure| Err(failure.into()));
+    }
     if op.wait_for_sync && mirrored {
         wait_for_sync(ctx, id, &mirrors::nodes_of(instance)).await?;
     }
     let node = state.node_name(instance.primary);
     let names = paths.into_iter().enumerate().map(|(index, path)| json!([node, format!("disk/{index}"), path]));
     Ok(names.collect())
+}
+
+/// Waits for the resync, but not while a job waits that may need the instance. The bitmaps keep the progress.
+async fn resync_while_unneeded(ctx: &Context, instance: &Instance) -> Result<Option<Failure>, Halt> {
+    // A backup waits for the instance's lock while it counts as running.
+    let may_wait = |job: &model::Job| {
+        job.status != JobStatus::Running || job.ops.iter().any(|op| op.input["instance_name"] == *instance.name)
+    };
+    let is_needed =
+        |state: &State| state.jobs.values().any(|job| job.id != ctx.job() && !job.status.is_final() && may_wait(job));
+    match mirrors::wait_for_sync_unless(ctx, instance.id, &mirrors::nodes_of(instance), is_needed).await {
+        Ok(()) => Ok(None),
+        Err(Halt::Failed(failure)) => Ok(Some(failure)),
+        Err(halt) => Err(halt),
+    }
 }
 
 /// Detaches the disks from the host and disowns them.

@@ -3,17 +3,20 @@
 use std::time::Duration;
 
 use futures::future::{join_all, select};
-use model::{Command, Instance, NodeId, State};
-use protocol::Opcode;
+use model::health::ProblemId;
+use model::{AdminState, Command, Instance, NodeId, ParamValue, State};
 use protocol::agent::calls;
+use protocol::health::Code;
 use protocol::op::{InstanceReturn, NodeMaintenance};
+use protocol::preview::Preview;
+use protocol::{Failure, Opcode};
 use serde_json::Value;
 
 use super::evacuate::submitted;
 use crate::context::{Context, Halt};
 use crate::ops::cluster::shutdown::{attempt_migration, by_priority, evacuations};
 use crate::ops::common::mirrors::wait_for_sync;
-use crate::ops::common::target::check_in_sync;
+use crate::ops::common::target::{check_in_sync, check_usable};
 use crate::ops::instance::{current_run, find};
 use crate::ops::{find_node, wrong_state};
 
@@ -46,6 +49,35 @@ async fn begin(ctx: &Context, op: &NodeMaintenance, node: NodeId) -> Result<Vec<
     }
     ctx.log(format!(" - INFO: Emptying node {name}")).await?;
     Ok(evacuations(&ctx.state(), node, op.shutdown_timeout))
+}
+
+/// Names the guests that emptying a node would stop, as far as the replicated state shows that.
+pub fn preview(state: &State, node_name: &str) -> Result<Preview, Failure> {
+    let node = find_node(state, node_name)?;
+    let runs_here = |instance: &Instance| {
+        instance.primary == node && instance.want == AdminState::Up && current_run(state, instance).is_some()
+    };
+    let mut preview = Preview::default();
+    for instance in by_priority(state, runs_here) {
+        let can_take = |(id, other): &(&NodeId, &model::Node)| {
+            let has_disks = instance.disk_template.runs_on_any_node() || instance.secondaries.contains(id);
+            **id != node && other.vm_capable && has_disks && check_usable(state, instance, **id).is_ok()
+        };
+        let targets = Vec::from_iter(state.nodes.iter().filter(can_take).map(|(id, _)| *id));
+        let fate = if targets.is_empty() {
+            "will be shut down until the maintenance ends: no other node in service has its disks"
+        } else if targets.iter().all(|to| check_in_sync(state, instance, *to).is_err()) {
+            "will be shut down unless its resync succeeds: no other replica is in sync"
+        } else if state.problems.contains_key(&ProblemId::new(Code::NoTakeoverTarget.as_str(), &instance.name)) {
+            "may be shut down: 'cardume ha plan' finds no other node for it"
+        } else if state.filled_beparams(&instance.beparams).get("always_failover") == Some(&ParamValue::Bool(true)) {
+            "will be restarted on another node: it has always_failover"
+        } else {
+            continue;
+        };
+        preview.about(instance.id, format!("{} {fate}.", instance.name));
+    }
+    Ok(preview)
 }
 
 /// Explains why the cluster would have no master without `node`, if that is so.

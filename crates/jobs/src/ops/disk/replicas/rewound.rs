@@ -36,7 +36,11 @@ pub fn expand(state: &State, op: InstanceReplaceDisks) -> Vec<Opcode> {
             return opcodes;
         }
     }
-    opcodes.push(Opcode::InstanceActivateDisks(InstanceActivateDisks { instance_name: name(), wait_for_sync: true }));
+    opcodes.push(Opcode::InstanceActivateDisks(InstanceActivateDisks {
+        instance_name: name(),
+        wait_for_sync: true,
+        resync_only: false,
+    }));
     opcodes.push(Opcode::InstanceDeactivateDisks(InstanceDeactivateDisks { instance_name: name(), force: false }));
     opcodes.extend(moves.then(|| move_to(instance.primary)));
     opcodes

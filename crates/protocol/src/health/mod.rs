@@ -1,12 +1,10 @@
 //! The cluster's health: the codes of problems, what a node reports about itself, and the reply to `cardume status`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use model::health::Problem;
-use model::{DiskId, Level, RunId, Timestamp};
+use model::Timestamp;
+use model::health::{Problem, ProblemId};
 use serde::{Deserialize, Serialize};
-
-use crate::disks::ResyncReport;
 
 /// Defines an enum whose variants each have one stable name, in JSON and in tables.
 macro_rules! named {
@@ -31,75 +29,11 @@ macro_rules! named {
     };
 }
 
-named! {
-    /// The kind of a problem (`docs/reference/problems.md`). Causes come before their effects.
-    Code {
-        /// There is no master that a majority follows.
-        NoQuorum = "no_quorum",
-        /// A node's Raft store went back in time.
-        NodeRewound = "node_rewound",
-        /// A replica went back in time.
-        ReplicaRewound = "replica_rewound",
-        /// A server is dead or unreachable.
-        NodeDown = "node_down",
-        /// A witness is dead or unreachable.
-        WitnessAway = "witness_away",
-        /// An operator has taken a node out of service.
-        NodeMaintenance = "node_maintenance",
-        /// A file system is nearly full.
-        DiskFilling = "disk_filling",
-        /// A node cannot set up private networks, DHCP or virtual services.
-        NetworkFailing = "network_failing",
-        /// A guest that should run does not.
-        GuestDown = "guest_down",
-        /// A guest is paused.
-        GuestPaused = "guest_paused",
-        /// Backends of a virtual service fail their health check.
-        BackendDown = "backend_down",
-        /// A mirrored instance has only one usable copy.
-        SingleCopy = "single_copy",
-        /// The replicas of a disk hold different data.
-        ReplicasDiffer = "replicas_differ",
-        /// A replica is being resynchronised, or waits for that.
-        Resync = "resync",
-        /// A rollback was begun, and no node is working on it.
-        RollbackUnfinished = "rollback_unfinished",
-        /// A snapshot has lost its data.
-        SnapshotGivenUp = "snapshot_given_up",
-        /// The failure of a server would need an operator.
-        NoAutomaticFailover = "no_automatic_failover",
-        /// An instance would not fit or start on another node.
-        NoTakeoverTarget = "no_takeover_target",
-        /// Running instances break a placement rule.
-        RuleBroken = "rule_broken",
-        /// A node's Raft log is on a slow disk.
-        SlowFsync = "slow_fsync",
-        /// A node's clock differs from the master's.
-        ClockSkew = "clock_skew",
-        /// The master's clock has recently been stepped.
-        ClockJumped = "clock_jumped",
-        /// Something is recorded as having happened in the future.
-        TimeInFuture = "time_in_future",
-        /// A certificate expires soon, or has expired.
-        CertificateExpiring = "certificate_expiring",
-        /// Nodes support a higher feature level than the cluster has.
-        UpgradeUnfinished = "upgrade_unfinished",
-        /// The last drill failed.
-        DrillFailed = "drill_failed",
-        /// A scheduled drill has not run.
-        DrillOverdue = "drill_overdue",
-        /// The last backup of an instance failed.
-        BackupFailed = "backup_failed",
-        /// A disk differed from its previous backup where nothing had been written.
-        BackupDiffered = "backup_differed",
-        /// A scheduled backup has not been made.
-        BackupOverdue = "backup_overdue",
-        /// A backup target has damaged or vanished backups, or cannot be verified or pruned.
-        BackupTargetFailing = "backup_target_failing",
-        /// Alerts cannot be delivered to a target.
-        AlertFailing = "alert_failing",
-    }
-}
+mod codes;
+mod facts;
+
+pub use self::codes::{Code, InVerify};
+pub use self::facts::*;
 
 named! {
     /// The cluster's health in one word.
@@ -215,6 +149,9 @@ pub struct HealthReport {
     pub balance_interval_s: Option<u64>,
     /// The problems, the most urgent first.
     pub problems: Vec<Problem>,
+    /// For each problem that follows from another: the one at the root.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub causes: BTreeMap<ProblemId, ProblemId>,
 }
 
 /// A node in a [`HealthReport`].
@@ -226,6 +163,9 @@ pub struct NodeHealth {
     pub role: String,
     /// Whether it is in service.
     pub state: NodeState,
+    /// Whether it is in maintenance but still has guests or the master role, and so must not be powered off.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub emptying: bool,
     /// Whether it votes.
     pub voter: bool,
     /// The number of instances whose primary node it is.
@@ -267,73 +207,4 @@ pub struct ServiceHealth {
     pub backends: usize,
     /// How many of them pass the health check, if the gateway node has answered.
     pub up: Option<usize>,
-}
-
-/// What a node reports about itself. Any member may ask, and the answer waits for no disk.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct NodeFacts {
-    /// The version of its daemon.
-    pub version: String,
-    /// The highest feature level that it supports.
-    pub supported: Level,
-    /// Its clock.
-    pub time: Timestamp,
-    /// When the first of its certificates expires, in seconds since 1970.
-    pub certificate_expiry: Option<i64>,
-    /// The runs that have a VM.
-    pub guests: BTreeMap<RunId, GuestState>,
-    /// The latest measurements of its storage.
-    pub storage: StorageFacts,
-    /// The state of its private networks and services.
-    #[serde(skip_serializing_if = "NetworkFacts::is_empty")]
-    pub network: NetworkFacts,
-}
-
-/// The state of a node's private networks and services.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct NetworkFacts {
-    /// Why the node cannot set them up.
-    pub error: Option<String>,
-    /// On the gateway node: the backends that pass their health check, by service.
-    pub up: BTreeMap<String, BTreeSet<model::InstanceId>>,
-}
-
-impl NetworkFacts {
-    fn is_empty(&self) -> bool {
-        *self == Self::default()
-    }
-}
-
-/// Measurements of a node's storage.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct StorageFacts {
-    /// The latency of fsync beside the Raft log, in microseconds; `None` before the first measurement.
-    pub fsync_us: Option<u64>,
-    /// The fullest of the file systems that Cardume writes to; `None` before the first measurement.
-    pub fullest: Option<FileSystem>,
-    /// The resyncs whose source is this node.
-    pub resyncs: BTreeMap<DiskId, ResyncReport>,
-    /// The disks whose replica on this node cannot be used, with the reason.
-    pub failed: BTreeMap<DiskId, String>,
-}
-
-/// The space on a file system.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct FileSystem {
-    /// A directory on it.
-    pub path: String,
-    /// Used space, MiB.
-    pub used_mib: u64,
-    /// Space that is available without privileges, MiB.
-    pub free_mib: u64,
-}
-
-impl FileSystem {
-    /// The used share in percent, as `df` computes it.
-    pub fn used_percent(&self) -> u64 {
-        self.used_mib.saturating_mul(100).div_ceil(self.used_mib.saturating_add(self.free_mib).max(1))
-    }
 }

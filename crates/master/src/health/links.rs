@@ -1,0 +1,63 @@
+//! Probes the networks from this server to other nodes with full-size packets (protocol, N4).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use agent::Member;
+use futures::future::join_all;
+use model::links::NodeNetwork;
+use model::{Node, NodeId, State};
+use query::health::{LinkWatch, Passed};
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval while a change awaits its confirmation.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The most nodes that one server probes, so that the cost does not grow with the square of the cluster's size.
+const MAX_PEERS: usize = 8;
+
+/// Keeps the facts about links current, until it is dropped.
+pub(super) async fn watch(member: &Member) {
+    let mut links = LinkWatch::default();
+    loop {
+        let state = member.state();
+        let timeout = PROBE_TIMEOUT.max(ha_rules::Times::of(&state).lease / 5);
+        let probes = targets(&state, member.id).into_iter().map(|(to, network)| {
+            let address = (network.address(&state.nodes[&to]), member.config.node_port).into();
+            async move {
+                let passed = if member.client.receives_large_packets_at(to.0, address, timeout).await {
+                    Passed::All
+                } else if member.client.answers_at(to.0, address, timeout).await {
+                    Passed::SmallPackets
+                } else {
+                    Passed::Nothing
+                };
+                ((to, network), passed)
+            }
+        });
+        let round: BTreeMap<_, _> = join_all(probes).await.into_iter().collect();
+        drop(state);
+        let is_settled = links.record(&round);
+        member.agent.probes.lock().links = links.failing();
+        guard::next_tick(if is_settled { PROBE_INTERVAL } else { RETRY_INTERVAL }).await;
+    }
+}
+
+/// Returns the links to the live nodes that follow a server in the order of their IDs.
+fn targets(state: &State, from: NodeId) -> BTreeSet<(NodeId, NodeNetwork)> {
+    let Some(own) = state.nodes.get(&from).filter(|own| !own.is_witness()) else { return BTreeSet::new() };
+    let mut peers = Vec::from_iter(
+        state.nodes.iter().filter(|(id, node)| **id != from && !node.offline && state.live(**id).is_some()),
+    );
+    peers.sort_by_key(|(id, _)| (**id < from, **id));
+    // Node groups may have separate secondary networks.
+    let replicates = |node: &Node| node.vm_capable && node.secondary_ip != node.primary_ip && node.group == own.group;
+    let mut links = BTreeSet::new();
+    for (id, node) in peers.into_iter().take(MAX_PEERS) {
+        links.insert((*id, NodeNetwork::Primary));
+        if replicates(own) && replicates(node) {
+            links.insert((*id, NodeNetwork::Secondary));
+        }
+    }
+    links
+}

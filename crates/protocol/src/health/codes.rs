@@ -1,0 +1,135 @@
+//! The table of problems. A row has the code, the kind of its object, how `verify` reports it, and its possible causes.
+
+use model::health::ObjectKind;
+use serde::{Deserialize, Serialize};
+
+/// How `cardume cluster verify` reports a problem.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InVerify {
+    /// By a check of its own, under a code and with a severity that scripts rely on.
+    OwnCode,
+    /// As a warning with the problem's code, which leaves the exit code unchanged.
+    Warning,
+}
+
+macro_rules! codes {
+    ($($(#[$doc:meta])* $variant:ident = $text:literal, $kind:ident, $verify:ident, [$($cause:ident),*];)+) => {
+        named! {
+            /// The kind of a problem (`docs/reference/problems.md`). Causes come before their effects.
+            Code { $($(#[$doc])* $variant = $text,)+ }
+        }
+
+        impl Code {
+            /// Looks a code up by its name; `None` for one of a later version.
+            pub fn parse(name: &str) -> Option<Self> {
+                Self::ALL.iter().copied().find(|code| code.as_str() == name)
+            }
+
+            /// The kind of object that has this problem.
+            pub fn kind(self) -> ObjectKind {
+                match self { $(Self::$variant => ObjectKind::$kind,)+ }
+            }
+
+            /// How `verify` reports it.
+            pub fn in_verify(self) -> InVerify {
+                match self { $(Self::$variant => InVerify::$verify,)+ }
+            }
+
+            /// The problems from which it may follow, the most likely first.
+            pub fn causes(self) -> &'static [Self] {
+                match self { $(Self::$variant => &[$(Self::$cause),*],)+ }
+            }
+        }
+    };
+}
+
+codes! {
+    /// There is no master that a majority follows.
+    NoQuorum = "no_quorum", Cluster, OwnCode, [];
+    /// A node's Raft store went back in time.
+    NodeRewound = "node_rewound", Node, Warning, [];
+    /// A replica went back in time.
+    ReplicaRewound = "replica_rewound", Instance, Warning, [];
+    /// A server is dead or unreachable.
+    NodeDown = "node_down", Node, OwnCode, [];
+    /// A witness is dead or unreachable.
+    WitnessAway = "witness_away", Node, OwnCode, [];
+    /// An operator has taken a node out of service.
+    NodeMaintenance = "node_maintenance", Node, OwnCode, [];
+    /// A network between nodes is cut, or drops large packets.
+    LinkFailing = "link_failing", Cluster, Warning, [];
+    /// A file system hangs, or returns errors.
+    MountFailing = "mount_failing", Node, Warning, [];
+    /// The storage of replicas is very slow.
+    SlowStorage = "slow_storage", Node, Warning, [];
+    /// A file system is nearly full.
+    DiskFilling = "disk_filling", Node, Warning, [];
+    /// A node cannot set up the networking of guests.
+    NetworkFailing = "network_failing", Node, Warning, [];
+    /// A bridge of guests is down, or has lost its uplink.
+    BridgeFailing = "bridge_failing", Node, Warning, [];
+    /// The host's firewall drops the packets of guests or services.
+    FirewallDropping = "firewall_dropping", Node, Warning, [];
+    /// A node cannot measure something, so its state is unknown.
+    ProbeFailing = "probe_failing", Node, Warning, [];
+    /// A guest that should run does not.
+    GuestDown = "guest_down", Instance, OwnCode, [NodeRewound, NodeDown, NodeMaintenance];
+    /// A guest is paused.
+    GuestPaused = "guest_paused", Instance, Warning, [NoQuorum];
+    /// A guest's disk requests are not answered.
+    IoStalled = "io_stalled", Instance, Warning, [NoQuorum, SlowStorage];
+    /// A guest fails its health check.
+    CheckFailing = "check_failing", Instance, Warning, [NetworkFailing, BridgeFailing, IoStalled];
+    /// Backends of a virtual service fail their health check.
+    BackendDown = "backend_down", Cluster, Warning, [];
+    /// A mirrored instance has only one usable copy.
+    SingleCopy = "single_copy", Instance, OwnCode, [NodeRewound, NodeDown, NodeMaintenance, LinkFailing, SlowStorage];
+    /// The replicas of a disk hold different data.
+    ReplicasDiffer = "replicas_differ", Instance, OwnCode, [];
+    /// A replica is being resynchronised, or waits for that.
+    Resync = "resync", Instance, OwnCode, [];
+    /// A rollback was begun, and no node is working on it.
+    RollbackUnfinished = "rollback_unfinished", Instance, Warning, [];
+    /// A snapshot has lost its data.
+    SnapshotGivenUp = "snapshot_given_up", Instance, Warning, [];
+    /// The failure of a server would need an operator.
+    NoAutomaticFailover = "no_automatic_failover", Cluster, OwnCode, [NoQuorum, NodeRewound, NodeDown, NodeMaintenance, WitnessAway];
+    /// An instance would not fit or start on another node.
+    NoTakeoverTarget = "no_takeover_target", Instance, OwnCode, [];
+    /// Running instances break a placement rule.
+    RuleBroken = "rule_broken", Cluster, Warning, [];
+    /// Problems keep ending and beginning again.
+    Flapping = "flapping", Cluster, Warning, [];
+    /// Data is stored where it is not safe.
+    StorageUnsafe = "storage_unsafe", Node, Warning, [];
+    /// A node's Raft log is on a slow disk.
+    SlowFsync = "slow_fsync", Node, OwnCode, [];
+    /// A node's clock differs from the master's.
+    ClockSkew = "clock_skew", Node, Warning, [];
+    /// The master's clock has recently been stepped.
+    ClockJumped = "clock_jumped", Cluster, Warning, [];
+    /// Something is recorded as having happened in the future.
+    TimeInFuture = "time_in_future", Cluster, Warning, [];
+    /// A certificate expires soon, or has expired.
+    CertificateExpiring = "certificate_expiring", Node, OwnCode, [];
+    /// Nodes support a higher feature level than the cluster has.
+    UpgradeUnfinished = "upgrade_unfinished", Cluster, OwnCode, [];
+    /// The last drill failed.
+    DrillFailed = "drill_failed", Cluster, Warning, [];
+    /// A scheduled drill has not run.
+    DrillOverdue = "drill_overdue", Cluster, Warning, [];
+    /// The last backup of an instance failed.
+    BackupFailed = "backup_failed", Instance, Warning, [];
+    /// A disk differed from its previous backup where nothing had been written.
+    BackupDiffered = "backup_differed", Instance, Warning, [];
+    /// A scheduled backup has not been made.
+    BackupOverdue = "backup_overdue", Instance, Warning, [];
+    /// A backup schedule covers no instance.
+    ScheduleEmpty = "schedule_empty", Cluster, Warning, [];
+    /// The cluster has a backup target, and an instance is not backed up.
+    BackupMissing = "backup_missing", Instance, Warning, [];
+    /// A backup target has damaged or vanished backups, or cannot be verified or pruned.
+    BackupTargetFailing = "backup_target_failing", Cluster, Warning, [];
+    /// Alerts cannot be delivered to a target.
+    AlertFailing = "alert_failing", Cluster, Warning, [];
+}

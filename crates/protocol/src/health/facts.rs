@@ -1,0 +1,197 @@
+//! What a node reports about itself for the cluster's health.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use model::links::NodeNetwork;
+use model::{DiskId, Level, NodeId, RunId, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use super::GuestState;
+use crate::disks::ResyncReport;
+
+/// What a node reports about itself. Any member may ask, and the answer waits for no disk.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeFacts {
+    /// The version of its daemon.
+    pub version: String,
+    /// The highest feature level that it supports.
+    pub supported: Level,
+    /// Its clock.
+    pub time: Timestamp,
+    /// When the first of its certificates expires, in seconds since 1970.
+    pub certificate_expiry: Option<i64>,
+    /// The runs that have a VM.
+    pub guests: BTreeMap<RunId, GuestState>,
+    /// The latest measurements of its storage.
+    pub storage: StorageFacts,
+    /// The state of its private networks and services.
+    #[serde(skip_serializing_if = "NetworkFacts::is_empty")]
+    pub network: NetworkFacts,
+    /// The latest results of its probes.
+    #[serde(skip_serializing_if = "Probes::is_empty")]
+    pub probes: Probes,
+}
+
+/// Whether the parts of a node work. A field is `None` until its first measurement.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Probes {
+    /// The links to other nodes that fail.
+    pub links: Option<Vec<FailingLink>>,
+    /// The bridges that guests use here, or would after a takeover.
+    pub bridges: Option<BTreeMap<String, BridgeState>>,
+    /// The interfaces whose forwarded packets the host's firewall drops, each with the table that does so.
+    pub firewall: Option<BTreeMap<String, String>>,
+    /// The directories that Cardume writes to.
+    pub mounts: Option<Vec<Mount>>,
+    /// The mirrored disks at which something has recently waited for long.
+    pub delays: Option<BTreeMap<DiskId, DiskDelays>>,
+    /// The outcomes of guests' health checks. A guest that may still be booting has none.
+    pub checks: BTreeMap<RunId, Result<(), String>>,
+    /// What cannot be measured, with the reason.
+    pub failing: BTreeMap<String, String>,
+}
+
+impl Probes {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns the result of a probe of `what`, and lists it in [`Self::failing`] if there is none.
+    pub fn record<T>(&mut self, what: &str, outcome: Result<T, String>) -> Option<T> {
+        self.failing.remove(what);
+        outcome.map_err(|why| self.failing.insert(what.to_owned(), why)).ok()
+    }
+}
+
+/// A network over which a node does not reach another that is up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailingLink {
+    /// The other node.
+    pub to: NodeId,
+    /// The network.
+    pub network: NodeNetwork,
+    /// Whether small packets pass.
+    pub only_large_packets: bool,
+}
+
+/// Whether the guests on a bridge can reach other machines.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BridgeState {
+    /// An uplink has a carrier.
+    Connected,
+    /// It has no uplink, which may be intended.
+    Isolated,
+    /// It is down.
+    Down,
+    /// None of these uplinks has a carrier.
+    NoCarrier(Vec<String>),
+}
+
+/// A directory that Cardume writes to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mount {
+    /// Its path.
+    pub path: String,
+    /// What it holds.
+    pub content: MountContent,
+    /// The type of its file system, or why that does not answer.
+    pub file_system: Result<FileSystemType, String>,
+}
+
+/// What a directory holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MountContent {
+    /// The node's identity, or its Raft log.
+    State,
+    /// Log files.
+    Logs,
+    /// The disks of this template.
+    Disks(model::DiskTemplate),
+}
+
+/// What a file system guarantees.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FileSystemType {
+    /// tmpfs or ramfs: a reboot empties it.
+    Volatile,
+    /// ZFS or btrfs: overwriting needs new space, whatever was reserved.
+    CopyOnWrite,
+    /// Any other.
+    Other,
+}
+
+/// The long waits at a node's replica of a disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DiskDelays {
+    /// The longest recent wait of a guest's request, in milliseconds.
+    pub request_ms: u64,
+    /// The longest recent I/O on the replica's storage, in milliseconds.
+    pub device_ms: u64,
+    /// The other replicas whose resync is delayed.
+    pub held_back: Vec<HeldBackReplica>,
+}
+
+/// A replica whose resync its primary delays.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldBackReplica {
+    /// Its node.
+    pub node: NodeId,
+    /// The seconds that are left.
+    pub left_s: u64,
+    /// Whether it was too slow; otherwise it was lost repeatedly.
+    pub was_slow: bool,
+}
+
+/// The state of a node's private networks and services.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NetworkFacts {
+    /// Why the node cannot set them up.
+    pub error: Option<String>,
+    /// On the gateway node: the backends that pass their health check, by service.
+    pub up: BTreeMap<String, BTreeSet<model::InstanceId>>,
+}
+
+impl NetworkFacts {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// Measurements of a node's storage.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StorageFacts {
+    /// The latency of fsync beside the Raft log, in microseconds; `None` before the first measurement.
+    pub fsync_us: Option<u64>,
+    /// The fullest of the file systems that Cardume writes to; `None` before the first measurement.
+    pub fullest: Option<FileSystem>,
+    /// The resyncs whose source is this node.
+    pub resyncs: BTreeMap<DiskId, ResyncReport>,
+    /// The disks whose replica on this node cannot be used, with the reason.
+    pub failed: BTreeMap<DiskId, String>,
+}
+
+/// The space on a file system.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct FileSystem {
+    /// A directory on it.
+    pub path: String,
+    /// Used space, MiB.
+    pub used_mib: u64,
+    /// Space that is available without privileges, MiB.
+    pub free_mib: u64,
+}
+
+impl FileSystem {
+    /// The used share in percent, as `df` computes it.
+    pub fn used_percent(&self) -> u64 {
+        self.used_mib.saturating_mul(100).div_ceil(self.used_mib.saturating_add(self.free_mib).max(1))
+    }
+}

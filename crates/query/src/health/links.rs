@@ -1,0 +1,147 @@
+//! Networks between nodes that are cut, or drop large packets (protocol, N4).
+
+use std::collections::BTreeMap;
+
+use model::NodeId;
+use model::health::Severity::Warning;
+use model::links::NodeNetwork;
+use protocol::health::{Code, FailingLink};
+
+use super::Findings;
+use super::replicas::is_up;
+
+/// The rounds in a row after which a link counts as failing, and as working again.
+const ROUNDS_TO_FAIL: u32 = 2;
+const ROUNDS_TO_RECOVER: u32 = 5;
+
+/// The name of the problem for links to a witness. They carry no replication, and so must not prevent the fallback.
+const TO_WITNESS: &str = "to-witness";
+
+/// What has passed a link in one round of probes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Passed {
+    /// Also full-size packets.
+    All,
+    /// Only small packets.
+    SmallPackets,
+    /// Nothing.
+    Nothing,
+}
+
+/// A node's verdict on each of its links, and the number of rounds in a row that have contradicted it.
+#[derive(Default)]
+pub struct LinkWatch {
+    links: BTreeMap<(NodeId, NodeNetwork), (Passed, u32)>,
+    has_settled: bool,
+}
+
+impl LinkWatch {
+    /// Records a round of probes. Returns whether it agrees with all verdicts.
+    pub fn record(&mut self, round: &BTreeMap<(NodeId, NodeNetwork), Passed>) -> bool {
+        self.links.retain(|link, _| round.contains_key(link));
+        for (&(to, network), &passed) in round {
+            let (verdict, contradictions) = self.links.entry((to, network)).or_insert((Passed::All, 0));
+            // A node that answers nowhere may be down, which says nothing about its links.
+            if round.iter().all(|((node, _), passed)| *node != to || *passed == Passed::Nothing) {
+                *contradictions = 0;
+                continue;
+            }
+            *contradictions += 1;
+            let needed = if passed == Passed::All { ROUNDS_TO_RECOVER } else { ROUNDS_TO_FAIL };
+            if (passed == Passed::All) == (*verdict == Passed::All) || *contradictions >= needed {
+                (*verdict, *contradictions) = (passed, 0);
+            }
+        }
+        let is_settled = self.links.values().all(|(_, contradictions)| *contradictions == 0);
+        self.has_settled |= is_settled;
+        is_settled
+    }
+
+    /// Returns the links that fail; `None` until the first verdicts are certain.
+    pub fn failing(&self) -> Option<Vec<FailingLink>> {
+        let failing = self.links.iter().filter(|(_, (verdict, _))| *verdict != Passed::All);
+        let links = failing.map(|(&(to, network), (verdict, _))| FailingLink {
+            to,
+            network,
+            only_large_packets: *verdict == Passed::SmallPackets,
+        });
+        self.has_settled.then(|| links.collect())
+    }
+}
+
+pub(super) fn check(found: &mut Findings<'_>) {
+    let state = found.state;
+    let is_present = |id: &NodeId| is_up(found.node_state(*id));
+    let (mut failing, mut is_complete) = (BTreeMap::new(), true);
+    for from in state.nodes.keys().copied().filter(is_present) {
+        let links = found.survey.facts(from).and_then(|facts| facts.probes.links.as_ref());
+        // An older version has no probes, and must not keep the problem open.
+        is_complete &= links.is_some() || state.level < model::Level::NINTH;
+        for link in links.into_iter().flatten().filter(|link| is_present(&link.to)) {
+            let is_witness = state.nodes.get(&link.to).is_some_and(model::Node::is_witness);
+            failing.insert(
+                (if is_witness { TO_WITNESS } else { link.network.as_str() }, from.min(link.to), from.max(link.to)),
+                link.only_large_packets,
+            );
+        }
+    }
+    let [primary, secondary] = NodeNetwork::ALL.map(NodeNetwork::as_str);
+    for (name, network) in [(primary, primary), (secondary, secondary), (TO_WITNESS, primary)] {
+        let mut links = failing.iter().filter(|((of, ..), _)| *of == name);
+        let Some((&(_, one, other), &only_large_packets)) = links.next() else {
+            if !is_complete {
+                found.keep(Code::LinkFailing, name);
+            }
+            continue;
+        };
+        let (fault, remedy) = if only_large_packets {
+            ("drops large packets", "Give the interfaces and all switches between them the same MTU.")
+        } else {
+            ("carries nothing", "Check the cables, the switch ports and the firewalls.")
+        };
+        let more = links
+            .map(|((_, one, other), _)| format!(", between {} and {}", state.node_name(*one), state.node_name(*other)));
+        let text = format!(
+            "The {network} network {fault} between {} and {}{}.",
+            state.node_name(one),
+            state.node_name(other),
+            String::from_iter(more)
+        );
+        let falls_back =
+            state.allows_fallback(one) && name == secondary && failing.keys().all(|(of, ..)| *of != primary);
+        let meanwhile =
+            if falls_back { " Meanwhile, the built-in mirror and migrations use the primary network." } else { "" };
+        found.add(Code::LinkFailing, name, Warning, text, format!("{remedy}{meanwhile}"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_fails_and_recovers_only_after_several_rounds_in_which_the_node_answers() {
+        // In a round `d`, the node answers on neither network.
+        for (rounds, expected) in [("asaddsa", "+++++++"), ("ssnaaaanddaaaaa", "?snnnnnnnnnnnn+")] {
+            let mut watch = LinkWatch::default();
+            let verdict = |round| {
+                let primary = if round == 'd' { Passed::Nothing } else { Passed::All };
+                let secondary = [Passed::All, Passed::SmallPackets, Passed::Nothing]["as".find(round).unwrap_or(2)];
+                watch.record(
+                    &NodeNetwork::ALL
+                        .map(|network| (NodeId(2), network))
+                        .into_iter()
+                        .zip([primary, secondary])
+                        .collect(),
+                );
+                match watch.failing().as_deref() {
+                    None => '?',
+                    Some([]) => '+',
+                    Some([link, ..]) if link.only_large_packets => 's',
+                    Some(_) => 'n',
+                }
+            };
+            assert_eq!(String::from_iter(rounds.chars().map(verdict)), expected);
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Decides which job to queue for a problem that the cluster may cure by itself.
+
+use model::event::EventKind;
+use model::health::Problem;
+use model::params::HvParams;
+use model::{AdminState, Instance, Job, JobStatus, Level, NewJob, Provision, State, Timestamp};
+use protocol::Opcode;
+use protocol::health::{Code, NodeState};
+use protocol::op::{InstanceActivateDisks, InstanceReboot, RebootType};
+
+use super::{node_state, recorded};
+
+/// The user that is recorded for these jobs.
+const USER: &str = "repair";
+/// Seconds for which a stopped instance is left alone after any job, since its owner may be working on it.
+const RESYNC_DELAY_S: u64 = 30;
+/// Seconds after which a failed resync is tried again.
+const RESYNC_RETRY_DELAY_S: u64 = 900;
+/// The least pause between two restarts, in seconds. It doubles with each restart whose job is not archived yet.
+const RESTART_DELAY_S: u64 = 60;
+const MAX_DOUBLINGS: usize = 5;
+/// Seconds in which a guest may recover after a fault of its node. STP alone blocks a port for 30.
+const RECOVERY_S: u64 = 120;
+/// Seconds in which a guest that fails its check may shut down cleanly.
+const SHUTDOWN_TIMEOUT_S: u32 = 30;
+
+/// Returns the next job that is due.
+pub fn due_repair(state: &State, now: Timestamp) -> Option<NewJob> {
+    if state.level < Level::NINTH || state.is_watcher_paused(now) {
+        return None;
+    }
+    let op = state.problems.values().find_map(|problem| {
+        let repair = match Code::parse(&problem.code)? {
+            Code::CheckFailing => restart,
+            Code::SingleCopy | Code::Resync => resync,
+            _ => return None,
+        };
+        repair(state, state.instance_by_name(&problem.name)?, problem, now)
+    })?;
+    Some(NewJob {
+        ops: vec![(serde_json::json!(op), op.summary())],
+        priority: 0,
+        depends: Vec::new(),
+        user: USER.into(),
+    })
+}
+
+fn jobs_of<'a>(state: &'a State, instance: &'a Instance) -> impl Iterator<Item = &'a Job> {
+    state.jobs.values().filter(|job| job.ops.iter().any(|op| op.input["instance_name"] == *instance.name))
+}
+
+fn has_rested(job: &Job, seconds: u64, now: Timestamp) -> bool {
+    job.end.is_some_and(|end| end.has_elapsed(seconds, now))
+}
+
+fn restart(state: &State, instance: &Instance, problem: &Problem, now: Timestamp) -> Option<Opcode> {
+    use Code::{BridgeFailing, FirewallDropping, GuestPaused, IoStalled, MountFailing, NetworkFailing};
+    let (hv, node) =
+        (HvParams::decode(&state.hvparams_of(instance, &instance.hvparams)), state.nodes.get(&instance.primary)?);
+    // A restart would cure none of these, and the guest may be healthy.
+    let had = |code: &Code, name: &str| {
+        let mut recent = state.events.after(0).rev().take_while(|event| !event.at.has_elapsed(RECOVERY_S, now));
+        recorded(state, *code, name).is_some()
+            || recent.any(|event| matches!(&event.what, EventKind::ProblemEnded(ended) if ended.code == code.as_str() && ended.name == name))
+    };
+    let has_other_cause = node_state(state, node) != NodeState::Up
+        || [NetworkFailing, BridgeFailing, FirewallDropping, MountFailing].iter().any(|code| had(code, &node.name))
+        || [IoStalled, GuestPaused].iter().any(|code| had(code, &instance.name));
+    if hv.health_restart == 0 || hv.health_check.is_none() || instance.want != AdminState::Up || has_other_cause {
+        return None;
+    }
+    // The problem outlasts a restart or takeover. The outage begins anew with it, so it tells whether the guest may
+    // still be booting.
+    let record = state
+        .availability
+        .get(&instance.id)
+        .filter(|record| record.down() == Some(model::availability::Cause::CheckFailed))?;
+    let is_later_run = record.latest() > problem.since.plus_seconds(1);
+    let wait_s = if is_later_run { hv.health_restart.max(hv.health_boot_timeout) } else { hv.health_restart };
+    let restarts = jobs_of(state, instance).filter(|job| job.user == USER).count();
+    let pause_s = RESTART_DELAY_S << restarts.saturating_sub(1).min(MAX_DOUBLINGS);
+    let is_due = record.latest().has_elapsed(wait_s, now)
+        && jobs_of(state, instance).all(|job| has_rested(job, if job.user == USER { pause_s } else { 0 }, now));
+    let op = InstanceReboot {
+        instance_name: instance.name.clone(),
+        reboot_type: RebootType::Full,
+        shutdown_timeout: SHUTDOWN_TIMEOUT_S,
+    };
+    is_due.then_some(Opcode::InstanceReboot(op))
+}
+
+/// Whether the disks of a stopped instance are resynchronised without an operator: only if it is certain which data is
+/// right, and that is on the primary node.
+pub(super) fn resyncs_by_itself(state: &State, instance: &Instance) -> bool {
+    state.level >= Level::NINTH
+        && instance.provision == Provision::Ready
+        && instance.owner.is_none()
+        && matches!(instance.want, AdminState::Down | AdminState::UserDown)
+        && instance
+            .mirrors()
+            .all(|mirror| mirror.is_member_on(instance.primary) && mirror.kernel.is_none() && !mirror.is_in_doubt())
+}
+
+fn resync(state: &State, instance: &Instance, _: &Problem, now: Timestamp) -> Option<Opcode> {
+    let replicas = || instance.mirrors().flat_map(|mirror| mirror.replicas.values());
+    let is_up =
+        |node| state.nodes.get(&node).is_some_and(|node| node_state(state, node) == NodeState::Up && !node.halted);
+    let delay_s = |job: &Job| {
+        if job.user == USER && job.status != JobStatus::Success { RESYNC_RETRY_DELAY_S } else { RESYNC_DELAY_S }
+    };
+    let is_due = resyncs_by_itself(state, instance)
+        && replicas().any(|replica| replica.member.is_none())
+        && replicas().all(|replica| is_up(replica.node))
+        // One at a time, and it would yield to a waiting job at once.
+        && state.jobs.values().all(|job| job.status.is_final() || job.user != USER && job.status == JobStatus::Running)
+        && jobs_of(state, instance).all(|job| has_rested(job, delay_s(job), now));
+    let op = InstanceActivateDisks { instance_name: instance.name.clone(), wait_for_sync: false, resync_only: true };
+    is_due.then_some(Opcode::InstanceActivateDisks(op))
+}

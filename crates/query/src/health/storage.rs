@@ -1,0 +1,101 @@
+//! Storage that hangs, is very slow, or cannot keep data safe.
+
+use std::path::Path;
+
+use model::health::Severity::{Critical, Warning};
+use model::{DiskTemplate, Instance, NodeId, ParamValue};
+use protocol::health::{Code, FileSystemType, Mount, MountContent};
+
+use super::Findings;
+
+/// The duration of one I/O at which storage is too slow, in milliseconds.
+const SLOW_DEVICE_MS: u64 = 3_000;
+/// The wait of a guest's request at which its disk counts as stalled. The loss of a replica costs less.
+const STALLED_REQUEST_MS: u64 = 5_000;
+/// Directories that belong to the operating system, or that it cleans.
+const SYSTEM_DIRECTORIES: [&str; 13] =
+    ["/bin", "/boot", "/dev", "/etc", "/lib", "/lib64", "/proc", "/run", "/sbin", "/sys", "/tmp", "/usr", "/var/tmp"];
+
+pub(super) fn check(found: &mut Findings<'_>) {
+    for (id, name, mounts) in found.probed(Code::MountFailing, |probes| probes.mounts.as_ref()) {
+        let failing =
+            Vec::from_iter(mounts.iter().filter_map(|mount| Some((mount, mount.file_system.as_ref().err()?))));
+        if !failing.is_empty() {
+            let texts =
+                Vec::from_iter(failing.iter().map(|(mount, why)| format!("{name} cannot use {}: {why}.", mount.path)));
+            let severity =
+                if failing.iter().any(|(mount, _)| holds_data(found, id, mount)) { Critical } else { Warning };
+            found.add(Code::MountFailing, name, severity, texts.join(" "), "Repair that mount, or its server or disk.");
+        }
+    }
+    for (id, name, mounts) in found.probed(Code::StorageUnsafe, |probes| probes.mounts.as_ref()) {
+        let risk = mounts
+            .iter()
+            .find_map(|mount| Some((mount, risk_of(found, id, mount).filter(|_| holds_data(found, id, mount))?)));
+        if let Some((mount, (risk, advice))) = risk {
+            found.add(Code::StorageUnsafe, name, Warning, format!("{} on {name} {risk}.", mount.path), advice);
+        }
+    }
+    for (_, name, delays) in found.probed(Code::SlowStorage, |probes| probes.delays.as_ref()) {
+        if let Some(ms) = delays.values().map(|disk| disk.device_ms).max().filter(|ms| *ms >= SLOW_DEVICE_MS) {
+            let text = format!("An I/O on the replica storage of {name} has taken {} s.", ms / 1000);
+            let advice =
+                "Check that disk and its load. Guests on that node wait for it, so migrate them if it stays slow.";
+            found.add(Code::SlowStorage, name, Warning, text, advice);
+        }
+    }
+    for instance in found.instances().filter(|instance| instance.owner.is_some()) {
+        stall(found, instance);
+    }
+}
+
+fn stall(found: &mut Findings<'_>, instance: &Instance) {
+    let name = &instance.name;
+    let Some(delays) = found.survey.facts(instance.primary).and_then(|facts| facts.probes.delays.as_ref()) else {
+        return found.keep(Code::IoStalled, name);
+    };
+    let waits =
+        instance.disks.iter().enumerate().filter_map(|(index, disk)| Some((delays.get(&disk.id)?.request_ms, index)));
+    if let Some((ms, index)) = waits.max().filter(|(ms, _)| *ms >= STALLED_REQUEST_MS) {
+        let text = format!("{name} has waited {} s for a request to disk {index}.", ms / 1000);
+        found.add(Code::IoStalled, name, Critical, text, format!("'cardume disk status {name}' shows its replicas."));
+    }
+}
+
+fn holds_data(found: &Findings<'_>, node: NodeId, mount: &Mount) -> bool {
+    match mount.content {
+        MountContent::State => true,
+        MountContent::Logs => false,
+        MountContent::Disks(template) => found.instances().any(|instance| {
+            instance.disk_template == template && (instance.primary == node || instance.secondaries.contains(&node))
+        }),
+    }
+}
+
+/// Returns what is wrong with a directory, and the advice.
+fn risk_of(found: &Findings<'_>, node: NodeId, mount: &Mount) -> Option<(&'static str, &'static str)> {
+    let state = found.state;
+    let reserves_space = || {
+        let params = state.filled_diskparams(DiskTemplate::Drbd, state.group_of(node));
+        params.get("sparse") == Some(&ParamValue::Bool(false))
+            && state.cluster.as_ref().is_some_and(|cluster| cluster.volume_group.is_empty())
+    };
+    match (mount.file_system.as_ref().ok()?, mount.content) {
+        (FileSystemType::Volatile, _) => {
+            Some(("is in memory, so a reboot destroys its data", "Move the data to a disk."))
+        }
+        (_, MountContent::Disks(_))
+            if SYSTEM_DIRECTORIES.iter().any(|system| Path::new(&mount.path).starts_with(system)) =>
+        {
+            Some((
+                "holds disks, but belongs to the operating system",
+                "Keep disks in a directory of their own, such as one in /srv.",
+            ))
+        }
+        (FileSystemType::CopyOnWrite, MountContent::Disks(DiskTemplate::Drbd)) if reserves_space() => Some((
+            "is on ZFS or btrfs, which reserve no space for replicas",
+            "Use ext4, XFS or LVM, or accept that guests can run out of space: 'cardume cluster modify -D drbd:sparse=yes'.",
+        )),
+        _ => None,
+    }
+}

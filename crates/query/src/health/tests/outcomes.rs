@@ -1,0 +1,181 @@
+//! The problems that probes find, their causes, and the jobs that cure them.
+
+use model::availability::{Cause, Outage};
+use model::links::NodeNetwork;
+use model::{DiskTemplate, JobStatus, ParamValue};
+use protocol::health::{BridgeState, DiskDelays, FailingLink, FileSystemType, HeldBackReplica, Mount, MountContent};
+use serde_json::json;
+
+use super::*;
+
+impl Fixture {
+    fn vm1(&mut self) -> &mut Instance {
+        self.state.instances.get_mut(&INSTANCE).unwrap()
+    }
+
+    fn cut(&mut self, networks: &[NodeNetwork]) -> &mut Self {
+        (1..=3).for_each(|node| self.facts(node).probes.links = Some(Vec::new()));
+        let links = networks.iter().map(|&network| FailingLink { to: NodeId(2), network, only_large_packets: true });
+        self.facts(1).probes.links = Some(links.collect());
+        self
+    }
+
+    fn mount(&mut self, path: &str, template: DiskTemplate, file_system: Result<FileSystemType, String>) {
+        self.facts(2).probes.mounts =
+            Some(vec![Mount { path: path.into(), content: MountContent::Disks(template), file_system }]);
+    }
+
+    fn bridges(&mut self, states: [BridgeState; 2]) {
+        for (node, state) in (1..).zip(states) {
+            self.facts(node).probes.bridges = Some([("br7".into(), state)].into());
+        }
+    }
+
+    fn delay(&mut self, node: u64, request_ms: u64, device_ms: u64) -> &mut Self {
+        self.facts(node).probes.delays =
+            Some([(DISK, DiskDelays { request_ms, device_ms, held_back: Vec::new() })].into());
+        self
+    }
+
+    fn fail_check(&mut self) -> &mut Self {
+        let run = self.vm1().run.unwrap();
+        self.facts(1).probes.checks.insert(run, Err("refused".into()));
+        self
+    }
+
+    /// Returns after how many seconds the next repair is due, and lets its job end then.
+    fn next_repair(&mut self, status: JobStatus) -> Option<u64> {
+        let (seconds, job) = (0..2000)
+            .find_map(|seconds| Some((seconds, due_repair(&self.state, self.survey.now.plus_seconds(seconds))?)))?;
+        self.survey.now = self.survey.now.plus_seconds(seconds);
+        run(&mut self.state, vec![Command::SubmitJob(job)]).unwrap();
+        assert!(due_repair(&self.state, self.survey.now.plus_seconds(9999)).is_none());
+        let job = self.state.jobs.values_mut().last().unwrap();
+        (job.status, job.end) = (status, Some(self.survey.now));
+        Some(seconds)
+    }
+}
+
+#[test]
+fn each_result_of_a_probe_has_its_problem() {
+    use BridgeState::{Connected, Isolated, NoCarrier};
+    use DiskTemplate::{Drbd, SharedFile};
+    type Case = (fn(&mut Fixture), &'static str);
+    let cases: &[Case] = &[
+        (|it| _ = it.cut(&[NodeNetwork::Secondary]), "link_failing"),
+        (|it| _ = it.cut(&[NodeNetwork::Secondary]).silence(2), "NODE_DOWN SINGLE_COPY no_automatic_failover"),
+        (|it| it.mount("/srv", Drbd, Err("hung".into())), "MOUNT_FAILING"),
+        (|it| it.mount("/srv", SharedFile, Err("hung".into())), "mount_failing"),
+        (|it| it.mount("/srv", Drbd, Ok(FileSystemType::Volatile)), "storage_unsafe"),
+        (|it| it.mount("/srv", Drbd, Ok(FileSystemType::CopyOnWrite)), "storage_unsafe"),
+        (|it| it.mount("/boot/", Drbd, Ok(FileSystemType::Other)), "storage_unsafe"),
+        (|it| it.mount("/library", Drbd, Ok(FileSystemType::Other)), ""),
+        (|it| it.bridges([Isolated, Isolated]), ""),
+        (|it| it.bridges([Connected, Isolated]), "bridge_failing"),
+        (|it| it.bridges([Connected, NoCarrier(vec!["eth1".into()])]), "bridge_failing"),
+        (|it| it.facts(2).probes.firewall = Some([("br0".into(), "ip filter".into())].into()), "firewall_dropping"),
+        (|it| _ = it.facts(2).probes.record::<()>("its replicas", Err("timeout".into())), "probe_failing"),
+        (|it| _ = it.delay(1, 2000, 2000), ""),
+        (|it| _ = it.delay(1, 5000, 0).delay(2, 0, 5000), "IO_STALLED slow_storage"),
+        (|it| _ = it.fail_check(), "CHECK_FAILING"),
+    ];
+    for (index, (cause, codes)) in cases.iter().enumerate() {
+        let mut it = Fixture::new();
+        cause(&mut it);
+        assert_eq!(it.codes(), *codes, "case {index}");
+    }
+}
+
+#[test]
+fn effects_are_traced_to_the_root_cause() {
+    let mut it = Fixture::new();
+    it.fail_check().delay(1, 5000, 0).delay(2, 0, 5000).fill(91);
+    let root = "slow_storage/node02";
+    assert_eq!(json!(it.report().causes), json!({"io_stalled/vm1": root, "check_failing/vm1": root}));
+    for (index, code) in Code::ALL.iter().enumerate() {
+        assert!(code.causes().iter().all(|cause| Code::ALL[..index].contains(cause)), "{code:?}");
+    }
+}
+
+#[test]
+fn replication_uses_the_primary_network_while_only_the_secondary_fails() {
+    use NodeNetwork::{Primary, Secondary};
+    let mut it = Fixture::new();
+    for (failing, used) in
+        [(&[Secondary][..], Primary), (&[Primary, Secondary], Secondary), (&[], Secondary), (&[Secondary], Primary)]
+    {
+        it.cut(failing).record();
+        assert_eq!(it.state.replication_network(NodeId(1)), used, "{failing:?}");
+    }
+    let params = it.state.cluster.as_mut().unwrap().diskparams.entry(DiskTemplate::Drbd).or_default();
+    params.insert("fallback".into(), ParamValue::Bool(false));
+    assert_eq!(it.state.replication_network(NodeId(1)), Secondary);
+}
+
+#[test]
+fn a_replica_that_is_held_back_says_until_when() {
+    let mut it = Fixture::new();
+    let held_back = vec![HeldBackReplica { node: NodeId(2), left_s: 20, was_slow: true }];
+    it.outdate().facts(1).probes.delays = Some([(DISK, DiskDelays { held_back, ..DiskDelays::default() })].into());
+    let summary = it.report().summary;
+    assert!(summary.contains("node02 was too slow, and is held back until 2001-09-09 01:47:00"), "{summary}");
+}
+
+#[test]
+fn a_node_is_emptying_until_its_guests_and_the_master_role_have_left() {
+    let mut it = Fixture::new();
+    it.node(1).maintenance = Some(BTreeSet::new());
+    let owner = it.vm1().owner;
+    for (owner, master, is_emptying) in [(owner, 2, true), (None, 1, true), (None, 2, false)] {
+        (it.vm1().owner, it.survey.master) = (owner, Some(NodeId(master)));
+        assert_eq!(it.report().nodes[0].emptying, is_emptying);
+    }
+}
+
+#[test]
+fn a_stopped_instance_is_resynchronised_unless_its_data_is_in_doubt() {
+    let stopped = |change: fn(&mut Fixture)| {
+        let mut it = Fixture::new();
+        change(&mut it);
+        let instance = it.outdate().vm1();
+        (instance.want, instance.owner, instance.run) = (AdminState::Down, None, None);
+        it.record();
+        it
+    };
+    let mut it = stopped(|_| ());
+    let delays = [JobStatus::Success, JobStatus::Error, JobStatus::Success].map(|end| it.next_repair(end));
+    assert_eq!(delays, [0, 30, 900].map(Some));
+    let obstacles: [fn(&mut Fixture); 4] = [
+        |it| it.compare(&[4096]),
+        |it| it.vm1().disks[0].mirror.as_mut().unwrap().unverified = true,
+        |it| it.vm1().primary = NodeId(2),
+        |it| _ = it.silence(2),
+    ];
+    assert_eq!(obstacles.map(|obstacle| stopped(obstacle).next_repair(JobStatus::Success)), [None; 4]);
+}
+
+#[test]
+fn a_failing_guest_is_restarted_only_on_request_with_back_off_and_not_for_a_fault_of_the_cluster() {
+    let mut it = Fixture::new();
+    it.vm1().hypervisor = "kvm".into();
+    it.vm1().hvparams.insert("health_check".into(), ParamValue::Text("agent".into()));
+    let outage = Outage {
+        cause: Cause::CheckFailed,
+        start: NOW,
+        start_unknown: false,
+        end: None,
+        node: NodeId(1),
+        to: None,
+        takeover: None,
+    };
+    it.state.availability.get_mut(&INSTANCE).unwrap().outages.push_back(outage);
+    it.fail_check().record();
+    assert_eq!(it.next_repair(JobStatus::Success), None);
+    it.vm1().hvparams.insert("health_restart".into(), ParamValue::Int(24));
+    assert_eq!([(); 3].map(|()| it.next_repair(JobStatus::Success)), [20, 60, 120].map(Some));
+    // A guest that has just been started gets its time to boot.
+    it.state.availability.get_mut(&INSTANCE).unwrap().outages[0].start = it.survey.now;
+    assert_eq!(it.next_repair(JobStatus::Success), Some(300));
+    it.delay(1, 5000, 0).record();
+    assert_eq!(it.next_repair(JobStatus::Success), None);
+}
