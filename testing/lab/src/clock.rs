@@ -21,6 +21,6 @@ impl Lab {
 }
 
 /// Returns the shell command that puts its node's clock so many seconds ahead of the true time.
-pub fn set_clock_command(offset_s: u64) -> String {
-    format!("ln -sf {offset_s} {OFFSET_LINK}")
+pub fn set_clock_command(offset_s: impl std::fmt::Display) -> String {
+    format!("ln -sf -- {offset_s} {OFFSET_LINK}")
 }

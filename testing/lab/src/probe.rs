@@ -106,6 +106,11 @@ impl Continuity {
         boots_since(&self.shared.seen.lock().answers, since).len()
     }
 
+    /// Returns when the latest response that has not been taken arrived.
+    pub fn last_answer(&self) -> Option<Instant> {
+        self.shared.seen.lock().answers.last().map(|answer| answer.at)
+    }
+
     /// Takes the responses collected so far. Polling continues.
     pub fn take(&self) -> History {
         History(std::mem::take(&mut self.shared.seen.lock().answers))

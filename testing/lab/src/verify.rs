@@ -1,10 +1,16 @@
 //! Parses the output of `gnt-cluster verify`.
 
-/// Returns the warnings, except those about missing KVM and a nearly full disk, which depend on the host, and the
-/// one about commands on the witness, which labs allow.
+/// Words of the warnings that a lab has without any fault of the cluster: from its host, from the commands that it allows
+/// on the witness, and from a test that repeats a fault.
+const EXPECTED: [&str; 5] = [
+    "it has no usable KVM",
+    "The file system of /var/lib",
+    "is on ZFS or btrfs",
+    "--witness-commands=no",
+    "keep ending and beginning again",
+];
+
+/// Returns the warnings that are not expected in a lab.
 pub fn warnings(output: &str) -> impl Iterator<Item = &str> {
-    let is_of_host = |line: &str| line.contains("it has no usable KVM") || line.contains("The file system of /var/lib");
-    output
-        .lines()
-        .filter(move |line| line.contains("WARNING") && !is_of_host(line) && !line.contains("--witness-commands=no"))
+    output.lines().filter(|line| line.contains("WARNING") && !EXPECTED.iter().any(|words| line.contains(words)))
 }

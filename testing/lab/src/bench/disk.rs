@@ -202,6 +202,8 @@ fn fio(lab: &Lab, device: &str, options: &str, as_iops: bool) -> anyhow::Result<
 /// Makes the secondary miss some writes and returns the resync rate in MiB/s.
 fn resync_rate(lab: &Lab, device: &str, name: &str) -> anyhow::Result<f64> {
     wait_for_sync(lab, name, true)?;
+    // A released build refuses this, and has no fallback.
+    lab.node("node01")?.exec(["cardume", "cluster", "modify", "-D", "drbd:fallback=no"])?;
     lab.cut("node02", Link::Replication, LinkFault::Both)?;
     let write = format!(
         "fio --name=missed {device} --rw=write --bs=256k --iodepth=4 --size={RESYNC_MIB}m --output-format=json"

@@ -19,6 +19,9 @@ pub struct TortureArgs {
     /// Number of faults
     #[arg(long, value_name = "N", default_value_t = 20)]
     faults: u32,
+    /// Inject grey faults, in which a part half works, and judge what status and alerts say
+    #[arg(long)]
+    grey: bool,
     /// Seed that determines the faults and their order [default: random]
     #[arg(long, value_name = "S")]
     seed: Option<u64>,
@@ -47,7 +50,8 @@ pub(crate) fn run(config: Config, args: &TortureArgs) -> anyhow::Result<ExitCode
         "Two nodes, a witness and two guests, in {}; {faults} faults with --seed {seed}.\n",
         dir.display()
     ));
-    let torture = Torture { config, faults, seed, skip: args.skip, logs: args.logs.clone(), keep: args.keep };
+    let torture =
+        Torture { config, faults, grey: args.grey, seed, skip: args.skip, logs: args.logs.clone(), keep: args.keep };
     let report = torture.run(&mut print_now)?;
     write_json(args.json.as_deref(), json!(report))?;
     print_now(&summary(&report));

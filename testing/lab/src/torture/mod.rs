@@ -7,6 +7,7 @@
 //! ```
 
 mod command;
+mod grey;
 mod health;
 mod inject;
 mod monitor;
@@ -49,6 +50,8 @@ pub struct Torture {
     pub config: Config,
     /// The number of faults.
     pub faults: u32,
+    /// Whether they are grey faults, in which a part half works.
+    pub grey: bool,
     /// The seed that determines the faults.
     pub seed: u64,
     /// The number of initial faults to skip.
@@ -101,7 +104,7 @@ impl Torture {
         let guests = Guests::find().map_err(anyhow::Error::msg)?;
         let mut config = Config { nodes: 2, witness: true, faulty_disks: true, ..self.config.clone() };
         config.daemon.extend(guests.daemon_options());
-        let lab = Lab::up(config.with_fault_points())?;
+        let lab = if self.grey { Lab::up_with_clocks(config)? } else { Lab::up(config.with_fault_points())? };
         let start = Instant::now();
         let mut report = Report { seed: self.seed, faults: vec![], answers: 0, lasted_s: 0.0, failure: None };
         let outcome = self.run_rounds(&lab, &guests, &mut report, print);
@@ -130,8 +133,10 @@ impl Torture {
         lab.form(&["--enabled-hypervisors=kvm", "--master-netdev=br0", &lease, "-H", &guests.parameters()])?;
         // Commands run on the witness, since either server may be down.
         lab.run_checked("node01", "gnt-cluster modify --witness-commands=yes")?;
-        let has_fault_points = lab.has_fault_points("node01")?;
-        if !has_fault_points {
+        let has_fault_points = !self.grey && lab.has_fault_points("node01")?;
+        if self.grey {
+            grey::prepare(lab)?;
+        } else if !has_fault_points {
             print(
                 "This build has no fault points: faults during a migration or takeover are injected after a delay \
                  instead of at a named step.\n",
@@ -139,15 +144,17 @@ impl Torture {
         }
         let mut monitor = GuestMonitor::create_guests(lab)?;
         health::wait_until_in_sync(lab, &mut monitor)?;
-        let mut plan = Plan::new(self.seed);
+        let (mut plan, mut grey_plan, mut wrong) = (Plan::new(self.seed), grey::GreyPlan::new(self.seed), Vec::new());
         let start = Instant::now();
         for number in 1..=self.faults {
             let round = if has_fault_points { plan.round() } else { plan.round().timed(LEASE_DURATION) };
+            let grey_round = self.grey.then(|| grey_plan.round());
             if number <= self.skip {
                 continue;
             }
             let roles = Roles { primary: monitor.current_node(FIRST_GUEST)?, master: master(lab)? };
-            let what = describe(&round, &roles);
+            let what =
+                grey_round.as_ref().map_or_else(|| describe(&round, &roles), |grey| grey.describe(&roles.primary));
             print(&format!("{number:>3}/{} {:>6.1} s  {what}", self.faults, start.elapsed().as_secs_f64()));
             let mut fault = FaultOutcome {
                 number,
@@ -158,7 +165,10 @@ impl Torture {
                 healthy_s: None,
                 booted: Vec::new(),
             };
-            let outcome = run_round(lab, &mut monitor, &round, &roles, &mut fault);
+            let outcome = match grey_round {
+                Some(grey) => grey.run(lab, &mut monitor, &mut fault).map(|diagnosis| wrong.extend(diagnosis)),
+                None => run_round(lab, &mut monitor, &round, &roles, &mut fault),
+            };
             print(&format!(" -> {}\n", fault.outcome));
             report.faults.push(fault);
             report.answers = monitor.answers();
@@ -170,6 +180,7 @@ impl Torture {
             }
             outcome?;
         }
+        ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
         report.answers = health::final_check(lab, monitor).context("in the final check")?;
         Ok(())
     }

@@ -90,6 +90,14 @@ impl<'a> GuestMonitor<'a> {
         self.guests.iter_mut().filter_map(|guest| std::mem::take(&mut guest.rebooted).then_some(guest.name)).collect()
     }
 
+    /// Returns for how long each guest has not acknowledged a write, counting from `since` at the earliest.
+    pub fn silences(&self, since: Instant) -> Vec<Duration> {
+        self.guests
+            .iter()
+            .map(|guest| guest.service.last_answer().map_or(since, |at| at.max(since)).elapsed())
+            .collect()
+    }
+
     /// Returns the node on which a guest runs, or an error if there is none.
     pub fn current_node(&self, guest: &str) -> anyhow::Result<String> {
         self.runs.snapshot().current_node(guest).with_context(|| format!("{guest} is not running on any node"))

@@ -40,7 +40,12 @@ fn a_guest_writes_on_when_the_replication_link_drops_large_frames() {
     cluster.cut("node02", Link::Replication, LinkFault::Mtu(1499)).unwrap();
     wait_for_words(&cluster, &["vm1 has only one copy", "node02"]);
     assert_guest_writes(&cluster);
+    wait_for_words(&cluster, &["secondary network drops large packets"]);
+    cluster.wait_for_sync("node01");
+    let uses_primary_network = || !cluster.ok("node01", "ss -Htn state established dst 10.0.0.6:5082").is_empty();
+    assert!(uses_primary_network());
     cluster.heal("node02").unwrap();
+    eventually("replication has returned", || !uses_primary_network());
     wait_for_health(&cluster, "node01");
     cluster.stop_and_compare("node01", "vm1");
 }
@@ -96,4 +101,111 @@ fn a_guest_is_reconnected_when_its_bridge_is_created_again() {
     cluster.ok("node01", create);
     cluster.probe(1);
     wait_for_health(&cluster, "node01");
+}
+
+mod long {
+    use super::*;
+    use crate::status::wait_for_end;
+
+    fn wait_for_history(cluster: &Cluster, words: &str) {
+        eventually(words, || cluster.ok("node01", "sleep 1; cardume why vm1").contains(words));
+        cluster.probe(1);
+    }
+
+    #[test]
+    fn a_guest_is_restarted_after_a_panic_by_its_watchdog_and_on_request_by_its_check() {
+        let cluster = formed(1, false);
+        // With `user_shutdown`, QEMU does not exit at a panic.
+        let parameters = "kvm:watchdog=yes,user_shutdown=yes,health_check=tcp:7000";
+        cluster.ok("node01", &format!("{ADD} -H {parameters} --net 0:ip={VM1} -n node01 vm1"));
+        cluster.probe(1);
+        let later = |script: &str| cluster.in_console("node01", "vm1", &format!("( (sleep 3; {script}\n) &)"), "&)");
+        later("echo c >/proc/sysrq-trigger");
+        wait_for_history(&cluster, "the guest panicked");
+        // The guest has no driver. These registers select the fast clock, and start the timer.
+        let write = "dd of=/sys/bus/pci/devices/0000:00:01.4/config conv=notrunc";
+        later(&format!(r"printf '\7\0' | {write} bs=2 seek=48; printf '\2' | {write} bs=1 seek=104"));
+        wait_for_history(&cluster, "watchdog expired");
+
+        cluster.fails("cardume instance modify -H health_check=ping vm1", &["tcp:PORT"]);
+        cluster.ok("node01", "cardume instance modify -H health_boot_timeout=20 vm1");
+        later("ip link set eth0 down");
+        wait_for_words(&cluster, &["vm1 fails its health check", "10.0.0.10:7000"]);
+        eventually("it counts as down", || {
+            cluster.ok("node01", "cardume instance uptime --json vm1").contains("check_failed")
+        });
+        assert!(!cluster.ok("node01", "cardume job list").contains("INSTANCE_REBOOT"));
+        cluster.ok("node01", "cardume instance modify -H health_restart=1 vm1");
+        cluster.probe(1);
+        wait_for_end(&cluster, "node01", "check_failing");
+    }
+
+    #[test]
+    fn a_stopped_instance_is_resynchronised_by_a_job_that_yields_to_others() {
+        let cluster = formed(2, true);
+        cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m --no-start -n node01:node02 db"));
+        cluster.ok("node01", "cardume cluster modify -D drbd:c-min-rate=64,c-max-rate=64");
+        cluster.stop("node02").unwrap();
+        let write = "dd if=/dev/urandom of=$(cardume instance activate-disks db | cut -d: -f3) bs=1M count=16 conv=notrunc,fsync";
+        cluster.ok("node01", &format!("{write} && cardume instance deactivate-disks db"));
+        cluster.start("node02").unwrap();
+        wait_for_words(&cluster, &["db is being resynchronised"]);
+        // It needs the instance's lock, and inactive disks.
+        cluster.ok("node01", "cardume instance rename --no-name-check --no-ip-check -f db data");
+        wait_for_words(&cluster, &["data has only one copy"]);
+        cluster.ok("node01", "cardume cluster modify -D drbd:c-min-rate=0,c-max-rate=0");
+        wait_for_health(&cluster, "node01");
+        cluster.wait_for_jobs("node01");
+        assert!(!cluster.ok("node01", "cardume disk status").contains("Primary"));
+        cluster.stop_and_compare("node01", "data");
+    }
+
+    #[test]
+    fn a_witness_with_any_clock_votes_and_cannot_pose_as_the_cluster() {
+        let cluster = formed_with_clocks(2, true);
+        let names = |node| {
+            cluster.ok(node, "openssl x509 -noout -ext subjectAltName -in $(find /var/lib/cardume -name node.crt)")
+        };
+        assert!(names("node02").contains("10.0.0.20") && !names("witness").contains("10.0.0.20"));
+        cluster.stop("node02").unwrap();
+        // A minute after the start of 1970, and after the certificates' expiry.
+        for offset in ["$((60 - $(date +%s)))", "700000000"] {
+            cluster.ok("witness", &lab::set_clock_command(offset));
+            cluster.kill("witness").unwrap();
+            cluster.start("witness").unwrap();
+            eventually("a change is committed", || cluster.run("node01", "cardume cluster add-tags voted").code() == 0);
+            wait_for_words(&cluster, &["The clock of witness"]);
+        }
+    }
+
+    #[test]
+    fn a_takeover_leaves_out_a_cd_on_a_hung_mount() {
+        let cluster = formed_for_failover(2, true);
+        for node in ["node01", "node02"] {
+            cluster.ok(node, "mkdir /run/share && truncate -s 1m /run/share/cd.iso");
+        }
+        let cd = "kvm:cdrom_image_path=/run/share/cd.iso";
+        cluster.ok("node01", &format!("{ADD_MIRRORED} -H {cd} --net 0:ip={VM1} -n node02:node01 vm1"));
+        wait_for_health(&cluster, "node01");
+        let mount = "mount -i -c -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 hung /run/share";
+        cluster.ok("node01", &format!("exec 3<>/dev/fuse; {mount} && {{ setsid sleep 600 <&- >&- 2>&- & }}"));
+        cluster.kill("node02").unwrap();
+        cluster.probe(1);
+    }
+
+    #[test]
+    fn maintenance_names_the_guests_that_it_would_stop_and_asks() {
+        let cluster = formed(2, true);
+        cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m -n node02:node01 mirrored"));
+        cluster.ok("node01", &format!("{ADD_FAKE} -t file -s 16m -n node02 local"));
+        for (answer, is_stopped) in [(b"n\n", false), (b"y\n", true)] {
+            let mut terminal =
+                cluster.at("node01").command(["cardume", "node", "maintenance", "on", "node02"]).pty().unwrap();
+            let question = terminal.read_until("y/[n]", WAIT_TIMEOUT).unwrap();
+            assert!(question.contains("local will be shut down") && !question.contains("mirrored"), "{question}");
+            terminal.write(answer).unwrap();
+            assert_eq!(terminal.finish(WAIT_TIMEOUT).unwrap().0.success(), is_stopped);
+            assert_eq!(cluster.status_of("node01", "local").unwrap() != "running", is_stopped);
+        }
+    }
 }

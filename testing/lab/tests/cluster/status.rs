@@ -46,11 +46,16 @@ pub fn wait_for_end(cluster: &Cluster, on: &str, code: &str) {
     });
 }
 
-/// Waits until there is no problem, except that the host's own disk may be nearly full.
+/// Waits until there is no problem, except that the host's own disk may be nearly full, or have btrfs,
+/// and that a test may repeat a fault.
 #[track_caller]
 pub fn wait_for_health(cluster: &Cluster, on: &str) {
-    let is_of_host = |it: &Problem| it.code == "disk_filling" && it.text.contains("/var/lib/cardume");
-    wait_for(cluster, on, "health", |it| it.verdict != Verdict::Unknown && it.problems.iter().all(is_of_host));
+    let is_of_host = |it: &Problem| {
+        ["disk_filling", "storage_unsafe"].contains(&it.code.as_str()) && it.text.contains("/var/lib/cardume")
+    };
+    wait_for(cluster, on, "health", |it| {
+        it.verdict != Verdict::Unknown && it.problems.iter().all(|it| is_of_host(it) || it.code == "flapping")
+    });
 }
 
 #[test]
@@ -70,6 +75,7 @@ fn the_death_of_a_server_and_the_loss_of_the_majority_are_shown_until_they_end()
     let screen = cluster.run("node02", "cardume status").stdout;
     assert!(screen.starts_with("CRITICAL: node01 was declared dead."), "{screen}");
     assert!(screen.contains("1 of 2  degraded") && screen.contains("local should run, but is down."), "{screen}");
+    assert!(screen.contains("\n    CRITICAL single_copy"), "an effect is shown beneath its cause: {screen}");
     assert_eq!(cluster.table("node02", "instance", "copies,protection")[0], ["1", "degraded"]);
     assert_eq!(cluster.table("node02", "node", "state").concat(), ["dead", "up", "up"]);
     assert!(cluster.ok("node02", "cardume disk status").contains("1 of 1 disk(s) lack a copy"));

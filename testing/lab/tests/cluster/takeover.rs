@@ -95,6 +95,7 @@ fn partition_nodes_in_turn(daemon_hangs: &[bool]) {
 /// Cuts only the replication link. Nothing moves; the peer is outdated and later resynchronised.
 fn cut_replication_only(cluster: &Cluster, monitor: &mut GuestMonitor<'_>) {
     let primary = monitor.current_node().expect("it runs");
+    cluster.ok("witness", "cardume cluster modify -D drbd:fallback=no");
     let cut = Moment::now();
     cluster.cut(&primary, Link::Replication, LinkFault::Both).unwrap();
     eventually("the peer is outdated", || {

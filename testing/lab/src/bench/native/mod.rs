@@ -211,6 +211,8 @@ impl Bench<'_> {
     /// is in sync.
     fn resync(&self, disks: &Disks<'_>) -> anyhow::Result<Sample> {
         let api = Api::of(&self.lab.node("node01")?)?;
+        // A released build refuses this, and has no fallback.
+        self.lab.node("node01")?.exec(["cardume", "cluster", "modify", "-D", "drbd:fallback=no"])?;
         self.lab.cut("node02", Link::Replication, LinkFault::Both)?;
         disks.fill(Load::WriteLarge.options())?;
         let (mut start, cpu_before) = (Instant::now(), disks.cpu_time()?);

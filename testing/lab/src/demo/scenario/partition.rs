@@ -75,14 +75,15 @@ impl Scenario<'_> {
     pub(super) fn replication_cut(&mut self) -> anyhow::Result<Figures> {
         let runs = RunWatch::start(self.lab)?;
         let guest = self.probe(&VM1)?;
+        self.ok("node02", "cardume cluster modify -D drbd:fallback=no")?;
         self.screen.note("node01's replication link is unplugged");
         let start = Instant::now();
         self.lab.cut("node01", Link::Replication, LinkFault::Both)?;
         // The guest writes continuously, which forces the peer out of the in-sync set.
         self.wait_for_in_sync_set("node02", VM1.name, &["node02"])?;
         let outdated = start.elapsed();
-        guest.wait(5 * ANSWERS, WAIT_TIMEOUT)?;
         self.ok("node02", "cardume disk status vm1")?.prints("Outdated")?;
+        guest.wait(5 * ANSWERS, WAIT_TIMEOUT)?;
         self.list_running("node02", ["node02"; 3])?;
         self.stage("node02", "node01 has lost the replication network: nothing moves")?;
         self.screen.note("the link is restored");

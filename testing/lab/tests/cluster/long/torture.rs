@@ -13,10 +13,19 @@ const FAULTS: u32 = 4;
 fn random_faults_are_survived() {
     let faults =
         std::env::var("CARDUME_TEST_FAULTS").map_or(FAULTS, |count| count.parse().expect("a number of faults"));
+    survive(faults, false);
+}
+
+#[test]
+fn each_grey_fault_is_named_and_heals() {
+    survive(12, true);
+}
+
+fn survive(faults: u32, grey: bool) {
     let lock = LabLock::exclusive().unwrap();
     let config = Config { dir: lock.dir().into(), binary: binary(), ..Config::default() };
     let logs = std::env::temp_dir().join("cardume-torture-test");
-    let torture = Torture { config, faults, seed: seed(), skip: 0, logs, keep: false };
+    let torture = Torture { config, faults, grey, seed: seed(), skip: 0, logs, keep: false };
     let report = torture.run(&mut |text| print!("{text}")).unwrap();
     assert_eq!(report.failure, None, "logs are kept in {}", torture.logs.display());
     assert!(report.answers > 0 && report.faults.len() == faults as usize, "{report:?}");

@@ -1,0 +1,202 @@
+//! The grey faults: how each is caused and removed, and what the cluster has to say about it.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+
+use super::super::{FIRST_GUEST, WAIT_TIMEOUT};
+use super::{CREATE_BRIDGE, shell};
+use crate::probe::in_console;
+use crate::wait::eventually;
+use crate::{DiskFault, DiskFaults, Lab, Link, LinkFault, other_node, set_clock_command};
+
+/// An action, given the node of the first guest.
+type Action = fn(&Lab, &str) -> anyhow::Result<()>;
+
+pub(super) struct GreyFault {
+    pub name: &'static str,
+    pub inject: Action,
+    pub remove: Action,
+    /// The code of the problem, and words of its text. `NODE` stands for the node of the first guest.
+    pub problem: (&'static str, &'static str),
+    pub effect: Effect,
+}
+
+/// The most that a fault may cost the guests.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Effect {
+    /// They answer while it lasts, and have both copies.
+    None,
+    /// The first guest answers while it lasts.
+    OneCopy,
+    /// They answer again when it is removed.
+    Outage,
+    /// The first guest is restarted. That is an alert, but no lasting problem.
+    Restart,
+}
+
+const SHARE: &str = "/srv/ganeti/file-storage";
+
+pub(super) const ALL: [GreyFault; 12] = [
+    GreyFault {
+        name: "the replication link drops large frames",
+        inject: |lab, node| Ok(lab.cut(node, Link::Replication, LinkFault::Mtu(1499))?),
+        remove: |lab, node| Ok(lab.heal(node)?),
+        problem: ("link_failing", "secondary network drops large packets"),
+        effect: Effect::None,
+    },
+    GreyFault {
+        name: "the replication link passes only TCP handshakes",
+        inject: |lab, node| Ok(lab.cut(node, Link::Replication, LinkFault::Mtu(68))?),
+        remove: |lab, node| Ok(lab.heal(node)?),
+        problem: ("link_failing", "secondary network carries nothing"),
+        effect: Effect::None,
+    },
+    GreyFault {
+        name: "the replica storage of both servers is full",
+        inject: |lab, node| {
+            // The workload may only overwrite.
+            in_guest(lab, node, "(sleep 2; seq 99999 >/root/f$RANDOM; sync) &")?;
+            set_disks(lab, &[node, other_node(node)], DiskFaults { full: true, ..DiskFaults::default() })
+        },
+        remove: |lab, node| set_disks(lab, &[node, other_node(node)], DiskFaults::default()),
+        problem: ("single_copy", "its storage is full"),
+        effect: Effect::Outage,
+    },
+    GreyFault {
+        name: "a write to the other server's replicas takes 5 s",
+        inject: |lab, node| {
+            let write = Some(DiskFault::Slow(Duration::from_secs(5)));
+            set_disks(lab, &[other_node(node)], DiskFaults { write, ..DiskFaults::default() })
+        },
+        remove: |lab, node| set_disks(lab, &[other_node(node)], DiskFaults::default()),
+        problem: ("single_copy", "was too slow"),
+        effect: Effect::OneCopy,
+    },
+    GreyFault {
+        name: "a mount hangs",
+        inject: |lab, node| {
+            // A FUSE mount whose server never reads its requests.
+            let mount = format!("mount -i -c -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 hung {SHARE}");
+            shell(
+                lab,
+                node,
+                &format!("exec 3<>/dev/fuse; {mount}; setsid sleep 3600 <&- >&- 2>&- & echo $! >/run/hung"),
+            )?;
+            let verify = lab
+                .node("witness")?
+                .command(["cardume", "cluster", "verify"])
+                .timeout(Duration::from_secs(60))
+                .output()?;
+            ensure!(verify.stdout.contains(SHARE), "'verify' does not name the mount: {}", verify.stdout);
+            Ok(())
+        },
+        remove: |lab, node| shell(lab, node, &format!("kill $(cat /run/hung); umount -l -c {SHARE}")),
+        problem: ("mount_failing", "NODE cannot use /srv/ganeti/file-storage"),
+        effect: Effect::None,
+    },
+    GreyFault {
+        name: "the guests' bridge is deleted and created again",
+        inject: |lab, node| shell(lab, node, "ip link del br7"),
+        remove: |lab, node| shell(lab, node, CREATE_BRIDGE),
+        problem: ("network_failing", "br7"),
+        effect: Effect::Outage,
+    },
+    GreyFault {
+        name: "the host's firewall drops bridged packets",
+        inject: |lab, node| {
+            let chain = "add chain ip site forward { type filter hook forward priority 0; policy drop; }";
+            shell(
+                lab,
+                node,
+                &format!("nft 'add table ip site; {chain}'; echo 1 >{}", network::sysctl::BRIDGE_FILTERING),
+            )
+        },
+        remove: |lab, node| {
+            shell(lab, node, &format!("nft delete table ip site; echo 0 >{}", network::sysctl::BRIDGE_FILTERING))
+        },
+        problem: ("firewall_dropping", "NODE drops forwarded packets in the table 'ip site'"),
+        effect: Effect::Outage,
+    },
+    GreyFault {
+        name: "the guests' bridge loses its uplink",
+        inject: |lab, node| shell(lab, node, "ip link set upper down"),
+        remove: |lab, node| shell(lab, node, "ip link set upper up"),
+        problem: ("bridge_failing", "br7 on NODE has no carrier on lower"),
+        effect: Effect::Outage,
+    },
+    GreyFault {
+        name: "the guest's kernel panics",
+        inject: |lab, node| in_guest(lab, node, "(sleep 3; echo c >/proc/sysrq-trigger) &"),
+        remove: |_, _| Ok(()),
+        problem: ("crash", "the guest panicked"),
+        effect: Effect::Restart,
+    },
+    GreyFault {
+        name: "the other server's replica is damaged",
+        inject: damage_replica,
+        remove: |_, _| Ok(()),
+        problem: ("replicas_differ", "vm1"),
+        effect: Effect::None,
+    },
+    GreyFault {
+        name: "the witness' clock is stepped by a day",
+        inject: |lab, _| shell(lab, "witness", &set_clock_command(86_400)),
+        remove: |lab, _| shell(lab, "witness", &set_clock_command(0)),
+        problem: ("clock_skew", "The clock of witness"),
+        effect: Effect::None,
+    },
+    GreyFault {
+        name: "the witness' links flap",
+        inject: flap,
+        remove: |_, _| Ok(()),
+        problem: ("flapping", "witness_away of witness"),
+        effect: Effect::None,
+    },
+];
+
+fn set_disks(lab: &Lab, nodes: &[&str], faults: DiskFaults) -> anyhow::Result<()> {
+    Ok(nodes.iter().try_for_each(|node| lab.set_disk(node, DiskFaults { only_replicas: true, ..faults }))?)
+}
+
+fn in_guest(lab: &Lab, node: &str, line: &str) -> anyhow::Result<()> {
+    in_console(&lab.node(node)?, FIRST_GUEST, &format!("({line})"), "&)", WAIT_TIMEOUT)?;
+    Ok(())
+}
+
+/// Changes the last bytes, which the guest does not rewrite, and runs the comparison that is otherwise monthly.
+fn damage_replica(lab: &Lab, node: &str) -> anyhow::Result<()> {
+    let other = lab.node(other_node(node))?;
+    let disk = crate::Api::of(&other)?.disks(&[FIRST_GUEST])?.pop().context("the guest has no disk")?;
+    let ids =
+        Vec::from_iter(disk.replicas.iter().filter_map(|replica| Some(replica.report.as_ref()?.replica.to_string())));
+    let path = other.replicas()?.into_iter().find(|path| ids.iter().any(|id| path.to_string_lossy().contains(id)));
+    let file = File::options().write(true).open(path.context("its replica was not found")?)?;
+    file.write_all_at(b"damage", file.metadata()?.len() - 6)?;
+    file.sync_all()?;
+    let verify = other.exec(["cardume", "disk", "verify", FIRST_GUEST])?;
+    ensure!(!verify.status.success(), "the comparison has missed the damage");
+    Ok(())
+}
+
+fn flap(lab: &Lab, node: &str) -> anyhow::Result<()> {
+    let wait_until_up = |is_up: bool| {
+        eventually("the witness' state is recorded", WAIT_TIMEOUT, || {
+            let state = lab.run_checked(node, "cardume node list --no-headers -o state witness")?;
+            std::thread::sleep(super::POLL_INTERVAL);
+            ensure!((state.trim() == "up") == is_up, "it is {state}");
+            Ok(())
+        })
+    };
+    for _ in 0..4 {
+        lab.cut("witness", Link::Both, LinkFault::Both)?;
+        wait_until_up(false)?;
+        // This sleep is the fault's duration.
+        std::thread::sleep(Duration::from_secs(3));
+        lab.heal("witness")?;
+        wait_until_up(true)?;
+    }
+    Ok(())
+}
