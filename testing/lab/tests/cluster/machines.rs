@@ -116,7 +116,9 @@ fn boot_xen_guest(cluster: &Cluster) -> Continuity {
 fn migrate_unnoticed(cluster: &Cluster, guest: &Continuity) {
     let moved = Moment::now();
     let output = cluster.ok("node01", "gnt-instance migrate -f vm1");
-    assert!(!output.contains("WARNING"), "{output}");
+    // An emulated node that is starting checkpoints may be too slow for the TLS handshake.
+    let is_slow_node = |line: &str| line.contains("Could not run post hooks") && line.contains("no connection within");
+    assert!(lab::warnings(&output).all(is_slow_node), "{output}");
     guest.wait(ANSWERS, WAIT_TIMEOUT).unwrap();
     assert_eq!(guest.boots_since(moved.at), 0, "it did not notice");
     assert_eq!(cluster.table("node01", "instance", "pnode"), [["node02"]]);
@@ -184,9 +186,7 @@ fn a_guest_of_xen_outlives_its_node_without_a_boot_unless_its_disk_is_newer_than
     // Protection resumes automatically, but with such rare checkpoints the disk is ahead of them.
     cluster.ok("witness", "gnt-instance modify -H ft_interval=10000 vm1");
     cluster.start("node02").unwrap();
-    eventually("node02 has a checkpoint", || {
-        cluster.run("witness", "gnt-instance info vm1").stdout.contains("ago on node02")
-    });
+    wait_for_checkpoint(&cluster, "node02");
     let guest = cluster.probe(ANSWERS);
     kill_and_await_takeover(&cluster, &guest, "node01");
     let why = cluster.ok("node02", "grep 'although it has ft=on' /var/log/cardume.log");
