@@ -201,6 +201,12 @@ mod tests {
 
     use super::*;
 
+    #[tokio::test]
+    async fn a_directory_is_no_cd_image() {
+        let need = Need::Cdrom { parameter: "cd".into(), path: "/".into(), unprivileged: false };
+        assert!(probe_file(&need).await.is_err_and(|why| why.contains("not a file")));
+    }
+
     #[test]
     fn a_file_that_only_root_can_read_is_of_no_use_to_qemu() {
         let directory = tempfile::tempdir_in("/var/tmp").unwrap();

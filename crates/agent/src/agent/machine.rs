@@ -411,7 +411,6 @@ mod tests {
             ("disk_iops=10000001", "disk_iops can be at most"),
             ("cpu_max=3", "between its vcpus"),
             ("cpu_sockets=1,cpu_cores=2,cpu_threads=1", "4 vcpus"),
-            ("cdrom2_image_path=/", "not a file"),
             ("boot_order=cdrom", "needs a cdrom_image_path"),
             ("vnc_bind_address=0.0.0.0,vnc_password_file=/dev/zero", "not a regular file"),
             ("vnc_bind_address=0.0.0.0,vnc_x509_path=/", "need vnc_tls"),

@@ -19,7 +19,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Shorter waits are not reported.
 const MIN_WAIT_MS: u64 = 1000;
 /// How long a wait is still reported. The next request of a slow disk starts from zero, which is no recovery.
-const WAIT_MEMORY: Duration = Duration::from_secs(10);
+const WAIT_TTL: Duration = Duration::from_secs(10);
 
 /// Keeps the facts about replicas current, until it is dropped.
 pub(super) async fn watch(member: &Member, facts: &Mutex<StorageFacts>) {
@@ -47,7 +47,7 @@ pub(super) async fn watch(member: &Member, facts: &Mutex<StorageFacts>) {
         answered = Instant::now();
 
         let mut delays = BTreeMap::<DiskId, DiskDelays>::new();
-        waits.retain(|(seen, ..)| seen.elapsed() < WAIT_MEMORY);
+        waits.retain(|(seen, ..)| seen.elapsed() < WAIT_TTL);
         for (report, now) in &replicas {
             if now.request_ms.max(now.device_ms) >= MIN_WAIT_MS {
                 waits.push((answered, report.disk, now.clone()));

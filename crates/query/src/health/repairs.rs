@@ -69,7 +69,7 @@ fn restart(state: &State, instance: &Instance, problem: &Problem, now: Timestamp
     if hv.health_restart == 0 || hv.health_check.is_none() || instance.want != AdminState::Up || has_other_cause {
         return None;
     }
-    // The problem outlasts a restart or takeover. The outage begins anew with it, so it tells whether the guest may
+    // The problem outlasts a restart or takeover. The outage begins again with it, so it tells whether the guest may
     // still be booting.
     let record = state
         .availability

@@ -151,7 +151,7 @@ mod long {
         cluster.start("node02").unwrap();
         wait_for_words(&cluster, &["db is being resynchronised"]);
         // It needs the instance's lock, and inactive disks.
-        cluster.ok("node01", "cardume instance rename --no-name-check --no-ip-check -f db data");
+        cluster.ok("node01", "cardume instance rename --no-name-check --no-ip-check db data");
         wait_for_words(&cluster, &["data has only one copy"]);
         cluster.ok("node01", "cardume cluster modify -D drbd:c-min-rate=0,c-max-rate=0");
         wait_for_health(&cluster, "node01");

@@ -141,7 +141,8 @@ fn wait_for_checkpoint(cluster: &Cluster, backup: &str) {
             if age.is_some_and(|age| age.parse::<u128>().unwrap() < waited.as_millis()) {
                 break;
             }
-            let logs = || ["node01", "node02"].map(|node| cluster.run(node, "tail /var/log/cardume/instances/*").stdout);
+            let logs =
+                || ["node01", "node02"].map(|node| cluster.run(node, "tail /var/log/cardume/instances/*").stdout);
             assert!(waited < 2 * WAIT_TIMEOUT, "{backup} has no new checkpoint:\n{}", logs().join("\n"));
         }
     }

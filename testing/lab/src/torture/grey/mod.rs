@@ -21,7 +21,7 @@ use super::{FIRST_GUEST, FaultOutcome};
 use crate::{Api, Lab};
 
 /// How long a guest may be silent while the cluster is.
-const SILENCE_LIMIT: Duration = Duration::from_secs(15);
+const SILENCE_THRESHOLD: Duration = Duration::from_secs(15);
 /// Timeout for naming a fault, and for working around it.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(75);
 /// How long `status` has to stay OK.
@@ -148,7 +148,7 @@ fn await_diagnosis(lab: &Lab, monitor: &GuestMonitor<'_>, fault: &GreyFault, nod
         sleep(POLL_INTERVAL);
         let silences = monitor.silences(injected);
         let (report, alerts) = (status(lab)?, alerts(lab)?);
-        if silences.iter().any(|silence| *silence >= SILENCE_LIMIT) && fault.effect != Effect::Restart {
+        if silences.iter().any(|silence| *silence >= SILENCE_THRESHOLD) && fault.effect != Effect::Restart {
             ensure!(
                 !report.problems.is_empty(),
                 "a guest has been silent for 15 s, and status says: {}",
@@ -204,7 +204,8 @@ fn heal(lab: &Lab, node: &str) -> anyhow::Result<Vec<String>> {
         if let Some(command) =
             advised.map(|command| command.replace("NODE", node)).filter(|new| !commands.contains(new))
         {
-            lab.run_checked(node, &command)?;
+            // `status` judges the result. A repair exits with 1 because it has found a difference.
+            lab.node(node)?.exec(command.split(' '))?;
             commands.push(command);
         }
         // The cluster has said how long that takes: up to 16 minutes for a replica that was often slow.
