@@ -50,6 +50,8 @@ pub struct Net {
     pub cut: BTreeSet<(usize, usize)>,
     /// Whether a connection stalls at its first frame with disk data, as on a path with a wrong MTU.
     pub drops_data: bool,
+    /// A node whose connections alone do so.
+    pub drops_data_of: Option<usize>,
     accepted: u64,
 }
 
@@ -74,6 +76,10 @@ impl Net {
         let id = *self.by_end.get(&end)?;
         let side = usize::from(self.connections[id].ends[0] != Some(end));
         self.connections[id].open[side].then_some((id, side))
+    }
+
+    fn drops_data_on(&self, id: usize) -> bool {
+        self.drops_data || self.drops_data_of.is_some_and(|node| self.connections[id].nodes.contains(&node))
     }
 
     fn is_cut(&self, id: usize, from: usize) -> bool {
@@ -115,7 +121,7 @@ pub trait Network {
         let (now, faults, rng) = self.conditions();
         let delay = if faults && rng.chance(2) { rng.range(2_000, 300_000) } else { rng.range(50, 1_000) };
         let has_data = matches!(segment, Segment::Frame(Frame::Write { .. } | Frame::Copy { .. } | Frame::Data { .. }));
-        let cut = self.net().is_cut(id, side) || self.net().drops_data && has_data;
+        let cut = self.net().is_cut(id, side) || has_data && self.net().drops_data_on(id);
         let connection = &mut self.net().connections[id];
         if cut || !connection.stalled[side].is_empty() {
             return connection.stalled[side].push_back(segment);

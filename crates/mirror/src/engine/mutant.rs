@@ -103,4 +103,10 @@ pub enum Mutant {
     SlowReplicaKept,
     /// O7: a slow replica is dropped although the replicas are known to differ.
     SlowReplicaDroppedDespiteDifference,
+    /// 5.6: the copies that were planned from a lost source are still awaited.
+    CopiesOutliveSource,
+    /// 5.6: a promotion without a source waits for all members, although one would do.
+    WaitsForEverySource,
+    /// R1: a member is read first however often that has failed.
+    FailedReadsForgotten,
 }

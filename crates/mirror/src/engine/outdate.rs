@@ -14,6 +14,7 @@ impl Primary {
     /// Closes a replica's link and handles the consequences.
     pub fn drop_link(&mut self, base: &mut Base, rid: ReplicaId) {
         self.end_hold_if_answered(base, rid);
+        self.count_failed_read(base, rid);
         let Some(peer) = self.peers.get_mut(&rid) else { return };
         let was = peer.stage;
         if was == Stage::Member {
@@ -33,6 +34,9 @@ impl Primary {
         self.byes.remove(&rid);
         if !self.must_ack.contains(&rid) {
             self.stop_waiting_for(rid);
+            if self.step == Step::Reconcile && self.source == Some(rid) {
+                self.on_source_lost(base);
+            }
             return;
         }
         match was {
@@ -43,11 +47,7 @@ impl Primary {
                 }
                 self.outdating.insert(rid);
             }
-            // It is the promotion's source, so wait for it indefinitely.
-            Stage::Ready if self.source == Some(rid) => {
-                self.source = None;
-                self.step = Step::Greet(Micros(u64::MAX));
-            }
+            Stage::Ready if self.source == Some(rid) => self.on_source_lost(base),
             Stage::Ready => {
                 self.outdating.insert(rid);
             }

@@ -105,6 +105,8 @@ pub(super) struct Peer {
     pub lag: Lag,
     /// When it last answered a copy.
     pub last_copied: Micros,
+    /// How often it was lost during a read, or could not read for a copy (R1).
+    pub failed_reads: u64,
     pub retry_at: Micros,
     /// Its last reply to a Hello.
     pub state: Option<Box<ReplicaState>>,
@@ -152,6 +154,7 @@ impl Peer {
             hold: None,
             lag: Lag::default(),
             last_copied: now,
+            failed_reads: 0,
             retry_at: now,
             state: None,
             boot: None,

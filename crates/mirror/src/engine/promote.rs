@@ -152,6 +152,12 @@ impl Primary {
 
     /// Waits until every other member has answered or timed out (step 3).
     fn greet(&mut self, base: &mut Base, until: Micros) {
+        // A wait without a deadline is for a source, and ends `t_out` after one has connected.
+        let connected = self.intact_peers().filter_map(|peer| peer.waiting_since).min();
+        let until = match connected.filter(|_| !base.is_mutant(Mutant::WaitsForEverySource)) {
+            Some(since) if until == Micros(u64::MAX) => since.plus_ms(base.cfg.t_out_strict_ms),
+            _ => until,
+        };
         let others: Vec<ReplicaId> =
             self.in_sync.intersection(&self.must_ack).copied().filter(|rid| *rid != self.own).collect();
         for rid in others {
@@ -184,17 +190,36 @@ impl Primary {
         self.start_copies(base);
     }
 
+    /// Returns the other members that have answered with their window.
+    fn intact_peers(&self) -> impl Iterator<Item = &Peer> {
+        self.peers.values().filter(|peer| {
+            let has_window = peer.state.as_ref().is_some_and(|state| state.window.is_some());
+            !peer.local && peer.stage == Stage::Ready && has_window && !self.outdating.contains(&peer.rid)
+        })
+    }
+
+    /// Returns to step 3, to wait for any source. The targets of its copies are greeted again, because a new link drains
+    /// their I/O and reports the windows that those copies have changed.
+    pub fn on_source_lost(&mut self, base: &mut Base) {
+        let was_copying = self.step == Step::Reconcile && !base.is_mutant(Mutant::CopiesOutliveSource);
+        (self.source, self.step) = (None, Step::Greet(Micros(u64::MAX)));
+        if was_copying {
+            self.peers.values_mut().for_each(|peer| peer.todo = Default::default());
+            for rid in Vec::from_iter(self.intact_peers().map(|peer| peer.rid)) {
+                // One that is lost while it is ready would be outdated.
+                self.peers.entry(rid).and_modify(|peer| peer.stage = Stage::Down);
+                self.drop_link(base, rid);
+            }
+        }
+    }
+
     /// Chooses the replica whose content is authoritative.
     fn choose_source(&mut self, base: &mut Base) -> Option<ReplicaId> {
         let own_member = self.in_sync.contains(&self.own) && !base.failed;
         if own_member && base.boot.valid {
             return Some(self.own);
         }
-        let intact = |peer: &&Peer| {
-            let window = peer.state.as_ref().is_some_and(|state| state.window.is_some());
-            !peer.local && peer.stage == Stage::Ready && window && !self.outdating.contains(&peer.rid)
-        };
-        let other = self.peers.values().find(intact).map(|peer| peer.rid);
+        let other = self.intact_peers().min_by_key(|peer| peer.failed_reads).map(|peer| peer.rid);
         match other {
             Some(other) => {
                 if self.in_sync.contains(&self.own) {

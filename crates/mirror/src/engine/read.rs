@@ -7,6 +7,7 @@ use model::ReplicaId;
 use super::base::{Base, IoPurpose};
 use super::effect::{Effect, GuestError, GuestReply, Io};
 use super::event::RequestId;
+use super::mutant::Mutant;
 use super::peer::{Peer, Stage};
 use super::primary::Primary;
 use crate::wire::{Content, Frame, Range};
@@ -40,7 +41,8 @@ impl Primary {
                 peer.stage == Stage::Member && self.must_ack.contains(&peer.rid) && !read.failed.contains(&peer.rid)
             };
             let own = self.peers.get(&self.own).filter(can);
-            let Some(peer) = own.or_else(|| self.peers.values().find(can)) else {
+            let Some(peer) = own.or_else(|| self.peers.values().filter(can).min_by_key(|peer| peer.failed_reads))
+            else {
                 let lost_all = self.must_ack.iter().all(|rid| read.failed.contains(rid));
                 if lost_all {
                     base.out.push(Effect::Reply(read.request, GuestReply::Error(GuestError::BackingFailed)));
@@ -85,6 +87,16 @@ impl Primary {
     /// ended may not know that it was replaced.
     pub fn has_lease(&self, base: &Base) -> bool {
         base.lease || base.may_write_alone()
+    }
+
+    /// Counts a failure against a replica if it is being read. A reconnection does not undo that: a link with a wrong
+    /// MTU passes every handshake.
+    pub fn count_failed_read(&mut self, base: &Base, rid: ReplicaId) {
+        let is_read = self.reads.values().any(|read| read.asked == Some(rid))
+            || self.copies.values().any(|copy| copy.source == Some(rid));
+        if is_read && !base.is_mutant(Mutant::FailedReadsForgotten) {
+            self.peers.entry(rid).and_modify(|peer| peer.failed_reads += 1);
+        }
     }
 
     /// Makes the reads sent to a lost replica pending again.

@@ -28,7 +28,7 @@ pub(super) struct Copy {
     /// For a repair: the only replica allowed as its source (R3).
     repair_from: Option<ReplicaId>,
     /// The replica that is read, chosen once the range is locked.
-    source: Option<ReplicaId>,
+    pub source: Option<ReplicaId>,
     /// Digests of the source and the target, if they are compared first. `Some(None)` means unreadable.
     digests: [Option<Option<Digest>>; 2],
 }
@@ -370,7 +370,10 @@ impl Primary {
             Some(source) if self.step < Step::Serve => source,
             _ => self.own,
         };
-        self.peers.get(&first).filter(holds).or_else(|| self.peers.values().find(holds))
+        self.peers
+            .get(&first)
+            .filter(holds)
+            .or_else(|| self.peers.values().filter(holds).min_by_key(|peer| peer.failed_reads))
     }
 
     /// Starts a copy whose range is now locked: reads it, or compares digests first.
@@ -430,6 +433,11 @@ impl Primary {
             // A local read error fails the local replica, so it is not chosen as a source again.
             if copy.source == Some(self.own) {
                 base.fail();
+            } else if let Some(source) = copy.source {
+                if self.step == Step::Reconcile {
+                    return self.drop_link(base, source);
+                }
+                self.count_failed_read(base, source);
             }
             return self.abort_copy(base, id);
         };

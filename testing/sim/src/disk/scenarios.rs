@@ -8,6 +8,7 @@ mod idle;
 mod links;
 mod rewind;
 mod slow;
+mod sources;
 mod stuck;
 
 use mirror::engine::{Event, Mutant, PeerStatus, Replica, RoleStatus, Status};

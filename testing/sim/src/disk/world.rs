@@ -218,6 +218,7 @@ impl World {
         self.log_down = false;
         // The connections that have stalled stay so, and must time out.
         self.net.drops_data = false;
+        self.net.drops_data_of = None;
         for (from, to) in std::mem::take(&mut self.net.cut) {
             self.after(0, Ev::Heal(from, to));
         }
