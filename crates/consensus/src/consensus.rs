@@ -358,6 +358,10 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
         self.timers.quorum_age(&self.raft.metrics().borrow_watched())
     }
 
+    fn yield_if_stalled(&self) {
+        self.timers.yield_if_stalled(&self.raft.metrics().borrow_watched());
+    }
+
     fn record_round(&self) {
         self.timers.record_round();
     }

@@ -54,6 +54,10 @@ struct Inner<Rt: AsyncRuntime> {
     acknowledged: Option<(Vote, Option<LogId>)>,
     /// On a leader: the term and the start of the last lease round that each other voter has confirmed.
     confirmed: BTreeMap<u64, (u64, Rt::Instant)>,
+    /// On a leader with uncommitted entries: its term and applied index, and since when they are known to be unchanged.
+    stalled: Option<(u64, Option<u64>, Rt::Instant)>,
+    /// The term in which this leader has stopped sending, and when.
+    yielded: Option<(u64, Rt::Instant)>,
 }
 
 impl<Rt: AsyncRuntime> Timers<Rt> {
@@ -67,6 +71,8 @@ impl<Rt: AsyncRuntime> Timers<Rt> {
             saving: false,
             acknowledged: None,
             confirmed: BTreeMap::new(),
+            stalled: None,
+            yielded: None,
         };
         Arc::new(Self { inner: Mutex::new(inner), on_round: Notify::new() })
     }
@@ -95,6 +101,29 @@ impl<Rt: AsyncRuntime> Timers<Rt> {
         if inner.message.is_some_and(|at| at.elapsed() < limit) || inner.config.is_mutant(Mutant::RoundsAloneCount) {
             (inner.leader, inner.contact) = (now, now);
         }
+    }
+
+    /// See [`crate::Log::yield_if_stalled`].
+    pub(crate) fn yield_if_stalled(&self, metrics: &RaftMetrics<Types<Rt>>) {
+        let (term, applied) = (metrics.current_term, metrics.last_applied.map(|id| id.index));
+        let waits = metrics.state == ServerState::Leader && metrics.last_log_index > applied && !self.is_yielding(term);
+        let (mut inner, now) = (self.inner.lock(), Rt::Instant::now());
+        let since =
+            inner.stalled.filter(|(of, index, _)| (*of, *index) == (term, applied)).map_or(now, |(.., since)| since);
+        inner.stalled = waits.then_some((term, applied, since));
+        if waits
+            && since.elapsed() >= inner.config.propose_timeout
+            && !inner.config.is_mutant(Mutant::StalledLeaderStays)
+        {
+            tracing::warn!(term, "this leader's entries do not arrive; pausing its heartbeats for an election");
+            (inner.stalled, inner.yielded) = (None, Some((term, now)));
+        }
+    }
+
+    /// Whether the leader of `term` is silent. That outlasts V4 and the election timeout of a witness.
+    pub(crate) fn is_yielding(&self, term: u64) -> bool {
+        let inner = self.inner.lock();
+        inner.yielded.is_some_and(|(of, since)| of == term && since.elapsed() < 5 * inner.config.idle_heartbeat())
     }
 
     /// See [`crate::Log::record_confirmation`].

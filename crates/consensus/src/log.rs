@@ -197,6 +197,10 @@ pub trait Log: Send + Sync {
     /// Records that this member has confirmed a lease round of its leader, which counts as a heartbeat (protocol, V4).
     fn record_round(&self);
 
+    /// Call this periodically while a link of this member drops large packets. A leader that has committed none of its
+    /// entries meanwhile lets the others elect another (protocol, V5).
+    fn yield_if_stalled(&self);
+
     /// On the leader of `term`, records that `voter` has called [`Self::record_round`] for a round of this age.
     fn record_confirmation(&self, voter: NodeId, term: u64, age: Duration);
 

@@ -13,6 +13,8 @@ pub enum Mutant {
     LateRoundsCount,
     /// V4: a follower accepts lease rounds in place of all Raft messages.
     RoundsAloneCount,
+    /// V5: a leader whose entries do not arrive keeps sending heartbeats.
+    StalledLeaderStays,
     /// B5: a member learns the counts only of those that it exchanges messages with.
     WriteCountsNotShared,
     /// B6: a member takes part although a peer knows a higher count of its store.

@@ -236,6 +236,9 @@ impl<Rt: AsyncRuntime> RaftNetworkV2<Types<Rt>> for Peer<Rt> {
         request: AppendEntriesRequest<Types<Rt>>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types<Rt>>, Failure<Rt>> {
+        if self.timers.is_yielding(request.vote.leader_id.term) {
+            return Err(unreachable("this leader waits for an election"));
+        }
         self.batch_for_learner(request.entries.len()).await;
         let empty = request.entries.is_empty();
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);

@@ -11,6 +11,7 @@
 
 #[path = "../common/mod.rs"]
 mod common;
+mod mtu;
 mod oracle;
 mod rewind;
 mod rounds;

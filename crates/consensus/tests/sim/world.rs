@@ -57,6 +57,8 @@ struct Inner {
     disks: BTreeMap<u64, Disk>,
     /// Directed pairs of nodes between which messages are dropped.
     cut: BTreeSet<(u64, u64)>,
+    /// A node that can neither send nor receive a large request.
+    wrong_mtu: Option<u64>,
     /// Whether random message loss is turned off. Messages are still delayed.
     is_lossless: bool,
     /// Whether the network is a LAN: no loss, and delays under a millisecond.
@@ -113,7 +115,10 @@ impl Transport for SimTransport {
             self.delay().await;
             let member = self.world.inner().members.get(&to.0).map(|member| Arc::clone(&member.log));
             let member = member.ok_or_else(|| TransportError::Unreachable("off".into()))?;
-            if !self.is_delivered(self.from, to.0) {
+            let has_wrong_mtu = self.world.inner().wrong_mtu.is_some_and(|node| [self.from, to.0].contains(&node));
+            if !self.is_delivered(self.from, to.0)
+                || has_wrong_mtu && serde_json::to_vec(&request).unwrap().len() > 1500
+            {
                 return std::future::pending().await;
             }
             if chance(2) && !self.world.inner().lan {
@@ -163,6 +168,10 @@ impl World {
 
     pub fn member(&self, node: u64) -> Arc<Consensus<Rt>> {
         Arc::clone(&self.inner().members[&node].log)
+    }
+
+    pub fn drop_large_requests(&self, node: u64) {
+        self.inner().wrong_mtu = Some(node);
     }
 
     pub fn slow_down(&self, node: u64, fsync: Duration) {
