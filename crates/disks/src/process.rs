@@ -18,6 +18,9 @@ const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the lock, which others take briefly to find its holder.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(10);
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+/// The seconds without an answer after which the replica manager counts as stuck.
+const STUCK_SECONDS: u32 = 15;
 
 /// Runs the disk process of `run_dir`, which must exit when this returns. After `stop` it closes its replicas cleanly.
 ///
@@ -39,6 +42,7 @@ pub async fn run(run_dir: &Path, stop: impl Future<Output = ()>) -> Result<()> {
     tokio::select! {
         ended = server.run() => return ended,
         () = stopping => {}
+        () = stuck(&server) => return Err(Error(format!("its replica manager has been stuck for {STUCK_SECONDS} s; the guard starts another"))),
         () = server.link.run(run_dir) => tracing::info!("the guard is of a version without a disk process; exiting"),
         () = superseded(&server) => tracing::info!("the guard is of another build; exiting for its disk process"),
     }
@@ -54,6 +58,21 @@ async fn lock(path: &Path) -> Result<File> {
         sleep(RETRY_DELAY).await;
     }
     Err(Error(format!("another disk process holds {}; only the guard should start one", path.display())))
+}
+
+/// Resolves when the replica manager is stuck, which the heartbeats do not show (K6).
+async fn stuck(server: &Server) {
+    'pings: loop {
+        guard::next_tick(PING_INTERVAL).await;
+        let mut ping = std::pin::pin!(server.ping());
+        // Counted singly, so that a pause of the whole process counts only once.
+        for _ in 0..STUCK_SECONDS {
+            if timeout(Duration::from_secs(1), &mut ping).await.is_ok() {
+                continue 'pings;
+            }
+        }
+        return;
+    }
 }
 
 /// Resolves when there has been no guard for a while, and there is no daemon.

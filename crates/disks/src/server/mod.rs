@@ -79,6 +79,17 @@ impl Server {
         self.ending.send_replace(Some(Ok(())));
     }
 
+    /// Resolves if the threads of the manager and of its replicas run.
+    pub async fn ping(&self) {
+        let Some(manager) = self.started.get().map(|(manager, _)| Arc::clone(manager)) else { return };
+        POOL.run(async move {
+            // One stuck thread of the pool may hold its timers and sockets.
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            manager.ping().await;
+        })
+        .await;
+    }
+
     pub fn has_daemon(&self) -> bool {
         self.received.try_lock().is_err()
     }

@@ -367,6 +367,14 @@ impl ReplicaManager {
         all
     }
 
+    /// Resolves once the manager's locks were free and each replica's thread has run a task. It waits for no device.
+    pub async fn ping(&self) {
+        drop(self.shared.removed.lock());
+        let slots = self.shared.slots.borrow().by_disk.clone();
+        let drivers = slots.values().filter_map(|slot| slot.current_driver());
+        futures::future::join_all(drivers.map(|driver| driver.runtime().spawn(async {}))).await;
+    }
+
     /// Returns when this node's replica of a disk was last written to or opened, if known.
     pub async fn last_change(&self, disk: DiskId) -> Option<std::time::Instant> {
         let driver = self.shared.slot(disk)?.current_driver()?;
