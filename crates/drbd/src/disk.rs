@@ -1,11 +1,13 @@
 //! Controls one DRBD disk on this node: applies the replicated state to the kernel, and commits what it observes.
 
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use model::links::NodeNetwork;
 use model::{Command, DiskId, Instance, KernelDrbd, Mirror, MirrorMode, NodeGeneration, ReplicaId, RunId, State};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -102,13 +104,17 @@ impl View {
             split: context.file(disk, own, SPLIT).exists(),
             grown: device_size(kernel.minor) < size_mib << 20,
         };
+        let network = state.unencrypted_network();
         let config = Config {
             kernel: KernelDrbd { secret: context.authority.drbd_secret(state, &kernel)?, ..kernel },
             device: device_of(context, disk, own)?,
             size_mib,
-            nodes: [state.nodes.get(&context.node)?.secondary_ip, peer_node.secondary_ip],
+            nodes: [state.nodes.get(&context.node)?, peer_node].map(|node| network.address(node)),
             allow_two_primaries: facts.migrating,
-            rates: views::rates(state, context.node),
+            rates: match network {
+                NodeNetwork::Primary => views::current_rates(state, instance.primary),
+                NodeNetwork::Secondary => views::rates(state, context.node),
+            },
             stretch: views::stretch(state),
             fence: fence_command(context, disk),
             split: context.file(disk, own, SPLIT),
@@ -150,13 +156,17 @@ impl View {
         self.commit(context, disk, |(disk, by, epoch, ver)| Command::Outdate { disk, by, epoch, ver, replicas })
             .await?;
         let (path, last) = (context.file(disk, self.own, LAST), self.mirror.ver.next());
-        write_marker(&path, &format!("{last}\n"))
+        write_marker(&path, &format!("{last}\n")).await
     }
 }
 
 /// Writes a marker file. The error names it.
-fn write_marker(path: &Path, text: &str) -> Result<(), String> {
-    write(path, text).map_err(|error| format!("{}: {error}", path.display()))
+async fn write_marker(path: &Path, text: &str) -> Result<(), String> {
+    let (owned, text) = (path.to_owned(), text.to_owned());
+    let written = tokio::task::spawn_blocking(move || write(&owned, &text)).await;
+    written
+        .unwrap_or_else(|error| Err(std::io::Error::other(error)))
+        .map_err(|error| format!("{}: {error}", path.display()))
 }
 
 /// The disk, and the primary, epoch and version that a command is conditional on.
@@ -252,6 +262,7 @@ impl Disk {
             ended_run: ended_run.subscribe(),
             allow_two_primaries: None,
             secret: None,
+            addresses: None,
             last: None,
             stopped,
             is_own: false,
@@ -398,6 +409,8 @@ struct DiskTask {
     allow_two_primaries: Option<bool>,
     /// The shared secret last given to the kernel.
     secret: Option<model::Uuid>,
+    /// The kernel is known to have no connection between other addresses than these.
+    addresses: Option<[Ipv4Addr; 2]>,
     /// The last step executed.
     last: Option<Step>,
     stopped: watch::Receiver<bool>,
@@ -465,12 +478,16 @@ impl DiskTask {
             self.claim(view.kernel.minor).await?;
             self.is_own = true;
         }
+        if self.addresses != Some(view.config.nodes) {
+            self.change_network(view).await?;
+            return Ok(true);
+        }
         let split = self.context.file(self.id, view.own, SPLIT);
         if view.facts.split
             && fs::metadata(&split).is_ok_and(|it| it.len() == 0)
             && let Ok(generations) = self.resource.output(&["get-gi"]).await
         {
-            write_marker(&split, &generations)?;
+            write_marker(&split, &generations).await?;
         }
         if self.secret.replace(view.config.kernel.secret) != Some(view.config.kernel.secret) {
             // Force an `AllowTwo` step, which also sets the secret. An open connection stays up.
@@ -487,6 +504,18 @@ impl DiskTask {
         self.execute(step, view, &seen).await?;
         self.progress.send_modify(|progress| progress.failed = None);
         Ok(true)
+    }
+
+    /// Follows a change of the network (protocol, N4). To the rules, that is a lost link.
+    async fn change_network(&mut self, view: &View) -> Result<(), String> {
+        self.configure(view)?;
+        self.resource.move_connection(view.config.nodes).await?;
+        // A detached device gets its rates when it is attached.
+        if let Err(why) = self.resource.set_rates(&view.config).await {
+            tracing::info!(disk = %self.id, why, "cannot set the resync rates");
+        }
+        self.addresses = Some(view.config.nodes);
+        Ok(())
     }
 
     fn configure(&mut self, view: &View) -> Result<(), String> {
@@ -515,9 +544,10 @@ impl DiskTask {
         self.configure(view)?;
         if recorded != MADE {
             self.resource.run(&["create-md", "--force"]).await?;
-            write_marker(&marker, MADE)?;
+            write_marker(&marker, MADE).await?;
         }
         self.resource.run(&["up"]).await?;
+        self.addresses = Some(view.config.nodes);
         (self.allow_two_primaries, self.secret) =
             (Some(view.config.allow_two_primaries), Some(view.config.kernel.secret));
         Ok(())
@@ -527,7 +557,7 @@ impl DiskTask {
         self.configure(view)?;
         let (context, disk) = (self.context.clone(), self.id);
         if matches!(step, Step::Promote | Step::PromoteOutdated) && !view.facts.served {
-            write_marker(&context.file(disk, view.own, SERVED), "")?;
+            write_marker(&context.file(disk, view.own, SERVED), "").await?;
         }
         match step {
             Step::AllowTwo(two) => {

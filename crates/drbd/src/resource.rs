@@ -1,6 +1,6 @@
 //! A disk as a DRBD resource. Its configuration file is regenerated from the replicated state whenever it is needed.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 
 use fsutil::{Durability, atomic_write};
@@ -45,8 +45,7 @@ impl Config {
         let Self { kernel, device, size_mib, nodes, allow_two_primaries: two, rates, stretch, fence, split } = self;
         let KernelDrbd { minor, port, secret } = kernel;
         let (two, device, split) = (if *two { "yes" } else { "no" }, device.display(), split.display());
-        let rate = |bytes: u64| if bytes == 0 { MAX_RATE_KIB } else { (bytes / 1024).clamp(1, MAX_RATE_KIB) };
-        let (min_rate, max_rate) = (rate(rates.0), rate(rates.1));
+        let (min_rate, max_rate) = (rate_kib(rates.0), rate_kib(rates.1));
         // DRBD pings after three idle seconds. The timeout is in tenths of a second: 1 s, scaled, up to DRBD's maximum
         // of 30 s.
         let ping_timeout = (10.0 * stretch).clamp(10.0, 300.0) as u32;
@@ -90,32 +89,36 @@ impl Resource {
     pub async fn output(&self, args: &[&str]) -> Result<String, String> {
         let mut command = Command::new("drbdadm");
         command.arg("-c").arg(&self.file).args(args).arg(self.disk.to_string());
-        command.env("LC_ALL", "C").stdin(std::process::Stdio::null());
-        let failed = |why: &str| format!("drbdadm {}: {}", args.join(" "), why.trim());
-        let output = command.output().await.map_err(|error| match error.kind() {
-            std::io::ErrorKind::NotFound => failed("not installed (Debian package drbd-utils)"),
-            _ => failed(&error.to_string()),
-        })?;
-        if output.status.success() {
-            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+        output_of(command).await.map_err(|why| format!("drbdadm {}: {why}", args.join(" ")))
+    }
+
+    /// Gives the resync rates to an attached device.
+    pub async fn set_rates(&self, config: &Config) -> Result<(), String> {
+        let (min, max) = (rate_kib(config.rates.0), rate_kib(config.rates.1));
+        let minor = config.kernel.minor.to_string();
+        drbdsetup(&["disk-options", &minor, &format!("--c-min-rate={min}k"), &format!("--c-max-rate={max}k")])
+            .await
+            .map(drop)
+    }
+
+    /// Replaces the connection if it has other addresses. DRBD 8.4 knows it only by these, so `drbdadm` would not find it.
+    pub async fn move_connection(&self, nodes: [Ipv4Addr; 2]) -> Result<(), String> {
+        let shown = drbdsetup(&["show", &self.disk.to_string()]).await?;
+        if let Some((own, peer)) = address_in(&shown, "_this_host").zip(address_in(&shown, "_remote_host"))
+            && [*own.ip(), *peer.ip()] != nodes
+        {
+            drbdsetup(&["disconnect", &format!("ipv4:{own}"), &format!("ipv4:{peer}"), "--force"]).await?;
+            self.run(&["connect"]).await?;
         }
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        Err(failed(&stderr.lines().map(str::trim).collect::<Vec<_>>().join("; ")))
+        Ok(())
     }
 
     /// Takes the resource down; no configuration file is needed. An unknown resource is not an error.
     /// Fails with the error output of `drbdsetup`, e.g. if the device is open.
     pub async fn down(&self) -> Result<(), String> {
-        let mut command = Command::new("drbdsetup");
-        command.arg("down").arg(self.disk.to_string()).env("LC_ALL", "C").stdin(std::process::Stdio::null());
-        match command.output().await {
-            Ok(output) if output.status.success() => Ok(()),
-            Ok(output) => {
-                let stderr = String::from_utf8_lossy(&output.stderr);
-                let unknown = stderr.contains("No such resource") || stderr.contains("Unknown resource");
-                if unknown { Ok(()) } else { Err(format!("drbdsetup down: {}", stderr.trim())) }
-            }
-            Err(error) => Err(format!("drbdsetup down: {error}")),
+        match drbdsetup(&["down", &self.disk.to_string()]).await {
+            Err(why) if why.contains("No such resource") || why.contains("Unknown resource") => Ok(()),
+            outcome => outcome.map(drop),
         }
     }
 
@@ -124,4 +127,32 @@ impl Resource {
         // The file is on a tmpfs and is regenerated when needed.
         let _ = std::fs::remove_file(&self.file);
     }
+}
+
+fn rate_kib(bytes: u64) -> u64 {
+    if bytes == 0 { MAX_RATE_KIB } else { (bytes / 1024).clamp(1, MAX_RATE_KIB) }
+}
+
+/// Returns the address in a section of `drbdsetup show`.
+fn address_in(shown: &str, section: &str) -> Option<SocketAddrV4> {
+    shown.split_once(section)?.1.split_once("ipv4")?.1.split(';').next()?.trim().parse().ok()
+}
+
+async fn drbdsetup(args: &[&str]) -> Result<String, String> {
+    let mut command = Command::new("drbdsetup");
+    command.args(args);
+    output_of(command).await.map_err(|why| format!("drbdsetup {}: {why}", args.join(" ")))
+}
+
+/// Runs a program of DRBD. The error is its error output, on one line.
+async fn output_of(mut command: Command) -> Result<String, String> {
+    command.env("LC_ALL", "C").stdin(std::process::Stdio::null());
+    let output = command.output().await.map_err(|error| match error.kind() {
+        std::io::ErrorKind::NotFound => "not installed (Debian package drbd-utils)".to_owned(),
+        _ => error.to_string(),
+    })?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    Err(Vec::from_iter(String::from_utf8_lossy(&output.stderr).trim().lines().map(str::trim)).join("; "))
 }

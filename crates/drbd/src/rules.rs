@@ -155,6 +155,10 @@ pub fn next(facts: Facts, seen: &DeviceStatus, two: Option<bool>) -> Option<Step
     }
     // Writes that only this node has are preserved until an operator discards them.
     let is_fork = (facts.alone || facts.forked || facts.has_unexplained_writes()) && !facts.owns;
+    // Reattaching may never succeed, and the guest needs the peer's data.
+    if facts.serves && seen.disk == DiskState::Diskless && seen.connection == Connection::StandAlone {
+        return Some(Step::Connect { discard: false });
+    }
     // A device that failed while in use is reattached only after the failure is committed.
     if seen.disk == DiskState::Diskless && !(primary && facts.own_in_sync) {
         return Some(Step::Attach);
@@ -277,6 +281,7 @@ mod tests {
             "
             own peer        | one | Connected ro:Secondary/Primary ds:Diskless/UpToDate C r-----   | Attach
             serves own peer | one | WFConnection ro:Primary/Unknown ds:Diskless/DUnknown C s-----  | -
+            serves peer     | one | StandAlone ro:Primary/Unknown ds:Diskless/DUnknown   s-----    | Connect { discard: false }
             serves peer     | one | Connected ro:Primary/Secondary ds:Diskless/UpToDate C r-----   | Attach
             ",
         );

@@ -46,8 +46,12 @@ impl NodeNetwork {
 impl State {
     /// Returns whether the settings let a node's replication use the primary network.
     pub fn allows_fallback(&self, node: NodeId) -> bool {
+        self.is_switched_on("fallback", node)
+    }
+
+    fn is_switched_on(&self, parameter: &str, node: NodeId) -> bool {
         let params = self.filled_diskparams(DiskTemplate::Drbd, self.group_of(node));
-        self.level >= Level::NINTH && params.get("fallback") == Some(&ParamValue::Bool(true))
+        self.level >= Level::NINTH && params.get(parameter) == Some(&ParamValue::Bool(true))
     }
 
     /// Returns the network over which a node sends disk data and guest memory now.
@@ -58,6 +62,16 @@ impl State {
         } else {
             NodeNetwork::Secondary
         }
+    }
+
+    /// Returns the network that kernel DRBD and private networks use now. Their ends must agree, so it is the same for
+    /// all servers.
+    pub fn unencrypted_network(&self) -> NodeNetwork {
+        let falls_back = |id| {
+            self.replication_network(id) == NodeNetwork::Primary && self.is_switched_on("fallback-unencrypted", id)
+        };
+        let mut servers = self.nodes.iter().filter(|(_, node)| node.vm_capable);
+        if servers.all(|(id, _)| falls_back(*id)) { NodeNetwork::Primary } else { NodeNetwork::Secondary }
     }
 
     /// Returns the address of `to` on the [`replication_network`](Self::replication_network) of `from`.

@@ -200,6 +200,7 @@ pub const DRBD: &[ParamDef] = &[
     def("c-max-rate", Int, "0", "resync rate limit in KiB/s while the guest is idle; 0: no limit"),
     def("c-min-rate", Int, "32768", "resync rate in KiB/s while the guest uses the disk; 0: no limit"),
     def9("fallback", Bool, "true", "replicate over the primary network while the secondary one is failing"),
+    def9("fallback-unencrypted", Bool, "false", "let kernel DRBD and private networks, which lack TLS, fall back too"),
     def(
         "sparse",
         Bool,

@@ -62,12 +62,13 @@ impl Plan {
         let mut plan = Self::default();
         let Some(cluster) = state.cluster.as_ref().filter(|_| is_needed(state, node)) else { return plan };
         let servers = state.nodes.iter().filter(|(_, it)| it.vm_capable);
-        plan.endpoint = state.nodes.get(&node).map(|it| it.secondary_ip);
+        let underlay = state.unencrypted_network();
+        plan.endpoint = state.nodes.get(&node).map(|it| underlay.address(it));
         plan.peers =
-            servers.clone().filter(|(id, it)| **id != node && !it.dead).map(|(_, it)| it.secondary_ip).collect();
+            servers.clone().filter(|(id, it)| **id != node && !it.dead).map(|(_, it)| underlay.address(it)).collect();
         plan.filter = Filter {
             networks: state.networks.values().filter_map(private).collect(),
-            endpoints: servers.map(|(_, it)| it.secondary_ip).collect(),
+            endpoints: servers.map(|(_, it)| underlay.address(it)).collect(),
             nodes: state.nodes.values().flat_map(|it| [it.primary_ip, it.secondary_ip, cluster.address]).collect(),
             services: state.service_addresses().map(|(address, _)| address).collect(),
             ..Filter::default()

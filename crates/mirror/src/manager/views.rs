@@ -54,7 +54,7 @@ pub fn rates(state: &State, node: NodeId) -> (u64, u64) {
 
 /// Like [`rates`], but on the primary network all resyncs from `node` together stay within the lower limit, because
 /// guests and heartbeats need that network too.
-pub(crate) fn current_rates(state: &State, node: NodeId) -> (u64, u64) {
+pub fn current_rates(state: &State, node: NodeId) -> (u64, u64) {
     let (busy, idle) = rates(state, node);
     if state.replication_network(node) == NodeNetwork::Secondary {
         return (busy, idle);
