@@ -103,6 +103,8 @@ pub enum EventKind {
     Resumed,
     /// The virtual CPUs were stopped on purpose.
     Paused,
+    /// The guest has panicked, and goes on to write a crash dump.
+    CrashDump,
     /// The machine was reset and boots again.
     Reset {
         /// The guest did it itself (a reboot).

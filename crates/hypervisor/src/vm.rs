@@ -28,6 +28,13 @@ impl VmId {
         }
     }
 
+    /// Whether its executable has been replaced since it started, as by a security update.
+    pub fn is_outdated(&self) -> bool {
+        let VmId::Process(process) = self else { return false };
+        std::fs::read_link(format!("/proc/{}/exe", process.pid))
+            .is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)"))
+    }
+
     /// Whether the VM is stopped or gone, and so executes nothing until it is resumed.
     pub fn is_stopped_or_gone(&self) -> bool {
         match self {

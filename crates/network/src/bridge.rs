@@ -1,10 +1,14 @@
 //! Bridges, which connect guests' tap devices to a node's uplink.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::TryStreamExt as _;
 use rtnetlink::LinkBridge;
-use rtnetlink::packet_route::link::{BridgeStpState, InfoBridge, InfoKind};
+use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_route::link::{
+    AfSpecBridge, BridgeStpState, BridgeVlanInfoFlags, InfoBridge, InfoKind, LinkAttribute, LinkExtentMask, LinkMessage,
+};
 
 use crate::link::{self, Link};
 use crate::netlink::io_error;
@@ -103,13 +107,11 @@ pub enum Uplink {
     NoCarrier(Vec<String>),
 }
 
-/// Returns the uplink of each bridge, by its name. Every port is an uplink unless it is a tap or a Xen guest's.
+/// Returns the uplink of each bridge, by its name.
 pub async fn uplinks(net: &Netlink) -> Result<BTreeMap<String, Uplink>, Error> {
     let all = link::all(net).await?;
     let state = |bridge: &Link| {
-        let ports = all.iter().filter(|port| port.controller == Some(bridge.index));
-        let uplinks =
-            Vec::from_iter(ports.filter(|port| port.kind != Some(InfoKind::Tun) && !port.name.starts_with("vif")));
+        let uplinks = Vec::from_iter(all.iter().filter(|port| is_uplink(port, bridge)));
         if !bridge.up {
             Uplink::BridgeDown
         } else if uplinks.is_empty() {
@@ -121,6 +123,38 @@ pub async fn uplinks(net: &Netlink) -> Result<BTreeMap<String, Uplink>, Error> {
         }
     };
     Ok(all.iter().filter(|link| is_bridge(link).is_ok()).map(|bridge| (bridge.name.clone(), state(bridge))).collect())
+}
+
+/// Every port is an uplink unless it is a tap or a Xen guest's.
+fn is_uplink(port: &Link, bridge: &Link) -> bool {
+    port.controller == Some(bridge.index) && port.kind != Some(InfoKind::Tun) && !port.name.starts_with("vif")
+}
+
+/// Returns the VLANs that can leave a bridge through an uplink with a carrier; none if it does not filter VLANs.
+pub async fn uplink_vlans(net: &Netlink, name: &str) -> Result<BTreeSet<u16>, Error> {
+    let (bridge, mut vlans) = (link::get(net, name).await?, BTreeSet::new());
+    if !bridge.bridge.contains(&InfoBridge::VlanFiltering(true)) {
+        return Ok(vlans);
+    }
+    let mut uplinks = link::all(net).await?;
+    uplinks.retain(|port| is_uplink(port, &bridge) && port.has_carrier);
+    let request =
+        net.handle().link().get().set_filter_mask(AddressFamily::Bridge, vec![LinkExtentMask::BrvlanCompressed]);
+    let mut ports: Vec<LinkMessage> =
+        request.execute().try_collect().await.map_err(|error| Error::Netlink(io_error(error)))?;
+    ports.retain(|port| uplinks.iter().any(|uplink| uplink.index == port.header.index));
+    for attribute in ports.into_iter().flat_map(|port| port.attributes) {
+        let LinkAttribute::AfSpecBridge(entries) = attribute else { continue };
+        let mut first = 0;
+        for entry in entries {
+            let AfSpecBridge::VlanInfo(vlan) = entry else { continue };
+            if !vlan.flags.contains(BridgeVlanInfoFlags::RangeEnd) {
+                first = vlan.vid;
+            }
+            vlans.extend(first..=vlan.vid);
+        }
+    }
+    Ok(vlans)
 }
 
 pub(crate) fn is_bridge(link: &Link) -> Result<(), Error> {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use model::params::Vlans;
 use model::{AdminState, Instance, NodeId, State};
 use network::bridge::{self, Uplink};
 use network::nft::Firewall;
@@ -15,6 +16,9 @@ use super::nics::netlink;
 use crate::{Member, chain};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Bridges by name, each with the VLANs of its guests.
+type Bridges = BTreeMap<String, BTreeSet<u16>>;
 
 /// Runs while this node is a member.
 pub(super) async fn watch(member: &Member) {
@@ -32,7 +36,7 @@ pub(super) async fn watch(member: &Member) {
 }
 
 /// Returns the site's bridges that guests need on a node, and the interfaces over which it would route as the gateway.
-fn used_interfaces(state: &State, node: NodeId) -> (BTreeSet<String>, BTreeSet<String>) {
+fn used_interfaces(state: &State, node: NodeId) -> (Bridges, BTreeSet<String>) {
     let Some(cluster) = state.cluster.as_ref().filter(|_| state.nodes.get(&node).is_some_and(|own| own.vm_capable))
     else {
         return Default::default();
@@ -48,8 +52,16 @@ fn used_interfaces(state: &State, node: NodeId) -> (BTreeSet<String>, BTreeSet<S
         .values()
         .filter(may_run_here)
         .flat_map(|instance| instance.nics.iter().map(|nic| state.nicparams_of(instance, nic)));
-    let links = nics.filter(|nic| text(nic, "mode").as_deref() == Some("bridged")).filter_map(|nic| text(&nic, "link"));
-    let (of_site, mut routed): (BTreeSet<_>, BTreeSet<_>) = links.partition(|name| Segment::of_bridge(name).is_none());
+    let (mut of_site, mut routed) = (Bridges::new(), BTreeSet::new());
+    for nic in nics.filter(|nic| text(nic, "mode").as_deref() == Some("bridged")) {
+        let Some(link) = text(&nic, "link") else { continue };
+        if Segment::of_bridge(&link).is_some() {
+            routed.insert(link);
+        } else {
+            let Vlans { untagged, tagged } = text(&nic, "vlan").as_deref().and_then(Vlans::parse).unwrap_or_default();
+            of_site.entry(link).or_default().extend(untagged.into_iter().chain(tagged));
+        }
+    }
     // With private networks, the rules for their bridges may be all that the services need.
     if !state.services.is_empty() && routed.is_empty() {
         routed.insert(cluster.netdev.clone());
@@ -58,27 +70,36 @@ fn used_interfaces(state: &State, node: NodeId) -> (BTreeSet<String>, BTreeSet<S
 }
 
 /// A missing bridge is left out: it has the problem `network_failing` or `no_takeover_target`.
-async fn states_of(used: &BTreeSet<String>) -> Result<BTreeMap<String, BridgeState>, String> {
+async fn states_of(used: &Bridges) -> Result<BTreeMap<String, BridgeState>, String> {
     if used.is_empty() {
         return Ok(BTreeMap::new());
     }
     let net = netlink().map_err(|failure| failure.text)?;
-    let all = bridge::uplinks(&net).await.map_err(|error| chain(&error))?;
-    let state = |uplink| match uplink {
-        Uplink::Connected => BridgeState::Connected,
-        Uplink::Missing => BridgeState::Isolated,
-        Uplink::BridgeDown => BridgeState::Down,
-        Uplink::NoCarrier(ports) => BridgeState::NoCarrier(ports),
-    };
-    Ok(all.into_iter().filter(|(name, _)| used.contains(name)).map(|(name, uplink)| (name, state(uplink))).collect())
+    let mut states = BTreeMap::new();
+    for (name, uplink) in bridge::uplinks(&net).await.map_err(|error| chain(&error))? {
+        let Some(vlans) = used.get(&name) else { continue };
+        let state = match uplink {
+            Uplink::Connected if vlans.is_empty() => BridgeState::Connected,
+            Uplink::Connected => {
+                let lacking = vlans - &bridge::uplink_vlans(&net, &name).await.map_err(|error| chain(&error))?;
+                if lacking.is_empty() {
+                    BridgeState::Connected
+                } else {
+                    BridgeState::LacksVlans(Vec::from_iter(lacking))
+                }
+            }
+            Uplink::Missing => BridgeState::Isolated,
+            Uplink::BridgeDown => BridgeState::Down,
+            Uplink::NoCarrier(ports) => BridgeState::NoCarrier(ports),
+        };
+        states.insert(name, state);
+    }
+    Ok(states)
 }
 
-async fn dropped(
-    bridges: &BTreeSet<String>,
-    mut filtered: BTreeSet<String>,
-) -> Result<BTreeMap<String, String>, String> {
+async fn dropped(bridges: &Bridges, mut filtered: BTreeSet<String>) -> Result<BTreeMap<String, String>, String> {
     if sysctl::check_no_bridge_filtering().is_err() {
-        filtered.extend(bridges.iter().cloned());
+        filtered.extend(bridges.keys().cloned());
     }
     if filtered.is_empty() {
         return Ok(BTreeMap::new());

@@ -1,13 +1,23 @@
-//! Detects guests that have exited, and kills guests that this node no longer owns.
+//! Detects guests that have exited or panicked, and finds and kills guests that this node does not own.
 
-use hypervisor::{EventKind, StopReason};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use hypervisor::{EventKind, Hypervisor as _, StopReason};
 use mirror::manager::Stranded;
 use model::{RunId, State};
 use protocol::Failure;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout};
 
 use super::{Agent, run_name, run_number, to_failure};
+use crate::Member;
+
+/// The interval of both watches. The VM of a run that has ended is gone well within it.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a crash dump is reported.
+const CRASH_DUMP_TTL: Duration = Duration::from_secs(300);
 
 impl Agent {
     /// Subscribes to guest exits, each with its cause as a sentence without a full stop. Events may be missed.
@@ -82,6 +92,45 @@ impl Agent {
             }
         }
         Ok(())
+    }
+}
+
+/// Reports the guests that this node had without owning them at two checks in a row. Runs while it is a member.
+pub(super) async fn watch_unexpected(member: &Member) {
+    let mut before: Option<BTreeSet<(String, RunId)>> = None;
+    loop {
+        if let Some(generation) = member.generation() {
+            let mut found = BTreeSet::new();
+            for driver in member.agent.hypervisors.values() {
+                found.extend(
+                    driver.list().await.into_iter().filter_map(|guest| Some((guest.instance, run_number(&guest.run)?))),
+                );
+            }
+            let state = member.state();
+            let owned = ha_controller::runs_of(&state, generation);
+            // A state that predates a run says nothing about it.
+            found.retain(|(_, run)| state.last_run >= run.0 && !owned.contains(run));
+            member.agent.probes.lock().unexpected_guests =
+                before.map(|before| found.intersection(&before).map(|(name, _)| name.clone()).collect());
+            before = Some(found);
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Reports the guests that write a crash dump. They reboot within their run, so no exit shows their panic.
+pub(super) async fn watch_crash_dumps(agent: &Agent) {
+    let (mut events, mut recent) = (agent.qemu.events(), BTreeMap::new());
+    loop {
+        match timeout(CHECK_INTERVAL, events.recv()).await {
+            Ok(Ok(event)) if event.kind == EventKind::CrashDump => {
+                recent.extend(run_number(&event.run).map(|run| (run, Instant::now())))
+            }
+            Ok(Err(RecvError::Closed)) => return,
+            _ => {}
+        }
+        recent.retain(|_, at| at.elapsed() < CRASH_DUMP_TTL);
+        agent.probes.lock().crash_dumps = recent.keys().copied().collect();
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use drbd::ModuleError;
-use hypervisor::LiveState;
+use hypervisor::{Hypervisor as _, LiveState, VmId};
 use model::{DiskTemplate, RunId};
 use network::{Netlink, bridge};
 use protocol::Failure;
@@ -113,6 +113,11 @@ impl Agent {
                         'systemctl restart cardume' replaces it, and guests keep running";
             node("ENODEVERSION", text.into(), true);
         }
+        for guest in self.qemu.list().await.iter().filter(|guest| guest.vm_id.as_ref().is_some_and(VmId::is_outdated)) {
+            let text =
+                format!("instance {} runs a QEMU that has since been replaced; migrate or restart it", guest.instance);
+            node("ENODEVERSION", text, true);
+        }
         for name in &request.hypervisors {
             match self.hypervisor(name) {
                 Ok(driver) => {
@@ -212,15 +217,10 @@ impl Agent {
         }
         let mut lacking = Vec::new();
         for disk in disks {
-            let (spec, template) = self.disk(disk)?;
-            if let Err(why) = mounts::probe(&spec.dir, storage::space).await {
-                lacking.push((disk, why));
-                continue;
-            }
-            match template.check(&spec).await {
+            match self.disk_health(disk).await {
                 Ok(storage::Health::Good) => {}
                 Ok(health) => lacking.push((disk, health.to_string())),
-                Err(error) => lacking.push((disk, crate::chain(&error))),
+                Err(why) => lacking.push((disk, why)),
             }
         }
         if !mirrored.is_empty() {

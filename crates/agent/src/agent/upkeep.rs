@@ -1,5 +1,5 @@
 //! Periodic work for the guests that run here: resuming those that a disk error has paused, capping their logs,
-//! watching their networks and their health, correcting their clocks, and timing their outages.
+//! watching their disks, networks and health, correcting their clocks, and timing their outages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,6 +24,10 @@ pub async fn run(member: Arc<Member>) {
         cap_logs(&member),
         super::taps::keep_connected(&member),
         super::bridges::watch(&member),
+        super::disk_checks::watch(&member),
+        super::stalls::watch(&member),
+        super::exits::watch_unexpected(&member),
+        super::exits::watch_crash_dumps(&member.agent),
         super::health_checks::run(&member),
         member.agent.correct_clocks(),
         super::capture::remove_leftovers(&member),

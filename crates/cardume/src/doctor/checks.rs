@@ -96,6 +96,12 @@ fn bridge(facts: &Facts, name: &str, found: &Result<Option<Bridge>, String>) -> 
             format!("{name} is down"),
             format!("Run 'ip link set {name} up', and add 'auto {name}' to /etc/network/interfaces."),
         ),
+        _ if let Some(table) = &found.dropped_by => warning(
+            format!("the firewall's table '{table}' drops the packets of guests on {name}"),
+            format!(
+                "Accept packets from and to {name} in its forward chain, or set net.bridge.bridge-nf-call-iptables=0."
+            ),
+        ),
         (Some(delay), _) => warning(
             format!("{name} runs STP: a guest has no network for {} s after a start or a takeover", delay.as_secs()),
             "If the bridge has a single uplink, set 'bridge_stp off' in /etc/network/interfaces.",
@@ -113,7 +119,7 @@ fn networks(found: &Result<(), String>) -> Outcome {
         Ok(()) => ok("private networks and virtual services can be used"),
         Err(why) => warning(
             format!("private networks or virtual services can't be used: {why}"),
-            "Nothing else needs this. See the requirements in 'Private networks' and 'Virtual services'.",
+            "See the requirements in 'Private networks' and 'Virtual services'.",
         ),
     }
 }
@@ -198,7 +204,8 @@ mod tests {
     }
 
     fn healthy() -> Facts {
-        let br0 = Bridge { is_up: true, stp_delay: None, addresses: vec!["10.0.0.5".parse().unwrap()] };
+        let br0 =
+            Bridge { is_up: true, stp_delay: None, dropped_by: None, addresses: vec!["10.0.0.5".parse().unwrap()] };
         Facts {
             accelerator: Some(Accelerator { kind: AcceleratorKind::Kvm, why: String::new() }),
             missing_packages: Some(Vec::new()),
@@ -231,6 +238,7 @@ mod tests {
             (|it| it.bridge = Some(("br1".into(), Ok(None))), "error bridge", "no bridge br1"),
             (|it| br0(it).is_up = false, "error bridge", "ip link set br0 up"),
             (|it| br0(it).stp_delay = Some(Duration::from_secs(30)), "warning bridge", "30 s"),
+            (|it| br0(it).dropped_by = Some("ip filter".into()), "warning bridge", "'ip filter' drops"),
             (|it| br0(it).addresses.clear(), "warning bridge", "--master-netdev"),
             (|it| it.host = name("node01", "127.0.1.1"), "error host", "loopback address 127.0.1.1"),
             (|it| it.host = name("node01", ""), "error host", "does not resolve"),

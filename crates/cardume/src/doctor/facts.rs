@@ -57,6 +57,8 @@ pub struct Bridge {
     pub is_up: bool,
     pub stp_delay: Option<Duration>,
     pub addresses: Vec<Ipv4Addr>,
+    /// The table of the firewall that seems to drop its packets.
+    pub dropped_by: Option<String>,
 }
 
 /// Inspects the machine. It blocks its thread for up to a few seconds.
@@ -119,7 +121,13 @@ async fn inspect_bridge(name: &str) -> Result<Option<Bridge>, network::Error> {
     if !bridge::exists(&net, name).await? {
         return Ok(None);
     }
+    // Only root can read the rules.
+    let firewall = match network::sysctl::check_no_bridge_filtering() {
+        Ok(()) => None,
+        Err(_) => network::nft::Firewall::read().await.ok(),
+    };
     Ok(Some(Bridge {
+        dropped_by: firewall.and_then(|firewall| firewall.dropping_table(name).map(str::to_owned)),
         is_up: link::is_up(&net, name).await?,
         stp_delay: bridge::stp_delay(&net, name).await?,
         addresses: address::list(&net, name).await?.into_iter().map(|(ip, _)| ip).collect(),

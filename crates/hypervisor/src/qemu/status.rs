@@ -266,6 +266,7 @@ impl Status {
                     live.guest = LiveState::Crashed;
                     None
                 }
+                "GUEST_CRASHLOADED" => Some(EventKind::CrashDump),
                 "RESET" => Some(EventKind::Reset { by_guest: event.data["guest"] == true }),
                 "MIGRATION" => live.migration(&text("status")),
                 _ => None,

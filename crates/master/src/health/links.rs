@@ -37,8 +37,12 @@ pub(super) async fn watch(member: &Member) {
         });
         let round: BTreeMap<_, _> = join_all(probes).await.into_iter().collect();
         drop(state);
+        if round.values().any(|passed| *passed == Passed::SmallPackets) {
+            member.log.yield_if_stalled();
+        }
         let is_settled = links.record(&round);
         member.agent.probes.lock().links = links.failing();
+        member.agent.probes.lock().unreachable = links.unreachable();
         guard::next_tick(if is_settled { PROBE_INTERVAL } else { RETRY_INTERVAL }).await;
     }
 }

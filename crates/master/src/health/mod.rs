@@ -16,7 +16,7 @@ use agent::{Member, now};
 use model::health::ProblemChanges;
 use model::{Command, Level, NodeId, State};
 use parking_lot::Mutex;
-use protocol::health::{HealthReport, NodeFacts, StorageFacts};
+use protocol::health::{HealthReport, NodeFacts, Probes, StorageFacts};
 use protocol::locks::Mode;
 use query::health::{Answer, ClockWatch, Survey, Tracker};
 use rpc::{CallError, FaultKind, Lane};
@@ -57,6 +57,8 @@ impl HealthCache {
 /// Returns this node's facts.
 pub async fn own_facts(member: &Member, cache: &HealthCache) -> NodeFacts {
     let guests = member.agent.guest_states().await;
+    // A store that went back in time has a problem of its own.
+    let fault = member.log.watch_fault().borrow().clone().filter(|fault| *fault != consensus::StateFault::Rewound);
     NodeFacts {
         version: protocol::VERSION.into(),
         supported: Level::MAX,
@@ -65,7 +67,7 @@ pub async fn own_facts(member: &Member, cache: &HealthCache) -> NodeFacts {
         guests,
         storage: cache.storage.lock().clone(),
         network: member.agent.networks.facts(),
-        probes: member.agent.probes.lock().clone(),
+        probes: Probes { state_fault: fault.map(|fault| fault.to_string()), ..member.agent.probes.lock().clone() },
     }
 }
 
@@ -104,7 +106,9 @@ pub(crate) async fn assess(
     let observed = master_term.filter(|_| master.is_some()).map(|it| local_observations(it, &state));
     let voters = member.log.status().voters;
     let clock_jump_s = cache.observe_clock();
-    let mut survey = Survey { by: member.id, now: now(), clock_jump_s, master, voters, answers, observed, changing };
+    let undecided = master_term.map(|master_term| master_term.undecided.lock().clone()).unwrap_or_default();
+    let mut survey =
+        Survey { by: member.id, now: now(), clock_jump_s, master, voters, answers, observed, changing, undecided };
     let (state, mut report) = rpc::offload(move || {
         // The answers may predate these runs.
         let has_new_run = |it: &&model::Instance| before.instances.get(&it.id).is_none_or(|old| old.run != it.run);

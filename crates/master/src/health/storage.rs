@@ -33,9 +33,13 @@ async fn space(member: &Member, facts: &Mutex<StorageFacts>) {
     loop {
         let (mut mounts, mut spaces) = (Vec::new(), Vec::new());
         for (content, dir) in directories(member) {
-            let Some(found) = agent::mounts::probe(&dir, file_system).await.flatten().transpose() else { continue };
+            let Some(found) =
+                agent::mounts::probe(&dir, move |dir| file_system(dir, content)).await.flatten().transpose()
+            else {
+                continue;
+            };
             let file_system = found.map(|(kind, space)| {
-                spaces.push(space);
+                spaces.extend((content != MountContent::Backups).then_some(space));
                 kind
             });
             mounts.push(Mount { path: dir.display().to_string(), content, file_system });
@@ -48,7 +52,7 @@ async fn space(member: &Member, facts: &Mutex<StorageFacts>) {
 
 /// Returns the directories in which data grows. Logical volumes are allocated in full, and cannot run out of space.
 fn directories(member: &Member) -> Vec<(MountContent, PathBuf)> {
-    use MountContent::{Disks, Logs, State};
+    use MountContent::{Backups, Disks, Logs, State};
     let (state, config) = (member.state(), &member.config);
     let mut dirs =
         vec![(State, config.state_dir.clone()), (State, member.state_dir.log_dir()), (Logs, config.log_dir.clone())];
@@ -59,12 +63,17 @@ fn directories(member: &Member) -> Vec<(MountContent, PathBuf)> {
         let in_files =
             cluster.disk_templates.iter().filter(|it| matches!(it, DiskTemplate::File | DiskTemplate::SharedFile));
         dirs.extend(in_files.map(|template| (Disks(*template), cluster.storage_dir(*template).into())));
+        for target in state.backups.targets.values() {
+            if let model::backup::Location::Directory(path) = &target.repository.location {
+                dirs.push((Backups, path.into()));
+            }
+        }
     }
     dirs
 }
 
 /// Returns `None` for a missing directory, which is created with its first disk. Blocks.
-fn file_system(dir: &Path) -> Result<Option<(FileSystemType, FileSystem)>, String> {
+fn file_system(dir: &Path, content: MountContent) -> Result<Option<(FileSystemType, FileSystem)>, String> {
     const RAMFS_MAGIC: FsType = FsType(0x8584_58f6);
     const ZFS_SUPER_MAGIC: FsType = FsType(0x2fc1_2fc1);
     let (kind, stat) =
@@ -73,8 +82,8 @@ fn file_system(dir: &Path) -> Result<Option<(FileSystemType, FileSystem)>, Strin
             Err(Errno::ENOENT) => return Ok(None),
             Err(error) => return Err(error.desc().to_owned()),
         };
-    // As ext4 becomes after an error.
-    if stat.flags().contains(nix::sys::statvfs::FsFlags::ST_RDONLY) {
+    // As ext4 becomes after an error. A backup target may serve only restores.
+    if content != MountContent::Backups && stat.flags().contains(nix::sys::statvfs::FsFlags::ST_RDONLY) {
         return Err("its file system is read-only".into());
     }
     let kind = match kind {

@@ -58,6 +58,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 const SLOW_LOG_THRESHOLD: Duration = Duration::from_secs(1);
 /// Time after becoming master, or after a failed handover, during which a slow Raft log triggers no handover.
 const MIN_TERM_DURATION: Duration = Duration::from_secs(20);
+/// How often the expiry of the cluster CA is checked.
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(20);
 
 /// One thread for jobs and one for failover: the load of both grows with the cluster.
 static MASTER_POOL: Pool = Pool::new("master", 2, guard::priority::daemon_thread);
@@ -80,6 +82,8 @@ pub struct MasterTerm {
     pub(crate) first_key: Mutex<Option<model::Uuid>>,
     /// The nodes that have lost their uplink.
     without_uplink: parking_lot::Mutex<BTreeSet<NodeId>>,
+    /// The nodes whose states differed, without a majority, at the last comparison.
+    pub(crate) undecided: parking_lot::Mutex<BTreeSet<NodeId>>,
     runner: OnceLock<Weak<Runner>>,
 }
 
@@ -252,6 +256,7 @@ async fn become_master(control: &ControlPlane, term: u64) -> Option<(Arc<MasterT
         incarnation,
         term,
         leaving: Mutex::default(),
+        undecided: parking_lot::Mutex::default(),
         lease_server: Arc::new(lease_server),
         memory: ha_controller::FailoverState::default(),
         commit,
@@ -458,21 +463,27 @@ impl MasterTerm {
         }
     }
 
-    /// Submits the scrubs and the repairs that are due.
+    /// Submits the scrubs, repairs and renewals that are due.
     async fn schedule_upkeep(&self) {
+        let certificates = self.member.identity.cert_resolver().clone();
         tokio::join!(
             self.submit_when_due(SCRUB_CHECK_INTERVAL, |state, now| scrub::job(scrub::due(state, now)?).ok()),
             self.submit_when_due(REPAIR_CHECK_INTERVAL, query::health::due_repair),
+            self.submit_when_due(RENEWAL_CHECK_INTERVAL, move |state, now| query::health::due_renewal(
+                state,
+                certificates.expiry()?,
+                now
+            )),
         );
     }
 
     async fn submit_when_due(
         &self,
         interval: Duration,
-        due: fn(&model::State, model::Timestamp) -> Option<model::NewJob>,
+        due: impl Fn(&model::State, model::Timestamp) -> Option<model::NewJob> + Clone + Send + 'static,
     ) {
         loop {
-            let state = self.member.state();
+            let (state, due) = (self.member.state(), due.clone());
             if let Some(job) = rpc::offload(move || due(&state, now())).await
                 && let Err(failure) = self.submit(vec![Command::SubmitJob(job)]).await
             {

@@ -180,6 +180,7 @@ impl MasterTerm {
     pub(crate) async fn compare_states(&self) -> Result<(u64, Reports), Failure> {
         let index = self.commit_entry(Vec::new()).await?.index;
         let reports = report::collect(&self.member, index).await;
+        *self.undecided.lock() = super::status::undecided(&self.log().status().configurations, &reports);
         let state = self.member.state();
         let repair = |(node, report): (&NodeId, &Result<report::Report, String>)| {
             Some(HistoryEvent::StateRepaired { node: *node, index: report.as_ref().ok()?.repaired? })

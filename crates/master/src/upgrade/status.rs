@@ -32,6 +32,15 @@ fn checks(voters: &[BTreeSet<NodeId>], reports: &Reports) -> BTreeMap<NodeId, St
     reports.iter().map(|(node, report)| (*node, report.as_ref().map_or(StateCheck::Unknown, check))).collect()
 }
 
+/// Returns the members whose states differ while no majority agrees on one.
+pub fn undecided(voters: &[BTreeSet<NodeId>], reports: &Reports) -> BTreeSet<NodeId> {
+    checks(voters, reports)
+        .into_iter()
+        .filter(|(_, check)| *check == StateCheck::Undecided)
+        .map(|(node, _)| node)
+        .collect()
+}
+
 /// Describes what is wrong with a member's state, and what to do.
 fn state_problem(check: StateCheck) -> Option<&'static str> {
     match check {
@@ -42,7 +51,7 @@ fn state_problem(check: StateCheck) -> Option<&'static str> {
         ),
         StateCheck::Undecided => Some(
             "its copy of the cluster state differs from another node's, and no majority of the voters agrees on one; see \
-             'States that differ' in the manual's page on upgrades",
+             'State divergence' in the manual's page on upgrades",
         ),
     }
 }

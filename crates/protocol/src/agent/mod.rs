@@ -22,7 +22,7 @@ pub use self::image::{ImageProgress, ImageTask, TaskOwner};
 pub use self::reply::*;
 pub use self::spec::{
     Device, DiskRef, Hardware, InstanceSpec, NetworkDefaults, NicRef, PluggedDisk, RATE_LIMITS, SeedSpec, Slot, Survey,
-    unmet,
+    disks, unmet,
 };
 use crate::Failure;
 

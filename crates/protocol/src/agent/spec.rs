@@ -1,10 +1,38 @@
 //! The description of an instance that is sent to a node.
 
-use model::{Disk, DiskAccess, DiskId, DiskTemplate, InstanceId, Params, hv_key};
+use model::{Disk, DiskAccess, DiskId, DiskTemplate, Instance, InstanceId, ParamValue, Params, State, hv_key};
 use placement::Need;
 use serde::{Deserialize, Serialize};
 
 use crate::{ErrorCode, Failure};
+
+/// Describes the disks of an instance.
+pub fn disks(state: &State, instance: &Instance) -> Vec<DiskRef> {
+    let dir = |disk: &Disk| match (&disk.volume_group, &state.cluster) {
+        (Some(group), _) => format!("/dev/{group}"),
+        (None, Some(cluster)) => cluster.storage_dir(instance.disk_template),
+        (None, None) => String::new(),
+    };
+    let params = state.filled_diskparams(instance.disk_template, state.group_of(instance.primary));
+    let sparse = params.get("sparse").and_then(ParamValue::as_bool);
+    let stripes = params.get("stripes").and_then(ParamValue::as_int).and_then(|stripes| u32::try_from(stripes).ok());
+    instance
+        .disks
+        .iter()
+        .zip(0u8..)
+        .map(|(disk, slot)| DiskRef {
+            instance: instance.name.clone(),
+            index: slot.into(),
+            slot,
+            template: instance.disk_template,
+            file_storage_dir: dir(disk),
+            disk: disk.clone(),
+            sparse: sparse.unwrap_or(false),
+            stripes: stripes.unwrap_or(1),
+            adopt: None,
+        })
+        .collect()
+}
 
 /// The description of a disk that is sent to the node that holds it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -50,6 +50,8 @@ codes! {
     NodeRewound = "node_rewound", Node, Warning, [];
     /// A replica went back in time.
     ReplicaRewound = "replica_rewound", Instance, Warning, [];
+    /// A node's copy of the cluster state differs from the others', or is too new for it.
+    StateDiverged = "state_diverged", Node, OwnCode, [];
     /// A server is dead or unreachable.
     NodeDown = "node_down", Node, OwnCode, [];
     /// A witness is dead or unreachable.
@@ -72,14 +74,20 @@ codes! {
     FirewallDropping = "firewall_dropping", Node, Warning, [];
     /// A node cannot measure something, so its state is unknown.
     ProbeFailing = "probe_failing", Node, Warning, [];
+    /// The file or volume of a disk is gone or too short.
+    DiskMissing = "disk_missing", Instance, OwnCode, [];
+    /// A node has a guest that the cluster has not given to it.
+    GuestUnexpected = "guest_unexpected", Node, OwnCode, [];
+    /// A guest has panicked, and handles that itself.
+    CrashDump = "crash_dump", Instance, Warning, [];
     /// A guest that should run does not.
-    GuestDown = "guest_down", Instance, OwnCode, [NodeRewound, NodeDown, NodeMaintenance];
+    GuestDown = "guest_down", Instance, OwnCode, [NodeRewound, NodeDown, NodeMaintenance, DiskMissing];
     /// A guest is paused.
     GuestPaused = "guest_paused", Instance, Warning, [NoQuorum];
     /// A guest's disk requests are not answered.
     IoStalled = "io_stalled", Instance, Warning, [NoQuorum, SlowStorage];
     /// A guest fails its health check.
-    CheckFailing = "check_failing", Instance, Warning, [NetworkFailing, BridgeFailing, IoStalled];
+    CheckFailing = "check_failing", Instance, Warning, [NetworkFailing, BridgeFailing, CrashDump, IoStalled];
     /// Backends of a virtual service fail their health check.
     BackendDown = "backend_down", Cluster, Warning, [];
     /// A mirrored instance has only one usable copy.

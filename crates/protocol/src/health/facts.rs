@@ -39,6 +39,8 @@ pub struct NodeFacts {
 pub struct Probes {
     /// The links to other nodes that fail.
     pub links: Option<Vec<FailingLink>>,
+    /// The nodes that answer on no network, while others do.
+    pub unreachable: BTreeSet<NodeId>,
     /// The bridges that guests use here, or would after a takeover.
     pub bridges: Option<BTreeMap<String, BridgeState>>,
     /// The interfaces whose forwarded packets the host's firewall drops, each with the table that does so.
@@ -47,6 +49,16 @@ pub struct Probes {
     pub mounts: Option<Vec<Mount>>,
     /// The mirrored disks at which something has recently waited for long.
     pub delays: Option<BTreeMap<DiskId, DiskDelays>>,
+    /// The other disks whose block device completes none of its requests, with the milliseconds since it did.
+    pub stalled_devices: BTreeMap<DiskId, u64>,
+    /// The unmirrored disks that cannot be used, with the reason.
+    pub missing_disks: Option<BTreeMap<DiskId, String>>,
+    /// The names of the guests that should not be here.
+    pub unexpected_guests: Option<BTreeSet<String>>,
+    /// The guests that have recently reported a panic which they handle themselves.
+    pub crash_dumps: BTreeSet<RunId>,
+    /// Why its copy of the cluster state cannot be used.
+    pub state_fault: Option<String>,
     /// The outcomes of guests' health checks. A guest that may still be booting has none.
     pub checks: BTreeMap<RunId, Result<(), String>>,
     /// What cannot be measured, with the reason.
@@ -88,6 +100,8 @@ pub enum BridgeState {
     Down,
     /// None of these uplinks has a carrier.
     NoCarrier(Vec<String>),
+    /// These VLANs of guests reach no uplink.
+    LacksVlans(Vec<u16>),
 }
 
 /// A directory that Cardume writes to.
@@ -109,6 +123,8 @@ pub enum MountContent {
     State,
     /// Log files.
     Logs,
+    /// A backup target.
+    Backups,
     /// The disks of this template.
     Disks(model::DiskTemplate),
 }

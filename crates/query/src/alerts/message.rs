@@ -1,10 +1,11 @@
 //! The words of a message.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use jiff::tz::TimeZone;
 use model::State;
-use model::health::{ObjectKind, Severity};
+use model::health::{ObjectKind, Problem, ProblemId, Severity};
 use protocol::alerts::{Change, Item, Message};
 use protocol::format::date_time;
 
@@ -30,10 +31,7 @@ pub fn message(state: &State, sender: &str, mut items: Vec<Item>) -> Message {
         Some(item) => {
             let more = if items.len() > 1 { format!(" (+{} more)", items.len() - 1) } else { String::new() };
             let sentence = item.text.split(". ").next().unwrap_or_default().trim_end_matches('.');
-            (
-                format!("{}: {}{more}", label(item), line(sentence, SUBJECT_LENGTH)),
-                items.iter().map(paragraph).collect(),
-            )
+            (format!("{}: {}{more}", label(item), line(sentence, SUBJECT_LENGTH)), paragraphs(state, &items))
         }
         None => ("TEST: alerts reach this target".into(), "This is a test of 'cardume alert'.\n\n".to_owned()),
     };
@@ -66,6 +64,33 @@ fn label(item: &Item) -> &'static str {
         (Change::Ended, _) => "RESOLVED",
         (Change::Happened, _) => "EVENT",
     }
+}
+
+/// Returns the items in their order, except that an effect is indented beneath its cause.
+fn paragraphs(state: &State, items: &[Item]) -> String {
+    let id = |item: &Item| ProblemId::new(&item.code, &item.name);
+    let mut positions = BTreeMap::<_, Vec<usize>>::new();
+    items.iter().enumerate().for_each(|(position, item)| positions.entry(id(item)).or_default().push(position));
+    // The order matters for a problem that has changed more than once.
+    let begun = items.iter().filter(|item| item.change == Change::Began && positions[&id(item)].len() == 1);
+    let problems = begun.cloned().map(|Item { code, severity, kind, name, at, text, advice, .. }| Problem {
+        code,
+        severity,
+        kind,
+        name,
+        since: at,
+        text,
+        advice,
+    });
+    let causes = crate::health::causes::of(state, &Vec::from_iter(problems));
+    let mut placed = Vec::from_iter(items.iter().enumerate().map(|(position, item)| match causes.get(&id(item)) {
+        Some(cause) => {
+            ((positions[cause][0], 1), format!("    {}\n\n", paragraph(item).trim_end().replace('\n', "\n    ")))
+        }
+        None => ((position, 0), paragraph(item)),
+    }));
+    placed.sort_by_key(|(place, _)| *place);
+    placed.into_iter().map(|(_, text)| text).collect()
 }
 
 fn paragraph(item: &Item) -> String {

@@ -186,6 +186,22 @@ fn the_subject_names_the_worst_that_still_holds() {
 }
 
 #[test]
+fn an_effect_is_indented_beneath_its_cause() {
+    let item = |code: &str| Item {
+        code: code.into(),
+        kind: model::health::ObjectKind::Cluster,
+        ..item_of(&problem("a", Severity::Warning), None)
+    };
+    let items = ["single_copy", "link_failing", "drill_failed"].map(item);
+    let text = message(&Scene::after("").state, "node01", items.into()).text;
+    let headings = text.lines().filter_map(|line| Some((line.starts_with(' '), line.split_once("WARNING ")?.1)));
+    assert_eq!(
+        Vec::from_iter(headings),
+        [(false, "link_failing a"), (true, "single_copy a"), (false, "drill_failed a")]
+    );
+}
+
+#[test]
 fn a_name_stays_on_its_line() {
     let item = item_of(&problem(&"a\r\nBcc: b\0\x1b".repeat(1000), Severity::Warning), None);
     let Scene { state, .. } = Scene::after("");

@@ -9,6 +9,7 @@ use ha_rules::takeover::Choice;
 use model::{AdminState, HistoryEvent, Instance, NodeId, Record, State};
 use protocol::Failure;
 use protocol::format::natural_cmp;
+use protocol::health::Code;
 use protocol::wire::{InstanceBound, NodeLease, NodePlan, PlannedMove};
 
 use super::{Observations, node_names};
@@ -94,13 +95,22 @@ fn plan_of(state: &State, observed: &Observations, id: NodeId) -> NodePlan {
     let planned = |Choice { instance, to }: Choice| {
         let instance = state.instances.get(&instance)?;
         let (to, reason) = match to {
-            Ok((to, reason)) => (Some(state.node_name(to)), reason),
+            Ok((to, reason)) => (Some(state.node_name(to)), reason + &network_warnings(state, instance, to)),
             Err(reason) => (None, reason),
         };
         Some(PlannedMove { instance: instance.name.clone(), to, memory_mib: state.memory_mib(instance), reason })
     };
     let instances = observed.rehearse(state, id).into_iter().filter_map(planned).collect();
     NodePlan { node: state.node_name(id), automatic: note.is_none(), note, instances }
+}
+
+/// Names the problems for which an instance might be unreachable on a node.
+fn network_warnings(state: &State, instance: &Instance, to: NodeId) -> String {
+    let codes = [Code::NetworkFailing, Code::BridgeFailing, Code::FirewallDropping]
+        .into_iter()
+        .filter(|_| !instance.nics.is_empty());
+    let open = codes.filter_map(|code| crate::health::recorded(state, code, &state.node_name(to)));
+    open.map(|problem| format!("; it may have no network there ({})", problem.code)).collect()
 }
 
 /// Returns why a node's death would trigger no automatic takeover, as a sentence without a full stop.

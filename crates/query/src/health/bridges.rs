@@ -1,7 +1,8 @@
 //! Bridges and firewalls that cut guests off, on their nodes or on those that would take them over.
 
 use model::health::Severity::{Critical, Warning};
-use model::{NodeId, ParamValue};
+use model::params::Vlans;
+use model::{NodeId, ParamValue, Params};
 use protocol::health::{BridgeState, Code};
 
 use super::Findings;
@@ -17,15 +18,18 @@ pub(super) fn check(found: &mut Findings<'_>) {
                 (BridgeState::Isolated, Some((_, other, _))) => format!("has no uplink, unlike that on {other}"),
                 (BridgeState::Down, _) => "is down".to_owned(),
                 (BridgeState::NoCarrier(ports), _) => format!("has no carrier on {}", ports.join(", ")),
+                (BridgeState::LacksVlans(vlans), _) => {
+                    format!("has no uplink for VLAN {}", Vec::from_iter(vlans.iter().map(u16::to_string)).join(", "))
+                }
             };
             texts.push(format!("The bridge {bridge} on {name} {fault}."));
-            if has_guests(found, id, bridge) {
+            if cuts_guests_off(found, id, bridge, state) {
                 severity = Critical;
             }
         }
         if !texts.is_empty() {
             let advice =
-                "Guests on that bridge have no network there. Check its ports and their cables; see 'bridge link'.";
+                "Guests on that bridge have no network there. Check its ports with 'bridge link' and 'bridge vlan'.";
             found.add(Code::BridgeFailing, name, severity, texts.join(" "), advice);
         }
     }
@@ -43,8 +47,13 @@ pub(super) fn check(found: &mut Findings<'_>) {
     }
 }
 
-fn has_guests(found: &Findings<'_>, node: NodeId, bridge: &str) -> bool {
+fn cuts_guests_off(found: &Findings<'_>, node: NodeId, bridge: &str, state: &BridgeState) -> bool {
+    let is_affected = |nic: &Params| {
+        let BridgeState::LacksVlans(lacking) = state else { return true };
+        let vlans = nic.get("vlan").and_then(ParamValue::as_text).and_then(Vlans::parse).unwrap_or_default();
+        vlans.untagged.iter().chain(&vlans.tagged).any(|vlan| lacking.contains(vlan))
+    };
     let running = found.instances().filter(|instance| instance.owner.is_some_and(|owner| owner.node == node));
     let mut nics = running.flat_map(|instance| instance.nics.iter().map(|nic| found.state.nicparams_of(instance, nic)));
-    nics.any(|nic| nic.get("link").and_then(ParamValue::as_text) == Some(bridge))
+    nics.any(|nic| nic.get("link").and_then(ParamValue::as_text) == Some(bridge) && is_affected(&nic))
 }

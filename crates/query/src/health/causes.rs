@@ -7,7 +7,7 @@ use model::health::{ObjectKind, Problem, ProblemId};
 use protocol::health::Code;
 
 /// Returns the root cause of each problem that has one.
-pub(super) fn of(state: &State, problems: &[Problem]) -> BTreeMap<ProblemId, ProblemId> {
+pub(crate) fn of(state: &State, problems: &[Problem]) -> BTreeMap<ProblemId, ProblemId> {
     let mut by_code = BTreeMap::<&str, Vec<&Problem>>::new();
     problems.iter().for_each(|problem| by_code.entry(&problem.code).or_default().push(problem));
     let of_code = |code: &Code| by_code.get(code.as_str()).into_iter().flatten().copied();

@@ -1,4 +1,4 @@
-//! Guests that are down or paused, or fail their health check.
+//! Guests that are down, paused or on the wrong node, have panicked, or fail their health check.
 
 use model::availability::Cause;
 use model::health::Severity::{Critical, Warning};
@@ -33,9 +33,11 @@ fn was_started_paused(state: &State, instance: &Instance) -> bool {
 }
 
 pub(super) fn check(found: &mut Findings<'_>) {
+    unexpected(found);
     for instance in found.instances() {
         let (name, node) = (&instance.name, found.state.node_name(instance.primary));
         health_check(found, instance);
+        crash_dump(found, instance);
         match state_of(found, instance) {
             GuestState::Running | GuestState::Stopped => {}
             GuestState::Paused if was_started_paused(found.state, instance) => {}
@@ -65,6 +67,40 @@ pub(super) fn check(found: &mut Findings<'_>) {
                 found.add(Code::GuestPaused, name, Critical, format!("{name} is paused on {node}."), advice);
             }
         }
+    }
+}
+
+fn unexpected(found: &mut Findings<'_>) {
+    for (_, node, guests) in found.probed(Code::GuestUnexpected, |probes| probes.unexpected_guests.as_ref()) {
+        let names = Vec::from_iter(guests.difference(&found.survey.changing).map(String::as_str)).join(", ");
+        if !names.is_empty() {
+            let text = format!("{node} has guests that should not run there: {names}.");
+            let advice =
+                "They may use the addresses and disks of other guests. Kill their processes or domains on that node.";
+            found.add(Code::GuestUnexpected, node, Critical, text, advice);
+        } else if !guests.is_empty() {
+            found.keep(Code::GuestUnexpected, node);
+        }
+    }
+}
+
+fn crash_dump(found: &mut Findings<'_>, instance: &Instance) {
+    let name = &instance.name;
+    match (found.survey.facts(instance.primary), instance.run) {
+        (None, _) => found.keep(Code::CrashDump, name),
+        (Some(facts), Some(run)) if facts.probes.crash_dumps.contains(&run) => {
+            let advice = format!(
+                "It should reboot by itself; see 'cardume instance console {name}'. The dump is on its own disk."
+            );
+            found.add(
+                Code::CrashDump,
+                name,
+                Warning,
+                format!("{name} has panicked, and has begun a crash dump."),
+                advice,
+            );
+        }
+        _ => {}
     }
 }
 

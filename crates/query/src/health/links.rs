@@ -1,6 +1,6 @@
 //! Networks between nodes that are cut, or drop large packets (protocol, N4).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use model::NodeId;
 use model::health::Severity::Warning;
@@ -33,16 +33,25 @@ pub enum Passed {
 pub struct LinkWatch {
     links: BTreeMap<(NodeId, NodeNetwork), (Passed, u32)>,
     has_settled: bool,
+    /// The rounds in a row in which a node has answered nowhere, while another has.
+    silences: BTreeMap<NodeId, u32>,
 }
 
 impl LinkWatch {
     /// Records a round of probes. Returns whether it agrees with all verdicts.
     pub fn record(&mut self, round: &BTreeMap<(NodeId, NodeNetwork), Passed>) -> bool {
         self.links.retain(|link, _| round.contains_key(link));
+        let answering = BTreeSet::from_iter(
+            round.iter().filter(|(_, passed)| **passed != Passed::Nothing).map(|((node, _), _)| *node),
+        );
+        let silent =
+            round.keys().map(|(node, _)| *node).filter(|node| !answering.is_empty() && !answering.contains(node));
+        self.silences =
+            silent.map(|node| (node, self.silences.get(&node).map_or(1, |rounds| rounds.saturating_add(1)))).collect();
         for (&(to, network), &passed) in round {
             let (verdict, contradictions) = self.links.entry((to, network)).or_insert((Passed::All, 0));
             // A node that answers nowhere may be down, which says nothing about its links.
-            if round.iter().all(|((node, _), passed)| *node != to || *passed == Passed::Nothing) {
+            if !answering.contains(&to) {
                 *contradictions = 0;
                 continue;
             }
@@ -55,6 +64,11 @@ impl LinkWatch {
         let is_settled = self.links.values().all(|(_, contradictions)| *contradictions == 0);
         self.has_settled |= is_settled;
         is_settled
+    }
+
+    /// Returns the nodes that are down, or cut off from this one alone.
+    pub fn unreachable(&self) -> BTreeSet<NodeId> {
+        self.silences.iter().filter(|(_, rounds)| **rounds >= ROUNDS_TO_FAIL).map(|(node, _)| *node).collect()
     }
 
     /// Returns the links that fail; `None` until the first verdicts are certain.
@@ -77,6 +91,12 @@ pub(super) fn check(found: &mut Findings<'_>) {
         let links = found.survey.facts(from).and_then(|facts| facts.probes.links.as_ref());
         // An older version has no probes, and must not keep the problem open.
         is_complete &= links.is_some() || state.level < model::Level::NINTH;
+        // If each misses the other and both answer the observer, neither is down.
+        let missed_by =
+            |node| found.survey.facts(node).into_iter().flat_map(|facts| &facts.probes.unreachable).copied();
+        for to in missed_by(from).filter(|to| from < *to && missed_by(*to).any(|node| node == from)) {
+            failing.insert((NodeNetwork::Primary.as_str(), from, to), false);
+        }
         for link in links.into_iter().flatten().filter(|link| is_present(&link.to)) {
             let is_witness = state.nodes.get(&link.to).is_some_and(model::Node::is_witness);
             failing.insert(

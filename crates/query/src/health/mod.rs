@@ -8,7 +8,7 @@
 mod alerts;
 mod backups;
 mod bridges;
-mod causes;
+pub(crate) mod causes;
 mod clock;
 mod drill;
 mod failover;
@@ -41,7 +41,7 @@ pub use self::clock::ClockWatch;
 pub use self::failover::protection;
 pub use self::links::{LinkWatch, Passed};
 pub use self::nodes::node_state;
-pub use self::repairs::due_repair;
+pub use self::repairs::{due_renewal, due_repair};
 pub use self::replicas::copies;
 pub use self::tracker::Tracker;
 use crate::explain::Observations;
@@ -82,6 +82,8 @@ pub struct Survey {
     pub observed: Option<Observations>,
     /// Names of the instances that a job may be starting, stopping or moving.
     pub changing: BTreeSet<String>,
+    /// The nodes whose states differ while no majority agrees on one, which only the master knows.
+    pub undecided: BTreeSet<NodeId>,
 }
 
 impl Survey {
@@ -159,7 +161,7 @@ impl<'a> Findings<'a> {
     }
 }
 
-fn recorded<'a>(state: &'a State, code: Code, name: &str) -> Option<&'a Problem> {
+pub(crate) fn recorded<'a>(state: &'a State, code: Code, name: &str) -> Option<&'a Problem> {
     state.problems.get(&ProblemId::new(code.as_str(), name))
 }
 

@@ -81,9 +81,16 @@ pub(super) fn check(found: &mut Findings<'_>) {
                 fsync(found, *id, name, facts);
                 clock(found, name, facts.time, *between);
                 certificate(found, name, facts);
+                divergence(found, *id, name, facts);
             }
             _ => {
-                for code in [Code::DiskFilling, Code::SlowFsync, Code::ClockSkew, Code::CertificateExpiring] {
+                for code in [
+                    Code::DiskFilling,
+                    Code::SlowFsync,
+                    Code::ClockSkew,
+                    Code::CertificateExpiring,
+                    Code::StateDiverged,
+                ] {
                     found.keep(code, name);
                 }
             }
@@ -193,9 +200,26 @@ fn certificate(found: &mut Findings<'_>, name: &str, facts: &NodeFacts) {
     if days < CERTIFICATE_WARNING_DAYS {
         let when = if days < 0 { "has expired".to_owned() } else { format!("expires in {days} day(s)") };
         let severity = if days < CERTIFICATE_CRITICAL_DAYS { Critical } else { Warning };
-        let advice = "'cardume cluster verify' names it, and 'cardume cluster renew-crypto' replaces it.";
+        let advice = "'cardume cluster verify' names it. See the runbook 'Certificate expiring'.";
         found.add(Code::CertificateExpiring, name, severity, format!("A certificate of {name} {when}."), advice);
     }
+}
+
+fn divergence(found: &mut Findings<'_>, id: NodeId, name: &str, facts: &NodeFacts) {
+    let text = match &facts.probes.state_fault {
+        Some(fault) => format!("{name} reports: {fault}."),
+        None if found.survey.undecided.contains(&id) => {
+            format!("The cluster state on {name} differs from another node's, and no majority agrees on one.")
+        }
+        None => return,
+    };
+    found.add(
+        Code::StateDiverged,
+        name,
+        Critical,
+        text,
+        "See 'cardume cluster upgrade status', and 'State divergence' in the manual.",
+    );
 }
 
 fn upgrade(found: &mut Findings<'_>) {

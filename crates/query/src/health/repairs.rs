@@ -1,12 +1,12 @@
 //! Decides which job to queue for a problem that the cluster may cure by itself.
 
 use model::event::EventKind;
-use model::health::Problem;
+use model::health::{Problem, Severity};
 use model::params::HvParams;
 use model::{AdminState, Instance, Job, JobStatus, Level, NewJob, Provision, State, Timestamp};
 use protocol::Opcode;
 use protocol::health::{Code, NodeState};
-use protocol::op::{InstanceActivateDisks, InstanceReboot, RebootType};
+use protocol::op::{ClusterRenewCrypto, InstanceActivateDisks, InstanceReboot, RebootType};
 
 use super::{node_state, recorded};
 
@@ -23,6 +23,9 @@ const MAX_DOUBLINGS: usize = 5;
 const RECOVERY_S: u64 = 120;
 /// Seconds in which a guest that fails its check may shut down cleanly.
 const SHUTDOWN_TIMEOUT_S: u32 = 30;
+/// Seconds before its expiry from which the CA is replaced. That is late, because clients then need the new one.
+const RENEWAL_WINDOW_S: i64 = 2 * 86_400;
+const RENEWAL_RETRY_DELAY_S: u64 = 3600;
 
 /// Returns the next job that is due.
 pub fn due_repair(state: &State, now: Timestamp) -> Option<NewJob> {
@@ -37,12 +40,37 @@ pub fn due_repair(state: &State, now: Timestamp) -> Option<NewJob> {
         };
         repair(state, state.instance_by_name(&problem.name)?, problem, now)
     })?;
-    Some(NewJob {
-        ops: vec![(serde_json::json!(op), op.summary())],
-        priority: 0,
-        depends: Vec::new(),
-        user: USER.into(),
-    })
+    Some(job(&op))
+}
+
+/// Returns the job that replaces the CA and all node certificates, if it is due. `expiry` is in seconds since 1970.
+///
+/// A clock beyond the expiry is more probably wrong than right, so the operator decides then.
+pub fn due_renewal(state: &State, expiry: i64, now: Timestamp) -> Option<NewJob> {
+    let has = |code: Code| state.problems.values().any(|problem| problem.code == code.as_str());
+    let delay_s = |job: &Job| {
+        if job.ops.iter().any(|op| op.input["OP_ID"] == "OP_CLUSTER_RENEW_CRYPTO") { RENEWAL_RETRY_DELAY_S } else { 0 }
+    };
+    let is_due = (0..RENEWAL_WINDOW_S).contains(&(expiry - now.seconds()))
+        && state.level >= Level::NINTH
+        && !state.is_watcher_paused(now)
+        // Once the first is recorded, a wrong clock is too.
+        && has(Code::CertificateExpiring) && !has(Code::ClockSkew) && !has(Code::ClockJumped)
+        // An offline node would be shut out.
+        && state.nodes.values().all(|node| node_state(state, node) == NodeState::Up)
+        // It locks the cluster, so other jobs would queue behind it while it waits.
+        && state.jobs.values().all(|job| has_rested(job, delay_s(job), now));
+    let op = ClusterRenewCrypto {
+        cluster_certificate: true,
+        cluster_key: false,
+        node_certificates: false,
+        rapi_certificate: None,
+    };
+    is_due.then(|| job(&Opcode::ClusterRenewCrypto(op)))
+}
+
+fn job(op: &Opcode) -> NewJob {
+    NewJob { ops: vec![(serde_json::json!(op), op.summary())], priority: 0, depends: Vec::new(), user: USER.into() }
 }
 
 fn jobs_of<'a>(state: &'a State, instance: &'a Instance) -> impl Iterator<Item = &'a Job> {
@@ -60,12 +88,14 @@ fn restart(state: &State, instance: &Instance, problem: &Problem, now: Timestamp
     // A restart would cure none of these, and the guest may be healthy.
     let had = |code: &Code, name: &str| {
         let mut recent = state.events.after(0).rev().take_while(|event| !event.at.has_elapsed(RECOVERY_S, now));
-        recorded(state, *code, name).is_some()
-            || recent.any(|event| matches!(&event.what, EventKind::ProblemEnded(ended) if ended.code == code.as_str() && ended.name == name))
+        // A mount without disks, such as that of a backup target, is only a warning.
+        let counts = |problem: &Problem| *code != MountFailing || problem.severity == Severity::Critical;
+        recorded(state, *code, name).is_some_and(counts)
+            || recent.any(|event| matches!(&event.what, EventKind::ProblemEnded(ended) if ended.code == code.as_str() && ended.name == name && counts(ended)))
     };
     let has_other_cause = node_state(state, node) != NodeState::Up
         || [NetworkFailing, BridgeFailing, FirewallDropping, MountFailing].iter().any(|code| had(code, &node.name))
-        || [IoStalled, GuestPaused].iter().any(|code| had(code, &instance.name));
+        || [IoStalled, GuestPaused, Code::DiskMissing, Code::CrashDump].iter().any(|code| had(code, &instance.name));
     if hv.health_restart == 0 || hv.health_check.is_none() || instance.want != AdminState::Up || has_other_cause {
         return None;
     }

@@ -57,7 +57,8 @@ fn check_given_up(found: &mut Findings<'_>) {
         names.sort_unstable();
         let (name, noun) = (&instance.name, if names.len() == 1 { "snapshot" } else { "snapshots" });
         let text = format!("{name} has lost its {noun} {}: {why}.", names.join(", "));
-        let advice = format!("Remove the cause, then run 'cardume snapshot remove {name} NAME' for each.");
+        let others = if names.len() > 1 { ", and likewise for the others" } else { "" };
+        let advice = format!("Remove the cause, and run 'cardume snapshot remove -f {name} {}'{others}.", names[0]);
         found.add(Code::SnapshotGivenUp, name, Severity::Warning, text, advice);
     }
 }

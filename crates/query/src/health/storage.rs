@@ -1,4 +1,4 @@
-//! Storage that hangs, is very slow, or cannot keep data safe.
+//! Storage that is missing, hangs, is very slow, or cannot keep data safe.
 
 use std::path::Path;
 
@@ -47,25 +47,55 @@ pub(super) fn check(found: &mut Findings<'_>) {
     for instance in found.instances().filter(|instance| instance.owner.is_some()) {
         stall(found, instance);
     }
+    for instance in found.instances() {
+        missing_disk(found, instance);
+    }
 }
 
 fn stall(found: &mut Findings<'_>, instance: &Instance) {
-    let name = &instance.name;
-    let Some(delays) = found.survey.facts(instance.primary).and_then(|facts| facts.probes.delays.as_ref()) else {
+    let (name, probes) = (&instance.name, found.survey.facts(instance.primary).map(|facts| &facts.probes));
+    let Some((probes, delays)) = probes.and_then(|probes| Some((probes, probes.delays.as_ref()?))) else {
         return found.keep(Code::IoStalled, name);
     };
-    let waits =
-        instance.disks.iter().enumerate().filter_map(|(index, disk)| Some((delays.get(&disk.id)?.request_ms, index)));
+    let wait = |disk| delays.get(disk).map(|delays| delays.request_ms).max(probes.stalled_devices.get(disk).copied());
+    let waits = instance.disks.iter().enumerate().filter_map(|(index, disk)| Some((wait(&disk.id)?, index)));
     if let Some((ms, index)) = waits.max().filter(|(ms, _)| *ms >= STALLED_REQUEST_MS) {
-        let text = format!("{name} has waited {} s for a request to disk {index}.", ms / 1000);
-        found.add(Code::IoStalled, name, Critical, text, format!("'cardume disk status {name}' shows its replicas."));
+        let (seconds, node) = (ms / 1000, found.state.node_name(instance.primary));
+        let (text, advice) = match instance.disks[index].mirror {
+            Some(_) => (
+                format!("{name} has waited {seconds} s for a request to disk {index}."),
+                format!("'cardume disk status {name}' shows its replicas."),
+            ),
+            None => (
+                format!("The device with disk {index} of {name} on {node} has completed no request for {seconds} s."),
+                "Check that device; see 'dmesg' on that node.".to_owned(),
+            ),
+        };
+        found.add(Code::IoStalled, name, Critical, text, advice);
+    }
+}
+
+fn missing_disk(found: &mut Findings<'_>, instance: &Instance) {
+    let (name, survey) = (&instance.name, found.survey);
+    let missing = survey.facts(instance.primary).and_then(|facts| facts.probes.missing_disks.as_ref());
+    let Some(missing) = missing.filter(|_| !survey.changing.contains(name)) else {
+        return found.keep(Code::DiskMissing, name);
+    };
+    if let Some((index, why)) =
+        instance.disks.iter().enumerate().find_map(|(index, disk)| Some((index, missing.get(&disk.id)?)))
+    {
+        let text =
+            format!("Disk {index} of {name} on {} cannot be used: {why}.", found.state.node_name(instance.primary));
+        let advice = "Mount its storage, or move the disk back. If it was deleted, first copy the data out of a guest that \
+                      still runs; then stop it, and restore a backup.";
+        found.add(Code::DiskMissing, name, Critical, text, advice);
     }
 }
 
 fn holds_data(found: &Findings<'_>, node: NodeId, mount: &Mount) -> bool {
     match mount.content {
         MountContent::State => true,
-        MountContent::Logs => false,
+        MountContent::Logs | MountContent::Backups => false,
         MountContent::Disks(template) => found.instances().any(|instance| {
             instance.disk_template == template && (instance.primary == node || instance.secondaries.contains(&node))
         }),

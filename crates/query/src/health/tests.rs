@@ -48,6 +48,7 @@ impl Fixture {
             answers: nodes.map(|id| (id, Answer::Facts { facts: facts.clone(), between: (NOW, NOW) })).into(),
             observed: Some(observed),
             changing: BTreeSet::new(),
+            undecided: BTreeSet::new(),
         };
         let mut it = Self { state, survey, tracker: Tracker::default(), clock: Duration::ZERO };
         it.guest(GuestState::Running);

@@ -172,6 +172,11 @@ fn locate(disk: &DiskSpec) -> Result<Volume> {
     Group::of(&disk.dir)?.volume(&format!("{}.disk", disk.id))
 }
 
+/// Returns the block device that a disk has while it is active.
+pub fn device_of(disk: &DiskSpec) -> Result<PathBuf> {
+    Ok(locate(disk)?.path())
+}
+
 #[async_trait]
 impl Template for Lvm {
     fn name(&self) -> &'static str {

@@ -1,5 +1,7 @@
 //! The cluster at a glance. It is also shown without a master.
 
+use std::collections::BTreeMap;
+
 use maud::html;
 use protocol::events::EventPage;
 use protocol::health::{GuestState, HealthReport, NodeState, Protection, Verdict};
@@ -39,7 +41,17 @@ pub async fn show(session: Session) -> Result<Page, Error> {
     let up = nodes.iter().filter(|it| matches!(it.state, NodeState::Up | NodeState::Maintenance)).count();
     let running = instances.iter().filter(|it| it.state == GuestState::Running).count();
     let protected = instances.iter().filter(|it| it.protection == Protection::Automatic).count();
-    let (urgent, others) = health.problems.split_at(health.problems.len().min(SHOWN_PROBLEMS));
+    let roots = health.problems.iter().filter(|problem| !health.causes.contains_key(&problem.id()));
+    let mut effects = BTreeMap::<_, Vec<_>>::new();
+    for problem in &health.problems {
+        if let Some(cause) = health.causes.get(&problem.id()) {
+            effects.entry(cause.clone()).or_default().push(html! { .caused { (problems([problem])) } });
+        }
+    }
+    let rows = Vec::from_iter(
+        roots.flat_map(|root| std::iter::once(problems([root])).chain(effects.remove(&root.id()).unwrap_or_default())),
+    );
+    let (urgent, others) = rows.split_at(rows.len().min(SHOWN_PROBLEMS));
     let body = html! {
         .heading {
             .verdict.(tone.class()) {
@@ -58,9 +70,9 @@ pub async fn show(session: Session) -> Result<Page, Error> {
         (picture::render(&health, &capacity.unwrap_or_default()))
         @if !urgent.is_empty() {
             (card(t("Problems"), html! {}, html! {
-                (problems(urgent))
+                @for row in urgent { (row) }
                 @if !others.is_empty() {
-                    details.more #more-problems { summary { (tf("{} more", &[&others.len()])) } (problems(others)) }
+                    details.more #more-problems { summary { (tf("{} more", &[&others.len()])) } @for row in others { (row) } }
                 }
             }))
         }

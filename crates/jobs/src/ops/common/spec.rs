@@ -1,34 +1,8 @@
 //! Builds the description of an instance that is sent to nodes, with all parameters filled in.
 
-use model::{Disk, Instance, NetworkId, ParamValue, Params, State};
-use protocol::agent::{DiskRef, InstanceSpec, NicRef, SeedSpec, Variables};
-
-pub fn disks(state: &State, instance: &Instance) -> Vec<DiskRef> {
-    let dir = |disk: &Disk| match (&disk.volume_group, &state.cluster) {
-        (Some(group), _) => format!("/dev/{group}"),
-        (None, Some(cluster)) => cluster.storage_dir(instance.disk_template),
-        (None, None) => String::new(),
-    };
-    let params = state.filled_diskparams(instance.disk_template, state.group_of(instance.primary));
-    let sparse = params.get("sparse").and_then(ParamValue::as_bool);
-    let stripes = params.get("stripes").and_then(ParamValue::as_int).and_then(|stripes| u32::try_from(stripes).ok());
-    instance
-        .disks
-        .iter()
-        .zip(0u8..)
-        .map(|(disk, slot)| DiskRef {
-            instance: instance.name.clone(),
-            index: slot.into(),
-            slot,
-            template: instance.disk_template,
-            file_storage_dir: dir(disk),
-            disk: disk.clone(),
-            sparse: sparse.unwrap_or(false),
-            stripes: stripes.unwrap_or(1),
-            adopt: None,
-        })
-        .collect()
-}
+use model::{Instance, NetworkId, Params, State};
+pub use protocol::agent::disks;
+use protocol::agent::{InstanceSpec, NicRef, SeedSpec, Variables};
 
 /// Builds an instance's spec, with the one-time `hvparams` and `beparams` overlaid on its own.
 pub fn spec(state: &State, instance: &Instance, hvparams: &Params, beparams: &Params) -> InstanceSpec {

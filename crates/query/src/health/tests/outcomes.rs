@@ -20,6 +20,11 @@ impl Fixture {
         self
     }
 
+    fn miss(&mut self, from: u64, to: u64) -> &mut Self {
+        self.facts(from).probes.unreachable.insert(NodeId(to));
+        self
+    }
+
     fn mount(&mut self, path: &str, template: DiskTemplate, file_system: Result<FileSystemType, String>) {
         self.facts(2).probes.mounts =
             Some(vec![Mount { path: path.into(), content: MountContent::Disks(template), file_system }]);
@@ -78,6 +83,15 @@ fn each_result_of_a_probe_has_its_problem() {
         (|it| _ = it.delay(1, 2000, 2000), ""),
         (|it| _ = it.delay(1, 5000, 0).delay(2, 0, 5000), "IO_STALLED slow_storage"),
         (|it| _ = it.fail_check(), "CHECK_FAILING"),
+        (|it| it.bridges([Connected, BridgeState::LacksVlans(vec![7])]), "bridge_failing"),
+        (|it| it.delay(1, 0, 0).facts(1).probes.stalled_devices = [(DISK, 6000)].into(), "IO_STALLED"),
+        (|it| it.facts(1).probes.missing_disks = Some([(DISK, "it is gone".into())].into()), "DISK_MISSING"),
+        (|it| it.facts(2).probes.unexpected_guests = Some(["vm1".into()].into()), "GUEST_UNEXPECTED"),
+        (|it| it.facts(2).probes.state_fault = Some("it differs".into()), "STATE_DIVERGED"),
+        (|it| it.survey.undecided = [NodeId(2)].into(), "STATE_DIVERGED"),
+        (|it| it.facts(1).probes.crash_dumps = it.vm1().run.into_iter().collect(), "crash_dump"),
+        (|it| _ = it.miss(2, 3), ""),
+        (|it| _ = it.miss(2, 3).miss(3, 2), "link_failing"),
     ];
     for (index, (cause, codes)) in cases.iter().enumerate() {
         let mut it = Fixture::new();
@@ -107,9 +121,26 @@ fn replication_uses_the_primary_network_while_only_the_secondary_fails() {
         it.cut(failing).record();
         assert_eq!(it.state.replication_network(NodeId(1)), used, "{failing:?}");
     }
-    let params = it.state.cluster.as_mut().unwrap().diskparams.entry(DiskTemplate::Drbd).or_default();
-    params.insert("fallback".into(), ParamValue::Bool(false));
-    assert_eq!(it.state.replication_network(NodeId(1)), Secondary);
+    assert_eq!(it.state.unencrypted_network(), Secondary);
+    for (name, value, used) in [("fallback-unencrypted", true, Primary), ("fallback", false, Secondary)] {
+        let params = it.state.cluster.as_mut().unwrap().diskparams.entry(DiskTemplate::Drbd).or_default();
+        params.insert(name.into(), ParamValue::Bool(value));
+        assert_eq!([it.state.replication_network(NodeId(1)), it.state.unencrypted_network()], [used; 2]);
+    }
+}
+
+#[test]
+fn the_ca_is_replaced_in_its_last_days_if_all_nodes_are_there_and_the_clock_is_steady() {
+    let is_due = |days: i64, change: fn(&mut Fixture)| {
+        let (mut it, expiry) = (Fixture::new(), NOW.seconds() + days * 86_400);
+        it.facts(1).certificate_expiry = Some(expiry);
+        change(&mut it);
+        it.record();
+        due_renewal(&it.state, expiry, it.survey.now).is_some()
+    };
+    assert_eq!([3, 1, -1].map(|days| is_due(days, |_| ())), [false, true, false]);
+    assert!(!is_due(1, |it| it.node(2).offline = true));
+    assert!(!is_due(1, |it| it.survey.clock_jump_s = Some(9999)));
 }
 
 #[test]

@@ -1,0 +1,92 @@
+//! Checks that the files and volumes of unmirrored disks exist, for `verify` and for the problem `disk_missing`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use model::{DiskTemplate, Provision};
+use protocol::agent::{DiskRef, disks};
+use storage::Health;
+use tokio::time::{Instant, timeout};
+
+use super::Agent;
+use crate::{Member, chain, mounts};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// The interval for logical volumes, each of which takes a run of `lvs`.
+const VOLUME_CHECK_INTERVAL: Duration = Duration::from_secs(600);
+/// The interval while a file is missing, or a failure awaits its confirmation.
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+/// Time after which a check that has not returned is reported.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
+const PROBE: &str = "its disks";
+
+impl Agent {
+    /// Checks an unmirrored disk. The error says why its state is unknown.
+    pub(super) async fn disk_health(&self, disk: &DiskRef) -> Result<Health, String> {
+        let (spec, template) = self.disk(disk).map_err(|failure| failure.text)?;
+        drop(mounts::probe(&spec.dir, storage::space).await?);
+        template.check(&spec).await.map_err(|error| chain(&error))
+    }
+}
+
+/// Runs while this node is a member.
+pub(super) async fn watch(member: &Member) {
+    let (agent, mut suspects, mut volumes_due) = (&member.agent, Vec::new(), Instant::now());
+    loop {
+        let (before, with_volumes) = (std::mem::take(&mut suspects), Instant::now() >= volumes_due);
+        if with_volumes {
+            volumes_due = Instant::now() + VOLUME_CHECK_INTERVAL;
+        }
+        let (mut missing, mut unknown) = (BTreeMap::new(), Ok(()));
+        for disk in own_disks(member) {
+            // A job may be between renaming a file and committing that, so only a second failure counts.
+            let has_failed_before = before.contains(&disk);
+            if disk.template == DiskTemplate::Plain && !with_volumes && !has_failed_before {
+                continue;
+            }
+            match check(agent, &disk).await {
+                Ok(Health::Good) => continue,
+                // It is being grown.
+                Ok(Health::WrongSize { bytes, wanted_mib, .. }) if bytes >> 20 >= wanted_mib => continue,
+                _ if !has_failed_before => {}
+                Ok(health) => drop(missing.insert(disk.disk.id, health.to_string())),
+                Err(why) => {
+                    unknown = Err(format!("{}: {why}", disk.instance));
+                    let known =
+                        agent.probes.lock().missing_disks.as_ref().and_then(|known| known.get(&disk.disk.id).cloned());
+                    missing.extend(known.map(|why| (disk.disk.id, why)));
+                }
+            }
+            suspects.push(disk);
+        }
+        {
+            let mut probes = agent.probes.lock();
+            probes.record(PROBE, unknown);
+            // A restarted daemon must not end the problem while it awaits the second failure.
+            if suspects.is_empty() || !before.is_empty() {
+                probes.missing_disks = Some(missing);
+            }
+        }
+        let can_wait = suspects.iter().all(|disk| disk.template == DiskTemplate::Plain && before.contains(disk));
+        tokio::time::sleep(if can_wait { CHECK_INTERVAL } else { RETRY_INTERVAL }).await;
+    }
+}
+
+/// A hung check is awaited after it is reported, since each new one would block another thread.
+async fn check(agent: &Agent, disk: &DiskRef) -> Result<Health, String> {
+    let mut health = std::pin::pin!(agent.disk_health(disk));
+    if let Ok(health) = timeout(CHECK_TIMEOUT, &mut health).await {
+        return health;
+    }
+    agent.probes.lock().record::<()>(PROBE, Err(format!("{}: its storage does not answer", disk.instance)));
+    health.await
+}
+
+fn own_disks(member: &Member) -> Vec<DiskRef> {
+    let state = member.state();
+    let own = state
+        .instances
+        .values()
+        .filter(|instance| instance.primary == member.id && instance.provision == Provision::Ready);
+    own.flat_map(|instance| disks(&state, instance)).filter(|disk| disk.disk.mirror.is_none()).collect()
+}
