@@ -108,6 +108,9 @@ pub(super) const KINDS: &[Kind] = &[
     cluster("remove-orphans", 3, &["NODE_REMOVE_ORPHANS"], |any| RemoveOrphans { node: any.node() }),
     cluster("power-off", 10, &[], |any| PowerOff { node: any.node(), torn: any.rng.range(0, 1000) }),
     cluster("power-on", 45, &[], |_| PowerOn),
+    cluster("power-on-unattended", 20, &[], |_| PowerOnUnattended),
+    cluster("cut-replication", 5, &[], |_| CutReplication),
+    cluster("heal-replication", 30, &[], |_| HealReplication),
     cluster("rewind", 12, &["NODE_ADD"], |_| Rewind),
     cluster("power-cycle", 4, &[], |any| PowerCycle { torn: any.rng.range(0, 1000) }),
     cluster("step-clock", 5, &[], |any| StepClock {

@@ -179,6 +179,119 @@ mod long {
     }
 
     #[test]
+    fn a_master_whose_links_all_drop_large_frames_is_replaced_and_its_guest_writes_on() {
+        let cluster = formed(2, true);
+        for node in ["node01", "node02", "witness"] {
+            cluster.ok(node, "for link in br0 up0 rep; do ip link set $link gso_max_segs 1; done");
+        }
+        start_guest(&cluster);
+        cluster.cut("node01", Link::Both, LinkFault::Mtu(1499)).unwrap();
+        cluster.run("node01", "timeout 5 cardume cluster add-tags $(seq -f tag%050g 60)");
+        eventually("the problem is recorded", || {
+            cluster.ok("node02", "cardume events").contains("drops large packets")
+        });
+        assert_guest_writes(&cluster);
+        cluster.heal("node01").unwrap();
+        wait_for_health(&cluster, "node02");
+        cluster.stop_and_compare("node02", "vm1");
+    }
+
+    #[test]
+    fn a_stuck_replica_manager_is_replaced_under_a_writing_guest() {
+        let cluster = formed(2, true);
+        start_guest(&cluster);
+        for threads in ["disks", "replica"] {
+            let pid = cluster.ok("node01", "pgrep -f '^[^ ]*cardume disk-process'");
+            let stop = ["python3", "-c", include_str!("stop_threads.py"), pid.trim(), threads];
+            let output = cluster.at("node01").command(stop).timeout(WAIT_TIMEOUT).output().unwrap();
+            assert_eq!(output.code(), 0, "{}", output.stderr);
+            assert_guest_writes(&cluster);
+            wait_for_health(&cluster, "node01");
+        }
+        cluster.stop_and_compare("node01", "vm1");
+    }
+
+    #[test]
+    fn certificates_renew_themselves_and_are_replaced_by_the_runbook_once_expired() {
+        let cluster = formed_with_clocks(2, true);
+        let authority = || cluster.ok("witness", "cat /var/lib/cardume/identity/ca.crt");
+        let boot_after = |days: u64| {
+            let nodes = ["node01", "node02", "witness"];
+            for node in nodes {
+                cluster.ok(node, &lab::set_clock_command(days * 86_400));
+                cluster.kill(node).unwrap();
+            }
+            nodes.into_iter().for_each(|node| cluster.start(node).unwrap());
+        };
+        let first = authority();
+        boot_after(3659);
+        eventually("the CA is replaced", || !authority().contains(&first));
+        wait_for_health(&cluster, "node01");
+        cluster.wait_for_jobs("node01");
+
+        boot_after(8000);
+        wait_for_words(&cluster, &["A certificate of witness has expired"]);
+        cluster.wait_for_master("node02");
+        cluster.ok("node01", "cardume cluster renew-crypto --new-cluster-certificate");
+        wait_for_health(&cluster, "node01");
+    }
+
+    #[test]
+    fn a_missing_file_a_stalled_device_and_a_hung_backup_target_are_named() {
+        let cluster = formed(1, false);
+        let ok = |line: &str| cluster.ok("node01", &format!("set -e; cd /run; FILES=/srv/ganeti/file-storage; {line}"));
+        // The writes of the inner loop device hang while the outer file system is frozen.
+        ok("mkdir outer; mkfs.ext4 -q outer.img 90m; mount outer.img outer");
+        ok("mkfs.ext4 -q outer/inner.img 60m; mount outer/inner.img $FILES");
+        ok(&format!("{ADD_FAKE} -t file -s 16m -n node01 db"));
+        let output = ok(
+            "fsfreeze -f outer; (touch $FILES/new; sync -f $FILES) & sleep 14; cardume status || :; fsfreeze -u outer",
+        );
+        assert!(output.contains("The device with disk 0 of db on node01 has completed no request"), "{output}");
+        wait_for_health(&cluster, "node01");
+
+        ok("mv $FILES/db $FILES/away");
+        wait_for_words(&cluster, &["Disk 0 of db on node01", "is missing"]);
+        ok("mv $FILES/away $FILES/db");
+        wait_for_health(&cluster, "node01");
+
+        ok(
+            "echo 7c1e5a90d3b2486f9e04c7a1b5d8f263 >key; cardume backup target add --key-file /run/key nas /run/outer/nas",
+        );
+        ok("exec 3<>/dev/fuse; mount -i -c -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 hung /run/outer/nas
+            setsid sleep 600 <&- >&- 2>&- &");
+        wait_for_words(&cluster, &["node01 cannot use /run/outer/nas"]);
+    }
+
+    #[test]
+    fn two_servers_that_reach_only_the_master_are_named() {
+        let cluster = formed(3, false);
+        let routes = |verb| {
+            cluster.ok("node03", &format!("ip route {verb} blackhole 10.0.0.6 && ip route {verb} blackhole 10.1.0.6"))
+        };
+        routes("add");
+        wait_for_words(&cluster, &["carries nothing between node02 and node03"]);
+        routes("del");
+        wait_for_health(&cluster, "node01");
+    }
+
+    #[test]
+    fn a_crash_dump_and_a_replaced_qemu_are_reported() {
+        let cluster = formed(1, false);
+        cluster.ok("node01", "q=/usr/bin/qemu-system-x86_64; cp $q /run/qemu && mount --bind /run/qemu $q");
+        cluster.ok("node01", &format!("{ADD} --net 0:ip={VM1} -n node01 vm1"));
+        cluster.probe(1);
+        let is_outdated = || cluster.ok("node01", "cardume cluster verify").contains("vm1 runs a QEMU that has since");
+        assert!(!is_outdated());
+        cluster.ok("node01", "rm /run/qemu");
+        assert!(is_outdated());
+        // What the driver pvpanic writes if a crash kernel is loaded.
+        let qmp = r#"{"execute":"qmp_capabilities"}{"execute":"human-monitor-command","arguments":{"command-line":"o /b 0x505 2"}}"#;
+        cluster.ok("node01", &format!("(echo '{qmp}'; sleep 3) | socat - UNIX:$(echo /run/cardume/kvm/*/qmp2.sock)"));
+        wait_for_words(&cluster, &["vm1 has panicked, and has begun a crash dump"]);
+    }
+
+    #[test]
     fn a_takeover_leaves_out_a_cd_on_a_hung_mount() {
         let cluster = formed_for_failover(2, true);
         for node in ["node01", "node02"] {

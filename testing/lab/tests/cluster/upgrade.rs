@@ -183,6 +183,7 @@ fn a_node_reports_data_from_a_newer_version() {
     cluster.refused("node02", "gnt-cluster master-failover", 1, &["newer version of Cardume"]);
     let verify = cluster.run("node01", "gnt-cluster verify --error-codes").stdout;
     assert!(verify.contains("ERROR:ENODESTATE:node:node02:the cluster runs a newer version"), "{verify}");
+    crate::status::wait_for_problem(&cluster, "node01", "state_diverged");
 
     cluster.stop("node02").unwrap();
     replace_in_log(&cluster, "node02", (r#"{"teleport":"#, r#"{"pause_watcher":"#), 99);

@@ -103,6 +103,7 @@ fn each_fault_has_its_code() {
         cluster.wait_for_master(node);
     }
     finds(&["EINSTANCEWRONGNODE:instance:vm2", "ENODEORPHANINSTANCE:node:node01", "ENODEVERSION:node:witness"]);
+    crate::status::wait_for_problem(&cluster, "node01", "guest_unexpected");
 
     ok("gnt-instance startup --paused vm3 && gnt-cluster watcher pause 1h");
     cluster.ok("node02", "for p in /proc/[0-9]*; do ! grep -qs qemu $p/comm || kill -9 ${p#/proc/}; done");

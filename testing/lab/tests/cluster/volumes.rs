@@ -2,6 +2,7 @@
 
 use lab::{Link, LinkFault};
 
+use crate::status::{wait_for_end, wait_for_problem};
 use crate::support::*;
 
 /// Returns the names of a node's logical volumes.
@@ -118,6 +119,11 @@ fn vlans(cluster: &Cluster) {
     assert_eq!(of_tap(), "7 PVID Egress Untagged 8");
     ok("gnt-instance modify --net 0:vlan=:9 vm2");
     assert_eq!(of_tap(), "9");
+    ok("ip link add far up type veth peer name near && ip link set near up master br7");
+    let problem = wait_for_problem(cluster, "node01", "bridge_failing");
+    assert_eq!(problem.text, "The bridge br7 on node01 has no uplink for VLAN 9.");
+    ok("bridge vlan add dev near vid 8-10");
+    wait_for_end(cluster, "node01", "bridge_failing");
     ok("gnt-instance remove -f --shutdown-timeout=0 vm2");
 }
 
@@ -180,7 +186,6 @@ fn kernel_drbd_volumes_migrate_survive_a_node_and_preserve_a_split_brain() {
     image(&cluster, "-t plain -n node01");
     image(&cluster, "-t drbd -n node01:node02");
     devices(&cluster);
-    vlans(&cluster);
     let write = |node, word| cluster.ok(node, &format!("echo {word} | dd of=/dev/drbd0 bs=4k conv=sync,fsync"));
     let read = |node| cluster.run(node, "dd if=/dev/drbd0 bs=4k count=1 iflag=direct | head -n 1").stdout;
 
@@ -213,5 +218,29 @@ fn kernel_drbd_volumes_migrate_survive_a_node_and_preserve_a_split_brain() {
     cluster.wait_for_sync("witness");
     cluster.ok("witness", "gnt-instance failover -f vm1");
     assert_eq!(read("node02"), "missed\n");
+    cluster.stop_and_compare("witness", "vm1");
+}
+
+#[test]
+fn vlans_are_watched_and_kernel_drbd_falls_back_to_the_primary_network() {
+    let cluster = emulated(false);
+    vlans(&cluster);
+    cluster.ok("witness", "gnt-cluster modify -D drbd:driver=kernel,fallback-unencrypted=yes");
+    cluster.ok("witness", "gnt-instance add -t drbd -s 32m -H fake -o none --no-install -n node01:node02 vm1");
+    cluster.ok("witness", "gnt-instance startup vm1");
+    cluster.wait_for_sync("witness");
+    let write_and_sync_to = |address: &str, rate: &str| {
+        cluster.ok("node01", "dd if=/dev/urandom of=/dev/drbd0 bs=64k count=8 conv=fsync");
+        eventually(&format!("DRBD is connected to {address}"), || {
+            let shown = cluster.ok("node01", "sleep 2; drbdsetup show all; cat /proc/drbd");
+            [address, rate, "ds:UpToDate/UpToDate"].iter().all(|part| shown.contains(part))
+        });
+        cluster.wait_for_sync("witness");
+    };
+    cut_replication(&cluster);
+    write_and_sync_to("10.0.0.6", "32768k");
+    assert!(!cluster.ok("node02", "drbdsetup show all").contains("4194304k"));
+    cluster.heal("node02").unwrap();
+    write_and_sync_to("10.1.0.6", "4194304k");
     cluster.stop_and_compare("witness", "vm1");
 }

@@ -21,7 +21,15 @@ impl Driver {
         let (all_instances, all_backups) = match &operation.action {
             Action::Cluster(CompareAll) => (true, true),
             Action::Cluster(
-                PowerOff { .. } | PowerOn | Rewind | PowerCycle { .. } | StepClock { .. } | RemoveOrphans { .. },
+                PowerOff { .. }
+                | PowerOn
+                | PowerOnUnattended
+                | CutReplication
+                | HealReplication
+                | Rewind
+                | PowerCycle { .. }
+                | StepClock { .. }
+                | RemoveOrphans { .. },
             ) => (true, false),
             Action::Cluster(Prune | DamagePack { .. }) => (false, true),
             Action::Cluster(Forget { .. } | VerifyBackups | RestoreDamaged { .. } | RestoreWithGaps { .. })

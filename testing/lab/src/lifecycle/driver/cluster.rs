@@ -12,7 +12,7 @@ use super::{Driver, SETTLE_TIMEOUT};
 use crate::lifecycle::model::{Outcome, SECTOR_SIZE};
 use crate::lifecycle::operation::{ClusterAction, Label, PackDamage, Site, Template};
 use crate::wait::eventually;
-use crate::{Api, other_node};
+use crate::{Api, Link, LinkFault, other_node};
 
 #[derive(Deserialize)]
 struct Restored {
@@ -32,8 +32,9 @@ struct Health {
     problems: Vec<Problem>,
 }
 
-#[derive(Deserialize)]
+#[derive(Debug, Deserialize)]
 struct Problem {
+    advice: String,
     code: String,
     name: String,
 }
@@ -58,11 +59,13 @@ impl Driver {
                 self.power_off(site.node(*node), *torn)?;
                 return self.wait_for_nodes(site, Some(site.node(*node)));
             }
-            PowerOn => return self.end_outage(site),
+            PowerOn | PowerOnUnattended => return self.end_outage(site, *action == PowerOnUnattended),
+            CutReplication | HealReplication => return self.set_replication(site, *action == CutReplication),
             Rewind => return self.rewind(site),
             PowerCycle { torn } => {
                 site.nodes().iter().try_for_each(|node| self.power_off(node, *torn))?;
-                return self.power_on(site, site.nodes());
+                self.power_on(site, site.nodes())?;
+                return self.resync_stopped_instances(site);
             }
             StepClock { node, offset_s } => return self.step_clock(site, *node, *offset_s),
             CompareAll => return Ok(()),
@@ -200,15 +203,48 @@ impl Driver {
             self.commands.push(format!("host# cardume lab start {node}"));
             self.lab.start(node)?;
         }
-        self.wait_for_nodes(site, None)?;
-        self.resync_stopped_instances(site)
+        self.wait_for_nodes(site, None)
+    }
+
+    /// Waits until the cluster has resynchronised the stopped instances for which it promises that.
+    fn wait_for_repairs(&self, site: Site) -> anyhow::Result<()> {
+        eventually("the repair jobs have run", 2 * SETTLE_TIMEOUT, || {
+            let Health { problems } = self.api(site)?.call(&Request::Health)?;
+            let promised = problems.iter().find(|problem| problem.advice.starts_with("A job resynchronises"));
+            ensure!(promised.is_none(), "{promised:?}");
+            let jobs = self.lab.run_checked(self.console(site), "cardume job list --no-headers --running")?;
+            ensure!(jobs.trim().is_empty(), "{jobs}");
+            Ok(())
+        })
+    }
+
+    /// Cuts or heals the secondary network, and waits until every node has changed to the one that works.
+    fn set_replication(&mut self, site: Site, is_cut: bool) -> anyhow::Result<()> {
+        let (command, event) = if is_cut { ("cut --replication", "problem_began") } else { ("heal", "problem_ended") };
+        for node in site.nodes() {
+            self.commands.push(format!("host# cardume lab {command} {node}"));
+            if is_cut { self.lab.cut(node, Link::Replication, LinkFault::Both)? } else { self.lab.heal(node)? }
+        }
+        for node in site.nodes() {
+            eventually(&format!("{node} has {event} for the link"), SETTLE_TIMEOUT, || {
+                let events = self.lab.run_checked(node, "cardume events --json --last 200")?;
+                let last = events.lines().rfind(|line| line.contains("The secondary network"));
+                ensure!(last.is_some_and(|line| line.contains(event)), "the last is {last:?}");
+                Ok(())
+            })?;
+        }
+        Ok(())
     }
 
     /// Takes an image of the node that is down, starts it, and gives it the replicas that restores have left out.
-    fn end_outage(&mut self, site: Site) -> anyhow::Result<()> {
+    fn end_outage(&mut self, site: Site, is_unattended: bool) -> anyhow::Result<()> {
         let node = self.model.powered_off.context("no node is down")?;
         self.run_on_host(node, "rm -rf image && cp -a var image")?;
         self.power_on(site, &[node])?;
+        if is_unattended {
+            self.wait_for_repairs(site)?;
+        }
+        self.resync_stopped_instances(site)?;
         for listed in self.instances(site)? {
             let instance = self.expected(site, &listed.name)?;
             if instance.may_lack_replica && listed.secondaries.len() < instance.secondaries {

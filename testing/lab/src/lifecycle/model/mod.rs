@@ -40,6 +40,8 @@ pub struct Model {
     has_unverified_damage: bool,
     /// The node of the first site that has no power.
     pub powered_off: Option<&'static str>,
+    /// Whether the secondary network of the first site is cut.
+    is_replication_cut: bool,
     /// The node of the last outage, unless it has been restored from the image that was taken then.
     pub imaged: Option<&'static str>,
     /// By how many seconds each node's clock is ahead.
@@ -161,7 +163,7 @@ impl Model {
 
     fn apply_to_cluster(&mut self, site: Site, action: &ClusterAction) -> Option<Outcome> {
         use ClusterAction::*;
-        let may_lose_power = self.powered_off.is_none() && self.allows_resync();
+        let may_lose_power = self.powered_off.is_none() && self.allows_resync() && !self.is_replication_cut;
         match action {
             Forget { label } => {
                 require(self.backup(*label)?.site == site)?;
@@ -183,7 +185,15 @@ impl Model {
                 require(may_lose_power && site == Site::First)?;
                 self.powered_off = Some(site.node(*node));
             }
-            PowerOn => {
+            CutReplication => {
+                require(may_lose_power && site == Site::First)?;
+                self.is_replication_cut = true;
+            }
+            HealReplication => {
+                require(self.is_replication_cut && self.allows_resync() && site == Site::First)?;
+                self.is_replication_cut = false;
+            }
+            PowerOn | PowerOnUnattended => {
                 require(self.is_degraded(site))?;
                 self.imaged = self.powered_off.take();
                 self.instances.values_mut().for_each(|instance| instance.may_lack_replica = false);

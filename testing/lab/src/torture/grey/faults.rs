@@ -57,8 +57,9 @@ pub(super) const ALL: [GreyFault; 12] = [
     GreyFault {
         name: "the replica storage of both servers is full",
         inject: |lab, node| {
-            // The workload may only overwrite.
-            in_guest(lab, node, "(sleep 2; seq 99999 >/root/f$RANDOM; sync) &")?;
+            // The workload may only overwrite, and even a new file may get blocks that the replicas have allocated.
+            in_console(&lab.node(node)?, FIRST_GUEST, "rm -f /root/fill; sync; fstrim -v /", "trimmed", WAIT_TIMEOUT)?;
+            in_guest(lab, node, "(sleep 2; seq 99999 >/root/fill; sync) &")?;
             set_disks(lab, &[node, other_node(node)], DiskFaults { full: true, ..DiskFaults::default() })
         },
         remove: |lab, node| set_disks(lab, &[node, other_node(node)], DiskFaults::default()),

@@ -301,3 +301,20 @@ fn a_partitioned_node_gives_up_the_addresses() {
         Some(status()).is_some_and(|it| it.contains("www") && !it.contains("network_failing"))
     });
 }
+
+#[test]
+fn a_private_network_uses_the_primary_network_only_if_that_is_allowed() {
+    let cluster = formed(2, true);
+    cluster.ok("node01", &format!("{ADD_PRIVATE} --network 10.9.0.0/24 a"));
+    add_guest(&cluster, "one", "node02:node01", "network=a");
+    let reaches_gateway = || pings(&cluster, "one", "10.9.0.1");
+    eventually("it has booted", reaches_gateway);
+    cluster.cut("node02", Link::Replication, LinkFault::Both).unwrap();
+    eventually("the mirror falls back", || cluster.ok("node02", "cardume events").contains("carries nothing"));
+    assert!(!reaches_gateway());
+    cluster.ok("node01", "cardume cluster modify -D drbd:fallback-unencrypted=yes");
+    eventually("the private network falls back", reaches_gateway);
+    cluster.heal("node02").unwrap();
+    eventually("it returns", || cluster.ok("node02", "ip -d link show type vxlan").contains("local 10.1.0.6"));
+    eventually("it works there", reaches_gateway);
+}

@@ -1,0 +1,20 @@
+"""Stops those threads of a process that have a name, until the process exits. Signals would stop all of them."""
+
+import ctypes
+import os
+import pathlib
+import sys
+
+PTRACE_SEIZE, PTRACE_INTERRUPT, WALL = 0x4206, 0x4207, 0x40000000
+
+pid, name = sys.argv[1:]
+tasks = pathlib.Path(f"/proc/{pid}/task").iterdir()
+threads = [int(task.name) for task in tasks if (task / "comm").read_text().strip() == name]
+assert threads
+for thread in threads:
+    for request in (PTRACE_SEIZE, PTRACE_INTERRUPT):
+        assert ctypes.CDLL(None).ptrace(request, thread, None, None) == 0
+while threads:
+    thread, status = os.waitpid(-1, WALL)
+    if not os.WIFSTOPPED(status):
+        threads.remove(thread)
