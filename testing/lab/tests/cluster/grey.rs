@@ -230,8 +230,11 @@ mod long {
         cluster.wait_for_jobs("node01");
 
         boot_after(8000);
-        wait_for_words(&cluster, &["A certificate of witness has expired"]);
-        cluster.wait_for_master("node02");
+        // Only a master of this boot can have recorded that.
+        eventually("the expiry is recorded", || {
+            cluster.run("node01", "cardume events").stdout.contains("witness has expired")
+        });
+        wait_for_end(&cluster, "node01", "no_automatic_failover");
         cluster.ok("node01", "cardume cluster renew-crypto --new-cluster-certificate");
         wait_for_health(&cluster, "node01");
     }
