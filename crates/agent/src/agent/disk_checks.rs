@@ -1,9 +1,10 @@
-//! Checks that the files and volumes of unmirrored disks exist, for `verify` and for the problem `disk_missing`.
+//! Checks that the files and volumes of disks exist, for `verify` and for the problem `disk_missing`.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
-use model::{DiskTemplate, Provision};
+use model::{DiskTemplate, Instance, Mirror, Provision};
 use protocol::agent::{DiskRef, disks};
 use storage::Health;
 use tokio::time::{Instant, timeout};
@@ -21,12 +22,32 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 const PROBE: &str = "its disks";
 
 impl Agent {
-    /// Checks an unmirrored disk. The error says why its state is unknown.
+    /// Checks a disk, or this node's replica of it. The error says why its state is unknown.
     pub(super) async fn disk_health(&self, disk: &DiskRef) -> Result<Health, String> {
+        if let Some(mirror) = disk.disk.mirror.clone() {
+            let id = disk.disk.id.to_string();
+            return mounts::probe(&self.config.replicas(), move |dir| replica_health(&dir.join(id), &mirror)).await?;
+        }
         let (spec, template) = self.disk(disk).map_err(|failure| failure.text)?;
         drop(mounts::probe(&spec.dir, storage::space).await?);
         template.check(&spec).await.map_err(|error| chain(&error))
     }
+}
+
+/// The disk process does not notice that a file which it has open was deleted. Blocks.
+fn replica_health(dir: &Path, mirror: &Mirror) -> Result<Health, String> {
+    let exists = |path: &Path| path.try_exists().map_err(|error| format!("{}: {error}", path.display()));
+    for replica in mirror.replicas.keys() {
+        let [data, meta] = ["data", "meta"].map(|extension| dir.join(format!("{replica}.{extension}")));
+        match (exists(&data)?, exists(&meta)?) {
+            (true, true) => return Ok(Health::Good),
+            (false, true) => return Ok(Health::Missing { path: data }),
+            (true, false) => return Ok(Health::Missing { path: meta }),
+            // That of another node.
+            (false, false) => {}
+        }
+    }
+    Ok(Health::Missing { path: dir.join("*.data") })
 }
 
 /// Runs while this node is a member.
@@ -84,9 +105,13 @@ async fn check(agent: &Agent, disk: &DiskRef) -> Result<Health, String> {
 
 fn own_disks(member: &Member) -> Vec<DiskRef> {
     let state = member.state();
-    let own = state
-        .instances
-        .values()
-        .filter(|instance| instance.primary == member.id && instance.provision == Provision::Ready);
-    own.flat_map(|instance| disks(&state, instance)).filter(|disk| disk.disk.mirror.is_none()).collect()
+    let is_here = |instance: &&Instance| {
+        instance.provision == Provision::Ready
+            && (instance.primary == member.id || instance.secondaries.contains(&member.id))
+    };
+    // A replica that is not in sync has a problem already, and may be about to be created.
+    let is_checked = |disk: &DiskRef| {
+        disk.disk.mirror.as_ref().is_none_or(|mirror| mirror.kernel.is_none() && mirror.is_member_on(member.id))
+    };
+    state.instances.values().filter(is_here).flat_map(|instance| disks(&state, instance)).filter(is_checked).collect()
 }

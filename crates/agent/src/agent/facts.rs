@@ -216,7 +216,12 @@ impl Agent {
             node("ENODEORPHANLV", format!("volume {} is unknown", orphan.display()), true);
         }
         let mut lacking = Vec::new();
-        for disk in disks {
+        // A job may be replacing a replica, so only one that the periodic check misses is looked at.
+        let missed = self.probes.lock().missing_disks.clone().unwrap_or_default();
+        let replicas = request.instances.iter().flat_map(|spec| &spec.disks);
+        let deleted =
+            Vec::from_iter(replicas.filter(|disk| disk.disk.mirror.is_some() && missed.contains_key(&disk.disk.id)));
+        for disk in [disks, deleted].concat() {
             match self.disk_health(disk).await {
                 Ok(storage::Health::Good) => {}
                 Ok(health) => lacking.push((disk, health.to_string())),

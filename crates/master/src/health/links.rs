@@ -37,7 +37,8 @@ pub(super) async fn watch(member: &Member) {
         });
         let round: BTreeMap<_, _> = join_all(probes).await.into_iter().collect();
         drop(state);
-        if round.values().any(|passed| *passed == Passed::SmallPackets) {
+        let has = |voter: &NodeId, result| round.iter().any(|((to, _), passed)| to == voter && *passed == result);
+        if member.log.status().voters.iter().any(|voter| has(voter, Passed::SmallPackets) && !has(voter, Passed::All)) {
             member.log.yield_if_stalled();
         }
         let is_settled = links.record(&round);
@@ -47,13 +48,12 @@ pub(super) async fn watch(member: &Member) {
     }
 }
 
-/// Returns the links to the live nodes that follow a server in the order of their IDs.
+/// Returns the links to the nodes that follow a server in the order of their IDs. A node may have been declared
+/// dead because of its links.
 fn targets(state: &State, from: NodeId) -> BTreeSet<(NodeId, NodeNetwork)> {
     let Some(own) = state.nodes.get(&from).filter(|own| !own.is_witness()) else { return BTreeSet::new() };
-    let mut peers = Vec::from_iter(
-        state.nodes.iter().filter(|(id, node)| **id != from && !node.offline && state.live(**id).is_some()),
-    );
-    peers.sort_by_key(|(id, _)| (**id < from, **id));
+    let mut peers = Vec::from_iter(state.nodes.iter().filter(|(id, node)| **id != from && !node.offline && !node.left));
+    peers.sort_by_key(|(id, node)| (node.dead, **id < from, **id));
     // Node groups may have separate secondary networks.
     let replicates = |node: &Node| node.vm_capable && node.secondary_ip != node.primary_ip && node.group == own.group;
     let mut links = BTreeSet::new();

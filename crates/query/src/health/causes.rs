@@ -28,6 +28,7 @@ pub(crate) fn of(state: &State, problems: &[Problem]) -> BTreeMap<ProblemId, Pro
 /// Whether the object of `effect` depends on that of `cause`.
 fn affects(state: &State, cause: &Problem, code: Code, effect: &Problem) -> bool {
     match (cause.kind, effect.kind) {
+        (ObjectKind::Cluster, ObjectKind::Instance) if cause.name == super::links::TO_WITNESS => false,
         (ObjectKind::Cluster, _) | (_, ObjectKind::Cluster) => true,
         (ObjectKind::Node, ObjectKind::Instance) => {
             let objects = state.node_by_name(&cause.name).zip(state.instance_by_name(&effect.name));

@@ -40,6 +40,15 @@ fn is_eligible(state: &State, instance: &Instance) -> bool {
     node.usable_fence().is_some() || node.watchdog_s.is_some() || unfenced() == Some(true)
 }
 
+/// Leases pass a link with a wrong MTU, so the plan counts votes that could commit nothing.
+fn why_no_commit_without(found: &Findings<'_>, lost: NodeId) -> Option<&'static str> {
+    let left = || found.survey.voters.iter().copied().filter(|voter| *voter != lost);
+    let mut servers = left().filter(|id| found.state.nodes.get(id).is_some_and(|node| !node.is_witness())).peekable();
+    let reached = |from| left().filter(|to| !super::links::is_blocked(found, from, *to)).count();
+    let is_stuck = servers.peek().is_some() && servers.all(|server| reached(server) <= found.survey.voters.len() / 2);
+    is_stuck.then_some("the links between the other voters drop large packets")
+}
+
 /// Returns the nodes whose failure needs an operator.
 pub(super) fn check(found: &mut Findings<'_>) -> BTreeSet<NodeId> {
     let (state, cluster) = (found.state, found.cluster_name());
@@ -58,7 +67,7 @@ pub(super) fn check(found: &mut Findings<'_>) -> BTreeSet<NodeId> {
     let (mut manual, mut first) = (BTreeSet::new(), None);
     for plan in &plans {
         let Some((id, _)) = state.node_by_name(&plan.node) else { continue };
-        if let Some(why) = &plan.note {
+        if let Some(why) = plan.note.as_deref().or_else(|| why_no_commit_without(found, id)) {
             manual.insert(id);
             if matches!(found.node_state(id), NodeState::Up | NodeState::Maintenance) {
                 first.get_or_insert_with(|| format!("If {} fails, there is no automatic failover: {why}.", plan.node));

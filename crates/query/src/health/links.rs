@@ -15,7 +15,7 @@ const ROUNDS_TO_FAIL: u32 = 2;
 const ROUNDS_TO_RECOVER: u32 = 5;
 
 /// The name of the problem for links to a witness. They carry no replication, and so must not prevent the fallback.
-const TO_WITNESS: &str = "to-witness";
+pub(super) const TO_WITNESS: &str = "to-witness";
 
 /// What has passed a link in one round of probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,6 +81,14 @@ impl LinkWatch {
         });
         self.has_settled.then(|| links.collect())
     }
+}
+
+/// Whether a server's large packets, and so its Raft entries, reach a node on none of their networks.
+pub(super) fn is_blocked(found: &Findings<'_>, from: NodeId, to: NodeId) -> bool {
+    let has_secondary = |id| found.state.nodes.get(&id).is_some_and(|node| node.secondary_ip != node.primary_ip);
+    let links = found.survey.facts(from).and_then(|facts| facts.probes.links.as_deref()).unwrap_or_default();
+    let fails = |network| links.iter().any(|link| link.to == to && link.network == network);
+    fails(NodeNetwork::Primary) && (fails(NodeNetwork::Secondary) || !has_secondary(from) || !has_secondary(to))
 }
 
 pub(super) fn check(found: &mut Findings<'_>) {

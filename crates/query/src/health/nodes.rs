@@ -131,8 +131,10 @@ fn presence(found: &mut Findings<'_>, id: NodeId, node: &Node) {
         }
         NodeState::Dead | NodeState::Unreachable => {
             let text = format!("{name} {}.", if node.dead { "was declared dead" } else { "does not answer" });
-            let advice =
-                format!("Check its power and network; it rejoins by itself. 'cardume why {name}' shows what happened.");
+            let has_wrong_mtu = super::links::is_blocked(found, found.survey.by, id);
+            let part =
+                if has_wrong_mtu { "the MTU of its links, which drop large packets" } else { "its power and network" };
+            let advice = format!("Check {part}; it rejoins by itself. 'cardume why {name}' shows what happened.");
             return found.add(Code::NodeDown, name, Critical, text, advice);
         }
         NodeState::Offline => {

@@ -62,7 +62,16 @@ pub(super) fn check(found: &mut Findings<'_>) {
         } else if missing.iter().any(|(_, it)| !is_up(found.node_state(it.node))) {
             let advice = "It is resynchronised when its node is back. If that is lost for good, make a new replica \
                           with 'cardume instance replace-disks'.";
-            ("is unavailable".into(), advice.into())
+            let needs_operator = instance.owner.is_none()
+                && instance.want != AdminState::Up
+                && missing.iter().any(|(_, it)| it.member.is_none())
+                && !super::repairs::resyncs_by_itself(found.state, instance);
+            let advice = if needs_operator {
+                format!("Wait until its node is back. {}", advice_while_stopped(instance))
+            } else {
+                advice.into()
+            };
+            ("is unavailable".into(), advice)
         } else if let Some(held) = held_back(found, instance) {
             let reason = if held.was_slow { "was too slow" } else { "was lost repeatedly" };
             let until = date_time_utc(found.now.plus_seconds(held.left_s));

@@ -77,18 +77,31 @@ fn stall(found: &mut Findings<'_>, instance: &Instance) {
 
 fn missing_disk(found: &mut Findings<'_>, instance: &Instance) {
     let (name, survey) = (&instance.name, found.survey);
-    let missing = survey.facts(instance.primary).and_then(|facts| facts.probes.missing_disks.as_ref());
-    let Some(missing) = missing.filter(|_| !survey.changing.contains(name)) else {
-        return found.keep(Code::DiskMissing, name);
-    };
-    if let Some((index, why)) =
-        instance.disks.iter().enumerate().find_map(|(index, disk)| Some((index, missing.get(&disk.id)?)))
-    {
-        let text =
-            format!("Disk {index} of {name} on {} cannot be used: {why}.", found.state.node_name(instance.primary));
-        let advice = "Mount its storage, or move the disk back. If it was deleted, first copy the data out of a guest that \
-                      still runs; then stop it, and restore a backup.";
-        found.add(Code::DiskMissing, name, Critical, text, advice);
+    for &node in std::iter::once(&instance.primary).chain(&instance.secondaries) {
+        let facts = survey.facts(node).filter(|_| !survey.changing.contains(name));
+        let Some((failed, missing)) =
+            facts.and_then(|facts| Some((&facts.storage.failed, facts.probes.missing_disks.as_ref()?)))
+        else {
+            found.keep(Code::DiskMissing, name);
+            continue;
+        };
+        // A failed replica is the problem `single_copy`.
+        let mut disks = instance.disks.iter().enumerate().filter(|(_, disk)| !failed.contains_key(&disk.id));
+        let Some((index, why)) = disks.find_map(|(index, disk)| Some((index, missing.get(&disk.id)?))) else {
+            continue;
+        };
+        let text = format!("Disk {index} of {name} on {} cannot be opened: {why}.", found.state.node_name(node));
+        let if_deleted = match instance.disks[index].mirror {
+            Some(_) => {
+                let role = if node == instance.primary { "-p" } else { "-s" };
+                format!(
+                    "its data lasts only until the disk process restarts: run 'cardume instance replace-disks {role} {name}'"
+                )
+            }
+            None => "first copy the data out of a guest that still runs; then stop it, and restore a backup".to_owned(),
+        };
+        let advice = format!("Mount its storage, or move the file back. If it was deleted, {if_deleted}.");
+        return found.add(Code::DiskMissing, name, Critical, text, advice);
     }
 }
 

@@ -228,6 +228,9 @@ mod long {
         eventually("the CA is replaced", || !authority().contains(&first));
         wait_for_health(&cluster, "node01");
         cluster.wait_for_jobs("node01");
+        eventually("the end is recorded", || {
+            cluster.ok("node01", "cardume events").contains("'certificate_expiring' of witness has ended")
+        });
 
         boot_after(8000);
         // Only a master of this boot can have recorded that.
@@ -264,6 +267,28 @@ mod long {
         ok("exec 3<>/dev/fuse; mount -i -c -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 hung /run/outer/nas
             setsid sleep 600 <&- >&- 2>&- &");
         wait_for_words(&cluster, &["node01 cannot use /run/outer/nas"]);
+    }
+
+    #[test]
+    fn replicas_that_were_deleted_while_open_are_named_and_saved_as_advised() {
+        let cluster = formed(2, true);
+        cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m --no-start -n node01:node02 db"));
+        let with_disk = |line: &str| {
+            cluster.ok("node01", &format!("d=$(cardume instance activate-disks db | cut -d: -f3); {line} && cardume instance deactivate-disks db"))
+        };
+        with_disk("echo precious | dd of=$d conv=notrunc,fsync");
+        let servers = ["node01", "node02"];
+        for node in servers {
+            cluster.ok(node, "rm /var/lib/cardume/disks/*/*.data");
+        }
+        for node in servers {
+            let problem = wait_for_words(&cluster, &[&format!("Disk 0 of db on {node}"), ".data is missing"]);
+            assert!(cluster.run("node01", "cardume cluster verify").stdout.contains(".data is missing"));
+            cluster.ok("node01", problem.advice.split('\'').nth(1).unwrap());
+        }
+        servers.iter().for_each(|node| cluster.at(node).kill_disks().unwrap());
+        wait_for_health(&cluster, "node01");
+        assert!(with_disk("head -n 1 $d").starts_with("precious"));
     }
 
     #[test]

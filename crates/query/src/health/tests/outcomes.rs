@@ -101,6 +101,26 @@ fn each_result_of_a_probe_has_its_problem() {
 }
 
 #[test]
+fn a_voter_that_gets_no_large_packets_does_not_count_for_a_failover() {
+    let mut it = Fixture::new();
+    it.node(3).secondary_ip = it.node(3).primary_ip;
+    it.facts(2).probes.links =
+        Some(vec![FailingLink { to: NodeId(3), network: NodeNetwork::Primary, only_large_packets: true }]);
+    assert_eq!(it.codes(), "link_failing no_automatic_failover");
+    assert_eq!(it.report().instances[0].protection, Protection::Manual);
+    assert!(it.outdate().report().causes.is_empty());
+}
+
+#[test]
+fn the_advice_for_an_absent_node_names_its_mtu_and_promises_no_resync_that_will_not_come() {
+    let mut it = Fixture::new();
+    let instance = it.cut(&NodeNetwork::ALL).silence(2).outdate().vm1();
+    (instance.want, instance.owner, instance.run, instance.primary) = (AdminState::Down, None, None, NodeId(2));
+    let problems = it.report().problems;
+    assert!(problems[0].advice.contains("MTU") && problems[1].advice.contains("instance failover vm1"), "{problems:?}");
+}
+
+#[test]
 fn effects_are_traced_to_the_root_cause() {
     let mut it = Fixture::new();
     it.fail_check().delay(1, 5000, 0).delay(2, 0, 5000).fill(91);
