@@ -61,7 +61,7 @@ pub(super) async fn watch(member: &Member) {
         let (mut missing, mut unknown) = (BTreeMap::new(), Ok(()));
         for disk in own_disks(member) {
             // A job may be between renaming a file and committing that, so only a second failure counts.
-            let has_failed_before = before.contains(&disk);
+            let has_failed_before = is_among(&disk, &before);
             if disk.template == DiskTemplate::Plain && !with_volumes && !has_failed_before {
                 continue;
             }
@@ -88,9 +88,14 @@ pub(super) async fn watch(member: &Member) {
                 probes.missing_disks = Some(missing);
             }
         }
-        let can_wait = suspects.iter().all(|disk| disk.template == DiskTemplate::Plain && before.contains(disk));
+        let can_wait = suspects.iter().all(|disk| disk.template == DiskTemplate::Plain && is_among(disk, &before));
         tokio::time::sleep(if can_wait { CHECK_INTERVAL } else { RETRY_INTERVAL }).await;
     }
+}
+
+/// Compares only what makes up the path, since the record of a mirror changes with every activation.
+fn is_among(disk: &DiskRef, others: &[DiskRef]) -> bool {
+    others.iter().any(|other| other.disk.id == disk.disk.id && other.instance == disk.instance)
 }
 
 /// A hung check is awaited after it is reported, since each new one would block another thread.
