@@ -93,6 +93,8 @@ pub enum Mutant {
     ReconnectEndsHold,
     /// J6: a copy may stay unanswered for as long as the data connection works.
     CopyNeverTimesOut,
+    /// J6: the digest that precedes a copy has no timeout.
+    DigestNeverTimesOut,
     /// J7: a member's reconnection is delayed like a join.
     MemberBacksOff,
     /// S7: a replica that has run out of space is never reopened.

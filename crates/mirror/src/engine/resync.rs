@@ -23,7 +23,7 @@ const RESYNC_FLUSH_BYTES: u64 = 64 << 20;
 pub(super) struct Copy {
     pub target: ReplicaId,
     pub range: Range,
-    /// When its data was sent to the target.
+    /// Since when the target owes its digest, or its answer to the data.
     pub sent: Option<Micros>,
     /// For a repair: the only replica allowed as its source (R3).
     repair_from: Option<ReplicaId>,
@@ -387,6 +387,9 @@ impl Primary {
             Some(data) => {
                 base.submit(Io::Digest(range), IoPurpose::CopyDigest(id));
                 base.send(data, Frame::Digest { id, range });
+                if !base.is_mutant(Mutant::DigestNeverTimesOut) {
+                    self.copies.entry(id).and_modify(|copy| copy.sent = Some(base.now));
+                }
             }
             None => self.read_copy(base, id),
         }
@@ -396,6 +399,9 @@ impl Primary {
     pub fn on_copy_digest(&mut self, base: &mut Base, id: u64, theirs: bool, digest: Option<Digest>) {
         let Some(copy) = self.copies.get_mut(&id) else { return };
         copy.digests[usize::from(theirs)] = Some(digest);
+        if theirs {
+            copy.sent = None;
+        }
         match &copy.digests {
             [Some(Some(source)), Some(Some(target))] if source == target => self.on_copy_written(base, id),
             [Some(_), Some(_)] => self.read_copy(base, id),
