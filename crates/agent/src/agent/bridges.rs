@@ -69,13 +69,12 @@ fn used_interfaces(state: &State, node: NodeId) -> (Bridges, BTreeSet<String>) {
     (of_site, routed)
 }
 
-/// A missing bridge is left out: it has the problem `network_failing` or `no_takeover_target`.
 async fn states_of(used: &Bridges) -> Result<BTreeMap<String, BridgeState>, String> {
     if used.is_empty() {
         return Ok(BTreeMap::new());
     }
     let net = netlink().map_err(|failure| failure.text)?;
-    let mut states = BTreeMap::new();
+    let mut states = BTreeMap::from_iter(used.keys().map(|name| (name.clone(), BridgeState::Missing)));
     for (name, uplink) in bridge::uplinks(&net).await.map_err(|error| chain(&error))? {
         let Some(vlans) = used.get(&name) else { continue };
         let state = match uplink {

@@ -96,6 +96,8 @@ pub enum BridgeState {
     Connected,
     /// It has no uplink, which may be intended.
     Isolated,
+    /// It does not exist.
+    Missing,
     /// It is down.
     Down,
     /// None of these uplinks has a carrier.

@@ -16,6 +16,9 @@ pub(super) fn check(found: &mut Findings<'_>) {
             let fault = match (state, connected) {
                 (BridgeState::Connected, _) | (BridgeState::Isolated, None) => continue,
                 (BridgeState::Isolated, Some((_, other, _))) => format!("has no uplink, unlike that on {other}"),
+                (BridgeState::Missing, _) if cuts_guests_off(found, id, bridge, state) => "does not exist".to_owned(),
+                // On a takeover target, that is the problem `no_takeover_target`.
+                (BridgeState::Missing, _) => continue,
                 (BridgeState::Down, _) => "is down".to_owned(),
                 (BridgeState::NoCarrier(ports), _) => format!("has no carrier on {}", ports.join(", ")),
                 (BridgeState::LacksVlans(vlans), _) => {
@@ -54,6 +57,8 @@ fn cuts_guests_off(found: &Findings<'_>, node: NodeId, bridge: &str, state: &Bri
         vlans.untagged.iter().chain(&vlans.tagged).any(|vlan| lacking.contains(vlan))
     };
     let running = found.instances().filter(|instance| instance.owner.is_some_and(|owner| owner.node == node));
+    // A tap that the agent manages has the problem `network_failing` when its bridge is gone.
+    let running = running.filter(|instance| *state != BridgeState::Missing || instance.hypervisor.starts_with("xen-"));
     let mut nics = running.flat_map(|instance| instance.nics.iter().map(|nic| found.state.nicparams_of(instance, nic)));
     nics.any(|nic| nic.get("link").and_then(ParamValue::as_text) == Some(bridge) && is_affected(&nic))
 }

@@ -91,6 +91,12 @@ pub(super) fn is_blocked(found: &Findings<'_>, from: NodeId, to: NodeId) -> bool
     fails(NodeNetwork::Primary) && (fails(NodeNetwork::Secondary) || !has_secondary(from) || !has_secondary(to))
 }
 
+/// Whether a node [`is_blocked`] although small packets reach it.
+pub(super) fn has_wrong_mtu(found: &Findings<'_>, from: NodeId, to: NodeId) -> bool {
+    let mut links = found.survey.facts(from).into_iter().flat_map(|facts| facts.probes.links.iter().flatten());
+    is_blocked(found, from, to) && links.any(|link| link.to == to && link.only_large_packets)
+}
+
 pub(super) fn check(found: &mut Findings<'_>) {
     let state = found.state;
     let is_present = |id: &NodeId| is_up(found.node_state(*id));

@@ -131,7 +131,7 @@ fn presence(found: &mut Findings<'_>, id: NodeId, node: &Node) {
         }
         NodeState::Dead | NodeState::Unreachable => {
             let text = format!("{name} {}.", if node.dead { "was declared dead" } else { "does not answer" });
-            let has_wrong_mtu = super::links::is_blocked(found, found.survey.by, id);
+            let has_wrong_mtu = super::links::has_wrong_mtu(found, found.survey.by, id);
             let part =
                 if has_wrong_mtu { "the MTU of its links, which drop large packets" } else { "its power and network" };
             let advice = format!("Check {part}; it rejoins by itself. 'cardume why {name}' shows what happened.");

@@ -3,10 +3,10 @@
 use model::event::EventKind;
 use model::health::{Problem, Severity};
 use model::params::HvParams;
-use model::{AdminState, Instance, Job, JobStatus, Level, NewJob, Provision, State, Timestamp};
+use model::{AdminState, Instance, Job, JobStatus, Level, NewJob, NodeId, Provision, State, Timestamp};
 use protocol::Opcode;
 use protocol::health::{Code, NodeState};
-use protocol::op::{ClusterRenewCrypto, InstanceActivateDisks, InstanceReboot, RebootType};
+use protocol::op::{ClusterRenewCrypto, InstanceActivateDisks, InstanceMigrate, InstanceReboot, RebootType};
 
 use super::{node_state, recorded};
 
@@ -81,18 +81,25 @@ fn has_rested(job: &Job, seconds: u64, now: Timestamp) -> bool {
     job.end.is_some_and(|end| end.has_elapsed(seconds, now))
 }
 
+/// Whether a problem is recorded, or was within [`RECOVERY_S`].
+fn had_recently(state: &State, code: Code, name: &str, now: Timestamp) -> bool {
+    let recent = state.events.after(0).rev().take_while(|event| !event.at.has_elapsed(RECOVERY_S, now));
+    // A mount without disks, such as that of a backup target, is only a warning.
+    let counts = |problem: &Problem| code != Code::MountFailing || problem.severity == Severity::Critical;
+    let mut ended = recent.filter_map(|event| match &event.what {
+        EventKind::ProblemEnded(problem) => Some(problem),
+        _ => None,
+    });
+    recorded(state, code, name).is_some_and(counts)
+        || ended.any(|problem| problem.code == code.as_str() && problem.name == name && counts(problem))
+}
+
 fn restart(state: &State, instance: &Instance, problem: &Problem, now: Timestamp) -> Option<Opcode> {
     use Code::{BridgeFailing, FirewallDropping, GuestPaused, IoStalled, MountFailing, NetworkFailing};
     let (hv, node) =
         (HvParams::decode(&state.hvparams_of(instance, &instance.hvparams)), state.nodes.get(&instance.primary)?);
     // A restart would cure none of these, and the guest may be healthy.
-    let had = |code: &Code, name: &str| {
-        let mut recent = state.events.after(0).rev().take_while(|event| !event.at.has_elapsed(RECOVERY_S, now));
-        // A mount without disks, such as that of a backup target, is only a warning.
-        let counts = |problem: &Problem| *code != MountFailing || problem.severity == Severity::Critical;
-        recorded(state, *code, name).is_some_and(counts)
-            || recent.any(|event| matches!(&event.what, EventKind::ProblemEnded(ended) if ended.code == code.as_str() && ended.name == name && counts(ended)))
-    };
+    let had = |code: &Code, name: &str| had_recently(state, *code, name, now);
     let has_other_cause = node_state(state, node) != NodeState::Up
         || [NetworkFailing, BridgeFailing, FirewallDropping, MountFailing].iter().any(|code| had(code, &node.name))
         || [IoStalled, GuestPaused, Code::DiskMissing, Code::CrashDump].iter().any(|code| had(code, &instance.name));
@@ -119,16 +126,21 @@ fn restart(state: &State, instance: &Instance, problem: &Problem, now: Timestamp
     is_due.then_some(Opcode::InstanceReboot(op))
 }
 
-/// Whether the disks of a stopped instance are resynchronised without an operator: only if it is certain which data is
-/// right, and that is on the primary node.
-pub(super) fn resyncs_by_itself(state: &State, instance: &Instance) -> bool {
-    state.level >= Level::NINTH
+/// Returns the node from which a stopped instance is resynchronised without an operator, preferably its primary node.
+/// There is none unless it is certain which data is right.
+pub(super) fn resync_source(state: &State, instance: &Instance) -> Option<NodeId> {
+    let is_eligible = state.level >= Level::NINTH
         && instance.provision == Provision::Ready
         && instance.owner.is_none()
         && matches!(instance.want, AdminState::Down | AdminState::UserDown)
-        && instance
-            .mirrors()
-            .all(|mirror| mirror.is_member_on(instance.primary) && mirror.kernel.is_none() && !mirror.is_in_doubt())
+        && instance.mirrors().all(|mirror| mirror.kernel.is_none() && !mirror.is_in_doubt());
+    if !is_eligible {
+        return None;
+    }
+    let takes_instances = |id: &NodeId| state.nodes.get(id).is_some_and(|node| !node.drained);
+    std::iter::once(instance.primary)
+        .chain(instance.secondaries.iter().copied().filter(takes_instances))
+        .find(|node| instance.mirrors().all(|mirror| mirror.is_member_on(*node)))
 }
 
 fn resync(state: &State, instance: &Instance, _: &Problem, now: Timestamp) -> Option<Opcode> {
@@ -138,12 +150,27 @@ fn resync(state: &State, instance: &Instance, _: &Problem, now: Timestamp) -> Op
     let delay_s = |job: &Job| {
         if job.user == USER && job.status != JobStatus::Success { RESYNC_RETRY_DELAY_S } else { RESYNC_DELAY_S }
     };
-    let is_due = resyncs_by_itself(state, instance)
-        && replicas().any(|replica| replica.member.is_none())
+    let source = resync_source(state, instance)?;
+    let is_due = replicas().any(|replica| replica.member.is_none())
         && replicas().all(|replica| is_up(replica.node))
         // One at a time, and it would yield to a waiting job at once.
         && state.jobs.values().all(|job| job.status.is_final() || job.user != USER && job.status == JobStatus::Running)
         && jobs_of(state, instance).all(|job| has_rested(job, delay_s(job), now));
+    if source != instance.primary {
+        // Only a node that is in sync can serve the disks, so the instance moves first, and the next job resynchronises
+        // it. Whoever has just brought the node back gets time to decide otherwise.
+        let primary = state.node_name(instance.primary);
+        let is_just_back =
+            [Code::NodeDown, Code::NodeMaintenance].iter().any(|code| had_recently(state, *code, &primary, now));
+        let op = InstanceMigrate {
+            instance_name: instance.name.clone(),
+            allow_failover: true,
+            target_node: Some(state.node_name(source)),
+            ignore_ipolicy: true,
+            ..InstanceMigrate::default()
+        };
+        return (is_due && !is_just_back).then_some(Opcode::InstanceMigrate(op));
+    }
     let op = InstanceActivateDisks { instance_name: instance.name.clone(), wait_for_sync: false, resync_only: true };
     is_due.then_some(Opcode::InstanceActivateDisks(op))
 }

@@ -50,7 +50,8 @@ pub(super) fn check(found: &mut Findings<'_>) {
         let mirrors = instance.disks.iter().filter_map(|disk| Some((disk.id, disk.mirror.as_ref()?)));
         let replicas = mirrors.flat_map(|(disk, mirror)| mirror.replicas.values().map(move |it| (disk, it)));
         let missing: Vec<_> = replicas.filter(|(disk, replica)| !is_usable(found, *disk, replica)).collect();
-        let nodes = node_names(found.state, missing.iter().map(|(_, it)| it.node).collect::<BTreeSet<_>>());
+        let nodes: BTreeSet<NodeId> = missing.iter().map(|(_, replica)| replica.node).collect();
+        let (each, nodes) = (if nodes.len() > 1 { "each of " } else { "" }, node_names(found.state, nodes));
         let (name, progress) = (&instance.name, resync_progress(found, instance));
         let failed = missing.iter().find_map(|(disk, it)| Some((it.node, failure(found, *disk, it.node)?)));
         let (cause, advice) = if let Some((node, why)) = failed {
@@ -65,7 +66,7 @@ pub(super) fn check(found: &mut Findings<'_>) {
             let needs_operator = instance.owner.is_none()
                 && instance.want != AdminState::Up
                 && missing.iter().any(|(_, it)| it.member.is_none())
-                && !super::repairs::resyncs_by_itself(found.state, instance);
+                && super::repairs::resync_source(found.state, instance).is_none();
             let advice = if needs_operator {
                 format!("Wait until its node is back. {}", advice_while_stopped(instance))
             } else {
@@ -77,10 +78,15 @@ pub(super) fn check(found: &mut Findings<'_>) {
             let until = date_time_utc(found.now.plus_seconds(held.left_s));
             let advice = "Check that node's storage and network. The resync then starts by itself.";
             (format!("{reason}, and is held back until {until}"), advice.into())
-        } else if super::repairs::resyncs_by_itself(found.state, instance) {
-            let advice = "A job resynchronises it while all its nodes are in service and the watcher is not paused; see \
-                          'cardume job list'.";
-            ("is out of sync".into(), advice.into())
+        } else if let Some(source) = super::repairs::resync_source(found.state, instance) {
+            let mut advice =
+                "A job resynchronises it while all its nodes are in service and the watcher is not paused; \
+                              see 'cardume job list'."
+                    .to_owned();
+            if source != instance.primary {
+                advice += &format!(" The instance is first moved to {}.", found.state.node_name(source));
+            }
+            ("is out of sync".into(), advice)
         } else if instance.owner.is_none() && instance.want != AdminState::Up {
             ("is out of sync".into(), advice_while_stopped(instance))
         } else if progress.is_some() {
@@ -95,15 +101,17 @@ pub(super) fn check(found: &mut Findings<'_>) {
             let was_critical = recorded(found.state, Code::SingleCopy, name).is_some_and(|it| it.severity == Critical);
             let is_expected = !was_critical && (progress.is_some() || missing.iter().all(|(_, it)| is_planned(it)));
             let left = if copies.in_sync == 1 { "only one copy" } else { "no usable copy" };
-            let text = format!("{name} has {left}: its replica on {nodes} {cause}.");
+            let text = format!("{name} has {left}: its replica on {each}{nodes} {cause}.");
             found.add(Code::SingleCopy, name, if is_expected { Warning } else { Critical }, text, &advice);
         }
         if let Some(progress) = progress {
             let text = format!("{name} is being resynchronised to {nodes}: {progress}.");
             found.add(Code::Resync, name, Warning, text, "Keep its nodes running until that is complete.");
         } else if copies.in_sync >= 2 {
-            let text =
-                format!("{name} has {} of {} copies: its replica on {nodes} {cause}.", copies.in_sync, copies.wanted);
+            let text = format!(
+                "{name} has {} of {} copies: its replica on {each}{nodes} {cause}.",
+                copies.in_sync, copies.wanted
+            );
             found.add(Code::Resync, name, Warning, text, advice);
         } else if found.survey.facts(instance.primary).is_none() {
             found.keep(Code::Resync, name);

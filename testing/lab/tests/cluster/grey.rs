@@ -161,6 +161,22 @@ mod long {
     }
 
     #[test]
+    fn a_stopped_instance_whose_primary_is_outdated_moves_and_is_resynchronised() {
+        let cluster = formed_for_failover(2, true);
+        cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m --no-start -n node02:node01 db"));
+        cluster.kill("node02").unwrap();
+        wait_for_words(&cluster, &["node02 was declared dead"]);
+        cluster.start("node02").unwrap();
+        assert!(wait_for_words(&cluster, &["node02 is out of sync"]).advice.contains("first moved to node01"));
+        eventually_within(4 * WAIT_TIMEOUT, "the instance has moved", || {
+            cluster.table("node01", "instance", "pnode,status") == [["node01", "ADMIN_down"]]
+        });
+        wait_for_health(&cluster, "node01");
+        cluster.wait_for_jobs("node01");
+        cluster.stop_and_compare("node01", "db");
+    }
+
+    #[test]
     fn a_witness_with_any_clock_votes_and_cannot_pose_as_the_cluster() {
         let cluster = formed_with_clocks(2, true);
         let names = |node| {

@@ -436,11 +436,16 @@ pub fn start_workload(cluster: &Cluster, node: &str) -> u64 {
 
 /// Polls until the condition holds, and panics on timeout.
 #[track_caller]
-pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+pub fn eventually(what: &str, holds: impl FnMut() -> bool) {
+    eventually_within(WAIT_TIMEOUT, what, holds);
+}
+
+#[track_caller]
+pub fn eventually_within(timeout: Duration, what: &str, mut holds: impl FnMut() -> bool) {
+    let deadline = Instant::now() + timeout;
     let mut began = Instant::now();
     while !holds() {
-        assert!(Instant::now() < deadline, "not within {WAIT_TIMEOUT:?}: {what}");
+        assert!(Instant::now() < deadline, "not within {timeout:?}: {what}");
         pause(began);
         began = Instant::now();
     }

@@ -118,6 +118,19 @@ fn the_advice_for_an_absent_node_names_its_mtu_and_promises_no_resync_that_will_
     (instance.want, instance.owner, instance.run, instance.primary) = (AdminState::Down, None, None, NodeId(2));
     let problems = it.report().problems;
     assert!(problems[0].advice.contains("MTU") && problems[1].advice.contains("instance failover vm1"), "{problems:?}");
+    it.facts(1).probes.links.iter_mut().flatten().for_each(|link| link.only_large_packets = false);
+    assert!(!it.report().problems[0].advice.contains("MTU"));
+}
+
+#[test]
+fn a_missing_bridge_is_reported_for_a_running_guest_whose_taps_are_not_watched() {
+    let mut it = Fixture::new();
+    it.bridges([BridgeState::Missing, BridgeState::Missing]);
+    let nic = serde_json::json!({"uuid": DISK, "mac": "aa:00:00:00:00:01", "params": {"link": "br7"}});
+    it.vm1().nics = vec![serde_json::from_value(nic).unwrap()];
+    assert_eq!(it.codes(), "");
+    it.vm1().hypervisor = "xen-pvm".into();
+    assert!(it.report().problems.iter().any(|problem| problem.text == "The bridge br7 on node01 does not exist."));
 }
 
 #[test]
@@ -199,10 +212,14 @@ fn a_stopped_instance_is_resynchronised_unless_its_data_is_in_doubt() {
     let obstacles: [fn(&mut Fixture); 4] = [
         |it| it.compare(&[4096]),
         |it| it.vm1().disks[0].mirror.as_mut().unwrap().unverified = true,
-        |it| it.vm1().primary = NodeId(2),
+        |it| (it.vm1().primary, it.vm1().secondaries, it.node(1).drained) = (NodeId(2), vec![NodeId(1)], true),
         |it| _ = it.silence(2),
     ];
     assert_eq!(obstacles.map(|obstacle| stopped(obstacle).next_repair(JobStatus::Success)), [None; 4]);
+
+    let it = stopped(|it| (it.vm1().primary, it.vm1().secondaries) = (NodeId(2), vec![NodeId(1)]));
+    let (op, _) = due_repair(&it.state, it.survey.now).unwrap().ops.remove(0);
+    assert!(op["OP_ID"] == "OP_INSTANCE_MIGRATE" && op["target_node"] == "node01", "{op}");
 }
 
 #[test]

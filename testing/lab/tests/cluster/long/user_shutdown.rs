@@ -31,7 +31,7 @@ fn a_guest_that_powers_itself_off_stays_off_and_one_that_crashes_does_not() {
     eventually("the node is declared dead", || ok("cardume why node02").contains("was declared dead"));
     cluster.start("node02").unwrap();
     eventually("the node is back", || has_status("USER_down"));
-    // The replica on node02 is outdated, and a stopped instance does not resynchronise it.
+    // The replica on node02 is outdated, so the instance can't start there.
     ok("gnt-instance failover -f vm1");
     assert!(has_status("USER_down"));
     assert_eq!(cluster.nodes_running("vm1"), [""; 0]);
