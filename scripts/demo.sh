@@ -2,7 +2,7 @@
 # make demo: runs a cluster on this machine through its lifecycle. KEEP=1 leaves it running.
 set -eu
 . "$(dirname "$0")/lib.sh"
-"$top/scripts/setup.sh" 'make demo'
+"$top/scripts/setup.sh" --demo
 find_cargo || die "make demo needs cargo $(rust_pin) or newer"
 "$top/scripts/guest.sh"
 cd "$top"

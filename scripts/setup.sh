@@ -2,11 +2,18 @@
 # Installs the packages needed for building, testing and the lab on Debian 12 and 13. If nothing is missing, it does
 # nothing and needs no network. On other distributions it only lists what is missing.
 #
-# usage: scripts/setup.sh [NAME]     NAME appears in the error message if the user is not root
-#        scripts/setup.sh --build    only what 'make build' and 'make deb' need; root only if something is missing
+# usage: scripts/setup.sh [NAME]     everything; NAME appears in the error message if the user is not root
+#        scripts/setup.sh --demo     only what 'make demo' needs
+#        scripts/setup.sh --build    only what 'make build' needs; root only if something is missing
+#        scripts/setup.sh --deb      likewise for 'make deb'
 set -eu
 . "$(dirname "$0")/lib.sh"
-[ "${1:-}" = --build ] || need_root "${1:-setup}"
+purpose=${1:-setup}
+case $purpose in
+--build | --deb) ;;
+--demo) need_root 'make demo' ;;
+*) need_root "$purpose" ;;
+esac
 is_supported ||
 	say "warning: setup supports Debian 12 and 13 on x86_64, not $(host_os) on $(uname -sm); nothing will be installed" >&2
 
@@ -25,11 +32,13 @@ has cc || want gcc
 # The guest program is linked statically. The compiler prints the bare file name if it cannot find the file.
 [ -e "$(cc -print-file-name=libc.a 2>/dev/null)" ] || want libc6-dev
 has strip || want binutils
-# Computes the dependencies of the Debian package.
-has dpkg-shlibdeps || want dpkg-dev
 has xz || want xz-utils
-# Fetches the libraries of the web interface.
-has npm || want npm
+if [ "$purpose" != --build ] && [ "$purpose" != --demo ]; then
+	# Computes the dependencies of the Debian package.
+	has dpkg-shlibdeps || want dpkg-dev
+	# Fetches the libraries of the web interface.
+	has npm || want npm
+fi
 [ -e /etc/ssl/certs/ca-certificates.crt ] || want ca-certificates
 install_wanted
 
@@ -45,16 +54,9 @@ elif is_supported; then
 else
 	say "warning: cargo is missing or too old; install Rust $(rust_pin) or newer, with cargo, rustfmt and clippy" >&2
 fi
-[ "${1:-}" != --build ] || exit 0
+case $purpose in --build | --deb) exit 0 ;; esac
 
-# --- tests and lab ------------------------------------------------------------------------------------
-for tool in fmt clippy; do
-	(cd "$top" && cargo "$tool" --version >/dev/null 2>&1) ||
-		say "warning: cargo has no '$tool' command, which 'make test' needs; with rustup: rustup component add rustfmt clippy" >&2
-done
-has shellcheck || want shellcheck
-has cppcheck || want cppcheck
-has pyflakes3 || want pyflakes3
+# --- lab ----------------------------------------------------------------------------------------------
 if ! has busybox || is_dynamic "$(command -v busybox)"; then
 	# Guests need a statically linked busybox.
 	want busybox-static
@@ -65,6 +67,21 @@ has ping || want iputils-ping
 # For private networks and virtual services.
 has nft || want nftables
 has conntrack || want conntrack
+if [ "$purpose" = --demo ]; then
+	# The distribution's own QEMU will do, so apt's sources stay as they are.
+	has qemu-system-x86_64 || want qemu-system-x86
+	install_wanted
+	exit 0
+fi
+
+# --- tests --------------------------------------------------------------------------------------------
+for tool in fmt clippy; do
+	(cd "$top" && cargo "$tool" --version >/dev/null 2>&1) ||
+		say "warning: cargo has no '$tool' command, which 'make test' needs; with rustup: rustup component add rustfmt clippy" >&2
+done
+has shellcheck || want shellcheck
+has cppcheck || want cppcheck
+has pyflakes3 || want pyflakes3
 # Clients for the tests of the NBD server.
 has nbdinfo || want libnbd-bin
 has socat || want socat
