@@ -10,5 +10,9 @@ say 'building (release)'
 build_release --quiet
 case ${KEEP:-} in
 '' | 0) exec target/release/cardume lab demo ;;
-*) exec target/release/cardume lab demo --keep ;;
+*)
+	# For the consoles of the web interface. Without npm this only warns.
+	scripts/web-libraries.sh "$cache/web"
+	exec target/release/cardume lab demo --keep
+	;;
 esac
