@@ -1,10 +1,10 @@
 //! What the master and the agents do with the instance: takeover, stop and live migration.
 
-use crate::log::{Log, LogCommand, Record};
-use crate::role::Role;
-use crate::set::Set;
-use crate::size::{Rule, Size};
-use crate::world::{BLOCKS, Node, World};
+use super::log::{Log, LogCommand, Record};
+use super::role::Role;
+use super::set::Set;
+use super::size::{Rule, Size};
+use super::world::{BLOCKS, Node, World};
 
 impl World {
     /// L7 and T4. The old owner may keep running without knowing of the takeover.

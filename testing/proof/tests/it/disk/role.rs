@@ -1,8 +1,8 @@
 //! A primary's state and progress, named as in the engine.
 
-use crate::log::{LogCommand, Record};
-use crate::set::Set;
-use crate::world::{BLOCKS, NODES, Value};
+use super::log::{LogCommand, Record};
+use super::set::Set;
+use super::world::{BLOCKS, NODES, Value};
 
 /// A primary's progress with one replica. Its local replica is treated like any other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

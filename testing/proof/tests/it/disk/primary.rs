@@ -1,11 +1,11 @@
 //! The primary's logic (protocol, 5.2 to 5.6), modelled on the engine: one event, followed by all its immediate
 //! consequences.
 
-use crate::log::{LogCommand, Proposer, Record};
-use crate::role::{Role, Stage, Step, Write};
-use crate::set::Set;
-use crate::size::{Rule, Size};
-use crate::world::{BLOCKS, Node, World};
+use super::log::{LogCommand, Proposer, Record};
+use super::role::{Role, Stage, Step, Write};
+use super::set::Set;
+use super::size::{Rule, Size};
+use super::world::{BLOCKS, Node, World};
 
 /// The handling of one event by a primary.
 pub struct PrimaryStep<'a> {

@@ -1,8 +1,8 @@
 //! The guarantees made to guests, and the protocol's invariants (section 14).
 
-use crate::role::Role;
-use crate::set::Set;
-use crate::world::{BLOCKS, NODES, Node, Value, World};
+use super::role::Role;
+use super::set::Set;
+use super::world::{BLOCKS, NODES, Node, Value, World};
 
 /// An invariant that an action has violated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

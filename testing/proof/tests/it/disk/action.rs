@@ -1,6 +1,6 @@
 //! The actions of the model.
 
-use crate::set::Set;
+use super::set::Set;
 
 /// One action. Nodes and blocks are identified by index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,9 +1,6 @@
 //! Exhaustive model check of the mirrored disk (protocol, sections 5 and 10).
-#![allow(clippy::expect_used, reason = "helpers of tests are tests too")]
 
 mod action;
-#[path = "../explore/mod.rs"]
-mod explore;
 mod instance;
 mod log;
 mod oracle;
@@ -15,8 +12,8 @@ mod world;
 
 use stateright::{Model, Property};
 
+use crate::explore::{MAX_STEPS, explore};
 use action::Action;
-use explore::{MAX_STEPS, explore};
 use log::{Log, Record};
 use size::{Budget, Rule, Size};
 use world::World;

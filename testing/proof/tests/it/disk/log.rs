@@ -10,8 +10,8 @@ use model::{
 };
 use parking_lot::RwLock;
 
-use crate::set::Set;
-use crate::world::NODES;
+use super::set::Set;
+use super::world::NODES;
 
 /// The id of the only migration in a run.
 const MIGRATION: Uuid = Uuid::from_u128(0x3169);

@@ -1,14 +1,11 @@
 //! Exhaustive model check of leases (protocol, section 8).
-#![allow(clippy::expect_used, reason = "helpers of tests are tests too")]
 
-#[path = "../explore/mod.rs"]
-mod explore;
 mod world;
 
 use ha_rules::Mutant;
 use stateright::{Model, Property};
 
-use explore::{MAX_STEPS, explore};
+use crate::explore::{MAX_STEPS, explore};
 use world::{Action, Size, World};
 
 /// Must be reachable, or I6 would hold vacuously.

@@ -5,9 +5,6 @@
 //! safety does not depend on a failure detector. The node may read any prefix of the Raft log, including a shorter one
 //! after a restart. Leases are abstracted to what the lease model proves: a node is declared dead only while it has
 //! none.
-#![allow(clippy::expect_used, reason = "helpers of tests are tests too")]
-
-mod explore;
 
 use std::collections::BTreeSet;
 
@@ -15,7 +12,7 @@ use ha_rules::exemption::ExemptionMark;
 use model::{Exemption, Exemptions, NodeId};
 use stateright::{Model, Property};
 
-use explore::{MAX_STEPS, explore};
+use crate::explore::{MAX_STEPS, explore};
 
 const NODE: NodeId = NodeId(1);
 /// The maximum number of changes: two rounds of exempt, revoke and end, and one more exemption.

@@ -1,13 +1,13 @@
 //! The model's state: nodes with one replica each, the Raft log, the commands in flight and the guarantees made to
 //! guests.
 
-use crate::action::Action;
-use crate::log::{Log, LogCommand, Record};
-use crate::oracle::{Oracle, Violation};
-use crate::primary::PrimaryStep;
-use crate::role::Role;
-use crate::set::Set;
-use crate::size::{Budget, Rule, Size};
+use super::action::Action;
+use super::log::{Log, LogCommand, Record};
+use super::oracle::{Oracle, Violation};
+use super::primary::PrimaryStep;
+use super::role::Role;
+use super::set::Set;
+use super::size::{Budget, Rule, Size};
 
 /// The maximum number of replicas.
 pub const NODES: usize = 3;
@@ -437,7 +437,7 @@ impl World {
     }
 
     pub fn commit(&mut self, log: &Log, command: LogCommand) -> Option<()> {
-        let crate::log::Answer::Accepted(record) = log.apply(self.log, command) else { return None };
+        let super::log::Answer::Accepted(record) = log.apply(self.log, command) else { return None };
         self.log = record;
         self.decided[0] |= matches!(command, LogCommand::Handover(_));
         self.decided[1] |= matches!(command, LogCommand::Cancel(_));
@@ -459,7 +459,7 @@ impl World {
         // A rejection because of version, epoch or generation is permanent.
         for slot in 0..self.in_flight.len() {
             if let Some(command) = self.in_flight[slot]
-                && matches!(log.apply(self.log, command), crate::log::Answer::Late)
+                && matches!(log.apply(self.log, command), super::log::Answer::Late)
             {
                 self.in_flight[slot] = None;
                 self.record_outcome(command, false);

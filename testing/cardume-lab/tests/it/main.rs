@@ -1,0 +1,4 @@
+//! Tests of the `cardume-lab` program.
+
+mod handover;
+mod simulation;
