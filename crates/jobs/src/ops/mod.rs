@@ -82,14 +82,11 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         | Opcode::QueueChangePriority(_)
         | Opcode::QueueReplaceFilter(_)
         | Opcode::QueueDeleteFilter(_)
-        | Opcode::WatcherSetPause(_)
+        | Opcode::WatcherSetPause(_) => {}
         // A frozen guest must not wait for another job.
-        | Opcode::InstanceThaw(_)
+        Opcode::InstanceThaw(_) => {}
         // Each change of tags is one command.
-        | Opcode::TagsGet(_)
-        | Opcode::TagsSearch(_)
-        | Opcode::TagsSet(_)
-        | Opcode::TagsDel(_) => {}
+        Opcode::TagsGet(_) | Opcode::TagsSearch(_) | Opcode::TagsSet(_) | Opcode::TagsDel(_) => {}
         Opcode::ClusterRename(_) => {
             wants.insert(Lock::Cluster, Mode::Exclusive);
         }
@@ -133,9 +130,11 @@ pub fn locks(opcode: &Opcode, state: &State) -> LockSet {
         | Opcode::NetworkDisconnect(op::NetworkDisconnect { network_name, .. }) => {
             wants.insert(Lock::Network(network_name.clone()), Mode::Exclusive);
         }
-Opcode::ServiceAdd(op::ServiceAdd { service_name, .. }) | Opcode::ServiceSetParams(op::ServiceSetParams { service_name, .. }) | Opcode::ServiceRemove(op::ServiceRemove { service_name }) => {
- wants.insert(Lock::Service(service_name.clone()), Mode::Exclusive);
-}
+        Opcode::ServiceAdd(op::ServiceAdd { service_name, .. })
+        | Opcode::ServiceSetParams(op::ServiceSetParams { service_name, .. })
+        | Opcode::ServiceRemove(op::ServiceRemove { service_name }) => {
+            wants.insert(Lock::Service(service_name.clone()), Mode::Exclusive);
+        }
         Opcode::ImageAdd(op::ImageAdd { image_name, .. }) | Opcode::ImageRemove(op::ImageRemove { image_name }) => {
             wants.insert(Lock::Image(image_name.clone()), Mode::Exclusive);
         }
