@@ -20,7 +20,7 @@ mod runner;
 pub mod visibility;
 mod world;
 
-pub use context::{Context, Halt};
+pub use context::{Context, Halt, NodeCall};
 pub use entry::Entry;
 pub use latency::{Latencies, Latency};
 pub use preflight::DRY_RUN;

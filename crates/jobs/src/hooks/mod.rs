@@ -174,7 +174,12 @@ async fn run(
         let role = if Some(*id) == master { "master" } else { "not_master" };
         variables.insert("GANETI_IS_MASTER".into(), role.into());
         let call = calls::RunHooks { names: names.clone(), phase, variables };
-        async { (state.node_name(*id), ctx.ask_for(*id, call, HOOKS_TIMEOUT, Duration::ZERO).await) }
+        async {
+            (
+                state.node_name(*id),
+                ctx.call(*id, call).timeout(HOOKS_TIMEOUT).retry_for(Duration::ZERO).raw_reply().await,
+            )
+        }
     }));
     let mut failed = Vec::new();
     for (node, answer) in ctx.unless_killed(answers).await? {

@@ -257,7 +257,7 @@ async fn copy_disks(ctx: &Context, id: InstanceId, node: NodeId, pairs: Vec<(Dis
         let call = calls::CopyDisk { from: Box::new(from), to: Box::new(to), run: run.unwrap_or(RunId(0)) };
         ctx.step(&step, || async {
             attachment::check_run_current(ctx, id, run)?;
-            ctx.call_to_completion(node, call, DISK_COPY_TIMEOUT).await
+            ctx.call(node, call).timeout(DISK_COPY_TIMEOUT).run_to_completion().await
         })
         .await?;
     }

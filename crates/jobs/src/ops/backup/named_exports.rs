@@ -18,7 +18,7 @@ pub const READ_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) async fn read(ctx: &Context, name: &str) -> Result<Vec<(NodeId, String)>, Halt> {
     let mut configs = Vec::new();
     for node in ctx.state().backup_nodes() {
-        match ctx.call_briefly(node, calls::ReadExport { name: name.to_owned() }, READ_TIMEOUT).await {
+        match ctx.call(node, calls::ReadExport { name: name.to_owned() }).timeout(READ_TIMEOUT).retry_briefly().await {
             Ok(Some(config)) => configs.push((node, config)),
             Ok(None) | Err(Halt::Failed(_)) => {}
             Err(halt) => return Err(halt),

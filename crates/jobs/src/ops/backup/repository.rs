@@ -31,10 +31,13 @@ pub fn cluster_id(state: &State) -> Option<Uuid> {
 }
 
 /// Sends an RPC to one server after another, until it succeeds. Returns that server too, or else the first error.
-pub async fn on_any_node<R: NodeRpc + Clone>(ctx: &Context, call: R) -> Result<(NodeId, R::Response), Halt> {
+pub async fn on_any_node<R>(ctx: &Context, call: R) -> Result<(NodeId, R::Response), Halt>
+where
+    R: NodeRpc<Response: Send + 'static> + Clone,
+{
     let mut first_failure = None;
     for node in ctx.state().backup_nodes() {
-        match ctx.unless_killed(ctx.call_within(node, call.clone(), REPOSITORY_TIMEOUT)).await? {
+        match ctx.unless_killed(ctx.call(node, call.clone()).timeout(REPOSITORY_TIMEOUT)).await? {
             Err(Halt::Failed(failure)) => first_failure.get_or_insert(failure),
             outcome => return outcome.map(|response| (node, response)),
         };

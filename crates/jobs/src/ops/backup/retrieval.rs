@@ -37,7 +37,7 @@ pub async fn mount(ctx: &Context, op: BackupMount) -> Result<Value, Halt> {
         })
         .await?;
     let call = calls::MountBackup { repository: repository::of(ctx, &op.target)?, backup: backup.id.clone() };
-    let paths = ctx.step("mount", || ctx.call_within(node, call, OPEN_TIMEOUT)).await?;
+    let paths = ctx.step("mount", || ctx.call(node, call).timeout(OPEN_TIMEOUT)).await?;
     let (node, id) = (node_name(&ctx.state(), node), short_id(&backup.id));
     let what = repository::describe(&backup);
     ctx.log(format!("The {what} is readable on {node} until 'cardume backup unmount {id}':")).await?;
@@ -83,7 +83,7 @@ pub async fn attach(ctx: &Context, op: BackupAttach) -> Result<Value, Halt> {
     let serials: Vec<_> = (0..disks.len()).map(|index| format!("backup{index}")).collect();
     let repository = repository::of(ctx, &op.target)?;
     let call = calls::AttachBackup { repository, backup: backup.id.clone(), disks, run };
-    let attached = ctx.step("attach", || ctx.call_within(node, call, OPEN_TIMEOUT)).await;
+    let attached = ctx.step("attach", || ctx.call(node, call).timeout(OPEN_TIMEOUT)).await;
     attached.map_err(explained(format!("Cannot attach the backup to '{name}'"), "The guest keeps running"))?;
     ctx.log(format!(
         "The {} is attached to {name} read-only, with the serial number(s) {}. Run 'cardume backup detach {name}' before \
@@ -98,7 +98,7 @@ pub async fn attach(ctx: &Context, op: BackupAttach) -> Result<Value, Halt> {
 pub async fn detach(ctx: &Context, BackupDetach { instance_name: name }: BackupDetach) -> Result<Value, Halt> {
     let detached = match ctx.step("check", || async { Ok(running(&ctx.state(), &name)?) }).await? {
         Some((node, run)) => {
-            ctx.step("detach", || ctx.call_within(node, calls::DetachBackup { run }, OPEN_TIMEOUT)).await
+            ctx.step("detach", || ctx.call(node, calls::DetachBackup { run }).timeout(OPEN_TIMEOUT)).await
         }
         None => Ok(false),
     };

@@ -30,7 +30,8 @@ pub async fn probe(
     let marker = calls::FinishExport { name: name.clone(), config: "{}".into(), keep: Vec::new() };
     let asked = async {
         ctx.call(writer, marker).await?;
-        Ok::<_, Halt>(join_all(others.iter().map(|id| ctx.call(*id, calls::ReadExport { name: name.clone() }))).await)
+        let read = |id: &NodeId| ctx.call(*id, calls::ReadExport { name: name.clone() }).into_future();
+        Ok::<_, Halt>(join_all(others.iter().map(read)).await)
     };
     let answers = asked.await;
     let removed = ctx.call(writer, calls::RemoveExport { name }).await;

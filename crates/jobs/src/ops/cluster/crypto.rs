@@ -30,7 +30,7 @@ pub async fn renew(ctx: &Context, op: ClusterRenewCrypto) -> Result<Value, Halt>
         let gets_it = |node: &NodeId| file.is_none() || ctx.state().nodes.get(node).is_some_and(|it| !it.is_witness());
         for (node, name) in online_nodes(ctx).into_iter().filter(|(node, _)| gets_it(node)) {
             let call = calls::InstallApiCertificate { file: file.clone() };
-            match ctx.ask_briefly(node, call, CERTIFICATE_TIMEOUT).await {
+            match ctx.call(node, call).timeout(CERTIFICATE_TIMEOUT).retry_briefly().raw_reply().await {
                 Ok(_) => {}
                 // Every other node would reject it too.
                 Err(CallError::Failed(failure)) => return Err(failure.into()),
@@ -69,9 +69,9 @@ pub async fn renew_all_nodes(ctx: &Context) -> Result<(), Halt> {
 
 /// Gives a node a new key and certificate.
 pub async fn renew_node(ctx: &Context, node: NodeId) -> Result<(), Halt> {
-    let request = ctx.call_briefly(node, calls::RequestCertificate, CERTIFICATE_TIMEOUT).await?;
+    let request = ctx.call(node, calls::RequestCertificate).timeout(CERTIFICATE_TIMEOUT).retry_briefly().await?;
     let certificate = ctx.world().certify(node, &request).map_err(protocol::Failure::failed)?;
-    ctx.call_briefly(node, calls::InstallCertificate { certificate }, CERTIFICATE_TIMEOUT).await
+    ctx.call(node, calls::InstallCertificate { certificate }).timeout(CERTIFICATE_TIMEOUT).retry_briefly().await
 }
 
 /// Returns the nodes that are neither offline nor dead.

@@ -27,7 +27,7 @@ pub async fn delay(ctx: &Context, op: TestDelay) -> Result<Value, Halt> {
         }
         let calls = nodes.iter().map(|node| {
             let call = calls::Delay { millis: duration.as_millis() as u64 };
-            ctx.call_within(*node, call, duration + Duration::from_secs(10))
+            ctx.call(*node, call).timeout(duration + Duration::from_secs(10)).into_future()
         });
         ctx.unless_killed(futures::future::try_join_all(calls)).await??;
     }

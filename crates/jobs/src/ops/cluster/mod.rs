@@ -210,7 +210,7 @@ pub async fn redistribute(ctx: &Context) -> Result<Value, Halt> {
     let state = ctx.state();
     let index = ctx.world().applied_index();
     let calls = state.nodes.iter().filter(|(_, node)| !node.offline).map(|(id, node)| async move {
-        (node.name.clone(), ctx.call_once(*id, calls::CaughtUp { index }, CATCH_UP_TIMEOUT).await)
+        (node.name.clone(), ctx.call(*id, calls::CaughtUp { index }).timeout(CATCH_UP_TIMEOUT).once().raw_reply().await)
     });
     for (name, outcome) in futures::future::join_all(calls).await {
         match outcome {

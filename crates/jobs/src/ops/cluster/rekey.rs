@@ -29,7 +29,7 @@ pub async fn check(ctx: &Context) -> Result<(), Halt> {
         return Ok(());
     }
     for node in online(&state) {
-        match ctx.call_briefly(node, calls::Ping, CERTIFICATE_TIMEOUT).await {
+        match ctx.call(node, calls::Ping).timeout(CERTIFICATE_TIMEOUT).retry_briefly().await {
             Err(Halt::Failed(failure)) => {
                 let text = format!(
                     "Every node must get the new keys, but: {}. Nothing was changed; start node '{}', or mark it offline",
@@ -91,7 +91,10 @@ async fn replace(ctx: &Context) -> Result<(), Halt> {
 async fn trust(ctx: &Context, step: &str, authority: &str, only: bool) -> Result<(), Halt> {
     let all = || async {
         for node in online(&ctx.state()) {
-            ctx.call_briefly(node, calls::Trust { authority: authority.to_owned(), only }, CERTIFICATE_TIMEOUT).await?;
+            ctx.call(node, calls::Trust { authority: authority.to_owned(), only })
+                .timeout(CERTIFICATE_TIMEOUT)
+                .retry_briefly()
+                .await?;
         }
         Ok(())
     };

@@ -67,7 +67,7 @@ pub async fn command(ctx: &Context, op: ClusterRunCommand) -> Result<Value, Halt
         let mut results = Vec::new();
         for (id, name) in &nodes {
             let call = calls::RunCommand { command: command.clone() };
-            let answer = ctx.unless_killed(ctx.call_once(*id, call, COMMAND_TIMEOUT)).await?;
+            let answer = ctx.unless_killed(ctx.call(*id, call).timeout(COMMAND_TIMEOUT).once().raw_reply()).await?;
             ctx.fail_if_aborted(answer.as_ref().err()).await?;
             results.push(match answer {
                 Ok(Output { code, text }) => json!([name, code.unwrap_or(-1), text]),
@@ -94,7 +94,8 @@ pub async fn restricted(ctx: &Context, op: RestrictedCommand) -> Result<Value, H
     let command = &op.command;
     ctx.step("run", || async {
         let call = calls::RunRestricted { command: command.clone() };
-        let answers = join_all(nodes.iter().map(|id| ctx.call_once(*id, call.clone(), COMMAND_TIMEOUT)));
+        let answers =
+            join_all(nodes.iter().map(|id| ctx.call(*id, call.clone()).timeout(COMMAND_TIMEOUT).once().raw_reply()));
         let answers = ctx.unless_killed(answers).await?;
         for answer in &answers {
             ctx.fail_if_aborted(answer.as_ref().err()).await?;
@@ -142,7 +143,7 @@ pub async fn transfer(
     let mut failed: Vec<Option<String>> = vec![None; nodes.len()];
     let mut offset = 0;
     loop {
-        let read = ctx.call_within(source, calls::ReadFile { path: path.to_owned(), offset }, FILE_PART_TIMEOUT);
+        let read = ctx.call(source, calls::ReadFile { path: path.to_owned(), offset }).timeout(FILE_PART_TIMEOUT);
         let part = match ctx.unless_killed(read).await.and_then(|read| read) {
             Ok(part) => part,
             Err(Halt::Failed(failure)) if offset > 0 => {
@@ -150,7 +151,10 @@ pub async fn transfer(
                 let part = FilePart { at: offset, data: String::new(), size: u64::MAX, mode: 0, uid: 0, gid: 0 };
                 let abort = |copy| calls::WriteFile { path: path.to_owned(), copy, offset, part: part.clone() };
                 join_all(
-                    nodes.iter().zip(&copies).map(|(id, copy)| ctx.call_once(*id, abort(*copy), FILE_PART_TIMEOUT)),
+                    nodes
+                        .iter()
+                        .zip(&copies)
+                        .map(|(id, copy)| ctx.call(*id, abort(*copy)).timeout(FILE_PART_TIMEOUT).once().raw_reply()),
                 )
                 .await;
                 return Err(failure.into());
@@ -162,7 +166,7 @@ pub async fn transfer(
             async move {
                 match failed {
                     Some(why) => Err(CallError::Unreachable(why.clone())),
-                    None => ctx.ask_briefly(*id, call, FILE_PART_TIMEOUT).await,
+                    None => ctx.call(*id, call).timeout(FILE_PART_TIMEOUT).retry_briefly().raw_reply().await,
                 }
             }
         });

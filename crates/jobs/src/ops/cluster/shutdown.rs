@@ -179,7 +179,7 @@ async fn shut_down(ctx: &Context, instance: &Instance, run: RunId, timeout: u32)
         return Ok(());
     }
     let deadline = STOP_MARGIN + Duration::from_secs(timeout.into());
-    if ctx.call_within(node, stop_call(instance, run, timeout, true), deadline).await? == Stopped::Forced {
+    if ctx.call(node, stop_call(instance, run, timeout, true)).timeout(deadline).await? == Stopped::Forced {
         ctx.warn(format!("Instance '{name}' did not shut down within {timeout} seconds and was killed")).await?;
     }
     let note = Command::Note(Box::new(HistoryEvent::ShutDown { instance: id, name, node }));

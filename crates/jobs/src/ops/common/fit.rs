@@ -28,7 +28,11 @@ pub enum Role {
 
 /// Returns a node's resources and which of `needs` it does not meet.
 pub async fn survey(ctx: &Context, state: &State, node: NodeId, needs: &[Need]) -> Result<Facts, Halt> {
-    Ok(*ctx.call_briefly(node, calls::Facts::new(state).with_survey(needs.to_vec(), false), SURVEY_TIMEOUT).await?)
+    Ok(*ctx
+        .call(node, calls::Facts::new(state).with_survey(needs.to_vec(), false))
+        .timeout(SURVEY_TIMEOUT)
+        .retry_briefly()
+        .await?)
 }
 
 /// Like [`survey`], with a longer retry period, for a node that the job requires.

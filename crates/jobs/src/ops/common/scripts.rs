@@ -30,8 +30,10 @@ pub async fn run(ctx: &Context, instance: &Instance, script: OsScript) -> Result
     ctx.step("install", || async {
         attachment::check_run_current(ctx, instance.id, own_run)?;
         let (spec, revealed) = private::for_scripts(ctx, instance, &Default::default())?;
-        let done =
-            ctx.call_to_completion(instance.primary, calls::RunOsScript { script, spec, run: own_run }, SCRIPT_TIMEOUT);
+        let done = ctx
+            .call(instance.primary, calls::RunOsScript { script, spec, run: own_run })
+            .timeout(SCRIPT_TIMEOUT)
+            .run_to_completion();
         done.await.map_err(|halt| revealed.redact(halt))
     })
     .await?;

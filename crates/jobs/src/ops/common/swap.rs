@@ -105,11 +105,14 @@ pub async fn remove(ctx: &Context, disks: Vec<(DiskRef, Vec<NodeId>)>) -> Result
             let why = match state.nodes.get(&node) {
                 None => continue,
                 Some(it) if it.offline || it.dead => "the node is offline or dead".to_owned(),
-                Some(_) => match ctx.call_briefly(node, calls::RemoveDisk(disk.clone()), REMOVE_TIMEOUT).await {
-                    Ok(_) => continue,
-                    Err(Halt::Failed(failure)) => failure.text,
-                    Err(halt) => return Err(halt),
-                },
+                Some(_) => {
+                    match ctx.call(node, calls::RemoveDisk(disk.clone())).timeout(REMOVE_TIMEOUT).retry_briefly().await
+                    {
+                        Ok(_) => continue,
+                        Err(Halt::Failed(failure)) => failure.text,
+                        Err(halt) => return Err(halt),
+                    }
+                }
             };
             let name = state.node_name(node);
             ctx.warn(format!("Could not remove disk {} on node '{name}', if it exists there: {why}", disk.index))

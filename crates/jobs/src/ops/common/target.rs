@@ -186,7 +186,7 @@ async fn admit(ctx: &Context, demand: &Demand<'_>, spec: InstanceSpec, to: NodeI
         return Ok(());
     }
     let check = calls::CheckInstance { spec: Box::new(spec), install: false, force_variant: false };
-    match ctx.call_briefly(to, check, NODE_CHECK_TIMEOUT).await {
+    match ctx.call(to, check).timeout(NODE_CHECK_TIMEOUT).retry_briefly().await {
         Err(Halt::Failed(failure)) => {
             let (name, node) = (&demand.instance.name, ctx.state().node_name(to));
             let text = format!("Instance '{name}' can't run on target node '{node}': {}", failure.text);
@@ -198,7 +198,7 @@ async fn admit(ctx: &Context, demand: &Demand<'_>, spec: InstanceSpec, to: NodeI
 
 /// Queries a node's resources and running instances.
 pub async fn facts(ctx: &Context, state: &State, node: NodeId) -> Result<Facts, Halt> {
-    Ok(*ctx.call_briefly(node, calls::Facts::new(state), NODE_CHECK_TIMEOUT).await?)
+    Ok(*ctx.call(node, calls::Facts::new(state)).timeout(NODE_CHECK_TIMEOUT).retry_briefly().await?)
 }
 
 /// Sends an RPC to the instance's primary node. If the node is unreachable, the instance stays there.
@@ -209,7 +209,7 @@ pub async fn ask_owner<R: NodeRpc>(
     call: R,
 ) -> Result<R::Response, Halt> {
     let node = instance.primary;
-    ctx.ask_briefly(node, call, NODE_CHECK_TIMEOUT).await.map_err(|error| match error {
+    ctx.call(node, call).timeout(NODE_CHECK_TIMEOUT).retry_briefly().raw_reply().await.map_err(|error| match error {
         CallError::Failed(failure) => Halt::Failed(failure),
         CallError::Deposed => Halt::Interrupted,
         CallError::Unreachable(why) => owner_unreachable(state, instance, &why).into(),

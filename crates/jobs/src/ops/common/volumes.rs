@@ -55,7 +55,7 @@ async fn finish(
     call: impl NodeRpc<Response = ()>,
 ) -> Result<(), Halt> {
     match zeroed_since(disk).is_some() {
-        true => ctx.call_within(node, call, LVM_TIMEOUT + Duration::from_secs(new_mib)).await,
+        true => ctx.call(node, call).timeout(LVM_TIMEOUT + Duration::from_secs(new_mib)).await,
         false => ctx.call(node, call).await,
     }
 }
@@ -73,9 +73,9 @@ async fn zero(ctx: &Context, node: NodeId, disk: &DiskRef, size_mib: u64, new_mi
     loop {
         let call = calls::ZeroVolume { disk: disk.clone(), size_mib };
         let left = if is_cancellable {
-            ctx.call_to_completion(node, call, LVM_TIMEOUT).await?
+            ctx.call(node, call).timeout(LVM_TIMEOUT).run_to_completion().await?
         } else {
-            ctx.call_within(node, call, LVM_TIMEOUT).await?
+            ctx.call(node, call).timeout(LVM_TIMEOUT).await?
         };
         if left == 0 {
             return Ok(());

@@ -187,7 +187,7 @@ async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
             calls::CopyDisk { from: Box::new(from.clone()), to: Box::new(to.clone()), run: run.unwrap_or(RunId(0)) };
         ctx.step(&step, || async {
             attachment::check_run_current(ctx, id, run)?;
-            ctx.call_to_completion(node, call, DISK_COPY_TIMEOUT).await
+            ctx.call(node, call).timeout(DISK_COPY_TIMEOUT).run_to_completion().await
         })
         .await?;
     }

@@ -91,7 +91,7 @@ async fn notify_resize(ctx: &Context, id: InstanceId, index: usize) -> Result<Re
     }
     let disk = disks(&state, instance).into_iter().nth(index).ok_or_else(|| no_disk(instance, index))?;
     let call = calls::NotifyResize { hypervisor: instance.hypervisor.clone(), run, disk };
-    match ctx.call_within(instance.primary, call, RESIZE_NOTIFY_TIMEOUT).await {
+    match ctx.call(instance.primary, call).timeout(RESIZE_NOTIFY_TIMEOUT).await {
         Ok(_) => Ok(ResizeVisibility::Guest),
         Err(Halt::Failed(failure)) => Ok(ResizeVisibility::Later(failure.text)),
         Err(halt) => Err(halt),

@@ -125,7 +125,9 @@ async fn copy(ctx: &Context, image: &Image, from: NodeId) -> Result<(), Halt> {
 /// Waits briefly for the nodes to learn of the image, so that the next command can use it there.
 async fn announce(ctx: &Context) -> Result<(), Halt> {
     let (state, index) = (ctx.state(), ctx.world().applied_index());
-    let wait = |node| ctx.call_once(node, protocol::agent::calls::CaughtUp { index }, task::CATCH_UP_TIMEOUT);
+    let wait = |node| {
+        ctx.call(node, protocol::agent::calls::CaughtUp { index }).timeout(task::CATCH_UP_TIMEOUT).once().raw_reply()
+    };
     join_all(holders(&state).map(wait)).await;
     Ok(())
 }

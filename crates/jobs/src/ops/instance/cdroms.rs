@@ -37,7 +37,7 @@ pub fn missing_images(spec: &InstanceSpec, node: NodeId, run: RunId, answer: &Op
 /// Records in the job log and the history which images were omitted from a run that the job started.
 pub async fn report(ctx: &Context, spec: &InstanceSpec, node: NodeId, run: RunId) -> Result<(), Halt> {
     let Some(query) = hardware_query(spec, run) else { return Ok(()) };
-    let Ok(answer) = ctx.call_once(node, query, HARDWARE_TIMEOUT).await else { return Ok(()) };
+    let Ok(answer) = ctx.call(node, query).timeout(HARDWARE_TIMEOUT).once().raw_reply().await else { return Ok(()) };
     for what in missing_images(spec, node, run, &answer) {
         let state = ctx.state();
         if let HistoryEvent::CdromMissing { name, path, .. } = &what {
@@ -75,7 +75,7 @@ pub async fn changes(
         return Ok(Vec::new());
     }
     let query = calls::QueryRun { hypervisor: next.hypervisor.clone(), run };
-    let answer = ctx.call_once(next.primary, query, HARDWARE_TIMEOUT).await;
+    let answer = ctx.call(next.primary, query).timeout(HARDWARE_TIMEOUT).once().raw_reply().await;
     // Without a reply, the change takes effect at the next start.
     let Ok(Some(LiveRun { hardware: Some(now), .. })) = answer else { return Ok(Vec::new()) };
     let wanted = state.hvparams_of(next, &next.hvparams);

@@ -211,7 +211,13 @@ async fn add_defaults(
     if !lacks_dns && address.is_none() {
         return Ok(());
     }
-    let defaults = match ctx.ask_briefly(node, calls::QueryNetworkDefaults { address }, DEFAULTS_TIMEOUT).await {
+    let defaults = match ctx
+        .call(node, calls::QueryNetworkDefaults { address })
+        .timeout(DEFAULTS_TIMEOUT)
+        .retry_briefly()
+        .raw_reply()
+        .await
+    {
         Ok(defaults) => defaults,
         Err(CallError::Deposed) => return Err(Halt::Interrupted),
         // The warnings below say what the guest will lack.

@@ -32,7 +32,13 @@ pub async fn instances(ctx: &Context, op: InstanceQueryData) -> Result<Value, Ha
 async fn runs(ctx: &Context, state: &State, instance: &Instance) -> Option<bool> {
     let Some(run) = current_run(state, instance) else { return Some(false) };
     let request = calls::QueryRun { hypervisor: instance.hypervisor.clone(), run };
-    ctx.call_once(instance.primary, request, RUN_QUERY_TIMEOUT).await.ok().map(|live| live.is_some())
+    ctx.call(instance.primary, request)
+        .timeout(RUN_QUERY_TIMEOUT)
+        .once()
+        .raw_reply()
+        .await
+        .ok()
+        .map(|live| live.is_some())
 }
 
 fn describe(state: &State, instance: &Instance, runs: Option<bool>) -> Value {

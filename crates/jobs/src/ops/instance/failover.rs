@@ -164,7 +164,13 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<FailoverKind, Hal
     if op.ignore_consistency
         && instance.lacks_current_data()
         && run.is_some()
-        && ctx.ask_briefly(instance.primary, calls::Ping, SOURCE_QUERY_TIMEOUT).await.is_ok()
+        && ctx
+            .call(instance.primary, calls::Ping)
+            .timeout(SOURCE_QUERY_TIMEOUT)
+            .retry_briefly()
+            .raw_reply()
+            .await
+            .is_ok()
     {
         return Err(wrong_state(format!(
             "Node '{from}' is still trying to run instance '{name}'. Nothing was changed; run 'cardume instance \
@@ -176,7 +182,7 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<FailoverKind, Hal
         let named = op.target_node.as_deref().filter(|_| instance.lacks_current_data());
         let named = named.map(|node| find_node(&state, node)).transpose()?;
         // If the primary node is reachable, its replicas win, whatever the others hold.
-        match ctx.ask_briefly(instance.primary, calls::Ping, SOURCE_QUERY_TIMEOUT).await {
+        match ctx.call(instance.primary, calls::Ping).timeout(SOURCE_QUERY_TIMEOUT).retry_briefly().raw_reply().await {
             Ok(_) if named.is_some_and(|node| node != instance.primary) => {
                 return Err(wrong_state(format!(
                     "Instance '{name}' can only continue with the data on its primary node '{from}' while that node \
@@ -197,7 +203,11 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<FailoverKind, Hal
     }
     let start = instance.want == AdminState::Up;
     let memory = start.then(|| state.memory_mib(instance));
-    let owner = ctx.ask_briefly(instance.primary, calls::Facts::quick(&state), SOURCE_QUERY_TIMEOUT);
+    let owner = ctx
+        .call(instance.primary, calls::Facts::quick(&state))
+        .timeout(SOURCE_QUERY_TIMEOUT)
+        .retry_briefly()
+        .raw_reply();
     let (owner, capacity) = futures::join!(owner, check_can_start(ctx, &state, instance, to, memory));
     let facts = match owner {
         Ok(facts) => facts,
@@ -298,7 +308,7 @@ async fn stop(ctx: &Context, op: &InstanceFailover, plan: &Plan) -> Result<(), H
     }
     let call = stop_call(instance, run, timeout, true);
     let deadline = STOP_MARGIN + Duration::from_secs(u64::from(timeout));
-    match ctx.call_within(plan.from, call, deadline).await {
+    match ctx.call(plan.from, call).timeout(deadline).await {
         Ok(Stopped::Forced) => {
             ctx.warn(format!("Instance '{name}' did not shut down within {timeout} seconds and was killed")).await
         }

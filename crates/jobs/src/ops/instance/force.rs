@@ -38,8 +38,9 @@ pub struct Plan {
 pub async fn begin(ctx: &Context, state: &State, instance: &Instance, to: NodeId) -> Result<Plan, Halt> {
     let start = instance.want == AdminState::Up;
     let memory = start.then(|| state.memory_mib(instance));
-    let asked = ctx.call_briefly(to, calls::Replicas { disks: mirrored(instance) }, REPLICA_QUERY_TIMEOUT);
-    let (asked, capacity) = futures::join!(asked, check_can_start(ctx, state, instance, to, memory));
+    let asked =
+        ctx.call(to, calls::Replicas { disks: mirrored(instance) }).timeout(REPLICA_QUERY_TIMEOUT).retry_briefly();
+    let (asked, capacity) = futures::join!(asked.into_future(), check_can_start(ctx, state, instance, to, memory));
     let reports = asked?;
     capacity?;
     let plan =
@@ -100,7 +101,7 @@ pub async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<Value, Halt> {
     // The instance stays down, so close the disks cleanly and disown them.
     if !ctx.is_done("disown") {
         let instance = find_id(&state, plan.id)?;
-        match ctx.call_within(plan.to, stop_call(instance, run, 0, true), STOP_MARGIN).await {
+        match ctx.call(plan.to, stop_call(instance, run, 0, true)).timeout(STOP_MARGIN).await {
             Ok(_) => ctx.commit("disown", vec![Command::Disown { instance: plan.id, run, want: None }]).await?,
             Err(Halt::Failed(failure)) => {
                 let text = format!(

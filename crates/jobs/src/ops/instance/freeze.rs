@@ -23,7 +23,7 @@ pub async fn freeze(ctx: &Context, op: InstanceFreeze) -> Result<Value, Halt> {
     }
     let (node, run) = ctx.step("check", || async { Ok(running(&ctx.state(), &name)?) }).await?;
     let call = calls::Freeze { run, seconds: duration };
-    ctx.step("freeze", || async { ctx.unless_killed(ctx.call_within(node, call, FREEZE_TIMEOUT)).await? }).await?;
+    ctx.step("freeze", || async { ctx.unless_killed(ctx.call(node, call).timeout(FREEZE_TIMEOUT)).await? }).await?;
     let text =
         format!("The file systems of {name} are frozen until 'cardume instance thaw {name}', at most {duration} s");
     ctx.log(text).await?;
@@ -34,7 +34,7 @@ pub async fn thaw(ctx: &Context, op: InstanceThaw) -> Result<Value, Halt> {
     let name = op.instance_name;
     let (node, run) = ctx.step("check", || async { Ok(running(&ctx.state(), &name)?) }).await?;
     let call = calls::Thaw { run };
-    if ctx.step("thaw", || async { ctx.unless_killed(ctx.call_within(node, call, FREEZE_TIMEOUT)).await? }).await? {
+    if ctx.step("thaw", || async { ctx.unless_killed(ctx.call(node, call).timeout(FREEZE_TIMEOUT)).await? }).await? {
         return Ok(Value::Null);
     }
     Err(Failure::failed(format!(

@@ -47,7 +47,7 @@ pub fn differences(state: &State, old: &Instance, new: &Instance) -> Vec<Device>
 
 async fn send_hotplug(ctx: &Context, wanted: &Instance, run: RunId, devices: Vec<Device>) -> Result<(), Halt> {
     let spec = Box::new(spec(&ctx.state(), wanted, &Params::new(), &Params::new()));
-    ctx.call_within(wanted.primary, calls::Hotplug { spec, run, devices }, HOTPLUG_TIMEOUT).await
+    ctx.call(wanted.primary, calls::Hotplug { spec, run, devices }).timeout(HOTPLUG_TIMEOUT).await
 }
 
 /// Unplugs disks from a guest while they are still in its configuration.

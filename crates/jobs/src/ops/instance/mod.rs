@@ -166,7 +166,7 @@ pub async fn launch(
             }
             let call = calls::Start { spec: spec.clone(), run, paused };
             // The stop RPC below aborts the start on the node.
-            match ctx.unless_killed_after_delay(ctx.call_within(node, call, START_TIMEOUT)).await.flatten() {
+            match ctx.unless_killed_after_delay(ctx.call(node, call).timeout(START_TIMEOUT)).await.flatten() {
                 Ok(_) => Ok(None),
                 Err(Halt::Failed(failure)) => Ok(Some(failure)),
                 Err(halt) => Err(halt),
@@ -183,7 +183,7 @@ pub async fn launch(
         let now = ctx.state();
         let release = find_id(&now, id).is_ok_and(|instance| current_run(&now, instance) == Some(run));
         let call = stop_call(instance, run, 0, release);
-        match ctx.call_within(node, call, STOP_MARGIN).await {
+        match ctx.call(node, call).timeout(STOP_MARGIN).await {
             Ok(_) => ctx.commit("disown", vec![Command::Disown { instance: id, run, want: None }]).await?,
             Err(Halt::Failed(left)) => {
                 let text = format!("{text}; its leftover process could not be stopped: {}", left.text);
@@ -242,7 +242,7 @@ async fn stop(
     let release = current_run(&state, instance) == Some(run);
     let call = stop_call(instance, run, timeout, release);
     let deadline = STOP_MARGIN + Duration::from_secs(u64::from(timeout));
-    let how = ctx.call_within(instance.primary, call, deadline).await?;
+    let how = ctx.call(instance.primary, call).timeout(deadline).await?;
     ctx.commit("stop", vec![Command::Disown { instance: id, run, want }]).await?;
     Ok(Some(how))
 }
@@ -444,7 +444,7 @@ async fn reset(ctx: &Context, id: InstanceId, run: RunId) -> Result<(), Halt> {
     }
     let call = calls::Reset { hypervisor: instance.hypervisor.clone(), instance: instance.name.clone(), run };
     ctx.step("reset", || async {
-        match ctx.call_once(instance.primary, call, RESET_TIMEOUT).await {
+        match ctx.call(instance.primary, call).timeout(RESET_TIMEOUT).once().raw_reply().await {
             Ok(_) => Ok(()),
             Err(CallError::Failed(failure)) => Err(failure.into()),
             Err(CallError::Unreachable(why)) => {

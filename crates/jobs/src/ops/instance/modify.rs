@@ -72,7 +72,7 @@ async fn check_on_nodes(ctx: &Context, state: &State, next: &Instance) -> Result
     for node in crate::ops::nodes_of(next) {
         if state.nodes.get(&node).is_some_and(|node| !node.offline && !node.dead) {
             let check = calls::CheckInstance { spec: spec.clone(), install: false, force_variant: true };
-            match ctx.call_once(node, check, CHECK_TIMEOUT).await {
+            match ctx.call(node, check).timeout(CHECK_TIMEOUT).once().raw_reply().await {
                 Ok(_) => {}
                 Err(CallError::Failed(failure)) => return Err(failure.into()),
                 Err(CallError::Deposed) => return Err(Halt::Interrupted),

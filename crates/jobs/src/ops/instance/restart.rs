@@ -111,5 +111,5 @@ async fn stop(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     if !mirrored(instance).is_empty() {
         attachment::detach(ctx, plan.id, Some(run), false).await?;
     }
-    ctx.call_within(plan.from, stop_call(instance, run, 0, true), STOP_MARGIN).await.map(drop)
+    ctx.call(plan.from, stop_call(instance, run, 0, true)).timeout(STOP_MARGIN).await.map(drop)
 }

@@ -17,7 +17,8 @@ pub(super) async fn check_servers(ctx: &Context, feature: NetworkFeature) -> Res
     let state = ctx.state();
     let servers = state.nodes.iter().filter(|(_, node)| node.vm_capable && !node.offline && !node.dead);
     let answers =
-        futures::future::join_all(servers.map(|(id, _)| ctx.call(*id, calls::CheckNetwork { feature }))).await;
+        futures::future::join_all(servers.map(|(id, _)| ctx.call(*id, calls::CheckNetwork { feature }).into_future()))
+            .await;
     let mtus = answers.into_iter().collect::<Result<Vec<u16>, Halt>>().map_err(|halt| match halt {
         Halt::Failed(failure) => Failure { text: format!("{}. Nothing was changed", failure.text), ..failure }.into(),
         halt => halt,

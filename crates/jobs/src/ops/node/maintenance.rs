@@ -87,7 +87,9 @@ async fn quorum_problem(ctx: &Context, node: NodeId) -> Option<String> {
     let others = state.nodes.iter().filter(|(id, it)| {
         **id != node && !it.dead && it.why_unavailable().is_none() && (voters.contains(id) || it.may_be_master())
     });
-    let pings = others.map(|(id, _)| async { ctx.call_once(*id, calls::Ping, PING_TIMEOUT).await.ok().map(|_| *id) });
+    let pings = others.map(|(id, _)| async {
+        ctx.call(*id, calls::Ping).timeout(PING_TIMEOUT).once().raw_reply().await.ok().map(|_| *id)
+    });
     let present: Vec<NodeId> = join_all(pings).await.into_iter().flatten().collect();
     let votes = present.iter().filter(|id| voters.contains(id)).count();
     // A single vote moves with the master role.

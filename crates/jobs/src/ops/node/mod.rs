@@ -226,7 +226,7 @@ async fn plan_change(ctx: &Context, op: &NodeSetParams) -> Result<(NodeId, NodeC
         return Err(wrong_input("The master role can be changed only via master-failover").into());
     }
     if op.offline == Some(false)
-        && let Err(error) = ctx.call_once(node, calls::Ping, Duration::from_secs(2)).await
+        && let Err(error) = ctx.call(node, calls::Ping).timeout(Duration::from_secs(2)).once().raw_reply().await
     {
         let why = match error {
             CallError::Deposed => return Err(Halt::Interrupted),

@@ -17,7 +17,7 @@ const FENCE_AGENT_TIMEOUT: Duration = Duration::from_secs(100);
 /// Runs a node's fence agent on the master, and returns whether the node is powered on afterwards.
 async fn run_fence_agent(ctx: &Context, fence: &Fence, action: FenceAction) -> Result<bool, Halt> {
     let Some(master_term) = ctx.state().master_term else { return Err(Halt::Interrupted) };
-    ctx.call_within(master_term.node, calls::Fence { fence: fence.clone(), action }, FENCE_AGENT_TIMEOUT).await
+    ctx.call(master_term.node, calls::Fence { fence: fence.clone(), action }).timeout(FENCE_AGENT_TIMEOUT).await
 }
 
 /// Returns the node's out-of-band management program, if it has one.
@@ -32,7 +32,7 @@ async fn run_oob_program(ctx: &Context, program: String, node: &Node, op: &OobCo
     let (command, timeout) = (json!(op.command).as_str().unwrap_or_default().to_owned(), op.timeout.unwrap_or(60));
     let call = calls::OutOfBand { program, command, node: node.name.clone(), timeout };
     let Output { text, .. } =
-        ctx.call_within(master_term.node, call, FENCE_AGENT_TIMEOUT + Duration::from_secs(timeout.into())).await?;
+        ctx.call(master_term.node, call).timeout(FENCE_AGENT_TIMEOUT + Duration::from_secs(timeout.into())).await?;
     let invalid_output = || Failure::failed(format!("its oob_program returned invalid output: {:.200}", text.trim()));
     let output: Value = serde_json::from_str(&text).unwrap_or_default();
     Ok(match op.command {

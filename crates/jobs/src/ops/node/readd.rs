@@ -133,7 +133,7 @@ async fn returning(ctx: &Context, op: &NodeAdd) -> Result<(NodeId, Node, bool), 
     if moves && !op.reinstalled {
         state.require(Level::THIRD, "Changing a node's address").map_err(Failure::from)?;
     }
-    let answers = match ctx.ask_briefly(id, calls::Ping, Duration::from_secs(2)).await {
+    let answers = match ctx.call(id, calls::Ping).timeout(Duration::from_secs(2)).retry_briefly().raw_reply().await {
         Err(CallError::Deposed) => return Err(Halt::Interrupted),
         answer => answer.is_ok(),
     };

@@ -42,9 +42,13 @@ async fn units(ctx: &Context, node: NodeId, kind: &str) -> Result<Vec<StorageUni
         return Ok(Vec::new());
     }
     if kind == "lvm-pv" {
-        return ctx.call_briefly(node, calls::PhysicalVolumes { group: name }, STORAGE_QUERY_TIMEOUT).await;
+        return ctx
+            .call(node, calls::PhysicalVolumes { group: name })
+            .timeout(STORAGE_QUERY_TIMEOUT)
+            .retry_briefly()
+            .await;
     }
-    let facts = ctx.call_briefly(node, calls::Facts::quick(&state), STORAGE_QUERY_TIMEOUT).await?;
+    let facts = ctx.call(node, calls::Facts::quick(&state)).timeout(STORAGE_QUERY_TIMEOUT).retry_briefly().await?;
     let (size_mib, free_mib) = match kind {
         "file" => (facts.disk_total_mib, facts.disk_free_mib),
         _ => (facts.volumes_total_mib, facts.volumes_free_mib),

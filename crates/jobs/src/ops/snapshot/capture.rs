@@ -262,7 +262,7 @@ async fn begin_on_node(ctx: &Context, capture: &Capture, freeze: bool) -> Result
         freeze,
     };
     check_unchanged(&state, capture)?;
-    ctx.call_within(instance.primary, call, CUT_TIMEOUT).await
+    ctx.call(instance.primary, call).timeout(CUT_TIMEOUT).await
 }
 
 /// Chooses a node other than those to avoid, and returns the disks' sources there. It is not a step.
@@ -287,7 +287,7 @@ pub(super) async fn open_on(ctx: &Context, capture: &Capture, node: NodeId) -> R
     let disks = capture.instance.disks.iter().map(|disk| disk.id).collect();
     let opened = async {
         ctx.call(node, calls::CaughtUp { index: ctx.world().applied_index() }).await?;
-        ctx.call_within(node, calls::OpenCapture { capture: capture.reference(), disks }, NODE_TIMEOUT).await
+        ctx.call(node, calls::OpenCapture { capture: capture.reference(), disks }).timeout(NODE_TIMEOUT).await
     };
     let mut disks = match opened.await {
         Err(Halt::Failed(failure)) => return Err(capture.lost(failure.text)),
@@ -365,7 +365,11 @@ pub async fn end(ctx: &Context, capture: &Capture, success: bool, with: Vec<Comm
         CaptureRef::Local(id) => {
             if capture.method != Method::NoDisks && !ctx.is_done("end") {
                 // A node that fails does it by itself when the opcode has ended.
-                let ended = ctx.call_briefly(capture.instance.primary, calls::EndCapture { id }, NODE_TIMEOUT).await;
+                let ended = ctx
+                    .call(capture.instance.primary, calls::EndCapture { id })
+                    .timeout(NODE_TIMEOUT)
+                    .retry_briefly()
+                    .await;
                 if let Err(Halt::Interrupted) = ended {
                     return Err(Halt::Interrupted);
                 }

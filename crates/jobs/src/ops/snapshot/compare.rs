@@ -89,14 +89,20 @@ impl Copies {
 
     async fn is_equal(&self, ctx: &Context, nodes: &[NodeId], range: (u64, u64), scope: Scope) -> Result<bool, Halt> {
         let (snapshot, disk, changed) = (self.snapshot, self.disk, scope == Scope::Changes);
-        let map =
-            |node: &NodeId| ctx.call_briefly(*node, calls::MapSnapshot { snapshot, disk, range, changed }, MAP_TIMEOUT);
+        let map = |node: &NodeId| {
+            ctx.call(*node, calls::MapSnapshot { snapshot, disk, range, changed })
+                .timeout(MAP_TIMEOUT)
+                .retry_briefly()
+                .into_future()
+        };
         let ranges = union(try_join_all(nodes.iter().map(map)).await?.concat());
         if ranges.is_empty() {
             return Ok(true);
         }
         let digest = |node: &NodeId| {
-            ctx.call_within(*node, calls::DigestSnapshot { snapshot, disk, ranges: ranges.clone() }, DIGEST_TIMEOUT)
+            ctx.call(*node, calls::DigestSnapshot { snapshot, disk, ranges: ranges.clone() })
+                .timeout(DIGEST_TIMEOUT)
+                .into_future()
         };
         let digests = try_join_all(nodes.iter().map(digest)).await?;
         Ok(digests.windows(2).all(|pair| pair[0] == pair[1]))

@@ -48,7 +48,7 @@ async fn copy_disk(
     while offset_mib < from.size_mib {
         let (capture, from_disk, to) = (capture.reference(), Box::new(from.clone()), Box::new(to.clone()));
         let part = calls::CopyCapture { capture, from: from_disk, to, run, offset_mib };
-        offset_mib = ctx.call_to_completion(node, part, PART_TIMEOUT).await?;
+        offset_mib = ctx.call(node, part).timeout(PART_TIMEOUT).run_to_completion().await?;
         progress.report("copying", offset_mib << 20, Some(from.size_mib << 20)).await?;
     }
     Ok(())

@@ -164,8 +164,12 @@ async fn wait(ctx: &Context, id: InstanceId, snapshot: SnapshotId, run: RunId) -
             return Err(Failure::failed("its primary node has lost the snapshot").into());
         }
         // The disks may not be open yet.
-        if let Ok(left_mib) =
-            ctx.call_once(node, calls::QueryRollback { disks: mirrored(instance) }, POLL_INTERVAL).await
+        if let Ok(left_mib) = ctx
+            .call(node, calls::QueryRollback { disks: mirrored(instance) })
+            .timeout(POLL_INTERVAL)
+            .once()
+            .raw_reply()
+            .await
         {
             total_mib = left_mib.max(total_mib);
             progress.report("rolling back", (total_mib - left_mib) << 20, Some(total_mib << 20)).await?;

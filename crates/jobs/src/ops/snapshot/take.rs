@@ -91,7 +91,7 @@ async fn cut(ctx: &Context, id: InstanceId, plan: Plan, freeze: bool) -> Result<
             attachment::check_run_current(ctx, id, Some(run))?;
             ctx.call(node, calls::CaughtUp { index: ctx.world().applied_index() }).await?;
             let disks = mirrored(find_id(&ctx.state(), id)?);
-            ctx.call_within(node, calls::CutSnapshot { snapshot, disks, run, freeze }, CUT_TIMEOUT).await
+            ctx.call(node, calls::CutSnapshot { snapshot, disks, run, freeze }).timeout(CUT_TIMEOUT).await
         })
         .await?;
     let frozen = cut.freezing == Freezing::Frozen;

@@ -25,7 +25,7 @@ pub async fn absent(ctx: &Context) -> Result<BTreeSet<NodeId>, Halt> {
         if node.dead || node.offline {
             return Ok(Some(*id));
         }
-        match ctx.call_briefly(*id, calls::Ping, PING_TIMEOUT).await {
+        match ctx.call(*id, calls::Ping).timeout(PING_TIMEOUT).retry_briefly().await {
             Ok(_) => Ok(None),
             Err(Halt::Failed(_)) => Ok(Some(*id)),
             Err(halt) => Err(halt),

@@ -11,7 +11,7 @@ use std::time::Duration;
 use model::drill::{DrillChange, DrillResult};
 use model::{AdminState, Command, Instance, InstanceChange, NodeId, Params, Provision, RunId, State};
 use protocol::Failure;
-use protocol::agent::{Call, calls};
+use protocol::agent::{Call, NodeRpc, Reply, calls};
 use protocol::op::{ClusterDrill, ClusterScheduleDrill};
 use serde_json::{Value, json};
 
@@ -128,6 +128,27 @@ fn set_state(canary: &Instance, provision: Provision, want: AdminState) -> Comma
     Command::ModifyInstance { instance: canary.id, change }
 }
 
+/// One of a list of different RPCs, whose reply is not decoded.
+struct Untyped(Call);
+
+impl From<Untyped> for Call {
+    fn from(untyped: Untyped) -> Self {
+        untyped.0
+    }
+}
+
+impl NodeRpc for Untyped {
+    type Response = Reply;
+
+    fn encode(reply: Reply) -> Reply {
+        reply
+    }
+
+    fn decode(reply: Reply) -> Result<Reply, Failure> {
+        Ok(reply)
+    }
+}
+
 /// Removes the canary and ends the drill. What a node does not delete now is left to the HA controller (D3).
 async fn remove(ctx: &Context, planned: &Instance, result: &DrillResult) -> Result<(), Halt> {
     let state = ctx.state();
@@ -135,7 +156,7 @@ async fn remove(ctx: &Context, planned: &Instance, result: &DrillResult) -> Resu
     let mut leftover = None;
     for node in mirrors::nodes_of(canary) {
         for call in canary_removal(&state, canary, node) {
-            match ctx.call_untyped(node, call, REMOVAL_TIMEOUT).await {
+            match ctx.call(node, Untyped(call)).timeout(REMOVAL_TIMEOUT).retry_briefly().await {
                 Err(Halt::Failed(Failure { text, .. })) => {
                     let name = state.node_name(node);
                     ctx.warn(format!("The canary's replica on {name} will be deleted later: {text}")).await?;

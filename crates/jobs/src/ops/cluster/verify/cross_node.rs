@@ -19,7 +19,9 @@ pub(super) async fn votes(report: &mut Report<'_>, state: &State, cluster: &str)
     }
     // A voter that takes longer than a lease to answer cannot help to renew one.
     let lease = Duration::from_millis(state.cluster.as_ref().map_or(0, |it| it.lease_ms.into()));
-    let answers = |id| async move { state.live(id).is_some() && ctx.call_once(id, calls::Ping, lease).await.is_ok() };
+    let answers = |id| async move {
+        state.live(id).is_some() && ctx.call(id, calls::Ping).timeout(lease).once().raw_reply().await.is_ok()
+    };
     let silent: Vec<NodeId> =
         gather(&voters, answers).await.into_iter().filter(|(_, ok)| !ok).map(|(id, _)| id).collect();
     let (there, all) = (voters.len() - silent.len(), voters.len());
@@ -85,7 +87,9 @@ pub(super) async fn software(
     }
     let hosts: Vec<NodeId> = versions.iter().map(|(id, _)| *id).filter(|id| state.nodes[id].vm_capable).collect();
     let mut os_by_node: BTreeMap<NodeId, BTreeSet<String>> = BTreeMap::new();
-    for (id, answer) in gather(&hosts, |id| ctx.call_once(id, calls::ListOs, VERIFY_RPC_TIMEOUT)).await {
+    for (id, answer) in
+        gather(&hosts, |id| ctx.call(id, calls::ListOs).timeout(VERIFY_RPC_TIMEOUT).once().raw_reply()).await
+    {
         let Ok(found) = answer else { continue };
         let own = os_by_node.entry(id).or_default();
         for os in found.into_iter().filter(|os| os.valid) {

@@ -23,7 +23,9 @@ pub(super) async fn hosts(ctx: &Context, state: &State, facts: &BTreeMap<NodeId,
     let needs: Vec<Need> = running.chain(configured).collect::<BTreeSet<_>>().into_iter().collect();
     let able: Vec<NodeId> = hosts.iter().filter(|(_, host)| host.inventory.is_some()).map(|(id, _)| *id).collect();
     let call = calls::Facts::new(state).without_volumes().with_survey(needs, true);
-    for (id, answer) in gather(&able, |id| ctx.call_once(id, call.clone(), VERIFY_RPC_TIMEOUT)).await {
+    for (id, answer) in
+        gather(&able, |id| ctx.call(id, call.clone()).timeout(VERIFY_RPC_TIMEOUT).once().raw_reply()).await
+    {
         if let Ok(facts) = answer {
             hosts.insert(id, facts.host());
         }

@@ -194,7 +194,10 @@ pub async fn group(ctx: &Context, op: VerifyGroup) -> Result<Value, Halt> {
 
     report.stage("Verifying configuration file consistency").await?;
     let index = ctx.world().applied_index();
-    let behind = gather(&online, |id| ctx.call_once(id, calls::CaughtUp { index }, Duration::from_secs(5))).await;
+    let behind = gather(&online, |id| {
+        ctx.call(id, calls::CaughtUp { index }).timeout(Duration::from_secs(5)).once().raw_reply()
+    })
+    .await;
     for (id, outcome) in &behind {
         if let Err(CallError::Failed(failure)) = outcome {
             let text = format!("its copy of the configuration is behind: {}", failure.text);
@@ -248,7 +251,12 @@ where
 }
 
 async fn facts(ctx: &Context, id: NodeId) -> Result<Facts, CallError> {
-    Ok(*ctx.call_once(id, calls::Facts::quick(&ctx.state()).with_survey(Vec::new(), true), VERIFY_RPC_TIMEOUT).await?)
+    Ok(*ctx
+        .call(id, calls::Facts::quick(&ctx.state()).with_survey(Vec::new(), true))
+        .timeout(VERIFY_RPC_TIMEOUT)
+        .once()
+        .raw_reply()
+        .await?)
 }
 
 /// Returns those of `nodes` that hold replicas of mirrored disks.
@@ -260,7 +268,7 @@ fn with_replicas(state: &State, nodes: &[NodeId]) -> Vec<NodeId> {
 }
 
 async fn replicas(ctx: &Context, id: NodeId) -> Result<Vec<ReplicaReport>, CallError> {
-    ctx.call_once(id, calls::Replicas { disks: Vec::new() }, VERIFY_RPC_TIMEOUT).await
+    ctx.call(id, calls::Replicas { disks: Vec::new() }).timeout(VERIFY_RPC_TIMEOUT).once().raw_reply().await
 }
 
 async fn verify_node(ctx: &Context, state: &State, peers: &[NodeId], id: NodeId) -> Result<Vec<Problem>, CallError> {
@@ -300,7 +308,8 @@ async fn verify_node(ctx: &Context, state: &State, peers: &[NodeId], id: NodeId)
     }
     let peers = peers.iter().filter(|other| **other != id).filter_map(|other| state.nodes.get(other));
     request.peers = peers.map(|node| (node.name.clone(), node.primary_ip)).collect();
-    let mut problems = ctx.call_once(id, calls::Verify(Box::new(request)), VERIFY_RPC_TIMEOUT).await?;
+    let mut problems =
+        ctx.call(id, calls::Verify(Box::new(request))).timeout(VERIFY_RPC_TIMEOUT).once().raw_reply().await?;
     for problem in problems.iter_mut().filter(|problem| problem.kind == "node") {
         problem.name.clone_from(&node.name);
     }

@@ -344,7 +344,7 @@ async fn digest(ctx: &Context, plan: &Plan, disk: &DiskRef, nodes: &[NodeId]) ->
     };
     let before = epoch()?;
     let asked = nodes.iter().map(|node| async {
-        ctx.unless_killed(ctx.call_within(*node, calls::DigestDisk(disk.clone()), DIGEST_TIMEOUT)).await?
+        ctx.unless_killed(ctx.call(*node, calls::DigestDisk(disk.clone())).timeout(DIGEST_TIMEOUT)).await?
     });
     let digests = futures::future::try_join_all(asked).await?;
     if epoch()? != before {

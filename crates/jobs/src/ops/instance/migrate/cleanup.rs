@@ -185,7 +185,7 @@ async fn stop_stray_runs(ctx: &Context, name: &str) -> Result<(), Halt> {
                 .await?;
                 continue;
             }
-            match ctx.call_within(node, stop_call(instance, stray.run, 0, false), STOP_TIMEOUT).await {
+            match ctx.call(node, stop_call(instance, stray.run, 0, false)).timeout(STOP_TIMEOUT).await {
                 Ok(_) => {
                     ctx.log(format!("* stray run {} of the instance on {node_name} was stopped", stray.run)).await?
                 }

@@ -65,11 +65,15 @@ pub async fn resume_on_source(ctx: &Context, prepared: &PreparedMigration) -> Re
     let owned = prepared.owns(&state, plan.from, plan.run);
     let source = async {
         match owned {
-            true => ctx.ask(plan.from, resume, RESUME_TIMEOUT).await,
+            true => ctx.call(plan.from, resume).timeout(RESUME_TIMEOUT).raw_reply().await,
             false => Ok(()),
         }
     };
-    let destination = ctx.ask_briefly(plan.to, stop_call(instance, prepared.to_run, 0, false), STOP_TIMEOUT);
+    let destination = ctx
+        .call(plan.to, stop_call(instance, prepared.to_run, 0, false))
+        .timeout(STOP_TIMEOUT)
+        .retry_briefly()
+        .raw_reply();
     let (source, destination) = futures::join!(source, destination);
     if let Some(why) = reason(destination)? {
         ctx.warn(format!(
@@ -122,8 +126,13 @@ pub async fn finish(
     let plan = &prepared.plan;
     let state = ctx.state();
     let instance = prepared.instance(&state)?;
-    if let Some(why) = reason(ctx.ask_briefly(plan.from, stop_call(instance, plan.run, 0, false), STOP_TIMEOUT).await)?
-    {
+    if let Some(why) = reason(
+        ctx.call(plan.from, stop_call(instance, plan.run, 0, false))
+            .timeout(STOP_TIMEOUT)
+            .retry_briefly()
+            .raw_reply()
+            .await,
+    )? {
         let from = state.node_name(plan.from);
         ctx.warn(format!(
             "The old VM of instance '{}' on node '{from}' could not be stopped ({why}). It will never run again; \
@@ -175,7 +184,7 @@ async fn resume_on_destination(
         ))
     };
     for tries in 1.. {
-        let failure = match ctx.ask(plan.to, call.clone(), RESUME_TIMEOUT).await {
+        let failure = match ctx.call(plan.to, call.clone()).timeout(RESUME_TIMEOUT).raw_reply().await {
             Ok(_) => return Ok(None),
             Err(CallError::Failed(failure)) => failure,
             Err(CallError::Unreachable(why)) => return Err(unreachable(why)),
@@ -183,7 +192,7 @@ async fn resume_on_destination(
         };
         // Retry while the destination still holds the guest's memory.
         let query = calls::QueryRun { hypervisor: instance.hypervisor.clone(), run: prepared.to_run };
-        let there = match ctx.ask(plan.to, query, RESUME_TIMEOUT).await {
+        let there = match ctx.call(plan.to, query).timeout(RESUME_TIMEOUT).raw_reply().await {
             Ok(live) => live.is_some_and(|live| live.state != RunState::Ending),
             Err(CallError::Failed(_)) => true,
             Err(CallError::Unreachable(why)) => return Err(unreachable(why)),
@@ -213,7 +222,7 @@ async fn restart(ctx: &Context, prepared: &PreparedMigration, failure: Failure) 
     let instance = prepared.instance(&state)?;
     let (name, to) = (&plan.name, state.node_name(plan.to));
     if !ctx.is_done("own") && prepared.owns(&state, plan.to, prepared.to_run) {
-        match ctx.call_within(plan.to, stop_call(instance, prepared.to_run, 0, true), STOP_TIMEOUT).await {
+        match ctx.call(plan.to, stop_call(instance, prepared.to_run, 0, true)).timeout(STOP_TIMEOUT).await {
             Err(Halt::Failed(left)) => {
                 return Err(Failure::failed(format!(
                     "Instance '{name}' was handed over to node '{to}', but could not be resumed there: {}. It could \

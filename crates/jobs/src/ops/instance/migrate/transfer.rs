@@ -62,7 +62,7 @@ pub async fn transfer(
         migration: plan.migration,
         machine: plan.guest.machine.clone(),
     };
-    let received = ctx.unless_killed(ctx.call_briefly(plan.to, receive, RECEIVE_TIMEOUT)).await?;
+    let received = ctx.unless_killed(ctx.call(plan.to, receive).timeout(RECEIVE_TIMEOUT).retry_briefly()).await?;
     with_context(received, || format!("node '{to}' can't receive it"))?;
     let send = calls::Send {
         hypervisor: hypervisor.clone(),
@@ -78,7 +78,8 @@ pub async fn transfer(
         .log(format!("* migrating instance to {to}"))
         .log("* starting memory transfer")
         .commit();
-    let (logged, sending) = futures::join!(logged, ctx.call_briefly(plan.from, send, RPC_TIMEOUT));
+    let (logged, sending) =
+        futures::join!(logged, ctx.call(plan.from, send).timeout(RPC_TIMEOUT).retry_briefly().into_future());
     logged?;
     let unsent = || format!("node '{from}' can't send it");
     let stats = wait_for_transfer(ctx, prepared, hypervisor, with_context(sending, unsent)?).await?;
@@ -89,8 +90,8 @@ pub async fn transfer(
     // The guest is paused from here on.
     let (arrived, quiesced, frames) = futures::join!(
         wait_for_arrival(ctx, prepared, hypervisor),
-        ctx.call_briefly(plan.from, quiesce, QUIESCE_TIMEOUT),
-        ctx.call_briefly(plan.to, frames, RPC_TIMEOUT)
+        ctx.call(plan.from, quiesce).timeout(QUIESCE_TIMEOUT).retry_briefly().into_future(),
+        ctx.call(plan.to, frames).timeout(RPC_TIMEOUT).retry_briefly().into_future()
     );
     arrived?;
     with_context(quiesced, || format!("its disks could not be closed on node '{from}'"))?;
@@ -162,7 +163,9 @@ async fn wait_for_transfer(
             migration: plan.migration,
             wait_ms: LONG_POLL_INTERVAL.as_millis() as u64,
         };
-        let answer = ctx.unless_killed(ctx.call_briefly(plan.from, query, LONG_POLL_INTERVAL + RPC_TIMEOUT)).await?;
+        let answer = ctx
+            .unless_killed(ctx.call(plan.from, query).timeout(LONG_POLL_INTERVAL + RPC_TIMEOUT).retry_briefly())
+            .await?;
         sending = with_context(answer, || "the progress of the memory transfer is unknown".to_owned())?;
     }
 }
@@ -181,7 +184,7 @@ async fn wait_for_arrival(ctx: &Context, prepared: &PreparedMigration, hyperviso
     let to = ctx.state().node_name(plan.to);
     for _ in 0..ARRIVAL_POLLS.0 {
         let query = calls::QueryRun { hypervisor: hypervisor.to_owned(), run: prepared.to_run };
-        match ctx.call_briefly(plan.to, query, RPC_TIMEOUT).await? {
+        match ctx.call(plan.to, query).timeout(RPC_TIMEOUT).retry_briefly().await? {
             Some(live) if live.state == RunState::Paused => return Ok(()),
             Some(live) if live.state == RunState::Incoming => {}
             _ => return Err(Failure::failed(format!("the guest was lost during the transfer to node '{to}'")).into()),

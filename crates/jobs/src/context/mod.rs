@@ -1,32 +1,24 @@
 //! The execution context of an operation: its step records, its job log, the replicated state, and RPCs to nodes.
 
-use std::future::Future;
+mod call;
+
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use model::{Applied, Command, Generation, Job, JobChange, JobId, NodeId, Op, State, Timestamp, Uuid};
+use model::{Applied, Command, Job, JobChange, JobId, NodeId, Op, State, Timestamp, Uuid};
 use parking_lot::Mutex;
-use protocol::agent::{Call, CallError, KILL_DELAY, NodeRpc, Reply, killed};
+use protocol::agent::{CallError, KILL_DELAY, killed};
 use protocol::reason::{Reason, TRAIL};
 use protocol::{ErrorCode, Failure, Opcode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+pub use self::call::NodeCall;
 use crate::entry::Entry;
 use crate::reservations::{Locked, Reservation, Reservations};
 use crate::runner::Locks;
-use crate::world::{ProposeError, World, decode_reply};
-
-/// How long an operation retries an RPC to an unreachable node. A restarting daemon is back within a second.
-const RPC_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
-/// The retry period while something is paused for the reply, or when the reply is optional. Long enough for a daemon
-/// restart.
-const BRIEF_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Default timeout of a single RPC. Longer work must honour `gnt-job cancel --kill`: see [`Context::unless_killed`] and
-/// [`Context::call_to_completion`].
-const DEFAULT_RPC_TIMEOUT: Duration = Duration::from_secs(30);
+use crate::world::{ProposeError, World};
 
 /// Name of the step that records that an operation was killed.
 const KILLED: &str = "killed";
@@ -210,7 +202,7 @@ impl Context {
     pub async fn step<T, F>(&self, name: &str, work: impl FnOnce() -> F) -> Result<T, Halt>
     where
         T: Serialize + DeserializeOwned,
-        F: Future<Output = Result<T, Halt>>,
+        F: IntoFuture<Output = Result<T, Halt>>,
     {
         if let Some(output) = self.recorded(name)? {
             return Ok(output);
@@ -301,20 +293,8 @@ impl Context {
         self.append_log(format!(" - WARNING: {message}")).await
     }
 
-    /// Sends an RPC to a node, and retries for a while if the node is unreachable.
-    pub async fn call<R: NodeRpc>(&self, node: NodeId, call: R) -> Result<R::Response, Halt> {
-        self.call_within(node, call, DEFAULT_RPC_TIMEOUT).await
-    }
-
-    /// As [`Self::call`], with an explicit timeout.
-    pub async fn call_within<R: NodeRpc>(&self, node: NodeId, call: R, timeout: Duration) -> Result<R::Response, Halt> {
-        let answer = self.ask(node, call, timeout).await;
-        self.fail_if_aborted(answer.as_ref().err()).await?;
-        self.map_reply(node, answer)
-    }
-
     /// Fails if a node aborted the RPC because the job was killed. A node may see the kill before the master does, so
-    /// an operation that tolerates failed RPCs must check their answers with this.
+    /// an operation must check the [raw reply](NodeCall::raw_reply) to an abortable RPC with this.
     pub async fn fail_if_aborted(&self, error: Option<&CallError>) -> Result<(), Halt> {
         match error {
             Some(CallError::Failed(failure)) if *failure == killed(self.job) => Err(self.record_kill().await),
@@ -324,18 +304,18 @@ impl Context {
 
     /// Awaits long-running work, and fails if the job is killed meanwhile. It fails only once, so that the rollback can
     /// run as after any other error. A node may still be working afterwards; if that matters, use
-    /// [`Self::call_to_completion`].
-    pub async fn unless_killed<T>(&self, work: impl Future<Output = T>) -> Result<T, Halt> {
-        self.race(work, self.wait_for_kill()).await
+    /// [`NodeCall::run_to_completion`].
+    pub async fn unless_killed<T>(&self, work: impl IntoFuture<Output = T>) -> Result<T, Halt> {
+        self.race(work.into_future(), self.wait_for_kill()).await
     }
 
     /// As [`Self::unless_killed`], but the work has [`KILL_DELAY`] to finish.
-    pub async fn unless_killed_after_delay<T>(&self, work: impl Future<Output = T>) -> Result<T, Halt> {
+    pub async fn unless_killed_after_delay<T>(&self, work: impl IntoFuture<Output = T>) -> Result<T, Halt> {
         let killed = async {
             self.wait_for_kill().await;
             self.world.sleep(KILL_DELAY).await;
         };
-        self.race(work, killed).await
+        self.race(work.into_future(), killed).await
     }
 
     async fn wait_for_kill(&self) {
@@ -350,22 +330,6 @@ impl Context {
             biased;
             done = work => Ok(done),
             () = killed => Err(self.record_kill().await),
-        }
-    }
-
-    /// Like [`Self::call_within`], for long work that must have stopped before the rollback begins. If the job is
-    /// killed, the node sees that in the state and aborts the work (an older version finishes it); then this call
-    /// fails.
-    pub async fn call_to_completion<R: NodeRpc>(
-        &self,
-        node: NodeId,
-        call: R,
-        timeout: Duration,
-    ) -> Result<R::Response, Halt> {
-        let answer = self.call_within(node, call, timeout).await?;
-        match self.is_kill_pending(&self.state()) {
-            true => Err(self.record_kill().await),
-            false => Ok(answer),
         }
     }
 
@@ -391,131 +355,6 @@ impl Context {
             // Another part of the operation may have recorded it already.
             _ => killed(self.job).into(),
         }
-    }
-
-    /// As [`Self::call_within`], but retries only for a few seconds.
-    pub async fn call_briefly<R: NodeRpc>(
-        &self,
-        node: NodeId,
-        call: R,
-        timeout: Duration,
-    ) -> Result<R::Response, Halt> {
-        let answer = self.ask_briefly(node, call, timeout).await;
-        self.map_reply(node, answer)
-    }
-
-    /// As [`Self::call_briefly`], for one of a list of different RPCs.
-    pub(crate) async fn call_untyped(&self, node: NodeId, call: Call, timeout: Duration) -> Result<Reply, Halt> {
-        self.map_reply(node, self.call_with_retries(node, call, timeout, BRIEF_RETRY_TIMEOUT).await)
-    }
-
-    fn map_reply<T>(&self, node: NodeId, answer: Result<T, CallError>) -> Result<T, Halt> {
-        match answer {
-            Ok(reply) => Ok(reply),
-            Err(CallError::Failed(failure)) => Err(Halt::Failed(failure)),
-            Err(CallError::Deposed) => Err(Halt::Interrupted),
-            Err(CallError::Unreachable(why)) => {
-                let name = self.state().node_name(node);
-                let text = format!("Node '{name}' does not answer: {why}");
-                Err(Failure::refused(ErrorCode::EnvironmentError, text).into())
-            }
-        }
-    }
-
-    /// Like [`Self::call_within`], for callers that must distinguish an unreachable node from a failed RPC. The node
-    /// counts as unreachable only after retries.
-    pub async fn ask<R: NodeRpc>(&self, node: NodeId, call: R, timeout: Duration) -> Result<R::Response, CallError> {
-        self.ask_for(node, call, timeout, RPC_RETRY_TIMEOUT).await
-    }
-
-    /// As [`Self::ask`], but retries only for a few seconds.
-    pub async fn ask_briefly<R: NodeRpc>(
-        &self,
-        node: NodeId,
-        call: R,
-        timeout: Duration,
-    ) -> Result<R::Response, CallError> {
-        self.ask_for(node, call, timeout, BRIEF_RETRY_TIMEOUT).await
-    }
-
-    /// Like [`Self::ask`], with an explicit retry period.
-    pub(crate) async fn ask_for<R: NodeRpc>(
-        &self,
-        node: NodeId,
-        call: R,
-        timeout: Duration,
-        retry_for: Duration,
-    ) -> Result<R::Response, CallError> {
-        decode_reply::<R>(self.call_with_retries(node, call.into(), timeout, retry_for).await)
-    }
-
-    async fn call_with_retries(
-        &self,
-        node: NodeId,
-        call: Call,
-        timeout: Duration,
-        retry_for: Duration,
-    ) -> Result<Reply, CallError> {
-        let mut lost_at = None;
-        let mut waited = Duration::ZERO;
-        let mut pause = Duration::from_millis(50);
-        loop {
-            let outcome = tokio::select! {
-                biased;
-                outcome = self.world.call(node, call.clone(), self.job, timeout) => outcome,
-                // The node's generation has ended, and any work in progress with it.
-                why = self.generation_ended(node) => Err(CallError::Unreachable(why)),
-            };
-            if self.is_dead(node) {
-                // A dead node answers nothing until it has rejoined, so don't retry.
-                return outcome;
-            }
-            // Measure from the first failed attempt, because attempts take time too. `waited` bounds the loop if the
-            // clock is set back.
-            let now = self.now();
-            let since = now.0.saturating_sub(lost_at.get_or_insert(now).0);
-            let elapsed = Duration::from_micros(since).max(waited);
-            match outcome {
-                Err(CallError::Unreachable(why)) if elapsed < retry_for => {
-                    tracing::info!(%node, why, "node unreachable, retrying");
-                    self.world.sleep(pause).await;
-                    waited += pause;
-                    pause = (pause * 2).min(Duration::from_secs(1));
-                }
-                outcome => return outcome,
-            }
-        }
-    }
-
-    fn is_dead(&self, node: NodeId) -> bool {
-        self.state().nodes.get(&node).is_some_and(|node| node.dead)
-    }
-
-    /// Resolves, with the reason, when the node's current generation ends; immediately if the node is dead.
-    async fn generation_ended(&self, node: NodeId) -> String {
-        let first = self.state().nodes.get(&node).map(|node| node.generation);
-        loop {
-            let state = self.state();
-            match state.nodes.get(&node) {
-                Some(now) if now.left => return "it was shut down".into(),
-                Some(now) if now.dead => return "it was declared dead".into(),
-                Some(now) if first.is_some_and(|first| first != Generation(0) && first != now.generation) => {
-                    return "it was restarted meanwhile".into();
-                }
-                _ => {}
-            }
-            self.world.changed(&state).await;
-        }
-    }
-
-    /// Sends an RPC to a node without retrying.
-    pub async fn call_once<R: NodeRpc>(
-        &self,
-        node: NodeId,
-        call: R,
-        timeout: Duration,
-    ) -> Result<R::Response, CallError> {
-        decode_reply::<R>(self.world.call(node, call.into(), self.job, timeout).await)
     }
 
     /// Resolves a host name. A failure has Ganeti's wording.
