@@ -1,6 +1,7 @@
 //! The execution context of an operation: its step records, its job log, the replicated state, and RPCs to nodes.
 
 mod call;
+mod halt;
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -15,6 +16,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 pub use self::call::NodeCall;
+pub use self::halt::Halt;
+pub(crate) use self::halt::{ABORT_STEP, HaltExt};
 use crate::entry::Entry;
 use crate::reservations::{Locked, Reservation, Reservations};
 use crate::runner::Locks;
@@ -22,22 +25,6 @@ use crate::world::{ProposeError, World};
 
 /// Name of the step that records that an operation was killed.
 const KILLED: &str = "killed";
-
-/// Why an operation stopped early.
-#[derive(Clone, Debug)]
-pub enum Halt {
-    /// The operation failed and must roll back.
-    Failed(Failure),
-    /// This node is no longer master, or does not know whether its last proposal was committed. Nothing is rolled back
-    /// or recorded; the operation is resumed from its step records.
-    Interrupted,
-}
-
-impl From<Failure> for Halt {
-    fn from(failure: Failure) -> Self {
-        Halt::Failed(failure)
-    }
-}
 
 /// The context of one attempt to execute an opcode.
 #[derive(Clone)]

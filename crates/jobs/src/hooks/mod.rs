@@ -4,6 +4,7 @@
 mod variables;
 
 use std::collections::BTreeSet;
+use std::convert::identity;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -92,15 +93,9 @@ impl Hooks {
         }
         // Group verification runs its own hooks as one of its checks.
         let own = name.filter(|_| !matches!(self.opcode, Opcode::ClusterVerifyGroup(_)));
-        let failed = match run(&self.ctx, &nodes, &[own, Some(GLOBAL)], HookPhase::Post, &given).await {
-            Ok(failed) => failed,
-            // A post hook failure does not undo the operation.
-            Err(Halt::Failed(why)) => {
-                self.ctx.warn(why.text).await?;
-                Vec::new()
-            }
-            Err(halt) => return Err(halt),
-        };
+        let ran = run(&self.ctx, &nodes, &[own, Some(GLOBAL)], HookPhase::Post, &given).await;
+        // A post hook failure does not undo the operation.
+        let failed = self.ctx.or_warn(ran, identity).await?.unwrap_or_default();
         for (node, FailedHook { script, output }) in failed {
             let output = if output.is_empty() { "(no output)" } else { output.as_str() };
             self.ctx.warn(format!("On {node} script {script} failed, output: {output}")).await?;

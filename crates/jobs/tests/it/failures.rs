@@ -1,10 +1,14 @@
 //! What is left when a node fails in the middle of an operation.
 
+use model::{AdminState, Command, InstanceChange, NodeId};
 use protocol::Opcode;
 use serde_json::json;
 
+use crate::converting::convert;
+use crate::disks::{add_replica, created_mirrored};
 use crate::lab::{Fault, Lab};
 use crate::operations::*;
+use crate::systems::export;
 
 /// A fault count that outlasts all retries.
 const ALWAYS: usize = 1000;
@@ -190,4 +194,35 @@ fn an_opcode_of_a_newer_version_is_an_error() {
         assert!(failure.text.starts_with("this version does not know the opcode: "), "{failure}");
     }
     lab.check();
+}
+
+#[test]
+fn an_export_whose_disks_stay_attached_is_still_rolled_back() {
+    let lab = Lab::with(created_mirrored("vm1", true));
+    lab.fault("copy", ALWAYS, Fault::Refused);
+    lab.fault("detach", ALWAYS, Fault::Unreachable);
+    let job = lab.run_job(export("node02"));
+    assert_eq!(lab.outcome(job).unwrap_err().text, "no such luck");
+    assert!(lab.lines(job).iter().any(|line| line.contains("deactivate-disks vm1")), "{:?}", lab.lines(job));
+    assert_eq!(lab.instance("vm1").unwrap().want, AdminState::Up);
+    assert!(lab.machine(1).disks.is_empty());
+}
+
+#[test]
+fn a_rollback_does_not_end_the_run_of_a_takeover() {
+    for op in [convert("vm1", None), add_replica("vm1", "node04")] {
+        let lab = Lab::with(created_mirrored("vm1", false));
+        let instance = lab.instance("vm1").unwrap().id;
+        let job = lab.submit(op);
+        lab.fault("attach", 1, Fault::Gate);
+        lab.become_master(2).settle();
+
+        lab.boot(NodeId(1));
+        let up = Command::ModifyInstance { instance, change: Box::new(InstanceChange::want(AdminState::Up)) };
+        lab.apply(vec![up, Command::Takeover { instance, to: NodeId(2), reason: String::new() }]).unwrap();
+        let run = lab.instance("vm1").unwrap().run.unwrap();
+        lab.become_master(2).settle();
+        assert!(lab.outcome(job).unwrap_err().text.contains("was restarted"));
+        assert_eq!(lab.instance("vm1").unwrap().run, Some(run));
+    }
 }

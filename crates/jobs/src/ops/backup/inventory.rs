@@ -104,11 +104,9 @@ pub async fn check_before_success(ctx: &Context, target: &str) -> Result<(), Hal
     if ctx.state().level < Level::NINTH || expected(&ctx.state(), target).is_empty() {
         return Ok(());
     }
-    match list(ctx, target).await {
-        // The new backup is complete all the same.
-        Err(Halt::Failed(why)) => ctx.warn(format!("Could not check that earlier backups exist: {}", why.text)).await,
-        outcome => outcome.map(drop),
-    }
+    let listed = list(ctx, target).await;
+    // The new backup is complete all the same.
+    ctx.or_warn(listed, |why| format!("Could not check that earlier backups exist: {why}")).await.map(drop)
 }
 
 /// Records that the backups whose IDs begin with these are gone on purpose.

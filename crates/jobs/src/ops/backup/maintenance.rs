@@ -211,13 +211,9 @@ pub(super) async fn repair(ctx: &Context, target: &str, was_full: bool) -> Resul
         BackupProgress::Busy => Err(Failure::failed("the target is in use").into()),
         outcome => Findings::new(Vec::new(), outcome),
     });
-    let left = match outcome {
-        Err(Halt::Failed(why)) => {
-            let advice = format!("Run 'cardume backup prune --target {target}' before any prune by restic");
-            return ctx.warn(format!("'{target}' could not be cleared of damaged files: {}. {advice}", why.text)).await;
-        }
-        outcome => outcome?,
-    };
+    let advice = format!("Run 'cardume backup prune --target {target}' before any prune by restic");
+    let warning = |why| format!("'{target}' could not be cleared of damaged files: {why}. {advice}");
+    let Some(left) = ctx.or_warn(outcome, warning).await? else { return Ok(()) };
     let are_damaged = !left.packs.is_empty();
     match left.failure() {
         Some(text) => ctx.warn(format!("On '{target}', still {text}; see 'cardume backup verify --quick'")).await?,

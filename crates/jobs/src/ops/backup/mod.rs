@@ -27,19 +27,17 @@ use protocol::{ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::context::{Context, Halt};
+use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
 use crate::ops::cluster::remote;
+use crate::ops::common::host_disks::{self, HostDisks, Work};
 use crate::ops::common::mirrors::usable_node;
 use crate::ops::common::spec::disks;
-use crate::ops::common::{attachment, scripts};
+use crate::ops::common::{scripts, volumes};
 use crate::ops::instance::{check_online, find, find_id};
 use crate::ops::{confirmation, find_node, instance, wrong_input, wrong_state};
 
 /// How long copying a disk may take: a day.
 const DISK_COPY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(86_400);
-
-/// Name of the step that records why the export was aborted. A new master that finds it continues the cleanup.
-const ABORT_STEP: &str = "given-up";
 
 /// Name of the step that makes the copies an export, and removes an older one.
 const FINISH: &str = "export";
@@ -127,15 +125,9 @@ fn copy_of(ctx: &Context, disk: &DiskRef) -> DiskRef {
 
 pub async fn export(ctx: &Context, op: BackupExport) -> Result<Value, Halt> {
     let plan = ctx.step("check", || check(ctx, &op)).await?;
-    let failure = match ctx.recorded::<Failure>(ABORT_STEP)? {
-        Some(failure) => Some(failure),
-        None => match copy(ctx, &op, &plan).await {
-            Err(Halt::Failed(failure)) => Some(ctx.step(ABORT_STEP, || async { Ok(failure) }).await?),
-            outcome => outcome.map(|()| None)?,
-        },
-    };
+    let failure = ctx.attempt(ABORT_STEP, || copy(ctx, &op, &plan)).await?.err();
     if failure.is_some() {
-        release_disks(ctx, plan.id).await?;
+        host_disks::roll_back(ctx, plan.id, host_disks::LET_GO).await?;
     }
     if plan.runs && plan.exported.instance.want == AdminState::Up && (failure.is_some() || !op.remove_instance) {
         ctx.log(format!(" - INFO: Starting instance {}", op.instance_name)).await?;
@@ -143,23 +135,14 @@ pub async fn export(ctx: &Context, op: BackupExport) -> Result<Value, Halt> {
         let up = Box::new(InstanceChange::want(AdminState::Up));
         ctx.commit("wanted", vec![Command::ModifyInstance { instance: plan.id, change: up }]).await?;
         let start = InstanceStartup { instance_name: op.instance_name.clone(), ..InstanceStartup::default() };
-        match instance::startup(&ctx.within("start"), start).await {
-            Err(Halt::Failed(why)) => {
-                ctx.warn(format!("Could not start instance '{}' again: {}", op.instance_name, why.text)).await?;
-            }
-            outcome => {
-                outcome?;
-            }
-        }
+        let started = instance::startup(&ctx.within("start"), start).await;
+        ctx.or_warn(started, |why| format!("Could not start instance '{}' again: {why}", op.instance_name)).await?;
     }
     let failure = match failure {
         Some(failure) => Some(failure),
         // The job was killed while the guest was restarting.
         None if ctx.was_killed() => Some(crate::killed(ctx.job())),
-        None => match deliver(ctx, &plan).await {
-            Err(Halt::Failed(failure)) => Some(failure),
-            outcome => outcome.map(|()| None)?,
-        },
+        None => deliver(ctx, &plan).await.caught()?.err(),
     };
     if let Some(failure) = failure {
         if may_be_finished(ctx, &plan).await? {
@@ -235,10 +218,7 @@ async fn copy(ctx: &Context, op: &BackupExport, plan: &Plan) -> Result<(), Halt>
         let stop = InstanceShutdown::new(&op.instance_name, op.shutdown_timeout);
         instance::shutdown(&ctx.within("stop"), stop).await?;
     }
-    for disk in &plan.exported.disks {
-        let step = format!("disk-{}", disk.index);
-        ctx.step(&step, || ctx.call(plan.from, calls::CreateDisk(disk.clone()))).await?;
-    }
+    volumes::create_on(ctx, plan.from, &plan.exported.disks).await?;
     let of_instance = disks(&ctx.state(), find_id(&ctx.state(), plan.id)?);
     let pairs = of_instance.into_iter().zip(plan.exported.disks.clone());
     copy_disks(ctx, plan.id, plan.from, pairs.collect()).await
@@ -247,36 +227,15 @@ async fn copy(ctx: &Context, op: &BackupExport, plan: &Plan) -> Result<(), Halt>
 /// Copies each pair of disks on the instance's node, attaching the instance's disks first if they are mirrored.
 async fn copy_disks(ctx: &Context, id: InstanceId, node: NodeId, pairs: Vec<(DiskRef, DiskRef)>) -> Result<(), Halt> {
     let mirrored = find_id(&ctx.state(), id)?.disk_template == DiskTemplate::Drbd;
-    let run = if mirrored { Some(attachment::own(ctx, "host-own", id).await?) } else { None };
-    if run.is_some() {
-        ctx.step("host-attach", || async { attachment::attach(ctx, id, run).await.map(drop) }).await?;
-    }
+    let host = HostDisks::own(ctx, id, Work::Copy, mirrored).await?;
+    host.attach().await?;
     for (from, to) in pairs {
         ctx.log(format!("* copying disk/{}...", from.index)).await?;
         let step = format!("copy-{}", from.index);
-        let call = calls::CopyDisk { from: Box::new(from), to: Box::new(to), run: run.unwrap_or(RunId(0)) };
-        ctx.step(&step, || async {
-            attachment::check_run_current(ctx, id, run)?;
-            ctx.call(node, call).timeout(DISK_COPY_TIMEOUT).run_to_completion().await
-        })
-        .await?;
+        let call = calls::CopyDisk { from: Box::new(from), to: Box::new(to), run: host.run().unwrap_or(RunId(0)) };
+        host.step(&step, || ctx.call(node, call).timeout(DISK_COPY_TIMEOUT).run_to_completion()).await?;
     }
-    if let Some(run) = run {
-        ctx.step("host-detach", || async {
-            attachment::check_run_current(ctx, id, Some(run))?;
-            attachment::detach(ctx, id, Some(run), true).await
-        })
-        .await?;
-        ctx.commit("host-disown", vec![Command::Disown { instance: id, run, want: None }]).await?;
-    }
-    Ok(())
-}
-
-/// Detaches and disowns an instance's disks after a failure.
-async fn release_disks(ctx: &Context, id: InstanceId) -> Result<(), Halt> {
-    let Some(run) = attachment::owned(ctx, "host-own", id)? else { return Ok(()) };
-    attachment::detach(ctx, id, Some(run), true).await?;
-    ctx.commit("let-go", attachment::disown(ctx, id, run).into_iter().collect()).await.map(drop)
+    host.finish().await
 }
 
 /// Sends the copies to the target node and completes the export. An older export of the same name is removed only then.
@@ -306,13 +265,8 @@ async fn deliver(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
             Ok(false) => ctx.call(id, calls::RemoveExport { name: name.clone() }).await.map(drop),
             Err(failure) => Err(failure.into()),
         };
-        match removed {
-            Err(Halt::Failed(why)) => {
-                let node = state.node_name(id);
-                ctx.warn(format!("An older export may be left on node '{node}': {}", why.text)).await?;
-            }
-            outcome => outcome?,
-        }
+        let node = state.node_name(id);
+        ctx.or_warn(removed, |why| format!("An older export may be left on node '{node}': {why}")).await?;
     }
     Ok(())
 }
@@ -377,10 +331,8 @@ async fn may_be_finished(ctx: &Context, plan: &Plan) -> Result<bool, Halt> {
         return Ok(ctx.is_done(FINISH));
     }
     for node in [plan.from, plan.to] {
-        match has_export(ctx, node, &plan.exported).await {
-            Ok(false) => {}
-            Ok(true) | Err(Halt::Failed(_)) => return Ok(true),
-            Err(halt) => return Err(halt),
+        if has_export(ctx, node, &plan.exported).await.caught()?.unwrap_or(true) {
+            return Ok(true);
         }
     }
     Ok(false)
@@ -412,13 +364,9 @@ async fn send(ctx: &Context, from: NodeId, to: NodeId, copies: &[DiskRef]) -> Re
 
 async fn remove_copies(ctx: &Context, node: NodeId, copies: &[DiskRef]) -> Result<(), Halt> {
     for disk in copies {
-        match ctx.call(node, calls::RemoveDisk(disk.clone())).await {
-            Err(Halt::Failed(failure)) => {
-                let name = ctx.state().node_name(node);
-                ctx.warn(format!("A copy of disk {} is left on node '{name}': {}", disk.index, failure.text)).await?;
-            }
-            outcome => outcome?,
-        }
+        let removed = ctx.call(node, calls::RemoveDisk(disk.clone())).await;
+        let name = ctx.state().node_name(node);
+        ctx.or_warn(removed, |why| format!("A copy of disk {} is left on node '{name}': {why}", disk.index)).await?;
     }
     Ok(())
 }
@@ -433,13 +381,9 @@ pub async fn remove(ctx: &Context, op: BackupRemove) -> Result<Value, Halt> {
     }
     let mut found = false;
     for (id, node) in state.nodes.iter().filter(|(_, node)| node.vm_capable && !node.offline && !node.dead) {
-        match ctx.call(*id, calls::RemoveExport { name: op.instance_name.clone() }).await {
-            Ok(removed) => found |= removed,
-            Err(Halt::Failed(failure)) => {
-                ctx.warn(format!("Could not remove the export on node '{}': {}", node.name, failure.text)).await?;
-            }
-            Err(halt) => return Err(halt),
-        }
+        let removed = ctx.call(*id, calls::RemoveExport { name: op.instance_name.clone() }).await;
+        let warning = |why| format!("Could not remove the export on node '{}': {why}", node.name);
+        found |= ctx.or_warn(removed, warning).await?.unwrap_or(false);
     }
     if !found {
         ctx.warn(format!("There is no export of instance '{}'", op.instance_name)).await?;
@@ -538,14 +482,13 @@ pub async fn clear(ctx: &Context, instance: &Instance, from: NodeId, exported: &
             || shared_exports::is_shared(ctx, &format!("clear-{}", instance.id), to, from).await?)
     };
     ctx.step("fetched", || async {
-        match is_original().await {
+        match is_original().await.caught()? {
             Ok(true) => Ok(()),
             Ok(false) => remove_copies(ctx, to, &exported.disks).await,
-            Err(Halt::Failed(why)) => {
+            Err(why) => {
                 let node = ctx.state().node_name(to);
                 ctx.warn(format!("A copy of the export may be left on node '{node}': {}", why.text)).await
             }
-            Err(halt) => Err(halt),
         }
     })
     .await

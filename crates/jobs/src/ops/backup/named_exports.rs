@@ -9,7 +9,7 @@ use protocol::format::date_time_utc;
 use protocol::preview::Preview;
 
 use super::Exported;
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 
 /// Timeout for reading an export's configuration. A server that does not answer must not hold up the others.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -18,10 +18,10 @@ pub const READ_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) async fn read(ctx: &Context, name: &str) -> Result<Vec<(NodeId, String)>, Halt> {
     let mut configs = Vec::new();
     for node in ctx.state().backup_nodes() {
-        match ctx.call(node, calls::ReadExport { name: name.to_owned() }).timeout(READ_TIMEOUT).retry_briefly().await {
-            Ok(Some(config)) => configs.push((node, config)),
-            Ok(None) | Err(Halt::Failed(_)) => {}
-            Err(halt) => return Err(halt),
+        let read =
+            ctx.call(node, calls::ReadExport { name: name.to_owned() }).timeout(READ_TIMEOUT).retry_briefly().await;
+        if let Ok(Some(config)) = read.caught()? {
+            configs.push((node, config));
         }
     }
     Ok(configs)

@@ -3,12 +3,12 @@
 use model::snapshot::Purpose;
 use model::{Instance, Level, NodeId, State};
 use protocol::Failure;
-use protocol::agent::calls;
 use protocol::op::BackupExport;
 
 use super::Plan;
 use crate::context::{Context, Halt};
 use crate::locks::{Lock, LockSet, Mode};
+use crate::ops::common::volumes;
 use crate::ops::snapshot::{capture, copy, has_snapshots};
 
 /// Whether an export leaves the instance as it is.
@@ -38,9 +38,7 @@ pub(super) async fn copy(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     if !planned.iter().map(|it| (it.id, it.size_mib)).eq(captured.iter().map(|it| (it.id, it.size_mib))) {
         return Err(Failure::failed("The instance's disks were changed meanwhile").into());
     }
-    for disk in &plan.exported.disks {
-        ctx.step(&format!("disk-{}", disk.index), || ctx.call(plan.from, calls::CreateDisk(disk.clone()))).await?;
-    }
+    volumes::create_on(ctx, plan.from, &plan.exported.disks).await?;
     let pairs: Vec<_> = captured.iter().zip(plan.exported.disks.clone()).collect();
     copy::copy(ctx, &capture, plan.from, &pairs, None).await?;
     capture::end(ctx, &capture, true, Vec::new()).await

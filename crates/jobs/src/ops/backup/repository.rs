@@ -10,7 +10,7 @@ use protocol::backups::{BackupEntry, short_id};
 use protocol::format::date_time_utc;
 
 pub use super::selection::Selection;
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::progress::ProgressLog;
 use crate::ops::{wrong_input, wrong_state};
 
@@ -37,9 +37,9 @@ where
 {
     let mut first_failure = None;
     for node in ctx.state().backup_nodes() {
-        match ctx.unless_killed(ctx.call(node, call.clone()).timeout(REPOSITORY_TIMEOUT)).await? {
-            Err(Halt::Failed(failure)) => first_failure.get_or_insert(failure),
-            outcome => return outcome.map(|response| (node, response)),
+        match ctx.unless_killed(ctx.call(node, call.clone()).timeout(REPOSITORY_TIMEOUT)).await?.caught()? {
+            Err(failure) => first_failure.get_or_insert(failure),
+            Ok(response) => return Ok((node, response)),
         };
     }
     Err(first_failure.unwrap_or_else(|| wrong_state("No server is up")).into())

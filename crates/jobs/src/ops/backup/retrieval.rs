@@ -11,7 +11,7 @@ use protocol::op::{BackupAttach, BackupDetach, BackupMount, BackupUnmount};
 use serde_json::{Value, json};
 
 use super::repository::{self, Selection};
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::instance::{check_online, current_run, find};
 use crate::ops::{find_node, wrong_input, wrong_state};
 
@@ -84,7 +84,7 @@ pub async fn attach(ctx: &Context, op: BackupAttach) -> Result<Value, Halt> {
     let repository = repository::of(ctx, &op.target)?;
     let call = calls::AttachBackup { repository, backup: backup.id.clone(), disks, run };
     let attached = ctx.step("attach", || ctx.call(node, call).timeout(OPEN_TIMEOUT)).await;
-    attached.map_err(explained(format!("Cannot attach the backup to '{name}'"), "The guest keeps running"))?;
+    attached.reword(|why| format!("Cannot attach the backup to '{name}': {why}. The guest keeps running"))?;
     ctx.log(format!(
         "The {} is attached to {name} read-only, with the serial number(s) {}. Run 'cardume backup detach {name}' before \
          the guest reboots or migrates",
@@ -103,16 +103,9 @@ pub async fn detach(ctx: &Context, BackupDetach { instance_name: name }: BackupD
         None => Ok(false),
     };
     let advice = "Unmount its file systems in the guest, and try again";
-    let was_attached = detached.map_err(explained(format!("Cannot detach the backup from '{name}'"), advice))?;
+    let was_attached = detached.reword(|why| format!("Cannot detach the backup from '{name}': {why}. {advice}"))?;
     let what = if was_attached { "The backup is detached from" } else { "No backup is attached to" };
     ctx.log(format!("{what} {name}")).await.map(|()| Value::Null)
-}
-
-fn explained(what: String, advice: &str) -> impl FnOnce(Halt) -> Halt {
-    move |halt| match halt {
-        Halt::Failed(failure) => Failure { text: format!("{what}: {}. {advice}", failure.text), ..failure }.into(),
-        halt => halt,
-    }
 }
 
 /// Returns the node and the run of an instance that has one.

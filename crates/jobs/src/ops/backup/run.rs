@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::manifest::{Manifest, file_name};
-use super::{ABORT_STEP, repository, retention};
-use crate::context::{Context, Halt};
+use super::{repository, retention};
+use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
 use crate::ops::common::progress::human;
 use crate::ops::instance::find;
 use crate::ops::snapshot::capture::{self, Capture, Opened, Request};
@@ -65,14 +65,7 @@ pub async fn run(ctx: &Context, op: BackupRun) -> Result<Value, Halt> {
         }
         outcome => outcome?,
     };
-    let outcome = match ctx.recorded::<Failure>(ABORT_STEP)? {
-        Some(failure) => Err(failure),
-        None => match store_and_confirm(ctx, &op, &capture).await {
-            Err(Halt::Failed(failure)) => Err(ctx.step(ABORT_STEP, || async { Ok(failure) }).await?),
-            outcome => Ok(outcome?),
-        },
-    };
-    let success = match outcome {
+    let success = match ctx.attempt(ABORT_STEP, || store_and_confirm(ctx, &op, &capture)).await? {
         Ok(success) => success,
         Err(failure) => {
             capture::end(ctx, &capture, false, plan.failed(ctx, &failure)).await?;
@@ -129,10 +122,10 @@ async fn store(ctx: &Context, op: &BackupRun, capture: &Capture) -> Result<Succe
             Err(Halt::Failed(failure)) if !ctx.was_killed() => failure,
             outcome => return outcome.map(|stored| stored.success),
         };
-        opened = match capture::open(ctx, capture, &failed).await {
+        opened = match capture::open(ctx, capture, &failed).await.caught()? {
             // A lost capture is the better explanation of a read error.
-            Err(Halt::Failed(_)) => return capture::confirm(ctx, capture).await.and(Err(failure.into())),
-            outcome => outcome?,
+            Err(_) => return capture::confirm(ctx, capture).await.and(Err(failure.into())),
+            Ok(opened) => opened,
         };
         ctx.warn(format!("{}. Trying another node", failure.text)).await?;
     }
@@ -228,14 +221,11 @@ fn schedule_of<'a>(state: &'a State, op: &BackupRun) -> Option<&'a Schedule> {
 /// Removes a backup that was stored from a capture which did not stay intact.
 async fn discard(ctx: &Context, target: &str) -> Result<(), Halt> {
     let Some(Success { backup, .. }) = ctx.recorded(STORE)? else { return Ok(()) };
-    match repository::forget(ctx, target, Expiry::Backups(vec![backup.clone()])).await {
-        Err(Halt::Failed(why)) => {
-            let (id, why) = (short_id(&backup), why.text);
-            let command = format!("cardume backup forget --target {target} --id {id}");
-            ctx.warn(format!("Backup {id} may be inconsistent, and could not be removed: {why}. Run '{command}'")).await
-        }
-        outcome => outcome.map(drop),
-    }
+    let forgotten = repository::forget(ctx, target, Expiry::Backups(vec![backup.clone()])).await;
+    let id = short_id(&backup);
+    let command = format!("cardume backup forget --target {target} --id {id}");
+    let warning = |why| format!("Backup {id} may be inconsistent, and could not be removed: {why}. Run '{command}'");
+    ctx.or_warn(forgotten, warning).await.map(drop)
 }
 
 /// Applies the retention of the job's schedule. A failure is the target's, since the backup is complete.
@@ -245,17 +235,16 @@ async fn expire(ctx: &Context, op: &BackupRun, plan: Plan, made: &Success) -> Re
     if schedule.keep.keeps_all() {
         return Ok(());
     }
-    match retention::apply(ctx, plan.instance, name, schedule, made).await {
+    match retention::apply(ctx, plan.instance, name, schedule, made).await.caught()? {
         Ok(removed) if removed.is_empty() => Ok(()),
         Ok(removed) => ctx.log(format!(" - INFO: {} older backup(s) have expired", removed.len())).await,
-        Err(Halt::Failed(_)) if ctx.was_killed() => Ok(()),
-        Err(Halt::Failed(why)) => {
+        Err(_) if ctx.was_killed() => Ok(()),
+        Err(why) => {
             let text = format!("expired backups of {} could not be removed: {}", op.instance_name, why.text);
             ctx.warn(&text).await?;
             let (work, job, failure) = (Maintenance::Prune, ctx.job(), Some(text));
             let record = BackupChange::Maintained { target: plan.target, work, job, failure };
             ctx.commit("not-expired", vec![Command::Backups(record)]).await.map(drop)
         }
-        Err(halt) => Err(halt),
     }
 }

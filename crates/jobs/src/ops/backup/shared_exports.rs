@@ -11,7 +11,7 @@ use model::NodeId;
 use protocol::Failure;
 use protocol::agent::calls;
 
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 
 /// For each of `others`, whether it sees what `writer` puts into its export directory, or why that is not known.
 ///
@@ -38,12 +38,7 @@ pub async fn probe(
     let answers = answers?;
     removed?;
     for (id, answer) in others.into_iter().zip(answers) {
-        let sees = match answer {
-            Ok(config) => Ok(config.is_some()),
-            Err(Halt::Failed(failure)) => Err(failure),
-            Err(halt) => return Err(halt),
-        };
-        found.insert(id, sees);
+        found.insert(id, answer.caught()?.map(|config| config.is_some()));
     }
     Ok(found)
 }

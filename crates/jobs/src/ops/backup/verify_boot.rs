@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::repository::{self, Selection};
 use super::restore;
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::{instance, wrong_input, wrong_state};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -72,21 +72,15 @@ pub async fn verify(ctx: &Context, op: BackupVerifyBoot) -> Result<Value, Halt> 
     let outcome: Result<Evidence, Failure> = match ctx.recorded("outcome")? {
         Some(outcome) => outcome,
         None => {
-            let outcome = match boot(ctx, &name, op.timeout).await {
-                Err(Halt::Failed(failure)) => Err(failure),
-                outcome => Ok(outcome?),
-            };
+            let outcome = boot(ctx, &name, op.timeout).await.caught()?;
             ctx.step("outcome", || async { Ok(outcome) }).await?
         }
     };
     ctx.log(format!("* removing {name}")).await?;
     let removal = InstanceRemove { instance_name: name.clone(), shutdown_timeout: 0, ignore_failures: false };
-    match instance::remove(&ctx.within("remove"), removal).await {
-        Err(Halt::Failed(why)) => {
-            ctx.warn(format!("Could not remove '{name}': {}. Use 'cardume instance remove {name}'", why.text)).await?;
-        }
-        removed => drop(removed?),
-    }
+    let removed = instance::remove(&ctx.within("remove"), removal).await;
+    ctx.or_warn(removed, |why| format!("Could not remove '{name}': {why}. Use 'cardume instance remove {name}'"))
+        .await?;
     let what = repository::describe(&backup);
     match outcome {
         Ok(evidence) => {

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::rekey;
 use crate::CallError;
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::{find_node, wrong_input};
 
 /// How long a node may take to write its certificate.
@@ -54,12 +54,8 @@ pub async fn renew(ctx: &Context, op: ClusterRenewCrypto) -> Result<Value, Halt>
 pub async fn renew_all_nodes(ctx: &Context) -> Result<(), Halt> {
     for (node, name) in online_nodes(ctx) {
         let step = format!("certificate-{node}");
-        let renewed = ctx.step(&step, || async {
-            match renew_node(ctx, node).await {
-                Err(Halt::Failed(failure)) => Ok(Some(failure.text)),
-                outcome => outcome.map(|()| None),
-            }
-        });
+        let renewed =
+            ctx.step(&step, || async { Ok(renew_node(ctx, node).await.caught()?.err().map(|failure| failure.text)) });
         if let Some(why) = renewed.await? {
             warn_not_renewed(ctx, &name, &why).await?;
         }

@@ -9,7 +9,7 @@ use protocol::agent::calls;
 use protocol::{ErrorCode, Failure};
 
 use super::crypto::{self, CERTIFICATE_TIMEOUT};
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 
 fn keys(state: &State) -> Result<Keys, Failure> {
     state.require(Level::FOURTH, "Replacing the cluster key or the cluster CA")?;
@@ -29,16 +29,13 @@ pub async fn check(ctx: &Context) -> Result<(), Halt> {
         return Ok(());
     }
     for node in online(&state) {
-        match ctx.call(node, calls::Ping).timeout(CERTIFICATE_TIMEOUT).retry_briefly().await {
-            Err(Halt::Failed(failure)) => {
-                let text = format!(
-                    "Every node must get the new keys, but: {}. Nothing was changed; start node '{}', or mark it offline",
-                    failure.text,
-                    state.node_name(node)
-                );
-                return Err(Failure::refused(ErrorCode::WrongState, text).into());
-            }
-            outcome => outcome?,
+        if let Err(failure) = ctx.call(node, calls::Ping).timeout(CERTIFICATE_TIMEOUT).retry_briefly().await.caught()? {
+            let text = format!(
+                "Every node must get the new keys, but: {}. Nothing was changed; start node '{}', or mark it offline",
+                failure.text,
+                state.node_name(node)
+            );
+            return Err(Failure::refused(ErrorCode::WrongState, text).into());
         }
     }
     Ok(())
@@ -59,16 +56,8 @@ pub async fn authority(ctx: &Context) -> Result<(), Halt> {
         ctx.warn(format!("Node {name} is offline and will be shut out; 'gnt-node add --readd --reinstalled {name}' lets it join again"))
             .await?;
     }
-    replace(ctx).await.map_err(|halt| match halt {
-        Halt::Failed(failure) => Halt::Failed(Failure {
-            text: format!(
-                "{}. The cluster keeps working, but the old CA may still be trusted; run this command again",
-                failure.text
-            ),
-            ..failure
-        }),
-        other => other,
-    })
+    let advice = "The cluster keeps working, but the old CA may still be trusted; run this command again";
+    replace(ctx).await.reword(|why| format!("{why}. {advice}"))
 }
 
 async fn replace(ctx: &Context) -> Result<(), Halt> {

@@ -10,7 +10,7 @@ use protocol::op::{ClusterShutdown, InstanceEvacuate, InstanceFailover, Instance
 use protocol::{Failure, Opcode};
 use serde_json::Value;
 
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::mirrors::wait_for_sync;
 use crate::ops::common::target::{check_in_sync, target};
 use crate::ops::find_node;
@@ -63,17 +63,9 @@ pub async fn attempt<F: Future<Output = Result<Value, Halt>>>(
         let stage = ctx.stage(step);
         let gate = PreflightGate::new(&stage, &opcode, false);
         let outcome = Box::pin(execute(stage.in_world(gate.clone()))).await;
-        failure_of(gate.finish(outcome).await)
+        gate.finish(outcome).await.caught().map(Result::err)
     })
     .await
-}
-
-fn failure_of<T>(outcome: Result<T, Halt>) -> Result<Option<Failure>, Halt> {
-    match outcome {
-        Ok(_) => Ok(None),
-        Err(Halt::Failed(failure)) => Ok(Some(failure)),
-        Err(Halt::Interrupted) => Err(Halt::Interrupted),
-    }
 }
 
 /// Migrates an instance, as one step.
@@ -107,7 +99,7 @@ pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<Value, Halt
                 let state = ctx.state();
                 match check_in_sync(&state, instance::find_id(&state, id)?, to) {
                     Ok(()) => Ok(None),
-                    Err(_) => failure_of(wait_for_sync(ctx, id, &[to]).await),
+                    Err(_) => wait_for_sync(ctx, id, &[to]).await.caught().map(Result::err),
                 }
             };
             if let Some(failure) = ctx.step("resync", resync).await?.filter(|_| !should_try("migration")) {
@@ -155,7 +147,7 @@ pub async fn cluster(ctx: &Context, op: ClusterShutdown) -> Result<Value, Halt> 
         let level = priority(&state, group[0]);
         ctx.log(format!("* shutting down {} instance(s) with ha_priority {level}", group.len())).await?;
         let stops = group.iter().filter_map(|it| Some((*it, it.run?))).map(|(instance, run)| async move {
-            let failure = failure_of(shut_down(ctx, instance, run, op.shutdown_timeout).await)?;
+            let failure = shut_down(ctx, instance, run, op.shutdown_timeout).await.caught()?.err();
             Ok::<_, Halt>(failure.map(|failure| format!("{} ({})", instance.name, failure.text)))
         });
         for outcome in ctx.unless_killed(join_all(stops)).await? {
@@ -183,9 +175,6 @@ async fn shut_down(ctx: &Context, instance: &Instance, run: RunId, timeout: u32)
         ctx.warn(format!("Instance '{name}' did not shut down within {timeout} seconds and was killed")).await?;
     }
     let note = Command::Note(Box::new(HistoryEvent::ShutDown { instance: id, name, node }));
-    match ctx.propose(vec![Command::Disown { instance: id, run, want: None }, note]).await {
-        // Another job has disowned the run meanwhile.
-        Err(Halt::Failed(_)) => Ok(()),
-        outcome => outcome.map(drop),
-    }
+    // A rejection means that another job has disowned the run meanwhile.
+    ctx.propose(vec![Command::Disown { instance: id, run, want: None }, note]).await.caught().map(drop)
 }

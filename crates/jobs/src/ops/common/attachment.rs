@@ -18,9 +18,6 @@ use crate::context::{Context, Halt};
 use crate::ops::instance::{current_run, find_id, is_running};
 use crate::ops::wrong_state;
 
-/// Name of the step in which OS scripts or the writing of images obtain their run.
-pub const HOST_OWN: &str = "host-own";
-
 /// Makes an instance's primary node the owner of its mirrored disks, in the step named `step`.
 pub async fn own(ctx: &Context, step: &str, id: InstanceId) -> Result<RunId, Halt> {
     let node = find_id(&ctx.state(), id)?.primary;

@@ -11,7 +11,7 @@ use protocol::agent::{Facts, calls};
 use protocol::disks::ReplicaReport;
 use protocol::{ErrorCode, Failure};
 
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::instance::current_run;
 use crate::ops::{find_node, wrong_input, wrong_state};
 
@@ -169,11 +169,10 @@ pub async fn commit_on_newest(
 ) -> Result<(), Halt> {
     loop {
         let made = if ctx.is_done(step) { Vec::new() } else { commands(&ctx.state())? };
-        match ctx.commit(step, made.clone()).await {
+        match ctx.commit(step, made.clone()).await.caught()? {
             Ok(_) => return Ok(()),
-            Err(Halt::Failed(failure)) if commands(&ctx.state())? == made => return Err(failure.into()),
-            Err(Halt::Failed(_)) => {}
-            Err(halt) => return Err(halt),
+            Err(failure) if commands(&ctx.state())? == made => return Err(failure.into()),
+            Err(_) => {}
         }
     }
 }
@@ -256,11 +255,7 @@ pub async fn wait_for_sync_unless(
 /// Returns the primary's reports on an instance's replicas; empty if it does not answer.
 async fn reports(ctx: &Context, instance: &Instance) -> Result<Vec<ReplicaReport>, Halt> {
     let disks = crate::ops::instance::mirrored(instance);
-    match ctx.call(instance.primary, calls::Replicas { disks }).await {
-        Ok(reports) => Ok(reports),
-        Err(Halt::Failed(_)) => Ok(Vec::new()),
-        Err(halt) => Err(halt),
-    }
+    Ok(ctx.call(instance.primary, calls::Replicas { disks }).await.caught()?.unwrap_or_default())
 }
 
 /// Formats a replica's progress as Ganeti does.

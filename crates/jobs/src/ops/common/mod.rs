@@ -2,6 +2,7 @@
 
 pub mod attachment;
 pub mod fit;
+pub mod host_disks;
 pub mod mirrors;
 pub mod place;
 pub mod policy;

@@ -9,7 +9,7 @@ use protocol::agent::Facts;
 use protocol::{ErrorCode, Failure};
 
 use super::policy::refusal;
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::reservations::Locked;
 
 /// What an instance needs.
@@ -27,12 +27,11 @@ pub async fn survey(ctx: &Context, state: &State, needs: &[placement::Need]) -> 
     let asked = usable.map(|(id, _)| async move { (*id, super::fit::survey(ctx, state, *id, needs).await) });
     let mut answers = Vec::new();
     for (node, answer) in futures::future::join_all(asked).await {
-        match answer {
+        match answer.caught()? {
             Ok(facts) => answers.push((node, facts)),
-            Err(Halt::Failed(failure)) => {
+            Err(failure) => {
                 tracing::info!(%node, why = failure.text, "node excluded from instance placement");
             }
-            Err(halt) => return Err(halt),
         }
     }
     let lost = ctx.world().without_uplink();

@@ -1,20 +1,16 @@
 //! Adding and replacing an instance's disks: the new disks are created first, one Raft entry assigns them to the
 //! instance, and then the old ones are removed.
 
-use model::{Command, Instance, InstanceChange, InstanceId, NewStorage, NodeId, State};
+use model::{Command, Instance, InstanceChange, InstanceId, NewStorage, State};
 use protocol::Failure;
-use protocol::agent::{DiskRef, calls};
+use protocol::agent::calls;
 use serde::{Deserialize, Serialize};
 
 use super::attachment::check_not_running;
-use super::mirrors::holders;
-use super::spec::disks;
-use crate::context::{Context, Halt};
+use super::volumes::{self, StoredDisk};
+use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
 use crate::ops::instance::find_id;
 use crate::ops::wrong_state;
-
-/// Name of the step that records why the change was aborted. A new master that finds it continues the rollback.
-const ABORT_STEP: &str = "given-up";
 
 /// How long a node may take to remove a disk.
 const REMOVE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
@@ -30,7 +26,7 @@ pub struct Plan {
     /// The indices of the new disks.
     pub fresh: Vec<usize>,
     /// The disks to remove, each with its nodes.
-    pub old: Vec<(DiskRef, Vec<NodeId>)>,
+    pub old: Vec<StoredDisk>,
 }
 
 impl Plan {
@@ -54,38 +50,33 @@ pub async fn check_unused(ctx: &Context, instance: &Instance, doing: &str) -> Re
 }
 
 pub async fn swap(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
-    let failure = match ctx.recorded::<Failure>(ABORT_STEP)? {
-        Some(failure) => failure,
-        None => match execute_plan(ctx, plan).await {
-            Err(Halt::Failed(failure)) if !ctx.is_done("swap") => {
-                ctx.step(ABORT_STEP, || async { Ok(failure) }).await?
-            }
-            outcome => return outcome,
-        },
-    };
+    if !ctx.is_done("swap")
+        && let Err(failure) = ctx.attempt(ABORT_STEP, || execute_plan(ctx, plan)).await?
+    {
+        undo(ctx, plan).await?;
+        return Err(failure.into());
+    }
+    ctx.step("removed", || remove(ctx, plan.old.clone())).await
+}
+
+async fn undo(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     if ctx.is_open("unplug") || ctx.is_done("unplug") {
         ctx.warn("No disk was removed, but one may have been unplugged from the guest until its next start").await?;
     }
-    remove(ctx, fresh(&ctx.state(), plan)?).await?;
-    Err(failure.into())
+    remove(ctx, fresh(&ctx.state(), plan)?).await
 }
 
 async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
-    for (disk, nodes) in fresh(&ctx.state(), plan)? {
-        for node in nodes {
-            ctx.step(&format!("disk-{}-{node}", disk.index), || super::volumes::create(ctx, node, &disk)).await?;
-        }
-    }
+    volumes::create_all(ctx, &fresh(&ctx.state(), plan)?).await?;
     if let Some(run) = plan.change.under.filter(|_| !plan.old.is_empty()) {
         let old = plan.old.iter().map(|(disk, _)| disk.disk.id).collect();
         ctx.step("unplug", || crate::ops::instance::hotplug::unplug_disks(ctx, plan.id, run, old)).await?;
     }
-    ctx.commit("swap", vec![plan.command()]).await?;
-    ctx.step("removed", || remove(ctx, plan.old.clone())).await
+    ctx.commit("swap", vec![plan.command()]).await.map(drop)
 }
 
 /// The new disks, each with its nodes.
-fn fresh(state: &State, plan: &Plan) -> Result<Vec<(DiskRef, Vec<NodeId>)>, Failure> {
+fn fresh(state: &State, plan: &Plan) -> Result<Vec<StoredDisk>, Failure> {
     let instance = find_id(state, plan.id)?;
     let instance = Instance {
         primary: plan.storage.primary.unwrap_or(instance.primary),
@@ -93,12 +84,11 @@ fn fresh(state: &State, plan: &Plan) -> Result<Vec<(DiskRef, Vec<NodeId>)>, Fail
         secondaries: plan.storage.secondaries.clone(),
         ..instance.clone()
     };
-    let refs = disks(state, &instance).into_iter().filter(|disk| plan.fresh.contains(&disk.index));
-    Ok(refs.map(|disk| (disk.clone(), holders(&instance, &disk.disk))).collect())
+    Ok(volumes::of(state, &instance).into_iter().filter(|(disk, _)| plan.fresh.contains(&disk.index)).collect())
 }
 
 /// Removes disks from their nodes. A failure only causes a warning.
-pub async fn remove(ctx: &Context, disks: Vec<(DiskRef, Vec<NodeId>)>) -> Result<(), Halt> {
+pub async fn remove(ctx: &Context, disks: Vec<StoredDisk>) -> Result<(), Halt> {
     for (disk, nodes) in disks {
         for node in nodes {
             let state = ctx.state();
@@ -106,11 +96,10 @@ pub async fn remove(ctx: &Context, disks: Vec<(DiskRef, Vec<NodeId>)>) -> Result
                 None => continue,
                 Some(it) if it.offline || it.dead => "the node is offline or dead".to_owned(),
                 Some(_) => {
-                    match ctx.call(node, calls::RemoveDisk(disk.clone())).timeout(REMOVE_TIMEOUT).retry_briefly().await
-                    {
+                    let call = ctx.call(node, calls::RemoveDisk(disk.clone())).timeout(REMOVE_TIMEOUT).retry_briefly();
+                    match call.await.caught()? {
                         Ok(_) => continue,
-                        Err(Halt::Failed(failure)) => failure.text,
-                        Err(halt) => return Err(halt),
+                        Err(failure) => failure.text,
                     }
                 }
             };

@@ -12,7 +12,7 @@ use super::fit::{self, Role};
 use super::policy;
 use super::spec::spec;
 use crate::CallError;
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::instance::check_online;
 use crate::ops::{find_node, wrong_input, wrong_state};
 
@@ -186,13 +186,13 @@ async fn admit(ctx: &Context, demand: &Demand<'_>, spec: InstanceSpec, to: NodeI
         return Ok(());
     }
     let check = calls::CheckInstance { spec: Box::new(spec), install: false, force_variant: false };
-    match ctx.call(to, check).timeout(NODE_CHECK_TIMEOUT).retry_briefly().await {
-        Err(Halt::Failed(failure)) => {
+    match ctx.call(to, check).timeout(NODE_CHECK_TIMEOUT).retry_briefly().await.caught()? {
+        Ok(_) => Ok(()),
+        Err(failure) => {
             let (name, node) = (&demand.instance.name, ctx.state().node_name(to));
             let text = format!("Instance '{name}' can't run on target node '{node}': {}", failure.text);
             Err(Failure::refused(ErrorCode::EnvironmentError, text).into())
         }
-        answer => answer,
     }
 }
 

@@ -1,18 +1,48 @@
-//! Creating and growing a disk on one node. The new space of a logical volume is zeroed first, which can take hours.
+//! Creating and growing a disk on its nodes. The new space of a logical volume is zeroed first, which can take hours.
 
 use std::time::Duration;
 
-use model::{DiskTemplate, Level, NodeId};
+use model::{DiskTemplate, Instance, Level, NodeId, State};
 #[cfg(doc)]
 use protocol::agent::Call;
 use protocol::agent::{DiskRef, NodeRpc, calls};
 
+use super::{mirrors, spec};
 use crate::context::{Context, Halt};
 
 /// How long a call may take besides its zeroing: LVM waits for its locks and for udev, and the device is synced.
 const LVM_TIMEOUT: Duration = Duration::from_secs(300);
 /// Shortest time between two lines of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A disk and the nodes that hold it.
+pub type StoredDisk = (DiskRef, Vec<NodeId>);
+
+/// Returns the disks of an instance, which need not be in the state.
+pub fn of(state: &State, instance: &Instance) -> Vec<StoredDisk> {
+    spec::disks(state, instance)
+        .into_iter()
+        .map(|disk| (disk.clone(), mirrors::holders(instance, &disk.disk)))
+        .collect()
+}
+
+/// Creates each disk on each of its nodes, a step each.
+pub async fn create_all(ctx: &Context, disks: &[StoredDisk]) -> Result<(), Halt> {
+    for (disk, nodes) in disks {
+        for node in nodes {
+            ctx.step(&format!("disk-{}-{node}", disk.index), || create(ctx, *node, disk)).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Creates each disk on one node, a step each.
+pub async fn create_on(ctx: &Context, node: NodeId, disks: &[DiskRef]) -> Result<(), Halt> {
+    for disk in disks {
+        ctx.step(&format!("disk-{}", disk.index), || create(ctx, node, disk)).await?;
+    }
+    Ok(())
+}
 
 /// [`Call::CreateDisk`].
 pub async fn create(ctx: &Context, node: NodeId, disk: &DiskRef) -> Result<(), Halt> {

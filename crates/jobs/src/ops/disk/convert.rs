@@ -12,16 +12,18 @@ use model::{
     RunId, State,
 };
 use protocol::Failure;
-use protocol::agent::{DiskRef, calls};
+use protocol::agent::calls;
 use protocol::op::InstanceSetParams;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::context::{Context, Halt};
-use crate::ops::common::mirrors::{self, check_disk_space, holders, secondary_node};
+use crate::context::{ABORT_STEP, Context, Halt};
+use crate::ops::common::host_disks::{self, HostDisks, Work};
+use crate::ops::common::mirrors::{self, check_disk_space, secondary_node};
 use crate::ops::common::redundancy;
-use crate::ops::common::spec::{disks, spec};
+use crate::ops::common::spec::spec;
 use crate::ops::common::swap::check_unused;
+use crate::ops::common::volumes::{self, StoredDisk};
 use crate::ops::common::{attachment, policy};
 use crate::ops::instance::create::check_template;
 use crate::ops::instance::{check_online, find, find_id};
@@ -29,9 +31,6 @@ use crate::ops::{dry_run, wrong_input};
 
 /// How long copying a disk may take: a day.
 const DISK_COPY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(86_400);
-
-/// Name of the step that records why the conversion was aborted. A new master that finds it continues the rollback.
-const ABORT_STEP: &str = "given-up";
 
 /// The recorded plan of a conversion.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -43,10 +42,8 @@ struct Plan {
 
 impl Plan {
     /// Returns each disk of `storage` with the nodes that hold it.
-    fn disks(&self, state: &State, storage: &NewStorage) -> Result<Vec<(DiskRef, Vec<NodeId>)>, Failure> {
-        let instance = with_storage(find_id(state, self.id)?, storage);
-        let refs = disks(state, &instance).into_iter();
-        Ok(refs.map(|disk| (disk.clone(), holders(&instance, &disk.disk))).collect())
+    fn disks(&self, state: &State, storage: &NewStorage) -> Result<Vec<StoredDisk>, Failure> {
+        Ok(volumes::of(state, &with_storage(find_id(state, self.id)?, storage)))
     }
 
     /// Builds the command that gives the instance the disks of `storage`.
@@ -69,16 +66,14 @@ fn with_storage(instance: &Instance, storage: &NewStorage) -> Instance {
 /// Handles the `disk_template` parameter of `OP_INSTANCE_SET_PARAMS`.
 pub async fn convert(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) -> Result<Value, Halt> {
     let plan = ctx.step("check", || check(ctx, op, template)).await?;
-    let failure = match ctx.recorded::<Failure>(ABORT_STEP)? {
-        Some(failure) => failure,
-        None => match execute_plan(ctx, &plan).await {
-            Ok(()) => return Ok(json!([["disk_template", template.name()]])),
-            Err(Halt::Failed(failure)) => ctx.step(ABORT_STEP, || async { Ok(failure) }).await?,
-            Err(halt) => return Err(halt),
-        },
-    };
-    undo(ctx, &plan).await?;
-    Err(failure.into())
+    if let Err(failure) = ctx.attempt(ABORT_STEP, || execute_plan(ctx, &plan)).await? {
+        undo(ctx, &plan).await?;
+        return Err(failure.into());
+    }
+    ctx.log("* removing old disks...").await?;
+    let old = plan.disks(&ctx.state(), &plan.old)?;
+    ctx.step("removed", || remove(ctx, old)).await?;
+    Ok(json!([["disk_template", template.name()]]))
 }
 
 /// Validates the request and returns the complete plan, so that a replay creates the same disks.
@@ -164,42 +159,21 @@ async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     ctx.log(format!(" - INFO: Converting disk template from '{}' to '{}'", plan.old.template, plan.new.template))
         .await?;
     ctx.log("* creating new disks...").await?;
-    for (disk, nodes) in &to {
-        for node in nodes {
-            let step = format!("disk-{}-{node}", disk.index);
-            ctx.step(&step, || crate::ops::common::volumes::create(ctx, *node, disk)).await?;
-        }
-    }
+    volumes::create_all(ctx, &to).await?;
     if mirrored {
         ctx.commit("swap", vec![plan.swap(&plan.new, Provision::Converting(ctx.job()))]).await?;
     }
-    // Only mirrored disks need a run.
-    let mut run = None;
-    if mirrored || plan.old.template == DiskTemplate::Drbd {
-        run = Some(attachment::own(ctx, "host-own", id).await?);
-        ctx.step("host-attach", || async { attachment::attach(ctx, id, run).await.map(drop) }).await?;
-    }
+    let host = HostDisks::own(ctx, id, Work::Copy, mirrored || plan.old.template == DiskTemplate::Drbd).await?;
+    host.attach().await?;
+    let run = host.run().unwrap_or(RunId(0));
     for ((from, _), (to, _)) in from.iter().zip(&to) {
         ctx.log(format!("* copying disk/{}...", from.index)).await?;
         let step = format!("copy-{}", from.index);
         let node = find_id(&ctx.state(), id)?.primary;
-        let call =
-            calls::CopyDisk { from: Box::new(from.clone()), to: Box::new(to.clone()), run: run.unwrap_or(RunId(0)) };
-        ctx.step(&step, || async {
-            attachment::check_run_current(ctx, id, run)?;
-            ctx.call(node, call).timeout(DISK_COPY_TIMEOUT).run_to_completion().await
-        })
-        .await?;
+        let call = calls::CopyDisk { from: Box::new(from.clone()), to: Box::new(to.clone()), run };
+        host.step(&step, || ctx.call(node, call).timeout(DISK_COPY_TIMEOUT).run_to_completion()).await?;
     }
-    if run.is_some() {
-        ctx.step("host-detach", || async {
-            // The copy is valid only if the run lasted until its end.
-            attachment::check_run_current(ctx, id, run)?;
-            attachment::detach(ctx, id, run, true).await
-        })
-        .await?;
-    }
-    let disown = run.map(|run| Command::Disown { instance: id, run, want: None });
+    let disown = host.detach().await?;
     // The instance already has the new disks if they are mirrored.
     let complete = match mirrored {
         true => {
@@ -208,23 +182,16 @@ async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
         }
         false => plan.swap(&plan.new, Provision::Ready),
     };
-    ctx.commit("done", disown.into_iter().chain([complete]).collect()).await?;
-    ctx.log("* removing old disks...").await?;
-    ctx.step("removed", || remove(ctx, from)).await
+    ctx.commit("done", disown.into_iter().chain([complete]).collect()).await.map(drop)
 }
 
 /// Removes disks that are no longer in use. A failure on a node only causes a warning.
-async fn remove(ctx: &Context, disks: Vec<(DiskRef, Vec<NodeId>)>) -> Result<(), Halt> {
+async fn remove(ctx: &Context, disks: Vec<StoredDisk>) -> Result<(), Halt> {
     for (disk, nodes) in disks {
         for node in nodes {
-            match ctx.call(node, calls::RemoveDisk(disk.clone())).await {
-                Err(Halt::Failed(failure)) => {
-                    let name = ctx.state().node_name(node);
-                    let text = format!("Could not remove disk {} on node '{name}': {}", disk.index, failure.text);
-                    ctx.warn(text).await?;
-                }
-                outcome => outcome?,
-            }
+            let removed = ctx.call(node, calls::RemoveDisk(disk.clone())).await;
+            let name = ctx.state().node_name(node);
+            ctx.or_warn(removed, |why| format!("Could not remove disk {} on node '{name}': {why}", disk.index)).await?;
         }
     }
     Ok(())
@@ -236,21 +203,14 @@ async fn undo(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     let instance = find_id(&state, plan.id)?;
     let new = plan.disks(&state, &plan.new)?;
     let mut commands = Vec::new();
-    // Between files and volumes the conversion has no run of its own.
-    if let Some(run) =
-        instance.run.filter(|_| [&plan.old, &plan.new].iter().any(|it| it.template == DiskTemplate::Drbd))
-    {
-        match attachment::detach(ctx, plan.id, Some(run), true).await {
-            Ok(()) => commands.extend(attachment::disown(ctx, plan.id, run)),
-            Err(Halt::Failed(failure)) => {
-                ctx.warn(format!("Could not detach the disks of '{}': {}", instance.name, failure.text)).await?;
-                // New disks hold nothing of value and can be disowned anyway. Old ones stay with the node, which may
-                // still be using them.
-                if plan.new.template == DiskTemplate::Drbd {
-                    commands.extend(attachment::disown(ctx, plan.id, run));
-                }
-            }
-            Err(halt) => return Err(halt),
+    if let Some(run) = host_disks::owned(ctx, plan.id)? {
+        let detached = attachment::detach(ctx, plan.id, Some(run), true).await;
+        let warning = |why| format!("Could not detach the disks of '{}': {why}", instance.name);
+        let is_detached = ctx.or_warn(detached, warning).await?.is_some();
+        // New disks hold nothing of value and can be disowned anyway. Old ones stay with the node, which may still be
+        // using them.
+        if is_detached || plan.new.template == DiskTemplate::Drbd {
+            commands.extend(attachment::disown(ctx, plan.id, run));
         }
     }
     if matches!(instance.provision, Provision::Converting(_)) {

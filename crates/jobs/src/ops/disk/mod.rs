@@ -16,7 +16,7 @@ use protocol::op::{InstanceActivateDisks, InstanceDeactivateDisks, InstanceGrowD
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::attachment::{self, check_not_running};
 use crate::ops::common::mirrors::{self, check_disk_space, commit_on_newest, holders, wait_for_sync};
 use crate::ops::common::policy;
@@ -91,10 +91,9 @@ async fn notify_resize(ctx: &Context, id: InstanceId, index: usize) -> Result<Re
     }
     let disk = disks(&state, instance).into_iter().nth(index).ok_or_else(|| no_disk(instance, index))?;
     let call = calls::NotifyResize { hypervisor: instance.hypervisor.clone(), run, disk };
-    match ctx.call(instance.primary, call).timeout(RESIZE_NOTIFY_TIMEOUT).await {
+    match ctx.call(instance.primary, call).timeout(RESIZE_NOTIFY_TIMEOUT).await.caught()? {
         Ok(_) => Ok(ResizeVisibility::Guest),
-        Err(Halt::Failed(failure)) => Ok(ResizeVisibility::Later(failure.text)),
-        Err(halt) => Err(halt),
+        Err(failure) => Ok(ResizeVisibility::Later(failure.text)),
     }
 }
 
@@ -170,15 +169,8 @@ pub async fn activate(ctx: &Context, op: InstanceActivateDisks) -> Result<Value,
         (true, Some(run)) => Some(run),
         (true, None) => Some(attachment::own(ctx, "own", id).await?),
     };
-    let attached: Result<Vec<String>, Failure> = ctx
-        .step("attach", || async {
-            match attachment::attach(ctx, id, run).await {
-                Ok(paths) => Ok(Ok(paths)),
-                Err(Halt::Failed(failure)) => Ok(Err(failure)),
-                Err(halt) => Err(halt),
-            }
-        })
-        .await?;
+    let attached: Result<Vec<String>, Failure> =
+        ctx.step("attach", || async { attachment::attach(ctx, id, run).await.caught() }).await?;
     let paths = match attached {
         Ok(paths) => paths,
         Err(failure) => {
@@ -212,11 +204,8 @@ async fn resync_while_unneeded(ctx: &Context, instance: &Instance) -> Result<Opt
     };
     let is_needed =
         |state: &State| state.jobs.values().any(|job| job.id != ctx.job() && !job.status.is_final() && may_wait(job));
-    match mirrors::wait_for_sync_unless(ctx, instance.id, &mirrors::nodes_of(instance), is_needed).await {
-        Ok(()) => Ok(None),
-        Err(Halt::Failed(failure)) => Ok(Some(failure)),
-        Err(halt) => Err(halt),
-    }
+    let synced = mirrors::wait_for_sync_unless(ctx, instance.id, &mirrors::nodes_of(instance), is_needed).await;
+    Ok(synced.caught()?.err())
 }
 
 /// Detaches the disks from the host and disowns them.

@@ -3,13 +3,14 @@
 //! The size of a file or of an image of the library is known before an instance is planned. A URL is downloaded by the
 //! primary node, so a disk that takes its size from one is planned with 1 MiB, and checked again after the download.
 
-use model::{Command, DiskTemplate, Instance, InstanceId, NodeId, ParamValue, RunId, State, hv_key, image};
+use model::{DiskTemplate, Instance, InstanceId, NodeId, ParamValue, RunId, State, hv_key, image};
 use protocol::Failure;
 use protocol::agent::ImageTask;
 use protocol::op::{CreateMode, ImageSource, InstanceCreate};
 
 use super::{source, task};
 use crate::context::{Context, Halt};
+use crate::ops::common::host_disks::{self, HostDisks, Work};
 use crate::ops::common::{attachment, mirrors, policy, spec};
 use crate::ops::instance::create::check_name;
 use crate::ops::instance::find_id;
@@ -156,21 +157,19 @@ pub async fn write(
     if images.is_empty() {
         return Ok(());
     }
-    let run = match instance.disk_template {
-        DiskTemplate::Drbd => Some(attachment::own(ctx, attachment::HOST_OWN, instance.id).await?),
-        _ => None,
-    };
+    let host = HostDisks::own(ctx, instance.id, Work::Install, instance.disk_template == DiskTemplate::Drbd).await?;
+    let run = host.run();
     // A `plain` volume that was created below feature level 9 has whatever its extents held before.
     let zeroed = new && instance.disk_template != DiskTemplate::Plain;
     for (index, source) in images {
         ctx.log(format!("* writing image {source} to disk {index}")).await?;
-        ctx.step(&format!("image-{index}"), || write_one(ctx, instance, *index, source, run, zeroed)).await?;
+        host.step(&format!("image-{index}"), || write_one(ctx, instance, *index, source, run, zeroed)).await?;
     }
-    ctx.step("host-detach", || attachment::detach(ctx, instance.id, run, true)).await?;
-    if let Some(run) = run {
-        ctx.commit("host-disown", vec![Command::Disown { instance: instance.id, run, want: None }]).await?;
+    // The node has also attached disks that need no run.
+    if run.is_none() {
+        ctx.step(host_disks::DETACH, || attachment::detach(ctx, instance.id, None, true)).await?;
     }
-    Ok(())
+    host.finish().await
 }
 
 async fn write_one(
@@ -181,7 +180,6 @@ async fn write_one(
     run: Option<RunId>,
     zeroed: bool,
 ) -> Result<(), Halt> {
-    attachment::check_run_current(ctx, instance.id, run)?;
     let state = ctx.state();
     let from = source::node(&state, source, instance.primary)?;
     // Immediate, unless the image is in the library or the node's daemon was restarted.

@@ -15,7 +15,7 @@ use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::Value;
 
 pub use self::source::conceal_urls;
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::locks::{Lock, LockSet, Mode};
 use crate::ops::{wrong_input, wrong_state};
 
@@ -108,15 +108,14 @@ async fn copy(ctx: &Context, image: &Image, from: NodeId) -> Result<(), Halt> {
     ctx.log(format!("* copying {} to the other nodes", task::human(image.file_size))).await?;
     let fetches = nodes.iter().map(|node| task::run(ctx, *node, ImageTask::Fetch { image: image.clone(), from }));
     for (node, outcome) in nodes.iter().zip(join_all(fetches).await) {
-        match outcome {
+        match outcome.caught()? {
             Ok(_) => {}
-            Err(Halt::Failed(failure)) if !ctx.was_killed() => {
+            Err(failure) if !ctx.was_killed() => {
                 let name = state.node_name(*node);
                 ctx.warn(format!("Node '{name}' has no copy yet, and keeps trying to fetch one: {}", failure.text))
                     .await?;
             }
-            Err(Halt::Failed(_)) => return Err(protocol::agent::killed(ctx.job()).into()),
-            Err(halt) => return Err(halt),
+            Err(_) => return Err(protocol::agent::killed(ctx.job()).into()),
         }
     }
     Ok(())

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::{STOP_MARGIN, current_run, find, find_id, force, launch, stop_call};
 use crate::CallError;
-use crate::context::{Context, Halt};
+use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
 use crate::ops::common::target::{check_can_start, check_in_sync, owner_unreachable, secondary, target};
 use crate::ops::{dry_run, find_node, wrong_state};
 
@@ -49,10 +49,8 @@ pub async fn failover(ctx: &Context, op: InstanceFailover) -> Result<Value, Halt
             FailoverKind::Forced(plan) => return force::execute_plan(ctx, &plan).await,
         },
     };
-    if let Some(failure) = ctx.recorded::<Failure>("given-up")? {
-        return roll_back(ctx, &op, &plan, failure).await;
-    }
-    if !ctx.is_done("move") {
+    // A failed stop needs no rollback: the instance stays where it is.
+    if !ctx.is_done("move") && !ctx.is_done(ABORT_STEP) {
         stop(ctx, &op, &plan).await?;
     }
     let state = ctx.state();
@@ -66,14 +64,10 @@ pub async fn failover(ctx: &Context, op: InstanceFailover) -> Result<Value, Halt
             .log(format!("* activating the instance's disks on target node {to}"))
             .log(format!("* starting the instance on the target node {to}"));
     }
-    let applied = match entry.commit().await {
+    let applied = match ctx.attempt(ABORT_STEP, || entry.commit()).await? {
         Ok(applied) => applied,
         // The target's replica has fallen behind while the guest shut down, or its node is gone.
-        Err(Halt::Failed(failure)) => {
-            let failure = ctx.step("given-up", || async { Ok(failure) }).await?;
-            return roll_back(ctx, &op, &plan, failure).await;
-        }
-        Err(halt) => return Err(halt),
+        Err(failure) => return roll_back(ctx, &op, &plan, failure).await,
     };
     if plan.start {
         let run = run_of(&applied)?;
@@ -336,21 +330,20 @@ async fn roll_back(ctx: &Context, op: &InstanceFailover, plan: &Plan, failure: F
     if plan.start {
         commands.push(Command::Own { instance: plan.id, node: plan.from });
     }
-    let applied = match ctx.commit("back", commands).await {
-        Err(Halt::Failed(back)) => {
+    let applied = match ctx.commit("back", commands).await.caught()? {
+        Err(back) => {
             let text = format!("{text}; nor could it be given back to node '{from}': {}", back.text);
             return Err(Failure { text, ..failure }.into());
         }
-        applied => applied?,
+        Ok(applied) => applied,
     };
     if !plan.start {
         return Err(Failure { text, ..failure }.into());
     }
     let run = run_of(&applied)?;
-    match launch(ctx, plan.id, plan.from, run, &Params::new(), &Params::new(), false).await {
+    match launch(ctx, plan.id, plan.from, run, &Params::new(), &Params::new(), false).await.caught()? {
         Ok(()) => Err(Failure { text: format!("{text}; it was started again on node '{from}'"), ..failure }.into()),
-        Err(Halt::Failed(again)) => Err(Failure { text: format!("{text}. {}", again.text), ..failure }.into()),
-        Err(halt) => Err(halt),
+        Err(again) => Err(Failure { text: format!("{text}. {}", again.text), ..failure }.into()),
     }
 }
 

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::failover::run_of;
 use super::{STOP_MARGIN, find_id, launch, mirrored, stop_call};
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::target::check_can_start;
 use crate::ops::wrong_state;
 
@@ -101,18 +101,15 @@ pub async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<Value, Halt> {
     // The instance stays down, so close the disks cleanly and disown them.
     if !ctx.is_done("disown") {
         let instance = find_id(&state, plan.id)?;
-        match ctx.call(plan.to, stop_call(instance, run, 0, true)).timeout(STOP_MARGIN).await {
-            Ok(_) => ctx.commit("disown", vec![Command::Disown { instance: plan.id, run, want: None }]).await?,
-            Err(Halt::Failed(failure)) => {
-                let text = format!(
-                    "The disks of instance '{}' now belong to node '{to}', but could not be closed cleanly there: {}. \
-                     Run 'gnt-instance deactivate-disks' to try again",
-                    instance.name, failure.text
-                );
-                return Err(Failure { text, ..failure }.into());
-            }
-            Err(halt) => return Err(halt),
-        };
+        let closed = ctx.call(plan.to, stop_call(instance, run, 0, true)).timeout(STOP_MARGIN).await;
+        closed.reword(|why| {
+            format!(
+                "The disks of instance '{}' now belong to node '{to}', but could not be closed cleanly there: {why}. \
+                 Run 'gnt-instance deactivate-disks' to try again",
+                instance.name
+            )
+        })?;
+        ctx.commit("disown", vec![Command::Disown { instance: plan.id, run, want: None }]).await?;
     }
     Ok(Value::Null)
 }

@@ -9,7 +9,7 @@ use model::{DiskId, Instance, InstanceId, Params, RunId, State};
 use protocol::agent::{Device, RATE_LIMITS, RunState, calls};
 
 use super::{current_run, find_id};
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::spec::spec;
 
 /// How long a guest may take to release all affected devices.
@@ -62,11 +62,11 @@ pub async fn sync_devices(ctx: &Context, id: InstanceId, devices: Vec<Device>) -
     let state = ctx.state();
     let instance = find_id(&state, id)?;
     let Some(run) = current_run(&state, instance) else { return Ok(false) };
-    match send_hotplug(ctx, instance, run, devices).await {
-        Err(Halt::Failed(failure)) => {
+    match send_hotplug(ctx, instance, run, devices).await.caught()? {
+        Ok(_) => Ok(true),
+        Err(failure) => {
             ctx.warn(format!("The change takes effect only at the next start: {}", failure.text)).await?;
             if ctx.was_killed() { Err(failure.into()) } else { Ok(false) }
         }
-        outcome => outcome.map(|()| true),
     }
 }

@@ -34,7 +34,7 @@ use protocol::op::{AdminStateSource, InstanceReboot, InstanceRemove, InstanceShu
 use serde_json::Value;
 
 use crate::CallError;
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::spec::{disks, spec};
 use crate::ops::common::{attachment, fit, mirrors};
 use crate::ops::{dry_run, wrong_input, wrong_state};
@@ -96,10 +96,8 @@ pub async fn start(
 ) -> Result<(), Halt> {
     let state = ctx.state();
     let node = find_id(&state, id)?.primary;
-    let applied = match ctx.commit("own", vec![Command::Own { instance: id, node }]).await {
-        Err(Halt::Failed(failure)) => return Err(with_recovery_hint(&ctx.state(), id, failure).into()),
-        outcome => outcome?,
-    };
+    let owned = ctx.commit("own", vec![Command::Own { instance: id, node }]).await.caught()?;
+    let applied = owned.map_err(|failure| with_recovery_hint(&ctx.state(), id, failure))?;
     let run = failover::run_of(&applied)?;
     launch(ctx, id, node, run, hvparams, beparams, paused).await
 }
@@ -166,11 +164,8 @@ pub async fn launch(
             }
             let call = calls::Start { spec: spec.clone(), run, paused };
             // The stop RPC below aborts the start on the node.
-            match ctx.unless_killed_after_delay(ctx.call(node, call).timeout(START_TIMEOUT)).await.flatten() {
-                Ok(_) => Ok(None),
-                Err(Halt::Failed(failure)) => Ok(Some(failure)),
-                Err(halt) => Err(halt),
-            }
+            let started = ctx.unless_killed_after_delay(ctx.call(node, call).timeout(START_TIMEOUT)).await.flatten();
+            Ok(started.caught()?.err())
         })
         .await?;
     let Some(failure) = started else {
@@ -183,14 +178,11 @@ pub async fn launch(
         let now = ctx.state();
         let release = find_id(&now, id).is_ok_and(|instance| current_run(&now, instance) == Some(run));
         let call = stop_call(instance, run, 0, release);
-        match ctx.call(node, call).timeout(STOP_MARGIN).await {
-            Ok(_) => ctx.commit("disown", vec![Command::Disown { instance: id, run, want: None }]).await?,
-            Err(Halt::Failed(left)) => {
-                let text = format!("{text}; its leftover process could not be stopped: {}", left.text);
-                return Err(Failure { text, ..failure }.into());
-            }
-            Err(halt) => return Err(halt),
-        };
+        if let Err(left) = ctx.call(node, call).timeout(STOP_MARGIN).await.caught()? {
+            let text = format!("{text}; its leftover process could not be stopped: {}", left.text);
+            return Err(Failure { text, ..failure }.into());
+        }
+        ctx.commit("disown", vec![Command::Disown { instance: id, run, want: None }]).await?;
     }
     Err(Failure { text, ..failure }.into())
 }
@@ -462,8 +454,9 @@ async fn check_secondary_answers(ctx: &Context, instance: &Instance, node: NodeI
     if state.nodes.get(&node).is_some_and(|node| node.offline) {
         return Ok(());
     }
-    match ctx.call(node, calls::Ping).await {
-        Err(Halt::Failed(failure)) => Err(wrong_state(format!(
+    match ctx.call(node, calls::Ping).await.caught()? {
+        Ok(_) => Ok(()),
+        Err(failure) => Err(wrong_state(format!(
             "Secondary node '{}' of instance '{}' can't be asked to remove its disks ({}); use --ignore-failures to \
              remove the instance anyway and leave that node's replicas behind",
             state.node_name(node),
@@ -471,7 +464,6 @@ async fn check_secondary_answers(ctx: &Context, instance: &Instance, node: NodeI
             failure.text
         ))
         .into()),
-        outcome => outcome.map(drop),
     }
 }
 
@@ -521,18 +513,18 @@ pub async fn remove(ctx: &Context, op: InstanceRemove) -> Result<Value, Halt> {
                 true => Err(Failure::failed(format!("node '{}' is offline", state.node_name(node))).into()),
                 false => ctx.call(node, call).await,
             };
-            match outcome {
-                Err(Halt::Failed(failure)) if op.ignore_failures || is_skipped => {
+            match outcome.caught()? {
+                Ok(()) => {}
+                Err(failure) if op.ignore_failures || is_skipped => {
                     ctx.warn(format!("Could not remove a disk of '{}': {}", op.instance_name, failure.text)).await?;
                 }
-                Err(Halt::Failed(failure)) => {
+                Err(failure) => {
                     // The instance is stopped and otherwise intact, so let the administrator try again.
                     let change = InstanceChange { provision: Some(Provision::Ready), ..InstanceChange::default() };
                     let change = Box::new(change);
                     ctx.propose(vec![Command::ModifyInstance { instance: id, change }]).await?;
                     return Err(failure.into());
                 }
-                outcome => outcome?,
             }
         }
     }

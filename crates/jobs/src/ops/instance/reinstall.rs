@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{check_online, find, find_id, shutdown, unused};
 use crate::context::{Context, Halt};
 use crate::ops::common::swap::check_unused;
-use crate::ops::common::{private, scripts};
+use crate::ops::common::{host_disks, private, scripts};
 use crate::ops::image::{self, os_image};
 use crate::ops::{wrong_input, wrong_state};
 
@@ -48,8 +48,8 @@ pub async fn reinstall(ctx: &Context, mut op: InstanceReinstall) -> Result<Value
     match &op.image {
         Some(source) => {
             let state = ctx.state();
-            let write = async { image::disks::write(ctx, find_id(&state, id)?, &[(0, source)], false).await };
-            scripts::with_cleanup(ctx, id, write).await?;
+            let write = || async { image::disks::write(ctx, find_id(&state, id)?, &[(0, source)], false).await };
+            host_disks::with_cleanup(ctx, id, write).await?;
         }
         None => scripts::run_with_cleanup(ctx, id, OsScript::Reinstall).await?,
     }

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::create::check_template;
 use super::{check_online, failover, find};
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::mirrors::usable_node;
 use crate::ops::common::target::check_can_start;
 use crate::ops::common::{mirrors, policy};
@@ -57,16 +57,13 @@ pub async fn relocate(ctx: &Context, op: InstanceMove) -> Result<Value, Halt> {
             Ok((runs, instance.disk_template))
         })
         .await?;
-    let moved = match execute_move(ctx, &op, template).await {
-        Err(Halt::Failed(failure)) => Err(failure),
-        outcome => Ok(outcome?),
-    };
+    let moved = execute_move(ctx, &op, template).await.caught()?;
     if runs {
         ctx.log(format!(" - INFO: Starting instance {}", op.instance_name)).await?;
         let start = InstanceStartup { instance_name: op.instance_name.clone(), ..InstanceStartup::default() };
-        match (instance::startup(&ctx.within("start"), start).await, &moved) {
+        match (instance::startup(&ctx.within("start"), start).await.caught()?, &moved) {
             // The failure of the move is the primary error.
-            (Err(Halt::Failed(again)), Err(failure)) => {
+            (Err(again), Err(failure)) => {
                 let text = format!("{}; nor could it be started again: {}", failure.text, again.text);
                 return Err(Failure { text, ..failure.clone() }.into());
             }
@@ -99,10 +96,7 @@ async fn execute_move(ctx: &Context, op: &InstanceMove, template: DiskTemplate) 
         ignore_ipolicy: true,
         ..InstanceFailover::new(&op.instance_name, op.shutdown_timeout)
     };
-    let moved = match failover::failover(&ctx.within("go"), to_target).await {
-        Err(Halt::Failed(failure)) => Err(failure),
-        outcome => Ok(outcome.map(drop)?),
-    };
+    let moved = failover::failover(&ctx.within("go"), to_target).await.map(drop).caught()?;
     ctx.log(" - INFO: Removing the disks on the original node").await?;
     // Convert back to the original template, on whichever node the instance now is.
     convert::convert(&ctx.within("file"), &as_template(template, None), template).await?;

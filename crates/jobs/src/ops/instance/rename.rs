@@ -8,13 +8,10 @@ use serde_json::Value;
 
 use super::create::{check_address, check_name};
 use super::{check_online, find, find_id};
-use crate::context::{Context, Halt};
+use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
 use crate::ops::common::scripts;
 use crate::ops::common::spec::disks;
 use crate::ops::common::swap::check_unused;
-
-/// Name of the step that records why the rename was aborted. A new master that finds it continues the rollback.
-const ABORT_STEP: &str = "given-up";
 
 async fn rename_files(ctx: &Context, node: NodeId, files: &[DiskRef], to: &str) -> Result<(), Halt> {
     for disk in files {
@@ -48,23 +45,15 @@ pub async fn rename(ctx: &Context, op: InstanceRename) -> Result<Value, Halt> {
         let instance = find_id(&state, id)?;
         let files: Vec<DiskRef> =
             disks(&state, instance).into_iter().filter(|disk| disk.disk.mirror.is_none()).collect();
-        let failure = match ctx.recorded::<Failure>(ABORT_STEP)? {
-            Some(failure) => Some(failure),
-            None => match rename_files(ctx, instance.primary, &files, &op.new_name).await {
-                Err(Halt::Failed(failure)) => Some(ctx.step(ABORT_STEP, || async { Ok(failure) }).await?),
-                outcome => outcome.map(|()| None)?,
-            },
-        };
-        if let Some(failure) = failure {
+        let renamed = ctx.attempt(ABORT_STEP, || rename_files(ctx, instance.primary, &files, &op.new_name)).await?;
+        if let Err(failure) = renamed {
             for disk in files {
                 let back = calls::RenameDisk {
                     disk: DiskRef { instance: op.new_name.clone(), ..disk },
                     to: instance.name.clone(),
                 };
                 // Ignore failures: the disk may be lost, or may never have been renamed.
-                if let Err(Halt::Interrupted) = ctx.call(instance.primary, back).await {
-                    return Err(Halt::Interrupted);
-                }
+                ctx.call(instance.primary, back).await.caught()?.ok();
             }
             return Err(failure.into());
         }
@@ -75,14 +64,10 @@ pub async fn rename(ctx: &Context, op: InstanceRename) -> Result<Value, Halt> {
     let instance = find_id(&state, id)?;
     if !instance.os.is_empty() && !instance.disks.is_empty() {
         let script = OsScript::Rename { old: op.instance_name };
-        match scripts::run_with_cleanup(ctx, id, script).await {
-            Err(Halt::Failed(failure)) => {
-                let name = &instance.name;
-                ctx.warn(format!("Instance '{name}' was renamed, but the OS rename script failed: {}", failure.text))
-                    .await?;
-            }
-            outcome => outcome?,
-        }
+        let ran = scripts::run_with_cleanup(ctx, id, script).await;
+        let name = &instance.name;
+        ctx.or_warn(ran, |why| format!("Instance '{name}' was renamed, but the OS rename script failed: {why}"))
+            .await?;
     }
     Ok(op.new_name.into())
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::failover::run_of;
 use super::{STOP_MARGIN, current_run, find_id, is_running, launch, mirrored, stop_call};
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::attachment;
 use crate::ops::find_node;
 
@@ -44,18 +44,17 @@ pub async fn restart(ctx: &Context, op: InstanceRestart) -> Result<Value, Halt> 
     let applied: Vec<Applied> = ctx.commit("move", commands).await?;
     let run = run_of(&applied)?;
     let (instance, name, node) = (plan.id, op.instance_name, plan.to);
-    match launch(ctx, plan.id, plan.to, run, &Params::new(), &Params::new(), false).await {
+    match launch(ctx, plan.id, plan.to, run, &Params::new(), &Params::new(), false).await.caught()? {
         Ok(()) => {
             let what = HistoryEvent::Started { instance, name, node, run };
             ctx.commit("started", vec![Command::Note(Box::new(what))]).await?;
             Ok(Value::Null)
         }
-        Err(Halt::Failed(failure)) => {
+        Err(failure) => {
             let what = HistoryEvent::NotStarted { instance, name, node, run, reason: failure.text.clone() };
             ctx.commit("not-started", vec![Command::Note(Box::new(what))]).await?;
             Err(failure.into())
         }
-        Err(halt) => Err(halt),
     }
 }
 

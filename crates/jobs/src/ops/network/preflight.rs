@@ -6,10 +6,9 @@ use std::net::Ipv4Addr;
 use model::network::Network;
 use model::service::Service;
 use model::{NodeId, State};
-use protocol::Failure;
 use protocol::agent::{NetworkFeature, calls};
 
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::wrong_state;
 
 /// Checks that every server that is up can provide a feature. Returns the MTU that a private network can have.
@@ -19,10 +18,8 @@ pub(super) async fn check_servers(ctx: &Context, feature: NetworkFeature) -> Res
     let answers =
         futures::future::join_all(servers.map(|(id, _)| ctx.call(*id, calls::CheckNetwork { feature }).into_future()))
             .await;
-    let mtus = answers.into_iter().collect::<Result<Vec<u16>, Halt>>().map_err(|halt| match halt {
-        Halt::Failed(failure) => Failure { text: format!("{}. Nothing was changed", failure.text), ..failure }.into(),
-        halt => halt,
-    })?;
+    let mtus =
+        answers.into_iter().collect::<Result<Vec<u16>, Halt>>().reword(|why| format!("{why}. Nothing was changed"))?;
     Ok(mtus.into_iter().min().ok_or_else(|| wrong_state("No server is up; start one, and try again"))?)
 }
 
@@ -65,13 +62,12 @@ pub async fn report_on_server(ctx: &Context, node: NodeId) -> Result<(), Halt> {
         (format!("Service '{name}'"), NetworkFeature::Service { udp, site_address }, 0)
     });
     for (what, feature, needed) in Vec::from_iter(networks.chain(services)) {
-        let why = match ctx.call(node, calls::CheckNetwork { feature }).await {
+        let why = match ctx.call(node, calls::CheckNetwork { feature }).await.caught()? {
             Ok(mtu) if mtu >= needed => continue,
             Ok(mtu) => {
                 format!("raise the MTU at {} of node '{}' by {}", server.secondary_ip, server.name, needed - mtu)
             }
-            Err(Halt::Failed(failure)) => failure.text,
-            Err(halt) => return Err(halt),
+            Err(failure) => failure.text,
         };
         ctx.warn(format!("{what} does not work on all servers: {why}")).await?;
     }

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::CallError;
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::group::find_group;
 use crate::ops::instance::modify::{checked, describe_changes};
 use crate::ops::network::preflight::report_on_server;
@@ -156,11 +156,7 @@ async fn add_member(ctx: &Context, node: NodeId) -> Result<Result<(), String>, H
         return Ok(Err(why));
     }
     let call = calls::CaughtUp { index: ctx.world().applied_index() };
-    match ctx.call(node, call).await {
-        Ok(_) => Ok(Ok(())),
-        Err(Halt::Failed(failure)) => Ok(Err(failure.text)),
-        Err(halt) => Err(halt),
-    }
+    Ok(ctx.call(node, call).await.caught()?.map_err(|failure| failure.text))
 }
 
 pub async fn set_params(ctx: &Context, op: NodeSetParams) -> Result<Value, Halt> {

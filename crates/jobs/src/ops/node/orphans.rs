@@ -8,7 +8,7 @@ use protocol::agent::{Call, StoredReplica, calls};
 use protocol::preview::Preview;
 use serde_json::{Value, json};
 
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::{confirmation, find_node};
 
 /// Returns the RPC that lists a node's replicas.
@@ -58,10 +58,9 @@ pub(crate) async fn warnings(ctx: &Context, node: NodeId) -> Result<Vec<String>,
             "replica {path} ({size_mib} MiB) belongs to no instance; 'cardume disk remove-orphans {name}' deletes it"
         )
     };
-    match find(ctx, node).await {
+    match find(ctx, node).await.caught()? {
         Ok(orphans) => Ok(orphans.into_iter().map(text).collect()),
-        Err(Halt::Failed(failure)) => Ok(vec![format!("its replicas could not be listed: {}", failure.text)]),
-        Err(halt) => Err(halt),
+        Err(failure) => Ok(vec![format!("its replicas could not be listed: {}", failure.text)]),
     }
 }
 

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::maintenance::wait_for_join;
 use super::{admit, evacuate, remove};
 use crate::CallError;
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::mirrors::{commit_on_newest, nodes_of};
 use crate::ops::network::preflight::report_on_server;
 use crate::ops::{find_node, wrong_input, wrong_state};
@@ -54,24 +54,20 @@ pub async fn readd(ctx: &Context, op: NodeAdd) -> Result<Value, Halt> {
         remove(&ctx.within("removal"), &name).await?;
         admit(ctx, op, change).await
     };
-    match replaced.await {
-        outcome if mirrored.is_empty() => outcome,
-        Ok(_) => {
-            let add = |instance_name| InstanceReplica { instance_name, node_name: name.clone() };
-            let jobs = mirrored.into_iter().map(|instance| vec![Opcode::InstanceAddReplica(add(instance))]);
-            evacuate::submit(ctx, jobs.collect()).await
-        }
-        Err(Halt::Failed(failure)) => {
-            let text = format!(
-                "{}. Once it has joined, 'cardume disk add-replica INSTANCE {name}' gives these instances their replicas \
-                 there again: {}",
-                failure.text,
-                mirrored.join(", ")
-            );
-            Err(Failure { text, ..failure }.into())
-        }
-        Err(halt) => Err(halt),
+    let outcome = replaced.await;
+    if mirrored.is_empty() {
+        return outcome;
     }
+    outcome.reword(|why| {
+        format!(
+            "{why}. Once it has joined, 'cardume disk add-replica INSTANCE {name}' gives these instances their \
+             replicas there again: {}",
+            mirrored.join(", ")
+        )
+    })?;
+    let add = |instance_name| InstanceReplica { instance_name, node_name: name.clone() };
+    let jobs = mirrored.into_iter().map(|instance| vec![Opcode::InstanceAddReplica(add(instance))]);
+    evacuate::submit(ctx, jobs.collect()).await
 }
 
 async fn change_address(ctx: &Context, op: &NodeAdd) -> Result<(), Halt> {
@@ -83,10 +79,8 @@ async fn change_address(ctx: &Context, op: &NodeAdd) -> Result<(), Halt> {
     // Nodes identify each other by ID, but remote API clients check the address in the certificate.
     let renewal = ctx.step("certificate", || async {
         wait_for_join(ctx, node).await?;
-        match crate::ops::cluster::crypto::renew_node(ctx, node).await {
-            Err(Halt::Failed(failure)) => Ok(Some(failure.text)),
-            outcome => outcome.map(|()| None),
-        }
+        let renewed = crate::ops::cluster::crypto::renew_node(ctx, node).await;
+        Ok(renewed.caught()?.err().map(|failure| failure.text))
     });
     if let Some(why) = renewal.await? {
         let advice = "'gnt-cluster renew-crypto --new-node-certificates' tries again";

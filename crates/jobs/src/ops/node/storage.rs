@@ -1,5 +1,6 @@
 //! Node storage: listing disks and free space, and maintaining volume groups.
 
+use std::convert::identity;
 use std::time::Duration;
 
 use model::{NodeId, State};
@@ -72,10 +73,8 @@ pub async fn storage(ctx: &Context, op: NodeQueryStorage) -> Result<Value, Halt>
         if state.nodes[&node].offline {
             continue;
         }
-        let found = match units(ctx, node, kind).await {
-            Err(Halt::Failed(failure)) => ctx.warn(failure.text).await.map(|()| Vec::new())?,
-            found => found?,
-        };
+        let listed = units(ctx, node, kind).await;
+        let found = ctx.or_warn(listed, identity).await?.unwrap_or_default();
         for unit in found.iter().filter(|unit| op.name.as_ref().is_none_or(|wanted| *wanted == unit.name)) {
             let values = json!({
                 "node": name, "type": kind, "name": unit.name, "size": unit.size_mib, "free": unit.free_mib,

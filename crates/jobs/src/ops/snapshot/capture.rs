@@ -13,7 +13,7 @@ use protocol::agent::{CaptureRef, CaptureSource, Freezing, TaskOwner, calls};
 use serde::{Deserialize, Serialize};
 
 use super::take::{self, CUT_TIMEOUT};
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::locks::{Lock, LockSet, Mode};
 use crate::ops::common::spec::disks;
 use crate::ops::instance::{current_run, find, find_id, is_running};
@@ -269,9 +269,9 @@ async fn begin_on_node(ctx: &Context, capture: &Capture, freeze: bool) -> Result
 pub async fn open(ctx: &Context, capture: &Capture, avoid: &[NodeId]) -> Result<Opened, Halt> {
     let mut failure = None;
     for node in capture.readers(&ctx.state()).into_iter().filter(|node| !avoid.contains(node)) {
-        match open_on(ctx, capture, node).await {
-            Err(Halt::Failed(why)) => failure = Some(why.into()),
-            outcome => return outcome,
+        match open_on(ctx, capture, node).await.caught()? {
+            Err(why) => failure = Some(why.into()),
+            Ok(opened) => return Ok(opened),
         }
     }
     check_unchanged(&ctx.state(), capture)?;
@@ -289,10 +289,7 @@ pub(super) async fn open_on(ctx: &Context, capture: &Capture, node: NodeId) -> R
         ctx.call(node, calls::CaughtUp { index: ctx.world().applied_index() }).await?;
         ctx.call(node, calls::OpenCapture { capture: capture.reference(), disks }).timeout(NODE_TIMEOUT).await
     };
-    let mut disks = match opened.await {
-        Err(Halt::Failed(failure)) => return Err(capture.lost(failure.text)),
-        outcome => outcome?,
-    };
+    let mut disks = opened.await.caught()?.map_err(|failure| capture.lost(failure.text))?;
     let state = ctx.state();
     for (source, disk) in disks.iter_mut().zip(&capture.instance.disks) {
         if let CaptureSource::Nbd { bitmap, .. } = source {
@@ -355,9 +352,9 @@ pub async fn end(ctx: &Context, capture: &Capture, success: bool, with: Vec<Comm
             let remove = Command::Snapshot(SnapshotChange::Remove { id });
             if let Some(name) = capture.tracker.clone().filter(|_| success) {
                 let baseline = Command::Snapshot(SnapshotChange::SetBaseline { name, snapshot: id });
-                match ctx.commit("end", [vec![baseline, remove.clone()], with.clone()].concat()).await {
-                    Err(Halt::Failed(why)) => ctx.warn(format!("The baseline was not moved: {}", why.text)).await?,
-                    outcome => return outcome.map(drop),
+                match ctx.commit("end", [vec![baseline, remove.clone()], with.clone()].concat()).await.caught()? {
+                    Ok(_) => return Ok(()),
+                    Err(why) => ctx.warn(format!("The baseline was not moved: {}", why.text)).await?,
                 }
             }
             ctx.commit("end", [vec![remove], with].concat()).await.map(drop)
@@ -370,9 +367,7 @@ pub async fn end(ctx: &Context, capture: &Capture, success: bool, with: Vec<Comm
                     .timeout(NODE_TIMEOUT)
                     .retry_briefly()
                     .await;
-                if let Err(Halt::Interrupted) = ended {
-                    return Err(Halt::Interrupted);
-                }
+                ended.caught()?.ok();
             }
             ctx.commit("end", with).await.map(drop)
         }

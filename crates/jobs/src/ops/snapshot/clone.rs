@@ -13,16 +13,14 @@ use serde_json::Value;
 
 use super::capture::{self, Capture, Request};
 use super::{copy, find_intact, find_reader, take};
-use crate::context::{Context, Halt};
+use crate::context::{ABORT_STEP, Context, Halt};
 use crate::locks::{Lock, LockSet, Mode};
+use crate::ops::common::host_disks::{HostDisks, Work};
 use crate::ops::common::spec::disks;
-use crate::ops::common::{attachment, mirrors, private, scripts, volumes};
+use crate::ops::common::{mirrors, private, scripts, volumes};
 use crate::ops::instance::saved::{Origin, SavedInstance, blank_request};
 use crate::ops::instance::{create, find, find_id, start};
 use crate::ops::{find_node, wrong_input};
-
-/// Name of the step that records why the clone was aborted. A new master that finds it continues the rollback.
-const ABORT_STEP: &str = "given-up";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Source {
@@ -53,28 +51,18 @@ pub async fn clone(ctx: &Context, op: InstanceClone) -> Result<Value, Halt> {
             capture::begin_for(ctx, request, Purpose::Clone).await?
         }
     };
-    let failure = match ctx.recorded::<Failure>(ABORT_STEP)? {
-        Some(failure) => Some(failure),
-        None => match build(ctx, &source, &capture, &instance).await {
-            Err(Halt::Failed(failure)) => Some(ctx.step(ABORT_STEP, || async { Ok(failure) }).await?),
-            outcome => outcome.map(|()| None)?,
-        },
-    };
+    let built = ctx.attempt(ABORT_STEP, || build(ctx, &source, &capture, &instance)).await?;
     if source.snapshot.is_none() {
-        capture::end(ctx, &capture, failure.is_none(), Vec::new()).await?;
+        capture::end(ctx, &capture, built.is_ok(), Vec::new()).await?;
     }
-    if let Some(failure) = failure {
+    if let Err(failure) = built {
         return create::undo(ctx, &source.request, &instance, failure).await;
     }
     if !instance.os.is_empty() && !instance.disks.is_empty() {
         let script = OsScript::Rename { old: source.instance.name.clone() };
-        match scripts::run_with_cleanup(&ctx.stage("rename"), instance.id, script).await {
-            Err(Halt::Failed(failure)) => {
-                ctx.warn(format!("The OS rename script failed, so the guest may have its old name: {}", failure.text))
-                    .await?;
-            }
-            outcome => outcome?,
-        }
+        let renamed = scripts::run_with_cleanup(&ctx.stage("rename"), instance.id, script).await;
+        ctx.or_warn(renamed, |why| format!("The OS rename script failed, so the guest may have its old name: {why}"))
+            .await?;
     }
     let want = if op.start { AdminState::Up } else { AdminState::Down };
     let change = Box::new(InstanceChange { provision: Some(Provision::Ready), ..InstanceChange::want(want) });
@@ -132,12 +120,7 @@ async fn build(ctx: &Context, source: &Source, capture: &Capture, instance: &Ins
         return Err(Failure::failed(format!("The disks of instance '{}' were changed meanwhile", old.name)).into());
     }
     ctx.log("* creating instance disks...").await?;
-    let new_disks = disks(&ctx.state(), instance);
-    for disk in &new_disks {
-        for node in mirrors::holders(instance, &disk.disk) {
-            ctx.step(&format!("disk-{}-{node}", disk.index), || volumes::create(ctx, node, disk)).await?;
-        }
-    }
+    volumes::create_all(ctx, &volumes::of(&ctx.state(), instance)).await?;
     let state = ctx.state();
     let mut private = state.private_osparams.instances.get(&old.id).cloned().unwrap_or_default();
     private.retain(|name, _| !instance.osparams.contains_key(name));
@@ -149,10 +132,7 @@ async fn build(ctx: &Context, source: &Source, capture: &Capture, instance: &Ins
     ctx.commit("add", std::iter::once(Command::AddInstance(Box::new(instance.clone()))).chain(settings).collect())
         .await?;
 
-    let run = match instance.disk_template {
-        DiskTemplate::Drbd => Some(attachment::own(ctx, attachment::HOST_OWN, id).await?),
-        _ => None,
-    };
+    let host = HostDisks::own(ctx, id, Work::Copy, instance.disk_template == DiskTemplate::Drbd).await?;
     let pair = |new: DiskRef| {
         let from = match new.disk.role {
             None => old.guest_disks().nth(new.index),
@@ -162,14 +142,6 @@ async fn build(ctx: &Context, source: &Source, capture: &Capture, instance: &Ins
     };
     let state = ctx.state();
     let pairs: Vec<_> = disks(&state, find_id(&state, id)?).into_iter().filter_map(pair).collect();
-    copy::copy(ctx, capture, instance.primary, &pairs, run).await?;
-    if let Some(run) = run {
-        ctx.step("host-detach", || async {
-            attachment::check_run_current(ctx, id, Some(run))?;
-            attachment::detach(ctx, id, Some(run), true).await
-        })
-        .await?;
-        ctx.commit("host-disown", vec![Command::Disown { instance: id, run, want: None }]).await?;
-    }
-    Ok(())
+    copy::copy(ctx, capture, instance.primary, &pairs, host.run()).await?;
+    host.finish().await
 }

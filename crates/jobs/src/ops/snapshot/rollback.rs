@@ -14,9 +14,10 @@ use super::capture::Capture;
 use super::compare::{Copies, Outcome, Scope};
 use super::{find_intact, find_reader};
 use crate::context::{Context, Halt};
+use crate::ops::common::attachment;
+use crate::ops::common::host_disks::{self, HostDisks, Work};
 use crate::ops::common::progress::ProgressLog;
 use crate::ops::common::swap::check_unused;
-use crate::ops::common::{attachment, scripts};
 use crate::ops::instance::{check_online, find, find_id, mirrored};
 use crate::ops::{find_node, preview_command, wrong_state};
 
@@ -31,13 +32,12 @@ pub async fn rollback(ctx: &Context, op: SnapshotRollback) -> Result<Value, Halt
         None => {}
     }
     ctx.commit("rollback", vec![Command::Snapshot(SnapshotChange::Rollback { id: snapshot })]).await?;
-    let finish = async {
-        let run = attachment::own(ctx, attachment::HOST_OWN, id).await?;
-        ctx.step("wait", || wait(ctx, id, snapshot, run)).await?;
-        ctx.step("host-detach", || attachment::detach(ctx, id, Some(run), true)).await?;
-        ctx.commit("host-disown", attachment::disown(ctx, id, run).into_iter().collect()).await.map(drop)
+    let finish = || async {
+        let host = HostDisks::own(ctx, id, Work::Mirror, true).await?;
+        ctx.step("wait", || wait(ctx, id, snapshot, host.run())).await?;
+        host.finish().await
     };
-    match scripts::with_cleanup(ctx, id, finish).await {
+    match host_disks::with_cleanup(ctx, id, finish).await {
         Err(Halt::Failed(failure)) if !ctx.is_done("wait") => {
             let text = format!(
                 "The rollback of instance '{}' is unfinished: {}. It continues at the instance's next start, or when \
@@ -146,7 +146,7 @@ async fn wait_for_fetch(ctx: &Context, snapshot: SnapshotId, source: NodeId, pri
     }
 }
 
-async fn wait(ctx: &Context, id: InstanceId, snapshot: SnapshotId, run: RunId) -> Result<(), Halt> {
+async fn wait(ctx: &Context, id: InstanceId, snapshot: SnapshotId, run: Option<RunId>) -> Result<(), Halt> {
     let (world, node) = (ctx.world(), find_id(&ctx.state(), id)?.primary);
     let (mut progress, mut total_mib) = (ProgressLog::new(ctx, node), 0);
     let is_unfinished = |instance: &Instance| instance.rollback().is_some();
@@ -156,7 +156,7 @@ async fn wait(ctx: &Context, id: InstanceId, snapshot: SnapshotId, run: RunId) -
         if !is_unfinished(instance) {
             return Ok(());
         }
-        attachment::check_run_current(ctx, id, Some(run))?;
+        attachment::check_run_current(ctx, id, run)?;
         if let Some(why) = state.snapshots.get(&snapshot).and_then(|it| it.given_up.as_ref()) {
             return Err(Failure::failed(format!("the snapshot was given up: {why}")).into());
         }

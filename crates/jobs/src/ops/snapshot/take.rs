@@ -9,7 +9,8 @@ use protocol::agent::{Freezing, calls};
 use serde::{Deserialize, Serialize};
 
 use crate::context::{Context, Halt};
-use crate::ops::common::{attachment, scripts};
+use crate::ops::common::attachment;
+use crate::ops::common::host_disks::{self, HostDisks, Work};
 use crate::ops::instance::{check_online, current_run, find_id, is_running, mirrored};
 use crate::ops::{preview_command, wrong_state};
 
@@ -76,16 +77,14 @@ pub(crate) async fn take(
         })
         .await?;
     ctx.commit("begin", vec![begin(plan.snapshot)]).await?;
-    scripts::with_cleanup(ctx, id, cut(ctx, id, plan, freeze)).await?;
+    host_disks::with_cleanup(ctx, id, || cut(ctx, id, plan, freeze)).await?;
     Ok(plan.snapshot)
 }
 
 async fn cut(ctx: &Context, id: InstanceId, plan: Plan, freeze: bool) -> Result<(), Halt> {
     let Plan { snapshot, node, running, .. } = plan;
-    let run = match plan.run {
-        Some(run) => run,
-        None => attachment::own(ctx, attachment::HOST_OWN, id).await?,
-    };
+    let host = HostDisks::own(ctx, id, Work::Mirror, plan.run.is_none()).await?;
+    let run = plan.run.or(host.run()).ok_or_else(|| Failure::failed("internal error: the disks have no run"))?;
     let cut = ctx
         .step("cut", || async {
             attachment::check_run_current(ctx, id, Some(run))?;
@@ -98,10 +97,7 @@ async fn cut(ctx: &Context, id: InstanceId, plan: Plan, freeze: bool) -> Result<
     let taken = SnapshotChange::Taken { id: snapshot, holders: cut.holders, frozen, running };
     // In one entry with the release of the disks, so that a failure of that leaves no snapshot.
     let mut commands = vec![Command::Snapshot(taken)];
-    if plan.run.is_none() {
-        ctx.step("host-detach", || attachment::detach(ctx, id, Some(run), true)).await?;
-        commands.extend(attachment::disown(ctx, id, run));
-    }
+    commands.extend(host.detach().await?);
     ctx.commit("taken", commands).await?;
     report_freezing(ctx, &cut.freezing, running).await
 }

@@ -15,7 +15,7 @@ use model::{ClusterChange, Command, ParamValue, Params, State, Timestamp, params
 use protocol::op::BackupRestoreConfig;
 use serde_json::{Value, json};
 
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::backup::manifest::{ClusterConfig, Manifest};
 use crate::ops::backup::repository::{self, Selection};
 use crate::ops::network::preflight;
@@ -56,11 +56,7 @@ pub async fn restore(ctx: &Context, op: BackupRestoreConfig) -> Result<Value, Ha
             // An earlier master has added it.
             None => None,
             Some(Err(why)) => Some(why),
-            Some(Ok(commands)) => match add(ctx, commands).await {
-                Ok(()) => None,
-                Err(Halt::Failed(failure)) => Some(failure.text),
-                Err(halt) => return Err(halt),
-            },
+            Some(Ok(commands)) => add(ctx, commands).await.caught()?.err().map(|failure| failure.text),
         };
         if let Some(why) = refusal {
             ctx.warn(format!("Not restored: {what}: {why}")).await?;

@@ -15,8 +15,7 @@ mod plan;
 use model::cloud_init::CloudInit;
 use model::private_params::{OsScope, PrivateChanges};
 use model::{
-    AdminState, Command, Disk, DiskTemplate, Instance, InstanceChange, InstanceId, Level, NewStorage, NodeId,
-    Provision, State,
+    AdminState, Command, Disk, DiskTemplate, Instance, InstanceChange, InstanceId, Level, NewStorage, Provision,
 };
 use protocol::Failure;
 use protocol::agent::{BackupTask, DiskRef, calls};
@@ -25,10 +24,10 @@ use serde_json::{Value, json};
 
 use self::plan::Plan;
 use super::manifest::Manifest;
+use super::repository;
 use super::selection::Selection;
-use super::{ABORT_STEP, repository};
-use crate::context::{Context, Halt};
-use crate::ops::common::mirrors::holders;
+use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
+use crate::ops::common::host_disks::{self, HostDisks, Work};
 use crate::ops::common::{attachment, private, spec, swap, volumes};
 use crate::ops::instance::{self, find_id};
 
@@ -48,14 +47,7 @@ pub fn selection(op: &BackupRestore) -> Selection<'_> {
 
 pub async fn restore(ctx: &Context, op: BackupRestore) -> Result<Value, Halt> {
     let plan = ctx.step("check", || plan::check(ctx, &op)).await?;
-    let failure = match ctx.recorded::<Failure>(ABORT_STEP)? {
-        Some(failure) => Some(failure),
-        None => match build(ctx, &op, &plan).await {
-            Err(Halt::Failed(failure)) => Some(ctx.step(ABORT_STEP, || async { Ok(failure) }).await?),
-            outcome => outcome.map(|()| None)?,
-        },
-    };
-    if let Some(failure) = failure {
+    if let Err(failure) = ctx.attempt(ABORT_STEP, || build(ctx, &op, &plan)).await? {
         return Err(undo(ctx, &plan, failure).await?.into());
     }
     let name = &plan.instance.name;
@@ -66,25 +58,17 @@ pub async fn restore(ctx: &Context, op: BackupRestore) -> Result<Value, Halt> {
     let result = json!({ "instance_name": name, "backup": plan.backup });
     let result = super::gaps::report(ctx, ctx.recorded("write")?, result).await?;
     if plan.instance.want == AdminState::Up {
-        start(ctx, name).await.map_err(|halt| match halt {
-            Halt::Failed(why) => {
-                Failure::failed(format!("Instance '{name}' is restored, but not running: {}", why.text)).into()
-            }
-            halt => halt,
-        })?;
+        let started = start(ctx, name).await.caught()?;
+        started
+            .map_err(|why| Failure::failed(format!("Instance '{name}' is restored, but not running: {}", why.text)))?;
     }
     Ok(result)
-}
-
-/// Returns an instance's disks, each with the nodes that hold it.
-fn stored_disks(state: &State, instance: &Instance) -> Vec<(DiskRef, Vec<NodeId>)> {
-    spec::disks(state, instance).into_iter().map(|disk| (disk.clone(), holders(instance, &disk.disk))).collect()
 }
 
 /// Removes the replaced disks, except from absent nodes: those may have writes that no backup has.
 async fn remove_old_disks(ctx: &Context, plan: &Plan, old: &Instance) -> Result<(), Halt> {
     let state = ctx.state();
-    let mut disks = stored_disks(&state, old);
+    let mut disks = volumes::of(&state, old);
     for (DiskRef { index, disk, file_storage_dir, .. }, nodes) in &mut disks {
         for node in nodes.iter().filter(|node| plan.absent.contains(node)) {
             let (node, id) = (state.node_name(*node), disk.id);
@@ -137,12 +121,9 @@ async fn stop(ctx: &Context, op: &BackupRestore, plan: &Plan, old: &Instance) ->
     }
     let stopping = ctx.within("stop");
     let shut_down = || instance::shutdown(&stopping, InstanceShutdown::new(&old.name, op.shutdown_timeout));
-    let mut outcome = shut_down().await;
+    let mut outcome = shut_down().await.caught()?;
     // Only as a last resort: the node may be able to prove that another replica has every write.
-    if matches!(outcome, Err(Halt::Failed(_)))
-        && !ctx.was_killed()
-        && outdate_peers_of_lost_replicas(ctx, old.id).await?
-    {
+    if outcome.is_err() && !ctx.was_killed() && outdate_peers_of_lost_replicas(ctx, old.id).await? {
         let (name, node) = (&old.name, ctx.state().node_name(old.primary));
         ctx.warn(format!(
             "The old replica on {node} can't be opened, and may have writes that the others lack, so they are now \
@@ -150,7 +131,7 @@ async fn stop(ctx: &Context, op: &BackupRestore, plan: &Plan, old: &Instance) ->
              instance failover --ignore-consistency {name}'"
         ))
         .await?;
-        outcome = shut_down().await;
+        outcome = shut_down().await.caught()?;
     }
     outcome?;
     // A shutdown also succeeds if the node was declared dead after the checks.
@@ -215,11 +196,7 @@ async fn build(ctx: &Context, op: &BackupRestore, plan: &Plan) -> Result<(), Hal
     }
     let new = &plan.instance;
     ctx.log("* creating new disks...").await?;
-    for (disk, nodes) in stored_disks(&ctx.state(), new) {
-        for node in nodes {
-            ctx.step(&format!("disk-{}-{node}", disk.index), || volumes::create(ctx, node, &disk)).await?;
-        }
-    }
+    volumes::create_all(ctx, &volumes::of(&ctx.state(), new)).await?;
     let is_mirrored = new.disk_template == DiskTemplate::Drbd;
     let add = match &plan.old {
         None => vec![Command::AddInstance(Box::new(Instance { want: AdminState::Down, ..new.clone() }))],
@@ -237,28 +214,20 @@ async fn build(ctx: &Context, op: &BackupRestore, plan: &Plan) -> Result<(), Hal
     ctx.commit(ADD, add).await?;
 
     let holder = plan.holder();
-    let run = if is_mirrored { Some(attachment::own(ctx, attachment::HOST_OWN, holder).await?) } else { None };
+    let host = HostDisks::own(ctx, holder, Work::Copy, is_mirrored).await?;
+    let run = host.run();
     let node = if is_mirrored { find_id(&ctx.state(), holder)?.primary } else { new.primary };
     let disks = spec::disks(&ctx.state(), new);
     ctx.log(format!("* restoring {}", repository::describe(&plan.backup))).await?;
     let named = plan.files.iter().cloned().zip(disks.clone()).collect();
     let task = BackupTask::Restore { backup: plan.backup.id.clone(), disks: named, run, allow_gaps: op.allow_gaps };
-    ctx.step("write", || async {
-        attachment::check_run_current(ctx, holder, run)?;
-        repository::run_task(ctx, node, &op.target, task).await
-    })
-    .await?;
-    ctx.step("host-detach", || async {
-        // The disks are complete only if the run has lasted until now.
-        attachment::check_run_current(ctx, holder, run)?;
-        match run {
-            Some(_) => attachment::detach(ctx, holder, run, true).await,
-            None => ctx.call(node, calls::DetachDisks { disks, run, force: true }).await,
-        }
-    })
-    .await?;
+    host.step("write", || repository::run_task(ctx, node, &op.target, task)).await?;
+    // The node has also attached disks that need no run, and the state may not have them yet.
+    if run.is_none() {
+        host.step(host_disks::DETACH, || ctx.call(node, calls::DetachDisks { disks, run, force: true })).await?;
+    }
 
-    let mut commands = Vec::from_iter(run.map(|run| Command::Disown { instance: holder, run, want: None }));
+    let mut commands = Vec::from_iter(host.detach().await?);
     let mut change = InstanceChange { provision: Some(Provision::Ready), want: Some(new.want), ..plan.change() };
     if let Some(from) = plan.staging {
         commands.push(Command::TransferDisks { from, to: new.id });
@@ -297,10 +266,8 @@ async fn undo(ctx: &Context, plan: &Plan, failure: Failure) -> Result<Failure, H
     if let Some(now) = state.instances.get(&holder).filter(|instance| own.contains(&instance.provision)) {
         // An owner that has died stays, so that the instance is taken over.
         if let Some(run) = instance::current_run(&state, now) {
-            match attachment::detach(ctx, holder, Some(run), true).await {
-                Err(Halt::Failed(why)) => ctx.warn(format!("Could not detach the disks: {}", why.text)).await?,
-                outcome => outcome?,
-            }
+            let detached = attachment::detach(ctx, holder, Some(run), true).await;
+            ctx.or_warn(detached, |why| format!("Could not detach the disks: {why}")).await?;
             // The run has written only to the new disks, so it can be disowned in any case.
             commands.extend(attachment::disown(ctx, holder, run));
         }
@@ -317,13 +284,11 @@ async fn undo(ctx: &Context, plan: &Plan, failure: Failure) -> Result<Failure, H
     let was_up = plan.old.as_ref().is_some_and(|old| old.want == AdminState::Up);
     commands.extend(was_up.then(|| modify(new, InstanceChange::want(AdminState::Up))));
     ctx.commit("undo", commands).await?;
-    ctx.step("discarded", || swap::remove(ctx, stored_disks(&state, new))).await?;
+    ctx.step("discarded", || swap::remove(ctx, volumes::of(&state, new))).await?;
     let is_unowned = ctx.state().instances.get(&new.id).is_some_and(|it| it.owner.is_none());
     if was_up && (is_unowned || ctx.within(START).is_done("check") || ctx.is_done(PRIMARY_DIED)) {
-        match restart_old(ctx, plan).await {
-            Err(Halt::Failed(why)) => ctx.warn(format!("Could not start '{}' again: {}", new.name, why.text)).await?,
-            outcome => outcome?,
-        }
+        let started = restart_old(ctx, plan).await;
+        ctx.or_warn(started, |why| format!("Could not start '{}' again: {why}", new.name)).await?;
     }
     let left = match plan.old {
         Some(_) => format!("Instance '{}' has its former disks and configuration", new.name),

@@ -8,7 +8,7 @@ use protocol::Failure;
 use protocol::agent::calls;
 use protocol::op::InstanceCreate;
 
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::mirrors::{in_kernel, nodes_of};
 use crate::ops::instance::create::plan::named_nodes;
 use crate::ops::{find_node, wrong_input, wrong_state};
@@ -25,11 +25,8 @@ pub async fn absent(ctx: &Context) -> Result<BTreeSet<NodeId>, Halt> {
         if node.dead || node.offline {
             return Ok(Some(*id));
         }
-        match ctx.call(*id, calls::Ping).timeout(PING_TIMEOUT).retry_briefly().await {
-            Ok(_) => Ok(None),
-            Err(Halt::Failed(_)) => Ok(Some(*id)),
-            Err(halt) => Err(halt),
-        }
+        let answer = ctx.call(*id, calls::Ping).timeout(PING_TIMEOUT).retry_briefly().await;
+        answer.caught().map(|pong| pong.is_err().then_some(*id))
     });
     futures::future::join_all(probes).await.into_iter().filter_map(Result::transpose).collect()
 }

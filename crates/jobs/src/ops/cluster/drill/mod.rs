@@ -16,7 +16,7 @@ use protocol::op::{ClusterDrill, ClusterScheduleDrill};
 use serde_json::{Value, json};
 
 use self::plan::Plan;
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::spec::disks;
 use crate::ops::common::{attachment, mirrors, volumes};
 use crate::ops::instance::{current_run, launch, stop_call};
@@ -68,9 +68,8 @@ async fn attempt(ctx: &Context, plan: &Plan) -> Result<DrillResult, Halt> {
         writes_acknowledged: None,
         writes_found: None,
     };
-    match rehearse(ctx, plan, &mut result).await {
-        Err(Halt::Failed(failure)) => result.failure = Some(failure.text.trim_end_matches('.').to_owned()),
-        outcome => outcome?,
+    if let Err(failure) = rehearse(ctx, plan, &mut result).await.caught()? {
+        result.failure = Some(failure.text.trim_end_matches('.').to_owned());
     }
     result.ended = ctx.now();
     let exists = ctx.state().instances.contains_key(&plan.canary.id);
@@ -156,14 +155,13 @@ async fn remove(ctx: &Context, planned: &Instance, result: &DrillResult) -> Resu
     let mut leftover = None;
     for node in mirrors::nodes_of(canary) {
         for call in canary_removal(&state, canary, node) {
-            match ctx.call(node, Untyped(call)).timeout(REMOVAL_TIMEOUT).retry_briefly().await {
-                Err(Halt::Failed(Failure { text, .. })) => {
-                    let name = state.node_name(node);
-                    ctx.warn(format!("The canary's replica on {name} will be deleted later: {text}")).await?;
-                    leftover = Some(Box::new(canary.clone()));
-                    break;
-                }
-                outcome => drop(outcome?),
+            if let Err(Failure { text, .. }) =
+                ctx.call(node, Untyped(call)).timeout(REMOVAL_TIMEOUT).retry_briefly().await.caught()?
+            {
+                let name = state.node_name(node);
+                ctx.warn(format!("The canary's replica on {name} will be deleted later: {text}")).await?;
+                leftover = Some(Box::new(canary.clone()));
+                break;
             }
         }
     }

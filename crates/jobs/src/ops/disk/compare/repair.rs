@@ -13,7 +13,7 @@ use protocol::agent::{DiskRef, calls};
 use protocol::disks::DiskComparison;
 
 use super::{Pass, Plan, members, mirror_of, record, summary, verify_online};
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::locks::Lock;
 use crate::ops::common::progress::human;
 use crate::ops::instance::find_id;
@@ -125,15 +125,10 @@ async fn keep(ctx: &Context, plan: &Plan, differing: &[Compared], node: NodeId) 
         let holders = mirror.doubt(id).map(|doubt| &doubt.originals & &own).unwrap_or_default();
         Some(Command::Snapshot(SnapshotChange::Judge { id, disk: disk.disk.id, holders, trusted: false }))
     };
-    match part.commit("choose", differing.iter().filter_map(only_on_node).collect()).await {
-        Err(Halt::Failed(_)) => {
-            part.commit("remove", vec![Command::Snapshot(SnapshotChange::Remove { id })]).await?;
-            return Err(
-                wrong_state(format!("node '{node_name}' did not store the snapshot; see its daemon log")).into()
-            );
-        }
-        outcome => outcome?,
-    };
+    if part.commit("choose", differing.iter().filter_map(only_on_node).collect()).await.caught()?.is_err() {
+        part.commit("remove", vec![Command::Snapshot(SnapshotChange::Remove { id })]).await?;
+        return Err(wrong_state(format!("node '{node_name}' did not store the snapshot; see its daemon log")).into());
+    }
     for line in [
         format!("* snapshot '{name}' keeps the disks as {node_name} had them"),
         format!("  to inspect them:   cardume instance clone --no-nics --snapshot {name} {instance} NEW_NAME"),

@@ -7,7 +7,7 @@ mod primary;
 mod rewound;
 mod split;
 
-use model::{Command, Instance, InstanceId, MirrorReplica, NodeId, ReplicaId, RunId, State, Version};
+use model::{Command, Instance, InstanceId, MirrorReplica, NodeId, ReplicaId, State, Version};
 use protocol::Failure;
 use protocol::agent::{DiskRef, calls};
 use protocol::op::{InstanceReplaceDisks, InstanceReplica};
@@ -15,16 +15,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::primary::expand_opcode;
-use crate::context::{Context, Halt};
-use crate::ops::common::attachment;
+use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
+use crate::ops::common::host_disks::{self, HostDisks, Work};
 use crate::ops::common::mirrors::{commit_on_newest, wait_for_sync};
 use crate::ops::common::spec::disks;
+use crate::ops::common::volumes;
 use crate::ops::instance::find_id;
 use crate::ops::preview_command;
 use crate::ops::snapshot::effects::wait_for_transfer;
-
-/// Name of the step that records why the replacement was aborted. A new master that finds it continues the rollback.
-const ABORT_STEP: &str = "given-up";
 
 /// The recorded plan. It is complete, so that a replay creates the same replicas.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -68,16 +66,11 @@ pub async fn replace(ctx: &Context, op: InstanceReplaceDisks) -> Result<Value, H
 }
 
 async fn change(ctx: &Context, plan: &Plan) -> Result<Value, Halt> {
-    let failure = match ctx.recorded::<Failure>(ABORT_STEP)? {
-        Some(failure) => failure,
-        None => match execute_plan(ctx, plan).await {
-            Ok(()) => return Ok(Value::Null),
-            Err(Halt::Failed(failure)) => ctx.step(ABORT_STEP, || async { Ok(failure) }).await?,
-            Err(halt) => return Err(halt),
-        },
-    };
-    undo(ctx, plan).await?;
-    Err(failure.into())
+    if let Err(failure) = ctx.attempt(ABORT_STEP, || execute_plan(ctx, plan)).await? {
+        undo(ctx, plan).await?;
+        return Err(failure.into());
+    }
+    Ok(Value::Null)
 }
 
 /// Logs numbered stages, in Ganeti's wording.
@@ -118,16 +111,13 @@ async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     }
     for disk in with_fresh(&state, instance, plan) {
         ctx.log(format!(" - INFO: adding new local storage on {node} for disk/{}", disk.index)).await?;
-        let step = format!("disk-{}", disk.index);
-        ctx.step(&step, || crate::ops::common::volumes::create(ctx, plan.node, &disk)).await?;
+        volumes::create_on(ctx, plan.node, &[disk]).await?;
     }
     stages.next("Changing drbd configuration").await?;
     // Serve the disks before removing anything: after a power loss, the outgoing replica may have writes that the
     // primary lacks until then.
-    let run = match plan.served {
-        true => None,
-        false => Some(attach(ctx, plan.id).await?),
-    };
+    let host = HostDisks::own(ctx, plan.id, Work::Mirror, !plan.served).await?;
+    host.attach().await?;
     if plan.same_node && !ctx.is_done("add") {
         wait_for_transfer(ctx, plan.id, plan.node).await?;
     }
@@ -149,41 +139,12 @@ async fn execute_plan(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
         })
         .await?;
     }
-    if let Some(run) = run {
-        detach_and_disown(ctx, plan.id, run, "host-disown").await?;
-    }
+    host.finish_or_warn().await?;
     if removes && !plan.same_node {
         stages.next("Removing old storage").await?;
         remove_old(ctx, plan).await?;
     }
     Ok(())
-}
-
-/// Attaches a stopped instance's disks on its primary node, which then resynchronizes the new replicas.
-async fn attach(ctx: &Context, id: InstanceId) -> Result<RunId, Halt> {
-    let run = attachment::own(ctx, "host-own", id).await?;
-    ctx.step("host-attach", || async { attachment::attach(ctx, id, Some(run)).await.map(drop) }).await?;
-    Ok(run)
-}
-
-/// Reverses [`attach`]. A failure only causes a warning: the replicas are correct anyway, and the administrator can
-/// retry.
-async fn detach_and_disown(ctx: &Context, id: InstanceId, run: RunId, step: &str) -> Result<(), Halt> {
-    match attachment::detach(ctx, id, Some(run), true).await {
-        Ok(()) => {
-            let disown = attachment::disown(ctx, id, run);
-            ctx.commit(step, disown.into_iter().collect()).await.map(drop)
-        }
-        Err(Halt::Failed(failure)) => {
-            let name = find_id(&ctx.state(), id)?.name.clone();
-            let text = format!(
-                "Could not detach the disks of '{name}': {}; 'gnt-instance deactivate-disks {name}' tries again",
-                failure.text
-            );
-            ctx.warn(text).await
-        }
-        Err(halt) => Err(halt),
-    }
 }
 
 /// Builds the commands that add the new replicas and, in the same entry, remove old ones on the same node.
@@ -238,10 +199,9 @@ async fn remove_storage(ctx: &Context, node: NodeId, which: &str, disk: &DiskRef
     let why = if state.nodes.get(&node).is_none_or(|node| node.offline) {
         "it is offline".to_owned()
     } else {
-        match ctx.call(node, calls::RemoveDisk(disk.clone())).await {
+        match ctx.call(node, calls::RemoveDisk(disk.clone())).await.caught()? {
             Ok(_) => return Ok(()),
-            Err(Halt::Failed(failure)) => failure.text,
-            Err(halt) => return Err(halt),
+            Err(failure) => failure.text,
         }
     };
     ctx.warn(format!("Can't remove the {which} storage of disk/{index} on node '{}': {why}", state.node_name(node)))
@@ -260,9 +220,7 @@ async fn undo(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     if !plan.same_node {
         commit_on_newest(ctx, "undo-add", |state| remove_commands(state, plan.id, fresh)).await?;
     }
-    if let (false, Some(run)) = (plan.served, instance.run) {
-        detach_and_disown(ctx, plan.id, run, "undo-own").await?;
-    }
+    host_disks::roll_back(ctx, plan.id, "undo-own").await?;
     if plan.same_node && is_committed {
         return Ok(());
     }

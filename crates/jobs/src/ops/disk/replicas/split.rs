@@ -5,8 +5,8 @@ use protocol::agent::calls;
 use protocol::op::{InstanceReplaceDisks, ReplaceMode};
 use serde_json::Value;
 
-use super::{attach, detach_and_disown};
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
+use crate::ops::common::host_disks::{HostDisks, Work};
 use crate::ops::common::mirrors::wait_for_sync;
 use crate::ops::instance::{check_online, current_run, find, mirrored};
 use crate::ops::wrong_state;
@@ -36,15 +36,15 @@ pub async fn resolve(ctx: &Context, op: &InstanceReplaceDisks) -> Result<Value, 
         Ok((instance.id, node, mirrored(instance), current_run(&state, instance).is_some()))
     };
     let (id, node, disks, served) = ctx.step("check", check).await?;
-    let run = if served { None } else { Some(attach(ctx, id).await?) };
+    let host = HostDisks::own(ctx, id, Work::Mirror, !served).await?;
+    host.attach().await?;
     let joined = async {
         ctx.log(format!(" - INFO: discarding the writes that only {} holds", ctx.state().node_name(node))).await?;
         ctx.step("give-up", || ctx.call(node, calls::DiscardDiverged { disks })).await?;
         ctx.step("sync", || async { wait_for_sync(ctx, id, &[node]).await }).await
     };
-    let joined = joined.await;
-    if let (Some(run), Ok(()) | Err(Halt::Failed(_))) = (run, &joined) {
-        detach_and_disown(ctx, id, run, "host-disown").await?;
-    }
-    joined.map(|()| Value::Null)
+    let joined = joined.await.caught()?;
+    host.finish_or_warn().await?;
+    joined?;
+    Ok(Value::Null)
 }

@@ -5,7 +5,7 @@ pub mod plan;
 use model::private_params::OsScope;
 use model::{AdminState, Command, DiskTemplate, Instance, InstanceChange, NodeId, Params, Provision, State};
 use protocol::Failure;
-use protocol::agent::{DiskRef, OsScript, calls};
+use protocol::agent::{OsScript, calls};
 use protocol::format::{Units, size};
 use protocol::op::{CreateMode, InstanceCreate};
 use serde_json::Value;
@@ -16,14 +16,11 @@ pub use self::plan::{
 };
 use super::saved::{Origin, SavedInstance};
 use super::{cloud_init, find_id, start, unused};
-use crate::context::{Context, Halt};
+use crate::context::{ABORT_STEP, Context, Halt};
 use crate::ops::backup::{self, Exported};
-use crate::ops::common::spec::disks;
+use crate::ops::common::volumes::{self, StoredDisk};
 use crate::ops::common::{attachment, mirrors, private, scripts};
 use crate::ops::image::{self, os_image};
-
-/// Name of the step that records why the creation was aborted. A new master that finds it continues the rollback.
-const ABORT_STEP: &str = "given-up";
 
 /// Name of the step that records the planned instance.
 pub const PLAN: &str = "check";
@@ -56,14 +53,7 @@ pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Value, Halt> {
     let instance =
         ctx.step(PLAN, || async { plan::check(ctx, &image::disks::complete(ctx, &op).await?).await }).await?;
     cloud_init::plan_creation(ctx, &op, &instance, source.as_ref().map(|(_, exported)| exported)).await?;
-    let failure = match ctx.recorded::<Failure>(ABORT_STEP)? {
-        Some(failure) => Some(failure),
-        None => match build(ctx, &op, &instance, source.as_ref()).await {
-            Err(Halt::Failed(failure)) => Some(ctx.step(ABORT_STEP, || async { Ok(failure) }).await?),
-            outcome => outcome.map(|()| None)?,
-        },
-    };
-    if let Some(failure) = failure {
+    if let Err(failure) = ctx.attempt(ABORT_STEP, || build(ctx, &op, &instance, source.as_ref())).await? {
         if let Some((node, exported)) = &source {
             backup::clear(ctx, &instance, *node, exported).await?;
         }
@@ -83,9 +73,12 @@ pub fn planned(ctx: &Context) -> Result<Option<Instance>, Halt> {
 }
 
 /// Returns the disks to create or roll back, each with the volume that it adopts, if any.
-fn new_disks(state: &State, op: &InstanceCreate, instance: &Instance) -> Vec<DiskRef> {
-    let adopted = |index: usize| op.disks.get(index).and_then(|disk| disk.adopt.clone());
-    disks(state, instance).into_iter().map(|disk| DiskRef { adopt: adopted(disk.index), ..disk }).collect()
+fn new_disks(state: &State, op: &InstanceCreate, instance: &Instance) -> Vec<StoredDisk> {
+    let mut disks = volumes::of(state, instance);
+    for (disk, _) in &mut disks {
+        disk.adopt = op.disks.get(disk.index).and_then(|requested| requested.adopt.clone());
+    }
+    disks
 }
 
 /// Returns whether any disk adopts an existing volume, in which case no OS is installed.
@@ -111,12 +104,7 @@ async fn build(
         ctx.log(format!("* disk {index}, size {}{content}", size(disk.size_mib as f64, Units::Human))).await?;
     }
     ctx.log("* creating instance disks...").await?;
-    for disk in new_disks(&ctx.state(), op, instance) {
-        for node in mirrors::holders(instance, &disk.disk) {
-            let name = format!("disk-{}-{node}", disk.index);
-            ctx.step(&name, || crate::ops::common::volumes::create(ctx, node, &disk)).await?;
-        }
-    }
+    volumes::create_all(ctx, &new_disks(&ctx.state(), op, instance)).await?;
     ctx.log(format!("adding instance {} to cluster config", instance.name)).await?;
     let mut private = match source {
         Some((node, exported)) if !ctx.is_done("add") => backup::private_params(ctx, *node, exported).await?,
@@ -152,26 +140,18 @@ async fn build(
 /// Rolls the creation back and returns `failure`.
 pub async fn undo(ctx: &Context, op: &InstanceCreate, instance: &Instance, failure: Failure) -> Result<Value, Halt> {
     let run = ctx.state().instances.get(&instance.id).and_then(|instance| instance.run);
-    if run.is_some()
-        && let Err(halt) = attachment::detach(ctx, instance.id, run, true).await
-    {
-        let Halt::Failed(why) = halt else { return Err(halt) };
-        ctx.warn(format!("Could not detach the disks of '{}': {}", instance.name, why.text)).await?;
+    let name = &instance.name;
+    if run.is_some() {
+        let detached = attachment::detach(ctx, instance.id, run, true).await;
+        ctx.or_warn(detached, |why| format!("Could not detach the disks of '{name}': {why}")).await?;
     }
-    for disk in new_disks(&ctx.state(), op, instance) {
+    for (disk, nodes) in new_disks(&ctx.state(), op, instance) {
         let index = disk.index;
-        for node in mirrors::holders(instance, &disk.disk) {
-            match ctx.call(node, calls::RemoveDisk(disk.clone())).await {
-                Err(Halt::Failed(why)) => {
-                    let name = ctx.state().node_name(node);
-                    ctx.warn(format!(
-                        "Could not remove disk {index} of '{}' on node '{name}': {}",
-                        instance.name, why.text
-                    ))
-                    .await?;
-                }
-                outcome => outcome?,
-            }
+        for node in nodes {
+            let removed = ctx.call(node, calls::RemoveDisk(disk.clone())).await;
+            let node = ctx.state().node_name(node);
+            ctx.or_warn(removed, |why| format!("Could not remove disk {index} of '{name}' on node '{node}': {why}"))
+                .await?;
         }
     }
     if ctx.state().instances.contains_key(&instance.id) {

@@ -13,7 +13,7 @@ use protocol::op::{CreateMode, DiskRequest, InstanceCreate};
 use protocol::{ErrorCode, Failure};
 
 use super::{adopts, installs};
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::cluster::paths;
 use crate::ops::common::fit::{self, Role};
 use crate::ops::common::place::{self, Need};
@@ -236,13 +236,8 @@ pub fn check_name(name: &str) -> Result<(), Failure> {
 
 /// Fails if the name does not resolve or, with `ip_check`, if its address is in use.
 pub async fn check_address(ctx: &Context, name: &str, ip_check: bool) -> Result<(), Halt> {
-    let address = ctx.resolve(name).await.map_err(|halt| match halt {
-        Halt::Failed(failure) => {
-            let text = format!("{}. Add it to DNS or /etc/hosts, or use --no-name-check", failure.text);
-            Failure { text, ..failure }.into()
-        }
-        halt => halt,
-    })?;
+    let resolved = ctx.resolve(name).await;
+    let address = resolved.reword(|why| format!("{why}. Add it to DNS or /etc/hosts, or use --no-name-check"))?;
     if ip_check && ctx.world().answers(address, protocol::wire::NODE_PORT).await {
         let text = format!("IP {address} of instance {name} already in use");
         return Err(Failure::refused(ErrorCode::ResourceNotUnique, text).into());

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::transfer::{MigrationStats, STATS_STEP};
-use super::{ABORT_STEP, DONE, Guest, PLAN, PREPARE, Plan, PreparedMigration, STAYED, end};
-use crate::context::{Context, Halt};
+use super::{DONE, Guest, PLAN, PREPARE, Plan, PreparedMigration, STAYED, end};
+use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
 use crate::ops::common::target::facts;
 use crate::ops::instance::failover::run_of;
 use crate::ops::instance::{current_run, find, stop_call};
@@ -164,13 +164,12 @@ async fn stop_stray_runs(ctx: &Context, name: &str) -> Result<(), Halt> {
     let mut runs = false;
     for node in std::iter::once(instance.primary).chain(instance.secondaries.iter().copied()) {
         let node_name = state.node_name(node);
-        let found = match facts(ctx, &state, node).await {
+        let found = match facts(ctx, &state, node).await.caught()? {
             Ok(facts) => facts.instances,
-            Err(Halt::Failed(failure)) => {
+            Err(failure) => {
                 ctx.warn(format!("{}; it is not known whether instance '{name}' runs there", failure.text)).await?;
                 continue;
             }
-            Err(halt) => return Err(halt),
         };
         let found: Vec<_> = found.into_iter().filter(|live| live.instance == name).collect();
         let owned = node == instance.primary && found.iter().any(|live| Some(live.run) == current);
@@ -185,18 +184,17 @@ async fn stop_stray_runs(ctx: &Context, name: &str) -> Result<(), Halt> {
                 .await?;
                 continue;
             }
-            match ctx.call(node, stop_call(instance, stray.run, 0, false)).timeout(STOP_TIMEOUT).await {
+            match ctx.call(node, stop_call(instance, stray.run, 0, false)).timeout(STOP_TIMEOUT).await.caught()? {
                 Ok(_) => {
                     ctx.log(format!("* stray run {} of the instance on {node_name} was stopped", stray.run)).await?
                 }
-                Err(Halt::Failed(failure)) => {
+                Err(failure) => {
                     ctx.warn(format!(
                         "Run {} of instance '{name}' on node {node_name} could not be stopped: {}",
                         stray.run, failure.text
                     ))
                     .await?;
                 }
-                Err(halt) => return Err(halt),
             }
         }
     }

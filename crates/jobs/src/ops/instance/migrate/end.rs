@@ -8,9 +8,9 @@ use protocol::{ErrorCode, Failure};
 use serde_json::{Value, json};
 
 use super::transfer::MigrationStats;
-use super::{ABORT_STEP, DONE, PreparedMigration, STAYED};
+use super::{DONE, PreparedMigration, STAYED};
 use crate::CallError;
-use crate::context::{Context, Halt};
+use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
 use crate::ops::instance::failover::run_of;
 use crate::ops::instance::{launch, mirrored, stop_call};
 
@@ -222,18 +222,14 @@ async fn restart(ctx: &Context, prepared: &PreparedMigration, failure: Failure) 
     let instance = prepared.instance(&state)?;
     let (name, to) = (&plan.name, state.node_name(plan.to));
     if !ctx.is_done("own") && prepared.owns(&state, plan.to, prepared.to_run) {
-        match ctx.call(plan.to, stop_call(instance, prepared.to_run, 0, true)).timeout(STOP_TIMEOUT).await {
-            Err(Halt::Failed(left)) => {
-                return Err(Failure::failed(format!(
-                    "Instance '{name}' was handed over to node '{to}', but could not be resumed there: {}. It could \
-                     not be stopped for a restart either: {}",
-                    failure.text, left.text
-                ))
-                .into());
-            }
-            outcome => {
-                outcome?;
-            }
+        let stopped = ctx.call(plan.to, stop_call(instance, prepared.to_run, 0, true)).timeout(STOP_TIMEOUT).await;
+        if let Err(left) = stopped.caught()? {
+            return Err(Failure::failed(format!(
+                "Instance '{name}' was handed over to node '{to}', but could not be resumed there: {}. It could \
+                 not be stopped for a restart either: {}",
+                failure.text, left.text
+            ))
+            .into());
         }
     }
     let own = vec![

@@ -18,14 +18,13 @@ use serde_json::Value;
 
 pub use self::cleanup::unsettled;
 use super::{current_run, failover, find};
-use crate::context::{Context, Halt};
+use crate::context::{ABORT_STEP, Context, Halt, HaltExt};
 use crate::ops::common::target::{ask_owner, check_destination, check_in_sync, needs_of_run, target};
 use crate::ops::wrong_state;
 
 /// Names of the steps whose results are read back.
 const PLAN: &str = "plan";
 const PREPARE: &str = "prepare";
-const ABORT_STEP: &str = "given-up";
 const HANDOVER: &str = "handover";
 const STAYED: &str = "stayed";
 const DONE: &str = "done";
@@ -104,15 +103,15 @@ pub async fn migrate(ctx: &Context, op: InstanceMigrate) -> Result<Value, Halt> 
         .commit()
         .await?;
     let prepared = PreparedMigration { to_run: failover::run_of(&applied)?, plan };
+    // Not `Context::attempt`: the failure must be recorded in the same Raft entry as `Cancel`.
     if let Some(failure) = ctx.recorded::<Failure>(ABORT_STEP)? {
         return end::roll_back(ctx, &prepared, failure).await;
     }
     let stats = match ctx.recorded(transfer::STATS_STEP)? {
         Some(stats) => stats,
-        None => match transfer::transfer(ctx, &prepared, op.mode).await {
+        None => match transfer::transfer(ctx, &prepared, op.mode).await.caught()? {
             Ok(stats) => stats,
-            Err(Halt::Failed(failure)) => return end::abort(ctx, &prepared, failure).await,
-            Err(halt) => return Err(halt),
+            Err(failure) => return end::abort(ctx, &prepared, failure).await,
         },
     };
     end::finish(ctx, &prepared, &stats, Some("* done")).await

@@ -9,7 +9,7 @@ use protocol::op::MigrationMode;
 use serde::{Deserialize, Serialize};
 
 use super::{HANDOVER, PreparedMigration};
-use crate::context::{Context, Halt};
+use crate::context::{Context, Halt, HaltExt};
 use crate::ops::common::spec::spec;
 use crate::ops::instance::mirrored;
 
@@ -63,7 +63,7 @@ pub async fn transfer(
         machine: plan.guest.machine.clone(),
     };
     let received = ctx.unless_killed(ctx.call(plan.to, receive).timeout(RECEIVE_TIMEOUT).retry_briefly()).await?;
-    with_context(received, || format!("node '{to}' can't receive it"))?;
+    received.reword(|why| format!("node '{to}' can't receive it: {why}"))?;
     let send = calls::Send {
         hypervisor: hypervisor.clone(),
         instance: name.clone(),
@@ -81,8 +81,8 @@ pub async fn transfer(
     let (logged, sending) =
         futures::join!(logged, ctx.call(plan.from, send).timeout(RPC_TIMEOUT).retry_briefly().into_future());
     logged?;
-    let unsent = || format!("node '{from}' can't send it");
-    let stats = wait_for_transfer(ctx, prepared, hypervisor, with_context(sending, unsent)?).await?;
+    let unsent = |why: &str| format!("node '{from}' can't send it: {why}");
+    let stats = wait_for_transfer(ctx, prepared, hypervisor, sending.reword(unsent)?).await?;
 
     let disks = mirrored(instance);
     let quiesce = calls::Quiesce { migration: plan.migration, disks };
@@ -94,22 +94,14 @@ pub async fn transfer(
         ctx.call(plan.to, frames).timeout(RPC_TIMEOUT).retry_briefly().into_future()
     );
     arrived?;
-    with_context(quiesced, || format!("its disks could not be closed on node '{from}'"))?;
-    with_context(frames, || format!("its network traffic could not be redirected to node '{to}'"))?;
+    quiesced.reword(|why| format!("its disks could not be closed on node '{from}': {why}"))?;
+    frames.reword(|why| format!("its network traffic could not be redirected to node '{to}': {why}"))?;
     ctx.entry(HANDOVER, vec![Command::Handover { migration: plan.migration }])
         .note(STATS_STEP, &stats)?
         .log("* memory transfer complete")
         .commit()
         .await?;
     Ok(stats)
-}
-
-/// Prefixes a failure with a description of what failed.
-fn with_context<T>(outcome: Result<T, Halt>, what: impl FnOnce() -> String) -> Result<T, Halt> {
-    outcome.map_err(|halt| match halt {
-        Halt::Failed(failure) => Failure { text: format!("{}: {}", what(), failure.text), ..failure }.into(),
-        halt => halt,
-    })
 }
 
 /// Adjusts the spec to the guest's current virtual hardware.
@@ -166,7 +158,7 @@ async fn wait_for_transfer(
         let answer = ctx
             .unless_killed(ctx.call(plan.from, query).timeout(LONG_POLL_INTERVAL + RPC_TIMEOUT).retry_briefly())
             .await?;
-        sending = with_context(answer, || "the progress of the memory transfer is unknown".to_owned())?;
+        sending = answer.reword(|why| format!("the progress of the memory transfer is unknown: {why}"))?;
     }
 }
 
